@@ -54,7 +54,7 @@ pub(crate) fn spawn_reloader(config: &TlsConfig, (tls, api): (&Arc<Tls>, &Api), 
         let (mut loaded_files, mut last_error, mut last_warned) =
             (read_files(&config).ok(), String::new(), None);
         loop {
-            let expiry_problem = check_certificate_expiry(tls.expires_ms(), api.now_ms());
+            let expiry_problem = check_certificate_expiry(tls.expires_ms(), api.access.now_ms());
             // Warn once when the certificate is about to expire, and once when it has expired.
             if last_warned != expiry_problem.as_ref().map(|(health, _)| *health) {
                 if let Some((_, message)) = &expiry_problem {

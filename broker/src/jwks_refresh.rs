@@ -49,7 +49,7 @@ pub(crate) fn spawn_refresher(config: &OidcConfig, api: &Api, tasks: &Tasks) {
             let mut last_error = String::new();
             loop {
                 let started_at = Instant::now();
-                api.begin_jwks_refresh();
+                api.access.begin_jwks_refresh();
                 let fetched = fetch_jwks(&config).await;
                 let error = fetched.as_ref().err().map(ToString::to_string).unwrap_or_default();
                 if !error.is_empty() && error != last_error {
@@ -57,10 +57,10 @@ pub(crate) fn spawn_refresher(config: &OidcConfig, api: &Api, tasks: &Tasks) {
                 }
                 last_error = error;
                 let delay = if fetched.is_ok() { REFRESH_INTERVAL } else { MIN_FETCH_INTERVAL };
-                api.finish_jwks_refresh(fetched.ok());
+                api.access.finish_jwks_refresh(fetched.ok());
                 tokio::select! {
                     () = sleep(delay) => {}
-                    () = api.wait_for_unknown_jwk() => {}
+                    () = api.access.wait_for_unknown_jwk() => {}
                 }
                 sleep_until(started_at + MIN_FETCH_INTERVAL).await;
             }

@@ -311,7 +311,7 @@ impl Node {
     /// Stops accepting requests and waits for in-flight ones to complete. Used before the broker restarts
     /// itself.
     pub async fn drain_requests(&self) {
-        self.api.begin_shutdown();
+        self.api.access.begin_shutdown();
         self.close_frontends(DRAIN_TIMEOUT).await;
         // Flush the audit log so that it records who requested the restart. Entries that cannot be written
         // yet are written after the next start.
@@ -325,7 +325,7 @@ impl Node {
     async fn stop(self, timeout: Duration) -> bool {
         let deadline = Instant::now() + timeout;
         let remaining = || deadline.saturating_duration_since(Instant::now());
-        self.api.begin_shutdown();
+        self.api.access.begin_shutdown();
         self.push.shutdown(PUSH_DRAIN_TIMEOUT.min(timeout / PUSH_DRAIN_DIVISOR)).await;
         self.transfer_leaderships(TRANSFER_TIMEOUT.min(timeout / TRANSFER_TIMEOUT_DIVISOR)).await;
         self.close_frontends(DRAIN_TIMEOUT.min(remaining() / 2)).await;
@@ -437,12 +437,12 @@ fn peer_config(config: &BrokerConfig) -> PeerConfig {
 
 /// Starts the API's background tasks. Returns the scope of the security tasks, which is shut down separately.
 fn start_background_tasks(api: &Api, config: &BrokerConfig, tasks: &Tasks) -> Tasks {
-    api.enable_write_coalescing(&tasks.child("writes"));
-    api.serve_queues(&tasks.child("queues"));
+    api.records.enable_write_coalescing(&tasks.child("writes"));
+    api.queues.serve_queues(&tasks.child("queues"));
     api.spawn_load_collector(&tasks.child("loads"));
     api.spawn_compaction_driver(&tasks.child("compaction"));
     let security_tasks = tasks.child("security");
-    api.start_security_tasks(&security_tasks);
+    api.records.start_security_tasks(&security_tasks);
     if config.security.enabled {
         jwks_refresh::spawn_refresher(&config.oidc, api, &tasks.child("issuer"));
     }

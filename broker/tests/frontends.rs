@@ -77,7 +77,7 @@ async fn custom_frontend_serves_requests_and_is_advertised() {
     assert_eq!(client.request("GET orders 0 0").await, "RECORD 0 customer-7 two coffees");
     assert_eq!(broker.get("/health/live").await.0, 200, "the other frontends should also be listening");
     let context = RequestContext::anonymous("text", Instant::now() + TEST_TIMEOUT);
-    let brokers = broker.node.api().metadata(&context, &[]).unwrap().brokers;
+    let brokers = broker.node.api().records.metadata(&context, &[]).unwrap().brokers;
     let advertised = broker.node.address_of("text").map(|address| address.to_string());
     assert_eq!(
         brokers[0].listeners.address("text"),

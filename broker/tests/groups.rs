@@ -353,7 +353,10 @@ async fn lag_counts_partitions_without_a_commit_while_no_member_runs() {
     let request =
         pb::CommitOffsetsRequest { group_id: "g".into(), partitions: vec![commit], ..Default::default() };
     GroupsClient::new(broker.channel().await).commit_offsets(request).await.expect("commit should succeed");
-    api.delete_records(&context(), orders(1), Some(Offset(600))).await.expect("delete should succeed");
+    api.records
+        .delete_records(&context(), orders(1), Some(Offset(600)))
+        .await
+        .expect("delete should succeed");
     let group = describe(&broker, "g").await;
     assert_eq!((group.lag_records, group.lost_records), (Some(400), Some(500)));
     let metrics = broker.get("/metrics").await.1;
@@ -362,9 +365,15 @@ async fn lag_counts_partitions_without_a_commit_while_no_member_runs() {
     // The total outlasts the commit with which a consumer skips the gap, and later losses add to it.
     commit_as_admin(&broker, 1, 700).await;
     assert_eq!(describe(&broker, "g").await.lost_records, Some(500));
-    api.delete_records(&context(), orders(1), Some(Offset(750))).await.expect("delete should succeed");
+    api.records
+        .delete_records(&context(), orders(1), Some(Offset(750)))
+        .await
+        .expect("delete should succeed");
     commit_as_admin(&broker, 1, 1_000).await;
-    api.delete_records(&context(), orders(1), Some(Offset(900))).await.expect("delete should succeed");
+    api.records
+        .delete_records(&context(), orders(1), Some(Offset(900)))
+        .await
+        .expect("delete should succeed");
     assert_eq!(describe(&broker, "g").await.lost_records, Some(550));
     let explanation = explain(&broker, api::SubjectKind::Group, "g").await.diagnosis;
     assert!(
@@ -410,7 +419,8 @@ async fn time_lag_ignores_markers_and_aborted_records_but_open_transaction_is_re
     let context = RequestContext::anonymous("test", Instant::now() + TEST_TIMEOUT * 3);
     for (id, outcome) in [("a", Commit), ("b", Abort), ("c", Abort)] {
         let producer = open_transaction(api, &context, id, "orders").await;
-        api.end_transaction(&context, (id.to_owned(), producer), (outcome, false))
+        api.groups
+            .end_transaction(&context, (id.to_owned(), producer), (outcome, false))
             .await
             .expect("should end cleanly");
     }
@@ -421,7 +431,8 @@ async fn time_lag_ignores_markers_and_aborted_records_but_open_transaction_is_re
     }
     let has_unread = async || {
         let request = api::DescribeGroupsRequest { groups: vec!["g".to_owned()], include_lag: true };
-        let group = api.describe_groups(&context, request).await.unwrap().groups.remove(0).result.unwrap();
+        let group =
+            api.groups.describe_groups(&context, request).await.unwrap().groups.remove(0).result.unwrap();
         group.partitions[0].position.clone().unwrap().unwrap().has_unread
     };
     assert!(!has_unread().await);
@@ -434,7 +445,7 @@ async fn time_lag_ignores_markers_and_aborted_records_but_open_transaction_is_re
 
     let settings = api::QueueUpdate { topics: vec!["orders".to_owned()], ..Default::default() };
     let queue = api::PutQueueRequest { name: "q".to_owned(), update: settings, dry_run: false };
-    api.create_queue(&context, queue).await.expect("create should succeed");
+    api.queues.create_queue(&context, queue).await.expect("create should succeed");
     open_transaction(api, &context, "hung", "orders").await;
     assert!(has_unread().await, "the record of the open transaction follows the markers");
     let lines = explain(&broker, api::SubjectKind::Queue, "q").await.diagnosis.lines.join(" ");
@@ -703,7 +714,7 @@ async fn partition_created_after_group_reports_start_offset_on_request() {
             ..Default::default()
         };
         let context = RequestContext::anonymous("test", Instant::now() + TEST_TIMEOUT);
-        let found = broker.node.api().fetch_offsets(&context, request).await.unwrap();
+        let found = broker.node.api().groups.fetch_offsets(&context, request).await.unwrap();
         found.into_iter().map(|entry| entry.result.unwrap().map(|entry| entry.offset.0)).collect::<Vec<_>>()
     };
     assert_eq!(fetch_offsets(false).await, [None, None]);

@@ -184,7 +184,10 @@ async fn idempotent_producer_continues_after_topic_is_recreated() {
     }
     let api = broker.node.api();
     let context = RequestContext::anonymous("test", Instant::now() + support::TEST_TIMEOUT);
-    api.delete_topic(&context, DeleteTopicRequest { name: "orders".into(), dry_run: false }).await.unwrap();
+    api.records
+        .delete_topic(&context, DeleteTopicRequest { name: "orders".into(), dry_run: false })
+        .await
+        .unwrap();
     assert_eq!(client.produce("orders", 0, -1, &sequenced_batch(3)).await.0, 3, "the topic was deleted");
     broker.topic("orders", 1).await;
     assert_eq!(
@@ -244,7 +247,7 @@ async fn leader_epoch_without_records_ends_at_log_start() {
     let partition = TopicPartition { topic: "orders".into(), partition: PartitionIndex(0) };
     let context = RequestContext::anonymous("test", Instant::now() + support::TEST_TIMEOUT);
     assert_eq!(
-        broker.node.api().delete_records(&context, partition, Some(Offset(3))).await.unwrap(),
+        broker.node.api().records.delete_records(&context, partition, Some(Offset(3))).await.unwrap(),
         Offset(3)
     );
     assert_eq!(
@@ -284,7 +287,7 @@ async fn large_request_does_not_block_itself_and_full_fetch_does_not_wait() {
         filter: None,
     };
     let context = RequestContext::anonymous("test", started + wait);
-    let fetched = broker.node.api().fetch(&context, request).await.unwrap();
+    let fetched = broker.node.api().records.fetch(&context, request).await.unwrap();
     assert_eq!(fetched[0].result.as_ref().unwrap().batches.len(), 2);
     assert!(started.elapsed() < wait / 2, "the fetch should not wait for a third batch that cannot fit");
 }
@@ -314,7 +317,7 @@ async fn reassigning_all_partitions_changes_replication_factor() {
     let deadline = Instant::now() + support::TEST_TIMEOUT;
     loop {
         let context = RequestContext::anonymous("test", deadline);
-        let topics = brokers[0].node.api().describe_topics(&context, &["orders".to_owned()]).unwrap();
+        let topics = brokers[0].node.api().records.describe_topics(&context, &["orders".to_owned()]).unwrap();
         let topic = topics[0].result.as_ref().unwrap();
         if topic.partitions.iter().all(|partition| partition.replicas.len() == 3) {
             return assert_eq!(topic.replication_factor, 3);
@@ -416,7 +419,8 @@ async fn reassignment_can_reorder_replicas() {
     let (name, wait) = ("orders".to_owned(), Some(support::TEST_TIMEOUT));
     let topic =
         api::CreateTopicRequest { name, partitions: 1, replication_factor: 3, wait, ..Default::default() };
-    let mut expected = api.create_topic(&context, topic).await.unwrap().topic.partitions[0].replicas.clone();
+    let mut expected =
+        api.records.create_topic(&context, topic).await.unwrap().topic.partitions[0].replicas.clone();
     expected.reverse();
     let replicas: Vec<u8> = expected.iter().flat_map(|broker| broker.0.to_be_bytes()).collect();
     let topic = [&[7_u8][..], b"orders", &[2, 0, 0, 0, 0, 4], &replicas, &[0, 0]].concat();
@@ -425,7 +429,7 @@ async fn reassignment_can_reorder_replicas() {
     response.advance(1 + 4 + 2 + 1 + 1 + 7 + 1 + 4);
     assert_eq!(response.get_i16(), 0, "{response:?}");
     loop {
-        let topics = api.describe_topics(&context, &["orders".to_owned()]).unwrap();
+        let topics = api.records.describe_topics(&context, &["orders".to_owned()]).unwrap();
         let partition = &topics[0].result.as_ref().unwrap().partitions[0];
         if partition.replicas == expected && partition.preferred_leader == Some(expected[0]) {
             return;

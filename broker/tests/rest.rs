@@ -909,7 +909,7 @@ async fn websocket_frames_are_processed_during_graceful_shutdown() {
     broker.topic("t", 1).await;
     let mut websocket = open_socket(http(&broker), "topic=t").await;
     next_frame_with(&mut websocket, "caught_up").await;
-    broker.node.api().begin_shutdown();
+    broker.node.api().access.begin_shutdown();
     // By the last iteration, the connection has observed the shutdown.
     for id in 1..=100 {
         send_frame(&mut websocket, json!({"ack": "t/0@0", "id": id})).await;
@@ -1173,7 +1173,7 @@ async fn consumers_are_notified_of_deleted_offsets() {
     while member.next().await.is_some() {}
     let context = RequestContext::anonymous("test", Instant::now() + TEST_TIMEOUT);
     let partition = TopicPartition { topic: "t".into(), partition: PartitionIndex(0) };
-    broker.node.api().delete_records(&context, partition, Some(Offset(5))).await.unwrap();
+    broker.node.api().records.delete_records(&context, partition, Some(Offset(5))).await.unwrap();
 
     let missed = json!({"topic": "t", "partition": 0, "from": 1, "to": 5});
     let sse_headers = "accept: text/event-stream\r\nlast-event-id: t:0-1\r\n";

@@ -37,11 +37,12 @@ fn first_partition(topic: &str) -> TopicPartition {
 
 async fn begin_producer(api: &Api, id: &str, timeout_ms: u32) -> ProducerIdentity {
     let request = InitTransactionalProducerRequest { id: id.to_owned(), current_producer: None, timeout_ms };
-    api.init_transactional_producer(&context(), request).await.unwrap()
+    api.groups.init_transactional_producer(&context(), request).await.unwrap()
 }
 
 async fn add_partition(api: &Api, id: &str, producer: ProducerIdentity, topic: &str) {
     let rejected = api
+        .groups
         .add_partitions_to_transaction(&context(), (id.to_owned(), producer), vec![first_partition(topic)])
         .await
         .unwrap();
@@ -63,7 +64,7 @@ async fn end_transaction(
     producer: ProducerIdentity,
     outcome: TransactionOutcome,
 ) -> Result<(), ApiError> {
-    api.end_transaction(&context(), (id.to_owned(), producer), (outcome, false)).await.map(drop)
+    api.groups.end_transaction(&context(), (id.to_owned(), producer), (outcome, false)).await.map(drop)
 }
 
 /// Writes one record the way a Kafka client does, in a batch that is flagged as transactional.
@@ -81,7 +82,7 @@ async fn write(
     let payload = ProducePayload::Batches(batch.into());
     let items = vec![ProduceItem { topic: topic.to_owned(), partition: Some(PartitionIndex(0)), payload }];
     let request = ProduceRequest { acks: Acks::All, items, idempotency_key: None };
-    api.produce(&context(), request).await.unwrap().pop().unwrap().result.map(drop)
+    api.writes.produce(&context(), request).await.unwrap().pop().unwrap().result.map(drop)
 }
 
 fn plain_item(topic: &str, value: &str) -> ProduceItem {
@@ -109,7 +110,7 @@ async fn read_all(api: &Api, topic: &str, isolation: Isolation) -> (Vec<String>,
             isolation,
             filter: None,
         };
-        let fetched = api.fetch(&context(), request).await.unwrap().pop().unwrap().result.unwrap();
+        let fetched = api.records.fetch(&context(), request).await.unwrap().pop().unwrap().result.unwrap();
         let Some(last) = fetched.batches.last() else { return (values, offset) };
         offset = wire::record::BatchHeader::parse(last).unwrap().next_offset().0;
         for batch in &fetched.batches {
@@ -141,7 +142,7 @@ async fn open_transaction_survives_restart_and_can_be_committed() {
         items: vec![plain_item("credits", "behind")],
         idempotency_key: None,
     };
-    api.produce(&context(), request).await.unwrap().pop().unwrap().result.unwrap();
+    api.writes.produce(&context(), request).await.unwrap().pop().unwrap().result.unwrap();
     assert_eq!(
         read_committed(api, "credits").await,
         [""; 0],
@@ -181,7 +182,8 @@ async fn timed_out_transaction_is_aborted_and_producer_is_fenced() {
     write(api, producer, "credits", "never", 0).await.unwrap();
     let deadline = Instant::now() + TEST_TIMEOUT;
     loop {
-        let state = api.describe_transactions(&context(), &["slow".to_owned()]).unwrap().pop().unwrap().state;
+        let state =
+            api.groups.describe_transactions(&context(), &["slow".to_owned()]).unwrap().pop().unwrap().state;
         if state.state == TransactionState::Idle && state.last_outcome == Some(TransactionOutcome::Abort) {
             break;
         }
@@ -200,12 +202,13 @@ async fn queue_skips_aborted_records_and_drains_completely() {
     let api = broker.node.api();
     broker.topic("orders", 1).await;
     let settings = QueueUpdate { topics: vec!["orders".to_owned()], ..QueueUpdate::default() };
-    api.create_queue(
-        &context(),
-        PutQueueRequest { name: "pack".to_owned(), update: settings, dry_run: false },
-    )
-    .await
-    .unwrap();
+    api.queues
+        .create_queue(
+            &context(),
+            PutQueueRequest { name: "pack".to_owned(), update: settings, dry_run: false },
+        )
+        .await
+        .unwrap();
     for (sequence, (value, outcome)) in (0..).zip([
         ("aborted", TransactionOutcome::Abort),
         ("one", TransactionOutcome::Commit),
@@ -228,17 +231,17 @@ async fn queue_skips_aborted_records_and_drains_completely() {
             wait: TEST_TIMEOUT,
             in_order: false,
         };
-        for leased in api.receive(&context(), request).await.unwrap() {
+        for leased in api.queues.receive(&context(), request).await.unwrap() {
             values.push(String::from_utf8(leased.record.value.clone().unwrap().to_vec()).unwrap());
             let settlements = vec![Settlement { lease: leased.lease, outcome: SettleOutcome::Done }];
             let request = SettleRequest { queue: "pack".to_owned(), settlements };
-            api.settle(&context(), request).await.unwrap().pop().unwrap().unwrap();
+            api.queues.settle(&context(), request).await.unwrap().pop().unwrap().unwrap();
         }
     }
     assert_eq!(values, ["one", "two"]);
     let deadline = Instant::now() + TEST_TIMEOUT;
     loop {
-        let described = api.describe_queue(&context(), "pack".to_owned()).await.unwrap();
+        let described = api.queues.describe_queue(&context(), "pack".to_owned()).await.unwrap();
         let open: u64 = described
             .partitions
             .iter()
@@ -273,7 +276,7 @@ async fn atomic_produce_commits_records_and_offsets_together() {
     let write = async |credit_topic: &str, key: &str, offset| {
         let items = vec![plain_item("debits", "10"), plain_item(credit_topic, "10")];
         let request = ProduceRequest { acks: Acks::All, items, idempotency_key: Some(key.to_owned()) };
-        api.produce_atomically(&context(), request, Some(commit(offset))).await
+        api.writes.produce_atomically(&context(), request, Some(commit(offset))).await
     };
     let committed = async || {
         let request = FetchOffsetsRequest {
@@ -281,7 +284,7 @@ async fn atomic_produce_commits_records_and_offsets_together() {
             partitions: vec![first_partition("orders")],
             ..Default::default()
         };
-        let found = api.fetch_offsets(&context(), request).await;
+        let found = api.groups.fetch_offsets(&context(), request).await;
         found.ok().and_then(|mut found| found.pop()?.result.ok()?).map(|committed| committed.offset)
     };
     assert_eq!(write("nowhere", "a", 1).await.unwrap_err().code, ErrorCode::UnknownTopic);
@@ -306,7 +309,7 @@ async fn idempotency_key_deduplicates_retry_and_rejects_different_request() {
     let write = async |value: &str| {
         let items = vec![plain_item("debits", value), plain_item("credits", value)];
         let request = ProduceRequest { acks: Acks::All, items, idempotency_key: Some("cart-17".to_owned()) };
-        let outcomes = api.produce_atomically(&context(), request, None).await?;
+        let outcomes = api.writes.produce_atomically(&context(), request, None).await?;
         Ok::<_, ApiError>(
             outcomes.into_iter().map(|outcome| outcome.result.unwrap().duplicate).collect::<Vec<_>>(),
         )

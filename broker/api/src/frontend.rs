@@ -191,7 +191,7 @@ impl BoundFrontend {
         Ok(RunningFrontend::start(
             (self.name, self.listener),
             (handler, tls),
-            api.connections().clone(),
+            api.access.connections().clone(),
             tasks,
         )?)
     }

@@ -18,15 +18,16 @@
 //! To add a request type, add a method to the appropriate layer and a row to the [`Operation`] table.
 //!
 //! # Layers
-//! Each layer builds on the previous ones and exposes all of their methods: [`Access`], [`Routing`],
-//! [`Records`], [`ConsumerGroups`], [`Queues`], [`Api`]. A layer's state is defined in separate modules,
-//! which its request handlers depend on.
+//! Each layer holds the layers below it in named fields: [`Access`], [`Routing`], [`Records`],
+//! [`ConsumerGroups`], [`Queues`], [`ProduceHandler`] and [`Api`]. A call therefore shows which layer owns the
+//! method, as in `self.access.authorize(..)` or `api.queues.receive(..)`.
 
 mod access;
 mod cluster;
 mod frontend;
 mod groups;
 mod metrics;
+mod produce;
 mod queues;
 mod records;
 mod routing;
@@ -51,12 +52,13 @@ pub use access::spans::{
 pub use access::{Access, ApiDependencies, DEFAULT_METADATA_TIMEOUT};
 pub use cluster::upgrade::{BrokerVersion, FeatureLevels, UpgradePhase, UpgradeStatus};
 pub use cluster::{
-    Api, BrokerInspection, BrokerSetting, ClusterStatus, ComponentHealth, DescribePartitionsRequest,
-    Explanation, Health, HealthChange, HealthReport, JobAction, JobDescription, JobEstimate, JobState,
-    LastHour, PartitionLeader, PartitionRecovery, ProcessInfo, RaftPosition, ReassignmentStep,
-    RecoverClusterRequest, RecoverPartitionRequest, ReplicaDescription, ReplicaRole, SeriesScope,
-    StartJobRequest, StartedJob, TimeSeries, TimelineEvent, TopicTraffic, Traffic, TrafficSample,
-    TransferLeaderRequest, check_certificate_expiry, leader_transfer_timeout, replica_to_proto,
+    Api, ApiState, BrokerInspection, BrokerSetting, ClusterStatus, ComponentHealth,
+    DescribePartitionsRequest, Explanation, Health, HealthChange, HealthReport, JobAction, JobDescription,
+    JobEstimate, JobState, LastHour, PartitionLeader, PartitionRecovery, ProcessInfo, RaftPosition,
+    ReassignmentStep, RecoverClusterRequest, RecoverPartitionRequest, ReplicaDescription, ReplicaRole,
+    SeriesScope, StartJobRequest, StartedJob, TimeSeries, TimelineEvent, TopicTraffic, Traffic,
+    TrafficSample, TransferLeaderRequest, check_certificate_expiry, leader_transfer_timeout,
+    replica_to_proto,
 };
 pub use frontend::{
     AcceptedClient, BoundFrontend, ConnectionHandler, Frontend, FrontendError, RunningFrontend, TlsInfo,
@@ -77,6 +79,7 @@ pub use groups::{
     ResetScope, ResetTarget, TransactionDescription, TransactionSnapshot,
 };
 pub use metrics::ApiMetrics;
+pub use produce::ProduceHandler;
 pub use queues::{
     Backoff, DeadLetter, DeadLetterQuery, DeadLetterTopic, DeadLetters, DeleteQueueRequest, EndpointReport,
     LeasedRecord, ListQueuesRequest, PartitionProgress, PartitionSeekResult, PauseInfo, PauseQueueRequest,

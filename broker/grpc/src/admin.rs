@@ -24,7 +24,7 @@ calls! {
     Admin, |api, context|
 
     delete_topic(pb::DeleteTopicRequest { name, dry_run }) -> pb::DeleteTopicResponse within DEFAULT_METADATA_TIMEOUT {
-        let deleted = api.delete_topic(&context, DeleteTopicRequest { name, dry_run }).await?;
+        let deleted = api.records.delete_topic(&context, DeleteTopicRequest { name, dry_run }).await?;
         let (topic_id, removed_after_ms) = (deleted.id.to_string(), deleted.removed_after_ms);
         pb::DeleteTopicResponse { topic_id, removed_after_ms }
     }
@@ -32,15 +32,15 @@ calls! {
         -> pb::UndeleteTopicResponse within DEFAULT_METADATA_TIMEOUT {
         let id = non_empty(topic_id).map(|id| topics::parse_id(&id)).transpose()?;
         let request = UndeleteTopicRequest { name, id, new_name: non_empty(new_name), dry_run };
-        let topic = api.undelete_topic(&context, request).await?;
+        let topic = api.records.undelete_topic(&context, request).await?;
         pb::UndeleteTopicResponse { topic: Some(topics::topic(topic)) }
     }
     list_deleted_topics(pb::ListDeletedTopicsRequest) -> pb::ListDeletedTopicsResponse within DEFAULT_METADATA_TIMEOUT {
-        let topics = api.deleted_topics(&context)?.into_iter().map(topics::deleted_topic).collect();
+        let topics = api.records.deleted_topics(&context)?.into_iter().map(topics::deleted_topic).collect();
         pb::ListDeletedTopicsResponse { topics }
     }
     update_topic(pb::UpdateTopicRequest as request) -> pb::UpdateTopicResponse within DEFAULT_METADATA_TIMEOUT {
-        let updated = api.update_topic(&context, topics::update_request(request)).await?;
+        let updated = api.records.update_topic(&context, topics::update_request(request)).await?;
         pb::UpdateTopicResponse { topic: Some(topics::topic(updated.topic)), warnings: updated.warnings }
     }
     compact_topic(pb::CompactTopicRequest { name, partitions }) -> pb::CompactTopicResponse within QUERY_TIMEOUT {
@@ -48,7 +48,7 @@ calls! {
         pb::CompactTopicResponse { partitions: api.compact_topic(&context, (name, partitions)).await? }
     }
     describe_topics(pb::DescribeTopicsRequest { names }) -> pb::DescribeTopicsResponse within QUERY_TIMEOUT {
-        let topics = topics::topics_to_proto(api.describe_topics(&context, &names)?);
+        let topics = topics::topics_to_proto(api.records.describe_topics(&context, &names)?);
         pb::DescribeTopicsResponse { topics, stale_ms: stale_ms(api) }
     }
     describe_partitions(pb::DescribePartitionsRequest { topic, partitions, local_only })
@@ -71,16 +71,16 @@ calls! {
         brokers::recovery_response(api.recover_cluster(&context, request).await?)
     }
     list_brokers(pb::ListBrokersRequest) -> pb::ListBrokersResponse within QUERY_TIMEOUT {
-        pb::ListBrokersResponse { brokers: brokers::brokers_to_proto(api.list_brokers(&context)?), stale_ms: stale_ms(api) }
+        pb::ListBrokersResponse { brokers: brokers::brokers_to_proto(api.routing.list_brokers(&context)?), stale_ms: stale_ms(api) }
     }
     describe_broker(pb::DescribeBrokerRequest { id }) -> pb::DescribeBrokerResponse within QUERY_TIMEOUT {
-        brokers::describe_response(api.describe_broker(&context, BrokerId(id))?)
+        brokers::describe_response(api.routing.describe_broker(&context, BrokerId(id))?)
     }
     inspect_broker(pb::InspectBrokerRequest { id }) -> pb::InspectBrokerResponse within QUERY_TIMEOUT {
         brokers::inspect_response(api.inspect_broker(&context, BrokerId(id)).await?)
     }
     cluster_status(pb::ClusterStatusRequest) -> pb::ClusterStatusResponse within QUERY_TIMEOUT {
-        brokers::cluster_status(api.cluster_status(&context).await?, api.is_security_enabled())
+        brokers::cluster_status(api.cluster_status(&context).await?, api.access.is_security_enabled())
     }
     explain(pb::ExplainRequest { kind, name, with_facts }) -> pb::ExplainResponse within QUERY_TIMEOUT {
         let kind = kind.parse().map_err(invalid)?;
@@ -89,11 +89,11 @@ calls! {
         pb::ExplainResponse { answer, facts: if with_facts { explanation.facts.to_json() } else { String::new() } }
     }
     upgrade_status(pb::UpgradeStatusRequest) -> pb::UpgradeStatusResponse within QUERY_TIMEOUT {
-        brokers::upgrade_status_response(api.upgrade_status(&context)?)
+        brokers::upgrade_status_response(api.access.upgrade_status(&context)?)
     }
     finalize_upgrade(pb::FinalizeUpgradeRequest { dry_run })
         -> pb::FinalizeUpgradeResponse within DEFAULT_METADATA_TIMEOUT {
-        let levels = api.finalize_upgrade(&context, dry_run).await?;
+        let levels = api.access.finalize_upgrade(&context, dry_run).await?;
         pb::FinalizeUpgradeResponse { before: levels.before, after: levels.after }
     }
     start_job(pb::StartJobRequest as request) -> pb::StartJobResponse within DEFAULT_METADATA_TIMEOUT {
@@ -117,7 +117,7 @@ calls! {
     ) -> Result<Response<pb::CreateTopicResponse>, Status> {
         let wait = Duration::from_millis(u64::from(request.get_ref().wait_ms)).min(MAX_LEADER_WAIT);
         let context = request_context(&request, DEFAULT_METADATA_TIMEOUT + wait);
-        let created = self.api.create_topic(&context, topics::create_request(request.into_inner(), wait)).await?;
+        let created = self.api.records.create_topic(&context, topics::create_request(request.into_inner(), wait)).await?;
         Ok(Response::new(topics::created_topic(created)))
     }
 

@@ -47,11 +47,11 @@ calls! {
     Broker, |api, context|
 
     list_offsets(pb::ListOffsetsRequest as request) -> pb::ListOffsetsResponse within READ_TIMEOUT {
-        let offsets = api.list_offsets(&context, convert::offsets::request(request)?).await?;
+        let offsets = api.records.list_offsets(&context, convert::offsets::request(request)?).await?;
         pb::ListOffsetsResponse { partitions: offsets.into_iter().map(convert::offsets::offset_to_proto).collect() }
     }
     get_metadata(pb::GetMetadataRequest { topics }) -> pb::GetMetadataResponse within READ_TIMEOUT {
-        convert::brokers::cluster_map(api.metadata(&context, &topics)?)
+        convert::brokers::cluster_map(api.records.metadata(&context, &topics)?)
     }
     --
     async fn produce(
@@ -64,7 +64,7 @@ calls! {
         let correlation_id = message.correlation_id;
         let produce = ProduceRequest { idempotency_key, ..convert::produce::request(message)? };
         let context = RequestContext { routing_scope: convert::produce::routing_scope(&produce), ..context };
-        let outcomes = self.api.produce(&context, produce).await?;
+        let outcomes = self.api.writes.produce(&context, produce).await?;
         let results = outcomes.into_iter().map(convert::produce::outcome).collect();
         Ok(Response::new(pb::ProduceResponse { correlation_id, results }))
     }
@@ -98,7 +98,7 @@ calls! {
         let session = FetchSession::new(self.api.clone(), request.into_inner())?;
         let responses = futures::stream::unfold(Some((session, context)), |state| async {
             let (mut session, context) = state?;
-            if session.api.is_stopping() {
+            if session.api.access.is_stopping() {
                 return None;
             }
             let context = context.with_deadline(Instant::now() + HEARTBEAT_INTERVAL + READ_TIMEOUT);
@@ -121,7 +121,7 @@ calls! {
         if !request.get_ref().client_id.is_empty() {
             context.client_id = request.into_inner().client_id.into();
         }
-        let id = self.api.init_producer(&context).await?;
+        let id = self.api.records.init_producer(&context).await?;
         Ok(Response::new(pb::InitProducerResponse { producer_id: id.0, epoch: 0 }))
     }
 }
@@ -200,7 +200,7 @@ impl FetchSession {
             isolation: Isolation::Committed,
             filter: self.filter.clone(),
         };
-        let fetched = self.api.fetch(context, request).await?;
+        let fetched = self.api.records.fetch(context, request).await?;
         let mut budget = ResponseBudget::new(self.max_bytes);
         let next = |fetched: &FetchedItem| {
             let last = fetched.result.as_ref().ok()?.batches.last()?;

@@ -23,43 +23,43 @@ calls! {
 
     leave_group(pb::LeaveGroupRequest { group_id: group, member_id: member, keep_place })
         -> pb::LeaveGroupResponse within DEFAULT_METADATA_TIMEOUT {
-        api.leave_group(&context, LeaveGroupRequest { group, member, keep_assignment: keep_place }).await?;
+        api.groups.leave_group(&context, LeaveGroupRequest { group, member, keep_assignment: keep_place }).await?;
         pb::LeaveGroupResponse {}
     }
     commit_offsets(pb::CommitOffsetsRequest as request) -> pb::CommitOffsetsResponse within DEFAULT_METADATA_TIMEOUT {
-        members::rejected_commits(api.commit_offsets(&context, members::commit_request(request)).await?)
+        members::rejected_commits(api.groups.commit_offsets(&context, members::commit_request(request)).await?)
     }
     fetch_offsets(pb::FetchOffsetsRequest { group_id: group, partitions, linearizable })
         -> pb::FetchOffsetsResponse within DEFAULT_METADATA_TIMEOUT {
         let partitions = partitions_from_proto(partitions);
         let request = FetchOffsetsRequest { group, partitions, linearizable, ..Default::default() };
-        members::fetch_offsets_response(api.fetch_offsets(&context, request).await?)
+        members::fetch_offsets_response(api.groups.fetch_offsets(&context, request).await?)
     }
     delete_offsets(pb::DeleteOffsetsRequest { group_id: group, partitions })
         -> pb::DeleteOffsetsResponse within DEFAULT_METADATA_TIMEOUT {
         let request = DeleteOffsetsRequest { group, partitions: partitions_from_proto(partitions) };
-        api.delete_offsets(&context, request).await?;
+        api.groups.delete_offsets(&context, request).await?;
         pb::DeleteOffsetsResponse {}
     }
     reset_offsets(pb::ResetOffsetsRequest as request) -> pb::ResetOffsetsResponse within DEFAULT_METADATA_TIMEOUT {
-        groups::reset_response(api.reset_offsets(&context, groups::reset_request(request)?).await?)
+        groups::reset_response(api.groups.reset_offsets(&context, groups::reset_request(request)?).await?)
     }
     list_groups(pb::ListGroupsRequest { filter }) -> pb::ListGroupsResponse within DEFAULT_METADATA_TIMEOUT {
-        let groups = api.list_groups(&context, &filter)?.into_iter().map(groups::summary_to_proto).collect();
+        let groups = api.groups.list_groups(&context, &filter)?.into_iter().map(groups::summary_to_proto).collect();
         pb::ListGroupsResponse { groups, stale_ms: stale_ms(api) }
     }
     describe_groups(pb::DescribeGroupsRequest { group_ids: groups, lag })
         -> pb::DescribeGroupsResponse within DEFAULT_METADATA_TIMEOUT {
-        groups::group_descriptions(api.describe_groups(&context, DescribeGroupsRequest { groups, include_lag: lag }).await?)
+        groups::group_descriptions(api.groups.describe_groups(&context, DescribeGroupsRequest { groups, include_lag: lag }).await?)
     }
     delete_group(pb::DeleteGroupRequest { group_id: group, dry_run })
         -> pb::DeleteGroupResponse within DEFAULT_METADATA_TIMEOUT {
-        api.delete_group(&context, DeleteGroupRequest { group, dry_run }).await?;
+        api.groups.delete_group(&context, DeleteGroupRequest { group, dry_run }).await?;
         pb::DeleteGroupResponse {}
     }
     pause_group(pb::PauseGroupRequest { group_id: group, paused })
         -> pb::PauseGroupResponse within DEFAULT_METADATA_TIMEOUT {
-        api.pause_group(&context, PauseGroupRequest { group, paused }).await?;
+        api.groups.pause_group(&context, PauseGroupRequest { group, paused }).await?;
         pb::PauseGroupResponse {}
     }
     --
@@ -69,7 +69,7 @@ calls! {
     ) -> Result<Response<pb::JoinGroupResponse>, Status> {
         let client_id = request.get_ref().client_id.as_str().into();
         let context = RequestContext { client_id, ..request_context(&request, DEFAULT_METADATA_TIMEOUT) };
-        let response = self.api.join_group(&context, members::join_request(request.into_inner())).await?;
+        let response = self.api.groups.join_group(&context, members::join_request(request.into_inner())).await?;
         Ok(Response::new(members::join_result(response)))
     }
 
@@ -84,7 +84,7 @@ calls! {
         }
         let wait = Duration::from_millis(u64::from(request.get_ref().wait_ms)).min(MAX_HEARTBEAT_WAIT);
         let context = request_context(&request, DEFAULT_METADATA_TIMEOUT + wait);
-        let response = self.api.heartbeat(&context, members::heartbeat_request(request.into_inner())).await?;
+        let response = self.api.groups.heartbeat(&context, members::heartbeat_request(request.into_inner())).await?;
         Ok(Response::new(members::heartbeat_reply(response)))
     }
 }

@@ -67,7 +67,7 @@ impl Caller {
     fn authenticate(&self, headers: &http::HeaderMap) -> BoxFuture<'static, Result<Principal, ApiError>> {
         let user_agent =
             headers.get(http::header::USER_AGENT).and_then(|user_agent| user_agent.to_str().ok());
-        self.api.authenticate(Credentials {
+        self.api.access.authenticate(Credentials {
             authorization: headers.get(http::header::AUTHORIZATION).map(http::HeaderValue::as_bytes),
             certificate: self.tls.user.as_deref(),
             is_private: self.tls.is_private || self.peer_addr.ip().to_canonical().is_loopback(),

@@ -75,7 +75,7 @@ async fn process_requests(
             // The client disconnected. Requests that were already submitted are still written.
             () = responses.closed() => return,
             // Stop reading requests. The stream ends after the in-flight requests have completed.
-            () = api.stopping(), if is_open => is_open = false,
+            () = api.access.stopping(), if is_open => is_open = false,
             Some((response, freed)) = in_flight.next() => {
                 in_flight_bytes = in_flight_bytes.saturating_sub(freed);
                 if responses.send(Ok(response)).await.is_err() {
@@ -121,7 +121,7 @@ fn submit(
             Ok(request) => {
                 let context =
                     RequestContext { routing_scope: convert::produce::routing_scope(&request), ..context };
-                api.produce(&context, request).await
+                api.writes.produce(&context, request).await
             }
             Err(error) => Err(error),
         };

@@ -49,59 +49,59 @@ calls! {
 
     create_queue(pb::CreateQueueRequest { name, settings, dry_run })
         -> pb::QueueDescription within DEFAULT_METADATA_TIMEOUT {
-        queues::description_to_proto(api.create_queue(&context, queues::put_request(name, settings, dry_run)).await?)
+        queues::description_to_proto(api.queues.create_queue(&context, queues::put_request(name, settings, dry_run)).await?)
     }
     update_queue(pb::UpdateQueueRequest { name, settings, dry_run })
         -> pb::QueueDescription within DEFAULT_METADATA_TIMEOUT {
-        queues::description_to_proto(api.update_queue(&context, queues::put_request(name, settings, dry_run)).await?)
+        queues::description_to_proto(api.queues.update_queue(&context, queues::put_request(name, settings, dry_run)).await?)
     }
     delete_queue(pb::DeleteQueueRequest { name, dry_run }) -> pb::DeleteQueueResponse within DEFAULT_METADATA_TIMEOUT {
-        api.delete_queue(&context, DeleteQueueRequest { name, dry_run }).await?;
+        api.queues.delete_queue(&context, DeleteQueueRequest { name, dry_run }).await?;
         pb::DeleteQueueResponse {}
     }
     list_queues(pb::ListQueuesRequest { filter, push_only }) -> pb::ListQueuesResponse within LEADER_TIMEOUT {
-        let descriptions = api.list_queues(&context, ListQueuesRequest { filter, push_only }).await?;
+        let descriptions = api.queues.list_queues(&context, ListQueuesRequest { filter, push_only }).await?;
         pb::ListQueuesResponse { queues: descriptions.into_iter().map(queues::description_to_proto).collect() }
     }
     describe_queue(pb::DescribeQueueRequest { name }) -> pb::QueueDescription within LEADER_TIMEOUT {
-        queues::description_to_proto(api.describe_queue(&context, name).await?)
+        queues::description_to_proto(api.queues.describe_queue(&context, name).await?)
     }
     pause_queue(pb::PauseQueueRequest { name, paused }) -> pb::QueueDescription within DEFAULT_METADATA_TIMEOUT {
-        queues::description_to_proto(api.pause_queue(&context, PauseQueueRequest { name, paused }).await?)
+        queues::description_to_proto(api.queues.pause_queue(&context, PauseQueueRequest { name, paused }).await?)
     }
     seek_queue(pb::SeekQueueRequest as request) -> pb::SeekQueueResponse within DEFAULT_METADATA_TIMEOUT {
-        queues::seek_response(api.seek_queue(&context, queues::seek_request(request)?).await?)
+        queues::seek_response(api.queues.seek_queue(&context, queues::seek_request(request)?).await?)
     }
     rotate_secret(pb::RotateSecretRequest { name, overlap_ms })
         -> pb::QueueDescription within DEFAULT_METADATA_TIMEOUT {
         let request = RotateSecretRequest { name, overlap: Duration::from_millis(overlap_ms) };
-        queues::description_to_proto(api.rotate_secret(&context, request).await?)
+        queues::description_to_proto(api.queues.rotate_secret(&context, request).await?)
     }
     test_endpoint(pb::TestEndpointRequest { name }) -> pb::DeliveryAttempt within ENDPOINT_TEST_TIMEOUT {
-        api.test_endpoint(&context, name).await?.into()
+        api.queues.test_endpoint(&context, name).await?.into()
     }
     list_dead_letters(pb::ListDeadLettersRequest as request)
         -> pb::ListDeadLettersResponse within LEADER_TIMEOUT {
-        queues::dead_letters_response(api.dead_letters(&context, queues::dead_letter_query(request)).await?)
+        queues::dead_letters_response(api.queues.dead_letters(&context, queues::dead_letter_query(request)).await?)
     }
     settle_dead_letters(pb::SettleDeadLettersRequest as request)
         -> pb::SettleDeadLettersResponse within REDRIVE_TIMEOUT {
-        let letters = api.settle_dead_letters(&context, queues::settle_dead_letters_request(request)).await?;
+        let letters = api.queues.settle_dead_letters(&context, queues::settle_dead_letters_request(request)).await?;
         pb::SettleDeadLettersResponse { letters }
     }
     list_scheduled(pb::ListScheduledRequest { topic, limit, after })
         -> pb::ListScheduledResponse within LEADER_TIMEOUT {
         let limit = usize::try_from(limit).unwrap_or(usize::MAX);
-        queues::scheduled_response(api.list_scheduled(&context, ScheduledQuery { topic, limit, after }).await?)
+        queues::scheduled_response(api.queues.list_scheduled(&context, ScheduledQuery { topic, limit, after }).await?)
     }
     cancel_scheduled(pb::CancelScheduledRequest { id })
         -> pb::CancelScheduledResponse within DEFAULT_METADATA_TIMEOUT {
-        api.cancel_scheduled(&context, id).await?;
+        api.queues.cancel_scheduled(&context, id).await?;
         pb::CancelScheduledResponse {}
     }
     trace_record(pb::TraceRecordRequest { topic, partition, offset })
         -> pb::TraceRecordResponse within LEADER_TIMEOUT {
-        queues::trace_response(api.trace_record(&context, topic_partition(topic, partition), Offset(offset)).await?)
+        queues::trace_response(api.queues.trace_record(&context, topic_partition(topic, partition), Offset(offset)).await?)
     }
     --
     async fn receive(
@@ -115,7 +115,7 @@ calls! {
         let max_bytes = queues::max_response_bytes(request.get_ref());
         let request = queues::receive_request(request.into_inner(), wait);
         let queue = request.queue.clone();
-        let records = self.api.receive(&context, request).await?;
+        let records = self.api.queues.receive(&context, request).await?;
         let (response, unsent) = queues::receive_response(records, max_bytes);
         release_unsent(&self.api, &context, queue, unsent).await;
         Ok(Response::new(response))
@@ -149,7 +149,7 @@ calls! {
         let context = request_context(&request, DEFAULT_METADATA_TIMEOUT);
         let request = queues::settle_request(request.into_inner())?;
         let pending = self.deliveries.prepare_settlements(&request.settlements);
-        let results = self.api.settle(&context, request).await?;
+        let results = self.api.queues.settle(&context, request).await?;
         self.deliveries.apply_results(pending, &results);
         Ok(Response::new(queues::settle_response(results)))
     }
@@ -177,10 +177,10 @@ impl RecordStream {
             let context = self.context.with_deadline(Instant::now() + STREAM_WAIT + LEADER_TIMEOUT);
             let request = ReceiveRequest { max_records: capacity, ..self.request.clone() };
             let (response, unsent) =
-                queues::receive_response(self.api.receive(&context, request).await?, self.max_bytes);
+                queues::receive_response(self.api.queues.receive(&context, request).await?, self.max_bytes);
             release_unsent(&self.api, &context, self.request.queue.clone(), unsent).await;
             if !response.records.is_empty() {
-                self.unsettled.track(&response.records, self.api.now_ms());
+                self.unsettled.track(&response.records, self.api.access.now_ms());
                 return Ok(Some(response));
             }
         }
@@ -193,7 +193,7 @@ impl RecordStream {
         loop {
             tokio::select! {
                 biased;
-                () = self.api.stopping() => return None,
+                () = self.api.access.stopping() => return None,
                 capacity = self.unsettled.wait_for_capacity() => return Some(capacity),
                 () = tokio::time::sleep(poll_interval) => {}
             }
@@ -208,7 +208,7 @@ impl RecordStream {
     /// omitted.
     async fn fetch_ack_floors(&self) -> BTreeMap<String, u64> {
         let context = self.context.with_deadline(Instant::now() + LEADER_TIMEOUT);
-        let description = self.api.describe_queue(&context, self.request.queue.clone()).await;
+        let description = self.api.queues.describe_queue(&context, self.request.queue.clone()).await;
         let partitions = description.map(|queue| queue.partitions).unwrap_or_default();
         let floor = |QueuePartition { topic, partition, result }| {
             let status = result.ok()?;
@@ -224,7 +224,7 @@ async fn release_unsent(api: &Api, context: &RequestContext, queue: String, sett
         return;
     }
     // If the release fails, the records are redelivered when their leases expire.
-    if let Err(error) = api.settle(context, SettleRequest { queue, settlements }).await {
+    if let Err(error) = api.queues.settle(context, SettleRequest { queue, settlements }).await {
         tracing::debug!(%error, "failed to release unsent records");
     }
 }

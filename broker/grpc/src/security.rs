@@ -21,72 +21,72 @@ calls! {
     Security, |api, context|
 
     who_am_i(pb::WhoAmIRequest) -> pb::User within DEFAULT_METADATA_TIMEOUT {
-        user_to_proto(api.who_am_i(&context)?)
+        user_to_proto(api.access.who_am_i(&context)?)
     }
     put_user(pb::PutUserRequest { name, password, roles, exists }) -> pb::User within DEFAULT_METADATA_TIMEOUT {
         let password = non_empty(password).map(SecretText);
-        user_to_proto(api.put_user(&context, PutUserRequest { name, password, roles, exists }).await?)
+        user_to_proto(api.access.put_user(&context, PutUserRequest { name, password, roles, exists }).await?)
     }
     change_password(pb::ChangePasswordRequest { name, password })
         -> pb::ChangePasswordResponse within DEFAULT_METADATA_TIMEOUT {
-        api.change_password(&context, name, SecretText(password)).await?;
+        api.access.change_password(&context, name, SecretText(password)).await?;
         pb::ChangePasswordResponse {}
     }
     delete_user(pb::DeleteUserRequest { name }) -> pb::DeleteUserResponse within DEFAULT_METADATA_TIMEOUT {
-        api.delete_user(&context, name).await?;
+        api.access.delete_user(&context, name).await?;
         pb::DeleteUserResponse {}
     }
     list_users(pb::ListUsersRequest) -> pb::ListUsersResponse within DEFAULT_METADATA_TIMEOUT {
-        pb::ListUsersResponse { users: api.list_users(&context)?.into_iter().map(user_to_proto).collect() }
+        pb::ListUsersResponse { users: api.access.list_users(&context)?.into_iter().map(user_to_proto).collect() }
     }
     change_rules(pb::ChangeRulesRequest { rules, remove }) -> pb::ListRulesResponse within DEFAULT_METADATA_TIMEOUT {
         let rules = rules.into_iter().map(acl_from_proto).collect::<Result<Vec<_>, ApiError>>()?;
-        acls_to_proto(api.alter_acls(&context, rules, !remove).await?)
+        acls_to_proto(api.access.alter_acls(&context, rules, !remove).await?)
     }
     list_rules(pb::ListRulesRequest) -> pb::ListRulesResponse within DEFAULT_METADATA_TIMEOUT {
-        acls_to_proto(api.list_acls(&context)?)
+        acls_to_proto(api.access.list_acls(&context)?)
     }
     check_right(pb::CheckRightRequest { user, right, resource, name })
         -> pb::CheckRightResponse within DEFAULT_METADATA_TIMEOUT {
         let (right, kind) = (parse_permission(&right)?, parse_resource_kind(&resource)?);
         let request = CheckPermissionRequest { user, permission: right, kind, name };
-        let (decision, is_known) = api.test_permission(&context, &request)?;
+        let (decision, is_known) = api.access.test_permission(&context, &request)?;
         let rule = decision.rule.map(|rule| acl_to_proto(String::new(), (*rule).clone()));
         pb::CheckRightResponse { allowed: decision.allowed, rule, unknown_user: !is_known }
     }
     create_key(pb::CreateKeyRequest { user, lasts_ms, note })
         -> pb::CreateKeyResponse within DEFAULT_METADATA_TIMEOUT {
         let lasts = (lasts_ms > 0).then(|| Duration::from_millis(lasts_ms));
-        let (key, secret) = api.create_api_key(&context, CreateApiKeyRequest { user, ttl: lasts, note }).await?;
+        let (key, secret) = api.access.create_api_key(&context, CreateApiKeyRequest { user, ttl: lasts, note }).await?;
         pb::CreateKeyResponse { key: Some(key_to_proto(key)), secret: secret.0 }
     }
     delete_key(pb::DeleteKeyRequest { id }) -> pb::DeleteKeyResponse within DEFAULT_METADATA_TIMEOUT {
-        api.delete_api_key(&context, id).await?;
+        api.access.delete_api_key(&context, id).await?;
         pb::DeleteKeyResponse {}
     }
     list_keys(pb::ListKeysRequest) -> pb::ListKeysResponse within DEFAULT_METADATA_TIMEOUT {
-        pb::ListKeysResponse { keys: api.list_api_keys(&context)?.into_iter().map(key_to_proto).collect() }
+        pb::ListKeysResponse { keys: api.access.list_api_keys(&context)?.into_iter().map(key_to_proto).collect() }
     }
     set_quota(pb::SetQuotaRequest { quota }) -> pb::SetQuotaResponse within DEFAULT_METADATA_TIMEOUT {
         let pb::Quota { kind, name, produce_bytes, fetch_bytes, requests, connections } =
             quota.unwrap_or_default();
         let (kind, produced, fetched) = (parse_quota_kind(&kind)?, produce_bytes, fetch_bytes);
-        api.set_quota(&context, Quota { kind, name, produced, fetched, requests, connections }).await?;
+        api.access.set_quota(&context, Quota { kind, name, produced, fetched, requests, connections }).await?;
         pb::SetQuotaResponse {}
     }
     delete_quota(pb::DeleteQuotaRequest { kind, name }) -> pb::DeleteQuotaResponse within DEFAULT_METADATA_TIMEOUT {
-        api.delete_quota(&context, parse_quota_kind(&kind)?, name).await?;
+        api.access.delete_quota(&context, parse_quota_kind(&kind)?, name).await?;
         pb::DeleteQuotaResponse {}
     }
     list_quotas(pb::ListQuotasRequest) -> pb::ListQuotasResponse within DEFAULT_METADATA_TIMEOUT {
-        pb::ListQuotasResponse { quotas: api.list_quotas(&context)?.into_iter().map(quota_to_proto).collect() }
+        pb::ListQuotasResponse { quotas: api.access.list_quotas(&context)?.into_iter().map(quota_to_proto).collect() }
     }
     --
     async fn login(&self, request: Request<pb::LoginRequest>) -> Result<Response<pb::LoginResponse>, Status> {
         let host = request.extensions().get::<ClientAddress>().map(|address| address.0.ip());
         let pb::LoginRequest { mechanism, first, last } = request.into_inner();
         let request = ScramRequest { mechanism, client_first: first, client_final: non_empty(last), host, server_first: None };
-        let reply = self.api.scram_login(request).await?;
+        let reply = self.api.access.scram_login(request).await?;
         let (message, session, until_ms) = (reply.message, reply.session, reply.expires_ms);
         Ok(Response::new(pb::LoginResponse { message, session, until_ms }))
     }

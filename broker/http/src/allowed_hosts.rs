@@ -33,7 +33,7 @@ impl AllowedHosts {
         let is_allowed = !may_be_plain_http_browser(headers)
             || is_private(&name)
             || self.configured.iter().any(|configured| matches_pattern(configured, &name))
-            || self.api.is_advertised(&name);
+            || self.api.routing.is_advertised(&name);
         if is_allowed {
             return Ok(());
         }

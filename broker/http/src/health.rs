@@ -63,7 +63,11 @@ async fn metrics(api: Api, request: HttpRequest) -> HttpResponse {
     let authorized = match request.authenticate(&api).await {
         Ok(principal) => {
             let context = RequestContext::anonymous("http", Instant::now() + ROUTE_TIMEOUT);
-            api.authorize_metrics(&RequestContext { principal, host: Some(request.client_ip()), ..context })
+            api.access.authorize_metrics(&RequestContext {
+                principal,
+                host: Some(request.client_ip()),
+                ..context
+            })
         }
         Err(error) => Err(error),
     };

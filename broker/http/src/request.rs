@@ -102,7 +102,7 @@ impl HttpRequest {
             listener: "http",
             connection: Some(admission.connection()),
         };
-        match api.authenticate(credentials).await {
+        match api.access.authenticate(credentials).await {
             // The browser's session is no longer valid. Continue as anonymous so that the user can log in
             // again.
             Err(error)

@@ -45,7 +45,7 @@ pub fn frontend(config: &HttpConfig, limits: &LimitsConfig) -> Frontend {
         let routes = [health::routes(api), rest::routes(api, max_body_bytes), console::routes()];
         let routes = routes.into_iter().flatten().collect();
         let (hosts, allow_cleartext_passwords) =
-            (Some(AllowedHosts::new(&hosts, api)), api.allows_cleartext_passwords());
+            (Some(AllowedHosts::new(&hosts, api)), api.access.allows_cleartext_passwords());
         Ok(Arc::new(HttpServer(Arc::new(Router { routes, hosts, allow_cleartext_passwords }))))
     })
     .advertise(&config.advertise)

@@ -90,7 +90,7 @@ impl LeaderRedirects {
     /// Returns the endpoints of the recorded leaders, which saves the client a `Metadata` request.
     pub(crate) fn endpoints(&self, call: &ApiCall) -> Vec<BrokerEndpoint> {
         let Some(topic) = self.0.values().next() else { return Vec::new() };
-        let map = call.api.metadata(&call.context, std::slice::from_ref(topic));
+        let map = call.api.records.metadata(&call.context, std::slice::from_ref(topic));
         let all_endpoints = map.map(|map| broker_endpoints(&map, call.session.listener)).unwrap_or_default();
         all_endpoints.into_iter().filter(|node| self.0.contains_key(&node.node_id)).collect()
     }

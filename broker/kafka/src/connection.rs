@@ -44,7 +44,7 @@ type InFlightRequest = BoxFuture<'static, (ResponseAction, RequestGuard)>;
 /// Serves a client until it disconnects. On shutdown, completes the in-flight requests and then returns.
 pub(crate) async fn serve(api: Api, settings: Arc<ListenerSettings>, client: AcceptedClient) {
     let AcceptedClient { stream, peer_addr, admission, tasks, tls_info, listener } = client;
-    if let Err(error) = api.check_joined() {
+    if let Err(error) = api.access.check_joined() {
         // The client treats this like any connection failure and tries its next known broker.
         tracing::debug!(from = %peer_addr, %error, "rejected Kafka connection: the broker has not joined the cluster");
         return;
@@ -149,7 +149,7 @@ impl KafkaConnection {
     }
 
     fn needs_authentication(&self) -> bool {
-        self.api.is_security_enabled() && self.session.principal() == Principal::Anonymous
+        self.api.access.is_security_enabled() && self.session.principal() == Principal::Anonymous
     }
 
     /// Starts processing a request and polls it once. By the time this returns, a produce request has fixed
@@ -171,7 +171,7 @@ impl KafkaConnection {
             context: self.request_context(&header),
         };
         let (api, context, key) = (self.api.clone(), call.context.clone(), header.key);
-        if !apis::is_allowed_unauthenticated(key) && api.check_credentials(&context).is_err() {
+        if !apis::is_allowed_unauthenticated(key) && api.access.check_credentials(&context).is_err() {
             // Queued like a response, so that the writes in flight are acknowledged first.
             return Ok(ready((close_ended_session(), guard)).boxed());
         }
@@ -183,7 +183,7 @@ impl KafkaConnection {
                 Some(response) => response,
                 None => future.await,
             };
-            if !apis::responds_after_session_ends(key) && api.check_credentials(&context).is_err() {
+            if !apis::responds_after_session_ends(key) && api.access.check_credentials(&context).is_err() {
                 return (close_ended_session(), guard);
             }
             let throttle_delay = context
@@ -195,7 +195,7 @@ impl KafkaConnection {
                 // as fatal.
                 tokio::select! {
                     () = tokio::time::sleep(throttle_delay) => {}
-                    () = api.stopping() => {}
+                    () = api.access.stopping() => {}
                 }
             }
             (response, guard)

@@ -33,10 +33,12 @@ pub(crate) async fn produce_with_retry(
     }
     let attempt = async {
         if !transactional_partitions(&request).is_empty() {
-            call.api.authorize_transactional_id(context, transaction.as_ref().map(|(id, _)| id.as_str()))?;
+            call.api
+                .records
+                .authorize_transactional_id(context, transaction.as_ref().map(|(id, _)| id.as_str()))?;
         }
         add_to_txn(call, context, transaction.and_then(|(id, add)| add.then_some(id)), &to_add).await?;
-        call.api.produce(context, request.clone()).await
+        call.api.writes.produce(context, request.clone()).await
     };
     let mut outcomes = match attempt.await {
         Ok(outcomes) => outcomes,
@@ -81,7 +83,7 @@ pub(crate) async fn produce_with_retry(
         }
         let (retry_indexes, items): (Vec<usize>, Vec<ProduceItem>) = retries.into_iter().unzip();
         let retry_request = ProduceRequest { acks: request.acks, items, idempotency_key: None };
-        let retried = match call.api.produce(context, retry_request).await {
+        let retried = match call.api.writes.produce(context, retry_request).await {
             Ok(retried) => retried,
             Err(error) => {
                 let remaining =
@@ -113,7 +115,8 @@ async fn add_to_txn(
 ) -> Result<(), ApiError> {
     let (Some(id), Some((_, producer))) = (id, to_add.first()) else { return Ok(()) };
     let partitions = to_add.iter().map(|(partition, _)| partition.clone()).collect();
-    let rejected = call.api.add_partitions_to_transaction(context, (id, *producer), partitions).await?;
+    let rejected =
+        call.api.groups.add_partitions_to_transaction(context, (id, *producer), partitions).await?;
     rejected.into_iter().next().map_or(Ok(()), |rejected| Err(rejected.error))
 }
 
@@ -121,7 +124,7 @@ async fn add_to_txn(
 /// with its producer.
 fn partitions_to_add(call: &ApiCall, request: &ProduceRequest) -> Vec<(TopicPartition, ProducerIdentity)> {
     let mut partitions = transactional_partitions(request);
-    partitions.retain(|(partition, producer)| !call.api.is_open_in_partition(partition, *producer));
+    partitions.retain(|(partition, producer)| !call.api.groups.is_open_in_partition(partition, *producer));
     partitions
 }
 
@@ -149,7 +152,7 @@ async fn adopt_producer(
         let message = "an earlier batch from this producer was rejected and must be retried first";
         return Err(ApiError::new(ErrorCode::NotReady, message));
     }
-    call.api.adopt_producer(context, partition, stamp).await
+    call.api.records.adopt_producer(context, partition, stamp).await
 }
 
 /// Returns the partitions for which the request has transactional batches, each with its producer.

@@ -76,7 +76,7 @@ impl Session {
             listener: self.listener,
             connection: Some(&self.connection),
         };
-        let principal = api.authenticate(credentials).await?;
+        let principal = api.access.authenticate(credentials).await?;
         self.state().principal = principal.clone();
         Ok(principal)
     }

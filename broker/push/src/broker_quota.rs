@@ -32,7 +32,7 @@ impl BrokerQuota {
         let topic_names: Vec<String> =
             if topics.patterns.is_empty() { topics.topics.iter().cloned().collect() } else { Vec::new() };
         let context = RequestContext::internal("push", Instant::now() + METADATA_TIMEOUT);
-        let metadata = api.metadata(&context, &topic_names);
+        let metadata = api.records.metadata(&context, &topic_names);
         let subscribed =
             metadata.iter().flat_map(|metadata| &metadata.topics).filter(|topic| topics.covers(&topic.name));
         let partitions =

@@ -95,7 +95,7 @@ impl Delivery {
     /// [`EndpointTracker::start_request`].
     pub(crate) async fn deliver(self: Arc<Self>, records: Vec<LeasedRecord>) -> Vec<Settlement> {
         let (context, sent_at) = (&self.context, Instant::now());
-        let spans = context.api.spans();
+        let spans = context.api.access.spans();
         let start_span = |leased: &LeasedRecord| {
             let span = spans.begin(|| trace_from_headers(&leased.record.headers))?;
             Some((
@@ -146,13 +146,13 @@ impl Delivery {
     /// Checks whether the endpoint accepts connections, and records the result.
     pub(crate) async fn probe(self: Arc<Self>) {
         if let Some(fault) = self.destination.probe().await {
-            self.endpoint.record_probe(fault, Instant::now(), self.context.api.now_ms());
+            self.endpoint.record_probe(fault, Instant::now(), self.context.api.access.now_ms());
         }
     }
 
     async fn pause_queue(&self) {
         let reason = "the endpoint answered 410 Gone: it wants no more records".to_owned();
-        match self.context.api.pause_push_queue(&self.queue, reason).await {
+        match self.context.api.queues.pause_push_queue(&self.queue, reason).await {
             Ok(()) => {
                 tracing::info!(queue = %self.queue.name, "paused queue because its endpoint returned 410 Gone")
             }

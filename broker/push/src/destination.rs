@@ -46,7 +46,7 @@ impl Destination {
         records: &[LeasedRecord],
         trace_parent: Option<TraceParent>,
     ) -> (WebhookAttempt, DeliveryResult, Option<Vec<DeliveryResult>>) {
-        let (now_ms, start) = (api.now_ms(), Instant::now());
+        let (now_ms, start) = (api.access.now_ms(), Instant::now());
         let topic = match self {
             Self::Endpoint(sender) => {
                 let (attempt, result) = sender.send(records, trace_parent, now_ms).await;
@@ -56,7 +56,7 @@ impl Destination {
         };
         let timeout = queue.settings.push.as_ref().map_or(0, |push| push.timeout_ms);
         let deadline = start + Duration::from_millis(u64::from(timeout));
-        let results = api.copy_to_topic(queue, topic, records, deadline).await;
+        let results = api.queues.copy_to_topic(queue, topic, records, deadline).await;
         let failed =
             results.iter().zip(records).find_map(|(result, record)| Some((result.as_ref().err()?, record)));
         let reported_record = failed.map(|(_, record)| record).or(records.first());

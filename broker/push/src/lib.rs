@@ -104,7 +104,7 @@ impl PushService {
             metrics: metrics.clone(),
             endpoints: Mutex::default(),
         });
-        api.set_pusher(endpoints.clone());
+        api.queues.set_pusher(endpoints.clone());
         let context = PushContext {
             api,
             broker_id: broker,

@@ -97,7 +97,7 @@ impl Pusher for EndpointRegistry {
 /// queue no longer qualifies, its worker finishes its in-flight requests and exits.
 pub(crate) async fn supervise(registry: Arc<EndpointRegistry>, context: Arc<PushContext>) {
     let stop = context.tasks.token();
-    let mut queues = context.api.watch_push_queues();
+    let mut queues = context.api.queues.watch_push_queues();
     let mut workers: BTreeMap<QueueId, watch::Sender<Arc<Queue>>> = BTreeMap::new();
     loop {
         let push_queues: BTreeMap<QueueId, Arc<Queue>> =

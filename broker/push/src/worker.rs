@@ -190,7 +190,9 @@ impl PushWorker {
         let now = Instant::now();
         if self.probe_at <= now {
             self.schedule_probe(now);
-            if self.context.api.leads_first_partition(&self.queue) && self.context.try_acquire_probe(now) {
+            if self.context.api.queues.leads_first_partition(&self.queue)
+                && self.context.try_acquire_probe(now)
+            {
                 self.probing = Some(delivery.probe().boxed());
                 return None;
             }
@@ -248,7 +250,7 @@ impl PushWorker {
             in_order,
         };
         let (api, queue) = (self.context.api.clone(), self.queue.id);
-        self.receiving = Some(async move { api.receive_local(queue, &request).await }.boxed());
+        self.receiving = Some(async move { api.queues.receive_local(queue, &request).await }.boxed());
         (self.receive_started_at, self.receive_batch_size) = (now, batch);
         None
     }
@@ -355,7 +357,7 @@ impl PushWorker {
         let settling = async move {
             let request_context = RequestContext::internal("push", Instant::now() + SETTLE_TIMEOUT);
             let request = SettleRequest { queue: queue.0.clone(), settlements };
-            let first_error = match api.settle(&request_context, request).await {
+            let first_error = match api.queues.settle(&request_context, request).await {
                 Ok(results) => results.into_iter().find_map(Result::err),
                 Err(error) => Some(error),
             };
@@ -391,7 +393,7 @@ impl PushWorker {
         match Destination::from_queue(&queue, &context.egress, &context.tasks) {
             Ok(destination) => Some(Arc::new(Delivery { context, queue, endpoint, destination })),
             Err(error) => {
-                let time_ms = context.api.now_ms();
+                let time_ms = context.api.access.now_ms();
                 endpoint.record_attempt(WebhookAttempt { time_ms, error, ..WebhookAttempt::default() });
                 None
             }

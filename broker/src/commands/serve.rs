@@ -170,7 +170,7 @@ async fn wait_for_stop_signal(node: &Node, signals: &mut StopSignals, delay: Dur
             ?delay,
             "reporting not ready before shutdown; send the signal again to skip the delay"
         );
-        node.api().mark_not_ready();
+        node.api().access.mark_not_ready();
         let _ = timeout(delay, signals.next()).await;
     }
     signal_name

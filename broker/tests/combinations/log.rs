@@ -202,7 +202,7 @@ impl<'a> TestLog<'a> {
                 self.configure(json!({ "retention_ms": "7d" })).await;
             }
             Step::DeleteBefore(offset) => {
-                api.delete_records(&context(), self.partition(), Some(Offset(offset))).await.unwrap();
+                api.records.delete_records(&context(), self.partition(), Some(Offset(offset))).await.unwrap();
                 self.wait_for_log_start(offset).await;
             }
         }
@@ -230,10 +230,13 @@ impl<'a> TestLog<'a> {
             current_producer: None,
             timeout_ms: 600_000,
         };
-        let producer = api.init_transactional_producer(&context(), request).await.unwrap();
+        let producer = api.groups.init_transactional_producer(&context(), request).await.unwrap();
         let transaction = (self.topic.clone(), producer);
-        let rejected =
-            api.add_partitions_to_transaction(&context(), transaction, vec![self.partition()]).await.unwrap();
+        let rejected = api
+            .groups
+            .add_partitions_to_transaction(&context(), transaction, vec![self.partition()])
+            .await
+            .unwrap();
         assert!(rejected.is_empty(), "{rejected:?}");
         self.open_transaction = Some((producer, self.end));
         self.append(keys, true, Some(producer)).await
@@ -243,7 +246,10 @@ impl<'a> TestLog<'a> {
     async fn end_transaction(&mut self, outcome: TransactionOutcome) {
         let Some((producer, _)) = self.open_transaction.take() else { return };
         let api = self.broker.node.api();
-        api.end_transaction(&context(), (self.topic.clone(), producer), (outcome, false)).await.unwrap();
+        api.groups
+            .end_transaction(&context(), (self.topic.clone(), producer), (outcome, false))
+            .await
+            .unwrap();
         self.end += 1;
         let latest = pb::partition_offset_query::At::Latest(true);
         poll_until(async || self.list_offset(latest).await, |offset| *offset == self.end).await;
@@ -272,7 +278,17 @@ impl<'a> TestLog<'a> {
         let payload = ProducePayload::Batches(batch.into());
         let item = ProduceItem { topic: self.topic.clone(), partition: Some(PartitionIndex(0)), payload };
         let request = ProduceRequest { acks: Acks::All, items: vec![item], idempotency_key: None };
-        self.broker.node.api().produce(&context(), request).await.unwrap().pop().unwrap().result.unwrap();
+        self.broker
+            .node
+            .api()
+            .writes
+            .produce(&context(), request)
+            .await
+            .unwrap()
+            .pop()
+            .unwrap()
+            .result
+            .unwrap();
         written
     }
 }

@@ -53,18 +53,21 @@ impl<'a> Producer<'a> {
             current_producer: None,
             timeout_ms: 600_000,
         };
-        let identity = broker.node.api().init_transactional_producer(&context(), request).await.unwrap();
+        let identity =
+            broker.node.api().groups.init_transactional_producer(&context(), request).await.unwrap();
         Self { broker, id: (id.to_owned(), identity), sequences: BTreeMap::new() }
     }
 
     async fn send(&mut self, topic: &str, value: &str) {
         let (api, identity) = (self.broker.node.api(), self.id.1);
         assert_eq!(
-            api.add_partitions_to_transaction(&context(), self.id.clone(), vec![partition(topic)]).await,
+            api.groups
+                .add_partitions_to_transaction(&context(), self.id.clone(), vec![partition(topic)])
+                .await,
             Ok(vec![])
         );
         let mut builder = RecordBatchBuilder::new(Compression::None);
-        builder.push(api.now_ms(), Some(value.as_bytes()), Some(value.as_bytes()), &[]);
+        builder.push(api.access.now_ms(), Some(value.as_bytes()), Some(value.as_bytes()), &[]);
         let mut batch = Vec::from(builder.build().unwrap());
         let sequence = self.sequences.entry(topic.to_owned()).or_default();
         set_transaction(&mut batch, identity.id, identity.epoch, *sequence);
@@ -73,7 +76,7 @@ impl<'a> Producer<'a> {
         let items =
             vec![ProduceItem { topic: topic.to_owned(), partition: Some(PartitionIndex(0)), payload }];
         let request = ProduceRequest { acks: Acks::All, items, idempotency_key: None };
-        api.produce(&context(), request).await.unwrap().pop().unwrap().result.unwrap();
+        api.writes.produce(&context(), request).await.unwrap().pop().unwrap().result.unwrap();
     }
 
     /// Adds an offset commit for the topic `in` to the open transaction. The group id is the transactional
@@ -84,13 +87,13 @@ impl<'a> Producer<'a> {
             vec![PartitionCommit { topic_partition, offset, leader_epoch: None, metadata: String::new() }];
         let request = KafkaCommitRequest { group: self.id.0.clone(), identity: None, offsets };
         let rejected =
-            self.broker.node.api().commit_in_transaction(&context(), self.id.clone(), request).await;
+            self.broker.node.api().groups.commit_in_transaction(&context(), self.id.clone(), request).await;
         assert_eq!(rejected, Ok(vec![]));
     }
 
     async fn end(&self, outcome: TransactionOutcome) {
         let api = self.broker.node.api();
-        api.end_transaction(&context(), self.id.clone(), (outcome, false)).await.unwrap();
+        api.groups.end_transaction(&context(), self.id.clone(), (outcome, false)).await.unwrap();
     }
 }
 
@@ -209,15 +212,15 @@ impl BackupFixture {
             partitions: vec![partition(topic)],
             ..Default::default()
         };
-        let mut offsets = self.broker.node.api().fetch_offsets(&context(), request).await.unwrap();
+        let mut offsets = self.broker.node.api().groups.fetch_offsets(&context(), request).await.unwrap();
         offsets.remove(0).result.unwrap().map(|committed| committed.offset.0)
     }
 
     /// Returns a timestamp that is later than all previous writes and earlier than all subsequent ones.
     async fn time_boundary(&self) -> i64 {
         let api = self.broker.node.api();
-        let boundary_ms = api.now_ms() + 2;
-        while api.now_ms() <= boundary_ms + 1 {
+        let boundary_ms = api.access.now_ms() + 2;
+        while api.access.now_ms() <= boundary_ms + 1 {
             sleep(Duration::from_millis(1)).await;
         }
         boundary_ms
@@ -438,7 +441,7 @@ async fn restore_reproduces_topic_and_trial_restore_leaves_groups_unchanged() {
     broker.topic("bills", 1).await;
     assert!(run(&broker, "produce bills", "0\n1\n2\n3\n4\n5\n").await.status.success());
     run_ok(&broker, "consume bills --group billing").await;
-    broker.node.api().delete_records(&context(), partition("bills"), Some(Offset(4))).await.unwrap();
+    broker.node.api().records.delete_records(&context(), partition("bills"), Some(Offset(4))).await.unwrap();
     let original = [(4, "4".to_owned()), (5, "5".to_owned())];
     assert_eq!(records(&broker, "bills").await, original);
 

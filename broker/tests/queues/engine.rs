@@ -31,7 +31,8 @@ fn record(key: &str, value: &str) -> PlainRecord {
 async fn produce(api: &Api, topic: &str, records: Vec<PlainRecord>) -> Vec<String> {
     let payload = ProducePayload::Records(records);
     let items = vec![ProduceItem { topic: topic.to_owned(), partition: None, payload }];
-    let outcomes = api.produce(&context(), ProduceRequest { acks: Acks::All, items, idempotency_key: None });
+    let outcomes =
+        api.writes.produce(&context(), ProduceRequest { acks: Acks::All, items, idempotency_key: None });
     let outcomes = outcomes.await.unwrap();
     outcomes.iter().for_each(|outcome| assert!(outcome.result.is_ok(), "{:?}", outcome.result));
     outcomes.into_iter().flat_map(|outcome| outcome.delayed_ids).collect()
@@ -39,7 +40,7 @@ async fn produce(api: &Api, topic: &str, records: Vec<PlainRecord>) -> Vec<Strin
 
 async fn create(api: &Api, name: &str, settings: QueueUpdate) -> Result<(), ApiError> {
     let request = PutQueueRequest { name: name.to_owned(), update: settings, dry_run: false };
-    api.create_queue(&context(), request).await.map(drop)
+    api.queues.create_queue(&context(), request).await.map(drop)
 }
 
 fn for_topic(topic: &str) -> QueueUpdate {
@@ -47,7 +48,7 @@ fn for_topic(topic: &str) -> QueueUpdate {
 }
 
 async fn receive(api: &Api, queue: &str, max_records: usize, wait: Duration) -> Vec<LeasedRecord> {
-    api.receive(&context(), receive_request(queue, max_records, wait)).await.unwrap()
+    api.queues.receive(&context(), receive_request(queue, max_records, wait)).await.unwrap()
 }
 
 fn receive_request(queue: &str, max_records: usize, wait: Duration) -> ReceiveRequest {
@@ -63,7 +64,7 @@ async fn settle(
 ) -> Result<(), ApiError> {
     let settlements = vec![Settlement { lease: leased.lease.clone(), outcome }];
     let request = SettleRequest { queue: queue.to_owned(), settlements };
-    api.settle(&context(), request).await.unwrap().pop().unwrap()
+    api.queues.settle(&context(), request).await.unwrap().pop().unwrap()
 }
 
 fn value(leased: &LeasedRecord) -> String {
@@ -108,14 +109,14 @@ async fn record_is_leased_to_one_worker_and_redelivered_until_acknowledged() {
     settle(api, "billing", &redelivered[0], SettleOutcome::Done)
         .await
         .expect("a repeated ack should succeed");
-    let described = api.describe_queue(&context(), "billing".to_owned()).await.unwrap();
+    let described = api.queues.describe_queue(&context(), "billing".to_owned()).await.unwrap();
     let open: u64 =
         described.partitions.iter().map(|partition| partition.result.as_ref().unwrap().backlog).sum();
     assert_eq!((described.partitions.len(), open), (3, 0));
 
     let to = ResetTarget::Earliest;
     let seek = SeekQueueRequest { name: "billing".into(), topic: String::new(), to, dry_run: false };
-    let results = api.seek_queue(&context(), seek).await.unwrap();
+    let results = api.queues.seek_queue(&context(), seek).await.unwrap();
     assert!(
         results.iter().all(|partition| partition.result.as_ref().is_ok_and(|moved| moved.after.0 == 0)),
         "{results:?}"
@@ -137,9 +138,9 @@ async fn queue_resumes_at_its_position_after_topic_is_undeleted() {
     }
     let delete = || DeleteTopicRequest { name: "orders".into(), dry_run: false };
     let undelete = || UndeleteTopicRequest { name: "orders".into(), ..Default::default() };
-    api.delete_topic(&context(), delete()).await.unwrap();
+    api.records.delete_topic(&context(), delete()).await.unwrap();
     assert!(receive(api, "billing", 100, Duration::ZERO).await.is_empty());
-    let original_id = api.undelete_topic(&context(), undelete()).await.unwrap().id;
+    let original_id = api.records.undelete_topic(&context(), undelete()).await.unwrap().id;
     produce(api, "orders", vec![record("k", "5")]).await;
     let redelivered = receive_all(api, "billing", 4).await;
     assert!(
@@ -161,13 +162,13 @@ async fn queue_resumes_at_its_position_after_topic_is_undeleted() {
     }
 
     // A different topic temporarily uses the same name.
-    api.delete_topic(&context(), delete()).await.unwrap();
+    api.records.delete_topic(&context(), delete()).await.unwrap();
     broker.topic("orders", 1).await;
     produce(api, "orders", vec![record("k", "new")]).await;
     assert_eq!(value(&receive_all(api, "billing", 1).await[0]), "new");
-    api.delete_topic(&context(), delete()).await.unwrap();
+    api.records.delete_topic(&context(), delete()).await.unwrap();
     let by_id = UndeleteTopicRequest { id: original_id, ..undelete() };
-    assert_eq!(api.undelete_topic(&context(), by_id).await.unwrap().id, original_id);
+    assert_eq!(api.records.undelete_topic(&context(), by_id).await.unwrap().id, original_id);
     let remaining = receive_all(api, "billing", 1).await;
     assert_eq!(remaining.iter().map(value).collect::<Vec<_>>(), [value(&redelivered[0])]);
     assert!(receive(api, "billing", 100, Duration::ZERO).await.is_empty());
@@ -196,7 +197,7 @@ async fn keyed_queue_orders_records_per_key_without_blocking_other_keys() {
         .await
         .unwrap();
     let request = ReceiveRequest { in_order: true, ..receive_request("shipping", 10, TEST_TIMEOUT) };
-    let batch = api.receive(&context(), request).await.unwrap();
+    let batch = api.queues.receive(&context(), request).await.unwrap();
     assert_eq!(batch.iter().map(value).collect::<Vec<_>>(), ["a1", "a2", "b1"]);
     let mut settlements: Vec<Settlement> = batch
         .iter()
@@ -206,11 +207,11 @@ async fn keyed_queue_orders_records_per_key_without_blocking_other_keys() {
     // The outcome of a1 also applies to a2, regardless of their order in the request.
     settlements.rotate_left(1);
     let request = SettleRequest { queue: "shipping".into(), settlements };
-    let results = api.settle(&context(), request).await.unwrap();
+    let results = api.queues.settle(&context(), request).await.unwrap();
     let codes: Vec<_> = results.into_iter().map(|result| result.err().map(|error| error.code)).collect();
     assert_eq!(codes, [Some(ErrorCode::LeaseLost), None, None]);
     let retry = ReceiveRequest { in_order: true, ..receive_request("shipping", 10, TEST_TIMEOUT) };
-    let redelivered = api.receive(&context(), retry).await.unwrap();
+    let redelivered = api.queues.receive(&context(), retry).await.unwrap();
     assert_eq!(redelivered.iter().map(value).collect::<Vec<_>>(), ["a1", "a2"]);
 
     // Records of other keys are interleaved in the log. No record is skipped when all of them are
@@ -219,7 +220,7 @@ async fn keyed_queue_orders_records_per_key_without_blocking_other_keys() {
     produce(api, "orders", mixed.map(|(key, text)| record(key, text)).into()).await;
     for _ in 0..2 {
         let request = ReceiveRequest { in_order: true, ..receive_request("shipping", 10, TEST_TIMEOUT) };
-        let batch = api.receive(&context(), request).await.unwrap();
+        let batch = api.queues.receive(&context(), request).await.unwrap();
         assert_eq!(batch.iter().map(value).collect::<Vec<_>>(), ["c1", "c2", "c3", "d1"]);
         let settlements = batch
             .iter()
@@ -229,7 +230,7 @@ async fn keyed_queue_orders_records_per_key_without_blocking_other_keys() {
             })
             .collect();
         let request = SettleRequest { queue: "shipping".into(), settlements };
-        let results = api.settle(&context(), request).await.unwrap();
+        let results = api.queues.settle(&context(), request).await.unwrap();
         assert!(results.iter().all(Result::is_ok), "{results:?}");
     }
     broker.stop().await;
@@ -247,7 +248,7 @@ async fn record_age_uses_append_time_and_deleted_records_are_not_delivered() {
     let dead_letters = Some("orders.dlq".to_owned());
     create(api, "billing", QueueUpdate { ttl, dead_letters, ..for_topic("orders") }).await.unwrap();
     let backdated =
-        |value: &str| PlainRecord { timestamp_ms: api.now_ms() - 7_200_000, ..record("k", value) };
+        |value: &str| PlainRecord { timestamp_ms: api.access.now_ms() - 7_200_000, ..record("k", value) };
     produce(
         api,
         "orders",
@@ -259,7 +260,7 @@ async fn record_age_uses_append_time_and_deleted_records_are_not_delivered() {
     )
     .await;
     let received = receive_all(api, "billing", 3).await;
-    let described = api.describe_queue(&context(), "billing".to_owned()).await.unwrap();
+    let described = api.queues.describe_queue(&context(), "billing".to_owned()).await.unwrap();
     let age_ms = described.partitions[0].result.as_ref().unwrap().oldest_ms;
     assert!(age_ms < 3_600_000, "{age_ms}");
 
@@ -287,7 +288,7 @@ async fn record_age_uses_append_time_and_deleted_records_are_not_delivered() {
     settle(api, "billing", &received[0], SettleOutcome::Release(Duration::ZERO)).await.unwrap();
     settle(api, "billing", &received[1], SettleOutcome::Release(Duration::ZERO)).await.unwrap();
     let partition = TopicPartition { topic: "orders".into(), partition: PartitionIndex(0) };
-    api.delete_records(&context(), partition, Some(Offset(1))).await.unwrap();
+    api.records.delete_records(&context(), partition, Some(Offset(1))).await.unwrap();
     assert_eq!(receive_all(api, "billing", 1).await.iter().map(value).collect::<Vec<_>>(), ["1"]);
     broker.stop().await;
 }
@@ -321,7 +322,7 @@ async fn record_is_dead_lettered_once_after_max_attempts_and_can_be_redriven() {
     }
     let query = DeadLetterQuery { topic: "orders.dlq".into(), ..DeadLetterQuery::default() };
     let letters = loop {
-        let letters = api.dead_letters(&context(), query.clone()).await.unwrap().letters;
+        let letters = api.queues.dead_letters(&context(), query.clone()).await.unwrap().letters;
         if !letters.is_empty() {
             break letters;
         }
@@ -336,12 +337,12 @@ async fn record_is_dead_lettered_once_after_max_attempts_and_can_be_redriven() {
         redrive: true,
         ..SettleDeadLettersRequest::default()
     };
-    assert_eq!(api.settle_dead_letters(&context(), redrive).await.unwrap(), 1);
-    assert!(api.dead_letters(&context(), query).await.unwrap().letters.is_empty());
-    let described = api.describe_queue(&context(), "billing".to_owned()).await.unwrap();
+    assert_eq!(api.queues.settle_dead_letters(&context(), redrive).await.unwrap(), 1);
+    assert!(api.queues.dead_letters(&context(), query).await.unwrap().letters.is_empty());
+    let described = api.queues.describe_queue(&context(), "billing".to_owned()).await.unwrap();
     assert_eq!(described.dead_letter_count, 0, "the dead letter was redriven");
     let partition = TopicPartition { topic: "orders".into(), partition: PartitionIndex(0) };
-    let traced = api.trace_record(&context(), partition, Offset(0)).await.unwrap();
+    let traced = api.queues.trace_record(&context(), partition, Offset(0)).await.unwrap();
     let steps: Vec<&str> = traced.steps.iter().skip(1).map(|step| step.description.as_str()).collect();
     let expected = ["given up (attempts); its dead letter is orders.dlq/0@0", "sent again as orders/0@2"];
     assert_eq!(steps, expected, "{traced:?}");
@@ -368,23 +369,23 @@ async fn delayed_record_is_delivered_when_due_and_can_be_cancelled() {
     let pending = PlainRecord { delay: Duration::from_secs(1), ..record("k", "back") };
     produce(api, "gone", vec![pending]).await;
     let delete = DeleteTopicRequest { name: "gone".into(), dry_run: false };
-    api.delete_topic(&context(), delete).await.unwrap();
+    api.records.delete_topic(&context(), delete).await.unwrap();
     assert_eq!(value(&receive_all(api, "billing", 1).await[0]), "now");
     let query = ScheduledQuery { topic: "orders".to_owned(), ..ScheduledQuery::default() };
-    let scheduled = api.list_scheduled(&context(), query).await.unwrap();
+    let scheduled = api.queues.list_scheduled(&context(), query).await.unwrap();
     assert_eq!(
         scheduled.records.iter().map(|record| &record.id).collect::<Vec<_>>(),
         ids.iter().collect::<Vec<_>>()
     );
-    api.cancel_scheduled(&context(), ids[1].clone()).await.unwrap();
-    let error = api.cancel_scheduled(&context(), ids[1].clone()).await.unwrap_err();
+    api.queues.cancel_scheduled(&context(), ids[1].clone()).await.unwrap();
+    let error = api.queues.cancel_scheduled(&context(), ids[1].clone()).await.unwrap_err();
     assert_eq!(error.code, ErrorCode::UnknownSchedule);
     let delivered = receive_all(api, "billing", 1).await;
     assert_eq!((value(&delivered[0]).as_str(), delivered[0].record.offset), ("late", Offset(1)));
     assert!(start.elapsed() >= delay, "delivered too early, after {:?}", start.elapsed());
     let request =
         UndeleteTopicRequest { name: "gone".into(), new_name: Some("again".into()), ..Default::default() };
-    api.undelete_topic(&context(), request).await.unwrap();
+    api.records.undelete_topic(&context(), request).await.unwrap();
     create(api, "second", for_topic("again")).await.unwrap();
     assert_eq!(
         value(&receive_all(api, "second", 1).await[0]),
@@ -392,7 +393,7 @@ async fn delayed_record_is_delivered_when_due_and_can_be_cancelled() {
         "the record should be delivered after the undelete"
     );
     let partition = TopicPartition { topic: "orders".into(), partition: PartitionIndex(0) };
-    let traced = api.trace_record(&context(), partition, Offset(1)).await.unwrap();
+    let traced = api.queues.trace_record(&context(), partition, Offset(1)).await.unwrap();
     assert!(
         traced.steps.iter().any(|step| step.group == "billing" && step.description.contains("with a worker")),
         "{traced:?}"
@@ -418,12 +419,12 @@ async fn delayed_record_is_listed_among_many_of_another_topic() {
     let ids = produce(api, "one", vec![delayed(2, "wanted".into())]).await;
     let start = Instant::now();
     let query = |topic: &str, limit| ScheduledQuery { topic: topic.into(), limit, after: String::new() };
-    let page = api.list_scheduled(&context(), query("one", 0)).await.unwrap();
+    let page = api.queues.list_scheduled(&context(), query("one", 0)).await.unwrap();
     assert_eq!(page.records.iter().map(|record| &record.id).collect::<Vec<_>>(), [&ids[0]]);
     assert_eq!((page.waiting, page.next.as_str()), (20_001, ""), "after {:?}", start.elapsed());
-    let mut first = api.list_scheduled(&context(), query("", 3)).await.unwrap();
+    let mut first = api.queues.list_scheduled(&context(), query("", 3)).await.unwrap();
     let next = ScheduledQuery { after: std::mem::take(&mut first.next), ..query("many", 2) };
-    let second = api.list_scheduled(&context(), next).await.unwrap();
+    let second = api.queues.list_scheduled(&context(), next).await.unwrap();
     let values: Vec<_> =
         first.records.iter().chain(&second.records).map(|record| record.record.value.clone()).collect();
     assert_eq!(values, ["0", "1", "2", "3", "4"].map(|value| Some(value.into())));
@@ -440,11 +441,14 @@ async fn rejected_queued_record_is_counted_once() {
     let write = || {
         let payload = ProducePayload::Records(vec![record("k", "v")]);
         let items = vec![ProduceItem { topic: "orders".to_owned(), partition: None, payload }];
-        api.produce(&forwarding, ProduceRequest { acks: Acks::All, items, idempotency_key: None })
+        api.writes.produce(&forwarding, ProduceRequest { acks: Acks::All, items, idempotency_key: None })
     };
     let (mut first, mut second) = (write(), write());
     assert!(futures::poll!(&mut first).is_pending() && futures::poll!(&mut second).is_pending());
-    api.delete_topic(&context(), DeleteTopicRequest { name: "orders".into(), dry_run: false }).await.unwrap();
+    api.records
+        .delete_topic(&context(), DeleteTopicRequest { name: "orders".into(), dry_run: false })
+        .await
+        .unwrap();
     drop(first);
     assert_eq!(second.await.unwrap()[0].result.as_ref().unwrap_err().code, ErrorCode::UnknownTopic);
     let (_, metrics) = broker.get("/metrics").await;
@@ -462,7 +466,7 @@ async fn single_records_behind_a_write_in_flight_share_one_batch() {
     let write = |_| {
         let payload = ProducePayload::Records(vec![record("k", "v")]);
         let items = vec![ProduceItem { topic: "orders".to_owned(), partition: None, payload }];
-        api.produce(&forwarding, ProduceRequest { acks: Acks::All, items, idempotency_key: None })
+        api.writes.produce(&forwarding, ProduceRequest { acks: Acks::All, items, idempotency_key: None })
     };
     let mut writes: Vec<_> = (0..20).map(write).collect();
     for write in &mut writes {

@@ -103,7 +103,7 @@ async fn routed_records_are_marked_as_internal() {
     let context = api::RequestContext::anonymous("test", tokio::time::Instant::now() + TEST_TIMEOUT);
     let partition =
         wire::ids::TopicPartition { topic: "dst".to_owned(), partition: wire::ids::PartitionIndex(0) };
-    let producers = broker.node.api().describe_producers(&context, &partition).unwrap();
+    let producers = broker.node.api().records.describe_producers(&context, &partition).unwrap();
     let is_internal = |epoch: u16| epoch == wire::record::ProducerStamp::INTERNAL_KEY_EPOCH;
     assert_eq!(
         (producers.len(), producers.iter().filter(|producer| is_internal(producer.epoch)).count()),
@@ -157,7 +157,7 @@ async fn retry_keeps_batch_split_of_older_broker() {
         }
         let request = ProduceRequest { acks: Acks::All, items, idempotency_key: Some(topic.to_owned()) };
         let context = RequestContext::anonymous("test", Instant::now() + TEST_TIMEOUT);
-        broker.node.api().produce(&context, request).await.unwrap();
+        broker.node.api().writes.produce(&context, request).await.unwrap();
 
         let headers = format!("content-type: application/json\r\nidempotency-key: {topic}\r\n");
         let batch = json!({"topic": topic, "messages": messages}).to_string();

@@ -140,7 +140,7 @@ async fn create(
     settings: QueueUpdate,
 ) -> Result<QueueDescription, ApiError> {
     let request = PutQueueRequest { name: name.to_owned(), update: settings, dry_run: false };
-    broker.node.api().create_queue(&context(), request).await
+    broker.node.api().queues.create_queue(&context(), request).await
 }
 
 pub fn push_to(url: &str) -> PushUpdate {
@@ -156,7 +156,7 @@ async fn produce(broker: &TestBroker, values: impl Iterator<Item = String>) {
     let payload = ProducePayload::Records(values.map(record).collect());
     let items = vec![ProduceItem { topic: "orders".to_owned(), partition: None, payload }];
     let request = ProduceRequest { acks: Acks::All, items, idempotency_key: None };
-    for outcome in broker.node.api().produce(&context(), request).await.unwrap() {
+    for outcome in broker.node.api().writes.produce(&context(), request).await.unwrap() {
         outcome.result.unwrap();
     }
 }
@@ -169,7 +169,7 @@ async fn wait_for(
 ) -> QueueDescription {
     let deadline = Instant::now() + TEST_TIMEOUT;
     loop {
-        let description = broker.node.api().describe_queue(&context(), name.to_owned()).await.unwrap();
+        let description = broker.node.api().queues.describe_queue(&context(), name.to_owned()).await.unwrap();
         if condition(&description) {
             return description;
         }
@@ -414,7 +414,7 @@ async fn test_endpoint_sends_test_request() {
     let broker = start().await;
     let mut endpoint = Endpoint::start(|_| "418 I'm a teapot").await;
     subscribe(&broker, "billing", push_to(&endpoint.url)).await.unwrap();
-    let attempt = broker.node.api().test_endpoint(&context(), "billing".to_owned()).await.unwrap();
+    let attempt = broker.node.api().queues.test_endpoint(&context(), "billing".to_owned()).await.unwrap();
     assert_eq!((attempt.status, attempt.error.contains("418")), (418, true), "{attempt:?}");
     let request = endpoint.next().await;
     assert_eq!(

@@ -143,7 +143,7 @@ async fn invalid_records_do_not_stop_a_route() {
     assert!(run(&broker, "produce src", &"keyless\n".repeat(30)).await.status.success());
     let deadline = Instant::now() + TEST_TIMEOUT;
     loop {
-        let described = broker.node.api().describe_queue(&context(), "r".to_owned()).await.unwrap();
+        let described = broker.node.api().queues.describe_queue(&context(), "r".to_owned()).await.unwrap();
         let endpoint = described.endpoint.unwrap_or_default();
         assert!(!endpoint.is_circuit_open && Instant::now() < deadline, "{endpoint:?}");
         if endpoint.failed >= 60 {
@@ -167,7 +167,7 @@ async fn produce(api: &Api, from: usize, to: usize) {
     let request = ProduceRequest { acks: Acks::All, items, idempotency_key: None };
     // With cluster-wide routing, the request waits for a leader.
     let context = RequestContext { routing_scope: RoutingScope::Cluster, ..context() };
-    for outcome in api.produce(&context, request).await.unwrap() {
+    for outcome in api.writes.produce(&context, request).await.unwrap() {
         outcome.result.unwrap();
     }
 }
@@ -186,7 +186,7 @@ async fn read(api: &Api, topic: &str, partition: u32) -> Vec<OwnedRecord> {
             isolation: Isolation::Committed,
             filter: None,
         };
-        let Ok(fetched) = api.fetch(&context(), request).await.unwrap().pop().unwrap().result else {
+        let Ok(fetched) = api.records.fetch(&context(), request).await.unwrap().pop().unwrap().result else {
             // The partition has no leader yet.
             return Vec::new();
         };
@@ -229,14 +229,14 @@ async fn route_delivers_exactly_once_in_order_across_crashes() {
     let push = PushUpdate { url, batch, rate, ..PushUpdate::default() };
     let settings = QueueUpdate { topics: vec!["from".into()], push: Some(push), ..QueueUpdate::default() };
     let request = PutQueueRequest { name: "copy".into(), update: settings, dry_run: false };
-    broker.node.api().create_queue(&context(), request).await.unwrap();
+    broker.node.api().queues.create_queue(&context(), request).await.unwrap();
     let count = |values: &BTreeMap<_, Vec<usize>>| values.values().map(Vec::len).sum::<usize>();
     let mut killed_midway = 0;
     for round in 0..5 {
         let api = broker.node.api();
         let deadline = Instant::now() + TEST_TIMEOUT;
         // A new leader accepts records only after it has finished initializing.
-        while let Err(error) = &api.describe_topics(&context(), &["from".into()]).unwrap()[0].result {
+        while let Err(error) = &api.records.describe_topics(&context(), &["from".into()]).unwrap()[0].result {
             assert!(Instant::now() < deadline, "{error}");
         }
         produce(api, round * RECORDS_PER_ROUND, (round + 1) * RECORDS_PER_ROUND).await;

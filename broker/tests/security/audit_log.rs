@@ -37,7 +37,7 @@ async fn read_audit_log(api: &Api) -> Vec<Value> {
         filter: None,
     };
     let fetched = loop {
-        match api.fetch(&broker_context(), request.clone()).await.unwrap().remove(0).result {
+        match api.records.fetch(&broker_context(), request.clone()).await.unwrap().remove(0).result {
             // Retry, because the broker may have only just started.
             Err(error) if error.retriable() => tokio::time::sleep(Duration::from_millis(50)).await,
             fetched => break fetched.unwrap(),
@@ -69,24 +69,27 @@ async fn change_is_audited_with_old_and_new_state_before_response() {
         allow_acl("carol", AclOperation::All, ResourceKind::Topic, "*"),
         allow_acl("carol", AclOperation::All, ResourceKind::Cluster, "*"),
     ];
-    api.alter_acls(&broker_context(), acls, true).await.unwrap();
+    api.access.alter_acls(&broker_context(), acls, true).await.unwrap();
     let carol = context_for(cert_principal("carol"));
     let request = CreateTopicRequest { name: "orders".into(), partitions: 2, ..Default::default() };
-    api.create_topic(&carol, CreateTopicRequest { dry_run: true, ..request.clone() }).await.unwrap();
-    api.create_topic(&carol, request).await.unwrap();
+    api.records.create_topic(&carol, CreateTopicRequest { dry_run: true, ..request.clone() }).await.unwrap();
+    api.records.create_topic(&carol, request).await.unwrap();
     let password = Some(SecretText("planted".into()));
     let request = PutUserRequest { name: "dave".into(), password, roles: vec!["ops".into()], exists: false };
-    api.put_user(&carol, request).await.unwrap();
-    api.delete_topic(&carol, DeleteTopicRequest { name: "orders".into(), dry_run: false }).await.unwrap();
+    api.access.put_user(&carol, request).await.unwrap();
+    api.records
+        .delete_topic(&carol, DeleteTopicRequest { name: "orders".into(), dry_run: false })
+        .await
+        .unwrap();
     for dry_run in [true, false] {
         let request = UndeleteTopicRequest { name: "orders".into(), dry_run, ..Default::default() };
-        api.undelete_topic(&carol, request).await.unwrap();
+        api.records.undelete_topic(&carol, request).await.unwrap();
     }
 
     let labels = [("team".to_owned(), Some("shop".to_owned()))].into();
     let update =
         UpdateTopicRequest { name: "orders".into(), labels, protected: Some(true), ..Default::default() };
-    api.update_topic(&carol, update).await.unwrap();
+    api.records.update_topic(&carol, update).await.unwrap();
 
     let entries = read_audit_log(api).await;
     let actual: Vec<(&str, &str)> = entries
@@ -129,6 +132,7 @@ async fn denials_just_before_shutdown_are_audited() {
         let rejected = broker
             .node
             .api()
+            .records
             .delete_topic(&context_for(cert_principal("mallory")), delete)
             .await
             .unwrap_err();
@@ -169,20 +173,21 @@ async fn repeated_logins_and_denials_are_audited_once_and_log_is_read_only() {
         allow_acl("carol", AclOperation::All, ResourceKind::Topic, "*"),
         allow_acl("dave", AclOperation::All, ResourceKind::Topic, AUDIT),
     ];
-    api.alter_acls(&broker_context(), acls, true).await.unwrap();
+    api.access.alter_acls(&broker_context(), acls, true).await.unwrap();
     let write = || {
         let payload = ProducePayload::Records(vec![PlainRecord::default()]);
         let items = vec![ProduceItem { topic: AUDIT.into(), partition: None, payload }];
         ProduceRequest { acks: Acks::All, items, idempotency_key: None }
     };
     for (caller, code) in [("carol", ErrorCode::Denied), ("dave", ErrorCode::InvalidTopicName)] {
-        let outcome = api.produce(&context_for(cert_principal(caller)), write()).await.unwrap().remove(0);
+        let outcome =
+            api.writes.produce(&context_for(cert_principal(caller)), write()).await.unwrap().remove(0);
         assert_eq!(outcome.result.unwrap_err().code, code, "{caller}");
         let delete = DeleteTopicRequest { name: AUDIT.into(), dry_run: false };
-        assert!(api.delete_topic(&context_for(cert_principal(caller)), delete).await.is_err());
+        assert!(api.records.delete_topic(&context_for(cert_principal(caller)), delete).await.is_err());
     }
     let describe = |caller: Principal| {
-        api.describe_topics(&context_for(caller), &[AUDIT.to_owned()]).unwrap().remove(0).result
+        api.records.describe_topics(&context_for(caller), &[AUDIT.to_owned()]).unwrap().remove(0).result
     };
     assert!(
         describe(cert_principal("carol")).is_err() && describe(cert_principal("dave")).is_ok(),

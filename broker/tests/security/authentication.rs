@@ -34,7 +34,7 @@ fn basic_auth_header(name: &str, password: &str) -> String {
 /// Creates the topic `create_orders_topic` with one partition.
 async fn create_orders_topic(api: &Api) {
     let request = CreateTopicRequest { name: "orders".into(), partitions: 1, ..Default::default() };
-    api.create_topic(&broker_context(), request).await.unwrap();
+    api.records.create_topic(&broker_context(), request).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -42,25 +42,26 @@ async fn credentials_work_on_grpc_and_http_until_user_is_deleted() {
     let broker = start().await;
     let api = broker.node.api();
     create_user(api, "alice", "secret").await;
-    api.alter_acls(
-        &broker_context(),
-        vec![allow_acl("alice", AclOperation::Describe, ResourceKind::Cluster, "*")],
-        true,
-    )
-    .await
-    .unwrap();
+    api.access
+        .alter_acls(
+            &broker_context(),
+            vec![allow_acl("alice", AclOperation::Describe, ResourceKind::Cluster, "*")],
+            true,
+        )
+        .await
+        .unwrap();
     let client = sdk_client(&broker, Login::password("alice", "secret"));
     assert_eq!(client.security().who_am_i(pb::WhoAmIRequest {}).await.unwrap().name, "alice");
     let (status, ..) = call(http(&broker), "GET /metrics", &basic_auth_header("alice", "secret"), "").await;
     assert_eq!(status, 200);
     let request = CreateApiKeyRequest { user: "alice".into(), ..CreateApiKeyRequest::default() };
-    let (_, key) = api.create_api_key(&broker_context(), request).await.unwrap();
+    let (_, key) = api.access.create_api_key(&broker_context(), request).await.unwrap();
     let token_client = sdk_client(&broker, Login::token(key.0.clone()));
     assert_eq!(token_client.security().who_am_i(pb::WhoAmIRequest {}).await.unwrap().name, "alice");
     let bearer = format!("authorization: Bearer {}\r\n", key.0);
     assert_eq!(call(http(&broker), "GET /metrics", &bearer, "").await.0, 200);
 
-    api.delete_user(&broker_context(), "alice".into()).await.unwrap();
+    api.access.delete_user(&broker_context(), "alice".into()).await.unwrap();
     let error = client.security().list_users(pb::ListUsersRequest {}).await.unwrap_err();
     assert_eq!(error.code(), ErrorCode::LoginFailed, "reauthentication should fail: {error}");
     let error = token_client.security().who_am_i(pb::WhoAmIRequest {}).await.unwrap_err();
@@ -152,15 +153,18 @@ async fn revoked_sessions_stay_revoked_after_many_logouts() {
     for _ in 0..102 {
         let (user, password) = ("admin".to_owned(), PASSWORD.to_owned());
         let login = PasswordLoginRequest { user, password, is_private: true, host: None };
-        let (_, session) = api.log_in(login).await.unwrap();
+        let (_, session) = api.access.log_in(login).await.unwrap();
         let header = format!("Bearer {session}");
         let credentials = || Credentials { authorization: Some(header.as_bytes()), ..Default::default() };
-        api.log_out(&context_for(api.authenticate(credentials()).await.unwrap())).await.unwrap();
+        api.access
+            .log_out(&context_for(api.access.authenticate(credentials()).await.unwrap()))
+            .await
+            .unwrap();
         sessions.push(header);
     }
     for header in sessions {
         let credentials = Credentials { authorization: Some(header.as_bytes()), ..Default::default() };
-        assert_eq!(api.authenticate(credentials).await.unwrap_err().code, ErrorCode::LoginExpired);
+        assert_eq!(api.access.authenticate(credentials).await.unwrap_err().code, ErrorCode::LoginExpired);
     }
     broker.stop().await;
 }
@@ -172,7 +176,7 @@ async fn websocket_closes_when_its_user_is_deleted() {
     create_user(api, "alice", "secret").await;
     create_orders_topic(api).await;
     let rules = vec![allow_acl("alice", AclOperation::Read, ResourceKind::Topic, "orders")];
-    api.alter_acls(&broker_context(), rules, true).await.unwrap();
+    api.access.alter_acls(&broker_context(), rules, true).await.unwrap();
     let address = http(&broker);
     let mut stream = TcpStream::connect(address).await.unwrap();
     let request = format!(
@@ -184,7 +188,7 @@ async fn websocket_closes_when_its_user_is_deleted() {
     let mut head = [0; 12];
     stream.read_exact(&mut head).await.unwrap();
     assert_eq!(&head, b"HTTP/1.1 101");
-    api.delete_user(&broker_context(), "alice".into()).await.unwrap();
+    api.access.delete_user(&broker_context(), "alice".into()).await.unwrap();
     let result = tokio::time::timeout(TEST_TIMEOUT, stream.read_to_end(&mut Vec::new())).await;
     result.expect("WebSocket should close").unwrap();
 }
@@ -199,7 +203,7 @@ async fn trusted_proxy_supplies_client_address_for_acls() {
     create_user(api, "alice", "secret").await;
     let acl = allow_acl("alice", AclOperation::Describe, ResourceKind::Cluster, "*");
     let acl = api::AclRule { host: "10.1.0.0/16".into(), ..acl };
-    api.alter_acls(&broker_context(), vec![acl], true).await.unwrap();
+    api.access.alter_acls(&broker_context(), vec![acl], true).await.unwrap();
     for (forwarded_for, expected) in
         [("", 403), ("10.2.0.1", 403), ("10.1.0.1, 10.2.0.1", 403), ("10.1.0.1", 200)]
     {
@@ -219,16 +223,16 @@ async fn webhook_url_is_redacted_without_subscription_permission() {
     let push = PushUpdate { url: Some("http://127.0.0.1:9/hooks/SECRET?x".into()), ..PushUpdate::default() };
     let settings = QueueUpdate { topics: vec!["orders".into()], push: Some(push), ..QueueUpdate::default() };
     let request = PutQueueRequest { name: "billing".into(), update: settings, dry_run: false };
-    api.create_queue(&broker_context(), request).await.unwrap();
+    api.queues.create_queue(&broker_context(), request).await.unwrap();
     let grant = |kind| vec![allow_acl("viewer", AclOperation::Describe, kind, "billing")];
     for (kind, expected) in [
         (ResourceKind::Group, "http://127.0.0.1:9/…"),
         (ResourceKind::Subscription, "http://127.0.0.1:9/hooks/SECRET?x"),
     ] {
-        api.alter_acls(&broker_context(), grant(kind), true).await.unwrap();
+        api.access.alter_acls(&broker_context(), grant(kind), true).await.unwrap();
         let viewer = context_for(cert_principal("viewer"));
-        let described = api.describe_queue(&viewer, "billing".into()).await.unwrap();
-        let listed = api.list_queues(&viewer, ListQueuesRequest::default()).await.unwrap().remove(0);
+        let described = api.queues.describe_queue(&viewer, "billing".into()).await.unwrap();
+        let listed = api.queues.list_queues(&viewer, ListQueuesRequest::default()).await.unwrap().remove(0);
         for description in [described, listed] {
             assert_eq!(description.queue.settings.push.as_ref().unwrap().url, expected);
         }
@@ -243,7 +247,7 @@ async fn write_only_user_cannot_read_even_an_empty_topic() {
     create_orders_topic(api).await;
     let grant = |operation| vec![allow_acl("alice", operation, ResourceKind::Topic, "orders")];
     for (operation, expected) in [(AclOperation::Write, 403), (AclOperation::Read, 200)] {
-        api.alter_acls(&broker_context(), grant(operation), true).await.unwrap();
+        api.access.alter_acls(&broker_context(), grant(operation), true).await.unwrap();
         for accept in ["", "accept: application/x-ndjson\r\n"] {
             let headers = format!("{}{accept}", basic_auth_header("alice", "secret"));
             let (status, _, body) =
@@ -259,18 +263,19 @@ async fn consumer_fails_soon_after_its_user_is_deleted() {
     let api = broker.node.api();
     create_user(api, "alice", "secret").await;
     create_orders_topic(api).await;
-    api.alter_acls(
-        &broker_context(),
-        vec![allow_acl("alice", AclOperation::Read, ResourceKind::Topic, "orders")],
-        true,
-    )
-    .await
-    .unwrap();
+    api.access
+        .alter_acls(
+            &broker_context(),
+            vec![allow_acl("alice", AclOperation::Read, ResourceKind::Topic, "orders")],
+            true,
+        )
+        .await
+        .unwrap();
     let client = sdk_client(&broker, Login::password("alice", "secret"));
     let mut consumer = client.consumer(client::ConsumerConfig::default()).unwrap();
     consumer.assign_topic("orders").await.unwrap();
     assert!(consumer.poll(Duration::from_millis(100)).await.unwrap().is_empty());
-    api.delete_user(&broker_context(), "alice".into()).await.unwrap();
+    api.access.delete_user(&broker_context(), "alice".into()).await.unwrap();
     let result = tokio::time::timeout(TEST_TIMEOUT, async {
         loop {
             if let Err(error) = consumer.poll(Duration::from_secs(1)).await {

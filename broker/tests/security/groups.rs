@@ -17,7 +17,7 @@ use super::{allow_acl, broker_context, cert_principal, context_for, create_user,
 async fn create_topics(api: &Api, names: [&str; 2]) {
     for name in names {
         let request = CreateTopicRequest { name: name.into(), partitions: 1, ..Default::default() };
-        api.create_topic(&broker_context(), request).await.unwrap();
+        api.records.create_topic(&broker_context(), request).await.unwrap();
     }
 }
 
@@ -28,13 +28,14 @@ async fn websocket_pattern_matches_only_readable_topics() {
     let api = broker.node.api();
     create_user(api, "shop", "secret").await;
     let grant = |operation, name| allow_acl("shop", operation, ResourceKind::Topic, name);
-    api.alter_acls(
-        &broker_context(),
-        vec![grant(AclOperation::Read, "shop.a"), grant(AclOperation::Describe, "*")],
-        true,
-    )
-    .await
-    .unwrap();
+    api.access
+        .alter_acls(
+            &broker_context(),
+            vec![grant(AclOperation::Read, "shop.a"), grant(AclOperation::Describe, "*")],
+            true,
+        )
+        .await
+        .unwrap();
     create_topics(api, ["shop.a", "pay.a"]).await;
     let address = broker.node.addresses().http;
     let mut stream = TcpStream::connect(address).await.unwrap();
@@ -65,7 +66,10 @@ async fn pattern_skips_unreadable_topics_but_explicit_name_is_denied() {
         AclRule { prefix: true, ..allow_acl("shop", AclOperation::Read, ResourceKind::Topic, "shop.") };
     let group_acls = ["shop", "connection"]
         .map(|principal| allow_acl(principal, AclOperation::Read, ResourceKind::Group, "*"));
-    api.alter_acls(&broker_context(), [vec![prefix_acl], group_acls.to_vec()].concat(), true).await.unwrap();
+    api.access
+        .alter_acls(&broker_context(), [vec![prefix_acl], group_acls.to_vec()].concat(), true)
+        .await
+        .unwrap();
     create_topics(api, ["shop.a", "pay.a"]).await;
 
     let config = ClientConfig::new([broker.node.addresses().grpc.to_string()]);
@@ -89,14 +93,14 @@ async fn pattern_skips_unreadable_topics_but_explicit_name_is_denied() {
     create_topics(api, ["pay.b", "shop.b"]).await;
     wait_for_topics(&["shop.a", "shop.b"]).await;
     let extra_acl = allow_acl("shop", AclOperation::Read, ResourceKind::Topic, "pay.b");
-    api.alter_acls(&broker_context(), vec![extra_acl], true).await.unwrap();
+    api.access.alter_acls(&broker_context(), vec![extra_acl], true).await.unwrap();
     wait_for_topics(&["shop.a", "shop.b", "pay.b"]).await;
 
     let join = |principal: &str, topics: &[&str], patterns: &[&str]| {
         let [topics, patterns] =
             [topics, patterns].map(|all| all.iter().map(|name| (*name).into()).collect());
         let subscription = RequestedSubscription { topics, patterns };
-        api.join_group(
+        api.groups.join_group(
             &context_for(cert_principal(principal)),
             JoinGroupRequest { group: "h".into(), subscription, ..Default::default() },
         )

@@ -134,7 +134,7 @@ async fn client_over_quota_is_throttled_and_order_is_preserved() {
     broker.topic(TOPIC, 1).await;
     let limits =
         Quota { produced: Some(500), fetched: Some(1_000), ..generous_quota(QuotaKind::Topic, TOPIC) };
-    api.set_quota(&broker_context(), limits).await.unwrap();
+    api.access.set_quota(&broker_context(), limits).await.unwrap();
     let mut client = Client::connect(&broker).await;
     let records = batch(&["a text of some length, so that few of them are enough"], Compression::None);
     let encode_request =
@@ -178,7 +178,7 @@ async fn acls_created_through_kafka_api_are_listed_and_enforced() {
     const DELETE: i16 = 31;
     let broker = start().await;
     let topic = CreateTopicRequest { name: TOPIC.into(), partitions: 1, ..Default::default() };
-    broker.node.api().create_topic(&broker_context(), topic).await.unwrap();
+    broker.node.api().records.create_topic(&broker_context(), topic).await.unwrap();
     create_user(broker.node.api(), "anna", "pencil").await;
     let (mut admin, _) = log_in(&broker, PASSWORD).await;
     let (mut anna, error) = log_in_with_scram(&broker, "anna", "pencil").await;
@@ -222,7 +222,7 @@ async fn client_quota_api_changes_only_kafka_quota_types() {
     const ALTER: i16 = 49;
     let broker = start().await;
     let api = broker.node.api();
-    api.set_quota(&broker_context(), generous_quota(QuotaKind::User, "anna")).await.unwrap();
+    api.access.set_quota(&broker_context(), generous_quota(QuotaKind::User, "anna")).await.unwrap();
     let (mut admin, _) = log_in(&broker, PASSWORD).await;
     let entity = array(&[&[text("user"), text("anna")].concat()]);
     let limit = |key: &str, value: f64| [&text(key)[..], &value.to_be_bytes()].concat();
@@ -251,7 +251,7 @@ async fn client_quota_api_changes_only_kafka_quota_types() {
     for key in ["producer_byte_rate", "consumer_byte_rate", "request_percentage"] {
         assert_eq!(admin.call(ALTER, 0, &change(key, 0.0, 1)).await, altered);
     }
-    assert_eq!(api.list_quotas(&broker_context()).unwrap(), [generous_quota(QuotaKind::User, "anna")]);
+    assert_eq!(api.access.list_quotas(&broker_context()).unwrap(), [generous_quota(QuotaKind::User, "anna")]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -296,16 +296,19 @@ async fn users_created_through_scram_api_can_authenticate() {
     assert!(!client.call(METADATA, 1, &(-1_i32).to_be_bytes()).await.is_empty());
     assert!(admin.call(ALTER, 0, &delete).await.starts_with(&response_prefix(0)));
     assert_eq!(log_in_with_scram(&broker, "anna", "pencil").await.1, 58);
-    let users = broker.node.api().list_users(&broker_context()).unwrap();
+    let users = broker.node.api().access.list_users(&broker_context()).unwrap();
     assert!(users.iter().all(|user| user.name != "anna"), "{users:?}");
 
     // The last credential of a user cannot be deleted while an ACL refers to that user.
     let api = broker.node.api();
     let admin_acl = allow_acl("admin", AclOperation::Alter, ResourceKind::Cluster, "*");
-    api.alter_acls(&broker_context(), vec![admin_acl], true).await.unwrap();
+    api.access.alter_acls(&broker_context(), vec![admin_acl], true).await.unwrap();
     let remove_all = BTreeMap::from([(scram::Hash::Sha256, None), (scram::Hash::Sha512, None)]);
-    let rejection =
-        api.alter_scram_credentials(&broker_context(), "admin".to_owned(), remove_all).await.unwrap_err();
+    let rejection = api
+        .access
+        .alter_scram_credentials(&broker_context(), "admin".to_owned(), remove_all)
+        .await
+        .unwrap_err();
     assert_eq!((rejection.code, log_in(&broker, PASSWORD).await.1), (ErrorCode::Conflict, 0));
 }
 
@@ -317,16 +320,17 @@ async fn changing_credential_closes_connections_but_adding_one_does_not() {
     let put = async |hash, salt: &[u8]| {
         let verifier = scram::Verifier::new(hash, "pencil", salt.to_vec(), 4_096);
         let passwords = BTreeMap::from([(hash, Some(verifier))]);
-        api.alter_scram_credentials(&broker_context(), "anna".to_owned(), passwords).await.unwrap();
+        api.access.alter_scram_credentials(&broker_context(), "anna".to_owned(), passwords).await.unwrap();
     };
     put(scram::Hash::Sha256, b"salt").await;
-    api.alter_acls(
-        &broker_context(),
-        vec![allow_acl("anna", AclOperation::Read, ResourceKind::Group, "g")],
-        true,
-    )
-    .await
-    .unwrap();
+    api.access
+        .alter_acls(
+            &broker_context(),
+            vec![allow_acl("anna", AclOperation::Read, ResourceKind::Group, "g")],
+            true,
+        )
+        .await
+        .unwrap();
     let (mut anna, _) = log_in_with_scram(&broker, "anna", "pencil").await;
     let heartbeat = [&text("g")[..], &[0; 4], &text("member")].concat();
     let before = anna.call(HEARTBEAT, 0, &heartbeat).await;
@@ -367,6 +371,6 @@ async fn config_acls_on_the_cluster_show_broker_settings_and_nothing_else() {
         let context = super::context_for(super::cert_principal(name));
         let log = api.inspect_broker(&context, wire::ids::BrokerId(1)).await;
         assert_eq!(log.unwrap_err().code, ErrorCode::Denied);
-        assert_eq!(api.list_own_permissions(&context, ResourceKind::Group, "g").unwrap(), []);
+        assert_eq!(api.access.list_own_permissions(&context, ResourceKind::Group, "g").unwrap(), []);
     }
 }

@@ -57,7 +57,7 @@ pub async fn start() -> TestBroker {
 /// Waits until the initial admin user exists.
 pub async fn wait_for_admin(broker: &TestBroker) {
     let deadline = Instant::now() + TEST_TIMEOUT;
-    while broker.node.api().list_users(&broker_context()).is_ok_and(|users| users.is_empty()) {
+    while broker.node.api().access.list_users(&broker_context()).is_ok_and(|users| users.is_empty()) {
         assert!(Instant::now() < deadline, "timed out waiting for the initial admin user");
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
@@ -89,7 +89,7 @@ pub fn cert_principal(name: &str) -> Principal {
 pub async fn create_user(api: &Api, name: &str, password: &str) {
     let password = Some(SecretText(password.to_owned()));
     let request = PutUserRequest { name: name.to_owned(), password, ..PutUserRequest::default() };
-    api.put_user(&broker_context(), request).await.unwrap();
+    api.access.put_user(&broker_context(), request).await.unwrap();
 }
 
 /// Returns an ACL that allows `principal` one operation on one resource.

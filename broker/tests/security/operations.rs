@@ -61,14 +61,14 @@ async fn every_operation_requires_authentication_and_permission() {
     for operation in FILTERED_OPERATIONS {
         call_operation(api, &context_for(cert_principal("eve")), *operation).await.unwrap();
     }
-    let metadata = api.metadata(&context_for(cert_principal("eve")), &[]).unwrap();
+    let metadata = api.records.metadata(&context_for(cert_principal("eve")), &[]).unwrap();
     assert!(metadata.topics.is_empty(), "unauthorized topics must not be listed");
 }
 
 async fn create_topic(api: &api::Api) {
     let wait = Some(TEST_TIMEOUT);
     let request = api::CreateTopicRequest { name: TOPIC.into(), partitions: 1, wait, ..Default::default() };
-    api.create_topic(&broker_context(), request).await.unwrap();
+    api.records.create_topic(&broker_context(), request).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -99,7 +99,7 @@ async fn every_operation_is_allowed_by_its_required_permission() {
         if operation == Operation::CommitInTransaction {
             acls.push(allow_acl("carol", AclOperation::Read, ResourceKind::Group, GROUP));
         }
-        api.alter_acls(&broker_context(), acls.clone(), true).await.unwrap();
+        api.access.alter_acls(&broker_context(), acls.clone(), true).await.unwrap();
         if let Err(error) = call_operation(api, &context_for(cert_principal("carol")), operation).await {
             let is_auth_error = [ErrorCode::Denied, ErrorCode::LoginRequired].contains(&error.code);
             assert!(!is_auth_error, "{operation:?} failed despite its permission: {error}");
@@ -114,7 +114,7 @@ async fn every_operation_is_allowed_by_its_required_permission() {
             .await
             .expect_err("user should not exist");
         assert_eq!(rejection.code, ErrorCode::LoginExpired, "{operation:?} of a deleted user");
-        api.alter_acls(&broker_context(), acls, false).await.unwrap();
+        api.access.alter_acls(&broker_context(), acls, false).await.unwrap();
     }
 }
 
@@ -129,7 +129,7 @@ async fn explain_returns_only_authorized_facts() {
         allow_acl("carol", AclOperation::All, ResourceKind::Topic, TOPIC),
         allow_acl("carol", AclOperation::All, ResourceKind::Cluster, "*"),
     ];
-    api.alter_acls(&broker_context(), acls, true).await.unwrap();
+    api.access.alter_acls(&broker_context(), acls, true).await.unwrap();
     let topic = || api::Subject { kind: api::SubjectKind::Topic, name: TOPIC.to_owned() };
     let explanation = api.explain(&context_for(cert_principal("eve")), topic()).await.unwrap();
     assert!(
@@ -166,7 +166,7 @@ async fn explain_shows_a_transactional_id_only_to_callers_who_may_describe_it() 
     let describe_id =
         vec![allow_acl("carol", AclOperation::Describe, ResourceKind::TransactionalId, "payroll")];
     for (acls, expected) in [(acls, ""), (describe_id, "payroll")] {
-        api.alter_acls(&broker_context(), acls, true).await.unwrap();
+        api.access.alter_acls(&broker_context(), acls, true).await.unwrap();
         let topic = api::Subject { kind: api::SubjectKind::Topic, name: TOPIC.to_owned() };
         let facts = api.explain(&context_for(cert_principal("carol")), topic).await.unwrap().facts;
         let transaction = facts.partitions[&format!("{TOPIC}/0")].transaction.as_ref();
@@ -182,7 +182,7 @@ async fn revoked_permission_applies_to_pending_fetch() {
     let api = broker.node.api();
     create_topic(api).await;
     let acls = vec![allow_acl("eve", AclOperation::Read, ResourceKind::Topic, TOPIC)];
-    api.alter_acls(&broker_context(), acls.clone(), true).await.unwrap();
+    api.access.alter_acls(&broker_context(), acls.clone(), true).await.unwrap();
     let (topic, partition) = (TOPIC.to_owned(), PartitionIndex(0));
     let item = FetchItem { topic, partition, offset: Offset(0), max_bytes: 9, leader_epoch: None };
     let request = FetchRequest {
@@ -193,8 +193,8 @@ async fn revoked_permission_applies_to_pending_fetch() {
         isolation: Isolation::Committed,
         filter: None,
     };
-    let pending_fetch = api.fetch(&context_for(cert_principal("eve")), request);
-    api.alter_acls(&broker_context(), acls, false).await.unwrap();
+    let pending_fetch = api.records.fetch(&context_for(cert_principal("eve")), request);
+    api.access.alter_acls(&broker_context(), acls, false).await.unwrap();
     call_operation(api, &broker_context(), Operation::Produce).await.unwrap();
     let fetched = pending_fetch.await.unwrap().pop().unwrap();
     assert_eq!(fetched.result.unwrap_err().code, ErrorCode::Denied);
@@ -208,10 +208,10 @@ async fn undelete_under_new_name_requires_read_permission() {
     let api = broker.node.api();
     create_topic(api).await;
     let delete = DeleteTopicRequest { name: TOPIC.into(), dry_run: false };
-    api.delete_topic(&broker_context(), delete).await.unwrap();
+    api.records.delete_topic(&broker_context(), delete).await.unwrap();
     let allow = async |permission, name: &str| {
         let acls = vec![allow_acl("eve", permission, ResourceKind::Topic, name)];
-        api.alter_acls(&broker_context(), acls, true).await.unwrap();
+        api.access.alter_acls(&broker_context(), acls, true).await.unwrap();
     };
     let new_name = Some("eves".to_owned());
     let request =
@@ -219,12 +219,13 @@ async fn undelete_under_new_name_requires_read_permission() {
     for (permission, name) in
         [(AclOperation::Create, TOPIC), (AclOperation::All, "eves"), (AclOperation::Read, TOPIC)]
     {
-        let error = api.undelete_topic(&context_for(cert_principal("eve")), request()).await.unwrap_err();
+        let error =
+            api.records.undelete_topic(&context_for(cert_principal("eve")), request()).await.unwrap_err();
         assert_eq!(error.code, ErrorCode::Denied, "before {permission:?} {name}");
         allow(permission, name).await;
     }
     assert_eq!(
-        api.undelete_topic(&context_for(cert_principal("eve")), request()).await.unwrap().name,
+        api.records.undelete_topic(&context_for(cert_principal("eve")), request()).await.unwrap().name,
         "eves"
     );
     broker.stop().await;
@@ -236,7 +237,8 @@ async fn permission_check_reports_whether_user_exists() {
     let check = |user: &str| {
         let (user, permission, kind) = (user.to_owned(), AclOperation::Read, ResourceKind::Topic);
         let request = CheckPermissionRequest { user, permission, kind, name: TOPIC.into() };
-        let (decision, is_known) = broker.node.api().test_permission(&broker_context(), &request).unwrap();
+        let (decision, is_known) =
+            broker.node.api().access.test_permission(&broker_context(), &request).unwrap();
         (decision.allowed, is_known)
     };
     assert_eq!([check("admin"), check("amdin")], [(true, true), (false, false)]);

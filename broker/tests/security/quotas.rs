@@ -14,14 +14,14 @@ use super::{allow_acl, broker_context, cert_principal, context_for, create_user,
 
 async fn create_topic(api: &Api, name: &str) {
     let request = CreateTopicRequest { name: name.into(), partitions: 1, ..Default::default() };
-    api.create_topic(&broker_context(), request).await.unwrap();
+    api.records.create_topic(&broker_context(), request).await.unwrap();
 }
 
 async fn authorized_client(broker: &TestBroker, name: &str) -> Client {
     let api = broker.node.api();
     create_user(api, name, "secret").await;
     let acls = vec![allow_acl(name, AclOperation::All, ResourceKind::Topic, "orders")];
-    api.alter_acls(&broker_context(), acls, true).await.unwrap();
+    api.access.alter_acls(&broker_context(), acls, true).await.unwrap();
     let config = ClientConfig::new([broker.node.addresses().grpc.to_string()]);
     Client::start(config.login(Login::password(name, "secret"))).unwrap()
 }
@@ -34,7 +34,7 @@ async fn throttled_producer_loses_nothing_and_does_not_slow_others() {
     let (throttled, unthrottled) =
         (authorized_client(&broker, "alice").await, authorized_client(&broker, "bob").await);
     let limits = Quota { produced: Some(20_000), ..generous_quota(QuotaKind::User, "alice") };
-    api.set_quota(&broker_context(), limits).await.unwrap();
+    api.access.set_quota(&broker_context(), limits).await.unwrap();
     let write = async |client: &Client| {
         let config = ProducerConfig { acks: Acks::All, ..ProducerConfig::default() };
         let producer = client.producer(config).unwrap();
@@ -60,9 +60,9 @@ async fn request_over_quota_is_rejected_with_retry_after() {
     let api = broker.node.api();
     create_topic(api, "orders").await;
     let acls = vec![allow_acl("*", AclOperation::All, ResourceKind::Topic, "orders")];
-    api.alter_acls(&broker_context(), acls, true).await.unwrap();
+    api.access.alter_acls(&broker_context(), acls, true).await.unwrap();
     let limits = Quota { produced: Some(10), ..generous_quota(QuotaKind::Topic, "*") };
-    api.set_quota(&broker_context(), limits).await.unwrap();
+    api.access.set_quota(&broker_context(), limits).await.unwrap();
     let json = "content-type: application/json\r\n";
     let body = r#"{"topic":"orders","value":"a text of more than ten bytes"}"#;
     assert_eq!(call(http(&broker), "POST /api/v1/messages", json, body).await.0, 200);
@@ -71,18 +71,18 @@ async fn request_over_quota_is_rejected_with_retry_after() {
     assert!(head.to_lowercase().contains("retry-after: "), "{head}");
     assert!(problem.contains("ALT-1107"), "{problem}");
 
-    api.delete_quota(&broker_context(), QuotaKind::Topic, "*".into()).await.unwrap();
+    api.access.delete_quota(&broker_context(), QuotaKind::Topic, "*".into()).await.unwrap();
     assert_eq!(call(http(&broker), "POST /api/v1/messages", json, body).await.0, 200);
     let limits = Quota { requests: Some(1), ..generous_quota(QuotaKind::User, "carol") };
-    api.set_quota(&broker_context(), limits).await.unwrap();
-    assert!(api.describe_topics(&context_for(cert_principal("carol")), &[]).is_ok());
-    let error = api.describe_topics(&context_for(cert_principal("carol")), &[]).unwrap_err();
+    api.access.set_quota(&broker_context(), limits).await.unwrap();
+    assert!(api.records.describe_topics(&context_for(cert_principal("carol")), &[]).is_ok());
+    let error = api.records.describe_topics(&context_for(cert_principal("carol")), &[]).unwrap_err();
     assert!(error.code == ErrorCode::QuotaExceeded && error.retry_after_ms > 0, "{error}");
     assert!(
-        api.who_am_i(&context_for(cert_principal("carol"))).is_ok(),
+        api.access.who_am_i(&context_for(cert_principal("carol"))).is_ok(),
         "session requests are exempt from quotas"
     );
-    assert!(api.describe_topics(&context_for(cert_principal("dave")), &[]).is_ok());
+    assert!(api.records.describe_topics(&context_for(cert_principal("dave")), &[]).is_ok());
 }
 
 /// The broker leaves the idle connection open, because closing it could race with a new request.
@@ -104,6 +104,6 @@ async fn idle_connection_of_deleted_user_stays_open_but_is_rejected() {
             .unwrap();
         let response = String::from_utf8_lossy(&buffer[..count]);
         assert!(response.contains(expected), "{response}");
-        let _ = api.delete_user(&broker_context(), "alice".into()).await;
+        let _ = api.access.delete_user(&broker_context(), "alice".into()).await;
     }
 }

@@ -130,20 +130,21 @@ pub async fn call_operation(
         | Operation::ListOwnRights
         | Operation::WhoAmI => call_security_operation(api, context, operation).await,
         Operation::GetMetadata => {
-            let metadata = api.metadata(context, &[TOPIC.to_owned()])?;
+            let metadata = api.records.metadata(context, &[TOPIC.to_owned()])?;
             metadata.topics.into_iter().try_for_each(|topic| topic.result.map(drop))
         }
         Operation::CreateTopic => {
             let request = CreateTopicRequest { name: TOPIC.into(), dry_run: true, ..Default::default() };
-            api.create_topic(context, request).await.map(drop)
+            api.records.create_topic(context, request).await.map(drop)
         }
         Operation::DeleteTopic => api
+            .records
             .delete_topic(context, DeleteTopicRequest { name: TOPIC.into(), dry_run: true })
             .await
             .map(drop),
         Operation::UpdateTopic => {
             let request = UpdateTopicRequest { name: TOPIC.into(), dry_run: true, ..Default::default() };
-            api.update_topic(context, request).await.map(drop)
+            api.records.update_topic(context, request).await.map(drop)
         }
         Operation::CompactTopic => match api.compact_topic(context, (TOPIC.to_owned(), Vec::new())).await {
             Err(error) if error.code == ErrorCode::InvalidConfig => Ok(()),
@@ -151,11 +152,11 @@ pub async fn call_operation(
         },
         Operation::UndeleteTopic => {
             let request = UndeleteTopicRequest { name: TOPIC.into(), dry_run: true, ..Default::default() };
-            api.undelete_topic(context, request).await.map(drop)
+            api.records.undelete_topic(context, request).await.map(drop)
         }
-        Operation::ListDeletedTopics => api.deleted_topics(context).map(drop),
+        Operation::ListDeletedTopics => api.records.deleted_topics(context).map(drop),
         Operation::DescribeTopics => {
-            let topics = api.describe_topics(context, &[TOPIC.to_owned()])?;
+            let topics = api.records.describe_topics(context, &[TOPIC.to_owned()])?;
             topics.into_iter().try_for_each(|topic| topic.result.map(drop))
         }
         Operation::DescribePartitions => {
@@ -181,26 +182,27 @@ pub async fn call_operation(
             api.recover_partition(context, request).await.map(drop)
         }
         Operation::BeginPartition => {
-            api.set_start_offset(
-                context,
-                SetStartOffsetRequest { topic_partition: sample_partition(), start_offset: Offset(0) },
-            )
-            .await
+            api.records
+                .set_start_offset(
+                    context,
+                    SetStartOffsetRequest { topic_partition: sample_partition(), start_offset: Offset(0) },
+                )
+                .await
         }
         Operation::ReadPartition => {
             let request = api::ReadPartitionRequest { topic: TOPIC.to_owned(), ..Default::default() };
-            api.read_partition(context, request).await.map(drop)
+            api.groups.read_partition(context, request).await.map(drop)
         }
         Operation::SnapshotTransactions => {
-            api.snapshot_transactions(context, vec![TOPIC.to_owned()]).await.map(drop)
+            api.groups.snapshot_transactions(context, vec![TOPIC.to_owned()]).await.map(drop)
         }
         Operation::RestoreRecords => {
             let request =
                 RestoreRecordsRequest { topic_partition: sample_partition(), batches: Default::default() };
-            api.restore_records(context, request).await.map(drop)
+            api.records.restore_records(context, request).await.map(drop)
         }
-        Operation::ListBrokers => api.list_brokers(context).map(drop),
-        Operation::DescribeBroker => api.describe_broker(context, BrokerId(1)).map(drop),
+        Operation::ListBrokers => api.routing.list_brokers(context).map(drop),
+        Operation::DescribeBroker => api.routing.describe_broker(context, BrokerId(1)).map(drop),
         Operation::BrokerHealth => api.broker_health(context, BrokerId(1)).await.map(drop),
         Operation::InspectBroker => api.inspect_broker(context, BrokerId(1)).await.map(drop),
         Operation::DescribeBrokerSettings => {
@@ -216,8 +218,8 @@ pub async fn call_operation(
             api.last_hour(context, api::SeriesScope::Topic(TOPIC.to_owned())).await.map(drop)
         }
         Operation::ClusterTraffic => api.traffic(context).await.map(drop),
-        Operation::UpgradeStatus => api.upgrade_status(context).map(drop),
-        Operation::FinalizeUpgrade => api.finalize_upgrade(context, true).await.map(drop),
+        Operation::UpgradeStatus => api.access.upgrade_status(context).map(drop),
+        Operation::FinalizeUpgrade => api.access.finalize_upgrade(context, true).await.map(drop),
         Operation::StartJob => {
             let request = StartJobRequest { action: JobAction::Drain(BrokerId(1)), dry_run: true };
             api.start_job(context, request).await.map(drop)
@@ -240,8 +242,8 @@ async fn call_record_operation(
             let items = vec![ProduceItem { topic, partition: Some(partition), payload }];
             let request = ProduceRequest { acks: Acks::All, items, idempotency_key: None };
             let outcomes = match operation {
-                Operation::Produce => api.produce(context, request).await?,
-                _ => api.produce_atomically(context, request, None).await?,
+                Operation::Produce => api.writes.produce(context, request).await?,
+                _ => api.writes.produce_atomically(context, request, None).await?,
             };
             outcomes.into_iter().try_for_each(|outcome| outcome.result.map(drop))
         }
@@ -255,36 +257,41 @@ async fn call_record_operation(
                 isolation: Isolation::Committed,
                 filter: None,
             };
-            let items = api.fetch(context, request).await?;
+            let items = api.records.fetch(context, request).await?;
             items.into_iter().try_for_each(|item| item.result.map(drop))
         }
-        Operation::BeginReading => api.authorize_fetch(context, &topic),
+        Operation::BeginReading => api.records.authorize_fetch(context, &topic),
         Operation::ListOffsets => {
             let queries = vec![OffsetQuery { topic, partition, spec: OffsetSpec::Latest }];
-            let items =
-                api.list_offsets(context, ListOffsetsRequest { queries, linearizable: false }).await?;
+            let items = api
+                .records
+                .list_offsets(context, ListOffsetsRequest { queries, linearizable: false })
+                .await?;
             items.into_iter().try_for_each(|item| item.result.map(drop))
         }
         Operation::FindEpochEnd => {
             let query = EpochQuery { topic, partition, epoch: 0.into(), current_leader_epoch: None };
-            api.epoch_end(context, query).await.map(drop)
+            api.records.epoch_end(context, query).await.map(drop)
         }
         Operation::FindNewestRecord => api
+            .records
             .newest_record(context, TopicPartition { topic, partition }, Isolation::Committed)
             .await
             .map(drop),
         Operation::DescribeProducers => {
-            api.describe_producers(context, &TopicPartition { topic, partition }).map(drop)
+            api.records.describe_producers(context, &TopicPartition { topic, partition }).map(drop)
         }
         Operation::AdoptProducer => {
             let first = ProducerStamp { id: 1.into(), epoch: 0, first_sequence: 1, last_sequence: 1 };
-            api.adopt_producer(context, TopicPartition { topic, partition }, first).await
+            api.records.adopt_producer(context, TopicPartition { topic, partition }, first).await
         }
-        Operation::DeleteRecords => {
-            api.delete_records(context, TopicPartition { topic, partition }, Some(Offset(0))).await.map(drop)
-        }
-        Operation::NameTopics => api.resolve_topic_names(context, &[]).map(drop),
-        _ => api.init_producer(context).await.map(drop),
+        Operation::DeleteRecords => api
+            .records
+            .delete_records(context, TopicPartition { topic, partition }, Some(Offset(0)))
+            .await
+            .map(drop),
+        Operation::NameTopics => api.records.resolve_topic_names(context, &[]).map(drop),
+        _ => api.records.init_producer(context).await.map(drop),
     }
 }
 
@@ -294,74 +301,85 @@ async fn call_group_operation(
     operation: Operation,
 ) -> Result<(), ApiError> {
     let group = GROUP.to_owned();
-    let member = MemberIdentity { id: api.new_member_id().to_string(), epoch: 0.into() };
+    let member = MemberIdentity { id: api.groups.new_member_id().to_string(), epoch: 0.into() };
     let commit = || CommitOffsetsRequest { group: GROUP.to_owned(), member: None, offsets: Vec::new() };
     let subscription = RequestedSubscription { topics: vec![TOPIC.to_owned()], ..Default::default() };
     match operation {
         Operation::JoinGroup => {
             let request = JoinGroupRequest { group, subscription, ..Default::default() };
-            api.join_group(context, request).await.map(drop)
+            api.groups.join_group(context, request).await.map(drop)
         }
         Operation::Heartbeat => {
             let request =
                 HeartbeatRequest { group, member, released: Vec::new(), subscription, wait: Duration::ZERO };
-            api.heartbeat(context, request).await.map(drop)
+            api.groups.heartbeat(context, request).await.map(drop)
         }
         Operation::LeaveGroup => {
-            api.leave_group(context, LeaveGroupRequest { group, member: member.id, keep_assignment: false })
+            api.groups
+                .leave_group(context, LeaveGroupRequest { group, member: member.id, keep_assignment: false })
                 .await
         }
-        Operation::JoinClassic => {
-            api.join_classic(context, JoinClassicRequest { group, ..Default::default() }).await.map(drop)
-        }
-        Operation::SyncClassic => {
-            api.sync_classic(context, SyncClassicRequest { group, ..Default::default() }).await.map(drop)
-        }
+        Operation::JoinClassic => api
+            .groups
+            .join_classic(context, JoinClassicRequest { group, ..Default::default() })
+            .await
+            .map(drop),
+        Operation::SyncClassic => api
+            .groups
+            .sync_classic(context, SyncClassicRequest { group, ..Default::default() })
+            .await
+            .map(drop),
         Operation::HeartbeatClassic => {
-            api.heartbeat_classic(context, group, ClassicMemberIdentity::default()).await
+            api.groups.heartbeat_classic(context, group, ClassicMemberIdentity::default()).await
         }
-        Operation::LeaveClassic => {
-            api.leave_classic(context, LeaveClassicRequest { group, ..Default::default() }).await.map(drop)
-        }
+        Operation::LeaveClassic => api
+            .groups
+            .leave_classic(context, LeaveClassicRequest { group, ..Default::default() })
+            .await
+            .map(drop),
         Operation::HeartbeatAssigned => {
             let request = ConsumerHeartbeatRequest {
                 group,
                 topics: Some(vec![TOPIC.to_owned()]),
                 ..Default::default()
             };
-            api.consumer_group_heartbeat(context, request).await.map(drop)
+            api.groups.consumer_group_heartbeat(context, request).await.map(drop)
         }
         Operation::CommitAsKafka => api
+            .groups
             .commit_kafka_offsets(context, KafkaCommitRequest { group, ..Default::default() })
             .await
             .map(drop),
-        Operation::FindCoordinator => api.find_coordinator(context, GROUP).map(drop),
-        Operation::ListKafkaGroups => api.list_kafka_groups(context).map(drop),
-        Operation::DescribeKafkaGroup => api.describe_kafka_group(context, group).await.map(drop),
-        Operation::CommitOffsets => api.commit_offsets(context, commit()).await.map(drop),
-        Operation::CommitOffsetsUpToEnd => api.commit_offsets_up_to_end(context, commit()).await.map(drop),
+        Operation::FindCoordinator => api.groups.find_coordinator(context, GROUP).map(drop),
+        Operation::ListKafkaGroups => api.groups.list_kafka_groups(context).map(drop),
+        Operation::DescribeKafkaGroup => api.groups.describe_kafka_group(context, group).await.map(drop),
+        Operation::CommitOffsets => api.groups.commit_offsets(context, commit()).await.map(drop),
+        Operation::CommitOffsetsUpToEnd => {
+            api.groups.commit_offsets_up_to_end(context, commit()).await.map(drop)
+        }
         Operation::FetchOffsets => {
             let request = FetchOffsetsRequest { group, ..Default::default() };
-            api.fetch_offsets(context, request).await.map(drop)
+            api.groups.fetch_offsets(context, request).await.map(drop)
         }
         Operation::DeleteOffsets => {
-            api.delete_offsets(context, DeleteOffsetsRequest { group, partitions: vec![sample_partition()] })
+            api.groups
+                .delete_offsets(context, DeleteOffsetsRequest { group, partitions: vec![sample_partition()] })
                 .await
         }
         Operation::ResetOffsets => {
             let to = ResetTarget::Earliest;
             let request = ResetOffsetsRequest { group, scope: Vec::new(), target: to, dry_run: true };
-            api.reset_offsets(context, request).await.map(drop)
+            api.groups.reset_offsets(context, request).await.map(drop)
         }
-        Operation::ListGroups => api.list_groups(context, "").map(drop),
+        Operation::ListGroups => api.groups.list_groups(context, "").map(drop),
         Operation::DescribeGroups => {
             let request = DescribeGroupsRequest { groups: vec![group], include_lag: false };
-            api.describe_groups(context, request).await.map(drop)
+            api.groups.describe_groups(context, request).await.map(drop)
         }
         Operation::DeleteGroup => {
-            api.delete_group(context, DeleteGroupRequest { group, dry_run: true }).await
+            api.groups.delete_group(context, DeleteGroupRequest { group, dry_run: true }).await
         }
-        _ => api.pause_group(context, PauseGroupRequest { group, paused: true }).await,
+        _ => api.groups.pause_group(context, PauseGroupRequest { group, paused: true }).await,
     }
 }
 
@@ -374,23 +392,27 @@ async fn call_queue_operation(
     let name = GROUP.to_owned();
     let dead_letter_query = || DeadLetterQuery { topic: TOPIC.to_owned(), ..DeadLetterQuery::default() };
     match operation {
-        Operation::CreateQueue => api.create_queue(context, queue_request()).await.map(drop),
-        Operation::UpdateQueue => api.update_queue(context, queue_request()).await.map(drop),
+        Operation::CreateQueue => api.queues.create_queue(context, queue_request()).await.map(drop),
+        Operation::UpdateQueue => api.queues.update_queue(context, queue_request()).await.map(drop),
         Operation::PauseQueue => {
-            api.pause_queue(context, PauseQueueRequest { name, paused: true }).await.map(drop)
+            api.queues.pause_queue(context, PauseQueueRequest { name, paused: true }).await.map(drop)
         }
         Operation::RotateSecret => {
             let request = RotateSecretRequest { name, overlap: Duration::ZERO };
-            api.rotate_secret(context, request).await.map(drop)
+            api.queues.rotate_secret(context, request).await.map(drop)
         }
-        Operation::TestEndpoint => api.test_endpoint(context, name).await.map(drop),
-        Operation::DeleteQueue => api.delete_queue(context, DeleteQueueRequest { name, dry_run: true }).await,
-        Operation::ListQueues => api.list_queues(context, ListQueuesRequest::default()).await.map(drop),
-        Operation::DescribeQueue => api.describe_queue(context, name).await.map(drop),
+        Operation::TestEndpoint => api.queues.test_endpoint(context, name).await.map(drop),
+        Operation::DeleteQueue => {
+            api.queues.delete_queue(context, DeleteQueueRequest { name, dry_run: true }).await
+        }
+        Operation::ListQueues => {
+            api.queues.list_queues(context, ListQueuesRequest::default()).await.map(drop)
+        }
+        Operation::DescribeQueue => api.queues.describe_queue(context, name).await.map(drop),
         Operation::SeekQueue => {
             let request =
                 SeekQueueRequest { name, topic: String::new(), to: ResetTarget::Earliest, dry_run: true };
-            api.seek_queue(context, request).await.map(drop)
+            api.queues.seek_queue(context, request).await.map(drop)
         }
         Operation::Receive => {
             let request = ReceiveRequest {
@@ -401,27 +423,31 @@ async fn call_queue_operation(
                 wait: Duration::ZERO,
                 in_order: false,
             };
-            api.receive(context, request).await.map(drop)
+            api.queues.receive(context, request).await.map(drop)
         }
         Operation::Settle => {
-            api.settle(context, SettleRequest { queue: name, settlements: Vec::new() }).await.map(drop)
+            api.queues.settle(context, SettleRequest { queue: name, settlements: Vec::new() }).await.map(drop)
         }
-        Operation::ListDeadLetters => api.dead_letters(context, dead_letter_query()).await.map(drop),
+        Operation::ListDeadLetters => api.queues.dead_letters(context, dead_letter_query()).await.map(drop),
         Operation::SettleDeadLetters => {
             let request =
                 SettleDeadLettersRequest { query: dead_letter_query(), dry_run: true, ..Default::default() };
-            api.settle_dead_letters(context, request).await.map(drop)
+            api.queues.settle_dead_letters(context, request).await.map(drop)
         }
-        Operation::ListScheduled => api.list_scheduled(context, ScheduledQuery::default()).await.map(drop),
-        Operation::QueueProgress => api.queue_progress(context, name).await.map(drop),
-        Operation::CreatePausedQueue => api.create_paused_queue(context, queue_request()).await.map(drop),
+        Operation::ListScheduled => {
+            api.queues.list_scheduled(context, ScheduledQuery::default()).await.map(drop)
+        }
+        Operation::QueueProgress => api.queues.queue_progress(context, name).await.map(drop),
+        Operation::CreatePausedQueue => {
+            api.queues.create_paused_queue(context, queue_request()).await.map(drop)
+        }
         Operation::SetQueueProgress => {
             let progress =
                 PartitionProgress { topic_partition: sample_partition(), floor: 0, acked: Vec::new() };
-            api.set_queue_progress(context, SetProgressRequest { name, progress, add: false }).await
+            api.queues.set_queue_progress(context, SetProgressRequest { name, progress, add: false }).await
         }
-        Operation::CancelScheduled => api.cancel_scheduled(context, "0@0".to_owned()).await,
-        _ => api.trace_record(context, sample_partition(), Offset(0)).await.map(drop),
+        Operation::CancelScheduled => api.queues.cancel_scheduled(context, "0@0".to_owned()).await,
+        _ => api.queues.trace_record(context, sample_partition(), Offset(0)).await.map(drop),
     }
 }
 
@@ -434,14 +460,16 @@ async fn call_security_operation(
     match operation {
         Operation::PutUser => {
             let request = PutUserRequest { name, exists: true, ..PutUserRequest::default() };
-            api.put_user(context, request).await.map(drop)
+            api.access.put_user(context, request).await.map(drop)
         }
-        Operation::ChangePassword => api.change_password(context, name, SecretText("x".to_owned())).await,
-        Operation::SaltPassword => api.alter_scram_credentials(context, name, BTreeMap::new()).await,
-        Operation::DeleteUser => api.delete_user(context, name).await,
-        Operation::ListUsers => api.list_users(context).map(drop),
-        Operation::ChangeRules => api.alter_acls(context, Vec::new(), true).await.map(drop),
-        Operation::ListRules => api.list_acls(context).map(drop),
+        Operation::ChangePassword => {
+            api.access.change_password(context, name, SecretText("x".to_owned())).await
+        }
+        Operation::SaltPassword => api.access.alter_scram_credentials(context, name, BTreeMap::new()).await,
+        Operation::DeleteUser => api.access.delete_user(context, name).await,
+        Operation::ListUsers => api.access.list_users(context).map(drop),
+        Operation::ChangeRules => api.access.alter_acls(context, Vec::new(), true).await.map(drop),
+        Operation::ListRules => api.access.list_acls(context).map(drop),
         Operation::CheckRight => {
             let (acl_operation, kind) = (AclOperation::Read, ResourceKind::Topic);
             let request = CheckPermissionRequest {
@@ -450,24 +478,26 @@ async fn call_security_operation(
                 kind,
                 name: TOPIC.to_owned(),
             };
-            api.test_permission(context, &request).map(drop)
+            api.access.test_permission(context, &request).map(drop)
         }
         Operation::CreateKey => {
             let request = CreateApiKeyRequest { user: name, ..CreateApiKeyRequest::default() };
-            api.create_api_key(context, request).await.map(drop)
+            api.access.create_api_key(context, request).await.map(drop)
         }
-        Operation::DeleteKey => api.delete_api_key(context, name).await,
-        Operation::ListKeys => api.list_api_keys(context).map(drop),
+        Operation::DeleteKey => api.access.delete_api_key(context, name).await,
+        Operation::ListKeys => api.access.list_api_keys(context).map(drop),
         Operation::ChangeRates => {
             let rates = BTreeMap::from([(QuotaMetric::Produced, Some(5))]);
-            api.alter_quota_rates(context, (QuotaKind::User, name), rates, true).await
+            api.access.alter_quota_rates(context, (QuotaKind::User, name), rates, true).await
         }
-        Operation::SetQuota => api.set_quota(context, generous_quota(QuotaKind::User, &name)).await,
-        Operation::DeleteQuota => api.delete_quota(context, QuotaKind::User, name).await,
-        Operation::ListQuotas => api.list_quotas(context).map(drop),
-        Operation::ReadMetrics => api.authorize_metrics(context),
-        Operation::ListOwnRights => api.list_own_permissions(context, ResourceKind::Topic, TOPIC).map(drop),
-        _ => api.who_am_i(context).map(drop),
+        Operation::SetQuota => api.access.set_quota(context, generous_quota(QuotaKind::User, &name)).await,
+        Operation::DeleteQuota => api.access.delete_quota(context, QuotaKind::User, name).await,
+        Operation::ListQuotas => api.access.list_quotas(context).map(drop),
+        Operation::ReadMetrics => api.access.authorize_metrics(context),
+        Operation::ListOwnRights => {
+            api.access.list_own_permissions(context, ResourceKind::Topic, TOPIC).map(drop)
+        }
+        _ => api.access.who_am_i(context).map(drop),
     }
 }
 
@@ -482,21 +512,24 @@ async fn call_transaction_operation(
     match operation {
         Operation::BeginProducer => {
             let request = InitTransactionalProducerRequest { id, current_producer: None, timeout_ms: 1_000 };
-            api.init_transactional_producer(context, request).await.map(drop)
+            api.groups.init_transactional_producer(context, request).await.map(drop)
         }
         Operation::JoinTransaction => {
-            api.add_partitions_to_transaction(context, (id, bad_producer), Vec::new()).await.map(drop)
+            api.groups.add_partitions_to_transaction(context, (id, bad_producer), Vec::new()).await.map(drop)
         }
         Operation::CommitInTransaction => {
             let request = KafkaCommitRequest { group: GROUP.to_owned(), identity: None, offsets: Vec::new() };
-            api.commit_in_transaction(context, (id, bad_producer), request).await.map(drop)
+            api.groups.commit_in_transaction(context, (id, bad_producer), request).await.map(drop)
         }
         Operation::EndTransaction => api
+            .groups
             .end_transaction(context, (id, bad_producer), (TransactionOutcome::Abort, false))
             .await
             .map(drop),
-        Operation::FindTransactionCoordinator => api.find_transaction_coordinator(context, &id).map(drop),
-        Operation::AbortTransaction => api.abort_transaction(context, id).await,
-        _ => api.describe_transactions(context, &[id]).map(drop),
+        Operation::FindTransactionCoordinator => {
+            api.groups.find_transaction_coordinator(context, &id).map(drop)
+        }
+        Operation::AbortTransaction => api.groups.abort_transaction(context, id).await,
+        _ => api.groups.describe_transactions(context, &[id]).map(drop),
     }
 }

@@ -52,7 +52,7 @@ fn producer_batch(producer: ProducerIdentity, sequence: u32, is_transactional: b
 async fn create_topic(api: &Api) {
     let wait = Some(TEST_TIMEOUT);
     let request = CreateTopicRequest { name: "t".into(), partitions: 1, wait, ..Default::default() };
-    api.create_topic(&broker_context(), request).await.unwrap();
+    api.records.create_topic(&broker_context(), request).await.unwrap();
 }
 
 /// Starts a secured broker on which `anna` and `eve` may write to `t`, and each may use one transactional id.
@@ -64,7 +64,7 @@ async fn start_with_users() -> TestBroker {
         create_user(api, name, "secret").await;
         let topic = allow_acl(name, AclOperation::Write, ResourceKind::Topic, "t");
         let acls = vec![topic, allow_acl(name, AclOperation::Write, ResourceKind::TransactionalId, id)];
-        api.alter_acls(&broker_context(), acls, true).await.unwrap();
+        api.access.alter_acls(&broker_context(), acls, true).await.unwrap();
     }
     broker
 }
@@ -83,13 +83,14 @@ async fn begin_transaction(api: &Api, timeout_ms: u32) -> ProducerIdentity {
     let request =
         InitTransactionalProducerRequest { id: "pay".to_owned(), current_producer: None, timeout_ms };
     let producer =
-        api.init_transactional_producer(&context_for(cert_principal("anna")), request).await.unwrap();
+        api.groups.init_transactional_producer(&context_for(cert_principal("anna")), request).await.unwrap();
     add_partition(api, producer).await;
     producer
 }
 
 async fn add_partition(api: &Api, producer: ProducerIdentity) {
     let joined = api
+        .groups
         .add_partitions_to_transaction(&broker_context(), ("pay".to_owned(), producer), vec![partition()])
         .await;
     assert_eq!(joined, Ok(Vec::new()));
@@ -100,7 +101,8 @@ async fn end_transaction(
     producer: ProducerIdentity,
     outcome: TransactionOutcome,
 ) -> Result<ProducerIdentity, ErrorCode> {
-    let result = api.end_transaction(&broker_context(), ("pay".to_owned(), producer), (outcome, true)).await;
+    let result =
+        api.groups.end_transaction(&broker_context(), ("pay".to_owned(), producer), (outcome, true)).await;
     result.map_err(|error| error.code)
 }
 
@@ -117,7 +119,8 @@ async fn write(api: &Api, name: &str, batches: Vec<u8>) -> Result<bool, ErrorCod
     let payload = ProducePayload::Batches(batches.into());
     let items = vec![ProduceItem { topic: "t".to_owned(), partition: Some(PartitionIndex(0)), payload }];
     let request = ProduceRequest { acks: Acks::All, items, idempotency_key: None };
-    let outcome = api.produce(&context_for(cert_principal(name)), request).await.unwrap().pop().unwrap();
+    let outcome =
+        api.writes.produce(&context_for(cert_principal(name)), request).await.unwrap().pop().unwrap();
     outcome.result.map(|receipt| receipt.duplicate).map_err(|error| error.code)
 }
 
@@ -178,7 +181,7 @@ async fn writing_into_a_transaction_requires_permission_on_its_id() {
     assert_eq!(write(api, "anna", producer_batch(producer, 0, true)).await, Ok(false));
 
     let revoked = vec![allow_acl("anna", AclOperation::Write, ResourceKind::TransactionalId, "pay")];
-    api.alter_acls(&broker_context(), revoked, false).await.unwrap();
+    api.access.alter_acls(&broker_context(), revoked, false).await.unwrap();
     assert_eq!(produce_as(&mut anna, "pay", &producer_batch(producer, 1, true)).await.0, 53);
     assert_eq!(write(api, "anna", producer_batch(producer, 1, true)).await, Err(ErrorCode::Denied));
 }
@@ -188,13 +191,13 @@ async fn producer_ids_without_a_transactional_id_belong_to_their_user() {
     let broker = start_with_users().await;
     let api = broker.node.api();
     let producer = ProducerIdentity {
-        id: api.init_producer(&context_for(cert_principal("anna"))).await.unwrap(),
+        id: api.records.init_producer(&context_for(cert_principal("anna"))).await.unwrap(),
         epoch: 0,
     };
     assert_eq!(write(api, "eve", producer_batch(producer, 0, false)).await, Err(ErrorCode::Denied));
     let stamp =
         wire::record::ProducerStamp { id: producer.id, epoch: 0, first_sequence: 5, last_sequence: 5 };
-    let adopted = api.adopt_producer(&context_for(cert_principal("eve")), partition(), stamp).await;
+    let adopted = api.records.adopt_producer(&context_for(cert_principal("eve")), partition(), stamp).await;
     assert!(adopted.is_err_and(|error| api::is_producer_denial(&error)));
     assert_eq!(write(api, "anna", producer_batch(producer, 0, false)).await, Ok(false));
     assert_eq!(write(api, "anna", producer_batch(producer, 0, false)).await, Ok(true));
@@ -207,13 +210,13 @@ async fn producer_ids_without_a_transactional_id_belong_to_their_user() {
 
     // The producer id of an atomic request is the broker's, whatever the ACLs allow.
     let all_ids = vec![allow_acl("eve", AclOperation::Write, ResourceKind::TransactionalId, "*")];
-    api.alter_acls(&broker_context(), all_ids, true).await.unwrap();
+    api.access.alter_acls(&broker_context(), all_ids, true).await.unwrap();
     let record = PlainRecord { value: Some("atomic".into()), ..PlainRecord::default() };
     let payload = ProducePayload::Records(vec![record]);
     let items = vec![ProduceItem { topic: "t".to_owned(), partition: None, payload }];
     let request = ProduceRequest { acks: Acks::All, items, idempotency_key: None };
-    api.produce_atomically(&context_for(cert_principal("anna")), request, None).await.unwrap();
-    let producers = api.describe_producers(&broker_context(), &partition()).unwrap();
+    api.writes.produce_atomically(&context_for(cert_principal("anna")), request, None).await.unwrap();
+    let producers = api.records.describe_producers(&broker_context(), &partition()).unwrap();
     let internal =
         ProducerIdentity { id: producers.iter().find(|entry| entry.id != producer.id).unwrap().id, epoch: 1 };
     assert_eq!(write(api, "eve", producer_batch(internal, 0, false)).await, Err(ErrorCode::Denied));
@@ -239,7 +242,7 @@ async fn denials_name_the_kind_of_resource_and_hidden_topics_stay_hidden() {
         allow_acl("anna", AclOperation::Read, ResourceKind::Group, "g"),
         allow_acl("carol", AclOperation::Describe, ResourceKind::TransactionalId, "pay"),
     ];
-    api.alter_acls(&broker_context(), acls, true).await.unwrap();
+    api.access.alter_acls(&broker_context(), acls, true).await.unwrap();
     assert_eq!(commit_offset(&mut anna, "pay", producer, (-1, "")).await, 29);
     for (ids, expected) in [(["pay", "own"], 53), (["own", "pay"], 105)] {
         let body = [vec![0, 3], compact_string(ids[0]), compact_string(ids[1]), vec![0]].concat();
@@ -247,7 +250,11 @@ async fn denials_name_the_kind_of_resource_and_hidden_topics_stay_hidden() {
     }
 
     let partitions = |name| {
-        api.describe_transactions(&context_for(cert_principal(name)), &[]).unwrap().remove(0).partitions
+        api.groups
+            .describe_transactions(&context_for(cert_principal(name)), &[])
+            .unwrap()
+            .remove(0)
+            .partitions
     };
     assert_eq!((partitions("anna"), partitions("carol")), (vec![partition()], Vec::new()));
 }
@@ -258,7 +265,7 @@ async fn producer_continues_after_timeout_but_not_after_forced_abort() {
     let api = broker.node.api();
     create_topic(api).await;
     let expired = begin_transaction(api, 1).await;
-    let state = || api.describe_transactions(&broker_context(), &[]).unwrap().remove(0).state;
+    let state = || api.groups.describe_transactions(&broker_context(), &[]).unwrap().remove(0).state;
     wait_until(async || state().state == TransactionState::Idle).await;
     assert_eq!(write(api, "anna", producer_batch(expired, 0, true)).await, Err(ErrorCode::ProducerFenced));
     assert_eq!(
@@ -274,13 +281,13 @@ async fn producer_continues_after_timeout_but_not_after_forced_abort() {
         current_producer: Some(expired),
         timeout_ms: 600_000,
     };
-    assert_eq!(api.init_transactional_producer(&broker_context(), request).await, Ok(resumed));
+    assert_eq!(api.groups.init_transactional_producer(&broker_context(), request).await, Ok(resumed));
     add_partition(api, resumed).await;
     assert_eq!(write(api, "anna", producer_batch(resumed, 0, true)).await, Ok(false));
     let producer = end_transaction(api, resumed, TransactionOutcome::Commit).await.unwrap();
 
     add_partition(api, producer).await;
-    api.abort_transaction(&broker_context(), "pay".to_owned()).await.unwrap();
+    api.groups.abort_transaction(&broker_context(), "pay".to_owned()).await.unwrap();
     assert_eq!(
         end_transaction(api, producer, TransactionOutcome::Abort).await,
         Err(ErrorCode::ProducerFenced)
@@ -295,7 +302,7 @@ async fn transactional_commit_with_stale_member_epoch_is_abortable() {
     let producer = begin_transaction(api, 600_000).await;
     let (group, topics) = ("g".to_owned(), Some(vec!["t".to_owned()]));
     let request = ConsumerHeartbeatRequest { group, member: "m".to_owned(), topics, ..Default::default() };
-    let epoch = api.consumer_group_heartbeat(&broker_context(), request).await.unwrap().epoch;
+    let epoch = api.groups.consumer_group_heartbeat(&broker_context(), request).await.unwrap().epoch;
     let mut client = Client::connect(&broker).await;
     for (sent, expected) in [(epoch - 1, 22), (epoch + 1, 22), (epoch, 0)] {
         assert_eq!(commit_offset(&mut client, "pay", producer, (sent, "m")).await, expected, "epoch {sent}");
@@ -328,7 +335,8 @@ async fn begin_with_offset(api: &Api, offset: u64) -> ProducerIdentity {
     let offsets =
         vec![PartitionCommit { topic_partition, offset, leader_epoch: None, metadata: String::new() }];
     let request = KafkaCommitRequest { group: "g".to_owned(), identity: None, offsets };
-    let rejected = api.commit_in_transaction(&broker_context(), ("pay".to_owned(), producer), request).await;
+    let rejected =
+        api.groups.commit_in_transaction(&broker_context(), ("pay".to_owned(), producer), request).await;
     assert_eq!(rejected, Ok(Vec::new()));
     producer
 }
@@ -352,16 +360,22 @@ async fn native_members_wait_for_offsets_that_are_pending_in_a_transaction() {
             require_stable: true,
             ..Default::default()
         };
-        api.fetch_offsets(&context, request).await.unwrap().remove(0).result.map_err(|error| error.code)
+        api.groups
+            .fetch_offsets(&context, request)
+            .await
+            .unwrap()
+            .remove(0)
+            .result
+            .map_err(|error| error.code)
     };
     let producer = begin_with_offset(api, 3).await;
     assert_eq!(fetch_stable(vec![partition()]).await, Err(ErrorCode::OffsetUndecided), "a new group");
-    let joined = api.join_group(&context, join_request()).await.unwrap();
+    let joined = api.groups.join_group(&context, join_request()).await.unwrap();
     assert!(joined.assignment.partitions.is_empty(), "{joined:?}");
     let heartbeat = |wait| {
         let member = MemberIdentity { id: joined.member.to_string(), epoch: joined.epoch };
         let (group, released, subscription) = ("g".to_owned(), Vec::new(), RequestedSubscription::default());
-        api.heartbeat(&context, HeartbeatRequest { group, member, released, subscription, wait })
+        api.groups.heartbeat(&context, HeartbeatRequest { group, member, released, subscription, wait })
     };
     let waiting = heartbeat(Duration::ZERO).await.unwrap();
     assert_eq!((waiting.epoch, waiting.assignment), (joined.epoch, None));
@@ -375,14 +389,15 @@ async fn native_members_wait_for_offsets_that_are_pending_in_a_transaction() {
     assert_eq!(fetch_stable(Vec::new()).await, Err(ErrorCode::OffsetUndecided), "all partitions");
     let leave =
         LeaveGroupRequest { group: "g".to_owned(), member: joined.member.to_string(), keep_assignment: true };
-    api.leave_group(&context, leave).await.unwrap();
-    let successor = JoinGroupRequest { member: Some(api.new_member_id().to_string()), ..join_request() };
+    api.groups.leave_group(&context, leave).await.unwrap();
+    let successor =
+        JoinGroupRequest { member: Some(api.groups.new_member_id().to_string()), ..join_request() };
     assert_eq!(
-        api.join_group(&context, successor.clone()).await.unwrap_err().code,
+        api.groups.join_group(&context, successor.clone()).await.unwrap_err().code,
         ErrorCode::OffsetUndecided
     );
     end_transaction(api, producer, TransactionOutcome::Abort).await.unwrap();
-    let joined = api.join_group(&context, successor).await.unwrap();
+    let joined = api.groups.join_group(&context, successor).await.unwrap();
     assert_eq!(joined.assignment.partitions[0].committed, Some(Offset(3)));
 }
 
@@ -394,7 +409,7 @@ fn contains(response: &Bytes, part: &[u8]) -> bool {
 async fn one_broker_lists_a_transaction_and_every_replica_describes_its_producer() {
     let brokers = support::rest::cluster(3).await;
     let api = brokers[0].node.api();
-    wait_until(async || api.level_with_transactions().is_some()).await;
+    wait_until(async || api.groups.level_with_transactions().is_some()).await;
     let wait = Some(TEST_TIMEOUT);
     let topic = CreateTopicRequest {
         name: "t".into(),
@@ -403,7 +418,7 @@ async fn one_broker_lists_a_transaction_and_every_replica_describes_its_producer
         wait,
         ..Default::default()
     };
-    wait_until(async || api.create_topic(&broker_context(), topic.clone()).await.is_ok()).await;
+    wait_until(async || api.records.create_topic(&broker_context(), topic.clone()).await.is_ok()).await;
     let producer = begin_transaction(api, 600_000).await;
     let mut clients = Vec::new();
     for broker in &brokers {

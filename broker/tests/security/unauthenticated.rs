@@ -28,8 +28,8 @@ async fn invalid_tokens(broker: &TestBroker) -> Vec<(&'static str, String)> {
     let api = broker.node.api();
     create_user(api, "mallory", "secret").await;
     let request = CreateApiKeyRequest { user: "mallory".into(), ..CreateApiKeyRequest::default() };
-    let (_, revoked) = api.create_api_key(&broker_context(), request).await.unwrap();
-    api.delete_user(&broker_context(), "mallory".into()).await.unwrap();
+    let (_, revoked) = api.access.create_api_key(&broker_context(), request).await.unwrap();
+    api.access.delete_user(&broker_context(), "mallory".into()).await.unwrap();
     let encode = |text: &str| URL_SAFE_NO_PAD.encode(text);
     let claims = r#"{"sub":"admin","iss":"x","aud":"altair","exp":9999999999}"#;
     vec![

@@ -16,20 +16,25 @@ pub async fn open_transaction(
 ) -> ProducerIdentity {
     let request =
         InitTransactionalProducerRequest { id: id.to_owned(), current_producer: None, timeout_ms: 600_000 };
-    let producer =
-        api.init_transactional_producer(context, request).await.expect("failed to initialize the producer");
+    let producer = api
+        .groups
+        .init_transactional_producer(context, request)
+        .await
+        .expect("failed to initialize the producer");
     let partition = TopicPartition { topic: topic.to_owned(), partition: PartitionIndex(0) };
-    api.add_partitions_to_transaction(context, (id.to_owned(), producer), vec![partition.clone()])
+    api.groups
+        .add_partitions_to_transaction(context, (id.to_owned(), producer), vec![partition.clone()])
         .await
         .expect("failed to add the partition to the transaction");
     let mut builder = RecordBatchBuilder::new(Compression::None);
-    builder.push(api.now_ms(), None, Some(id.as_bytes()), &[]);
+    builder.push(api.access.now_ms(), None, Some(id.as_bytes()), &[]);
     let mut batch = Vec::from(builder.build().expect("failed to build the batch"));
     set_transaction(&mut batch, producer.id, producer.epoch, 0);
     let payload = ProducePayload::Batches(batch.into());
     let items = vec![ProduceItem { topic: partition.topic, partition: Some(partition.partition), payload }];
     let request = ProduceRequest { acks: Acks::All, items, idempotency_key: None };
-    api.produce(context, request)
+    api.writes
+        .produce(context, request)
         .await
         .expect("the produce request was rejected")
         .pop()

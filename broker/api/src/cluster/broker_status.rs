@@ -43,19 +43,19 @@ pub(crate) enum StatusResponse {
 impl Api {
     /// Builds this broker's status report. `version` is the metadata version of the requesting broker.
     pub(crate) async fn local_broker_status(&self, version: u64) -> BrokerStatus {
-        let metadata = &self.deps().metadata;
+        let metadata = &self.access.deps().metadata;
         let is_caught_up =
             metadata.wait_for_version(version, Instant::now() + METADATA_CATCH_UP_TIMEOUT).await;
         let lag_reason = || "its metadata has not caught up with the metadata quorum yet".to_owned();
         let not_ready_reason = self.check_serving().err().or_else(|| (!is_caught_up).then(lag_reason));
-        let failures = self.deps().partitions.failures();
+        let failures = self.access.deps().partitions.failures();
         let failure = failures
             .values()
             .next()
             .map(|reason| format!("{} replicas have failed: {reason}", failures.len()));
         BrokerStatus {
             not_ready_reason,
-            write_rejection: self.deps().partitions.rejection_reason(),
+            write_rejection: self.access.deps().partitions.rejection_reason(),
             problems: failure.into_iter().chain(self.replica_limit_warning()).collect(),
             partitions: self.unhealthy_led_partitions(&metadata.image()),
         }
@@ -65,10 +65,12 @@ impl Api {
     fn unhealthy_led_partitions(&self, image: &MetadataImage) -> BTreeMap<RaftGroupId, PartitionHealth> {
         let mut unhealthy = BTreeMap::new();
         for topic in image.live_topics() {
-            for partition in
-                topic.partitions.iter().filter(|candidate| candidate.leader_broker() == Some(self.broker_id))
+            for partition in topic
+                .partitions
+                .iter()
+                .filter(|candidate| candidate.leader_broker() == Some(self.access.broker_id))
             {
-                let replica = self.deps().partitions.get(topic.id, partition.index);
+                let replica = self.access.deps().partitions.get(topic.id, partition.index);
                 // A leader without followers has no replica status to wait for.
                 let is_sole_replica = partition.replicas.len() == 1;
                 let health = match replica {
@@ -93,7 +95,7 @@ impl Api {
         deadline: Instant,
     ) -> BTreeMap<BrokerId, StatusResponse> {
         let requests = image.brokers.keys().map(|broker| async move {
-            if *broker == self.broker_id {
+            if *broker == self.access.broker_id {
                 return (*broker, StatusResponse::Reported(self.local_broker_status(version).await));
             }
             (*broker, self.request_broker_status(*broker, version, deadline).await)

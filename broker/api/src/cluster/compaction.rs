@@ -39,7 +39,7 @@ impl Api {
                     () = stop.cancelled() => return,
                     () = tokio::time::sleep(CHECK_INTERVAL) => {}
                 }
-                let image = api.deps().metadata.image();
+                let image = api.access.deps().metadata.image();
                 for topic in image.live_topics().filter(|topic| topic.is_compacted()) {
                     api.drive_compaction(topic, &mut announced).await;
                 }
@@ -89,7 +89,7 @@ impl Api {
 
     fn locally_led_partitions<'a>(&self, topic: &'a Topic) -> Vec<(&'a Partition, Arc<Replica>)> {
         let led = topic.partitions.iter().filter_map(|partition| {
-            let replica = self.deps().partitions.get(topic.id, partition.index)?;
+            let replica = self.access.deps().partitions.get(topic.id, partition.index)?;
             replica.is_leader().then_some((&**partition, replica))
         });
         led.collect()
@@ -107,9 +107,9 @@ impl Api {
         (name, partitions): (String, Vec<PartitionIndex>),
     ) -> BoxFuture<'_, Result<u32, ApiError>> {
         let deadline = context.deadline;
-        self.run_admitted(self.admit(context, Operation::CompactTopic, &[&name]), async move {
-            let image = self.deps().metadata.image();
-            let topic = self.topic(&image, &name)?;
+        self.access.run_admitted(self.access.admit(context, Operation::CompactTopic, &[&name]), async move {
+            let image = self.access.deps().metadata.image();
+            let topic = self.routing.topic(&image, &name)?;
             if !topic.is_compacted() {
                 return Err(ApiError::new(
                     ErrorCode::InvalidConfig,
@@ -122,13 +122,14 @@ impl Api {
             partitions.iter().try_for_each(|index| lookup::partition(topic, *index).map(drop))?;
             let is_selected = |index| partitions.is_empty() || partitions.contains(&index);
             for partition in topic.partitions.iter().filter(|partition| is_selected(partition.index)) {
-                let leader = self.leader_of(partition).ok_or_else(|| no_leader(&name, partition.index))?;
+                let leader =
+                    self.routing.leader_of(partition).ok_or_else(|| no_leader(&name, partition.index))?;
                 by_leader.entry(leader).or_default().push(partition.index);
             }
             let requests = by_leader.into_iter().map(|(broker, partitions)| {
                 let name = name.as_str();
                 async move {
-                    match broker == self.broker_id {
+                    match broker == self.access.broker_id {
                         true => self.compact_local(name, &partitions).await,
                         false => self.request_compaction(broker, name, partitions, deadline).await,
                     }
@@ -144,11 +145,12 @@ impl Api {
         name: &str,
         partitions: &[PartitionIndex],
     ) -> Result<u32, ApiError> {
-        let image: Arc<MetadataImage> = self.deps().metadata.image();
+        let image: Arc<MetadataImage> = self.access.deps().metadata.image();
         let mut started = 0;
         for index in partitions {
             started += usize::from(
-                self.replica(&image, self.topic(&image, name)?, *index)?
+                self.routing
+                    .replica(&image, self.routing.topic(&image, name)?, *index)?
                     .request_compaction(true, None)
                     .await?,
             );

@@ -40,8 +40,8 @@ impl Api {
         context: &RequestContext,
         broker: BrokerId,
     ) -> BoxFuture<'_, Result<BrokerInspection, ApiError>> {
-        let admitted = self.admit(context, Operation::InspectBroker, &[CLUSTER_RESOURCE]);
-        self.run_admitted(admitted, self.inspect_local_or_remote(broker, context.deadline))
+        let admitted = self.access.admit(context, Operation::InspectBroker, &[CLUSTER_RESOURCE]);
+        self.access.run_admitted(admitted, self.inspect_local_or_remote(broker, context.deadline))
     }
 
     /// Returns the settings of any broker, without secrets.
@@ -54,8 +54,8 @@ impl Api {
         broker: BrokerId,
     ) -> BoxFuture<'_, Result<Vec<BrokerSetting>, ApiError>> {
         let deadline = context.deadline;
-        self.run_admitted(
-            self.admit(context, Operation::DescribeBrokerSettings, &[CLUSTER_RESOURCE]),
+        self.access.run_admitted(
+            self.access.admit(context, Operation::DescribeBrokerSettings, &[CLUSTER_RESOURCE]),
             async move { Ok(self.inspect_local_or_remote(broker, deadline).await?.settings) },
         )
     }
@@ -65,10 +65,10 @@ impl Api {
         broker: BrokerId,
         deadline: Instant,
     ) -> Result<BrokerInspection, ApiError> {
-        if broker == self.broker_id {
+        if broker == self.access.broker_id {
             return Ok(self.inspect_local().await);
         }
-        if self.deps().metadata.image().broker(broker).is_none() {
+        if self.access.deps().metadata.image().broker(broker).is_none() {
             return Err(unknown_broker(broker));
         }
         self.request_inspection(broker, deadline).await

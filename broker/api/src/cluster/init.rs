@@ -13,6 +13,7 @@ use crate::cluster::timeseries::TimeSeriesStore;
 use crate::cluster::traffic::TrafficRecorder;
 use crate::cluster::{Api, ApiState, rpc};
 use crate::groups::ConsumerGroups;
+use crate::produce::ProduceHandler;
 use crate::queues::Queues;
 use crate::records::Records;
 use crate::routing::Routing;
@@ -26,9 +27,18 @@ struct PeerRpcHandler(Weak<ApiState>);
 impl Api {
     /// Builds all API layers and registers the handler for RPCs from other brokers.
     pub fn new(parts: ApiDependencies) -> Self {
-        let records = Records::new(Routing::new(Access::new(parts)));
+        let access = Access::new(parts);
+        let routing = Arc::new(Routing::new(access.clone()));
+        let records = Arc::new(Records::new(routing.clone()));
+        let groups = Arc::new(ConsumerGroups::new(records.clone()));
+        let queues = Arc::new(Queues::new(groups.clone()));
         let api = Self(Arc::new(ApiState {
-            queues: Queues::new(ConsumerGroups::new(records)),
+            writes: ProduceHandler::new(queues.clone()),
+            access,
+            routing,
+            records,
+            groups,
+            queues,
             traffic: TrafficRecorder::default(),
             time_series: TimeSeriesStore::default(),
             facts_cache: ClusterFactsCache::default(),
@@ -38,7 +48,7 @@ impl Api {
             process: OnceLock::new(),
         }));
         let handler = Arc::new(PeerRpcHandler(Arc::downgrade(&api.0)));
-        api.deps().groups.peers().register_service(PEER_SERVICE_ID, handler);
+        api.access.deps().groups.peers().register_service(PEER_SERVICE_ID, handler);
         api
     }
 }
@@ -60,13 +70,13 @@ async fn dispatch_rpc(api: &Api, mut body: Bytes) -> Result<Bytes, String> {
     }
     let kind = body.split_to(1)[0];
     match kind {
-        groups::rpc::OFFSET_RANGES_RPC => return groups::rpc::handle_rpc(api, body).await,
+        groups::rpc::OFFSET_RANGES_RPC => return groups::rpc::handle_rpc(&api.groups, body).await,
         queues::rpc::RECEIVE..=queues::rpc::UPDATE_ACKS => {
-            return queues::rpc::handle_rpc(api, kind, body).await;
+            return queues::rpc::handle_rpc(&api.queues, kind, body).await;
         }
         _ => {}
     }
-    if let Some(response) = records::rpc::handle_rpc(api, kind, body.clone()).await {
+    if let Some(response) = records::rpc::handle_rpc(&api.records, kind, body.clone()).await {
         return response;
     }
     rpc::handle_request(api, kind, body).await.unwrap_or_else(|| Err(UNKNOWN_METHOD_ERROR.to_owned()))

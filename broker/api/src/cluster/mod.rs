@@ -23,11 +23,16 @@ use std::fmt;
 use std::ops::Deref;
 use std::sync::{Arc, OnceLock};
 
+use crate::access::Access;
 use crate::cluster::explain::{ClusterFactsCache, TopCauseCache};
 use crate::cluster::health::{CounterHistory, HealthHistory};
 use crate::cluster::timeseries::TimeSeriesStore;
 use crate::cluster::traffic::TrafficRecorder;
+use crate::groups::ConsumerGroups;
+use crate::produce::ProduceHandler;
 use crate::queues::Queues;
+use crate::records::Records;
+use crate::routing::Routing;
 
 pub use debug_bundle::BrokerInspection;
 pub use explain::Explanation;
@@ -51,9 +56,20 @@ pub use traffic::{TopicTraffic, Traffic, TrafficSample};
 #[derive(Clone)]
 pub struct Api(Arc<ApiState>);
 
-/// State shared by all clones of an [`Api`].
-struct ApiState {
-    queues: Queues,
+/// The layers and the state that all clones of an [`Api`] share.
+pub struct ApiState {
+    /// Admission, authentication, authorization and quotas.
+    pub access: Access,
+    /// Partition lookup and RPCs to other brokers.
+    pub routing: Arc<Routing>,
+    /// Topics, fetches and offset lookups.
+    pub records: Arc<Records>,
+    /// Consumer groups and transactions.
+    pub groups: Arc<ConsumerGroups>,
+    /// Queues, subscriptions and delayed records.
+    pub queues: Arc<Queues>,
+    /// Produce requests.
+    pub writes: ProduceHandler,
     traffic: TrafficRecorder,
     time_series: TimeSeriesStore,
     facts_cache: ClusterFactsCache,
@@ -66,14 +82,14 @@ struct ApiState {
 
 impl fmt::Debug for Api {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Api(broker {})", self.broker_id)
+        write!(f, "Api(broker {})", self.access.broker_id)
     }
 }
 
 impl Deref for Api {
-    type Target = Queues;
+    type Target = ApiState;
 
-    fn deref(&self) -> &Queues {
-        &self.0.queues
+    fn deref(&self) -> &ApiState {
+        &self.0
     }
 }

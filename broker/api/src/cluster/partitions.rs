@@ -171,16 +171,16 @@ impl Api {
         request: DescribePartitionsRequest,
     ) -> BoxFuture<'_, Result<Vec<ReplicaDescription>, ApiError>> {
         let (deadline, context) = (context.deadline, context.clone());
-        self.run_admitted(
-            self.admit(
+        self.access.run_admitted(
+            self.access.admit(
                 &context,
                 Operation::DescribePartitions,
                 &request.topic.iter().map(String::as_str).collect::<Vec<_>>(),
             ),
             async move {
-                let image = self.deps().metadata.image();
+                let image = self.access.deps().metadata.image();
                 let (request, mut selected) = (&request, select_partitions(&image, &request)?);
-                let is_visible = |topic: &str| self.may_describe(&context, ResourceKind::Topic, topic);
+                let is_visible = |topic: &str| self.access.may_describe(&context, ResourceKind::Topic, topic);
                 selected.retain(|(topic, _)| request.topic.is_some() || is_visible(&topic.name));
                 if request.local_only {
                     let mut local = self.describe_local(request);
@@ -207,7 +207,7 @@ impl Api {
             .map(|replica| replica.broker)
             .collect();
         let requests = hosts.into_iter().map(|broker| async move {
-            if broker == self.broker_id {
+            if broker == self.access.broker_id {
                 return (broker, Ok(self.describe_local(request)));
             }
             (broker, self.request_replicas(broker, request, deadline).await)
@@ -226,23 +226,24 @@ impl Api {
 
     /// Describes the requested replicas that this broker hosts.
     pub(crate) fn describe_local(&self, request: &DescribePartitionsRequest) -> Vec<ReplicaDescription> {
-        let image = self.deps().metadata.image();
+        let image = self.access.deps().metadata.image();
         // A topic or partition that this broker does not know yet has no local replicas.
         let selected = select_partitions(&image, request).unwrap_or_default();
         let mut replicas = Vec::new();
         for (topic, partition) in selected {
-            for replica in partition.all_replicas().filter(|replica| replica.broker == self.broker_id) {
+            for replica in partition.all_replicas().filter(|replica| replica.broker == self.access.broker_id)
+            {
                 let mut description = placeholder_description(topic, partition, replica);
-                match self.deps().groups.status(partition.group) {
+                match self.access.deps().groups.status(partition.group) {
                     Some(raft) if raft.replica == replica.id => fill_raft_status(&mut description, &raft),
                     _ => "the replica is not running on this broker".clone_into(&mut description.error),
                 }
                 description.broker_responded = true;
-                if let Some(log) = self.deps().wal.group_state(partition.group.0) {
+                if let Some(log) = self.access.deps().wal.group_state(partition.group.0) {
                     description.lost = log.replica == replica.id.0 && log.corrupt;
                     description.raft.last_term = log.last.map_or(0, |last| last.term);
                 }
-                if let Some(replica) = self.deps().partitions.get(topic.id, partition.index) {
+                if let Some(replica) = self.access.deps().partitions.get(topic.id, partition.index) {
                     let log = replica.status();
                     (description.log_start, description.high_watermark) = (log.log_start, log.high_watermark);
                     (description.size_bytes, description.segments) = (log.size_bytes, count(log.segments));
@@ -269,17 +270,20 @@ impl Api {
         request: TransferLeaderRequest,
     ) -> BoxFuture<'_, Result<PartitionLeader, ApiError>> {
         let deadline = context.deadline;
-        self.run_admitted(self.admit(context, Operation::TransferLeader, &[CLUSTER_RESOURCE]), async move {
-            let image = self.deps().metadata.image();
-            let (topic, partition, _) = resolve_transfer_target(&image, &request)?;
-            match self.leader_of(partition) {
-                Some(leader) if leader == self.broker_id => {
-                    self.transfer_leader_local(&request, deadline).await
+        self.access.run_admitted(
+            self.access.admit(context, Operation::TransferLeader, &[CLUSTER_RESOURCE]),
+            async move {
+                let image = self.access.deps().metadata.image();
+                let (topic, partition, _) = resolve_transfer_target(&image, &request)?;
+                match self.routing.leader_of(partition) {
+                    Some(leader) if leader == self.access.broker_id => {
+                        self.transfer_leader_local(&request, deadline).await
+                    }
+                    Some(leader) => self.request_leader_transfer(leader, &request, deadline).await,
+                    None => Err(lookup::redirect_to_leader(&image, topic, partition)),
                 }
-                Some(leader) => self.request_leader_transfer(leader, &request, deadline).await,
-                None => Err(lookup::redirect_to_leader(&image, topic, partition)),
-            }
-        })
+            },
+        )
     }
 
     /// Like [`Api::transfer_leader`], executed on the current leader.
@@ -288,15 +292,15 @@ impl Api {
         request: &TransferLeaderRequest,
         deadline: Instant,
     ) -> Result<PartitionLeader, ApiError> {
-        let image = self.deps().metadata.image();
+        let image = self.access.deps().metadata.image();
         let (topic, partition, to) = resolve_transfer_target(&image, request)?;
         let group = partition.group;
-        if to.broker != self.broker_id {
+        if to.broker != self.access.broker_id {
             let timeout = deadline.saturating_duration_since(Instant::now());
-            let result = self.deps().groups.transfer_leadership(group, to.id, timeout).await;
+            let result = self.access.deps().groups.transfer_leadership(group, to.id, timeout).await;
             result.map_err(|error| transfer_error(topic, partition, &error))?;
         }
-        let new_epoch = self.wait_for_image(deadline, |image| {
+        let new_epoch = self.records.wait_for_image(deadline, |image| {
             let (_, partition) = image.group(group)?;
             (partition.leader == Some(to.id)).then_some(partition.leader_epoch)
         });

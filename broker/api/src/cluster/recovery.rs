@@ -78,38 +78,47 @@ impl Api {
         request: RecoverPartitionRequest,
     ) -> BoxFuture<'_, Result<Option<PartitionRecovery>, ApiError>> {
         let deadline = context.deadline;
-        self.run_admitted(self.admit(context, Operation::RecoverPartition, &[CLUSTER_RESOURCE]), async move {
-            let RecoverPartitionRequest { topic_partition, accepts_loss, dry_run, if_needed } = request;
-            let image = self.deps().metadata.image();
-            let topic = self.topic(&image, &topic_partition.topic)?;
-            let partition = lookup::partition(topic, topic_partition.partition)?;
-            let describe_request = DescribePartitionsRequest {
-                topic: Some(topic_partition.topic.clone()),
-                partitions: vec![topic_partition.partition],
-                local_only: false,
-            };
-            let replicas =
-                self.collect_replicas(&vec![(&**topic, &**partition)], &describe_request, deadline).await;
-            let plan =
-                match plan_partition_recovery(&image, partition, &replicas, &self.deps().config.replica) {
+        self.access.run_admitted(
+            self.access.admit(context, Operation::RecoverPartition, &[CLUSTER_RESOURCE]),
+            async move {
+                let RecoverPartitionRequest { topic_partition, accepts_loss, dry_run, if_needed } = request;
+                let image = self.access.deps().metadata.image();
+                let topic = self.routing.topic(&image, &topic_partition.topic)?;
+                let partition = lookup::partition(topic, topic_partition.partition)?;
+                let describe_request = DescribePartitionsRequest {
+                    topic: Some(topic_partition.topic.clone()),
+                    partitions: vec![topic_partition.partition],
+                    local_only: false,
+                };
+                let replicas =
+                    self.collect_replicas(&vec![(&**topic, &**partition)], &describe_request, deadline).await;
+                let plan = match plan_partition_recovery(
+                    &image,
+                    partition,
+                    &replicas,
+                    &self.access.deps().config.replica,
+                ) {
                     Err(RecoveryRejection::NotNeeded(_)) if if_needed => return Ok(None),
                     plan => plan?,
                 };
-            if dry_run {
-                return Ok(Some(plan.outcome));
-            }
-            if !accepts_loss {
-                return Err(loss_not_accepted(&topic_partition.to_string()));
-            }
-            let (group, survivor) = (partition.group, plan.survivor);
-            let known = partition.all_replicas().map(|replica| replica.id).collect();
-            self.propose_metadata(Command::RecoverReplica { group, survivor, known }, deadline).await?;
-            let epoch = self.wait_for_image(deadline, |image| {
-                let (_, partition) = image.group(group)?;
-                (partition.leader == Some(survivor)).then_some(partition.leader_epoch)
-            });
-            Ok(Some(PartitionRecovery { epoch: epoch.await, ..plan.outcome }))
-        })
+                if dry_run {
+                    return Ok(Some(plan.outcome));
+                }
+                if !accepts_loss {
+                    return Err(loss_not_accepted(&topic_partition.to_string()));
+                }
+                let (group, survivor) = (partition.group, plan.survivor);
+                let known = partition.all_replicas().map(|replica| replica.id).collect();
+                self.access
+                    .propose_metadata(Command::RecoverReplica { group, survivor, known }, deadline)
+                    .await?;
+                let epoch = self.records.wait_for_image(deadline, |image| {
+                    let (_, partition) = image.group(group)?;
+                    (partition.leader == Some(survivor)).then_some(partition.leader_epoch)
+                });
+                Ok(Some(PartitionRecovery { epoch: epoch.await, ..plan.outcome }))
+            },
+        )
     }
 
     /// Recovers the cluster after a majority of the metadata voters was lost permanently. The surviving
@@ -123,18 +132,21 @@ impl Api {
         context: &RequestContext,
         request: RecoverClusterRequest,
     ) -> BoxFuture<'_, Result<ClusterRecovery, ApiError>> {
-        self.run_admitted(self.admit(context, Operation::RecoverCluster, &[CLUSTER_RESOURCE]), async move {
-            let metadata = &self.deps().metadata;
-            let plan = metadata.plan_recovery().await?;
-            check_feature_level(&metadata.image())?;
-            if request.dry_run {
-                return Ok(plan);
-            }
-            if !request.accepts_loss {
-                return Err(loss_not_accepted("the cluster"));
-            }
-            metadata.recover(&request.gone).await
-        })
+        self.access.run_admitted(
+            self.access.admit(context, Operation::RecoverCluster, &[CLUSTER_RESOURCE]),
+            async move {
+                let metadata = &self.access.deps().metadata;
+                let plan = metadata.plan_recovery().await?;
+                check_feature_level(&metadata.image())?;
+                if request.dry_run {
+                    return Ok(plan);
+                }
+                if !request.accepts_loss {
+                    return Err(loss_not_accepted("the cluster"));
+                }
+                metadata.recover(&request.gone).await
+            },
+        )
     }
 }
 

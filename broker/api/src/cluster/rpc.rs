@@ -57,7 +57,7 @@ pub(crate) async fn handle_request(api: &Api, kind: u8, body: Bytes) -> Option<R
             let document = api.health().await.to_json().to_string();
             Ok(encode(Ok(internal::HealthResponse { document })))
         }
-        LOAD => Ok(encode(Ok(load_to_proto(api.local_load(), api.broker_id)))),
+        LOAD => Ok(encode(Ok(load_to_proto(api.local_load(), api.access.broker_id)))),
         COMPACT => match pb::CompactTopicRequest::decode(body) {
             Ok(request) => {
                 let partitions: Vec<_> = request.partitions.into_iter().map(PartitionIndex).collect();
@@ -106,7 +106,7 @@ impl Api {
     ) -> Result<Vec<ReplicaDescription>, ApiError> {
         let rpc_request = describe_request_to_proto(request);
         let response: pb::DescribePartitionsResponse =
-            self.call_peer(broker, DESCRIBE_PARTITIONS, &rpc_request, deadline).await?;
+            self.routing.call_peer(broker, DESCRIBE_PARTITIONS, &rpc_request, deadline).await?;
         Ok(response.replicas.into_iter().map(replica_from_proto).collect())
     }
 
@@ -119,7 +119,8 @@ impl Api {
     ) -> Result<PartitionLeader, ApiError> {
         let timeout = deadline.saturating_duration_since(Instant::now());
         let rpc_request = transfer_request_to_proto(request, timeout);
-        self.call_peer_with_timeout(broker, TRANSFER_LEADER, &rpc_request, timeout)
+        self.routing
+            .call_peer_with_timeout(broker, TRANSFER_LEADER, &rpc_request, timeout)
             .await
             .map(leader_from_proto)
     }
@@ -135,7 +136,7 @@ impl Api {
         let partitions = partitions.into_iter().map(|index| index.0).collect();
         let rpc_request = pb::CompactTopicRequest { name: name.to_owned(), partitions };
         let response: pb::CompactTopicResponse =
-            self.call_peer(broker, COMPACT, &rpc_request, deadline).await?;
+            self.routing.call_peer(broker, COMPACT, &rpc_request, deadline).await?;
         Ok(response.partitions)
     }
 
@@ -149,7 +150,11 @@ impl Api {
     ) -> StatusResponse {
         let rpc_request = internal::WordRequest { version };
         let timeout = deadline.saturating_duration_since(Instant::now()).min(PEER_RPC_TIMEOUT);
-        match self.try_call_peer::<internal::WordResponse>(broker, STATUS, &rpc_request, timeout).await {
+        match self
+            .routing
+            .try_call_peer::<internal::WordResponse>(broker, STATUS, &rpc_request, timeout)
+            .await
+        {
             Ok(Ok(status)) => StatusResponse::Reported(status_from_proto(status)),
             // Earlier releases reject this RPC, which still shows that the broker is running.
             Ok(Err(_)) | Err(PeerError::Rejected(_)) => StatusResponse::Unsupported,
@@ -164,7 +169,7 @@ impl Api {
         deadline: Instant,
     ) -> Result<serde_json::Value, ApiError> {
         let response: internal::HealthResponse =
-            self.call_peer(broker, HEALTH, &internal::HealthRequest {}, deadline).await?;
+            self.routing.call_peer(broker, HEALTH, &internal::HealthRequest {}, deadline).await?;
         serde_json::from_str(&response.document).map_err(|_| malformed_response())
     }
 
@@ -177,7 +182,7 @@ impl Api {
     ) -> Result<why::Facts, ApiError> {
         let timeout = deadline.saturating_duration_since(Instant::now());
         let response: internal::FactsResponse =
-            self.call_peer_bulk(broker, FACTS, &facts_query_to_proto(selection), timeout).await?;
+            self.routing.call_peer_bulk(broker, FACTS, &facts_query_to_proto(selection), timeout).await?;
         why::Facts::from_json(&response.facts).map_err(|_| malformed_response())
     }
 
@@ -185,6 +190,7 @@ impl Api {
     /// trip and counts as a response.
     pub(crate) async fn ping(&self, broker: BrokerId, timeout: Duration) -> bool {
         let response = self
+            .routing
             .try_call_peer::<internal::PingResponse>(broker, PING, &internal::PingRequest {}, timeout)
             .await;
         !matches!(response, Err(PeerError::Unreachable(_) | PeerError::Timeout(_)))
@@ -201,7 +207,7 @@ impl Api {
         let rpc_request = internal::HourRequest { of: kind.to_owned(), name: name.to_owned() };
         let timeout = deadline.saturating_duration_since(Instant::now()).min(PEER_RPC_TIMEOUT);
         let response: internal::HourResponse =
-            self.call_peer_bulk(broker, TIME_SERIES, &rpc_request, timeout).await?;
+            self.routing.call_peer_bulk(broker, TIME_SERIES, &rpc_request, timeout).await?;
         Ok(response.series.into_iter().map(series_from_proto).collect())
     }
 
@@ -214,7 +220,8 @@ impl Api {
         let timeout = deadline.saturating_duration_since(Instant::now()).min(PEER_RPC_TIMEOUT);
         // The response grows with the number of topics, so keep it off the connection that carries votes and
         // heartbeats.
-        let response = self.call_peer_bulk(broker, INSPECT, &internal::InspectionRequest {}, timeout).await;
+        let response =
+            self.routing.call_peer_bulk(broker, INSPECT, &internal::InspectionRequest {}, timeout).await;
         response.map(inspection_from_proto)
     }
 
@@ -225,14 +232,15 @@ impl Api {
         deadline: Instant,
     ) -> Result<Traffic, ApiError> {
         let timeout = deadline.saturating_duration_since(Instant::now()).min(PEER_RPC_TIMEOUT);
-        let result = self.call_peer_bulk(broker, TRAFFIC, &internal::TrafficRequest {}, timeout).await;
+        let result =
+            self.routing.call_peer_bulk(broker, TRAFFIC, &internal::TrafficRequest {}, timeout).await;
         result.map(traffic_from_proto).map_err(map_read_error)
     }
 
     /// Requests another broker's disk and partition load. Returns `None` if the request fails.
     pub(crate) async fn request_load(&self, broker: BrokerId, deadline: Instant) -> Option<ClusterLoad> {
         let timeout = deadline.saturating_duration_since(Instant::now()).min(PEER_RPC_TIMEOUT);
-        let result = self.call_peer_bulk(broker, LOAD, &internal::LoadRequest {}, timeout).await;
+        let result = self.routing.call_peer_bulk(broker, LOAD, &internal::LoadRequest {}, timeout).await;
         result.ok().map(|response| load_from_proto(response, broker))
     }
 }

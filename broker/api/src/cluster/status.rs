@@ -79,13 +79,14 @@ impl Api {
     /// Cancel safe: this method is read-only.
     pub fn cluster_status(&self, context: &RequestContext) -> BoxFuture<'_, Result<ClusterStatus, ApiError>> {
         let context = context.clone();
-        self.run_admitted(self.admit(&context, Operation::ClusterStatus, &[CLUSTER_RESOURCE]), async move {
-            Ok(self.collect_cluster_status(&context).await)
-        })
+        self.access.run_admitted(
+            self.access.admit(&context, Operation::ClusterStatus, &[CLUSTER_RESOURCE]),
+            async move { Ok(self.collect_cluster_status(&context).await) },
+        )
     }
 
     async fn collect_cluster_status(&self, context: &RequestContext) -> ClusterStatus {
-        let (metadata, deadline) = (&self.deps().metadata, context.deadline);
+        let (metadata, deadline) = (&self.access.deps().metadata, context.deadline);
         let quorum = metadata.quorum();
         let is_confirmed =
             quorum.lost_for.is_none() && metadata.refresh(step_deadline(deadline)).await.is_ok();
@@ -120,13 +121,13 @@ impl Api {
         );
         reasons.extend(image.brokers.keys().flat_map(|broker| broker_problems(&image, *broker, &statuses)));
         reasons.extend(self.low_disk_reasons(&image, &statuses).map(|reason| (Health::Degraded, reason)));
-        let transactions = stuck_transaction_findings(&image, self.now_ms(), &|kind, name| {
-            self.may_describe(context, kind, name)
+        let transactions = stuck_transaction_findings(&image, self.access.now_ms(), &|kind, name| {
+            self.access.may_describe(context, kind, name)
         });
         reasons.extend(transactions.into_iter().map(|reason| (Health::Degraded, reason)));
         reasons.extend(self.clock_skew_problems().into_iter().map(|reason| (Health::Degraded, reason)));
         reasons.sort_by_key(|(health, _)| std::cmp::Reverse(*health));
-        let mut brokers = self.all_brokers(&image);
+        let mut brokers = self.routing.all_brokers(&image);
         for broker in &mut brokers {
             if statuses.get(&broker.id) == Some(&StatusResponse::Unreachable) {
                 broker.state = BrokerState::Fenced;
@@ -135,7 +136,7 @@ impl Api {
         ClusterStatus {
             cluster_id: image.cluster_id,
             cluster_name: image.cluster_name.clone(),
-            controller: self.controller().filter(|_| is_confirmed),
+            controller: self.access.controller().filter(|_| is_confirmed),
             metadata_version: image.version,
             brokers,
             topics: count(image.names.keys().filter(|name| !topic_name::is_own(name)).count()),
@@ -146,8 +147,8 @@ impl Api {
             health: reasons.first().map_or(Health::Healthy, |(worst, _)| *worst),
             reasons: reasons.into_iter().map(|(_, reason)| reason).collect(),
             feature_level: image.feature_level,
-            max_feature_level: self.supported_feature_level(),
-            time_ms: self.now_ms(),
+            max_feature_level: self.access.supported_feature_level(),
+            time_ms: self.access.now_ms(),
             stale_for: (!is_confirmed).then(|| quorum.lost_for.unwrap_or_default()),
         }
     }
@@ -159,7 +160,7 @@ impl Api {
         image: &MetadataImage,
         statuses: &BTreeMap<BrokerId, StatusResponse>,
     ) -> impl Iterator<Item = String> + use<> {
-        let mut low_disk = self.deps().metadata.low_disk_brokers();
+        let mut low_disk = self.access.deps().metadata.low_disk_brokers();
         low_disk.retain(
             |broker| !matches!(statuses.get(broker), Some(StatusResponse::Reported(status)) if status.write_rejection.is_some()),
         );

@@ -39,16 +39,20 @@ impl Api {
         scope: SeriesScope,
     ) -> BoxFuture<'_, Result<LastHour, ApiError>> {
         let context = context.clone();
-        self.run_admitted(self.admit(&context, Operation::LastHour, &[]), async move {
+        self.access.run_admitted(self.access.admit(&context, Operation::LastHour, &[]), async move {
             match &scope {
                 SeriesScope::Cluster => {
-                    self.authorize(&context, Operation::ClusterTraffic, CLUSTER_RESOURCE)?
+                    self.access.authorize(&context, Operation::ClusterTraffic, CLUSTER_RESOURCE)?
                 }
-                SeriesScope::Topic(name) => self.authorize(&context, Operation::DescribeTopics, name)?,
-                SeriesScope::Group(name) => self.authorize(&context, Operation::DescribeGroups, name)?,
+                SeriesScope::Topic(name) => {
+                    self.access.authorize(&context, Operation::DescribeTopics, name)?
+                }
+                SeriesScope::Group(name) => {
+                    self.access.authorize(&context, Operation::DescribeGroups, name)?
+                }
             }
             // Read before the brokers are queried: a step that closes in the meantime may lack samples.
-            let now_ms = self.now_ms();
+            let now_ms = self.access.now_ms();
             let series = sum_series(self.collect_time_series(&scope, context.deadline).await);
             let series: Vec<TimeSeries> =
                 series.into_iter().map(|summed| summed.without_open_steps(now_ms)).collect();
@@ -69,11 +73,11 @@ impl Api {
         scope: &SeriesScope,
         deadline: Instant,
     ) -> Vec<TimeSeries> {
-        let image = self.deps().metadata.image();
+        let image = self.access.deps().metadata.image();
         let alive = image
             .brokers
             .values()
-            .filter(|broker| broker.state() != BrokerState::Fenced && broker.id != self.broker_id);
+            .filter(|broker| broker.state() != BrokerState::Fenced && broker.id != self.access.broker_id);
         let others: Vec<BrokerId> = alive.map(|broker| broker.id).collect();
         let requests = others.into_iter().map(|broker| self.request_time_series(broker, scope, deadline));
         let remote = join_all(requests).await.into_iter().flatten().flatten();
@@ -94,7 +98,7 @@ impl Api {
         (previous_ends, ends): (&BTreeMap<RaftGroupId, u64>, &BTreeMap<RaftGroupId, u64>),
     ) {
         let step = u64::try_from(time_ms.saturating_add(STEP_MS - 1) / STEP_MS).unwrap_or(0);
-        let image = self.deps().metadata.image();
+        let image = self.access.deps().metadata.image();
         let mut state = self.0.time_series.lock();
         state.add(SeriesScope::Cluster, step, &counts);
         for topic in topics {
@@ -115,7 +119,7 @@ impl Api {
                     previous_end.or_else(|| previous_image.group(partition.group).is_none().then_some(0));
                 let written = previous_end.map_or(0, |previous_end| end.saturating_sub(previous_end));
                 // Records that retention has deleted do not count as lag.
-                let replica = self.deps().partitions.get(partition_id.topic, partition_id.partition);
+                let replica = self.access.deps().partitions.get(partition_id.topic, partition_id.partition);
                 let next_offset =
                     replica.map_or(next_offset, |replica| next_offset.max(replica.log_start().0));
                 sums.iter_mut()

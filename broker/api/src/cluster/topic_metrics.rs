@@ -13,7 +13,7 @@ impl Api {
     /// Updates the partition gauges from this broker's metadata, and the per-topic gauges from its local
     /// replicas.
     pub(crate) fn update_topic_metrics(&self, metrics: &TopicMetrics) {
-        let image = self.deps().metadata.image();
+        let image = self.access.deps().metadata.image();
         let (mut leaderless, mut under_replicated) = (0, 0);
         let mut names = BTreeSet::new();
         for topic in image.live_topics() {
@@ -23,7 +23,7 @@ impl Api {
             for partition in &topic.partitions {
                 leaderless += i64::from(partition.leader.is_none());
                 under_replicated += i64::from(brokers::is_under_replicated(topic, partition));
-                if let Some(replica) = self.deps().partitions.get(topic.id, partition.index) {
+                if let Some(replica) = self.access.deps().partitions.get(topic.id, partition.index) {
                     *size_bytes.get_or_insert(0) += replica.status().size_bytes;
                     compacted = compacted.map(|sum| sum.add_replica(&replica.compaction_status()));
                 }

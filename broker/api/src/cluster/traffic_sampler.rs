@@ -28,7 +28,7 @@ impl Api {
         tasks.spawn("traffic", 0, async move {
             loop {
                 // All brokers sample at the same instants, so that their samples can be summed.
-                let remaining_ms = SAMPLE_INTERVAL_MS - api.now_ms().rem_euclid(SAMPLE_INTERVAL_MS);
+                let remaining_ms = SAMPLE_INTERVAL_MS - api.access.now_ms().rem_euclid(SAMPLE_INTERVAL_MS);
                 let delay = Duration::from_millis(remaining_ms.unsigned_abs());
                 tokio::select! {
                     () = stop.cancelled() => return,
@@ -44,16 +44,17 @@ impl Api {
     /// Only the errors common to all requests.
     pub fn traffic(&self, context: &RequestContext) -> BoxFuture<'_, Result<Traffic, ApiError>> {
         let deadline = context.deadline;
-        self.run_admitted(self.admit(context, Operation::ClusterTraffic, &[CLUSTER_RESOURCE]), async move {
-            Ok(merge_traffic(self.collect_traffic(deadline).await))
-        })
+        self.access.run_admitted(
+            self.access.admit(context, Operation::ClusterTraffic, &[CLUSTER_RESOURCE]),
+            async move { Ok(merge_traffic(self.collect_traffic(deadline).await)) },
+        )
     }
 
     async fn collect_traffic(&self, deadline: Instant) -> Vec<Traffic> {
-        let image = self.deps().metadata.image();
+        let image = self.access.deps().metadata.image();
         let alive = image.brokers.values().filter(|broker| broker.state() != BrokerState::Fenced);
         let others: Vec<BrokerId> =
-            alive.map(|broker| broker.id).filter(|id| *id != self.broker_id).collect();
+            alive.map(|broker| broker.id).filter(|id| *id != self.access.broker_id).collect();
         let requests = others.into_iter().map(|broker| self.request_traffic(broker, deadline));
         let remote = join_all(requests).await.into_iter().flatten();
         remote.chain([self.local_traffic()]).collect()
@@ -66,7 +67,7 @@ impl Api {
     }
 
     fn sample_traffic(&self) {
-        let metrics = self.metrics();
+        let metrics = self.access.metrics();
         let counters = [
             &metrics.messages_stored,
             &metrics.stored_bytes,
@@ -76,8 +77,8 @@ impl Api {
         let totals = TrafficTotals(counters.map(prometheus_client::metrics::counter::Counter::get));
         let connections = u64::try_from(metrics.active_connections.get()).unwrap_or(0);
         // Round to the nearest of the sampling instants that all brokers share.
-        let time_ms =
-            (self.now_ms() + SAMPLE_INTERVAL_MS / 2).div_euclid(SAMPLE_INTERVAL_MS) * SAMPLE_INTERVAL_MS;
+        let time_ms = (self.access.now_ms() + SAMPLE_INTERVAL_MS / 2).div_euclid(SAMPLE_INTERVAL_MS)
+            * SAMPLE_INTERVAL_MS;
         let previous_ends = self.0.traffic.lock().end_offsets.clone();
         let (ends, appended, topics) = self.sample_topics(&previous_ends);
         let mut state = self.0.traffic.lock();
@@ -113,7 +114,7 @@ impl Api {
         &self,
         previous_ends: &BTreeMap<RaftGroupId, u64>,
     ) -> (BTreeMap<RaftGroupId, u64>, AppendedByPartition, Vec<TopicTraffic>) {
-        let image = self.deps().metadata.image();
+        let image = self.access.deps().metadata.image();
         let previous_image = self.0.time_series.lock().previous_image.clone();
         // If another broker led the partition at the previous sample, the number of new records is unknown.
         // If the partition did not exist yet, all of its records are new.
@@ -124,10 +125,14 @@ impl Api {
         for topic in image.live_topics() {
             let mut counts = TopicTraffic { name: topic.name.clone(), ..Default::default() };
             let mut is_led = false;
-            for partition in
-                topic.partitions.iter().filter(|candidate| candidate.leader_broker() == Some(self.broker_id))
+            for partition in topic
+                .partitions
+                .iter()
+                .filter(|candidate| candidate.leader_broker() == Some(self.access.broker_id))
             {
-                let Some(replica) = self.deps().partitions.get(topic.id, partition.index) else { continue };
+                let Some(replica) = self.access.deps().partitions.get(topic.id, partition.index) else {
+                    continue;
+                };
                 // Records behind an open transaction have been written, and count as lag.
                 let (end, size) =
                     (replica.readable_end(Isolation::Uncommitted).0, replica.status().size_bytes);

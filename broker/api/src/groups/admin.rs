@@ -37,21 +37,24 @@ impl ConsumerGroups {
         request: DeleteGroupRequest,
     ) -> BoxFuture<'_, Result<(), ApiError>> {
         let deadline = context.deadline;
-        self.run_admitted(self.admit(context, Operation::DeleteGroup, &[&request.group]), async move {
-            let group = validate::parse_group_id(&request.group)?;
-            if request.dry_run {
-                let image = self.deps().metadata.image();
-                let entry =
-                    image.consumer_groups.get(&group).ok_or_else(|| validate::unknown_group(&group))?;
-                let members = count(entry.member_count());
-                if members > 0 {
-                    return Err(GroupError::NotEmpty { members }.into());
+        self.access.run_admitted(
+            self.access.admit(context, Operation::DeleteGroup, &[&request.group]),
+            async move {
+                let group = validate::parse_group_id(&request.group)?;
+                if request.dry_run {
+                    let image = self.access.deps().metadata.image();
+                    let entry =
+                        image.consumer_groups.get(&group).ok_or_else(|| validate::unknown_group(&group))?;
+                    let members = count(entry.member_count());
+                    if members > 0 {
+                        return Err(GroupError::NotEmpty { members }.into());
+                    }
+                } else {
+                    self.change_group(&group, GroupCommand::Delete, deadline).await?;
                 }
-            } else {
-                self.change_group(&group, GroupCommand::Delete, deadline).await?;
-            }
-            Ok(())
-        })
+                Ok(())
+            },
+        )
     }
 
     /// Pauses or resumes consumption for all members of a group.
@@ -64,16 +67,19 @@ impl ConsumerGroups {
         request: PauseGroupRequest,
     ) -> BoxFuture<'_, Result<(), ApiError>> {
         let deadline = context.deadline;
-        self.run_admitted(self.admit(context, Operation::PauseGroup, &[&request.group]), async move {
-            let group = validate::parse_group_id(&request.group)?;
-            let command = GroupCommand::SetPaused { paused: request.paused };
-            match self.change_group(&group, command, deadline).await {
-                Err(error) if error.code == ErrorCode::OtherGroupProtocol => {
-                    Err(not_pausable_error(&request.group))
+        self.access.run_admitted(
+            self.access.admit(context, Operation::PauseGroup, &[&request.group]),
+            async move {
+                let group = validate::parse_group_id(&request.group)?;
+                let command = GroupCommand::SetPaused { paused: request.paused };
+                match self.change_group(&group, command, deadline).await {
+                    Err(error) if error.code == ErrorCode::OtherGroupProtocol => {
+                        Err(not_pausable_error(&request.group))
+                    }
+                    result => result.map(drop),
                 }
-                result => result.map(drop),
-            }
-        })
+            },
+        )
     }
 }
 

@@ -60,10 +60,10 @@ impl ConsumerGroups {
     /// # Errors
     /// Only the errors common to all requests.
     pub fn list_groups(&self, context: &RequestContext, filter: &str) -> Result<Vec<GroupSummary>, ApiError> {
-        self.admit(context, Operation::ListGroups, &[])?;
-        let image = self.deps().metadata.image();
+        self.access.admit(context, Operation::ListGroups, &[])?;
+        let image = self.access.deps().metadata.image();
         let matching = image.consumer_groups.all().iter().filter(|(id, _)| {
-            id.0.contains(filter) && self.may_describe(context, ResourceKind::Group, &id.0)
+            id.0.contains(filter) && self.access.may_describe(context, ResourceKind::Group, &id.0)
         });
         Ok(matching.map(|(id, entry)| summarize_group(&image, id, entry)).collect())
     }
@@ -78,8 +78,8 @@ impl ConsumerGroups {
         request: DescribeGroupsRequest,
     ) -> BoxFuture<'_, Result<GroupDescriptions, ApiError>> {
         let (deadline, context) = (context.deadline, context.clone());
-        self.run_admitted(
-            self.admit(
+        self.access.run_admitted(
+            self.access.admit(
                 &context,
                 Operation::DescribeGroups,
                 &request.groups.iter().map(String::as_str).collect::<Vec<_>>(),
@@ -95,15 +95,20 @@ impl ConsumerGroups {
                     .iter()
                     .map(|id| validate::parse_group_id(id))
                     .collect::<Result<Vec<_>, _>>()?;
-                let image = self.deps().metadata.image();
+                let image = self.access.deps().metadata.image();
                 let describe_one = |id: GroupId| {
-                    let result = describe_group(&image, &id).map_err(|error| self.not_ready_if_stale(error));
+                    let result =
+                        describe_group(&image, &id).map_err(|error| self.access.not_ready_if_stale(error));
                     DescribeGroupResult { result, id }
                 };
                 let mut groups: Vec<DescribeGroupResult> = ids.into_iter().map(describe_one).collect();
                 for group in groups.iter_mut().filter_map(|group| group.result.as_mut().ok()) {
                     group.partitions.retain(|partition| {
-                        self.may_describe(&context, ResourceKind::Topic, &partition.topic_partition.topic)
+                        self.access.may_describe(
+                            &context,
+                            ResourceKind::Topic,
+                            &partition.topic_partition.topic,
+                        )
                     });
                 }
                 if request.include_lag {
@@ -111,7 +116,7 @@ impl ConsumerGroups {
                         groups.iter_mut().filter_map(|group| group.result.as_mut().ok()).collect();
                     self.fill_lag(&image, described, deadline).await;
                 }
-                Ok(GroupDescriptions { coordinator: self.controller(), groups })
+                Ok(GroupDescriptions { coordinator: self.access.controller(), groups })
             },
         )
     }

@@ -21,12 +21,12 @@ impl ConsumerGroups {
     /// Updates the group and transaction gauges, including the lag of every group in the partitions that this
     /// broker leads.
     pub(crate) async fn update_group_metrics(&self, metrics: &GroupMetrics) {
-        let image = self.deps().metadata.image();
+        let image = self.access.deps().metadata.image();
         let groups = image.consumer_groups.all();
         let to_gauge = |n: usize| i64::try_from(n).unwrap_or(i64::MAX);
         metrics.groups.set(to_gauge(groups.len()));
         metrics.members.set(to_gauge(groups.values().map(|entry| entry.member_count()).sum()));
-        set_transaction_gauges(metrics, &image, self.now_ms());
+        set_transaction_gauges(metrics, &image, self.access.now_ms());
         let mut lags: BTreeMap<GroupLabels, Lag> = BTreeMap::new();
         for (id, entry) in groups {
             let losses = image.losses(id);
@@ -52,6 +52,7 @@ impl ConsumerGroups {
         loss: &PartitionLoss,
     ) -> Option<Lag> {
         let replica = self
+            .access
             .deps()
             .partitions
             .get(partition_id.topic, partition_id.partition)

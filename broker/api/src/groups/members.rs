@@ -118,7 +118,7 @@ impl ConsumerGroups {
     /// Generates an id for a new member. A caller that has the id before it joins can leave the group even if
     /// it never receives the join response.
     pub fn new_member_id(&self) -> MemberId {
-        MemberId(self.deps().env.random.uuid())
+        MemberId(self.access.deps().env.random.uuid())
     }
 
     /// Adds a member to a group, or updates the subscription of an existing member.
@@ -133,12 +133,12 @@ impl ConsumerGroups {
     ) -> BoxFuture<'_, Result<JoinedGroup, ApiError>> {
         let (deadline, client_id) = (context.deadline, context.client_id.to_string());
         let host = context.host.map(|host| host.to_string()).unwrap_or_default();
-        let admitted = self.admit(context, Operation::JoinGroup, &[&request.group]);
+        let admitted = self.access.admit(context, Operation::JoinGroup, &[&request.group]);
         let authorized = self.authorize_subscription(context, &request.subscription);
         let context = context.clone();
-        self.run_admitted(admitted.and_then(|guard| authorized.map(|()| guard)), async move {
+        self.access.run_admitted(admitted.and_then(|guard| authorized.map(|()| guard)), async move {
             let group = validate::parse_group_id(&request.group)?;
-            let config = &self.deps().config.groups;
+            let config = &self.access.deps().config.groups;
             let default_ms = u32::try_from(config.session_timeout_ms).unwrap_or(u32::MAX);
             let session_timeout_ms =
                 validate::resolve_session_timeout(request.session_timeout_ms, default_ms)?;
@@ -155,11 +155,11 @@ impl ConsumerGroups {
                 assignor: validate::parse_assignor(request.assignor.as_deref())?,
                 session_timeout_ms,
                 take_over: false,
-                time_ms: self.now_ms(),
+                time_ms: self.access.now_ms(),
             };
             self.change_group(&group, GroupCommand::Join(join), deadline).await?;
             let lease = self.renew_member_session(&group, member, deadline).await?;
-            let image = self.deps().metadata.image();
+            let image = self.access.deps().metadata.image();
             let view = find_member(&image, &group, member)?;
             let epoch = assignment::stable_epoch(&image, &view, MemberEpoch(0));
             if epoch < view.member.join_epoch {
@@ -197,7 +197,7 @@ impl ConsumerGroups {
         request: HeartbeatRequest,
     ) -> BoxFuture<'_, Result<HeartbeatReply, ApiError>> {
         let (deadline, context) = (context.deadline, context.clone());
-        self.run_admitted(self.admit(&context, Operation::Heartbeat, &[&request.group]), async move {
+        self.access.run_admitted(self.access.admit(&context, Operation::Heartbeat, &[&request.group]), async move {
             let group = validate::parse_group_id(&request.group)?;
             let (member, known_epoch) =
                 (validate::parse_member_id(&request.member.id)?, request.member.epoch);
@@ -215,13 +215,13 @@ impl ConsumerGroups {
                 tracing::debug!(%group, %error, "failed to add the topics that match a member's patterns");
             }
             if !request.released.is_empty() {
-                let image = self.deps().metadata.image();
+                let image = self.access.deps().metadata.image();
                 let partitions = validate::resolve_existing_partitions(&image, &request.released)?;
                 let release = GroupCommand::Release { member, epoch: known_epoch, partitions };
                 self.change_group(&group, release, deadline).await?;
             }
             // Subscribe before renewing the session, so that no change from this point on is missed.
-            let mut changes = self.deps().metadata.group_watcher(group.clone());
+            let mut changes = self.access.deps().metadata.group_watcher(group.clone());
             let lease = self
                 .renew_member_session(
                     &group,
@@ -231,7 +231,7 @@ impl ConsumerGroups {
                 .await?;
             let until = deadline.min(Instant::now() + request.wait);
             let mut wait_limit = None;
-            let mut images = self.deps().metadata.watch();
+            let mut images = self.access.deps().metadata.watch();
             loop {
                 let image = images.borrow_and_update().clone();
                 let view = find_member(&image, &group, member)?;
@@ -243,7 +243,7 @@ impl ConsumerGroups {
                 let is_withheld = assignment::stable_epoch(&image, &view, known_epoch) < view.epoch();
                 let epoch = if is_withheld { known_epoch } else { view.epoch() };
                 let has_changed = epoch > known_epoch;
-                if has_changed || Instant::now() >= until || self.is_stopping() {
+                if has_changed || Instant::now() >= until || self.access.is_stopping() {
                     return Ok(HeartbeatReply {
                         epoch,
                         generation: view.group.generation,
@@ -257,7 +257,7 @@ impl ConsumerGroups {
                     // The end of a transaction is not a change of the group.
                     Ok(()) = images.changed(), if is_withheld => {}
                     () = tokio::time::sleep_until(until) => {}
-                    () = self.stopping() => {}
+                    () = self.access.stopping() => {}
                 }
             }
         })
@@ -273,13 +273,16 @@ impl ConsumerGroups {
         request: LeaveGroupRequest,
     ) -> BoxFuture<'_, Result<(), ApiError>> {
         let deadline = context.deadline;
-        self.run_admitted(self.admit(context, Operation::LeaveGroup, &[&request.group]), async move {
-            let group = validate::parse_group_id(&request.group)?;
-            let member = validate::parse_member_id(&request.member)?;
-            let time_ms = self.now_ms();
-            let leave = GroupCommand::Leave { member, keep_assignment: request.keep_assignment, time_ms };
-            self.change_group(&group, leave, deadline).await?;
-            Ok(())
-        })
+        self.access.run_admitted(
+            self.access.admit(context, Operation::LeaveGroup, &[&request.group]),
+            async move {
+                let group = validate::parse_group_id(&request.group)?;
+                let member = validate::parse_member_id(&request.member)?;
+                let time_ms = self.access.now_ms();
+                let leave = GroupCommand::Leave { member, keep_assignment: request.keep_assignment, time_ms };
+                self.change_group(&group, leave, deadline).await?;
+                Ok(())
+            },
+        )
     }
 }

@@ -24,7 +24,6 @@ mod subscription;
 mod transactions;
 mod validate;
 
-use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -36,8 +35,10 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::{BrokerId, GroupId, MemberEpoch, MemberId};
 
+use crate::access::Access;
 use crate::groups::kafka::regex_subscriptions::RegexSubscriptions;
 use crate::records::Records;
+use crate::routing::Routing;
 
 pub use admin::{DeleteGroupRequest, PauseGroupRequest};
 pub use assignment::{AssignedPartition, MemberAssignment};
@@ -69,27 +70,26 @@ pub(crate) use validate::{
 /// The API layer for consumer groups and transactions. Cheap to clone.
 #[derive(Clone)]
 pub struct ConsumerGroups {
-    records: Records,
+    pub(crate) access: Access,
+    pub(crate) routing: Arc<Routing>,
+    pub(crate) records: Arc<Records>,
     /// The regular expressions that members subscribe with, kept while this broker is the coordinator.
     pub(crate) expressions: Arc<RegexSubscriptions>,
 }
 
-impl Deref for ConsumerGroups {
-    type Target = Records;
-
-    fn deref(&self) -> &Records {
-        &self.records
-    }
-}
-
 impl ConsumerGroups {
-    pub(crate) fn new(records: Records) -> Self {
-        Self { records, expressions: Arc::default() }
+    pub(crate) fn new(records: Arc<Records>) -> Self {
+        Self {
+            access: records.access.clone(),
+            routing: records.routing.clone(),
+            records,
+            expressions: Arc::default(),
+        }
     }
 
     /// The broker that members should send their requests to.
     pub(crate) fn coordinator(&self) -> Option<BrokerId> {
-        self.deps().metadata.coordinator()
+        self.access.deps().metadata.coordinator()
     }
 
     /// Applies a command to a group. When this returns, the local metadata image includes the change.
@@ -99,7 +99,7 @@ impl ConsumerGroups {
         command: GroupCommand,
         deadline: Instant,
     ) -> Result<CommandReply, ApiError> {
-        self.propose_metadata(Command::Group { id: id.clone(), command }, deadline).await
+        self.access.propose_metadata(Command::Group { id: id.clone(), command }, deadline).await
     }
 
     /// Renews a member's session at the coordinator, then waits until the local metadata image has caught up
@@ -111,10 +111,11 @@ impl ConsumerGroups {
         member: MemberId,
         deadline: Instant,
     ) -> Result<Duration, ApiError> {
-        let metadata = &self.deps().metadata;
+        let metadata = &self.access.deps().metadata;
         let renewal = metadata.send_heartbeat(group.clone(), member, deadline).await?;
         if !metadata.wait_for_version(renewal.index, deadline).await {
-            let message = format!("broker {} is not keeping up with the metadata leader", self.broker_id);
+            let message =
+                format!("broker {} is not keeping up with the metadata leader", self.access.broker_id);
             return Err(ApiError::new(ErrorCode::NotCoordinator, message).retry_after_ms(100));
         }
         match renewal.lease {

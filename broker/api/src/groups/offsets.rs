@@ -134,11 +134,11 @@ impl ConsumerGroups {
         context: &RequestContext,
         partitions: impl IntoIterator<Item = &'a TopicPartition>,
     ) -> Result<(), ApiError> {
-        if !self.is_security_enabled() {
+        if !self.access.is_security_enabled() {
             return Ok(());
         }
         let topics: BTreeSet<&str> = partitions.into_iter().map(|tp| tp.topic.as_str()).collect();
-        self.check_permission(
+        self.access.check_permission(
             context,
             (AclOperation::Describe, ResourceKind::Topic),
             &topics.into_iter().collect::<Vec<_>>(),
@@ -158,13 +158,13 @@ impl ConsumerGroups {
         context: &RequestContext,
         request: CommitOffsetsRequest,
     ) -> BoxFuture<'_, Result<Vec<RejectedCommit>, ApiError>> {
-        let admitted = self.admit(context, Operation::CommitOffsets, &[&request.group]);
+        let admitted = self.access.admit(context, Operation::CommitOffsets, &[&request.group]);
         let authorized = self.authorize_describe_partitions(
             context,
             request.offsets.iter().map(|commit| &commit.topic_partition),
         );
         let deadline = context.deadline;
-        self.run_admitted(admitted.and_then(|guard| authorized.map(|()| guard)), async move {
+        self.access.run_admitted(admitted.and_then(|guard| authorized.map(|()| guard)), async move {
             self.commit_native(request, deadline).await
         })
     }
@@ -183,12 +183,12 @@ impl ConsumerGroups {
         mut request: CommitOffsetsRequest,
     ) -> BoxFuture<'_, Result<Vec<RejectedCommit>, ApiError>> {
         let deadline = context.deadline;
-        let admitted = self.admit(context, Operation::CommitOffsetsUpToEnd, &[&request.group]);
+        let admitted = self.access.admit(context, Operation::CommitOffsetsUpToEnd, &[&request.group]);
         let authorized = self.authorize_describe_partitions(
             context,
             request.offsets.iter().map(|commit| &commit.topic_partition),
         );
-        self.run_admitted(admitted.and_then(|guard| authorized.map(|()| guard)), async move {
+        self.access.run_admitted(admitted.and_then(|guard| authorized.map(|()| guard)), async move {
             validate::check_partition_count(request.offsets.len())?;
             let mut rejected = self.find_out_of_range_commits(&request.offsets, deadline).await;
             let out_of_range: BTreeSet<&TopicPartition> =
@@ -223,7 +223,7 @@ impl ConsumerGroups {
         deadline: Instant,
     ) -> Result<Vec<RejectedCommit>, ApiError> {
         validate::check_partition_count(offsets.len())?;
-        let image = self.deps().metadata.image();
+        let image = self.access.deps().metadata.image();
         let mut rejected = Vec::new();
         let mut chunks = CommitChunks::default();
         for commit in offsets {
@@ -246,7 +246,7 @@ impl ConsumerGroups {
         offsets: &[PartitionCommit],
         deadline: Instant,
     ) -> Vec<RejectedCommit> {
-        let image = self.deps().metadata.image();
+        let image = self.access.deps().metadata.image();
         let deadline = deadline.min(Instant::now() + OFFSET_RANGE_TIMEOUT);
         let mut out_of_range: Vec<(&PartitionCommit, Offset)> =
             offsets.iter().map(|commit| (commit, Offset(0))).collect();
@@ -289,7 +289,7 @@ impl ConsumerGroups {
     ) -> Result<Vec<RejectedCommit>, ApiError> {
         let partition_ids: Vec<TopicIdPartition> =
             offsets.iter().map(|offset| offset.topic_partition).collect();
-        let time_ms = self.now_ms();
+        let time_ms = self.access.now_ms();
         let commit = match origin {
             CommitOrigin::Native(committer) => {
                 GroupCommand::Commit(CommitCommand { committer, offsets, time_ms })
@@ -298,11 +298,11 @@ impl ConsumerGroups {
                 GroupCommand::CommitAsKafka(KafkaCommit { committer, offsets, time_ms })
             }
         };
-        let rejected = self.deps().metadata.commit(group.clone(), commit, deadline).await?;
+        let rejected = self.access.deps().metadata.commit(group.clone(), commit, deadline).await?;
         if rejected.is_empty() {
             return Ok(Vec::new());
         }
-        let image = self.deps().metadata.image();
+        let image = self.access.deps().metadata.image();
         let rejections = rejected.into_iter().filter_map(|rejected| {
             let partition_id = *partition_ids.get(usize::try_from(rejected.index).ok()?)?;
             let topic = assignment::topic_name(&image, partition_id.topic).unwrap_or_default();
@@ -322,14 +322,14 @@ impl ConsumerGroups {
         request: FetchOffsetsRequest,
     ) -> BoxFuture<'_, Result<Vec<CommittedOffset>, ApiError>> {
         let (deadline, context) = (context.deadline, context.clone());
-        let admitted = self.admit(&context, Operation::FetchOffsets, &[&request.group]);
+        let admitted = self.access.admit(&context, Operation::FetchOffsets, &[&request.group]);
         let authorized = self.authorize_describe_partitions(&context, &request.partitions);
-        self.run_admitted(admitted.and_then(|guard| authorized.map(|()| guard)), async move {
+        self.access.run_admitted(admitted.and_then(|guard| authorized.map(|()| guard)), async move {
             let group = validate::parse_group_id(&request.group)?;
             if request.linearizable {
-                self.deps().metadata.refresh(deadline).await?;
+                self.access.deps().metadata.refresh(deadline).await?;
             }
-            let image = self.deps().metadata.image();
+            let image = self.access.deps().metadata.image();
             let is_pending = |tp: &TopicPartition| {
                 request.require_stable
                     && validate::resolve_partition(&image, tp).is_ok_and(|partition_id| {
@@ -355,7 +355,7 @@ impl ConsumerGroups {
                     })
                 });
                 let is_visible = |offset: &CommittedOffset| {
-                    self.may_describe(&context, ResourceKind::Topic, &offset.topic_partition.topic)
+                    self.access.may_describe(&context, ResourceKind::Topic, &offset.topic_partition.topic)
                 };
                 return Ok(all.filter(is_visible).map(reject_pending).collect());
             }
@@ -421,15 +421,18 @@ impl ConsumerGroups {
         request: DeleteOffsetsRequest,
     ) -> BoxFuture<'_, Result<(), ApiError>> {
         let deadline = context.deadline;
-        self.run_admitted(self.admit(context, Operation::DeleteOffsets, &[&request.group]), async move {
-            let group = validate::parse_group_id(&request.group)?;
-            validate::check_partition_count(request.partitions.len())?;
-            let image = self.deps().metadata.image();
-            let resolve = |tp: &TopicPartition| validate::resolve_partition(&image, tp);
-            let partitions = request.partitions.iter().map(resolve).collect::<Result<_, _>>()?;
-            self.change_group(&group, GroupCommand::DeleteOffsets { partitions }, deadline).await?;
-            Ok(())
-        })
+        self.access.run_admitted(
+            self.access.admit(context, Operation::DeleteOffsets, &[&request.group]),
+            async move {
+                let group = validate::parse_group_id(&request.group)?;
+                validate::check_partition_count(request.partitions.len())?;
+                let image = self.access.deps().metadata.image();
+                let resolve = |tp: &TopicPartition| validate::resolve_partition(&image, tp);
+                let partitions = request.partitions.iter().map(resolve).collect::<Result<_, _>>()?;
+                self.change_group(&group, GroupCommand::DeleteOffsets { partitions }, deadline).await?;
+                Ok(())
+            },
+        )
     }
 }
 

@@ -46,14 +46,14 @@ impl ConsumerGroups {
         ids: &[String],
     ) -> Result<Vec<TransactionDescription>, ApiError> {
         let names: Vec<&str> = ids.iter().map(String::as_str).collect();
-        self.admit(context, Operation::DescribeTransactions, &names)?;
-        let image = self.deps().metadata.image();
+        self.access.admit(context, Operation::DescribeTransactions, &names)?;
+        let image = self.access.deps().metadata.image();
         let selected: Vec<_> = if ids.is_empty() {
             image.transactions.iter().filter(|(id, _)| !id.starts_with(INTERNAL_ID_PREFIX)).collect()
         } else {
             ids.iter().filter_map(|id| Some((id, image.transactions.get(id)?))).collect()
         };
-        let is_visible = |kind: ResourceKind, name: &str| self.may_describe(context, kind, name);
+        let is_visible = |kind: ResourceKind, name: &str| self.access.may_describe(context, kind, name);
         let visible = selected.into_iter().filter(|(id, _)| is_visible(ResourceKind::TransactionalId, id));
         let described = visible.map(|(id, txn)| {
             let (partitions, blocked_groups) = visible_partitions_and_readers(&image, txn, &is_visible);

@@ -66,7 +66,7 @@ impl ConsumerGroups {
             indexes.chunks(MAX_PARTITIONS_PER_RPC).map(move |indexes| async move {
                 let chunk: Vec<OffsetRangeQuery> =
                     indexes.iter().filter_map(|index| queries.get(*index).cloned()).collect();
-                let response = if *leader == self.broker_id {
+                let response = if *leader == self.access.broker_id {
                     Ok(offset_ranges_local(self, &chunk, linearizable, deadline).await)
                 } else {
                     self.request_offset_ranges(*leader, &chunk, linearizable, deadline).await
@@ -97,7 +97,7 @@ pub(crate) async fn offset_ranges_local(
     linearizable: bool,
     deadline: Instant,
 ) -> Vec<Result<PartitionOffsetRange, ApiError>> {
-    let image = api.deps().metadata.image();
+    let image = api.access.deps().metadata.image();
     join_all(queries.iter().map(|query| partition_offset_range(api, &image, query, linearizable, deadline)))
         .await
 }
@@ -110,7 +110,7 @@ async fn partition_offset_range(
     deadline: Instant,
 ) -> Result<PartitionOffsetRange, ApiError> {
     let topic = lookup::topic(image, &query.topic_partition.topic)?;
-    let replica = api.replica(image, topic, query.topic_partition.partition)?;
+    let replica = api.routing.replica(image, topic, query.topic_partition.partition)?;
     if !replica.is_leader() {
         return Err(replica.not_leader_error());
     }
@@ -142,7 +142,7 @@ pub(crate) async fn oldest_unread_age_ms(
     let Some((offset, header)) = first_unread_batch(replica, offset, high_watermark).await? else {
         return Ok(None);
     };
-    let age_ms = api.now_ms().saturating_sub(replica.append_time_ms(offset, header.base_timestamp));
+    let age_ms = api.access.now_ms().saturating_sub(replica.append_time_ms(offset, header.base_timestamp));
     // The recorded append time is an upper bound and can be in the future.
     Ok(Some(u64::try_from(age_ms).unwrap_or(0)))
 }

@@ -84,16 +84,16 @@ impl ConsumerGroups {
         request: ResetOffsetsRequest,
     ) -> BoxFuture<'_, Result<Vec<PartitionReset>, ApiError>> {
         let (deadline, context) = (context.deadline, context.clone());
-        let admitted = self.admit(&context, Operation::ResetOffsets, &[&request.group]);
+        let admitted = self.access.admit(&context, Operation::ResetOffsets, &[&request.group]);
         let topics: Vec<&str> = request.scope.iter().map(|selection| selection.topic.as_str()).collect();
         let authorized =
-            self.check_permission(&context, (AclOperation::Describe, ResourceKind::Topic), &topics);
-        self.run_admitted(admitted.and_then(|guard| authorized.map(|()| guard)), async move {
+            self.access.check_permission(&context, (AclOperation::Describe, ResourceKind::Topic), &topics);
+        self.access.run_admitted(admitted.and_then(|guard| authorized.map(|()| guard)), async move {
             let group = validate::parse_group_id(&request.group)?;
-            let image = self.deps().metadata.image();
+            let image = self.access.deps().metadata.image();
             let mut partitions = resolve_scope(&image, &group, &request.scope)?;
             partitions.retain(|_, topic_partition| {
-                self.may_describe(&context, ResourceKind::Topic, &topic_partition.topic)
+                self.access.may_describe(&context, ResourceKind::Topic, &topic_partition.topic)
             });
             if partitions.is_empty() && request.scope.is_empty() {
                 let message = format!("group {group} has no offsets to reset: specify a topic");
@@ -119,7 +119,7 @@ impl ConsumerGroups {
                 resets.push(reset);
             }
             if !request.dry_run {
-                let time_ms = self.now_ms();
+                let time_ms = self.access.now_ms();
                 self.change_group(&group, GroupCommand::Reset { offsets, time_ms }, deadline).await?;
             }
             Ok(resets)

@@ -35,7 +35,7 @@ impl ConsumerGroups {
         let partitions = queries.iter().map(query_to_proto).collect();
         let request = internal::BoundsRequest { partitions, linearizable };
         let response: internal::BoundsResponse =
-            self.call_peer(broker, OFFSET_RANGES_RPC, &request, deadline).await?;
+            self.routing.call_peer(broker, OFFSET_RANGES_RPC, &request, deadline).await?;
         Ok(response.partitions.into_iter().map(range_from_proto).collect())
     }
 }

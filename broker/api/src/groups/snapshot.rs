@@ -89,24 +89,25 @@ impl ConsumerGroups {
         topics: Vec<String>,
     ) -> BoxFuture<'_, Result<TransactionSnapshot, ApiError>> {
         let names: Vec<&str> = topics.iter().map(String::as_str).collect();
-        let admitted = self.admit(context, Operation::SnapshotTransactions, &names);
+        let admitted = self.access.admit(context, Operation::SnapshotTransactions, &names);
         let (deadline, context) = (context.deadline, context.clone());
-        self.run_admitted(admitted, async move {
-            self.require_feature_level(
-                feature_level::COMMIT_STAMPS,
-                "the cluster does not support transactionally consistent snapshots yet",
-                deadline,
-            )
-            .await?;
-            self.deps().metadata.refresh(deadline).await?;
-            let image = self.deps().metadata.image();
+        self.access.run_admitted(admitted, async move {
+            self.access
+                .require_feature_level(
+                    feature_level::COMMIT_STAMPS,
+                    "the cluster does not support transactionally consistent snapshots yet",
+                    deadline,
+                )
+                .await?;
+            self.access.deps().metadata.refresh(deadline).await?;
+            let image = self.access.deps().metadata.image();
             let mut by_id = BTreeMap::new();
             for name in topics {
-                let id = self.topic(&image, &name)?.id;
+                let id = self.routing.topic(&image, &name)?.id;
                 by_id.insert(id, name);
             }
             let ending = transactions_missing_markers(&image, &by_id);
-            let mut images = self.deps().metadata.watch();
+            let mut images = self.access.deps().metadata.watch();
             let markers_written = |current: &Arc<MetadataImage>| {
                 transactions_missing_markers(current, &by_id).is_disjoint(&ending)
             };
@@ -115,7 +116,8 @@ impl ConsumerGroups {
                 return Err(error.reason("some of its partitions have no leader"));
             }
             let groups = image.consumer_groups.all().iter();
-            let groups = groups.filter(|(id, _)| self.is_allowed(&context, Operation::FetchOffsets, &id.0));
+            let groups =
+                groups.filter(|(id, _)| self.access.is_allowed(&context, Operation::FetchOffsets, &id.0));
             let groups = groups.map(|(id, entry)| group_snapshot(&id.0, entry, &by_id));
             Ok(TransactionSnapshot {
                 next_number: image.next_producer.0,
@@ -138,23 +140,29 @@ impl ConsumerGroups {
         context: &RequestContext,
         request: ReadPartitionRequest,
     ) -> BoxFuture<'_, Result<PartitionChunk, ApiError>> {
-        let admitted = self.admit(context, Operation::ReadPartition, &[&request.topic]).and_then(|guard| {
-            self.charge_quota(context, QuotaMetric::Fetched, Some(&request.topic), 0)?;
-            Ok(guard)
-        });
+        let admitted =
+            self.access.admit(context, Operation::ReadPartition, &[&request.topic]).and_then(|guard| {
+                self.access.charge_quota(context, QuotaMetric::Fetched, Some(&request.topic), 0)?;
+                Ok(guard)
+            });
         let context = context.clone();
-        self.run_admitted(admitted, async move {
-            let image = self.deps().metadata.image();
-            let topic = self.topic(&image, &request.topic)?;
+        self.access.run_admitted(admitted, async move {
+            let image = self.access.deps().metadata.image();
+            let topic = self.routing.topic(&image, &request.topic)?;
             reject_if_restoring(topic)?;
-            let replica = self.replica(&image, topic, request.partition)?;
+            let replica = self.routing.replica(&image, topic, request.partition)?;
             let (offset, stable) = (request.offset, replica.read_index(context.deadline).await?);
             let isolation = if offset < stable { Isolation::Stable } else { Isolation::Uncommitted };
             let batches = match usize::try_from(request.max_bytes.min(READ_BYTES_MAX)).unwrap_or_default() {
                 0 => Bytes::new(),
                 max_bytes => without_aborted(&replica.fetch_isolated(offset, max_bytes, isolation).await?)?,
             };
-            self.charge_quota_after_read(&context, QuotaMetric::Fetched, &request.topic, batches.len());
+            self.access.charge_quota_after_read(
+                &context,
+                QuotaMetric::Fetched,
+                &request.topic,
+                batches.len(),
+            );
             // Read before `has_transactions`, which must cover everything below it.
             let end = replica.readable_end(Isolation::Uncommitted);
             let compaction = replica.compaction_status().state;

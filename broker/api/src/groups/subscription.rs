@@ -32,8 +32,8 @@ impl ConsumerGroups {
         requested: &RequestedSubscription,
     ) -> Result<(), ApiError> {
         let names: Vec<&str> = requested.topics.iter().map(String::as_str).collect();
-        self.check_permission(context, READ_TOPIC, &names)?;
-        requested.patterns.iter().try_for_each(|pattern| self.authorize_read_any(context, pattern))
+        self.access.check_permission(context, READ_TOPIC, &names)?;
+        requested.patterns.iter().try_for_each(|pattern| self.access.authorize_read_any(context, pattern))
     }
 
     /// Builds a member's subscription. A pattern that also covers topics the caller may not read is replaced
@@ -44,14 +44,14 @@ impl ConsumerGroups {
         requested: RequestedSubscription,
     ) -> Result<Subscription, ApiError> {
         let mut subscription = validate::parse_subscription(requested.topics, &requested.patterns)?;
-        let may_read_all = |pattern: &TopicPattern| self.may_read_pattern(context, pattern.as_str());
+        let may_read_all = |pattern: &TopicPattern| self.access.may_read_pattern(context, pattern.as_str());
         let (unrestricted, restricted): (BTreeSet<_>, BTreeSet<_>) =
             std::mem::take(&mut subscription.patterns).into_iter().partition(may_read_all);
         subscription.patterns = unrestricted;
         if !restricted.is_empty() {
-            let image = self.deps().metadata.image();
+            let image = self.access.deps().metadata.image();
             let is_readable_match = |name: &&String| {
-                restricted.iter().any(|pattern| pattern.matches(name)) && self.may_read(context, name)
+                restricted.iter().any(|pattern| pattern.matches(name)) && self.access.may_read(context, name)
             };
             subscription.topics.extend(image.names.keys().filter(is_readable_match).cloned());
             validate::check_subscription_size(&subscription)?;
@@ -72,7 +72,7 @@ impl ConsumerGroups {
             return Ok(());
         }
         let subscription = self.resolve_subscription(context, requested)?;
-        let image = self.deps().metadata.image();
+        let image = self.access.deps().metadata.image();
         let entry = image.consumer_groups.get(group);
         let Some(member) = entry.and_then(|entry| entry.group.validate_member(id, known_epoch).ok()) else {
             return Ok(());
@@ -90,7 +90,7 @@ impl ConsumerGroups {
             assignor: member.assignor,
             session_timeout_ms: member.session_timeout_ms,
             take_over: false,
-            time_ms: self.now_ms(),
+            time_ms: self.access.now_ms(),
         };
         self.change_group(group, GroupCommand::Join(join), deadline).await.map(drop)
     }

@@ -57,7 +57,7 @@ impl ConsumerGroups {
     ) -> BoxFuture<'_, Result<ProducerIdentity, ApiError>> {
         let (deadline, principal) = (context.deadline, context.principal.clone());
         let InitTransactionalProducerRequest { id, current_producer, timeout_ms } = request;
-        self.run_admitted(self.admit(context, Operation::BeginProducer, &[&id]), async move {
+        self.access.run_admitted(self.access.admit(context, Operation::BeginProducer, &[&id]), async move {
             if id.is_empty() || id.len() > MAX_TRANSACTIONAL_ID_BYTES || id.starts_with(INTERNAL_ID_PREFIX) {
                 let message =
                     format!("invalid transactional id: must be 1 to {MAX_TRANSACTIONAL_ID_BYTES} bytes long");
@@ -79,7 +79,7 @@ impl ConsumerGroups {
         timeout_ms: u32,
         request: Option<u32>,
     ) -> TransactionCommand {
-        let (image, time_ms) = (self.deps().metadata.image(), self.now_ms());
+        let (image, time_ms) = (self.access.deps().metadata.image(), self.access.now_ms());
         if image.feature_level < feature_level::PRODUCER_OWNERS {
             return TransactionCommand::InitProducer {
                 previous: current_producer,
@@ -112,25 +112,28 @@ impl ConsumerGroups {
         partitions: Vec<TopicPartition>,
     ) -> BoxFuture<'_, Result<Vec<RejectedCommit>, ApiError>> {
         let (deadline, context) = (context.deadline, context.clone());
-        self.run_admitted(self.admit(&context, Operation::JoinTransaction, &[&id]), async move {
-            let image = self.deps().metadata.image();
-            let (mut accepted, mut rejected) = (Vec::new(), Vec::new());
-            for topic_partition in partitions {
-                let authorized = self.check_permission(
-                    &context,
-                    (AclOperation::Write, ResourceKind::Topic),
-                    &[&topic_partition.topic],
-                );
-                match authorized.and_then(|()| partition_of(&image, &topic_partition)) {
-                    Ok(partition_id) => accepted.push(partition_id),
-                    Err(error) => rejected.push(RejectedCommit { topic_partition, error }),
+        self.access.run_admitted(
+            self.access.admit(&context, Operation::JoinTransaction, &[&id]),
+            async move {
+                let image = self.access.deps().metadata.image();
+                let (mut accepted, mut rejected) = (Vec::new(), Vec::new());
+                for topic_partition in partitions {
+                    let authorized = self.access.check_permission(
+                        &context,
+                        (AclOperation::Write, ResourceKind::Topic),
+                        &[&topic_partition.topic],
+                    );
+                    match authorized.and_then(|()| partition_of(&image, &topic_partition)) {
+                        Ok(partition_id) => accepted.push(partition_id),
+                        Err(error) => rejected.push(RejectedCommit { topic_partition, error }),
+                    }
                 }
-            }
-            if rejected.is_empty() {
-                self.add_transaction_partitions((&id, producer), accepted, deadline).await?;
-            }
-            Ok(rejected)
-        })
+                if rejected.is_empty() {
+                    self.add_transaction_partitions((&id, producer), accepted, deadline).await?;
+                }
+                Ok(rejected)
+            },
+        )
     }
 
     /// Adds consumer group offsets to a producer's transaction. They are committed only if the transaction
@@ -149,13 +152,16 @@ impl ConsumerGroups {
         request: KafkaCommitRequest,
     ) -> BoxFuture<'_, Result<Vec<RejectedCommit>, ApiError>> {
         let (deadline, context) = (context.deadline, context.clone());
-        let admitted = self.admit(&context, Operation::CommitInTransaction, &[&id]);
-        let authorized =
-            self.check_permission(&context, (AclOperation::Read, ResourceKind::Group), &[&request.group]);
-        self.run_admitted(admitted.and_then(|guard| authorized.map(|()| guard)), async move {
+        let admitted = self.access.admit(&context, Operation::CommitInTransaction, &[&id]);
+        let authorized = self.access.check_permission(
+            &context,
+            (AclOperation::Read, ResourceKind::Group),
+            &[&request.group],
+        );
+        self.access.run_admitted(admitted.and_then(|guard| authorized.map(|()| guard)), async move {
             let (mut offsets, mut rejected) = (Vec::new(), Vec::new());
             for commit in request.offsets {
-                match self.check_permission(
+                match self.access.check_permission(
                     &context,
                     (AclOperation::Read, ResourceKind::Topic),
                     &[&commit.topic_partition.topic],
@@ -167,7 +173,7 @@ impl ConsumerGroups {
                 }
             }
             let group = parse_group_id(&request.group)?;
-            self.deps().metadata.wait_for_coordinator_load().await;
+            self.access.deps().metadata.wait_for_coordinator_load().await;
             let member = match &request.identity {
                 Some(committer) => self.transactional_committer(&group, committer)?,
                 None => None,
@@ -188,7 +194,7 @@ impl ConsumerGroups {
         deadline: Instant,
     ) -> Result<Vec<RejectedCommit>, ApiError> {
         let last_ended = self.last_ended_transaction(id, deadline).await?;
-        let image = self.deps().metadata.image();
+        let image = self.access.deps().metadata.image();
         let (mut accepted, mut rejected) = (Vec::<CommitOffset>::new(), Vec::new());
         for commit in offsets {
             match offset_of(&image, &commit) {
@@ -200,7 +206,7 @@ impl ConsumerGroups {
         }
         let partition_ids: Vec<TopicIdPartition> =
             accepted.iter().map(|offset| offset.topic_partition).collect();
-        let time_ms = self.now_ms();
+        let time_ms = self.access.now_ms();
         let command = TransactionCommand::AddOffsets {
             producer,
             last_ended,
@@ -237,16 +243,19 @@ impl ConsumerGroups {
         id: String,
     ) -> BoxFuture<'_, Result<(), ApiError>> {
         let deadline = context.deadline;
-        self.run_admitted(self.admit(context, Operation::AbortTransaction, &[&id]), async move {
-            self.deps().metadata.refresh(deadline).await?;
-            let image = self.deps().metadata.image();
-            let transaction = image.transactions.get(&id).ok_or(TransactionError::Unknown)?;
-            let TxnState::Open { number, .. } = transaction.state else {
-                return Err(TransactionError::NotOpen.into());
-            };
-            let abort = TransactionCommand::TimeOut { number, time_ms: self.now_ms() };
-            self.apply_transaction_command(&id, abort, deadline).await.map(drop)
-        })
+        self.access.run_admitted(
+            self.access.admit(context, Operation::AbortTransaction, &[&id]),
+            async move {
+                self.access.deps().metadata.refresh(deadline).await?;
+                let image = self.access.deps().metadata.image();
+                let transaction = image.transactions.get(&id).ok_or(TransactionError::Unknown)?;
+                let TxnState::Open { number, .. } = transaction.state else {
+                    return Err(TransactionError::NotOpen.into());
+                };
+                let abort = TransactionCommand::TimeOut { number, time_ms: self.access.now_ms() };
+                self.apply_transaction_command(&id, abort, deadline).await.map(drop)
+            },
+        )
     }
 
     /// Commits or aborts a producer's transaction. Returns the producer id and epoch for the next
@@ -267,7 +276,7 @@ impl ConsumerGroups {
         (outcome, bump_epoch): (End, bool),
     ) -> BoxFuture<'_, Result<ProducerIdentity, ApiError>> {
         let deadline = context.deadline;
-        self.run_admitted(self.admit(context, Operation::EndTransaction, &[&id]), async move {
+        self.access.run_admitted(self.access.admit(context, Operation::EndTransaction, &[&id]), async move {
             self.end_transaction_and_wait((&id, producer), (outcome, bump_epoch), deadline).await
         })
     }
@@ -279,7 +288,7 @@ impl ConsumerGroups {
         partitions: Vec<TopicIdPartition>,
         deadline: Instant,
     ) -> Result<(), ApiError> {
-        let time_ms = self.now_ms();
+        let time_ms = self.access.now_ms();
         let join = |last_ended| TransactionCommand::AddPartitions {
             producer,
             last_ended,
@@ -288,7 +297,7 @@ impl ConsumerGroups {
         };
         // The local image usually knows the last ended transaction already. If it is stale, the command is
         // rejected and retried below.
-        if let Some(transaction) = self.deps().metadata.image().transactions.get(id) {
+        if let Some(transaction) = self.access.deps().metadata.image().transactions.get(id) {
             match self.apply_transaction_command(id, join(transaction.last_ended), deadline).await {
                 Err(error) if error.code == ErrorCode::TransactionNotOpen => {}
                 result => return result.map(drop),
@@ -306,8 +315,13 @@ impl ConsumerGroups {
         deadline: Instant,
     ) -> Result<ProducerIdentity, ApiError> {
         let last_ended = self.last_ended_transaction(id, deadline).await?;
-        let end =
-            TransactionCommand::End { producer, last_ended, outcome, bump_epoch, time_ms: self.now_ms() };
+        let end = TransactionCommand::End {
+            producer,
+            last_ended,
+            outcome,
+            bump_epoch,
+            time_ms: self.access.now_ms(),
+        };
         let reply = self.apply_transaction_command(id, end, deadline).await?;
         self.wait_briefly_for_markers(id, deadline).await;
         Ok(if let TransactionReply::Initialized(next) = reply { next } else { producer })
@@ -316,8 +330,8 @@ impl ConsumerGroups {
     /// Returns the number of the last ended transaction of a transactional id. Commands carry this number so
     /// that a delayed command cannot affect a later transaction.
     async fn last_ended_transaction(&self, id: &str, deadline: Instant) -> Result<u64, ApiError> {
-        self.deps().metadata.refresh(deadline).await?;
-        let image = self.deps().metadata.image();
+        self.access.deps().metadata.refresh(deadline).await?;
+        let image = self.access.deps().metadata.image();
         Ok(image.transactions.get(id).ok_or(TransactionError::Unknown)?.last_ended)
     }
 
@@ -332,24 +346,25 @@ impl ConsumerGroups {
     /// # Errors
     /// `NoCoordinator` while there is none.
     pub fn is_transaction_coordinator(&self) -> Result<bool, ApiError> {
-        let coordinator = self.controller().ok_or_else(|| {
+        let coordinator = self.access.controller().ok_or_else(|| {
             ApiError::new(ErrorCode::NoCoordinator, "there is no transaction coordinator").retry_after_ms(100)
         })?;
-        Ok(coordinator == self.broker_id)
+        Ok(coordinator == self.access.broker_id)
     }
 
     /// Returns the cluster's feature level if that level supports transactions.
     #[must_use]
     pub fn level_with_transactions(&self) -> Option<u32> {
-        Some(self.deps().metadata.image().feature_level).filter(|level| *level >= feature_level::TRANSACTIONS)
+        Some(self.access.deps().metadata.image().feature_level)
+            .filter(|level| *level >= feature_level::TRANSACTIONS)
     }
 
     /// Returns true if the producer's transaction is already open in the local replica of the partition.
     #[must_use]
     pub fn is_open_in_partition(&self, topic_partition: &TopicPartition, producer: ProducerIdentity) -> bool {
-        let image = self.deps().metadata.image();
+        let image = self.access.deps().metadata.image();
         let Ok(partition_id) = partition_of(&image, topic_partition) else { return false };
-        let replica = self.deps().partitions.get(partition_id.topic, partition_id.partition);
+        let replica = self.access.deps().partitions.get(partition_id.topic, partition_id.partition);
         let number = image.transactions.open_transaction_number(producer, &partition_id);
         replica.zip(number.ok()).is_some_and(|(replica, number)| replica.is_in_transaction(producer, number))
     }
@@ -363,15 +378,16 @@ impl ConsumerGroups {
         deadline: Instant,
     ) -> Result<TransactionReply, ApiError> {
         // Older brokers would halt on this command.
-        self.require_feature_level(
-            feature_level::TRANSACTIONS,
-            "the cluster does not support transactions yet",
-            deadline,
-        )
-        .await?;
+        self.access
+            .require_feature_level(
+                feature_level::TRANSACTIONS,
+                "the cluster does not support transactions yet",
+                deadline,
+            )
+            .await?;
         loop {
             let change = Command::Transaction { id: id.to_owned(), command: command.clone() };
-            match self.propose_metadata(change, deadline).await? {
+            match self.access.propose_metadata(change, deadline).await? {
                 CommandReply::Transaction(TransactionReply::RetryLater) => {
                     self.wait_for_markers(id, deadline).await?
                 }
@@ -383,7 +399,7 @@ impl ConsumerGroups {
 
     /// Waits until all partitions of an ending transaction have written its marker.
     async fn wait_for_markers(&self, id: &str, deadline: Instant) -> Result<(), ApiError> {
-        let mut images = self.deps().metadata.watch();
+        let mut images = self.access.deps().metadata.watch();
         let ended = async {
             loop {
                 let image = images.borrow_and_update().clone();

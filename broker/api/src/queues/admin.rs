@@ -48,7 +48,7 @@ impl Queues {
         context: &RequestContext,
         request: PutQueueRequest,
     ) -> BoxFuture<'_, Result<QueueDescription, ApiError>> {
-        let admitted = self.admit(context, Operation::CreateQueue, &[&request.name]);
+        let admitted = self.access.admit(context, Operation::CreateQueue, &[&request.name]);
         self.create_queue_inner(context, (admitted, None), request)
     }
 
@@ -62,7 +62,7 @@ impl Queues {
         request: PutQueueRequest,
     ) -> BoxFuture<'_, Result<QueueDescription, ApiError>> {
         let reason = "it came out of a backup".to_owned();
-        let admitted = self.admit(context, Operation::CreatePausedQueue, &[&request.name]);
+        let admitted = self.access.admit(context, Operation::CreatePausedQueue, &[&request.name]);
         self.create_queue_inner(context, (admitted, Some(reason)), request)
     }
 
@@ -73,7 +73,7 @@ impl Queues {
         request: PutQueueRequest,
     ) -> BoxFuture<'_, Result<QueueDescription, ApiError>> {
         let (deadline, context) = (context.deadline, context.clone());
-        self.run_admitted(admitted, async move {
+        self.access.run_admitted(admitted, async move {
             let name = validate::queue_name(&request.name)?;
             if name.0.starts_with(INTERNAL_PREFIX) {
                 let message = format!("invalid group id {:?}", request.name);
@@ -81,7 +81,7 @@ impl Queues {
                 return Err(ApiError::new(ErrorCode::InvalidGroupId, message).reason(reason));
             }
             self.require_queue_support(deadline).await?;
-            let image = self.deps().metadata.image();
+            let image = self.access.deps().metadata.image();
             // A queue that is restored from a backup keeps its stored filter.
             let filter = request.update.filter.clone();
             let filter = filter.filter(|text| paused.is_some() && engine::queue::Filter::parse(text).is_ok());
@@ -91,9 +91,9 @@ impl Queues {
             self.require_push_options(&settings, deadline).await?;
             self.check_route(&request.name, &settings, deadline).await?;
             let new_secrets = self.ensure_secret(&mut settings);
-            settings.paused = paused.map(|reason| PauseInfo { reason, since_ms: self.now_ms() });
-            let id = QueueId(self.deps().env.random.uuid());
-            let queue = Queue { id, name, version: 1, created_ms: self.now_ms(), settings };
+            settings.paused = paused.map(|reason| PauseInfo { reason, since_ms: self.access.now_ms() });
+            let id = QueueId(self.access.deps().env.random.uuid());
+            let queue = Queue { id, name, version: 1, created_ms: self.access.now_ms(), settings };
             self.check_endpoint(&queue).await?;
             if request.dry_run {
                 let is_taken = image.queues.contains_key(&queue.name)
@@ -123,22 +123,25 @@ impl Queues {
         request: PutQueueRequest,
     ) -> BoxFuture<'_, Result<QueueDescription, ApiError>> {
         let (deadline, context) = (context.deadline, context.clone());
-        self.run_admitted(self.admit(&context, Operation::UpdateQueue, &[&request.name]), async move {
-            let current = self.find_user_queue(&request.name, deadline).await?;
-            let image = self.deps().metadata.image();
-            let mut settings =
-                validate::apply_update(&image, current.settings.clone(), request.update, false)?;
-            self.authorize_settings(&context, &image, (&request.name, &settings))?;
-            self.require_push_options(&settings, deadline).await?;
-            self.check_route(&request.name, &settings, deadline).await?;
-            let new_secrets = self.ensure_secret(&mut settings);
-            let queue = Queue { version: current.version + 1, settings, ..(*current).clone() };
-            self.check_endpoint(&queue).await?;
-            if request.dry_run {
-                return Ok(QueueDescription::from_queue(Arc::new(queue), false));
-            }
-            Ok(QueueDescription::from_queue(self.put_queue(queue, deadline).await?, new_secrets))
-        })
+        self.access.run_admitted(
+            self.access.admit(&context, Operation::UpdateQueue, &[&request.name]),
+            async move {
+                let current = self.find_user_queue(&request.name, deadline).await?;
+                let image = self.access.deps().metadata.image();
+                let mut settings =
+                    validate::apply_update(&image, current.settings.clone(), request.update, false)?;
+                self.authorize_settings(&context, &image, (&request.name, &settings))?;
+                self.require_push_options(&settings, deadline).await?;
+                self.check_route(&request.name, &settings, deadline).await?;
+                let new_secrets = self.ensure_secret(&mut settings);
+                let queue = Queue { version: current.version + 1, settings, ..(*current).clone() };
+                self.check_endpoint(&queue).await?;
+                if request.dry_run {
+                    return Ok(QueueDescription::from_queue(Arc::new(queue), false));
+                }
+                Ok(QueueDescription::from_queue(self.put_queue(queue, deadline).await?, new_secrets))
+            },
+        )
     }
 
     /// Deletes a queue and its acknowledgement state. The records remain in their topics.
@@ -151,17 +154,21 @@ impl Queues {
         request: DeleteQueueRequest,
     ) -> BoxFuture<'_, Result<(), ApiError>> {
         let deadline = context.deadline;
-        self.run_admitted(self.admit(context, Operation::DeleteQueue, &[&request.name]), async move {
-            let queue = self.find_user_queue(&request.name, deadline).await?;
-            if !request.dry_run {
-                self.propose_metadata(
-                    Command::DropQueue { name: queue.name.clone(), id: queue.id },
-                    deadline,
-                )
-                .await?;
-            }
-            Ok(())
-        })
+        self.access.run_admitted(
+            self.access.admit(context, Operation::DeleteQueue, &[&request.name]),
+            async move {
+                let queue = self.find_user_queue(&request.name, deadline).await?;
+                if !request.dry_run {
+                    self.access
+                        .propose_metadata(
+                            Command::DropQueue { name: queue.name.clone(), id: queue.id },
+                            deadline,
+                        )
+                        .await?;
+                }
+                Ok(())
+            },
+        )
     }
 
     /// Pauses or resumes a queue. Records that are already leased can still be settled while it is paused.
@@ -174,12 +181,15 @@ impl Queues {
         request: PauseQueueRequest,
     ) -> BoxFuture<'_, Result<QueueDescription, ApiError>> {
         let (deadline, context) = (context.deadline, context.clone());
-        self.run_admitted(self.admit(&context, Operation::PauseQueue, &[&request.name]), async move {
-            let queue = self.find_user_queue(&request.name, deadline).await?;
-            let reason = request.paused.then(|| "somebody paused it".to_owned());
-            let queue = self.set_paused(&queue, reason, deadline).await?;
-            Ok(self.redact_endpoint(&context, QueueDescription::from_queue(queue, false)))
-        })
+        self.access.run_admitted(
+            self.access.admit(&context, Operation::PauseQueue, &[&request.name]),
+            async move {
+                let queue = self.find_user_queue(&request.name, deadline).await?;
+                let reason = request.paused.then(|| "somebody paused it".to_owned());
+                let queue = self.set_paused(&queue, reason, deadline).await?;
+                Ok(self.redact_endpoint(&context, QueueDescription::from_queue(queue, false)))
+            },
+        )
     }
 
     /// Pauses a webhook subscription because its endpoint is gone.
@@ -207,7 +217,7 @@ impl Queues {
         if current.settings.paused.is_some() == reason.is_some() {
             return Ok(current.clone());
         }
-        let paused = reason.map(|reason| PauseInfo { reason, since_ms: self.now_ms() });
+        let paused = reason.map(|reason| PauseInfo { reason, since_ms: self.access.now_ms() });
         let settings = QueueSettings { paused, ..current.settings.clone() };
         self.put_queue(Queue { version: current.version + 1, settings, ..(**current).clone() }, deadline)
             .await
@@ -224,25 +234,29 @@ impl Queues {
         request: RotateSecretRequest,
     ) -> BoxFuture<'_, Result<QueueDescription, ApiError>> {
         let deadline = context.deadline;
-        self.run_admitted(self.admit(context, Operation::RotateSecret, &[&request.name]), async move {
-            let current = self.find_user_queue(&request.name, deadline).await?;
-            let mut queue = Queue { version: current.version + 1, ..(*current).clone() };
-            let has_secrets = queue.settings.target_topic().is_none();
-            let push = queue.settings.push.as_mut().filter(|_| has_secrets);
-            let push = push.ok_or_else(|| no_endpoint_error(&request.name))?;
-            let overlap = if request.overlap.is_zero() { DEFAULT_SECRET_OVERLAP } else { request.overlap };
-            let now_ms = self.now_ms();
-            let until_ms = now_ms.saturating_add(i64::try_from(overlap.as_millis()).unwrap_or(i64::MAX));
-            let mut secrets = vec![self.new_secret()];
-            let still_valid =
-                push.secrets.iter().filter(|secret| secret.until_ms.is_none_or(|until| until > now_ms));
-            secrets.extend(still_valid.take(SECRETS_MAX - 1).map(|secret| SigningSecret {
-                until_ms: Some(secret.until_ms.map_or(until_ms, |until| until.min(until_ms))),
-                ..secret.clone()
-            }));
-            push.secrets = secrets;
-            Ok(QueueDescription::from_queue(self.put_queue(queue, deadline).await?, true))
-        })
+        self.access.run_admitted(
+            self.access.admit(context, Operation::RotateSecret, &[&request.name]),
+            async move {
+                let current = self.find_user_queue(&request.name, deadline).await?;
+                let mut queue = Queue { version: current.version + 1, ..(*current).clone() };
+                let has_secrets = queue.settings.target_topic().is_none();
+                let push = queue.settings.push.as_mut().filter(|_| has_secrets);
+                let push = push.ok_or_else(|| no_endpoint_error(&request.name))?;
+                let overlap =
+                    if request.overlap.is_zero() { DEFAULT_SECRET_OVERLAP } else { request.overlap };
+                let now_ms = self.access.now_ms();
+                let until_ms = now_ms.saturating_add(i64::try_from(overlap.as_millis()).unwrap_or(i64::MAX));
+                let mut secrets = vec![self.new_secret()];
+                let still_valid =
+                    push.secrets.iter().filter(|secret| secret.until_ms.is_none_or(|until| until > now_ms));
+                secrets.extend(still_valid.take(SECRETS_MAX - 1).map(|secret| SigningSecret {
+                    until_ms: Some(secret.until_ms.map_or(until_ms, |until| until.min(until_ms))),
+                    ..secret.clone()
+                }));
+                push.secrets = secrets;
+                Ok(QueueDescription::from_queue(self.put_queue(queue, deadline).await?, true))
+            },
+        )
     }
 
     /// Sends a synthetic test record to the webhook endpoint of a queue.
@@ -256,7 +270,7 @@ impl Queues {
         name: String,
     ) -> BoxFuture<'_, Result<WebhookAttempt, ApiError>> {
         let deadline = context.deadline;
-        self.run_admitted(self.admit(context, Operation::TestEndpoint, &[&name]), async move {
+        self.access.run_admitted(self.access.admit(context, Operation::TestEndpoint, &[&name]), async move {
             let queue = self.find_user_queue(&name, deadline).await?;
             let is_webhook = queue.settings.push.is_some() && queue.settings.target_topic().is_none();
             match self.registry.pusher().filter(|_| is_webhook) {
@@ -284,7 +298,7 @@ impl Queues {
     async fn put_queue(&self, queue: Queue, deadline: Instant) -> Result<Arc<Queue>, ApiError> {
         let stored = StoredQueue::new(&queue);
         let stored = stored.map_err(|error| ApiError::new(ErrorCode::Internal, error.to_string()))?;
-        self.propose_metadata(Command::PutQueue(stored), deadline).await?;
+        self.access.propose_metadata(Command::PutQueue(stored), deadline).await?;
         Ok(Arc::new(queue))
     }
 
@@ -307,13 +321,13 @@ impl Queues {
     ) -> Result<(), ApiError> {
         if settings.target_topic().is_none() {
             // A dead-letter topic can also create a cycle.
-            return topic_sink_check::check_targets(&self.deps().metadata.image(), name, settings);
+            return topic_sink_check::check_targets(&self.access.deps().metadata.image(), name, settings);
         }
         let unsupported = "some brokers do not support topic-to-topic routes yet";
-        self.require_feature_level(feature_level::ROUTES, unsupported, deadline).await?;
+        self.access.require_feature_level(feature_level::ROUTES, unsupported, deadline).await?;
         // The target topic or another route may have just been created through another broker. A failed
         // refresh is ignored, because the change cannot be committed without a quorum anyway.
-        let metadata = &self.deps().metadata;
+        let metadata = &self.access.deps().metadata;
         drop(metadata.refresh(deadline.min(Instant::now() + INIT_TIMEOUT)).await);
         topic_sink_check::check_targets(&metadata.image(), name, settings)
     }
@@ -326,7 +340,7 @@ impl Queues {
     }
 
     fn new_secret(&self) -> SigningSecret {
-        let uuid = || self.deps().env.random.uuid().into_bytes();
+        let uuid = || self.access.deps().env.random.uuid().into_bytes();
         let key = [uuid(), uuid()].concat();
         debug_assert_eq!(
             key.len(),
@@ -338,7 +352,8 @@ impl Queues {
 
     /// Fails until all brokers support queues.
     pub(crate) async fn require_queue_support(&self, deadline: Instant) -> Result<(), ApiError> {
-        self.require_feature_level(feature_level::QUEUES, "the cluster does not support queues yet", deadline)
+        self.access
+            .require_feature_level(feature_level::QUEUES, "the cluster does not support queues yet", deadline)
             .await
     }
 
@@ -354,7 +369,7 @@ impl Queues {
         }
         let unsupported = "the cluster does not support the endpoint options max_in_flight, connect_timeout and \
                  probe_every yet";
-        self.require_feature_level(feature_level::PUSH_CONNECTION_OPTIONS, unsupported, deadline).await
+        self.access.require_feature_level(feature_level::PUSH_CONNECTION_OPTIONS, unsupported, deadline).await
     }
 
     /// Authorizes the settings of a queue. A queue exposes its topics to its workers, so the caller needs
@@ -366,27 +381,33 @@ impl Queues {
         image: &MetadataImage,
         (name, settings): (&str, &QueueSettings),
     ) -> Result<(), ApiError> {
-        if !self.is_security_enabled() {
+        if !self.access.is_security_enabled() {
             return Ok(());
         }
         let covered = image.covered_topics(&settings.topics);
         let topics = covered.into_iter().map(|topic| topic.name.as_str());
         let topics = topics.chain(settings.topics.topics.iter().map(String::as_str));
-        self.authorize_topics_and_patterns(
+        self.access.authorize_topics_and_patterns(
             context,
             topics,
             settings.topics.patterns.iter().map(TopicPattern::as_str),
         )?;
         if let Some(dlq_topic) = &settings.dead_letters {
-            self.check_permission(context, (AclOperation::Write, ResourceKind::Topic), &[dlq_topic])?;
+            self.access.check_permission(
+                context,
+                (AclOperation::Write, ResourceKind::Topic),
+                &[dlq_topic],
+            )?;
         }
         if let Some(target) = settings.target_topic() {
-            self.check_permission(context, (AclOperation::Write, ResourceKind::Topic), &[target])?;
+            self.access.check_permission(context, (AclOperation::Write, ResourceKind::Topic), &[target])?;
         }
         match settings.push {
-            Some(_) => {
-                self.check_permission(context, (AclOperation::Alter, ResourceKind::Subscription), &[name])
-            }
+            Some(_) => self.access.check_permission(
+                context,
+                (AclOperation::Alter, ResourceKind::Subscription),
+                &[name],
+            ),
             None => Ok(()),
         }
     }
@@ -395,7 +416,7 @@ impl Queues {
     pub(crate) async fn wait_until_initialized(&self, queue: &Queue, until: Instant) {
         loop {
             let status = self.partition_statuses(queue, until).await;
-            let image = self.deps().metadata.image();
+            let image = self.access.deps().metadata.image();
             let topics = image.covered_topics(&queue.settings.topics);
             let partitions: usize = topics.into_iter().map(|topic| topic.partitions.len()).sum();
             let initialized = status.values().filter(|status| status.is_initialized).count();

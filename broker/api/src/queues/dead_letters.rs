@@ -230,7 +230,7 @@ async fn write_one(
     headers.push(header(ERROR_HEADER, dead.error.as_deref().unwrap_or_default().to_owned()));
     headers.push(header(ORIGIN_HEADER, format!("{tp}@{}", dead.offset)));
     headers.push(header(QUEUE_HEADER, queue.name.0.clone()));
-    headers.push(header(TIME_HEADER, api.now_ms().to_string()));
+    headers.push(header(TIME_HEADER, api.access.now_ms().to_string()));
     if record.is_none() {
         headers.push(header(OMITTED_HEADER, "record".to_owned()));
     }
@@ -242,13 +242,13 @@ async fn write_one(
     };
     let epoch = if mutant::is_active(Mutant::DeadLettersRepeat) { replica.leader_epoch().0 } else { 0 };
     let key = format!("letter:{}:{}:{}:{seeks}:{epoch}", queue.id.0, replica.group(), dead.offset);
-    match api.write_internal_record(topic, None, letter.clone(), &key).await {
+    match api.records.write_internal_record(topic, None, letter.clone(), &key).await {
         // The record was compressed, or the dead-letter topic has a lower size limit than the source topic.
         // Omit the value; the origin header says where to find it.
         Err(error) if is_too_large(&error) && record.is_some() => {
             letter.value = None;
             letter.headers.push(header(OMITTED_HEADER, "value".to_owned()));
-            api.write_internal_record(topic, None, letter, &key).await.map(drop)
+            api.records.write_internal_record(topic, None, letter, &key).await.map(drop)
         }
         written => written.map(drop),
     }
@@ -339,13 +339,14 @@ impl Queues {
         query: DeadLetterQuery,
     ) -> BoxFuture<'_, Result<DeadLetters, ApiError>> {
         let (deadline, context) = (context.deadline, context.clone());
-        self.run_admitted(
-            self.admit(&context, Operation::ListDeadLetters, &topic_if_set(&query.topic)),
+        self.access.run_admitted(
+            self.access.admit(&context, Operation::ListDeadLetters, &topic_if_set(&query.topic)),
             async move {
                 if query.topic.is_empty() {
                     let mut topics = self.dead_letter_topics(deadline).await;
-                    topics
-                        .retain(|topic| self.is_allowed(&context, Operation::ListDeadLetters, &topic.topic));
+                    topics.retain(|topic| {
+                        self.access.is_allowed(&context, Operation::ListDeadLetters, &topic.topic)
+                    });
                     return Ok(DeadLetters { topics, ..DeadLetters::default() });
                 }
                 let limit = if query.limit == 0 { DEFAULT_LIMIT } else { query.limit.min(MAX_LIMIT) };
@@ -366,7 +367,7 @@ impl Queues {
         (tp, offset): (&TopicPartition, Offset),
         deadline: Instant,
     ) -> Option<(DeadLetter, DeadLetterState)> {
-        let image = self.deps().metadata.image();
+        let image = self.access.deps().metadata.image();
         let topic = image.topic(queue.settings.dead_letters.as_ref()?)?;
         let report_query = QueueReportQuery { with_acked: true, ..QueueReportQuery::default() };
         let reports = self.leader_reports(&image, &self::dlq_queue(topic), &report_query, deadline).await;
@@ -442,7 +443,7 @@ impl Queues {
     /// unavailable: the queue has no dead-letter topic, or shares one that holds too many dead letters to
     /// scan.
     pub(crate) async fn count_dead_letters(&self, queue: &Queue, deadline: Instant) -> Option<u64> {
-        let image = self.deps().metadata.image();
+        let image = self.access.deps().metadata.image();
         let topic = image.topic(queue.settings.dead_letters.as_ref()?)?;
         let status = self.partition_statuses(&self::dlq_queue(topic), deadline).await;
         let total: u64 = status.values().map(|status| status.backlog).sum();
@@ -461,7 +462,7 @@ impl Queues {
     }
 
     async fn dead_letter_topics(&self, deadline: Instant) -> Vec<DeadLetterTopic> {
-        let image = self.deps().metadata.image();
+        let image = self.access.deps().metadata.image();
         let mut topics = Vec::new();
         for queue in dlq_queues(&image) {
             let Some(topic) = queue.settings.topics.topics.first().cloned() else { continue };
@@ -487,17 +488,19 @@ impl Queues {
         request: SettleDeadLettersRequest,
     ) -> BoxFuture<'_, Result<u64, ApiError>> {
         let (deadline, context) = (context.deadline, context.clone());
-        self.run_admitted(
-            self.admit(&context, Operation::SettleDeadLetters, &[&request.query.topic]),
+        self.access.run_admitted(
+            self.access.admit(&context, Operation::SettleDeadLetters, &[&request.query.topic]),
             async move {
                 let (mut from, mut settled) = ((PartitionIndex(0), 0), 0);
                 let (mut request, mut value_gone) = (request, None);
                 if request.query.until_ms == 0 {
                     // Exclude records that are dead-lettered again during this request; they are new dead
                     // letters.
-                    request.query.until_ms = self.now_ms().saturating_add(1);
+                    request.query.until_ms = self.access.now_ms().saturating_add(1);
                 }
-                let queue = dlq_queue(self.topic(&self.deps().metadata.image(), &request.query.topic)?);
+                let queue = dlq_queue(
+                    self.routing.topic(&self.access.deps().metadata.image(), &request.query.topic)?,
+                );
                 loop {
                     let page = (request.ids.as_slice(), from, MAX_LIMIT);
                     let (letters, next) = self.pending_letters(&request.query, page, deadline).await?;
@@ -505,7 +508,7 @@ impl Queues {
                     for letter in letters.iter().filter(|_| request.redrive) {
                         let (topic, _) = parse_origin(letter)?;
                         reject_internal_topic(topic)?;
-                        self.authorize(&context, Operation::Produce, topic)?;
+                        self.access.authorize(&context, Operation::Produce, topic)?;
                     }
                     let concurrency = if letters.iter().any(lacks_value) {
                         LARGE_REDRIVE_CONCURRENCY
@@ -568,7 +571,7 @@ impl Queues {
         deadline: Instant,
     ) -> Result<(), ApiError> {
         let (topic, partition) = parse_origin(letter)?;
-        let image = self.deps().metadata.image();
+        let image = self.access.deps().metadata.image();
         let partition = partition.parse().ok().map(PartitionIndex);
         let partition = partition
             .filter(|index| image.topic(topic).is_some_and(|topic| topic.partition(*index).is_some()));
@@ -580,7 +583,7 @@ impl Queues {
         let record = PlainRecord { key, value, headers, ..PlainRecord::default() };
         // The key includes the queue id, because a recreated dead-letter topic reuses the same offsets.
         let dedup_key = format!("again:{}:{}@{offset}", queue.id.0, letter.topic_partition.partition);
-        self.write_internal_record(topic, partition, record, &dedup_key).await.map(drop)
+        self.records.write_internal_record(topic, partition, record, &dedup_key).await.map(drop)
     }
 
     /// Reads a value that was omitted from a dead letter from the original record.
@@ -622,8 +625,8 @@ impl Queues {
         (ids, from, limit): (&[String], DeadLetterCursor, usize),
         deadline: Instant,
     ) -> Result<(Vec<DeadLetter>, Option<DeadLetterCursor>), ApiError> {
-        let image = self.deps().metadata.image();
-        let topic = self.topic(&image, &query.topic)?.clone();
+        let image = self.access.deps().metadata.image();
+        let topic = self.routing.topic(&image, &query.topic)?.clone();
         let queue = dlq_queue(&topic);
         let report_query = QueueReportQuery { with_acked: true, ..QueueReportQuery::default() };
         let reports = self.leader_reports(&image, &queue, &report_query, deadline).await;
@@ -694,7 +697,7 @@ impl Queues {
             isolation: Isolation::Committed,
             filter: None,
         };
-        let fetched = self.fetch_at_leaders(&request, deadline.min(Instant::now())).await.pop();
+        let fetched = self.records.fetch_at_leaders(&request, deadline.min(Instant::now())).await.pop();
         let fetched = fetched.map_or_else(|| Err(not_leader_error()), |item| item.result)?;
         let (mut unacked, mut next) = (Vec::new(), from.max(fetched.log_start.0));
         for batch in &fetched.batches {

@@ -229,17 +229,17 @@ impl Queues {
             let item = ProduceItem { topic, partition, payload };
             return Ok(vec![ItemPart { item_index, item, indexes: Vec::new(), delayed_to: None }]);
         };
-        let image = self.deps().metadata.image();
+        let image = self.access.deps().metadata.image();
         let (mut immediate, mut delayed) = ((Vec::new(), Vec::new()), (Vec::new(), Vec::new()));
         for (index, record) in records.into_iter().enumerate() {
             let time = delivery_time(&record, is_idempotent, now_ms)?;
             let (records, indexes) = if time.is_some() { &mut delayed } else { &mut immediate };
             let mut record = with_expiry(record, time.unwrap_or(now_ms));
             if let Some(at_ms) = time {
-                let target = self.topic(&image, &topic)?;
+                let target = self.routing.topic(&image, &topic)?;
                 let id = Some(target.id).filter(|_| image.feature_level >= feature_level::DELAYED_TOPIC_IDS);
                 record = with_schedule_headers(record, (&topic, id, partition), at_ms);
-                self.validate_record(target, partition, &record)?;
+                self.records.validate_record(target, partition, &record)?;
             }
             records.push(record);
             indexes.push(index);
@@ -274,7 +274,7 @@ impl Queues {
             Some(_) => WriteOptions { acks: Acks::All, reach: RoutingScope::Cluster, ..options },
             None => options,
         };
-        let mut outcomes = self.append([(item_index, item)], key, options).await;
+        let mut outcomes = self.records.append([(item_index, item)], key, options).await;
         for outcome in &mut outcomes {
             outcome.record_indexes =
                 outcome.record_indexes.iter().filter_map(|index| indexes.get(*index).copied()).collect();
@@ -285,7 +285,7 @@ impl Queues {
 
     /// Creates the schedule topic if it does not exist.
     async fn ensure_schedule_topic(&self, deadline: Instant) -> Result<(), ApiError> {
-        if self.deps().metadata.image().topic(SCHEDULE_TOPIC).is_some() {
+        if self.access.deps().metadata.image().topic(SCHEDULE_TOPIC).is_some() {
             return Ok(());
         }
         self.require_queue_support(deadline).await?;
@@ -297,14 +297,15 @@ impl Queues {
             ..TopicConfig::default()
         };
         let overridden = ["retention_ms", "segment_bytes", "max_batch_bytes"];
-        self.ensure_internal_topic(
-            "delayed records",
-            (SCHEDULE_TOPIC, SCHEDULE_PARTITIONS),
-            config,
-            &overridden,
-            deadline,
-        )
-        .await
+        self.records
+            .ensure_internal_topic(
+                "delayed records",
+                (SCHEDULE_TOPIC, SCHEDULE_PARTITIONS),
+                config,
+                &overridden,
+                deadline,
+            )
+            .await
     }
 
     /// Writes one due record to its topic and settles it. If the settlement is lost, the write is retried and
@@ -333,7 +334,7 @@ impl Queues {
     /// Leases due records from the partitions that this broker leads. If it leads none, waits briefly for a
     /// metadata change and returns no records. Returns `None` once the broker has shut down.
     async fn receive_due(self, request: ReceiveRequest) -> Option<Vec<LeasedRecord>> {
-        let mut images = self.deps().metadata.watch();
+        let mut images = self.access.deps().metadata.watch();
         match self.receive_local(SCHEDULE_QUEUE_ID, &request).await {
             Ok(due) => Some(due),
             // The queue tasks may process this metadata image slightly later, so the wait has a timeout.
@@ -347,7 +348,7 @@ impl Queues {
     /// Writes a due record to its target topic. The attempt counts as a failure only if the write may have
     /// succeeded, because a failure makes the record impossible to cancel.
     async fn write_due(&self, leased: &LeasedRecord) -> DelayedOutcome {
-        let metadata = &self.deps().metadata;
+        let metadata = &self.access.deps().metadata;
         let image = metadata.image();
         let (topic, partition, record) = unwrap_delayed(&image, &leased.record);
         if topic.is_empty() {
@@ -358,7 +359,7 @@ impl Queues {
             return DelayedOutcome::Park(deleted);
         }
         let key = format!("due:{}@{}", leased.partition, leased.record.offset);
-        let Err(error) = self.write_internal_record(&topic, partition, record, &key).await else {
+        let Err(error) = self.records.write_internal_record(&topic, partition, record, &key).await else {
             return DelayedOutcome::Settle(SettleOutcome::Done);
         };
         let backoff = Duration::from_millis(Backoff::default().delay_ms(leased.attempt, 0));
@@ -390,7 +391,7 @@ impl Queues {
     /// Unparks the records whose deleted target topic was restored, purged or replaced. Topics that are still
     /// deleted remain in `parked_topics`.
     async fn unpark_resolved(&self, parked_topics: &mut BTreeSet<DeletedTarget>) {
-        let image = self.deps().metadata.image();
+        let image = self.access.deps().metadata.image();
         // If another topic has taken the name, the records go to that topic.
         let is_still_deleted = |(id, name): &DeletedTarget| {
             let is_deleted = image.topic_by_id(*id).is_some_and(|topic| topic.deleted_ms.is_some());
@@ -412,7 +413,7 @@ pub(crate) fn spawn_scheduler(api: &Queues, tasks: &Tasks) {
     let (api, stop) = (api.clone(), tasks.token());
     tasks.spawn("schedule", 0, async move {
         let mut writes = FuturesUnordered::new();
-        let (mut parked_topics, mut images) = (BTreeSet::new(), api.deps().metadata.watch_topology());
+        let (mut parked_topics, mut images) = (BTreeSet::new(), api.access.deps().metadata.watch_topology());
         let mut receiving: Option<BoxFuture<'static, Option<Vec<LeasedRecord>>>> = None;
         loop {
             let capacity = MAX_CONCURRENT_WRITES - writes.len();

@@ -88,8 +88,8 @@ impl Queues {
         query: ScheduledQuery,
     ) -> BoxFuture<'_, Result<ScheduledRecords, ApiError>> {
         let (deadline, context) = (context.deadline, context.clone());
-        self.run_admitted(self.admit(&context, Operation::ListScheduled, &[]), async move {
-            let image = self.deps().metadata.image();
+        self.access.run_admitted(self.access.admit(&context, Operation::ListScheduled, &[]), async move {
+            let image = self.access.deps().metadata.image();
             let Some(queue) = schedule_queue(&image) else { return Ok(ScheduledRecords::default()) };
             let limit = if query.limit == 0 { DEFAULT_LIMIT } else { query.limit.min(MAX_LIMIT) };
             let mut last = parse_cursor(&query.after)?;
@@ -100,10 +100,13 @@ impl Queues {
             let (until, mut bytes) = (Instant::now() + LIST_TIMEOUT, 0);
             let is_included = |topic: &str| {
                 (query.topic.is_empty() || query.topic == topic)
-                    && self.is_allowed(&context, Operation::ListScheduled, topic)
+                    && self.access.is_allowed(&context, Operation::ListScheduled, topic)
             };
-            let scan_limit =
-                if query.topic.is_empty() && !self.is_security_enabled() { limit } else { SCAN_BATCH_SIZE };
+            let scan_limit = if query.topic.is_empty() && !self.access.is_security_enabled() {
+                limit
+            } else {
+                SCAN_BATCH_SIZE
+            };
             loop {
                 let page = self.next_delayed(&image, &queue, (last, scan_limit), deadline).await;
                 let mut matching = self.read_matching(&image, &page, &is_included, deadline).await?;
@@ -133,10 +136,10 @@ impl Queues {
 
     /// Some of the overdue records that their topics reject, for `explain`.
     pub(crate) async fn rejected_scheduled(&self, deadline: Instant) -> Vec<ScheduledRecord> {
-        let image = self.deps().metadata.image();
+        let image = self.access.deps().metadata.image();
         let Some(queue) = schedule_queue(&image) else { return Vec::new() };
         let requests = self.leaders_of_queue(&image, &queue).into_iter().map(|leader| async move {
-            if leader == self.broker_id {
+            if leader == self.access.broker_id {
                 self.failed_scheduled_local(DEFAULT_LIMIT)
             } else {
                 self.list_delayed_remote(leader, SCHEDULE_TOPIC, ((0, 0), DEFAULT_LIMIT), true, deadline)
@@ -148,16 +151,22 @@ impl Queues {
             join_all(requests).await.into_iter().flatten().take(DEFAULT_LIMIT).collect();
         let read = self.read_matching(&image, &failed, &|_: &str| true, deadline).await.unwrap_or_default();
         let records = read.into_values().flatten().map(|record| self.with_error(&image, record));
-        records.filter(|record| record.error.is_some() && record.deliver_at_ms <= self.now_ms()).collect()
+        records
+            .filter(|record| record.error.is_some() && record.deliver_at_ms <= self.access.now_ms())
+            .collect()
     }
 
     /// Records that were due and could not be written, in the partitions that this broker leads.
     pub(crate) fn failed_scheduled_local(&self, limit: usize) -> Vec<DelayedEntry> {
-        let image = self.deps().metadata.image();
+        let image = self.access.deps().metadata.image();
         let Some(topic) = image.topic(SCHEDULE_TOPIC) else { return Vec::new() };
         let failed_in = |partition: PartitionIndex| {
-            let replica =
-                self.deps().partitions.get(topic.id, partition).filter(|replica| replica.is_leader())?;
+            let replica = self
+                .access
+                .deps()
+                .partitions
+                .get(topic.id, partition)
+                .filter(|replica| replica.is_leader())?;
             replica.with_ack_state(SCHEDULE_QUEUE_ID, |state: &AckState| -> Vec<DelayedEntry> {
                 let retries = state.retries.iter().take(limit);
                 retries.map(|(offset, tried)| (tried.due_ms, partition, *offset)).collect()
@@ -171,7 +180,7 @@ impl Queues {
     fn with_error(&self, image: &MetadataImage, record: ScheduledRecord) -> ScheduledRecord {
         let error = image
             .topic(&record.topic)
-            .and_then(|topic| self.validate_record(topic, None, &record.record).err());
+            .and_then(|topic| self.records.validate_record(topic, None, &record.record).err());
         ScheduledRecord { error, ..record }
     }
 
@@ -188,7 +197,7 @@ impl Queues {
         let (from, scan_limit) =
             ((last.0, last.1), limit + usize::try_from(SCHEDULE_PARTITIONS).unwrap_or(usize::MAX));
         let requests = self.leaders_of_queue(image, queue).into_iter().map(|leader| async move {
-            if leader == self.broker_id {
+            if leader == self.access.broker_id {
                 self.list_delayed_local(SCHEDULE_QUEUE_ID, from, scan_limit).await
             } else {
                 self.list_delayed_remote(leader, SCHEDULE_TOPIC, (from, scan_limit), false, deadline)
@@ -277,10 +286,11 @@ impl Queues {
         id: String,
     ) -> BoxFuture<'_, Result<(), ApiError>> {
         let (deadline, context) = (context.deadline, context.clone());
-        let admitted = self.admit(&context, Operation::CancelScheduled, &[]);
-        let admitted = admitted.map(|audit| audit.with_resources(self, [id.chars().take(60).collect()]));
-        self.run_admitted(
-            admitted.and_then(|audit| self.require_authentication(&context).map(|()| audit)),
+        let admitted = self.access.admit(&context, Operation::CancelScheduled, &[]);
+        let admitted =
+            admitted.map(|audit| audit.with_resources(&self.access, [id.chars().take(60).collect()]));
+        self.access.run_admitted(
+            admitted.and_then(|audit| self.access.require_authentication(&context).map(|()| audit)),
             async move {
                 let not_found = || delayed_not_found(&id);
                 let position = id.split_once('@').and_then(|(partition, offset)| {
@@ -288,14 +298,16 @@ impl Queues {
                 });
                 let (partition, offset) = position.ok_or_else(not_found)?;
                 let tp = TopicPartition { topic: SCHEDULE_TOPIC.to_owned(), partition };
-                let image = self.deps().metadata.image();
+                let image = self.access.deps().metadata.image();
                 if partition.0 >= SCHEDULE_PARTITIONS || schedule_queue(&image).is_none() {
                     return Err(not_found());
                 }
-                if self.is_security_enabled() {
+                if self.access.is_security_enabled() {
                     let record = self.read_scheduled(&image, partition, offset, deadline).await?;
                     let topic = record.ok_or_else(not_found)?.topic;
-                    self.authorize(&context, Operation::CancelScheduled, &topic).map_err(|_| not_found())?;
+                    self.access
+                        .authorize(&context, Operation::CancelScheduled, &topic)
+                        .map_err(|_| not_found())?;
                 }
                 self.force_ack(SCHEDULE_TOPIC, &tp, vec![offset], deadline).await
             },

@@ -55,12 +55,12 @@ impl Queues {
         request: ListQueuesRequest,
     ) -> BoxFuture<'_, Result<Vec<QueueDescription>, ApiError>> {
         let context = context.clone();
-        self.run_admitted(self.admit(&context, Operation::ListQueues, &[]), async move {
-            let image = self.deps().metadata.image();
+        self.access.run_admitted(self.access.admit(&context, Operation::ListQueues, &[]), async move {
+            let image = self.access.deps().metadata.image();
             let is_listed = |queue: &&Arc<Queue>| {
                 queue.name.0.contains(&request.filter)
                     && (!request.push_only || queue.settings.push.is_some())
-                    && self.may_describe(&context, ResourceKind::Group, &queue.name.0)
+                    && self.access.may_describe(&context, ResourceKind::Group, &queue.name.0)
             };
             let queues = image.queues.values().filter(is_listed);
             let describe = |queue: &Arc<Queue>| {
@@ -80,38 +80,42 @@ impl Queues {
         name: String,
     ) -> BoxFuture<'_, Result<QueueDescription, ApiError>> {
         let (deadline, context) = (context.deadline, context.clone());
-        self.run_admitted(self.admit(&context, Operation::DescribeQueue, &[&name]), async move {
-            let queue = self.find_user_queue(&name, deadline).await?;
-            let image = self.deps().metadata.image();
-            let reports = self.leader_reports(&image, &queue, &QueueReportQuery::default(), deadline).await;
-            let mut description = QueueDescription::from_queue(queue.clone(), false);
-            let mut statuses = BTreeMap::new();
-            for report in reports {
-                description.dead_letter_count += report.dead_lettered;
-                merge_endpoint_report(&mut description.endpoint, report.endpoint);
-                statuses.extend(report.partitions);
-            }
-            for topic in image.covered_topics(&queue.settings.topics) {
-                for partition in &topic.partitions {
-                    let tp = TopicPartition { topic: topic.name.clone(), partition: partition.index };
-                    let no_report = || lookup::redirect_to_leader(&image, topic, partition);
-                    let result = statuses.remove(&tp).map(|(status, _)| status).ok_or_else(no_report);
-                    description.partitions.push(QueuePartition {
-                        topic: tp.topic,
-                        partition: tp.partition,
-                        result,
-                    });
+        self.access.run_admitted(
+            self.access.admit(&context, Operation::DescribeQueue, &[&name]),
+            async move {
+                let queue = self.find_user_queue(&name, deadline).await?;
+                let image = self.access.deps().metadata.image();
+                let reports =
+                    self.leader_reports(&image, &queue, &QueueReportQuery::default(), deadline).await;
+                let mut description = QueueDescription::from_queue(queue.clone(), false);
+                let mut statuses = BTreeMap::new();
+                for report in reports {
+                    description.dead_letter_count += report.dead_lettered;
+                    merge_endpoint_report(&mut description.endpoint, report.endpoint);
+                    statuses.extend(report.partitions);
                 }
-            }
-            // Each leader counts only the records that it dead-lettered itself, so prefer the count from the
-            // dead-letter topic.
-            let until = deadline.min(Instant::now() + DLQ_COUNT_TIMEOUT);
-            if let Ok(Some(count)) = timeout_at(until, self.count_dead_letters(&queue, until)).await {
-                description.dead_letter_count = count;
-            }
-            self.add_ages(&image, &mut description.partitions, deadline).await;
-            Ok(self.redact_endpoint(&context, description))
-        })
+                for topic in image.covered_topics(&queue.settings.topics) {
+                    for partition in &topic.partitions {
+                        let tp = TopicPartition { topic: topic.name.clone(), partition: partition.index };
+                        let no_report = || lookup::redirect_to_leader(&image, topic, partition);
+                        let result = statuses.remove(&tp).map(|(status, _)| status).ok_or_else(no_report);
+                        description.partitions.push(QueuePartition {
+                            topic: tp.topic,
+                            partition: tp.partition,
+                            result,
+                        });
+                    }
+                }
+                // Each leader counts only the records that it dead-lettered itself, so prefer the count from the
+                // dead-letter topic.
+                let until = deadline.min(Instant::now() + DLQ_COUNT_TIMEOUT);
+                if let Ok(Some(count)) = timeout_at(until, self.count_dead_letters(&queue, until)).await {
+                    description.dead_letter_count = count;
+                }
+                self.add_ages(&image, &mut description.partitions, deadline).await;
+                Ok(self.redact_endpoint(&context, description))
+            },
+        )
     }
 
     /// Redacts a description for the caller. Without permission on the subscription, the endpoint's full URL,
@@ -123,7 +127,7 @@ impl Queues {
     ) -> QueueDescription {
         let QueueDescription { queue, .. } = &description;
         let Some(push) = &queue.settings.push else { return description };
-        if self.may_describe(context, ResourceKind::Subscription, &queue.name.0) {
+        if self.access.may_describe(context, ResourceKind::Subscription, &queue.name.0) {
             return description;
         }
         let push = PushSettings { url: redact_url(&push.url), ..push.clone() };
@@ -148,7 +152,7 @@ impl Queues {
             timestamp_ms: None,
         };
         let queries: Vec<OffsetRangeQuery> = backlogged.iter().map(query).collect();
-        let ages = self.offset_ranges(image, &queries, false, deadline).await;
+        let ages = self.groups.offset_ranges(image, &queries, false, deadline).await;
         for (partition, bounds) in backlogged.iter_mut().zip(ages) {
             if let (Ok(status), Ok(bounds)) = (&mut partition.result, bounds) {
                 status.oldest_ms = bounds.age_ms.unwrap_or_default();
@@ -162,7 +166,7 @@ impl Queues {
         queue: &Queue,
         deadline: Instant,
     ) -> BTreeMap<TopicPartition, QueuePartitionStatus> {
-        let image = self.deps().metadata.image();
+        let image = self.access.deps().metadata.image();
         let reports = self.leader_reports(&image, queue, &QueueReportQuery::default(), deadline).await;
         reports
             .into_iter()
@@ -180,7 +184,7 @@ impl Queues {
         deadline: Instant,
     ) -> Vec<LeaderQueueReport> {
         let requests = self.leaders_of_queue(image, queue).into_iter().map(|leader: BrokerId| async move {
-            if leader == self.broker_id {
+            if leader == self.access.broker_id {
                 Some(self.local_queue_report(queue, query).await)
             } else {
                 self.remote_queue_report(leader, &queue.name.0, query, deadline).await.ok()

@@ -56,7 +56,7 @@ impl Queues {
         report: &LeaderQueueReport,
         ages: &mut BTreeMap<(TopicPartition, u64), u64>,
     ) -> u64 {
-        let image = self.deps().metadata.image();
+        let image = self.access.deps().metadata.image();
         let mut oldest = 0;
         for (tp, (status, _)) in report.partitions.iter().filter(|(_, (status, _))| status.backlog > 0) {
             let position = (tp.clone(), status.floor);
@@ -74,9 +74,9 @@ impl Queues {
     }
 
     async fn record_age_ms(&self, image: &MetadataImage, tp: &TopicPartition, offset: u64) -> Option<u64> {
-        let replica = self.replica(image, image.topic(&tp.topic)?, tp.partition).ok()?;
+        let replica = self.routing.replica(image, image.topic(&tp.topic)?, tp.partition).ok()?;
         oldest_unread_age_ms(
-            self,
+            &self.groups,
             &replica,
             Offset(offset).max(replica.log_start()),
             replica.high_watermark(),

@@ -11,16 +11,12 @@
 
 mod actor;
 mod admin;
-mod atomic;
 mod dead_letters;
 pub(crate) mod delayed;
 mod delayed_admin;
 mod describe;
-mod internal_txn_ids;
-mod keyed_transaction;
 mod lease;
 mod metrics;
-mod produce;
 mod progress;
 mod push_endpoint;
 mod receive_settle;
@@ -28,18 +24,18 @@ mod registry;
 mod requests;
 pub(crate) mod rpc;
 mod seek;
-mod split_limit;
 mod topic_sink;
 mod topic_sink_check;
 mod trace;
 mod validate;
 
-use std::ops::Deref;
 use std::sync::Arc;
 
+use crate::access::Access;
 use crate::groups::ConsumerGroups;
-use crate::queues::internal_txn_ids::InternalTxnIds;
 use crate::queues::registry::QueueRegistry;
+use crate::records::Records;
+use crate::routing::Routing;
 
 pub(crate) use actor::command::DelayedEntry;
 pub use dead_letters::{DeadLetter, DeadLetterQuery, DeadLetterTopic, DeadLetters, SettleDeadLettersRequest};
@@ -64,22 +60,21 @@ pub use engine::queue::{
 /// The API layer for queues and delayed records. Cheap to clone.
 #[derive(Clone)]
 pub struct Queues {
-    groups: ConsumerGroups,
+    pub(crate) access: Access,
+    pub(crate) routing: Arc<Routing>,
+    pub(crate) records: Arc<Records>,
+    pub(crate) groups: Arc<ConsumerGroups>,
     registry: Arc<QueueRegistry>,
-    /// The transactional ids under which this broker runs atomic produce requests.
-    txn_ids: Arc<InternalTxnIds>,
 }
 
 impl Queues {
-    pub(crate) fn new(groups: ConsumerGroups) -> Self {
-        Self { groups, registry: Arc::default(), txn_ids: Arc::default() }
-    }
-}
-
-impl Deref for Queues {
-    type Target = ConsumerGroups;
-
-    fn deref(&self) -> &ConsumerGroups {
-        &self.groups
+    pub(crate) fn new(groups: Arc<ConsumerGroups>) -> Self {
+        Self {
+            access: groups.access.clone(),
+            routing: groups.routing.clone(),
+            records: groups.records.clone(),
+            groups,
+            registry: Arc::default(),
+        }
     }
 }

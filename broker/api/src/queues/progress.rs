@@ -51,9 +51,9 @@ impl Queues {
         name: String,
     ) -> BoxFuture<'_, Result<Vec<PartitionProgress>, ApiError>> {
         let deadline = context.deadline;
-        self.run_admitted(self.admit(context, Operation::QueueProgress, &[&name]), async move {
+        self.access.run_admitted(self.access.admit(context, Operation::QueueProgress, &[&name]), async move {
             let queue = self.find_user_queue(&name, deadline).await?;
-            let image = self.deps().metadata.image();
+            let image = self.access.deps().metadata.image();
             let query = QueueReportQuery { with_acked: true, ..QueueReportQuery::default() };
             let reports = self.leader_reports(&image, &queue, &query, deadline).await;
             let mut statuses: BTreeMap<_, _> =
@@ -91,26 +91,29 @@ impl Queues {
         request: SetProgressRequest,
     ) -> BoxFuture<'_, Result<(), ApiError>> {
         let deadline = context.deadline;
-        self.run_admitted(self.admit(context, Operation::SetQueueProgress, &[&request.name]), async move {
-            let SetProgressRequest {
-                name,
-                progress: PartitionProgress { topic_partition: tp, floor, acked },
-                add,
-            } = request;
-            let queue = self.find_user_queue(&name, deadline).await?;
-            if !queue.settings.topics.covers(&tp.topic) {
-                let message = format!("queue {name:?} does not read topic {:?}", tp.topic);
-                return Err(ApiError::new(ErrorCode::InvalidRequest, message));
-            }
-            let offsets = expand_ranges(&acked)?;
-            if !add {
-                self.update_acks(&name, &tp, AckUpdate::Seek(floor), deadline).await?;
-            }
-            for part in offsets.chunks(ACK_CHUNK_SIZE) {
-                self.update_acks(&name, &tp, AckUpdate::Ack(part.to_vec()), deadline).await?;
-            }
-            Ok(())
-        })
+        self.access.run_admitted(
+            self.access.admit(context, Operation::SetQueueProgress, &[&request.name]),
+            async move {
+                let SetProgressRequest {
+                    name,
+                    progress: PartitionProgress { topic_partition: tp, floor, acked },
+                    add,
+                } = request;
+                let queue = self.find_user_queue(&name, deadline).await?;
+                if !queue.settings.topics.covers(&tp.topic) {
+                    let message = format!("queue {name:?} does not read topic {:?}", tp.topic);
+                    return Err(ApiError::new(ErrorCode::InvalidRequest, message));
+                }
+                let offsets = expand_ranges(&acked)?;
+                if !add {
+                    self.update_acks(&name, &tp, AckUpdate::Seek(floor), deadline).await?;
+                }
+                for part in offsets.chunks(ACK_CHUNK_SIZE) {
+                    self.update_acks(&name, &tp, AckUpdate::Ack(part.to_vec()), deadline).await?;
+                }
+                Ok(())
+            },
+        )
     }
 }
 

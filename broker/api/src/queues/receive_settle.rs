@@ -66,9 +66,10 @@ impl Queues {
         request: ReceiveRequest,
     ) -> BoxFuture<'_, Result<Vec<LeasedRecord>, ApiError>> {
         let context = context.clone();
-        let admitted = self.admit(&context, Operation::Receive, &[&request.queue]);
-        let admitted = admitted
-            .and_then(|audit| self.charge_quota(&context, QuotaMetric::Fetched, None, 0).map(|()| audit));
+        let admitted = self.access.admit(&context, Operation::Receive, &[&request.queue]);
+        let admitted = admitted.and_then(|audit| {
+            self.access.charge_quota(&context, QuotaMetric::Fetched, None, 0).map(|()| audit)
+        });
         if mutant::is_active(Mutant::DisconnectedWorkersServed)
             && let Some(tasks) = self.registry.tasks()
         {
@@ -88,15 +89,15 @@ impl Queues {
         request: ReceiveRequest,
     ) -> BoxFuture<'_, Result<Vec<LeasedRecord>, ApiError>> {
         let deadline = context.deadline;
-        self.run_admitted(admitted, async move {
+        self.access.run_admitted(admitted, async move {
             let queue = self.find_user_queue(&request.queue, deadline).await?;
             for topic in &queue.settings.topics.topics {
-                self.charge_quota(&context, QuotaMetric::Fetched, Some(topic), 0)?;
+                self.access.charge_quota(&context, QuotaMetric::Fetched, Some(topic), 0)?;
             }
             let request = validate_receive(request)?;
             let until = deadline.min(Instant::now() + request.wait.min(MAX_WAIT));
             // Subscribe before the first check, so that no metadata change is missed.
-            let mut images = self.deps().metadata.watch();
+            let mut images = self.access.deps().metadata.watch();
             loop {
                 let image = images.borrow_and_update().clone();
                 if image.queues.get(&queue.name).is_none_or(|current| current.id != queue.id) {
@@ -115,7 +116,7 @@ impl Queues {
                         Ok(records) => {
                             for leased in &records {
                                 self.trace_delivery(&queue, leased);
-                                self.charge_quota_after_read(
+                                self.access.charge_quota_after_read(
                                     &context,
                                     QuotaMetric::Fetched,
                                     &leased.topic,
@@ -134,7 +135,7 @@ impl Queues {
                     tokio::time::sleep_until(until.min(Instant::now() + RETRY_BACKOFF)).await;
                 }
                 self.wait_ready_any((&leaders, &mut images), &queue, until).await;
-                if self.is_stopping() {
+                if self.access.is_stopping() {
                     return Ok(Vec::new());
                 }
             }
@@ -143,12 +144,12 @@ impl Queues {
 
     /// Records a span for the delivery in the record's trace.
     fn trace_delivery(&self, queue: &Queue, leased: &LeasedRecord) {
-        if let Some(span) = self.spans().begin(|| trace_from_headers(&leased.record.headers)) {
+        if let Some(span) = self.access.spans().begin(|| trace_from_headers(&leased.record.headers)) {
             let facts = SpanAttributes {
                 operation: SpanOperation::Deliver,
                 ..SpanAttributes::from_leased(leased, &queue.name.0)
             };
-            self.spans().end(span, facts);
+            self.access.spans().end(span, facts);
         }
     }
 
@@ -160,7 +161,7 @@ impl Queues {
         request: &ReceiveRequest,
     ) -> Result<Vec<LeasedRecord>, ApiError> {
         let request = ReceiveRequest { wait: Duration::ZERO, ..request.clone() };
-        if leader == self.broker_id {
+        if leader == self.access.broker_id {
             return self.receive_local(queue.id, &request).await;
         }
         let Some(tasks) = self.registry.tasks() else { return Err(not_leader_error()) };
@@ -200,7 +201,7 @@ impl Queues {
         let mut waits: FuturesUnordered<_> = leaders
             .iter()
             .map(|leader| async move {
-                if *leader == self.broker_id {
+                if *leader == self.access.broker_id {
                     return self.wait_ready_local(queue.id, until).await;
                 }
                 loop {
@@ -220,7 +221,7 @@ impl Queues {
             _ = waits.next(), if !waits.is_empty() => {}
             // Partition leaders may have changed, or the queue may have been deleted.
             _ = timeout_at(until, images.changed()) => {}
-            () = self.stopping() => {}
+            () = self.access.stopping() => {}
         }
     }
 
@@ -284,45 +285,53 @@ impl Queues {
         request: SettleRequest,
     ) -> BoxFuture<'_, Result<Vec<Result<(), ApiError>>, ApiError>> {
         let (deadline, caller) = (context.deadline, context.clone());
-        self.run_admitted(self.admit(context, Operation::Settle, &[&request.queue]), async move {
-            let queue = self.find_user_queue(&request.queue, deadline).await?;
-            let count = request.settlements.len();
-            check_size(&request.settlements)?;
-            for settlement in &request.settlements {
-                if let SettleOutcome::Extend(duration) = settlement.outcome {
-                    validate::lease_duration(duration)?;
+        self.access.run_admitted(
+            self.access.admit(context, Operation::Settle, &[&request.queue]),
+            async move {
+                let queue = self.find_user_queue(&request.queue, deadline).await?;
+                let count = request.settlements.len();
+                check_size(&request.settlements)?;
+                for settlement in &request.settlements {
+                    if let SettleOutcome::Extend(duration) = settlement.outcome {
+                        validate::lease_duration(duration)?;
+                    }
                 }
-            }
-            let retry_until = deadline.min(Instant::now() + LEADER_TIMEOUT);
-            let mut results: Vec<Result<(), ApiError>> = vec![Err(not_leader_error()); count];
-            let mut pending: Vec<usize> = (0..count).collect();
-            loop {
-                self.settle_at_leaders(&queue, (&request.settlements, &pending), &mut results).await;
-                // Only an acknowledgement is safe to repeat, and in a keyed queue only if no other kind of
-                // settlement has an unknown outcome, since that one may be for an earlier record with the
-                // same key.
-                let is_ack = |index: &usize| request.settlements[*index].outcome == SettleOutcome::Done;
-                let is_uncertain =
-                    |index: &usize| results[*index].as_ref().is_err_and(|error| !error.definite());
-                let may_repeat = queue.settings.mode != QueueMode::KeyedQueue
-                    || !pending.iter().any(|index| is_uncertain(index) && !is_ack(index));
-                let needs_retry = |index: &usize| {
-                    let is_ack = is_ack(index) && may_repeat;
-                    let is_retriable =
-                        |error: &ApiError| if error.definite() { is_leader_change(error) } else { is_ack };
-                    results[*index].as_ref().is_err_and(is_retriable)
-                };
-                pending.retain(needs_retry);
-                if pending.is_empty() || Instant::now() + RETRY_BACKOFF >= retry_until {
-                    let errors = results.iter().filter_map(|result| result.as_ref().err());
-                    errors.for_each(|error| {
-                        self.record_rejection(&caller, (ResourceKind::Group, &request.queue), error)
-                    });
-                    return Ok(results);
+                let retry_until = deadline.min(Instant::now() + LEADER_TIMEOUT);
+                let mut results: Vec<Result<(), ApiError>> = vec![Err(not_leader_error()); count];
+                let mut pending: Vec<usize> = (0..count).collect();
+                loop {
+                    self.settle_at_leaders(&queue, (&request.settlements, &pending), &mut results).await;
+                    // Only an acknowledgement is safe to repeat, and in a keyed queue only if no other kind of
+                    // settlement has an unknown outcome, since that one may be for an earlier record with the
+                    // same key.
+                    let is_ack = |index: &usize| request.settlements[*index].outcome == SettleOutcome::Done;
+                    let is_uncertain =
+                        |index: &usize| results[*index].as_ref().is_err_and(|error| !error.definite());
+                    let may_repeat = queue.settings.mode != QueueMode::KeyedQueue
+                        || !pending.iter().any(|index| is_uncertain(index) && !is_ack(index));
+                    let needs_retry = |index: &usize| {
+                        let is_ack = is_ack(index) && may_repeat;
+                        let is_retriable = |error: &ApiError| {
+                            if error.definite() { is_leader_change(error) } else { is_ack }
+                        };
+                        results[*index].as_ref().is_err_and(is_retriable)
+                    };
+                    pending.retain(needs_retry);
+                    if pending.is_empty() || Instant::now() + RETRY_BACKOFF >= retry_until {
+                        let errors = results.iter().filter_map(|result| result.as_ref().err());
+                        errors.for_each(|error| {
+                            self.access.record_rejection(
+                                &caller,
+                                (ResourceKind::Group, &request.queue),
+                                error,
+                            )
+                        });
+                        return Ok(results);
+                    }
+                    tokio::time::sleep(RETRY_BACKOFF).await;
                 }
-                tokio::time::sleep(RETRY_BACKOFF).await;
-            }
-        })
+            },
+        )
     }
 
     async fn settle_at_leaders(
@@ -331,7 +340,7 @@ impl Queues {
         (settlements, pending): (&[Settlement], &[usize]),
         results: &mut [Result<(), ApiError>],
     ) {
-        let image = self.deps().metadata.image();
+        let image = self.access.deps().metadata.image();
         let mut by_leader: BTreeMap<BrokerId, Vec<usize>> = BTreeMap::new();
         for index in pending {
             match lease_leader(&image, queue, &settlements[*index].lease) {
@@ -341,7 +350,7 @@ impl Queues {
         }
         let requests = by_leader.into_iter().map(|(leader, indexes)| async move {
             let part: Vec<Settlement> = indexes.iter().map(|index| settlements[*index].clone()).collect();
-            let replies = if leader == self.broker_id {
+            let replies = if leader == self.access.broker_id {
                 self.settle_local(queue.id, part).await
             } else {
                 self.settle_remote(leader, &queue.name.0, part, Instant::now() + LEADER_TIMEOUT).await
@@ -390,7 +399,7 @@ impl Queues {
     /// Looks up a queue by name. Refreshes the metadata on a miss, because another broker may have just
     /// created the queue.
     pub(crate) async fn resolve_queue(&self, name: &str, deadline: Instant) -> Result<Arc<Queue>, ApiError> {
-        let metadata = &self.deps().metadata;
+        let metadata = &self.access.deps().metadata;
         if let Some(queue) = self.find_queue(&metadata.image(), name) {
             return Ok(queue);
         }
@@ -400,8 +409,8 @@ impl Queues {
         match self.find_queue(&image, name) {
             Some(queue) => Ok(queue),
             None if image.consumer_groups.get(&group).is_some() => Err(validate::not_a_queue(name)),
-            None if is_current => Err(self.not_ready_if_stale(validate::queue_not_found(name))),
-            None => Err(self.stale_metadata_error(&validate::queue_not_found(name))),
+            None if is_current => Err(self.access.not_ready_if_stale(validate::queue_not_found(name))),
+            None => Err(self.access.stale_metadata_error(&validate::queue_not_found(name))),
         }
     }
 }

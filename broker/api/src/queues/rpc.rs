@@ -112,7 +112,7 @@ async fn list_delayed(
 
 /// Looks up a queue by name. This broker's metadata may lag behind the caller's, so a miss is retriable.
 fn find_queue(api: &Queues, name: &str) -> Result<Arc<Queue>, ApiError> {
-    let queue = api.find_queue(&api.deps().metadata.image(), name);
+    let queue = api.find_queue(&api.access.deps().metadata.image(), name);
     queue.ok_or_else(|| {
         ApiError::new(ErrorCode::NotReady, "the queue is not in this broker's metadata yet")
             .retry_after_ms(50)
@@ -129,7 +129,7 @@ impl Queues {
         let timeout = deadline.saturating_duration_since(Instant::now());
         let rpc_request = receive_to_proto(request);
         let response: pb::ReceiveResponse =
-            self.call_peer_bulk(broker, RECEIVE, &rpc_request, timeout).await?;
+            self.routing.call_peer_bulk(broker, RECEIVE, &rpc_request, timeout).await?;
         response
             .records
             .into_iter()
@@ -147,7 +147,7 @@ impl Queues {
         let wait_ms = u32::try_from(wait.as_millis()).unwrap_or(u32::MAX);
         let rpc_request =
             pb::ReceiveRequest { queue: queue.to_owned(), wait_ms, ..pb::ReceiveRequest::default() };
-        let response = self.call_peer_bulk::<pb::ReceiveResponse>(
+        let response = self.routing.call_peer_bulk::<pb::ReceiveResponse>(
             broker,
             WAIT_READY,
             &rpc_request,
@@ -167,7 +167,7 @@ impl Queues {
         let settlements = settlements.into_iter().map(pb::Settlement::from).collect();
         let rpc_request = pb::SettleRequest { queue: queue.to_owned(), settlements };
         let timeout = deadline.saturating_duration_since(Instant::now());
-        match self.call_peer_bulk::<pb::SettleResponse>(broker, SETTLE, &rpc_request, timeout).await {
+        match self.routing.call_peer_bulk::<pb::SettleResponse>(broker, SETTLE, &rpc_request, timeout).await {
             Err(error) => vec![Err(error); count],
             Ok(response) => {
                 let mut results = vec![Ok(()); count];
@@ -197,7 +197,7 @@ impl Queues {
             offset: offset.map(|offset| offset.0),
             with_done: query.with_acked,
         };
-        self.call_peer(broker, STATUS, &rpc_request, deadline).await.map(report_from_proto)
+        self.routing.call_peer(broker, STATUS, &rpc_request, deadline).await.map(report_from_proto)
     }
 
     pub(crate) async fn list_delayed_remote(
@@ -212,7 +212,7 @@ impl Queues {
         let rpc_request =
             internal::QueueSoonRequest { queue: queue.to_owned(), from_ms, offset, limit, failed_only };
         let response: internal::QueueSoonResponse =
-            self.call_peer(broker, LIST_DELAYED, &rpc_request, deadline).await?;
+            self.routing.call_peer(broker, LIST_DELAYED, &rpc_request, deadline).await?;
         let to_entry =
             |record: internal::SoonRecord| (record.due_ms, PartitionIndex(record.partition), record.offset);
         Ok(response.records.into_iter().map(to_entry).collect())
@@ -231,7 +231,8 @@ impl Queues {
         };
         let (queue, topic) = (queue.to_owned(), tp.topic.clone());
         let rpc_request = internal::QueueMarkRequest { queue, topic, partition: tp.partition.0, seek, done };
-        self.call_peer::<internal::QueueMarkResponse>(broker, UPDATE_ACKS, &rpc_request, deadline)
+        self.routing
+            .call_peer::<internal::QueueMarkResponse>(broker, UPDATE_ACKS, &rpc_request, deadline)
             .await
             .map(drop)
     }

@@ -63,53 +63,64 @@ impl Queues {
         request: SeekQueueRequest,
     ) -> BoxFuture<'_, Result<Vec<PartitionSeekResult>, ApiError>> {
         let deadline = context.deadline;
-        self.run_admitted(self.admit(context, Operation::SeekQueue, &[&request.name]), async move {
-            let queue = self.find_user_queue(&request.name, deadline).await?;
-            let image = self.deps().metadata.image();
-            if !request.topic.is_empty() {
-                let topic = self.topic(&image, &request.topic)?;
-                if !queue.settings.topics.covers(&topic.name) {
-                    let message = format!("queue {:?} does not read topic {:?}", request.name, request.topic);
-                    return Err(ApiError::new(ErrorCode::InvalidRequest, message));
-                }
-            }
-            let is_selected = |topic: &&Arc<Topic>| request.topic.is_empty() || request.topic == topic.name;
-            let topics = image.covered_topics(&queue.settings.topics).into_iter().filter(is_selected);
-            let partitions = topics.flat_map(|topic| {
-                let tp = |partition| TopicPartition { topic: topic.name.clone(), partition };
-                topic.partitions.iter().map(move |partition| tp(partition.index))
-            });
-            let partitions: Vec<TopicPartition> = partitions.collect();
-            let timestamp_ms = if let ResetTarget::TimestampMs(ms) = request.to { Some(ms) } else { None };
-            let query = |tp: &TopicPartition| OffsetRangeQuery {
-                topic_partition: tp.clone(),
-                age_at_offset: None,
-                timestamp_ms,
-            };
-            let queries: Vec<OffsetRangeQuery> = partitions.iter().map(query).collect();
-            let bounds = self.offset_ranges(&image, &queries, true, deadline).await;
-            let status = self.partition_statuses(&queue, deadline).await;
-            let mut results = Vec::with_capacity(partitions.len());
-            for (tp, bounds) in partitions.into_iter().zip(bounds) {
-                let before = status.get(&tp).map(|status| Offset(status.floor));
-                let result = match bounds {
-                    Err(error) => Err(error),
-                    Ok(bounds) => {
-                        let reset = compute_reset(tp.clone(), before, request.to, bounds);
-                        let applied = match request.dry_run {
-                            true => Ok(()),
-                            false => {
-                                self.update_acks(&request.name, &tp, AckUpdate::Seek(reset.after.0), deadline)
-                                    .await
-                            }
-                        };
-                        applied.map(|()| reset)
+        self.access.run_admitted(
+            self.access.admit(context, Operation::SeekQueue, &[&request.name]),
+            async move {
+                let queue = self.find_user_queue(&request.name, deadline).await?;
+                let image = self.access.deps().metadata.image();
+                if !request.topic.is_empty() {
+                    let topic = self.routing.topic(&image, &request.topic)?;
+                    if !queue.settings.topics.covers(&topic.name) {
+                        let message =
+                            format!("queue {:?} does not read topic {:?}", request.name, request.topic);
+                        return Err(ApiError::new(ErrorCode::InvalidRequest, message));
                     }
+                }
+                let is_selected =
+                    |topic: &&Arc<Topic>| request.topic.is_empty() || request.topic == topic.name;
+                let topics = image.covered_topics(&queue.settings.topics).into_iter().filter(is_selected);
+                let partitions = topics.flat_map(|topic| {
+                    let tp = |partition| TopicPartition { topic: topic.name.clone(), partition };
+                    topic.partitions.iter().map(move |partition| tp(partition.index))
+                });
+                let partitions: Vec<TopicPartition> = partitions.collect();
+                let timestamp_ms =
+                    if let ResetTarget::TimestampMs(ms) = request.to { Some(ms) } else { None };
+                let query = |tp: &TopicPartition| OffsetRangeQuery {
+                    topic_partition: tp.clone(),
+                    age_at_offset: None,
+                    timestamp_ms,
                 };
-                results.push(PartitionSeekResult { topic: tp.topic, partition: tp.partition, result });
-            }
-            Ok(results)
-        })
+                let queries: Vec<OffsetRangeQuery> = partitions.iter().map(query).collect();
+                let bounds = self.groups.offset_ranges(&image, &queries, true, deadline).await;
+                let status = self.partition_statuses(&queue, deadline).await;
+                let mut results = Vec::with_capacity(partitions.len());
+                for (tp, bounds) in partitions.into_iter().zip(bounds) {
+                    let before = status.get(&tp).map(|status| Offset(status.floor));
+                    let result = match bounds {
+                        Err(error) => Err(error),
+                        Ok(bounds) => {
+                            let reset = compute_reset(tp.clone(), before, request.to, bounds);
+                            let applied = match request.dry_run {
+                                true => Ok(()),
+                                false => {
+                                    self.update_acks(
+                                        &request.name,
+                                        &tp,
+                                        AckUpdate::Seek(reset.after.0),
+                                        deadline,
+                                    )
+                                    .await
+                                }
+                            };
+                            applied.map(|()| reset)
+                        }
+                    };
+                    results.push(PartitionSeekResult { topic: tp.topic, partition: tp.partition, result });
+                }
+                Ok(results)
+            },
+        )
     }
 
     /// Acknowledges records without a lease, even if a worker holds them.
@@ -131,12 +142,12 @@ impl Queues {
         update: AckUpdate,
         deadline: Instant,
     ) -> Result<(), ApiError> {
-        let image = self.deps().metadata.image();
-        let topic = self.topic(&image, &tp.topic)?;
+        let image = self.access.deps().metadata.image();
+        let topic = self.routing.topic(&image, &tp.topic)?;
         let partition = lookup::partition(topic, tp.partition)?;
         let leader: BrokerId =
             partition.leader_broker().ok_or_else(|| lookup::redirect_to_leader(&image, topic, partition))?;
-        if leader == self.broker_id {
+        if leader == self.access.broker_id {
             self.update_acks_local(queue, tp, update).await
         } else {
             self.update_acks_remote(leader, (queue, tp), update, deadline).await
@@ -150,7 +161,7 @@ impl Queues {
         tp: &TopicPartition,
         update: AckUpdate,
     ) -> Result<(), ApiError> {
-        let queue = self.find_queue(&self.deps().metadata.image(), queue);
+        let queue = self.find_queue(&self.access.deps().metadata.image(), queue);
         let task =
             queue.and_then(|queue| self.registry.task_handle(queue.id)).ok_or_else(not_leader_error)?;
         let (reply, response) = oneshot::channel();

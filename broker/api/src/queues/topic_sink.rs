@@ -50,9 +50,9 @@ impl Queues {
     ) -> BoxFuture<'_, Vec<Result<(), ApiError>>> {
         let (queue, topic, records) = (queue.clone(), topic.to_owned(), records.to_vec());
         Box::pin(async move {
-            self.refresh_if_topics_unknown([topic.as_str()].into(), deadline).await;
-            let image = self.deps().metadata.image();
-            let target = match self.topic(&image, &topic) {
+            self.records.refresh_if_topics_unknown([topic.as_str()].into(), deadline).await;
+            let image = self.access.deps().metadata.image();
+            let target = match self.routing.topic(&image, &topic) {
                 Ok(target) => target,
                 Err(error) => return vec![Err(error); records.len()],
             };
@@ -95,7 +95,7 @@ impl Queues {
         let (mut results, mut result) = (Vec::new(), Ok(()));
         for (indexes, part) in merge_into_entries(batches) {
             if result.is_ok() {
-                result = self.submit_batches(image, part, options).await.result.map(drop);
+                result = self.records.submit_batches(image, part, options).await.result.map(drop);
             }
             results.extend(indexes.into_iter().map(|index| (index, result.clone())));
         }
@@ -108,8 +108,9 @@ impl Queues {
         (queue, target): (&Queue, &Topic),
         LeasedRecord { topic, partition, record, .. }: &LeasedRecord,
     ) -> Result<ValidatedBatches, ApiError> {
-        let source = self.topic(image, topic)?;
-        let replica = self.deps().partitions.get(source.id, *partition).ok_or_else(not_leader_error)?;
+        let source = self.routing.topic(image, topic)?;
+        let replica =
+            self.access.deps().partitions.get(source.id, *partition).ok_or_else(not_leader_error)?;
         // The key includes the seek count, so that records are copied again after a seek.
         let seeks = replica.with_ack_state(queue.id, |state| state.seeks).ok_or_else(not_leader_error)?;
         let (offset, group) = (record.offset.0, replica.group());
@@ -132,7 +133,7 @@ impl Queues {
         let payload = ProducePayload::Records(vec![plain]);
         let item = ProduceItem { topic: target.name.clone(), partition: Some(target_partition), payload };
         let mut inflate_budget = INFLATED_REQUEST_BYTES_MAX;
-        match self.prepare_item(image, (0, item), Some(&key), &mut inflate_budget).pop() {
+        match self.records.prepare_item(image, (0, item), Some(&key), &mut inflate_budget).pop() {
             Some(Ok(checked)) => Ok(checked),
             Some(Err(ProduceOutcome { result: Err(error), .. })) => Err(error),
             _ => Err(not_leader_error()),

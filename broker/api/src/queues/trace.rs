@@ -55,69 +55,80 @@ impl Queues {
         offset: Offset,
     ) -> BoxFuture<'_, Result<TracedRecord, ApiError>> {
         let (deadline, context) = (context.deadline, context.clone());
-        self.run_admitted(self.admit(&context, Operation::TraceRecord, &[&tp.topic]), async move {
-            let image = self.deps().metadata.image();
-            let topic = self.topic(&image, &tp.topic)?.clone();
-            lookup::partition(&topic, tp.partition)?;
-            let (records, _) = self.read_unacked(&tp, (offset.0, &OffsetRanges::default()), deadline).await?;
-            let record = records.into_iter().find(|record| record.offset == offset).ok_or_else(|| {
-                ApiError::new(ErrorCode::OffsetOutOfRange, format!("{tp} has no record at offset {offset}"))
-            })?;
-            let step = |time_ms, group: &str, description: String| TraceStep {
-                time_ms,
-                group: group.to_owned(),
-                description,
-            };
-            let mut steps =
-                vec![step(record.timestamp_ms, "", format!("written to {tp} at offset {offset}"))];
-            if let Some(due_ms) = delayed::integer_header(&record, delayed::DELIVER_AT_HEADER) {
-                steps.insert(0, step(due_ms, "", "delayed until this time".to_owned()));
-            }
-            let partition_id = TopicIdPartition { topic: topic.id, partition: tp.partition };
-            let is_visible = |name: &str| self.may_describe(&context, ResourceKind::Group, name);
-            for (name, entry) in image.consumer_groups.all().iter().filter(|(name, _)| is_visible(&name.0)) {
-                if let Some(committed) = entry.committed(partition_id) {
-                    // The time is unknown, because a group stores only its latest commit.
-                    let has_read = committed.offset > offset;
-                    let description = if has_read { "consumed and committed" } else { "not consumed yet" };
-                    steps.push(step(0, &name.0, description.to_owned()));
+        self.access.run_admitted(
+            self.access.admit(&context, Operation::TraceRecord, &[&tp.topic]),
+            async move {
+                let image = self.access.deps().metadata.image();
+                let topic = self.routing.topic(&image, &tp.topic)?.clone();
+                lookup::partition(&topic, tp.partition)?;
+                let (records, _) =
+                    self.read_unacked(&tp, (offset.0, &OffsetRanges::default()), deadline).await?;
+                let record = records.into_iter().find(|record| record.offset == offset).ok_or_else(|| {
+                    ApiError::new(
+                        ErrorCode::OffsetOutOfRange,
+                        format!("{tp} has no record at offset {offset}"),
+                    )
+                })?;
+                let step = |time_ms, group: &str, description: String| TraceStep {
+                    time_ms,
+                    group: group.to_owned(),
+                    description,
+                };
+                let mut steps =
+                    vec![step(record.timestamp_ms, "", format!("written to {tp} at offset {offset}"))];
+                if let Some(due_ms) = delayed::integer_header(&record, delayed::DELIVER_AT_HEADER) {
+                    steps.insert(0, step(due_ms, "", "delayed until this time".to_owned()));
                 }
-            }
-            let query = QueueReportQuery { record: Some((tp.clone(), offset)), with_acked: true };
-            let reads_topic =
-                |queue: &&Arc<Queue>| queue.settings.topics.covers(&topic.name) && is_visible(&queue.name.0);
-            for queue in image.queues.values().filter(reads_topic) {
-                let reports = self.leader_reports(&image, queue, &query, deadline).await;
-                let (time_ms, description) = describe_status(&reports, &tp, offset);
-                let lookup_deadline = deadline.min(Instant::now() + DLQ_LOOKUP_TIMEOUT);
-                let letter = if description == ACKNOWLEDGED {
-                    self.find_dead_letter(queue, (&tp, offset), lookup_deadline).await
-                } else {
-                    None
-                };
-                let Some((letter, state)) = letter else {
-                    steps.push(step(time_ms, &queue.name.0, description));
-                    continue;
-                };
-                let (reason, id) = (&letter.reason, &letter.id);
-                let dead_lettered = format!("dead-lettered ({reason}) as {id}");
-                steps.push(step(letter.time_ms, &queue.name.0, dead_lettered));
-                match state {
-                    DeadLetterState::Pending => {}
-                    DeadLetterState::Redriven(position, time_ms) => {
-                        steps.push(step(time_ms, &queue.name.0, format!("redriven to {position}")));
-                    }
-                    DeadLetterState::Settled => {
-                        steps.push(step(
-                            0,
-                            &queue.name.0,
-                            "its dead letter was dropped or redriven".to_owned(),
-                        ));
+                let partition_id = TopicIdPartition { topic: topic.id, partition: tp.partition };
+                let is_visible = |name: &str| self.access.may_describe(&context, ResourceKind::Group, name);
+                for (name, entry) in
+                    image.consumer_groups.all().iter().filter(|(name, _)| is_visible(&name.0))
+                {
+                    if let Some(committed) = entry.committed(partition_id) {
+                        // The time is unknown, because a group stores only its latest commit.
+                        let has_read = committed.offset > offset;
+                        let description =
+                            if has_read { "consumed and committed" } else { "not consumed yet" };
+                        steps.push(step(0, &name.0, description.to_owned()));
                     }
                 }
-            }
-            Ok(TracedRecord { record: Arc::new(record), steps })
-        })
+                let query = QueueReportQuery { record: Some((tp.clone(), offset)), with_acked: true };
+                let reads_topic = |queue: &&Arc<Queue>| {
+                    queue.settings.topics.covers(&topic.name) && is_visible(&queue.name.0)
+                };
+                for queue in image.queues.values().filter(reads_topic) {
+                    let reports = self.leader_reports(&image, queue, &query, deadline).await;
+                    let (time_ms, description) = describe_status(&reports, &tp, offset);
+                    let lookup_deadline = deadline.min(Instant::now() + DLQ_LOOKUP_TIMEOUT);
+                    let letter = if description == ACKNOWLEDGED {
+                        self.find_dead_letter(queue, (&tp, offset), lookup_deadline).await
+                    } else {
+                        None
+                    };
+                    let Some((letter, state)) = letter else {
+                        steps.push(step(time_ms, &queue.name.0, description));
+                        continue;
+                    };
+                    let (reason, id) = (&letter.reason, &letter.id);
+                    let dead_lettered = format!("dead-lettered ({reason}) as {id}");
+                    steps.push(step(letter.time_ms, &queue.name.0, dead_lettered));
+                    match state {
+                        DeadLetterState::Pending => {}
+                        DeadLetterState::Redriven(position, time_ms) => {
+                            steps.push(step(time_ms, &queue.name.0, format!("redriven to {position}")));
+                        }
+                        DeadLetterState::Settled => {
+                            steps.push(step(
+                                0,
+                                &queue.name.0,
+                                "its dead letter was dropped or redriven".to_owned(),
+                            ));
+                        }
+                    }
+                }
+                Ok(TracedRecord { record: Arc::new(record), steps })
+            },
+        )
     }
 }
 

@@ -139,7 +139,7 @@ impl Records {
         key: Option<&IdempotencyKey>,
         options: WriteOptions,
     ) -> Vec<ProduceOutcome> {
-        let image = self.deps().metadata.image();
+        let image = self.access.deps().metadata.image();
         let mut decompress_budget = INFLATED_REQUEST_BYTES_MAX;
         let mut items: Vec<_> = items.into_iter().collect();
         let _in_flight = match key {
@@ -197,7 +197,7 @@ impl Records {
             return outcome(self.produce_at_leader(&topic, partition, &produce).await);
         }
         let (records, bytes) = (produce.records(), u64::try_from(produce.bytes()).unwrap_or(u64::MAX));
-        let metrics = self.metrics();
+        let metrics = self.access.metrics();
         metrics.messages_received.inc_by(records);
         metrics.produced_bytes.inc_by(bytes);
         for (header, _) in &produce.batches {
@@ -243,12 +243,12 @@ impl Records {
         partition: PartitionIndex,
         produce: ProduceBatches,
     ) -> Result<Receipt, ApiError> {
-        let replica = self.replica(image, self.topic(image, topic)?, partition)?;
+        let replica = self.routing.replica(image, self.routing.topic(image, topic)?, partition)?;
         let mut receipt = match transactional_producer(&produce) {
             Some(producer) => self.produce_in_transaction(&replica, producer, produce).await?,
             None => replica.produce(produce).await?,
         };
-        if self.deps().config.storage.mode == StorageMode::Memory {
+        if self.access.deps().config.storage.mode == StorageMode::Memory {
             // In memory mode, no broker has the records on a real disk.
             receipt.on_disk.clear();
         }
@@ -265,7 +265,7 @@ impl Records {
     ) -> Result<Receipt, ApiError> {
         let deadline = produce.deadline;
         let partition_id = replica.topic_partition();
-        let metadata = &self.deps().metadata;
+        let metadata = &self.access.deps().metadata;
         let mut number = metadata.image().transactions.open_transaction_number(producer, &partition_id);
         if number.is_err() {
             // The partition may have been added through another broker, and the local image may not show that
@@ -319,7 +319,7 @@ impl Records {
             return Ok(());
         }
         // Another broker may have issued the id a moment ago.
-        let metadata = &self.deps().metadata;
+        let metadata = &self.access.deps().metadata;
         metadata
             .refresh(deadline.min(Instant::now() + PRODUCER_LOOKUP_TIMEOUT))
             .await
@@ -348,9 +348,9 @@ impl Records {
             Ok(parts) => parts.into_iter().map(Ok).collect(),
             Err(error) => {
                 let records = u64::try_from(record_count.max(1)).unwrap_or(u64::MAX);
-                self.metrics().messages_received.inc_by(records);
-                self.metrics().record_failed(error.code, records);
-                let (record_indexes, received_ms) = ((0..record_count).collect(), self.now_ms());
+                self.access.metrics().messages_received.inc_by(records);
+                self.access.metrics().record_failed(error.code, records);
+                let (record_indexes, received_ms) = ((0..record_count).collect(), self.access.now_ms());
                 let (item_index, append_ms, result, delayed_ids) = (item_index, None, Err(error), Vec::new());
                 vec![Err(ProduceOutcome {
                     topic,
@@ -373,7 +373,7 @@ impl Records {
         key: Option<&IdempotencyKey>,
         decompress_budget: &mut usize,
     ) -> Result<Vec<ValidatedBatches>, ApiError> {
-        let topic = self.topic(image, &item.topic)?;
+        let topic = self.routing.topic(image, &item.topic)?;
         reject_if_restoring(topic)?;
         match (item.payload, item.partition) {
             (ProducePayload::Batches(_), _) if key.is_some() => Err(invalid(
@@ -386,7 +386,7 @@ impl Records {
             )),
             (ProducePayload::Batches(bytes), Some(partition)) => {
                 lookup::partition(topic, partition)?;
-                let received_ms = self.now_ms();
+                let received_ms = self.access.now_ms();
                 let batches = validate_batches(topic, bytes, decompress_budget)?;
                 check_transactional_batches(image, &batches)?;
                 let (batches, append_ms) = apply_append_time(topic, batches, received_ms);
@@ -442,11 +442,13 @@ impl Records {
         // cheaper than many small ones.
         let keyless_partition = match key {
             Some((key, _)) => key.partition(partition_count),
-            None => PartitionIndex(self.partitioner.window_at(self.started.elapsed()) % partition_count),
+            None => {
+                PartitionIndex(self.partitioner.window_at(self.access.started.elapsed()) % partition_count)
+            }
         };
         let new_builder = || RecordBatchBuilder::new(Compression::None);
         let dedup = key.map_or(DedupMode::Disabled, |(key, _)| key.dedup_mode(&records));
-        let now = self.now_ms();
+        let now = self.access.now_ms();
         let mut builders: BTreeMap<PartitionIndex, (RecordBatchBuilder, Vec<usize>)> = BTreeMap::new();
         for (index, record) in records.iter().enumerate() {
             let target = partition.unwrap_or_else(|| match &record.key {
@@ -466,7 +468,7 @@ impl Records {
                     builder,
                     (item_index, dedup),
                     batched,
-                    self.deps().metadata.image().feature_level,
+                    self.access.deps().metadata.image().feature_level,
                 );
             }
             let (batches, append_ms) =

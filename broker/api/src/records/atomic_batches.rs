@@ -24,10 +24,11 @@ impl Records {
         items: Vec<ProduceItem>,
         key: Option<&IdempotencyKey>,
     ) -> Result<Vec<ValidatedBatches>, ApiError> {
-        let (image, mut decompress_budget) = (self.deps().metadata.image(), INFLATED_REQUEST_BYTES_MAX);
+        let (image, mut decompress_budget) =
+            (self.access.deps().metadata.image(), INFLATED_REQUEST_BYTES_MAX);
         let mut validated = Vec::new();
         for (item_index, mut item) in items.into_iter().enumerate() {
-            let topic = self.topic(&image, &item.topic)?;
+            let topic = self.routing.topic(&image, &item.topic)?;
             let partition_count = u32::try_from(topic.partitions.len()).unwrap_or(u32::MAX).max(1);
             let is_keyless = matches!(&item.payload, ProducePayload::Records(records)
                 if records.iter().all(|record| record.key.is_none()));

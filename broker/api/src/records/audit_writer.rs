@@ -41,9 +41,9 @@ impl Records {
     /// Starts the audit log writer and the other background tasks that authentication needs. Does nothing if
     /// security is disabled.
     pub fn start_security_tasks(&self, tasks: &Tasks) {
-        if self.is_security_enabled() {
+        if self.access.is_security_enabled() {
             tasks.spawn("audit-trail", 0, self.clone().run_audit_writer(tasks.clone()));
-            self.spawn_user_tasks(tasks);
+            self.access.spawn_user_tasks(tasks);
         }
     }
 
@@ -69,12 +69,12 @@ impl Records {
             let is_stopping = tokio::select! {
                 biased;
                 () = stop.cancelled() => true,
-                () = self.audit_log.entry_added.notified() => false,
+                () = self.access.audit_log.entry_added.notified() => false,
                 () = tokio::time::sleep(POLL_INTERVAL) => false,
             };
-            self.audit_log.flush_summaries(is_stopping);
+            self.access.audit_log.flush_summaries(is_stopping);
             loop {
-                let (entries, lost) = self.audit_log.take_batch();
+                let (entries, lost) = self.access.audit_log.take_batch();
                 if lost > 0 {
                     tracing::error!(lost, "audit log buffer overflowed, dropped entries");
                 }
@@ -97,7 +97,7 @@ impl Records {
         &self,
         work: impl FnOnce(&dyn Disk, &Path) -> T + Send + 'static,
     ) -> T {
-        let (env, data_dir) = (&self.deps().env, self.deps().config.storage.data_dir.clone());
+        let (env, data_dir) = (&self.access.deps().env, self.access.deps().config.storage.data_dir.clone());
         let disk = env.disk.clone();
         env.io.run(move || work(&*disk, &data_dir)).await
     }
@@ -124,7 +124,7 @@ impl Records {
         entries: Vec<PendingAuditEntry>,
         shutdown_deadline: &ShutdownDeadline,
     ) -> Option<AuditBatch> {
-        let key = format!("audit-{}", self.deps().env.random.uuid());
+        let key = format!("audit-{}", self.access.deps().env.random.uuid());
         let (entries, waiters): (Vec<_>, Vec<_>) = entries
             .into_iter()
             .map(|PendingAuditEntry { entry, on_written: written }| (entry, written))

@@ -66,12 +66,12 @@ impl Records {
         request: SetStartOffsetRequest,
     ) -> BoxFuture<'_, Result<(), ApiError>> {
         let deadline = context.deadline;
-        self.run_admitted(
-            self.admit(context, Operation::BeginPartition, &[&request.topic_partition.topic]),
+        self.access.run_admitted(
+            self.access.admit(context, Operation::BeginPartition, &[&request.topic_partition.topic]),
             async move {
                 let SetStartOffsetRequest { topic_partition, start_offset } = request;
-                let image = self.deps().metadata.image();
-                let topic = self.topic(&image, &topic_partition.topic)?;
+                let image = self.access.deps().metadata.image();
+                let topic = self.routing.topic(&image, &topic_partition.topic)?;
                 check_restoring(topic)?;
                 check_restore_supported(&image)?;
                 if start_offset.0 >= OFFSET_LIMIT {
@@ -79,7 +79,7 @@ impl Records {
                         format!("invalid start offset {start_offset}: it leaves no offsets for records");
                     return Err(ApiError::new(ErrorCode::InvalidRequest, message));
                 }
-                let replica = self.replica(&image, topic, topic_partition.partition)?;
+                let replica = self.routing.replica(&image, topic, topic_partition.partition)?;
                 if !replica.is_leader() {
                     return Err(replica.not_leader_error());
                 }
@@ -104,22 +104,23 @@ impl Records {
     ) -> BoxFuture<'_, Result<Receipt, ApiError>> {
         let deadline = context.deadline;
         let topic = request.topic_partition.topic.as_str();
-        let admission = self.admit(context, Operation::RestoreRecords, &[topic]).and_then(|guard| {
-            self.charge_quota(context, QuotaMetric::Produced, Some(topic), request.batches.len())?;
+        let admission = self.access.admit(context, Operation::RestoreRecords, &[topic]).and_then(|guard| {
+            self.access.charge_quota(context, QuotaMetric::Produced, Some(topic), request.batches.len())?;
             Ok(guard)
         });
         let context = context.clone();
-        self.run_admitted(admission, async move {
+        self.access.run_admitted(admission, async move {
             let RestoreRecordsRequest { topic_partition, batches } = request;
             self.authorize_producers(&context, &batches).await?;
-            let image = self.deps().metadata.image();
-            let topic = self.topic(&image, &topic_partition.topic)?;
+            let image = self.access.deps().metadata.image();
+            let topic = self.routing.topic(&image, &topic_partition.topic)?;
             check_restoring(topic)?;
             lookup::partition(topic, topic_partition.partition)?;
             let batches = validate_batches(topic, batches, &mut { INFLATED_REQUEST_BYTES_MAX })?;
             if batches.iter().any(|(header, _)| header.has_gaps()) {
                 // Older brokers cannot apply batches with offset gaps.
-                self.require_feature_level(feature_level::COMPACTION, COMPACTION_UNSUPPORTED, deadline)
+                self.access
+                    .require_feature_level(feature_level::COMPACTION, COMPACTION_UNSUPPORTED, deadline)
                     .await?;
             }
             let produce = ProduceBatches { batches, acks: Acks::All, deadline };

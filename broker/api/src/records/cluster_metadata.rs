@@ -33,10 +33,10 @@ impl Records {
     /// # Errors
     /// Only the errors common to all requests.
     pub fn metadata(&self, context: &RequestContext, topics: &[String]) -> Result<ClusterMetadata, ApiError> {
-        self.admit(context, Operation::GetMetadata, &[])?;
-        let image = self.deps().metadata.image();
-        let mut brokers = self.all_brokers(&image);
-        if !self.may_describe(context, ResourceKind::Cluster, CLUSTER_RESOURCE) {
+        self.access.admit(context, Operation::GetMetadata, &[])?;
+        let image = self.access.deps().metadata.image();
+        let mut brokers = self.routing.all_brokers(&image);
+        if !self.access.may_describe(context, ResourceKind::Cluster, CLUSTER_RESOURCE) {
             // A client without cluster permissions needs only the brokers' addresses.
             for broker in &mut brokers {
                 (broker.rack, broker.version) = (String::new(), String::new());
@@ -48,7 +48,7 @@ impl Records {
             version: image.version,
             brokers,
             topics: self.visible_topics(context, &image, topics),
-            controller: self.controller(),
+            controller: self.access.controller(),
         })
     }
 }

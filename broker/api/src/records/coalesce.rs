@@ -86,7 +86,8 @@ impl Records {
         else {
             return CoalesceResult::NotCoalesced(None);
         };
-        let (received_ms, id) = (self.now_ms(), self.coalescer.next_id.fetch_add(1, Ordering::Relaxed));
+        let (received_ms, id) =
+            (self.access.now_ms(), self.coalescer.next_id.fetch_add(1, Ordering::Relaxed));
         let receiver = match locked(&self.coalescer.queues).entry(queue_key) {
             Entry::Vacant(entry) => {
                 entry.insert(CoalesceQueue::default());
@@ -166,7 +167,7 @@ impl Records {
             (Some(partition), _) => partition,
             (None, Some(key)) => partition_for_key(key, partition_count),
             (None, None) => {
-                PartitionIndex(self.partitioner.window_at(self.started.elapsed()) % partition_count)
+                PartitionIndex(self.partitioner.window_at(self.access.started.elapsed()) % partition_count)
             }
         };
         lookup::partition(topic, chosen).ok()?;
@@ -193,8 +194,8 @@ impl Records {
                 for (record, reply) in records.into_iter().zip(replies) {
                     let written = self.write_coalesced_batch(queue_key, vec![record], deadline).await;
                     drop(reply.send(written.unwrap_or_else(|error| {
-                        self.metrics().messages_received.inc();
-                        self.metrics().record_failed(error.code, 1);
+                        self.access.metrics().messages_received.inc();
+                        self.access.metrics().record_failed(error.code, 1);
                         (Err(error), None)
                     })));
                 }
@@ -222,7 +223,7 @@ impl Records {
         records: Vec<PlainRecord>,
         deadline: Instant,
     ) -> Result<CoalescedWriteResult, ApiError> {
-        let image = self.deps().metadata.image();
+        let image = self.access.deps().metadata.image();
         let deleted_error =
             || ApiError::new(ErrorCode::UnknownTopic, "the topic was deleted before the record was written");
         let topic = image

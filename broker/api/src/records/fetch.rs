@@ -160,18 +160,18 @@ impl Records {
     ) -> BoxFuture<'_, Result<Vec<FetchedItem>, ApiError>> {
         let (deadline, reach) = (context.deadline, context.routing_scope);
         let authorize_item = |item: &FetchItem| {
-            self.authorize(context, Operation::Fetch, &item.topic)?;
-            self.charge_quota(context, QuotaMetric::Fetched, Some(&item.topic), 0)
+            self.access.authorize(context, Operation::Fetch, &item.topic)?;
+            self.access.charge_quota(context, QuotaMetric::Fetched, Some(&item.topic), 0)
         };
         let context = context.clone();
-        let is_unrestricted = self.is_unrestricted();
-        let security = (!is_unrestricted).then(|| self.security());
+        let is_unrestricted = self.access.is_unrestricted();
+        let security = (!is_unrestricted).then(|| self.access.security());
         let denied: Vec<Option<ApiError>> = if is_unrestricted {
             Vec::new()
         } else {
             request.items.iter().map(|item| authorize_item(item).err()).collect()
         };
-        self.run_admitted(self.admit(&context.clone(), Operation::Fetch, &[]), async move {
+        self.access.run_admitted(self.access.admit(&context.clone(), Operation::Fetch, &[]), async move {
             let (request, denied) = split_denied(request, denied);
             let until = deadline.min(Instant::now() + request.wait);
             let mut fetched = match reach {
@@ -181,24 +181,26 @@ impl Records {
                     if request.filter.is_some() {
                         // Older leaders would ignore the filter and return every record.
                         let message = "some brokers do not support fetch filters yet";
-                        self.require_feature_level(feature_level::FILTERED_READS, message, deadline).await?;
+                        self.access
+                            .require_feature_level(feature_level::FILTERED_READS, message, deadline)
+                            .await?;
                     }
                     let topics = request.items.iter().map(|item| item.topic.as_str()).collect();
                     self.refresh_if_topics_unknown(topics, deadline).await;
                     self.fetch_at_leaders(&request, until).await
                 }
             };
-            if security.is_some_and(|security| !Arc::ptr_eq(&security, &self.security())) {
+            if security.is_some_and(|security| !Arc::ptr_eq(&security, &self.access.security())) {
                 // Permissions may have been revoked during the wait.
                 for item in &mut fetched {
-                    if let Err(error) = self.authorize(&context, Operation::Fetch, &item.topic) {
+                    if let Err(error) = self.access.authorize(&context, Operation::Fetch, &item.topic) {
                         item.result = Err(error);
                     }
                 }
             }
             for item in fetched.iter().filter(|item| !is_unrestricted && item.result.is_ok()) {
                 let bytes = item.result.as_ref().map_or(0, fetched_bytes);
-                self.charge_quota_after_read(&context, QuotaMetric::Fetched, &item.topic, bytes);
+                self.access.charge_quota_after_read(&context, QuotaMetric::Fetched, &item.topic, bytes);
             }
             Ok(merge_denied(fetched, denied))
         })
@@ -210,7 +212,7 @@ impl Records {
     /// # Errors
     /// Only the errors common to all requests.
     pub fn authorize_fetch(&self, context: &RequestContext, topic: &str) -> Result<(), ApiError> {
-        self.admit(context, Operation::BeginReading, &[topic]).map(drop)
+        self.access.admit(context, Operation::BeginReading, &[topic]).map(drop)
     }
 
     /// Like [`Records::fetch`], but reads only from local replicas that are leaders.
@@ -220,7 +222,7 @@ impl Records {
         until: Instant,
     ) -> Vec<FetchedItem> {
         let mut fetched = self.fetch_until(request, until, None).await;
-        let image = self.deps().metadata.image();
+        let image = self.access.deps().metadata.image();
         for (item, response) in request.items.iter().zip(&mut fetched) {
             if let Ok(replica) = self.replica_of(&image, item)
                 && !replica.is_leader()
@@ -242,14 +244,14 @@ impl Records {
         let started = Instant::now();
         let mut reads = Vec::with_capacity(request.items.len());
         let (image, bytes) = loop {
-            let image = self.deps().metadata.image();
+            let image = self.access.deps().metadata.image();
             let bytes = self.read_changed(&image, request, &mut reads).await;
             let failed = reads.iter().any(|read| read.result.is_err());
             let is_truncated = request.items.iter().zip(&reads).any(|(item, read)| read.is_truncated(item));
             let is_full = bytes >= request.max_bytes
                 || request.items.iter().zip(&reads).all(|(item, read)| read.bytes() >= item.max_bytes);
             let has_enough = bytes > 0 && (bytes >= request.min_bytes || is_truncated || is_full);
-            if has_enough || failed || Instant::now() >= until || self.is_stopping() {
+            if has_enough || failed || Instant::now() >= until || self.access.is_stopping() {
                 break (image, bytes);
             }
             if request.items.iter().zip(&reads).any(|(item, read)| read.has_more_to_scan(item)) {
@@ -261,7 +263,8 @@ impl Records {
         };
         request.items.iter().zip(&mut reads).for_each(|(item, read)| read.skip_filtered(item));
         for (item, read) in request.items.iter().zip(&reads).filter(|(_, read)| read.bytes() > 0) {
-            self.metrics()
+            self.access
+                .metrics()
                 .topics
                 .record_fetched(&item.topic, u64::try_from(read.bytes()).unwrap_or(u64::MAX));
         }
@@ -284,9 +287,9 @@ impl Records {
         };
         let records = reads.iter().map(PartitionRead::records).sum();
         let fetched = request.items.iter().zip(reads).map(to_item).collect();
-        self.metrics().fetched_bytes.inc_by(u64::try_from(bytes).unwrap_or(u64::MAX));
-        self.metrics().messages_fetched.inc_by(records);
-        self.metrics().fetch_seconds.observe(started.elapsed().as_secs_f64());
+        self.access.metrics().fetched_bytes.inc_by(u64::try_from(bytes).unwrap_or(u64::MAX));
+        self.access.metrics().messages_fetched.inc_by(records);
+        self.access.metrics().fetch_seconds.observe(started.elapsed().as_secs_f64());
         fetched
     }
 
@@ -321,9 +324,9 @@ impl Records {
     }
 
     fn replica_of(&self, image: &MetadataImage, item: &FetchItem) -> Result<Arc<Replica>, ApiError> {
-        let topic = self.topic(image, &item.topic)?;
+        let topic = self.routing.topic(image, &item.topic)?;
         reject_if_restoring(topic)?;
-        self.readable_replica(image, topic, item.partition)
+        self.routing.readable_replica(image, topic, item.partition)
     }
 
     /// Waits until a partition has new readable records, the deadline passes or the broker stops.
@@ -335,7 +338,7 @@ impl Records {
         let mut waits: FuturesUnordered<_> = waits.collect();
         tokio::select! {
             Some(()) = waits.next() => {}
-            () = self.stopping() => {}
+            () = self.access.stopping() => {}
             () = tokio::time::sleep_until(until) => {}
         }
     }

@@ -39,7 +39,7 @@ type IndexesByLeader = BTreeMap<BrokerId, Vec<usize>>;
 impl Records {
     /// Refreshes the metadata if one of these topics is unknown: another broker may have just created it.
     pub(crate) async fn refresh_if_topics_unknown(&self, topics: BTreeSet<&str>, deadline: Instant) {
-        let metadata = &self.deps().metadata;
+        let metadata = &self.access.deps().metadata;
         let all_known = {
             let image = metadata.image();
             topics.iter().all(|name| image.topic(name).is_some())
@@ -115,9 +115,9 @@ impl Records {
         partition: PartitionIndex,
         produce: &ProduceBatches,
     ) -> Result<Receipt, ApiError> {
-        let image = self.deps().metadata.image();
+        let image = self.access.deps().metadata.image();
         let leader = self.require_leader(&image, topic, partition)?;
-        if leader == self.broker_id {
+        if leader == self.access.broker_id {
             self.produce_local(&image, topic, partition, produce.clone()).await
         } else {
             self.forward_produce(leader, topic, partition, produce).await
@@ -130,9 +130,9 @@ impl Records {
         topic: &str,
         partition: PartitionIndex,
     ) -> Result<BrokerId, ApiError> {
-        let topic = self.topic(image, topic)?;
+        let topic = self.routing.topic(image, topic)?;
         let partition = lookup::partition(topic, partition)?;
-        self.leader_of(partition).ok_or_else(|| lookup::redirect_to_leader(image, topic, partition))
+        self.routing.leader_of(partition).ok_or_else(|| lookup::redirect_to_leader(image, topic, partition))
     }
 
     /// Groups partition indexes by leader. Partitions without a leader are returned separately, each with its
@@ -156,7 +156,7 @@ impl Records {
     /// are first read without waiting; if none has records, all are long-polled and the first response is
     /// used.
     pub(crate) async fn fetch_at_leaders(&self, request: &FetchRequest, until: Instant) -> Vec<FetchedItem> {
-        let image = self.deps().metadata.image();
+        let image = self.access.deps().metadata.image();
         let partitions = request.items.iter().map(|item| (item.topic.as_str(), item.partition));
         let (by_leader, unroutable) = self.group_by_leader(&image, partitions);
         let max_bytes = request.max_bytes / by_leader.len().max(1);
@@ -205,7 +205,7 @@ impl Records {
         request: &FetchRequest,
         until: Instant,
     ) -> Vec<Result<FetchResult, ApiError>> {
-        if leader == self.broker_id {
+        if leader == self.access.broker_id {
             return self
                 .fetch_local_leaders(request, until)
                 .await
@@ -241,13 +241,13 @@ impl Records {
         request: &ListOffsetsRequest,
         deadline: Instant,
     ) -> Vec<OffsetQueryResult> {
-        let image = self.deps().metadata.image();
+        let image = self.access.deps().metadata.image();
         let partitions = request.queries.iter().map(|query| (query.topic.as_str(), query.partition));
         let (by_leader, unroutable) = self.group_by_leader(&image, partitions);
         let requests = by_leader.into_iter().map(|(leader, indexes)| async move {
             let queries = indexes.iter().filter_map(|index| request.queries.get(*index).cloned()).collect();
             let subrequest = ListOffsetsRequest { queries, linearizable: request.linearizable };
-            let results = if leader == self.broker_id {
+            let results = if leader == self.access.broker_id {
                 let results = self.list_offsets_local(&subrequest, deadline).await;
                 results.into_iter().map(|item| item.result).collect()
             } else {

@@ -176,7 +176,7 @@ impl Records {
         items: &[(usize, ProduceItem)],
         options: WriteOptions,
     ) -> Result<Vec<bool>, ApiError> {
-        let image = self.deps().metadata.image();
+        let image = self.access.deps().metadata.image();
         let mut probes = Vec::new();
         for (item_index, item) in items {
             let (Some(topic), ProducePayload::Records(records)) = (image.topic(&item.topic), &item.payload)

@@ -68,8 +68,8 @@ impl Records {
         request: ListOffsetsRequest,
     ) -> BoxFuture<'_, Result<Vec<OffsetQueryResult>, ApiError>> {
         let (deadline, reach) = (context.deadline, context.routing_scope);
-        self.run_admitted(
-            self.admit(
+        self.access.run_admitted(
+            self.access.admit(
                 context,
                 Operation::ListOffsets,
                 &request.queries.iter().map(|query| query.topic.as_str()).collect::<Vec<_>>(),
@@ -94,7 +94,7 @@ impl Records {
         request: &ListOffsetsRequest,
         deadline: Instant,
     ) -> Vec<OffsetQueryResult> {
-        let image = self.deps().metadata.image();
+        let image = self.access.deps().metadata.image();
         let lookups = request.queries.iter().map(|query| {
             let image = &image;
             async move {
@@ -113,7 +113,11 @@ impl Records {
         linearizable: bool,
         deadline: Instant,
     ) -> Result<FoundOffset, ApiError> {
-        let replica = self.readable_replica(image, self.topic(image, &query.topic)?, query.partition)?;
+        let replica = self.routing.readable_replica(
+            image,
+            self.routing.topic(image, &query.topic)?,
+            query.partition,
+        )?;
         match (query.spec, linearizable) {
             // Respond from local state, without contacting other replicas.
             (OffsetSpec::Latest, false) => {

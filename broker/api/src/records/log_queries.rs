@@ -43,16 +43,23 @@ impl Records {
         query: EpochQuery,
     ) -> BoxFuture<'_, Result<(LeaderEpoch, Offset), ApiError>> {
         let deadline = context.deadline;
-        self.run_admitted(self.admit(context, Operation::FindEpochEnd, &[&query.topic]), async move {
-            let image = self.deps().metadata.image();
-            let replica = self.replica(&image, self.topic(&image, &query.topic)?, query.partition)?;
-            if !replica.is_leader() {
-                return Err(replica.not_leader_error());
-            }
-            let name = || format!("{}/{}", query.topic, query.partition);
-            check_leader_epoch(name, query.current_leader_epoch, replica.leader_epoch())?;
-            replica.end_offset_for_epoch(query.epoch, deadline).await
-        })
+        self.access.run_admitted(
+            self.access.admit(context, Operation::FindEpochEnd, &[&query.topic]),
+            async move {
+                let image = self.access.deps().metadata.image();
+                let replica = self.routing.replica(
+                    &image,
+                    self.routing.topic(&image, &query.topic)?,
+                    query.partition,
+                )?;
+                if !replica.is_leader() {
+                    return Err(replica.not_leader_error());
+                }
+                let name = || format!("{}/{}", query.topic, query.partition);
+                check_leader_epoch(name, query.current_leader_epoch, replica.leader_epoch())?;
+                replica.end_offset_for_epoch(query.epoch, deadline).await
+            },
+        )
     }
 
     /// Returns the offset and timestamp of the record with the highest timestamp, or `None` if the partition
@@ -70,13 +77,13 @@ impl Records {
         isolation: Isolation,
     ) -> BoxFuture<'_, Result<Option<(Offset, i64)>, ApiError>> {
         let deadline = context.deadline;
-        self.run_admitted(
-            self.admit(context, Operation::FindNewestRecord, &[&topic_partition.topic]),
+        self.access.run_admitted(
+            self.access.admit(context, Operation::FindNewestRecord, &[&topic_partition.topic]),
             async move {
-                let image = self.deps().metadata.image();
-                let replica = self.replica(
+                let image = self.access.deps().metadata.image();
+                let replica = self.routing.replica(
                     &image,
-                    self.topic(&image, &topic_partition.topic)?,
+                    self.routing.topic(&image, &topic_partition.topic)?,
                     topic_partition.partition,
                 )?;
                 replica.max_timestamp_record(isolation, deadline).await
@@ -95,10 +102,13 @@ impl Records {
         context: &RequestContext,
         topic_partition: &TopicPartition,
     ) -> Result<Vec<ProducerDescription>, ApiError> {
-        self.admit(context, Operation::DescribeProducers, &[&topic_partition.topic])?;
-        let image = self.deps().metadata.image();
-        let replica =
-            self.replica(&image, self.topic(&image, &topic_partition.topic)?, topic_partition.partition)?;
+        self.access.admit(context, Operation::DescribeProducers, &[&topic_partition.topic])?;
+        let image = self.access.deps().metadata.image();
+        let replica = self.routing.replica(
+            &image,
+            self.routing.topic(&image, &topic_partition.topic)?,
+            topic_partition.partition,
+        )?;
         Ok(replica.producers())
     }
 
@@ -118,22 +128,23 @@ impl Records {
         first: ProducerStamp,
     ) -> BoxFuture<'_, Result<(), ApiError>> {
         let (deadline, context) = (context.deadline, context.clone());
-        self.run_admitted(
-            self.admit(&context, Operation::AdoptProducer, &[&topic_partition.topic]),
+        self.access.run_admitted(
+            self.access.admit(&context, Operation::AdoptProducer, &[&topic_partition.topic]),
             async move {
                 reject_internal_topic(&topic_partition.topic)?;
-                self.require_feature_level(
-                    feature_level::PRODUCER_ADOPTION,
-                    "the cluster does not support adopting producers yet",
-                    deadline,
-                )
-                .await?;
-                let image = self.deps().metadata.image();
+                self.access
+                    .require_feature_level(
+                        feature_level::PRODUCER_ADOPTION,
+                        "the cluster does not support adopting producers yet",
+                        deadline,
+                    )
+                    .await?;
+                let image = self.access.deps().metadata.image();
                 self.check_producer_id_issued(&image, first.id, deadline).await?;
                 self.authorize_producer(&context, first.id, false)?;
-                let replica = self.replica(
+                let replica = self.routing.replica(
                     &image,
-                    self.topic(&image, &topic_partition.topic)?,
+                    self.routing.topic(&image, &topic_partition.topic)?,
                     topic_partition.partition,
                 )?;
                 if replica.is_leader() {
@@ -161,12 +172,12 @@ impl Records {
         before: Option<Offset>,
     ) -> BoxFuture<'_, Result<Offset, ApiError>> {
         let deadline = context.deadline;
-        self.run_admitted(
-            self.admit(context, Operation::DeleteRecords, &[&topic_partition.topic]),
+        self.access.run_admitted(
+            self.access.admit(context, Operation::DeleteRecords, &[&topic_partition.topic]),
             async move {
                 reject_internal_topic(&topic_partition.topic)?;
-                let image = self.deps().metadata.image();
-                let topic = self.topic(&image, &topic_partition.topic)?;
+                let image = self.access.deps().metadata.image();
+                let topic = self.routing.topic(&image, &topic_partition.topic)?;
                 if topic.attributes.protected {
                     return Err(MetaError::TopicProtected {
                         name: topic_partition.topic,
@@ -183,7 +194,7 @@ impl Records {
                         "write tombstones for their keys, or set its cleanup_policy to compact,delete",
                     ));
                 }
-                let replica = self.replica(&image, topic, topic_partition.partition)?;
+                let replica = self.routing.replica(&image, topic, topic_partition.partition)?;
                 if !replica.is_leader() {
                     return Err(replica.not_leader_error());
                 }
@@ -202,13 +213,13 @@ impl Records {
         context: &RequestContext,
         ids: &[TopicId],
     ) -> Result<Vec<Option<String>>, ApiError> {
-        self.admit(context, Operation::NameTopics, &[])?;
-        let image = self.deps().metadata.image();
+        self.access.admit(context, Operation::NameTopics, &[])?;
+        let image = self.access.deps().metadata.image();
         let name = |id: &TopicId| {
             let topic = image
                 .topic_by_id(*id)
                 .filter(|topic| image.topic(&topic.name).is_some_and(|live| live.id == *id))?;
-            self.authorize(context, Operation::NameTopics, &topic.name).ok()?;
+            self.access.authorize(context, Operation::NameTopics, &topic.name).ok()?;
             Some(topic.name.clone())
         };
         Ok(ids.iter().map(name).collect())

@@ -24,9 +24,9 @@ mod sticky_partitioner;
 pub(crate) mod topics;
 pub(crate) mod validate;
 
-use std::ops::Deref;
 use std::sync::Arc;
 
+use crate::access::Access;
 use crate::records::coalesce_queue::WriteCoalescer;
 use crate::records::producer_id_block::ProducerIdBlock;
 use crate::records::sticky_partitioner::StickyPartitioner;
@@ -35,7 +35,8 @@ use crate::routing::Routing;
 /// The API layer that manages, writes and reads topics. Cheap to clone.
 #[derive(Clone)]
 pub struct Records {
-    routes: Routing,
+    pub(crate) access: Access,
+    pub(crate) routing: Arc<Routing>,
     pub(crate) producer_ids: Arc<ProducerIdBlock>,
     /// Chooses the partition for records without a key.
     pub(crate) partitioner: Arc<StickyPartitioner>,
@@ -43,15 +44,13 @@ pub struct Records {
 }
 
 impl Records {
-    pub(crate) fn new(routes: Routing) -> Self {
-        Self { routes, producer_ids: Arc::default(), partitioner: Arc::default(), coalescer: Arc::default() }
-    }
-}
-
-impl Deref for Records {
-    type Target = Routing;
-
-    fn deref(&self) -> &Routing {
-        &self.routes
+    pub(crate) fn new(routing: Arc<Routing>) -> Self {
+        Self {
+            access: routing.access.clone(),
+            routing,
+            producer_ids: Arc::default(),
+            partitioner: Arc::default(),
+            coalescer: Arc::default(),
+        }
     }
 }

@@ -39,14 +39,14 @@ impl Records {
                 .reason(DENIAL_REASON)
                 .hint("send the producer's transactional id with the request")
         })?;
-        self.authorize(context, Operation::JoinTransaction, id).map_err(|error| match error.code {
+        self.access.authorize(context, Operation::JoinTransaction, id).map_err(|error| match error.code {
             ErrorCode::LoginExpired => error,
             _ => error.reason(DENIAL_REASON),
         })
     }
 
     fn is_exempt_from_acls(&self, context: &RequestContext) -> bool {
-        !self.is_security_enabled() || context.principal == Principal::Broker
+        !self.access.is_security_enabled() || context.principal == Principal::Broker
     }
 
     /// Authorizes the producer id of each batch. Waits only if this broker does not know an id yet.
@@ -65,8 +65,12 @@ impl Records {
             let producer = (stamp.id, header.is_transactional());
             if previous.replace(producer) != Some(producer) {
                 // An image that knows the producer id also knows its transactional id: one command creates both.
-                self.check_producer_id_issued(&self.deps().metadata.image(), stamp.id, context.deadline)
-                    .await?;
+                self.check_producer_id_issued(
+                    &self.access.deps().metadata.image(),
+                    stamp.id,
+                    context.deadline,
+                )
+                .await?;
                 self.authorize_producer(context, stamp.id, header.is_transactional())?;
             }
         }
@@ -83,12 +87,12 @@ impl Records {
         if self.is_exempt_from_acls(context) {
             return Ok(());
         }
-        let image = self.deps().metadata.image();
+        let image = self.access.deps().metadata.image();
         let user = context.principal.name();
         let is_allowed = match image.transactions.transactional_id(producer) {
             // Only the broker writes under the ids of atomic requests, even if an ACL covers all ids.
             Some(id) if id.starts_with(INTERNAL_ID_PREFIX) => false,
-            Some(id) => self.authorize(context, Operation::JoinTransaction, id).is_ok(),
+            Some(id) => self.access.authorize(context, Operation::JoinTransaction, id).is_ok(),
             // The leader rejects a transactional batch whose producer has no transactional id.
             None if is_transactional => true,
             None => ProducerOwner::from_producer(producer)
@@ -97,7 +101,7 @@ impl Records {
         if is_allowed {
             return Ok(());
         }
-        self.check_credentials(context)?;
+        self.access.check_credentials(context)?;
         // The message omits the transactional id, which the caller may not be allowed to see.
         let message = format!("user {user:?} may not write as producer {producer}");
         Err(ApiError::new(ErrorCode::Denied, message)

@@ -24,11 +24,11 @@ impl Records {
     /// Any error of a metadata change. Fails immediately with `NoQuorum` if the metadata group has had no
     /// quorum for a while.
     pub fn init_producer(&self, context: &RequestContext) -> BoxFuture<'_, Result<ProducerId, ApiError>> {
-        let admitted = self.admit(context, Operation::InitProducer, &[]);
-        let admitted = admitted.and_then(|guard| self.require_authentication(context).map(|()| guard));
+        let admitted = self.access.admit(context, Operation::InitProducer, &[]);
+        let admitted = admitted.and_then(|guard| self.access.require_authentication(context).map(|()| guard));
         let (owner, deadline) =
-            (producer_owner(&self.deps().metadata.image(), &context.principal), context.deadline);
-        self.run_admitted(admitted, async move {
+            (producer_owner(&self.access.deps().metadata.image(), &context.principal), context.deadline);
+        self.access.run_admitted(admitted, async move {
             Ok(tag_producer_id(self.allocate_producer_id(deadline).await?, owner))
         })
     }
@@ -39,10 +39,10 @@ impl Records {
         }
         let reply = tokio::select! {
             biased;
-            reply = self.propose_metadata(Command::AllocateProducerIds { count: ID_BLOCK_SIZE }, deadline) => reply?,
+            reply = self.access.propose_metadata(Command::AllocateProducerIds { count: ID_BLOCK_SIZE }, deadline) => reply?,
             // Producers use short timeouts, so fail fast and report the cause. A block that is allocated
             // later is not used.
-            error = self.deps().metadata.wait_for_quorum_loss() => return Err(error),
+            error = self.access.deps().metadata.wait_for_quorum_loss() => return Err(error),
         };
         let CommandReply::ProducerIds { first, count } = reply else {
             return Err(ApiError::new(ErrorCode::Internal, "the metadata group did not return producer ids"));

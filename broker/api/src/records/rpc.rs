@@ -48,7 +48,7 @@ pub(crate) async fn handle_rpc(api: &Records, rpc_kind: u8, body: Bytes) -> Opti
 async fn handle_produce(api: &Records, body: Bytes) -> Result<Bytes, String> {
     let request = pb::ProduceRequest::decode(body).map_err(|error| error.to_string())?;
     let (topic_partition, produce) = produce_from_proto(request)?;
-    let image = api.deps().metadata.image();
+    let image = api.access.deps().metadata.image();
     let result = api.produce_local(&image, &topic_partition.topic, topic_partition.partition, produce).await;
     Ok(encode(result.map(|receipt| receipt_to_proto(&receipt))))
 }
@@ -79,14 +79,16 @@ impl Records {
             produce.bytes().div_ceil(FORWARD_PERMIT_BYTES).clamp(1, MAX_FORWARD_BYTES / FORWARD_PERMIT_BYTES);
         let permits = u32::try_from(permits).unwrap_or(u32::MAX);
         let acquired =
-            tokio::time::timeout(FORWARD_PERMIT_TIMEOUT, self.forward_permits.acquire_many(permits)).await;
+            tokio::time::timeout(FORWARD_PERMIT_TIMEOUT, self.routing.forward_permits.acquire_many(permits))
+                .await;
         let Ok(Ok(_permit)) = acquired else {
             let message = "the broker is forwarding too many records to other brokers";
             return Err(ApiError::new(ErrorCode::Overloaded, message).retry_after_ms(200));
         };
         let timeout = produce.deadline.saturating_duration_since(Instant::now());
         let request = produce_to_proto(topic, partition, produce, timeout.saturating_sub(RESPONSE_MARGIN));
-        self.call_peer_bulk(broker, PRODUCE_RPC, &request, timeout)
+        self.routing
+            .call_peer_bulk(broker, PRODUCE_RPC, &request, timeout)
             .await
             .map(|receipt| receipt_from_proto(&receipt))
     }
@@ -101,7 +103,7 @@ impl Records {
     ) -> Result<Vec<Result<FetchResult, ApiError>>, ApiError> {
         let wait = until.saturating_duration_since(Instant::now());
         let message = fetch_to_proto(request, wait);
-        let reply = self.call_peer_bulk(broker, FETCH_RPC, &message, wait + PEER_RPC_TIMEOUT).await;
+        let reply = self.routing.call_peer_bulk(broker, FETCH_RPC, &message, wait + PEER_RPC_TIMEOUT).await;
         let response: pb::FetchResponse = reply.map_err(map_read_error)?;
         let results: Vec<_> = response.partitions.into_iter().map(fetched_from_proto).collect();
         if results.len() == request.items.len() { Ok(results) } else { Err(malformed_response()) }
@@ -114,7 +116,7 @@ impl Records {
         request: &CountExpiredRequest,
         deadline: Instant,
     ) -> Result<CountExpiredResponse, ApiError> {
-        self.call_peer(broker, COUNT_EXPIRED_RPC, request, deadline).await
+        self.routing.call_peer(broker, COUNT_EXPIRED_RPC, request, deadline).await
     }
 
     /// Forwards an offset lookup to the broker that leads the partitions. Returns one result per query, in
@@ -126,8 +128,10 @@ impl Records {
         deadline: Instant,
     ) -> Result<Vec<Result<FoundOffset, ApiError>>, ApiError> {
         let timeout = deadline.saturating_duration_since(Instant::now()).min(PEER_RPC_TIMEOUT);
-        let reply =
-            self.call_peer_bulk(broker, LIST_OFFSETS_RPC, &list_offsets_to_proto(request), timeout).await;
+        let reply = self
+            .routing
+            .call_peer_bulk(broker, LIST_OFFSETS_RPC, &list_offsets_to_proto(request), timeout)
+            .await;
         let response: pb::ListOffsetsResponse = reply.map_err(map_read_error)?;
         let results: Vec<_> = response.partitions.into_iter().map(found_offset_from_proto).collect();
         if results.len() == request.queries.len() { Ok(results) } else { Err(malformed_response()) }

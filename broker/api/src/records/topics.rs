@@ -142,61 +142,69 @@ impl Records {
         mut request: CreateTopicRequest,
     ) -> BoxFuture<'_, Result<CreatedTopic, ApiError>> {
         let deadline = context.deadline;
-        self.run_admitted(self.admit(context, Operation::CreateTopic, &[&request.name]), async move {
-            let started = Instant::now();
-            if request.replication_factor == 0 {
-                // While a new cluster bootstraps, wait for its brokers to register. Otherwise the topic would
-                // get fewer replicas than the default.
-                let (metadata, default_rf) = (&self.deps().metadata, self.deps().config.topics.default_rf);
-                let has_enough_brokers = |image: &MetadataImage| {
-                    eligible_brokers::max_replication_factor(image, default_rf) == default_rf
-                        || metadata.joining_brokers().is_empty()
-                };
-                let until = deadline.min(started + BOOTSTRAP_WAIT_TIMEOUT);
-                self.wait_for_image(until, |image| has_enough_brokers(image).then_some(())).await;
-            }
-            let image = self.deps().metadata.image();
-            let mut warnings = label_settings::convert_create(&mut request.config, &mut request.labels)?;
-            let mut create = self.plan_topic(&image, &request)?;
-            let is_compacted = CleanupPolicy::from_overrides(&create.overridden).compacts;
-            let supports_cleanup =
-                self.supports_cleanup_settings(&create.overridden, is_compacted, deadline).await?;
-            if !supports_cleanup {
-                create.overridden.retain(|entry| !entry.contains('='));
-            }
-            self.check_topic_name_supported(&request.name, deadline).await?;
-            let attrs =
-                attributes::for_new_topic(&request.name, (request.labels.clone(), request.protected))?;
-            if !attrs.is_empty() {
-                self.require_feature_level(
-                    feature_level::REPLICA_MOVES,
-                    attributes::UNSUPPORTED_MESSAGE,
-                    deadline,
-                )
-                .await?;
-            }
-            let id = create.id;
-            if request.dry_run {
-                return Ok(dry_run_result(&image, &create, attrs, warnings));
-            }
-            let (partitions, rf, min_isr) =
-                (create.partitions, create.replication_factor, create.config.min_insync_replicas);
-            let offline_warning = offline_brokers_warning(&image, rf);
-            let command = attributes::create_command(create, &attrs)?;
-            self.propose_metadata(command, deadline).await?;
-            warnings.extend(replication_warnings(rf, min_isr).chain(offline_warning));
-            warnings.extend((!supports_cleanup).then(|| COMPACTION_IGNORED_WARNING.to_owned()));
-            let created = self.wait_for_image(deadline, |image| image.topic_by_id(id).cloned()).await;
-            let Some(mut topic) = created else { return Err(not_yet_visible_error(&request.name)) };
-            let mut ready_after = None;
-            if let Some(wait) = request.wait {
-                match self.wait_for_partition_leaders((id, partitions), deadline.min(started + wait)).await {
-                    Some(with_leaders) => (topic, ready_after) = (with_leaders, Some(started.elapsed())),
-                    None => warnings.push(NO_LEADER_WARNING.to_owned()),
+        self.access.run_admitted(
+            self.access.admit(context, Operation::CreateTopic, &[&request.name]),
+            async move {
+                let started = Instant::now();
+                if request.replication_factor == 0 {
+                    // While a new cluster bootstraps, wait for its brokers to register. Otherwise the topic would
+                    // get fewer replicas than the default.
+                    let (metadata, default_rf) =
+                        (&self.access.deps().metadata, self.access.deps().config.topics.default_rf);
+                    let has_enough_brokers = |image: &MetadataImage| {
+                        eligible_brokers::max_replication_factor(image, default_rf) == default_rf
+                            || metadata.joining_brokers().is_empty()
+                    };
+                    let until = deadline.min(started + BOOTSTRAP_WAIT_TIMEOUT);
+                    self.wait_for_image(until, |image| has_enough_brokers(image).then_some(())).await;
                 }
-            }
-            Ok(CreatedTopic { topic: (&*topic).into(), warnings, ready_after })
-        })
+                let image = self.access.deps().metadata.image();
+                let mut warnings = label_settings::convert_create(&mut request.config, &mut request.labels)?;
+                let mut create = self.plan_topic(&image, &request)?;
+                let is_compacted = CleanupPolicy::from_overrides(&create.overridden).compacts;
+                let supports_cleanup =
+                    self.supports_cleanup_settings(&create.overridden, is_compacted, deadline).await?;
+                if !supports_cleanup {
+                    create.overridden.retain(|entry| !entry.contains('='));
+                }
+                self.check_topic_name_supported(&request.name, deadline).await?;
+                let attrs =
+                    attributes::for_new_topic(&request.name, (request.labels.clone(), request.protected))?;
+                if !attrs.is_empty() {
+                    self.access
+                        .require_feature_level(
+                            feature_level::REPLICA_MOVES,
+                            attributes::UNSUPPORTED_MESSAGE,
+                            deadline,
+                        )
+                        .await?;
+                }
+                let id = create.id;
+                if request.dry_run {
+                    return Ok(dry_run_result(&image, &create, attrs, warnings));
+                }
+                let (partitions, rf, min_isr) =
+                    (create.partitions, create.replication_factor, create.config.min_insync_replicas);
+                let offline_warning = offline_brokers_warning(&image, rf);
+                let command = attributes::create_command(create, &attrs)?;
+                self.access.propose_metadata(command, deadline).await?;
+                warnings.extend(replication_warnings(rf, min_isr).chain(offline_warning));
+                warnings.extend((!supports_cleanup).then(|| COMPACTION_IGNORED_WARNING.to_owned()));
+                let created = self.wait_for_image(deadline, |image| image.topic_by_id(id).cloned()).await;
+                let Some(mut topic) = created else { return Err(not_yet_visible_error(&request.name)) };
+                let mut ready_after = None;
+                if let Some(wait) = request.wait {
+                    match self
+                        .wait_for_partition_leaders((id, partitions), deadline.min(started + wait))
+                        .await
+                    {
+                        Some(with_leaders) => (topic, ready_after) = (with_leaders, Some(started.elapsed())),
+                        None => warnings.push(NO_LEADER_WARNING.to_owned()),
+                    }
+                }
+                Ok(CreatedTopic { topic: (&*topic).into(), warnings, ready_after })
+            },
+        )
     }
 
     /// Waits until the topic has at least `partitions` partitions and each has a leader. Returns `None` on
@@ -225,7 +233,11 @@ impl Records {
         if !settings.iter().any(|entry| entry.contains('=')) {
             return Ok(true);
         }
-        match self.require_feature_level(feature_level::COMPACTION, COMPACTION_UNSUPPORTED, deadline).await {
+        match self
+            .access
+            .require_feature_level(feature_level::COMPACTION, COMPACTION_UNSUPPORTED, deadline)
+            .await
+        {
             Err(_) if !is_compacted => Ok(false),
             result => result.map(|()| true),
         }
@@ -271,7 +283,7 @@ impl Records {
             return Ok(());
         }
         let message = "the cluster does not support topic names that begin with \"__\" yet";
-        self.require_feature_level(feature_level::UNDERSCORE_TOPICS, message, deadline).await
+        self.access.require_feature_level(feature_level::UNDERSCORE_TOPICS, message, deadline).await
     }
 
     /// Creates an internal topic unless it already exists. `overridden` lists the settings in `config` that
@@ -284,23 +296,23 @@ impl Records {
         overridden: &[&str],
         deadline: Instant,
     ) -> Result<(), ApiError> {
-        let image = self.deps().metadata.image();
+        let image = self.access.deps().metadata.image();
         if image.topic(name).is_some() {
             return Ok(());
         }
         let create = CreateTopic {
-            id: TopicId(self.deps().env.random.uuid()),
+            id: TopicId(self.access.deps().env.random.uuid()),
             name: name.to_owned(),
             partitions,
             replication_factor: eligible_brokers::max_replication_factor(
                 &image,
-                self.deps().config.topics.default_rf,
+                self.access.deps().config.topics.default_rf,
             ),
             config,
             overridden: overridden.iter().map(|key| (*key).to_owned()).collect(),
-            time_ms: self.now_ms(),
+            time_ms: self.access.now_ms(),
         };
-        match self.propose_metadata(Command::CreateTopic(create), deadline).await {
+        match self.access.propose_metadata(Command::CreateTopic(create), deadline).await {
             // Another broker created the topic first, and the local image may not show it yet.
             Err(error) if error.code == ErrorCode::TopicExists => {
                 self.wait_for_image(deadline, |image| image.topic(name).map(drop)).await;
@@ -324,7 +336,7 @@ impl Records {
         request: &CreateTopicRequest,
     ) -> Result<CreateTopic, ApiError> {
         topic_name::validate(&request.name)?;
-        let defaults = &self.deps().config.topics;
+        let defaults = &self.access.deps().config.topics;
         let partitions =
             if request.partitions == 0 { defaults.default_partitions } else { request.partitions };
         if partitions > limits::PARTITIONS_MAX {
@@ -366,18 +378,18 @@ impl Records {
         check_config(&config, rf)?;
         label_settings::check_compaction_lags(&overridden, &request.labels)?;
         Ok(CreateTopic {
-            id: TopicId(self.deps().env.random.uuid()),
+            id: TopicId(self.access.deps().env.random.uuid()),
             name: request.name.clone(),
             partitions,
             replication_factor: rf,
             config,
             overridden,
-            time_ms: self.now_ms(),
+            time_ms: self.access.now_ms(),
         })
     }
 
     fn topic_defaults(&self) -> TopicConfig {
-        let config = &self.deps().config;
+        let config = &self.access.deps().config;
         TopicConfig {
             retention_ms: config.topics.retention_ms,
             retention_bytes: config.topics.retention_bytes,
@@ -398,49 +410,52 @@ impl Records {
         request: DeleteTopicRequest,
     ) -> BoxFuture<'_, Result<DeletedTopic, ApiError>> {
         let (deadline, context) = (context.deadline, context.clone());
-        self.run_admitted(self.admit(&context, Operation::DeleteTopic, &[&request.name]), async move {
-            let DeleteTopicRequest { name, dry_run } = request;
-            reject_internal_topic(&name)?;
-            let image = self.deps().metadata.image();
-            let id = self.topic(&image, &name)?.id;
-            // Only a dry run relies on the local image for this check, because the image may not show yet
-            // that the protection was removed.
-            if dry_run && image.topic_by_id(id).is_some_and(|topic| topic.attributes.protected) {
-                return Err(MetaError::TopicProtected { name, reduces_retention: false }.into());
-            }
-            let uses_as_dlq = |queue: &&Arc<Queue>| queue.settings.dead_letters.as_ref() == Some(&name);
-            if let Some(queue) = image.queues.values().find(uses_as_dlq) {
-                let is_visible = self.may_describe(&context, ResourceKind::Group, &queue.name.0);
-                let queue_text =
-                    if is_visible { format!("queue {:?}", queue.name.0) } else { "a queue".to_owned() };
-                let message = format!("{queue_text} uses {name:?} as its dead-letter topic");
-                return Err(ApiError::new(ErrorCode::Conflict, message)
-                    .hint("give the queue a different dead-letter topic, or delete the queue first"));
-            }
-            let deleted = DeletedTopic { id, removed_after_ms: self.undelete_window_ms(&image, id) };
-            if dry_run {
-                return Ok(deleted);
-            }
-            let time_ms = self.now_ms();
-            self.propose_metadata(Command::DeleteTopic { id, time_ms }, deadline).await?;
-            // Wait for the local image, so that the caller's next request to this broker no longer sees the
-            // topic.
-            let is_deleted = |image: &MetadataImage| match image.topic(&name) {
-                Some(topic) if topic.id == id => None,
-                _ => Some(()),
-            };
-            self.wait_for_image(deadline, is_deleted).await;
-            Ok(deleted)
-        })
+        self.access.run_admitted(
+            self.access.admit(&context, Operation::DeleteTopic, &[&request.name]),
+            async move {
+                let DeleteTopicRequest { name, dry_run } = request;
+                reject_internal_topic(&name)?;
+                let image = self.access.deps().metadata.image();
+                let id = self.routing.topic(&image, &name)?.id;
+                // Only a dry run relies on the local image for this check, because the image may not show yet
+                // that the protection was removed.
+                if dry_run && image.topic_by_id(id).is_some_and(|topic| topic.attributes.protected) {
+                    return Err(MetaError::TopicProtected { name, reduces_retention: false }.into());
+                }
+                let uses_as_dlq = |queue: &&Arc<Queue>| queue.settings.dead_letters.as_ref() == Some(&name);
+                if let Some(queue) = image.queues.values().find(uses_as_dlq) {
+                    let is_visible = self.access.may_describe(&context, ResourceKind::Group, &queue.name.0);
+                    let queue_text =
+                        if is_visible { format!("queue {:?}", queue.name.0) } else { "a queue".to_owned() };
+                    let message = format!("{queue_text} uses {name:?} as its dead-letter topic");
+                    return Err(ApiError::new(ErrorCode::Conflict, message)
+                        .hint("give the queue a different dead-letter topic, or delete the queue first"));
+                }
+                let deleted = DeletedTopic { id, removed_after_ms: self.undelete_window_ms(&image, id) };
+                if dry_run {
+                    return Ok(deleted);
+                }
+                let time_ms = self.access.now_ms();
+                self.access.propose_metadata(Command::DeleteTopic { id, time_ms }, deadline).await?;
+                // Wait for the local image, so that the caller's next request to this broker no longer sees the
+                // topic.
+                let is_deleted = |image: &MetadataImage| match image.topic(&name) {
+                    Some(topic) if topic.id == id => None,
+                    _ => Some(()),
+                };
+                self.wait_for_image(deadline, is_deleted).await;
+                Ok(deleted)
+            },
+        )
     }
 
     /// How long a topic can be restored after its deletion. The controller purges it at once if one of its disks is short of space.
     fn undelete_window_ms(&self, image: &MetadataImage, id: TopicId) -> u64 {
-        let low_space_brokers = self.deps().metadata.low_disk_brokers();
+        let low_space_brokers = self.access.deps().metadata.low_disk_brokers();
         let partitions = image.topic_by_id(id).into_iter().flat_map(|topic| &topic.partitions);
         let mut replicas = partitions.flat_map(|partition| partition.all_replicas());
         let is_purged = replicas.any(|replica| low_space_brokers.contains(&replica.broker));
-        if is_purged { 0 } else { self.deps().config.topics.delete_retention_ms }
+        if is_purged { 0 } else { self.access.deps().config.topics.delete_retention_ms }
     }
 
     /// Updates a topic's settings, labels and protection, and adds partitions.
@@ -453,66 +468,78 @@ impl Records {
         mut request: UpdateTopicRequest,
     ) -> BoxFuture<'_, Result<CreatedTopic, ApiError>> {
         let deadline = context.deadline;
-        self.run_admitted(self.admit(context, Operation::UpdateTopic, &[&request.name]), async move {
-            if request.name != topic_name::AUDIT {
-                reject_internal_topic(&request.name)?;
-            }
-            let before = self.topic(&self.deps().metadata.image(), &request.name)?.clone();
-            let id = before.id;
-            let mut warnings = label_settings::convert_update(
-                &mut request.set,
-                &mut request.reset,
-                &mut request.labels,
-                &before,
-            )?;
-            let mut set = parse_updated_settings(&request)?;
-            let reset = self.default_settings(&before, &request.reset)?;
-            let count = u32::try_from(before.partitions.len()).unwrap_or(u32::MAX);
-            warnings.extend(self.check_growth(&before, request.partitions, request.dry_run)?);
-            if set.iter().chain(&reset).any(|setting| setting.key() == TIMESTAMP_TYPE) {
-                self.require_feature_level(feature_level::APPEND_TIME, APPEND_TIME_UNSUPPORTED, deadline)
-                    .await?;
-            }
-            if self.drop_unsupported_settings(&mut set, deadline).await? {
-                warnings.push(COMPACTION_IGNORED_WARNING.to_owned());
-            }
-            let change = ChangeTopic {
-                id,
-                set,
-                reset,
-                attributes: TopicAttributesChange { labels: request.labels, protected: request.protected },
-            };
-            attributes::validate_change(&change)?;
-            label_settings::check_changed_compaction_lags(&before, &change)?;
-            reject_dlq_compaction(&self.deps().metadata.image(), &before, &change)?;
-            if !change.attributes.is_empty() {
-                self.require_feature_level(
-                    feature_level::REPLICA_MOVES,
-                    attributes::UNSUPPORTED_MESSAGE,
-                    deadline,
-                )
-                .await?;
-            }
-            let (config, overridden, _) = compute_topic_change(&before, &change)?;
-            let after = Topic { config, overridden, ..Topic::clone(&before) };
-            warnings.extend(self.data_loss_warnings(&before, &after, deadline).await);
-            if !request.dry_run {
-                if let Some(command) = attributes::update_command(change) {
-                    self.propose_metadata(command, deadline).await?;
+        self.access.run_admitted(
+            self.access.admit(context, Operation::UpdateTopic, &[&request.name]),
+            async move {
+                if request.name != topic_name::AUDIT {
+                    reject_internal_topic(&request.name)?;
                 }
-                if request.partitions > count {
-                    self.propose_metadata(Command::AddPartitions { id, total: request.partitions }, deadline)
+                let before = self.routing.topic(&self.access.deps().metadata.image(), &request.name)?.clone();
+                let id = before.id;
+                let mut warnings = label_settings::convert_update(
+                    &mut request.set,
+                    &mut request.reset,
+                    &mut request.labels,
+                    &before,
+                )?;
+                let mut set = parse_updated_settings(&request)?;
+                let reset = self.default_settings(&before, &request.reset)?;
+                let count = u32::try_from(before.partitions.len()).unwrap_or(u32::MAX);
+                warnings.extend(self.check_growth(&before, request.partitions, request.dry_run)?);
+                if set.iter().chain(&reset).any(|setting| setting.key() == TIMESTAMP_TYPE) {
+                    self.access
+                        .require_feature_level(feature_level::APPEND_TIME, APPEND_TIME_UNSUPPORTED, deadline)
                         .await?;
-                    let until = deadline.min(Instant::now() + LEADER_WAIT_TIMEOUT);
-                    if self.wait_for_partition_leaders((id, request.partitions), until).await.is_none() {
-                        warnings.push(NO_LEADER_WARNING.to_owned());
+                }
+                if self.drop_unsupported_settings(&mut set, deadline).await? {
+                    warnings.push(COMPACTION_IGNORED_WARNING.to_owned());
+                }
+                let change = ChangeTopic {
+                    id,
+                    set,
+                    reset,
+                    attributes: TopicAttributesChange {
+                        labels: request.labels,
+                        protected: request.protected,
+                    },
+                };
+                attributes::validate_change(&change)?;
+                label_settings::check_changed_compaction_lags(&before, &change)?;
+                reject_dlq_compaction(&self.access.deps().metadata.image(), &before, &change)?;
+                if !change.attributes.is_empty() {
+                    self.access
+                        .require_feature_level(
+                            feature_level::REPLICA_MOVES,
+                            attributes::UNSUPPORTED_MESSAGE,
+                            deadline,
+                        )
+                        .await?;
+                }
+                let (config, overridden, _) = compute_topic_change(&before, &change)?;
+                let after = Topic { config, overridden, ..Topic::clone(&before) };
+                warnings.extend(self.data_loss_warnings(&before, &after, deadline).await);
+                if !request.dry_run {
+                    if let Some(command) = attributes::update_command(change) {
+                        self.access.propose_metadata(command, deadline).await?;
+                    }
+                    if request.partitions > count {
+                        self.access
+                            .propose_metadata(
+                                Command::AddPartitions { id, total: request.partitions },
+                                deadline,
+                            )
+                            .await?;
+                        let until = deadline.min(Instant::now() + LEADER_WAIT_TIMEOUT);
+                        if self.wait_for_partition_leaders((id, request.partitions), until).await.is_none() {
+                            warnings.push(NO_LEADER_WARNING.to_owned());
+                        }
                     }
                 }
-            }
-            let image = self.deps().metadata.image();
-            let topic = image.topic_by_id(id).unwrap_or(&before);
-            Ok(CreatedTopic { topic: (&**topic).into(), warnings, ready_after: None })
-        })
+                let image = self.access.deps().metadata.image();
+                let topic = image.topic_by_id(id).unwrap_or(&before);
+                Ok(CreatedTopic { topic: (&**topic).into(), warnings, ready_after: None })
+            },
+        )
     }
 
     /// Validates a new partition count, where 0 means no change. Returns a warning if the topic grows.
@@ -527,7 +554,11 @@ impl Records {
                 .reason("partitions can only be added, because removing one would lose its records"));
         }
         if dry_run {
-            check_replica_limit(&self.deps().metadata.image(), total - count, topic.replication_factor)?;
+            check_replica_limit(
+                &self.access.deps().metadata.image(),
+                total - count,
+                topic.replication_factor,
+            )?;
         }
         Ok(Some(
             "adding partitions changes which partition a key maps to: per-key order is not guaranteed \
@@ -542,7 +573,7 @@ impl Records {
         deadline: Instant,
         check: impl Fn(&MetadataImage) -> Option<T>,
     ) -> Option<T> {
-        let mut images = self.deps().metadata.watch_topology();
+        let mut images = self.access.deps().metadata.watch_topology();
         loop {
             let found = check(&images.borrow_and_update());
             if found.is_some() {

@@ -85,7 +85,7 @@ impl Routing {
         entry: &BrokerEntry,
     ) -> BrokerDescription {
         let mut description = describe_entry(image, counts, entry);
-        if self.deps().groups.peers().liveness(entry.id) == PeerLiveness::Dead {
+        if self.access.deps().groups.peers().liveness(entry.id) == PeerLiveness::Dead {
             description.state = BrokerState::Fenced;
         }
         description
@@ -93,7 +93,7 @@ impl Routing {
 
     /// True if any broker advertises this host name to clients.
     pub fn is_advertised(&self, host: &str) -> bool {
-        let image = self.deps().metadata.image();
+        let image = self.access.deps().metadata.image();
         let mut advertised = image.brokers.values().flat_map(|broker| broker.listeners.iter());
         advertised.any(|(_, address)| {
             address
@@ -107,8 +107,8 @@ impl Routing {
     /// # Errors
     /// Only the errors common to all requests.
     pub fn list_brokers(&self, context: &RequestContext) -> Result<Vec<BrokerDescription>, ApiError> {
-        self.admit(context, Operation::ListBrokers, &[CLUSTER_RESOURCE])?;
-        Ok(self.all_brokers(&self.deps().metadata.image()))
+        self.access.admit(context, Operation::ListBrokers, &[CLUSTER_RESOURCE])?;
+        Ok(self.all_brokers(&self.access.deps().metadata.image()))
     }
 
     /// Describes one broker and the partitions that it leads and follows.
@@ -120,10 +120,10 @@ impl Routing {
         context: &RequestContext,
         id: BrokerId,
     ) -> Result<BrokerPartitions, ApiError> {
-        self.admit(context, Operation::DescribeBroker, &[CLUSTER_RESOURCE])?;
-        let image = self.deps().metadata.image();
+        self.access.admit(context, Operation::DescribeBroker, &[CLUSTER_RESOURCE])?;
+        let image = self.access.deps().metadata.image();
         let Some(entry) = image.broker(id) else {
-            return Err(self.not_ready_if_stale(unknown_broker(id)));
+            return Err(self.access.not_ready_if_stale(unknown_broker(id)));
         };
         let (mut leads, mut follows) = (Vec::new(), Vec::new());
         for topic in image.live_topics() {

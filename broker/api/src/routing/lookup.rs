@@ -56,14 +56,14 @@ pub(crate) fn redirect_to_leader(image: &MetadataImage, topic: &Topic, partition
 impl Routing {
     /// The partition leader according to the local Raft state, falling back to the metadata image.
     pub(crate) fn leader_of(&self, partition: &Partition) -> Option<BrokerId> {
-        let raft_leader = self.deps().groups.status(partition.group).and_then(|status| status.leader);
+        let raft_leader = self.access.deps().groups.status(partition.group).and_then(|status| status.leader);
         raft_leader.map(|(_, broker)| broker).or_else(|| partition.leader_broker())
     }
 
     /// Looks up a topic by name. If it is missing and the metadata is stale, returns `NotReady` instead of
     /// `UnknownTopic`.
     pub(crate) fn topic<'a>(&self, image: &'a MetadataImage, name: &str) -> Result<&'a Arc<Topic>, ApiError> {
-        topic(image, name).map_err(|error| self.not_ready_if_stale(error))
+        topic(image, name).map_err(|error| self.access.not_ready_if_stale(error))
     }
 
     /// The local replica of a partition, for reads. A replica that is still catching up redirects to the
@@ -89,12 +89,12 @@ impl Routing {
         index: PartitionIndex,
     ) -> Result<Arc<Replica>, ApiError> {
         let partition = partition(topic, index)?;
-        if let Some(replica) = self.deps().partitions.get(topic.id, index) {
+        if let Some(replica) = self.access.deps().partitions.get(topic.id, index) {
             return Ok(replica);
         }
-        if partition.replica_on(self.broker_id).is_some() {
-            if let Some(reason) = self.deps().partitions.failure(partition.group) {
-                if image.leader_broker(partition).is_some_and(|leader| leader.id != self.broker_id) {
+        if partition.replica_on(self.access.broker_id).is_some() {
+            if let Some(reason) = self.access.deps().partitions.failure(partition.group) {
+                if image.leader_broker(partition).is_some_and(|leader| leader.id != self.access.broker_id) {
                     return Err(redirect_to_leader(image, topic, partition));
                 }
                 let message = format!("the replica of {}/{index} on this broker is unavailable", topic.name);

@@ -4,7 +4,6 @@ pub(crate) mod brokers;
 pub(crate) mod lookup;
 pub(crate) mod peer_rpc;
 
-use std::ops::Deref;
 use std::sync::Arc;
 
 use tokio::sync::Semaphore;
@@ -19,7 +18,7 @@ pub(crate) const FORWARD_PERMIT_BYTES: usize = 1 << 10;
 /// The API layer that locates partitions and calls other brokers. Cheap to clone.
 #[derive(Clone)]
 pub struct Routing {
-    access: Access,
+    pub(crate) access: Access,
     /// Limits the bytes forwarded to other brokers on behalf of this broker's clients.
     pub(crate) forward_permits: Arc<Semaphore>,
 }
@@ -27,13 +26,5 @@ pub struct Routing {
 impl Routing {
     pub(crate) fn new(access: Access) -> Self {
         Self { access, forward_permits: Arc::new(Semaphore::new(MAX_FORWARD_BYTES / FORWARD_PERMIT_BYTES)) }
-    }
-}
-
-impl Deref for Routing {
-    type Target = Access;
-
-    fn deref(&self) -> &Access {
-        &self.access
     }
 }

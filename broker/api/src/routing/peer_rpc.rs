@@ -120,6 +120,7 @@ impl Routing {
         timeout: Duration,
     ) -> Result<Result<M, ApiError>, PeerError> {
         let response = self
+            .access
             .deps()
             .groups
             .peers()
@@ -138,7 +139,7 @@ impl Routing {
         request: &impl Message,
         timeout: Duration,
     ) -> Result<M, ApiError> {
-        let peers = self.deps().groups.peers();
+        let peers = self.access.deps().groups.peers();
         let response =
             peers.call_bulk(broker, PEER_SERVICE_ID, encode_tagged(method, request), timeout).await;
         decode(response.map_err(|error| map_peer_error(broker, &error))?)

@@ -61,7 +61,7 @@ fn partitions_to_proto(partitions: Vec<TopicPartition>) -> Vec<pb::PartitionRef>
 
 /// Returns how long this broker's cluster metadata has been stale, or `None` if it is current.
 pub(crate) fn stale_ms(api: &Api) -> Option<u64> {
-    api.stale_for().map(millis)
+    api.access.stale_for().map(millis)
 }
 
 fn millis(duration: Duration) -> u64 {

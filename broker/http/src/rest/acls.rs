@@ -128,7 +128,7 @@ fn parse_permission(text: &str) -> Result<AclOperation, ApiError> {
 }
 
 async fn list(req: RestRequest) -> Result<JsonResponse<AclRuleList>, Problem> {
-    let rules = req.api.list_acls(&req.context)?;
+    let rules = req.api.access.list_acls(&req.context)?;
     Ok(AclRuleList { rules: rules.into_iter().map(RuleDocument::from).collect() }.into())
 }
 
@@ -147,19 +147,19 @@ async fn add(req: RestRequest, body: NewRule) -> Result<JsonResponse<AclRuleList
         allow,
         host: or_wildcard(host),
     };
-    let changed = req.api.alter_acls(&req.context, vec![rule], true).await?;
+    let changed = req.api.access.alter_acls(&req.context, vec![rule], true).await?;
     Ok(AclRuleList { rules: changed.into_iter().map(RuleDocument::from).collect() }.into())
 }
 
 async fn remove(req: RestRequest) -> Result<JsonResponse<AclRuleList>, Problem> {
     let id = req.path_param("rule");
-    let matching = req.api.list_acls(&req.context)?.into_iter().filter(|(rule_id, _)| *rule_id == id);
+    let matching = req.api.access.list_acls(&req.context)?.into_iter().filter(|(rule_id, _)| *rule_id == id);
     let matching: Vec<AclRule> = matching.map(|(_, rule)| rule).collect();
     if matching.is_empty() {
         // The rule is already gone, so the removal succeeds.
         return Ok(AclRuleList { rules: Vec::new() }.into());
     }
-    let changed = req.api.alter_acls(&req.context, matching, false).await?;
+    let changed = req.api.access.alter_acls(&req.context, matching, false).await?;
     Ok(AclRuleList { rules: changed.into_iter().map(RuleDocument::from).collect() }.into())
 }
 
@@ -172,7 +172,7 @@ async fn check(req: RestRequest) -> Result<JsonResponse<AclDecision>, Problem> {
         kind,
         name: text("name"),
     };
-    let (decision, is_known) = req.api.test_permission(&req.context, &request)?;
+    let (decision, is_known) = req.api.access.test_permission(&req.context, &request)?;
     let rule = decision.rule.map(|rule| RuleDocument::from((String::new(), AclRule::clone(&rule))));
     Ok(AclDecision { allowed: decision.allowed, rule, unknown_user: !is_known }.into())
 }

@@ -172,7 +172,7 @@ fn partition_names(partitions: &[TopicPartition]) -> Vec<String> {
 }
 
 async fn list_brokers(req: RestRequest) -> Result<JsonResponse<Brokers>, Problem> {
-    let brokers = req.api.list_brokers(&req.context)?;
+    let brokers = req.api.routing.list_brokers(&req.context)?;
     Ok(Brokers { brokers: brokers.into_iter().map(Broker::from).collect() }.into())
 }
 
@@ -185,7 +185,7 @@ pub(crate) fn broker_id(req: &RestRequest) -> Result<BrokerId, Problem> {
 }
 
 async fn describe_broker(req: RestRequest) -> Result<JsonResponse<Broker>, Problem> {
-    let description = req.api.describe_broker(&req.context, broker_id(&req)?)?;
+    let description = req.api.routing.describe_broker(&req.context, broker_id(&req)?)?;
     let (leads, follows) =
         (Some(partition_names(&description.leads)), Some(partition_names(&description.follows)));
     Ok(Broker { leads, follows, ..description.broker.into() }.into())

@@ -131,7 +131,7 @@ fn ids<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<String>, D::Err
 }
 
 async fn list_topics(req: RestRequest) -> Result<JsonResponse<DeadLetterTopicList>, Problem> {
-    let result = req.api.dead_letters(&req.context, DeadLetterQuery::default()).await?;
+    let result = req.api.queues.dead_letters(&req.context, DeadLetterQuery::default()).await?;
     Ok(DeadLetterTopicList { topics: result.topics.into_iter().map(Topic::from).collect() }.into())
 }
 
@@ -147,7 +147,7 @@ async fn list_dead_letters(req: RestRequest) -> Result<JsonResponse<DeadLetters>
     };
     let (limit, after) = (req.query.count("limit").unwrap_or(0), text("after").unwrap_or_default());
     let query = DeadLetterQuery { limit, after, ..build_query(&req, selection)? };
-    let result = req.api.dead_letters(&req.context, query).await?;
+    let result = req.api.queues.dead_letters(&req.context, query).await?;
     let next = Some(result.next).filter(|next| !next.is_empty());
     Ok(DeadLetters { letters: result.letters.into_iter().map(Letter::from).collect(), next }.into())
 }
@@ -178,6 +178,6 @@ async fn redrive_or_drop(
 ) -> Result<JsonResponse<DeadLetterSettleResult>, Problem> {
     let (ids, dry_run) = (std::mem::take(&mut selection.ids), selection.dry_run.unwrap_or(false));
     let request = SettleDeadLettersRequest { query: build_query(&req, selection)?, ids, redrive, dry_run };
-    let count = req.api.settle_dead_letters(&req.context, request).await?;
+    let count = req.api.queues.settle_dead_letters(&req.context, request).await?;
     Ok(DeadLetterSettleResult { letters: count, dry_run }.into())
 }

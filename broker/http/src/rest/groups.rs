@@ -323,14 +323,14 @@ struct DeletedGroup {
 }
 
 async fn list(req: RestRequest) -> Result<JsonResponse<Groups>, Problem> {
-    let all = req.api.list_groups(&req.context, req.query.text("name").unwrap_or_default())?;
+    let all = req.api.groups.list_groups(&req.context, req.query.text("name").unwrap_or_default())?;
     let ids: Vec<String> = all.into_iter().map(|group| group.id.0).collect();
     let (page_ids, next) = req.query.paginate(DEFAULT_PAGE_SIZE, ids, String::as_str);
     if page_ids.is_empty() {
         return Ok(Groups { groups: Vec::new(), next }.into());
     }
     let request = DescribeGroupsRequest { groups: page_ids, include_lag: true };
-    let described = req.api.describe_groups(&req.context, request).await?;
+    let described = req.api.groups.describe_groups(&req.context, request).await?;
     // A group may have been deleted since it was listed.
     let existing = described.groups.into_iter().filter_map(|entry| entry.result.ok());
     let groups = existing.map(|group| (group.summary, group.lag).into()).collect();
@@ -346,13 +346,13 @@ async fn load_group(req: &RestRequest, with_lag: bool) -> Result<Group, Problem>
     }
     // A linearizable offset fetch makes this broker catch up with the metadata.
     let request = FetchOffsetsRequest { group: group.clone(), linearizable: true, ..Default::default() };
-    req.api.fetch_offsets(&req.context, request).await?;
+    req.api.groups.fetch_offsets(&req.context, request).await?;
     try_load_group(req, &group, with_lag).await.map_err(Problem::from)
 }
 
 async fn try_load_group(req: &RestRequest, group: &str, with_lag: bool) -> Result<Group, ApiError> {
     let request = DescribeGroupsRequest { groups: vec![group.to_owned()], include_lag: with_lag };
-    let described = req.api.describe_groups(&req.context, request).await?;
+    let described = req.api.groups.describe_groups(&req.context, request).await?;
     let entry = described.groups.into_iter().next().ok_or_else(lookup::missing_result)?;
     Ok((entry.result?, described.coordinator).into())
 }
@@ -370,14 +370,14 @@ async fn get_lag(req: RestRequest) -> Result<JsonResponse<GroupLag>, Problem> {
 async fn delete(req: RestRequest) -> Result<JsonResponse<DeletedGroup>, Problem> {
     let (group_id, dry_run) = (req.path_param("group"), req.query.flag("dry_run"));
     let request = DeleteGroupRequest { group: group_id.clone(), dry_run };
-    req.api.delete_group(&req.context, request).await?;
+    req.api.groups.delete_group(&req.context, request).await?;
     Ok(DeletedGroup { group_id, deleted: !dry_run }.into())
 }
 
 async fn list_offsets(req: RestRequest) -> Result<JsonResponse<CommittedOffsetList>, Problem> {
     let request =
         FetchOffsetsRequest { group: req.path_param("group"), linearizable: true, ..Default::default() };
-    let committed = req.api.fetch_offsets(&req.context, request).await?;
+    let committed = req.api.groups.fetch_offsets(&req.context, request).await?;
     let entries =
         committed.into_iter().filter_map(|item| Some((item.topic_partition, item.result.ok()??).into()));
     Ok(CommittedOffsetList { offsets: entries.collect() }.into())
@@ -398,7 +398,7 @@ async fn commit(req: RestRequest, commit: CommitBody) -> Result<JsonResponse<Com
         member: None,
         offsets: commit.offsets.iter().map(to_commit).collect(),
     };
-    let rejected = req.api.commit_offsets_up_to_end(&req.context, request).await?;
+    let rejected = req.api.groups.commit_offsets_up_to_end(&req.context, request).await?;
     if let Some(first) = rejected.first().filter(|_| rejected.len() >= commit.offsets.len()) {
         return Err(first.error.clone().into());
     }
@@ -434,12 +434,12 @@ async fn reset_offsets(
         target: to,
         dry_run,
     };
-    let moved = req.api.reset_offsets(&req.context, request).await?;
+    let moved = req.api.groups.reset_offsets(&req.context, request).await?;
     Ok(OffsetResetResult { offsets: moved.into_iter().map(MovedOffset::from).collect(), dry_run }.into())
 }
 
 async fn set_paused(req: RestRequest, paused: bool) -> Result<JsonResponse<Group>, Problem> {
     let request = PauseGroupRequest { group: req.path_param("group"), paused };
-    req.api.pause_group(&req.context, request).await?;
+    req.api.groups.pause_group(&req.context, request).await?;
     Ok(load_group(&req, false).await?.into())
 }

@@ -522,8 +522,8 @@ pub(crate) async fn write_records(
     }
     let mut results: Vec<_> = timestamps.iter().map(|_| Err(lookup::missing_result())).collect();
     let outcomes = match atomic {
-        true => api.produce_atomically(context, request, None).await?,
-        false => api.produce(context, request).await?,
+        true => api.writes.produce_atomically(context, request, None).await?,
+        false => api.writes.produce(context, request).await?,
     };
     for outcome in outcomes {
         let record_indexes = item_indexes.get(outcome.item_index).ok_or_else(lookup::missing_result)?;
@@ -550,7 +550,7 @@ async fn stored_timestamp(
     let wait = std::time::Duration::ZERO;
     let isolation = Isolation::Committed;
     let request = FetchRequest { items: vec![item], min_bytes: 0, max_bytes, wait, isolation, filter: None };
-    let fetched = api.fetch(context, request).await.ok()?.pop()?.result.ok()?;
+    let fetched = api.records.fetch(context, request).await.ok()?.pop()?.result.ok()?;
     let header = BatchHeader::parse(fetched.batches.first()?).ok()?;
     Some(if header.has_append_time() { header.max_timestamp } else { header.base_timestamp })
 }
@@ -633,7 +633,7 @@ struct TopicLimit {
 }
 
 fn topic_limit(api: &Api, context: &RequestContext, request: &ProduceRequest) -> Option<TopicLimit> {
-    let batch_bytes = api.split_limit(&context.principal, request)?;
+    let batch_bytes = api.writes.split_limit(&context.principal, request)?;
     if request.idempotency_key.is_some() {
         // A retry must be split at the same records, although it may belong to another trace.
         return Some(TopicLimit { batch_bytes, trace_bytes: TRACEPARENT_BYTES });

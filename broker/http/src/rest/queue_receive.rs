@@ -201,7 +201,7 @@ async fn receive(req: RestRequest, body: ReceiveBody) -> Result<JsonResponse<Rec
     let records = tokio::select! {
         biased;
         () = stream.wait_for_eof(), if !is_half_closed => Vec::new(),
-        records = req.api.receive(&req.context, request) => records?,
+        records = req.api.queues.receive(&req.context, request) => records?,
     };
     Ok(ReceivedRecords { messages: records.into_iter().map(Leased::from).collect() }.into())
 }
@@ -210,7 +210,7 @@ async fn settle(req: RestRequest, body: SettleBody) -> Result<JsonResponse<Settl
     let settlements = body.into_settlements()?;
     let leases: Vec<String> = settlements.iter().map(|settlement| settlement.lease.clone()).collect();
     let request = SettleRequest { queue: req.path_param("queue"), settlements };
-    let results = req.api.settle(&req.context, request).await?;
+    let results = req.api.queues.settle(&req.context, request).await?;
     if results.len() != leases.len() {
         return Err(lookup::missing_result().into());
     }

@@ -49,7 +49,7 @@ fn parse_kind(text: &str) -> Result<QuotaKind, Problem> {
 }
 
 fn list_response(req: &RestRequest) -> Result<JsonResponse<Quotas>, Problem> {
-    let quotas = req.api.list_quotas(&req.context)?;
+    let quotas = req.api.access.list_quotas(&req.context)?;
     Ok(Quotas { quotas: quotas.into_iter().map(QuotaDocument::from).collect() }.into())
 }
 
@@ -67,11 +67,14 @@ async fn set(req: RestRequest, body: QuotaDocument) -> Result<JsonResponse<Quota
         connections,
     } = body;
     let quota = Quota { kind: parse_kind(&kind_name)?, name, produced, fetched, requests, connections };
-    req.api.set_quota(&req.context, quota).await?;
+    req.api.access.set_quota(&req.context, quota).await?;
     list_response(&req)
 }
 
 async fn delete(req: RestRequest) -> Result<JsonResponse<Quotas>, Problem> {
-    req.api.delete_quota(&req.context, parse_kind(&req.path_param("kind"))?, req.path_param("name")).await?;
+    req.api
+        .access
+        .delete_quota(&req.context, parse_kind(&req.path_param("kind"))?, req.path_param("name"))
+        .await?;
     list_response(&req)
 }

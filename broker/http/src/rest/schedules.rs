@@ -69,7 +69,7 @@ async fn list(req: RestRequest) -> Result<JsonResponse<Schedules>, Problem> {
     let text = |name| req.query.text(name).unwrap_or_default().to_owned();
     let (topic, after) = (text("topic"), text("after"));
     let query = ScheduledQuery { topic, limit: req.query.count("limit").unwrap_or(0), after };
-    let page = req.api.list_scheduled(&req.context, query).await?;
+    let page = req.api.queues.list_scheduled(&req.context, query).await?;
     let next = Some(page.next).filter(|next| !next.is_empty());
     let messages = page.records.into_iter().map(Scheduled::from).collect();
     Ok(Schedules { messages, next, waiting: page.waiting }.into())
@@ -77,6 +77,6 @@ async fn list(req: RestRequest) -> Result<JsonResponse<Schedules>, Problem> {
 
 async fn cancel(req: RestRequest) -> Result<JsonResponse<CancelledMessage>, Problem> {
     let id = req.path_param("schedule");
-    req.api.cancel_scheduled(&req.context, id.clone()).await?;
+    req.api.queues.cancel_scheduled(&req.context, id.clone()).await?;
     Ok(CancelledMessage { id, cancelled: true }.into())
 }

@@ -41,8 +41,11 @@ struct PermissionList {
 async fn get_permissions(req: RestRequest) -> Result<JsonResponse<PermissionList>, Problem> {
     let resource = req.query.text("resource").unwrap_or(ResourceKind::Topic.name());
     let kind = acls::parse_resource_kind(resource)?;
-    let permissions =
-        req.api.list_own_permissions(&req.context, kind, req.query.text("name").unwrap_or_default())?;
+    let permissions = req.api.access.list_own_permissions(
+        &req.context,
+        kind,
+        req.query.text("name").unwrap_or_default(),
+    )?;
     Ok(PermissionList { rights: permissions.into_iter().map(AclOperation::name).collect() }.into())
 }
 
@@ -86,7 +89,7 @@ fn with_cookie(session: Session, value: &str, is_https: bool) -> JsonResponse<Se
 }
 
 fn current_session(api: &Api, context: &RequestContext) -> Result<Session, ApiError> {
-    let (secured, user) = (api.is_security_enabled(), api.who_am_i(context)?);
+    let (secured, user) = (api.access.is_security_enabled(), api.access.who_am_i(context)?);
     let admin = !secured || user.roles.iter().any(|role| role == ADMIN_ROLE);
     Ok(Session { secured, user: Some(user.name).filter(|name| !name.is_empty()), roles: user.roles, admin })
 }
@@ -98,14 +101,14 @@ async fn get_session(req: RestRequest) -> Result<JsonResponse<Session>, Problem>
 async fn log_in(req: RestRequest, Login { user, password }: Login) -> Result<JsonResponse<Session>, Problem> {
     let (is_private, host) = (req.http_request.is_safe_for_passwords(), Some(req.http_request.client_ip()));
     let login = PasswordLoginRequest { user, password, is_private, host };
-    let (principal, cookie) = req.api.log_in(login).await?;
+    let (principal, cookie) = req.api.access.log_in(login).await?;
     let context = RequestContext { principal, ..req.context.clone() };
     Ok(with_cookie(current_session(&req.api, &context)?, &cookie, is_https(&req.http_request)))
 }
 
 async fn log_out(req: RestRequest) -> Result<JsonResponse<Session>, Problem> {
-    req.api.log_out(&req.context).await?;
-    let secured = req.api.is_security_enabled();
+    req.api.access.log_out(&req.context).await?;
+    let secured = req.api.access.is_security_enabled();
     let anonymous = Session { secured, user: None, roles: Vec::new(), admin: !secured };
     Ok(with_cookie(anonymous, "", is_https(&req.http_request)))
 }

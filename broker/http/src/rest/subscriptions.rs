@@ -78,7 +78,7 @@ async fn list(req: RestRequest) -> Result<JsonResponse<Subscriptions>, Problem> 
 
 async fn test_endpoint(req: RestRequest) -> Result<JsonResponse<AttemptDocument>, Problem> {
     let name = resolve_name(&req).await?;
-    Ok(AttemptDocument::from(req.api.test_endpoint(&req.context, name).await?).into())
+    Ok(AttemptDocument::from(req.api.queues.test_endpoint(&req.context, name).await?).into())
 }
 
 async fn rotate_secret(req: RestRequest) -> Result<JsonResponse<QueueDocument>, Problem> {
@@ -88,5 +88,5 @@ async fn rotate_secret(req: RestRequest) -> Result<JsonResponse<QueueDocument>, 
         Some(Err(error)) => return Err(Problem::invalid(error, "use a duration such as overlap=1h")),
     };
     let request = RotateSecretRequest { name: resolve_name(&req).await?, overlap };
-    Ok(QueueDocument::from(&req.api.rotate_secret(&req.context, request).await?).into())
+    Ok(QueueDocument::from(&req.api.queues.rotate_secret(&req.context, request).await?).into())
 }

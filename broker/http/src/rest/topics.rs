@@ -251,7 +251,7 @@ async fn list(req: RestRequest) -> Result<JsonResponse<Topics>, Problem> {
     let name = req.query.text("name").unwrap_or_default();
     let pattern = TopicPattern::is_pattern(name).then(|| TopicPattern::parse(name)).transpose()?;
     let labels = req.query.all("label").map(Selector::parse).collect::<Result<Vec<_>, _>>()?;
-    let all = req.api.describe_topics(&req.context, &[])?;
+    let all = req.api.records.describe_topics(&req.context, &[])?;
     let name_matches = |topic: &TopicDescription| match &pattern {
         Some(pattern) => pattern.matches(&topic.name),
         None => topic.name.contains(name),
@@ -279,7 +279,7 @@ async fn create(req: RestRequest, body: NewTopic) -> Result<JsonResponse<Topic>,
         dry_run,
         wait: Some(READY_TIMEOUT),
     };
-    let topic = Topic::from_change(req.api.create_topic(&req.context, request).await?, dry_run);
+    let topic = Topic::from_change(req.api.records.create_topic(&req.context, request).await?, dry_run);
     Ok(JsonResponse::created(format!("/api/v1/topics/{}", topic.name), topic))
 }
 
@@ -311,7 +311,7 @@ async fn update(req: RestRequest, change: TopicChange) -> Result<JsonResponse<To
         protected: change.protected,
         dry_run,
     };
-    let changed = req.api.update_topic(&req.context, request).await?;
+    let changed = req.api.records.update_topic(&req.context, request).await?;
     Ok(Topic::from_change(changed, dry_run).into())
 }
 
@@ -343,7 +343,7 @@ document! {
 }
 
 async fn list_deleted(req: RestRequest) -> Result<JsonResponse<DeletedTopics>, Problem> {
-    let topics = req.api.deleted_topics(&req.context)?.into_iter().map(Restorable::from).collect();
+    let topics = req.api.records.deleted_topics(&req.context)?.into_iter().map(Restorable::from).collect();
     Ok(DeletedTopics { topics }.into())
 }
 
@@ -352,7 +352,7 @@ async fn undelete(req: RestRequest) -> Result<JsonResponse<Topic>, Problem> {
     let id = req.query.text("id").map(parse_topic_id).transpose()?;
     let new_name = req.query.text("as").map(str::to_owned);
     let request = UndeleteTopicRequest { name, id, new_name, dry_run };
-    Ok(Topic::from(req.api.undelete_topic(&req.context, request).await?).into())
+    Ok(Topic::from(req.api.records.undelete_topic(&req.context, request).await?).into())
 }
 
 fn parse_topic_id(text: &str) -> Result<TopicId, Problem> {
@@ -364,6 +364,6 @@ async fn delete(req: RestRequest) -> Result<JsonResponse<DeletedTopic>, Problem>
     let (name, dry_run) = (req.path_param("topic"), req.query.flag("dry_run"));
     lookup::find_topic(&req.api, &req.context, &name).await?;
     let request = DeleteTopicRequest { name: name.clone(), dry_run };
-    let deleted = req.api.delete_topic(&req.context, request).await?;
+    let deleted = req.api.records.delete_topic(&req.context, request).await?;
     Ok(DeletedTopic { name, deleted: !dry_run, removed_after_ms: deleted.removed_after_ms }.into())
 }

@@ -47,7 +47,8 @@ document! {
 async fn trace(req: RestRequest) -> Result<JsonResponse<TracedRecord>, Problem> {
     let (topic, partition) = (req.path_param("topic"), PartitionIndex(parse_path_number(&req, "partition")?));
     let tp = TopicPartition { topic: topic.clone(), partition };
-    let traced = req.api.trace_record(&req.context, tp, Offset(parse_path_number(&req, "offset")?)).await?;
+    let traced =
+        req.api.queues.trace_record(&req.context, tp, Offset(parse_path_number(&req, "offset")?)).await?;
     let message = (topic.as_str(), partition.0, &*traced.record).into();
     Ok(TracedRecord { message, steps: traced.steps.into_iter().map(Step::from).collect() }.into())
 }

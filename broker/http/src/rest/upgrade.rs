@@ -71,10 +71,10 @@ struct FinalizeResult {
 }
 
 async fn upgrade_status(req: RestRequest) -> Result<JsonResponse<Upgrade>, Problem> {
-    Ok(Upgrade::from(req.api.upgrade_status(&req.context)?).into())
+    Ok(Upgrade::from(req.api.access.upgrade_status(&req.context)?).into())
 }
 
 async fn finalize(req: RestRequest) -> Result<JsonResponse<FinalizeResult>, Problem> {
-    let levels = req.api.finalize_upgrade(&req.context, req.query.flag("dry_run")).await?;
+    let levels = req.api.access.finalize_upgrade(&req.context, req.query.flag("dry_run")).await?;
     Ok(FinalizeResult { before: levels.before, after: levels.after }.into())
 }

@@ -71,14 +71,14 @@ struct DeletedUser {
 }
 
 async fn list(req: RestRequest) -> Result<JsonResponse<Users>, Problem> {
-    let users = req.api.list_users(&req.context)?;
+    let users = req.api.access.list_users(&req.context)?;
     Ok(Users { users: users.into_iter().map(User::from).collect() }.into())
 }
 
 async fn create(req: RestRequest, body: NewUser) -> Result<JsonResponse<User>, Problem> {
     let NewUser { name, password, roles } = body;
     let request = PutUserRequest { name, password: password.map(SecretText), roles, exists: false };
-    let user = req.api.put_user(&req.context, request).await?;
+    let user = req.api.access.put_user(&req.context, request).await?;
     Ok(JsonResponse::created("/api/v1/users".to_owned(), user.into()))
 }
 
@@ -87,10 +87,10 @@ async fn update(req: RestRequest, change: UserChange) -> Result<JsonResponse<Upd
     match (change.roles, password) {
         (Some(roles), password) => {
             let request = PutUserRequest { name: name.clone(), password, roles, exists: true };
-            req.api.put_user(&req.context, request).await?;
+            req.api.access.put_user(&req.context, request).await?;
         }
         (None, Some(password)) => {
-            req.api.change_password(&req.context, name.clone(), password).await?;
+            req.api.access.change_password(&req.context, name.clone(), password).await?;
         }
         (None, None) => return Err(Problem::invalid("no changes specified", "set roles, password or both")),
     }
@@ -107,6 +107,6 @@ struct UpdatedUser {
 
 async fn delete(req: RestRequest) -> Result<JsonResponse<DeletedUser>, Problem> {
     let name = req.path_param("user");
-    req.api.delete_user(&req.context, name.clone()).await?;
+    req.api.access.delete_user(&req.context, name.clone()).await?;
     Ok(DeletedUser { deleted: name }.into())
 }

@@ -24,9 +24,10 @@ const PRODUCER_FENCED_MIN_VERSION: i16 = 2;
 pub(super) async fn handle(call: ApiCall, request: Request) -> Response {
     let producer = (request.transactional_id, producer_identity(request.producer_id, request.producer_epoch));
     // `TxnOffsetCommit` names the group again, so this request only needs to start the transaction.
-    let error_code = match call.api.add_partitions_to_transaction(&call.context, producer, Vec::new()).await {
-        Ok(_) => NONE,
-        Err(error) => txn_error_code(&error, call.version >= PRODUCER_FENCED_MIN_VERSION),
-    };
+    let error_code =
+        match call.api.groups.add_partitions_to_transaction(&call.context, producer, Vec::new()).await {
+            Ok(_) => NONE,
+            Err(error) => txn_error_code(&error, call.version >= PRODUCER_FENCED_MIN_VERSION),
+        };
     Response { error_code, ..Default::default() }
 }

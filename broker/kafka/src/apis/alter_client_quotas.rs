@@ -46,7 +46,7 @@ pub(super) async fn handle(call: ApiCall, request: Request) -> Response {
     let entries = entries.into_iter().map(|QuotaAlteration { entity, ops }| async move {
         let result = match parse_quota_entity(&entity).and_then(|target| Ok((target, parse_rates(ops)?))) {
             Ok((target, rates)) => {
-                call.api.alter_quota_rates(&call.context, target, rates, validate_only).await
+                call.api.access.alter_quota_rates(&call.context, target, rates, validate_only).await
             }
             Err(error) => Err(error),
         };

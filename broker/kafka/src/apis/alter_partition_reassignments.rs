@@ -72,7 +72,7 @@ pub(super) async fn handle(mut call: ApiCall, request: Request) -> Response {
 /// Returns the new replication factor if the request assigns all partitions of the topic the same, different
 /// number of valid replicas. The replication factor can only change for a whole topic.
 fn new_replication_factor(call: &ApiCall, topic: &Topic<Partition>) -> Option<u32> {
-    let map = call.api.metadata(&call.context, std::slice::from_ref(&topic.name)).ok()?;
+    let map = call.api.records.metadata(&call.context, std::slice::from_ref(&topic.name)).ok()?;
     let current = map.topics.iter().find_map(|described| described.result.as_ref().ok())?;
     let broker_exists = |id: &i32| map.brokers.iter().any(|broker| node_id(broker.id) == *id);
     let targets: BTreeMap<i32, &Vec<i32>> = topic

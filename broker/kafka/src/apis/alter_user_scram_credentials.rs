@@ -87,12 +87,14 @@ async fn alter_user(
 ) -> UserResult {
     let (error_code, error_message) = match changes {
         Err(error) => error,
-        Ok(changes) => match call.api.alter_scram_credentials(&call.context, user.clone(), changes).await {
-            Err(error) if error.code == ErrorCode::UnknownUser => {
-                (RESOURCE_NOT_FOUND, admin_code_and_message::<()>(&Err(error)).1)
+        Ok(changes) => {
+            match call.api.access.alter_scram_credentials(&call.context, user.clone(), changes).await {
+                Err(error) if error.code == ErrorCode::UnknownUser => {
+                    (RESOURCE_NOT_FOUND, admin_code_and_message::<()>(&Err(error)).1)
+                }
+                result => admin_code_and_message(&result),
             }
-            result => admin_code_and_message(&result),
-        },
+        }
     };
     UserResult { user, error_code, error_message }
 }

@@ -54,7 +54,7 @@ const TRANSACTION_VERSION: i16 = 2;
 pub(super) async fn handle(call: ApiCall, _: Request) -> Response {
     let api_keys = call.settings.apis.iter().map(to_api_version).collect();
     let response = Response { error_code: NONE, api_keys, ..Default::default() };
-    let Some(level) = call.api.level_with_transactions() else { return response };
+    let Some(level) = call.api.groups.level_with_transactions() else { return response };
     let (name, version) = ("transaction.version".to_owned(), TRANSACTION_VERSION);
     Response {
         supported_features: vec![SupportedFeature {

@@ -82,7 +82,7 @@ pub(super) async fn handle(call: ApiCall, request: Request) -> Response {
 }
 
 async fn describe(call: &ApiCall, group: &str) -> Result<DescribedGroup, ApiError> {
-    match call.api.describe_kafka_group(&call.context, group.to_owned()).await {
+    match call.api.groups.describe_kafka_group(&call.context, group.to_owned()).await {
         Err(error) if error.code == ErrorCode::OtherGroupProtocol => {}
         Err(error) => return Err(error),
         Ok(_) => {
@@ -91,7 +91,7 @@ async fn describe(call: &ApiCall, group: &str) -> Result<DescribedGroup, ApiErro
         }
     }
     let request = DescribeGroupsRequest { groups: vec![group.to_owned()], include_lag: false };
-    let found = call.api.describe_groups(&call.context, request).await?.groups.pop();
+    let found = call.api.groups.describe_groups(&call.context, request).await?.groups.pop();
     let not_found = || ApiError::new(ErrorCode::UnknownGroup, "the group does not exist");
     let GroupDescription { summary, epoch, members, partitions, .. } = found.ok_or_else(not_found)?.result?;
     let ids = topic_ids(call, &summary.topics)?;
@@ -114,7 +114,7 @@ fn topic_ids(call: &ApiCall, names: &[String]) -> Result<BTreeMap<String, Uuid>,
     if names.is_empty() {
         return Ok(BTreeMap::new());
     }
-    let topics = call.api.metadata(&call.context, names)?.topics.into_iter();
+    let topics = call.api.records.metadata(&call.context, names)?.topics.into_iter();
     Ok(topics.filter_map(|topic| Some((topic.name, topic.result.ok()?.id?.0))).collect())
 }
 

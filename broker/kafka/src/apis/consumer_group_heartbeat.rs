@@ -53,7 +53,7 @@ pub(super) async fn handle(call: ApiCall, request: Request) -> Response {
         assignor: request.server_assignor,
         owned: request.topic_partitions.map(|topics| topics.into_iter().map(from_kafka_partitions).collect()),
     };
-    match call.api.consumer_group_heartbeat(&call.context, heartbeat).await {
+    match call.api.groups.consumer_group_heartbeat(&call.context, heartbeat).await {
         Ok(member) => Response {
             member_id: Some(member.member),
             member_epoch: member.epoch,

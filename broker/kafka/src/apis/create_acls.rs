@@ -28,11 +28,13 @@ pub(super) async fn handle(call: ApiCall, request: Request) -> Response {
 }
 
 async fn create_acl(call: &ApiCall, acl: KafkaAcl) -> CodeAndMessage {
-    if !call.api.is_security_enabled() {
+    if !call.api.access.is_security_enabled() {
         return security_disabled_error();
     }
     match acl.into_rule() {
-        Ok(rule) => admin_code_and_message(&call.api.alter_acls(&call.context, vec![rule], true).await),
+        Ok(rule) => {
+            admin_code_and_message(&call.api.access.alter_acls(&call.context, vec![rule], true).await)
+        }
         invalid => admin_code_and_message(&invalid),
     }
 }

@@ -48,7 +48,7 @@ pub(super) async fn handle(mut call: ApiCall, request: Request) -> Response {
 }
 
 async fn add_partitions(call: &ApiCall, topic: &Topic, dry_run: bool) -> Result<(), ApiError> {
-    let described = call.api.describe_topics(&call.context, std::slice::from_ref(&topic.name))?.pop();
+    let described = call.api.records.describe_topics(&call.context, std::slice::from_ref(&topic.name))?.pop();
     let current =
         described.map(|described| described.result).transpose()?.map_or(0, |topic| topic.partitions.len());
     let requested = u32::try_from(topic.count).unwrap_or_default();
@@ -61,5 +61,5 @@ async fn add_partitions(call: &ApiCall, topic: &Topic, dry_run: bool) -> Result<
     }
     let update =
         UpdateTopicRequest { name: topic.name.clone(), partitions: requested, dry_run, ..Default::default() };
-    call.api.update_topic(&call.context, update).await.map(drop)
+    call.api.records.update_topic(&call.context, update).await.map(drop)
 }

@@ -45,8 +45,8 @@ pub(super) async fn handle(call: ApiCall, request: Request) -> Response {
         error_message,
         matching_acls: Vec::new(),
     };
-    let rules = call.api.list_acls(&call.context);
-    let status = if call.api.is_security_enabled() {
+    let rules = call.api.access.list_acls(&call.context);
+    let status = if call.api.access.is_security_enabled() {
         admin_code_and_message(&rules)
     } else {
         security_disabled_error()
@@ -81,7 +81,7 @@ async fn delete_matching(
         existing.extract_if(.., |(acl, _)| filter.matches(acl)).collect();
     for batch in matching.chunks(DELETE_BATCH_SIZE) {
         let rules = batch.iter().map(|(_, rule)| rule.clone()).collect();
-        call.api.alter_acls(&call.context, rules, false).await?;
+        call.api.access.alter_acls(&call.context, rules, false).await?;
     }
     Ok(matching.into_iter().map(|(acl, _)| acl.into()).collect())
 }

@@ -24,7 +24,7 @@ messages! {
 pub(super) async fn handle(call: ApiCall, request: Request) -> Response {
     let delete = async |group_id: String| {
         let request = DeleteGroupRequest { group: group_id.clone(), dry_run: false };
-        let deleted = call.api.delete_group(&call.context, request).await;
+        let deleted = call.api.groups.delete_group(&call.context, request).await;
         GroupResult { group_id, error_code: error::group_result_code(&deleted) }
     };
     let results = run_concurrently(request.groups_names.into_iter().map(delete)).await;

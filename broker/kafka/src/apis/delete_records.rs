@@ -49,7 +49,12 @@ async fn delete_from_partition(call: &ApiCall, topic: String, partition: Partiti
         (_, Ok(offset)) => Some(Offset(offset)),
         _ => return result(-1, OFFSET_OUT_OF_RANGE),
     };
-    match call.api.delete_records(&call.context, to_topic_partition(topic, partition_index), before).await {
+    match call
+        .api
+        .records
+        .delete_records(&call.context, to_topic_partition(topic, partition_index), before)
+        .await
+    {
         Ok(log_start) => result(i64::try_from(log_start.0).unwrap_or(i64::MAX), error::NONE),
         Err(error) => result(-1, error::produce_error_code(&error)),
     }

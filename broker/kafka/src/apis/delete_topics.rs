@@ -42,9 +42,11 @@ pub(super) async fn handle(call: ApiCall, request: Request) -> Response {
     for Topic { name, topic_id } in requested {
         let by_id = match name {
             Some(_) => Ok(None),
-            None => {
-                call.api.resolve_topic_names(&call.context, &[TopicId(topic_id)]).map(|mut names| names.pop())
-            }
+            None => call
+                .api
+                .records
+                .resolve_topic_names(&call.context, &[TopicId(topic_id)])
+                .map(|mut names| names.pop()),
         };
         let error_result = |error: &ApiError| TopicResult {
             topic_id,
@@ -57,7 +59,7 @@ pub(super) async fn handle(call: ApiCall, request: Request) -> Response {
             Ok(None) => TopicResult { topic_id, error_code: UNKNOWN_TOPIC_ID, ..Default::default() },
             Ok(Some(topic_name)) => {
                 let args = DeleteTopicRequest { name: topic_name.clone(), dry_run: false };
-                let result = match call.api.delete_topic(&context, args).await {
+                let result = match call.api.records.delete_topic(&context, args).await {
                     Ok(deleted) => TopicResult { topic_id: deleted.id.0, ..Default::default() },
                     Err(error) => error_result(&error),
                 };

@@ -35,10 +35,10 @@ pub(super) async fn handle(call: ApiCall, filter: KafkaAclFilter) -> Result<Resp
         error_message,
         ..Default::default()
     };
-    if !call.api.is_security_enabled() {
+    if !call.api.access.is_security_enabled() {
         return Err(error_response(security_disabled_error()));
     }
-    let rules = filter.validate().and_then(|()| call.api.list_acls(&call.context));
+    let rules = filter.validate().and_then(|()| call.api.access.list_acls(&call.context));
     let status = admin_code_and_message(&rules);
     let rules = rules.map_err(|_| error_response(status))?;
     let mut resources: BTreeMap<(i8, String, i8), Vec<AclDescription>> = BTreeMap::new();

@@ -56,7 +56,7 @@ pub(super) async fn handle(call: ApiCall, request: Request) -> Response {
         let message = "invalid match type: must be exact name (0), default (1) or any (2)".to_owned();
         return Response { error_code: INVALID_REQUEST, error_message: Some(message), ..Default::default() };
     }
-    let quotas = call.api.list_quotas(&call.context);
+    let quotas = call.api.access.list_quotas(&call.context);
     let (error_code, error_message) = admin_code_and_message(&quotas);
     let entries = quotas.ok().map(|quotas| {
         let entries = quotas.iter().filter_map(|quota| {

@@ -48,7 +48,7 @@ pub(super) async fn handle(call: ApiCall, request: Request) -> Result<Response, 
         let message = "controller endpoints are not supported: connect with bootstrap.servers";
         return Err(error_response(MISMATCHED_ENDPOINT_TYPE, Some(message.to_owned())));
     }
-    let cluster = call.api.metadata(&call.context, &[]);
+    let cluster = call.api.records.metadata(&call.context, &[]);
     let cluster =
         cluster.map_err(|error| error_response(error::kafka_code(&error), error::client_message(&error)))?;
     let listener = call.session.listener;

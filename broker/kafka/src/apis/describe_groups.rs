@@ -50,7 +50,7 @@ pub(super) async fn handle(call: ApiCall, request: Request) -> Response {
 }
 
 async fn describe(call: &ApiCall, group_id: String) -> DescribedGroup {
-    let description = call.api.describe_kafka_group(&call.context, group_id.clone()).await;
+    let description = call.api.groups.describe_kafka_group(&call.context, group_id.clone()).await;
     let KafkaGroupDescription { phase, group } = match description {
         Ok(description) => description,
         Err(error) => {

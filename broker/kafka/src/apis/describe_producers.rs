@@ -44,7 +44,7 @@ pub(super) async fn handle(call: ApiCall, request: Request) -> Response {
 
 fn describe_partition(call: &ApiCall, topic: &str, partition_index: i32) -> Partition {
     let mut result = Partition { partition_index, ..Default::default() };
-    match call.api.describe_producers(&call.context, &to_topic_partition(topic, partition_index)) {
+    match call.api.records.describe_producers(&call.context, &to_topic_partition(topic, partition_index)) {
         Ok(producers) => result.active_producers = producers.into_iter().map(to_producer_state).collect(),
         Err(error) => {
             (result.error_code, result.error_message) =

@@ -40,7 +40,7 @@ pub(super) const MECHANISMS: [(i8, Hash); 2] = [(1, Hash::Sha256), (2, Hash::Sha
 pub(super) const RESOURCE_NOT_FOUND: i16 = 91;
 
 pub(super) async fn handle(call: ApiCall, request: Request) -> Response {
-    let users = call.api.list_users(&call.context);
+    let users = call.api.access.list_users(&call.context);
     let (error_code, error_message) = admin_code_and_message(&users);
     let users = users.unwrap_or_default().into_iter().filter(|user| user.has_password);
     let mut credentials_by_user: BTreeMap<String, Vec<CredentialInfo>> = users

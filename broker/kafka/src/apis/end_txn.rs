@@ -31,6 +31,7 @@ pub(super) async fn handle(call: ApiCall, request: Request) -> Response {
     let outcome = if request.committed { TransactionOutcome::Commit } else { TransactionOutcome::Abort };
     match call
         .api
+        .groups
         .end_transaction(&call.context, producer, (outcome, call.version >= EPOCH_BUMP_MIN_VERSION))
         .await
     {

@@ -125,11 +125,12 @@ pub(super) async fn handle(call: ApiCall, request: Request) -> Result<Response, 
     let fetched = if fetch_request.items.is_empty() {
         tokio::select! {
             () = tokio::time::sleep(wait.min(DEFAULT_REQUEST_TIMEOUT)) => {}
-            () = call.api.stopping() => {}
+            () = call.api.access.stopping() => {}
         }
         Vec::new()
     } else {
         call.api
+            .records
             .fetch(&call.context_with_timeout(wait + DEFAULT_REQUEST_TIMEOUT), fetch_request)
             .await
             .map_err(error_response)?
@@ -151,7 +152,7 @@ fn resolve_topic_names(call: &ApiCall, request: &Request) -> Result<Vec<Option<S
         return Ok(request.topics.iter().map(|topic| Some(topic.topic.clone())).collect());
     }
     let ids: Vec<TopicId> = request.topics.iter().map(|topic| TopicId(topic.topic_id)).collect();
-    call.api.resolve_topic_names(&call.context, &ids)
+    call.api.records.resolve_topic_names(&call.context, &ids)
 }
 
 /// Builds the fetch item for a partition, or returns an error code if its index or offset is negative.

@@ -51,8 +51,8 @@ pub(super) async fn handle(call: ApiCall, request: Request) -> Response {
 
 fn find_coordinator(call: &ApiCall, key_type: i8, key: String) -> Coordinator {
     let coordinator = match key_type {
-        KEY_TYPE_GROUP => call.api.find_coordinator(&call.context, &key),
-        KEY_TYPE_TRANSACTION => call.api.find_transaction_coordinator(&call.context, &key),
+        KEY_TYPE_GROUP => call.api.groups.find_coordinator(&call.context, &key),
+        KEY_TYPE_TRANSACTION => call.api.groups.find_transaction_coordinator(&call.context, &key),
         _ => {
             let error_message = Some("unsupported key type: must be group (0) or transaction (1)".to_owned());
             return Coordinator {

@@ -25,6 +25,6 @@ pub(super) async fn handle(call: ApiCall, request: Request) -> Response {
         instance: request.group_instance_id,
         generation: request.generation_id,
     };
-    let result = call.api.heartbeat_classic(&call.context, request.group_id, member).await;
+    let result = call.api.groups.heartbeat_classic(&call.context, request.group_id, member).await;
     Response { error_code: error::group_result_code(&result), ..Default::default() }
 }

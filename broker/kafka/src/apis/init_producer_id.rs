@@ -38,6 +38,7 @@ pub(super) async fn handle(call: ApiCall, request: Request) -> Response {
             .then(|| producer_identity(request.producer_id, request.producer_epoch));
         return match call
             .api
+            .groups
             .init_transactional_producer(
                 &call.context,
                 InitTransactionalProducerRequest { id, current_producer: current_identity, timeout_ms },
@@ -53,7 +54,7 @@ pub(super) async fn handle(call: ApiCall, request: Request) -> Response {
     }
     // An idempotent producer that requests an epoch bump gets a new id instead, which also separates it from
     // its earlier batches.
-    match call.api.init_producer(&call.context).await {
+    match call.api.records.init_producer(&call.context).await {
         Ok(id) => Response { producer_id: i64::try_from(id.0).unwrap_or(i64::MAX), ..Default::default() },
         // Every client retries after this code. Most other codes are fatal for the producer.
         Err(error) if error.retriable() => error_response(COORDINATOR_LOAD_IN_PROGRESS),

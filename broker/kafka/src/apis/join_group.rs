@@ -69,7 +69,7 @@ pub(super) async fn handle(call: ApiCall, request: Request) -> Response {
         protocol_name: Some(String::new()),
         ..Default::default()
     };
-    let joined = match call.api.join_classic(&call.context, join).await {
+    let joined = match call.api.groups.join_classic(&call.context, join).await {
         Ok(JoinClassicReply::Joined(joined)) => joined,
         Ok(JoinClassicReply::IdRequired(id)) => return error_response(MEMBER_ID_REQUIRED, id.to_string()),
         Err(error) => return error_response(error::group_error_code(&error), member_id),

@@ -48,7 +48,7 @@ pub(super) async fn handle(call: ApiCall, request: Request) -> Result<Response, 
     let leave = LeaveClassicRequest { group: request.group_id, members };
     let error_response =
         |error| Response { error_code: error::group_error_code(&error), ..Default::default() };
-    let results = call.api.leave_classic(&call.context, leave).await.map_err(error_response)?;
+    let results = call.api.groups.leave_classic(&call.context, leave).await.map_err(error_response)?;
     let mut members = identities.into_iter().zip(&results).map(|(member, result)| MemberResponse {
         member_id: member.member_id,
         group_instance_id: member.group_instance_id,

@@ -27,7 +27,7 @@ messages! {
 }
 
 pub(super) async fn handle(call: ApiCall, request: Request) -> Response {
-    let groups = match call.api.list_kafka_groups(&call.context) {
+    let groups = match call.api.groups.list_kafka_groups(&call.context) {
         Ok(groups) => groups,
         // Clients query every broker and merge the responses.
         Err(error) if error.code == ErrorCode::NotCoordinator => Vec::new(),

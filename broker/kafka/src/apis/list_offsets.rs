@@ -99,7 +99,9 @@ async fn find_offset(
 ) -> Result<Option<OffsetAndTimestamp>, ApiError> {
     let query = OffsetQuery { topic: topic_partition.topic, partition: topic_partition.partition, spec };
     let request = ListOffsetsRequest { queries: vec![query], linearizable: true };
-    let Some(item) = call.api.list_offsets(&call.context, request).await?.pop() else { return Ok(None) };
+    let Some(item) = call.api.records.list_offsets(&call.context, request).await?.pop() else {
+        return Ok(None);
+    };
     let found = item.result?;
     // If no record is at or after the timestamp, the result has an offset but no timestamp. Kafka reports
     // that as not found.
@@ -117,7 +119,7 @@ async fn find_max_timestamp(
     topic_partition: TopicPartition,
     isolation: Isolation,
 ) -> Result<Option<OffsetAndTimestamp>, ApiError> {
-    let found = call.api.newest_record(&call.context, topic_partition, isolation).await?;
+    let found = call.api.records.newest_record(&call.context, topic_partition, isolation).await?;
     Ok(found.map(|(offset, timestamp_ms)| OffsetAndTimestamp {
         offset,
         timestamp_ms: Some(timestamp_ms),

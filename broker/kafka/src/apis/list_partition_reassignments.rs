@@ -59,7 +59,8 @@ async fn list_reassignments(
         if requested.is_some_and(|requested| !requested.iter().any(is_requested)) {
             continue;
         }
-        let described = call.api.describe_topics(&call.context, std::slice::from_ref(&moved.topic))?.pop();
+        let described =
+            call.api.records.describe_topics(&call.context, std::slice::from_ref(&moved.topic))?.pop();
         let partitions = described.and_then(|entry| entry.result.ok()).map(|topic| topic.partitions);
         let current = partitions.into_iter().flatten().find(|partition| partition.index == moved.partition);
         let current = current.map(|partition| partition.replicas).unwrap_or_default();

@@ -28,14 +28,18 @@ messages! {
 
 pub(super) async fn handle(call: ApiCall, request: Request) -> Response {
     // Clients query every broker and concatenate the responses.
-    let listed = call.api.is_transaction_coordinator().and_then(|is_coordinator| {
-        if is_coordinator { call.api.describe_transactions(&call.context, &[]) } else { Ok(Vec::new()) }
+    let listed = call.api.groups.is_transaction_coordinator().and_then(|is_coordinator| {
+        if is_coordinator {
+            call.api.groups.describe_transactions(&call.context, &[])
+        } else {
+            Ok(Vec::new())
+        }
     });
     let transactions = match listed {
         Ok(transactions) => transactions,
         Err(error) => return Response { error_code: txn_error_code(&error, true), ..Default::default() },
     };
-    let now_ms = call.api.now_ms();
+    let now_ms = call.api.access.now_ms();
     let matches_filters = |transaction: &TransactionDescription| {
         let state = state_name(transaction);
         let id = i64::try_from(transaction.state.producer.id.0).unwrap_or(i64::MAX);

@@ -70,7 +70,7 @@ pub(super) async fn handle(call: ApiCall, request: Request) -> Result<Response, 
     let by_id = |topic: &RequestTopic| topic.name.is_none().then_some(TopicId(topic.topic_id));
     let ids: Vec<TopicId> = requested.iter().flatten().filter_map(by_id).collect();
     let error_response = |error| Response { error_code: error::kafka_code(&error), ..Default::default() };
-    let resolved_names = call.api.resolve_topic_names(&call.context, &ids).map_err(error_response)?;
+    let resolved_names = call.api.records.resolve_topic_names(&call.context, &ids).map_err(error_response)?;
     let mut unknown = Vec::new();
     let mut names = Vec::new();
     for (id, name) in ids.iter().zip(resolved_names) {
@@ -84,13 +84,13 @@ pub(super) async fn handle(call: ApiCall, request: Request) -> Result<Response, 
     names.extend(requested.into_iter().flatten().filter_map(|topic| topic.name));
     names.sort_unstable();
     names.dedup();
-    let mut cluster = call.api.metadata(&call.context, &names).map_err(error_response)?;
+    let mut cluster = call.api.records.metadata(&call.context, &names).map_err(error_response)?;
     if no_topics_requested || (names.is_empty() && !unknown.is_empty()) {
         cluster.topics.clear();
     }
     let may_create = call.settings.auto_create && request.allow_auto_topic_creation;
     if may_create && create_missing_topics(&call, &cluster).await {
-        cluster = call.api.metadata(&call.context, &names).unwrap_or(cluster);
+        cluster = call.api.records.metadata(&call.context, &names).unwrap_or(cluster);
     }
     let nodes = broker_endpoints(&cluster, call.session.listener);
     let topics = cluster.topics.iter().map(|topic| topic_metadata(&call, topic, &nodes, may_create));
@@ -114,7 +114,7 @@ async fn create_missing_topics(call: &ApiCall, cluster: &ClusterMetadata) -> boo
         let name = topic.name.clone();
         let args =
             CreateTopicRequest { name: name.clone(), wait: Some(AUTO_CREATE_TIMEOUT), ..Default::default() };
-        let created = call.api.create_topic(&call.context, args);
+        let created = call.api.records.create_topic(&call.context, args);
         async move {
             match created.await {
                 Ok(_) => true,

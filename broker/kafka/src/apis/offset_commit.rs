@@ -50,7 +50,7 @@ pub(super) async fn handle(call: ApiCall, request: Request) -> Response {
         identity: is_member.then_some(member),
         offsets: offsets.collect(),
     };
-    let committed = call.api.commit_kafka_offsets(&call.context, commit).await;
+    let committed = call.api.groups.commit_kafka_offsets(&call.context, commit).await;
     let mut rejected = BTreeMap::new();
     let group_error = committed.as_ref().err().map(error::commit_error_code);
     for failure in committed.unwrap_or_default() {

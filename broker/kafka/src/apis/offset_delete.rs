@@ -29,7 +29,7 @@ pub(super) async fn handle(call: ApiCall, request: Request) -> Result<Response, 
             let partition = to_topic_partition(&name, partition_index);
             let delete =
                 DeleteOffsetsRequest { group: request.group_id.clone(), partitions: vec![partition] };
-            let error_code = match call.api.delete_offsets(&call.context, delete).await {
+            let error_code = match call.api.groups.delete_offsets(&call.context, delete).await {
                 Ok(()) => NONE,
                 Err(error) => match error.code {
                     ErrorCode::GroupNotEmpty => GROUP_SUBSCRIBED_TO_TOPIC,

@@ -129,7 +129,7 @@ async fn query_offsets(
             fill_new_partitions: begins_later,
             require_stable,
         };
-        call.api.fetch_offsets(&call.context, request)
+        call.api.groups.fetch_offsets(&call.context, request)
     };
     if topics.is_empty() {
         return query(Vec::new()).await;

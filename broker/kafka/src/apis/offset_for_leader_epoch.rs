@@ -51,7 +51,7 @@ async fn epoch_end_offset(call: &ApiCall, topic: String, requested: Partition) -
         partition: partition.partition,
     };
     let mut result = EpochEndOffset { partition: requested.partition, ..Default::default() };
-    match call.api.epoch_end(&call.context, query).await {
+    match call.api.records.epoch_end(&call.context, query).await {
         Ok((epoch, end)) => {
             result.leader_epoch = i32::try_from(epoch.0).unwrap_or(i32::MAX);
             result.end_offset = i64::try_from(end.0).unwrap_or(i64::MAX);

@@ -48,7 +48,7 @@ pub(super) async fn handle(call: ApiCall, request: Request) -> ResponseAction<Re
         Ok((message, expires_at_ms)) => ResponseAction::Send(Response {
             auth_bytes: Bytes::from(message),
             session_lifetime_ms: expires_at_ms
-                .map_or(0, |expires_at_ms| expires_at_ms.saturating_sub(call.api.now_ms()).max(1)),
+                .map_or(0, |expires_at_ms| expires_at_ms.saturating_sub(call.api.access.now_ms()).max(1)),
             ..Default::default()
         }),
         Err(error) => {
@@ -135,7 +135,7 @@ async fn authenticate_scram(
         server_first: Some(server_first),
         host,
     };
-    let reply = call.api.scram_login(request).await?;
+    let reply = call.api.access.scram_login(request).await?;
     if reply.session.is_empty() {
         call.session.advance_sasl(Some((client_first, reply.message.clone())));
         return Ok((reply.message, None));

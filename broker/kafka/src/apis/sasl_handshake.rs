@@ -20,7 +20,7 @@ pub(super) const OAUTHBEARER: &str = "OAUTHBEARER";
 pub(super) const MECHANISMS: [&str; 4] = [PLAIN, "SCRAM-SHA-256", "SCRAM-SHA-512", OAUTHBEARER];
 
 pub(super) async fn handle(call: ApiCall, request: Request) -> Response {
-    if !call.api.is_security_enabled() {
+    if !call.api.access.is_security_enabled() {
         // Kafka returns the same error on a listener without SASL.
         return Response { error_code: ILLEGAL_SASL_STATE, mechanisms: Vec::new() };
     }

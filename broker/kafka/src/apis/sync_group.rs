@@ -45,7 +45,7 @@ pub(super) async fn handle(call: ApiCall, request: Request) -> Response {
         protocol: request.protocol_name,
         assignments: assignments.collect(),
     };
-    match call.api.sync_classic(&call.context, sync).await {
+    match call.api.groups.sync_classic(&call.context, sync).await {
         Ok(synced) => Response {
             protocol_type: Some(synced.protocol_type),
             protocol_name: Some(synced.protocol),

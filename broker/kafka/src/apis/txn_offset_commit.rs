@@ -68,11 +68,14 @@ pub(super) async fn handle(call: ApiCall, request: Request) -> Response {
     let producer = (request.transactional_id, producer_identity(request.producer_id, request.producer_epoch));
     let committed = async {
         // Checked first, so that a later denial of the whole request concerns the group.
-        call.api.authorize_transactional_id(&call.context, Some(&producer.0))?;
+        call.api.records.authorize_transactional_id(&call.context, Some(&producer.0))?;
         if call.version >= IMPLICIT_TXN_MIN_VERSION {
-            call.api.add_partitions_to_transaction(&call.context, producer.clone(), Vec::new()).await?;
+            call.api
+                .groups
+                .add_partitions_to_transaction(&call.context, producer.clone(), Vec::new())
+                .await?;
         }
-        call.api.commit_in_transaction(&call.context, producer, commit).await
+        call.api.groups.commit_in_transaction(&call.context, producer, commit).await
     };
     let (default_code, rejected) = match committed.await {
         Ok(rejected) => (NONE, rejected),

@@ -35,7 +35,7 @@ const MAX_EXAMINED_PARTITIONS: usize = 500;
 
 impl Api {
     pub(super) async fn gather_facts(&self, subject: &Subject, deadline: Instant) -> Facts {
-        let metadata = &self.deps().metadata;
+        let metadata = &self.access.deps().metadata;
         let quorum = metadata.quorum();
         let round_deadline = || deadline.min(Instant::now() + ROUND_TIMEOUT);
         let is_confirmed = quorum.lost_for.is_none() && metadata.refresh(round_deadline()).await.is_ok();
@@ -49,14 +49,14 @@ impl Api {
             self.rejected_delayed_facts(subject, round_deadline())
         );
         let mut requested = subject_partitions(&image, subject);
-        requested.extend(partitions_in_transactions(&image, subject, &queues, self.now_ms()));
+        requested.extend(partitions_in_transactions(&image, subject, &queues, self.access.now_ms()));
         let lagging =
             groups.values().flat_map(|group| &group.partitions).filter(|(_, progress)| is_lagging(progress));
         let names: BTreeSet<String> =
             lagging.map(|(name, _)| name.clone()).chain(requested.iter().map(ToString::to_string)).collect();
         let is_wanted =
             |topic: &str, partition: PartitionIndex| names.contains(&format!("{topic}/{partition}"));
-        let mut facts = cluster_facts::build_facts(&image, &statuses, self.now_ms(), is_wanted);
+        let mut facts = cluster_facts::build_facts(&image, &statuses, self.access.now_ms(), is_wanted);
         if !is_confirmed {
             let reason = quorum
                 .describe_problem()
@@ -73,7 +73,7 @@ impl Api {
         let broker_facts = self.collect_broker_facts(&image, &statuses, &query, round_deadline()).await;
         Facts::merge_all([facts].into_iter().chain(broker_facts)).unwrap_or_else(|error| Facts {
             unknown: vec![format!("failed to merge the facts from the brokers: {error}")],
-            ..Facts::empty_at(self.now_ms())
+            ..Facts::empty_at(self.access.now_ms())
         })
     }
 
@@ -90,14 +90,14 @@ impl Api {
             .keys()
             .filter(|id| statuses.get(*id).is_some_and(|status| *status != StatusResponse::Unreachable));
         let requests = brokers.map(|broker: &BrokerId| async move {
-            let facts = if *broker == self.broker_id {
+            let facts = if *broker == self.access.broker_id {
                 timeout_at(deadline, self.local_facts(query)).await.ok()
             } else {
                 self.request_facts(*broker, query, deadline).await.ok()
             };
             facts.unwrap_or_else(|| Facts {
                 unknown: vec![format!("broker {broker} did not report the state of its disk and partitions")],
-                ..Facts::empty_at(self.now_ms())
+                ..Facts::empty_at(self.access.now_ms())
             })
         });
         join_all(requests).await
@@ -106,8 +106,8 @@ impl Api {
     /// For each broker that is down, fills in when its replicas will be replaced and, if the metadata has not
     /// fenced it yet, since when it has been unreachable.
     fn add_downtimes(&self, facts: &mut Facts) {
-        let health = self.deps().groups.peers().health();
-        let replaced_after = i64::try_from(self.deps().config.cluster.replace_after).ok();
+        let health = self.access.deps().groups.peers().health();
+        let replaced_after = i64::try_from(self.access.deps().config.cluster.replace_after).ok();
         for (id, broker) in
             facts.brokers.iter_mut().filter(|(_, broker)| broker.presence == why::BrokerLiveness::Down)
         {
@@ -135,7 +135,8 @@ impl Api {
         let mut facts_by_group = BTreeMap::new();
         for groups in ids.chunks(MAX_GROUPS_PER_REQUEST) {
             let request = DescribeGroupsRequest { groups: groups.to_vec(), include_lag: true };
-            let described = self.describe_groups(&context, request).await.map(|described| described.groups);
+            let described =
+                self.groups.describe_groups(&context, request).await.map(|described| described.groups);
             let described = described.unwrap_or_default().into_iter();
             facts_by_group
                 .extend(described.filter_map(|entry| Some((entry.id.0, group_to_facts(entry.result.ok()?)))));
@@ -175,7 +176,7 @@ impl Api {
         if !matches!(subject.kind, SubjectKind::Cluster | SubjectKind::Topic) {
             return by_topic;
         }
-        let mut records = self.rejected_scheduled(deadline).await;
+        let mut records = self.queues.rejected_scheduled(deadline).await;
         records.sort_by_key(|record| record.deliver_at_ms);
         for record in records {
             let error = record.error.as_ref().map(|error| error.message.clone()).unwrap_or_default();
@@ -202,12 +203,12 @@ impl Api {
             image.queues.values().filter(is_selected).take(MAX_EXAMINED_QUEUES).cloned().collect();
         let context = RequestContext::internal("explain", deadline);
         let requests = futures::stream::iter(queues).map(|queue| {
-            let describe = self.describe_queue(&context, queue.name.0.clone());
+            let describe = self.queues.describe_queue(&context, queue.name.0.clone());
             let topics = image.covered_topics(&queue.settings.topics).into_iter();
             let topics: Vec<String> = topics.map(|topic| topic.name.clone()).collect();
             async move {
                 let facts = match describe.await {
-                    Ok(described) => self::queue_to_facts(described, self.now_ms()),
+                    Ok(described) => self::queue_to_facts(described, self.access.now_ms()),
                     // Internal queues cannot be described, so skip them.
                     Err(error) if !error.retriable() => return None,
                     Err(error) => Queue { error: Some(error.message.clone()), ..Queue::default() },

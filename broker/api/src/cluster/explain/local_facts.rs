@@ -51,14 +51,14 @@ pub(crate) struct FactsSelection {
 
 impl Api {
     pub(crate) async fn local_facts(&self, selection: &FactsSelection) -> Facts {
-        let mut facts = Facts::empty_at(self.now_ms());
+        let mut facts = Facts::empty_at(self.access.now_ms());
         let (broker, clock_skews) = tokio::join!(self.broker_facts(), async { self.clock_skews() });
-        facts.brokers.insert(self.broker_id.0, broker);
+        facts.brokers.insert(self.access.broker_id.0, broker);
         for (broker, skew_ms) in clock_skews {
             facts.brokers.entry(broker.0).or_default().clock_off_ms = Some(skew_ms);
         }
-        facts.troubles = self.recent_denials.recent(facts.time_ms);
-        let image = self.deps().metadata.image();
+        facts.troubles = self.access.recent_denials.recent(facts.time_ms);
+        let image = self.access.deps().metadata.image();
         let mut requested = selection.partitions.clone();
         if selection.include_busiest {
             let already_requested: BTreeSet<TopicPartition> =
@@ -71,7 +71,7 @@ impl Api {
         let deadline = Instant::now() + KEY_SAMPLE_TIMEOUT;
         let led = requested.into_iter().filter_map(|(topic_partition, keys_from)| {
             let topic = lookup::topic(&image, &topic_partition.topic).ok()?;
-            let replica = self.replica(&image, topic, topic_partition.partition).ok()?;
+            let replica = self.routing.replica(&image, topic, topic_partition.partition).ok()?;
             replica.is_leader().then_some((topic_partition, replica, keys_from))
         });
         let sampled = futures::stream::iter(led).map(|(topic_partition, replica, keys_from)| async move {
@@ -85,16 +85,16 @@ impl Api {
     /// Returns the clock skew of each broker whose clock deviates from the others, as observed by this
     /// broker, in milliseconds.
     fn clock_skews(&self) -> BTreeMap<BrokerId, i64> {
-        let time = self.deps().groups.peers().time();
+        let time = self.access.deps().groups.peers().time();
         let own = match time.for_removal() {
-            Err(ClockUncertainty::LocalSkew(skew_ms)) => Some((self.broker_id, skew_ms)),
+            Err(ClockUncertainty::LocalSkew(skew_ms)) => Some((self.access.broker_id, skew_ms)),
             _ => None,
         };
         time.skewed_peers().into_iter().chain(own).collect()
     }
 
     async fn broker_facts(&self) -> Broker {
-        let parts = self.deps();
+        let parts = self.access.deps();
         let syncs = parts.wal.metrics().recent_syncs.sums();
         let [count, sum_us] = syncs.counts;
         let syncs =
@@ -112,7 +112,7 @@ impl Api {
     }
 
     async fn disk_facts(&self) -> Option<Disk> {
-        let parts = self.deps();
+        let parts = self.access.deps();
         let (disk, dir) = (parts.env.disk.clone(), parts.config.storage.data_dir.clone());
         let space = parts.env.io.run(move || disk.space(&dir)).await.ok()?;
         let image = parts.metadata.image();
@@ -149,9 +149,9 @@ impl Api {
 
     /// Measures the round-trip time to every other broker, in microseconds.
     async fn ping_all(&self) -> BTreeMap<u32, u64> {
-        let image = self.deps().metadata.image();
+        let image = self.access.deps().metadata.image();
         let others: Vec<BrokerId> =
-            image.brokers.keys().copied().filter(|id| *id != self.broker_id).collect();
+            image.brokers.keys().copied().filter(|id| *id != self.access.broker_id).collect();
         let pings = others.into_iter().map(|broker| async move {
             let mut fastest = None;
             for _ in 0..PING_COUNT {
@@ -176,12 +176,12 @@ impl Api {
             disk_us: mean(times.disk_us),
             done_us: mean(times.total_us),
         };
-        let now = (self.now_ms(), Instant::now());
+        let now = (self.access.now_ms(), Instant::now());
         Partition {
             written: Some(self.0.traffic.records_per_minute(replica.group())),
             writes: (times.entries > 0).then_some(writes),
             cold_reads: replica.cold_reads(),
-            transaction: blocking_transaction(&self.deps().metadata.image(), replica),
+            transaction: blocking_transaction(&self.access.deps().metadata.image(), replica),
             readers: replica.readers.all().iter().map(|entry| reader(entry, now)).collect(),
             ..Partition::default()
         }

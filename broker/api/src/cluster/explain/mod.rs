@@ -55,7 +55,7 @@ impl Api {
         subject: Subject,
     ) -> BoxFuture<'_, Result<Explanation, ApiError>> {
         let context = context.clone();
-        self.run_admitted(self.admit(&context, Operation::Explain, &[]), async move {
+        self.access.run_admitted(self.access.admit(&context, Operation::Explain, &[]), async move {
             let subject = normalize_subject(subject);
             self.check_subject(&context, &subject)?;
             let facts = match subject.kind {
@@ -67,7 +67,7 @@ impl Api {
             let facts = self.redact_facts(&context, facts);
             let mut diagnosis = why::explain(&facts, &subject);
             self.0.top_causes.stabilize(&subject, &mut diagnosis);
-            let facts = if self.is_allowed(&context, Operation::InspectBroker, CLUSTER_RESOURCE) {
+            let facts = if self.access.is_allowed(&context, Operation::InspectBroker, CLUSTER_RESOURCE) {
                 facts.without_keys()
             } else {
                 Facts::empty_at(facts.time_ms)
@@ -87,9 +87,9 @@ impl Api {
         kind: SubjectKind,
     ) -> BoxFuture<'_, Result<(i64, Vec<SubjectSummary>), ApiError>> {
         let context = context.clone();
-        self.run_admitted(self.admit(&context, Operation::ExplainAll, &[]), async move {
+        self.access.run_admitted(self.access.admit(&context, Operation::ExplainAll, &[]), async move {
             if matches!(kind, SubjectKind::Cluster | SubjectKind::Broker) {
-                self.authorize(&context, Operation::ClusterStatus, CLUSTER_RESOURCE)?;
+                self.access.authorize(&context, Operation::ClusterStatus, CLUSTER_RESOURCE)?;
             }
             let facts = Facts::clone(&*self.cached_cluster_facts(context.deadline).await?);
             let facts = self.redact_facts(&context, facts);
@@ -125,19 +125,21 @@ impl Api {
         context: &RequestContext,
         Subject { kind, name }: &Subject,
     ) -> Result<(), ApiError> {
-        let image = self.deps().metadata.image();
+        let image = self.access.deps().metadata.image();
         match kind {
-            SubjectKind::Cluster => self.authorize(context, Operation::ClusterStatus, CLUSTER_RESOURCE),
+            SubjectKind::Cluster => {
+                self.access.authorize(context, Operation::ClusterStatus, CLUSTER_RESOURCE)
+            }
             SubjectKind::Broker => {
-                self.authorize(context, Operation::DescribeBroker, CLUSTER_RESOURCE)?;
+                self.access.authorize(context, Operation::DescribeBroker, CLUSTER_RESOURCE)?;
                 let id = name.parse().map(BrokerId).map_err(|_| {
                     ApiError::new(ErrorCode::InvalidRequest, format!("{name:?} is not a valid broker id"))
                 })?;
                 image.broker(id).map(drop).ok_or_else(|| unknown_broker(id))
             }
             SubjectKind::Topic => {
-                self.authorize(context, Operation::DescribeTopics, name)?;
-                lookup::topic(&image, name).map(drop).map_err(|error| self.not_ready_if_stale(error))
+                self.access.authorize(context, Operation::DescribeTopics, name)?;
+                lookup::topic(&image, name).map(drop).map_err(|error| self.access.not_ready_if_stale(error))
             }
             SubjectKind::Partition => {
                 let parts =
@@ -149,28 +151,29 @@ impl Api {
                     )
                     .hint("use the format TOPIC/NUMBER, for example orders/3")
                 })?;
-                self.authorize(context, Operation::DescribeTopics, topic)?;
-                let topic = lookup::topic(&image, topic).map_err(|error| self.not_ready_if_stale(error))?;
+                self.access.authorize(context, Operation::DescribeTopics, topic)?;
+                let topic =
+                    lookup::topic(&image, topic).map_err(|error| self.access.not_ready_if_stale(error))?;
                 lookup::partition(topic, PartitionIndex(index)).map(drop)
             }
             SubjectKind::Group | SubjectKind::Queue | SubjectKind::Subscription => {
-                self.authorize(context, Operation::DescribeGroups, name)?;
-                check_group(&image, *kind, name).map_err(|error| self.not_ready_if_stale(error))
+                self.access.authorize(context, Operation::DescribeGroups, name)?;
+                check_group(&image, *kind, name).map_err(|error| self.access.not_ready_if_stale(error))
             }
         }
     }
 
     /// Removes the facts that the caller is not authorized to see.
     fn redact_facts(&self, context: &RequestContext, mut facts: Facts) -> Facts {
-        if !self.is_security_enabled() {
+        if !self.access.is_security_enabled() {
             return facts;
         }
-        let can_see = |kind, name: &str| self.may_describe(context, kind, name);
+        let can_see = |kind, name: &str| self.access.may_describe(context, kind, name);
         let topic_of =
             |partition: &str| partition.rsplit_once('/').map_or(String::new(), |(topic, _)| topic.to_owned());
         facts.partitions.retain(|name, _| can_see(ResourceKind::Topic, &topic_of(name)));
         for (name, partition) in &mut facts.partitions {
-            if !self.may_read(context, &topic_of(name)) {
+            if !self.access.may_read(context, &topic_of(name)) {
                 partition.keys.iter_mut().for_each(|key| key.key.clear());
             }
             let hidden = partition
@@ -179,7 +182,9 @@ impl Api {
                 .filter(|open_transaction| !can_see(ResourceKind::TransactionalId, &open_transaction.id));
             hidden.into_iter().for_each(|transaction| transaction.id.clear());
         }
-        facts.rejected_delayed.retain(|topic, _| self.is_allowed(context, Operation::ListScheduled, topic));
+        facts
+            .rejected_delayed
+            .retain(|topic, _| self.access.is_allowed(context, Operation::ListScheduled, topic));
         facts.groups.retain(|name, _| can_see(ResourceKind::Group, name));
         for group in facts.groups.values_mut() {
             group.partitions.retain(|name, _| can_see(ResourceKind::Topic, &topic_of(name)));

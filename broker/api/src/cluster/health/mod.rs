@@ -135,19 +135,22 @@ impl Api {
         broker: BrokerId,
     ) -> BoxFuture<'_, Result<serde_json::Value, ApiError>> {
         let deadline = context.deadline;
-        self.run_admitted(self.admit(context, Operation::BrokerHealth, &[CLUSTER_RESOURCE]), async move {
-            if broker == self.broker_id {
-                return Ok(self.run_health_checks().await.to_json());
-            }
-            if self.deps().metadata.image().broker(broker).is_none() {
-                return Err(unknown_broker(broker));
-            }
-            self.request_health(broker, deadline).await
-        })
+        self.access.run_admitted(
+            self.access.admit(context, Operation::BrokerHealth, &[CLUSTER_RESOURCE]),
+            async move {
+                if broker == self.access.broker_id {
+                    return Ok(self.run_health_checks().await.to_json());
+                }
+                if self.access.deps().metadata.image().broker(broker).is_none() {
+                    return Err(unknown_broker(broker));
+                }
+                self.request_health(broker, deadline).await
+            },
+        )
     }
 
     async fn run_health_checks(&self) -> HealthReport {
-        let (parts, recent) = (self.deps(), self.recent_counts());
+        let (parts, recent) = (self.access.deps(), self.recent_counts());
         let mut components = BTreeMap::from([
             ("wal", wal_health(parts, recent)),
             ("writes", self.writes_health(recent)),
@@ -169,9 +172,9 @@ impl Api {
         HealthReport {
             components,
             timestamp_ms,
-            uptime: self.started.elapsed(),
-            broker: self.broker_id.0,
-            is_secured: self.is_security_enabled(),
+            uptime: self.access.started.elapsed(),
+            broker: self.access.broker_id.0,
+            is_secured: self.access.is_security_enabled(),
             storage: parts.config.storage.mode,
         }
     }
@@ -182,10 +185,10 @@ impl Api {
     /// A human-readable reason why the broker is not ready.
     pub fn readiness(&self) -> Result<(), String> {
         self.check_serving()?;
-        if self.is_leaving() {
+        if self.access.is_leaving() {
             return Err("the broker is about to stop".to_owned());
         }
-        match self.deps().metadata.quorum().describe_problem() {
+        match self.access.deps().metadata.quorum().describe_problem() {
             // Without a metadata quorum, topics cannot change but produce and fetch still work. They would
             // stop as well if every broker reported that it is not ready.
             Some(problem) if !self.hosts_available_partition() => Err(problem),
@@ -196,10 +199,10 @@ impl Api {
     /// Returns true if, as seen from this broker, at least one local partition has a reachable leader and a
     /// reachable majority of its voters.
     fn hosts_available_partition(&self) -> bool {
-        let groups = &self.deps().groups;
+        let groups = &self.access.deps().groups;
         let is_reachable =
-            |broker| broker == self.broker_id || groups.peers().liveness(broker) != PeerLiveness::Dead;
-        self.deps().partitions.all().iter().any(|replica| {
+            |broker| broker == self.access.broker_id || groups.peers().liveness(broker) != PeerLiveness::Dead;
+        self.access.deps().partitions.all().iter().any(|replica| {
             groups.status(replica.group()).is_some_and(|status| {
                 let voters = status.members.iter().filter(|member| member.is_voter);
                 let reachable = voters.clone().filter(|member| is_reachable(member.broker)).count();
@@ -211,16 +214,16 @@ impl Api {
 
     /// Checks whether this broker itself can serve requests, regardless of the state of other brokers.
     pub(crate) fn check_serving(&self) -> Result<(), String> {
-        if self.is_stopping() {
+        if self.access.is_stopping() {
             return Err("the broker is stopping".to_owned());
         }
         self.startup()?;
-        if !self.deps().metadata.is_joined() {
+        if !self.access.deps().metadata.is_joined() {
             return Err("the broker has not rejoined its cluster yet".to_owned());
         }
-        let image = self.deps().metadata.image();
-        match image.broker(self.broker_id).map(|entry| entry.state()) {
-            Some(BrokerState::Alive) if !self.deps().partitions.is_ready() => {
+        let image = self.access.deps().metadata.image();
+        match image.broker(self.access.broker_id).map(|entry| entry.state()) {
+            Some(BrokerState::Alive) if !self.access.deps().partitions.is_ready() => {
                 Err("the broker is still opening its replicas".to_owned())
             }
             None => Err("the broker is not registered in its cluster yet".to_owned()),
@@ -237,7 +240,7 @@ impl Api {
     /// # Errors
     /// A human-readable reason why startup is not complete.
     pub fn startup(&self) -> Result<(), String> {
-        if self.deps().metadata.image().is_formed() {
+        if self.access.deps().metadata.image().is_formed() {
             Ok(())
         } else {
             Err("the broker has not joined a cluster yet".to_owned())
@@ -251,7 +254,7 @@ impl Api {
 
     async fn collect_metrics(&self) -> String {
         let report = self.run_health_checks().await;
-        let metrics = self.metrics();
+        let metrics = self.access.metrics();
         metrics.health_status.set(report.overall().as_metric());
         for (name, component) in report.components() {
             metrics.set_component_health(name, component.health.as_metric());
@@ -274,19 +277,19 @@ impl Api {
         metrics.memory_bytes.set(bytes(memory_used()));
         metrics.memory_limit_bytes.set(bytes(memory_limit().bytes));
         self.update_topic_metrics(&metrics.topics);
-        self.update_group_metrics(&metrics.groups).await;
-        self.update_queue_metrics(&metrics.queues).await;
+        self.groups.update_group_metrics(&metrics.groups).await;
+        self.queues.update_queue_metrics(&metrics.queues).await;
         let mut text = String::new();
         // Writing to a string cannot fail.
-        let _ = encode(&mut text, &self.deps().registry);
+        let _ = encode(&mut text, &self.access.deps().registry);
         text
     }
 
     /// Returns the number of replicas that this broker hosts and its replica limit, if it is near or above
     /// that limit.
     pub(super) fn replicas_near_limit(&self) -> Option<(u64, u64)> {
-        let hosted = self.deps().metadata.image().local_replicas(self.broker_id).len() as u64;
-        let limit = u64::from(self.deps().metadata.replica_limit());
+        let hosted = self.access.deps().metadata.image().local_replicas(self.access.broker_id).len() as u64;
+        let limit = u64::from(self.access.deps().metadata.replica_limit());
         (hosted * 100 >= limit * REPLICA_LIMIT_WARNING_PERCENT).then_some((hosted, limit))
     }
 
@@ -297,10 +300,10 @@ impl Api {
     }
 
     fn partition_logs_health(&self) -> ComponentHealth {
-        let image = self.deps().metadata.image();
+        let image = self.access.deps().metadata.image();
         let (mut logs, mut missing, mut bytes) = (0_u64, 0_u64, 0_u64);
-        for local in image.local_replicas(self.broker_id) {
-            match self.deps().partitions.get(local.topic.id, local.partition.index) {
+        for local in image.local_replicas(self.access.broker_id) {
+            match self.access.deps().partitions.get(local.topic.id, local.partition.index) {
                 Some(replica) => {
                     logs += 1;
                     bytes += replica.status().size_bytes;
@@ -308,25 +311,25 @@ impl Api {
                 None => missing += 1,
             }
         }
-        let disk_space = match self.deps().partitions.disk_guard().space_state() {
+        let disk_space = match self.access.deps().partitions.disk_guard().space_state() {
             DiskSpaceState::Ample => "ample",
             DiskSpaceState::Low => "low",
             DiskSpaceState::Refusing => "refusing",
             DiskSpaceState::Critical => "critical",
         };
-        let failures = self.deps().partitions.failures();
+        let failures = self.access.deps().partitions.failures();
         let failure = failures.iter().next().map(|(group, reason)| format!("group {group}: {reason}"));
-        let flushed_ms = self.deps().partitions.last_flush().map(|flushed| {
+        let flushed_ms = self.access.deps().partitions.last_flush().map(|flushed| {
             let ago = i64::try_from(flushed.elapsed().as_millis()).unwrap_or(i64::MAX);
-            self.deps().env.clock.now_ms().saturating_sub(ago)
+            self.access.deps().env.clock.now_ms().saturating_sub(ago)
         });
         let near_limit = self.replica_limit_warning();
         let details = json!({
             "logs": logs,
-            "replica_limit": self.deps().metadata.replica_limit(),
+            "replica_limit": self.access.deps().metadata.replica_limit(),
             "not_open": missing,
             "size_bytes": bytes,
-            "wal_bytes": self.deps().partitions.wal_bytes(),
+            "wal_bytes": self.access.deps().partitions.wal_bytes(),
             "room": disk_space,
             "last_flush": flushed_ms.map(format_timestamp),
         });
@@ -337,13 +340,13 @@ impl Api {
     }
 
     fn raft_groups_health(&self) -> ComponentHealth {
-        let groups = self.deps().groups.ids();
+        let groups = self.access.deps().groups.ids();
         let (mut leaders, mut leaderless, mut apply_lag) = (0_u64, 0_u64, 0_u64);
         let mut stopped = None;
-        let peers = self.deps().groups.peers();
+        let peers = self.access.deps().groups.peers();
         let is_dead = |(_, broker)| peers.liveness(broker) == PeerLiveness::Dead;
         for id in &groups {
-            let Some(status) = self.deps().groups.status(*id) else { continue };
+            let Some(status) = self.access.deps().groups.status(*id) else { continue };
             leaders += u64::from(status.is_leader());
             leaderless += u64::from(status.leader.is_none_or(is_dead));
             let (committed, applied) =
@@ -353,7 +356,7 @@ impl Api {
                 stopped = Some(format!("group {id}: {reason}"));
             }
         }
-        let replicas = self.deps().partitions.all();
+        let replicas = self.access.deps().partitions.all();
         let without_majority =
             replicas.iter().filter(|replica| replica.health() == PartitionHealth::NoMajority).count();
         let details = json!({
@@ -374,10 +377,10 @@ impl Api {
     }
 
     fn metadata_health(&self) -> ComponentHealth {
-        let image = self.deps().metadata.image();
-        let controller = self.controller();
-        let quorum_problem = self.deps().metadata.quorum().describe_problem();
-        let stale = self.stale_for();
+        let image = self.access.deps().metadata.image();
+        let controller = self.access.controller();
+        let quorum_problem = self.access.deps().metadata.quorum().describe_problem();
+        let stale = self.access.stale_for();
         let details = json!({
             "cluster_id": image.cluster_id.to_string(),
             "version": image.version,
@@ -391,13 +394,13 @@ impl Api {
                 "the metadata group has no leader".to_owned()
             })
             .degrade_if(!image.is_formed(), Health::Unhealthy, || {
-                format!("the broker has not joined a cluster yet: {}", self.join_wait_reason())
+                format!("the broker has not joined a cluster yet: {}", self.access.join_wait_reason())
             })
             .degrade_if(quorum_problem.is_some(), Health::Unhealthy, || quorum_problem.unwrap_or_default())
     }
 
     fn clock_health(&self) -> ComponentHealth {
-        let time = self.deps().groups.peers().time();
+        let time = self.access.deps().groups.peers().time();
         // Pausing retention after a long downtime is not a fault, but report it so that an operator can see
         // why disk space is not being freed.
         let retention_delay_secs = match time.for_removal() {
@@ -413,7 +416,7 @@ impl Api {
 
     /// Returns one message for each clock skew problem in the cluster.
     pub(crate) fn clock_skew_problems(&self) -> Vec<String> {
-        let time = self.deps().groups.peers().time();
+        let time = self.access.deps().groups.peers().time();
         let mut skews = time.skewed_peers();
         match time.for_removal() {
             Err(ClockUncertainty::NoMajority) => {
@@ -421,7 +424,7 @@ impl Api {
                          retention is suspended";
                 return vec![reason.to_owned()];
             }
-            Err(ClockUncertainty::LocalSkew(skew_ms)) => drop(skews.insert(self.broker_id, skew_ms)),
+            Err(ClockUncertainty::LocalSkew(skew_ms)) => drop(skews.insert(self.access.broker_id, skew_ms)),
             Err(ClockUncertainty::UnconfirmedJump(_)) | Ok(_) => {}
         }
         let messages = skews.into_iter().map(|(broker, skew_ms)| {
@@ -435,7 +438,7 @@ impl Api {
     }
 
     fn peers_health(&self) -> ComponentHealth {
-        let peers = self.deps().groups.peers();
+        let peers = self.access.deps().groups.peers();
         let (health, foreign_peers) = (peers.health(), peers.foreign_peers());
         let dead: Vec<u32> = health
             .iter()
@@ -443,7 +446,7 @@ impl Api {
             .map(|(broker, _)| broker.0)
             .collect();
         let suspect = health.values().filter(|peer| peer.liveness == PeerLiveness::Suspect).count();
-        let joining = self.deps().metadata.joining_brokers();
+        let joining = self.access.deps().metadata.joining_brokers();
         let ids: Vec<u32> = joining.iter().map(|broker| broker.0).collect();
         let silent_ms = health.values().map(|peer| peer.silence.as_millis()).max().unwrap_or_default();
         let details = json!({
@@ -455,7 +458,7 @@ impl Api {
             "silent_ms": u64::try_from(silent_ms).unwrap_or(u64::MAX),
         });
         ComponentHealth::new(details)
-            .thresholds(json!({ "silent_ms": self.deps().config.peer.dead_ms }))
+            .thresholds(json!({ "silent_ms": self.access.deps().config.peer.dead_ms }))
             .degrade_if(!foreign_peers.is_empty(), Health::Degraded, || {
                 foreign_cluster_warning(&foreign_peers)
             })

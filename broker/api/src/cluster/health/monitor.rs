@@ -26,7 +26,7 @@ impl Api {
 
     pub(super) fn recent_counts(&self) -> RecentCounts {
         let (since, before) =
-            self.0.counter_history.oldest().unwrap_or((self.started, HealthCounters::default()));
+            self.0.counter_history.oldest().unwrap_or((self.access.started, HealthCounters::default()));
         RecentCounts {
             counts: self.health_counters().since(before),
             seconds: since.elapsed().as_secs_f64().max(1.0),
@@ -34,33 +34,34 @@ impl Api {
     }
 
     pub(super) fn writes_health(&self, recent: RecentCounts) -> ComponentHealth {
-        recent.evaluate_writes(self.metrics().messages_received.get())
+        recent.evaluate_writes(self.access.metrics().messages_received.get())
     }
 
     pub(super) fn connections_health(&self, recent: RecentCounts) -> ComponentHealth {
-        let (open, max) = self.connections().usage();
+        let (open, max) = self.access.connections().usage();
         recent.evaluate_connections(open, max)
     }
 
     pub(super) fn push_health(&self, recent: RecentCounts) -> ComponentHealth {
-        recent.evaluate_webhooks(self.push_stats())
+        recent.evaluate_webhooks(self.queues.push_stats())
     }
 
     pub(super) fn caches_health(&self, recent: RecentCounts) -> ComponentHealth {
-        let partitions = &self.deps().partitions;
+        let partitions = &self.access.deps().partitions;
         let (tail_cache, count) =
             (partitions.tail_cache_budget(), |number| u64::try_from(number).unwrap_or(u64::MAX));
         recent.evaluate_caches(CacheUsage {
             tail_cache_bytes: count(tail_cache.bytes()),
             tail_cache_limit: count(tail_cache.bytes_max()),
-            wal_cache_bytes: self.deps().wal.metrics().cached_bytes.get(),
+            wal_cache_bytes: self.access.deps().wal.metrics().cached_bytes.get(),
             open_segments: count(partitions.open_segments()),
         })
     }
 
     fn health_counters(&self) -> HealthCounters {
-        let (metrics, wal) = (self.metrics(), self.deps().wal.metrics());
-        let (push, reads) = (self.push_stats(), self.deps().partitions.tail_cache_budget().hits_and_misses());
+        let (metrics, wal) = (self.access.metrics(), self.access.deps().wal.metrics());
+        let (push, reads) =
+            (self.queues.push_stats(), self.access.deps().partitions.tail_cache_budget().hits_and_misses());
         HealthCounters {
             wal_writes: wal.writes.get(),
             wal_bytes: wal.written_bytes.get(),

@@ -48,21 +48,22 @@ impl Api {
                 );
             }
         }
-        let now_ms = self.now_ms();
-        let replace_after_ms = i64::try_from(self.deps().config.cluster.replace_after).unwrap_or(i64::MAX);
+        let now_ms = self.access.now_ms();
+        let replace_after_ms =
+            i64::try_from(self.access.deps().config.cluster.replace_after).unwrap_or(i64::MAX);
         let dead = image.brokers.values().filter(|broker| broker.fenced);
         let gone: BTreeSet<BrokerId> = dead
             .filter(|broker| now_ms.saturating_sub(broker.since_ms) >= replace_after_ms)
             .map(|broker| broker.id)
             .collect();
-        let full_brokers = self.deps().metadata.full_brokers();
+        let full_brokers = self.access.deps().metadata.full_brokers();
         // The simulation is slow for a large cluster, so run it off the async runtime.
         let (before, owned_spec) = (image.clone(), spec.clone());
         let simulate = move || {
             let simulation = dry_run(&before, &loads, &full_brokers, &gone, Some(&owned_spec));
             simulation.map(|simulation| (simulation, loads, full_brokers))
         };
-        let (simulation, loads, full_brokers) = self.deps().env.io.run(simulate).await?;
+        let (simulation, loads, full_brokers) = self.access.deps().env.io.run(simulate).await?;
         if !simulation.completes {
             return Err(infeasible_job_error(image, &full_brokers, &simulation, spec));
         }
@@ -85,7 +86,7 @@ impl Api {
             let topic_partition = topic_partition(topic, partition);
             estimate.steps.push(ReassignmentStep { topic_partition, from: step.from, to: step.to, bytes });
         }
-        let rate = self.deps().config.replica.copy_bytes_per_second.max(1);
+        let rate = self.access.deps().config.replica.copy_bytes_per_second.max(1);
         let durations = arriving.values().map(|(bytes, count)| {
             Duration::from_millis(bytes.saturating_mul(1_000) / rate)
                 + REPLICA_SETUP_TIME * count.div_ceil(CONCURRENT_MOVES_PER_BROKER)

@@ -24,7 +24,7 @@ impl Api {
     pub fn spawn_load_collector(&self, tasks: &Tasks) {
         let (api, stop) = (self.clone(), tasks.token());
         tasks.spawn("loads", 0, async move {
-            let (metadata, mut collected_at) = (&api.deps().metadata, None::<Instant>);
+            let (metadata, mut collected_at) = (&api.access.deps().metadata, None::<Instant>);
             loop {
                 if !metadata.is_leader() {
                     // Discard the load data, which would be stale by the time this broker leads again.
@@ -46,8 +46,9 @@ impl Api {
 
     /// Collects the load of this broker and of every other broker that responds.
     pub(super) async fn collect_loads(&self, deadline: Instant) -> ClusterLoad {
-        let image = self.deps().metadata.image();
-        let others = image.brokers.values().filter(|broker| !broker.fenced && broker.id != self.broker_id);
+        let image = self.access.deps().metadata.image();
+        let others =
+            image.brokers.values().filter(|broker| !broker.fenced && broker.id != self.access.broker_id);
         let others: Vec<BrokerId> = others.map(|broker| broker.id).collect();
         let request_deadline = deadline.min(Instant::now() + COLLECT_TIMEOUT);
         let requests = others.into_iter().map(|broker| self.request_load(broker, request_deadline));
@@ -64,13 +65,13 @@ impl Api {
     /// it leads.
     pub(crate) fn local_load(&self) -> ClusterLoad {
         let mut loads = ClusterLoad::default();
-        let partitions = &self.deps().partitions;
+        let partitions = &self.access.deps().partitions;
         if let Some(bytes) = partitions.disk_guard().disk_bytes() {
-            loads.disk_sizes.insert(self.broker_id, bytes);
+            loads.disk_sizes.insert(self.access.broker_id, bytes);
         }
-        loads
-            .free_bytes
-            .extend(partitions.disk_guard().space_for_new_replicas().map(|bytes| (self.broker_id, bytes)));
+        loads.free_bytes.extend(
+            partitions.disk_guard().space_for_new_replicas().map(|bytes| (self.access.broker_id, bytes)),
+        );
         for replica in partitions.all().into_iter().filter(|replica| replica.is_leader()) {
             let (bytes, rate) =
                 (replica.status().size_bytes, self.0.traffic.bytes_per_second(replica.group()));

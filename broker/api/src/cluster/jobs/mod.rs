@@ -60,30 +60,34 @@ impl Api {
         request: StartJobRequest,
     ) -> BoxFuture<'_, Result<StartedJob, ApiError>> {
         let (deadline, by) = (context.deadline, context.principal.name().to_owned());
-        self.run_admitted(self.admit(context, Operation::StartJob, &[CLUSTER_RESOURCE]), async move {
-            self.require_feature_level(
-                feature_level::REPLICA_MOVES,
-                "the cluster does not support replica reassignment yet",
-                deadline,
-            )
-            .await?;
-            let image = self.refreshed_image(deadline).await;
-            let spec = resolve_job_spec(&image, &request.action)?;
-            let loads = self.collect_loads(deadline).await;
-            let estimate = self.estimate_job(&image, loads, &spec).await?;
-            if request.dry_run {
-                return Ok(StartedJob { number: None, estimate });
-            }
-            let (id, time_ms) = (self.deps().env.random.uuid(), self.now_ms());
-            let start = StartJob { id, spec, started_by: by, time_ms };
-            match self.propose_metadata(Command::StartJob(start), deadline).await? {
-                CommandReply::JobStarted { number } => Ok(StartedJob { number: Some(number), estimate }),
-                _ => Err(ApiError::new(
-                    ErrorCode::Internal,
-                    "unexpected reply to the command that starts a job",
-                )),
-            }
-        })
+        self.access.run_admitted(
+            self.access.admit(context, Operation::StartJob, &[CLUSTER_RESOURCE]),
+            async move {
+                self.access
+                    .require_feature_level(
+                        feature_level::REPLICA_MOVES,
+                        "the cluster does not support replica reassignment yet",
+                        deadline,
+                    )
+                    .await?;
+                let image = self.refreshed_image(deadline).await;
+                let spec = resolve_job_spec(&image, &request.action)?;
+                let loads = self.collect_loads(deadline).await;
+                let estimate = self.estimate_job(&image, loads, &spec).await?;
+                if request.dry_run {
+                    return Ok(StartedJob { number: None, estimate });
+                }
+                let (id, time_ms) = (self.access.deps().env.random.uuid(), self.access.now_ms());
+                let start = StartJob { id, spec, started_by: by, time_ms };
+                match self.access.propose_metadata(Command::StartJob(start), deadline).await? {
+                    CommandReply::JobStarted { number } => Ok(StartedJob { number: Some(number), estimate }),
+                    _ => Err(ApiError::new(
+                        ErrorCode::Internal,
+                        "unexpected reply to the command that starts a job",
+                    )),
+                }
+            },
+        )
     }
 
     /// All jobs that run, those that ended lately, and what the cluster does by itself. The newest come first.
@@ -95,20 +99,27 @@ impl Api {
         context: &RequestContext,
     ) -> BoxFuture<'_, Result<Vec<JobDescription>, ApiError>> {
         let deadline = context.deadline;
-        self.run_admitted(self.admit(context, Operation::ListJobs, &[CLUSTER_RESOURCE]), async move {
-            let image = self.refreshed_image(deadline).await;
-            let moving = image
-                .live_topics()
-                .flat_map(|topic| &topic.partitions)
-                .any(|partition| partition.is_moving());
-            let busy = moving || image.running_jobs().next().is_some();
-            let loads = if busy { self.collect_loads(deadline).await } else { ClusterLoad::default() };
-            let full_brokers = self.deps().metadata.full_brokers();
-            let automatic = dry_run::describe_automatic_moves(&image, &loads, &full_brokers, self.now_ms());
-            let jobs =
-                image.jobs.values().rev().map(|job| dry_run::describe(&image, &loads, &full_brokers, job));
-            Ok(automatic.into_iter().chain(jobs).collect())
-        })
+        self.access.run_admitted(
+            self.access.admit(context, Operation::ListJobs, &[CLUSTER_RESOURCE]),
+            async move {
+                let image = self.refreshed_image(deadline).await;
+                let moving = image
+                    .live_topics()
+                    .flat_map(|topic| &topic.partitions)
+                    .any(|partition| partition.is_moving());
+                let busy = moving || image.running_jobs().next().is_some();
+                let loads = if busy { self.collect_loads(deadline).await } else { ClusterLoad::default() };
+                let full_brokers = self.access.deps().metadata.full_brokers();
+                let automatic =
+                    dry_run::describe_automatic_moves(&image, &loads, &full_brokers, self.access.now_ms());
+                let jobs = image
+                    .jobs
+                    .values()
+                    .rev()
+                    .map(|job| dry_run::describe(&image, &loads, &full_brokers, job));
+                Ok(automatic.into_iter().chain(jobs).collect())
+            },
+        )
     }
 
     /// Takes an order back. Replicas that are on their way still arrive; a broker that was to be emptied is in service again.
@@ -122,22 +133,27 @@ impl Api {
         dry_run: bool,
     ) -> BoxFuture<'_, Result<JobDescription, ApiError>> {
         let deadline = context.deadline;
-        self.run_admitted(self.admit(context, Operation::CancelJob, &[CLUSTER_RESOURCE]), async move {
-            let image = self.refreshed_image(deadline).await;
-            let unknown = || ApiError::new(ErrorCode::UnknownJob, format!("job {number} does not exist"));
-            let job = image.jobs.get(&number).ok_or_else(unknown)?;
-            if job.end.as_ref().is_some_and(|end| end.outcome == JobOutcome::Cancelled) {
-                // The job is already cancelled. Succeed, so that retries are idempotent.
-                return Ok(dry_run::describe(&image, &ClusterLoad::default(), &BTreeSet::new(), job));
-            }
-            check_cancellable(&image, job)?;
-            let end = JobEnd { time_ms: self.now_ms(), outcome: JobOutcome::Cancelled };
-            if !dry_run {
-                self.propose_metadata(Command::EndJob { number, end: end.clone() }, deadline).await?;
-            }
-            let ended = Job { end: Some(end), ..Job::clone(job) };
-            Ok(dry_run::describe(&image, &ClusterLoad::default(), &BTreeSet::new(), &ended))
-        })
+        self.access.run_admitted(
+            self.access.admit(context, Operation::CancelJob, &[CLUSTER_RESOURCE]),
+            async move {
+                let image = self.refreshed_image(deadline).await;
+                let unknown = || ApiError::new(ErrorCode::UnknownJob, format!("job {number} does not exist"));
+                let job = image.jobs.get(&number).ok_or_else(unknown)?;
+                if job.end.as_ref().is_some_and(|end| end.outcome == JobOutcome::Cancelled) {
+                    // The job is already cancelled. Succeed, so that retries are idempotent.
+                    return Ok(dry_run::describe(&image, &ClusterLoad::default(), &BTreeSet::new(), job));
+                }
+                check_cancellable(&image, job)?;
+                let end = JobEnd { time_ms: self.access.now_ms(), outcome: JobOutcome::Cancelled };
+                if !dry_run {
+                    self.access
+                        .propose_metadata(Command::EndJob { number, end: end.clone() }, deadline)
+                        .await?;
+                }
+                let ended = Job { end: Some(end), ..Job::clone(job) };
+                Ok(dry_run::describe(&image, &ClusterLoad::default(), &BTreeSet::new(), &ended))
+            },
+        )
     }
 
     /// Takes a drained broker back into service: it is given replicas again. Jobs that were to empty it end.
@@ -151,19 +167,26 @@ impl Api {
         dry_run: bool,
     ) -> BoxFuture<'_, Result<(), ApiError>> {
         let deadline = context.deadline;
-        self.run_admitted(self.admit(context, Operation::UndrainBroker, &[CLUSTER_RESOURCE]), async move {
-            let image = self.refreshed_image(deadline).await;
-            let entry = image.broker(broker).ok_or_else(|| brokers::unknown_broker(broker))?;
-            if !entry.draining {
-                return Err(ApiError::new(ErrorCode::Conflict, format!("broker {broker} is not drained"))
+        self.access.run_admitted(
+            self.access.admit(context, Operation::UndrainBroker, &[CLUSTER_RESOURCE]),
+            async move {
+                let image = self.refreshed_image(deadline).await;
+                let entry = image.broker(broker).ok_or_else(|| brokers::unknown_broker(broker))?;
+                if !entry.draining {
+                    return Err(ApiError::new(
+                        ErrorCode::Conflict,
+                        format!("broker {broker} is not drained"),
+                    )
                     .reason("the broker is already eligible for replicas"));
-            }
-            if !dry_run {
-                let command = Command::SetDraining { broker, draining: false, time_ms: self.now_ms() };
-                self.propose_metadata(command, deadline).await?;
-            }
-            Ok(())
-        })
+                }
+                if !dry_run {
+                    let command =
+                        Command::SetDraining { broker, draining: false, time_ms: self.access.now_ms() };
+                    self.access.propose_metadata(command, deadline).await?;
+                }
+                Ok(())
+            },
+        )
     }
 }
 
@@ -171,7 +194,7 @@ impl Api {
     /// Returns a metadata image that includes every change acknowledged by any broker so far. Without a
     /// quorum, returns the local image.
     async fn refreshed_image(&self, deadline: Instant) -> Arc<MetadataImage> {
-        let metadata = &self.deps().metadata;
+        let metadata = &self.access.deps().metadata;
         // A stale image is better than none, so ignore the error.
         let _: Result<(), ApiError> =
             metadata.refresh(deadline.min(Instant::now() + LEVEL_REFRESH_TIMEOUT)).await;

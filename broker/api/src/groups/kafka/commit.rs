@@ -43,12 +43,12 @@ impl ConsumerGroups {
         mut request: KafkaCommitRequest,
     ) -> BoxFuture<'_, Result<Vec<RejectedCommit>, ApiError>> {
         let deadline = context.deadline;
-        let admitted = self.admit(context, Operation::CommitAsKafka, &[&request.group]);
+        let admitted = self.access.admit(context, Operation::CommitAsKafka, &[&request.group]);
         let mut rejected = Vec::new();
-        if admitted.is_ok() && self.is_security_enabled() {
+        if admitted.is_ok() && self.access.is_security_enabled() {
             let read_topic = (AclOperation::Read, ResourceKind::Topic);
             request.offsets.retain(|commit| {
-                match self.check_permission(context, read_topic, &[&commit.topic_partition.topic]) {
+                match self.access.check_permission(context, read_topic, &[&commit.topic_partition.topic]) {
                     Ok(()) => true,
                     Err(error) => {
                         rejected
@@ -58,10 +58,10 @@ impl ConsumerGroups {
                 }
             });
         }
-        self.run_admitted(admitted, async move {
+        self.access.run_admitted(admitted, async move {
             validate::require_kafka_groups(self, deadline).await?;
             let group = parse_group_id(&request.group)?;
-            self.deps().metadata.wait_for_coordinator_load().await;
+            self.access.deps().metadata.wait_for_coordinator_load().await;
             let committer = self
                 .validate_committer(&group, request.identity.as_ref())
                 .map_err(not_owner_to_unknown_member)?;
@@ -81,7 +81,7 @@ impl ConsumerGroups {
         group: &GroupId,
         identity: Option<&ClassicMemberIdentity>,
     ) -> Result<Committer, ApiError> {
-        let metadata = &self.deps().metadata;
+        let metadata = &self.access.deps().metadata;
         let Some(identity) = identity else {
             metadata.check_classic_commit(group, None)?;
             return Ok(Committer::NonMember);
@@ -109,7 +109,8 @@ impl ConsumerGroups {
             Err(error) if error.code == ErrorCode::RebalanceInProgress => {}
             committer => return committer.map(Some),
         }
-        let (member, image) = (validate::parse_identity(identity)?.member, self.deps().metadata.image());
+        let (member, image) =
+            (validate::parse_identity(identity)?.member, self.access.deps().metadata.image());
         let stored = image.consumer_groups.get(group).and_then(|entry| entry.classic.as_ref());
         let is_stored = stored.is_some_and(|stored| stored.members.contains_key(&member));
         Ok(is_stored.then_some(Committer::Classic { member, generation: identity.generation }))

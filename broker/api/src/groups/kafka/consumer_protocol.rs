@@ -102,14 +102,14 @@ impl ConsumerGroups {
         context: &RequestContext,
         request: ConsumerHeartbeatRequest,
     ) -> BoxFuture<'_, Result<ConsumerHeartbeatResponse, ApiError>> {
-        let admitted = self.admit(context, Operation::HeartbeatAssigned, &[&request.group]);
+        let admitted = self.access.admit(context, Operation::HeartbeatAssigned, &[&request.group]);
         let topics = request.topics.iter().flatten().map(String::as_str);
-        let authorized = self.authorize_topics_and_patterns(context, topics, []);
+        let authorized = self.access.authorize_topics_and_patterns(context, topics, []);
         let context = context.clone();
-        self.run_admitted(admitted.and_then(|audit| authorized.map(|()| audit)), async move {
+        self.access.run_admitted(admitted.and_then(|audit| authorized.map(|()| audit)), async move {
             // Below this feature level, the member could consume but never commit.
             validate::require_kafka_groups(self, context.deadline).await?;
-            if self.coordinator() != Some(self.broker_id) {
+            if self.coordinator() != Some(self.access.broker_id) {
                 return Err(ApiError::new(
                     ErrorCode::NotCoordinator,
                     "this broker is not the group coordinator",
@@ -125,8 +125,11 @@ impl ConsumerGroups {
             if request.epoch < 0 {
                 self.expressions.remove(&(group.clone(), member));
                 let is_temporary = request.epoch == STATIC_LEAVE_EPOCH;
-                let leave =
-                    GroupCommand::Leave { member, keep_assignment: is_temporary, time_ms: self.now_ms() };
+                let leave = GroupCommand::Leave {
+                    member,
+                    keep_assignment: is_temporary,
+                    time_ms: self.access.now_ms(),
+                };
                 self.change_group(&group, leave, context.deadline).await?;
                 let epoch = if is_temporary { STATIC_LEAVE_EPOCH } else { LEAVE_EPOCH };
                 return Ok(ConsumerHeartbeatResponse {
@@ -139,7 +142,7 @@ impl ConsumerGroups {
             self.join_if_changed(&context, &group, member, &request).await?;
             self.release_revoked(&group, member, &request, context.deadline).await?;
             self.renew_member_session(&group, member, context.deadline).await?;
-            let image = self.deps().metadata.image();
+            let image = self.access.deps().metadata.image();
             self.heartbeat_response(&image, (&group, member), client_member_id, &request)
         })
     }
@@ -152,7 +155,7 @@ impl ConsumerGroups {
         member: MemberId,
         request: &ConsumerHeartbeatRequest,
     ) -> Result<(), ApiError> {
-        let image = self.deps().metadata.image();
+        let image = self.access.deps().metadata.image();
         let existing = image.consumer_groups.member(group, member).map(|(_, member)| member);
         if request.epoch > 0 && existing.is_none() {
             return Err(engine::group::GroupError::UnknownMember { member }.into());
@@ -172,7 +175,7 @@ impl ConsumerGroups {
             return Ok(());
         }
         let instance = validate_optional_name("group.instance.id", request.instance.clone())?;
-        let timeout = self.deps().config.groups.session_timeout_ms;
+        let timeout = self.access.deps().config.groups.session_timeout_ms;
         let join = JoinCommand {
             member,
             instance: instance.or_else(|| existing.and_then(|existing| existing.instance.clone())),
@@ -182,7 +185,7 @@ impl ConsumerGroups {
             assignor,
             session_timeout_ms: u32::try_from(timeout).unwrap_or(u32::MAX),
             take_over: false,
-            time_ms: self.now_ms(),
+            time_ms: self.access.now_ms(),
         };
         self.change_group(group, GroupCommand::Join(join), context.deadline).await?;
         Ok(())
@@ -207,7 +210,7 @@ impl ConsumerGroups {
         if let Some(regex) = regex {
             let matching = image.names.keys().filter(|name| regex.is_match(name));
             topics.extend(
-                matching.filter(|name| self.may_describe(context, ResourceKind::Topic, name)).cloned(),
+                matching.filter(|name| self.access.may_describe(context, ResourceKind::Topic, name)).cloned(),
             );
         }
         Ok(Subscription { topics, ..Subscription::default() })
@@ -231,7 +234,7 @@ impl ConsumerGroups {
                     .map(|partition| TopicIdPartition { topic: owned_topic.topic, partition: *partition })
             })
             .collect();
-        let image = self.deps().metadata.image();
+        let image = self.access.deps().metadata.image();
         let Some((entry, existing)) = image.consumer_groups.member(group, member) else { return Ok(()) };
         let revoking =
             entry.group.assignment.owned_by(member).filter(|(_, owner)| owner.revoke_epoch.is_some());
@@ -262,7 +265,7 @@ impl ConsumerGroups {
         }
         let send_assignment =
             request.epoch == 0 || existing.epoch > request_epoch(request) || request.owned.is_some();
-        let interval = self.deps().config.groups.heartbeat_interval_ms;
+        let interval = self.access.deps().config.groups.heartbeat_interval_ms;
         let interval = if entry.group.assignment.is_stable() {
             interval
         } else {

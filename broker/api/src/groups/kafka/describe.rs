@@ -44,7 +44,7 @@ impl ConsumerGroups {
         context: &RequestContext,
         group: &str,
     ) -> Result<BrokerDescription, ApiError> {
-        self.admit(context, Operation::FindCoordinator, &[group])?;
+        self.access.admit(context, Operation::FindCoordinator, &[group])?;
         self.coordinating_broker()
     }
 
@@ -57,15 +57,15 @@ impl ConsumerGroups {
         context: &RequestContext,
         id: &str,
     ) -> Result<BrokerDescription, ApiError> {
-        self.admit(context, Operation::FindTransactionCoordinator, &[id])?;
+        self.access.admit(context, Operation::FindTransactionCoordinator, &[id])?;
         self.coordinating_broker()
     }
 
     fn coordinating_broker(&self) -> Result<BrokerDescription, ApiError> {
-        let image = self.deps().metadata.image();
-        let controller = self.controller();
+        let image = self.access.deps().metadata.image();
+        let controller = self.access.controller();
         let broker = controller.and_then(|controller| {
-            self.all_brokers(&image).into_iter().find(|broker| broker.id == controller)
+            self.routing.all_brokers(&image).into_iter().find(|broker| broker.id == controller)
         });
         let message = "no group coordinator is currently available";
         broker.ok_or_else(|| ApiError::new(ErrorCode::NoCoordinator, message).retry_after_ms(100))
@@ -76,9 +76,9 @@ impl ConsumerGroups {
     /// # Errors
     /// `NotCoordinator`, because only the coordinator lists groups; `CoordinatorLoading`.
     pub fn list_kafka_groups(&self, context: &RequestContext) -> Result<Vec<KafkaGroupListing>, ApiError> {
-        self.admit(context, Operation::ListKafkaGroups, &[])?;
-        let mut live = self.deps().metadata.classic_phases()?;
-        let image = self.deps().metadata.image();
+        self.access.admit(context, Operation::ListKafkaGroups, &[])?;
+        let mut live = self.access.deps().metadata.classic_phases()?;
+        let image = self.access.deps().metadata.image();
         let mut groups = Vec::new();
         for (id, entry) in image.consumer_groups.all() {
             let group = match live.remove(id) {
@@ -90,7 +90,7 @@ impl ConsumerGroups {
         groups.extend(
             live.into_iter().map(|(id, (phase, protocol_type))| classic_listing(&id, phase, protocol_type)),
         );
-        groups.retain(|group| self.may_describe(context, ResourceKind::Group, &group.id.0));
+        groups.retain(|group| self.access.may_describe(context, ResourceKind::Group, &group.id.0));
         Ok(groups)
     }
 
@@ -105,24 +105,28 @@ impl ConsumerGroups {
         context: &RequestContext,
         group: String,
     ) -> BoxFuture<'_, Result<KafkaGroupDescription, ApiError>> {
-        self.run_admitted(self.admit(context, Operation::DescribeKafkaGroup, &[&group]), async move {
-            let id = parse_group_id(&group)?;
-            self.deps().metadata.wait_for_coordinator_load().await;
-            let mut live = self.deps().metadata.classic_groups(std::slice::from_ref(&id))?;
-            if let Some((phase, group)) = live.remove(&id) {
-                return Ok(KafkaGroupDescription { phase, group });
-            }
-            let image = self.deps().metadata.image();
-            let unknown = || ApiError::from(engine::group::GroupError::UnknownGroup { group: id.clone() });
-            let entry = image.consumer_groups.get(&id).ok_or_else(unknown)?;
-            if !entry.group.members.is_empty() {
-                let message =
-                    format!("group {group:?} uses broker-side assignment, not the classic protocol");
-                return Err(ApiError::new(ErrorCode::OtherGroupProtocol, message));
-            }
-            let group = entry.classic.as_deref().cloned().unwrap_or_default();
-            Ok(KafkaGroupDescription { phase: ClassicPhase::Empty, group })
-        })
+        self.access.run_admitted(
+            self.access.admit(context, Operation::DescribeKafkaGroup, &[&group]),
+            async move {
+                let id = parse_group_id(&group)?;
+                self.access.deps().metadata.wait_for_coordinator_load().await;
+                let mut live = self.access.deps().metadata.classic_groups(std::slice::from_ref(&id))?;
+                if let Some((phase, group)) = live.remove(&id) {
+                    return Ok(KafkaGroupDescription { phase, group });
+                }
+                let image = self.access.deps().metadata.image();
+                let unknown =
+                    || ApiError::from(engine::group::GroupError::UnknownGroup { group: id.clone() });
+                let entry = image.consumer_groups.get(&id).ok_or_else(unknown)?;
+                if !entry.group.members.is_empty() {
+                    let message =
+                        format!("group {group:?} uses broker-side assignment, not the classic protocol");
+                    return Err(ApiError::new(ErrorCode::OtherGroupProtocol, message));
+                }
+                let group = entry.classic.as_deref().cloned().unwrap_or_default();
+                Ok(KafkaGroupDescription { phase: ClassicPhase::Empty, group })
+            },
+        )
     }
 }
 

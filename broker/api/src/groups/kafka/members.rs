@@ -43,38 +43,41 @@ impl ConsumerGroups {
     ) -> BoxFuture<'_, Result<JoinClassicReply, ApiError>> {
         let (deadline, client_id) = (context.deadline, context.client_id.to_string());
         let host = context.host.map(|host| host.to_string()).unwrap_or_default();
-        self.run_admitted(self.admit(context, Operation::JoinClassic, &[&request.group]), async move {
-            validate::require_kafka_groups(self, deadline).await?;
-            let group = parse_group_id(&request.group)?;
-            let session_timeout_ms = validate::session_timeout(request.session_timeout_ms)?;
-            let rebalance_timeout_ms =
-                u32::try_from(request.rebalance_timeout_ms).unwrap_or(session_timeout_ms);
-            let rebalance_timeout_ms = rebalance_timeout_ms.min(REBALANCE_TIMEOUT_MAX_MS);
-            let details = ClassicMember {
-                instance: validate_optional_name("group.instance.id", request.instance.take())?,
-                client_id: validate_name("client_id", client_id)?,
-                host,
-                session_timeout_ms,
-                rebalance_timeout_ms,
-                joined_ms: self.now_ms(),
-                protocols: validate::take_protocols(&mut request)?,
-                assignment: Vec::new(),
-            };
-            let member = Some(request.member.as_str()).filter(|id| !id.is_empty());
-            let call = ClassicJoinRequest {
-                member: member.map(validate::parse_member_id).transpose()?,
-                new_member_id: self.new_member_id(),
-                requires_known_member_id: request.requires_member_id,
-                supports_skip_assignment: request.supports_skip_assignment,
-                protocol_type: request.protocol_type,
-                details,
-            };
-            match self.call_classic(group, ClassicRequest::Join(call), REBALANCE_TIMEOUT_MAX_MS).await? {
-                ClassicResponse::MemberIdRequired(id) => Ok(JoinClassicReply::IdRequired(id)),
-                ClassicResponse::Joined(joined) => Ok(JoinClassicReply::Joined(joined)),
-                _ => Err(unexpected_response()),
-            }
-        })
+        self.access.run_admitted(
+            self.access.admit(context, Operation::JoinClassic, &[&request.group]),
+            async move {
+                validate::require_kafka_groups(self, deadline).await?;
+                let group = parse_group_id(&request.group)?;
+                let session_timeout_ms = validate::session_timeout(request.session_timeout_ms)?;
+                let rebalance_timeout_ms =
+                    u32::try_from(request.rebalance_timeout_ms).unwrap_or(session_timeout_ms);
+                let rebalance_timeout_ms = rebalance_timeout_ms.min(REBALANCE_TIMEOUT_MAX_MS);
+                let details = ClassicMember {
+                    instance: validate_optional_name("group.instance.id", request.instance.take())?,
+                    client_id: validate_name("client_id", client_id)?,
+                    host,
+                    session_timeout_ms,
+                    rebalance_timeout_ms,
+                    joined_ms: self.access.now_ms(),
+                    protocols: validate::take_protocols(&mut request)?,
+                    assignment: Vec::new(),
+                };
+                let member = Some(request.member.as_str()).filter(|id| !id.is_empty());
+                let call = ClassicJoinRequest {
+                    member: member.map(validate::parse_member_id).transpose()?,
+                    new_member_id: self.new_member_id(),
+                    requires_known_member_id: request.requires_member_id,
+                    supports_skip_assignment: request.supports_skip_assignment,
+                    protocol_type: request.protocol_type,
+                    details,
+                };
+                match self.call_classic(group, ClassicRequest::Join(call), REBALANCE_TIMEOUT_MAX_MS).await? {
+                    ClassicResponse::MemberIdRequired(id) => Ok(JoinClassicReply::IdRequired(id)),
+                    ClassicResponse::Joined(joined) => Ok(JoinClassicReply::Joined(joined)),
+                    _ => Err(unexpected_response()),
+                }
+            },
+        )
     }
 
     /// Returns the member's assignment, once the group leader has sent the assignments and they are stored.
@@ -90,26 +93,30 @@ impl ConsumerGroups {
         context: &RequestContext,
         request: SyncClassicRequest,
     ) -> BoxFuture<'_, Result<SyncedMember, ApiError>> {
-        self.run_admitted(self.admit(context, Operation::SyncClassic, &[&request.group]), async move {
-            let group = parse_group_id(&request.group)?;
-            let member = validate::parse_identity(&request.member)?;
-            let parse_assignment =
-                |(id, bytes): (String, Vec<u8>)| validate::parse_member_id(&id).ok().map(|id| (id, bytes));
-            let call = ClassicSyncRequest {
-                member: member.member,
-                instance: member.instance,
-                generation: member.generation,
-                protocol_type: request.protocol_type,
-                protocol: request.protocol,
-                assignments: request.assignments.into_iter().filter_map(parse_assignment).collect(),
-            };
-            match self.call_classic(group, ClassicRequest::Sync(call), REBALANCE_TIMEOUT_MAX_MS).await? {
-                ClassicResponse::Synced { protocol_type, protocol, assignment } => {
-                    Ok(SyncedMember { protocol_type, protocol, assignment })
+        self.access.run_admitted(
+            self.access.admit(context, Operation::SyncClassic, &[&request.group]),
+            async move {
+                let group = parse_group_id(&request.group)?;
+                let member = validate::parse_identity(&request.member)?;
+                let parse_assignment = |(id, bytes): (String, Vec<u8>)| {
+                    validate::parse_member_id(&id).ok().map(|id| (id, bytes))
+                };
+                let call = ClassicSyncRequest {
+                    member: member.member,
+                    instance: member.instance,
+                    generation: member.generation,
+                    protocol_type: request.protocol_type,
+                    protocol: request.protocol,
+                    assignments: request.assignments.into_iter().filter_map(parse_assignment).collect(),
+                };
+                match self.call_classic(group, ClassicRequest::Sync(call), REBALANCE_TIMEOUT_MAX_MS).await? {
+                    ClassicResponse::Synced { protocol_type, protocol, assignment } => {
+                        Ok(SyncedMember { protocol_type, protocol, assignment })
+                    }
+                    _ => Err(unexpected_response()),
                 }
-                _ => Err(unexpected_response()),
-            }
-        })
+            },
+        )
     }
 
     /// Keeps a member's session alive.
@@ -123,12 +130,16 @@ impl ConsumerGroups {
         group: String,
         member: ClassicMemberIdentity,
     ) -> BoxFuture<'_, Result<(), ApiError>> {
-        self.run_admitted(self.admit(context, Operation::HeartbeatClassic, &[&group]), async move {
-            self.deps().metadata.wait_for_coordinator_load().await;
-            self.deps()
-                .metadata
-                .classic_heartbeat(&parse_group_id(&group)?, &validate::parse_identity(&member)?)
-        })
+        self.access.run_admitted(
+            self.access.admit(context, Operation::HeartbeatClassic, &[&group]),
+            async move {
+                self.access.deps().metadata.wait_for_coordinator_load().await;
+                self.access
+                    .deps()
+                    .metadata
+                    .classic_heartbeat(&parse_group_id(&group)?, &validate::parse_identity(&member)?)
+            },
+        )
     }
 
     /// Removes members from a group. Returns one result per member, which is an error if it did not belong to
@@ -141,23 +152,27 @@ impl ConsumerGroups {
         context: &RequestContext,
         request: LeaveClassicRequest,
     ) -> BoxFuture<'_, Result<Vec<Result<(), ApiError>>, ApiError>> {
-        self.run_admitted(self.admit(context, Operation::LeaveClassic, &[&request.group]), async move {
-            let group = parse_group_id(&request.group)?;
-            // Map a malformed ID to the nil ID, so that the state machine reports an unknown member at the
-            // same position in the results.
-            let id = |id: &str| {
-                (!id.is_empty()).then(|| validate::parse_member_id(id).unwrap_or(MemberId(uuid::Uuid::nil())))
-            };
-            let leaving = |member: LeavingMember| ClassicLeaveRequest {
-                member: id(&member.id),
-                instance: member.instance,
-            };
-            let calls = request.members.into_iter().map(leaving).collect();
-            match self.call_classic(group, ClassicRequest::Leave(calls), 0).await? {
-                ClassicResponse::Left(results) => Ok(results),
-                _ => Err(unexpected_response()),
-            }
-        })
+        self.access.run_admitted(
+            self.access.admit(context, Operation::LeaveClassic, &[&request.group]),
+            async move {
+                let group = parse_group_id(&request.group)?;
+                // Map a malformed ID to the nil ID, so that the state machine reports an unknown member at the
+                // same position in the results.
+                let id = |id: &str| {
+                    (!id.is_empty())
+                        .then(|| validate::parse_member_id(id).unwrap_or(MemberId(uuid::Uuid::nil())))
+                };
+                let leaving = |member: LeavingMember| ClassicLeaveRequest {
+                    member: id(&member.id),
+                    instance: member.instance,
+                };
+                let calls = request.members.into_iter().map(leaving).collect();
+                match self.call_classic(group, ClassicRequest::Leave(calls), 0).await? {
+                    ClassicResponse::Left(results) => Ok(results),
+                    _ => Err(unexpected_response()),
+                }
+            },
+        )
     }
 
     /// Sends a call to the group's state machine and waits for the response. During shutdown, returns
@@ -168,11 +183,11 @@ impl ConsumerGroups {
         call: ClassicRequest,
         wait_ms: u32,
     ) -> Result<ClassicResponse, ApiError> {
-        self.deps().metadata.wait_for_coordinator_load().await;
+        self.access.deps().metadata.wait_for_coordinator_load().await;
         let deadline = Instant::now() + Duration::from_millis(u64::from(wait_ms)) + CALL_GRACE_PERIOD;
         tokio::select! {
-            response = self.deps().metadata.handle_classic_request(group, call, deadline) => response,
-            () = self.stopping() => {
+            response = self.access.deps().metadata.handle_classic_request(group, call, deadline) => response,
+            () = self.access.stopping() => {
                 Err(ApiError::new(ErrorCode::NotCoordinator, "the broker is shutting down"))
             }
         }

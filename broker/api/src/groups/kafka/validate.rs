@@ -17,12 +17,13 @@ const PROTOCOLS_MAX: usize = 100;
 
 /// Fails unless the cluster's feature level supports Kafka consumer groups.
 pub(super) async fn require_kafka_groups(api: &ConsumerGroups, deadline: Instant) -> Result<(), ApiError> {
-    api.require_feature_level(
-        feature_level::KAFKA_GROUPS,
-        "the cluster does not support Kafka consumer groups yet",
-        deadline,
-    )
-    .await
+    api.access
+        .require_feature_level(
+            feature_level::KAFKA_GROUPS,
+            "the cluster does not support Kafka consumer groups yet",
+            deadline,
+        )
+        .await
 }
 
 /// Parses a member ID issued by the coordinator. Any other string is reported as an unknown member.

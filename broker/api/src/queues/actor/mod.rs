@@ -592,7 +592,7 @@ impl QueueTask {
 
     fn lease_records(&mut self, options: LeaseOptions, now_ms: i64) -> Vec<PartitionDelivery> {
         let LeaseOptions { max_records, max_bytes, .. } = options;
-        let level = self.api.deps().metadata.image().feature_level;
+        let level = self.api.access.deps().metadata.image().feature_level;
         let count = self.partitions.len().max(1);
         self.rotation = (self.rotation + 1) % count;
         let (mut deliveries, mut records, mut total_bytes) = (Vec::new(), 0, 0);
@@ -638,7 +638,7 @@ impl QueueTask {
     /// The cluster time for this queue. A delayed record cannot be taken back once it is written to its topic,
     /// so the schedule uses the earlier time if the brokers' clocks disagree.
     fn now_ms(&self) -> i64 {
-        let time = self.api.deps().groups.peers().time();
+        let time = self.api.access.deps().groups.peers().time();
         if self.queue.id == delayed::SCHEDULE_QUEUE_ID { time.for_release() } else { time.now_ms() }
     }
 

@@ -46,10 +46,10 @@ impl Queues {
     /// broker should do.
     #[must_use]
     pub fn leads_first_partition(&self, queue: &Queue) -> bool {
-        let image = self.deps().metadata.image();
+        let image = self.access.deps().metadata.image();
         let topics = image.covered_topics(&queue.settings.topics);
         let first = topics.first().and_then(|topic| topic.partitions.first());
-        first.and_then(|partition| partition.leader_broker()) == Some(self.broker_id)
+        first.and_then(|partition| partition.leader_broker()) == Some(self.access.broker_id)
     }
 
     /// Serves the queues of all partitions that this broker leads, until the scope is cancelled.
@@ -57,7 +57,7 @@ impl Queues {
         // Only the first scope is kept: there is one per broker start.
         let _ = self.registry.tasks.set(tasks.clone());
         let (api, scope, stop) = (self.clone(), tasks.clone(), tasks.token());
-        let mut images = self.deps().metadata.watch();
+        let mut images = self.access.deps().metadata.watch();
         tasks.spawn("queues", 0, async move {
             let mut previous: Option<Arc<MetadataImage>> = None;
             loop {
@@ -89,7 +89,7 @@ impl Queues {
             let has_ack_states = |replica: Arc<Replica>| !replica.queues().is_empty();
             let is_read =
                 |topic: &Topic| queues.values().any(|queue| queue.settings.topics.covers(&topic.name));
-            self.deps().partitions.by_group(group).is_some_and(has_ack_states)
+            self.access.deps().partitions.by_group(group).is_some_and(has_ack_states)
                 || after.group(group).is_some_and(|(topic, _)| is_read(topic))
         })
     }
@@ -177,11 +177,13 @@ impl Queues {
         &'a self,
         topic: &'a Topic,
     ) -> impl Iterator<Item = (TopicIdPartition, Arc<Replica>)> + 'a {
-        let local =
-            topic.partitions.iter().filter(|partition| partition.leader_broker() == Some(self.broker_id));
+        let local = topic
+            .partitions
+            .iter()
+            .filter(|partition| partition.leader_broker() == Some(self.access.broker_id));
         local.filter_map(|partition| {
             let partition_id = TopicIdPartition { topic: topic.id, partition: partition.index };
-            Some((partition_id, self.deps().partitions.get(topic.id, partition.index)?))
+            Some((partition_id, self.access.deps().partitions.get(topic.id, partition.index)?))
         })
     }
 
@@ -208,7 +210,7 @@ impl Queues {
 
     /// The version of the local metadata image.
     pub(crate) fn metadata_version(&self) -> u64 {
-        self.deps().metadata.image().version
+        self.access.deps().metadata.image().version
     }
 }
 

@@ -105,7 +105,7 @@ impl Records {
         let requests = by_leader.into_iter().map(|(leader, partitions)| async move {
             let request = CountExpiredRequest { partitions, ..limits.clone() };
             let response = match leader {
-                Some(leader) if leader == self.broker_id => self.count_expired_local(&request).ok(),
+                Some(leader) if leader == self.access.broker_id => self.count_expired_local(&request).ok(),
                 Some(leader) => self.request_expired_count(leader, &request, deadline).await.ok(),
                 None => None,
             };
@@ -126,15 +126,15 @@ impl Records {
         &self,
         request: &CountExpiredRequest,
     ) -> Result<CountExpiredResponse, ApiError> {
-        let image = self.deps().metadata.image();
-        let topic = self.topic(&image, &request.topic)?;
+        let image = self.access.deps().metadata.image();
+        let topic = self.routing.topic(&image, &request.topic)?;
         let mut total = CountExpiredResponse::default();
         for partition in &request.partitions {
-            let replica = self.replica(&image, topic, PartitionIndex(*partition))?;
+            let replica = self.routing.replica(&image, topic, PartitionIndex(*partition))?;
             let offsets = (replica.log_start().0, replica.high_watermark().0);
             let stored = offsets.1.saturating_sub(offsets.0);
             let by_time =
-                request.retention_ms.map(|ms| expired_by_time(&replica, offsets, ms, self.now_ms()));
+                request.retention_ms.map(|ms| expired_by_time(&replica, offsets, ms, self.access.now_ms()));
             let by_size = request
                 .retention_bytes
                 .map(|bytes| expired_by_size(stored, replica.status().size_bytes, bytes));

@@ -46,15 +46,16 @@ impl Records {
     /// # Errors
     /// Only the errors common to all requests.
     pub fn deleted_topics(&self, context: &RequestContext) -> Result<Vec<DeletedTopicDescription>, ApiError> {
-        self.admit(context, Operation::ListDeletedTopics, &[])?;
+        self.access.admit(context, Operation::ListDeletedTopics, &[])?;
         let mut topics = self.all_deleted_topics();
-        topics.retain(|deleted| self.may_describe(context, ResourceKind::Topic, &deleted.topic.name));
+        topics.retain(|deleted| self.access.may_describe(context, ResourceKind::Topic, &deleted.topic.name));
         Ok(topics)
     }
 
     fn all_deleted_topics(&self) -> Vec<DeletedTopicDescription> {
-        let retention_ms = i64::try_from(self.deps().config.topics.delete_retention_ms).unwrap_or(i64::MAX);
-        let (image, now_ms) = (self.deps().metadata.image(), self.now_ms());
+        let retention_ms =
+            i64::try_from(self.access.deps().config.topics.delete_retention_ms).unwrap_or(i64::MAX);
+        let (image, now_ms) = (self.access.deps().metadata.image(), self.access.now_ms());
         let described = image.topics.values().filter_map(|topic| {
             let deleted_ms = topic.deleted_ms?;
             let purge_at_ms = deleted_ms.saturating_add(retention_ms);
@@ -81,19 +82,19 @@ impl Records {
         let (deadline, context) = (context.deadline, context.clone());
         let new_name = request.new_name.as_deref().filter(|new| *new != request.name);
         let names: Vec<&str> = std::iter::once(request.name.as_str()).chain(new_name).collect();
-        let admitted = self.admit(&context, Operation::UndeleteTopic, &names);
+        let admitted = self.access.admit(&context, Operation::UndeleteTopic, &names);
         let new_name = new_name.map(str::to_owned);
-        self.run_admitted(admitted, async move {
+        self.access.run_admitted(admitted, async move {
             let UndeleteTopicRequest { name, id, dry_run, .. } = request;
             reject_internal_topic(&name)?;
             if let Some(new_name) = &new_name {
                 topic_name::validate(new_name)?;
                 self.check_topic_name_supported(new_name, deadline).await?;
-                self.authorize(&context, Operation::Fetch, &name)?;
+                self.access.authorize(&context, Operation::Fetch, &name)?;
             }
             // This topic, or the one that holds the target name, may have just been deleted through another
             // broker.
-            self.deps().metadata.refresh(deadline).await?;
+            self.access.deps().metadata.refresh(deadline).await?;
             let (required_level, unsupported) = if new_name.is_some() {
                 (
                     feature_level::REPLICA_MOVES,
@@ -102,8 +103,8 @@ impl Records {
             } else {
                 (feature_level::TOPIC_UNDELETE, "the cluster does not support undeleting topics yet")
             };
-            self.require_feature_level(required_level, unsupported, deadline).await?;
-            let image = self.deps().metadata.image();
+            self.access.require_feature_level(required_level, unsupported, deadline).await?;
+            let image = self.access.deps().metadata.image();
             let topic = self.find_deleted_topic(&image, &name, id)?;
             let id = topic.id.ok_or_else(|| not_yet_visible_error(&name))?;
             let target_name = new_name.as_ref().unwrap_or(&name);
@@ -117,12 +118,12 @@ impl Records {
             if dry_run {
                 return Ok(TopicDescription { name: target_name.clone(), ..topic });
             }
-            let time_ms = self.now_ms();
+            let time_ms = self.access.now_ms();
             let command = match new_name.clone() {
                 Some(name) => Command::UndeleteTopicAs { id, name, time_ms },
                 None => Command::UndeleteTopic { id, time_ms },
             };
-            self.propose_metadata(command, deadline).await?;
+            self.access.propose_metadata(command, deadline).await?;
             let find_undeleted =
                 |image: &MetadataImage| image.topic(target_name).filter(|topic| topic.id == id).cloned();
             let undeleted = self.wait_for_image(deadline, find_undeleted).await;

@@ -118,7 +118,7 @@ impl From<&Partition> for PartitionDescription {
 impl Records {
     /// Returns a watcher for topic changes from this point on.
     pub fn watch_topics(&self) -> TopicWatcher {
-        TopicWatcher(self.deps().metadata.watch_topology())
+        TopicWatcher(self.access.deps().metadata.watch_topology())
     }
 
     /// Describes the given topics, or all topics if `names` is empty.
@@ -130,15 +130,15 @@ impl Records {
         context: &RequestContext,
         names: &[String],
     ) -> Result<Vec<DescribeTopicResult>, ApiError> {
-        self.admit(context, Operation::DescribeTopics, &[])?;
-        Ok(self.visible_topics(context, &self.deps().metadata.image(), names))
+        self.access.admit(context, Operation::DescribeTopics, &[])?;
+        Ok(self.visible_topics(context, &self.access.deps().metadata.image(), names))
     }
 
     /// Returns a topic's creation time in Unix milliseconds, or `None` if this broker does not know the
     /// topic.
     #[must_use]
     pub fn topic_created_ms(&self, name: &str) -> Option<i64> {
-        self.deps().metadata.image().topic(name).map(|topic| topic.created_ms)
+        self.access.deps().metadata.image().topic(name).map(|topic| topic.created_ms)
     }
 
     /// Describes topics subject to the caller's permissions. A listing omits topics that the caller may not
@@ -151,10 +151,10 @@ impl Records {
     ) -> Vec<DescribeTopicResult> {
         let mut topics = self.describe_topics_unchecked(image, names);
         if names.is_empty() {
-            topics.retain(|topic| self.may_describe(context, ResourceKind::Topic, &topic.name));
+            topics.retain(|topic| self.access.may_describe(context, ResourceKind::Topic, &topic.name));
         }
         for topic in topics.iter_mut().filter(|_| !names.is_empty()) {
-            if let Err(denied) = self.authorize(context, Operation::DescribeTopics, &topic.name) {
+            if let Err(denied) = self.access.authorize(context, Operation::DescribeTopics, &topic.name) {
                 topic.result = Err(denied);
             }
         }
@@ -175,7 +175,7 @@ impl Records {
                 .collect();
         }
         // Check for stale metadata only once, because a request may name many topics that do not exist.
-        let staleness = self.stale_metadata();
+        let staleness = self.access.stale_metadata();
         let describe = |name: &String| {
             let result = topic(image, name).map_err(|error| qualify_not_found(error, staleness.as_ref()));
             let result = result.map(|topic| (&**topic).into());

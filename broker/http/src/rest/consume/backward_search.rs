@@ -147,7 +147,7 @@ async fn plan_search(
 ) -> Result<(RemainingRanges, Cursor, Option<TopicIdPrefix>, Vec<UnavailablePartition>), Problem> {
     let (api, query) = (&req.api, &req.query);
     let mut topic = lookup::find_topic(api, context, &req.path_param("topic")).await?;
-    api.authorize_fetch(context, &topic.name)?;
+    api.records.authorize_fetch(context, &topic.name)?;
     retain_requested_partitions(&mut topic, query)?;
     let id_prefix = topic.id.map(TopicIdPrefix::from);
     let (cursor, to): (Cursor, Place) = match query.text("to") {
@@ -158,7 +158,7 @@ async fn plan_search(
     let from = query.text("from").map_or(Ok(Place::Earliest), lookup::parse_position)?;
     // Skip partitions whose leader is missing or fenced. A request for them would block until a new leader is
     // elected.
-    let fenced: Vec<BrokerId> = api.list_brokers(context).map_or_else(
+    let fenced: Vec<BrokerId> = api.routing.list_brokers(context).map_or_else(
         |_| Vec::new(),
         |brokers| {
             brokers

@@ -115,7 +115,7 @@ fn lookup_after_backoff(
     let (api, context, request) = (api.clone(), context.clone(), offsets_for_times(timestamps));
     async move {
         tokio::time::sleep(RETRY_BACKOFF).await;
-        api.list_offsets(&context.with_deadline(Instant::now() + REQUEST_TIMEOUT), request).await
+        api.records.list_offsets(&context.with_deadline(Instant::now() + REQUEST_TIMEOUT), request).await
     }
     .boxed()
 }

@@ -261,7 +261,7 @@ impl ReadOptions {
         let Self { api, query, .. } = self;
         let context = self.context.with_deadline(Instant::now() + REQUEST_TIMEOUT);
         let mut topic = lookup::find_topic(api, &context, &self.topic).await?;
-        api.authorize_fetch(&context, &topic.name)?;
+        api.records.authorize_fetch(&context, &topic.name)?;
         retain_requested_partitions(&mut topic, query)?;
         let mut reader = Reader::new(api.clone(), context);
         reader.filter.clone_from(&self.filter);
@@ -282,14 +282,14 @@ impl ReadOptions {
 
     /// Returns the cluster time, as Unix time in milliseconds.
     pub(crate) fn now_ms(&self) -> i64 {
-        self.api.now_ms()
+        self.api.access.now_ms()
     }
 
     /// Waits before a retry. Returns false if the broker is stopping.
     pub(crate) async fn backoff(&self) -> bool {
         tokio::select! {
             () = tokio::time::sleep(RETRY_BACKOFF) => true,
-            () = self.api.stopping() => false,
+            () = self.api.access.stopping() => false,
         }
     }
 

@@ -131,7 +131,7 @@ impl Reader {
         let (partitions, long_polls, out_of_range) = (BTreeMap::new(), FuturesUnordered::new(), Vec::new());
         let (has_caught_up, follows_new_partitions, is_metadata_stale) = (false, false, false);
         Self {
-            changes: api.watch_topics(),
+            changes: api.records.watch_topics(),
             api,
             context,
             partitions,
@@ -219,7 +219,7 @@ impl Reader {
         let mut cursor = cursor.clone();
         if !timestamps.is_empty() {
             let context = self.context.with_deadline(Instant::now() + REQUEST_TIMEOUT);
-            for item in self.api.list_offsets(&context, offsets_for_times(&timestamps)).await? {
+            for item in self.api.records.list_offsets(&context, offsets_for_times(&timestamps)).await? {
                 let tp = TopicPartition { topic: item.topic, partition: item.partition };
                 cursor.set(tp.clone(), id_prefix(&tp), item.result?.offset.0);
             }
@@ -235,7 +235,7 @@ impl Reader {
         start: &StartPosition,
     ) -> Result<(), ApiError> {
         self.update_topic_ids(tps);
-        let now_ms = self.api.now_ms();
+        let now_ms = self.api.access.now_ms();
         let positions: Vec<Place> =
             if let StartPosition::At(position) = start { vec![*position] } else { Vec::new() };
         let found = query_bounds(&self.api, &self.context, tps, &self.timestamps(&positions)).await?;
@@ -422,10 +422,10 @@ impl Reader {
             return tokio::select! {
                 resolved = self.pending_seeks.next(&self.api, &self.context) => self.start_resolved(resolved).map(|()| ReadEvent::Idle),
                 () = tokio::time::sleep_until(deadline) => Ok(ReadEvent::Idle),
-                () = self.api.stopping() => Ok(ReadEvent::Done),
+                () = self.api.access.stopping() => Ok(ReadEvent::Done),
             };
         }
-        if self.partitions.values().all(PartitionRange::is_done) || self.api.is_stopping() {
+        if self.partitions.values().all(PartitionRange::is_done) || self.api.access.is_stopping() {
             return Ok(ReadEvent::Done);
         }
         if !self.has_caught_up {
@@ -460,7 +460,7 @@ impl Reader {
                     continue;
                 }
                 () = tokio::time::sleep_until(deadline) => return Ok(ReadEvent::Idle),
-                () = self.api.stopping() => return Ok(ReadEvent::Done),
+                () = self.api.access.stopping() => return Ok(ReadEvent::Done),
             };
             let (records, failure) = self.process_fetch(tps, response);
             match failure {
@@ -551,7 +551,7 @@ impl Reader {
         let context = self.context.with_deadline(Instant::now() + wait + REQUEST_TIMEOUT);
         let (api, request) = (self.api.clone(), fetch_request(&tps, wait, self.filter.clone()));
         let future = async move {
-            let response = api.fetch(&context, request).await;
+            let response = api.records.fetch(&context, request).await;
             (tps, response)
         };
         future.boxed()
@@ -674,7 +674,7 @@ impl Reader {
             return Vec::new();
         }
         let context = self.context.with_deadline(Instant::now() + REQUEST_TIMEOUT);
-        self.api.describe_topics(&context, &names).unwrap_or_default()
+        self.api.records.describe_topics(&context, &names).unwrap_or_default()
     }
 
     fn update_topic_ids(&mut self, tps: &[TopicPartition]) {
@@ -737,7 +737,7 @@ async fn query_bounds(
     let queries = tps.iter().flat_map(|tp| specs.iter().map(move |spec| query(tp, *spec))).collect();
     let request = ListOffsetsRequest { queries, linearizable: false };
     let context = context.with_deadline(Instant::now() + REQUEST_TIMEOUT);
-    let found = api.list_offsets(&context, request).await?;
+    let found = api.records.list_offsets(&context, request).await?;
     let bounds = found.chunks(specs.len()).map(|items| {
         let offsets = items.iter().map(|item| Ok(item.result.as_ref().map_err(ApiError::clone)?.offset.0));
         match offsets.collect::<Result<Vec<u64>, ApiError>>()?.as_slice() {

@@ -45,7 +45,7 @@ pub(crate) fn add_missing_time_prefix(text: &str) -> Option<String> {
 
 /// Returns the cluster time `ms` milliseconds ago.
 pub(crate) fn timestamp_ago(api: &Api, ms: u64) -> i64 {
-    api.now_ms().saturating_sub(i64::try_from(ms).unwrap_or(i64::MAX))
+    api.access.now_ms().saturating_sub(i64::try_from(ms).unwrap_or(i64::MAX))
 }
 
 /// Parses the target of an offset reset.
@@ -76,8 +76,9 @@ pub(crate) async fn find_topic(
     name: &str,
 ) -> Result<TopicDescription, ApiError> {
     let names = [name.to_owned()];
-    let describe =
-        || api.describe_topics(context, &names)?.into_iter().next().ok_or_else(missing_result)?.result;
+    let describe = || {
+        api.records.describe_topics(context, &names)?.into_iter().next().ok_or_else(missing_result)?.result
+    };
     let found = describe();
     if found.is_ok() {
         return found;
@@ -85,7 +86,9 @@ pub(crate) async fn find_topic(
     // Querying an unknown partition makes this broker catch up with the metadata.
     let first =
         OffsetQuery { topic: name.to_owned(), partition: PartitionIndex(0), spec: OffsetSpec::Latest };
-    api.list_offsets(context, ListOffsetsRequest { queries: vec![first], linearizable: false }).await?;
+    api.records
+        .list_offsets(context, ListOffsetsRequest { queries: vec![first], linearizable: false })
+        .await?;
     describe()
 }
 

@@ -127,10 +127,10 @@ pub(crate) async fn list_page(
     push_only: bool,
 ) -> Result<(Vec<QueueDocument>, Option<String>), Problem> {
     let filter = req.query.text("name").unwrap_or_default().to_owned();
-    let queues = req.api.list_queues(&req.context, ListQueuesRequest { filter, push_only }).await?;
+    let queues = req.api.queues.list_queues(&req.context, ListQueuesRequest { filter, push_only }).await?;
     let (queues, next) = req.query.paginate(DEFAULT_PAGE_SIZE, queues, |entry| &entry.queue.name.0);
     let described = queues.into_iter().map(|entry| async {
-        let detailed = req.api.describe_queue(&req.context, entry.queue.name.0.clone()).await;
+        let detailed = req.api.queues.describe_queue(&req.context, entry.queue.name.0.clone()).await;
         QueueDocument::summary(&detailed.unwrap_or(entry))
     });
     Ok((futures::stream::iter(described).buffered(MAX_CONCURRENT_DESCRIBES).collect().await, next))
@@ -144,7 +144,7 @@ pub(crate) async fn create(
 ) -> Result<JsonResponse<QueueDocument>, Problem> {
     let location =
         format!("{}/{}", req.http_request.head.uri.path().trim_end_matches('/'), encode_path_segment(&name));
-    let created = req.api.create_queue(&req.context, PutQueueRequest { name, ..request }).await?;
+    let created = req.api.queues.create_queue(&req.context, PutQueueRequest { name, ..request }).await?;
     Ok(JsonResponse::created(location, QueueDocument::from_change(&req, &created)?))
 }
 
@@ -161,7 +161,7 @@ fn encode_path_segment(name: &str) -> String {
 /// must not be modified as one.
 async fn load_queue(req: &RestRequest) -> Result<QueueDescription, Problem> {
     let (queue, subscription) = (req.path_param("queue"), req.path_param("subscription"));
-    let description = req.api.describe_queue(&req.context, queue + &subscription).await?;
+    let description = req.api.queues.describe_queue(&req.context, queue + &subscription).await?;
     if !subscription.is_empty() && description.queue.settings.push.is_none() {
         let message =
             format!("{:?} is a queue, not a subscription: it has no endpoint", description.queue.name.0);
@@ -189,12 +189,12 @@ pub(crate) async fn update(
     request: PutQueueRequest,
 ) -> Result<JsonResponse<QueueDocument>, Problem> {
     let request = PutQueueRequest { name: resolve_name(&req).await?, ..request };
-    Ok(QueueDocument::from_change(&req, &req.api.update_queue(&req.context, request).await?)?.into())
+    Ok(QueueDocument::from_change(&req, &req.api.queues.update_queue(&req.context, request).await?)?.into())
 }
 
 pub(crate) async fn delete(req: RestRequest) -> Result<JsonResponse<DeletedQueue>, Problem> {
     let (name, dry_run) = (resolve_name(&req).await?, req.query.flag("dry_run"));
-    req.api.delete_queue(&req.context, DeleteQueueRequest { name: name.clone(), dry_run }).await?;
+    req.api.queues.delete_queue(&req.context, DeleteQueueRequest { name: name.clone(), dry_run }).await?;
     Ok(DeletedQueue { name, deleted: !dry_run }.into())
 }
 
@@ -203,7 +203,7 @@ pub(crate) async fn set_paused(
     paused: bool,
 ) -> Result<JsonResponse<QueueDocument>, Problem> {
     let request = PauseQueueRequest { name: resolve_name(&req).await?, paused };
-    Ok(QueueDocument::from(&req.api.pause_queue(&req.context, request).await?).into())
+    Ok(QueueDocument::from(&req.api.queues.pause_queue(&req.context, request).await?).into())
 }
 
 /// Resets the offsets of a queue and returns the new positions. Fails only if the reset failed for every
@@ -217,7 +217,7 @@ pub(crate) async fn seek(
     let (to, dry_run) = (lookup::parse_reset_target(&req.api, &to)?, dry_run.unwrap_or(false));
     let (name, topic) = (resolve_name(&req).await?, topic.unwrap_or_default());
     let request = SeekQueueRequest { name, topic, to, dry_run };
-    let results = req.api.seek_queue(&req.context, request).await?;
+    let results = req.api.queues.seek_queue(&req.context, request).await?;
     let failed = results.iter().filter_map(|entry| entry.result.as_ref().err()).collect::<Vec<_>>();
     if let Some(first) = failed.first().filter(|_| failed.len() == results.len()) {
         return Err(Problem::from((*first).clone()));

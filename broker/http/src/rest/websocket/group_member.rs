@@ -119,7 +119,11 @@ impl Membership {
                 subscription: self.subscription.clone(),
                 ..Default::default()
             };
-            let error = match self.api.join_group(&self.context_with_timeout(REQUEST_TIMEOUT), request).await
+            let error = match self
+                .api
+                .groups
+                .join_group(&self.context_with_timeout(REQUEST_TIMEOUT), request)
+                .await
             {
                 Ok(joined) => {
                     let identity = MemberIdentity { id: joined.member.to_string(), epoch: joined.epoch };
@@ -155,7 +159,7 @@ impl Membership {
             let subscription = self.subscription.clone();
             let request = HeartbeatRequest { group, member: identity.clone(), released, subscription, wait };
             let mut heartbeat =
-                self.api.heartbeat(&self.context_with_timeout(wait + REQUEST_TIMEOUT), request);
+                self.api.groups.heartbeat(&self.context_with_timeout(wait + REQUEST_TIMEOUT), request);
             let response = loop {
                 tokio::select! {
                     response = &mut heartbeat => break response,
@@ -176,7 +180,7 @@ impl Membership {
                         reply.assignment.into_iter().for_each(|assignment| state.assignment = assignment);
                         assignment_changed
                     });
-                    if self.api.is_stopping() {
+                    if self.api.access.is_stopping() {
                         // A stopping broker responds to heartbeats immediately, so only commit from here on.
                         // Closing the socket ends this loop.
                         loop {
@@ -218,12 +222,16 @@ impl Membership {
         });
         let (group, offsets) = (self.group.clone(), offsets.collect());
         let request = CommitOffsetsRequest { group, member: Some(identity.clone()), offsets };
-        let errors: Vec<ApiError> =
-            match self.api.commit_offsets(&self.context_with_timeout(REQUEST_TIMEOUT), request).await {
-                Ok(rejected) => rejected.into_iter().map(|rejected| rejected.error).collect(),
-                Err(error) if error.retriable() => return false,
-                Err(error) => vec![error],
-            };
+        let errors: Vec<ApiError> = match self
+            .api
+            .groups
+            .commit_offsets(&self.context_with_timeout(REQUEST_TIMEOUT), request)
+            .await
+        {
+            Ok(rejected) => rejected.into_iter().map(|rejected| rejected.error).collect(),
+            Err(error) if error.retriable() => return false,
+            Err(error) => vec![error],
+        };
         self.acks.remove_committed(&pending_offsets);
         for error in errors {
             drop(self.acks.commit_errors.try_send(error));
@@ -237,7 +245,7 @@ impl Membership {
         let (group, member) = (self.group.clone(), self.id.clone());
         let request = LeaveGroupRequest { group, member, keep_assignment: false };
         // If this fails, the session eventually expires.
-        drop(self.api.leave_group(&self.context_with_timeout(REQUEST_TIMEOUT), request).await);
+        drop(self.api.groups.leave_group(&self.context_with_timeout(REQUEST_TIMEOUT), request).await);
     }
 }
 

@@ -197,7 +197,7 @@ impl SocketSession {
             api: api.clone(),
             context: context.clone(),
             group: group.to_owned(),
-            id: api.new_member_id().to_string(),
+            id: api.groups.new_member_id().to_string(),
             subscription: RequestedSubscription {
                 topics: topics.clone(),
                 patterns: pattern.iter().map(ToString::to_string).collect(),
@@ -207,7 +207,7 @@ impl SocketSession {
         let default_position = if membership.is_some() { Place::Earliest } else { Place::Latest };
         let last_event_id = req.header("last-event-id").or(query.text("last_event_id"));
         let start = read_options::parse_start(last_event_id, query.text("from"), default_position)?;
-        let (mut reader, changes) = (Reader::new(api.clone(), context.clone()), api.watch_topics());
+        let (mut reader, changes) = (Reader::new(api.clone(), context.clone()), api.records.watch_topics());
         reader.filter = parse_filter(query.text("filter").unwrap_or_default())?;
         let producer = SocketProducer::request(api.clone(), context.clone());
         let mut session = Self {
@@ -241,13 +241,13 @@ impl SocketSession {
     async fn add_new_partitions(&mut self, start: &StartPosition) -> Result<(), Problem> {
         let context = self.context.with_deadline(Instant::now() + REQUEST_TIMEOUT);
         let topics = match &self.pattern {
-            Some(_) => self.api.describe_topics(&context, &[])?,
-            None => self.api.describe_topics(&context, &self.topics)?,
+            Some(_) => self.api.records.describe_topics(&context, &[])?,
+            None => self.api.records.describe_topics(&context, &self.topics)?,
         };
         let is_subscribed = |topic: &TopicDescription| {
             self.topics.contains(&topic.name)
                 || self.pattern.as_ref().is_some_and(|pattern| pattern.matches(&topic.name))
-                    && self.api.may_read(&context, &topic.name)
+                    && self.api.access.may_read(&context, &topic.name)
         };
         let topics: Vec<TopicDescription> =
             topics.into_iter().filter_map(|named| named.result.ok()).filter(is_subscribed).collect();
@@ -405,7 +405,7 @@ impl SocketSession {
             return None;
         }
         let context = self.context.with_deadline(Instant::now() + REQUEST_TIMEOUT);
-        let named = self.api.describe_topics(&context, &self.topics).ok()?;
+        let named = self.api.records.describe_topics(&context, &self.topics).ok()?;
         let mut missing = named.into_iter().filter_map(|named| named.result.err());
         missing.find(|error| error.code == ErrorCode::UnknownTopic)
     }

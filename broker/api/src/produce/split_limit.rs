@@ -12,8 +12,8 @@ use wire::limits::BATCH_BYTES_DEFAULT;
 use wire::murmur2::partition_for_key;
 use wire::record::{Compression, RecordBatchBuilder};
 
-use crate::queues::Queues;
-use crate::queues::keyed_transaction::transactional_id;
+use crate::produce::ProduceHandler;
+use crate::produce::keyed_transaction::transactional_id;
 use crate::records::idempotency::IdempotencyKey;
 use crate::records::produce_types::EXPIRES_AT_HEADER;
 use crate::{PlainRecord, Principal, ProduceItem, ProducePayload, ProduceRequest};
@@ -21,12 +21,12 @@ use crate::{PlainRecord, Principal, ProduceItem, ProducePayload, ProduceRequest}
 /// Has the length of the shortest value of the [`EXPIRES_AT_HEADER`] header.
 const SHORTEST_EXPIRY: &[u8] = b"1000000000000";
 
-impl Queues {
+impl ProduceHandler {
     /// The size of the largest batch that the topic of `request` accepts. All items must be for one topic. `None` if the topic is
     /// unknown, or if the items must stay as they are so that a retry is recognised.
     #[must_use]
     pub fn split_limit(&self, principal: &Principal, request: &ProduceRequest) -> Option<usize> {
-        let image = self.deps().metadata.image();
+        let image = self.access.deps().metadata.image();
         let topic = image.topic(&request.items.first()?.topic)?;
         let limit = usize::try_from(topic.config.max_batch_bytes).ok()?;
         let Some(text) = &request.idempotency_key else { return Some(limit) };

@@ -1,6 +1,13 @@
 //! The entry point for client produce requests: authorizes them, appends their records, and holds back
 //! delayed records.
 
+pub(crate) mod atomic;
+pub(crate) mod internal_txn_ids;
+pub(crate) mod keyed_transaction;
+pub(crate) mod split_limit;
+
+use std::sync::Arc;
+
 use bytes::Bytes;
 use engine::security::{QuotaMetric, ResourceKind};
 use futures::future::BoxFuture;
@@ -9,9 +16,13 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::topic_name;
 
+use crate::access::Access;
 use crate::access::spans::{SpanAttributes, SpanOperation, TRACEPARENT, TRACESTATE, header_text};
-use crate::queues::keyed_transaction::KeyedTransaction;
+use crate::groups::ConsumerGroups;
+use crate::produce::internal_txn_ids::InternalTxnIds;
+use crate::produce::keyed_transaction::KeyedTransaction;
 use crate::queues::{Queues, delayed};
+use crate::records::Records;
 use crate::records::idempotency::{IdempotencyKey, key_reused_error};
 use crate::records::produce_types::{
     ProduceItem, ProduceOutcome, ProducePayload, ProduceRequest, WriteOptions,
@@ -25,7 +36,27 @@ const TRACE_STATE_MAX: usize = 512;
 /// with a shared key. In milliseconds.
 const SHARED_KEY_GRACE_MS: i64 = 24 * 3_600_000;
 
-impl Queues {
+/// The layer that handles produce requests: plain, delayed and atomic.
+pub struct ProduceHandler {
+    access: Access,
+    records: Arc<Records>,
+    groups: Arc<ConsumerGroups>,
+    queues: Arc<Queues>,
+    /// The transactional ids under which this broker runs atomic produce requests.
+    txn_ids: InternalTxnIds,
+}
+
+impl ProduceHandler {
+    pub(crate) fn new(queues: Arc<Queues>) -> Self {
+        Self {
+            access: queues.access.clone(),
+            records: queues.records.clone(),
+            groups: queues.groups.clone(),
+            queues,
+            txn_ids: InternalTxnIds::default(),
+        }
+    }
+
     /// Appends to partitions that this broker leads, or to any partition with [`RoutingScope::Cluster`].
     /// Returns one outcome per partition of each item, in order. The outcome of batches that are in flight at
     /// the deadline is unknown.
@@ -49,16 +80,16 @@ impl Queues {
         if !has_atomic_key {
             add_trace_headers(context, &mut request);
         }
-        let span = self.spans().begin(|| context.trace);
+        let span = self.access.spans().begin(|| context.trace);
         // Duplicates are only detected when the records are applied, so an idempotent request must wait for
         // that.
         let acks = if request.idempotency_key.is_some() { Acks::All } else { request.acks };
         let options = WriteOptions { acks, reach: context.routing_scope, deadline: context.deadline };
         let (principal, caller) = (context.principal.clone(), context.clone());
-        let admitted = self.admit(context, Operation::Produce, &[]);
+        let admitted = self.access.admit(context, Operation::Produce, &[]);
         let denied =
             if admitted.is_ok() { self.authorize_items(context, &request.items) } else { Vec::new() };
-        self.run_admitted(admitted, async move {
+        self.access.run_admitted(admitted, async move {
             let started = Instant::now();
             request.idempotency_key.as_deref().map(IdempotencyKey::new_internal).transpose()?;
             if has_atomic_key {
@@ -72,21 +103,21 @@ impl Queues {
                 // Boxed, so that this rare case does not enlarge the future of every produce.
                 return Box::pin(self.write_atomically(&caller, span, request, None)).await;
             }
-            if self.deps().config.topics.auto_create {
+            if self.access.deps().config.topics.auto_create {
                 self.create_missing_topics(&caller, &request, &denied).await;
             }
             if options.reach == RoutingScope::Cluster {
                 let topics = request.items.iter().map(|item| item.topic.as_str()).collect();
-                self.refresh_if_topics_unknown(topics, options.deadline).await;
+                self.records.refresh_if_topics_unknown(topics, options.deadline).await;
             }
-            let now_ms = self.now_ms();
+            let now_ms = self.access.now_ms();
             let mut outcomes = Vec::new();
             let mut items = Vec::with_capacity(request.items.len());
             let mut denied = denied.into_iter();
             for (index, item) in request.items.into_iter().enumerate() {
                 let denied = match (denied.next().flatten(), &item.payload) {
                     (None, ProducePayload::Batches(batches)) => {
-                        self.authorize_producers(&caller, batches).await.err()
+                        self.records.authorize_producers(&caller, batches).await.err()
                     }
                     (denied, _) => denied,
                 };
@@ -104,12 +135,14 @@ impl Queues {
             let appended = self.append_all(items, key.as_ref(), (options, now_ms)).await;
             for ProduceOutcome { topic, result, .. } in &appended {
                 let denied = result.as_ref().err().into_iter();
-                denied.for_each(|error| self.record_rejection(&caller, (ResourceKind::Topic, topic), error));
+                denied.for_each(|error| {
+                    self.access.record_rejection(&caller, (ResourceKind::Topic, topic), error)
+                });
             }
             outcomes.extend(appended);
-            self.metrics().produce_seconds(options.acks).observe(started.elapsed().as_secs_f64());
+            self.access.metrics().produce_seconds(options.acks).observe(started.elapsed().as_secs_f64());
             if let Some(span) = span {
-                self.spans().end(span, produce_span_facts(&outcomes));
+                self.access.spans().end(span, produce_span_facts(&outcomes));
             }
             Ok(outcomes)
         })
@@ -118,15 +151,15 @@ impl Queues {
     /// For each item, the authorization or quota error that rejects it, if any. Empty if nothing needs to be
     /// checked.
     fn authorize_items(&self, context: &RequestContext, items: &[ProduceItem]) -> Vec<Option<ApiError>> {
-        if self.is_unrestricted() && !items.iter().any(|item| topic_name::is_own(&item.topic)) {
+        if self.access.is_unrestricted() && !items.iter().any(|item| topic_name::is_own(&item.topic)) {
             return Vec::new();
         }
         let authorize = |item: &ProduceItem| {
-            self.authorize(context, Operation::Produce, &item.topic)?;
+            self.access.authorize(context, Operation::Produce, &item.topic)?;
             if context.principal != Principal::Broker {
                 reject_internal_topic(&item.topic)?;
             }
-            self.charge_quota(context, QuotaMetric::Produced, Some(&item.topic), item.payload.bytes())
+            self.access.charge_quota(context, QuotaMetric::Produced, Some(&item.topic), item.payload.bytes())
         };
         items.iter().map(|item| authorize(item).err()).collect()
     }
@@ -136,7 +169,7 @@ impl Queues {
         let Some(key) = &request.idempotency_key else { return false };
         request.items.iter().all(|item| matches!(item.payload, ProducePayload::Records(_)))
             && KeyedTransaction::is_key_used(
-                &self.deps().metadata.image(),
+                &self.access.deps().metadata.image(),
                 (principal, key.as_str()),
                 &request.items,
             )
@@ -150,9 +183,9 @@ impl Queues {
         (options, now_ms): (WriteOptions, i64),
     ) -> Vec<ProduceOutcome> {
         if items.iter().any(|(_, item)| delayed::has_delay_or_ttl(std::slice::from_ref(item))) {
-            self.append_with_delays(items, key, (options, now_ms)).await
+            self.queues.append_with_delays(items, key, (options, now_ms)).await
         } else {
-            self.append(items, key, options).await
+            self.records.append(items, key, options).await
         }
     }
 
@@ -169,9 +202,10 @@ impl Queues {
         items: &[(usize, ProduceItem)],
         (options, now_ms): (WriteOptions, i64),
     ) -> Result<IdempotencyKey, ApiError> {
-        let key = IdempotencyKey::for_client(text, principal, &self.deps().metadata.image())?;
+        let key = IdempotencyKey::for_client(text, principal, &self.access.deps().metadata.image())?;
         if !key.has_owner()
             || self
+                .access
                 .security()
                 .per_user_keys_since_ms
                 .is_none_or(|since_ms| now_ms - since_ms > SHARED_KEY_GRACE_MS)
@@ -203,7 +237,7 @@ impl Queues {
         request: &ProduceRequest,
         denied: &[Option<ApiError>],
     ) {
-        let image = self.deps().metadata.image();
+        let image = self.access.deps().metadata.image();
         let mut missing = Vec::new();
         for (index, item) in request.items.iter().enumerate() {
             if denied.get(index).is_none_or(Option::is_none) {
@@ -218,7 +252,7 @@ impl Queues {
             let args = CreateTopicRequest { name: name.to_owned(), wait: Some(wait), ..Default::default() };
             // Another producer may have created the topic first. After any other failure, the produce itself
             // reports an error.
-            let Err(error) = self.create_topic(context, args).await else { continue };
+            let Err(error) = self.records.create_topic(context, args).await else { continue };
             match error.code {
                 ErrorCode::TopicExists => {}
                 // A client can cause these with every request, and must not be able to flood the log.

@@ -15,9 +15,10 @@ use wire::ids::PartitionIndex;
 
 use crate::access::spans::{ActiveSpan, SpanAttributes};
 use crate::groups::{PartitionCommit, native_committer, parse_group_id, partition_of, unexpected_reply};
-use crate::queues::keyed_transaction::KeyedTransaction;
-use crate::queues::produce::{add_trace_headers, produce_span_facts};
-use crate::queues::{Queues, delayed};
+use crate::produce::ProduceHandler;
+use crate::produce::keyed_transaction::KeyedTransaction;
+use crate::produce::{add_trace_headers, produce_span_facts};
+use crate::queues::delayed;
 use crate::records::append::ValidatedBatches;
 use crate::records::idempotency::{IdempotencyKey, key_reused_error};
 use crate::records::produce_types::WriteOptions;
@@ -34,11 +35,11 @@ const TXN_TIMEOUT_MARGIN_MS: u32 = 1_000;
 /// instead.
 const ABORT_TIMEOUT: Duration = Duration::from_secs(5);
 
-impl Queues {
+impl ProduceHandler {
     /// Atomically appends all records of a request and commits the given offsets.
     ///
     /// # Errors
-    /// Same as [`Queues::produce`] and [`crate::ConsumerGroups::commit_offsets`]. Nothing was written or
+    /// Same as [`ProduceHandler::produce`] and [`crate::ConsumerGroups::commit_offsets`]. Nothing was written or
     /// committed unless the error is `OutcomeUnknown`, after which the request can be retried safely if it
     /// has an idempotency key.
     ///
@@ -51,26 +52,30 @@ impl Queues {
         commit: Option<CommitOffsetsRequest>,
     ) -> BoxFuture<'_, Result<Vec<ProduceOutcome>, ApiError>> {
         let authorize_item = |item: &ProduceItem| {
-            self.authorize(context, Operation::ProduceAtomically, &item.topic)?;
+            self.access.authorize(context, Operation::ProduceAtomically, &item.topic)?;
             if context.principal != Principal::Broker {
                 reject_internal_topic(&item.topic)?;
             }
-            self.charge_quota(context, QuotaMetric::Produced, Some(&item.topic), item.payload.bytes())
+            self.access.charge_quota(context, QuotaMetric::Produced, Some(&item.topic), item.payload.bytes())
         };
         let authorize_commit = |commit: &CommitOffsetsRequest| {
-            self.check_permission(context, (AclOperation::Read, ResourceKind::Group), &[&commit.group])?;
-            self.authorize_describe_partitions(
+            self.access.check_permission(
+                context,
+                (AclOperation::Read, ResourceKind::Group),
+                &[&commit.group],
+            )?;
+            self.groups.authorize_describe_partitions(
                 context,
                 commit.offsets.iter().map(|entry| &entry.topic_partition),
             )
         };
-        let admitted = self.admit(context, Operation::ProduceAtomically, &[]).and_then(|audit| {
+        let admitted = self.access.admit(context, Operation::ProduceAtomically, &[]).and_then(|audit| {
             request.items.iter().try_for_each(authorize_item)?;
             commit.iter().try_for_each(authorize_commit)?;
             Ok(audit)
         });
-        let (span, context) = (self.spans().begin(|| context.trace), context.clone());
-        self.run_admitted(admitted, async move {
+        let (span, context) = (self.access.spans().begin(|| context.trace), context.clone());
+        self.access.run_admitted(admitted, async move {
             if delayed::has_delay_or_ttl(&request.items) {
                 return Err(invalid(
                     "records with a delay, delivery time or TTL cannot be part of a transaction",
@@ -107,7 +112,7 @@ impl Queues {
                     SpanAttributes { topic, error_type: error.code.to_string(), ..produce_span_facts(&[]) }
                 }
             };
-            self.spans().end(span, facts);
+            self.access.spans().end(span, facts);
         }
         result
     }
@@ -119,11 +124,11 @@ impl Queues {
         commit: Option<CommitOffsetsRequest>,
     ) -> Result<Vec<ProduceOutcome>, ApiError> {
         add_trace_headers(context, &mut request);
-        let id = self.txn_ids.acquire(self.broker_id.0);
+        let id = self.txn_ids.acquire(self.access.broker_id.0);
         let written = self
             .run_transaction(&context.principal, (&id, None, None), request.items, commit, context.deadline)
             .await;
-        let image = self.deps().metadata.image();
+        let image = self.access.deps().metadata.image();
         // An id whose transaction is unfinished is not reused: the next request would wait for unrelated partitions.
         if image.transactions.get(&id).is_none_or(|entry| entry.state == TxnState::Idle) {
             self.txn_ids.release(id);
@@ -138,7 +143,8 @@ impl Queues {
         mut request: ProduceRequest,
         commit: Option<CommitOffsetsRequest>,
     ) -> Result<Vec<ProduceOutcome>, ApiError> {
-        let (principal, deadline, metadata) = (&context.principal, context.deadline, &self.deps().metadata);
+        let (principal, deadline, metadata) =
+            (&context.principal, context.deadline, &self.access.deps().metadata);
         IdempotencyKey::new_internal(key)?;
         // A stale image could name a topic that has been replaced, or lack an earlier attempt.
         metadata.refresh(deadline).await?;
@@ -151,13 +157,13 @@ impl Queues {
         if !keyed.is_used {
             let options = WriteOptions { acks: Acks::All, reach: RoutingScope::Cluster, deadline };
             let items: Vec<_> = request.items.iter().cloned().enumerate().collect();
-            let already_written = self.probe_key(&scoped_key, &items, options).await?;
+            let already_written = self.records.probe_key(&scoped_key, &items, options).await?;
             if already_written.contains(&true) {
                 // A plain request has used the key. Repeating it is safe only if that cannot write anything.
                 if already_written.contains(&false) || commit.is_some() {
                     return Err(key_reused_error());
                 }
-                let outcomes = self.append(items, Some(&scoped_key), options).await;
+                let outcomes = self.records.append(items, Some(&scoped_key), options).await;
                 let error = outcomes.iter().find_map(|outcome| outcome.result.clone().err());
                 return error.map_or(Ok(outcomes), Err);
             }
@@ -175,21 +181,21 @@ impl Queues {
         deadline: Instant,
     ) -> Result<Vec<ProduceOutcome>, ApiError> {
         let options = WriteOptions { acks: Acks::All, reach: RoutingScope::Cluster, deadline };
-        let mut parts = self.prepare_atomic_items(items, key)?;
+        let mut parts = self.records.prepare_atomic_items(items, key)?;
         let remaining_ms = deadline.saturating_duration_since(Instant::now()).as_millis();
         let timeout_ms =
             u32::try_from(remaining_ms).unwrap_or(u32::MAX).saturating_add(TXN_TIMEOUT_MARGIN_MS);
-        let begin = self.init_producer_command(principal, None, timeout_ms, request);
-        let producer = match self.apply_transaction_command(id, begin, deadline).await? {
+        let begin = self.groups.init_producer_command(principal, None, timeout_ms, request);
+        let producer = match self.groups.apply_transaction_command(id, begin, deadline).await? {
             TransactionReply::Initialized(producer) => producer,
             TransactionReply::Ended => {
-                self.wait_briefly_for_markers(id, deadline).await;
+                self.groups.wait_briefly_for_markers(id, deadline).await;
                 return Ok(parts.into_iter().map(duplicate_outcome).collect());
             }
             _ => return Err(unexpected_reply()),
         };
         let written = async {
-            let image = self.deps().metadata.image();
+            let image = self.access.deps().metadata.image();
             let mut next_sequences: BTreeMap<(String, PartitionIndex), u32> = BTreeMap::new();
             let mut partitions = Vec::new();
             for part in &mut parts {
@@ -197,12 +203,12 @@ impl Queues {
                 partitions.push(partition_of(&image, &part.topic_partition())?);
                 part.mark_transactional(producer, next_sequences.entry(destination).or_default())?;
             }
-            self.add_transaction_partitions((id, producer), partitions, deadline).await?;
+            self.groups.add_transaction_partitions((id, producer), partitions, deadline).await?;
             if let Some(commit) = commit {
                 self.stage_commit(id, producer, commit, deadline).await?;
             }
             let prepared = parts.into_iter().map(Ok).collect();
-            let outcomes = self.submit_in_partition_order(&image, prepared, options).await;
+            let outcomes = self.records.submit_in_partition_order(&image, prepared, options).await;
             match outcomes.iter().find_map(|outcome| outcome.result.as_ref().err()) {
                 Some(error) => Err(error.clone()),
                 None => Ok(outcomes),
@@ -210,7 +216,11 @@ impl Queues {
         };
         let error = match written.await {
             Ok(outcomes) => {
-                match self.end_transaction_and_wait((id, producer), (End::Commit, false), deadline).await {
+                match self
+                    .groups
+                    .end_transaction_and_wait((id, producer), (End::Commit, false), deadline)
+                    .await
+                {
                     Ok(_) => return Ok(outcomes),
                     // The commit may have succeeded. A client that retries the request finds out.
                     Err(error) if !error.definite() => return Err(error),
@@ -221,6 +231,7 @@ impl Queues {
         };
         // If the abort fails, the transaction times out.
         let aborted = self
+            .groups
             .end_transaction_and_wait((id, producer), (End::Abort, false), Instant::now() + ABORT_TIMEOUT)
             .await;
         let is_fenced = |error: &ApiError| error.code == ErrorCode::ProducerFenced;
@@ -249,8 +260,10 @@ impl Queues {
         let group = parse_group_id(&commit.group)?;
         let member: Committer = native_committer(commit.member)?;
         let offsets: Vec<PartitionCommit> = commit.offsets;
-        let rejected =
-            self.add_pending_offsets((id, producer), (group, Some(member), true), offsets, deadline).await?;
+        let rejected = self
+            .groups
+            .add_pending_offsets((id, producer), (group, Some(member), true), offsets, deadline)
+            .await?;
         rejected.into_iter().next().map_or(Ok(()), |rejected| Err(rejected.error))
     }
 }
