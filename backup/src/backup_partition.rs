@@ -39,7 +39,8 @@ pub(crate) async fn backup_partition(
     target: BackupTarget<'_>,
     partition: &mut PartitionClient,
     mut chain: Vec<RecordFile>,
-    (start, end): (u64, u64),
+    start: u64,
+    end: u64,
 ) -> Result<PartitionBackup, ApiError> {
     let mut backup = PartitionBackup { start, end, ..PartitionBackup::default() };
     let mut offset = chain.last().map_or(start, |file| file.end);

@@ -197,7 +197,8 @@ impl TopicCopier<'_> {
         let chain = incremental::trim_to_partition(
             self.reusable_files(index, before, start),
             &mut partition,
-            (start, stable),
+            start,
+            stable,
         )
         .await?;
         progress.add_to_total(end.saturating_sub(chain.last().map_or(start, |file| file.end)));
@@ -205,7 +206,7 @@ impl TopicCopier<'_> {
             return Ok((PartitionBackup { start, end, files: chain, ..PartitionBackup::default() }, None));
         }
         let exclusions = match &self.snapshot.transactions {
-            Some(decided) => snapshot::find_exclusions(&mut partition, decided, (stable, end)).await?,
+            Some(decided) => snapshot::find_exclusions(&mut partition, decided, stable, end).await?,
             None => ExcludedBatches::default(),
         };
         let (topic_dir, topic_id) = (self.topic_dir.as_str(), topic.topic_id.as_str());
@@ -218,7 +219,7 @@ impl TopicCopier<'_> {
             stable_offset: stable,
             exclusions: &exclusions,
         };
-        let copied = backup_partition(target, &mut partition, chain, (start, end)).await?;
+        let copied = backup_partition(target, &mut partition, chain, start, end).await?;
         let Some(before) = before else { return Ok((copied, None)) };
         let state = partition.state().await?;
         let after = state.compaction;

@@ -72,7 +72,8 @@ fn has_same_name(file: &RecordFile, other: &RecordFile) -> bool {
 pub(crate) async fn trim_to_partition(
     mut chain: Vec<RecordFile>,
     partition: &mut PartitionClient,
-    (start, end): (u64, u64),
+    start: u64,
+    end: u64,
 ) -> Result<Vec<RecordFile>, ApiError> {
     while let Some(last) = chain.last() {
         if last.end < start {

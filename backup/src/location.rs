@@ -51,7 +51,7 @@ impl BackupLocation {
             Self::Directory(path) => Ok(Arc::new(LocalStore::new(path.clone()))),
             Self::Bucket { bucket, prefix } => {
                 let env_var = |name: &str| std::env::var(name).ok();
-                Ok(Arc::new(S3Store::open((bucket, prefix), endpoint, timeout, &env_var)?))
+                Ok(Arc::new(S3Store::open(bucket, prefix, endpoint, timeout, &env_var)?))
             }
         }
     }

@@ -62,7 +62,8 @@ pub(crate) struct RunInterval<'a> {
 
 impl<'a> RunInterval<'a> {
     pub(crate) fn new(
-        (store, backup): (&'a dyn BackupStore, &'a str),
+        store: &'a dyn BackupStore,
+        backup: &'a str,
         previous: &'a RunManifest,
         next: &'a RunManifest,
         until_ms: i64,

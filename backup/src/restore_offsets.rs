@@ -180,7 +180,7 @@ impl OffsetRestorer<'_> {
         let Some(backup) = self.partition_backup(progress.partition) else { return Ok(()) };
         let floor = progress.floor.clamp(backup.start, backup.end);
         let mut add = false;
-        for done in chunk_ranges(&progress.done, (floor, backup.end)) {
+        for done in chunk_ranges(&progress.done, floor, backup.end) {
             let progress = pb::PartitionProgress {
                 topic: self.target_topic.to_owned(),
                 partition: progress.partition,
@@ -198,7 +198,7 @@ impl OffsetRestorer<'_> {
 
 /// Clips `ranges` to the bounds and splits them into chunks of at most [`MAX_SETTLED_PER_REQUEST`] records.
 /// Always returns at least one chunk.
-fn chunk_ranges(ranges: &[(u64, u64)], (floor, limit): (u64, u64)) -> Vec<Vec<(u64, u64)>> {
+fn chunk_ranges(ranges: &[(u64, u64)], floor: u64, limit: u64) -> Vec<Vec<(u64, u64)>> {
     let (mut chunks, mut remaining) = (vec![Vec::new()], MAX_SETTLED_PER_REQUEST);
     for &(first, end) in ranges {
         let (mut first, end) = (first.max(floor), end.min(limit));
@@ -222,9 +222,9 @@ mod tests {
 
     #[test]
     fn settled_ranges_are_split_to_fit_requests() {
-        assert_eq!(chunk_ranges(&[], (0, 9)), [vec![]]);
-        assert_eq!(chunk_ranges(&[(2, 4), (6, 12), (20, 30)], (3, 10)), [vec![(3, 4), (6, 10)]]);
-        let chunks = chunk_ranges(&[(1, 5), (10, 250_000)], (0, u64::MAX));
+        assert_eq!(chunk_ranges(&[], 0, 9), [vec![]]);
+        assert_eq!(chunk_ranges(&[(2, 4), (6, 12), (20, 30)], 3, 10), [vec![(3, 4), (6, 10)]]);
+        let chunks = chunk_ranges(&[(1, 5), (10, 250_000)], 0, u64::MAX);
         assert_eq!(chunks, [vec![(1, 5), (10, 100_006)], vec![(100_006, 200_006)], vec![(200_006, 250_000)]]);
     }
 }

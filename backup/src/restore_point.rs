@@ -76,7 +76,7 @@ impl RunSearch<'_> {
         };
         let interval = next
             .as_ref()
-            .map(|(next, until_ms)| RunInterval::new((self.store, self.backup), &previous, next, *until_ms));
+            .map(|(next, until_ms)| RunInterval::new(self.store, self.backup, &previous, next, *until_ms));
         let mut names = topic_names(topics, &previous);
         let mut remaining: BTreeSet<String> = names.iter().cloned().collect();
         let (mut found, mut run) = (BTreeMap::new(), previous.clone());
@@ -137,7 +137,8 @@ impl RunSearch<'_> {
         let (empty_run, run) =
             (RunManifest { moment_ms: i64::MIN, ..RunManifest::default() }, self.read_run(0).await?);
         let interval = RunInterval::new(
-            (self.store, self.backup),
+            self.store,
+            self.backup,
             &empty_run,
             &run,
             self.until_ms.unwrap_or(run.moment_ms),

@@ -98,7 +98,8 @@ async fn query_each_partition<'a, T>(
 pub(crate) async fn find_exclusions(
     partition: &mut PartitionClient,
     decided: &DecidedTransactions,
-    (stable, end): (u64, u64),
+    stable: u64,
+    end: u64,
 ) -> Result<ExcludedBatches, ApiError> {
     let (mut exclusions, mut offset) = (ExcludedBatches::default(), stable);
     while offset < end {

@@ -48,7 +48,7 @@ pub fn load(config: &TlsConfig) -> Result<Option<Arc<Tls>>> {
 
 /// Spawns a task that reloads changed certificate files and warns about expiry, until `tasks` is cancelled.
 /// Existing connections are not affected by a reload.
-pub(crate) fn spawn_reloader(config: &TlsConfig, (tls, api): (&Arc<Tls>, &Api), tasks: &Tasks) {
+pub(crate) fn spawn_reloader(config: &TlsConfig, tls: &Arc<Tls>, api: &Api, tasks: &Tasks) {
     let (config, tls, api, stop) = (config.clone(), tls.clone(), api.clone(), tasks.token());
     tasks.spawn("certificates", 0, async move {
         let (mut loaded_files, mut last_error, mut last_warned) =

@@ -193,7 +193,7 @@ impl Node {
         let tls_error = StartError::wrap(Some(ErrorCode::InvalidConfig), "cannot load the TLS configuration");
         let tls = certificates::load(&config.tls).map_err(tls_error)?;
         let peer_env = peer_env(&env, tls.as_ref());
-        let bound = bind_listeners(frontends, &config, (&env, &peer_env)).await?;
+        let bound = bind_listeners(frontends, &config, &env, &peer_env).await?;
         let OpenedStorage { lock, identity, wal, thread, recovery, last_time } = storage;
         check_open_files(recovery.groups.len());
         let local = watch::Sender::new(Arc::new(local_identity(&config, &identity, &bound)));
@@ -239,8 +239,8 @@ impl Node {
             metrics,
         });
         let security_tasks = start_background_tasks(&api, &config, &env.tasks);
-        let push = start_push(&api, &env, &config, (groups.peers().time(), push_metrics));
-        let frontends = open_frontends(frontends, &api, (&config, tls), &env.tasks)?;
+        let push = start_push(&api, &env, &config, groups.peers().time(), push_metrics);
+        let frontends = open_frontends(frontends, &api, &config, tls, &env.tasks)?;
         log_startup(&config, &addresses, started_at);
         Ok(Self {
             api,
@@ -414,7 +414,7 @@ async fn open_storage(config: &BrokerConfig, env: &Env) -> Result<OpenedStorage,
                 }
                 stored => stored,
             };
-            let identity = NodeIdentity::record_start(stored, (disk.as_ref(), &root), broker, || random.u64())?;
+            let identity = NodeIdentity::record_start(stored, disk.as_ref(), &root, broker, || random.u64())?;
             let last_time = read_last_time(disk.as_ref(), &root)?;
             let (wal, writer, recovery) =
                 Wal::open(disk, wal_io, &root, wal_config, move || random.u64()).map_err(
@@ -453,7 +453,8 @@ fn start_push(
     api: &Api,
     env: &Env,
     config: &BrokerConfig,
-    (time, metrics): (ClusterTime, PushMetrics),
+    time: ClusterTime,
+    metrics: PushMetrics,
 ) -> PushService {
     PushService::start(PushDependencies {
         api: api.clone(),
@@ -583,11 +584,12 @@ fn peer_env(env: &Env, tls: Option<&Arc<Tls>>) -> Env {
 fn open_frontends(
     frontends: Vec<BoundFrontend>,
     api: &Api,
-    (config, tls): (&BrokerConfig, Option<Arc<Tls>>),
+    config: &BrokerConfig,
+    tls: Option<Arc<Tls>>,
     tasks: &Tasks,
 ) -> Result<Vec<RunningFrontend>, StartError> {
     if let Some(tls) = &tls {
-        certificates::spawn_reloader(&config.tls, (tls, api), &tasks.child("certificates"));
+        certificates::spawn_reloader(&config.tls, tls, api, &tasks.child("certificates"));
     }
     let open = |frontend: BoundFrontend| {
         let name = frontend.name();
@@ -600,7 +602,8 @@ fn open_frontends(
 async fn bind_listeners(
     mut frontends: Vec<Frontend>,
     config: &BrokerConfig,
-    (env, peer_env): (&Env, &Env),
+    env: &Env,
+    peer_env: &Env,
 ) -> Result<BoundListeners, StartError> {
     let bind_error = |setting: &str, address: SocketAddr| {
         StartError::wrap(None, format!("cannot listen on {address} ({setting})"))

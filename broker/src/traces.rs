@@ -102,7 +102,7 @@ pub(crate) fn start(
         tracing::warn!(%variable, "ignoring environment variable: its value is not supported by the trace exporter");
     }
     let (spans, receiver) =
-        SpanRecorder::new((env.random.clone(), env.clock.clone()), MAX_QUEUED_SPANS, metrics.dropped.clone());
+        SpanRecorder::new(env.random.clone(), env.clock.clone(), MAX_QUEUED_SPANS, metrics.dropped.clone());
     let (batch, last_error, clock) = (Vec::new(), String::new(), env.clock.clone());
     let mut exporter =
         SpanExporter { collector, broker, clock, client, metrics, receiver, batch, last_error };

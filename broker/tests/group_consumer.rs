@@ -188,7 +188,7 @@ async fn members_share_partitions_and_read_every_record_once() {
 }
 
 /// Polls a member that receives no records until its group has committed offset `end` for partition 0.
-async fn wait_for_filtered_commit(member: &mut GroupConsumer, (client, group): (&Client, &str), end: u64) {
+async fn wait_for_filtered_commit(member: &mut GroupConsumer, client: &Client, group: &str, end: u64) {
     let deadline = Instant::now() + TEST_TIMEOUT;
     // The group is created when its first member joins.
     assert_no_records(member).await;
@@ -222,15 +222,15 @@ async fn filtered_member_receives_matching_records_and_has_no_lag() {
     let mut member = join_group(&client, config_with("eu", "header.region ~ \"eu-*\"")).await;
     let expected: Vec<u64> = (0..50).step_by(5).collect();
     assert_eq!(offsets(&poll_records(&mut member, 10).await, 0), expected);
-    wait_for_filtered_commit(&mut member, (&client, "eu"), 50).await;
+    wait_for_filtered_commit(&mut member, &client, "eu", 50).await;
     write(50, 56).await;
     assert_eq!(offsets(&poll_records(&mut member, 2).await, 0), [50, 55]);
     write(56, 59).await;
-    wait_for_filtered_commit(&mut member, (&client, "eu"), 59).await;
+    wait_for_filtered_commit(&mut member, &client, "eu", 59).await;
     member.close().await.unwrap();
 
     let mut unmatched = self::join_group(&client, config_with("none", "header.region = nowhere")).await;
-    wait_for_filtered_commit(&mut unmatched, (&client, "none"), 59).await;
+    wait_for_filtered_commit(&mut unmatched, &client, "none", 59).await;
     unmatched.close().await.unwrap();
     let mut invalid = self::join_group(&client, config_with("wrong", "region = eu")).await;
     let deadline = Instant::now() + TEST_TIMEOUT;

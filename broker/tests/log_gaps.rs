@@ -93,7 +93,7 @@ async fn write_transaction(
     assert_eq!(response.get_i16(), 0);
     let base = response.get_i64();
     if let Some(outcome) = outcome {
-        api.groups.end_transaction(&context(), (id, producer), (outcome, false)).await.unwrap();
+        api.groups.end_transaction(&context(), (id, producer), outcome, false).await.unwrap();
         let deadline = Instant::now() + TEST_TIMEOUT;
         while list_offset(broker, partition, true, -1).await <= base {
             assert!(Instant::now() < deadline, "timed out waiting for the transaction marker");

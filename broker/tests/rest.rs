@@ -230,7 +230,7 @@ async fn non_leader_forwards_writes_and_reads() {
     let (_, stats) = get(broker_a, "/api/v1/stats").await;
     assert!(stats["history"].is_array() && stats["records_in_per_second"].is_number(), "{stats}");
 
-    assert_sse_starts_despite_leaderless_partition(&mut brokers, (broker_a, leader)).await;
+    assert_sse_starts_despite_leaderless_partition(&mut brokers, broker_a, leader).await;
     join_all(brokers.into_iter().map(TestBroker::stop)).await;
 }
 
@@ -259,7 +259,8 @@ async fn assert_idempotency_key_is_bound_to_first_request(broker_a: SocketAddr, 
 /// topic still starts.
 async fn assert_sse_starts_despite_leaderless_partition(
     brokers: &mut Vec<TestBroker>,
-    (address, leader): (SocketAddr, usize),
+    address: SocketAddr,
+    leader: usize,
 ) {
     // Browsers never reconnect after a status other than 200, so the stream must start and serve the
     // partitions that have a leader.

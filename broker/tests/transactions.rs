@@ -64,7 +64,7 @@ async fn end_transaction(
     producer: ProducerIdentity,
     outcome: TransactionOutcome,
 ) -> Result<(), ApiError> {
-    api.groups.end_transaction(&context(), (id.to_owned(), producer), (outcome, false)).await.map(drop)
+    api.groups.end_transaction(&context(), (id.to_owned(), producer), outcome, false).await.map(drop)
 }
 
 /// Writes one record the way a Kafka client does, in a batch that is flagged as transactional.

@@ -176,7 +176,7 @@ fn subscription_names(command: &Sub) -> Vec<String> {
 }
 
 /// Returns the `acl add` command that grants `user` a permission on a resource.
-pub(crate) fn grant_command(user: &str, permission: &str, (kind, name): (&str, &str)) -> Option<String> {
+pub(crate) fn grant_command(user: &str, permission: &str, kind: &str, name: &str) -> Option<String> {
     let resource = match name.split_once(['*', '>']) {
         _ if kind == "cluster" => String::new(),
         // ACLs do not support topic patterns, so use a wildcard or a prefix.
@@ -207,7 +207,7 @@ fn grant_command_for_denial(message: &str, topic_permission: Option<&str>) -> Op
     }
     let permission =
         topic_permission.filter(|_| (permission, kind) == ("describe", "topic")).unwrap_or(permission);
-    grant_command(user, permission, (kind, name))
+    grant_command(user, permission, kind, name)
 }
 
 /// Splits off a leading quoted string and returns it with the rest. Returns `None` if it contains escapes.

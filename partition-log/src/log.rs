@@ -80,7 +80,7 @@ impl PartitionLog {
         time_ms: i64,
     ) -> Result<AppendedOffsets, LogError> {
         let header = BatchHeader::parse(&batch).map_err(LogError::BadBatch)?;
-        self.append_parsed((header, batch), epoch, time_ms, None)
+        self.append_parsed(header, batch, epoch, time_ms, None)
     }
 
     /// Returns true if [`PartitionLog::append_parsed`] would reference a batch of this length in the WAL
@@ -98,7 +98,8 @@ impl PartitionLog {
     /// Same as [`PartitionLog::append`].
     pub fn append_parsed(
         &mut self,
-        (header, batch): (BatchHeader, Bytes),
+        header: BatchHeader,
+        batch: Bytes,
         epoch: LeaderEpoch,
         time_ms: i64,
         wal_location: Option<&WalBatchLocation>,

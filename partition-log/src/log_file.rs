@@ -187,7 +187,8 @@ impl LogFile {
     /// cannot be referenced; the caller must then write the bytes.
     pub(crate) fn append_extent(
         &self,
-        (position, len): (u64, usize),
+        position: u64,
+        len: usize,
         head: [u8; HEAD_LEN],
         location: &WalBatchLocation,
     ) -> Result<bool, DiskError> {
@@ -615,7 +616,7 @@ mod tests {
             file.write_at(&expected[local.clone()], local.start as u64).unwrap();
             let head = *expected[range.clone()].first_chunk().unwrap();
             let location = WalBatchLocation { file: number, path: path.clone(), offset: 1000 };
-            assert!(file.append_extent((range.start as u64, range.len()), head, &location).unwrap());
+            assert!(file.append_extent(range.start as u64, range.len(), head, &location).unwrap());
             disk.remove(&path).unwrap();
         }
         (file, expected)
@@ -689,7 +690,7 @@ mod tests {
             .unwrap();
         disk.sync_dir(Path::new("/wal")).unwrap();
         let location = WalBatchLocation { file: number, path, offset: 0 };
-        file.append_extent((position, bytes.len()), *bytes.first_chunk().unwrap(), &location).unwrap()
+        file.append_extent(position, bytes.len(), *bytes.first_chunk().unwrap(), &location).unwrap()
     }
 
     #[test]

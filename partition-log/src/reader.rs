@@ -289,7 +289,8 @@ impl LogReader {
     /// [`LogError::NoSuchRange`] if the segment is gone or shorter than `position`; [`LogError::Disk`].
     pub fn read_segment_range(
         &self,
-        (base, generation): (Offset, u32),
+        base: Offset,
+        generation: u32,
         position: u64,
         len: usize,
     ) -> Result<Bytes, LogError> {

@@ -229,7 +229,7 @@ impl Segment {
         // Write without holding the lock, so that readers are not blocked during the copy to the page cache.
         let linked_file = match (wal_location, header.first_chunk()) {
             (Some(wal_location), Some(head))
-                if file.append_extent((len, batch.len()), *head, wal_location)? =>
+                if file.append_extent(len, batch.len(), *head, wal_location)? =>
             {
                 Some(wal_location.file)
             }
@@ -240,7 +240,7 @@ impl Segment {
             None => file.write_vectored_at(&[&header, rest], len)?,
         }
         let mut state =
-            self.record_append((batch.base, batch.next), (len, batch.len()), (max_timestamp, index_interval));
+            self.record_append(batch.base, batch.next, len, batch.len(), max_timestamp, index_interval);
         // Any earlier records without an append time are older, so this time is a valid upper bound for them
         // too.
         state.append_times = Some(
@@ -265,8 +265,7 @@ impl Segment {
             SegmentState { kind: SegmentKind::Sealed(_), .. } => return Err(LogError::Failed),
         };
         file.write_at(bytes, len)?;
-        let mut state =
-            self.record_append((offsets.start, offsets.end), (len, bytes.len()), (max_timestamp, 0));
+        let mut state = self.record_append(offsets.start, offsets.end, len, bytes.len(), max_timestamp, 0);
         state.crc = crc32c::crc32c_append(state.crc, bytes);
         Ok(())
     }
@@ -275,9 +274,12 @@ impl Segment {
     /// checksum.
     fn record_append(
         &self,
-        (base, next): (u64, u64),
-        (len, added_len): (u64, usize),
-        (max_timestamp, index_interval): (i64, u32),
+        base: u64,
+        next: u64,
+        len: u64,
+        added_len: usize,
+        max_timestamp: i64,
+        index_interval: u32,
     ) -> MutexGuard<'_, SegmentState> {
         let mut state = self.lock();
         assert_eq!(

@@ -65,7 +65,7 @@ fn download(
     let writer = IncomingSegmentWriter::open(Arc::new(to.disk.clone()), &to.dir, info.base).unwrap();
     let mut position = writer.downloaded_bytes().unwrap();
     while position < end_position {
-        let chunk = from.reader().read_segment_range((info.base, 0), position, 64).unwrap();
+        let chunk = from.reader().read_segment_range(info.base, 0, position, 64).unwrap();
         writer.write_at(position, &chunk).unwrap();
         position += chunk.len() as u64;
     }
@@ -341,11 +341,11 @@ fn reading_a_deleted_segment_returns_no_such_range() {
     let (_, mut leader, state) = leader();
     let first = state.segments[0];
     let reader = leader.reader();
-    assert_eq!(reader.read_segment_range((first.base, 0), first.len, 10).unwrap().len(), 0);
-    let past_end = reader.read_segment_range((first.base, 0), first.len + 1, 10);
+    assert_eq!(reader.read_segment_range(first.base, 0, first.len, 10).unwrap().len(), 0);
+    let past_end = reader.read_segment_range(first.base, 0, first.len + 1, 10);
     assert!(matches!(past_end, Err(LogError::NoSuchRange { .. })));
     leader.set_log_start(Offset(20)).unwrap();
-    let deleted = reader.read_segment_range((first.base, 0), 0, 10);
+    let deleted = reader.read_segment_range(first.base, 0, 0, 10);
     assert!(matches!(deleted, Err(LogError::NoSuchRange { .. })));
 }
 

@@ -17,7 +17,8 @@ impl NodeIdentity {
     /// [`IdentityError::Disk`].
     pub fn record_start(
         existing: Option<Self>,
-        (disk, root): (&dyn Disk, &Path),
+        disk: &dyn Disk,
+        root: &Path,
         broker_id: u32,
         mut random: impl FnMut() -> u64,
     ) -> Result<Self, IdentityError> {
@@ -62,7 +63,7 @@ mod tests {
         let numbers = std::cell::Cell::new(100);
         let start = |existing| {
             let random = || numbers.replace(numbers.get() + 1);
-            NodeIdentity::record_start(existing, (&disk, root), 3, random).unwrap()
+            NodeIdentity::record_start(existing, &disk, root, 3, random).unwrap()
         };
         let first = start(None);
         let second = start(NodeIdentity::load(&disk, root).unwrap());

@@ -26,7 +26,8 @@ impl LocalStore {
     /// Runs a file system operation on the blocking thread pool and converts its error.
     fn run_blocking<T: Send + 'static>(
         &self,
-        (verb, name): (&'static str, String),
+        verb: &'static str,
+        name: String,
         operation: impl FnOnce(&Path, &str) -> io::Result<T> + Send + 'static,
     ) -> BoxFuture<'_, Result<T, StoreError>> {
         let root = self.root.clone();
@@ -55,15 +56,15 @@ impl BackupStore for LocalStore {
     }
 
     fn put(&self, name: String, content: Bytes) -> BoxFuture<'_, Result<(), StoreError>> {
-        self.run_blocking(("write", name), move |root, name| write_atomically(root, name, &content))
+        self.run_blocking("write", name, move |root, name| write_atomically(root, name, &content))
     }
 
     fn get(&self, name: String) -> BoxFuture<'_, Result<Bytes, StoreError>> {
-        self.run_blocking(("read", name), |root, name| std::fs::read(root.join(name)).map(Bytes::from))
+        self.run_blocking("read", name, |root, name| std::fs::read(root.join(name)).map(Bytes::from))
     }
 
     fn list_files(&self, dir: String) -> BoxFuture<'_, Result<Vec<FileEntry>, StoreError>> {
-        self.run_blocking(("list", dir), |root, dir| {
+        self.run_blocking("list", dir, |root, dir| {
             let mut found = Vec::new();
             collect_files(&root.join(dir), "", &mut found)?;
             found.sort_by(|a, b| a.name.cmp(&b.name));
@@ -72,7 +73,7 @@ impl BackupStore for LocalStore {
     }
 
     fn list_dirs(&self, dir: String) -> BoxFuture<'_, Result<Vec<String>, StoreError>> {
-        self.run_blocking(("list", dir), |root, dir| {
+        self.run_blocking("list", dir, |root, dir| {
             let mut names: Vec<String> = list_entries(&root.join(dir))?
                 .into_iter()
                 .filter(|(_, kind)| kind.is_dir())
@@ -84,7 +85,7 @@ impl BackupStore for LocalStore {
     }
 
     fn remove(&self, name: String) -> BoxFuture<'_, Result<(), StoreError>> {
-        self.run_blocking(("remove", name), |root, name| match std::fs::remove_file(root.join(name)) {
+        self.run_blocking("remove", name, |root, name| match std::fs::remove_file(root.join(name)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
             _ => Ok(()),
         })

@@ -69,7 +69,8 @@ impl S3Store {
     /// # Errors
     /// `InvalidRequest` if the endpoint, proxy or credential settings are invalid.
     pub(super) fn open(
-        (bucket, key_prefix): (&str, &str),
+        bucket: &str,
+        key_prefix: &str,
         endpoint: Option<&str>,
         timeout: Duration,
         env_var: &dyn Fn(&str) -> Option<String>,
@@ -389,7 +390,7 @@ mod tests {
     fn open(endpoint: Option<&str>, variables: &[(&str, &str)]) -> Result<S3Store, ApiError> {
         let env_var =
             |name: &str| variables.iter().find(|(key, _)| *key == name).map(|(_, value)| (*value).to_owned());
-        S3Store::open(("backups", "/shop/"), endpoint, Duration::from_secs(40), &env_var)
+        S3Store::open("backups", "/shop/", endpoint, Duration::from_secs(40), &env_var)
     }
 
     #[test]
@@ -486,8 +487,7 @@ mod tests {
     async fn unresponsive_server_times_out() {
         let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let url = format!("http://{}", silent.local_addr().unwrap());
-        let bucket =
-            S3Store::open(("backups", ""), Some(&url), Duration::from_millis(50), &|_| None).unwrap();
+        let bucket = S3Store::open("backups", "", Some(&url), Duration::from_millis(50), &|_| None).unwrap();
         let error = bucket.get("a".to_owned()).await.unwrap_err();
         assert!(matches!(error, StoreError::Failed { .. }), "{error}");
     }

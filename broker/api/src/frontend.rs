@@ -189,8 +189,10 @@ impl BoundFrontend {
     ) -> Result<RunningFrontend, FrontendError> {
         let handler = (self.build)(api, &tasks)?;
         Ok(RunningFrontend::start(
-            (self.name, self.listener),
-            (handler, tls),
+            self.name,
+            self.listener,
+            handler,
+            tls,
             api.access.connections().clone(),
             tasks,
         )?)
@@ -211,8 +213,10 @@ impl RunningFrontend {
     /// # Errors
     /// Fails if the listener's local address cannot be read.
     pub fn start(
-        (name, listener): (&'static str, Box<dyn Listener>),
-        (handler, tls): (Arc<dyn ConnectionHandler>, Option<Arc<Tls>>),
+        name: &'static str,
+        listener: Box<dyn Listener>,
+        handler: Arc<dyn ConnectionHandler>,
+        tls: Option<Arc<Tls>>,
         connections: ConnectionLimiter,
         tasks: Tasks,
     ) -> io::Result<Self> {

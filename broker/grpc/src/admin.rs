@@ -45,7 +45,7 @@ calls! {
     }
     compact_topic(pb::CompactTopicRequest { name, partitions }) -> pb::CompactTopicResponse within QUERY_TIMEOUT {
         let partitions = partitions.into_iter().map(PartitionIndex).collect();
-        pb::CompactTopicResponse { partitions: api.compact_topic(&context, (name, partitions)).await? }
+        pb::CompactTopicResponse { partitions: api.compact_topic(&context, name, partitions).await? }
     }
     describe_topics(pb::DescribeTopicsRequest { names }) -> pb::DescribeTopicsResponse within QUERY_TIMEOUT {
         let topics = topics::topics_to_proto(api.records.describe_topics(&context, &names)?);

@@ -214,7 +214,8 @@ impl FetchSession {
                 convert::fetch::partition_to_proto(
                     fetched,
                     item.offset,
-                    (self.plain_records, self.supports_gaps),
+                    self.plain_records,
+                    self.supports_gaps,
                     &mut budget,
                 )
             })

@@ -112,12 +112,12 @@ impl ConnectionHandler for GrpcServer {
     }
 
     fn serve(&self, client: AcceptedClient) -> BoxFuture<'static, ()> {
-        serve_connection((self.services.clone(), self.api.clone()), client).boxed()
+        serve_connection(self.services.clone(), self.api.clone(), client).boxed()
     }
 }
 
 /// Serves requests until the client disconnects. On shutdown, finishes the in-flight requests first.
-async fn serve_connection((services, api): (Routes, Api), client: AcceptedClient) {
+async fn serve_connection(services: Routes, api: Api, client: AcceptedClient) {
     let AcceptedClient { mut stream, peer_addr: from, admission, tasks, tls_info: safety, .. } = client;
     let (stop, mut preface) = (tasks.token(), [0; PREFACE_BYTES]);
     let preface_result = tokio::select! {

@@ -33,7 +33,7 @@ async fn start_server(routes: Vec<Route>, limits: LimitsConfig) -> RunningFronte
         ApiMetrics::new(&mut Registry::default()),
     );
     let tasks = Tasks::root(Fatal::new());
-    RunningFrontend::start(("http", listener), (Arc::new(HttpServer::new(routes)), None), connections, tasks)
+    RunningFrontend::start("http", listener, Arc::new(HttpServer::new(routes)), None, connections, tasks)
         .unwrap()
 }
 

@@ -216,7 +216,7 @@ pub(crate) fn security_disabled_error() -> CodeAndMessage {
 mod tests {
     use super::*;
 
-    fn acl(resource: (i8, &str, i8), principal: &str, (operation, permission_type): (i8, i8)) -> KafkaAcl {
+    fn acl(resource: (i8, &str, i8), principal: &str, operation: i8, permission_type: i8) -> KafkaAcl {
         let (resource_type, name, pattern_type) = resource;
         let (resource_name, principal, host) = (name.to_owned(), principal.to_owned(), "*".to_owned());
         KafkaAcl { resource_type, resource_name, pattern_type, principal, host, operation, permission_type }
@@ -232,7 +232,7 @@ mod tests {
                     for (operation, permission) in
                         (-1..=16).flat_map(|operation| (0..=4).map(move |permission| (operation, permission)))
                     {
-                        let original = acl((resource, name, pattern), principal, (operation, permission));
+                        let original = acl((resource, name, pattern), principal, operation, permission);
                         if let Ok(rule) = original.clone().into_rule() {
                             assert_eq!(KafkaAcl::from_rule(&rule), Some(original));
                         }
@@ -240,29 +240,26 @@ mod tests {
                 }
             }
         }
-        let rule = acl((2, "shop.", 4), "User:anna", (3, 3)).into_rule().unwrap();
+        let rule = acl((2, "shop.", 4), "User:anna", 3, 3).into_rule().unwrap();
         assert_eq!(rule.to_string(), "allow anna to read topic shop.…");
-        let rule = acl((4, CLUSTER_RESOURCE_NAME, 3), "Role:ops", (7, 2)).into_rule().unwrap();
+        let rule = acl((4, CLUSTER_RESOURCE_NAME, 3), "Role:ops", 7, 2).into_rule().unwrap();
         assert_eq!(rule.to_string(), "deny role:ops to alter cluster");
     }
 
     #[test]
     fn acls_without_an_exact_equivalent_are_rejected() {
         let rejected = [
-            (acl((2, "*", 4), "User:anna", (3, 3)), "prefixed wildcard"),
-            (acl((2, "shop", 1), "User:anna", (3, 3)), "pattern type ANY"),
-            (acl((2, "shop", 2), "User:anna", (3, 3)), "pattern type MATCH"),
-            (acl((2, "shop", 3), "User:role:admin", (3, 3)), "role disguised as a user"),
-            (acl((2, "shop", 3), "User:", (3, 3)), "empty user name"),
-            (acl((2, "shop", 3), "User:anna", (1, 3)), "operation ANY"),
-            (acl((2, "shop", 3), "User:anna", (3, 1)), "permission type ANY"),
-            (acl((4, "*", 3), "User:anna", (7, 3)), "wrong cluster resource name"),
-            (
-                acl((4, CLUSTER_RESOURCE_NAME, 3), "User:anna", (9, 3)),
-                "inter-broker operation CLUSTER_ACTION",
-            ),
-            (acl((4, CLUSTER_RESOURCE_NAME, 3), "User:anna", (5, 3)), "CREATE on the cluster"),
-            (acl((6, "token", 3), "User:anna", (8, 3)), "delegation token resource"),
+            (acl((2, "*", 4), "User:anna", 3, 3), "prefixed wildcard"),
+            (acl((2, "shop", 1), "User:anna", 3, 3), "pattern type ANY"),
+            (acl((2, "shop", 2), "User:anna", 3, 3), "pattern type MATCH"),
+            (acl((2, "shop", 3), "User:role:admin", 3, 3), "role disguised as a user"),
+            (acl((2, "shop", 3), "User:", 3, 3), "empty user name"),
+            (acl((2, "shop", 3), "User:anna", 1, 3), "operation ANY"),
+            (acl((2, "shop", 3), "User:anna", 3, 1), "permission type ANY"),
+            (acl((4, "*", 3), "User:anna", 7, 3), "wrong cluster resource name"),
+            (acl((4, CLUSTER_RESOURCE_NAME, 3), "User:anna", 9, 3), "inter-broker operation CLUSTER_ACTION"),
+            (acl((4, CLUSTER_RESOURCE_NAME, 3), "User:anna", 5, 3), "CREATE on the cluster"),
+            (acl((6, "token", 3), "User:anna", 8, 3), "delegation token resource"),
         ];
         for (acl, case) in rejected {
             assert!(acl.into_rule().is_err(), "{case}");
@@ -272,10 +269,10 @@ mod tests {
     #[test]
     fn filter_matches_the_same_acls_as_kafka() {
         let acls = [
-            acl((2, "shop.orders", 3), "User:anna", (3, 3)),
-            acl((2, "shop.", 4), "User:anna", (3, 2)),
-            acl((2, "*", 3), "User:bert", (8, 3)),
-            acl((3, "shop.orders", 3), "User:anna", (3, 3)),
+            acl((2, "shop.orders", 3), "User:anna", 3, 3),
+            acl((2, "shop.", 4), "User:anna", 3, 2),
+            acl((2, "*", 3), "User:bert", 8, 3),
+            acl((3, "shop.orders", 3), "User:anna", 3, 3),
         ];
         let match_all = KafkaAclFilter {
             resource_type: ANY,

@@ -50,7 +50,7 @@ pub(crate) async fn serve(api: Api, settings: Arc<ListenerSettings>, client: Acc
         return;
     }
     let shutdown = tasks.token();
-    let session = Arc::new(Session::new((listener, peer_addr), tls_info, admission.connection().clone()));
+    let session = Arc::new(Session::new(listener, peer_addr, tls_info, admission.connection().clone()));
     let connection = KafkaConnection { api, settings, session };
     let (reader, writer) = tokio::io::split(stream);
     let frames = FrameReader::new(reader, admission.in_flight());

@@ -34,7 +34,8 @@ struct AuthState {
 
 impl Session {
     pub(crate) fn new(
-        (listener, peer_addr): (&'static str, SocketAddr),
+        listener: &'static str,
+        peer_addr: SocketAddr,
         tls_info: TlsInfo,
         connection: Arc<ConnectionAuth>,
     ) -> Self {

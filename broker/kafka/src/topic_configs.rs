@@ -65,7 +65,8 @@ enum ConfigMapping {
 const fn native_config(
     name: &'static str,
     config_type: ConfigType,
-    (native_key, valid_values): (&'static str, &'static str),
+    native_key: &'static str,
+    valid_values: &'static str,
     documentation: &'static str,
 ) -> ConfigDef {
     ConfigDef { name, config_type, mapping: ConfigMapping::Native(native_key, valid_values), documentation }
@@ -85,7 +86,8 @@ const TOPIC_CONFIGS: [ConfigDef; 14] = [
     native_config(
         "cleanup.policy",
         ConfigType::List,
-        ("cleanup_policy", "delete, compact, or compact,delete"),
+        "cleanup_policy",
+        "delete, compact, or compact,delete",
         "whether to delete old records, or to compact the log to the latest record per key",
     ),
     fixed_config(
@@ -97,43 +99,50 @@ const TOPIC_CONFIGS: [ConfigDef; 14] = [
     native_config(
         "delete.retention.ms",
         ConfigType::Long,
-        ("delete_retention_ms", "0 or more milliseconds"),
+        "delete_retention_ms",
+        "0 or more milliseconds",
         "how long tombstones are retained in a compacted topic",
     ),
     native_config(
         kafka::MAX_COMPACTION_LAG,
         ConfigType::Long,
-        (MAX_COMPACTION_LAG_MS, "1 or more milliseconds"),
+        MAX_COMPACTION_LAG_MS,
+        "1 or more milliseconds",
         "age at which a record is compacted regardless of the dirty ratio",
     ),
     native_config(
         "max.message.bytes",
         ConfigType::Int,
-        ("max_batch_bytes", "1024 to 8388608 bytes"),
+        "max_batch_bytes",
+        "1024 to 8388608 bytes",
         "maximum size of a record batch",
     ),
     native_config(
         "message.timestamp.type",
         ConfigType::String,
-        ("timestamp_type", "CreateTime or LogAppendTime"),
+        "timestamp_type",
+        "CreateTime or LogAppendTime",
         "whether record timestamps are set by the producer or by the broker",
     ),
     native_config(
         "min.cleanable.dirty.ratio",
         ConfigType::Double,
-        ("min_cleanable_dirty_ratio", "a number from 0 to 1"),
+        "min_cleanable_dirty_ratio",
+        "a number from 0 to 1",
         "minimum fraction of a partition that must be uncompacted before compaction runs",
     ),
     native_config(
         "min.compaction.lag.ms",
         ConfigType::Long,
-        ("min_compaction_lag_ms", "0 or more milliseconds"),
+        "min_compaction_lag_ms",
+        "0 or more milliseconds",
         "minimum age of a record before it can be compacted",
     ),
     native_config(
         "min.insync.replicas",
         ConfigType::Int,
-        ("min_insync_replicas", "a number from 1 to 7"),
+        "min_insync_replicas",
+        "a number from 1 to 7",
         "minimum number of in-sync replicas required to accept a write",
     ),
     fixed_config(
@@ -145,19 +154,22 @@ const TOPIC_CONFIGS: [ConfigDef; 14] = [
     native_config(
         "retention.bytes",
         ConfigType::Long,
-        ("retention_bytes", "1 or more bytes, or -1 for unlimited"),
+        "retention_bytes",
+        "1 or more bytes, or -1 for unlimited",
         "partition size above which the oldest segments are deleted",
     ),
     native_config(
         "retention.ms",
         ConfigType::Long,
-        ("retention_ms", "1 or more milliseconds, or -1 for unlimited"),
+        "retention_ms",
+        "1 or more milliseconds, or -1 for unlimited",
         "age after which records can be deleted",
     ),
     native_config(
         "segment.bytes",
         ConfigType::Int,
-        ("segment_bytes", "65536 to 2147483647 bytes"),
+        "segment_bytes",
+        "65536 to 2147483647 bytes",
         "size at which a new segment is rolled",
     ),
     fixed_config(
@@ -250,9 +262,11 @@ pub(crate) fn describe_topic_configs(topic: &TopicDescription) -> Vec<ConfigEntr
     let ignored =
         kafka::settings_in_labels(&topic.labels).filter(|(name, _)| !is_listed(name)).map(|(name, value)| {
             config_entry(
-                (name, ConfigType::String),
+                name,
+                ConfigType::String,
                 value.to_owned(),
-                (SOURCE_TOPIC, false),
+                SOURCE_TOPIC,
+                false,
                 "accepted for compatibility; has no effect",
             )
         });
@@ -281,13 +295,15 @@ fn effective_config(definition: &ConfigDef, topic: &TopicDescription) -> ConfigE
         }
     };
     let source = if is_overridden { SOURCE_TOPIC } else { SOURCE_DEFAULT };
-    config_entry((name, config_type), value.to_owned(), (source, read_only), documentation)
+    config_entry(name, config_type, value.to_owned(), source, read_only, documentation)
 }
 
 pub(crate) fn config_entry(
-    (name, config_type): (&str, ConfigType),
+    name: &str,
+    config_type: ConfigType,
     value: String,
-    (source, read_only): (i8, bool),
+    source: i8,
+    read_only: bool,
     documentation: &str,
 ) -> ConfigEntry {
     let synonym = ConfigSynonym { name: name.to_owned(), value: Some(value.clone()), source };

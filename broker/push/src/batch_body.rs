@@ -46,7 +46,7 @@ impl<'a> BatchEntry<'a> {
         let record = &*leased.record;
         let header = |(key, value): &'a (String, Bytes)| Header {
             key,
-            value: encode_field(("value", "value_base64"), Some(value).filter(|value| !is_null(value))),
+            value: encode_field("value", "value_base64", Some(value).filter(|value| !is_null(value))),
         };
         Self {
             id,
@@ -56,18 +56,15 @@ impl<'a> BatchEntry<'a> {
             offset: record.offset.0,
             timestamp: time_text(record.timestamp_ms),
             timestamp_ms: record.timestamp_ms,
-            key: encode_field(("key", "key_base64"), record.key.as_ref()),
-            value: encode_field(("value", "value_base64"), record.value.as_ref()),
+            key: encode_field("key", "key_base64", record.key.as_ref()),
+            value: encode_field("value", "value_base64", record.value.as_ref()),
             headers: record.headers.iter().map(header).collect(),
         }
     }
 }
 
 /// Encodes bytes under the field name `plain` if they are valid UTF-8, and under the name `base64` otherwise.
-fn encode_field<'a>(
-    (plain, base64): (&'static str, &'static str),
-    bytes: Option<&'a Bytes>,
-) -> EncodedField<'a> {
+fn encode_field<'a>(plain: &'static str, base64: &'static str, bytes: Option<&'a Bytes>) -> EncodedField<'a> {
     let encoded = bytes.map(|bytes| std::str::from_utf8(bytes).map_err(|_| BASE64_STANDARD.encode(bytes)));
     let field = match encoded {
         None => (plain, None),

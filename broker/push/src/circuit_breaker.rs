@@ -51,15 +51,15 @@ impl CircuitBreaker {
     /// Records the failure of request `id`, which was sent at `sent_at`. `jitter` is a random value that
     /// spreads out the trial requests of many endpoints.
     pub(crate) fn record_failure(&mut self, id: &str, sent_at: Instant, now: Instant, jitter: u64) {
-        self.count_failure(FAILURE_THRESHOLD, id, (sent_at, now), jitter);
+        self.count_failure(FAILURE_THRESHOLD, id, sent_at, now, jitter);
     }
 
     /// Like [`CircuitBreaker::record_failure`], for an endpoint that is reachable but rejected the records.
     pub(crate) fn record_rejection(&mut self, id: &str, sent_at: Instant, now: Instant, jitter: u64) {
-        self.count_failure(REJECTION_THRESHOLD, id, (sent_at, now), jitter);
+        self.count_failure(REJECTION_THRESHOLD, id, sent_at, now, jitter);
     }
 
-    fn count_failure(&mut self, threshold: usize, id: &str, (sent_at, now): (Instant, Instant), jitter: u64) {
+    fn count_failure(&mut self, threshold: usize, id: &str, sent_at: Instant, now: Instant, jitter: u64) {
         let probes = match &self.open {
             // The request was already in flight when the circuit opened.
             Some(open) if sent_at <= open.since => return,

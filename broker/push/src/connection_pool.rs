@@ -125,7 +125,7 @@ impl ConnectionPool {
     ) -> Result<EndpointResponse, RequestError> {
         let deadline = Instant::now() + timeout;
         if let Some(pooled) = self.take_idle() {
-            match self.send_on(pooled, request.clone(), (deadline, timeout)).await {
+            match self.send_on(pooled, request.clone(), deadline, timeout).await {
                 // The endpoint may have closed the idle connection while the request was in flight, so retry
                 // on a new one. If it did receive the request, it can detect the duplicate by its ID.
                 Err(RequestError::ConnectionLost(_)) => {}
@@ -133,7 +133,7 @@ impl ConnectionPool {
             }
         }
         let pooled = self.connect(deadline).await?;
-        self.send_on(pooled, request, (deadline, timeout)).await
+        self.send_on(pooled, request, deadline, timeout).await
     }
 
     /// Opens a connection without sending a request. The connection is closed immediately, because an
@@ -228,7 +228,8 @@ impl ConnectionPool {
         &self,
         mut pooled: PooledConnection,
         request: Request<Full<Bytes>>,
-        (deadline, timeout): (Instant, Duration),
+        deadline: Instant,
+        timeout: Duration,
     ) -> Result<EndpointResponse, RequestError> {
         let sending = async {
             pooled.sender.ready().await?;

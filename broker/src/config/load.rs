@@ -120,25 +120,25 @@ fn read_file(path: &Path) -> Result<String, ConfigError> {
     let unreadable = |source| ConfigError::Unreadable { path: path.to_owned(), source };
     let metadata = std::fs::metadata(path).map_err(unreadable)?;
     if metadata.is_dir() {
-        return Err(file_error(path, (0, 0), "this is a directory, not a file".to_owned(), ""));
+        return Err(file_error(path, 0, 0, "this is a directory, not a file".to_owned(), ""));
     }
     if !metadata.is_file() {
         let message = "this is a pipe or a device, not a file".to_owned();
-        return Err(file_error(path, (0, 0), message, "write it to a file first"));
+        return Err(file_error(path, 0, 0, message, "write it to a file first"));
     }
     if metadata.len() > FILE_BYTES_MAX {
         let len = metadata.len();
         let message = format!("the file is too large: {len} bytes, but the limit is {FILE_BYTES_MAX}");
-        return Err(file_error(path, (0, 0), message, "check that this is the configuration file"));
+        return Err(file_error(path, 0, 0, message, "check that this is the configuration file"));
     }
     let bytes = std::fs::read(path).map_err(unreadable)?;
     plain_text::decode(&bytes).map_err(|ReadTextError { position: place, reason }| {
-        file_error(path, (place.line(), place.column()), reason.to_string(), "save the file as UTF-8 text")
+        file_error(path, place.line(), place.column(), reason.to_string(), "save the file as UTF-8 text")
     })
 }
 
 /// Builds an error for the given line and column of a file. Line 0 refers to the whole file.
-fn file_error(path: &Path, (line, column): (u64, u64), message: String, hint: &str) -> ConfigError {
+fn file_error(path: &Path, line: u64, column: u64, message: String, hint: &str) -> ConfigError {
     let origin = ConfigOrigin::File { path: path.to_owned(), line, column };
     ConfigError::Invalid(vec![ConfigProblem { key: String::new(), origin, message, hint: hint.to_owned() }])
 }

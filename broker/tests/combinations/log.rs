@@ -190,7 +190,7 @@ impl<'a> TestLog<'a> {
             Step::Open(keys) => drop(self.begin_transaction(keys).await),
             Step::Compact => {
                 self.configure(json!({ "cleanup_policy": "compact" })).await;
-                api.compact_topic(&context(), (self.topic.clone(), Vec::new())).await.unwrap();
+                api.compact_topic(&context(), self.topic.clone(), Vec::new()).await.unwrap();
                 let all = self.records.clone();
                 self.records
                     .retain(|old| !all.iter().any(|new| new.key == old.key && new.offset > old.offset));
@@ -246,10 +246,7 @@ impl<'a> TestLog<'a> {
     async fn end_transaction(&mut self, outcome: TransactionOutcome) {
         let Some((producer, _)) = self.open_transaction.take() else { return };
         let api = self.broker.node.api();
-        api.groups
-            .end_transaction(&context(), (self.topic.clone(), producer), (outcome, false))
-            .await
-            .unwrap();
+        api.groups.end_transaction(&context(), (self.topic.clone(), producer), outcome, false).await.unwrap();
         self.end += 1;
         let latest = pb::partition_offset_query::At::Latest(true);
         poll_until(async || self.list_offset(latest).await, |offset| *offset == self.end).await;

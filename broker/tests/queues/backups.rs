@@ -93,7 +93,7 @@ impl<'a> Producer<'a> {
 
     async fn end(&self, outcome: TransactionOutcome) {
         let api = self.broker.node.api();
-        api.groups.end_transaction(&context(), self.id.clone(), (outcome, false)).await.unwrap();
+        api.groups.end_transaction(&context(), self.id.clone(), outcome, false).await.unwrap();
     }
 }
 

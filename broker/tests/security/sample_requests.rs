@@ -146,7 +146,7 @@ pub async fn call_operation(
             let request = UpdateTopicRequest { name: TOPIC.into(), dry_run: true, ..Default::default() };
             api.records.update_topic(context, request).await.map(drop)
         }
-        Operation::CompactTopic => match api.compact_topic(context, (TOPIC.to_owned(), Vec::new())).await {
+        Operation::CompactTopic => match api.compact_topic(context, TOPIC.to_owned(), Vec::new()).await {
             Err(error) if error.code == ErrorCode::InvalidConfig => Ok(()),
             other => other.map(drop),
         },
@@ -523,7 +523,7 @@ async fn call_transaction_operation(
         }
         Operation::EndTransaction => api
             .groups
-            .end_transaction(context, (id, bad_producer), (TransactionOutcome::Abort, false))
+            .end_transaction(context, (id, bad_producer), TransactionOutcome::Abort, false)
             .await
             .map(drop),
         Operation::FindTransactionCoordinator => {

@@ -102,7 +102,7 @@ async fn end_transaction(
     outcome: TransactionOutcome,
 ) -> Result<ProducerIdentity, ErrorCode> {
     let result =
-        api.groups.end_transaction(&broker_context(), ("pay".to_owned(), producer), (outcome, true)).await;
+        api.groups.end_transaction(&broker_context(), ("pay".to_owned(), producer), outcome, true).await;
     result.map_err(|error| error.code)
 }
 

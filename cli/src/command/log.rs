@@ -369,7 +369,7 @@ mod tests {
         let durable = WalBatchLocation { file: 7, path: dir.path().join("7.wal"), offset: 0 };
         write(&durable.path, &batch(0, 2));
         let header = wire::record::BatchHeader::parse(&batch(0, 2)).unwrap();
-        log.append_parsed((header, batch(0, 2).into()), LeaderEpoch(3), 1_000, Some(&durable)).unwrap();
+        log.append_parsed(header, batch(0, 2).into(), LeaderEpoch(3), 1_000, Some(&durable)).unwrap();
         log.flush_plan().unwrap().run().unwrap();
         drop(log);
         std::fs::remove_file(&durable.path).unwrap();

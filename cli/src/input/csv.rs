@@ -157,8 +157,8 @@ impl CsvParser {
                 }
             }
             let end = match first {
-                Some('"') => self.read_quoted_cell(text, separator, (position, &mut row.text))?,
-                first => self.read_unquoted_cell(text, separator, (first, &mut row.text))?,
+                Some('"') => self.read_quoted_cell(text, separator, position, &mut row.text)?,
+                first => self.read_unquoted_cell(text, separator, first, &mut row.text)?,
             };
             row.ends.push(row.text.len());
             if end != Some(separator) {
@@ -172,7 +172,8 @@ impl CsvParser {
         &self,
         text: &mut TextReader<'_>,
         separator: char,
-        (mut next, row): (Option<char>, &mut String),
+        mut next: Option<char>,
+        row: &mut String,
     ) -> Result<Option<char>, StopReason> {
         let (begin, mut position) = (row.len(), text.position);
         while let Some(c) = next.filter(|c| !ends_cell(*c, separator)) {
@@ -198,7 +199,8 @@ impl CsvParser {
         &self,
         text: &mut TextReader<'_>,
         separator: char,
-        (opened_at, row): (TextPosition, &mut String),
+        opened_at: TextPosition,
+        row: &mut String,
     ) -> Result<Option<char>, StopReason> {
         let end = loop {
             match text.next()? {

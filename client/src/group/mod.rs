@@ -475,7 +475,7 @@ impl GroupConsumer {
         let positions = if self.ready.is_empty() { self.reader.positions() } else { BTreeMap::new() };
         for (tp, position) in positions {
             if let Some(position) = position.filter(|_| !self.unresolved_starts.contains(&tp)) {
-                self.offset_tracker.skip_to(&tp, (self.reader.shared.start_offset(&tp), position));
+                self.offset_tracker.skip_to(&tp, self.reader.shared.start_offset(&tp), position);
             }
         }
     }

@@ -149,7 +149,7 @@ impl OffsetTracker {
     /// Advances a partition to `offset` across a range with no records for the application (aborted, deleted
     /// or filtered out). The range begins at the returned offset, or at `start` if there is none. It counts
     /// as processed only if everything before it is processed.
-    pub(super) fn skip_to(&self, tp: &TopicPartition, (start, offset): (Option<u64>, u64)) {
+    pub(super) fn skip_to(&self, tp: &TopicPartition, start: Option<u64>, offset: u64) {
         if let Some(entry) = self.0.lock().partitions.get_mut(tp)
             && entry.returned.or(start).is_some_and(|returned| returned < offset)
         {
@@ -313,11 +313,11 @@ mod tests {
         tracker.set_fence(Some(fence(1)));
         tracker.add_partition(&tp(0), None);
         tracker.add_partition(&tp(1), Some(5));
-        tracker.skip_to(&tp(0), (Some(3), 3));
+        tracker.skip_to(&tp(0), Some(3), 3);
         assert_eq!(tracker.uncommitted_processed(), None, "the position has not advanced");
-        tracker.skip_to(&tp(0), (Some(3), 8));
+        tracker.skip_to(&tp(0), Some(3), 8);
         tracker.set_returned(&tp(1), Some(6));
-        tracker.skip_to(&tp(1), (Some(5), 9));
+        tracker.skip_to(&tp(1), Some(5), 9);
         assert_eq!(
             offsets(tracker.uncommitted_processed()),
             [(0, 8)],

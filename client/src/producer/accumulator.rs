@@ -264,7 +264,7 @@ impl Accumulator {
             return Err(if is_closed { AppendError::Closed } else { AppendError::Retired });
         }
         let (location, should_notify) =
-            self.append_to_batch(queue, &mut state, (record, timestamp_ms, reserved_bytes), |capacity| {
+            self.append_to_batch(queue, &mut state, record, timestamp_ms, reserved_bytes, |capacity| {
                 self.open_batch(capacity)
             });
         if should_notify && !state.is_dirty {
@@ -288,7 +288,9 @@ impl Accumulator {
         &self,
         queue: &PartitionQueue,
         state: &mut QueueState,
-        (record, timestamp_ms, reserved_bytes): (&ProducerRecord, i64, usize),
+        record: &ProducerRecord,
+        timestamp_ms: i64,
+        reserved_bytes: usize,
         new_batch: impl FnOnce(usize) -> OpenBatch,
     ) -> (RecordLocation, bool) {
         let batch_limit = queue.limits.batch_bytes_max().min(self.config.batch_size as usize);

@@ -133,7 +133,7 @@ impl Accumulator {
             };
             let timestamp_ms = record.timestamp_ms.unwrap_or_default();
             let (location, _) =
-                self.append_to_batch(queue, &mut state, (record, timestamp_ms, reserved_bytes), open);
+                self.append_to_batch(queue, &mut state, record, timestamp_ms, reserved_bytes, open);
             locations.push(location);
             if let Some(open) = &mut state.open {
                 open.deadline = open.deadline.min(deadline);

@@ -321,8 +321,7 @@ impl Sender {
             let stream_id = *next_id;
             *next_id += 1;
             let connections = Arc::clone(&core.connections);
-            let task =
-                stream::run(connections, address.clone(), outgoing, events.clone(), (broker, stream_id));
+            let task = stream::run(connections, address.clone(), outgoing, events.clone(), broker, stream_id);
             ProduceStream::new(stream_id, address, requests, tasks.spawn(task))
         })
     }

@@ -145,7 +145,8 @@ pub(crate) async fn run(
     address: String,
     requests: mpsc::Receiver<pb::ProduceRequest>,
     events: mpsc::Sender<StreamEvent>,
-    (broker, stream_id): (u32, u64),
+    broker: u32,
+    stream_id: u64,
 ) {
     let emit = |kind| events.send(StreamEvent { broker, stream_id, kind });
     let closed = match connections.get(&address).await {

@@ -154,7 +154,7 @@ impl QueueWorker {
             (None, delivery_settings) => delivery_settings?,
         };
         let max_prefetch = self.batch.unwrap_or(DEFAULT_MAX_PREFETCH);
-        WorkerPool::new(Arc::clone(&self.settler), handler, (self.parallel, max_prefetch), delivery_settings)
+        WorkerPool::new(Arc::clone(&self.settler), handler, self.parallel, max_prefetch, delivery_settings)
             .run(until.boxed())
             .await
     }

@@ -65,7 +65,8 @@ impl WorkerPool {
     pub(super) fn new(
         settler: Arc<Settler>,
         handler: RecordHandler,
-        (parallel, max_prefetch): (u32, u32),
+        parallel: u32,
+        max_prefetch: u32,
         (lease, in_order): (Duration, bool),
     ) -> Self {
         Self {

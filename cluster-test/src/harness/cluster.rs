@@ -38,7 +38,7 @@ impl TestCluster {
     /// # Errors
     /// Fails if the files cannot be created or no ports are free.
     pub async fn prepare(brokers: u32, settings: &[(&str, &str)]) -> Result<Self> {
-        Self::prepare_with_specs(brokers, (settings, false), |_| BTreeMap::new()).await
+        Self::prepare_with_specs(brokers, settings, false, |_| BTreeMap::new()).await
     }
 
     /// Like [`TestCluster::prepare`], but each broker's binary can be replaced with
@@ -56,7 +56,7 @@ impl TestCluster {
             };
             (1..=brokers).map(spec).collect()
         };
-        let cluster = Self::prepare_with_specs(brokers, (settings, false), broker_specs).await?;
+        let cluster = Self::prepare_with_specs(brokers, settings, false, broker_specs).await?;
         cluster.brokers.ids().try_for_each(|id| cluster.set_binary(id, &altair()))?;
         Ok(cluster)
     }
@@ -76,7 +76,8 @@ impl TestCluster {
 
     async fn prepare_with_specs(
         brokers: u32,
-        (settings, kafka): (&[(&str, &str)], bool),
+        settings: &[(&str, &str)],
+        kafka: bool,
         broker_specs: impl FnOnce(&Path) -> BTreeMap<u32, BrokerSpec>,
     ) -> Result<Self> {
         let permit = CLUSTER_SEMAPHORE.clone().acquire_owned().await?;
@@ -108,7 +109,7 @@ impl TestCluster {
     /// # Errors
     /// Fails if a broker does not become ready.
     pub async fn start_with_kafka(brokers: u32) -> Result<Self> {
-        let mut cluster = Self::prepare_with_specs(brokers, (&[], true), |_| BTreeMap::new()).await?;
+        let mut cluster = Self::prepare_with_specs(brokers, &[], true, |_| BTreeMap::new()).await?;
         cluster.brokers.start_all(READY_TIMEOUT).await?;
         Ok(cluster)
     }

@@ -140,12 +140,12 @@ impl ClientContext {
         let start_offsets = match self.plan.initial_state {
             InitialState::New => return Ok(None),
             InitialState::StartsMidBatch => {
-                start_mid_batch(&client, (&self.recorder, KAFKA_WORKER), partitions).await?
+                start_mid_batch(&client, &self.recorder, KAFKA_WORKER, partitions).await?
             }
             InitialState::LeaderChanged => (0..partitions).map(|partition| (partition, 0)).collect(),
         };
         let consumer =
-            KafkaConsumer::new(client.clone(), (self.recorder.clone(), KAFKA_WORKER), &start_offsets).await;
+            KafkaConsumer::new(client.clone(), self.recorder.clone(), KAFKA_WORKER, &start_offsets).await;
         if self.plan.initial_state == InitialState::LeaderChanged {
             rotate_leaders(&client, &self.plan).await;
         }
@@ -185,7 +185,7 @@ impl ClientContext {
             tokio::time::sleep(Duration::from_millis(200)).await;
         }
         if let Some(queue) = &workload.queue {
-            create_queue(&admin, queue, &workload.topics(), (&self.recorder, CREATOR_WORKER)).await?;
+            create_queue(&admin, queue, &workload.topics(), &self.recorder, CREATOR_WORKER).await?;
         }
         self.trace.record(format_args!("topic created"));
         Ok(())

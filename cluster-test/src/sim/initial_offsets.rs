@@ -50,7 +50,8 @@ impl InitialState {
 /// of each partition.
 pub(super) async fn start_mid_batch(
     client: &Client,
-    (recorder, worker): (&Recorder, u32),
+    recorder: &Recorder,
+    worker: u32,
     partitions: u32,
 ) -> Result<BTreeMap<u32, u64>> {
     let producer = client.producer(ProducerConfig { linger_ms: LINGER_MS, ..ProducerConfig::default() })?;

@@ -138,7 +138,8 @@ impl KafkaConsumer {
     /// Creates a consumer positioned at the start offset of each partition.
     pub(super) async fn new(
         client: Client,
-        (recorder, worker): (Recorder, u32),
+        recorder: Recorder,
+        worker: u32,
         start_offsets: &BTreeMap<u32, u64>,
     ) -> Self {
         // If a partition has no known leader yet, use epoch 0, so that the position is validated with the

@@ -106,7 +106,8 @@ async fn assert_new_features_rejected(cluster: &TestCluster, client: &Client) ->
 }
 
 async fn upgrade_and_roll_back(
-    (cluster, client): (&mut TestCluster, &Client),
+    cluster: &mut TestCluster,
+    client: &Client,
     old: &Path,
     progress: &ProgressHandle,
 ) -> Result<()> {
@@ -155,7 +156,7 @@ async fn rollback_under_load_loses_and_duplicates_no_records() -> Result<()> {
     let workload = Workload::new(spec, recorder.clone())?;
     let (progress, stop) = (workload.progress(), CancellationToken::new());
     let rollout = async {
-        let outcome = upgrade_and_roll_back((&mut cluster, &client), &old, &progress).await;
+        let outcome = upgrade_and_roll_back(&mut cluster, &client, &old, &progress).await;
         stop.cancel();
         outcome
     };

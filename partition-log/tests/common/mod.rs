@@ -174,7 +174,8 @@ impl TestHost {
         let wal_location = wal.borrow_mut().write(&self.disk, &input.batch())?;
         let header = BatchHeader::parse(&input.batch()).unwrap();
         log.append_parsed(
-            (header, input.batch()),
+            header,
+            input.batch(),
             LeaderEpoch(input.epoch),
             input.timestamps[0],
             Some(&wal_location),

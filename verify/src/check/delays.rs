@@ -24,8 +24,8 @@ pub(super) fn check(context: &CheckContext<'_>) {
     for (partition_id, partition) in &context.partitions {
         for index in &partition.sends {
             if let Op::Delay(delay) = &context.call(*index).op {
-                check_not_early(context, (partition_id, partition), (*index, delay));
-                check_delivered(context, (partition_id, partition), (*index, delay), all_delivered);
+                check_not_early(context, partition_id, partition, *index, delay);
+                check_delivered(context, partition_id, partition, *index, delay, all_delivered);
             }
         }
     }
@@ -33,8 +33,10 @@ pub(super) fn check(context: &CheckContext<'_>) {
 
 fn check_not_early(
     context: &CheckContext<'_>,
-    (partition_id, partition): (&TopicPartitionRef<'_>, &PartitionHistory<'_>),
-    (index, delay): (usize, &Delay),
+    partition_id: &TopicPartitionRef<'_>,
+    partition: &PartitionHistory<'_>,
+    index: usize,
+    delay: &Delay,
 ) {
     let has_clock_jumps = context.history.faults.iter().any(|at| at.fault.kind == CLOCK_JUMP_FAULT);
     let skew_ms = if has_clock_jumps { MAX_CLOCK_SKEW_WITH_JUMPS_MS } else { MAX_CLOCK_SKEW_MS };
@@ -61,8 +63,10 @@ fn check_not_early(
 /// requires a final read.
 fn check_delivered(
     context: &CheckContext<'_>,
-    (partition_id, partition): (&TopicPartitionRef<'_>, &PartitionHistory<'_>),
-    (index, delay): (usize, &Delay),
+    partition_id: &TopicPartitionRef<'_>,
+    partition: &PartitionHistory<'_>,
+    index: usize,
+    delay: &Delay,
     all_delivered: Option<EventTime>,
 ) {
     let call = context.call(index);

@@ -50,7 +50,7 @@ pub(super) fn check(context: &CheckContext<'_>) {
     for index in context.calls_by_completion() {
         let call = context.call(index);
         match (&call.op, &call.outcome) {
-            (Op::Assign(assign), Outcome::Ok(_)) => groups.assign(context, (index, assign)),
+            (Op::Assign(assign), Outcome::Ok(_)) => groups.assign(context, index, assign),
             (Op::Release(release), Outcome::Ok(_)) => {
                 let key = (release.consumer, TopicPartitionRef { topic: &release.topic, part: release.part });
                 if let Some((_, is_released)) = groups.assignments.get_mut(&key) {
@@ -60,11 +60,11 @@ pub(super) fn check(context: &CheckContext<'_>) {
             (Op::Poll(poll), Outcome::Ok(Answer::Poll(response))) => {
                 if let Some(group) = groups.group_by_consumer.get(&poll.consumer).copied() {
                     for part in response.parts.iter().filter(|part| !part.recs.is_empty()) {
-                        groups.poll(context, (index, group, poll.consumer, part));
+                        groups.poll(context, index, group, poll.consumer, part);
                     }
                 }
             }
-            (Op::Commit(commit), Outcome::Ok(_)) => groups.commit(context, (index, commit)),
+            (Op::Commit(commit), Outcome::Ok(_)) => groups.commit(context, index, commit),
             (Op::Committed(query), Outcome::Ok(Answer::Committed(response))) => {
                 let key = (&*query.group, TopicPartitionRef { topic: &query.topic, part: query.part });
                 let offset = response.off.unwrap_or(0);
@@ -86,7 +86,7 @@ pub(super) fn check(context: &CheckContext<'_>) {
 }
 
 impl<'h> GroupChecker<'h> {
-    fn assign(&mut self, context: &CheckContext<'h>, (call, assign): (usize, &'h Assign)) {
+    fn assign(&mut self, context: &CheckContext<'h>, call: usize, assign: &'h Assign) {
         let partition_id = TopicPartitionRef { topic: &assign.topic, part: assign.part };
         self.group_by_consumer.insert(assign.consumer, &assign.group);
         self.assignments.insert((assign.consumer, partition_id), (assign.since, false));
@@ -110,7 +110,10 @@ impl<'h> GroupChecker<'h> {
     fn poll(
         &mut self,
         context: &CheckContext<'h>,
-        (call, group, consumer, part): (usize, &'h str, u64, &'h PolledPartition),
+        call: usize,
+        group: &'h str,
+        consumer: u64,
+        part: &'h PolledPartition,
     ) {
         let partition_id = TopicPartitionRef { topic: &part.topic, part: part.part };
         let ownership = self.assignments.get(&(consumer, partition_id)).copied();
@@ -139,7 +142,7 @@ impl<'h> GroupChecker<'h> {
         }
     }
 
-    fn commit(&mut self, context: &CheckContext<'h>, (call, commit): (usize, &'h Commit)) {
+    fn commit(&mut self, context: &CheckContext<'h>, call: usize, commit: &'h Commit) {
         for part in &commit.parts {
             let partition_id = TopicPartitionRef { topic: &part.topic, part: part.part };
             let epoch = self.assignments.get(&(commit.consumer, partition_id)).map(|(epoch, _)| *epoch);

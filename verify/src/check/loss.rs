@@ -16,7 +16,7 @@ pub(super) fn check(context: &CheckContext<'_>) {
         if partition.final_reads.is_empty() {
             unread += usize::from(!partition.sends.is_empty());
         } else {
-            check_records_stored(context, (*partition_id, partition));
+            check_records_stored(context, *partition_id, partition);
         }
         check_all_replicas_read(context, *partition_id, partition);
     }
@@ -86,7 +86,8 @@ impl ReplicaCursor<'_> {
 /// read.
 fn check_records_stored(
     context: &CheckContext<'_>,
-    (partition_id, partition): (TopicPartitionRef<'_>, &PartitionHistory<'_>),
+    partition_id: TopicPartitionRef<'_>,
+    partition: &PartitionHistory<'_>,
 ) {
     let mut cursors: Vec<ReplicaCursor<'_>> = partition
         .final_reads

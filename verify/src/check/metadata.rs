@@ -28,19 +28,19 @@ pub(super) fn check(context: &CheckContext<'_>) {
             continue;
         };
         for view in &response.topics {
-            observed.check_topic_id(context, (index, view));
+            observed.check_topic_id(context, index, view);
             if !context.expectations.grows {
-                observed.check_partition_count(context, (index, view, 0));
+                observed.check_partition_count(context, index, view, 0);
             } else if request.broker != 0 {
-                observed.check_partition_count(context, (index, view, request.broker));
+                observed.check_partition_count(context, index, view, request.broker);
             }
-            observed.check_leaders(context, (index, view));
+            observed.check_leaders(context, index, view);
         }
     }
 }
 
 impl<'h> ObservedMetadata<'h> {
-    fn check_topic_id(&mut self, context: &CheckContext<'h>, (call, view): (usize, &'h TopicView)) {
+    fn check_topic_id(&mut self, context: &CheckContext<'h>, call: usize, view: &'h TopicView) {
         let topic: &str = &view.topic;
         let (id, earlier_call) = *self.ids.entry(topic).or_insert((&view.id, call));
         if id != view.id {
@@ -71,7 +71,9 @@ impl<'h> ObservedMetadata<'h> {
     fn check_partition_count(
         &mut self,
         context: &CheckContext<'h>,
-        (call, view, broker): (usize, &'h TopicView, u32),
+        call: usize,
+        view: &'h TopicView,
+        broker: u32,
     ) {
         let topic: &str = &view.topic;
         let count = view.parts.len();
@@ -95,7 +97,7 @@ impl<'h> ObservedMetadata<'h> {
         }
     }
 
-    fn check_leaders(&mut self, context: &CheckContext<'h>, (call, view): (usize, &'h TopicView)) {
+    fn check_leaders(&mut self, context: &CheckContext<'h>, call: usize, view: &'h TopicView) {
         for (part, reported) in (0_u32..).zip(&view.parts) {
             let Some(leader) = reported.leader.filter(|_| reported.epoch > 0) else { continue };
             let partition_id = TopicPartitionRef { topic: &view.topic, part };

@@ -48,7 +48,7 @@ struct QueueHistory<'h> {
 pub(super) fn check(context: &CheckContext<'_>) {
     for (name, queue) in collect_queues(context) {
         for ((partition_id, offset), history) in &queue.records {
-            history.check_no_redelivery_after_settlement(context, (name, partition_id, *offset));
+            history.check_no_redelivery_after_settlement(context, name, partition_id, *offset);
             if let ([first, second, ..], Some(read)) =
                 (history.dead_letters.as_slice(), queue.dead_letters_call)
             {
@@ -74,11 +74,7 @@ fn collect_queues<'h>(context: &CheckContext<'h>) -> BTreeMap<&'h str, QueueHist
         match (&call.op, &call.outcome) {
             (Op::OpenQueue(open), _) => queues.entry(&open.queue).or_default().settings = Some(open),
             (Op::Receive(receive), Outcome::Ok(Answer::Receive(response))) => {
-                queues.entry(&receive.queue).or_default().receive(
-                    context,
-                    (index, receive.in_order),
-                    response,
-                );
+                queues.entry(&receive.queue).or_default().receive(context, index, receive.in_order, response);
             }
             (Op::Settle(settle), outcome) if !matches!(outcome, Outcome::Fail(_)) => {
                 queues.entry(&settle.queue).or_default().settle(context, index, settle);
@@ -112,7 +108,8 @@ impl<'h> QueueHistory<'h> {
     fn receive(
         &mut self,
         context: &CheckContext<'h>,
-        (index, in_order): (usize, bool),
+        index: usize,
+        in_order: bool,
         response: &'h ReceiveResponse,
     ) {
         let call = context.call(index);
@@ -329,7 +326,9 @@ impl DeliveryHistory<'_> {
     fn check_no_redelivery_after_settlement(
         &self,
         context: &CheckContext<'_>,
-        (name, partition_id, offset): (&str, &TopicPartitionRef<'_>, u64),
+        name: &str,
+        partition_id: &TopicPartitionRef<'_>,
+        offset: u64,
     ) {
         if let (Some((settled, settlement)), Some((redelivered, call))) =
             (self.confirmed_settlement, self.last_delivery)

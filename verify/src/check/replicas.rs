@@ -7,9 +7,9 @@ use crate::history::FinalRecord;
 pub(super) fn check(context: &CheckContext<'_>) {
     for (partition_id, partition) in &context.partitions {
         for (replica, read) in &partition.final_reads {
-            check_offsets_increase(context, *partition_id, (*replica, *read));
+            check_offsets_increase(context, *partition_id, *replica, *read);
             if context.expectations.dense {
-                check_no_gaps(context, *partition_id, (*replica, *read));
+                check_no_gaps(context, *partition_id, *replica, *read);
             }
         }
         // The replica with the longest log is the reference, because every record of the others can be
@@ -25,7 +25,8 @@ pub(super) fn check(context: &CheckContext<'_>) {
 fn check_offsets_increase(
     context: &CheckContext<'_>,
     partition_id: TopicPartitionRef<'_>,
-    (_, read): (u32, ReplicaRead<'_>),
+    _: u32,
+    read: ReplicaRead<'_>,
 ) {
     for pair in read.response.recs.windows(2) {
         let [previous, next] = pair else { continue };
@@ -46,7 +47,8 @@ fn check_offsets_increase(
 fn check_no_gaps(
     context: &CheckContext<'_>,
     partition_id: TopicPartitionRef<'_>,
-    (replica, read): (u32, ReplicaRead<'_>),
+    replica: u32,
+    read: ReplicaRead<'_>,
 ) {
     let response = read.response;
     let mut expected = response.start;

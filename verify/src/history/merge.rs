@@ -294,7 +294,7 @@ impl FileLoader<'_> {
         match event.kind {
             EventKind::Begin { version } => self.check_version(line, version)?,
             EventKind::Expect(expectations) => self.set_expectations(history, line, expectations)?,
-            EventKind::Invoke { id, op } => self.add_call(history, at, (id, event.w, op))?,
+            EventKind::Invoke { id, op } => self.add_call(history, at, id, event.w, op)?,
             EventKind::Ok { id, response } => self.complete_call(history, at, id, Outcome::Ok(response))?,
             EventKind::Fail { id, err } => self.complete_call(history, at, id, Outcome::Fail(err))?,
             EventKind::Info { id, err } => self.complete_call(history, at, id, Outcome::Info(err))?,
@@ -337,7 +337,9 @@ impl FileLoader<'_> {
         &mut self,
         history: &mut History,
         at: EventTime,
-        (id, worker, op): (CallId, u32, Op),
+        id: CallId,
+        worker: u32,
+        op: Op,
     ) -> Result<(), HistoryError> {
         if id.0 != self.calls + 1 {
             let problem = format!("found call {id}, but expected call #{}", self.calls + 1);

@@ -38,7 +38,8 @@ pub async fn create_queue(
     client: &Client,
     queue: &QueueSpec,
     topics: &[TopicTarget],
-    (recorder, worker): (&Recorder, u32),
+    recorder: &Recorder,
+    worker: u32,
 ) -> Result<(), ClientError> {
     let call = recorder.invoke(
         worker,

@@ -37,7 +37,7 @@ pub enum Marker {
 /// # Errors
 /// Never fails in practice, because a marker is only a few bytes long.
 pub fn marker(id: ProducerId, epoch: u16, is_commit: bool, time_ms: i64) -> Result<Bytes, RecordError> {
-    build_marker((id, epoch), is_commit, time_ms, &[])
+    build_marker(id, epoch, is_commit, time_ms, &[])
 }
 
 /// A commit [`marker`] that also identifies its transaction.
@@ -51,7 +51,7 @@ pub fn commit_marker(
     time_ms: i64,
 ) -> Result<Bytes, RecordError> {
     let stamp = [stamp.number.to_be_bytes(), stamp.decided_ms.to_be_bytes()];
-    build_marker((id, epoch), true, time_ms, &[(STAMP_HEADER, stamp.as_flattened())])
+    build_marker(id, epoch, true, time_ms, &[(STAMP_HEADER, stamp.as_flattened())])
 }
 
 /// Decodes a control batch.
@@ -73,7 +73,8 @@ pub fn read_marker(batch: &[u8]) -> Result<Marker, RecordError> {
 }
 
 fn build_marker(
-    (id, epoch): (ProducerId, u16),
+    id: ProducerId,
+    epoch: u16,
     is_commit: bool,
     time_ms: i64,
     headers: &[(&str, &[u8])],

@@ -193,7 +193,7 @@ fn validate_quota(quota: &Quota) -> Result<(), ApiError> {
         ));
     }
     if quota.kind == QuotaKind::Topic {
-        validate_resource_name((ResourceKind::Topic, &quota.name), false)?;
+        validate_resource_name(ResourceKind::Topic, &quota.name, false)?;
     }
     let limits = [quota.produced, quota.fetched, quota.requests, quota.connections.map(u64::from)];
     if limits.contains(&Some(0)) {

@@ -88,7 +88,8 @@ impl SpanRecorder {
     /// `dropped`.
     #[must_use]
     pub fn new(
-        (random, clock): (Random, Clock),
+        random: Random,
+        clock: Clock,
         capacity: usize,
         dropped: Counter,
     ) -> (Self, mpsc::Receiver<Span>) {
@@ -150,7 +151,7 @@ mod tests {
     fn only_sampled_spans_are_exported_and_overflow_is_counted() {
         let dropped = Counter::default();
         let (spans, mut exported) =
-            SpanRecorder::new((Random::from_seed(1), Clock::system()), 1, dropped.clone());
+            SpanRecorder::new(Random::from_seed(1), Clock::system(), 1, dropped.clone());
         let traced = |text: &str| {
             spans.begin(|| trace_from_headers(&[("Traceparent".into(), text.to_owned().into())]))
         };

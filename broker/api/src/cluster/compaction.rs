@@ -104,7 +104,8 @@ impl Api {
     pub fn compact_topic(
         &self,
         context: &RequestContext,
-        (name, partitions): (String, Vec<PartitionIndex>),
+        name: String,
+        partitions: Vec<PartitionIndex>,
     ) -> BoxFuture<'_, Result<u32, ApiError>> {
         let deadline = context.deadline;
         self.access.run_admitted(self.access.admit(context, Operation::CompactTopic, &[&name]), async move {

@@ -95,7 +95,8 @@ impl Api {
         time_ms: i64,
         counts: [u64; 4],
         topics: &[TopicTraffic],
-        (previous_ends, ends): (&BTreeMap<RaftGroupId, u64>, &BTreeMap<RaftGroupId, u64>),
+        previous_ends: &BTreeMap<RaftGroupId, u64>,
+        ends: &BTreeMap<RaftGroupId, u64>,
     ) {
         let step = u64::try_from(time_ms.saturating_add(STEP_MS - 1) / STEP_MS).unwrap_or(0);
         let image = self.access.deps().metadata.image();
@@ -107,8 +108,7 @@ impl Api {
         let Some(previous_image) = state.previous_image.replace(image.clone()) else { return };
         for (id, entry) in image.consumer_groups.all() {
             let mut sums = [0; 3];
-            for (partition_id, next_offset, committed) in
-                commit_progress(&previous_image, &image, (id, entry))
+            for (partition_id, next_offset, committed) in commit_progress(&previous_image, &image, id, entry)
             {
                 let Some(partition) = image.partition(partition_id.topic, partition_id.partition) else {
                     continue;

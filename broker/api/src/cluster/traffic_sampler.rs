@@ -107,7 +107,7 @@ impl Api {
         (state.totals, state.end_offsets, state.topics) =
             (totals, ends.clone(), busiest_topics(topics.clone()));
         drop(state);
-        self.record_time_series_sample(time_ms, counts, &topics, (&previous_ends, &ends));
+        self.record_time_series_sample(time_ms, counts, &topics, &previous_ends, &ends);
     }
 
     fn sample_topics(

@@ -57,7 +57,8 @@ fn member_client_ids(entry: &GroupEntry) -> Vec<(MemberId, &str)> {
 pub(crate) fn commit_progress<'a>(
     before: &'a MetadataImage,
     after: &'a MetadataImage,
-    (id, entry): (&'a wire::ids::GroupId, &'a GroupEntry),
+    id: &'a wire::ids::GroupId,
+    entry: &'a GroupEntry,
 ) -> impl Iterator<Item = (TopicIdPartition, u64, u64)> + 'a {
     let previous = before.consumer_groups.get(id);
     group_partitions(after, entry).into_iter().map(move |partition_id| {

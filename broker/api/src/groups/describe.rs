@@ -187,7 +187,7 @@ fn describe_group(image: &MetadataImage, id: &GroupId) -> Result<GroupDescriptio
         members,
         partitions: partitions
             .filter_map(|partition_id| {
-                describe_partition(image, (id, entry), &classic.owners, &losses, partition_id)
+                describe_partition(image, id, entry, &classic.owners, &losses, partition_id)
             })
             .collect(),
         lag: None,
@@ -202,7 +202,8 @@ fn classic_generation(entry: &GroupEntry) -> Generation {
 
 fn describe_partition(
     image: &MetadataImage,
-    (id, entry): (&GroupId, &GroupEntry),
+    id: &GroupId,
+    entry: &GroupEntry,
     classic_owners: &BTreeMap<TopicIdPartition, MemberId>,
     losses: &PartitionLosses,
     partition_id: TopicIdPartition,

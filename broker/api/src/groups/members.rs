@@ -206,7 +206,7 @@ impl ConsumerGroups {
             if let Err(error) = self
                 .refresh_pattern_subscription(
                     &context,
-                    (&group, member, known_epoch),
+                    &group, member, known_epoch,
                     request.subscription,
                     deadline,
                 )

@@ -64,7 +64,9 @@ impl ConsumerGroups {
     pub(super) async fn refresh_pattern_subscription(
         &self,
         context: &RequestContext,
-        (group, id, known_epoch): (&GroupId, MemberId, MemberEpoch),
+        group: &GroupId,
+        id: MemberId,
+        known_epoch: MemberEpoch,
         requested: RequestedSubscription,
         deadline: Instant,
     ) -> Result<(), ApiError> {

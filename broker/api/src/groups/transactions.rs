@@ -129,7 +129,7 @@ impl ConsumerGroups {
                     }
                 }
                 if rejected.is_empty() {
-                    self.add_transaction_partitions((&id, producer), accepted, deadline).await?;
+                    self.add_transaction_partitions(&id, producer, accepted, deadline).await?;
                 }
                 Ok(rejected)
             },
@@ -179,7 +179,7 @@ impl ConsumerGroups {
                 None => None,
             };
             rejected.extend(
-                self.add_pending_offsets((&id, producer), (group, member, false), offsets, deadline).await?,
+                self.add_pending_offsets(&id, producer, (group, member, false), offsets, deadline).await?,
             );
             Ok(rejected)
         })
@@ -188,7 +188,8 @@ impl ConsumerGroups {
     /// Adds pending offsets to an open transaction. Returns the rejected partitions.
     pub(crate) async fn add_pending_offsets(
         &self,
-        (id, producer): (&str, ProducerIdentity),
+        id: &str,
+        producer: ProducerIdentity,
         (group, member, is_owner): (GroupId, Option<Committer>, bool),
         offsets: Vec<PartitionCommit>,
         deadline: Instant,
@@ -273,18 +274,20 @@ impl ConsumerGroups {
         &self,
         context: &RequestContext,
         (id, producer): (String, ProducerIdentity),
-        (outcome, bump_epoch): (End, bool),
+        outcome: End,
+        bump_epoch: bool,
     ) -> BoxFuture<'_, Result<ProducerIdentity, ApiError>> {
         let deadline = context.deadline;
         self.access.run_admitted(self.access.admit(context, Operation::EndTransaction, &[&id]), async move {
-            self.end_transaction_and_wait((&id, producer), (outcome, bump_epoch), deadline).await
+            self.end_transaction_and_wait(&id, producer, outcome, bump_epoch, deadline).await
         })
     }
 
     /// Adds partitions to a transaction, starting one if none is open.
     pub(crate) async fn add_transaction_partitions(
         &self,
-        (id, producer): (&str, ProducerIdentity),
+        id: &str,
+        producer: ProducerIdentity,
         partitions: Vec<TopicIdPartition>,
         deadline: Instant,
     ) -> Result<(), ApiError> {
@@ -310,8 +313,10 @@ impl ConsumerGroups {
     /// Ends a transaction and waits briefly until the outcome is visible to consumers.
     pub(crate) async fn end_transaction_and_wait(
         &self,
-        (id, producer): (&str, ProducerIdentity),
-        (outcome, bump_epoch): (End, bool),
+        id: &str,
+        producer: ProducerIdentity,
+        outcome: End,
+        bump_epoch: bool,
         deadline: Instant,
     ) -> Result<ProducerIdentity, ApiError> {
         let last_ended = self.last_ended_transaction(id, deadline).await?;

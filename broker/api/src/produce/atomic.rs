@@ -152,7 +152,7 @@ impl ProduceHandler {
         let scoped_key = IdempotencyKey::for_client(key, principal, &image)?;
         // Compute the checksum before adding trace headers, because each attempt can belong to a different
         // trace.
-        let keyed = KeyedTransaction::new(&image, (principal, key), &request.items, commit.as_ref());
+        let keyed = KeyedTransaction::new(&image, principal, key, &request.items, commit.as_ref());
         add_trace_headers(context, &mut request);
         if !keyed.is_used {
             let options = WriteOptions { acks: Acks::All, reach: RoutingScope::Cluster, deadline };
@@ -203,7 +203,7 @@ impl ProduceHandler {
                 partitions.push(partition_of(&image, &part.topic_partition())?);
                 part.mark_transactional(producer, next_sequences.entry(destination).or_default())?;
             }
-            self.groups.add_transaction_partitions((id, producer), partitions, deadline).await?;
+            self.groups.add_transaction_partitions(id, producer, partitions, deadline).await?;
             if let Some(commit) = commit {
                 self.stage_commit(id, producer, commit, deadline).await?;
             }
@@ -216,11 +216,7 @@ impl ProduceHandler {
         };
         let error = match written.await {
             Ok(outcomes) => {
-                match self
-                    .groups
-                    .end_transaction_and_wait((id, producer), (End::Commit, false), deadline)
-                    .await
-                {
+                match self.groups.end_transaction_and_wait(id, producer, End::Commit, false, deadline).await {
                     Ok(_) => return Ok(outcomes),
                     // The commit may have succeeded. A client that retries the request finds out.
                     Err(error) if !error.definite() => return Err(error),
@@ -232,7 +228,7 @@ impl ProduceHandler {
         // If the abort fails, the transaction times out.
         let aborted = self
             .groups
-            .end_transaction_and_wait((id, producer), (End::Abort, false), Instant::now() + ABORT_TIMEOUT)
+            .end_transaction_and_wait(id, producer, End::Abort, false, Instant::now() + ABORT_TIMEOUT)
             .await;
         let is_fenced = |error: &ApiError| error.code == ErrorCode::ProducerFenced;
         if request.is_some() && (is_fenced(&error) || aborted.is_err_and(|error| is_fenced(&error))) {
@@ -262,7 +258,7 @@ impl ProduceHandler {
         let offsets: Vec<PartitionCommit> = commit.offsets;
         let rejected = self
             .groups
-            .add_pending_offsets((id, producer), (group, Some(member), true), offsets, deadline)
+            .add_pending_offsets(id, producer, (group, Some(member), true), offsets, deadline)
             .await?;
         rejected.into_iter().next().map_or(Ok(()), |rejected| Err(rejected.error))
     }

@@ -24,7 +24,8 @@ pub(crate) struct KeyedTransaction {
 impl KeyedTransaction {
     pub(crate) fn new(
         image: &MetadataImage,
-        (principal, key): (&Principal, &str),
+        principal: &Principal,
+        key: &str,
         items: &[ProduceItem],
         commit: Option<&CommitOffsetsRequest>,
     ) -> Self {
@@ -59,11 +60,12 @@ impl KeyedTransaction {
     /// True if an atomic request has used the key for these topics. Cheap if no atomic request has used it at all.
     pub(crate) fn is_key_used(
         image: &MetadataImage,
-        (principal, key): (&Principal, &str),
+        principal: &Principal,
+        key: &str,
         items: &[ProduceItem],
     ) -> bool {
         image.transactions.get(&transactional_id(principal, key)).is_some()
-            && Self::new(image, (principal, key), items, None).is_used
+            && Self::new(image, principal, key, items, None).is_used
     }
 }
 

@@ -123,16 +123,16 @@ impl ProduceHandler {
                 };
                 match denied {
                     None => items.push((index, item)),
-                    Some(error) => outcomes.push(denied_outcome((index, item), error, now_ms)),
+                    Some(error) => outcomes.push(denied_outcome(index, item, error, now_ms)),
                 }
             }
             let key = match &request.idempotency_key {
                 Some(key) => {
-                    Some(self.resolve_idempotency_key(key, &principal, &items, (options, now_ms)).await?)
+                    Some(self.resolve_idempotency_key(key, &principal, &items, options, now_ms).await?)
                 }
                 None => None,
             };
-            let appended = self.append_all(items, key.as_ref(), (options, now_ms)).await;
+            let appended = self.append_all(items, key.as_ref(), options, now_ms).await;
             for ProduceOutcome { topic, result, .. } in &appended {
                 let denied = result.as_ref().err().into_iter();
                 denied.for_each(|error| {
@@ -170,7 +170,8 @@ impl ProduceHandler {
         request.items.iter().all(|item| matches!(item.payload, ProducePayload::Records(_)))
             && KeyedTransaction::is_key_used(
                 &self.access.deps().metadata.image(),
-                (principal, key.as_str()),
+                principal,
+                key.as_str(),
                 &request.items,
             )
     }
@@ -180,10 +181,11 @@ impl ProduceHandler {
         &self,
         items: Vec<(usize, ProduceItem)>,
         key: Option<&IdempotencyKey>,
-        (options, now_ms): (WriteOptions, i64),
+        options: WriteOptions,
+        now_ms: i64,
     ) -> Vec<ProduceOutcome> {
         if items.iter().any(|(_, item)| delayed::has_delay_or_ttl(std::slice::from_ref(item))) {
-            self.queues.append_with_delays(items, key, (options, now_ms)).await
+            self.queues.append_with_delays(items, key, options, now_ms).await
         } else {
             self.records.append(items, key, options).await
         }
@@ -200,7 +202,8 @@ impl ProduceHandler {
         text: &str,
         principal: &Principal,
         items: &[(usize, ProduceItem)],
-        (options, now_ms): (WriteOptions, i64),
+        options: WriteOptions,
+        now_ms: i64,
     ) -> Result<IdempotencyKey, ApiError> {
         let key = IdempotencyKey::for_client(text, principal, &self.access.deps().metadata.image())?;
         if !key.has_owner()
@@ -221,7 +224,7 @@ impl ProduceHandler {
                 records.iter_mut().for_each(|record| record.value = Some(Bytes::new()));
             }
         }
-        let outcomes = self.append_all(probe_items, Some(&shared.to_probe()), (options, now_ms)).await;
+        let outcomes = self.append_all(probe_items, Some(&shared.to_probe()), options, now_ms).await;
         let errors: Vec<ApiError> = outcomes.into_iter().filter_map(|outcome| outcome.result.err()).collect();
         if errors.iter().any(|error| error.code == ErrorCode::OutOfOrderSequence) {
             return Ok(shared);
@@ -303,7 +306,7 @@ pub(crate) fn produce_span_facts(outcomes: &[ProduceOutcome]) -> SpanAttributes 
 }
 
 /// The outcome of an item that the caller is not allowed to write.
-fn denied_outcome((index, item): (usize, ProduceItem), error: ApiError, taken_ms: i64) -> ProduceOutcome {
+fn denied_outcome(index: usize, item: ProduceItem, error: ApiError, taken_ms: i64) -> ProduceOutcome {
     let count = if let ProducePayload::Records(records) = &item.payload { records.len() } else { 0 };
     ProduceOutcome {
         topic: item.topic,

@@ -49,7 +49,7 @@ impl Queues {
         request: PutQueueRequest,
     ) -> BoxFuture<'_, Result<QueueDescription, ApiError>> {
         let admitted = self.access.admit(context, Operation::CreateQueue, &[&request.name]);
-        self.create_queue_inner(context, (admitted, None), request)
+        self.create_queue_inner(context, admitted, None, request)
     }
 
     /// Creates a queue in the paused state. It delivers no records until it is resumed.
@@ -63,13 +63,14 @@ impl Queues {
     ) -> BoxFuture<'_, Result<QueueDescription, ApiError>> {
         let reason = "it came out of a backup".to_owned();
         let admitted = self.access.admit(context, Operation::CreatePausedQueue, &[&request.name]);
-        self.create_queue_inner(context, (admitted, Some(reason)), request)
+        self.create_queue_inner(context, admitted, Some(reason), request)
     }
 
     fn create_queue_inner(
         &self,
         context: &RequestContext,
-        (admitted, paused): (Result<AuditTicket, ApiError>, Option<String>),
+        admitted: Result<AuditTicket, ApiError>,
+        paused: Option<String>,
         request: PutQueueRequest,
     ) -> BoxFuture<'_, Result<QueueDescription, ApiError>> {
         let (deadline, context) = (context.deadline, context.clone());
@@ -87,7 +88,7 @@ impl Queues {
             let filter = filter.filter(|text| paused.is_some() && engine::queue::Filter::parse(text).is_ok());
             let defaults = QueueSettings { filter, ..QueueSettings::default() };
             let mut settings = validate::apply_update(&image, defaults, request.update, true)?;
-            self.authorize_settings(&context, &image, (&request.name, &settings))?;
+            self.authorize_settings(&context, &image, &request.name, &settings)?;
             self.require_push_options(&settings, deadline).await?;
             self.check_route(&request.name, &settings, deadline).await?;
             let new_secrets = self.ensure_secret(&mut settings);
@@ -130,7 +131,7 @@ impl Queues {
                 let image = self.access.deps().metadata.image();
                 let mut settings =
                     validate::apply_update(&image, current.settings.clone(), request.update, false)?;
-                self.authorize_settings(&context, &image, (&request.name, &settings))?;
+                self.authorize_settings(&context, &image, &request.name, &settings)?;
                 self.require_push_options(&settings, deadline).await?;
                 self.check_route(&request.name, &settings, deadline).await?;
                 let new_secrets = self.ensure_secret(&mut settings);
@@ -379,7 +380,8 @@ impl Queues {
         &self,
         context: &RequestContext,
         image: &MetadataImage,
-        (name, settings): (&str, &QueueSettings),
+        name: &str,
+        settings: &QueueSettings,
     ) -> Result<(), ApiError> {
         if !self.access.is_security_enabled() {
             return Ok(());

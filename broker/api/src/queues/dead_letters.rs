@@ -204,7 +204,7 @@ pub(crate) async fn write_dead_letters(
             let written = dead.by_ref().take(count).map(|dead| async {
                 let found = records.binary_search_by_key(&dead.offset, |record| record.offset.0);
                 let record = found.ok().and_then(|index| records.get(index)).map(Arc::as_ref);
-                let result = write_one(api, queue, source, (&dead, record)).await;
+                let result = write_one(api, queue, source, &dead, record).await;
                 (dead, result)
             });
             results.extend(join_all(written).await);
@@ -218,7 +218,8 @@ async fn write_one(
     api: &Queues,
     queue: &Queue,
     (tp, replica, seeks): DeadLetterSource<'_>,
-    (dead, record): (&PendingDeadLetter, Option<&OwnedRecord>),
+    dead: &PendingDeadLetter,
+    record: Option<&OwnedRecord>,
 ) -> Result<(), ApiError> {
     let Some(topic) = &queue.settings.dead_letters else { return Ok(()) };
     let header = |name: &str, value: String| (name.to_owned(), Bytes::from(value));
@@ -364,7 +365,8 @@ impl Queues {
     pub(crate) async fn find_dead_letter(
         &self,
         queue: &Queue,
-        (tp, offset): (&TopicPartition, Offset),
+        tp: &TopicPartition,
+        offset: Offset,
         deadline: Instant,
     ) -> Option<(DeadLetter, DeadLetterState)> {
         let image = self.access.deps().metadata.image();
@@ -382,7 +384,7 @@ impl Queues {
             let mut next = 0;
             while next < status.high_watermark && Instant::now() < deadline {
                 let (records, next_offset) =
-                    self.read_unacked(&dlq_tp, (next, &OffsetRanges::default()), deadline).await.ok()?;
+                    self.read_unacked(&dlq_tp, next, &OffsetRanges::default(), deadline).await.ok()?;
                 let letters = records
                     .iter()
                     .map(|record| DeadLetter::from_record(&topic.name, partition.index, record));
@@ -418,7 +420,7 @@ impl Queues {
         let mut next = offset.0 + 1;
         while Instant::now() < deadline {
             let Ok((records, next_offset)) =
-                self.read_unacked(tp, (next, &OffsetRanges::default()), deadline).await
+                self.read_unacked(tp, next, &OffsetRanges::default(), deadline).await
             else {
                 break;
             };
@@ -606,7 +608,7 @@ impl Queues {
         };
         let offset: u64 =
             letter.origin.rsplit('@').next().and_then(|index| index.parse().ok()).ok_or_else(gone)?;
-        let (records, _) = self.read_unacked(&tp, (offset, &OffsetRanges::default()), deadline).await?;
+        let (records, _) = self.read_unacked(&tp, offset, &OffsetRanges::default(), deadline).await?;
         // Compare the contents too, because a recreated topic has different records at the same offsets.
         let is_same = |record: &OwnedRecord| {
             let headers = original_headers(record).filter(|(name, _)| name != EXPIRES_AT_HEADER);
@@ -652,7 +654,7 @@ impl Queues {
             };
             let mut next = if partition == from.0 { from.1.max(status.floor) } else { status.floor };
             while next < status.high_watermark {
-                let (records, next_offset) = self.read_unacked(&tp, (next, acked), deadline).await?;
+                let (records, next_offset) = self.read_unacked(&tp, next, acked, deadline).await?;
                 for record in records {
                     if letters.len() == limit || bytes >= MAX_RESPONSE_BYTES {
                         return Ok((letters, Some((partition, record.offset.0))));
@@ -677,7 +679,8 @@ impl Queues {
     pub(crate) async fn read_unacked(
         &self,
         tp: &TopicPartition,
-        (from, acked): (u64, &OffsetRanges),
+        from: u64,
+        acked: &OffsetRanges,
         deadline: Instant,
     ) -> Result<(Vec<OwnedRecord>, u64), ApiError> {
         let from = acked.range_end(from).unwrap_or(from);

@@ -178,14 +178,15 @@ impl Queues {
         &self,
         items: Vec<(usize, ProduceItem)>,
         key: Option<&IdempotencyKey>,
-        (options, now_ms): (WriteOptions, i64),
+        options: WriteOptions,
+        now_ms: i64,
     ) -> Vec<ProduceOutcome> {
         let mut schedule = None;
         let mut ready = Vec::with_capacity(items.len());
         for (item_index, item) in items {
             let indexes = (0..plain_records(&item).len()).collect();
             let (topic, partition) = (item.topic.clone(), item.partition.unwrap_or_default());
-            let mut parts = self.split_item((item_index, item), key.is_some(), now_ms);
+            let mut parts = self.split_item(item_index, item, key.is_some(), now_ms);
             if parts.as_ref().is_ok_and(|parts| parts.iter().any(|part| part.delayed_to.is_some())) {
                 if schedule.is_none() {
                     schedule = Some(self.ensure_schedule_topic(options.deadline).await);
@@ -220,7 +221,8 @@ impl Queues {
     /// Splits the records of an item into an immediate part and a delayed part.
     fn split_item(
         &self,
-        (item_index, item): (usize, ProduceItem),
+        item_index: usize,
+        item: ProduceItem,
         is_idempotent: bool,
         now_ms: i64,
     ) -> Result<Vec<ItemPart>, ApiError> {
@@ -238,7 +240,7 @@ impl Queues {
             if let Some(at_ms) = time {
                 let target = self.routing.topic(&image, &topic)?;
                 let id = Some(target.id).filter(|_| image.feature_level >= feature_level::DELAYED_TOPIC_IDS);
-                record = with_schedule_headers(record, (&topic, id, partition), at_ms);
+                record = with_schedule_headers(record, &topic, id, partition, at_ms);
                 self.records.validate_record(target, partition, &record)?;
             }
             records.push(record);
@@ -300,7 +302,8 @@ impl Queues {
         self.records
             .ensure_internal_topic(
                 "delayed records",
-                (SCHEDULE_TOPIC, SCHEDULE_PARTITIONS),
+                SCHEDULE_TOPIC,
+                SCHEDULE_PARTITIONS,
                 config,
                 &overridden,
                 deadline,
@@ -452,7 +455,9 @@ pub(crate) fn spawn_scheduler(api: &Queues, tasks: &Tasks) {
 /// Adds the headers with which a delayed record is stored in the schedule topic.
 fn with_schedule_headers(
     mut record: PlainRecord,
-    (topic, id, partition): (&str, Option<TopicId>, Option<PartitionIndex>),
+    topic: &str,
+    id: Option<TopicId>,
+    partition: Option<PartitionIndex>,
     at_ms: i64,
 ) -> PlainRecord {
     record.headers.push((TARGET_TOPIC_HEADER.to_owned(), Bytes::copy_from_slice(topic.as_bytes())));

@@ -108,7 +108,7 @@ impl Queues {
                 SCAN_BATCH_SIZE
             };
             loop {
-                let page = self.next_delayed(&image, &queue, (last, scan_limit), deadline).await;
+                let page = self.next_delayed(&image, &queue, last, scan_limit, deadline).await;
                 let mut matching = self.read_matching(&image, &page, &is_included, deadline).await?;
                 for (due_ms, partition, offset) in &page {
                     if found.records.len() == limit || bytes >= MAX_RESPONSE_BYTES {
@@ -142,7 +142,7 @@ impl Queues {
             if leader == self.access.broker_id {
                 self.failed_scheduled_local(DEFAULT_LIMIT)
             } else {
-                self.list_delayed_remote(leader, SCHEDULE_TOPIC, ((0, 0), DEFAULT_LIMIT), true, deadline)
+                self.list_delayed_remote(leader, SCHEDULE_TOPIC, (0, 0), DEFAULT_LIMIT, true, deadline)
                     .await
                     .unwrap_or_default()
             }
@@ -189,7 +189,8 @@ impl Queues {
         &self,
         image: &MetadataImage,
         queue: &Queue,
-        (last, limit): (ScheduleCursor, usize),
+        last: ScheduleCursor,
+        limit: usize,
         deadline: Instant,
     ) -> Vec<DelayedEntry> {
         // Request extra entries, because records in several partitions may have the same due time and offset
@@ -200,7 +201,7 @@ impl Queues {
             if leader == self.access.broker_id {
                 self.list_delayed_local(SCHEDULE_QUEUE_ID, from, scan_limit).await
             } else {
-                self.list_delayed_remote(leader, SCHEDULE_TOPIC, (from, scan_limit), false, deadline)
+                self.list_delayed_remote(leader, SCHEDULE_TOPIC, from, scan_limit, false, deadline)
                     .await
                     .unwrap_or_default()
             }
@@ -241,7 +242,7 @@ impl Queues {
             (MatchingRecords::new(), 0, positions.as_slice());
         while let Some((partition, from)) = remaining.first().copied() {
             let tp = TopicPartition { topic: SCHEDULE_TOPIC.to_owned(), partition };
-            let (records, next) = self.read_unacked(&tp, (from, &OffsetRanges::default()), deadline).await?;
+            let (records, next) = self.read_unacked(&tp, from, &OffsetRanges::default(), deadline).await?;
             // Always advance past `from`: if nothing could be read there, the record no longer exists.
             let read_count =
                 remaining.partition_point(|position| *position < (partition, next.max(from + 1)));
@@ -270,7 +271,7 @@ impl Queues {
         deadline: Instant,
     ) -> Result<Option<ScheduledRecord>, ApiError> {
         let tp = TopicPartition { topic: SCHEDULE_TOPIC.to_owned(), partition };
-        let (records, _) = self.read_unacked(&tp, (offset, &OffsetRanges::default()), deadline).await?;
+        let (records, _) = self.read_unacked(&tp, offset, &OffsetRanges::default(), deadline).await?;
         let record = records.iter().find(|record| record.offset.0 == offset);
         Ok(record.map(|record| to_scheduled_record(image, partition, record)))
     }

@@ -44,13 +44,15 @@ impl Lease {
     /// Creates the lease for one record from its offset and lease number. Without a topic id, the checksum
     /// covers the topic name, as on older brokers.
     pub(crate) fn new(
-        (queue, topic): (QueueId, Option<TopicId>),
+        queue: QueueId,
+        topic: Option<TopicId>,
         tp: TopicPartition,
-        (offset, number): (u64, u64),
+        offset: u64,
+        number: u64,
         delivered: Option<OffsetRun>,
     ) -> Self {
         let topic_bytes = topic.as_ref().map_or(tp.topic.as_bytes(), |topic| topic.0.as_bytes());
-        let checksum = lease_checksum(queue, topic_bytes, (tp.partition, number), delivered);
+        let checksum = lease_checksum(queue, topic_bytes, tp.partition, number, delivered);
         Self { topic_partition: tp, first: offset, last: offset, number, delivered, checksum }
     }
 
@@ -65,7 +67,7 @@ impl Lease {
         let topics = [topic.0.as_bytes().as_slice(), self.topic_partition.topic.as_bytes()];
         topics.iter().any(|topic| {
             self.checksum
-                == lease_checksum(queue, topic, (self.topic_partition.partition, self.number), self.delivered)
+                == lease_checksum(queue, topic, self.topic_partition.partition, self.number, self.delivered)
         })
     }
 }
@@ -73,7 +75,8 @@ impl Lease {
 fn lease_checksum(
     queue: QueueId,
     topic: &[u8],
-    (partition, number): (PartitionIndex, u64),
+    partition: PartitionIndex,
+    number: u64,
     delivered: Option<OffsetRun>,
 ) -> u32 {
     let parts: [&[u8]; 4] = [queue.0.as_bytes(), topic, &partition.0.to_le_bytes(), &number.to_le_bytes()];
@@ -168,10 +171,10 @@ mod tests {
         let tp = TopicPartition { topic: "shop.orders-eu".to_owned(), partition: PartitionIndex(3) };
         let [topic, recreated] = [8, 9].map(|id| TopicId(uuid::Uuid::from_u128(id)));
         assert!(
-            Lease::new((queue, None), tp.clone(), (4711, 7), None).is_issued_by(queue, topic),
+            Lease::new(queue, None, tp.clone(), 4711, 7, None).is_issued_by(queue, topic),
             "a lease in the older format should still be accepted"
         );
-        let lease = Lease::new((queue, Some(topic)), tp, (4711, 0x1f_0000_0002), None);
+        let lease = Lease::new(queue, Some(topic), tp, 4711, 0x1f_0000_0002, None);
         let text = lease.to_string();
         assert!(text.starts_with("shop.orders-eu/3@4711:1f00000002") && text.len() == 40, "{text}");
         assert_eq!(text.parse::<Lease>().unwrap(), lease);
@@ -205,7 +208,7 @@ mod tests {
     fn checksum_covers_delivered_offsets() {
         let (queue, topic) = (QueueId(uuid::Uuid::from_u128(7)), TopicId(uuid::Uuid::from_u128(8)));
         let tp = TopicPartition { topic: "a.b".to_owned(), partition: PartitionIndex(3) };
-        let text = Lease::new((queue, Some(topic)), tp, (17, 1 << 32), Some((16, 2))).to_string();
+        let text = Lease::new(queue, Some(topic), tp, 17, 1 << 32, Some((16, 2))).to_string();
         let lease: Lease = text.parse().unwrap();
         assert!(lease.is_issued_by(queue, topic));
         assert_eq!([15, 16, 17, 18].map(|offset| lease.covers(offset)), [false, true, true, false]);

@@ -134,7 +134,7 @@ impl Queues {
                 if failure.is_some() || leaders.is_empty() {
                     tokio::time::sleep_until(until.min(Instant::now() + RETRY_BACKOFF)).await;
                 }
-                self.wait_ready_any((&leaders, &mut images), &queue, until).await;
+                self.wait_ready_any(&leaders, &mut images, &queue, until).await;
                 if self.access.is_stopping() {
                     return Ok(Vec::new());
                 }
@@ -188,13 +188,14 @@ impl Queues {
         let indexes: Vec<usize> = (0..settlements.len()).collect();
         // If the release fails, the records are redelivered when their leases expire.
         let mut results = vec![Err(not_leader_error()); settlements.len()];
-        self.settle_at_leaders(queue, (&settlements, &indexes), &mut results).await;
+        self.settle_at_leaders(queue, &settlements, &indexes, &mut results).await;
     }
 
     /// Waits until any leader has records ready, or until the metadata changes.
     async fn wait_ready_any(
         &self,
-        (leaders, images): (&[BrokerId], &mut watch::Receiver<Arc<MetadataImage>>),
+        leaders: &[BrokerId],
+        images: &mut watch::Receiver<Arc<MetadataImage>>,
         queue: &Queue,
         until: Instant,
     ) {
@@ -300,7 +301,7 @@ impl Queues {
                 let mut results: Vec<Result<(), ApiError>> = vec![Err(not_leader_error()); count];
                 let mut pending: Vec<usize> = (0..count).collect();
                 loop {
-                    self.settle_at_leaders(&queue, (&request.settlements, &pending), &mut results).await;
+                    self.settle_at_leaders(&queue, &request.settlements, &pending, &mut results).await;
                     // Only an acknowledgement is safe to repeat, and in a keyed queue only if no other kind of
                     // settlement has an unknown outcome, since that one may be for an earlier record with the
                     // same key.
@@ -337,7 +338,8 @@ impl Queues {
     async fn settle_at_leaders(
         &self,
         queue: &Queue,
-        (settlements, pending): (&[Settlement], &[usize]),
+        settlements: &[Settlement],
+        pending: &[usize],
         results: &mut [Result<(), ApiError>],
     ) {
         let image = self.access.deps().metadata.image();

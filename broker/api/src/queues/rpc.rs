@@ -204,7 +204,8 @@ impl Queues {
         &self,
         broker: BrokerId,
         queue: &str,
-        ((from_ms, offset), limit): ((i64, u64), usize),
+        (from_ms, offset): (i64, u64),
+        limit: usize,
         failed_only: bool,
         deadline: Instant,
     ) -> Result<Vec<DelayedEntry>, ApiError> {
@@ -221,7 +222,8 @@ impl Queues {
     pub(crate) async fn update_acks_remote(
         &self,
         broker: BrokerId,
-        (queue, tp): (&str, &TopicPartition),
+        queue: &str,
+        tp: &TopicPartition,
         update: AckUpdate,
         deadline: Instant,
     ) -> Result<(), ApiError> {

@@ -150,7 +150,7 @@ impl Queues {
         if leader == self.access.broker_id {
             self.update_acks_local(queue, tp, update).await
         } else {
-            self.update_acks_remote(leader, (queue, tp), update, deadline).await
+            self.update_acks_remote(leader, queue, tp, update, deadline).await
         }
     }
 

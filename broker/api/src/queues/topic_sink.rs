@@ -64,7 +64,7 @@ impl Queues {
                 let checked = if is_blocked {
                     Err(blocked_by_key())
                 } else {
-                    self.prepare_copy(&image, (&queue, target), record)
+                    self.prepare_copy(&image, &queue, target, record)
                 };
                 match checked {
                     Ok(part) => by_partition.entry(part.partition).or_default().push((vec![index], part)),
@@ -105,7 +105,8 @@ impl Queues {
     fn prepare_copy(
         &self,
         image: &MetadataImage,
-        (queue, target): (&Queue, &Topic),
+        queue: &Queue,
+        target: &Topic,
         LeasedRecord { topic, partition, record, .. }: &LeasedRecord,
     ) -> Result<ValidatedBatches, ApiError> {
         let source = self.routing.topic(image, topic)?;

@@ -62,7 +62,7 @@ impl Queues {
                 let topic = self.routing.topic(&image, &tp.topic)?.clone();
                 lookup::partition(&topic, tp.partition)?;
                 let (records, _) =
-                    self.read_unacked(&tp, (offset.0, &OffsetRanges::default()), deadline).await?;
+                    self.read_unacked(&tp, offset.0, &OffsetRanges::default(), deadline).await?;
                 let record = records.into_iter().find(|record| record.offset == offset).ok_or_else(|| {
                     ApiError::new(
                         ErrorCode::OffsetOutOfRange,
@@ -101,7 +101,7 @@ impl Queues {
                     let (time_ms, description) = describe_status(&reports, &tp, offset);
                     let lookup_deadline = deadline.min(Instant::now() + DLQ_LOOKUP_TIMEOUT);
                     let letter = if description == ACKNOWLEDGED {
-                        self.find_dead_letter(queue, (&tp, offset), lookup_deadline).await
+                        self.find_dead_letter(queue, &tp, offset, lookup_deadline).await
                     } else {
                         None
                     };

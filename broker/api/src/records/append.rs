@@ -344,7 +344,7 @@ impl Records {
             ProducePayload::Records(records) => records.len(),
         };
         let (topic, partition) = (item.topic.clone(), item.partition.unwrap_or_default());
-        match self.validate_item(image, (item_index, item), key, decompress_budget) {
+        match self.validate_item(image, item_index, item, key, decompress_budget) {
             Ok(parts) => parts.into_iter().map(Ok).collect(),
             Err(error) => {
                 let records = u64::try_from(record_count.max(1)).unwrap_or(u64::MAX);
@@ -369,7 +369,8 @@ impl Records {
     fn validate_item(
         &self,
         image: &MetadataImage,
-        (item_index, item): (usize, ProduceItem),
+        item_index: usize,
+        item: ProduceItem,
         key: Option<&IdempotencyKey>,
         decompress_budget: &mut usize,
     ) -> Result<Vec<ValidatedBatches>, ApiError> {
@@ -466,7 +467,8 @@ impl Records {
                 let batched = record_indexes.iter().filter_map(|index| records.get(*index));
                 builder = key.stamp(
                     builder,
-                    (item_index, dedup),
+                    item_index,
+                    dedup,
                     batched,
                     self.access.deps().metadata.image().feature_level,
                 );

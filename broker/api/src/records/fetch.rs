@@ -313,7 +313,7 @@ impl Records {
             }
             bytes -= previous.map_or(0, PartitionRead::bytes);
             let from = previous.map_or(item.offset, |previous| previous.scan_offset);
-            let read = read_one_partition((item, from), replica, bytes, request).await;
+            let read = read_one_partition(item, from, replica, bytes, request).await;
             bytes += read.bytes();
             match reads.get_mut(index) {
                 Some(previous) => *previous = read,
@@ -346,7 +346,8 @@ impl Records {
 
 /// Reads one partition starting at `from`. Other partitions already use `used_bytes` of the response.
 async fn read_one_partition(
-    (item, from): (&FetchItem, Offset),
+    item: &FetchItem,
+    from: Offset,
     replica: Result<Arc<Replica>, ApiError>,
     used_bytes: usize,
     request: &FetchRequest,
@@ -364,7 +365,7 @@ async fn read_one_partition(
     if let Ok(fetched) = &mut result {
         if let Some(filter) = &request.filter {
             let mut batches = std::mem::take(&mut fetched.batches).into();
-            match apply_filter(&mut batches, (filter, from), fetched.leader_epoch) {
+            match apply_filter(&mut batches, filter, from, fetched.leader_epoch) {
                 Ok(resume_at) => scan_offset = resume_at.unwrap_or(from),
                 Err(error) => {
                     return PartitionRead { replica: Some(replica), result: Err(error.into()), scan_offset };

@@ -28,7 +28,8 @@ pub fn parse_filter(text: &str) -> Result<Option<Arc<Filter>>, ApiError> {
 /// empty and the offset at which to resume scanning is returned.
 pub(super) fn apply_filter(
     batches: &mut Vec<Bytes>,
-    (filter, from): (&Filter, Offset),
+    filter: &Filter,
+    from: Offset,
     epoch: LeaderEpoch,
 ) -> Result<Option<Offset>, RecordError> {
     let (mut end, mut matched_end, mut matched) = (from, from, Vec::new());
@@ -86,7 +87,7 @@ mod tests {
 
     fn filter_key_a(batches: &[Bytes], from: u64) -> (Vec<Bytes>, Option<Offset>) {
         let (filter, mut remaining) = (Filter::parse("key = a").unwrap(), batches.to_vec());
-        let resume_at = apply_filter(&mut remaining, (&filter, Offset(from)), LeaderEpoch(3)).unwrap();
+        let resume_at = apply_filter(&mut remaining, &filter, Offset(from), LeaderEpoch(3)).unwrap();
         (remaining, resume_at)
     }
 

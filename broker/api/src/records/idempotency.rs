@@ -131,7 +131,8 @@ impl IdempotencyKey {
     pub(crate) fn stamp<'a>(
         &self,
         batch: RecordBatchBuilder,
-        (item_index, dedup): (usize, DedupMode),
+        item_index: usize,
+        dedup: DedupMode,
         records: impl Iterator<Item = &'a PlainRecord>,
         feature_level: u32,
     ) -> RecordBatchBuilder {
@@ -227,8 +228,7 @@ impl Records {
         if let (DedupMode::ByContent { compare_times }, true, Some(base_offset)) =
             (dedup, receipt.duplicate, receipt.base_offset)
         {
-            let stored =
-                self.read_stored_batch((topic, partition, base_offset), sent.len(), deadline).await?;
+            let stored = self.read_stored_batch(topic, partition, base_offset, sent.len(), deadline).await?;
             let sent = decode_records(sent, INFLATED_BYTES_MAX)?;
             // Compaction and retention leave gaps, so records are paired by offset.
             let differs = |stored: &OwnedRecord| {
@@ -252,7 +252,9 @@ impl Records {
     /// `OutcomeUnknown` if the partition cannot be read in time.
     async fn read_stored_batch(
         &self,
-        (topic, partition, base_offset): (&str, PartitionIndex, Offset),
+        topic: &str,
+        partition: PartitionIndex,
+        base_offset: Offset,
         max_bytes: usize,
         deadline: Instant,
     ) -> Result<Vec<OwnedRecord>, ApiError> {

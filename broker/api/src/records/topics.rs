@@ -169,7 +169,7 @@ impl Records {
                 }
                 self.check_topic_name_supported(&request.name, deadline).await?;
                 let attrs =
-                    attributes::for_new_topic(&request.name, (request.labels.clone(), request.protected))?;
+                    attributes::for_new_topic(&request.name, request.labels.clone(), request.protected)?;
                 if !attrs.is_empty() {
                     self.access
                         .require_feature_level(
@@ -194,9 +194,7 @@ impl Records {
                 let Some(mut topic) = created else { return Err(not_yet_visible_error(&request.name)) };
                 let mut ready_after = None;
                 if let Some(wait) = request.wait {
-                    match self
-                        .wait_for_partition_leaders((id, partitions), deadline.min(started + wait))
-                        .await
+                    match self.wait_for_partition_leaders(id, partitions, deadline.min(started + wait)).await
                     {
                         Some(with_leaders) => (topic, ready_after) = (with_leaders, Some(started.elapsed())),
                         None => warnings.push(NO_LEADER_WARNING.to_owned()),
@@ -211,7 +209,8 @@ impl Records {
     /// timeout.
     async fn wait_for_partition_leaders(
         &self,
-        (id, partitions): (TopicId, u32),
+        id: TopicId,
+        partitions: u32,
         until: Instant,
     ) -> Option<Arc<Topic>> {
         let has_all_leaders = |topic: &&Arc<Topic>| {
@@ -291,7 +290,8 @@ impl Records {
     pub(crate) async fn ensure_internal_topic(
         &self,
         purpose: &str,
-        (name, partitions): (&str, u32),
+        name: &str,
+        partitions: u32,
         config: TopicConfig,
         overridden: &[&str],
         deadline: Instant,
@@ -530,7 +530,7 @@ impl Records {
                             )
                             .await?;
                         let until = deadline.min(Instant::now() + LEADER_WAIT_TIMEOUT);
-                        if self.wait_for_partition_leaders((id, request.partitions), until).await.is_none() {
+                        if self.wait_for_partition_leaders(id, request.partitions, until).await.is_none() {
                             warnings.push(NO_LEADER_WARNING.to_owned());
                         }
                     }

@@ -123,7 +123,7 @@ impl Metadata {
 
     async fn open(deps: MetadataDeps) -> Result<Self, MetadataError> {
         let MetadataDeps { env, wal, groups, config, root, mut node, identity } = deps;
-        recovery_epoch::quarantine_old_metadata(&env, &wal, (&root, &node)).await?;
+        recovery_epoch::quarantine_old_metadata(&env, &wal, &root, &node).await?;
         let files = SnapshotStore::new(env.disk.clone(), env.io.clone(), &root);
         remove_legacy_state(&env, &root).await;
         let probe = env.probe.for_replica(RaftGroupId::METADATA.0, node.metadata_replica);
@@ -134,7 +134,7 @@ impl Metadata {
             return Err(MetadataError::WrongCluster { directory, state });
         }
         let applied = LogPosition { term: shared.applied_term(), index: image.borrow().version };
-        recovery_epoch::complete_recovery(&env, &wal, (&root, &mut node), applied).await?;
+        recovery_epoch::complete_recovery(&env, &wal, &root, &mut node, applied).await?;
         let acceptor = open_acceptor_state(&env, &root, node.cluster_id.is_some()).await?;
         let open = OpenGroupSpec {
             group: RaftGroupId::METADATA,

@@ -98,9 +98,8 @@ async fn start_broker(root: &Path, options: BrokerOptions) -> TestBroker {
     };
     let disk = env.disk.clone();
     let stored_identity = NodeIdentity::load(disk.as_ref(), root).unwrap();
-    let node =
-        NodeIdentity::record_start(stored_identity, (disk.as_ref(), root), options.id, || random.u64())
-            .unwrap();
+    let node = NodeIdentity::record_start(stored_identity, disk.as_ref(), root, options.id, || random.u64())
+        .unwrap();
     let wal_random = random.clone();
     let (wal, writer, _) =
         Wal::open(disk, env.io.clone(), root, wal_config(), move || wal_random.u64()).unwrap();

@@ -62,7 +62,8 @@ impl ResponseBudget {
 pub(crate) fn partition_to_proto(
     item: FetchedItem,
     offset: Offset,
-    (plain, gaps): (bool, bool),
+    plain: bool,
+    gaps: bool,
     budget: &mut ResponseBudget,
 ) -> pb::PartitionFetched {
     let FetchedItem { topic, partition, shape, result } = item;

@@ -25,7 +25,7 @@ const LIST_PARAMETERS: &[Parameter] = &[
         "Return only records dead-lettered at or after this time, such as `@-1h` or `@2026-11-20T10:00Z`",
     ),
     Parameter::text("until", "Return only records dead-lettered before this time"),
-    Parameter::number("limit", (1, 10_000), "Maximum number of results (default: 100)"),
+    Parameter::number("limit", 1, 10_000, "Maximum number of results (default: 100)"),
     Parameter::text("after", "Pagination cursor: the `next` value of the previous response"),
 ];
 

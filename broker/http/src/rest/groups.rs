@@ -22,7 +22,7 @@ const DEFAULT_PAGE_SIZE: usize = 1_000;
 
 const LIST_PARAMETERS: &[Parameter] = &[
     Parameter::text("name", "Return only groups whose ID contains this text"),
-    Parameter::number("limit", (1, 1_000), "Maximum number of groups (default: 1000)"),
+    Parameter::number("limit", 1, 1_000, "Maximum number of groups (default: 1000)"),
     Parameter::text("after", "Pagination cursor: the `next` value of the previous response"),
 ];
 

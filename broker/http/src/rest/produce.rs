@@ -52,10 +52,11 @@ const IDEMPOTENCY_HEADERS: &[Parameter] = &[IDEMPOTENCY_KEY];
 const RAW_PRODUCE_HEADERS: &[Parameter] = &[
     IDEMPOTENCY_KEY,
     Parameter::text("Altair-Key", "The record key"),
-    Parameter::number("Altair-Partition", (0, u64::MAX), "The target partition (default: chosen by the key)"),
+    Parameter::number("Altair-Partition", 0, u64::MAX, "The target partition (default: chosen by the key)"),
     Parameter::number(
         "Altair-Timestamp-Ms",
-        (0, u64::MAX),
+        0,
+        u64::MAX,
         "The record timestamp, as Unix time in milliseconds (default: now)",
     ),
     Parameter::text("Altair-Delay", "Delay before the record appears in its topic, for example `10m`"),
@@ -486,7 +487,7 @@ async fn write_one(
     let OutgoingRecord { topic, partition, acks, record } = message;
     let (api, context) = (&req.api, &req.context);
     let written =
-        write_records(api, context, (&topic, acks, key), (vec![(partition, record)], false)).await?.pop();
+        write_records(api, context, (&topic, acks, key), vec![(partition, record)], false).await?.pop();
     let mut written = written.ok_or_else(lookup::missing_result)??;
     if let (true, Some(partition), Some(offset)) = (written.duplicate, written.partition, written.offset) {
         let time = stored_timestamp(api, context, &topic, partition, Offset(offset)).await;
@@ -500,7 +501,8 @@ pub(crate) async fn write_records(
     api: &Api,
     context: &RequestContext,
     (topic, acks, idempotency_key): (&str, Acks, Option<String>),
-    (messages, atomic): (Vec<(Option<PartitionIndex>, PlainRecord)>, bool),
+    messages: Vec<(Option<PartitionIndex>, PlainRecord)>,
+    atomic: bool,
 ) -> Result<Vec<Result<ProducedRecord, ApiError>>, ApiError> {
     let timestamps: Vec<i64> = messages.iter().map(|(_, record)| record.timestamp_ms).collect();
     let mut by_partition: BTreeMap<Option<PartitionIndex>, Vec<(usize, PlainRecord)>> = BTreeMap::new();
@@ -612,7 +614,7 @@ async fn produce_batch(req: RestRequest, batch: NewMessages) -> Result<JsonRespo
     let messages =
         batch.messages.into_iter().enumerate().map(message).collect::<Result<Vec<_>, Problem>>()?;
     let target = (batch.topic.as_str(), batch.acks.into(), idempotency_key);
-    let results = write_records(&req.api, &req.context, target, (messages, batch.atomic)).await?;
+    let results = write_records(&req.api, &req.context, target, messages, batch.atomic).await?;
     let written = results.iter().filter(|result| result.is_ok()).count();
     let status = match results.iter().find_map(|result| result.as_ref().err()) {
         Some(error) if written == 0 => return Err(error.clone().into()),

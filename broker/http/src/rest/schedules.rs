@@ -13,7 +13,7 @@ use crate::response_macro::document;
 
 const LIST_PARAMETERS: &[Parameter] = &[
     Parameter::text("topic", "Return only records for this topic"),
-    Parameter::number("limit", (1, 10_000), "Maximum number of results (default: 100)"),
+    Parameter::number("limit", 1, 10_000, "Maximum number of results (default: 100)"),
     Parameter::text("after", "Pagination cursor: the `next` value of the previous response"),
 ];
 

@@ -39,7 +39,7 @@ const LIST_PARAMETERS: &[Parameter] = &[
              must match",
     )
     .repeated(),
-    Parameter::number("limit", (1, 10_000), "Maximum number of topics (default: 1000)"),
+    Parameter::number("limit", 1, 10_000, "Maximum number of topics (default: 1000)"),
     Parameter::text("after", "Pagination cursor: the `next` value of the previous response"),
 ];
 const UNDELETE_PARAMETERS: &[Parameter] = &[

@@ -85,7 +85,7 @@ async fn alter<C>(
     for resource in request.resources {
         let result = match compute_changes(&call, &resource) {
             Ok(Some(changes)) => {
-                update_topic(&call, (resource.resource_name.clone(), changes), request.validate_only).await
+                update_topic(&call, resource.resource_name.clone(), changes, request.validate_only).await
             }
             other => other.map(drop),
         };
@@ -211,7 +211,8 @@ fn edit_list(list: &str, elements: &str, add: bool) -> String {
 /// Applies config changes to a topic.
 async fn update_topic(
     call: &ApiCall,
-    (name, changes): (String, TopicConfigChanges),
+    name: String,
+    changes: TopicConfigChanges,
     dry_run: bool,
 ) -> Result<(), ApiError> {
     let TopicConfigChanges { set, reset, labels } = changes;

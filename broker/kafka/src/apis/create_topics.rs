@@ -70,7 +70,7 @@ pub(super) async fn handle(call: ApiCall, request: Request) -> Response {
     // topic created earlier.
     for topic in request.topics {
         let name = topic.name.clone();
-        topics.push(match create_topic(&call, topic, (timeout, request.validate_only)).await {
+        topics.push(match create_topic(&call, topic, timeout, request.validate_only).await {
             Ok(created) => TopicResult {
                 name,
                 topic_id: topic_uuid(&created.topic),
@@ -100,7 +100,8 @@ fn to_topic_config(config: ConfigEntry) -> TopicConfig {
 async fn create_topic(
     call: &ApiCall,
     topic: Topic,
-    (timeout, dry_run): (Duration, bool),
+    timeout: Duration,
+    dry_run: bool,
 ) -> Result<CreatedTopic, ApiError> {
     let assigned = topic.assignments.first().map(|first| (topic.assignments.len(), first.broker_ids.len()));
     let ((partitions, replicas), factor) = (assigned.unzip(), topic.replication_factor.into());

@@ -105,14 +105,16 @@ async fn describe_broker(call: &ApiCall, name: &str) -> Result<Vec<ConfigEntry>,
     let kafka_configs =
         broker_configs::kafka_broker_configs(&settings).into_iter().map(|(name, config_type, native)| {
             let documentation = format!("value of the broker setting {}", native.key);
-            config_entry((name, config_type), native.value.clone(), (source(&native), true), &documentation)
+            config_entry(name, config_type, native.value.clone(), source(&native), true, &documentation)
         });
     let native_configs = settings.iter().map(|setting| {
         let documentation = format!("set by {}", setting.origin);
         config_entry(
-            (&setting.key, ConfigType::String),
+            &setting.key,
+            ConfigType::String,
             setting.value.clone(),
-            (source(setting), true),
+            source(setting),
+            true,
             &documentation,
         )
     });

@@ -46,7 +46,7 @@ pub(super) async fn handle(mut call: ApiCall, request: Request) -> Result<Respon
         let mut partitions = Vec::with_capacity(topic.partitions.len());
         for partition_index in topic.partitions {
             let (error_code, error_message) = if request.election_type == PREFERRED_ELECTION {
-                elect_preferred_leader(&call, (&topic.name, description), partition_index).await
+                elect_preferred_leader(&call, &topic.name, description, partition_index).await
             } else {
                 let message = "unclean leader election is not supported: only a replica that has every acknowledged \
                      record can become leader";
@@ -71,7 +71,8 @@ fn all_partitions(topic: &DescribeTopicResult) -> Topic<i32> {
 /// Transfers one partition's leadership to its preferred leader. Returns the error code and message.
 async fn elect_preferred_leader(
     call: &ApiCall,
-    (topic, description): (&str, Option<&DescribeTopicResult>),
+    topic: &str,
+    description: Option<&DescribeTopicResult>,
     partition: i32,
 ) -> (i16, Option<String>) {
     let index = u32::try_from(partition).map(PartitionIndex).ok();

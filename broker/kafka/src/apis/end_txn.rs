@@ -32,7 +32,7 @@ pub(super) async fn handle(call: ApiCall, request: Request) -> Response {
     match call
         .api
         .groups
-        .end_transaction(&call.context, producer, (outcome, call.version >= EPOCH_BUMP_MIN_VERSION))
+        .end_transaction(&call.context, producer, outcome, call.version >= EPOCH_BUMP_MIN_VERSION)
         .await
     {
         Ok(next_identity) => {

@@ -155,7 +155,7 @@ impl ResponseBuilder {
                 let offset = receipt.base_offset.and_then(|offset| i64::try_from(offset.0).ok());
                 partition.base_offset = offset.unwrap_or(-1);
             }
-            Err(error) => set_partition_error(call, partition, (&outcome.topic, records), error),
+            Err(error) => set_partition_error(call, partition, &outcome.topic, records, error),
         }
     }
 
@@ -163,14 +163,15 @@ impl ResponseBuilder {
         let partitions = self.responses.iter_mut().flat_map(|topic| &mut topic.partitions);
         partitions
             .filter(|partition| partition.error_code == NONE)
-            .for_each(|partition| set_partition_error(call, partition, ("", &Bytes::new()), error));
+            .for_each(|partition| set_partition_error(call, partition, "", &Bytes::new(), error));
     }
 }
 
 fn set_partition_error(
     call: &ApiCall,
     partition: &mut PartitionResponse,
-    (topic, records): (&str, &Bytes),
+    topic: &str,
+    records: &Bytes,
     error: &ApiError,
 ) {
     partition.error_code = match error.code {

@@ -42,7 +42,7 @@ pub(super) async fn handle(call: ApiCall, request: Request) -> ResponseAction<Re
     let step = match mechanism {
         PLAIN => authenticate_plain(&call, payload).await,
         OAUTHBEARER => authenticate_bearer(&call, payload).await,
-        scram => authenticate_scram(&call, (scram, first_messages), payload).await,
+        scram => authenticate_scram(&call, scram, first_messages, payload).await,
     };
     match step {
         Ok((message, expires_at_ms)) => ResponseAction::Send(Response {
@@ -120,7 +120,8 @@ async fn authenticate_bearer(call: &ApiCall, payload: &str) -> SaslStepResult {
 /// Handles one of the two round trips of a SCRAM exchange (RFC 5802).
 async fn authenticate_scram(
     call: &ApiCall,
-    (mechanism, first_messages): (&str, Option<(String, String)>),
+    mechanism: &str,
+    first_messages: Option<(String, String)>,
     payload: &str,
 ) -> SaslStepResult {
     let (client_first, server_first, client_final) = match first_messages {

@@ -32,18 +32,20 @@ pub(super) struct LoadControl {
 /// A writer fails if the producer rejects a record, which does not happen in a healthy run.
 pub(super) fn spawn_writers(
     producer: &Producer,
-    (partitions, record_bytes): (u32, usize),
+    partitions: u32,
+    record_bytes: usize,
     control: &Arc<LoadControl>,
 ) -> JoinSet<Result<Vec<Ack>>> {
     let filler = "x".repeat(record_bytes.saturating_sub(RecordId::LEN));
-    let writer = |writer| run_writer(writer, producer.clone(), (partitions, filler.clone()), control.clone());
+    let writer = |writer| run_writer(writer, producer.clone(), partitions, filler.clone(), control.clone());
     (0..WRITERS).map(writer).collect()
 }
 
 async fn run_writer(
     writer: u32,
     producer: Producer,
-    (partitions, filler): (u32, String),
+    partitions: u32,
+    filler: String,
     control: Arc<LoadControl>,
 ) -> Result<Vec<Ack>> {
     let mut next_send_at = Instant::now();

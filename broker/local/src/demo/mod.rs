@@ -149,7 +149,7 @@ async fn run_workload(args: &DemoArgs, cluster: &mut LocalCluster, client: &Clie
     let seconds = Duration::from_secs(u64::from(args.seconds));
 
     let writers =
-        load::spawn_writers(&producer, (args.partitions, usize::try_from(args.record_bytes)?), &control);
+        load::spawn_writers(&producer, args.partitions, usize::try_from(args.record_bytes)?, &control);
     let burst_start = Instant::now();
     tokio::time::sleep(seconds / 4).await;
     let (burst_acked, burst_time) = (count(&control.acked), burst_start.elapsed());

@@ -115,7 +115,7 @@ async fn run_async(
     let console = format!("{}://{}", if args.tls { "https" } else { "http" }, cluster.addresses(1)?.http);
     let session = DevSession::start(cluster, security.as_ref()).await?;
     let _discovery = DiscoveryFile::create(discovery_path.as_deref(), &dir, &session.bootstrap());
-    print_stdout(&startup_banner(&args, &session, (console, kafka), started));
+    print_stdout(&startup_banner(&args, &session, console, kafka, started));
     security.iter().for_each(|security| print_stdout(&security.example_command(&session.bootstrap())));
     let (sender, requests) = mpsc::channel(COMMAND_QUEUE_CAPACITY);
     let mut tasks = JoinSet::new();
@@ -162,7 +162,8 @@ fn parse_settings(args: &[String]) -> Result<BTreeMap<String, String>> {
 fn startup_banner(
     args: &DevArgs,
     session: &DevSession,
-    (console, kafka): (String, Option<SocketAddr>),
+    console: String,
+    kafka: Option<SocketAddr>,
     started: Instant,
 ) -> String {
     let bootstrap = session.bootstrap();

@@ -28,7 +28,7 @@ pub(super) fn check(config: &TlsConfig) -> Vec<Finding> {
     let now = Clock::system().now_ms() / 1_000;
     let files =
         [("tls.cert", &config.cert), ("tls.clients_cert", &config.clients_cert), ("tls.ca", &config.ca)];
-    let validities = files.into_iter().filter_map(|(key, file)| check_file_validity((key, file), now));
+    let validities = files.into_iter().filter_map(|(key, file)| check_file_validity(key, file, now));
     let exposed_keys =
         [&config.key, &config.clients_key].into_iter().filter_map(|file| check_key_permissions(file));
     validities.chain(exposed_keys).collect()
@@ -36,7 +36,7 @@ pub(super) fn check(config: &TlsConfig) -> Vec<Finding> {
 
 /// Checks the validity period of the certificate in a file. If there are several, the one that expires first
 /// is checked.
-fn check_file_validity((key, file): (&str, &str), now: i64) -> Option<Finding> {
+fn check_file_validity(key: &str, file: &str, now: i64) -> Option<Finding> {
     let text = std::fs::read(file).ok()?;
     let validities = Pem::iter_from_buffer(&text).flatten().filter_map(|pem| {
         let certificate = pem.parse_x509().ok()?;
@@ -44,10 +44,10 @@ fn check_file_validity((key, file): (&str, &str), now: i64) -> Option<Finding> {
         Some((validity.not_after.timestamp(), validity.not_before.timestamp()))
     });
     let (not_after, not_before) = validities.min()?;
-    Some(check_validity(&format!("{file} ({key})"), (not_before, not_after), now))
+    Some(check_validity(&format!("{file} ({key})"), not_before, not_after, now))
 }
 
-fn check_validity(name: &str, (not_before, not_after): (i64, i64), now: i64) -> Finding {
+fn check_validity(name: &str, not_before: i64, not_after: i64, now: i64) -> Finding {
     let days = |seconds: i64| u64::try_from(seconds).unwrap_or(0) / SECONDS_PER_DAY;
     if not_after <= now {
         problem(
@@ -82,7 +82,7 @@ mod tests {
     #[test]
     fn certificate_is_reported_before_it_expires() {
         let day = i64::try_from(SECONDS_PER_DAY).unwrap();
-        let state = |not_before, not_after| check_validity("a", (not_before, not_after), 100 * day).severity;
+        let state = |not_before, not_after| check_validity("a", not_before, not_after, 100 * day).severity;
         assert_eq!((state(0, 200 * day), state(0, 110 * day)), (Severity::Ok, Severity::Warning));
         assert_eq!(
             (state(0, 100 * day), state(101 * day, 900 * day)),

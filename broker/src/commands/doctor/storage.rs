@@ -44,7 +44,7 @@ pub(super) fn check(
             problem(message, "set storage.data_dir to a directory on this machine"),
         )];
     };
-    let mut findings = vec![(DIRECTORY_CHECK, check_directory(config, disk, (&dir, running)))];
+    let mut findings = vec![(DIRECTORY_CHECK, check_directory(config, disk, &dir, running))];
     let quarantine = layout::quarantine_dir(root);
     if is_writable(&dir) && disk.list(&quarantine).is_ok_and(|files| !files.is_empty()) {
         let message = format!("recovery has quarantined files in {}", quarantine.display());
@@ -73,7 +73,8 @@ fn is_writable(dir: &Path) -> bool {
 fn check_directory(
     config: &BrokerConfig,
     disk: &dyn Disk,
-    (dir, running): (&Path, Option<&RunningBroker>),
+    dir: &Path,
+    running: Option<&RunningBroker>,
 ) -> Finding {
     let (root, id) = (&config.storage.data_dir, config.node.id);
     let path = root.display();
@@ -266,7 +267,7 @@ mod tests {
     fn directory_with_wrong_or_missing_identity_is_a_problem() {
         let dir = tempfile::tempdir().unwrap();
         let (disk, mut config) = (OsDisk::new(), config(dir.path()));
-        let finding_for = |config: &BrokerConfig| check_directory(config, &disk, (dir.path(), None));
+        let finding_for = |config: &BrokerConfig| check_directory(config, &disk, dir.path(), None);
         std::fs::create_dir(dir.path().join("wal")).unwrap();
         std::fs::write(dir.path().join("wal/1.wal"), "x").unwrap();
         assert!(finding_for(&config).message.contains("no meta.properties"), "{:?}", finding_for(&config));

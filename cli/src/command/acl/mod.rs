@@ -95,7 +95,7 @@ fn check_notes(request: &pb::CheckRightRequest, response: &pb::CheckRightRespons
     }
     notes.extend(match &response.rule {
         Some(_) => Some(format!("denied by an ACL; to see its ID: altair-cli acl list --principal {user}")),
-        None => hints::grant_command(&request.user, &request.right, (&request.resource, &request.name))
+        None => hints::grant_command(&request.user, &request.right, &request.resource, &request.name)
             .map(|command| format!("to allow it: {command}")),
     });
     notes

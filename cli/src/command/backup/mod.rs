@@ -30,9 +30,9 @@ pub(crate) async fn run(context: &Context, command: Backup) -> Result<(), Failur
     context.out.exit_if_field_help(kind)?;
     match command {
         Backup::Create(args) => create(context, args).await,
-        Backup::List { name, from, endpoint } => list(context, name, (from, endpoint)).await,
+        Backup::List { name, from, endpoint } => list(context, name, from, endpoint).await,
         Backup::Verify { name, from, endpoint, no_progress } => {
-            verify(context, &name, (from, endpoint), !no_progress).await
+            verify(context, &name, from, endpoint, !no_progress).await
         }
         Backup::Restore(args) => restore(context, args).await,
     }
@@ -86,7 +86,8 @@ async fn create(context: &Context, args: BackupCreate) -> Result<(), Failure> {
 async fn list(
     context: &Context,
     name: Option<String>,
-    (from, endpoint): (backup::BackupLocation, S3EndpointArgs),
+    from: backup::BackupLocation,
+    endpoint: S3EndpointArgs,
 ) -> Result<(), Failure> {
     let store = from.open(endpoint.endpoint.as_deref(), context.timeout())?;
     let Some(name) = name else {
@@ -101,7 +102,8 @@ async fn list(
 async fn verify(
     context: &Context,
     name: &str,
-    (from, endpoint): (backup::BackupLocation, S3EndpointArgs),
+    from: backup::BackupLocation,
+    endpoint: S3EndpointArgs,
     show_progress: bool,
 ) -> Result<(), Failure> {
     let (store, progress) =

@@ -19,7 +19,7 @@ use crate::terminal;
 pub(crate) async fn run(context: &Context, seek: &SubReplay) -> Result<(), Failure> {
     context.out.exit_if_field_help(&SEEKS)?;
     let to = resolve_target(context, seek.from).await?;
-    let mut results = seek_partitions(context, seek, (to, true)).await?;
+    let mut results = seek_partitions(context, seek, to, true).await?;
     if !seek.dry_run {
         // Fail before changing anything: a partially reset queue is worse than an unchanged one.
         for result in &results {
@@ -28,7 +28,7 @@ pub(crate) async fn run(context: &Context, seek: &SubReplay) -> Result<(), Failu
         let partitions = pluralize(results.len() as u64, "partition");
         let question = format!("reset the offsets of group {} in {partitions} to {}", seek.name, seek.from);
         terminal::confirm(&question, seek.yes, "use --dry-run to preview the new offsets")?;
-        results = seek_partitions(context, seek, (to, false)).await?;
+        results = seek_partitions(context, seek, to, false).await?;
     }
     let rows = results
         .iter()
@@ -45,7 +45,8 @@ pub(crate) async fn run(context: &Context, seek: &SubReplay) -> Result<(), Failu
 async fn seek_partitions(
     context: &Context,
     seek: &SubReplay,
-    (to, dry_run): (To, bool),
+    to: To,
+    dry_run: bool,
 ) -> Result<Vec<pb::SoughtPartition>, Failure> {
     let queues = context.client()?.queues();
     let all_topics = [String::new()];

@@ -166,7 +166,7 @@ pub(crate) fn format_queue(queue: &pb::QueueDescription) -> String {
     );
     write_settings(&mut output, &settings);
     if let Some(push) = &settings.push {
-        write_endpoint(&mut output, push, (queue.endpoint.as_ref(), !queue.paused.is_empty()));
+        write_endpoint(&mut output, push, queue.endpoint.as_ref(), !queue.paused.is_empty());
     }
     if !queue.partitions.is_empty() {
         let rows: Vec<Row> = queue
@@ -216,7 +216,8 @@ fn write_settings(output: &mut String, settings: &pb::QueueSettings) {
 fn write_endpoint(
     output: &mut String,
     push: &pb::PushSettings,
-    (state, is_paused): (Option<&pb::EndpointState>, bool),
+    state: Option<&pb::EndpointState>,
+    is_paused: bool,
 ) {
     let _ = write!(output, "\n\nendpoint {}", sanitize::escape_line(push.url.as_deref().unwrap_or("-")));
     if !push.headers.is_empty() {

@@ -77,7 +77,7 @@ async fn prepare(
     may_exist: &Cell<bool>,
 ) -> Result<u32, Failure> {
     let rf = topic::choose_replication_factor(context, client, args.rf).await?;
-    topic::create(context, client, args, (name, rf), may_exist).await?;
+    topic::create(context, client, args, name, rf, may_exist).await?;
     Ok(rf)
 }
 

@@ -66,7 +66,8 @@ pub(super) async fn create(
     context: &Context,
     client: &Client,
     args: &VerifyRun,
-    (name, rf): (&str, u32),
+    name: &str,
+    rf: u32,
     may_exist: &Cell<bool>,
 ) -> Result<(), Failure> {
     let setting = |key: &str, value: &str| (key.to_owned(), value.to_owned());

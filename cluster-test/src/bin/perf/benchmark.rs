@@ -138,7 +138,8 @@ impl Benchmark {
     pub(super) fn altair_only<F>(
         name: &'static str,
         description: &'static str,
-        (runs, measure): (u32, impl Fn() -> F + 'static),
+        runs: u32,
+        measure: impl Fn() -> F + 'static,
         rows: Vec<MetricRow>,
     ) -> Self
     where

@@ -22,7 +22,7 @@ pub(super) fn benchmarks(plan: RunOptions) -> Vec<Benchmark> {
             MetricRow::new("ready", "ms", "process start to ready").at_most(max_ready_ms),
             MetricRow::new("written", "ms", "process start to first acked write").at_most(max_write_ms),
         ];
-        Benchmark::altair_only(name, description, (5, move || measure_startup(brokers)), rows)
+        Benchmark::altair_only(name, description, 5, move || measure_startup(brokers), rows)
     };
     vec![
         startup_benchmark("start-one", "one broker", 1, (300.0, 600.0)),
@@ -30,7 +30,8 @@ pub(super) fn benchmarks(plan: RunOptions) -> Vec<Benchmark> {
         Benchmark::altair_only(
             "dev",
             "altair dev --brokers 3, started the way a user would",
-            (5, measure_dev_startup),
+            5,
+            measure_dev_startup,
             vec![
                 MetricRow::new("greeting", "ms", "altair dev --brokers 3, process start to ready banner")
                     .at_most(3_000.0),
@@ -41,7 +42,8 @@ pub(super) fn benchmarks(plan: RunOptions) -> Vec<Benchmark> {
         Benchmark::altair_only(
             "size",
             "the release binary of altair, debug info stripped",
-            (1, || std::future::ready(measure_binary_size())),
+            1,
+            || std::future::ready(measure_binary_size()),
             vec![MetricRow::new("mib", "MiB", "binary size").at_most(40.0)],
         ),
     ]
@@ -57,7 +59,7 @@ pub(super) fn failover_benchmark() -> Benchmark {
             .worst_run()
             .at_most(30.0),
     ];
-    Benchmark::altair_only("failover", "leader failover under load", (10, measure_demo), rows)
+    Benchmark::altair_only("failover", "leader failover under load", 10, measure_demo, rows)
 }
 
 async fn measure_startup(brokers: u32) -> Result<Measurements> {

@@ -109,7 +109,7 @@ fn cpu_benchmark<F: Future<Output = Result<Measurements>> + 'static>(
     measure: fn() -> F,
 ) -> Benchmark {
     let rows = COMPONENT_LABELS.map(|(component, label)| MetricRow::new(component, unit, label));
-    Benchmark::altair_only(name, description, (1, measure), rows.into())
+    Benchmark::altair_only(name, description, 1, measure, rows.into())
 }
 
 async fn sdk_write() -> Result<Measurements> {

@@ -98,7 +98,8 @@ fn benchmark(config: ScaleConfig, options: RunOptions) -> Benchmark {
     Benchmark::altair_only(
         config.name,
         config.description,
-        (1, move || measure(config, options.duration)),
+        1,
+        move || measure(config, options.duration),
         rows,
     )
 }

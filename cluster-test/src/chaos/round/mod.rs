@@ -152,7 +152,7 @@ impl RoundRunner<'_> {
         topic_probe.client().admin().create_topic(topic).await.context("failed to create the topic")?;
         topic_probe.wait_until_stable(STARTUP_TIMEOUT).await?;
         let (queue, topics) = (workload_spec::queue_spec(plan), [workload_spec::topic_target(plan)]);
-        let result = create_queue(topic_probe.client(), &queue, &topics, (&self.recorder, 0)).await;
+        let result = create_queue(topic_probe.client(), &queue, &topics, &self.recorder, 0).await;
         result.context("failed to create the queue")
     }
 

@@ -38,7 +38,7 @@ pub(crate) fn validate_acl(rule: &AclRule) -> Result<(), ApiError> {
         None if rule.principal == WILDCARD => {}
         None => validate_principal_name(&rule.principal)?,
     }
-    validate_resource_name((rule.kind, &rule.name), rule.prefix)?;
+    validate_resource_name(rule.kind, &rule.name, rule.prefix)?;
     validate_permission(rule)?;
     rule.validate_host().map_err(|error| invalid(&error.to_string(), "use a value such as 10.1.0.0/16"))
 }
@@ -64,7 +64,8 @@ fn validate_permission(rule: &AclRule) -> Result<(), ApiError> {
 
 /// Fails if no resource of this kind can have this name or, if `is_prefix` is set, a name with this prefix.
 pub(crate) fn validate_resource_name(
-    (kind, name): (ResourceKind, &str),
+    kind: ResourceKind,
+    name: &str,
     is_prefix: bool,
 ) -> Result<(), ApiError> {
     if name == WILDCARD || kind == ResourceKind::Cluster {

@@ -336,7 +336,7 @@ impl Access {
     ) -> Result<(AuthorizationDecision, bool), ApiError> {
         self.admit(context, Operation::CheckRight, &[CLUSTER_RESOURCE])?;
         let CheckPermissionRequest { user, permission, kind, name } = request;
-        validate_resource_name((*kind, name), false)?;
+        validate_resource_name(*kind, name, false)?;
         let (user_name, auth_method) = (user.clone(), AuthMethod::Certificate);
         let login = AuthenticatedUser { name: user_name, auth_method, expires_ms: None, roles: Vec::new() };
         let user_context = RequestContext { principal: Principal::User(login.into()), ..context.clone() };

@@ -143,7 +143,7 @@ impl ConsumerGroups {
             self.release_revoked(&group, member, &request, context.deadline).await?;
             self.renew_member_session(&group, member, context.deadline).await?;
             let image = self.access.deps().metadata.image();
-            self.heartbeat_response(&image, (&group, member), client_member_id, &request)
+            self.heartbeat_response(&image, &group, member, client_member_id, &request)
         })
     }
 
@@ -162,7 +162,7 @@ impl ConsumerGroups {
         }
         let regex = self.expressions.update(&image, (group.clone(), member), request.regex.as_deref())?;
         let subscription =
-            self.requested_subscription((context, &image), existing, request, regex.as_deref())?;
+            self.requested_subscription(context, &image, existing, request, regex.as_deref())?;
         let assignor = match request.assignor.as_deref().filter(|assignor| !assignor.is_empty()) {
             None => existing.and_then(|existing| existing.assignor),
             Some("uniform") => Some(Assignor::Sticky),
@@ -194,7 +194,8 @@ impl ConsumerGroups {
     /// The member's subscription, including the topics that currently match its regular expression.
     fn requested_subscription(
         &self,
-        (context, image): (&RequestContext, &MetadataImage),
+        context: &RequestContext,
+        image: &MetadataImage,
         existing: Option<&Member>,
         request: &ConsumerHeartbeatRequest,
         regex: Option<&Regex>,
@@ -254,7 +255,8 @@ impl ConsumerGroups {
     fn heartbeat_response(
         &self,
         image: &MetadataImage,
-        (group, member): (&GroupId, MemberId),
+        group: &GroupId,
+        member: MemberId,
         client_member_id: String,
         request: &ConsumerHeartbeatRequest,
     ) -> Result<ConsumerHeartbeatResponse, ApiError> {

@@ -46,7 +46,8 @@ struct LoadedRecords {
 impl PartitionDelivery {
     pub(crate) fn new(
         partition: &ServedPartition,
-        (queue, level): (QueueId, u32),
+        queue: QueueId,
+        level: u32,
         records: Vec<DispatchedRecord>,
     ) -> Self {
         Self {
@@ -108,7 +109,7 @@ impl PartitionDelivery {
                 topic: self.topic.to_string(),
                 partition: self.partition_id.partition,
                 record,
-                lease: Lease::new((self.queue, self.checksum_topic), tp, (leased.offset, leased.lease), run)
+                lease: Lease::new(self.queue, self.checksum_topic, tp, leased.offset, leased.lease, run)
                     .to_string(),
                 attempt: leased.attempt,
                 failures: leased.failures,

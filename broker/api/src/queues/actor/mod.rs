@@ -415,14 +415,15 @@ impl QueueTask {
                 }
             }
             QueueEvent::DeadLettersWritten(id, generation, results) => {
-                self.on_dead_letters_written((id, generation), results)
+                self.on_dead_letters_written(id, generation, results)
             }
         }
     }
 
     fn on_dead_letters_written(
         &mut self,
-        (id, generation): (TopicIdPartition, u64),
+        id: TopicIdPartition,
+        generation: u64,
         results: Vec<(PendingDeadLetter, Result<(), ApiError>)>,
     ) {
         let queue = self.queue.clone();
@@ -485,12 +486,9 @@ impl QueueTask {
         if let Some(partition) = self.current_partition(id, generation) {
             partition.in_flight.reading = false;
             match chunk {
-                Ok(chunk) => partition_io::add_chunk(
-                    partition,
-                    chunk,
-                    (&queue, filter.as_ref()),
-                    (now_ms, &read_ahead),
-                ),
+                Ok(chunk) => {
+                    partition_io::add_chunk(partition, chunk, &queue, filter.as_ref(), now_ms, &read_ahead)
+                }
                 Err(error) => back_off(partition, &error),
             }
             partition.update_budget(&read_ahead);
@@ -630,7 +628,7 @@ impl QueueTask {
             }
             records += leased.len();
             total_bytes += leased.iter().map(|record| record.bytes).sum::<usize>();
-            deliveries.push(PartitionDelivery::new(partition, (self.queue.id, level), leased));
+            deliveries.push(PartitionDelivery::new(partition, self.queue.id, level, leased));
         }
         deliveries
     }
@@ -715,7 +713,7 @@ fn settle_in_partition(
     (lease, outcome, response): (Lease, SettleOutcome, PendingResponse),
     now: (i64, u64),
 ) {
-    match apply_settlement(partition, queue, (&lease, outcome), now) {
+    match apply_settlement(partition, queue, &lease, outcome, now) {
         SettleProgress::Finished(result) => response.complete(result),
         SettleProgress::Buffered if mutant::is_active(Mutant::AckNotAwaited) => response.complete(Ok(())),
         SettleProgress::Buffered => partition.outbox.responses.push(response),

@@ -80,8 +80,10 @@ async fn load_ack_state(
 pub(crate) fn add_chunk(
     partition: &mut ServedPartition,
     chunk: RecordChunk,
-    (queue, filter): (&Queue, Option<&Filter>),
-    (now_ms, budget): (i64, &ReadAheadBudget),
+    queue: &Queue,
+    filter: Option<&Filter>,
+    now_ms: i64,
+    budget: &ReadAheadBudget,
 ) {
     let Some(dispatcher) = &mut partition.dispatcher else { return };
     for record in chunk.records {
@@ -104,8 +106,10 @@ pub(crate) fn add_chunk(
             due_ms: delayed::due_ms(&record, &partition.topic),
             expires_ms: expires_ms(
                 &record,
-                (&partition.topic, &partition.replica),
-                (queue.settings.ttl_ms, now_ms),
+                &partition.topic,
+                &partition.replica,
+                queue.settings.ttl_ms,
+                now_ms,
             ),
             bytes: IncomingRecord::size(&record),
             record: budget.has_capacity().then(|| Arc::new(record)),
@@ -134,11 +138,7 @@ fn skip_gap(dispatcher: &mut Dispatcher, acked: &mut OffsetRanges, end: u64, now
 /// The time at which a record expires: the earlier of its expiry header and the queue's TTL. A delayed record
 /// does not expire before it reaches its target topic. A dead letter's expiry header is ignored, because it
 /// applied to the original record.
-fn expires_ms(
-    record: &OwnedRecord,
-    (topic, replica): (&str, &Replica),
-    (ttl_ms, now_ms): (Option<u64>, i64),
-) -> i64 {
+fn expires_ms(record: &OwnedRecord, topic: &str, replica: &Replica, ttl_ms: Option<u64>, now_ms: i64) -> i64 {
     if topic == delayed::SCHEDULE_TOPIC {
         return i64::MAX;
     }

@@ -25,7 +25,8 @@ pub(crate) enum SettleProgress {
 pub(crate) fn apply_settlement(
     partition: &mut ServedPartition,
     queue: &Queue,
-    (lease, outcome): (&Lease, SettleOutcome),
+    lease: &Lease,
+    outcome: SettleOutcome,
     (now_ms, jitter): (i64, u64),
 ) -> SettleProgress {
     let Some(dispatcher) = &mut partition.dispatcher else {
@@ -38,7 +39,7 @@ pub(crate) fn apply_settlement(
     let settings = &queue.settings;
     let offsets = lease.first..=lease.last;
     if let Some(error) =
-        offsets.clone().find_map(|offset| check_settlement(dispatcher, (offset, lease), &outcome))
+        offsets.clone().find_map(|offset| check_settlement(dispatcher, offset, lease, &outcome))
     {
         return SettleProgress::Finished(Err(lease_error(lease, error)));
     }
@@ -111,7 +112,8 @@ pub(crate) fn apply_settlement(
 /// Returns the reason why the lease does not permit this outcome for the record, if any.
 fn check_settlement(
     dispatcher: &Dispatcher,
-    (offset, lease): (u64, &Lease),
+    offset: u64,
+    lease: &Lease,
     outcome: &SettleOutcome,
 ) -> Option<LeaseError> {
     let Err(error) = dispatcher.check_lease(offset, lease.number) else {

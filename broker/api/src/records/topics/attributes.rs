@@ -17,7 +17,8 @@ pub(super) const UNSUPPORTED_MESSAGE: &str =
 /// Validates and builds the attributes of a new topic.
 pub(super) fn for_new_topic(
     name: &str,
-    (labels, protected): (BTreeMap<String, String>, bool),
+    labels: BTreeMap<String, String>,
+    protected: bool,
 ) -> Result<TopicAttributes, ApiError> {
     for (key, value) in &labels {
         check_label(key, Some(value))?;

@@ -93,7 +93,8 @@ pub(crate) async fn follow_later_epoch(core: Arc<MetadataCore>, token: Cancellat
 pub(crate) async fn quarantine_old_metadata(
     env: &Env,
     wal: &Wal,
-    (root, node): (&Path, &NodeIdentity),
+    root: &Path,
+    node: &NodeIdentity,
 ) -> Result<(), RecoveryEpochError> {
     let group = RaftGroupId::METADATA;
     let old_replica = wal.group_state(group.0).map_or(0, |old_replica| old_replica.replica);
@@ -117,7 +118,8 @@ pub(crate) async fn quarantine_old_metadata(
 pub(crate) async fn complete_recovery(
     env: &Env,
     wal: &Wal,
-    (root, node): (&Path, &mut NodeIdentity),
+    root: &Path,
+    node: &mut NodeIdentity,
     applied: LogPosition,
 ) -> Result<(), RecoveryEpochError> {
     if !node.recovery_pending {

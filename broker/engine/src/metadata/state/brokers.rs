@@ -92,7 +92,8 @@ impl MetadataState {
 
     pub(super) fn register_start(
         &mut self,
-        (broker, incarnation): (BrokerId, Uuid),
+        broker: BrokerId,
+        incarnation: Uuid,
         first: u64,
         tokens: &[u64],
     ) -> Result<CommandReply, MetaError> {

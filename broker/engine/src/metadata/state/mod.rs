@@ -164,7 +164,7 @@ impl MetadataState {
             Command::Group { id, command } => self.apply_group_command(id, command),
             Command::RaiseLevel { level } => self.raise_feature_level(*level),
             Command::RegisterStart { broker, incarnation, first, tokens } => {
-                self.register_start((*broker, *incarnation), *first, tokens)
+                self.register_start(*broker, *incarnation, *first, tokens)
             }
             Command::PutQueue(queue) => self.put_queue(queue),
             Command::DropQueue { name, id } => Ok(self.drop_queue(name, *id)),

@@ -48,7 +48,8 @@ impl MetadataState {
     pub(super) fn retarget_new_replica(
         &mut self,
         group: RaftGroupId,
-        (adding, old): (ReplicaId, ReplicaId),
+        adding: ReplicaId,
+        old: ReplicaId,
         to: BrokerId,
     ) -> Result<CommandReply, MetaError> {
         let (_, partition) = self.partition(group)?;

@@ -77,7 +77,7 @@ impl MetadataState {
             return Err(MetaError::ReplaceConflict { group, rule: reason });
         }
         match (partition.adding, partition.removing) {
-            (Some(adding), None) => return self.retarget_new_replica(group, (adding.id, old), to),
+            (Some(adding), None) => return self.retarget_new_replica(group, adding.id, old, to),
             (None, Some(removing)) => {
                 let reason = format!("replica {removing} is being removed");
                 return Err(MetaError::ReplaceConflict { group, rule: reason });

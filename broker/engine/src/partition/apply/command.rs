@@ -198,7 +198,7 @@ impl Command {
             }
             Self::AdoptProducer { time_ms, producer, epoch, next_sequence } => {
                 let mut body =
-                    encode_header((KIND_ADOPT_PRODUCER, 0), *time_ms, 1, ITEM_HEADER_LEN + ADOPT_ITEM_LEN);
+                    encode_header(KIND_ADOPT_PRODUCER, 0, *time_ms, 1, ITEM_HEADER_LEN + ADOPT_ITEM_LEN);
                 body.put_u32_le(u32::try_from(ADOPT_ITEM_LEN).unwrap_or(u32::MAX));
                 body.put_u64_le(producer.0);
                 body.put_u16_le(*epoch);
@@ -207,7 +207,7 @@ impl Command {
             }
             Self::Compact { time_ms, target, completed_by_all } => {
                 let mut body =
-                    encode_header((KIND_COMPACT, 0), *time_ms, 1, ITEM_HEADER_LEN + COMPACT_ITEM_LEN);
+                    encode_header(KIND_COMPACT, 0, *time_ms, 1, ITEM_HEADER_LEN + COMPACT_ITEM_LEN);
                 body.put_u32_le(u32::try_from(COMPACT_ITEM_LEN).unwrap_or(u32::MAX));
                 [target.end, target.tombstone_end, *completed_by_all]
                     .iter()
@@ -216,7 +216,7 @@ impl Command {
             }
             Self::Queues { time_ms, changes } | Self::Transactions { time_ms, changes } => {
                 let kind = if matches!(self, Self::Queues { .. }) { KIND_QUEUES } else { KIND_TRANSACTIONS };
-                let mut body = encode_header((kind, 0), *time_ms, 1, ITEM_HEADER_LEN + changes.len());
+                let mut body = encode_header(kind, 0, *time_ms, 1, ITEM_HEADER_LEN + changes.len());
                 // An envelope has at most 16 MiB.
                 body.put_u32_le(u32::try_from(changes.len()).unwrap_or(u32::MAX));
                 body.put_slice(changes);
@@ -293,7 +293,7 @@ impl Command {
 }
 
 fn encode_number(kind: u8, time_ms: i64, number: [u8; 8]) -> Bytes {
-    let mut body = encode_header((kind, 0), time_ms, 1, NUMBER_COMMAND_LEN - HEADER_LEN);
+    let mut body = encode_header(kind, 0, time_ms, 1, NUMBER_COMMAND_LEN - HEADER_LEN);
     body.put_u32_le(8);
     body.put_slice(&number);
     assert_eq!(body.len(), NUMBER_COMMAND_LEN, "older brokers require this exact length");
@@ -314,7 +314,7 @@ pub(crate) fn encode_append(time_ms: i64, idle_policy: IdleProducerPolicy, batch
         IdleProducerPolicy::Expire => 0,
         IdleProducerPolicy::Keep => FLAG_KEEP_IDLE_PRODUCERS,
     };
-    let mut body = encode_header((KIND_APPEND, flags), time_ms, count, items_len);
+    let mut body = encode_header(KIND_APPEND, flags, time_ms, count, items_len);
     let mut crc = crc32c::crc32c(&body);
     for batch in batches {
         // A batch is at most 8 MiB (validated before), so its length always fits.
@@ -331,7 +331,7 @@ pub(crate) fn encode_append(time_ms: i64, idle_policy: IdleProducerPolicy, batch
     EntryData { body: body.freeze(), crc: Some(crc), durable_token: None }
 }
 
-fn encode_header((kind, flags): (u8, u16), time_ms: i64, count: u32, items_len: usize) -> BytesMut {
+fn encode_header(kind: u8, flags: u16, time_ms: i64, count: u32, items_len: usize) -> BytesMut {
     let mut body = BytesMut::with_capacity(HEADER_LEN + items_len);
     body.put_u8(VERSION);
     body.put_u8(kind);

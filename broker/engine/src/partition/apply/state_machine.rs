@@ -115,7 +115,7 @@ impl PartitionStateMachine {
                 };
             // Publish the entries applied so far, so that they do not wait for this one.
             self.publish(replies);
-            self.disk_wait.wait_for_retry(self.log.group(), (resource, &reason), &mut stall_guard).await?;
+            self.disk_wait.wait_for_retry(self.log.group(), resource, &reason, &mut stall_guard).await?;
         }
     }
 
@@ -272,7 +272,7 @@ fn apply_command(
         Command::SetInitialOffset { offset: at, .. } => apply_initial_offset(inner, at),
         Command::Compact { time_ms, target, completed_by_all } => {
             let end = inner.log.next_offset();
-            inner.compaction.apply_request((target, completed_by_all), end, time_ms);
+            inner.compaction.apply_request(target, completed_by_all, end, time_ms);
             // All replicas have compacted away the aborted records below this offset.
             inner.transactions.prune_aborted(inner.compaction.completed_by_all);
             Ok(PartitionReply::default())
@@ -371,7 +371,7 @@ fn apply_batch(
         return Ok(outcome);
     }
     let end = inner.log.next_offset();
-    let appended = inner.log.append_parsed((header, batch), epoch, time_ms, copy)?;
+    let appended = inner.log.append_parsed(header, batch, epoch, time_ms, copy)?;
     assert_eq!(appended.base_offset, end, "offsets must be contiguous");
     let offsets = header.next_offset().0 - header.base_offset;
     assert_eq!(appended.next_offset, Offset(end.0 + offsets), "each record must get exactly one offset");

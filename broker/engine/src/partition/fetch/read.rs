@@ -90,7 +90,7 @@ impl Replica {
         let batches = match max_bytes {
             0 => ReadBatches::default(),
             _ if isolation == Isolation::Committed => {
-                self.read_committed(&aborted, (offset, high_watermark), max_bytes).await?
+                self.read_committed(&aborted, offset, high_watermark, max_bytes).await?
             }
             _ => self.read(offset, high_watermark, max_bytes).await?,
         };
@@ -122,7 +122,8 @@ impl Replica {
     async fn read_committed(
         &self,
         all_aborted: &[AbortedRange],
-        (from, upto): (Offset, Offset),
+        from: Offset,
+        upto: Offset,
         max_bytes: usize,
     ) -> Result<ReadBatches, ApiError> {
         let mut position = from;

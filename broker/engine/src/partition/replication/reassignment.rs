@@ -218,12 +218,12 @@ async fn advance_group(
         if partition.leader != Some(replica.id()) || partition.leader_epoch != replica.leader_epoch() {
             return false;
         }
-        advance_reassignment(shared, image, replica, (partition, adding), (&status, limiter)).await;
+        advance_reassignment(shared, image, replica, partition, adding, &status, limiter).await;
     } else if let Some(leaver) = partition.removing {
-        advance_removal(shared, image, replica, (partition, leaver), (&status, limiter)).await;
+        advance_removal(shared, image, replica, partition, leaver, &status, limiter).await;
     } else if remove_stray_members(replica, image, partition, &status).await {
-    } else if let Some(to) = transfer_target(shared, (image, partition), &status, replica, limiter) {
-        if try_transfer(shared, replica, (partition, to), limiter).await && to == partition.preferred {
+    } else if let Some(to) = transfer_target(shared, image, partition, &status, replica, limiter) {
+        if try_transfer(shared, replica, partition, to, limiter).await && to == partition.preferred {
             locked(limiter).backoff.record_attempt(replica.group(), Instant::now());
         }
     } else {
@@ -287,8 +287,10 @@ async fn advance_reassignment(
     shared: &SharedContext,
     image: &MetadataImage,
     replica: &Replica,
-    (partition, new): (&Partition, MetaReplica),
-    (status, limiter): (&GroupStatus, &Mutex<TransferLimiter>),
+    partition: &Partition,
+    new: MetaReplica,
+    status: &GroupStatus,
+    limiter: &Mutex<TransferLimiter>,
 ) {
     // The previous leader may have left a change unfinished; it is resumed after a delay.
     if status.membership_changing && replica.time_as_leader().is_none_or(|led| led < RESUME_CHANGE_DELAY) {
@@ -320,7 +322,7 @@ async fn advance_reassignment(
         // A leader does not remove itself: it transfers leadership first. A sole voter first adds the new
         // replica as a second voter.
         if let Some(to) = best_successor(shared, image, partition, status) {
-            try_transfer(shared, replica, (partition, to), limiter).await;
+            try_transfer(shared, replica, partition, to, limiter).await;
             return;
         }
         if is_voter && (is_full || cannot_join(shared, image, new)) {
@@ -335,7 +337,7 @@ async fn advance_reassignment(
             voters.insert(replica.id().0);
         }
     }
-    let change = execute_step(shared, replica, (partition, new), (status, &step));
+    let change = execute_step(shared, replica, partition, new, status, &step);
     match timeout(CHANGE_TIMEOUT, change).await {
         Ok(Ok(())) if step == ReassignmentStep::Wait => {}
         Ok(Ok(())) => {
@@ -372,8 +374,10 @@ fn replaces_lost_voter(
 async fn execute_step(
     shared: &SharedContext,
     replica: &Replica,
-    (partition, new): (&Partition, MetaReplica),
-    (status, step): (&GroupStatus, &ReassignmentStep),
+    partition: &Partition,
+    new: MetaReplica,
+    status: &GroupStatus,
+    step: &ReassignmentStep,
 ) -> Result<(), String> {
     let core = replica.core();
     match step {
@@ -457,8 +461,10 @@ async fn advance_removal(
     shared: &SharedContext,
     image: &MetadataImage,
     replica: &Replica,
-    (partition, leaver): (&Partition, ReplicaId),
-    (status, limiter): (&GroupStatus, &Mutex<TransferLimiter>),
+    partition: &Partition,
+    leaver: ReplicaId,
+    status: &GroupStatus,
+    limiter: &Mutex<TransferLimiter>,
 ) {
     if status.membership_changing && replica.time_as_leader().is_none_or(|led| led < RESUME_CHANGE_DELAY) {
         return;
@@ -466,7 +472,7 @@ async fn advance_removal(
     if leaver == replica.id() {
         // Transfer leadership first. The next leader removes this replica.
         if let Some(to) = best_successor(shared, image, partition, status) {
-            try_transfer(shared, replica, (partition, to), limiter).await;
+            try_transfer(shared, replica, partition, to, limiter).await;
         }
         return;
     }
@@ -560,7 +566,8 @@ fn must_step_down(shared: &SharedContext, image: &MetadataImage, replica: &Repli
 /// is eligible.
 fn transfer_target(
     shared: &SharedContext,
-    (image, partition): (&MetadataImage, &Partition),
+    image: &MetadataImage,
+    partition: &Partition,
     status: &GroupStatus,
     replica: &Replica,
     limiter: &Mutex<TransferLimiter>,
@@ -637,7 +644,8 @@ pub(crate) async fn step_down(shared: &SharedContext, replica: &Replica) {
 async fn try_transfer(
     shared: &SharedContext,
     replica: &Replica,
-    (partition, to): (&Partition, ReplicaId),
+    partition: &Partition,
+    to: ReplicaId,
     limiter: &Mutex<TransferLimiter>,
 ) -> bool {
     let acquired = locked(limiter).try_acquire(replica.group());

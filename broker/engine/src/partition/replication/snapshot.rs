@@ -151,7 +151,7 @@ impl SnapshotExchange for ReplicaSnapshots {
             if manifest.last_applied != meta.last_log_id {
                 return Err(io::Error::new(io::ErrorKind::InvalidData, "manifest and snapshot metadata have different last log ids"));
             }
-            let reservation = reserve_space(&log, &io, (&disk_wait, is_new_replica), &manifest).await;
+            let reservation = reserve_space(&log, &io, &disk_wait, is_new_replica, &manifest).await;
             if is_new_replica && reservation.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::StorageFull) {
                 // Report the full disk so that the leader can reassign the replica. The response is
                 // irrelevant.
@@ -161,7 +161,7 @@ impl SnapshotExchange for ReplicaSnapshots {
             let mut reservation = reservation?;
             tracing::info!(raft_group = %log.group(), %from, segments = manifest.state.segments.len(), "pulling snapshot segments");
             for segment in &manifest.state.segments {
-                pull_segment(&log, &io, (&pull, &throttle, &disk_wait, &mut reservation), *segment).await?;
+                pull_segment(&log, &io, &pull, &throttle, &disk_wait, &mut reservation, *segment).await?;
             }
             Ok(TypeErased::new(Arc::new(manifest)))
         }
@@ -185,7 +185,7 @@ impl SnapshotExchange for ReplicaSnapshots {
             let task_reader = reader.clone();
             let read = io.run(move || match length {
                 0 => task_reader.verify_segment(range.base).map(|()| Bytes::new()),
-                _ => task_reader.read_segment_range((range.base, range.generation), range.position, length),
+                _ => task_reader.read_segment_range(range.base, range.generation, range.position, length),
             });
             match read.await {
                 Ok(bytes) => Ok(bytes),
@@ -210,7 +210,8 @@ impl SnapshotExchange for ReplicaSnapshots {
 async fn reserve_space(
     log: &Arc<ReplicaLog>,
     io: &Io,
-    (disk_wait, is_new_replica): (&DiskWaiter, bool),
+    disk_wait: &DiskWaiter,
+    is_new_replica: bool,
     manifest: &Manifest,
 ) -> io::Result<CopyReservation> {
     let (disk, dir, reader) = (log.env.disk.clone(), log.env.identity.dir.clone(), log.reader());
@@ -233,12 +234,10 @@ async fn reserve_space(
 async fn pull_segment(
     log: &Arc<ReplicaLog>,
     io: &Io,
-    (pull, throttle, disk_wait, reservation): (
-        &RangePuller,
-        &CopyThrottle,
-        &DiskWaiter,
-        &mut CopyReservation,
-    ),
+    pull: &RangePuller,
+    throttle: &CopyThrottle,
+    disk_wait: &DiskWaiter,
+    reservation: &mut CopyReservation,
     segment: SegmentInfo,
 ) -> io::Result<()> {
     let (disk, dir, reader) = (log.env.disk.clone(), log.env.identity.dir.clone(), log.reader());

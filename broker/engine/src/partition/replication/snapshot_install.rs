@@ -66,11 +66,11 @@ pub(crate) async fn install(
         let Some((resource, reason)) = check_exhaustion(result, LogError::is_resource_exhausted)? else {
             break;
         };
-        storage_wait.wait_even_if_opening(log.group(), (resource, &reason), &mut stall_guard).await?;
+        storage_wait.wait_even_if_opening(log.group(), resource, &reason, &mut stall_guard).await?;
         log.ensure_no_fatal_error()?;
     }
     while let Some((resource, reason)) = commit_installation(log, wal, io, &manifest).await? {
-        storage_wait.wait_even_if_opening(log.group(), (resource, &reason), &mut stall_guard).await?;
+        storage_wait.wait_even_if_opening(log.group(), resource, &reason, &mut stall_guard).await?;
         log.ensure_no_fatal_error()?;
     }
     report_installed(log, upto);

@@ -52,7 +52,8 @@ impl CompactionState {
     /// Applies a `Compact` command from the leader. `end` is the log end offset.
     pub(crate) fn apply_request(
         &mut self,
-        (target, completed_by_all): (CompactionBounds, Offset),
+        target: CompactionBounds,
+        completed_by_all: Offset,
         end: Offset,
         time_ms: i64,
     ) {
@@ -104,18 +105,18 @@ mod tests {
     #[test]
     fn tombstones_are_removed_only_below_offset_compacted_by_all() {
         let mut state = CompactionState::default();
-        state.apply_request((bounds(90, 90), Offset(90)), Offset(50), 7);
+        state.apply_request(bounds(90, 90), Offset(90), Offset(50), 7);
         assert_eq!(
             (state.target, state.completed_by_all),
             (bounds(50, 0), Offset(0)),
             "no replica has compacted anything yet"
         );
-        state.apply_request((bounds(40, 0), Offset(50)), Offset(60), 8);
+        state.apply_request(bounds(40, 0), Offset(50), Offset(60), 8);
         assert_eq!(
             (state.target, state.completed_by_all, state.completed_by_all_ms),
             (bounds(50, 0), Offset(50), 8)
         );
-        state.apply_request((bounds(60, 55), Offset(50)), Offset(60), 9);
+        state.apply_request(bounds(60, 55), Offset(50), Offset(60), 9);
         assert_eq!((state.target, state.completed_by_all_ms), (bounds(60, 50), 8));
         assert!(state.is_behind());
         state.completed = bounds(50, 0);

@@ -125,14 +125,15 @@ impl DiskWaiter {
     pub(crate) async fn wait_for_retry(
         &self,
         group: RaftGroupId,
-        (resource, reason): (ExhaustedResource, &str),
+        resource: ExhaustedResource,
+        reason: &str,
         stall_guard: &mut Option<StallGuard>,
     ) -> io::Result<()> {
         if !self.state.is_open.load(Ordering::Relaxed) {
             self.state.open_failed.store(true, Ordering::Relaxed);
             return Err(storage_full_error(reason));
         }
-        self.wait_even_if_opening(group, (resource, reason), stall_guard).await
+        self.wait_even_if_opening(group, resource, reason, stall_guard).await
     }
 
     /// Like [`DiskWaiter::wait_for_retry`], but also waits while the replica is being opened. For work that
@@ -143,7 +144,8 @@ impl DiskWaiter {
     pub(crate) async fn wait_even_if_opening(
         &self,
         group: RaftGroupId,
-        (resource, reason): (ExhaustedResource, &str),
+        resource: ExhaustedResource,
+        reason: &str,
         stall_guard: &mut Option<StallGuard>,
     ) -> io::Result<()> {
         stall_guard.get_or_insert_with(|| {

@@ -52,7 +52,7 @@ fn retention_log_start(core: &ReplicaCore, time: &ClusterTime) -> Option<Offset>
     }
     let name = core.topic_name.load();
     if is_own(&name) && **name != AUDIT {
-        return settled_log_start(inner.ack_states.floor(), (inner.log.log_start(), inner.log.next_offset()));
+        return settled_log_start(inner.ack_states.floor(), inner.log.log_start(), inner.log.next_offset());
     }
     // Never delete records of open transactions, because `read_committed` consumers have not seen them yet.
     let target = inner.log.retention_target(time.for_removal().ok());
@@ -61,7 +61,7 @@ fn retention_log_start(core: &ReplicaCore, time: &ClusterTime) -> Option<Offset>
 
 /// Returns the new log start offset of an internal work topic. Its records are deleted once every queue has
 /// settled them, regardless of age.
-fn settled_log_start(floor: Option<u64>, (log_start, end): (Offset, Offset)) -> Option<Offset> {
+fn settled_log_start(floor: Option<u64>, log_start: Offset, end: Offset) -> Option<Offset> {
     let floor = floor.map(Offset).filter(|floor| *floor > log_start)?;
     let should_advance = floor.0 - log_start.0 >= MIN_SETTLED_RECORDS || floor >= end;
     should_advance.then_some(floor.min(end))

@@ -77,7 +77,7 @@ fn load_node_identity(env: &Env, root: &Path, id: u32) -> NodeIdentity {
     disk.create_dir_all(root).unwrap();
     disk.sync_dir(root.parent().unwrap()).unwrap();
     let found = NodeIdentity::load(disk, root).unwrap();
-    NodeIdentity::record_start(found, (disk, root), id, || env.random.u64()).unwrap()
+    NodeIdentity::record_start(found, disk, root, id, || env.random.u64()).unwrap()
 }
 
 fn local_identity(node: &NodeIdentity, addr: String) -> LocalIdentity {

@@ -87,12 +87,13 @@ impl TestBroker {
     }
 
     pub(super) async fn start_with_net(net: Arc<dyn Net>, id: u32, addr: &str, wal: TestWal) -> Self {
-        Self::start_with_net_and_clock((net, Clock::system()), id, addr, wal).await
+        Self::start_with_net_and_clock(net, Clock::system(), id, addr, wal).await
     }
 
     /// Starts a broker with the given network and clock.
     pub(super) async fn start_with_net_and_clock(
-        (net, clock): (Arc<dyn Net>, Clock),
+        net: Arc<dyn Net>,
+        clock: Clock,
         id: u32,
         addr: &str,
         wal: TestWal,

@@ -269,7 +269,7 @@ impl Link {
         tracing::info!(broker = %peer_hello.broker_id, addr = %addr, "connected to peer");
         let end = tokio::select! {
             end = self.read_replies(peers, TrafficClass::Control, incoming, (peer_hello.broker_id, session)) => end,
-            end = self.send_heartbeats(peers, identity, (peer_hello.broker_id, session)) => end,
+            end = self.send_heartbeats(peers, identity, peer_hello.broker_id, session) => end,
             never = self.run_bulk(peers, &addr, (peer_hello.broker_id, session)) => never,
         };
         peers.failure_detector.on_link_closed(peer_hello.broker_id);
@@ -382,7 +382,8 @@ impl Link {
         &self,
         peers: &Arc<PeerState>,
         mut identity: watch::Receiver<Arc<LocalIdentity>>,
-        (broker, session): (BrokerId, u64),
+        broker: BrokerId,
+        session: u64,
     ) -> LinkEnd {
         let mut timer = peers.heartbeat_timer();
         let (mut received, mut silent_ticks) = (self.received.control.load(Ordering::Relaxed), 0);

@@ -45,7 +45,7 @@ const PARAMETERS: &[Parameter] = &[
         "The position to search backwards from, in the same syntax, or the `next` value of the \
              previous response (default: the end of the log)",
     ),
-    Parameter::number("limit", (1, 1_000), "Maximum number of records (default: 100)"),
+    Parameter::number("limit", 1, 1_000, "Maximum number of records (default: 100)"),
     PARTITION,
     KEY,
     HEADER,

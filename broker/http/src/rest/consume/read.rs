@@ -37,7 +37,7 @@ const PARAMETERS: &[Parameter] = &[
     ),
     Parameter::text("to", "End position (exclusive), in the same syntax as `from`"),
     PARTITION,
-    Parameter::number("limit", (1, 10_000), "Maximum number of records (default for a page: 100)"),
+    Parameter::number("limit", 1, 10_000, "Maximum number of records (default for a page: 100)"),
     Parameter::text("wait", "How long to wait for a record, for example `5s` (at most 20 seconds)"),
     KEY,
     HEADER,

@@ -36,7 +36,7 @@ pub(crate) const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(15);
 const RETRY_BACKOFF: Duration = Duration::from_secs(1);
 
 pub(crate) const PARTITION: Parameter =
-    Parameter::number("partition", (0, 9_999), "Read only this partition; can be repeated").repeated();
+    Parameter::number("partition", 0, 9_999, "Read only this partition; can be repeated").repeated();
 pub(crate) const KEY: Parameter = Parameter::text("key", "Return only records with this key");
 pub(crate) const HEADER: Parameter = Parameter::text(
     "header",

@@ -174,7 +174,7 @@ impl Reader {
         let bounds = query_bounds(&self.api, &self.context, tps, &timestamps).await?;
         let bounds = bounds.into_iter().collect::<Result<Vec<PartitionBounds>, ApiError>>()?;
         let start = &self.resolve_cursor_timestamps(tps, start).await?;
-        self.add_with_bounds((tps, &bounds), start, to, &positions).await
+        self.add_with_bounds(tps, &bounds, start, to, &positions).await
     }
 
     /// Adds an offset range of a partition to read. The end is exclusive.
@@ -265,7 +265,7 @@ impl Reader {
             // The error is already queued above, so record it as reported.
             _ = self.pending_seeks.dedup_error(failed);
         }
-        self.add_with_bounds((&with_leader, &known), start, None, &positions).await
+        self.add_with_bounds(&with_leader, &known, start, None, &positions).await
     }
 
     /// Adds a partition that currently has no leader. `now_ms` is when the client requested it.
@@ -290,7 +290,8 @@ impl Reader {
     /// Adds partitions whose bounds are known.
     async fn add_with_bounds(
         &mut self,
-        (tps, bounds): (&[TopicPartition], &[PartitionBounds]),
+        tps: &[TopicPartition],
+        bounds: &[PartitionBounds],
         start: &StartPosition,
         to: Option<Place>,
         positions: &[Place],

@@ -289,7 +289,7 @@ impl Operation {
         let has_long_timeout = spec.has_long_timeout || spec.tag == MESSAGES_TAG;
         let timeout = if has_long_timeout { REQUEST_TIMEOUT } else { DEFAULT_METADATA_TIMEOUT };
         let route = Route::new(spec.method, spec.path, ROUTE_TIMEOUT, move |http_request| {
-            serve(api.clone(), (query_params, timeout), handler.clone(), http_request).boxed()
+            serve(api.clone(), query_params, timeout, handler.clone(), http_request).boxed()
         });
         if accepts_body { route.with_body(max_body_bytes) } else { route }
     }
@@ -297,7 +297,8 @@ impl Operation {
 
 async fn serve(
     api: Api,
-    (query_params, timeout): (&'static [Parameter], Duration),
+    query_params: &'static [Parameter],
+    timeout: Duration,
     handler: Handler,
     mut http_request: HttpRequest,
 ) -> HttpResponse {

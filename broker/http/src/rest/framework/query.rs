@@ -35,11 +35,7 @@ impl Parameter {
         Self { name, description, kind: ParameterKind::Text, is_repeatable: false }
     }
 
-    pub(crate) const fn number(
-        name: &'static str,
-        (min, max): (u64, u64),
-        description: &'static str,
-    ) -> Self {
+    pub(crate) const fn number(name: &'static str, min: u64, max: u64, description: &'static str) -> Self {
         Self { name, description, kind: ParameterKind::Number { min, max }, is_repeatable: false }
     }
 
@@ -176,9 +172,9 @@ mod tests {
 
     const ACCEPTED: &[Parameter] = &[
         Parameter::text("name", ""),
-        Parameter::number("limit", (1, 100), ""),
+        Parameter::number("limit", 1, 100, ""),
         Parameter::flag("dry_run", ""),
-        Parameter::number("partition", (0, u64::MAX), "").repeated(),
+        Parameter::number("partition", 0, u64::MAX, "").repeated(),
     ];
 
     #[test]

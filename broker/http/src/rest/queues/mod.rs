@@ -33,7 +33,7 @@ const MAX_CONCURRENT_DESCRIBES: usize = 16;
 
 pub(crate) const LIST_PARAMETERS: &[Parameter] = &[
     Parameter::text("name", "Return only names that contain this text"),
-    Parameter::number("limit", (1, 1_000), "Maximum number of results (default: 100)"),
+    Parameter::number("limit", 1, 1_000, "Maximum number of results (default: 100)"),
     Parameter::text("after", "Pagination cursor: the `next` value of the previous response"),
 ];
 

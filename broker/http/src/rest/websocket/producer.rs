@@ -137,13 +137,9 @@ async fn write_with_split_retry(
         let Some(PendingWrite { message: first, .. }) = batch.first() else { continue };
         let (is_single, mut rejected) = (batch.len() == 1, Vec::new());
         let records = batch.iter().map(|pending| (pending.message.partition, pending.message.record.clone()));
-        let written = produce::write_records(
-            api,
-            context,
-            (&first.topic, first.acks, None),
-            (records.collect(), false),
-        )
-        .await;
+        let written =
+            produce::write_records(api, context, (&first.topic, first.acks, None), records.collect(), false)
+                .await;
         let written = written.unwrap_or_else(|error| batch.iter().map(|_| Err(error.clone())).collect());
         for (pending, written) in batch.into_iter().zip(written) {
             match written {

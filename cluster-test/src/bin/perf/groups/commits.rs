@@ -37,7 +37,7 @@ pub(super) fn benchmark() -> Benchmark {
         MetricRow::new("p99_alone", "ms", "… p99 ack latency without commits"),
         MetricRow::new("p99_beside", "ms", "… p99 ack latency during commits"),
     ];
-    Benchmark::altair_only("commits", "eight groups commit offsets at full speed", (1, measure), rows)
+    Benchmark::altair_only("commits", "eight groups commit offsets at full speed", 1, measure, rows)
 }
 
 async fn measure() -> Result<Measurements> {

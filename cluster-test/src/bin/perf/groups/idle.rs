@@ -24,7 +24,7 @@ pub(super) fn benchmark() -> Benchmark {
         MetricRow::new("with", "% of a core", description).at_most(10.0),
         MetricRow::new("without", "% of a core", "… without any group"),
     ];
-    Benchmark::altair_only("idle-groups", "1,000 idle consumer groups", (1, measure), rows)
+    Benchmark::altair_only("idle-groups", "1,000 idle consumer groups", 1, measure, rows)
 }
 
 async fn measure() -> Result<Measurements> {

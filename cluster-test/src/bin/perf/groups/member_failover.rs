@@ -27,7 +27,7 @@ pub(super) fn benchmark() -> Benchmark {
             .worst_run()
             .at_most(1.0),
     ];
-    Benchmark::altair_only("replace", "one consumer crashes and another closes cleanly", (3, measure), rows)
+    Benchmark::altair_only("replace", "one consumer crashes and another closes cleanly", 3, measure, rows)
 }
 
 async fn measure() -> Result<Measurements> {

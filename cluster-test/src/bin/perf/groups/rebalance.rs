@@ -39,7 +39,7 @@ pub(super) fn benchmark() -> Benchmark {
         .at_most(100.0),
         MetricRow::new("pause_without", "ms", "… over the same duration without a rebalance"),
     ];
-    Benchmark::altair_only("settle", "a member joins a group of 49 and leaves again", (1, measure), rows)
+    Benchmark::altair_only("settle", "a member joins a group of 49 and leaves again", 1, measure, rows)
 }
 
 async fn measure() -> Result<Measurements> {

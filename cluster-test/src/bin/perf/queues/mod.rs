@@ -45,7 +45,8 @@ pub(super) fn benchmarks() -> Vec<Benchmark> {
         Benchmark::altair_only(
             "work",
             "queue workers with a no-op handler",
-            (1, measure_workers),
+            1,
+            measure_workers,
             vec![
                 rate_row("single", "records per second, acknowledged individually by 50 workers", 20_000.0),
                 rate_row("batched", "records per second, acknowledged in batches of up to 1,000", 100_000.0),
@@ -54,13 +55,15 @@ pub(super) fn benchmarks() -> Vec<Benchmark> {
         Benchmark::altair_only(
             "push",
             "webhook delivery to an endpoint that accepts every request",
-            (1, measure_webhook),
+            1,
+            measure_webhook,
             vec![rate_row("pushed", "requests per second to a fast endpoint", 3_000.0)],
         ),
         Benchmark::altair_only(
             "delay",
             "delivery of delayed records while a million others are due in 24 hours",
-            (1, measure_delay),
+            1,
+            measure_delay,
             vec![
                 MetricRow::new("p50", "ms", "lateness of delayed records with 1,000,000 others pending, p50"),
                 MetricRow::new("p99", "ms", "… p99").at_most(100.0),
@@ -69,7 +72,8 @@ pub(super) fn benchmarks() -> Vec<Benchmark> {
         Benchmark::altair_only(
             "idle-queues",
             "1,000 idle webhook subscriptions",
-            (1, measure_idle),
+            1,
+            measure_idle,
             vec![
                 MetricRow::new(
                     "more",
@@ -90,7 +94,8 @@ pub(super) fn keyed_benchmark() -> Benchmark {
     Benchmark::altair_only(
         "keyed-queue",
         "workers acknowledge records with few distinct keys, in FIFO order per key",
-        (1, measure_keyed_queue),
+        1,
+        measure_keyed_queue,
         vec![MetricRow::new("records", "/s", description).at_least(5_000.0)],
     )
 }

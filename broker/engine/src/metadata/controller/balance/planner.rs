@@ -174,7 +174,7 @@ impl<'a> MovePlanner<'a> {
             return;
         }
         if let (Some(to), Some((topic, _))) = (to, self.input.image.group(group)) {
-            self.weights.record_incoming((topic.id, group), to);
+            self.weights.record_incoming(topic.id, group, to);
         }
         self.moves_in_flight += 1;
         self.commands.push(command);

@@ -35,13 +35,13 @@ pub(super) fn balance_replicas(planner: &mut MovePlanner<'_>, tolerance: Imbalan
         let brokers = brokers_by_load(planner, |planner, broker| planner.weights.replica_load(broker));
         let margin = tolerance_margin(&brokers, tolerance.replicas);
         let candidate = imbalanced_pairs(&brokers, margin).find_map(|(from, to)| {
-            let best = select_replica_to_move(planner, &planned, (from, to), margin)?;
+            let best = select_replica_to_move(planner, &planned, from, to, margin)?;
             Some((from, to, best))
         });
         let Some((from, to, (topic, group, old))) = candidate else { return };
         planned.insert(group);
         planner.add_move(group, Command::ReplaceReplica { group, old: old.id, to }, Some(to));
-        planner.weights.record_outgoing((topic, group), from);
+        planner.weights.record_outgoing(topic, group, from);
         if planner.commands.len() == command_count {
             return;
         }
@@ -55,7 +55,7 @@ pub(super) fn balance_leaders(planner: &mut MovePlanner<'_>, tolerance: Imbalanc
         let brokers = brokers_by_load(planner, |planner, broker| planner.weights.leader_load(broker));
         let margin = tolerance_margin(&brokers, tolerance.leaders);
         let candidate = imbalanced_pairs(&brokers, margin).find_map(|(from, to)| {
-            Some((from, to, select_leader_to_move(planner, &planned, (from, to), margin)?))
+            Some((from, to, select_leader_to_move(planner, &planned, from, to, margin)?))
         });
         let Some((from, to, (group, new_leader))) = candidate else { return };
         planned.insert(group);
@@ -100,7 +100,8 @@ fn imbalanced_pairs(
 fn select_replica_to_move(
     planner: &MovePlanner<'_>,
     planned: &BTreeSet<RaftGroupId>,
-    (from, to): (BrokerId, BrokerId),
+    from: BrokerId,
+    to: BrokerId,
     margin: u64,
 ) -> Option<(wire::ids::TopicId, RaftGroupId, Replica)> {
     if !planner.can_receive_now(to) {
@@ -138,7 +139,8 @@ fn select_replica_to_move(
 fn select_leader_to_move(
     planner: &MovePlanner<'_>,
     planned: &BTreeSet<RaftGroupId>,
-    (from, to): (BrokerId, BrokerId),
+    from: BrokerId,
+    to: BrokerId,
     margin: u64,
 ) -> Option<(RaftGroupId, Replica)> {
     let weights = &planner.weights;

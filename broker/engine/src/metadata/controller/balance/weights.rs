@@ -130,7 +130,7 @@ impl<'a> LoadModel<'a> {
     }
 
     /// Records a planned addition of a replica to broker `to`.
-    pub(super) fn record_incoming(&mut self, (topic, group): (TopicId, RaftGroupId), to: BrokerId) {
+    pub(super) fn record_incoming(&mut self, topic: TopicId, group: RaftGroupId, to: BrokerId) {
         self.add_replica_load(group, to);
         self.replica_counts.add(to);
         *self.topic_replicas.entry((topic, to)).or_default() += 1;
@@ -140,7 +140,7 @@ impl<'a> LoadModel<'a> {
     }
 
     /// Records a planned removal of a replica from broker `from`.
-    pub(super) fn record_outgoing(&mut self, (topic, group): (TopicId, RaftGroupId), from: BrokerId) {
+    pub(super) fn record_outgoing(&mut self, topic: TopicId, group: RaftGroupId, from: BrokerId) {
         let weight = self.replica_weight(group, from);
         let load = self.replica_loads.entry(from).or_default();
         *load = load.saturating_sub(weight);
