@@ -46,7 +46,7 @@ impl TextClient {
 async fn custom_frontend_serves_requests_and_is_advertised() {
     let config = support::config();
     let mut frontends = frontends(&config);
-    frontends.push(text_door::frontend("127.0.0.1:0".parse().unwrap()));
+    frontends.push(text_frontend::frontend("127.0.0.1:0".parse().unwrap()));
     let broker = start_with_frontends(frontends, config).await;
     broker.topic("orders", 1).await;
     let mut client =

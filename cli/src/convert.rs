@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-pub(crate) use why::format::{format_count, format_duration_ms, format_size, pluralize};
+pub(crate) use diagnostics::format::{format_count, format_duration_ms, format_size, pluralize};
 pub(crate) use wire::place::time_text;
 
 use clap::ValueEnum;

@@ -318,7 +318,7 @@ pub(crate) mod tests {
         let table = b"value\na,b\n\"b\n\"\nc\n\"d";
         let csv = CsvParser::new(columns::ColumnArgs::default(), None, false).starting_at(3);
         let parser = Box::new(|source: &mut InputSource| {
-            csv.parse(TextReader::new(source, plain_text::TextDecoder::new()))
+            csv.parse(TextReader::new(source, text_encoding::TextDecoder::new()))
         });
         let mut records = RecordReader::start(Box::new(&table[..]), None, parser).unwrap();
         let numbers: Vec<u64> =

@@ -3,9 +3,9 @@
 
 #![expect(clippy::unwrap_used, reason = "test helpers may panic to fail the test")]
 
-#[path = "../../verify/tests/planted/mod.rs"]
+#[path = "../../cli/verify/tests/planted/mod.rs"]
 mod planted;
-#[path = "../../verify/tests/planted/write.rs"]
+#[path = "../../cli/verify/tests/planted/write.rs"]
 mod write;
 
 use std::path::Path;

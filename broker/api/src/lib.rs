@@ -121,7 +121,7 @@ pub use engine::transaction::{
     TxnState as TransactionState,
 };
 
-pub use why::{Cause, Diagnosis, Subject, SubjectKind, SubjectSummary};
+pub use diagnostics::{Cause, Diagnosis, Subject, SubjectKind, SubjectSummary};
 
 fn count(number: usize) -> u32 {
     u32::try_from(number).unwrap_or(u32::MAX)

@@ -353,7 +353,7 @@ fn read_secret(path: &Path) -> Result<String, String> {
         return Err(format!("the secret file is larger than {SECRET_BYTES_MAX} bytes"));
     }
     let bytes = std::fs::read(path).map_err(unreadable)?;
-    let text = plain_text::decode(&bytes).map_err(|_| "the secret file is not valid text".to_owned())?;
+    let text = text_encoding::decode(&bytes).map_err(|_| "the secret file is not valid text".to_owned())?;
     match text.strip_suffix('\n').unwrap_or(&text) {
         "" => Err("the secret file is empty".to_owned()),
         secret => Ok(secret.to_owned()),

@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use plain_text::ReadTextError;
 use settings::KeyInfo;
+use text_encoding::ReadTextError;
 
 use super::error::{ConfigError, ConfigOrigin, ConfigProblem};
 use super::layers::{ConfigLayers, MergeOutcome};
@@ -132,7 +132,7 @@ fn read_file(path: &Path) -> Result<String, ConfigError> {
         return Err(file_error(path, 0, 0, message, "check that this is the configuration file"));
     }
     let bytes = std::fs::read(path).map_err(unreadable)?;
-    plain_text::decode(&bytes).map_err(|ReadTextError { position: place, reason }| {
+    text_encoding::decode(&bytes).map_err(|ReadTextError { position: place, reason }| {
         file_error(path, place.line(), place.column(), reason.to_string(), "save the file as UTF-8 text")
     })
 }

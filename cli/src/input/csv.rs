@@ -9,7 +9,7 @@
 
 use std::ops::Range;
 
-use plain_text::TextPosition;
+use text_encoding::TextPosition;
 use wire::limits::BATCH_BYTES_MAX;
 
 use super::StopReason;
@@ -248,8 +248,8 @@ impl CsvRow {
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
-    use plain_text::TextDecoder;
     use proptest::prelude::*;
+    use text_encoding::TextDecoder;
 
     use super::super::input_record::InputRecord;
     use super::super::tests::{into_result, parse_bytes};

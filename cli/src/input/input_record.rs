@@ -1,7 +1,7 @@
 //! The records that input parsers produce, and the error that stops parsing.
 
 use bytes::Bytes;
-use plain_text::TextPosition;
+use text_encoding::TextPosition;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 

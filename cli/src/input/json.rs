@@ -6,9 +6,9 @@ use std::collections::BTreeMap;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use plain_text::TextPosition;
 use serde_json::Value;
 use serde_json::value::RawValue;
+use text_encoding::TextPosition;
 use wire::limits::BATCH_BYTES_MAX;
 use wire::record::null;
 
@@ -304,8 +304,8 @@ fn parse_headers(field: Value) -> Result<Vec<(String, Bytes)>, FieldError> {
 
 #[cfg(test)]
 mod tests {
-    use plain_text::TextDecoder;
     use proptest::prelude::*;
+    use text_encoding::TextDecoder;
     use wire::record::is_null;
 
     use super::super::input_record::InputRecord;

@@ -1,7 +1,7 @@
 //! Decodes text input in any supported encoding and splits it into lines.
 
 use bytes::Bytes;
-use plain_text::{TextDecodeError, TextDecoder, TextPosition};
+use text_encoding::{TextDecodeError, TextDecoder, TextPosition};
 use wire::limits::BATCH_BYTES_MAX;
 
 use super::input_record::{InputError, RecordContent};

@@ -179,11 +179,11 @@ impl Api {
         broker: BrokerId,
         selection: &FactsSelection,
         deadline: Instant,
-    ) -> Result<why::Facts, ApiError> {
+    ) -> Result<diagnostics::Facts, ApiError> {
         let timeout = deadline.saturating_duration_since(Instant::now());
         let response: internal::FactsResponse =
             self.routing.call_peer_bulk(broker, FACTS, &facts_query_to_proto(selection), timeout).await?;
-        why::Facts::from_json(&response.facts).map_err(|_| malformed_response())
+        diagnostics::Facts::from_json(&response.facts).map_err(|_| malformed_response())
     }
 
     /// Returns true if another broker responds. An older broker rejects this RPC, which takes the same round

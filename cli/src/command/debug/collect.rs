@@ -3,9 +3,9 @@
 use std::fmt::Write as _;
 use std::future::Future;
 
+use diagnostics::{Subject, SubjectKind};
 use futures::future::join_all;
 use serde_json::{Map, Value, json};
-use why::{Subject, SubjectKind};
 use wire::error_code::ErrorCode;
 use wire::pb;
 

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use why::SubjectKind;
+use diagnostics::SubjectKind;
 
 #[derive(Debug, Args)]
 #[command(

@@ -5,7 +5,7 @@ pub(crate) mod args;
 use std::fmt::Write as _;
 use std::path::Path;
 
-use why::{Diagnosis, Facts, Subject, SubjectKind};
+use diagnostics::{Diagnosis, Facts, Subject, SubjectKind};
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::pb;
@@ -38,7 +38,9 @@ pub(crate) async fn run(context: &Context, args: Explain) -> Result<(), Failure>
         return Err(Failure::usage("explain cluster does not take a name", "omit the name"));
     }
     let (diagnosis, from_file) = match args.facts {
-        Some(file) => (why::explain(&require_subject(&read_facts(&file)?, &subject, &file)?, &subject), true),
+        Some(file) => {
+            (diagnostics::explain(&require_subject(&read_facts(&file)?, &subject, &file)?, &subject), true)
+        }
         None => (request_diagnosis(context, &subject, false).await?.0, false),
     };
     let view =
@@ -84,7 +86,7 @@ fn read_facts(file: &Path) -> Result<Facts, Failure> {
         Some(Ok(None)) => return Err(read_failure("the archive does not contain facts.json".to_owned())),
         Some(Err(error)) => return Err(read_failure(error.to_string())),
     };
-    let text = plain_text::decode(&bytes).map_err(|error| read_failure(error.to_string()))?;
+    let text = text_encoding::decode(&bytes).map_err(|error| read_failure(error.to_string()))?;
     Facts::from_json(&text).map_err(read_failure)
 }
 
@@ -144,15 +146,15 @@ mod tests {
     #[test]
     fn diagnosis_lists_causes_in_order_with_their_effects() {
         let mut facts = Facts::empty_at(0);
-        let down = why::Broker {
-            presence: why::BrokerLiveness::Down,
+        let down = diagnostics::Broker {
+            presence: diagnostics::BrokerLiveness::Down,
             since_ms: Some(6_720_000),
             ..Default::default()
         };
         facts.brokers.insert(3, down);
-        facts.standings.insert(why::ReplicationStatus::UnderMinIsr, 2);
+        facts.standings.insert(diagnostics::ReplicationStatus::UnderMinIsr, 2);
         let subject = Subject { kind: SubjectKind::Cluster, name: String::new() };
-        let diagnosis = why::explain(&facts, &subject);
+        let diagnosis = diagnostics::explain(&facts, &subject);
         let text = format_diagnosis(&subject, &diagnosis, false);
         assert!(text.starts_with("cluster: stopped\nBroker 3 is down (since 01:52 UTC).\n"), "{text}");
         assert!(

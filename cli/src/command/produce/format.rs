@@ -3,7 +3,7 @@
 use std::fmt::Display;
 use std::path::Path;
 
-use plain_text::TextDecoder;
+use text_encoding::TextDecoder;
 
 use super::args::{InputArgs, InputFormat};
 use crate::args::ProduceArgs;

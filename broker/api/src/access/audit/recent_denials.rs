@@ -18,7 +18,7 @@ const MAX_TEXT_CHARS: usize = 300;
 
 /// Recently rejected requests, grouped by error, resource and client.
 #[derive(Default)]
-pub(crate) struct RecentDenials(Mutex<BTreeMap<DenialKey, why::ClientRejection>>);
+pub(crate) struct RecentDenials(Mutex<BTreeMap<DenialKey, diagnostics::ClientRejection>>);
 
 /// Identifies repetitions of a denial: error name, resource kind, resource name, client ID and client
 /// address.
@@ -64,7 +64,7 @@ impl RecentDenials {
         {
             denials.remove(&oldest);
         }
-        let denial = why::ClientRejection {
+        let denial = diagnostics::ClientRejection {
             error: name.to_owned(),
             kind: kind.name().to_owned(),
             about: key.2.clone(),
@@ -80,7 +80,7 @@ impl RecentDenials {
     }
 
     /// The denials seen within the last `RETENTION_MS`.
-    pub(crate) fn recent(&self, now_ms: i64) -> Vec<why::ClientRejection> {
+    pub(crate) fn recent(&self, now_ms: i64) -> Vec<diagnostics::ClientRejection> {
         let mut denials = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         denials.retain(|_, entry| now_ms - entry.last_ms < RETENTION_MS);
         denials.values().cloned().collect()

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
+use diagnostics::{Diagnosis, Facts, Subject};
 use tokio::sync::Mutex;
 use tokio::time::Instant;
-use why::{Diagnosis, Facts, Subject};
 
 /// How long a previous top cause stays first after another cause has overtaken it.
 const TOP_CAUSE_HOLD_TIME: Duration = Duration::from_secs(60);

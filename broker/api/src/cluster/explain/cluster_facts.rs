@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use diagnostics::{Broker, BrokerLiveness, Facts, ReplicationStatus};
 use engine::metadata::image::{BrokerState, MetadataImage, Partition};
-use why::{Broker, BrokerLiveness, Facts, ReplicationStatus};
 use wire::ids::{BrokerId, PartitionIndex, TopicPartition};
 
 use crate::cluster::broker_status::StatusResponse;
@@ -50,12 +50,12 @@ pub(super) fn build_facts(
                 continue;
             }
             listed += usize::from(!is_wanted);
-            let partition_facts = why::Partition {
+            let partition_facts = diagnostics::Partition {
                 leader: partition.leader_broker().map(|broker| broker.0),
                 replicas: partition.brokers().map(|broker| broker.0).collect(),
                 standing: status,
                 min_in_sync: Some(topic.config.min_insync_replicas.into()),
-                ..why::Partition::default()
+                ..diagnostics::Partition::default()
             };
             let name = TopicPartition { topic: topic.name.clone(), partition: partition.index };
             facts.partitions.insert(name.to_string(), partition_facts);
@@ -165,9 +165,12 @@ mod tests {
             (1..=3).map(|id| (BrokerId(id), StatusResponse::Reported(BrokerStatus::default()))).collect();
         let diagnose = |statuses: &BrokerStatuses| {
             let facts = build_facts(image, statuses, 5, |_, _| false);
-            why::explain(&facts, &why::Subject { kind: why::SubjectKind::Cluster, name: String::new() })
+            diagnostics::explain(
+                &facts,
+                &diagnostics::Subject { kind: diagnostics::SubjectKind::Cluster, name: String::new() },
+            )
         };
-        assert_eq!(diagnose(&statuses).state, why::SubjectState::Ok);
+        assert_eq!(diagnose(&statuses).state, diagnostics::SubjectState::Ok);
         let other = partition.replicas[1].broker;
         statuses.insert(other, StatusResponse::Unreachable);
         let diagnosis = diagnose(&statuses);

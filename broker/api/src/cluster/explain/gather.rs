@@ -5,13 +5,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use diagnostics::{
+    ConsumerProgress, Endpoint, Facts, Group, MembershipChange, Queue, RejectedRecords, Subject, SubjectKind,
+};
 use engine::metadata::image::MetadataImage;
 use futures::StreamExt as _;
 use futures::future::join_all;
 use tokio::time::{Instant, timeout_at};
-use why::{
-    ConsumerProgress, Endpoint, Facts, Group, MembershipChange, Queue, RejectedRecords, Subject, SubjectKind,
-};
 use wire::ids::{BrokerId, GroupId, PartitionIndex, TopicPartition};
 
 use super::cluster_facts::{self, BrokerStatuses};
@@ -108,8 +108,10 @@ impl Api {
     fn add_downtimes(&self, facts: &mut Facts) {
         let health = self.access.deps().groups.peers().health();
         let replaced_after = i64::try_from(self.access.deps().config.cluster.replace_after).ok();
-        for (id, broker) in
-            facts.brokers.iter_mut().filter(|(_, broker)| broker.presence == why::BrokerLiveness::Down)
+        for (id, broker) in facts
+            .brokers
+            .iter_mut()
+            .filter(|(_, broker)| broker.presence == diagnostics::BrokerLiveness::Down)
         {
             let silent_ms =
                 health.get(&BrokerId(*id)).and_then(|peer| i64::try_from(peer.silence.as_millis()).ok());

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use diagnostics::{Broker, Disk, Facts, FsyncStats, KeyShare, Partition, Transaction, WriteStats};
 use disk::FreeSpaceReserve;
 use engine::metadata::image::MetadataImage;
 use engine::partition::{Isolation, ReaderStats, Replica};
@@ -12,7 +13,6 @@ use engine::transaction::INTERNAL_ID_PREFIX;
 use futures::StreamExt as _;
 use futures::future::join_all;
 use tokio::time::{Instant, timeout_at};
-use why::{Broker, Disk, Facts, FsyncStats, KeyShare, Partition, Transaction, WriteStats};
 use wire::ids::{BrokerId, Offset, RaftGroupId, TopicPartition};
 use wire::record::decode_records;
 
@@ -213,9 +213,9 @@ fn partition_names(image: &MetadataImage, groups: &[RaftGroupId]) -> Vec<TopicPa
     partitions.map(|(topic, partition)| brokers::topic_partition(topic, partition)).collect()
 }
 
-fn reader(reader: &ReaderStats, (now_ms, now): (i64, Instant)) -> why::Reader {
+fn reader(reader: &ReaderStats, (now_ms, now): (i64, Instant)) -> diagnostics::Reader {
     let ago = now.saturating_duration_since(reader.requested_at).as_millis();
-    why::Reader {
+    diagnostics::Reader {
         client: reader.client.to_string(),
         host: reader.host.map(|host| host.to_canonical().to_string()).unwrap_or_default(),
         read: reader.next_offset.0,

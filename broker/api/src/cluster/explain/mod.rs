@@ -10,11 +10,11 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use diagnostics::{Diagnosis, Facts, Subject, SubjectKind, SubjectSummary};
 use engine::metadata::image::MetadataImage;
 use engine::security::ResourceKind;
 use futures::future::BoxFuture;
 use tokio::time::{Instant, timeout_at};
-use why::{Diagnosis, Facts, Subject, SubjectKind, SubjectSummary};
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::{BrokerId, GroupId, PartitionIndex};
@@ -65,7 +65,7 @@ impl Api {
                 _ => self.gather_facts(&subject, context.deadline).await,
             };
             let facts = self.redact_facts(&context, facts);
-            let mut diagnosis = why::explain(&facts, &subject);
+            let mut diagnosis = diagnostics::explain(&facts, &subject);
             self.0.top_causes.stabilize(&subject, &mut diagnosis);
             let facts = if self.access.is_allowed(&context, Operation::InspectBroker, CLUSTER_RESOURCE) {
                 facts.without_keys()
@@ -93,7 +93,7 @@ impl Api {
             }
             let facts = Facts::clone(&*self.cached_cluster_facts(context.deadline).await?);
             let facts = self.redact_facts(&context, facts);
-            let mut summaries = why::explain_each(&facts, kind);
+            let mut summaries = diagnostics::explain_each(&facts, kind);
             summaries.retain(|summary| summary.cause.is_some());
             Ok((facts.time_ms, summaries))
         })
@@ -208,8 +208,8 @@ impl Api {
             kind.filter(|kind| kind.name() == rejection.kind).any(|kind| can_see(kind, &rejection.about))
         });
         for broker in facts.brokers.values_mut() {
-            let why::Broker { presence, since_ms, .. } = *broker;
-            *broker = why::Broker { presence, since_ms, ..why::Broker::default() };
+            let diagnostics::Broker { presence, since_ms, .. } = *broker;
+            *broker = diagnostics::Broker { presence, since_ms, ..diagnostics::Broker::default() };
         }
         let members = facts.groups.values().flat_map(|group| &group.members);
         let members: BTreeSet<&str> = members.map(|(client, _)| client.as_str()).collect();

@@ -11,6 +11,7 @@ mod loads;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use diagnostics::format::pluralize;
 use engine::metadata::command::{Command, CommandReply};
 use engine::metadata::controller::broker_load::ClusterLoad;
 use engine::metadata::feature_level;
@@ -18,7 +19,6 @@ use engine::metadata::image::MetadataImage;
 use engine::metadata::job::{Job, JobEnd, JobOutcome, JobSpec, StartJob};
 use futures::future::BoxFuture;
 use tokio::time::Instant;
-use why::format::pluralize;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::BrokerId;

@@ -6,12 +6,12 @@
 
 use std::collections::BTreeMap;
 
+use diagnostics::format::{format_count, pluralize};
 use engine::metadata::image::Topic;
 use engine::metadata::topic::cleanup_policy::CleanupPolicy;
 use engine::partition::Replica;
 use futures::future::join_all;
 use tokio::time::Instant;
-use why::format::{format_count, pluralize};
 use wire::api_error::ApiError;
 use wire::ids::{BrokerId, Offset, PartitionIndex};
 

@@ -1,10 +1,10 @@
 //! Checks that the manual lists every cause code.
 
-use why::Code;
+use diagnostics::Code;
 
 #[test]
 fn manual_lists_every_cause_code_in_order() {
-    let page = include_str!("../../docs/explain.md");
+    let page = include_str!("../../../docs/explain.md");
     let rows: Vec<&str> =
         page.lines().filter(|line| line.starts_with("| `") && line.matches(" | ").count() == 2).collect();
     let expected: Vec<String> =

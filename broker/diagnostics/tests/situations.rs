@@ -4,9 +4,9 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use diagnostics::{Code, Diagnosis, Facts, Subject, SubjectKind, explain};
 use serde::Deserialize;
 use serde_json::{Value, json};
-use why::{Code, Diagnosis, Facts, Subject, SubjectKind, explain};
 
 /// The timestamp of all scenarios in `situations.yaml`.
 const NOW_MS: i64 = 1_000_000;
