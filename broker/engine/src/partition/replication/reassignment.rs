@@ -212,7 +212,14 @@ async fn advance_group(
     let Some(status) = shared.groups.status(replica.group()).filter(GroupStatus::is_leader) else {
         return false;
     };
-    if let Some(adding) = partition.adding {
+    if partition.adding.is_some()
+        && replica.core().log.corruption.reason().is_some()
+        && let Some(to) = best_successor(shared, image, partition, &status)
+    {
+        // The new replica cannot copy corrupt segments, and this replica cannot be replaced until the new one
+        // has joined. Only another leader can finish the reassignment.
+        try_transfer(shared, replica, partition, to, limiter).await;
+    } else if let Some(adding) = partition.adding {
         // Wait until the image shows the current leader. From then on, reports from an earlier leader about
         // the new replica are rejected.
         if partition.leader != Some(replica.id()) || partition.leader_epoch != replica.leader_epoch() {

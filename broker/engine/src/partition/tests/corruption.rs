@@ -10,10 +10,11 @@ use wire::error_code::ErrorCode;
 use wire::ids::{BrokerId, Offset, PartitionIndex};
 
 use super::harness::{
-    BrokerSpec, TOPIC, TestBroker, batch, cluster_specs, expected_values, produce, produce_to_leader,
-    read_all, start, start_all, values, wait_for_leader, wait_until,
+    BrokerSpec, TEST_TIMEOUT, TOPIC, TestBroker, batch, cluster_specs, expected_values, produce,
+    produce_to_leader, read_all, start, start_all, values, wait_for_leader, wait_until,
 };
 use super::start_with_topic;
+use crate::metadata::command::Command;
 use crate::metadata::topic::config::TopicConfig;
 use crate::partition::replication::snapshot_install::install;
 use crate::partition::{Acks, Replica};
@@ -92,6 +93,38 @@ async fn leader_with_corrupt_segment_is_replaced_without_data_loss() {
     for broker in brokers {
         broker.stop().await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn corrupt_leader_steps_down_while_a_replica_is_being_added() {
+    let (specs, disks) = specs_with_disks().await;
+    let mut brokers = start_all(&specs).await;
+    brokers[0].create_topic(1, 2, TopicConfig::default()).await;
+    produce_all(&brokers, 0..20).await;
+    let image = brokers[0].metadata.image();
+    let partition = image.partition(TOPIC, PartitionIndex(0)).unwrap();
+    let preferred = partition.replica(partition.preferred).unwrap().broker;
+    let index = brokers.iter().position(|broker| broker.metadata.broker_id() == preferred).unwrap();
+    let replica = brokers[index].replica().unwrap();
+    let logs = files_in(&specs[index], &replica_dir(&specs[index], &replica), ".log");
+    let (group, old) = (replica.group(), replica.id());
+    drop(replica);
+    brokers.remove(index).stop().await;
+    let middle = disks[index].open(&logs[0], OpenOptions::default()).unwrap().len().unwrap() / 2;
+    assert!(disks[index].flip_bit(&logs[0], middle, 3));
+    let corrupt = start(&specs[index]).await;
+    wait_until("the preferred replica leads again", || corrupt.is_leader()).await;
+
+    // Stop the target, so that the reassignment stays in progress.
+    let target = brokers.remove(brokers.iter().position(|broker| broker.replica().is_none()).unwrap());
+    let (healthy, to) = (brokers.remove(0), target.metadata.broker_id());
+    target.stop().await;
+    corrupt.metadata.propose(Command::ReplaceReplica { group, old, to }, TEST_TIMEOUT).await.unwrap();
+    read_until_corruption(&corrupt.replica().unwrap()).await;
+    wait_until("the healthy replica leads", || healthy.is_leader()).await;
+    assert!(corrupt.metadata.image().group(group).unwrap().1.adding.is_some());
+    corrupt.stop().await;
+    healthy.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
