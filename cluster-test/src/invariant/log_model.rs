@@ -248,7 +248,13 @@ impl ClusterLogs {
         let (broker, time) = (observed.broker, observed.time);
         match event {
             WalEvent::Recovered { .. } => self.recover(broker, event),
-            WalEvent::Opened | WalEvent::FileReleased { .. } => {}
+            WalEvent::Opened => {
+                // Recovery clears `deleting`, so these deletions reached the disk before the crash.
+                for log in self.replicas.values_mut().filter(|log| log.broker == broker && log.deleting) {
+                    *log = ReplicaLog { broker, deleted: true, ..ReplicaLog::default() };
+                }
+            }
+            WalEvent::FileReleased { .. } => {}
             WalEvent::Created { owner: replica } => {
                 self.count_write(broker, time);
                 *self.log_mut(*replica, broker) = ReplicaLog { broker, ..ReplicaLog::default() };

@@ -89,6 +89,15 @@ mod tests {
     }
 
     #[test]
+    fn replica_deleted_just_before_a_crash_needs_no_files() {
+        let mut scenario = scenario();
+        scenario.assert_ok(1, ProbeEvent::Wal(WalEvent::Deleting { owner: Scenario::replica(1) }));
+        scenario.assert_violation(1, released(), "was released with entry 1.1");
+        scenario.assert_ok(1, ProbeEvent::Wal(WalEvent::Opened));
+        scenario.assert_ok(1, released());
+    }
+
+    #[test]
     fn releasing_file_needed_by_older_checkpoint_is_detected() {
         let mut scenario = scenario();
         scenario.assert_ok(1, Scenario::checkpoint(&[(1, (1, 3), None)]));
