@@ -232,6 +232,9 @@ impl Queues {
             return Ok(vec![ItemPart { item_index, item, indexes: Vec::new(), delayed_to: None }]);
         };
         let image = self.access.deps().metadata.image();
+        if records.iter().any(|record| !record.delay.is_zero()) {
+            self.check_cluster_time(&image)?;
+        }
         let (mut immediate, mut delayed) = ((Vec::new(), Vec::new()), (Vec::new(), Vec::new()));
         for (index, record) in records.into_iter().enumerate() {
             let time = delivery_time(&record, is_idempotent, now_ms)?;
@@ -263,6 +266,18 @@ impl Queues {
             });
         }
         Ok(parts)
+    }
+
+    /// Fails while the time is uncertain. A delay that is added to a wrong time could hold a record for days.
+    fn check_cluster_time(&self, image: &MetadataImage) -> Result<(), ApiError> {
+        let peers = image.brokers.values().filter(|broker| !broker.fenced).count().saturating_sub(1);
+        if !self.access.deps().groups.peers().time().awaits_peer_clocks(peers) {
+            return Ok(());
+        }
+        Err(ApiError::new(ErrorCode::NotReady, "the broker cannot compute a due time yet")
+            .reason("its clock is unconfirmed, and it has not received the time from the other brokers")
+            .hint("retry; if the error persists, check the clocks of the brokers")
+            .retry_after_ms(200))
     }
 
     async fn append_part(

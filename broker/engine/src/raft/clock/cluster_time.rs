@@ -306,6 +306,12 @@ impl ClusterTime {
         locked(&self.table).peers.remove(&broker);
     }
 
+    /// True if the time is uncertain and a heartbeat from one of the `peers` other brokers could still settle it.
+    #[must_use]
+    pub fn awaits_peer_clocks(&self, peers: usize) -> bool {
+        locked(&self.table).awaits_peer_clocks(peers, self.clock.now_ms(), Instant::now())
+    }
+
     fn reading(&self) -> ClockReading {
         locked(&self.table).reading(self.clock.now_ms(), Instant::now())
     }
@@ -315,6 +321,14 @@ impl ClockTable {
     fn observe(&mut self, broker: BrokerId, sample: TimeSample, status: ClockStatus) {
         let initial = PeerClock::new(sample, status);
         self.peers.entry(broker).or_insert(initial).observe(sample, status);
+    }
+
+    fn awaits_peer_clocks(&mut self, peers: usize, local_ms: i64, now: Instant) -> bool {
+        match self.reading(local_ms, now).uncertainty {
+            Some(ClockUncertainty::UnconfirmedJump(_)) => self.peers.is_empty() && peers > 0,
+            Some(ClockUncertainty::NoMajority) => self.peers.len() < peers,
+            None | Some(ClockUncertainty::LocalSkew(_)) => false,
+        }
     }
 
     fn reading(&mut self, local_ms: i64, now: Instant) -> ClockReading {
@@ -438,6 +452,23 @@ mod tests {
         fn advance_minutes(&mut self, minutes: u64) {
             self.now += Duration::from_secs(60 * minutes);
         }
+    }
+
+    #[test]
+    fn restarted_broker_with_a_clock_jump_awaits_a_peer_clock() {
+        let wrong = BASE_MS + 8 * DAY_MS;
+        let mut broker = TestBroker::new(Some(BASE_MS));
+        assert!(broker.table.awaits_peer_clocks(2, wrong, broker.now));
+        assert!(!broker.table.awaits_peer_clocks(0, wrong, broker.now), "a single broker has no peers");
+        broker.set_peer_clock(2, BASE_MS, Correct);
+        assert!(!broker.table.awaits_peer_clocks(2, wrong, broker.now));
+        assert_eq!(broker.reading(wrong).0, BASE_MS);
+
+        let mut broker = TestBroker::new(Some(BASE_MS));
+        assert!(
+            !broker.table.awaits_peer_clocks(2, BASE_MS, broker.now),
+            "the clock continues the stored time"
+        );
     }
 
     #[test]
