@@ -105,6 +105,8 @@ pub(super) struct Nemesis {
     pending_starts: BTreeSet<u32>,
     /// True once the victim's disk has been corrupted. The victim may then need an empty disk to start again.
     victim_corrupted: bool,
+    /// Whether large clock jumps affect the victim or the other brokers. The first such jump decides.
+    large_jumps_hit_victim: Option<bool>,
     /// The state of the saved copy of the victim's disk.
     victim_copy: DiskCopyState,
     /// Saved copies of all disks for a cloned cluster, ordered by broker ID.
@@ -130,6 +132,7 @@ impl Nemesis {
             links_slow: false,
             pending_starts: BTreeSet::new(),
             victim_corrupted: false,
+            large_jumps_hit_victim: None,
             victim_copy: DiskCopyState::Absent,
             clone_images: Vec::new(),
             injected_count: 0,
