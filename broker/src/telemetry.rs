@@ -22,10 +22,11 @@ static RECENT_EVENTS: Mutex<LogBuffer> = Mutex::new(LogBuffer { events: VecDeque
 
 /// Crate names that are accepted as a log filter on their own. Any other bare word is rejected, because it
 /// would be taken as a target and silence all other targets.
-const KNOWN_CRATES: [&str; 25] = [
+const KNOWN_CRATES: [&str; 27] = [
     "altair",
     "api",
     "broker",
+    "diagnostics",
     "disk",
     "engine",
     "grpc_server",
@@ -42,6 +43,7 @@ const KNOWN_CRATES: [&str; 25] = [
     "rustls",
     "settings",
     "sled",
+    "text_encoding",
     "tokio",
     "tokio_util",
     "tonic",
@@ -116,6 +118,25 @@ fn expand_moved_targets(level: &str) -> String {
                 name.strip_prefix(old).filter(|submodule| submodule.is_empty() || submodule.starts_with("::"))
             {
                 filter.push_str(&format!(",{new}{submodule}{rest}"));
+            }
+        }
+    }
+    expand_renamed_modules(&filter)
+}
+
+/// Adds a directive for each module that the filter selects by its released path, but not by its current one.
+fn expand_renamed_modules(level: &str) -> String {
+    /// One module per line: its released path and its current path.
+    const RENAMED: &str = include_str!("telemetry/renamed_targets.txt");
+    let selects = |target: &str, module: &str| {
+        module.strip_prefix(target).is_some_and(|rest| rest.is_empty() || rest.starts_with("::"))
+    };
+    let mut filter = level.to_owned();
+    for part in level.split(',').map(str::trim) {
+        let (target, rest) = part.split_at(part.find(['=', '[']).unwrap_or(part.len()));
+        for (old, new) in RENAMED.lines().filter_map(|line| line.split_once(' ')) {
+            if selects(target, old) && !selects(target, new) {
+                filter.push_str(&format!(",{new}{rest}"));
             }
         }
     }
@@ -305,6 +326,16 @@ mod tests {
         );
         assert_eq!(expand_moved_targets("brokers=info,broker::graft"), "brokers=info,broker::graft");
         assert!(EnvFilter::try_new(&filter).is_ok());
+    }
+
+    #[test]
+    fn filter_on_a_renamed_module_selects_its_current_path() {
+        assert_eq!(
+            expand_moved_targets("info,engine::partition::flush=debug"),
+            "info,engine::partition::flush=debug,engine::partition::storage::flush=debug"
+        );
+        assert!(expand_moved_targets("broker::partition::flush=debug").ends_with("storage::flush=debug"));
+        assert_eq!(expand_moved_targets("engine::partition=debug"), "engine::partition=debug");
     }
 
     #[test]
