@@ -102,7 +102,7 @@ async fn atomic_produce_writes_all_records_or_none() {
     let rejected = run_with_stdin(cli(&broker, &atomic), oversized).await;
     assert!(
         stderr_text(&rejected).contains("record 3: ")
-            && stderr_text(&rejected).contains("nothing is written"),
+            && stderr_text(&rejected).contains("no records were written"),
         "{}",
         stderr_text(&rejected)
     );

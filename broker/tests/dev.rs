@@ -67,7 +67,7 @@ fn dev_cluster_is_discovered_from_any_directory_after_a_broker_is_killed() {
     control_broker("kill", "3");
     let start_output = control_broker("start", "1");
     assert!(
-        start_output.contains("waits for a majority") && start_output.contains("broker start 2"),
+        start_output.contains("is waiting for a majority") && start_output.contains("broker start 2"),
         "{start_output}"
     );
     assert!(control_broker("start", "2").contains("broker 2 ready"));
@@ -126,7 +126,7 @@ fn every_suggested_command_parses() {
         };
         checked += 1;
         let text = String::from_utf8_lossy(&output.stdout).into_owned() + &stderr_text(&output);
-        assert!(!text.contains("there is no command"), "{words:?}: {text}");
+        assert!(!text.contains("unknown command"), "{words:?}: {text}");
         let flags =
             rest.iter().filter_map(|word| word.split('=').next().filter(|flag| flag.starts_with("--")));
         for flag in flags.filter(|_| output.status.success()) {

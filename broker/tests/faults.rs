@@ -88,7 +88,10 @@ async fn full_disk_rejects_writes_serves_reads_and_recovers_when_space_is_freed(
         .expect("status should be available");
     let status = status.into_inner();
     assert_eq!(status.verdict, "unhealthy");
-    assert!(status.reasons.iter().any(|reason| reason.starts_with("broker 1 refuses records")), "{status:?}");
+    assert!(
+        status.reasons.iter().any(|reason| reason.starts_with("broker 1 is rejecting writes")),
+        "{status:?}"
+    );
     assert_eq!(broker.get("/health/live").await.0, 200);
     disk.set_capacity(100 << 30);
     stored += produce_until(&broker, "").await;

@@ -64,10 +64,10 @@ async fn custom_frontend_serves_requests_and_is_advertised() {
         ("", "commands are: PUT"),
         ("PUT orders", "commands are: PUT"),
         ("put orders a b", "commands are: PUT"),
-        ("GET orders one 0", "a partition is a number"),
-        ("GET orders 0 -1", "an offset is a number"),
+        ("GET orders one 0", "invalid partition: must be a non-negative integer"),
+        ("GET orders 0 -1", "invalid offset: must be a non-negative integer"),
         ("GET nothing 0 0", "nothing"),
-        (&"x".repeat(200_000), "a line has at most 65536 bytes"),
+        (&"x".repeat(200_000), "line is too long: the limit is 65536 bytes"),
     ] {
         let response = client.request(invalid).await;
         assert!(response.starts_with("ERROR ALT-") && response.contains(expected), "{response}");

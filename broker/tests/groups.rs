@@ -247,7 +247,7 @@ async fn expired_member_is_evicted_and_its_late_requests_have_no_effect() {
     let late = silent.commit_request(&[("orders", 0, 1)]);
     assert_eq!(error_name(silent.groups.commit_offsets(late).await), "unknown_member");
     assert_eq!(committed(&broker, "billing").await, []);
-    assert!(describe(&broker, "billing").await.last_rebalance.unwrap().reason.contains("silent"));
+    assert!(describe(&broker, "billing").await.last_rebalance.unwrap().reason.contains("timed out"));
     silent.leave().await;
     assert_eq!(other.assigned_partitions().len(), 2, "leaving after eviction should have no effect");
     broker.stop().await;
@@ -439,7 +439,7 @@ async fn time_lag_ignores_markers_and_aborted_records_but_open_transaction_is_re
     assert_eq!(describe(&broker, "g").await.lag_ms, Some(0));
     let explanation = explain(&broker, api::SubjectKind::Group, "g").await.diagnosis;
     assert!(
-        explanation.causes.is_empty() && explanation.lines == ["It has read everything."],
+        explanation.causes.is_empty() && explanation.lines == ["The group has no lag."],
         "{explanation:?}"
     );
 

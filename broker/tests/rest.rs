@@ -246,7 +246,7 @@ async fn assert_idempotency_key_is_bound_to_first_request(broker_a: SocketAddr, 
     assert_eq!(retried, stored, "another broker should return the original response");
     let batch = json!({"topic": "t", "messages": [{"value": "b"}, {"value": "c"}]}).to_string();
     let (status, _, rejected) = call(broker_a, "POST /api/v1/messages/batch", &keyed_headers, &batch).await;
-    assert!(status == 422 && rejected.contains("used for other records"), "{rejected}");
+    assert!(status == 422 && rejected.contains("already used for different records"), "{rejected}");
     let other_body = body.replace("a cake", "a pie");
     let (status, _, rejected) = call(broker_a, "POST /api/v1/messages", &keyed_headers, &other_body).await;
     assert!(
@@ -484,24 +484,24 @@ async fn invalid_input_is_rejected_with_error_location() {
         (post, JSON_HEADER, r#"{"topic":"t","valeu":1}"#, 400, "did you mean value?"),
         (post, JSON_HEADER, "{\n\"topic\":7}", 400, "\"pointer\":\"/topic\",\"line\":2"),
         (post, JSON_HEADER, "{", 400, "\"column\":1"),
-        (post, JSON_HEADER, r#"{"topic":"t"}"#, 400, "a null value is written as null"),
+        (post, JSON_HEADER, r#"{"topic":"t"}"#, 400, "for a null value, set value to null"),
         (post, JSON_HEADER, r#"{"topic":"no","value":1}"#, 404, "ALT-2001"),
         (post, JSON_HEADER, r#"{"topic":"t","value":1,"partition":9}"#, 404, "ALT-2002"),
         (post, JSON_HEADER, oversized.as_str(), 413, "max_batch_bytes"),
         (post, JSON_HEADER, many_headers.as_str(), 400, "at most 1000 headers"),
         (post, JSON_HEADER, r#"{"topic":"a/b","value":1}"#, 404, "ALT-2001"),
         (post, JSON_HEADER, r#"{"topic":"t","value":1,"headers":{"a":1}}"#, 400, "\"pointer\":\"/headers"),
-        (post, key_with_space.as_str(), r#"{"topic":"t","value":1}"#, 400, "255 visible characters"),
-        (post, two_keys.as_str(), r#"{"topic":"t","value":1}"#, 400, "several idempotency keys"),
+        (post, key_with_space.as_str(), r#"{"topic":"t","value":1}"#, 400, "255 visible ASCII characters"),
+        (post, two_keys.as_str(), r#"{"topic":"t","value":1}"#, 400, "more than one Idempotency-Key header"),
         (
             "POST /api/v1/topics/t/messages",
             "altair-partition: ä\r\n",
             "x",
             400,
-            "Altair-Partition is a number",
+            "invalid Altair-Partition header: must be a number",
         ),
         ("GET /ws/v1/consume?topic=t", old_ws_version, "", 426, "version 13"),
-        (post, "origin: http://evil.example\r\n", "{}", 403, "another site"),
+        (post, "origin: http://evil.example\r\n", "{}", 403, "cross-origin writes"),
         ("POST /api/v1/topics/t/messages", "content-encoding: gzip\r\n", "x", 415, "compressed"),
         ("POST /api/v1/topics", JSON_HEADER, r#"{"name":"a/b"}"#, 400, "ALT-2102"),
         ("POST /api/v1/topics", JSON_HEADER, r#"{"name":"ä"}"#, 400, "ALT-2102"),
@@ -522,13 +522,13 @@ async fn invalid_input_is_rejected_with_error_location() {
         ("PUT /api/v1/topics", JSON_HEADER, "{}", 405, "GET, HEAD, POST"),
         ("GET /api/v1/topics/t/messages?form=earliest", "", "", 400, "did you mean from?"),
         ("GET /api/v1/topics/t/messages?from=yesterday", "", "", 400, "earliest, latest"),
-        ("GET /api/v1/topics/t/messages?from=2026-12-21T00:00Z", "", "", 400, "time: @2026-12-21T00:00Z"),
+        ("GET /api/v1/topics/t/messages?from=2026-12-21T00:00Z", "", "", 400, "with @: @2026-12-21T00:00Z"),
         ("GET /api/v1/topics/t/messages?limit=0", "", "", 400, "from 1 to 10000"),
-        ("GET /api/v1/topics/t/messages?from=5&to=2", "", "", 400, "ends before it begins"),
+        ("GET /api/v1/topics/t/messages?from=5&to=2", "", "", 400, "to is before from"),
         ("GET /api/v1/topics/a%2Fb/messages", "", "", 404, "ALT-2001"),
         ("GET /api/v1/topics/%C3%A4/messages", "", "", 404, "ALT-2001"),
         ("GET /api/v1/groups/none", "", "", 404, "ALT-8002"),
-        ("GET /api/v1/brokers/one", "", "", 400, "is a number"),
+        ("GET /api/v1/brokers/one", "", "", 400, "must be a number"),
         ("GET /ws/v1/consume?topic=t", "", "", 426, "WebSocket"),
     ] {
         let (actual_status, head, response) = call(address, request_line, headers, body).await;
@@ -557,7 +557,7 @@ async fn unbounded_request_is_rejected() {
     assert_eq!(call(address, "GET /api/v1/topics", &headers, "").await.0, 431, "too many headers");
     let oversized = b"POST /api/v1/messages/batch HTTP/1.1\r\nhost: x\r\ncontent-length: 99999999\r\n\r\n";
     let rejected = broker.send_raw(address, oversized).await;
-    assert!(String::from_utf8_lossy(&rejected).contains("at most 16777216 bytes"));
+    assert!(String::from_utf8_lossy(&rejected).contains("exceeds the limit of 16777216 bytes"));
     let rejected = tokio::time::timeout(TEST_TIMEOUT, send_endless_body(address))
         .await
         .expect("body should be rejected");
@@ -806,7 +806,7 @@ async fn websocket_produces_consumes_and_commits_group_offsets() {
         next_frame_with(&mut second, "error").await["error"]["detail"]
             .as_str()
             .unwrap()
-            .contains("999999 yet")
+            .contains("offset 999999: it is beyond the end")
     );
     send_frame(&mut second, json!({"ack": "t/0@1"})).await;
     second.close(Some(CloseFrame { code: CloseCode::Normal, reason: "".into() })).await.unwrap();

@@ -137,7 +137,7 @@ fn second_broker_on_same_data_dir_fails_without_affecting_first() {
     let second = serve_command(dir.path()).output().expect("altair should start");
     assert_eq!(second.status.code(), Some(1));
     let last_line = stderr_text(&second).lines().last().unwrap_or_default().to_owned();
-    assert!(last_line.starts_with("error[ALT-6003]: another broker runs in"), "{last_line}");
+    assert!(last_line.starts_with("error[ALT-6003]: another broker is running in"), "{last_line}");
     assert!(child.try_wait().expect("status should be available").is_none());
     let mut other = serve_command(dir.path());
     signal(&child, Signal::INT);
@@ -202,7 +202,7 @@ fn doctor_recognizes_running_broker_and_leaves_no_files() {
     let [(state, detail)] = &check_results(&document, "data directory")[..] else {
         panic!("expected one result: {document:#}")
     };
-    assert!(state == "ok" && detail.contains(&format!("runs as process {}", child.id())), "{detail}");
+    assert!(state == "ok" && detail.contains(&format!("is running with PID {}", child.id())), "{detail}");
     let ports = check_results(&document, "port");
     assert!(ports.len() == 4 && ports.iter().all(|(state, _)| state == "ok"), "{ports:?}");
     let names = std::fs::read_dir(dir.path()).unwrap().flatten().map(|entry| entry.file_name());
@@ -228,7 +228,7 @@ fn doctor_reports_problems_that_prevent_startup() {
     let text = String::from_utf8_lossy(&output.stdout);
     assert_eq!(output.status.code(), Some(10), "{text}");
     for expected in
-        ["belongs to broker 1, but node.id is 2", "is taken by another program", "-> set grpc.addr"]
+        ["belongs to broker 1, but node.id is 2", "is in use by another process", "-> set grpc.addr"]
     {
         assert!(text.contains(expected), "{expected}: {text}");
     }
@@ -262,7 +262,7 @@ fn memory_storage_warns_and_writes_nothing_to_disk() {
             log.read_line(&mut line).expect("line should be read") > 0,
             "the broker exited during startup"
         );
-        has_warned |= line.contains("nothing is kept when this process ends");
+        has_warned |= line.contains("all data will be lost when this process exits");
     }
     assert!(has_warned, "memory storage should log a data loss warning");
     assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0, "memory storage must not write to disk");

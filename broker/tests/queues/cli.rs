@@ -109,7 +109,7 @@ async fn check_dead_letters(broker: &TestBroker) {
     let topics = run_json(broker, "dlq list").await;
     assert_eq!(topics["topics"], json!([{ "topic": "orders.dlq", "letters": 2, "groups": ["billing"] }]));
     let page = run_ok(broker, "dlq inspect orders.dlq --reason rejected").await;
-    assert!(page.contains("error: unknown") && page.contains("given up by billing"), "{page}");
+    assert!(page.contains("error: unknown") && page.contains("dead-lettered by billing"), "{page}");
 
     let dry_run = run_json(broker, "dlq redrive orders.dlq --reason attempts --dry-run").await;
     assert_eq!((&dry_run["letters"], &dry_run["dry_run"]), (&json!(1), &json!(true)));

@@ -344,7 +344,7 @@ async fn record_is_dead_lettered_once_after_max_attempts_and_can_be_redriven() {
     let partition = TopicPartition { topic: "orders".into(), partition: PartitionIndex(0) };
     let traced = api.queues.trace_record(&context(), partition, Offset(0)).await.unwrap();
     let steps: Vec<&str> = traced.steps.iter().skip(1).map(|step| step.description.as_str()).collect();
-    let expected = ["given up (attempts); its dead letter is orders.dlq/0@0", "sent again as orders/0@2"];
+    let expected = ["dead-lettered (attempts) as orders.dlq/0@0", "redriven to orders/0@2"];
     assert_eq!(steps, expected, "{traced:?}");
     let delivered = receive_all(api, "billing", 1).await;
     assert_eq!((value(&delivered[0]).as_str(), delivered[0].attempt), ("broken", 1));
@@ -395,7 +395,10 @@ async fn delayed_record_is_delivered_when_due_and_can_be_cancelled() {
     let partition = TopicPartition { topic: "orders".into(), partition: PartitionIndex(0) };
     let traced = api.queues.trace_record(&context(), partition, Offset(1)).await.unwrap();
     assert!(
-        traced.steps.iter().any(|step| step.group == "billing" && step.description.contains("with a worker")),
+        traced
+            .steps
+            .iter()
+            .any(|step| step.group == "billing" && step.description.contains("leased to a worker")),
         "{traced:?}"
     );
     broker.stop().await;

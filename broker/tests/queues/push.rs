@@ -237,7 +237,7 @@ async fn unreachable_endpoint_does_not_block_other_subscriptions() {
     let description =
         wait_for(&broker, "dead", |queue| queue.endpoint.as_ref().is_some_and(|state| state.is_circuit_open))
             .await;
-    assert!(description.endpoint.unwrap().attempts[0].error.contains("no connection"));
+    assert!(description.endpoint.unwrap().attempts[0].error.contains("failed to connect"));
     for _ in 0..20 {
         healthy.next().await;
     }

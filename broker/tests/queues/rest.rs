@@ -167,7 +167,11 @@ async fn queue_warns_about_missing_topics() {
     let address = http(&broker);
     broker.topic("t", 1).await;
     let created = post(address, "queues", json!({"name": "q", "topics": ["t", "tt", "pay.*"]})).await;
-    assert_eq!(created["warnings"], json!(["not there yet, and read once it is: tt"]), "{created}");
+    assert_eq!(
+        created["warnings"],
+        json!(["these topics do not exist yet and will be read once they are created: tt"]),
+        "{created}"
+    );
     let (_, changed) = send(address, "PATCH /api/v1/queues/q", json!({"topics": ["t"]})).await;
     assert!(changed["warnings"].is_null(), "{changed}");
     broker.stop().await;
@@ -325,32 +329,37 @@ async fn invalid_requests_return_specific_errors() {
         ("POST /api/v1/queues", r#"{"name":"b"}"#, 400, "missing field `topics`"),
         ("PATCH /api/v1/queues/q", r#"{"mode":"keyed-queue"}"#, 409, "ALT-8101"),
         ("POST /api/v1/queues", r#"{"name":"b","topics":["t"],"lease":30}"#, 400, "\"pointer\":\"/lease\""),
-        ("POST /api/v1/queues", r#"{"name":"b","topics":["t"],"lease":"1ms"}"#, 400, "a lease lasts"),
+        (
+            "POST /api/v1/queues",
+            r#"{"name":"b","topics":["t"],"lease":"1ms"}"#,
+            400,
+            "invalid lease duration",
+        ),
         ("POST /api/v1/queues", r#"{"name":"b","topics":["t"],"filter":"key ="}"#, 400, "ALT-8104"),
         ("POST /api/v1/queues", r#"{"name":"b","topics":["t"],"dead_letters":"t"}"#, 409, "ALT-8106"),
         ("POST /api/v1/queues", r#"{"name":"b","topics":["t"],"dead_letters":"none"}"#, 409, "ALT-8106"),
         ("POST /api/v1/queues", r#"{"name":"b","topics":["t"],"max_attempts":3}"#, 409, "ALT-8106"),
         ("POST /api/v1/queues/none/receive", "{}", 404, "ALT-8002"),
         ("POST /api/v1/queues/stream/receive", "{}", 409, "ALT-8101"),
-        ("POST /api/v1/queues/q/receive", r#"{"lease":"1d"}"#, 400, "a lease lasts"),
-        ("POST /api/v1/queues/q/settle", "{}", 400, "there are no leases"),
+        ("POST /api/v1/queues/q/receive", r#"{"lease":"1d"}"#, 400, "invalid lease duration"),
+        ("POST /api/v1/queues/q/settle", "{}", 400, "no leases to settle"),
         ("POST /api/v1/queues/q/settle", r#"{"done":["nonsense"]}"#, 400, "ALT-8103"),
         ("POST /api/v1/queues/q/seek", r#"{"to":"yesterday"}"#, 400, "earliest, latest"),
         ("POST /api/v1/subscriptions", r#"{"name":"b","topics":["t"],"url":"nonsense"}"#, 400, "ALT-8105"),
-        ("GET /api/v1/subscriptions/q", "", 404, "without an endpoint"),
-        ("DELETE /api/v1/subscriptions/q", "", 404, "without an endpoint"),
+        ("GET /api/v1/subscriptions/q", "", 404, "it has no endpoint"),
+        ("DELETE /api/v1/subscriptions/q", "", 404, "it has no endpoint"),
         ("GET /api/v1/dlq/t?reason=bored", "", 400, "attempts, expired, rejected"),
-        ("GET /api/v1/dlq/t?from=earliest", "", 400, "a time is wanted"),
+        ("GET /api/v1/dlq/t?from=earliest", "", 400, "expected a time"),
         ("GET /api/v1/dlq/t", "", 409, "ALT-8106"),
         ("DELETE /api/v1/schedules/none", "", 404, "ALT-8107"),
-        ("GET /api/v1/topics/t/partitions/one/messages/0/trace", "", 400, "is a number"),
+        ("GET /api/v1/topics/t/partitions/one/messages/0/trace", "", 400, "must be a number"),
         ("GET /api/v1/topics/t/partitions/0/messages/9/trace", "", 416, "ALT-"),
         ("POST /api/v1/messages", r#"{"topic":"t","value":1,"delay":"soon"}"#, 400, "\"pointer\":\"/delay\""),
         (
             "POST /api/v1/messages",
             r#"{"topic":"t","value":1,"delay":"1h","deliver_at":"2035-12-24T18:00Z"}"#,
             400,
-            "both a time and a delay",
+            "both a delivery time and a delay",
         ),
     ] {
         let (actual, _, response) = call(address, line, "content-type: application/json\r\n", body).await;
@@ -400,7 +409,7 @@ async fn lease_from_previous_leader_settles_only_its_own_messages() {
     for (outcome, offsets) in [("done", "@0-4"), ("done", "@3"), ("failed", "@1-2")] {
         let (status, error) =
             send(address, "POST /api/v1/queues/q/settle", json!({outcome: [lease(offsets)]})).await;
-        assert!(status >= 400 && error.to_string().contains("nobody was given"), "{offsets}: {error}");
+        assert!(status >= 400 && error.to_string().contains("was never issued"), "{offsets}: {error}");
     }
     post(address, "queues/q/settle", json!({"done": [lease("@0-1")]})).await;
     let rest: Vec<Value> =

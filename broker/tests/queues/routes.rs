@@ -125,8 +125,8 @@ async fn route_cycles_and_invalid_input_are_rejected() {
         run_err(&broker, "sub create x --topic a --to b --url http://127.0.0.1:1").await.contains("--url")
     );
     assert!(run_err(&broker, "sub create x --topic a --to __schedule").await.contains("ALT-"));
-    assert!(run_err(&broker, "sub test ab").await.contains("no HTTP endpoint"));
-    assert!(run_err(&broker, "sub rotate-secret ab").await.contains("no HTTP endpoint"));
+    assert!(run_err(&broker, "sub test ab").await.contains("no webhook endpoint"));
+    assert!(run_err(&broker, "sub rotate-secret ab").await.contains("no webhook endpoint"));
     run_ok(&broker, "sub create cd --topic in --to c --max-attempts 1 --dlq a").await;
     assert!(run_err(&broker, "sub create back --topic a --to in").await.contains("a → in → a"));
     let missing = run(&broker, "sub create x --topic a --to nowhere", "").await;

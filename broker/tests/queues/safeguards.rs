@@ -166,7 +166,7 @@ async fn classic_kafka_group_cannot_be_paused() {
 
     let error = stderr(&broker, "group pause g", "").await;
     let expected = "error[ALT-8016]: groups that use the Kafka classic protocol cannot be paused";
-    assert!(error.starts_with(expected) && !error.contains("new one"), "{error}");
+    assert!(error.starts_with(expected) && !error.contains("configure the new consumer"), "{error}");
     assert_eq!(get(http(&broker), "/api/v1/groups/g").await.1["pausable"], false);
     broker.stop().await;
 }

@@ -64,7 +64,7 @@ async fn health_reports_expiring_and_expired_certificate() {
     for (expires_at, health, expected) in [
         (now + 400 * day, Health::Healthy, ""),
         (now + 10 * day + day / 2, Health::Degraded, "in 10 days"),
-        (now - day, Health::Unhealthy, "ended at"),
+        (now - day, Health::Unhealthy, "expired at"),
     ] {
         let mut params = CertificateParams::new(vec!["localhost".to_owned()]).unwrap();
         params.not_after = expires_at.into();
