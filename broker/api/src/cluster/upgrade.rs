@@ -15,12 +15,9 @@ use wire::ids::BrokerId;
 
 use crate::access::Access;
 use crate::access::auth::authorize::CLUSTER_RESOURCE;
+use crate::access::auth::initial_admin::LEVEL_RAISE_TIMEOUT;
 use crate::access::auth::users::put_entry;
 use crate::{Operation, RequestContext};
-
-/// Time to wait for an empty cluster to raise its feature level automatically to the level that its brokers
-/// support.
-pub(crate) const LEVEL_RAISE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Timeout for refreshing the metadata to find out whether the feature level was raised.
 pub(crate) const LEVEL_REFRESH_TIMEOUT: Duration = Duration::from_secs(1);

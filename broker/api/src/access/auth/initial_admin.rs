@@ -19,12 +19,14 @@ use crate::access::Access;
 use crate::access::auth::acl_validation::validate_acl;
 use crate::access::auth::authorize::{check_not_revoked, has_administrator};
 use crate::access::auth::users::{put_entry, unknown_user};
-use crate::cluster::upgrade::LEVEL_RAISE_TIMEOUT;
 
 /// Interval between scans for connections whose credentials are no longer valid.
 const CREDENTIAL_CHECK_INTERVAL: Duration = Duration::from_secs(3);
 /// Backoff between attempts to create the initial administrator.
 const RETRY_BACKOFF: Duration = Duration::from_secs(1);
+/// Time to wait for an empty cluster to raise its feature level automatically to the level that its brokers
+/// support.
+pub(crate) const LEVEL_RAISE_TIMEOUT: Duration = Duration::from_secs(10);
 /// ID of the bootstrap API key, which is used to set the initial administrator's password.
 const BOOTSTRAP_KEY_ID: &str = "first";
 
