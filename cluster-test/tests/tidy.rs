@@ -25,14 +25,14 @@ const MAX_MAIN_LINES: usize = 80;
 /// any other frontend.
 const ALLOWED_CRATE_DEPS: &[(&str, &str, &[&str])] = &[
     ("wire", "wire", &[]),
-    ("disk", "disk", &[]),
+    ("disk", "raft-store/disk", &[]),
     ("raft-store", "raft-store", &["disk"]),
-    ("partition-log", "partition-log", &["disk", "wire"]),
-    ("text-encoding", "text-encoding", &[]),
-    ("diagnostics", "diagnostics", &[]),
+    ("partition-log", "broker/partition-log", &["disk", "wire"]),
+    ("text-encoding", "broker/text-encoding", &[]),
+    ("diagnostics", "broker/diagnostics", &[]),
     ("client", "client", &["wire"]),
-    ("backup", "backup", &["client", "wire"]),
-    ("verify", "verify", &["client", "wire"]),
+    ("backup", "cli/backup", &["client", "wire"]),
+    ("verify", "cli/verify", &["client", "wire"]),
     (
         "cli",
         "cli",
@@ -111,12 +111,12 @@ const ALLOWED_ENGINE_IMPORTS: &[(&str, &[&str])] = &[
 const ALLOWED_API_IMPORTS: &[(&str, &[&str])] = &[
     ("metrics", &[]),
     ("access", &["metrics"]),
-    ("routes", &["access", "metrics"]),
-    ("records", &["routes", "access", "metrics"]),
-    ("classic", &["groups", "records", "routes", "access", "metrics"]),
-    ("groups", &["classic", "records", "routes", "access", "metrics"]),
-    ("queues", &["groups", "records", "routes", "access", "metrics"]),
-    ("cluster", &["queues", "groups", "records", "routes", "access", "metrics"]),
+    ("routing", &["access", "metrics"]),
+    ("records", &["routing", "access", "metrics"]),
+    ("groups", &["records", "routing", "access", "metrics"]),
+    ("queues", &["groups", "records", "routing", "access", "metrics"]),
+    ("produce", &["queues", "groups", "records", "routing", "access", "metrics"]),
+    ("cluster", &["produce", "queues", "groups", "records", "routing", "access", "metrics"]),
 ];
 
 /// Third-party crates that may only be used in certain places, as (crate name, allowed path prefixes).
@@ -124,7 +124,9 @@ const RESTRICTED_CRATES: &[(&str, &[&str])] = &[
     (
         "openraft",
         &[
-            "raft-store/",
+            "raft-store/src/",
+            "raft-store/tests/",
+            "raft-store/benches/",
             "broker/engine/src/raft/",
             "broker/engine/src/metadata/",
             "broker/engine/src/partition/",
@@ -149,7 +151,8 @@ const RESTRICTED_CRATES: &[(&str, &[&str])] = &[
     (
         "clap",
         &[
-            "cli/",
+            "cli/src/",
+            "cli/tests/",
             "broker/src/main.rs",
             "broker/src/commands/",
             "broker/local/src/",
@@ -162,7 +165,7 @@ const RESTRICTED_CRATES: &[(&str, &[&str])] = &[
 /// Path prefixes that may use `std::fs` directly: the `disk` crate, and code that handles the operator's
 /// files rather than broker data.
 const STD_FS_ALLOWED_PATHS: &[&str] = &[
-    "disk/",
+    "raft-store/disk/",
     // Real processes with real files: never part of a simulated broker.
     "broker/local/src/",
     "broker/src/commands/",
@@ -175,19 +178,34 @@ const STD_FS_ALLOWED_PATHS: &[&str] = &[
     // Reads the files named by `ALTAIR_CA` and similar environment variables.
     "client/src/config.rs",
     // Reads the user's own files.
-    "cli/",
+    "cli/src/",
     "client/examples/",
     "cluster-test/",
     // Stores backups in a local directory chosen by the operator.
     "cli/backup/src/location/local.rs",
     // Reads the token files that cloud providers mount into containers.
-    "cli/backup/src/place/credentials",
+    "cli/backup/src/location/credentials",
     // Histories are local files of the user who runs the check.
-    "verify/",
+    "cli/verify/",
     "wire/build.rs",
     // Lists the web console's asset files.
     "broker/http/build.rs",
 ];
+
+/// A stale entry would silently disable a rule, or leave an exception that nothing needs.
+#[test]
+fn tables_name_existing_paths() {
+    let files = workspace_files(".rs");
+    let mut prefixes: Vec<String> = Vec::new();
+    prefixes.extend(ALLOWED_ENGINE_IMPORTS.iter().map(|(module, _)| format!("broker/engine/src/{module}")));
+    prefixes.extend(ALLOWED_API_IMPORTS.iter().map(|(module, _)| format!("broker/api/src/{module}")));
+    for (_, paths) in RESTRICTED_CRATES {
+        prefixes.extend(paths.iter().copied().map(String::from));
+    }
+    prefixes.extend(STD_FS_ALLOWED_PATHS.iter().chain(CLIENT_NEUTRAL_PATHS).copied().map(String::from));
+    prefixes.retain(|prefix| !files.iter().any(|file| file.starts_with(prefix.as_str())));
+    assert!(prefixes.is_empty(), "no Rust file matches {prefixes:#?}");
+}
 
 #[test]
 fn crates_depend_downwards_only() {

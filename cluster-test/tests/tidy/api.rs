@@ -21,41 +21,41 @@ const NON_REQUEST_METHODS: &[&str] = &[
     "startup",
     "stale_for",
     "metrics_text",
-    "watch_traffic",
+    "spawn_traffic_sampler",
     "now_ms",
-    "watch_health",
+    "spawn_health_monitor",
     "is_advertised",
     "new_member_id",
-    "topic_changes",
+    "watch_topics",
     "topic_created_ms",
     "set_pusher",
-    "set_process",
-    "pushed_queues",
-    "leads_first",
+    "set_process_info",
+    "watch_push_queues",
+    "leads_first_partition",
     "serve_queues",
-    "receive_here",
-    "settle_here",
-    "pause_pushed",
-    "copy_to",
-    "identify",
-    "takes_clear_passwords",
+    "receive_local",
+    "settle_local",
+    "pause_push_queue",
+    "copy_to_topic",
+    "authenticate",
+    "allows_cleartext_passwords",
     "log_in",
     "log_out",
-    "login",
-    "trust",
-    "asks_issuer",
-    "unknown_key",
-    "is_secured",
+    "scram_login",
+    "finish_jwks_refresh",
+    "begin_jwks_refresh",
+    "wait_for_unknown_jwk",
+    "is_security_enabled",
     "may_read",
-    "serve_security",
-    "serve_loads",
-    "serve_writes",
-    "serve_compaction",
-    "turn_clients_away",
+    "start_security_tasks",
+    "spawn_load_collector",
+    "enable_write_coalescing",
+    "spawn_compaction_driver",
+    "mark_not_ready",
     "is_open_in_partition",
     "is_transaction_coordinator",
     "split_limit",
-    "check_caller",
+    "check_credentials",
     "authorize_transactional_id",
     "level_with_transactions",
 ];
@@ -85,7 +85,8 @@ fn every_request_method_takes_context_and_has_unique_operation() {
 }
 
 /// The types that implement the layers of `api`, lowest layer first.
-const API_LAYERS: &[&str] = &["Access", "Routes", "Records", "ConsumerGroups", "Queues", "Api"];
+const API_LAYERS: &[&str] =
+    &["Access", "Routing", "Records", "ConsumerGroups", "Queues", "ProduceHandler", "Api"];
 
 /// A public method of one of the `API_LAYERS`.
 struct ApiMethod {
@@ -129,9 +130,12 @@ fn parse_methods(source: &SourceFile) -> Vec<ApiMethod> {
         let signature = text.split(')').next().unwrap_or_default();
         let name = signature.split("fn ").nth(1).unwrap_or_default();
         let is_identifier_char = |c: &char| c.is_alphanumeric() || *c == '_';
+        // `Access` calls `admit` on itself, and the other layers call it on their `access` field. The call may
+        // be wrapped over several lines.
+        let body = text.split_whitespace().collect::<String>().replace("self.access.admit(", "self.admit(");
         // Only count operations passed to `admit`. A method may additionally authorize the same or other
         // operations on resources that it discovers later.
-        let admitted = text.split("self.admit(").skip(1).filter_map(|rest| rest.split("Operation::").nth(1));
+        let admitted = body.split("self.admit(").skip(1).filter_map(|rest| rest.split("Operation::").nth(1));
         ApiMethod {
             name: name.chars().take_while(is_identifier_char).collect(),
             signature: signature.split_whitespace().collect::<Vec<_>>().join(" ").replace("( ", "("),
@@ -152,6 +156,9 @@ fn invalid_request_methods_are_detected() {
     assert!(!is_flagged(
         "fn ask(\n        &self,\n        context: &RequestContext,\n    ) {\n        self.admit(context, Operation::Ask"
     ));
+    assert!(!is_flagged(
+        "fn ask(&self, context: &RequestContext) {\n        self.access\n            .admit(context, Operation::Ask"
+    ));
     assert!(is_flagged("fn ask(&self, name: &str) {\n        self.admit(context, Operation::Ask"));
     assert!(is_flagged("fn ask(&self, context: &RequestContext) {\n        self.0"));
     assert!(is_flagged(
@@ -167,7 +174,7 @@ fn invalid_request_methods_are_detected() {
 /// RPCs between brokers use the same messages.
 const PROTOBUF_FREE_PATHS: &[&str] =
     &["broker/api/src/", "broker/engine/src/", "broker/http/src/", "broker/src/"];
-const PEER_RPC_FILES: &[&str] = &["/messages.rs", "api/src/routes/relay.rs"];
+const PEER_RPC_FILES: &[&str] = &["/rpc.rs", "api/src/routing/peer_rpc.rs"];
 
 #[test]
 fn protobuf_types_are_confined_to_grpc_frontend_and_peer_rpc() {
