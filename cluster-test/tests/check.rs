@@ -1,4 +1,4 @@
-//! Tests of the `run_check` binary with history files: valid histories from a model cluster, histories with
+//! Tests of the `check` binary with history files: valid histories from a model cluster, histories with
 //! each anomaly that the checker detects, and malformed files.
 
 #![expect(clippy::unwrap_used, reason = "test helpers may panic to fail the test")]
@@ -64,7 +64,7 @@ fn valid_history_exits_with_0_and_prints_a_report() {
         let output = run_check(&[dir.path()]);
         let stdout = to_text(&output.stdout);
         assert_eq!(output.status.code(), Some(0), "seed {seed}: {stdout}{}", to_text(&output.stderr));
-        assert!(stdout.starts_with("verdict      clean: nothing acknowledged is lost"), "{stdout}");
+        assert!(stdout.starts_with("verdict      clean: no acknowledged record was lost"), "{stdout}");
         let report = json_report(&output);
         assert_eq!((&report["verdict"], &report["violations"]), (&"clean".into(), &0.into()));
         assert!(report["lines"].as_u64().unwrap() >= events, "expected at least {events} lines: {report}");
@@ -157,7 +157,7 @@ const CORRUPTION_CASES: &[CorruptionCase] = &[
         },
         "delete that line",
     ),
-    ("missing first lines", |all| lines(&all[5..]), "the beginning is missing"),
+    ("missing first lines", |all| lines(&all[5..]), "missing \"begin\" event"),
     (
         "unsupported version",
         |all| lines(&all).replacen("\"version\":1", "\"version\":99", 1),
@@ -175,7 +175,7 @@ const CORRUPTION_CASES: &[CorruptionCase] = &[
             all[index] = all[index].replacen("\"id\":3,", "\"id\":2,", 1);
             lines(&all)
         },
-        "call #2 begins where call #3 is due",
+        "found call #2, but expected call #3",
     ),
     (
         "duplicate outcome",
@@ -193,10 +193,10 @@ const CORRUPTION_CASES: &[CorruptionCase] = &[
             all[late] = early;
             lines(&all)
         },
-        "time goes back",
+        "time goes backwards",
     ),
     ("not a history file", |_| "hello\n".to_owned(), "expected value"),
-    ("empty file", |_| String::new(), "no line at all"),
+    ("empty file", |_| String::new(), "the file is empty"),
 ];
 
 #[test]
@@ -227,7 +227,7 @@ fn unreadable_input_and_usage_errors_exit_with_2() {
     );
     let empty = run_check(&[dir.path()]);
     assert_eq!(empty.status.code(), Some(2));
-    assert!(to_text(&empty.stderr).contains("no .jsonl file in it"), "{}", to_text(&empty.stderr));
+    assert!(to_text(&empty.stderr).contains("no .jsonl file found"), "{}", to_text(&empty.stderr));
     assert_eq!(run_check(&[]).status.code(), Some(2));
     assert_eq!(run_check_with_flags(&[dir.path()], &["--replicas", "many"]).status.code(), Some(2));
 }

@@ -78,7 +78,7 @@ fn every_cause_code_has_a_scenario() {
     assert_eq!(missing, ["disk-low"], "only these codes may lack a scenario");
 }
 
-/// Uses the facts that `cluster-test/why/matrix.py --save` captured from real clusters.
+/// Uses the facts that `cluster-test/explain/run_scenarios.py --save` captured from real clusters.
 #[test]
 fn saved_cluster_facts_yield_the_expected_cause() {
     let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/clusters");

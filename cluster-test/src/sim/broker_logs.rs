@@ -12,7 +12,7 @@ use super::trace::Trace;
 const DEFAULT_FILTER: &str = "openraft=error,h2=warn,hyper=warn,tonic=warn,turmoil=off,turmoil[node]=info";
 
 /// Installs a global subscriber that writes this process's logs to the trace. `level` is a log level or a
-/// filter such as `info,broker::raft=debug`. Fails if the filter is invalid.
+/// filter such as `info,engine::raft=debug`. Fails if the filter is invalid.
 pub(super) fn install(level: &str, trace: &Trace) -> Result<()> {
     let (filter, trace) = (EnvFilter::try_new(format!("{DEFAULT_FILTER},{level}"))?, trace.clone());
     let subscriber = tracing_subscriber::fmt().with_env_filter(filter).with_ansi(false).without_time();

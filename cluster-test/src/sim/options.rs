@@ -21,7 +21,7 @@ pub struct SimConfig {
     pub random_faults: bool,
     /// Whether to keep the trace lines for printing.
     pub keep_trace: bool,
-    /// Log level or filter (such as `info,broker::raft=debug`) for including broker logs in the trace. `None`
+    /// Log level or filter (such as `info,engine::raft=debug`) for including broker logs in the trace. `None`
     /// omits them.
     pub log_filter: Option<String>,
 }

@@ -129,7 +129,7 @@ async fn second_broker_on_the_same_data_directory_fails_to_start() -> Result<()>
     let printed =
         String::from_utf8_lossy(&output.stderr).into_owned() + &String::from_utf8_lossy(&output.stdout);
     ensure!(!output.status.success(), "the second broker started: {printed}");
-    ensure!(printed.contains("another broker runs in"), "{printed}");
+    ensure!(printed.contains("another broker is running in"), "{printed}");
     let ready = http_get(cluster.brokers.addresses(1)?.http, "/health/ready", Duration::from_secs(5)).await?;
     ensure!(ready.status == 200, "the first broker is no longer ready: {ready:?}");
     Ok(())
@@ -176,7 +176,7 @@ async fn missing_meta_properties_fails_startup_with_a_hint() -> Result<()> {
     std::fs::remove_file(&properties)?;
     cluster.brokers.start(1)?;
     let error = cluster.brokers.wait_ready(1, Duration::from_secs(30)).await.unwrap_err().to_string();
-    ensure!(error.contains("no meta.properties") && error.contains("put that file back"), "{error}");
+    ensure!(error.contains("no meta.properties") && error.contains("restore that file"), "{error}");
     std::fs::write(&properties, original)?;
     cluster.brokers.start(1)?;
     cluster.brokers.wait_ready(1, Duration::from_secs(30)).await?;
@@ -203,7 +203,7 @@ async fn older_data_format_is_upgraded_and_newer_format_is_rejected() -> Result<
     std::fs::write(&path, format!("{newer}crc32c={:08x}\n", crc32c::crc32c(newer.as_bytes())))?;
     cluster.brokers.start(1)?;
     let error = cluster.brokers.wait_ready(1, Duration::from_secs(30)).await.unwrap_err().to_string();
-    ensure!(error.contains("no older than"), "{error}");
+    ensure!(error.contains("only supports formats up to"), "{error}");
     Ok(())
 }
 

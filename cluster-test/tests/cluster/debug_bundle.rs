@@ -91,7 +91,7 @@ async fn debug_bundle_contains_diagnostics_and_no_secrets() -> Result<()> {
     .await?;
     let output = cli(&cluster, "admin", PASSWORD, &bundle_command("a.tar.gz"), "").await?;
     ensure!(
-        output.status.success() && combined_output(&output).contains("not in it: passwords"),
+        output.status.success() && combined_output(&output).contains("not included: passwords"),
         "{}",
         combined_output(&output)
     );

@@ -138,7 +138,7 @@ async fn group_rebalances_after_session_timeout_and_after_leave() -> Result<()> 
         failover_time > session_timeout / 2,
         "the member was evicted before its session timed out: {failover_time:?}"
     );
-    wait_for_rebalance_reason(&client, "silent").await?;
+    wait_for_rebalance_reason(&client, "timed out").await?;
 
     former_members.push(members.pop().context("no member left")?.close().await?);
     wait_for_even_assignment(&members, TIMEOUT).await?;

@@ -78,7 +78,7 @@ async fn cluster_without_quorum_is_unhealthy_and_names_the_missing_brokers() -> 
     }
     let listed = cli(&cluster, &[1], "topic list").await?;
     ensure!(
-        listed.status.success() && combined_output(&listed).contains("this is as of"),
+        listed.status.success() && combined_output(&listed).contains("this data is "),
         "{}",
         combined_output(&listed)
     );
@@ -143,7 +143,7 @@ async fn health_wait_returns_only_when_every_broker_reports_healthy() -> Result<
     let too_few_brokers = cli(&cluster, &[1, 2, 3], "cluster health --brokers 4").await?;
     ensure!(too_few_brokers.status.code() == Some(EXIT_UNHEALTHY), "{}", combined_output(&too_few_brokers));
     ensure!(
-        combined_output(&too_few_brokers).contains("3 of 4 brokers are there"),
+        combined_output(&too_few_brokers).contains("only 3 of 4 brokers are available"),
         "{}",
         combined_output(&too_few_brokers)
     );
@@ -228,11 +228,7 @@ async fn partitions_without_a_majority_are_reported_and_reject_writes() -> Resul
     let others: Vec<u32> = cluster.brokers.ids().filter(|id| *id != dead).collect();
     let rejected = cli(&cluster, &others, &command).await?;
     ensure!(!rejected.status.success(), "{}", combined_output(&rejected));
-    ensure!(
-        combined_output(&rejected).contains("waiting, and trying again"),
-        "{}",
-        combined_output(&rejected)
-    );
+    ensure!(combined_output(&rejected).contains("waiting and retrying"), "{}", combined_output(&rejected));
     ensure!(
         combined_output(&rejected).contains("has no majority of its replicas"),
         "{}",

@@ -123,7 +123,7 @@ async fn replication_factor_can_change_and_infeasible_jobs_are_rejected() -> Res
     let drain = pb::StartJobRequest { order: Some(Order::DrainBroker(3)), dry_run: false };
     let error =
         admin.start_job(drain).await.expect_err("no broker can host the drained replicas").to_string();
-    assert!(error.contains("only 2 brokers could take them"), "{error}");
+    assert!(error.contains("only 2 brokers are available to host them"), "{error}");
     assert!(
         admin.start_job(pb::StartJobRequest { order: Some(set_replicas(4)), dry_run: true }).await.is_err()
     );

@@ -60,7 +60,8 @@ async fn partition_recovers_from_its_last_replica_and_fences_the_lost_one() -> R
     expect_cli(&cluster, "partition recover orders/0 --dry-run", 0, "missing: no acknowledged record")
         .await?;
     expect_cli(&cluster, "partition recover orders/0", 2, "--unsafe").await?;
-    expect_cli(&cluster, "partition recover orders/0 --unsafe", 0, "orders/0 goes on at broker").await?;
+    expect_cli(&cluster, "partition recover orders/0 --unsafe", 0, "orders/0 was recovered from broker")
+        .await?;
     assert_record_count(&cluster, "orders", RECORDS_PER_WRITE).await?;
     produce_records(&client, "orders").await?;
 
@@ -95,7 +96,7 @@ async fn recover_cluster(cluster: &TestCluster) -> Result<()> {
     })
     .await?;
     expect_cli(cluster, "cluster recover --unsafe --gone 2", 4, "missing: 2, 3").await?;
-    expect_cli(cluster, "cluster recover --unsafe --gone 2,3", 0, "with the metadata of broker 1").await?;
+    expect_cli(cluster, "cluster recover --unsafe --gone 2,3", 0, "from the metadata of broker 1").await?;
     // Broker 1 restarts. Once it has detected that the other brokers are down, it places no new topics on
     // them.
     eventually("brokers 2 and 3 to be reported as down", TIMEOUT, || async {
@@ -123,7 +124,7 @@ async fn cluster_recovers_from_its_last_broker_and_readmits_the_others() -> Resu
     cluster.brokers.kill(1).await?;
     cluster.brokers.start(1)?;
     recover_cluster(&cluster).await?;
-    expect_cli(&cluster, "partition recover orders/0 --unsafe", 0, "goes on at broker 1").await?;
+    expect_cli(&cluster, "partition recover orders/0 --unsafe", 0, "was recovered from broker 1").await?;
     let recovered =
         cluster.describe_partition(&client, "orders", 0).await.context("failed to describe the partition")?;
     ensure!(recovered.replicas == [1], "{recovered:?}");
@@ -148,9 +149,9 @@ async fn cluster_recovers_from_its_last_broker_and_readmits_the_others() -> Resu
         std::fs::remove_dir_all(cluster.brokers.dir(broker)?.join("data"))?;
     }
     recover_cluster(&cluster).await?;
-    expect_cli(&cluster, "partition recover bills/0 --unsafe", 0, "goes on at broker 1").await?;
+    expect_cli(&cluster, "partition recover bills/0 --unsafe", 0, "was recovered from broker 1").await?;
     // `orders` has regained its replicas since its first recovery, so it needs to be recovered again.
-    expect_cli(&cluster, "partition recover orders/0 --unsafe", 0, "goes on at broker 1").await?;
+    expect_cli(&cluster, "partition recover orders/0 --unsafe", 0, "was recovered from broker 1").await?;
     produce_records(&client, "bills").await?;
     for broker in [2, 3] {
         cluster.restart(broker).await?;

@@ -100,7 +100,7 @@ async fn assert_new_features_rejected(cluster: &TestCluster, client: &Client) ->
     let addresses = cluster.brokers.bootstrap().join(",");
     let output = run(altair_cli(), ["--addr", &addresses, "cluster", "upgrade", "status"], None).await?;
     let (table, next_step) = (String::from_utf8(output.stdout)?, String::from_utf8(output.stderr)?);
-    ensure!(table.contains("queues") && table.contains("go back"), "{table}");
+    ensure!(table.contains("queues") && table.contains("can be downgraded"), "{table}");
     ensure!(next_step.contains("cluster upgrade finalize"), "{next_step}");
     Ok(())
 }

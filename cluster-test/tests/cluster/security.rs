@@ -102,7 +102,7 @@ async fn secrets_do_not_leak_into_logs_cli_output_or_process_arguments() -> Resu
     }
     let dir = cluster.brokers.dir(1)?.to_owned();
     let log = std::fs::read_to_string(dir.join("broker.log"))?;
-    ensure!(log.contains("a login failed"), "the failed login must be logged");
+    ensure!(log.contains("authentication failed"), "the failed login must be logged");
     outputs.push(("the broker log".into(), log));
     let config = dir.join("altair.yaml");
     let checked = Command::new(altair()).args(["check-config", "--config"]).arg(&config).output()?;

@@ -144,7 +144,7 @@ async fn recheck_saved_history(cluster: &TestCluster, history_dir: &Path) -> Res
     let stdout = to_text(&output.stdout);
     ensure!(output.status.code() == Some(10), "{stdout}{}", to_text(&output.stderr));
     ensure!(stdout.starts_with("verdict      VIOLATED") && stdout.contains("\nlost-write: "), "{stdout}");
-    ensure!(stdout.contains(&format!("at offset {lost_offset} was acknowledged to send #")), "{stdout}");
+    ensure!(stdout.contains(&format!("at offset {lost_offset} was acknowledged in send #")), "{stdout}");
 
     let incomplete = cluster.dir().join("holed.jsonl");
     let mut lines: Vec<&str> = original.split_inclusive('\n').collect();
@@ -183,10 +183,10 @@ async fn invalid_verify_run_is_rejected_without_side_effects() -> Result<()> {
     let occupied = occupied.to_string_lossy().into_owned();
     let path_under_file = format!("{occupied}/history.jsonl/kept");
     for (flags, exit_code, expected) in [
-        (["--rf", "3"], 4, "wants 3 replicas, but only 1 broker can take one"),
-        (["--keep", &occupied], 4, "exists already"),
-        (["--keep", &path_under_file], 1, "cannot be written"),
-        (["--topic-prefix", "a b"], 2, "is not allowed"),
+        (["--rf", "3"], 4, "needs 3 replicas, but only 1 broker can host one"),
+        (["--keep", &occupied], 4, "already exists"),
+        (["--keep", &path_under_file], 1, "failed to write"),
+        (["--topic-prefix", "a b"], 2, "invalid topic name"),
     ] {
         let output = cli(&cluster, &[&["verify", "run", "--duration", "1s"], &flags[..]].concat()).await?;
         let stderr = to_text(&output.stderr);

@@ -114,7 +114,7 @@ fn build_script(pages: &[ManualPage], prelude: &str, dir: &Path) -> Result<Strin
                 writeln!(
                     script,
                     "{}{}",
-                    if is_long_running { "beside " } else { "" },
+                    if is_long_running { "run_in_background " } else { "" },
                     replace_host_names(&line)
                 )?;
             }
@@ -192,13 +192,13 @@ fn security_commands_succeed() -> Result<()> {
 #[test]
 fn topic_producer_and_transaction_commands_succeed() -> Result<()> {
     let pages = ["docs/topics.md", "docs/producing.md", "docs/transactions.md"];
-    run_pages(&pages.map(ManualPage::read), "beside altair dev --brokers 3")
+    run_pages(&pages.map(ManualPage::read), "run_in_background altair dev --brokers 3")
 }
 
 #[test]
 fn cli_and_consumer_group_commands_succeed() -> Result<()> {
     for page in ["docs/cli.md", "docs/consumer-groups.md"] {
-        run_page(&ManualPage::read(page), "beside altair dev --brokers 3")?;
+        run_page(&ManualPage::read(page), "run_in_background altair dev --brokers 3")?;
     }
     Ok(())
 }

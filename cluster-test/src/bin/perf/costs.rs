@@ -38,13 +38,13 @@ const OTHER: &str = "rest";
 const COMPONENT_PREFIXES: [(&str, &[&str]); 10] = [
     ("tls", &["rustls::", "aws_lc_"]),
     ("doors", &["http_server::", "grpc_server::", "kafka_server::", "hyper", "h2::", "tonic::"]),
-    ("queues", &["api::queues::task", "api::queues::deliver", "api::queues::steps", "engine::queue::"]),
+    ("queues", &["api::queues::actor::", "engine::queue::"]),
     ("push", &["push::"]),
     ("api", &["api::"]),
     ("links", &["engine::raft::transport::"]),
     ("log", &["raft_store::wal::"]),
-    ("apply", &["engine::partition::state_machine::", "partition_log::log::"]),
-    ("read", &["engine::partition::read::", "partition_log::"]),
+    ("apply", &["engine::partition::apply::state_machine::", "partition_log::log::"]),
+    ("read", &["engine::partition::fetch::read::", "partition_log::"]),
     ("raft", &["openraft", "raft_store::", "engine::raft::", "engine::partition::", "engine::metadata::"]),
 ];
 const COMPONENT_LABELS: [(&str, &str); 13] = [
@@ -294,7 +294,7 @@ mod tests {
         let component_of = |sample: &str| attribute_sample(sample, 9);
         let write = "\taltair 12 \n\t ffffffff81 do_writev\n\t 29f <disk::os::OsFile as disk::DiskFile>::write_at\n\t 29e raft_store::wal::writer::WalWriter::step";
         assert_eq!(component_of(write), Some("log"));
-        let apply = "altair 12 \n\t 1 <engine::partition::state_machine::PartitionMachine as Apply>::apply\n\t 2 engine::raft::worker";
+        let apply = "altair 12 \n\t 1 <engine::partition::apply::state_machine::PartitionMachine as Apply>::apply\n\t 2 engine::raft::worker";
         assert_eq!(component_of(apply), Some("apply"));
         assert_eq!(component_of("altair 12 \n\t 1 tokio::runtime::park"), Some(OTHER));
         assert_eq!(component_of("altair-cli 13 \n\t 1 engine::raft"), Some(CLIENT));
