@@ -230,16 +230,25 @@ fn unknown_config_error(name: &str) -> ApiError {
 pub(crate) fn translate_config_error(mut error: ApiError) -> ApiError {
     for definition in &TOPIC_CONFIGS {
         let ConfigMapping::Native(native_key, valid_values) = definition.mapping else { continue };
-        let details =
-            error.message.strip_prefix(native_key).and_then(|rest| rest.strip_prefix(" cannot be "));
-        if let Some((value, _)) = details.and_then(|rest| rest.rsplit_once("\": ")) {
-            let message = format!("{} cannot be {value}\"", definition.name);
+        if let Some(value) = rejected_value(&error.message, native_key) {
+            let message = format!("invalid value \"{value}\" for {}", definition.name);
             return ApiError { message, ..error }.hint(valid_values);
         }
         error.message = error.message.replace(native_key, definition.name);
         error.hint = error.hint.replace(native_key, definition.name);
     }
     error
+}
+
+/// Returns the value, still escaped, if `message` is that of a `SettingError::BadValue` for `native_key`.
+fn rejected_value<'m>(message: &'m str, native_key: &str) -> Option<&'m str> {
+    if let Some(rest) = message.strip_prefix("invalid value \"") {
+        let (value, rest) = rest.rsplit_once("\" for ")?;
+        return rest.strip_prefix(native_key)?.starts_with(": ").then_some(value);
+    }
+    // Brokers of older releases report `KEY cannot be "VALUE": EXPECTED`.
+    let rest = message.strip_prefix(native_key)?.strip_prefix(" cannot be \"")?;
+    rest.rsplit_once("\": ").map(|(value, _)| value)
 }
 
 /// Returns true if the native setting `key` has a Kafka equivalent.
@@ -365,6 +374,12 @@ mod tests {
     }
 
     #[test]
+    fn invalid_value_error_from_an_older_broker_is_translated() {
+        let error = ApiError::new(ErrorCode::InvalidConfig, "retention_ms cannot be \"0\": a duration");
+        assert_eq!(translate_config_error(error).message, "invalid value \"0\" for retention.ms");
+    }
+
+    #[test]
     fn invalid_value_error_uses_the_kafka_config_name() {
         for (native_key, name, value) in
             [("retention_ms", "retention.ms", "0"), ("timestamp_type", "message.timestamp.type", "x: \"y")]
@@ -373,7 +388,7 @@ mod tests {
             let kafka_error = translate_config_error(
                 ApiError::new(ErrorCode::InvalidConfig, native_error.to_string()).hint(native_error.hint()),
             );
-            assert_eq!(kafka_error.message, format!("{name} cannot be {value:?}"));
+            assert_eq!(kafka_error.message, format!("invalid value {value:?} for {name}"));
             assert!(
                 kafka_error.hint.contains("-1") || kafka_error.hint.contains("CreateTime"),
                 "{kafka_error:?}"
