@@ -358,7 +358,7 @@ mod tests {
     fn unsuitable_dead_letter_topic_is_not_suggested_for_creation() {
         let hint_context = HintContext { topics: vec!["jobs".into()], ..HintContext::default() };
         let error = ApiError::new(ErrorCode::NoDeadLetterTopic, "the queue reads \"jobs\" itself");
-        assert_eq!(hint_context.command_for(&error.hint("name another topic")), None);
+        assert_eq!(hint_context.command_for(&error.hint("choose another topic")), None);
     }
 
     #[test]

@@ -235,8 +235,5 @@ fn verify_run_interrupted_twice_during_setup_exits_and_reports_topic() {
     let output = child.wait_with_output().unwrap();
     assert_eq!(exit_code(&output), 1);
     let stderr = text(&output.stderr);
-    assert!(
-        stderr.contains("may still be there") && stderr.contains("topic delete altair-verify-"),
-        "{stderr}"
-    );
+    assert!(stderr.contains("may still exist") && stderr.contains("topic delete altair-verify-"), "{stderr}");
 }

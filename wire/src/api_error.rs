@@ -17,13 +17,13 @@ use crate::record::RecordError;
 ///
 /// ```
 /// use altair_wire::{api_error::ApiError, error_code::ErrorCode};
-/// let error = ApiError::new(ErrorCode::NotEnoughBrokers, r#"topic "orders" wants 3 replicas, but only 2 brokers can take one"#)
+/// let error = ApiError::new(ErrorCode::NotEnoughBrokers, r#"topic "orders" needs 3 replicas, but only 2 brokers can host one"#)
 ///     .reason("broker 3 has been down since 10:02")
-///     .hint("a replication factor of 1, or start broker 3 again");
+///     .hint("use a replication factor of 1, or restart broker 3");
 /// assert_eq!(error.to_string(), "\
-/// error[ALT-2107]: topic \"orders\" wants 3 replicas, but only 2 brokers can take one
+/// error[ALT-2107]: topic \"orders\" needs 3 replicas, but only 2 brokers can host one
 ///   broker 3 has been down since 10:02
-///   try: a replication factor of 1, or start broker 3 again");
+///   try: use a replication factor of 1, or restart broker 3");
 /// ```
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ApiError {

@@ -11,7 +11,7 @@
 - explain: cluster
   expect: broker-down
   state: threatened
-  says: [Broker 3 is down since 00:10 UTC., Nothing is lost, "If one more broker fails, 203 partitions take no writes", No other broker has room]
+  says: [Broker 3 is down (since 00:10 UTC)., No data is lost, "If one more broker fails, 203 partitions reject writes", No spare broker can host the affected replicas]
   facts:
     brokers:
       1: { carries_alone: 203 }
@@ -22,7 +22,7 @@
 - explain: cluster
   expect: no-majority
   state: stopped
-  says: [Brokers 2 and 3 are down, 12 partitions take no writes]
+  says: [Brokers 2 and 3 are down, 12 partitions reject writes]
   facts:
     undecided: no majority without brokers 2 and 3
     brokers: { 1: {}, 2: { presence: down, since_ms: 600000 }, 3: { presence: down, since_ms: 660000 } }
@@ -37,7 +37,7 @@
 - explain: group billing
   expect: slow-handler
   also: []
-  says: ["4,409 records behind, the oldest for 41s; it grows by 200/s"]
+  says: ["Lag is 4,409 records, and the oldest is 41s old; the lag is growing by 200/s"]
   facts: &late
     partitions: { orders/7: { readers: [{ client: worker, read: 9100, asked_ms: 999000, busy: 97 }] } }
     groups:
@@ -127,7 +127,7 @@
 - explain: group billing
   expect: records-removed
   state: stopped
-  says: [It has read everything]
+  says: [The group has no lag]
   facts:
     groups: { billing: { members: [[worker, host]], partitions: { orders/0: { owner: worker, committed: 0, removed: 5000 } } } }
 
@@ -146,7 +146,7 @@
 
 - explain: subscription mail
   expect: dead-endpoint
-  says: ["900 records open, the oldest for 1m 30s"]
+  says: ["The backlog is 900 records, and the oldest is 1m 30s old"]
   next: altair-cli sub test mail
   facts:
     queues: { mail: { open: 900, waiting: 1, oldest_ms: 90000, endpoint: { address: "http://mail:80", is_open: true, since_ms: 600000, error: connection refused, failed: 9 } } }
@@ -206,7 +206,7 @@
   next: altair-cli topic describe orders
   facts:
     brokers:
-      2: { leaders: 2, refuses: too little space is free, disk: { free: 1000000000, total: 100000000000, reserve: 1000000000, topics: { orders: 61000000000 }, all_topics: 61000000000 } }
+      2: { leaders: 2, refuses: disk space is low, disk: { free: 1000000000, total: 100000000000, reserve: 1000000000, topics: { orders: 61000000000 }, all_topics: 61000000000 } }
 
 - explain: topic orders
   expect: leader-far-away
@@ -282,7 +282,7 @@
 - explain: queue mail
   expect: open-transaction
   state: stopped
-  says: [All its readable records are done]
+  says: [All readable records have been processed]
   facts: *blocked
 
 - explain: topic orders
@@ -327,7 +327,7 @@
 - explain: queue mail
   expect: no-majority
   state: stopped
-  says: [Its backlog is unknown., 2 partitions lack]
+  says: [The backlog is unknown., 2 partitions lack]
   facts: &outage
     undecided: no majority without brokers 2 and 3
     brokers: { 1: {}, 2: { presence: down }, 3: { presence: down } }
@@ -345,7 +345,7 @@
 - explain: group billing
   expect: no-majority
   also: []
-  says: [Its lag is unknown in 1 of 2 partitions; it is at least 80 records behind., 2 partitions lack]
+  says: [Lag is unknown for 1 of 2 partitions; the total is at least 80 records., 2 partitions lack]
   facts: *outage
 
 - explain: group billing
@@ -358,7 +358,7 @@
 
 - explain: queue mail
   expect: lag-unknown
-  says: ["Its backlog is unknown: at least 3 records."]
+  says: ["The exact backlog is unknown, but it is at least 3 records."]
   facts: { queues: { mail: { open: 3, error: the leader did not answer } } }
 
 # A member that prefetches every partition and processes one at a time.
@@ -433,7 +433,7 @@
 
 - explain: group billing
   expect: nothing
-  says: ["5,000 records of orders were removed before billing had read them, more than an hour ago."]
+  says: ["5,000 records of orders expired before billing could consume them, more than an hour ago."]
   facts:
     groups: { billing: { partitions: { orders/0: { committed: 6000, removed: 5000, removed_ms: -3000000 } } } }
 

@@ -5,7 +5,7 @@
 //! use verify::report::Report;
 //!
 //! let history = History::read(&["history.jsonl"])?;
-//! let report = Report::judge(&history, &history.expectations.unwrap_or_default());
+//! let report = Report::from_history(&history, &history.expectations.unwrap_or_default());
 //! println!("{report}\n{}", report.json_line());
 //! # Ok::<(), verify::history::HistoryError>(())
 //! ```

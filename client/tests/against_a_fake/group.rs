@@ -471,7 +471,7 @@ async fn missing_topic_is_reported_once_and_awaited() {
             Err(error) => errors.push(error.to_string()),
         }
     }
-    assert!(errors[0].contains("there is no topic \"ordesr\""), "{errors:?}");
+    assert!(errors[0].contains("topic \"ordesr\" does not exist"), "{errors:?}");
     assert!(
         consumer.poll(Duration::from_secs(1)).await.unwrap().is_empty(),
         "the error should be reported only once"

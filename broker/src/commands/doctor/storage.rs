@@ -276,7 +276,7 @@ mod tests {
         config.node.id = 2;
         assert_eq!(finding_for(&config).severity, Severity::Ok);
         std::fs::write(layout::meta_properties(dir.path()), "format=2\n").unwrap();
-        assert!(finding_for(&config).message.contains("damaged"), "{:?}", finding_for(&config));
+        assert!(finding_for(&config).message.contains("corrupt"), "{:?}", finding_for(&config));
     }
 
     #[test]

@@ -16,10 +16,10 @@
 //! let clients = Arc::new(|_worker| ClientConfig::new(["127.0.0.1:7400"]));
 //! let workload = Workload::new(WorkloadSpec::new(7, clients, topics.clone()), recorder.clone())?;
 //! let (progress, stop) = (workload.progress(), CancellationToken::new());
-//! // Elsewhere: look at progress.snapshot(), inject faults, and at last stop.cancel().
+//! // Elsewhere: poll progress.snapshot(), inject faults, and finally call stop.cancel().
 //! workload.run(stop).await;
 //! let read = final_read(&FinalReadSpec::new(ClientConfig::new(["127.0.0.1:7400"]), topics), &recorder).await?;
-//! assert!(read.troubles.is_empty());
+//! assert!(read.problems.is_empty());
 //! recorder.finish()?;
 //! # drop(progress); Ok(())
 //! # }

@@ -208,7 +208,10 @@ async fn wrong_cluster_name_or_advertised_address_is_rejected() {
     let reason = wait_for_fatal_error(&foreign).await;
     assert!(reason.contains("cluster.name") && reason.contains("staging"), "{reason}");
     let reason = wait_for_fatal_error(&impostor).await;
-    assert!(reason.contains("peer.advertise") && reason.contains("broker 1 answers there"), "{reason}");
+    assert!(
+        reason.contains("peer.advertise") && reason.contains("broker 1 responds at that address"),
+        "{reason}"
+    );
     assert_eq!(one.metadata.image().brokers.len(), 1);
 }
 

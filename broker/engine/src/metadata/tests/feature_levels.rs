@@ -43,6 +43,6 @@ async fn broker_below_the_cluster_feature_level_is_rejected_with_a_reason() {
         BrokerOptions { level: NEWEST - 1, ..BrokerOptions::new(2, std::slice::from_ref(&seed.addr), 2) };
     let old = start_broker(&roots[1], options).await;
     let reason = tokio::time::timeout(TEST_TIMEOUT, old.fatal.stopped()).await.unwrap();
-    assert!(reason.contains("broker 2 knows") && reason.contains("a newer version"), "{reason}");
+    assert!(reason.contains("broker 2 supports") && reason.contains("a newer version"), "{reason}");
     assert_eq!(seed.metadata.image().brokers.len(), 1);
 }

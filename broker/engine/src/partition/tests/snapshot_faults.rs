@@ -165,7 +165,7 @@ async fn corrupt_segment_of_the_only_source_is_transferred_once() {
             .partitions
             .failures()
             .get(&replica.group())
-            .is_some_and(|reason| reason.contains("segment 0 is damaged"))
+            .is_some_and(|reason| reason.contains("segment 0 is corrupt"))
     })
     .await;
     let (attempts, copies) = (opens.load(Ordering::SeqCst), removals.load(Ordering::SeqCst));
