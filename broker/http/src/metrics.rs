@@ -37,7 +37,7 @@ fn prefers_prometheus_text(request_headers: &HeaderMap) -> bool {
 }
 
 /// Converts OpenMetrics to the Prometheus text format, where the `HELP` and `TYPE` lines of a counter include
-/// `_total`, and `BASE_WEIGHT` and `EOF` do not exist.
+/// `_total`, and `UNIT` and `EOF` do not exist.
 fn to_prometheus_text(metrics: &str) -> String {
     let counter = |line: &'_ str| line.strip_prefix("# TYPE ")?.strip_suffix(" counter").map(str::to_owned);
     let counters: BTreeSet<String> = metrics.lines().filter_map(counter).collect();

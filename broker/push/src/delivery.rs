@@ -151,7 +151,7 @@ impl Delivery {
     }
 
     async fn pause_queue(&self) {
-        let reason = "the endpoint answered 410 Gone: it wants no more records".to_owned();
+        let reason = "the endpoint responded with 410 Gone".to_owned();
         match self.context.api.queues.pause_push_queue(&self.queue, reason).await {
             Ok(()) => {
                 tracing::info!(queue = %self.queue.name, "paused queue because its endpoint returned 410 Gone")

@@ -31,7 +31,7 @@ fn basic_auth_header(name: &str, password: &str) -> String {
     format!("authorization: Basic {}\r\n", STANDARD.encode(format!("{name}:{password}")))
 }
 
-/// Creates the topic `create_orders_topic` with one partition.
+/// Creates the topic `orders` with one partition.
 async fn create_orders_topic(api: &Api) {
     let request = CreateTopicRequest { name: "orders".into(), partitions: 1, ..Default::default() };
     api.records.create_topic(&broker_context(), request).await.unwrap();
@@ -138,7 +138,7 @@ async fn browser_login_sets_http_only_session_cookie() {
         "session should have ended"
     );
     assert_eq!(call(http(&broker), "GET /api/v1/cluster", &second_cookie, "").await.0, 200);
-    // Behind a TLS-terminating proxy, the `ConfigOrigin` header shows that the browser uses HTTPS.
+    // Behind a TLS-terminating proxy, the `Origin` header shows that the browser uses HTTPS.
     let https_origin = format!("{json}origin: https://{}\r\n", http(&broker));
     let (_, head, _) = call(http(&broker), "POST /api/v1/session", &https_origin, &login).await;
     assert!(head.contains("; Secure"), "{head}");

@@ -188,7 +188,7 @@ fn to_record_fields(fields: RawFields) -> Result<(RecordFields, Option<String>),
     Ok((record, warning.filter(|_| time_ms.is_none())))
 }
 
-/// Warns if a numeric `parse_timestamp` is probably in seconds, microseconds or nanoseconds, because the
+/// Warns if a numeric `timestamp` is probably in seconds, microseconds or nanoseconds, because the
 /// field's name does not state a unit.
 fn unit_warning(field: &Value) -> Option<String> {
     /// From March 1973 to the year 5138.

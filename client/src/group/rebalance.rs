@@ -176,7 +176,7 @@ impl GroupConsumer {
         }
     }
 
-    /// Queues revoked partitions for release after their processed records are committed. Does not wait, so
+    /// Queues revoked partitions for release after their processed records are committed, unless the guarantee is `Manual`. Does not wait, so
     /// records of other partitions are returned in the meantime.
     fn release_revoked(&mut self) {
         let revoked = self

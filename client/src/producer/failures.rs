@@ -1,4 +1,4 @@
-//! Counts failed records that have not been reported yet, so that `flush_id` and `close` can report them.
+//! Counts failed records that have not been reported yet, so that `flush` and `close` can report them.
 //!
 //! A failure counts as reported once its [`Delivery`](super::delivery::Delivery) has returned it, or once a
 //! flush that covers it completes. Concurrent flushes each report every failure since the last completed

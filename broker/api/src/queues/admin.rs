@@ -186,7 +186,7 @@ impl Queues {
             self.access.admit(&context, Operation::PauseQueue, &[&request.name]),
             async move {
                 let queue = self.find_user_queue(&request.name, deadline).await?;
-                let reason = request.paused.then(|| "somebody paused it".to_owned());
+                let reason = request.paused.then(|| "paused by a user".to_owned());
                 let queue = self.set_paused(&queue, reason, deadline).await?;
                 Ok(self.redact_endpoint(&context, QueueDescription::from_queue(queue, false)))
             },

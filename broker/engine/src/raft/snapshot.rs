@@ -63,7 +63,7 @@ impl RangePuller {
     /// Pulls one range. The [`SnapshotExchange`] implementation defines the request format.
     ///
     /// # Errors
-    /// `OtherBroker`, wrapping the peer error, if the leader did not respond or rejected the request.
+    /// `Other`, wrapping the peer error, if the leader did not respond or rejected the request.
     /// `InvalidData` if the response exceeds the maximum range size.
     pub async fn pull(&self, request: Bytes) -> io::Result<Bytes> {
         let frame = Frame::to_replica(FrameKind::Range, self.group, self.replica, vec![request]);

@@ -187,7 +187,7 @@ pub enum TransactionError {
         limit: u32,
     },
     /// The idempotency key has already been used by a request with different records.
-    #[error("the idempotency key was used for other records")]
+    #[error("the idempotency key was already used for different records")]
     IdempotencyKeyReused,
 }
 

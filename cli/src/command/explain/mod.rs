@@ -117,7 +117,7 @@ fn format_diagnosis(subject: &Subject, diagnosis: &Diagnosis, from_file: bool) -
         let _ = write!(text, "\n{line}");
     }
     for (number, cause) in (1..).zip(&diagnosis.causes) {
-        let share = cause.share.map(|share| format!(", {share} %")).unwrap_or_default();
+        let share = cause.share.map(|share| format!(", {share}%")).unwrap_or_default();
         let about = cause.about.as_ref().map(|about| format!("{about}: ")).unwrap_or_default();
         let _ = write!(
             text,

@@ -19,7 +19,7 @@ use crate::sanitize;
 use crate::terminal;
 use crate::yaml::to_yaml;
 
-/// Maximum number of records per `ReceiveArgs` request.
+/// Maximum number of records per `Receive` request.
 const MAX_RECORDS_PER_REQUEST: u64 = 10_000;
 /// Upper bound for `--wait`, which keeps the deadline from overflowing.
 const MAX_WAIT: Duration = Duration::from_secs(366 * 24 * 3_600);

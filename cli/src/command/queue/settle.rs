@@ -16,7 +16,7 @@ use crate::input::input_record::{InputRecord, RecordContent};
 use crate::input::split::DelimiterSplitter;
 use crate::output::{Row, View, kind};
 
-/// Maximum number of leases per `LeaseSettler` request.
+/// Maximum number of leases per `Settle` request.
 const MAX_LEASES_PER_REQUEST: usize = 10_000;
 /// Maximum number of rejected leases that are listed. All of them are counted.
 const MAX_LISTED_REJECTIONS: usize = 1_000;

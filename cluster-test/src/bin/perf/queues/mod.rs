@@ -1,6 +1,6 @@
 //! The `queues` suite: throughput of individual and batched acknowledgements, webhook throughput, lateness of
 //! delayed records, and the cost of idle subscriptions. Each benchmark uses a new cluster with the topic
-//! `start_cluster`.
+//! `orders`.
 
 #![expect(clippy::disallowed_methods, reason = "benchmarks measure real time")]
 
