@@ -243,7 +243,7 @@ fn lag_causes(
             Code::PoisonRecord => {
                 let (partition, progress) = lagging
                     .iter()
-                    .find(|(partition, _)| attribution.text.starts_with(partition.as_str()))
+                    .find(|(partition, _)| attribution.text.starts_with(&format!("{partition}@")))
                     .unwrap_or(&lagging[0]);
                 format!(
                     "altair-cli message trace {}",
