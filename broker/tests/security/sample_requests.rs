@@ -300,86 +300,77 @@ async fn call_group_operation(
     context: &RequestContext,
     operation: Operation,
 ) -> Result<(), ApiError> {
-    let group = GROUP.to_owned();
-    let member = MemberIdentity { id: api.groups.new_member_id().to_string(), epoch: 0.into() };
+    let (groups, group) = (&api.groups, GROUP.to_owned());
+    let member = MemberIdentity { id: groups.new_member_id().to_string(), epoch: 0.into() };
     let commit = || CommitOffsetsRequest { group: GROUP.to_owned(), member: None, offsets: Vec::new() };
     let subscription = RequestedSubscription { topics: vec![TOPIC.to_owned()], ..Default::default() };
     match operation {
         Operation::JoinGroup => {
             let request = JoinGroupRequest { group, subscription, ..Default::default() };
-            api.groups.join_group(context, request).await.map(drop)
+            groups.join_group(context, request).await.map(drop)
         }
         Operation::Heartbeat => {
             let request =
                 HeartbeatRequest { group, member, released: Vec::new(), subscription, wait: Duration::ZERO };
-            api.groups.heartbeat(context, request).await.map(drop)
+            groups.heartbeat(context, request).await.map(drop)
         }
         Operation::LeaveGroup => {
-            api.groups
+            groups
                 .leave_group(context, LeaveGroupRequest { group, member: member.id, keep_assignment: false })
                 .await
         }
-        Operation::JoinClassic => api
-            .groups
-            .join_classic(context, JoinClassicRequest { group, ..Default::default() })
-            .await
-            .map(drop),
-        Operation::SyncClassic => api
-            .groups
-            .sync_classic(context, SyncClassicRequest { group, ..Default::default() })
-            .await
-            .map(drop),
-        Operation::HeartbeatClassic => {
-            api.groups.heartbeat_classic(context, group, ClassicMemberIdentity::default()).await
+        Operation::JoinClassic => {
+            groups.join_classic(context, JoinClassicRequest { group, ..Default::default() }).await.map(drop)
         }
-        Operation::LeaveClassic => api
-            .groups
-            .leave_classic(context, LeaveClassicRequest { group, ..Default::default() })
-            .await
-            .map(drop),
+        Operation::SyncClassic => {
+            groups.sync_classic(context, SyncClassicRequest { group, ..Default::default() }).await.map(drop)
+        }
+        Operation::HeartbeatClassic => {
+            groups.heartbeat_classic(context, group, ClassicMemberIdentity::default()).await
+        }
+        Operation::LeaveClassic => {
+            groups.leave_classic(context, LeaveClassicRequest { group, ..Default::default() }).await.map(drop)
+        }
         Operation::HeartbeatAssigned => {
             let request = ConsumerHeartbeatRequest {
                 group,
                 topics: Some(vec![TOPIC.to_owned()]),
                 ..Default::default()
             };
-            api.groups.consumer_group_heartbeat(context, request).await.map(drop)
+            groups.consumer_group_heartbeat(context, request).await.map(drop)
         }
-        Operation::CommitAsKafka => api
-            .groups
+        Operation::CommitAsKafka => groups
             .commit_kafka_offsets(context, KafkaCommitRequest { group, ..Default::default() })
             .await
             .map(drop),
-        Operation::FindCoordinator => api.groups.find_coordinator(context, GROUP).map(drop),
-        Operation::ListKafkaGroups => api.groups.list_kafka_groups(context).map(drop),
-        Operation::DescribeKafkaGroup => api.groups.describe_kafka_group(context, group).await.map(drop),
-        Operation::CommitOffsets => api.groups.commit_offsets(context, commit()).await.map(drop),
-        Operation::CommitOffsetsUpToEnd => {
-            api.groups.commit_offsets_up_to_end(context, commit()).await.map(drop)
-        }
+        Operation::FindCoordinator => groups.find_coordinator(context, GROUP).map(drop),
+        Operation::ListKafkaGroups => groups.list_kafka_groups(context).map(drop),
+        Operation::DescribeKafkaGroup => groups.describe_kafka_group(context, group).await.map(drop),
+        Operation::CommitOffsets => groups.commit_offsets(context, commit()).await.map(drop),
+        Operation::CommitOffsetsUpToEnd => groups.commit_offsets_up_to_end(context, commit()).await.map(drop),
         Operation::FetchOffsets => {
             let request = FetchOffsetsRequest { group, ..Default::default() };
-            api.groups.fetch_offsets(context, request).await.map(drop)
+            groups.fetch_offsets(context, request).await.map(drop)
         }
         Operation::DeleteOffsets => {
-            api.groups
+            groups
                 .delete_offsets(context, DeleteOffsetsRequest { group, partitions: vec![sample_partition()] })
                 .await
         }
         Operation::ResetOffsets => {
             let to = ResetTarget::Earliest;
             let request = ResetOffsetsRequest { group, scope: Vec::new(), target: to, dry_run: true };
-            api.groups.reset_offsets(context, request).await.map(drop)
+            groups.reset_offsets(context, request).await.map(drop)
         }
-        Operation::ListGroups => api.groups.list_groups(context, "").map(drop),
+        Operation::ListGroups => groups.list_groups(context, "").map(drop),
         Operation::DescribeGroups => {
             let request = DescribeGroupsRequest { groups: vec![group], include_lag: false };
-            api.groups.describe_groups(context, request).await.map(drop)
+            groups.describe_groups(context, request).await.map(drop)
         }
         Operation::DeleteGroup => {
-            api.groups.delete_group(context, DeleteGroupRequest { group, dry_run: true }).await
+            groups.delete_group(context, DeleteGroupRequest { group, dry_run: true }).await
         }
-        _ => api.groups.pause_group(context, PauseGroupRequest { group, paused: true }).await,
+        _ => groups.pause_group(context, PauseGroupRequest { group, paused: true }).await,
     }
 }
 

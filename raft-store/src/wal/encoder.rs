@@ -221,26 +221,30 @@ impl FrameEncoder {
                 ));
                 self.track_group(group, groups);
             }
-            WalOp::Create { group } => {
-                let lsn = self.next_lsn;
-                let mut body = group.replica.to_le_bytes().to_vec();
-                body.extend_from_slice(group.topic.as_bytes());
-                body.extend_from_slice(&group.partition.to_le_bytes());
-                self.put_frame(Frame::new(FrameKind::GroupCreate, [group.group, 0, 0], body));
-                group.lock().created_lsn = lsn;
-                self.defer_event(|| WalEvent::Created { owner: group.owner() });
-                self.track_group(group, groups);
-            }
-            WalOp::Delete { group } => {
-                let body = group.replica.to_le_bytes().to_vec();
-                self.put_frame(Frame::new(FrameKind::GroupDelete, [group.group, 0, 0], body));
-                self.shared.emit(|| WalEvent::Deleting { owner: group.owner() });
-                self.defer_event(|| WalEvent::Deleted { owner: group.owner() });
-                groups.insert(group.group);
-                self.recent_groups.remove(&group.group);
-            }
+            WalOp::Create { group } => self.put_create(group, groups),
+            WalOp::Delete { group } => self.put_delete(group, groups),
             WalOp::Barrier | WalOp::CaptureCheckpoint { .. } => {}
         }
+    }
+
+    fn put_create(&mut self, group: &Arc<WalGroup>, groups: &mut BTreeSet<u64>) {
+        let lsn = self.next_lsn;
+        let mut body = group.replica.to_le_bytes().to_vec();
+        body.extend_from_slice(group.topic.as_bytes());
+        body.extend_from_slice(&group.partition.to_le_bytes());
+        self.put_frame(Frame::new(FrameKind::GroupCreate, [group.group, 0, 0], body));
+        group.lock().created_lsn = lsn;
+        self.defer_event(|| WalEvent::Created { owner: group.owner() });
+        self.track_group(group, groups);
+    }
+
+    fn put_delete(&mut self, group: &Arc<WalGroup>, groups: &mut BTreeSet<u64>) {
+        let body = group.replica.to_le_bytes().to_vec();
+        self.put_frame(Frame::new(FrameKind::GroupDelete, [group.group, 0, 0], body));
+        self.shared.emit(|| WalEvent::Deleting { owner: group.owner() });
+        self.defer_event(|| WalEvent::Deleted { owner: group.owner() });
+        groups.insert(group.group);
+        self.recent_groups.remove(&group.group);
     }
 
     fn track_group(&mut self, group: &Arc<WalGroup>, groups: &mut BTreeSet<u64>) {
