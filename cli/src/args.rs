@@ -6,7 +6,7 @@ use std::time::Duration;
 use clap::{Args, Parser, Subcommand};
 use clap_complete::ArgValueCompleter;
 use client::{ClientConfig, ConfigProblems};
-use wire::place::{Place, Range};
+use wire::place::{LogPosition, Range};
 use wire::topic_label::Selector;
 
 use crate::command::acl::args::Acl;
@@ -125,7 +125,7 @@ impl GlobalArgs {
     /// Fails if a referenced file cannot be read.
     pub(crate) fn apply_security(&self, config: ClientConfig) -> Result<ClientConfig, ConfigProblems> {
         let user = self.user.clone().filter(|user| !user.is_empty());
-        config.secured_by(&|name| match name {
+        config.with_security_from_vars(&|name| match name {
             "ALTAIR_USER" => user.clone().map(Into::into),
             "ALTAIR_CA" => self.ca.clone().map(Into::into),
             "ALTAIR_TLS" => self.tls.then(|| "true".into()),
@@ -611,7 +611,7 @@ pub(crate) struct ConsumeArgs {
     pub(crate) from: Option<Range>,
     /// End position, exclusive [default: the log end offset when the command started]
     #[arg(long, value_name = "POSITION", allow_hyphen_values = true, conflicts_with = "follow")]
-    pub(crate) to: Option<Place>,
+    pub(crate) to: Option<LogPosition>,
     /// Wait for new records until Ctrl-C
     #[arg(long, short)]
     pub(crate) follow: bool,

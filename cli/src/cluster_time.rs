@@ -2,7 +2,7 @@
 
 use client::{Client, ClientError, Clock};
 use wire::pb;
-use wire::place::Place;
+use wire::place::LogPosition;
 
 /// Returns the cluster time in Unix milliseconds. Falls back to the local clock if the brokers do not report
 /// a time.
@@ -17,10 +17,10 @@ pub(crate) async fn ago(client: &Client, ms: u64) -> Result<i64, ClientError> {
 }
 
 /// Resolves an absolute or relative time argument to Unix milliseconds.
-pub(crate) async fn resolve(client: &Client, time: Option<Place>) -> Result<Option<i64>, ClientError> {
+pub(crate) async fn resolve(client: &Client, time: Option<LogPosition>) -> Result<Option<i64>, ClientError> {
     Ok(match time {
-        Some(Place::Time(ms)) => Some(ms),
-        Some(Place::Ago(ms)) => Some(ago(client, ms).await?),
+        Some(LogPosition::Time(ms)) => Some(ms),
+        Some(LogPosition::Ago(ms)) => Some(ago(client, ms).await?),
         _ => None,
     })
 }

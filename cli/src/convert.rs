@@ -7,7 +7,7 @@ pub(crate) use wire::place::time_text;
 
 use clap::ValueEnum;
 use wire::api_error::ApiError;
-use wire::place::Place;
+use wire::place::LogPosition;
 use wire::topic_label::{self, Selector};
 
 use crate::exit::Failure;
@@ -31,8 +31,8 @@ pub(crate) fn parse_duration_or_none(text: &str) -> Result<Duration, String> {
 
 /// Parses an absolute (`2026-11-20T10:00Z`) or relative (`-15m`) time. Unlike in a position, the leading `@`
 /// is optional.
-pub(crate) fn parse_time(text: &str) -> Result<Place, String> {
-    let position = format!("@{}", text.strip_prefix('@').unwrap_or(text)).parse::<Place>();
+pub(crate) fn parse_time(text: &str) -> Result<LogPosition, String> {
+    let position = format!("@{}", text.strip_prefix('@').unwrap_or(text)).parse::<LogPosition>();
     position.map_err(|_| format!("invalid time {text:?}; examples: 2026-11-20T10:00Z (UTC), -15m"))
 }
 
@@ -211,9 +211,9 @@ mod tests {
 
     #[test]
     fn time_parses_with_or_without_at_sign() {
-        assert_eq!(parse_time("2026-11-20T10:00Z"), Ok(Place::Time(1_795_168_800_000)));
+        assert_eq!(parse_time("2026-11-20T10:00Z"), Ok(LogPosition::Time(1_795_168_800_000)));
         assert_eq!(parse_time("@2026-11-20T10:00Z"), parse_time("2026-11-20T10:00Z"));
-        assert_eq!(parse_time("-15m"), Ok(Place::Ago(900_000)));
+        assert_eq!(parse_time("-15m"), Ok(LogPosition::Ago(900_000)));
         for invalid in ["", "@", "latest", "4711", "@@2026-11-20", "tomorrow"] {
             assert!(parse_time(invalid).is_err(), "{invalid}");
         }

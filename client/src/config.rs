@@ -179,7 +179,7 @@ impl ClientConfig {
     }
 
     fn from_variables(get_var: impl Fn(&str) -> Option<OsString>) -> Result<Self, ConfigProblems> {
-        let with_security = |config: Self| config.secured_by(&get_var);
+        let with_security = |config: Self| config.with_security_from_vars(&get_var);
         let Some(addresses) = get_var(ADDR_ENV_VAR) else { return with_security(Self::default()) };
         let addresses = addresses.to_string_lossy();
         let mut validator = ConfigValidator::default();
@@ -196,7 +196,10 @@ impl ClientConfig {
     ///
     /// # Errors
     /// Fails if a variable has an invalid value. Each reported problem names the variable.
-    pub fn secured_by(self, get_var: &dyn Fn(&str) -> Option<OsString>) -> Result<Self, ConfigProblems> {
+    pub fn with_security_from_vars(
+        self,
+        get_var: &dyn Fn(&str) -> Option<OsString>,
+    ) -> Result<Self, ConfigProblems> {
         let non_empty_var = |name: &str| {
             let text = get_var(name).map(|value| value.to_string_lossy().into_owned());
             text.filter(|text| !text.is_empty())
@@ -232,9 +235,9 @@ impl ClientConfig {
         validator.finish()?;
         let mut config = self;
         if tls_enabled || roots.is_some() || certificate.is_some() {
-            let tls = roots.map_or_else(Tls::of_system, Tls::trusting);
+            let tls = roots.map_or_else(Tls::from_system_roots, Tls::from_ca_pem);
             config = config.tls(match (certificate, key) {
-                (Some(certificate), Some(key)) => tls.showing(certificate, key),
+                (Some(certificate), Some(key)) => tls.with_client_cert(certificate, key),
                 _ => tls,
             });
         }
@@ -242,6 +245,15 @@ impl ClientConfig {
             Some(login) => config.login(login),
             None => config,
         })
+    }
+
+    /// Deprecated alias of [`with_security_from_vars`](Self::with_security_from_vars).
+    ///
+    /// # Errors
+    /// As [`with_security_from_vars`](Self::with_security_from_vars).
+    #[deprecated(note = "use `with_security_from_vars`")]
+    pub fn secured_by(self, get_var: &dyn Fn(&str) -> Option<OsString>) -> Result<Self, ConfigProblems> {
+        self.with_security_from_vars(get_var)
     }
 
     /// Validates the configuration.

@@ -37,20 +37,41 @@ impl fmt::Debug for Tls {
 impl Tls {
     /// Creates a configuration that trusts the operating system's root certificates.
     #[must_use]
-    pub fn of_system() -> Self {
+    pub fn from_system_roots() -> Self {
         Self::default()
+    }
+
+    /// Deprecated alias of [`from_system_roots`](Self::from_system_roots).
+    #[deprecated(note = "use `from_system_roots`")]
+    #[must_use]
+    pub fn of_system() -> Self {
+        Self::from_system_roots()
     }
 
     /// Creates a configuration that trusts only the given PEM-encoded CA certificates.
     #[must_use]
-    pub fn trusting(roots: impl Into<Vec<u8>>) -> Self {
+    pub fn from_ca_pem(roots: impl Into<Vec<u8>>) -> Self {
         Self { roots: Some(roots.into()), client_cert: None }
+    }
+
+    /// Deprecated alias of [`from_ca_pem`](Self::from_ca_pem).
+    #[deprecated(note = "use `from_ca_pem`")]
+    #[must_use]
+    pub fn trusting(roots: impl Into<Vec<u8>>) -> Self {
+        Self::from_ca_pem(roots)
     }
 
     /// Sets the client certificate and its private key for mTLS. Both must be PEM-encoded.
     #[must_use]
-    pub fn showing(self, certificate: impl Into<Vec<u8>>, key: impl Into<Vec<u8>>) -> Self {
+    pub fn with_client_cert(self, certificate: impl Into<Vec<u8>>, key: impl Into<Vec<u8>>) -> Self {
         Self { client_cert: Some((certificate.into(), key.into())), ..self }
+    }
+
+    /// Deprecated alias of [`with_client_cert`](Self::with_client_cert).
+    #[deprecated(note = "use `with_client_cert`")]
+    #[must_use]
+    pub fn showing(self, certificate: impl Into<Vec<u8>>, key: impl Into<Vec<u8>>) -> Self {
+        self.with_client_cert(certificate, key)
     }
 
     fn connector(&self) -> io::Result<TlsConnector> {

@@ -7,7 +7,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 /// A position in a log, resolved separately for each partition that is read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Place {
+pub enum LogPosition {
     /// The oldest retained record.
     Earliest,
     /// The end of the log, after the last record.
@@ -22,13 +22,17 @@ pub enum Place {
     Ago(u64),
 }
 
+/// Deprecated alias of [`LogPosition`].
+#[deprecated(note = "use `LogPosition`")]
+pub type Place = LogPosition;
+
 /// A half-open range of log positions: `from` is inclusive and `to` is exclusive.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Range {
     /// The start of the range; `None` if unspecified.
-    pub from: Option<Place>,
+    pub from: Option<LogPosition>,
     /// The end of the range; `None` if unspecified.
-    pub to: Option<Place>,
+    pub to: Option<LogPosition>,
 }
 
 /// A description of the accepted syntax, included in every parse error.
@@ -43,7 +47,7 @@ pub struct PlaceError {
     reason: &'static str,
 }
 
-impl Place {
+impl LogPosition {
     /// Returns true if this position is after `end` regardless of a partition's contents, so that the range
     /// between them is always empty.
     #[must_use]
@@ -58,7 +62,7 @@ impl Place {
     }
 }
 
-impl FromStr for Place {
+impl FromStr for LogPosition {
     type Err = PlaceError;
 
     fn from_str(input: &str) -> Result<Self, Self::Err> {
@@ -90,16 +94,16 @@ fn parse_offset(text: &str) -> Option<u64> {
     text.parse().ok().filter(|n| *n <= i64::MAX.cast_unsigned())
 }
 
-fn parse_time(text: &str) -> Result<Place, &'static str> {
+fn parse_time(text: &str) -> Result<LogPosition, &'static str> {
     if let Some(ago) = text.strip_prefix('-') {
         let ago = humantime::parse_duration(ago)
             .map_err(|_| "\"@-\" must be followed by a duration such as 15m or 1h30m")?;
-        return u64::try_from(ago.as_millis()).map(Place::Ago).map_err(|_| "the duration is too long");
+        return u64::try_from(ago.as_millis()).map(LogPosition::Ago).map_err(|_| "the duration is too long");
     }
     let time = humantime::parse_rfc3339_weak(&to_rfc3339(text))
         .map_err(|_| "\"@\" must be followed by a UTC time such as 2026-11-20T10:00Z")?;
     let since_epoch = time.duration_since(UNIX_EPOCH).unwrap_or(Duration::ZERO);
-    i64::try_from(since_epoch.as_millis()).map(Place::Time).map_err(|_| "the time is out of range")
+    i64::try_from(since_epoch.as_millis()).map(LogPosition::Time).map_err(|_| "the time is out of range")
 }
 
 /// Expands a date, or a time without seconds, to a full RFC 3339 timestamp in UTC.
@@ -146,7 +150,7 @@ pub fn time_text(ms: i64) -> String {
     }
 }
 
-impl fmt::Display for Place {
+impl fmt::Display for LogPosition {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Earliest => f.write_str("earliest"),
@@ -166,18 +170,18 @@ mod tests {
     #[test]
     fn all_position_forms_are_parsed() {
         for (input, position) in [
-            ("earliest", Place::Earliest),
-            ("latest", Place::Latest),
-            ("4711", Place::Offset(4_711)),
-            ("0", Place::Offset(0)),
-            ("-100", Place::Before(100)),
-            ("@2026-11-20T10:00Z", Place::Time(1_795_168_800_000)),
-            ("@2026-11-20T10:00:00Z", Place::Time(1_795_168_800_000)),
-            ("@2026-11-20T10:00:00.250Z", Place::Time(1_795_168_800_250)),
-            ("@2026-11-20T10:00", Place::Time(1_795_168_800_000)),
-            ("@2026-11-20", Place::Time(1_795_132_800_000)),
-            ("@-15m", Place::Ago(900_000)),
-            ("@-1h30m", Place::Ago(5_400_000)),
+            ("earliest", LogPosition::Earliest),
+            ("latest", LogPosition::Latest),
+            ("4711", LogPosition::Offset(4_711)),
+            ("0", LogPosition::Offset(0)),
+            ("-100", LogPosition::Before(100)),
+            ("@2026-11-20T10:00Z", LogPosition::Time(1_795_168_800_000)),
+            ("@2026-11-20T10:00:00Z", LogPosition::Time(1_795_168_800_000)),
+            ("@2026-11-20T10:00:00.250Z", LogPosition::Time(1_795_168_800_250)),
+            ("@2026-11-20T10:00", LogPosition::Time(1_795_168_800_000)),
+            ("@2026-11-20", LogPosition::Time(1_795_132_800_000)),
+            ("@-15m", LogPosition::Ago(900_000)),
+            ("@-1h30m", LogPosition::Ago(5_400_000)),
         ] {
             assert_eq!(input.parse(), Ok(position), "{input}");
         }
@@ -186,13 +190,16 @@ mod tests {
     #[test]
     fn range_bounds_are_optional() {
         let range = |text: &str| text.parse::<Range>().unwrap();
-        assert_eq!(range("10..20"), Range { from: Some(Place::Offset(10)), to: Some(Place::Offset(20)) });
-        assert_eq!(range("..-5"), Range { from: None, to: Some(Place::Before(5)) });
+        assert_eq!(
+            range("10..20"),
+            Range { from: Some(LogPosition::Offset(10)), to: Some(LogPosition::Offset(20)) }
+        );
+        assert_eq!(range("..-5"), Range { from: None, to: Some(LogPosition::Before(5)) });
         assert_eq!(
             range("@-1h..latest"),
-            Range { from: Some(Place::Ago(3_600_000)), to: Some(Place::Latest) }
+            Range { from: Some(LogPosition::Ago(3_600_000)), to: Some(LogPosition::Latest) }
         );
-        assert_eq!(range("latest"), Range { from: Some(Place::Latest), to: None });
+        assert_eq!(range("latest"), Range { from: Some(LogPosition::Latest), to: None });
         assert_eq!(range(".."), Range { from: None, to: None });
     }
 
@@ -216,7 +223,7 @@ mod tests {
             "0x10",
             "Earliest",
         ] {
-            let error = input.parse::<Place>().unwrap_err().to_string();
+            let error = input.parse::<LogPosition>().unwrap_err().to_string();
             assert!(error.contains("earliest"), "{input}: {error}");
         }
         for range in
@@ -234,7 +241,7 @@ mod tests {
     #[test]
     fn position_display_round_trips() {
         for input in ["earliest", "latest", "4711", "-100", "@2026-11-20T10:00:00.000Z", "@-15m"] {
-            assert_eq!(input.parse::<Place>().unwrap().to_string(), input);
+            assert_eq!(input.parse::<LogPosition>().unwrap().to_string(), input);
         }
     }
 }

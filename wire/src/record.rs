@@ -68,9 +68,14 @@ pub use header::{
 };
 pub use marker::{CommitStamp, Marker, commit_marker, marker, read_marker};
 pub use null::{is_null, null};
-pub use retain::{KeyOf, dense, filler, keys, passed_over, thinned};
-pub use stray_producer_fields::without_leftovers;
+pub use retain::{RecordKeyView, dense, filler, filler_for_skipped, keys, retain_records};
+pub use stray_producer_fields::clear_stray_producer_fields;
 pub use validate::validate_batch;
+#[expect(deprecated, reason = "existing applications import these names")]
+pub use {
+    retain::{KeyOf, passed_over, thinned},
+    stray_producer_fields::without_leftovers,
+};
 
 /// Length in bytes of the batch header, which precedes the records.
 pub const BATCH_HEADER_LEN: usize = 61;

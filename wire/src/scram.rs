@@ -158,9 +158,16 @@ impl Verifier {
     /// Creates a dummy verifier that matches no password. It is used for unknown users, so that clients
     /// cannot tell whether a user exists.
     #[must_use]
-    pub fn of_nobody(hash: Hash, salt: Vec<u8>, iterations: u32) -> Self {
+    pub fn dummy(hash: Hash, salt: Vec<u8>, iterations: u32) -> Self {
         let (stored_key, server_key) = (vec![0; hash.output_len()], vec![0; hash.output_len()]);
         Self { hash, iterations, salt, stored_key, server_key }
+    }
+
+    /// Deprecated alias of [`dummy`](Self::dummy).
+    #[deprecated(note = "use `dummy`")]
+    #[must_use]
+    pub fn of_nobody(hash: Hash, salt: Vec<u8>, iterations: u32) -> Self {
+        Self::dummy(hash, salt, iterations)
     }
 
     /// The length of the salt in bytes.
@@ -171,9 +178,16 @@ impl Verifier {
 
     /// Returns true if `password` matches this verifier. Takes a few milliseconds.
     #[must_use]
-    pub fn fits(&self, password: &str) -> bool {
+    pub fn matches_password(&self, password: &str) -> bool {
         let candidate = Self::new(self.hash, password, self.salt.clone(), self.iterations);
         constant_time::verify_slices_are_equal(&candidate.stored_key, &self.stored_key).is_ok()
+    }
+
+    /// Deprecated alias of [`matches_password`](Self::matches_password).
+    #[deprecated(note = "use `matches_password`")]
+    #[must_use]
+    pub fn fits(&self, password: &str) -> bool {
+        self.matches_password(password)
     }
 
     /// Builds the server-first message. `nonce` must start with the client's nonce.
@@ -410,7 +424,7 @@ mod tests {
     fn verifier_accepts_only_the_correct_password() {
         for hash in [Hash::Sha256, Hash::Sha512] {
             let verifier = Verifier::new(hash, "pass,wörd=", b"salt".to_vec(), 10);
-            assert!(verifier.fits("pass,wörd=") && !verifier.fits("password"));
+            assert!(verifier.matches_password("pass,wörd=") && !verifier.matches_password("password"));
             let finish = |password: &str, verifier: &Verifier| {
                 let login = Login::new(hash, "a,b=c", password, "abc");
                 let (first, (last, _)) =
@@ -422,7 +436,7 @@ mod tests {
             assert!(finish("pass,wörd=", &verifier).is_ok());
             assert_eq!(finish("password", &verifier), Err(ScramError::Wrong));
             assert_eq!(
-                finish("", &Verifier::of_nobody(hash, b"salt".to_vec(), ITERATIONS)),
+                finish("", &Verifier::dummy(hash, b"salt".to_vec(), ITERATIONS)),
                 Err(ScramError::Wrong)
             );
             let stored = serde_json::to_string(&verifier).unwrap();
@@ -435,7 +449,7 @@ mod tests {
     fn salted_password_is_recomputed_only_when_inputs_change() {
         let login = |password| Login::new(Hash::Sha256, "user", password, "abc");
         let challenge = |salt: &[u8], iterations| {
-            Verifier::of_nobody(Hash::Sha256, salt.to_vec(), iterations).server_first("abcdef")
+            Verifier::dummy(Hash::Sha256, salt.to_vec(), iterations).server_first("abcdef")
         };
         let mut cache = SaltedPassword::default();
         for (password, challenge) in [

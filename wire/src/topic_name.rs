@@ -26,8 +26,15 @@ const KAFKA_INTERNAL_TOPICS: [&str; 5] = [
 
 /// Returns true if the name belongs to one of Altair's internal topics.
 #[must_use]
-pub fn is_own(name: &str) -> bool {
+pub fn is_internal(name: &str) -> bool {
     matches!(name, AUDIT | SCHEDULE) || name.starts_with(RESERVED_PREFIX)
+}
+
+/// Deprecated alias of [`is_internal`].
+#[deprecated(note = "use `is_internal`")]
+#[must_use]
+pub fn is_own(name: &str) -> bool {
+    is_internal(name)
 }
 
 /// Validates the name of a new user topic: 1 to 249 characters of `[a-zA-Z0-9._-]`, not `.` or `..`, and not
@@ -44,7 +51,7 @@ pub fn validate(name: &str) -> Result<(), ApiError> {
         "\".\" and \"..\" are reserved directory names".to_owned()
     } else if let Some(c) = name.chars().find(|c| !is_allowed_char(*c)) {
         format!("{c:?} is not one of a-z A-Z 0-9 . _ -")
-    } else if is_own(name) || KAFKA_INTERNAL_TOPICS.contains(&name) {
+    } else if is_internal(name) || KAFKA_INTERNAL_TOPICS.contains(&name) {
         "the name is reserved for an internal topic".to_owned()
     } else {
         return Ok(());

@@ -47,7 +47,7 @@ impl TopicPattern {
     /// Returns true if the topic name matches the pattern. Internal topics never match.
     #[must_use]
     pub fn matches(&self, name: &str) -> bool {
-        if topic_name::is_own(name) {
+        if topic_name::is_internal(name) {
             return false;
         }
         let mut segments = name.split('.');

@@ -21,7 +21,7 @@ use std::sync::atomic::Ordering;
 use disk::locked;
 use disk::mutant::{self, Mutant};
 use wire::ids::{LeaderEpoch, Offset, ProducerId};
-use wire::record::{BatchHeader, filler, keys, thinned};
+use wire::record::{BatchHeader, filler, keys, retain_records};
 
 use crate::append_times::AppendTimes;
 use crate::compaction_keys::{KeyCollector, RecordBitmap, SupersededSearch};
@@ -298,8 +298,9 @@ impl Compaction {
                 writing.add(&header, &batch)?;
             } else if dropped < self.seen - first {
                 let mut record = first..;
-                let filtered =
-                    thinned(&batch, |_| !record.next().is_some_and(|record| superseded.contains(record)));
+                let filtered = retain_records(&batch, |_| {
+                    !record.next().is_some_and(|record| superseded.contains(record))
+                });
                 if let Some(filtered) = filtered.map_err(LogError::BadBatch)? {
                     writing.add(&BatchHeader::parse(&filtered).map_err(LogError::BadBatch)?, &filtered)?;
                 }

@@ -122,7 +122,7 @@ async fn server_only_certificate_works_for_clients_but_not_between_brokers() {
     wait_for_admin(&broker).await;
     let admin = Login::password("admin", PASSWORD);
     assert_eq!(
-        authenticated_user(client_config(&broker).tls(Tls::trusting(public_ca.1.clone())).login(admin))
+        authenticated_user(client_config(&broker).tls(Tls::from_ca_pem(public_ca.1.clone())).login(admin))
             .await
             .unwrap(),
         "admin"
@@ -184,7 +184,7 @@ async fn plaintext_handshake_reply_len(address: SocketAddr) -> usize {
 async fn required_tls_rejects_plaintext_and_untrusted_certificates() {
     let test_ca = TestCa::new();
     let (brokers, _dir) = start_tls_cluster(&test_ca, TlsMode::Required).await;
-    let client_tls = || Tls::trusting(test_ca.1.clone());
+    let client_tls = || Tls::from_ca_pem(test_ca.1.clone());
     let admin = || Login::password("admin", PASSWORD);
     assert_eq!(
         authenticated_user(client_config(&brokers[0]).tls(client_tls()).login(admin())).await.unwrap(),
@@ -192,7 +192,7 @@ async fn required_tls_rejects_plaintext_and_untrusted_certificates() {
     );
     let (certificate, key) = test_ca.sign("carol", false);
     assert_eq!(
-        authenticated_user(client_config(&brokers[1]).tls(client_tls().showing(certificate, key)))
+        authenticated_user(client_config(&brokers[1]).tls(client_tls().with_client_cert(certificate, key)))
             .await
             .unwrap(),
         "carol"
@@ -208,13 +208,14 @@ async fn required_tls_rejects_plaintext_and_untrusted_certificates() {
     );
     let other_ca = TestCa::new();
     assert!(
-        authenticated_user(fail_fast(client_config(&brokers[0]).tls(Tls::trusting(other_ca.1.clone()))))
+        authenticated_user(fail_fast(client_config(&brokers[0]).tls(Tls::from_ca_pem(other_ca.1.clone()))))
             .await
             .is_err(),
         "the client should reject an untrusted broker"
     );
     let (certificate, key) = other_ca.sign("admin", false);
-    let untrusted = fail_fast(client_config(&brokers[0]).tls(client_tls().showing(certificate, key)));
+    let untrusted =
+        fail_fast(client_config(&brokers[0]).tls(client_tls().with_client_cert(certificate, key)));
     assert!(
         authenticated_user(untrusted).await.is_err(),
         "a client certificate from another CA should be rejected"
@@ -232,7 +233,7 @@ async fn tls_mode_both_accepts_plaintext_and_tls() {
     let (brokers, _dir) = start_tls_cluster(&test_ca, TlsMode::Both).await;
     let admin = || Login::password("admin", PASSWORD);
     assert_eq!(authenticated_user(client_config(&brokers[0]).login(admin())).await.unwrap(), "admin");
-    let tls = Tls::trusting(test_ca.1.clone());
+    let tls = Tls::from_ca_pem(test_ca.1.clone());
     assert_eq!(
         authenticated_user(client_config(&brokers[2]).tls(tls).login(admin())).await.unwrap(),
         "admin"

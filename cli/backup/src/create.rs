@@ -284,7 +284,7 @@ async fn resolve_topics(client: &Client, selectors: &[String]) -> Result<Vec<pb:
     }
     if !patterns.is_empty() || selectors.is_empty() {
         let is_selected = |topic: &pb::TopicInfo| {
-            let is_user_topic = topic.error.is_none() && !topic_name::is_own(&topic.name);
+            let is_user_topic = topic.error.is_none() && !topic_name::is_internal(&topic.name);
             is_user_topic
                 && (selectors.is_empty() || patterns.iter().any(|pattern| pattern.matches(&topic.name)))
         };

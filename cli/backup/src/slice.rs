@@ -107,7 +107,7 @@ pub(crate) fn reassign_producer(
 
 #[cfg(test)]
 mod tests {
-    use wire::record::{Compression, thinned, validate_batch};
+    use wire::record::{Compression, retain_records, validate_batch};
 
     use super::*;
 
@@ -154,9 +154,10 @@ mod tests {
     #[test]
     fn sliced_compacted_batch_keeps_offsets() {
         let retained_offsets = [101, 103, 104, 107, 109];
-        let compacted = thinned(&batch(Compression::Lz4), |offset| retained_offsets.contains(&offset.0))
-            .unwrap()
-            .unwrap();
+        let compacted =
+            retain_records(&batch(Compression::Lz4), |offset| retained_offsets.contains(&offset.0))
+                .unwrap()
+                .unwrap();
         let parts =
             slice_batch(compacted.clone(), &BatchHeader::parse(&compacted).unwrap(), 102..109).unwrap();
         let shapes =

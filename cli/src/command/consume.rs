@@ -12,7 +12,7 @@ use client::{Client, ClientError, Consumer, ConsumerConfig, Notice, Position, To
 use tokio::time::Instant;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
-use wire::place::{Place, Range};
+use wire::place::{LogPosition, Range};
 
 use self::plan::{OffsetRange, POLL_TIMEOUT, ReadPlan};
 use self::printer::RecordPrinter;
@@ -109,18 +109,18 @@ impl TopicReader<'_> {
     async fn follow(&mut self, client: &Client) -> Result<(), Failure> {
         let from = match self.args.from {
             Some(Range { from: Some(position), .. }) => position,
-            _ => Place::Latest,
+            _ => LogPosition::Latest,
         };
         let partitions = plan::selected_partitions(client, self.args).await?;
         let positions = match from {
-            Place::Earliest => with_same_position(partitions, Position::Earliest),
-            Place::Latest => with_same_position(partitions, Position::Latest),
-            Place::Time(ms) => with_same_position(partitions, Position::Timestamp(ms)),
-            Place::Ago(ms) => {
+            LogPosition::Earliest => with_same_position(partitions, Position::Earliest),
+            LogPosition::Latest => with_same_position(partitions, Position::Latest),
+            LogPosition::Time(ms) => with_same_position(partitions, Position::Timestamp(ms)),
+            LogPosition::Ago(ms) => {
                 with_same_position(partitions, Position::Timestamp(cluster_time::ago(client, ms).await?))
             }
             // Only the partition leaders can resolve these positions.
-            Place::Offset(_) | Place::Before(_) => self.resolve_start_positions(client).await?,
+            LogPosition::Offset(_) | LogPosition::Before(_) => self.resolve_start_positions(client).await?,
         };
         self.assign().await?;
         for (topic_partition, position) in &positions {

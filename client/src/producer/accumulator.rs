@@ -457,7 +457,7 @@ impl Accumulator {
     ) -> OpenBatch {
         let (handle, outcome) = BatchHandle::new(ticket, Instant::now());
         OpenBatch {
-            builder: RecordBatchBuilder::new(self.config.compression).room_for(capacity),
+            builder: RecordBatchBuilder::new(self.config.compression).with_capacity(capacity),
             opened_at: handle.created_at,
             deadline,
             handle,

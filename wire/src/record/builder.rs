@@ -49,9 +49,16 @@ impl RecordBatchBuilder {
 
     /// Reserves capacity for a batch of `bytes` bytes, to avoid reallocating as it grows.
     #[must_use]
-    pub fn room_for(mut self, bytes: usize) -> Self {
+    pub fn with_capacity(mut self, bytes: usize) -> Self {
         self.batch.reserve(bytes);
         self
+    }
+
+    /// Deprecated alias of [`with_capacity`](Self::with_capacity).
+    #[deprecated(note = "use `with_capacity`")]
+    #[must_use]
+    pub fn room_for(self, bytes: usize) -> Self {
+        self.with_capacity(bytes)
     }
 
     /// Appends a record. `timestamp_ms` is Unix time in milliseconds. Use [`null`](fn@super::null) for a null

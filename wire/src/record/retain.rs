@@ -25,7 +25,7 @@ const LAST_OFFSET_DELTA_POS: usize = CRC_START + 2;
 
 /// The fields of a record that compaction and filters use to decide whether to keep it.
 #[derive(Debug, Clone, Copy)]
-pub struct KeyOf<'a> {
+pub struct RecordKeyView<'a> {
     /// The record's offset.
     pub offset: Offset,
     /// The record's key, if any.
@@ -36,7 +36,11 @@ pub struct KeyOf<'a> {
     headers: (usize, Cursor<'a>),
 }
 
-impl<'a> KeyOf<'a> {
+/// Deprecated alias of [`RecordKeyView`].
+#[deprecated(note = "use `RecordKeyView`")]
+pub type KeyOf<'a> = RecordKeyView<'a>;
+
+impl<'a> RecordKeyView<'a> {
     /// Iterates over the record's headers in order.
     pub fn headers(&self) -> impl Iterator<Item = (&'a str, &'a [u8])> {
         let (count, mut cursor) = self.headers;
@@ -48,13 +52,13 @@ impl<'a> KeyOf<'a> {
 ///
 /// # Errors
 /// If the records cannot be decompressed or do not match the header.
-pub fn keys(batch: &[u8], mut visit: impl FnMut(KeyOf<'_>)) -> Result<(), RecordError> {
+pub fn keys(batch: &[u8], mut visit: impl FnMut(RecordKeyView<'_>)) -> Result<(), RecordError> {
     let header = BatchHeader::parse(batch)?;
     let records = decompressed_records(&header, batch)?;
     for_each_record(&header, &records, |record| {
         let offset = Offset(header.base_offset + u64::from(record.offset_delta.cast_unsigned()));
         let (is_tombstone, headers) = (record.value.is_none(), record.headers);
-        visit(KeyOf { offset, key: record.key, is_tombstone, headers });
+        visit(RecordKeyView { offset, key: record.key, is_tombstone, headers });
         Ok(())
     })
 }
@@ -64,7 +68,7 @@ pub fn keys(batch: &[u8], mut visit: impl FnMut(KeyOf<'_>)) -> Result<(), Record
 ///
 /// # Errors
 /// As [`keys`]; [`RecordError::Deflate`].
-pub fn thinned(
+pub fn retain_records(
     batch: &[u8],
     mut should_keep: impl FnMut(Offset) -> bool,
 ) -> Result<Option<Bytes>, RecordError> {
@@ -105,14 +109,30 @@ pub fn thinned(
     finalize_batch(out).map(Some)
 }
 
+/// Deprecated alias of [`retain_records`].
+///
+/// # Errors
+/// As [`retain_records`].
+#[deprecated(note = "use `retain_records`")]
+pub fn thinned(batch: &[u8], should_keep: impl FnMut(Offset) -> bool) -> Result<Option<Bytes>, RecordError> {
+    retain_records(batch, should_keep)
+}
+
 /// Builds an empty batch that replaces records withheld from a consumer, so that the consumer advances past
 /// them. For a range of more than 2³¹ offsets, it covers only the last 2³¹.
 ///
 /// # Panics
 /// If `offsets` is empty.
 #[must_use]
-pub fn passed_over(offsets: Range<u64>, epoch: LeaderEpoch) -> Bytes {
+pub fn filler_for_skipped(offsets: Range<u64>, epoch: LeaderEpoch) -> Bytes {
     filler(offsets.start.max(offsets.end.saturating_sub(1 << 31))..offsets.end, epoch)
+}
+
+/// Deprecated alias of [`filler_for_skipped`].
+#[deprecated(note = "use `filler_for_skipped`")]
+#[must_use]
+pub fn passed_over(offsets: Range<u64>, epoch: LeaderEpoch) -> Bytes {
+    filler_for_skipped(offsets, epoch)
 }
 
 /// Builds an empty batch that covers up to 2³¹ offsets removed from a log, so that each batch starts where
@@ -214,7 +234,8 @@ mod tests {
             [Compression::None, Compression::Gzip, Compression::Snappy, Compression::Lz4, Compression::Zstd]
         {
             let original = batch(compression);
-            let filtered = thinned(&original, |offset| [101, 102, 107].contains(&offset.0)).unwrap().unwrap();
+            let filtered =
+                retain_records(&original, |offset| [101, 102, 107].contains(&offset.0)).unwrap().unwrap();
             let header = validate_batch(&filtered).unwrap();
             assert_eq!(
                 (header.next_offset(), header.max_timestamp, header.leader_epoch),
@@ -224,9 +245,9 @@ mod tests {
             let retained =
                 all_records.into_iter().filter(|record| [101, 102, 107].contains(&record.offset.0));
             assert_eq!(decode_records(&filtered, INFLATED_BYTES_MAX).unwrap(), retained.collect::<Vec<_>>());
-            let filtered_twice = thinned(&filtered, |offset| offset.0 != 107).unwrap().unwrap();
+            let filtered_twice = retain_records(&filtered, |offset| offset.0 != 107).unwrap().unwrap();
             assert_eq!(offsets(&filtered_twice), [101, 102]);
-            assert_eq!(thinned(&original, |_| false).unwrap(), None);
+            assert_eq!(retain_records(&original, |_| false).unwrap(), None);
         }
     }
 
@@ -256,7 +277,8 @@ mod tests {
     fn batch_with_gaps_is_split_into_consecutive_runs() {
         let original = batch(Compression::Lz4);
         assert_eq!(dense(&original).unwrap(), std::slice::from_ref(&original));
-        let filtered = thinned(&original, |offset| [101, 102, 107].contains(&offset.0)).unwrap().unwrap();
+        let filtered =
+            retain_records(&original, |offset| [101, 102, 107].contains(&offset.0)).unwrap().unwrap();
         let runs = dense(&filtered).unwrap();
         assert_eq!(runs.iter().map(|run| offsets(run)).collect::<Vec<_>>(), [vec![101, 102], vec![107]]);
         assert!(runs.iter().all(|run| !validate_batch(run).unwrap().has_gaps()));

@@ -13,7 +13,7 @@ const PRODUCER_END: usize = PRODUCER_ID_POS + NO_PRODUCER.len();
 /// clients send a meaningless 0 there. Incomplete batches and batches with an invalid checksum are left
 /// unchanged.
 #[must_use]
-pub fn without_leftovers(batches: Bytes) -> Bytes {
+pub fn clear_stray_producer_fields(batches: Bytes) -> Bytes {
     let affected: Vec<(usize, usize)> = batch_ranges(&batches)
         .filter(|(start, end)| has_stray_producer_fields(&batches[*start..*end]))
         .collect();
@@ -26,6 +26,13 @@ pub fn without_leftovers(batches: Bytes) -> Bytes {
         seal(&mut normalized[start..end]);
     }
     normalized.freeze()
+}
+
+/// Deprecated alias of [`clear_stray_producer_fields`].
+#[deprecated(note = "use `clear_stray_producer_fields`")]
+#[must_use]
+pub fn without_leftovers(batches: Bytes) -> Bytes {
+    clear_stray_producer_fields(batches)
 }
 
 /// Yields the start and end position of each complete batch.
@@ -68,11 +75,14 @@ mod tests {
         set_producer(&mut idempotent, ProducerId(7), 0, 0);
         assert!(validate_batch(&stray).is_err());
         let input = Bytes::from([&no_producer[..], &stray, &idempotent].concat());
-        assert_eq!(without_leftovers(input), [&no_producer[..], &no_producer, &idempotent].concat());
+        assert_eq!(
+            clear_stray_producer_fields(input),
+            [&no_producer[..], &no_producer, &idempotent].concat()
+        );
         stray[CRC_POS] ^= 1;
         let corrupt = Bytes::from(stray);
         assert_eq!(
-            without_leftovers(corrupt.clone()),
+            clear_stray_producer_fields(corrupt.clone()),
             corrupt,
             "a corrupt batch must stay unchanged so that validation rejects it"
         );
@@ -82,7 +92,7 @@ mod tests {
         #[test]
         fn arbitrary_input_keeps_its_length(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
             let bytes = Bytes::from(bytes);
-            prop_assert_eq!(without_leftovers(bytes.clone()).len(), bytes.len());
+            prop_assert_eq!(clear_stray_producer_fields(bytes.clone()).len(), bytes.len());
         }
     }
 }

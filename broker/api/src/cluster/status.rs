@@ -139,7 +139,7 @@ impl Api {
             controller: self.access.controller().filter(|_| is_confirmed),
             metadata_version: image.version,
             brokers,
-            topics: count(image.names.keys().filter(|name| !topic_name::is_own(name)).count()),
+            topics: count(image.names.keys().filter(|name| !topic_name::is_internal(name)).count()),
             partitions: count(image.partition_count()),
             leaderless: truncate_list(problems.leaderless),
             without_majority: truncate_list(problems.without_majority),

@@ -151,7 +151,7 @@ impl ProduceHandler {
     /// For each item, the authorization or quota error that rejects it, if any. Empty if nothing needs to be
     /// checked.
     fn authorize_items(&self, context: &RequestContext, items: &[ProduceItem]) -> Vec<Option<ApiError>> {
-        if self.access.is_unrestricted() && !items.iter().any(|item| topic_name::is_own(&item.topic)) {
+        if self.access.is_unrestricted() && !items.iter().any(|item| topic_name::is_internal(&item.topic)) {
             return Vec::new();
         }
         let authorize = |item: &ProduceItem| {

@@ -18,7 +18,7 @@ use tokio::time::Instant;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::{LeaderEpoch, Offset, PartitionIndex};
-use wire::record::{BatchHeader, passed_over, records_in};
+use wire::record::{BatchHeader, filler_for_skipped, records_in};
 
 use crate::records::Records;
 use crate::records::fetch_filter::apply_filter;
@@ -110,7 +110,7 @@ impl PartitionRead {
             && is_all_filtered
         {
             fetched.batches =
-                vec![passed_over(item.offset.0..self.scan_offset.0, fetched.leader_epoch)].into();
+                vec![filler_for_skipped(item.offset.0..self.scan_offset.0, fetched.leader_epoch)].into();
         }
     }
 

@@ -8,7 +8,7 @@ use engine::queue::Filter;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::{LeaderEpoch, Offset};
-use wire::record::{BatchHeader, RecordError, keys, passed_over, thinned};
+use wire::record::{BatchHeader, RecordError, filler_for_skipped, keys, retain_records};
 
 /// Parses a filter expression. Returns `None`, which matches every record, if the text is blank.
 ///
@@ -44,7 +44,7 @@ pub(super) fn apply_filter(
         return Ok(Some(end));
     }
     if matched_end < end {
-        matched.push(passed_over(matched_end.0..end.0, epoch));
+        matched.push(filler_for_skipped(matched_end.0..end.0, epoch));
     }
     *batches = matched;
     Ok(None)
@@ -66,7 +66,7 @@ fn filter_batch(batch: Bytes, filter: &Filter, from: Offset) -> Result<Option<By
         return Ok(Some(batch));
     }
     let mut decisions = decisions.into_iter();
-    thinned(&batch, |_| decisions.next().unwrap_or(true))
+    retain_records(&batch, |_| decisions.next().unwrap_or(true))
 }
 
 #[cfg(test)]

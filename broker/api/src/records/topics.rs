@@ -681,7 +681,7 @@ fn invalid_setting_error(error: SettingError) -> ApiError {
 
 /// Rejects the names of internal topics, which users may not write to or change.
 pub(crate) fn reject_internal_topic(name: &str) -> Result<(), ApiError> {
-    if topic_name::is_own(name) { topic_name::validate(name) } else { Ok(()) }
+    if topic_name::is_internal(name) { topic_name::validate(name) } else { Ok(()) }
 }
 
 /// Rejects enabling compaction on a dead-letter topic, because only one dead letter per key would be kept.

@@ -354,7 +354,7 @@ impl AclIndex {
                 || rule.permission == permission
                 || rule.allow && rule.permission.implies(permission, kind);
             // A wildcard allow ACL does not cover internal topics.
-            let is_excluded = rule.allow && rule.name == WILDCARD && topic_name::is_own(name);
+            let is_excluded = rule.allow && rule.name == WILDCARD && topic_name::is_internal(name);
             if !applies || is_excluded || !hosts.matches(host) {
                 continue;
             }

@@ -108,7 +108,7 @@ pub(super) async fn handle(call: ApiCall, request: Request) -> Result<Response, 
 async fn create_missing_topics(call: &ApiCall, cluster: &ClusterMetadata) -> bool {
     let is_missing = |topic: &&DescribeTopicResult| {
         let is_unknown = matches!(&topic.result, Err(error) if error.code == ErrorCode::UnknownTopic);
-        is_unknown && !topic_name::is_own(&topic.name)
+        is_unknown && !topic_name::is_internal(&topic.name)
     };
     let create = |topic: &DescribeTopicResult| {
         let name = topic.name.clone();
@@ -142,7 +142,7 @@ fn topic_metadata(
         Ok(topic) => Topic {
             name,
             topic_id: topic_uuid(topic),
-            is_internal: topic_name::is_own(&topic.name),
+            is_internal: topic_name::is_internal(&topic.name),
             partitions: topic
                 .partitions
                 .iter()

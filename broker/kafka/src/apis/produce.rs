@@ -5,7 +5,7 @@ use bytes::Bytes;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::PartitionIndex;
-use wire::record::{RecordError, split_batches, validate_batch, without_leftovers};
+use wire::record::{RecordError, clear_stray_producer_fields, split_batches, validate_batch};
 
 use super::ResponseAction;
 use crate::api_call::{ApiCall, duration_from_ms};
@@ -129,7 +129,7 @@ impl ResponseBuilder {
                     (_, Err(_), _) => UNKNOWN_TOPIC_OR_PARTITION,
                     (.., None) => INVALID_RECORD,
                     (Ok(_), Ok(partition), Some(records)) => {
-                        let records = without_leftovers(records);
+                        let records = clear_stray_producer_fields(records);
                         builder.submitted.push((topic_pos, partition_pos, records.clone()));
                         let (topic, partition) = (topic.name.clone(), Some(PartitionIndex(partition)));
                         let payload = ProducePayload::Batches(records);

@@ -1,7 +1,7 @@
 //! Command-line arguments of `audit`.
 
 use clap::{Args, Subcommand, ValueEnum};
-use wire::place::Place;
+use wire::place::LogPosition;
 
 use crate::convert;
 
@@ -25,7 +25,7 @@ pub(crate) enum Audit {
     Search {
         /// Only entries at or after this time, such as -1d or 2026-12-01T08:00Z
         #[arg(long, value_name = "TIME", allow_hyphen_values = true, value_parser = convert::parse_time)]
-        since: Option<Place>,
+        since: Option<LogPosition>,
         #[command(flatten)]
         wanted: AuditFilter,
         /// Maximum number of entries to show; the newest are kept

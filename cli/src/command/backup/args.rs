@@ -3,7 +3,7 @@
 use backup::BackupLocation as Store;
 use clap::{Args, Subcommand};
 use clap_complete::ArgValueCompleter;
-use wire::place::Place;
+use wire::place::LogPosition;
 
 use crate::completion_candidates;
 use crate::convert;
@@ -112,7 +112,7 @@ pub(crate) struct BackupRestore {
     pub(crate) groups: bool,
     /// Restore the topic as it was at this time (2026-11-20T10:00Z, or -2h for two hours ago) [default: the newest backup]
     #[arg(long, visible_alias = "at", value_name = "TIME", allow_hyphen_values = true, value_parser = convert::parse_time)]
-    pub(crate) until: Option<Place>,
+    pub(crate) until: Option<LogPosition>,
     /// Replication factor [default: that of the original topic]
     #[arg(long = "rf", visible_alias = "replication-factor", value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) rf: Option<u32>,

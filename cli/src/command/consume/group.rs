@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
-use wire::place::{Place, Range};
+use wire::place::{LogPosition, Range};
 use wire::{pb, topic_name};
 
 use super::plan::{self, POLL_TIMEOUT, UnavailablePartitions};
@@ -87,8 +87,8 @@ async fn leave(
 fn offset_reset_policy(from: Option<Range>, group: &str) -> Result<OffsetReset, Failure> {
     match from {
         None => Ok(OffsetReset::Earliest),
-        Some(Range { from: Some(Place::Earliest), to: None }) => Ok(OffsetReset::Earliest),
-        Some(Range { from: Some(Place::Latest), to: None }) => Ok(OffsetReset::Latest),
+        Some(Range { from: Some(LogPosition::Earliest), to: None }) => Ok(OffsetReset::Earliest),
+        Some(Range { from: Some(LogPosition::Latest), to: None }) => Ok(OffsetReset::Latest),
         Some(_) => Err(Failure::usage(
             "with --group, reading starts at the committed offsets; --from applies only to partitions \
                  that have none",

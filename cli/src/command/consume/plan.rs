@@ -9,7 +9,7 @@ use tokio::time::Instant;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::PartitionIndex;
-use wire::place::{Place, Range};
+use wire::place::{LogPosition, Range};
 
 use crate::args::ConsumeArgs;
 use crate::cluster_time;
@@ -59,8 +59,10 @@ impl ReadPlan {
     pub(super) async fn resolve(lookup: (&Client, Duration), args: &ConsumeArgs) -> Result<Self, Failure> {
         let partitions = selected_partitions(lookup.0, args).await?;
         let range = args.from.unwrap_or(Range { from: None, to: None });
-        let (from, to) =
-            (range.from.unwrap_or(Place::Earliest), range.to.or(args.to).unwrap_or(Place::Latest));
+        let (from, to) = (
+            range.from.unwrap_or(LogPosition::Earliest),
+            range.to.or(args.to).unwrap_or(LogPosition::Latest),
+        );
         let bounds = PartitionBounds::fetch(lookup, &partitions).await?;
         let (begin, end) = (bounds.resolve(from).await?, bounds.resolve(to).await?);
         let mut plan = Self::default();
@@ -165,16 +167,16 @@ impl<'a> PartitionBounds<'a> {
     }
 
     /// Resolves a command-line position to an offset in each partition.
-    async fn resolve(&self, position: Place) -> Result<PartitionOffsets, Failure> {
+    async fn resolve(&self, position: LogPosition) -> Result<PartitionOffsets, Failure> {
         let at_time = match position {
-            Place::Earliest => return Ok(self.begin.clone()),
-            Place::Latest => return Ok(self.end.clone()),
-            Place::Offset(offset) => {
+            LogPosition::Earliest => return Ok(self.begin.clone()),
+            LogPosition::Latest => return Ok(self.end.clone()),
+            LogPosition::Offset(offset) => {
                 return self.map(|begin, end| clamp_offset(offset, begin, end, self.begin.len()));
             }
-            Place::Before(n) => return self.before_end(n).await,
-            Place::Time(ms) => ms,
-            Place::Ago(ms) => cluster_time::ago(self.lookup.0, ms).await?,
+            LogPosition::Before(n) => return self.before_end(n).await,
+            LogPosition::Time(ms) => ms,
+            LogPosition::Ago(ms) => cluster_time::ago(self.lookup.0, ms).await?,
         };
         let partitions: Vec<TopicPartition> = self.begin.keys().cloned().collect();
         resolve_offsets(self.lookup, &partitions, Position::Timestamp(at_time)).await

@@ -2,7 +2,7 @@
 
 use clap::{Args, Subcommand, ValueEnum};
 use clap_complete::ArgValueCompleter;
-use wire::place::Place;
+use wire::place::LogPosition;
 
 use crate::completion_candidates;
 use crate::convert;
@@ -71,10 +71,10 @@ pub(crate) struct DeadLetterFilter {
     pub(crate) key: Option<String>,
     /// Only records dead-lettered at or after this time (@2026-11-20T10:00Z, @-15m)
     #[arg(long, value_name = "TIME", allow_hyphen_values = true, value_parser = convert::parse_time)]
-    pub(crate) from: Option<Place>,
+    pub(crate) from: Option<LogPosition>,
     /// Only records dead-lettered before this time
     #[arg(long, value_name = "TIME", allow_hyphen_values = true, value_parser = convert::parse_time)]
-    pub(crate) until: Option<Place>,
+    pub(crate) until: Option<LogPosition>,
     /// Only these dead letter IDs, separated by commas, for example orders.dlq/0@12
     #[arg(long = "id", value_name = "ID", value_delimiter = ',')]
     pub(crate) ids: Vec<String>,

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand, ValueEnum};
 use clap_complete::ArgValueCompleter;
-use wire::place::Place;
+use wire::place::LogPosition;
 
 use super::super::queue::args::StartPosition;
 use super::super::queue::policy_args::DeliveryPolicyArgs;
@@ -145,7 +145,7 @@ pub(crate) struct GroupSeek {
     pub(crate) name: String,
     /// Position to reset the offsets to
     #[arg(long, value_name = "POSITION", allow_hyphen_values = true, required_unless_present = "shift")]
-    pub(crate) to: Option<Place>,
+    pub(crate) to: Option<LogPosition>,
     /// Shift the offsets by this many records; a negative number moves back. Not supported for queues
     #[arg(long, value_name = "N", allow_hyphen_values = true, conflicts_with = "to")]
     pub(crate) shift: Option<i64>,

@@ -3,7 +3,7 @@
 use serde_json::json;
 use wire::pb;
 use wire::pb::seek_queue_request::To;
-use wire::place::Place;
+use wire::place::LogPosition;
 
 use super::super::sub::args::SubReplay;
 use super::super::view::check_item_error;
@@ -59,14 +59,14 @@ async fn seek_partitions(
     Ok(results)
 }
 
-async fn resolve_target(context: &Context, position: Place) -> Result<To, Failure> {
+async fn resolve_target(context: &Context, position: LogPosition) -> Result<To, Failure> {
     Ok(match position {
-        Place::Earliest => To::Earliest(true),
-        Place::Latest => To::Latest(true),
-        Place::Offset(offset) => To::Offset(offset),
-        Place::Before(count) => To::BeforeEnd(count),
-        Place::Time(ms) => To::TimestampMs(ms),
-        Place::Ago(ms) => To::TimestampMs(cluster_time::ago(&context.client()?, ms).await?),
+        LogPosition::Earliest => To::Earliest(true),
+        LogPosition::Latest => To::Latest(true),
+        LogPosition::Offset(offset) => To::Offset(offset),
+        LogPosition::Before(count) => To::BeforeEnd(count),
+        LogPosition::Time(ms) => To::TimestampMs(ms),
+        LogPosition::Ago(ms) => To::TimestampMs(cluster_time::ago(&context.client()?, ms).await?),
     })
 }
 

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use wire::pb;
 use wire::pb::reset_offsets_request::To;
-use wire::place::Place;
+use wire::place::LogPosition;
 
 use super::super::sub::args::SubReplay;
 use super::args::GroupSeek;
@@ -25,7 +25,7 @@ pub(super) async fn run(context: &Context, args: &GroupSeek) -> Result<(), Failu
     }
     let client = context.client()?;
     let now_ms = match args.to {
-        Some(Place::Ago(_)) => cluster_time::now_ms(&client).await?,
+        Some(LogPosition::Ago(_)) => cluster_time::now_ms(&client).await?,
         _ => 0,
     };
     let groups = client.groups();
@@ -72,12 +72,12 @@ fn seek_target(args: &GroupSeek, now_ms: i64) -> Result<To, Failure> {
         }
     };
     Ok(match position {
-        Place::Earliest => To::Earliest(true),
-        Place::Latest => To::Latest(true),
-        Place::Offset(offset) => To::Offset(offset),
-        Place::Before(count) => To::BeforeEnd(count),
-        Place::Time(ms) => To::TimestampMs(ms),
-        Place::Ago(ms) => {
+        LogPosition::Earliest => To::Earliest(true),
+        LogPosition::Latest => To::Latest(true),
+        LogPosition::Offset(offset) => To::Offset(offset),
+        LogPosition::Before(count) => To::BeforeEnd(count),
+        LogPosition::Time(ms) => To::TimestampMs(ms),
+        LogPosition::Ago(ms) => {
             let ago = i64::try_from(ms).unwrap_or(i64::MAX);
             To::TimestampMs(now_ms.saturating_sub(ago))
         }
@@ -107,7 +107,7 @@ mod tests {
     fn topic_flag_overrides_partition_flags_of_the_same_topic() {
         let args = GroupSeek {
             name: "g".into(),
-            to: Some(Place::Before(5)),
+            to: Some(LogPosition::Before(5)),
             shift: None,
             topic: vec!["orders".into()],
             partition: vec!["orders/3".into(), "pay/1".into(), "pay/2".into()],

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
-use wire::place::Place;
+use wire::place::LogPosition;
 
 use crate::convert;
 use crate::input::columns::ColumnArgs;
@@ -43,7 +43,7 @@ pub(crate) struct TimeArgs {
 /// Parses an absolute time, which may be in the future, into Unix time in milliseconds.
 fn parse_absolute_time(text: &str) -> Result<i64, String> {
     match convert::parse_time(text)? {
-        Place::Time(ms) => Ok(ms),
+        LogPosition::Time(ms) => Ok(ms),
         _ => {
             Err("a relative time in the past is not allowed; use --delay for a time relative to now"
                 .to_owned())

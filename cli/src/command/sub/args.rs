@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand, ValueEnum};
 use clap_complete::ArgValueCompleter;
-use wire::place::Place;
+use wire::place::LogPosition;
 
 use super::super::queue::args::StartPosition;
 use super::super::queue::policy_args::DeliveryPolicyArgs;
@@ -208,7 +208,7 @@ pub(crate) struct SubReplay {
     pub(crate) name: String,
     /// Position to replay from
     #[arg(long, value_name = "POSITION", allow_hyphen_values = true)]
-    pub(crate) from: Place,
+    pub(crate) from: LogPosition,
     /// Only these topics, separated by commas [default: all]
     #[arg(long, value_name = "TOPIC", value_delimiter = ',', add = ArgValueCompleter::new(completion_candidates::topics))]
     pub(crate) topic: Vec<String>,

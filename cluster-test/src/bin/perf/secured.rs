@@ -62,7 +62,7 @@ impl SecuredCluster {
     }
 
     async fn log_in(&self) -> Result<Client> {
-        let tls = Tls::trusting(std::fs::read(self.ca_path())?);
+        let tls = Tls::from_ca_pem(std::fs::read(self.ca_path())?);
         let config = ClientConfig::new(self.cluster.brokers.bootstrap()).tls(tls);
         Ok(Client::connect(config.login(self.credentials.clone())).await?)
     }

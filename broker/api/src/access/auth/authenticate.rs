@@ -347,7 +347,7 @@ impl Access {
                     .deps()
                     .env
                     .io
-                    .run(move || verifier.is_some_and(|stored| stored.fits(&password)))
+                    .run(move || verifier.is_some_and(|stored| stored.matches_password(&password)))
                     .await;
             drop(permit);
             if !is_valid {
@@ -539,7 +539,7 @@ fn verifier_or_dummy(security: &SecurityState, name: &str, hash: Hash) -> Option
             salt.extend(signing_key.mac("salt", &URL_BASE64.encode(&salt)));
         }
         salt.truncate(bytes);
-        Some(Verifier::of_nobody(hash, salt, iterations))
+        Some(Verifier::dummy(hash, salt, iterations))
     })
 }
 

@@ -169,7 +169,7 @@ impl Records {
     ) -> Vec<DescribeTopicResult> {
         if names.is_empty() {
             // Internal topics are returned only when they are requested by name.
-            let all = image.live_topics().filter(|topic| !topic_name::is_own(&topic.name));
+            let all = image.live_topics().filter(|topic| !topic_name::is_internal(&topic.name));
             return all
                 .map(|topic| DescribeTopicResult { name: topic.name.clone(), result: Ok((&**topic).into()) })
                 .collect();

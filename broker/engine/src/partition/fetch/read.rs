@@ -11,7 +11,7 @@ use tokio::time::{Instant, timeout_at};
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::{LeaderEpoch, Offset};
-use wire::record::{BatchHeader, is_outside_transactions, passed_over, settled};
+use wire::record::{BatchHeader, filler_for_skipped, is_outside_transactions, settled};
 
 use super::high_watermark::HighWatermark;
 use super::request::{FetchResult, Isolation, ListedOffset, OffsetSpec};
@@ -162,7 +162,7 @@ impl Replica {
             }
             if visible_end < next {
                 let epoch = LeaderEpoch(last.leader_epoch.max(0).cast_unsigned());
-                committed.push(passed_over(visible_end.0..next.0, epoch));
+                committed.push(filler_for_skipped(visible_end.0..next.0, epoch));
             }
             return Ok(committed.into());
         }
@@ -370,7 +370,7 @@ impl Replica {
         match read {
             // The log skips fillers. A restored partition can end with one, and consumers must still reach its end.
             Ok(batches) if batches.is_empty() && upto <= reader.next_offset() => {
-                Ok(vec![passed_over(from.0..upto.0, self.core().epoch())].into())
+                Ok(vec![filler_for_skipped(from.0..upto.0, self.core().epoch())].into())
             }
             Ok(batches) => Ok(batches),
             Err(error) => Err(self.read_error(&reader, &error).await),

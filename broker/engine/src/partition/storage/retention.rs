@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use wire::ids::Offset;
-use wire::topic_name::{AUDIT, is_own};
+use wire::topic_name::{AUDIT, is_internal};
 
 use super::disk_guard::DiskSpaceState;
 use crate::partition::apply::command::Command;
@@ -51,7 +51,7 @@ fn retention_log_start(core: &ReplicaCore, time: &ClusterTime) -> Option<Offset>
         inner.record_unflushed(0);
     }
     let name = core.topic_name.load();
-    if is_own(&name) && **name != AUDIT {
+    if is_internal(&name) && **name != AUDIT {
         return settled_log_start(inner.ack_states.floor(), inner.log.log_start(), inner.log.next_offset());
     }
     // Never delete records of open transactions, because `read_committed` consumers have not seen them yet.

@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::{BrokerId, TopicPartition};
-use wire::place::Place;
+use wire::place::LogPosition;
 
 use super::cursor::Cursor;
 use super::read::{DEFAULT_PAGE_SIZE, MAX_PAGE_BYTES};
@@ -150,12 +150,12 @@ async fn plan_search(
     api.records.authorize_fetch(context, &topic.name)?;
     retain_requested_partitions(&mut topic, query)?;
     let id_prefix = topic.id.map(TopicIdPrefix::from);
-    let (cursor, to): (Cursor, Place) = match query.text("to") {
-        Some(text) if Cursor::is_cursor(text) => (text.parse()?, Place::Latest),
+    let (cursor, to): (Cursor, LogPosition) = match query.text("to") {
+        Some(text) if Cursor::is_cursor(text) => (text.parse()?, LogPosition::Latest),
         Some(text) => (Cursor::default(), lookup::parse_position(text)?),
-        None => (Cursor::default(), Place::Latest),
+        None => (Cursor::default(), LogPosition::Latest),
     };
-    let from = query.text("from").map_or(Ok(Place::Earliest), lookup::parse_position)?;
+    let from = query.text("from").map_or(Ok(LogPosition::Earliest), lookup::parse_position)?;
     // Skip partitions whose leader is missing or fenced. A request for them would block until a new leader is
     // elected.
     let fenced: Vec<BrokerId> = api.routing.list_brokers(context).map_or_else(

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::TopicPartition;
-use wire::place::Place;
+use wire::place::LogPosition;
 use wire::record::is_null;
 
 use super::cursor::{Cursor, CursorTracker};
@@ -129,7 +129,7 @@ pub(crate) struct ReadOptions {
     topic: String,
     query: Query,
     start: StartPosition,
-    to: Option<Place>,
+    to: Option<LogPosition>,
     wait: Duration,
     is_live: bool,
     filter: Option<Arc<queue::Filter>>,
@@ -180,7 +180,7 @@ impl ReadSession {
 pub(crate) fn parse_start(
     last_event_id: Option<&str>,
     from: Option<&str>,
-    default_position: Place,
+    default_position: LogPosition,
 ) -> Result<StartPosition, Problem> {
     match last_event_id.or(from) {
         None => Ok(StartPosition::At(default_position)),
@@ -227,7 +227,7 @@ impl ReadOptions {
     pub(crate) fn from_request(req: &RestRequest, is_live: bool) -> Result<Self, Problem> {
         let query = &req.query;
         let last_event_id = req.header("last-event-id").or(query.text("last_event_id"));
-        let default_position = if is_live { Place::Latest } else { Place::Earliest };
+        let default_position = if is_live { LogPosition::Latest } else { LogPosition::Earliest };
         let start = parse_start(last_event_id, query.text("from"), default_position)?;
         let wait = match query.text("wait") {
             None => Duration::ZERO,
@@ -241,7 +241,7 @@ impl ReadOptions {
         let to = match query.text("to") {
             Some(text) => Some(lookup::parse_position(text)?),
             // Without `wait`, read only up to the current end of the log.
-            None if !is_live && wait.is_zero() => Some(Place::Latest),
+            None if !is_live && wait.is_zero() => Some(LogPosition::Latest),
             None => None,
         };
         if let (StartPosition::At(from), Some(to)) = (&start, to)
@@ -296,8 +296,8 @@ impl ReadOptions {
     /// Replaces a `latest` start position with the timestamp `ms`, so that a retry does not miss the records
     /// written since the first attempt.
     pub(crate) fn pin_start_time(&mut self, ms: i64) {
-        if let StartPosition::At(Place::Latest) = self.start {
-            self.start = StartPosition::At(Place::Time(ms));
+        if let StartPosition::At(LogPosition::Latest) = self.start {
+            self.start = StartPosition::At(LogPosition::Time(ms));
         }
     }
 }

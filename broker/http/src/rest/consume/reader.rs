@@ -24,7 +24,7 @@ use tokio::time::Instant;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::{BrokerId, Offset, PartitionIndex, TopicPartition};
-use wire::place::Place;
+use wire::place::LogPosition;
 
 use super::cursor::Cursor;
 use super::partition_range::{FetchFailure, PartitionRange};
@@ -112,7 +112,7 @@ type FetchOutcome = (Vec<(TopicPartition, u64)>, Result<Vec<FetchedItem>, ApiErr
 #[derive(Debug, Clone)]
 pub(crate) enum StartPosition {
     /// The same position in every partition.
-    At(Place),
+    At(LogPosition),
     /// Resume from a cursor. A partition that is not in the cursor, or whose topic has been recreated since,
     /// starts at its first record.
     After(Cursor),
@@ -157,16 +157,16 @@ impl Reader {
         self.is_metadata_stale = true;
     }
 
-    /// Adds partitions to read, up to `to` or indefinitely. `Place::Before(n)` refers to the newest `n`
+    /// Adds partitions to read, up to `to` or indefinitely. `LogPosition::Before(n)` refers to the newest `n`
     /// records across all of them.
     pub(crate) async fn add(
         &mut self,
         tps: &[TopicPartition],
         start: &StartPosition,
-        to: Option<Place>,
+        to: Option<LogPosition>,
     ) -> Result<(), ApiError> {
         self.update_topic_ids(tps);
-        let positions: Vec<Place> = match start {
+        let positions: Vec<LogPosition> = match start {
             StartPosition::At(position) => [Some(*position), to].into_iter().flatten().collect(),
             StartPosition::After(_) => to.into_iter().collect(),
         };
@@ -236,7 +236,7 @@ impl Reader {
     ) -> Result<(), ApiError> {
         self.update_topic_ids(tps);
         let now_ms = self.api.access.now_ms();
-        let positions: Vec<Place> =
+        let positions: Vec<LogPosition> =
             if let StartPosition::At(position) = start { vec![*position] } else { Vec::new() };
         let found = query_bounds(&self.api, &self.context, tps, &self.timestamps(&positions)).await?;
         let (mut with_leader, mut known, mut failed) = (Vec::new(), Vec::new(), None);
@@ -275,14 +275,14 @@ impl Reader {
                 let next = cursor.next_offset(tp, self.topic_ids.get(&tp.topic).copied());
                 return self.add_from_offset(tp.clone(), next);
             }
-            StartPosition::At(Place::Earliest) => return self.add_from_offset(tp.clone(), None),
-            StartPosition::At(Place::Offset(offset)) => {
+            StartPosition::At(LogPosition::Earliest) => return self.add_from_offset(tp.clone(), None),
+            StartPosition::At(LogPosition::Offset(offset)) => {
                 self.partitions.insert(tp.clone(), PartitionRange::new(*offset, None));
                 return;
             }
-            StartPosition::At(Place::Time(ms)) => *ms,
-            StartPosition::At(Place::Ago(ms)) => lookup::timestamp_ago(&self.api, *ms),
-            StartPosition::At(Place::Latest | Place::Before(_)) => now_ms,
+            StartPosition::At(LogPosition::Time(ms)) => *ms,
+            StartPosition::At(LogPosition::Ago(ms)) => lookup::timestamp_ago(&self.api, *ms),
+            StartPosition::At(LogPosition::Latest | LogPosition::Before(_)) => now_ms,
         };
         self.pending_seeks.insert(tp.clone(), from_ms);
     }
@@ -293,12 +293,12 @@ impl Reader {
         tps: &[TopicPartition],
         bounds: &[PartitionBounds],
         start: &StartPosition,
-        to: Option<Place>,
-        positions: &[Place],
+        to: Option<LogPosition>,
+        positions: &[LogPosition],
     ) -> Result<(), ApiError> {
         let mut newest: BTreeMap<u64, Vec<u64>> = BTreeMap::new();
         for position in positions {
-            if let Place::Before(count) = position {
+            if let LogPosition::Before(count) = position {
                 let logs: Vec<_> = bounds.iter().map(|bounds| bounds.first..bounds.end).collect();
                 let (api, context) = (&self.api, &self.context);
                 let read = |ranges| Self::new(api.clone(), context.clone()).into_stream(ranges);
@@ -307,15 +307,15 @@ impl Reader {
         }
         for (index, (tp, bounds)) in tps.iter().zip(bounds).enumerate() {
             let mut timestamps = bounds.timestamp_offsets.iter().copied();
-            let mut offset = |position: Place| {
+            let mut offset = |position: LogPosition| {
                 let requested = match position {
-                    Place::Earliest => bounds.first,
-                    Place::Latest => bounds.end,
-                    Place::Offset(offset) => offset,
-                    Place::Before(count) => {
+                    LogPosition::Earliest => bounds.first,
+                    LogPosition::Latest => bounds.end,
+                    LogPosition::Offset(offset) => offset,
+                    LogPosition::Before(count) => {
                         *newest.get(&count).and_then(|starts| starts.get(index)).unwrap_or(&bounds.end)
                     }
-                    Place::Time(_) | Place::Ago(_) => timestamps.next().unwrap_or(bounds.end),
+                    LogPosition::Time(_) | LogPosition::Ago(_) => timestamps.next().unwrap_or(bounds.end),
                 };
                 requested.clamp(bounds.first, bounds.end.max(bounds.first))
             };
@@ -332,7 +332,7 @@ impl Reader {
                 // The cursor is past the end: either a new leader does not know its high watermark yet, or
                 // the topic was recreated and is shorter. Reading one more record makes the leader resolve
                 // which it is.
-                Some(Place::Latest) if next > bounds.end => Some(next.saturating_add(1)),
+                Some(LogPosition::Latest) if next > bounds.end => Some(next.saturating_add(1)),
                 to => to.map(&mut offset),
             };
             let state = PartitionRange::new(next, end);
@@ -698,10 +698,10 @@ impl Reader {
     }
 
     /// Returns the timestamps of the time-based positions, in order.
-    fn timestamps(&self, positions: &[Place]) -> Vec<i64> {
-        let time = |position: &Place| match position {
-            Place::Time(ms) => Some(*ms),
-            Place::Ago(ms) => Some(lookup::timestamp_ago(&self.api, *ms)),
+    fn timestamps(&self, positions: &[LogPosition]) -> Vec<i64> {
+        let time = |position: &LogPosition| match position {
+            LogPosition::Time(ms) => Some(*ms),
+            LogPosition::Ago(ms) => Some(lookup::timestamp_ago(&self.api, *ms)),
             _ => None,
         };
         positions.iter().filter_map(time).collect()

@@ -7,7 +7,7 @@ use api::{Api, ListOffsetsRequest, OffsetQuery, OffsetSpec, RequestContext, Rese
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::{Offset, PartitionIndex};
-use wire::place::{Place, PlaceError};
+use wire::place::{LogPosition, PlaceError};
 
 use crate::problem::Problem;
 
@@ -27,7 +27,7 @@ pub(crate) fn closest_match<'a>(name: &str, known: &[&'a str]) -> Option<&'a str
 }
 
 /// Parses a log position such as `earliest`, `-100` or `@-15m`.
-pub(crate) fn parse_position(text: &str) -> Result<Place, Problem> {
+pub(crate) fn parse_position(text: &str) -> Result<LogPosition, Problem> {
     text.parse().map_err(|error: PlaceError| {
         let hint = match add_missing_time_prefix(text) {
             Some(time) => format!("prefix a time with @: {time}"),
@@ -40,7 +40,7 @@ pub(crate) fn parse_position(text: &str) -> Result<Place, Problem> {
 /// If `text` is a time that lacks its `@` prefix, returns it with the prefix.
 pub(crate) fn add_missing_time_prefix(text: &str) -> Option<String> {
     let time = format!("@{text}");
-    time.parse::<Place>().is_ok().then_some(time)
+    time.parse::<LogPosition>().is_ok().then_some(time)
 }
 
 /// Returns the cluster time `ms` milliseconds ago.
@@ -51,20 +51,20 @@ pub(crate) fn timestamp_ago(api: &Api, ms: u64) -> i64 {
 /// Parses the target of an offset reset.
 pub(crate) fn parse_reset_target(api: &Api, text: &str) -> Result<ResetTarget, Problem> {
     Ok(match parse_position(text)? {
-        Place::Earliest => ResetTarget::Earliest,
-        Place::Latest => ResetTarget::Latest,
-        Place::Offset(offset) => ResetTarget::Offset(Offset(offset)),
-        Place::Before(count) => ResetTarget::BeforeEnd(count),
-        Place::Time(ms) => ResetTarget::TimestampMs(ms),
-        Place::Ago(ms) => ResetTarget::TimestampMs(timestamp_ago(api, ms)),
+        LogPosition::Earliest => ResetTarget::Earliest,
+        LogPosition::Latest => ResetTarget::Latest,
+        LogPosition::Offset(offset) => ResetTarget::Offset(Offset(offset)),
+        LogPosition::Before(count) => ResetTarget::BeforeEnd(count),
+        LogPosition::Time(ms) => ResetTarget::TimestampMs(ms),
+        LogPosition::Ago(ms) => ResetTarget::TimestampMs(timestamp_ago(api, ms)),
     })
 }
 
 /// Parses a time in the position syntax, and returns it as Unix time in milliseconds.
 pub(crate) fn parse_timestamp(api: &Api, text: &str) -> Result<i64, Problem> {
     match parse_position(text)? {
-        Place::Time(ms) => Ok(ms),
-        Place::Ago(ms) => Ok(timestamp_ago(api, ms)),
+        LogPosition::Time(ms) => Ok(ms),
+        LogPosition::Ago(ms) => Ok(timestamp_ago(api, ms)),
         _ => Err(Problem::invalid("expected a time", "use a time such as @-15m or @2026-11-20T10:00Z")),
     }
 }

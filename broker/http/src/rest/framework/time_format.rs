@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use schemars::JsonSchema;
 use serde::Deserialize;
-use wire::place::Place;
+use wire::place::LogPosition;
 
 use super::query::quote_input;
 
@@ -89,7 +89,7 @@ impl FromStr for UtcTimestamp {
 
     fn from_str(text: &str) -> Result<Self, String> {
         match format!("@{text}").parse() {
-            Ok(Place::Time(ms)) => Ok(Self(ms)),
+            Ok(LogPosition::Time(ms)) => Ok(Self(ms)),
             _ => Err(format!(
                 "invalid time {}: expected a UTC time such as 2026-12-24T18:00Z",
                 quote_input(text)

@@ -23,7 +23,7 @@ use tokio_util::sync::CancellationToken;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::{MemberEpoch, TopicPartition};
-use wire::place::Place;
+use wire::place::LogPosition;
 use wire::topic_pattern::TopicPattern;
 
 use super::consume::cursor::{Cursor, CursorTracker};
@@ -204,7 +204,7 @@ impl SocketSession {
             },
             acks,
         });
-        let default_position = if membership.is_some() { Place::Earliest } else { Place::Latest };
+        let default_position = if membership.is_some() { LogPosition::Earliest } else { LogPosition::Latest };
         let last_event_id = req.header("last-event-id").or(query.text("last_event_id"));
         let start = read_options::parse_start(last_event_id, query.text("from"), default_position)?;
         let (mut reader, changes) = (Reader::new(api.clone(), context.clone()), api.records.watch_topics());
@@ -283,7 +283,7 @@ impl SocketSession {
         self.needs_partition_scan |= self.changes.next().now_or_never().is_some();
         if self.needs_partition_scan {
             // Partitions created after the socket opened are read from their first record.
-            self.add_new_partitions(&StartPosition::At(Place::Earliest)).await?;
+            self.add_new_partitions(&StartPosition::At(LogPosition::Earliest)).await?;
             self.needs_partition_scan = false;
         }
         Ok(())
@@ -495,7 +495,7 @@ impl SocketSession {
                 continue;
             }
             let reads_from_start =
-                partition.is_new_partition || matches!(self.start, StartPosition::At(Place::Earliest));
+                partition.is_new_partition || matches!(self.start, StartPosition::At(LogPosition::Earliest));
             if partition.committed.is_none() && !reads_from_start {
                 new_partitions.push(partition);
                 continue;
