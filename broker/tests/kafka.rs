@@ -14,7 +14,7 @@ use api::{DeleteTopicRequest, FetchItem, FetchRequest, Isolation, RequestContext
 use bytes::Buf as _;
 use support::kafka::{
     ALTER_PARTITION_REASSIGNMENTS, API_VERSIONS, Client, FETCH, INIT_PRODUCER_ID, METADATA,
-    OFFSET_FOR_LEADER_EPOCH, PRODUCE, batch, epoch_end_body, produce_body, request, text,
+    OFFSET_FOR_LEADER_EPOCH, PRODUCE, batch, encode_string, epoch_end_body, produce_body, request,
 };
 use support::start_with;
 use tokio::time::Instant;
@@ -157,7 +157,7 @@ async fn auto_creation_of_invalid_or_reserved_topic_returns_invalid_topic() {
     let broker = start_with(support::config()).await;
     let mut client = Client::connect(&broker).await;
     for (name, may_create, error) in [("a b", 1, 17), ("__audit", 1, 17), ("a b", 0, 3), ("__audit", 0, 3)] {
-        let body = [&1_i32.to_be_bytes()[..], &text(name), &[may_create]].concat();
+        let body = [&1_i32.to_be_bytes()[..], &encode_string(name), &[may_create]].concat();
         let mut response = client.call(METADATA, 4, &body).await;
         // Skip the broker list: the only topic entry is at the end of the response.
         response.advance(response.len() - 2 - 2 - name.len() - 1 - 4);
@@ -334,7 +334,7 @@ fn fetch_v7((session_id, epoch): (i32, i32), min_bytes: i32, max_bytes: [i32; 2]
         |numbers: &[i32]| numbers.iter().flat_map(|number| number.to_be_bytes()).collect::<Vec<u8>>();
     let head = [numbers(&[-1, 500_000, min_bytes, max_bytes[0]]), vec![0], numbers(&[session_id, epoch, 1])];
     // Partition 0 from offset 0, no log start offset, and no forgotten topics.
-    [head.concat(), text("orders"), numbers(&[1, 0, 0, 0, -1, -1, max_bytes[1], 0])].concat()
+    [head.concat(), encode_string("orders"), numbers(&[1, 0, 0, 0, -1, -1, max_bytes[1], 0])].concat()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -366,14 +366,14 @@ async fn zero_timeout_and_empty_key_list_select_defaults() {
     let (one, zero) = (1_i32.to_be_bytes(), [0; 4]);
     let listed = client.call(LIST_PARTITION_REASSIGNMENTS, 0, &[0; 7]).await;
     assert_eq!(listed[5..7], [0, 0], "{listed:?}");
-    let create = [&one[..], &text("orders"), &one, &[0, 1], &zero, &zero, &zero, &[0]].concat();
+    let create = [&one[..], &encode_string("orders"), &one, &[0, 1], &zero, &zero, &zero, &[0]].concat();
     let created = client.call(CREATE_TOPICS, 2, &create).await;
     assert!(created.ends_with(&[0, 0, 0xff, 0xff]), "{created:?}");
-    let describe = |keys: i32| [&one[..], &[2], &text("orders"), &keys.to_be_bytes(), &[0]].concat();
+    let describe = |keys: i32| [&one[..], &[2], &encode_string("orders"), &keys.to_be_bytes(), &[0]].concat();
     let all = client.call(DESCRIBE_CONFIGS, 1, &describe(-1)).await;
     assert!(String::from_utf8_lossy(&all).contains("retention.ms"));
     assert_eq!(client.call(DESCRIBE_CONFIGS, 1, &describe(0)).await, all);
-    let deleted = client.call(DELETE_TOPICS, 1, &[&one[..], &text("orders"), &zero].concat()).await;
+    let deleted = client.call(DELETE_TOPICS, 1, &[&one[..], &encode_string("orders"), &zero].concat()).await;
     assert!(deleted.ends_with(&[0, 0]), "{deleted:?}");
 }
 
@@ -391,7 +391,17 @@ async fn throttle_rates_and_the_only_log_directory_are_accepted() {
         ("follower.replication.throttled.rate", "fast", 40),
         ("num.partitions", "3", 40),
     ] {
-        let body = [&one[..], &[4], &text("1"), &one, &text(name), &[0], &text(value), &[0]].concat();
+        let body = [
+            &one[..],
+            &[4],
+            &encode_string("1"),
+            &one,
+            &encode_string(name),
+            &[0],
+            &encode_string(value),
+            &[0],
+        ]
+        .concat();
         assert_eq!(
             client.call(INCREMENTAL_ALTER_CONFIGS, 0, &body).await[8..10],
             [0, error],
@@ -404,7 +414,8 @@ async fn throttle_rates_and_the_only_log_directory_are_accepted() {
         ("data", "orders", 1, 3),
         ("data", "none", 0, 3),
     ] {
-        let body = [&one[..], &text(path), &one, &text(topic), &one, &[0, 0, 0, partition]].concat();
+        let body = [&one[..], &encode_string(path), &one, &encode_string(topic), &one, &[0, 0, 0, partition]]
+            .concat();
         let response = client.call(ALTER_REPLICA_LOG_DIRS, 1, &body).await;
         assert!(response.ends_with(&[partition, 0, error]), "{path} {topic}/{partition}: {response:?}");
     }

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use api::{Api, InitTransactionalProducerRequest, RequestContext, TransactionOutcome};
 use bytes::{Buf as _, BufMut as _};
-use support::kafka::{Client, text};
+use support::kafka::{Client, encode_string};
 use support::rest::{get, http};
 use support::{TEST_TIMEOUT, TestBroker, start};
 use tokio::time::Instant;
@@ -82,7 +82,7 @@ async fn write_transaction(
     }
     let mut batch = Vec::from(builder.build().unwrap());
     set_transaction(&mut batch, producer.id, producer.epoch, 0);
-    let mut body = text(&id);
+    let mut body = encode_string(&id);
     body.put_i16(-1);
     body.put_i32(10_000);
     put_partition(&mut body, partition);
@@ -108,7 +108,7 @@ const PARTITION_LEN: usize = 15;
 /// Encodes the start of a topic array that contains one partition of topic `t`.
 fn put_partition(body: &mut Vec<u8>, partition: u16) {
     body.put_i32(1);
-    body.extend(text("t"));
+    body.extend(encode_string("t"));
     body.put_i32(1);
     body.put_i32(partition.into());
 }
@@ -142,9 +142,11 @@ async fn alter_configs(broker: &TestBroker, settings: &[(&str, &str)]) -> i16 {
     let mut body = Vec::new();
     body.put_i32(1);
     body.put_i8(2);
-    body.extend(text("t"));
+    body.extend(encode_string("t"));
     body.put_u32(u32::try_from(settings.len()).unwrap());
-    body.extend(settings.iter().flat_map(|(name, value)| [text(name), text(value)].concat()));
+    body.extend(
+        settings.iter().flat_map(|(name, value)| [encode_string(name), encode_string(value)].concat()),
+    );
     body.put_u8(0);
     let mut response = Client::connect(broker).await.call(ALTER_CONFIGS, 0, &body).await;
     response.advance(8);

@@ -16,7 +16,7 @@ use crate::retry::{RetryPolicy, retry};
 use crate::time::ms;
 
 /// Sends an RPC to any available broker. See [`ClientCore::call_any_broker`].
-macro_rules! ask {
+macro_rules! call_any_broker {
     ($core:expr, $repeat:ident, $service:ident.$call:ident($request:expr) $(, $wait:expr)?) => {{
         let wait = std::time::Duration::ZERO $(+ $wait)?;
         let call = |connection: crate::connection::Connection, request| async move {
@@ -26,7 +26,7 @@ macro_rules! ask {
     }};
 }
 
-pub(crate) use ask;
+pub(crate) use call_any_broker;
 
 /// Timeouts for a single attempt and for the whole call, including retries.
 #[derive(Debug, Clone, Copy)]
@@ -65,7 +65,7 @@ impl ClientCore {
             timeout_ms,
             ..pb::ProduceRequest::default()
         };
-        let response = ask!(self, IfDefinite, broker.produce(request));
+        let response = call_any_broker!(self, IfDefinite, broker.produce(request));
         let rejection = response.ok().and_then(|response| response.results.into_iter().next()?.error);
         rejection.is_some_and(|error| ApiError::from(error).code != ErrorCode::UnknownTopic)
     }

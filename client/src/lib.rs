@@ -200,7 +200,7 @@ impl Client {
     /// Fails with `UnknownTopic` if the topic does not exist, or if no broker responds.
     pub async fn partitions(&self, topic: &str) -> Result<u32, ClientError> {
         let timeout = ms(self.core.config.request_timeout_ms);
-        self.core.metadata.topic(topic, Instant::now() + timeout).await
+        self.core.metadata.partition_count(topic, Instant::now() + timeout).await
     }
 
     /// Returns the number of partitions of a topic that the caller is about to write to. If the topic does

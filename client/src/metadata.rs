@@ -193,7 +193,7 @@ impl MetadataCache {
     /// # Errors
     /// Fails with `UnknownTopic` if the brokers still do not know the topic after [`MISSING_TOPIC_GRACE`], or
     /// with a connection error if no broker responds.
-    pub(crate) async fn topic(&self, topic: &str, deadline: Instant) -> Result<u32, ClientError> {
+    pub(crate) async fn partition_count(&self, topic: &str, deadline: Instant) -> Result<u32, ClientError> {
         if let Some(found) = self.view().topic(topic) {
             return Ok(found.partition_count());
         }

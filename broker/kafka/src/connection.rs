@@ -123,7 +123,9 @@ impl KafkaConnection {
             } else {
                 self.settings.max_message_bytes
             };
-            frames.allow(if self.session.expects_raw_token() { 1 } else { MIN_REQUEST_BYTES }..=max_length);
+            frames.set_allowed_lengths(
+                if self.session.expects_raw_token() { 1 } else { MIN_REQUEST_BYTES }..=max_length,
+            );
             let has_in_flight = !in_flight.is_empty();
             tokio::select! {
                 biased;

@@ -59,7 +59,7 @@ struct PartialFrame {
 
 impl FrameReader {
     /// Sets the range of valid request lengths. The maximum is small until the client has authenticated.
-    pub(crate) fn allow(&mut self, allowed_lengths: RangeInclusive<usize>) {
+    pub(crate) fn set_allowed_lengths(&mut self, allowed_lengths: RangeInclusive<usize>) {
         self.allowed_lengths = allowed_lengths;
     }
 

@@ -7,7 +7,7 @@ use wire::pb::partition_offset_query::At;
 use wire::record::{decode_records, split_batches};
 
 use super::log::{Record, TestLog, poll_until};
-use crate::support::kafka::{Client, FETCH, text};
+use crate::support::kafka::{Client, FETCH, encode_string};
 
 fn decode(batch: &bytes::Bytes) -> impl Iterator<Item = Record> + use<> {
     let records = decode_records(batch, 1 << 20).unwrap().into_iter();
@@ -54,7 +54,7 @@ pub async fn kafka_fetch(log: TestLog<'_>) {
         [-1, 0, 0, 1 << 20].into_iter().for_each(|field| request.put_i32(field));
         request.put_i8(1);
         request.put_i32(1);
-        request.put_slice(&text(&log.topic));
+        request.put_slice(&encode_string(&log.topic));
         [1, 0].into_iter().for_each(|field| request.put_i32(field));
         request.put_u64(offset);
         request.put_i32(1 << 20);

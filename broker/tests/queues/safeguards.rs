@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use wire::pb;
 
 use super::cli::{run, run_ok};
-use crate::support::kafka::{Client, text};
+use crate::support::kafka::{Client, encode_string};
 use crate::support::rest::{cluster, get, http, send};
 use crate::support::{TEST_TIMEOUT, TestBroker, config, start, start_on};
 
@@ -153,15 +153,24 @@ async fn classic_kafka_group_cannot_be_paused() {
     let broker = start().await;
     let mut consumer = Client::connect(&broker).await;
     let int = |number: i32| number.to_be_bytes().to_vec();
-    let join =
-        [text("g"), int(45_000), int(45_000), text(""), text("consumer"), int(1), text("range"), int(0)];
+    let join = [
+        encode_string("g"),
+        int(45_000),
+        int(45_000),
+        encode_string(""),
+        encode_string("consumer"),
+        int(1),
+        encode_string("range"),
+        int(0),
+    ];
     let joined = consumer.call(JOIN_GROUP, 2, &join.concat()).await;
     // Throttle time, error code, generation, protocol and leader. The only member is the leader.
     assert_eq!(joined[4..6], [0, 0]);
-    let leader = &joined[10 + text("range").len()..];
+    let leader = &joined[10 + encode_string("range").len()..];
     let member = leader[..2 + usize::from(leader[1])].to_vec();
-    let synced =
-        consumer.call(SYNC_GROUP, 0, &[text("g"), joined[6..10].to_vec(), member, int(0)].concat()).await;
+    let synced = consumer
+        .call(SYNC_GROUP, 0, &[encode_string("g"), joined[6..10].to_vec(), member, int(0)].concat())
+        .await;
     assert_eq!(synced[..2], [0, 0]);
 
     let error = stderr(&broker, "group pause g", "").await;

@@ -16,7 +16,7 @@ use wire::scram;
 
 use super::sample_requests::{TOPIC, generous_quota};
 use super::support::kafka::{
-    Client, METADATA, PRODUCE, SASL_AUTHENTICATE, SASL_HANDSHAKE, batch, produce_body, request, text,
+    Client, METADATA, PRODUCE, SASL_AUTHENTICATE, SASL_HANDSHAKE, batch, encode_string, produce_body, request,
 };
 use super::support::{TestBroker, start_with};
 use super::{PASSWORD, allow_acl, broker_context, create_user, start};
@@ -24,7 +24,7 @@ use super::{PASSWORD, allow_acl, broker_context, create_user, start};
 /// Authenticates as the admin user with SASL/PLAIN. Returns the client and the error code.
 async fn log_in(broker: &TestBroker, password: &str) -> (Client, i16) {
     let mut client = Client::connect(broker).await;
-    let mut response = client.call(SASL_HANDSHAKE, 1, &text("PLAIN")).await;
+    let mut response = client.call(SASL_HANDSHAKE, 1, &encode_string("PLAIN")).await;
     assert_eq!((response.get_i16(), response.get_i32()), (0, 4));
     let (error, _) = authenticate(&mut client, &format!("\0admin\0{password}")).await;
     (client, error)
@@ -49,7 +49,7 @@ async fn sasl_handshake_v0_is_supported() {
     let broker = start().await;
     for (password, is_correct) in [("a guess", false), (PASSWORD, true)] {
         let mut client = Client::connect(&broker).await;
-        assert_eq!(client.call(SASL_HANDSHAKE, 0, &text("PLAIN")).await.get_i16(), 0);
+        assert_eq!(client.call(SASL_HANDSHAKE, 0, &encode_string("PLAIN")).await.get_i16(), 0);
         let token = format!("\0admin\0{password}");
         let token = [&i32::try_from(token.len()).unwrap().to_be_bytes()[..], token.as_bytes()].concat();
         client.send(&token).await;
@@ -69,7 +69,7 @@ async fn scram_exchange_cannot_be_replayed() {
     let mut sent = None;
     for expected in [0, 58] {
         let mut client = Client::connect(&broker).await;
-        let mut response = client.call(SASL_HANDSHAKE, 1, &text("SCRAM-SHA-256")).await;
+        let mut response = client.call(SASL_HANDSHAKE, 1, &encode_string("SCRAM-SHA-256")).await;
         assert_eq!(response.get_i16(), 0);
         let (error, challenge) = authenticate(&mut client, &first).await;
         assert_eq!(error, 0);
@@ -85,7 +85,7 @@ async fn scram_exchange_cannot_be_replayed() {
 /// Authenticates with SCRAM-SHA-256. Returns the client and the error code.
 async fn log_in_with_scram(broker: &TestBroker, user: &str, password: &str) -> (Client, i16) {
     let mut client = Client::connect(broker).await;
-    assert_eq!(client.call(SASL_HANDSHAKE, 1, &text("SCRAM-SHA-256")).await.get_i16(), 0);
+    assert_eq!(client.call(SASL_HANDSHAKE, 1, &encode_string("SCRAM-SHA-256")).await.get_i16(), 0);
     let login = scram::Login::new(scram::Hash::Sha256, user, password, "nonce");
     let (_, challenge) = authenticate(&mut client, &login.first()).await;
     let (error, _) = authenticate(&mut client, &login.last(&challenge).unwrap().0).await;
@@ -187,8 +187,8 @@ async fn acls_created_through_kafka_api_are_listed_and_enforced() {
     assert_eq!(anna.produce(TOPIC, 0, -1, &records).await.0, 29);
 
     // This ACL lets anna write to `orders`. A filter that matches exactly this ACL has the same encoding.
-    let entry = [&text("User:anna")[..], &text("*"), &[4, 3]].concat();
-    let acl = |pattern| [&[2][..], &text(TOPIC), &[pattern], &entry].concat();
+    let entry = [&encode_string("User:anna")[..], &encode_string("*"), &[4, 3]].concat();
+    let acl = |pattern| [&[2][..], &encode_string(TOPIC), &[pattern], &entry].concat();
     let (literal_acl, any_pattern_acl) = (acl(3), acl(1));
     let response = admin.call(CREATE, 1, &array(&[&literal_acl, &any_pattern_acl, &literal_acl])).await;
     let prefix = [&NO_THROTTLE[..], &[0, 0, 0, 3], &NO_ERROR, &[0, 42]].concat();
@@ -201,7 +201,7 @@ async fn acls_created_through_kafka_api_are_listed_and_enforced() {
         "only administrators may describe ACLs"
     );
 
-    let resource = [&[2][..], &text(TOPIC), &[3], &array(&[&entry])].concat();
+    let resource = [&[2][..], &encode_string(TOPIC), &[3], &array(&[&entry])].concat();
     let described = [&NO_THROTTLE[..], &NO_ERROR, &array(&[&resource])].concat();
     assert_eq!(admin.call(DESCRIBE, 1, &literal_acl).await, described);
     for matched in [vec![[&NO_ERROR[..], &literal_acl].concat()], Vec::new()] {
@@ -224,13 +224,14 @@ async fn client_quota_api_changes_only_kafka_quota_types() {
     let api = broker.node.api();
     api.access.set_quota(&broker_context(), generous_quota(QuotaKind::User, "anna")).await.unwrap();
     let (mut admin, _) = log_in(&broker, PASSWORD).await;
-    let entity = array(&[&[text("user"), text("anna")].concat()]);
-    let limit = |key: &str, value: f64| [&text(key)[..], &value.to_be_bytes()].concat();
+    let entity = array(&[&[encode_string("user"), encode_string("anna")].concat()]);
+    let limit = |key: &str, value: f64| [&encode_string(key)[..], &value.to_be_bytes()].concat();
     let change = |key, value, remove| {
         let op = [&limit(key, value)[..], &[remove]].concat();
         [array(&[&[&entity[..], &array(&[&op])].concat()]), vec![0]].concat()
     };
-    let describe_request = [array(&[&[&text("user")[..], &[0], &text("anna")].concat()]), vec![1]].concat();
+    let describe_request =
+        [array(&[&[&encode_string("user")[..], &[0], &encode_string("anna")].concat()]), vec![1]].concat();
     let described = |entries: &[&[u8]]| [&NO_THROTTLE[..], &NO_ERROR, &array(entries)].concat();
     assert_eq!(
         admin.call(DESCRIBE, 0, &describe_request).await,
@@ -332,7 +333,7 @@ async fn changing_credential_closes_connections_but_adding_one_does_not() {
         .await
         .unwrap();
     let (mut anna, _) = log_in_with_scram(&broker, "anna", "pencil").await;
-    let heartbeat = [&text("g")[..], &[0; 4], &text("member")].concat();
+    let heartbeat = [&encode_string("g")[..], &[0; 4], &encode_string("member")].concat();
     let before = anna.call(HEARTBEAT, 0, &heartbeat).await;
     assert_ne!(before[..], [0, 30]);
     put(scram::Hash::Sha512, b"salt").await;
@@ -353,15 +354,22 @@ async fn config_acls_on_the_cluster_show_broker_settings_and_nothing_else() {
     let broker = start().await;
     let api = broker.node.api();
     let (mut admin, _) = log_in(&broker, PASSWORD).await;
-    let describe = [array(&[&[&[4][..], &text("1"), &[0xff; 4]].concat()]), vec![0]].concat();
+    let describe = [array(&[&[&[4][..], &encode_string("1"), &[0xff; 4]].concat()]), vec![0]].concat();
     // DescribeConfigs and AlterConfigs.
     for (name, operation) in [("ui", 10), ("tuner", 11)] {
         create_user(api, name, "pencil").await;
         let (mut client, _) = log_in_with_scram(&broker, name, "pencil").await;
         assert_eq!(client.call(DESCRIBE_CONFIGS, 1, &describe).await[8..10], [0, 31]);
         let acl = |kind: u8, resource: &str| {
-            [&[kind][..], &text(resource), &[3], &text(&format!("User:{name}")), &text("*"), &[operation, 3]]
-                .concat()
+            [
+                &[kind][..],
+                &encode_string(resource),
+                &[3],
+                &encode_string(&format!("User:{name}")),
+                &encode_string("*"),
+                &[operation, 3],
+            ]
+            .concat()
         };
         let (cluster, group) = (acl(4, "kafka-cluster"), acl(3, "g"));
         let created = admin.call(CREATE_ACLS, 1, &array(&[&cluster, &group])).await;

@@ -37,7 +37,7 @@ async fn every_operation_requires_authentication_and_permission() {
             create_topic(api).await;
         }
         for operation in
-            Operation::EVERY.iter().copied().filter(|operation| !PUBLIC_OPERATIONS.contains(operation))
+            Operation::ALL.iter().copied().filter(|operation| !PUBLIC_OPERATIONS.contains(operation))
         {
             let anonymous = call_operation(api, &context_for(Principal::Anonymous), operation).await;
             let code = anonymous.expect_err(&format!("anonymous {operation:?} should fail")).code;
@@ -76,10 +76,9 @@ async fn every_operation_is_allowed_by_its_required_permission() {
     let broker = start().await;
     let api = broker.node.api();
     create_topic(api).await;
-    for operation in
-        Operation::EVERY.iter().copied().filter(|operation| !PUBLIC_OPERATIONS.contains(operation))
+    for operation in Operation::ALL.iter().copied().filter(|operation| !PUBLIC_OPERATIONS.contains(operation))
     {
-        let (permission, kind) = (operation.right(), operation.resource());
+        let (permission, kind) = (operation.permission(), operation.resource());
         let name = match kind {
             ResourceKind::Topic => TOPIC,
             ResourceKind::Group | ResourceKind::Subscription | ResourceKind::TransactionalId => GROUP,

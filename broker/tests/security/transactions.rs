@@ -16,7 +16,7 @@ use wire::ids::{Offset, PartitionIndex, ProducerId, TopicPartition};
 use wire::record::{Compression, set_producer, set_transaction};
 
 use super::support::kafka::{
-    Client, INIT_PRODUCER_ID, PRODUCE, SASL_AUTHENTICATE, SASL_HANDSHAKE, batch, produce_body, text,
+    Client, INIT_PRODUCER_ID, PRODUCE, SASL_AUTHENTICATE, SASL_HANDSHAKE, batch, encode_string, produce_body,
 };
 use super::support::{self, TEST_TIMEOUT, TestBroker};
 use super::{allow_acl, broker_context, cert_principal, context_for, create_user, start};
@@ -71,7 +71,7 @@ async fn start_with_users() -> TestBroker {
 
 async fn log_in(broker: &TestBroker, name: &str) -> Client {
     let mut client = Client::connect(broker).await;
-    client.call(SASL_HANDSHAKE, 1, &text("PLAIN")).await;
+    client.call(SASL_HANDSHAKE, 1, &encode_string("PLAIN")).await;
     let token = format!("\0{name}\0secret");
     let body = [&u32::try_from(token.len()).unwrap().to_be_bytes()[..], token.as_bytes()].concat();
     assert_eq!(client.call(SASL_AUTHENTICATE, 0, &body).await.get_i16(), 0);
@@ -108,7 +108,7 @@ async fn end_transaction(
 
 /// Sends a Kafka Produce request that names a transactional id. Returns the error code and the offset.
 async fn produce_as(client: &mut Client, id: &str, records: &[u8]) -> (i16, i64) {
-    let body = [&text(id)[..], &produce_body("t", 0, -1, records)[2..]].concat();
+    let body = [&encode_string(id)[..], &produce_body("t", 0, -1, records)[2..]].concat();
     let mut response = client.call(PRODUCE, 3, &body).await;
     response.advance(4 + 3 + 4 + 4);
     (response.get_i16(), response.get_i64())
@@ -229,10 +229,10 @@ async fn denials_name_the_kind_of_resource_and_hidden_topics_stay_hidden() {
     let producer = begin_transaction(api, 600_000).await;
     let (mut anna, mut eve) = (log_in(&broker, "anna").await, log_in(&broker, "eve").await);
     for (key, version, body, expected) in [
-        (FIND_COORDINATOR, 1, [text("pay"), vec![1]].concat(), 53),
-        (FIND_COORDINATOR, 1, [text("pay"), vec![0]].concat(), 30),
-        (INIT_PRODUCER_ID, 1, [&text("pay")[..], &ONE].concat(), 53),
-        (END_TXN, 1, [text("pay"), encode_producer(producer), vec![1]].concat(), 53),
+        (FIND_COORDINATOR, 1, [encode_string("pay"), vec![1]].concat(), 53),
+        (FIND_COORDINATOR, 1, [encode_string("pay"), vec![0]].concat(), 30),
+        (INIT_PRODUCER_ID, 1, [&encode_string("pay")[..], &ONE].concat(), 53),
+        (END_TXN, 1, [encode_string("pay"), encode_producer(producer), vec![1]].concat(), 53),
     ] {
         assert_eq!(eve.call(key, version, &body).await[4..6], [0, expected], "request {key}");
     }
@@ -316,12 +316,15 @@ async fn transactional_commit_is_accepted_between_join_and_sync() {
     create_topic(api).await;
     let producer = begin_transaction(api, 600_000).await;
     let mut client = Client::connect(&broker).await;
-    let (session, protocols) = (600_000_i32.to_be_bytes(), [&ONE[..], &text("range"), &[0; 4]].concat());
-    let body = [&text("g")[..], &session, &text(""), &text("consumer"), &protocols].concat();
+    let (session, protocols) =
+        (600_000_i32.to_be_bytes(), [&ONE[..], &encode_string("range"), &[0; 4]].concat());
+    let body =
+        [&encode_string("g")[..], &session, &encode_string(""), &encode_string("consumer"), &protocols]
+            .concat();
     let mut joined = client.call(JOIN_GROUP, 0, &body).await;
     let (error, generation) = (joined.get_i16(), joined.get_i32());
     assert_eq!(error, 0);
-    joined.advance(text("range").len());
+    joined.advance(encode_string("range").len());
     let length = usize::from(joined.get_u16());
     let leader = std::str::from_utf8(&joined[..length]).unwrap();
     assert_eq!(commit_offset(&mut client, "pay", producer, (generation + 1, leader)).await, 22);

@@ -35,7 +35,7 @@ pub fn request(api_key: i16, version: i16, correlation_id: i32, body: &[u8]) -> 
     frame.to_vec()
 }
 
-pub fn text(text: &str) -> Vec<u8> {
+pub fn encode_string(text: &str) -> Vec<u8> {
     [&i16::try_from(text.len()).unwrap().to_be_bytes()[..], text.as_bytes()].concat()
 }
 
@@ -99,7 +99,7 @@ impl Client {
         body.put_i32(1 << 20);
         body.put_i8(0);
         body.put_i32(1);
-        body.put_slice(&text(topic));
+        body.put_slice(&encode_string(topic));
         body.put_i32(1);
         body.put_i32(0);
         body.put_i64(offset);
@@ -116,7 +116,7 @@ impl Client {
 pub fn epoch_end_body(topic: &str, epoch: i32) -> Vec<u8> {
     let mut body = BytesMut::new();
     body.put_i32(1);
-    body.put_slice(&text(topic));
+    body.put_slice(&encode_string(topic));
     body.put_i32(1);
     body.put_i32(0);
     body.put_i32(-1);
@@ -130,7 +130,7 @@ pub fn produce_body(topic: &str, partition: i32, acks: i16, records: &[u8]) -> V
     body.put_i16(acks);
     body.put_i32(30_000);
     body.put_i32(1);
-    body.put_slice(&text(topic));
+    body.put_slice(&encode_string(topic));
     body.put_i32(1);
     body.put_i32(partition);
     body.put_i32(i32::try_from(records.len()).unwrap());

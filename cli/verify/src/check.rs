@@ -16,7 +16,7 @@
 //! Each family of checks has its own module and an entry in `CHECKS`. To add a family, also add its anomaly
 //! names and descriptions to [`Anomaly`], and add a mutator under `tests/` that injects each anomaly into the
 //! generated valid histories. The check must report the injected anomaly under its name, and must report
-//! nothing for 1,000 valid histories. A new request or response needs a variant of `Op` and `Answer` in
+//! nothing for 1,000 valid histories. A new request or response needs a variant of `Op` and `Response` in
 //! `history/event.rs` and support in `history/parse.rs`. Increment `VERSION` if older code must not ignore
 //! the new event.
 

@@ -48,10 +48,10 @@ mod queue;
 mod recorder;
 
 pub use self::event::{
-    AckLevel, Answer, CallId, Delay, Event, EventKind, Expectations, Fault, FaultOutcome, FinalRead,
+    AckLevel, CallId, Delay, Event, EventKind, Expectations, Fault, FaultOutcome, FinalRead,
     FinalReadResponse, FinalRecord, ListOffsets, ListOffsetsResponse, Metadata, MetadataResponse, OffsetKind,
-    Op, PartitionLeader, Poll, PollResponse, PolledPartition, Seek, SeekTo, Send, SendResponse, TopicView,
-    VERSION,
+    Op, PartitionLeader, Poll, PollResponse, PolledPartition, Response, Seek, SeekTo, Send, SendResponse,
+    TopicView, VERSION,
 };
 pub use self::files::find_history_files;
 pub use self::group::{Assign, Commit, Committed, CommittedResponse, Drain, PartitionCommit, Release};

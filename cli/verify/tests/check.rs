@@ -7,7 +7,7 @@ mod write;
 use std::collections::BTreeMap;
 
 use verify::check::{Anomaly, CheckResult, Expectations, check};
-use verify::history::{Answer, History, Op, Outcome};
+use verify::history::{History, Op, Outcome, Response};
 use verify::report::Report;
 
 /// Number of valid histories that must pass.
@@ -86,7 +86,7 @@ fn generator_covers_all_scenarios() {
         let (mut unknown, mut stored, mut has_deleted_records) = (Vec::new(), Vec::new(), false);
         for call in &history.calls {
             match (&call.op, &call.outcome) {
-                (Op::FinalRead(read), Outcome::Ok(Answer::FinalRead(response))) if read.replica == 1 => {
+                (Op::FinalRead(read), Outcome::Ok(Response::FinalRead(response))) if read.replica == 1 => {
                     stored.extend(response.recs.iter().map(|record| record.val));
                     has_deleted_records |= response.start > 0;
                 }
@@ -148,7 +148,7 @@ fn report_stays_short_with_thousands_of_violations() {
     // Every replica loses all its records although retention is disabled, which causes thousands of findings
     // of several types.
     for call in &mut history.calls {
-        if let Outcome::Ok(Answer::FinalRead(response)) = &mut call.outcome {
+        if let Outcome::Ok(Response::FinalRead(response)) = &mut call.outcome {
             response.recs.clear();
         }
     }

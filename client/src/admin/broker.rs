@@ -2,9 +2,9 @@
 
 use wire::pb;
 
-use super::response_macro::{described, text};
+use super::response_macro::{non_empty, response_types};
 
-described! {
+response_types! {
     /// A description of a broker in the cluster.
     BrokerDescription from broker: BrokerInfo {
         /// The broker ID.
@@ -14,7 +14,7 @@ described! {
         /// The HTTP address, as `host:port`.
         http_address: String = broker.http_address,
         /// The broker's rack (failure domain), if one is configured.
-        rack: Option<String> = text(broker.rack),
+        rack: Option<String> = non_empty(broker.rack),
         /// Whether the broker is alive, fenced or draining.
         state: BrokerState = parse_broker_state(broker.state),
         /// The Altair version that the broker runs.
@@ -49,7 +49,7 @@ fn parse_broker_state(value: i32) -> BrokerState {
     }
 }
 
-described! {
+response_types! {
     /// A partition replica, as reported by the broker that hosts it.
     ReplicaDescription from replica: ReplicaStatus {
         /// The partition number.
@@ -66,7 +66,7 @@ described! {
         size_bytes: u64 = replica.size_bytes,
         /// Why the replica's state is unavailable, for example because its broker did not respond. If set,
         /// all offsets and sizes are 0.
-        error: Option<String> = text(replica.error),
+        error: Option<String> = non_empty(replica.error),
     }
 }
 

@@ -11,7 +11,7 @@ macro_rules! calls {
         $admin:ident, $service:ident:
         $(
             $(#[$doc:meta])*
-            $name:ident($request:ident) -> $answer:ident, $repeat:ident
+            $name:ident($request:ident) -> $response:ident, $repeat:ident
             $(, $wait:expr)? $(, as $other:ident.$call:ident)?;
         )+
     ) => {
@@ -33,20 +33,20 @@ macro_rules! calls {
                 /// # Errors
                 /// Returns [`ClientError::Failed`] if the request definitely had no effect, and
                 /// [`ClientError::Unknown`] if it may have taken effect.
-                pub async fn $name(&self, request: pb::$request) -> Result<pb::$answer, ClientError> {
+                pub async fn $name(&self, request: pb::$request) -> Result<pb::$response, ClientError> {
                     let wait = std::time::Duration::ZERO $(+ crate::admin::calls::wait(&request, $wait))?;
                     let call = |connection: crate::connection::Connection, request| async move {
-                        calls!(@ask connection, request, $service.$name $(, $other.$call)?).await
+                        calls!(@call connection, request, $service.$name $(, $other.$call)?).await
                     };
                     self.core.call_any_broker(crate::retry::RetryPolicy::$repeat, wait, call, request).await
                 }
             )+
         }
     };
-    (@ask $connection:ident, $request:ident, $service:ident.$name:ident) => {
+    (@call $connection:ident, $request:ident, $service:ident.$name:ident) => {
         $connection.$service().$name($request)
     };
-    (@ask $connection:ident, $request:ident, $service:ident.$name:ident, $other:ident.$call:ident) => {
+    (@call $connection:ident, $request:ident, $service:ident.$name:ident, $other:ident.$call:ident) => {
         $connection.$other().$call($request)
     };
 }

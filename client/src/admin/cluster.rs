@@ -8,7 +8,7 @@ use super::broker::{BrokerDescription, ReplicaDescription};
 use super::calls::calls;
 use super::request::{Request, missing_field_error};
 use super::topic::{DeletedTopic, TopicChange, TopicDescription};
-use crate::any_broker::ask;
+use crate::any_broker::call_any_broker;
 use crate::error::ClientError;
 use crate::time::ms;
 
@@ -77,7 +77,7 @@ impl Admin {
     {
         let request = topic.into_message();
         let wait = ms(request.wait_ms);
-        T::answer(ask!(self.core, IfDefinite, admin.create_topic(request), wait)?)
+        T::answer(call_any_broker!(self.core, IfDefinite, admin.create_topic(request), wait)?)
     }
 
     /// Deletes the named topic and all of its records.
@@ -89,7 +89,7 @@ impl Admin {
     where
         T: Request<pb::DeleteTopicRequest, pb::DeleteTopicResponse>,
     {
-        T::answer(ask!(self.core, IfDefinite, admin.delete_topic(topic.into_message()))?)
+        T::answer(call_any_broker!(self.core, IfDefinite, admin.delete_topic(topic.into_message()))?)
     }
 
     /// Restores a deleted topic, including its records and the committed offsets of consumer groups. Pass the
@@ -104,7 +104,7 @@ impl Admin {
     where
         T: Request<pb::UndeleteTopicRequest, pb::UndeleteTopicResponse>,
     {
-        T::answer(ask!(self.core, IfDefinite, admin.undelete_topic(topic.into_message()))?)
+        T::answer(call_any_broker!(self.core, IfDefinite, admin.undelete_topic(topic.into_message()))?)
     }
 
     /// Lists the deleted topics that can still be restored, most recently deleted first.
@@ -181,7 +181,7 @@ impl Admin {
         request: pb::UpdateTopicRequest,
     ) -> Result<pb::UpdateTopicResponse, ClientError> {
         let applies_changes = !request.dry_run;
-        let response = ask!(self.core, IfDefinite, admin.update_topic(request))?;
+        let response = call_any_broker!(self.core, IfDefinite, admin.update_topic(request))?;
         if let Some(topic) = response.topic.clone().filter(|_| applies_changes) {
             self.core.metadata.update_topic(topic);
         }
@@ -194,6 +194,6 @@ impl Admin {
     /// # Errors
     /// Fails if no broker responds.
     pub async fn metadata(&self, topics: Vec<String>) -> Result<pb::GetMetadataResponse, ClientError> {
-        ask!(self.core, Always, broker.get_metadata(pb::GetMetadataRequest { topics }))
+        call_any_broker!(self.core, Always, broker.get_metadata(pb::GetMetadataRequest { topics }))
     }
 }

@@ -8,7 +8,7 @@ use wire::pb;
 
 use super::calls::calls;
 use super::request::missing_field_error;
-use super::response_macro::{convert_all, described, text};
+use super::response_macro::{convert_all, non_empty, response_types};
 use crate::consumer::{Position, topic_partition};
 use crate::error::ClientError;
 
@@ -119,7 +119,7 @@ impl GroupAdmin {
     }
 }
 
-described! {
+response_types! {
     /// A summary of a consumer group, as returned by [`GroupAdmin::list`].
     GroupListing from group: GroupSummary {
         /// The group ID.
@@ -187,13 +187,13 @@ pub struct GroupDescription {
     pub lost_records: Option<u64>,
 }
 
-described! {
+response_types! {
     /// A member of a consumer group.
     GroupMember from member: GroupMember {
         /// The member ID.
         id: String = member.member_id,
         /// The instance ID, if this is a static member.
-        instance_id: Option<String> = text(member.instance_id),
+        instance_id: Option<String> = non_empty(member.instance_id),
         /// The member's client ID.
         client_id: String = member.client_id,
         /// The host that the member connects from.
@@ -211,7 +211,7 @@ described! {
         /// The topic and partition.
         at: TopicPartition = topic_partition(partition.topic, partition.partition),
         /// The ID of the member that the partition is assigned to.
-        member: Option<String> = text(partition.member_id),
+        member: Option<String> = non_empty(partition.member_id),
         /// The committed offset (the next offset to read), or `None` if nothing has been committed.
         committed: Option<u64> = partition.committed_offset,
         /// The offset after the newest record. This field and the following ones are `None` if the partition
@@ -304,7 +304,7 @@ impl From<GroupReset> for pb::ResetOffsetsRequest {
     }
 }
 
-described! {
+response_types! {
     /// A committed offset that was changed by a reset.
     MovedOffset from moved: ResetOffset {
         /// The topic and partition.

@@ -8,7 +8,7 @@ use wire::api_error::ApiError;
 use wire::pb;
 
 use super::calls::calls;
-use crate::any_broker::ask;
+use crate::any_broker::call_any_broker;
 use crate::error::ClientError;
 use crate::retry::read_only_error;
 use crate::time::{ms, to_ms};
@@ -81,7 +81,7 @@ impl QueueAdmin {
         &self,
         queue: impl Into<pb::CreateQueueRequest>,
     ) -> Result<pb::QueueDescription, ClientError> {
-        ask!(self.core, IfDefinite, queues.create_queue(queue.into()))
+        call_any_broker!(self.core, IfDefinite, queues.create_queue(queue.into()))
     }
 
     /// The streaming version of [`receive`](Self::receive). The broker keeps sending records while the caller
@@ -95,7 +95,7 @@ impl QueueAdmin {
         request: pb::ReceiveRequest,
     ) -> Result<impl Stream<Item = Result<pb::ReceiveResponse, ClientError>> + Send + use<>, ClientError>
     {
-        let responses = ask!(self.core, IfDefinite, queues.receive_stream(request))?;
+        let responses = call_any_broker!(self.core, IfDefinite, queues.receive_stream(request))?;
         // A failed receive is always a definite failure, because any records it leased are redelivered.
         let to_client_error =
             |status: tonic::Status| ClientError::Failed(read_only_error(ApiError::from_status(&status)));

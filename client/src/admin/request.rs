@@ -42,7 +42,7 @@ mod sealed {
 }
 
 macro_rules! requests {
-    ($($type:ty: $request:ident -> $response:ident, $answer:ty, $message:path, $told:path;)+) => {$(
+    ($($type:ty: $request:ident -> $response:ident, $answer:ty, $message:path, $convert:path;)+) => {$(
         impl Request<pb::$request, pb::$response> for $type {
             type Answer = $answer;
 
@@ -51,7 +51,7 @@ macro_rules! requests {
             }
 
             fn answer(response: pb::$response) -> Result<$answer, ClientError> {
-                $told(response)
+                $convert(response)
             }
         }
     )+};

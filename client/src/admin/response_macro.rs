@@ -2,7 +2,7 @@
 
 /// Defines structs that are converted from protocol messages. Each field is declared with its type and the
 /// expression that computes it from the message.
-macro_rules! described {
+macro_rules! response_types {
     ($(
         $(#[$doc:meta])*
         $name:ident from $message:ident: $from:ident {
@@ -24,10 +24,10 @@ macro_rules! described {
     )+};
 }
 
-pub(super) use described;
+pub(super) use response_types;
 
 /// Converts an empty string, which the protocol uses for an absent value, to `None`.
-pub(super) fn text(text: String) -> Option<String> {
+pub(super) fn non_empty(text: String) -> Option<String> {
     Some(text).filter(|text| !text.is_empty())
 }
 

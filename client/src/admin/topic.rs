@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use wire::pb;
 
-use super::response_macro::{convert_all, described};
+use super::response_macro::{convert_all, response_types};
 use crate::time::to_ms;
 
 /// A builder for a new topic. See [`Admin::create_topic`](super::Admin::create_topic).
@@ -186,7 +186,7 @@ impl From<Undelete> for pb::UndeleteTopicRequest {
     }
 }
 
-described! {
+response_types! {
     /// A deleted topic that can still be restored.
     DeletedTopic from deleted: DeletedTopicInfo {
         /// The topic's description at the time of deletion.

@@ -262,7 +262,7 @@ impl Consumer {
     }
 
     async fn partition_count(&self, topic: &str) -> Result<u32, ClientError> {
-        self.core.metadata.topic(topic, Instant::now() + self.request_timeout()).await
+        self.core.metadata.partition_count(topic, Instant::now() + self.request_timeout()).await
     }
 
     fn request_timeout(&self) -> Duration {

@@ -78,8 +78,9 @@ async fn check_topics_exist(
     deadline: Instant,
 ) -> (OffsetResults, BTreeSet<TopicPartition>) {
     let topics: BTreeSet<&str> = partitions.iter().map(|tp| tp.topic.as_str()).collect();
-    let lookups =
-        topics.into_iter().map(|topic| async move { (topic, core.metadata.topic(topic, deadline).await) });
+    let lookups = topics
+        .into_iter()
+        .map(|topic| async move { (topic, core.metadata.partition_count(topic, deadline).await) });
     let lookups: BTreeMap<&str, Result<u32, ClientError>> = join_all(lookups).await.into_iter().collect();
     let (mut failed, mut pending) = (OffsetResults::new(), BTreeSet::new());
     for tp in partitions {

@@ -511,7 +511,7 @@ impl GroupConsumer {
 /// Checks that a subscribed topic exists, and has `poll` report it if it does not.
 async fn check_topic_exists(core: Arc<ClientCore>, membership: Arc<Membership>, topic: String) {
     loop {
-        match core.metadata.topic(&topic, Instant::now() + POLL_TIMEOUT).await {
+        match core.metadata.partition_count(&topic, Instant::now() + POLL_TIMEOUT).await {
             Err(ClientError::Failed(error)) if error.code == ErrorCode::UnknownTopic => {
                 return membership.report_missing_topic(&topic, error);
             }

@@ -13,7 +13,7 @@ use wire::error_code::ErrorCode;
 use wire::pb;
 
 use super::{Producer, ProducerRecord};
-use crate::any_broker::ask;
+use crate::any_broker::call_any_broker;
 use crate::error::{ClientError, SendError};
 use crate::group::GroupConsumer;
 use crate::time::ms;
@@ -128,18 +128,22 @@ impl Transaction {
             idempotency_key: self.idempotency_key.clone(),
         };
         let core = &self.producer.inner.core;
-        let response =
-            match ask!(core, Deduplicated, transactions.produce_atomically(request), ms(timeout_ms)) {
-                Ok(response) => response,
-                // Failing to reach a broker does not resolve an earlier attempt whose outcome is unknown.
-                Err(ClientError::Failed(error)) if self.has_unknown_outcome && error.retriable() => {
-                    return Err(ClientError::Unknown(error));
-                }
-                Err(error) => {
-                    self.has_unknown_outcome |= matches!(error, ClientError::Unknown(_));
-                    return Err(error);
-                }
-            };
+        let response = match call_any_broker!(
+            core,
+            Deduplicated,
+            transactions.produce_atomically(request),
+            ms(timeout_ms)
+        ) {
+            Ok(response) => response,
+            // Failing to reach a broker does not resolve an earlier attempt whose outcome is unknown.
+            Err(ClientError::Failed(error)) if self.has_unknown_outcome && error.retriable() => {
+                return Err(ClientError::Unknown(error));
+            }
+            Err(error) => {
+                self.has_unknown_outcome |= matches!(error, ClientError::Unknown(_));
+                return Err(error);
+            }
+        };
         match response.results.into_iter().find_map(|result| result.error) {
             None => Ok(()),
             Some(error) => Err(ClientError::Failed(error.into())),

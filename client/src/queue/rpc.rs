@@ -7,7 +7,7 @@ use tokio::time::Instant;
 use tonic::{Response, Status};
 use wire::pb;
 
-use crate::any_broker::ask;
+use crate::any_broker::call_any_broker;
 use crate::connection::Connection;
 use crate::core::ClientCore;
 use crate::error::{CallFailure, ClientError};
@@ -40,7 +40,8 @@ impl QueueRpcClient {
     /// Returns the queue's default lease duration and whether it preserves per-key order.
     pub(super) async fn fetch_delivery_settings(&self) -> Result<(Duration, bool), ClientError> {
         let request = pb::DescribeQueueRequest { name: self.queue.clone() };
-        let attempt = || async { ask!(self.core, Always, queues.describe_queue(request.clone())) };
+        let attempt =
+            || async { call_any_broker!(self.core, Always, queues.describe_queue(request.clone())) };
         let settings = self.retry_indefinitely(attempt).await?.settings.unwrap_or_default();
         Ok((ms(settings.lease_ms.unwrap_or(30_000)), settings.mode.as_deref() == Some("keyed-queue")))
     }

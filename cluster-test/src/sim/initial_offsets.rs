@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use client::{Client, ProducerConfig, ProducerRecord};
-use verify::history::{AckLevel, Answer, Op, Recorder, Send, SendResponse, value};
-use verify::workload::value_bytes;
+use verify::history::{AckLevel, Op, Recorder, Response, Send, SendResponse, value};
+use verify::workload::encode_value;
 
 use super::kafka::{delete_records, fetch_leaders};
 use super::operator::transfer_leader;
@@ -70,12 +70,12 @@ pub(super) async fn start_mid_batch(
                 vals: vec![number],
             };
             let call = recorder.invoke(worker, Op::Send(send));
-            let record = ProducerRecord::new(TOPIC, value_bytes(number, 0)).partition(partition);
+            let record = ProducerRecord::new(TOPIC, encode_value(number, 0)).partition(partition);
             sent.push((call, producer.send(record).await?));
         }
         for (seq, (call, delivery)) in (0..).zip(sent) {
             let offset = delivery.await?.offset.context("produce response has no offset")?;
-            recorder.ok(call, Answer::Send(SendResponse { off: vec![offset], ..SendResponse::default() }));
+            recorder.ok(call, Response::Send(SendResponse { off: vec![offset], ..SendResponse::default() }));
             if seq == DELETED_RECORDS {
                 start_offset = offset;
             }

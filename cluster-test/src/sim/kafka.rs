@@ -11,8 +11,8 @@ use client::{Client, ClientError};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio_util::sync::CancellationToken;
 use turmoil::net::TcpStream;
-use verify::history::{Answer, Op, Poll, PollResponse, PolledPartition, Recorder, Seek, SeekTo};
-use verify::workload::value_in;
+use verify::history::{Op, Poll, PollResponse, PolledPartition, Recorder, Response, Seek, SeekTo};
+use verify::workload::decode_value;
 use wire::limits::INFLATED_BYTES_MAX;
 use wire::record::{decode_records, split_batches};
 
@@ -162,7 +162,7 @@ impl KafkaConsumer {
                 part: *partition,
                 to: SeekTo::Earliest,
             };
-            consumer.recorder.ok(consumer.recorder.invoke(worker, Op::Seek(seek)), Answer::Seek);
+            consumer.recorder.ok(consumer.recorder.invoke(worker, Op::Seek(seek)), Response::Seek);
         }
         consumer
     }
@@ -184,7 +184,7 @@ impl KafkaConsumer {
                         let topic = Arc::from(TOPIC);
                         let polled =
                             PolledPartition { topic, part: partition, recs: records, hw: None, start: None };
-                        self.recorder.ok(call, Answer::Poll(PollResponse { parts: vec![polled] }));
+                        self.recorder.ok(call, Response::Poll(PollResponse { parts: vec![polled] }));
                     }
                     Err(error) => self.recorder.fail(call, error),
                 }
@@ -224,7 +224,7 @@ impl KafkaConsumer {
             let (header, batch) = batch.map_err(io::Error::other)?;
             let records = decode_records(&batch, INFLATED_BYTES_MAX).map_err(io::Error::other)?;
             let unread = records.iter().filter(|record| record.offset.0 >= position.next_offset);
-            consumed.extend(unread.map(|record| (record.offset.0, value_in(record.value.as_deref()))));
+            consumed.extend(unread.map(|record| (record.offset.0, decode_value(record.value.as_deref()))));
             position.next_offset = position.next_offset.max(header.next_offset().0);
             position.epoch = u32::try_from(header.leader_epoch).unwrap_or(position.epoch);
         }

@@ -12,7 +12,7 @@ use anyhow::{Context, Result, ensure};
 use client::Client;
 use cluster_test::harness::{TestCluster, altair_cli, eventually, run};
 use rustix::process::{Pid, Signal, kill_process};
-use verify::history::{Answer, History, Op, Outcome};
+use verify::history::{History, Op, Outcome, Response};
 use wire::pb;
 
 const TIMEOUT: Duration = Duration::from_secs(120);
@@ -161,12 +161,12 @@ async fn recheck_saved_history(cluster: &TestCluster, history_dir: &Path) -> Res
 fn drop_one_acked_record(file: &Path) -> Result<(History, u64)> {
     let mut history = History::read(&[file])?;
     let committed = |call: &verify::history::Call| match (&call.op, &call.outcome) {
-        (Op::Send(send), Outcome::Ok(Answer::Send(receipt))) => Some((send.vals[0], *receipt.off.first()?)),
+        (Op::Send(send), Outcome::Ok(Response::Send(receipt))) => Some((send.vals[0], *receipt.off.first()?)),
         _ => None,
     };
     let (value, offset) = history.calls.iter().find_map(committed).context("no acknowledged record")?;
     for call in &mut history.calls {
-        if let Outcome::Ok(Answer::FinalRead(read)) = &mut call.outcome {
+        if let Outcome::Ok(Response::FinalRead(read)) = &mut call.outcome {
             read.recs.retain(|record| record.val != value);
         }
     }

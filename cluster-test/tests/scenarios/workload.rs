@@ -10,7 +10,7 @@ use client::{Acks, ClientConfig, ProducerConfig};
 use cluster_test::harness::{TestCluster, eventually};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
-use verify::history::{AckLevel, Answer, History, Op, Outcome, Recorder};
+use verify::history::{AckLevel, History, Op, Outcome, Recorder, Response};
 use verify::workload::{
     FinalReadSpec, Partitioning, Progress, ProgressHandle, TopicTarget, Workload, WorkloadSpec, WriterSpec,
     final_read,
@@ -95,13 +95,13 @@ fn assert_replicas_hold_acked_records(history: &History) {
     let mut polled = BTreeSet::new();
     for call in &history.calls {
         match (&call.op, &call.outcome) {
-            (Op::FinalRead(op), Outcome::Ok(Answer::FinalRead(read))) => {
+            (Op::FinalRead(op), Outcome::Ok(Response::FinalRead(read))) => {
                 contents.insert((op.part, op.replica), read);
             }
-            (Op::Send(op), Outcome::Ok(Answer::Send(receipt))) if op.acks == AckLevel::All => {
+            (Op::Send(op), Outcome::Ok(Response::Send(receipt))) if op.acks == AckLevel::All => {
                 committed.push((op.part, receipt.off[0], op.vals[0]));
             }
-            (Op::Poll(_), Outcome::Ok(Answer::Poll(response))) => {
+            (Op::Poll(_), Outcome::Ok(Response::Poll(response))) => {
                 let records = response.parts.iter().flat_map(|part| part.recs.iter());
                 polled.extend(records.map(|(_, value)| *value));
             }

@@ -48,10 +48,10 @@ impl Access {
         if names.is_empty() {
             self.check_credentials(context)?;
             if !operation.is_self_query() {
-                self.authorize_listing(context, (operation.right(), operation.resource()))?;
+                self.authorize_listing(context, (operation.permission(), operation.resource()))?;
             }
         } else {
-            let permission = (operation.right(), operation.resource());
+            let permission = (operation.permission(), operation.resource());
             if let Some((name, error)) = self.first_denied(context, permission, names) {
                 self.audit_denial(context, operation, name, &error);
                 return Err(error);

@@ -3,7 +3,7 @@
 use engine::security::{AclOperation, ResourceKind};
 
 macro_rules! operations {
-    ($($(#[$doc:meta])* $name:ident: $right:ident $resource:ident,)+) => {
+    ($($(#[$doc:meta])* $name:ident: $permission:ident $resource:ident,)+) => {
         /// The type of a request. Each public method of [`Api`](crate::Api) that serves clients has its own
         /// variant.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -22,14 +22,14 @@ macro_rules! operations {
 
             /// The permission that the operation requires on its resource.
             #[must_use]
-            pub const fn right(self) -> AclOperation {
+            pub const fn permission(self) -> AclOperation {
                 match self {
-                    $(Self::$name => AclOperation::$right,)+
+                    $(Self::$name => AclOperation::$permission,)+
                 }
             }
 
             /// All operations.
-            pub const EVERY: &[Self] = &[$(Self::$name,)+];
+            pub const ALL: &[Self] = &[$(Self::$name,)+];
         }
     };
 }
@@ -260,7 +260,7 @@ impl Operation {
     /// do.
     pub(crate) fn is_audited(self) -> bool {
         let modifies =
-            matches!(self.right(), AclOperation::Create | AclOperation::Delete | AclOperation::Alter);
+            matches!(self.permission(), AclOperation::Create | AclOperation::Delete | AclOperation::Alter);
         modifies || matches!(self, Self::ResetOffsets | Self::CancelScheduled)
     }
 

@@ -52,7 +52,7 @@ pub use offsets::{
     CommitOffsetsRequest, CommittedOffset, DeleteOffsetsRequest, FetchOffsetsRequest, PartitionCommit,
     RejectedCommit,
 };
-pub(crate) use offsets::{CommitOrigin, native_committer, resolve_commit as offset_of};
+pub(crate) use offsets::{CommitOrigin, native_committer, resolve_commit};
 pub use open_transactions::TransactionDescription;
 pub(crate) use open_transactions::stuck_transaction_findings;
 pub(crate) use partition_offsets::{OffsetRangeQuery, oldest_unread_age_ms};
@@ -63,8 +63,8 @@ pub use subscription::RequestedSubscription;
 pub use transactions::InitTransactionalProducerRequest;
 pub(crate) use transactions::unexpected_reply;
 pub(crate) use validate::{
-    MAX_REQUEST_PARTITIONS, SESSION_TIMEOUT_RANGE_MS, parse_group_id, resolve_partition as partition_of,
-    validate_name, validate_optional_name,
+    MAX_REQUEST_PARTITIONS, SESSION_TIMEOUT_RANGE_MS, parse_group_id, resolve_partition, validate_name,
+    validate_optional_name,
 };
 
 /// The API layer for consumer groups and transactions. Cheap to clone.

@@ -7,8 +7,8 @@ use engine::metadata::command::{Command, CommandReply};
 use engine::metadata::feature_level;
 use engine::security::{AclOperation, ResourceKind};
 use engine::transaction::{
-    INTERNAL_ID_PREFIX, ProducerIdentity, TransactionCommand, TransactionError, TransactionReply,
-    TxnOutcome as End, TxnState,
+    INTERNAL_ID_PREFIX, ProducerIdentity, TransactionCommand, TransactionError, TransactionReply, TxnOutcome,
+    TxnState,
 };
 use futures::future::BoxFuture;
 use tokio::time::{Instant, timeout_at};
@@ -19,7 +19,7 @@ use wire::ids::{GroupId, TopicIdPartition, TopicPartition};
 use super::open_transactions::to_topic_partition_including_deleted;
 use crate::groups::kafka::KafkaCommitRequest;
 use crate::groups::{
-    ConsumerGroups, PartitionCommit, RejectedCommit, offset_of, parse_group_id, partition_of,
+    ConsumerGroups, PartitionCommit, RejectedCommit, parse_group_id, resolve_commit, resolve_partition,
 };
 use crate::records::producer_access::producer_owner;
 use crate::{Operation, Principal, RequestContext, invalid};
@@ -123,7 +123,7 @@ impl ConsumerGroups {
                         (AclOperation::Write, ResourceKind::Topic),
                         &[&topic_partition.topic],
                     );
-                    match authorized.and_then(|()| partition_of(&image, &topic_partition)) {
+                    match authorized.and_then(|()| resolve_partition(&image, &topic_partition)) {
                         Ok(partition_id) => accepted.push(partition_id),
                         Err(error) => rejected.push(RejectedCommit { topic_partition, error }),
                     }
@@ -198,7 +198,7 @@ impl ConsumerGroups {
         let image = self.access.deps().metadata.image();
         let (mut accepted, mut rejected) = (Vec::<CommitOffset>::new(), Vec::new());
         for commit in offsets {
-            match offset_of(&image, &commit) {
+            match resolve_commit(&image, &commit) {
                 Ok(offset) => accepted.push(offset),
                 Err(error) => {
                     rejected.push(RejectedCommit { topic_partition: commit.topic_partition, error })
@@ -274,7 +274,7 @@ impl ConsumerGroups {
         &self,
         context: &RequestContext,
         (id, producer): (String, ProducerIdentity),
-        outcome: End,
+        outcome: TxnOutcome,
         bump_epoch: bool,
     ) -> BoxFuture<'_, Result<ProducerIdentity, ApiError>> {
         let deadline = context.deadline;
@@ -315,7 +315,7 @@ impl ConsumerGroups {
         &self,
         id: &str,
         producer: ProducerIdentity,
-        outcome: End,
+        outcome: TxnOutcome,
         bump_epoch: bool,
         deadline: Instant,
     ) -> Result<ProducerIdentity, ApiError> {
@@ -368,7 +368,7 @@ impl ConsumerGroups {
     #[must_use]
     pub fn is_open_in_partition(&self, topic_partition: &TopicPartition, producer: ProducerIdentity) -> bool {
         let image = self.access.deps().metadata.image();
-        let Ok(partition_id) = partition_of(&image, topic_partition) else { return false };
+        let Ok(partition_id) = resolve_partition(&image, topic_partition) else { return false };
         let replica = self.access.deps().partitions.get(partition_id.topic, partition_id.partition);
         let number = image.transactions.open_transaction_number(producer, &partition_id);
         replica.zip(number.ok()).is_some_and(|(replica, number)| replica.is_in_transaction(producer, number))

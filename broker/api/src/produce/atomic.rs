@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use engine::group::Committer;
 use engine::security::{AclOperation, QuotaMetric, ResourceKind};
-use engine::transaction::{ProducerIdentity, TransactionReply, TxnOutcome as End, TxnState};
+use engine::transaction::{ProducerIdentity, TransactionReply, TxnOutcome, TxnState};
 use futures::future::BoxFuture;
 use tokio::time::Instant;
 use wire::api_error::ApiError;
@@ -14,7 +14,7 @@ use wire::error_code::ErrorCode;
 use wire::ids::PartitionIndex;
 
 use crate::access::spans::{ActiveSpan, SpanAttributes};
-use crate::groups::{PartitionCommit, native_committer, parse_group_id, partition_of, unexpected_reply};
+use crate::groups::{PartitionCommit, native_committer, parse_group_id, resolve_partition, unexpected_reply};
 use crate::produce::ProduceHandler;
 use crate::produce::keyed_transaction::KeyedTransaction;
 use crate::produce::{add_trace_headers, produce_span_facts};
@@ -200,7 +200,7 @@ impl ProduceHandler {
             let mut partitions = Vec::new();
             for part in &mut parts {
                 let destination = (part.topic.clone(), part.partition);
-                partitions.push(partition_of(&image, &part.topic_partition())?);
+                partitions.push(resolve_partition(&image, &part.topic_partition())?);
                 part.mark_transactional(producer, next_sequences.entry(destination).or_default())?;
             }
             self.groups.add_transaction_partitions(id, producer, partitions, deadline).await?;
@@ -216,7 +216,11 @@ impl ProduceHandler {
         };
         let error = match written.await {
             Ok(outcomes) => {
-                match self.groups.end_transaction_and_wait(id, producer, End::Commit, false, deadline).await {
+                match self
+                    .groups
+                    .end_transaction_and_wait(id, producer, TxnOutcome::Commit, false, deadline)
+                    .await
+                {
                     Ok(_) => return Ok(outcomes),
                     // The commit may have succeeded. A client that retries the request finds out.
                     Err(error) if !error.definite() => return Err(error),
@@ -228,7 +232,7 @@ impl ProduceHandler {
         // If the abort fails, the transaction times out.
         let aborted = self
             .groups
-            .end_transaction_and_wait(id, producer, End::Abort, false, Instant::now() + ABORT_TIMEOUT)
+            .end_transaction_and_wait(id, producer, TxnOutcome::Abort, false, Instant::now() + ABORT_TIMEOUT)
             .await;
         let is_fenced = |error: &ApiError| error.code == ErrorCode::ProducerFenced;
         if request.is_some() && (is_fenced(&error) || aborted.is_err_and(|error| is_fenced(&error))) {

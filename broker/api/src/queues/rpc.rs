@@ -305,13 +305,13 @@ fn leased_from_proto(leased: pb::LeasedRecord) -> Option<LeasedRecord> {
 
 impl From<Settlement> for pb::Settlement {
     fn from(settlement: Settlement) -> Self {
-        use pb::settlement::Outcome as Out;
+        use pb::settlement::Outcome as WireOutcome;
         let outcome = match settlement.outcome {
-            SettleOutcome::Done => Out::Done(true),
-            SettleOutcome::Release(after) => Out::ReleaseAfterMs(millis(after)),
-            SettleOutcome::Failed(reason) => Out::Failed(reason),
-            SettleOutcome::Extend(extension) => Out::ExtendMs(millis_u32(extension)),
-            SettleOutcome::Rejected(reason) => Out::Rejected(reason),
+            SettleOutcome::Done => WireOutcome::Done(true),
+            SettleOutcome::Release(after) => WireOutcome::ReleaseAfterMs(millis(after)),
+            SettleOutcome::Failed(reason) => WireOutcome::Failed(reason),
+            SettleOutcome::Extend(extension) => WireOutcome::ExtendMs(millis_u32(extension)),
+            SettleOutcome::Rejected(reason) => WireOutcome::Rejected(reason),
         };
         Self { lease: settlement.lease, outcome: Some(outcome) }
     }
@@ -321,14 +321,14 @@ impl TryFrom<pb::Settlement> for Settlement {
     type Error = ApiError;
 
     fn try_from(settlement: pb::Settlement) -> Result<Self, ApiError> {
-        use pb::settlement::Outcome as Out;
+        use pb::settlement::Outcome as WireOutcome;
         let outcome = match settlement.outcome {
-            Some(Out::Done(true)) => SettleOutcome::Done,
-            Some(Out::ReleaseAfterMs(ms)) => SettleOutcome::Release(Duration::from_millis(ms)),
-            Some(Out::Failed(reason)) => SettleOutcome::Failed(reason),
-            Some(Out::ExtendMs(ms)) => SettleOutcome::Extend(Duration::from_millis(u64::from(ms))),
-            Some(Out::Rejected(reason)) => SettleOutcome::Rejected(reason),
-            Some(Out::Done(false)) | None => {
+            Some(WireOutcome::Done(true)) => SettleOutcome::Done,
+            Some(WireOutcome::ReleaseAfterMs(ms)) => SettleOutcome::Release(Duration::from_millis(ms)),
+            Some(WireOutcome::Failed(reason)) => SettleOutcome::Failed(reason),
+            Some(WireOutcome::ExtendMs(ms)) => SettleOutcome::Extend(Duration::from_millis(u64::from(ms))),
+            Some(WireOutcome::Rejected(reason)) => SettleOutcome::Rejected(reason),
+            Some(WireOutcome::Done(false)) | None => {
                 return Err(ApiError::new(ErrorCode::InvalidRequest, "the settlement has no outcome")
                     .hint("set one of done, release_after_ms, failed, extend_ms, rejected"));
             }

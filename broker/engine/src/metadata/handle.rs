@@ -320,8 +320,8 @@ impl Metadata {
     /// discovered fresh brokers.
     pub fn joining_brokers(&self) -> BTreeSet<BrokerId> {
         let (image, discovered) = (self.image(), self.core.fresh_brokers());
-        let founders = image.metadata_voters.iter().map(|member| member.broker);
-        let candidates = discovered.into_iter().map(|broker| broker.id).chain(founders);
+        let voters = image.metadata_voters.iter().map(|member| member.broker);
+        let candidates = discovered.into_iter().map(|broker| broker.id).chain(voters);
         candidates.filter(|broker| image.broker(*broker).is_none()).collect()
     }
 

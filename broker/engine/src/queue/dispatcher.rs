@@ -388,18 +388,18 @@ impl Dispatcher {
         self.last_lease += self.last_lease & ONE_PER_KEY_FLAG;
         let lease = self.last_lease | if self.policy.keyed && !has_followers { ONE_PER_KEY_FLAG } else { 0 };
         let until_ms = now_ms.saturating_add(i64::from(lease_ms));
-        chosen.into_iter().map(|offset| self.new_lease(offset, lease, until_ms)).collect()
+        chosen.into_iter().map(|offset| self.lease_record(offset, lease, until_ms)).collect()
     }
 
-    fn new_lease(&mut self, offset: u64, new_lease: u64, until_ms: i64) -> DispatchedRecord {
+    fn lease_record(&mut self, offset: u64, lease: u64, until_ms: i64) -> DispatchedRecord {
         let entry = self.pending.entry(offset).or_default();
         entry.attempts = entry.attempts.saturating_add(1);
-        entry.state = RecordState::Leased { lease: new_lease, until_ms };
+        entry.state = RecordState::Leased { lease, until_ms };
         let (attempt, failures, bytes) = (entry.attempts, entry.failures, entry.bytes);
         let record = entry.record.take();
         self.cached_bytes -= record.as_ref().map_or(0, |_| bytes);
         self.leased.insert((until_ms, offset));
-        DispatchedRecord { offset, attempt, failures, lease: new_lease, until_ms, bytes, record }
+        DispatchedRecord { offset, attempt, failures, lease, until_ms, bytes, record }
     }
 
     /// Admits the next record with the same key as `offset` if it can be delivered in the same lease. A

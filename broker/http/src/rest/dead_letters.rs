@@ -63,7 +63,7 @@ document! {
 #[derive(Serialize, JsonSchema)]
 struct DeadLetters {
     /// The dead letters, oldest first.
-    letters: Vec<Letter>,
+    letters: Vec<DeadLetterDocument>,
     /// The `after` value for the next page, or null on the last page.
     next: Option<String>,
 }
@@ -71,7 +71,7 @@ struct DeadLetters {
 document! {
     /// A dead-lettered record.
     #[schemars(rename = "DeadLetter")]
-    struct Letter from letter: DeadLetter {
+    struct DeadLetterDocument from letter: DeadLetter {
         /// The position in the dead-letter topic, for example `orders.dlq/0@12`.
         id: String = letter.id,
         /// Why the record was dead-lettered: `attempts` (it reached the maximum number of attempts),
@@ -149,7 +149,8 @@ async fn list_dead_letters(req: RestRequest) -> Result<JsonResponse<DeadLetters>
     let query = DeadLetterQuery { limit, after, ..build_query(&req, selection)? };
     let result = req.api.queues.dead_letters(&req.context, query).await?;
     let next = Some(result.next).filter(|next| !next.is_empty());
-    Ok(DeadLetters { letters: result.letters.into_iter().map(Letter::from).collect(), next }.into())
+    Ok(DeadLetters { letters: result.letters.into_iter().map(DeadLetterDocument::from).collect(), next }
+        .into())
 }
 
 /// Builds the query for the selected dead letters in the `{topic}` of the path.

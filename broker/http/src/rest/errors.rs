@@ -20,13 +20,13 @@ operations! {
 #[schemars(rename = "Errors")]
 struct ErrorCodeList {
     /// All errors, sorted by code.
-    errors: Vec<Explained>,
+    errors: Vec<ErrorCodeDocument>,
 }
 
 document! {
     /// The documentation of an error code.
     #[schemars(rename = "ExplainedError")]
-    struct Explained from code: ErrorCode {
+    struct ErrorCodeDocument from code: ErrorCode {
         /// The stable error code, which is the same in all protocols.
         code: &'static str = code.code(),
         /// The symbolic name of the error code.
@@ -47,14 +47,14 @@ document! {
 }
 
 async fn list(_: RestRequest) -> Result<JsonResponse<ErrorCodeList>, Problem> {
-    Ok(ErrorCodeList { errors: ErrorCode::ALL.iter().copied().map(Explained::from).collect() }.into())
+    Ok(ErrorCodeList { errors: ErrorCode::ALL.iter().copied().map(ErrorCodeDocument::from).collect() }.into())
 }
 
-async fn explain(req: RestRequest) -> Result<JsonResponse<Explained>, Problem> {
+async fn explain(req: RestRequest) -> Result<JsonResponse<ErrorCodeDocument>, Problem> {
     let name = req.path_param("code");
     let found = ErrorCode::from_code(&name).or_else(|| ErrorCode::from_name(&name)).ok_or_else(|| {
         ApiError::new(ErrorCode::InvalidRequest, format!("unknown error code {}", quote_input(&name)))
             .hint("list the error codes with GET /api/v1/errors")
     })?;
-    Ok(Explained::from(found).into())
+    Ok(ErrorCodeDocument::from(found).into())
 }

@@ -42,7 +42,8 @@ struct UnhealthyResources {
 
 document! {
     /// Metrics and events of the last hour.
-    struct Hour from hour: LastHour {
+    #[schemars(rename = "Hour")]
+    struct LastHourDocument from hour: LastHour {
         /// The interval between data points, in milliseconds.
         step_ms: u64 = hour.step_ms,
         /// The end of the newest interval, as Unix time in milliseconds.
@@ -53,13 +54,14 @@ document! {
         series: std::collections::BTreeMap<String, Vec<Option<u64>>>
             = hour.series.into_iter().map(|TimeSeries { name, counts, .. }| (name, counts)).collect(),
         /// Events, oldest first.
-        events: Vec<Happened> = hour.events.into_iter().map(Happened::from).collect(),
+        events: Vec<TimelineEventDocument> = hour.events.into_iter().map(TimelineEventDocument::from).collect(),
     }
 }
 
 document! {
     /// An event during the last hour.
-    struct Happened from event: TimelineEvent {
+    #[schemars(rename = "Happened")]
+    struct TimelineEventDocument from event: TimelineEvent {
         /// When the event occurred, as Unix time in milliseconds.
         time_ms: i64 = event.time_ms,
         /// A description of the event.
@@ -87,7 +89,7 @@ async fn explain_resource(req: RestRequest) -> Result<JsonResponse<Diagnosis>, P
     Ok(req.api.explain(&req.context, subject).await?.diagnosis.into())
 }
 
-async fn last_hour(req: RestRequest) -> Result<JsonResponse<Hour>, Problem> {
+async fn last_hour(req: RestRequest) -> Result<JsonResponse<LastHourDocument>, Problem> {
     let scope = match (req.query.text("topic"), req.query.text("group")) {
         (Some(_), Some(_)) => {
             return Err(Problem::invalid(
@@ -99,5 +101,5 @@ async fn last_hour(req: RestRequest) -> Result<JsonResponse<Hour>, Problem> {
         (None, Some(group)) => SeriesScope::Group(group.to_owned()),
         (None, None) => SeriesScope::Cluster,
     };
-    Ok(Hour::from(req.api.last_hour(&req.context, scope).await?).into())
+    Ok(LastHourDocument::from(req.api.last_hour(&req.context, scope).await?).into())
 }

@@ -98,7 +98,7 @@ document! {
         /// The members of the group.
         members: Vec<Member> = group.members.into_iter().map(Member::from).collect(),
         /// The group's position in each partition.
-        partitions: Vec<Reading> = group.partitions.into_iter().map(Reading::from).collect(),
+        partitions: Vec<GroupPartitionDocument> = group.partitions.into_iter().map(GroupPartitionDocument::from).collect(),
     } where {
         let last_rebalance = group.last_rebalance.map(|last| LastRebalance {
             reason: last.reason.to_string(),
@@ -151,7 +151,8 @@ document! {
 
 document! {
     /// The position of a consumer group in one partition.
-    struct Reading from partition: GroupPartition {
+    #[schemars(rename = "Reading")]
+    struct GroupPartitionDocument from partition: GroupPartition {
         /// The topic name.
         topic: String = partition.topic_partition.topic,
         /// The partition index.
@@ -195,7 +196,7 @@ struct GroupLag {
     /// Number of records after the committed offsets that were deleted before they were consumed.
     lost_records: Option<u64>,
     /// The lag of each partition.
-    partitions: Vec<Reading>,
+    partitions: Vec<GroupPartitionDocument>,
 }
 
 /// The committed offsets of a group.
@@ -254,12 +255,13 @@ struct CommitResult {
     /// The offsets that were committed.
     offsets: Vec<NewOffset>,
     /// The offsets that were rejected, each with its error.
-    refused: Vec<RefusedOffset>,
+    refused: Vec<RejectedCommitDocument>,
 }
 
 document! {
     /// An offset that was not committed.
-    struct RefusedOffset from refused: RejectedCommit {
+    #[schemars(rename = "RefusedOffset")]
+    struct RejectedCommitDocument from refused: RejectedCommit {
         /// The topic name.
         topic: String = refused.topic_partition.topic,
         /// The partition index.
@@ -410,7 +412,7 @@ async fn commit(req: RestRequest, commit: CommitBody) -> Result<JsonResponse<Com
     };
     let offsets = commit.offsets.iter().filter(|offset| !is_rejected(offset)).cloned().collect();
     let status = if rejected.is_empty() { StatusCode::OK } else { StatusCode::MULTI_STATUS };
-    let rejected = rejected.into_iter().map(RefusedOffset::from);
+    let rejected = rejected.into_iter().map(RejectedCommitDocument::from);
     Ok(JsonResponse { status, header: None, body: CommitResult { offsets, refused: rejected.collect() } })
 }
 

@@ -82,23 +82,24 @@ document! {
         /// True if this was a dry run and nothing was changed.
         dry_run: bool = dry_run,
         /// The replicas to add, remove or move, in execution order.
-        moves: Vec<Move> = foreseen.steps.into_iter().map(Move::from).collect(),
+        moves: Vec<ReassignmentDocument> = estimate.steps.into_iter().map(ReassignmentDocument::from).collect(),
         /// Number of leadership transfers between existing replicas.
-        leaders: u64 = foreseen.leader_transfers,
+        leaders: u64 = estimate.leader_transfers,
         /// Number of bytes to copy.
-        bytes: u64 = foreseen.bytes,
+        bytes: u64 = estimate.bytes,
         /// The estimated duration, in milliseconds.
-        takes_ms: u64 = millis(foreseen.duration),
+        takes_ms: u64 = millis(estimate.duration),
         /// Warnings to review before running the job.
-        warnings: Vec<String> = foreseen.warnings,
+        warnings: Vec<String> = estimate.warnings,
     } where {
-        let foreseen = started.estimate;
+        let estimate = started.estimate;
     }
 }
 
 document! {
     /// A replica that is added, removed or moved.
-    struct Move from step: ReassignmentStep {
+    #[schemars(rename = "Move")]
+    struct ReassignmentDocument from step: ReassignmentStep {
         /// The partition, for example `orders/3`.
         partition: String = step.topic_partition.to_string(),
         /// The source broker, or null if a replica is added.

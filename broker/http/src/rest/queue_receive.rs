@@ -53,13 +53,13 @@ struct ReceiveBody {
 #[schemars(rename = "Received")]
 struct ReceivedRecords {
     /// The records. Empty if none became available in time.
-    messages: Vec<Leased>,
+    messages: Vec<LeasedRecordDocument>,
 }
 
 document! {
     /// A record that is leased to a worker.
     #[schemars(rename = "LeasedMessage")]
-    struct Leased from leased: LeasedRecord {
+    struct LeasedRecordDocument from leased: LeasedRecord {
         #[serde(flatten)]
         message: RecordDocument = (leased.topic.as_str(), leased.partition.0, &*leased.record).into(),
         /// The lease, which the worker sends back to settle the record. Records from the same response and
@@ -116,13 +116,13 @@ struct SettleResult {
     /// Number of leases that were settled.
     settled: usize,
     /// The leases that could not be settled, each with its error.
-    refused: Vec<RefusedLease>,
+    refused: Vec<RejectedLease>,
 }
 
 /// A lease that could not be settled.
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "RefusedLease")]
-struct RefusedLease {
+struct RejectedLease {
     /// The lease, as sent by the client.
     lease: String,
     /// Why the lease could not be settled.
@@ -203,7 +203,7 @@ async fn receive(req: RestRequest, body: ReceiveBody) -> Result<JsonResponse<Rec
         () = stream.wait_for_eof(), if !is_half_closed => Vec::new(),
         records = req.api.queues.receive(&req.context, request) => records?,
     };
-    Ok(ReceivedRecords { messages: records.into_iter().map(Leased::from).collect() }.into())
+    Ok(ReceivedRecords { messages: records.into_iter().map(LeasedRecordDocument::from).collect() }.into())
 }
 
 async fn settle(req: RestRequest, body: SettleBody) -> Result<JsonResponse<SettleResult>, Problem> {
@@ -218,11 +218,11 @@ async fn settle(req: RestRequest, body: SettleBody) -> Result<JsonResponse<Settl
         return Err(error.clone().into());
     }
     let settled = results.iter().filter(|result| result.is_ok()).count();
-    let refused: Vec<RefusedLease> = leases
+    let refused: Vec<RejectedLease> = leases
         .into_iter()
         .zip(results)
         .filter_map(|(lease, result)| Some((lease, result.err()?)))
-        .map(|(lease, error)| RefusedLease { lease, error: error.into() })
+        .map(|(lease, error)| RejectedLease { lease, error: error.into() })
         .collect();
     let status = if refused.is_empty() { StatusCode::OK } else { StatusCode::MULTI_STATUS };
     Ok(JsonResponse { status, header: None, body: SettleResult { settled, refused } })

@@ -28,7 +28,7 @@ operations! {
 #[derive(Serialize, JsonSchema)]
 struct Schedules {
     /// The records, earliest delivery time first.
-    messages: Vec<Scheduled>,
+    messages: Vec<DelayedRecordDocument>,
     /// The `after` value for the next page, or null on the last page.
     next: Option<String>,
     /// Total number of delayed records.
@@ -38,7 +38,7 @@ struct Schedules {
 document! {
     /// A delayed record that is waiting for its delivery time.
     #[schemars(rename = "ScheduledMessage")]
-    struct Scheduled from scheduled: ScheduledRecord {
+    struct DelayedRecordDocument from scheduled: ScheduledRecord {
         /// The schedule ID, which is used to cancel the record.
         id: String = scheduled.id,
         /// The destination topic.
@@ -71,7 +71,7 @@ async fn list(req: RestRequest) -> Result<JsonResponse<Schedules>, Problem> {
     let query = ScheduledQuery { topic, limit: req.query.count("limit").unwrap_or(0), after };
     let page = req.api.queues.list_scheduled(&req.context, query).await?;
     let next = Some(page.next).filter(|next| !next.is_empty());
-    let messages = page.records.into_iter().map(Scheduled::from).collect();
+    let messages = page.records.into_iter().map(DelayedRecordDocument::from).collect();
     Ok(Schedules { messages, next, waiting: page.waiting }.into())
 }
 

@@ -319,13 +319,13 @@ async fn update(req: RestRequest, change: TopicChange) -> Result<JsonResponse<To
 #[derive(Serialize, JsonSchema)]
 struct DeletedTopics {
     /// The topics, most recently deleted first.
-    topics: Vec<Restorable>,
+    topics: Vec<DeletedTopicDocument>,
 }
 
 document! {
     /// A deleted topic whose data still exists.
     #[schemars(rename = "RestorableTopic")]
-    struct Restorable from deleted: DeletedTopicDescription {
+    struct DeletedTopicDocument from deleted: DeletedTopicDescription {
         /// The topic name.
         name: String = deleted.topic.name,
         /// The unique topic ID.
@@ -343,7 +343,8 @@ document! {
 }
 
 async fn list_deleted(req: RestRequest) -> Result<JsonResponse<DeletedTopics>, Problem> {
-    let topics = req.api.records.deleted_topics(&req.context)?.into_iter().map(Restorable::from).collect();
+    let topics =
+        req.api.records.deleted_topics(&req.context)?.into_iter().map(DeletedTopicDocument::from).collect();
     Ok(DeletedTopics { topics }.into())
 }
 

@@ -24,13 +24,13 @@ struct TracedRecord {
     /// The record.
     message: RecordDocument,
     /// The events in the record's history, in chronological order where known.
-    steps: Vec<Step>,
+    steps: Vec<TraceStepDocument>,
 }
 
 document! {
     /// An event in the history of a record.
     #[schemars(rename = "TraceStep")]
-    struct Step from step: TraceStep {
+    struct TraceStepDocument from step: TraceStep {
         /// When the event occurred, or null if unknown.
         time: Option<String> = time_ms.map(time_text),
         /// When the event occurred, as Unix time in milliseconds.
@@ -50,7 +50,8 @@ async fn trace(req: RestRequest) -> Result<JsonResponse<TracedRecord>, Problem> 
     let traced =
         req.api.queues.trace_record(&req.context, tp, Offset(parse_path_number(&req, "offset")?)).await?;
     let message = (topic.as_str(), partition.0, &*traced.record).into();
-    Ok(TracedRecord { message, steps: traced.steps.into_iter().map(Step::from).collect() }.into())
+    Ok(TracedRecord { message, steps: traced.steps.into_iter().map(TraceStepDocument::from).collect() }
+        .into())
 }
 
 /// Parses a numeric path parameter.

@@ -30,7 +30,7 @@ document! {
         /// All brokers.
         brokers: Vec<BrokerVersion> = status.brokers.into_iter().map(BrokerVersion::from).collect(),
         /// The features that finalizing enables.
-        gains: Vec<Gain> = status.new_features.into_iter().map(Gain::from).collect(),
+        gains: Vec<NewFeatureDocument> = status.new_features.into_iter().map(NewFeatureDocument::from).collect(),
         /// The oldest release that brokers can be rolled back to, or null if rollback is not possible.
         back_to: Option<&'static str> = status.oldest_downgrade,
         /// The age of this information in milliseconds if no metadata quorum confirms it; otherwise null.
@@ -52,7 +52,8 @@ document! {
 
 document! {
     /// The features that a feature level enables.
-    struct Gain from (feature_level, description): (u32, &'static str) {
+    #[schemars(rename = "Gain")]
+    struct NewFeatureDocument from (feature_level, description): (u32, &'static str) {
         /// The feature level.
         feature_level: u32 = feature_level,
         /// A description of the features.

@@ -68,8 +68,10 @@ async fn describe(call: &ApiCall, group_id: String) -> DescribedGroup {
     // The selected protocol and the members' metadata and assignments are valid only when the group is
     // stable.
     let is_stable = phase == ClassicPhase::Stable;
-    let members =
-        group.members.iter().map(|(id, group_member)| member(*id, group_member, is_stable.then_some(&group)));
+    let members = group
+        .members
+        .iter()
+        .map(|(id, group_member)| describe_member(*id, group_member, is_stable.then_some(&group)));
     DescribedGroup {
         group_state: phase.name().to_owned(),
         members: members.collect(),
@@ -80,7 +82,11 @@ async fn describe(call: &ApiCall, group_id: String) -> DescribedGroup {
     }
 }
 
-fn member(id: MemberId, member: &ClassicMember, stable_group: Option<&ClassicGroup>) -> DescribedGroupMember {
+fn describe_member(
+    id: MemberId,
+    member: &ClassicMember,
+    stable_group: Option<&ClassicGroup>,
+) -> DescribedGroupMember {
     let metadata = stable_group.map(|group| member.metadata(&group.protocol)).unwrap_or_default();
     let assignment = stable_group.map(|_| member.assignment.as_slice()).unwrap_or_default();
     DescribedGroupMember {

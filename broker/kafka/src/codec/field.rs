@@ -72,7 +72,7 @@ impl Nullable for String {
             // Only an error message can exceed the `i16` length limit, so truncation is safe.
             text = Some(&value[..value.floor_char_boundary(i16::MAX.unsigned_abs().into())]);
         }
-        writer.length(text.map(str::len), 2);
+        writer.write_length(text.map(str::len), 2);
         writer.put(text.unwrap_or_default().as_bytes());
     }
 }
@@ -84,7 +84,7 @@ impl Nullable for Bytes {
     }
 
     fn write_or_null(field: Option<&Self>, writer: &mut Writer) {
-        writer.length(field.map(Self::len), 4);
+        writer.write_length(field.map(Self::len), 4);
         field.into_iter().for_each(|bytes| writer.put_shared(bytes));
     }
 }
@@ -101,7 +101,7 @@ impl<T: Field> Nullable for Vec<T> {
     }
 
     fn write_or_null(field: Option<&Self>, writer: &mut Writer) {
-        writer.length(field.map(Self::len), 4);
+        writer.write_length(field.map(Self::len), 4);
         field.into_iter().flatten().for_each(|element| element.write(writer));
     }
 }
@@ -147,7 +147,7 @@ impl Field for Records {
 
     fn write(&self, writer: &mut Writer) {
         // Encode no batches as empty bytes rather than null, because some clients do not accept null here.
-        writer.length(Some(super::writer::total_len(&self.0)), 4);
+        writer.write_length(Some(super::writer::total_len(&self.0)), 4);
         self.0.iter().for_each(|batch| writer.put_shared(batch));
     }
 }

@@ -56,7 +56,7 @@ impl Writer {
 
     /// Writes the length prefix of the next field. `None` encodes null. In non-flexible versions, the prefix
     /// takes `width` bytes (2 or 4).
-    pub(crate) fn length(&mut self, length: Option<usize>, width: usize) {
+    pub(crate) fn write_length(&mut self, length: Option<usize>, width: usize) {
         // Saturating is safe: a longer field could not fit in a response anyway.
         let length = length.map(|length| i32::try_from(length).unwrap_or(i32::MAX - 1));
         match width {

@@ -5,7 +5,7 @@ use std::fmt::Write;
 use serde_json::{Value, json};
 use wire::pb;
 
-use super::super::queue::{describe_queues as described_queues, view as queue};
+use super::super::queue::{describe_queues, view as queue};
 use super::super::view::{check_item_error, format_record_count, format_time_lag, non_empty, nonzero_time};
 use super::modes::GroupsByMode;
 use super::view::{GROUPS, format_state, group_row, partition_row};
@@ -17,7 +17,7 @@ use crate::output::{Row, View, kind, merge_json, render};
 pub(super) async fn run(context: &Context, names: &[String]) -> Result<(), Failure> {
     let by_mode = GroupsByMode::lookup(context, names).await?;
     let streams = describe_groups(context, by_mode.streams).await?;
-    let queues = described_queues(context, &by_mode.queues).await?;
+    let queues = describe_queues(context, &by_mode.queues).await?;
     let sections = streams.iter().map(format_group).chain(queues.iter().map(queue::format_queue));
     let details = sections.collect::<Vec<_>>().join("\n\n");
     let queues = queues.iter().map(|description| Row::from_json(&GROUPS, queue::queue_json(description)));

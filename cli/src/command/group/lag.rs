@@ -3,7 +3,7 @@
 use serde_json::json;
 use wire::pb;
 
-use super::super::queue::{describe_queues as described_queues, view as queue};
+use super::super::queue::{describe_queues, view as queue};
 use super::describe::{describe_groups, member_display_name};
 use super::modes::{self, GroupsByMode};
 use super::view::{LAGS, PARTITION_LAGS, lag_row, partition_row};
@@ -24,7 +24,7 @@ pub(super) async fn run(context: &Context, names: &[String], partitions: bool) -
     for chunk in by_mode.streams.chunks(MAX_GROUPS_PER_REQUEST) {
         groups.extend(describe_groups(context, chunk.to_vec()).await?);
     }
-    let queues = described_queues(context, &by_mode.queues).await?;
+    let queues = describe_queues(context, &by_mode.queues).await?;
     let view = if partitions {
         let queues = queues.iter().map(to_group_description).collect::<Vec<_>>();
         View::list(&PARTITION_LAGS, groups.iter().chain(&queues).flat_map(partition_rows).collect())

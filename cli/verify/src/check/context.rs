@@ -8,8 +8,8 @@ use std::fmt;
 use super::Expectations;
 use super::findings::{Anomaly, CheckResult, Findings};
 use crate::history::{
-    AckLevel, Answer, Call, EventTime, FOREIGN, FinalReadResponse, History, OffsetKind, Op, Outcome,
-    PollResponse, ReceiveResponse, Send, value_parts,
+    AckLevel, Call, EventTime, FOREIGN, FinalReadResponse, History, OffsetKind, Op, Outcome, PollResponse,
+    ReceiveResponse, Response, Send, value_parts,
 };
 
 /// A topic name and a partition number.
@@ -144,15 +144,15 @@ impl<'h> CheckContext<'h> {
     fn index_call(&mut self, index: usize, call: &'h Call) {
         match (&call.op, &call.outcome) {
             (Op::Send(_) | Op::Delay(_), outcome) => self.index_send(index, &call.op, outcome),
-            (Op::Poll(_), Outcome::Ok(Answer::Poll(response))) => self.index_poll(index, response),
-            (Op::Receive(_), Outcome::Ok(Answer::Receive(response))) => self.index_receive(index, response),
-            (Op::ListOffsets(query), Outcome::Ok(Answer::ListOffsets(response)))
+            (Op::Poll(_), Outcome::Ok(Response::Poll(response))) => self.index_poll(index, response),
+            (Op::Receive(_), Outcome::Ok(Response::Receive(response))) => self.index_receive(index, response),
+            (Op::ListOffsets(query), Outcome::Ok(Response::ListOffsets(response)))
                 if query.kind == OffsetKind::Start =>
             {
                 let partition = self.partition_mut(&query.topic, query.part);
                 partition.log_start = partition.log_start.max(response.off);
             }
-            (Op::FinalRead(read), Outcome::Ok(Answer::FinalRead(response))) => {
+            (Op::FinalRead(read), Outcome::Ok(Response::FinalRead(response))) => {
                 let partition = self.partition_mut(&read.topic, read.part);
                 partition.final_reads.insert(read.replica, ReplicaRead { call: index, response });
                 partition.log_start = partition.log_start.max(response.start);
@@ -168,7 +168,7 @@ impl<'h> CheckContext<'h> {
         self.senders.extend(send.vals.iter().map(|value| (*value, index)));
         let partition = self.partition_mut(&send.topic, send.part);
         partition.sends.push(index);
-        if let Outcome::Ok(Answer::Send(receipt)) = outcome {
+        if let Outcome::Ok(Response::Send(receipt)) = outcome {
             let seen = receipt.off.iter().copied().zip(send.vals.iter().copied());
             add_observations(partition, index, ObservationSource::Ack, seen);
         }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use super::context::{CheckContext, ObservationSource, TopicPartitionRef};
 use super::findings::Anomaly;
-use crate::history::{Answer, Assign, Commit, EventTime, Op, Outcome, PolledPartition};
+use crate::history::{Assign, Commit, EventTime, Op, Outcome, PolledPartition, Response};
 
 /// A period in which one member owned a partition.
 struct Ownership {
@@ -57,7 +57,7 @@ pub(super) fn check(context: &CheckContext<'_>) {
                     *is_released = true;
                 }
             }
-            (Op::Poll(poll), Outcome::Ok(Answer::Poll(response))) => {
+            (Op::Poll(poll), Outcome::Ok(Response::Poll(response))) => {
                 if let Some(group) = groups.group_by_consumer.get(&poll.consumer).copied() {
                     for part in response.parts.iter().filter(|part| !part.recs.is_empty()) {
                         groups.poll(context, index, group, poll.consumer, part);
@@ -65,7 +65,7 @@ pub(super) fn check(context: &CheckContext<'_>) {
                 }
             }
             (Op::Commit(commit), Outcome::Ok(_)) => groups.commit(context, index, commit),
-            (Op::Committed(query), Outcome::Ok(Answer::Committed(response))) => {
+            (Op::Committed(query), Outcome::Ok(Response::Committed(response))) => {
                 let key = (&*query.group, TopicPartitionRef { topic: &query.topic, part: query.part });
                 let offset = response.off.unwrap_or(0);
                 groups.partitions.entry(key).or_default().commits.push(CommittedOffset {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::context::{CheckContext, TopicPartitionRef};
 use super::findings::Anomaly;
-use crate::history::{Answer, Op, Outcome, TopicView};
+use crate::history::{Op, Outcome, Response, TopicView};
 
 /// Topic metadata observed so far. Each value is paired with the index of the call that reported it.
 #[derive(Default)]
@@ -23,7 +23,7 @@ struct ObservedMetadata<'h> {
 pub(super) fn check(context: &CheckContext<'_>) {
     let mut observed = ObservedMetadata::default();
     for (index, call) in context.history.calls.iter().enumerate() {
-        let (Op::Metadata(request), Outcome::Ok(Answer::Metadata(response))) = (&call.op, &call.outcome)
+        let (Op::Metadata(request), Outcome::Ok(Response::Metadata(response))) = (&call.op, &call.outcome)
         else {
             continue;
         };

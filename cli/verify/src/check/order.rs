@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::context::{CheckContext, PartitionHistory, TopicPartitionRef, format_value};
 use super::findings::Anomaly;
 use super::monotonic::{ObservedOffset, OffsetEvent, find_regressions};
-use crate::history::{Answer, Op, Outcome, Send};
+use crate::history::{Op, Outcome, Response, Send};
 
 pub(super) fn check(context: &CheckContext<'_>) {
     for (partition_id, partition) in &context.partitions {
@@ -27,7 +27,7 @@ fn check_real_time_order(
         if let Some(offset) = lowest_offset(partition, send) {
             events.push((call.invoked, OffsetEvent::Invoked(ObservedOffset { offset, call: *index })));
         }
-        if let (Outcome::Ok(Answer::Send(receipt)), Some(at)) = (&call.outcome, call.completed)
+        if let (Outcome::Ok(Response::Send(receipt)), Some(at)) = (&call.outcome, call.completed)
             && let Some(offset) = receipt.off.iter().copied().max()
         {
             events.push((at, OffsetEvent::Observed(ObservedOffset { offset, call: *index })));

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::context::{CheckContext, PartitionHistory, TopicPartitionRef, format_value};
 use super::findings::Anomaly;
-use crate::history::{Answer, Op, Outcome, PolledPartition, SeekTo};
+use crate::history::{Op, Outcome, PolledPartition, Response, SeekTo};
 
 /// The next expected offset for each consumer and partition. If there is no entry, any offset is accepted.
 type Positions<'h> = BTreeMap<(u64, TopicPartitionRef<'h>), u64>;
@@ -31,7 +31,7 @@ pub(super) fn check(context: &CheckContext<'_>) {
             (Op::Seek(seek), _) => {
                 positions.remove(&(seek.consumer, TopicPartitionRef { topic: &seek.topic, part: seek.part }));
             }
-            (Op::Poll(poll), Outcome::Ok(Answer::Poll(response))) => {
+            (Op::Poll(poll), Outcome::Ok(Response::Poll(response))) => {
                 for part in &response.parts {
                     let partition_id = TopicPartitionRef { topic: &part.topic, part: part.part };
                     let Some(partition) = context.partitions.get(&partition_id) else { continue };

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use super::context::{CheckContext, ObservationSource, TopicPartitionRef, format_value};
 use super::findings::Anomaly;
 use crate::history::{
-    Answer, DeadLetter, EventTime, Op, OpenQueue, Outcome, ReceiveResponse, Settle, SettleAction,
+    DeadLetter, EventTime, Op, OpenQueue, Outcome, ReceiveResponse, Response, Settle, SettleAction,
 };
 
 /// The relevant time of a call (its invocation or its completion), and the call's index.
@@ -73,7 +73,7 @@ fn collect_queues<'h>(context: &CheckContext<'h>) -> BTreeMap<&'h str, QueueHist
     for (index, call) in context.history.calls.iter().enumerate() {
         match (&call.op, &call.outcome) {
             (Op::OpenQueue(open), _) => queues.entry(&open.queue).or_default().settings = Some(open),
-            (Op::Receive(receive), Outcome::Ok(Answer::Receive(response))) => {
+            (Op::Receive(receive), Outcome::Ok(Response::Receive(response))) => {
                 queues.entry(&receive.queue).or_default().receive(context, index, receive.in_order, response);
             }
             (Op::Settle(settle), outcome) if !matches!(outcome, Outcome::Fail(_)) => {
@@ -82,7 +82,7 @@ fn collect_queues<'h>(context: &CheckContext<'h>) -> BTreeMap<&'h str, QueueHist
             (Op::Empty(empty), Outcome::Ok(_)) => {
                 queues.entry(&empty.queue).or_default().drain_calls.push(index);
             }
-            (Op::Letters(request), Outcome::Ok(Answer::Letters(response))) => {
+            (Op::Letters(request), Outcome::Ok(Response::Letters(response))) => {
                 let queue = queues.entry(&request.queue).or_default();
                 // A later listing includes all dead letters of an earlier one.
                 queue.records.values_mut().for_each(|history| history.dead_letters.clear());

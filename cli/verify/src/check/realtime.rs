@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use super::context::{CheckContext, TopicPartitionRef};
 use super::findings::Anomaly;
 use super::monotonic::{ObservedOffset, OffsetEvent, find_regressions};
-use crate::history::{Answer, Call, EventTime, OffsetKind, Op, Outcome};
+use crate::history::{Call, EventTime, OffsetKind, Op, Outcome, Response};
 
 type OffsetEvents = Vec<(EventTime, OffsetEvent)>;
 
@@ -69,9 +69,9 @@ pub(super) fn check(context: &CheckContext<'_>) {
 }
 
 impl<'h> OffsetTimeline<'h> {
-    fn add_call(&mut self, index: usize, call: &'h Call, response: &'h Answer, at: EventTime) {
+    fn add_call(&mut self, index: usize, call: &'h Call, response: &'h Response, at: EventTime) {
         match (&call.op, response) {
-            (Op::Send(send), Answer::Send(receipt)) => {
+            (Op::Send(send), Response::Send(receipt)) => {
                 let partition_id = TopicPartitionRef { topic: &send.topic, part: send.part };
                 if let Some(last) = receipt.off.iter().max() {
                     self.add_end_offset(
@@ -81,7 +81,7 @@ impl<'h> OffsetTimeline<'h> {
                     );
                 }
             }
-            (Op::Poll(poll), Answer::Poll(response)) => {
+            (Op::Poll(poll), Response::Poll(response)) => {
                 for part in &response.parts {
                     let partition_id = TopicPartitionRef { topic: &part.topic, part: part.part };
                     let after_last = part.recs.iter().map(|(offset, _)| offset.saturating_add(1)).max();
@@ -100,7 +100,7 @@ impl<'h> OffsetTimeline<'h> {
                     }
                 }
             }
-            (Op::ListOffsets(query), Answer::ListOffsets(response)) => {
+            (Op::ListOffsets(query), Response::ListOffsets(response)) => {
                 let partition_id = TopicPartitionRef { topic: &query.topic, part: query.part };
                 let observed = ObservedOffset { offset: response.off, call: index };
                 let client = Client::Worker(call.worker);

@@ -62,7 +62,7 @@ pub enum EventKind {
         id: CallId,
         /// The response.
         #[serde(flatten)]
-        response: Answer,
+        response: Response,
     },
     /// The call definitely had no effect.
     Fail {
@@ -117,7 +117,7 @@ pub(super) fn parse_json<'a, T: Deserialize<'a>>(line: &'a [u8]) -> Result<T, St
 /// Declares the call types. Each has a request type with the same name as its variant and, if the response
 /// carries data, a response type.
 macro_rules! calls {
-    ($($(#[$doc:meta])+ $name:ident $(-> $answer:ident)?,)+) => {
+    ($($(#[$doc:meta])+ $name:ident $(-> $response:ident)?,)+) => {
         /// A request to the cluster.
         #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
         #[serde(tag = "op", rename_all = "snake_case")]
@@ -128,8 +128,8 @@ macro_rules! calls {
         /// The response to a call. Its variant matches that of the call's [`Op`].
         #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
         #[serde(tag = "op", rename_all = "snake_case")]
-        pub enum Answer {
-            $($(#[$doc])+ $name $(($answer))?,)+
+        pub enum Response {
+            $($(#[$doc])+ $name $(($response))?,)+
         }
 
         /// The type of a call, without its payload.
@@ -147,7 +147,7 @@ macro_rules! calls {
             }
         }
 
-        impl Answer {
+        impl Response {
             pub(super) const fn name(&self) -> OpName {
                 match self {
                     $(Self::$name { .. } => OpName::$name,)+
@@ -164,9 +164,9 @@ macro_rules! calls {
             }
 
             /// Parses the response from a history line.
-            pub(super) fn answer(self, line: &[u8]) -> Result<Answer, String> {
+            pub(super) fn parse_response(self, line: &[u8]) -> Result<Response, String> {
                 Ok(match self {
-                    $(Self::$name => Answer::$name $((parse_json::<$answer>(line)?))?,)+
+                    $(Self::$name => Response::$name $((parse_json::<$response>(line)?))?,)+
                 })
             }
         }

@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::path::Path;
 
-use super::event::{Answer, CallId, Event, EventKind, Expectations, Fault, Op, VERSION};
+use super::event::{CallId, Event, EventKind, Expectations, Fault, Op, Response, VERSION};
 
 /// The position of an event in a history: its time, file and line.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -28,7 +28,7 @@ impl EventTime {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Outcome {
     /// The call succeeded.
-    Ok(Answer),
+    Ok(Response),
     /// The call definitely had no effect. Holds the error name.
     Fail(String),
     /// The outcome is unknown. Holds the error name, which is empty if no outcome was recorded.
@@ -389,7 +389,7 @@ fn outcome_mismatch(op: &Op, outcome: &Outcome) -> Option<String> {
     if op.name() != response.name() {
         return Some(format!("is a {:?} request, but has a {:?} response", op.name(), response.name()));
     }
-    if let (Op::Send(send), Answer::Send(receipt)) = (op, response)
+    if let (Op::Send(send), Response::Send(receipt)) = (op, response)
         && !receipt.off.is_empty()
         && receipt.off.len() != send.vals.len()
     {

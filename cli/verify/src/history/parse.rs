@@ -58,7 +58,7 @@ impl Event {
             EventType::Begin => EventKind::Begin { version: parse_json::<BeginFields>(line)?.version },
             EventType::Expect => EventKind::Expect(parse_json(line)?),
             EventType::Invoke => EventKind::Invoke { id: id()?, op: op()?.op(line)? },
-            EventType::Ok => EventKind::Ok { id: id()?, response: op()?.answer(line)? },
+            EventType::Ok => EventKind::Ok { id: id()?, response: op()?.parse_response(line)? },
             EventType::Fail => EventKind::Fail { id: id()?, err: parse_json::<ErrorFields>(line)?.err },
             EventType::Info => EventKind::Info { id: id()?, err: parse_json::<ErrorFields>(line)?.err },
             EventType::Fault => EventKind::Fault(parse_json(line)?),

@@ -6,7 +6,7 @@ use std::io::{BufWriter, Write};
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use super::event::{Answer, CallId, Event, EventKind, Expectations, Fault, FaultOutcome, Op, VERSION};
+use super::event::{CallId, Event, EventKind, Expectations, Fault, FaultOutcome, Op, Response, VERSION};
 use super::merge::{History, HistoryError};
 
 /// Returns the time in nanoseconds since the harness started. All recorders of a run share one clock.
@@ -107,7 +107,7 @@ impl Recorder {
     }
 
     /// Records that the call succeeded. Call this after the response has arrived.
-    pub fn ok(&self, id: CallId, response: Answer) {
+    pub fn ok(&self, id: CallId, response: Response) {
         self.record_outcome(id, EventKind::Ok { id, response });
     }
 

@@ -17,8 +17,8 @@ fn send(vals: Vec<u64>) -> Op {
     Op::Send(Send { topic: "t".into(), part: 3, producer: 7, idem: true, acks: AckLevel::All, seq, vals })
 }
 
-fn receipt(off: Vec<u64>) -> Answer {
-    Answer::Send(SendResponse { off, epoch: 9, index: 40, dup: false })
+fn receipt(off: Vec<u64>) -> Response {
+    Response::Send(SendResponse { off, epoch: 9, index: 40, dup: false })
 }
 
 /// Records every event type at least once.
@@ -35,15 +35,15 @@ fn record_all(recorder: &Recorder) {
         hw: Some(7),
         start: None,
     };
-    recorder.ok(id, Answer::Poll(PollResponse { parts: vec![polled] }));
+    recorder.ok(id, Response::Poll(PollResponse { parts: vec![polled] }));
     for to in [SeekTo::Earliest, SeekTo::Latest, SeekTo::Offset(5)] {
         let id = recorder.invoke(8, Op::Seek(Seek { consumer: 8, topic: "t".into(), part: 3, to }));
-        recorder.ok(id, Answer::Seek);
+        recorder.ok(id, Response::Seek);
     }
     for kind in [OffsetKind::Start, OffsetKind::End] {
         let query = ListOffsets { topic: "t".into(), part: 3, kind, linearizable: true };
         let id = recorder.invoke(8, Op::ListOffsets(query));
-        recorder.ok(id, Answer::ListOffsets(ListOffsetsResponse { off: 7 }));
+        recorder.ok(id, Response::ListOffsets(ListOffsetsResponse { off: 7 }));
     }
     recorder.fault("kill", "broker 2", FaultOutcome::Indeterminate, "pid 17");
     let id = recorder.invoke(9, Op::Metadata(Metadata { broker: 2 }));
@@ -52,10 +52,10 @@ fn record_all(recorder: &Recorder) {
         id: "1f".into(),
         parts: vec![PartitionLeader { leader: Some(1), epoch: 4 }, PartitionLeader::default()],
     };
-    recorder.ok(id, Answer::Metadata(MetadataResponse { topics: vec![topic] }));
+    recorder.ok(id, Response::Metadata(MetadataResponse { topics: vec![topic] }));
     let id = recorder.invoke(9, Op::FinalRead(FinalRead { topic: "t".into(), part: 3, replica: 2 }));
     let recs = vec![FinalRecord { off: 5, val: value(7, 0), epoch: 9, sum: 77 }];
-    recorder.ok(id, Answer::FinalRead(FinalReadResponse { start: 5, hw: 6, recs }));
+    recorder.ok(id, Response::FinalRead(FinalReadResponse { start: 5, hw: 6, recs }));
     record_group(recorder);
     record_queue(recorder);
     let id = recorder.invoke(7, send(vec![value(7, 3)]));
@@ -69,21 +69,21 @@ fn record_group(recorder: &Recorder) {
         let (group, topic) = (group.clone(), topic.clone());
         let op = Op::Assign(Assign { consumer: 8, group, topic, part: 3, since: 12, from });
         let id = recorder.invoke(8, op);
-        recorder.ok(id, Answer::Assign);
+        recorder.ok(id, Response::Assign);
     }
     let parts = vec![PartitionCommit { topic: topic.clone(), part: 3, off: 6 }];
     let id = recorder.invoke(8, Op::Commit(Commit { consumer: 8, group: group.clone(), parts }));
-    recorder.ok(id, Answer::Commit);
+    recorder.ok(id, Response::Commit);
     let op = Op::Release(Release { consumer: 8, group: group.clone(), topic: topic.clone(), part: 3 });
     let id = recorder.invoke(8, op);
-    recorder.ok(id, Answer::Release);
+    recorder.ok(id, Response::Release);
     for off in [None, Some(6)] {
         let query = Committed { group: group.clone(), topic: topic.clone(), part: 3 };
         let id = recorder.invoke(8, Op::Committed(query));
-        recorder.ok(id, Answer::Committed(CommittedResponse { off }));
+        recorder.ok(id, Response::Committed(CommittedResponse { off }));
     }
     let id = recorder.invoke(8, Op::Drain(Drain { group, topics: vec![topic] }));
-    recorder.ok(id, Answer::Drain);
+    recorder.ok(id, Response::Drain);
 }
 
 fn record_queue(recorder: &Recorder) {
@@ -92,7 +92,7 @@ fn record_queue(recorder: &Recorder) {
     let open =
         OpenQueue { queue: queue.clone(), topics, keyed: true, dead_letter_topic: Some("q.dlq".into()) };
     let id = recorder.invoke(9, Op::OpenQueue(open));
-    recorder.ok(id, Answer::OpenQueue);
+    recorder.ok(id, Response::OpenQueue);
     let id = recorder.invoke(9, Op::Receive(Receive { queue: queue.clone(), in_order: false }));
     let received = |off, key: Option<&str>| ReceivedRecord {
         off,
@@ -102,24 +102,24 @@ fn record_queue(recorder: &Recorder) {
     };
     let recs = vec![received(5, Some("key \"7\"")), received(6, None)];
     let parts = vec![ReceivedPartition { topic: topic.clone(), part: 3, recs }];
-    recorder.ok(id, Answer::Receive(ReceiveResponse { parts }));
+    recorder.ok(id, Response::Receive(ReceiveResponse { parts }));
     for action in [SettleAction::Done, SettleAction::Reject, SettleAction::Fail, SettleAction::Release] {
         let settle = Settle { queue: queue.clone(), topic: topic.clone(), part: 3, off: 5, last: 6, action };
         let id = recorder.invoke(9, Op::Settle(settle));
-        recorder.ok(id, Answer::Settle);
+        recorder.ok(id, Response::Settle);
     }
     let id = recorder.invoke(9, Op::Empty(Empty { queue: queue.clone() }));
-    recorder.ok(id, Answer::Empty);
+    recorder.ok(id, Response::Empty);
     let id = recorder.invoke(9, Op::Letters(Letters { queue }));
     let dead_letter =
         DeadLetter { topic: topic.clone(), part: 3, off: 5, val: value(7, 0), reason: "rejected".into() };
-    recorder.ok(id, Answer::Letters(DeadLettersResponse { letters: vec![dead_letter] }));
+    recorder.ok(id, Response::Letters(DeadLettersResponse { letters: vec![dead_letter] }));
     let vals = vec![value(10, 0)];
     let send = Send { topic, part: 3, producer: 10, idem: true, acks: AckLevel::All, seq: 0, vals };
     let id = recorder.invoke(10, Op::Delay(Delay { send, delay_ms: 700 }));
-    recorder.ok(id, Answer::Delay);
+    recorder.ok(id, Response::Delay);
     let id = recorder.invoke(9, Op::Arrive(Arrive {}));
-    recorder.ok(id, Answer::Arrive);
+    recorder.ok(id, Response::Arrive);
 }
 
 #[test]

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use serde::Serialize;
 
-use crate::history::{AckLevel, Answer, Call, FaultOutcome, History, Op, Outcome};
+use crate::history::{AckLevel, Call, FaultOutcome, History, Op, Outcome, Response};
 
 /// Call counts by outcome.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]
@@ -118,13 +118,13 @@ impl QueueCounts {
 
     fn add(&mut self, call: &Call) {
         match (&call.op, &call.outcome) {
-            (Op::Receive(_), Outcome::Ok(Answer::Receive(response))) => {
+            (Op::Receive(_), Outcome::Ok(Response::Receive(response))) => {
                 self.received += response.parts.iter().map(|part| part.recs.len() as u64).sum::<u64>();
             }
             (Op::Settle(_), outcome) => self.settled.add(outcome),
             (Op::Delay(_), outcome) => self.delayed.add(outcome),
             (Op::Empty(_), Outcome::Ok(_)) => self.emptied += 1,
-            (Op::Letters(_), Outcome::Ok(Answer::Letters(response))) => {
+            (Op::Letters(_), Outcome::Ok(Response::Letters(response))) => {
                 self.letters += response.letters.len() as u64;
             }
             _ => {}
@@ -205,7 +205,7 @@ impl HistoryCounts {
             }
             Op::Poll(_) => {
                 self.reads.polls.add(&call.outcome);
-                if let Outcome::Ok(Answer::Poll(response)) = &call.outcome {
+                if let Outcome::Ok(Response::Poll(response)) = &call.outcome {
                     for part in &response.parts {
                         self.add_partition(&part.topic, part.part);
                         self.reads.records += part.recs.len() as u64;
@@ -218,7 +218,7 @@ impl HistoryCounts {
             Op::FinalRead(read) => {
                 self.add_partition(&read.topic, read.part);
                 self.reads.final_reads.add(&call.outcome);
-                if let Outcome::Ok(Answer::FinalRead(response)) = &call.outcome {
+                if let Outcome::Ok(Response::FinalRead(response)) = &call.outcome {
                     self.reads.final_records += response.recs.len() as u64;
                 }
             }

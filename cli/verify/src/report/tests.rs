@@ -3,8 +3,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::*;
 use crate::history::{
-    AckLevel, Answer, CallId, FaultOutcome, FinalRead, FinalReadResponse, FinalRecord, Op, Poll,
-    PollResponse, PolledPartition, Recorder, Send, SendResponse, value,
+    AckLevel, CallId, FaultOutcome, FinalRead, FinalReadResponse, FinalRecord, Op, Poll, PollResponse,
+    PolledPartition, Recorder, Response, Send, SendResponse, value,
 };
 
 /// A recorder with a manual clock that the test sets in milliseconds.
@@ -37,14 +37,14 @@ impl HistoryBuilder {
 
     fn ack(&self, ms: u64, call: CallId, off: u64) {
         let receipt = SendResponse { off: vec![off], ..SendResponse::default() };
-        self.at(ms).ok(call, Answer::Send(receipt));
+        self.at(ms).ok(call, Response::Send(receipt));
     }
 
     fn final_read(&self, ms: u64, replica: u32, recs: Vec<(u64, u64)>) {
         let call = self.at(ms).invoke(9, Op::FinalRead(FinalRead { topic: "t".into(), part: 0, replica }));
         let hw = recs.last().map_or(0, |(off, _)| off + 1);
         let recs = recs.into_iter().map(|(off, val)| FinalRecord { off, val, epoch: 1, sum: 1 }).collect();
-        self.recorder.ok(call, Answer::FinalRead(FinalReadResponse { start: 0, hw, recs }));
+        self.recorder.ok(call, Response::FinalRead(FinalReadResponse { start: 0, hw, recs }));
     }
 
     fn report(&self, expectations: &Expectations) -> Report {
@@ -71,7 +71,7 @@ fn report_with_lost_records(lost: usize) -> Report {
     let poll = builder.at(1_800).invoke(8, Op::Poll(Poll { consumer: 8 }));
     let recs = vec![(0, value(7, 0))];
     let part = PolledPartition { topic: "t".into(), part: 0, recs, hw: None, start: None };
-    builder.recorder.ok(poll, Answer::Poll(PollResponse { parts: vec![part] }));
+    builder.recorder.ok(poll, Response::Poll(PollResponse { parts: vec![part] }));
     let stored: Vec<(u64, u64)> = [(0, value(7, 0)), (1, value(7, 1)), (2, value(7, 3))][..3 - lost].to_vec();
     for replica in [1, 2] {
         builder.final_read(2_000, replica, stored.clone());

@@ -14,7 +14,7 @@ use wire::pb;
 use super::replica;
 use super::spec::TopicTarget;
 use super::worker::WorkloadPartition;
-use crate::history::{Answer, FinalRead, Op, Recorder};
+use crate::history::{FinalRead, Op, Recorder, Response};
 
 /// Interval between checks of replicas that have not caught up, and between read attempts.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -242,7 +242,7 @@ async fn read_replica(
             }
             Ok(Ok(content)) => {
                 let records = content.recs.len() as u64;
-                recorder.ok(call, Answer::FinalRead(content));
+                recorder.ok(call, Response::FinalRead(content));
                 return Ok(records);
             }
             Ok(Err(error)) => error,

@@ -16,8 +16,8 @@ use super::reader::{group_by_partition, sleep_or_stop};
 use super::spec::{GroupDrainSpec, MemberSpec};
 use super::worker::{STOPPED, Worker, WorkloadPartition};
 use crate::history::{
-    Answer, Assign, CallId, Commit, Committed, CommittedResponse, Drain, Op, PartitionCommit, Poll,
-    PollResponse, Recorder, Release,
+    Assign, CallId, Commit, Committed, CommittedResponse, Drain, Op, PartitionCommit, Poll, PollResponse,
+    Recorder, Release, Response,
 };
 
 /// Backoff after a failed poll, so that a permanent error does not flood the history.
@@ -177,7 +177,7 @@ impl GroupMember {
                     since: owned.since,
                     from: owned.from,
                 });
-                self.worker.record_completed_call(op, Answer::Assign);
+                self.worker.record_completed_call(op, Response::Assign);
             }
         }
     }
@@ -193,7 +193,7 @@ impl GroupMember {
         let (consumer, group) = (self.consumer_id(), Arc::clone(&self.group));
         let (topic, part) = (partition.topic.as_str().into(), partition.partition.0);
         self.worker
-            .record_completed_call(Op::Release(Release { consumer, group, topic, part }), Answer::Release);
+            .record_completed_call(Op::Release(Release { consumer, group, topic, part }), Response::Release);
     }
 
     /// Records the result of a poll and commits its offsets. Returns one of the committed partitions, if any.
@@ -209,7 +209,7 @@ impl GroupMember {
             Some(PartitionCommit { topic, part: part.part, off })
         });
         let next_offsets: Vec<PartitionCommit> = next_offsets.collect();
-        self.worker.recorder.ok(call, Answer::Poll(PollResponse { parts }));
+        self.worker.recorder.ok(call, Response::Poll(PollResponse { parts }));
         self.worker.update_progress(|worker| {
             worker.read += records.len() as u64;
             worker.successes += u64::from(is_member);
@@ -230,7 +230,7 @@ impl GroupMember {
         let (consumer, group) = (self.consumer_id(), Arc::clone(&self.group));
         let call = self.worker.begin_call(Op::Commit(Commit { consumer, group, parts }));
         match committer.commit(offsets).await {
-            Ok(()) => self.worker.recorder.ok(call, Answer::Commit),
+            Ok(()) => self.worker.recorder.ok(call, Response::Commit),
             Err(ClientError::Failed(error)) if is_single_partition => {
                 self.worker.recorder.fail(call, error.code.name())
             }
@@ -256,7 +256,7 @@ impl GroupMember {
         match found {
             Ok(Some(found)) => {
                 let off = found.offset;
-                self.worker.recorder.ok(call, Answer::Committed(CommittedResponse { off }));
+                self.worker.recorder.ok(call, Response::Committed(CommittedResponse { off }));
                 return off;
             }
             Ok(None) => self.worker.recorder.fail(call, "NoAnswer"),
@@ -319,7 +319,7 @@ pub async fn drain_group(spec: &GroupDrainSpec, recorder: &Recorder) -> Result<(
     let call = member.worker.begin_call(Op::Drain(Drain { group, topics }));
     let reason = match tokio::time::timeout(spec.timeout, member.consume_to_end()).await {
         Ok(Ok(())) => {
-            recorder.ok(call, Answer::Drain);
+            recorder.ok(call, Response::Drain);
             return Ok(());
         }
         Ok(Err(error)) => error.to_string(),

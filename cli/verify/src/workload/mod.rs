@@ -63,7 +63,7 @@ pub use self::spec::{
     ClientConfigFactory, GroupDrainSpec, MemberSpec, ObserverSpec, Partitioning, QueueDrainSpec, QueueSpec,
     QueueWorkerSpec, RawWriterSpec, ReaderSpec, SpecError, TopicTarget, WorkloadSpec, WriterSpec,
 };
-pub use self::value::{decode as value_in, encode as value_bytes};
+pub use self::value::{decode as decode_value, encode as encode_value};
 
 /// A workload that is ready to run.
 #[derive(Debug)]

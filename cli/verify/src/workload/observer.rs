@@ -10,8 +10,8 @@ use super::reader::sleep_or_stop;
 use super::spec::ObserverSpec;
 use super::worker::{STOPPED, Worker, WorkloadPartition};
 use crate::history::{
-    Answer, CallId, ListOffsets, ListOffsetsResponse, Metadata, MetadataResponse, OffsetKind, Op,
-    PartitionLeader, TopicView,
+    CallId, ListOffsets, ListOffsetsResponse, Metadata, MetadataResponse, OffsetKind, Op, PartitionLeader,
+    Response, TopicView,
 };
 
 pub(super) struct Observer {
@@ -67,7 +67,7 @@ impl Observer {
         };
         let response = self.await_response(stop, call, request).await;
         if let Some(off) = response.flatten() {
-            self.record_success(call, Answer::ListOffsets(ListOffsetsResponse { off }));
+            self.record_success(call, Response::ListOffsets(ListOffsetsResponse { off }));
         }
     }
 
@@ -93,7 +93,7 @@ impl Observer {
                 .filter(|topic| topic.error.is_none())
                 .map(to_topic_view)
                 .collect();
-            self.record_success(call, Answer::Metadata(MetadataResponse { topics }));
+            self.record_success(call, Response::Metadata(MetadataResponse { topics }));
         }
     }
 
@@ -116,7 +116,7 @@ impl Observer {
         response.inspect_err(|error| self.worker.record_error(call, error)).ok()
     }
 
-    fn record_success(&self, call: CallId, response: Answer) {
+    fn record_success(&self, call: CallId, response: Response) {
         self.worker.recorder.ok(call, response);
         self.worker.update_progress(|worker| worker.successes += 1);
     }

@@ -14,7 +14,7 @@ use super::spec::{QueueDrainSpec, QueueSpec, TopicTarget};
 use super::value;
 use super::worker::Worker;
 use crate::history::{
-    Answer, Arrive, DeadLetter, DeadLettersResponse, Empty, Letters, Op, OpenQueue, Recorder,
+    Arrive, DeadLetter, DeadLettersResponse, Empty, Letters, Op, OpenQueue, Recorder, Response,
 };
 
 /// Interval between retries and status checks.
@@ -52,7 +52,7 @@ pub async fn create_queue(
     );
     let result = create_queue_and_dlq(client, queue, topics).await;
     match &result {
-        Ok(()) => recorder.ok(call, Answer::OpenQueue),
+        Ok(()) => recorder.ok(call, Response::OpenQueue),
         Err(error) => recorder.fail(call, error.code().name()),
     }
     result
@@ -144,7 +144,7 @@ async fn wait_for_delayed_records(worker: &Worker, client: &Client, deadline: In
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
-    worker.record_completed_call(Op::Arrive(Arrive {}), Answer::Arrive);
+    worker.record_completed_call(Op::Arrive(Arrive {}), Response::Arrive);
     Ok(())
 }
 
@@ -177,7 +177,7 @@ async fn ack_remaining_records(
             return Err(status);
         }
     }
-    worker.recorder.ok(drain_call, Answer::Empty);
+    worker.recorder.ok(drain_call, Response::Empty);
     Ok(())
 }
 
@@ -194,7 +194,7 @@ async fn record_dead_letters(
         let call = worker.begin_call(Op::Letters(Letters { queue: queue.name.as_str().into() }));
         match list_all_dead_letters(client, topic).await {
             Ok(dead_letters) => {
-                recorder.ok(call, Answer::Letters(DeadLettersResponse { letters: dead_letters }));
+                recorder.ok(call, Response::Letters(DeadLettersResponse { letters: dead_letters }));
                 return Ok(());
             }
             Err(error) if Instant::now() >= deadline => {

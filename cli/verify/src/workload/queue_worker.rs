@@ -14,7 +14,7 @@ use super::spec::QueueWorkerSpec;
 use super::value;
 use super::worker::{STOPPED, Worker};
 use crate::history::{
-    Answer, CallId, Op, Receive, ReceiveResponse, ReceivedPartition, ReceivedRecord, Settle, SettleAction,
+    CallId, Op, Receive, ReceiveResponse, ReceivedPartition, ReceivedRecord, Response, Settle, SettleAction,
 };
 
 /// Backoff after a failed call, so that a permanent error does not flood the history.
@@ -169,7 +169,7 @@ pub(super) fn complete_receive(worker: &Worker, call: CallId, records: &[LeasedR
             }),
         }
     }
-    worker.recorder.ok(call, Answer::Receive(ReceiveResponse { parts }));
+    worker.recorder.ok(call, Response::Receive(ReceiveResponse { parts }));
     worker.update_progress(|progress| {
         progress.read += records.len() as u64;
         progress.successes += 1;
@@ -237,7 +237,7 @@ pub(super) async fn settle(
             for (index, call) in (0_u32..).zip(calls) {
                 let rejected = response.refused.iter().find(|rejected| rejected.at == index);
                 match rejected.map(|rejected| rejected.error.clone().unwrap_or_default()) {
-                    None => worker.recorder.ok(call, Answer::Settle),
+                    None => worker.recorder.ok(call, Response::Settle),
                     Some(error) if error.definite => worker.recorder.fail(call, error.name),
                     Some(error) => worker.recorder.info(call, error.name),
                 }

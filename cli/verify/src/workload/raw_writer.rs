@@ -18,7 +18,7 @@ use super::reader::sleep_or_stop;
 use super::spec::RawWriterSpec;
 use super::value;
 use super::worker::{Worker, WorkloadPartition};
-use crate::history::{AckLevel, Answer, CallId, Op, Send, SendResponse, value as value_of};
+use crate::history::{AckLevel, CallId, Op, Response, Send, SendResponse, value as value_of};
 
 /// Error name recorded for a batch that was never sent.
 const NOT_SENT: &str = "not_sent";
@@ -222,7 +222,7 @@ impl RawWriter {
         let Worker { recorder, .. } = &self.worker;
         match outcome {
             ProduceOutcome::Written(response) => {
-                recorder.ok(batch.call, Answer::Send(response));
+                recorder.ok(batch.call, Response::Send(response));
                 self.worker.update_progress(|worker| worker.acked += 1);
                 if let Some(producer) = self.producers.get_mut(target) {
                     producer.next_sequence = producer.next_sequence.max(batch.sequence + 1);

@@ -12,7 +12,7 @@ use wire::error_code::ErrorCode;
 use super::spec::ReaderSpec;
 use super::value;
 use super::worker::{STOPPED, Worker, WorkloadPartition};
-use crate::history::{Answer, Op, Poll, PollResponse, PolledPartition, Seek, SeekTo};
+use crate::history::{Op, Poll, PollResponse, PolledPartition, Response, Seek, SeekTo};
 
 /// Backoff after a failed poll or assignment, so that a permanent error does not flood the history.
 const ERROR_BACKOFF: Duration = Duration::from_millis(200);
@@ -96,7 +96,7 @@ impl Reader {
                 None => return self.worker.recorder.fail(call, STOPPED),
                 Some(Ok(records)) => {
                     let response = self.track_records(records);
-                    self.worker.recorder.ok(call, Answer::Poll(response));
+                    self.worker.recorder.ok(call, Response::Poll(response));
                 }
                 Some(Err(error)) => {
                     self.worker.record_error(call, &error);
@@ -194,7 +194,7 @@ impl Reader {
     fn record_seek(&self, partition: &WorkloadPartition, to: SeekTo) {
         let (topic, part) = (Arc::clone(&partition.topic), partition.part);
         let seek = Seek { consumer: self.consumer_id(), topic, part, to };
-        self.worker.record_completed_call(Op::Seek(seek), Answer::Seek);
+        self.worker.record_completed_call(Op::Seek(seek), Response::Seek);
     }
 
     fn next_seek_time(&mut self) -> Option<Instant> {

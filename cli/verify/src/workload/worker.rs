@@ -7,7 +7,7 @@ use client::{ClientConfig, ClientError, TopicPartition};
 use super::progress::{ProgressHandle, WorkerProgress};
 use super::rng::WorkerRng;
 use super::spec::TopicTarget;
-use crate::history::{Answer, CallId, Op, Recorder};
+use crate::history::{CallId, Op, Recorder, Response};
 
 /// A partition that the workload uses.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -68,7 +68,7 @@ impl Worker {
     }
 
     /// Records a call that succeeds immediately.
-    pub(super) fn record_completed_call(&self, op: Op, response: Answer) {
+    pub(super) fn record_completed_call(&self, op: Op, response: Response) {
         let call = self.begin_call(op);
         self.recorder.ok(call, response);
     }

@@ -14,7 +14,7 @@ use wire::murmur2::partition_for_key;
 use super::spec::{Partitioning, WriterSpec};
 use super::value;
 use super::worker::{STOPPED, Worker, WorkloadPartition};
-use crate::history::{AckLevel, Answer, CallId, Delay, Op, Send, SendResponse, value as value_of};
+use crate::history::{AckLevel, CallId, Delay, Op, Response, Send, SendResponse, value as value_of};
 
 /// Backoff after the SDK fails to create a producer, which happens only with an invalid configuration.
 const CREATE_RETRY_BACKOFF: Duration = Duration::from_secs(1);
@@ -204,7 +204,7 @@ impl Writer {
 
     fn record_ack(&self, call: CallId, partition: &WorkloadPartition, receipt: &RecordMetadata) {
         if !self.spec.delay.is_zero() {
-            self.worker.recorder.ok(call, Answer::Delay);
+            self.worker.recorder.ok(call, Response::Delay);
             return self.worker.update_progress(|worker| worker.acked += 1);
         }
         let committed = self.spec.producer.acks == client::Acks::All;
@@ -220,7 +220,7 @@ impl Writer {
             index: receipt.raft_index,
             dup: receipt.duplicate,
         };
-        self.worker.recorder.ok(call, Answer::Send(response));
+        self.worker.recorder.ok(call, Response::Send(response));
         self.worker.update_progress(|worker| worker.acked += 1);
         self.worker.progress.update_partition(&partition.topic, partition.part, |partition| {
             partition.acked += u64::from(committed);

@@ -257,7 +257,7 @@ impl ClusterModel {
             70..85 => self.poll(),
             85..88 => self.seek(),
             88..91 => self.begin_offset_query(),
-            91..94 => self.answer(),
+            91..94 => self.complete_offset_query(),
             94..95 => self.apply_retention(),
             95..96 => self.elect_leader(),
             96..98 => self.metadata(),
@@ -356,7 +356,7 @@ impl ClusterModel {
         let count = pending.vals.len() as u64;
         let receipt = |offset: Option<u64>| {
             let off = offset.map_or_else(Vec::new, |offset| (offset..offset + count).collect());
-            Answer::Send(SendResponse { off, epoch: 1, index: 0, dup: false })
+            Response::Send(SendResponse { off, epoch: 1, index: 0, dup: false })
         };
         match (pending.state, writer.acks) {
             (_, AckLevel::None) => recorder.ok(pending.call, receipt(None)),
@@ -398,7 +398,7 @@ impl ClusterModel {
         if unknown {
             recorder.info(call, "cancelled");
         } else {
-            recorder.ok(call, Answer::Poll(PollResponse { parts }));
+            recorder.ok(call, Response::Poll(PollResponse { parts }));
         }
     }
 
@@ -442,7 +442,7 @@ impl ClusterModel {
         let (topic, part) = self.topic_partitions[partition_index].clone();
         let recorder = self.recorder(worker);
         let call = recorder.invoke(worker, Op::Seek(Seek { consumer, topic, part, to }));
-        recorder.ok(call, Answer::Seek);
+        recorder.ok(call, Response::Seek);
     }
 
     fn begin_offset_query(&mut self) {
@@ -464,7 +464,7 @@ impl ClusterModel {
         });
     }
 
-    fn answer(&mut self) {
+    fn complete_offset_query(&mut self) {
         let Some(query) = self.queries.pop_front() else { return };
         let partition = &self.partitions[query.partition_index];
         let span = partition.end() - query.end_at_invoke;
@@ -482,7 +482,7 @@ impl ClusterModel {
         if response_lost {
             recorder.info(query.call, "RequestTimedOut");
         } else {
-            recorder.ok(query.call, Answer::ListOffsets(ListOffsetsResponse { off }));
+            recorder.ok(query.call, Response::ListOffsets(ListOffsetsResponse { off }));
         }
     }
 
@@ -536,7 +536,7 @@ impl ClusterModel {
         }
         let recorder = self.recorder(31);
         let call = recorder.invoke(31, Op::Metadata(Metadata { broker }));
-        recorder.ok(call, Answer::Metadata(MetadataResponse { topics }));
+        recorder.ok(call, Response::Metadata(MetadataResponse { topics }));
     }
 
     fn fault(&mut self) {
@@ -608,7 +608,7 @@ impl ClusterModel {
                     })
                     .collect();
                 let response = FinalReadResponse { start, hw: partition.end(), recs };
-                recorder.ok(call, Answer::FinalRead(response));
+                recorder.ok(call, Response::FinalRead(response));
             }
         }
         let events = (0_u32..)

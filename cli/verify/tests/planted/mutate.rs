@@ -127,7 +127,7 @@ fn ack_wrong_offset(target: &mut MutationTarget<'_>) -> bool {
         .map(|(_, _, other_offset, _)| *other_offset)
         .collect();
     let Some(other) = target.pick(&others) else { return false };
-    let Outcome::Ok(Answer::Send(receipt)) = &mut target.history.calls[call].outcome else { return false };
+    let Outcome::Ok(Response::Send(receipt)) = &mut target.history.calls[call].outcome else { return false };
     receipt.off = vec![other];
     true
 }
@@ -358,7 +358,7 @@ fn consecutive_polls(target: &MutationTarget<'_>) -> Vec<((usize, usize), (usize
                 last.remove(&(seek.consumer, (seek.topic.clone(), seek.part)));
             }
             (Op::Poll(poll), Outcome::Info(_)) => last.retain(|(consumer, _), _| *consumer != poll.consumer),
-            (Op::Poll(poll), Outcome::Ok(Answer::Poll(response))) => {
+            (Op::Poll(poll), Outcome::Ok(Response::Poll(response))) => {
                 for (part, polled) in
                     response.parts.iter().enumerate().filter(|(_, part)| !part.recs.is_empty())
                 {
@@ -426,7 +426,7 @@ fn skip_record_after_seek(target: &mut MutationTarget<'_>) -> bool {
     let Op::Poll(Poll { consumer }) = poll.op else { return false };
     // Insert a seek to the record immediately before the poll that skips it.
     let seek = Seek { consumer, topic, part: partition_id, to: SeekTo::Offset(offset) };
-    let outcome = Outcome::Ok(Answer::Seek);
+    let outcome = Outcome::Ok(Response::Seek);
     let seek = Call { op: Op::Seek(seek), outcome, ..poll.clone() };
     target.history.calls.insert(call, seek);
     true
@@ -465,7 +465,7 @@ fn end_offset_queries(target: &MutationTarget<'_>) -> Vec<(usize, TopicPartition
 }
 
 fn set_end_offset(target: &mut MutationTarget<'_>, index: usize, off: u64) {
-    target.history.calls[index].outcome = Outcome::Ok(Answer::ListOffsets(ListOffsetsResponse { off }));
+    target.history.calls[index].outcome = Outcome::Ok(Response::ListOffsets(ListOffsetsResponse { off }));
 }
 
 fn lower_end_offset_below_ack(target: &mut MutationTarget<'_>) -> bool {
@@ -532,7 +532,7 @@ fn lower_log_start(target: &mut MutationTarget<'_>) -> bool {
 fn remove_ack_offsets(target: &mut MutationTarget<'_>) -> bool {
     let acked = target.acked_sends();
     let Some((index, ..)) = target.pick(&acked) else { return false };
-    target.history.calls[index].outcome = Outcome::Ok(Answer::Send(SendResponse::default()));
+    target.history.calls[index].outcome = Outcome::Ok(Response::Send(SendResponse::default()));
     true
 }
 
@@ -548,7 +548,7 @@ fn create_offset_gap(target: &mut MutationTarget<'_>) -> bool {
 fn views(target: &MutationTarget<'_>) -> Vec<(usize, usize)> {
     let mut found = Vec::new();
     for (index, call) in target.history.calls.iter().enumerate() {
-        if let Outcome::Ok(Answer::Metadata(response)) = &call.outcome {
+        if let Outcome::Ok(Response::Metadata(response)) = &call.outcome {
             found.extend((0..response.topics.len()).map(|view| (index, view)));
         }
     }
@@ -561,7 +561,7 @@ fn append_changed_metadata(target: &mut MutationTarget<'_>, change: impl Fn(&mut
     let candidates: Vec<_> = views
         .into_iter()
         .filter(|(index, view)| match &target.history.calls[*index].outcome {
-            Outcome::Ok(Answer::Metadata(response)) => change(&mut response.topics[*view].clone()),
+            Outcome::Ok(Response::Metadata(response)) => change(&mut response.topics[*view].clone()),
             _ => false,
         })
         .collect();
@@ -571,7 +571,7 @@ fn append_changed_metadata(target: &mut MutationTarget<'_>, change: impl Fn(&mut
     for moment in [Some(&mut call.invoked), call.completed.as_mut()].into_iter().flatten() {
         (moment.t, moment.line) = (end + 1, u32::MAX);
     }
-    if let Outcome::Ok(Answer::Metadata(response)) = &mut call.outcome {
+    if let Outcome::Ok(Response::Metadata(response)) = &mut call.outcome {
         change(&mut response.topics[view]);
     }
     target.history.calls.push(call);

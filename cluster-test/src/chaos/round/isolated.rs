@@ -128,7 +128,7 @@ impl MinorityWrites {
 
 #[cfg(test)]
 mod tests {
-    use verify::history::{AckLevel, Answer, Send, SendResponse, value};
+    use verify::history::{AckLevel, Response, Send, SendResponse, value};
 
     use super::*;
 
@@ -149,7 +149,7 @@ mod tests {
         };
         let call = recorder.invoke(worker, Op::Send(send));
         now.store(acked_at, std::sync::atomic::Ordering::Relaxed);
-        recorder.ok(call, Answer::Send(SendResponse { off: vec![0], ..SendResponse::default() }));
+        recorder.ok(call, Response::Send(SendResponse { off: vec![0], ..SendResponse::default() }));
         recorder.history().unwrap()
     }
 

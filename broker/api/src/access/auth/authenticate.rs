@@ -201,7 +201,7 @@ impl Access {
         } else if let Some((name, password)) = parse_basic_auth(value) {
             if is_private || self.allows_cleartext_passwords() {
                 let actor = actor(&name);
-                return self.clone().password(name, password, actor).boxed();
+                return self.clone().login_with_password(name, password, actor).boxed();
             }
             login_failed("plaintext passwords are not accepted on unencrypted connections")
                 .hint("use TLS, authenticate with SCRAM (as the SDK does), or set security.clear_passwords")
@@ -321,7 +321,7 @@ impl Access {
         Ok(Arc::new(login))
     }
 
-    async fn password(
+    async fn login_with_password(
         self,
         name: String,
         password: String,

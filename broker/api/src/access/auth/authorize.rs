@@ -121,14 +121,14 @@ impl Access {
         operation: Operation,
         name: &str,
     ) -> Result<(), ApiError> {
-        self.check_permission(context, (operation.right(), operation.resource()), &[name])
+        self.check_permission(context, (operation.permission(), operation.resource()), &[name])
             .inspect_err(|error| self.audit_denial(context, operation, name, error))
     }
 
     /// True if the caller may perform `operation` on the resource. Used to filter lists, so denials are not
     /// audited.
     pub(crate) fn is_allowed(&self, context: &RequestContext, operation: Operation, name: &str) -> bool {
-        self.check_permission(context, (operation.right(), operation.resource()), &[name]).is_ok()
+        self.check_permission(context, (operation.permission(), operation.resource()), &[name]).is_ok()
     }
 
     /// True if the caller has the describe permission on the resource, and so may know that it exists.

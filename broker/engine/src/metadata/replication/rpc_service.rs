@@ -59,7 +59,7 @@ async fn handle_request(core: &MetadataCore, from: &Hello, request: MetaRequest)
             paxos_driver::handle_claim(core, from, cluster_id, members).await
         }
         MetaRequest::Promise(ballot) => paxos_driver::handle_promise(core, ballot).await,
-        MetaRequest::Accept(ballot, birth) => paxos_driver::handle_accept(core, ballot, birth).await,
+        MetaRequest::Accept(ballot, record) => paxos_driver::handle_accept(core, ballot, record).await,
         MetaRequest::Join { broker, forwarded } => {
             if !forwarded && (broker.id, broker.incarnation) != (from.broker_id, from.directory_id) {
                 let reason =

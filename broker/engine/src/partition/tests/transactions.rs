@@ -7,7 +7,7 @@ use uuid::Uuid;
 use wire::ids::{Offset, PartitionIndex, ProducerId, TopicId, TopicIdPartition};
 use wire::record::ProducerStamp;
 
-use crate::partition::{PartitionTransactions as InPartition, TransactionEnd};
+use crate::partition::{PartitionTransactions, TransactionEnd};
 use crate::transaction::*;
 
 const TRANSACTIONAL_ID: &str = "mover";
@@ -61,7 +61,7 @@ enum InFlightRequest {
 
 #[derive(Debug, Clone)]
 struct ModelPartition {
-    transactions: InPartition,
+    transactions: PartitionTransactions,
     /// For each record, its producer and the transaction that it belongs to. Markers are `None`.
     log: Vec<Option<(ProducerIdentity, (u8, u8))>>,
 }
@@ -82,7 +82,7 @@ struct ModelState {
 
 impl ModelState {
     fn new(bumps_epoch: bool) -> Self {
-        let partition = ModelPartition { transactions: InPartition::default(), log: Vec::new() };
+        let partition = ModelPartition { transactions: PartitionTransactions::default(), log: Vec::new() };
         let producer = ModelProducer { step: ProducerStep::Init, identity: None };
         Self {
             registry: TransactionRegistry::default(),

@@ -81,7 +81,7 @@ struct SeekBody {
 #[schemars(rename = "MovedQueue")]
 pub(crate) struct SeekResult {
     /// One entry per partition.
-    offsets: Vec<SoughtOffset>,
+    offsets: Vec<SeekResultDocument>,
     /// True if this was a dry run and nothing was changed.
     dry_run: bool,
 }
@@ -89,7 +89,7 @@ pub(crate) struct SeekResult {
 document! {
     /// The old and new position of a queue in one partition.
     #[schemars(rename = "MovedQueueOffset")]
-    struct SoughtOffset from sought: PartitionSeekResult {
+    struct SeekResultDocument from sought: PartitionSeekResult {
         /// The topic name.
         topic: String = sought.topic,
         /// The partition index.
@@ -223,7 +223,7 @@ pub(crate) async fn seek(
         return Err(Problem::from((*first).clone()));
     }
     let status = if failed.is_empty() { StatusCode::OK } else { StatusCode::MULTI_STATUS };
-    let offsets = results.into_iter().map(SoughtOffset::from).collect();
+    let offsets = results.into_iter().map(SeekResultDocument::from).collect();
     Ok(JsonResponse { status, header: None, body: SeekResult { offsets, dry_run } })
 }
 

@@ -45,7 +45,7 @@ document! {
         /// The endpoint that records are pushed to, or null if workers pull them.
         pub(crate) endpoint: Option<Endpoint> = push.map(|push| (push, found.endpoint.as_ref()).into()),
         /// The status of each partition. Empty in list responses and in responses to changes.
-        partitions: Vec<Standing> = partitions,
+        partitions: Vec<QueuePartitionDocument> = partitions,
         /// The secret that signs requests to the endpoint. It is returned only once, in the response that
         /// creates it.
         #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -57,9 +57,9 @@ document! {
         let settings = &found.queue.settings;
         let names = settings.topics.topics.iter().cloned();
         let (paused, push) = (settings.paused.as_ref(), settings.push.as_ref());
-        let partitions: Vec<Standing> = found.partitions.iter().map(Standing::from).collect();
+        let partitions: Vec<QueuePartitionDocument> = found.partitions.iter().map(QueuePartitionDocument::from).collect();
         // Null if there are no partitions, which means that the leaders were not queried.
-        let sum = |of: fn(&Standing) -> Option<u64>| {
+        let sum = |of: fn(&QueuePartitionDocument) -> Option<u64>| {
             partitions.iter().map(of).reduce(|one, other| Some(one? + other?)).flatten()
         };
         let oldest = partitions.iter().map(|one| one.lag_ms).reduce(|one, other| Some(one?.max(other?)));
@@ -91,7 +91,7 @@ document! {
 document! {
     /// The status of a queue in one partition.
     #[schemars(rename = "QueuePartition")]
-    struct Standing from partition: &QueuePartition {
+    struct QueuePartitionDocument from partition: &QueuePartition {
         /// The topic name.
         topic: String = partition.topic.clone(),
         /// The partition index.

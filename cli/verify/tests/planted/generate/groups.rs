@@ -47,7 +47,7 @@ impl ClusterModel {
                 let op = Op::Release(Release { consumer: member.consumer, group, topic, part });
                 let recorder = self.recorder(member.worker);
                 let call = recorder.invoke(member.worker, op);
-                recorder.ok(call, Answer::Release);
+                recorder.ok(call, Response::Release);
             }
         }
         self.advance_clock();
@@ -59,7 +59,7 @@ impl ClusterModel {
         let op = Op::Assign(Assign { consumer, group: name, topic, part, since, from });
         let recorder = self.recorder(member.worker);
         let call = recorder.invoke(member.worker, op);
-        recorder.ok(call, Answer::Assign);
+        recorder.ok(call, Response::Assign);
     }
 
     fn group_poll(&mut self, group: &mut Group, member: usize, max_records: u64) {
@@ -77,7 +77,7 @@ impl ClusterModel {
         let (worker, consumer) = (member.worker, member.consumer);
         let recorder = self.recorder(worker);
         let call = recorder.invoke(worker, Op::Poll(Poll { consumer }));
-        recorder.ok(call, Answer::Poll(PollResponse { parts }));
+        recorder.ok(call, Response::Poll(PollResponse { parts }));
     }
 
     fn group_commit(&mut self, group: &mut Group, member: usize) {
@@ -105,7 +105,7 @@ impl ClusterModel {
         let recorder = self.recorder(worker);
         let call = recorder.invoke(worker, op);
         match (is_applied, has_response) {
-            (true, true) => recorder.ok(call, Answer::Commit),
+            (true, true) => recorder.ok(call, Response::Commit),
             (false, true) => recorder.fail(call, "NotCoordinator"),
             (_, false) => recorder.info(call, "RequestTimedOut"),
         }
@@ -150,12 +150,12 @@ impl ClusterModel {
             let commit = Commit { consumer: group.members[0].consumer, group: group.name.clone(), parts };
             let recorder = self.recorder(worker);
             let call = recorder.invoke(worker, Op::Commit(commit));
-            recorder.ok(call, Answer::Commit);
+            recorder.ok(call, Response::Commit);
             let query = Committed { group: group.name.clone(), topic, part };
             let call = recorder.invoke(worker, Op::Committed(query));
-            recorder.ok(call, Answer::Committed(CommittedResponse { off: Some(next) }));
+            recorder.ok(call, Response::Committed(CommittedResponse { off: Some(next) }));
         }
-        self.recorder(worker).ok(drain, Answer::Drain);
+        self.recorder(worker).ok(drain, Response::Drain);
     }
 
     pub(super) fn topics(&self) -> Vec<Arc<str>> {

@@ -41,7 +41,7 @@ impl ClusterModel {
             let open = OpenQueue { queue: queue.clone(), topics: self.topics(), keyed, dead_letter_topic };
             let recorder = self.recorder(60);
             let call = recorder.invoke(60, Op::OpenQueue(open));
-            recorder.ok(call, Answer::OpenQueue);
+            recorder.ok(call, Response::OpenQueue);
             let (floors, settled, attempts, leased, dead_letters) = Default::default();
             Queue { name: queue, keyed, floors, settled, attempts, leased, dead_letters }
         });
@@ -90,7 +90,7 @@ impl ClusterModel {
             parts.push(ReceivedPartition { topic, part, recs });
         }
         if self.rng.chance(90) {
-            recorder.ok(call, Answer::Receive(ReceiveResponse { parts }));
+            recorder.ok(call, Response::Receive(ReceiveResponse { parts }));
         } else {
             recorder.info(call, "RequestTimedOut");
         }
@@ -127,7 +127,7 @@ impl ClusterModel {
             }
         }
         match (is_applied, has_response) {
-            (true, true) => recorder.ok(call, Answer::Settle),
+            (true, true) => recorder.ok(call, Response::Settle),
             (false, true) => recorder.fail(call, "LeaseLost"),
             (_, false) => recorder.info(call, "OutcomeUnknown"),
         }
@@ -148,7 +148,7 @@ impl ClusterModel {
             let call = recorder.invoke(70, Op::ListOffsets(query));
             recorder.ok(
                 call,
-                Answer::ListOffsets(ListOffsetsResponse { off: self.partitions[partition_index].start }),
+                Response::ListOffsets(ListOffsetsResponse { off: self.partitions[partition_index].start }),
             );
         }
         let drain_call = recorder.invoke(70, Op::Empty(Empty { queue: queue.name.clone() }));
@@ -164,9 +164,9 @@ impl ClusterModel {
                 self.settle_one(queue);
             }
         }
-        recorder.ok(drain_call, Answer::Empty);
+        recorder.ok(drain_call, Response::Empty);
         let call = recorder.invoke(70, Op::Letters(Letters { queue: queue.name.clone() }));
-        recorder.ok(call, Answer::Letters(DeadLettersResponse { letters: queue.dead_letters.clone() }));
+        recorder.ok(call, Response::Letters(DeadLettersResponse { letters: queue.dead_letters.clone() }));
     }
 
     /// Sends a delayed record.
@@ -198,7 +198,7 @@ impl ClusterModel {
                     schedule.waiting.remove(index);
                 }
                 1 => self.recorder(71).info(delayed.call, "RequestTimedOut"),
-                _ => self.recorder(71).ok(delayed.call, Answer::Delay),
+                _ => self.recorder(71).ok(delayed.call, Response::Delay),
             }
         } else if delayed.due <= self.now.load(Ordering::Relaxed) {
             let (partition_index, value) = (delayed.partition_index, delayed.value);
@@ -216,6 +216,6 @@ impl ClusterModel {
         }
         let recorder = self.recorder(71);
         let call = recorder.invoke(71, Op::Arrive(Arrive {}));
-        recorder.ok(call, Answer::Arrive);
+        recorder.ok(call, Response::Arrive);
     }
 }

@@ -79,7 +79,7 @@ impl MutationTarget<'_> {
         let Some(completed) = self.history.calls[call].completed else { return Vec::new() };
         let polls = self.history.calls.iter().enumerate().filter(|(_, entry)| {
             let has_records = match &entry.outcome {
-                Outcome::Ok(Answer::Poll(response)) => response.parts.iter().any(|part| {
+                Outcome::Ok(Response::Poll(response)) => response.parts.iter().any(|part| {
                     (&part.topic, part.part) == (&partition.0, partition.1) && !part.recs.is_empty()
                 }),
                 _ => false,
@@ -95,7 +95,8 @@ impl MutationTarget<'_> {
         let members: Vec<u64> =
             self.assignments().into_iter().map(|assignment| assignment.consumer).collect();
         for call in &mut self.history.calls {
-            let (Op::Poll(poll), Outcome::Ok(Answer::Poll(response))) = (&call.op, &mut call.outcome) else {
+            let (Op::Poll(poll), Outcome::Ok(Response::Poll(response))) = (&call.op, &mut call.outcome)
+            else {
                 continue;
             };
             if members.contains(&poll.consumer) {
@@ -148,7 +149,7 @@ pub(super) fn read_after_release(target: &mut MutationTarget<'_>) -> bool {
     });
     let Some(record) = record else { return false };
     match &mut target.history.calls[poll].outcome {
-        Outcome::Ok(Answer::Poll(response)) => {
+        Outcome::Ok(Response::Poll(response)) => {
             response.parts.push(PolledPartition { topic, part, recs: vec![record], hw: None, start: None });
         }
         other => panic!("not a poll: {other:?}"),
@@ -253,11 +254,11 @@ pub(super) fn lower_committed_offset(target: &mut MutationTarget<'_>) -> bool {
 
 pub(super) fn lose_committed_offset(target: &mut MutationTarget<'_>) -> bool {
     let fetches = target.history.calls.iter().enumerate().filter(|(_, call)| {
-        matches!(&call.outcome, Outcome::Ok(Answer::Committed(response)) if response.off.is_some_and(|off| off > 0))
+        matches!(&call.outcome, Outcome::Ok(Response::Committed(response)) if response.off.is_some_and(|off| off > 0))
     });
     let candidates: Vec<usize> = fetches.map(|(index, _)| index).collect();
     let Some(call) = target.pick(&candidates) else { return false };
-    target.history.calls[call].outcome = Outcome::Ok(Answer::Committed(CommittedResponse { off: None }));
+    target.history.calls[call].outcome = Outcome::Ok(Response::Committed(CommittedResponse { off: None }));
     true
 }
 
@@ -305,7 +306,7 @@ pub(super) fn stop_before_last_record(target: &mut MutationTarget<'_>) -> bool {
                 let matching = parts.filter(|part| (&part.topic, part.part) == (&partition.0, partition.1));
                 matching.for_each(|part| part.off = part.off.min(offset));
             }
-            (Op::Committed(query), Outcome::Ok(Answer::Committed(response)))
+            (Op::Committed(query), Outcome::Ok(Response::Committed(response)))
                 if (&query.topic, query.part) == (&partition.0, partition.1) =>
             {
                 response.off = response.off.map(|off| off.min(offset));

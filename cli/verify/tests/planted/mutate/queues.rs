@@ -18,7 +18,8 @@ impl MutationTarget<'_> {
     fn deliveries(&self) -> Vec<Delivery> {
         let mut found = Vec::new();
         for (call, entry) in self.history.calls.iter().enumerate() {
-            let (Op::Receive(receive), Outcome::Ok(Answer::Receive(response))) = (&entry.op, &entry.outcome)
+            let (Op::Receive(receive), Outcome::Ok(Response::Receive(response))) =
+                (&entry.op, &entry.outcome)
             else {
                 continue;
             };
@@ -36,7 +37,7 @@ impl MutationTarget<'_> {
 
     /// Adds a record to the response of another receive call.
     fn add_delivery(&mut self, call: usize, partition: &TopicPartition, record: ReceivedRecord) {
-        if let Outcome::Ok(Answer::Receive(response)) = &mut self.history.calls[call].outcome {
+        if let Outcome::Ok(Response::Receive(response)) = &mut self.history.calls[call].outcome {
             let (topic, part) = partition.clone();
             response.parts.push(ReceivedPartition { topic, part, recs: vec![record] });
         }
@@ -55,7 +56,7 @@ impl MutationTarget<'_> {
 
     fn dead_letters(&mut self) -> Vec<&mut Vec<DeadLetter>> {
         let dead_letters = self.history.calls.iter_mut().filter_map(|call| match &mut call.outcome {
-            Outcome::Ok(Answer::Letters(response)) => Some(&mut response.letters),
+            Outcome::Ok(Response::Letters(response)) => Some(&mut response.letters),
             _ => None,
         });
         dead_letters.collect()
@@ -210,13 +211,13 @@ pub(super) fn lose_delayed_record(target: &mut MutationTarget<'_>) -> bool {
     };
     for call in &mut target.history.calls {
         match &mut call.outcome {
-            Outcome::Ok(Answer::Poll(response)) => {
+            Outcome::Ok(Response::Poll(response)) => {
                 response.parts.iter_mut().for_each(|part| part.recs.retain(|(_, other)| *other != value));
             }
-            Outcome::Ok(Answer::Receive(response)) => {
+            Outcome::Ok(Response::Receive(response)) => {
                 response.parts.iter_mut().for_each(|part| part.recs.retain(|record| record.val != value));
             }
-            Outcome::Ok(Answer::FinalRead(response)) => response.recs.retain(|record| record.val != value),
+            Outcome::Ok(Response::FinalRead(response)) => response.recs.retain(|record| record.val != value),
             _ => {}
         }
     }

@@ -36,7 +36,7 @@ impl MutationTarget<'_> {
 
     pub(super) fn final_read_mut(&mut self, index: usize) -> &mut FinalReadResponse {
         match &mut self.history.calls[index].outcome {
-            Outcome::Ok(Answer::FinalRead(response)) => response,
+            Outcome::Ok(Response::FinalRead(response)) => response,
             other => panic!("not a final read: {other:?}"),
         }
     }
@@ -60,7 +60,7 @@ impl MutationTarget<'_> {
         }
         let mut found = Vec::new();
         for (index, call) in self.history.calls.iter().enumerate() {
-            if let (Op::Send(send), Outcome::Ok(Answer::Send(receipt))) = (&call.op, &call.outcome)
+            if let (Op::Send(send), Outcome::Ok(Response::Send(receipt))) = (&call.op, &call.outcome)
                 && let Some(offset) = receipt.off.first()
             {
                 let partition = (send.topic.clone(), send.part);
@@ -76,7 +76,7 @@ impl MutationTarget<'_> {
     pub(super) fn polled_records(&self) -> Vec<(usize, usize, usize)> {
         let mut found = Vec::new();
         for (index, call) in self.history.calls.iter().enumerate() {
-            if let Outcome::Ok(Answer::Poll(response)) = &call.outcome {
+            if let Outcome::Ok(Response::Poll(response)) = &call.outcome {
                 for (part, polled) in response.parts.iter().enumerate() {
                     found.extend((0..polled.recs.len()).map(|record| (index, part, record)));
                 }
@@ -87,7 +87,7 @@ impl MutationTarget<'_> {
 
     pub(super) fn polled_partition_mut(&mut self, call: usize, part: usize) -> &mut PolledPartition {
         match &mut self.history.calls[call].outcome {
-            Outcome::Ok(Answer::Poll(response)) => &mut response.parts[part],
+            Outcome::Ok(Response::Poll(response)) => &mut response.parts[part],
             other => panic!("not a poll: {other:?}"),
         }
     }
@@ -102,7 +102,7 @@ impl MutationTarget<'_> {
     /// Returns the highest log start offset that a list-offsets request returned.
     pub(super) fn max_listed_log_start(&self, partition: &TopicPartition) -> u64 {
         let offsets = self.history.calls.iter().filter_map(|call| match (&call.op, &call.outcome) {
-            (Op::ListOffsets(query), Outcome::Ok(Answer::ListOffsets(response)))
+            (Op::ListOffsets(query), Outcome::Ok(Response::ListOffsets(response)))
                 if query.kind == OffsetKind::Start
                     && (&query.topic, query.part) == (&partition.0, partition.1) =>
             {
@@ -131,14 +131,14 @@ impl MutationTarget<'_> {
         };
         for call in &mut self.history.calls {
             match &mut call.outcome {
-                Outcome::Ok(Answer::Poll(response)) => {
+                Outcome::Ok(Response::Poll(response)) => {
                     response
                         .parts
                         .iter_mut()
                         .flat_map(|part| &mut part.recs)
                         .for_each(|record| exchange(&mut record.1));
                 }
-                Outcome::Ok(Answer::FinalRead(response)) => {
+                Outcome::Ok(Response::FinalRead(response)) => {
                     response.recs.iter_mut().for_each(|record| exchange(&mut record.val));
                 }
                 _ => {}

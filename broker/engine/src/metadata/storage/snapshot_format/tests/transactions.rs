@@ -8,7 +8,7 @@ use crate::group::{CommitOffset, Committer, GroupError, RejectedOffset};
 use crate::metadata::command::CommandReplies;
 use crate::metadata::error::MetaError;
 use crate::transaction::{
-    ProducerIdentity, TransactionCommand, TransactionError, TransactionReply, TxnOutcome as End,
+    ProducerIdentity, TransactionCommand, TransactionError, TransactionReply, TxnOutcome,
 };
 
 fn topic_partition(partition: u32) -> TopicIdPartition {
@@ -54,7 +54,7 @@ fn every_command(producer: ProducerIdentity) -> Vec<TransactionCommand> {
         TransactionCommand::End {
             producer,
             last_ended: 0,
-            outcome: End::Abort,
+            outcome: TxnOutcome::Abort,
             bump_epoch: false,
             time_ms: 6,
         },
@@ -102,7 +102,7 @@ fn sample_state_with_transactions() -> AppliedState {
     let end = TransactionCommand::End {
         producer: ending,
         last_ended: 0,
-        outcome: End::Commit,
+        outcome: TxnOutcome::Commit,
         bump_epoch: false,
         time_ms: 6,
     };
@@ -133,7 +133,7 @@ fn snapshot_with_transactions_round_trips_and_behaves_like_the_original() {
             TransactionCommand::End {
                 producer,
                 last_ended: 0,
-                outcome: End::Commit,
+                outcome: TxnOutcome::Commit,
                 bump_epoch: false,
                 time_ms: 8,
             },
