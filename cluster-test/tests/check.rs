@@ -3,9 +3,9 @@
 
 #![expect(clippy::unwrap_used, reason = "test helpers may panic to fail the test")]
 
-#[path = "../../cli/verify/tests/planted/mod.rs"]
-mod planted;
-#[path = "../../cli/verify/tests/planted/write.rs"]
+#[path = "../../cli/verify/tests/fixtures/mod.rs"]
+mod fixtures;
+#[path = "../../cli/verify/tests/fixtures/write.rs"]
 mod write;
 
 use std::path::Path;
@@ -47,7 +47,7 @@ fn write_history((mut history, expectations): (History, Expectations), dir: &Pat
 /// Writes a valid single-file history to `dir` and returns its path.
 fn write_valid_history(dir: &Path) -> std::path::PathBuf {
     let single_file =
-        (0..MAX_SEEDS).map(|seed| planted::clean(seed, STEPS)).find(|(history, _)| history.files.len() == 1);
+        (0..MAX_SEEDS).map(|seed| fixtures::clean(seed, STEPS)).find(|(history, _)| history.files.len() == 1);
     write_history(single_file.unwrap(), dir).unwrap();
     dir.join("w0.jsonl")
 }
@@ -57,7 +57,7 @@ fn valid_history_exits_with_0_and_prints_a_report() {
     let mut multi_file_runs = 0;
     for seed in 0..20 {
         let dir = tempfile::tempdir().unwrap();
-        let (history, expectations) = planted::clean(seed, STEPS);
+        let (history, expectations) = fixtures::clean(seed, STEPS);
         multi_file_runs += usize::from(history.files.len() > 1);
         let events = history.events;
         write_history((history, expectations), dir.path()).unwrap();
@@ -74,9 +74,9 @@ fn valid_history_exits_with_0_and_prints_a_report() {
 
 #[test]
 fn every_injected_anomaly_is_detected_in_history_files() {
-    for (index, (name, anomaly)) in planted::mutators().into_iter().enumerate() {
+    for (index, (name, anomaly)) in fixtures::mutators().into_iter().enumerate() {
         let dir = tempfile::tempdir().unwrap();
-        let broken = (0..MAX_SEEDS).find_map(|seed| planted::broken(index, seed, STEPS));
+        let broken = (0..MAX_SEEDS).find_map(|seed| fixtures::broken(index, seed, STEPS));
         write_history(
             broken.unwrap_or_else(|| panic!("no history is suitable for injecting: {name}")),
             dir.path(),
@@ -97,7 +97,7 @@ fn every_injected_anomaly_is_detected_in_history_files() {
 fn history_files_can_be_passed_individually() {
     let dir = tempfile::tempdir().unwrap();
     let three_files =
-        (0..MAX_SEEDS).map(|seed| planted::clean(seed, STEPS)).find(|(history, _)| history.files.len() == 3);
+        (0..MAX_SEEDS).map(|seed| fixtures::clean(seed, STEPS)).find(|(history, _)| history.files.len() == 3);
     write_history(three_files.unwrap(), dir.path()).unwrap();
     let paths = ["w2.jsonl", "w0.jsonl", "w1.jsonl"].map(|name| dir.path().join(name));
     let output = run_check(&[&paths[0], &paths[1], &paths[2]]);

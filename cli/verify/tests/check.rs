@@ -1,7 +1,7 @@
 //! Tests the checker against generated histories with known results.
 
-mod planted;
-#[path = "planted/write.rs"]
+mod fixtures;
+#[path = "fixtures/write.rs"]
 mod write;
 
 use std::collections::BTreeMap;
@@ -24,7 +24,7 @@ fn describe_findings(seed: u64, result: &CheckResult) -> String {
 #[test]
 fn valid_histories_pass() {
     for seed in 0..VALID_HISTORIES {
-        let (history, expectations) = planted::clean(seed, 100 + seed % 900);
+        let (history, expectations) = fixtures::clean(seed, 100 + seed % 900);
         let result = check(&history, &expectations);
         assert!(result.is_clean(), "{}", describe_findings(seed, &result));
     }
@@ -32,10 +32,10 @@ fn valid_histories_pass() {
 
 #[test]
 fn every_injected_anomaly_is_detected() {
-    for (mutator, (name, anomaly)) in planted::mutators().into_iter().enumerate() {
+    for (mutator, (name, anomaly)) in fixtures::mutators().into_iter().enumerate() {
         let mut injected = 0;
         for seed in 0..SEEDS_PER_MUTATOR {
-            let Some((history, expectations)) = planted::broken(mutator, seed, STEPS) else { continue };
+            let Some((history, expectations)) = fixtures::broken(mutator, seed, STEPS) else { continue };
             injected += 1;
             let result = check(&history, &expectations);
             let found = result.findings.iter().find(|finding| finding.anomaly == anomaly);
@@ -67,7 +67,7 @@ fn every_anomaly_has_a_mutator_and_a_unique_name() {
     let mut names = BTreeMap::new();
     for anomaly in Anomaly::ALL {
         assert!(
-            planted::mutators().iter().any(|(_, injected)| injected == anomaly),
+            fixtures::mutators().iter().any(|(_, injected)| injected == anomaly),
             "no mutator injects {anomaly}"
         );
         assert!(names.insert(anomaly.name(), anomaly.meaning()).is_none());
@@ -80,7 +80,7 @@ fn generator_covers_all_scenarios() {
     let mut counts: BTreeMap<&str, u64> = BTreeMap::new();
     let mut count_if = |scenario, occurred: bool| *counts.entry(scenario).or_default() += u64::from(occurred);
     for seed in 0..50 {
-        let (history, expectations) = planted::clean(seed, STEPS);
+        let (history, expectations) = fixtures::clean(seed, STEPS);
         count_if("retention", expectations.retention);
         count_if("several files", history.files.len() > 1);
         let (mut unknown, mut stored, mut has_deleted_records) = (Vec::new(), Vec::new(), false);
@@ -118,7 +118,7 @@ fn generator_covers_all_scenarios() {
 fn generated_history_round_trips_through_files() {
     for seed in 0..10 {
         let dir = tempfile::tempdir().unwrap();
-        let (mut history, expectations) = planted::clean(seed, STEPS);
+        let (mut history, expectations) = fixtures::clean(seed, STEPS);
         history.expectations = Some(expectations);
         write::write(&history, dir.path()).unwrap();
         let read = History::read(&verify::history::find_history_files(&[dir.path()]).unwrap()).unwrap();
@@ -134,7 +134,7 @@ fn generated_history_round_trips_through_files() {
 #[test]
 fn empty_history_is_clean_and_missing_final_reads_add_a_note() {
     assert_eq!(check(&History::default(), &Expectations::default()), CheckResult::default());
-    let (mut history, _) = planted::clean(3, STEPS);
+    let (mut history, _) = fixtures::clean(3, STEPS);
     history.calls.retain(|call| !matches!(call.op, Op::FinalRead(_)));
     let relaxed = Expectations { retention: true, grows: true, ..Expectations::default() };
     let result = check(&history, &relaxed);
@@ -144,7 +144,7 @@ fn empty_history_is_clean_and_missing_final_reads_add_a_note() {
 
 #[test]
 fn report_stays_short_with_thousands_of_violations() {
-    let (mut history, _) = planted::clean(5, 40_000);
+    let (mut history, _) = fixtures::clean(5, 40_000);
     // Every replica loses all its records although retention is disabled, which causes thousands of findings
     // of several types.
     for call in &mut history.calls {
@@ -166,7 +166,7 @@ const MAX_CHECK_SECONDS: f64 = 5.0;
 #[test]
 fn million_events_are_checked_within_seconds() {
     let steps = if cfg!(debug_assertions) { 40_000 } else { 2_000_000 };
-    let (history, expectations) = planted::clean(7, steps);
+    let (history, expectations) = fixtures::clean(7, steps);
     let started = tokio::time::Instant::now();
     let result = check(&history, &expectations);
     let seconds = started.elapsed().as_secs_f64();

@@ -1,7 +1,7 @@
 //! Tests of `altair-cli verify` against real brokers: a run passes although a broker is killed, and later
 //! tampering with its history is detected.
 
-#[path = "../../../cli/verify/tests/planted/write.rs"]
+#[path = "../../../cli/verify/tests/fixtures/write.rs"]
 mod write;
 
 use std::path::Path;
