@@ -15,7 +15,7 @@ pub trait ByteStream: AsyncRead + AsyncWrite + Send + Unpin + 'static {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin + 'static> ByteStream for T {}
 
 /// A transport that opens connections to brokers.
-// SEAM: production uses TCP, and simulations inject a simulated network.
+// Production uses TCP, and simulations inject a simulated network.
 pub trait Connect: fmt::Debug + Send + Sync + 'static {
     /// Opens a stream to `address` (`host:port`).
     fn connect(&self, address: &str) -> BoxFuture<'static, io::Result<Box<dyn ByteStream>>>;

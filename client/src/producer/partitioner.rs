@@ -10,7 +10,7 @@ use crate::random::Random;
 use crate::sync::Mutex;
 
 /// A strategy for assigning records to partitions. It is called for every record, so it must be fast.
-// SEAM: this module provides the built-in strategies, and applications can implement their own.
+// This module provides the built-in strategies, and applications can implement their own.
 pub trait Partitioner: fmt::Debug + Send + Sync + 'static {
     /// Returns the partition for a record. The result must be less than `partitions`, which is at least 1.
     /// Otherwise `send` rejects the record.

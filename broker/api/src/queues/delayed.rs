@@ -310,7 +310,7 @@ impl Queues {
             retention_ms: None,
             segment_bytes: SEGMENT_BYTES,
             max_batch_bytes: BATCH_BYTES_MAX,
-            description: "records that wait for their time".to_owned(),
+            description: "delayed records awaiting delivery".to_owned(),
             ..TopicConfig::default()
         };
         let overridden = ["retention_ms", "segment_bytes", "max_batch_bytes"];

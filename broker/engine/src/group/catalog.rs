@@ -13,7 +13,7 @@ pub struct CatalogTopic {
 
 /// Lookup of all topics that exist and are not deleted. Every replica sees the same topics when it applies a
 /// given command.
-// SEAM: implemented by the metadata image, and by an in-memory map in tests.
+// Implemented by the metadata image, and by an in-memory map in tests.
 pub trait TopicCatalog {
     /// Looks up a topic by name.
     fn by_name(&self, name: &str) -> Option<CatalogTopic>;

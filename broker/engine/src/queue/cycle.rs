@@ -1,5 +1,5 @@
-//! Finds cycles in the graph of topics that queues connect: each queue leads from the topics it reads to its target topic and to its
-//! dead-letter topic. A record in such a cycle would be copied without end.
+//! Detects cycles in the topic graph, in which each queue has edges from its source topics to its target
+//! topic and its dead-letter topic. A record in such a cycle would be copied forever.
 
 use std::collections::{BTreeMap, VecDeque};
 

@@ -457,7 +457,7 @@ impl Dispatcher {
         }
     }
 
-    /// True if this desk delivered the record with this lease, and the lease still holds.
+    /// True if this dispatcher delivered the record with this lease, and the lease still holds.
     #[must_use]
     pub fn is_leased(&self, offset: u64, lease: u64) -> bool {
         let state = self.pending.get(&offset).map(|entry| entry.state);

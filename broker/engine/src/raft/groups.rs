@@ -179,7 +179,7 @@ impl RaftGroups {
             running.stop().await;
             return Err(GroupError::AlreadyOpen(group));
         }
-        tasks.spawn("group-birth", group.0, monitor_new_group(group.0, running, self.0.links.clone()));
+        tasks.spawn("new-group-monitor", group.0, monitor_new_group(group.0, running, self.0.links.clone()));
         Ok(raft)
     }
 

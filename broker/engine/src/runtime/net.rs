@@ -38,7 +38,7 @@ pub trait Listener: Send + Sync {
     fn local_addr(&self) -> io::Result<SocketAddr>;
 }
 
-/// The network as seen by one host. SEAM: real sockets in production, a simulated network in the simulator.
+/// The network as seen by one host: real sockets in production, a simulated network in the simulator.
 pub trait Net: Send + Sync {
     /// Listens on an address.
     ///

@@ -121,7 +121,7 @@ impl FabricKind {
 }
 
 /// A network implementation that controls the links between brokers and clients.
-// SEAM: network namespaces, TCP proxies.
+// Implemented with network namespaces and with TCP proxies.
 trait Network: std::fmt::Debug + Send {
     /// Checks that the network has a capability, and returns the reason if it does not. Only called for
     /// network-related capabilities.

@@ -90,7 +90,7 @@ impl Api {
         )
     }
 
-    /// All jobs that run, those that ended lately, and what the cluster does by itself. The newest come first.
+    /// Lists running jobs, recently finished jobs and automatic reassignments, newest first.
     ///
     /// # Errors
     /// Only the errors common to all requests.
@@ -122,7 +122,7 @@ impl Api {
         )
     }
 
-    /// Takes an order back. Replicas that are on their way still arrive; a broker that was to be emptied is in service again.
+    /// Cancels a job. Replica moves in progress still complete, and a draining broker returns to service.
     ///
     /// # Errors
     /// `UnknownJob`, or `Conflict` if the job has already ended or cannot be cancelled.

@@ -2,7 +2,7 @@
 //! or rejoins its own.
 //!
 //! A broker that discovers a formed cluster joins it. If there is none, `cluster.bootstrap_expect` brokers
-//! bootstrap one together with a majority of the seeds. [`super::founding`] explains why this never creates a
+//! bootstrap one together with a majority of the seeds. [`paxos`] explains why this never creates a
 //! second cluster. The broker with the lowest id proposes first, and the next one tries if that attempt does
 //! not succeed.
 

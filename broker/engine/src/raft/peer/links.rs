@@ -37,7 +37,7 @@ pub(crate) type WalReservation = Box<dyn std::any::Any + Send>;
 /// Waits until the WAL has space for this many bytes.
 pub(crate) type ReserveWalSpace = Arc<dyn Fn(usize) -> BoxFuture<'static, WalReservation> + Send + Sync>;
 
-/// A service that handles RPCs from peers. SEAM: one implementation per service.
+/// A service that handles RPCs from peers. There is one implementation per service.
 pub trait PeerService: Send + Sync + 'static {
     /// Handles one request. An `Err` reaches the caller as [`crate::raft::PeerError::Rejected`].
     fn handle(&self, from: Arc<Hello>, body: Bytes) -> BoxFuture<'static, Result<Bytes, String>>;
