@@ -22,9 +22,9 @@ pub enum LogPosition {
     Ago(u64),
 }
 
-/// Deprecated alias of [`LogPosition`].
-#[deprecated(note = "use `LogPosition`")]
-pub type Place = LogPosition;
+// A re-export instead of a deprecated type alias, because `use Place::*` does not work through an alias.
+/// Deprecated name of [`LogPosition`].
+pub use LogPosition as Place;
 
 /// A half-open range of log positions: `from` is inclusive and `to` is exclusive.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -92,7 +92,7 @@ impl HealthReport {
             "uptime_seconds": self.uptime.as_secs(),
             "broker": self.broker,
             "version": env!("CARGO_PKG_VERSION"),
-            "security": if self.is_secured { "authentication required" } else { "open: every client has all permissions" },
+            "security": if self.is_secured { "logins are needed" } else { "open: whoever reaches a port may do everything" },
             "storage": match self.storage {
                 StorageMode::Disk => "disk",
                 StorageMode::Memory => "memory: nothing is kept when the broker ends",
