@@ -14,6 +14,8 @@ mod applied;
 mod committed;
 mod durability;
 mod election_safety;
+mod event;
+mod interface;
 mod isr_lag;
 mod leader_completeness;
 mod leases;
@@ -28,40 +30,10 @@ mod scenario;
 mod wal_retention;
 mod watermark;
 
-use std::time::Duration;
-
-use engine::runtime::ProbeEvent;
-
+pub use event::ObservedEvent;
+use interface::Invariant;
 pub use isr_lag::MAX_REPLICA_LAG;
 use log_model::ClusterLogs;
-
-/// A probe event together with the broker and time at which it occurred.
-#[derive(Debug, Clone, Copy)]
-pub struct ObservedEvent<'a> {
-    /// ID of the broker that emitted the event.
-    pub broker: u32,
-    /// The broker's boot number, which increases with every restart.
-    pub boot_number: u64,
-    /// Simulated time of the event.
-    pub time: Duration,
-    /// False once durable data on the broker's disk has been corrupted.
-    pub disk_intact: bool,
-    /// The event itself.
-    pub event: &'a ProbeEvent,
-}
-
-/// A safety property that must hold after every event.
-trait Invariant: Send {
-    /// Checks one event, which has not been applied to `logs` yet. The error describes the violation.
-    fn check(&mut self, logs: &ClusterLogs, observed: &ObservedEvent<'_>) -> Result<(), String>;
-}
-
-/// Lets a plain function act as an invariant if it needs no state other than the logs.
-impl<F: FnMut(&ClusterLogs, &ObservedEvent<'_>) -> Result<(), String> + Send> Invariant for F {
-    fn check(&mut self, logs: &ClusterLogs, observed: &ObservedEvent<'_>) -> Result<(), String> {
-        self(logs, observed)
-    }
-}
 
 /// Checks all invariants, and maintains the model of all replicas' logs that they need.
 pub struct InvariantChecker {

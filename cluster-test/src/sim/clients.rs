@@ -14,16 +14,16 @@ use verify::workload::{
 use wire::pb;
 
 use super::fault::FaultKind;
-use super::initial_offsets::{InitialState, rotate_leaders, start_mid_batch};
+use super::initial_offsets::{rotate_leaders, start_mid_batch};
 use super::kafka::KafkaConsumer;
 use super::machine::{grpc_address, wall_ms};
 use super::net::SimConnector;
 use super::operator::Operator;
-use super::plan::SimPlan;
+use super::plan::{InitialState, SimPlan};
 use super::reassignments::stabilize_cluster;
 use super::signals::RunSignals;
 use super::trace::{SimClock, Trace};
-use super::workload::{GROUP, TOPIC};
+use super::workload::{GROUP, REPLICATION_FACTOR, TOPIC};
 
 /// Worker IDs of the client that creates the topic and of the operator. Neither is part of the workload.
 const CREATOR_WORKER: u32 = 0;
@@ -32,8 +32,6 @@ const OPERATOR_WORKER: u32 = 100_000;
 const KAFKA_WORKER: u32 = 100_010;
 /// First worker ID of the auxiliary workloads: late topics, compacted topic and exactly-once transfers.
 const AUX_WORKER: u32 = 200_000;
-/// Replication factor of every topic.
-pub(super) const REPLICATION_FACTOR: u32 = 3;
 /// Timeouts in simulated time: for all replicas to reach the same end offset after the workload, and for
 /// reading one replica.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(20);

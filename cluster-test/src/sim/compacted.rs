@@ -15,7 +15,7 @@ use wire::error_code::ErrorCode;
 use wire::ids::{PartitionIndex, TopicPartition};
 use wire::pb::CompactTopicRequest;
 
-use super::clients::REPLICATION_FACTOR;
+use super::workload::REPLICATION_FACTOR;
 
 const TOPIC: &str = "keyed";
 const KEY_COUNT: u8 = 6;

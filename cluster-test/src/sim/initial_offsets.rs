@@ -23,29 +23,6 @@ const LINGER_MS: u32 = 100;
 /// Backoff before retrying a request, in simulated time.
 const RETRY_BACKOFF: Duration = Duration::from_millis(100);
 
-/// The state of the partitions when the workload starts.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum InitialState {
-    /// The partitions are newly created and empty.
-    New,
-    /// Records were deleted so that the log start offset is in the middle of a batch.
-    StartsMidBatch,
-    /// Leadership changed while the partitions were still empty.
-    LeaderChanged,
-}
-
-impl InitialState {
-    /// Derives the state directly from the seed, without consuming random numbers, so that the seed's other
-    /// choices are unaffected.
-    pub(super) fn from_seed(seed: u64) -> Self {
-        match seed % 6 {
-            0 => Self::StartsMidBatch,
-            2 => Self::LeaderChanged,
-            _ => Self::New,
-        }
-    }
-}
-
 /// Writes one batch to each partition and deletes its first records. Returns the resulting log start offset
 /// of each partition.
 pub(super) async fn start_mid_batch(

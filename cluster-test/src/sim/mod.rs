@@ -41,6 +41,7 @@ mod net;
 mod operator;
 mod options;
 mod plan;
+mod random;
 mod reassignments;
 mod run;
 mod signals;

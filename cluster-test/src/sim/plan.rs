@@ -11,10 +11,33 @@ use broker::config::BrokerConfig;
 use engine::runtime::Random;
 
 use super::fault::FaultKind;
-use super::initial_offsets::InitialState;
 use super::options::SimConfig;
+use super::random::pick;
 use super::workload::WorkloadPlan;
 use crate::invariant::MAX_REPLICA_LAG;
+
+/// The state of the partitions when the workload starts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum InitialState {
+    /// The partitions are newly created and empty.
+    New,
+    /// Records were deleted so that the log start offset is in the middle of a batch.
+    StartsMidBatch,
+    /// Leadership changed while the partitions were still empty.
+    LeaderChanged,
+}
+
+impl InitialState {
+    /// Derives the state directly from the seed, without consuming random numbers, so that the seed's other
+    /// choices are unaffected.
+    pub(super) fn from_seed(seed: u64) -> Self {
+        match seed % 6 {
+            0 => Self::StartsMidBatch,
+            2 => Self::LeaderChanged,
+            _ => Self::New,
+        }
+    }
+}
 
 /// All choices derived from one seed.
 #[derive(Debug, Clone)]
@@ -250,10 +273,4 @@ impl SimPlan {
 /// Picks the replica replacement delay, which is sometimes shorter than a broker's downtime.
 fn pick_replace_after(seed: u64) -> Duration {
     Duration::from_secs(pick(&Random::from_seed(seed ^ 0x6E9), &[1, 3, 600]))
-}
-
-/// Picks a random element of `choices`, which must not be empty.
-pub(super) fn pick<T: Copy>(random: &Random, choices: &[T]) -> T {
-    let index = usize::try_from(random.range(0..choices.len() as u64)).unwrap_or(0);
-    choices[index]
 }

@@ -8,9 +8,9 @@ use engine::runtime::Random;
 use wire::pb;
 use wire::pb::start_job_request::Order;
 
-use super::clients::REPLICATION_FACTOR;
-use super::plan::{SimPlan, pick};
-use super::workload::TOPIC;
+use super::plan::SimPlan;
+use super::random::pick;
+use super::workload::{REPLICATION_FACTOR, TOPIC};
 
 /// Timeout for all reassignments to finish, in simulated time.
 const STABILIZE_TIMEOUT: Duration = Duration::from_secs(120);

@@ -11,16 +11,15 @@ use verify::workload::FinalReadSummary;
 use wire::error_code::ErrorCode;
 
 use super::broker_logs;
-use super::clients::{ClientContext, REPLICATION_FACTOR};
-use super::initial_offsets::InitialState;
+use super::clients::ClientContext;
 use super::machine::{BrokerPhase, Machine};
 use super::nemesis::Nemesis;
 use super::operator::Operator;
 use super::options::{SeedReport, SimConfig};
-use super::plan::SimPlan;
+use super::plan::{InitialState, SimPlan};
 use super::signals::RunSignals;
 use super::trace::Trace;
-use super::workload::CLIENT_MACHINES;
+use super::workload::{CLIENT_MACHINES, REPLICATION_FACTOR};
 use super::world::World;
 use crate::harness::cpu_seconds;
 

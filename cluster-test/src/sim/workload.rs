@@ -10,10 +10,12 @@ use verify::workload::{
 };
 use wire::record::Compression;
 
-use super::plan::pick;
+use super::random::pick;
 
 /// Topic of the workload.
 pub(super) const TOPIC: &str = "t";
+/// Replication factor of every topic.
+pub(super) const REPLICATION_FACTOR: u32 = 3;
 /// Number of client machines. Network faults may separate them.
 pub(super) const CLIENT_MACHINES: u32 = 2;
 /// Number of worker IDs reserved for each machine.

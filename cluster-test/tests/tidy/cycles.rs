@@ -9,9 +9,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::tree::{SourceFile, rust_sources};
 
-/// Directories in which dependency cycles are allowed.
-const CYCLES_ALLOWED_PATHS: &[&str] = &["cluster-test/"];
-
 /// Maximum length of a chain of re-exports that is followed when resolving a name.
 const MAX_REEXPORT_DEPTH: usize = 16;
 
@@ -21,12 +18,7 @@ fn files_have_no_dependency_cycles() {
     let mut violations = Vec::new();
     for root in sources.iter().filter_map(|source| source.path.strip_suffix("lib.rs")) {
         for cycle in CrateModules::read(root, &sources).find_cycles() {
-            let is_allowed = CYCLES_ALLOWED_PATHS
-                .iter()
-                .any(|directory| cycle.files.iter().all(|file| file.starts_with(directory)));
-            if !is_allowed {
-                violations.push(cycle.edges);
-            }
+            violations.push((cycle.files, cycle.edges));
         }
     }
     assert!(violations.is_empty(), "dependency cycles between files: {violations:#?}");

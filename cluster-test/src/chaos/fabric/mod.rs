@@ -5,13 +5,14 @@
 //! opposite one intact, so A cannot connect to B, while B can still connect to A and receive responses. This
 //! is the kind of asymmetry that applications can observe over TCP.
 
+mod addresses;
 mod netns;
+mod network;
 mod proxy;
 mod shaper;
 
 use std::collections::BTreeMap;
 use std::io;
-use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -21,67 +22,12 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use local_cluster::supervise::{BrokerSpec, ClusterSpec, LocalCluster, PortChoice, ProcessState};
 
+pub use self::network::{Capability, LinkEndpoint, LinkShaping, LinkState};
+use self::network::{LinkStates, Network};
 use super::clock::{self, BrokerClock};
 use super::power_cut::{self, ImageDisk};
 use super::sandbox;
 use super::system_command;
-
-/// One endpoint of a link.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum LinkEndpoint {
-    /// The broker with this ID.
-    Broker(u32),
-    /// All clients of the harness. Clients connect to brokers, never the other way round.
-    Clients,
-}
-
-/// Traffic shaping parameters of a link: delay, jitter and packet loss.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct LinkShaping {
-    /// Delay of each packet or chunk, in milliseconds.
-    pub delay_ms: u32,
-    /// Maximum random deviation from the delay in either direction, in milliseconds. On packet-based fabrics,
-    /// jitter larger than the time between packets reorders them.
-    pub jitter_ms: u32,
-    /// Number of packets lost per 1,000. Requires [`Capability::PacketLoss`].
-    pub loss_permille: u32,
-}
-
-/// The current behaviour of a link.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum LinkState {
-    /// All traffic passes without delay.
-    #[default]
-    Healthy,
-    /// Traffic is dropped silently: open connections hang and new ones time out.
-    BlackHole,
-    /// Open connections are reset and new ones are refused.
-    Reset,
-    /// Traffic is delayed or lossy. Requires [`Capability::Delay`].
-    Shaped(LinkShaping),
-    /// Traffic is buffered, and delivered in order when the link is restored. Requires [`Capability::Delay`].
-    Held,
-}
-
-/// The state of every link that is not healthy, keyed by `(source, destination)`.
-type LinkStates = BTreeMap<(LinkEndpoint, LinkEndpoint), LinkState>;
-
-/// A fault injection capability that only some fabrics or machines have.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Capability {
-    /// Delaying or holding the traffic of a link.
-    Delay,
-    /// Dropping and reordering individual packets.
-    PacketLoss,
-    /// Taking a broker's network interface down.
-    Unplug,
-    /// Attaching `strace` to a broker to make its syncs fail or slow down.
-    Strace,
-    /// Changing the wall clock of a single broker with `libfaketime`.
-    Clock,
-    /// Filling a broker's disk, or cutting its power so that unsynced data is lost.
-    Disk,
-}
 
 /// Specification of the cluster that a [`Fabric`] runs.
 #[derive(Debug, Clone)]
@@ -118,26 +64,6 @@ impl FabricKind {
             Self::Proxy => "proxy",
         }
     }
-}
-
-/// A network implementation that controls the links between brokers and clients.
-// Implemented with network namespaces and with TCP proxies.
-trait Network: std::fmt::Debug + Send {
-    /// Checks that the network has a capability, and returns the reason if it does not. Only called for
-    /// network-related capabilities.
-    fn check_capability(&self, capability: Capability) -> Result<(), String>;
-
-    /// Returns the gRPC address that clients must use for a broker, so that link faults apply to them.
-    fn grpc_address(&self, id: u32) -> SocketAddr;
-
-    /// Sets the given links to their states and restores all other links.
-    fn apply(&self, links: &LinkStates) -> Result<()>;
-
-    /// Brings a broker's network interface up or down.
-    fn set_interface_up(&self, id: u32, up: bool) -> Result<()>;
-
-    /// Records the process ID of a broker that was just started.
-    fn on_broker_started(&self, _id: u32, _pid: u32) {}
 }
 
 /// A cluster together with its network. Dropping it kills all brokers and removes everything that it created.

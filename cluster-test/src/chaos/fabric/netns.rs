@@ -10,24 +10,15 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::SocketAddr;
 
 use anyhow::{Context, Result};
 use local_cluster::supervise::{BrokerAddresses, BrokerSpec};
 
-use super::shaper::PacketShaper;
-use super::{Capability, LinkEndpoint, LinkState, LinkStates, Network};
+use super::addresses::{GRPC_PORT, HTTP_PORT, KAFKA_PORT, PEER_PORT, endpoint_ip};
+use super::network::{Capability, LinkEndpoint, LinkState, LinkStates, Network};
+use super::shaper::{NFQUEUE_NUMBER, PacketShaper};
 use crate::chaos::system_command;
-
-/// Port on which brokers accept gRPC clients.
-pub(super) const GRPC_PORT: u16 = 7400;
-/// Ports for the harness's health checks and for Kafka clients. Link faults never affect them.
-const HTTP_PORT: u16 = 8080;
-const KAFKA_PORT: u16 = 9092;
-/// Port on which brokers accept connections from other brokers.
-pub(super) const PEER_PORT: u16 = 7500;
-/// Number of the netfilter queue that the packet shaper reads.
-pub(super) const NFQUEUE_NUMBER: u16 = 1;
 
 #[derive(Debug)]
 struct NetnsNetwork {
@@ -121,25 +112,6 @@ impl Network for NetnsNetwork {
     }
 }
 
-/// Returns the IP address of an endpoint. Clients run on the router, which has a separate address on each
-/// broker's subnet, so their address depends on the broker `subnet` from which they are seen.
-fn endpoint_ip(endpoint: LinkEndpoint, subnet: u32) -> Ipv4Addr {
-    let (net, host) = match endpoint {
-        LinkEndpoint::Broker(id) => (id, 2),
-        LinkEndpoint::Clients => (subnet, 1),
-    };
-    Ipv4Addr::new(10, 231, u8::try_from(net).unwrap_or(u8::MAX), host)
-}
-
-/// Returns the endpoint that an IP address belongs to.
-pub(super) fn endpoint_for_ip(address: Ipv4Addr) -> Option<LinkEndpoint> {
-    match address.octets() {
-        [10, 231, id, 2] => Some(LinkEndpoint::Broker(u32::from(id))),
-        [10, 231, _, 1] => Some(LinkEndpoint::Clients),
-        _ => None,
-    }
-}
-
 /// Builds the input for `iptables-restore` that replaces all rules with the rules for these links. The link
 /// from A to B is matched by port: packets from A to a listening port of B, and packets from that port back
 /// to A.
@@ -172,6 +144,9 @@ fn iptables_rules(links: &LinkStates) -> String {
 
 #[cfg(test)]
 mod tests {
+    use std::net::Ipv4Addr;
+
+    use super::super::addresses::endpoint_for_ip;
     use super::*;
 
     #[test]

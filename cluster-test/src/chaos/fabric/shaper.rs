@@ -13,9 +13,11 @@ use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use tokio::time::Instant;
 
-use super::netns::{GRPC_PORT, NFQUEUE_NUMBER, PEER_PORT, endpoint_for_ip};
-use super::{LinkEndpoint, LinkState, LinkStates};
+use super::addresses::{GRPC_PORT, PEER_PORT, endpoint_for_ip};
+use super::network::{LinkEndpoint, LinkState, LinkStates};
 
+/// Number of the netfilter queue that the packet shaper reads.
+pub(super) const NFQUEUE_NUMBER: u16 = 1;
 /// Maximum number of queued packets. The kernel drops any further ones. A held link of a busy cluster stays
 /// below this limit, because its connections stall once their TCP windows are full.
 const MAX_QUEUED_PACKETS: u32 = 4096;

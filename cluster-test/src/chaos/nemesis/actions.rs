@@ -6,7 +6,7 @@ use anyhow::{Context, Result, bail};
 use local_cluster::supervise::{ProcessState, http_get};
 use tokio::time::Instant;
 
-use super::disk_rollback::DiskSnapshot;
+use super::disk_snapshot::DiskSnapshot;
 use super::links::broken_links;
 use super::storage::FileSelection;
 use super::tracer::{SyncFault, Tracer};

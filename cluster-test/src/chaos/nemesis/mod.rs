@@ -6,6 +6,7 @@
 
 mod actions;
 mod disk_rollback;
+mod disk_snapshot;
 mod links;
 mod restart;
 mod storage;
@@ -18,7 +19,7 @@ use anyhow::Result;
 use engine::runtime::Random;
 use verify::history::{FaultOutcome, Recorder};
 
-use self::disk_rollback::DiskSnapshot;
+use self::disk_snapshot::DiskSnapshot;
 use self::tracer::Tracer;
 use super::fabric::{Fabric, LinkEndpoint};
 use super::fault::{Fault, FaultAction};

@@ -8,38 +8,15 @@
 //! or a disaster recovery. Neither cluster may accept data from the other. The seed addresses determine which
 //! cluster a broker belongs to.
 
-use std::path::{Path, PathBuf};
 use std::time::Duration;
-
-use disk::faulty::FaultyDisk;
-use disk::{Disk, DiskError, OpenOptions};
 
 use super::super::machine::{BrokerPhase, ExitReason, Machine};
 use super::super::world::{CrashKind, World};
-use super::storage::{DATA_DIR, wipe_disk};
+use super::disks::{DiskCopyState, DiskImage, wipe_disk};
 use super::{FaultReport, Nemesis, UndoAction};
 
 /// Time within which a broker's new incarnation is registered once all brokers can reach each other.
 const REGISTRATION_DELAY: Duration = Duration::from_secs(3);
-
-/// A copy of a disk's contents. Hard links become separate files, as with most copying tools.
-#[derive(Debug, Default)]
-pub(super) struct DiskImage {
-    directories: Vec<PathBuf>,
-    files: Vec<(PathBuf, Vec<u8>)>,
-}
-
-/// The state of the saved copy of the victim's disk.
-#[derive(Debug, Default)]
-pub(super) enum DiskCopyState {
-    /// No copy exists.
-    #[default]
-    Absent,
-    /// A copy has been saved for a later rollback.
-    Saved(DiskImage),
-    /// The copy has been restored, and the broker is running on it or about to.
-    InUse,
-}
 
 impl Nemesis {
     /// Stops the victim, copies its disk, and schedules a later rollback to that copy.
@@ -145,44 +122,5 @@ impl Nemesis {
             world.monitor.on_disk_wiped(machine.id);
         }
         detected_rollback
-    }
-}
-
-impl DiskImage {
-    fn from_machine(machine: &Machine) -> Result<Self, String> {
-        let mut image = Self::default();
-        image.copy_directory(&machine.disk, Path::new(DATA_DIR)).map_err(|error| error.to_string())?;
-        Ok(image)
-    }
-
-    fn copy_directory(&mut self, disk: &FaultyDisk, directory: &Path) -> Result<(), DiskError> {
-        self.directories.push(directory.to_owned());
-        for entry in disk.list(directory)? {
-            let path = directory.join(&entry.name);
-            if entry.is_dir {
-                self.copy_directory(disk, &path)?;
-                continue;
-            }
-            let file = disk.open(&path, OpenOptions::default())?;
-            let mut bytes = vec![0; usize::try_from(entry.len).unwrap_or(usize::MAX)];
-            file.read_exact_at(&mut bytes, 0)?;
-            self.files.push((path, bytes));
-        }
-        Ok(())
-    }
-
-    fn restore(self, disk: &FaultyDisk) -> Result<(), DiskError> {
-        for directory in &self.directories {
-            disk.create_dir_all(directory)?;
-        }
-        for (path, bytes) in &self.files {
-            let file =
-                disk.open(path, OpenOptions { create: true, write: true, ..OpenOptions::default() })?;
-            file.write_at(bytes, 0)?;
-            file.sync_data()?;
-        }
-        // Sync the innermost directories first, so that each directory entry is durable before its parent's.
-        self.directories.iter().rev().try_for_each(|directory| disk.sync_dir(directory))?;
-        disk.sync_dir(Path::new("/"))
     }
 }

@@ -6,6 +6,7 @@
 //! everything, including added latency and scheduled disk errors, and starts every broker.
 
 mod disk_copies;
+mod disks;
 mod machine;
 mod network;
 mod storage;
@@ -16,14 +17,15 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use disk_copies::{DiskCopyState, DiskImage};
+use disks::{DiskCopyState, DiskImage};
 use engine::runtime::Random;
 use verify::history::{FaultOutcome, Recorder};
 
 use super::fault::FaultKind;
 use super::machine::{BrokerPhase, ExitReason, Machine};
 use super::operator::{Operator, OperatorTask};
-use super::plan::{FaultPlan, pick};
+use super::plan::FaultPlan;
+use super::random::pick;
 use super::reassignments::AdminAction;
 use super::world::{CrashKind, LATENCY_MAX, World};
 
@@ -207,7 +209,7 @@ impl Nemesis {
             self.run_undo(world, action);
         }
         for machine in world.machines.clone() {
-            storage::clear_disk_faults(&machine);
+            disks::clear_disk_faults(&machine);
             if matches!(machine.phase(), BrokerPhase::Down | BrokerPhase::Exited(_)) {
                 self.run_undo(world, UndoAction::StartBroker(machine.id));
             }
@@ -338,7 +340,7 @@ impl Nemesis {
                 self.roll_back_disk(world, &machine);
             }
             UndoAction::StartClone => self.start_clone(world),
-            UndoAction::FreeDiskSpace(id) => storage::free_disk_space(&world.machine(id)),
+            UndoAction::FreeDiskSpace(id) => disks::free_disk_space(&world.machine(id)),
             UndoAction::PowerCycle(id) => {
                 let machine = world.machine(id);
                 if machine.phase() != BrokerPhase::Down {
@@ -369,14 +371,14 @@ impl Nemesis {
         let crash_kind = if self.random.range(0..3) == 0 { CrashKind::PowerLoss } else { CrashKind::Kill };
         world.crash(machine, crash_kind);
         if removed {
-            storage::wipe_disk(world, machine);
+            disks::wipe_disk(world, machine);
             world.trace.record(format_args!("{} was removed and rejoins as a new broker", machine.name));
         } else if matches!(exit, ExitReason::StartFailed(_))
             && self.victim_corrupted
             && machine.id == self.plan.victim
         {
             // Replace the disk of a broker that cannot start from its files, as an operator would.
-            storage::wipe_disk(world, machine);
+            disks::wipe_disk(world, machine);
             world.trace.record(format_args!("{} had its disk replaced with an empty one", machine.name));
         }
         if !self.pending_starts.contains(&machine.id) {

@@ -3,19 +3,14 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use disk::faulty::FaultyDisk;
-use disk::{Disk, DiskError, OpenOptions};
+use disk::{Disk, OpenOptions};
 use raft_store::layout;
 
 use super::super::machine::{BrokerPhase, Machine};
 use super::super::world::{CrashKind, World};
-use super::disk_copies::DiskCopyState;
+use super::disks::{DATA_DIR, DiskCopyState, wipe_disk};
 use super::{FaultReport, InjectResult, Nemesis, UndoAction};
 
-/// Capacity in bytes of a disk that is not full.
-const DISK_CAPACITY: u64 = 1 << 40;
-/// The data directory of every broker.
-pub(super) const DATA_DIR: &str = "/data";
 /// Size of the header that precedes the first frame in a WAL file, in bytes.
 const WAL_HEADER_BYTES: u64 = 4_096;
 
@@ -131,41 +126,6 @@ impl Nemesis {
         world.crash(victim, CrashKind::Kill);
         Ok(())
     }
-}
-
-/// Clears all active and scheduled faults of a disk.
-pub(super) fn clear_disk_faults(machine: &Machine) {
-    // Operation number `u64::MAX` is never reached.
-    machine.disk.fail_sync(u64::MAX);
-    machine.disk.fail_write(u64::MAX);
-    machine.disk.power_off_at(u64::MAX);
-    machine.disk.set_sync_latency(Duration::ZERO);
-    free_disk_space(machine);
-}
-
-/// Restores the full capacity of a disk.
-pub(super) fn free_disk_space(machine: &Machine) {
-    machine.disk.set_capacity(DISK_CAPACITY);
-    machine.set_disk_full(false);
-}
-
-/// Deletes all data from a machine's disk.
-pub(super) fn wipe_disk(world: &World, machine: &Machine) {
-    // The disk is healthy and not in use, so this cannot fail.
-    let _ = remove_files_durably(&machine.disk, Path::new(DATA_DIR));
-    let _ = machine.disk.remove_dir_all(Path::new(DATA_DIR));
-    let _ = machine.disk.sync_dir(Path::new("/"));
-    machine.state().disk_replaced = true;
-    world.monitor.on_disk_wiped(machine.id);
-}
-
-/// Durably removes all files below a directory. A wiped disk must stay empty after a power failure.
-fn remove_files_durably(disk: &FaultyDisk, dir: &Path) -> Result<(), DiskError> {
-    for entry in disk.list(dir)? {
-        let path = dir.join(&entry.name);
-        if entry.is_dir { remove_files_durably(disk, &path)? } else { disk.remove(&path)? }
-    }
-    disk.sync_dir(dir)
 }
 
 /// Returns the length of the written part of a file that was preallocated with zeros.

@@ -2,7 +2,7 @@
 
 use super::super::machine::BrokerPhase;
 use super::super::monitor::{Trap, TrapAction, TriggeredTrap};
-use super::super::plan::pick;
+use super::super::random::pick;
 use super::super::trigger::TriggerPoint;
 use super::super::world::{CrashKind, World};
 use super::network::links_between;

@@ -17,7 +17,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-use super::{Capability, LinkEndpoint, LinkState, LinkStates, Network};
+use super::network::{Capability, LinkEndpoint, LinkState, LinkStates, Network};
 
 /// Timeout for connecting to a broker on this machine. Exceeding it means that the broker's accept queue is
 /// full.
