@@ -19,7 +19,8 @@ use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
 use hyper_util::client::legacy::Client;
 use hyper_util::client::legacy::connect::{Connected, Connection, HttpConnector};
 use hyper_util::rt::{TokioExecutor, TokioIo};
-use push::{Proxy, percent_decode};
+use percent_encoding::percent_decode_str;
+use push::Proxy;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::timeout;
 use tokio_rustls::rustls::crypto::aws_lc_rs::default_provider;
@@ -159,7 +160,7 @@ fn build_request(
     if let Some((scheme, credentials, rest)) = split_credentials(address) {
         url = format!("{scheme}{rest}");
         let (user, password) = credentials.split_once(':').unwrap_or((credentials, ""));
-        let encoded = BASE64.encode(percent_decode(&format!("{user}:{password}")));
+        let encoded = BASE64.encode(percent_decode_str(&format!("{user}:{password}")).collect::<Vec<u8>>());
         if let Ok(mut value) = HeaderValue::try_from(format!("Basic {encoded}")) {
             value.set_sensitive(true);
             headers.entry(header::AUTHORIZATION).or_insert(value);

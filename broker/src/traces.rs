@@ -10,10 +10,11 @@ use std::time::Duration;
 use api::{Backoff, Span, SpanRecorder};
 use engine::runtime::{Clock, Env};
 use http::{HeaderMap, HeaderName, HeaderValue, Uri, header};
+use percent_encoding::percent_decode_str;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::registry::Registry;
 use prost::Message as _;
-use push::{parse_retry_after, percent_decode};
+use push::parse_retry_after;
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
@@ -181,7 +182,9 @@ impl CollectorConfig {
 /// Parses `key=value,key=value` with percent-encoded values.
 fn parse_pairs(list: &str) -> impl Iterator<Item = (&str, Vec<u8>)> {
     let pairs = list.split(',').filter_map(|pair| pair.split_once('='));
-    pairs.map(|(key, value)| (key.trim(), percent_decode(value.trim()))).filter(|(key, _)| !key.is_empty())
+    pairs
+        .map(|(key, value)| (key.trim(), percent_decode_str(value.trim()).collect()))
+        .filter(|(key, _)| !key.is_empty())
 }
 
 struct SpanExporter {

@@ -276,18 +276,12 @@ fn match_path(pattern: &'static str, path: &str) -> Option<Vec<(&'static str, St
 
 /// Percent-decodes a path segment. Returns `None` for an invalid escape or invalid UTF-8.
 pub(super) fn percent_decode(segment: &str) -> Option<String> {
-    let mut bytes = segment.bytes();
-    let mut text = Vec::with_capacity(segment.len());
-    while let Some(byte) = bytes.next() {
-        text.push(if byte == b'%' {
-            let mut digit = || char::from(bytes.next()?).to_digit(16);
-            let (high, low) = (digit()?, digit()?);
-            u8::try_from(high * 16 + low).ok()?
-        } else {
-            byte
-        });
+    // The decoder would pass an invalid escape through unchanged.
+    let starts_with_hex_pair = |text: &str| matches!(text.as_bytes(), [high, low, ..] if high.is_ascii_hexdigit() && low.is_ascii_hexdigit());
+    if !segment.split('%').skip(1).all(starts_with_hex_pair) {
+        return None;
     }
-    String::from_utf8(text).ok()
+    String::from_utf8(percent_encoding::percent_decode_str(segment).collect()).ok()
 }
 
 fn format_duration(duration: Duration) -> String {

@@ -55,7 +55,7 @@ use wire::ids::BrokerId;
 
 pub use config::PushConfig;
 pub use metrics::PushMetrics;
-pub use proxy::{Proxy, percent_decode};
+pub use proxy::Proxy;
 pub use retry_after::parse_retry_after;
 
 use allow_list::AllowList;

@@ -17,6 +17,7 @@ use base64::prelude::{BASE64_STANDARD, Engine as _};
 use engine::runtime::{BoxStream, Net};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
+use percent_encoding::percent_decode_str;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use super::allow_list::AllowList;
@@ -57,7 +58,8 @@ impl Proxy {
             tracing::warn!("ignoring invalid HTTPS_PROXY: expected a URL such as http://proxy.example:3128");
             return None;
         };
-        let credentials = user.map(|user| BASE64_STANDARD.encode(percent_decode(user)));
+        let credentials =
+            user.map(|user| BASE64_STANDARD.encode(percent_decode_str(user).collect::<Vec<u8>>()));
         let names =
             exceptions.split([',', ' ']).map(|name| name.trim_start_matches("*.").trim_start_matches('.'));
         let direct: Vec<String> = names.flat_map(|name| [name.to_owned(), format!("*.{name}")]).collect();
@@ -125,22 +127,6 @@ impl Proxy {
         }
         Err(io::Error::other(format!("the proxy responded with {status}")))
     }
-}
-
-/// Decodes percent-encoded text.
-#[must_use]
-pub fn percent_decode(text: &str) -> Vec<u8> {
-    let (mut bytes, mut rest) = (Vec::with_capacity(text.len()), text.as_bytes());
-    while let [first, after @ ..] = rest {
-        let code = after.split_at_checked(2).filter(|_| *first == b'%');
-        let code = code.and_then(|(code, after)| {
-            Some((u8::from_str_radix(std::str::from_utf8(code).ok()?, 16).ok()?, after))
-        });
-        let (byte, after) = code.unwrap_or((*first, after));
-        bytes.push(byte);
-        rest = after;
-    }
-    bytes
 }
 
 #[cfg(test)]

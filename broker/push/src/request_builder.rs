@@ -27,6 +27,7 @@ use bytes::Bytes;
 use http::uri::PathAndQuery;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Uri, header};
 use http_body_util::Full;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC};
 use serde::de::IgnoredAny;
 use wire::record::{OwnedRecord, is_null};
 
@@ -235,16 +236,15 @@ fn detect_content_type(value: &[u8]) -> &'static str {
 
 /// Percent-encodes all bytes except those that have no special meaning in a header, a URL or a form.
 fn percent_encode(bytes: &[u8]) -> String {
-    let mut text = String::with_capacity(bytes.len());
-    for &byte in bytes {
-        if byte.is_ascii_alphanumeric() || b"-._~:/@".contains(&byte) {
-            text.push(char::from(byte));
-        } else {
-            // Writing to a `String` cannot fail.
-            let _ = write!(text, "%{byte:02X}");
-        }
-    }
-    text
+    const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
+        .remove(b'-')
+        .remove(b'.')
+        .remove(b'_')
+        .remove(b'~')
+        .remove(b':')
+        .remove(b'/')
+        .remove(b'@');
+    percent_encoding::percent_encode(bytes, ESCAPED).to_string()
 }
 
 /// Copies the record's trace context to the standard W3C HTTP headers.

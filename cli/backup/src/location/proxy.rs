@@ -5,6 +5,7 @@ use std::net::IpAddr;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use http::{HeaderValue, Uri};
+use percent_encoding::percent_decode_str;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
@@ -37,8 +38,9 @@ impl Proxy {
         let (user, host) =
             address.rsplit_once('@').map_or((None, address), |(user, host)| (Some(user), host));
         let uri = format!("http://{host}").parse().map_err(|_| invalid())?;
-        let authorization =
-            user.map(|user| format!("Basic {}", BASE64_STANDARD.encode(percent_decode(user))));
+        let authorization = user.map(|user| {
+            format!("Basic {}", BASE64_STANDARD.encode(percent_decode_str(user).collect::<Vec<u8>>()))
+        });
         let authorization = authorization.map(HeaderValue::try_from).transpose().map_err(|_| invalid())?;
         let bypass = env_var(&["no_proxy", "NO_PROXY"]).unwrap_or_default().to_ascii_lowercase();
         let bypass =
@@ -70,19 +72,6 @@ fn network_contains(network: &str, address: IpAddr) -> Option<bool> {
         _ => return None,
     };
     Some(common_bits >= prefix.parse::<u32>().ok()?)
-}
-
-fn percent_decode(text: &str) -> Vec<u8> {
-    let mut parts = text.split('%');
-    let mut bytes = parts.next().unwrap_or_default().as_bytes().to_vec();
-    for part in parts {
-        let escape =
-            part.split_at_checked(2).and_then(|(hex, rest)| Some((u8::from_str_radix(hex, 16).ok()?, rest)));
-        let (byte, rest) = escape.unwrap_or((b'%', part));
-        bytes.push(byte);
-        bytes.extend_from_slice(rest.as_bytes());
-    }
-    bytes
 }
 
 #[cfg(test)]

@@ -7,6 +7,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use aws_lc_rs::{digest, hmac};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
 const SERVICE: &str = "s3";
 
@@ -83,15 +84,9 @@ pub(super) fn signed_headers(
 
 /// Percent-encodes text for a URL. If `keeps_slash` is true, `/` is preserved as a path separator.
 pub(super) fn percent_encode(text: &str, keeps_slash: bool) -> String {
-    let mut out = String::with_capacity(text.len());
-    for byte in text.bytes() {
-        match byte {
-            b'A'..=b'Z' | b'a'..=b'z' | b'0'..=b'9' | b'-' | b'.' | b'_' | b'~' => out.push(char::from(byte)),
-            b'/' if keeps_slash => out.push('/'),
-            _ => _ = write!(out, "%{byte:02X}"),
-        }
-    }
-    out
+    const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+    const ESCAPED_IN_PATH: &AsciiSet = &ESCAPED.remove(b'/');
+    utf8_percent_encode(text, if keeps_slash { ESCAPED_IN_PATH } else { ESCAPED }).to_string()
 }
 
 /// Formats a time for `x-amz-date`, such as `20130524T000000Z`.

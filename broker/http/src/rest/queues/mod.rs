@@ -10,6 +10,7 @@ use api::{
 };
 use futures::StreamExt as _;
 use http::StatusCode;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use wire::api_error::ApiError;
@@ -150,11 +151,8 @@ pub(crate) async fn create(
 
 /// Percent-encodes a name as a path segment, because group names can contain any character.
 fn encode_path_segment(name: &str) -> String {
-    let encode_byte = |byte: u8| match byte {
-        b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' | b'-' | b'.' | b'_' | b'~' => char::from(byte).to_string(),
-        byte => format!("%{byte:02X}"),
-    };
-    name.bytes().map(encode_byte).collect()
+    const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+    utf8_percent_encode(name, ESCAPED).to_string()
 }
 
 /// Describes the queue or subscription in the path. A queue without an endpoint is not a subscription, and
