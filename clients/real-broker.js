@@ -1,4 +1,5 @@
-// Starts a real broker for a test: ALTAIR names the server program, otherwise it is the one that was built here.
+// Starts a real broker for tests. The ALTAIR environment variable is the path of the broker binary, and defaults to the
+// debug build in this repository.
 
 import assert from "node:assert/strict";
 import { spawn } from "node:child_process";
@@ -11,29 +12,33 @@ import { fileURLToPath } from "node:url";
 
 /** @typedef {{ address: string, stop: () => Promise<void> }} RealBroker */
 
-const START_MS = 60_000;
+const STARTUP_TIMEOUT_MS = 60_000;
 
-/** A broker that keeps everything in memory, on ports of its own. @returns {Promise<RealBroker>} */
+/**
+ * Starts a broker with in-memory storage on free ports, and waits until it is ready.
+ * @returns {Promise<RealBroker>}
+ */
 export async function startBroker() {
-  const program = process.env.ALTAIR ?? fileURLToPath(new URL("../target/debug/altair", import.meta.url));
-  assert.ok(existsSync(program), `no server program at ${program}: build it, or name it in ALTAIR`);
-  const folder = await mkdtemp(join(tmpdir(), "altair-clients-"));
+  const binary = process.env.ALTAIR ?? fileURLToPath(new URL("../target/debug/altair", import.meta.url));
+  assert.ok(existsSync(binary), `broker binary not found at ${binary}: build it, or set ALTAIR to its path`);
+  const dataDir = await mkdtemp(join(tmpdir(), "altair-clients-"));
   const [http, grpc, peer] = await freePorts(3);
-  const doors = [`http.addr=127.0.0.1:${http}`, `grpc.addr=127.0.0.1:${grpc}`, `peer.addr=127.0.0.1:${peer}`];
-  const here = [`storage.data_dir=${folder}`, "storage.mode=memory", "push.allow=127.0.0.1"];
-  const settings = [...doors, ...here, "telemetry.log_level=warn"];
-  const broker = spawn(program, ["serve", ...settings.flatMap((one) => ["--set", one])], { stdio: ["ignore", 2, 2] });
+  const listeners = [`http.addr=127.0.0.1:${http}`, `grpc.addr=127.0.0.1:${grpc}`, `peer.addr=127.0.0.1:${peer}`];
+  const storage = [`storage.data_dir=${dataDir}`, "storage.mode=memory"];
+  const settings = [...listeners, ...storage, "push.allow=127.0.0.1", "telemetry.log_level=warn"];
+  const args = ["serve", ...settings.flatMap((setting) => ["--set", setting])];
+  const broker = spawn(binary, args, { stdio: ["ignore", 2, 2] });
   const address = `http://127.0.0.1:${http}`;
   const stop = async () => {
-    const gone = new Promise((resolve) => broker.once("exit", resolve));
-    if (broker.exitCode === null && broker.kill()) await gone;
-    await rm(folder, { recursive: true, force: true });
+    const exited = new Promise((resolve) => broker.once("exit", resolve));
+    if (broker.exitCode === null && broker.kill()) await exited;
+    await rm(dataDir, { recursive: true, force: true });
   };
-  const until = Date.now() + START_MS;
+  const deadline = Date.now() + STARTUP_TIMEOUT_MS;
   while (!(await isReady(address))) {
-    if (Date.now() > until || broker.exitCode !== null) {
+    if (Date.now() > deadline || broker.exitCode !== null) {
       await stop();
-      throw new Error("the broker does not start");
+      throw new Error("the broker failed to start");
     }
     await new Promise((resolve) => setTimeout(resolve, 100));
   }
@@ -49,13 +54,16 @@ async function isReady(address) {
   }
 }
 
-/** Ports that were free a moment ago. @param {number} count */
+/**
+ * Finds free TCP ports. The ports are not reserved, so another process could take them before the caller does.
+ * @param {number} count
+ */
 export async function freePorts(count) {
   const servers = Array.from({ length: count }, () => net.createServer().listen(0, "127.0.0.1"));
   await Promise.all(servers.map((server) => new Promise((resolve) => server.once("listening", resolve))));
   return servers.map((server) => {
-    const at = server.address();
+    const address = server.address();
     server.close();
-    return typeof at === "object" ? at?.port : undefined;
+    return typeof address === "object" ? address?.port : undefined;
   });
 }

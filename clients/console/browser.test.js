@@ -1,5 +1,5 @@
-// Whoever has only a browser creates a topic, writes, reads and sees a group lag: by clicks and by keys, in Chromium, against a real
-// broker. ALTAIR names the server program, CHROMIUM the browser.
+// End-to-end tests of the console in Chromium against a real broker. The environment variables ALTAIR and CHROMIUM are
+// the paths of the broker binary and the browser.
 
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
@@ -14,14 +14,14 @@ import { chromium } from "playwright-core";
 
 import { startBroker } from "../real-broker.js";
 
-const browserProgram =
+const chromiumPath =
   process.env.CHROMIUM ??
   ["/usr/bin/chromium", "/usr/bin/chromium-browser", "/usr/bin/google-chrome"].find((path) => existsSync(path));
-/** A machine that builds beside this is slow. */
-const PATIENCE_MS = 30_000;
-const options = {
-  timeout: 4 * PATIENCE_MS,
-  skip: !browserProgram && "no Chromium is installed: apt-get install chromium, or name it in CHROMIUM",
+/** Generous, because a build may be running on the same machine. */
+const ACTION_TIMEOUT_MS = 30_000;
+const testOptions = {
+  timeout: 4 * ACTION_TIMEOUT_MS,
+  skip: !chromiumPath && "Chromium not found: run apt-get install chromium, or set CHROMIUM to its path",
 };
 
 /** @type {import("../real-broker.js").RealBroker} */
@@ -30,93 +30,100 @@ let broker;
 let browser;
 /** @type {import("playwright-core").Page} */
 let page;
-/** What no page may do: fail, break its own rules, or ask somebody else. @type {string[]} */
-let complaints = [];
+/**
+ * Uncaught exceptions, console errors (including CSP violations) and requests to other origins. Any entry fails the
+ * test.
+ * @type {string[]}
+ */
+let pageErrors = [];
 
 before(async () => {
-  if (!browserProgram) return;
+  if (!chromiumPath) return;
   broker = await startBroker();
-  // Chromium's own sandbox does not work for root, as whom CI runs.
+  // CI runs as root, and Chromium's sandbox does not work for root.
   const args = process.getuid?.() === 0 ? ["--no-sandbox"] : [];
-  browser = await chromium.launch({ executablePath: browserProgram, args });
-}, options);
+  browser = await chromium.launch({ executablePath: chromiumPath, args });
+}, testOptions);
 
 after(async () => {
   await browser?.close();
   await broker?.stop();
-}, options);
+}, testOptions);
 
 beforeEach(async () => {
-  complaints = [];
+  pageErrors = [];
   page = await browser.newPage({ viewport: { width: 1280, height: 800 } });
-  page.setDefaultTimeout(PATIENCE_MS);
-  page.on("pageerror", (error) => complaints.push(String(error.stack)));
-  page.on("console", (message) => message.type() === "error" && complaints.push(message.text()));
-  page.on("request", (request) => new URL(request.url()).origin === broker.address || complaints.push(request.url()));
+  page.setDefaultTimeout(ACTION_TIMEOUT_MS);
+  page.on("pageerror", (error) => pageErrors.push(String(error.stack)));
+  page.on("console", (message) => message.type() === "error" && pageErrors.push(message.text()));
+  page.on("request", (request) => new URL(request.url()).origin === broker.address || pageErrors.push(request.url()));
 });
 
 afterEach(async () => {
   await page.close();
-  assert.deepEqual(complaints, []);
+  assert.deepEqual(pageErrors, []);
 });
 
-/** @param {string} path @param {object} body */
+/**
+ * @param {string} path
+ * @param {object} body
+ */
 async function post(path, body) {
   const request = { method: "POST", headers: { "content-type": "application/json" }, body: JSON.stringify(body) };
-  const answer = await fetch(`${broker.address}/api/v1${path}`, request);
-  const text = await answer.text();
-  assert.ok(answer.ok, `${path}: ${answer.status} ${text}`);
+  const response = await fetch(`${broker.address}/api/v1${path}`, request);
+  const text = await response.text();
+  assert.ok(response.ok, `${path}: ${response.status} ${text}`);
   return JSON.parse(text);
 }
 
-/** Has the page ask the broker at once, as it does when somebody comes back to it. */
-function askNow() {
+/** Makes the page poll immediately, as it does when its browser tab becomes visible. */
+function pollNow() {
   return page.evaluate(() => document.dispatchEvent(new Event("visibilitychange")));
 }
 
-test("by clicks: a topic is created, written and read", options, async () => {
+test("a user creates a topic, produces a record and reads it with the mouse", testOptions, async () => {
   await page.goto(broker.address);
-  await page.getByRole("heading", { name: "All is well." }).waitFor();
-  await page.getByRole("button", { name: "Create a topic" }).click();
+  await page.getByRole("heading", { name: "Cluster healthy." }).waitFor();
+  await page.getByRole("button", { name: "Create topic" }).click();
   await page.getByLabel("Name", { exact: true }).fill("clicks");
   await page.getByLabel("Partitions", { exact: true }).fill("3");
   await page.getByText("altair-cli topic create clicks --partitions 3").waitFor();
   await page.getByRole("button", { name: "Create", exact: true }).click();
 
   await page.getByRole("heading", { name: "clicks" }).waitFor();
-  await page.getByRole("button", { name: "Write a message" }).click();
+  await page.getByRole("button", { name: "Produce record" }).click();
   await page.getByLabel("Key", { exact: true }).fill("customer-7");
   await page.getByLabel("Value", { exact: true }).fill('{"cakes":12345678901234567890}');
-  await page.getByRole("button", { name: "Write", exact: true }).click();
-  await page.getByText(/Written to partition \d at offset 0/).waitFor();
+  await page.getByRole("button", { name: "Produce", exact: true }).click();
+  await page.getByText(/Produced to partition \d at offset 0/).waitFor();
   await page.getByRole("button", { name: "Close" }).click();
 
   await page.getByRole("button", { name: /customer-7/ }).click();
-  // As it was written: JavaScript's numbers would have lost digits.
+  // The number is shown verbatim. As a JavaScript number it would have lost digits.
   await page.getByText('"cakes": 12345678901234567890').waitFor();
   await page.getByRole("button", { name: "Hex" }).click();
   await page.getByText("7b 22 63 61 6b 65 73 22").waitFor();
 });
 
-test("by keys alone: a topic is found, written and followed live", options, async () => {
+test("a user finds a topic, produces a record and tails the topic with the keyboard", testOptions, async () => {
   await post("/topics", { name: "keys.of.many", partitions: 1 });
   await page.goto(broker.address);
-  await page.getByRole("heading", { name: "All is well." }).waitFor();
+  await page.getByRole("heading", { name: "Cluster healthy." }).waitFor();
   await page.keyboard.press("/");
   await page.keyboard.type("of.many");
   await page.getByRole("option", { name: "keys.of.many" }).waitFor();
   await page.keyboard.press("Enter");
   await page.getByRole("heading", { name: "keys.of.many" }).waitFor();
   await page.keyboard.press("w");
-  await page.getByRole("dialog", { name: "Write a message" }).waitFor();
+  await page.getByRole("dialog", { name: "Produce record" }).waitFor();
   await page.keyboard.type("two coffees");
   await page.keyboard.press("Control+Enter");
-  await page.getByText("Written to partition 0 at offset 0.").waitFor();
+  await page.getByText("Produced to partition 0 at offset 0.").waitFor();
   await page.keyboard.press("Escape");
 
-  await page.getByRole("link", { name: "Follow live" }).focus();
+  await page.getByRole("link", { name: "Live tail" }).focus();
   await page.keyboard.press("Enter");
-  await page.getByText("Waiting for new messages").waitFor();
+  await page.getByText("Waiting for new records").waitFor();
   await page.getByText("Live", { exact: true }).first().waitFor();
   await post("/messages", { topic: "keys.of.many", value: "one cake" });
   await page.getByRole("button", { name: /one cake/ }).focus();
@@ -124,59 +131,64 @@ test("by keys alone: a topic is found, written and followed live", options, asyn
   await page.getByText("altair-cli consume keys.of.many --partition 0 --from 1 -n 1").waitFor();
 });
 
-test("a topic is labelled, protected, deleted and brought back", options, async () => {
+test("a topic can be relabeled, unprotected, deleted and restored", testOptions, async () => {
   await post("/topics", { name: "cakes", partitions: 1, labels: { team: "shop", old: "x" }, protected: true });
   await page.goto(`${broker.address}/#/topics/cakes`);
   await page.getByText("This topic is protected").waitFor();
-  assert.equal(await page.getByRole("button", { name: "Delete the topic…" }).count(), 0);
-  await page.getByRole("button", { name: "Change settings…" }).click();
+  assert.equal(await page.getByRole("button", { name: "Delete topic…" }).count(), 0);
+  await page.getByRole("button", { name: "Edit settings…" }).click();
   await page.getByLabel("Labels", { exact: true }).fill("team=bakery");
   await page.getByText("altair-cli topic update cakes --label old- --label team=bakery").waitFor();
   await page.getByRole("button", { name: "Save" }).click();
   await page.getByRole("link", { name: "team=bakery" }).waitFor();
 
-  await page.getByRole("button", { name: "Lift the protection…" }).click();
+  await page.getByRole("button", { name: "Remove protection…" }).click();
   await page.getByText("altair-cli topic update cakes --unprotect").waitFor();
-  await page.getByRole("button", { name: "Lift it" }).click();
-  await page.getByRole("button", { name: "Delete the topic…" }).click();
-  await page.getByLabel("Type the name of the topic").fill("cakes");
-  await page.getByRole("button", { name: "Delete the topic", exact: true }).click();
+  await page.getByRole("button", { name: "Remove protection", exact: true }).click();
+  await page.getByRole("button", { name: "Delete topic…" }).click();
+  await page.getByLabel("Type the topic name to confirm").fill("cakes");
+  await page.getByRole("button", { name: "Delete topic", exact: true }).click();
   await page.getByRole("link", { name: "Deleted topics" }).click();
-  await page.getByRole("row", { name: /cakes/ }).getByRole("button", { name: "Bring back…" }).click();
-  await page.getByLabel("Its name").fill("cakes.old");
+  await page.getByRole("row", { name: /cakes/ }).getByRole("button", { name: "Restore…" }).click();
+  await page.getByLabel("Restore as").fill("cakes.old");
   await page.getByText(/altair-cli topic undelete cakes --id \S+ --as cakes.old/).waitFor();
-  await page.getByRole("button", { name: "Bring it back" }).click();
+  await page.getByRole("button", { name: "Restore topic" }).click();
   await page.getByRole("heading", { name: "cakes.old" }).waitFor();
   await page.getByRole("link", { name: "team=bakery" }).waitFor();
 });
 
-test("settings that delete messages need a unit and a confirmation", options, async () => {
-  await post("/topics", { name: "shrunk", partitions: 1 });
-  await post("/messages/batch", { topic: "shrunk", messages: [{ value: "a" }, { value: "b" }] });
-  const retention = async () =>
-    (await (await fetch(`${broker.address}/api/v1/topics/shrunk`)).json()).config.retention_ms;
-  const before = await retention();
-  const save = async (/** @type {string} */ text) => {
-    await page.getByLabel("Keep messages for").fill(text);
-    await page.getByRole("button", { name: "Save", exact: true }).click();
-  };
-  await page.goto(`${broker.address}/#/topics/shrunk`);
-  await page.getByText(/altair-cli partition list shrunk --addr 127\.0\.0\.1:\d+/).waitFor();
-  await page.getByRole("button", { name: "Change settings…" }).click();
-  await save("30");
-  await page.getByText(/needs a unit/).waitFor();
-  await save("30s");
-  const question = page.getByRole("dialog", { name: "Delete messages of shrunk?" });
-  await question.getByText(/2 of 2 records/).waitFor();
-  await question.getByRole("button", { name: "Cancel" }).click();
-  assert.equal(await retention(), before);
-  await save("30s");
-  await question.getByRole("button", { name: "Save and delete them" }).click();
-  await page.getByRole("dialog", { name: "Settings of shrunk" }).waitFor({ state: "detached" });
-  assert.equal(await retention(), "30000");
-});
+test(
+  "topic settings show their keys, durations need a unit, and data loss needs confirmation",
+  testOptions,
+  async () => {
+    await post("/topics", { name: "shrunk", partitions: 1 });
+    await post("/messages/batch", { topic: "shrunk", messages: [{ value: "a" }, { value: "b" }] });
+    const retention = async () =>
+      (await (await fetch(`${broker.address}/api/v1/topics/shrunk`)).json()).config.retention_ms;
+    const originalRetention = await retention();
+    const save = async (/** @type {string} */ text) => {
+      await page.getByLabel("Retention time retention_ms").fill(text);
+      await page.getByRole("button", { name: "Save", exact: true }).click();
+    };
+    await page.goto(`${broker.address}/#/topics/shrunk`);
+    await page.getByText(/altair-cli partition list shrunk --addr 127\.0\.0\.1:\d+/).waitFor();
+    await page.getByRole("rowheader", { name: "Cleanup policy cleanup_policy" }).waitFor();
+    await page.getByRole("button", { name: "Edit settings…" }).click();
+    await save("30");
+    await page.getByText(/needs a unit/).waitFor();
+    await save("30s");
+    const confirmation = page.getByRole("dialog", { name: "Delete records from shrunk?" });
+    await confirmation.getByText(/2 of 2 records/).waitFor();
+    await confirmation.getByRole("button", { name: "Cancel" }).click();
+    assert.equal(await retention(), originalRetention);
+    await save("30s");
+    await confirmation.getByRole("button", { name: "Save and delete records" }).click();
+    await page.getByRole("dialog", { name: "Settings of shrunk" }).waitFor({ state: "detached" });
+    assert.equal(await retention(), "30000");
+  },
+);
 
-test("compacted topics and routes are described as such, and a comparison is an error", options, async () => {
+test("compacted topics and routes get their own labels, and a filter with > shows an error", testOptions, async () => {
   await post("/topics", { name: "prices", partitions: 1, config: { cleanup_policy: "compact" } });
   await post("/topics", { name: "routed", partitions: 1 });
   await post("/subscriptions", { name: "route", topics: ["prices"], url: "topic:routed" });
@@ -184,35 +196,37 @@ test("compacted topics and routes are described as such, and a comparison is an 
   await page.goto(`${broker.address}/#/topics?name=prices`);
   await page.getByRole("cell", { name: "Compacted", exact: true }).waitFor();
   await page.goto(`${broker.address}/#/push/route`);
-  await page.getByRole("table", { name: "Last writes" }).getByText("written", { exact: true }).waitFor();
-  assert.equal(await page.locator("button", { hasText: /New secret|Send a test/ }).count(), 0);
+  await page.getByRole("table", { name: "Recent writes" }).getByText("written", { exact: true }).waitFor();
+  assert.equal(await page.locator("button", { hasText: /Rotate secret|Send test request/ }).count(), 0);
   await page.goto(`${broker.address}/#/messages?topic=prices&find=${encodeURIComponent("value.total > 290")}`);
   await page.getByText(/supported operators are =, != and ~/).waitFor();
-  complaints = complaints.filter((text) => !text.includes("400"));
+  pageErrors = pageErrors.filter((text) => !text.includes("400"));
 });
 
-test("causes are merged only if they say the same, and identifiers keep their case", options, async () => {
+test("only identical causes are merged, and identifiers are not capitalized", testOptions, async () => {
   await page.goto(broker.address);
-  const shown = await page.evaluate(async () => {
-    const [explain, parts] = await Promise.all(["explain", "components"].map((name) => import(`/console/${name}.js`)));
+  const rendered = await page.evaluate(async () => {
+    const [explain, components] = await Promise.all(
+      ["explain", "components"].map((name) => import(`/console/${name}.js`)),
+    );
     const common = { code: "dead-endpoint", share: null, certainty: "proven", since_ms: 1, next: null, effects: [] };
-    const causes = ["x", "y", "x"].map((host, at) => ({
+    const causes = ["x", "y", "x"].map((host, index) => ({
       ...common,
-      about: `subscription s${at}`,
+      about: `subscription s${index}`,
       text: `http://${host} fails`,
     }));
     return {
-      causes: explain.merged(causes).map((/** @type {object} */ cause) => explain.drawn(cause).textContent),
-      sentences: ["billing-1 is slow", "retention_ms is wrong", "broker 2 is down"].map(parts.capital),
+      causes: explain.mergeCauses(causes).map((/** @type {object} */ cause) => explain.causeItem(cause).textContent),
+      sentences: ["billing-1 is slow", "retention_ms is wrong", "broker 2 is down"].map(components.capitalize),
     };
   });
-  assert.equal(shown.causes.length, 2);
-  assert.match(shown.causes[0], /^http:\/\/x fails.*subscription s0, subscription s2$/);
-  assert.match(shown.causes[1], /^subscription s1: http:\/\/y fails/);
-  assert.deepEqual(shown.sentences, ["billing-1 is slow", "retention_ms is wrong", "Broker 2 is down"]);
+  assert.equal(rendered.causes.length, 2);
+  assert.match(rendered.causes[0], /^http:\/\/x fails.*subscription s0, subscription s2$/);
+  assert.match(rendered.causes[1], /^subscription s1: http:\/\/y fails/);
+  assert.deepEqual(rendered.sentences, ["billing-1 is slow", "retention_ms is wrong", "Broker 2 is down"]);
 });
 
-test("a message that is no text is written again as it was", options, async () => {
+test("producing a binary record again preserves its bytes", testOptions, async () => {
   await post("/topics", { name: "bytes", partitions: 1 });
   const headers = [
     { key: "sign", value_base64: "/wA=" },
@@ -221,28 +235,28 @@ test("a message that is no text is written again as it was", options, async () =
   await post("/messages", { topic: "bytes", key_base64: "/wA=", value: "two\r\ncoffees", headers });
   await page.goto(`${broker.address}/#/messages?topic=bytes`);
   await page.getByRole("button", { name: /coffees/ }).click();
-  await page.getByRole("button", { name: "Write again…" }).click();
-  await page.getByRole("button", { name: "Write", exact: true }).click();
-  await page.getByText("Written to partition 0 at offset 1.").waitFor();
+  await page.getByRole("button", { name: "Produce again…" }).click();
+  await page.getByRole("button", { name: "Produce", exact: true }).click();
+  await page.getByText("Produced to partition 0 at offset 1.").waitFor();
   const { messages } = await (await fetch(`${broker.address}/api/v1/topics/bytes/messages`)).json();
-  const [first, again] = messages.map((/** @type {object} */ one) => ({
-    ...one,
+  const [original, copy] = messages.map((/** @type {object} */ record) => ({
+    ...record,
     offset: 0,
     timestamp: 0,
     timestamp_ms: 0,
   }));
-  assert.deepEqual(again, first);
+  assert.deepEqual(copy, original);
 });
 
 test(
-  "a search looks at the whole topic, finds fields and whole numbers, and can be shared and copied",
-  options,
+  "a search scans the whole topic, matches fields and whole numbers, and has a working URL and curl command",
+  testOptions,
   async () => {
     await post("/topics", { name: "search", partitions: 2 });
     for (let first = 0; first < 20_000; first += 10_000) {
-      const messages = Array.from({ length: 10_000 }, (_, at) => ({
-        key: `k${at % 10}`,
-        value: { order: first + at },
+      const messages = Array.from({ length: 10_000 }, (_, index) => ({
+        key: `k${index % 10}`,
+        value: { order: first + index },
       }));
       await post("/messages/batch", { topic: "search", messages });
     }
@@ -252,55 +266,55 @@ test(
     await page.keyboard.type("Order 4711 in search");
     await page.getByRole("option", { name: "Order 4711 in search" }).waitFor();
     await page.keyboard.press("Enter");
-    const whole = /Searched 20,000 of 20,000; 1 found/;
-    await page.locator("p", { hasText: whole }).waitFor();
+    const searchComplete = /Searched 20,000 of 20,000 records; 1 found/;
+    await page.locator("p", { hasText: searchComplete }).waitFor();
     await page.getByRole("button", { name: /"order":4711/ }).click();
-    const other = await browser.newPage();
-    await other.goto(page.url());
-    await other.getByText('"order": 4711').waitFor();
-    await other.close();
+    const secondPage = await browser.newPage();
+    await secondPage.goto(page.url());
+    await secondPage.getByText('"order": 4711').waitFor();
+    await secondPage.close();
 
     await page.getByLabel("Find", { exact: true }).fill("value.order = 12345 and key = k5");
     await page.keyboard.press("Enter");
-    await page.locator("p", { hasText: whole }).waitFor();
-    const line = await page.locator("code", { hasText: "curl" }).innerText();
-    const copied = execFileSync("bash", ["-c", `${line} -sS`])
+    await page.locator("p", { hasText: searchComplete }).waitFor();
+    const command = await page.locator("code", { hasText: "curl" }).innerText();
+    const outputLines = execFileSync("bash", ["-c", `${command} -sS`])
       .toString()
       .trim()
       .split("\n");
     assert.deepEqual(
-      copied.map((one) => JSON.parse(one).value),
+      outputLines.map((line) => JSON.parse(line).value),
       ['{"order":12345}'],
     );
   },
 );
 
-test("a message has an address, all of its key, and its life", options, async () => {
-  await post("/topics", { name: "life", partitions: 1 });
+test("a record has its own URL, and shows its full key and its delivery history", testOptions, async () => {
+  await post("/topics", { name: "traced", partitions: 1 });
   const key = `a key that is much longer than the column of a list ${"x".repeat(200)} end`;
-  await post("/messages", { topic: "life", key, value: "tea" });
-  await post("/groups/drinkers/offsets", { offsets: [{ topic: "life", partition: 0, offset: 1 }] });
-  await page.goto(`${broker.address}/#/messages?topic=life`);
+  await post("/messages", { topic: "traced", key, value: "tea" });
+  await post("/groups/drinkers/offsets", { offsets: [{ topic: "traced", partition: 0, offset: 1 }] });
+  await page.goto(`${broker.address}/#/messages?topic=traced`);
   await page.getByRole("button", { name: /tea/ }).click();
   await page.getByText(key).waitFor();
   await page.reload();
   await page.getByText(key).waitFor();
-  await page.getByRole("link", { name: "life/0@0" }).click();
-  await page.getByRole("heading", { name: "life/0 @ 0" }).waitFor();
+  await page.getByRole("link", { name: "traced/0@0" }).click();
+  await page.getByRole("heading", { name: "traced/0 @ 0" }).waitFor();
   await page.getByRole("listitem").filter({ hasText: "drinkers" }).getByText("read, and committed").waitFor();
   await page.keyboard.press("/");
-  await page.keyboard.type("life/0@7");
+  await page.keyboard.type("traced/0@7");
   await page.keyboard.press("Enter");
-  await page.getByText("There is no message at life/0@7").waitFor();
+  await page.getByText("No record at traced/0@7").waitFor();
 });
 
-test("a group that lags is seen, and moved after a look at what that does", options, async () => {
-  await post("/topics", { name: "late", partitions: 1 });
+test("a group's lag is shown, and its offsets can be reset after a preview", testOptions, async () => {
+  await post("/topics", { name: "lagging", partitions: 1 });
   await post("/messages/batch", {
-    topic: "late",
-    messages: Array.from({ length: 25 }, (_, at) => ({ value: String(at) })),
+    topic: "lagging",
+    messages: Array.from({ length: 25 }, (_, index) => ({ value: String(index) })),
   });
-  await post("/groups/billing/offsets", { offsets: [{ topic: "late", partition: 0, offset: 5 }] });
+  await post("/groups/billing/offsets", { offsets: [{ topic: "lagging", partition: 0, offset: 5 }] });
   await page.goto(broker.address);
   await page.getByRole("link", { name: "Groups" }).click();
   await page
@@ -308,143 +322,160 @@ test("a group that lags is seen, and moved after a look at what that does", opti
     .getByRole("cell", { name: "20", exact: true })
     .waitFor();
   await page.getByRole("link", { name: "billing" }).click();
-  await page.getByText(/20 messages wait/).waitFor();
-  await page.getByRole("button", { name: "Move to another place…" }).click();
-  assert.equal(await page.getByRole("button", { name: "Move", exact: true }).getAttribute("aria-disabled"), "true");
-  await page.getByLabel("Go on from").selectOption("the beginning: read everything again");
-  await page.getByText("The group reads 5 messages again.").waitFor();
-  await page.getByLabel("Go on from").selectOption("the end: skip what waits");
-  await page.getByText("The group skips 20 messages.").waitFor();
+  await page.getByText(/Lag: 20 records/).waitFor();
+  await page.getByRole("button", { name: "Reset offsets…" }).click();
+  assert.equal(
+    await page.getByRole("button", { name: "Reset offsets", exact: true }).getAttribute("aria-disabled"),
+    "true",
+  );
+  await page.getByLabel("Reset to").selectOption("Earliest: replay all records");
+  await page.getByText("This replays 5 records.").waitFor();
+  await page.getByLabel("Reset to").selectOption("Latest: skip unprocessed records");
+  await page.getByText("This skips 20 records.").waitFor();
   await page.getByText("altair-cli group seek billing --to latest").waitFor();
-  await page.getByRole("button", { name: "Move", exact: true }).click();
-  await page.getByText(/nothing waits to be read/).waitFor();
-  await page.goto(`${broker.address}/#/topics/late`);
+  await page.getByRole("button", { name: "Reset offsets", exact: true }).click();
+  await page.getByText(/No lag\./).waitFor();
+  await page.goto(`${broker.address}/#/topics/lagging`);
   await page
     .getByRole("row", { name: /billing/ })
     .getByText("No members")
     .waitFor();
 });
 
-test("a broker that is down is the headline, and a topic that takes no writes is not ready", options, async () => {
-  await post("/topics", { name: "stopped", partitions: 1 });
-  // What a broker says that has lost the others, made of what this one says; one from before explanations answers 404.
-  await page.route("**/api/v1/cluster", async (route) => {
-    const cluster = await (await route.fetch()).json();
-    const [own] = cluster.brokers;
-    const brokers = [
-      { ...own, id: 9 },
-      { ...own, state: "fenced" },
-    ];
-    const said = { verdict: "unhealthy", reasons: ["broker 1 is down"], leaderless: ["stopped/0"], stale_ms: 65_000 };
-    await route.fulfill({ json: { ...cluster, ...said, brokers } });
-  });
-  await page.route("**/api/v1/explain**", (route) => route.fulfill({ status: 404, json: { code: "ALT-1001" } }));
-  await page.goto(broker.address);
-  await page.getByRole("heading", { name: /^Broker 1 is down/ }).waitFor();
-  await page.getByText("1 partition cannot be written until that is over: stopped.").waitFor();
-  await page.goto(`${broker.address}/#/topics?name=stopped`);
-  await page
-    .getByRole("row", { name: /stopped/ })
-    .getByText("No writes")
-    .waitFor();
-  await page.getByText("What is known is 1 minute old.").waitFor();
-  complaints = complaints.filter((text) => !text.includes("404"));
-});
+test(
+  "a down broker is the overview's headline, and a topic without a leader is shown as offline",
+  testOptions,
+  async () => {
+    await post("/topics", { name: "stopped", partitions: 1 });
+    // Modify the real response to simulate a broker that has lost its peers. The explain API returns 404, as it does on
+    // older brokers.
+    await page.route("**/api/v1/cluster", async (route) => {
+      const cluster = await (await route.fetch()).json();
+      const [realBroker] = cluster.brokers;
+      const brokers = [
+        { ...realBroker, id: 9 },
+        { ...realBroker, state: "fenced" },
+      ];
+      const outage = {
+        verdict: "unhealthy",
+        reasons: ["broker 1 is down"],
+        leaderless: ["stopped/0"],
+        stale_ms: 65_000,
+      };
+      await route.fulfill({ json: { ...cluster, ...outage, brokers } });
+    });
+    await page.route("**/api/v1/explain**", (route) => route.fulfill({ status: 404, json: { code: "ALT-1001" } }));
+    await page.goto(broker.address);
+    await page.getByRole("heading", { name: /^Broker 1 is down/ }).waitFor();
+    await page.getByText("1 partition cannot accept writes: stopped.").waitFor();
+    await page.goto(`${broker.address}/#/topics?name=stopped`);
+    await page
+      .getByRole("row", { name: /stopped/ })
+      .getByText("Offline")
+      .waitFor();
+    await page.getByText("Cluster metadata is 1 minute old.").waitFor();
+    pageErrors = pageErrors.filter((text) => !text.includes("404"));
+  },
+);
 
-test("what a worker rejects is looked at, and sent again", options, async () => {
+test("a rejected record can be inspected and redriven", testOptions, async () => {
   for (const name of ["tasks", "tasks.dlq"]) await post("/topics", { name, partitions: 1 });
   await post("/messages", { topic: "tasks", key: "customer-7", value: { cakes: 1 } });
   await page.goto(`${broker.address}/#/queues`);
-  await page.getByRole("button", { name: "Create a queue" }).first().click();
+  await page.getByRole("button", { name: "Create queue" }).first().click();
   await page.getByLabel("Name", { exact: true }).fill("baking");
   await page.getByLabel("Topics", { exact: true }).fill("tasks");
-  await page.getByText("Failures and more").click();
-  await page.getByLabel("Topic for dead letters").fill("tasks.dlq");
+  await page.getByText("Advanced settings").click();
+  await page.getByLabel("Dead-letter topic").fill("tasks.dlq");
   await page.getByText("altair-cli group create baking --topic tasks --mode queue --dlq tasks.dlq").waitFor();
   await page.getByRole("button", { name: "Create", exact: true }).click();
-  await page.getByText(/1 message is not done/).waitFor();
+  await page.getByText(/Backlog: 1 record/).waitFor();
 
   const { messages } = await post("/queues/baking/receive", { wait: "10s" });
   await post("/queues/baking/settle", { rejected: [messages[0].lease], reason: "<b>no</b> flour" });
-  await askNow();
-  await page.getByText(/Everything is done/).waitFor();
+  await pollNow();
+  await page.getByText(/No backlog/).waitFor();
   await page.keyboard.press("g");
   await page.keyboard.press("d");
   await page.getByRole("link", { name: "tasks.dlq" }).click();
   await page.getByText("<b>no</b> flour").waitFor();
-  await page.getByRole("button", { name: "Look at tasks.dlq/0@0" }).click();
+  await page.getByRole("button", { name: "Inspect tasks.dlq/0@0" }).click();
   await page.getByText('"cakes": 1').waitFor();
-  await page.getByRole("button", { name: "Send again…" }).click();
-  await page.getByText("This writes 1 message again to where it is from.").waitFor();
+  await page.getByRole("button", { name: "Redrive…" }).click();
+  await page.getByText("This writes 1 record back to its original topic.").waitFor();
   await page.getByText("altair-cli dlq redrive tasks.dlq --id tasks.dlq/0@0").waitFor();
-  await page.getByRole("button", { name: "Send again", exact: true }).click();
-  await page.getByText("1 sent again to tasks.").waitFor();
+  await page.getByRole("button", { name: "Redrive", exact: true }).click();
+  await page.getByText("1 dead letter redriven to tasks.").waitFor();
   await page.goto(`${broker.address}/#/topics/tasks/0/0`);
   await page.getByText(/^given up/).waitFor();
   await page.getByRole("link", { name: "tasks/0@1" }).click();
   await page.getByText('"cakes": 1').waitFor();
 });
 
-test("an endpoint is subscribed, tried and looked at; its secret is shown once", options, async () => {
-  /** @type {string[]} */
-  const signatures = [];
-  const endpoint = createServer((request, answer) => {
-    signatures.push(String(request.headers["webhook-signature"]));
-    answer.writeHead(418, { "content-type": "text/plain" }).end("<b>a teapot</b>");
-  }).listen(0, "127.0.0.1");
-  await once(endpoint, "listening");
-  const at = endpoint.address();
-  const url = `http://127.0.0.1:${typeof at === "object" ? at?.port : at}/`;
-  await post("/topics", { name: "pushed", partitions: 1 });
-  await page.goto(`${broker.address}/#/push`);
-  await page.getByRole("button", { name: "Subscribe an endpoint" }).first().click();
-  await page.getByLabel("Name", { exact: true }).fill("teapot");
-  await page.getByLabel("Topics", { exact: true }).fill("pushed");
-  await page.getByLabel("Endpoint", { exact: true }).fill(url);
-  await page.getByText(`altair-cli sub create teapot --topic pushed --url ${url}`).waitFor();
-  await page.getByRole("button", { name: "Subscribe", exact: true }).click();
-  const secret = await page.getByText(/^whsec_/).innerText();
-  await page.getByRole("button", { name: "I have kept it" }).click();
-  await page.getByText("Nothing was sent yet.").waitFor();
-  assert.ok(!(await page.content()).includes(secret));
+test(
+  "a webhook subscription can be created, tested and paused, and its secret is shown only once",
+  testOptions,
+  async () => {
+    /** @type {string[]} */
+    const signatures = [];
+    const endpoint = createServer((request, response) => {
+      signatures.push(String(request.headers["webhook-signature"]));
+      response.writeHead(418, { "content-type": "text/plain" }).end("<b>a teapot</b>");
+    }).listen(0, "127.0.0.1");
+    await once(endpoint, "listening");
+    const address = endpoint.address();
+    const url = `http://127.0.0.1:${typeof address === "object" ? address?.port : address}/`;
+    await post("/topics", { name: "pushed", partitions: 1 });
+    await page.goto(`${broker.address}/#/push`);
+    await page.getByRole("button", { name: "Create subscription" }).first().click();
+    await page.getByLabel("Name", { exact: true }).fill("teapot");
+    await page.getByLabel("Topics", { exact: true }).fill("pushed");
+    await page.getByLabel("Endpoint URL", { exact: true }).fill(url);
+    await page.getByText(`altair-cli sub create teapot --topic pushed --url ${url}`).waitFor();
+    await page.getByRole("button", { name: "Create", exact: true }).click();
+    const secret = await page.getByText(/^whsec_/).innerText();
+    await page.getByRole("button", { name: "I have saved it" }).click();
+    await page.getByText("No requests have been sent yet.").waitFor();
+    assert.ok(!(await page.content()).includes(secret));
 
-  await page.getByRole("button", { name: "Send a test…" }).click();
-  await page.getByRole("button", { name: "Send", exact: true }).click();
-  await page.getByText(/418 after/).waitFor();
-  await page.getByText("<b>a teapot</b>").first().waitFor();
-  await page.getByRole("button", { name: "Close" }).click();
-  assert.match(signatures[0] ?? "", /^v1,/);
-  await page.getByRole("button", { name: "Pause…" }).click();
-  await page.getByText("altair-cli sub pause teapot").waitFor();
-  await page.getByRole("button", { name: "Pause", exact: true }).click();
-  await page.getByText(/^Paused: /).waitFor();
-  endpoint.close();
-});
+    await page.getByRole("button", { name: "Send test request…" }).click();
+    await page.getByRole("button", { name: "Send", exact: true }).click();
+    await page.getByText(/418 after/).waitFor();
+    await page.getByText("<b>a teapot</b>").first().waitFor();
+    await page.getByRole("button", { name: "Close" }).click();
+    assert.match(signatures[0] ?? "", /^v1,/);
+    await page.getByRole("button", { name: "Pause…" }).click();
+    await page.getByText("altair-cli sub pause teapot").waitFor();
+    await page.getByRole("button", { name: "Pause", exact: true }).click();
+    await page.getByText(/^Paused: /).waitFor();
+    endpoint.close();
+  },
+);
 
-test("what was typed is not lost by a key", options, async () => {
+test("Esc warns before it discards a dialog's input", testOptions, async () => {
   await post("/topics", { name: "draft", partitions: 1 });
   await page.goto(`${broker.address}/#/topics/draft`);
-  await page.getByRole("button", { name: "Write a message" }).click();
-  await page.getByLabel("Value", { exact: true }).fill("a long letter");
+  await page.getByRole("button", { name: "Produce record" }).click();
+  await page.getByLabel("Value", { exact: true }).fill("unsaved input");
   await page.keyboard.press("Escape");
-  await page.getByText("Esc again throws away what you typed.").waitFor();
-  assert.equal(await page.getByLabel("Value", { exact: true }).inputValue(), "a long letter");
+  await page.getByText("Press Esc again to discard your input.").waitFor();
+  assert.equal(await page.getByLabel("Value", { exact: true }).inputValue(), "unsaved input");
   await page.keyboard.press("Escape");
   await page.getByRole("dialog").waitFor({ state: "detached" });
 });
 
-test("an exact name wins, and whoever comes back finds the place in a list", options, async () => {
+test("going back restores the scroll position, and the palette ranks an exact name first", testOptions, async () => {
   for (let number = 0; number < 45; number += 1) await post("/topics", { name: `billing.${number}`, partitions: 1 });
   await post("/groups/billing/offsets", { offsets: [{ topic: "billing.0", partition: 0, offset: 0 }] });
   await page.goto(`${broker.address}/#/topics`);
-  const last = page.getByRole("link", { name: "billing.9", exact: true });
-  await last.scrollIntoViewIfNeeded();
+  const lastLink = page.getByRole("link", { name: "billing.9", exact: true });
+  await lastLink.scrollIntoViewIfNeeded();
   await page.waitForFunction(() => history.state?.top > 0);
-  const before = await page.evaluate(() => window.scrollY);
-  await last.click();
+  const scrollTop = await page.evaluate(() => window.scrollY);
+  await lastLink.click();
   await page.getByRole("heading", { name: "billing.9" }).waitFor();
   await page.goBack();
-  await page.waitForFunction((top) => Math.abs(window.scrollY - top) < 3, before);
+  await page.waitForFunction((top) => Math.abs(window.scrollY - top) < 3, scrollTop);
 
   await page.keyboard.press("/");
   await page.keyboard.type("billing");
@@ -452,56 +483,56 @@ test("an exact name wins, and whoever comes back finds the place in a list", opt
   await page.waitForURL(/#\/groups\/billing$/);
 });
 
-test("people: who may do what is asked, allowed and limited", options, async () => {
+test("the Security page manages users, ACLs and quotas, and checks permissions", testOptions, async () => {
   await page.goto(`${broker.address}/#/people`);
-  await page.getByText(/Logins are off/).waitFor();
-  await page.getByRole("button", { name: "Make a user…" }).click();
+  await page.getByText(/Authentication is disabled/).waitFor();
+  await page.getByRole("button", { name: "Create user…" }).click();
   await page.getByLabel("Name", { exact: true }).fill("ann");
-  await page.getByLabel("Password", { exact: true }).fill("only for tries");
-  await page.getByRole("button", { name: "Make the user" }).click();
-  await page.getByText("ann can log in.").waitFor();
-  const ask = async () => {
-    await page.getByLabel("May", { exact: true }).fill("ann");
-    await page.getByLabel("called", { exact: true }).fill("shop.cakes");
-    await page.getByRole("button", { name: "Ask" }).click();
+  await page.getByLabel("Password", { exact: true }).fill("only for tests");
+  await page.getByRole("button", { name: "Create", exact: true }).click();
+  await page.getByText("User ann created.").waitFor();
+  const checkPermission = async () => {
+    await page.getByLabel("User", { exact: true }).fill("ann");
+    await page.getByLabel("Resource name", { exact: true }).fill("shop.cakes");
+    await page.getByRole("button", { name: "Check", exact: true }).click();
   };
-  await ask();
-  await page.getByText("no rule allows it").waitFor();
-  await page.getByRole("button", { name: "Add a rule…" }).click();
+  await checkPermission();
+  await page.getByText("no ACL grants this permission").waitFor();
+  await page.getByRole("button", { name: "Add ACL…" }).click();
   const dialog = page.getByRole("dialog");
-  await dialog.getByLabel("Who").fill("ann");
-  await dialog.getByLabel("called").fill("shop.*");
+  await dialog.getByLabel("Principal", { exact: true }).fill("ann");
+  await dialog.getByLabel("Resource name").fill("shop.*");
   await dialog.getByText("altair-cli acl add --principal ann --allow read --topic shop. --prefix").waitFor();
-  await dialog.getByRole("button", { name: "Add the rule" }).click();
-  await page.getByText("From now on ann may read topic shop.…").waitFor();
-  await ask();
-  await page.getByText("Yes: ann may read topic shop.…").waitFor();
+  await dialog.getByRole("button", { name: "Add", exact: true }).click();
+  await page.getByText("Added the ACL “ann: allow read on topic shop.*”.").waitFor();
+  await checkPermission();
+  await page.getByText("Allowed by the ACL “ann: allow read on topic shop.*”.").waitFor();
 
-  await page.getByRole("button", { name: "Set a quota…" }).click();
-  await dialog.getByLabel("called").fill("ann");
-  await dialog.getByLabel("Written a second").fill("10MiB");
+  await page.getByRole("button", { name: "Set quota…" }).click();
+  await dialog.getByLabel("Name", { exact: true }).fill("ann");
+  await dialog.getByLabel("Produced per second").fill("10MiB");
   await dialog.getByText("altair-cli quota set --principal ann --produce 10MiB").waitFor();
-  await dialog.getByRole("button", { name: "Set the quota" }).click();
+  await dialog.getByRole("button", { name: "Save" }).click();
   await page
     .getByRole("row", { name: /user ann/ })
-    .getByText("10 MiB written a second")
+    .getByText("10 MiB produced per second")
     .waitFor();
   await page.getByRole("button", { name: "Delete ann" }).click();
-  await page.getByRole("button", { name: "Remove", exact: true }).click();
-  await page.getByText("ann is deleted.").waitFor();
+  await page.getByRole("button", { name: "Delete", exact: true }).click();
+  await page.getByText("User ann deleted.").waitFor();
 });
 
-test("a message for later is seen, and cancelled", options, async () => {
-  await post("/topics", { name: "later", partitions: 1 });
-  await post("/messages", { topic: "later", value: "time for tea", delay: "1h" });
+test("a delayed record is listed and can be canceled", testOptions, async () => {
+  await post("/topics", { name: "delayed", partitions: 1 });
+  await post("/messages", { topic: "delayed", value: "time for tea", delay: "1h" });
   await page.goto(`${broker.address}/#/scheduled`);
   await page.getByText("time for tea").waitFor();
   await page.getByRole("button", { name: /^Cancel / }).click();
-  await page.getByRole("button", { name: "Cancel it" }).click();
-  await page.getByText("Nothing waits for its time").waitFor();
+  await page.getByRole("button", { name: "Cancel record" }).click();
+  await page.getByText("No delayed records").waitFor();
 });
 
-test("whatever a message holds is shown as text", options, async () => {
+test("HTML in records, descriptions and labels is shown as text", testOptions, async () => {
   const markup = `<img src="//elsewhere.invalid/x" onerror="document.title='taken'"><script>document.title='taken'</script>`;
   const labels = { markup: markup.slice(0, 60) };
   await post("/topics", { name: "markup", partitions: 1, config: { description: markup }, labels });
@@ -517,12 +548,12 @@ test("whatever a message holds is shown as text", options, async () => {
   await page.goto(`${broker.address}/#/topics?name=markup`);
   await page.getByText(markup).waitFor();
   await page.getByRole("link", { name: `markup=${labels.markup}` }).click();
-  await page.getByText("Only those with the label").waitFor();
+  await page.getByText("Filtered by label").waitFor();
   await page.getByRole("link", { name: "markup", exact: true }).waitFor();
   assert.match(await page.title(), /Topics/);
 });
 
-test("the newest of large messages come first, and are shown whole when asked", options, async () => {
+test("large records are listed newest first, and are shown in full on request", testOptions, async () => {
   await post("/topics", { name: "large", partitions: 1 });
   const text = "x".repeat(600_000);
   for (let number = 0; number < 16; number += 1)
@@ -533,78 +564,82 @@ test("the newest of large messages come first, and are shown whole when asked", 
   await page.getByText('"last": 15').waitFor();
 });
 
-test("a page that nobody sees asks nothing", options, async () => {
+test("a hidden page sends no requests", testOptions, async () => {
   await page.clock.install();
   await page.goto(broker.address);
   await page.getByRole("heading", { level: 1 }).waitFor();
-  let asked = 0;
-  page.on("request", () => (asked += 1));
+  let requestCount = 0;
+  page.on("request", () => (requestCount += 1));
   const setHidden = (/** @type {boolean} */ isHidden) =>
-    page.evaluate((now) => {
-      Object.defineProperty(document, "hidden", { value: now, configurable: true });
+    page.evaluate((hidden) => {
+      Object.defineProperty(document, "hidden", { value: hidden, configurable: true });
       document.dispatchEvent(new Event("visibilitychange"));
     }, isHidden);
   await setHidden(true);
   await page.clock.runFor(600_000);
-  assert.equal(asked, 0);
-  const again = page.waitForRequest(/stats/);
+  assert.equal(requestCount, 0);
+  const nextPoll = page.waitForRequest(/stats/);
   await setHidden(false);
-  await again;
+  await nextPoll;
 });
 
-test("a page whose broker is gone says how old it is, and goes on when the broker is back", options, async () => {
-  await page.goto(`${broker.address}/#/brokers`);
-  await page.getByRole("link", { name: "broker 1" }).waitFor();
-  await page.route("**/api/**", (route) => route.abort());
-  await askNow();
-  await page.getByText(/What you see is from/).waitFor();
-  await page.locator("main").getByRole("link", { name: "broker 1" }).waitFor();
-  await page.unroute("**/api/**");
-  await page.getByRole("button", { name: "Try now" }).click();
-  await page.getByText(/What you see is from/).waitFor({ state: "detached" });
-  // The browser itself complains of each request that got no answer.
-  complaints = complaints.filter((text) => !text.includes("ERR_FAILED"));
-});
+test(
+  "a page shows a stale-data notice while the broker is unreachable, and recovers afterwards",
+  testOptions,
+  async () => {
+    await page.goto(`${broker.address}/#/brokers`);
+    await page.getByRole("link", { name: "broker 1" }).waitFor();
+    await page.route("**/api/**", (route) => route.abort());
+    await pollNow();
+    await page.getByText(/Not updated since/).waitFor();
+    await page.locator("main").getByRole("link", { name: "broker 1" }).waitFor();
+    await page.unroute("**/api/**");
+    await page.getByRole("button", { name: "Retry now" }).click();
+    await page.getByText(/Not updated since/).waitFor({ state: "detached" });
+    // The browser logs an error for each aborted request.
+    pageErrors = pageErrors.filter((text) => !text.includes("ERR_FAILED"));
+  },
+);
 
-test("a topic is shown although its messages cannot be read", options, async () => {
-  await post("/topics", { name: "unread", partitions: 2 });
+test("the topic page is shown even if the records cannot be read", testOptions, async () => {
+  await post("/topics", { name: "unreadable", partitions: 2 });
   await page.route("**/search?*", (route) =>
-    route.fulfill({ status: 503, json: { detail: "broker 2 did not answer", hint: "try again in a moment" } }),
+    route.fulfill({ status: 503, json: { detail: "broker 2 did not respond", hint: "try again in a moment" } }),
   );
-  await page.goto(`${broker.address}/#/topics/unread`);
-  await page.getByText("Broker 2 did not answer.").waitFor();
+  await page.goto(`${broker.address}/#/topics/unreadable`);
+  await page.getByText("Broker 2 did not respond.").waitFor();
   await page.getByRole("heading", { name: "2 partitions" }).waitFor();
-  complaints = complaints.filter((text) => !text.includes("503"));
+  pageErrors = pageErrors.filter((text) => !text.includes("503"));
 });
 
-test("each call can be tried, and the answer is shown as text", options, async () => {
+test("the API page sends requests, and shows responses and event streams as text", testOptions, async () => {
   await page.goto(`${broker.address}/#/api`);
   await page.getByRole("link", { name: "Create a topic" }).click();
-  await page.getByLabel("name *").fill("tried");
+  await page.getByLabel("name *").fill("explored");
   await page.getByLabel("partitions").fill("2");
-  await page.getByText(`-d '{"name":"tried","partitions":2}'`).waitFor();
+  await page.getByText(`-d '{"name":"explored","partitions":2}'`).waitFor();
   await page.keyboard.press("Enter");
   const main = page.locator("main");
   await main.getByText("201 Created").waitFor();
 
-  await page.getByRole("link", { name: "All calls" }).click();
+  await page.getByRole("link", { name: "All operations" }).click();
   await page.getByRole("link", { name: "Write a message", exact: true }).click();
-  await page.getByLabel("topic *").fill("tried");
+  await page.getByLabel("topic *").fill("explored");
   await page.getByLabel("value", { exact: true }).fill("<img src=x>");
   await page.getByRole("button", { name: "Send" }).click();
   await main.getByText("200 OK").waitFor();
 
   await page.goto(`${broker.address}/#/api/get_topics_topic_messages`);
-  await page.getByLabel("topic *").fill("tried");
-  await page.getByLabel("Answer").selectOption("text/event-stream");
+  await page.getByLabel("topic *").fill("explored");
+  await page.getByLabel("Response type").selectOption("text/event-stream");
   await page.getByRole("button", { name: "Send" }).click();
   await main.getByText("caught up").waitFor();
-  await post("/messages", { topic: "tried", value: "<b>live</b>" });
+  await post("/messages", { topic: "explored", value: "<b>live</b>" });
   await main.getByText("<b>live</b>").waitFor();
   await page.getByRole("button", { name: "Stop" }).click();
 });
 
-test("every page fits a phone, and everybody can use it", options, async () => {
+test("every page fits a phone screen and passes the accessibility checks", testOptions, async () => {
   await post("/topics", { name: "a-name-that-is-much-too-long-for-any-phone.".repeat(5), partitions: 1 });
   await post("/topics", { name: "phone", partitions: 30, labels: { team: "shop" } });
   await post("/topics", { name: "phone.dlq", partitions: 1 });
@@ -639,33 +674,33 @@ test("every page fits a phone, and everybody can use it", options, async () => {
     "api/post_messages",
     "nowhere",
   ]) {
-    await page.evaluate((to) => {
+    await page.evaluate((route) => {
       document.querySelector("main .page")?.remove();
-      location.hash = `#/${to}`;
+      location.hash = `#/${route}`;
     }, path);
     await page.locator("main h1").waitFor();
-    await page.waitForFunction(() => document.querySelector("main .waiting") === null);
+    await page.waitForFunction(() => document.querySelector("main .loading") === null);
     for (const width of [1280, 360])
       for (const colorScheme of /** @type {const} */ (["light", "dark"])) {
         await page.setViewportSize({ width, height: 740 });
         await page.emulateMedia({ colorScheme });
-        const found = await page.evaluate(async (isWhole) => {
+        const problems = await page.evaluate(async (runAllRules) => {
           const { scrollWidth, clientWidth } = document.documentElement;
-          // The rest is the same in both colours.
-          const rules = isWhole ? {} : { runOnly: ["color-contrast"] };
+          // Only the contrast check depends on the color scheme.
+          const rules = runAllRules ? {} : { runOnly: ["color-contrast"] };
           const { violations } = await Reflect.get(window, "axe").run(document, {
             resultTypes: ["violations"],
             ...rules,
           });
-          const told = violations.map((/** @type {any} */ { help, nodes }) => `${help}: ${nodes[0].html}`);
-          return scrollWidth > clientWidth ? [...told, `${scrollWidth} px wide`] : told;
+          const descriptions = violations.map((/** @type {any} */ { help, nodes }) => `${help}: ${nodes[0].html}`);
+          return scrollWidth > clientWidth ? [...descriptions, `${scrollWidth} px wide`] : descriptions;
         }, colorScheme === "light");
-        assert.deepEqual(found, [], `/${path}, ${width} px wide, ${colorScheme}`);
+        assert.deepEqual(problems, [], `/${path}, ${width} px wide, ${colorScheme}`);
       }
   }
 });
 
-test("the JavaScript package writes and reads in a page", options, async () => {
+test("the JavaScript package produces and consumes in a browser", testOptions, async () => {
   await post("/topics", { name: "package", partitions: 2 });
   await page.route(`${broker.address}/package/*`, async (route) => {
     const name = new URL(route.request().url()).pathname.replace("/package/", "");
@@ -673,12 +708,12 @@ test("the JavaScript package writes and reads in a page", options, async () => {
     await route.fulfill({ body, contentType: "text/javascript" });
   });
   await page.goto(broker.address);
-  const read = await page.evaluate(async () => {
-    const place = "/package/index.js";
-    const { Altair } = await import(place);
+  const consumed = await page.evaluate(async () => {
+    const moduleUrl = "/package/index.js";
+    const { Altair } = await import(moduleUrl);
     const altair = new Altair(location.origin);
     await altair.produce({ topic: "package", key: "7", value: { cakes: 1 } });
     for await (const message of altair.subscribe({ topics: "package", group: "page" })) return message.json();
   });
-  assert.deepEqual(read, { cakes: 1 });
+  assert.deepEqual(consumed, { cakes: 1 });
 });

@@ -1,18 +1,29 @@
-// Every call that the broker takes, to be tried here: lists and forms are made from the broker's description of its interface.
+// The API pages, where a user can try any REST operation. The list and the forms are generated from the broker's
+// OpenAPI document.
 
-import { BASE, call } from "./api.js";
-import { choice, failure, field, nothing, say, state, table, terminal, values } from "./components.js";
-import { h, show } from "./dom.js";
-import { size, visible } from "./format.js";
-import { to } from "./hash-routes.js";
-import { example, kind, whole, words } from "./json-schema.js";
-import { pretty } from "./record-view.js";
-import { curlTo, word } from "./shell-commands.js";
+import { API_BASE_URL, apiRequest } from "./api.js";
+import {
+  announce,
+  commandBlock,
+  dataTable,
+  emptyState,
+  errorBox,
+  formField,
+  formValues,
+  selectInput,
+  statusBadge,
+} from "./components.js";
+import { h, setChildren } from "./dom.js";
+import { escapeInvisible, formatBytes } from "./format.js";
+import { pageUrl } from "./hash-routes.js";
+import { enumValues, exampleValue, resolveSchema, schemaType } from "./json-schema.js";
+import { jsonRenderer } from "./record-view.js";
+import { curlPrefix, shellQuote } from "./shell-commands.js";
 
 /** @typedef {import("./json-schema.js").Schema} Schema */
 /** @typedef {import("./json-schema.js").Schemas} Schemas */
 /** @typedef {{ name: string, in: "path" | "query" | "header", description?: string, schema: Schema }} Parameter */
-/** @typedef {Record<string, { schema: Schema }>} Content by media type */
+/** @typedef {Record<string, { schema: Schema }>} ContentByMediaType */
 /**
  * @typedef {object} Operation
  * @property {string} method
@@ -21,270 +32,329 @@ import { curlTo, word } from "./shell-commands.js";
  * @property {string} summary
  * @property {string[]} tags
  * @property {Parameter[]} parameters
- * @property {{ content: Content }} [requestBody]
- * @property {Record<string, { content?: Content }>} responses
+ * @property {{ content: ContentByMediaType }} [requestBody]
+ * @property {Record<string, { content?: ContentByMediaType }>} responses
  */
-/** @typedef {{ tags: { name: string }[], paths: Record<string, Record<string, Operation>>, components: { schemas: Schemas } }} Description */
-/** @typedef {{ name: string, schema: Schema, needed: boolean }} Member of a document */
-/** @typedef {{ method: string, url: string, headers: [string, string][], body?: string }} Request */
+/**
+ * @typedef {object} OpenApiDocument
+ * @property {{ name: string }[]} tags
+ * @property {Record<string, Record<string, Operation>>} paths
+ * @property {{ schemas: Schemas }} components
+ */
+/** @typedef {{ name: string, schema: Schema, isRequired: boolean }} BodyProperty */
+/** @typedef {{ method: string, url: string, headers: [string, string][], body?: string }} HttpRequest */
 
-const DESCRIPTION = new URL("openapi.json", BASE).href;
-/** Where the paths of the description begin. */
-const ROOT = new URL("..", BASE).href;
-const JSON_TYPE = "application/json";
-/** The description changes only with the broker's version. */
-const SELDOM_MS = 3_600_000;
-/** Letters of an answer that are shown; a stream would never end. */
-const MOST = 200_000;
+const OPENAPI_URL = new URL("openapi.json", API_BASE_URL).href;
+/** The URL that the paths in the OpenAPI document are relative to. */
+const SERVER_URL = new URL("..", API_BASE_URL).href;
+const JSON_MEDIA_TYPE = "application/json";
+/** The OpenAPI document changes only when the broker is upgraded. */
+const POLL_INTERVAL_MS = 3_600_000;
+/** Responses are truncated to this length, because a streaming response never ends. */
+const MAX_RESPONSE_CHARS = 200_000;
 
-/** @param {AbortSignal} signal @returns {Promise<Description>} */
-function describe(signal) {
-  return call("GET", DESCRIPTION, { signal });
+/**
+ * @param {AbortSignal} signal
+ * @returns {Promise<OpenApiDocument>}
+ */
+function fetchOpenApi(signal) {
+  return apiRequest("GET", OPENAPI_URL, { signal });
 }
 
-/** @param {Description} description */
-function operations({ paths }) {
+/** @param {OpenApiDocument} openApi */
+function listOperations({ paths }) {
   return Object.entries(paths).flatMap(([path, methods]) =>
     Object.entries(methods).map(([method, operation]) => ({ ...operation, path, method: method.toUpperCase() })),
   );
 }
 
-/** All calls. @param {import("./page.js").Page} page */
-export function calls(page) {
+/** @param {import("./page.js").Page} page */
+export function operationListPage(page) {
   const list = h("div", { class: "stack" });
-  show(page.host, page.title("API"), list);
-  page.watch({
-    every: SELDOM_MS,
-    host: list,
-    ask: describe,
-    render: (/** @type {Description} */ description) => [
+  setChildren(page.container, page.title("API"), list);
+  page.poll({
+    intervalMs: POLL_INTERVAL_MS,
+    container: list,
+    load: fetchOpenApi,
+    render: (/** @type {OpenApiDocument} */ openApi) => [
       h(
         "p",
         null,
-        "Whatever this console does, programs can do over HTTP. Try it here. Tools read the same from ",
-        h("a", { href: DESCRIPTION }, "openapi.json"),
+        "Everything in this console is also available through the REST API. Select an operation to try it. The OpenAPI document is at ",
+        h("a", { href: OPENAPI_URL }, "openapi.json"),
         ".",
       ),
-      description.tags.map(({ name }) => section(name, operations(description))),
+      openApi.tags.map(({ name }) => tagSection(name, listOperations(openApi))),
     ],
   });
 }
 
-/** @param {string} tag @param {Operation[]} all */
-function section(tag, all) {
-  const rows = all
+/**
+ * Lists the operations that have the given OpenAPI tag.
+ * @param {string} tag
+ * @param {Operation[]} operations
+ */
+function tagSection(tag, operations) {
+  const rows = operations
     .filter(({ tags }) => tags.includes(tag))
     .map(({ operationId: id, method, path, summary }) => ({
       key: id,
-      cells: [h("a", { href: to(["api", id]) }, prose(summary)), h("code", null, `${method} ${path}`)],
+      cells: [h("a", { href: pageUrl(["api", id]) }, withInlineCode(summary)), h("code", null, `${method} ${path}`)],
     }));
   const columns = [
-    { title: "Call", kind: "name half" },
-    { title: "Address", kind: "name" },
+    { title: "Operation", className: "wrap half-width" },
+    { title: "Method and path", className: "wrap" },
   ];
-  return h("section", { "data-key": tag }, h("h2", null, tag), table(tag, columns, rows));
+  return h("section", { "data-key": tag }, h("h2", null, tag), dataTable(tag, columns, rows));
 }
 
-/** Words of the description, in which backquotes mark code. @param {string} text */
-function prose(text) {
-  return text.split("`").map((part, at) => (at % 2 === 1 ? h("code", null, part) : part));
+/**
+ * Renders the parts of a text that are enclosed in backticks as `<code>` elements.
+ * @param {string} text
+ */
+function withInlineCode(text) {
+  return text.split("`").map((part, index) => (index % 2 === 1 ? h("code", null, part) : part));
 }
 
-/** One call with its form. @param {import("./page.js").Page} page */
-export function tryCall(page) {
+/** @param {import("./page.js").Page} page */
+export function operationPage(page) {
   const body = h("div", { class: "stack" });
-  show(page.host, body);
-  /** What was typed stays when the description is read again. @type {HTMLElement | undefined} */
-  let built;
-  page.watch({
-    every: SELDOM_MS,
-    host: body,
-    ask: describe,
-    render: (/** @type {Description} */ description) => {
-      const found = operations(description).find(({ operationId }) => operationId === page.path[0]);
-      if (!found) return nothing("There is no such call", h("p", null, h("a", { href: to(["api"]) }, "All calls")));
-      built ??= tried(page, found, description.components.schemas);
-      return built;
+  setChildren(page.container, body);
+  /**
+   * Built only once, so that reloading the OpenAPI document does not clear the user's input.
+   * @type {HTMLElement | undefined}
+   */
+  let view;
+  page.poll({
+    intervalMs: POLL_INTERVAL_MS,
+    container: body,
+    load: fetchOpenApi,
+    render: (/** @type {OpenApiDocument} */ openApi) => {
+      const operation = listOperations(openApi).find(({ operationId }) => operationId === page.path[0]);
+      if (!operation)
+        return emptyState("Operation not found", h("p", null, h("a", { href: pageUrl(["api"]) }, "All operations")));
+      view ??= operationView(page, operation, openApi.components.schemas);
+      return view;
     },
   });
 }
 
-/** @param {import("./page.js").Page} page @param {Operation} operation @param {Schemas} schemas */
-function tried(page, operation, schemas) {
+/**
+ * Builds the request form of an operation, and the area that shows the response.
+ * @param {import("./page.js").Page} page
+ * @param {Operation} operation
+ * @param {Schemas} schemas
+ */
+function operationView(page, operation, schemas) {
   const { method, path, summary, responses } = operation;
-  const isSocket = "101" in responses;
-  const same = h("section");
-  const answer = h("section", { class: "content" });
-  const go = h(
+  const isWebSocket = "101" in responses;
+  const commandPreview = h("section");
+  const responseView = h("section", { class: "payload" });
+  const sendButton = h(
     "button",
-    { type: "submit", class: method === "DELETE" ? "danger" : "main" },
-    isSocket ? "Open" : "Send",
+    { type: "submit", class: method === "DELETE" ? "danger" : "primary" },
+    isWebSocket ? "Connect" : "Send",
   );
-  const stop = h("button", { type: "button", hidden: true }, "Stop");
+  const stopButton = h("button", { type: "button", hidden: true }, "Stop");
   const form = h(
     "form",
     { class: "stack" },
-    h("div", { class: "fields" }, fields(operation, schemas)),
-    h("div", { class: "actions" }, go, stop),
-    same,
+    h("div", { class: "field-grid" }, operationFields(operation, schemas)),
+    h("div", { class: "actions" }, sendButton, stopButton),
+    commandPreview,
   );
-  const request = () => requestOf(operation, schemas, values(form));
-  const changed = () =>
-    show(
-      same,
-      isSocket
-        ? [h("p", { class: "quiet" }, "Programs connect to:"), terminal(socketUrl(request()))]
-        : [h("p", { class: "quiet" }, "The same from a terminal:"), terminal(line(request()))],
+  const currentRequest = () => buildRequest(operation, schemas, formValues(form));
+  const updatePreview = () =>
+    setChildren(
+      commandPreview,
+      isWebSocket
+        ? [h("p", { class: "muted" }, "WebSocket URL:"), commandBlock(webSocketUrl(currentRequest()))]
+        : [h("p", { class: "muted" }, "Equivalent command:"), commandBlock(toCurlCommand(currentRequest()))],
     );
-  const last = { stop: () => {} };
-  form.oninput = changed;
+  const lastRequest = { abort: () => {} };
+  form.oninput = updatePreview;
   form.onkeydown = (event) => {
     if (event.key === "Enter" && (event.ctrlKey || event.metaKey)) form.requestSubmit();
   };
   form.onsubmit = async (event) => {
     event.preventDefault();
-    last.stop();
-    const own = new AbortController();
-    last.stop = () => own.abort();
-    stop.hidden = false;
-    const signal = AbortSignal.any([own.signal, page.signal]);
-    await (isSocket ? listen(request(), signal, answer) : send(request(), signal, answer));
-    if (!own.signal.aborted) stop.hidden = true;
+    lastRequest.abort();
+    const controller = new AbortController();
+    lastRequest.abort = () => controller.abort();
+    stopButton.hidden = false;
+    const signal = AbortSignal.any([controller.signal, page.signal]);
+    await (isWebSocket
+      ? openWebSocket(currentRequest(), signal, responseView)
+      : sendRequest(currentRequest(), signal, responseView));
+    if (!controller.signal.aborted) stopButton.hidden = true;
   };
-  stop.onclick = () => {
-    last.stop();
-    stop.hidden = true;
-    go.focus();
+  stopButton.onclick = () => {
+    lastRequest.abort();
+    stopButton.hidden = true;
+    sendButton.focus();
   };
-  changed();
+  updatePreview();
   return h(
     "div",
     { class: "stack" },
     h(
       "div",
       null,
-      page.title(summary.replaceAll("`", ""), h("a", { href: to(["api"]) }, "All calls")),
-      h("p", { class: "name" }, h("code", null, `${method} ${path}`)),
+      page.title(summary.replaceAll("`", ""), h("a", { href: pageUrl(["api"]) }, "All operations")),
+      h("p", { class: "wrap" }, h("code", null, `${method} ${path}`)),
     ),
     form,
-    answer,
+    responseView,
   );
 }
 
-/** A field for each parameter, and for each member of the body. @param {Operation} operation @param {Schemas} schemas */
-function fields(operation, schemas) {
+/**
+ * Builds a form field for each parameter and for each property of the request body. The inputs are named
+ * `LOCATION:NAME`, for example `query:limit` or `body:topic`.
+ * @param {Operation} operation
+ * @param {Schemas} schemas
+ */
+function operationFields(operation, schemas) {
   const { parameters, responses } = operation;
-  const isSocket = "101" in responses;
-  const one = (
-    /** @type {string} */ place,
+  const isWebSocket = "101" in responses;
+  const schemaField = (
+    /** @type {string} */ location,
     /** @type {string} */ name,
-    /** @type {Schema} */ given,
-    needed = false,
+    /** @type {Schema} */ unresolved,
+    isRequired = false,
   ) => {
-    const schema = whole(given, schemas);
-    return field(
-      needed ? `${name} *` : name,
-      input(`${place}:${name}`, schema, schemas, needed),
-      schema.description && prose(schema.description),
+    const schema = resolveSchema(unresolved, schemas);
+    return formField(
+      isRequired ? `${name} *` : name,
+      schemaInput(`${location}:${name}`, schema, schemas, isRequired),
+      schema.description && withInlineCode(schema.description),
     );
   };
-  const named = parameters
-    // A page cannot choose the headers of a WebSocket.
-    .filter((parameter) => !(isSocket && parameter.in === "header"))
-    .map(({ in: place, name, schema, description }) =>
-      one(place, name, description ? { ...schema, description } : schema, place === "path"),
+  const parameterFields = parameters
+    // Browsers do not allow custom headers on a WebSocket request.
+    .filter((parameter) => !(isWebSocket && parameter.in === "header"))
+    .map(({ in: location, name, schema, description }) =>
+      schemaField(location, name, description ? { ...schema, description } : schema, location === "path"),
     );
-  const members = membersOf(operation, schemas);
-  const kinds = answerTypes(operation);
+  const properties = bodyProperties(operation, schemas);
+  const mediaTypes = responseMediaTypes(operation);
   return [
-    named,
-    members?.map(({ name, schema, needed }) => one("body", name, schema, needed)),
-    operation.requestBody && !members && field("Body", h("textarea", { name: "raw", rows: 3, spellcheck: "false" })),
-    kinds.length > 1 &&
-      field(
-        "Answer",
-        choice(
+    parameterFields,
+    properties?.map(({ name, schema, isRequired }) => schemaField("body", name, schema, isRequired)),
+    operation.requestBody &&
+      !properties &&
+      formField("Body", h("textarea", { name: "raw", rows: 3, spellcheck: "false" })),
+    mediaTypes.length > 1 &&
+      formField(
+        "Response type",
+        selectInput(
           "accept",
-          kinds.map((type) => [type, type]),
+          mediaTypes.map((type) => [type, type]),
         ),
       ),
   ];
 }
 
-/** @param {string} name @param {Schema} schema @param {Schemas} schemas @param {boolean} needed */
-function input(name, schema, schemas, needed) {
-  const type = kind(schema);
-  const options = type === "boolean" ? ["true", "false"] : words(schema);
+/**
+ * Builds the kind of input that suits a schema: a select, a single-line input or a text area.
+ * @param {string} name
+ * @param {Schema} schema
+ * @param {Schemas} schemas
+ * @param {boolean} isRequired
+ */
+function schemaInput(name, schema, schemas, isRequired) {
+  const type = schemaType(schema);
+  const options = type === "boolean" ? ["true", "false"] : enumValues(schema);
   if (options.length > 0)
-    return choice(name, [["", ""], ...options.map((one) => /** @type {[string, string]} */ ([one, one]))]);
-  const plain = { name, required: needed, spellcheck: "false", autocomplete: "off" };
+    return selectInput(name, [
+      ["", ""],
+      ...options.map((option) => /** @type {[string, string]} */ ([option, option])),
+    ]);
+  const attributes = { name, required: isRequired, spellcheck: "false", autocomplete: "off" };
   if (!["array", "object", "any"].includes(type)) {
-    return h("input", { ...plain, inputmode: type === "string" ? null : "numeric" });
+    return h("input", { ...attributes, inputmode: type === "string" ? null : "numeric" });
   }
-  const isList = name.startsWith("query:");
-  const shown = type === "any" && !schema.anyOf ? "" : JSON.stringify(example(schema, schemas));
-  return h("textarea", { ...plain, rows: 2, placeholder: isList ? "one a line" : shown }, needed && shown);
+  const isRepeatedParameter = name.startsWith("query:");
+  const example = type === "any" && !schema.anyOf ? "" : JSON.stringify(exampleValue(schema, schemas));
+  return h(
+    "textarea",
+    { ...attributes, rows: 2, placeholder: isRepeatedParameter ? "One value per line" : example },
+    isRequired && example,
+  );
 }
 
 /**
- * The members of the document that a request takes, the needed ones first; undefined if it takes none, or any bytes.
+ * Returns the properties of the JSON request body, required ones first. Returns undefined if the operation has no body,
+ * or if its body is raw bytes.
  * @param {Operation} operation
  * @param {Schemas} schemas
- * @returns {Member[] | undefined}
+ * @returns {BodyProperty[] | undefined}
  */
-function membersOf({ requestBody }, schemas) {
-  const document = requestBody?.content[JSON_TYPE];
-  if (!document) return undefined;
-  const { properties = {}, required = [] } = whole(document.schema, schemas);
-  const members = Object.entries(properties).map(([name, schema]) => ({
+function bodyProperties({ requestBody }, schemas) {
+  const jsonBody = requestBody?.content[JSON_MEDIA_TYPE];
+  if (!jsonBody) return undefined;
+  const { properties = {}, required = [] } = resolveSchema(jsonBody.schema, schemas);
+  const resolved = Object.entries(properties).map(([name, schema]) => ({
     name,
-    schema: whole(schema, schemas),
-    needed: required.includes(name),
+    schema: resolveSchema(schema, schemas),
+    isRequired: required.includes(name),
   }));
-  return members.sort((a, b) => Number(b.needed) - Number(a.needed));
+  return resolved.sort((a, b) => Number(b.isRequired) - Number(a.isRequired));
 }
 
-/** The forms in which a good answer may come. @param {Operation} operation */
-function answerTypes({ responses }) {
-  const good = Object.entries(responses).filter(([status]) => status.startsWith("2"));
-  return [...new Set(good.flatMap(([, { content }]) => Object.keys(content ?? {})))];
+/**
+ * Returns the media types of the operation's 2xx responses.
+ * @param {Operation} operation
+ */
+function responseMediaTypes({ responses }) {
+  const successes = Object.entries(responses).filter(([status]) => status.startsWith("2"));
+  return [...new Set(successes.flatMap(([, { content }]) => Object.keys(content ?? {})))];
 }
 
-/** @param {Operation} operation @param {Schemas} schemas @param {Record<string, string>} given @returns {Request} */
-function requestOf(operation, schemas, given) {
+/**
+ * @param {Operation} operation
+ * @param {Schemas} schemas
+ * @param {Record<string, string>} values
+ * @returns {HttpRequest}
+ */
+function buildRequest(operation, schemas, values) {
   const { method, path, parameters } = operation;
   const search = new URLSearchParams();
   /** @type {[string, string][]} */
   const headers = [];
-  for (const { in: place, name, schema } of parameters) {
-    const value = given[`${place}:${name}`] ?? "";
+  for (const { in: location, name, schema } of parameters) {
+    const value = values[`${location}:${name}`] ?? "";
     if (value === "") continue;
-    if (place === "header") headers.push([name, value]);
-    if (place !== "query") continue;
-    for (const one of schema.type === "array" ? value.split("\n") : [value]) if (one !== "") search.append(name, one);
+    if (location === "header") headers.push([name, value]);
+    if (location !== "query") continue;
+    for (const item of schema.type === "array" ? value.split("\n") : [value])
+      if (item !== "") search.append(name, item);
   }
-  const place = path.replace(/\{(\w+)\}/g, (whole, name) => encodeURIComponent(given[`path:${name}`] ?? "") || whole);
-  const url = `${ROOT}${place.slice(1)}${search.size > 0 ? `?${search}` : ""}`;
-  if (given.accept && given.accept !== JSON_TYPE) headers.push(["accept", given.accept]);
+  const filledPath = path.replace(
+    /\{(\w+)\}/g,
+    (placeholder, name) => encodeURIComponent(values[`path:${name}`] ?? "") || placeholder,
+  );
+  const url = `${SERVER_URL}${filledPath.slice(1)}${search.size > 0 ? `?${search}` : ""}`;
+  if (values.accept && values.accept !== JSON_MEDIA_TYPE) headers.push(["accept", values.accept]);
   if (!operation.requestBody) return { method, url, headers };
-  const members = membersOf(operation, schemas);
-  headers.push(["content-type", members ? JSON_TYPE : "application/octet-stream"]);
-  return { method, url, headers, body: members ? documentOf(members, given) : (given.raw ?? "") };
+  const properties = bodyProperties(operation, schemas);
+  headers.push(["content-type", properties ? JSON_MEDIA_TYPE : "application/octet-stream"]);
+  return { method, url, headers, body: properties ? buildJsonBody(properties, values) : (values.raw ?? "") };
 }
 
 /**
- * The document as text: large numbers would change on their way through JavaScript's own.
- * @param {Member[]} members
- * @param {Record<string, string>} given
+ * Builds the JSON body by concatenating text, because large integers would lose precision as JavaScript numbers.
+ * @param {BodyProperty[]} properties
+ * @param {Record<string, string>} values
  */
-function documentOf(members, given) {
-  const written = members.flatMap(({ name, schema }) => {
-    const text = given[`body:${name}`] ?? "";
+function buildJsonBody(properties, values) {
+  const entries = properties.flatMap(({ name, schema }) => {
+    const text = values[`body:${name}`] ?? "";
     if (text === "") return [];
-    const isText = kind(schema) === "string" || words(schema).length > 0 || !isJson(text);
-    return [`${JSON.stringify(name)}:${isText ? JSON.stringify(text) : text.trim()}`];
+    const isString = schemaType(schema) === "string" || enumValues(schema).length > 0 || !isJson(text);
+    return [`${JSON.stringify(name)}:${isString ? JSON.stringify(text) : text.trim()}`];
   });
-  return `{${written.join(",")}}`;
+  return `{${entries.join(",")}}`;
 }
 
 /** @param {string} text */
@@ -297,77 +367,92 @@ function isJson(text) {
   }
 }
 
-/** The request for a terminal. @param {Request} request */
-function line({ method, url, headers, body }) {
-  const isLive = headers.some(([, value]) => value === "text/event-stream");
-  const parts = [...curlTo(), ...(isLive ? ["-N"] : []), ...(method === "GET" ? [] : ["-X", method]), word(url)];
-  for (const [name, value] of headers) parts.push("-H", word(`${name}: ${value}`));
-  // What begins with @ would be the name of a file.
-  if (body !== undefined) parts.push(body.startsWith("@") ? "--data-raw" : "-d", word(body));
-  return parts.join(" ");
+/** @param {HttpRequest} request */
+function toCurlCommand({ method, url, headers, body }) {
+  const isEventStream = headers.some(([, value]) => value === "text/event-stream");
+  const args = [
+    ...curlPrefix(),
+    ...(isEventStream ? ["-N"] : []),
+    ...(method === "GET" ? [] : ["-X", method]),
+    shellQuote(url),
+  ];
+  for (const [name, value] of headers) args.push("-H", shellQuote(`${name}: ${value}`));
+  // With -d, curl would treat a body that starts with @ as a file name.
+  if (body !== undefined) args.push(body.startsWith("@") ? "--data-raw" : "-d", shellQuote(body));
+  return args.join(" ");
 }
 
-/** @param {Request} request */
-function socketUrl({ url }) {
+/** @param {HttpRequest} request */
+function webSocketUrl({ url }) {
   return url.replace(/^http/, "ws");
 }
 
-/** Sends a request, and shows the answer while it comes. @param {Request} request @param {AbortSignal} signal @param {Element} host */
-async function send({ method, url, headers, body }, signal, host) {
-  const begun = performance.now();
-  const showing = (/** @type {Response} */ answer, /** @type {string} */ text, isWhole = false) => {
-    const bytes = new TextEncoder().encode(text).length;
-    const took = `${Math.round(performance.now() - begun)} ms, ${size(bytes)}`;
-    const status = state(answer.ok ? "good" : "bad", `${answer.status} ${answer.statusText}`);
-    const location = answer.headers.get("location");
-    const json = isWhole ? pretty(text, bytes) : undefined;
-    host.replaceChildren(
+/**
+ * Sends a request and displays the response as it arrives.
+ * @param {HttpRequest} request
+ * @param {AbortSignal} signal
+ * @param {Element} container
+ */
+async function sendRequest({ method, url, headers, body }, signal, container) {
+  const startedAt = performance.now();
+  const renderResponse = (/** @type {Response} */ response, /** @type {string} */ text, isComplete = false) => {
+    const byteLength = new TextEncoder().encode(text).length;
+    const timeAndSize = `${Math.round(performance.now() - startedAt)} ms, ${formatBytes(byteLength)}`;
+    const status = statusBadge(response.ok ? "good" : "bad", `${response.status} ${response.statusText}`);
+    const location = response.headers.get("location");
+    const renderJson = isComplete ? jsonRenderer(text, byteLength) : undefined;
+    container.replaceChildren(
       h(
         "section",
         null,
-        h("p", null, status, ` in ${took}`, location && `, now at ${location}`),
-        text !== "" && (json?.() ?? h("pre", { tabindex: 0 }, text)),
+        h("p", null, status, ` in ${timeAndSize}`, location && `, Location: ${location}`),
+        text !== "" && (renderJson?.() ?? h("pre", { tabindex: 0 }, text)),
       ),
     );
   };
   try {
-    const answer = await fetch(url, { method, headers, body: body ?? null, signal, cache: "no-store" });
-    say(`${answer.status} ${answer.statusText}`);
-    const letters = answer.body?.pipeThrough(new TextDecoderStream()).getReader();
+    const response = await fetch(url, { method, headers, body: body ?? null, signal, cache: "no-store" });
+    announce(`${response.status} ${response.statusText}`);
+    const reader = response.body?.pipeThrough(new TextDecoderStream()).getReader();
     let text = "";
     for (;;) {
-      showing(answer, text);
-      const { value, done } = (await letters?.read()) ?? { done: true };
+      renderResponse(response, text);
+      const { value, done } = (await reader?.read()) ?? { done: true };
       if (done) break;
       text += value;
-      if (text.length > MOST) {
-        await letters?.cancel();
-        showing(answer, text.slice(0, MOST));
-        host.append(h("p", { class: "quiet" }, "The answer goes on; this is its beginning."));
+      if (text.length > MAX_RESPONSE_CHARS) {
+        await reader?.cancel();
+        renderResponse(response, text.slice(0, MAX_RESPONSE_CHARS));
+        container.append(h("p", { class: "muted" }, "The response was truncated."));
         return;
       }
     }
-    showing(answer, text, true);
+    renderResponse(response, text, true);
   } catch (error) {
-    if (!signal.aborted) host.replaceChildren(failure(error));
+    if (!signal.aborted) container.replaceChildren(errorBox(error));
   }
 }
 
-/** Shows what comes over a WebSocket until it ends. @param {Request} request @param {AbortSignal} signal @param {Element} host */
-function listen(request, signal, host) {
-  const socket = new WebSocket(socketUrl(request));
-  const heard = h("pre", { tabindex: 0 });
-  const status = h("p", null, "Opening…");
-  host.replaceChildren(status, heard);
+/**
+ * Opens a WebSocket and displays the incoming frames. Resolves when the socket closes.
+ * @param {HttpRequest} request
+ * @param {AbortSignal} signal
+ * @param {Element} container
+ */
+function openWebSocket(request, signal, container) {
+  const socket = new WebSocket(webSocketUrl(request));
+  const output = h("pre", { tabindex: 0 });
+  const status = h("p", null, "Connecting…");
+  container.replaceChildren(status, output);
   signal.addEventListener("abort", () => socket.close());
-  socket.onopen = () => show(status, state("good", "Open"));
+  socket.onopen = () => setChildren(status, statusBadge("good", "Connected"));
   socket.onmessage = ({ data }) => {
-    heard.append(visible(`${data}\n`));
-    if ((heard.textContent?.length ?? 0) > MOST) socket.close();
+    output.append(escapeInvisible(`${data}\n`));
+    if ((output.textContent?.length ?? 0) > MAX_RESPONSE_CHARS) socket.close();
   };
   return new Promise((resolve) => {
     socket.onclose = ({ code, reason }) => {
-      show(status, state("quiet", "Closed"), ` ${reason || `with code ${code}`}`);
+      setChildren(status, statusBadge("muted", "Closed"), ` ${reason || `with code ${code}`}`);
       resolve(undefined);
     };
   });

@@ -1,4 +1,4 @@
-// Calls to the broker that served this page, and the shapes of its answers.
+// The client for the REST API of the broker that served the console, and the types of its responses.
 
 /**
  * @typedef {object} Partition
@@ -19,15 +19,15 @@
  * @property {number} replication_factor
  * @property {string} status
  * @property {Record<string, string>} config
- * @property {string[]} overridden
+ * @property {string[]} overridden configuration keys that are set on the topic instead of using the default
  * @property {Record<string, string>} labels
- * @property {boolean} protected it can neither be deleted nor told to keep less
+ * @property {boolean} protected if true, the topic cannot be deleted and its retention cannot be reduced
  * @property {Partition[]} partitions
  */
 /** @typedef {{ name: string, topic_id: string, deleted_ms: number, left_ms: number }} DeletedTopic */
 /** @typedef {import("./record-form.js").Header} Header */
 /**
- * @typedef {object} Message
+ * @typedef {object} TopicRecord a record read from a topic, which the REST API calls a message
  * @property {string} topic
  * @property {number} partition
  * @property {number} offset
@@ -47,17 +47,17 @@
  * @property {number | null} high_watermark
  * @property {number | null} lag_records
  * @property {number | null} lag_ms
- * @property {number | null} lost_records messages that were removed before they were read
+ * @property {number | null} lost_records number of records that were deleted before the group consumed them
  */
 /**
- * @typedef {object} Member
+ * @typedef {object} GroupMember
  * @property {string} member_id
  * @property {string | null} instance_id
  * @property {string} client_id
  * @property {string} host
- * @property {boolean} away
+ * @property {boolean} away true if the member has disconnected and is expected to rejoin
  * @property {number} joined_ms
- * @property {number} partitions how many it reads
+ * @property {number} partitions number of assigned partitions
  */
 /**
  * @typedef {object} Group
@@ -70,9 +70,9 @@
  * @property {string} assignor
  * @property {number | null} [lag_records]
  * @property {number | null} [lag_ms]
- * @property {number | null} [lost_records] messages that were removed before they were read
+ * @property {number | null} [lost_records] number of records that were deleted before the group consumed them
  * @property {{ reason: string, time_ms: number | null, moved: number } | null} [last_rebalance]
- * @property {Member[]} [members]
+ * @property {GroupMember[]} [members]
  * @property {GroupPartition[]} [partitions]
  */
 /**
@@ -82,49 +82,49 @@
  * @property {string} grpc_address
  * @property {string} http_address
  * @property {string} rack
- * @property {number} leaders
- * @property {number} replicas
+ * @property {number} leaders number of partitions that the broker leads
+ * @property {number} replicas number of replicas on the broker, including leaders
  * @property {string} metadata_role
  * @property {string} version
- * @property {string[]} [leads]
- * @property {string[]} [follows]
+ * @property {string[]} [leads] partitions that the broker leads, such as `orders/3`
+ * @property {string[]} [follows] partitions for which the broker is a follower
  */
 /**
  * @typedef {object} Cluster
  * @property {string} cluster_id
  * @property {string} cluster_name
- * @property {string} verdict
- * @property {string[]} reasons
+ * @property {string} verdict overall health: `healthy`, `degraded` or `unhealthy`
+ * @property {string[]} reasons why the cluster is not healthy, most severe first
  * @property {number | null} controller_id
  * @property {number} topics
  * @property {number} partitions
  * @property {string[]} leaderless
  * @property {string[]} [without_majority]
  * @property {string[]} under_replicated
- * @property {number | null} [stale_ms] how old all of this is, if no majority of the brokers confirms it
+ * @property {number | null} [stale_ms] age of the metadata in this response, set only if there is no metadata quorum
  * @property {Broker[]} brokers
  */
 /**
- * @typedef {object} Rates
+ * @typedef {object} Throughput
  * @property {number} time_ms
  * @property {number} records_in_per_second
  * @property {number} bytes_in_per_second
  * @property {number} records_out_per_second
  * @property {number} bytes_out_per_second
  */
-/** @typedef {{ name: string, records_per_second: number, bytes_per_second: number, size_bytes: number }} TopicRate */
-/** @typedef {Rates & { connections: number, topics: TopicRate[], history: Rates[] }} Stats */
-/** @typedef {{ topic: string, partition: number, from: number | null, to: number | null }} Move */
+/** @typedef {{ name: string, records_per_second: number, bytes_per_second: number, size_bytes: number }} TopicStats */
+/** @typedef {Throughput & { connections: number, topics: TopicStats[], history: Throughput[] }} Stats */
+/** @typedef {{ topic: string, partition: number, from: number | null, to: number | null }} OffsetChange */
 /**
  * @typedef {object} QueuePartition
  * @property {string} topic
  * @property {number} partition
- * @property {number | null} committed_offset all before this one are done
+ * @property {number | null} committed_offset all records before this offset are settled
  * @property {number | null} high_watermark
  * @property {number | null} lag_records
  * @property {number | null} lag_ms
  * @property {number | null} leased_records
- * @property {number | null} waiting_records
+ * @property {number | null} waiting_records number of records that are awaiting a retry
  */
 /**
  * @typedef {object} QueueSettings
@@ -137,161 +137,171 @@
  * @property {string | null} filter
  */
 /**
- * @typedef {object} Attempt
+ * @typedef {object} DeliveryAttempt
  * @property {string} webhook_id
  * @property {number} time_ms
- * @property {number | null} status null if there was no answer
+ * @property {number | null} status the HTTP status, or null if there was no response
  * @property {number} took_ms
  * @property {string | null} error
- * @property {string} answer
+ * @property {string} answer the start of the response body
  */
 /**
  * @typedef {object} Endpoint
  * @property {string} url
- * @property {string[]} headers
+ * @property {string[]} headers names of the custom request headers
  * @property {number} batch
  * @property {number} rate
  * @property {number} timeout_ms
  * @property {number} max_in_flight
  * @property {number} connect_timeout_ms
- * @property {number} probe_every_ms 0 = never
+ * @property {number} probe_every_ms 0 disables connection probes
  * @property {number | null} old_secret_until_ms
- * @property {string | null} circuit
- * @property {number | null} open_since_ms
- * @property {number | null} silent_since_ms it gets nothing, and accepts no connection since then
- * @property {string | null} last_fault such as `refused`
+ * @property {string | null} circuit state of the circuit breaker
+ * @property {number | null} open_since_ms when the circuit breaker opened
+ * @property {number | null} silent_since_ms when connection probes to the idle endpoint started to fail
+ * @property {string | null} last_fault kind of the last failure, such as `refused`
  * @property {number} in_flight
- * @property {number} window
+ * @property {number} window the current limit on requests in flight
  * @property {number} delivered
  * @property {number} failed
- * @property {number | null} pause_ms it asked for a pause that lasts for so long yet
- * @property {Attempt[]} attempts
+ * @property {number | null} pause_ms remaining time of a delivery pause that the endpoint requested
+ * @property {DeliveryAttempt[]} attempts
  */
 /**
- * @typedef {object} Queue
+ * @typedef {object} Queue a queue, or a subscription if it has an `endpoint`
  * @property {string} name
  * @property {string} mode
  * @property {string[]} topics
  * @property {boolean} paused
  * @property {string | null} paused_reason
- * @property {number | null} lag_records messages that are not done
+ * @property {number | null} lag_records the backlog: the number of records that are not settled yet
  * @property {number | null} lag_ms
  * @property {number | null} leased_records
- * @property {number | null} waiting_records
+ * @property {number | null} waiting_records number of records that are awaiting a retry
  * @property {number} dead_letters
  * @property {QueueSettings} settings
  * @property {Endpoint | null} endpoint
  * @property {QueuePartition[]} partitions
- * @property {string[]} [secrets] only in the answer to the change that made them
+ * @property {string[]} [secrets] signing secrets, returned only by the request that created or rotated them
  */
-/** @typedef {{ key?: string | null, key_base64?: string, value?: string | null, value_base64?: string, headers: Header[] }} Content */
+/** @typedef {Pick<TopicRecord, "key" | "key_base64" | "value" | "value_base64" | "headers">} RecordContent */
 /**
- * @typedef {object} Letter
- * @property {string} id
+ * @typedef {object} DeadLetterMetadata
+ * @property {string} id position in the dead-letter topic, such as `orders.dlq/0@12`
  * @property {string} reason
  * @property {number} attempts
  * @property {string} error
- * @property {string} origin
+ * @property {string} origin position of the original record, such as `orders/3@4711`
  * @property {string} queue
  * @property {number} time_ms
  */
-/** @typedef {Letter & Content} DeadLetter */
+/** @typedef {DeadLetterMetadata & RecordContent} DeadLetter */
 /** @typedef {{ topic: string, letters: number, queues: string[] }} DeadLetterTopic */
-/** @typedef {{ id: string, topic: string, deliver_at_ms: number, error: string | null } & Content} Scheduled */
+/**
+ * @typedef {{ id: string, topic: string, deliver_at_ms: number, error: string | null } & RecordContent} DelayedRecord
+ */
 /** @typedef {{ time_ms: number | null, group: string | null, what: string }} TraceStep */
 
-/** @typedef {string | number | null | undefined} Value */
-/** @typedef {Record<string, Value | Value[]>} Query */
+/** @typedef {string | number | null | undefined} QueryValue */
+/** @typedef {Record<string, QueryValue | QueryValue[]>} Query */
 
-/** An answer that takes longer counts as none. What changes something gets the broker's own word, which comes within 35 s. */
-const PATIENCE_MS = 15_000;
-const CHANGE_PATIENCE_MS = 40_000;
+const READ_TIMEOUT_MS = 15_000;
+/** Longer than the broker's own timeout of 35 s, so that the broker gets to report the outcome of a change. */
+const WRITE_TIMEOUT_MS = 40_000;
 
-/** Where the broker's interface is, also behind a proxy that puts a path in front. */
-export const BASE = new URL("api/v1", document.baseURI).href;
+/** Relative to the page URL, so that the console also works behind a proxy that adds a path prefix. */
+export const API_BASE_URL = new URL("api/v1", document.baseURI).href;
 
-/** What the broker says when it refuses or fails, or what the browser says when nobody answers. */
-export class Problem extends Error {
-  /** @param {{ status?: number, title?: string, detail?: string, code?: string, reason?: string, hint?: string, pointer?: string }} said */
-  constructor(said) {
-    super(said.detail || said.title || "the request failed");
-    this.status = said.status ?? 0;
-    this.code = said.code ?? "";
-    this.reason = said.reason ?? "";
-    this.hint = said.hint ?? "";
-    /** The field of the request that is wrong, as a JSON pointer. */
-    this.pointer = said.pointer ?? "";
+/** An error response from the broker, or a network failure, in which case `status` is 0. */
+export class ApiError extends Error {
+  /**
+   * @param {{
+   *   status?: number,
+   *   title?: string,
+   *   detail?: string,
+   *   code?: string,
+   *   reason?: string,
+   *   hint?: string,
+   *   pointer?: string,
+   * }} problem the "problem details" body of the response
+   */
+  constructor(problem) {
+    super(problem.detail || problem.title || "the request failed");
+    this.status = problem.status ?? 0;
+    this.code = problem.code ?? "";
+    this.reason = problem.reason ?? "";
+    this.hint = problem.hint ?? "";
+    /** JSON pointer to the invalid field of the request. */
+    this.pointer = problem.pointer ?? "";
   }
 }
 
 /**
- * The address of a resource; each part is escaped.
- * @param {string[]} parts
- * @param {Query} [query] what is empty is left out, and of a list each has its place
+ * Builds the URL of an API resource, escaping each path segment.
+ * @param {string[]} segments
+ * @param {Query} [query] empty values are omitted, and an array becomes a repeated parameter
  */
-export function address(parts, query = {}) {
-  const all = Object.entries(query).flatMap(([name, value]) => [value].flat().map((one) => [name, one]));
-  const asked = all.filter(([, value]) => value !== null && value !== undefined && value !== "");
-  const search = new URLSearchParams(asked.map(([name, value]) => [String(name), String(value)]));
-  const path = [BASE, ...parts.map(encodeURIComponent)].join("/");
-  return asked.length > 0 ? `${path}?${search}` : path;
+export function apiUrl(segments, query = {}) {
+  const pairs = Object.entries(query).flatMap(([name, value]) => [value].flat().map((item) => [name, item]));
+  const nonEmpty = pairs.filter(([, value]) => value !== null && value !== undefined && value !== "");
+  const search = new URLSearchParams(nonEmpty.map(([name, value]) => [String(name), String(value)]));
+  const path = [API_BASE_URL, ...segments.map(encodeURIComponent)].join("/");
+  return nonEmpty.length > 0 ? `${path}?${search}` : path;
 }
 
 /**
- * One call; fails with a {@link Problem}.
+ * Sends a request and returns the parsed JSON response. Rejects with an {@link ApiError}.
  * @param {string} method
  * @param {string} url
  * @param {{ body?: unknown, signal?: AbortSignal, headers?: Record<string, string> }} [options]
  * @returns {Promise<any>}
  */
-export async function call(method, url, { body, signal, headers = {} } = {}) {
-  const patience = method === "GET" ? PATIENCE_MS : CHANGE_PATIENCE_MS;
-  const late = AbortSignal.timeout(patience);
+export async function apiRequest(method, url, { body, signal, headers = {} } = {}) {
+  const timeoutMs = method === "GET" ? READ_TIMEOUT_MS : WRITE_TIMEOUT_MS;
+  const timeout = AbortSignal.timeout(timeoutMs);
   /** @type {RequestInit} */
-  const request = { method, signal: signal ? AbortSignal.any([signal, late]) : late, cache: "no-store" };
+  const request = { method, signal: signal ? AbortSignal.any([signal, timeout]) : timeout, cache: "no-store" };
   request.headers = body === undefined ? headers : { "content-type": "application/json", ...headers };
   if (body !== undefined) request.body = JSON.stringify(body);
-  let answer;
-  let said;
+  let response;
+  let text;
   try {
-    answer = await fetch(url, request);
-    said = await answer.text();
+    response = await fetch(url, request);
+    text = await response.text();
   } catch (error) {
     if (signal?.aborted) throw error;
-    throw new Problem(
-      late.aborted
+    throw new ApiError(
+      timeout.aborted
         ? {
-            detail: `${location.host} did not answer within ${patience / 1000} s`,
-            hint: "the broker may be busy or cut off from the others",
+            detail: `${location.host} did not respond within ${timeoutMs / 1000} s`,
+            hint: "check whether the broker is overloaded or cannot reach the other brokers",
           }
-        : {
-            detail: `nothing answers at ${location.host}`,
-            hint: "start the broker again",
-          },
+        : { detail: `cannot connect to ${location.host}`, hint: "check that the broker is running" },
     );
   }
-  const read = parsed(said);
-  if (answer.ok && read !== undefined) return read;
+  const json = tryParseJson(text);
+  if (response.ok && json !== undefined) return json;
   const problem =
-    typeof read === "object" && read !== null
-      ? read
-      : { detail: `${location.host} answered ${answer.status} ${answer.statusText}` };
-  // Somebody has to log in, or to do it again. A wrong password is the form's own affair.
-  if (answer.status === 401 && problem.code !== "ALT-1102") document.dispatchEvent(new Event("login"));
-  throw new Problem({ ...problem, status: answer.status });
+    typeof json === "object" && json !== null
+      ? json
+      : { detail: `${location.host} returned ${response.status} ${response.statusText}` };
+  // The session is missing or has expired, so open the login dialog. The exception is ALT-1102 (wrong credentials),
+  // which the login dialog displays itself.
+  if (response.status === 401 && problem.code !== "ALT-1102") document.dispatchEvent(new Event("login"));
+  throw new ApiError({ ...problem, status: response.status });
 }
 
 /**
- * @param {string[]} parts
+ * @param {string[]} segments
  * @param {Query} [query]
  * @param {AbortSignal} [signal]
  */
-export function get(parts, query, signal) {
-  return call("GET", address(parts, query), signal ? { signal } : {});
+export function apiGet(segments, query, signal) {
+  return apiRequest("GET", apiUrl(segments, query), signal ? { signal } : {});
 }
 
 /** @param {string} text */
-function parsed(text) {
+function tryParseJson(text) {
   try {
     return JSON.parse(text);
   } catch {

@@ -1,87 +1,112 @@
-// What of a broker works: each part with its rates, and when its state changed.
+// The health table of a broker: the status, rates and status history of each of its components.
 
-import { sentence, state, table } from "./components.js";
+import { dataTable, statusBadge, toSentence } from "./components.js";
 import { h } from "./dom.js";
-import { brief, moment, size, universal } from "./format.js";
+import { formatBytes, formatCompact, formatDateTime, formatIsoTime } from "./format.js";
 
-/** @typedef {{ time: string, status: string, message: string }} Change */
-/** @typedef {{ status: string, message: string, details: Record<string, unknown>, rates: Record<string, number>, history: Change[] }} Part */
-/** @typedef {{ status: string, components: Record<string, Part> }} Health */
+/** @typedef {{ time: string, status: string, message: string }} StatusChange */
+/**
+ * @typedef {object} ComponentHealth
+ * @property {string} status
+ * @property {string} message
+ * @property {Record<string, unknown>} details
+ * @property {Record<string, number>} rates
+ * @property {StatusChange[]} history oldest first
+ */
+/** @typedef {{ status: string, components: Record<string, ComponentHealth> }} BrokerHealth */
 
-/** @type {Record<string, "good" | "warn" | "bad">} */
-const KINDS = { healthy: "good", degraded: "warn", unhealthy: "bad" };
+/**
+ * Ordered from best to worst.
+ * @type {Record<string, "good" | "warn" | "bad">}
+ */
+const SEVERITY_BY_STATUS = { healthy: "good", degraded: "warn", unhealthy: "bad" };
 /** @type {Record<string, string>} */
-const NAMES = {
+const COMPONENT_LABELS = {
   wal: "Write-ahead log",
   partition_logs: "Partition logs",
   raft_groups: "Raft groups",
   metadata: "Metadata",
-  peers: "Other brokers",
+  peers: "Peer brokers",
   clock: "Clock",
   disk: "Disk",
   writes: "Writes",
   connections: "Connections",
-  push: "Push",
+  push: "Webhooks",
   caches: "Caches",
 };
 
-/** @param {Health} health */
-export function parts({ components }) {
-  const worst = Object.keys(KINDS);
-  const all = Object.entries(components).sort(([, a], [, b]) => worst.indexOf(b.status) - worst.indexOf(a.status));
-  return table(
-    "Parts of the broker",
+/**
+ * Lists the components of a broker, least healthy first.
+ * @param {BrokerHealth} health
+ */
+export function brokerHealthTable({ components }) {
+  const statusOrder = Object.keys(SEVERITY_BY_STATUS);
+  const sorted = Object.entries(components).sort(
+    ([, a], [, b]) => statusOrder.indexOf(b.status) - statusOrder.indexOf(a.status),
+  );
+  return dataTable(
+    "Broker components",
     [
-      { title: "Part" },
-      { title: "State", kind: "name" },
-      { title: "A second", kind: "wide" },
-      { title: "Since", kind: "name" },
+      { title: "Component" },
+      { title: "Status", className: "wrap" },
+      { title: "Per second", className: "desktop-only" },
+      { title: "Since", className: "wrap" },
     ],
-    all.map(([name, part]) => ({
+    sorted.map(([name, component]) => ({
       key: name,
-      cells: [NAMES[name] ?? name, said(part), rates(part), past(part)],
+      cells: [
+        COMPONENT_LABELS[name] ?? name,
+        statusWithMessage(component),
+        formatRates(component),
+        statusHistory(component),
+      ],
     })),
   );
 }
 
-/** @param {{ status: string, message: string }} said */
-function said({ status, message }) {
+/** @param {{ status: string, message: string }} report */
+function statusWithMessage({ status, message }) {
   return [
-    state(KINDS[status] ?? "quiet", sentence(status).slice(0, -1)),
-    message && h("small", null, sentence(message)),
+    statusBadge(SEVERITY_BY_STATUS[status] ?? "muted", toSentence(status).slice(0, -1)),
+    message && h("small", null, toSentence(message)),
   ];
 }
 
-/** @param {Part} part */
-function rates({ rates }) {
-  const all = Object.entries(rates).map(([name, rate]) => {
-    const what = name.replace("_per_second", "").replaceAll("_", " ");
-    if (what === "bytes") return size(rate);
-    const number = brief(rate);
-    return `${number} ${number === "1" ? what.replace(/s$/, "") : what}`;
+/** @param {ComponentHealth} component */
+function formatRates({ rates }) {
+  const formatted = Object.entries(rates).map(([name, rate]) => {
+    const unit = name.replace("_per_second", "").replaceAll("_", " ");
+    if (unit === "bytes") return formatBytes(rate);
+    const number = formatCompact(rate);
+    return `${number} ${number === "1" ? unit.replace(/s$/, "") : unit}`;
   });
-  return all.join(", ");
+  return formatted.join(", ");
 }
 
-/** When the part got its state; what was before is behind a click. @param {Part} part */
-function past({ history }) {
-  const [now, ...before] = history.toReversed();
-  if (!now) return "";
-  if (before.length === 0) return when(now);
+/**
+ * Shows when the component entered its current status. The user can expand it to see earlier changes.
+ * @param {ComponentHealth} component
+ */
+function statusHistory({ history }) {
+  const [latest, ...earlier] = history.toReversed();
+  if (!latest) return "";
+  if (earlier.length === 0) return timeOfChange(latest);
   return h(
     "details",
     null,
-    h("summary", null, when(now)),
+    h("summary", null, timeOfChange(latest)),
     h(
       "ul",
       null,
-      before.map((change) => h("li", { "data-key": change.time }, when(change), " ", said(change))),
+      earlier.map((change) =>
+        h("li", { "data-key": change.time }, timeOfChange(change), " ", statusWithMessage(change)),
+      ),
     ),
   );
 }
 
-/** @param {Change} change */
-function when({ time }) {
+/** @param {StatusChange} change */
+function timeOfChange({ time }) {
   const ms = Date.parse(time);
-  return h("time", { datetime: universal(ms) }, moment(ms));
+  return h("time", { datetime: formatIsoTime(ms) }, formatDateTime(ms));
 }

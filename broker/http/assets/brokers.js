@@ -1,64 +1,65 @@
-// The brokers, and one broker with its disk and the partitions that it holds.
+// The broker list, and the page of a single broker with its disk usage, health and replicas.
 
-import { get } from "./api.js";
-import { parts } from "./broker-health.js";
-import { cluster, isUp } from "./cluster.js";
-import { failure, nothing, state, table, terminal } from "./components.js";
-import { h, show, svg } from "./dom.js";
-import { explainAll, stateOf, why } from "./explain.js";
-import { count, counted, size } from "./format.js";
-import { to } from "./hash-routes.js";
-import { cli } from "./shell-commands.js";
-import { ofBroker } from "./status.js";
+import { apiGet } from "./api.js";
+import { brokerHealthTable } from "./broker-health.js";
+import { fetchCluster, isBrokerUp } from "./cluster.js";
+import { commandBlock, dataTable, emptyState, errorBox, statusBadge } from "./components.js";
+import { h, setChildren, svg } from "./dom.js";
+import { fetchDiagnoses, pollDiagnosis, statusWithCause } from "./explain.js";
+import { formatBytes, formatNumber, pluralize } from "./format.js";
+import { pageUrl } from "./hash-routes.js";
+import { cliCommand } from "./shell-commands.js";
+import { brokerStatus } from "./status.js";
 
 /** @typedef {import("./api.js").Broker} Broker */
-/** @typedef {import("./broker-health.js").Health} Health */
-/** @typedef {{ topics: number, other: number, free: number }} Disk in bytes */
+/** @typedef {import("./broker-health.js").BrokerHealth} BrokerHealth */
+/** @typedef {{ topics: number, other: number, free: number }} DiskUsage in bytes */
 
-const EVERY_MS = 5000;
-/** Partitions that are named at first. */
-const FIRST = 200;
+const POLL_INTERVAL_MS = 5000;
+const MAX_LISTED_PARTITIONS = 200;
 
 /** @param {import("./page.js").Page} page */
-export function brokers(page) {
+export function brokerListPage(page) {
   const list = h("div", { class: "stack" });
-  show(page.host, page.title("Brokers"), list);
-  page.watch({
-    every: EVERY_MS,
-    host: list,
-    ask: async (signal) => {
-      const [now, things] = await Promise.all([cluster(), explainAll("broker", signal)]);
-      const asked = now.brokers.map(async (broker) => {
-        const health = isUp(broker) ? get(["brokers", String(broker.id), "health"], {}, signal) : Promise.resolve(null);
-        return /** @type {const} */ ([broker.id, diskOf(await health.catch(() => null))]);
+  setChildren(page.container, page.title("Brokers"), list);
+  page.poll({
+    intervalMs: POLL_INTERVAL_MS,
+    container: list,
+    load: async (signal) => {
+      const [cluster, diagnoses] = await Promise.all([fetchCluster(), fetchDiagnoses("broker", signal)]);
+      const diskRequests = cluster.brokers.map(async (broker) => {
+        const health = isBrokerUp(broker)
+          ? apiGet(["brokers", String(broker.id), "health"], {}, signal)
+          : Promise.resolve(null);
+        return /** @type {const} */ ([broker.id, diskUsage(await health.catch(() => null))]);
       });
-      return { now, things, disks: new Map(await Promise.all(asked)) };
+      return { cluster, diagnoses, disks: new Map(await Promise.all(diskRequests)) };
     },
-    render: ({ now, things, disks }) => [
-      table(
+    render: ({ cluster, diagnoses, disks }) => [
+      dataTable(
         "Brokers",
         [
           { title: "Broker" },
-          { title: "State" },
-          { title: "Disk", kind: "gauge" },
-          { title: "Leads", kind: "number wide" },
-          { title: "Holds", kind: "number wide" },
-          { title: "Rack", kind: "wide" },
-          { title: "Address", kind: "wide" },
-          { title: "Version", kind: "wide" },
+          { title: "Status" },
+          { title: "Disk", className: "gauge" },
+          { title: "Leaders", className: "numeric desktop-only" },
+          { title: "Replicas", className: "numeric desktop-only" },
+          { title: "Rack", className: "desktop-only" },
+          { title: "Address", className: "desktop-only" },
+          { title: "Version", className: "desktop-only" },
         ],
-        now.brokers.map((broker) => ({
+        cluster.brokers.map((broker) => ({
           key: String(broker.id),
           cells: [
             [
-              h("a", { href: to(["brokers", String(broker.id)]) }, `broker ${broker.id}`),
-              broker.id === now.controller_id && h("small", null, "controller"),
+              h("a", { href: pageUrl(["brokers", String(broker.id)]) }, `broker ${broker.id}`),
+              broker.id === cluster.controller_id && h("small", null, "controller"),
             ],
-            stateOf(ofBroker(broker), things.get(String(broker.id))),
-            room(disks.get(broker.id)),
-            count(broker.leaders),
-            count(broker.replicas),
-            broker.rack || { text: "none", kind: "quiet" },
+            statusWithCause(brokerStatus(broker), diagnoses.get(String(broker.id))),
+            diskUsageBar(disks.get(broker.id)),
+            formatNumber(broker.leaders),
+            formatNumber(broker.replicas),
+            broker.rack || { content: "none", className: "muted" },
             broker.grpc_address,
             broker.version,
           ],
@@ -66,136 +67,157 @@ export function brokers(page) {
       ),
       h(
         "p",
-        { class: "quiet" },
-        "A leader takes the writes of its partitions; the work is even when all lead about as many.",
+        { class: "muted" },
+        "A partition's leader handles its writes. The load is balanced when all brokers lead a similar number of partitions.",
       ),
-      terminal(cli("broker list")),
+      commandBlock(cliCommand("broker list")),
     ],
   });
 }
 
-/** What is on a broker's disk; undefined if it does not say. @param {Health | null} health @returns {Disk | undefined} */
-function diskOf(health) {
+/**
+ * Extracts the disk usage from a broker's health report. Returns undefined if the report does not include it.
+ * @param {BrokerHealth | null} health
+ * @returns {DiskUsage | undefined}
+ */
+function diskUsage(health) {
   const { free_bytes: free, total_bytes: total } = health?.components.disk?.details ?? {};
   const topics = Number(health?.components.partition_logs?.details?.size_bytes ?? 0);
   if (typeof free !== "number" || typeof total !== "number") return undefined;
   return { topics, other: Math.max(0, total - free - topics), free };
 }
 
-/** @param {Disk | undefined} disk */
-function room(disk) {
-  if (!disk) return h("span", { class: "quiet" }, "not known");
-  const all = Math.max(1, disk.topics + disk.other + disk.free);
-  const label = `${size(disk.topics)} of topics, ${size(disk.other)} of others, ${size(disk.free)} free`;
-  const bar = (/** @type {string} */ kind, /** @type {number} */ from, /** @type {number} */ bytes) =>
-    svg("rect", { class: kind, x: (100 * from) / all, width: (100 * bytes) / all, height: 8 });
+/** @param {DiskUsage | undefined} disk */
+function diskUsageBar(disk) {
+  if (!disk) return h("span", { class: "muted" }, "unknown");
+  const total = Math.max(1, disk.topics + disk.other + disk.free);
+  const label = `${formatBytes(disk.topics)} used by topics, ${formatBytes(disk.other)} used by other files, ${formatBytes(disk.free)} free`;
+  const segment = (/** @type {string} */ className, /** @type {number} */ start, /** @type {number} */ bytes) =>
+    svg("rect", { class: className, x: (100 * start) / total, width: (100 * bytes) / total, height: 8 });
   return [
     svg(
       "svg",
-      { class: "room", viewBox: "0 0 100 8", preserveAspectRatio: "none", role: "img", "aria-label": label },
-      bar("topics", 0, disk.topics),
-      bar("other", disk.topics, disk.other),
+      { class: "disk-usage", viewBox: "0 0 100 8", preserveAspectRatio: "none", role: "img", "aria-label": label },
+      segment("topics", 0, disk.topics),
+      segment("other", disk.topics, disk.other),
     ),
-    h("small", null, `${size(disk.topics)} topics · ${size(disk.other)} other · ${size(disk.free)} free`),
+    h(
+      "small",
+      null,
+      `${formatBytes(disk.topics)} topics · ${formatBytes(disk.other)} other · ${formatBytes(disk.free)} free`,
+    ),
   ];
 }
 
-/** The brokers in short. @param {Broker[]} brokers */
-export function summary(brokers) {
-  return table(
+/**
+ * Builds the compact broker table for the overview page.
+ * @param {Broker[]} brokers
+ */
+export function brokerSummaryTable(brokers) {
+  return dataTable(
     "Brokers",
-    [{ title: "Broker" }, { title: "State" }, { title: "Leads", kind: "number" }, { title: "Holds", kind: "number" }],
+    [
+      { title: "Broker" },
+      { title: "Status" },
+      { title: "Leaders", className: "numeric" },
+      { title: "Replicas", className: "numeric" },
+    ],
     brokers.map((broker) => ({
       key: String(broker.id),
       cells: [
-        h("a", { href: to(["brokers", String(broker.id)]) }, `broker ${broker.id}`),
-        state(...ofBroker(broker)),
-        count(broker.leaders),
-        count(broker.replicas),
+        h("a", { href: pageUrl(["brokers", String(broker.id)]) }, `broker ${broker.id}`),
+        statusBadge(...brokerStatus(broker)),
+        formatNumber(broker.leaders),
+        formatNumber(broker.replicas),
       ],
     })),
   );
 }
 
 /** @param {import("./page.js").Page} page */
-export function broker(page) {
+export function brokerPage(page) {
   const id = page.path[0] ?? "";
   const body = h("div", { class: "stack" });
-  const cause = h("section");
-  show(page.host, page.title(`Broker ${id}`), cause, body);
-  why(page, "broker", id, cause);
-  page.watch({
-    every: EVERY_MS,
-    host: body,
-    ask: async (signal) => {
-      // A broker that is down is described all the same.
-      const health = get(["brokers", id, "health"], {}, signal).catch((error) => ({ error }));
-      return { broker: await get(["brokers", id], {}, signal), health: await health };
+  const diagnosis = h("section");
+  setChildren(page.container, page.title(`Broker ${id}`), diagnosis, body);
+  pollDiagnosis(page, "broker", id, diagnosis);
+  page.poll({
+    intervalMs: POLL_INTERVAL_MS,
+    container: body,
+    load: async (signal) => {
+      // The health request fails if the broker is down. The rest of the page is still shown.
+      const health = apiGet(["brokers", id, "health"], {}, signal).catch((error) => ({ error }));
+      return { broker: await apiGet(["brokers", id], {}, signal), health: await health };
     },
-    render: about,
-    missing: () => nothing("There is no such broker", h("p", null, h("a", { href: to(["brokers"]) }, "All brokers"))),
+    render: brokerDetails,
+    renderNotFound: () =>
+      emptyState("Broker not found", h("p", null, h("a", { href: pageUrl(["brokers"]) }, "All brokers"))),
   });
 }
 
-/** @param {{ broker: Broker, health: Health | { error: unknown } }} answer */
-function about({ broker, health }) {
-  const facts = [
-    ["State", state(...ofBroker(broker))],
-    ["Disk", room("error" in health ? undefined : diskOf(health))],
+/** @param {{ broker: Broker, health: BrokerHealth | { error: unknown } }} data */
+function brokerDetails({ broker, health }) {
+  const properties = [
+    ["Status", statusBadge(...brokerStatus(broker))],
+    ["Disk", diskUsageBar("error" in health ? undefined : diskUsage(health))],
     ["Rack", broker.rack || "none"],
-    ["Clients connect to", broker.grpc_address],
-    ["Console and REST", broker.http_address],
-    ["Metadata group", broker.metadata_role],
+    ["gRPC address", broker.grpc_address],
+    ["HTTP address", broker.http_address],
+    ["Metadata role", broker.metadata_role],
     ["Version", broker.version],
   ];
   return [
     h(
       "dl",
-      { class: "figures" },
-      facts.map(([title, value]) => h("div", null, h("dt", null, title), h("dd", null, value))),
+      { class: "properties" },
+      properties.map(([label, value]) => h("div", null, h("dt", null, label), h("dd", null, value))),
     ),
-    h("section", null, h("h2", null, "Health"), "error" in health ? failure(health.error) : parts(health)),
+    h("section", null, h("h2", null, "Health"), "error" in health ? errorBox(health.error) : brokerHealthTable(health)),
     h(
       "section",
       null,
-      h("h2", null, `Leads ${counted(broker.leads?.length ?? broker.leaders, "partition")}`),
-      places(broker.leads ?? []),
+      h("h2", null, `Leader of ${pluralize(broker.leads?.length ?? broker.leaders, "partition")}`),
+      partitionsByTopic(broker.leads ?? []),
     ),
     h(
       "section",
       null,
-      h("h2", null, `Follows in ${counted(broker.follows?.length ?? broker.replicas - broker.leaders, "partition")}`),
-      places(broker.follows ?? []),
+      h(
+        "h2",
+        null,
+        `Follower of ${pluralize(broker.follows?.length ?? broker.replicas - broker.leaders, "partition")}`,
+      ),
+      partitionsByTopic(broker.follows ?? []),
     ),
-    terminal(cli("broker describe", String(broker.id))),
+    commandBlock(cliCommand("broker describe", String(broker.id))),
   ];
 }
 
-/** Partitions by topic. @param {string[]} partitions such as orders/3 */
-function places(partitions) {
+/** @param {string[]} partitions names such as `orders/3` */
+function partitionsByTopic(partitions) {
   /** @type {Map<string, string[]>} */
-  const topics = new Map();
-  for (const name of partitions.slice(0, FIRST)) {
-    const at = name.lastIndexOf("/");
-    const topic = name.slice(0, at);
-    topics.set(topic, [...(topics.get(topic) ?? []), name.slice(at + 1)]);
+  const indexesByTopic = new Map();
+  for (const name of partitions.slice(0, MAX_LISTED_PARTITIONS)) {
+    const slash = name.lastIndexOf("/");
+    const topic = name.slice(0, slash);
+    indexesByTopic.set(topic, [...(indexesByTopic.get(topic) ?? []), name.slice(slash + 1)]);
   }
-  if (topics.size === 0) return h("p", { class: "quiet" }, "None");
+  if (indexesByTopic.size === 0) return h("p", { class: "muted" }, "None");
   return [
     h(
       "ul",
-      { class: "places" },
-      [...topics].map(([topic, numbers]) =>
+      { class: "partition-list" },
+      [...indexesByTopic].map(([topic, indexes]) =>
         h(
           "li",
           { "data-key": topic },
-          h("a", { href: to(["topics", topic]) }, topic),
+          h("a", { href: pageUrl(["topics", topic]) }, topic),
           " ",
-          h("span", { class: "quiet" }, numbers.join(" ")),
+          h("span", { class: "muted" }, indexes.join(" ")),
         ),
       ),
     ),
-    partitions.length > FIRST &&
-      h("p", { class: "quiet" }, `and ${counted(partitions.length - FIRST, "more partition")}`),
+    partitions.length > MAX_LISTED_PARTITIONS &&
+      h("p", { class: "muted" }, `and ${pluralize(partitions.length - MAX_LISTED_PARTITIONS, "more partition")}`),
   ];
 }

@@ -1,67 +1,76 @@
-// The cluster as this page knows it: what works of it, and where its other brokers have their consoles.
+// Fetches and caches the cluster status, and remembers the console URLs of the other brokers.
 
-import { get } from "./api.js";
-import { reachedBy } from "./shell-commands.js";
+import { apiGet } from "./api.js";
+import { setConnectionInfo } from "./shell-commands.js";
 
 /** @typedef {import("./api.js").Cluster} Cluster */
 /** @typedef {import("./api.js").Topic} Topic */
 
-/** Several parts of a page ask at about the same time. */
-const SHARED_MS = 900;
-const CONSOLES = "altair.consoles";
+/** Several components of a page fetch the cluster status at about the same time, so they share one request. */
+const CACHE_TTL_MS = 900;
+const CONSOLES_STORAGE_KEY = "altair.consoles";
 
-/** @type {{ at: number, answer: Promise<Cluster> } | undefined} */
-let shared;
+/** @type {{ requestedAt: number, response: Promise<Cluster> } | undefined} */
+let cached;
 
 /** @returns {Promise<Cluster>} */
-export function cluster() {
-  if (!shared || performance.now() - shared.at > SHARED_MS) {
-    const answer = get(["cluster"]).then((/** @type {Cluster} */ found) => {
-      remember(found);
-      reachedBy({ address: (found.brokers.find(isUp) ?? found.brokers[0])?.grpc_address ?? "" });
-      return found;
+export function fetchCluster() {
+  if (!cached || performance.now() - cached.requestedAt > CACHE_TTL_MS) {
+    const response = apiGet(["cluster"]).then((/** @type {Cluster} */ cluster) => {
+      saveConsoleAddresses(cluster);
+      setConnectionInfo({ address: (cluster.brokers.find(isBrokerUp) ?? cluster.brokers[0])?.grpc_address ?? "" });
+      return cluster;
     });
-    shared = { at: performance.now(), answer };
-    // Whoever tries again means it.
-    answer.catch(() => (shared = undefined));
+    cached = { requestedAt: performance.now(), response };
+    // Failures are not cached, so that a retry sends a new request.
+    response.catch(() => (cached = undefined));
   }
-  return shared.answer;
+  return cached.response;
 }
 
-/** Keeps the addresses of the others: they are wanted when nobody answers any more. @param {Cluster} cluster */
-function remember({ brokers }) {
-  const up = brokers.filter(isUp).map(({ id, http_address: address }) => [`broker ${id}`, address]);
-  sessionStorage.setItem(CONSOLES, JSON.stringify(up));
+/**
+ * Saves the HTTP addresses of the live brokers, so that the console can link to them if this broker goes down.
+ * @param {Cluster} cluster
+ */
+function saveConsoleAddresses({ brokers }) {
+  const addresses = brokers.filter(isBrokerUp).map(({ id, http_address: address }) => [`broker ${id}`, address]);
+  sessionStorage.setItem(CONSOLES_STORAGE_KEY, JSON.stringify(addresses));
 }
 
-/** This page at the other brokers that were up: name and address of each. @returns {[string, string][]} */
-export function otherConsoles() {
+/**
+ * Returns a label and the URL of the current page for each other broker that was up at the last check.
+ * @returns {[string, string][]}
+ */
+export function otherConsoleUrls() {
   /** @type {[string, string][]} */
-  const known = JSON.parse(sessionStorage.getItem(CONSOLES) ?? "[]");
-  return known
+  const saved = JSON.parse(sessionStorage.getItem(CONSOLES_STORAGE_KEY) ?? "[]");
+  return saved
     .filter(([, address]) => address && address !== location.host)
-    .map(([name, address]) => [name, `${location.protocol}//${address}/${location.hash}`]);
+    .map(([label, address]) => [label, `${location.protocol}//${address}/${location.hash}`]);
 }
 
 /** @param {{ state: string }} broker */
-export function isUp({ state }) {
+export function isBrokerUp({ state }) {
   return state === "alive" || state === "draining";
 }
 
 /**
- * How many partitions of a topic nobody can write, and how many others miss a replica. What a cluster without a majority says of leaders is
- * old, so it counts who is up.
+ * Counts the partitions of a topic that are offline (cannot accept writes), and the other partitions that are
+ * under-replicated. Leader metadata is stale in a cluster that has lost its quorum, so this also checks which brokers
+ * are up.
  * @param {Topic} topic
  * @param {Cluster} cluster
  */
-export function standing({ partitions }, { brokers }) {
-  const up = new Set(brokers.filter(isUp).map(({ id }) => id));
-  const alive = (/** @type {number[]} */ replicas) => replicas.filter((id) => up.has(id)).length;
-  const isStopped = (/** @type {import("./api.js").Partition} */ { leader, replicas }) =>
-    leader === null || !up.has(leader) || 2 * alive(replicas) <= replicas.length;
-  const stopped = partitions.filter(isStopped);
-  const missing = partitions.filter(
-    (one) => !isStopped(one) && (one.isr.length < one.replicas.length || alive(one.replicas) < one.replicas.length),
+export function countUnhealthyPartitions({ partitions }, { brokers }) {
+  const liveBrokerIds = new Set(brokers.filter(isBrokerUp).map(({ id }) => id));
+  const countLive = (/** @type {number[]} */ replicas) => replicas.filter((id) => liveBrokerIds.has(id)).length;
+  const isOffline = (/** @type {import("./api.js").Partition} */ { leader, replicas }) =>
+    leader === null || !liveBrokerIds.has(leader) || 2 * countLive(replicas) <= replicas.length;
+  const offline = partitions.filter(isOffline);
+  const underReplicated = partitions.filter(
+    (partition) =>
+      !isOffline(partition) &&
+      (partition.isr.length < partition.replicas.length || countLive(partition.replicas) < partition.replicas.length),
   );
-  return { stopped: stopped.length, missing: missing.length };
+  return { offline: offline.length, underReplicated: underReplicated.length };
 }

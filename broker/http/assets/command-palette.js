@@ -1,155 +1,166 @@
-// The box that leads everywhere by a few letters, and the help with the keys.
+// The command palette (the Find box), and the help dialog that lists the keyboard shortcuts.
 
-import { cluster } from "./cluster.js";
-import { dialog, terminal } from "./components.js";
-import { h, show } from "./dom.js";
-import { goalsOf, PLACES } from "./palette-items.js";
-import { variables } from "./shell-commands.js";
+import { fetchCluster } from "./cluster.js";
+import { commandBlock, openDialog } from "./components.js";
+import { h, setChildren } from "./dom.js";
+import { findPaletteItems, STATIC_PALETTE_ITEMS } from "./palette-items.js";
+import { environmentExports } from "./shell-commands.js";
 
-/** @typedef {import("./palette-items.js").Goal} Goal */
+/** @typedef {import("./palette-items.js").PaletteItem} PaletteItem */
 
-const TYPING_MS = 120;
-const KEYS_OFF = "altair.keys-off";
+const DEBOUNCE_MS = 120;
+const SHORTCUTS_DISABLED_STORAGE_KEY = "altair.keys-off";
 
-export function find() {
+export function openCommandPalette() {
   if (document.querySelector("dialog[open]")) return;
-  const left = new AbortController();
-  const results = h("ul", { role: "listbox", id: "found", "aria-label": "Found" });
+  const abortOnClose = new AbortController();
+  const resultList = h("ul", { role: "listbox", id: "palette-results", "aria-label": "Results" });
   const input = h("input", {
     type: "text",
     role: "combobox",
     "aria-expanded": "true",
-    "aria-controls": "found",
+    "aria-controls": "palette-results",
     "aria-label": "Find anything",
     placeholder: "A name, orders/1@327, 4711 in orders, why billing, ALT-5002",
     spellcheck: "false",
     autocomplete: "off",
     autocapitalize: "off",
   });
-  const box = h("dialog", { class: "finder", "aria-label": "Find" }, input, results);
-  /** @type {Goal[]} */
-  let goals = [];
-  let chosen = 0;
-  /** What the goals were found for. @type {string | undefined} */
-  let searched;
-  const take = (/** @type {Goal | undefined} */ goal) => {
-    if (!goal) return;
-    box.close();
-    goal.go();
+  const dialog = h("dialog", { class: "palette", "aria-label": "Find" }, input, resultList);
+  /** @type {PaletteItem[]} */
+  let items = [];
+  let selectedIndex = 0;
+  /**
+   * The input text that `items` are the results for.
+   * @type {string | undefined}
+   */
+  let lastQuery;
+  const activate = (/** @type {PaletteItem | undefined} */ item) => {
+    if (!item) return;
+    dialog.close();
+    item.run();
   };
-  const draw = () => {
-    show(
-      results,
-      ...goals.map((goal, at) =>
+  const render = () => {
+    setChildren(
+      resultList,
+      ...items.map((item, index) =>
         h(
           "li",
-          { role: "option", id: `found-${at}`, "aria-selected": String(at === chosen), onclick: () => take(goal) },
-          h("span", null, goal.name),
-          h("small", null, goal.kind),
+          {
+            role: "option",
+            id: `palette-result-${index}`,
+            "aria-selected": String(index === selectedIndex),
+            onclick: () => activate(item),
+          },
+          h("span", null, item.name),
+          h("small", null, item.kind),
         ),
       ),
-      goals.length === 0 && h("li", { class: "quiet" }, "Nothing is called like that"),
+      items.length === 0 && h("li", { class: "muted" }, "No results"),
     );
-    input.setAttribute("aria-activedescendant", goals.length > 0 ? `found-${chosen}` : "");
-    results.querySelector('[aria-selected="true"]')?.scrollIntoView({ block: "nearest" });
+    input.setAttribute("aria-activedescendant", items.length > 0 ? `palette-result-${selectedIndex}` : "");
+    resultList.querySelector('[aria-selected="true"]')?.scrollIntoView({ block: "nearest" });
   };
   const search = async () => {
-    const text = input.value.trim();
-    const found = await goalsOf(text, left.signal);
-    if (text !== input.value.trim()) return;
-    [searched, goals] = [text, found];
-    chosen = 0;
-    draw();
+    const query = input.value.trim();
+    const results = await findPaletteItems(query, abortOnClose.signal);
+    if (query !== input.value.trim()) return;
+    [lastQuery, items] = [query, results];
+    selectedIndex = 0;
+    render();
   };
   /** @type {ReturnType<typeof setTimeout> | undefined} */
-  let typing;
+  let debounceTimer;
   input.oninput = () => {
-    clearTimeout(typing);
-    typing = setTimeout(search, TYPING_MS);
+    clearTimeout(debounceTimer);
+    debounceTimer = setTimeout(search, DEBOUNCE_MS);
   };
   input.onkeydown = async (event) => {
     const step = { ArrowDown: 1, ArrowUp: -1 }[event.key];
     if (event.key !== "Enter" && step === undefined) return;
     event.preventDefault();
-    // Fast fingers press Enter before the answer to the last letter is there.
-    if (searched !== input.value.trim()) await search();
-    if (step === undefined) take(goals[chosen]);
-    else if (goals.length > 0) chosen = (chosen + step + goals.length) % goals.length;
-    draw();
+    // The user may press Enter before the results for the current input have arrived.
+    if (lastQuery !== input.value.trim()) await search();
+    if (step === undefined) activate(items[selectedIndex]);
+    else if (items.length > 0) selectedIndex = (selectedIndex + step + items.length) % items.length;
+    render();
   };
-  box.onclick = (event) => {
-    if (event.target === box) box.close();
+  dialog.onclick = (event) => {
+    if (event.target === dialog) dialog.close();
   };
-  box.onclose = () => {
-    left.abort();
-    box.remove();
+  dialog.onclose = () => {
+    abortOnClose.abort();
+    dialog.remove();
   };
-  goals = PLACES;
-  draw();
-  document.body.append(box);
-  box.showModal();
+  items = STATIC_PALETTE_ITEMS;
+  render();
+  document.body.append(dialog);
+  dialog.showModal();
   search();
 }
 
 /** @type {[string, string][]} */
-const KEYS = [
-  ["/", "find anything; so does Ctrl K"],
-  ["c", "create a topic"],
-  ["w", "write a message"],
-  ["g o", "overview"],
-  ["g t", "topics"],
-  ["g m", "messages"],
-  ["g g", "groups"],
-  ["g q", "queues"],
-  ["g p", "push"],
-  ["g d", "dead letters"],
-  ["g s", "scheduled messages"],
-  ["g b", "brokers"],
-  ["g u", "people"],
-  ["g a", "API"],
-  ["j k", "from row to row"],
-  ["y", "copy the link to this page"],
-  ["Enter", "open a message, and close it"],
-  ["Esc", "close a dialog"],
-  ["?", "this help"],
+const SHORTCUTS = [
+  ["/", "Find anything (also Ctrl+K)"],
+  ["c", "Create a topic"],
+  ["w", "Produce a record"],
+  ["g o", "Go to Overview"],
+  ["g t", "Go to Topics"],
+  ["g m", "Go to Records"],
+  ["g g", "Go to Groups"],
+  ["g q", "Go to Queues"],
+  ["g p", "Go to Webhooks"],
+  ["g d", "Go to Dead letters"],
+  ["g s", "Go to Delayed records"],
+  ["g b", "Go to Brokers"],
+  ["g u", "Go to Security"],
+  ["g a", "Go to API"],
+  ["j k", "Move to the next or previous row"],
+  ["y", "Copy the link to this page"],
+  ["Enter", "Expand or collapse a record"],
+  ["Esc", "Close a dialog"],
+  ["?", "Show this help"],
 ];
 
-export async function help() {
+export async function openHelpDialog() {
   if (document.querySelector("dialog[open]")) return;
-  const now = await cluster().catch(() => null);
-  const brokers = now?.brokers.map((broker) => broker.grpc_address).join(",") ?? "127.0.0.1:7400";
-  const keys = h("input", {
+  const cluster = await fetchCluster().catch(() => null);
+  const brokerAddresses = cluster?.brokers.map((broker) => broker.grpc_address).join(",") ?? "127.0.0.1:7400";
+  const checkbox = h("input", {
     type: "checkbox",
-    checked: keysWork(),
-    onchange: () => (keys.checked ? localStorage.removeItem(KEYS_OFF) : localStorage.setItem(KEYS_OFF, "1")),
+    checked: areShortcutsEnabled(),
+    onchange: () =>
+      checkbox.checked
+        ? localStorage.removeItem(SHORTCUTS_DISABLED_STORAGE_KEY)
+        : localStorage.setItem(SHORTCUTS_DISABLED_STORAGE_KEY, "1"),
   });
-  dialog({
+  openDialog({
     title: "Help",
     content: [
       h(
         "p",
         null,
-        "Everything here can be done from a terminal too; the lines beside each action are ready to be copied. They find this cluster with:",
+        "Every action in the console shows an equivalent command that you can copy. To connect to this cluster from a terminal, set:",
       ),
-      terminal(...variables(brokers)),
-      h("h3", null, "Keys"),
+      commandBlock(...environmentExports(brokerAddresses)),
+      h("h3", null, "Keyboard shortcuts"),
       h(
         "dl",
-        { class: "keys" },
-        KEYS.map(([key, what]) => [
+        { class: "shortcuts" },
+        SHORTCUTS.map(([keys, description]) => [
           h(
             "dt",
             null,
-            key.split(" ").map((one) => h("kbd", null, one)),
+            keys.split(" ").map((key) => h("kbd", null, key)),
           ),
-          h("dd", null, what),
+          h("dd", null, description),
         ]),
       ),
-      h("label", { class: "check" }, keys, " Letters work as keys"),
+      h("label", { class: "checkbox" }, checkbox, " Enable single-key shortcuts"),
     ],
   });
 }
 
-export function keysWork() {
-  return localStorage.getItem(KEYS_OFF) === null;
+export function areShortcutsEnabled() {
+  return localStorage.getItem(SHORTCUTS_DISABLED_STORAGE_KEY) === null;
 }

@@ -1,115 +1,134 @@
-// What several pages are made of.
+// UI components that several pages share: tables, form fields, dialogs, status badges and error boxes.
 
-import { Problem } from "./api.js";
-import { h, show } from "./dom.js";
+import { ApiError } from "./api.js";
+import { h, setChildren } from "./dom.js";
 import { withConnectionFlags } from "./shell-commands.js";
 
 /** @typedef {import("./dom.js").Child} Child */
-/** @typedef {{ kind?: string, text: Child, title?: string }} Cell what is more than text: `kind` is a class */
+/** @typedef {{ className?: string, content: Child, title?: string }} Cell a table cell with a class or a tooltip */
 /**
  * @typedef {object} Column
  * @property {string} title
- * @property {string} [kind] `name` may be long, `number` is set right, `wide` is left out on a phone
- * @property {{ href: string, now: "ascending" | "descending" | "none" }} [sort] what sorts by it
+ * @property {string} [className] `wrap` breaks long text, `numeric` aligns right, `desktop-only` hides it on phones
+ * @property {{ href: string, order: "ascending" | "descending" | "none" }} [sort] the sort link and the current order
  */
 
-let names = 0;
+let lastFieldId = 0;
 
-/** Tells people who listen to the page what just happened. @param {string} text */
-export function say(text) {
-  const said = document.getElementById("said");
-  if (said) said.textContent = text;
-}
-
-/** Tells everybody what came of an action; it stays until the next one, or until the page is left. @param {string} text */
-export function tell(text) {
-  const told = document.getElementById("told");
-  if (told) show(told, text && h("p", { class: "told" }, text));
-}
-
-/** Copies a text; works without https too. @param {string} text */
-export async function copy(text) {
-  if (navigator.clipboard) return navigator.clipboard.writeText(text);
-  const field = h("textarea", { class: "unseen", readonly: true }, text);
-  const host = document.querySelector("dialog[open]") ?? document.body;
-  const before = document.activeElement;
-  host.append(field);
-  field.select();
-  const done = document.execCommand("copy");
-  field.remove();
-  if (before instanceof HTMLElement) before.focus();
-  if (!done) throw new Error("the browser does not let this page copy");
+/**
+ * Announces a text to screen readers without displaying it.
+ * @param {string} text
+ */
+export function announce(text) {
+  const liveRegion = document.getElementById("announcer");
+  if (liveRegion) liveRegion.textContent = text;
 }
 
 /**
- * A button that copies a text and says so.
+ * Shows the result of an action. The toast stays until the next one replaces it or the user leaves the page.
+ * @param {string} text an empty string removes the toast
+ */
+export function showToast(text) {
+  const container = document.getElementById("toast");
+  if (container) setChildren(container, text && h("p", { class: "toast" }, text));
+}
+
+/**
+ * Falls back to `execCommand` on plain HTTP, where browsers do not provide the Clipboard API.
+ * @param {string} text
+ */
+export async function copyToClipboard(text) {
+  if (navigator.clipboard) return navigator.clipboard.writeText(text);
+  const textarea = h("textarea", { class: "visually-hidden", readonly: true }, text);
+  const parent = document.querySelector("dialog[open]") ?? document.body;
+  const previousFocus = document.activeElement;
+  parent.append(textarea);
+  textarea.select();
+  const isCopied = document.execCommand("copy");
+  textarea.remove();
+  if (previousFocus instanceof HTMLElement) previousFocus.focus();
+  if (!isCopied) throw new Error("the browser denied access to the clipboard");
+}
+
+/**
+ * Creates a button that copies a text to the clipboard and briefly shows whether that succeeded.
  * @param {string} text
  * @param {string} label
- * @param {string} [title] what is copied, if the label does not say it
+ * @param {string} [ariaLabel] tells screen readers what is copied, if the label does not
  */
-export function copyButton(text, label = "Copy", title) {
+export function copyButton(text, label = "Copy", ariaLabel) {
   const onclick = async (/** @type {MouseEvent} */ event) => {
     const button = /** @type {HTMLButtonElement} */ (event.currentTarget);
-    const done = await copy(text).then(
+    const feedback = await copyToClipboard(text).then(
       () => "Copied",
-      () => "Not copied",
+      () => "Copy failed",
     );
-    button.textContent = done;
-    say(done);
+    button.textContent = feedback;
+    announce(feedback);
     setTimeout(() => (button.textContent = label), 1500);
   };
-  return h("button", { type: "button", class: "small", "aria-label": title, onclick }, label);
+  return h("button", { type: "button", class: "small", "aria-label": ariaLabel, onclick }, label);
 }
 
 /**
- * The lines for a terminal that do what stands beside them.
- * @param {string[]} lines
+ * Displays shell commands, each with a copy button. Adds the connection options to `altair-cli` commands.
+ * @param {string[]} commands
  */
-export function terminal(...lines) {
+export function commandBlock(...commands) {
   return h(
     "div",
-    { class: "terminal" },
-    lines
+    { class: "command-block" },
+    commands
       .map(withConnectionFlags)
-      .map((line) => h("div", null, h("code", null, line), copyButton(line, "Copy", `Copy: ${line.slice(0, 60)}`))),
+      .map((command) =>
+        h("div", null, h("code", null, command), copyButton(command, "Copy", `Copy: ${command.slice(0, 60)}`)),
+      ),
   );
 }
 
 /**
- * A word about a state. Its sign differs as well as its colour.
- * @param {"good" | "warn" | "bad" | "quiet"} kind
+ * Creates a status label. Each severity has its own icon, so that the status does not depend on color alone.
+ * @param {"good" | "warn" | "bad" | "muted"} severity
  * @param {Child} text
  */
-export function state(kind, text) {
-  return h("span", { class: `state ${kind}` }, text);
+export function statusBadge(severity, text) {
+  return h("span", { class: `status ${severity}` }, text);
 }
 
 /**
- * @param {string} caption what the table shows, for those who do not see it
+ * @param {string} caption describes the table to screen readers
  * @param {Column[]} columns
  * @param {{ key: string, cells: (Child | Cell)[] }[]} rows
  */
-export function table(caption, columns, rows) {
-  const cell = (/** @type {Child | Cell} */ given, /** @type {number} */ at) => {
-    const full = isCell(given) ? given : { text: given };
-    const kind = [columns[at]?.kind, full.kind].filter(Boolean).join(" ") || null;
-    return h(at === 0 ? "th" : "td", { class: kind, title: full.title, scope: at === 0 && "row" }, full.text);
+export function dataTable(caption, columns, rows) {
+  const renderCell = (/** @type {Child | Cell} */ value, /** @type {number} */ index) => {
+    const cell = isCell(value) ? value : { content: value };
+    const className = [columns[index]?.className, cell.className].filter(Boolean).join(" ") || null;
+    return h(
+      index === 0 ? "th" : "td",
+      { class: className, title: cell.title, scope: index === 0 && "row" },
+      cell.content,
+    );
   };
   return h(
     "table",
     null,
-    h("caption", { class: "unseen" }, caption),
+    h("caption", { class: "visually-hidden" }, caption),
     h(
       "thead",
       null,
       h(
         "tr",
         null,
-        columns.map(({ title, kind, sort }) =>
+        columns.map(({ title, className, sort }) =>
           h(
-            // A column of buttons has no name.
+            // A column without a title, such as a column of buttons, gets no header cell.
             title === "" ? "td" : "th",
-            { class: kind, scope: title !== "" && "col", "aria-sort": sort && sort.now !== "none" && sort.now },
+            {
+              class: className,
+              scope: title !== "" && "col",
+              "aria-sort": sort && sort.order !== "none" && sort.order,
+            },
             sort ? h("a", { href: sort.href }, title) : title,
           ),
         ),
@@ -118,65 +137,77 @@ export function table(caption, columns, rows) {
     h(
       "tbody",
       null,
-      rows.map(({ key, cells }) => h("tr", { "data-key": key }, cells.map(cell))),
+      rows.map(({ key, cells }) => h("tr", { "data-key": key }, cells.map(renderCell))),
     ),
   );
 }
 
-/** @param {Child | Cell} given @returns {given is Cell} */
-function isCell(given) {
-  // A link has a text too.
-  return given !== null && typeof given === "object" && !(given instanceof Node) && "text" in given;
+/**
+ * @param {Child | Cell} value
+ * @returns {value is Cell}
+ */
+function isCell(value) {
+  // Some DOM nodes also have a `content` property.
+  return value !== null && typeof value === "object" && !(value instanceof Node) && "content" in value;
 }
 
 /**
- * What stands where there is nothing yet: why, and the next step.
+ * Creates the placeholder that is shown when there is no content.
  * @param {string} title
- * @param {Child[]} more
+ * @param {Child[]} children an explanation and the next step
  */
-export function nothing(title, ...more) {
-  return h("div", { class: "nothing" }, h("h2", null, title), more);
+export function emptyState(title, ...children) {
+  return h("div", { class: "empty-state" }, h("h2", null, title), children);
 }
 
 /**
- * What went wrong, why, and what to do.
+ * Displays an error with its reason, hint and error code.
  * @param {unknown} error
- * @param {Child[]} more
+ * @param {Child[]} children additional content, such as a retry button
  */
-export function failure(error, ...more) {
-  const problem =
-    error instanceof Problem ? error : new Problem({ detail: error instanceof Error ? error.message : String(error) });
+export function errorBox(error, ...children) {
+  const apiError =
+    error instanceof ApiError
+      ? error
+      : new ApiError({ detail: error instanceof Error ? error.message : String(error) });
   return h(
     "div",
-    { class: "failure" },
-    h("strong", null, sentence(problem.message)),
-    problem.reason && h("p", null, sentence(problem.reason)),
-    problem.hint && h("p", null, sentence(`what helps: ${problem.hint}`)),
-    problem.code && h("p", { class: "quiet" }, "Explained by ", h("code", null, `altair-cli error ${problem.code}`)),
-    more,
+    { class: "error-box" },
+    h("strong", null, toSentence(apiError.message)),
+    apiError.reason && h("p", null, toSentence(apiError.reason)),
+    apiError.hint && h("p", null, toSentence(`hint: ${apiError.hint}`)),
+    apiError.code &&
+      h("p", { class: "muted" }, "For details, run ", h("code", null, `altair-cli error ${apiError.code}`)),
+    children,
   );
 }
 
-/** Capitalizes the first word, unless it is a URL, a setting or another identifier. @param {string} text */
-export function capital(text) {
+/**
+ * Capitalizes the first word, unless it is a URL, a setting or another identifier.
+ * @param {string} text
+ */
+export function capitalize(text) {
   return /^[a-z']+[,:.]?(?: |$)/.test(text) ? text.charAt(0).toUpperCase() + text.slice(1) : text;
 }
 
-/** Begins with a capital and ends with a full stop. @param {string} text */
-export function sentence(text) {
-  const whole = capital(text);
-  return /[.!?]$/.test(whole) ? whole : `${whole}.`;
+/**
+ * Capitalizes a text, and adds a period if it has no final punctuation.
+ * @param {string} text
+ */
+export function toSentence(text) {
+  const capitalized = capitalize(text);
+  return /[.!?]$/.test(capitalized) ? capitalized : `${capitalized}.`;
 }
 
 /**
- * A labelled field of a form.
- * @param {string} label
+ * Wraps an input with its label and an optional hint.
+ * @param {Child} label
  * @param {HTMLElement} input
  * @param {Child} [hint]
  */
-export function field(label, input, hint) {
-  names += 1;
-  const id = `field-${names}`;
+export function formField(label, input, hint) {
+  lastFieldId += 1;
+  const id = `field-${lastFieldId}`;
   input.id = id;
   if (hint) input.setAttribute("aria-describedby", `${id}-hint`);
   return h(
@@ -189,97 +220,128 @@ export function field(label, input, hint) {
 }
 
 /**
- * @param {string} name
- * @param {[string, string][]} options value and text
- * @param {string} [chosen]
+ * Renders the label of a topic setting, followed by its configuration key.
+ * @param {string} label
+ * @param {string} configKey
  */
-export function choice(name, options, chosen) {
+export function settingLabel(label, configKey) {
+  return [label, " ", h("code", { class: "config-key" }, configKey)];
+}
+
+/**
+ * @param {string} name
+ * @param {[string, string][]} options the value and the label of each option
+ * @param {string} [selectedValue]
+ */
+export function selectInput(name, options, selectedValue) {
   return h(
     "select",
     { name },
-    options.map(([value, text]) => h("option", { value, selected: value === chosen }, text)),
+    options.map(([value, label]) => h("option", { value, selected: value === selectedValue }, label)),
   );
 }
 
-/** The values of a form by the names of its fields. @param {HTMLFormElement} form @returns {Record<string, string>} */
-export function values(form) {
+/**
+ * Returns the values of a form by field name.
+ * @param {HTMLFormElement} form
+ * @returns {Record<string, string>}
+ */
+export function formValues(form) {
   return Object.fromEntries([...new FormData(form)].map(([name, value]) => [name, String(value)]));
 }
 
 /**
- * Opens a dialog with a form. `act` does what the form is for; the dialog stays open if it fails or returns false.
- * `lines` are the commands that do the same, made anew with each change. What was typed is not lost by a key: Esc closes the dialog only
- * when it is pressed again.
+ * Opens a modal dialog with a form. The dialog closes after `onSubmit`, unless `onSubmit` throws or returns false. If
+ * the form has unsaved input, the first Esc only shows a warning, and a second Esc closes the dialog.
  * @param {object} options
  * @param {string} options.title
  * @param {Child} options.content
- * @param {string} [options.action] text of the button
- * @param {string} [options.close] text of the button that only closes
- * @param {boolean} [options.danger]
- * @param {boolean} [options.isReady] false if `allow` says when it may be done
- * @param {Child} [options.status] stands beside the buttons, which are always in sight
- * @param {(values: Record<string, string>) => string[]} [options.lines]
- * @param {(values: Record<string, string>) => void} [options.onchange]
- * @param {(values: Record<string, string>) => Promise<unknown>} [options.act]
+ * @param {string} [options.submitLabel]
+ * @param {string} [options.closeLabel]
+ * @param {boolean} [options.isDestructive] shows the submit button in red, and does not focus it initially
+ * @param {boolean} [options.isSubmitEnabled] if false, the caller enables the button later with `setSubmitEnabled`
+ * @param {Child} [options.footer] shown with the buttons, which stay visible while the dialog scrolls
+ * @param {(values: Record<string, string>) => string[]} [options.commands] the equivalent commands, updated on input
+ * @param {(values: Record<string, string>) => void} [options.onChange]
+ * @param {(values: Record<string, string>) => Promise<unknown>} [options.onSubmit]
  */
-export function dialog({ title, content, action, close, danger, isReady = true, status, lines, onchange, act }) {
-  const wrong = h("div", { role: "alert" });
-  const same = h("div");
-  const leave = h("button", { type: "button", onclick: () => box.close() }, close ?? (act ? "Cancel" : "Close"));
-  const go = act && h("button", { type: "submit", class: danger ? "danger" : "main" }, action);
+export function openDialog({
+  title,
+  content,
+  submitLabel,
+  closeLabel,
+  isDestructive,
+  isSubmitEnabled = true,
+  footer,
+  commands,
+  onChange,
+  onSubmit,
+}) {
+  const alertArea = h("div", { role: "alert" });
+  const commandPreview = h("div");
+  const closeButton = h(
+    "button",
+    { type: "button", onclick: () => dialog.close() },
+    closeLabel ?? (onSubmit ? "Cancel" : "Close"),
+  );
+  const submitButton =
+    onSubmit && h("button", { type: "submit", class: isDestructive ? "danger" : "primary" }, submitLabel);
   const form = h(
     "form",
     { novalidate: true },
     h("h2", null, title),
     content,
-    same,
-    h("div", { class: "end" }, status, wrong, h("div", { class: "actions" }, go, leave)),
+    commandPreview,
+    h("div", { class: "dialog-footer" }, footer, alertArea, h("div", { class: "actions" }, submitButton, closeButton)),
   );
-  const box = h("dialog", { "aria-label": title }, form);
-  /** What was typed when nothing was lost yet. */
-  let kept = "";
-  const typed = () => [...form.querySelectorAll("textarea, input")].map((one) => Reflect.get(one, "value")).join("\n");
-  const allow = (/** @type {boolean} */ isAllowed) => {
-    if (go) go.ariaDisabled = String(!isAllowed);
+  const dialog = h("dialog", { "aria-label": title }, form);
+  /** Esc closes the dialog without a warning while the input equals this snapshot. */
+  let discardableInput = "";
+  const currentInput = () =>
+    [...form.querySelectorAll("textarea, input")].map((input) => Reflect.get(input, "value")).join("\n");
+  const setSubmitEnabled = (/** @type {boolean} */ isEnabled) => {
+    if (submitButton) submitButton.ariaDisabled = String(!isEnabled);
   };
-  const changed = () => {
-    const now = values(form);
-    if (lines) show(same, h("p", { class: "quiet" }, "The same from a terminal:"), terminal(...lines(now)));
-    onchange?.(now);
+  const handleInput = () => {
+    const values = formValues(form);
+    if (commands)
+      setChildren(commandPreview, h("p", { class: "muted" }, "Equivalent command:"), commandBlock(...commands(values)));
+    onChange?.(values);
   };
-  form.oninput = changed;
+  form.oninput = handleInput;
   form.onsubmit = async (event) => {
     event.preventDefault();
-    if (!act || !go || go.ariaDisabled === "true") return;
-    // A button that is really disabled would lose the focus.
-    allow(false);
-    show(wrong);
+    if (!onSubmit || !submitButton || submitButton.ariaDisabled === "true") return;
+    // This sets `aria-disabled`, because the `disabled` attribute would remove the focus from the button.
+    setSubmitEnabled(false);
+    setChildren(alertArea);
     try {
-      if ((await act(values(form))) !== false) box.close();
-      kept = typed();
+      if ((await onSubmit(formValues(form))) !== false) dialog.close();
+      discardableInput = currentInput();
     } catch (error) {
-      show(wrong, failure(error));
-      const named = error instanceof Problem && form.elements.namedItem(error.pointer.split("/").at(-1) ?? "");
-      if (named instanceof HTMLElement) named.focus();
+      setChildren(alertArea, errorBox(error));
+      const invalidField = error instanceof ApiError && form.elements.namedItem(error.pointer.split("/").at(-1) ?? "");
+      if (invalidField instanceof HTMLElement) invalidField.focus();
     }
-    allow(true);
+    setSubmitEnabled(true);
   };
   form.onkeydown = (event) => {
     if (event.key === "Enter" && (event.ctrlKey || event.metaKey)) form.requestSubmit();
   };
-  box.oncancel = (event) => {
-    if (!act || typed() === kept) return;
+  dialog.oncancel = (event) => {
+    if (!onSubmit || currentInput() === discardableInput) return;
     event.preventDefault();
-    kept = typed();
-    show(wrong, h("p", { class: "effect warn" }, "Esc again throws away what you typed."));
+    discardableInput = currentInput();
+    setChildren(alertArea, h("p", { class: "impact warn" }, "Press Esc again to discard your input."));
   };
-  box.onclose = () => box.remove();
-  document.body.append(box);
-  box.showModal();
-  allow(isReady);
-  changed();
-  kept = typed();
-  const first = form.querySelector("input, select, textarea") ?? (danger ? leave : (go ?? leave));
-  if (first instanceof HTMLElement) first.focus();
-  return { box, form, allow };
+  dialog.onclose = () => dialog.remove();
+  document.body.append(dialog);
+  dialog.showModal();
+  setSubmitEnabled(isSubmitEnabled);
+  handleInput();
+  discardableInput = currentInput();
+  const initialFocus =
+    form.querySelector("input, select, textarea") ?? (isDestructive ? closeButton : (submitButton ?? closeButton));
+  if (initialFocus instanceof HTMLElement) initialFocus.focus();
+  return { dialog, form, setSubmitEnabled };
 }

@@ -1,184 +1,218 @@
-// Dead letters: messages that queues gave up, by topic and reason. They are looked at, sent again, or dropped.
+// The dead-letter pages: list the dead-letter topics, and inspect, redrive or drop the dead letters in one of them.
 
-import { address, call, get } from "./api.js";
-import { choice, dialog, failure, field, nothing, table, tell, terminal, values } from "./components.js";
-import { h, show } from "./dom.js";
-import { ago, count, counted, moment } from "./format.js";
-import { to } from "./hash-routes.js";
-import { offers } from "./permissions.js";
-import { kin } from "./queue-nav.js";
-import { pageOf, placeIn } from "./record-trace.js";
-import { keyText, whole } from "./record-view.js";
-import { cli, curl } from "./shell-commands.js";
+import { apiGet, apiRequest, apiUrl } from "./api.js";
+import {
+  commandBlock,
+  dataTable,
+  emptyState,
+  errorBox,
+  formField,
+  formValues,
+  openDialog,
+  selectInput,
+  showToast,
+} from "./components.js";
+import { h, setChildren } from "./dom.js";
+import { formatAgo, formatDateTime, formatNumber, pluralize } from "./format.js";
+import { pageUrl } from "./hash-routes.js";
+import { permissionButtons } from "./permissions.js";
+import { queueNav } from "./queue-nav.js";
+import { parsePosition, recordPageUrl } from "./record-trace.js";
+import { keyPreview, recordDetails } from "./record-view.js";
+import { cliCommand, curlCommand } from "./shell-commands.js";
 
 /** @typedef {import("./api.js").DeadLetter} DeadLetter */
 /** @typedef {import("./api.js").DeadLetterTopic} DeadLetterTopic */
-/** @typedef {{ reason?: string | null, key?: string | null, from?: string | null }} Choice which letters are meant */
+/** @typedef {{ reason?: string | null, key?: string | null, from?: string | null }} DeadLetterFilter */
 
-const EVERY_MS = 15_000;
-/** Letters come by partition; to have the newest first all must be known. */
-const AT_ONCE = 1000;
-const FIRST = 50;
+const POLL_INTERVAL_MS = 15_000;
+/** The API returns dead letters in partition order, so the console loads a large page and sorts it newest first. */
+const PAGE_SIZE = 1000;
+const INITIAL_ROWS = 50;
 
 /** @type {[string, string][]} */
-const REASONS = [
-  ["", "any reason"],
-  ["attempts", "failed too often"],
-  ["expired", "got too old"],
-  ["rejected", "can never succeed"],
+const REASON_OPTIONS = [
+  ["", "Any reason"],
+  ["attempts", "Max attempts reached"],
+  ["expired", "Expired"],
+  ["rejected", "Rejected"],
 ];
 /** @type {[string, string][]} */
-const SINCE = [
-  ["", "ever"],
-  ["@-15m", "in the last 15 minutes"],
-  ["@-1h", "in the last hour"],
-  ["@-1d", "in the last day"],
+const TIME_RANGE_OPTIONS = [
+  ["", "Any time"],
+  ["@-15m", "Last 15 minutes"],
+  ["@-1h", "Last hour"],
+  ["@-1d", "Last 24 hours"],
 ];
 
 /** @param {import("./page.js").Page} page */
-export function deadLetters(page) {
+export function deadLetterTopicListPage(page) {
   const body = h("div");
-  show(page.host, page.title("Dead letters"), kin("dead-letters"), body);
-  page.watch({
-    every: EVERY_MS,
-    host: body,
-    ask: (signal) => get(["dlq"], {}, signal),
+  setChildren(page.container, page.title("Dead letters"), queueNav("dead-letters"), body);
+  page.poll({
+    intervalMs: POLL_INTERVAL_MS,
+    container: body,
+    load: (signal) => apiGet(["dlq"], {}, signal),
     render: (/** @type {{ topics: DeadLetterTopic[] }} */ { topics }) =>
       topics.length === 0
-        ? nothing(
+        ? emptyState(
             "No dead letters",
             h(
               "p",
               null,
-              "A queue that names a topic for them puts there what fails too often, gets too old, or can never succeed.",
+              "A queue's dead-letter topic receives the records that run out of attempts, expire or are rejected by a worker.",
             ),
-            terminal(cli("group update", "billing", ["--max-attempts", 5], ["--dlq", "orders.dlq"])),
+            commandBlock(cliCommand("group update", "billing", ["--max-attempts", 5], ["--dlq", "orders.dlq"])),
           )
-        : table(
-            "Topics for dead letters",
+        : dataTable(
+            "Dead-letter topics",
             [
-              { title: "Topic", kind: "name" },
-              { title: "Dead letters", kind: "number" },
-              { title: "Given up by", kind: "name wide" },
+              { title: "Topic", className: "wrap" },
+              { title: "Dead letters", className: "numeric" },
+              { title: "Source queues", className: "wrap desktop-only" },
             ],
-            topics.map(({ topic, letters, queues }) => ({
+            topics.map(({ topic, letters: deadLetterCount, queues }) => ({
               key: topic,
-              cells: [h("a", { href: to(["dead-letters", topic]) }, topic), count(letters), queues.join(", ")],
+              cells: [
+                h("a", { href: pageUrl(["dead-letters", topic]) }, topic),
+                formatNumber(deadLetterCount),
+                queues.join(", "),
+              ],
             })),
           ),
   });
 }
 
 /** @param {import("./page.js").Page} page */
-export function letters(page) {
+export function deadLetterTopicPage(page) {
   const topic = page.path[0] ?? "";
-  const chosen = Object.fromEntries(["reason", "key", "from"].map((name) => [name, page.query.get(name)]));
+  const filter = Object.fromEntries(["reason", "key", "from"].map((name) => [name, page.query.get(name)]));
   const after = page.query.get("after");
-  let most = FIRST;
-  const all = () => {
-    most = AT_ONCE;
-    again();
+  let rowLimit = INITIAL_ROWS;
+  const showAll = () => {
+    rowLimit = PAGE_SIZE;
+    refresh();
   };
   const body = h("div", { class: "stack" });
-  const may = offers("topic", topic);
-  show(page.host, page.title(topic), search(topic, chosen), body);
+  const actionButton = permissionButtons("topic", topic);
+  setChildren(page.container, page.title(topic), filterForm(topic, filter), body);
   /** @type {() => void} */
-  const again = page.watch({
-    every: EVERY_MS,
-    host: body,
-    ask: (signal) => get(["dlq", topic], { ...chosen, after, limit: AT_ONCE }, signal),
-    render: (/** @type {{ letters: DeadLetter[], next: string | null }} */ { letters: found, next }) =>
-      found.length === 0
-        ? nothing("No such dead letters", h("p", null, h("a", { href: to(["dead-letters"]) }, "All dead letters")))
+  const refresh = page.poll({
+    intervalMs: POLL_INTERVAL_MS,
+    container: body,
+    load: (signal) => apiGet(["dlq", topic], { ...filter, after, limit: PAGE_SIZE }, signal),
+    render: (/** @type {{ letters: DeadLetter[], next: string | null }} */ { letters: deadLetters, next }) =>
+      deadLetters.length === 0
+        ? emptyState(
+            "No matching dead letters",
+            h("p", null, h("a", { href: pageUrl(["dead-letters"]) }, "All dead letters")),
+          )
         : [
             h(
               "p",
               { class: "actions" },
-              may("delete", "Send all again…", () => settle(topic, chosen, "redrive", origins(found, next), again)),
-              may("delete", "Drop all…", () => settle(topic, chosen, "drop", "", again), { class: "danger" }),
+              actionButton("delete", "Redrive all…", () =>
+                openRedriveOrDropDialog(topic, filter, "redrive", describeRedriveTarget(deadLetters, next), refresh),
+              ),
+              actionButton("delete", "Drop all…", () => openRedriveOrDropDialog(topic, filter, "drop", "", refresh), {
+                class: "danger",
+              }),
             ),
-            letterTable(topic, found.sort((a, b) => b.time_ms - a.time_ms).slice(0, most), () => again()),
-            found.length > most &&
-              h("p", null, h("button", { type: "button", onclick: all }, `${count(found.length - most)} more`)),
+            deadLetterTable(topic, deadLetters.sort((a, b) => b.time_ms - a.time_ms).slice(0, rowLimit), () =>
+              refresh(),
+            ),
+            deadLetters.length > rowLimit &&
+              h(
+                "p",
+                null,
+                h(
+                  "button",
+                  { type: "button", onclick: showAll },
+                  `Show ${formatNumber(deadLetters.length - rowLimit)} more`,
+                ),
+              ),
             (after || next) &&
               h(
                 "p",
                 { class: "pager" },
-                after && h("a", { class: "button", href: to(["dead-letters", topic], chosen) }, "First page"),
+                after && h("a", { class: "button", href: pageUrl(["dead-letters", topic], filter) }, "First page"),
                 next &&
                   h(
                     "a",
-                    { class: "button", href: to(["dead-letters", topic], { ...chosen, after: next }) },
+                    { class: "button", href: pageUrl(["dead-letters", topic], { ...filter, after: next }) },
                     "Next page",
                   ),
               ),
           ],
-    missing: () =>
-      nothing("There is no such topic", h("p", null, h("a", { href: to(["dead-letters"]) }, "All dead letters"))),
+    renderNotFound: () =>
+      emptyState("Topic not found", h("p", null, h("a", { href: pageUrl(["dead-letters"]) }, "All dead letters"))),
   });
 }
 
-/** @param {string} topic @param {Choice} chosen */
-function search(topic, { reason, key, from }) {
+/**
+ * @param {string} topic
+ * @param {DeadLetterFilter} filter
+ */
+function filterForm(topic, { reason, key, from }) {
   const form = h(
     "form",
     { class: "search", role: "search", novalidate: true },
-    field("Reason", choice("reason", REASONS, reason ?? "")),
-    field("Given up", choice("from", SINCE, from ?? "")),
-    field(
+    formField("Reason", selectInput("reason", REASON_OPTIONS, reason ?? "")),
+    formField("Time range", selectInput("from", TIME_RANGE_OPTIONS, from ?? "")),
+    formField(
       "Key",
       h("input", { name: "key", value: key, spellcheck: "false", autocomplete: "off", autocapitalize: "off" }),
     ),
-    h("div", { class: "actions" }, h("button", { type: "submit", class: "main" }, "Show")),
+    h("div", { class: "actions" }, h("button", { type: "submit", class: "primary" }, "Filter")),
   );
   form.onsubmit = (event) => {
     event.preventDefault();
-    location.hash = to(["dead-letters", topic], values(form));
+    location.hash = pageUrl(["dead-letters", topic], formValues(form));
   };
   return form;
 }
 
 /** @param {string} reason */
-function inWords(reason) {
-  return REASONS.find(([name]) => name === reason)?.[1] ?? reason;
+function reasonLabel(reason) {
+  return REASON_OPTIONS.find(([value]) => value === reason)?.[1] ?? reason;
 }
 
 /**
- * A line for each letter, which leads to all of it.
- * @param {string} topic
- * @param {DeadLetter[]} letters
- * @param {() => void} again
+ * Builds a table of dead letters. Each row has a button that opens the details.
+ * @param {string} topic the dead-letter topic
+ * @param {DeadLetter[]} deadLetters
+ * @param {() => void} refresh
  */
-export function letterTable(topic, letters, again) {
-  return table(
+export function deadLetterTable(topic, deadLetters, refresh) {
+  return dataTable(
     "Dead letters",
     [
-      { title: "Given up" },
-      { title: "Because it", kind: "name" },
-      { title: "From", kind: "name wide" },
-      { title: "Key", kind: "name wide" },
-      { title: "Attempts", kind: "number wide" },
+      { title: "Dead-lettered" },
+      { title: "Reason", className: "wrap" },
+      { title: "Original record", className: "wrap desktop-only" },
+      { title: "Key", className: "wrap desktop-only" },
+      { title: "Attempts", className: "numeric desktop-only" },
       { title: "" },
     ],
-    letters.map((letter) => ({
-      key: letter.id,
+    deadLetters.map((deadLetter) => ({
+      key: deadLetter.id,
       cells: [
-        { text: ago(letter.time_ms), title: moment(letter.time_ms) },
-        [inWords(letter.reason), letter.error && h("small", null, letter.error)],
-        letter.origin,
-        h("span", { class: "short" }, keyText(letter)),
-        count(letter.attempts),
+        { content: formatAgo(deadLetter.time_ms), title: formatDateTime(deadLetter.time_ms) },
+        [reasonLabel(deadLetter.reason), deadLetter.error && h("small", null, deadLetter.error)],
+        deadLetter.origin,
+        h("span", { class: "line-clamp" }, keyPreview(deadLetter)),
+        formatNumber(deadLetter.attempts),
         {
-          kind: "number",
-          text: h(
+          className: "numeric",
+          content: h(
             "button",
             {
               type: "button",
               class: "small",
-              "aria-label": `Look at ${letter.id}`,
-              onclick: () => look(topic, letter, again),
+              "aria-label": `Inspect ${deadLetter.id}`,
+              onclick: () => openInspectDialog(topic, deadLetter, refresh),
             },
-            "Look…",
+            "Inspect…",
           ),
         },
       ],
@@ -186,46 +220,59 @@ export function letterTable(topic, letters, again) {
   );
 }
 
-/** Shows a letter whole, with what can be done about it. @param {string} topic @param {DeadLetter} letter @param {() => void} again */
-function look(topic, letter, again) {
-  const { box } = dialog({
-    title: "A dead letter",
+/**
+ * Shows a dead letter in full, with buttons to redrive or drop it.
+ * @param {string} topic
+ * @param {DeadLetter} deadLetter
+ * @param {() => void} refresh
+ */
+function openInspectDialog(topic, deadLetter, refresh) {
+  const { dialog } = openDialog({
+    title: "Dead letter",
     content: [
       h(
         "dl",
-        { class: "figures" },
+        { class: "properties" },
         [
-          ["Given up", `${moment(letter.time_ms)} by ${letter.queue}`],
-          ["Because it", inWords(letter.reason)],
-          ["Its last worker said", letter.error],
-          ["Attempts", count(letter.attempts)],
+          ["Dead-lettered", `${formatDateTime(deadLetter.time_ms)} by ${deadLetter.queue}`],
+          ["Reason", reasonLabel(deadLetter.reason)],
+          ["Last error", deadLetter.error],
+          ["Attempts", formatNumber(deadLetter.attempts)],
           [
-            "From",
-            placeIn(letter.origin) ? h("a", { href: pageOf(placeOf(letter.origin)) }, letter.origin) : letter.origin,
+            "Original record",
+            parsePosition(deadLetter.origin)
+              ? h("a", { href: recordPageUrl(parsePositionOrDefault(deadLetter.origin)) }, deadLetter.origin)
+              : deadLetter.origin,
           ],
         ]
-          .filter(([, what]) => what)
-          .map(([name, what]) => h("div", null, h("dt", null, name), h("dd", null, what))),
+          .filter(([, value]) => value)
+          .map(([label, value]) => h("div", null, h("dt", null, label), h("dd", null, value))),
       ),
-      whole({ ...letter, ...placeOf(letter.id), timestamp_ms: letter.time_ms }),
+      recordDetails({ ...deadLetter, ...parsePositionOrDefault(deadLetter.id), timestamp_ms: deadLetter.time_ms }),
       h(
         "div",
         { class: "actions" },
         [
-          /** @type {const} */ (["redrive", "main", "Send again…"]),
+          /** @type {const} */ (["redrive", "primary", "Redrive…"]),
           /** @type {const} */ (["drop", "danger", "Drop…"]),
-        ].map(([what, kind, text]) =>
+        ].map(([action, className, label]) =>
           h(
             "button",
             {
               type: "button",
-              class: kind,
+              class: className,
               onclick: () => {
-                box.close();
-                settle(topic, { ids: [letter.id] }, what, origins([letter], null), again);
+                dialog.close();
+                openRedriveOrDropDialog(
+                  topic,
+                  { ids: [deadLetter.id] },
+                  action,
+                  describeRedriveTarget([deadLetter], null),
+                  refresh,
+                );
               },
             },
-            text,
+            label,
           ),
         ),
       ),
@@ -233,54 +280,62 @@ function look(topic, letter, again) {
   });
 }
 
-/** Out of a text such as `orders.dlq/0@12`. @param {string} place */
-function placeOf(place) {
-  return placeIn(place) ?? { topic: "", partition: 0, offset: 0 };
-}
-
-/** Where letters go when they are sent again, in words. @param {DeadLetter[]} letters @param {string | null} next */
-function origins(letters, next) {
-  const topics = [...new Set(letters.map(({ origin }) => placeOf(origin).topic))];
-  return next === null && topics.length <= 3 ? ` to ${topics.join(", ")}` : " to the topics that they are from";
+/** @param {string} text a record position such as `orders.dlq/0@12` */
+function parsePositionOrDefault(text) {
+  return parsePosition(text) ?? { topic: "", partition: 0, offset: 0 };
 }
 
 /**
- * Sends letters to their topics again, or drops them, after a look at how many there are.
- * @param {string} topic
- * @param {Choice & { ids?: string[] }} chosen
- * @param {"redrive" | "drop"} what
- * @param {string} where they go, in words
- * @param {() => void} again
+ * Returns the end of the sentence that confirms a redrive, such as " to orders".
+ * @param {DeadLetter[]} deadLetters
+ * @param {string | null} next cursor of the next page, whose dead letters may come from other topics
  */
-function settle(topic, chosen, what, where, again) {
-  const url = address(["dlq", topic, what]);
-  const body = Object.fromEntries(Object.entries(chosen).filter(([, value]) => value));
-  const preview = h("p", { class: what === "drop" ? "effect warn" : "effect", "aria-live": "polite" });
-  const effect = (/** @type {number} */ letters) =>
-    what === "drop"
-      ? `This drops ${counted(letters, "dead letter")} for good.`
-      : `This writes ${counted(letters, "message")} again to where ${letters === 1 ? "it is" : "they are"} from.`;
-  call("POST", url, { body: { ...body, dry_run: true } }).then(
-    ({ letters }) => show(preview, effect(letters)),
-    (error) => show(preview, failure(error)),
+function describeRedriveTarget(deadLetters, next) {
+  const topics = [...new Set(deadLetters.map(({ origin }) => parsePositionOrDefault(origin).topic))];
+  return next === null && topics.length <= 3 ? ` to ${topics.join(", ")}` : " to their original topics";
+}
+
+/**
+ * Asks for confirmation, then redrives or drops dead letters. A dry run shows how many are affected.
+ * @param {string} topic
+ * @param {DeadLetterFilter & { ids?: string[] }} filter
+ * @param {"redrive" | "drop"} action
+ * @param {string} targetText the result of {@link describeRedriveTarget}
+ * @param {() => void} refresh
+ */
+function openRedriveOrDropDialog(topic, filter, action, targetText, refresh) {
+  const url = apiUrl(["dlq", topic, action]);
+  const body = Object.fromEntries(Object.entries(filter).filter(([, value]) => value));
+  const preview = h("p", { class: action === "drop" ? "impact warn" : "impact", "aria-live": "polite" });
+  const describeImpact = (/** @type {number} */ count) =>
+    action === "drop"
+      ? `This permanently drops ${pluralize(count, "dead letter")}.`
+      : `This writes ${pluralize(count, "record")} back to ${count === 1 ? "its original topic" : "their original topics"}.`;
+  apiRequest("POST", url, { body: { ...body, dry_run: true } }).then(
+    ({ letters: count }) => setChildren(preview, describeImpact(count)),
+    (error) => setChildren(preview, errorBox(error)),
   );
   /** @type {[string, string | null | undefined][]} */
-  const options = [
-    ["--reason", chosen.reason],
-    ["--key", chosen.key],
-    ["--from", chosen.from],
-    ["--id", chosen.ids?.[0]],
+  const cliOptions = [
+    ["--reason", filter.reason],
+    ["--key", filter.key],
+    ["--from", filter.from],
+    ["--id", filter.ids?.[0]],
   ];
-  dialog({
-    title: what === "drop" ? "Drop for good?" : "Send again?",
-    action: what === "drop" ? "Drop" : "Send again",
-    danger: what === "drop",
+  openDialog({
+    title: action === "drop" ? "Drop dead letters?" : "Redrive dead letters?",
+    submitLabel: action === "drop" ? "Drop" : "Redrive",
+    isDestructive: action === "drop",
     content: preview,
-    lines: () => [cli(`dlq ${what}`, topic, ...options), curl("POST", url, body)],
-    act: async () => {
-      const { letters } = await call("POST", url, { body });
-      tell(what === "drop" ? `${counted(letters, "dead letter")} dropped.` : `${count(letters)} sent again${where}.`);
-      again();
+    commands: () => [cliCommand(`dlq ${action}`, topic, ...cliOptions), curlCommand("POST", url, body)],
+    onSubmit: async () => {
+      const { letters: count } = await apiRequest("POST", url, { body });
+      showToast(
+        action === "drop"
+          ? `${pluralize(count, "dead letter")} dropped.`
+          : `${pluralize(count, "dead letter")} redriven${targetText}.`,
+      );
+      refresh();
     },
   });
 }

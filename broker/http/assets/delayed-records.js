@@ -1,103 +1,112 @@
-// Messages that wait until it is time to appear in their topics.
+// The page that lists delayed records, which the broker writes to their topics when they are due.
 
-import { address, call, get } from "./api.js";
-import { dialog, nothing, table, terminal } from "./components.js";
-import { h, show } from "./dom.js";
-import { counted, moment, span } from "./format.js";
-import { to } from "./hash-routes.js";
-import { offers } from "./permissions.js";
-import { kin } from "./queue-nav.js";
-import { keyText, valuePreview } from "./record-view.js";
-import { cli, curl } from "./shell-commands.js";
+import { apiGet, apiRequest, apiUrl } from "./api.js";
+import { commandBlock, dataTable, emptyState, openDialog } from "./components.js";
+import { h, setChildren } from "./dom.js";
+import { formatDateTime, formatDuration, pluralize } from "./format.js";
+import { pageUrl } from "./hash-routes.js";
+import { permissionButtons } from "./permissions.js";
+import { queueNav } from "./queue-nav.js";
+import { keyPreview, valuePreview } from "./record-view.js";
+import { cliCommand, curlCommand } from "./shell-commands.js";
 
-/** @typedef {import("./api.js").Scheduled} Scheduled */
+/** @typedef {import("./api.js").DelayedRecord} DelayedRecord */
 
-const EVERY_MS = 5000;
-const AT_ONCE = 50;
+const POLL_INTERVAL_MS = 5000;
+const PAGE_SIZE = 50;
 
 /** @param {import("./page.js").Page} page */
-export function scheduled(page) {
+export function delayedRecordsPage(page) {
   const after = page.query.get("after");
   const body = h("div", { class: "stack" });
-  show(page.host, page.title("Scheduled"), kin("scheduled"), body);
-  const again = page.watch({
-    every: EVERY_MS,
-    host: body,
-    ask: (signal) => get(["schedules"], { after, limit: AT_ONCE }, signal),
-    render: (/** @type {{ messages: Scheduled[], next: string | null, waiting: number }} */ found) =>
-      found.messages.length === 0
-        ? nothing(
-            "Nothing waits for its time",
-            h("p", null, "A message can be written now and appear in its topic later."),
-            terminal(cli("produce", "orders", "time for tea", ["--delay", "10m"])),
+  setChildren(page.container, page.title("Delayed records"), queueNav("scheduled"), body);
+  const refresh = page.poll({
+    intervalMs: POLL_INTERVAL_MS,
+    container: body,
+    load: (signal) => apiGet(["schedules"], { after, limit: PAGE_SIZE }, signal),
+    render: (/** @type {{ messages: DelayedRecord[], next: string | null, waiting: number }} */ response) =>
+      response.messages.length === 0
+        ? emptyState(
+            "No delayed records",
+            h("p", null, "A record that is produced with a delay is written to its topic when it is due."),
+            commandBlock(cliCommand("produce", "orders", "time for tea", ["--delay", "10m"])),
           )
         : [
             h(
               "p",
-              { class: "quiet" },
-              `${counted(found.waiting, "message waits for its time", "messages wait for their time")}.`,
+              { class: "muted" },
+              `${pluralize(response.waiting, "delayed record is pending", "delayed records are pending")}.`,
             ),
-            waiting(found.messages, () => again()),
-            (after || found.next) &&
+            delayedRecordTable(response.messages, () => refresh()),
+            (after || response.next) &&
               h(
                 "p",
                 { class: "pager" },
-                after && h("a", { class: "button", href: to(["scheduled"]) }, "First page"),
-                found.next && h("a", { class: "button", href: to(["scheduled"], { after: found.next }) }, "Next page"),
+                after && h("a", { class: "button", href: pageUrl(["scheduled"]) }, "First page"),
+                response.next &&
+                  h("a", { class: "button", href: pageUrl(["scheduled"], { after: response.next }) }, "Next page"),
               ),
-            terminal(cli("schedule list")),
+            commandBlock(cliCommand("schedule list")),
           ],
   });
 }
 
-/** @param {Scheduled[]} messages @param {() => void} again */
-function waiting(messages, again) {
-  return table(
-    "Messages that wait",
+/**
+ * @param {DelayedRecord[]} records
+ * @param {() => void} refresh
+ */
+function delayedRecordTable(records, refresh) {
+  return dataTable(
+    "Delayed records",
     [
-      { title: "Appears" },
-      { title: "In", kind: "name" },
-      { title: "Key", kind: "name wide" },
-      { title: "Value", kind: "name wide" },
+      { title: "Due" },
+      { title: "Topic", className: "wrap" },
+      { title: "Key", className: "wrap desktop-only" },
+      { title: "Value", className: "wrap desktop-only" },
       { title: "" },
     ],
-    messages.map((message) => ({
-      key: message.id,
+    records.map((record) => ({
+      key: record.id,
       cells: [
-        [moment(message.deliver_at_ms), h("small", null, message.error ?? `in ${left(message)}`)],
-        h("a", { href: to(["topics", message.topic]) }, message.topic),
-        h("span", { class: "short" }, keyText(message)),
-        h("span", { class: "short" }, valuePreview(message)),
+        [formatDateTime(record.deliver_at_ms), h("small", null, record.error ?? `in ${formatTimeUntilDue(record)}`)],
+        h("a", { href: pageUrl(["topics", record.topic]) }, record.topic),
+        h("span", { class: "line-clamp" }, keyPreview(record)),
+        h("span", { class: "line-clamp" }, valuePreview(record)),
         {
-          kind: "number",
-          text: offers("topic", message.topic)("write", "Cancel…", () => cancel(message, again), {
-            class: "small danger",
-            "aria-label": `Cancel ${message.id}`,
-          }),
+          className: "numeric",
+          content: permissionButtons("topic", record.topic)(
+            "write",
+            "Cancel…",
+            () => openCancelDialog(record, refresh),
+            { class: "small danger", "aria-label": `Cancel ${record.id}` },
+          ),
         },
       ],
     })),
   );
 }
 
-/** @param {Scheduled} message */
-function left({ deliver_at_ms: due }) {
-  return span(Math.max(0, due - Date.now()));
+/** @param {DelayedRecord} record */
+function formatTimeUntilDue({ deliver_at_ms: dueMs }) {
+  return formatDuration(Math.max(0, dueMs - Date.now()));
 }
 
-/** @param {Scheduled} message @param {() => void} again */
-function cancel({ id, topic }, again) {
-  const url = address(["schedules", id]);
-  dialog({
-    title: "Cancel the message?",
-    action: "Cancel it",
-    close: "Leave it",
-    danger: true,
-    content: h("p", null, `It will not appear in ${topic}, and is gone for good.`),
-    lines: () => [cli("schedule cancel", id), curl("DELETE", url)],
-    act: async () => {
-      await call("DELETE", url);
-      again();
+/**
+ * @param {DelayedRecord} record
+ * @param {() => void} refresh
+ */
+function openCancelDialog({ id, topic }, refresh) {
+  const url = apiUrl(["schedules", id]);
+  openDialog({
+    title: "Cancel delayed record?",
+    submitLabel: "Cancel record",
+    closeLabel: "Keep record",
+    isDestructive: true,
+    content: h("p", null, `The record will be permanently deleted instead of being written to ${topic}.`),
+    commands: () => [cliCommand("schedule cancel", id), curlCommand("DELETE", url)],
+    onSubmit: async () => {
+      await apiRequest("DELETE", url);
+      refresh();
     },
   });
 }

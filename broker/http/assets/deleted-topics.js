@@ -1,82 +1,89 @@
-// Deleted topics, which come back while their messages are there.
+// The page that lists deleted topics. A deleted topic can be restored until its records are purged.
 
-import { address, call, get } from "./api.js";
-import { dialog, field, nothing, table, terminal } from "./components.js";
-import { h, show } from "./dom.js";
-import { ago, span } from "./format.js";
-import { to } from "./hash-routes.js";
-import { offers } from "./permissions.js";
-import { cli, curl } from "./shell-commands.js";
+import { apiGet, apiRequest, apiUrl } from "./api.js";
+import { commandBlock, dataTable, emptyState, formField, openDialog } from "./components.js";
+import { h, setChildren } from "./dom.js";
+import { formatAgo, formatDuration } from "./format.js";
+import { pageUrl } from "./hash-routes.js";
+import { permissionButtons } from "./permissions.js";
+import { cliCommand, curlCommand } from "./shell-commands.js";
 
 /** @typedef {import("./api.js").DeletedTopic} DeletedTopic */
 
-const EVERY_MS = 10_000;
+const POLL_INTERVAL_MS = 10_000;
 
 /** @param {import("./page.js").Page} page */
-export function deletedTopics(page) {
+export function deletedTopicsPage(page) {
   const list = h("div");
-  show(
-    page.host,
-    page.title("Deleted topics", h("a", { class: "button", href: to(["topics"]) }, "All topics")),
+  setChildren(
+    page.container,
+    page.title("Deleted topics", h("a", { class: "button", href: pageUrl(["topics"]) }, "All topics")),
     h(
       "p",
-      { class: "quiet" },
-      "A deleted topic comes back with its messages and with the places of its readers. When the time is over its messages are removed, and earlier if a disk is nearly full.",
+      { class: "muted" },
+      "Restoring a topic also restores its records and committed offsets. A deleted topic is purged when the time to restore it runs out, or earlier if a disk is nearly full.",
     ),
     list,
   );
-  const again = page.watch({
-    every: EVERY_MS,
-    host: list,
-    ask: (signal) => get(["deleted-topics"], {}, signal),
+  const refresh = page.poll({
+    intervalMs: POLL_INTERVAL_MS,
+    container: list,
+    load: (signal) => apiGet(["deleted-topics"], {}, signal),
     render: (/** @type {{ topics: DeletedTopic[] }} */ { topics }) =>
       topics.length === 0
-        ? nothing(
-            "No topic can come back",
-            h("p", null, "None was deleted lately."),
-            terminal(cli("topic list --deleted")),
+        ? emptyState(
+            "No topics to restore",
+            h("p", null, "No topics were deleted recently."),
+            commandBlock(cliCommand("topic list --deleted")),
           )
-        : listed(topics, () => again()),
+        : deletedTopicTable(topics, () => refresh()),
   });
 }
 
-/** @param {DeletedTopic[]} topics @param {() => void} again */
-function listed(topics, again) {
-  return table(
+/**
+ * @param {DeletedTopic[]} topics
+ * @param {() => void} refresh
+ */
+function deletedTopicTable(topics, refresh) {
+  return dataTable(
     "Deleted topics",
     [
-      { title: "Topic", kind: "name" },
+      { title: "Topic", className: "wrap" },
       { title: "Deleted" },
       { title: "Time left" },
-      { title: "Id", kind: "wide" },
+      { title: "ID", className: "desktop-only" },
       { title: "" },
     ],
     topics.map((topic) => ({
       key: topic.topic_id,
       cells: [
         topic.name,
-        ago(topic.deleted_ms),
-        topic.left_ms > 0 ? span(topic.left_ms) : "none",
-        { text: topic.topic_id, kind: "quiet" },
-        offers("topic", topic.name)("create", "Bring back…", () => undelete(topic, again)),
+        formatAgo(topic.deleted_ms),
+        topic.left_ms > 0 ? formatDuration(topic.left_ms) : "none",
+        { content: topic.topic_id, className: "muted" },
+        permissionButtons("topic", topic.name)("create", "Restore…", () => openRestoreDialog(topic, refresh)),
       ],
     })),
   );
 }
 
-/** @param {DeletedTopic} topic @param {() => void} again */
-function undelete(topic, again) {
-  const named = (/** @type {Record<string, string>} */ values) => {
+/**
+ * @param {DeletedTopic} topic
+ * @param {() => void} refresh
+ */
+function openRestoreDialog(topic, refresh) {
+  // Empty if the topic keeps its name.
+  const newName = (/** @type {Record<string, string>} */ values) => {
     const name = values.as?.trim() ?? "";
     return name === topic.name ? "" : name;
   };
-  const url = (/** @type {Record<string, string>} */ values) =>
-    address(["topics", topic.name, "undelete"], { id: topic.topic_id, as: named(values) });
-  dialog({
-    title: `Bring ${topic.name} back?`,
-    action: "Bring it back",
-    content: field(
-      "Its name",
+  const restoreUrl = (/** @type {Record<string, string>} */ values) =>
+    apiUrl(["topics", topic.name, "undelete"], { id: topic.topic_id, as: newName(values) });
+  openDialog({
+    title: `Restore ${topic.name}?`,
+    submitLabel: "Restore topic",
+    content: formField(
+      "Restore as",
       h("input", {
         name: "as",
         value: topic.name,
@@ -85,16 +92,16 @@ function undelete(topic, again) {
         autocomplete: "off",
         autocapitalize: "off",
       }),
-      "Another one if a new topic is called like that by now. Queues find their topics by name.",
+      "Enter a different name if another topic now uses this one. Queues refer to their topics by name.",
     ),
-    lines: (values) => [
-      cli("topic undelete", topic.name, ["--id", topic.topic_id], ["--as", named(values)]),
-      curl("POST", url(values)),
+    commands: (values) => [
+      cliCommand("topic undelete", topic.name, ["--id", topic.topic_id], ["--as", newName(values)]),
+      curlCommand("POST", restoreUrl(values)),
     ],
-    act: async (values) => {
-      const back = await call("POST", url(values));
-      again();
-      location.hash = to(["topics", back.name]);
+    onSubmit: async (values) => {
+      const restored = await apiRequest("POST", restoreUrl(values));
+      refresh();
+      location.hash = pageUrl(["topics", restored.name]);
     },
   });
 }

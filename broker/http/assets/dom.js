@@ -1,21 +1,24 @@
-// Elements, and how a part of the page changes without being built anew.
+// Helpers that create DOM elements and update them in place.
 //
-// Text becomes text nodes and nothing here reads markup, so whatever a record holds is shown as it is. Characters that nobody
-// sees are shown as their numbers; only fields, whose text may be sent back, have them as they came.
+// Strings always become text nodes and are never parsed as HTML, so record contents cannot inject markup. Invisible
+// characters are displayed as their code points, except in form fields, whose text may be sent back to the broker.
 
-import { visible } from "./format.js";
+import { escapeInvisible } from "./format.js";
 
 /** @typedef {Node | string | number | null | undefined | false | Child[]} Child */
 /** @typedef {Record<string, unknown>} Props */
 
-const SVG = "http://www.w3.org/2000/svg";
-
-/** The handlers of each element, by property name: `onclick`. @type {WeakMap<Node, Record<string, unknown>>} */
-const handlers = new WeakMap();
+const SVG_NAMESPACE = "http://www.w3.org/2000/svg";
 
 /**
- * An HTML element. Props that begin with `on` are handlers, all others are attributes.
- * `data-key` names a child among its siblings, so that {@link show} finds it again.
+ * The event handlers of each element, by property name, such as `onclick`.
+ * @type {WeakMap<Node, Record<string, unknown>>}
+ */
+const eventHandlers = new WeakMap();
+
+/**
+ * Creates an HTML element. Props that start with `on` are event handlers, and all other props are attributes. The
+ * `data-key` attribute identifies an element among its siblings, so that {@link setChildren} can reuse it.
  * @template {keyof HTMLElementTagNameMap} Tag
  * @param {Tag} tag
  * @param {Props | null} [props]
@@ -23,119 +26,125 @@ const handlers = new WeakMap();
  * @returns {HTMLElementTagNameMap[Tag]}
  */
 export function h(tag, props, ...children) {
-  return fill(document.createElement(tag), props, children);
+  return initElement(document.createElement(tag), props, children);
 }
 
 /**
- * An SVG element.
+ * Creates an SVG element, with the same arguments as {@link h}.
  * @param {string} tag
  * @param {Props | null} [props]
  * @param {Child[]} children
  */
 export function svg(tag, props, ...children) {
-  return fill(document.createElementNS(SVG, tag), props, children);
+  return initElement(document.createElementNS(SVG_NAMESPACE, tag), props, children);
 }
 
 /**
- * Makes `children` the content of `host`. What is there already stays and is only corrected, so focus, selection and
- * scrolling survive. Handlers must not hold on to elements made beside them: these may never get into the page.
- * @param {Element} host
+ * Makes the content of `container` match `children`. Existing nodes are patched instead of replaced, which preserves
+ * focus, selection and scroll position. As a result, the elements in `children` may never be attached to the document,
+ * so event handlers must not keep references to them.
+ * @param {Element} container
  * @param {Child[]} children
  */
-export function show(host, ...children) {
-  settle(host, nodes(children));
+export function setChildren(container, ...children) {
+  patchChildren(container, toNodes(children));
 }
 
 /**
- * @template {Element} Kind
- * @param {Kind} element
+ * @template {Element} T
+ * @param {T} element
  * @param {Props | null | undefined} props
  * @param {Child[]} children
  */
-function fill(element, props, children) {
+function initElement(element, props, children) {
   for (const [name, value] of Object.entries(props ?? {})) {
     if (name.startsWith("on")) {
-      handlers.set(element, { ...handlers.get(element), [name]: value });
+      eventHandlers.set(element, { ...eventHandlers.get(element), [name]: value });
       Reflect.set(element, name, value);
     } else if (value !== false && value !== null && value !== undefined) {
       element.setAttribute(name, value === true ? "" : String(value));
     }
   }
-  // One by one: a call takes no more than some ten thousand arguments.
-  for (const child of nodes(children, element.nodeName === "TEXTAREA" ? String : visible)) element.append(child);
+  // Children are appended one at a time, because a function call is limited to some tens of thousands of arguments.
+  for (const child of toNodes(children, element.nodeName === "TEXTAREA" ? String : escapeInvisible))
+    element.append(child);
   return element;
 }
 
 /**
+ * Flattens `children`, drops empty values, and converts strings and numbers to text nodes.
  * @param {Child[]} children
- * @param {(text: string) => string} shown how text is written
+ * @param {(text: string) => string} escapeText
  * @returns {Node[]}
  */
-function nodes(children, shown = visible) {
+function toNodes(children, escapeText = escapeInvisible) {
   return children.flatMap((child) => {
-    if (Array.isArray(child)) return nodes(child, shown);
+    if (Array.isArray(child)) return toNodes(child, escapeText);
     if (child === null || child === undefined || child === false || child === "") return [];
-    return [child instanceof Node ? child : document.createTextNode(shown(String(child)))];
+    return [child instanceof Node ? child : document.createTextNode(escapeText(String(child)))];
   });
 }
 
 /** @param {Node | null} node */
-function keyOf(node) {
+function nodeKey(node) {
   return node instanceof Element ? (node.getAttribute("data-key") ?? undefined) : undefined;
 }
 
 /**
- * @param {Element} host
- * @param {Node[]} wanted
+ * Reconciles the children of `parent` with `newNodes`. Nodes are matched by `data-key`, or by position if they have no
+ * key.
+ * @param {Element} parent
+ * @param {Node[]} newNodes
  */
-function settle(host, wanted) {
+function patchChildren(parent, newNodes) {
   /** @type {Map<string, Node>} */
-  const keyed = new Map();
-  for (const child of host.children) {
-    const key = keyOf(child);
-    if (key !== undefined) keyed.set(key, child);
+  const oldNodesByKey = new Map();
+  for (const child of parent.children) {
+    const key = nodeKey(child);
+    if (key !== undefined) oldNodesByKey.set(key, child);
   }
-  let at = host.firstChild;
-  for (const next of wanted) {
-    const key = keyOf(next);
-    const old = key === undefined ? at : keyed.get(key);
-    if (old && keyOf(old) === key && old.nodeName === next.nodeName) {
-      if (key !== undefined) keyed.delete(key);
-      if (old === at) at = at.nextSibling;
-      else host.insertBefore(old, at);
-      correct(old, next);
+  let cursor = parent.firstChild;
+  for (const newNode of newNodes) {
+    const key = nodeKey(newNode);
+    const oldNode = key === undefined ? cursor : oldNodesByKey.get(key);
+    if (oldNode && nodeKey(oldNode) === key && oldNode.nodeName === newNode.nodeName) {
+      if (key !== undefined) oldNodesByKey.delete(key);
+      if (oldNode === cursor) cursor = cursor.nextSibling;
+      else parent.insertBefore(oldNode, cursor);
+      patchNode(oldNode, newNode);
     } else {
-      host.insertBefore(next, at);
+      parent.insertBefore(newNode, cursor);
     }
   }
-  while (at) {
-    const gone = at;
-    at = at.nextSibling;
-    gone.remove();
+  while (cursor) {
+    const leftover = cursor;
+    cursor = cursor.nextSibling;
+    leftover.remove();
   }
 }
 
 /**
- * Makes `old` the same as `next`, whose children it takes over.
- * @param {Node} old
- * @param {Node} next
+ * Updates `oldNode` to match `newNode`. Children of `newNode` may be moved into `oldNode`.
+ * @param {Node} oldNode
+ * @param {Node} newNode
  */
-function correct(old, next) {
-  if (old === next) return;
-  if (!(old instanceof Element && next instanceof Element)) {
-    if (old.nodeValue !== next.nodeValue) old.nodeValue = next.nodeValue;
+function patchNode(oldNode, newNode) {
+  if (oldNode === newNode) return;
+  if (!(oldNode instanceof Element && newNode instanceof Element)) {
+    if (oldNode.nodeValue !== newNode.nodeValue) oldNode.nodeValue = newNode.nodeValue;
     return;
   }
-  for (const { name } of [...old.attributes]) {
-    // Whoever opened a part of the page closes it.
-    if (!next.hasAttribute(name) && name !== "open") old.removeAttribute(name);
+  for (const { name } of [...oldNode.attributes]) {
+    // The `open` attribute is kept, so that a refresh does not collapse a `<details>` element that the user expanded.
+    if (!newNode.hasAttribute(name) && name !== "open") oldNode.removeAttribute(name);
   }
-  for (const { name, value } of next.attributes) {
-    if (old.getAttribute(name) !== value) old.setAttribute(name, value);
+  for (const { name, value } of newNode.attributes) {
+    if (oldNode.getAttribute(name) !== value) oldNode.setAttribute(name, value);
   }
-  const before = handlers.get(old) ?? {};
-  const after = handlers.get(next) ?? {};
-  for (const name of Object.keys({ ...before, ...after })) Reflect.set(old, name, after[name] ?? null);
-  handlers.set(old, after);
-  settle(old, [...next.childNodes]);
+  const oldHandlers = eventHandlers.get(oldNode) ?? {};
+  const newHandlers = eventHandlers.get(newNode) ?? {};
+  for (const name of Object.keys({ ...oldHandlers, ...newHandlers }))
+    Reflect.set(oldNode, name, newHandlers[name] ?? null);
+  eventHandlers.set(oldNode, newHandlers);
+  patchChildren(oldNode, [...newNode.childNodes]);
 }

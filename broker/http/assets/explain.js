@@ -1,207 +1,238 @@
-// Why something is as it is, by the word of the brokers. One of an older version does not know: then nothing is shown.
+// Fetches and renders the broker's diagnoses (the `explain` API) and its metric history. Older brokers do not have
+// these endpoints, in which case nothing is shown.
 
-import { get, Problem } from "./api.js";
-import { state, terminal } from "./components.js";
+import { ApiError, apiGet } from "./api.js";
+import { commandBlock, statusBadge } from "./components.js";
 import { h } from "./dom.js";
-import { clock } from "./format.js";
-import { to } from "./hash-routes.js";
+import { formatTime } from "./format.js";
+import { pageUrl } from "./hash-routes.js";
 
-/** @typedef {"topic" | "partition" | "broker" | "group" | "queue" | "subscription"} Kind */
+/** @typedef {"topic" | "partition" | "broker" | "group" | "queue" | "subscription"} ResourceKind */
 /**
  * @typedef {object} Cause
  * @property {string} code
- * @property {string | null} [about] the thing that has it, such as `group billing`, if it is not the one that was asked about
+ * @property {string | null} [about] the affected resource, such as `group billing`, if it is not the requested one
  * @property {string} text
- * @property {number | null} share of the trouble, in percent
+ * @property {number | null} share percentage of the problem that this cause accounts for
  * @property {"proven" | "likely" | "possible"} certainty
  * @property {number | null} since_ms
- * @property {string | null} next a line for a terminal
+ * @property {string | null} next a suggested command
  * @property {string[]} effects
  */
-/** @typedef {"ok" | "threatened" | "slowed" | "stopped"} Health */
+/** @typedef {"ok" | "threatened" | "slowed" | "stopped"} DiagnosisState */
 /**
- * @typedef {object} Explained
+ * @typedef {object} Diagnosis
  * @property {string} kind
  * @property {string} name
  * @property {number} time_ms
- * @property {Health} state
- * @property {string[]} lines what is the case, up to four
- * @property {Cause[]} causes the most important first
+ * @property {DiagnosisState} state
+ * @property {string[]} lines a summary of up to four lines
+ * @property {Cause[]} causes most important first
  * @property {string[]} ruled_out
  * @property {string[]} unknown
  */
-/** @typedef {{ name: string, state: Health, cause: Cause | null }} Thing */
-/** @typedef {Map<string, Thing>} Things */
+/** @typedef {{ name: string, state: DiagnosisState, cause: Cause | null }} DiagnosisSummary */
+/** @typedef {Map<string, DiagnosisSummary>} DiagnosesByName */
 /**
- * @typedef {object} Hour
+ * @typedef {object} MetricHistory
  * @property {number} step_ms
  * @property {number} time_ms end of the newest step
- * @property {Record<string, (number | null)[]>} series oldest first; null: nobody looked
+ * @property {Record<string, (number | null)[]>} series oldest value first; null if no sample was taken in that step
  * @property {{ time_ms: number, text: string }[]} events
  */
 
-const EVERY_MS = 10_000;
-/** So long a page waits for what it can show later. */
-const SOON_MS = 700;
-/** The code of a path that a broker does not have. */
-const NO_PATH = "ALT-1001";
-
-/** Paths that this broker does not know are not asked for again. @type {Set<string>} */
-const unknown = new Set();
+const POLL_INTERVAL_MS = 10_000;
+/** How long a page waits for a diagnosis before it renders without it. A later refresh shows the result. */
+const DIAGNOSIS_WAIT_MS = 700;
+/** The error code that a broker returns for an unknown API path. */
+const UNKNOWN_PATH_CODE = "ALT-1001";
 
 /**
- * An answer, or null if the broker has no such answer.
- * @param {string[]} parts
+ * Endpoints that this broker does not have. They are not requested again.
+ * @type {Set<string>}
+ */
+const unsupportedEndpoints = new Set();
+
+/**
+ * Like {@link apiGet}, but returns null if the request fails or the broker does not have the endpoint.
+ * @param {string[]} segments
  * @param {import("./api.js").Query} query
  * @param {AbortSignal} signal
  */
-async function ask(parts, query, signal) {
-  const [first = ""] = parts;
-  if (unknown.has(first)) return null;
-  return get(parts, query, signal).catch((error) => {
-    if (!(error instanceof Problem) || signal.aborted) throw error;
-    if (error.status === 404 && error.code === NO_PATH) unknown.add(first);
+async function getOrNull(segments, query, signal) {
+  const [endpoint = ""] = segments;
+  if (unsupportedEndpoints.has(endpoint)) return null;
+  return apiGet(segments, query, signal).catch((error) => {
+    if (!(error instanceof ApiError) || signal.aborted) throw error;
+    if (error.status === 404 && error.code === UNKNOWN_PATH_CODE) unsupportedEndpoints.add(endpoint);
     return null;
   });
 }
 
-/** What was said last, by what it is about. @type {Map<string, unknown>} */
-const said = new Map();
+/**
+ * The most recent response for each cache key.
+ * @type {Map<string, unknown>}
+ */
+const lastResponses = new Map();
 
 /**
- * An answer, or the last one if it takes long: a page does not wait for silent brokers to hear why they are silent.
- * @template Answer
- * @param {string} name
- * @param {Promise<Answer | null>} coming
- * @returns {Promise<Answer | null>}
+ * Returns the response to `request`, or the previous response if the request is slow. A diagnosis is slow when some
+ * brokers are unresponsive, and that must not delay the page.
+ * @template T
+ * @param {string} cacheKey
+ * @param {Promise<T | null>} request
+ * @returns {Promise<T | null>}
  */
-function soon(name, coming) {
-  const noted = coming.then((answer) => {
-    said.set(name, answer);
-    return answer;
+function freshOrCached(cacheKey, request) {
+  const fresh = request.then((response) => {
+    lastResponses.set(cacheKey, response);
+    return response;
   });
-  // Whoever left the page does not want it any more.
-  noted.catch(() => {});
-  const late = new Promise((resolve) => setTimeout(() => resolve(said.get(name) ?? null), SOON_MS));
-  return Promise.race([noted, /** @type {Promise<Answer | null>} */ (late)]);
+  // The request is aborted when the user leaves the page. That must not cause an unhandled rejection.
+  fresh.catch(() => {});
+  const fallback = new Promise((resolve) =>
+    setTimeout(() => resolve(lastResponses.get(cacheKey) ?? null), DIAGNOSIS_WAIT_MS),
+  );
+  return Promise.race([fresh, /** @type {Promise<T | null>} */ (fallback)]);
 }
 
-/** @param {AbortSignal} signal @returns {Promise<Explained | null>} */
-export function explainCluster(signal) {
-  return soon("cluster", ask(["explain", "cluster"], {}, signal));
+/**
+ * @param {AbortSignal} signal
+ * @returns {Promise<Diagnosis | null>}
+ */
+export function fetchClusterDiagnosis(signal) {
+  return freshOrCached("cluster", getOrNull(["explain", "cluster"], {}, signal));
 }
 
-/** How each thing of a kind is, by name; what is missing is well. @param {Kind} kind @param {AbortSignal} signal @returns {Promise<Things>} */
-export async function explainAll(kind, signal) {
-  /** @type {{ things: Thing[] } | null} */
-  const found = await soon(kind, ask(["explain"], { kind }, signal));
-  return new Map((found?.things ?? []).map((thing) => [thing.name, thing]));
+/**
+ * Fetches the diagnoses of all resources of one kind. A resource that is not in the result is healthy.
+ * @param {ResourceKind} kind
+ * @param {AbortSignal} signal
+ * @returns {Promise<DiagnosesByName>}
+ */
+export async function fetchDiagnoses(kind, signal) {
+  /** @type {{ things: DiagnosisSummary[] } | null} */
+  const response = await freshOrCached(kind, getOrNull(["explain"], { kind }, signal));
+  return new Map((response?.things ?? []).map((diagnosis) => [diagnosis.name, diagnosis]));
 }
 
-/** What is counted up to a moment; everything else is counted in each step. */
-const LEVELS = ["lag"];
+/** Series whose values are point-in-time readings. The values of all other series are counts per step. */
+const GAUGE_SERIES = ["lag"];
 
-/** The last hour of the cluster, a topic or a group, as numbers a second. @param {import("./api.js").Query} of @param {AbortSignal} signal @returns {Promise<Hour | null>} */
-export async function hour(of, signal) {
-  /** @type {Hour | null} */
-  const found = await ask(["hour"], of, signal);
-  if (!found) return null;
-  const rate = (/** @type {number | null} */ count) => (count === null ? null : (count * 1000) / found.step_ms);
-  const series = Object.entries(found.series).map(([name, counts]) => [
+/**
+ * Fetches the last hour of metrics, and converts counts to rates per second.
+ * @param {import("./api.js").Query} scope `{ topic }`, `{ group }`, or `{}` for the cluster
+ * @param {AbortSignal} signal
+ * @returns {Promise<MetricHistory | null>}
+ */
+export async function fetchMetricHistory(scope, signal) {
+  /** @type {MetricHistory | null} */
+  const metrics = await getOrNull(["hour"], scope, signal);
+  if (!metrics) return null;
+  const toRate = (/** @type {number | null} */ count) => (count === null ? null : (count * 1000) / metrics.step_ms);
+  const series = Object.entries(metrics.series).map(([name, values]) => [
     name,
-    LEVELS.includes(name) ? counts : counts.map(rate),
+    GAUGE_SERIES.includes(name) ? values : values.map(toRate),
   ]);
-  return { ...found, series: Object.fromEntries(series) };
+  return { ...metrics, series: Object.fromEntries(series) };
 }
 
-/** @type {Record<Health, import("./status.js").Kind>} */
-export const KINDS = { ok: "good", threatened: "warn", slowed: "warn", stopped: "bad" };
+/** @type {Record<DiagnosisState, import("./status.js").Severity>} */
+export const SEVERITY_BY_STATE = { ok: "good", threatened: "warn", slowed: "warn", stopped: "bad" };
 
 /**
- * What somebody sees in a list: the word of the page itself, coloured by what the brokers know, and the cause.
- * @param {import("./status.js").State} own
- * @param {Thing | undefined} thing
+ * Renders the status cell of a list row. If the broker diagnosed a problem, the diagnosis determines the color, and its
+ * top cause appears below the label.
+ * @param {import("./status.js").Status} status the status that the console computed
+ * @param {DiagnosisSummary | undefined} diagnosis
  */
-export function stateOf([kind, text], thing) {
-  const known = thing && thing.state !== "ok" ? KINDS[thing.state] : kind;
-  return [state(known, text), thing?.cause && h("small", { class: "cause" }, thing.cause.text)];
+export function statusWithCause([ownSeverity, label], diagnosis) {
+  const severity = diagnosis && diagnosis.state !== "ok" ? SEVERITY_BY_STATE[diagnosis.state] : ownSeverity;
+  return [statusBadge(severity, label), diagnosis?.cause && h("small", { class: "cause" }, diagnosis.cause.text)];
 }
 
 /**
- * Says why on the page of a thing.
+ * Polls the diagnosis of one resource, and shows it in `container` while the resource has a problem.
  * @param {import("./page.js").Page} page
- * @param {Kind} kind
+ * @param {ResourceKind} kind
  * @param {string} name
- * @param {HTMLElement} host
+ * @param {HTMLElement} container
  */
-export function why(page, kind, name, host) {
-  page.watch({
-    every: EVERY_MS,
-    host,
-    isExtra: true,
-    ask: (signal) => /** @type {Promise<Explained | null>} */ (ask(["explain", kind, name], {}, signal)),
-    render: (found) => found && found.state !== "ok" && [h("h2", null, "Why"), explained(found)],
-    missing: () => null,
+export function pollDiagnosis(page, kind, name, container) {
+  page.poll({
+    intervalMs: POLL_INTERVAL_MS,
+    container,
+    hideLoading: true,
+    load: (signal) => /** @type {Promise<Diagnosis | null>} */ (getOrNull(["explain", kind, name], {}, signal)),
+    render: (diagnosis) =>
+      diagnosis && diagnosis.state !== "ok" && [h("h2", null, "Diagnosis"), diagnosisView(diagnosis)],
+    renderNotFound: () => null,
   });
 }
 
-/** @param {Explained} found */
-export function explained({ lines, causes, ruled_out: ruledOut, unknown: open }) {
-  const rest = [
-    ...ruledOut.map((text) => h("li", null, "ruled out: ", text)),
-    ...open.map((text) => h("li", null, "not known: ", text)),
+/** @param {Diagnosis} diagnosis */
+export function diagnosisView({ lines, causes, ruled_out: ruledOut, unknown: inconclusive }) {
+  const otherChecks = [
+    ...ruledOut.map((text) => h("li", null, "Ruled out: ", text)),
+    ...inconclusive.map((text) => h("li", null, "Unknown: ", text)),
   ];
   return [
     lines.length > 0 &&
       h(
         "ul",
-        { class: "lines" },
+        { class: "diagnosis-summary" },
         lines.map((line) => h("li", null, line)),
       ),
-    causes.length > 0 && h("ol", { class: "causes" }, merged(causes).map(drawn)),
-    rest.length > 0 && h("details", null, h("summary", null, "What else was looked at"), h("ul", null, rest)),
+    causes.length > 0 && h("ol", { class: "causes" }, mergeCauses(causes).map(causeItem)),
+    otherChecks.length > 0 && h("details", null, h("summary", null, "Other checks"), h("ul", null, otherChecks)),
   ];
 }
 
-/** The same cause at several things is one, with these among its effects. @param {Cause[]} causes */
-export function merged(causes) {
-  /** @type {Map<string, Cause & { at: string[] }>} */
-  const all = new Map();
+/**
+ * Merges identical causes into one entry that lists all affected resources.
+ * @param {Cause[]} causes
+ */
+export function mergeCauses(causes) {
+  /** @type {Map<string, Cause & { affected: string[] }>} */
+  const merged = new Map();
   for (const cause of causes) {
     // The text names the endpoint, broker or client, so causes with the same code can still differ.
     const key = `${cause.code} ${cause.text} ${cause.since_ms === null ? cause.about : ""}`;
-    const known = all.get(key);
-    if (known && cause.about) known.at.push(cause.about);
-    else if (!known) all.set(key, { ...cause, at: cause.about ? [cause.about] : [] });
+    const existing = merged.get(key);
+    if (existing && cause.about) existing.affected.push(cause.about);
+    else if (!existing) merged.set(key, { ...cause, affected: cause.about ? [cause.about] : [] });
   }
-  return [...all.values()];
+  return [...merged.values()];
 }
 
-/** The page of a thing such as `group billing`. @param {string} about */
-function pageOf(about) {
-  const [kind = "", name = ""] = about.split(/ (.*)/s);
-  if (kind === "partition") return to(["topics", name.slice(0, name.lastIndexOf("/"))]);
-  return to([kind === "subscription" ? "push" : `${kind}s`, name]);
+/** @param {string} resource a kind and a name, such as `group billing` */
+function resourcePageUrl(resource) {
+  const [kind = "", name = ""] = resource.split(/ (.*)/s);
+  if (kind === "partition") return pageUrl(["topics", name.slice(0, name.lastIndexOf("/"))]);
+  return pageUrl([kind === "subscription" ? "push" : `${kind}s`, name]);
 }
 
-/** @param {Cause & { at?: string[] }} cause */
-export function drawn({ code, text, share, certainty, since_ms: since, next, effects, at = [] }) {
-  const known = [
+/** @param {Cause & { affected?: string[] }} cause */
+export function causeItem({ code, text, share, certainty, since_ms: sinceMs, next: command, effects, affected = [] }) {
+  const qualifiers = [
     certainty !== "proven" && certainty,
-    share !== null && share < 100 && `${share} % of it`,
-    since && `since ${clock(since)}`,
+    share !== null && share < 100 && `${share}% of the problem`,
+    sinceMs && `since ${formatTime(sinceMs)}`,
   ];
-  const links = at.map((about, number) => [number > 0 && ", ", h("a", { href: pageOf(about) }, about)]);
+  const links = affected.map((resource, index) => [
+    index > 0 && ", ",
+    h("a", { href: resourcePageUrl(resource) }, resource),
+  ]);
   return h(
     "li",
-    { "data-key": `${code} ${at[0] ?? ""}` },
+    { "data-key": `${code} ${affected[0] ?? ""}` },
     h(
       "div",
       null,
-      at.length === 1 ? [links, `: ${text}`] : h("strong", null, text),
-      h("small", null, [...known, ...effects].filter(Boolean).join(" · ")),
-      at.length > 1 && h("small", null, links),
+      affected.length === 1 ? [links, `: ${text}`] : h("strong", null, text),
+      h("small", null, [...qualifiers, ...effects].filter(Boolean).join(" · ")),
+      affected.length > 1 && h("small", null, links),
     ),
-    next && terminal(next),
+    command && commandBlock(command),
   );
 }

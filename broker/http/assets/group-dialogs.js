@@ -1,174 +1,193 @@
-// Dialogs that pause, move and delete a group, whether it is a stream, a queue or a subscription.
+// The pause, delete and offset reset dialogs that consumer groups, queues and subscriptions share.
 
-import { call } from "./api.js";
-import { choice, dialog, failure, field, table, tell } from "./components.js";
-import { h, show } from "./dom.js";
-import { count, counted, UNKNOWN } from "./format.js";
-import { cli, curl } from "./shell-commands.js";
+import { apiRequest } from "./api.js";
+import { dataTable, errorBox, formField, openDialog, selectInput, showToast } from "./components.js";
+import { h, setChildren } from "./dom.js";
+import { formatNumber, pluralize, UNKNOWN } from "./format.js";
+import { cliCommand, curlCommand } from "./shell-commands.js";
 
-/** @typedef {import("./api.js").Move} Move */
+/** @typedef {import("./api.js").OffsetChange} OffsetChange */
 /**
- * @typedef {object} Group
+ * @typedef {object} DialogTarget the consumer group, queue or subscription that a dialog acts on
  * @property {string} name
- * @property {"group" | "sub"} verb what `altair-cli` calls its kind
- * @property {string} url
- * @property {() => void} done what to do after the change
+ * @property {"group" | "sub"} subcommand the `altair-cli` subcommand that manages it
+ * @property {string} url its API URL
+ * @property {() => void} onDone called after the action has succeeded
  */
 
-const TYPING_MS = 300;
+const DEBOUNCE_MS = 300;
 
 /** @type {[string, string][]} */
-const PLACES = [
-  ["", "choose a place"],
-  ["earliest", "the beginning: read everything again"],
-  ["latest", "the end: skip what waits"],
+const RESET_OPTIONS = [
+  ["", "Select a position"],
+  ["earliest", "Earliest: replay all records"],
+  ["latest", "Latest: skip unprocessed records"],
   ["@-15m", "15 minutes ago"],
-  ["@-1h", "an hour ago"],
-  ["@-1d", "a day ago"],
-  ["other", "another place…"],
+  ["@-1h", "1 hour ago"],
+  ["@-1d", "1 day ago"],
+  ["custom", "Offset or timestamp…"],
 ];
 
 /**
- * Pauses a group, or ends its pause.
- * @param {Group} group
- * @param {{ paused: boolean, question: string, effect: string }} words
+ * Asks for confirmation, then pauses the target, or resumes it if it is paused.
+ * @param {DialogTarget} target
+ * @param {{ paused: boolean, title: string, description: string }} options
  */
-export function pause({ name, verb, url, done }, { paused, question, effect }) {
-  const what = paused ? "resume" : "pause";
-  dialog({
-    title: question,
-    action: paused ? "Resume" : "Pause",
-    content: h("p", null, effect),
-    lines: () => [cli(`${verb} ${what}`, name), curl("POST", `${url}/${what}`)],
-    act: async () => {
-      await call("POST", `${url}/${what}`);
-      done();
-    },
-  });
-}
-
-/** @param {Group} group @param {string} effect */
-export function remove({ name, verb, url, done }, effect) {
-  dialog({
-    title: `Delete ${name}?`,
-    action: verb === "sub" ? "Delete the subscription" : "Delete the group",
-    danger: true,
-    content: h("p", null, effect),
-    lines: () => [cli(`${verb} delete`, name), curl("DELETE", url)],
-    act: async () => {
-      await call("DELETE", url);
-      done();
+export function openPauseDialog({ name, subcommand, url, onDone }, { paused, title, description }) {
+  const action = paused ? "resume" : "pause";
+  openDialog({
+    title,
+    submitLabel: paused ? "Resume" : "Pause",
+    content: h("p", null, description),
+    commands: () => [cliCommand(`${subcommand} ${action}`, name), curlCommand("POST", `${url}/${action}`)],
+    onSubmit: async () => {
+      await apiRequest("POST", `${url}/${action}`);
+      onDone();
     },
   });
 }
 
 /**
- * Moves a group to another place, after a look at what that does.
+ * @param {DialogTarget} target
+ * @param {string} description explains the consequences
+ */
+export function openDeleteGroupDialog({ name, subcommand, url, onDone }, description) {
+  openDialog({
+    title: `Delete ${name}?`,
+    submitLabel: subcommand === "sub" ? "Delete subscription" : "Delete",
+    isDestructive: true,
+    content: h("p", null, description),
+    commands: () => [cliCommand(`${subcommand} delete`, name), curlCommand("DELETE", url)],
+    onSubmit: async () => {
+      await apiRequest("DELETE", url);
+      onDone();
+    },
+  });
+}
+
+/**
+ * Opens the dialog that resets offsets. A dry run previews how many records would be replayed or skipped.
  * @param {object} options
  * @param {string} options.name
  * @param {string[]} options.topics
- * @param {string} options.url what moves it
- * @param {string} [options.key] what that calls the place
- * @param {(place: string, topic: string | undefined) => string} options.line the same from a terminal
- * @param {() => void} options.done
+ * @param {string} options.url the API endpoint that resets the offsets
+ * @param {string} [options.positionField] the request field for the new position
+ * @param {(position: string, topic: string | undefined) => string} options.command builds the equivalent CLI command
+ * @param {() => void} options.onDone
  */
-export function move({ name, topics, url, key = "to", line, done }) {
+export function openResetOffsetsDialog({ name, topics, url, positionField = "to", command, onDone }) {
   const preview = h("div", { "aria-live": "polite" });
-  const other = field(
-    "Place",
-    h("input", { name: "place", spellcheck: "false", placeholder: "4711, -100 or @2026-11-20T10:00Z" }),
-    "An offset, so many from the end, or a time",
+  const customField = formField(
+    "Offset or timestamp",
+    h("input", { name: "position", spellcheck: "false", placeholder: "4711, -100 or @2026-11-20T10:00Z" }),
+    "An offset, a negative number of records before the end, or @ followed by a time.",
   );
-  const place = (/** @type {Record<string, string>} */ values) =>
-    values.to === "other" ? (values.place?.trim() ?? "") : (values.to ?? "");
-  const bodyOf = (/** @type {Record<string, string>} */ values) => ({
+  const selectedPosition = (/** @type {Record<string, string>} */ values) =>
+    values.to === "custom" ? (values.position?.trim() ?? "") : (values.to ?? "");
+  const buildBody = (/** @type {Record<string, string>} */ values) => ({
     ...(values.topic ? { topic: values.topic } : {}),
-    [key]: place(values),
+    [positionField]: selectedPosition(values),
   });
   /** @type {ReturnType<typeof setTimeout> | undefined} */
-  let typing;
-  let turn = 0;
-  /** Lets the button be pressed, once the dialog is there. @type {((isAllowed: boolean) => void) | undefined} */
-  let settled;
-  const { allow } = dialog({
-    title: `Move ${name}`,
-    action: "Move",
-    isReady: false,
+  let debounceTimer;
+  let latestPreviewId = 0;
+  /**
+   * Undefined during the first `onChange` call, which happens before `openDialog` returns.
+   * @type {((isEnabled: boolean) => void) | undefined}
+   */
+  let setResetEnabled;
+  const { setSubmitEnabled } = openDialog({
+    title: `Reset offsets of ${name}`,
+    submitLabel: "Reset offsets",
+    isSubmitEnabled: false,
     content: [
-      field("Go on from", choice("to", PLACES)),
-      other,
+      formField("Reset to", selectInput("to", RESET_OPTIONS)),
+      customField,
       topics.length > 1 &&
-        field(
+        formField(
           "Topic",
-          choice("topic", [
-            ["", "all that it reads"],
+          selectInput("topic", [
+            ["", "All topics"],
             ...topics.map((topic) => /** @type {[string, string]} */ ([topic, topic])),
           ]),
         ),
       preview,
     ],
-    onchange: (values) => {
-      other.hidden = values.to !== "other";
-      clearTimeout(typing);
-      turn += 1;
-      const mine = turn;
-      // Nobody moves a group before it is seen what that does.
-      settled?.(false);
-      typing = setTimeout(async () => {
-        if (place(values) === "") return show(preview);
-        const answer = await call("POST", url, { body: { ...bodyOf(values), dry_run: true } }).then(
-          ({ offsets }) => ({ shown: effect(offsets), isKnown: true }),
-          (error) => ({ shown: failure(error), isKnown: false }),
+    onChange: (values) => {
+      customField.hidden = values.to !== "custom";
+      clearTimeout(debounceTimer);
+      latestPreviewId += 1;
+      const previewId = latestPreviewId;
+      // The button stays disabled until the preview for the current input is shown.
+      setResetEnabled?.(false);
+      debounceTimer = setTimeout(async () => {
+        if (selectedPosition(values) === "") return setChildren(preview);
+        const dryRun = await apiRequest("POST", url, { body: { ...buildBody(values), dry_run: true } }).then(
+          ({ offsets }) => ({ content: resetPreview(offsets), succeeded: true }),
+          (error) => ({ content: errorBox(error), succeeded: false }),
         );
-        if (mine !== turn) return;
-        show(preview, answer.shown);
-        settled?.(answer.isKnown);
-      }, TYPING_MS);
+        if (previewId !== latestPreviewId) return;
+        setChildren(preview, dryRun.content);
+        setResetEnabled?.(dryRun.succeeded);
+      }, DEBOUNCE_MS);
     },
-    lines: (values) => [line(place(values) || "PLACE", values.topic), curl("POST", url, bodyOf(values))],
-    act: async (values) => {
-      const { offsets } = await call("POST", url, { body: bodyOf(values) });
-      tell(`${name} goes on from another place. ${effectOf(offsets).text}`);
-      done();
+    commands: (values) => [
+      command(selectedPosition(values) || "POSITION", values.topic),
+      curlCommand("POST", url, buildBody(values)),
+    ],
+    onSubmit: async (values) => {
+      const { offsets } = await apiRequest("POST", url, { body: buildBody(values) });
+      showToast(`The offsets of ${name} were reset. ${summarizeReset(offsets).text}`);
+      onDone();
     },
   });
-  settled = allow;
+  setResetEnabled = setSubmitEnabled;
 }
 
-/** What a move does, in a sentence, and whether messages are left out. @param {Move[]} moves */
-function effectOf(moves) {
-  const sum = (/** @type {(from: number, to: number) => number} */ of) =>
-    moves.reduce((all, { from, to }) => all + Math.max(0, to === null ? 0 : of(from ?? to, to)), 0);
-  const repeated = sum((from, to) => from - to);
-  const skipped = sum((from, to) => to - from);
-  const words = [
-    repeated > 0 && `reads ${counted(repeated, "message")} again`,
-    skipped > 0 && `skips ${counted(skipped, "message")}`,
+/**
+ * Describes how many records an offset reset replays and skips.
+ * @param {OffsetChange[]} changes
+ */
+function summarizeReset(changes) {
+  const sumPositive = (/** @type {(from: number, to: number) => number} */ distance) =>
+    changes.reduce((sum, { from, to }) => sum + Math.max(0, to === null ? 0 : distance(from ?? to, to)), 0);
+  const replayed = sumPositive((from, to) => from - to);
+  const skipped = sumPositive((from, to) => to - from);
+  const effects = [
+    replayed > 0 && `replays ${pluralize(replayed, "record")}`,
+    skipped > 0 && `skips ${pluralize(skipped, "record")}`,
   ]
     .filter(Boolean)
     .join(" and ");
-  return { text: words ? `The group ${words}.` : "Nothing changes.", isLoss: skipped > 0 };
+  return { text: effects ? `This ${effects}.` : "No records are replayed or skipped.", skipsRecords: skipped > 0 };
 }
 
-/** The same, and by partition. @param {Move[]} moves */
-function effect(moves) {
-  const { text, isLoss } = effectOf(moves);
+/**
+ * Shows the summary of an offset reset, and the old and new offset of each partition.
+ * @param {OffsetChange[]} changes
+ */
+function resetPreview(changes) {
+  const { text, skipsRecords } = summarizeReset(changes);
   return [
-    h("p", { class: isLoss ? "effect warn" : "effect" }, text),
+    h("p", { class: skipsRecords ? "impact warn" : "impact" }, text),
     h(
       "details",
       null,
-      h("summary", null, counted(moves.length, "partition")),
-      table(
-        "Moves",
+      h("summary", null, pluralize(changes.length, "partition")),
+      dataTable(
+        "Offset changes",
         [
-          { title: "Partition", kind: "name" },
-          { title: "Now", kind: "number" },
-          { title: "Then", kind: "number" },
+          { title: "Partition", className: "wrap" },
+          { title: "Current offset", className: "numeric" },
+          { title: "New offset", className: "numeric" },
         ],
-        moves.map((move) => ({
-          key: `${move.topic}/${move.partition}`,
-          cells: [`${move.topic}/${move.partition}`, move.from === null ? UNKNOWN : count(move.from), count(move.to)],
+        changes.map((change) => ({
+          key: `${change.topic}/${change.partition}`,
+          cells: [
+            `${change.topic}/${change.partition}`,
+            change.from === null ? UNKNOWN : formatNumber(change.from),
+            formatNumber(change.to),
+          ],
         })),
       ),
     ),

@@ -1,87 +1,103 @@
-// The list of consumer groups, and one group: who reads what, how far behind, and how to move it.
+// The list of consumer groups, and the page of a single group with its members, lag and actions.
 
-import { address, get } from "./api.js";
-import { nothing, state, table, terminal } from "./components.js";
-import { h, show } from "./dom.js";
-import { explainAll, stateOf, why } from "./explain.js";
-import { brief, count, counted, late, moment, span } from "./format.js";
-import { move, pause, remove } from "./group-dialogs.js";
-import { to } from "./hash-routes.js";
-import { line, watchHour } from "./history-charts.js";
-import { trend } from "./lag-trend.js";
+import { apiGet, apiUrl } from "./api.js";
+import { commandBlock, dataTable, emptyState, statusBadge } from "./components.js";
+import { h, setChildren } from "./dom.js";
+import { fetchDiagnoses, pollDiagnosis, statusWithCause } from "./explain.js";
+import {
+  formatAgo,
+  formatCompact,
+  formatDateTime,
+  formatDuration,
+  formatNumber,
+  formatTimeLag,
+  pluralize,
+} from "./format.js";
+import { openDeleteGroupDialog, openPauseDialog, openResetOffsetsDialog } from "./group-dialogs.js";
+import { pageUrl } from "./hash-routes.js";
+import { historySparkline, pollHistoryCharts } from "./history-charts.js";
+import { trackLagTrend } from "./lag-trend.js";
 import { listPage } from "./list-page.js";
-import { offers } from "./permissions.js";
-import { cli } from "./shell-commands.js";
-import { ofGroup } from "./status.js";
+import { permissionButtons } from "./permissions.js";
+import { cliCommand } from "./shell-commands.js";
+import { groupStatus } from "./status.js";
 
 /** @typedef {import("./api.js").Group} Group */
+/** @typedef {import("./explain.js").DiagnosesByName} DiagnosesByName */
 
-const EVERY_MS = 5000;
-const LIST_EVERY_MS = 10_000;
+const DETAIL_POLL_INTERVAL_MS = 5000;
+const LIST_POLL_INTERVAL_MS = 10_000;
 
 /** @param {import("./page.js").Page} page */
-export function groups(page) {
+export function groupListPage(page) {
   listPage(page, {
-    at: "groups",
-    title: "Groups",
-    what: "group",
-    every: LIST_EVERY_MS,
-    ask: async (query, signal) => {
-      const [found, causes] = await Promise.all([get(["groups"], query, signal), explainAll("group", signal)]);
-      return { ...found, causes };
+    route: "groups",
+    title: "Consumer groups",
+    itemNoun: "group",
+    intervalMs: LIST_POLL_INTERVAL_MS,
+    load: async (query, signal) => {
+      const [response, diagnoses] = await Promise.all([
+        apiGet(["groups"], query, signal),
+        fetchDiagnoses("group", signal),
+      ]);
+      return { ...response, diagnoses };
     },
-    things: (
-      /** @type {{ groups: Group[], next: string | null, causes: import("./explain.js").Things }} */ { groups },
-    ) => groups,
-    usual: "time",
-    sorts: {
+    getItems: (/** @type {{ groups: Group[], next: string | null, diagnoses: DiagnosesByName }} */ { groups }) =>
+      groups,
+    defaultSort: "time",
+    sortKeys: {
       time: (group) => group.lag_ms ?? -1,
       behind: (group) => group.lag_records ?? -1,
       members: (group) => group.member_count,
     },
-    render: (groups, answer, by) => listed(groups, answer, by, page.signal),
-    empty: () =>
-      nothing(
-        "No groups yet",
+    render: (groups, data, sortable) => groupTable(groups, data, sortable, page.signal),
+    renderEmpty: () =>
+      emptyState(
+        "No consumer groups yet",
         h(
           "p",
           null,
-          "Consumers that read under one group name share the partitions of a topic, and the brokers remember how far they are.",
+          "The consumers in a group share the partitions of a topic, and the brokers store the group's committed offsets.",
         ),
-        terminal(cli("consume", "orders", ["--group", "billing"], ["--follow", true])),
+        commandBlock(cliCommand("consume", "orders", ["--group", "billing"], ["--follow", true])),
         h(
           "p",
           null,
-          "Without a terminal, open a WebSocket with a group on the ",
-          h("a", { href: to(["api"]) }, "API page"),
+          "To join a group from the browser, open a WebSocket on the ",
+          h("a", { href: pageUrl(["api"]) }, "API page"),
           ".",
         ),
       ),
   });
 }
 
-/** @param {Group[]} groups @param {{ causes: import("./explain.js").Things }} answer @param {import("./list-page.js").By} by @param {AbortSignal} signal */
-function listed(groups, { causes }, by, signal) {
-  return table(
+/**
+ * @param {Group[]} groups
+ * @param {{ diagnoses: DiagnosesByName }} data
+ * @param {import("./list-page.js").MakeSortable} sortable
+ * @param {AbortSignal} signal
+ */
+function groupTable(groups, { diagnoses }, sortable, signal) {
+  return dataTable(
     "Consumer groups",
     [
-      by("name", { title: "Group", kind: "name" }),
-      { title: "State" },
-      by("behind", { title: "Messages behind", kind: "number" }),
-      by("time", { title: "Time behind", kind: "number wide" }),
-      by("members", { title: "Members", kind: "number wide" }),
-      { title: "Last hour", kind: "wide" },
-      { title: "Topics", kind: "name wide" },
+      sortable("name", { title: "Group", className: "wrap" }),
+      { title: "Status" },
+      sortable("behind", { title: "Lag", className: "numeric" }),
+      sortable("time", { title: "Time lag", className: "numeric desktop-only" }),
+      sortable("members", { title: "Members", className: "numeric desktop-only" }),
+      { title: "Last hour", className: "desktop-only" },
+      { title: "Topics", className: "wrap desktop-only" },
     ],
     groups.map((group) => ({
       key: group.group_id,
       cells: [
-        h("a", { href: to(["groups", group.group_id]) }, group.group_id),
-        stateOf(ofGroup(group), causes.get(group.group_id)),
-        [count(group.lag_records), h("small", null, trend(group.group_id, group.lag_records))],
-        late(group.lag_ms),
-        count(group.member_count),
-        line("group", group.group_id, "lag", signal),
+        h("a", { href: pageUrl(["groups", group.group_id]) }, group.group_id),
+        statusWithCause(groupStatus(group), diagnoses.get(group.group_id)),
+        [formatNumber(group.lag_records), h("small", null, trackLagTrend(group.group_id, group.lag_records))],
+        formatTimeLag(group.lag_ms),
+        formatNumber(group.member_count),
+        historySparkline("group", group.group_id, "lag", signal),
         group.topics.slice(0, 3).join(", ") + (group.topics.length > 3 ? ` and ${group.topics.length - 3} more` : ""),
       ],
     })),
@@ -89,118 +105,131 @@ function listed(groups, { causes }, by, signal) {
 }
 
 /** @param {import("./page.js").Page} page */
-export function group(page) {
+export function groupPage(page) {
   const name = page.path[0] ?? "";
   const body = h("div", { class: "stack" });
-  const cause = h("section");
-  const past = h("div", { class: "charts" });
-  const lead = h("div");
-  show(page.host, page.title(name), lead, cause, past, body);
-  why(page, "group", name, cause);
-  const drawings = [
-    { title: "Messages a second", names: ["written", "committed"], words: brief },
-    { title: "Messages behind", names: ["lag"], words: brief },
+  const diagnosis = h("section");
+  const charts = h("div", { class: "charts" });
+  const header = h("div");
+  setChildren(page.container, page.title(name), header, diagnosis, charts, body);
+  pollDiagnosis(page, "group", name, diagnosis);
+  const chartSpecs = [
+    { title: "Records per second", seriesNames: ["written", "committed"], formatValue: formatCompact },
+    { title: "Lag (records)", seriesNames: ["lag"], formatValue: formatCompact },
   ];
-  watchHour(page, { group: name }, drawings, past);
-  const again = page.watch({
-    every: EVERY_MS,
-    host: body,
-    ask: (signal) => get(["groups", name], {}, signal),
-    render: (/** @type {Group} */ found) => {
-      const [first, ...rest] = about(found, () => again());
-      show(lead, first);
-      return rest;
+  pollHistoryCharts(page, { group: name }, chartSpecs, charts);
+  const refresh = page.poll({
+    intervalMs: DETAIL_POLL_INTERVAL_MS,
+    container: body,
+    load: (signal) => apiGet(["groups", name], {}, signal),
+    render: (/** @type {Group} */ group) => {
+      const [summary, ...otherSections] = groupSections(group, () => refresh());
+      setChildren(header, summary);
+      return otherSections;
     },
-    missing: () =>
-      nothing(
-        "There is no such group",
+    renderNotFound: () =>
+      emptyState(
+        "Group not found",
         h(
           "p",
           null,
-          "It was deleted, or forgotten because nobody used it. ",
-          h("a", { href: to(["groups"]) }, "All groups"),
+          "The group may have been deleted, or may have expired after a period of inactivity. ",
+          h("a", { href: pageUrl(["groups"]) }, "All groups"),
         ),
       ),
   });
 }
 
-/** @param {Group} group */
-function verdict({
+/**
+ * Describes the members and the lag of a group in a few sentences.
+ * @param {Group} group
+ */
+function describeGroup({
   group_id: name,
-  lag_records: records,
-  lag_ms: ms,
-  lost_records: lost,
-  member_count: members,
+  lag_records: lag,
+  lag_ms: lagMs,
+  lost_records: lostRecords,
+  member_count: memberCount,
   paused,
 }) {
-  const who = members === 0 ? "Nobody reads at the moment" : `${counted(members, "member reads", "members read")}`;
-  const how = paused ? "The group is paused" : who;
-  if (records === null || records === undefined)
-    return `${how}; how far it is behind is not known, because a leader did not answer.`;
-  const gone = lost ? ` ${counted(lost, "message was", "messages were")} removed before they were read.` : "";
-  if (records === 0) return `${how}, and nothing waits to be read.${gone}`;
-  const pace = trend(name, records);
-  const waiting = `${counted(records, "message waits", "messages wait")}, the oldest for ${span(ms)}`;
-  return `${how}, and ${waiting}${pace && `; ${pace}`}.${gone}`;
+  const membership = memberCount === 0 ? "No active members" : pluralize(memberCount, "active member");
+  const activity = paused ? "The group is paused" : membership;
+  if (lag === null || lag === undefined)
+    return `${activity}. The lag is unknown because a partition leader did not respond.`;
+  const lossNote = lostRecords
+    ? ` ${pluralize(lostRecords, "record was", "records were")} deleted before being consumed.`
+    : "";
+  if (lag === 0) return `${activity}. No lag.${lossNote}`;
+  const trend = trackLagTrend(name, lag);
+  const lagText = `${pluralize(lag, "record")} (${formatDuration(lagMs)})`;
+  return `${activity}. Lag: ${lagText}${trend && `, ${trend}`}.${lossNote}`;
 }
 
-/** @param {Group} group @param {() => void} again */
-function about(group, again) {
+/**
+ * Builds the sections of the group page. The first section is the summary with the action buttons.
+ * @param {Group} group
+ * @param {() => void} refresh
+ */
+function groupSections(group, refresh) {
   const members = group.members ?? [];
   const pausable = group.pausable ?? true;
   const partitions = group.partitions ?? [];
-  const most = Math.max(1, ...partitions.map((one) => one.lag_records ?? 0));
-  const may = offers("group", group.group_id);
+  const maxLag = Math.max(1, ...partitions.map((partition) => partition.lag_records ?? 0));
+  const actionButton = permissionButtons("group", group.group_id);
   return [
     h(
       "section",
       null,
-      h("p", { class: "lead" }, state(ofGroup(group)[0], verdict(group))),
+      h("p", { class: "status-summary" }, statusBadge(groupStatus(group)[0], describeGroup(group))),
       h(
         "p",
         { class: "actions" },
-        may("read", "Move to another place…", () => reset(group, again)),
-        may("alter", group.paused ? "Resume…" : "Pause…", () => pausable && setPaused(group, again), {
+        actionButton("read", "Reset offsets…", () => resetOffsets(group, refresh)),
+        actionButton("alter", group.paused ? "Resume…" : "Pause…", () => pausable && pauseOrResume(group, refresh), {
           "aria-disabled": String(!pausable),
         }),
-        members.length === 0 && may("delete", "Delete…", () => forget(group), { class: "danger" }),
+        members.length === 0 && actionButton("delete", "Delete…", () => deleteGroup(group), { class: "danger" }),
       ),
-      !pausable && h("p", { class: "quiet" }, "Groups that use the Kafka classic protocol cannot be paused."),
+      !pausable && h("p", { class: "muted" }, "Groups that use the Kafka classic protocol cannot be paused."),
     ),
     h(
       "section",
       null,
-      h("h2", null, "What it reads"),
+      h("h2", null, "Partitions"),
       partitions.length === 0
-        ? h("p", { class: "quiet" }, "Nothing yet: no member has a partition, and nothing was committed.")
-        : table(
-            "Partitions and how far behind the group is",
+        ? h("p", { class: "muted" }, "The group has no assigned partitions and no committed offsets.")
+        : dataTable(
+            "Offsets and lag by partition",
             [
-              { title: "Partition", kind: "name" },
-              { title: "Read by", kind: "name wide" },
-              { title: "Next to read", kind: "number wide" },
-              { title: "End", kind: "number wide" },
-              { title: "Behind", kind: "number" },
-              { title: "", kind: "gauge" },
+              { title: "Partition", className: "wrap" },
+              { title: "Assigned to", className: "wrap desktop-only" },
+              { title: "Committed offset", className: "numeric desktop-only" },
+              { title: "End offset", className: "numeric desktop-only" },
+              { title: "Lag", className: "numeric" },
+              { title: "", className: "gauge" },
             ],
-            partitions.map((one) => ({
-              key: `${one.topic}/${one.partition}`,
+            partitions.map((entry) => ({
+              key: `${entry.topic}/${entry.partition}`,
               cells: [
                 h(
                   "a",
                   {
-                    href: to(["messages"], { topic: one.topic, partition: one.partition, from: one.committed_offset }),
+                    href: pageUrl(["messages"], {
+                      topic: entry.topic,
+                      partition: entry.partition,
+                      from: entry.committed_offset,
+                    }),
                   },
-                  `${one.topic}/${one.partition}`,
+                  `${entry.topic}/${entry.partition}`,
                 ),
-                one.member_id ?? { text: "nobody", kind: "quiet" },
-                count(one.committed_offset),
-                count(one.high_watermark),
+                entry.member_id ?? { content: "unassigned", className: "muted" },
+                formatNumber(entry.committed_offset),
+                formatNumber(entry.high_watermark),
                 {
-                  text: count(one.lag_records),
-                  title: one.lag_ms ? `the oldest waits for ${span(one.lag_ms)}` : undefined,
+                  content: formatNumber(entry.lag_records),
+                  title: entry.lag_ms ? `Time lag: ${formatDuration(entry.lag_ms)}` : undefined,
                 },
-                h("meter", { min: 0, max: most, value: one.lag_records ?? 0, "aria-hidden": "true" }),
+                h("meter", { min: 0, max: maxLag, value: entry.lag_records ?? 0, "aria-hidden": "true" }),
               ],
             })),
           ),
@@ -211,75 +240,90 @@ function about(group, again) {
       h("h2", null, "Members"),
       members.length === 0
         ? [
-            h("p", { class: "quiet" }, "None. This joins the group:"),
-            terminal(cli("consume", group.topics[0] ?? "TOPIC", ["--group", group.group_id], ["--follow", true])),
+            h("p", { class: "muted" }, "No members. To join the group, run:"),
+            commandBlock(
+              cliCommand("consume", group.topics[0] ?? "TOPIC", ["--group", group.group_id], ["--follow", true]),
+            ),
           ]
-        : table(
+        : dataTable(
             "Members",
             [
-              { title: "Member", kind: "name" },
-              { title: "From", kind: "wide" },
-              { title: "Since", kind: "wide" },
-              { title: "Partitions", kind: "number" },
+              { title: "Member", className: "wrap" },
+              { title: "Host", className: "desktop-only" },
+              { title: "Joined", className: "desktop-only" },
+              { title: "Partitions", className: "numeric" },
             ],
             members.map((member) => ({
               key: member.member_id,
               cells: [
                 [
                   member.instance_id ?? member.member_id,
-                  member.away && [" ", state("warn", "away")],
+                  member.away && [" ", statusBadge("warn", "disconnected")],
                   member.client_id && h("small", null, member.client_id),
                 ],
                 member.host,
-                moment(member.joined_ms),
-                count(member.partitions),
+                formatDateTime(member.joined_ms),
+                formatNumber(member.partitions),
               ],
             })),
           ),
       group.last_rebalance &&
         h(
           "p",
-          { class: "quiet" },
-          `Shared out anew ${group.last_rebalance.time_ms ? `${span(Date.now() - group.last_rebalance.time_ms)} ago` : "before"}: ${group.last_rebalance.reason}.`,
+          { class: "muted" },
+          `Last rebalance (${group.last_rebalance.time_ms ? formatAgo(group.last_rebalance.time_ms) : "time unknown"}): ${group.last_rebalance.reason}.`,
         ),
     ),
-    terminal(cli("group describe", group.group_id)),
+    commandBlock(cliCommand("group describe", group.group_id)),
   ];
 }
 
-/** What the dialogs need to know of a group. @param {Group} group @param {() => void} done */
-function steered({ group_id: name }, done) {
-  return { name, verb: /** @type {const} */ ("group"), url: address(["groups", name]), done };
+/**
+ * Describes the group for the shared pause and delete dialogs.
+ * @param {Group} group
+ * @param {() => void} onDone
+ */
+function dialogTarget({ group_id: name }, onDone) {
+  return { name, subcommand: /** @type {const} */ ("group"), url: apiUrl(["groups", name]), onDone };
 }
 
-/** @param {Group} group @param {() => void} again */
-function setPaused(group, again) {
+/**
+ * @param {Group} group
+ * @param {() => void} refresh
+ */
+function pauseOrResume(group, refresh) {
   const { group_id: name, paused } = group;
-  pause(steered(group, again), {
+  openPauseDialog(dialogTarget(group, refresh), {
     paused,
-    question: paused ? `Let ${name} read again?` : `Pause ${name}?`,
-    effect: paused
-      ? "Its members go on where they stopped."
-      : "Its members stop reading and keep their partitions. Messages wait for them.",
+    title: paused ? `Resume ${name}?` : `Pause ${name}?`,
+    description: paused
+      ? "The members continue to consume from where they stopped."
+      : "The members stop consuming but keep their partitions. Lag accumulates until the group is resumed.",
   });
 }
 
-/** @param {Group} group @param {() => void} again */
-function reset(group, again) {
+/**
+ * @param {Group} group
+ * @param {() => void} refresh
+ */
+function resetOffsets(group, refresh) {
   const name = group.group_id;
-  move({
+  openResetOffsetsDialog({
     name,
     topics: group.topics,
-    url: address(["groups", name, "offsets", "reset"]),
-    line: (place, topic) => cli("group seek", name, ["--to", place], ["--topic", topic]),
-    done: again,
+    url: apiUrl(["groups", name, "offsets", "reset"]),
+    command: (position, topic) => cliCommand("group seek", name, ["--to", position], ["--topic", topic]),
+    onDone: refresh,
   });
 }
 
 /** @param {Group} group */
-function forget(group) {
-  const toList = () => {
-    location.hash = to(["groups"]);
+function deleteGroup(group) {
+  const goToList = () => {
+    location.hash = pageUrl(["groups"]);
   };
-  remove(steered(group, toList), "The brokers forget how far it has read. Messages stay.");
+  openDeleteGroupDialog(
+    dialogTarget(group, goToList),
+    "This deletes the group's committed offsets. The records remain in their topics.",
+  );
 }

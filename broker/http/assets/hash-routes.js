@@ -1,25 +1,28 @@
-// Addresses inside the console: #/topics/orders?from=earliest
+// Builds and parses the URLs of console pages, which are stored in the URL fragment: #/topics/orders?from=earliest
 
 /**
- * @param {string[]} parts
- * @param {Record<string, string | number | null | undefined>} [query] what is empty is left out
+ * @param {string[]} segments
+ * @param {Record<string, string | number | null | undefined>} [query] empty values are omitted
  */
-export function to(parts, query = {}) {
-  const asked = Object.entries(query).filter(([, value]) => value !== null && value !== undefined && value !== "");
-  const search = new URLSearchParams(asked.map(([name, value]) => [name, String(value)]));
-  const path = `#/${parts.map(encodeURIComponent).join("/")}`;
-  return asked.length > 0 ? `${path}?${search}` : path;
+export function pageUrl(segments, query = {}) {
+  const nonEmpty = Object.entries(query).filter(([, value]) => value !== null && value !== undefined && value !== "");
+  const search = new URLSearchParams(nonEmpty.map(([name, value]) => [name, String(value)]));
+  const path = `#/${segments.map(encodeURIComponent).join("/")}`;
+  return nonEmpty.length > 0 ? `${path}?${search}` : path;
 }
 
-/** The name of the page, the parts behind it, and the query. @param {string} hash */
-export function read(hash) {
+/**
+ * Splits a URL fragment into the route (the first path segment), the remaining segments and the query.
+ * @param {string} hash
+ */
+export function parsePageUrl(hash) {
   const [path = "", search = ""] = hash.replace(/^#\/?/, "").split(/\?(.*)/s);
-  const [name = "", ...parts] = path.split("/").map((part) => {
+  const [route = "", ...segments] = path.split("/").map((segment) => {
     try {
-      return decodeURIComponent(part);
+      return decodeURIComponent(segment);
     } catch {
-      return part;
+      return segment;
     }
   });
-  return { name, parts: parts.filter((part) => part !== ""), query: new URLSearchParams(search) };
+  return { route, segments: segments.filter((segment) => segment !== ""), query: new URLSearchParams(search) };
 }

@@ -1,56 +1,61 @@
-// The last hour of things, from brokers that remember it: charts on their pages, and a small line in lists.
+// Shows the last hour of metrics of a topic or group: as charts on its page, and as a sparkline in lists.
 
-import { chart, spark } from "./chart.js";
-import { hour } from "./explain.js";
+import { lineChart, sparkline } from "./chart.js";
+import { fetchMetricHistory } from "./explain.js";
 
-const EVERY_MS = 20_000;
-/** How long a small line counts, and how many are asked for at a time. */
-const KNOWN_MS = 60_000;
-const AT_ONCE = 4;
+const POLL_INTERVAL_MS = 20_000;
+const SPARKLINE_CACHE_TTL_MS = 60_000;
+const MAX_REQUESTS_IN_FLIGHT = 4;
 
 /**
  * @param {import("./page.js").Page} page
- * @param {import("./api.js").Query} of `topic` or `group`
- * @param {{ title: string, names: string[], words: (number: number) => string }[]} drawings
- * @param {HTMLElement} host
+ * @param {import("./api.js").Query} scope `{ topic }` or `{ group }`
+ * @param {{ title: string, seriesNames: string[], formatValue: (value: number) => string }[]} chartSpecs
+ * @param {HTMLElement} container
  */
-export function watchHour(page, of, drawings, host) {
-  const charts = drawings.map(({ title, names, words }) => chart(title, names, words));
-  page.watch({
-    every: EVERY_MS,
-    host,
-    isExtra: true,
-    ask: (signal) => hour(of, signal),
-    render: (past) => {
-      // One number makes no line.
-      const isKnown = past && Object.values(past.series).some((series) => series.length > 1);
-      if (isKnown) for (const one of charts) one.update(past);
-      return isKnown && charts.map(({ element }) => element);
+export function pollHistoryCharts(page, scope, chartSpecs, container) {
+  const charts = chartSpecs.map(({ title, seriesNames, formatValue }) => lineChart(title, seriesNames, formatValue));
+  page.poll({
+    intervalMs: POLL_INTERVAL_MS,
+    container,
+    hideLoading: true,
+    load: (signal) => fetchMetricHistory(scope, signal),
+    render: (metrics) => {
+      // A line needs at least two points.
+      const hasData = metrics && Object.values(metrics.series).some((series) => series.length > 1);
+      if (hasData) for (const chart of charts) chart.update(metrics);
+      return hasData && charts.map(({ element }) => element);
     },
-    missing: () => null,
+    renderNotFound: () => null,
   });
 }
 
-/** @type {Map<string, { at: number, series: (number | null)[] }>} */
-const known = new Map();
-let asking = 0;
+/** @type {Map<string, { fetchedAt: number, series: (number | null)[] }>} */
+const sparklineCache = new Map();
+let requestsInFlight = 0;
 
 /**
- * A small line for a number of a thing; nothing until it is known, which the next look at the list shows.
+ * Returns a sparkline from cached data, and updates the cache in the background. Returns a falsy value if there is no
+ * data yet, in which case a later refresh of the list shows the sparkline.
  * @param {"topic" | "group"} kind
  * @param {string} name
- * @param {string} number the series
+ * @param {string} seriesName
  * @param {AbortSignal} signal
  */
-export function line(kind, name, number, signal) {
+export function historySparkline(kind, name, seriesName, signal) {
   const key = `${kind} ${name}`;
-  const found = known.get(key);
-  if (asking < AT_ONCE && (!found || Date.now() - found.at > KNOWN_MS)) {
-    asking += 1;
-    hour({ [kind]: name }, signal)
-      .then((past) => known.set(key, { at: Date.now(), series: past?.series[number] ?? [] }))
+  const cached = sparklineCache.get(key);
+  if (
+    requestsInFlight < MAX_REQUESTS_IN_FLIGHT &&
+    (!cached || Date.now() - cached.fetchedAt > SPARKLINE_CACHE_TTL_MS)
+  ) {
+    requestsInFlight += 1;
+    fetchMetricHistory({ [kind]: name }, signal)
+      .then((metrics) => sparklineCache.set(key, { fetchedAt: Date.now(), series: metrics?.series[seriesName] ?? [] }))
       .catch(() => {})
-      .finally(() => (asking -= 1));
+      .finally(() => (requestsInFlight -= 1));
   }
-  return found && found.series.length > 1 && spark(found.series, `${number.replace("_", " ")} in the last hour`);
+  return (
+    cached && cached.series.length > 1 && sparkline(cached.series, `${seriesName.replace("_", " ")} in the last hour`)
+  );
 }

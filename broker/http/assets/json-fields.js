@@ -1,34 +1,52 @@
-// Fields of values that are JSON, by their paths: who.name. Lists show them as columns, and searches ask for them.
+// Flattens a JSON record value into dotted field paths, such as `customer.name`. Record lists can show these fields as
+// columns.
 
-const MOST = 200;
+const MAX_FIELDS = 200;
 
-/** Numbers as they were written: JavaScript's own would lose digits. @param {string} _ @param {unknown} value @param {{ source?: string }} [context] */
-function asWritten(_, value, context) {
-  return typeof value === "number" && context?.source ? { written: context.source } : value;
+/**
+ * A `JSON.parse` reviver that wraps each number as `{ numberSource }`, because large numbers would lose digits as
+ * JavaScript numbers.
+ * @param {string} _key
+ * @param {unknown} value
+ * @param {{ source?: string }} [context]
+ */
+function keepNumberSource(_key, value, context) {
+  return typeof value === "number" && context?.source ? { numberSource: context.source } : value;
 }
 
 /**
- * The fields of a value with their texts; none if it is no JSON object. Of lists the first member stands for all.
+ * Returns the text of each field by its path, or an empty map if `text` is not a JSON object. An array is represented
+ * by its first element.
  * @param {string | null | undefined} text
  * @returns {Map<string, string>}
  */
-export function fieldsOf(text) {
+export function flattenJson(text) {
   /** @type {Map<string, string>} */
-  const found = new Map();
-  if (!text?.trimStart().startsWith("{")) return found;
-  /** @param {unknown} value @param {string} path */
-  const walk = (value, path) => {
-    if (found.size >= MOST) return;
-    if (Array.isArray(value)) walk(value[0], path);
-    else if (value !== null && typeof value === "object" && !("written" in value && Object.keys(value).length === 1))
-      for (const [name, member] of Object.entries(value)) walk(member, path ? `${path}.${name}` : name);
+  const fields = new Map();
+  if (!text?.trimStart().startsWith("{")) return fields;
+  /**
+   * @param {unknown} value
+   * @param {string} path
+   */
+  const visit = (value, path) => {
+    if (fields.size >= MAX_FIELDS) return;
+    if (Array.isArray(value)) visit(value[0], path);
+    else if (
+      value !== null &&
+      typeof value === "object" &&
+      !("numberSource" in value && Object.keys(value).length === 1)
+    )
+      for (const [name, child] of Object.entries(value)) visit(child, path ? `${path}.${name}` : name);
     else if (path && value !== undefined)
-      found.set(path, String(value !== null && typeof value === "object" ? Reflect.get(value, "written") : value));
+      fields.set(
+        path,
+        String(value !== null && typeof value === "object" ? Reflect.get(value, "numberSource") : value),
+      );
   };
   try {
-    walk(JSON.parse(text, asWritten), "");
+    visit(JSON.parse(text, keepNumberSource), "");
   } catch {
-    // It only looks like JSON.
+    // The text starts with a brace, but is not valid JSON.
   }
-  return found;
+  return fields;
 }

@@ -1,4 +1,4 @@
-// Reads JSON Schema, as far as the broker's description of its interface uses it.
+// Helpers for the subset of JSON Schema that the broker's OpenAPI document uses.
 
 /**
  * @typedef {object} Schema
@@ -18,48 +18,55 @@
 /** @typedef {Record<string, Schema>} Schemas by name */
 
 /**
- * The schema with what it refers to, and without the null that stands for what is left out.
+ * Resolves `$ref`, and unwraps the `anyOf` with `null` that marks an optional value.
  * @param {Schema} schema
- * @param {Schemas} all
+ * @param {Schemas} schemas
  * @returns {Schema}
  */
-export function whole(schema, all) {
-  const { $ref, anyOf, ...own } = schema;
-  if ($ref) return { ...whole(all[$ref.slice($ref.lastIndexOf("/") + 1)] ?? {}, all), ...own };
+export function resolveSchema(schema, schemas) {
+  const { $ref, anyOf, ...ownKeywords } = schema;
+  if ($ref) return { ...resolveSchema(schemas[$ref.slice($ref.lastIndexOf("/") + 1)] ?? {}, schemas), ...ownKeywords };
   const [first, ...others] = (anyOf ?? []).filter(({ type }) => type !== "null");
-  return first && others.length === 0 ? { ...whole(first, all), ...own } : schema;
-}
-
-/** The type of its values; `any` if there are several. @param {Schema} schema */
-export function kind({ type }) {
-  const [first, ...others] = [type ?? []].flat().filter((one) => one !== "null");
-  return first && others.length === 0 ? first : "any";
-}
-
-/** The words that it allows; none if it allows any. @param {Schema} schema @returns {string[]} */
-export function words({ enum: listed, oneOf }) {
-  const all = listed ?? oneOf?.map((one) => one.const) ?? [];
-  return all.filter((one) => typeof one === "string");
+  return first && others.length === 0 ? { ...resolveSchema(first, schemas), ...ownKeywords } : schema;
 }
 
 /**
- * A value that shows what may stand there.
- * @param {Schema} given
- * @param {Schemas} all
+ * Returns the schema's only non-null type, or `any` if it has none or several.
+ * @param {Schema} schema
+ */
+export function schemaType({ type }) {
+  const [first, ...others] = [type ?? []].flat().filter((name) => name !== "null");
+  return first && others.length === 0 ? first : "any";
+}
+
+/**
+ * Returns the allowed strings of an enum schema, or an empty array for any other schema.
+ * @param {Schema} schema
+ * @returns {string[]}
+ */
+export function enumValues({ enum: enumerated, oneOf }) {
+  const values = enumerated ?? oneOf?.map((variant) => variant.const) ?? [];
+  return values.filter((value) => typeof value === "string");
+}
+
+/**
+ * Generates an example value for a schema.
+ * @param {Schema} unresolved
+ * @param {Schemas} schemas
  * @returns {unknown}
  */
-export function example(given, all) {
-  const schema = whole(given, all);
-  const [shown] = schema.examples ?? words(schema);
-  if (shown !== undefined) return shown;
-  if (schema.anyOf?.[0]) return example(schema.anyOf[0], all);
-  const { items, properties = {}, required = [], additionalProperties: others } = schema;
-  switch (kind(schema)) {
+export function exampleValue(unresolved, schemas) {
+  const schema = resolveSchema(unresolved, schemas);
+  const [example] = schema.examples ?? enumValues(schema);
+  if (example !== undefined) return example;
+  if (schema.anyOf?.[0]) return exampleValue(schema.anyOf[0], schemas);
+  const { items, properties = {}, required = [], additionalProperties } = schema;
+  switch (schemaType(schema)) {
     case "array":
-      return [example(items ?? {}, all)];
+      return [exampleValue(items ?? {}, schemas)];
     case "object":
-      if (typeof others === "object") return { name: example(others, all) };
-      return Object.fromEntries(required.map((name) => [name, example(properties[name] ?? {}, all)]));
+      if (typeof additionalProperties === "object") return { name: exampleValue(additionalProperties, schemas) };
+      return Object.fromEntries(required.map((name) => [name, exampleValue(properties[name] ?? {}, schemas)]));
     case "boolean":
       return true;
     case "integer":

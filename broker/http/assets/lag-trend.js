@@ -1,33 +1,41 @@
-// Whether a number of open messages grows or shrinks, out of what this page saw of it.
+// Estimates whether a lag is growing or shrinking, from the values that the console has seen recently.
 
-import { brief, span } from "./format.js";
+import { formatCompact, formatDuration } from "./format.js";
 
-/** So far back it looks, and as long it waits before it says anything. */
-const WINDOW_MS = 120_000;
-const LEAST_MS = 8000;
+const SAMPLE_WINDOW_MS = 120_000;
+/** No trend is reported until the samples span at least this long. */
+const MIN_SAMPLE_SPAN_MS = 8000;
 
-/** @type {Map<string, { at: number, records: number }[]>} */
-const seen = new Map();
+/** @type {Map<string, { time: number, lag: number }[]>} */
+const samplesByKey = new Map();
 
 /**
- * Notes a number, and says where it goes: "grows by 212 a second", "caught up in 4 minutes". Empty if that is not known yet, or if
- * nothing waits.
- * @param {string} name whose number it is
- * @param {number | null | undefined} records
+ * Records a lag sample and describes the trend, such as "growing by 212 per second" or "catching up in 4 minutes".
+ * Returns an empty string if there are not enough samples yet, or if there is no lag.
+ * @param {string} key identifies the group or queue that the lag belongs to
+ * @param {number | null | undefined} lag in records
  */
-export function trend(name, records) {
-  if (records === null || records === undefined) return "";
+export function trackLagTrend(key, lag) {
+  if (lag === null || lag === undefined) return "";
   const now = Date.now();
-  const known = [...(seen.get(name) ?? []).filter(({ at }) => now - at < WINDOW_MS), { at: now, records }];
-  seen.set(name, known);
-  const [first] = known;
-  if (!first || now - first.at < LEAST_MS) return "";
-  return pace(records, ((records - first.records) * 1000) / (now - first.at));
+  const samples = [
+    ...(samplesByKey.get(key) ?? []).filter(({ time }) => now - time < SAMPLE_WINDOW_MS),
+    { time: now, lag },
+  ];
+  samplesByKey.set(key, samples);
+  const [oldest] = samples;
+  if (!oldest || now - oldest.time < MIN_SAMPLE_SPAN_MS) return "";
+  return describeLagTrend(lag, ((lag - oldest.lag) * 1000) / (now - oldest.time));
 }
 
-/** Where so many open messages go that change by so many a second. @param {number} records @param {number} rate */
-export function pace(records, rate) {
-  if (records === 0) return "";
-  if (Math.abs(rate) < Math.max(0.1, records / 100_000)) return "stays as it is";
-  return rate > 0 ? `grows by ${brief(rate)} a second` : `caught up in ${span((records / -rate) * 1000)}`;
+/**
+ * @param {number} lag in records
+ * @param {number} rate change of the lag in records per second
+ */
+export function describeLagTrend(lag, rate) {
+  if (lag === 0) return "";
+  if (Math.abs(rate) < Math.max(0.1, lag / 100_000)) return "steady";
+  return rate > 0
+    ? `growing by ${formatCompact(rate)} per second`
+    : `catching up in ${formatDuration((lag / -rate) * 1000)}`;
 }

@@ -1,109 +1,141 @@
-// A page with a list that may be long: a search by name, and one part of it after the other, or all of it in another order.
+// The shared layout of the pages that list topics, groups, queues and subscriptions, with a name filter, pagination and
+// sorting.
 
-import { nothing } from "./components.js";
-import { h, show } from "./dom.js";
-import { count } from "./format.js";
-import { to } from "./hash-routes.js";
+import { emptyState } from "./components.js";
+import { h, setChildren } from "./dom.js";
+import { formatNumber } from "./format.js";
+import { pageUrl } from "./hash-routes.js";
 
-/** What an answer holds at most: in the order of names, and where all must be known to be sorted. */
-const AT_ONCE = 50;
-const SORTED_MAX = 1000;
-const TYPING_MS = 250;
+const PAGE_SIZE = 50;
+/** The API sorts only by name. For any other order, the console loads up to this many items and sorts them itself. */
+const MAX_SORTED_ITEMS = 1000;
+const DEBOUNCE_MS = 250;
 
 /** @typedef {import("./dom.js").Child} Child */
 /** @typedef {import("./components.js").Column} Column */
-/** @typedef {(sort: string, column: Column) => Column} By lets a column be sorted by */
-/** @typedef {{ name: string, after: string | null, limit: number }} Query */
+/** @typedef {(sortKey: string, column: Column) => Column} MakeSortable adds a sort link to a column header */
+/** @typedef {{ name: string, after: string | null, limit: number }} ListQuery */
 
 /**
- * @template Thing
- * @template {{ next: string | null }} Answer
+ * @template Item
+ * @template {{ next: string | null }} Data
  * @param {import("./page.js").Page} page
  * @param {object} options
- * @param {string} options.at the page's name in addresses
+ * @param {string} options.route the first path segment of the page's URL
  * @param {string} options.title
- * @param {string} options.what what is listed, such as `topic`
- * @param {Child} [options.button]
- * @param {Child} [options.above] what stands between the title and the list
- * @param {Record<string, string | null>} [options.also] what else the address says, which stays as it is
- * @param {number} options.every
- * @param {(query: Query, signal: AbortSignal) => Promise<Answer>} options.ask
- * @param {(answer: Answer) => Thing[]} options.things
- * @param {Record<string, (thing: Thing, answer: Answer) => number>} options.sorts numbers by which it can be sorted, by name
- * @param {string} [options.usual] by which of them it is, unless told; else by name
- * @param {(things: Thing[], answer: Answer, by: By) => Child} options.render
- * @param {() => Child} options.empty
+ * @param {string} options.itemNoun the singular noun for an item, such as `topic`
+ * @param {Child} [options.createButton]
+ * @param {Child} [options.aboveList] content between the title and the list
+ * @param {Record<string, string | null>} [options.extraParams] URL parameters to keep in sort and pagination links
+ * @param {number} options.intervalMs
+ * @param {(query: ListQuery, signal: AbortSignal) => Promise<Data>} options.load
+ * @param {(data: Data) => Item[]} options.getItems
+ * @param {Record<string, (item: Item, data: Data) => number>} options.sortKeys by value of the `sort` URL parameter
+ * @param {string} [options.defaultSort] used if the URL has no `sort` parameter; defaults to `name`
+ * @param {(items: Item[], data: Data, sortable: MakeSortable) => Child} options.render
+ * @param {() => Child} options.renderEmpty
  */
 export function listPage(page, options) {
-  const { at, title, what, button, above, also = {}, every, ask, things, sorts, usual, render, empty } = options;
+  const {
+    route,
+    title,
+    itemNoun,
+    createButton,
+    aboveList,
+    extraParams = {},
+    intervalMs,
+    load,
+    getItems,
+    sortKeys,
+    defaultSort,
+    render,
+    renderEmpty,
+  } = options;
   const after = page.query.get("after");
-  const sort = page.query.get("sort") ?? usual ?? "name";
-  const number = sorts[sort.replace(/^-/, "")];
-  // Those with most come first, and with a minus those with least.
+  const sort = page.query.get("sort") ?? defaultSort ?? "name";
+  const sortValue = sortKeys[sort.replace(/^-/, "")];
+  // Numeric columns sort in descending order. A leading minus sign in the `sort` parameter reverses that.
   const direction = sort.startsWith("-") ? -1 : 1;
-  let name = page.query.get("name") ?? "";
-  let most = AT_ONCE;
+  let nameFilter = page.query.get("name") ?? "";
+  let rowLimit = PAGE_SIZE;
   const list = h("div");
-  const input = h("input", {
+  const filterInput = h("input", {
     type: "search",
     name: "name",
-    value: name,
-    placeholder: "Part of a name",
-    "aria-label": `Only ${what}s with this in their name`,
+    value: nameFilter,
+    placeholder: "Filter by name",
+    "aria-label": `Filter ${itemNoun}s by name`,
     spellcheck: "false",
     autocapitalize: "off",
   });
-  const address = (/** @type {Record<string, string | null>} */ more) =>
-    to([at], { ...also, name, ...(sort === (usual ?? "name") ? {} : { sort }), ...more });
-  const by = (/** @type {string} */ own, /** @type {Column} */ column) => {
+  const listUrl = (/** @type {Record<string, string | null>} */ params) =>
+    pageUrl([route], {
+      ...extraParams,
+      name: nameFilter,
+      ...(sort === (defaultSort ?? "name") ? {} : { sort }),
+      ...params,
+    });
+  const sortable = (/** @type {string} */ sortKey, /** @type {Column} */ column) => {
     /** @type {"ascending" | "descending" | "none"} */
-    const now =
-      own !== sort.replace(/^-/, "") ? "none" : direction === 1 && own !== "name" ? "descending" : "ascending";
-    return { ...column, sort: { href: address({ sort: now === "descending" ? `-${own}` : own }), now } };
+    const order =
+      sortKey !== sort.replace(/^-/, "") ? "none" : direction === 1 && sortKey !== "name" ? "descending" : "ascending";
+    return { ...column, sort: { href: listUrl({ sort: order === "descending" ? `-${sortKey}` : sortKey }), order } };
   };
-  show(page.host, page.title(title, input, button), above, list);
-  const again = page.watch({
-    every,
-    host: list,
-    ask: (signal) => ask(number ? { name, after: null, limit: SORTED_MAX } : { name, after, limit: AT_ONCE }, signal),
-    render: (answer) => {
-      const all = things(answer);
-      if (all.length === 0)
-        return name
-          ? nothing("Nothing is called like that", h("p", null, `No ${what} has “${name}” in its name.`))
-          : empty();
-      if (number) all.sort((a, b) => direction * (number(b, answer) - number(a, answer)));
-      const left = all.length - most;
+  setChildren(page.container, page.title(title, filterInput, createButton), aboveList, list);
+  const refresh = page.poll({
+    intervalMs,
+    container: list,
+    load: (signal) =>
+      load(
+        sortValue
+          ? { name: nameFilter, after: null, limit: MAX_SORTED_ITEMS }
+          : { name: nameFilter, after, limit: PAGE_SIZE },
+        signal,
+      ),
+    render: (data) => {
+      const items = getItems(data);
+      if (items.length === 0)
+        return nameFilter
+          ? emptyState("No matches", h("p", null, `No ${itemNoun} has “${nameFilter}” in its name.`))
+          : renderEmpty();
+      if (sortValue) items.sort((a, b) => direction * (sortValue(b, data) - sortValue(a, data)));
+      const hiddenCount = items.length - rowLimit;
       return [
-        render(all.slice(0, most), answer, by),
-        number
+        render(items.slice(0, rowLimit), data, sortable),
+        sortValue
           ? h(
               "p",
               { class: "pager" },
-              left > 0 && h("button", { type: "button", onclick: more }, `${count(left)} more`),
-              answer.next && h("span", { class: "quiet" }, `Only the first ${SORTED_MAX} by name are sorted.`),
+              hiddenCount > 0 &&
+                h("button", { type: "button", onclick: showAll }, `Show ${formatNumber(hiddenCount)} more`),
+              data.next &&
+                h(
+                  "span",
+                  { class: "muted" },
+                  `Sorting covers only the first ${MAX_SORTED_ITEMS} names in alphabetical order.`,
+                ),
             )
           : h(
               "p",
               { class: "pager" },
-              after && h("a", { class: "button", href: address({}) }, "First page"),
-              answer.next && h("a", { class: "button", href: address({ after: answer.next }) }, "Next page"),
+              after && h("a", { class: "button", href: listUrl({}) }, "First page"),
+              data.next && h("a", { class: "button", href: listUrl({ after: data.next }) }, "Next page"),
             ),
       ];
     },
   });
-  const more = () => {
-    most = SORTED_MAX;
-    again();
+  const showAll = () => {
+    rowLimit = MAX_SORTED_ITEMS;
+    refresh();
   };
   /** @type {ReturnType<typeof setTimeout> | undefined} */
-  let typing;
-  input.oninput = () => {
-    name = input.value.trim();
-    clearTimeout(typing);
-    typing = setTimeout(() => {
-      history.replaceState(history.state, "", address({}));
-      again();
-    }, TYPING_MS);
+  let debounceTimer;
+  filterInput.oninput = () => {
+    nameFilter = filterInput.value.trim();
+    clearTimeout(debounceTimer);
+    debounceTimer = setTimeout(() => {
+      history.replaceState(history.state, "", listUrl({}));
+      refresh();
+    }, DEBOUNCE_MS);
   };
 }

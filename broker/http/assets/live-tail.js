@@ -1,121 +1,137 @@
-// Messages as they come.
+// Live tail: shows the new records of a topic as they arrive over server-sent events.
 
-import { address, get } from "./api.js";
-import { state } from "./components.js";
-import { h, show } from "./dom.js";
-import { count, counted } from "./format.js";
-import { messageList } from "./record-view.js";
+import { apiGet, apiUrl } from "./api.js";
+import { statusBadge } from "./components.js";
+import { h, setChildren } from "./dom.js";
+import { formatNumber, pluralize } from "./format.js";
+import { recordList } from "./record-view.js";
 
-/** @typedef {import("./api.js").Message} Message */
+/** @typedef {import("./api.js").TopicRecord} TopicRecord */
 
-/** Lines that stay while new ones come. */
-const KEPT = 300;
-/** Time between two changes of the list while messages stream in. */
-const DRAW_MS = 400;
-const REOPEN_MS = 3000;
+/** Older records are dropped from the list when it exceeds this size. */
+const MAX_ROWS = 300;
+const RENDER_INTERVAL_MS = 400;
+const RECONNECT_DELAY_MS = 3000;
 
 /**
- * Shows messages as they come. While somebody reads one or is about to, new ones wait: nothing moves under the pointer.
+ * Streams new records into `container`. New records are buffered while the user has expanded a record, hovers over or
+ * focuses the list, or has scrolled down, so that rows do not move under the pointer.
  * @param {import("./page.js").Page} page
  * @param {string} topic
  * @param {Record<string, string | null>} filters
- * @param {HTMLElement} host
+ * @param {HTMLElement} container
  */
-export function follow(page, topic, filters, host) {
-  const head = h("div", { class: "live" });
-  const list = messageList(page.query);
-  show(host, head, list.element);
-  /** The newest that came, as text: most of a fast stream is never looked at. @type {string[]} */
-  let waiting = [];
-  /** @type {Message[]} */
-  let shown = [];
-  let passed = 0;
-  let last = "";
+export function startLiveTail(page, topic, filters, container) {
+  const header = h("div", { class: "results-header" });
+  const list = recordList(page.query);
+  setChildren(container, header, list.element);
+  /**
+   * Records that are not displayed yet. They stay unparsed, because most records of a fast stream are never shown.
+   * @type {string[]}
+   */
+  let buffered = [];
+  /** @type {TopicRecord[]} */
+  let displayed = [];
+  let receivedCount = 0;
+  let lastEventId = "";
   /** @type {EventSource | undefined} */
   let stream;
   /** @type {ReturnType<typeof setTimeout> | undefined} */
-  let timer;
-  /** What is wrong at the moment. @type {import("./dom.js").Child} */
-  let wrong = null;
+  let reconnectTimer;
+  /**
+   * The current error message, or null if the stream is healthy.
+   * @type {import("./dom.js").Child}
+   */
+  let errorText = null;
 
-  const take = () => {
-    const came = waiting.slice(-KEPT).map((text) => /** @type {Message} */ (JSON.parse(text)));
-    waiting = [];
-    shown = [...came.reverse(), ...shown].slice(0, KEPT);
-    list.draw(shown);
-    tell();
+  const flush = () => {
+    const newRecords = buffered.slice(-MAX_ROWS).map((json) => /** @type {TopicRecord} */ (JSON.parse(json)));
+    buffered = [];
+    displayed = [...newRecords.reverse(), ...displayed].slice(0, MAX_ROWS);
+    list.render(displayed);
+    renderHeader();
   };
-  const tell = () => {
-    const held =
-      waiting.length > 0 &&
+  const renderHeader = () => {
+    const flushButton =
+      buffered.length > 0 &&
       h(
         "button",
-        { type: "button", class: "main", onclick: take },
-        `Show ${waiting.length >= KEPT ? "the newest" : counted(waiting.length, "new message")}`,
+        { type: "button", class: "primary", onclick: flush },
+        `Show ${buffered.length >= MAX_ROWS ? "newest records" : pluralize(buffered.length, "new record")}`,
       );
-    const seen =
-      passed === 0
-        ? "Waiting for new messages"
-        : `${counted(passed, "message")} so far${passed > KEPT ? `; the newest ${count(KEPT)} are kept` : ""}`;
-    show(head, wrong ? state("warn", wrong) : state("good", "Live"), h("span", { class: "quiet" }, seen), held);
+    const progressText =
+      receivedCount === 0
+        ? "Waiting for new records"
+        : `${pluralize(receivedCount, "record")} received${receivedCount > MAX_ROWS ? `, showing the newest ${formatNumber(MAX_ROWS)}` : ""}`;
+    setChildren(
+      header,
+      errorText ? statusBadge("warn", errorText) : statusBadge("good", "Live"),
+      h("span", { class: "muted" }, progressText),
+      flushButton,
+    );
   };
-  const drawing = setInterval(() => {
-    if (waiting.length === 0) return;
-    if (list.open.size > 0 || list.element.matches(":hover, :focus-within") || window.scrollY > 300) tell();
-    else take();
-  }, DRAW_MS);
+  const renderTimer = setInterval(() => {
+    if (buffered.length === 0) return;
+    if (list.expandedIds.size > 0 || list.element.matches(":hover, :focus-within") || window.scrollY > 300)
+      renderHeader();
+    else flush();
+  }, RENDER_INTERVAL_MS);
 
-  const stop = () => {
-    clearTimeout(timer);
+  const disconnect = () => {
+    clearTimeout(reconnectTimer);
     stream?.close();
     stream = undefined;
   };
-  const start = () => {
-    stop();
+  const connect = () => {
+    disconnect();
     if (document.hidden || page.signal.aborted) return;
     const source = new EventSource(
-      address(["topics", topic, "messages"], { ...(last ? { last_event_id: last } : { from: "latest" }), ...filters }),
+      apiUrl(["topics", topic, "messages"], {
+        ...(lastEventId ? { last_event_id: lastEventId } : { from: "latest" }),
+        ...filters,
+      }),
     );
     stream = source;
     source.onopen = () => {
-      wrong = null;
-      tell();
+      errorText = null;
+      renderHeader();
     };
     source.addEventListener("message", (event) => {
-      wrong = null;
-      last = event.lastEventId;
-      passed += 1;
-      waiting.push(event.data);
-      if (waiting.length > 2 * KEPT) waiting = waiting.slice(-KEPT);
+      errorText = null;
+      lastEventId = event.lastEventId;
+      receivedCount += 1;
+      buffered.push(event.data);
+      if (buffered.length > 2 * MAX_ROWS) buffered = buffered.slice(-MAX_ROWS);
     });
     source.addEventListener("error", async (event) => {
-      // An error that the broker sends has data; for others a plain call finds out what is wrong.
-      const told = event instanceof MessageEvent ? JSON.parse(event.data) : null;
-      if (told?.retriable) {
-        // One partition cannot be read for the moment; the stream goes on with the others.
-        wrong = told.detail;
-        tell();
+      // An error event from the broker has a JSON body. A connection error has no details, so a regular request is sent
+      // below to find the cause.
+      const brokerError = event instanceof MessageEvent ? JSON.parse(event.data) : null;
+      if (brokerError?.retriable) {
+        // One partition is temporarily unavailable. The stream continues with the other partitions.
+        errorText = brokerError.detail;
+        renderHeader();
         return;
       }
-      stop();
-      timer = setTimeout(start, REOPEN_MS);
-      const said =
-        told ??
-        (await get(["topics", topic], {}, page.signal).then(
+      disconnect();
+      reconnectTimer = setTimeout(connect, RECONNECT_DELAY_MS);
+      const cause =
+        brokerError ??
+        (await apiGet(["topics", topic], {}, page.signal).then(
           () => null,
-          (problem) => ({ detail: problem.message }),
+          (error) => ({ detail: error.message }),
         ));
-      // By now the next stream may be open.
+      // The stream may have reconnected while that request was in flight.
       if (stream) return;
-      wrong = `${said?.detail ?? "The stream was interrupted"}; opening it again`;
-      tell();
+      errorText = `${cause?.detail ?? "The stream was interrupted"}; reconnecting`;
+      renderHeader();
     });
   };
-  document.addEventListener("visibilitychange", start, { signal: page.signal });
+  document.addEventListener("visibilitychange", connect, { signal: page.signal });
   page.signal.addEventListener("abort", () => {
-    clearInterval(drawing);
-    stop();
+    clearInterval(renderTimer);
+    disconnect();
   });
-  tell();
-  start();
+  renderHeader();
+  connect();
 }

@@ -1,53 +1,58 @@
-// Who uses the console: a login where the broker asks for one.
+// The login dialog and the user's session, for clusters that require authentication.
 
-import { address, call, get } from "./api.js";
-import { dialog, field } from "./components.js";
-import { h, show } from "./dom.js";
-import { reachedBy } from "./shell-commands.js";
+import { apiGet, apiRequest, apiUrl } from "./api.js";
+import { formField, openDialog } from "./components.js";
+import { h, setChildren } from "./dom.js";
+import { setConnectionInfo } from "./shell-commands.js";
 
 /** @typedef {{ secured: boolean, user: string | null, roles: string[], admin: boolean }} Session */
 
-const SESSION = address(["session"]);
+const SESSION_URL = apiUrl(["session"]);
 
-/** Asks for name and password; the page begins anew with them. */
-export function logIn() {
+/** Prompts for a username and password, and reloads the page after a successful login. */
+export function openLoginDialog() {
   if (document.querySelector("dialog[aria-label='Log in']")) return;
-  dialog({
+  openDialog({
     title: "Log in",
     content: [
-      field("User", h("input", { name: "user", autocomplete: "username", required: true })),
-      field(
+      formField("Username", h("input", { name: "user", autocomplete: "username", required: true })),
+      formField(
         "Password",
         h("input", { name: "password", type: "password", autocomplete: "current-password", required: true }),
       ),
     ],
-    action: "Log in",
-    act: async ({ user, password }) => {
-      await call("POST", SESSION, { body: { user, password } });
+    submitLabel: "Log in",
+    onSubmit: async ({ user, password }) => {
+      await apiRequest("POST", SESSION_URL, { body: { user, password } });
       location.reload();
     },
   });
 }
 
 /**
- * Finds out who asks, and shows it beside the way out. False if somebody has to log in first: until then no page is opened, which could
- * only say that it may not be seen.
- * @param {HTMLElement} host
+ * Loads the current session, and shows a login or logout button if the cluster requires authentication. Returns false
+ * if the user must log in first. The caller must not open a page in that case, because all its requests would be
+ * rejected.
+ * @param {HTMLElement} container
  */
-export async function enter(host) {
+export async function initSession(container) {
   /** @type {Session | null} */
-  const session = await get(["session"]).catch(() => null);
-  reachedBy({ isEncrypted: location.protocol === "https:", isSecured: session?.secured ?? false });
+  const session = await apiGet(["session"]).catch(() => null);
+  setConnectionInfo({ usesTls: location.protocol === "https:", requiresAuth: session?.secured ?? false });
   if (!session?.secured) return true;
   const logOut = async () => {
-    await call("DELETE", SESSION);
+    await apiRequest("DELETE", SESSION_URL);
     location.reload();
   };
-  show(
-    host,
+  setChildren(
+    container,
     session.user
-      ? h("button", { type: "button", class: "find", onclick: logOut, title: "Log out" }, `${session.user} · Log out`)
-      : h("button", { type: "button", class: "find", onclick: logIn }, "Log in"),
+      ? h(
+          "button",
+          { type: "button", class: "top-bar-button", onclick: logOut, title: "Log out" },
+          `${session.user} · Log out`,
+        )
+      : h("button", { type: "button", class: "top-bar-button", onclick: openLoginDialog }, "Log in"),
   );
   return session.user !== null;
 }

@@ -1,42 +1,55 @@
-// Starts the console: turns addresses into pages, and keys into actions.
+// The console's entry point: routes URLs to pages and handles the global keyboard shortcuts.
 
-import { cluster } from "./cluster.js";
-import { find, help, keysWork } from "./command-palette.js";
-import { copy, failure, nothing, tell } from "./components.js";
-import { h, show } from "./dom.js";
-import { read, to } from "./hash-routes.js";
-import { enter, logIn } from "./login.js";
-import { watchTrouble } from "./outage-banner.js";
+import { fetchCluster } from "./cluster.js";
+import { areShortcutsEnabled, openCommandPalette, openHelpDialog } from "./command-palette.js";
+import { copyToClipboard, emptyState, errorBox, showToast } from "./components.js";
+import { h, setChildren } from "./dom.js";
+import { pageUrl, parsePageUrl } from "./hash-routes.js";
+import { initSession, openLoginDialog } from "./login.js";
+import { startOutageBanner } from "./outage-banner.js";
 import { Page } from "./page.js";
-import { write } from "./produce-dialog.js";
-import { entryOf } from "./queue-nav.js";
-import { create } from "./topics.js";
+import { openProduceDialog } from "./produce-dialog.js";
+import { mainNavRoute } from "./queue-nav.js";
+import { openCreateTopicDialog } from "./topics.js";
 
-/** @typedef {(page: Page) => void} Build */
+/** @typedef {(page: Page) => void} PageBuilder */
+/**
+ * @typedef {object} RoutePages
+ * @property {PageBuilder} [index] the page at `#/ROUTE`
+ * @property {PageBuilder} [detail] the page at `#/ROUTE/NAME`
+ * @property {PageBuilder} [record] the page at `#/topics/TOPIC/PARTITION/OFFSET`
+ */
 
 /**
- * Pages by name: the list, one of it, and one of what that has. Each module is fetched when its first page is opened.
- * @type {Record<string, () => Promise<{ all: Build, one?: Build, part?: Build }>>}
+ * The pages of each route. A page's module is loaded when the user first opens the route.
+ * @type {Record<string, () => Promise<RoutePages>>}
  */
-const PAGES = {
-  "": async () => ({ all: (await import("./overview.js")).overview }),
+const ROUTES = {
+  "": async () => ({ index: (await import("./overview.js")).overviewPage }),
   topics: async () => ({
-    all: (await import("./topics.js")).topics,
-    one: (await import("./topic-page.js")).topic,
-    part: (await import("./record-page.js")).message,
+    index: (await import("./topics.js")).topicListPage,
+    detail: (await import("./topic-page.js")).topicPage,
+    record: (await import("./record-page.js")).recordPage,
   }),
-  "deleted-topics": async () => ({ all: (await import("./deleted-topics.js")).deletedTopics }),
-  messages: async () => ({ all: (await import("./record-browser.js")).messages }),
-  groups: () => import("./groups.js").then(({ groups: all, group: one }) => ({ all, one })),
-  queues: () => import("./queues.js").then(({ queues: all, queue: one }) => ({ all, one })),
-  push: () => import("./webhooks.js").then(({ subscriptions: all, subscription: one }) => ({ all, one })),
-  "dead-letters": () => import("./dead-letters.js").then(({ deadLetters: all, letters: one }) => ({ all, one })),
-  scheduled: async () => ({ all: (await import("./delayed-records.js")).scheduled }),
-  brokers: () => import("./brokers.js").then(({ brokers: all, broker: one }) => ({ all, one })),
-  people: async () => ({ all: (await import("./security.js")).people }),
-  api: () => import("./api-explorer.js").then(({ calls: all, tryCall: one }) => ({ all, one })),
+  "deleted-topics": async () => ({ index: (await import("./deleted-topics.js")).deletedTopicsPage }),
+  messages: async () => ({ index: (await import("./record-browser.js")).recordBrowserPage }),
+  groups: () => import("./groups.js").then(({ groupListPage: index, groupPage: detail }) => ({ index, detail })),
+  queues: () => import("./queues.js").then(({ queueListPage: index, queuePage: detail }) => ({ index, detail })),
+  push: () =>
+    import("./webhooks.js").then(({ subscriptionListPage: index, subscriptionPage: detail }) => ({ index, detail })),
+  "dead-letters": () =>
+    import("./dead-letters.js").then(({ deadLetterTopicListPage: index, deadLetterTopicPage: detail }) => ({
+      index,
+      detail,
+    })),
+  scheduled: async () => ({ index: (await import("./delayed-records.js")).delayedRecordsPage }),
+  brokers: () => import("./brokers.js").then(({ brokerListPage: index, brokerPage: detail }) => ({ index, detail })),
+  people: async () => ({ index: (await import("./security.js")).securityPage }),
+  api: () =>
+    import("./api-explorer.js").then(({ operationListPage: index, operationPage: detail }) => ({ index, detail })),
 };
-const LETTERS = {
+/** The route that each key opens when it is pressed after `g`. */
+const GO_TO_SHORTCUTS = {
   o: "",
   t: "topics",
   m: "messages",
@@ -49,184 +62,200 @@ const LETTERS = {
   u: "people",
   a: "api",
 };
-/** Time for the second letter of `g t`. */
-const SECOND_MS = 1500;
+/** How long to wait for the second key of a shortcut such as `g t`. */
+const KEY_SEQUENCE_TIMEOUT_MS = 1500;
 const CLUSTER_TIMEOUT_MS = 1000;
-/** So long a page may take to be as long as it was, when somebody comes back to it. */
-const BACK_MS = 5000;
+/** How long to wait for a page to load enough content to restore its scroll position. */
+const SCROLL_RESTORE_TIMEOUT_MS = 5000;
 
 const main = /** @type {HTMLElement} */ (document.getElementById("main"));
 /** @type {Page | undefined} */
-let current;
-let shown = "";
+let currentPage;
+let currentPath = "";
 
-async function open() {
-  const { name, parts, query } = read(location.hash);
-  const path = [name, ...parts].join("/");
-  const same = path === shown && current !== undefined;
-  const isFirst = current === undefined;
-  const focused = document.activeElement instanceof HTMLElement ? document.activeElement.getAttribute("name") : null;
+/** Replaces the current page with the page that the URL refers to. */
+async function openPage() {
+  const { route, segments, query } = parsePageUrl(location.hash);
+  const path = [route, ...segments].join("/");
+  const isSamePath = path === currentPath && currentPage !== undefined;
+  const isFirstPage = currentPage === undefined;
+  const focusedFieldName =
+    document.activeElement instanceof HTMLElement ? document.activeElement.getAttribute("name") : null;
   for (const dialog of document.querySelectorAll("dialog")) dialog.close();
-  current?.leave();
-  // A new element each time: nothing that the last page left behind can write into this one.
-  const host = h("div", { class: "page" });
-  main.replaceChildren(host);
-  const page = new Page(host, parts, query);
-  current = page;
-  shown = path;
-  for (const link of document.querySelectorAll("#pages a")) {
-    if (read(link.getAttribute("href") ?? "").name === entryOf(name)) link.setAttribute("aria-current", "page");
+  currentPage?.close();
+  // Each page gets a new container, so that late callbacks of the previous page cannot modify it.
+  const container = h("div", { class: "page" });
+  main.replaceChildren(container);
+  const page = new Page(container, segments, query);
+  currentPage = page;
+  currentPath = path;
+  for (const link of document.querySelectorAll("#main-nav a")) {
+    if (parsePageUrl(link.getAttribute("href") ?? "").route === mainNavRoute(route))
+      link.setAttribute("aria-current", "page");
     else link.removeAttribute("aria-current");
   }
-  const found = await fetched(Object.hasOwn(PAGES, name) ? PAGES[name] : undefined);
+  const pages = await loadRoutePages(Object.hasOwn(ROUTES, route) ? ROUTES[route] : undefined);
   if (page.signal.aborted) return;
-  const build = [found.all, found.one, found.one, found.part][parts.length] ?? undefined;
-  if (build) build(page);
+  const buildPage = [pages.index, pages.detail, pages.detail, pages.record][segments.length] ?? undefined;
+  if (buildPage) buildPage(page);
   else
-    show(
-      host,
-      page.title("No such page"),
-      nothing("Nothing is at this address", h("p", null, h("a", { href: to([""]) }, "To the overview"))),
+    setChildren(
+      container,
+      page.title("Page not found"),
+      emptyState("There is no page at this URL", h("p", null, h("a", { href: pageUrl([""]) }, "Go to the overview"))),
     );
-  if (same && focused) {
-    const field = host.querySelector(`[name="${CSS.escape(focused)}"]`);
+  if (isSamePath && focusedFieldName) {
+    const field = container.querySelector(`[name="${CSS.escape(focusedFieldName)}"]`);
     if (field instanceof HTMLElement) field.focus({ preventScroll: true });
-  } else if (!isFirst || path !== "") {
-    (host.querySelector("h1") ?? main).focus({ preventScroll: true });
+  } else if (!isFirstPage || path !== "") {
+    (container.querySelector("h1") ?? main).focus({ preventScroll: true });
   }
-  scrollBack(page);
+  restoreScrollPosition(page);
 }
 
 /**
- * The pages of a name. They may be gone with the broker that had them.
- * @param {(() => Promise<{ all: Build, one?: Build, part?: Build }>) | undefined} load
- * @returns {Promise<{ all?: Build, one?: Build, part?: Build }>}
+ * Loads the modules of a route. If that fails, for example because the broker is down, returns pages that show the
+ * error.
+ * @param {(() => Promise<RoutePages>) | undefined} load
+ * @returns {Promise<RoutePages>}
  */
-async function fetched(load) {
+async function loadRoutePages(load) {
   try {
     return (await load?.()) ?? {};
   } catch (error) {
-    const why = (/** @type {Page} */ page) =>
-      show(
-        page.host,
-        failure(error, h("p", null, "Load the page again: the broker may be gone, or have another version.")),
+    const errorPage = (/** @type {Page} */ page) =>
+      setChildren(
+        page.container,
+        errorBox(error, h("p", null, "Reload the page. The broker may be down, or may have been upgraded.")),
       );
-    return { all: why, one: why, part: why };
+    return { index: errorPage, detail: errorPage, record: errorPage };
   }
 }
 
-/** Goes to where somebody was when the page was left, once it is as long again; a new page begins at its top. @param {Page} page */
-function scrollBack(page) {
-  const wanted = Number(history.state?.top ?? 0);
-  window.scrollTo(0, wanted);
-  if (wanted === 0) return;
-  const growing = new ResizeObserver(() => {
-    window.scrollTo(0, wanted);
-    if (Math.abs(window.scrollY - wanted) < 2) growing.disconnect();
+/**
+ * Scrolls to the position saved in the history entry, or to the top of a newly opened page. Content loads
+ * asynchronously, so this retries as the page grows, until it succeeds or the user starts to interact.
+ * @param {Page} page
+ */
+function restoreScrollPosition(page) {
+  const savedTop = Number(history.state?.top ?? 0);
+  window.scrollTo(0, savedTop);
+  if (savedTop === 0) return;
+  const observer = new ResizeObserver(() => {
+    window.scrollTo(0, savedTop);
+    if (Math.abs(window.scrollY - savedTop) < 2) observer.disconnect();
   });
-  growing.observe(page.host);
-  const stop = () => growing.disconnect();
+  observer.observe(page.container);
+  const stop = () => observer.disconnect();
   page.signal.addEventListener("abort", stop);
-  for (const moved of ["wheel", "touchstart", "keydown"])
-    addEventListener(moved, stop, { once: true, signal: page.signal });
-  setTimeout(stop, BACK_MS);
+  for (const eventType of ["wheel", "touchstart", "keydown"])
+    addEventListener(eventType, stop, { once: true, signal: page.signal });
+  setTimeout(stop, SCROLL_RESTORE_TIMEOUT_MS);
 }
 
 /** @type {ReturnType<typeof setTimeout> | undefined} */
-let resting;
+let saveScrollTimer;
 addEventListener("scroll", () => {
-  clearTimeout(resting);
-  const at = location.hash;
-  resting = setTimeout(() => {
-    if (at === location.hash) history.replaceState({ top: Math.round(window.scrollY) }, "");
+  clearTimeout(saveScrollTimer);
+  const hash = location.hash;
+  saveScrollTimer = setTimeout(() => {
+    if (hash === location.hash) history.replaceState({ top: Math.round(window.scrollY) }, "");
   }, 100);
 });
 
-let waitsForSecond = 0;
+let keySequenceDeadline = 0;
 
 /** @param {KeyboardEvent} event */
-function pressed(event) {
+function handleShortcut(event) {
   const { target, key } = event;
   if (key === "k" && (event.ctrlKey || event.metaKey)) {
     event.preventDefault();
-    find();
+    openCommandPalette();
     return;
   }
-  const writing = target instanceof HTMLElement && target.matches("input, textarea, select, [contenteditable]");
+  const isTyping = target instanceof HTMLElement && target.matches("input, textarea, select, [contenteditable]");
   if (
-    writing ||
+    isTyping ||
     event.defaultPrevented ||
     event.ctrlKey ||
     event.metaKey ||
     event.altKey ||
-    !keysWork() ||
+    !areShortcutsEnabled() ||
     document.querySelector("dialog[open]")
   )
     return;
-  const page = Date.now() < waitsForSecond ? Reflect.get(LETTERS, key) : undefined;
-  waitsForSecond = 0;
-  if (page !== undefined) location.hash = to([page]);
-  else if (key === "g") waitsForSecond = Date.now() + SECOND_MS;
-  else if (key === "/") find();
-  else if (key === "?") help();
-  else if (key === "c") create();
-  else if (key === "j" || key === "k") step(key === "j" ? 1 : -1);
+  const route = Date.now() < keySequenceDeadline ? Reflect.get(GO_TO_SHORTCUTS, key) : undefined;
+  keySequenceDeadline = 0;
+  if (route !== undefined) location.hash = pageUrl([route]);
+  else if (key === "g") keySequenceDeadline = Date.now() + KEY_SEQUENCE_TIMEOUT_MS;
+  else if (key === "/") openCommandPalette();
+  else if (key === "?") openHelpDialog();
+  else if (key === "c") openCreateTopicDialog();
+  else if (key === "j" || key === "k") moveRowFocus(key === "j" ? 1 : -1);
   else if (key === "y")
-    copy(location.href).then(
-      () => tell("The link to this page is copied."),
+    copyToClipboard(location.href).then(
+      () => showToast("Link copied."),
       () => {},
     );
   else if (key === "w")
-    write({ topic: shown.startsWith("topics/") ? current?.path[0] : (current?.query.get("topic") ?? undefined) });
+    openProduceDialog({
+      topic: currentPath.startsWith("topics/") ? currentPage?.path[0] : (currentPage?.query.get("topic") ?? undefined),
+    });
   else return;
   event.preventDefault();
 }
 
-/** From row to row of the lists. @param {1 | -1} by */
-function step(by) {
-  const rows = [...main.querySelectorAll("tbody th a, .needs a")];
-  const at = document.activeElement ? rows.indexOf(document.activeElement) : -1;
-  const next = rows[at < 0 ? 0 : at + by];
+/**
+ * Moves the focus to the next or previous row of the tables and issue lists on the page.
+ * @param {1 | -1} step
+ */
+function moveRowFocus(step) {
+  const rows = [...main.querySelectorAll("tbody th a, .issues a")];
+  const index = document.activeElement ? rows.indexOf(document.activeElement) : -1;
+  const next = rows[index < 0 ? 0 : index + step];
   if (next instanceof HTMLElement) next.focus();
 }
 
-/** @param {string} id @param {(event: Event) => void} act */
-function onClick(id, act) {
-  document.getElementById(id)?.addEventListener("click", act);
+/**
+ * @param {string} id
+ * @param {(event: Event) => void} handler
+ */
+function onClick(id, handler) {
+  document.getElementById(id)?.addEventListener("click", handler);
 }
 
 async function start() {
-  onClick("find", find);
-  onClick("help", help);
-  document.addEventListener("login", logIn);
-  onClick("skip", (event) => {
+  onClick("find", openCommandPalette);
+  onClick("help", openHelpDialog);
+  document.addEventListener("login", openLoginDialog);
+  onClick("skip-link", (event) => {
     event.preventDefault();
     main.focus();
   });
   history.scrollRestoration = "manual";
-  if (!(await enter(/** @type {HTMLElement} */ (document.getElementById("user"))))) {
-    show(
+  if (!(await initSession(/** @type {HTMLElement} */ (document.getElementById("user"))))) {
+    setChildren(
       main,
       h(
         "div",
         { class: "page" },
-        h("h1", null, "This cluster is open to its users only"),
-        h("p", null, h("button", { type: "button", class: "main", onclick: logIn }, "Log in")),
+        h("h1", null, "Authentication required"),
+        h("p", null, h("button", { type: "button", class: "primary", onclick: openLoginDialog }, "Log in")),
       ),
     );
-    logIn();
+    openLoginDialog();
     return;
   }
-  const loaded = cluster().then(
-    ({ cluster_name: name }) => show(/** @type {HTMLElement} */ (document.getElementById("cluster")), name),
+  const clusterLoaded = fetchCluster().then(
+    ({ cluster_name: name }) => setChildren(/** @type {HTMLElement} */ (document.getElementById("cluster-name")), name),
     () => {},
   );
   // The commands on the first page need a broker address, but an outage must not delay that page for long.
-  await Promise.race([loaded, new Promise((resolve) => setTimeout(resolve, CLUSTER_TIMEOUT_MS))]);
-  document.addEventListener("keydown", pressed);
-  window.addEventListener("hashchange", open);
-  open();
-  watchTrouble(/** @type {HTMLElement} */ (document.getElementById("alarm")));
+  await Promise.race([clusterLoaded, new Promise((resolve) => setTimeout(resolve, CLUSTER_TIMEOUT_MS))]);
+  document.addEventListener("keydown", handleShortcut);
+  window.addEventListener("hashchange", openPage);
+  openPage();
+  startOutageBanner(/** @type {HTMLElement} */ (document.getElementById("outage-banner")));
 }
 
 start();

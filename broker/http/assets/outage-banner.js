@@ -1,29 +1,37 @@
-// What everybody has to know on every page: that the cluster does not do its work.
+// The banner that appears on every page while the cluster is unhealthy.
 
-import { cluster } from "./cluster.js";
-import { h, show } from "./dom.js";
-import { span } from "./format.js";
-import { to } from "./hash-routes.js";
-import { outage } from "./outage.js";
+import { fetchCluster } from "./cluster.js";
+import { h, setChildren } from "./dom.js";
+import { formatDuration } from "./format.js";
+import { pageUrl } from "./hash-routes.js";
+import { summarizeCluster } from "./outage.js";
 
-const EVERY_MS = 10_000;
+const POLL_INTERVAL_MS = 10_000;
 
-/** Looks now and then, while somebody sees the page. @param {HTMLElement} host */
-export function watchTrouble(host) {
+/**
+ * Polls the cluster status and updates the banner while the browser tab is visible.
+ * @param {HTMLElement} container
+ */
+export function startOutageBanner(container) {
   /** @type {ReturnType<typeof setTimeout> | undefined} */
   let timer;
-  const look = async () => {
+  const poll = async () => {
     clearTimeout(timer);
     if (document.hidden) return;
-    const now = await cluster().catch(() => null);
-    // Without an answer the page itself says so.
-    if (now) {
-      const old = typeof now.stale_ms === "number" && ` What is known is ${span(now.stale_ms)} old.`;
-      const isBad = now.verdict !== "healthy" && now.verdict !== "degraded";
-      show(host, isBad && h("p", null, h("a", { href: to([""]) }, outage(now, new Map(), 0).title), old));
+    const cluster = await fetchCluster().catch(() => null);
+    // If the request failed, the current page reports the error, so the banner is left unchanged.
+    if (cluster) {
+      const staleNote =
+        typeof cluster.stale_ms === "number" && ` Cluster metadata is ${formatDuration(cluster.stale_ms)} old.`;
+      const isUnhealthy = cluster.verdict !== "healthy" && cluster.verdict !== "degraded";
+      setChildren(
+        container,
+        isUnhealthy &&
+          h("p", null, h("a", { href: pageUrl([""]) }, summarizeCluster(cluster, new Map(), 0).title), staleNote),
+      );
     }
-    timer = setTimeout(look, EVERY_MS);
+    timer = setTimeout(poll, POLL_INTERVAL_MS);
   };
-  document.addEventListener("visibilitychange", look);
-  look();
+  document.addEventListener("visibilitychange", poll);
+  poll();
 }

@@ -1,108 +1,146 @@
-// What is wrong with the cluster, one line for each cause: a broker that is down, and not each partition that misses it.
+// Summarizes cluster problems by root cause. For example, a broker that is down is reported once, not once for each
+// affected partition.
 
-import { get } from "./api.js";
-import { isUp } from "./cluster.js";
-import { capital, sentence } from "./components.js";
-import { clock, counted } from "./format.js";
+import { apiGet } from "./api.js";
+import { isBrokerUp } from "./cluster.js";
+import { capitalize, toSentence } from "./components.js";
+import { formatTime, pluralize } from "./format.js";
 
 /** @typedef {import("./api.js").Cluster} Cluster */
-/** @typedef {import("./status.js").Need} Need */
+/** @typedef {import("./status.js").Issue} Issue */
+
+/** Matches the entries of `Cluster.reasons` about partitions. The console describes those itself, with topic names. */
+const PARTITION_REASON = /^(?:writes to|out-of-sync replicas in|the new leader of) \d+ partition/;
 
 /**
- * Since when brokers are down. The broker that is asked remembers its last changes of state.
+ * Returns the time at which each down broker went down, by broker ID. The times come from the status history of a live
+ * broker's `peers` health component.
  * @param {Cluster} cluster
  * @param {AbortSignal} signal
  * @returns {Promise<Map<number, number>>}
  */
-export async function downSince({ brokers }, signal) {
-  const down = brokers.filter((one) => !isUp(one));
-  const own = brokers.find(({ http_address: address }) => address === location.host) ?? brokers.find(isUp);
-  if (down.length === 0 || !own) return new Map();
-  /** @type {import("./broker-health.js").Health | null} */
-  const health = await get(["brokers", String(own.id), "health"], {}, signal).catch(() => null);
-  const changes = (health?.components.peers?.history ?? []).toReversed();
+export async function fetchDownSince({ brokers }, signal) {
+  const downBrokers = brokers.filter((broker) => !isBrokerUp(broker));
+  const observer = brokers.find(({ http_address: address }) => address === location.host) ?? brokers.find(isBrokerUp);
+  if (downBrokers.length === 0 || !observer) return new Map();
+  /** @type {import("./broker-health.js").BrokerHealth | null} */
+  const health = await apiGet(["brokers", String(observer.id), "health"], {}, signal).catch(() => null);
+  const changesNewestFirst = (health?.components.peers?.history ?? []).toReversed();
   /** @type {Map<number, number>} */
-  const since = new Map();
-  for (const { id } of down) {
-    const named = new RegExp(`\\b${id}\\b`);
-    const names = (/** @type {{ message: string }} */ { message }) => named.test(message);
-    const before = changes.findIndex((change) => !names(change));
-    const first = changes[(before < 0 ? changes.length : before) - 1];
-    if (first) since.set(id, Date.parse(first.time));
+  const downSince = new Map();
+  for (const { id } of downBrokers) {
+    const idPattern = new RegExp(`\\b${id}\\b`);
+    const mentionsBroker = (/** @type {{ message: string }} */ { message }) => idPattern.test(message);
+    const lastUpIndex = changesNewestFirst.findIndex((change) => !mentionsBroker(change));
+    const firstDownChange = changesNewestFirst[(lastUpIndex < 0 ? changesNewestFirst.length : lastUpIndex) - 1];
+    if (firstDownChange) downSince.set(id, Date.parse(firstDownChange.time));
   }
-  return since;
+  return downSince;
 }
 
 /**
- * The cluster in a sentence, what that means, and what else is wrong: a broker that is down is one cause, whatever misses it.
+ * Returns a headline for the cluster's health, a description of the impact, and the issues to list below them.
  * @param {Cluster} cluster
- * @param {Map<number, number>} since when brokers went down, as far as it is known
- * @param {number} late what else somebody has to look at
- * @returns {{ title: string, detail: string, others: Need[] }}
+ * @param {Map<number, number>} downSince when each down broker went down, if known
+ * @param {number} otherIssueCount number of issues that do not affect the cluster's health, such as lagging groups
+ * @returns {{ title: string, detail: string, issues: Issue[] }}
  */
-export function outage(cluster, since, late) {
+export function summarizeCluster(cluster, downSince, otherIssueCount) {
   const { verdict, reasons, brokers } = cluster;
-  const down = brokers.filter((one) => !isUp(one)).map(({ id }) => id);
-  const { stopped, behind } = affected(cluster);
-  if (down.length > 0) {
-    const who = down.length === 1 ? `Broker ${down[0]} is down` : `Brokers ${down.join(" and ")} are down`;
-    const first = Math.min(...down.map((id) => since.get(id) ?? Number.POSITIVE_INFINITY));
-    const title = `${who}${Number.isFinite(first) ? ` since ${clock(first)}` : ""}.`;
-    const links = down.map((id) => ({
-      goal: ["brokers", String(id)],
-      text: `Start broker ${id} again, or replace it`,
-      line: ["broker describe", String(id)],
+  const downIds = brokers.filter((broker) => !isBrokerUp(broker)).map(({ id }) => id);
+  const { offline, underReplicated } = unhealthyPartitions(cluster);
+  if (downIds.length > 0) {
+    const headline =
+      downIds.length === 1 ? `Broker ${downIds[0]} is down` : `Brokers ${downIds.join(" and ")} are down`;
+    const earliest = Math.min(...downIds.map((id) => downSince.get(id) ?? Number.POSITIVE_INFINITY));
+    const title = `${headline}${Number.isFinite(earliest) ? ` (since ${formatTime(earliest)})` : ""}.`;
+    const brokerIssues = downIds.map((id) => ({
+      linkPath: ["brokers", String(id)],
+      text: `Restart or replace broker ${id}`,
+      command: ["broker describe", String(id)],
     }));
-    return { title, detail: meaning(cluster), others: links };
+    return { title, detail: describeImpact(cluster), issues: brokerIssues };
   }
   if (verdict === "healthy") {
-    const what = counted(late, "thing needs", "things need");
-    return { title: late === 0 ? "All is well." : `The brokers are well; ${what} attention.`, detail: "", others: [] };
+    const issueCount = pluralize(otherIssueCount, "issue");
+    return {
+      title: otherIssueCount === 0 ? "Cluster healthy." : `Brokers healthy. ${issueCount}.`,
+      detail: "",
+      issues: [],
+    };
   }
-  const [worst = `the cluster is ${verdict}`, ...more] = reasons;
-  const others = more
-    .filter((reason) => !/^\d+ partitions? |^replicas of /.test(reason))
-    .map((reason) => ({ text: capital(reason) }));
-  /** @type {Need[]} */
-  const topics = [
-    stopped.length > 0 && { goal: ["topics"], text: `${amount(stopped)} cannot be written: ${topicsOf(stopped)}` },
-    behind.length > 0 && { goal: ["topics"], text: `${amount(behind)} without all replicas: ${topicsOf(behind)}` },
-  ].filter((need) => need !== false);
-  return { title: sentence(worst), detail: meaning(cluster), others: [...topics, ...others] };
+  const [topReason = `the cluster is ${verdict}`, ...otherReasons] = reasons;
+  const otherIssues = otherReasons
+    .filter((reason) => !PARTITION_REASON.test(reason))
+    .map((reason) => ({ text: capitalize(reason) }));
+  /** @type {Issue[]} */
+  const partitionIssues = [
+    offline.length > 0 && {
+      linkPath: ["topics"],
+      text: `${formatPartitionCount(offline)} offline: ${listAffectedTopics(offline)}`,
+    },
+    underReplicated.length > 0 && {
+      linkPath: ["topics"],
+      text: `${formatPartitionCount(underReplicated)} under-replicated: ${listAffectedTopics(underReplicated)}`,
+    },
+  ].filter((issue) => issue !== false);
+  return {
+    title: toSentence(topReason),
+    detail: describeImpact(cluster),
+    issues: [...partitionIssues, ...otherIssues],
+  };
 }
 
-/** Partitions that take no writes, and others that miss a replica. @param {Cluster} cluster */
-function affected({ leaderless, without_majority: alone = [], under_replicated: missing }) {
-  const stopped = new Set([...leaderless, ...alone]);
-  return { stopped: [...stopped], behind: missing.filter((name) => !stopped.has(name)) };
+/**
+ * Returns the partitions that are offline (cannot accept writes), and the other under-replicated partitions.
+ * @param {Cluster} cluster
+ */
+function unhealthyPartitions({
+  leaderless,
+  without_majority: withoutMajority = [],
+  under_replicated: underReplicated,
+}) {
+  const offline = new Set([...leaderless, ...withoutMajority]);
+  return { offline: [...offline], underReplicated: underReplicated.filter((name) => !offline.has(name)) };
 }
 
-/** The broker names a thousand at most. @param {string[]} names */
-function amount(names) {
-  return names.length >= 1000 ? "1,000 partitions or more" : counted(names.length, "partition");
+/**
+ * The broker lists at most 1,000 partitions, so a list of that length may be incomplete.
+ * @param {string[]} partitions
+ */
+function formatPartitionCount(partitions) {
+  return partitions.length >= 1000 ? "At least 1,000 partitions" : pluralize(partitions.length, "partition");
 }
 
-/** What works and what does not. @param {Cluster} cluster */
-function meaning(cluster) {
-  const { stopped, behind } = affected(cluster);
-  const parts = [
-    stopped.length > 0 && `${amount(stopped)} cannot be written until that is over: ${topicsOf(stopped)}.`,
-    typeof cluster.stale_ms === "number" &&
-      "Topics, groups and leaders cannot change: most of the brokers that decide are silent.",
-    stopped.length === 0 && "Everything can be written and read.",
-    behind.length > 0 && `${amount(behind)} without all replicas: if another broker fails, they may stop.`,
+/**
+ * Describes which operations are affected by the cluster's current problems.
+ * @param {Cluster} cluster
+ */
+function describeImpact(cluster) {
+  const { offline, underReplicated } = unhealthyPartitions(cluster);
+  const sentences = [
+    offline.length > 0 && `${formatPartitionCount(offline)} cannot accept writes: ${listAffectedTopics(offline)}.`,
+    typeof cluster.stale_ms === "number" && "The metadata quorum is lost, so topics, groups and leaders cannot change.",
+    offline.length === 0 && "All partitions are available for reads and writes.",
+    underReplicated.length > 0 &&
+      `${formatPartitionCount(underReplicated)} under-replicated: another broker failure could cause an outage.`,
   ];
-  return parts.filter(Boolean).join(" ");
+  return sentences.filter(Boolean).join(" ");
 }
 
-/** Topics of partitions, the worst first. @param {string[]} partitions such as orders/3 */
-function topicsOf(partitions) {
+/**
+ * Names the topics of the given partitions, starting with the topic that has the most of them.
+ * @param {string[]} partitions names such as `orders/3`
+ */
+function listAffectedTopics(partitions) {
   /** @type {Map<string, number>} */
-  const topics = new Map();
+  const countByTopic = new Map();
   for (const name of partitions) {
     const topic = name.slice(0, name.lastIndexOf("/"));
-    topics.set(topic, (topics.get(topic) ?? 0) + 1);
+    countByTopic.set(topic, (countByTopic.get(topic) ?? 0) + 1);
   }
-  const names = [...topics].sort(([, a], [, b]) => b - a).map(([name]) => name);
-  return names.length <= 3 ? names.join(", ") : `${names.slice(0, 3).join(", ")} and ${names.length - 3} more topics`;
+  const topics = [...countByTopic].sort(([, a], [, b]) => b - a).map(([topic]) => topic);
+  return topics.length <= 3
+    ? topics.join(", ")
+    : `${topics.slice(0, 3).join(", ")} and ${topics.length - 3} more topics`;
 }

@@ -1,209 +1,245 @@
-// The first page: how the cluster is, in a sentence, and what needs somebody.
+// The Overview page: cluster health, current issues, throughput and the busiest topics.
 
-import { get } from "./api.js";
-import { summary } from "./brokers.js";
-import { chart } from "./chart.js";
-import { cluster } from "./cluster.js";
-import { table, terminal } from "./components.js";
-import { h, show } from "./dom.js";
-import { drawn, explainCluster, hour, merged } from "./explain.js";
-import { brief, count, counted, size, span } from "./format.js";
-import { to } from "./hash-routes.js";
-import { downSince, outage } from "./outage.js";
-import { cli } from "./shell-commands.js";
-import { lateGroups, lateQueues } from "./status.js";
-import { create } from "./topics.js";
+import { apiGet } from "./api.js";
+import { brokerSummaryTable } from "./brokers.js";
+import { lineChart } from "./chart.js";
+import { fetchCluster } from "./cluster.js";
+import { commandBlock, dataTable } from "./components.js";
+import { h, setChildren } from "./dom.js";
+import { causeItem, fetchClusterDiagnosis, fetchMetricHistory, mergeCauses } from "./explain.js";
+import { formatBytes, formatCompact, formatDuration, formatNumber, pluralize } from "./format.js";
+import { pageUrl } from "./hash-routes.js";
+import { fetchDownSince, summarizeCluster } from "./outage.js";
+import { cliCommand } from "./shell-commands.js";
+import { groupIssues, queueIssues } from "./status.js";
+import { openCreateTopicDialog } from "./topics.js";
 
 /** @typedef {import("./api.js").Cluster} Cluster */
 /** @typedef {import("./api.js").Stats} Stats */
-/** @typedef {import("./status.js").Need} Need */
-/** @typedef {import("./explain.js").Explained} Explained */
-/** @typedef {import("./explain.js").Hour} Hour */
+/** @typedef {import("./status.js").Issue} Issue */
+/** @typedef {import("./explain.js").Diagnosis} Diagnosis */
+/** @typedef {import("./explain.js").MetricHistory} MetricHistory */
 
-const EVERY_MS = 5000;
-const SLOWLY_MS = 15_000;
-const NEEDS = 8;
-const BUSIEST = 6;
+const POLL_INTERVAL_MS = 5000;
+const SLOW_POLL_INTERVAL_MS = 15_000;
+const MAX_VISIBLE_ISSUES = 8;
+const MAX_BUSIEST_TOPICS = 6;
 
 /** @param {import("./page.js").Page} page */
-export function overview(page) {
+export function overviewPage(page) {
   document.title = "Overview · Altair";
-  const records = chart("Messages a second", ["records_in", "records_out"], brief);
-  const volume = chart("Bytes a second", ["bytes_in", "bytes_out"], size);
-  /** What is late, and the last hour. @type {{ behind: Need[], past: import("./explain.js").Hour | null }} */
-  let slow = { behind: [], past: null };
-  let slowAt = 0;
+  const recordsChart = lineChart("Records per second", ["records_in", "records_out"], formatCompact);
+  const bytesChart = lineChart("Bytes per second", ["bytes_in", "bytes_out"], formatBytes);
+  /**
+   * The data that is refreshed every `SLOW_POLL_INTERVAL_MS`.
+   * @type {{ lagIssues: Issue[], lastHour: MetricHistory | null }}
+   */
+  let slowData = { lagIssues: [], lastHour: null };
+  let slowDataFetchedAt = 0;
   const body = h("div", { class: "stack" });
-  show(page.host, body);
-  page.watch({
-    every: EVERY_MS,
-    host: body,
-    ask: async (signal) => {
-      /** @type {[Cluster, Stats, Explained | null]} */
-      const [now, stats, told] = await Promise.all([cluster(), get(["stats"], {}, signal), explainCluster(signal)]);
-      const since = told ? new Map() : await downSince(now, signal);
-      // How far groups are behind is dearer to find out, and changes slowly.
-      if (Date.now() - slowAt >= SLOWLY_MS) {
-        const [{ groups }, { queues }, past] = await Promise.all([
-          get(["groups"], {}, signal),
-          get(["queues"], { limit: 1000 }, signal),
-          hour({}, signal),
+  setChildren(page.container, body);
+  page.poll({
+    intervalMs: POLL_INTERVAL_MS,
+    container: body,
+    load: async (signal) => {
+      /** @type {[Cluster, Stats, Diagnosis | null]} */
+      const [cluster, stats, diagnosis] = await Promise.all([
+        fetchCluster(),
+        apiGet(["stats"], {}, signal),
+        fetchClusterDiagnosis(signal),
+      ]);
+      const downSince = diagnosis ? new Map() : await fetchDownSince(cluster, signal);
+      // Lag is more expensive to compute and changes slowly, so it is polled less often.
+      if (Date.now() - slowDataFetchedAt >= SLOW_POLL_INTERVAL_MS) {
+        const [{ groups }, { queues }, lastHour] = await Promise.all([
+          apiGet(["groups"], {}, signal),
+          apiGet(["queues"], { limit: 1000 }, signal),
+          fetchMetricHistory({}, signal),
         ]);
-        slow = { behind: [...lateQueues(queues), ...lateGroups(groups)], past };
-        slowAt = Date.now();
+        slowData = { lagIssues: [...queueIssues(queues), ...groupIssues(groups)], lastHour };
+        slowDataFetchedAt = Date.now();
       }
-      return { now, stats, told, since };
+      return { cluster, stats, diagnosis, downSince };
     },
-    render: ({ now, stats, told, since }) => {
-      for (const one of [records, volume]) one.update(longer(slow.past, lately(stats)));
+    render: ({ cluster, stats, diagnosis, downSince }) => {
+      for (const chart of [recordsChart, bytesChart])
+        chart.update(longerHistory(slowData.lastHour, historyFromStats(stats)));
       return [
-        judged(now, told, since, slow.behind),
-        now.topics === 0 && begin(),
-        now.topics > 0 && h("div", { class: "charts" }, records.element, volume.element),
+        healthSection(cluster, diagnosis, downSince, slowData.lagIssues),
+        cluster.topics === 0 && gettingStartedSteps(),
+        cluster.topics > 0 && h("div", { class: "charts" }, recordsChart.element, bytesChart.element),
         h(
           "div",
-          { class: "halves" },
-          now.topics > 0 && h("section", null, busiest(stats)),
-          h("section", null, h("h2", null, "Brokers"), summary(now.brokers)),
+          { class: "two-columns" },
+          cluster.topics > 0 && h("section", null, busiestTopics(stats)),
+          h("section", null, h("h2", null, "Brokers"), brokerSummaryTable(cluster.brokers)),
         ),
       ];
     },
   });
 }
 
-/** The last ten minutes, from a broker that does not remember an hour. @param {Stats} stats @returns {import("./explain.js").Hour} */
-function lately({ history }) {
-  const of = (/** @type {string} */ name) => history.map((one) => Number(Reflect.get(one, `${name}_per_second`)));
-  const names = ["records_in", "records_out", "bytes_in", "bytes_out"];
+/**
+ * Converts the ten minutes of history in the statistics to chart data. This is the fallback for brokers that do not
+ * provide the last hour.
+ * @param {Stats} stats
+ * @returns {MetricHistory}
+ */
+function historyFromStats({ history }) {
+  const series = (/** @type {string} */ name) =>
+    history.map((sample) => Number(Reflect.get(sample, `${name}_per_second`)));
+  const seriesNames = ["records_in", "records_out", "bytes_in", "bytes_out"];
   return {
     step_ms: 5000,
     time_ms: history.at(-1)?.time_ms ?? Date.now(),
-    series: Object.fromEntries(names.map((name) => [name, of(name)])),
+    series: Object.fromEntries(seriesNames.map((name) => [name, series(name)])),
     events: [],
   };
 }
 
-/** The hour, unless the brokers remember less of it: they have just started. @param {Hour | null} past @param {Hour} last */
-function longer(past, last) {
-  const length = (/** @type {Hour} */ { series, step_ms: step }) => (series.records_in ?? []).length * step;
-  return past && length(past) > length(last) ? past : last;
+/**
+ * Returns the history that covers more time. `lastHour` can be the shorter one just after the brokers have started.
+ * @param {MetricHistory | null} lastHour
+ * @param {MetricHistory} lastMinutes
+ */
+function longerHistory(lastHour, lastMinutes) {
+  const durationMs = (/** @type {MetricHistory} */ { series, step_ms: stepMs }) =>
+    (series.records_in ?? []).length * stepMs;
+  return lastHour && durationMs(lastHour) > durationMs(lastMinutes) ? lastHour : lastMinutes;
 }
 
 /**
- * How the cluster is: its brokers by themselves, and what else somebody has to look at.
- * @param {Cluster} now
- * @param {Explained | null} told what the brokers say of it, if they do
- * @param {Map<number, number>} since
- * @param {Need[]} behind
+ * Builds the health headline and the list of issues.
+ * @param {Cluster} cluster
+ * @param {Diagnosis | null} diagnosis the broker's diagnosis of the cluster, if available
+ * @param {Map<number, number>} downSince
+ * @param {Issue[]} lagIssues shown only if there is no diagnosis
  */
-function judged(now, told, since, behind) {
-  const isWell = now.verdict === "healthy";
-  const found = merged(told?.causes ?? []);
-  const open = told ? found.length : behind.length;
-  const { title, detail, others } = outage(now, since, open);
-  // The brokers know more of an outage than this page sees.
-  const [first = title, ...lines] = told && !isWell ? told.lines : [title, detail];
-  const all = told ? [] : [...others, ...behind];
-  const kind = isWell && open === 0 ? "" : isWell || now.verdict === "degraded" ? "degraded" : "unhealthy";
+function healthSection(cluster, diagnosis, downSince, lagIssues) {
+  const isHealthy = cluster.verdict === "healthy";
+  const causes = mergeCauses(diagnosis?.causes ?? []);
+  const issueCount = diagnosis ? causes.length : lagIssues.length;
+  const { title, detail, issues: clusterIssues } = summarizeCluster(cluster, downSince, issueCount);
+  // During an outage, prefer the broker's diagnosis, which is based on more information than the console has.
+  const [headline = title, ...details] = diagnosis && !isHealthy ? diagnosis.lines : [title, detail];
+  const issues = diagnosis ? [] : [...clusterIssues, ...lagIssues];
+  const severityClass =
+    isHealthy && issueCount === 0 ? "" : isHealthy || cluster.verdict === "degraded" ? "degraded" : "unhealthy";
   return h(
     "section",
-    { class: "judged" },
+    { class: "cluster-health" },
     h(
       "div",
-      { class: `verdict ${kind}` },
-      h("h1", { tabindex: -1 }, first),
-      lines.filter(Boolean).map((line) => h("p", null, line)),
-      h("p", null, sizeOf(now)),
+      { class: `health-headline ${severityClass}` },
+      h("h1", { tabindex: -1 }, headline),
+      details.filter(Boolean).map((line) => h("p", null, line)),
+      h("p", null, describeClusterSize(cluster)),
     ),
-    open + all.length > 0 && h("h2", null, "What needs attention"),
-    found.length > 0 && [
-      h("ol", { class: "causes" }, found.slice(0, NEEDS).map(drawn)),
-      found.length > NEEDS && rest(found.length - NEEDS, h("ol", { class: "causes" }, found.slice(NEEDS).map(drawn))),
+    issueCount + issues.length > 0 && h("h2", null, "Issues"),
+    causes.length > 0 && [
+      h("ol", { class: "causes" }, causes.slice(0, MAX_VISIBLE_ISSUES).map(causeItem)),
+      causes.length > MAX_VISIBLE_ISSUES &&
+        collapsedList(
+          causes.length - MAX_VISIBLE_ISSUES,
+          h("ol", { class: "causes" }, causes.slice(MAX_VISIBLE_ISSUES).map(causeItem)),
+        ),
     ],
-    all.length > 0 && [
-      h("ul", { class: "needs" }, all.slice(0, NEEDS).map(need)),
-      all.length > NEEDS && rest(all.length - NEEDS, h("ul", { class: "needs" }, all.slice(NEEDS).map(need))),
+    issues.length > 0 && [
+      h("ul", { class: "issues" }, issues.slice(0, MAX_VISIBLE_ISSUES).map(issueItem)),
+      issues.length > MAX_VISIBLE_ISSUES &&
+        collapsedList(
+          issues.length - MAX_VISIBLE_ISSUES,
+          h("ul", { class: "issues" }, issues.slice(MAX_VISIBLE_ISSUES).map(issueItem)),
+        ),
     ],
-    !isWell && terminal(cli("cluster health")),
+    !isHealthy && commandBlock(cliCommand("cluster health")),
   );
 }
 
-/** What is not shown at first. @param {number} number @param {Element} list */
-function rest(number, list) {
-  return h("details", null, h("summary", null, `${count(number)} more`), list);
+/**
+ * @param {number} itemCount
+ * @param {Element} list
+ */
+function collapsedList(itemCount, list) {
+  return h("details", null, h("summary", null, `${formatNumber(itemCount)} more`), list);
 }
 
-/** @param {Need} need */
-function need({ goal, text, line: [verb = "", ...names] = [] }) {
+/** @param {Issue} issue */
+function issueItem({ linkPath, text, command: [subcommand = "", ...args] = [] }) {
   return h(
     "li",
     { "data-key": text },
-    goal ? h("a", { href: to(goal) }, text) : h("span", null, text),
-    verb && terminal(cli(verb, ...names)),
+    linkPath ? h("a", { href: pageUrl(linkPath) }, text) : h("span", null, text),
+    subcommand && commandBlock(cliCommand(subcommand, ...args)),
   );
 }
 
 /** @param {Cluster} cluster */
-function sizeOf({ cluster_name: name, topics, partitions, brokers, stale_ms: age }) {
-  const what = topics === 0 ? "no topic yet" : `${counted(topics, "topic")}, ${counted(partitions, "partition")}`;
-  const alone = brokers.length === 1 ? ". One broker is good for trying out; three survive the loss of one." : "";
-  const old = typeof age === "number" ? ` This is what the broker knew ${span(age)} ago; no majority confirms it.` : "";
-  return `${name}: ${counted(brokers.length, "broker")}, ${what}${alone}${old && `.${old}`}`;
+function describeClusterSize({ cluster_name: name, topics, partitions, brokers, stale_ms: staleMs }) {
+  const topicCounts =
+    topics === 0 ? "no topics yet" : `${pluralize(topics, "topic")}, ${pluralize(partitions, "partition")}`;
+  const singleBrokerNote =
+    brokers.length === 1 ? ". A single broker is fine for evaluation. Run three to tolerate a broker failure." : "";
+  const staleNote =
+    typeof staleMs === "number"
+      ? ` This metadata is ${formatDuration(staleMs)} old, because there is no quorum to confirm it.`
+      : "";
+  return `${name}: ${pluralize(brokers.length, "broker")}, ${topicCounts}${singleBrokerNote}${staleNote && `.${staleNote}`}`;
 }
 
-/** The way from an empty cluster to a message that was read. Only the first step can be done now. */
-function begin() {
+/** The guide that is shown for an empty cluster. Only the first step has a button, because the others need a topic. */
+function gettingStartedSteps() {
   return h(
     "ol",
-    { class: "begin" },
+    { class: "getting-started" },
     h(
       "li",
       null,
       h("h2", null, "Create a topic"),
-      h("p", null, "A named log of messages."),
-      h("button", { type: "button", class: "main", onclick: create }, "Create a topic"),
-      terminal(cli("topic create", "orders")),
+      h("p", null, "A topic is a named log of records."),
+      h("button", { type: "button", class: "primary", onclick: openCreateTopicDialog }, "Create topic"),
+      commandBlock(cliCommand("topic create", "orders")),
     ),
     h(
       "li",
       null,
-      h("h2", null, "Write a message"),
-      h("p", null, "The topic's page has a button for it. You get an answer once it is stored."),
-      terminal(cli("produce", "orders", "hello")),
+      h("h2", null, "Produce a record"),
+      h("p", null, "Use the button on the topic's page. The broker acknowledges the record once it is stored."),
+      commandBlock(cliCommand("produce", "orders", "hello")),
     ),
     h(
       "li",
       null,
-      h("h2", null, "Read it"),
-      h("p", null, "It stands there at once. Read it as often as you like, from wherever you like."),
-      terminal(cli("consume", "orders")),
+      h("h2", null, "Consume the record"),
+      h("p", null, "It appears on the topic's page immediately. Consuming a record does not remove it."),
+      commandBlock(cliCommand("consume", "orders")),
     ),
   );
 }
 
 /** @param {Stats} stats */
-function busiest(stats) {
-  const busy = stats.topics.filter((topic) => topic.records_per_second > 0).slice(0, BUSIEST);
+function busiestTopics(stats) {
+  const activeTopics = stats.topics.filter((topic) => topic.records_per_second > 0).slice(0, MAX_BUSIEST_TOPICS);
   return [
     h("h2", null, "Busiest topics"),
-    busy.length === 0
-      ? h("p", { class: "quiet" }, "Nobody writes at the moment.")
-      : table(
+    activeTopics.length === 0
+      ? h("p", { class: "muted" }, "No records are being produced.")
+      : dataTable(
           "Busiest topics",
           [
-            { title: "Topic", kind: "name" },
-            { title: "Messages a second", kind: "number" },
-            { title: "Bytes a second", kind: "number" },
+            { title: "Topic", className: "wrap" },
+            { title: "Records/s", className: "numeric" },
+            { title: "Bytes/s", className: "numeric" },
           ],
-          busy.map((topic) => ({
+          activeTopics.map((topic) => ({
             key: topic.name,
             cells: [
-              h("a", { href: to(["topics", topic.name]) }, topic.name),
-              brief(topic.records_per_second),
-              size(topic.bytes_per_second),
+              h("a", { href: pageUrl(["topics", topic.name]) }, topic.name),
+              formatCompact(topic.records_per_second),
+              formatBytes(topic.bytes_per_second),
             ],
           })),
         ),
-    h("p", { class: "quiet" }, `${counted(stats.connections, "client connection")}`),
+    h("p", { class: "muted" }, `${pluralize(stats.connections, "client connection")}`),
   ];
 }

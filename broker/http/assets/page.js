@@ -1,163 +1,191 @@
-// A page while it is open: it asks the broker again every few seconds, tells of trouble, and rests when nobody looks.
+// The lifecycle of an open page: it polls the broker, reports failed requests, and stops polling while the browser tab
+// is hidden.
 
-import { Problem } from "./api.js";
-import { otherConsoles } from "./cluster.js";
-import { failure, tell } from "./components.js";
-import { h, show } from "./dom.js";
-import { clock } from "./format.js";
+import { ApiError } from "./api.js";
+import { otherConsoleUrls } from "./cluster.js";
+import { errorBox, showToast } from "./components.js";
+import { h, setChildren } from "./dom.js";
+import { formatTime } from "./format.js";
 
-const RETRY_MAX_MS = 15_000;
-const RETRIES = "This page tries again by itself.";
+const MAX_RETRY_BACKOFF_MS = 15_000;
+const RETRY_NOTE = "Retrying automatically.";
 
 export class Page {
   /**
-   * @param {HTMLElement} host where the page stands
-   * @param {string[]} path parts of the address behind the name of the page
+   * @param {HTMLElement} container the element that the page renders into
+   * @param {string[]} path the URL's path segments after the route
    * @param {URLSearchParams} query
    */
-  constructor(host, path, query) {
-    this.host = host;
+  constructor(container, path, query) {
+    this.container = container;
     this.path = path;
     this.query = query;
-    this.left = new AbortController();
-    /** Ends with the page. */
-    this.signal = this.left.signal;
-    /** What fails at the moment, and when it last went well. @type {Map<object, () => void>} */
-    this.failing = new Map();
-    this.wellAt = Date.now();
+    this.abortController = new AbortController();
+    /** Aborted when the user leaves the page. */
+    this.signal = this.abortController.signal;
+    /**
+     * The retry function of each poller that is currently failing.
+     * @type {Map<object, () => void>}
+     */
+    this.failingPollers = new Map();
+    /** The last time a poll succeeded while no other poller was failing. */
+    this.lastSuccessAt = Date.now();
   }
 
-  leave() {
-    this.left.abort();
-    show(notice());
-    tell("");
-  }
-
-  /** The heading, which also names the window. @param {string} text @param {import("./dom.js").Child[]} more */
-  title(text, ...more) {
-    document.title = `${text} · Altair`;
-    return h("div", { class: "title" }, h("h1", { tabindex: -1 }, text), more);
+  close() {
+    this.abortController.abort();
+    setChildren(staleNoticeContainer());
+    showToast("");
   }
 
   /**
-   * Asks now and every `every` ms, and shows what came in `host`. Returns a function that asks at once.
-   * @template Answer
-   * @param {object} options
-   * @param {number} options.every
-   * @param {(signal: AbortSignal) => Promise<Answer>} options.ask
-   * @param {(answer: Answer) => import("./dom.js").Child} options.render
-   * @param {HTMLElement} options.host
-   * @param {boolean} [options.isExtra] nobody waits for it
-   * @param {(problem: Problem) => import("./dom.js").Child} [options.missing] what to show if what was asked for is not there
+   * Returns the page heading, and sets the title of the browser tab.
+   * @param {string} text
+   * @param {import("./dom.js").Child[]} controls shown next to the heading
    */
-  watch({ every, ask, render, host, isExtra = false, missing }) {
-    const me = {};
+  title(text, ...controls) {
+    document.title = `${text} · Altair`;
+    return h("div", { class: "title" }, h("h1", { tabindex: -1 }, text), controls);
+  }
+
+  /**
+   * Calls `load` now and then every `intervalMs`, and renders each result into `container`. Failures are retried with
+   * exponential backoff. Returns a function that refreshes immediately.
+   * @template Data
+   * @param {object} options
+   * @param {number} options.intervalMs
+   * @param {(signal: AbortSignal) => Promise<Data>} options.load
+   * @param {(data: Data) => import("./dom.js").Child} options.render
+   * @param {HTMLElement} options.container
+   * @param {boolean} [options.hideLoading] omits the loading indicator, for optional content
+   * @param {(error: ApiError) => import("./dom.js").Child} [options.renderNotFound] renders a 404 response
+   */
+  poll({ intervalMs, load, render, container, hideLoading = false, renderNotFound }) {
+    const pollerId = {};
     /** @type {ReturnType<typeof setTimeout> | undefined} */
     let timer;
-    let busy = false;
-    let failures = 0;
-    let known = false;
-    // True if somebody asked again meanwhile: the answer on its way may be to an older question.
-    let isOld = false;
-    const next = async () => {
+    let isLoading = false;
+    let failureCount = 0;
+    let hasContent = false;
+    // Set if a refresh is requested while a request is in flight. That response may be outdated, so it is discarded.
+    let isSuperseded = false;
+    const refresh = async () => {
       clearTimeout(timer);
-      isOld = busy;
-      if (busy || document.hidden || this.signal.aborted) return;
-      busy = true;
+      isSuperseded = isLoading;
+      if (isLoading || document.hidden || this.signal.aborted) return;
+      isLoading = true;
       /** @type {{ content: import("./dom.js").Child } | { error: unknown }} */
-      const got = await ask(this.signal)
-        .then((answer) => ({ content: render(answer) }))
+      const result = await load(this.signal)
+        .then((data) => ({ content: render(data) }))
         .catch((error) => ({ error }));
-      busy = false;
+      isLoading = false;
       if (this.signal.aborted) return;
-      if (isOld) {
-        next();
+      if (isSuperseded) {
+        refresh();
         return;
       }
-      const problem = "error" in got ? problemOf(got.error) : undefined;
-      const isMissing = missing !== undefined && problem?.status === 404;
-      failures = problem && !isMissing ? failures + 1 : 0;
-      if (failures === 0) this.#well(me);
-      if ("content" in got) show(host, got.content);
-      else if (problem && isMissing) show(host, missing(problem));
-      else if (problem && known) this.#trouble(me, problem, next);
+      const error = "error" in result ? toApiError(result.error) : undefined;
+      const isNotFound = renderNotFound !== undefined && error?.status === 404;
+      failureCount = error && !isNotFound ? failureCount + 1 : 0;
+      if (failureCount === 0) this.#recordSuccess(pollerId);
+      if ("content" in result) setChildren(container, result.content);
+      else if (error && isNotFound) setChildren(container, renderNotFound(error));
+      else if (error && hasContent) this.#showStaleNotice(pollerId, error, refresh);
       else
-        show(
-          host,
-          failure(
-            problem,
-            h("p", { class: "quiet" }, RETRIES),
-            others(problem),
-            h("button", { type: "button", onclick: next }, "Try now"),
+        setChildren(
+          container,
+          errorBox(
+            error,
+            h("p", { class: "muted" }, RETRY_NOTE),
+            otherBrokerLinks(error),
+            h("button", { type: "button", onclick: refresh }, "Retry now"),
           ),
         );
-      known = failures > 0 ? known : "content" in got;
-      timer = setTimeout(next, failures > 0 ? Math.min(1000 * 2 ** failures, RETRY_MAX_MS) : every);
+      hasContent = failureCount > 0 ? hasContent : "content" in result;
+      timer = setTimeout(
+        refresh,
+        failureCount > 0 ? Math.min(1000 * 2 ** failureCount, MAX_RETRY_BACKOFF_MS) : intervalMs,
+      );
     };
-    document.addEventListener("visibilitychange", next, { signal: this.signal });
+    document.addEventListener("visibilitychange", refresh, { signal: this.signal });
     this.signal.addEventListener("abort", () => clearTimeout(timer));
-    if (!host.hasChildNodes() && !isExtra) show(host, h("p", { class: "waiting" }, "Asking the broker…"));
-    next();
-    return next;
+    if (!container.hasChildNodes() && !hideLoading) setChildren(container, h("p", { class: "loading" }, "Loading…"));
+    refresh();
+    return refresh;
   }
 
-  /** @param {object} who */
-  #well(who) {
-    this.failing.delete(who);
-    if (this.failing.size > 0) return;
-    this.wellAt = Date.now();
-    show(notice());
+  /**
+   * Removes the stale-data notice once no poller is failing.
+   * @param {object} pollerId
+   */
+  #recordSuccess(pollerId) {
+    this.failingPollers.delete(pollerId);
+    if (this.failingPollers.size > 0) return;
+    this.lastSuccessAt = Date.now();
+    setChildren(staleNoticeContainer());
   }
 
-  /** @param {object} who @param {Problem} problem @param {() => void} retry */
-  #trouble(who, problem, retry) {
-    this.failing.set(who, retry);
-    const all = () => {
-      for (const again of this.failing.values()) again();
+  /**
+   * Reports a failed refresh above the page, which keeps showing the data that was loaded last.
+   * @param {object} pollerId
+   * @param {ApiError} error
+   * @param {() => void} refresh
+   */
+  #showStaleNotice(pollerId, error, refresh) {
+    this.failingPollers.set(pollerId, refresh);
+    const retryAll = () => {
+      for (const retry of this.failingPollers.values()) retry();
     };
-    show(
-      notice(),
+    setChildren(
+      staleNoticeContainer(),
       h(
         "div",
-        { class: "notice" },
+        { class: "stale-notice" },
         h(
           "p",
           null,
-          h("strong", null, `What you see is from ${clock(this.wellAt)}: `),
-          problem.message,
-          problem.hint && `; ${problem.hint}`,
-          `. ${RETRIES} `,
-          others(problem),
+          h("strong", null, `Not updated since ${formatTime(this.lastSuccessAt)}: `),
+          error.message,
+          error.hint && `; ${error.hint}`,
+          `. ${RETRY_NOTE} `,
+          otherBrokerLinks(error),
         ),
-        h("button", { type: "button", onclick: all }, "Try now"),
+        h("button", { type: "button", onclick: retryAll }, "Retry now"),
       ),
     );
   }
 }
 
-/** The same page at other brokers, if this one is silent. @param {Problem | undefined} problem */
-function others(problem) {
-  const all = problem?.status === 0 ? otherConsoles() : [];
+/**
+ * Links to the same page on the other brokers, if the error means that this broker is unreachable.
+ * @param {ApiError | undefined} error
+ */
+function otherBrokerLinks(error) {
+  const consoles = error?.status === 0 ? otherConsoleUrls() : [];
   return (
-    all.length > 0 &&
+    consoles.length > 0 &&
     h(
       "span",
-      { class: "others" },
-      "This page at ",
-      all.map(([name, href], at) => [at > 0 && ", ", h("a", { href }, name)]),
+      { class: "other-brokers" },
+      "Open this page on ",
+      consoles.map(([label, href], index) => [index > 0 && ", ", h("a", { href }, label)]),
       ".",
     )
   );
 }
 
-function notice() {
-  return /** @type {HTMLElement} */ (document.getElementById("notice"));
+function staleNoticeContainer() {
+  return /** @type {HTMLElement} */ (document.getElementById("stale-notice"));
 }
 
 /** @param {unknown} error */
-function problemOf(error) {
-  if (error instanceof Problem) return error;
-  // A fault of this page, perhaps because the broker has another version.
+function toApiError(error) {
+  if (error instanceof ApiError) return error;
+  // Any other error comes from the console's own code, possibly because the broker runs a different version.
   console.error(error);
-  return new Problem({ detail: "this page cannot show the answer", hint: "load it again", reason: String(error) });
+  return new ApiError({
+    detail: "the console cannot display the response",
+    hint: "reload the page",
+    reason: String(error),
+  });
 }

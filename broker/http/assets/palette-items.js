@@ -1,131 +1,186 @@
-// Where a few words lead that somebody typed into the box: to things by name, to a message, a search, an error, or to why.
+// Turns the input of the command palette into results: pages, actions, resources, a record, a search, an error code or
+// a diagnosis.
 
-import { get } from "./api.js";
-import { dialog, failure, sentence, terminal } from "./components.js";
+import { apiGet } from "./api.js";
+import { commandBlock, errorBox, openDialog, toSentence } from "./components.js";
 import { h } from "./dom.js";
-import { to } from "./hash-routes.js";
-import { nameOf, pageOf, placeIn } from "./record-trace.js";
-import { cli } from "./shell-commands.js";
-import { names } from "./topics.js";
+import { pageUrl } from "./hash-routes.js";
+import { formatPosition, parsePosition, recordPageUrl } from "./record-trace.js";
+import { cliCommand } from "./shell-commands.js";
+import { fetchTopicNames } from "./topics.js";
 
-/** @typedef {{ kind: string, name: string, go: () => unknown }} Goal */
+/** @typedef {{ kind: string, name: string, run: () => unknown }} PaletteItem */
 
-const MOST = 12;
+const MAX_RESULTS = 12;
 
-/** @param {string[]} parts @param {import("./api.js").Query} [query] */
-const open =
-  (parts, query = {}) =>
+/**
+ * Returns a function that navigates to a page.
+ * @param {string[]} segments
+ * @param {import("./api.js").Query} [query]
+ */
+const navigateTo =
+  (segments, query = {}) =>
   () => {
-    location.hash = to(parts, /** @type {Record<string, string>} */ (query));
+    location.hash = pageUrl(segments, /** @type {Record<string, string>} */ (query));
   };
 
-/** @type {[string, string][]} */
+/**
+ * The title and the route of each page.
+ * @type {[string, string][]}
+ */
 const PAGES = [
   ["Overview", ""],
   ["Topics", "topics"],
-  ["Messages", "messages"],
+  ["Records", "messages"],
   ["Groups", "groups"],
   ["Queues", "queues"],
-  ["Push", "push"],
+  ["Webhooks", "push"],
   ["Dead letters", "dead-letters"],
-  ["Scheduled", "scheduled"],
+  ["Delayed records", "scheduled"],
   ["Brokers", "brokers"],
-  ["People", "people"],
+  ["Security", "people"],
   ["Deleted topics", "deleted-topics"],
   ["API", "api"],
 ];
 
-/** What leads somewhere before anything is typed. @type {Goal[]} */
-export const PLACES = [
-  ...PAGES.map(([name, path]) => ({ kind: "Page", name, go: open([path]) })),
-  { kind: "Do", name: "Create a topic", go: () => import("./topics.js").then(({ create }) => create()) },
-  { kind: "Do", name: "Write a message", go: () => import("./produce-dialog.js").then(({ write }) => write()) },
-  { kind: "Do", name: "Create a queue", go: () => import("./queues.js").then(({ create }) => create()) },
-  { kind: "Do", name: "Subscribe an endpoint", go: () => import("./webhooks.js").then(({ create }) => create()) },
+/**
+ * The pages and actions, which the palette lists before the user types anything.
+ * @type {PaletteItem[]}
+ */
+export const STATIC_PALETTE_ITEMS = [
+  ...PAGES.map(([name, route]) => ({ kind: "Page", name, run: navigateTo([route]) })),
+  {
+    kind: "Action",
+    name: "Create topic",
+    run: () => import("./topics.js").then(({ openCreateTopicDialog }) => openCreateTopicDialog()),
+  },
+  {
+    kind: "Action",
+    name: "Produce record",
+    run: () => import("./produce-dialog.js").then(({ openProduceDialog }) => openProduceDialog()),
+  },
+  {
+    kind: "Action",
+    name: "Create queue",
+    run: () => import("./queues.js").then(({ openCreateQueueDialog }) => openCreateQueueDialog()),
+  },
+  {
+    kind: "Action",
+    name: "Create subscription",
+    run: () => import("./webhooks.js").then(({ openCreateSubscriptionDialog }) => openCreateSubscriptionDialog()),
+  },
 ];
 
 /**
- * What fits, the best first: exact names before those that only begin so, and these before all others.
- * @param {string} typed
+ * Returns the items that match the input: exact name matches first, then prefix matches, then substring matches.
+ * @param {string} input
  * @param {AbortSignal} signal
- * @returns {Promise<Goal[]>}
+ * @returns {Promise<PaletteItem[]>}
  */
-export async function goalsOf(typed, signal) {
-  const said = meant(typed);
-  const [, why] = /^why\s+(\S+)$/i.exec(typed) ?? [];
-  const text = why ?? typed;
+export async function findPaletteItems(input, signal) {
+  const specialItems = parseSpecialSyntax(input);
+  const [, nameToDiagnose] = /^why\s+(\S+)$/i.exec(input) ?? [];
+  const text = nameToDiagnose ?? input;
   const [topics, groups, queues] = await Promise.all([
-    names(text, signal).catch(() => []),
-    listOf("groups", text, signal),
-    listOf("queues", text, signal),
+    fetchTopicNames(text, signal).catch(() => []),
+    searchByName("groups", text, signal),
+    searchByName("queues", text, signal),
   ]);
-  const named = [
-    ...topics.map((name) => ({ kind: "Topic", name, go: open(["topics", name]) })),
-    ...groups.map(({ group_id: name }) => ({ kind: "Group", name, go: open(["groups", name]) })),
+  const resourceItems = [
+    ...topics.map((name) => ({ kind: "Topic", name, run: navigateTo(["topics", name]) })),
+    ...groups.map(({ group_id: name }) => ({ kind: "Group", name, run: navigateTo(["groups", name]) })),
     ...queues.map(({ name, endpoint }) => ({
       kind: endpoint ? "Subscription" : "Queue",
       name,
-      go: open([endpoint ? "push" : "queues", name]),
+      run: navigateTo([endpoint ? "push" : "queues", name]),
     })),
   ];
-  const fits = (/** @type {Goal} */ { name }) => name.toLowerCase().includes(text.toLowerCase());
-  const all = [...(why ? [] : PLACES.filter(fits)), ...named.filter(fits)];
-  const rank = (/** @type {Goal} */ { name }, wanted = text.toLowerCase()) =>
-    name.toLowerCase() === wanted ? 0 : name.toLowerCase().startsWith(wanted) ? 1 : 2;
-  const sorted = text === "" ? all : all.sort((a, b) => rank(a) - rank(b) || a.name.length - b.name.length);
-  const shown = why ? sorted.map((goal) => ({ ...goal, kind: `Why: ${goal.kind.toLowerCase()}` })) : sorted;
-  if (said.length + shown.length > 0 || text === "") return [...said, ...shown].slice(0, MOST);
-  // It is no name, so perhaps it stands in a message.
-  const places = await busiest(signal);
-  return places.map((topic) => searchIn(topic, text));
+  const isMatch = (/** @type {PaletteItem} */ { name }) => name.toLowerCase().includes(text.toLowerCase());
+  const matches = [...(nameToDiagnose ? [] : STATIC_PALETTE_ITEMS.filter(isMatch)), ...resourceItems.filter(isMatch)];
+  const rank = (/** @type {PaletteItem} */ { name }, query = text.toLowerCase()) =>
+    name.toLowerCase() === query ? 0 : name.toLowerCase().startsWith(query) ? 1 : 2;
+  const sorted = text === "" ? matches : matches.sort((a, b) => rank(a) - rank(b) || a.name.length - b.name.length);
+  const nameItems = nameToDiagnose
+    ? sorted.map((item) => ({ ...item, kind: `Diagnose ${item.kind.toLowerCase()}` }))
+    : sorted;
+  if (specialItems.length + nameItems.length > 0 || text === "")
+    return [...specialItems, ...nameItems].slice(0, MAX_RESULTS);
+  // No name matches, so offer to search records for the text.
+  const suggestedTopics = await suggestTopicsToSearch(signal);
+  return suggestedTopics.map((topic) => recordSearchItem(topic, text));
 }
 
-/** Topics in which somebody is likely to search. @param {AbortSignal} signal @returns {Promise<string[]>} */
-async function busiest(signal) {
+/**
+ * Returns the busiest non-empty topics, or the first topics by name if the statistics list none.
+ * @param {AbortSignal} signal
+ * @returns {Promise<string[]>}
+ */
+async function suggestTopicsToSearch(signal) {
   /** @type {import("./api.js").Stats | null} */
-  const stats = await get(["stats"], {}, signal).catch(() => null);
-  const known = (stats?.topics ?? []).filter(({ size_bytes: size }) => size > 0).map(({ name }) => name);
-  return (known.length > 0 ? known : await names("", signal).catch(() => [])).slice(0, MOST / 2);
+  const stats = await apiGet(["stats"], {}, signal).catch(() => null);
+  const nonEmpty = (stats?.topics ?? []).filter(({ size_bytes: size }) => size > 0).map(({ name }) => name);
+  return (nonEmpty.length > 0 ? nonEmpty : await fetchTopicNames("", signal).catch(() => [])).slice(0, MAX_RESULTS / 2);
 }
 
-/** @param {string} topic @param {string} wanted @returns {Goal} */
-function searchIn(topic, wanted) {
-  return { kind: "Search", name: `${wanted} in ${topic}`, go: open(["messages"], { topic, find: wanted }) };
+/**
+ * @param {string} topic
+ * @param {string} text
+ * @returns {PaletteItem}
+ */
+function recordSearchItem(topic, text) {
+  return { kind: "Search", name: `${text} in ${topic}`, run: navigateTo(["messages"], { topic, find: text }) };
 }
 
-/** @param {string} what @param {string} name @param {AbortSignal} signal @returns {Promise<any[]>} */
-function listOf(what, name, signal) {
-  return get([what], { name, limit: MOST * 2 }, signal).then(
-    (found) => found[what],
+/**
+ * Returns the groups or queues whose name contains `name`, or an empty list if the request fails.
+ * @param {string} collection `groups` or `queues`
+ * @param {string} name
+ * @param {AbortSignal} signal
+ * @returns {Promise<any[]>}
+ */
+function searchByName(collection, name, signal) {
+  return apiGet([collection], { name, limit: MAX_RESULTS * 2 }, signal).then(
+    (response) => response[collection],
     () => [],
   );
 }
 
-/** What is no name: a message, a search in a topic, an error. @param {string} typed @returns {Goal[]} */
-function meant(typed) {
-  const place = placeIn(typed);
-  if (place)
+/**
+ * Recognizes a record position (`orders/1@327`), a search (`4711 in orders`) or an error code (`ALT-5002`).
+ * @param {string} input
+ * @returns {PaletteItem[]}
+ */
+function parseSpecialSyntax(input) {
+  const position = parsePosition(input);
+  if (position)
     return [
-      { kind: "Message", name: nameOf(place), go: open(pageOf(place).slice(2).split("/").map(decodeURIComponent)) },
+      {
+        kind: "Record",
+        name: formatPosition(position),
+        run: navigateTo(recordPageUrl(position).slice(2).split("/").map(decodeURIComponent)),
+      },
     ];
-  const [, wanted = "", topic = ""] = /^(.+?)\s+in\s+([\w.-]+)$/i.exec(typed) ?? [];
-  if (topic) return [searchIn(topic, wanted)];
-  const [code] = /^ALT-\d+$/i.exec(typed) ?? [];
-  return code ? [{ kind: "Error", name: code.toUpperCase(), go: () => explainError(code.toUpperCase()) }] : [];
+  const [, text = "", topic = ""] = /^(.+?)\s+in\s+([\w.-]+)$/i.exec(input) ?? [];
+  if (topic) return [recordSearchItem(topic, text)];
+  const [code] = /^ALT-\d+$/i.exec(input) ?? [];
+  return code ? [{ kind: "Error", name: code.toUpperCase(), run: () => openErrorCodeDialog(code.toUpperCase()) }] : [];
 }
 
-/** @typedef {{ code: string, title: string, cause: string, next_step: string, command: string | null }} Meaning */
+/** @typedef {{ code: string, title: string, cause: string, next_step: string, command: string | null }} ErrorInfo */
 
-/** Says what an error means. @param {string} code */
-export async function explainError(code) {
-  const said = await get(["errors", code]).then(
-    (/** @type {Meaning} */ { title, cause, next_step: next, command }) => [
-      h("p", null, h("strong", null, sentence(title))),
-      h("p", null, sentence(cause)),
-      h("p", null, sentence(`what helps: ${next}`)),
-      command && terminal(command),
+/**
+ * Shows the description of an error code and how to fix the error.
+ * @param {string} code
+ */
+export async function openErrorCodeDialog(code) {
+  const content = await apiGet(["errors", code]).then(
+    (/** @type {ErrorInfo} */ { title, cause, next_step: nextStep, command }) => [
+      h("p", null, h("strong", null, toSentence(title))),
+      h("p", null, toSentence(cause)),
+      h("p", null, toSentence(`next step: ${nextStep}`)),
+      command && commandBlock(command),
     ],
-    (error) => failure(error),
+    (error) => errorBox(error),
   );
-  dialog({ title: code, content: said, lines: () => [cli("error", code)] });
+  openDialog({ title: code, content, commands: () => [cliCommand("error", code)] });
 }

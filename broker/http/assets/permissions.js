@@ -1,53 +1,62 @@
-// Offers only what the user may do: what a rule does not allow is left out, and the broker refuses it in any case.
+// Hides buttons for actions that the user has no permission for. This is only a convenience: the broker enforces the
+// ACLs.
 
-import { get } from "./api.js";
+import { apiGet } from "./api.js";
 import { h } from "./dom.js";
 
-/** How long an answer counts. A rule that changes shows itself after that. */
-const KNOWN_MS = 30_000;
+/** How long permissions are cached. An ACL change affects the buttons after this time. */
+const CACHE_TTL_MS = 30_000;
 
-/** @typedef {"read" | "write" | "create" | "delete" | "alter" | "describe"} Right */
-/** @typedef {"cluster" | "topic" | "group" | "subscription"} Resource */
+/** @typedef {"read" | "write" | "create" | "delete" | "alter" | "describe"} Permission */
+/** @typedef {"cluster" | "topic" | "group" | "subscription"} ResourceType */
 
-/** @type {Map<string, { at: number, rights: string[] }>} */
-const known = new Map();
-/** Questions on their way: a page asks once for all of its buttons. @type {Map<string, Promise<string[]>>} */
-const asked = new Map();
+/** @type {Map<string, { fetchedAt: number, permissions: string[] }>} */
+const cache = new Map();
+/**
+ * Requests in flight, so that all buttons for the same resource share one request.
+ * @type {Map<string, Promise<string[]>>}
+ */
+const pendingRequests = new Map();
 
-/** @param {Resource} resource @param {string} name @returns {Promise<string[]>} */
-function ask(resource, name) {
+/**
+ * @param {ResourceType} resource
+ * @param {string} name
+ * @returns {Promise<string[]>}
+ */
+function fetchPermissions(resource, name) {
   const key = `${resource} ${name}`;
-  const answer =
-    asked.get(key) ??
-    get(["session", "rights"], { resource, name })
-      .then(({ rights }) => {
-        known.set(key, { at: Date.now(), rights });
-        return rights;
+  const request =
+    pendingRequests.get(key) ??
+    apiGet(["session", "rights"], { resource, name })
+      .then(({ rights: permissions }) => {
+        cache.set(key, { fetchedAt: Date.now(), permissions });
+        return permissions;
       })
-      .finally(() => asked.delete(key));
-  asked.set(key, answer);
-  return answer;
+      .finally(() => pendingRequests.delete(key));
+  pendingRequests.set(key, request);
+  return request;
 }
 
 /**
- * Makes buttons for what may be done to a thing, which are seen by those who may do it.
- * @param {Resource} resource
- * @param {string} name what the thing is called; empty = some thing of the kind
+ * Returns a function that creates action buttons for a resource. Each button is visible only if the user has the given
+ * permission on that resource.
+ * @param {ResourceType} resource
+ * @param {string} name the name of the resource, or an empty string for any resource of that type
  */
-export function offers(resource, name) {
+export function permissionButtons(resource, name) {
   return (
-    /** @type {Right} */ right,
-    /** @type {import("./dom.js").Child} */ text,
+    /** @type {Permission} */ permission,
+    /** @type {import("./dom.js").Child} */ label,
     /** @type {() => unknown} */ onclick,
-    /** @type {Record<string, string>} */ more = {},
+    /** @type {Record<string, string>} */ attributes = {},
   ) => {
-    const before = known.get(`${resource} ${name}`);
-    const button = h("button", { type: "button", onclick, ...more }, text);
-    button.hidden = !before?.rights.includes(right);
-    if (!before || Date.now() - before.at > KNOWN_MS) {
-      ask(resource, name).then(
-        (rights) => (button.hidden = !rights.includes(right)),
-        // The broker refuses what may not be done, and says why.
+    const cached = cache.get(`${resource} ${name}`);
+    const button = h("button", { type: "button", onclick, ...attributes }, label);
+    button.hidden = !cached?.permissions.includes(permission);
+    if (!cached || Date.now() - cached.fetchedAt > CACHE_TTL_MS) {
+      fetchPermissions(resource, name).then(
+        (permissions) => (button.hidden = !permissions.includes(permission)),
+        // If the permissions are unknown, show the button. The broker rejects an unauthorized action and explains why.
         () => (button.hidden = false),
       );
     }

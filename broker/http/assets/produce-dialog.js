@@ -1,120 +1,133 @@
-// The dialog that writes a message.
+// The dialog that produces a record.
 
-import { address, call } from "./api.js";
-import { choice, dialog, field, say } from "./components.js";
-import { h, show } from "./dom.js";
-import { fieldsOf, messageOf } from "./record-form.js";
-import { cli, curl } from "./shell-commands.js";
+import { apiRequest, apiUrl } from "./api.js";
+import { announce, formField, openDialog, selectInput } from "./components.js";
+import { h, setChildren } from "./dom.js";
+import { formToRecord, recordToForm } from "./record-form.js";
+import { cliCommand, curlCommand } from "./shell-commands.js";
 
-/** Tells the document that a message was written: a page that shows messages reads again. */
-export const WRITTEN = "altair:written";
+/** Dispatched on the document after a record is produced, so that pages that list records can reload. */
+export const RECORD_PRODUCED_EVENT = "altair:record-produced";
 
-/** @param {Partial<import("./api.js").Message>} [like] what the fields begin with */
-export function write(like = {}) {
-  const first = fieldsOf(like);
-  const done = h("div", { role: "status" });
-  // The same key for the same message: pressed again after a lost answer, the broker writes it once.
-  let once = { body: "", key: "" };
-  const { form: fields } = dialog({
-    title: "Write a message",
-    action: "Write",
-    close: "Close",
+/** @param {Partial<import("./api.js").TopicRecord>} [template] provides the initial values of the fields */
+export function openProduceDialog(template = {}) {
+  const initial = recordToForm(template);
+  const resultView = h("div", { role: "status" });
+  // A retry with the same body reuses the idempotency key, so that a lost response does not cause a duplicate.
+  let pending = { body: "", idempotencyKey: "" };
+  const { form } = openDialog({
+    title: "Produce record",
+    submitLabel: "Produce",
+    closeLabel: "Close",
     content: [
-      field(
+      formField(
         "Topic",
-        h("input", { name: "topic", required: true, value: first.topic, spellcheck: "false", autocomplete: "off" }),
+        h("input", { name: "topic", required: true, value: initial.topic, spellcheck: "false", autocomplete: "off" }),
       ),
-      field(
+      formField(
         "Key",
-        h("input", { name: "key", value: first.key, spellcheck: "false", autocomplete: "off" }),
-        "Messages of one key stay in order. Without one they are spread over the partitions.",
+        h("input", { name: "key", value: initial.key, spellcheck: "false", autocomplete: "off" }),
+        "Records with the same key stay in order. Records without a key are spread across the partitions.",
       ),
-      field(
+      formField(
         "Value",
-        h("textarea", { name: "value", rows: 6, spellcheck: "false" }, first.value),
-        "Ctrl+Enter writes it.",
+        h("textarea", { name: "value", rows: 6, spellcheck: "false" }, initial.value),
+        "Press Ctrl+Enter to produce the record.",
       ),
       h(
         "details",
-        { open: first.headers !== "" || first.form !== "text" || first.keyForm !== "text" },
-        h("summary", null, "Headers and more"),
-        field(
+        { open: initial.headers !== "" || initial.valueFormat !== "text" || initial.keyFormat !== "text" },
+        h("summary", null, "Headers, delay and formats"),
+        formField(
           "Headers",
-          h("textarea", { name: "headers", rows: 2, spellcheck: "false", placeholder: "name: value" }, first.headers),
-          "One a line. Bytes go in base64 behind two colons, as in name:: AAE=",
+          h("textarea", { name: "headers", rows: 2, spellcheck: "false", placeholder: "name: value" }, initial.headers),
+          "One header per line. For a binary value, use two colons and base64, as in name:: AAE=",
         ),
-        field(
-          "Appears after",
-          h("input", { name: "delay", placeholder: "at once", spellcheck: "false", autocomplete: "off" }),
-          "For example 10m. Until then it waits among the scheduled messages, where it can be cancelled.",
+        formField(
+          "Delay",
+          h("input", { name: "delay", placeholder: "none", spellcheck: "false", autocomplete: "off" }),
+          "For example 10m. Until it is due, the record is listed under Delayed records, where you can cancel it.",
         ),
-        field(
-          "The value is",
-          choice(
-            "form",
+        formField(
+          "Value format",
+          selectInput(
+            "valueFormat",
             [
-              ["text", "text, also JSON"],
-              ["base64", "base64 of bytes"],
-              ["none", "none: only a key and headers"],
+              ["text", "Text or JSON"],
+              ["base64", "Binary (base64)"],
+              ["none", "Null (tombstone)"],
             ],
-            first.form,
+            initial.valueFormat,
           ),
         ),
-        field(
-          "The key is",
-          choice(
-            "keyForm",
+        formField(
+          "Key format",
+          selectInput(
+            "keyFormat",
             [
-              ["text", "text"],
-              ["base64", "base64 of bytes"],
+              ["text", "Text"],
+              ["base64", "Binary (base64)"],
             ],
-            first.keyForm,
+            initial.keyFormat,
           ),
         ),
       ),
     ],
-    status: done,
-    lines: (values) => lines(values, bodyOf(values, like)),
-    act: async (values) => {
-      const body = bodyOf(values, like);
-      const text = JSON.stringify(body);
-      if (once.body !== text) once = { body: text, key: random() };
-      const receipt = await call("POST", address(["messages"]), { body, headers: { "idempotency-key": once.key } });
-      once = { body: "", key: "" };
-      const place = receipt.schedule_id
-        ? `It waits for its time under the id ${receipt.schedule_id}.`
-        : `Written to partition ${receipt.partition} at offset ${receipt.offset}.`;
-      show(done, h("p", { class: "done" }, place));
-      const value = fields.elements.namedItem("value");
-      if (value instanceof HTMLTextAreaElement) value.select();
-      say("Written");
-      document.dispatchEvent(new Event(WRITTEN));
+    footer: resultView,
+    commands: (values) => equivalentCommands(values, buildBody(values, template)),
+    onSubmit: async (values) => {
+      const body = buildBody(values, template);
+      const json = JSON.stringify(body);
+      if (pending.body !== json) pending = { body: json, idempotencyKey: randomIdempotencyKey() };
+      const receipt = await apiRequest("POST", apiUrl(["messages"]), {
+        body,
+        headers: { "idempotency-key": pending.idempotencyKey },
+      });
+      pending = { body: "", idempotencyKey: "" };
+      const resultText = receipt.schedule_id
+        ? `Scheduled as delayed record ${receipt.schedule_id}.`
+        : `Produced to partition ${receipt.partition} at offset ${receipt.offset}.`;
+      setChildren(resultView, h("p", { class: "success" }, resultText));
+      const valueInput = form.elements.namedItem("value");
+      if (valueInput instanceof HTMLTextAreaElement) valueInput.select();
+      announce("Record produced");
+      document.dispatchEvent(new Event(RECORD_PRODUCED_EVENT));
       return false;
     },
   });
-  const missing = fields.elements.namedItem(like.topic ? "value" : "topic");
-  if (missing instanceof HTMLElement) missing.focus();
+  const initialFocus = form.elements.namedItem(template.topic ? "value" : "topic");
+  if (initialFocus instanceof HTMLElement) initialFocus.focus();
 }
 
-/** The message to send, with its time. @param {Record<string, string>} values @param {Partial<import("./api.js").Message>} like */
-function bodyOf(values, like) {
+/**
+ * Builds the request body: the record and its optional delay.
+ * @param {Record<string, string>} values
+ * @param {Partial<import("./api.js").TopicRecord>} template
+ */
+function buildBody(values, template) {
   const delay = values.delay?.trim();
-  return { ...messageOf(values, like), ...(delay ? { delay } : {}) };
+  return { ...formToRecord(values, template), ...(delay ? { delay } : {}) };
 }
 
-/** @param {Record<string, string>} values @param {ReturnType<typeof bodyOf>} body */
-function lines({ value = "", form, keyForm, key }, body) {
-  const same = curl("POST", address(["messages"]), body);
+/**
+ * @param {Record<string, string>} values
+ * @param {ReturnType<typeof buildBody>} body
+ */
+function equivalentCommands({ value = "", valueFormat, keyFormat, key }, body) {
+  const curl = curlCommand("POST", apiUrl(["messages"]), body);
   const { topic, headers = [] } = body;
-  // The program takes text only.
-  if (form !== "text" || keyForm !== "text" || headers.some((header) => header.value_base64 !== undefined))
-    return [same];
+  // The arguments of `altair-cli produce` can only be text.
+  if (valueFormat !== "text" || keyFormat !== "text" || headers.some((header) => header.value_base64 !== undefined))
+    return [curl];
   /** @type {[string, string][]} */
-  const options = headers.map((header) => ["--header", `${header.key}=${header.value}`]);
-  return [cli("produce", topic || "TOPIC", value, ["--key", key], ["--delay", body.delay], ...options), same];
+  const headerOptions = headers.map((header) => ["--header", `${header.key}=${header.value}`]);
+  return [
+    cliCommand("produce", topic || "TOPIC", value, ["--key", key], ["--delay", body.delay], ...headerOptions),
+    curl,
+  ];
 }
 
-/** Random letters; `crypto.randomUUID` is missing on pages without https. */
-function random() {
+/** Does not use `crypto.randomUUID`, which browsers do not provide on plain HTTP. */
+function randomIdempotencyKey() {
   return [...crypto.getRandomValues(new Uint8Array(16))].map((byte) => byte.toString(16).padStart(2, "0")).join("");
 }

@@ -1,24 +1,35 @@
-// Pages that belong together share one entry among the pages, and have a row of links of their own.
+// The secondary navigation of the queue-related pages, which share the "Queues" entry in the main navigation.
 
 import { h } from "./dom.js";
-import { to } from "./hash-routes.js";
+import { pageUrl } from "./hash-routes.js";
 
-/** By their names in addresses, the first of which stands for all. @type {Record<string, string>} */
-const QUEUES = { queues: "Queues", push: "Push", "dead-letters": "Dead letters", scheduled: "Scheduled" };
+/**
+ * Page titles by route.
+ * @type {Record<string, string>}
+ */
+const QUEUE_PAGES = {
+  queues: "Queues",
+  push: "Webhooks",
+  "dead-letters": "Dead letters",
+  scheduled: "Delayed records",
+};
 
-/** The entry among the pages under which a page is found. @param {string} name */
-export function entryOf(name) {
-  if (name === "deleted-topics") return "topics";
-  return Object.hasOwn(QUEUES, name) ? "queues" : name;
+/**
+ * Returns the route of the main navigation entry to highlight for a page.
+ * @param {string} route
+ */
+export function mainNavRoute(route) {
+  if (route === "deleted-topics") return "topics";
+  return Object.hasOwn(QUEUE_PAGES, route) ? "queues" : route;
 }
 
-/** The row of links, of which one is open. @param {string} open */
-export function kin(open) {
+/** @param {string} currentRoute */
+export function queueNav(currentRoute) {
   return h(
     "nav",
-    { class: "kin", "aria-label": "Queues and what belongs to them" },
-    Object.entries(QUEUES).map(([name, title]) =>
-      h("a", { href: to([name]), "aria-current": name === open && "page" }, title),
+    { class: "subnav", "aria-label": "Queue pages" },
+    Object.entries(QUEUE_PAGES).map(([route, title]) =>
+      h("a", { href: pageUrl([route]), "aria-current": route === currentRoute && "page" }, title),
     ),
   );
 }

@@ -1,175 +1,199 @@
-// Settings of queues and subscriptions as fields of a form, as they are sent, and as options of the program.
+// The settings of queues and subscriptions, and their conversion to form fields, request bodies and CLI options.
 
-import { field } from "./components.js";
+import { formField } from "./components.js";
 import { h } from "./dom.js";
-import { exactSpan, requireUnit } from "./format.js";
+import { formatExactDuration, requireDurationUnit } from "./format.js";
 
 /** @typedef {import("./api.js").Queue} Queue */
 /**
- * @typedef {object} Setting
- * @property {string} name as it is sent
- * @property {string} option of the program
+ * @typedef {object} QueueSetting
+ * @property {string} name the field in the request body
+ * @property {string} cliOption
  * @property {string} label
  * @property {string} [hint]
- * @property {string} [usual] what holds if nobody says anything
- * @property {string} [none] what the program takes for nothing; without it, it must be told by other means
- * @property {(queue: Queue) => string | number | null | undefined} of
+ * @property {string} [placeholder] describes the default value
+ * @property {string} [cliResetValue] the option value that restores the default; absent if there is no such value
+ * @property {(queue: Queue) => string | number | null | undefined} currentValue
  */
 
-/** @type {Setting} */
-const LEASE = {
+/** @type {QueueSetting} */
+const LEASE_SETTING = {
   name: "lease",
-  option: "--lease",
-  label: "A worker has a message for",
-  hint: "Then another one gets it.",
-  usual: "30s",
-  none: "30s",
-  of: ({ settings }) => exactSpan(settings.lease_ms),
+  cliOption: "--lease",
+  label: "Lease (visibility timeout)",
+  hint: "If a worker does not settle a record within this time, the record is redelivered.",
+  placeholder: "30s",
+  cliResetValue: "30s",
+  currentValue: ({ settings }) => formatExactDuration(settings.lease_ms),
 };
 
-/** @type {Setting[]} */
-const RULES = [
+/** @type {QueueSetting[]} */
+const DELIVERY_SETTINGS = [
   {
     name: "max_attempts",
-    option: "--max-attempts",
-    label: "Given up after so many attempts",
-    hint: "Needs a topic for dead letters.",
-    usual: "never",
-    none: "0",
-    of: ({ settings }) => settings.max_attempts || null,
+    cliOption: "--max-attempts",
+    label: "Max attempts",
+    hint: "A record is dead-lettered after this many failed attempts. Requires a dead-letter topic.",
+    placeholder: "unlimited",
+    cliResetValue: "0",
+    currentValue: ({ settings }) => settings.max_attempts || null,
   },
   {
     name: "dead_letters",
-    option: "--dlq",
-    label: "Topic for dead letters",
-    hint: "It must be there.",
-    usual: "none",
-    of: ({ settings }) => settings.dead_letter_topic,
+    cliOption: "--dlq",
+    label: "Dead-letter topic",
+    hint: "The topic must already exist.",
+    placeholder: "none",
+    currentValue: ({ settings }) => settings.dead_letter_topic,
   },
   {
     name: "backoff",
-    option: "--backoff",
-    label: "Pause after a failure",
-    hint: "The first one and the longest: it doubles each time.",
-    usual: "1s..10m",
-    none: "1s..10m",
-    of: ({ settings }) => `${exactSpan(settings.backoff_first_ms)}..${exactSpan(settings.backoff_most_ms)}`,
+    cliOption: "--backoff",
+    label: "Retry backoff",
+    hint: "The initial and the maximum delay. The delay doubles after each failure.",
+    placeholder: "1s..10m",
+    cliResetValue: "1s..10m",
+    currentValue: ({ settings }) =>
+      `${formatExactDuration(settings.backoff_first_ms)}..${formatExactDuration(settings.backoff_most_ms)}`,
   },
   {
     name: "ttl",
-    option: "--ttl",
-    label: "Given up when older than",
-    usual: "never",
-    none: "none",
-    of: ({ settings }) => settings.ttl_ms && exactSpan(settings.ttl_ms),
+    cliOption: "--ttl",
+    label: "Time to live (TTL)",
+    placeholder: "unlimited",
+    cliResetValue: "none",
+    currentValue: ({ settings }) => settings.ttl_ms && formatExactDuration(settings.ttl_ms),
   },
   {
     name: "filter",
-    option: "--filter",
-    label: "Only messages with",
-    hint: 'For example: key = 7 and header.type ~ "order-*"',
-    usual: "anything",
-    of: ({ settings }) => settings.filter,
+    cliOption: "--filter",
+    label: "Filter",
+    hint: 'Only matching records are delivered. Example: key = 7 and header.type ~ "order-*"',
+    placeholder: "none",
+    currentValue: ({ settings }) => settings.filter,
   },
 ];
 
-/** @type {Setting[]} */
-const REQUESTS = [
+/** @type {QueueSetting[]} */
+const HTTP_SETTINGS = [
   {
     name: "batch",
-    option: "--batch",
-    label: "Messages in one request",
-    hint: "One goes as its plain value, more as a JSON list.",
-    usual: "1",
-    none: "1",
-    of: ({ endpoint }) => endpoint?.batch,
+    cliOption: "--batch",
+    label: "Batch size (records per request)",
+    hint: "With 1, the request body is the record's value. With more, it is a JSON list.",
+    placeholder: "1",
+    cliResetValue: "1",
+    currentValue: ({ endpoint }) => endpoint?.batch,
   },
   {
     name: "rate",
-    option: "--rate",
-    label: "Requests a second",
-    usual: "as many as it takes",
-    none: "0",
-    of: ({ endpoint }) => endpoint?.rate || null,
+    cliOption: "--rate",
+    label: "Rate limit (requests per second)",
+    placeholder: "unlimited",
+    cliResetValue: "0",
+    currentValue: ({ endpoint }) => endpoint?.rate || null,
   },
   {
     name: "timeout",
-    option: "--request-timeout",
-    label: "Time for an answer",
-    usual: "15s",
-    none: "15s",
-    of: ({ endpoint }) => endpoint && exactSpan(endpoint.timeout_ms),
+    cliOption: "--request-timeout",
+    label: "Request timeout",
+    placeholder: "15s",
+    cliResetValue: "15s",
+    currentValue: ({ endpoint }) => endpoint && formatExactDuration(endpoint.timeout_ms),
   },
   {
     name: "connect_timeout",
-    option: "--connect-timeout",
-    label: "Time for a connection",
-    usual: "3s",
-    none: "3s",
-    of: ({ endpoint }) => endpoint && exactSpan(endpoint.connect_timeout_ms),
+    cliOption: "--connect-timeout",
+    label: "Connect timeout",
+    placeholder: "3s",
+    cliResetValue: "3s",
+    currentValue: ({ endpoint }) => endpoint && formatExactDuration(endpoint.connect_timeout_ms),
   },
   {
     name: "max_in_flight",
-    option: "--max-in-flight",
-    label: "Requests at a time",
-    usual: "as the brokers find right",
-    none: "0",
-    of: ({ endpoint }) => endpoint?.max_in_flight || null,
+    cliOption: "--max-in-flight",
+    label: "Max requests in flight",
+    placeholder: "adaptive",
+    cliResetValue: "0",
+    currentValue: ({ endpoint }) => endpoint?.max_in_flight || null,
   },
   {
     name: "probe_every",
-    option: "--probe-every",
-    label: "While nothing is sent, connect every",
-    hint: "To find out whether the endpoint is there; none = never.",
-    usual: "15s",
-    none: "15s",
-    of: ({ endpoint }) => endpoint && (endpoint.probe_every_ms ? exactSpan(endpoint.probe_every_ms) : "none"),
+    cliOption: "--probe-every",
+    label: "Connection probe interval",
+    hint: "How often to check that an idle endpoint is reachable. Enter none to disable probes.",
+    placeholder: "15s",
+    cliResetValue: "15s",
+    currentValue: ({ endpoint }) =>
+      endpoint && (endpoint.probe_every_ms ? formatExactDuration(endpoint.probe_every_ms) : "none"),
   },
 ];
 
-const DURATIONS = ["lease", "backoff", "ttl", "timeout", "connect_timeout", "probe_every"];
+const DURATION_SETTING_NAMES = ["lease", "backoff", "ttl", "timeout", "connect_timeout", "probe_every"];
 
-export const OF_QUEUES = [LEASE, ...RULES];
-export const OF_SUBSCRIPTIONS = [...RULES, ...REQUESTS];
-export const OF_ROUTES = [...RULES, ...REQUESTS.filter(({ name }) => name === "rate")];
+export const QUEUE_SETTINGS = [LEASE_SETTING, ...DELIVERY_SETTINGS];
+export const WEBHOOK_SETTINGS = [...DELIVERY_SETTINGS, ...HTTP_SETTINGS];
+export const ROUTE_SETTINGS = [...DELIVERY_SETTINGS, ...HTTP_SETTINGS.filter(({ name }) => name === "rate")];
 
 /**
- * The fields of a form. What nobody touched is not sent, and what was emptied goes back to what is usual.
- * @param {Setting[]} settings
- * @param {Queue} [queue] what they begin with
+ * Creates the form fields for a list of settings. Unchanged settings are not sent, and a field that the user clears
+ * resets its setting to the default.
+ * @param {QueueSetting[]} settings
+ * @param {Queue} [queue] provides the initial values when an existing queue is edited
  */
-export function settingFields(settings, queue) {
-  const before = new Map(settings.map((one) => [one.name, String((queue && one.of(queue)) ?? "")]));
-  const changed = (/** @type {Record<string, string>} */ values) =>
+export function settingsForm(settings, queue) {
+  const initialValues = new Map(
+    settings.map((setting) => [setting.name, String((queue && setting.currentValue(queue)) ?? "")]),
+  );
+  const changedSettings = (/** @type {Record<string, string>} */ values) =>
     settings
-      .map((one) => ({ ...one, text: (values[one.name] ?? "").trim() }))
-      .filter(({ name, text }) => text !== before.get(name));
+      .map((setting) => ({ ...setting, text: (values[setting.name] ?? "").trim() }))
+      .filter(({ name, text }) => text !== initialValues.get(name));
   return {
-    fields: settings.map(({ name, label, hint, usual }) =>
-      field(
+    fields: settings.map(({ name, label, hint, placeholder }) =>
+      formField(
         label,
-        h("input", { name, value: before.get(name), placeholder: usual, spellcheck: "false", autocomplete: "off" }),
+        h("input", { name, value: initialValues.get(name), placeholder, spellcheck: "false", autocomplete: "off" }),
         hint,
       ),
     ),
-    /** Throws if a changed duration has no unit. @param {Record<string, string>} values */
+    /**
+     * Throws if a changed duration has no unit.
+     * @param {Record<string, string>} values
+     */
     validate: (values) => {
-      for (const { name, label, text } of changed(values)) if (DURATIONS.includes(name)) requireUnit(label, text);
+      for (const { name, label, text } of changedSettings(values))
+        if (DURATION_SETTING_NAMES.includes(name)) requireDurationUnit(label, text);
     },
-    /** What is to be sent. @param {Record<string, string>} values */
-    body: (values) =>
+    /**
+     * Returns the changed settings as fields of a request body.
+     * @param {Record<string, string>} values
+     */
+    buildBody: (values) =>
       Object.fromEntries(
-        changed(values).map(({ name, text }) => [name, text === "" ? null : /^\d+$/.test(text) ? Number(text) : text]),
+        changedSettings(values).map(({ name, text }) => [
+          name,
+          text === "" ? null : /^\d+$/.test(text) ? Number(text) : text,
+        ]),
       ),
-    /** The options; undefined if the program has none for this. @param {Record<string, string>} values */
-    options: (values) => {
-      const all = changed(values).map(({ option, text, none }) => [option, text || none]);
-      return all.some(([, text]) => text === undefined) ? undefined : /** @type {[string, string][]} */ (all);
+    /**
+     * Returns the changed settings as CLI options, or undefined if an option cannot express one of the changes.
+     * @param {Record<string, string>} values
+     */
+    cliOptions: (values) => {
+      const options = changedSettings(values).map(({ cliOption, text, cliResetValue }) => [
+        cliOption,
+        text || cliResetValue,
+      ]);
+      return options.some(([, value]) => value === undefined) ? undefined : /** @type {[string, string][]} */ (options);
     },
   };
 }
 
-/** Names of topics as people write them, with commas or spaces between them. @param {string | undefined} text */
-export function topicsOf(text = "") {
+/**
+ * Splits a list of topic names that are separated by commas or spaces.
+ * @param {string | undefined} text
+ */
+export function parseTopicList(text = "") {
   return text.split(/[\s,]+/).filter((name) => name !== "");
 }

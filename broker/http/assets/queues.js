@@ -1,88 +1,104 @@
-// The list of queues, and one queue: what is open in it, what failed lately, and how to steer it.
+// The list of queues, the page of a single queue with its backlog and recent dead letters, and the dialogs that manage
+// queues.
 
-import { address, call, get } from "./api.js";
-import { choice, dialog, field, nothing, sentence, state, table, terminal } from "./components.js";
-import { letterTable } from "./dead-letters.js";
-import { h, show } from "./dom.js";
-import { explainAll, stateOf, why } from "./explain.js";
-import { count, counted, late, span } from "./format.js";
-import { move, pause, remove } from "./group-dialogs.js";
-import { to } from "./hash-routes.js";
+import { apiGet, apiRequest, apiUrl } from "./api.js";
+import {
+  capitalize,
+  commandBlock,
+  dataTable,
+  emptyState,
+  formField,
+  openDialog,
+  selectInput,
+  statusBadge,
+  toSentence,
+} from "./components.js";
+import { deadLetterTable } from "./dead-letters.js";
+import { h, setChildren } from "./dom.js";
+import { fetchDiagnoses, pollDiagnosis, statusWithCause } from "./explain.js";
+import { formatDuration, formatNumber, formatTimeLag, pluralize } from "./format.js";
+import { openDeleteGroupDialog, openPauseDialog, openResetOffsetsDialog } from "./group-dialogs.js";
+import { pageUrl } from "./hash-routes.js";
 import { listPage } from "./list-page.js";
-import { offers } from "./permissions.js";
-import { kin } from "./queue-nav.js";
-import { OF_QUEUES, settingFields, topicsOf } from "./queue-settings.js";
-import { cli, curl } from "./shell-commands.js";
-import { ofQueue } from "./status.js";
+import { permissionButtons } from "./permissions.js";
+import { queueNav } from "./queue-nav.js";
+import { parseTopicList, QUEUE_SETTINGS, settingsForm } from "./queue-settings.js";
+import { cliCommand, curlCommand } from "./shell-commands.js";
+import { queueStatus } from "./status.js";
 
 /** @typedef {import("./api.js").Queue} Queue */
 /** @typedef {import("./api.js").DeadLetter} DeadLetter */
+/** @typedef {import("./explain.js").DiagnosesByName} DiagnosesByName */
 
-const EVERY_MS = 5000;
-const LIST_EVERY_MS = 10_000;
-const FAILURES_EVERY_MS = 15_000;
-/** Failures that are shown. */
-const FAILURES = 5;
+const DETAIL_POLL_INTERVAL_MS = 5000;
+const LIST_POLL_INTERVAL_MS = 10_000;
+const DEAD_LETTER_POLL_INTERVAL_MS = 15_000;
+const MAX_RECENT_DEAD_LETTERS = 5;
 
 /** @param {import("./page.js").Page} page */
-export function queues(page) {
+export function queueListPage(page) {
   listPage(page, {
-    at: "queues",
+    route: "queues",
     title: "Queues",
-    what: "queue",
-    above: kin("queues"),
-    button: offers("group", "")("create", "Create a queue", create, { class: "main" }),
-    every: LIST_EVERY_MS,
-    ask: async (query, signal) => {
-      const [found, causes] = await Promise.all([get(["queues"], query, signal), explainAll("queue", signal)]);
-      return { ...found, causes };
+    itemNoun: "queue",
+    aboveList: queueNav("queues"),
+    createButton: permissionButtons("group", "")("create", "Create queue", openCreateQueueDialog, { class: "primary" }),
+    intervalMs: LIST_POLL_INTERVAL_MS,
+    load: async (query, signal) => {
+      const [response, diagnoses] = await Promise.all([
+        apiGet(["queues"], query, signal),
+        fetchDiagnoses("queue", signal),
+      ]);
+      return { ...response, diagnoses };
     },
-    things: (
-      /** @type {{ queues: Queue[], next: string | null, causes: import("./explain.js").Things }} */ { queues },
-    ) => queues,
-    sorts: OPEN,
-    render: listed,
-    empty: () =>
-      nothing(
+    getItems: (/** @type {{ queues: Queue[], next: string | null, diagnoses: DiagnosesByName }} */ { queues }) =>
+      queues,
+    sortKeys: QUEUE_SORT_KEYS,
+    render: queueTable,
+    renderEmpty: () =>
+      emptyState(
         "No queues yet",
-        h(
-          "p",
-          null,
-          "The workers of a queue share messages: each goes to one of them, and comes again until somebody says that it is done.",
-        ),
-        offers("group", "")("create", "Create a queue", create, { class: "main" }),
-        terminal(cli("group create", "billing", ["--topic", "orders"], ["--mode", "queue"])),
+        h("p", null, "A queue delivers each record to one worker, and redelivers it until a worker acknowledges it."),
+        permissionButtons("group", "")("create", "Create queue", openCreateQueueDialog, { class: "primary" }),
+        commandBlock(cliCommand("group create", "billing", ["--topic", "orders"], ["--mode", "queue"])),
       ),
   });
 }
 
-/** What queues and subscriptions can be sorted by. @type {Record<string, (queue: Queue) => number>} */
-export const OPEN = {
+/**
+ * The numeric sort orders of queues and subscriptions, by value of the `sort` URL parameter.
+ * @type {Record<string, (queue: Queue) => number>}
+ */
+export const QUEUE_SORT_KEYS = {
   open: (queue) => queue.lag_records ?? -1,
   time: (queue) => queue.lag_ms ?? -1,
   leased: (queue) => queue.leased_records ?? -1,
 };
 
-/** @param {Queue[]} queues @param {{ causes: import("./explain.js").Things }} answer @param {import("./list-page.js").By} by */
-function listed(queues, { causes }, by) {
-  return table(
+/**
+ * @param {Queue[]} queues
+ * @param {{ diagnoses: DiagnosesByName }} data
+ * @param {import("./list-page.js").MakeSortable} sortable
+ */
+function queueTable(queues, { diagnoses }, sortable) {
+  return dataTable(
     "Queues",
     [
-      by("name", { title: "Queue", kind: "name" }),
-      { title: "State" },
-      by("open", { title: "Not done", kind: "number" }),
-      by("time", { title: "The oldest", kind: "number wide" }),
-      by("leased", { title: "With workers", kind: "number wide" }),
-      { title: "Topics", kind: "name wide" },
+      sortable("name", { title: "Queue", className: "wrap" }),
+      { title: "Status" },
+      sortable("open", { title: "Backlog", className: "numeric" }),
+      sortable("time", { title: "Time lag", className: "numeric desktop-only" }),
+      sortable("leased", { title: "In flight", className: "numeric desktop-only" }),
+      { title: "Topics", className: "wrap desktop-only" },
     ],
     queues.map((queue) => ({
       key: queue.name,
       cells: [
-        h("a", { href: to([queue.endpoint ? "push" : "queues", queue.name]) }, queue.name),
-        stateOf(ofQueue(queue), causes.get(queue.name)),
-        count(queue.lag_records),
-        late(queue.lag_ms),
-        count(queue.leased_records),
+        h("a", { href: pageUrl([queue.endpoint ? "push" : "queues", queue.name]) }, queue.name),
+        statusWithCause(queueStatus(queue), diagnoses.get(queue.name)),
+        formatNumber(queue.lag_records),
+        formatTimeLag(queue.lag_ms),
+        formatNumber(queue.leased_records),
         queue.topics.join(", "),
       ],
     })),
@@ -90,158 +106,193 @@ function listed(queues, { causes }, by) {
 }
 
 /** @param {import("./page.js").Page} page */
-export function queue(page) {
-  one(page, { resource: "queues", at: "queues", what: "queue", render: about });
+export function queuePage(page) {
+  queueOrSubscriptionPage(page, {
+    collection: "queues",
+    listRoute: "queues",
+    kind: "queue",
+    renderSections: queueSections,
+  });
 }
 
 /**
- * The page of one queue or subscription, with what it gave up lately.
+ * Builds the page layout that queues and subscriptions share, including the diagnosis and the recent dead letters.
  * @param {import("./page.js").Page} page
- * @param {{
- *   resource: string,
- *   at: string,
- *   what: "queue" | "subscription",
- *   render: (found: Queue, again: () => void) => import("./dom.js").Child[],
- * }} kind
+ * @param {object} options
+ * @param {string} options.collection the first segment of the API path
+ * @param {string} options.listRoute the route of the corresponding list page
+ * @param {"queue" | "subscription"} options.kind
+ * @param {(queue: Queue, refresh: () => void) => import("./dom.js").Child[]} options.renderSections
  */
-export function one(page, { resource, at, what, render }) {
+export function queueOrSubscriptionPage(page, { collection, listRoute, kind, renderSections }) {
   const name = page.path[0] ?? "";
   const body = h("div", { class: "stack" });
-  const failures = h("div", { class: "stack" });
-  const cause = h("section");
-  const lead = h("div");
-  show(page.host, page.title(name), lead, cause, body, failures);
-  why(page, what, name, cause);
-  let letters = "";
-  const again = page.watch({
-    every: EVERY_MS,
-    host: body,
-    ask: (signal) => get([resource, name], {}, signal),
-    render: (/** @type {Queue} */ found) => {
-      const { dead_letter_topic: topic } = found.settings;
-      if (topic && letters !== topic) {
-        letters = topic;
-        watchFailures(page, found, topic, failures);
+  const deadLetterContainer = h("div", { class: "stack" });
+  const diagnosis = h("section");
+  const header = h("div");
+  setChildren(page.container, page.title(name), header, diagnosis, body, deadLetterContainer);
+  pollDiagnosis(page, kind, name, diagnosis);
+  let polledDeadLetterTopic = "";
+  const refresh = page.poll({
+    intervalMs: DETAIL_POLL_INTERVAL_MS,
+    container: body,
+    load: (signal) => apiGet([collection, name], {}, signal),
+    render: (/** @type {Queue} */ queue) => {
+      const { dead_letter_topic: deadLetterTopic } = queue.settings;
+      if (deadLetterTopic && polledDeadLetterTopic !== deadLetterTopic) {
+        polledDeadLetterTopic = deadLetterTopic;
+        pollRecentDeadLetters(page, queue, deadLetterTopic, deadLetterContainer);
       }
-      const [first, ...rest] = render(found, () => again());
-      show(lead, first);
-      return rest;
+      const [summary, ...otherSections] = renderSections(queue, () => refresh());
+      setChildren(header, summary);
+      return otherSections;
     },
-    missing: () =>
-      nothing(
-        `There is no such ${what}`,
-        h("p", null, "It was deleted, or never created. ", h("a", { href: to([at]) }, `All ${what}s`)),
+    renderNotFound: () =>
+      emptyState(
+        `${capitalize(kind)} not found`,
+        h("p", null, "It was deleted or never existed. ", h("a", { href: pageUrl([listRoute]) }, `All ${kind}s`)),
       ),
   });
 }
 
-/** How much is open, in a sentence. @param {Queue} queue */
-export function verdict({ lag_records: open, lag_ms: ms, leased_records: leased, waiting_records: waiting }) {
-  if (open === null) return "How much is not done is not known, because a leader did not answer.";
-  if (open === 0) return "Everything is done.";
-  const parts = [
-    leased && `${count(leased)} with workers`,
-    waiting && `${count(waiting)} waiting to come again after a failure`,
+/** @param {Queue} queue */
+export function describeBacklog({
+  lag_records: backlog,
+  lag_ms: lagMs,
+  leased_records: inFlight,
+  waiting_records: awaitingRetry,
+}) {
+  if (backlog === null) return "The backlog is unknown because a partition leader did not respond.";
+  if (backlog === 0) return "No backlog.";
+  const counts = [
+    inFlight && `${formatNumber(inFlight)} in flight`,
+    awaitingRetry && `${formatNumber(awaitingRetry)} awaiting retry`,
   ].filter(Boolean);
-  const which = parts.length > 0 ? ` (${parts.join(", ")})` : "";
-  return `${counted(open, "message is", "messages are")} not done${which}, the oldest for ${span(ms)}.`;
+  const breakdown = counts.length > 0 ? ` (${counts.join(", ")})` : "";
+  return `Backlog: ${pluralize(backlog, "record")}${breakdown}. Time lag: ${formatDuration(lagMs)}.`;
 }
 
-/** @param {Queue} queue @param {() => void} again */
-function about(queue, again) {
+/**
+ * Builds the sections of the queue page. The first section is the summary with the action buttons.
+ * @param {Queue} queue
+ * @param {() => void} refresh
+ */
+function queueSections(queue, refresh) {
   const { name, paused } = queue;
-  const may = offers("group", queue.name);
-  const why = paused ? `${sentence(`paused: ${queue.paused_reason ?? "nobody says why"}`)} ` : "";
+  const actionButton = permissionButtons("group", queue.name);
+  const pauseNote = paused ? `${toSentence(`paused: ${queue.paused_reason ?? "no reason given"}`)} ` : "";
   return [
     h(
       "section",
       null,
-      h("p", { class: "lead" }, state(ofQueue(queue)[0], `${why}${verdict(queue)}`)),
+      h("p", { class: "status-summary" }, statusBadge(queueStatus(queue)[0], `${pauseNote}${describeBacklog(queue)}`)),
       h(
         "p",
         { class: "actions" },
-        may("alter", "Move to another place…", () => seek(queue, again)),
-        may("alter", paused ? "Resume…" : "Pause…", () => setPaused(queue, again)),
-        may("alter", "Change…", () => change(queue, again)),
-        may("delete", "Delete…", () => forget(queue), { class: "danger" }),
+        actionButton("alter", "Reset offsets…", () => resetOffsets(queue, refresh)),
+        actionButton("alter", paused ? "Resume…" : "Pause…", () => pauseOrResume(queue, refresh)),
+        actionButton("alter", "Edit settings…", () => openEditDialog(queue, refresh)),
+        actionButton("delete", "Delete…", () => deleteQueue(queue), { class: "danger" }),
       ),
     ),
-    settings(queue),
-    partitions(queue),
+    queueSettingsList(queue),
+    queuePartitionsSection(queue),
     h(
       "section",
       null,
-      h("h2", null, "Work on it"),
-      h("p", { class: "quiet" }, "A worker takes messages, each with a lease, and says with it what became of them."),
-      terminal(
-        cli("queue receive", name, ["-n", 10], ["-o", "json"]),
-        cli("queue ack", name, "LEASE"),
-        cli("group describe", name),
+      h("h2", null, "Receive and acknowledge records"),
+      h(
+        "p",
+        { class: "muted" },
+        "A worker receives each record with a lease, and uses that lease to acknowledge or reject the record.",
+      ),
+      commandBlock(
+        cliCommand("queue receive", name, ["-n", 10], ["-o", "json"]),
+        cliCommand("queue ack", name, "LEASE"),
+        cliCommand("group describe", name),
       ),
     ),
   ];
 }
 
-/** What its owner said, as far as it says anything. @param {Queue} queue */
-export function settings({ mode, topics, endpoint, settings: said }) {
-  const { max_attempts: most, backoff_first_ms: first, backoff_most_ms: last } = said;
-  const given = /** @type {[string, import("./dom.js").Child][]} */ ([
-    ["Reads", topics.join(", ")],
-    ["Order", mode === "keyed-queue" ? "messages of one key come one after the other" : "any message may overtake"],
-    ["A worker has", !endpoint && span(said.lease_ms)],
-    ["After a failure", `again after ${span(first)}${last > first ? `, later after up to ${span(last)}` : ""}`],
+/**
+ * Lists the settings of a queue or subscription, omitting those that are not set.
+ * @param {Queue} queue
+ */
+export function queueSettingsList({ mode, topics, endpoint, settings }) {
+  const { max_attempts: maxAttempts, backoff_first_ms: initialBackoffMs, backoff_most_ms: maxBackoffMs } = settings;
+  const properties = /** @type {[string, import("./dom.js").Child][]} */ ([
+    ["Topics", topics.join(", ")],
+    ["Ordering", mode === "keyed-queue" ? "FIFO per key" : "none"],
+    ["Lease (visibility timeout)", !endpoint && formatDuration(settings.lease_ms)],
     [
-      "Given up",
-      [most > 0 && `after ${counted(most, "attempt")}`, said.ttl_ms && `after ${span(said.ttl_ms)}`]
+      "Retry backoff",
+      `${formatDuration(initialBackoffMs)}${maxBackoffMs > initialBackoffMs ? ` to ${formatDuration(maxBackoffMs)}` : ""}`,
+    ],
+    [
+      "Delivery limit",
+      [
+        maxAttempts > 0 && pluralize(maxAttempts, "attempt"),
+        settings.ttl_ms && `TTL of ${formatDuration(settings.ttl_ms)}`,
+      ]
         .filter(Boolean)
-        .join(", or ") || "never",
+        .join(", or ") || "none",
     ],
     [
-      "Dead letters",
-      said.dead_letter_topic && h("a", { href: to(["dead-letters", said.dead_letter_topic]) }, said.dead_letter_topic),
+      "Dead-letter topic",
+      settings.dead_letter_topic &&
+        h("a", { href: pageUrl(["dead-letters", settings.dead_letter_topic]) }, settings.dead_letter_topic),
     ],
-    ["Only", said.filter && h("code", null, said.filter)],
+    ["Filter", settings.filter && h("code", null, settings.filter)],
   ]);
   return h(
     "dl",
-    { class: "figures" },
-    given.filter(([, what]) => what).map(([name, what]) => h("div", null, h("dt", null, name), h("dd", null, what))),
+    { class: "properties" },
+    properties
+      .filter(([, value]) => value)
+      .map(([label, value]) => h("div", null, h("dt", null, label), h("dd", null, value))),
   );
 }
 
 /** @param {Queue} queue */
-export function partitions({ partitions }) {
+export function queuePartitionsSection({ partitions }) {
   return h(
     "section",
     null,
-    h("h2", null, "Where it stands"),
+    h("h2", null, "Partitions"),
     partitions.length === 0
-      ? h("p", { class: "quiet" }, "There is no topic yet that it reads.")
-      : table(
-          "Partitions and what is open in them",
+      ? h("p", { class: "muted" }, "No matching topics exist yet.")
+      : dataTable(
+          "Offsets and backlog by partition",
           [
-            { title: "Partition", kind: "name" },
-            { title: "Done up to", kind: "number wide" },
-            { title: "End", kind: "number wide" },
-            { title: "Not done", kind: "number" },
-            { title: "With workers", kind: "number wide" },
-            { title: "Failed, come again", kind: "number wide" },
-            { title: "The oldest", kind: "number" },
+            { title: "Partition", className: "wrap" },
+            { title: "Committed offset", className: "numeric desktop-only" },
+            { title: "End offset", className: "numeric desktop-only" },
+            { title: "Backlog", className: "numeric" },
+            { title: "In flight", className: "numeric desktop-only" },
+            { title: "Awaiting retry", className: "numeric desktop-only" },
+            { title: "Time lag", className: "numeric" },
           ],
-          partitions.map((one) => ({
-            key: `${one.topic}/${one.partition}`,
+          partitions.map((entry) => ({
+            key: `${entry.topic}/${entry.partition}`,
             cells: [
               h(
                 "a",
-                { href: to(["messages"], { topic: one.topic, partition: one.partition, from: one.committed_offset }) },
-                `${one.topic}/${one.partition}`,
+                {
+                  href: pageUrl(["messages"], {
+                    topic: entry.topic,
+                    partition: entry.partition,
+                    from: entry.committed_offset,
+                  }),
+                },
+                `${entry.topic}/${entry.partition}`,
               ),
-              count(one.committed_offset),
-              count(one.high_watermark),
-              count(one.lag_records),
-              count(one.leased_records),
-              count(one.waiting_records),
-              late(one.lag_ms),
+              formatNumber(entry.committed_offset),
+              formatNumber(entry.high_watermark),
+              formatNumber(entry.lag_records),
+              formatNumber(entry.leased_records),
+              formatNumber(entry.waiting_records),
+              formatTimeLag(entry.lag_ms),
             ],
           })),
         ),
@@ -249,153 +300,168 @@ export function partitions({ partitions }) {
 }
 
 /**
- * Shows what the queue gave up in the last hour.
+ * Shows the records that the queue dead-lettered in the last hour.
  * @param {import("./page.js").Page} page
  * @param {Queue} queue
- * @param {string} topic
- * @param {HTMLElement} host
+ * @param {string} deadLetterTopic
+ * @param {HTMLElement} container
  */
-function watchFailures(page, { name }, topic, host) {
-  const again = page.watch({
-    every: FAILURES_EVERY_MS,
-    host,
-    ask: (signal) => get(["dlq", topic], { from: "@-1h", limit: 1000 }, signal),
-    render: (/** @type {{ letters: DeadLetter[] }} */ { letters }) => {
-      const own = letters.filter((letter) => letter.queue === name).reverse();
+function pollRecentDeadLetters(page, { name }, deadLetterTopic, container) {
+  const refresh = page.poll({
+    intervalMs: DEAD_LETTER_POLL_INTERVAL_MS,
+    container,
+    load: (signal) => apiGet(["dlq", deadLetterTopic], { from: "@-1h", limit: 1000 }, signal),
+    render: (/** @type {{ letters: DeadLetter[] }} */ { letters: deadLetters }) => {
+      const fromThisQueue = deadLetters.filter((deadLetter) => deadLetter.queue === name).reverse();
       return h(
         "section",
         null,
-        h("h2", null, "Given up in the last hour"),
-        own.length === 0
-          ? h("p", { class: "quiet" }, "Nothing.")
-          : letterTable(topic, own.slice(0, FAILURES), () => again()),
-        h("p", null, h("a", { href: to(["dead-letters", topic]) }, "All dead letters")),
+        h("h2", null, "Dead-lettered in the last hour"),
+        fromThisQueue.length === 0
+          ? h("p", { class: "muted" }, "None.")
+          : deadLetterTable(deadLetterTopic, fromThisQueue.slice(0, MAX_RECENT_DEAD_LETTERS), () => refresh()),
+        h("p", null, h("a", { href: pageUrl(["dead-letters", deadLetterTopic]) }, "All dead letters")),
       );
     },
-    missing: () => null,
+    renderNotFound: () => null,
   });
 }
 
-/** What the dialogs need to know of a queue. @param {Queue} queue @param {() => void} done */
-function steered({ name }, done) {
-  return { name, verb: /** @type {const} */ ("group"), url: address(["queues", name]), done };
+/**
+ * Describes the queue for the shared pause and delete dialogs.
+ * @param {Queue} queue
+ * @param {() => void} onDone
+ */
+function dialogTarget({ name }, onDone) {
+  return { name, subcommand: /** @type {const} */ ("group"), url: apiUrl(["queues", name]), onDone };
 }
 
-/** @param {Queue} queue @param {() => void} again */
-function setPaused(queue, again) {
+/**
+ * @param {Queue} queue
+ * @param {() => void} refresh
+ */
+function pauseOrResume(queue, refresh) {
   const { name, paused } = queue;
-  pause(steered(queue, again), {
+  openPauseDialog(dialogTarget(queue, refresh), {
     paused,
-    question: paused ? `Let ${name} hand out messages again?` : `Pause ${name}?`,
-    effect: paused
-      ? "Workers get messages again."
-      : "Workers get no more messages. What they have can still be settled, and everything else waits.",
+    title: paused ? `Resume ${name}?` : `Pause ${name}?`,
+    description: paused
+      ? "Workers will receive records again."
+      : "Workers stop receiving records, but can still settle the records that are in flight. New records accumulate in the backlog.",
   });
 }
 
-/** @param {Queue} queue @param {() => void} again */
-function seek({ name, topics }, again) {
-  move({
+/**
+ * @param {Queue} queue
+ * @param {() => void} refresh
+ */
+function resetOffsets({ name, topics }, refresh) {
+  openResetOffsetsDialog({
     name,
     topics,
-    url: address(["queues", name, "seek"]),
-    line: (place, topic) => cli("group seek", name, ["--to", place], ["--topic", topic]),
-    done: again,
+    url: apiUrl(["queues", name, "seek"]),
+    command: (position, topic) => cliCommand("group seek", name, ["--to", position], ["--topic", topic]),
+    onDone: refresh,
   });
 }
 
 /** @param {Queue} queue */
-function forget(queue) {
-  const toList = () => {
-    location.hash = to(["queues"]);
+function deleteQueue(queue) {
+  const goToList = () => {
+    location.hash = pageUrl(["queues"]);
   };
-  remove(steered(queue, toList), "The brokers forget what is done. Messages stay.");
+  openDeleteGroupDialog(
+    dialogTarget(queue, goToList),
+    "This deletes the queue and its acknowledgements. The records remain in their topics.",
+  );
 }
 
 /** @type {[string, string][]} */
-const MODES = [
-  ["queue", "no: any worker gets any message"],
-  ["keyed-queue", "yes: the next one comes when the one before is done"],
+const MODE_OPTIONS = [
+  ["queue", "None: records can be delivered in any order"],
+  ["keyed-queue", "FIFO per key: one record per key at a time"],
 ];
 
-/** The dialog that creates a queue. */
-export function create() {
-  const more = settingFields(OF_QUEUES);
-  const wanted = (/** @type {Record<string, string>} */ values) => ({
+export function openCreateQueueDialog() {
+  const settings = settingsForm(QUEUE_SETTINGS);
+  const buildBody = (/** @type {Record<string, string>} */ values) => ({
     name: values.name?.trim() ?? "",
-    topics: topicsOf(values.topics),
+    topics: parseTopicList(values.topics),
     mode: values.mode,
     ...(values.from === "latest" ? { from: "latest" } : {}),
-    ...more.body(values),
+    ...settings.buildBody(values),
   });
-  dialog({
-    title: "Create a queue",
-    action: "Create",
+  openDialog({
+    title: "Create queue",
+    submitLabel: "Create",
     content: [
-      field("Name", h("input", { name: "name", required: true, spellcheck: "false", autocomplete: "off" })),
+      formField("Name", h("input", { name: "name", required: true, spellcheck: "false", autocomplete: "off" })),
       topicsField(),
-      field("Messages of one key keep their order", choice("mode", MODES)),
+      formField("Ordering", selectInput("mode", MODE_OPTIONS)),
       h(
         "details",
         null,
-        h("summary", null, "Failures and more"),
-        field(
-          "It begins with",
-          choice("from", [
-            ["earliest", "the oldest message that is there"],
-            ["latest", "the next one that is written"],
+        h("summary", null, "Advanced settings"),
+        formField(
+          "Start from",
+          selectInput("from", [
+            ["earliest", "Earliest: the oldest retained record"],
+            ["latest", "Latest: only new records"],
           ]),
         ),
-        more.fields,
+        settings.fields,
       ),
     ],
-    lines: (values) => {
-      const body = wanted(values);
+    commands: (values) => {
+      const body = buildBody(values);
       return [
-        cli(
+        cliCommand(
           "group create",
           body.name || "NAME",
           ["--topic", body.topics.join(",") || "TOPIC"],
           ["--mode", body.mode],
           ["--from", body.from],
-          ...(more.options(values) ?? []),
+          ...(settings.cliOptions(values) ?? []),
         ),
-        curl("POST", address(["queues"]), body),
+        curlCommand("POST", apiUrl(["queues"]), body),
       ];
     },
-    act: async (values) => {
-      more.validate(values);
-      const made = await call("POST", address(["queues"]), { body: wanted(values) });
-      location.hash = to(["queues", made.name]);
+    onSubmit: async (values) => {
+      settings.validate(values);
+      const created = await apiRequest("POST", apiUrl(["queues"]), { body: buildBody(values) });
+      location.hash = pageUrl(["queues", created.name]);
     },
   });
 }
 
 export function topicsField() {
-  return field(
+  return formField(
     "Topics",
     h("input", { name: "topics", required: true, spellcheck: "false", autocomplete: "off", autocapitalize: "off" }),
-    "One or more, with commas between them. orders.> is every topic whose name begins like that.",
+    "Separate topics with commas. The pattern orders.> matches every topic that starts with “orders.”.",
   );
 }
 
-/** @param {Queue} queue @param {() => void} again */
-function change(queue, again) {
-  const url = address(["queues", queue.name]);
-  const { fields, validate, body, options } = settingFields(OF_QUEUES, queue);
-  dialog({
-    title: `Change ${queue.name}`,
-    action: "Change",
+/**
+ * @param {Queue} queue
+ * @param {() => void} refresh
+ */
+function openEditDialog(queue, refresh) {
+  const url = apiUrl(["queues", queue.name]);
+  const { fields, validate, buildBody, cliOptions } = settingsForm(QUEUE_SETTINGS, queue);
+  openDialog({
+    title: `Settings of ${queue.name}`,
+    submitLabel: "Save",
     content: fields,
-    lines: (values) => {
-      const same = options(values);
-      const line = curl("PATCH", url, body(values));
-      return same ? [cli("group update", queue.name, ...same), line] : [line];
+    commands: (values) => {
+      const options = cliOptions(values);
+      const curl = curlCommand("PATCH", url, buildBody(values));
+      return options ? [cliCommand("group update", queue.name, ...options), curl] : [curl];
     },
-    act: async (values) => {
+    onSubmit: async (values) => {
       validate(values);
-      await call("PATCH", url, { body: body(values) });
-      again();
+      await apiRequest("PATCH", url, { body: buildBody(values) });
+      refresh();
     },
   });
 }

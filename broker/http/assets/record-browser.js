@@ -1,157 +1,179 @@
-// The page of messages: what to look for, and what was found.
+// The Records page: the search form, and the search results or the live tail below it.
 
-import { choice, field, nothing, values } from "./components.js";
-import { h, show } from "./dom.js";
-import { to } from "./hash-routes.js";
-import { follow } from "./live-tail.js";
-import { write } from "./produce-dialog.js";
-import { isForwards, read } from "./record-search.js";
-import { typedIn, wanted } from "./search-query.js";
-import { names } from "./topics.js";
+import { emptyState, formField, formValues, selectInput } from "./components.js";
+import { h, setChildren } from "./dom.js";
+import { pageUrl } from "./hash-routes.js";
+import { startLiveTail } from "./live-tail.js";
+import { openProduceDialog } from "./produce-dialog.js";
+import { isOldestFirst, startRecordSearch } from "./record-search.js";
+import { parseSearchText, searchTextFromUrl } from "./search-query.js";
+import { fetchTopicNames } from "./topics.js";
 
 /** @type {[string, string][]} */
-const PLACES = [
-  ["", "all, newest first"],
-  ["@-15m", "the last 15 minutes"],
-  ["@-1h", "the last hour"],
-  ["@-1d", "the last day"],
-  ["time", "since a time…"],
-  ["earliest", "all, oldest first"],
-  ["other", "from an offset on…"],
+const RANGE_OPTIONS = [
+  ["", "All, newest first"],
+  ["@-15m", "Last 15 minutes"],
+  ["@-1h", "Last hour"],
+  ["@-1d", "Last 24 hours"],
+  ["time", "From timestamp…"],
+  ["earliest", "All, oldest first"],
+  ["offset", "From offset…"],
 ];
 
 /** @param {import("./page.js").Page} page */
-export function messages(page) {
+export function recordBrowserPage(page) {
   const topic = page.query.get("topic") ?? "";
   const from = page.query.get("from") ?? "";
-  const typed = typedIn(page.query);
-  const live = page.query.has("live");
+  const searchText = searchTextFromUrl(page.query);
+  const isLive = page.query.has("live");
   const results = h("div", { class: "results" });
-  show(
-    page.host,
+  setChildren(
+    page.container,
     page.title(
-      topic ? `Messages of ${topic}` : "Messages",
+      topic ? `Records in ${topic}` : "Records",
       h(
         "button",
-        { type: "button", class: "main", onclick: () => write({ topic }), "aria-keyshortcuts": "w" },
-        "Write a message",
+        { type: "button", class: "primary", onclick: () => openProduceDialog({ topic }), "aria-keyshortcuts": "w" },
+        "Produce record",
       ),
     ),
-    search(page, { topic, from, typed, live }),
+    searchForm(page, { topic, from, searchText, isLive }),
     results,
   );
-  const filters = { ...wanted(typed), partition: page.query.get("partition") };
-  if (topic === "") choose(page, results);
-  else if (live) follow(page, topic, filters, results);
-  else read(page, { topic, from: /^-\d+$/.test(from) ? "" : from, filters }, results);
+  const filters = { ...parseSearchText(searchText), partition: page.query.get("partition") };
+  if (topic === "") showTopicPicker(page, results);
+  else if (isLive) startLiveTail(page, topic, filters, results);
+  else startRecordSearch(page, { topic, from: /^-\d+$/.test(from) ? "" : from, filters }, results);
 }
 
-/** @param {import("./page.js").Page} page @param {{ topic: string, from: string, typed: string, live: boolean }} now */
-function search(page, { topic, from, typed, live }) {
+/**
+ * @param {import("./page.js").Page} page
+ * @param {{ topic: string, from: string, searchText: string, isLive: boolean }} initial
+ */
+function searchForm(page, { topic, from, searchText, isLive }) {
   const isTime = /^@\d/.test(from);
-  const isOffset = isForwards(from) && from !== "earliest";
-  const known = h("datalist", { id: "topics" });
-  names("", page.signal).then(
-    (found) => show(known, ...found.map((name) => h("option", { value: name }))),
+  const isOffset = isOldestFirst(from) && from !== "earliest";
+  const topicSuggestions = h("datalist", { id: "topics" });
+  fetchTopicNames("", page.signal).then(
+    (names) => setChildren(topicSuggestions, ...names.map((name) => h("option", { value: name }))),
     () => {},
   );
-  const plain = { spellcheck: "false", autocomplete: "off", autocapitalize: "off" };
-  const time = field(
-    "Since",
-    h("input", { name: "time", type: "datetime-local", step: 1, value: isTime ? local(from.slice(1)) : null }),
+  const noAutocorrect = { spellcheck: "false", autocomplete: "off", autocapitalize: "off" };
+  const timeField = formField(
+    "Timestamp",
+    h("input", {
+      name: "time",
+      type: "datetime-local",
+      step: 1,
+      value: isTime ? toDateTimeLocal(from.slice(1)) : null,
+    }),
   );
-  const place = field(
+  const offsetField = formField(
     "Offset",
-    h("input", { name: "place", inputmode: "numeric", value: isOffset ? from : null, ...plain }),
+    h("input", { name: "offset", inputmode: "numeric", value: isOffset ? from : null, ...noAutocorrect }),
   );
-  const begin = choice("from", PLACES, isTime ? "time" : isOffset ? "other" : from);
-  const reveal = () => {
-    time.hidden = begin.value !== "time";
-    place.hidden = begin.value !== "other";
+  const rangeSelect = selectInput("from", RANGE_OPTIONS, isTime ? "time" : isOffset ? "offset" : from);
+  const toggleRangeFields = () => {
+    timeField.hidden = rangeSelect.value !== "time";
+    offsetField.hidden = rangeSelect.value !== "offset";
   };
-  begin.onchange = reveal;
-  reveal();
-  const go = (/** @type {boolean} */ follow) => {
-    const asked = values(form);
-    const start = { time: asked.time && `@${new Date(asked.time).toISOString()}`, other: asked.place?.trim() };
-    const next = to(["messages"], {
-      topic: asked.topic?.trim(),
-      find: asked.find?.trim(),
-      from: asked.from === "time" ? start.time : asked.from === "other" ? start.other : asked.from,
-      partition: asked.partition?.trim(),
-      ...(follow ? { live: 1 } : {}),
+  rangeSelect.onchange = toggleRangeFields;
+  toggleRangeFields();
+  const submit = (/** @type {boolean} */ startLive) => {
+    const values = formValues(form);
+    const start = { time: values.time && `@${new Date(values.time).toISOString()}`, offset: values.offset?.trim() };
+    const url = pageUrl(["messages"], {
+      topic: values.topic?.trim(),
+      find: values.find?.trim(),
+      from: values.from === "time" ? start.time : values.from === "offset" ? start.offset : values.from,
+      partition: values.partition?.trim(),
+      ...(startLive ? { live: 1 } : {}),
     });
-    // The same search once more reads again.
-    if (next === location.hash) window.dispatchEvent(new HashChangeEvent("hashchange"));
-    else location.hash = next;
+    // Setting an unchanged hash fires no event, so fire one to run the same search again.
+    if (url === location.hash) window.dispatchEvent(new HashChangeEvent("hashchange"));
+    else location.hash = url;
   };
   const form = h(
     "form",
     { class: "search", role: "search", novalidate: true },
-    field("Topic", h("input", { name: "topic", value: topic, list: "topics", required: true, ...plain })),
-    known,
-    field("Find", h("input", { name: "find", value: typed, placeholder: "4711, or value.order = 4711", ...plain })),
-    field("Range", begin),
-    time,
-    place,
-    field(
+    formField("Topic", h("input", { name: "topic", value: topic, list: "topics", required: true, ...noAutocorrect })),
+    topicSuggestions,
+    formField(
+      "Find",
+      h("input", { name: "find", value: searchText, placeholder: "4711, or value.order = 4711", ...noAutocorrect }),
+    ),
+    formField("Range", rangeSelect),
+    timeField,
+    offsetField,
+    formField(
       "Partition",
       h("input", {
         name: "partition",
         value: page.query.get("partition"),
-        placeholder: "all",
+        placeholder: "All",
         inputmode: "numeric",
-        ...plain,
+        ...noAutocorrect,
       }),
     ),
     h(
       "div",
       { class: "actions" },
-      h("button", { type: "submit", class: live ? null : "main", name: "show" }, "Search"),
+      h("button", { type: "submit", class: isLive ? null : "primary", name: "search" }, "Search"),
       h(
         "button",
-        { type: "button", name: "live", "aria-pressed": String(live), onclick: () => go(!live) },
-        live ? "Stop" : "Live",
+        { type: "button", name: "live", "aria-pressed": String(isLive), onclick: () => submit(!isLive) },
+        isLive ? "Stop" : "Live",
       ),
     ),
   );
   form.onsubmit = (event) => {
     event.preventDefault();
-    go(false);
+    submit(false);
   };
   return form;
 }
 
-/** A time as a field of the form wants it, on this machine's clock. @param {string} time */
-function local(time) {
-  const at = new Date(time);
-  if (Number.isNaN(at.getTime())) return null;
-  return new Date(at.getTime() - at.getTimezoneOffset() * 60_000).toISOString().slice(0, 19);
+/**
+ * Converts a timestamp to the local-time format of a `datetime-local` input. Returns null if it is invalid.
+ * @param {string} timestamp
+ */
+function toDateTimeLocal(timestamp) {
+  const date = new Date(timestamp);
+  if (Number.isNaN(date.getTime())) return null;
+  return new Date(date.getTime() - date.getTimezoneOffset() * 60_000).toISOString().slice(0, 19);
 }
 
-/** What was typed before a topic was chosen is looked for there. @param {Event} event */
-function keepTyped(event) {
+/**
+ * Adds the search text to a clicked topic link, so that text entered before selecting a topic is not lost.
+ * @param {Event} event
+ */
+function addSearchTextToLink(event) {
   const link = /** @type {HTMLAnchorElement} */ (event.currentTarget);
-  const typed = /** @type {HTMLInputElement | null} */ (document.querySelector("input[name=find]"));
-  link.href = to(["messages"], { topic: link.textContent ?? "", find: typed?.value.trim() });
+  const searchInput = /** @type {HTMLInputElement | null} */ (document.querySelector("input[name=find]"));
+  link.href = pageUrl(["messages"], { topic: link.textContent ?? "", find: searchInput?.value.trim() });
 }
 
 /**
  * @param {import("./page.js").Page} page
- * @param {HTMLElement} host
+ * @param {HTMLElement} container
  */
-async function choose(page, host) {
-  const found = await names("", page.signal).catch(() => []);
+async function showTopicPicker(page, container) {
+  const names = await fetchTopicNames("", page.signal).catch(() => []);
   if (page.signal.aborted) return;
-  const none = h(
+  const noTopicsHint = h(
     "p",
     null,
-    "There is none yet. ",
-    h("a", { href: to(["topics"]) }, "Create one"),
-    ", then write and read here.",
+    "There are no topics yet. ",
+    h("a", { href: pageUrl(["topics"]) }, "Create a topic"),
+    " to produce and browse records.",
   );
-  const links = found
+  const links = names
     .slice(0, 30)
-    .map((name) => h("li", null, h("a", { href: to(["messages"], { topic: name }), onclick: keepTyped }, name)));
-  show(host, nothing("Which topic?", found.length === 0 ? none : h("ul", { class: "choices" }, links)));
+    .map((name) =>
+      h("li", null, h("a", { href: pageUrl(["messages"], { topic: name }), onclick: addSearchTextToLink }, name)),
+    );
+  setChildren(
+    container,
+    emptyState("Select a topic", names.length === 0 ? noTopicsHint : h("ul", { class: "topic-picker" }, links)),
+  );
 }

@@ -1,8 +1,9 @@
-// A message in the fields of a form, and as it is sent from there. What nobody changed goes back byte for byte, also what is no text.
+// Converts between a record and the fields of the produce form. Fields that the user does not edit are sent back byte
+// for byte, even if they contain binary data.
 
 /** @typedef {{ key: string, value?: string | null, value_base64?: string }} Header */
 /**
- * @typedef {object} Like a message, or what is known of one
+ * @typedef {object} PartialRecord
  * @property {string} [topic]
  * @property {string | null} [key]
  * @property {string} [key_base64]
@@ -11,58 +12,72 @@
  * @property {Header[]} [headers]
  */
 
-/** What the fields begin with. @param {Like} like */
-export function fieldsOf(like) {
-  // Fields of one line lose the ends of lines, and an empty one means that there is no key.
-  const isPlain = like.key_base64 === undefined && like.key !== "" && !/[\r\n]/.test(like.key ?? "");
+/**
+ * Returns the initial values of the form fields.
+ * @param {PartialRecord} record
+ */
+export function recordToForm(record) {
+  // A single-line input drops line breaks, and an empty input means "no key", so a key that is empty or contains line
+  // breaks is shown in base64.
+  const isTextKey = record.key_base64 === undefined && record.key !== "" && !/[\r\n]/.test(record.key ?? "");
   return {
-    topic: like.topic ?? "",
-    key: isPlain ? (like.key ?? "") : (like.key_base64 ?? base64(like.key ?? "")),
-    keyForm: isPlain ? "text" : "base64",
-    value: like.value ?? like.value_base64 ?? "",
-    form: like.value_base64 === undefined ? (like.value === null ? "none" : "text") : "base64",
-    headers: (like.headers ?? []).map(line).join("\n"),
+    topic: record.topic ?? "",
+    key: isTextKey ? (record.key ?? "") : (record.key_base64 ?? toBase64(record.key ?? "")),
+    keyFormat: isTextKey ? "text" : "base64",
+    value: record.value ?? record.value_base64 ?? "",
+    valueFormat: record.value_base64 === undefined ? (record.value === null ? "none" : "text") : "base64",
+    headers: (record.headers ?? []).map(formatHeader).join("\n"),
   };
 }
 
 /**
- * The message to send.
- * @param {Record<string, string>} fields
- * @param {Like} like what they began with
- * @returns {Like & { topic: string }}
+ * Builds the record to produce from the values of the form fields.
+ * @param {Record<string, string>} values
+ * @param {PartialRecord} original the record that the form was initialized with
+ * @returns {PartialRecord & { topic: string }}
  */
-export function messageOf({ topic = "", key = "", keyForm, value = "", form, headers = "" }, like) {
-  const sent = readHeaders(headers, like.headers ?? []);
-  // A field has its own ends of lines.
-  const text = value === like.value?.replace(/\r\n?/g, "\n") ? like.value : value;
+export function formToRecord({ topic = "", key = "", keyFormat, value = "", valueFormat, headers = "" }, original) {
+  const parsedHeaders = parseHeaders(headers, original.headers ?? []);
+  // A text area normalizes line endings. If nothing else differs, the original value is sent.
+  const textValue = value === original.value?.replace(/\r\n?/g, "\n") ? original.value : value;
   return {
     topic: topic.trim(),
-    ...(keyForm === "base64" ? { key_base64: key.trim() } : key === "" ? {} : { key }),
-    ...(form === "base64" ? { value_base64: value.trim() } : { value: form === "none" ? null : text }),
-    ...(sent.length > 0 ? { headers: sent } : {}),
+    ...(keyFormat === "base64" ? { key_base64: key.trim() } : key === "" ? {} : { key }),
+    ...(valueFormat === "base64"
+      ? { value_base64: value.trim() }
+      : { value: valueFormat === "none" ? null : textValue }),
+    ...(parsedHeaders.length > 0 ? { headers: parsedHeaders } : {}),
   };
 }
 
-/** @param {Header} header */
-function line({ key, value, value_base64: bytes }) {
-  const isPlain = bytes === undefined && !/[\r\n]/.test(value ?? "");
-  return isPlain ? `${key}: ${value ?? ""}` : `${key}:: ${bytes ?? base64(value ?? "")}`;
+/**
+ * Formats a header as `name: text`, or as `name:: base64` if its value is binary or contains line breaks.
+ * @param {Header} header
+ */
+function formatHeader({ key, value, value_base64: base64 }) {
+  const isText = base64 === undefined && !/[\r\n]/.test(value ?? "");
+  return isText ? `${key}: ${value ?? ""}` : `${key}:: ${base64 ?? toBase64(value ?? "")}`;
 }
 
-/** @param {string} text @param {Header[]} before @returns {Header[]} */
-function readHeaders(text, before) {
-  const known = new Map(before.map((header) => [line(header), header]));
+/**
+ * Parses one header per line. A line that was not edited yields the original header.
+ * @param {string} text
+ * @param {Header[]} originalHeaders
+ * @returns {Header[]}
+ */
+function parseHeaders(text, originalHeaders) {
+  const originalsByLine = new Map(originalHeaders.map((header) => [formatHeader(header), header]));
   return text
     .split("\n")
-    .filter((one) => one.trim() !== "")
-    .map((one) => {
-      const [, key = one, colons, value = ""] = /^([^:]*)(::?)(.*)$/s.exec(one) ?? [];
-      const bytes = colons === "::" ? { value_base64: value.trim() } : { value: value.trim() };
-      return known.get(one) ?? { key: key.trim(), ...bytes };
+    .filter((line) => line.trim() !== "")
+    .map((line) => {
+      const [, key = line, separator, value = ""] = /^([^:]*)(::?)(.*)$/s.exec(line) ?? [];
+      const valueField = separator === "::" ? { value_base64: value.trim() } : { value: value.trim() };
+      return originalsByLine.get(line) ?? { key: key.trim(), ...valueField };
     });
 }
 
 /** @param {string} text */
-function base64(text) {
+function toBase64(text) {
   return btoa(Array.from(new TextEncoder().encode(text), (byte) => String.fromCharCode(byte)).join(""));
 }

@@ -1,64 +1,71 @@
-// The page of one message: all of it, and what became of it.
+// The page of a single record, with its contents and its delivery history.
 
-import { get } from "./api.js";
-import { copyButton, nothing } from "./components.js";
-import { h, show } from "./dom.js";
-import { to } from "./hash-routes.js";
-import { nameOf, pageOf, watchLife } from "./record-trace.js";
-import { whole } from "./record-view.js";
+import { apiGet } from "./api.js";
+import { copyButton, emptyState } from "./components.js";
+import { h, setChildren } from "./dom.js";
+import { pageUrl } from "./hash-routes.js";
+import { formatPosition, pollRecordTrace, recordPageUrl } from "./record-trace.js";
+import { recordDetails } from "./record-view.js";
 
-/** @typedef {import("./api.js").Message} Message */
+/** @typedef {import("./api.js").TopicRecord} TopicRecord */
 
-/** What stands there changes never; it may be removed. */
-const SELDOM_MS = 60_000;
+/** Records are immutable, so polling only detects that the record was written or deleted. */
+const POLL_INTERVAL_MS = 60_000;
 
 /** @param {import("./page.js").Page} page */
-export function message(page) {
+export function recordPage(page) {
   const [topic = "", partition = "", offset = ""] = page.path;
-  const place = { topic, partition: Number(partition), offset: Number(offset) };
+  const position = { topic, partition: Number(partition), offset: Number(offset) };
   const body = h("div", { class: "stack" });
-  const past = h("section");
-  const life = h("div", { class: "stack" });
-  const beside = (/** @type {number} */ step, /** @type {string} */ text) =>
-    place.offset + step >= 0 &&
+  const traceSection = h("section");
+  const trace = h("div", { class: "stack" });
+  const neighborLink = (/** @type {number} */ step, /** @type {string} */ label) =>
+    position.offset + step >= 0 &&
     h(
       "a",
-      { class: "button", href: pageOf({ ...place, offset: place.offset + step }), rel: step < 0 ? "prev" : "next" },
-      text,
+      {
+        class: "button",
+        href: recordPageUrl({ ...position, offset: position.offset + step }),
+        rel: step < 0 ? "prev" : "next",
+      },
+      label,
     );
-  show(
-    page.host,
+  setChildren(
+    page.container,
     page.title(
       `${topic}/${partition} @ ${offset}`,
-      beside(-1, "Before"),
-      beside(1, "Next"),
+      neighborLink(-1, "Previous"),
+      neighborLink(1, "Next"),
       copyButton(location.href, "Copy link"),
     ),
-    h("p", null, "A message of ", h("a", { href: to(["topics", topic]) }, topic)),
+    h("p", null, "Record in topic ", h("a", { href: pageUrl(["topics", topic]) }, topic)),
     body,
-    past,
+    traceSection,
   );
-  /** Tabs that somebody chose stay. @type {Node | undefined} */
-  let built;
-  page.watch({
-    every: SELDOM_MS,
-    host: body,
-    ask: (signal) => get(["topics", topic, "messages"], { partition, from: offset, limit: 1 }, signal),
-    render: (/** @type {{ messages: Message[] }} */ { messages: [found] }) => {
-      if (found?.offset !== place.offset)
-        return nothing(
-          `There is no message at ${nameOf(place)}`,
-          h("p", null, "It was removed by age, size or compaction, or is not written yet."),
-          found && h("a", { class: "button", href: pageOf(found) }, `The next one is at ${found.offset}`),
+  /**
+   * Built only once, so that a refresh does not reset the selected tab.
+   * @type {Node | undefined}
+   */
+  let details;
+  page.poll({
+    intervalMs: POLL_INTERVAL_MS,
+    container: body,
+    load: (signal) => apiGet(["topics", topic, "messages"], { partition, from: offset, limit: 1 }, signal),
+    render: (/** @type {{ messages: TopicRecord[] }} */ { messages: [record] }) => {
+      if (record?.offset !== position.offset)
+        return emptyState(
+          `No record at ${formatPosition(position)}`,
+          h("p", null, "The record was removed by retention or compaction, or has not been produced yet."),
+          record && h("a", { class: "button", href: recordPageUrl(record) }, `Next record: offset ${record.offset}`),
         );
-      if (!built) {
-        built = whole(found);
-        show(past, h("h2", null, "What became of it"), life);
-        watchLife(page, place, life);
+      if (!details) {
+        details = recordDetails(record);
+        setChildren(traceSection, h("h2", null, "Delivery history"), trace);
+        pollRecordTrace(page, position, trace);
       }
-      return built;
+      return details;
     },
-    missing: () =>
-      nothing("There is no such topic or partition", h("a", { class: "button", href: to(["topics"]) }, "All topics")),
+    renderNotFound: () =>
+      emptyState("Topic or partition not found", h("a", { class: "button", href: pageUrl(["topics"]) }, "All topics")),
   });
 }

@@ -1,228 +1,276 @@
-// Messages that are there: the newest first, or from a place on. A search goes on by itself and says how far it is.
+// Browses and searches the stored records of a topic, either newest first or forward from an offset. A search fetches
+// page after page automatically and shows its progress.
 
-import { address, get } from "./api.js";
-import { cluster, isUp } from "./cluster.js";
-import { failure, nothing, say, state, terminal } from "./components.js";
-import { h, show } from "./dom.js";
-import { clock, count, counted } from "./format.js";
-import { to } from "./hash-routes.js";
-import { WRITTEN, write } from "./produce-dialog.js";
-import { messageList } from "./record-view.js";
-import { fieldIn } from "./search-query.js";
-import { cli, curl } from "./shell-commands.js";
+import { apiGet, apiUrl } from "./api.js";
+import { fetchCluster, isBrokerUp } from "./cluster.js";
+import { announce, commandBlock, emptyState, errorBox, statusBadge } from "./components.js";
+import { h, setChildren } from "./dom.js";
+import { formatNumber, formatTime, pluralize } from "./format.js";
+import { pageUrl } from "./hash-routes.js";
+import { openProduceDialog, RECORD_PRODUCED_EVENT } from "./produce-dialog.js";
+import { recordList } from "./record-view.js";
+import { suggestFieldFilter } from "./search-query.js";
+import { cliCommand, curlCommand } from "./shell-commands.js";
 
-/** @typedef {import("./api.js").Message} Message */
-/** @typedef {{ partition: number, reason: string }} Unread */
+/** @typedef {import("./api.js").TopicRecord} TopicRecord */
+/** @typedef {{ partition: number, reason: string }} SkippedPartition */
 /**
- * @typedef {object} Piece what a question brought
- * @property {Message[]} messages
- * @property {string | null} next where the next question begins
- * @property {number} [searched]
- * @property {number} [left]
- * @property {number | null} [back_to_ms]
- * @property {Unread[]} [unread]
+ * @typedef {object} ResultPage the response to one read or search request
+ * @property {TopicRecord[]} messages
+ * @property {string | null} next cursor for the next request, or null if there are no more records
+ * @property {number} [searched] number of records that this request scanned
+ * @property {number} [left] number of records that remain to be scanned
+ * @property {number | null} [back_to_ms] the timestamp that the scan has reached
+ * @property {SkippedPartition[]} [unread] partitions that could not be read
  */
 /**
  * @typedef {object} Search
  * @property {string} topic
- * @property {string} from as people write places: earliest, 4711, @-15m; empty = the newest first, back to the beginning
+ * @property {string} from a position such as `earliest`, `4711` or `@-15m`; empty for all records, newest first
  * @property {{ text?: string, filter?: string, partition?: string | null }} filters
  */
 
-const AT_ONCE = 100;
+const PAGE_SIZE = 100;
 
-/** @param {Message} a @param {Message} b */
-const older = (a, b) => a.timestamp_ms - b.timestamp_ms || a.partition - b.partition || a.offset - b.offset;
+/**
+ * @param {TopicRecord} a
+ * @param {TopicRecord} b
+ */
+const compareOldestFirst = (a, b) =>
+  a.timestamp_ms - b.timestamp_ms || a.partition - b.partition || a.offset - b.offset;
 
-/** Says which partitions are missing, a line for each reason. @param {Unread[]} [unread] */
-export function leftOut(unread = []) {
-  const reasons = [...new Set(unread.map(({ reason }) => reason))];
+/**
+ * Warns about partitions that could not be read, with one line for each distinct reason.
+ * @param {SkippedPartition[]} [skipped]
+ */
+export function skippedPartitionWarnings(skipped = []) {
+  const reasons = [...new Set(skipped.map(({ reason }) => reason))];
   return reasons.map((reason) => {
-    const numbers = unread.filter((one) => one.reason === reason).map(({ partition }) => partition);
-    const who = numbers.length === 1 ? `Partition ${numbers[0]} is` : `Partitions ${numbers.join(", ")} are`;
-    return h("p", null, state("warn", `${who} left out: ${reason}`));
+    const indexes = skipped.filter((entry) => entry.reason === reason).map(({ partition }) => partition);
+    const subject = indexes.length === 1 ? `Partition ${indexes[0]} was` : `Partitions ${indexes.join(", ")} were`;
+    return h("p", null, statusBadge("warn", `${subject} skipped: ${reason}`));
   });
 }
 
-/** True if it begins at a place and reads on from there, the oldest first. @param {string} from */
-export function isForwards(from) {
+/**
+ * Returns true if the start position is an offset or `earliest`, in which case records are read oldest first.
+ * @param {string} from
+ */
+export function isOldestFirst(from) {
   return from === "earliest" || /^\d+$/.test(from);
 }
 
 /**
- * The newest messages of a topic, the newest first.
+ * Fetches the newest records of a topic, sorted newest first.
  * @param {string} topic
- * @param {number} most
+ * @param {number} limit
  * @param {AbortSignal} signal
- * @returns {Promise<Piece>}
+ * @returns {Promise<ResultPage>}
  */
-export function newest(topic, most, signal) {
-  return get(["topics", topic, "search"], { limit: most }, signal).then((/** @type {Piece} */ piece) => ({
-    ...piece,
-    messages: piece.messages.sort((a, b) => older(b, a)),
+export function fetchNewestRecords(topic, limit, signal) {
+  return apiGet(["topics", topic, "search"], { limit }, signal).then((/** @type {ResultPage} */ result) => ({
+    ...result,
+    messages: result.messages.sort((a, b) => compareOldestFirst(b, a)),
   }));
 }
 
 /**
+ * Runs a search, or browses the topic if there is no filter, and shows the records in `container`.
  * @param {import("./page.js").Page} page
  * @param {Search} search
- * @param {HTMLElement} host
+ * @param {HTMLElement} container
  */
-export function read(page, search, host) {
+export function startRecordSearch(page, search, container) {
   const { topic, from, filters } = search;
-  const forwards = isForwards(from);
-  const isSearch = Boolean(filters.text || filters.filter);
-  const list = messageList(page.query);
-  const head = h("div", { class: "live" });
-  const more = h("div", { class: "more" });
-  show(host, head, list.element, more);
-  /** @type {Map<string, Message>} */
-  let found = new Map();
+  const oldestFirst = isOldestFirst(from);
+  const hasFilter = Boolean(filters.text || filters.filter);
+  const list = recordList(page.query);
+  const header = h("div", { class: "results-header" });
+  const footer = h("div", { class: "results-footer" });
+  setChildren(container, header, list.element, footer);
+  /** @type {Map<string, TopicRecord>} */
+  let recordsById = new Map();
   /** @type {string | null} */
-  let next = null;
-  let searched = 0;
-  /** The question under way; without one nobody reads. @type {AbortController | undefined} */
-  let running;
+  let cursor = null;
+  let scannedCount = 0;
+  /**
+   * Aborts the current load. Undefined while nothing is loading.
+   * @type {AbortController | undefined}
+   */
+  let activeLoad;
 
-  const ask = (/** @type {AbortSignal} */ signal) =>
-    forwards
-      ? onwards(topic, { from: next ?? from, limit: AT_ONCE, ...filters }, signal)
-      : get(["topics", topic, "search"], { from, to: next, limit: AT_ONCE, ...filters }, signal);
+  const fetchNextPage = (/** @type {AbortSignal} */ signal) =>
+    oldestFirst
+      ? fetchOldestFirst(topic, { from: cursor ?? from, limit: PAGE_SIZE, ...filters }, signal)
+      : apiGet(["topics", topic, "search"], { from, to: cursor, limit: PAGE_SIZE, ...filters }, signal);
 
-  /** @param {Piece} piece @param {boolean} isOn */
-  const tell = ({ left = 0, back_to_ms: back, unread = [] }, isOn) => {
-    const all = [...found.values()].sort(forwards ? older : (a, b) => older(b, a));
-    list.draw(all);
-    const order = forwards ? "oldest first" : "newest first";
-    const far = next === null ? "" : `${back ? `, back to ${clock(back)}` : ""}`;
-    const text = !isSearch
-      ? `${counted(all.length, "message")}, ${order}`
-      : forwards
-        ? `${counted(all.length, "message")} found, ${order}`
-        : `Searched ${count(searched)} of ${count(searched + left)}${far}; ${count(all.length)} found`;
-    if (!isOn) say(text);
-    show(
-      head,
-      (all.length > 0 || isSearch) && h("p", { class: "quiet" }, text),
-      isOn && isSearch && h("progress", { max: searched + left, value: searched, "aria-label": "Searched" }),
-      isOn && isSearch && h("button", { type: "button", class: "small", onclick: () => stop() }, "Stop"),
-      leftOut(unread),
+  /**
+   * @param {ResultPage} lastResult
+   * @param {boolean} isLoading
+   */
+  const render = ({ left: remainingCount = 0, back_to_ms: reachedMs, unread: skipped = [] }, isLoading) => {
+    const records = [...recordsById.values()].sort(
+      oldestFirst ? compareOldestFirst : (a, b) => compareOldestFirst(b, a),
     );
-    const button = next !== null && !isOn && (isSearch ? "Search on" : forwards ? "More" : "Older ones too");
-    show(
-      more,
-      isOn && !isSearch && h("p", { class: "waiting" }, "Reading…"),
-      button && h("button", { type: "button", onclick: () => go() }, button),
-      !isOn && (all.length > 0 ? terminal(...lines(search)) : !button && none(search, unread.length > 0)),
+    list.render(records);
+    const order = oldestFirst ? "oldest first" : "newest first";
+    const reachedText = cursor === null ? "" : `${reachedMs ? `, back to ${formatTime(reachedMs)}` : ""}`;
+    const summary = !hasFilter
+      ? `${pluralize(records.length, "record")}, ${order}`
+      : oldestFirst
+        ? `${pluralize(records.length, "record")} found, ${order}`
+        : `Searched ${formatNumber(scannedCount)} of ${formatNumber(scannedCount + remainingCount)} records${reachedText}; ${formatNumber(records.length)} found`;
+    if (!isLoading) announce(summary);
+    setChildren(
+      header,
+      (records.length > 0 || hasFilter) && h("p", { class: "muted" }, summary),
+      isLoading &&
+        hasFilter &&
+        h("progress", { max: scannedCount + remainingCount, value: scannedCount, "aria-label": "Search progress" }),
+      isLoading && hasFilter && h("button", { type: "button", class: "small", onclick: () => stop() }, "Stop"),
+      skippedPartitionWarnings(skipped),
+    );
+    const loadMoreLabel =
+      cursor !== null &&
+      !isLoading &&
+      (hasFilter ? "Continue searching" : oldestFirst ? "Load more" : "Load older records");
+    setChildren(
+      footer,
+      isLoading && !hasFilter && h("p", { class: "loading" }, "Loading…"),
+      loadMoreLabel && h("button", { type: "button", onclick: () => loadMore() }, loadMoreLabel),
+      !isLoading &&
+        (records.length > 0
+          ? commandBlock(...equivalentCommands(search))
+          : !loadMoreLabel && noResults(search, skipped.length > 0)),
     );
   };
 
-  const stop = () => running?.abort();
+  const stop = () => activeLoad?.abort();
 
-  /** Asks until there is another hundred, nothing is left, or somebody says stop. */
-  const go = async () => {
-    if (running) return;
-    const mine = new AbortController();
-    running = mine;
-    const enough = found.size + AT_ONCE;
-    /** @type {Piece} */
-    let piece = { messages: [], next };
-    if (found.size === 0) show(more, h("p", { class: "waiting" }, "Reading…"));
+  /**
+   * Loads one page. With a filter, keeps loading until it has `PAGE_SIZE` more matches, reaches the end of the topic or
+   * is stopped by the user.
+   */
+  const loadMore = async () => {
+    if (activeLoad) return;
+    const controller = new AbortController();
+    activeLoad = controller;
+    const targetCount = recordsById.size + PAGE_SIZE;
+    /** @type {ResultPage} */
+    let result = { messages: [], next: cursor };
+    if (recordsById.size === 0) setChildren(footer, h("p", { class: "loading" }, "Loading…"));
     try {
       do {
-        piece = await ask(AbortSignal.any([page.signal, mine.signal]));
-        next = piece.next;
-        searched += piece.searched ?? piece.messages.length;
-        for (const message of piece.messages) found.set(`${message.partition}@${message.offset}`, message);
-        if (next !== null && found.size < enough && isSearch) tell(piece, true);
-      } while (next !== null && isSearch && found.size < enough);
-      running = undefined;
-      tell(piece, false);
+        result = await fetchNextPage(AbortSignal.any([page.signal, controller.signal]));
+        cursor = result.next;
+        scannedCount += result.searched ?? result.messages.length;
+        for (const record of result.messages) recordsById.set(`${record.partition}@${record.offset}`, record);
+        if (cursor !== null && recordsById.size < targetCount && hasFilter) render(result, true);
+      } while (cursor !== null && hasFilter && recordsById.size < targetCount);
+      activeLoad = undefined;
+      render(result, false);
     } catch (error) {
-      running = undefined;
+      activeLoad = undefined;
       if (page.signal.aborted) return;
-      if (mine.signal.aborted) tell(piece, false);
-      else show(more, failure(error, h("button", { type: "button", onclick: () => go() }, "Try again")));
+      if (controller.signal.aborted) render(result, false);
+      else setChildren(footer, errorBox(error, h("button", { type: "button", onclick: () => loadMore() }, "Retry")));
     }
   };
-  const again = () => {
-    [found, next, searched] = [new Map(), null, 0];
-    go();
+  const restart = () => {
+    [recordsById, cursor, scannedCount] = [new Map(), null, 0];
+    loadMore();
   };
-  if (!forwards) document.addEventListener(WRITTEN, again, { signal: page.signal });
-  go();
+  if (!oldestFirst) document.addEventListener(RECORD_PRODUCED_EVENT, restart, { signal: page.signal });
+  loadMore();
 }
 
 /**
- * Reads on from a place. One partition without a leader hides no other.
+ * Reads forward from a position. Skips partitions without a live leader, so that they do not fail the whole request.
  * @param {string} topic
  * @param {import("./api.js").Query} query
  * @param {AbortSignal} signal
- * @returns {Promise<Piece>}
+ * @returns {Promise<ResultPage>}
  */
-async function onwards(topic, query, signal) {
-  const read = (/** @type {import("./api.js").Query} */ more) =>
-    get(["topics", topic, "messages"], { ...query, ...more }, signal);
+async function fetchOldestFirst(topic, query, signal) {
+  const read = (/** @type {import("./api.js").Query} */ overrides) =>
+    apiGet(["topics", topic, "messages"], { ...query, ...overrides }, signal);
   /** @type {[import("./api.js").Topic, import("./api.js").Cluster]} */
-  const [{ partitions }, { brokers }] = await Promise.all([get(["topics", topic], {}, signal), cluster()]);
-  const up = brokers.filter(isUp).map(({ id }) => id);
-  const isSilent = (/** @type {import("./api.js").Partition} */ { leader }) => leader === null || !up.includes(leader);
-  const silent = partitions.filter(isSilent).map(({ partition }) => partition);
-  if (query.partition || silent.length === 0 || silent.length === partitions.length) return read({});
-  const others = partitions.map(({ partition }) => partition).filter((partition) => !silent.includes(partition));
-  const unread = silent.map((partition) => ({ partition, reason: "no leader answers" }));
-  return { ...(await read({ partition: others })), unread };
+  const [{ partitions }, { brokers }] = await Promise.all([apiGet(["topics", topic], {}, signal), fetchCluster()]);
+  const liveBrokerIds = brokers.filter(isBrokerUp).map(({ id }) => id);
+  const isLeaderless = (/** @type {import("./api.js").Partition} */ { leader }) =>
+    leader === null || !liveBrokerIds.includes(leader);
+  const leaderless = partitions.filter(isLeaderless).map(({ partition }) => partition);
+  if (query.partition || leaderless.length === 0 || leaderless.length === partitions.length) return read({});
+  const available = partitions.map(({ partition }) => partition).filter((partition) => !leaderless.includes(partition));
+  const skipped = leaderless.map((partition) => ({ partition, reason: "no leader is available" }));
+  return { ...(await read({ partition: available })), unread: skipped };
 }
 
-/** The same from a terminal: what is searched here goes on there to the end. @param {Search} search */
-function lines({ topic, from, filters: { partition, ...filters } }) {
-  const parts = ["topics", topic, "messages"];
+/**
+ * Returns the commands for the same search. With a filter, the command streams all matches instead of one page.
+ * @param {Search} search
+ */
+function equivalentCommands({ topic, from, filters: { partition, ...filters } }) {
+  const segments = ["topics", topic, "messages"];
   if (filters.text || filters.filter)
     return [
-      curl("GET", address(parts, { from, partition, ...filters }), undefined, { accept: "application/x-ndjson" }),
+      curlCommand("GET", apiUrl(segments, { from, partition, ...filters }), undefined, {
+        accept: "application/x-ndjson",
+      }),
     ];
-  const place = from || `-${AT_ONCE}`;
+  const start = from || `-${PAGE_SIZE}`;
   return [
-    cli("consume", topic, ["--from", place], ["--partition", partition]),
-    curl("GET", address(parts, { from: place, partition })),
+    cliCommand("consume", topic, ["--from", start], ["--partition", partition]),
+    curlCommand("GET", apiUrl(segments, { from: start, partition })),
   ];
 }
 
-/** What stands there if nothing was found. @param {Search} search @param {boolean} isPart true if some could not be read */
-function none({ topic, from, filters }, isPart) {
-  if (isPart) return nothing("Nothing was found in what can be read");
+/**
+ * @param {Search} search
+ * @param {boolean} isIncomplete true if some partitions could not be read
+ */
+function noResults({ topic, from, filters }, isIncomplete) {
+  if (isIncomplete) return emptyState("No records found in the available partitions");
   if (filters.text || filters.filter) {
-    const field = fieldIn(filters.text ?? "");
-    return nothing(
-      "Nothing fits",
-      h("p", null, from ? "No message since then is like that." : "No message of the topic is like that."),
-      from !== "" && h("a", { class: "button", href: withoutStart() }, "Search the whole topic"),
-      field !== "" &&
-        h("a", { class: "button", href: to(["messages"], { topic, find: field, from }) }, `Search ${field}`),
+    const suggestion = suggestFieldFilter(filters.text ?? "");
+    return emptyState(
+      "No matching records",
       h(
         "p",
-        { class: "quiet" },
-        "A text is found in keys, values and headers. Fields are asked for by name: ",
+        null,
+        from ? "No record in the selected range matches the search." : "No record in the topic matches the search.",
+      ),
+      from !== "" && h("a", { class: "button", href: wholeTopicSearchUrl() }, "Search the whole topic"),
+      suggestion !== "" &&
+        h(
+          "a",
+          { class: "button", href: pageUrl(["messages"], { topic, find: suggestion, from }) },
+          `Search for ${suggestion}`,
+        ),
+      h(
+        "p",
+        { class: "muted" },
+        "Plain text is matched against keys, values and headers. To match a specific field, use a filter such as ",
         h("code", null, "value.order = 4711"),
         ", ",
         h("code", null, "key = 7"),
-        ", ",
+        " or ",
         h("code", null, "header.via ~ web*"),
         ".",
       ),
     );
   }
-  if (from) return nothing("No messages from there on");
-  return nothing(
-    "No messages yet",
-    h("p", null, "Write the first one here or from a terminal; this page then shows it."),
-    h("button", { type: "button", class: "main", onclick: () => write({ topic }) }, "Write a message"),
-    terminal(cli("produce", topic, "hello")),
+  if (from) return emptyState("No records in the selected range");
+  return emptyState(
+    "No records yet",
+    h("p", null, "Produce the first record here or from a terminal."),
+    h("button", { type: "button", class: "primary", onclick: () => openProduceDialog({ topic }) }, "Produce record"),
+    commandBlock(cliCommand("produce", topic, "hello")),
   );
 }
 
-/** This search, in the whole topic. */
-function withoutStart() {
+/** Returns the URL of the current search without its start position. */
+function wholeTopicSearchUrl() {
   const query = new URLSearchParams(location.hash.split("?")[1] ?? "");
   query.delete("from");
   return `#/messages?${query}`;

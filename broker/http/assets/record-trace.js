@@ -1,71 +1,92 @@
-// What became of a message, as a line of steps.
+// Record positions (topic, partition and offset), and the timeline that shows a record's delivery history.
 
-import { get } from "./api.js";
-import { terminal } from "./components.js";
+import { apiGet } from "./api.js";
+import { commandBlock } from "./components.js";
 import { h } from "./dom.js";
-import { moment, universal } from "./format.js";
-import { to } from "./hash-routes.js";
-import { cli } from "./shell-commands.js";
+import { formatDateTime, formatIsoTime } from "./format.js";
+import { pageUrl } from "./hash-routes.js";
+import { cliCommand } from "./shell-commands.js";
 
 /** @typedef {import("./api.js").TraceStep} TraceStep */
-/** @typedef {{ topic: string, partition: number, offset: number }} Place */
+/** @typedef {{ topic: string, partition: number, offset: number }} RecordPosition */
 
-const EVERY_MS = 10_000;
+const POLL_INTERVAL_MS = 10_000;
 
-/** A place as it is written everywhere: shop.orders/1@327. @param {Place} place */
-export function nameOf({ topic, partition, offset }) {
+/**
+ * Formats a position in Altair's standard notation: `shop.orders/1@327`.
+ * @param {RecordPosition} position
+ */
+export function formatPosition({ topic, partition, offset }) {
   return `${topic}/${partition}@${offset}`;
 }
 
-/** The page of a message. @param {Place} place */
-export function pageOf({ topic, partition, offset }) {
-  return to(["topics", topic, String(partition), String(offset)]);
+/** @param {RecordPosition} position */
+export function recordPageUrl({ topic, partition, offset }) {
+  return pageUrl(["topics", topic, String(partition), String(offset)]);
 }
 
-/** The place that a text names, if it does. @param {string} text @returns {Place | undefined} */
-export function placeIn(text) {
+/**
+ * Parses a position such as `shop.orders/1@327`. Returns undefined for any other text.
+ * @param {string} text
+ * @returns {RecordPosition | undefined}
+ */
+export function parsePosition(text) {
   const [, topic, partition, offset] = /^([\w.-]+)\/(\d+)\s*@\s*(\d+)$/.exec(text.trim()) ?? [];
   return topic === undefined ? undefined : { topic, partition: Number(partition), offset: Number(offset) };
 }
 
-/** @param {import("./page.js").Page} page @param {Place} place @param {HTMLElement} host */
-export function watchLife(page, place, host) {
-  const { topic, partition, offset } = place;
-  page.watch({
-    every: EVERY_MS,
-    host,
-    ask: (signal) =>
-      get(["topics", topic, "partitions", String(partition), "messages", String(offset), "trace"], {}, signal),
+/**
+ * Polls the delivery history of a record and shows it in `container`.
+ * @param {import("./page.js").Page} page
+ * @param {RecordPosition} position
+ * @param {HTMLElement} container
+ */
+export function pollRecordTrace(page, position, container) {
+  const { topic, partition, offset } = position;
+  page.poll({
+    intervalMs: POLL_INTERVAL_MS,
+    container,
+    load: (signal) =>
+      apiGet(["topics", topic, "partitions", String(partition), "messages", String(offset), "trace"], {}, signal),
     render: (/** @type {{ steps: TraceStep[] }} */ { steps }) => [
-      h("ol", { class: "life" }, steps.map(drawn)),
-      terminal(cli("message trace", nameOf(place))),
+      h("ol", { class: "trace" }, steps.map(traceStepItem)),
+      commandBlock(cliCommand("message trace", formatPosition(position))),
     ],
-    missing: () => null,
+    renderNotFound: () => null,
   });
 }
 
-/** @param {TraceStep} step @param {number} at */
-function drawn({ time_ms: time, group, what }, at) {
+/**
+ * @param {TraceStep} step
+ * @param {number} index
+ */
+function traceStepItem({ time_ms: timeMs, group, what: description }, index) {
   return h(
     "li",
-    { class: kindOf(what), "data-key": String(at) },
-    h("strong", null, group ?? "the topic"),
-    h("span", null, linked(what)),
-    time !== null && h("time", { datetime: universal(time) }, moment(time)),
+    { class: stepSeverity(description), "data-key": String(index) },
+    h("strong", null, group ?? "Topic"),
+    h("span", null, linkPositions(description)),
+    timeMs !== null && h("time", { datetime: formatIsoTime(timeMs) }, formatDateTime(timeMs)),
   );
 }
 
-/** @param {string} what */
-function kindOf(what) {
-  if (/^given up/.test(what)) return "bad";
-  if (/^not |dropped/.test(what)) return "quiet";
-  return /fail|again after/.test(what) ? "warn" : "good";
+/**
+ * Derives the severity of a step from the broker's description, because the API has no status field for steps.
+ * @param {string} description
+ */
+function stepSeverity(description) {
+  if (/^dead-lettered/.test(description)) return "bad";
+  if (/^not |^unknown|dropped/.test(description)) return "muted";
+  return /fail/.test(description) ? "warn" : "good";
 }
 
-/** Places in a sentence lead to their messages. @param {string} what */
-function linked(what) {
-  return what.split(/([\w.-]+\/\d+@\d+)/).map((part) => {
-    const place = placeIn(part);
-    return place ? h("a", { href: pageOf(place) }, part) : part;
+/**
+ * Turns each record position in a text into a link to that record.
+ * @param {string} text
+ */
+function linkPositions(text) {
+  return text.split(/([\w.-]+\/\d+@\d+)/).map((part) => {
+    const position = parsePosition(part);
+    return position ? h("a", { href: recordPageUrl(position) }, part) : part;
   });
 }

@@ -1,66 +1,78 @@
-// Lists of messages: a line for each, and all of a message when it is open.
+// Renders records: a list with one expandable row for each record, and the details of a single record.
 
-import { address } from "./api.js";
-import { copyButton, terminal } from "./components.js";
-import { h, show } from "./dom.js";
-import { counted, moment, size, stamp, universal, visible, zone } from "./format.js";
-import { fieldsOf } from "./json-fields.js";
-import { write } from "./produce-dialog.js";
-import { nameOf, pageOf } from "./record-trace.js";
-import { cli, curl } from "./shell-commands.js";
+import { apiUrl } from "./api.js";
+import { commandBlock, copyButton } from "./components.js";
+import { h, setChildren } from "./dom.js";
+import {
+  escapeInvisible,
+  formatBytes,
+  formatDateTime,
+  formatIsoTime,
+  formatTimestamp,
+  formatTimeZone,
+  pluralize,
+} from "./format.js";
+import { flattenJson } from "./json-fields.js";
+import { openProduceDialog } from "./produce-dialog.js";
+import { formatPosition, recordPageUrl } from "./record-trace.js";
+import { cliCommand, curlCommand } from "./shell-commands.js";
 
-/** @typedef {import("./api.js").Message} Message */
-/** @typedef {import("./api.js").Content} Content */
+/** @typedef {import("./api.js").TopicRecord} TopicRecord */
+/** @typedef {import("./api.js").RecordContent} RecordContent */
 /** @typedef {import("./dom.js").Child} Child */
 
-const PREVIEW = 200;
-/** What is shown of a value at first: more makes a phone slow. */
-const FIRST_LETTERS = 20_000;
-const FIRST_BYTES = 4096;
+const PREVIEW_CHARS = 200;
+/** Long values are truncated until the user asks for all of them, because rendering them is slow on phones. */
+const INITIAL_TEXT_CHARS = 20_000;
+const INITIAL_HEX_BYTES = 4096;
 
 /**
- * A list of messages, of which any may be open; the arrow keys go from one to the next. The address remembers which is open.
- * @param {URLSearchParams} query of the page: which one was open, and which fields are columns
+ * Creates a list of expandable records. The arrow keys move between rows, and the URL stores the expanded record.
+ * @param {URLSearchParams} query `open` is the expanded record, and `fields` lists the JSON fields to show as columns
  */
-export function messageList(query) {
-  const opened = query.get("open");
+export function recordList(query) {
+  const initialId = query.get("open");
   const fields = query.get("fields")?.split(",") ?? [];
-  /** The open ones. @type {Set<string>} */
-  const open = new Set(opened ? [opened] : []);
-  const element = h("ol", { class: "messages" });
-  /** @type {Message[]} */
-  let shown = [];
-  const draw = (/** @type {Message[]} */ messages) => {
-    shown = messages;
-    const standing = new Map([...element.children].map((item) => [item.getAttribute("data-key"), item]));
-    const item = (/** @type {Message} */ message) => {
-      const id = `${message.partition}@${message.offset}`;
-      const old = standing.get(id);
-      // What is drawn already stays, so an open message keeps the form that it is shown in.
-      if (old && old.classList.contains("open") === open.has(id)) return old;
+  /** @type {Set<string>} */
+  const expandedIds = new Set(initialId ? [initialId] : []);
+  const element = h("ol", { class: "record-list" });
+  /** @type {TopicRecord[]} */
+  let currentRecords = [];
+  const render = (/** @type {TopicRecord[]} */ records) => {
+    currentRecords = records;
+    const existingItems = new Map([...element.children].map((item) => [item.getAttribute("data-key"), item]));
+    const renderItem = (/** @type {TopicRecord} */ record) => {
+      const id = `${record.partition}@${record.offset}`;
+      const existing = existingItems.get(id);
+      // Existing items are reused, so that an expanded record keeps its selected tab.
+      if (existing && existing.classList.contains("expanded") === expandedIds.has(id)) return existing;
       const toggle = () => {
-        if (!open.delete(id)) open.add(id);
-        keep([...open].at(-1));
-        draw(shown);
+        if (!expandedIds.delete(id)) expandedIds.add(id);
+        saveExpandedIdInUrl([...expandedIds].at(-1));
+        render(currentRecords);
       };
-      return line(id, message, { isOpen: open.has(id), toggle, fields });
+      return recordItem(id, record, { isExpanded: expandedIds.has(id), toggle, fields });
     };
-    show(element, messages.length > 0 && columns(), ...messages.map(item));
+    setChildren(element, records.length > 0 && columnHeaders(), ...records.map(renderItem));
   };
   element.onkeydown = (event) => {
     const step = { ArrowDown: 1, j: 1, ArrowUp: -1, k: -1 }[event.key];
-    const lines = [...element.querySelectorAll("button.line")];
-    const at = document.activeElement ? lines.indexOf(document.activeElement) : -1;
-    const next = step !== undefined && at >= 0 && lines[at + step];
+    const rows = [...element.querySelectorAll("button.record-row")];
+    const index = document.activeElement ? rows.indexOf(document.activeElement) : -1;
+    const next = step !== undefined && index >= 0 && rows[index + step];
     if (!(next instanceof HTMLElement)) return;
     event.preventDefault();
     next.focus();
   };
-  return { element, open, draw };
+  return { element, expandedIds, render };
 }
 
-/** The address of this page with something noted in it. @param {string} name @param {string | undefined} value */
-function noted(name, value) {
+/**
+ * Returns the current URL with one query parameter set, or removed if `value` is empty.
+ * @param {string} name
+ * @param {string | undefined} value
+ */
+function currentUrlWithParam(name, value) {
   const [path = "", search] = location.hash.split("?");
   const query = new URLSearchParams(search);
   if (value) query.set(name, value);
@@ -68,203 +80,232 @@ function noted(name, value) {
   return query.size > 0 ? `${path}?${query}` : path;
 }
 
-/** Notes in the address which message is open. @param {string | undefined} id */
-function keep(id) {
-  history.replaceState(history.state, "", noted("open", id));
+/** @param {string | undefined} id */
+function saveExpandedIdInUrl(id) {
+  history.replaceState(history.state, "", currentUrlWithParam("open", id));
 }
 
-/** Fields of a message in its line. @param {Message} message @param {string[]} fields */
-function columnsOf(message, fields) {
-  const known = fieldsOf(message.value);
-  return fields.map((name) => [h("i", null, `${name} `), visible(known.get(name) ?? "–", { inLine: true }), "  "]);
+/**
+ * Renders the selected JSON fields of a record, which replace the value preview in its row.
+ * @param {TopicRecord} record
+ * @param {string[]} fields
+ */
+function fieldColumns(record, fields) {
+  const values = flattenJson(record.value);
+  return fields.map((name) => [
+    h("i", null, `${name} `),
+    escapeInvisible(values.get(name) ?? "–", { singleLine: true }),
+    "  ",
+  ]);
 }
 
-/** What makes fields of the message the columns of its list. @param {Message} message @param {string[]} shown */
-function columnChoice(message, shown) {
-  const known = [...fieldsOf(message.value).keys()].filter((name) => !shown.includes(name));
-  const chosen = h(
+/**
+ * Creates the menu that adds JSON fields to the list's columns, or removes them.
+ * @param {TopicRecord} record
+ * @param {string[]} selectedFields
+ */
+function columnPicker(record, selectedFields) {
+  const availableFields = [...flattenJson(record.value).keys()].filter((name) => !selectedFields.includes(name));
+  const select = h(
     "select",
     { class: "small", "aria-label": "Columns" },
     h("option", { value: "" }, "Columns…"),
-    known.map((name) => h("option", { value: `+${name}` }, `show ${name}`)),
-    shown.map((name) => h("option", { value: `-${name}` }, `hide ${name}`)),
+    availableFields.map((name) => h("option", { value: `+${name}` }, `Show ${name}`)),
+    selectedFields.map((name) => h("option", { value: `-${name}` }, `Hide ${name}`)),
   );
-  chosen.onchange = () => {
-    const name = chosen.value.slice(1);
-    const next = chosen.value.startsWith("+") ? [...shown, name] : shown.filter((one) => one !== name);
-    location.hash = noted("fields", next.join(","));
+  select.onchange = () => {
+    const name = select.value.slice(1);
+    const newFields = select.value.startsWith("+")
+      ? [...selectedFields, name]
+      : selectedFields.filter((field) => field !== name);
+    location.hash = currentUrlWithParam("fields", newFields.join(","));
   };
-  return known.length + shown.length > 0 && chosen;
+  return availableFields.length + selectedFields.length > 0 && select;
 }
 
-/** What stands in which column; whoever listens hears it from the lines. */
-function columns() {
-  const names = [`Time (${zone()})`, "Partition @ offset", "Key", "Value"];
+/** The header row is hidden from screen readers, which read each record's row as a whole. */
+function columnHeaders() {
+  const titles = [`Timestamp (${formatTimeZone()})`, "Partition @ offset", "Key", "Value"];
   return h(
     "li",
-    { "data-key": "columns", "aria-hidden": "true" },
+    { "data-key": "column-headers", "aria-hidden": "true" },
     h(
       "div",
-      { class: "columns" },
-      names.map((name) => h("span", null, name)),
+      { class: "column-headers" },
+      titles.map((title) => h("span", null, title)),
     ),
   );
 }
 
 /**
- * A line that opens and closes the message.
+ * Creates a list item with a row that expands or collapses the record's details.
  * @param {string} id
- * @param {Message} message
- * @param {{ isOpen: boolean, toggle: () => void, fields: string[] }} how
+ * @param {TopicRecord} record
+ * @param {{ isExpanded: boolean, toggle: () => void, fields: string[] }} options
  */
-function line(id, message, { isOpen: open, toggle, fields }) {
-  const { timestamp_ms: time, partition, offset } = message;
+function recordItem(id, record, { isExpanded, toggle, fields }) {
+  const { timestamp_ms: timestamp, partition, offset } = record;
   return h(
     "li",
-    { "data-key": id, class: open ? "open" : null },
+    { "data-key": id, class: isExpanded ? "expanded" : null },
     h(
       "button",
-      { type: "button", class: "line", "aria-expanded": String(open), onclick: toggle },
-      h("time", { datetime: universal(time), title: universal(time) }, stamp(time)),
-      h("span", { class: "place", title: `partition ${partition}, offset ${offset}` }, `${partition} @ ${offset}`),
-      h("span", { class: "key" }, keyText(message)),
-      h("span", { class: "value" }, fields.length > 0 ? columnsOf(message, fields) : valuePreview(message)),
+      { type: "button", class: "record-row", "aria-expanded": String(isExpanded), onclick: toggle },
+      h("time", { datetime: formatIsoTime(timestamp), title: formatIsoTime(timestamp) }, formatTimestamp(timestamp)),
+      h("span", { class: "position", title: `partition ${partition}, offset ${offset}` }, `${partition} @ ${offset}`),
+      h("span", { class: "key" }, keyPreview(record)),
+      h("span", { class: "value" }, fields.length > 0 ? fieldColumns(record, fields) : valuePreview(record)),
     ),
-    open && whole(message, fields),
+    isExpanded && recordDetails(record, fields),
   );
 }
 
-/** @param {Content} message */
-export function keyText(message) {
-  if (message.key_base64 !== undefined) return h("i", null, `base64 ${message.key_base64.slice(0, PREVIEW)}`);
-  if (message.key === null || message.key === undefined) return h("i", null, "no key");
-  return message.key === "" ? h("i", null, "empty key") : visible(message.key.slice(0, PREVIEW), { inLine: true });
+/** @param {RecordContent} record */
+export function keyPreview(record) {
+  if (record.key_base64 !== undefined) return h("i", null, `base64 ${record.key_base64.slice(0, PREVIEW_CHARS)}`);
+  if (record.key === null || record.key === undefined) return h("i", null, "no key");
+  return record.key === ""
+    ? h("i", null, "empty key")
+    : escapeInvisible(record.key.slice(0, PREVIEW_CHARS), { singleLine: true });
 }
 
-/** @param {Content} message */
-function wholeKey({ key, key_base64: bytes }) {
-  if (bytes !== undefined) return h("i", null, `base64 ${bytes}`);
-  return key ? h("span", { class: "whole" }, visible(key)) : keyText({ key: key ?? null, headers: [] });
+/** @param {RecordContent} record */
+function fullKey({ key, key_base64: base64 }) {
+  if (base64 !== undefined) return h("i", null, `base64 ${base64}`);
+  return key ? h("span", { class: "full-key" }, escapeInvisible(key)) : keyPreview({ key: key ?? null, headers: [] });
 }
 
-/** @param {Content} message */
-export function valuePreview(message) {
-  if (message.value_base64 !== undefined) return h("i", null, `${size(bytesOf(message).length)} that are no text`);
-  if (message.value === null || message.value === undefined) return h("i", null, "no value: a deletion");
-  return message.value === "" ? h("i", null, "empty") : visible(message.value.slice(0, PREVIEW), { inLine: true });
+/** @param {RecordContent} record */
+export function valuePreview(record) {
+  if (record.value_base64 !== undefined)
+    return h("i", null, `${formatBytes(valueBytes(record).length)} of binary data`);
+  if (record.value === null || record.value === undefined) return h("i", null, "null (tombstone)");
+  return record.value === ""
+    ? h("i", null, "empty")
+    : escapeInvisible(record.value.slice(0, PREVIEW_CHARS), { singleLine: true });
 }
 
 /**
- * All of a message, with what can be done with it.
- * @param {Message} message
- * @param {string[]} [fields] columns of the list in which it stands
+ * Shows the key, value and headers of a record in full, with buttons to copy it or produce it again.
+ * @param {TopicRecord} record
+ * @param {string[]} [fields] the JSON fields that the surrounding list shows as columns, if there is a list
  */
-export function whole(message, fields) {
-  const text = message.value ?? "";
-  const bytes = bytesOf(message);
-  const json = message.value_base64 === undefined ? pretty(text, bytes.length) : undefined;
-  const forms = /** @type {[string, () => Child][]} */ ([
-    ["JSON", json && json],
-    ["Text", message.value_base64 === undefined && (() => letters(text, bytes.length))],
-    ["Hex", () => hex(bytes)],
-  ]).filter(([, form]) => form);
-  const content = h("div", { class: "content" });
-  const choose = (/** @type {number} */ at) => {
-    show(
+export function recordDetails(record, fields) {
+  const text = record.value ?? "";
+  const bytes = valueBytes(record);
+  const renderJson = record.value_base64 === undefined ? jsonRenderer(text, bytes.length) : undefined;
+  const views = /** @type {[string, () => Child][]} */ ([
+    ["JSON", renderJson],
+    ["Text", record.value_base64 === undefined && (() => textView(text, bytes.length))],
+    ["Hex", () => hexView(bytes)],
+  ]).filter(([, render]) => render);
+  const valueView = h("div", { class: "payload" });
+  const selectTab = (/** @type {number} */ selectedIndex) => {
+    setChildren(
       tabs,
-      ...forms.map(([name], other) =>
+      ...views.map(([label], index) =>
         h(
           "button",
-          { type: "button", class: "small", "aria-pressed": String(at === other), onclick: () => choose(other) },
-          name,
+          {
+            type: "button",
+            class: "small",
+            "aria-pressed": String(selectedIndex === index),
+            onclick: () => selectTab(index),
+          },
+          label,
         ),
       ),
     );
-    show(content, forms[at]?.[1]());
+    setChildren(valueView, views[selectedIndex]?.[1]());
   };
-  const tabs = h("div", { class: "tabs", role: "group", "aria-label": "Show the value as" });
-  choose(0);
-  const place = { partition: message.partition, from: message.offset, limit: 1 };
-  const key = message.key ?? message.key_base64;
+  const tabs = h("div", { class: "tabs", role: "group", "aria-label": "Value format" });
+  selectTab(0);
+  const readQuery = { partition: record.partition, from: record.offset, limit: 1 };
+  const key = record.key ?? record.key_base64;
   return h(
     "div",
-    { class: "record", "data-key": "record" },
+    { class: "record-details", "data-key": "record-details" },
     h(
       "dl",
-      { class: "headers" },
+      { class: "name-value-list" },
       h("dt", null, "key"),
-      h("dd", null, wholeKey(message), key && copyButton(key, "Copy", "Copy the key")),
-      h("dt", null, "place"),
-      h("dd", null, h("a", { href: pageOf(message) }, nameOf(message))),
-      h("dt", null, "time"),
-      h("dd", null, moment(message.timestamp_ms)),
+      h("dd", null, fullKey(record), key && copyButton(key, "Copy", "Copy the key")),
+      h("dt", null, "position"),
+      h("dd", null, h("a", { href: recordPageUrl(record) }, formatPosition(record))),
+      h("dt", null, "timestamp"),
+      h("dd", null, formatDateTime(record.timestamp_ms)),
     ),
     h(
       "div",
-      { class: "tools" },
+      { class: "toolbar" },
       tabs,
-      fields && columnChoice(message, fields),
-      copyButton(message.value ?? message.value_base64 ?? "", "Copy value"),
-      h("button", { type: "button", class: "small", onclick: () => write(message) }, "Write again…"),
+      fields && columnPicker(record, fields),
+      copyButton(record.value ?? record.value_base64 ?? "", "Copy value"),
+      h("button", { type: "button", class: "small", onclick: () => openProduceDialog(record) }, "Produce again…"),
     ),
-    content,
-    headers(message),
-    h("p", { class: "quiet" }, "Read this record from a terminal:"),
-    terminal(
-      cli("consume", message.topic, ["--partition", message.partition], ["--from", message.offset], ["-n", 1]),
-      curl("GET", address(["topics", message.topic, "messages"], place)),
+    valueView,
+    headerList(record),
+    h("p", { class: "muted" }, "Read this record from a terminal:"),
+    commandBlock(
+      cliCommand("consume", record.topic, ["--partition", record.partition], ["--from", record.offset], ["-n", 1]),
+      curlCommand("GET", apiUrl(["topics", record.topic, "messages"], readQuery)),
     ),
   );
 }
 
-/** @param {Message} message */
-function headers(message) {
-  if (message.headers.length === 0) return h("p", { class: "quiet" }, "No headers");
-  const value = (/** @type {import("./api.js").Header} */ header) =>
-    header.value_base64 === undefined ? visible(header.value ?? "") : `base64 ${header.value_base64}`;
+/** @param {TopicRecord} record */
+function headerList(record) {
+  if (record.headers.length === 0) return h("p", { class: "muted" }, "No headers");
+  const formatValue = (/** @type {import("./api.js").Header} */ header) =>
+    header.value_base64 === undefined ? escapeInvisible(header.value ?? "") : `base64 ${header.value_base64}`;
   return h(
     "dl",
-    { class: "headers", "aria-label": counted(message.headers.length, "header") },
-    message.headers.map((header) => [h("dt", null, visible(header.key)), h("dd", null, value(header))]),
+    { class: "name-value-list", "aria-label": pluralize(record.headers.length, "header") },
+    record.headers.map((header) => [h("dt", null, escapeInvisible(header.key)), h("dd", null, formatValue(header))]),
   );
 }
 
-/** @param {string} text @param {number} bytes */
-function letters(text, bytes) {
-  return cut(text.length, FIRST_LETTERS, bytes, (most) => h("pre", { tabindex: 0 }, visible(text.slice(0, most))));
+/**
+ * @param {string} text
+ * @param {number} byteLength
+ */
+function textView(text, byteLength) {
+  return truncatedView(text.length, INITIAL_TEXT_CHARS, byteLength, (limit) =>
+    h("pre", { tabindex: 0 }, escapeInvisible(text.slice(0, limit))),
+  );
 }
 
 /**
- * Something long: its beginning, and a button for all of it.
+ * Renders the start of a long value, with a button that shows all of it.
  * @param {number} length
- * @param {number} first
- * @param {number} bytes size of the whole
- * @param {(most: number) => Child} draw
+ * @param {number} initialLimit in the same unit as `length`
+ * @param {number} byteLength size of the whole value, for the button's label
+ * @param {(limit: number) => Child} render
  */
-function cut(length, first, bytes, draw) {
-  if (length <= first) return draw(length);
-  const host = h("div");
-  const all = () => show(host, draw(length));
-  show(
-    host,
-    draw(first),
+function truncatedView(length, initialLimit, byteLength, render) {
+  if (length <= initialLimit) return render(length);
+  const container = h("div");
+  const showAll = () => setChildren(container, render(length));
+  setChildren(
+    container,
+    render(initialLimit),
     h(
       "p",
-      { class: "quiet" },
-      "This is the beginning. ",
-      h("button", { type: "button", class: "small", onclick: all }, `Show all ${size(bytes)}`),
+      { class: "muted" },
+      "Truncated. ",
+      h("button", { type: "button", class: "small", onclick: showAll }, `Show all ${formatBytes(byteLength)}`),
     ),
   );
-  return host;
+  return container;
 }
 
 /**
- * Draws JSON with a line for each member, each token as it was written: reading and writing it again would change large
- * numbers. Undefined if the text is no object or array.
+ * Returns a function that pretty-prints JSON, or undefined if the text is not a JSON object or array. Tokens are copied
+ * verbatim, because parsing and serializing would change large numbers.
  * @param {string} text
- * @param {number} bytes
+ * @param {number} byteLength
  */
-export function pretty(text, bytes) {
+export function jsonRenderer(text, byteLength) {
   if (!/^\s*[{[]/.test(text)) return undefined;
   try {
     JSON.parse(text);
@@ -272,58 +313,58 @@ export function pretty(text, bytes) {
     return undefined;
   }
   const tokens = text.match(/"(?:[^"\\]|\\.)*"|[{}[\],:]|[^\s{}[\],:"]+/g) ?? [];
-  const draw = (/** @type {number} */ most) => {
+  const render = (/** @type {number} */ limit) => {
     /** @type {Child[]} */
-    const out = [];
+    const output = [];
     let depth = 0;
-    const newLine = () => out.push(`\n${"  ".repeat(Math.min(depth, 40))}`);
-    let left = most;
-    for (let at = 0; at < tokens.length && left > 0; at += 1) {
-      const next = tokens[at + 1];
-      const token = (tokens[at] ?? "").slice(0, left);
-      left -= token.length;
+    const newLine = () => output.push(`\n${"  ".repeat(Math.min(depth, 40))}`);
+    let remainingChars = limit;
+    for (let index = 0; index < tokens.length && remainingChars > 0; index += 1) {
+      const next = tokens[index + 1];
+      const token = (tokens[index] ?? "").slice(0, remainingChars);
+      remainingChars -= token.length;
       if (token === "{" || token === "[") {
         depth += 1;
-        out.push(token);
+        output.push(token);
         if (next !== "}" && next !== "]") newLine();
       } else if (token === "}" || token === "]") {
         depth -= 1;
-        if (tokens[at - 1] !== "{" && tokens[at - 1] !== "[") newLine();
-        out.push(token);
+        if (tokens[index - 1] !== "{" && tokens[index - 1] !== "[") newLine();
+        output.push(token);
       } else if (token === ",") {
-        out.push(token);
+        output.push(token);
         newLine();
       } else if (token === ":") {
-        out.push(": ");
+        output.push(": ");
       } else {
-        const kind = token.startsWith('"') ? (next === ":" ? "name" : "string") : "other";
-        out.push(h("span", { class: kind }, token));
+        const className = token.startsWith('"') ? (next === ":" ? "property" : "string") : "literal";
+        output.push(h("span", { class: className }, token));
       }
     }
-    return h("pre", { tabindex: 0, class: "json" }, out);
+    return h("pre", { tabindex: 0, class: "json" }, output);
   };
-  return () => cut(text.length, FIRST_LETTERS, bytes, draw);
+  return () => truncatedView(text.length, INITIAL_TEXT_CHARS, byteLength, render);
 }
 
 /** @param {Uint8Array} bytes */
-function hex(bytes) {
-  const row = (/** @type {number} */ at) => {
-    const part = [...bytes.subarray(at, at + 16)];
-    const digits = part.map((byte) => byte.toString(16).padStart(2, "0")).join(" ");
-    const text = part.map((byte) => (byte >= 0x20 && byte < 0x7f ? String.fromCharCode(byte) : "·")).join("");
-    return `${at.toString(16).padStart(8, "0")}  ${digits.padEnd(47)}  ${text}`;
+function hexView(bytes) {
+  const formatRow = (/** @type {number} */ offset) => {
+    const rowBytes = [...bytes.subarray(offset, offset + 16)];
+    const hex = rowBytes.map((byte) => byte.toString(16).padStart(2, "0")).join(" ");
+    const ascii = rowBytes.map((byte) => (byte >= 0x20 && byte < 0x7f ? String.fromCharCode(byte) : "·")).join("");
+    return `${offset.toString(16).padStart(8, "0")}  ${hex.padEnd(47)}  ${ascii}`;
   };
-  const draw = (/** @type {number} */ most) =>
+  const render = (/** @type {number} */ limit) =>
     h(
       "pre",
       { tabindex: 0 },
-      Array.from({ length: Math.ceil(most / 16) }, (_, at) => row(at * 16)).join("\n") || "no bytes",
+      Array.from({ length: Math.ceil(limit / 16) }, (_, row) => formatRow(row * 16)).join("\n") || "0 bytes",
     );
-  return cut(bytes.length, FIRST_BYTES, bytes.length, draw);
+  return truncatedView(bytes.length, INITIAL_HEX_BYTES, bytes.length, render);
 }
 
-/** @param {Content} message */
-function bytesOf(message) {
-  if (message.value_base64 === undefined) return new TextEncoder().encode(message.value ?? "");
-  return Uint8Array.from(atob(message.value_base64), (letter) => letter.charCodeAt(0));
+/** @param {RecordContent} record */
+function valueBytes(record) {
+  if (record.value_base64 === undefined) return new TextEncoder().encode(record.value ?? "");
+  return Uint8Array.from(atob(record.value_base64), (char) => char.charCodeAt(0));
 }

@@ -1,37 +1,50 @@
-// What somebody looks for, as it is typed: a text, or conditions such as `value.order = 4711`.
+// Interprets the text in the record search field: either plain text, or a filter such as `value.order = 4711`.
 
-const FIELD = String.raw`(?:key|value(?:\.[^\s=~!()]+)?|headers?\.[^\s=~!()]+)`;
-const CONDITIONS = new RegExp(String.raw`^(?:not\s+|\(\s*)*(?:${FIELD}\s*(?:!?=|[~<>])|(?:value|headers?)\.\S+$)`, "i");
+const FIELD_PATTERN = String.raw`(?:key|value(?:\.[^\s=~!()]+)?|headers?\.[^\s=~!()]+)`;
+const FILTER_PATTERN = new RegExp(
+  String.raw`^(?:not\s+|\(\s*)*(?:${FIELD_PATTERN}\s*(?:!?=|[~<>])|(?:value|headers?)\.\S+$)`,
+  "i",
+);
 
 /**
- * As the broker wants to hear it.
- * @param {string} typed
+ * Converts the search text to the `text` or `filter` parameter of the API.
+ * @param {string} searchText
  * @returns {{ text?: string, filter?: string }}
  */
-export function wanted(typed) {
-  const asked = typed.trim();
-  if (asked === "") return {};
-  return CONDITIONS.test(asked) ? { filter: asked } : { text: asked };
+export function parseSearchText(searchText) {
+  const trimmed = searchText.trim();
+  if (trimmed === "") return {};
+  return FILTER_PATTERN.test(trimmed) ? { filter: trimmed } : { text: trimmed };
 }
 
-/** `order = 4711` as a condition on a field of the value; empty if the text is nothing like that. @param {string} text */
-export function fieldIn(text) {
-  const parts = /^([\w.-]+)\s*[=:]\s*(\S.*)$/.exec(text);
-  return parts ? `value.${parts[1]} = ${quoted(parts[2] ?? "")}` : "";
+/**
+ * Suggests the filter `value.order = 4711` for a text such as `order = 4711`. Returns an empty string for other texts.
+ * @param {string} text
+ */
+export function suggestFieldFilter(text) {
+  const match = /^([\w.-]+)\s*[=:]\s*(\S.*)$/.exec(text);
+  return match ? `value.${match[1]} = ${quoteFilterValue(match[2] ?? "")}` : "";
 }
 
-/** A text as conditions have it. @param {string} text */
-export function quoted(text) {
+/**
+ * Quotes a value for use in a filter, unless it is a single word.
+ * @param {string} text
+ */
+export function quoteFilterValue(text) {
   return /^[\w.-]+$/.test(text) ? text : `"${text.replace(/[\\"]/g, "\\$&")}"`;
 }
 
-/** What the address of the page asks for; older ones have a name for each field. @param {URLSearchParams} query */
-export function typedIn(query) {
+/**
+ * Returns the search text from the page's URL. Also supports links that use the separate `key`, `header` and `contains`
+ * parameters instead of `find`.
+ * @param {URLSearchParams} query
+ */
+export function searchTextFromUrl(query) {
   const header = query.get("header")?.split(/:(.*)/s);
-  const old = [
-    query.has("key") && `key = ${quoted(query.get("key") ?? "")}`,
-    header?.[0] && `header.${header[0]}${header[1] === undefined ? "" : ` = ${quoted(header[1])}`}`,
-    query.get("contains") && `value ~ ${quoted(`*${query.get("contains")}*`)}`,
+  const legacyConditions = [
+    query.has("key") && `key = ${quoteFilterValue(query.get("key") ?? "")}`,
+    header?.[0] && `header.${header[0]}${header[1] === undefined ? "" : ` = ${quoteFilterValue(header[1])}`}`,
+    query.get("contains") && `value ~ ${quoteFilterValue(`*${query.get("contains")}*`)}`,
   ];
-  return query.get("find") ?? old.filter(Boolean).join(" and ");
+  return query.get("find") ?? legacyConditions.filter(Boolean).join(" and ");
 }

@@ -1,21 +1,32 @@
-// Who may log in, who may do what, and how much: users, rules and quotas.
+// The Security page: users, ACLs, quotas and a permission check.
 
-import { address, call, get, Problem } from "./api.js";
-import { choice, dialog, failure, field, nothing, state, table, tell, terminal, values } from "./components.js";
-import { h, show } from "./dom.js";
-import { count, exactSize, moment, readSize, size } from "./format.js";
-import { cli, curl } from "./shell-commands.js";
+import { ApiError, apiGet, apiRequest, apiUrl } from "./api.js";
+import {
+  commandBlock,
+  dataTable,
+  emptyState,
+  errorBox,
+  formField,
+  formValues,
+  openDialog,
+  selectInput,
+  showToast,
+  statusBadge,
+} from "./components.js";
+import { h, setChildren } from "./dom.js";
+import { formatBytes, formatDateTime, formatExactBytes, formatNumber, parseBytes } from "./format.js";
+import { cliCommand, curlCommand } from "./shell-commands.js";
 
 /** @typedef {{ name: string, roles: string[], has_password: boolean, created_ms: number }} User */
 /**
- * @typedef {object} Rule
+ * @typedef {object} Acl an ACL, which the REST API calls a rule
  * @property {string} id
  * @property {string} principal
  * @property {boolean} allow
- * @property {string} right
+ * @property {string} right the permission
  * @property {string} resource
  * @property {string} name
- * @property {boolean} prefix
+ * @property {boolean} prefix true if the ACL applies to all resources whose name starts with `name`
  * @property {string | null} host
  */
 /**
@@ -28,151 +39,157 @@ import { cli, curl } from "./shell-commands.js";
  * @property {number | null} connections
  */
 
-const EVERY_MS = 15_000;
+const POLL_INTERVAL_MS = 15_000;
 
 /** @type {[string, string][]} */
-const RIGHTS = ["read", "write", "create", "delete", "alter", "describe"].map((name) => [name, name]);
+const PERMISSION_OPTIONS = ["read", "write", "create", "delete", "alter", "describe"].map((name) => [name, name]);
 /** @type {[string, string][]} */
-const THINGS = [
-  ["topic", "the topic"],
-  ["group", "the group or queue"],
-  ["subscription", "the subscription"],
-  ["cluster", "the cluster"],
-  ["transactional-id", "the transactional id"],
+const RESOURCE_TYPE_OPTIONS = [
+  ["topic", "Topic"],
+  ["group", "Group or queue"],
+  ["subscription", "Subscription"],
+  ["cluster", "Cluster"],
+  ["transactional-id", "Transactional ID"],
 ];
-const plain = { spellcheck: "false", autocomplete: "off", autocapitalize: "off" };
+const NO_AUTOCORRECT = { spellcheck: "false", autocomplete: "off", autocapitalize: "off" };
 
 /** @param {import("./page.js").Page} page */
-export function people(page) {
+export function securityPage(page) {
   const body = h("div", { class: "stack" });
-  const title = page.title("People");
-  show(page.host, title, body);
-  const question = ask();
+  const title = page.title("Security");
+  setChildren(page.container, title, body);
+  const permissionCheck = permissionCheckSection();
   /** @type {() => void} */
-  const again = page.watch({
-    every: EVERY_MS,
-    host: body,
-    ask: async (signal) => {
-      const session = await get(["session"], {}, signal);
+  const refresh = page.poll({
+    intervalMs: POLL_INTERVAL_MS,
+    container: body,
+    load: async (signal) => {
+      const session = await apiGet(["session"], {}, signal);
       try {
-        const [{ users }, { rules }, { quotas }] = await Promise.all(
-          ["users", "rules", "quotas"].map((what) => get([what], {}, signal)),
+        const [{ users }, { rules: acls }, { quotas }] = await Promise.all(
+          ["users", "rules", "quotas"].map((collection) => apiGet([collection], {}, signal)),
         );
-        return { session, users, rules, quotas };
+        return { session, users, acls, quotas };
       } catch (error) {
-        // It is for administrators, and that is no fault of the page.
-        if (error instanceof Problem && error.status === 403) return { session, denied: error };
+        // A 403 is expected for users who are not administrators, so it is not treated as a failed poll.
+        if (error instanceof ApiError && error.status === 403) return { session, accessError: error };
         throw error;
       }
     },
-    render: ({ session, users, rules, quotas, denied }) => {
-      if (denied) return nothing("Only administrators see this", h("p", null, denied.message));
+    render: ({ session, users, acls, quotas, accessError }) => {
+      if (accessError) return emptyState("Administrator access required", h("p", null, accessError.message));
       return [
         !session.secured &&
           h(
             "p",
             null,
-            state("warn", "Logins are off: everybody who reaches a broker may do everything."),
-            " What is set here holds once they are on.",
+            statusBadge("warn", "Authentication is disabled: any client that can reach a broker has full access."),
+            " Users and ACLs take effect once authentication is enabled.",
           ),
-        question,
-        usersOf(users, () => again()),
-        rulesOf(rules, () => again()),
-        quotasOf(quotas, () => again()),
+        permissionCheck,
+        usersSection(users, () => refresh()),
+        aclsSection(acls, () => refresh()),
+        quotasSection(quotas, () => refresh()),
       ];
     },
   });
 }
 
-/** "May X do Y?", and which rule says so. */
-function ask() {
-  const answer = h("div", { "aria-live": "polite" });
+/** Builds the form that checks whether a user has a permission, and shows which ACL decides it. */
+function permissionCheckSection() {
+  const resultView = h("div", { "aria-live": "polite" });
   const form = h(
     "form",
     { class: "search", novalidate: true },
-    field("May", h("input", { name: "user", placeholder: "a user", required: true, ...plain })),
-    field("do this", choice("right", RIGHTS)),
-    field("to", choice("resource", THINGS)),
-    field("called", h("input", { name: "name", placeholder: "orders", ...plain })),
-    h("div", { class: "actions" }, h("button", { type: "submit", class: "main" }, "Ask")),
+    formField("User", h("input", { name: "user", placeholder: "alice", required: true, ...NO_AUTOCORRECT })),
+    formField("Permission", selectInput("right", PERMISSION_OPTIONS)),
+    formField("Resource type", selectInput("resource", RESOURCE_TYPE_OPTIONS)),
+    formField("Resource name", h("input", { name: "name", placeholder: "orders", ...NO_AUTOCORRECT })),
+    h("div", { class: "actions" }, h("button", { type: "submit", class: "primary" }, "Check")),
   );
   form.onsubmit = async (event) => {
     event.preventDefault();
-    const asked = values(form);
-    /** @type {{ allowed: boolean, rule: Rule | null, unknown_user: boolean } | { error: unknown }} */
-    const found = await get(["rights"], asked).catch((error) => ({ error }));
-    if ("error" in found) {
-      show(answer, failure(found.error));
+    const values = formValues(form);
+    /** @type {{ allowed: boolean, rule: Acl | null, unknown_user: boolean } | { error: unknown }} */
+    const result = await apiGet(["rights"], values).catch((error) => ({ error }));
+    if ("error" in result) {
+      setChildren(resultView, errorBox(result.error));
       return;
     }
-    const { allowed, rule, unknown_user: isUnknown } = found;
-    show(
-      answer,
+    const { allowed, rule: acl, unknown_user: isUnknownUser } = result;
+    setChildren(
+      resultView,
       h(
         "p",
         null,
-        state(allowed ? "good" : "bad", allowed ? "Yes" : "No"),
-        rule ? `: ${sentenceOf(rule)}.` : allowed ? "." : ": no rule allows it.",
-        isUnknown && " The cluster has no such user; certificates and tokens may bring one.",
+        statusBadge(allowed ? "good" : "bad", allowed ? "Allowed" : "Denied"),
+        acl ? ` by the ACL “${describeAcl(acl)}”.` : allowed ? "." : ": no ACL grants this permission.",
+        isUnknownUser &&
+          " The cluster has no user with this name, but a client certificate or a token can still authenticate as it.",
       ),
-      terminal(
-        cli("acl check", asked.user ?? "", asked.right ?? "", asked.name ?? "", [
+      commandBlock(
+        cliCommand("acl check", values.user ?? "", values.right ?? "", values.name ?? "", [
           "--resource",
-          asked.resource === "topic" ? "" : asked.resource,
+          values.resource === "topic" ? "" : values.resource,
         ]),
       ),
     );
   };
-  return h("section", { "data-key": "ask" }, h("h2", null, "Who may do what?"), form, answer);
+  return h("section", { "data-key": "permission-check" }, h("h2", null, "Check a permission"), form, resultView);
 }
 
-/** @param {Rule} rule */
-function sentenceOf({ principal, allow, right, resource, name, prefix, host }) {
-  const who = principal === "*" ? "everybody" : principal;
-  const what =
+/**
+ * Formats an ACL for display, for example "ann: allow read on topic shop.*".
+ * @param {Acl} acl
+ */
+function describeAcl({ principal, allow, right: permission, resource, name, prefix, host }) {
+  const principalText = principal === "*" ? "all users" : principal;
+  const resourceText =
     resource === "cluster"
       ? "the cluster"
       : name === "*"
         ? `every ${resource}`
-        : `${resource} ${name}${prefix ? "…" : ""}`;
-  return `${who} ${allow ? "may" : "may not"} ${right === "all" ? "do everything with" : right} ${what}${host ? ` from ${host}` : ""}`;
+        : `${resource} ${name}${prefix ? "*" : ""}`;
+  return `${principalText}: ${allow ? "allow" : "deny"} ${permission === "all" ? "all operations" : permission} on ${resourceText}${host ? ` from ${host}` : ""}`;
 }
 
 /**
- * A small button in a row of a table.
- * @param {string} text
  * @param {string} label
+ * @param {string} ariaLabel
  * @param {() => void} onclick
  */
-function rowButton(text, label, onclick) {
+function deleteButtonCell(label, ariaLabel, onclick) {
   return {
-    kind: "number",
-    text: h("button", { type: "button", class: "small danger", "aria-label": label, onclick }, text),
+    className: "numeric",
+    content: h("button", { type: "button", class: "small danger", "aria-label": ariaLabel, onclick }, label),
   };
 }
 
 /**
- * Asks before something goes.
- * @param {{ title: string, effect: string, line: string, url: string, done: string }} what
- * @param {() => void} again
+ * Asks for confirmation, then deletes a user, an ACL or a quota.
+ * @param {{ title: string, description: string, command: string, url: string, successText: string }} options
+ * @param {() => void} refresh
  */
-function remove({ title, effect, line, url, done }, again) {
-  dialog({
+function openDeleteDialog({ title, description, command, url, successText }, refresh) {
+  openDialog({
     title,
-    action: "Remove",
-    danger: true,
-    content: h("p", null, effect),
-    lines: () => [line, curl("DELETE", url)],
-    act: async () => {
-      await call("DELETE", url);
-      tell(done);
-      again();
+    submitLabel: "Delete",
+    isDestructive: true,
+    content: h("p", null, description),
+    commands: () => [command, curlCommand("DELETE", url)],
+    onSubmit: async () => {
+      await apiRequest("DELETE", url);
+      showToast(successText);
+      refresh();
     },
   });
 }
 
-/** @param {User[]} users @param {() => void} again */
-function usersOf(users, again) {
+/**
+ * @param {User[]} users
+ * @param {() => void} refresh
+ */
+function usersSection(users, refresh) {
   return h(
     "section",
     { "data-key": "users" },
@@ -180,36 +197,37 @@ function usersOf(users, again) {
       "div",
       { class: "title" },
       h("h2", null, "Users"),
-      h("button", { type: "button", onclick: () => newUser(again) }, "Make a user…"),
+      h("button", { type: "button", onclick: () => openCreateUserDialog(refresh) }, "Create user…"),
     ),
     users.length === 0
-      ? h("p", { class: "quiet" }, "None yet.")
-      : table(
+      ? h("p", { class: "muted" }, "No users yet.")
+      : dataTable(
           "Users",
           [
-            { title: "User", kind: "name" },
-            { title: "Roles", kind: "name" },
-            { title: "Password", kind: "wide" },
-            { title: "Since", kind: "wide" },
+            { title: "User", className: "wrap" },
+            { title: "Roles", className: "wrap" },
+            { title: "Password", className: "desktop-only" },
+            { title: "Created", className: "desktop-only" },
             { title: "" },
           ],
-          users.map(({ name, roles, has_password: hasPassword, created_ms: since }) => ({
+          users.map(({ name, roles, has_password: hasPassword, created_ms: createdMs }) => ({
             key: name,
             cells: [
               name,
-              roles.join(", ") || { text: "none", kind: "quiet" },
-              hasPassword ? "yes" : "logs in by other means",
-              moment(since),
-              rowButton("Delete…", `Delete ${name}`, () =>
-                remove(
+              roles.join(", ") || { content: "none", className: "muted" },
+              hasPassword ? "set" : "not set",
+              formatDateTime(createdMs),
+              deleteButtonCell("Delete…", `Delete ${name}`, () =>
+                openDeleteDialog(
                   {
-                    title: `Delete ${name}?`,
-                    effect: "Its keys and the rules that name it go as well. What it has open ends within seconds.",
-                    line: cli("user delete", name),
-                    url: address(["users", name]),
-                    done: `${name} is deleted.`,
+                    title: `Delete user ${name}?`,
+                    description:
+                      "This also deletes the user's API tokens and ACLs. The user's open sessions end within seconds.",
+                    command: cliCommand("user delete", name),
+                    url: apiUrl(["users", name]),
+                    successText: `User ${name} deleted.`,
                   },
-                  again,
+                  refresh,
                 ),
               ),
             ],
@@ -218,76 +236,83 @@ function usersOf(users, again) {
   );
 }
 
-/** @param {() => void} again */
-function newUser(again) {
-  const url = address(["users"]);
-  const bodyOf = (/** @type {Record<string, string>} */ { name = "", password = "", roles = "" }) => ({
+/** @param {() => void} refresh */
+function openCreateUserDialog(refresh) {
+  const url = apiUrl(["users"]);
+  const buildBody = (/** @type {Record<string, string>} */ { name = "", password = "", roles = "" }) => ({
     name: name.trim(),
     ...(password ? { password } : {}),
     roles: roles.split(/[\s,]+/).filter(Boolean),
   });
-  dialog({
-    title: "Make a user",
-    action: "Make the user",
+  openDialog({
+    title: "Create user",
+    submitLabel: "Create",
     content: [
-      field("Name", h("input", { name: "name", required: true, ...plain })),
-      field(
+      formField("Name", h("input", { name: "name", required: true, ...NO_AUTOCORRECT })),
+      formField(
         "Password",
         h("input", { name: "password", type: "password", autocomplete: "new-password" }),
-        "Empty if the user logs in with tokens or certificates only.",
+        "Leave empty if the user authenticates only with tokens or certificates.",
       ),
-      field(
+      formField(
         "Roles",
-        h("input", { name: "roles", ...plain }),
-        "With commas between them. The role admin may do everything.",
+        h("input", { name: "roles", ...NO_AUTOCORRECT }),
+        "Separate roles with commas. The admin role has all permissions.",
       ),
     ],
-    // A line with a password would stay in the shell's history: the program asks for it.
-    lines: (given) => [
-      cli(
+    // The command omits the password, which would end up in the shell history. The CLI prompts for it.
+    commands: (values) => [
+      cliCommand(
         "user create",
-        bodyOf(given).name || "NAME",
-        ...bodyOf(given).roles.map((role) => /** @type {[string, string]} */ (["--role", role])),
+        buildBody(values).name || "NAME",
+        ...buildBody(values).roles.map((role) => /** @type {[string, string]} */ (["--role", role])),
       ),
     ],
-    act: async (given) => {
-      await call("POST", url, { body: bodyOf(given) });
-      tell(`${bodyOf(given).name} can log in. Rules say what it may do.`);
-      again();
+    onSubmit: async (values) => {
+      await apiRequest("POST", url, { body: buildBody(values) });
+      showToast(`User ${buildBody(values).name} created. Add ACLs to grant permissions.`);
+      refresh();
     },
   });
 }
 
-/** @param {Rule[]} rules @param {() => void} again */
-function rulesOf(rules, again) {
+/**
+ * @param {Acl[]} acls
+ * @param {() => void} refresh
+ */
+function aclsSection(acls, refresh) {
   return h(
     "section",
-    { "data-key": "rules" },
+    { "data-key": "acls" },
     h(
       "div",
       { class: "title" },
-      h("h2", null, "Rules"),
-      h("button", { type: "button", onclick: () => newRule(again) }, "Add a rule…"),
+      h("h2", null, "ACLs"),
+      h("button", { type: "button", onclick: () => openAddAclDialog(refresh) }, "Add ACL…"),
     ),
-    h("p", { class: "quiet" }, "What no rule allows is denied, and a rule that denies wins over all that allow."),
-    rules.length > 0 &&
-      table(
-        "Rules",
-        [{ title: "Rule", kind: "name" }, { title: "" }],
-        rules.map((rule) => ({
-          key: rule.id,
+    h(
+      "p",
+      { class: "muted" },
+      "A request is denied unless an ACL allows it. Deny ACLs take precedence over allow ACLs.",
+    ),
+    acls.length > 0 &&
+      dataTable(
+        "ACLs",
+        [{ title: "ACL", className: "wrap" }, { title: "" }],
+        acls.map((acl) => ({
+          key: acl.id,
           cells: [
-            state(rule.allow ? "good" : "bad", sentenceOf(rule)),
-            rowButton("Remove…", `Remove: ${sentenceOf(rule)}`, () =>
-              remove(
+            statusBadge(acl.allow ? "good" : "bad", describeAcl(acl)),
+            deleteButtonCell("Delete…", `Delete ACL ${describeAcl(acl)}`, () =>
+              openDeleteDialog(
                 {
-                  title: "Remove the rule?",
-                  effect: `From now on it does not say any more that ${sentenceOf(rule)}.`,
-                  line: cli("acl remove", rule.id),
-                  url: address(["rules", rule.id]),
-                  done: "The rule is removed.",
+                  title: "Delete ACL?",
+                  description: `The ACL “${describeAcl(acl)}” will no longer apply.`,
+                  command: cliCommand("acl remove", acl.id),
+                  url: apiUrl(["rules", acl.id]),
+                  successText: "ACL deleted.",
                 },
-                again,
+                refresh,
               ),
             ),
           ],
@@ -296,10 +321,10 @@ function rulesOf(rules, again) {
   );
 }
 
-/** @param {() => void} again */
-function newRule(again) {
-  const url = address(["rules"]);
-  const bodyOf = (
+/** @param {() => void} refresh */
+function openAddAclDialog(refresh) {
+  const url = apiUrl(["rules"]);
+  const buildBody = (
     /** @type {Record<string, string>} */ { principal = "", allow, right, resource, name = "", host = "" },
   ) => {
     const isPrefix = name.length > 1 && /[*…]$/.test(name.trim());
@@ -313,68 +338,74 @@ function newRule(again) {
       ...(host.trim() ? { host: host.trim() } : {}),
     };
   };
-  dialog({
-    title: "Add a rule",
-    action: "Add the rule",
+  openDialog({
+    title: "Add ACL",
+    submitLabel: "Add",
     content: [
-      field(
-        "Who",
-        h("input", { name: "principal", required: true, ...plain }),
-        "A user, role:NAME, or * for everybody",
+      formField(
+        "Principal",
+        h("input", { name: "principal", required: true, ...NO_AUTOCORRECT }),
+        "A username, role:NAME, or * for all users.",
       ),
-      field(
-        "",
-        choice("allow", [
-          ["yes", "may"],
-          ["no", "may not"],
+      formField(
+        "Effect",
+        selectInput("allow", [
+          ["yes", "Allow"],
+          ["no", "Deny"],
         ]),
       ),
-      field("do this", choice("right", [...RIGHTS, ["all", "everything"]])),
-      field("to", choice("resource", THINGS)),
-      field(
-        "called",
-        h("input", { name: "name", ...plain }),
-        "shop.* is everything whose name begins so, * is everything. The cluster needs no name.",
+      formField("Permission", selectInput("right", [...PERMISSION_OPTIONS, ["all", "all"]])),
+      formField("Resource type", selectInput("resource", RESOURCE_TYPE_OPTIONS)),
+      formField(
+        "Resource name",
+        h("input", { name: "name", ...NO_AUTOCORRECT }),
+        "An exact name, a prefix such as shop.*, or * for all names. Leave empty for the cluster.",
       ),
-      field(
-        "from",
-        h("input", { name: "host", placeholder: "anywhere", ...plain }),
-        "An address, or a network such as 10.1.0.0/16",
+      formField(
+        "Host",
+        h("input", { name: "host", placeholder: "Any host", ...NO_AUTOCORRECT }),
+        "An IP address, or a network such as 10.1.0.0/16.",
       ),
     ],
-    lines: (given) => {
-      const { principal, allow, right, resource = "topic", name, prefix, host } = bodyOf(given);
-      const thing = resource === "cluster" ? ["--cluster", true] : [`--${resource}`, name];
+    commands: (values) => {
+      const { principal, allow, right: permission, resource = "topic", name, prefix, host } = buildBody(values);
+      const resourceOption = resource === "cluster" ? ["--cluster", true] : [`--${resource}`, name];
       return [
-        cli(
+        cliCommand(
           "acl add",
           ["--principal", principal || "NAME"],
-          [allow ? "--allow" : "--deny", right],
-          /** @type {[string, string]} */ (thing),
+          [allow ? "--allow" : "--deny", permission],
+          /** @type {[string, string]} */ (resourceOption),
           ["--prefix", prefix],
           ["--host", host],
         ),
-        curl("POST", url, bodyOf(given)),
+        curlCommand("POST", url, buildBody(values)),
       ];
     },
-    act: async (given) => {
-      const { rules } = await call("POST", url, { body: bodyOf(given) });
-      tell(rules.length > 0 ? `From now on ${sentenceOf(rules[0])}.` : "There was such a rule already.");
-      again();
+    onSubmit: async (values) => {
+      const { rules: added } = await apiRequest("POST", url, { body: buildBody(values) });
+      showToast(added.length > 0 ? `Added the ACL “${describeAcl(added[0])}”.` : "This ACL already exists.");
+      refresh();
     },
   });
 }
 
-/** @type {[keyof Quota, string, string, (number: number) => string][]} */
-const LIMITS = [
-  ["produce_bytes", "Written a second", "--produce", size],
-  ["fetch_bytes", "Read a second", "--fetch", size],
-  ["requests", "Requests a second", "--requests", count],
-  ["connections", "Connections", "--connections", count],
+/**
+ * The API field, label, CLI option and formatter of each quota limit.
+ * @type {[keyof Quota, string, string, (value: number) => string][]}
+ */
+const QUOTA_LIMITS = [
+  ["produce_bytes", "Produced per second", "--produce", formatBytes],
+  ["fetch_bytes", "Fetched per second", "--fetch", formatBytes],
+  ["requests", "Requests per second", "--requests", formatNumber],
+  ["connections", "Connections", "--connections", formatNumber],
 ];
 
-/** @param {Quota[]} quotas @param {() => void} again */
-function quotasOf(quotas, again) {
+/**
+ * @param {Quota[]} quotas
+ * @param {() => void} refresh
+ */
+function quotasSection(quotas, refresh) {
   return h(
     "section",
     { "data-key": "quotas" },
@@ -382,30 +413,37 @@ function quotasOf(quotas, again) {
       "div",
       { class: "title" },
       h("h2", null, "Quotas"),
-      h("button", { type: "button", onclick: () => newQuota(again) }, "Set a quota…"),
+      h("button", { type: "button", onclick: () => openSetQuotaDialog(refresh) }, "Set quota…"),
     ),
-    h("p", { class: "quiet" }, "What one may use at each broker, so that the others have the rest."),
+    h(
+      "p",
+      { class: "muted" },
+      "Quotas limit the rates and connections of a user, a client ID or a topic. Each broker enforces them separately.",
+    ),
     quotas.length > 0 &&
-      table(
+      dataTable(
         "Quotas",
-        [{ title: "For", kind: "name" }, { title: "At most", kind: "name" }, { title: "" }],
+        [{ title: "Applies to", className: "wrap" }, { title: "Limits", className: "wrap" }, { title: "" }],
         quotas.map((quota) => ({
           key: `${quota.kind} ${quota.name}`,
           cells: [
-            quota.name === "*" ? `each ${quota.kind} without its own` : `${quota.kind} ${quota.name}`,
-            LIMITS.filter(([name]) => quota[name] !== null)
-              .map(([name, title, , shown]) => `${shown(Number(quota[name]))} ${title.toLowerCase()}`)
+            quota.name === "*" ? `each ${quota.kind} (default)` : `${quota.kind} ${quota.name}`,
+            QUOTA_LIMITS.filter(([field]) => quota[field] !== null)
+              .map(([field, label, , format]) => `${format(Number(quota[field]))} ${label.toLowerCase()}`)
               .join(", "),
-            rowButton("Remove…", `Remove the quota of ${quota.kind} ${quota.name}`, () =>
-              remove(
+            deleteButtonCell("Delete…", `Delete the quota of ${quota.kind} ${quota.name}`, () =>
+              openDeleteDialog(
                 {
-                  title: "Remove the quota?",
-                  effect: `Then ${quota.kind} ${quota.name} may use as much as it likes.`,
-                  line: cli("quota delete", [quota.kind === "user" ? "--principal" : `--${quota.kind}`, quota.name]),
-                  url: address(["quotas", quota.kind, quota.name]),
-                  done: "The quota is removed.",
+                  title: "Delete quota?",
+                  description: `These limits will no longer apply to ${quota.kind} ${quota.name}.`,
+                  command: cliCommand("quota delete", [
+                    quota.kind === "user" ? "--principal" : `--${quota.kind}`,
+                    quota.name,
+                  ]),
+                  url: apiUrl(["quotas", quota.kind, quota.name]),
+                  successText: "Quota deleted.",
                 },
-                again,
+                refresh,
               ),
             ),
           ],
@@ -414,61 +452,69 @@ function quotasOf(quotas, again) {
   );
 }
 
-/** @param {() => void} again */
-function newQuota(again) {
-  const url = address(["quotas"]);
-  const bodyOf = (/** @type {Record<string, string>} */ given) => ({
-    kind: given.kind ?? "user",
-    name: given.name?.trim() ?? "",
+/** @param {() => void} refresh */
+function openSetQuotaDialog(refresh) {
+  const url = apiUrl(["quotas"]);
+  const buildBody = (/** @type {Record<string, string>} */ values) => ({
+    kind: values.kind ?? "user",
+    name: values.name?.trim() ?? "",
     ...Object.fromEntries(
-      LIMITS.filter(([name]) => given[name]?.trim()).map(([name]) => [
-        name,
-        readSize(given[name] ?? "") ?? given[name],
+      QUOTA_LIMITS.filter(([field]) => values[field]?.trim()).map(([field]) => [
+        field,
+        parseBytes(values[field] ?? "") ?? values[field],
       ]),
     ),
   });
-  dialog({
-    title: "Set a quota",
-    action: "Set the quota",
+  openDialog({
+    title: "Set quota",
+    submitLabel: "Save",
     content: [
-      field(
-        "For the",
-        choice("kind", [
-          ["user", "user"],
-          ["client", "client"],
-          ["topic", "topic"],
+      formField(
+        "Applies to",
+        selectInput("kind", [
+          ["user", "User"],
+          ["client", "Client ID"],
+          ["topic", "Topic"],
         ]),
       ),
-      field(
-        "called",
-        h("input", { name: "name", required: true, ...plain }),
-        "* is each that has no quota of its own.",
+      formField(
+        "Name",
+        h("input", { name: "name", required: true, ...NO_AUTOCORRECT }),
+        "Enter * to set the default for each user, client ID or topic.",
       ),
-      LIMITS.map(([name, title, , shown]) =>
-        field(
-          title,
-          h("input", { name, placeholder: shown === size ? "no limit; such as 10MiB" : "no limit", ...plain }),
+      QUOTA_LIMITS.map(([field, label, , format]) =>
+        formField(
+          label,
+          h("input", {
+            name: field,
+            placeholder: format === formatBytes ? "Unlimited, or a size such as 10MiB" : "Unlimited",
+            ...NO_AUTOCORRECT,
+          }),
         ),
       ),
     ],
-    lines: (given) => {
-      const body = /** @type {Record<string, any>} */ (bodyOf(given));
-      const limits = LIMITS.map(([name, , option, shown]) => {
-        const limit = body[name];
+    commands: (values) => {
+      const body = /** @type {Record<string, any>} */ (buildBody(values));
+      const limitOptions = QUOTA_LIMITS.map(([field, , option, format]) => {
+        const limit = body[field];
         return /** @type {[string, string | undefined]} */ ([
           option,
-          typeof limit === "number" && shown === size ? exactSize(limit) : limit,
+          typeof limit === "number" && format === formatBytes ? formatExactBytes(limit) : limit,
         ]);
       });
       return [
-        cli("quota set", [body.kind === "user" ? "--principal" : `--${body.kind}`, body.name || "NAME"], ...limits),
-        curl("POST", url, body),
+        cliCommand(
+          "quota set",
+          [body.kind === "user" ? "--principal" : `--${body.kind}`, body.name || "NAME"],
+          ...limitOptions,
+        ),
+        curlCommand("POST", url, body),
       ];
     },
-    act: async (given) => {
-      await call("POST", url, { body: bodyOf(given) });
-      tell("The quota holds from now on.");
-      again();
+    onSubmit: async (values) => {
+      await apiRequest("POST", url, { body: buildBody(values) });
+      showToast("Quota saved.");
+      refresh();
     },
   });
 }

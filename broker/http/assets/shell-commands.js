@@ -1,99 +1,114 @@
-// Lines for a terminal that do what the page does.
+// Builds the `altair-cli` and `curl` commands that the console shows as the equivalent of each action.
 
-import { HIDDEN } from "./format.js";
+import { INVISIBLE_CHARS } from "./format.js";
 
 /**
- * One word for bash or zsh. What holds characters that nobody sees is written with escapes: pasted as they are, a terminal
- * could take them for keys.
+ * Quotes a text as one argument for bash or zsh. Invisible characters are written as escape sequences, because a
+ * terminal could interpret them as keystrokes when the command is pasted.
  * @param {string} text
  */
-export function word(text) {
+export function shellQuote(text) {
   if (/^[\w@%+:,./=-]+$/.test(text)) return text;
-  if (text.search(HIDDEN) < 0) return `'${text.replaceAll("'", "'\\''")}'`;
-  const escaped = text.replace(/[\\']/g, "\\$&").replace(HIDDEN, (letter) => {
-    if (letter === "\n") return "\\n";
-    if (letter === "\t") return "\\t";
-    return `\\u${letter.charCodeAt(0).toString(16).padStart(4, "0")}`;
+  if (text.search(INVISIBLE_CHARS) < 0) return `'${text.replaceAll("'", "'\\''")}'`;
+  const escaped = text.replace(/[\\']/g, "\\$&").replace(INVISIBLE_CHARS, (char) => {
+    if (char === "\n") return "\\n";
+    if (char === "\t") return "\\t";
+    return `\\u${char.charCodeAt(0).toString(16).padStart(4, "0")}`;
   });
   return `$'${escaped}'`;
 }
 
 /**
- * `altair-cli` with names, and options as pairs: `["--rf", 3]`, or `["--yes", true]` for one without a value. An option whose
- * value is empty is left out.
- * @param {string} verb for example `topic create`
- * @param {(string | [string, string | number | boolean | null | undefined])[]} words
+ * Builds an `altair-cli` command. A string in `args` is a positional argument. A pair is an option, such as
+ * `["--rf", 3]`, or a flag without a value, such as `["--yes", true]`. Options with an empty value are omitted.
+ * @param {string} subcommand for example `topic create`
+ * @param {(string | [string, string | number | boolean | null | undefined])[]} args
  */
-export function cli(verb, ...words) {
-  const names = [];
+export function cliCommand(subcommand, ...args) {
+  const positionals = [];
   const options = [];
-  for (const part of words) {
-    if (typeof part === "string") {
-      names.push(part);
+  for (const arg of args) {
+    if (typeof arg === "string") {
+      positionals.push(arg);
       continue;
     }
-    const [name, value] = part;
+    const [name, value] = arg;
     if (value === undefined || value === null || value === "" || value === false) continue;
     if (value === true) options.push(name);
-    // A value that begins with a minus would be read as an option.
-    else if (String(value).startsWith("-")) options.push(`${name}=${word(String(value))}`);
-    else options.push(name, word(String(value)));
+    // As a separate argument, a value that starts with a dash would be parsed as an option.
+    else if (String(value).startsWith("-")) options.push(`${name}=${shellQuote(String(value))}`);
+    else options.push(name, shellQuote(String(value)));
   }
-  const behind = names.some((name) => name.startsWith("-"));
-  const shown = names.map(word);
-  return ["altair-cli", verb, ...(behind ? [...options, "--", ...shown] : [...shown, ...options])].join(" ");
+  const needsSeparator = positionals.some((arg) => arg.startsWith("-"));
+  const quoted = positionals.map(shellQuote);
+  return ["altair-cli", subcommand, ...(needsSeparator ? [...options, "--", ...quoted] : [...quoted, ...options])].join(
+    " ",
+  );
 }
 
-/** What `curl` needs beside an address, and the variables that the program reads. */
-const needs = { isEncrypted: false, isSecured: false, address: "" };
+/** How clients connect to this cluster. Determines the address, TLS and authentication options of the commands. */
+const connection = { usesTls: false, requiresAuth: false, address: "" };
 
-/** Says how this broker is reached, for all lines from now on. @param {Partial<typeof needs>} said */
-export function reachedBy(said) {
-  Object.assign(needs, said);
+/**
+ * Updates the connection details for all commands that are built from now on.
+ * @param {Partial<typeof connection>} info
+ */
+export function setConnectionInfo(info) {
+  Object.assign(connection, info);
 }
 
 const DEFAULT_ADDRESS = /^(?:127\.0\.0\.1|localhost):7400$/;
-/** One shell word, with the quoting that {@link word} produces. */
-const WORD = String.raw`(?:\$'(?:\\.|[^'\\])*'|'[^']*'|\\.|[^\s';])+`;
-/** An `altair-cli` command up to the end of its options, or any other word, so that quoted text is skipped. */
-const COMMAND = new RegExp(String.raw`(altair-cli(?: (?!(?:--|\||#|&&) )${WORD})+)|${WORD}`, "g");
+/** Matches one shell word, with the quoting that {@link shellQuote} produces. */
+const SHELL_WORD = String.raw`(?:\$'(?:\\.|[^'\\])*'|'[^']*'|\\.|[^\s';])+`;
+/** Matches an `altair-cli` command up to the end of its options, or any other word, so that quoted text is skipped. */
+const CLI_COMMAND_OR_WORD = new RegExp(
+  String.raw`(altair-cli(?: (?!(?:--|\||#|&&) )${SHELL_WORD})+)|${SHELL_WORD}`,
+  "g",
+);
 
-/** Adds the options that reach this cluster to each `altair-cli` command in a line. @param {string} line */
-export function withConnectionFlags(line) {
-  const address = needs.address && !DEFAULT_ADDRESS.test(needs.address) ? ` --addr ${word(needs.address)}` : "";
-  // With an empty ALTAIR_CA, --tls uses the certificate authorities of the machine.
-  const flags = address + (needs.isEncrypted ? ' --tls --ca "$ALTAIR_CA"' : "");
-  return line.replace(COMMAND, (text, command) => (command ? text + flags : text));
+/**
+ * Adds the options for connecting to this cluster to each `altair-cli` command in a command line.
+ * @param {string} commandLine
+ */
+export function withConnectionFlags(commandLine) {
+  const addressFlag =
+    connection.address && !DEFAULT_ADDRESS.test(connection.address) ? ` --addr ${shellQuote(connection.address)}` : "";
+  // If ALTAIR_CA is empty, --tls uses the system's certificate authorities.
+  const flags = addressFlag + (connection.usesTls ? ' --tls --ca "$ALTAIR_CA"' : "");
+  return commandLine.replace(CLI_COMMAND_OR_WORD, (match, command) => (command ? match + flags : match));
 }
 
-/** The variables with which the lines find a cluster, and are let in. @param {string} brokers */
-export function variables(brokers) {
+/**
+ * Returns the `export` commands for the environment variables that clients need to connect and authenticate.
+ * @param {string} brokerAddresses separated by commas
+ */
+export function environmentExports(brokerAddresses) {
   return [
-    `export ALTAIR_ADDR=${word(brokers)}`,
-    needs.isEncrypted && "export ALTAIR_CA=ca.crt",
-    needs.isSecured && "export ALTAIR_TOKEN=…",
-  ].filter((line) => typeof line === "string");
+    `export ALTAIR_ADDR=${shellQuote(brokerAddresses)}`,
+    connection.usesTls && "export ALTAIR_CA=ca.crt",
+    connection.requiresAuth && "export ALTAIR_TOKEN=…",
+  ].filter((command) => typeof command === "string");
 }
 
-/** The beginning of each call by `curl`: who signs for the broker, and who asks. */
-export function curlTo() {
+/** Returns the start of every `curl` command, including the CA certificate and the API token if they are needed. */
+export function curlPrefix() {
   return [
     "curl",
-    ...(needs.isEncrypted ? ['--cacert "$ALTAIR_CA"'] : []),
-    ...(needs.isSecured ? ['-H "authorization: Bearer $ALTAIR_TOKEN"'] : []),
+    ...(connection.usesTls ? ['--cacert "$ALTAIR_CA"'] : []),
+    ...(connection.requiresAuth ? ['-H "authorization: Bearer $ALTAIR_TOKEN"'] : []),
   ];
 }
 
 /**
- * `curl` for a call to this broker.
+ * Builds the `curl` command for a request to this broker.
  * @param {string} method
  * @param {string} url
- * @param {unknown} [body]
+ * @param {unknown} [body] sent as JSON
  * @param {Record<string, string>} [headers]
  */
-export function curl(method, url, body, headers = {}) {
-  const words = [...curlTo(), ...(method === "GET" ? [] : ["-X", method]), word(url)];
-  for (const [name, value] of Object.entries(headers)) words.push("-H", word(`${name}: ${value}`));
-  if (body !== undefined) words.push("-H", "'content-type: application/json'", "-d", word(JSON.stringify(body)));
-  return words.join(" ");
+export function curlCommand(method, url, body, headers = {}) {
+  const args = [...curlPrefix(), ...(method === "GET" ? [] : ["-X", method]), shellQuote(url)];
+  for (const [name, value] of Object.entries(headers)) args.push("-H", shellQuote(`${name}: ${value}`));
+  if (body !== undefined) args.push("-H", "'content-type: application/json'", "-d", shellQuote(JSON.stringify(body)));
+  return args.join(" ");
 }

@@ -1,82 +1,109 @@
-// How things are, in a word: every list and every page says the same of the same thing.
+// Computes the status labels of topics, groups, queues and brokers, so that all pages show the same status.
 
-import { standing } from "./cluster.js";
-import { capital } from "./components.js";
-import { counted, span } from "./format.js";
+import { countUnhealthyPartitions } from "./cluster.js";
+import { capitalize } from "./components.js";
+import { formatDuration, pluralize } from "./format.js";
 
-/** @typedef {"good" | "warn" | "bad" | "quiet"} Kind */
-/** @typedef {[Kind, string]} State */
+/** @typedef {"good" | "warn" | "bad" | "muted"} Severity */
+/** @typedef {[severity: Severity, label: string]} Status */
 
-/** Who is further behind is late. */
-const LATE_MS = 60_000;
+/** A group or queue is reported as lagging when its time lag exceeds this threshold. */
+const LAG_THRESHOLD_MS = 60_000;
 
-/** @param {number | null | undefined} ms how long the oldest message waits */
-function isLate(ms) {
-  return (ms ?? 0) > LATE_MS;
+/** @param {number | null | undefined} lagMs age of the oldest unprocessed record */
+function isLagging(lagMs) {
+  return (lagMs ?? 0) > LAG_THRESHOLD_MS;
 }
 
-/** @param {import("./api.js").Topic} topic @param {import("./api.js").Cluster} cluster @returns {State} */
-export function ofTopic(topic, cluster) {
-  const { stopped, missing } = standing(topic, cluster);
-  const all = topic.partitions.length;
-  if (stopped > 0) return ["bad", stopped === all ? "No writes" : `${stopped} of ${all} take no writes`];
-  return missing > 0 ? ["warn", `${missing} ${missing === 1 ? "misses" : "miss"} a replica`] : ["good", "Ready"];
+/**
+ * @param {import("./api.js").Topic} topic
+ * @param {import("./api.js").Cluster} cluster
+ * @returns {Status}
+ */
+export function topicStatus(topic, cluster) {
+  const { offline, underReplicated } = countUnhealthyPartitions(topic, cluster);
+  const total = topic.partitions.length;
+  if (offline > 0) return ["bad", offline === total ? "Offline" : `${offline} of ${total} partitions offline`];
+  return underReplicated > 0 ? ["warn", `${underReplicated} under-replicated`] : ["good", "Ready"];
 }
 
-/** @param {import("./api.js").Group} group @returns {State} */
-export function ofGroup({ paused, state, lag_ms: ms, lag_records: records, member_count: members }) {
+/**
+ * @param {import("./api.js").Group} group
+ * @returns {Status}
+ */
+export function groupStatus({ paused, state, lag_ms: lagMs, lag_records: lag, member_count: memberCount }) {
   if (paused) return ["warn", "Paused"];
-  if (isLate(ms)) return ["warn", members === 0 ? "Late, nobody reads" : "Late"];
-  if (state === "stable") return records === null ? ["quiet", "Lag not known"] : ["good", "Reading"];
-  return state === "empty" ? ["quiet", "No members"] : ["warn", capital(state)];
+  if (isLagging(lagMs)) return ["warn", memberCount === 0 ? "Lagging, no members" : "Lagging"];
+  if (state === "stable") return lag === null ? ["muted", "Lag unknown"] : ["good", "Stable"];
+  return state === "empty" ? ["muted", "No members"] : ["warn", capitalize(state)];
 }
 
-/** The topic that a route writes to; undefined for a webhook. @param {import("./api.js").Endpoint} endpoint */
-export function routeTarget({ url }) {
+/**
+ * Returns the topic that a route writes to, or undefined if the endpoint is a webhook.
+ * @param {import("./api.js").Endpoint} endpoint
+ */
+export function routeTargetTopic({ url }) {
   return /^topic:(.*)/.exec(url)?.[1];
 }
 
-/** A queue or a subscription. @param {import("./api.js").Queue} queue @returns {State} */
-export function ofQueue({ paused, endpoint, lag_ms: ms, lag_records: records }) {
+/**
+ * @param {import("./api.js").Queue} queue a queue or a subscription
+ * @returns {Status}
+ */
+export function queueStatus({ paused, endpoint, lag_ms: lagMs, lag_records: backlog }) {
   if (paused) return ["warn", "Paused"];
-  if (endpoint?.circuit === "open") return ["bad", routeTarget(endpoint) ? "Writes fail" : "The endpoint fails"];
-  if (isLate(ms)) return ["warn", "Late"];
-  if (records === null) return ["quiet", "Not known"];
-  return ["good", endpoint ? "Sends" : "Hands out"];
+  if (endpoint?.circuit === "open") return ["bad", routeTargetTopic(endpoint) ? "Writes failing" : "Endpoint failing"];
+  if (isLagging(lagMs)) return ["warn", "Lagging"];
+  if (backlog === null) return ["muted", "Unknown"];
+  return ["good", "Active"];
 }
 
-/** @param {import("./api.js").Broker} broker @returns {State} */
-export function ofBroker({ state }) {
+/**
+ * @param {import("./api.js").Broker} broker
+ * @returns {Status}
+ */
+export function brokerStatus({ state }) {
   if (state === "alive") return ["good", "Up"];
   return state === "draining" ? ["warn", "Draining"] : ["bad", "Down"];
 }
 
-/** @typedef {{ goal?: string[], text: string, line?: string[] }} Need what it is, and the page and the words that show more */
+/**
+ * @typedef {object} Issue a problem that is listed on the overview page
+ * @property {string} text
+ * @property {string[]} [linkPath] path segments of the console page with details
+ * @property {string[]} [command] subcommand and arguments of the `altair-cli` command that shows details
+ */
 
-/** Groups that are late, the last first. @param {import("./api.js").Group[]} groups */
-export function lateGroups(groups) {
+/**
+ * Returns an issue for each lagging group, largest time lag first.
+ * @param {import("./api.js").Group[]} groups
+ */
+export function groupIssues(groups) {
   return groups
-    .filter((group) => !group.paused && isLate(group.lag_ms))
+    .filter((group) => !group.paused && isLagging(group.lag_ms))
     .sort((a, b) => (b.lag_ms ?? 0) - (a.lag_ms ?? 0))
-    .map(({ group_id: name, lag_ms: ms, lag_records: records }) => ({
-      goal: ["groups", name],
-      text: `Group ${name} is ${span(ms)} behind: ${counted(records ?? 0, "message waits", "messages wait")}`,
-      line: ["group describe", name],
+    .map(({ group_id: name, lag_ms: lagMs, lag_records: lag }) => ({
+      linkPath: ["groups", name],
+      text: `Group ${name} is ${formatDuration(lagMs)} behind, with a lag of ${pluralize(lag ?? 0, "record")}`,
+      command: ["group describe", name],
     }));
 }
 
-/** Queues that are late, and those whose endpoint fails, the last first. @param {import("./api.js").Queue[]} queues */
-export function lateQueues(queues) {
+/**
+ * Returns an issue for each queue or subscription that is lagging or has a failing endpoint, largest time lag first.
+ * @param {import("./api.js").Queue[]} queues
+ */
+export function queueIssues(queues) {
   return queues
-    .filter((queue) => !queue.paused && (isLate(queue.lag_ms) || queue.endpoint?.circuit === "open"))
+    .filter((queue) => !queue.paused && (isLagging(queue.lag_ms) || queue.endpoint?.circuit === "open"))
     .sort((a, b) => (b.lag_ms ?? 0) - (a.lag_ms ?? 0))
-    .map(({ name, lag_ms: ms, lag_records: records, endpoint }) => {
-      const how = endpoint?.circuit === "open" ? "has an endpoint that fails" : `is ${span(ms)} behind`;
-      const waiting = counted(records ?? 0, "message is not done", "messages are not done");
+    .map(({ name, lag_ms: lagMs, lag_records: backlog, endpoint }) => {
+      const problem = endpoint?.circuit === "open" ? "has a failing endpoint" : `is ${formatDuration(lagMs)} behind`;
+      const backlogText = pluralize(backlog ?? 0, "record");
       return {
-        goal: [endpoint ? "push" : "queues", name],
-        text: `${endpoint ? "Subscription" : "Queue"} ${name} ${how}: ${waiting}`,
-        line: [endpoint ? "sub describe" : "group describe", name],
+        linkPath: [endpoint ? "push" : "queues", name],
+        text: `${endpoint ? "Subscription" : "Queue"} ${name} ${problem}, with a backlog of ${backlogText}`,
+        command: [endpoint ? "sub describe" : "group describe", name],
       };
     });
 }

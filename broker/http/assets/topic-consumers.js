@@ -1,97 +1,118 @@
-// Who reads a topic: its groups with how far each is behind there, and whether that gets better.
+// The table of the groups, queues and subscriptions that consume a topic, with their lag on that topic and its trend.
 
-import { get } from "./api.js";
-import { state, table, terminal } from "./components.js";
+import { apiGet } from "./api.js";
+import { commandBlock, dataTable, statusBadge } from "./components.js";
 import { h } from "./dom.js";
-import { count, late } from "./format.js";
-import { to } from "./hash-routes.js";
-import { trend } from "./lag-trend.js";
-import { cli } from "./shell-commands.js";
-import { ofGroup, ofQueue } from "./status.js";
+import { formatNumber, formatTimeLag } from "./format.js";
+import { pageUrl } from "./hash-routes.js";
+import { trackLagTrend } from "./lag-trend.js";
+import { cliCommand } from "./shell-commands.js";
+import { groupStatus, queueStatus } from "./status.js";
 
 /** @typedef {import("./api.js").Group} Group */
 /** @typedef {import("./api.js").Queue} Queue */
 
-const EVERY_MS = 10_000;
-/** Groups that are asked for their places in the topic. */
-const MOST = 20;
+const POLL_INTERVAL_MS = 10_000;
+/** Each row needs its own request for the offsets, so the number of rows is limited. */
+const MAX_ROWS = 20;
 
-/** @param {import("./page.js").Page} page @param {string} topic @param {HTMLElement} host */
-export function readersOf(page, topic, host) {
-  page.watch({
-    every: EVERY_MS,
-    host,
-    ask: async (signal) => {
+/**
+ * @param {import("./page.js").Page} page
+ * @param {string} topic
+ * @param {HTMLElement} container
+ */
+export function pollTopicConsumers(page, topic, container) {
+  page.poll({
+    intervalMs: POLL_INTERVAL_MS,
+    container,
+    load: async (signal) => {
       const [{ groups }, { queues }] = await Promise.all([
-        get(["groups"], {}, signal),
-        get(["queues"], { limit: 1000 }, signal),
+        apiGet(["groups"], {}, signal),
+        apiGet(["queues"], { limit: 1000 }, signal),
       ]);
-      const ofGroups = groups.filter((/** @type {Group} */ group) => group.topics.includes(topic));
-      const ofQueues = queues.filter((/** @type {Queue} */ queue) => queue.topics.some((one) => covers(one, topic)));
-      const named = [
-        ...ofGroups.map((/** @type {Group} */ { group_id: name }) => ["groups", name]),
-        ...ofQueues.map((/** @type {Queue} */ { name }) => ["queues", name]),
+      const topicGroups = groups.filter((/** @type {Group} */ group) => group.topics.includes(topic));
+      const topicQueues = queues.filter((/** @type {Queue} */ queue) =>
+        queue.topics.some((pattern) => matchesTopicPattern(pattern, topic)),
+      );
+      const apiPaths = [
+        ...topicGroups.map((/** @type {Group} */ { group_id: name }) => ["groups", name]),
+        ...topicQueues.map((/** @type {Queue} */ { name }) => ["queues", name]),
       ];
       /** @type {(Group | Queue)[]} */
-      const known = await Promise.all(named.slice(0, MOST).map((parts) => get(parts, {}, signal)));
-      return { known, left: named.length - known.length };
+      const consumers = await Promise.all(apiPaths.slice(0, MAX_ROWS).map((segments) => apiGet(segments, {}, signal)));
+      return { consumers, omittedCount: apiPaths.length - consumers.length };
     },
-    render: ({ known, left }) => {
-      const rows = known.map((one) =>
-        "group_id" in one
-          ? rowOf(["groups", one.group_id], ofGroup(one), one.partitions ?? [], topic)
-          : rowOf([one.endpoint ? "push" : "queues", one.name], ofQueue(one), one.partitions, topic),
+    render: ({ consumers, omittedCount }) => {
+      const rows = consumers.map((consumer) =>
+        "group_id" in consumer
+          ? consumerRow(["groups", consumer.group_id], groupStatus(consumer), consumer.partitions ?? [], topic)
+          : consumerRow(
+              [consumer.endpoint ? "push" : "queues", consumer.name],
+              queueStatus(consumer),
+              consumer.partitions,
+              topic,
+            ),
       );
       if (rows.length === 0)
         return [
-          h("p", { class: "quiet" }, "No group and no queue. This reads as a group:"),
-          terminal(cli("consume", topic, ["--group", "billing"], ["--follow", true])),
+          h("p", { class: "muted" }, "No group or queue consumes this topic. To consume it in a group, run:"),
+          commandBlock(cliCommand("consume", topic, ["--group", "billing"], ["--follow", true])),
         ];
       return [
-        table(
-          "Who reads the topic",
+        dataTable(
+          "Consumers of the topic",
           [
-            { title: "Group or queue", kind: "name" },
-            { title: "State" },
-            { title: "Behind here", kind: "number" },
-            { title: "The oldest", kind: "number wide" },
-            { title: "", kind: "name wide" },
+            { title: "Group or queue", className: "wrap" },
+            { title: "Status" },
+            { title: "Lag", className: "numeric" },
+            { title: "Time lag", className: "numeric desktop-only" },
+            { title: "", className: "wrap desktop-only" },
           ],
           rows,
         ),
-        left > 0 && h("p", null, h("a", { href: to(["groups"]) }, `and ${count(left)} more groups`)),
+        omittedCount > 0 &&
+          h("p", null, h("a", { href: pageUrl(["groups"]) }, `and ${formatNumber(omittedCount)} more groups`)),
       ];
     },
   });
 }
 
-/** True if a topic is meant by a name or a pattern such as `shop.*` or `shop.>`. @param {string} pattern @param {string} topic */
-function covers(pattern, topic) {
-  const wanted = pattern.split(".");
-  const parts = topic.split(".");
-  const rest = wanted.at(-1) === ">";
-  if (rest ? parts.length < wanted.length : parts.length !== wanted.length) return false;
-  return wanted.every((one, at) => one === "*" || (rest && at === wanted.length - 1) || one === parts[at]);
+/**
+ * Returns true if a topic matches a name or a pattern. In a pattern, `*` matches one dot-separated segment, and a final
+ * `>` matches one or more.
+ * @param {string} pattern
+ * @param {string} topic
+ */
+function matchesTopicPattern(pattern, topic) {
+  const patternSegments = pattern.split(".");
+  const topicSegments = topic.split(".");
+  const isOpenEnded = patternSegments.at(-1) === ">";
+  if (isOpenEnded ? topicSegments.length < patternSegments.length : topicSegments.length !== patternSegments.length)
+    return false;
+  return patternSegments.every(
+    (segment, index) =>
+      segment === "*" || (isOpenEnded && index === patternSegments.length - 1) || segment === topicSegments[index],
+  );
 }
 
 /**
- * @param {string[]} goal its page
- * @param {import("./status.js").State} judged
+ * @param {string[]} linkPath the route and the name of the consumer's page
+ * @param {import("./status.js").Status} status
  * @param {{ topic: string, lag_records: number | null, lag_ms: number | null }[]} partitions
  * @param {string} topic
  */
-function rowOf(goal, judged, partitions, topic) {
-  const here = partitions.filter((one) => one.topic === topic);
-  const isKnown = here.every((one) => one.lag_records !== null);
-  const records = isKnown ? here.reduce((sum, one) => sum + (one.lag_records ?? 0), 0) : null;
+function consumerRow(linkPath, status, partitions, topic) {
+  const topicPartitions = partitions.filter((partition) => partition.topic === topic);
+  const isLagKnown = topicPartitions.every((partition) => partition.lag_records !== null);
+  const lag = isLagKnown ? topicPartitions.reduce((sum, partition) => sum + (partition.lag_records ?? 0), 0) : null;
   return {
-    key: goal.join("/"),
+    key: linkPath.join("/"),
     cells: [
-      h("a", { href: to(goal) }, goal[1]),
-      state(...judged),
-      count(records),
-      late(isKnown ? Math.max(0, ...here.map((one) => one.lag_ms ?? 0)) : null),
-      trend(`${goal.join("/")} ${topic}`, records),
+      h("a", { href: pageUrl(linkPath) }, linkPath[1]),
+      statusBadge(...status),
+      formatNumber(lag),
+      formatTimeLag(isLagKnown ? Math.max(0, ...topicPartitions.map((partition) => partition.lag_ms ?? 0)) : null),
+      trackLagTrend(`${linkPath.join("/")} ${topic}`, lag),
     ],
   };
 }

@@ -1,540 +1,603 @@
-// One topic: its newest messages, where its partitions are, its settings.
+// The page of a single topic, with its newest records, consumers, partitions and settings.
 
-import { address, call, get } from "./api.js";
-import { cluster } from "./cluster.js";
-import { dialog, field, nothing, sentence, state, table, terminal } from "./components.js";
-import { h, show } from "./dom.js";
-import { why } from "./explain.js";
+import { apiGet, apiRequest, apiUrl } from "./api.js";
+import { fetchCluster } from "./cluster.js";
 import {
-  brief,
-  count,
-  counted,
-  exactSize,
-  exactSpan,
-  readSize,
-  readSpan,
-  requireUnit,
-  size,
+  commandBlock,
+  dataTable,
+  emptyState,
+  formField,
+  openDialog,
+  settingLabel,
+  statusBadge,
+  toSentence,
+} from "./components.js";
+import { h, setChildren } from "./dom.js";
+import { pollDiagnosis } from "./explain.js";
+import {
+  formatBytes,
+  formatCompact,
+  formatExactBytes,
+  formatExactDuration,
+  formatNumber,
+  parseBytes,
+  parseDuration,
+  pluralize,
+  requireDurationUnit,
   UNKNOWN,
 } from "./format.js";
-import { to } from "./hash-routes.js";
-import { watchHour } from "./history-charts.js";
-import { offers } from "./permissions.js";
-import { WRITTEN, write } from "./produce-dialog.js";
-import { leftOut, newest } from "./record-search.js";
-import { messageList } from "./record-view.js";
-import { cli, curl } from "./shell-commands.js";
-import { ofBroker, ofTopic } from "./status.js";
-import { readersOf } from "./topic-consumers.js";
-import { bytes, create, kept, labels, recordCount, traffic } from "./topics.js";
+import { pageUrl } from "./hash-routes.js";
+import { pollHistoryCharts } from "./history-charts.js";
+import { permissionButtons } from "./permissions.js";
+import { openProduceDialog, RECORD_PRODUCED_EVENT } from "./produce-dialog.js";
+import { fetchNewestRecords, skippedPartitionWarnings } from "./record-search.js";
+import { recordList } from "./record-view.js";
+import { cliCommand, curlCommand } from "./shell-commands.js";
+import { brokerStatus, topicStatus } from "./status.js";
+import { pollTopicConsumers } from "./topic-consumers.js";
+import {
+  findTopicStats,
+  formatRecordCount,
+  formatRetention,
+  openCreateTopicDialog,
+  topicLabelLinks,
+  topicSizeBytes,
+} from "./topics.js";
 
 /** @typedef {import("./api.js").Topic} Topic */
 /**
- * @typedef {object} Setting
- * @property {string} title
+ * @typedef {object} TopicSetting
+ * @property {string} label
  * @property {string} hint
- * @property {string} [none] what the value `none` means
- * @property {string} [flag]
- * @property {(value: string) => string} shown as people write it
- * @property {(text: string) => string | undefined} sent
+ * @property {string} [noneLabel] how to display the value `none`
+ * @property {string} [cliOption] the dedicated CLI option, if there is one; otherwise `--config` is used
+ * @property {(value: string) => string} format converts an API value to the text that users see and edit
+ * @property {(text: string) => string | undefined} parse converts that text to an API value; undefined if invalid
  */
 
-const EVERY_MS = 5000;
-const NEWEST = 10;
-/** Messages are read again no faster than this, on average: large ones are a load for everybody. Unit: characters a ms. */
-const PACE = 50;
-/** Partitions that are listed at first. */
-const FIRST = 24;
-/** Start of the broker's warnings about existing messages that an update deletes. */
-const DATA_LOSS = "data loss: ";
+const POLL_INTERVAL_MS = 5000;
+const NEWEST_RECORD_COUNT = 10;
+/**
+ * Limits the average rate at which the newest records are reloaded, because large records load the broker and the
+ * browser.
+ */
+const MAX_RELOAD_CHARS_PER_MS = 50;
+/** Any further partitions are listed in a collapsed table. */
+const MAX_VISIBLE_PARTITIONS = 24;
+/** The prefix of the broker's warnings about existing records that an update deletes. */
+const DATA_LOSS_PREFIX = "data loss: ";
 
-const plain = { shown: (/** @type {string} */ value) => value, sent: (/** @type {string} */ text) => text };
-const time = {
-  shown: (/** @type {string} */ value) => (value === "none" ? value : exactSpan(Number(value))),
-  sent: (/** @type {string} */ text) => (text === "none" ? text : readSpan(text)?.toString()),
+const textCodec = { format: (/** @type {string} */ value) => value, parse: (/** @type {string} */ text) => text };
+const durationCodec = {
+  format: (/** @type {string} */ value) => (value === "none" ? value : formatExactDuration(Number(value))),
+  parse: (/** @type {string} */ text) => (text === "none" ? text : parseDuration(text)?.toString()),
 };
-const volume = {
-  shown: (/** @type {string} */ value) => (value === "none" ? value : exactSize(Number(value))),
-  sent: (/** @type {string} */ text) => (text === "none" ? text : readSize(text)?.toString()),
+const sizeCodec = {
+  format: (/** @type {string} */ value) => (value === "none" ? value : formatExactBytes(Number(value))),
+  parse: (/** @type {string} */ text) => (text === "none" ? text : parseBytes(text)?.toString()),
 };
 
-/** @type {Record<string, Setting>} */
-const SETTINGS = {
-  description: { title: "What it is for", hint: "A line for people", ...plain },
+/**
+ * The editable settings, by configuration key.
+ * @type {Record<string, TopicSetting>}
+ */
+const TOPIC_SETTINGS = {
+  description: { label: "Description", hint: "A single line of free text.", ...textCodec },
   retention_ms: {
-    title: "Keep messages for",
-    hint: "Such as 12h or 7d; the word none keeps them for ever",
-    none: "for ever",
-    flag: "--retention",
-    ...time,
+    label: "Retention time",
+    hint: "How long records are retained, such as 12h or 7d. Enter none to retain them forever.",
+    noneLabel: "unlimited",
+    cliOption: "--retention",
+    ...durationCodec,
   },
   retention_bytes: {
-    title: "Largest size of a partition",
-    hint: "Such as 10GiB: beyond it the oldest messages go; the word none means no limit",
-    none: "no limit",
-    flag: "--retention-bytes",
-    ...volume,
+    label: "Retention size",
+    hint: "The maximum size per partition, such as 10GiB. Beyond it, the oldest records are deleted. Enter none for no limit.",
+    noneLabel: "unlimited",
+    cliOption: "--retention-bytes",
+    ...sizeCodec,
   },
   min_insync_replicas: {
-    title: "Replicas needed to write",
-    hint: "With fewer in sync, writes are refused",
-    flag: "--min-insync-replicas",
-    ...plain,
+    label: "Minimum in-sync replicas",
+    hint: "Writes with acks=all are rejected while fewer replicas are in sync.",
+    cliOption: "--min-insync-replicas",
+    ...textCodec,
   },
   timestamp_type: {
-    title: "Time of a message",
-    hint: "create: as its producer says; append: when the broker took it",
-    ...plain,
+    label: "Timestamp type",
+    hint: "create: the producer sets the timestamp. append: the broker uses the append time.",
+    ...textCodec,
   },
   cleanup_policy: {
-    title: "Old messages",
-    hint: "delete: they go by age and size; compact: of each key the newest stays; compact,delete: both",
-    flag: "--cleanup",
-    ...plain,
+    label: "Cleanup policy",
+    hint: "delete: apply the retention limits. compact: keep the latest record for each key. compact,delete: both.",
+    cliOption: "--cleanup",
+    ...textCodec,
   },
   min_cleanable_dirty_ratio: {
-    title: "New part before it is compacted",
-    hint: "From 0 to 1: a half is 0.5",
-    ...plain,
+    label: "Minimum dirty ratio",
+    hint: "The fraction of a partition, from 0 to 1, that must be uncompacted before it is compacted again.",
+    ...textCodec,
   },
   delete_retention_ms: {
-    title: "Keep deletions for",
-    hint: "So long readers learn that a key was deleted from a compacted topic",
-    ...time,
+    label: "Tombstone retention",
+    hint: "How long a tombstone in a compacted topic stays readable, so that consumers can see the deletion.",
+    ...durationCodec,
   },
   min_compaction_lag_ms: {
-    title: "Compact nothing younger than",
-    hint: "Such as 1h; 0 compacts all",
-    ...time,
+    label: "Minimum compaction lag",
+    hint: "The minimum age of a record before it can be compacted, such as 1h, or 0 for no minimum.",
+    ...durationCodec,
   },
   max_compaction_lag_ms: {
-    title: "Compact at the latest after",
-    hint: "Such as 7d: overwritten and deleted values are then removed; the word none sets no deadline",
-    none: "no deadline",
-    ...time,
+    label: "Maximum compaction lag",
+    hint: "The age at which a record is compacted regardless of the dirty ratio, such as 7d. Enter none for no limit.",
+    noneLabel: "unlimited",
+    ...durationCodec,
   },
-  max_batch_bytes: { title: "Largest batch", hint: "What producers may send at once, such as 1MiB", ...volume },
-  segment_bytes: { title: "Size of a log file", hint: "Old messages are removed a file at a time", ...volume },
+  max_batch_bytes: {
+    label: "Maximum batch size",
+    hint: "The largest record batch that a producer can send, such as 1MiB.",
+    ...sizeCodec,
+  },
+  segment_bytes: {
+    label: "Segment size",
+    hint: "The size of a log segment file. Retention deletes whole segments.",
+    ...sizeCodec,
+  },
 };
 
 /** @param {import("./page.js").Page} page */
-export function topic(page) {
+export function topicPage(page) {
   const name = page.path[0] ?? "";
   const body = h("div", { class: "stack" });
-  const list = messageList(page.query);
-  const readers = h("div", { class: "stack" });
-  const cause = h("section");
-  const past = h("div", { class: "charts" });
-  const recent = h("div", { class: "stack" });
-  const figures = h("div");
-  // They stay where they are: an element that moves loses the focus.
-  const sections = h(
+  const list = recordList(page.query);
+  const consumers = h("div", { class: "stack" });
+  const diagnosis = h("section");
+  const charts = h("div", { class: "charts" });
+  const newestRecords = h("div", { class: "stack" });
+  const summary = h("div");
+  // These sections are attached once and never moved, because moving an element makes it lose the focus.
+  const fixedSections = h(
     "div",
     { class: "stack", hidden: true },
-    h("section", null, h("h2", null, "Newest messages"), recent),
-    h("section", null, h("h2", null, "Who reads it"), readers),
+    h("section", null, h("h2", null, "Newest records"), newestRecords),
+    h("section", null, h("h2", null, "Consumers"), consumers),
   );
-  /** Where the partitions end, and where they ended when the newest messages were read. */
-  let ends = "";
-  /** @type {string | null} */
-  let seen = null;
-  let readAgainAt = 0;
-  /** @type {import("./record-search.js").Piece} */
-  let piece = { messages: [], next: null };
-  show(
-    page.host,
+  /** The current high watermarks of all partitions, joined into one string. */
+  let endOffsets = "";
+  /**
+   * The value of `endOffsets` when the newest records were last loaded.
+   * @type {string | null}
+   */
+  let loadedEndOffsets = null;
+  let nextReloadAt = 0;
+  /** @type {import("./record-search.js").ResultPage} */
+  let newestResult = { messages: [], next: null };
+  setChildren(
+    page.container,
     page.title(
       name,
-      h("a", { class: "button", href: to(["messages"], { topic: name, live: 1 }) }, "Follow live"),
-      offers("topic", name)("write", "Write a message", () => write({ topic: name }), {
-        class: "main",
+      h("a", { class: "button", href: pageUrl(["messages"], { topic: name, live: 1 }) }, "Live tail"),
+      permissionButtons("topic", name)("write", "Produce record", () => openProduceDialog({ topic: name }), {
+        class: "primary",
         "aria-keyshortcuts": "w",
       }),
     ),
-    cause,
-    figures,
-    past,
-    sections,
+    diagnosis,
+    summary,
+    charts,
+    fixedSections,
     body,
   );
-  why(page, "topic", name, cause);
-  const drawings = [
-    { title: "Messages written a second", names: ["records_in"], words: brief },
-    { title: "Bytes written a second", names: ["bytes_in"], words: size },
+  pollDiagnosis(page, "topic", name, diagnosis);
+  const chartSpecs = [
+    { title: "Records per second", seriesNames: ["records_in"], formatValue: formatCompact },
+    { title: "Bytes per second", seriesNames: ["bytes_in"], formatValue: formatBytes },
   ];
-  watchHour(page, { topic: name }, drawings, past);
-  readersOf(page, name, readers);
+  pollHistoryCharts(page, { topic: name }, chartSpecs, charts);
+  pollTopicConsumers(page, name, consumers);
   /** @type {() => void} */
-  const again = page.watch({
-    every: EVERY_MS,
-    host: body,
-    ask: async (signal) => {
+  const refresh = page.poll({
+    intervalMs: POLL_INTERVAL_MS,
+    container: body,
+    load: async (signal) => {
       /** @type {[Topic, import("./api.js").Stats, import("./api.js").Cluster]} */
-      const [topic, stats, state] = await Promise.all([
-        get(["topics", name], {}, signal),
-        get(["stats"], {}, signal),
-        cluster(),
+      const [topic, stats, cluster] = await Promise.all([
+        apiGet(["topics", name], {}, signal),
+        apiGet(["stats"], {}, signal),
+        fetchCluster(),
       ]);
-      ends = topic.partitions.map((one) => one.high_watermark).join();
-      return { topic, stats, state };
+      endOffsets = topic.partitions.map((partition) => partition.high_watermark).join();
+      return { topic, stats, cluster };
     },
-    render: ({ topic, stats, state: now }) => {
-      sections.hidden = false;
-      show(figures, h("dl", { class: "figures" }, facts(topic, { stats, now })));
-      return about(topic, now, () => again());
+    render: ({ topic, stats, cluster }) => {
+      fixedSections.hidden = false;
+      setChildren(summary, h("dl", { class: "properties" }, topicProperties(topic, stats, cluster)));
+      return partitionAndSettingsSections(topic, cluster, () => refresh());
     },
-    missing: () => {
-      sections.hidden = true;
-      show(figures);
-      return nothing(
-        "There is no such topic",
+    renderNotFound: () => {
+      fixedSections.hidden = true;
+      setChildren(summary);
+      return emptyState(
+        "Topic not found",
         h(
           "p",
           null,
-          "It was deleted, or the address has a mistake. ",
-          h("a", { href: to(["topics"]) }, "All topics"),
+          "The topic was deleted, or its name is misspelled in the URL. ",
+          h("a", { href: pageUrl(["topics"]) }, "All topics"),
           " · ",
-          h("a", { href: to(["deleted-topics"]) }, "Deleted topics"),
+          h("a", { href: pageUrl(["deleted-topics"]) }, "Deleted topics"),
         ),
-        offers("topic", "")("create", "Create a topic", create, { class: "main" }),
+        permissionButtons("topic", "")("create", "Create topic", openCreateTopicDialog, { class: "primary" }),
       );
     },
   });
-  // The page does not wait for them: a leader may be silent for long.
-  const readAgain = page.watch({
-    every: EVERY_MS,
-    host: recent,
-    ask: async (signal) => {
-      // They are read when there are others, and not while one is open.
-      if (ends !== seen && list.open.size === 0 && Date.now() >= readAgainAt) {
-        const upTo = ends;
-        piece = await newest(name, NEWEST, signal);
-        seen = upTo;
-        const size = piece.messages.reduce(
-          (sum, { value, value_base64: bytes }) => sum + (value ?? bytes ?? "").length,
+  // The records have their own poller, so that an unresponsive partition leader does not delay the rest of the page.
+  const refreshRecords = page.poll({
+    intervalMs: POLL_INTERVAL_MS,
+    container: newestRecords,
+    load: async (signal) => {
+      // Reload only if there are new records, and not while the user has expanded a record.
+      if (endOffsets !== loadedEndOffsets && list.expandedIds.size === 0 && Date.now() >= nextReloadAt) {
+        const endOffsetsAtRequest = endOffsets;
+        newestResult = await fetchNewestRecords(name, NEWEST_RECORD_COUNT, signal);
+        loadedEndOffsets = endOffsetsAtRequest;
+        const totalChars = newestResult.messages.reduce(
+          (sum, { value, value_base64: base64 }) => sum + (value ?? base64 ?? "").length,
           0,
         );
-        readAgainAt = Date.now() + size / PACE;
+        nextReloadAt = Date.now() + totalChars / MAX_RELOAD_CHARS_PER_MS;
       }
-      return piece;
+      return newestResult;
     },
-    render: ({ messages, unread = [] }) => {
-      list.draw(messages);
+    render: ({ messages: records, unread: skipped = [] }) => {
+      list.render(records);
       return [
-        leftOut(unread),
-        messages.length > 0 && [
+        skippedPartitionWarnings(skipped),
+        records.length > 0 && [
           list.element,
-          h("p", null, h("a", { href: to(["messages"], { topic: name }) }, "Search all messages")),
+          h("p", null, h("a", { href: pageUrl(["messages"], { topic: name }) }, "Search all records")),
         ],
-        messages.length + unread.length === 0 && [
-          h("p", { class: "quiet" }, "None yet. This writes the first:"),
-          terminal(cli("produce", name, "hello")),
+        records.length + skipped.length === 0 && [
+          h("p", { class: "muted" }, "No records yet. To produce one, run:"),
+          commandBlock(cliCommand("produce", name, "hello")),
         ],
       ];
     },
-    missing: () => null,
+    renderNotFound: () => null,
   });
-  const written = () => {
-    readAgainAt = 0;
-    seen = null;
-    again();
-    readAgain();
+  const onRecordProduced = () => {
+    nextReloadAt = 0;
+    loadedEndOffsets = null;
+    refresh();
+    refreshRecords();
   };
-  document.addEventListener(WRITTEN, written, { signal: page.signal });
+  document.addEventListener(RECORD_PRODUCED_EVENT, onRecordProduced, { signal: page.signal });
 }
 
-/** @typedef {{ stats: import("./api.js").Stats, now: import("./api.js").Cluster }} Around */
-
-/** @param {Topic} topic @param {Around} around */
-function facts(topic, { stats, now }) {
-  const rate = traffic(stats, topic.name);
+/**
+ * @param {Topic} topic
+ * @param {import("./api.js").Stats} stats
+ * @param {import("./api.js").Cluster} cluster
+ */
+function topicProperties(topic, stats, cluster) {
+  const topicStats = findTopicStats(stats, topic.name);
   return [
-    ["State", state(...ofTopic(topic, now))],
-    ["Written a second", `${brief(rate?.records_per_second)} messages, ${size(rate?.bytes_per_second)}`],
-    ["Messages", recordCount(topic)],
-    ["Size", size(bytes(topic))],
-    ["Kept", kept(topic.config)],
+    ["Status", statusBadge(...topicStatus(topic, cluster))],
+    [
+      "Produced per second",
+      `${formatCompact(topicStats?.records_per_second)} records, ${formatBytes(topicStats?.bytes_per_second)}`,
+    ],
+    ["Records", formatRecordCount(topic)],
+    ["Size", formatBytes(topicSizeBytes(topic))],
+    ["Retention", formatRetention(topic.config)],
     .../** @type {[string, import("./dom.js").Child][]} */ (
-      Object.keys(topic.labels).length > 0 ? [["Labels", labels(topic)]] : []
+      Object.keys(topic.labels).length > 0 ? [["Labels", topicLabelLinks(topic)]] : []
     ),
-  ].map(([title, value]) => h("div", null, h("dt", null, title), h("dd", null, value)));
+  ].map(([label, value]) => h("div", null, h("dt", null, label), h("dd", null, value)));
 }
 
-/** @param {Topic} topic @param {import("./api.js").Cluster} now @param {() => void} again */
-function about(topic, now, again) {
-  const may = offers("topic", topic.name);
+/**
+ * @param {Topic} topic
+ * @param {import("./api.js").Cluster} cluster
+ * @param {() => void} refresh
+ */
+function partitionAndSettingsSections(topic, cluster, refresh) {
+  const actionButton = permissionButtons("topic", topic.name);
   return [
     h(
       "section",
       null,
-      h("h2", null, counted(topic.partition_count, "partition")),
-      partitions(topic, now),
-      terminal(cli("partition list", topic.name)),
+      h("h2", null, pluralize(topic.partition_count, "partition")),
+      partitionTable(topic, cluster),
+      commandBlock(cliCommand("partition list", topic.name)),
     ),
     h(
       "section",
       null,
       h("h2", null, "Settings"),
-      table(
+      dataTable(
         "Settings",
-        [{ title: "Setting" }, { title: "Value", kind: "name" }, { title: "", kind: "wide" }],
-        Object.entries(topic.config).map(([name, value]) => {
-          const known = SETTINGS[name];
+        [{ title: "Setting" }, { title: "Value", className: "wrap" }, { title: "Source", className: "desktop-only" }],
+        Object.entries(topic.config).map(([key, value]) => {
+          const setting = TOPIC_SETTINGS[key];
           return {
-            key: name,
+            key,
             cells: [
-              { text: known?.title ?? name, title: name },
-              (value === "none" && known?.none) || known?.shown(value) || UNKNOWN,
-              name.startsWith("retention_") && topic.config.cleanup_policy === "compact"
-                ? { text: "no effect on a compacted topic", kind: "quiet" }
-                : topic.overridden.includes(name)
-                  ? "set for this topic"
-                  : { text: "default", kind: "quiet" },
+              setting ? settingLabel(setting.label, key) : key,
+              (value === "none" && setting?.noneLabel) || setting?.format(value) || UNKNOWN,
+              key.startsWith("retention_") && topic.config.cleanup_policy === "compact"
+                ? { content: "no effect on a compacted topic", className: "muted" }
+                : topic.overridden.includes(key)
+                  ? "topic override"
+                  : { content: "default", className: "muted" },
             ],
           };
         }),
       ),
-      topic.protected && h("p", null, "This topic is protected: it can neither be deleted nor told to keep less."),
+      topic.protected &&
+        h("p", null, "This topic is protected: it cannot be deleted, and its retention cannot be reduced."),
       h(
         "p",
         { class: "actions" },
-        may("alter", "Change settings…", () => change(topic, again)),
-        may("alter", topic.protected ? "Lift the protection…" : "Protect…", () => protect(topic, again)),
-        !topic.protected && may("delete", "Delete the topic…", () => remove(topic), { class: "danger" }),
+        actionButton("alter", "Edit settings…", () => openSettingsDialog(topic, refresh)),
+        actionButton("alter", topic.protected ? "Remove protection…" : "Protect…", () =>
+          openProtectionDialog(topic, refresh),
+        ),
+        !topic.protected &&
+          actionButton("delete", "Delete topic…", () => openDeleteTopicDialog(topic), { class: "danger" }),
       ),
     ),
   ];
 }
 
-/** @param {Topic} topic @param {import("./api.js").Cluster} now */
-function partitions(topic, now) {
-  const isUp = (/** @type {number} */ id) => now.brokers.some((one) => one.id === id && ofBroker(one)[0] !== "bad");
-  const row = (/** @type {import("./api.js").Partition} */ one) => ({
-    key: String(one.partition),
+/**
+ * @param {Topic} topic
+ * @param {import("./api.js").Cluster} cluster
+ */
+function partitionTable(topic, cluster) {
+  const isUp = (/** @type {number} */ brokerId) =>
+    cluster.brokers.some((broker) => broker.id === brokerId && brokerStatus(broker)[0] !== "bad");
+  const toRow = (/** @type {import("./api.js").Partition} */ entry) => ({
+    key: String(entry.partition),
     cells: [
-      h("a", { href: to(["messages"], { topic: topic.name, partition: one.partition }) }, one.partition),
-      one.leader === null
-        ? state("bad", "none")
+      h("a", { href: pageUrl(["messages"], { topic: topic.name, partition: entry.partition }) }, entry.partition),
+      entry.leader === null
+        ? statusBadge("bad", "none")
         : [
-            h("a", { href: to(["brokers", String(one.leader)]) }, `broker ${one.leader}`),
-            !isUp(one.leader) && [" ", state("bad", "down")],
+            h("a", { href: pageUrl(["brokers", String(entry.leader)]) }, `broker ${entry.leader}`),
+            !isUp(entry.leader) && [" ", statusBadge("bad", "down")],
           ],
-      one.replicas.map((broker) =>
+      entry.replicas.map((brokerId) =>
         h(
           "span",
           {
-            class: one.isr.includes(broker) && isUp(broker) ? "replica" : "replica missing",
-            title: `broker ${broker} is ${!isUp(broker) ? "down" : one.isr.includes(broker) ? "in sync" : "not in sync"}`,
+            class: entry.isr.includes(brokerId) && isUp(brokerId) ? "replica" : "replica out-of-sync",
+            title: `broker ${brokerId} is ${!isUp(brokerId) ? "down" : entry.isr.includes(brokerId) ? "in sync" : "not in sync"}`,
           },
-          broker,
+          brokerId,
         ),
       ),
-      count(one.log_start_offset),
-      count(one.high_watermark),
-      size(one.size_bytes),
+      formatNumber(entry.log_start_offset),
+      formatNumber(entry.high_watermark),
+      formatBytes(entry.size_bytes),
     ],
   });
   const columns = [
     { title: "Partition" },
     { title: "Leader" },
     { title: "Replicas" },
-    { title: "First offset", kind: "number wide" },
-    { title: "Next offset", kind: "number" },
-    { title: "Size", kind: "number wide" },
+    { title: "Start offset", className: "numeric desktop-only" },
+    { title: "End offset", className: "numeric" },
+    { title: "Size", className: "numeric desktop-only" },
   ];
-  const first = table("Partitions", columns, topic.partitions.slice(0, FIRST).map(row));
-  if (topic.partitions.length <= FIRST) return first;
+  const visibleTable = dataTable("Partitions", columns, topic.partitions.slice(0, MAX_VISIBLE_PARTITIONS).map(toRow));
+  if (topic.partitions.length <= MAX_VISIBLE_PARTITIONS) return visibleTable;
   return [
-    first,
+    visibleTable,
     h(
       "details",
       null,
-      h("summary", null, `${counted(topic.partitions.length - FIRST, "more partition")}`),
-      table("More partitions", columns, topic.partitions.slice(FIRST).map(row)),
+      h("summary", null, `${pluralize(topic.partitions.length - MAX_VISIBLE_PARTITIONS, "more partition")}`),
+      dataTable("More partitions", columns, topic.partitions.slice(MAX_VISIBLE_PARTITIONS).map(toRow)),
     ),
   ];
 }
 
-/** @param {Topic} topic @param {() => void} again */
-function change(topic, again) {
-  const settings = Object.entries(SETTINGS).filter(([name]) => name in topic.config);
-  const before = Object.fromEntries(
-    settings.map(([name, setting]) => [
-      name,
-      topic.overridden.includes(name) ? setting.shown(topic.config[name] ?? "") : "",
+/**
+ * @param {Topic} topic
+ * @param {() => void} refresh
+ */
+function openSettingsDialog(topic, refresh) {
+  const settings = Object.entries(TOPIC_SETTINGS).filter(([key]) => key in topic.config);
+  const initialValues = Object.fromEntries(
+    settings.map(([key, setting]) => [
+      key,
+      topic.overridden.includes(key) ? setting.format(topic.config[key] ?? "") : "",
     ]),
   );
-  const changes = (/** @type {Record<string, string>} */ values) =>
-    settings.filter(([name]) => values[name]?.trim() !== before[name]);
-  const bodyOf = (/** @type {Record<string, string>} */ values) => {
+  const changedSettings = (/** @type {Record<string, string>} */ values) =>
+    settings.filter(([key]) => values[key]?.trim() !== initialValues[key]);
+  const buildBody = (/** @type {Record<string, string>} */ values) => {
     const config = Object.fromEntries(
-      changes(values).map(([name, setting]) => {
-        const text = values[name]?.trim() ?? "";
-        // What cannot be read goes as it is: the broker says what is wrong with it.
-        return [name, text === "" ? null : (setting.sent(text) ?? text)];
+      changedSettings(values).map(([key, setting]) => {
+        const text = values[key]?.trim() ?? "";
+        // Text that cannot be parsed is sent unchanged, so that the broker reports the error.
+        return [key, text === "" ? null : (setting.parse(text) ?? text)];
       }),
     );
     const partitions = Number(values.partitions);
-    const marks = relabelled(topic, values.labels ?? "");
+    const labelChanges = diffLabels(topic, values.labels ?? "");
     return {
       ...(partitions === topic.partition_count ? {} : { partitions }),
       ...(Object.keys(config).length > 0 ? { config } : {}),
-      ...(Object.keys(marks).length > 0 ? { labels: marks } : {}),
+      ...(Object.keys(labelChanges).length > 0 ? { labels: labelChanges } : {}),
     };
   };
-  const url = address(["topics", topic.name]);
-  const { box } = dialog({
+  const url = apiUrl(["topics", topic.name]);
+  const { dialog } = openDialog({
     title: `Settings of ${topic.name}`,
-    action: "Save",
+    submitLabel: "Save",
     content: [
-      h("p", { class: "quiet" }, "An empty field means the brokers' default."),
-      settings.map(([name, setting]) =>
-        field(
-          setting.title,
+      h("p", { class: "muted" }, "Leave a field empty to use the default."),
+      settings.map(([key, setting]) =>
+        formField(
+          settingLabel(setting.label, key),
           h("input", {
-            name,
-            value: before[name],
-            placeholder: topic.overridden.includes(name) ? "" : setting.shown(topic.config[name] ?? ""),
+            name: key,
+            value: initialValues[key],
+            placeholder: topic.overridden.includes(key) ? "" : setting.format(topic.config[key] ?? ""),
             spellcheck: "false",
             autocomplete: "off",
           }),
           setting.hint,
         ),
       ),
-      field(
+      formField(
         "Partitions",
         h("input", { name: "partitions", type: "number", min: topic.partition_count, value: topic.partition_count }),
-        "Their number can only grow. Later messages of a key may then go to another partition than earlier ones.",
+        "You can add partitions, but not remove them. Adding partitions changes which partition a key maps to.",
       ),
-      field(
+      formField(
         "Labels",
-        h("textarea", { name: "labels", rows: 3, spellcheck: "false" }, linesOf(topic.labels)),
-        "One on each line, such as team=shop",
+        h("textarea", { name: "labels", rows: 3, spellcheck: "false" }, formatLabels(topic.labels)),
+        "One label per line, such as team=shop.",
       ),
     ],
-    lines: (values) => {
-      const body = bodyOf(values);
-      if (Object.keys(body).length === 0) return [cli("topic describe", topic.name)];
+    commands: (values) => {
+      const body = buildBody(values);
+      if (Object.keys(body).length === 0) return [cliCommand("topic describe", topic.name)];
       /** @type {[string, string][]} */
-      const options = changes(values).map(([name, { flag }]) => {
-        const text = values[name]?.trim() ?? "";
-        return text === "" ? ["--reset", name] : flag ? [flag, text] : ["--config", `${name}=${text}`];
+      const settingOptions = changedSettings(values).map(([key, { cliOption }]) => {
+        const text = values[key]?.trim() ?? "";
+        return text === "" ? ["--reset", key] : cliOption ? [cliOption, text] : ["--config", `${key}=${text}`];
       });
-      const marks = Object.entries(body.labels ?? {}).map(
+      const labelOptions = Object.entries(body.labels ?? {}).map(
         ([key, value]) => /** @type {[string, string]} */ (["--label", value === null ? `${key}-` : `${key}=${value}`]),
       );
       return [
-        cli("topic update", topic.name, ["--partitions", body.partitions], ...options, ...marks),
-        curl("PATCH", url, body),
+        cliCommand("topic update", topic.name, ["--partitions", body.partitions], ...settingOptions, ...labelOptions),
+        curlCommand("PATCH", url, body),
       ];
     },
-    act: async (values) => {
-      for (const [name, { title }] of changes(values))
-        if (name.endsWith("_ms")) requireUnit(title, values[name]?.trim() ?? "");
-      const body = bodyOf(values);
+    onSubmit: async (values) => {
+      for (const [key, { label }] of changedSettings(values))
+        if (key.endsWith("_ms")) requireDurationUnit(label, values[key]?.trim() ?? "");
+      const body = buildBody(values);
       const save = async () => {
-        if (Object.keys(body).length > 0) await call("PATCH", url, { body });
-        box.close();
-        again();
+        if (Object.keys(body).length > 0) await apiRequest("PATCH", url, { body });
+        dialog.close();
+        refresh();
       };
       /** @type {{ warnings?: string[] }} */
-      const { warnings = [] } = body.config ? await call("PATCH", url, { body: { ...body, dry_run: true } }) : {};
-      const losses = warnings.filter((warning) => warning.startsWith(DATA_LOSS));
-      if (losses.length === 0) return save();
-      confirmDataLoss(topic, losses, save);
+      const { warnings = [] } = body.config ? await apiRequest("PATCH", url, { body: { ...body, dry_run: true } }) : {};
+      const dataLossWarnings = warnings.filter((warning) => warning.startsWith(DATA_LOSS_PREFIX));
+      if (dataLossWarnings.length === 0) return save();
+      confirmDataLoss(topic, dataLossWarnings, save);
       return false;
     },
   });
 }
 
-/** Asks before settings that delete existing messages are saved. @param {Topic} topic @param {string[]} warnings @param {() => Promise<void>} save */
+/**
+ * Asks for confirmation before saving settings that delete existing records.
+ * @param {Topic} topic
+ * @param {string[]} warnings
+ * @param {() => Promise<void>} save
+ */
 function confirmDataLoss(topic, warnings, save) {
-  dialog({
-    title: `Delete messages of ${topic.name}?`,
-    action: "Save and delete them",
-    danger: true,
+  openDialog({
+    title: `Delete records from ${topic.name}?`,
+    submitLabel: "Save and delete records",
+    isDestructive: true,
     content: [
-      warnings.map((warning) => h("p", { class: "effect warn" }, sentence(warning.slice(DATA_LOSS.length)))),
+      warnings.map((warning) => h("p", { class: "impact warn" }, toSentence(warning.slice(DATA_LOSS_PREFIX.length)))),
       h("p", null, "This cannot be undone."),
     ],
-    act: save,
+    onSubmit: save,
   });
 }
 
 /** @param {Record<string, string>} labels */
-function linesOf(labels) {
+function formatLabels(labels) {
   return Object.entries(labels)
     .map(([key, value]) => `${key}=${value}`)
     .join("\n");
 }
 
 /**
- * What differs between a topic's labels and those in a text: new values, and null for those that go.
+ * Compares a topic's labels with the `key=value` lines in `text`. Returns the new value of each added or changed label,
+ * and null for each removed label.
  * @param {Topic} topic
  * @param {string} text
  * @returns {Record<string, string | null>}
  */
-function relabelled(topic, text) {
+function diffLabels(topic, text) {
   const lines = text.split(/\r?\n/).filter((line) => line.trim() !== "");
-  const wanted = new Map(
+  const newLabels = new Map(
     lines.map((line) => {
       const [key = "", value = ""] = line.split(/=(.*)/s);
       return [key.trim(), value];
     }),
   );
-  const gone = Object.keys(topic.labels).filter((key) => !wanted.has(key));
-  const put = [...wanted].filter(([key, value]) => topic.labels[key] !== value);
-  return Object.fromEntries([...gone.map((key) => [key, null]), ...put]);
+  const removed = Object.keys(topic.labels).filter((key) => !newLabels.has(key));
+  const changed = [...newLabels].filter(([key, value]) => topic.labels[key] !== value);
+  return Object.fromEntries([...removed.map((key) => [key, null]), ...changed]);
 }
 
-/** @param {Topic} topic @param {() => void} again */
-function protect(topic, again) {
-  const url = address(["topics", topic.name]);
+/**
+ * Asks for confirmation, then turns deletion protection on or off.
+ * @param {Topic} topic
+ * @param {() => void} refresh
+ */
+function openProtectionDialog(topic, refresh) {
+  const url = apiUrl(["topics", topic.name]);
   const body = { protected: !topic.protected };
-  dialog({
-    title: topic.protected ? `Lift the protection of ${topic.name}?` : `Protect ${topic.name}?`,
-    action: topic.protected ? "Lift it" : "Protect it",
+  openDialog({
+    title: topic.protected ? `Remove protection from ${topic.name}?` : `Protect ${topic.name}?`,
+    submitLabel: topic.protected ? "Remove protection" : "Protect topic",
     content: h(
       "p",
       null,
       topic.protected
-        ? "Then it can be deleted, and told to keep fewer messages."
-        : "Until somebody lifts it, the topic can neither be deleted nor told to keep fewer messages than now.",
+        ? "Without protection, the topic can be deleted, and its retention can be reduced."
+        : "While the topic is protected, it cannot be deleted, and its retention cannot be reduced.",
     ),
-    lines: () => [
-      cli("topic update", topic.name, [topic.protected ? "--unprotect" : "--protect", true]),
-      curl("PATCH", url, body),
+    commands: () => [
+      cliCommand("topic update", topic.name, [topic.protected ? "--unprotect" : "--protect", true]),
+      curlCommand("PATCH", url, body),
     ],
-    act: async () => {
-      await call("PATCH", url, { body });
-      again();
+    onSubmit: async () => {
+      await apiRequest("PATCH", url, { body });
+      refresh();
     },
   });
 }
 
 /** @param {Topic} topic */
-function remove(topic) {
-  const url = address(["topics", topic.name]);
-  dialog({
+function openDeleteTopicDialog(topic) {
+  const url = apiUrl(["topics", topic.name]);
+  openDialog({
     title: `Delete ${topic.name}?`,
-    action: "Delete the topic",
-    danger: true,
+    submitLabel: "Delete topic",
+    isDestructive: true,
     content: [
       h(
         "p",
         null,
-        `Its messages (${recordCount(topic)}) are gone for everybody who reads them. For some time the topic can be brought back, unless a disk runs short of room.`,
+        `The topic's records (${formatRecordCount(topic)}) become unavailable to all consumers. You can restore the topic for a limited time, unless a disk runs low on space.`,
       ),
-      field(
-        "Type the name of the topic",
-        h("input", { name: "typed", spellcheck: "false", autocomplete: "off", autocapitalize: "off" }),
+      formField(
+        "Type the topic name to confirm",
+        h("input", { name: "confirmation", spellcheck: "false", autocomplete: "off", autocapitalize: "off" }),
       ),
     ],
-    lines: () => [cli("topic delete", topic.name), curl("DELETE", url)],
-    act: async (values) => {
-      if (values.typed !== topic.name) throw new Error("the name that you typed is another one");
-      await call("DELETE", url);
-      location.hash = to(["topics"]);
+    commands: () => [cliCommand("topic delete", topic.name), curlCommand("DELETE", url)],
+    onSubmit: async (values) => {
+      if (values.confirmation !== topic.name) throw new Error("the name that you typed does not match the topic name");
+      await apiRequest("DELETE", url);
+      location.hash = pageUrl(["topics"]);
     },
   });
 }

@@ -1,196 +1,241 @@
-// The list of topics, and the dialog that creates one.
+// The list of topics, and the dialog that creates a topic.
 
-import { address, call, get } from "./api.js";
-import { cluster } from "./cluster.js";
-import { choice, dialog, field, nothing, table, terminal } from "./components.js";
-import { h, show } from "./dom.js";
-import { explainAll, stateOf } from "./explain.js";
-import { brief, count, counted, exactSpan, size, span, UNKNOWN } from "./format.js";
-import { to } from "./hash-routes.js";
-import { line } from "./history-charts.js";
+import { apiGet, apiRequest, apiUrl } from "./api.js";
+import { fetchCluster } from "./cluster.js";
+import { commandBlock, dataTable, emptyState, formField, openDialog, selectInput, settingLabel } from "./components.js";
+import { h, setChildren } from "./dom.js";
+import { fetchDiagnoses, statusWithCause } from "./explain.js";
+import {
+  formatBytes,
+  formatCompact,
+  formatDuration,
+  formatExactDuration,
+  formatNumber,
+  pluralize,
+  UNKNOWN,
+} from "./format.js";
+import { pageUrl } from "./hash-routes.js";
+import { historySparkline } from "./history-charts.js";
 import { listPage } from "./list-page.js";
-import { offers } from "./permissions.js";
-import { cli, curl } from "./shell-commands.js";
-import { ofTopic } from "./status.js";
+import { permissionButtons } from "./permissions.js";
+import { cliCommand, curlCommand } from "./shell-commands.js";
+import { topicStatus } from "./status.js";
 
 /** @typedef {import("./api.js").Topic} Topic */
 /** @typedef {import("./api.js").Stats} Stats */
 /**
- * @typedef {object} Answer
+ * @typedef {object} TopicListData
  * @property {Topic[]} topics
  * @property {string | null} next
  * @property {Stats} stats
- * @property {import("./api.js").Cluster} state
- * @property {import("./explain.js").Things} things
+ * @property {import("./api.js").Cluster} cluster
+ * @property {import("./explain.js").DiagnosesByName} diagnoses
  */
 
-const EVERY_MS = 10_000;
-/** Topics that the statistics name: the busiest. */
-const NAMED_MAX = 50;
+const POLL_INTERVAL_MS = 10_000;
+/** The broker's statistics include only this many topics, the busiest ones. */
+const MAX_TOPICS_IN_STATS = 50;
 const DAY_MS = 86_400_000;
 
 /**
- * Names of topics that hold a text, the first hundred.
- * @param {string} search
+ * Fetches the first 100 topic names that contain `substring`.
+ * @param {string} substring
  * @param {AbortSignal} signal
  * @returns {Promise<string[]>}
  */
-export async function names(search, signal) {
-  const found = await get(["topics"], { name: search, limit: 100 }, signal);
-  return found.topics.map((/** @type {Topic} */ topic) => topic.name);
+export async function fetchTopicNames(substring, signal) {
+  const response = await apiGet(["topics"], { name: substring, limit: 100 }, signal);
+  return response.topics.map((/** @type {Topic} */ topic) => topic.name);
 }
 
 /** @param {import("./page.js").Page} page */
-export function topics(page) {
+export function topicListPage(page) {
   const label = page.query.get("label");
   listPage(page, {
-    at: "topics",
+    route: "topics",
     title: "Topics",
-    what: "topic",
-    button: offers("topic", "")("create", "Create a topic", () => create(), {
-      class: "main",
+    itemNoun: "topic",
+    createButton: permissionButtons("topic", "")("create", "Create topic", () => openCreateTopicDialog(), {
+      class: "primary",
       "aria-keyshortcuts": "c",
     }),
-    also: { label },
-    above: h(
+    extraParams: { label },
+    aboveList: h(
       "p",
-      { class: "quiet" },
+      { class: "muted" },
       label && [
-        "Only those with the label ",
+        "Filtered by label ",
         h("code", null, label),
         ". ",
-        h("a", { href: to(["topics"]) }, "All"),
+        h("a", { href: pageUrl(["topics"]) }, "Clear filter"),
         " · ",
       ],
-      h("a", { href: to(["deleted-topics"]) }, "Deleted topics"),
+      h("a", { href: pageUrl(["deleted-topics"]) }, "Deleted topics"),
     ),
-    every: EVERY_MS,
-    ask: async (query, signal) => {
-      const [found, stats, state, things] = await Promise.all([
-        get(["topics"], { ...query, label }, signal),
-        get(["stats"], {}, signal),
-        cluster(),
-        explainAll("topic", signal),
+    intervalMs: POLL_INTERVAL_MS,
+    load: async (query, signal) => {
+      const [response, stats, cluster, diagnoses] = await Promise.all([
+        apiGet(["topics"], { ...query, label }, signal),
+        apiGet(["stats"], {}, signal),
+        fetchCluster(),
+        fetchDiagnoses("topic", signal),
       ]);
-      return { ...found, stats, state, things };
+      return { ...response, stats, cluster, diagnoses };
     },
-    things: (/** @type {Answer} */ { topics }) => topics,
-    sorts: {
-      state: (topic, { state }) => ["quiet", "good", "warn", "bad"].indexOf(ofTopic(topic, state)[0]),
-      written: (topic, { stats }) => traffic(stats, topic.name)?.records_per_second ?? 0,
-      size: (topic, { stats }) => traffic(stats, topic.name)?.size_bytes ?? 0,
+    getItems: (/** @type {TopicListData} */ { topics }) => topics,
+    sortKeys: {
+      state: (topic, { cluster }) => ["muted", "good", "warn", "bad"].indexOf(topicStatus(topic, cluster)[0]),
+      written: (topic, { stats }) => findTopicStats(stats, topic.name)?.records_per_second ?? 0,
+      size: (topic, { stats }) => findTopicStats(stats, topic.name)?.size_bytes ?? 0,
       partitions: (topic) => topic.partition_count,
     },
-    render: (topics, answer, by) => listed(topics, answer, by, page.signal),
-    empty: () =>
+    render: (topics, data, sortable) => topicTable(topics, data, sortable, page.signal),
+    renderEmpty: () =>
       label
-        ? nothing("No topic has this label", h("p", null, h("a", { href: to(["topics"]) }, "All topics")))
-        : nothing(
+        ? emptyState("No topic has this label", h("p", null, h("a", { href: pageUrl(["topics"]) }, "All topics")))
+        : emptyState(
             "No topics yet",
-            h("p", null, "A topic is a named log of messages. Programs write to it, and any number of others read it."),
-            offers("topic", "")("create", "Create a topic", () => create(), { class: "main" }),
-            terminal(cli("topic create", "orders")),
+            h(
+              "p",
+              null,
+              "A topic is a named log of records. Producers write to it, and any number of consumers can read it.",
+            ),
+            permissionButtons("topic", "")("create", "Create topic", () => openCreateTopicDialog(), {
+              class: "primary",
+            }),
+            commandBlock(cliCommand("topic create", "orders")),
           ),
   });
 }
 
-/** @param {Topic[]} topics @param {Answer} answer @param {import("./list-page.js").By} by @param {AbortSignal} signal */
-function listed(topics, { stats, state: now, things }, by, signal) {
-  return table(
+/**
+ * @param {Topic[]} topics
+ * @param {TopicListData} data
+ * @param {import("./list-page.js").MakeSortable} sortable
+ * @param {AbortSignal} signal
+ */
+function topicTable(topics, { stats, cluster, diagnoses }, sortable, signal) {
+  return dataTable(
     "Topics",
     [
-      by("name", { title: "Topic", kind: "name" }),
-      by("state", { title: "State" }),
-      by("written", { title: "Written a second", kind: "number" }),
-      { title: "Last hour", kind: "wide" },
-      by("size", { title: "Size", kind: "number wide" }),
-      by("partitions", { title: "Partitions", kind: "number wide" }),
-      { title: "Kept", kind: "number wide" },
+      sortable("name", { title: "Topic", className: "wrap" }),
+      sortable("state", { title: "Status" }),
+      sortable("written", { title: "Records/s", className: "numeric" }),
+      { title: "Last hour", className: "desktop-only" },
+      sortable("size", { title: "Size", className: "numeric desktop-only" }),
+      sortable("partitions", { title: "Partitions × replicas", className: "numeric desktop-only" }),
+      { title: "Retention", className: "numeric desktop-only" },
     ],
     topics.map((topic) => ({
       key: topic.name,
       cells: [
         [
-          h("a", { href: to(["topics", topic.name]) }, topic.name),
+          h("a", { href: pageUrl(["topics", topic.name]) }, topic.name),
           topic.config.description && h("small", null, topic.config.description),
-          labels(topic),
+          topicLabelLinks(topic),
         ],
-        stateOf(ofTopic(topic, now), things.get(topic.name)),
-        brief(traffic(stats, topic.name)?.records_per_second),
-        line("topic", topic.name, "records_in", signal),
-        size(traffic(stats, topic.name)?.size_bytes),
+        statusWithCause(topicStatus(topic, cluster), diagnoses.get(topic.name)),
+        formatCompact(findTopicStats(stats, topic.name)?.records_per_second),
+        historySparkline("topic", topic.name, "records_in", signal),
+        formatBytes(findTopicStats(stats, topic.name)?.size_bytes),
         {
-          text: `${topic.partition_count} × ${topic.replication_factor}`,
-          title: `${counted(topic.partition_count, "partition")}, ${counted(topic.replication_factor, "replica")} of each`,
+          content: `${topic.partition_count} × ${topic.replication_factor}`,
+          title: `${pluralize(topic.partition_count, "partition")} with ${pluralize(topic.replication_factor, "replica")} each`,
         },
-        kept(topic.config),
+        formatRetention(topic.config),
       ],
     })),
   );
 }
 
-/** Its labels, each a link to the topics that have it. @param {Topic} topic */
-export function labels(topic) {
-  const texts = Object.entries(topic.labels).map(([key, value]) => `${key}=${value}`);
-  const link = (/** @type {string} */ text) => h("a", { class: "label", href: to(["topics"], { label: text }) }, text);
-  return texts.length > 0 && h("span", { class: "labels" }, texts.map(link));
+/**
+ * Renders a topic's labels. Each label links to the list of topics that have it.
+ * @param {Topic} topic
+ */
+export function topicLabelLinks(topic) {
+  const labels = Object.entries(topic.labels).map(([key, value]) => `${key}=${value}`);
+  const toLink = (/** @type {string} */ label) =>
+    h("a", { class: "label", href: pageUrl(["topics"], { label }) }, label);
+  return labels.length > 0 && h("span", { class: "labels" }, labels.map(toLink));
 }
 
-/** What goes into a topic; undefined if only busier ones were named. @param {Stats} stats @param {string} name */
-export function traffic(stats, name) {
+/**
+ * Returns a topic's produce rate and size, or undefined if they are unknown because the statistics were truncated to
+ * busier topics.
+ * @param {Stats} stats
+ * @param {string} name
+ */
+export function findTopicStats(stats, name) {
   const idle = { records_per_second: 0, bytes_per_second: 0, size_bytes: 0 };
-  return stats.topics.find((topic) => topic.name === name) ?? (stats.topics.length < NAMED_MAX ? idle : undefined);
+  return (
+    stats.topics.find((topic) => topic.name === name) ?? (stats.topics.length < MAX_TOPICS_IN_STATS ? idle : undefined)
+  );
 }
 
-/** Messages that are there; null if a leader did not answer. @param {Topic} topic */
-function records(topic) {
-  return total(topic, ({ high_watermark: end, log_start_offset: start }) =>
+/**
+ * Returns the number of retained records, or null if a partition leader did not respond.
+ * @param {Topic} topic
+ */
+function countRecords(topic) {
+  return sumOverPartitions(topic, ({ high_watermark: end, log_start_offset: start }) =>
     end === null || end === undefined ? null : end - (start ?? 0),
   );
 }
 
-/** The number of messages as text. Compaction leaves gaps between offsets, so it is then an upper bound. @param {Topic} topic */
-export function recordCount(topic) {
-  const number = records(topic);
-  return `${number && topic.config.cleanup_policy?.includes("compact") ? "up to " : ""}${count(number)}`;
+/**
+ * Formats the number of records. For a compacted topic it is an upper bound, because compaction leaves gaps between
+ * offsets.
+ * @param {Topic} topic
+ */
+export function formatRecordCount(topic) {
+  const count = countRecords(topic);
+  return `${count && topic.config.cleanup_policy?.includes("compact") ? "up to " : ""}${formatNumber(count)}`;
 }
 
 /** @param {Topic} topic */
-export function bytes(topic) {
-  return total(topic, (one) => one.size_bytes ?? null);
+export function topicSizeBytes(topic) {
+  return sumOverPartitions(topic, (partition) => partition.size_bytes ?? null);
 }
 
 /**
+ * Returns null if the value of any partition is unknown.
  * @param {Topic} topic
- * @param {(partition: import("./api.js").Partition) => number | null} of
+ * @param {(partition: import("./api.js").Partition) => number | null} getValue
  */
-function total(topic, of) {
-  return topic.partitions.reduce((/** @type {number | null} */ sum, one) => {
-    const part = of(one);
-    return sum === null || part === null ? null : sum + part;
+function sumOverPartitions(topic, getValue) {
+  return topic.partitions.reduce((/** @type {number | null} */ sum, partition) => {
+    const value = getValue(partition);
+    return sum === null || value === null ? null : sum + value;
   }, 0);
 }
 
-/** How long messages are kept. Retention does not apply to a topic that is only compacted. @param {Topic["config"]} config */
-export function kept({ retention_ms: retention, cleanup_policy: policy = "delete" }) {
+/**
+ * Describes how long records are retained. Retention does not apply to a topic that is only compacted.
+ * @param {Topic["config"]} config
+ */
+export function formatRetention({ retention_ms: retention, cleanup_policy: policy = "delete" }) {
   if (retention === undefined) return UNKNOWN;
   if (policy.includes("compact"))
-    return policy.includes("delete") && retention !== "none" ? `Compacted, ${span(Number(retention))}` : "Compacted";
-  return retention === "none" ? "for ever" : span(Number(retention));
+    return policy.includes("delete") && retention !== "none"
+      ? `Compacted, ${formatDuration(Number(retention))}`
+      : "Compacted";
+  return retention === "none" ? "Unlimited" : formatDuration(Number(retention));
 }
 
-/** The dialog that creates a topic, with what the cluster can bear as its defaults. */
-export async function create() {
-  const known = await cluster().catch(() => null);
-  // Also those that are down now: later nobody can give the topic more replicas.
-  const brokers = known?.brokers.length ?? 1;
-  const most = Math.max(1, brokers);
-  const hint = h("span");
-  dialog({
-    title: "Create a topic",
-    action: "Create",
+/**
+ * Opens the dialog that creates a topic. The default and the maximum replication factor depend on the cluster's size.
+ */
+export async function openCreateTopicDialog() {
+  const cluster = await fetchCluster().catch(() => null);
+  // Brokers that are down count too, so that a temporary outage does not lower the replication factor of a new topic.
+  const brokerCount = cluster?.brokers.length ?? 1;
+  const maxReplicas = Math.max(1, brokerCount);
+  const replicationHint = h("span");
+  openDialog({
+    title: "Create topic",
+    submitLabel: "Create",
     content: [
-      field(
+      formField(
         "Name",
         h("input", {
           name: "name",
@@ -200,75 +245,87 @@ export async function create() {
           autocomplete: "off",
           autocapitalize: "off",
         }),
-        "Letters, digits, dots, dashes and underscores. A dot makes groups of topics: shop.orders",
+        "Use letters, digits, dots, dashes and underscores. Dots form a hierarchy, as in shop.orders.",
       ),
-      field(
+      formField(
         "Partitions",
         h("input", { name: "partitions", type: "number", min: 1, max: 10_000, value: 10 }),
-        "At most this many consumers of a group share the work. You can add some later, but not remove any.",
+        "Limits how many consumers in a group can work in parallel. You can add partitions later, but not remove them.",
       ),
-      field(
-        "Replicas",
-        h("input", { name: "replication_factor", type: "number", min: 1, max: most, value: Math.min(3, most) }),
-        hint,
+      formField(
+        "Replication factor",
+        h("input", {
+          name: "replication_factor",
+          type: "number",
+          min: 1,
+          max: maxReplicas,
+          value: Math.min(3, maxReplicas),
+        }),
+        replicationHint,
       ),
-      field(
-        "Keep messages for",
-        choice(
+      formField(
+        settingLabel("Retention time", "retention_ms"),
+        selectInput(
           "retention",
           [
-            ["", "the brokers' default, usually 7 days"],
+            ["", "Broker default (usually 7 days)"],
             [String(DAY_MS), "1 day"],
             [String(30 * DAY_MS), "30 days"],
-            [String(365 * DAY_MS), "a year"],
-            ["none", "ever"],
+            [String(365 * DAY_MS), "1 year"],
+            ["none", "Unlimited"],
           ],
           "",
         ),
       ),
-      field(
-        "What it is for",
+      formField(
+        settingLabel("Description", "description"),
         h("input", { name: "description", maxlength: 200 }),
-        "For those who come after you; may stay empty",
+        "Optional. Tells other users what the topic is for.",
       ),
     ],
-    onchange: (values) => show(hint, survives(Number(values.replication_factor), brokers)),
-    lines: (values) => {
-      const body = bodyOf(values);
+    onChange: (values) =>
+      setChildren(replicationHint, describeFaultTolerance(Number(values.replication_factor), brokerCount)),
+    commands: (values) => {
+      const body = buildCreateBody(values);
       return [
-        cli(
+        cliCommand(
           "topic create",
           values.name || "NAME",
           ["--partitions", values.partitions],
           ["--rf", values.replication_factor],
           [
             "--retention",
-            values.retention === "none" || !values.retention ? values.retention : exactSpan(Number(values.retention)),
+            values.retention === "none" || !values.retention
+              ? values.retention
+              : formatExactDuration(Number(values.retention)),
           ],
           ["--config", values.description && `description=${values.description}`],
         ),
-        curl("POST", address(["topics"]), body),
+        curlCommand("POST", apiUrl(["topics"]), body),
       ];
     },
-    act: async (values) => {
-      const topic = await call("POST", address(["topics"]), { body: bodyOf(values) });
-      location.hash = to(["topics", topic.name]);
+    onSubmit: async (values) => {
+      const topic = await apiRequest("POST", apiUrl(["topics"]), { body: buildCreateBody(values) });
+      location.hash = pageUrl(["topics", topic.name]);
     },
   });
 }
 
-/** What so many replicas are good for. @param {number} replicas @param {number} brokers */
-function survives(replicas, brokers) {
-  const lost = Math.ceil(replicas / 2) - 1;
-  const room = `This cluster has ${counted(brokers, "broker")}. `;
-  if (replicas === 1) return `${room}With one replica, a lost disk loses the messages.`;
-  return lost === 0
-    ? `${room}With two, no message is lost with one disk, but writing waits until both are there.`
-    : `${room}The topic stays writable while ${counted(lost, "broker is", "brokers are")} down.`;
+/**
+ * @param {number} replicationFactor
+ * @param {number} brokerCount
+ */
+function describeFaultTolerance(replicationFactor, brokerCount) {
+  const toleratedFailures = Math.ceil(replicationFactor / 2) - 1;
+  const clusterSize = `This cluster has ${pluralize(brokerCount, "broker")}. `;
+  if (replicationFactor === 1) return `${clusterSize}With one replica, a disk failure loses the records.`;
+  return toleratedFailures === 0
+    ? `${clusterSize}With two replicas, the records survive one disk failure, but writes need both replicas to be up.`
+    : `${clusterSize}The topic stays writable while ${pluralize(toleratedFailures, "broker is", "brokers are")} down.`;
 }
 
 /** @param {Record<string, string>} values */
-function bodyOf(values) {
+function buildCreateBody(values) {
   /** @type {Record<string, string>} */
   const config = {};
   if (values.retention) config.retention_ms = values.retention;

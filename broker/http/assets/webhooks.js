@@ -1,406 +1,526 @@
-// Subscriptions: endpoints that the brokers send messages to, how they do, and how to steer them.
+// The Webhooks pages: the list of subscriptions (webhooks and routes), the page of a single subscription, and the
+// dialogs that manage them.
 
-import { address, call, get } from "./api.js";
-import { choice, copyButton, dialog, field, nothing, sentence, state, table, terminal } from "./components.js";
-import { h, show } from "./dom.js";
-import { explainAll, stateOf } from "./explain.js";
-import { ago, count, counted, late, moment, span } from "./format.js";
-import { move, pause, remove } from "./group-dialogs.js";
-import { to } from "./hash-routes.js";
+import { apiGet, apiRequest, apiUrl } from "./api.js";
+import {
+  commandBlock,
+  copyButton,
+  dataTable,
+  emptyState,
+  formField,
+  openDialog,
+  selectInput,
+  statusBadge,
+  toSentence,
+} from "./components.js";
+import { h, setChildren } from "./dom.js";
+import { fetchDiagnoses, statusWithCause } from "./explain.js";
+import { formatAgo, formatDateTime, formatDuration, formatNumber, formatTimeLag, pluralize } from "./format.js";
+import { openDeleteGroupDialog, openPauseDialog, openResetOffsetsDialog } from "./group-dialogs.js";
+import { pageUrl } from "./hash-routes.js";
 import { listPage } from "./list-page.js";
-import { offers } from "./permissions.js";
-import { kin } from "./queue-nav.js";
-import { OF_ROUTES, OF_SUBSCRIPTIONS, settingFields, topicsOf } from "./queue-settings.js";
-import { OPEN, one, partitions, settings, topicsField, verdict } from "./queues.js";
-import { cli, curl } from "./shell-commands.js";
-import { ofQueue, routeTarget } from "./status.js";
+import { permissionButtons } from "./permissions.js";
+import { queueNav } from "./queue-nav.js";
+import { parseTopicList, ROUTE_SETTINGS, settingsForm, WEBHOOK_SETTINGS } from "./queue-settings.js";
+import {
+  describeBacklog,
+  QUEUE_SORT_KEYS,
+  queueOrSubscriptionPage,
+  queuePartitionsSection,
+  queueSettingsList,
+  topicsField,
+} from "./queues.js";
+import { cliCommand, curlCommand } from "./shell-commands.js";
+import { queueStatus, routeTargetTopic } from "./status.js";
 
 /** @typedef {import("./api.js").Queue} Queue */
 /** @typedef {import("./api.js").Endpoint} Endpoint */
-/** @typedef {import("./api.js").Attempt} Attempt */
+/** @typedef {import("./api.js").DeliveryAttempt} DeliveryAttempt */
+/** @typedef {import("./explain.js").DiagnosesByName} DiagnosesByName */
 
-const LIST_EVERY_MS = 10_000;
+const LIST_POLL_INTERVAL_MS = 10_000;
 
 /** @param {import("./page.js").Page} page */
-export function subscriptions(page) {
+export function subscriptionListPage(page) {
   listPage(page, {
-    at: "push",
-    title: "Push",
-    what: "subscription",
-    above: kin("push"),
-    button: offers("group", "")("create", "Subscribe an endpoint", create, { class: "main" }),
-    every: LIST_EVERY_MS,
-    ask: async (query, signal) => {
-      const [found, causes] = await Promise.all([
-        get(["subscriptions"], query, signal),
-        explainAll("subscription", signal),
+    route: "push",
+    title: "Webhooks",
+    itemNoun: "subscription",
+    aboveList: queueNav("push"),
+    createButton: permissionButtons("group", "")("create", "Create subscription", openCreateSubscriptionDialog, {
+      class: "primary",
+    }),
+    intervalMs: LIST_POLL_INTERVAL_MS,
+    load: async (query, signal) => {
+      const [response, diagnoses] = await Promise.all([
+        apiGet(["subscriptions"], query, signal),
+        fetchDiagnoses("subscription", signal),
       ]);
-      return { ...found, causes };
+      return { ...response, diagnoses };
     },
-    things: (
-      /** @type {{ subscriptions: Queue[], next: string | null, causes: import("./explain.js").Things }} */ {
-        subscriptions,
-      },
+    getItems: (
+      /** @type {{ subscriptions: Queue[], next: string | null, diagnoses: DiagnosesByName }} */ { subscriptions },
     ) => subscriptions,
-    sorts: OPEN,
-    render: listed,
-    empty: () =>
-      nothing(
-        "No endpoints yet",
-        h("p", null, "The brokers send each message to your HTTP endpoint, and again until it answers with 2xx."),
-        offers("group", "")("create", "Subscribe an endpoint", create, { class: "main" }),
-        terminal(cli("sub create", "billing", ["--topic", "orders"], ["--url", "https://shop.example/orders"])),
+    sortKeys: QUEUE_SORT_KEYS,
+    render: subscriptionTable,
+    renderEmpty: () =>
+      emptyState(
+        "No webhook subscriptions yet",
+        h(
+          "p",
+          null,
+          "A subscription delivers each record to your HTTP endpoint, and retries until the endpoint responds with 2xx.",
+        ),
+        permissionButtons("group", "")("create", "Create subscription", openCreateSubscriptionDialog, {
+          class: "primary",
+        }),
+        commandBlock(
+          cliCommand("sub create", "billing", ["--topic", "orders"], ["--url", "https://shop.example/orders"]),
+        ),
       ),
   });
 }
 
-/** @param {Queue[]} subscriptions @param {{ causes: import("./explain.js").Things }} answer @param {import("./list-page.js").By} by */
-function listed(subscriptions, { causes }, by) {
-  return table(
+/**
+ * @param {Queue[]} subscriptions
+ * @param {{ diagnoses: DiagnosesByName }} data
+ * @param {import("./list-page.js").MakeSortable} sortable
+ */
+function subscriptionTable(subscriptions, { diagnoses }, sortable) {
+  return dataTable(
     "Subscriptions",
     [
-      by("name", { title: "Subscription", kind: "name" }),
-      { title: "State" },
-      by("open", { title: "Not done", kind: "number" }),
-      by("time", { title: "The oldest", kind: "number wide" }),
-      { title: "Endpoint", kind: "name wide" },
+      sortable("name", { title: "Subscription", className: "wrap" }),
+      { title: "Status" },
+      sortable("open", { title: "Backlog", className: "numeric" }),
+      sortable("time", { title: "Time lag", className: "numeric desktop-only" }),
+      { title: "Endpoint", className: "wrap desktop-only" },
     ],
-    subscriptions.map((queue) => ({
-      key: queue.name,
+    subscriptions.map((subscription) => ({
+      key: subscription.name,
       cells: [
-        h("a", { href: to(["push", queue.name]) }, queue.name),
-        stateOf(ofQueue(queue), causes.get(queue.name)),
-        count(queue.lag_records),
-        late(queue.lag_ms),
-        queue.endpoint?.url,
+        h("a", { href: pageUrl(["push", subscription.name]) }, subscription.name),
+        statusWithCause(queueStatus(subscription), diagnoses.get(subscription.name)),
+        formatNumber(subscription.lag_records),
+        formatTimeLag(subscription.lag_ms),
+        subscription.endpoint?.url,
       ],
     })),
   );
 }
 
 /** @param {import("./page.js").Page} page */
-export function subscription(page) {
-  one(page, {
-    resource: "subscriptions",
-    at: "push",
-    what: "subscription",
-    render: (found, again) => (found.endpoint ? about(found, found.endpoint, again) : []),
+export function subscriptionPage(page) {
+  queueOrSubscriptionPage(page, {
+    collection: "subscriptions",
+    listRoute: "push",
+    kind: "subscription",
+    renderSections: (subscription, refresh) =>
+      subscription.endpoint ? subscriptionSections(subscription, subscription.endpoint, refresh) : [],
   });
 }
 
-/** How the endpoint does, in a sentence. @param {Queue} queue @param {Endpoint} endpoint */
-function word({ paused, paused_reason: reason }, endpoint) {
-  const { circuit, open_since_ms: since, last_fault: fault } = endpoint;
-  const { delivered, failed, pause_ms: pause, silent_since_ms: silent } = endpoint;
-  if (paused) return sentence(`paused: ${reason ?? "nobody says why"}`);
-  const target = routeTarget(endpoint);
-  if (target) {
-    if (circuit === "open") return `Writes to topic ${target} fail${since ? ` since ${moment(since)}` : ""}.`;
-    if (delivered + failed === 0) return `Nothing was written to topic ${target} yet.`;
-    return `${counted(delivered, "write")} to topic ${target} succeeded${failed > 0 ? `, ${count(failed)} failed` : ""}.`;
+/**
+ * Describes the delivery status of a webhook or a route.
+ * @param {Queue} subscription
+ * @param {Endpoint} endpoint
+ */
+function describeDelivery({ paused, paused_reason: pauseReason }, endpoint) {
+  const { circuit, open_since_ms: failingSince, last_fault: lastFault } = endpoint;
+  const { delivered, failed, pause_ms: requestedPauseMs, silent_since_ms: unreachableSince } = endpoint;
+  if (paused) return toSentence(`paused: ${pauseReason ?? "no reason given"}`);
+  const targetTopic = routeTargetTopic(endpoint);
+  if (targetTopic) {
+    if (circuit === "open")
+      return `Writes to topic ${targetTopic} have been failing${failingSince ? ` since ${formatDateTime(failingSince)}` : ""}.`;
+    if (delivered + failed === 0) return `No records have been written to topic ${targetTopic} yet.`;
+    return `${pluralize(delivered, "write")} to topic ${targetTopic} succeeded${failed > 0 ? `, ${formatNumber(failed)} failed` : ""}.`;
   }
-  if (pause) return `The endpoint asked for a pause: nothing is sent for ${span(pause)}.`;
-  const why = fault ? ` (${fault})` : "";
+  if (requestedPauseMs)
+    return `The endpoint requested a pause. Delivery resumes in ${formatDuration(requestedPauseMs)}.`;
+  const faultText = lastFault ? ` (${lastFault})` : "";
   if (circuit === "open") {
-    const when = since ? ` since ${moment(since)}` : "";
-    return `The endpoint fails${when}${why}: it gets only a probe now and then, and messages wait for it.`;
+    const sinceText = failingSince ? ` since ${formatDateTime(failingSince)}` : "";
+    return `The endpoint has been failing${sinceText}${faultText}. The circuit breaker is open, so only occasional trial requests are sent until it recovers.`;
   }
-  if (silent) return `The endpoint does not answer since ${moment(silent)}${why}.`;
-  if (delivered + failed === 0) return "Nothing was sent yet.";
+  if (unreachableSince)
+    return `The endpoint has been unreachable since ${formatDateTime(unreachableSince)}${faultText}.`;
+  if (delivered + failed === 0) return "No requests have been sent yet.";
   return failed === 0
-    ? `The endpoint answers well: ${counted(delivered, "request")} so far.`
-    : `The endpoint answered ${counted(delivered, "request")} well, and ${count(failed)} not.`;
+    ? `The endpoint is healthy: ${pluralize(delivered, "request")} succeeded.`
+    : `${pluralize(delivered, "request")} succeeded, ${formatNumber(failed)} failed.`;
 }
 
-/** @param {Queue} queue @param {Endpoint} endpoint @param {() => void} again */
-function about(queue, endpoint, again) {
-  const { name, paused } = queue;
-  const may = offers("group", queue.name);
-  const target = routeTarget(endpoint);
+/**
+ * Builds the sections of the subscription page. The first section is the summary with the action buttons.
+ * @param {Queue} subscription
+ * @param {Endpoint} endpoint
+ * @param {() => void} refresh
+ */
+function subscriptionSections(subscription, endpoint, refresh) {
+  const { name, paused } = subscription;
+  const actionButton = permissionButtons("group", subscription.name);
+  const targetTopic = routeTargetTopic(endpoint);
   return [
     h(
       "section",
       null,
-      h("p", { class: "lead" }, state(ofQueue(queue)[0], `${word(queue, endpoint)} ${verdict(queue)}`)),
+      h(
+        "p",
+        { class: "status-summary" },
+        statusBadge(
+          queueStatus(subscription)[0],
+          `${describeDelivery(subscription, endpoint)} ${describeBacklog(subscription)}`,
+        ),
+      ),
       h(
         "p",
         { class: "actions" },
-        !target && offers("subscription", queue.name)("alter", "Send a test…", () => test(queue, again)),
-        may("alter", "Send again from…", () => replay(queue, again)),
-        may("alter", paused ? "Resume…" : "Pause…", () => setPaused(queue, again)),
-        !target && offers("subscription", queue.name)("alter", "New secret…", () => rotate(queue, again)),
-        may("alter", "Change…", () => change(queue, endpoint, again)),
-        may("delete", "Delete…", () => forget(queue), { class: "danger" }),
+        !targetTopic &&
+          permissionButtons("subscription", subscription.name)("alter", "Send test request…", () =>
+            openTestDialog(subscription, refresh),
+          ),
+        actionButton("alter", "Reset offsets…", () => resetOffsets(subscription, refresh)),
+        actionButton("alter", paused ? "Resume…" : "Pause…", () => pauseOrResume(subscription, refresh)),
+        !targetTopic &&
+          permissionButtons("subscription", subscription.name)("alter", "Rotate secret…", () =>
+            openRotateSecretDialog(subscription, refresh),
+          ),
+        actionButton("alter", "Edit settings…", () => openEditDialog(subscription, endpoint, refresh)),
+        actionButton("delete", "Delete…", () => deleteSubscription(subscription), { class: "danger" }),
       ),
     ),
     h(
       "dl",
-      { class: "figures" },
-      (target ? routeFacts(target, endpoint) : facts(endpoint)).map(([title, what]) =>
-        h("div", null, h("dt", null, title), h("dd", null, what)),
+      { class: "properties" },
+      (targetTopic ? routeProperties(targetTopic, endpoint) : webhookProperties(endpoint)).map(([label, value]) =>
+        h("div", null, h("dt", null, label), h("dd", null, value)),
       ),
     ),
     h(
       "section",
       null,
-      h("h2", null, target ? "Last writes" : "Last answers"),
+      h("h2", null, targetTopic ? "Recent writes" : "Recent deliveries"),
       endpoint.attempts.length === 0
-        ? h("p", { class: "quiet" }, "None yet.")
-        : (target ? writes : answers)(endpoint.attempts),
+        ? h("p", { class: "muted" }, "None yet.")
+        : (targetTopic ? recentWritesTable : recentDeliveriesTable)(endpoint.attempts),
     ),
-    settings(queue),
-    partitions(queue),
-    terminal(cli("sub describe", name)),
+    queueSettingsList(subscription),
+    queuePartitionsSection(subscription),
+    commandBlock(cliCommand("sub describe", name)),
   ];
 }
 
-/** @param {Endpoint} endpoint @returns {[string, import("./dom.js").Child][]} */
-function facts({ url, headers, in_flight: open, window, rate, batch, old_secret_until_ms: until }) {
+/**
+ * @param {Endpoint} endpoint
+ * @returns {[string, import("./dom.js").Child][]}
+ */
+function webhookProperties({
+  url,
+  headers,
+  in_flight: inFlight,
+  window: inFlightLimit,
+  rate,
+  batch,
+  old_secret_until_ms: oldSecretExpiry,
+}) {
   /** @type {[string, import("./dom.js").Child][]} */
-  const all = [
+  const properties = [
     ["Endpoint", url],
-    ["Under way", `${counted(open, "request")}${window > 0 ? `, at most ${count(window)} at a time` : ""}`],
-    ["At most", rate > 0 && `${counted(rate, "request")} a second`],
-    ["In one request", batch > 1 && `up to ${counted(batch, "message")}`],
-    ["Own headers", headers.join(", ")],
-    ["The old secret is valid for", until !== null && until > Date.now() && span(until - Date.now())],
+    [
+      "In flight",
+      `${pluralize(inFlight, "request")}${inFlightLimit > 0 ? ` (limit ${formatNumber(inFlightLimit)})` : ""}`,
+    ],
+    ["Rate limit", rate > 0 && `${pluralize(rate, "request")} per second`],
+    ["Batch size", batch > 1 && `up to ${pluralize(batch, "record")}`],
+    ["Custom headers", headers.join(", ")],
+    [
+      "Previous secret expires in",
+      oldSecretExpiry !== null && oldSecretExpiry > Date.now() && formatDuration(oldSecretExpiry - Date.now()),
+    ],
   ];
-  return all.filter(([, what]) => what);
+  return properties.filter(([, value]) => value);
 }
 
-/** @param {string} target @param {Endpoint} endpoint @returns {[string, import("./dom.js").Child][]} */
-function routeFacts(target, { in_flight: open }) {
+/**
+ * @param {string} targetTopic
+ * @param {Endpoint} endpoint
+ * @returns {[string, import("./dom.js").Child][]}
+ */
+function routeProperties(targetTopic, { in_flight: inFlight }) {
   return [
-    ["Target topic", h("a", { href: to(["topics", target]) }, target)],
-    ["In flight", counted(open, "write")],
+    ["Target topic", h("a", { href: pageUrl(["topics", targetTopic]) }, targetTopic)],
+    ["In flight", pluralize(inFlight, "write")],
   ];
 }
 
-/** The recent writes of a route, which have no HTTP status. @param {Attempt[]} attempts */
-function writes(attempts) {
-  return table(
-    "Last writes",
-    [{ title: "Sent" }, { title: "Result", kind: "name" }, { title: "After", kind: "number" }],
+/**
+ * Lists the recent writes of a route. Unlike webhook deliveries, they have no HTTP status.
+ * @param {DeliveryAttempt[]} attempts
+ */
+function recentWritesTable(attempts) {
+  return dataTable(
+    "Recent writes",
+    [{ title: "Time" }, { title: "Result", className: "wrap" }, { title: "Duration", className: "numeric" }],
     attempts.map((attempt) => ({
       key: `${attempt.webhook_id} ${attempt.time_ms}`,
       cells: [
-        { text: ago(attempt.time_ms), title: moment(attempt.time_ms) },
-        attempt.error === null ? state("good", "written") : [state("bad", "failed"), said(attempt)],
-        `${count(attempt.took_ms)} ms`,
+        { content: formatAgo(attempt.time_ms), title: formatDateTime(attempt.time_ms) },
+        attempt.error === null
+          ? statusBadge("good", "written")
+          : [statusBadge("bad", "failed"), attemptDetails(attempt)],
+        `${formatNumber(attempt.took_ms)} ms`,
       ],
     })),
   );
 }
 
-/** @param {Attempt[]} attempts */
-function answers(attempts) {
-  return table(
-    "Last answers",
+/** @param {DeliveryAttempt[]} attempts */
+function recentDeliveriesTable(attempts) {
+  return dataTable(
+    "Recent deliveries",
     [
-      { title: "Sent" },
-      { title: "Answer", kind: "name" },
-      { title: "After", kind: "number" },
-      { title: "webhook-id", kind: "name wide" },
+      { title: "Time" },
+      { title: "Response", className: "wrap" },
+      { title: "Duration", className: "numeric" },
+      { title: "webhook-id", className: "wrap desktop-only" },
     ],
     attempts.map((attempt) => ({
       key: `${attempt.webhook_id} ${attempt.time_ms}`,
       cells: [
-        { text: ago(attempt.time_ms), title: moment(attempt.time_ms) },
-        [state(...judged(attempt)), said(attempt)],
-        `${count(attempt.took_ms)} ms`,
+        { content: formatAgo(attempt.time_ms), title: formatDateTime(attempt.time_ms) },
+        [statusBadge(...attemptStatus(attempt)), attemptDetails(attempt)],
+        `${formatNumber(attempt.took_ms)} ms`,
         attempt.webhook_id,
       ],
     })),
   );
 }
 
-/** @param {Attempt} attempt @returns {["good" | "bad", string]} */
-function judged({ status, error }) {
-  return [error === null ? "good" : "bad", status === null ? "no answer" : String(status)];
+/**
+ * @param {DeliveryAttempt} attempt
+ * @returns {["good" | "bad", string]}
+ */
+function attemptStatus({ status, error }) {
+  return [error === null ? "good" : "bad", status === null ? "No response" : String(status)];
 }
 
-/** What came back, or what went wrong. @param {Attempt} attempt */
-function said({ error, answer }) {
-  const text = [error, answer].filter(Boolean).join(": ");
+/**
+ * Shows the error of a delivery attempt and the start of the response body.
+ * @param {DeliveryAttempt} attempt
+ */
+function attemptDetails({ error, answer: responseBody }) {
+  const text = [error, responseBody].filter(Boolean).join(": ");
   return text && h("small", null, text.slice(0, 200));
 }
 
-/** Sends a made-up message and shows the answer. @param {Queue} queue @param {() => void} again */
-function test({ name, endpoint }, again) {
-  const url = address(["subscriptions", name, "test"]);
+/**
+ * Opens the dialog that sends a sample record to the endpoint and shows the response.
+ * @param {Queue} subscription
+ * @param {() => void} refresh
+ */
+function openTestDialog({ name, endpoint }, refresh) {
+  const url = apiUrl(["subscriptions", name, "test"]);
   const result = h("div", { role: "status" });
-  dialog({
+  openDialog({
     title: `Test ${name}`,
-    action: "Send",
-    close: "Close",
-    content: [h("p", null, `Sends one made-up message to ${endpoint?.url}, once.`), result],
-    lines: () => [cli("sub test", name), curl("POST", url)],
-    act: async () => {
-      show(result, h("p", { class: "waiting" }, "Waiting for the answer…"));
-      /** @type {Attempt} */
-      const attempt = await call("POST", url).finally(() => show(result));
-      const [kind, answer] = judged(attempt);
-      show(result, h("p", null, state(kind, `${answer} after ${count(attempt.took_ms)} ms`)), said(attempt));
-      again();
+    submitLabel: "Send",
+    closeLabel: "Close",
+    content: [h("p", null, `Sends one sample record to ${endpoint?.url}, without retries.`), result],
+    commands: () => [cliCommand("sub test", name), curlCommand("POST", url)],
+    onSubmit: async () => {
+      setChildren(result, h("p", { class: "loading" }, "Waiting for the response…"));
+      /** @type {DeliveryAttempt} */
+      const attempt = await apiRequest("POST", url).finally(() => setChildren(result));
+      const [severity, statusText] = attemptStatus(attempt);
+      setChildren(
+        result,
+        h("p", null, statusBadge(severity, `${statusText} after ${formatNumber(attempt.took_ms)} ms`)),
+        attemptDetails(attempt),
+      );
+      refresh();
       return false;
     },
   });
 }
 
-/** @param {Queue} queue @param {() => void} again */
-function replay({ name, topics }, again) {
-  move({
+/**
+ * @param {Queue} subscription
+ * @param {() => void} refresh
+ */
+function resetOffsets({ name, topics }, refresh) {
+  openResetOffsetsDialog({
     name,
     topics,
-    url: address(["subscriptions", name, "replay"]),
-    key: "from",
-    line: (place, topic) => cli("sub replay", name, ["--from", place], ["--topic", topic]),
-    done: again,
+    url: apiUrl(["subscriptions", name, "replay"]),
+    positionField: "from",
+    command: (position, topic) => cliCommand("sub replay", name, ["--from", position], ["--topic", topic]),
+    onDone: refresh,
   });
 }
 
-/** What the dialogs need to know of a subscription. @param {Queue} queue @param {() => void} done */
-function steered({ name }, done) {
-  return { name, verb: /** @type {const} */ ("sub"), url: address(["subscriptions", name]), done };
+/**
+ * Describes the subscription for the shared pause and delete dialogs.
+ * @param {Queue} subscription
+ * @param {() => void} onDone
+ */
+function dialogTarget({ name }, onDone) {
+  return { name, subcommand: /** @type {const} */ ("sub"), url: apiUrl(["subscriptions", name]), onDone };
 }
 
-/** @param {Queue} queue @param {() => void} again */
-function setPaused(queue, again) {
-  const { name, paused } = queue;
-  pause(steered(queue, again), {
+/**
+ * @param {Queue} subscription
+ * @param {() => void} refresh
+ */
+function pauseOrResume(subscription, refresh) {
+  const { name, paused } = subscription;
+  openPauseDialog(dialogTarget(subscription, refresh), {
     paused,
-    question: paused ? `Send to ${name} again?` : `Pause ${name}?`,
-    effect: paused ? "What waits is sent now." : "Nothing is sent. Messages wait.",
+    title: paused ? `Resume ${name}?` : `Pause ${name}?`,
+    description: paused
+      ? "Delivery resumes, starting with the backlog."
+      : "Delivery stops. New records accumulate in the backlog.",
   });
 }
 
-/** @param {Queue} queue */
-function forget(queue) {
-  const toList = () => {
-    location.hash = to(["push"]);
+/** @param {Queue} subscription */
+function deleteSubscription(subscription) {
+  const goToList = () => {
+    location.hash = pageUrl(["push"]);
   };
-  remove(steered(queue, toList), "Nothing is sent any more, and the brokers forget what was. Messages stay.");
+  openDeleteGroupDialog(
+    dialogTarget(subscription, goToList),
+    "Delivery stops, and the subscription's progress is deleted. The records remain in their topics.",
+  );
 }
 
-/** @param {Queue} queue @param {() => void} again */
-function rotate({ name }, again) {
-  const url = address(["subscriptions", name, "rotate-secret"]);
-  dialog({
-    title: `A new secret for ${name}?`,
-    action: "Make a new secret",
-    content: h("p", null, "Requests are signed with both, the new one and the one before, for 24 hours."),
-    lines: () => [cli("sub rotate-secret", name), curl("POST", url)],
-    act: async () => {
-      tell(await call("POST", url), again);
+/**
+ * @param {Queue} subscription
+ * @param {() => void} refresh
+ */
+function openRotateSecretDialog({ name }, refresh) {
+  const url = apiUrl(["subscriptions", name, "rotate-secret"]);
+  openDialog({
+    title: `Rotate the signing secret of ${name}?`,
+    submitLabel: "Rotate secret",
+    content: h("p", null, "For the next 24 hours, requests are signed with both the new secret and the previous one."),
+    commands: () => [cliCommand("sub rotate-secret", name), curlCommand("POST", url)],
+    onSubmit: async () => {
+      showSecretOnce(await apiRequest("POST", url), refresh);
     },
   });
 }
 
 /**
- * Shows a secret, this once: nothing of it stays when the dialog is closed.
- * @param {Queue} queue
- * @param {() => void} done
+ * Shows a new signing secret in a dialog. The console keeps no copy of it after the dialog is closed.
+ * @param {Queue} subscription
+ * @param {() => void} onClose
  */
-function tell({ name, secrets: [secret] = [] }, done) {
-  if (!secret) return done();
-  const { box } = dialog({
-    title: `The secret of ${name}`,
-    close: "I have kept it",
+function showSecretOnce({ name, secrets: [secret] = [] }, onClose) {
+  if (!secret) return onClose();
+  const { dialog } = openDialog({
+    title: `Signing secret of ${name}`,
+    closeLabel: "I have saved it",
     content: [
       h(
         "p",
         null,
-        "It is shown this once. Your endpoint needs it to know that requests are from here: they are signed as ",
+        "This secret is shown only once. Your endpoint needs it to verify request signatures, which follow the ",
         h("i", null, "Standard Webhooks"),
-        " define it.",
+        " specification.",
       ),
       h(
         "div",
-        { class: "terminal" },
+        { class: "command-block" },
         h("div", null, h("code", null, secret), copyButton(secret, "Copy", "Copy the secret")),
       ),
     ],
   });
-  box.addEventListener("close", done);
+  dialog.addEventListener("close", onClose);
 }
 
 /** @type {[string, string][]} */
-const ORDERS = [
-  ["", "no: any may overtake another"],
-  ["key", "yes: the next one is sent when the one before is done"],
+const ORDERING_OPTIONS = [
+  ["", "None: records can be delivered in any order"],
+  ["key", "FIFO per key: one record per key at a time"],
 ];
 
-/** Lines such as `authorization: Bearer …`. @param {string | undefined} text */
-function headersOf(text = "") {
+/**
+ * Parses one HTTP header per line, such as `authorization: Bearer …`.
+ * @param {string | undefined} text
+ */
+function parseHttpHeaders(text = "") {
   const lines = text.split("\n").filter((line) => line.trim() !== "");
   return Object.fromEntries(
     lines.map((line) => {
-      const at = line.indexOf(":");
-      return at < 0 ? [line.trim(), ""] : [line.slice(0, at).trim(), line.slice(at + 1).trim()];
+      const colon = line.indexOf(":");
+      return colon < 0 ? [line.trim(), ""] : [line.slice(0, colon).trim(), line.slice(colon + 1).trim()];
     }),
   );
 }
 
 /** @param {string} hint */
 function headersField(hint) {
-  const lines = h("textarea", { name: "headers", rows: 2, spellcheck: "false", placeholder: "authorization: …" });
-  return field("Headers of each request", lines, hint);
+  const textarea = h("textarea", { name: "headers", rows: 2, spellcheck: "false", placeholder: "authorization: …" });
+  return formField("Custom request headers", textarea, hint);
 }
 
 /**
- * The lines that do what a form does. Values of headers may be secrets, so a line names a file with them.
+ * Returns the commands that are equivalent to a subscription form. Header values may be secrets, so the `curl` command
+ * is omitted if the form sets headers. The CLI command reads them from a file.
  * @param {string} method
  * @param {string} url
  * @param {Record<string, any>} body
- * @param {string | undefined} same the line of the program, if it has one
+ * @param {string | undefined} cliEquivalent the `altair-cli` command, if there is one
  */
-function lines(method, url, body, same) {
-  return [same, body.headers === undefined && curl(method, url, body)].filter((line) => typeof line === "string");
+function equivalentCommands(method, url, body, cliEquivalent) {
+  return [cliEquivalent, body.headers === undefined && curlCommand(method, url, body)].filter(
+    (command) => typeof command === "string",
+  );
 }
 
-/** The dialog that subscribes an endpoint. */
-export function create() {
-  const more = settingFields(OF_SUBSCRIPTIONS);
-  const url = address(["subscriptions"]);
-  const wanted = (/** @type {Record<string, string>} */ values) => ({
+export function openCreateSubscriptionDialog() {
+  const settings = settingsForm(WEBHOOK_SETTINGS);
+  const url = apiUrl(["subscriptions"]);
+  const buildBody = (/** @type {Record<string, string>} */ values) => ({
     name: values.name?.trim() ?? "",
-    topics: topicsOf(values.topics),
+    topics: parseTopicList(values.topics),
     url: values.url?.trim() ?? "",
     ...(values.order_by ? { order_by: values.order_by } : {}),
     ...(values.from === "earliest" ? { from: "earliest" } : {}),
-    ...(values.headers?.trim() ? { headers: headersOf(values.headers) } : {}),
-    ...more.body(values),
+    ...(values.headers?.trim() ? { headers: parseHttpHeaders(values.headers) } : {}),
+    ...settings.buildBody(values),
   });
-  dialog({
-    title: "Subscribe an endpoint",
-    action: "Subscribe",
+  openDialog({
+    title: "Create webhook subscription",
+    submitLabel: "Create",
     content: [
-      field("Name", h("input", { name: "name", required: true, spellcheck: "false", autocomplete: "off" })),
+      formField("Name", h("input", { name: "name", required: true, spellcheck: "false", autocomplete: "off" })),
       topicsField(),
-      field(
-        "Endpoint",
+      formField(
+        "Endpoint URL",
         h("input", { name: "url", type: "url", required: true, placeholder: "https://", autocomplete: "off" }),
-        "Each message is sent there, and again until the answer is 2xx.",
+        "Each record is sent to this URL, and retried until the response is 2xx.",
       ),
-      field("Messages of one key keep their order", choice("order_by", ORDERS)),
+      formField("Ordering", selectInput("order_by", ORDERING_OPTIONS)),
       h(
         "details",
         null,
-        h("summary", null, "Failures, headers and more"),
-        field(
-          "It begins with",
-          choice("from", [
-            ["latest", "the next message that is written"],
-            ["earliest", "the oldest message that is there"],
+        h("summary", null, "Advanced settings"),
+        formField(
+          "Start from",
+          selectInput("from", [
+            ["latest", "Latest: only new records"],
+            ["earliest", "Earliest: the oldest retained record"],
           ]),
         ),
-        headersField("One a line. Nobody is shown their values later."),
-        more.fields,
+        headersField("One header per line. The values are never displayed again."),
+        settings.fields,
       ),
     ],
-    lines: (values) => {
-      const body = wanted(values);
-      const same = cli(
+    commands: (values) => {
+      const body = buildBody(values);
+      const cliEquivalent = cliCommand(
         "sub create",
         body.name || "NAME",
         ["--topic", body.topics.join(",") || "TOPIC"],
@@ -408,58 +528,73 @@ export function create() {
         ["--order-by", body.order_by],
         ["--from", body.from],
         ["--header", body.headers && "@FILE"],
-        ...(more.options(values) ?? []),
+        ...(settings.cliOptions(values) ?? []),
       );
-      return lines("POST", url, body, same);
+      return equivalentCommands("POST", url, body, cliEquivalent);
     },
-    act: async (values) => {
-      more.validate(values);
-      const made = await call("POST", url, { body: wanted(values) });
-      tell(made, () => {
-        location.hash = to(["push", made.name]);
+    onSubmit: async (values) => {
+      settings.validate(values);
+      const created = await apiRequest("POST", url, { body: buildBody(values) });
+      showSecretOnce(created, () => {
+        location.hash = pageUrl(["push", created.name]);
       });
     },
   });
 }
 
-/** @param {Queue} queue @param {Endpoint} endpoint @param {() => void} again */
-function change(queue, endpoint, again) {
-  const url = address(["subscriptions", queue.name]);
-  const target = routeTarget(endpoint);
-  const more = settingFields(target ? OF_ROUTES : OF_SUBSCRIPTIONS, queue);
+/**
+ * @param {Queue} subscription
+ * @param {Endpoint} endpoint
+ * @param {() => void} refresh
+ */
+function openEditDialog(subscription, endpoint, refresh) {
+  const url = apiUrl(["subscriptions", subscription.name]);
+  const targetTopic = routeTargetTopic(endpoint);
+  const settings = settingsForm(targetTopic ? ROUTE_SETTINGS : WEBHOOK_SETTINGS, subscription);
   const destination = (/** @type {Record<string, string>} */ values) =>
-    target ? `topic:${values.to?.trim()}` : values.url?.trim();
-  const wanted = (/** @type {Record<string, string>} */ values) => ({
+    targetTopic ? `topic:${values.to?.trim()}` : values.url?.trim();
+  const buildBody = (/** @type {Record<string, string>} */ values) => ({
     ...(destination(values) === endpoint.url ? {} : { url: destination(values) }),
-    ...(values.headers?.trim() ? { headers: headersOf(values.headers) } : {}),
-    ...more.body(values),
+    ...(values.headers?.trim() ? { headers: parseHttpHeaders(values.headers) } : {}),
+    ...settings.buildBody(values),
   });
-  const known = endpoint.headers.length > 0 ? ` They replace ${endpoint.headers.join(", ")}.` : "";
-  dialog({
-    title: `Change ${queue.name}`,
-    action: "Change",
+  const replacementNote = endpoint.headers.length > 0 ? ` They replace ${endpoint.headers.join(", ")}.` : "";
+  openDialog({
+    title: `Settings of ${subscription.name}`,
+    submitLabel: "Save",
     content: [
-      target
-        ? field("Target topic", h("input", { name: "to", value: target, spellcheck: "false", autocomplete: "off" }))
+      targetTopic
+        ? formField(
+            "Target topic",
+            h("input", { name: "to", value: targetTopic, spellcheck: "false", autocomplete: "off" }),
+          )
         : [
-            field("Endpoint", h("input", { name: "url", type: "url", value: endpoint.url, autocomplete: "off" })),
-            headersField(`One a line.${known} Empty = as before.`),
+            formField(
+              "Endpoint URL",
+              h("input", { name: "url", type: "url", value: endpoint.url, autocomplete: "off" }),
+            ),
+            headersField(`One header per line.${replacementNote} Leave empty to keep the current headers.`),
           ],
-      more.fields,
+      settings.fields,
     ],
-    lines: (values) => {
-      const body = wanted(values);
-      const options = more.options(values);
-      const own = /** @type {[string, string | undefined][]} */ ([
-        target ? ["--to", body.url && values.to?.trim()] : ["--url", body.url],
+    commands: (values) => {
+      const body = buildBody(values);
+      const settingOptions = settings.cliOptions(values);
+      const endpointOptions = /** @type {[string, string | undefined][]} */ ([
+        targetTopic ? ["--to", body.url && values.to?.trim()] : ["--url", body.url],
         ["--header", body.headers && "@FILE"],
       ]);
-      return lines("PATCH", url, body, options && cli("sub update", queue.name, ...own, ...options));
+      return equivalentCommands(
+        "PATCH",
+        url,
+        body,
+        settingOptions && cliCommand("sub update", subscription.name, ...endpointOptions, ...settingOptions),
+      );
     },
-    act: async (values) => {
-      more.validate(values);
-      await call("PATCH", url, { body: wanted(values) });
-      again();
+    onSubmit: async (values) => {
+      settings.validate(values);
+      await apiRequest("PATCH", url, { body: buildBody(values) });
+      refresh();
     },
   });
 }
