@@ -6,12 +6,12 @@ use std::time::Duration;
 use anyhow::{Context as _, Result};
 use api::{Api, check_certificate_expiry};
 use engine::config::TlsConfig;
-use engine::runtime::{Tasks, Tls, TlsFiles, TlsMode, pem_allows_client_auth};
+use engine::runtime::{BrokerTlsContext, TaskScope, TlsMode, TlsPemContents, pem_allows_client_auth};
 
 /// Interval between checks for changed certificate files.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(5);
 
-fn read_files(config: &TlsConfig) -> Result<TlsFiles> {
+fn read_files(config: &TlsConfig) -> Result<TlsPemContents> {
     let read_file = |key, path: &String| {
         std::fs::read(path).with_context(|| format!("cannot read {path:?} (set by {key})"))
     };
@@ -21,7 +21,7 @@ fn read_files(config: &TlsConfig) -> Result<TlsFiles> {
         let certificate = read_file("tls.clients_cert", &config.clients_cert)?;
         Some((certificate, read_file("tls.clients_key", &config.clients_key)?))
     };
-    Ok(TlsFiles {
+    Ok(TlsPemContents {
         certificate: read_file("tls.cert", &config.cert)?,
         key: read_file("tls.key", &config.key)?,
         authorities: read_file("tls.ca", &config.ca)?,
@@ -39,16 +39,16 @@ pub(crate) fn is_server_only(config: &TlsConfig) -> bool {
 ///
 /// # Errors
 /// Fails if a file cannot be read, or if the certificates and keys are invalid.
-pub fn load(config: &TlsConfig) -> Result<Option<Arc<Tls>>> {
+pub fn load(config: &TlsConfig) -> Result<Option<Arc<BrokerTlsContext>>> {
     if config.mode == TlsMode::Off {
         return Ok(None);
     }
-    Ok(Some(Arc::new(Tls::new(config.mode, config.user_from, &read_files(config)?)?)))
+    Ok(Some(Arc::new(BrokerTlsContext::new(config.mode, config.user_from, &read_files(config)?)?)))
 }
 
 /// Spawns a task that reloads changed certificate files and warns about expiry, until `tasks` is cancelled.
 /// Existing connections are not affected by a reload.
-pub(crate) fn spawn_reloader(config: &TlsConfig, tls: &Arc<Tls>, api: &Api, tasks: &Tasks) {
+pub(crate) fn spawn_reloader(config: &TlsConfig, tls: &Arc<BrokerTlsContext>, api: &Api, tasks: &TaskScope) {
     let (config, tls, api, stop) = (config.clone(), tls.clone(), api.clone(), tasks.token());
     tasks.spawn("certificates", 0, async move {
         let (mut loaded_files, mut last_error, mut last_warned) =

@@ -1,12 +1,12 @@
 //! Builds the broker's protocol frontends (gRPC, HTTP and Kafka) from its configuration.
 
-use api::Frontend;
+use api::UnboundFrontend;
 
 use crate::config::BrokerConfig;
 
 /// Returns a frontend for each configured client listener. To add a protocol, write a crate on top of `api`,
 /// and add an entry both here and in [`BrokerConfig::listeners`].
-pub fn frontends(config: &BrokerConfig) -> Vec<Frontend> {
+pub fn frontends(config: &BrokerConfig) -> Vec<UnboundFrontend> {
     let frontends = config.listeners().into_iter().filter_map(|settings| match settings.name {
         "grpc" => Some(grpc_server::frontend(&config.grpc, &config.limits)),
         "http" => Some(http_server::frontend(&config.http, &config.limits)),

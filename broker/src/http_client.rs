@@ -244,7 +244,7 @@ impl AsyncWrite for OutboundStream {
 
 #[cfg(test)]
 mod tests {
-    use engine::runtime::{Fatal, Tasks};
+    use engine::runtime::{FatalShutdown, TaskScope};
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
     use tokio::net::TcpListener;
 
@@ -265,7 +265,7 @@ mod tests {
                 drop(stream.write_all(response.as_bytes()).await);
             }
         };
-        Tasks::root(Fatal::new()).spawn("proxy", 0, serve);
+        TaskScope::root(FatalShutdown::new()).spawn("proxy", 0, serve);
         let proxy = Proxy::from_env(|name| (name == "HTTPS_PROXY").then(|| address.clone()));
         let Ok(client) = HttpClient::with_proxy(proxy, true) else {
             return eprintln!("skipped: this machine has no root certificates");

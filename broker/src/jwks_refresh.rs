@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use api::{Api, OidcIssuer, OidcIssuerConfig};
 use engine::config::OidcConfig;
-use engine::runtime::Tasks;
+use engine::runtime::TaskScope;
 use serde::Deserialize;
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -39,7 +39,7 @@ struct DiscoveryDocument {
 }
 
 /// Spawns a task that refreshes the JWKS until `tasks` is cancelled. Does nothing if no issuer is configured.
-pub(crate) fn spawn_refresher(config: &OidcConfig, api: &Api, tasks: &Tasks) {
+pub(crate) fn spawn_refresher(config: &OidcConfig, api: &Api, tasks: &TaskScope) {
     if config.issuer.is_empty() {
         return;
     }

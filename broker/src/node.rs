@@ -14,7 +14,9 @@ use futures::FutureExt;
 use futures::future::{BoxFuture, join_all};
 use prometheus_client::registry::Registry;
 use push::{PushDependencies, PushMetrics, PushService};
-use raft_store::{IdentityError, NodeIdentity, Recovery, Wal, WalConfig, WalThread, WalWriter, layout};
+use raft_store::{
+    IdentityFileError, NodeIdentity, Wal, WalConfig, WalRecoveryResult, WalThread, WalWriter, layout,
+};
 use tokio::sync::watch;
 use tokio::time::Instant;
 use wire::error_code::ErrorCode;
@@ -24,12 +26,13 @@ use crate::certificates;
 use crate::config::{AdvertisedAddresses, BrokerConfig, StorageMode};
 use crate::frontends::frontends;
 use crate::{jwks_refresh, traces};
-use api::{Api, ApiDependencies, ApiMetrics, BoundFrontend, Frontend, RunningFrontend};
+use api::{Api, ApiDependencies, ApiMetrics, BoundFrontend, RunningFrontend, UnboundFrontend};
 use engine::metadata::{Metadata, MetadataConfig, MetadataDeps, feature_level};
 use engine::partition::{PartitionManager, PartitionManagerArgs};
-use engine::raft::{ClusterTime, LocalIdentity, PeerConfig, RaftGroups, read_last_time};
+use engine::raft::{ClusterTime, LocalIdentity, PeerHeartbeatConfig, RaftGroups, read_last_time};
 use engine::runtime::{
-    Env, Listener, Net, PeerNet, Probe, Tasks, Tls, WalDriver, check_open_files, memory_limit,
+    BrokerEventReporter, BrokerTlsContext, Env, Listener, Net, TaskScope, TlsPeerNetwork, WalDriver,
+    check_open_files, memory_limit,
 };
 
 /// Leadership transfer may use at most the shutdown timeout divided by this number.
@@ -57,14 +60,14 @@ const WAL_RESERVE_BYTES: u64 = 64 << 20;
 /// An error that prevented the broker from starting.
 #[derive(Debug, thiserror::Error)]
 #[error("{message}")]
-pub struct StartError {
+pub struct BrokerStartError {
     /// The error code, or `None` for a local failure that has no entry in the error table.
     pub code: Option<ErrorCode>,
     message: String,
     source: Option<Box<dyn std::error::Error + Send + Sync>>,
 }
 
-impl StartError {
+impl BrokerStartError {
     /// Creates an error without a source.
     pub fn new(code: Option<ErrorCode>, message: impl Into<String>) -> Self {
         Self { code, message: message.into(), source: None }
@@ -79,7 +82,7 @@ impl StartError {
     }
 }
 
-impl From<DiskError> for StartError {
+impl From<DiskError> for BrokerStartError {
     fn from(error: DiskError) -> Self {
         let code = match error {
             DiskError::NotFound { .. } => ErrorCode::InvalidDataDirectory,
@@ -89,8 +92,8 @@ impl From<DiskError> for StartError {
     }
 }
 
-impl From<IdentityError> for StartError {
-    fn from(error: IdentityError) -> Self {
+impl From<IdentityFileError> for BrokerStartError {
+    fn from(error: IdentityFileError) -> Self {
         let message = "cannot use the node identity in the data directory";
         Self::wrap(Some(ErrorCode::InvalidDataDirectory), message)(error)
     }
@@ -116,7 +119,7 @@ pub struct Node {
     env: Env,
     frontends: Vec<RunningFrontend>,
     /// The security tasks, which include the audit log writer.
-    security_tasks: Tasks,
+    security_tasks: TaskScope,
     push: PushService,
     partitions: PartitionManager,
     metadata: Metadata,
@@ -147,7 +150,7 @@ struct OpenedStorage {
     wal: Wal,
     /// The WAL writer thread. `None` if the writer runs as a task.
     thread: Option<WalThread>,
-    recovery: Recovery,
+    recovery: WalRecoveryResult,
     /// The last cluster time persisted in this data directory. `None` if the directory holds no Raft groups.
     last_time: Option<i64>,
 }
@@ -157,8 +160,8 @@ impl Node {
     /// its cluster in the background.
     ///
     /// # Errors
-    /// Returns a [`StartError`], in which case no task is left running.
-    pub fn start(config: BrokerConfig, env: Env) -> BoxFuture<'static, Result<Self, StartError>> {
+    /// Returns a [`BrokerStartError`], in which case no task is left running.
+    pub fn start(config: BrokerConfig, env: Env) -> BoxFuture<'static, Result<Self, BrokerStartError>> {
         let frontends = frontends(&config);
         Self::start_with(frontends, config, env)
     }
@@ -167,12 +170,12 @@ impl Node {
     /// brokers.
     ///
     /// # Errors
-    /// Returns a [`StartError`], in which case no task is left running.
+    /// Returns a [`BrokerStartError`], in which case no task is left running.
     pub fn start_with(
-        frontends: Vec<Frontend>,
+        frontends: Vec<UnboundFrontend>,
         config: BrokerConfig,
         env: Env,
-    ) -> BoxFuture<'static, Result<Self, StartError>> {
+    ) -> BoxFuture<'static, Result<Self, BrokerStartError>> {
         // The future is boxed, here and in `shutdown`, so that the broker is compiled once in this crate
         // instead of in every binary that starts one.
         async move {
@@ -186,11 +189,16 @@ impl Node {
         .boxed()
     }
 
-    async fn build(frontends: Vec<Frontend>, config: BrokerConfig, env: Env) -> Result<Self, StartError> {
+    async fn build(
+        frontends: Vec<UnboundFrontend>,
+        config: BrokerConfig,
+        env: Env,
+    ) -> Result<Self, BrokerStartError> {
         let started_at = Instant::now();
         let settings = Arc::new(config.engine());
         let storage = open_storage(&config, &env).await?;
-        let tls_error = StartError::wrap(Some(ErrorCode::InvalidConfig), "cannot load the TLS configuration");
+        let tls_error =
+            BrokerStartError::wrap(Some(ErrorCode::InvalidConfig), "cannot load the TLS configuration");
         let tls = certificates::load(&config.tls).map_err(tls_error)?;
         let peer_env = peer_env(&env, tls.as_ref());
         let bound = bind_listeners(frontends, &config, &env, &peer_env).await?;
@@ -210,7 +218,7 @@ impl Node {
             node: identity,
         })
         .await
-        .map_err(StartError::wrap(None, "cannot start the metadata group"))?;
+        .map_err(BrokerStartError::wrap(None, "cannot start the metadata group"))?;
         let partitions = PartitionManager::start(PartitionManagerArgs {
             env: env.clone(),
             wal: wal.clone(),
@@ -371,7 +379,7 @@ impl Node {
     }
 }
 
-async fn open_storage(config: &BrokerConfig, env: &Env) -> Result<OpenedStorage, StartError> {
+async fn open_storage(config: &BrokerConfig, env: &Env) -> Result<OpenedStorage, BrokerStartError> {
     let (disk, random, broker) = (env.disk.clone(), env.random.clone(), config.node.id);
     let (tasks, driver) = (env.tasks.clone(), env.wal);
     let (root, wal_config, wal_io) =
@@ -389,7 +397,7 @@ async fn open_storage(config: &BrokerConfig, env: &Env) -> Result<OpenedStorage,
                         "another broker is running in {}: each broker needs its own storage.data_dir",
                         root.display()
                     );
-                    return Err(StartError::new(Some(ErrorCode::DirectoryLocked), message));
+                    return Err(BrokerStartError::new(Some(ErrorCode::DirectoryLocked), message));
                 }
                 other => other?,
             };
@@ -401,7 +409,7 @@ async fn open_storage(config: &BrokerConfig, env: &Env) -> Result<OpenedStorage,
                         root.display(),
                         stored.broker_id
                     );
-                    return Err(StartError::new(Some(ErrorCode::InvalidDataDirectory), message));
+                    return Err(BrokerStartError::new(Some(ErrorCode::InvalidDataDirectory), message));
                 }
                 None if has_wal(disk.as_ref(), &root)? => {
                     let message = format!(
@@ -410,7 +418,7 @@ async fn open_storage(config: &BrokerConfig, env: &Env) -> Result<OpenedStorage,
                              the directory so that this broker replicates the data again",
                         root.display()
                     );
-                    return Err(StartError::new(Some(ErrorCode::InvalidDataDirectory), message));
+                    return Err(BrokerStartError::new(Some(ErrorCode::InvalidDataDirectory), message));
                 }
                 stored => stored,
             };
@@ -418,7 +426,7 @@ async fn open_storage(config: &BrokerConfig, env: &Env) -> Result<OpenedStorage,
             let last_time = read_last_time(disk.as_ref(), &root)?;
             let (wal, writer, recovery) =
                 Wal::open(disk, wal_io, &root, wal_config, move || random.u64()).map_err(
-                    StartError::wrap(Some(ErrorCode::StorageFault), "cannot open the write-ahead log"),
+                    BrokerStartError::wrap(Some(ErrorCode::StorageFault), "cannot open the write-ahead log"),
                 )?;
             let last_time = (!recovery.groups.is_empty()).then_some(last_time);
             log_recovery(&recovery);
@@ -428,15 +436,15 @@ async fn open_storage(config: &BrokerConfig, env: &Env) -> Result<OpenedStorage,
         .await
 }
 
-fn peer_config(config: &BrokerConfig) -> PeerConfig {
-    PeerConfig {
+fn peer_config(config: &BrokerConfig) -> PeerHeartbeatConfig {
+    PeerHeartbeatConfig {
         heartbeat_interval: Duration::from_millis(config.peer.beat_ms),
         dead_timeout: Duration::from_millis(config.peer.dead_ms),
     }
 }
 
 /// Starts the API's background tasks. Returns the scope of the security tasks, which is shut down separately.
-fn start_background_tasks(api: &Api, config: &BrokerConfig, tasks: &Tasks) -> Tasks {
+fn start_background_tasks(api: &Api, config: &BrokerConfig, tasks: &TaskScope) -> TaskScope {
     api.records.enable_write_coalescing(&tasks.child("writes"));
     api.queues.serve_queues(&tasks.child("queues"));
     api.spawn_load_collector(&tasks.child("loads"));
@@ -496,14 +504,14 @@ fn has_wal(disk: &dyn Disk, root: &Path) -> Result<bool, DiskError> {
 
 /// Starts the WAL writer on a dedicated thread or as a task.
 fn start_wal_writer(
-    tasks: &Tasks,
+    tasks: &TaskScope,
     driver: WalDriver,
     writer: WalWriter,
-) -> Result<Option<WalThread>, StartError> {
+) -> Result<Option<WalThread>, BrokerStartError> {
     match driver {
         WalDriver::Thread => {
             let message = "cannot spawn the write-ahead log thread";
-            raft_store::drive_in_thread(writer).map(Some).map_err(StartError::wrap(None, message))
+            raft_store::drive_in_thread(writer).map(Some).map_err(BrokerStartError::wrap(None, message))
         }
         WalDriver::Task => {
             tasks.spawn("wal", 0, raft_store::drive_in_task(writer));
@@ -512,7 +520,7 @@ fn start_wal_writer(
     }
 }
 
-fn log_recovery(recovery: &Recovery) {
+fn log_recovery(recovery: &WalRecoveryResult) {
     let report = &recovery.report;
     tracing::info!(
         groups = recovery.groups.len(),
@@ -534,7 +542,7 @@ fn log_recovery(recovery: &Recovery) {
     }
 }
 
-fn wal_config(config: &BrokerConfig, probe: &Probe) -> WalConfig {
+fn wal_config(config: &BrokerConfig, probe: &BrokerEventReporter) -> WalConfig {
     let storage = &config.storage;
     let (file_bytes, pool_files) = match storage.mode {
         StorageMode::Disk => {
@@ -573,9 +581,9 @@ fn metadata_config(config: &BrokerConfig) -> MetadataConfig {
 
 /// Returns the environment for broker-to-broker communication, whose network is wrapped in TLS if TLS is
 /// enabled.
-fn peer_env(env: &Env, tls: Option<&Arc<Tls>>) -> Env {
+fn peer_env(env: &Env, tls: Option<&Arc<BrokerTlsContext>>) -> Env {
     let net: Arc<dyn Net> = match tls {
-        Some(tls) => Arc::new(PeerNet::new(env.net.clone(), tls.clone())),
+        Some(tls) => Arc::new(TlsPeerNetwork::new(env.net.clone(), tls.clone())),
         None => env.net.clone(),
     };
     Env { net, ..env.clone() }
@@ -585,33 +593,33 @@ fn open_frontends(
     frontends: Vec<BoundFrontend>,
     api: &Api,
     config: &BrokerConfig,
-    tls: Option<Arc<Tls>>,
-    tasks: &Tasks,
-) -> Result<Vec<RunningFrontend>, StartError> {
+    tls: Option<Arc<BrokerTlsContext>>,
+    tasks: &TaskScope,
+) -> Result<Vec<RunningFrontend>, BrokerStartError> {
     if let Some(tls) = &tls {
         certificates::spawn_reloader(&config.tls, tls, api, &tasks.child("certificates"));
     }
     let open = |frontend: BoundFrontend| {
         let name = frontend.name();
-        let open_error = StartError::wrap(None, format!("cannot start the {name} frontend"));
+        let open_error = BrokerStartError::wrap(None, format!("cannot start the {name} frontend"));
         frontend.open(api, tls.clone(), tasks.child(name)).map_err(open_error)
     };
     frontends.into_iter().map(open).collect()
 }
 
 async fn bind_listeners(
-    mut frontends: Vec<Frontend>,
+    mut frontends: Vec<UnboundFrontend>,
     config: &BrokerConfig,
     env: &Env,
     peer_env: &Env,
-) -> Result<BoundListeners, StartError> {
+) -> Result<BoundListeners, BrokerStartError> {
     let bind_error = |setting: &str, address: SocketAddr| {
-        StartError::wrap(None, format!("cannot listen on {address} ({setting})"))
+        BrokerStartError::wrap(None, format!("cannot listen on {address} ({setting})"))
     };
     let mut bound = Vec::new();
     // Bind explicitly configured listeners first, so that an optional listener on a default port cannot take
     // one of their ports.
-    frontends.sort_by_key(Frontend::is_optional);
+    frontends.sort_by_key(UnboundFrontend::is_optional);
     for frontend in frontends {
         let (listener, address, is_optional) = (frontend.name(), frontend.address(), frontend.is_optional());
         // In messages, a frontend without an address setting is identified by its name.

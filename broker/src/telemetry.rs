@@ -18,7 +18,8 @@ pub use crate::config::LogFormat;
 const MAX_BUFFERED_BYTES: usize = 256 << 10;
 
 /// The most recent log events. The buffer is global because the subscriber is.
-static RECENT_EVENTS: Mutex<LogBuffer> = Mutex::new(LogBuffer { events: VecDeque::new(), bytes: 0 });
+static RECENT_EVENTS: Mutex<RecentLogBuffer> =
+    Mutex::new(RecentLogBuffer { events: VecDeque::new(), bytes: 0 });
 
 /// Crate names that are accepted as a log filter on their own. Any other bare word is rejected, because it
 /// would be taken as a target and silence all other targets.
@@ -169,7 +170,7 @@ pub fn init(format: LogFormat, level: &str) -> anyhow::Result<()> {
     let subscriber = tracing_subscriber::fmt()
         .with_env_filter(filter)
         .with_ansi(use_colours)
-        .with_writer(|| LogWriter(io::stderr()));
+        .with_writer(|| StderrAndBufferLogWriter(io::stderr()));
     let installed = match format {
         LogFormat::Text => subscriber.try_init(),
         LogFormat::Json => subscriber.json().flatten_event(true).try_init(),
@@ -183,12 +184,12 @@ pub fn recent_events() -> String {
     locked(&RECENT_EVENTS).events.iter().map(|event| strip_colours(event)).collect()
 }
 
-struct LogBuffer {
+struct RecentLogBuffer {
     events: VecDeque<Box<str>>,
     bytes: usize,
 }
 
-impl LogBuffer {
+impl RecentLogBuffer {
     fn push(&mut self, event: &str) {
         self.events.push_back(event.into());
         self.bytes += event.len();
@@ -212,9 +213,9 @@ fn strip_colours(event: &str) -> Cow<'_, str> {
 
 /// Writes log events to standard error and to the in-memory buffer. The subscriber writes one event per call.
 /// Events can contain untrusted text, which must not be able to forge an event or control the terminal.
-struct LogWriter(Stderr);
+struct StderrAndBufferLogWriter(Stderr);
 
-impl Write for LogWriter {
+impl Write for StderrAndBufferLogWriter {
     fn write(&mut self, event: &[u8]) -> io::Result<usize> {
         let text = String::from_utf8_lossy(event);
         let text = sanitize_event(&text);
@@ -286,7 +287,7 @@ mod tests {
 
     #[test]
     fn log_buffer_keeps_the_newest_events_within_capacity() {
-        let mut buffer = LogBuffer { events: VecDeque::new(), bytes: 0 };
+        let mut buffer = RecentLogBuffer { events: VecDeque::new(), bytes: 0 };
         let event = "x".repeat(MAX_BUFFERED_BYTES / 3);
         for last in ["a", "b", "c", "d"] {
             buffer.push(&event);

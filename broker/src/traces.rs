@@ -7,7 +7,7 @@ mod semantic_conventions;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use api::{Backoff, Span, SpanRecorder};
+use api::{Backoff, CompletedSpan, SpanRecorder};
 use engine::runtime::{Clock, Env};
 use http::{HeaderMap, HeaderName, HeaderValue, Uri, header};
 use percent_encoding::percent_decode_str;
@@ -62,7 +62,7 @@ struct CollectorConfig {
 
 /// Counters of exported and dropped spans. Cheap to clone.
 #[derive(Debug, Clone, Default)]
-struct TraceMetrics {
+struct SpanExportMetrics {
     sent: Counter,
     dropped: Counter,
 }
@@ -81,7 +81,7 @@ pub(crate) fn start(
     env: &Env,
     registry: &mut Registry,
 ) -> SpanRecorder {
-    let metrics = TraceMetrics::default();
+    let metrics = SpanExportMetrics::default();
     registry.register("altair_spans_sent", "Trace spans accepted by the collector", metrics.sent.clone());
     registry.register(
         "altair_spans_dropped",
@@ -192,10 +192,10 @@ struct SpanExporter {
     broker: u32,
     clock: Clock,
     client: HttpClient,
-    metrics: TraceMetrics,
-    receiver: mpsc::Receiver<Span>,
+    metrics: SpanExportMetrics,
+    receiver: mpsc::Receiver<CompletedSpan>,
     /// The spans for the next request.
-    batch: Vec<Span>,
+    batch: Vec<CompletedSpan>,
     /// The error of the previous export, used to avoid logging it repeatedly. Empty if there was none.
     last_error: String,
 }
@@ -351,14 +351,19 @@ mod tests {
             resolve_collector(&format!("http://user:s3cret@{}", listener.local_addr().unwrap()), &[])
                 .unwrap();
         let parent = api::TraceParent { trace_id: 1, parent_id: 1, flags: 1 };
-        let span =
-            Span { parent, id: 2, start_ns: 0, duration: Duration::ZERO, attributes: Default::default() };
+        let span = CompletedSpan {
+            parent,
+            id: 2,
+            start_ns: 0,
+            duration: Duration::ZERO,
+            attributes: Default::default(),
+        };
         let mut exporter = SpanExporter {
             client: HttpClient::for_url(&collector.address).unwrap(),
             collector,
             broker: 1,
             clock: Clock::system(),
-            metrics: TraceMetrics::default(),
+            metrics: SpanExportMetrics::default(),
             receiver: mpsc::channel(1).1,
             batch: vec![span; 3],
             last_error: String::new(),

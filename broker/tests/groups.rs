@@ -25,7 +25,7 @@ use wire::pb;
 use wire::pb::groups_client::GroupsClient;
 
 /// A group member that follows the protocol as a well-behaved client would.
-struct Member {
+struct TestGroupMember {
     groups: GroupsClient<Channel>,
     group: String,
     id: String,
@@ -47,7 +47,7 @@ fn join_request(group: &str, topics: &[&str]) -> pb::JoinGroupRequest {
     }
 }
 
-impl Member {
+impl TestGroupMember {
     async fn join(broker: &TestBroker, request: pb::JoinGroupRequest) -> Self {
         let mut groups = GroupsClient::new(broker.channel().await);
         let group = request.group_id.clone();
@@ -156,7 +156,7 @@ fn error_name<T: std::fmt::Debug>(result: Result<Response<T>, Status>) -> String
 async fn second_member_triggers_rebalance_and_wakes_long_poll_heartbeat() {
     let broker = start().await;
     broker.topic("orders", 4).await;
-    let mut first = Member::join(&broker, join_request("billing", &["orders"])).await;
+    let mut first = TestGroupMember::join(&broker, join_request("billing", &["orders"])).await;
     assert_eq!(first.assigned_partitions().len(), 4);
     assert!(
         first.valid_for > Duration::from_secs(30) && first.valid_for < Duration::from_secs(60),
@@ -166,8 +166,10 @@ async fn second_member_triggers_rebalance_and_wakes_long_poll_heartbeat() {
     let waiting = first.heartbeat_request(60_000);
     let mut groups = first.groups.clone();
     let sent_at = Instant::now();
-    let (update, mut second) =
-        tokio::join!(groups.heartbeat(waiting), Member::join(&broker, join_request("billing", &["orders"])));
+    let (update, mut second) = tokio::join!(
+        groups.heartbeat(waiting),
+        TestGroupMember::join(&broker, join_request("billing", &["orders"]))
+    );
     assert_eq!(second.assigned_partitions(), [], "the first member has not released any partition yet");
     let update = update.expect("heartbeat should succeed").into_inner();
     // Without an assignment change, the heartbeat may wait for a third of the session timeout.
@@ -196,7 +198,7 @@ async fn commits_are_fenced_and_group_state_survives_restart() {
     let disk: Arc<dyn disk::Disk> = Arc::new(disk::faulty::FaultyDisk::without_crashes());
     let broker = start_on(config(), disk.clone()).await.expect("broker should start");
     broker.topic("orders", 2).await;
-    let mut member = Member::join(&broker, join_request("billing", &["orders"])).await;
+    let mut member = TestGroupMember::join(&broker, join_request("billing", &["orders"])).await;
     assert_eq!(member.commit(&[("orders", 0, 5), ("orders", 1, 7)]).await, [""; 0]);
     assert_eq!(member.commit(&[("orders", 0, 4), ("orders", 1, 8)]).await, ["commit_goes_back"]);
     assert_eq!(
@@ -232,8 +234,8 @@ async fn expired_member_is_evicted_and_its_late_requests_have_no_effect() {
     broker.topic("orders", 2).await;
     let started = Instant::now();
     let short = pb::JoinGroupRequest { session_timeout_ms: 1_000, ..join_request("billing", &["orders"]) };
-    let mut silent = Member::join(&broker, short).await;
-    let mut other = Member::join(&broker, join_request("billing", &["orders"])).await;
+    let mut silent = TestGroupMember::join(&broker, short).await;
+    let mut other = TestGroupMember::join(&broker, join_request("billing", &["orders"])).await;
     while other.assigned_partitions().len() < 2 {
         assert!(started.elapsed() < TEST_TIMEOUT, "the silent member was not evicted");
         other.send_heartbeat(3_000, Vec::new()).await;
@@ -262,14 +264,14 @@ async fn static_member_keeps_assignment_and_instance_id_is_exclusive() {
         session_timeout_ms: 2_000,
         ..join_request("billing", &["orders"])
     };
-    let mut first = Member::join(&broker, static_join()).await;
+    let mut first = TestGroupMember::join(&broker, static_join()).await;
     let rejected = first.groups.join_group(static_join()).await;
     assert_eq!(error_name(rejected), "instance_id_in_use");
     let leave_temporarily =
         pb::LeaveGroupRequest { group_id: "billing".into(), member_id: first.id.clone(), keep_place: true };
     first.groups.leave_group(leave_temporarily).await.expect("leave should succeed");
     assert!(describe(&broker, "billing").await.members[0].away);
-    let second = Member::join(&broker, static_join()).await;
+    let second = TestGroupMember::join(&broker, static_join()).await;
     assert_eq!(second.assigned_partitions().len(), 2);
     // Simulate a crash: after half a session timeout without a heartbeat, another process may take over the
     // instance ID.
@@ -292,7 +294,7 @@ async fn static_member_keeps_assignment_and_instance_id_is_exclusive() {
 async fn new_topics_and_partitions_are_assigned() {
     let broker = start().await;
     broker.topic("pay.eu", 1).await;
-    let mut member = Member::join(&broker, join_request("billing", &["pay.>", "later"])).await;
+    let mut member = TestGroupMember::join(&broker, join_request("billing", &["pay.>", "later"])).await;
     assert_eq!(member.assigned_partitions(), [("pay.eu".to_owned(), 0)]);
     broker.topic("pay.us", 2).await;
     broker.topic("later", 1).await;
@@ -400,12 +402,12 @@ async fn commit_as_admin(broker: &TestBroker, partition: u32, offset: u64) {
     GroupsClient::new(broker.channel().await).commit_offsets(request).await.expect("commit should succeed");
 }
 
-async fn explain(broker: &TestBroker, kind: api::SubjectKind, name: &str) -> api::Explanation {
+async fn explain(broker: &TestBroker, kind: api::SubjectKind, name: &str) -> api::DiagnosisWithFacts {
     let context = RequestContext::anonymous("test", Instant::now() + TEST_TIMEOUT);
     broker
         .node
         .api()
-        .explain(&context, api::Subject { kind, name: name.to_owned() })
+        .explain(&context, api::DiagnosisSubject { kind, name: name.to_owned() })
         .await
         .expect("explain should succeed")
 }
@@ -443,7 +445,7 @@ async fn time_lag_ignores_markers_and_aborted_records_but_open_transaction_is_re
         "{explanation:?}"
     );
 
-    let settings = api::QueueUpdate { topics: vec!["orders".to_owned()], ..Default::default() };
+    let settings = api::QueueSettingsUpdate { topics: vec!["orders".to_owned()], ..Default::default() };
     let queue = api::PutQueueRequest { name: "q".to_owned(), update: settings, dry_run: false };
     api.queues.create_queue(&context, queue).await.expect("create should succeed");
     open_transaction(api, &context, "hung", "orders").await;
@@ -456,7 +458,7 @@ async fn time_lag_ignores_markers_and_aborted_records_but_open_transaction_is_re
     // The console's chart shows the same lag as its table.
     loop {
         let hour = api
-            .last_hour(&context, api::SeriesScope::Group("g".to_owned()))
+            .last_hour(&context, api::TimeSeriesScope::Group("g".to_owned()))
             .await
             .expect("time series should load");
         if hour.series.iter().any(|series| series.name == "lag" && series.counts.last() == Some(&Some(6))) {
@@ -484,7 +486,7 @@ async fn offset_reset_supports_dry_run_and_repositions_members() {
         let request = pb::ProduceRequest { partitions: vec![item], ..Default::default() };
         broker.broker().await.produce(request).await.expect("produce should succeed");
     }
-    let mut member = Member::join(&broker, join_request("billing", &["orders"])).await;
+    let mut member = TestGroupMember::join(&broker, join_request("billing", &["orders"])).await;
     assert_eq!(member.commit(&[("orders", 0, 8)]).await, [""; 0]);
     let description = describe(&broker, "billing").await;
     assert_eq!(description.lag_records, Some(2));
@@ -556,7 +558,7 @@ async fn members_are_notified_of_pause_and_empty_groups_expire() {
     settings.groups.offset_retention_ms = 1;
     let broker = start_with(settings).await;
     broker.topic("orders", 1).await;
-    let mut member = Member::join(&broker, join_request("billing", &["orders"])).await;
+    let mut member = TestGroupMember::join(&broker, join_request("billing", &["orders"])).await;
     let pause = |paused| pb::PauseGroupRequest { group_id: "billing".into(), paused };
     member.groups.pause_group(pause(true)).await.expect("pause should succeed");
     assert!(member.send_heartbeat(1_000, Vec::new()).await && member.assignment.paused);
@@ -678,7 +680,7 @@ async fn invalid_member_requests_are_rejected_without_side_effects() {
     let broker = start().await;
     broker.topic("orders", 2).await;
     let mut groups = GroupsClient::new(broker.channel().await);
-    let mut member = Member::join(&broker, join_request("g", &["orders"])).await;
+    let mut member = TestGroupMember::join(&broker, join_request("g", &["orders"])).await;
     let wrong_epoch = pb::HeartbeatRequest { member_epoch: 999, ..member.heartbeat_request(0) };
     assert_eq!(error_name(groups.heartbeat(wrong_epoch).await), "fenced_member_epoch");
     let too_many = pb::PartitionCommit { topic: "orders".into(), ..Default::default() };
@@ -702,7 +704,7 @@ async fn invalid_member_requests_are_rejected_without_side_effects() {
 async fn partition_created_after_group_reports_start_offset_on_request() {
     let broker = start().await;
     broker.topic("orders", 1).await;
-    let member = Member::join(&broker, join_request("g", &["orders", "later"])).await;
+    let member = TestGroupMember::join(&broker, join_request("g", &["orders", "later"])).await;
     broker.topic("later", 1).await;
     let first_partition = |topic: &str| TopicPartition { topic: topic.into(), partition: PartitionIndex(0) };
     let fetch_offsets = async |begins_later| {

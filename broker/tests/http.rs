@@ -60,17 +60,17 @@ async fn broker_waiting_for_bootstrap_is_live_but_not_ready() {
     let mut config = support::config();
     config.cluster.seeds = vec!["127.0.0.1:1".into()];
     config.cluster.bootstrap_expect = Some(3);
-    let fatal = engine::runtime::Fatal::new();
+    let fatal = engine::runtime::FatalShutdown::new();
     let env = engine::runtime::Env {
         disk: std::sync::Arc::new(disk::faulty::FaultyDisk::without_crashes()),
         io: engine::runtime::disk_io(),
         net: std::sync::Arc::new(engine::runtime::TcpNet),
         clock: engine::runtime::Clock::system(),
         random: engine::runtime::Random::from_os().expect("OS RNG should be available"),
-        tasks: engine::runtime::Tasks::root(fatal.clone()),
+        tasks: engine::runtime::TaskScope::root(fatal.clone()),
         fatal: fatal.clone(),
         wal: engine::runtime::WalDriver::Thread,
-        probe: engine::runtime::Probe::default(),
+        probe: engine::runtime::BrokerEventReporter::default(),
     };
     let disk = env.disk.clone();
     let node = broker::node::Node::start(config, env).await.expect("broker should start");
@@ -103,7 +103,7 @@ async fn broker_waiting_for_bootstrap_is_live_but_not_ready() {
     tokio::time::timeout(TEST_TIMEOUT, wait_for_reason)
         .await
         .expect("error should report the bootstrap progress");
-    let mut kafka = support::kafka::Client::connect(&broker).await;
+    let mut kafka = support::kafka::RawKafkaClient::connect(&broker).await;
     assert_eq!(
         kafka.receive().await,
         None,

@@ -10,11 +10,11 @@
 
 mod support;
 
-use api::{DeleteTopicRequest, FetchItem, FetchRequest, Isolation, RequestContext};
+use api::{DeleteTopicRequest, FetchRequest, Isolation, PartitionFetchRequest, RequestContext};
 use bytes::Buf as _;
 use support::kafka::{
-    ALTER_PARTITION_REASSIGNMENTS, API_VERSIONS, Client, FETCH, INIT_PRODUCER_ID, METADATA,
-    OFFSET_FOR_LEADER_EPOCH, PRODUCE, batch, encode_string, epoch_end_body, produce_body, request,
+    ALTER_PARTITION_REASSIGNMENTS, API_VERSIONS, FETCH, INIT_PRODUCER_ID, METADATA, OFFSET_FOR_LEADER_EPOCH,
+    PRODUCE, RawKafkaClient, batch, encode_string, epoch_end_body, produce_body, request,
 };
 use support::start_with;
 use tokio::time::Instant;
@@ -24,7 +24,7 @@ use wire::record::{Compression, seal, set_producer};
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn unsupported_api_versions_request_returns_supported_range() {
     let broker = start_with(support::config()).await;
-    let mut client = Client::connect(&broker).await;
+    let mut client = RawKafkaClient::connect(&broker).await;
     // Like Kafka, the broker responds with the error and the supported version range of ApiVersions itself.
     let response = client.call(API_VERSIONS, 77, &[]).await;
     assert_eq!(response.as_ref(), [0, 35, 0, 0, 0, 1, 0, 18, 0, 0, 0, 4]);
@@ -38,7 +38,7 @@ async fn unsupported_api_versions_request_returns_supported_range() {
 async fn malformed_request_closes_only_its_own_connection() {
     let broker = start_with(support::config()).await;
     broker.topic("orders", 1).await;
-    let mut other = Client::connect(&broker).await;
+    let mut other = RawKafkaClient::connect(&broker).await;
     let huge_count = 1_000_000_000_i32.to_be_bytes();
     let split_request =
         request(PRODUCE, 3, 1, &produce_body("orders", 0, -1, &batch(&["a"], Compression::None)));
@@ -53,10 +53,10 @@ async fn malformed_request_closes_only_its_own_connection() {
         ("truncated body", request(PRODUCE, 3, 1, &[0, 1])),
         ("HTTP request", b"GET / HTTP/1.1\r\nHost: altair\r\n\r\n".to_vec()),
     ];
-    let mut stalled = Client::connect(&broker).await;
+    let mut stalled = RawKafkaClient::connect(&broker).await;
     stalled.send(&split_request[..split_request.len() / 2]).await;
     for (case, frame) in frames {
-        let mut client = Client::connect(&broker).await;
+        let mut client = RawKafkaClient::connect(&broker).await;
         client.send(&frame).await;
         assert_eq!(client.receive().await, None, "{case}");
         assert_eq!(
@@ -75,7 +75,7 @@ async fn malformed_request_closes_only_its_own_connection() {
 async fn pipelined_responses_and_records_keep_request_order() {
     let broker = start_with(support::config()).await;
     broker.topic("orders", 1).await;
-    let mut client = Client::connect(&broker).await;
+    let mut client = RawKafkaClient::connect(&broker).await;
     let numbers: Vec<String> = (0..60).map(|number| number.to_string()).collect();
     let encode_request = |(index, value): (usize, &String)| {
         let records = batch(&[value.as_str()], Compression::None);
@@ -111,7 +111,7 @@ async fn pipelined_responses_and_records_keep_request_order() {
 async fn invalid_batch_is_rejected_with_kafka_error_code() {
     let broker = start_with(support::config()).await;
     broker.topic("orders", 1).await;
-    let mut client = Client::connect(&broker).await;
+    let mut client = RawKafkaClient::connect(&broker).await;
     let valid = batch(&["a", "b"], Compression::None);
     let with_byte = |index: usize, byte: u8, fix_checksum: bool| {
         let mut batch = valid.clone();
@@ -155,7 +155,7 @@ async fn invalid_batch_is_rejected_with_kafka_error_code() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn auto_creation_of_invalid_or_reserved_topic_returns_invalid_topic() {
     let broker = start_with(support::config()).await;
-    let mut client = Client::connect(&broker).await;
+    let mut client = RawKafkaClient::connect(&broker).await;
     for (name, may_create, error) in [("a b", 1, 17), ("__audit", 1, 17), ("a b", 0, 3), ("__audit", 0, 3)] {
         let body = [&1_i32.to_be_bytes()[..], &encode_string(name), &[may_create]].concat();
         let mut response = client.call(METADATA, 4, &body).await;
@@ -169,7 +169,7 @@ async fn auto_creation_of_invalid_or_reserved_topic_returns_invalid_topic() {
 async fn idempotent_producer_continues_after_topic_is_recreated() {
     let broker = start_with(support::config()).await;
     broker.topic("orders", 1).await;
-    let mut client = Client::connect(&broker).await;
+    let mut client = RawKafkaClient::connect(&broker).await;
     let mut response = client.call(INIT_PRODUCER_ID, 0, &[0xff, 0xff, 0, 0, 0, 0]).await;
     response.advance(4 + 2);
     let id = ProducerId(response.get_u64());
@@ -218,7 +218,7 @@ async fn idempotent_producer_continues_after_topic_is_recreated() {
 async fn failed_acks_0_produce_closes_the_connection() {
     let broker = start_with(support::config()).await;
     broker.topic("orders", 1).await;
-    let mut client = Client::connect(&broker).await;
+    let mut client = RawKafkaClient::connect(&broker).await;
     let records = batch(&["a"], Compression::None);
     client.send(&request(PRODUCE, 3, 1, &produce_body("orders", 0, 0, &records))).await;
     // An acks=0 request gets no response, so the next response belongs to the next request.
@@ -232,7 +232,7 @@ async fn failed_acks_0_produce_closes_the_connection() {
 async fn leader_epoch_without_records_ends_at_log_start() {
     let broker = start_with(support::config()).await;
     broker.topic("orders", 1).await;
-    let mut client = Client::connect(&broker).await;
+    let mut client = RawKafkaClient::connect(&broker).await;
     let mut epoch_end_offset = async |epoch| {
         let mut response = client.call(OFFSET_FOR_LEADER_EPOCH, 2, &epoch_end_body("orders", epoch)).await;
         response.advance(4 + 4 + 2 + "orders".len() + 4);
@@ -240,7 +240,7 @@ async fn leader_epoch_without_records_ends_at_log_start() {
         (response.get_i32(), response.get_i64())
     };
     assert_eq!((epoch_end_offset(0).await, epoch_end_offset(9).await), ((0, 0), (9, 0)), "the log is empty");
-    let mut writer = Client::connect(&broker).await;
+    let mut writer = RawKafkaClient::connect(&broker).await;
     let records = batch(&["a", "b", "c", "d"], Compression::None);
     assert_eq!(writer.produce("orders", 0, -1, &records).await, (0, 0));
     assert_eq!((epoch_end_offset(0).await, epoch_end_offset(9).await.1), ((0, 0), 4));
@@ -263,14 +263,14 @@ async fn large_request_does_not_block_itself_and_full_fetch_does_not_wait() {
     config.limits.in_flight_requests = 1;
     let broker = start_with(config).await;
     broker.topic("orders", 1).await;
-    let mut client = Client::connect(&broker).await;
+    let mut client = RawKafkaClient::connect(&broker).await;
     // The request's in-flight permit grows with its size, which must not make the request wait for itself.
     let large = "x".repeat(300_000);
     for offset in 0..3 {
         let records = batch(&[large.as_str()], Compression::None);
         assert_eq!(client.produce("orders", 0, -1, &records).await, (0, offset));
     }
-    let item = FetchItem {
+    let item = PartitionFetchRequest {
         topic: "orders".into(),
         partition: PartitionIndex(0),
         offset: Offset(0),
@@ -297,7 +297,7 @@ async fn large_request_does_not_block_itself_and_full_fetch_does_not_wait() {
 async fn reassigning_all_partitions_changes_replication_factor() {
     let brokers = support::rest::cluster(3).await;
     brokers[0].topic("orders", 2).await;
-    let mut client = Client::connect(&brokers[0]).await;
+    let mut client = RawKafkaClient::connect(&brokers[0]).await;
     let replicas = |partition: i32| {
         let brokers = [1_i32, 2, 3].map(i32::to_be_bytes).concat();
         [&partition.to_be_bytes()[..], &[4], &brokers, &[0]].concat()
@@ -341,7 +341,7 @@ fn fetch_v7((session_id, epoch): (i32, i32), min_bytes: i32, max_bytes: [i32; 2]
 async fn full_fetch_ignores_session_id_and_full_response_does_not_wait() {
     let broker = start_with(support::config()).await;
     broker.topic("orders", 1).await;
-    let mut client = Client::connect(&broker).await;
+    let mut client = RawKafkaClient::connect(&broker).await;
     let records = batch(&["x".repeat(2_000).as_str()], Compression::None);
     assert_eq!(client.produce("orders", 0, -1, &records).await, (0, 0));
     for (session, error) in [((-1, -1), 0), ((9, 0), 0), ((9, 1), 70)] {
@@ -362,7 +362,7 @@ async fn zero_timeout_and_empty_key_list_select_defaults() {
     const LIST_PARTITION_REASSIGNMENTS: i16 = 46;
     let broker = start_with(support::config()).await;
     broker.topic("other", 1).await;
-    let mut client = Client::connect(&broker).await;
+    let mut client = RawKafkaClient::connect(&broker).await;
     let (one, zero) = (1_i32.to_be_bytes(), [0; 4]);
     let listed = client.call(LIST_PARTITION_REASSIGNMENTS, 0, &[0; 7]).await;
     assert_eq!(listed[5..7], [0, 0], "{listed:?}");
@@ -383,7 +383,7 @@ async fn throttle_rates_and_the_only_log_directory_are_accepted() {
     const INCREMENTAL_ALTER_CONFIGS: i16 = 44;
     let broker = start_with(support::config()).await;
     broker.topic("orders", 1).await;
-    let mut client = Client::connect(&broker).await;
+    let mut client = RawKafkaClient::connect(&broker).await;
     let one = 1_i32.to_be_bytes();
     for (name, value, error) in [
         ("leader.replication.throttled.rate", "50000000", 0),
@@ -436,7 +436,8 @@ async fn reassignment_can_reorder_replicas() {
     let replicas: Vec<u8> = expected.iter().flat_map(|broker| broker.0.to_be_bytes()).collect();
     let topic = [&[7_u8][..], b"orders", &[2, 0, 0, 0, 0, 4], &replicas, &[0, 0]].concat();
     let body = [&[0_u8][..], &30_000_i32.to_be_bytes(), &[2], &topic, &[0]].concat();
-    let mut response = Client::connect(&brokers[0]).await.call(ALTER_PARTITION_REASSIGNMENTS, 0, &body).await;
+    let mut response =
+        RawKafkaClient::connect(&brokers[0]).await.call(ALTER_PARTITION_REASSIGNMENTS, 0, &body).await;
     response.advance(1 + 4 + 2 + 1 + 1 + 7 + 1 + 4);
     assert_eq!(response.get_i16(), 0, "{response:?}");
     loop {

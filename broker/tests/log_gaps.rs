@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use api::{Api, InitTransactionalProducerRequest, RequestContext, TransactionOutcome};
 use bytes::{Buf as _, BufMut as _};
-use support::kafka::{Client, encode_string};
+use support::kafka::{RawKafkaClient, encode_string};
 use support::rest::{get, http};
 use support::{TEST_TIMEOUT, TestBroker, start};
 use tokio::time::Instant;
@@ -88,7 +88,7 @@ async fn write_transaction(
     put_partition(&mut body, partition);
     body.put_u32(u32::try_from(batch.len()).unwrap());
     body.extend(batch);
-    let mut response = Client::connect(broker).await.call(support::kafka::PRODUCE, 3, &body).await;
+    let mut response = RawKafkaClient::connect(broker).await.call(support::kafka::PRODUCE, 3, &body).await;
     response.advance(PARTITION_LEN);
     assert_eq!(response.get_i16(), 0);
     let base = response.get_i64();
@@ -119,7 +119,7 @@ async fn list_offset(broker: &TestBroker, partition: u16, read_committed: bool, 
     body.put_u8(read_committed.into());
     put_partition(&mut body, partition);
     body.put_i64(timestamp);
-    let mut response = Client::connect(broker).await.call(LIST_OFFSETS, 2, &body).await;
+    let mut response = RawKafkaClient::connect(broker).await.call(LIST_OFFSETS, 2, &body).await;
     response.advance(4 + PARTITION_LEN);
     assert_eq!(response.get_i16(), 0);
     response.advance(8);
@@ -132,7 +132,7 @@ async fn delete_records(broker: &TestBroker, before: i64) -> (i64, i16) {
     put_partition(&mut body, 0);
     body.put_i64(before);
     body.put_i32(10_000);
-    let mut response = Client::connect(broker).await.call(DELETE_RECORDS, 0, &body).await;
+    let mut response = RawKafkaClient::connect(broker).await.call(DELETE_RECORDS, 0, &body).await;
     response.advance(4 + PARTITION_LEN);
     (response.get_i64(), response.get_i16())
 }
@@ -148,7 +148,7 @@ async fn alter_configs(broker: &TestBroker, settings: &[(&str, &str)]) -> i16 {
         settings.iter().flat_map(|(name, value)| [encode_string(name), encode_string(value)].concat()),
     );
     body.put_u8(0);
-    let mut response = Client::connect(broker).await.call(ALTER_CONFIGS, 0, &body).await;
+    let mut response = RawKafkaClient::connect(broker).await.call(ALTER_CONFIGS, 0, &body).await;
     response.advance(8);
     response.get_i16()
 }

@@ -715,10 +715,10 @@ async fn fetched_bytes(broker: &TestBroker) -> usize {
     fetched.expect("metric should exist").parse().unwrap()
 }
 
-type Socket = WebSocketStream<TcpStream>;
+type TestWebSocket = WebSocketStream<TcpStream>;
 
 /// Opens a WebSocket with a 64 KiB frame limit, so the broker must fragment large messages.
-async fn open_socket(address: SocketAddr, query: &str) -> Socket {
+async fn open_socket(address: SocketAddr, query: &str) -> TestWebSocket {
     let stream = TcpStream::connect(address).await.unwrap();
     let url = format!("ws://{address}/ws/v1/consume?{query}");
     let config = WebSocketConfig::default().max_frame_size(Some(1 << 16));
@@ -729,7 +729,7 @@ async fn open_socket(address: SocketAddr, query: &str) -> Socket {
 }
 
 /// Returns the next text frame, parsed as JSON.
-async fn next_frame(socket: &mut Socket) -> Value {
+async fn next_frame(socket: &mut TestWebSocket) -> Value {
     let receive = async {
         loop {
             if let Message::Text(text) =
@@ -743,7 +743,7 @@ async fn next_frame(socket: &mut Socket) -> Value {
 }
 
 /// Returns the next frame that contains `field`. Panics on an unexpected error frame.
-async fn next_frame_with(socket: &mut Socket, field: &str) -> Value {
+async fn next_frame_with(socket: &mut TestWebSocket, field: &str) -> Value {
     let receive = async {
         loop {
             let frame = next_frame(socket).await;
@@ -758,7 +758,7 @@ async fn next_frame_with(socket: &mut Socket, field: &str) -> Value {
         .unwrap_or_else(|_| panic!("timed out waiting for {field}"))
 }
 
-async fn send_frame(socket: &mut Socket, payload: Value) {
+async fn send_frame(socket: &mut TestWebSocket, payload: Value) {
     socket.send(Message::text(payload.to_string())).await.unwrap();
 }
 

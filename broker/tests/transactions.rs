@@ -14,10 +14,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api::{
-    Acks, Api, CommitOffsetsRequest, FetchItem, FetchOffsetsRequest, FetchRequest,
-    InitTransactionalProducerRequest, Isolation, PartitionCommit, PlainRecord, ProduceItem, ProducePayload,
-    ProduceRequest, ProducerIdentity, PutQueueRequest, QueueUpdate, ReceiveRequest, RequestContext,
-    SettleOutcome, SettleRequest, Settlement, TransactionOutcome, TransactionState,
+    Acks, Api, CommitOffsetsRequest, FetchOffsetsRequest, FetchRequest, InitTransactionalProducerRequest,
+    Isolation, PartitionCommit, PartitionFetchRequest, ProduceItem, ProducePayload, ProduceRequest,
+    ProducerIdentity, PutQueueRequest, QueueSettingsUpdate, ReceiveRequest, RequestContext, SettleOutcome,
+    SettleRequest, Settlement, TransactionOutcome, TransactionState, UnencodedRecord,
 };
 use disk::faulty::FaultyDisk;
 use support::{TEST_TIMEOUT, TestBroker, config, start, start_on};
@@ -87,7 +87,7 @@ async fn write(
 
 fn plain_item(topic: &str, value: &str) -> ProduceItem {
     let value = Some(value.to_owned().into());
-    let payload = ProducePayload::Records(vec![PlainRecord { value, ..PlainRecord::default() }]);
+    let payload = ProducePayload::Records(vec![UnencodedRecord { value, ..UnencodedRecord::default() }]);
     ProduceItem { topic: topic.to_owned(), partition: Some(PartitionIndex(0)), payload }
 }
 
@@ -95,7 +95,7 @@ fn plain_item(topic: &str, value: &str) -> ProduceItem {
 async fn read_all(api: &Api, topic: &str, isolation: Isolation) -> (Vec<String>, u64) {
     let (mut values, mut offset) = (Vec::new(), 0);
     loop {
-        let item = FetchItem {
+        let item = PartitionFetchRequest {
             topic: topic.to_owned(),
             partition: PartitionIndex(0),
             offset: Offset(offset),
@@ -201,7 +201,8 @@ async fn queue_skips_aborted_records_and_drains_completely() {
     let broker: TestBroker = start().await;
     let api = broker.node.api();
     broker.topic("orders", 1).await;
-    let settings = QueueUpdate { topics: vec!["orders".to_owned()], ..QueueUpdate::default() };
+    let settings =
+        QueueSettingsUpdate { topics: vec!["orders".to_owned()], ..QueueSettingsUpdate::default() };
     api.queues
         .create_queue(
             &context(),

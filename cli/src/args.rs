@@ -9,25 +9,25 @@ use client::{ClientConfig, ConfigProblems};
 use wire::place::{LogPosition, Range};
 use wire::topic_label::Selector;
 
-use crate::command::acl::args::Acl;
-use crate::command::audit::args::Audit;
-use crate::command::backup::args::Backup;
-use crate::command::bench::args::Bench;
-use crate::command::debug::args::Debug;
-use crate::command::dlq::args::Dlq;
-use crate::command::explain::args::Explain;
-use crate::command::group::args::Group;
-use crate::command::job::args::{Job, JobFlags};
-use crate::command::message::args::Message;
-use crate::command::produce::args::{InputArgs, TimeArgs};
-use crate::command::queue::args::Queue;
-use crate::command::quota::args::Quota;
-use crate::command::schedule::args::Schedule;
-use crate::command::sub::args::Sub;
-use crate::command::token::args::Token;
-use crate::command::transaction::args::Transaction;
-use crate::command::user::args::User;
-use crate::command::verify::args::Verify;
+use crate::command::acl::args::AclCommand;
+use crate::command::audit::args::AuditCommand;
+use crate::command::backup::args::BackupCommand;
+use crate::command::bench::args::BenchCommand;
+use crate::command::debug::args::DebugCommand;
+use crate::command::dlq::args::DlqCommand;
+use crate::command::explain::args::ExplainArgs;
+use crate::command::group::args::GroupSubcommand;
+use crate::command::job::args::{JobCommand, StartJobArgs};
+use crate::command::message::args::MessageCommand;
+use crate::command::produce::args::{DelayAndTtlArgs, InputFormatArgs};
+use crate::command::queue::args::QueueSubcommand;
+use crate::command::quota::args::QuotaCommand;
+use crate::command::schedule::args::ScheduleCommand;
+use crate::command::sub::args::SubscriptionCommand;
+use crate::command::token::args::TokenCommand;
+use crate::command::transaction::args::TransactionSubcommand;
+use crate::command::user::args::UserCommand;
+use crate::command::verify::args::VerifyCommand;
 use crate::completion_candidates;
 use crate::convert;
 use crate::escape;
@@ -182,55 +182,55 @@ pub(crate) enum Command {
     Consume(ConsumeArgs),
     /// Manage consumer groups and queues: create, show lag, reset offsets, pause and delete
     #[command(subcommand)]
-    Group(Group),
+    Group(GroupSubcommand),
     /// Receive records from a queue, then ack, nack or extend their lease (visibility timeout)
     #[command(subcommand)]
-    Queue(Queue),
+    Queue(QueueSubcommand),
     /// Manage webhook subscriptions and topic-to-topic routes
     #[command(subcommand)]
-    Sub(Sub),
+    Sub(SubscriptionCommand),
     /// Inspect, redrive or drop the records in a dead-letter queue (DLQ)
     #[command(subcommand)]
-    Dlq(Dlq),
+    Dlq(DlqCommand),
     /// List and cancel scheduled (delayed) records
     #[command(subcommand)]
-    Schedule(Schedule),
+    Schedule(ScheduleCommand),
     /// List, describe and abort producer transactions (exactly-once)
     #[command(subcommand)]
-    Transaction(Transaction),
+    Transaction(TransactionSubcommand),
     /// Trace the delivery history of a single record
     #[command(subcommand)]
-    Message(Message),
+    Message(MessageCommand),
     /// List, describe, drain and decommission brokers
     #[command(subcommand)]
     Broker(BrokerCommand),
     /// Diagnose the cluster, a broker, topic, group, queue or subscription: show the problem, its cause and
     /// the fix
-    Explain(Explain),
+    Explain(ExplainArgs),
     /// Check cluster health, rebalance, finalize a rolling upgrade, or recover from quorum loss
     #[command(subcommand)]
     Cluster(ClusterCommand),
     /// Back up topics to a directory or S3 bucket and restore them (disaster recovery)
     #[command(subcommand)]
-    Backup(Backup),
+    Backup(BackupCommand),
     /// List, watch and cancel replica reassignments
     #[command(subcommand)]
-    Job(Job),
+    Job(JobCommand),
     /// Manage users and their passwords (authentication, SASL)
     #[command(subcommand)]
-    User(User),
+    User(UserCommand),
     /// Manage ACLs (authorization: permissions on topics, groups and the cluster)
     #[command(subcommand)]
-    Acl(Acl),
+    Acl(AclCommand),
     /// Manage API tokens, with which applications authenticate as a user
     #[command(subcommand)]
-    Token(Token),
+    Token(TokenCommand),
     /// Manage quotas (rate limits) for users, clients and topics
     #[command(subcommand)]
-    Quota(Quota),
+    Quota(QuotaCommand),
     /// Query the audit log: logins, denied requests and changes
     #[command(subcommand)]
-    Audit(Audit),
+    Audit(AuditCommand),
     /// Benchmark the throughput and latency of the cluster
     #[command(
         subcommand,
@@ -242,14 +242,14 @@ pub(crate) enum Command {
         after the measurement period count towards latency and failures, but not throughput.\n\n\
         CPU time and memory cover every `altair serve` process on this machine, and are 0 for remote brokers."
     )]
-    Bench(Bench),
+    Bench(BenchCommand),
     /// Test a running cluster: produce and consume records, and check that none is lost, duplicated or
     /// reordered
     #[command(subcommand)]
-    Verify(Verify),
+    Verify(VerifyCommand),
     /// Collect diagnostic information for support
     #[command(subcommand)]
-    Debug(Debug),
+    Debug(DebugCommand),
     /// Inspect the data directory of a stopped broker
     #[command(subcommand)]
     Log(LogCommand),
@@ -270,7 +270,7 @@ pub(crate) enum Command {
 
 /// Flags that set the configuration of a topic.
 #[derive(Debug, Clone, Args)]
-pub(crate) struct TopicSettings {
+pub(crate) struct TopicConfigArgs {
     /// How long records are retained, for example 7d, or none for no limit; a number without a unit is in
     /// milliseconds
     #[arg(long, value_name = "DURATION")]
@@ -373,7 +373,7 @@ pub(crate) struct TopicCreateArgs {
     )]
     pub(crate) rf: Option<u32>,
     #[command(flatten)]
-    pub(crate) settings: TopicSettings,
+    pub(crate) settings: TopicConfigArgs,
     /// Add a label, which `topic list` can filter by; can be repeated
     #[arg(long = "label", short = 'l', value_name = "KEY=VALUE", value_parser = convert::parse_label)]
     pub(crate) labels: Vec<(String, String)>,
@@ -424,7 +424,7 @@ pub(crate) struct TopicUpdateArgs {
     #[arg(long, requires = "replicas", conflicts_with = "dry_run")]
     pub(crate) wait: bool,
     #[command(flatten)]
-    pub(crate) settings: TopicSettings,
+    pub(crate) settings: TopicConfigArgs,
     /// Comma-separated settings to reset to their defaults
     #[arg(long, value_name = "KEY", value_delimiter = ',')]
     pub(crate) reset: Vec<String>,
@@ -495,7 +495,7 @@ pub(crate) enum PartitionCommand {
         #[arg(long, value_name = "BROKER", value_delimiter = ',', required = true)]
         to: Vec<u32>,
         #[command(flatten)]
-        manner: JobFlags,
+        manner: StartJobArgs,
     },
 }
 
@@ -533,9 +533,9 @@ pub(crate) struct ProduceArgs {
     #[arg(long, short, value_name = "PATH")]
     pub(crate) file: Option<PathBuf>,
     #[command(flatten)]
-    pub(crate) input: InputArgs,
+    pub(crate) input: InputFormatArgs,
     #[command(flatten)]
-    pub(crate) time: TimeArgs,
+    pub(crate) time: DelayAndTtlArgs,
     /// Record delimiter; supports the escapes \n \t \r \0 \\ \xNN, and '' makes the whole input one record
     /// [default: \n]
     #[arg(long, short, value_parser = escape::unescape, value_name = "TEXT")]
@@ -657,7 +657,7 @@ pub(crate) enum BrokerCommand {
         /// Broker ID
         id: u32,
         #[command(flatten)]
-        manner: JobFlags,
+        manner: StartJobArgs,
     },
     /// Return a drained broker to service
     Undrain {
@@ -677,7 +677,7 @@ pub(crate) enum BrokerCommand {
         #[arg(long, short = 'y')]
         yes: bool,
         #[command(flatten)]
-        manner: JobFlags,
+        manner: StartJobArgs,
     },
 }
 
@@ -703,7 +703,7 @@ pub(crate) enum ClusterCommand {
     /// The cluster automatically keeps the imbalance within 10%; this command removes the rest.
     Rebalance {
         #[command(flatten)]
-        manner: JobFlags,
+        manner: StartJobArgs,
     },
     /// Monitor and finalize a rolling upgrade
     #[command(subcommand)]

@@ -32,14 +32,14 @@ mod version;
 mod view;
 
 use crate::args::{Cli, Command};
-use crate::context::Context;
-use crate::exit::Failure;
-use crate::hints::HintContext;
+use crate::context::CommandContext;
+use crate::exit::CommandFailure;
+use crate::hints::ErrorHintContext;
 
 /// Runs a parsed command line.
 #[expect(clippy::cognitive_complexity, reason = "one match arm per command")]
-pub(crate) async fn execute(cli: Cli, hint_context: HintContext) -> Result<(), Failure> {
-    let context = Context::new(cli.global, hint_context);
+pub(crate) async fn execute(cli: Cli, hint_context: ErrorHintContext) -> Result<(), CommandFailure> {
+    let context = CommandContext::new(cli.global, hint_context);
     match cli.command {
         Command::Topic(command) => topic::run(&context, command).await,
         Command::Partition(command) => partition::run(&context, command).await,

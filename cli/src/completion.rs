@@ -9,13 +9,13 @@ use clap_complete::CompleteEnv;
 use clap_complete::env::Shells;
 
 use crate::args::Cli;
-use crate::exit::Failure;
+use crate::exit::CommandFailure;
 
 /// The environment variable with which a shell requests completion candidates.
 const COMPLETE_ENV_VAR: &str = "COMPLETE";
 
 /// Prints completion candidates if the shell requested them, and returns whether it did.
-pub(crate) fn try_complete(args: &[OsString]) -> Result<bool, Failure> {
+pub(crate) fn try_complete(args: &[OsString]) -> Result<bool, CommandFailure> {
     if args.is_empty() {
         return Ok(false);
     }
@@ -24,15 +24,15 @@ pub(crate) fn try_complete(args: &[OsString]) -> Result<bool, Failure> {
         .var(COMPLETE_ENV_VAR)
         .try_complete(args.to_vec(), directory.as_deref())
         .map_err(|error| {
-            Failure::usage(format!("shell completion failed: {error}"), "altair-cli completion --help")
+            CommandFailure::usage(format!("shell completion failed: {error}"), "altair-cli completion --help")
         })
 }
 
 /// Returns the completion script for a shell.
-pub(crate) fn script(shell: &str) -> Result<Vec<u8>, Failure> {
+pub(crate) fn script(shell: &str) -> Result<Vec<u8>, CommandFailure> {
     let shells = Shells::builtins();
     let completer = shells.completer(shell).ok_or_else(|| {
-        Failure::usage(
+        CommandFailure::usage(
             format!("completion is not supported for {shell}"),
             "use bash, zsh, fish or powershell",
         )

@@ -9,10 +9,10 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
 use crate::args::GlobalArgs;
-use crate::exit::{DENIED, Failure, TIMEOUT, UNAVAILABLE, exit_code};
-use crate::hints::HintContext;
-use crate::interrupt::Interrupts;
-use crate::output::{Output, OutputFormat, OutputSchema, Row, View};
+use crate::exit::{CommandFailure, DENIED, TIMEOUT, UNAVAILABLE, exit_code};
+use crate::hints::ErrorHintContext;
+use crate::interrupt::TerminationSignals;
+use crate::output::{CommandOutput, OutputFormat, OutputPrinter, OutputSchema, Row};
 use crate::terminal;
 use crate::watch::WatchArgs;
 use crate::wrong_port;
@@ -22,30 +22,30 @@ use crate::wrong_port;
 const MAX_RETRIES: u32 = 12;
 
 #[derive(Debug, Clone)]
-pub(crate) struct Context {
-    pub(crate) out: Output,
+pub(crate) struct CommandContext {
+    pub(crate) out: OutputPrinter,
     global: GlobalArgs,
-    hint_context: HintContext,
+    hint_context: ErrorHintContext,
 }
 
-impl Context {
-    pub(crate) fn new(global: GlobalArgs, hint_context: HintContext) -> Self {
-        Self { out: Output::new(global.output, global.quiet), global, hint_context }
+impl CommandContext {
+    pub(crate) fn new(global: GlobalArgs, hint_context: ErrorHintContext) -> Self {
+        Self { out: OutputPrinter::new(global.output, global.quiet), global, hint_context }
     }
 
     /// Creates a client for interactive requests, with a limited number of retries.
-    pub(crate) fn client(&self) -> Result<Client, Failure> {
+    pub(crate) fn client(&self) -> Result<Client, CommandFailure> {
         let retry = RetryConfig { retries: MAX_RETRIES, ..RetryConfig::default() };
         Ok(Client::start(ClientConfig { retry, ..self.config()? })?)
     }
 
     /// Creates a client for streaming records, which retries until the stream's own deadlines expire.
-    pub(crate) fn streaming_client(&self) -> Result<Client, Failure> {
+    pub(crate) fn streaming_client(&self) -> Result<Client, CommandFailure> {
         Ok(Client::start(self.config()?)?)
     }
 
     /// Builds the client configuration from the global flags.
-    pub(crate) fn config(&self) -> Result<ClientConfig, Failure> {
+    pub(crate) fn config(&self) -> Result<ClientConfig, CommandFailure> {
         // The SDK allows three times the attempt timeout for a whole call.
         let attempt_timeout =
             (self.global.timeout / 3).clamp(Duration::from_millis(1), Duration::from_secs(600));
@@ -56,7 +56,7 @@ impl Context {
         };
         self.global
             .apply_security(config)
-            .map_err(|error| Failure::Api(ApiError::new(ErrorCode::InvalidRequest, error.to_string())))
+            .map_err(|error| CommandFailure::Api(ApiError::new(ErrorCode::InvalidRequest, error.to_string())))
     }
 
     /// The output format that the user selected, if any. `-q` selects names.
@@ -104,8 +104,8 @@ impl Context {
     pub(crate) async fn for_each_name<T>(
         &self,
         names: &[String],
-        action: impl AsyncFn(&str) -> Result<T, Failure>,
-    ) -> (Vec<T>, Result<(), Failure>) {
+        action: impl AsyncFn(&str) -> Result<T, CommandFailure>,
+    ) -> (Vec<T>, Result<(), CommandFailure>) {
         let (mut results, mut outcome) = (Vec::new(), Ok(()));
         for (index, name) in names.iter().enumerate() {
             let failure = match action(name).await {
@@ -115,10 +115,10 @@ impl Context {
                 }
                 Err(failure) => failure,
             };
-            if let Err(Failure::Api(earlier)) = std::mem::replace(&mut outcome, Err(failure)) {
+            if let Err(CommandFailure::Api(earlier)) = std::mem::replace(&mut outcome, Err(failure)) {
                 terminal::print_error(&earlier, self.hint_context.command_for(&earlier));
             }
-            if !matches!(&outcome, Err(Failure::Api(error)) if is_name_specific(error)) {
+            if !matches!(&outcome, Err(CommandFailure::Api(error)) if is_name_specific(error)) {
                 if let Some(rest @ [_, ..]) = names.get(index + 1..) {
                     terminal::note(&format!("not attempted: {}", rest.join(", ")));
                 }
@@ -133,23 +133,23 @@ impl Context {
         &self,
         kind: &'static OutputSchema,
         names: &[String],
-        action: impl AsyncFn(&str) -> Result<Row, Failure>,
-    ) -> Result<(), Failure> {
+        action: impl AsyncFn(&str) -> Result<Row, CommandFailure>,
+    ) -> Result<(), CommandFailure> {
         let (rows, outcome) = self.for_each_name(names, action).await;
         if !rows.is_empty() {
-            self.out.show(View::list(kind, rows))?;
+            self.out.show(CommandOutput::list(kind, rows))?;
         }
         outcome
     }
 
     /// Runs `refresh` once or, with `--watch`, repeatedly until Ctrl-C.
-    pub(crate) async fn watch<F, Fut>(&self, watch: &WatchArgs, refresh: F) -> Result<(), Failure>
+    pub(crate) async fn watch<F, Fut>(&self, watch: &WatchArgs, refresh: F) -> Result<(), CommandFailure>
     where
         F: Fn() -> Fut,
-        Fut: Future<Output = Result<(), Failure>>,
+        Fut: Future<Output = Result<(), CommandFailure>>,
     {
         let Some(interval) = watch.watch else { return refresh().await };
-        let mut interrupts = Interrupts::listen_for_ctrl_c()?;
+        let mut interrupts = TerminationSignals::listen_for_ctrl_c()?;
         loop {
             if self.out.is_human_readable() {
                 terminal::clear_screen();
@@ -160,7 +160,7 @@ impl Context {
             };
             match result {
                 // Keep watching after a retriable error, because the next refresh may succeed.
-                Err(Failure::Api(error)) if error.retriable() => {
+                Err(CommandFailure::Api(error)) if error.retriable() => {
                     terminal::print_error(&error, self.hint_context.command_for(&error));
                 }
                 Err(failure) => return Err(failure),
@@ -168,7 +168,7 @@ impl Context {
             }
             tokio::select! {
                 () = interrupts.next() => return Ok(()),
-                () = terminal::stdout_closed() => return Err(Failure::BrokenPipe),
+                () = terminal::stdout_closed() => return Err(CommandFailure::BrokenPipe),
                 () = tokio::time::sleep(interval.max(Duration::from_millis(100))) => {}
             }
         }

@@ -10,7 +10,7 @@ use wire::api_error::ApiError;
 use wire::place::LogPosition;
 use wire::topic_label::{self, Selector};
 
-use crate::exit::Failure;
+use crate::exit::CommandFailure;
 
 /// Parses a duration such as `7d`, `90s` or `1h30m` into milliseconds.
 pub(crate) fn parse_duration_ms(text: &str) -> Result<u64, String> {
@@ -138,20 +138,25 @@ pub(crate) fn parse_header(text: &str) -> Result<(String, String), String> {
 }
 
 /// Parses `orders/3` into topic and partition.
-pub(crate) fn parse_partition_name(text: &str) -> Result<(String, u32), Failure> {
+pub(crate) fn parse_partition_name(text: &str) -> Result<(String, u32), CommandFailure> {
     text.rsplit_once('/').and_then(|(topic, index)| Some((topic.to_owned(), index.parse().ok()?))).ok_or_else(
-        || Failure::usage(format!("invalid partition {text:?}"), "use TOPIC/NUMBER, for example orders/3"),
+        || {
+            CommandFailure::usage(
+                format!("invalid partition {text:?}"),
+                "use TOPIC/NUMBER, for example orders/3",
+            )
+        },
     )
 }
 
 /// Parses `orders/3@4711` into topic, partition and offset.
-pub(crate) fn parse_record_position(text: &str) -> Result<(String, u32, u64), Failure> {
+pub(crate) fn parse_record_position(text: &str) -> Result<(String, u32, u64), CommandFailure> {
     let parts = text.rsplit_once('@').and_then(|(partition, offset)| {
         let (topic, index) = parse_partition_name(partition).ok()?;
         Some((topic, index, offset.parse().ok()?))
     });
     parts.ok_or_else(|| {
-        Failure::usage(
+        CommandFailure::usage(
             format!("invalid record position {text:?}"),
             "use TOPIC/PARTITION@OFFSET, for example orders/3@4711",
         )

@@ -26,7 +26,7 @@ pub const UNHEALTHY: u8 = 10;
 
 /// The reason why a command ends early.
 #[derive(Debug)]
-pub(crate) enum Failure {
+pub(crate) enum CommandFailure {
     /// An error that has not been printed yet.
     Api(ApiError),
     /// The command has already printed its result, and only has to exit with this code.
@@ -35,7 +35,7 @@ pub(crate) enum Failure {
     BrokenPipe,
 }
 
-impl Failure {
+impl CommandFailure {
     pub(crate) fn new(code: ErrorCode, message: impl Into<String>) -> Self {
         Self::Api(ApiError::new(code, message))
     }
@@ -54,19 +54,19 @@ impl Failure {
     }
 }
 
-impl From<ApiError> for Failure {
+impl From<ApiError> for CommandFailure {
     fn from(error: ApiError) -> Self {
         Self::Api(error)
     }
 }
 
-impl From<ClientError> for Failure {
+impl From<ClientError> for CommandFailure {
     fn from(error: ClientError) -> Self {
         Self::Api(error.into_api())
     }
 }
 
-impl From<io::Error> for Failure {
+impl From<io::Error> for CommandFailure {
     fn from(error: io::Error) -> Self {
         if error.kind() == io::ErrorKind::BrokenPipe {
             return Self::BrokenPipe;
@@ -122,6 +122,6 @@ mod tests {
 
     #[test]
     fn broken_pipe_exits_successfully() {
-        assert_eq!(Failure::from(io::Error::from(io::ErrorKind::BrokenPipe)).exit_code(), 0);
+        assert_eq!(CommandFailure::from(io::Error::from(io::ErrorKind::BrokenPipe)).exit_code(), 0);
     }
 }

@@ -6,14 +6,14 @@ use wire::error_code::ErrorCode;
 use wire::topic_name;
 
 use crate::args::{Cli, Command, PartitionCommand, TopicCommand, TopicUndeleteArgs};
-use crate::command::group::args::Group;
-use crate::command::queue::args::Queue;
-use crate::command::sub::args::Sub;
+use crate::command::group::args::GroupSubcommand;
+use crate::command::queue::args::QueueSubcommand;
+use crate::command::sub::args::SubscriptionCommand;
 use crate::convert::parse_partition_name;
 
 /// The parts of the user's command line that are needed to suggest a follow-up command.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct HintContext {
+pub(crate) struct ErrorHintContext {
     topics: Vec<String>,
     groups: Vec<String>,
     /// True if broker addresses were given on the command line or in the environment.
@@ -27,7 +27,7 @@ pub(crate) struct HintContext {
     undelete: Option<TopicUndeleteArgs>,
 }
 
-impl HintContext {
+impl ErrorHintContext {
     /// Extracts the context from a parsed command line.
     pub(crate) fn from_cli(cli: &Cli) -> Self {
         let command = &cli.command;
@@ -50,26 +50,26 @@ impl HintContext {
             Command::Produce(args) => vec![args.topic.clone()],
             Command::Consume(args) => vec![args.topic.clone()],
             // The topic in these commands' errors is the dead-letter topic, which may need to be created.
-            Command::Group(Group::Create(args)) => args.rules.dlq.iter().cloned().collect(),
-            Command::Group(Group::Update(args)) => args.rules.dlq.iter().cloned().collect(),
-            Command::Sub(Sub::Create(args)) => args.rules.dlq.iter().cloned().collect(),
-            Command::Sub(Sub::Update(args)) => args.rules.dlq.iter().cloned().collect(),
+            Command::Group(GroupSubcommand::Create(args)) => args.rules.dlq.iter().cloned().collect(),
+            Command::Group(GroupSubcommand::Update(args)) => args.rules.dlq.iter().cloned().collect(),
+            Command::Sub(SubscriptionCommand::Create(args)) => args.rules.dlq.iter().cloned().collect(),
+            Command::Sub(SubscriptionCommand::Update(args)) => args.rules.dlq.iter().cloned().collect(),
             _ => Vec::new(),
         };
         let groups = match command {
             Command::Consume(args) => args.group.iter().cloned().collect(),
-            Command::Group(Group::Create(args)) => vec![args.name.clone()],
-            Command::Group(Group::Update(args)) => vec![args.name.clone()],
+            Command::Group(GroupSubcommand::Create(args)) => vec![args.name.clone()],
+            Command::Group(GroupSubcommand::Update(args)) => vec![args.name.clone()],
             Command::Queue(command) => vec![queue_name(command).to_owned()],
             Command::Sub(command) => subscription_names(command),
             Command::Group(
-                Group::Describe { names, .. }
-                | Group::Lag { names, .. }
-                | Group::Delete { names, .. }
-                | Group::Pause { names }
-                | Group::Resume { names },
+                GroupSubcommand::Describe { names, .. }
+                | GroupSubcommand::Lag { names, .. }
+                | GroupSubcommand::Delete { names, .. }
+                | GroupSubcommand::Pause { names }
+                | GroupSubcommand::Resume { names },
             ) => names.clone(),
-            Command::Group(Group::Seek(args)) => vec![args.name.clone()],
+            Command::Group(GroupSubcommand::Seek(args)) => vec![args.name.clone()],
             _ => Vec::new(),
         };
         let unknown_outcome_command = match command {
@@ -79,7 +79,7 @@ impl HintContext {
                 | TopicCommand::Delete { .. }
                 | TopicCommand::Undelete(_),
             ) => Some("altair-cli topic list"),
-            Command::Sub(Sub::Create(_) | Sub::RotateSecret { .. }) => {
+            Command::Sub(SubscriptionCommand::Create(_) | SubscriptionCommand::RotateSecret { .. }) => {
                 Some("altair-cli sub rotate-secret <group>")
             }
             Command::Sub(_) => Some("altair-cli sub list"),
@@ -135,7 +135,7 @@ impl HintContext {
     }
 }
 
-impl HintContext {
+impl ErrorHintContext {
     /// Returns the command to suggest if `topic undelete` fails with `code`.
     fn undelete_command(&self, code: ErrorCode) -> Option<String> {
         let undelete = self.undelete.as_ref()?;
@@ -150,28 +150,30 @@ impl HintContext {
     }
 }
 
-fn queue_name(command: &Queue) -> &str {
+fn queue_name(command: &QueueSubcommand) -> &str {
     match command {
-        Queue::Receive(args) => &args.name,
-        Queue::Ack { leases }
-        | Queue::Release { leases, .. }
-        | Queue::Fail { leases, .. }
-        | Queue::Reject { leases, .. }
-        | Queue::Extend { leases, .. } => &leases.name,
+        QueueSubcommand::Receive(args) => &args.name,
+        QueueSubcommand::Ack { leases }
+        | QueueSubcommand::Release { leases, .. }
+        | QueueSubcommand::Fail { leases, .. }
+        | QueueSubcommand::Reject { leases, .. }
+        | QueueSubcommand::Extend { leases, .. } => &leases.name,
     }
 }
 
-fn subscription_names(command: &Sub) -> Vec<String> {
+fn subscription_names(command: &SubscriptionCommand) -> Vec<String> {
     match command {
-        Sub::Create(args) => vec![args.name.clone()],
-        Sub::Update(args) => vec![args.name.clone()],
-        Sub::Replay(args) => vec![args.name.clone()],
-        Sub::Test { name } | Sub::RotateSecret { name, .. } => vec![name.clone()],
-        Sub::Describe { names, .. }
-        | Sub::Pause { names }
-        | Sub::Resume { names }
-        | Sub::Delete { names, .. } => names.clone(),
-        Sub::List { .. } => Vec::new(),
+        SubscriptionCommand::Create(args) => vec![args.name.clone()],
+        SubscriptionCommand::Update(args) => vec![args.name.clone()],
+        SubscriptionCommand::Replay(args) => vec![args.name.clone()],
+        SubscriptionCommand::Test { name } | SubscriptionCommand::RotateSecret { name, .. } => {
+            vec![name.clone()]
+        }
+        SubscriptionCommand::Describe { names, .. }
+        | SubscriptionCommand::Pause { names }
+        | SubscriptionCommand::Resume { names }
+        | SubscriptionCommand::Delete { names, .. } => names.clone(),
+        SubscriptionCommand::List { .. } => Vec::new(),
     }
 }
 
@@ -240,7 +242,7 @@ mod tests {
 
     fn suggestion(line: &[&str], code: ErrorCode, message: &str) -> Option<String> {
         let cli = Cli::try_parse_from([&["altair-cli"], line].concat()).unwrap();
-        HintContext::from_cli(&cli).command_for(&ApiError::new(code, message))
+        ErrorHintContext::from_cli(&cli).command_for(&ApiError::new(code, message))
     }
 
     #[test]
@@ -356,7 +358,7 @@ mod tests {
 
     #[test]
     fn unsuitable_dead_letter_topic_is_not_suggested_for_creation() {
-        let hint_context = HintContext { topics: vec!["jobs".into()], ..HintContext::default() };
+        let hint_context = ErrorHintContext { topics: vec!["jobs".into()], ..ErrorHintContext::default() };
         let error = ApiError::new(ErrorCode::NoDeadLetterTopic, "the queue reads \"jobs\" itself");
         assert_eq!(hint_context.command_for(&error.hint("choose another topic")), None);
     }
@@ -364,7 +366,8 @@ mod tests {
     #[test]
     fn every_command_in_the_error_catalog_parses() {
         let (topics, groups) = (vec!["orders".into()], vec!["billing".into()]);
-        let hint_context = HintContext { topics, groups, has_address: true, ..HintContext::default() };
+        let hint_context =
+            ErrorHintContext { topics, groups, has_address: true, ..ErrorHintContext::default() };
         for code in ErrorCode::ALL.iter().filter(|code| code.command().is_some()) {
             let command = hint_context.command_for(&ApiError::new(*code, "x")).unwrap();
             Cli::try_parse_from(command.split(' ')).unwrap_or_else(|error| panic!("{code}: {error}"));

@@ -1,6 +1,6 @@
 //! Reads records from a file or a pipe, in one of several formats: [`split`], [`text`], [`csv`], [`json`].
 //!
-//! Each format is a parser function that reads an [`InputSource`] to its end and emits records to it. The
+//! Each format is a parser function that reads an [`ParserInputAndSink`] to its end and emits records to it. The
 //! parser runs on a dedicated thread, so it may block on input.
 
 pub(crate) mod columns;
@@ -24,7 +24,7 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
 use self::input_record::{InputError, InputRecord, RecordContent};
-use crate::exit::Failure;
+use crate::exit::CommandFailure;
 use crate::terminal;
 
 /// Size of one read from the file or pipe.
@@ -35,23 +35,23 @@ const PARSE_CHUNK_BYTES: usize = 64 << 10;
 /// Number of parsed chunks that can wait for the producer. Together with one record of maximum size, they
 /// stay below 16 MiB.
 const QUEUE_CAPACITY: usize = 8;
-/// After [`RecordReader::stop`], how long to wait for records that were already read before assuming that
+/// After [`BackgroundInputReader::stop`], how long to wait for records that were already read before assuming that
 /// there are no more.
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// Parses a whole input into records.
-pub(crate) type InputParser = Box<dyn FnOnce(&mut InputSource) -> Result<(), StopReason> + Send>;
+pub(crate) type InputParser = Box<dyn FnOnce(&mut ParserInputAndSink) -> Result<(), ParseStopReason> + Send>;
 
 /// The reason why parsing stopped before the end of the input.
 #[derive(Debug)]
-pub(crate) enum StopReason {
+pub(crate) enum ParseStopReason {
     /// The input is invalid or cannot be read.
     Failed(InputError),
     /// The receiver no longer wants records.
     Cancelled,
 }
 
-impl From<InputError> for StopReason {
+impl From<InputError> for ParseStopReason {
     fn from(error: InputError) -> Self {
         Self::Failed(error)
     }
@@ -59,7 +59,7 @@ impl From<InputError> for StopReason {
 
 /// Reads records on a dedicated thread, because standard input only supports blocking reads.
 #[derive(Debug)]
-pub(crate) struct RecordReader {
+pub(crate) struct BackgroundInputReader {
     queue: mpsc::Receiver<Result<Vec<InputRecord>, InputError>>,
     /// Set to make the thread stop reading.
     stop_requested: Arc<AtomicBool>,
@@ -68,9 +68,9 @@ pub(crate) struct RecordReader {
     pub(crate) total_bytes: Option<u64>,
 }
 
-impl RecordReader {
+impl BackgroundInputReader {
     /// Reads a file, or standard input for `None` and `-`.
-    pub(crate) fn open(file: Option<&Path>, parser: InputParser) -> Result<Self, Failure> {
+    pub(crate) fn open(file: Option<&Path>, parser: InputParser) -> Result<Self, CommandFailure> {
         let (source, total_bytes): (Box<dyn Read + Send>, _) = match file {
             Some(path) if path != Path::new("-") => open_file(path)?,
             _ => (Box::new(io::stdin()), None),
@@ -82,11 +82,11 @@ impl RecordReader {
         source: Box<dyn Read + Send>,
         total_bytes: Option<u64>,
         parser: InputParser,
-    ) -> Result<Self, Failure> {
+    ) -> Result<Self, CommandFailure> {
         let (sender, queue) = mpsc::channel(QUEUE_CAPACITY);
         let bytes_read = Arc::new(AtomicU64::new(0));
         let stop_requested = Arc::new(AtomicBool::new(false));
-        let source = InputSource {
+        let source = ParserInputAndSink {
             reader: source,
             buffer: vec![0; READ_BUFFER_BYTES],
             unconsumed: 0..0,
@@ -121,12 +121,12 @@ impl RecordReader {
 }
 
 /// Opens a file and returns it with its size. A named pipe is opened lazily by the first read.
-fn open_file(path: &Path) -> Result<(Box<dyn Read + Send>, Option<u64>), Failure> {
+fn open_file(path: &Path) -> Result<(Box<dyn Read + Send>, Option<u64>), CommandFailure> {
     let open_error =
-        |error| Failure::new(ErrorCode::LocalIo, format!("cannot open {}: {error}", path.display()));
+        |error| CommandFailure::new(ErrorCode::LocalIo, format!("cannot open {}: {error}", path.display()));
     let metadata = std::fs::metadata(path).map_err(open_error)?;
     if metadata.is_dir() {
-        return Err(Failure::new(ErrorCode::LocalIo, format!("{} is a directory", path.display())));
+        return Err(CommandFailure::new(ErrorCode::LocalIo, format!("{} is a directory", path.display())));
     }
     if !metadata.file_type().is_fifo() {
         return Ok((open(path).map_err(open_error)?, metadata.is_file().then_some(metadata.len())));
@@ -161,8 +161,8 @@ impl Read for NamedPipe {
     }
 }
 
-/// The parser's view of an input: provides its bytes and forwards the parsed records to the [`RecordReader`].
-pub(crate) struct InputSource {
+/// The parser's view of an input: provides its bytes and forwards the parsed records to the [`BackgroundInputReader`].
+pub(crate) struct ParserInputAndSink {
     reader: Box<dyn Read + Send>,
     buffer: Vec<u8>,
     /// The range of `buffer` that has been read but not consumed yet.
@@ -179,25 +179,25 @@ pub(crate) struct InputSource {
     stop_requested: Arc<AtomicBool>,
 }
 
-impl InputSource {
+impl ParserInputAndSink {
     fn run(mut self, parser: InputParser) {
         let result = parser(&mut self);
         // Records before an error are valid, so send them first.
-        if let (Ok(()), Err(StopReason::Failed(input_error))) = (self.flush(), result) {
+        if let (Ok(()), Err(ParseStopReason::Failed(input_error))) = (self.flush(), result) {
             let _ = self.sender.blocking_send(Err(input_error));
         }
     }
 
     /// Returns the first bytes of the input without consuming them: at least two, unless the input is
     /// shorter.
-    fn peek(&mut self) -> Result<&[u8], StopReason> {
+    fn peek(&mut self) -> Result<&[u8], ParseStopReason> {
         while self.unconsumed.len() < 2 && self.fill_buffer()? {}
         Ok(self.buffer.get(self.unconsumed.clone()).unwrap_or_default())
     }
 
     /// Consumes the next chunk of bytes, or returns `None` at the end. First sends the pending records, which
     /// may block.
-    fn next_chunk(&mut self) -> Result<Option<&[u8]>, StopReason> {
+    fn next_chunk(&mut self) -> Result<Option<&[u8]>, ParseStopReason> {
         self.flush()?;
         if self.unconsumed.is_empty() && !self.fill_buffer()? {
             return Ok(None);
@@ -213,17 +213,19 @@ impl InputSource {
         self.records.push(InputRecord { number, content });
     }
 
-    fn flush(&mut self) -> Result<(), StopReason> {
+    fn flush(&mut self) -> Result<(), ParseStopReason> {
         if self.records.is_empty() {
             return Ok(());
         }
-        self.sender.blocking_send(Ok(std::mem::take(&mut self.records))).map_err(|_| StopReason::Cancelled)
+        self.sender
+            .blocking_send(Ok(std::mem::take(&mut self.records)))
+            .map_err(|_| ParseStopReason::Cancelled)
     }
 
     /// Reads more bytes into the buffer. Returns false at the end of the input.
-    fn fill_buffer(&mut self) -> Result<bool, StopReason> {
+    fn fill_buffer(&mut self) -> Result<bool, ParseStopReason> {
         if self.stop_requested.load(Ordering::Relaxed) {
-            return Err(StopReason::Cancelled);
+            return Err(ParseStopReason::Cancelled);
         }
         if self.unconsumed.is_empty() {
             self.unconsumed = 0..0;
@@ -251,13 +253,13 @@ impl InputSource {
 pub(crate) mod tests {
     use super::csv::CsvParser;
     use super::split::DelimiterSplitter;
-    use super::text::TextReader;
+    use super::text::CharsetDecodingReader;
     use super::*;
 
     /// A reader that returns at most the given number of bytes per read.
-    struct ChunkedReader(io::Cursor<Vec<u8>>, usize);
+    struct ShortReadTestReader(io::Cursor<Vec<u8>>, usize);
 
-    impl Read for ChunkedReader {
+    impl Read for ShortReadTestReader {
         fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
             let limit = buffer.len().min(self.1);
             self.0.read(&mut buffer[..limit])
@@ -269,10 +271,10 @@ pub(crate) mod tests {
     pub(crate) fn parse_bytes(
         bytes: &[u8],
         step: usize,
-        parser: impl FnOnce(&mut InputSource) -> Result<(), StopReason> + Send + 'static,
+        parser: impl FnOnce(&mut ParserInputAndSink) -> Result<(), ParseStopReason> + Send + 'static,
     ) -> (Vec<InputRecord>, Option<InputError>) {
-        let source = ChunkedReader(io::Cursor::new(bytes.to_vec()), step);
-        let mut records = RecordReader::start(Box::new(source), None, Box::new(parser)).unwrap();
+        let source = ShortReadTestReader(io::Cursor::new(bytes.to_vec()), step);
+        let mut records = BackgroundInputReader::start(Box::new(source), None, Box::new(parser)).unwrap();
         let mut parsed = Vec::new();
         while let Some(next) = records.queue.blocking_recv() {
             match next {
@@ -301,8 +303,8 @@ pub(crate) mod tests {
     async fn records_read_from_a_pipe_are_returned_after_stop() {
         let (source, mut writer) = io::pipe().unwrap();
         let lines = DelimiterSplitter::new(b"\n".to_vec(), false);
-        let parser = Box::new(move |source: &mut InputSource| lines.parse(source));
-        let mut records = RecordReader::start(Box::new(source), None, parser).unwrap();
+        let parser = Box::new(move |source: &mut ParserInputAndSink| lines.parse(source));
+        let mut records = BackgroundInputReader::start(Box::new(source), None, parser).unwrap();
         io::Write::write_all(&mut writer, b"one\ntwo\nthr").unwrap();
         while records.bytes_read.load(Ordering::Relaxed) == 0 {
             tokio::task::yield_now().await;
@@ -317,10 +319,10 @@ pub(crate) mod tests {
     async fn reader_starts_at_requested_record_and_reports_later_errors() {
         let table = b"value\na,b\n\"b\n\"\nc\n\"d";
         let csv = CsvParser::new(columns::ColumnArgs::default(), None, false).starting_at(3);
-        let parser = Box::new(|source: &mut InputSource| {
-            csv.parse(TextReader::new(source, text_encoding::TextDecoder::new()))
+        let parser = Box::new(|source: &mut ParserInputAndSink| {
+            csv.parse(CharsetDecodingReader::new(source, text_encoding::CharsetDecoder::new()))
         });
-        let mut records = RecordReader::start(Box::new(&table[..]), None, parser).unwrap();
+        let mut records = BackgroundInputReader::start(Box::new(&table[..]), None, parser).unwrap();
         let numbers: Vec<u64> =
             records.next().await.unwrap().unwrap().iter().map(|record| record.number).collect();
         assert_eq!(numbers, [3, 5]);

@@ -24,12 +24,12 @@ const HANGUP_BIT: u64 = 1;
 
 /// The termination signals received since [`listen`](Self::listen) was called.
 #[derive(Debug)]
-pub(crate) struct Interrupts {
+pub(crate) struct TerminationSignals {
     signals: Vec<Signal>,
     last: Option<Instant>,
 }
 
-impl Interrupts {
+impl TerminationSignals {
     /// Installs the signal handlers. From then on, these signals no longer terminate the process.
     ///
     /// # Errors

@@ -35,8 +35,8 @@ use std::process::ExitCode;
 use clap::Parser;
 
 use crate::args::Cli;
-use crate::exit::Failure;
-use crate::hints::HintContext;
+use crate::exit::CommandFailure;
+use crate::hints::ErrorHintContext;
 
 /// The program name when the CLI runs as a subcommand of the broker binary.
 const SUBCOMMAND_NAME: &str = "altair cli";
@@ -60,7 +60,7 @@ fn run_command_line(args: Vec<OsString>, broker: Option<SocketAddr>) -> ExitCode
     match completion::try_complete(&args) {
         Ok(true) => return ExitCode::SUCCESS,
         Ok(false) => {}
-        Err(failure) => return report_failure(&failure, &HintContext::default()),
+        Err(failure) => return report_failure(&failure, &ErrorHintContext::default()),
     }
     let is_subcommand = args.first().is_some_and(|program| program == SUBCOMMAND_NAME);
     let mut cli = match Cli::try_parse_from(&args) {
@@ -70,7 +70,7 @@ fn run_command_line(args: Vec<OsString>, broker: Option<SocketAddr>) -> ExitCode
     let program = if is_subcommand { SUBCOMMAND_NAME } else { "altair-cli" };
     let env = |name: &str| std::env::var(name).ok();
     terminal::set_command_prefix(program, &cli.global.connection_flags(env), &cli.global.admin_flags(env));
-    let hint_context = HintContext::from_cli(&cli);
+    let hint_context = ErrorHintContext::from_cli(&cli);
     if cli.global.addr.is_empty() {
         cli.global.addr = dev_cluster::default_addresses(broker.map(|address| address.to_string()));
     }
@@ -82,8 +82,8 @@ fn run_command_line(args: Vec<OsString>, broker: Option<SocketAddr>) -> ExitCode
     let outcome = runtime.block_on(async {
         match Box::pin(command::execute(cli, hint_context.clone())).await {
             // A plaintext probe cannot identify a TLS port.
-            Err(Failure::Api(error)) if !is_encrypted => {
-                Err(Failure::Api(wrong_port::diagnose(error, &addresses).await))
+            Err(CommandFailure::Api(error)) if !is_encrypted => {
+                Err(CommandFailure::Api(wrong_port::diagnose(error, &addresses).await))
             }
             outcome => outcome,
         }
@@ -103,8 +103,8 @@ fn report_usage(error: &clap::Error) -> ExitCode {
     if error.use_stderr() { ExitCode::from(exit::USAGE) } else { ExitCode::SUCCESS }
 }
 
-fn report_failure(failure: &Failure, hint_context: &HintContext) -> ExitCode {
-    if let Failure::Api(error) = failure {
+fn report_failure(failure: &CommandFailure, hint_context: &ErrorHintContext) -> ExitCode {
+    if let CommandFailure::Api(error) = failure {
         terminal::print_error(error, hint_context.command_for(error));
     }
     ExitCode::from(failure.exit_code())

@@ -1,4 +1,4 @@
-//! Output formats (`-o`). A command builds a [`View`], and this module prints it in the selected format.
+//! Output formats (`-o`). A command builds a [`CommandOutput`], and this module prints it in the selected format.
 
 mod row;
 
@@ -11,7 +11,7 @@ use comfy_table::{CellAlignment, ContentArrangement, Table};
 use serde_json::{Value, json};
 
 pub(crate) use self::row::{CellFormat, Column, OutputSchema, Row, columns, kind, merge_json};
-use crate::exit::Failure;
+use crate::exit::CommandFailure;
 use crate::sanitize;
 use crate::terminal;
 use crate::yaml::to_yaml;
@@ -43,7 +43,7 @@ pub(crate) enum OutputFormat {
 
 /// The result of a command, independent of the output format.
 #[derive(Debug)]
-pub(crate) struct View {
+pub(crate) struct CommandOutput {
     schema: &'static OutputSchema,
     rows: Vec<Row>,
     single: bool,
@@ -51,7 +51,7 @@ pub(crate) struct View {
     notes: Vec<String>,
 }
 
-impl View {
+impl CommandOutput {
     /// A list of items.
     pub(crate) fn list(schema: &'static OutputSchema, rows: Vec<Row>) -> Self {
         Self { schema, rows, single: false, detail: None, notes: Vec::new() }
@@ -102,12 +102,12 @@ impl View {
 
 /// Prints views in the selected output format.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Output {
+pub(crate) struct OutputPrinter {
     format: OutputFormat,
     quiet: bool,
 }
 
-impl Output {
+impl OutputPrinter {
     pub(crate) fn new(format: Option<OutputFormat>, quiet: bool) -> Self {
         let default = if quiet { OutputFormat::Name } else { OutputFormat::Table };
         Self { format: format.unwrap_or(default), quiet }
@@ -119,7 +119,7 @@ impl Output {
     }
 
     /// With `-o help`, prints the JSON fields and returns true. The command must then do nothing else.
-    pub(crate) fn print_field_help(self, schema: &OutputSchema) -> Result<bool, Failure> {
+    pub(crate) fn print_field_help(self, schema: &OutputSchema) -> Result<bool, CommandFailure> {
         if self.format != OutputFormat::Help {
             return Ok(false);
         }
@@ -139,12 +139,12 @@ impl Output {
     }
 
     /// With `-o help`, prints the JSON fields and ends the command with exit code 0.
-    pub(crate) fn exit_if_field_help(self, schema: &OutputSchema) -> Result<(), Failure> {
-        if self.print_field_help(schema)? { Err(Failure::Reported(0)) } else { Ok(()) }
+    pub(crate) fn exit_if_field_help(self, schema: &OutputSchema) -> Result<(), CommandFailure> {
+        if self.print_field_help(schema)? { Err(CommandFailure::Reported(0)) } else { Ok(()) }
     }
 
     /// Prints a view.
-    pub(crate) fn show(self, view: View) -> Result<(), Failure> {
+    pub(crate) fn show(self, view: CommandOutput) -> Result<(), CommandFailure> {
         debug_assert!(
             fields_are_documented(&view),
             "every JSON field of {} must be listed in its schema",
@@ -178,7 +178,7 @@ impl Output {
                 }
             }
             OutputFormat::Value | OutputFormat::Help => {
-                return Err(Failure::usage(
+                return Err(CommandFailure::usage(
                     "-o value is supported only by consume",
                     "use table, wide, json, yaml, ndjson or name",
                 ));
@@ -215,7 +215,7 @@ pub(crate) fn display_limit(terminal_limit: usize) -> usize {
     if io::stdout().is_terminal() { terminal_limit } else { usize::MAX }
 }
 
-fn fields_are_documented(view: &View) -> bool {
+fn fields_are_documented(view: &CommandOutput) -> bool {
     view.rows.iter().all(|row| match &row.json {
         Value::Object(map) => map.keys().all(|key| view.schema.fields.iter().any(|(name, ..)| name == key)),
         _ => false,
@@ -313,8 +313,8 @@ mod tests {
 
     #[test]
     fn quiet_defaults_to_name_format() {
-        assert_eq!(Output::new(None, true).format, OutputFormat::Name);
-        assert_eq!(Output::new(Some(OutputFormat::Json), true).format, OutputFormat::Json);
-        assert!(!Output::new(Some(OutputFormat::Table), true).is_human_readable());
+        assert_eq!(OutputPrinter::new(None, true).format, OutputFormat::Name);
+        assert_eq!(OutputPrinter::new(Some(OutputFormat::Json), true).format, OutputFormat::Json);
+        assert!(!OutputPrinter::new(Some(OutputFormat::Table), true).is_human_readable());
     }
 }

@@ -10,7 +10,7 @@ use tokio::io::unix::AsyncFd;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
-use crate::exit::Failure;
+use crate::exit::CommandFailure;
 use crate::sanitize;
 
 /// The prefix of suggested commands: the program name and the user's connection flags.
@@ -80,12 +80,12 @@ pub(crate) fn colors_enabled() -> bool {
 ///
 /// # Errors
 /// Fails if the user declines, or if standard input is not a terminal.
-pub(crate) fn confirm(question: &str, yes: bool, alternative: &str) -> Result<(), Failure> {
+pub(crate) fn confirm(question: &str, yes: bool, alternative: &str) -> Result<(), CommandFailure> {
     if yes {
         return Ok(());
     }
     if !io::stdin().is_terminal() {
-        return Err(Failure::usage(
+        return Err(CommandFailure::usage(
             format!("{question}: confirmation required, but standard input is not a terminal"),
             ["pass --yes to confirm", alternative]
                 .map(str::to_owned)
@@ -106,7 +106,7 @@ pub(crate) fn confirm(question: &str, yes: bool, alternative: &str) -> Result<()
         return Ok(());
     }
     note("nothing was changed");
-    Err(Failure::Reported(crate::exit::ERROR))
+    Err(CommandFailure::Reported(crate::exit::ERROR))
 }
 
 /// Waits until the reader of standard output closes it (`… | head`), even while nothing is being written.

@@ -12,7 +12,7 @@ use crate::connection::Connection;
 use crate::core::ClientCore;
 use crate::error::{CallFailure, ClientError};
 use crate::hedge::{self, HedgeTiming};
-use crate::retry::{RetryPolicy, retry};
+use crate::retry::{RetryCondition, retry};
 use crate::time::ms;
 
 /// Sends an RPC to any available broker. See [`ClientCore::call_any_broker`].
@@ -22,7 +22,7 @@ macro_rules! call_any_broker {
         let call = |connection: crate::connection::Connection, request| async move {
             connection.$service().$call(request).await
         };
-        $core.call_any_broker(crate::retry::RetryPolicy::$repeat, wait, call, $request).await
+        $core.call_any_broker(crate::retry::RetryCondition::$repeat, wait, call, $request).await
     }};
 }
 
@@ -74,7 +74,7 @@ impl ClientCore {
     /// broker may spend on the request, and is added to the timeout.
     pub(crate) async fn call_any_broker<Q, T, F, Fut>(
         &self,
-        policy: RetryPolicy,
+        policy: RetryCondition,
         wait: Duration,
         call: F,
         request: Q,
@@ -98,7 +98,7 @@ impl ClientCore {
     pub(crate) async fn call_any_broker_with_timeouts<T, F, Fut>(
         &self,
         timeouts: CallTimeouts,
-        policy: RetryPolicy,
+        policy: RetryCondition,
         preferred: PreferredBroker,
         call: F,
     ) -> Result<T, ClientError>
@@ -109,13 +109,13 @@ impl ClientCore {
         let call = &call;
         let attempt = |attempt_index: u32| async move {
             match policy {
-                RetryPolicy::Always | RetryPolicy::Idempotent => {
+                RetryCondition::Always | RetryCondition::Idempotent => {
                     let coordinator = self
                         .coordinator()
                         .filter(|_| preferred == PreferredBroker::Coordinator && attempt_index == 0);
                     self.call_hedged(timeouts.attempt, coordinator, call).await
                 }
-                RetryPolicy::Deduplicated | RetryPolicy::IfDefinite => {
+                RetryCondition::Deduplicated | RetryCondition::IfDefinite => {
                     let address = self.metadata.find_live_broker().await.map_err(not_sent_failure)?;
                     self.connections.call(&address, timeouts.attempt, call).await
                 }

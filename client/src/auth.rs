@@ -94,13 +94,13 @@ impl AuthInterceptor {
 
 /// An authenticated session, shared by all connections of a client.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Session {
+pub(crate) struct AuthSession {
     pub(crate) interceptor: AuthInterceptor,
     /// When the session must be renewed, or `None` if it never needs renewal.
     renew_at: Option<Instant>,
 }
 
-impl Session {
+impl AuthSession {
     /// Returns true if the session is not yet due for renewal.
     pub(crate) fn is_fresh(&self) -> bool {
         self.renew_at.is_none_or(|renew_at| Instant::now() < renew_at)
@@ -109,12 +109,12 @@ impl Session {
 
 /// Caches the client's current session, if it has one.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct SessionCache(Arc<Mutex<Option<Session>>>);
+pub(crate) struct SessionCache(Arc<Mutex<Option<AuthSession>>>);
 
 impl SessionCache {
-    fn cached(&self) -> Option<Session> {
+    fn cached(&self) -> Option<AuthSession> {
         let cached = self.0.lock().clone();
-        cached.filter(Session::is_fresh)
+        cached.filter(AuthSession::is_fresh)
     }
 
     /// Discards the cached session after a broker has rejected it.
@@ -124,11 +124,15 @@ impl SessionCache {
 
     /// Returns the session for a new connection, logging in over that connection if no valid session is
     /// cached.
-    pub(crate) async fn get(&self, channel: &Channel, login: Option<&Login>) -> Result<Session, ApiError> {
+    pub(crate) async fn get(
+        &self,
+        channel: &Channel,
+        login: Option<&Login>,
+    ) -> Result<AuthSession, ApiError> {
         let password = match login.map(|login| &login.0) {
-            None => return Ok(Session::default()),
+            None => return Ok(AuthSession::default()),
             Some(Credentials::Token(token)) => {
-                return Ok(Session { interceptor: AuthInterceptor::bearer(token)?, renew_at: None });
+                return Ok(AuthSession { interceptor: AuthInterceptor::bearer(token)?, renew_at: None });
             }
             Some(Credentials::Password(password)) => password,
         };
@@ -152,7 +156,7 @@ fn login_error(message: &str) -> ApiError {
 async fn log_in(
     channel: &Channel,
     PasswordCredentials { user, password, salted }: &PasswordCredentials,
-) -> Result<Session, ApiError> {
+) -> Result<AuthSession, ApiError> {
     let mut security = SecurityClient::new(channel.clone());
     let random = || {
         SysRng
@@ -170,7 +174,7 @@ async fn log_in(
         security.login(first.clone()).await.map_err(|status| ApiError::from_status(&status))?.into_inner();
     if response.message.is_empty() {
         // This broker does not require authentication.
-        return Ok(Session::default());
+        return Ok(AuthSession::default());
     }
     // Clone the cached value so that the lock is not held while the password is hashed.
     let mut salted_password = salted.lock().clone();
@@ -185,7 +189,7 @@ async fn log_in(
     }
     // Broker and client clocks may differ, so measure the session lifetime on the local clock, starting now.
     let renew_at = Instant::now() + SESSION_LIFETIME.saturating_sub(SESSION_RENEWAL_MARGIN);
-    Ok(Session { interceptor: AuthInterceptor::bearer(&response.session)?, renew_at: Some(renew_at) })
+    Ok(AuthSession { interceptor: AuthInterceptor::bearer(&response.session)?, renew_at: Some(renew_at) })
 }
 
 /// How long brokers accept a session.

@@ -153,7 +153,7 @@ impl ClientConfig {
     /// Sets the credentials used to authenticate every connection.
     #[must_use]
     pub fn login(mut self, login: Login) -> Self {
-        self.connect = Arc::new(AuthenticatedConnect { connect: self.connect, login });
+        self.connect = Arc::new(ConnectorWithLogin { connect: self.connect, login });
         self
     }
 
@@ -279,12 +279,12 @@ impl ClientConfig {
 
 /// Wraps a transport and supplies the credentials for its connections.
 #[derive(Debug)]
-struct AuthenticatedConnect {
+struct ConnectorWithLogin {
     connect: Arc<dyn Connect>,
     login: Login,
 }
 
-impl Connect for AuthenticatedConnect {
+impl Connect for ConnectorWithLogin {
     fn connect(&self, address: &str) -> BoxFuture<'static, std::io::Result<Box<dyn ByteStream>>> {
         self.connect.connect(address)
     }

@@ -23,7 +23,7 @@ use wire::pb::queues_client::QueuesClient;
 use wire::pb::security_client::SecurityClient;
 use wire::pb::transactions_client::TransactionsClient;
 
-use crate::auth::{AuthInterceptor, Session, SessionCache};
+use crate::auth::{AuthInterceptor, AuthSession, SessionCache};
 use crate::config::ClientConfig;
 use crate::error::CallFailure;
 use crate::metrics::{ConnectionMetrics, SharedMetrics};
@@ -33,7 +33,7 @@ use crate::time::ms;
 /// A gRPC channel that attaches the client's credentials to every call.
 pub(crate) type AuthenticatedChannel = InterceptedService<Channel, AuthInterceptor>;
 
-type ConnectFuture = Shared<BoxFuture<'static, Result<(Channel, Session), ApiError>>>;
+type ConnectFuture = Shared<BoxFuture<'static, Result<(Channel, AuthSession), ApiError>>>;
 
 /// Maximum number of in-flight calls per connection before another connection is opened. Brokers reject the
 /// 101st concurrent call, and from the 51st they stop long-polling heartbeats (`limits.in_flight_requests`).

@@ -14,10 +14,10 @@ const AVOID_PERIOD: Duration = Duration::from_secs(30);
 
 /// The cached group coordinator, shared by all group members of a client.
 #[derive(Debug, Default)]
-pub(crate) struct CoordinatorCache(Mutex<CacheState>);
+pub(crate) struct CoordinatorCache(Mutex<CoordinatorCacheState>);
 
 #[derive(Debug, Default)]
-struct CacheState {
+struct CoordinatorCacheState {
     coordinator_id: Option<u32>,
     /// The broker that should not be tried first, and the time at which that expires.
     avoided: Option<(u32, Instant)>,

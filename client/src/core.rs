@@ -10,7 +10,7 @@ use crate::coordinator::CoordinatorCache;
 use crate::error::{ClientError, ConfigProblem, ConfigProblems};
 use crate::metadata::MetadataCache;
 use crate::random::Random;
-use crate::tasks::Tasks;
+use crate::tasks::BackgroundTaskSet;
 
 /// State shared by all handles of a client.
 #[derive(Debug)]
@@ -23,7 +23,7 @@ pub(crate) struct ClientCore {
     /// The runtime on which the client was started, and on which all of its tasks run.
     pub(crate) runtime: Handle,
     /// Background tasks shared by all handles.
-    pub(crate) tasks: Tasks,
+    pub(crate) tasks: BackgroundTaskSet,
 }
 
 impl ClientCore {
@@ -36,7 +36,7 @@ impl ClientCore {
         let random = Arc::new(Random::new(config.random_seed));
         let connections = Arc::new(ConnectionPool::new(config.clone()));
         let metadata = Arc::new(MetadataCache::new(Arc::clone(&connections), Arc::clone(&random)));
-        let tasks = Tasks::new(&runtime);
+        let tasks = BackgroundTaskSet::new(&runtime);
         tasks.spawn(Arc::clone(&metadata).run(tasks.token()));
         let coordinator = CoordinatorCache::default();
         Ok(Arc::new(Self { config, connections, metadata, coordinator, random, runtime, tasks }))

@@ -59,7 +59,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use crate::core::ClientCore;
-use crate::queue::SettlerRegistry;
+use crate::queue::SettlementSendersByQueue;
 use crate::time::ms;
 
 pub use crate::admin::{
@@ -96,7 +96,7 @@ pub use wire::record::{Compression, is_null, null};
 #[derive(Debug, Clone)]
 pub struct Client {
     core: Arc<ClientCore>,
-    queues: Arc<SettlerRegistry>,
+    queues: Arc<SettlementSendersByQueue>,
 }
 
 impl Client {

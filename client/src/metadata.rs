@@ -4,7 +4,7 @@
 //! leader epoch wins. A single task fetches on behalf of all callers, so a thousand failed batches cause only
 //! one request. Leader hints in `NotLeader` errors are applied immediately, without a fetch.
 //!
-//! Partition numbers and offsets are only meaningful for a given [`TopicView::id`]. The same name with a
+//! Partition numbers and offsets are only meaningful for a given [`CachedTopicMetadata::id`]. The same name with a
 //! different ID is a different topic, while additional partitions under the same ID are newly added
 //! partitions. [`ClusterView::is_gone`] reports when to stop waiting for a missing topic.
 
@@ -33,7 +33,7 @@ use crate::sync::Mutex;
 use crate::time::ms;
 
 pub use self::view::Broker;
-pub(crate) use self::view::{ClusterView, MISSING_TOPIC_GRACE, Route, TopicView};
+pub(crate) use self::view::{CachedTopicMetadata, ClusterView, LeaderLookupResult, MISSING_TOPIC_GRACE};
 
 /// Delay before a metadata request is also sent to the next broker.
 const HEDGE_DELAY: Duration = Duration::from_millis(200);
@@ -123,8 +123,8 @@ impl MetadataCache {
     }
 
     /// Subscribes to metadata updates.
-    pub(crate) fn changes(&self) -> MetadataChanges {
-        MetadataChanges(self.published.subscribe())
+    pub(crate) fn changes(&self) -> MetadataUpdateReceiver {
+        MetadataUpdateReceiver(self.published.subscribe())
     }
 
     /// Requests a metadata refresh without waiting for it.
@@ -219,8 +219,8 @@ impl MetadataCache {
         topic: &str,
         deadline: Instant,
         grace: Duration,
-        is_acceptable: impl Fn(&TopicView) -> bool,
-    ) -> Result<Option<TopicView>, ClientError> {
+        is_acceptable: impl Fn(&CachedTopicMetadata) -> bool,
+    ) -> Result<Option<CachedTopicMetadata>, ClientError> {
         self.insert_tracked_topic(topic);
         let grace_deadline = deadline.min(Instant::now() + grace);
         let mut latest_view = None;
@@ -417,9 +417,9 @@ pub(crate) fn query_timeout(request_timeout_ms: u32) -> Duration {
 
 /// A subscription to metadata updates.
 #[derive(Debug, Clone)]
-pub(crate) struct MetadataChanges(watch::Receiver<MetadataState>);
+pub(crate) struct MetadataUpdateReceiver(watch::Receiver<MetadataState>);
 
-impl MetadataChanges {
+impl MetadataUpdateReceiver {
     /// Waits for the next metadata update. Never completes once the client has shut down.
     ///
     /// # Cancel safety

@@ -50,7 +50,7 @@ impl Backoff {
 
 /// Determines when a failed call may be retried.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum RetryPolicy {
+pub(crate) enum RetryCondition {
     /// The call is read-only. Retry it after any retriable failure.
     Always,
     /// The call modifies state but is idempotent. Retry it after any retriable failure. Its outcome may be
@@ -68,7 +68,7 @@ pub(crate) async fn retry<T, F, Fut>(
     config: &RetryConfig,
     random: &Random,
     deadline: Instant,
-    policy: RetryPolicy,
+    policy: RetryCondition,
     mut call: F,
 ) -> Result<T, CallFailure>
 where
@@ -85,7 +85,7 @@ where
         // A definite rejection does not resolve an earlier attempt whose outcome is unknown.
         all_definite &= failure.definite;
         failure.definite = all_definite;
-        let may_retry = failure.definite || policy != RetryPolicy::IfDefinite;
+        let may_retry = failure.definite || policy != RetryCondition::IfDefinite;
         let code = failure.error.code;
         let broker_wait_expired = code == ErrorCode::NotEnoughBrokers
             && not_enough_brokers_since.get_or_insert_with(Instant::now).elapsed()
@@ -101,10 +101,10 @@ where
     }
 }
 
-fn final_failure(failure: CallFailure, policy: RetryPolicy) -> CallFailure {
+fn final_failure(failure: CallFailure, policy: RetryCondition) -> CallFailure {
     match policy {
-        RetryPolicy::Always => CallFailure::definite(read_only_error(failure.error)),
-        RetryPolicy::Idempotent | RetryPolicy::Deduplicated | RetryPolicy::IfDefinite => failure,
+        RetryCondition::Always => CallFailure::definite(read_only_error(failure.error)),
+        RetryCondition::Idempotent | RetryCondition::Deduplicated | RetryCondition::IfDefinite => failure,
     }
 }
 
@@ -138,8 +138,8 @@ mod tests {
     fn write_without_response_has_unknown_outcome() {
         let timed_out =
             CallFailure::unknown(ApiError::new(ErrorCode::OutcomeUnknown, "broker a:1 did not respond"));
-        assert!(final_failure(timed_out.clone(), RetryPolicy::Always).definite);
-        for policy in [RetryPolicy::Idempotent, RetryPolicy::IfDefinite] {
+        assert!(final_failure(timed_out.clone(), RetryCondition::Always).definite);
+        for policy in [RetryCondition::Idempotent, RetryCondition::IfDefinite] {
             assert!(!final_failure(timed_out.clone(), policy).definite, "{policy:?}");
         }
     }
@@ -158,7 +158,8 @@ mod tests {
                 async move { Err::<(), _>(failure) }
             };
             let random = Random::new(Some(1));
-            let failure = retry(&config, &random, deadline, RetryPolicy::Idempotent, call).await.unwrap_err();
+            let failure =
+                retry(&config, &random, deadline, RetryCondition::Idempotent, call).await.unwrap_err();
             assert_eq!((failure.error, failure.definite), (rejected.error.clone(), definite));
         }
     }
@@ -177,7 +178,8 @@ mod tests {
         };
         let deadline = started_at + Duration::from_secs(60);
         let random = Random::new(Some(1));
-        let rejected = retry(&RetryConfig::default(), &random, deadline, RetryPolicy::IfDefinite, call).await;
+        let rejected =
+            retry(&RetryConfig::default(), &random, deadline, RetryCondition::IfDefinite, call).await;
         assert_eq!(rejected.unwrap_err().error.code, ErrorCode::NotEnoughBrokers);
         let waited = started_at.elapsed() - startup_time;
         assert!(

@@ -54,11 +54,11 @@ impl Settings {
     }
 }
 
-type Setter = fn(&mut Settings, &str) -> Result<(), String>;
+type SettingParserFn = fn(&mut Settings, &str) -> Result<(), String>;
 
 /// The names and setter of each setting. The documented name comes first, followed by its aliases. Names are
 /// compared ignoring case and separators.
-const SETTERS: &[(&[&str], Setter)] = &[
+const SETTERS: &[(&[&str], SettingParserFn)] = &[
     (&["bootstrap", "bootstrap.servers", "brokers"], |s, v| {
         s.client.bootstrap = v.split(',').map(|a| a.trim().to_owned()).filter(|a| !a.is_empty()).collect();
         Ok(())

@@ -9,13 +9,13 @@ use crate::sync::Mutex;
 /// The background tasks of one client, producer or consumer. Dropping the set cancels its token and aborts
 /// the tasks that are still running.
 #[derive(Debug)]
-pub(crate) struct Tasks {
+pub(crate) struct BackgroundTaskSet {
     set: Mutex<JoinSet<()>>,
     stop: CancellationToken,
     runtime: Handle,
 }
 
-impl Tasks {
+impl BackgroundTaskSet {
     /// Creates an empty set. Its tasks run on `runtime`, regardless of where they are spawned from.
     pub(crate) fn new(runtime: &Handle) -> Self {
         Self { set: Mutex::default(), stop: CancellationToken::new(), runtime: runtime.clone() }
@@ -53,7 +53,7 @@ impl Tasks {
     }
 }
 
-impl Drop for Tasks {
+impl Drop for BackgroundTaskSet {
     fn drop(&mut self) {
         self.stop.cancel();
     }

@@ -33,7 +33,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 type RecordsByOffset = BTreeMap<u64, Vec<u8>>;
 
 #[derive(Debug, Default)]
-struct WorkloadState {
+struct ExactlyOnceWorkloadState {
     /// True once the topics have been created.
     has_started: bool,
     /// The account records that a consumer observed while the workload was running.
@@ -44,10 +44,10 @@ struct WorkloadState {
 
 /// The exactly-once workload of one test run.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct ExactlyOnceWorkload(Arc<Mutex<WorkloadState>>);
+pub(crate) struct ExactlyOnceWorkload(Arc<Mutex<ExactlyOnceWorkloadState>>);
 
 impl ExactlyOnceWorkload {
-    fn lock(&self) -> MutexGuard<'_, WorkloadState> {
+    fn lock(&self) -> MutexGuard<'_, ExactlyOnceWorkloadState> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

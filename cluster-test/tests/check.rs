@@ -11,7 +11,7 @@ mod write;
 use std::path::Path;
 use std::process::{Command, Output};
 
-use verify::history::{Expectations, History};
+use verify::history::{History, RunAssumptions};
 use write::write;
 
 /// Maximum number of seeds to try when searching for a suitable history. An anomaly can be injected into most
@@ -39,7 +39,7 @@ fn json_report(output: &Output) -> serde_json::Value {
 }
 
 /// Writes a history and its expectations to `dir`.
-fn write_history((mut history, expectations): (History, Expectations), dir: &Path) -> std::io::Result<()> {
+fn write_history((mut history, expectations): (History, RunAssumptions), dir: &Path) -> std::io::Result<()> {
     history.expectations = Some(expectations);
     write(&history, dir)
 }
@@ -121,7 +121,7 @@ fn flags_override_the_recorded_expectations() {
 
 /// A test case for a malformed history: its name, a function that corrupts the lines of a valid file, and the
 /// expected error message.
-type CorruptionCase = (&'static str, fn(Vec<String>) -> String, &'static str);
+type MalformedHistoryCase = (&'static str, fn(Vec<String>) -> String, &'static str);
 
 fn lines(lines: &[String]) -> String {
     lines.iter().map(|line| format!("{line}\n")).collect()
@@ -132,7 +132,7 @@ fn find_line(lines: &[String], parts: &[&str]) -> usize {
     lines.iter().position(|line| parts.iter().all(|part| line.contains(part))).unwrap()
 }
 
-const CORRUPTION_CASES: &[CorruptionCase] = &[
+const CORRUPTION_CASES: &[MalformedHistoryCase] = &[
     (
         "missing invocation",
         |mut all| {

@@ -18,7 +18,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use common::{TestLog, append, entry, group_spec};
-use disk::{AlignedBuf, Disk, Io, OpenOptions, OsDisk};
+use disk::{AlignedBuf, BlockingIoRunner, Disk, OpenOptions, OsDisk};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use raft_store::{Wal, WalConfig, WalThread, drive_in_thread};
@@ -43,7 +43,8 @@ fn main() {
 fn open_wal(root: &Path, config: WalConfig) -> (Wal, WalThread) {
     let disk: Arc<dyn Disk> = Arc::new(OsDisk::new());
     disk.create_dir_all(root).unwrap();
-    let (wal, writer, _) = Wal::open(disk, Io::inline(), root, config, common::seeded_rng(1)).unwrap();
+    let (wal, writer, _) =
+        Wal::open(disk, BlockingIoRunner::inline(), root, config, common::seeded_rng(1)).unwrap();
     (wal, drive_in_thread(writer).unwrap())
 }
 
@@ -155,7 +156,8 @@ async fn bench_recovery(root: &Path) {
     drop(wal);
     let started_at = Instant::now();
     let disk: Arc<dyn Disk> = Arc::new(OsDisk::new());
-    let (_, _, recovery) = Wal::open(disk, Io::inline(), root, config, common::seeded_rng(2)).unwrap();
+    let (_, _, recovery) =
+        Wal::open(disk, BlockingIoRunner::inline(), root, config, common::seeded_rng(2)).unwrap();
     let seconds = started_at.elapsed().as_secs_f64();
     let report = recovery.report;
     assert_eq!((recovery.groups.len(), report.corrupt_groups.len()), (100, 0));

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use common::{append, entry, group_spec};
 use criterion::{BenchmarkId, Criterion, Throughput, criterion_group, criterion_main};
-use disk::{Io, OsDisk};
+use disk::{BlockingIoRunner, OsDisk};
 use raft_store::{Wal, WalConfig, drive_in_thread};
 
 const ENTRY_SIZES: [usize; 3] = [1 << 10, 64 << 10, 1 << 20];
@@ -21,8 +21,14 @@ fn wal(criterion: &mut Criterion) {
     let root = tempfile::tempdir_in(parent).unwrap();
     // The benchmark never purges, so the limit must be large enough for everything it writes.
     let config = WalConfig { max_outstanding_bytes: 64 << 30, ..WalConfig::default() };
-    let (wal, writer, _) =
-        Wal::open(Arc::new(OsDisk::new()), Io::inline(), root.path(), config, common::seeded_rng(1)).unwrap();
+    let (wal, writer, _) = Wal::open(
+        Arc::new(OsDisk::new()),
+        BlockingIoRunner::inline(),
+        root.path(),
+        config,
+        common::seeded_rng(1),
+    )
+    .unwrap();
     let _thread = drive_in_thread(writer).unwrap();
     let mut log = runtime.block_on(async {
         wal.create_group(group_spec(1)).await.unwrap();

@@ -35,13 +35,13 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use bytes::{Buf, BufMut};
-use disk::frame::{self, FrameError};
+use disk::frame::{self, FramedFileError};
 use disk::{Disk, DiskError};
 use uuid::Uuid;
 
 use crate::entry;
 use crate::layout;
-use crate::observer::{CheckpointedReplica, GroupReplica, WalEvent};
+use crate::observer::{CheckpointedReplica, GroupReplicaId, WalEvent};
 use crate::types::{LogPosition, Vote};
 
 /// Magic bytes of a checkpoint file.
@@ -54,7 +54,7 @@ const ENCODED_GROUP_LEN: usize = 8 + 8 + 16 + 4 + 8 + 1 + entry::VOTE_LEN + 16 +
 /// Records how far a replica's segment and state files have been flushed to disk. After a restart, the
 /// replica resumes from this point.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct FlushMark {
+pub struct ReplicaFlushPosition {
     /// The Raft group ID.
     pub group: u64,
     /// The replica ID.
@@ -73,7 +73,7 @@ pub struct FlushMark {
 
 /// The state of one Raft group in a checkpoint.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct CheckpointGroup {
+pub(crate) struct CheckpointedGroupState {
     pub(crate) group: u64,
     pub(crate) replica: u64,
     pub(crate) topic: Uuid,
@@ -82,21 +82,21 @@ pub(crate) struct CheckpointGroup {
     pub(crate) vote: Option<Vote>,
     pub(crate) purged: Option<LogPosition>,
     pub(crate) committed: Option<LogPosition>,
-    pub(crate) flush_mark: Option<FlushMark>,
+    pub(crate) flush_mark: Option<ReplicaFlushPosition>,
     pub(crate) corrupt: bool,
 }
 
 /// The state of all Raft groups in the WAL at one LSN.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub(crate) struct Checkpoint {
+pub(crate) struct WalCheckpoint {
     pub(crate) id: u64,
     pub(crate) lsn: u64,
     pub(crate) oldest_needed_file: u64,
     pub(crate) oldest_needed_lsn: u64,
-    pub(crate) groups: BTreeMap<u64, CheckpointGroup>,
+    pub(crate) groups: BTreeMap<u64, CheckpointedGroupState>,
 }
 
-impl Checkpoint {
+impl WalCheckpoint {
     pub(crate) fn encode(&self) -> Vec<u8> {
         let mut out = Vec::with_capacity(36 + self.groups.len() * ENCODED_GROUP_LEN);
         for field in [self.id, self.lsn, self.oldest_needed_file, self.oldest_needed_lsn] {
@@ -127,7 +127,7 @@ impl Checkpoint {
         }
         let mut groups = BTreeMap::new();
         for _ in 0..count {
-            let group = CheckpointGroup::decode(rest)?;
+            let group = CheckpointedGroupState::decode(rest)?;
             groups.insert(group.group, group);
         }
         Some(Self { id, lsn, oldest_needed_file, oldest_needed_lsn, groups })
@@ -135,8 +135,8 @@ impl Checkpoint {
 
     /// Converts the checkpoint into an event for the WAL observer.
     pub(crate) fn to_event(&self) -> WalEvent {
-        let to_replica = |group: &CheckpointGroup| CheckpointedReplica {
-            owner: GroupReplica { group: group.group, replica: group.replica },
+        let to_replica = |group: &CheckpointedGroupState| CheckpointedReplica {
+            owner: GroupReplicaId { group: group.group, replica: group.replica },
             vote: group.vote,
             purged: group.purged,
             applied: group.flush_mark.map(|mark| mark.applied),
@@ -155,14 +155,14 @@ impl Checkpoint {
     /// Fails only on resource exhaustion, which does not imply that the checkpoint is corrupt.
     pub(crate) fn load(disk: &dyn Disk, root: &Path, id: u64) -> Result<Option<Self>, DiskError> {
         match frame::read_framed(disk, &layout::checkpoint_file(root, id), MAGIC) {
-            Err(FrameError::Disk(error)) if error.is_resource_exhausted() => Err(error),
+            Err(FramedFileError::Disk(error)) if error.is_resource_exhausted() => Err(error),
             Ok((VERSION, payload)) => Ok(Self::decode(&payload).filter(|checkpoint| checkpoint.id == id)),
             Ok(_) | Err(_) => Ok(None),
         }
     }
 }
 
-impl CheckpointGroup {
+impl CheckpointedGroupState {
     fn encode(&self, out: &mut Vec<u8>) {
         out.put_u64_le(self.group);
         out.put_u64_le(self.replica);
@@ -203,7 +203,7 @@ impl CheckpointGroup {
         let vote = entry::decode_vote(rest).ok()?;
         let purged = get_position(rest)?;
         let committed = get_position(rest)?;
-        let mark = FlushMark {
+        let mark = ReplicaFlushPosition {
             group,
             replica,
             applied: get_position(rest)?,
@@ -241,8 +241,8 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    fn sample_checkpoint() -> Checkpoint {
-        let full = CheckpointGroup {
+    fn sample_checkpoint() -> WalCheckpoint {
+        let full = CheckpointedGroupState {
             group: 7,
             replica: 8,
             topic: Uuid::from_u128(9),
@@ -251,7 +251,7 @@ mod tests {
             vote: Some(Vote::new_committed(3, 8)),
             purged: Some(LogPosition { term: 2, index: 50 }),
             committed: Some(LogPosition { term: 3, index: 60 }),
-            flush_mark: Some(FlushMark {
+            flush_mark: Some(ReplicaFlushPosition {
                 group: 7,
                 replica: 8,
                 applied: LogPosition { term: 3, index: 55 },
@@ -262,7 +262,7 @@ mod tests {
             }),
             corrupt: false,
         };
-        let empty = CheckpointGroup {
+        let empty = CheckpointedGroupState {
             group: 12,
             replica: 13,
             vote: None,
@@ -273,14 +273,14 @@ mod tests {
             ..full.clone()
         };
         let groups = BTreeMap::from([(7, full), (12, empty)]);
-        Checkpoint { id: 1, lsn: 2, oldest_needed_file: 3, oldest_needed_lsn: 4, groups }
+        WalCheckpoint { id: 1, lsn: 2, oldest_needed_file: 3, oldest_needed_lsn: 4, groups }
     }
 
     #[test]
     fn checkpoint_round_trips_and_has_documented_length() {
         let bytes = sample_checkpoint().encode();
         assert_eq!(bytes.len(), 36 + 2 * ENCODED_GROUP_LEN);
-        assert_eq!(Checkpoint::decode(&bytes), Some(sample_checkpoint()));
+        assert_eq!(WalCheckpoint::decode(&bytes), Some(sample_checkpoint()));
     }
 
     #[test]
@@ -300,13 +300,13 @@ mod tests {
     fn group_count_exceeding_payload_is_rejected() {
         let mut bytes = sample_checkpoint().encode();
         bytes[32..36].copy_from_slice(&u32::MAX.to_le_bytes());
-        assert_eq!(Checkpoint::decode(&bytes), None);
+        assert_eq!(WalCheckpoint::decode(&bytes), None);
     }
 
     proptest! {
         #[test]
         fn decoding_arbitrary_bytes_never_panics(bytes: Vec<u8>) {
-            let _ = Checkpoint::decode(&bytes);
+            let _ = WalCheckpoint::decode(&bytes);
         }
     }
 }

@@ -200,13 +200,13 @@ mod tests {
     use serde::Deserialize;
 
     #[derive(Debug, PartialEq, Serialize, Deserialize)]
-    enum Sample {
+    enum SampleTestPayload {
         Unit,
         Named { name: String, numbers: Vec<u64> },
     }
 
-    fn sample() -> Sample {
-        Sample::Named { name: "orders".into(), numbers: vec![1, 300] }
+    fn sample() -> SampleTestPayload {
+        SampleTestPayload::Named { name: "orders".into(), numbers: vec![1, 300] }
     }
 
     #[test]
@@ -214,7 +214,7 @@ mod tests {
         let bytes = encode(7, 2, &sample()).unwrap();
         assert_eq!(&bytes[..8], &[b'A', b'C', 2, 7, 13, 0, 0, 0]);
         assert_eq!(&bytes[12..], &[1, 6, b'o', b'r', b'd', b'e', b'r', b's', 2, 1, 251, 44, 1]);
-        assert_eq!(decode::<Sample>(&bytes, 7).unwrap(), (2, sample()));
+        assert_eq!(decode::<SampleTestPayload>(&bytes, 7).unwrap(), (2, sample()));
     }
 
     #[test]
@@ -226,7 +226,7 @@ mod tests {
         bytes.extend_from_slice(&payload);
         let crc = checksum(&bytes);
         bytes[8..12].copy_from_slice(&crc.to_le_bytes());
-        assert!(matches!(decode::<Sample>(&bytes, 7), Err(CodecError::Decode(_))));
+        assert!(matches!(decode::<SampleTestPayload>(&bytes, 7), Err(CodecError::Decode(_))));
     }
 
     #[test]
@@ -235,20 +235,23 @@ mod tests {
         for bit in 0..good.len() * 8 {
             let mut bad = good.clone();
             bad[bit / 8] ^= 1 << (bit % 8);
-            assert!(decode::<Sample>(&bad, 7).is_err(), "bit {bit}");
+            assert!(decode::<SampleTestPayload>(&bad, 7).is_err(), "bit {bit}");
         }
     }
 
     #[test]
     fn unexpected_kind_is_rejected() {
         let bytes = encode(7, 2, &sample()).unwrap();
-        assert!(matches!(decode::<Sample>(&bytes, 8), Err(CodecError::Kind { found: 7, expected: 8 })));
+        assert!(matches!(
+            decode::<SampleTestPayload>(&bytes, 8),
+            Err(CodecError::Kind { found: 7, expected: 8 })
+        ));
     }
 
     #[test]
     fn concatenated_envelopes_are_split() {
         let (envelope_a, envelope_b) =
-            (encode(7, 1, &sample()).unwrap(), encode(8, 1, &Sample::Unit).unwrap());
+            (encode(7, 1, &sample()).unwrap(), encode(8, 1, &SampleTestPayload::Unit).unwrap());
         let concatenated = [envelope_a.clone(), envelope_b.clone()].concat();
         let (first, rest) = split_first(&concatenated).unwrap();
         assert_eq!((first, rest), (envelope_a.as_slice(), envelope_b.as_slice()));
@@ -260,7 +263,7 @@ mod tests {
     proptest! {
         #[test]
         fn decoding_arbitrary_bytes_never_panics(bytes: Vec<u8>) {
-            let _ = decode::<Sample>(&bytes, 7);
+            let _ = decode::<SampleTestPayload>(&bytes, 7);
             let _ = split_first(&bytes);
         }
 
@@ -272,7 +275,7 @@ mod tests {
             bytes.extend_from_slice(&payload);
             let crc = checksum(&bytes);
             bytes[8..12].copy_from_slice(&crc.to_le_bytes());
-            let _ = decode::<Sample>(&bytes, 7);
+            let _ = decode::<SampleTestPayload>(&bytes, 7);
         }
     }
 }

@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::{Buf, BufMut, Bytes};
 
-use crate::types::{BrokerRef, EntryData, LeaderId, LogId, LogPosition, Membership, Payload, Vote};
+use crate::types::{EntryData, LeaderId, LogId, LogPosition, Membership, Payload, ReplicaHostBroker, Vote};
 
 /// Kind byte of a blank payload.
 pub const KIND_BLANK: u8 = 0;
@@ -35,7 +35,7 @@ const MEMBERSHIP_VERSION: u8 = 1;
 
 /// An error while decoding a Raft type.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum EntryError {
+pub enum RaftTypeDecodeError {
     /// The input ends before the value is complete.
     #[error("{type_name} is truncated")]
     Truncated {
@@ -94,11 +94,13 @@ pub const fn digest(kind: u8, body_crc: u32) -> u32 {
 /// Decodes a payload from its kind byte and body. The body of a normal payload is passed through unchanged.
 ///
 /// # Errors
-/// [`EntryError::UnknownKind`], or another [`EntryError`] if a blank or membership body is malformed.
-pub fn decode_payload(kind: u8, body: Bytes) -> Result<Payload, EntryError> {
+/// [`RaftTypeDecodeError::UnknownKind`], or another [`RaftTypeDecodeError`] if a blank or membership body is malformed.
+pub fn decode_payload(kind: u8, body: Bytes) -> Result<Payload, RaftTypeDecodeError> {
     match kind {
         KIND_BLANK if body.is_empty() => Ok(Payload::Blank),
-        KIND_BLANK => Err(EntryError::TrailingBytes { type_name: "blank payload", remaining: body.len() }),
+        KIND_BLANK => {
+            Err(RaftTypeDecodeError::TrailingBytes { type_name: "blank payload", remaining: body.len() })
+        }
         KIND_NORMAL => Ok(Payload::Normal(EntryData::new(body))),
         KIND_MEMBERSHIP => {
             let mut rest = &body[..];
@@ -106,10 +108,10 @@ pub fn decode_payload(kind: u8, body: Bytes) -> Result<Payload, EntryError> {
             if rest.is_empty() {
                 Ok(Payload::Membership(membership))
             } else {
-                Err(EntryError::TrailingBytes { type_name: "membership", remaining: rest.len() })
+                Err(RaftTypeDecodeError::TrailingBytes { type_name: "membership", remaining: rest.len() })
             }
         }
-        other => Err(EntryError::UnknownKind(other)),
+        other => Err(RaftTypeDecodeError::UnknownKind(other)),
     }
 }
 
@@ -145,14 +147,14 @@ fn panic_count_overflow<T>(item_name: &str) -> T {
 /// Decodes a membership from the start of `bytes` and advances the slice.
 ///
 /// # Errors
-/// [`EntryError`] if the input is not a valid membership. No memory is allocated for counts that exceed the
+/// [`RaftTypeDecodeError`] if the input is not a valid membership. No memory is allocated for counts that exceed the
 /// input.
-pub fn decode_membership(bytes: &mut &[u8]) -> Result<Membership, EntryError> {
+pub fn decode_membership(bytes: &mut &[u8]) -> Result<Membership, RaftTypeDecodeError> {
     let type_name = "membership";
-    let truncated = |_| EntryError::Truncated { type_name };
+    let truncated = |_| RaftTypeDecodeError::Truncated { type_name };
     let version = bytes.try_get_u8().map_err(truncated)?;
     if version != MEMBERSHIP_VERSION {
-        return Err(EntryError::UnknownVersion { type_name, version });
+        return Err(RaftTypeDecodeError::UnknownVersion { type_name, version });
     }
     let config_count = bytes.try_get_u16_le().map_err(truncated)?;
     let node_count = bytes.try_get_u32_le().map_err(truncated)?;
@@ -162,7 +164,7 @@ pub fn decode_membership(bytes: &mut &[u8]) -> Result<Membership, EntryError> {
         let mut config = BTreeSet::new();
         for _ in 0..voters {
             if !config.insert(bytes.try_get_u64_le().map_err(truncated)?) {
-                return Err(EntryError::Invalid { type_name });
+                return Err(RaftTypeDecodeError::Invalid { type_name });
             }
         }
         configs.push(config);
@@ -171,14 +173,14 @@ pub fn decode_membership(bytes: &mut &[u8]) -> Result<Membership, EntryError> {
     for _ in 0..node_count {
         let id = bytes.try_get_u64_le().map_err(truncated)?;
         let broker = bytes.try_get_u32_le().map_err(truncated)?;
-        if nodes.insert(id, BrokerRef { broker }).is_some() {
-            return Err(EntryError::Invalid { type_name });
+        if nodes.insert(id, ReplicaHostBroker { broker }).is_some() {
+            return Err(RaftTypeDecodeError::Invalid { type_name });
         }
     }
     if configs.is_empty() && nodes.is_empty() {
         return Ok(Membership::default());
     }
-    Membership::new(configs, nodes).map_err(|_| EntryError::Invalid { type_name })
+    Membership::new(configs, nodes).map_err(|_| RaftTypeDecodeError::Invalid { type_name })
 }
 
 /// Encodes a log ID and appends it to `out`.
@@ -191,9 +193,9 @@ pub fn encode_log_id(log_id: &LogId, out: &mut impl BufMut) {
 /// Decodes a log ID from the start of `bytes` and advances the slice.
 ///
 /// # Errors
-/// [`EntryError::Truncated`].
-pub fn decode_log_id(bytes: &mut &[u8]) -> Result<LogId, EntryError> {
-    let truncated = |_| EntryError::Truncated { type_name: "log id" };
+/// [`RaftTypeDecodeError::Truncated`].
+pub fn decode_log_id(bytes: &mut &[u8]) -> Result<LogId, RaftTypeDecodeError> {
+    let truncated = |_| RaftTypeDecodeError::Truncated { type_name: "log id" };
     let term = bytes.try_get_u64_le().map_err(truncated)?;
     let index = bytes.try_get_u64_le().map_err(truncated)?;
     Ok(LogPosition { term, index }.log_id())
@@ -211,15 +213,15 @@ pub fn encode_optional_log_id(log_id: Option<&LogId>, out: &mut impl BufMut) {
 /// Decodes an optional log ID from the start of `bytes` and advances the slice.
 ///
 /// # Errors
-/// [`EntryError::Truncated`], or [`EntryError::Invalid`] if the presence byte is neither 0 nor 1.
-pub fn decode_optional_log_id(bytes: &mut &[u8]) -> Result<Option<LogId>, EntryError> {
+/// [`RaftTypeDecodeError::Truncated`], or [`RaftTypeDecodeError::Invalid`] if the presence byte is neither 0 nor 1.
+pub fn decode_optional_log_id(bytes: &mut &[u8]) -> Result<Option<LogId>, RaftTypeDecodeError> {
     let type_name = "optional log id";
     let present = decode_bool(bytes, type_name)?;
     let log_id = decode_log_id(bytes)?;
     match (present, LogPosition::from_log_id(&log_id) == LogPosition::default()) {
         (true, _) => Ok(Some(log_id)),
         (false, true) => Ok(None),
-        (false, false) => Err(EntryError::Invalid { type_name }),
+        (false, false) => Err(RaftTypeDecodeError::Invalid { type_name }),
     }
 }
 
@@ -233,20 +235,20 @@ pub fn encode_vote(vote: &Vote, out: &mut impl BufMut) {
 /// Decodes a vote from the start of `bytes` and advances the slice.
 ///
 /// # Errors
-/// [`EntryError::Truncated`], or [`EntryError::Invalid`] if the committed byte is neither 0 nor 1.
-pub fn decode_vote(bytes: &mut &[u8]) -> Result<Vote, EntryError> {
-    let truncated = |_| EntryError::Truncated { type_name: "vote" };
+/// [`RaftTypeDecodeError::Truncated`], or [`RaftTypeDecodeError::Invalid`] if the committed byte is neither 0 nor 1.
+pub fn decode_vote(bytes: &mut &[u8]) -> Result<Vote, RaftTypeDecodeError> {
+    let truncated = |_| RaftTypeDecodeError::Truncated { type_name: "vote" };
     let term = bytes.try_get_u64_le().map_err(truncated)?;
     let voted_for = bytes.try_get_u64_le().map_err(truncated)?;
     let committed = decode_bool(bytes, "vote")?;
     Ok(Vote { leader_id: LeaderId { term, voted_for }, committed })
 }
 
-fn decode_bool(bytes: &mut &[u8], type_name: &'static str) -> Result<bool, EntryError> {
-    match bytes.try_get_u8().map_err(|_| EntryError::Truncated { type_name })? {
+fn decode_bool(bytes: &mut &[u8], type_name: &'static str) -> Result<bool, RaftTypeDecodeError> {
+    match bytes.try_get_u8().map_err(|_| RaftTypeDecodeError::Truncated { type_name })? {
         0 => Ok(false),
         1 => Ok(true),
-        _ => Err(EntryError::Invalid { type_name }),
+        _ => Err(RaftTypeDecodeError::Invalid { type_name }),
     }
 }
 
@@ -257,9 +259,9 @@ mod tests {
 
     fn membership() -> Membership {
         let nodes = BTreeMap::from([
-            (11, BrokerRef { broker: 1 }),
-            (12, BrokerRef { broker: 2 }),
-            (13, BrokerRef { broker: 3 }),
+            (11, ReplicaHostBroker { broker: 1 }),
+            (12, ReplicaHostBroker { broker: 2 }),
+            (13, ReplicaHostBroker { broker: 3 }),
         ]);
         Membership::new(vec![BTreeSet::from([11, 12]), BTreeSet::from([12, 13])], nodes).unwrap()
     }
@@ -309,7 +311,7 @@ mod tests {
         const BYTES: [u8; 11] = [1, 255, 255, 255, 255, 255, 255, 255, 255, 255, 255];
         assert_eq!(
             decode_payload(KIND_MEMBERSHIP, Bytes::from_static(&BYTES)),
-            Err(EntryError::Truncated { type_name: "membership" })
+            Err(RaftTypeDecodeError::Truncated { type_name: "membership" })
         );
     }
 

@@ -7,17 +7,17 @@ use std::path::Path;
 
 use disk::{Disk, OpenOptions};
 
-use crate::checkpoint::{Checkpoint, FlushMark};
+use crate::checkpoint::{ReplicaFlushPosition, WalCheckpoint};
 use crate::entry;
 use crate::layout;
 use crate::types::{LogPosition, Vote};
 use crate::wal::WalError;
-use crate::wal::frame::{BLOCK_SIZE, FileHeader, FrameHeader, FrameKind, WriteStart};
+use crate::wal::frame::{BLOCK_SIZE, FileHeader, FrameHeader, FrameKind, WriteStartFrameBody};
 use crate::wal::scan::{FileScanner, ScannedFrame};
 
 /// Summary of one WAL file.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct WalFileView {
+pub struct WalFileSummary {
     /// The sequence number in the file name.
     pub seq: u64,
     /// The file size in bytes.
@@ -30,7 +30,7 @@ pub struct WalFileView {
 
 /// A decoded WAL frame and its location.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct FrameView {
+pub struct InspectedWalFrame {
     /// The byte offset of the frame in its file.
     pub offset: u64,
     /// The log sequence number of the frame.
@@ -86,7 +86,7 @@ pub enum FrameContent {
 
 /// Summary of one checkpoint file.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct CheckpointView {
+pub struct CheckpointFileSummary {
     /// The checkpoint ID in the file name.
     pub id: u64,
     /// The last LSN that the checkpoint covers, or `None` if the checkpoint is corrupt.
@@ -94,20 +94,20 @@ pub struct CheckpointView {
     /// The sequence number of the oldest WAL file that the checkpoint needs.
     pub oldest_needed_file: u64,
     /// The group ID, replica ID and flush mark of every group.
-    pub groups: Vec<(u64, u64, Option<FlushMark>)>,
+    pub groups: Vec<(u64, u64, Option<ReplicaFlushPosition>)>,
 }
 
 /// Lists the WAL files of a data directory, ordered by sequence number.
 ///
 /// # Errors
 /// [`WalError::Disk`].
-pub fn wal_files(disk: &dyn Disk, root: &Path) -> Result<Vec<WalFileView>, WalError> {
+pub fn wal_files(disk: &dyn Disk, root: &Path) -> Result<Vec<WalFileSummary>, WalError> {
     let mut files = Vec::new();
     for dir_entry in disk.list(&layout::wal_dir(root))? {
         let Some(seq) = layout::parse_wal_name(&dir_entry.name) else { continue };
         let file = disk.open(&layout::wal_file(root, seq), OpenOptions::default())?;
         let header = read_file_header(&mut FileScanner::new(file, Vec::new())?, seq)?;
-        files.push(WalFileView {
+        files.push(WalFileSummary {
             seq,
             len: dir_entry.len,
             first_lsn: header.map(|header| header.first_lsn),
@@ -121,15 +121,15 @@ pub fn wal_files(disk: &dyn Disk, root: &Path) -> Result<Vec<WalFileView>, WalEr
 ///
 /// # Errors
 /// [`WalError::Disk`].
-pub fn checkpoints(disk: &dyn Disk, root: &Path) -> Result<Vec<CheckpointView>, WalError> {
+pub fn checkpoints(disk: &dyn Disk, root: &Path) -> Result<Vec<CheckpointFileSummary>, WalError> {
     let dir_entries = disk.list(&layout::checkpoint_dir(root))?;
     let ids = dir_entries.iter().filter_map(|dir_entry| layout::parse_checkpoint_name(&dir_entry.name));
     ids.map(|id| {
-        let checkpoint = Checkpoint::load(disk, root, id)?;
+        let checkpoint = WalCheckpoint::load(disk, root, id)?;
         let lsn = checkpoint.as_ref().map(|checkpoint| checkpoint.lsn);
         let checkpoint = checkpoint.unwrap_or_default();
         let groups = checkpoint.groups.values().map(|group| (group.group, group.replica, group.flush_mark));
-        Ok(CheckpointView {
+        Ok(CheckpointFileSummary {
             id,
             lsn,
             oldest_needed_file: checkpoint.oldest_needed_file,
@@ -148,7 +148,7 @@ pub fn visit_frames(
     disk: &dyn Disk,
     root: &Path,
     seq: u64,
-    mut visit: impl FnMut(FrameView) -> bool,
+    mut visit: impl FnMut(InspectedWalFrame) -> bool,
 ) -> Result<u64, WalError> {
     let file = disk.open(&layout::wal_file(root, seq), OpenOptions::default())?;
     let mut scanner = FileScanner::new(file, Vec::new())?;
@@ -160,7 +160,8 @@ pub fn visit_frames(
         }
         let content = decode_frame_content(&frame, scanner.read_body(position, &frame)?);
         let len = frame.total_len();
-        let view = FrameView { offset: position as u64, lsn, group: frame.group, len: len as u64, content };
+        let view =
+            InspectedWalFrame { offset: position as u64, lsn, group: frame.group, len: len as u64, content };
         position += len;
         lsn += 1;
         if !visit(view) {
@@ -178,9 +179,9 @@ fn read_file_header(scanner: &mut FileScanner, seq: u64) -> Result<Option<FileHe
 fn decode_frame_content(frame: &FrameHeader, body: &[u8]) -> FrameContent {
     let position = LogPosition { term: frame.term, index: frame.index };
     match frame.kind {
-        FrameKind::WriteStart => {
-            FrameContent::WriteStart { durable_lsn: WriteStart::decode(body).unwrap_or_default().durable_lsn }
-        }
+        FrameKind::WriteStartFrameBody => FrameContent::WriteStart {
+            durable_lsn: WriteStartFrameBody::decode(body).unwrap_or_default().durable_lsn,
+        },
         FrameKind::Entry => FrameContent::Entry {
             position,
             kind: match frame.payload_kind() {

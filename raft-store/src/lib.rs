@@ -18,21 +18,21 @@ mod types;
 mod unclean_recovery;
 mod wal;
 
-pub use checkpoint::FlushMark;
-pub use log_store::GroupLog;
+pub use checkpoint::ReplicaFlushPosition;
+pub use log_store::RaftGroupLogStore;
 pub use metrics::WalMetrics;
-pub use node_identity::{DATA_DIR_FORMAT, IdentityError, NodeIdentity};
-pub use observer::{CheckpointedReplica, GroupReplica, Observer, RecoveredEntry, WalEvent};
+pub use node_identity::{DATA_DIR_FORMAT, IdentityFileError, NodeIdentity};
+pub use observer::{CheckpointedReplica, GroupReplicaId, RecoveredEntry, WalEvent, WalEventObserver};
 pub use quarantine::{quarantine_data_dir, quarantine_metadata};
 pub use recovery_epoch::RecoveryEpoch;
-pub use rolling_window::{RollingMinute, WindowSums};
+pub use rolling_window::{RollingMinuteCounters, WindowSums};
 pub use start_history::{BrokerStart, StartHistory};
 pub use types::{
-    BrokerRef, CommittedLeaderId, DurableToken, Entry, EntryData, LeaderId, LogId, LogPosition, Membership,
-    Payload, ReplicaId, StoreConfig, StoredMembership, Vote,
+    CommittedLeaderId, Entry, EntryData, LeaderId, LocalDurabilityNotifier, LogId, LogPosition, Membership,
+    Payload, ReplicaHostBroker, ReplicaId, StoredMembership, SupportedRaftTypeConfig, Vote,
 };
 pub use wal::{
-    BudgetPermit, ByteBudget, CheckpointReport, DirectIoMode, EntryLocation, GroupSpec, RecoveredGroup,
-    Recovery, RecoveryReport, StepOutcome, WaitMode, Wal, WalConfig, WalError, WalPressure, WalThread,
-    WalWriter, drive_in_task, drive_in_thread,
+    CheckpointReport, DirectIoMode, EntryLocation, GroupLogSpec, RecoveredGroup, RecoveryReport, StepOutcome,
+    WaitMode, Wal, WalConfig, WalError, WalPressure, WalRecoveryResult, WalSpaceBudget, WalSpacePermit,
+    WalThread, WalWriter, drive_in_task, drive_in_thread,
 };

@@ -18,17 +18,19 @@ use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use openraft::{OptionalSend, RaftLogReader};
 
 use crate::entry;
-use crate::observer::{GroupReplica, WalEvent};
-use crate::types::{DurableToken, Entry, LogId, LogPosition, Payload, StoreConfig, Vote};
+use crate::observer::{GroupReplicaId, WalEvent};
+use crate::types::{
+    Entry, LocalDurabilityNotifier, LogId, LogPosition, Payload, SupportedRaftTypeConfig, Vote,
+};
 use crate::wal::group_state::{EntrySlot, WalGroup, encode_body};
-use crate::wal::request_queue::{Callback, Completion, WalOp, WalRequest};
+use crate::wal::request_queue::{AppendCallback, CompletionNotifier, WalOp, WalRequest};
 use crate::wal::{WalError, WalShared};
 
 /// Approximate maximum number of bytes that one read for replication or apply returns.
 const READ_BYTES_MAX: u64 = 1 << 20;
 
 /// The log of one Raft group. Implements openraft's log storage and log reader traits.
-pub struct GroupLog<C> {
+pub struct RaftGroupLogStore<C> {
     shared: Arc<WalShared>,
     group: Arc<WalGroup>,
     /// If `true`, the stored commit index is hidden from openraft.
@@ -36,7 +38,7 @@ pub struct GroupLog<C> {
     config: PhantomData<fn() -> C>,
 }
 
-impl<C> Clone for GroupLog<C> {
+impl<C> Clone for RaftGroupLogStore<C> {
     fn clone(&self) -> Self {
         Self {
             shared: Arc::clone(&self.shared),
@@ -47,7 +49,7 @@ impl<C> Clone for GroupLog<C> {
     }
 }
 
-impl<C> Debug for GroupLog<C> {
+impl<C> Debug for RaftGroupLogStore<C> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("GroupLog").field("group", &self.group.group).finish_non_exhaustive()
     }
@@ -66,7 +68,7 @@ struct PreparedEntry {
 
 impl PreparedEntry {
     /// Builds the observer's `Appended` event for this entry.
-    fn appended_event(&self, owner: GroupReplica) -> WalEvent {
+    fn appended_event(&self, owner: GroupReplicaId) -> WalEvent {
         let voters = match &self.payload {
             Payload::Membership(membership) => Some(membership.get_joint_config().clone()),
             Payload::Blank | Payload::Normal(_) => None,
@@ -76,7 +78,7 @@ impl PreparedEntry {
     }
 }
 
-impl<C> GroupLog<C> {
+impl<C> RaftGroupLogStore<C> {
     pub(crate) fn new(shared: Arc<WalShared>, group: Arc<WalGroup>) -> Self {
         Self { shared, group, hides_committed: false, config: PhantomData }
     }
@@ -113,7 +115,7 @@ impl<C> GroupLog<C> {
     pub(crate) fn append_entries(
         &self,
         entries: impl IntoIterator<Item = Entry>,
-        completion: (bool, Callback),
+        completion: (bool, AppendCallback),
     ) -> Result<(), WalError> {
         let (coalesce, callback) = completion;
         let mut tokens = Vec::new();
@@ -133,7 +135,8 @@ impl<C> GroupLog<C> {
             return Ok(());
         }
         let last = encoded.len() - 1;
-        let mut completion = Some(Completion::Append { group: self.group.group, coalesce, callback, tokens });
+        let mut completion =
+            Some(CompletionNotifier::Append { group: self.group.group, coalesce, callback, tokens });
         let requests = encoded.into_iter().enumerate().map(|(position, entry)| WalRequest {
             op: WalOp::Entry {
                 group: Arc::clone(&self.group),
@@ -147,9 +150,9 @@ impl<C> GroupLog<C> {
                 proposed_locally: entry.proposed_locally,
             },
             completion: if position == last {
-                completion.take().unwrap_or(Completion::Ignore)
+                completion.take().unwrap_or(CompletionNotifier::Ignore)
             } else {
-                Completion::Ignore
+                CompletionNotifier::Ignore
             },
         });
         self.shared.queue.push(requests)
@@ -160,7 +163,7 @@ impl<C> GroupLog<C> {
     fn prepare(
         &self,
         entries: impl IntoIterator<Item = Entry>,
-        tokens: &mut Vec<(LogPosition, Arc<DurableToken>)>,
+        tokens: &mut Vec<(LogPosition, Arc<LocalDurabilityNotifier>)>,
     ) -> Result<Vec<PreparedEntry>, WalError> {
         let max = self.shared.config.max_body_bytes();
         let mut encoded = Vec::new();
@@ -233,7 +236,7 @@ impl<C> GroupLog<C> {
     }
 
     fn submit(&self, op: WalOp) -> Result<(), WalError> {
-        self.shared.queue.push([WalRequest { op, completion: Completion::Ignore }])
+        self.shared.queue.push([WalRequest { op, completion: CompletionNotifier::Ignore }])
     }
 
     async fn read_range(&self, start: u64, end: u64, max_bytes: u64) -> Result<Vec<Entry>, WalError> {
@@ -318,7 +321,7 @@ fn half_open_bounds(range: &impl RangeBounds<u64>) -> (u64, u64) {
     (start, end)
 }
 
-impl<C: StoreConfig> RaftLogReader<C> for GroupLog<C> {
+impl<C: SupportedRaftTypeConfig> RaftLogReader<C> for RaftGroupLogStore<C> {
     async fn try_get_log_entries<RB: RangeBounds<u64> + Clone + Debug + OptionalSend>(
         &mut self,
         range: RB,
@@ -376,7 +379,7 @@ impl<C: StoreConfig> RaftLogReader<C> for GroupLog<C> {
     }
 }
 
-impl<C: StoreConfig> RaftLogStorage<C> for GroupLog<C> {
+impl<C: SupportedRaftTypeConfig> RaftLogStorage<C> for RaftGroupLogStore<C> {
     type LogReader = Self;
 
     async fn get_log_state(&mut self) -> Result<LogState<C>, io::Error> {
@@ -421,7 +424,7 @@ impl<C: StoreConfig> RaftLogStorage<C> for GroupLog<C> {
         // `Notify` callbacks act as watermarks, so only the newest one needs to be called. Every other
         // callback has its own waiter.
         let coalesce = matches!(callback, IOFlushed::Notify(_));
-        let callback: Callback = Box::new(move |result| callback.io_completed(result));
+        let callback: AppendCallback = Box::new(move |result| callback.io_completed(result));
         Ok(self.append_entries(entries, (coalesce, callback))?)
     }
 

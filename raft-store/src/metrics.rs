@@ -8,7 +8,7 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::{Registry, Unit};
 
-use crate::rolling_window::RollingMinute;
+use crate::rolling_window::RollingMinuteCounters;
 
 /// A gauge that counts bytes or files.
 type U64Gauge = Gauge<u64, AtomicU64>;
@@ -19,7 +19,7 @@ pub struct WalMetrics {
     /// Duration of each `fdatasync` call, in seconds.
     pub sync_seconds: Histogram,
     /// Number and total duration (in microseconds) of the `fdatasync` calls in the last minute.
-    pub recent_syncs: Arc<RollingMinute<2>>,
+    pub recent_syncs: Arc<RollingMinuteCounters<2>>,
     /// Number of Raft group frames per write. Shows how effective group commit is.
     pub frames_per_write: Histogram,
     /// Number of writes. Each write has one `fdatasync`.

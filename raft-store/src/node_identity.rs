@@ -65,7 +65,7 @@ pub struct NodeIdentity {
 
 /// An error while reading or writing `meta.properties`.
 #[derive(Debug, thiserror::Error)]
-pub enum IdentityError {
+pub enum IdentityFileError {
     /// The file exists but its contents are invalid. The directory must not be used.
     #[error("meta.properties is corrupt: {reason}")]
     Corrupt {
@@ -114,8 +114,8 @@ impl NodeIdentity {
     /// Reads the identity of a data directory. Returns `None` if the directory has no identity yet.
     ///
     /// # Errors
-    /// [`IdentityError`].
-    pub fn load(disk: &dyn Disk, root: &Path) -> Result<Option<Self>, IdentityError> {
+    /// [`IdentityFileError`].
+    pub fn load(disk: &dyn Disk, root: &Path) -> Result<Option<Self>, IdentityFileError> {
         let path = layout::meta_properties(root);
         let file = match disk.open(&path, OpenOptions::default()) {
             Ok(file) => file,
@@ -124,7 +124,7 @@ impl NodeIdentity {
         };
         let length = file.len()?;
         if length > MAX_FILE_BYTES {
-            return Err(IdentityError::Corrupt { reason: "the file is too large" });
+            return Err(IdentityFileError::Corrupt { reason: "the file is too large" });
         }
         let mut text = vec![0; usize::try_from(length).unwrap_or(0)];
         file.read_exact_at(&mut text, 0)?;
@@ -134,8 +134,8 @@ impl NodeIdentity {
     /// Atomically and durably replaces the stored identity.
     ///
     /// # Errors
-    /// [`IdentityError::Disk`].
-    pub fn save(&self, disk: &dyn Disk, root: &Path) -> Result<(), IdentityError> {
+    /// [`IdentityFileError::Disk`].
+    pub fn save(&self, disk: &dyn Disk, root: &Path) -> Result<(), IdentityFileError> {
         let path = layout::meta_properties(root);
         let temp_path = path.with_extension("properties.tmp");
         let text = self.to_text();
@@ -183,8 +183,8 @@ impl NodeIdentity {
         text
     }
 
-    fn parse(bytes: &[u8]) -> Result<Self, IdentityError> {
-        let corrupt = |reason| IdentityError::Corrupt { reason };
+    fn parse(bytes: &[u8]) -> Result<Self, IdentityFileError> {
+        let corrupt = |reason| IdentityFileError::Corrupt { reason };
         let text = std::str::from_utf8(bytes).map_err(|_| corrupt("the file is not valid UTF-8"))?;
         let (body, crc) = text.split_once("crc32c=").ok_or(corrupt("the checksum is missing"))?;
         let crc = crc.strip_suffix('\n').ok_or(corrupt("the checksum line is truncated"))?;
@@ -195,7 +195,7 @@ impl NodeIdentity {
         let required = |name| properties.get(name).copied().ok_or(corrupt("a required key is missing"));
         let format = required("format")?.parse().map_err(|_| corrupt("format is not a number"))?;
         if format > DATA_DIR_FORMAT {
-            return Err(IdentityError::UnsupportedFormat { found: format });
+            return Err(IdentityFileError::UnsupportedFormat { found: format });
         }
         let parse_uuid = |text: &str| {
             Uuid::parse_str(text).map_err(|_| corrupt("cluster.id or incarnation is not a valid UUID"))
@@ -279,7 +279,7 @@ mod tests {
         let text = NodeIdentity { format: DATA_DIR_FORMAT + 1, ..identity() }.to_text();
         assert!(matches!(
             NodeIdentity::parse(text.as_bytes()),
-            Err(IdentityError::UnsupportedFormat { found: 3 })
+            Err(IdentityFileError::UnsupportedFormat { found: 3 })
         ));
     }
 

@@ -12,14 +12,14 @@ use crate::types::{LogPosition, ReplicaId, Vote};
 /// Identifies one replica of one Raft group. Replica IDs are never reused, so this permanently identifies a
 /// log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct GroupReplica {
+pub struct GroupReplicaId {
     /// The Raft group ID.
     pub group: u64,
     /// The replica ID.
     pub replica: ReplicaId,
 }
 
-impl fmt::Display for GroupReplica {
+impl fmt::Display for GroupReplicaId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "group {} replica {}", self.group, self.replica)
     }
@@ -40,7 +40,7 @@ pub struct RecoveredEntry {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct CheckpointedReplica {
     /// The replica that owns the log.
-    pub owner: GroupReplica,
+    pub owner: GroupReplicaId,
     /// The replica's latest vote.
     pub vote: Option<Vote>,
     /// The last purged entry.
@@ -55,7 +55,7 @@ pub enum WalEvent {
     /// A replica's log was recovered while opening the WAL.
     Recovered {
         /// The replica that owns the log.
-        owner: GroupReplica,
+        owner: GroupReplicaId,
         /// The replica's latest vote.
         vote: Option<Vote>,
         /// The last purged entry.
@@ -74,36 +74,36 @@ pub enum WalEvent {
     /// The creation of a log is durable.
     Created {
         /// The replica that owns the log.
-        owner: GroupReplica,
+        owner: GroupReplicaId,
     },
     /// A log is about to be deleted. If the write fails, the log may or may not exist afterwards.
     Deleting {
         /// The replica that owns the log.
-        owner: GroupReplica,
+        owner: GroupReplicaId,
     },
     /// The deletion of a log is durable.
     Deleted {
         /// The replica that owned the log.
-        owner: GroupReplica,
+        owner: GroupReplicaId,
     },
     /// A vote is about to be persisted.
     Vote {
         /// The replica that owns the log.
-        owner: GroupReplica,
+        owner: GroupReplicaId,
         /// The vote being persisted.
         vote: Vote,
     },
     /// A vote is durable.
     VoteDurable {
         /// The replica that owns the log.
-        owner: GroupReplica,
+        owner: GroupReplicaId,
         /// The persisted vote.
         vote: Vote,
     },
     /// An entry was appended and is readable, but is not durable yet.
     Appended {
         /// The replica that owns the log.
-        owner: GroupReplica,
+        owner: GroupReplicaId,
         /// The term and index of the entry.
         position: LogPosition,
         /// The entry's digest, as computed by [`crate::apply_entry::digest`].
@@ -114,7 +114,7 @@ pub enum WalEvent {
     /// An entry is durable.
     EntryDurable {
         /// The replica that owns the log.
-        owner: GroupReplica,
+        owner: GroupReplicaId,
         /// The term and index of the entry.
         position: LogPosition,
         /// The entry's digest, as computed by [`crate::apply_entry::digest`].
@@ -127,35 +127,35 @@ pub enum WalEvent {
     /// The log was truncated: all entries at or after `from` were removed.
     Truncated {
         /// The replica that owns the log.
-        owner: GroupReplica,
+        owner: GroupReplicaId,
         /// The index of the first removed entry.
         from: u64,
     },
     /// A truncation is durable.
     TruncateDurable {
         /// The replica that owns the log.
-        owner: GroupReplica,
+        owner: GroupReplicaId,
         /// The index of the first removed entry.
         from: u64,
     },
     /// The entries up to and including `upto` were purged because they are no longer needed.
     Purged {
         /// The replica that owns the log.
-        owner: GroupReplica,
+        owner: GroupReplicaId,
         /// The last purged entry.
         upto: LogPosition,
     },
     /// Raft reported that the log is committed up to this entry.
     Committed {
         /// The replica that owns the log.
-        owner: GroupReplica,
+        owner: GroupReplicaId,
         /// The last committed entry.
         upto: LogPosition,
     },
     /// The recorded committed position is durable.
     CommittedDurable {
         /// The replica that owns the log.
-        owner: GroupReplica,
+        owner: GroupReplicaId,
         /// The last committed entry.
         upto: LogPosition,
     },
@@ -173,16 +173,16 @@ pub enum WalEvent {
     },
 }
 
-type Listener = dyn Fn(&WalEvent) + Send + Sync;
+type WalEventCallback = dyn Fn(&WalEvent) + Send + Sync;
 
 /// An optional listener for WAL events. The default has no listener. Cheap to clone.
 ///
 /// The listener is called from the Raft group tasks and from the writer thread. It must not call back into
 /// the WAL.
 #[derive(Clone, Default)]
-pub struct Observer(Option<Arc<Listener>>);
+pub struct WalEventObserver(Option<Arc<WalEventCallback>>);
 
-impl Observer {
+impl WalEventObserver {
     /// Creates an observer that passes every event to `listener`.
     pub fn new(listener: impl Fn(&WalEvent) + Send + Sync + 'static) -> Self {
         Self(Some(Arc::new(listener)))
@@ -202,7 +202,7 @@ impl Observer {
     }
 }
 
-impl fmt::Debug for Observer {
+impl fmt::Debug for WalEventObserver {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(if self.has_listener() { "Observer(listening)" } else { "Observer(none)" })
     }

@@ -11,12 +11,12 @@ const MINUTE: Duration = Duration::from_secs(60);
 /// `N` counters summed over approximately the last minute. Counts from the previous one-minute bucket decay
 /// linearly.
 #[derive(Debug)]
-pub struct RollingMinute<const N: usize>(Mutex<Buckets<N>>);
+pub struct RollingMinuteCounters<const N: usize>(Mutex<Buckets<N>>);
 
 /// The counter sums and the peak value of a time window.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct WindowSums<const N: usize> {
-    /// The sum of each counter, in the order in which they are passed to [`RollingMinute::add`].
+    /// The sum of each counter, in the order in which they are passed to [`RollingMinuteCounters::add`].
     pub counts: [u64; N],
     /// The largest `peak` value that was recorded.
     pub peak: u64,
@@ -33,13 +33,13 @@ impl<const N: usize> WindowSums<N> {
     const ZERO: Self = Self { counts: [0; N], peak: 0 };
 }
 
-impl<const N: usize> Default for RollingMinute<N> {
+impl<const N: usize> Default for RollingMinuteCounters<N> {
     fn default() -> Self {
         Self(Mutex::new(Buckets { started_at: None, current: WindowSums::ZERO, previous: WindowSums::ZERO }))
     }
 }
 
-impl<const N: usize> RollingMinute<N> {
+impl<const N: usize> RollingMinuteCounters<N> {
     /// Adds `counts` to the counters, and records `peak` if it is the largest value so far.
     pub fn add(&self, counts: [u64; N], peak: u64) {
         let mut buckets = locked(&self.0);
@@ -91,7 +91,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn counts_decay_after_one_minute() {
-        let counters = RollingMinute::default();
+        let counters = RollingMinuteCounters::default();
         counters.add([1, 600], 600);
         counters.add([1, 60], 60);
         assert_eq!(counters.sums(), WindowSums { counts: [2, 660], peak: 600 });

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use disk::Disk;
 
-use crate::node_identity::{DATA_DIR_FORMAT, IdentityError, NodeIdentity};
+use crate::node_identity::{DATA_DIR_FORMAT, IdentityFileError, NodeIdentity};
 use crate::quarantine::quarantine_data_dir;
 
 impl NodeIdentity {
@@ -14,14 +14,14 @@ impl NodeIdentity {
     /// created. `random` is the source of random numbers.
     ///
     /// # Errors
-    /// [`IdentityError::Disk`].
+    /// [`IdentityFileError::Disk`].
     pub fn record_start(
         existing: Option<Self>,
         disk: &dyn Disk,
         root: &Path,
         broker_id: u32,
         mut random: impl FnMut() -> u64,
-    ) -> Result<Self, IdentityError> {
+    ) -> Result<Self, IdentityFileError> {
         let on_disk =
             existing.clone().filter(|existing| !existing.outdated && existing.format == DATA_DIR_FORMAT);
         let mut identity = match existing {
@@ -43,7 +43,7 @@ impl NodeIdentity {
         match (identity.save(disk, root), on_disk) {
             // The broker must be able to start in order to free disk space. The next recorded start will
             // still detect copies that were made before this one.
-            (Err(IdentityError::Disk(error)), Some(previous)) if error.is_resource_exhausted() => {
+            (Err(IdentityFileError::Disk(error)), Some(previous)) if error.is_resource_exhausted() => {
                 tracing::warn!(%error, "failed to record this start in meta.properties");
                 Ok(previous)
             }

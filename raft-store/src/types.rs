@@ -28,25 +28,25 @@ pub type LogId = openraft::LogId<CommittedLeaderId>;
 pub type Vote = openraft::impls::Vote<LeaderId>;
 
 /// The membership configuration of a Raft group.
-pub type Membership = openraft::Membership<u64, BrokerRef>;
+pub type Membership = openraft::Membership<u64, ReplicaHostBroker>;
 
 /// A membership configuration together with the log ID of the entry that introduced it.
-pub type StoredMembership = openraft::StoredMembership<CommittedLeaderId, u64, BrokerRef>;
+pub type StoredMembership = openraft::StoredMembership<CommittedLeaderId, u64, ReplicaHostBroker>;
 
 /// The payload of a Raft entry: blank, state machine data, or a membership change.
-pub type Payload = openraft::EntryPayload<EntryData, u64, BrokerRef>;
+pub type Payload = openraft::EntryPayload<EntryData, u64, ReplicaHostBroker>;
 
 /// One entry of a Raft log.
 pub type Entry = openraft::Entry<CommittedLeaderId, Payload>;
 
 /// The broker that hosts a replica. Used as openraft's `Node` type.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
-pub struct BrokerRef {
+pub struct ReplicaHostBroker {
     /// The broker ID (`node.id`).
     pub broker: u32,
 }
 
-impl fmt::Display for BrokerRef {
+impl fmt::Display for ReplicaHostBroker {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "broker {}", self.broker)
     }
@@ -91,7 +91,7 @@ pub struct EntryData {
     /// Fired when the entry is durable in the proposer's local log. The token is not part of the entry: it is
     /// never encoded, so entries that were read back or replicated have none. The log also uses its presence
     /// to recognize locally proposed entries, which it keeps in the page cache.
-    pub durable_token: Option<Arc<DurableToken>>,
+    pub durable_token: Option<Arc<LocalDurabilityNotifier>>,
 }
 
 impl EntryData {
@@ -103,7 +103,7 @@ impl EntryData {
 
     /// Creates entry data that notifies the receiver of `token` once the entry is durable on this broker.
     #[must_use]
-    pub fn with_token(body: Bytes, token: Arc<DurableToken>) -> Self {
+    pub fn with_token(body: Bytes, token: Arc<LocalDurabilityNotifier>) -> Self {
         Self { durable_token: Some(token), ..Self::new(body) }
     }
 }
@@ -133,11 +133,11 @@ impl fmt::Display for EntryData {
 /// The token is passed along with the entry from the proposer to the log store in the same process. The WAL
 /// fires it after the `fdatasync` that covers the entry. If the entry is never written, the receiver sees a
 /// closed channel.
-pub struct DurableToken {
+pub struct LocalDurabilityNotifier {
     sender: Mutex<Option<oneshot::Sender<LogPosition>>>,
 }
 
-impl DurableToken {
+impl LocalDurabilityNotifier {
     /// Creates a token and the receiver that gets the entry's position once it is durable.
     #[must_use]
     pub fn new() -> (Arc<Self>, oneshot::Receiver<LogPosition>) {
@@ -155,7 +155,7 @@ impl DurableToken {
     }
 }
 
-impl fmt::Debug for DurableToken {
+impl fmt::Debug for LocalDurabilityNotifier {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("DurableToken")
     }
@@ -163,11 +163,11 @@ impl fmt::Debug for DurableToken {
 
 /// The openraft type configurations that this crate supports. They may differ only in their response,
 /// responder and runtime types.
-pub trait StoreConfig:
+pub trait SupportedRaftTypeConfig:
     RaftTypeConfig<
         D = EntryData,
         NodeId = u64,
-        Node = BrokerRef,
+        Node = ReplicaHostBroker,
         Term = u64,
         LeaderId = LeaderId,
         Vote = Vote,
@@ -177,11 +177,11 @@ pub trait StoreConfig:
 {
 }
 
-impl<C> StoreConfig for C where
+impl<C> SupportedRaftTypeConfig for C where
     C: RaftTypeConfig<
             D = EntryData,
             NodeId = u64,
-            Node = BrokerRef,
+            Node = ReplicaHostBroker,
             Term = u64,
             LeaderId = LeaderId,
             Vote = Vote,
@@ -197,7 +197,7 @@ mod tests {
 
     #[test]
     fn token_fires_once_with_the_entry_position() {
-        let (token, mut receiver) = DurableToken::new();
+        let (token, mut receiver) = LocalDurabilityNotifier::new();
         token.fire(LogPosition { term: 3, index: 7 });
         token.fire(LogPosition { term: 4, index: 8 });
         assert_eq!(receiver.try_recv(), Ok(LogPosition { term: 3, index: 7 }));
@@ -205,7 +205,7 @@ mod tests {
 
     #[test]
     fn dropped_token_closes_its_receiver() {
-        let (token, mut receiver) = DurableToken::new();
+        let (token, mut receiver) = LocalDurabilityNotifier::new();
         drop(token);
         assert!(receiver.try_recv().is_err());
     }

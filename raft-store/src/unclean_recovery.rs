@@ -9,9 +9,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use tokio::sync::oneshot;
 
-use crate::log_store::GroupLog;
-use crate::observer::GroupReplica;
-use crate::types::{BrokerRef, Entry, EntryData, LogPosition, Membership, Payload, Vote};
+use crate::log_store::RaftGroupLogStore;
+use crate::observer::GroupReplicaId;
+use crate::types::{Entry, EntryData, LogPosition, Membership, Payload, ReplicaHostBroker, Vote};
 use crate::wal::{Wal, WalError};
 
 /// Amount added to the highest known term. The lost replicas may have held elections that no surviving
@@ -32,12 +32,12 @@ impl Wal {
     /// [`WalError::Failed`] if the WAL has failed.
     pub async fn force_single_voter(
         &self,
-        target: GroupReplica,
-        broker: BrokerRef,
+        target: GroupReplicaId,
+        broker: ReplicaHostBroker,
         known: LogPosition,
         next_entry: Option<EntryData>,
     ) -> Result<LogPosition, WalError> {
-        let log: GroupLog<()> = self.untyped_log(target.group, target.replica)?;
+        let log: RaftGroupLogStore<()> = self.untyped_log(target.group, target.replica)?;
         let (vote, mut last) = log.vote_and_last_position();
         if last.map_or(0, |last| last.index) < known.index {
             // A snapshot was installed, but the entries it replaces have not been purged yet.
@@ -69,10 +69,10 @@ impl Wal {
     /// Same as [`Wal::force_single_voter`]. Returns [`WalError::Failed`] if the log already has entries.
     pub async fn initialize_group(
         &self,
-        target: GroupReplica,
-        members: BTreeMap<u64, BrokerRef>,
+        target: GroupReplicaId,
+        members: BTreeMap<u64, ReplicaHostBroker>,
     ) -> Result<(), WalError> {
-        let log: GroupLog<()> = self.untyped_log(target.group, target.replica)?;
+        let log: RaftGroupLogStore<()> = self.untyped_log(target.group, target.replica)?;
         if let (_, Some(last)) = log.vote_and_last_position() {
             return Err(WalError::Failed {
                 reason: format!("the group is already initialized: its log ends at {last:?}"),
@@ -86,7 +86,7 @@ impl Wal {
 }
 
 async fn append_and_wait(
-    log: &GroupLog<()>,
+    log: &RaftGroupLogStore<()>,
     entries: impl IntoIterator<Item = Entry>,
 ) -> Result<(), WalError> {
     let (sender, receiver) = oneshot::channel();

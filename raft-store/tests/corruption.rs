@@ -17,13 +17,13 @@ use disk::faulty::FaultyDisk;
 use disk::{Disk, OpenOptions};
 use raft_store::inspect::{self, FrameContent};
 use raft_store::{WaitMode, WalError, layout};
-use sim::{ModelState, ROOT, WalHarness};
+use sim::{ExpectedGroupLogState, ROOT, WalHarness};
 
 const GROUP_COUNT: u64 = 4;
 const BLOCK_SIZE: u64 = 4096;
 
 /// Runs a random workload and closes the WAL cleanly. Returns the disk and the final state of each group.
-fn populated_disk(seed: u64) -> (FaultyDisk, Vec<ModelState>) {
+fn populated_disk(seed: u64) -> (FaultyDisk, Vec<ExpectedGroupLogState>) {
     let disk = FaultyDisk::new(seed);
     let (mut sim, _) = WalHarness::open(&disk, seed).unwrap();
     for _ in 0..60 {
@@ -41,7 +41,7 @@ fn populated_disk(seed: u64) -> (FaultyDisk, Vec<ModelState>) {
 /// holds, if any.
 fn frame_extents(disk: &FaultyDisk, seq: u64) -> Vec<(u64, u64, Option<u64>)> {
     let mut extents = Vec::new();
-    let visit = |frame: inspect::FrameView| {
+    let visit = |frame: inspect::InspectedWalFrame| {
         let holds_group_state = matches!(
             frame.content,
             FrameContent::Entry { .. } | FrameContent::Vote(_) | FrameContent::GroupCreate { .. }
@@ -53,12 +53,12 @@ fn frame_extents(disk: &FaultyDisk, seq: u64) -> Vec<(u64, u64, Option<u64>)> {
     extents
 }
 
-fn reopen(disk: &FaultyDisk) -> (BTreeSet<u64>, Vec<ModelState>) {
+fn reopen(disk: &FaultyDisk) -> (BTreeSet<u64>, Vec<ExpectedGroupLogState>) {
     let (sim, recovery) = WalHarness::open(disk, 77).unwrap();
     let corrupt: BTreeSet<u64> = recovery.report.corrupt_groups.iter().copied().collect();
     let state = |group: u64| {
         if corrupt.contains(&group) {
-            ModelState::default()
+            ExpectedGroupLogState::default()
         } else {
             WalHarness::read_state(&sim.wal, &recovery, group)
         }
@@ -164,7 +164,7 @@ fn corrupt_flag_persists_across_checkpoints_until_group_is_replaced() {
     let (mut sim, second_recovery) = WalHarness::open(&disk, 6).unwrap();
     assert_eq!(second_recovery.report.corrupt_groups, recovery.report.corrupt_groups);
     let group = recovery.report.corrupt_groups[0];
-    let spec = raft_store::GroupSpec { replica: 9_999, ..common::group_spec(group) };
+    let spec = raft_store::GroupLogSpec { replica: 9_999, ..common::group_spec(group) };
     let wal = sim.wal.clone();
     assert!(sim.drive(async { wal.create_group(spec).await }).is_none());
     assert!(sim.drive(async { wal.delete_group(group, recovery.groups[&group].replica).await }).is_some());

@@ -22,8 +22,8 @@ use openraft::RaftLogReader;
 use openraft::storage::{IOFlushed, RaftLogStorage};
 use openraft::type_config::TypeConfigExt;
 use raft_store::{
-    BrokerRef, DurableToken, EntryData, FlushMark, GroupReplica, LogPosition, Payload, StepOutcome, Vote,
-    WaitMode, WalConfig, drive_in_task, inspect,
+    EntryData, GroupReplicaId, LocalDurabilityNotifier, LogPosition, Payload, ReplicaFlushPosition,
+    ReplicaHostBroker, StepOutcome, Vote, WaitMode, WalConfig, drive_in_task, inspect,
 };
 use sim::{ROOT, WalHarness, sim_config};
 
@@ -134,7 +134,7 @@ async fn files_are_released_only_when_older_checkpoint_no_longer_needs_them() {
     assert!(before > 5);
     let applied = LogPosition { term: 1, index: 19 };
     log.purge(applied.log_id()).await.unwrap();
-    let mark = FlushMark { group: 1, replica: 101, applied, ..FlushMark::default() };
+    let mark = ReplicaFlushPosition { group: 1, replica: 101, applied, ..ReplicaFlushPosition::default() };
     assert_eq!(wal.checkpoint(vec![mark]).await.unwrap().released_files, 0);
     let before = file_count().max(before);
     let outstanding = wal.budget().outstanding();
@@ -195,7 +195,7 @@ async fn single_entry_does_not_block_small_wal_forever() {
     }
     let applied = LogPosition { term: 1, index: index - 1 };
     busy.purge(applied.log_id()).await.unwrap();
-    let mark = FlushMark { group: 2, replica: 102, applied, ..FlushMark::default() };
+    let mark = ReplicaFlushPosition { group: 2, replica: 102, applied, ..ReplicaFlushPosition::default() };
     assert_eq!(wal.checkpoint(vec![mark]).await.unwrap().relocated, 1);
     for _ in 0..2 {
         wal.checkpoint(Vec::new()).await.unwrap();
@@ -242,7 +242,7 @@ async fn durable_token_fires_after_fsync_and_is_not_stored() {
     writer.step(WaitMode::NonBlocking);
     create.now_or_never().unwrap().unwrap();
     let mut log: TestLog = wal.log(1, 101).unwrap();
-    let (token, mut fired) = DurableToken::new();
+    let (token, mut fired) = LocalDurabilityNotifier::new();
     let mut with_token = entry(3, 0, b"x");
     with_token.payload = Payload::Normal(EntryData::with_token(bytes::Bytes::from_static(b"x"), token));
     let (sender, receiver) = TestTypeConfig::oneshot();
@@ -386,7 +386,7 @@ async fn force_single_voter_keeps_entries_and_survives_crash() {
     let mut log: TestLog = wal.log(1, 101).unwrap();
     log.save_vote(&Vote::new_committed(5, 7)).await.unwrap();
     append(&mut log, vec![entry(4, 0, b"old"), entry(5, 1, b"perhaps committed")]).await.unwrap();
-    let (target, broker) = (GroupReplica { group: 1, replica: 101 }, BrokerRef { broker: 2 });
+    let (target, broker) = (GroupReplicaId { group: 1, replica: 101 }, ReplicaHostBroker { broker: 2 });
     let known = LogPosition { term: 9, index: 0 };
     let next_entry = Some(EntryData::new("first".into()));
     let position = wal.force_single_voter(target, broker, known, next_entry).await.unwrap();
@@ -407,7 +407,7 @@ async fn force_single_voter_keeps_entries_and_survives_crash() {
     // yet.
     let ahead = LogPosition { term: 9, index: 50 };
     assert_eq!(wal.force_single_voter(target, broker, ahead, None).await.unwrap().index, 51);
-    let other = GroupReplica { replica: 102, ..target };
+    let other = GroupReplicaId { replica: 102, ..target };
     assert!(wal.force_single_voter(other, broker, ahead, None).await.is_err());
 }
 
@@ -419,8 +419,9 @@ async fn initialize_group_succeeds_on_replica_that_has_only_voted() {
     let vote = Vote::new(1, 7);
     let mut log: TestLog = wal.log(1, 101).unwrap();
     log.save_vote(&vote).await.unwrap();
-    let target = GroupReplica { group: 1, replica: 101 };
-    let members = BTreeMap::from([(7, BrokerRef { broker: 1 }), (101, BrokerRef { broker: 2 })]);
+    let target = GroupReplicaId { group: 1, replica: 101 };
+    let members =
+        BTreeMap::from([(7, ReplicaHostBroker { broker: 1 }), (101, ReplicaHostBroker { broker: 2 })]);
     wal.initialize_group(target, members.clone()).await.unwrap();
     assert!(wal.initialize_group(target, members).await.is_err(), "the group is already initialized");
     thread.close();

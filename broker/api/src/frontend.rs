@@ -1,7 +1,7 @@
 //! Accepts client connections for all protocol frontends. A frontend crate only defines how one connection is
 //! served.
 //!
-//! A binary lists its [`Frontend`]s. Each is bound, then opened on an [`Api`], and closed by shutting down
+//! A binary lists its [`UnboundFrontend`]s. Each is bound, then opened on an [`Api`], and closed by shutting down
 //! its task scope:
 //!
 //! ```text
@@ -16,7 +16,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use engine::runtime::{AcceptLoop, AcceptedConnection, BoxStream, Listener, Net, Tasks, Tls};
+use engine::runtime::{
+    AcceptLoop, AcceptedConnection, BoxStream, BrokerTlsContext, Listener, Net, TaskScope,
+};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -33,13 +35,13 @@ const MAX_CONCURRENT_REJECTIONS: usize = 64;
 const REJECTION_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The error returned when a frontend fails to start.
-pub type FrontendError = Box<dyn Error + Send + Sync>;
+pub type FrontendStartError = Box<dyn Error + Send + Sync>;
 
 /// Serves the client connections of a frontend. Extension point: each protocol has one implementation.
 pub trait ConnectionHandler: Send + Sync + 'static {
     /// Serves a client until it disconnects. After the task scope is cancelled, only in-flight requests
     /// continue.
-    fn serve(&self, client: AcceptedClient) -> BoxFuture<'static, ()>;
+    fn serve(&self, client: AdmittedClientConnection) -> BoxFuture<'static, ()>;
 
     /// The ALPN protocol ID to negotiate in the TLS handshake.
     fn alpn_protocol(&self) -> &'static str {
@@ -54,7 +56,7 @@ pub trait ConnectionHandler: Send + Sync + 'static {
 }
 
 /// A client connection that was admitted under the connection limits.
-pub struct AcceptedClient {
+pub struct AdmittedClientConnection {
     /// The byte stream to and from the client.
     pub stream: BoxStream,
     /// The client's socket address.
@@ -64,14 +66,14 @@ pub struct AcceptedClient {
     /// The connection permit, which must be held until the connection closes.
     pub admission: ConnectionPermit,
     /// The frontend's task scope, in which all tasks for this client are spawned.
-    pub tasks: Tasks,
+    pub tasks: TaskScope,
     /// Whether the connection is encrypted, and the user that its client certificate identifies.
-    pub tls_info: TlsInfo,
+    pub tls_info: ConnectionTlsInfo,
 }
 
 /// The TLS properties of a connection.
 #[derive(Debug, Clone, Default)]
-pub struct TlsInfo {
+pub struct ConnectionTlsInfo {
     /// True if third parties cannot read the connection.
     pub is_private: bool,
     /// The user named in the client certificate.
@@ -79,25 +81,27 @@ pub struct TlsInfo {
 }
 
 /// Builds the connection handler once the broker has started.
-type HandlerFactory =
-    Box<dyn FnOnce(&Api, &Tasks) -> Result<Arc<dyn ConnectionHandler>, FrontendError> + Send>;
+type ConnectionHandlerFactory =
+    Box<dyn FnOnce(&Api, &TaskScope) -> Result<Arc<dyn ConnectionHandler>, FrontendStartError> + Send>;
 
 /// A protocol frontend that is configured but not yet listening.
-pub struct Frontend {
+pub struct UnboundFrontend {
     name: &'static str,
     address: SocketAddr,
     advertise: String,
     is_optional: bool,
-    build: HandlerFactory,
+    build: ConnectionHandlerFactory,
 }
 
-impl Frontend {
+impl UnboundFrontend {
     /// Creates a frontend called `name` that will listen on `address`. `build` creates its connection
     /// handler.
     pub fn new(
         name: &'static str,
         address: SocketAddr,
-        build: impl FnOnce(&Api, &Tasks) -> Result<Arc<dyn ConnectionHandler>, FrontendError> + Send + 'static,
+        build: impl FnOnce(&Api, &TaskScope) -> Result<Arc<dyn ConnectionHandler>, FrontendStartError>
+        + Send
+        + 'static,
     ) -> Self {
         Self { name, address, advertise: String::new(), is_optional: false, build: Box::new(build) }
     }
@@ -157,7 +161,7 @@ pub struct BoundFrontend {
     address: SocketAddr,
     advertise: String,
     listener: Box<dyn Listener>,
-    build: HandlerFactory,
+    build: ConnectionHandlerFactory,
 }
 
 impl BoundFrontend {
@@ -184,9 +188,9 @@ impl BoundFrontend {
     pub fn open(
         self,
         api: &Api,
-        tls: Option<Arc<Tls>>,
-        tasks: Tasks,
-    ) -> Result<RunningFrontend, FrontendError> {
+        tls: Option<Arc<BrokerTlsContext>>,
+        tasks: TaskScope,
+    ) -> Result<RunningFrontend, FrontendStartError> {
         let handler = (self.build)(api, &tasks)?;
         Ok(RunningFrontend::start(
             self.name,
@@ -204,7 +208,7 @@ impl BoundFrontend {
 pub struct RunningFrontend {
     name: &'static str,
     address: SocketAddr,
-    tasks: Tasks,
+    tasks: TaskScope,
 }
 
 impl RunningFrontend {
@@ -216,9 +220,9 @@ impl RunningFrontend {
         name: &'static str,
         listener: Box<dyn Listener>,
         handler: Arc<dyn ConnectionHandler>,
-        tls: Option<Arc<Tls>>,
+        tls: Option<Arc<BrokerTlsContext>>,
         connections: ConnectionLimiter,
-        tasks: Tasks,
+        tasks: TaskScope,
     ) -> io::Result<Self> {
         let address = listener.local_addr()?;
         let accept_loop = AcceptLoop::new(listener, name, tasks.token(), connections.error_counter());
@@ -252,9 +256,9 @@ struct ClientAcceptor {
     name: &'static str,
     handler: Arc<dyn ConnectionHandler>,
     /// The TLS configuration, or `None` for plaintext.
-    tls: Option<Arc<Tls>>,
+    tls: Option<Arc<BrokerTlsContext>>,
     connections: ConnectionLimiter,
-    tasks: Tasks,
+    tasks: TaskScope,
     rejection_permits: Arc<Semaphore>,
 }
 
@@ -275,14 +279,14 @@ impl ClientAcceptor {
             // The handshake runs in the connection's own task and under its permit, before the handler reads
             // the first byte.
             let (stream, tls_info) = match tls {
-                None => (stream, TlsInfo::default()),
+                None => (stream, ConnectionTlsInfo::default()),
                 Some(tls) => {
                     let accepted = tokio::select! {
                         () = stop.cancelled() => return,
                         accepted = tls.accept(stream, handler.alpn_protocol()) => accepted,
                     };
                     match accepted {
-                        Ok(AcceptedConnection { stream, is_encrypted: is_private, user }) => (stream, TlsInfo { is_private, user }),
+                        Ok(AcceptedConnection { stream, is_encrypted: is_private, user }) => (stream, ConnectionTlsInfo { is_private, user }),
                         Err(error) => {
                             return tracing::debug!(listener, from = %peer_addr, %error, "TLS handshake failed");
                         }
@@ -291,7 +295,7 @@ impl ClientAcceptor {
             };
             let revoked = admission.connection().revocation_token();
             tokio::select! {
-                () = handler.serve(AcceptedClient { stream, peer_addr, listener, admission, tasks, tls_info }) => {}
+                () = handler.serve(AdmittedClientConnection { stream, peer_addr, listener, admission, tasks, tls_info }) => {}
                 () = revoked.cancelled() => {
                     tracing::debug!(listener, from = %peer_addr, "closed connection because its credentials expired or were revoked");
                 }

@@ -4,7 +4,7 @@
 //! in-process broker.
 //!
 //! # Writing a frontend
-//! A frontend is a crate that provides a [`Frontend`]. It serves one connection at a time per task and
+//! A frontend is a crate that provides a [`UnboundFrontend`]. It serves one connection at a time per task and
 //! translates its protocol. For each request it:
 //! 1. fills in a [`RequestContext`] with the principal, the client address and the deadline;
 //! 2. decodes the protocol's bytes into the request type. Names and IDs are passed on unchanged, because this
@@ -18,8 +18,8 @@
 //! To add a request type, add a method to the appropriate layer and a row to the [`Operation`] table.
 //!
 //! # Layers
-//! Each layer holds the layers below it in named fields: [`Access`], [`Routing`], [`Records`],
-//! [`ConsumerGroups`], [`Queues`], [`ProduceHandler`] and [`Api`]. A call therefore shows which layer owns the
+//! Each layer holds the layers below it in named fields: [`AccessLayer`], [`RoutingLayer`], [`RecordsLayer`],
+//! [`ConsumerGroupLayer`], [`QueueLayer`], [`ProduceHandler`] and [`Api`]. A call therefore shows which layer owns the
 //! method, as in `self.access.authorize(..)` or `api.queues.receive(..)`.
 
 mod access;
@@ -36,82 +36,92 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
 pub use access::auth::api_keys::{ApiKeyDescription, CreateApiKeyRequest};
-pub use access::auth::authenticate::{Credentials, PasswordLoginRequest, ScramRequest, ScramResponse};
+pub use access::auth::authenticate::{
+    PasswordLoginRequest, PresentedCredentials, ScramRequest, ScramResponse,
+};
 pub use access::auth::users::{CheckPermissionRequest, PutUserRequest, UserDescription};
 pub use access::connection_auth::ConnectionAuth;
-pub use access::connection_limits::{ConnectionLimiter, ConnectionPermit, InFlightLimiter, RequestGuard};
+pub use access::connection_limits::{
+    ConnectionLimiter, ConnectionPermit, InFlightLimiter, InFlightRequestPermit,
+};
 pub use access::context::{
-    AuthMethod, AuthenticatedUser, InvalidTraceParent, Principal, RequestContext, RoutingScope, TraceParent,
+    AuthMethod, AuthenticatedUser, InvalidTraceParent, PartitionRoutingScope, Principal, RequestContext,
+    TraceParent,
 };
 pub use access::operations::Operation;
 pub use access::quota_usage::ThrottleDelay;
 pub use access::spans::{
-    ActiveSpan, Span, SpanAttributes, SpanOperation, SpanRecorder, TRACEPARENT, TRACESTATE, header_text,
-    trace_from_headers,
+    ActiveSpan, CompletedSpan, SpanAttributes, SpanOperation, SpanRecorder, TRACEPARENT, TRACESTATE,
+    header_text, trace_from_headers,
 };
-pub use access::{Access, ApiDependencies, DEFAULT_METADATA_TIMEOUT};
-pub use cluster::upgrade::{BrokerVersion, FeatureLevels, UpgradePhase, UpgradeStatus};
+pub use access::{AccessLayer, ApiDependencies, DEFAULT_METADATA_TIMEOUT};
+pub use cluster::upgrade::{BrokerVersion, FeatureLevelChange, UpgradePhase, UpgradeStatus};
 pub use cluster::{
-    Api, ApiState, BrokerInspection, BrokerSetting, ClusterStatus, ComponentHealth,
-    DescribePartitionsRequest, Explanation, Health, HealthChange, HealthReport, JobAction, JobDescription,
-    JobEstimate, JobState, LastHour, PartitionLeader, PartitionRecovery, ProcessInfo, RaftPosition,
-    ReassignmentStep, RecoverClusterRequest, RecoverPartitionRequest, ReplicaDescription, ReplicaRole,
-    SeriesScope, StartJobRequest, StartedJob, TimeSeries, TimelineEvent, TopicTraffic, Traffic,
-    TrafficSample, TransferLeaderRequest, check_certificate_expiry, leader_transfer_timeout,
+    Api, ApiState, BrokerDebugInfo, BrokerSetting, ClusterStatus, ComponentHealth, DescribePartitionsRequest,
+    DiagnosisWithFacts, HealthChange, HealthLevel, HealthReport, JobAction, JobDescription, JobEstimate,
+    JobState, LastHourTimeSeries, PartitionLeader, PartitionRecoveryOutcome, ProcessSettingsAndLog,
+    RaftTermAndIndexes, ReassignmentStep, RecentThroughput, RecoverClusterRequest, RecoverPartitionRequest,
+    ReplicaDescription, ReplicaRole, StartJobRequest, StartedJob, TimeSeries, TimeSeriesScope, TimelineEvent,
+    TopicTraffic, TrafficSample, TransferLeaderRequest, check_certificate_expiry, leader_transfer_timeout,
     replica_to_proto,
 };
 pub use frontend::{
-    AcceptedClient, BoundFrontend, ConnectionHandler, Frontend, FrontendError, RunningFrontend, TlsInfo,
+    AdmittedClientConnection, BoundFrontend, ConnectionHandler, ConnectionTlsInfo, FrontendStartError,
+    RunningFrontend, UnboundFrontend,
 };
 pub use groups::kafka::{
-    ClassicGroup, ClassicMember, ClassicMemberIdentity, ClassicPhase, ClassicProtocol,
-    ConsumerHeartbeatRequest, ConsumerHeartbeatResponse, JoinClassicReply, JoinClassicRequest, JoinResult,
-    JoinedMember, KafkaCommitRequest, KafkaGroupDescription, KafkaGroupListing, LeaveClassicRequest,
-    LeavingMember, SyncClassicRequest, SyncedMember, TopicPartitions,
+    ClassicGroup, ClassicMember, ClassicMemberIdentity, ClassicPhase, ConsumerHeartbeatRequest,
+    ConsumerHeartbeatResponse, JoinClassicReply, JoinClassicRequest, JoinResult, JoinResultMember,
+    KafkaCommitRequest, KafkaGroupDescription, KafkaGroupListing, LeaveClassicRequest, LeavingMember,
+    SupportedProtocol, SyncClassicReply, SyncClassicRequest, TopicPartitions,
 };
 pub use groups::{
-    AssignedPartition, CommitOffsetsRequest, CommittedOffset, ConsumerGroups, DeleteGroupRequest,
+    AssignedPartition, BackupConsistencyPoint, BackupGroupOffsets, BackupPartitionChunk,
+    CommitOffsetsRequest, CommittedOffset, ConsumerGroupLayer, ConsumerLag, DeleteGroupRequest,
     DeleteOffsetsRequest, DescribeGroupResult, DescribeGroupsRequest, FetchOffsetsRequest, GroupDescription,
-    GroupDescriptions, GroupMember, GroupPartition, GroupPosition, GroupSnapshot, GroupSummary,
-    HeartbeatReply, HeartbeatRequest, InitTransactionalProducerRequest, JoinGroupRequest, JoinedGroup, Lag,
-    LeaveGroupRequest, MemberAssignment, MemberIdentity, PartitionChunk, PartitionCommit, PartitionReset,
+    GroupDescriptions, GroupMember, GroupPartitionDescription, GroupPartitionLag, GroupSummary,
+    HeartbeatReply, HeartbeatRequest, InitTransactionalProducerRequest, JoinGroupReply, JoinGroupRequest,
+    LeaveGroupRequest, MemberAssignment, MemberIdentity, PartitionCommit, PartitionResetResult,
     PauseGroupRequest, ReadPartitionRequest, RejectedCommit, RequestedSubscription, ResetOffsetsRequest,
-    ResetScope, ResetTarget, TransactionDescription, TransactionSnapshot,
+    ResetPartitionSelection, ResetTarget, TransactionDescription,
 };
 pub use metrics::ApiMetrics;
 pub use produce::ProduceHandler;
 pub use queues::{
-    Backoff, DeadLetter, DeadLetterQuery, DeadLetterTopic, DeadLetters, DeleteQueueRequest, EndpointReport,
-    LeasedRecord, ListQueuesRequest, PartitionProgress, PartitionSeekResult, PauseInfo, PauseQueueRequest,
-    PushConnectionOptions, PushSettings, PushStats, PushUpdate, Pusher, PutQueueRequest, Queue,
-    QueueDescription, QueueId, QueueMode, QueuePartition, QueuePartitionStatus, QueueSettings, QueueStart,
-    QueueUpdate, Queues, ReceiveRequest, RotateSecretRequest, ScheduledQuery, ScheduledRecord,
-    ScheduledRecords, Secret, SeekQueueRequest, SetProgressRequest, SettleDeadLettersRequest, SettleOutcome,
-    SettleRequest, Settlement, SigningSecret, TraceStep, TracedRecord, WebhookAttempt,
+    Backoff, DeadLetter, DeadLetterListing, DeadLetterQuery, DeadLetterTopicSummary, DeleteQueueRequest,
+    LeasedRecord, ListQueuesRequest, ListScheduledRecordsQuery, PartitionAckProgress, PartitionSeekResult,
+    PauseInfo, PauseQueueRequest, PushConnectionOptions, PushSettings, PushSettingsUpdate, PushStats,
+    PutQueueRequest, QueueDefinition, QueueDescription, QueueId, QueueLayer, QueueMode,
+    QueuePartitionDescription, QueuePartitionStatus, QueueSettings, QueueSettingsUpdate, QueueStartPosition,
+    ReceiveRequest, RecordHistoryEvent, RecordWithHistory, RedriveOrDropRequest, RotateSecretRequest,
+    ScheduledRecord, ScheduledRecordPage, Secret, SeekQueueRequest, SetAckProgressRequest, SettleOutcome,
+    SettleRequest, Settlement, SigningSecret, WebhookAttempt, WebhookHealthReport, WebhookPusher,
 };
-pub use records::Records;
+pub use records::RecordsLayer;
 pub use records::backup::{RestoreRecordsRequest, SetStartOffsetRequest};
 pub use records::cluster_metadata::ClusterMetadata;
-pub use records::fetch::{FetchItem, FetchRequest, FetchedItem};
+pub use records::fetch::{FetchRequest, PartitionFetchRequest, PartitionFetchResult};
 pub use records::fetch_filter::parse_filter;
 pub use records::list_offsets::{FoundOffset, ListOffsetsRequest, OffsetQuery, OffsetQueryResult};
-pub use records::log_queries::EpochQuery;
-pub use records::produce_types::{PlainRecord, ProduceItem, ProduceOutcome, ProducePayload, ProduceRequest};
+pub use records::log_queries::EpochEndOffsetQuery;
+pub use records::produce_types::{
+    PartitionProduceOutcome, ProduceItem, ProducePayload, ProduceRequest, UnencodedRecord,
+};
 pub use records::producer_access::is_producer_denial;
 pub use records::rpc::receipt_to_proto;
 pub use records::topics::{
-    CreateTopicRequest, CreatedTopic, DeleteTopicRequest, DeletedTopic, DeletedTopicDescription,
-    DescribeTopicResult, PartitionDescription, TopicDescription, TopicWatcher, UndeleteTopicRequest,
-    UpdateTopicRequest,
+    CreateOrUpdateTopicResult, CreateTopicRequest, DeleteTopicRequest, DeletedTopicDescription,
+    DescribeTopicResult, PartitionDescription, TopicDeletionResult, TopicDescription, TopicWatcher,
+    UndeleteTopicRequest, UpdateTopicRequest,
 };
-pub use routing::Routing;
+pub use routing::RoutingLayer;
 pub use routing::brokers::{BrokerDescription, BrokerPartitions, MetadataRole};
 
-pub use engine::group::{Assignor, CatalogTopic, GroupPhase, Member, OffsetAndMetadata, Rebalance};
+pub use engine::group::{Assignor, CatalogTopic, GroupPhase, Member, OffsetAndMetadata, RebalanceSummary};
 pub use engine::metadata::image::BrokerState;
 pub use engine::metadata::secret_text::SecretText;
-pub use engine::metadata::{ClusterRecovery, RecoveryLoss};
-pub use engine::partition::{Acks, FetchResult, Isolation, OffsetSpec, ProducerDescription, Receipt};
+pub use engine::metadata::{QuorumRecoveryReport, RecoveryLossEstimate};
+pub use engine::partition::{Acks, FetchResult, Isolation, OffsetSpec, ProduceReceipt, ProducerDescription};
 pub use engine::security::{
     ADMIN_ROLE, AclOperation, AclRule, AuthorizationDecision, HostPattern, OidcIssuer, OidcIssuerConfig,
     Quota, QuotaKind, QuotaMetric, ROLE_PREFIX, ResourceKind, WILDCARD, is_valid_user_name,
@@ -121,7 +131,7 @@ pub use engine::transaction::{
     TxnState as TransactionState,
 };
 
-pub use diagnostics::{Cause, Diagnosis, Subject, SubjectKind, SubjectSummary};
+pub use diagnostics::{Cause, Diagnosis, DiagnosisSubject, SubjectKind, SubjectSummary};
 
 fn count(number: usize) -> u32 {
     u32::try_from(number).unwrap_or(u32::MAX)

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 /// The impact of a cause on the clients of a subject, most severe first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Impact {
+pub enum CauseImpact {
     /// Something is unavailable, or records are lost.
     Stops,
     /// The subject works, but slower than it could.
@@ -41,8 +41,8 @@ macro_rules! causes {
 
             /// Returns the default impact of causes with this code.
             #[must_use]
-            pub const fn default_impact(self) -> Impact {
-                match self { $(Self::$kind => Impact::$weight,)+ }
+            pub const fn default_impact(self) -> CauseImpact {
+                match self { $(Self::$kind => CauseImpact::$weight,)+ }
             }
         }
     };
@@ -138,11 +138,11 @@ pub struct Cause {
     pub effects: Vec<String>,
     /// The impact of the cause on this subject.
     #[serde(skip, default = "slows")]
-    pub(crate) impact: Impact,
+    pub(crate) impact: CauseImpact,
 }
 
-fn slows() -> Impact {
-    Impact::Slows
+fn slows() -> CauseImpact {
+    CauseImpact::Slows
 }
 
 impl Cause {
@@ -185,7 +185,7 @@ impl Cause {
         Self { effects, ..self }
     }
 
-    pub(crate) fn with_impact(self, impact: Impact) -> Self {
+    pub(crate) fn with_impact(self, impact: CauseImpact) -> Self {
         Self { impact, ..self }
     }
 

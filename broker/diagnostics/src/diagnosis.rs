@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::facts::Facts;
 use crate::rules::RuleFindings;
-use crate::{Cause, Code, Impact, Subject, SubjectKind};
+use crate::{Cause, CauseImpact, Code, DiagnosisSubject, SubjectKind};
 
 /// Maximum number of causes in one diagnosis. The lowest-ranked ones are dropped.
 const CAUSES_MAX: usize = 20;
@@ -18,7 +18,7 @@ const RULED_OUT_MAX: usize = 2;
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "lowercase")]
 #[schemars(rename = "State")]
-pub enum SubjectState {
+pub enum SubjectHealth {
     /// No problems were found.
     Ok,
     /// Working, but at risk of failing.
@@ -29,7 +29,7 @@ pub enum SubjectState {
     Stopped,
 }
 
-impl SubjectState {
+impl SubjectHealth {
     /// Returns the name shown to users.
     #[must_use]
     pub fn name(self) -> &'static str {
@@ -54,7 +54,7 @@ pub struct Diagnosis {
     /// When the facts were gathered, as Unix time in milliseconds.
     pub time_ms: i64,
     /// The overall state of the subject.
-    pub state: SubjectState,
+    pub state: SubjectHealth,
     /// A summary of the situation, in at most four sentences.
     pub lines: Vec<String>,
     /// The causes, most important first.
@@ -73,7 +73,7 @@ pub struct SubjectSummary {
     /// The name of the subject.
     pub name: String,
     /// The overall state of the subject.
-    pub state: SubjectState,
+    pub state: SubjectHealth,
     /// The most important cause, if there is a problem.
     pub cause: Option<Cause>,
 }
@@ -93,17 +93,21 @@ impl Diagnosis {
 
 /// Ranks the findings and builds the diagnosis. Causes are ordered by impact (stopped, slowed, at risk), then
 /// by the share of the problem that they explain, weighted by certainty.
-pub(crate) fn build_diagnosis(facts: &Facts, subject: &Subject, findings: RuleFindings) -> Diagnosis {
+pub(crate) fn build_diagnosis(
+    facts: &Facts,
+    subject: &DiagnosisSubject,
+    findings: RuleFindings,
+) -> Diagnosis {
     let RuleFindings { lines, mut causes, mut ruled_out } = findings;
     let code_position = |cause: &Cause| Code::ALL.iter().position(|code| code.name() == cause.code);
     causes.sort_by_key(|cause| (cause.impact, Reverse(cause.score()), code_position(cause)));
     causes.dedup_by(|b, a| a.code == b.code && a.text == b.text);
     causes.truncate(CAUSES_MAX);
     let state = match causes.first().map(|cause| cause.impact) {
-        None => SubjectState::Ok,
-        Some(Impact::Threatens) => SubjectState::Threatened,
-        Some(Impact::Slows) => SubjectState::Slowed,
-        Some(Impact::Stops) => SubjectState::Stopped,
+        None => SubjectHealth::Ok,
+        Some(CauseImpact::Threatens) => SubjectHealth::Threatened,
+        Some(CauseImpact::Slows) => SubjectHealth::Slowed,
+        Some(CauseImpact::Stops) => SubjectHealth::Stopped,
     };
     if causes.is_empty() {
         // Ruled-out causes are irrelevant if there is no problem.

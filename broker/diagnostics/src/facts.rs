@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::{Subject, SubjectKind};
+use crate::{DiagnosisSubject, SubjectKind};
 
 /// The format version, which also identifies a JSON document as a facts document.
 const FORMAT_VERSION: u32 = 1;
@@ -406,7 +406,7 @@ impl Facts {
 
     /// Returns true if the facts contain information about `subject`.
     #[must_use]
-    pub fn covers(&self, subject: &Subject) -> bool {
+    pub fn covers(&self, subject: &DiagnosisSubject) -> bool {
         let name = &subject.name;
         match subject.kind {
             SubjectKind::Cluster => true,

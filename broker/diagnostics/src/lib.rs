@@ -13,18 +13,18 @@ pub mod format;
 mod rules;
 mod subject;
 
-pub use cause::{Cause, Certainty, Code, Impact};
-pub use diagnosis::{Diagnosis, SubjectState, SubjectSummary};
+pub use cause::{Cause, CauseImpact, Certainty, Code};
+pub use diagnosis::{Diagnosis, SubjectHealth, SubjectSummary};
 pub use facts::{
     Broker, BrokerLiveness, ClientRejection, ConsumerProgress, Disk, Endpoint, Facts, FsyncStats, Group,
     KeyShare, MembershipChange, Partition, Queue, Reader, RejectedRecords, ReplicationStatus, Transaction,
     WriteStats,
 };
-pub use subject::{Subject, SubjectKind};
+pub use subject::{DiagnosisSubject, SubjectKind};
 
 /// Diagnoses a subject: what is wrong with it, why, and what to do next.
 #[must_use]
-pub fn explain(facts: &Facts, subject: &Subject) -> Diagnosis {
+pub fn explain(facts: &Facts, subject: &DiagnosisSubject) -> Diagnosis {
     diagnosis::build_diagnosis(facts, subject, rules::evaluate(facts, subject))
 }
 
@@ -32,7 +32,7 @@ pub fn explain(facts: &Facts, subject: &Subject) -> Diagnosis {
 #[must_use]
 pub fn explain_each(facts: &Facts, kind: SubjectKind) -> Vec<SubjectSummary> {
     let summaries = rules::subject_names(facts, kind).into_iter().map(|name| {
-        let diagnosis = explain(facts, &Subject { kind, name: name.clone() });
+        let diagnosis = explain(facts, &DiagnosisSubject { kind, name: name.clone() });
         SubjectSummary { name, state: diagnosis.state, cause: diagnosis.causes.into_iter().next() }
     });
     summaries.collect()

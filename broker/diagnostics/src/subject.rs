@@ -67,14 +67,14 @@ impl FromStr for SubjectKind {
 
 /// The entity to diagnose.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Subject {
+pub struct DiagnosisSubject {
     /// The kind of subject.
     pub kind: SubjectKind,
     /// The name of the subject; empty for the cluster.
     pub name: String,
 }
 
-impl fmt::Display for Subject {
+impl fmt::Display for DiagnosisSubject {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.kind {
             SubjectKind::Cluster => f.write_str("cluster"),

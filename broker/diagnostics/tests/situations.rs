@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use diagnostics::{Code, Diagnosis, Facts, Subject, SubjectKind, explain};
+use diagnostics::{Code, Diagnosis, DiagnosisSubject, Facts, SubjectKind, explain};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -13,7 +13,7 @@ const NOW_MS: i64 = 1_000_000;
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Situation {
+struct DiagnosisTestCase {
     explain: String,
     expect: String,
     /// Causes that may follow the first one. If this is absent, any are allowed.
@@ -26,13 +26,13 @@ struct Situation {
     facts: Value,
 }
 
-fn parse_subject(subject: &str) -> Subject {
+fn parse_subject(subject: &str) -> DiagnosisSubject {
     let (kind, name) = subject.split_once(' ').unwrap_or((subject, ""));
     let kind = SubjectKind::ALL
         .into_iter()
         .find(|candidate| candidate.name() == kind)
         .unwrap_or(SubjectKind::Cluster);
-    Subject { kind, name: name.to_owned() }
+    DiagnosisSubject { kind, name: name.to_owned() }
 }
 
 fn top_cause_code(diagnosis: &Diagnosis) -> &str {
@@ -41,7 +41,7 @@ fn top_cause_code(diagnosis: &Diagnosis) -> &str {
 
 #[test]
 fn expected_cause_ranks_first() {
-    let situations: Vec<Situation> = serde_saphyr::from_str(include_str!("situations.yaml")).unwrap();
+    let situations: Vec<DiagnosisTestCase> = serde_saphyr::from_str(include_str!("situations.yaml")).unwrap();
     let mut failures = Vec::new();
     for mut situation in situations {
         situation.facts["facts"] = json!(1);

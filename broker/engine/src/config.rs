@@ -3,13 +3,13 @@
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-use crate::runtime::{TlsMode, UserNameSource, default_replica_limit, memory_limit, open_files_max};
+use crate::runtime::{CertUserNameField, TlsMode, default_replica_limit, memory_limit, open_files_max};
 use settings::kind::{
-    Boolean, Directory, ListenAddress, Millis, Number, OptionalMillis, OptionalNumber, OptionalSize,
-    SettingType, Size, Text, TextList, type_mismatch,
+    BoolSetting, ByteSizeSetting, DirectorySetting, ListenAddressSetting, MillisSetting, OptionalMillis,
+    OptionalNumber, OptionalSize, SettingType, StringListSetting, StringSetting, U32Setting, type_mismatch,
 };
-use settings::{AllowedRange, DAY, GIB, HOUR, KIB, MIB, MINUTE, RawValue, SECOND, section};
-use settings::{Secret, SecretText};
+use settings::{AllowedRange, DAY, GIB, HOUR, KIB, MIB, MINUTE, RawConfigValue, SECOND, section};
+use settings::{SecretSettingType, SecretText};
 
 /// The complete engine configuration.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -19,13 +19,13 @@ pub struct EngineConfig {
     /// Cluster discovery, bootstrap and balancing.
     pub cluster: ClusterConfig,
     /// Inter-broker communication.
-    pub peer: PeerConfig,
+    pub peer: InterBrokerConfig,
     /// Record storage.
     pub storage: StorageConfig,
     /// Topic defaults.
-    pub topics: TopicsConfig,
+    pub topics: TopicDefaultsConfig,
     /// Replication: ISR thresholds and throttling.
-    pub replica: ReplicaConfig,
+    pub replica: ReplicationConfig,
     /// Consumer groups.
     pub groups: GroupsConfig,
     /// Resource limits.
@@ -33,7 +33,7 @@ pub struct EngineConfig {
     /// Authentication and authorization.
     pub security: SecurityConfig,
     /// The initial administrator.
-    pub admin: AdminConfig,
+    pub admin: InitialAdminConfig,
     /// OpenID Connect authentication.
     pub oidc: OidcConfig,
 }
@@ -42,16 +42,16 @@ section! {
     /// Broker identity and process settings.
     pub struct NodeConfig = "node" {
         /// Broker ID. Must be unique in the cluster and must never change.
-        pub id: u32 as Number [AllowedRange::AtLeast(1)] = 1;
+        pub id: u32 as U32Setting [AllowedRange::AtLeast(1)] = 1;
         /// Failure domain of this broker (rack, zone or host). The replicas of a partition are spread across
         /// failure domains.
-        pub rack: String as Text [AllowedRange::Any] = String::new();
+        pub rack: String as StringSetting [AllowedRange::Any] = String::new();
         /// Number of threads that serve requests. There is no benefit in exceeding the number of CPU cores.
-        pub worker_threads: u32 as Number [AllowedRange::Between(1, 256)] = 2;
+        pub worker_threads: u32 as U32Setting [AllowedRange::Between(1, 256)] = 2;
         /// Delay before a graceful shutdown begins. During the delay the broker keeps serving requests while
         /// `/health/ready` reports that it is not ready, so that load balancers stop routing clients to it
         /// before it exits.
-        pub stop_delay_ms: u64 as Millis [AllowedRange::Between(0, 300 * SECOND)] = 0;
+        pub stop_delay_ms: u64 as MillisSetting [AllowedRange::Between(0, 300 * SECOND)] = 0;
     }
 }
 
@@ -60,10 +60,10 @@ section! {
     pub struct ClusterConfig = "cluster" {
         /// Human-readable cluster name. A broker cannot join a cluster with a different name. The name can be
         /// changed after the broker has joined.
-        pub name: String as Text [AllowedRange::Any] = "altair".to_owned();
+        pub name: String as StringSetting [AllowedRange::Any] = "altair".to_owned();
         /// Peer addresses (`host:port`) of some of the cluster's brokers, used to discover the cluster. May
         /// include this broker. Leave empty for a single-broker cluster.
-        pub seeds: Vec<String> as TextList [AllowedRange::Any] = Vec::new();
+        pub seeds: Vec<String> as StringListSetting [AllowedRange::Any] = Vec::new();
         /// Number of new brokers required to bootstrap a cluster. More than half of the seeds must also take
         /// part. Use the same value on all brokers. A broker that finds an existing cluster joins it
         /// regardless of this setting. Required if `cluster.seeds` is set, and 1 otherwise.
@@ -71,29 +71,29 @@ section! {
         /// Minimum number of voters in the metadata Raft group, once the cluster has that many brokers. Must
         /// be odd. The other brokers are learners, and replace voters that are unavailable for 10 seconds. A
         /// cluster of five or more brokers has at least five voters and tolerates the loss of two.
-        pub metadata_voters: u32 as Number [AllowedRange::Between(1, 9)] = 3;
+        pub metadata_voters: u32 as U32Setting [AllowedRange::Between(1, 9)] = 3;
         /// How long a broker can be unreachable before its replicas are rebuilt on other brokers. Choose a
         /// value longer than a broker restart takes, for example `30s`. Use the same value on all brokers.
-        pub replace_after: u64 as Millis [AllowedRange::Between(SECOND, 30 * DAY)] = 10 * MINUTE;
+        pub replace_after: u64 as MillisSetting [AllowedRange::Between(SECOND, 30 * DAY)] = 10 * MINUTE;
         /// Automatically balance replicas and partition leaders across brokers, so that a new broker receives
         /// its share of the load. Use the same value on all brokers.
-        pub rebalance: bool as Boolean [AllowedRange::Any] = true;
+        pub rebalance: bool as BoolSetting [AllowedRange::Any] = true;
     }
 }
 
 section! {
     /// Inter-broker communication.
-    pub struct PeerConfig = "peer" {
+    pub struct InterBrokerConfig = "peer" {
         /// Listen address for connections from other brokers. Port 0 selects a free port. Never expose this
         /// address to clients.
-        pub addr: SocketAddr as ListenAddress [AllowedRange::Any] = SocketAddr::from(([127, 0, 0, 1], 7500));
+        pub addr: SocketAddr as ListenAddressSetting [AllowedRange::Any] = SocketAddr::from(([127, 0, 0, 1], 7500));
         /// Address (`host:port`) that other brokers use to connect to this broker. If empty, the listen
         /// address is used.
-        pub advertise: String as Text [AllowedRange::Any] = String::new();
+        pub advertise: String as StringSetting [AllowedRange::Any] = String::new();
         /// Interval between heartbeats to each of the other brokers.
-        pub beat_ms: u64 as Millis [AllowedRange::Between(10, 10 * SECOND)] = 100;
+        pub beat_ms: u64 as MillisSetting [AllowedRange::Between(10, 10 * SECOND)] = 100;
         /// Time without a heartbeat after which another broker is declared dead and its partitions elect new leaders. At least three heartbeat intervals. Time during which this broker was stalled does not count. If a broker is declared dead by mistake, its timeout doubles for a minute, up to four times this value.
-        pub dead_ms: u64 as Millis [AllowedRange::Between(50, 60 * SECOND)] = 700;
+        pub dead_ms: u64 as MillisSetting [AllowedRange::Between(50, 60 * SECOND)] = 700;
     }
 }
 
@@ -101,76 +101,76 @@ section! {
     /// Record storage and the write-ahead log (WAL).
     pub struct StorageConfig = "storage" {
         /// Data directory. Must not be shared with another broker.
-        pub data_dir: PathBuf as Directory [AllowedRange::Any] = PathBuf::from("data");
+        pub data_dir: PathBuf as DirectorySetting [AllowedRange::Any] = PathBuf::from("data");
         /// Storage backend. With `memory`, all data is lost when the process exits, so use it only for
         /// development and tests.
         pub mode: StorageMode as StorageModeKind [AllowedRange::Any] = StorageMode::Disk;
         /// Segment size at which a partition rolls over to a new segment file. Can be overridden per topic.
-        pub segment_bytes: u64 as Size [AllowedRange::Between(64 * KIB, 2 * GIB - 1)] = GIB;
+        pub segment_bytes: u64 as ByteSizeSetting [AllowedRange::Between(64 * KIB, 2 * GIB - 1)] = GIB;
         /// Sync writes to disk (fsync) before acknowledging them. With `false`, a power failure can lose
         /// acknowledged records.
-        pub fsync: bool as Boolean [AllowedRange::Any] = true;
+        pub fsync: bool as BoolSetting [AllowedRange::Any] = true;
         /// Maximum amount of data in the shared write-ahead log that is waiting for segments to be flushed.
         /// Above this limit, backpressure slows down producers.
-        pub wal_outstanding_max: u64 as Size [AllowedRange::Between(128 * MIB, 64 * GIB)] = GIB;
+        pub wal_outstanding_max: u64 as ByteSizeSetting [AllowedRange::Between(128 * MIB, 64 * GIB)] = GIB;
         /// Size of each write-ahead log file.
-        pub wal_file_bytes: u64 as Size [AllowedRange::Between(32 * MIB, GIB)] = 64 * MIB;
+        pub wal_file_bytes: u64 as ByteSizeSetting [AllowedRange::Between(32 * MIB, GIB)] = 64 * MIB;
         /// Number of old write-ahead log files that are kept for reuse instead of being deleted.
-        pub wal_pool_files: u32 as Number [AllowedRange::Between(1, 256)] = 8;
+        pub wal_pool_files: u32 as U32Setting [AllowedRange::Between(1, 256)] = 8;
         /// Interval between segment flushes, which allow write-ahead log files to be released. A partition
         /// with few writes is flushed only after up to 60 intervals.
-        pub flush_interval_ms: u64 as Millis [AllowedRange::Between(50, 60 * SECOND)] = SECOND;
+        pub flush_interval_ms: u64 as MillisSetting [AllowedRange::Between(50, 60 * SECOND)] = SECOND;
         /// Amount of recently written data to keep in the operating system's page cache. Consumers that lag
         /// further behind read from disk. Increase it if that happens and memory is available. Followers do
         /// not keep large batches in the page cache.
-        pub page_cache_bytes: u64 as Size [AllowedRange::AtLeast(16 * MIB)] = 512 * MIB;
+        pub page_cache_bytes: u64 as ByteSizeSetting [AllowedRange::AtLeast(16 * MIB)] = 512 * MIB;
         /// Minimum size of batches that are written to disk only once: a busy partition's segment adopts the
         /// region of the write-ahead log that contains them. Smaller batches are written twice, to the
         /// write-ahead log and to the segment. With a value above 8MiB, all batches are written twice.
-        pub write_once_bytes: u64 as Size [AllowedRange::Any] = 4 * KIB;
+        pub write_once_bytes: u64 as ByteSizeSetting [AllowedRange::Any] = 4 * KIB;
         /// Free disk space below which produce requests are rejected. The smaller of this value and
         /// `storage.reject_free_percent` applies.
-        pub reject_free_bytes: u64 as Size [AllowedRange::Any] = GIB;
+        pub reject_free_bytes: u64 as ByteSizeSetting [AllowedRange::Any] = GIB;
         /// Percentage of free disk space below which produce requests are rejected. The smaller of this value
         /// and `storage.reject_free_bytes` applies.
-        pub reject_free_percent: u32 as Number [AllowedRange::Between(0, 50)] = 5;
+        pub reject_free_percent: u32 as U32Setting [AllowedRange::Between(0, 50)] = 5;
     }
 }
 
 section! {
     /// Default settings for topics.
-    pub struct TopicsConfig = "topics" {
+    pub struct TopicDefaultsConfig = "topics" {
         /// Default number of partitions for a new topic.
-        pub default_partitions: u32 as Number [AllowedRange::Between(1, 10_000)] = 10;
+        pub default_partitions: u32 as U32Setting [AllowedRange::Between(1, 10_000)] = 10;
         /// Default replication factor for a new topic, capped at the number of brokers in the cluster.
-        pub default_rf: u32 as Number [AllowedRange::Between(1, 7)] = 3;
+        pub default_rf: u32 as U32Setting [AllowedRange::Between(1, 7)] = 3;
         /// Create a topic automatically when a client first produces to it.
-        pub auto_create: bool as Boolean [AllowedRange::Any] = false;
+        pub auto_create: bool as BoolSetting [AllowedRange::Any] = false;
         /// How long records are retained, measured from their append time on the broker. `none` retains them
         /// forever.
         pub retention_ms: Option<u64> as OptionalMillis [AllowedRange::AtLeast(SECOND)] = Some(7 * DAY);
         /// Maximum number of bytes retained per partition. `none` means unlimited.
         pub retention_bytes: Option<u64> as OptionalSize [AllowedRange::AtLeast(MIB)] = None;
         /// Maximum size of a record batch.
-        pub max_batch_bytes: u64 as Size [AllowedRange::Between(KIB, 8 * MIB)] = MIB;
+        pub max_batch_bytes: u64 as ByteSizeSetting [AllowedRange::Between(KIB, 8 * MIB)] = MIB;
         /// Minimum number of in-sync replicas required to accept a write with `acks=all`.
-        pub min_insync_replicas: u32 as Number [AllowedRange::Between(1, 7)] = 1;
+        pub min_insync_replicas: u32 as U32Setting [AllowedRange::Between(1, 7)] = 1;
         /// How long a deleted topic's data stays on disk. The data is removed immediately if free disk space
         /// is below twice the reserve set by `storage.reject_free_bytes`.
-        pub delete_retention_ms: u64 as Millis [AllowedRange::Any] = HOUR;
+        pub delete_retention_ms: u64 as MillisSetting [AllowedRange::Any] = HOUR;
     }
 }
 
 section! {
     /// Replication: thresholds for in-sync replicas (ISR), and throttling.
-    pub struct ReplicaConfig = "replica" {
+    pub struct ReplicationConfig = "replica" {
         /// Maximum number of bytes that a replica can lag behind its leader and still be in sync.
-        pub lag_max_bytes: u64 as Size [AllowedRange::AtLeast(KIB)] = 4 * MIB;
+        pub lag_max_bytes: u64 as ByteSizeSetting [AllowedRange::AtLeast(KIB)] = 4 * MIB;
         /// Maximum time that a replica can lag behind its leader and still be in sync.
-        pub lag_max_ms: u64 as Millis [AllowedRange::Between(100, HOUR)] = 10 * SECOND;
+        pub lag_max_ms: u64 as MillisSetting [AllowedRange::Between(100, HOUR)] = 10 * SECOND;
         /// Rate limit for copying data from other brokers, in bytes per second. Shared by all new and
         /// recovering replicas on this broker.
-        pub copy_bytes_per_second: u64 as Size [AllowedRange::AtLeast(64 * KIB)] = 64 * MIB;
+        pub copy_bytes_per_second: u64 as ByteSizeSetting [AllowedRange::AtLeast(64 * KIB)] = 64 * MIB;
     }
 }
 
@@ -180,12 +180,12 @@ section! {
         /// Default session timeout, for members that do not request their own. A member that sends no
         /// heartbeat for this long is evicted, so the partitions of a crashed consumer are reassigned after
         /// this delay.
-        pub session_timeout_ms: u64 as Millis [AllowedRange::Between(SECOND, 30 * MINUTE)] = 10 * SECOND;
+        pub session_timeout_ms: u64 as MillisSetting [AllowedRange::Between(SECOND, 30 * MINUTE)] = 10 * SECOND;
         /// Interval at which members are asked to send heartbeats. Must be at most one third of the session
         /// timeout.
-        pub heartbeat_interval_ms: u64 as Millis [AllowedRange::Between(100, 10 * MINUTE)] = 3 * SECOND;
+        pub heartbeat_interval_ms: u64 as MillisSetting [AllowedRange::Between(100, 10 * MINUTE)] = 3 * SECOND;
         /// How long committed offsets are retained for a group that has no members and receives no commits.
-        pub offset_retention_ms: u64 as Millis [AllowedRange::AtLeast(MINUTE)] = 7 * DAY;
+        pub offset_retention_ms: u64 as MillisSetting [AllowedRange::AtLeast(MINUTE)] = 7 * DAY;
     }
 }
 
@@ -199,12 +199,12 @@ macro_rules! words {
             type Value = $value;
             const NAME: &'static str = $name;
 
-            fn read(raw: &RawValue) -> Result<$value, String> {
+            fn read(raw: &RawConfigValue) -> Result<$value, String> {
                 let word = match raw {
-                    RawValue::Text(word) => word.as_str(),
+                    RawConfigValue::StringSetting(word) => word.as_str(),
                     // YAML parses an unquoted `off` as `false`.
-                    RawValue::Bool(false) => "off",
-                    RawValue::Null => "none",
+                    RawConfigValue::Bool(false) => "off",
+                    RawConfigValue::Null => "none",
                     _ => "",
                 };
                 match word {
@@ -226,7 +226,7 @@ macro_rules! words {
 words!(TlsModeKind, TlsMode, "off, both or required", "off" = Off, "both" = Both, "required" = Required);
 words!(
     UserFromKind,
-    UserNameSource,
+    CertUserNameField,
     "cn, dns, email or none",
     "cn" = CommonName,
     "dns" = Dns,
@@ -243,20 +243,20 @@ section! {
         pub mode: TlsMode as TlsModeKind [AllowedRange::Any] = TlsMode::Off;
         /// PEM file with this broker's certificate. For inter-broker connections, it must be valid for both
         /// server and client authentication.
-        pub cert: String as Text [AllowedRange::Any] = String::new();
+        pub cert: String as StringSetting [AllowedRange::Any] = String::new();
         /// PEM file with the private key for `tls.cert`.
-        pub key: String as Text [AllowedRange::Any] = String::new();
+        pub key: String as StringSetting [AllowedRange::Any] = String::new();
         /// PEM file with the trusted certificate authorities (CAs). Any holder of a server certificate issued
         /// by one of these CAs is trusted as a broker.
-        pub ca: String as Text [AllowedRange::Any] = String::new();
+        pub ca: String as StringSetting [AllowedRange::Any] = String::new();
         /// PEM file with a separate certificate to present to clients, for example one from a public CA,
         /// which is valid only for server authentication. If empty, `tls.cert` is presented.
-        pub clients_cert: String as Text [AllowedRange::Any] = String::new();
+        pub clients_cert: String as StringSetting [AllowedRange::Any] = String::new();
         /// PEM file with the private key for `tls.clients_cert`.
-        pub clients_key: String as Text [AllowedRange::Any] = String::new();
+        pub clients_key: String as StringSetting [AllowedRange::Any] = String::new();
         /// Field of a client certificate that provides the user name for mTLS authentication: the common
         /// name, the first DNS name or the first email address.
-        pub user_from: UserNameSource as UserFromKind [AllowedRange::Any] = UserNameSource::CommonName;
+        pub user_from: CertUserNameField as UserFromKind [AllowedRange::Any] = CertUserNameField::CommonName;
     }
 }
 
@@ -265,14 +265,14 @@ section! {
     pub struct SecurityConfig = "security" {
         /// Require authentication for requests and enforce ACLs. Users and ACLs can be created before this is
         /// enabled.
-        pub enabled: bool as Boolean [AllowedRange::Any] = false;
+        pub enabled: bool as BoolSetting [AllowedRange::Any] = false;
         /// Accept cleartext passwords on connections without TLS, where they can be intercepted. SCRAM
         /// authentication is always accepted.
-        pub clear_passwords: bool as Boolean [AllowedRange::Any] = false;
+        pub clear_passwords: bool as BoolSetting [AllowedRange::Any] = false;
         /// Addresses and networks of trusted proxies in front of the brokers, such as `10.1.0.7` or
         /// `10.1.0.0/16`. For gRPC and HTTP requests from these proxies, the client address is taken from
         /// `X-Forwarded-For`. Per-address limits do not apply to the proxies themselves.
-        pub trusted_proxies: Vec<String> as TextList [AllowedRange::Any] = Vec::new();
+        pub trusted_proxies: Vec<String> as StringListSetting [AllowedRange::Any] = Vec::new();
     }
 }
 
@@ -281,39 +281,39 @@ section! {
     pub struct OidcConfig = "security.oidc" {
         /// Issuer URL, exactly as it appears in the tokens, such as `https://login.example.com/realms/shop`.
         /// If empty, OIDC tokens are not accepted.
-        pub issuer: String as Text [AllowedRange::Any] = String::new();
+        pub issuer: String as StringSetting [AllowedRange::Any] = String::new();
         /// URL of the issuer's signing keys (JWKS). If empty, it is discovered from the issuer URL. Set it if
         /// brokers reach the issuer under a different host name than users do, for example between
         /// containers.
-        pub jwks_url: String as Text [AllowedRange::Any] = String::new();
+        pub jwks_url: String as StringSetting [AllowedRange::Any] = String::new();
         /// Audience (`aud` claim) that tokens must be issued for.
-        pub audience: String as Text [AllowedRange::Any] = "altair".to_owned();
+        pub audience: String as StringSetting [AllowedRange::Any] = "altair".to_owned();
         /// Accept only tokens that are marked as access tokens by `"typ": "at+jwt"` in their header (RFC
         /// 9068).
-        pub require_at_jwt: bool as Boolean [AllowedRange::Any] = false;
+        pub require_at_jwt: bool as BoolSetting [AllowedRange::Any] = false;
         /// Also accept ID tokens. ID tokens are issued to an application, so enable this only if
         /// `security.oidc.audience` is not an application that other users log in to.
-        pub id_tokens: bool as Boolean [AllowedRange::Any] = false;
+        pub id_tokens: bool as BoolSetting [AllowedRange::Any] = false;
         /// Claim that contains the user name.
-        pub user_claim: String as Text [AllowedRange::Any] = "sub".to_owned();
+        pub user_claim: String as StringSetting [AllowedRange::Any] = "sub".to_owned();
         /// Claim that lists the user's roles, such as `realm_access.roles` or
         /// `https://shop.example.com/roles`. If empty, tokens grant no roles.
-        pub roles_claim: String as Text [AllowedRange::Any] = String::new();
+        pub roles_claim: String as StringSetting [AllowedRange::Any] = String::new();
         /// Role in the roles claim that makes a user a cluster administrator. If empty, tokens never grant
         /// administrator permissions, even if the issuer has its own role named `admin`.
-        pub admin_role: String as Text [AllowedRange::Any] = String::new();
+        pub admin_role: String as StringSetting [AllowedRange::Any] = String::new();
     }
 }
 
 section! {
     /// The initial administrator, who has all permissions. These settings are read when a broker starts with
     /// `security.enabled`, and take effect only if the cluster has no other administrator.
-    pub struct AdminConfig = "security.admin" {
+    pub struct InitialAdminConfig = "security.admin" {
         /// User name of the administrator. If empty, `admin` is used.
-        pub name: String as Text [AllowedRange::Any] = String::new();
+        pub name: String as StringSetting [AllowedRange::Any] = String::new();
         /// Password of the administrator. If empty, one broker logs an API token that can be used to set the
         /// password.
-        pub password: SecretText as Secret [AllowedRange::Any] = SecretText::default();
+        pub password: SecretText as SecretSettingType [AllowedRange::Any] = SecretText::default();
     }
 }
 
@@ -322,23 +322,23 @@ section! {
     pub struct LimitsConfig = "limits" {
         /// Maximum number of open client connections, including those of Kafka clients. Capped at half of the
         /// process's open file limit.
-        pub connections: u32 as Number [AllowedRange::AtLeast(1)] = 10_000;
+        pub connections: u32 as U32Setting [AllowedRange::AtLeast(1)] = 10_000;
         /// Maximum number of open connections per client address. IPv6 addresses are grouped by their /64
         /// prefix, which usually belongs to one machine. `0` means unlimited. `none` means 90% of the total
         /// connection limit, so that one address cannot use all connections.
         pub connections_per_address: Option<u32> as OptionalNumber [AllowedRange::Any] = None;
         /// Maximum number of unauthenticated connections per client address. Applies only if
         /// `security.enabled` is set.
-        pub connections_before_login: u32 as Number [AllowedRange::AtLeast(1)] = 1_000;
+        pub connections_before_login: u32 as U32Setting [AllowedRange::AtLeast(1)] = 1_000;
         /// Maximum number of in-flight requests per connection.
-        pub in_flight_requests: u32 as Number [AllowedRange::Between(1, 100_000)] = 100;
+        pub in_flight_requests: u32 as U32Setting [AllowedRange::Between(1, 100_000)] = 100;
         /// Maximum total size of the in-flight requests on one connection.
-        pub in_flight_bytes: u64 as Size [AllowedRange::AtLeast(MIB)] = 64 * MIB;
+        pub in_flight_bytes: u64 as ByteSizeSetting [AllowedRange::AtLeast(MIB)] = 64 * MIB;
         /// Maximum size of a request or response.
-        pub message_bytes: u64 as Size [AllowedRange::Between(64 * KIB, 64 * MIB)] = 16 * MIB;
+        pub message_bytes: u64 as ByteSizeSetting [AllowedRange::Between(64 * KIB, 64 * MIB)] = 16 * MIB;
         /// Memory for caching the newest records of all partitions, up to 4 MiB per partition. `0` means one
         /// tenth of the broker's memory limit, which is the machine's memory or the lowest cgroup limit.
-        pub tail_cache_bytes: u64 as Size [AllowedRange::Any] = 0;
+        pub tail_cache_bytes: u64 as ByteSizeSetting [AllowedRange::Any] = 0;
         /// Maximum number of partition replicas on this broker. Topics and partitions beyond it are rejected. `none` allows one replica per 1.5 MiB of the broker's memory limit, up to three quarters of its open file limit.
         pub replicas: Option<u32> as OptionalNumber [AllowedRange::AtLeast(1)] = None;
     }

@@ -11,8 +11,9 @@ use super::context::request_context;
 use super::convert::{brokers, invalid, jobs, non_empty, partitions, stale_ms, topic_partition, topics};
 use super::service::calls;
 use api::{
-    DEFAULT_METADATA_TIMEOUT, DeleteTopicRequest, DescribePartitionsRequest, RecoverClusterRequest,
-    RecoverPartitionRequest, Subject, TransferLeaderRequest, UndeleteTopicRequest, leader_transfer_timeout,
+    DEFAULT_METADATA_TIMEOUT, DeleteTopicRequest, DescribePartitionsRequest, DiagnosisSubject,
+    RecoverClusterRequest, RecoverPartitionRequest, TransferLeaderRequest, UndeleteTopicRequest,
+    leader_transfer_timeout,
 };
 
 /// Maximum time that topic creation may wait for partition leaders to be elected.
@@ -84,7 +85,7 @@ calls! {
     }
     explain(pb::ExplainRequest { kind, name, with_facts }) -> pb::ExplainResponse within QUERY_TIMEOUT {
         let kind = kind.parse().map_err(invalid)?;
-        let explanation = api.explain(&context, Subject { kind, name }).await?;
+        let explanation = api.explain(&context, DiagnosisSubject { kind, name }).await?;
         let answer = serde_json::to_string(&explanation.diagnosis).map_err(|error| invalid(error.to_string()))?;
         pb::ExplainResponse { answer, facts: if with_facts { explanation.facts.to_json() } else { String::new() } }
     }

@@ -10,8 +10,9 @@ use wire::pb::backup_server::Backup;
 use super::convert::{invalid, queues, topic_partition};
 use super::service::calls;
 use api::{
-    DEFAULT_METADATA_TIMEOUT, GroupSnapshot, PartitionChunk, PartitionProgress, ReadPartitionRequest,
-    RestoreRecordsRequest, SetProgressRequest, SetStartOffsetRequest, TransactionSnapshot,
+    BackupConsistencyPoint, BackupGroupOffsets, BackupPartitionChunk, DEFAULT_METADATA_TIMEOUT,
+    PartitionAckProgress, ReadPartitionRequest, RestoreRecordsRequest, SetAckProgressRequest,
+    SetStartOffsetRequest,
 };
 
 /// Timeout for restored records to be persisted on a majority of replicas.
@@ -59,8 +60,8 @@ calls! {
 }
 
 /// Converts a snapshot of open transactions and group offsets to its protobuf response.
-fn snapshot_to_proto(snapshot: TransactionSnapshot) -> pb::SnapshotTransactionsResponse {
-    let group = |GroupSnapshot { group_id, paused, offsets }| {
+fn snapshot_to_proto(snapshot: BackupConsistencyPoint) -> pb::SnapshotTransactionsResponse {
+    let group = |BackupGroupOffsets { group_id, paused, offsets }| {
         let offsets = offsets.into_iter().map(|(partition, committed)| pb::CommittedOffset {
             topic: partition.topic,
             partition: partition.partition.0,
@@ -71,11 +72,11 @@ fn snapshot_to_proto(snapshot: TransactionSnapshot) -> pb::SnapshotTransactionsR
         });
         pb::GroupSnapshot { group_id, paused, offsets: offsets.collect() }
     };
-    let TransactionSnapshot { next_number, open, groups } = snapshot;
+    let BackupConsistencyPoint { next_number, open, groups } = snapshot;
     pb::SnapshotTransactionsResponse { next_number, open, groups: groups.into_iter().map(group).collect() }
 }
 
-fn chunk_to_proto(chunk: PartitionChunk) -> pb::ReadPartitionResponse {
+fn chunk_to_proto(chunk: BackupPartitionChunk) -> pb::ReadPartitionResponse {
     pb::ReadPartitionResponse {
         topic_id: chunk.topic_id.to_string(),
         batches: chunk.batches,
@@ -87,8 +88,8 @@ fn chunk_to_proto(chunk: PartitionChunk) -> pb::ReadPartitionResponse {
     }
 }
 
-fn progress_to_proto(partitions: Vec<PartitionProgress>) -> pb::QueueProgressResponse {
-    let to_proto = |PartitionProgress { topic_partition: of, floor, acked: done }| pb::PartitionProgress {
+fn progress_to_proto(partitions: Vec<PartitionAckProgress>) -> pb::QueueProgressResponse {
+    let to_proto = |PartitionAckProgress { topic_partition: of, floor, acked: done }| pb::PartitionProgress {
         topic: of.topic,
         partition: of.partition.0,
         floor,
@@ -97,7 +98,7 @@ fn progress_to_proto(partitions: Vec<PartitionProgress>) -> pb::QueueProgressRes
     pb::QueueProgressResponse { partitions: partitions.into_iter().map(to_proto).collect() }
 }
 
-fn progress_from_proto(request: pb::SetQueueProgressRequest) -> Result<SetProgressRequest, ApiError> {
+fn progress_from_proto(request: pb::SetQueueProgressRequest) -> Result<SetAckProgressRequest, ApiError> {
     let pb::SetQueueProgressRequest { name, progress, add } = request;
     let progress = progress
         .ok_or_else(|| invalid("missing progress: specify a partition and its acknowledged offsets"))?;
@@ -109,9 +110,9 @@ fn progress_from_proto(request: pb::SetQueueProgressRequest) -> Result<SetProgre
     }
     let done = pairs.iter().map(|[first, end]| (*first, *end)).collect();
     let of = topic_partition(progress.topic, progress.partition);
-    Ok(SetProgressRequest {
+    Ok(SetAckProgressRequest {
         name,
-        progress: PartitionProgress { topic_partition: of, floor: progress.floor, acked: done },
+        progress: PartitionAckProgress { topic_partition: of, floor: progress.floor, acked: done },
         add,
     })
 }

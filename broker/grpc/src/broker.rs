@@ -16,12 +16,12 @@ use wire::pb::broker_server::Broker;
 use wire::record::{BatchHeader, split_batches};
 
 use super::context::{idempotency_key, request_context};
-use super::convert::fetch::ResponseBudget;
+use super::convert::fetch::FetchResponseByteBudget;
 use super::service::calls;
 use super::{convert, produce_stream};
 use api::{
-    Api, DEFAULT_METADATA_TIMEOUT, FetchItem, FetchRequest, FetchedItem, Isolation, ProduceRequest,
-    RequestContext, parse_filter,
+    Api, DEFAULT_METADATA_TIMEOUT, FetchRequest, Isolation, PartitionFetchRequest, PartitionFetchResult,
+    ProduceRequest, RequestContext, parse_filter,
 };
 
 /// Response size limit if the client sets none. Most gRPC clients reject messages larger than 4 MiB by
@@ -69,7 +69,7 @@ calls! {
         Ok(Response::new(pb::ProduceResponse { correlation_id, results }))
     }
 
-    type ProduceStreamStream = produce_stream::ProduceResponses;
+    type ProduceStreamStream = produce_stream::ProduceResponseStream;
 
     async fn produce_stream(
         &self,
@@ -129,7 +129,7 @@ calls! {
 /// The state of one client's fetch: its options and its position in each partition.
 struct FetchSession {
     api: Api,
-    items: Vec<FetchItem>,
+    items: Vec<PartitionFetchRequest>,
     /// Index of the partition that is read first. It rotates with each response of a stream, because a
     /// response can fill up before the last partition is reached.
     first_index: usize,
@@ -189,7 +189,7 @@ impl FetchSession {
     async fn read_once(
         &self,
         context: &RequestContext,
-        items: &[FetchItem],
+        items: &[PartitionFetchRequest],
         wait: Duration,
     ) -> Result<(Vec<Offset>, pb::FetchResponse), ApiError> {
         let request = FetchRequest {
@@ -201,8 +201,8 @@ impl FetchSession {
             filter: self.filter.clone(),
         };
         let fetched = self.api.records.fetch(context, request).await?;
-        let mut budget = ResponseBudget::new(self.max_bytes);
-        let next = |fetched: &FetchedItem| {
+        let mut budget = FetchResponseByteBudget::new(self.max_bytes);
+        let next = |fetched: &PartitionFetchResult| {
             let last = fetched.result.as_ref().ok()?.batches.last()?;
             BatchHeader::parse(last).ok().map(|header| header.next_offset())
         };

@@ -9,7 +9,7 @@ use tonic::Request;
 use tonic::metadata::MetadataMap;
 
 use super::deadline::deadline;
-use api::{Principal, RequestContext, RoutingScope, TRACEPARENT, TRACESTATE};
+use api::{PartitionRoutingScope, Principal, RequestContext, TRACEPARENT, TRACESTATE};
 use engine::group::NAME_BYTES_MAX;
 
 /// The client's address, attached to every request as an extension.
@@ -40,7 +40,7 @@ pub(super) fn request_context<T>(request: &Request<T>, timeout: Duration) -> Req
         trace: metadata_str(metadata, TRACEPARENT).parse().ok(),
         trace_state: trace_state(metadata).into(),
         // The SDK routes requests to partition leaders itself.
-        routing_scope: RoutingScope::Broker,
+        routing_scope: PartitionRoutingScope::Broker,
         throttle_delay: None,
     }
 }

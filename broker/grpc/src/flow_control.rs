@@ -19,28 +19,28 @@ use wire::pb;
 /// The unsettled records of all streams, keyed by the part of the lease ID that a batch shares, such as
 /// `orders/3:1f000000025e6c1a2b`.
 #[derive(Debug, Clone, Default)]
-pub(super) struct DeliveryTracker(Arc<Mutex<BTreeMap<String, LeasedBatch>>>);
+pub(super) struct UnsettledLeaseRegistry(Arc<Mutex<BTreeMap<String, LeasedBatch>>>);
 
 /// Records that were leased to one worker together.
 #[derive(Debug)]
 struct LeasedBatch {
     /// Lease expiry time by offset.
     expiries: BTreeMap<u64, Instant>,
-    counter: Arc<UnsettledCounter>,
+    counter: Arc<UnsettledRecordCounter>,
 }
 
 #[derive(Debug, Default)]
-struct UnsettledCounter {
+struct UnsettledRecordCounter {
     unsettled: AtomicUsize,
     freed: Notify,
 }
 
 /// The records that one stream has sent and that are not settled yet.
 #[derive(Debug)]
-pub(super) struct UnsettledDeliveries {
-    tracker: DeliveryTracker,
+pub(super) struct StreamUnsettledRecords {
+    tracker: UnsettledLeaseRegistry,
     max_records: usize,
-    counter: Arc<UnsettledCounter>,
+    counter: Arc<UnsettledRecordCounter>,
     /// Lower bound on the earliest lease expiry.
     next_expiry: Option<Instant>,
 }
@@ -56,10 +56,15 @@ pub(super) struct PendingSettlement {
     extension: Option<Duration>,
 }
 
-impl DeliveryTracker {
+impl UnsettledLeaseRegistry {
     /// Starts tracking a stream whose worker accepts at most `max_records` unsettled records.
-    pub(super) fn track_stream(&self, max_records: usize) -> UnsettledDeliveries {
-        UnsettledDeliveries { tracker: self.clone(), max_records, counter: Arc::default(), next_expiry: None }
+    pub(super) fn track_stream(&self, max_records: usize) -> StreamUnsettledRecords {
+        StreamUnsettledRecords {
+            tracker: self.clone(),
+            max_records,
+            counter: Arc::default(),
+            next_expiry: None,
+        }
     }
 
     /// Parses the settlements of a request, for `apply_results` to count once their results are known.
@@ -109,7 +114,7 @@ impl LeasedBatch {
     }
 }
 
-impl UnsettledCounter {
+impl UnsettledRecordCounter {
     fn release(&self, records: usize) {
         if records > 0 {
             self.unsettled.fetch_sub(records, Ordering::AcqRel);
@@ -118,7 +123,7 @@ impl UnsettledCounter {
     }
 }
 
-impl UnsettledDeliveries {
+impl StreamUnsettledRecords {
     /// Waits until the worker is below its limit, and returns how many more records it can accept.
     ///
     /// # Cancel safety
@@ -190,7 +195,7 @@ impl UnsettledDeliveries {
     }
 }
 
-impl Drop for UnsettledDeliveries {
+impl Drop for StreamUnsettledRecords {
     fn drop(&mut self) {
         self.tracker.lock().retain(|_, leased| !Arc::ptr_eq(&leased.counter, &self.counter));
     }
@@ -228,14 +233,19 @@ mod tests {
         pb::LeasedRecord { lease: format!("orders/3@{offset}:a"), lease_until_ms, ..Default::default() }
     }
 
-    fn settle(tracker: &DeliveryTracker, lease: &str, outcome: SettleOutcome, result: Result<(), ApiError>) {
+    fn settle(
+        tracker: &UnsettledLeaseRegistry,
+        lease: &str,
+        outcome: SettleOutcome,
+        result: Result<(), ApiError>,
+    ) {
         let pending = tracker.prepare_settlements(&[Settlement { lease: lease.into(), outcome }]);
         tracker.apply_results(pending, &[result]);
     }
 
     #[tokio::test(start_paused = true)]
     async fn worker_at_limit_gets_no_records_until_settlement_or_lease_expiry() {
-        let tracker = DeliveryTracker::default();
+        let tracker = UnsettledLeaseRegistry::default();
         let mut stream = tracker.track_stream(4);
         assert_eq!(stream.wait_for_capacity().await, 4);
         stream.track(&[leased(5, 1_000), leased(6, 1_000), leased(7, 9_000), leased(9, 9_000)], 0);

@@ -8,7 +8,7 @@ use wire::pb::groups_server::Groups;
 
 use super::context::request_context;
 use super::convert::{groups, members, partitions_from_proto, stale_ms};
-use super::limits::ConnectionBusy;
+use super::limits::BusyConnectionMarker;
 use super::service::calls;
 use api::{
     DEFAULT_METADATA_TIMEOUT, DeleteGroupRequest, DeleteOffsetsRequest, DescribeGroupsRequest,
@@ -79,7 +79,7 @@ calls! {
     ) -> Result<Response<pb::HeartbeatResponse>, Status> {
         // Long-polling heartbeats of hundreds of members on one connection must not use up its request slots.
         // Respond immediately; the members poll again.
-        if request.extensions().get::<ConnectionBusy>().is_some() {
+        if request.extensions().get::<BusyConnectionMarker>().is_some() {
             request.get_mut().wait_ms = 0;
         }
         let wait = Duration::from_millis(u64::from(request.get_ref().wait_ms)).min(MAX_HEARTBEAT_WAIT);

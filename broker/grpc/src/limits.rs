@@ -21,7 +21,10 @@ use wire::error_code::ErrorCode;
 
 use super::context::{ClientAddress, LISTENER, client_id};
 use super::deadline::call_timeout;
-use api::{Api, ConnectionAuth, Credentials, InFlightLimiter, Principal, RequestGuard, TlsInfo};
+use api::{
+    Api, ConnectionAuth, ConnectionTlsInfo, InFlightLimiter, InFlightRequestPermit, PresentedCredentials,
+    Principal,
+};
 
 /// Maximum time until the response to any RPC starts. The longest wait that a client may request is 60 s.
 const MAX_CALL_TIMEOUT: Duration = Duration::from_secs(150);
@@ -39,22 +42,22 @@ const CLIENT_STREAMING_RPCS: [&str; 3] = [
 
 /// Wraps the gRPC services for one connection, authenticating its requests and enforcing its limits.
 #[derive(Debug, Clone)]
-pub(super) struct LimitedService {
+pub(super) struct AuthAndLimitsMiddleware {
     services: Routes,
     in_flight: InFlightLimiter,
-    caller: Caller,
+    caller: ConnectionClient,
 }
 
 /// The client of a connection, and the `Api` handle used to authenticate it.
 #[derive(Debug, Clone)]
-pub(super) struct Caller {
+pub(super) struct ConnectionClient {
     pub(super) api: Api,
     pub(super) peer_addr: SocketAddr,
-    pub(super) tls: TlsInfo,
+    pub(super) tls: ConnectionTlsInfo,
     pub(super) connection: Arc<ConnectionAuth>,
 }
 
-impl Caller {
+impl ConnectionClient {
     /// Returns the client's address, honoring `x-forwarded-for` from a trusted proxy.
     fn address(&self, headers: &http::HeaderMap) -> SocketAddr {
         let forwarded = headers.get_all("x-forwarded-for").iter().filter_map(|value| value.to_str().ok());
@@ -67,7 +70,7 @@ impl Caller {
     fn authenticate(&self, headers: &http::HeaderMap) -> BoxFuture<'static, Result<Principal, ApiError>> {
         let user_agent =
             headers.get(http::header::USER_AGENT).and_then(|user_agent| user_agent.to_str().ok());
-        self.api.access.authenticate(Credentials {
+        self.api.access.authenticate(PresentedCredentials {
             authorization: headers.get(http::header::AUTHORIZATION).map(http::HeaderValue::as_bytes),
             certificate: self.tls.user.as_deref(),
             is_private: self.tls.is_private || self.peer_addr.ip().to_canonical().is_loopback(),
@@ -82,17 +85,17 @@ impl Caller {
 /// Request extension that is set when the connection has many requests in flight. Such requests should avoid
 /// long polling.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct ConnectionBusy;
+pub(super) struct BusyConnectionMarker;
 
-impl LimitedService {
-    pub(super) fn new(services: Routes, in_flight: InFlightLimiter, caller: Caller) -> Self {
+impl AuthAndLimitsMiddleware {
+    pub(super) fn new(services: Routes, in_flight: InFlightLimiter, caller: ConnectionClient) -> Self {
         Self { services, in_flight, caller }
     }
 }
 
 type Response = http::Response<Body>;
 
-impl Service<http::Request<hyper::body::Incoming>> for LimitedService {
+impl Service<http::Request<hyper::body::Incoming>> for AuthAndLimitsMiddleware {
     type Response = Response;
     type Error = Infallible;
     type Future = BoxFuture<'static, Result<Response, Infallible>>;
@@ -111,7 +114,7 @@ impl Service<http::Request<hyper::body::Incoming>> for LimitedService {
         let address = self.caller.address(request.headers());
         request.extensions_mut().insert(ClientAddress(address));
         if is_busy {
-            request.extensions_mut().insert(ConnectionBusy);
+            request.extensions_mut().insert(BusyConnectionMarker);
         }
         let counted = if CLIENT_STREAMING_RPCS.contains(&request.uri().path()) {
             request
@@ -162,7 +165,7 @@ fn reject(error: ApiError) -> BoxFuture<'static, Result<Response, Infallible>> {
 }
 
 /// Counts the bytes of a request body, and fails the body if the connection has too many bytes in flight.
-fn count_bytes(body: Body, guard: Arc<RequestGuard>) -> Body {
+fn count_bytes(body: Body, guard: Arc<InFlightRequestPermit>) -> Body {
     let frames = BodyStream::new(body).map(move |frame| {
         let frame = frame?;
         let bytes = frame.data_ref().map_or(0, Bytes::len);
@@ -174,7 +177,7 @@ fn count_bytes(body: Body, guard: Arc<RequestGuard>) -> Body {
 
 /// Keeps the request counted as in flight until its response is fully sent. An empty body must stay empty,
 /// because most gRPC clients only read an error from headers that also end the stream.
-fn attach_guard(body: Body, guard: Arc<RequestGuard>) -> Body {
+fn attach_guard(body: Body, guard: Arc<InFlightRequestPermit>) -> Body {
     if body.is_end_stream() {
         return body;
     }

@@ -39,10 +39,10 @@ pub(super) fn produce_timeout(timeout_ms: u32) -> Duration {
 }
 
 /// The response to a request, and the request's size in bytes.
-type CompletedRequest = (pb::ProduceResponse, usize);
+type ProduceResponseWithSize = (pb::ProduceResponse, usize);
 
 /// The stream of responses sent to the client.
-pub(super) type ProduceResponses =
+pub(super) type ProduceResponseStream =
     std::pin::Pin<Box<dyn Stream<Item = Result<pb::ProduceResponse, Status>> + Send>>;
 
 /// Returns the future that processes one request stream, and the stream of its responses.
@@ -50,7 +50,7 @@ pub(super) fn open(
     api: Api,
     caller: RequestContext,
     requests: Streaming<pb::ProduceRequest>,
-) -> (impl Future<Output = ()> + Send, ProduceResponses) {
+) -> (impl Future<Output = ()> + Send, ProduceResponseStream) {
     let (sender, receiver) = mpsc::channel(MAX_BUFFERED_RESPONSES);
     (
         process_requests(api, caller, requests, sender),
@@ -64,7 +64,8 @@ async fn process_requests(
     mut requests: Streaming<pb::ProduceRequest>,
     responses: mpsc::Sender<Result<pb::ProduceResponse, Status>>,
 ) {
-    let mut in_flight: FuturesUnordered<BoxFuture<'static, CompletedRequest>> = FuturesUnordered::new();
+    let mut in_flight: FuturesUnordered<BoxFuture<'static, ProduceResponseWithSize>> =
+        FuturesUnordered::new();
     let mut in_flight_bytes = 0_usize;
     let mut is_open = true;
     while is_open || !in_flight.is_empty() {
@@ -107,7 +108,7 @@ fn submit(
     caller: &RequestContext,
     request: pb::ProduceRequest,
     size: usize,
-) -> BoxFuture<'static, CompletedRequest> {
+) -> BoxFuture<'static, ProduceResponseWithSize> {
     let correlation_id = request.correlation_id;
     let context = caller.with_deadline(Instant::now() + produce_timeout(request.timeout_ms));
     let api = api.clone();

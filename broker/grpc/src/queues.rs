@@ -14,12 +14,13 @@ use wire::pb::queues_server::Queues;
 
 use super::context::request_context;
 use super::convert::{queues, topic_partition};
-use super::flow_control::UnsettledDeliveries;
-use super::limits::ConnectionBusy;
+use super::flow_control::StreamUnsettledRecords;
+use super::limits::BusyConnectionMarker;
 use super::service::calls;
 use api::{
-    Api, DEFAULT_METADATA_TIMEOUT, DeleteQueueRequest, ListQueuesRequest, PauseQueueRequest, QueuePartition,
-    ReceiveRequest, RequestContext, RotateSecretRequest, ScheduledQuery, SettleRequest, Settlement,
+    Api, DEFAULT_METADATA_TIMEOUT, DeleteQueueRequest, ListQueuesRequest, ListScheduledRecordsQuery,
+    PauseQueueRequest, QueuePartitionDescription, ReceiveRequest, RequestContext, RotateSecretRequest,
+    SettleRequest, Settlement,
 };
 
 /// Maximum time that one receive request may wait for records.
@@ -42,7 +43,7 @@ const ENDPOINT_TEST_TIMEOUT: Duration = Duration::from_secs(140);
 const REDRIVE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The response stream of `ReceiveStream`.
-type ReceiveResponses = Pin<Box<dyn Stream<Item = Result<pb::ReceiveResponse, Status>> + Send>>;
+type ReceiveResponseStream = Pin<Box<dyn Stream<Item = Result<pb::ReceiveResponse, Status>> + Send>>;
 
 calls! {
     Queues, |api, context|
@@ -92,7 +93,7 @@ calls! {
     list_scheduled(pb::ListScheduledRequest { topic, limit, after })
         -> pb::ListScheduledResponse within LEADER_TIMEOUT {
         let limit = usize::try_from(limit).unwrap_or(usize::MAX);
-        queues::scheduled_response(api.queues.list_scheduled(&context, ScheduledQuery { topic, limit, after }).await?)
+        queues::scheduled_response(api.queues.list_scheduled(&context, ListScheduledRecordsQuery { topic, limit, after }).await?)
     }
     cancel_scheduled(pb::CancelScheduledRequest { id })
         -> pb::CancelScheduledResponse within DEFAULT_METADATA_TIMEOUT {
@@ -108,7 +109,7 @@ calls! {
         &self,
         request: Request<pb::ReceiveRequest>,
     ) -> Result<Response<pb::ReceiveResponse>, Status> {
-        let is_busy = request.extensions().get::<ConnectionBusy>().is_some();
+        let is_busy = request.extensions().get::<BusyConnectionMarker>().is_some();
         let max_wait = if is_busy { MAX_BUSY_RECEIVE_WAIT } else { MAX_RECEIVE_WAIT };
         let wait = Duration::from_millis(u64::from(request.get_ref().wait_ms)).min(max_wait);
         let context = request_context(&request, wait + LEADER_TIMEOUT);
@@ -121,7 +122,7 @@ calls! {
         Ok(Response::new(response))
     }
 
-    type ReceiveStreamStream = ReceiveResponses;
+    type ReceiveStreamStream = ReceiveResponseStream;
 
     async fn receive_stream(
         &self,
@@ -131,7 +132,7 @@ calls! {
         let max_bytes = queues::max_response_bytes(request.get_ref());
         let request = queues::receive_request(request.into_inner(), STREAM_WAIT);
         let unsettled = self.deliveries.track_stream(request.max_records.max(1));
-        let stream = RecordStream { api: self.api.clone(), context, request, max_bytes, unsettled };
+        let stream = LeasedRecordStream { api: self.api.clone(), context, request, max_bytes, unsettled };
         let records = futures::stream::unfold(Some(stream), |stream| async {
             let mut stream = stream?;
             match stream.next().await {
@@ -156,16 +157,16 @@ calls! {
 }
 
 /// Streams leased records to one worker for as long as the worker keeps reading.
-struct RecordStream {
+struct LeasedRecordStream {
     api: Api,
     context: RequestContext,
     request: ReceiveRequest,
     /// Size limit of one response message.
     max_bytes: usize,
-    unsettled: UnsettledDeliveries,
+    unsettled: StreamUnsettledRecords,
 }
 
-impl RecordStream {
+impl LeasedRecordStream {
     /// Returns the next records, or `None` once the broker is shutting down. The client then reconnects to
     /// another broker.
     ///
@@ -210,7 +211,7 @@ impl RecordStream {
         let context = self.context.with_deadline(Instant::now() + LEADER_TIMEOUT);
         let description = self.api.queues.describe_queue(&context, self.request.queue.clone()).await;
         let partitions = description.map(|queue| queue.partitions).unwrap_or_default();
-        let floor = |QueuePartition { topic, partition, result }| {
+        let floor = |QueuePartitionDescription { topic, partition, result }| {
             let status = result.ok()?;
             Some((format!("{topic}/{}", partition.0), status.floor))
         };

@@ -26,12 +26,12 @@ use wire::pb::security_server::SecurityServer;
 use wire::pb::transactions_server::TransactionsServer;
 
 use super::config::GrpcConfig;
-use super::flow_control::DeliveryTracker;
-use super::limits::{Caller, LimitedService};
+use super::flow_control::UnsettledLeaseRegistry;
+use super::limits::{AuthAndLimitsMiddleware, ConnectionClient};
 use super::service::GrpcService;
-use api::{AcceptedClient, Api, ConnectionHandler, Frontend, FrontendError};
+use api::{AdmittedClientConnection, Api, ConnectionHandler, FrontendStartError, UnboundFrontend};
 use engine::config::LimitsConfig;
-use engine::runtime::{HttpExecutor, Tasks};
+use engine::runtime::{HttpExecutor, TaskScope};
 
 /// Maximum number of concurrent streams per connection. Requests beyond `limits.in_flight_requests` are
 /// rejected with a hint; streams beyond this limit wait in the client.
@@ -55,9 +55,9 @@ const PREFACE_BYTES: usize = 33;
 const HEALTH_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Creates the broker's gRPC frontend, which will listen on the configured address.
-pub fn frontend(config: &GrpcConfig, limits: &LimitsConfig) -> Frontend {
+pub fn frontend(config: &GrpcConfig, limits: &LimitsConfig) -> UnboundFrontend {
     let max_message_bytes = usize::try_from(limits.message_bytes).unwrap_or(usize::MAX);
-    Frontend::new("grpc", config.addr, move |api, tasks| {
+    UnboundFrontend::new("grpc", config.addr, move |api, tasks| {
         let services = build_services(api, max_message_bytes, tasks)?;
         Ok(Arc::new(GrpcServer { services, api: api.clone() }))
     })
@@ -65,11 +65,15 @@ pub fn frontend(config: &GrpcConfig, limits: &LimitsConfig) -> Frontend {
 }
 
 /// Builds the routes of all gRPC services and spawns the task that updates the health service.
-fn build_services(api: &Api, max_message_bytes: usize, tasks: &Tasks) -> Result<Routes, FrontendError> {
+fn build_services(
+    api: &Api,
+    max_message_bytes: usize,
+    tasks: &TaskScope,
+) -> Result<Routes, FrontendStartError> {
     let service = Arc::new(GrpcService {
         api: api.clone(),
         tasks: tasks.clone(),
-        deliveries: DeliveryTracker::default(),
+        deliveries: UnsettledLeaseRegistry::default(),
     });
     // A macro is needed because the generated servers have these methods but share no trait for them.
     macro_rules! serve {
@@ -111,14 +115,15 @@ impl ConnectionHandler for GrpcServer {
         "h2"
     }
 
-    fn serve(&self, client: AcceptedClient) -> BoxFuture<'static, ()> {
+    fn serve(&self, client: AdmittedClientConnection) -> BoxFuture<'static, ()> {
         serve_connection(self.services.clone(), self.api.clone(), client).boxed()
     }
 }
 
 /// Serves requests until the client disconnects. On shutdown, finishes the in-flight requests first.
-async fn serve_connection(services: Routes, api: Api, client: AcceptedClient) {
-    let AcceptedClient { mut stream, peer_addr: from, admission, tasks, tls_info: safety, .. } = client;
+async fn serve_connection(services: Routes, api: Api, client: AdmittedClientConnection) {
+    let AdmittedClientConnection { mut stream, peer_addr: from, admission, tasks, tls_info: safety, .. } =
+        client;
     let (stop, mut preface) = (tasks.token(), [0; PREFACE_BYTES]);
     let preface_result = tokio::select! {
         preface_result = tokio::time::timeout(PREFACE_TIMEOUT, stream.read_exact(&mut preface)) => preface_result,
@@ -134,8 +139,9 @@ async fn serve_connection(services: Routes, api: Api, client: AcceptedClient) {
     }
     let (read, write) = tokio::io::split(stream);
     let stream = TokioIo::new(tokio::io::join(Cursor::new(preface).chain(read), write));
-    let caller = Caller { api, peer_addr: from, tls: safety, connection: admission.connection().clone() };
-    let service = LimitedService::new(services, admission.in_flight(), caller);
+    let caller =
+        ConnectionClient { api, peer_addr: from, tls: safety, connection: admission.connection().clone() };
+    let service = AuthAndLimitsMiddleware::new(services, admission.in_flight(), caller);
     let connection = http2::Builder::new(HttpExecutor::new(tasks, "grpc-call"))
         .timer(TokioTimer::new())
         .max_concurrent_streams(MAX_CONCURRENT_STREAMS)
@@ -161,7 +167,7 @@ async fn serve_connection(services: Routes, api: Api, client: AcceptedClient) {
 }
 
 /// Keeps the `grpc.health.v1` status in sync with `/health/ready`.
-async fn report_health(reporter: HealthReporter, api: Api, tasks: Tasks) {
+async fn report_health(reporter: HealthReporter, api: Api, tasks: TaskScope) {
     let stop = tasks.token();
     let services = [
         "",

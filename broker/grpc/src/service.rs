@@ -2,15 +2,15 @@
 //! RPCs.
 
 use api::Api;
-use engine::runtime::Tasks;
+use engine::runtime::TaskScope;
 
-use super::flow_control::DeliveryTracker;
+use super::flow_control::UnsettledLeaseRegistry;
 
 /// Implements the RPCs of all services.
 pub(super) struct GrpcService {
     pub(super) api: Api,
-    pub(super) tasks: Tasks,
-    pub(super) deliveries: DeliveryTracker,
+    pub(super) tasks: TaskScope,
+    pub(super) deliveries: UnsettledLeaseRegistry,
 }
 
 /// Implements a service from a list of RPCs, each with its request type, response type, timeout and body.

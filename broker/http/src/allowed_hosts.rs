@@ -9,7 +9,7 @@ use std::net::IpAddr;
 use api::Api;
 use http::{HeaderMap, StatusCode, header};
 
-use super::problem::Problem;
+use super::problem::HttpProblem;
 
 /// Domain suffixes that cannot be registered on the internet, just like names without a dot. They are
 /// reserved by RFC 6761, 6762 and 8375, and `internal` by ICANN.
@@ -28,7 +28,7 @@ impl AllowedHosts {
     }
 
     /// Rejects a request that may have been sent by a page of another site.
-    pub(super) fn check(&self, headers: &HeaderMap) -> Result<(), Problem> {
+    pub(super) fn check(&self, headers: &HeaderMap) -> Result<(), HttpProblem> {
         let name = host_name(header_str(headers, header::HOST.as_str()));
         let is_allowed = !may_be_plain_http_browser(headers)
             || is_private(&name)
@@ -40,7 +40,7 @@ impl AllowedHosts {
         let message =
             format!("host name {name} is not allowed for browser requests (DNS rebinding protection)");
         let hint = format!("if this name belongs to the broker, set http.hosts: {name}");
-        Err(Problem::invalid(message, hint).with_status(StatusCode::FORBIDDEN))
+        Err(HttpProblem::invalid(message, hint).with_status(StatusCode::FORBIDDEN))
     }
 }
 

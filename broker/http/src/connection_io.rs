@@ -10,35 +10,35 @@ use std::task::{Context, Poll, ready};
 use engine::runtime::BoxStream;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-use super::timeouts::ConnectionTimeouts;
+use super::timeouts::ConnectionTimeoutTracker;
 
 /// Maximum number of bytes of a pipelined request that are buffered until the server reads them.
 const READ_AHEAD_BYTES: usize = 1024;
 
-/// A client's stream; cheap to clone. The server and [`SharedStream::wait_for_eof`] are polled by the same
+/// A client's stream; cheap to clone. The server and [`MonitoredClientStream::wait_for_eof`] are polled by the same
 /// task, so the lock is never contended.
 #[derive(Clone)]
-pub(super) struct SharedStream {
-    state: Arc<Mutex<StreamState>>,
-    timeouts: ConnectionTimeouts,
+pub(super) struct MonitoredClientStream {
+    state: Arc<Mutex<ClientStreamState>>,
+    timeouts: ConnectionTimeoutTracker,
 }
 
-struct StreamState {
+struct ClientStreamState {
     stream: BoxStream,
     /// Bytes received while the server was not reading.
     read_ahead: Vec<u8>,
     is_eof: bool,
 }
 
-impl SharedStream {
-    pub(super) fn new(stream: BoxStream, timeouts: ConnectionTimeouts) -> Self {
+impl MonitoredClientStream {
+    pub(super) fn new(stream: BoxStream, timeouts: ConnectionTimeoutTracker) -> Self {
         Self {
-            state: Arc::new(Mutex::new(StreamState { stream, read_ahead: Vec::new(), is_eof: false })),
+            state: Arc::new(Mutex::new(ClientStreamState { stream, read_ahead: Vec::new(), is_eof: false })),
             timeouts,
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, StreamState> {
+    fn lock(&self) -> MutexGuard<'_, ClientStreamState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -49,7 +49,7 @@ impl SharedStream {
     }
 }
 
-impl StreamState {
+impl ClientStreamState {
     fn poll_read(&mut self, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         if self.read_ahead.is_empty() {
             return if self.is_eof {
@@ -79,7 +79,7 @@ impl StreamState {
     }
 }
 
-impl AsyncRead for SharedStream {
+impl AsyncRead for MonitoredClientStream {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let before = buf.filled().len();
         let polled = self.lock().poll_read(cx, buf);
@@ -90,7 +90,7 @@ impl AsyncRead for SharedStream {
     }
 }
 
-impl AsyncWrite for SharedStream {
+impl AsyncWrite for MonitoredClientStream {
     fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
         let polled = Pin::new(&mut self.lock().stream).poll_write(cx, buf);
         self.timeouts.record_write(polled.is_ready());
@@ -130,7 +130,7 @@ mod tests {
     #[tokio::test]
     async fn eof_is_detected_without_losing_buffered_bytes() {
         let (mut client, server) = tokio::io::duplex(64);
-        let mut stream = SharedStream::new(Box::new(server), ConnectionTimeouts::new());
+        let mut stream = MonitoredClientStream::new(Box::new(server), ConnectionTimeoutTracker::new());
         assert_eq!(stream.wait_for_eof().now_or_never(), None, "the client is still connected");
         client.write_all(b"the next request").await.unwrap();
         assert_eq!(stream.wait_for_eof().now_or_never(), None, "the client is still sending");

@@ -18,7 +18,7 @@ const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; st
     connect-src 'self'; manifest-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 
 /// An embedded console asset.
-struct File {
+struct EmbeddedConsoleAsset {
     name: &'static str,
     /// The `ETag`, which changes with the content.
     tag: &'static str,
@@ -56,7 +56,11 @@ pub(super) fn routes() -> Vec<Route> {
         .into()
 }
 
-fn asset_response(file: &File, request_headers: &HeaderMap, cache_control: &'static str) -> HttpResponse {
+fn asset_response(
+    file: &EmbeddedConsoleAsset,
+    request_headers: &HeaderMap,
+    cache_control: &'static str,
+) -> HttpResponse {
     let header = |name| {
         request_headers.get(name).and_then(|text: &HeaderValue| text.to_str().ok()).unwrap_or_default()
     };
@@ -104,7 +108,7 @@ mod tests {
 
     #[test]
     fn matching_etag_returns_not_modified() {
-        let file = File { name: "app.js", tag: "W/\"17\"", plain: b"1", gzipped: b"2" };
+        let file = EmbeddedConsoleAsset { name: "app.js", tag: "W/\"17\"", plain: b"1", gzipped: b"2" };
         let respond_with_etags = |tags: &'static str| {
             let headers = [(header::IF_NONE_MATCH, HeaderValue::from_static(tags))];
             asset_response(&file, &headers.into_iter().collect(), CACHE_REVALIDATE)
@@ -121,7 +125,7 @@ mod tests {
     fn index_page_is_small_and_preloads_its_modules() {
         let page = FILES.iter().find(|file| file.name == INDEX_PAGE).unwrap();
         let text = std::str::from_utf8(page.plain).unwrap();
-        let preloaded: Vec<&File> =
+        let preloaded: Vec<&EmbeddedConsoleAsset> =
             FILES.iter().filter(|file| text.contains(&format!("console/{FOLDER}/{}\"", file.name))).collect();
         assert!(preloaded.len() > 10 && preloaded.iter().any(|file| file.name == "main.js"), "{text}");
         let bytes: usize = preloaded.iter().chain([&page]).map(|file| file.gzipped.len()).sum();

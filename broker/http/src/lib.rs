@@ -21,7 +21,7 @@ mod server;
 mod timeouts;
 
 pub use config::HttpConfig;
-pub use request::{BodyError, HttpRequest, RequestBody};
-pub use response::{BodyStreamError, HttpResponse, ResponseBody, full_response, streaming_response};
+pub use request::{HttpRequest, RequestBody, RequestBodyReadError};
+pub use response::{HttpResponse, ResponseBody, ResponseBodyStreamError, full_response, streaming_response};
 pub use router::Route;
 pub use server::{HttpServer, frontend};

@@ -12,18 +12,18 @@ pub(super) const PROBLEM_JSON: &str = "application/problem+json";
 
 /// An error to return to an HTTP client.
 #[derive(Debug, Clone)]
-pub(super) struct Problem(Box<ProblemDetails>);
+pub(super) struct HttpProblem(Box<HttpProblemInner>);
 
 #[derive(Debug, Clone)]
-struct ProblemDetails {
+struct HttpProblemInner {
     error: ApiError,
     status: StatusCode,
-    location: BodyLocation,
+    location: BodyErrorLocation,
 }
 
 /// The location of an error in the request body.
 #[derive(Debug, Clone, Default)]
-pub(super) struct BodyLocation {
+pub(super) struct BodyErrorLocation {
     /// A JSON pointer (RFC 6901).
     pub(super) pointer: Option<String>,
     /// Line and column, both starting at 1.
@@ -34,7 +34,7 @@ document! {
     /// An error response (RFC 9457): what happened, why, and how to fix it.
     #[derive(Debug, Clone)]
     #[schemars(rename = "Problem")]
-    pub(super) struct ProblemDocument from problem: &Problem {
+    pub(super) struct ProblemDocument from problem: &HttpProblem {
         /// A URN that identifies the error type.
         #[serde(rename = "type")]
         kind: String = format!("urn:altair:error:{}", error.code.code()),
@@ -66,34 +66,34 @@ document! {
         #[serde(skip_serializing_if = "Option::is_none")]
         column: Option<usize> = place.position.map(|(_, column)| column),
     } where {
-        let ProblemDetails { error, status, location: place } = &*problem.0;
+        let HttpProblemInner { error, status, location: place } = &*problem.0;
     }
 }
 
 impl From<ApiError> for ProblemDocument {
     fn from(error: ApiError) -> Self {
-        Problem::from(error).to_document()
+        HttpProblem::from(error).to_document()
     }
 }
 
-impl From<ApiError> for Problem {
+impl From<ApiError> for HttpProblem {
     fn from(error: ApiError) -> Self {
-        Self(Box::new(ProblemDetails {
+        Self(Box::new(HttpProblemInner {
             status: http_status(&error),
             error,
-            location: BodyLocation::default(),
+            location: BodyErrorLocation::default(),
         }))
     }
 }
 
-impl Problem {
+impl HttpProblem {
     /// Creates an `InvalidRequest` error. `message` says what is wrong, and `hint` says how to fix it.
     pub(super) fn invalid(message: impl Into<String>, hint: impl Into<String>) -> Self {
         ApiError::new(ErrorCode::InvalidRequest, message).hint(hint).into()
     }
 
     /// Sets the location of the error in the request body.
-    pub(super) fn with_location(mut self, location: BodyLocation) -> Self {
+    pub(super) fn with_location(mut self, location: BodyErrorLocation) -> Self {
         self.0.location = location;
         self
     }
@@ -142,18 +142,18 @@ impl Problem {
 
 /// Converts an API error to an HTTP response.
 pub(super) fn error_response(error: &ApiError) -> HttpResponse {
-    Problem::from(error.clone()).to_response()
+    HttpProblem::from(error.clone()).to_response()
 }
 
 /// Builds the response for an error in the HTTP layer itself, such as an unknown path.
 pub(super) fn http_error_response(status: StatusCode, message: &str) -> HttpResponse {
-    Problem::from(ApiError::new(ErrorCode::InvalidRequest, message)).with_status(status).to_response()
+    HttpProblem::from(ApiError::new(ErrorCode::InvalidRequest, message)).with_status(status).to_response()
 }
 
 /// Serializes an error as a raw HTTP response, for a connection that is rejected before any request is
 /// served.
 pub(super) fn raw_error_response(error: &ApiError) -> Bytes {
-    let problem = Problem::from(error.clone());
+    let problem = HttpProblem::from(error.clone());
     let (status, body) = (problem.0.status, problem.to_json());
     let retry_after =
         problem.retry_after().map(|seconds| format!("retry-after: {seconds}\r\n")).unwrap_or_default();

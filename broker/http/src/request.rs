@@ -7,11 +7,11 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::{Api, ConnectionPermit, Credentials, InFlightLimiter, Principal, TlsInfo};
+use api::{Api, ConnectionPermit, ConnectionTlsInfo, InFlightLimiter, PresentedCredentials, Principal};
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine as _};
 use bytes::Bytes;
 use engine::group::NAME_BYTES_MAX;
-use engine::runtime::{BoxStream, Tasks};
+use engine::runtime::{BoxStream, TaskScope};
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Request, StatusCode, header};
 use http_body_util::BodyExt as _;
@@ -23,10 +23,10 @@ use tokio_util::sync::CancellationToken;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
-use super::connection_io::SharedStream;
+use super::connection_io::MonitoredClientStream;
 use super::problem::http_error_response;
 use super::response::{HttpResponse, ResponseBody, with_connection_close};
-use super::timeouts::ConnectionTimeouts;
+use super::timeouts::ConnectionTimeoutTracker;
 
 /// The header in which a proxy reports the client's address.
 const FORWARDED_FOR: &str = "x-forwarded-for";
@@ -40,11 +40,11 @@ pub(super) struct HttpConnection {
     pub(super) peer_addr: SocketAddr,
     /// The connection's slot under the connection limits.
     pub(super) admission: ConnectionPermit,
-    pub(super) timeouts: ConnectionTimeouts,
-    pub(super) stream: SharedStream,
-    pub(super) tasks: Tasks,
+    pub(super) timeouts: ConnectionTimeoutTracker,
+    pub(super) stream: MonitoredClientStream,
+    pub(super) tasks: TaskScope,
     /// The TLS properties of the connection.
-    pub(super) tls: TlsInfo,
+    pub(super) tls: ConnectionTlsInfo,
 }
 
 impl HttpConnection {
@@ -93,7 +93,7 @@ impl HttpRequest {
             .or_else(|| session_cookie(headers).map(|session| format!("Bearer {session}").into_bytes()));
         let HttpConnection { tls, admission, .. } = &*self.connection;
         let agent = headers.get(header::USER_AGENT).and_then(|agent| agent.to_str().ok());
-        let credentials = Credentials {
+        let credentials = PresentedCredentials {
             authorization: authorization.as_deref(),
             certificate: tls.user.as_deref(),
             is_private: self.is_safe_for_passwords(),
@@ -237,22 +237,25 @@ impl RequestBody {
     /// Returns the next chunk, or `None` at the end of the body.
     ///
     /// # Errors
-    /// A [`BodyError`], after which the request cannot be served.
-    pub async fn next(&mut self) -> Result<Option<Bytes>, BodyError> {
+    /// A [`RequestBodyReadError`], after which the request cannot be served.
+    pub async fn next(&mut self) -> Result<Option<Bytes>, RequestBodyReadError> {
         let Some(incoming) = &mut self.incoming else { return Ok(None) };
         loop {
             let stall_deadline = Instant::now() + BODY_CHUNK_TIMEOUT;
             let (deadline, timeout_error) = match self.deadline {
-                Some(deadline) if deadline < stall_deadline => (deadline, BodyError::DeadlineExceeded),
-                _ => (stall_deadline, BodyError::Stalled),
+                Some(deadline) if deadline < stall_deadline => {
+                    (deadline, RequestBodyReadError::DeadlineExceeded)
+                }
+                _ => (stall_deadline, RequestBodyReadError::Stalled),
             };
             let frame =
                 tokio::time::timeout_at(deadline, incoming.frame()).await.map_err(|_| timeout_error)?;
             let Some(frame) = frame else { return Ok(None) };
             // No route uses trailers.
-            let Ok(chunk) = frame.map_err(BodyError::Broken)?.into_data() else { continue };
+            let Ok(chunk) = frame.map_err(RequestBodyReadError::Broken)?.into_data() else { continue };
             let length = u64::try_from(chunk.len()).unwrap_or(u64::MAX);
-            self.remaining = self.remaining.checked_sub(length).ok_or(BodyError::TooLong(self.max_bytes))?;
+            self.remaining =
+                self.remaining.checked_sub(length).ok_or(RequestBodyReadError::TooLong(self.max_bytes))?;
             return Ok(Some(chunk));
         }
     }
@@ -260,7 +263,7 @@ impl RequestBody {
 
 /// An error while reading a request body.
 #[derive(Debug, thiserror::Error)]
-pub enum BodyError {
+pub enum RequestBodyReadError {
     /// The body exceeds the route's limit, given in bytes.
     #[error("request body exceeds the limit of {0} bytes")]
     TooLong(u64),
@@ -275,7 +278,7 @@ pub enum BodyError {
     Broken(#[source] hyper::Error),
 }
 
-impl BodyError {
+impl RequestBodyReadError {
     /// Converts the error to a response that also closes the connection.
     pub fn to_response(&self) -> HttpResponse {
         let status = match self {

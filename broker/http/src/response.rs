@@ -14,11 +14,11 @@ use hyper::body::Frame;
 pub type HttpResponse = Response<ResponseBody>;
 
 /// The body of an [`HttpResponse`].
-pub type ResponseBody = UnsyncBoxBody<Bytes, BodyStreamError>;
+pub type ResponseBody = UnsyncBoxBody<Bytes, ResponseBodyStreamError>;
 
 /// An error in the middle of a streaming body. The connection is aborted so that the client cannot mistake a
 /// partial body for a complete one.
-pub type BodyStreamError = Box<dyn Error + Send + Sync>;
+pub type ResponseBodyStreamError = Box<dyn Error + Send + Sync>;
 
 /// Builds a response whose body is already in memory.
 pub fn full_response(status: StatusCode, content_type: &'static str, body: impl Into<Bytes>) -> HttpResponse {
@@ -34,7 +34,7 @@ pub fn full_response(status: StatusCode, content_type: &'static str, body: impl 
 pub fn streaming_response(
     status: StatusCode,
     content_type: &'static str,
-    chunks: BoxStream<'static, Result<Bytes, BodyStreamError>>,
+    chunks: BoxStream<'static, Result<Bytes, ResponseBodyStreamError>>,
 ) -> HttpResponse {
     build_response(
         status,

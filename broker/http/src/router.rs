@@ -11,8 +11,8 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
 use super::allowed_hosts::AllowedHosts;
-use super::problem::{Problem, error_response, http_error_response};
-use super::request::{BodyError, HttpConnection, HttpRequest, RequestBody};
+use super::problem::{HttpProblem, error_response, http_error_response};
+use super::request::{HttpConnection, HttpRequest, RequestBody, RequestBodyReadError};
 use super::response::{HttpResponse, ResponseBody, with_connection_close};
 
 /// If a route accepts no body, a body up to this size is read and discarded so that the connection stays
@@ -127,7 +127,7 @@ impl Router {
         response
     }
 
-    fn check_host<B>(&self, found: &RouteMatch<'_>, request: &Request<B>) -> Result<(), Problem> {
+    fn check_host<B>(&self, found: &RouteMatch<'_>, request: &Request<B>) -> Result<(), HttpProblem> {
         match (&self.hosts, found) {
             (None, _) => Ok(()),
             (_, RouteMatch::Route(route, _)) if route.allows_any_host => Ok(()),
@@ -168,7 +168,7 @@ async fn dispatch(
     if let RouteMatch::Route(route, parameters) = found {
         let body = if route.max_body_bytes > 0 {
             if body.size_hint().lower() > route.max_body_bytes {
-                return BodyError::TooLong(route.max_body_bytes).to_response();
+                return RequestBodyReadError::TooLong(route.max_body_bytes).to_response();
             }
             RequestBody::new(body, route.max_body_bytes)
         } else if let Some(rejection) = discard_body(body).await {
@@ -184,7 +184,7 @@ async fn dispatch(
     let is_options = head.method == Method::OPTIONS;
     let RouteMatch::OtherMethods(methods) = found else {
         let hint = "API paths start with /api/v1/; see /api/openapi.json for the full list";
-        let not_found = Problem::invalid("path not found", hint);
+        let not_found = HttpProblem::invalid("path not found", hint);
         return not_found.with_status(StatusCode::NOT_FOUND).to_response();
     };
     let allowed = allow_header(&methods);
@@ -212,7 +212,7 @@ async fn discard_body(body: Incoming) -> Option<HttpResponse> {
         match body.next().await {
             Ok(Some(_)) => {}
             Ok(None) => return None,
-            Err(BodyError::TooLong(_)) => {
+            Err(RequestBodyReadError::TooLong(_)) => {
                 return Some(with_connection_close(http_error_response(
                     StatusCode::PAYLOAD_TOO_LARGE,
                     "this endpoint does not accept a request body",

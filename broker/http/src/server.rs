@@ -5,7 +5,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::{AcceptedClient, ConnectionHandler, Frontend};
+use api::{AdmittedClientConnection, ConnectionHandler, UnboundFrontend};
 use bytes::Bytes;
 use engine::config::LimitsConfig;
 use futures::FutureExt as _;
@@ -20,11 +20,11 @@ use wire::api_error::ApiError;
 
 use super::allowed_hosts::AllowedHosts;
 use super::config::HttpConfig;
-use super::connection_io::SharedStream;
+use super::connection_io::MonitoredClientStream;
 use super::request::HttpConnection;
 use super::response::{ResponseBody, with_connection_close};
 use super::router::{Route, Router};
-use super::timeouts::{ConnectionTimeouts, TimeoutReason};
+use super::timeouts::{ConnectionTimeoutTracker, TimeoutReason};
 use super::{console, health, problem, rest};
 
 /// Size limit for a request head, and for the response data that is buffered for one client.
@@ -37,9 +37,9 @@ const HEADERS_MAX: usize = 64;
 const CONNECTION_AGE_MAX: Duration = Duration::from_secs(600);
 
 /// Creates the broker's HTTP frontend for the configured address.
-pub fn frontend(config: &HttpConfig, limits: &LimitsConfig) -> Frontend {
+pub fn frontend(config: &HttpConfig, limits: &LimitsConfig) -> UnboundFrontend {
     let (max_body_bytes, hosts) = (limits.message_bytes, config.hosts.clone());
-    Frontend::new("http", config.addr, move |api, tasks| {
+    UnboundFrontend::new("http", config.addr, move |api, tasks| {
         api.spawn_traffic_sampler(tasks);
         api.spawn_health_monitor(tasks);
         let routes = [health::routes(api), rest::routes(api, max_body_bytes), console::routes()];
@@ -62,7 +62,7 @@ impl HttpServer {
 }
 
 impl ConnectionHandler for HttpServer {
-    fn serve(&self, client: AcceptedClient) -> BoxFuture<'static, ()> {
+    fn serve(&self, client: AdmittedClientConnection) -> BoxFuture<'static, ()> {
         serve_connection(self.0.clone(), client).boxed()
     }
 
@@ -89,10 +89,10 @@ fn attach_guard(body: ResponseBody, guard: impl Send + 'static) -> ResponseBody 
     body.map_err(keep_guard).boxed_unsync()
 }
 
-async fn serve_connection(router: Arc<Router>, client: AcceptedClient) {
-    let AcceptedClient { stream, peer_addr: from, admission, tasks, tls_info: safety, .. } = client;
-    let (timeouts, stop) = (ConnectionTimeouts::new(), tasks.token());
-    let shared_stream = SharedStream::new(stream, timeouts.clone());
+async fn serve_connection(router: Arc<Router>, client: AdmittedClientConnection) {
+    let AdmittedClientConnection { stream, peer_addr: from, admission, tasks, tls_info: safety, .. } = client;
+    let (timeouts, stop) = (ConnectionTimeoutTracker::new(), tasks.token());
+    let shared_stream = MonitoredClientStream::new(stream, timeouts.clone());
     let stream = TokioIo::new(shared_stream.clone());
     let state = Arc::new(HttpConnection {
         peer_addr: from,

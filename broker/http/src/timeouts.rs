@@ -36,7 +36,7 @@ enum ConnectionPhase {
 }
 
 #[derive(Debug, Clone, Copy)]
-struct TimeoutState {
+struct ConnectionTimeoutState {
     phase: ConnectionPhase,
     since: Instant,
     /// Number of requests read so far.
@@ -58,11 +58,11 @@ pub(super) enum TimeoutReason {
 
 /// Tracks the phase of one connection and when it started; cheap to clone.
 #[derive(Debug, Clone)]
-pub(super) struct ConnectionTimeouts(Arc<watch::Sender<TimeoutState>>);
+pub(super) struct ConnectionTimeoutTracker(Arc<watch::Sender<ConnectionTimeoutState>>);
 
 /// Held while a request is being served. Dropping it marks the connection as idle.
 #[derive(Debug)]
-pub(super) struct ActiveRequestGuard(ConnectionTimeouts, u64);
+pub(super) struct ActiveRequestGuard(ConnectionTimeoutTracker, u64);
 
 impl Drop for ActiveRequestGuard {
     fn drop(&mut self) {
@@ -70,10 +70,11 @@ impl Drop for ActiveRequestGuard {
     }
 }
 
-impl ConnectionTimeouts {
+impl ConnectionTimeoutTracker {
     pub(super) fn new() -> Self {
         let (phase, since) = (ConnectionPhase::Opened, Instant::now());
-        let state = TimeoutState { phase, since, requests: 0, blocked_since: None, is_stream: false };
+        let state =
+            ConnectionTimeoutState { phase, since, requests: 0, blocked_since: None, is_stream: false };
         Self(Arc::new(watch::Sender::new(state)))
     }
 
@@ -146,7 +147,7 @@ impl ConnectionTimeouts {
 }
 
 /// Returns when and why the connection times out if its state does not change.
-fn next_deadline(state: TimeoutState) -> Option<(Instant, TimeoutReason)> {
+fn next_deadline(state: ConnectionTimeoutState) -> Option<(Instant, TimeoutReason)> {
     let read_deadline = match state.phase {
         ConnectionPhase::Opened => Some((state.since + REQUEST_HEAD_TIMEOUT, TimeoutReason::Inactive)),
         ConnectionPhase::ReadingHead => Some((state.since + REQUEST_HEAD_TIMEOUT, TimeoutReason::Stalled)),
@@ -165,7 +166,7 @@ mod tests {
     use super::*;
 
     /// Returns the timeout that currently applies, in seconds, and its reason.
-    fn current_timeout(timeouts: &ConnectionTimeouts) -> Option<(u64, TimeoutReason)> {
+    fn current_timeout(timeouts: &ConnectionTimeoutTracker) -> Option<(u64, TimeoutReason)> {
         let state = *timeouts.0.borrow();
         next_deadline(state).map(|(expires_at, reason)| {
             ((expires_at - state.blocked_since.unwrap_or(state.since)).as_secs(), reason)
@@ -175,7 +176,7 @@ mod tests {
     /// A scraper keeps its connection between two scrapes, but an unfinished request head times out quickly.
     #[test]
     fn idle_connection_outlives_scrape_interval_but_stalled_one_times_out() {
-        let timeouts = ConnectionTimeouts::new();
+        let timeouts = ConnectionTimeoutTracker::new();
         assert_eq!(
             current_timeout(&timeouts),
             Some((10, TimeoutReason::Inactive)),
@@ -205,7 +206,7 @@ mod tests {
 
     #[test]
     fn blocked_write_times_out_in_every_phase() {
-        let timeouts = ConnectionTimeouts::new();
+        let timeouts = ConnectionTimeoutTracker::new();
         let stream = timeouts.start_request();
         timeouts.mark_streaming();
         timeouts.record_write(false);

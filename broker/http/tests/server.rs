@@ -10,7 +10,7 @@ use std::time::Duration;
 use api::{ApiMetrics, ConnectionLimiter, RunningFrontend};
 use bytes::Bytes;
 use engine::config::{LimitsConfig, SecurityConfig};
-use engine::runtime::{Fatal, Net as _, Tasks, TcpNet};
+use engine::runtime::{FatalShutdown, Net as _, TaskScope, TcpNet};
 use futures::{FutureExt as _, StreamExt as _};
 use http::{Method, StatusCode};
 use http_server::{HttpServer, RequestBody, Route, full_response, streaming_response};
@@ -32,7 +32,7 @@ async fn start_server(routes: Vec<Route>, limits: LimitsConfig) -> RunningFronte
         &SecurityConfig::default(),
         ApiMetrics::new(&mut Registry::default()),
     );
-    let tasks = Tasks::root(Fatal::new());
+    let tasks = TaskScope::root(FatalShutdown::new());
     RunningFrontend::start("http", listener, Arc::new(HttpServer::new(routes)), None, connections, tasks)
         .unwrap()
 }

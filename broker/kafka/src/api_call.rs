@@ -11,9 +11,9 @@ use tokio::time::Instant;
 use wire::ids::{PartitionIndex, TopicPartition};
 
 use crate::header::SupportedApi;
-use crate::log_limiter::LogLimiter;
-use crate::messages::Topic;
-use crate::response_order::RequestSequence;
+use crate::log_limiter::WarningDeduplicator;
+use crate::messages::TopicWithPartitions;
+use crate::response_order::RequestOrderPosition;
 use crate::session::Session;
 
 /// Timeout for a request that does not specify one. Clients time out after 30 s or more.
@@ -21,31 +21,31 @@ pub(crate) const DEFAULT_REQUEST_TIMEOUT: Duration = Duration::from_secs(25);
 
 /// Configuration and state shared by all connections of a listener.
 #[derive(Debug)]
-pub(crate) struct ListenerSettings {
+pub(crate) struct KafkaListenerShared {
     /// Maximum size in bytes of a request, and of the records in one response.
     pub(crate) max_message_bytes: usize,
     /// See [`KafkaConfig::auto_create`].
     pub(crate) auto_create: bool,
     /// Deduplicates warnings about invalid client requests.
-    pub(crate) log_limiter: LogLimiter,
+    pub(crate) log_limiter: WarningDeduplicator,
     /// The APIs and versions advertised to clients.
     pub(crate) apis: Vec<SupportedApi>,
 }
 
 /// Everything that a handler needs besides the request body.
 #[derive(Debug, Clone)]
-pub(crate) struct ApiCall {
+pub(crate) struct KafkaRequestContext {
     pub(crate) api: Api,
-    pub(crate) settings: Arc<ListenerSettings>,
+    pub(crate) settings: Arc<KafkaListenerShared>,
     pub(crate) session: Arc<Session>,
-    pub(crate) sequence: RequestSequence,
+    pub(crate) sequence: RequestOrderPosition,
     /// API version of the request and of its response.
     pub(crate) version: i16,
     /// The caller's identity, with a deadline of [`DEFAULT_REQUEST_TIMEOUT`] after the request started.
     pub(crate) context: RequestContext,
 }
 
-impl ApiCall {
+impl KafkaRequestContext {
     /// Returns the request context with the client's timeout, capped at [`MAX_REQUEST_TIMEOUT`]. Zero, which
     /// some clients send by default, means [`DEFAULT_REQUEST_TIMEOUT`].
     pub(crate) fn context_with_timeout(&self, timeout: Duration) -> RequestContext {
@@ -81,19 +81,19 @@ pub(crate) fn run_concurrently<'a, T: Send + 'a>(
 
 /// Runs `handler` for every partition of a request and groups the results by topic, in request order.
 pub(crate) async fn map_partitions<P: Send, A: Send, F: Future<Output = A> + Send>(
-    topics: Vec<Topic<P>>,
+    topics: Vec<TopicWithPartitions<P>>,
     handler: impl Fn(String, P) -> F + Sync,
-) -> Vec<Topic<A>> {
+) -> Vec<TopicWithPartitions<A>> {
     let handler = &handler;
-    let topics = topics.into_iter().map(|Topic { name, partitions }| async move {
+    let topics = topics.into_iter().map(|TopicWithPartitions { name, partitions }| async move {
         let partitions = partitions.into_iter().map(|partition| handler(name.clone(), partition));
-        Topic { partitions: run_concurrently(partitions).await, name }
+        TopicWithPartitions { partitions: run_concurrently(partitions).await, name }
     });
     run_concurrently(topics).await
 }
 
 /// Groups the partitions of a request by topic and removes duplicates.
-pub(crate) fn unique_partitions(topics: Vec<Topic<i32>>) -> BTreeMap<String, BTreeSet<i32>> {
+pub(crate) fn unique_partitions(topics: Vec<TopicWithPartitions<i32>>) -> BTreeMap<String, BTreeSet<i32>> {
     let mut partitions: BTreeMap<String, BTreeSet<i32>> = BTreeMap::new();
     for topic in topics {
         partitions.entry(topic.name).or_default().extend(topic.partitions);

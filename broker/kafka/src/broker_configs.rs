@@ -1,8 +1,8 @@
 //! Reports broker settings under the Kafka config names that admin tools expect.
 
 use api::BrokerSetting;
-use settings::RawValue;
-use settings::kind::{Millis, SettingType as _, Size};
+use settings::RawConfigValue;
+use settings::kind::{ByteSizeSetting, MillisSetting, SettingType as _};
 
 use crate::topic_configs::ConfigType;
 
@@ -39,11 +39,11 @@ pub(crate) fn kafka_broker_configs(
 
 /// Converts a value to Kafka's format: a number without units, or -1 for unlimited.
 fn to_kafka_value(key: &str, value: &str) -> String {
-    let raw = RawValue::Text(value.to_owned());
+    let raw = RawConfigValue::Text(value.to_owned());
     let number = match value {
         "none" => return "-1".to_owned(),
-        _ if key.ends_with("_ms") => Millis::read(&raw).ok(),
-        _ if key.ends_with("_bytes") => Size::read(&raw).ok(),
+        _ if key.ends_with("_ms") => MillisSetting::read(&raw).ok(),
+        _ if key.ends_with("_bytes") => ByteSizeSetting::read(&raw).ok(),
         _ => None,
     };
     number.map_or_else(|| value.to_owned(), |number| number.to_string())

@@ -8,7 +8,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use wire::api_error::{ApiError, LeaderHint};
 use wire::ids::BrokerId;
 
-use crate::api_call::ApiCall;
+use crate::api_call::KafkaRequestContext;
 use crate::epochs;
 
 // Wire representations of a broker endpoint and of a partition's current leader.
@@ -42,7 +42,7 @@ impl BrokerEndpoint {
 
 impl LeaderIdAndEpoch {
     /// Returns the leader from the error's leader hint, or the default (-1) if the error has no hint.
-    pub(crate) fn from_error(error: &ApiError, call: &ApiCall, topic: &str) -> Self {
+    pub(crate) fn from_error(error: &ApiError, call: &KafkaRequestContext, topic: &str) -> Self {
         let from_hint = |hint: &LeaderHint| Self {
             leader_id: node_id(hint.broker),
             leader_epoch: epochs::to_client(&call.api, topic, hint.epoch),
@@ -88,7 +88,7 @@ impl LeaderRedirects {
     }
 
     /// Returns the endpoints of the recorded leaders, which saves the client a `Metadata` request.
-    pub(crate) fn endpoints(&self, call: &ApiCall) -> Vec<BrokerEndpoint> {
+    pub(crate) fn endpoints(&self, call: &KafkaRequestContext) -> Vec<BrokerEndpoint> {
         let Some(topic) = self.0.values().next() else { return Vec::new() };
         let map = call.api.records.metadata(&call.context, std::slice::from_ref(topic));
         let all_endpoints = map.map(|map| broker_endpoints(&map, call.session.listener)).unwrap_or_default();

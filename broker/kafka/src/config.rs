@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use settings::kind::{Boolean, OptionalListenAddress, Text};
+use settings::kind::{BoolSetting, OptionalListenAddress, StringSetting};
 use settings::{AllowedRange, section};
 
 section! {
@@ -14,15 +14,15 @@ section! {
         pub addr: Option<SocketAddr> as OptionalListenAddress [AllowedRange::Any] = None;
         /// Address (`host:port`) advertised to Kafka clients. If empty, it is derived in the same way as
         /// `grpc.advertise`.
-        pub advertise: String as Text [AllowedRange::Any] = String::new();
+        pub advertise: String as StringSetting [AllowedRange::Any] = String::new();
         /// Address of a second listener, for clients that reach the brokers under different host names, such
         /// as containers on the same network. Its clients receive the internal addresses of all brokers.
         pub internal_addr: Option<SocketAddr> as OptionalListenAddress [AllowedRange::Any] = None;
         /// Address (`host:port`) advertised to clients of `kafka.internal_addr`. If empty, it is derived in
         /// the same way as `grpc.advertise`.
-        pub internal_advertise: String as Text [AllowedRange::Any] = String::new();
+        pub internal_advertise: String as StringSetting [AllowedRange::Any] = String::new();
         /// Automatically create a topic when a Kafka client requests one that does not exist, like Kafka's
         /// `auto.create.topics.enable`.
-        pub auto_create: bool as Boolean [AllowedRange::Any] = true;
+        pub auto_create: bool as BoolSetting [AllowedRange::Any] = true;
     }
 }

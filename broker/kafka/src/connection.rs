@@ -7,7 +7,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::{AcceptedClient, Api, Principal, RequestContext, RequestGuard};
+use api::{AdmittedClientConnection, Api, InFlightRequestPermit, Principal, RequestContext};
 use bytes::{BufMut as _, Bytes, BytesMut};
 use engine::group::NAME_BYTES_MAX;
 use engine::runtime::BoxStream;
@@ -17,11 +17,11 @@ use tokio::io::{AsyncWriteExt as _, WriteHalf};
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 
-use crate::api_call::{ApiCall, DEFAULT_REQUEST_TIMEOUT, ListenerSettings};
+use crate::api_call::{DEFAULT_REQUEST_TIMEOUT, KafkaListenerShared, KafkaRequestContext};
 use crate::apis::{self, ResponseAction, ResponseFuture};
 use crate::codec::{ChunkedBuf, total_len};
-use crate::frames::{Frame, FrameReader, MIN_REQUEST_BYTES};
-use crate::header::{RequestError, RequestHeader};
+use crate::frames::{FrameReader, MIN_REQUEST_BYTES, RequestFrame};
+use crate::header::{RequestDecodeError, RequestHeader};
 use crate::session::Session;
 
 /// Maximum number of in-flight requests per connection. Further requests stay in the socket buffer.
@@ -39,11 +39,11 @@ const MAX_THROTTLE_DELAY: Duration = Duration::from_secs(20);
 const MAX_UNAUTHENTICATED_BYTES: usize = 64 << 10;
 
 /// A request in progress. Resolves to its response and its admission guard.
-type InFlightRequest = BoxFuture<'static, (ResponseAction, RequestGuard)>;
+type InFlightResponseFuture = BoxFuture<'static, (ResponseAction, InFlightRequestPermit)>;
 
 /// Serves a client until it disconnects. On shutdown, completes the in-flight requests and then returns.
-pub(crate) async fn serve(api: Api, settings: Arc<ListenerSettings>, client: AcceptedClient) {
-    let AcceptedClient { stream, peer_addr, admission, tasks, tls_info, listener } = client;
+pub(crate) async fn serve(api: Api, settings: Arc<KafkaListenerShared>, client: AdmittedClientConnection) {
+    let AdmittedClientConnection { stream, peer_addr, admission, tasks, tls_info, listener } = client;
     if let Err(error) = api.access.check_joined() {
         // The client treats this like any connection failure and tries its next known broker.
         tracing::debug!(from = %peer_addr, %error, "rejected Kafka connection: the broker has not joined the cluster");
@@ -66,7 +66,7 @@ pub(crate) async fn serve(api: Api, settings: Arc<ListenerSettings>, client: Acc
     }
 }
 
-fn invalid_data_error(reason: RequestError) -> io::Error {
+fn invalid_data_error(reason: RequestDecodeError) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, reason)
 }
 
@@ -78,7 +78,7 @@ fn close_ended_session() -> ResponseAction {
 
 struct KafkaConnection {
     api: Api,
-    settings: Arc<ListenerSettings>,
+    settings: Arc<KafkaListenerShared>,
     session: Arc<Session>,
 }
 
@@ -94,9 +94,9 @@ impl KafkaConnection {
             tracing::debug!("client certificate does not identify a valid user");
         }
         let auth_deadline = Instant::now() + AUTHENTICATION_TIMEOUT;
-        let mut in_flight: FuturesOrdered<InFlightRequest> = FuturesOrdered::new();
+        let mut in_flight: FuturesOrdered<InFlightResponseFuture> = FuturesOrdered::new();
         let (mut is_producing, mut disconnected) = (true, false);
-        let mut next_frame: Option<Frame> = None;
+        let mut next_frame: Option<RequestFrame> = None;
         loop {
             if next_frame.is_none() && disconnected && in_flight.is_empty() {
                 return Ok(());
@@ -156,15 +156,19 @@ impl KafkaConnection {
 
     /// Starts processing a request and polls it once. By the time this returns, a produce request has fixed
     /// its position in the append order, unless it must first look up its topic or producer.
-    fn start_request(&self, header: RequestHeader, frame: Frame) -> io::Result<InFlightRequest> {
-        let Frame { bytes, guard } = frame;
+    fn start_request(
+        &self,
+        header: RequestHeader,
+        frame: RequestFrame,
+    ) -> io::Result<InFlightResponseFuture> {
+        let RequestFrame { bytes, guard } = frame;
         if self.needs_authentication() && !apis::is_allowed_unauthenticated(header.key) {
             return Err(io::Error::new(
                 io::ErrorKind::PermissionDenied,
                 "received a request before authentication",
             ));
         }
-        let call = ApiCall {
+        let call = KafkaRequestContext {
             api: self.api.clone(),
             settings: self.settings.clone(),
             session: self.session.clone(),

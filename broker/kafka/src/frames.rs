@@ -5,7 +5,7 @@ use std::io;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use api::{InFlightLimiter, RequestGuard};
+use api::{InFlightLimiter, InFlightRequestPermit};
 use bytes::{Buf as _, Bytes, BytesMut};
 use engine::runtime::BoxStream;
 use tokio::io::{AsyncReadExt as _, ReadHalf};
@@ -32,11 +32,11 @@ const INITIAL_RESERVATION_BYTES: usize = 64 << 10;
 
 /// A complete request and its reservation in the in-flight budget.
 #[derive(Debug)]
-pub(crate) struct Frame {
+pub(crate) struct RequestFrame {
     /// The request without its length prefix.
     pub(crate) bytes: Bytes,
     /// Held until the response has been written.
-    pub(crate) guard: RequestGuard,
+    pub(crate) guard: InFlightRequestPermit,
 }
 
 /// Reads the request frames of one connection.
@@ -51,7 +51,7 @@ pub(crate) struct FrameReader {
 }
 
 struct PartialFrame {
-    guard: RequestGuard,
+    guard: InFlightRequestPermit,
     /// Number of bytes reserved by `guard`.
     reserved: usize,
     started_at: Instant,
@@ -78,7 +78,7 @@ impl FrameReader {
     ///
     /// # Cancel safety
     /// Cancel safe: bytes that were already read stay in the buffer.
-    pub(crate) async fn next(&mut self, awaiting_response: bool) -> io::Result<Option<Frame>> {
+    pub(crate) async fn next(&mut self, awaiting_response: bool) -> io::Result<Option<RequestFrame>> {
         loop {
             let declared_length = self.peek_length()?;
             if let Some(length) = declared_length {
@@ -103,7 +103,7 @@ impl FrameReader {
                     && let Some(PartialFrame { guard, .. }) = self.partial.take()
                 {
                     self.buffer.advance(PREFIX_BYTES);
-                    return Ok(Some(Frame { bytes: self.buffer.split_to(length).freeze(), guard }));
+                    return Ok(Some(RequestFrame { bytes: self.buffer.split_to(length).freeze(), guard }));
                 }
                 let missing = (PREFIX_BYTES + length).saturating_sub(self.buffer.len());
                 self.buffer.reserve(missing.min(MAX_INITIAL_BUFFER_BYTES.max(self.buffer.len())));

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use crate::codec::{DecodeError, Field, MessageVersion, Reader};
+use crate::codec::{DecodeError, MessageVersion, Reader, WireField};
 
 /// API key of `ApiVersions`. Clients use it to discover the supported versions, so the broker must respond to
 /// any version of it.
@@ -51,18 +51,18 @@ impl RequestHeader {
     /// version.
     ///
     /// # Errors
-    /// [`RequestError`] if the header is malformed, or the API or its version is not supported.
+    /// [`RequestDecodeError`] if the header is malformed, or the API or its version is not supported.
     pub(crate) fn read_with(
         bytes: &Bytes,
         find_api: impl Fn(i16) -> Option<(SupportedApi, i16)>,
-    ) -> Result<Self, RequestError> {
+    ) -> Result<Self, RequestDecodeError> {
         let mut reader = Reader::new(bytes.clone(), MessageVersion { number: 0, is_flexible: false });
         let (key, version) = (i16::read(&mut reader)?, i16::read(&mut reader)?);
         let correlation_id = i32::read(&mut reader)?;
-        let (api, first_flexible_version) = find_api(key).ok_or(RequestError::UnknownApiKey(key))?;
+        let (api, first_flexible_version) = find_api(key).ok_or(RequestDecodeError::UnknownApiKey(key))?;
         if !api.supports(version) {
             if key != API_VERSIONS {
-                return Err(RequestError::UnsupportedVersion { name: api.name, version });
+                return Err(RequestDecodeError::UnsupportedVersion { name: api.name, version });
             }
             // Skip the rest of the request. The response reports the supported versions regardless of its
             // content.
@@ -82,7 +82,7 @@ impl RequestHeader {
 /// The reason a request cannot be decoded. The connection is closed, because the broker cannot build a
 /// response that the client would understand.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum RequestError {
+pub(crate) enum RequestDecodeError {
     /// The API key is unknown or not supported.
     #[error("unsupported API key {0}")]
     UnknownApiKey(i16),

@@ -14,9 +14,9 @@ const ENTRY_TTL: Duration = Duration::from_secs(60 * 60);
 
 /// Tracks when each pair of client address and error message was last seen.
 #[derive(Debug, Default)]
-pub(crate) struct LogLimiter(Mutex<BTreeMap<(IpAddr, String), Instant>>);
+pub(crate) struct WarningDeduplicator(Mutex<BTreeMap<(IpAddr, String), Instant>>);
 
-impl LogLimiter {
+impl WarningDeduplicator {
     /// Records a problem with a client. Returns true if the problem is new and should be logged.
     pub(crate) fn should_log(&self, client_ip: IpAddr, reason: String) -> bool {
         let mut entries = self.0.lock().unwrap_or_else(PoisonError::into_inner);
@@ -31,7 +31,7 @@ mod tests {
 
     #[test]
     fn each_address_and_reason_is_logged_once() {
-        let complaints = LogLimiter::default();
+        let complaints = WarningDeduplicator::default();
         let should_log = |last_octet, reason: &str| {
             complaints.should_log(IpAddr::from([10, 0, 0, last_octet]), reason.to_owned())
         };

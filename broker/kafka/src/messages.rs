@@ -2,7 +2,7 @@
 //! [`crate::apis`].
 
 messages! {
-    struct Topic<P> {
+    struct TopicWithPartitions<P> {
         name: String = ..;
         partitions: Vec<P> = ..;
     }
@@ -14,9 +14,12 @@ messages! {
     }
 }
 
-impl<P> Topic<P> {
+impl<P> TopicWithPartitions<P> {
     /// Maps each partition entry and keeps the topic name.
-    pub(crate) fn map<A>(self, convert: impl FnMut(P) -> A) -> Topic<A> {
-        Topic { name: self.name, partitions: self.partitions.into_iter().map(convert).collect() }
+    pub(crate) fn map<A>(self, convert: impl FnMut(P) -> A) -> TopicWithPartitions<A> {
+        TopicWithPartitions {
+            name: self.name,
+            partitions: self.partitions.into_iter().map(convert).collect(),
+        }
     }
 }

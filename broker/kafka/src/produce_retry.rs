@@ -3,13 +3,15 @@
 
 use std::collections::BTreeSet;
 
-use api::{ProduceItem, ProduceOutcome, ProducePayload, ProduceRequest, ProducerIdentity, RequestContext};
+use api::{
+    PartitionProduceOutcome, ProduceItem, ProducePayload, ProduceRequest, ProducerIdentity, RequestContext,
+};
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::TopicPartition;
 use wire::record::{BatchHeader, ProducerStamp};
 
-use crate::api_call::ApiCall;
+use crate::api_call::KafkaRequestContext;
 use crate::transactional::is_unmapped_producer;
 
 /// Writes records and returns one outcome per item. `transaction` holds the transactional id and whether the
@@ -18,11 +20,11 @@ use crate::transactional::is_unmapped_producer;
 /// # Errors
 /// Fails if the produce request is rejected as a whole. Nothing has been written in that case.
 pub(crate) async fn produce_with_retry(
-    call: &ApiCall,
+    call: &KafkaRequestContext,
     context: &RequestContext,
     transaction: Option<(String, bool)>,
     request: ProduceRequest,
-) -> Result<Vec<ProduceOutcome>, ApiError> {
+) -> Result<Vec<PartitionProduceOutcome>, ApiError> {
     let order = &call.session.order;
     let mut turn = order.wait_if_contended(call.sequence).await;
     let to_add = if transaction.is_some() { partitions_to_add(call, &request) } else { Vec::new() };
@@ -101,14 +103,14 @@ pub(crate) async fn produce_with_retry(
 }
 
 /// Returns true if the partition rejected a batch because it has no state for the producer.
-fn needs_adoption(outcome: &ProduceOutcome) -> bool {
+fn needs_adoption(outcome: &PartitionProduceOutcome) -> bool {
     matches!(&outcome.result, Err(error) if error.code == ErrorCode::UnknownProducer && !is_unmapped_producer(error))
 }
 
 /// Adds the partitions to the transaction `id`, starting it if necessary. Does nothing if `id` is `None` or
 /// there are no partitions.
 async fn add_to_txn(
-    call: &ApiCall,
+    call: &KafkaRequestContext,
     context: &RequestContext,
     id: Option<String>,
     to_add: &[(TopicPartition, ProducerIdentity)],
@@ -122,14 +124,17 @@ async fn add_to_txn(
 
 /// Returns the partitions of transactional batches that may not know about the open transaction yet, each
 /// with its producer.
-fn partitions_to_add(call: &ApiCall, request: &ProduceRequest) -> Vec<(TopicPartition, ProducerIdentity)> {
+fn partitions_to_add(
+    call: &KafkaRequestContext,
+    request: &ProduceRequest,
+) -> Vec<(TopicPartition, ProducerIdentity)> {
     let mut partitions = transactional_partitions(request);
     partitions.retain(|(partition, producer)| !call.api.groups.is_open_in_partition(partition, *producer));
     partitions
 }
 
 /// Records whether a producer's batch was written or rejected.
-fn record_batch_outcome(call: &ApiCall, item: &ProduceItem, is_written: bool) {
+fn record_batch_outcome(call: &KafkaRequestContext, item: &ProduceItem, is_written: bool) {
     let order = &call.session.order;
     if is_written && order.has_no_rejections() {
         return;
@@ -141,7 +146,7 @@ fn record_batch_outcome(call: &ApiCall, item: &ProduceItem, is_written: bool) {
 
 /// Makes the partition create state for an unknown producer, starting at the sequence number of this batch.
 async fn adopt_producer(
-    call: &ApiCall,
+    call: &KafkaRequestContext,
     context: &RequestContext,
     item: &ProduceItem,
 ) -> Result<(), ApiError> {

@@ -20,34 +20,34 @@ const REJECTION_TTL: Duration = Duration::from_secs(5);
 
 /// The position of a request in the order of its connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct RequestSequence(u64);
+pub(crate) struct RequestOrderPosition(u64);
 
 #[derive(Debug, Default)]
-pub(crate) struct RequestOrder {
+pub(crate) struct ConnectionOrderState {
     started: AtomicU64,
     completed: watch::Sender<u64>,
-    /// Number of requests that hold or are waiting for a [`TurnGuard`].
+    /// Number of requests that hold or are waiting for a [`RequestOrderBarrier`].
     waiters: AtomicUsize,
-    rejections: Mutex<RejectedBatches>,
+    rejections: Mutex<RejectedSequenceByProducer>,
 }
 
 /// For each partition, producer id and epoch with a recently rejected batch and no successful write since:
 /// the lowest rejected sequence number and when it was last rejected.
-type RejectedBatches = BTreeMap<(TopicPartition, ProducerId, u16), (u32, Instant)>;
+type RejectedSequenceByProducer = BTreeMap<(TopicPartition, ProducerId, u16), (u32, Instant)>;
 
 /// Held by a request whose predecessors have all completed. Later requests wait while it is held.
 #[derive(Debug)]
-pub(crate) struct TurnGuard<'a>(&'a AtomicUsize);
+pub(crate) struct RequestOrderBarrier<'a>(&'a AtomicUsize);
 
-impl Drop for TurnGuard<'_> {
+impl Drop for RequestOrderBarrier<'_> {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Ordering::AcqRel);
     }
 }
 
-impl RequestOrder {
-    pub(crate) fn next_sequence(&self) -> RequestSequence {
-        RequestSequence(self.started.fetch_add(1, Ordering::AcqRel))
+impl ConnectionOrderState {
+    pub(crate) fn next_sequence(&self) -> RequestOrderPosition {
+        RequestOrderPosition(self.started.fetch_add(1, Ordering::AcqRel))
     }
 
     /// Records that the oldest in-flight request has completed.
@@ -57,7 +57,10 @@ impl RequestOrder {
 
     /// Waits for this request's turn if another request holds or is waiting for one. Otherwise returns `None`
     /// immediately.
-    pub(crate) async fn wait_if_contended(&self, sequence: RequestSequence) -> Option<TurnGuard<'_>> {
+    pub(crate) async fn wait_if_contended(
+        &self,
+        sequence: RequestOrderPosition,
+    ) -> Option<RequestOrderBarrier<'_>> {
         if self.waiters.load(Ordering::Acquire) == 0 {
             None
         } else {
@@ -67,16 +70,16 @@ impl RequestOrder {
 
     /// Waits until all earlier requests have completed. The holder of the guard may then wait without being
     /// overtaken.
-    pub(crate) async fn wait_for_turn(&self, sequence: RequestSequence) -> TurnGuard<'_> {
+    pub(crate) async fn wait_for_turn(&self, sequence: RequestOrderPosition) -> RequestOrderBarrier<'_> {
         self.waiters.fetch_add(1, Ordering::AcqRel);
-        let turn = TurnGuard(&self.waiters);
+        let turn = RequestOrderBarrier(&self.waiters);
         // `self` owns the sender, so this returns only when the condition holds.
         let _ = self.completed.subscribe().wait_for(|completed| *completed >= sequence.0).await;
         turn
     }
 
     /// Locks the rejections and drops the expired entries.
-    fn lock_rejections(&self) -> MutexGuard<'_, RejectedBatches> {
+    fn lock_rejections(&self) -> MutexGuard<'_, RejectedSequenceByProducer> {
         let mut rejections = self.rejections.lock().unwrap_or_else(PoisonError::into_inner);
         if !rejections.is_empty() {
             rejections.retain(|_, (_, rejected_at)| rejected_at.elapsed() < REJECTION_TTL);
@@ -128,7 +131,7 @@ mod tests {
 
     #[test]
     fn turn_is_granted_after_all_earlier_requests_complete() {
-        let order = RequestOrder::default();
+        let order = ConnectionOrderState::default();
         let (_first, second, third) = (order.next_sequence(), order.next_sequence(), order.next_sequence());
         assert!(order.wait_if_contended(third).now_or_never().unwrap().is_none(), "no request is waiting");
         let mut turn = Box::pin(order.wait_for_turn(second));
@@ -148,7 +151,7 @@ mod tests {
 
     #[test]
     fn batch_is_not_next_while_an_earlier_batch_awaits_retry() {
-        let order = RequestOrder::default();
+        let order = ConnectionOrderState::default();
         let partition = TopicPartition { topic: "orders".into(), partition: PartitionIndex(0) };
         assert!(order.is_next_batch(&partition, &batch(5)));
         // Outcomes arrive in disk completion order, which can differ from sequence order.
@@ -163,7 +166,7 @@ mod tests {
 
     #[test]
     fn rejection_expires_after_ttl() {
-        let order = RequestOrder::default();
+        let order = ConnectionOrderState::default();
         let partition = TopicPartition { topic: "orders".into(), partition: PartitionIndex(0) };
         order.record_outcome(partition.clone(), &batch(3), false);
         assert!(!order.is_next_batch(&partition, &batch(9)));

@@ -3,14 +3,14 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use api::{AcceptedClient, Api, ConnectionHandler, Frontend};
+use api::{AdmittedClientConnection, Api, ConnectionHandler, UnboundFrontend};
 use engine::config::LimitsConfig;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 
-use crate::api_call::ListenerSettings;
+use crate::api_call::KafkaListenerShared;
 use crate::config::KafkaConfig;
-use crate::log_limiter::LogLimiter;
+use crate::log_limiter::WarningDeduplicator;
 use crate::{apis, connection};
 
 /// Creates a Kafka frontend from a listener name, a bind address and an advertised address.
@@ -18,25 +18,27 @@ pub fn frontend(
     (listener, address, advertise): (&'static str, SocketAddr, &str),
     config: &KafkaConfig,
     limits: &LimitsConfig,
-) -> Frontend {
+) -> UnboundFrontend {
     let max_message_bytes = usize::try_from(limits.message_bytes).unwrap_or(usize::MAX);
-    let settings = Arc::new(ListenerSettings {
+    let settings = Arc::new(KafkaListenerShared {
         max_message_bytes,
         auto_create: config.auto_create,
-        log_limiter: LogLimiter::default(),
+        log_limiter: WarningDeduplicator::default(),
         apis: apis::supported_apis().copied().collect(),
     });
-    Frontend::new(listener, address, move |api, _| Ok(Arc::new(KafkaServer { api: api.clone(), settings })))
-        .advertise(advertise)
+    UnboundFrontend::new(listener, address, move |api, _| {
+        Ok(Arc::new(KafkaServer { api: api.clone(), settings }))
+    })
+    .advertise(advertise)
 }
 
 struct KafkaServer {
     api: Api,
-    settings: Arc<ListenerSettings>,
+    settings: Arc<KafkaListenerShared>,
 }
 
 impl ConnectionHandler for KafkaServer {
-    fn serve(&self, client: AcceptedClient) -> BoxFuture<'static, ()> {
+    fn serve(&self, client: AdmittedClientConnection) -> BoxFuture<'static, ()> {
         connection::serve(self.api.clone(), self.settings.clone(), client).boxed()
     }
 

@@ -3,10 +3,10 @@
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use api::{Api, ConnectionAuth, Credentials, Principal, TlsInfo};
+use api::{Api, ConnectionAuth, ConnectionTlsInfo, PresentedCredentials, Principal};
 use wire::api_error::ApiError;
 
-use crate::response_order::RequestOrder;
+use crate::response_order::ConnectionOrderState;
 
 /// The authentication state and request order of one connection.
 #[derive(Debug)]
@@ -15,14 +15,14 @@ pub(crate) struct Session {
     /// the listener of the same name.
     pub(crate) listener: &'static str,
     pub(crate) peer_addr: SocketAddr,
-    pub(crate) tls_info: TlsInfo,
+    pub(crate) tls_info: ConnectionTlsInfo,
     connection: Arc<ConnectionAuth>,
-    state: Mutex<AuthState>,
-    pub(crate) order: RequestOrder,
+    state: Mutex<SaslSessionState>,
+    pub(crate) order: ConnectionOrderState,
 }
 
 #[derive(Debug, Default)]
-struct AuthState {
+struct SaslSessionState {
     principal: Principal,
     /// Mechanism of the SASL exchange in progress.
     mechanism: Option<&'static str>,
@@ -36,7 +36,7 @@ impl Session {
     pub(crate) fn new(
         listener: &'static str,
         peer_addr: SocketAddr,
-        tls_info: TlsInfo,
+        tls_info: ConnectionTlsInfo,
         connection: Arc<ConnectionAuth>,
     ) -> Self {
         Self {
@@ -45,11 +45,11 @@ impl Session {
             tls_info,
             connection,
             state: Mutex::default(),
-            order: RequestOrder::default(),
+            order: ConnectionOrderState::default(),
         }
     }
 
-    fn state(&self) -> MutexGuard<'_, AuthState> {
+    fn state(&self) -> MutexGuard<'_, SaslSessionState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -68,7 +68,7 @@ impl Session {
         authorization: Option<&str>,
         client_id: &str,
     ) -> Result<Principal, ApiError> {
-        let credentials = Credentials {
+        let credentials = PresentedCredentials {
             authorization: authorization.map(str::as_bytes),
             certificate: self.tls_info.user.as_deref(),
             is_private: self.tls_info.is_private,

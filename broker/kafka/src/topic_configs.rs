@@ -49,13 +49,13 @@ struct ConfigDef {
     /// The config's name in Kafka.
     name: &'static str,
     config_type: ConfigType,
-    mapping: ConfigMapping,
+    mapping: NativeOrFixedConfig,
     /// Describes the config's effect in Altair.
     documentation: &'static str,
 }
 
 #[derive(Debug, Clone, Copy)]
-enum ConfigMapping {
+enum NativeOrFixedConfig {
     /// Backed by a native setting: its key and a description of the valid values.
     Native(&'static str, &'static str),
     /// Has this fixed value.
@@ -69,7 +69,12 @@ const fn native_config(
     valid_values: &'static str,
     documentation: &'static str,
 ) -> ConfigDef {
-    ConfigDef { name, config_type, mapping: ConfigMapping::Native(native_key, valid_values), documentation }
+    ConfigDef {
+        name,
+        config_type,
+        mapping: NativeOrFixedConfig::Native(native_key, valid_values),
+        documentation,
+    }
 }
 
 const fn fixed_config(
@@ -78,7 +83,7 @@ const fn fixed_config(
     value: &'static str,
     documentation: &'static str,
 ) -> ConfigDef {
-    ConfigDef { name, config_type, mapping: ConfigMapping::Fixed(value), documentation }
+    ConfigDef { name, config_type, mapping: NativeOrFixedConfig::Fixed(value), documentation }
 }
 
 /// The configs that are reported for every topic.
@@ -206,11 +211,11 @@ pub(crate) fn translate_config(
     }
     match TOPIC_CONFIGS.iter().find(|definition| definition.name == name).map(|definition| definition.mapping)
     {
-        Some(ConfigMapping::Native(native_key, _)) => Ok(Some((
+        Some(NativeOrFixedConfig::Native(native_key, _)) => Ok(Some((
             native_key.to_owned(),
             value.map(|value| if value.trim() == UNLIMITED { "none" } else { value }.to_owned()),
         ))),
-        Some(ConfigMapping::Fixed(_)) | None => Err(unknown_config_error(name)),
+        Some(NativeOrFixedConfig::Fixed(_)) | None => Err(unknown_config_error(name)),
     }
 }
 
@@ -229,7 +234,7 @@ fn unknown_config_error(name: &str) -> ApiError {
 /// Rewrites an error about a native setting so that it uses the Kafka config name and values.
 pub(crate) fn translate_config_error(mut error: ApiError) -> ApiError {
     for definition in &TOPIC_CONFIGS {
-        let ConfigMapping::Native(native_key, valid_values) = definition.mapping else { continue };
+        let NativeOrFixedConfig::Native(native_key, valid_values) = definition.mapping else { continue };
         if let Some(value) = rejected_value(&error.message, native_key) {
             let message = format!("invalid value \"{value}\" for {}", definition.name);
             return ApiError { message, ..error }.hint(valid_values);
@@ -240,7 +245,7 @@ pub(crate) fn translate_config_error(mut error: ApiError) -> ApiError {
     error
 }
 
-/// Returns the value, still escaped, if `message` is that of a `SettingError::BadValue` for `native_key`.
+/// Returns the value, still escaped, if `message` is that of a `TopicSettingParseError::BadValue` for `native_key`.
 fn rejected_value<'m>(message: &'m str, native_key: &str) -> Option<&'m str> {
     if let Some(rest) = message.strip_prefix("invalid value \"") {
         let (value, rest) = rest.rsplit_once("\" for ")?;
@@ -254,7 +259,7 @@ fn rejected_value<'m>(message: &'m str, native_key: &str) -> Option<&'m str> {
 /// Returns true if the native setting `key` has a Kafka equivalent.
 pub(crate) fn has_kafka_equivalent(key: &str) -> bool {
     TOPIC_CONFIGS.iter().any(
-        |definition| matches!(definition.mapping, ConfigMapping::Native(native_key, _) if native_key == key),
+        |definition| matches!(definition.mapping, NativeOrFixedConfig::Native(native_key, _) if native_key == key),
     )
 }
 
@@ -288,13 +293,13 @@ fn effective_config(definition: &ConfigDef, topic: &TopicDescription) -> ConfigE
         .find(|(label_value, _)| *label_value == name)
         .map(|(_, value)| value);
     let (value, is_overridden, read_only) = match mapping {
-        ConfigMapping::Fixed(fixed) => {
+        NativeOrFixedConfig::Fixed(fixed) => {
             (label_value.unwrap_or(fixed), label_value.is_some(), label_value.is_none())
         }
-        ConfigMapping::Native(MAX_COMPACTION_LAG_MS, _) => {
+        NativeOrFixedConfig::Native(MAX_COMPACTION_LAG_MS, _) => {
             (label_value.unwrap_or(UNLIMITED_LAG), label_value.is_some(), false)
         }
-        ConfigMapping::Native(key, _) => {
+        NativeOrFixedConfig::Native(key, _) => {
             let value = topic.config.get(key).map_or(UNLIMITED, String::as_str);
             let value = KAFKA_VALUE_NAMES
                 .iter()

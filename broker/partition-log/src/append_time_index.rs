@@ -6,7 +6,7 @@
 //! every record's age is known to within 10%, and a continuously written log needs no more than a few hundred
 //! buckets.
 
-use crate::append_times::{AppendTimes, SegmentTimes};
+use crate::append_times::{AppendTimeRange, AppendTimesBySegment};
 use crate::state::SegmentInfo;
 
 /// A bucket spans at most its age divided by this number.
@@ -20,7 +20,7 @@ const MIN_BUCKETS_TO_MERGE: usize = 64;
 const BUCKET_FLAG: u64 = 1 << 63;
 
 /// A run of records that were appended close together: the first offset, and the range of their append times.
-type TimeBucket = (u64, AppendTimes);
+type TimeBucket = (u64, AppendTimeRange);
 
 /// Maps offsets to approximate append times, using time buckets sorted by offset.
 #[derive(Debug, Clone, Default)]
@@ -33,7 +33,7 @@ pub(crate) struct AppendTimeIndex {
 impl AppendTimeIndex {
     /// Restores the index from the persisted buckets below offset `next_offset`. Records before the first
     /// bucket use the append times of their segment.
-    pub(crate) fn open(persisted: &SegmentTimes, segments: &[SegmentInfo], next_offset: u64) -> Self {
+    pub(crate) fn open(persisted: &AppendTimesBySegment, segments: &[SegmentInfo], next_offset: u64) -> Self {
         let stored =
             persisted.range(BUCKET_FLAG..).map(|(first, append_times)| (first ^ BUCKET_FLAG, *append_times));
         let stored: Vec<TimeBucket> = stored.filter(|(first, _)| *first < next_offset).collect();
@@ -53,7 +53,7 @@ impl AppendTimeIndex {
     }
 
     /// Returns the segment times extended with the buckets, in the form that is stored in the file.
-    pub(crate) fn with_segment_times(&self, mut times: SegmentTimes) -> SegmentTimes {
+    pub(crate) fn with_segment_times(&self, mut times: AppendTimesBySegment) -> AppendTimesBySegment {
         times.extend(self.buckets.iter().map(|(first, append_times)| (first | BUCKET_FLAG, *append_times)));
         times
     }
@@ -64,7 +64,7 @@ impl AppendTimeIndex {
             Some((_, append_times)) if time_ms < append_times.first_ms.saturating_add(NEW_BUCKET_SPAN_MS) => {
                 *append_times = append_times.extended_to(time_ms);
             }
-            _ => self.buckets.push((offset, AppendTimes::at(time_ms))),
+            _ => self.buckets.push((offset, AppendTimeRange::at(time_ms))),
         }
         if self.buckets.len() >= MIN_BUCKETS_TO_MERGE.max(2 * self.len_after_merge) {
             self.merge_buckets(time_ms, log_start);
@@ -72,16 +72,16 @@ impl AppendTimeIndex {
     }
 
     /// Returns the append time range of the record at `offset`, or `None` if it is unknown.
-    pub(crate) fn lookup(&self, offset: u64) -> Option<AppendTimes> {
+    pub(crate) fn lookup(&self, offset: u64) -> Option<AppendTimeRange> {
         let after = self.buckets.partition_point(|(first, _)| *first <= offset);
         after.checked_sub(1).and_then(|index| self.buckets.get(index)).map(|(_, append_times)| *append_times)
     }
 
     /// Resets the buckets whose times came from a wrong clock to `now_ms`, the latest time at which their
     /// records can have been appended.
-    pub(crate) fn correct_wrong_times(&mut self, is_wrong: impl Fn(AppendTimes) -> bool, now_ms: i64) {
+    pub(crate) fn correct_wrong_times(&mut self, is_wrong: impl Fn(AppendTimeRange) -> bool, now_ms: i64) {
         let wrong = self.buckets.iter_mut().filter(|(_, append_times)| is_wrong(*append_times));
-        wrong.for_each(|(_, append_times)| *append_times = AppendTimes::at(now_ms));
+        wrong.for_each(|(_, append_times)| *append_times = AppendTimeRange::at(now_ms));
     }
 
     fn merge_buckets(&mut self, now_ms: i64, log_start: u64) {
@@ -100,7 +100,7 @@ impl AppendTimeIndex {
     }
 }
 
-fn can_merge(previous: AppendTimes, next: AppendTimes, now_ms: i64) -> bool {
+fn can_merge(previous: AppendTimeRange, next: AppendTimeRange, now_ms: i64) -> bool {
     let span_ms = next.last_ms.saturating_sub(previous.first_ms);
     span_ms <= now_ms.saturating_sub(next.last_ms) / AGE_DIVISOR
 }
@@ -139,7 +139,8 @@ mod tests {
             index.record(offset, time_ms, 0);
         }
         assert!(index.buckets.len() < 400, "{} buckets", index.buckets.len());
-        let restored = AppendTimeIndex::open(&index.with_segment_times(SegmentTimes::new()), &[], 60_000);
+        let restored =
+            AppendTimeIndex::open(&index.with_segment_times(AppendTimesBySegment::new()), &[], 60_000);
         for (offset, appended_ms) in (0..).zip(times) {
             let append_times = restored.lookup(offset).unwrap();
             assert!(
@@ -159,19 +160,19 @@ mod tests {
         let mut index = AppendTimeIndex::default();
         assert_eq!(index.lookup(0), None);
         [(3, 5_000), (4, 9_000)].into_iter().for_each(|(offset, ms)| index.record(offset, ms, 0));
-        assert_eq!((index.lookup(2), index.lookup(3)), (None, Some(AppendTimes::at(5_000))));
-        let segment_times = AppendTimes { first_ms: 1_000, last_ms: 20_000 };
+        assert_eq!((index.lookup(2), index.lookup(3)), (None, Some(AppendTimeRange::at(5_000))));
+        let segment_times = AppendTimeRange { first_ms: 1_000, last_ms: 20_000 };
         let segment = SegmentInfo { append_times: Some(segment_times), ..segment() };
         let file = index.with_segment_times([(0, segment_times)].into());
         let restored = AppendTimeIndex::open(&file, &[segment], 9);
-        let extended = AppendTimes { first_ms: 9_000, last_ms: 20_000 };
+        let extended = AppendTimeRange { first_ms: 9_000, last_ms: 20_000 };
         assert_eq!(
             (restored.lookup(2), restored.lookup(3), restored.lookup(8)),
-            (Some(segment_times), Some(AppendTimes::at(5_000)), Some(extended))
+            (Some(segment_times), Some(AppendTimeRange::at(5_000)), Some(extended))
         );
         assert_eq!(
             AppendTimeIndex::open(&file, &[], 4).lookup(8),
-            Some(AppendTimes::at(5_000)),
+            Some(AppendTimeRange::at(5_000)),
             "buckets past the log end should be dropped"
         );
     }
@@ -185,7 +186,7 @@ mod tests {
         index.correct_wrong_times(|append_times| append_times.last_ms > 50_000, 9_000);
         assert_eq!(
             (index.lookup(0), index.lookup(1)),
-            (Some(AppendTimes::at(5_000)), Some(AppendTimes::at(9_000)))
+            (Some(AppendTimeRange::at(5_000)), Some(AppendTimeRange::at(9_000)))
         );
     }
 }

@@ -20,7 +20,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use disk::frame::{FrameError, read_framed, write_framed};
+use disk::frame::{FramedFileError, read_framed, write_framed};
 use disk::{Disk, DiskError};
 
 use crate::LogError;
@@ -37,14 +37,14 @@ const MAX_MARGIN_MS: u64 = 10 * 60 * 1000;
 
 /// The range of append times (Raft entry timestamps) of a run of records, in Unix milliseconds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct AppendTimes {
+pub struct AppendTimeRange {
     /// The earliest known append time.
     pub first_ms: i64,
     /// An upper bound on the latest append time.
     pub last_ms: i64,
 }
 
-impl AppendTimes {
+impl AppendTimeRange {
     /// Returns the range that contains only `time_ms`.
     #[must_use]
     pub fn at(time_ms: i64) -> Self {
@@ -59,17 +59,17 @@ impl AppendTimes {
 }
 
 /// The append times of segments, keyed by base offset.
-pub type SegmentTimes = BTreeMap<u64, AppendTimes>;
+pub type AppendTimesBySegment = BTreeMap<u64, AppendTimeRange>;
 
 /// Returns the times to write so that the file covers `current`, or `None` if the persisted times already do.
 pub(crate) fn times_to_persist(
-    persisted: &SegmentTimes,
-    current: &SegmentTimes,
+    persisted: &AppendTimesBySegment,
+    current: &AppendTimesBySegment,
     retention_ms: Option<u64>,
-) -> Option<SegmentTimes> {
+) -> Option<AppendTimesBySegment> {
     let margin_ms = retention_ms.map_or(MAX_MARGIN_MS, |retention| retention / MARGIN_DIVISOR);
     let margin_ms = i64::try_from(margin_ms.min(MAX_MARGIN_MS)).unwrap_or(i64::MAX);
-    let is_covered = |(base, append_times): (&u64, &AppendTimes)| {
+    let is_covered = |(base, append_times): (&u64, &AppendTimeRange)| {
         persisted.get(base).is_some_and(|old| {
             let latest = append_times.last_ms.saturating_add(margin_ms);
             old.first_ms == append_times.first_ms && (append_times.last_ms..=latest).contains(&old.last_ms)
@@ -88,37 +88,37 @@ pub(crate) fn times_to_persist(
 }
 
 /// Durably replaces the append times file.
-pub(crate) fn write(disk: &dyn Disk, dir: &Path, times: &SegmentTimes) -> Result<(), DiskError> {
+pub(crate) fn write(disk: &dyn Disk, dir: &Path, times: &AppendTimesBySegment) -> Result<(), DiskError> {
     write_framed(disk, &append_times_file(dir), MAGIC, VERSION, &encode_times(times))
 }
 
 /// Reads the append times file. Returns no times if it is missing or corrupt.
-pub(crate) fn read(disk: &dyn Disk, dir: &Path) -> Result<SegmentTimes, LogError> {
+pub(crate) fn read(disk: &dyn Disk, dir: &Path) -> Result<AppendTimesBySegment, LogError> {
     match read_framed(disk, &append_times_file(dir), MAGIC) {
         Ok((_, payload)) => Ok(decode_times(&payload)),
-        Err(FrameError::Missing { .. }) => Ok(SegmentTimes::new()),
-        Err(FrameError::Corrupt { path, reason }) => {
+        Err(FramedFileError::Missing { .. }) => Ok(AppendTimesBySegment::new()),
+        Err(FramedFileError::Corrupt { path, reason }) => {
             tracing::warn!(path = %path.display(), what = reason, "segment append times file is corrupt; the times will be estimated");
-            Ok(SegmentTimes::new())
+            Ok(AppendTimesBySegment::new())
         }
-        Err(FrameError::Disk(error)) => Err(error.into()),
+        Err(FramedFileError::Disk(error)) => Err(error.into()),
     }
 }
 
 /// Deletes the file of a log that restarts empty. New segments may reuse the base offsets of old ones, and
 /// must not inherit their times.
-pub(crate) fn remove(disk: &dyn Disk, dir: &Path) -> Result<SegmentTimes, DiskError> {
+pub(crate) fn remove(disk: &dyn Disk, dir: &Path) -> Result<AppendTimesBySegment, DiskError> {
     match disk.remove(&append_times_file(dir)) {
         Ok(()) => disk.sync_dir(dir)?,
         Err(DiskError::NotFound { .. }) => {}
         Err(error) => return Err(error),
     }
-    Ok(SegmentTimes::new())
+    Ok(AppendTimesBySegment::new())
 }
 
 /// Encodes append times in the file format.
 #[must_use]
-pub fn encode_times(times: &SegmentTimes) -> Vec<u8> {
+pub fn encode_times(times: &AppendTimesBySegment) -> Vec<u8> {
     let mut payload = Vec::with_capacity(times.len() * ENTRY_LEN);
     for (base, append_times) in times {
         payload.extend_from_slice(&base.to_le_bytes());
@@ -130,12 +130,12 @@ pub fn encode_times(times: &SegmentTimes) -> Vec<u8> {
 
 /// Decodes append times. A partial entry at the end is ignored.
 #[must_use]
-pub fn decode_times(payload: &[u8]) -> SegmentTimes {
+pub fn decode_times(payload: &[u8]) -> AppendTimesBySegment {
     let (fields, _) = payload.as_chunks::<8>();
     let (entries, _) = fields.as_chunks::<3>();
     let entry = |[base, first, last]: &[[u8; 8]; 3]| {
         let append_times =
-            AppendTimes { first_ms: i64::from_le_bytes(*first), last_ms: i64::from_le_bytes(*last) };
+            AppendTimeRange { first_ms: i64::from_le_bytes(*first), last_ms: i64::from_le_bytes(*last) };
         (u64::from_le_bytes(*base), append_times)
     };
     entries.iter().map(entry).collect()
@@ -145,8 +145,8 @@ pub fn decode_times(payload: &[u8]) -> SegmentTimes {
 mod tests {
     use super::*;
 
-    fn times(all: &[(u64, i64, i64)]) -> SegmentTimes {
-        all.iter().map(|&(base, first_ms, last_ms)| (base, AppendTimes { first_ms, last_ms })).collect()
+    fn times(all: &[(u64, i64, i64)]) -> AppendTimesBySegment {
+        all.iter().map(|&(base, first_ms, last_ms)| (base, AppendTimeRange { first_ms, last_ms })).collect()
     }
 
     #[test]
@@ -161,7 +161,8 @@ mod tests {
     fn file_is_rewritten_only_when_it_no_longer_covers_the_times() {
         let retention = Some(6_400);
         let written =
-            times_to_persist(&SegmentTimes::new(), &times(&[(0, 10, 20), (5, 30, 40)]), retention).unwrap();
+            times_to_persist(&AppendTimesBySegment::new(), &times(&[(0, 10, 20), (5, 30, 40)]), retention)
+                .unwrap();
         assert_eq!(written, times(&[(0, 10, 20), (5, 30, 140)]));
         assert_eq!(times_to_persist(&written, &times(&[(0, 10, 20), (5, 30, 140)]), retention), None);
         assert!(times_to_persist(&written, &times(&[(0, 10, 20), (5, 30, 141)]), retention).is_some());
@@ -171,7 +172,7 @@ mod tests {
             "a time that moved backwards should be persisted"
         );
         assert_eq!(
-            times_to_persist(&written, &SegmentTimes::new(), retention),
+            times_to_persist(&written, &AppendTimesBySegment::new(), retention),
             None,
             "deleted segments should not cause a write"
         );

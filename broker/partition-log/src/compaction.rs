@@ -1,6 +1,6 @@
 //! Log compaction: keeps only the newest record of each key, at its original offset.
 //!
-//! A [`Compaction`] runs in short steps, concurrently with appends and reads. It reads the log up to an
+//! A [`CompactionRound`] runs in short steps, concurrently with appends and reads. It reads the log up to an
 //! offset, finds the records that are superseded by a newer record with the same key, and writes the
 //! remaining records to new segments, oldest first. Each new segment replaces its input segments as soon as
 //! it is durable. Empty filler batches cover the offsets of removed batches, so that offsets stay contiguous.
@@ -23,10 +23,10 @@ use disk::mutant::{self, Mutant};
 use wire::ids::{LeaderEpoch, Offset, ProducerId};
 use wire::record::{BatchHeader, filler, keys, retain_records};
 
-use crate::append_times::AppendTimes;
-use crate::compaction_keys::{KeyCollector, RecordBitmap, SupersededSearch};
+use crate::append_times::AppendTimeRange;
+use crate::compaction_keys::{KeyHashCollector, RecordBitmap, SupersededRecordFinder};
 use crate::leader_epochs::LeaderEpochs;
-use crate::scan::{BatchScan, Blocking, ScanResult};
+use crate::scan::{BatchScanner, BlockingIoMode, ScanStepOutcome};
 use crate::segment::Segment;
 use crate::shared::SharedLog;
 use crate::{LogError, PartitionLog};
@@ -49,7 +49,7 @@ pub struct CompactionBounds {
 
 /// The result of one compaction step.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum CompactionStep {
+pub enum CompactionStepOutcome {
     /// More steps are needed.
     More {
         /// Number of log bytes that this step read.
@@ -68,7 +68,7 @@ pub enum CompactionStep {
 
 /// One round of compaction over the entire log.
 #[derive(Debug)]
-pub struct Compaction {
+pub struct CompactionRound {
     shared: Arc<SharedLog>,
     bounds: CompactionBounds,
     /// Offset ranges of aborted transactions by producer, in ascending order.
@@ -83,19 +83,19 @@ pub struct Compaction {
     seen: u64,
     /// Index in `inputs` of the segment being read.
     current: usize,
-    scan: Option<BatchScan>,
-    phase: Phase,
+    scan: Option<BatchScanner>,
+    phase: CompactionPhase,
     freed: u64,
 }
 
 #[derive(Debug)]
-enum Phase {
+enum CompactionPhase {
     /// Reads the keys of all records.
-    Reading(KeyCollector),
+    Reading(KeyHashCollector),
     /// Finds the records that are superseded by a newer one.
-    Searching(SupersededSearch),
+    Searching(SupersededRecordFinder),
     /// Writes the retained records to new segments.
-    Writing { superseded: RecordBitmap, removed: u64, writer: Option<OutputWriter> },
+    Writing { superseded: RecordBitmap, removed: u64, writer: Option<CompactedSegmentWriter> },
     /// A step failed.
     Failed,
 }
@@ -111,7 +111,7 @@ impl PartitionLog {
         &mut self,
         bounds: CompactionBounds,
         aborted: impl IntoIterator<Item = (ProducerId, Range<u64>)>,
-    ) -> Result<Compaction, LogError> {
+    ) -> Result<CompactionRound, LogError> {
         self.shared.check_not_failed()?;
         let needs_roll = |active: &Arc<Segment>| active.len() > 0 && active.base() < bounds.end.0;
         if self.active.as_ref().is_some_and(needs_roll) {
@@ -124,7 +124,7 @@ impl PartitionLog {
         for (producer, range) in aborted {
             by_producer.entry(producer).or_default().push(range);
         }
-        Ok(Compaction {
+        Ok(CompactionRound {
             bounds,
             aborted: by_producer,
             segment_bytes: self.config().segment_bytes,
@@ -134,48 +134,51 @@ impl PartitionLog {
             seen: 0,
             current: 0,
             scan: None,
-            phase: Phase::Reading(KeyCollector::new(log_dir.disk.clone(), log_dir.dir.join("compacting"))),
+            phase: CompactionPhase::Reading(KeyHashCollector::new(
+                log_dir.disk.clone(),
+                log_dir.dir.join("compacting"),
+            )),
             freed: 0,
             shared: self.shared.clone(),
         })
     }
 }
 
-impl Compaction {
+impl CompactionRound {
     /// Performs one bounded step of the round. Blocks on disk I/O.
     ///
     /// # Errors
     /// Same as for reads and flushes. An error ends the round, and a new round may be started. Segments that
     /// were already replaced stay replaced.
-    pub fn step(&mut self) -> Result<CompactionStep, LogError> {
-        match std::mem::replace(&mut self.phase, Phase::Failed) {
-            Phase::Reading(keys) if self.current < self.inputs.len() => self.read_keys(keys),
-            Phase::Reading(keys) => {
+    pub fn step(&mut self) -> Result<CompactionStepOutcome, LogError> {
+        match std::mem::replace(&mut self.phase, CompactionPhase::Failed) {
+            CompactionPhase::Reading(keys) if self.current < self.inputs.len() => self.read_keys(keys),
+            CompactionPhase::Reading(keys) => {
                 self.first_ordinals.push(self.seen);
-                self.phase = Phase::Searching(keys.into_search(self.seen)?);
-                Ok(CompactionStep::More { bytes: 0 })
+                self.phase = CompactionPhase::Searching(keys.into_search(self.seen)?);
+                Ok(CompactionStepOutcome::More { bytes: 0 })
             }
-            Phase::Searching(mut search) => {
+            CompactionPhase::Searching(mut search) => {
                 self.phase = match search.step()? {
-                    Some(()) => Phase::Searching(search),
+                    Some(()) => CompactionPhase::Searching(search),
                     None => {
                         let superseded = search.finish();
                         let removed = superseded.count(0, self.seen);
                         self.current = 0;
-                        Phase::Writing { superseded, removed, writer: None }
+                        CompactionPhase::Writing { superseded, removed, writer: None }
                     }
                 };
-                Ok(CompactionStep::More { bytes: 0 })
+                Ok(CompactionStepOutcome::More { bytes: 0 })
             }
-            Phase::Writing { superseded, removed, writer } => {
-                self.phase = Phase::Writing { superseded, removed, writer };
+            CompactionPhase::Writing { superseded, removed, writer } => {
+                self.phase = CompactionPhase::Writing { superseded, removed, writer };
                 self.write_retained()
             }
-            Phase::Failed => Err(LogError::Failed),
+            CompactionPhase::Failed => Err(LogError::Failed),
         }
     }
 
-    fn read_keys(&mut self, mut key_set: KeyCollector) -> Result<CompactionStep, LogError> {
+    fn read_keys(&mut self, mut key_set: KeyHashCollector) -> Result<CompactionStepOutcome, LogError> {
         let segment = &self.inputs[self.current];
         let mut scan = match self.scan.take() {
             Some(scan) => scan,
@@ -187,11 +190,11 @@ impl Compaction {
         let mut bytes = 0;
         while bytes < STEP_BYTES {
             let found = match scan.next()? {
-                ScanResult::Batch(found) if found.0.next_offset() <= self.bounds.end => found,
+                ScanStepOutcome::Batch(found) if found.0.next_offset() <= self.bounds.end => found,
                 _ => {
                     self.current += 1;
-                    self.phase = Phase::Reading(key_set);
-                    return Ok(CompactionStep::More { bytes });
+                    self.phase = CompactionPhase::Reading(key_set);
+                    return Ok(CompactionStepOutcome::More { bytes });
                 }
             };
             let (header, batch) = found;
@@ -230,20 +233,20 @@ impl Compaction {
             bytes += batch.len();
         }
         self.scan = Some(scan);
-        self.phase = Phase::Reading(key_set);
-        Ok(CompactionStep::More { bytes })
+        self.phase = CompactionPhase::Reading(key_set);
+        Ok(CompactionStepOutcome::More { bytes })
     }
 
-    fn write_retained(&mut self) -> Result<CompactionStep, LogError> {
-        let Phase::Writing { superseded, removed, writer } = &mut self.phase else {
-            return Ok(CompactionStep::More { bytes: 0 });
+    fn write_retained(&mut self) -> Result<CompactionStepOutcome, LogError> {
+        let CompactionPhase::Writing { superseded, removed, writer } = &mut self.phase else {
+            return Ok(CompactionStepOutcome::More { bytes: 0 });
         };
         let Some(segment) = self.inputs.get(self.current) else {
             if let Some(writer) = writer.take() {
                 self.freed += writer.finish()?;
             }
             let retained = self.first_ordinals.last().map_or(0, |all| all - *removed);
-            return Ok(CompactionStep::Done { removed: *removed, retained, freed: self.freed });
+            return Ok(CompactionStepOutcome::Done { removed: *removed, retained, freed: self.freed });
         };
         let records = |index: usize| self.first_ordinals[index]..self.first_ordinals[index + 1];
         let is_clean = |index: usize| superseded.count(records(index).start, records(index).end) == 0;
@@ -263,19 +266,21 @@ impl Compaction {
                     self.freed += writer.finish()?;
                 }
                 self.current += 1;
-                return Ok(CompactionStep::More { bytes: 0 });
+                return Ok(CompactionStepOutcome::More { bytes: 0 });
             }
             self.seen = records(self.current).start;
             writer
-                .get_or_insert_with(|| OutputWriter::new(&self.shared, self.segment_bytes, segment.base()))
+                .get_or_insert_with(|| {
+                    CompactedSegmentWriter::new(&self.shared, self.segment_bytes, segment.base())
+                })
                 .inputs
                 .push(segment.clone());
         }
         let mut scan = self.scan.take().map_or_else(|| open_scan(segment), Ok)?;
-        let Some(writing) = writer else { return Ok(CompactionStep::More { bytes: 0 }) };
+        let Some(writing) = writer else { return Ok(CompactionStepOutcome::More { bytes: 0 }) };
         let mut bytes = 0;
         while bytes < STEP_BYTES {
-            let ScanResult::Batch((header, batch)) = scan.next()? else {
+            let ScanStepOutcome::Batch((header, batch)) = scan.next()? else {
                 // The output must end where the next segment begins, even if the last records were removed.
                 writing.fill_to(segment.next_offset())?;
                 self.current += 1;
@@ -284,7 +289,7 @@ impl Compaction {
                 {
                     self.freed += writer.finish()?;
                 }
-                return Ok(CompactionStep::More { bytes });
+                return Ok(CompactionStepOutcome::More { bytes });
             };
             bytes += batch.len();
             if header.next_offset() > self.bounds.end {
@@ -307,7 +312,7 @@ impl Compaction {
             }
         }
         self.scan = Some(scan);
-        Ok(CompactionStep::More { bytes })
+        Ok(CompactionStepOutcome::More { bytes })
     }
 }
 
@@ -333,15 +338,15 @@ fn is_aborted(aborted: &BTreeMap<ProducerId, Vec<Range<u64>>>, header: &BatchHea
     })
 }
 
-fn open_scan(segment: &Segment) -> Result<BatchScan, LogError> {
-    let scan = segment.scan_for_offset(segment.base(), Blocking::Allowed)?;
+fn open_scan(segment: &Segment) -> Result<BatchScanner, LogError> {
+    let scan = segment.scan_for_offset(segment.base(), BlockingIoMode::Allowed)?;
     // Only a non-blocking read can return `None`.
     scan.ok_or(LogError::NoSuchRange { segment: Offset(segment.base()) })
 }
 
 /// Writes the compacted segments that replace a run of input segments.
 #[derive(Debug)]
-struct OutputWriter {
+struct CompactedSegmentWriter {
     shared: Arc<SharedLog>,
     epochs: Arc<LeaderEpochs>,
     segment_bytes: u64,
@@ -357,7 +362,7 @@ struct OutputWriter {
     max_timestamp: i64,
 }
 
-impl OutputWriter {
+impl CompactedSegmentWriter {
     fn new(shared: &Arc<SharedLog>, segment_bytes: u64, next: u64) -> Self {
         let epochs = shared.view().epochs.clone();
         let (inputs, outputs, chunk, offsets) = (Vec::new(), Vec::new(), Vec::new(), next..next);
@@ -434,13 +439,14 @@ impl OutputWriter {
     /// bytes freed.
     fn finish(mut self) -> Result<u64, LogError> {
         self.write_chunk()?;
-        let times: Vec<AppendTimes> = self.inputs.iter().filter_map(|input| input.append_times()).collect();
+        let times: Vec<AppendTimeRange> =
+            self.inputs.iter().filter_map(|input| input.append_times()).collect();
         let first_ms = times.iter().map(|append_times| append_times.first_ms).min();
         let append_times = first_ms.zip(times.iter().map(|append_times| append_times.last_ms).max());
         for output in &self.outputs {
-            append_times
-                .into_iter()
-                .for_each(|(first_ms, last_ms)| output.set_append_times(AppendTimes { first_ms, last_ms }));
+            append_times.into_iter().for_each(|(first_ms, last_ms)| {
+                output.set_append_times(AppendTimeRange { first_ms, last_ms })
+            });
             output.seal()?;
             self.shared.log_dir.disk.sync_dir(output.dir())?;
         }
@@ -476,7 +482,7 @@ impl OutputWriter {
     }
 }
 
-impl Drop for OutputWriter {
+impl Drop for CompactedSegmentWriter {
     fn drop(&mut self) {
         // Outputs that were swapped into the log have already been removed from `outputs`.
         for output in self.outputs.drain(..) {

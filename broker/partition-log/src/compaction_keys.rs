@@ -20,7 +20,7 @@ const ENTRY_LEN: usize = 24;
 /// The two halves of a key's 128-bit hash, then the record's ordinal with a flag in the lowest bit that
 /// forces removal even if the record is the newest. A hash collision occurs once in 10²⁰ topics of a billion
 /// keys.
-type KeyEntry = (u64, u64, u64);
+type KeyHashEntry = (u64, u64, u64);
 
 /// A set of records, stored as a bitmap indexed by record ordinal.
 #[derive(Debug, Default)]
@@ -61,16 +61,16 @@ impl RecordBitmap {
 
 /// Collects the key hashes of a log's records, and spills them to files when there are too many for memory.
 #[derive(Debug)]
-pub(crate) struct KeyCollector {
+pub(crate) struct KeyHashCollector {
     disk: Arc<dyn Disk>,
     /// Directory for the spill files.
     dir: PathBuf,
-    entries: Vec<KeyEntry>,
+    entries: Vec<KeyHashEntry>,
     /// Length in bytes of each spill file. Empty until the first spill.
     file_lens: Vec<u64>,
 }
 
-impl KeyCollector {
+impl KeyHashCollector {
     pub(crate) fn new(disk: Arc<dyn Disk>, dir: PathBuf) -> Self {
         Self { disk, dir, entries: Vec::new(), file_lens: Vec::new() }
     }
@@ -100,7 +100,7 @@ impl KeyCollector {
             self.file_lens = vec![0; SPILL_FILES];
         }
         self.entries.sort_unstable();
-        let shard_of = |entry: &KeyEntry| memory_len(entry.0 >> (64 - SPILL_FILES.ilog2()));
+        let shard_of = |entry: &KeyHashEntry| memory_len(entry.0 >> (64 - SPILL_FILES.ilog2()));
         for shard in self.entries.chunk_by(|a, b| shard_of(a) == shard_of(b)) {
             let shard_index = shard.first().map_or(0, shard_of);
             let fields = shard.iter().flat_map(|entry| [entry.0, entry.1, entry.2]);
@@ -119,7 +119,7 @@ impl KeyCollector {
         self.dir.join(format!("keys-{shard}"))
     }
 
-    fn read_shard(&self, shard: usize) -> Result<Vec<KeyEntry>, DiskError> {
+    fn read_shard(&self, shard: usize) -> Result<Vec<KeyHashEntry>, DiskError> {
         let mut bytes = vec![0; memory_len(self.file_lens[shard])];
         if !bytes.is_empty() {
             self.disk.open(&self.spill_path(shard), OpenOptions::default())?.read_exact_at(&mut bytes, 0)?;
@@ -136,25 +136,25 @@ impl KeyCollector {
     }
 
     /// Starts the search for the records to remove. `count` is the total number of records.
-    pub(crate) fn into_search(mut self, count: u64) -> Result<SupersededSearch, LogError> {
+    pub(crate) fn into_search(mut self, count: u64) -> Result<SupersededRecordFinder, LogError> {
         if !self.file_lens.is_empty() {
             self.spill()?;
         }
-        Ok(SupersededSearch { keys: self, removable: RecordBitmap::new(count), count, shard: 0 })
+        Ok(SupersededRecordFinder { keys: self, removable: RecordBitmap::new(count), count, shard: 0 })
     }
 }
 
 /// Finds the superseded records, one hash shard at a time.
 #[derive(Debug)]
-pub(crate) struct SupersededSearch {
-    keys: KeyCollector,
+pub(crate) struct SupersededRecordFinder {
+    keys: KeyHashCollector,
     removable: RecordBitmap,
     count: u64,
     shard: usize,
 }
 
-impl SupersededSearch {
-    /// Processes the next shard. Returns `None` when all are done; [`SupersededSearch::finish`] then returns
+impl SupersededRecordFinder {
+    /// Processes the next shard. Returns `None` when all are done; [`SupersededRecordFinder::finish`] then returns
     /// the result.
     pub(crate) fn step(&mut self) -> Result<Option<()>, LogError> {
         if self.keys.file_lens.is_empty() {
@@ -179,7 +179,7 @@ impl SupersededSearch {
     }
 }
 
-impl Drop for KeyCollector {
+impl Drop for KeyHashCollector {
     fn drop(&mut self) {
         if !self.file_lens.is_empty()
             && let Err(error) = self.disk.remove_dir_all(&self.dir)
@@ -189,7 +189,7 @@ impl Drop for KeyCollector {
     }
 }
 
-fn mark_superseded(entries: &mut [KeyEntry], removable: &mut RecordBitmap) {
+fn mark_superseded(entries: &mut [KeyHashEntry], removable: &mut RecordBitmap) {
     entries.sort_unstable();
     for same_key in entries.chunk_by(|a, b| (a.0, a.1) == (b.0, b.1)) {
         let split = if mutant::is_active(Mutant::OldestKept) {
@@ -212,7 +212,7 @@ mod tests {
 
     use super::*;
 
-    fn superseded(keys: KeyCollector, count: u64) -> RecordBitmap {
+    fn superseded(keys: KeyHashCollector, count: u64) -> RecordBitmap {
         let mut search = keys.into_search(count).unwrap();
         while search.step().unwrap().is_some() {}
         search.finish()
@@ -222,7 +222,7 @@ mod tests {
     fn spilling_does_not_change_the_result() {
         let dir = tempfile::tempdir().unwrap();
         let find = |spill_every: u64| {
-            let mut keys = KeyCollector::new(Arc::new(OsDisk::new()), dir.path().join("keys"));
+            let mut keys = KeyHashCollector::new(Arc::new(OsDisk::new()), dir.path().join("keys"));
             for ordinal in 0..1000_u64 {
                 keys.add(&(ordinal % 300).to_le_bytes(), ordinal, ordinal % 300 == 7).unwrap();
                 if ordinal % spill_every == spill_every - 1 {
@@ -240,7 +240,7 @@ mod tests {
 
     #[test]
     fn last_record_is_kept_and_range_counts_are_correct() {
-        let mut keys = KeyCollector::new(Arc::new(OsDisk::new()), PathBuf::new());
+        let mut keys = KeyHashCollector::new(Arc::new(OsDisk::new()), PathBuf::new());
         (0..200).for_each(|ordinal| keys.add(b"one", ordinal, true).unwrap());
         let removable = superseded(keys, 200);
         assert_eq!(

@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 use disk::locked;
 
 use crate::LogError;
-use crate::append_times::SegmentTimes;
+use crate::append_times::AppendTimesBySegment;
 use crate::log_start_floor::raise_floor;
 use crate::segment::Segment;
 use crate::shared::SharedLog;
@@ -21,7 +21,7 @@ pub struct FlushPlan {
     pub(crate) full_segments: Vec<Arc<Segment>>,
     pub(crate) active: Option<Arc<Segment>>,
     /// The append times to persist, if the `segments.taken` file needs an update.
-    pub(crate) times: Option<SegmentTimes>,
+    pub(crate) times: Option<AppendTimesBySegment>,
     pub(crate) recovery_point: RecoveryPoint,
 }
 

@@ -16,11 +16,11 @@ use disk::{Disk, DiskError, DiskFile, OpenOptions};
 use wire::ids::Offset;
 
 use self::journal::{InstallJournal, JOURNAL_FILE};
-use crate::log_file::LogFile;
+use crate::log_file::SegmentDataFile;
 use crate::paths::{SUFFIXES, extents_dir, incoming_dir, parse_base_offset, segment_dir, segment_file};
-use crate::recovery::{self, OpenReport, reseal};
-use crate::segment::{LogDir, has_complete_file};
-use crate::state::{SegmentInfo, StateSnapshot};
+use crate::recovery::{self, LogRecoveryReport, reseal};
+use crate::segment::{LogDirContext, has_complete_file};
+use crate::state::{LogStateSnapshot, SegmentInfo};
 use crate::{LogConfig, LogError, PartitionLog, SegmentCache, WalUsage};
 
 /// Index interval, in bytes, for downloaded segments.
@@ -29,7 +29,7 @@ const INDEX_INTERVAL: u32 = 4096;
 /// Writes one segment that is being downloaded from a peer.
 #[derive(Debug)]
 pub struct IncomingSegmentWriter {
-    log_dir: LogDir,
+    log_dir: LogDirContext,
     base: Offset,
     file: Arc<dyn DiskFile>,
 }
@@ -46,7 +46,7 @@ impl IncomingSegmentWriter {
         let options = OpenOptions { create: true, write: true, ..OpenOptions::default() };
         let file = disk.open(&segment_file(&dir, base.0, "log"), options)?;
         Ok(Self {
-            log_dir: LogDir {
+            log_dir: LogDirContext {
                 disk,
                 dir,
                 cache: SegmentCache::new(1),
@@ -135,7 +135,7 @@ pub struct SegmentInstaller {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
     config: LogConfig,
-    state: StateSnapshot,
+    state: LogStateSnapshot,
     /// Base offsets of the downloaded segments. They are cached here because they can no longer be determined
     /// once the first segment has been moved.
     downloaded: Option<Vec<Offset>>,
@@ -146,7 +146,7 @@ pub struct SegmentInstaller {
 impl SegmentInstaller {
     /// Creates an installer for the segments downloaded for the log in `dir`. `state` is the peer's state.
     #[must_use]
-    pub fn new(disk: Arc<dyn Disk>, dir: &Path, config: LogConfig, state: StateSnapshot) -> Self {
+    pub fn new(disk: Arc<dyn Disk>, dir: &Path, config: LogConfig, state: LogStateSnapshot) -> Self {
         Self { disk, dir: dir.to_path_buf(), config, state, downloaded: None, snapshot: None }
     }
 
@@ -170,7 +170,7 @@ impl SegmentInstaller {
     ///
     /// # Errors
     /// Same as [`SegmentInstaller::pending_snapshot`] and [`SegmentInstaller::run`].
-    pub fn resume(mut self) -> Result<(PartitionLog, OpenReport), LogError> {
+    pub fn resume(mut self) -> Result<(PartitionLog, LogRecoveryReport), LogError> {
         if let Some(journal) = InstallJournal::read(&*self.disk, &self.dir)? {
             for segment in &mut self.state.segments {
                 segment.append_times = journal.times.get(&segment.base.0).copied();
@@ -190,7 +190,7 @@ impl SegmentInstaller {
     /// nothing is changed in that case. After resource exhaustion ([`LogError::is_resource_exhausted`]),
     /// calling again continues where the installation stopped; until a call succeeds, the files match neither
     /// the previous state nor the peer's. Otherwise the same as [`PartitionLog::open`].
-    pub fn run(&mut self) -> Result<(PartitionLog, OpenReport), LogError> {
+    pub fn run(&mut self) -> Result<(PartitionLog, LogRecoveryReport), LogError> {
         let downloaded = match self.downloaded.take() {
             Some(downloaded) => downloaded,
             None => self.prepare()?,
@@ -239,7 +239,7 @@ impl SegmentInstaller {
         // An unsealed segment may exist only in the page cache.
         for (base, dir) in local {
             if !disk.exists(&segment_file(&dir, base.0, "sealed")) {
-                LogFile::open(disk, &dir, base.0, OpenOptions::default())?.sync_data()?;
+                SegmentDataFile::open(disk, &dir, base.0, OpenOptions::default())?.sync_data()?;
             }
         }
         Ok(downloaded)

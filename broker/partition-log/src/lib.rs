@@ -28,7 +28,7 @@
 //! - **Invariant:** batches are contiguous, and the content at an offset is identical on every replica (I6).
 //! - **Invariant:** only committed batches are appended, so only recovery truncates the log, and the
 //!   truncated batches are then replayed from the WAL.
-//! - **Invariant:** recovery keeps exactly what the restored [`StateSnapshot`] references, so the producer
+//! - **Invariant:** recovery keeps exactly what the restored [`LogStateSnapshot`] references, so the producer
 //!   state and the log are from the same point in time.
 //! - **Invariant:** batches read from disk are validated before they are returned: CRC-32C, offset continuity
 //!   and leader epoch. This costs about 0.1 s of CPU time per GiB read. The tail cache holds only batches
@@ -64,8 +64,8 @@ mod tail_cache;
 mod wal_usage;
 mod writeback_ranges;
 
-pub use append_times::{AppendTimes, SegmentTimes, decode_times, encode_times};
-pub use compaction::{Compaction, CompactionBounds, CompactionStep};
+pub use append_times::{AppendTimeRange, AppendTimesBySegment, decode_times, encode_times};
+pub use compaction::{CompactionBounds, CompactionRound, CompactionStepOutcome};
 pub use config::LogConfig;
 pub use error::LogError;
 pub use flush::FlushPlan;
@@ -74,13 +74,13 @@ pub use leader_epochs::{EpochStart, LeaderEpochs};
 pub use log::{AppendedOffsets, PartitionLog};
 pub use log_file::{WalBatchLocation, open_segment};
 pub use producer_state::{
-    BatchMetadata, MAX_TRACKED_BATCHES, ProducerEntry, ProducerState, RecentBatches, SequenceCheck,
+    BatchMetadata, MAX_TRACKED_BATCHES, ProducerEntry, ProducerStateTable, RecentBatches, SequenceCheckResult,
 };
-pub use read_batches::ReadBatches;
+pub use read_batches::BufferBackedBatches;
 pub use reader::{LogReader, ReadOutcome, WRITEBACK_BYTES_MIN};
-pub use recovery::OpenReport;
+pub use recovery::LogRecoveryReport;
 pub use segment_cache::SegmentCache;
-pub use state::{RecoveryPoint, SegmentInfo, StateDecodeError, StateSnapshot};
+pub use state::{LogStateSnapshot, RecoveryPoint, SegmentInfo, StateDecodeError};
 pub use tail_cache::TailCacheBudget;
 pub use wal_usage::WalUsage;
 pub use writeback_ranges::WritebackRange;

@@ -11,17 +11,17 @@ use wire::ids::{LeaderEpoch, Offset};
 use wire::record::{BatchHeader, RecordError};
 
 use crate::append_time_index::AppendTimeIndex;
-use crate::append_times::{self, AppendTimes, SegmentTimes};
+use crate::append_times::{self, AppendTimeRange, AppendTimesBySegment};
 use crate::flush::FlushPlan;
 use crate::leader_epochs::LeaderEpochs;
 use crate::log_file::WalBatchLocation;
-use crate::producer_state::ProducerState;
+use crate::producer_state::ProducerStateTable;
 use crate::reader::LogReader;
 use crate::retention;
-use crate::segment::{Segment, SegmentAppend};
+use crate::segment::{BatchToAppend, Segment};
 use crate::shared::SharedLog;
-use crate::stamped_batch::StampedBatch;
-use crate::state::{RecoveryPoint, SegmentInfo, StateSnapshot};
+use crate::stamped_batch::OffsetAssignedBatch;
+use crate::state::{LogStateSnapshot, RecoveryPoint, SegmentInfo};
 use crate::writeback_ranges::WritebackRange;
 use crate::{LogConfig, LogError};
 
@@ -58,7 +58,7 @@ pub struct PartitionLog {
     pub(crate) unflushed_bytes: u64,
     /// True if enough was appended before the last flush to make hard links to WAL files worthwhile.
     pub(crate) busy: bool,
-    pub(crate) producers: ProducerState,
+    pub(crate) producers: ProducerStateTable,
     pub(crate) append_time_index: AppendTimeIndex,
 }
 
@@ -122,9 +122,9 @@ impl PartitionLog {
         let next = base + (header.next_offset().0 - header.base_offset);
         assert!(next > base, "a batch must cover at least one offset");
         let new_epochs = epochs.map(|epochs| with_epoch(&epochs, epoch, Offset(base))).transpose()?;
-        let stamped = StampedBatch { base, next, epoch, batch };
+        let stamped = OffsetAssignedBatch { base, next, epoch, batch };
         let segment = self.segment_for(base, next, stamped.len() as u64, time_ms)?;
-        let request = SegmentAppend {
+        let request = BatchToAppend {
             batch: &stamped,
             max_timestamp: header.max_timestamp,
             time_ms,
@@ -150,12 +150,12 @@ impl PartitionLog {
 
     /// Returns the idempotent producer state.
     #[must_use]
-    pub fn producers(&self) -> &ProducerState {
+    pub fn producers(&self) -> &ProducerStateTable {
         &self.producers
     }
 
     /// Returns the idempotent producer state for updating when entries are applied.
-    pub fn producers_mut(&mut self) -> &mut ProducerState {
+    pub fn producers_mut(&mut self) -> &mut ProducerStateTable {
         &mut self.producers
     }
 
@@ -296,7 +296,7 @@ impl PartitionLog {
     /// `now_ms`, or within `wrong_range`. Returns true if any segment was updated; the next flush persists
     /// the new times.
     pub fn estimate_append_times(&mut self, now_ms: i64, wrong_range: Option<RangeInclusive<i64>>) -> bool {
-        let is_wrong = |append_times: AppendTimes| {
+        let is_wrong = |append_times: AppendTimeRange| {
             let is_ahead = append_times.last_ms > now_ms.saturating_add(retention::MAX_FUTURE_SKEW_MS);
             is_ahead
                 || wrong_range.as_ref().is_some_and(|wrong_range| wrong_range.contains(&append_times.last_ms))
@@ -374,13 +374,13 @@ impl PartitionLog {
     /// Returns a snapshot of the current state. It can be restored once a flush that was planned at the same
     /// moment has completed.
     #[must_use]
-    pub fn state(&self) -> StateSnapshot {
+    pub fn state(&self) -> LogStateSnapshot {
         let view = self.shared.view();
         let producers = match mutant::is_active(Mutant::ProducersNotInSnapshot) {
-            true => ProducerState::default(),
+            true => ProducerStateTable::default(),
             false => self.producers.clone(),
         };
-        let state = StateSnapshot {
+        let state = LogStateSnapshot {
             log_start: Offset(view.log_start),
             next_offset: Offset(view.next_offset),
             epochs: view.epochs.as_ref().clone(),
@@ -401,7 +401,7 @@ impl PartitionLog {
 
     /// Returns the append times of each segment, where known.
     #[must_use]
-    pub fn segment_times(&self) -> SegmentTimes {
+    pub fn segment_times(&self) -> AppendTimesBySegment {
         let view = self.shared.view();
         view.segments.iter().filter_map(|(base, segment)| Some((*base, segment.append_times()?))).collect()
     }
@@ -409,7 +409,7 @@ impl PartitionLog {
     /// Returns bounds on the append time of the record at `offset`, at most a tenth of its age apart, or
     /// `None` if the time is unknown.
     #[must_use]
-    pub fn append_time_at(&self, offset: Offset) -> Option<AppendTimes> {
+    pub fn append_time_at(&self, offset: Offset) -> Option<AppendTimeRange> {
         self.append_time_index.lookup(offset.0)
     }
 

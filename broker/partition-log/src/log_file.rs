@@ -23,7 +23,7 @@ use disk::{Disk, DiskError, DiskFile, OpenOptions, locked, memory_len};
 use wire::ids::Offset;
 
 use crate::paths::{extents_dir, segment_file};
-use crate::scan::Blocking;
+use crate::scan::BlockingIoMode;
 
 /// Number of leading bytes of an extent that are stored in the table, because they contain the fields that
 /// the log stamps on a batch.
@@ -55,7 +55,7 @@ pub struct WalBatchLocation {
 /// | 24 | 16 | the first bytes, as they are in the segment |
 /// | 40 | 4 | CRC-32C of bytes 0..40 |
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Extent {
+struct WalBackedExtent {
     position: u32,
     len: u32,
     file: u64,
@@ -63,7 +63,7 @@ struct Extent {
     head: [u8; HEAD_LEN],
 }
 
-impl Extent {
+impl WalBackedExtent {
     fn end(&self) -> u64 {
         u64::from(self.position) + u64::from(self.len)
     }
@@ -102,38 +102,38 @@ impl Extent {
 /// # Errors
 /// [`DiskError`] if the file does not exist or cannot be read.
 pub fn open_segment(disk: &Arc<dyn Disk>, dir: &Path, base: Offset) -> Result<Box<dyn DiskFile>, DiskError> {
-    Ok(Box::new(LogFile::open(disk, dir, base.0, OpenOptions::default())?))
+    Ok(Box::new(SegmentDataFile::open(disk, dir, base.0, OpenOptions::default())?))
 }
 
 /// A segment's log file together with its WAL extents. It has a single writer.
 #[derive(Debug)]
-pub(crate) struct LogFile {
+pub(crate) struct SegmentDataFile {
     disk: Arc<dyn Disk>,
     local: Arc<dyn DiskFile>,
     /// The file that replaced `local` during a snapshot installation. It is opened when a reader finds a WAL
     /// link missing, and contains all bytes.
     replacement: OnceLock<Arc<dyn DiskFile>>,
     dir: PathBuf,
-    state: Mutex<ExtentState>,
+    state: Mutex<WalExtentState>,
 }
 
 #[derive(Debug, Default)]
-struct ExtentState {
+struct WalExtentState {
     /// Sorted by position.
-    extents: Vec<Extent>,
+    extents: Vec<WalBackedExtent>,
     /// Numbers of the WAL files that are hard-linked in the extents directory.
     linked: BTreeSet<u64>,
     /// The most recently opened WAL files, kept open for reads.
     open_files: Vec<(u64, Arc<dyn DiskFile>)>,
     /// The extent table file, opened on the first write to it.
     table: Option<Arc<dyn DiskFile>>,
-    pending_sync: PendingSync,
+    pending_sync: UnsyncedFiles,
     /// WAL files up to this number have been or are being copied into the log file, and accept no new
     /// extents.
     copied_through: Option<u64>,
 }
 
-impl ExtentState {
+impl WalExtentState {
     fn is_copied(&self, file: u64) -> bool {
         self.copied_through >= Some(file)
     }
@@ -142,20 +142,20 @@ impl ExtentState {
 /// The files that the next sync must cover. After opening an existing log file this is everything, because
 /// the previous process may not have synced it.
 #[derive(Debug, Clone, Copy, Default)]
-struct PendingSync {
+struct UnsyncedFiles {
     local: bool,
     extents: bool,
     dir: bool,
 }
 
 /// Where the bytes at a position are stored, and the position at which that changes.
-enum ByteSource {
+enum SegmentByteLocation {
     Local { end: u64 },
     Head { bytes: [u8; HEAD_LEN], from: usize },
     InWal { file: u64, offset: u64, end: u64 },
 }
 
-impl LogFile {
+impl SegmentDataFile {
     pub(crate) fn open(
         disk: &Arc<dyn Disk>,
         dir: &Path,
@@ -165,10 +165,10 @@ impl LogFile {
         let local = disk.open(&segment_file(dir, base, "log"), options)?;
         let dir = extents_dir(dir, base);
         let mut state =
-            if options.create_new { ExtentState::default() } else { load_extents(&**disk, &dir)? };
+            if options.create_new { WalExtentState::default() } else { load_extents(&**disk, &dir)? };
         let has_extents = !state.extents.is_empty();
         state.pending_sync =
-            PendingSync { local: !options.create_new, extents: has_extents, dir: has_extents };
+            UnsyncedFiles { local: !options.create_new, extents: has_extents, dir: has_extents };
         Ok(Self { disk: disk.clone(), local, replacement: OnceLock::new(), dir, state: Mutex::new(state) })
     }
 
@@ -201,7 +201,7 @@ impl LogFile {
         if is_copied || (!is_linked && !self.link_wal_file(location)?) {
             return Ok(false);
         }
-        let extent = Extent { position, len, file: location.file, offset: location.offset, head };
+        let extent = WalBackedExtent { position, len, file: location.file, offset: location.offset, head };
         let count = self.lock().extents.len();
         // Write without holding the lock, so that readers are not blocked.
         self.table()?.write_at(&extent.encode(), (count * ENTRY_LEN) as u64)?;
@@ -210,7 +210,7 @@ impl LogFile {
         if state.is_copied(location.file) {
             return Ok(false);
         }
-        let end = state.extents.last().map_or(0, Extent::end);
+        let end = state.extents.last().map_or(0, WalBackedExtent::end);
         assert!(end <= extent.position.into(), "extents must not overlap");
         state.extents.push(extent);
         state.pending_sync.extents = true;
@@ -254,7 +254,7 @@ impl LogFile {
     /// must no longer be using the file. Returns false and keeps the link if the bytes cannot be read or
     /// there is no space to write them.
     pub(crate) fn copy_from_wal(&self, file: u64) -> Result<bool, DiskError> {
-        let extents: Vec<Extent> = {
+        let extents: Vec<WalBackedExtent> = {
             let mut state = self.lock();
             state.copied_through = state.copied_through.max(Some(file));
             state.extents.iter().filter(|extent| extent.file == file).copied().collect()
@@ -274,7 +274,7 @@ impl LogFile {
 
     /// Copies an extent into the local log file. Returns false if that is not possible; no data is lost in
     /// that case.
-    fn copy_extent(&self, extent: &Extent) -> Result<bool, DiskError> {
+    fn copy_extent(&self, extent: &WalBackedExtent) -> Result<bool, DiskError> {
         let mut bytes = vec![0; memory_len(extent.len)];
         let error = match self.read_exact_at(&mut bytes, extent.position.into()) {
             Ok(()) => match self.local.write_at(&bytes, extent.position.into()) {
@@ -287,7 +287,7 @@ impl LogFile {
         Ok(false)
     }
 
-    fn sync(&self, pending_sync: PendingSync) -> Result<(), DiskError> {
+    fn sync(&self, pending_sync: UnsyncedFiles) -> Result<(), DiskError> {
         if pending_sync.local {
             self.local.sync_data()?;
         }
@@ -315,19 +315,21 @@ impl LogFile {
         Ok(table)
     }
 
-    fn source_at(&self, position: u64) -> ByteSource {
+    fn source_at(&self, position: u64) -> SegmentByteLocation {
         let state = self.lock();
         let next = state.extents.partition_point(|extent| extent.end() <= position);
-        let Some(extent) = state.extents.get(next) else { return ByteSource::Local { end: u64::MAX } };
+        let Some(extent) = state.extents.get(next) else {
+            return SegmentByteLocation::Local { end: u64::MAX };
+        };
         let Some(extent_offset) = position.checked_sub(extent.position.into()) else {
-            return ByteSource::Local { end: extent.position.into() };
+            return SegmentByteLocation::Local { end: extent.position.into() };
         };
         if !state.linked.contains(&extent.file) {
-            return ByteSource::Local { end: extent.end() };
+            return SegmentByteLocation::Local { end: extent.end() };
         }
         match usize::try_from(extent_offset) {
-            Ok(from) if from < HEAD_LEN => ByteSource::Head { bytes: extent.head, from },
-            _ => ByteSource::InWal {
+            Ok(from) if from < HEAD_LEN => SegmentByteLocation::Head { bytes: extent.head, from },
+            _ => SegmentByteLocation::InWal {
                 file: extent.file,
                 offset: extent.offset + extent_offset,
                 end: extent.end(),
@@ -366,30 +368,37 @@ impl LogFile {
 
     /// Reads up to `buf.len()` bytes. Returns `None` if the read would block and `blocking` does not allow
     /// that.
-    fn read(&self, buf: &mut [u8], offset: u64, blocking: Blocking) -> Result<Option<usize>, DiskError> {
+    fn read(
+        &self,
+        buf: &mut [u8],
+        offset: u64,
+        blocking: BlockingIoMode,
+    ) -> Result<Option<usize>, DiskError> {
         let mut done = 0;
         while done < buf.len() {
             let position = offset + done as u64;
             let rest = &mut buf[done..];
             let source = self.source_at(position);
             let end = match source {
-                ByteSource::Head { bytes, from } => {
+                SegmentByteLocation::Head { bytes, from } => {
                     let count = rest.len().min(HEAD_LEN - from);
                     rest[..count].copy_from_slice(&bytes[from..from + count]);
                     done += count;
                     continue;
                 }
-                ByteSource::Local { end } | ByteSource::InWal { end, .. } => end,
+                SegmentByteLocation::Local { end } | SegmentByteLocation::InWal { end, .. } => end,
             };
             assert!(end > position, "each source must cover at least one byte, or the loop would not end");
             let read_len = memory_len(end - position).min(rest.len());
             let (file, from) = match (source, blocking) {
-                (ByteSource::InWal { file, offset, .. }, Blocking::Allowed) => match self.wal_file(file)? {
-                    Some(wal_file) => (wal_file, offset),
-                    // The extent was copied in the meantime, so the bytes are now in the local file.
-                    None => continue,
-                },
-                (ByteSource::InWal { file, offset, .. }, Blocking::Never) => {
+                (SegmentByteLocation::InWal { file, offset, .. }, BlockingIoMode::Allowed) => {
+                    match self.wal_file(file)? {
+                        Some(wal_file) => (wal_file, offset),
+                        // The extent was copied in the meantime, so the bytes are now in the local file.
+                        None => continue,
+                    }
+                }
+                (SegmentByteLocation::InWal { file, offset, .. }, BlockingIoMode::Never) => {
                     match self.wal_file_if_open(file) {
                         Some(wal_file) => (wal_file, offset),
                         None => return Ok(None),
@@ -398,9 +407,9 @@ impl LogFile {
                 _ => (self.replacement.get().unwrap_or(&self.local).clone(), position),
             };
             let read = match blocking {
-                Blocking::Allowed => file.read_at(&mut rest[..read_len], from)?,
-                Blocking::Never if file.read_nowait(&mut rest[..read_len], from)? => read_len,
-                Blocking::Never => return Ok(None),
+                BlockingIoMode::Allowed => file.read_at(&mut rest[..read_len], from)?,
+                BlockingIoMode::Never if file.read_nowait(&mut rest[..read_len], from)? => read_len,
+                BlockingIoMode::Never => return Ok(None),
             };
             done += read;
             if read < read_len {
@@ -410,19 +419,19 @@ impl LogFile {
         Ok(Some(done))
     }
 
-    fn lock(&self) -> MutexGuard<'_, ExtentState> {
+    fn lock(&self) -> MutexGuard<'_, WalExtentState> {
         // Nothing panics while the lock is held, and every field would stay valid even if something did.
         locked(&self.state)
     }
 }
 
-impl DiskFile for LogFile {
+impl DiskFile for SegmentDataFile {
     fn read_at(&self, buf: &mut [u8], offset: u64) -> Result<usize, DiskError> {
-        Ok(self.read(buf, offset, Blocking::Allowed)?.unwrap_or(0))
+        Ok(self.read(buf, offset, BlockingIoMode::Allowed)?.unwrap_or(0))
     }
 
     fn read_nowait(&self, buf: &mut [u8], offset: u64) -> Result<bool, DiskError> {
-        Ok(self.read(buf, offset, Blocking::Never)?.is_some())
+        Ok(self.read(buf, offset, BlockingIoMode::Never)?.is_some())
     }
 
     fn write_at(&self, buf: &[u8], offset: u64) -> Result<(), DiskError> {
@@ -440,7 +449,7 @@ impl DiskFile for LogFile {
         // everything.
         self.sync(pending_sync).inspect_err(|_| {
             let current = &mut self.lock().pending_sync;
-            *current = PendingSync {
+            *current = UnsyncedFiles {
                 local: current.local || pending_sync.local,
                 extents: current.extents || pending_sync.extents,
                 dir: current.dir || pending_sync.dir,
@@ -460,7 +469,7 @@ impl DiskFile for LogFile {
         {
             let state = self.lock();
             let first = state.extents.partition_point(|extent| extent.end() <= offset);
-            let in_range = |extent: &&Extent| u64::from(extent.position) < offset + len;
+            let in_range = |extent: &&WalBackedExtent| u64::from(extent.position) < offset + len;
             for extent in state.extents[first..].iter().take_while(in_range) {
                 let (from, end) = (extent.offset, extent.offset + u64::from(extent.len));
                 let range = ranges.entry(extent.file).or_insert((from, end));
@@ -538,9 +547,9 @@ const TABLE_FILE: &str = "table";
 
 /// Loads a segment's extents and linked WAL files. The table is read up to the first corrupt entry: entries
 /// torn by a crash were not part of any persisted state.
-fn load_extents(disk: &dyn Disk, dir: &Path) -> Result<ExtentState, DiskError> {
+fn load_extents(disk: &dyn Disk, dir: &Path) -> Result<WalExtentState, DiskError> {
     if !disk.exists(dir) {
-        return Ok(ExtentState::default());
+        return Ok(WalExtentState::default());
     }
     let mut bytes = Vec::new();
     match disk.open(&dir.join(TABLE_FILE), OpenOptions::default()) {
@@ -553,9 +562,9 @@ fn load_extents(disk: &dyn Disk, dir: &Path) -> Result<ExtentState, DiskError> {
         Err(DiskError::NotFound { .. }) => {}
         Err(error) => return Err(error),
     }
-    let mut extents: Vec<Extent> = Vec::new();
+    let mut extents: Vec<WalBackedExtent> = Vec::new();
     for entry in bytes.as_chunks::<ENTRY_LEN>().0 {
-        match Extent::decode(entry) {
+        match WalBackedExtent::decode(entry) {
             Some(extent) if extents.last().is_none_or(|last| last.end() <= extent.position.into()) => {
                 extents.push(extent);
             }
@@ -563,7 +572,7 @@ fn load_extents(disk: &dyn Disk, dir: &Path) -> Result<ExtentState, DiskError> {
         }
     }
     let linked = disk.list(dir)?.iter().filter_map(|entry| entry.name.parse().ok()).collect();
-    Ok(ExtentState { extents, linked, ..ExtentState::default() })
+    Ok(WalExtentState { extents, linked, ..WalExtentState::default() })
 }
 
 fn remove_if_exists(disk: &dyn Disk, path: &Path) -> Result<(), DiskError> {
@@ -581,27 +590,28 @@ mod tests {
 
     #[test]
     fn extent_matches_golden_bytes() {
-        let extent = Extent { position: 1, len: 0x0203, file: 4, offset: 0x0506, head: [7; HEAD_LEN] };
+        let extent =
+            WalBackedExtent { position: 1, len: 0x0203, file: 4, offset: 0x0506, head: [7; HEAD_LEN] };
         let bytes = extent.encode();
         #[rustfmt::skip]
         let golden = [
             &[1, 0, 0, 0, 3, 2, 0, 0, 4, 0, 0, 0, 0, 0, 0, 0, 6, 5, 0, 0, 0, 0, 0, 0][..], &[7; HEAD_LEN],
         ].concat();
         assert_eq!(bytes[..40], golden);
-        assert_eq!(Extent::decode(&bytes), Some(extent));
+        assert_eq!(WalBackedExtent::decode(&bytes), Some(extent));
         for bit in 0..ENTRY_LEN * 8 {
             let mut corrupt = bytes;
             corrupt[bit / 8] ^= 1 << (bit % 8);
-            assert_eq!(Extent::decode(&corrupt), None, "bit {bit}");
+            assert_eq!(WalBackedExtent::decode(&corrupt), None, "bit {bit}");
         }
     }
 
     /// Bytes 0..40 and 90..100 are in the log file, 40..90 in WAL file 1, and 100..150 in WAL file 2.
-    fn file_with_extents(disk: &Arc<dyn Disk>) -> (LogFile, Vec<u8>) {
+    fn file_with_extents(disk: &Arc<dyn Disk>) -> (SegmentDataFile, Vec<u8>) {
         disk.create_dir_all(Path::new("/wal")).unwrap();
         disk.create_dir_all(Path::new("/log")).unwrap();
         let options = OpenOptions { create_new: true, write: true, ..OpenOptions::default() };
-        let file = LogFile::open(disk, Path::new("/log"), 0, options).unwrap();
+        let file = SegmentDataFile::open(disk, Path::new("/log"), 0, options).unwrap();
         let expected: Vec<u8> = (0..150).collect();
         for (number, range) in [(1, 40..90), (2, 100..150)] {
             let path = PathBuf::from(format!("/wal/{number}"));
@@ -622,7 +632,7 @@ mod tests {
         (file, expected)
     }
 
-    fn assert_all_ranges_match(file: &LogFile, expected: &[u8]) {
+    fn assert_all_ranges_match(file: &SegmentDataFile, expected: &[u8]) {
         assert_eq!(file.len().unwrap(), expected.len() as u64);
         for from in 0..expected.len() {
             for end in from..=expected.len() {
@@ -641,7 +651,7 @@ mod tests {
         let (file, expected) = file_with_extents(&disk);
         assert_all_ranges_match(&file, &expected);
         assert_eq!(file.wal_bytes(), [(1, 50), (2, 50)].into());
-        let other = LogFile::open(&disk, Path::new("/log"), 0, OpenOptions::default()).unwrap();
+        let other = SegmentDataFile::open(&disk, Path::new("/log"), 0, OpenOptions::default()).unwrap();
         file.copy_from_wal(1).unwrap();
         file.copy_from_wal(2).unwrap();
         assert_eq!(
@@ -649,7 +659,8 @@ mod tests {
             1,
             "only the table should remain"
         );
-        for file in [file, other, LogFile::open(&disk, Path::new("/log"), 0, OpenOptions::default()).unwrap()]
+        for file in
+            [file, other, SegmentDataFile::open(&disk, Path::new("/log"), 0, OpenOptions::default()).unwrap()]
         {
             assert_all_ranges_match(&file, &expected);
             assert!(file.wal_bytes().is_empty());
@@ -669,12 +680,12 @@ mod tests {
             file.sync_data().unwrap();
             simulated.crash();
             let write = OpenOptions { write: true, ..OpenOptions::default() };
-            let file = LogFile::open(&disk, Path::new("/log"), 0, write).unwrap();
+            let file = SegmentDataFile::open(&disk, Path::new("/log"), 0, write).unwrap();
             // The WAL's bytes were not synced here, so only lengths are compared.
             assert_eq!((file.len().unwrap(), file.wal_bytes()), (150, [(1, 50), (2, 50)].into()));
             file.set_len(100).unwrap();
             simulated.crash();
-            let file = LogFile::open(&disk, Path::new("/log"), 0, write).unwrap();
+            let file = SegmentDataFile::open(&disk, Path::new("/log"), 0, write).unwrap();
             assert_eq!(file.wal_bytes(), [(1, 50)].into());
             let mut local = [0; 40];
             file.read_exact_at(&mut local, 0).unwrap();
@@ -683,7 +694,13 @@ mod tests {
     }
 
     /// Appends `bytes` as an extent in the WAL file with this number.
-    fn append_in_wal(disk: &Arc<dyn Disk>, file: &LogFile, number: u64, position: u64, bytes: &[u8]) -> bool {
+    fn append_in_wal(
+        disk: &Arc<dyn Disk>,
+        file: &SegmentDataFile,
+        number: u64,
+        position: u64,
+        bytes: &[u8],
+    ) -> bool {
         let path = PathBuf::from(format!("/wal/{number}"));
         disk.open(&path, OpenOptions { create: true, write: true, ..OpenOptions::default() })
             .and_then(|wal| wal.write_at(bytes, 0).and_then(|()| wal.sync_data()))
@@ -708,7 +725,7 @@ mod tests {
             file.table().unwrap().sync_data().unwrap();
             simulated.crash();
             let write = OpenOptions { write: true, ..OpenOptions::default() };
-            let file = LogFile::open(&disk, Path::new("/log"), 0, write).unwrap();
+            let file = SegmentDataFile::open(&disk, Path::new("/log"), 0, write).unwrap();
             lost += usize::from(file.len().unwrap() == 150);
             file.set_len(150).unwrap();
             // The WAL wrote the batch again, to a different file.
@@ -750,8 +767,12 @@ mod tests {
         assert!(!file.copy_from_wal(1).unwrap());
         assert_all_ranges_match(&file, &expected);
         simulated.clear_hook();
-        let file =
-            LogFile::open(&disk, Path::new("/log"), 0, OpenOptions { write: true, ..OpenOptions::default() });
+        let file = SegmentDataFile::open(
+            &disk,
+            Path::new("/log"),
+            0,
+            OpenOptions { write: true, ..OpenOptions::default() },
+        );
         let file = file.unwrap();
         assert_eq!(file.wal_bytes(), [(1, 50), (2, 50)].into());
         assert!(file.copy_from_wal(1).unwrap());

@@ -4,7 +4,7 @@
 use std::path::Path;
 
 use disk::Disk;
-use disk::frame::{FrameError, read_framed, write_framed};
+use disk::frame::{FramedFileError, read_framed, write_framed};
 
 use crate::LogError;
 use crate::paths::floor_file;
@@ -17,13 +17,13 @@ const FLOOR_VERSION: u16 = 1;
 pub(crate) fn read_floor(disk: &dyn Disk, dir: &Path) -> Result<u64, LogError> {
     match read_framed(disk, &floor_file(dir), FLOOR_MAGIC) {
         Ok((_, payload)) => Ok(payload.first_chunk().map_or(0, |floor| u64::from_le_bytes(*floor))),
-        Err(FrameError::Missing { .. }) => Ok(0),
+        Err(FramedFileError::Missing { .. }) => Ok(0),
         // Without a floor, a missing segment is treated as lost, which is the safe choice.
-        Err(FrameError::Corrupt { path, reason }) => {
+        Err(FramedFileError::Corrupt { path, reason }) => {
             tracing::warn!(path = %path.display(), what = reason, "ignoring corrupt log start floor file");
             Ok(0)
         }
-        Err(FrameError::Disk(error)) => Err(error.into()),
+        Err(FramedFileError::Disk(error)) => Err(error.into()),
     }
 }
 

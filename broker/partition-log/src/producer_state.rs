@@ -31,8 +31,8 @@ const SEQUENCE_MAX: u32 = i32::MAX.cast_unsigned();
 
 /// The result of checking the epoch and sequence numbers of an idempotent producer's batch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum SequenceCheck {
-    /// The batch is next in sequence: append it and call [`ProducerState::record`].
+pub enum SequenceCheckResult {
+    /// The batch is next in sequence: append it and call [`ProducerStateTable::record`].
     Append,
     /// The batch was already appended.
     Duplicate {
@@ -77,10 +77,10 @@ pub struct ProducerEntry {
 
 /// A producer's most recent batches. Dereferences to a slice, and needs no allocation for a single batch.
 #[derive(Debug, Clone)]
-pub struct RecentBatches(BatchStorage);
+pub struct RecentBatches(RecentBatchesStorage);
 
 #[derive(Debug, Clone)]
-enum BatchStorage {
+enum RecentBatchesStorage {
     One(BatchMetadata),
     Several(Vec<BatchMetadata>),
 }
@@ -88,8 +88,8 @@ enum BatchStorage {
 impl RecentBatches {
     fn push(&mut self, batch: BatchMetadata) {
         match &mut self.0 {
-            BatchStorage::One(first) => self.0 = BatchStorage::Several(vec![*first, batch]),
-            BatchStorage::Several(batches) => {
+            RecentBatchesStorage::One(first) => self.0 = RecentBatchesStorage::Several(vec![*first, batch]),
+            RecentBatchesStorage::Several(batches) => {
                 if batches.len() == MAX_TRACKED_BATCHES {
                     batches.remove(0);
                 }
@@ -105,7 +105,7 @@ impl RecentBatches {
 
 impl From<BatchMetadata> for RecentBatches {
     fn from(batch: BatchMetadata) -> Self {
-        Self(BatchStorage::One(batch))
+        Self(RecentBatchesStorage::One(batch))
     }
 }
 
@@ -113,7 +113,7 @@ impl From<Vec<BatchMetadata>> for RecentBatches {
     fn from(batches: Vec<BatchMetadata>) -> Self {
         match batches.as_slice() {
             [only] => Self::from(*only),
-            _ => Self(BatchStorage::Several(batches)),
+            _ => Self(RecentBatchesStorage::Several(batches)),
         }
     }
 }
@@ -123,8 +123,8 @@ impl Deref for RecentBatches {
 
     fn deref(&self) -> &[BatchMetadata] {
         match &self.0 {
-            BatchStorage::One(batch) => std::slice::from_ref(batch),
-            BatchStorage::Several(batches) => batches,
+            RecentBatchesStorage::One(batch) => std::slice::from_ref(batch),
+            RecentBatchesStorage::Several(batches) => batches,
         }
     }
 }
@@ -138,31 +138,31 @@ impl PartialEq for RecentBatches {
 impl Eq for RecentBatches {}
 
 /// Producers with adjacent ids, sorted by id.
-type Chunk = Vec<(u64, ProducerEntry)>;
+type ProducerEntryChunk = Vec<(u64, ProducerEntry)>;
 
 /// The state of all idempotent producers of a partition.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct ProducerState {
+pub struct ProducerStateTable {
     /// Keyed by producer id divided by [`IDS_PER_CHUNK`]. No chunk is empty.
-    chunks: Arc<BTreeMap<u64, Arc<Chunk>>>,
+    chunks: Arc<BTreeMap<u64, Arc<ProducerEntryChunk>>>,
     len: usize,
     /// Number of entries that are internal idempotency keys.
     internal_len: usize,
 }
 
-impl ProducerState {
+impl ProducerStateTable {
     /// Checks a batch's epoch and sequence numbers without changing any state.
     #[must_use]
-    pub fn check(&self, stamp: &ProducerStamp) -> SequenceCheck {
+    pub fn check(&self, stamp: &ProducerStamp) -> SequenceCheckResult {
         let Some(existing) = self.get(stamp.id.0) else {
             let is_first = stamp.first_sequence == 0 || has_checksum(stamp.id.0, stamp.epoch);
-            return if is_first { SequenceCheck::Append } else { SequenceCheck::UnknownProducer };
+            return if is_first { SequenceCheckResult::Append } else { SequenceCheckResult::UnknownProducer };
         };
         if stamp.id.0 >= ProducerStamp::FIRST_KEY_ID && (stamp.epoch, existing.epoch) != (0, 0) {
             return check_idempotency_key(stamp, existing);
         }
         if stamp.epoch < existing.epoch {
-            return SequenceCheck::Fenced { current: existing.epoch };
+            return SequenceCheckResult::Fenced { current: existing.epoch };
         }
         if stamp.epoch > existing.epoch {
             return check_first_of_epoch(stamp);
@@ -171,20 +171,22 @@ impl ProducerState {
             batch.first_sequence == stamp.first_sequence && batch.last_sequence == stamp.last_sequence
         };
         if let Some(batch) = existing.batches.iter().rev().find(same_sequences) {
-            return SequenceCheck::Duplicate { base_offset: batch.base_offset };
+            return SequenceCheckResult::Duplicate { base_offset: batch.base_offset };
         }
         match existing.batches.last() {
             Some(last) if stamp.first_sequence == increment_sequence(last.last_sequence) => {
-                SequenceCheck::Append
+                SequenceCheckResult::Append
             }
-            Some(_) if mutant::is_active(Mutant::SequenceGapAccepted) => SequenceCheck::Append,
-            Some(last) => SequenceCheck::OutOfOrder { expected: increment_sequence(last.last_sequence) },
+            Some(_) if mutant::is_active(Mutant::SequenceGapAccepted) => SequenceCheckResult::Append,
+            Some(last) => {
+                SequenceCheckResult::OutOfOrder { expected: increment_sequence(last.last_sequence) }
+            }
             None => check_first_of_epoch(stamp),
         }
     }
 
-    /// Records a batch that was appended at `base_offset` at `time_ms`. [`ProducerState::check`] must have
-    /// returned [`SequenceCheck::Append`].
+    /// Records a batch that was appended at `base_offset` at `time_ms`. [`ProducerStateTable::check`] must have
+    /// returned [`SequenceCheckResult::Append`].
     pub fn record(&mut self, stamp: &ProducerStamp, base_offset: Offset, time_ms: i64) {
         let (first_sequence, last_sequence) = (stamp.first_sequence, stamp.last_sequence);
         let batch = BatchMetadata { first_sequence, last_sequence, base_offset };
@@ -234,12 +236,12 @@ impl ProducerState {
         self.remove_where(|_, entry| entry.last_append_ms < before_ms);
     }
 
-    /// Like [`ProducerState::expire`], but only for the broker's internal idempotency keys.
+    /// Like [`ProducerStateTable::expire`], but only for the broker's internal idempotency keys.
     pub fn expire_internal(&mut self, before_ms: i64) {
         self.remove_where(|id, entry| is_internal(id, entry.epoch) && entry.last_append_ms < before_ms);
     }
 
-    /// Like [`ProducerState::oldest_ms`], but only for the broker's internal idempotency keys.
+    /// Like [`ProducerStateTable::oldest_ms`], but only for the broker's internal idempotency keys.
     #[must_use]
     pub fn oldest_internal_ms(&self) -> Option<i64> {
         self.internal_entries().map(|entry| entry.last_append_ms).min()
@@ -301,7 +303,7 @@ impl ProducerState {
     }
 
     /// Returns the chunk for `id` for modification. The chunk is copied first if a flush snapshot shares it.
-    fn chunk_mut(&mut self, id: u64) -> &mut Chunk {
+    fn chunk_mut(&mut self, id: u64) -> &mut ProducerEntryChunk {
         Arc::make_mut(Arc::make_mut(&mut self.chunks).entry(id / IDS_PER_CHUNK).or_default())
     }
 
@@ -318,7 +320,8 @@ impl ProducerState {
     }
 
     fn remove_where(&mut self, should_remove: impl Fn(u64, &ProducerEntry) -> bool) {
-        let has_match = |chunk: &Chunk| chunk.iter().any(|(id, entry)| should_remove(*id, entry));
+        let has_match =
+            |chunk: &ProducerEntryChunk| chunk.iter().any(|(id, entry)| should_remove(*id, entry));
         if !self.chunks.values().any(|chunk| has_match(chunk)) {
             return;
         }
@@ -343,7 +346,7 @@ fn has_checksum(id: u64, epoch: u16) -> bool {
 
 /// Checks a batch whose idempotency key is already known. The two attempts can have different epochs if the
 /// feature level was raised between them; in that case only their record counts can be compared.
-fn check_idempotency_key(stamp: &ProducerStamp, existing: &ProducerEntry) -> SequenceCheck {
+fn check_idempotency_key(stamp: &ProducerStamp, existing: &ProducerEntry) -> SequenceCheckResult {
     let span = |first: u32, last: u32| last.wrapping_sub(first) & SEQUENCE_MAX;
     let is_same = |batch: &&BatchMetadata| {
         let same_start =
@@ -357,12 +360,12 @@ fn check_idempotency_key(stamp: &ProducerStamp, existing: &ProducerEntry) -> Seq
                 == span(batch.first_sequence, batch.last_sequence)
     };
     match existing.batches.first().filter(is_same) {
-        Some(batch) => SequenceCheck::Duplicate { base_offset: batch.base_offset },
-        None => SequenceCheck::OutOfOrder { expected: 0 },
+        Some(batch) => SequenceCheckResult::Duplicate { base_offset: batch.base_offset },
+        None => SequenceCheckResult::OutOfOrder { expected: 0 },
     }
 }
 
-fn insert_entry(chunk: &mut Chunk, index: usize, entry: (u64, ProducerEntry)) {
+fn insert_entry(chunk: &mut ProducerEntryChunk, index: usize, entry: (u64, ProducerEntry)) {
     // Grow by a quarter instead of doubling.
     if chunk.len() == chunk.capacity() {
         chunk.reserve_exact(chunk.len() / 4 + 1);
@@ -370,8 +373,12 @@ fn insert_entry(chunk: &mut Chunk, index: usize, entry: (u64, ProducerEntry)) {
     chunk.insert(index, entry);
 }
 
-fn check_first_of_epoch(stamp: &ProducerStamp) -> SequenceCheck {
-    if stamp.first_sequence == 0 { SequenceCheck::Append } else { SequenceCheck::OutOfOrder { expected: 0 } }
+fn check_first_of_epoch(stamp: &ProducerStamp) -> SequenceCheckResult {
+    if stamp.first_sequence == 0 {
+        SequenceCheckResult::Append
+    } else {
+        SequenceCheckResult::OutOfOrder { expected: 0 }
+    }
 }
 
 /// Returns the next sequence number. Sequence numbers have 31 bits and wrap to 0.
@@ -389,21 +396,21 @@ mod tests {
 
     #[test]
     fn adopt_sets_next_sequence_only_for_unknown_producers() {
-        let mut state = ProducerState::default();
+        let mut state = ProducerStateTable::default();
         let producer = (stamp(0, 0, 0).id, 0);
         state.adopt(producer, 7, Offset(40), 1);
-        assert_eq!(state.check(&stamp(0, 7, 9)), SequenceCheck::Append);
+        assert_eq!(state.check(&stamp(0, 7, 9)), SequenceCheckResult::Append);
         assert_eq!(
             state.check(&stamp(0, 6, 6)),
-            SequenceCheck::OutOfOrder { expected: 7 },
+            SequenceCheckResult::OutOfOrder { expected: 7 },
             "the batch should not be treated as a duplicate"
         );
         state.record(&stamp(0, 7, 9), Offset(40), 2);
         state.adopt(producer, 3, Offset(43), 3);
-        assert_eq!(state.check(&stamp(0, 10, 10)), SequenceCheck::Append);
-        state = ProducerState::default();
+        assert_eq!(state.check(&stamp(0, 10, 10)), SequenceCheckResult::Append);
+        state = ProducerStateTable::default();
         state.adopt(producer, 0, Offset(0), 1);
-        assert_eq!(state.check(&stamp(0, 0, 0)), SequenceCheck::Append);
+        assert_eq!(state.check(&stamp(0, 0, 0)), SequenceCheckResult::Append);
     }
 
     fn stamp(epoch: u16, first_sequence: u32, last_sequence: u32) -> ProducerStamp {
@@ -411,11 +418,11 @@ mod tests {
     }
 
     /// A producer that wrote batches of two records, sequences 0–1, 2–3, …, at offsets 100, 102, ….
-    fn state_with_batches(batches: u32) -> ProducerState {
-        let mut state = ProducerState::default();
+    fn state_with_batches(batches: u32) -> ProducerStateTable {
+        let mut state = ProducerStateTable::default();
         for n in 0..batches {
             let stamp = stamp(3, 2 * n, 2 * n + 1);
-            assert_eq!(state.check(&stamp), SequenceCheck::Append);
+            assert_eq!(state.check(&stamp), SequenceCheckResult::Append);
             state.record(&stamp, Offset(100 + u64::from(2 * n)), i64::from(n));
         }
         state
@@ -423,10 +430,10 @@ mod tests {
 
     #[test]
     fn unknown_producer_must_start_at_sequence_zero() {
-        let state = ProducerState::default();
-        assert_eq!(state.check(&stamp(0, 0, 4)), SequenceCheck::Append);
-        assert_eq!(state.check(&stamp(9, 0, 4)), SequenceCheck::Append);
-        assert_eq!(state.check(&stamp(0, 1, 4)), SequenceCheck::UnknownProducer);
+        let state = ProducerStateTable::default();
+        assert_eq!(state.check(&stamp(0, 0, 4)), SequenceCheckResult::Append);
+        assert_eq!(state.check(&stamp(9, 0, 4)), SequenceCheckResult::Append);
+        assert_eq!(state.check(&stamp(0, 1, 4)), SequenceCheckResult::UnknownProducer);
     }
 
     #[test]
@@ -434,39 +441,45 @@ mod tests {
         let state = state_with_batches(18);
         for n in 2..18 {
             let base_offset = Offset(100 + u64::from(2 * n));
-            assert_eq!(state.check(&stamp(3, 2 * n, 2 * n + 1)), SequenceCheck::Duplicate { base_offset });
+            assert_eq!(
+                state.check(&stamp(3, 2 * n, 2 * n + 1)),
+                SequenceCheckResult::Duplicate { base_offset }
+            );
         }
-        assert_eq!(state.check(&stamp(3, 2, 3)), SequenceCheck::OutOfOrder { expected: 36 });
-        assert_eq!(state.check(&stamp(3, 34, 34)), SequenceCheck::OutOfOrder { expected: 36 });
+        assert_eq!(state.check(&stamp(3, 2, 3)), SequenceCheckResult::OutOfOrder { expected: 36 });
+        assert_eq!(state.check(&stamp(3, 34, 34)), SequenceCheckResult::OutOfOrder { expected: 36 });
     }
 
     #[test]
     fn sequence_gap_is_out_of_order() {
-        assert_eq!(state_with_batches(2).check(&stamp(3, 5, 5)), SequenceCheck::OutOfOrder { expected: 4 });
-        assert_eq!(state_with_batches(2).check(&stamp(3, 4, 4)), SequenceCheck::Append);
+        assert_eq!(
+            state_with_batches(2).check(&stamp(3, 5, 5)),
+            SequenceCheckResult::OutOfOrder { expected: 4 }
+        );
+        assert_eq!(state_with_batches(2).check(&stamp(3, 4, 4)), SequenceCheckResult::Append);
     }
 
     #[test]
     fn older_epoch_is_fenced_and_newer_epoch_starts_at_zero() {
         let mut state = state_with_batches(2);
-        assert_eq!(state.check(&stamp(2, 4, 4)), SequenceCheck::Fenced { current: 3 });
-        assert_eq!(state.check(&stamp(4, 4, 4)), SequenceCheck::OutOfOrder { expected: 0 });
-        assert_eq!(state.check(&stamp(4, 0, 1)), SequenceCheck::Append);
+        assert_eq!(state.check(&stamp(2, 4, 4)), SequenceCheckResult::Fenced { current: 3 });
+        assert_eq!(state.check(&stamp(4, 4, 4)), SequenceCheckResult::OutOfOrder { expected: 0 });
+        assert_eq!(state.check(&stamp(4, 0, 1)), SequenceCheckResult::Append);
         state.record(&stamp(4, 0, 1), Offset(200), 9);
         // In a new epoch, a sequence of the old epoch is not a duplicate.
-        assert_eq!(state.check(&stamp(4, 2, 3)), SequenceCheck::Append);
-        assert_eq!(state.check(&stamp(3, 2, 3)), SequenceCheck::Fenced { current: 4 });
+        assert_eq!(state.check(&stamp(4, 2, 3)), SequenceCheckResult::Append);
+        assert_eq!(state.check(&stamp(3, 2, 3)), SequenceCheckResult::Fenced { current: 4 });
     }
 
     #[test]
     fn sequences_wrap_at_i32_max() {
-        let mut state = ProducerState::default();
+        let mut state = ProducerStateTable::default();
         state.record(&stamp(0, SEQUENCE_MAX - 1, SEQUENCE_MAX), Offset(1), 0);
-        assert_eq!(state.check(&stamp(0, 0, 3)), SequenceCheck::Append);
-        let mut state = ProducerState::default();
+        assert_eq!(state.check(&stamp(0, 0, 3)), SequenceCheckResult::Append);
+        let mut state = ProducerStateTable::default();
         state.record(&stamp(0, SEQUENCE_MAX, 1), Offset(1), 0);
-        assert_eq!(state.check(&stamp(0, 2, 3)), SequenceCheck::Append);
-        assert_eq!(state.check(&stamp(0, 0, 3)), SequenceCheck::OutOfOrder { expected: 2 });
+        assert_eq!(state.check(&stamp(0, 2, 3)), SequenceCheckResult::Append);
+        assert_eq!(state.check(&stamp(0, 0, 3)), SequenceCheckResult::OutOfOrder { expected: 2 });
     }
 
     #[test]
@@ -481,14 +494,16 @@ mod tests {
     #[test]
     fn entries_are_compact_and_clones_share_unchanged_chunks() {
         assert_eq!(size_of::<(u64, ProducerEntry)>(), 48);
-        let mut state = ProducerState::default();
+        let mut state = ProducerStateTable::default();
         let stamp_for = |id| ProducerStamp { id: ProducerId(id), ..stamp(0, 0, 0) };
         for id in 0..10 * IDS_PER_CHUNK {
             state.record(&stamp_for(id), Offset(id), 5);
         }
         let copy = state.clone();
         state.record(&stamp_for(3 * IDS_PER_CHUNK), Offset(9), 6);
-        let shared = |(original, cloned): (&Arc<Chunk>, &Arc<Chunk>)| Arc::ptr_eq(original, cloned);
+        let shared = |(original, cloned): (&Arc<ProducerEntryChunk>, &Arc<ProducerEntryChunk>)| {
+            Arc::ptr_eq(original, cloned)
+        };
         let pairs = state.chunks.values().zip(copy.chunks.values());
         assert_eq!(pairs.map(shared).filter(|shared| !shared).count(), 1);
         assert_eq!((copy.oldest_ms(), copy.len()), (Some(5), state.len()));
@@ -498,7 +513,7 @@ mod tests {
 
     #[test]
     fn producer_limit_evicts_only_the_longest_idle() {
-        let mut state = ProducerState::default();
+        let mut state = ProducerStateTable::default();
         let limit = u64::try_from(PRODUCERS_MAX).unwrap();
         for id in 0..=limit {
             let stamp = ProducerStamp { id: ProducerId(id), ..stamp(0, 0, 0) };
@@ -515,21 +530,21 @@ mod tests {
 
     #[test]
     fn internal_keys_do_not_evict_clients() {
-        let mut state = ProducerState::default();
+        let mut state = ProducerStateTable::default();
         let clients = [stamp(1, 0, 0), key(0, 0, 0, 0), key(1, ProducerStamp::CHECKSUM_KEY_EPOCH, 9, 9)];
         clients.iter().for_each(|client| state.record(client, Offset(3), 1));
         for number in (2..).take(PRODUCERS_MAX + 1) {
             state.record(&key(number, ProducerStamp::INTERNAL_KEY_EPOCH, 0, 0), Offset(number), 2);
         }
         assert_eq!(state.internal_len(), PRODUCERS_MAX + 1 - PRODUCERS_MAX / 16);
-        let mut restored = ProducerState::default();
+        let mut restored = ProducerStateTable::default();
         state.iter().for_each(|(id, entry)| restored.push(id, entry.clone()));
         assert!(restored == state, "the restored state should count the same internal keys");
         assert_eq!(state.oldest_internal_ms(), Some(2));
         state.expire_internal(3);
         assert_eq!((state.len(), state.internal_len()), (clients.len(), 0));
         for client in clients {
-            assert_eq!(state.check(&client), SequenceCheck::Duplicate { base_offset: Offset(3) });
+            assert_eq!(state.check(&client), SequenceCheckResult::Duplicate { base_offset: Offset(3) });
         }
     }
 
@@ -537,8 +552,8 @@ mod tests {
     fn idempotency_key_matches_by_checksum_and_across_feature_levels() {
         let (internal, checksum) = (ProducerStamp::INTERNAL_KEY_EPOCH, ProducerStamp::CHECKSUM_KEY_EPOCH);
         let retry = |first: ProducerStamp, second: ProducerStamp| {
-            let mut state = ProducerState::default();
-            assert_eq!(state.check(&first), SequenceCheck::Append);
+            let mut state = ProducerStateTable::default();
+            assert_eq!(state.check(&first), SequenceCheckResult::Append);
             state.record(&first, Offset(5), 1);
             state.check(&second)
         };
@@ -546,12 +561,12 @@ mod tests {
         let internal_key = key(0, internal, 0, 1);
         for (first, second) in [(new, new), (old, new), (new, old), (old, internal_key), (internal_key, old)]
         {
-            assert_eq!(retry(first, second), SequenceCheck::Duplicate { base_offset: Offset(5) });
+            assert_eq!(retry(first, second), SequenceCheckResult::Duplicate { base_offset: Offset(5) });
         }
         let others =
             [key(0, checksum, 1, 2), key(0, checksum, SEQUENCE_MAX, 1), key(0, 0, 0, 0), key(0, 0, 7, 8)];
         for other in others {
-            assert_eq!(retry(new, other), SequenceCheck::OutOfOrder { expected: 0 }, "{other:?}");
+            assert_eq!(retry(new, other), SequenceCheckResult::OutOfOrder { expected: 0 }, "{other:?}");
         }
     }
 }

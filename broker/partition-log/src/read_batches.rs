@@ -1,4 +1,4 @@
-//! `ReadBatches`: the batches returned by a read, together with the buffer that backs them.
+//! `BufferBackedBatches`: the batches returned by a read, together with the buffer that backs them.
 
 use std::ops::Deref;
 
@@ -10,14 +10,14 @@ use bytes::{Bytes, BytesMut};
 /// To drop some batches, convert to a `Vec`, which releases the reference to the buffer. Equality compares
 /// only the batches.
 #[derive(Debug, Clone, Default)]
-pub struct ReadBatches {
+pub struct BufferBackedBatches {
     batches: Vec<Bytes>,
-    /// The buffer that the batches may be slices of. [`ReadBatches::to_contiguous`] verifies this by
+    /// The buffer that the batches may be slices of. [`BufferBackedBatches::to_contiguous`] verifies this by
     /// comparing addresses.
     buffer: Bytes,
 }
 
-impl ReadBatches {
+impl BufferBackedBatches {
     /// Creates a value from batches that may be adjacent slices of `buffer`.
     #[must_use]
     pub fn from_buffer(buffer: Bytes, batches: Vec<Bytes>) -> Self {
@@ -57,7 +57,7 @@ impl ReadBatches {
     }
 }
 
-impl Deref for ReadBatches {
+impl Deref for BufferBackedBatches {
     type Target = [Bytes];
 
     fn deref(&self) -> &[Bytes] {
@@ -65,19 +65,19 @@ impl Deref for ReadBatches {
     }
 }
 
-impl From<Vec<Bytes>> for ReadBatches {
+impl From<Vec<Bytes>> for BufferBackedBatches {
     fn from(batches: Vec<Bytes>) -> Self {
         Self { batches, buffer: Bytes::new() }
     }
 }
 
-impl From<ReadBatches> for Vec<Bytes> {
-    fn from(batches: ReadBatches) -> Self {
+impl From<BufferBackedBatches> for Vec<Bytes> {
+    fn from(batches: BufferBackedBatches) -> Self {
         batches.batches
     }
 }
 
-impl IntoIterator for ReadBatches {
+impl IntoIterator for BufferBackedBatches {
     type Item = Bytes;
     type IntoIter = std::vec::IntoIter<Bytes>;
 
@@ -86,7 +86,7 @@ impl IntoIterator for ReadBatches {
     }
 }
 
-impl<'a> IntoIterator for &'a ReadBatches {
+impl<'a> IntoIterator for &'a BufferBackedBatches {
     type Item = &'a Bytes;
     type IntoIter = std::slice::Iter<'a, Bytes>;
 
@@ -95,13 +95,13 @@ impl<'a> IntoIterator for &'a ReadBatches {
     }
 }
 
-impl PartialEq for ReadBatches {
+impl PartialEq for BufferBackedBatches {
     fn eq(&self, other: &Self) -> bool {
         self.batches == other.batches
     }
 }
 
-impl Eq for ReadBatches {}
+impl Eq for BufferBackedBatches {}
 
 #[cfg(test)]
 mod tests {
@@ -112,16 +112,17 @@ mod tests {
     #[test]
     fn adjacent_batches_are_joined_without_copying() {
         let buffer = Bytes::from(b"..abcdef..".to_vec());
-        let joined = ReadBatches::from_buffer(buffer.clone(), vec![buffer.slice(2..4), buffer.slice(4..8)])
-            .to_contiguous();
+        let joined =
+            BufferBackedBatches::from_buffer(buffer.clone(), vec![buffer.slice(2..4), buffer.slice(4..8)])
+                .to_contiguous();
         assert_eq!((&joined[..], joined.as_ptr()), (&b"abcdef"[..], buffer[2..].as_ptr()));
     }
 
     #[test]
     fn empty_result_releases_the_buffer() {
         let buffer = Bytes::from(vec![0; 100]);
-        let empty =
-            ReadBatches::from_buffer(buffer.clone(), vec![buffer.slice(..10)]).with_batches(Vec::new());
+        let empty = BufferBackedBatches::from_buffer(buffer.clone(), vec![buffer.slice(..10)])
+            .with_batches(Vec::new());
         assert!(empty.is_empty() && buffer.is_unique());
     }
 
@@ -139,7 +140,7 @@ mod tests {
                 all.slice(from..end)
             }).collect();
             let buffer = all.slice(buffer_range.0..buffer_range.0 + buffer_range.1);
-            prop_assert_eq!(ReadBatches::from_buffer(buffer, batches.clone()).to_contiguous(), batches.concat());
+            prop_assert_eq!(BufferBackedBatches::from_buffer(buffer, batches.clone()).to_contiguous(), batches.concat());
         }
     }
 }

@@ -12,12 +12,12 @@ use wire::record::{BatchHeader, decode_records};
 
 use crate::LogError;
 use crate::leader_epochs::LeaderEpochs;
-use crate::read_batches::ReadBatches;
-use crate::scan::{BatchScan, Blocking, ScanResult};
+use crate::read_batches::BufferBackedBatches;
+use crate::scan::{BatchScanner, BlockingIoMode, ScanStepOutcome};
 use crate::segment::Segment;
-use crate::shared::{LogView, SharedLog};
+use crate::shared::{ReaderVisibleLogState, SharedLog};
 use crate::stamped_batch::concat_batches;
-use crate::state::{SegmentInfo, StateSnapshot};
+use crate::state::{LogStateSnapshot, SegmentInfo};
 use crate::writeback_ranges::WritebackRange;
 
 /// Write-back of the active segment starts once this many bytes are dirty. A flush then has little left to
@@ -31,7 +31,7 @@ const VERIFY_CHUNK_BYTES: usize = 1 << 20;
 pub enum ReadOutcome {
     /// Complete batches in offset order. The first contains the requested offset and may start before it.
     /// Empty at the log end.
-    Data(ReadBatches),
+    Data(BufferBackedBatches),
     /// The data is not in memory, so the read would have to wait for the disk.
     WouldBlock,
 }
@@ -51,7 +51,7 @@ struct ReadCursor {
     offset: u64,
     end_offset: u64,
     remaining_bytes: usize,
-    blocking: Blocking,
+    blocking: BlockingIoMode,
 }
 
 impl ReadCursor {
@@ -78,7 +78,7 @@ impl ReadCursor {
     }
 }
 
-enum ReadStep {
+enum ReadStepOutcome {
     More,
     Done,
     WouldBlock,
@@ -123,7 +123,7 @@ impl LogReader {
         max_bytes: usize,
         nowait: bool,
     ) -> Result<ReadOutcome, LogError> {
-        let blocking = if nowait { Blocking::Never } else { Blocking::Allowed };
+        let blocking = if nowait { BlockingIoMode::Never } else { BlockingIoMode::Allowed };
         let (batches, buffer) = (Vec::new(), Bytes::new());
         let mut read = ReadCursor {
             batches,
@@ -135,32 +135,37 @@ impl LogReader {
         };
         loop {
             match self.step(&mut read) {
-                Ok(ReadStep::More) => {}
-                Ok(ReadStep::WouldBlock) if read.batches.is_empty() => return Ok(ReadOutcome::WouldBlock),
+                Ok(ReadStepOutcome::More) => {}
+                Ok(ReadStepOutcome::WouldBlock) if read.batches.is_empty() => {
+                    return Ok(ReadOutcome::WouldBlock);
+                }
                 Err(error) if read.batches.is_empty() => return Err(error),
                 // Batches read before an error are valid. The next read will hit the error again.
-                Ok(ReadStep::Done | ReadStep::WouldBlock) | Err(_) => {
-                    return Ok(ReadOutcome::Data(ReadBatches::from_buffer(read.buffer, read.batches)));
+                Ok(ReadStepOutcome::Done | ReadStepOutcome::WouldBlock) | Err(_) => {
+                    return Ok(ReadOutcome::Data(BufferBackedBatches::from_buffer(
+                        read.buffer,
+                        read.batches,
+                    )));
                 }
             }
         }
     }
 
     /// Reads from the tail cache, or from one segment.
-    fn step(&self, read: &mut ReadCursor) -> Result<ReadStep, LogError> {
+    fn step(&self, read: &mut ReadCursor) -> Result<ReadStepOutcome, LogError> {
         let view = self.shared.view();
         let requested = Offset(read.offset);
         if read.offset < view.log_start || read.offset > view.next_offset {
             if !read.batches.is_empty() {
                 // The log start moved past this read, but the batches read so far are still valid.
-                return Ok(ReadStep::Done);
+                return Ok(ReadStepOutcome::Done);
             }
             let (start, end) = (Offset(view.log_start), Offset(view.next_offset));
             return Err(LogError::OffsetOutOfRange { requested, start, end });
         }
         let full = read.remaining_bytes == 0 && !read.batches.is_empty();
         if full || read.offset >= read.end_offset.min(view.next_offset) {
-            return Ok(ReadStep::Done);
+            return Ok(ReadStepOutcome::Done);
         }
         if let Some(found) =
             view.tail.collect(read.offset, read.end_offset, read.remaining_bytes, read.batches.is_empty())
@@ -170,7 +175,7 @@ impl LogReader {
             read.buffer = concat_batches(&found);
             let mut rest = read.buffer.clone();
             read.batches.extend(found.iter().map(|batch| rest.split_to(batch.len())));
-            return Ok(ReadStep::Done);
+            return Ok(ReadStepOutcome::Done);
         }
         let Some(segment) = segment_containing(&view, read.offset) else {
             let (segment, reason) = (requested, "no segment contains the offset");
@@ -179,7 +184,7 @@ impl LogReader {
         let epochs = view.epochs.clone();
         drop(view);
         let Some(mut scan) = segment.scan_for_offset(read.offset, read.blocking)? else {
-            return Ok(ReadStep::WouldBlock);
+            return Ok(ReadStepOutcome::WouldBlock);
         };
         let step = read_segment(&mut scan, &epochs, read);
         read.buffer = scan.into_buffer();
@@ -209,7 +214,7 @@ impl LogReader {
         drop(view);
         for segment in candidates {
             let Some(mut scan) = segment.scan_for_time(timestamp_ms)? else { continue };
-            while let ScanResult::Batch((header, batch)) = scan.next()? {
+            while let ScanStepOutcome::Batch((header, batch)) = scan.next()? {
                 if header.base_offset >= end_offset.0 {
                     return Ok(None);
                 }
@@ -269,7 +274,7 @@ impl LogReader {
                 continue;
             }
             let Some(mut scan) = segment.scan_for_time(i64::MIN)? else { continue };
-            while let ScanResult::Batch((header, batch)) = scan.next()? {
+            while let ScanStepOutcome::Batch((header, batch)) = scan.next()? {
                 if header.base_offset >= end_offset.0 {
                     break;
                 }
@@ -363,7 +368,7 @@ impl LogReader {
 
     /// Rewrites the segment generations in a state received from a peer, so that segments that already exist
     /// locally are referenced by their local generation.
-    pub fn assign_local_generations(&self, state: &mut StateSnapshot) {
+    pub fn assign_local_generations(&self, state: &mut LogStateSnapshot) {
         let view = self.shared.view();
         let replaced = locked(&self.shared.replaced);
         for segment in &mut state.segments {
@@ -431,29 +436,29 @@ impl LogReader {
     }
 }
 
-fn segment_containing(view: &LogView, offset: u64) -> Option<Arc<Segment>> {
+fn segment_containing(view: &ReaderVisibleLogState, offset: u64) -> Option<Arc<Segment>> {
     let (_, segment) = view.segments.range(..=offset).next_back()?;
     Some(segment.clone())
 }
 
 /// Reads batches from one segment for as long as they fit within the read's limits.
 fn read_segment(
-    scan: &mut BatchScan,
+    scan: &mut BatchScanner,
     epochs: &LeaderEpochs,
     read: &mut ReadCursor,
-) -> Result<ReadStep, LogError> {
+) -> Result<ReadStepOutcome, LogError> {
     scan.set_read_hint(read.remaining_bytes);
     match scan.skip_below(read.offset)? {
-        ScanResult::Batch(()) => {}
-        ScanResult::WouldBlock => return Ok(ReadStep::WouldBlock),
-        ScanResult::End => return Err(scan.corrupt("the segment ends before the requested offset")),
+        ScanStepOutcome::Batch(()) => {}
+        ScanStepOutcome::WouldBlock => return Ok(ReadStepOutcome::WouldBlock),
+        ScanStepOutcome::End => return Err(scan.corrupt("the segment ends before the requested offset")),
     }
     loop {
         let header = match scan.peek()? {
-            ScanResult::Batch(header) => header,
-            ScanResult::WouldBlock => return Ok(ReadStep::WouldBlock),
+            ScanStepOutcome::Batch(header) => header,
+            ScanStepOutcome::WouldBlock => return Ok(ReadStepOutcome::WouldBlock),
             // The next segment begins here, or this is the log end.
-            ScanResult::End => return Ok(ReadStep::More),
+            ScanStepOutcome::End => return Ok(ReadStepOutcome::More),
         };
         if !read.fits(&header) {
             // A corrupt header can contain any offsets, so verify the checksum before letting it end an empty
@@ -461,9 +466,9 @@ fn read_segment(
             if read.batches.is_empty() {
                 scan.read_verified(&header)?;
             }
-            return Ok(ReadStep::Done);
+            return Ok(ReadStepOutcome::Done);
         }
-        let Some(batch) = scan.read_verified(&header)? else { return Ok(ReadStep::WouldBlock) };
+        let Some(batch) = scan.read_verified(&header)? else { return Ok(ReadStepOutcome::WouldBlock) };
         // The checksum does not cover the leader epoch, so compare it with the epoch history. Look up the
         // last record, because it is above the log start and its epoch is therefore still known.
         let expected_epoch = epochs.epoch_at(header.last_offset());

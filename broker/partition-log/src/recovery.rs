@@ -11,18 +11,18 @@ use wire::ids::Offset;
 use crate::append_time_index::AppendTimeIndex;
 use crate::append_times;
 use crate::log::PartitionLog;
-use crate::log_file::LogFile;
+use crate::log_file::SegmentDataFile;
 use crate::log_start_floor::read_floor;
 use crate::paths::{COMPACTING_DIR, floor_file, parse_base_offset, parse_generation, segment_file};
-use crate::segment::{LogDir, Segment, load_index, rebuild_index};
-use crate::shared::{LogView, SharedLog};
-use crate::state::{RecoveryPoint, SegmentInfo, StateSnapshot};
+use crate::segment::{LogDirContext, Segment, load_index, rebuild_index};
+use crate::shared::{ReaderVisibleLogState, SharedLog};
+use crate::state::{LogStateSnapshot, RecoveryPoint, SegmentInfo};
 use crate::tail_cache::TailCache;
 use crate::{LogConfig, LogError, footer};
 
 /// Statistics about the recovery performed when a log was opened.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct OpenReport {
+pub struct LogRecoveryReport {
     /// Bytes truncated from the active segment, plus the bytes of deleted segments.
     pub bytes_truncated: u64,
     /// Number of files deleted because the restored state does not reference them.
@@ -45,9 +45,9 @@ impl PartitionLog {
         disk: Arc<dyn Disk>,
         dir: &Path,
         config: LogConfig,
-        restore: Option<StateSnapshot>,
+        restore: Option<LogStateSnapshot>,
         recovery_point: Option<RecoveryPoint>,
-    ) -> Result<(Self, OpenReport), LogError> {
+    ) -> Result<(Self, LogRecoveryReport), LogError> {
         open(disk, dir, config, restore, recovery_point)
     }
 }
@@ -56,9 +56,9 @@ pub(crate) fn open(
     disk: Arc<dyn Disk>,
     dir: &Path,
     config: LogConfig,
-    restore: Option<StateSnapshot>,
+    restore: Option<LogStateSnapshot>,
     recovery_point: Option<RecoveryPoint>,
-) -> Result<(PartitionLog, OpenReport), LogError> {
+) -> Result<(PartitionLog, LogRecoveryReport), LogError> {
     disk::create_dir_durably(&*disk, dir, 1)?;
     let fresh = restore.is_none();
     let mut state = restore.unwrap_or_default();
@@ -85,13 +85,13 @@ pub(crate) fn open(
     state.log_start = state.log_start.max(Offset(floor)).min(state.next_offset);
 
     let (cache, wal_usage) = (config.cache.clone(), config.wal_usage.clone());
-    let log_dir = LogDir { disk, dir: dir.to_path_buf(), cache, wal_usage, generation: 0 };
+    let log_dir = LogDirContext { disk, dir: dir.to_path_buf(), cache, wal_usage, generation: 0 };
     let last_generation = state.segments.iter().map(|segment| segment.generation).max().unwrap_or_default();
     let append_time_index = AppendTimeIndex::open(&persisted_times, &state.segments, state.next_offset.0);
-    let mut report = OpenReport::default();
+    let mut report = LogRecoveryReport::default();
     remove_unreferenced(&log_dir, &state, &mut report)?;
     let (segments, active) = open_segments(&log_dir, &state, &config, &mut report)?;
-    let view = LogView {
+    let view = ReaderVisibleLogState {
         segments,
         log_start: state.log_start.0,
         next_offset: state.next_offset.0,
@@ -125,9 +125,9 @@ fn remove_floor(disk: &dyn Disk, dir: &Path) -> Result<u64, DiskError> {
 /// Deletes the files of segments that the state does not reference, and the `.sealed` file of its last
 /// segment, which becomes active again.
 fn remove_unreferenced(
-    log_dir: &LogDir,
-    state: &StateSnapshot,
-    report: &mut OpenReport,
+    log_dir: &LogDirContext,
+    state: &LogStateSnapshot,
+    report: &mut LogRecoveryReport,
 ) -> Result<(), DiskError> {
     let mut removed = false;
     for entry in log_dir.disk.list(&log_dir.dir)? {
@@ -170,10 +170,10 @@ fn remove_unreferenced(
 type OpenedSegments = (BTreeMap<u64, Arc<Segment>>, Option<Arc<Segment>>);
 
 fn open_segments(
-    log_dir: &LogDir,
-    state: &StateSnapshot,
+    log_dir: &LogDirContext,
+    state: &LogStateSnapshot,
     config: &LogConfig,
-    report: &mut OpenReport,
+    report: &mut LogRecoveryReport,
 ) -> Result<OpenedSegments, LogError> {
     let mut segments = BTreeMap::new();
     let Some((last, sealed)) = state.segments.split_last() else { return Ok((segments, None)) };
@@ -199,10 +199,10 @@ fn open_segments(
 /// Opens a sealed segment. If its `.sealed` file matches the state, it is used without a scan, because reads
 /// validate what they return. Otherwise the entire segment is validated and its indexes are rebuilt.
 fn open_sealed(
-    log_dir: &LogDir,
+    log_dir: &LogDirContext,
     info: &SegmentInfo,
     config: &LogConfig,
-    report: &mut OpenReport,
+    report: &mut LogRecoveryReport,
 ) -> Result<Segment, LogError> {
     let wal_bytes = open_complete_file(log_dir, info)?.wal_bytes();
     let path = segment_file(&log_dir.dir, info.base.0, "sealed");
@@ -218,7 +218,7 @@ fn open_sealed(
 /// Validates an entire segment against `info`, truncates any trailing bytes, and rebuilds its indexes and
 /// `.sealed` file.
 pub(crate) fn reseal(
-    log_dir: &LogDir,
+    log_dir: &LogDirContext,
     info: &SegmentInfo,
     index_interval: u32,
 ) -> Result<SegmentInfo, LogError> {
@@ -249,7 +249,7 @@ pub(crate) fn reseal(
 }
 
 /// Opens a segment's log file, and fails if it is missing or shorter than `info` says.
-fn open_complete_file(log_dir: &LogDir, info: &SegmentInfo) -> Result<Arc<LogFile>, LogError> {
+fn open_complete_file(log_dir: &LogDirContext, info: &SegmentInfo) -> Result<Arc<SegmentDataFile>, LogError> {
     match log_dir.open_log(info.base.0, disk::OpenOptions::default()) {
         Ok(file) if file.len()? >= info.len => Ok(file),
         Ok(_) | Err(DiskError::NotFound { .. }) => {

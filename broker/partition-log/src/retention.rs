@@ -5,7 +5,7 @@
 use wire::ids::Offset;
 
 use crate::LogConfig;
-use crate::append_times::AppendTimes;
+use crate::append_times::AppendTimeRange;
 use crate::state::SegmentInfo;
 
 /// An append time further than this in the future must have come from a wrong clock. This must exceed the
@@ -46,8 +46,8 @@ pub(crate) fn estimate_append_times(
     segments: &[SegmentInfo],
     retention_ms: Option<u64>,
     now_ms: i64,
-    is_wrong: impl Fn(AppendTimes) -> bool,
-) -> Vec<(Offset, AppendTimes)> {
+    is_wrong: impl Fn(AppendTimeRange) -> bool,
+) -> Vec<(Offset, AppendTimeRange)> {
     let oldest = retention_ms.map_or(now_ms, |retention_ms| {
         let retention = as_ms(retention_ms);
         now_ms.saturating_sub(retention - retention / GRACE_DIVISOR)
@@ -66,10 +66,10 @@ pub(crate) fn estimate_append_times(
     {
         let append_times = known(segment).unwrap_or_else(|| {
             let append_times = match segment.append_times {
-                Some(wrong) => AppendTimes { first_ms: wrong.first_ms.min(latest), last_ms: latest },
-                None => {
-                    AppendTimes::at(segment.max_timestamp.clamp(oldest, now_ms).max(previous_ms).min(latest))
-                }
+                Some(wrong) => AppendTimeRange { first_ms: wrong.first_ms.min(latest), last_ms: latest },
+                None => AppendTimeRange::at(
+                    segment.max_timestamp.clamp(oldest, now_ms).max(previous_ms).min(latest),
+                ),
             };
             result.push((segment.base, append_times));
             append_times
@@ -111,7 +111,7 @@ mod tests {
             index_entries: 0,
             index_crc: 0,
             time_index_crc: 0,
-            append_times: append_times.map(AppendTimes::at),
+            append_times: append_times.map(AppendTimeRange::at),
             generation: 0,
         };
         (0..).zip(append_times).map(make_segment).collect()
@@ -158,7 +158,7 @@ mod tests {
     }
 
     fn estimated(segments: &[SegmentInfo], retention_ms: Option<u64>) -> Vec<(u64, i64)> {
-        let is_wrong = |append_times: AppendTimes| append_times.last_ms > 10_000_000 + MAX_FUTURE_SKEW_MS;
+        let is_wrong = |append_times: AppendTimeRange| append_times.last_ms > 10_000_000 + MAX_FUTURE_SKEW_MS;
         let found = estimate_append_times(segments, retention_ms, 10_000_000, is_wrong);
         found.into_iter().map(|(base, append_times)| (base.0, append_times.last_ms)).collect()
     }

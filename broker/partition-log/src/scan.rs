@@ -1,4 +1,4 @@
-//! `BatchScan`: sequentially reads and validates the batches of a log file.
+//! `BatchScanner`: sequentially reads and validates the batches of a log file.
 
 use std::sync::Arc;
 
@@ -24,7 +24,7 @@ const READ_OVERHEAD_BYTES: usize = 8 << 10;
 
 /// Whether a read may block on disk I/O.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Blocking {
+pub(crate) enum BlockingIoMode {
     Allowed,
     /// Read only from the page cache or the log's own caches.
     Never,
@@ -32,7 +32,7 @@ pub(crate) enum Blocking {
 
 /// The result of one scan step.
 #[derive(Debug)]
-pub(crate) enum ScanResult<T> {
+pub(crate) enum ScanStepOutcome<T> {
     Batch(T),
     End,
     WouldBlock,
@@ -40,7 +40,7 @@ pub(crate) enum ScanResult<T> {
 
 /// A cursor that reads batches sequentially from a log file.
 #[derive(Debug)]
-pub(crate) struct BatchScan {
+pub(crate) struct BatchScanner {
     file: Arc<dyn DiskFile>,
     /// Base offset of the segment, for error reporting.
     segment: u64,
@@ -55,10 +55,10 @@ pub(crate) struct BatchScan {
     /// The unconsumed part of `buffer`, starting at `position`.
     chunk: Bytes,
     read_size: usize,
-    blocking: Blocking,
+    blocking: BlockingIoMode,
 }
 
-impl BatchScan {
+impl BatchScanner {
     /// Creates a scan of `file` from `position` up to `limit`. The batch at `position` must have base offset
     /// `expected_offset`.
     pub(crate) fn new(
@@ -68,7 +68,7 @@ impl BatchScan {
         position: u64,
         limit: u64,
     ) -> Self {
-        let (chunk, read_size, blocking) = (Bytes::new(), MAX_READ_BYTES, Blocking::Allowed);
+        let (chunk, read_size, blocking) = (Bytes::new(), MAX_READ_BYTES, BlockingIoMode::Allowed);
         Self {
             file,
             segment,
@@ -93,7 +93,7 @@ impl BatchScan {
         self.buffer
     }
 
-    pub(crate) fn blocking(mut self, blocking: Blocking) -> Self {
+    pub(crate) fn blocking(mut self, blocking: BlockingIoMode) -> Self {
         self.blocking = blocking;
         self
     }
@@ -110,30 +110,30 @@ impl BatchScan {
     /// Skips the batches that end at or below `offset`. Their offsets must be contiguous, but their checksums
     /// are not verified: a corrupt header would cause a later offset check or the checksum of the first
     /// returned batch to fail.
-    pub(crate) fn skip_below(&mut self, offset: u64) -> Result<ScanResult<()>, LogError> {
+    pub(crate) fn skip_below(&mut self, offset: u64) -> Result<ScanStepOutcome<()>, LogError> {
         loop {
             match self.peek()? {
-                ScanResult::Batch(header) if header.next_offset().0 <= offset => {
+                ScanStepOutcome::Batch(header) if header.next_offset().0 <= offset => {
                     let total = header.total_len();
                     if !self.fill(total)? {
-                        return Ok(ScanResult::WouldBlock);
+                        return Ok(ScanStepOutcome::WouldBlock);
                     }
                     self.consume(&header);
                 }
-                ScanResult::Batch(_) => return Ok(ScanResult::Batch(())),
-                ScanResult::End => return Ok(ScanResult::End),
-                ScanResult::WouldBlock => return Ok(ScanResult::WouldBlock),
+                ScanStepOutcome::Batch(_) => return Ok(ScanStepOutcome::Batch(())),
+                ScanStepOutcome::End => return Ok(ScanStepOutcome::End),
+                ScanStepOutcome::WouldBlock => return Ok(ScanStepOutcome::WouldBlock),
             }
         }
     }
 
     /// Returns the header of the next batch without consuming it.
-    pub(crate) fn peek(&mut self) -> Result<ScanResult<BatchHeader>, LogError> {
+    pub(crate) fn peek(&mut self) -> Result<ScanStepOutcome<BatchHeader>, LogError> {
         if self.position == self.limit {
-            return Ok(ScanResult::End);
+            return Ok(ScanStepOutcome::End);
         }
         if !self.fill(BATCH_HEADER_LEN)? {
-            return Ok(ScanResult::WouldBlock);
+            return Ok(ScanStepOutcome::WouldBlock);
         }
         let Ok(header) = BatchHeader::parse(&self.chunk) else {
             return Err(self.corrupt("invalid batch header"));
@@ -144,22 +144,22 @@ impl BatchScan {
         if header.total_len() as u64 > self.limit - self.position {
             return Err(self.corrupt("batch extends past the end of the segment"));
         }
-        Ok(ScanResult::Batch(header))
+        Ok(ScanStepOutcome::Batch(header))
     }
 
     /// Returns the next batch after verifying its checksum.
-    pub(crate) fn next(&mut self) -> Result<ScanResult<(BatchHeader, Bytes)>, LogError> {
+    pub(crate) fn next(&mut self) -> Result<ScanStepOutcome<(BatchHeader, Bytes)>, LogError> {
         let header = match self.peek()? {
-            ScanResult::Batch(header) => header,
-            ScanResult::End => return Ok(ScanResult::End),
-            ScanResult::WouldBlock => return Ok(ScanResult::WouldBlock),
+            ScanStepOutcome::Batch(header) => header,
+            ScanStepOutcome::End => return Ok(ScanStepOutcome::End),
+            ScanStepOutcome::WouldBlock => return Ok(ScanStepOutcome::WouldBlock),
         };
         Ok(self
             .read_verified(&header)?
-            .map_or(ScanResult::WouldBlock, |batch| ScanResult::Batch((header, batch))))
+            .map_or(ScanStepOutcome::WouldBlock, |batch| ScanStepOutcome::Batch((header, batch))))
     }
 
-    /// Verifies and consumes the batch whose header [`BatchScan::peek`] just returned. Returns `None` if the
+    /// Verifies and consumes the batch whose header [`BatchScanner::peek`] just returned. Returns `None` if the
     /// read would block.
     pub(crate) fn read_verified(&mut self, header: &BatchHeader) -> Result<Option<Bytes>, LogError> {
         if !self.fill(header.total_len())? {
@@ -200,11 +200,11 @@ impl BatchScan {
         }
         let mut buf = vec![0; remaining.min(self.read_size.max(needed))];
         match self.blocking {
-            Blocking::Allowed if self.file.read_at(&mut buf, self.position)? < buf.len() => {
+            BlockingIoMode::Allowed if self.file.read_at(&mut buf, self.position)? < buf.len() => {
                 return Err(self.corrupt("log file is shorter than the segment"));
             }
-            Blocking::Never if !self.file.read_nowait(&mut buf, self.position)? => return Ok(false),
-            Blocking::Allowed | Blocking::Never => {}
+            BlockingIoMode::Never if !self.file.read_nowait(&mut buf, self.position)? => return Ok(false),
+            BlockingIoMode::Allowed | BlockingIoMode::Never => {}
         }
         self.buffer = Bytes::from(buf);
         self.chunk = self.buffer.clone();

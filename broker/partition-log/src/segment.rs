@@ -10,13 +10,13 @@ use disk::{Disk, DiskError, DiskFile, OpenOptions, locked, memory_len};
 use wire::ids::Offset;
 use wire::record::append_checksum;
 
-use crate::append_times::AppendTimes;
+use crate::append_times::AppendTimeRange;
 use crate::index::{OFFSET_ENTRY_LEN, SegmentIndex, TIME_ENTRY_LEN};
-use crate::log_file::{LogFile, WalBatchLocation};
+use crate::log_file::{SegmentDataFile, WalBatchLocation};
 use crate::paths::{SUFFIXES, extents_dir, segment_dir, segment_file};
-use crate::scan::{BatchScan, Blocking, ScanResult};
+use crate::scan::{BatchScanner, BlockingIoMode, ScanStepOutcome};
 use crate::segment_cache::{OpenSegment, SegmentCache};
-use crate::stamped_batch::StampedBatch;
+use crate::stamped_batch::OffsetAssignedBatch;
 use crate::state::SegmentInfo;
 use crate::wal_usage::{SegmentWalUsage, WalUsage};
 use crate::writeback_ranges::WritebackRange;
@@ -24,7 +24,7 @@ use crate::{LogError, footer};
 
 /// A log's directory, together with the disk and shared caches used to access its files.
 #[derive(Debug, Clone)]
-pub(crate) struct LogDir {
+pub(crate) struct LogDirContext {
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) dir: PathBuf,
     pub(crate) cache: SegmentCache,
@@ -33,15 +33,19 @@ pub(crate) struct LogDir {
     pub(crate) generation: u32,
 }
 
-impl LogDir {
+impl LogDirContext {
     /// Returns the directory of this log's segment with the given generation.
     pub(crate) fn for_generation(&self, generation: u32) -> Self {
         assert_eq!(self.generation, 0, "must be called on the log's top-level directory");
         Self { dir: segment_dir(&self.dir, generation), generation, ..self.clone() }
     }
 
-    pub(crate) fn open_log(&self, base: u64, options: OpenOptions) -> Result<Arc<LogFile>, DiskError> {
-        Ok(Arc::new(LogFile::open(&self.disk, &self.dir, base, options)?))
+    pub(crate) fn open_log(
+        &self,
+        base: u64,
+        options: OpenOptions,
+    ) -> Result<Arc<SegmentDataFile>, DiskError> {
+        Ok(Arc::new(SegmentDataFile::open(&self.disk, &self.dir, base, options)?))
     }
 
     fn open(&self, base: u64, suffix: &str, options: OpenOptions) -> Result<Arc<dyn DiskFile>, DiskError> {
@@ -53,7 +57,7 @@ impl LogDir {
 /// exists.
 #[derive(Debug)]
 pub(crate) struct Segment {
-    log_dir: LogDir,
+    log_dir: LogDirContext,
     base: u64,
     /// Key in the cache of open segments.
     cache_key: u64,
@@ -66,7 +70,7 @@ struct SegmentState {
     next: u64,
     len: u64,
     crc: u32,
-    append_times: Option<AppendTimes>,
+    append_times: Option<AppendTimeRange>,
     kind: SegmentKind,
 }
 
@@ -74,7 +78,7 @@ struct SegmentState {
 enum SegmentKind {
     /// The index is in memory. This is the active segment, or a full one that is not sealed yet.
     Growing {
-        file: Arc<LogFile>,
+        file: Arc<SegmentDataFile>,
         index: SegmentIndex,
         /// Number of entries that are already in the index files.
         index_written: usize,
@@ -87,8 +91,8 @@ enum SegmentKind {
 
 /// A batch to append, with the metadata that the segment records for it.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct SegmentAppend<'a> {
-    pub(crate) batch: &'a StampedBatch,
+pub(crate) struct BatchToAppend<'a> {
+    pub(crate) batch: &'a OffsetAssignedBatch,
     pub(crate) max_timestamp: i64,
     /// Timestamp of the Raft entry that contains the batch.
     pub(crate) time_ms: i64,
@@ -99,7 +103,7 @@ pub(crate) struct SegmentAppend<'a> {
 
 impl Segment {
     /// Creates the log file of a new segment. Its directory entry is durable only after a directory sync.
-    pub(crate) fn create(log_dir: LogDir, base: u64) -> Result<Self, DiskError> {
+    pub(crate) fn create(log_dir: LogDirContext, base: u64) -> Result<Self, DiskError> {
         let options =
             OpenOptions { create_new: true, write: true, long_lived: true, ..OpenOptions::default() };
         let file = log_dir.open_log(base, options)?;
@@ -118,7 +122,7 @@ impl Segment {
 
     /// Creates a sealed segment whose `.sealed` file matches the state. `wal_bytes` is the number of its
     /// bytes in each WAL file.
-    pub(crate) fn sealed(log_dir: LogDir, info: SegmentInfo, wal_bytes: BTreeMap<u64, u64>) -> Self {
+    pub(crate) fn sealed(log_dir: LogDirContext, info: SegmentInfo, wal_bytes: BTreeMap<u64, u64>) -> Self {
         let cache_key = log_dir.cache.new_key();
         let (next, len, crc, append_times) = (info.next.0, info.len, info.crc, info.append_times);
         let state =
@@ -130,7 +134,7 @@ impl Segment {
     /// Reopens the active segment of a restored state: truncates it to its recorded length and loads or
     /// rebuilds its index. The returned flag is true if the index was rebuilt.
     pub(crate) fn reopen(
-        log_dir: LogDir,
+        log_dir: LogDirContext,
         info: &SegmentInfo,
         index_interval: u32,
     ) -> Result<(Self, bool), LogError> {
@@ -179,11 +183,11 @@ impl Segment {
 
     /// Returns the append times of the records, or `None` if the segment is empty or the times were not
     /// recorded.
-    pub(crate) fn append_times(&self) -> Option<AppendTimes> {
+    pub(crate) fn append_times(&self) -> Option<AppendTimeRange> {
         self.lock().append_times
     }
 
-    pub(crate) fn set_append_times(&self, append_times: AppendTimes) {
+    pub(crate) fn set_append_times(&self, append_times: AppendTimeRange) {
         self.lock().append_times = Some(append_times);
     }
 
@@ -216,8 +220,8 @@ impl Segment {
     }
 
     /// Appends a batch. Only the log's single writer calls this.
-    pub(crate) fn append(&self, request: SegmentAppend<'_>) -> Result<(), LogError> {
-        let SegmentAppend { batch, max_timestamp, time_ms, index_interval, wal_location } = request;
+    pub(crate) fn append(&self, request: BatchToAppend<'_>) -> Result<(), LogError> {
+        let BatchToAppend { batch, max_timestamp, time_ms, index_interval, wal_location } = request;
         let (header, rest) = batch.header_and_body();
         let (file, len) = match &*self.lock() {
             SegmentState { kind: SegmentKind::Growing { file, .. }, len, next, .. } => {
@@ -246,7 +250,7 @@ impl Segment {
         state.append_times = Some(
             state
                 .append_times
-                .map_or(AppendTimes::at(time_ms), |append_times| append_times.extended_to(time_ms)),
+                .map_or(AppendTimeRange::at(time_ms), |append_times| append_times.extended_to(time_ms)),
         );
         state.crc = append_checksum(state.crc, &header, rest);
         Ok(())
@@ -304,7 +308,7 @@ impl Segment {
 
     /// Deletes the segment's files. No other reference to the segment may exist.
     pub(crate) fn remove_files(&self) -> Result<(), DiskError> {
-        let LogDir { disk, dir, generation, .. } = &self.log_dir;
+        let LogDirContext { disk, dir, generation, .. } = &self.log_dir;
         if *generation > 0 {
             return disk.remove_dir_all(dir);
         }
@@ -423,7 +427,7 @@ impl Segment {
             SegmentKind::Sealed(_) => None,
         };
         drop(state);
-        let opened = if growing.is_none() { self.open_sealed(Blocking::Allowed)? } else { None };
+        let opened = if growing.is_none() { self.open_sealed(BlockingIoMode::Allowed)? } else { None };
         let file = growing.or_else(|| opened.map(|open| open.file.clone()));
         let (Some(file), Some(remaining)) = (file, limit.checked_sub(position)) else { return Ok(None) };
         let mut buf = vec![0; memory_len(remaining).min(len)];
@@ -435,8 +439,8 @@ impl Segment {
     pub(crate) fn scan_for_offset(
         &self,
         offset: u64,
-        blocking: Blocking,
-    ) -> Result<Option<BatchScan>, LogError> {
+        blocking: BlockingIoMode,
+    ) -> Result<Option<BatchScanner>, LogError> {
         let relative = offset - self.base;
         self.scan(blocking, |index| {
             index.lookup_offset(relative).map(|entry| (entry.relative_offset, entry.position))
@@ -444,17 +448,17 @@ impl Segment {
     }
 
     /// Returns a scan that starts at a position before which all records are older than `timestamp`.
-    pub(crate) fn scan_for_time(&self, timestamp: i64) -> Result<Option<BatchScan>, LogError> {
-        self.scan(Blocking::Allowed, |index| {
+    pub(crate) fn scan_for_time(&self, timestamp: i64) -> Result<Option<BatchScanner>, LogError> {
+        self.scan(BlockingIoMode::Allowed, |index| {
             index.lookup_time(timestamp).map(|entry| (entry.relative_offset, entry.position))
         })
     }
 
     fn scan(
         &self,
-        blocking: Blocking,
+        blocking: BlockingIoMode,
         lookup: impl Fn(&SegmentIndex) -> Option<(u32, u32)>,
-    ) -> Result<Option<BatchScan>, LogError> {
+    ) -> Result<Option<BatchScanner>, LogError> {
         let state = self.lock();
         let limit = state.len;
         let found: Option<(Arc<dyn DiskFile>, _)> = match &state.kind {
@@ -471,14 +475,14 @@ impl Segment {
         };
         let (relative, position) = entry.unwrap_or((0, 0));
         let expected = self.base + u64::from(relative);
-        Ok(Some(BatchScan::new(file, self.base, expected, u64::from(position), limit).blocking(blocking)))
+        Ok(Some(BatchScanner::new(file, self.base, expected, u64::from(position), limit).blocking(blocking)))
     }
 
-    fn open_sealed(&self, blocking: Blocking) -> Result<Option<Arc<OpenSegment>>, LogError> {
+    fn open_sealed(&self, blocking: BlockingIoMode) -> Result<Option<Arc<OpenSegment>>, LogError> {
         if let Some(open) = self.log_dir.cache.get(self.cache_key) {
             return Ok(Some(open));
         }
-        if blocking == Blocking::Never {
+        if blocking == BlockingIoMode::Never {
             return Ok(None);
         }
         let info = self.info();
@@ -514,7 +518,10 @@ impl Drop for Segment {
 const REBUILD_INDEX_INTERVAL: u32 = 4096;
 
 /// Loads a segment's index files. Returns `None` if they are missing or do not match `info`.
-pub(crate) fn load_index(log_dir: &LogDir, info: &SegmentInfo) -> Result<Option<SegmentIndex>, DiskError> {
+pub(crate) fn load_index(
+    log_dir: &LogDirContext,
+    info: &SegmentInfo,
+) -> Result<Option<SegmentIndex>, DiskError> {
     let entries = memory_len(info.index_entries);
     let read = |suffix, entry_len: usize| {
         let file = match log_dir.open(info.base.0, suffix, OpenOptions::default()) {
@@ -542,13 +549,13 @@ pub(crate) fn rebuild_index(
     interval: u32,
 ) -> Result<SegmentIndex, LogError> {
     let base = info.base.0;
-    let mut scan = BatchScan::new(file, base, base, 0, info.len);
+    let mut scan = BatchScanner::new(file, base, base, 0, info.len);
     let mut index = SegmentIndex::default();
     let mut crc = 0;
     loop {
         let position = scan.position();
         match scan.next()? {
-            ScanResult::Batch((header, batch)) => {
+            ScanStepOutcome::Batch((header, batch)) => {
                 crc = crc32c::crc32c_append(crc, &batch);
                 let relative = u32::try_from(header.base_offset - base);
                 let (Ok(relative), Ok(position)) = (relative, u32::try_from(position)) else {
@@ -556,7 +563,7 @@ pub(crate) fn rebuild_index(
                 };
                 index.add_batch(relative, position, header.max_timestamp, interval);
             }
-            ScanResult::End | ScanResult::WouldBlock => break,
+            ScanStepOutcome::End | ScanStepOutcome::WouldBlock => break,
         }
     }
     if scan.offset() != info.next.0 || crc != info.crc {
@@ -571,7 +578,7 @@ pub(crate) fn has_complete_file(
     dir: &Path,
     info: &SegmentInfo,
 ) -> Result<bool, DiskError> {
-    match LogFile::open(disk, dir, info.base.0, OpenOptions::default()) {
+    match SegmentDataFile::open(disk, dir, info.base.0, OpenOptions::default()) {
         Err(DiskError::NotFound { .. }) => Ok(false),
         other => Ok(other?.len()? >= info.len),
     }

@@ -7,16 +7,16 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use disk::locked;
 
 use crate::LogError;
-use crate::append_times::{self, SegmentTimes};
+use crate::append_times::{self, AppendTimesBySegment};
 use crate::leader_epochs::LeaderEpochs;
-use crate::segment::{LogDir, Segment};
+use crate::segment::{LogDirContext, Segment};
 use crate::tail_cache::TailCache;
 
 /// State that the writer shares with its readers.
 #[derive(Debug)]
 pub(crate) struct SharedLog {
-    pub(crate) log_dir: LogDir,
-    view: Mutex<LogView>,
+    pub(crate) log_dir: LogDirContext,
+    view: Mutex<ReaderVisibleLogState>,
     /// Segments below the log start whose files have not been deleted yet.
     pub(crate) pending_deletion: Mutex<Vec<Arc<Segment>>>,
     /// Segments that compaction has replaced, each with its replacement number. Persisted states may still
@@ -29,12 +29,12 @@ pub(crate) struct SharedLog {
     /// True if files were created since the last directory sync.
     pub(crate) dir_needs_sync: AtomicBool,
     /// The append times currently stored in the `segments.taken` file.
-    persisted_times: Mutex<SegmentTimes>,
+    persisted_times: Mutex<AppendTimesBySegment>,
 }
 
 /// The state of the log that readers see. The lock is held only for lookups, never during disk I/O.
 #[derive(Debug)]
-pub(crate) struct LogView {
+pub(crate) struct ReaderVisibleLogState {
     pub(crate) segments: BTreeMap<u64, Arc<Segment>>,
     pub(crate) log_start: u64,
     pub(crate) next_offset: u64,
@@ -46,9 +46,9 @@ pub(crate) struct LogView {
 
 impl SharedLog {
     pub(crate) fn new(
-        log_dir: LogDir,
-        view: LogView,
-        persisted_times: SegmentTimes,
+        log_dir: LogDirContext,
+        view: ReaderVisibleLogState,
+        persisted_times: AppendTimesBySegment,
         last_generation: u32,
     ) -> Self {
         Self {
@@ -63,18 +63,18 @@ impl SharedLog {
         }
     }
 
-    pub(crate) fn persisted_times(&self) -> MutexGuard<'_, SegmentTimes> {
+    pub(crate) fn persisted_times(&self) -> MutexGuard<'_, AppendTimesBySegment> {
         locked(&self.persisted_times)
     }
 
     /// Durably stores the append times of the segments.
-    pub(crate) fn persist_times(&self, times: &SegmentTimes) -> Result<(), LogError> {
+    pub(crate) fn persist_times(&self, times: &AppendTimesBySegment) -> Result<(), LogError> {
         append_times::write(&*self.log_dir.disk, &self.log_dir.dir, times)?;
         self.persisted_times().clone_from(times);
         Ok(())
     }
 
-    pub(crate) fn view(&self) -> MutexGuard<'_, LogView> {
+    pub(crate) fn view(&self) -> MutexGuard<'_, ReaderVisibleLogState> {
         // Nothing panics while the lock is held, and every field would stay valid even if something did.
         locked(&self.view)
     }

@@ -1,4 +1,4 @@
-//! `StampedBatch`: a batch with its assigned offset and leader epoch. These fields are kept separately from
+//! `OffsetAssignedBatch`: a batch with its assigned offset and leader epoch. These fields are kept separately from
 //! the original bytes, which are shared with the WAL and with replication. The two are combined only when the
 //! batch is read.
 
@@ -8,7 +8,7 @@ use wire::record::{BATCH_HEADER_LEN, stamp};
 
 /// A batch with its assigned offsets and leader epoch. Clones share the bytes.
 #[derive(Debug, Clone)]
-pub(crate) struct StampedBatch {
+pub(crate) struct OffsetAssignedBatch {
     /// Offset of the first record. `next` is the offset after the last record.
     pub(crate) base: u64,
     pub(crate) next: u64,
@@ -17,7 +17,7 @@ pub(crate) struct StampedBatch {
     pub(crate) batch: Bytes,
 }
 
-impl StampedBatch {
+impl OffsetAssignedBatch {
     pub(crate) fn len(&self) -> usize {
         self.batch.len()
     }
@@ -34,9 +34,9 @@ impl StampedBatch {
 }
 
 /// Copies the batches into one contiguous buffer, in the form in which the log stores them.
-pub(crate) fn concat_batches(batches: &[StampedBatch]) -> Bytes {
-    let mut bytes = BytesMut::with_capacity(batches.iter().map(StampedBatch::len).sum());
-    for (header, rest) in batches.iter().map(StampedBatch::header_and_body) {
+pub(crate) fn concat_batches(batches: &[OffsetAssignedBatch]) -> Bytes {
+    let mut bytes = BytesMut::with_capacity(batches.iter().map(OffsetAssignedBatch::len).sum());
+    for (header, rest) in batches.iter().map(OffsetAssignedBatch::header_and_body) {
         bytes.extend_from_slice(&header);
         bytes.extend_from_slice(rest);
     }
@@ -54,7 +54,7 @@ mod tests {
         let mut builder = RecordBatchBuilder::new(Compression::None);
         builder.push(5, Some(b"key"), Some(&[7; 500]), &[]);
         let batch = builder.build().expect("the batch should build");
-        let stamped = StampedBatch { base: 70, next: 71, epoch: LeaderEpoch(3), batch: batch.clone() };
+        let stamped = OffsetAssignedBatch { base: 70, next: 71, epoch: LeaderEpoch(3), batch: batch.clone() };
         let joined = concat_batches(std::slice::from_ref(&stamped));
         let header = validate_batch(&joined).expect("the checksum should not cover the offset and epoch");
         assert_eq!((header.base_offset, header.leader_epoch), (70, 3));

@@ -1,10 +1,10 @@
-//! `StateSnapshot`: the state of a log at one point in time, as stored in state files and snapshots.
+//! `LogStateSnapshot`: the state of a log at one point in time, as stored in state files and snapshots.
 
 use wire::ids::{LeaderEpoch, Offset, ProducerId};
 
-use crate::append_times::AppendTimes;
+use crate::append_times::AppendTimeRange;
 use crate::leader_epochs::{EpochStart, LeaderEpochs};
-use crate::producer_state::{BatchMetadata, MAX_TRACKED_BATCHES, ProducerEntry, ProducerState};
+use crate::producer_state::{BatchMetadata, MAX_TRACKED_BATCHES, ProducerEntry, ProducerStateTable};
 
 /// Format version for logs without compacted segments.
 const VERSION: u8 = 1;
@@ -45,7 +45,7 @@ pub struct SegmentInfo {
     /// CRC-32C of the time index.
     pub time_index_crc: u32,
     /// Append times of the records, or `None` if they were not recorded. Not part of the encoded state.
-    pub append_times: Option<AppendTimes>,
+    pub append_times: Option<AppendTimeRange>,
     /// Replica-local compaction generation that wrote this segment, or 0 if compaction did not write it.
     pub generation: u32,
 }
@@ -71,7 +71,7 @@ pub struct SegmentInfo {
 /// | 1 | count of batches, 1 to [`MAX_TRACKED_BATCHES`]; then each: |
 /// | 4 + 4 + 8 | first sequence, last sequence, base offset |
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct StateSnapshot {
+pub struct LogStateSnapshot {
     /// The first readable offset.
     pub log_start: Offset,
     /// Offset of the next record.
@@ -81,7 +81,7 @@ pub struct StateSnapshot {
     /// Segments, oldest first. Each starts where the previous one ends.
     pub segments: Vec<SegmentInfo>,
     /// Idempotent producers.
-    pub producers: ProducerState,
+    pub producers: ProducerStateTable,
 }
 
 /// An error from decoding a state snapshot.
@@ -104,7 +104,7 @@ pub enum StateDecodeError {
     Inconsistent(&'static str),
 }
 
-impl StateSnapshot {
+impl LogStateSnapshot {
     /// Returns the recovery point that corresponds to this state.
     #[must_use]
     pub fn recovery_point(&self) -> RecoveryPoint {
@@ -169,7 +169,7 @@ impl StateSnapshot {
             let generation = if version == VERSION_COMPACTED { input.u32()? } else { 0 };
             segments.push(SegmentInfo { generation, ..segment });
         }
-        let mut producers = ProducerState::default();
+        let mut producers = ProducerStateTable::default();
         let mut last_id = None;
         for _ in 0..input.count(PRODUCER_LEN_MIN)? {
             let (id, producer) = input.producer()?;
@@ -310,12 +310,12 @@ mod tests {
 
     use super::*;
 
-    fn example() -> StateSnapshot {
+    fn example() -> LogStateSnapshot {
         let start = |epoch, start| EpochStart { epoch: LeaderEpoch(epoch), start: Offset(start) };
-        let mut producers = ProducerState::default();
+        let mut producers = ProducerStateTable::default();
         let stamp = ProducerStamp { id: ProducerId(9), epoch: 1, first_sequence: 0, last_sequence: 2 };
         producers.record(&stamp, Offset(4), 77);
-        StateSnapshot {
+        LogStateSnapshot {
             log_start: Offset(3),
             next_offset: Offset(7),
             epochs: LeaderEpochs::from_entries(vec![start(1, 2), start(4, 5)]).unwrap(),
@@ -352,7 +352,7 @@ mod tests {
             &[0, 0, 0, 0], &[2, 0, 0, 0], &[4, 0, 0, 0, 0, 0, 0, 0],
         ].concat();
         assert_eq!(example().encode(), expected);
-        assert_eq!(StateSnapshot::decode(&expected), Ok(example()));
+        assert_eq!(LogStateSnapshot::decode(&expected), Ok(example()));
 
         let mut compacted = example();
         compacted.segments[0].generation = 258;
@@ -360,7 +360,7 @@ mod tests {
         let split = 1 + 8 + 8 + 4 + 2 * EPOCH_LEN + 4 + SEGMENT_LEN;
         assert_eq!((bytes[0], &bytes[1..split]), (2, &expected[1..split]));
         assert_eq!((&bytes[split..split + 4], &bytes[split + 4..]), (&[2, 1, 0, 0][..], &expected[split..]));
-        assert_eq!(StateSnapshot::decode(&bytes), Ok(compacted));
+        assert_eq!(LogStateSnapshot::decode(&bytes), Ok(compacted));
     }
 
     #[test]
@@ -368,18 +368,21 @@ mod tests {
         let bytes = example().encode();
         for len in 0..bytes.len() {
             assert_eq!(
-                StateSnapshot::decode(&bytes[..len]),
+                LogStateSnapshot::decode(&bytes[..len]),
                 Err(StateDecodeError::Truncated),
                 "truncated to {len} bytes"
             );
         }
-        assert_eq!(StateSnapshot::decode(&[&bytes[..], &[0]].concat()), Err(StateDecodeError::TrailingBytes));
-        assert_eq!(StateSnapshot::decode(&[3]), Err(StateDecodeError::UnsupportedVersion(3)));
+        assert_eq!(
+            LogStateSnapshot::decode(&[&bytes[..], &[0]].concat()),
+            Err(StateDecodeError::TrailingBytes)
+        );
+        assert_eq!(LogStateSnapshot::decode(&[3]), Err(StateDecodeError::UnsupportedVersion(3)));
     }
 
     #[test]
     fn inconsistent_state_is_rejected() {
-        let corruptions: [fn(&mut StateSnapshot); 4] = [
+        let corruptions: [fn(&mut LogStateSnapshot); 4] = [
             |state| state.log_start = Offset(8),
             |state| state.log_start = Offset(1),
             |state| state.next_offset = Offset(9),
@@ -388,14 +391,17 @@ mod tests {
         for change in corruptions {
             let mut state = example();
             change(&mut state);
-            assert!(matches!(StateSnapshot::decode(&state.encode()), Err(StateDecodeError::Inconsistent(_))));
+            assert!(matches!(
+                LogStateSnapshot::decode(&state.encode()),
+                Err(StateDecodeError::Inconsistent(_))
+            ));
         }
     }
 
     proptest! {
         #[test]
         fn garbage_never_panics(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
-            let _ = StateSnapshot::decode(&bytes);
+            let _ = LogStateSnapshot::decode(&bytes);
         }
 
         #[test]
@@ -403,7 +409,7 @@ mod tests {
             let mut bytes = example().encode();
             let at = at.index(bytes.len());
             bytes[at] = byte;
-            let _ = StateSnapshot::decode(&bytes);
+            let _ = LogStateSnapshot::decode(&bytes);
         }
     }
 }

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use bytes::Bytes;
 
-use crate::stamped_batch::StampedBatch;
+use crate::stamped_batch::OffsetAssignedBatch;
 
 /// Batches shorter than this are copied. A slice would keep alive the entire peer receive buffer, which is
 /// four times this size, and an idle partition keeps its batches for days.
@@ -78,7 +78,7 @@ impl Default for TailCacheBudget {
 /// A size-limited cache of the contiguous batches at the end of the log.
 #[derive(Debug)]
 pub(crate) struct TailCache {
-    batches: VecDeque<StampedBatch>,
+    batches: VecDeque<OffsetAssignedBatch>,
     bytes: usize,
     bytes_max: usize,
     budget: TailCacheBudget,
@@ -97,7 +97,7 @@ impl TailCache {
         Self { batches: VecDeque::new(), bytes: 0, bytes_max, budget }
     }
 
-    pub(crate) fn push(&mut self, batch: StampedBatch) {
+    pub(crate) fn push(&mut self, batch: OffsetAssignedBatch) {
         if self.bytes_max == 0 {
             return;
         }
@@ -109,7 +109,7 @@ impl TailCache {
         assert_eq!(end, batch.base, "cached batches must be contiguous");
         self.bytes += bytes.len();
         self.budget.0.bytes.fetch_add(bytes.len(), Ordering::Relaxed);
-        self.batches.push_back(StampedBatch { batch: bytes, ..batch });
+        self.batches.push_back(OffsetAssignedBatch { batch: bytes, ..batch });
         self.shrink();
     }
 
@@ -134,7 +134,7 @@ impl TailCache {
         end_offset: u64,
         max_bytes: usize,
         at_least_one: bool,
-    ) -> Option<Vec<StampedBatch>> {
+    ) -> Option<Vec<OffsetAssignedBatch>> {
         if self.batches.front().is_none_or(|first| first.base > from) {
             self.budget.0.misses.fetch_add(1, Ordering::Relaxed);
             return None;
@@ -180,7 +180,7 @@ mod tests {
         for n in 0..5_u8 {
             let base = 10 + 2 * u64::from(n);
             let batch = Bytes::from(vec![n; 10]);
-            cache.push(StampedBatch { base, next: base + 2, epoch: LeaderEpoch(1), batch });
+            cache.push(OffsetAssignedBatch { base, next: base + 2, epoch: LeaderEpoch(1), batch });
         }
         cache
     }
@@ -218,7 +218,7 @@ mod tests {
         let mut cache = TailCache::new(1 << 20, TailCacheBudget::default());
         for (base, len) in [(0, COPY_THRESHOLD_BYTES - 1), (1, COPY_THRESHOLD_BYTES)] {
             let (next, epoch) = (base + 1, LeaderEpoch(1));
-            cache.push(StampedBatch { base, next, epoch, batch: buffer.slice(..len) });
+            cache.push(OffsetAssignedBatch { base, next, epoch, batch: buffer.slice(..len) });
         }
         let shared: Vec<bool> = cache.batches.iter().map(|b| b.batch.as_ptr() == buffer.as_ptr()).collect();
         assert_eq!(shared, [false, true]);
@@ -234,7 +234,7 @@ mod tests {
             let begin = cache.batches.back().map_or(0, |last| last.next);
             for base in begin..begin + 1_000 {
                 let batch = Bytes::from(vec![0; 10]);
-                cache.push(StampedBatch { base, next: base + 1, epoch: LeaderEpoch(1), batch });
+                cache.push(OffsetAssignedBatch { base, next: base + 1, epoch: LeaderEpoch(1), batch });
                 assert!(budget.bytes() <= BUDGET_BYTES, "{} bytes", budget.bytes());
             }
         };

@@ -9,19 +9,19 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use common::{BatchSpec, Model, TestHost, append, read_all, small_config};
+use common::{BatchSpec, LogTestHarness, ReferenceLogModel, append, read_all, small_config};
 use disk::Disk;
 use disk::faulty::{FaultAction, FaultyDisk, OpKind};
 use partition_log::{
-    IncomingSegmentWriter, LogConfig, LogError, OpenReport, PartitionLog, ReadOutcome, SegmentInfo,
-    SegmentInstaller, SequenceCheck, StateSnapshot, discard_incoming, prune_incoming,
+    IncomingSegmentWriter, LogConfig, LogError, LogRecoveryReport, LogStateSnapshot, PartitionLog,
+    ReadOutcome, SegmentInfo, SegmentInstaller, SequenceCheckResult, discard_incoming, prune_incoming,
 };
 use wire::ids::{LeaderEpoch, Offset, ProducerId};
 use wire::record::ProducerStamp;
 
-fn host(seed: u64) -> TestHost {
+fn host(seed: u64) -> LogTestHarness {
     let config = LogConfig { index_interval_bytes: 4096, ..small_config(0) };
-    let host = TestHost::new(FaultyDisk::new(seed), config);
+    let host = LogTestHarness::new(FaultyDisk::new(seed), config);
     host.prepare().unwrap();
     host
 }
@@ -37,14 +37,14 @@ fn producer_stamp(n: u32) -> ProducerStamp {
 fn write(log: &mut PartitionLog, numbers: std::ops::Range<u32>) {
     for n in numbers {
         let base = log.next_offset();
-        assert_eq!(log.producers().check(&producer_stamp(n)), SequenceCheck::Append);
+        assert_eq!(log.producers().check(&producer_stamp(n)), SequenceCheckResult::Append);
         append(log, &input(n)).unwrap();
         log.producers_mut().record(&producer_stamp(n), base, i64::from(n));
     }
 }
 
 /// Creates a leader with 40 records and log start offset 7.
-fn leader() -> (TestHost, PartitionLog, StateSnapshot) {
+fn leader() -> (LogTestHarness, PartitionLog, LogStateSnapshot) {
     let host = host(1);
     let (mut log, _) = host.open().unwrap();
     write(&mut log, 0..40);
@@ -58,7 +58,7 @@ fn leader() -> (TestHost, PartitionLog, StateSnapshot) {
 /// Downloads a segment in small chunks up to `end_position`, resuming any partial download.
 fn download(
     from: &PartitionLog,
-    to: &TestHost,
+    to: &LogTestHarness,
     info: &SegmentInfo,
     end_position: u64,
 ) -> IncomingSegmentWriter {
@@ -72,11 +72,14 @@ fn download(
     writer
 }
 
-fn installer(to: &TestHost, state: &StateSnapshot) -> SegmentInstaller {
+fn installer(to: &LogTestHarness, state: &LogStateSnapshot) -> SegmentInstaller {
     SegmentInstaller::new(Arc::new(to.disk.clone()), &to.dir, to.config.clone(), state.clone())
 }
 
-fn install(to: &TestHost, state: &StateSnapshot) -> Result<(PartitionLog, OpenReport), LogError> {
+fn install(
+    to: &LogTestHarness,
+    state: &LogStateSnapshot,
+) -> Result<(PartitionLog, LogRecoveryReport), LogError> {
     let installed = installer(to, state).run()?;
     discard_incoming(&to.disk, &to.dir)?;
     Ok(installed)
@@ -99,7 +102,7 @@ fn new_replica_matches_its_peer_after_installation() {
     assert_eq!(log.state(), state);
     assert_eq!(
         log.producers().check(&producer_stamp(39)),
-        SequenceCheck::Duplicate { base_offset: Offset(39) }
+        SequenceCheckResult::Duplicate { base_offset: Offset(39) }
     );
     assert!(!follower.disk.exists(&follower.dir.join("incoming")));
     // The new log accepts appends and survives a power failure.
@@ -153,8 +156,8 @@ fn local_segments_are_durable_after_installation() {
 }
 
 /// Creates a host with a WAL, and a log that has extents in that WAL.
-fn with_extents(seed: u64, config: LogConfig) -> (TestHost, PartitionLog) {
-    let host = TestHost::with_wal(FaultyDisk::new(seed), LogConfig { tail_cache_bytes: 0, ..config });
+fn with_extents(seed: u64, config: LogConfig) -> (LogTestHarness, PartitionLog) {
+    let host = LogTestHarness::with_wal(FaultyDisk::new(seed), LogConfig { tail_cache_bytes: 0, ..config });
     host.prepare().unwrap();
     let (mut log, _) = host.open().unwrap();
     for n in 0..25 {
@@ -226,7 +229,7 @@ fn journaled_installation_is_atomic_under_power_failure() {
             continue;
         };
         // The broker's snapshot encoding does not include append times.
-        let mut decoded = StateSnapshot::decode(&snapshot).unwrap();
+        let mut decoded = LogStateSnapshot::decode(&snapshot).unwrap();
         decoded.segments.iter_mut().for_each(|info| info.append_times = None);
         let resume = || installer(&follower, &decoded).resume();
         follower.disk.power_off_at(1 + fail_at % 7);
@@ -422,7 +425,7 @@ fn slow_log_is_rolled_and_retention_deletes_entire_segments() {
 /// append times are 1000 and 2000.
 #[test]
 fn retention_uses_append_time_on_every_replica_and_after_restart() {
-    let host = TestHost { config: LogConfig { retention_ms: Some(640), ..small_config(0) }, ..host(1) };
+    let host = LogTestHarness { config: LogConfig { retention_ms: Some(640), ..small_config(0) }, ..host(1) };
     let (mut log, _) = host.open().unwrap();
     for (time_ms, timestamp) in [(1000, -1), (2000, i64::MAX)] {
         let record = BatchSpec { epoch: 1, timestamps: vec![timestamp], value_len: 1500 };
@@ -434,12 +437,13 @@ fn retention_uses_append_time_on_every_replica_and_after_restart() {
     assert_eq!(retention_targets(&log), on_time);
 
     let state = log.state();
-    let follower = TestHost { config: host.config.clone(), ..self::host(2) };
+    let follower = LogTestHarness { config: host.config.clone(), ..self::host(2) };
     drop(follower.open().unwrap());
     state.segments.iter().for_each(|info| download(&log, &follower, info, info.len).finish(info).unwrap());
     drop(install(&follower, &state).unwrap());
     follower.disk.crash();
-    let (disk, encoded) = (Arc::new(follower.disk.clone()), StateSnapshot::decode(&state.encode()).unwrap());
+    let (disk, encoded) =
+        (Arc::new(follower.disk.clone()), LogStateSnapshot::decode(&state.encode()).unwrap());
     let config = follower.config.clone();
     let (installed, _) = PartitionLog::open(disk, &follower.dir, config, Some(encoded), None).unwrap();
     assert_eq!(retention_targets(&installed), on_time);
@@ -472,7 +476,7 @@ fn reads_stay_correct_during_appends_seals_and_retention() {
     // A reader thread reads the log repeatedly while the writer appends, flushes and advances the log start.
     let host = host(3);
     let (mut log, _) = host.open().unwrap();
-    let mut model = Model::default();
+    let mut model = ReferenceLogModel::default();
     (0..400).for_each(|n| model.push(&input(n)));
     let (reader, done) = (log.reader(), Arc::new(AtomicBool::new(false)));
     let (reader_model, reader_done) = (model.clone(), done.clone());

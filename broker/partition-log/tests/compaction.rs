@@ -9,7 +9,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use disk::Disk;
 use disk::faulty::FaultyDisk;
-use partition_log::{CompactionBounds, CompactionStep, LogConfig, PartitionLog, ReadOutcome, StateSnapshot};
+use partition_log::{
+    CompactionBounds, CompactionStepOutcome, LogConfig, LogStateSnapshot, PartitionLog, ReadOutcome,
+};
 use proptest::prelude::*;
 use wire::ids::{LeaderEpoch, Offset, ProducerId};
 use wire::limits::INFLATED_BYTES_MAX;
@@ -23,7 +25,7 @@ fn config(segment_bytes: u64) -> LogConfig {
     LogConfig { segment_bytes, tail_cache_bytes: 0, ..LogConfig::default() }
 }
 
-fn open(disk: &FaultyDisk, segment_bytes: u64, state: Option<StateSnapshot>) -> PartitionLog {
+fn open(disk: &FaultyDisk, segment_bytes: u64, state: Option<LogStateSnapshot>) -> PartitionLog {
     PartitionLog::open(Arc::new(disk.clone()), Path::new("/log"), config(segment_bytes), state, None)
         .unwrap()
         .0
@@ -73,7 +75,7 @@ fn read(log: &PartitionLog) -> RecordsByOffset {
 fn compact(log: &mut PartitionLog, bounds: CompactionBounds) -> u64 {
     let mut round = log.start_compaction(bounds, []).unwrap();
     loop {
-        if let CompactionStep::Done { removed, .. } = round.step().unwrap() {
+        if let CompactionStepOutcome::Done { removed, .. } = round.step().unwrap() {
             return removed;
         }
     }
@@ -97,14 +99,14 @@ fn expected_records(all: &RecordsByOffset, bounds: CompactionBounds) -> RecordsB
 }
 
 /// What a broker has persisted for a log: its last state, and that state's end offset.
-type SavedState = (StateSnapshot, u64);
+type SavedState = (LogStateSnapshot, u64);
 
 /// Flushes the log and deletes the replaced segments that no state references any more.
 fn save(log: &mut PartitionLog) -> SavedState {
     let (replacements, state) = (log.replacement_count(), log.state());
     log.flush().unwrap();
     log.reader().remove_replaced(replacements + 1).unwrap();
-    let state = StateSnapshot::decode(&state.encode()).unwrap();
+    let state = LogStateSnapshot::decode(&state.encode()).unwrap();
     let end = state.next_offset.0;
     (state, end)
 }

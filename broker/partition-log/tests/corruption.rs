@@ -5,20 +5,20 @@
 
 mod common;
 
-use common::{BatchSpec, Model, TestHost, append, read_all, small_config};
+use common::{BatchSpec, LogTestHarness, ReferenceLogModel, append, read_all, small_config};
 use disk::faulty::FaultyDisk;
 use disk::{Disk, OpenOptions};
 use partition_log::{LogConfig, LogError, PartitionLog, ReadOutcome, SegmentCache};
 use wire::ids::Offset;
 
-fn populated_log() -> (TestHost, PartitionLog, Model) {
+fn populated_log() -> (LogTestHarness, PartitionLog, ReferenceLogModel) {
     // Without a tail cache, every read goes to the disk. With a segment cache of one entry, sealed segments
     // are reopened repeatedly.
     let config = LogConfig { cache: SegmentCache::new(1), ..small_config(0) };
-    let host = TestHost::new(FaultyDisk::new(1), config);
+    let host = LogTestHarness::new(FaultyDisk::new(1), config);
     host.prepare().unwrap();
     let (mut log, _) = host.open().unwrap();
-    let mut model = Model::default();
+    let mut model = ReferenceLogModel::default();
     for n in 0..12_u32 {
         let input =
             BatchSpec { epoch: 1 + n / 5, timestamps: vec![i64::from(n), i64::from(n)], value_len: 100 };
@@ -30,7 +30,7 @@ fn populated_log() -> (TestHost, PartitionLog, Model) {
     (host, log, model)
 }
 
-fn files(host: &TestHost, suffix: &str) -> Vec<(std::path::PathBuf, u64)> {
+fn files(host: &LogTestHarness, suffix: &str) -> Vec<(std::path::PathBuf, u64)> {
     let entries = host.disk.list(&host.dir).unwrap();
     let matching = entries.into_iter().filter(|entry| entry.name.ends_with(suffix));
     matching.map(|entry| (host.dir.join(&entry.name), entry.len)).collect()
@@ -80,7 +80,7 @@ fn batches_before_the_corruption_stay_readable() {
 }
 
 /// Reopens the log and compares every read and every lookup by time with the model.
-fn assert_reopened_log_matches(host: &TestHost, model: &Model) {
+fn assert_reopened_log_matches(host: &LogTestHarness, model: &ReferenceLogModel) {
     let (log, _) = host.open().unwrap();
     for from in 0..model.next_offset() {
         let found = log.reader().read(Offset(from), log.next_offset(), 400, false).unwrap();

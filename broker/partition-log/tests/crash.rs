@@ -5,7 +5,7 @@
 
 mod common;
 
-use common::{BatchSpec, Model, TestHost, append, read_all, replay, small_config};
+use common::{BatchSpec, LogTestHarness, ReferenceLogModel, append, read_all, replay, small_config};
 use disk::faulty::FaultyDisk;
 use partition_log::{LogConfig, LogError, PartitionLog};
 use wire::ids::{LeaderEpoch, Offset};
@@ -36,7 +36,7 @@ fn log_start_before(n: u64) -> u64 {
 }
 
 /// Appends, flushes every fourth append, and moves the log start twice.
-fn run_workload(host: &TestHost, log: &mut PartitionLog, from: u64) -> Result<(), LogError> {
+fn run_workload(host: &LogTestHarness, log: &mut PartitionLog, from: u64) -> Result<(), LogError> {
     for n in from..APPENDS {
         log.set_log_start(Offset(log_start_before(n)))?;
         host.append(log, &input(n))?;
@@ -47,29 +47,29 @@ fn run_workload(host: &TestHost, log: &mut PartitionLog, from: u64) -> Result<()
     host.flush(log)
 }
 
-fn model(batches: u64) -> Model {
-    let mut model = Model::default();
+fn model(batches: u64) -> ReferenceLogModel {
+    let mut model = ReferenceLogModel::default();
     inputs().iter().take(usize::try_from(batches).unwrap()).for_each(|input| model.push(input));
     model
 }
 
-type HostFactory = fn(FaultyDisk, LogConfig) -> TestHost;
+type LogHarnessFactory = fn(FaultyDisk, LogConfig) -> LogTestHarness;
 
 /// Both kinds of log: one that writes all bytes itself, and one that keeps most of them in WAL files.
-const HOST_FACTORIES: [HostFactory; 2] = [TestHost::new, TestHost::with_wal];
+const HOST_FACTORIES: [LogHarnessFactory; 2] = [LogTestHarness::new, LogTestHarness::with_wal];
 
-fn start(seed: u64) -> TestHost {
-    start_with(TestHost::new, seed)
+fn start(seed: u64) -> LogTestHarness {
+    start_with(LogTestHarness::new, seed)
 }
 
-fn start_with(factory: HostFactory, seed: u64) -> TestHost {
+fn start_with(factory: LogHarnessFactory, seed: u64) -> LogTestHarness {
     let host = factory(FaultyDisk::new(seed), small_config(500));
     host.prepare().unwrap();
     host
 }
 
 /// Recovers the log, verifies it, replays from the WAL and finishes the workload.
-fn recover_and_finish(host: &TestHost) -> Result<(), LogError> {
+fn recover_and_finish(host: &LogTestHarness) -> Result<(), LogError> {
     let state = host.load("state");
     let (mut log, _) = host.open()?;
     let expected_end = state.as_ref().map_or(0, |state| state.next_offset.0);
@@ -77,12 +77,12 @@ fn recover_and_finish(host: &TestHost) -> Result<(), LogError> {
     assert_eq!(log.next_offset().0, expected_end);
     let batches = full.batches.iter().filter(|stored| stored.next <= expected_end).count();
     assert_eq!(log.producers(), &state.map(|state| state.producers).unwrap_or_default());
-    let restored = Model { log_start: log.log_start().0, ..full.clone() };
+    let restored = ReferenceLogModel { log_start: log.log_start().0, ..full.clone() };
     assert_eq!(Some(read_all(&log)?), restored.read(restored.log_start, expected_end, usize::MAX));
     run_workload(host, &mut log, batches as u64)?;
     let log_start = log_start_before(APPENDS);
     assert_eq!((log.next_offset().0, log.log_start().0), (full.next_offset(), log_start));
-    let final_model = Model { log_start, ..full };
+    let final_model = ReferenceLogModel { log_start, ..full };
     assert_eq!(Some(read_all(&log)?), final_model.read(log_start, final_model.next_offset(), usize::MAX));
     Ok(())
 }
@@ -92,7 +92,7 @@ fn power_failure_at_any_operation_keeps_persisted_state() {
     HOST_FACTORIES.into_iter().for_each(check_power_failure_at_each_operation);
 }
 
-fn check_power_failure_at_each_operation(factory: HostFactory) {
+fn check_power_failure_at_each_operation(factory: LogHarnessFactory) {
     let baseline = start_with(factory, 0);
     let before = baseline.disk.stats().mutations;
     let (mut log, _) = baseline.open().unwrap();
@@ -122,7 +122,7 @@ fn log_survives_second_power_failure_during_recovery() {
     HOST_FACTORIES.into_iter().for_each(check_second_power_failure);
 }
 
-fn check_second_power_failure(factory: HostFactory) {
+fn check_second_power_failure(factory: LogHarnessFactory) {
     for fail_at in (1..400).step_by(7) {
         for second_fail_at in 1..12 {
             let host = start_with(factory, second_fail_at * 1000 + fail_at);
@@ -147,7 +147,7 @@ fn previous_state_can_also_be_restored() {
     HOST_FACTORIES.into_iter().for_each(check_previous_state_restore);
 }
 
-fn check_previous_state_restore(factory: HostFactory) {
+fn check_previous_state_restore(factory: LogHarnessFactory) {
     for fail_at in 1..300 {
         let host = start_with(factory, fail_at);
         host.disk.power_off_at(fail_at);
@@ -223,7 +223,7 @@ fn replay_restores_the_model() {
     // Checks the helper that other tests rely on, with a log that was never flushed.
     let host = start(4);
     let (mut log, _) = host.open().unwrap();
-    let model = Model { log_start: 5, ..model(10) };
+    let model = ReferenceLogModel { log_start: 5, ..model(10) };
     replay(&mut log, &model, &inputs()[..10]).unwrap();
     assert_eq!(Some(read_all(&log).unwrap()), model.read(5, model.next_offset(), usize::MAX));
 }

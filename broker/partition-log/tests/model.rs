@@ -5,7 +5,7 @@
 
 mod common;
 
-use common::{BatchSpec, Model, TestHost, append, read_all, replay, small_config};
+use common::{BatchSpec, LogTestHarness, ReferenceLogModel, append, read_all, replay, small_config};
 use disk::faulty::FaultyDisk;
 use partition_log::{LogConfig, LogError, PartitionLog, ReadOutcome};
 use proptest::prelude::*;
@@ -55,21 +55,21 @@ fn op() -> impl Strategy<Value = Op> {
     ]
 }
 
-struct ModelTest {
-    host: TestHost,
+struct ModelTestRunner {
+    host: LogTestHarness,
     log: PartitionLog,
-    model: Model,
+    model: ReferenceLogModel,
     inputs: Vec<BatchSpec>,
     epoch: u32,
     time: i64,
 }
 
-impl ModelTest {
+impl ModelTestRunner {
     fn new(seed: u64, tail_cache_bytes: usize) -> Self {
-        let host = TestHost::new(FaultyDisk::new(seed), small_config(tail_cache_bytes));
+        let host = LogTestHarness::new(FaultyDisk::new(seed), small_config(tail_cache_bytes));
         host.prepare().unwrap();
         let (log, _) = host.open().unwrap();
-        Self { host, log, model: Model::default(), inputs: Vec::new(), epoch: 1, time: 0 }
+        Self { host, log, model: ReferenceLogModel::default(), inputs: Vec::new(), epoch: 1, time: 0 }
     }
 
     fn step(&mut self, op: &Op) {
@@ -123,7 +123,7 @@ impl ModelTest {
         let (log, _) = self.host.open().unwrap();
         self.log = log;
         assert_eq!(self.log.next_offset().0, expected);
-        let restored = Model { log_start: self.log.log_start().0, ..self.model.clone() };
+        let restored = ReferenceLogModel { log_start: self.log.log_start().0, ..self.model.clone() };
         assert_eq!(
             read_all(&self.log).unwrap(),
             restored.read(restored.log_start, expected, usize::MAX).unwrap()
@@ -169,7 +169,7 @@ proptest! {
         tail_cache_bytes in prop_oneof![Just(0), Just(700), Just(1 << 20)],
         ops in prop::collection::vec(op(), 1..80),
     ) {
-        let mut run = ModelTest::new(seed, tail_cache_bytes);
+        let mut run = ModelTestRunner::new(seed, tail_cache_bytes);
         for op in &ops {
             run.step(op);
             run.check();

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use partition_log::{MAX_TRACKED_BATCHES, ProducerState, SequenceCheck, StateSnapshot};
+use partition_log::{LogStateSnapshot, MAX_TRACKED_BATCHES, ProducerStateTable, SequenceCheckResult};
 use proptest::prelude::*;
 use wire::ids::{Offset, ProducerId};
 use wire::record::ProducerStamp;
@@ -23,28 +23,32 @@ struct ProducerHistory {
 struct ReferenceModel(BTreeMap<u64, ProducerHistory>);
 
 impl ReferenceModel {
-    fn check(&self, stamp: &ProducerStamp) -> SequenceCheck {
+    fn check(&self, stamp: &ProducerStamp) -> SequenceCheckResult {
         let is_first = stamp.first_sequence == 0;
         let Some(history) = self.0.get(&stamp.id.0) else {
-            return if is_first { SequenceCheck::Append } else { SequenceCheck::UnknownProducer };
+            return if is_first { SequenceCheckResult::Append } else { SequenceCheckResult::UnknownProducer };
         };
         if stamp.epoch < history.epoch {
-            return SequenceCheck::Fenced { current: history.epoch };
+            return SequenceCheckResult::Fenced { current: history.epoch };
         }
         if stamp.epoch > history.epoch {
-            return if is_first { SequenceCheck::Append } else { SequenceCheck::OutOfOrder { expected: 0 } };
+            return if is_first {
+                SequenceCheckResult::Append
+            } else {
+                SequenceCheckResult::OutOfOrder { expected: 0 }
+            };
         }
         let recent = history.batches.iter().rev().take(MAX_TRACKED_BATCHES);
         let same =
             |batch: &&(u32, u32, u64)| (batch.0, batch.1) == (stamp.first_sequence, stamp.last_sequence);
         if let Some(batch) = recent.clone().find(same) {
-            return SequenceCheck::Duplicate { base_offset: Offset(batch.2) };
+            return SequenceCheckResult::Duplicate { base_offset: Offset(batch.2) };
         }
         let expected = history.batches.last().unwrap().1 + 1;
         if stamp.first_sequence == expected {
-            SequenceCheck::Append
+            SequenceCheckResult::Append
         } else {
-            SequenceCheck::OutOfOrder { expected }
+            SequenceCheckResult::OutOfOrder { expected }
         }
     }
 
@@ -59,7 +63,7 @@ impl ReferenceModel {
 }
 
 #[derive(Debug, Clone)]
-enum Step {
+enum ProducerTestOperation {
     /// A batch from some producer, at or near its current epoch and next sequence number.
     Batch { id: u64, epoch: i32, sequence_delta: i64, len: u32 },
     /// A retry of one of the producer's latest batches.
@@ -70,19 +74,19 @@ enum Step {
     Snapshot,
 }
 
-fn step() -> impl Strategy<Value = Step> {
+fn step() -> impl Strategy<Value = ProducerTestOperation> {
     prop_oneof![
         8 => (0..4_u64, prop_oneof![10 => Just(0), 1 => Just(-1), 1 => Just(1)], prop_oneof![6 => Just(0_i64), 1 => -12..12_i64], 1..4_u32)
-            .prop_map(|(id, epoch, sequence_delta, len)| Step::Batch { id, epoch, sequence_delta, len }),
-        4 => (0..4_u64, 0..8_usize).prop_map(|(id, back)| Step::Retry { id, back }),
-        1 => (0..2_000_i64).prop_map(|idle_ms| Step::Expire { idle_ms }),
-        1 => Just(Step::Snapshot),
+            .prop_map(|(id, epoch, sequence_delta, len)| ProducerTestOperation::Batch { id, epoch, sequence_delta, len }),
+        4 => (0..4_u64, 0..8_usize).prop_map(|(id, back)| ProducerTestOperation::Retry { id, back }),
+        1 => (0..2_000_i64).prop_map(|idle_ms| ProducerTestOperation::Expire { idle_ms }),
+        1 => Just(ProducerTestOperation::Snapshot),
     ]
 }
 
-fn stamp_for_step(model: &ReferenceModel, step: &Step) -> Option<ProducerStamp> {
+fn stamp_for_step(model: &ReferenceModel, step: &ProducerTestOperation) -> Option<ProducerStamp> {
     match step {
-        Step::Batch { id, epoch, sequence_delta, len } => {
+        ProducerTestOperation::Batch { id, epoch, sequence_delta, len } => {
             let history = model.0.get(id);
             let epoch = i32::from(history.map_or(3, |history| history.epoch)) + epoch;
             let is_same = history.is_some_and(|history| i32::from(history.epoch) == epoch);
@@ -95,25 +99,25 @@ fn stamp_for_step(model: &ReferenceModel, step: &Step) -> Option<ProducerStamp> 
             let last_sequence = first_sequence + len - 1;
             Some(ProducerStamp { id: ProducerId(*id), epoch, first_sequence, last_sequence })
         }
-        Step::Retry { id, back } => {
+        ProducerTestOperation::Retry { id, back } => {
             let history = model.0.get(id)?;
             let (first_sequence, last_sequence, _) = *history.batches.iter().rev().nth(*back)?;
             Some(ProducerStamp { id: ProducerId(*id), epoch: history.epoch, first_sequence, last_sequence })
         }
-        Step::Expire { .. } | Step::Snapshot => None,
+        ProducerTestOperation::Expire { .. } | ProducerTestOperation::Snapshot => None,
     }
 }
 
 /// Round-trips the producers through a snapshot with an empty log, since retention may have deleted all of
 /// their records.
-fn snapshot_round_trip(producers: ProducerState, next: u64) -> ProducerState {
-    let empty = StateSnapshot {
+fn snapshot_round_trip(producers: ProducerStateTable, next: u64) -> ProducerStateTable {
+    let empty = LogStateSnapshot {
         log_start: Offset(next),
         next_offset: Offset(next),
         producers,
-        ..StateSnapshot::default()
+        ..LogStateSnapshot::default()
     };
-    StateSnapshot::decode(&empty.encode()).unwrap().producers
+    LogStateSnapshot::decode(&empty.encode()).unwrap().producers
 }
 
 proptest! {
@@ -121,22 +125,22 @@ proptest! {
 
     #[test]
     fn sequence_checks_match_the_reference_model(steps in prop::collection::vec(step(), 1..120)) {
-        let (mut state, mut model) = (ProducerState::default(), ReferenceModel::default());
+        let (mut state, mut model) = (ProducerStateTable::default(), ReferenceModel::default());
         let (mut next, mut now_ms) = (0_u64, 0_i64);
         for step in steps {
             now_ms += 100;
             match &step {
-                Step::Expire { idle_ms } => {
+                ProducerTestOperation::Expire { idle_ms } => {
                     let before = now_ms - idle_ms;
                     state.expire(before);
                     model.0.retain(|_, history| history.last_ms >= before);
                 }
-                Step::Snapshot => state = snapshot_round_trip(state, next),
-                Step::Batch { .. } | Step::Retry { .. } => {
+                ProducerTestOperation::Snapshot => state = snapshot_round_trip(state, next),
+                ProducerTestOperation::Batch { .. } | ProducerTestOperation::Retry { .. } => {
                     let Some(stamp) = stamp_for_step(&model, &step) else { continue };
                     let result = state.check(&stamp);
                     prop_assert_eq!(result, model.check(&stamp), "{:?}", stamp);
-                    if result == SequenceCheck::Append {
+                    if result == SequenceCheckResult::Append {
                         state.record(&stamp, Offset(next), now_ms);
                         model.record(&stamp, next, now_ms);
                         next += u64::from(stamp.last_sequence - stamp.first_sequence) + 1;
@@ -153,7 +157,7 @@ proptest! {
     fn delayed_packets_cause_no_duplicates_reordering_or_gaps(
         choices in prop::collection::vec((0..6_u8, any::<prop::sample::Index>()), 50..400),
     ) {
-        let mut state = ProducerState::default();
+        let mut state = ProducerStateTable::default();
         let mut log: Vec<u32> = Vec::new();
         let mut window: VecDeque<u32> = VecDeque::new();
         let mut in_network: Vec<u32> = Vec::new();
@@ -177,18 +181,18 @@ proptest! {
                         id: ProducerId(7), epoch: 0, first_sequence: sequence, last_sequence: sequence + 1,
                     };
                     match state.check(&stamp) {
-                        SequenceCheck::Append => {
+                        SequenceCheckResult::Append => {
                             state.record(&stamp, Offset(u64::from(number) * 2), 0);
                             log.push(number);
                             window.retain(|waiting| *waiting != number);
                         }
-                        SequenceCheck::Duplicate { base_offset } => {
+                        SequenceCheckResult::Duplicate { base_offset } => {
                             prop_assert_eq!(base_offset, Offset(u64::from(number) * 2));
                             window.retain(|waiting| *waiting != number);
                         }
                         // The batch arrived too early, or so late that it was acknowledged long ago.
-                        SequenceCheck::OutOfOrder { .. } | SequenceCheck::UnknownProducer => {}
-                        SequenceCheck::Fenced { current } => panic!("unexpectedly fenced by epoch {current}"),
+                        SequenceCheckResult::OutOfOrder { .. } | SequenceCheckResult::UnknownProducer => {}
+                        SequenceCheckResult::Fenced { current } => panic!("unexpectedly fenced by epoch {current}"),
                     }
                 }
                 _ => {}

@@ -14,7 +14,7 @@ use wire::record::is_null;
 /// One record in a batch body. A key or value that is not valid UTF-8 is base64-encoded under a separate
 /// field name.
 #[derive(Debug, Serialize)]
-pub(crate) struct BatchEntry<'a> {
+pub(crate) struct WebhookBatchRecord<'a> {
     /// The record's ID. Like the `webhook-id` of a request, it is the same for every attempt.
     id: String,
     attempt: u32,
@@ -24,27 +24,27 @@ pub(crate) struct BatchEntry<'a> {
     timestamp: String,
     timestamp_ms: i64,
     #[serde(flatten)]
-    key: EncodedField<'a>,
+    key: TextOrBase64Field<'a>,
     #[serde(flatten)]
-    value: EncodedField<'a>,
-    headers: Vec<Header<'a>>,
+    value: TextOrBase64Field<'a>,
+    headers: Vec<BatchRecordHeader<'a>>,
 }
 
 #[derive(Debug, Serialize)]
-struct Header<'a> {
+struct BatchRecordHeader<'a> {
     key: &'a str,
     #[serde(flatten)]
-    value: EncodedField<'a>,
+    value: TextOrBase64Field<'a>,
 }
 
 /// A single JSON field whose name indicates whether its value is plain text or base64.
-type EncodedField<'a> = BTreeMap<&'static str, Option<Cow<'a, str>>>;
+type TextOrBase64Field<'a> = BTreeMap<&'static str, Option<Cow<'a, str>>>;
 
-impl<'a> BatchEntry<'a> {
+impl<'a> WebhookBatchRecord<'a> {
     /// Creates the entry for a leased record with the given ID.
     pub(crate) fn new(leased: &'a LeasedRecord, id: String) -> Self {
         let record = &*leased.record;
-        let header = |(key, value): &'a (String, Bytes)| Header {
+        let header = |(key, value): &'a (String, Bytes)| BatchRecordHeader {
             key,
             value: encode_field("value", "value_base64", Some(value).filter(|value| !is_null(value))),
         };
@@ -64,7 +64,11 @@ impl<'a> BatchEntry<'a> {
 }
 
 /// Encodes bytes under the field name `plain` if they are valid UTF-8, and under the name `base64` otherwise.
-fn encode_field<'a>(plain: &'static str, base64: &'static str, bytes: Option<&'a Bytes>) -> EncodedField<'a> {
+fn encode_field<'a>(
+    plain: &'static str,
+    base64: &'static str,
+    bytes: Option<&'a Bytes>,
+) -> TextOrBase64Field<'a> {
     let encoded = bytes.map(|bytes| std::str::from_utf8(bytes).map_err(|_| BASE64_STANDARD.encode(bytes)));
     let field = match encoded {
         None => (plain, None),
@@ -110,6 +114,6 @@ mod tests {
             "timestamp": "1970-01-01T00:00:00.000Z", "timestamp_ms": 0, "key_base64": "/wA=", "value": null,
             "headers": [{"key": "via", "value": "curl"}, {"key": "raw", "value_base64": "/w=="}],
         });
-        assert_eq!(serde_json::to_value(BatchEntry::new(&leased, "x".into())).unwrap(), expected);
+        assert_eq!(serde_json::to_value(WebhookBatchRecord::new(&leased, "x".into())).unwrap(), expected);
     }
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use api::{Api, Queue, RequestContext};
+use api::{Api, QueueDefinition, RequestContext};
 use tokio::time::Instant;
 use wire::ids::BrokerId;
 
@@ -12,16 +12,16 @@ const METADATA_TIMEOUT: Duration = Duration::from_secs(1);
 /// The limits for one broker's requests to an endpoint, chosen so that all brokers together stay within the
 /// queue's limits. A broker's share is proportional to the number of the queue's partitions that it leads.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct BrokerQuota {
+pub(crate) struct BrokerShareOfPushLimits {
     /// Interval between requests. Zero means unlimited.
     pub(crate) interval: Duration,
     /// Maximum number of concurrent requests. `None` means unlimited.
     pub(crate) in_flight: Option<usize>,
 }
 
-impl BrokerQuota {
+impl BrokerShareOfPushLimits {
     /// Computes the quota of the broker `broker_id`.
-    pub(crate) fn compute(api: &Api, broker_id: BrokerId, queue: &Queue) -> Self {
+    pub(crate) fn compute(api: &Api, broker_id: BrokerId, queue: &QueueDefinition) -> Self {
         let limits = queue.settings.push.as_ref().map(|push| (push.rate, push.terms.max_in_flight));
         let (rate, in_flight) = limits.unwrap_or_default();
         if (rate, in_flight) == (0, 0) {
@@ -37,7 +37,7 @@ impl BrokerQuota {
             metadata.iter().flat_map(|metadata| &metadata.topics).filter(|topic| topics.covers(&topic.name));
         let partitions =
             subscribed.filter_map(|topic| topic.result.as_ref().ok()).flat_map(|topic| &topic.partitions);
-        let mut counts = LeaderCounts::default();
+        let mut counts = QueuePartitionLeaderCounts::default();
         for partition in partitions {
             counts.total += 1;
             counts.local += u32::from(partition.leader == Some(broker_id));
@@ -52,14 +52,14 @@ impl BrokerQuota {
 
 /// Counts of a queue's partitions by leader.
 #[derive(Debug, Clone, Copy, Default)]
-struct LeaderCounts {
+struct QueuePartitionLeaderCounts {
     total: u32,
     local: u32,
     /// Partitions led by brokers with lower IDs.
     on_lower_ids: u32,
 }
 
-impl LeaderCounts {
+impl QueuePartitionLeaderCounts {
     fn interval(self, rate: u32) -> Duration {
         Duration::from_secs(1) * self.total.max(1) / rate.saturating_mul(self.local.max(1))
     }
@@ -78,10 +78,10 @@ impl LeaderCounts {
 mod tests {
     use super::*;
 
-    const BROKERS: [LeaderCounts; 3] = [
-        LeaderCounts { total: 12, local: 1, on_lower_ids: 0 },
-        LeaderCounts { total: 12, local: 3, on_lower_ids: 1 },
-        LeaderCounts { total: 12, local: 8, on_lower_ids: 4 },
+    const BROKERS: [QueuePartitionLeaderCounts; 3] = [
+        QueuePartitionLeaderCounts { total: 12, local: 1, on_lower_ids: 0 },
+        QueuePartitionLeaderCounts { total: 12, local: 3, on_lower_ids: 1 },
+        QueuePartitionLeaderCounts { total: 12, local: 8, on_lower_ids: 4 },
     ];
 
     #[test]
@@ -89,7 +89,7 @@ mod tests {
         let per_second = |interval: Duration| 1.0 / interval.as_secs_f64();
         let shares = BROKERS.map(|counts| per_second(counts.interval(50)));
         assert!((shares.iter().sum::<f64>() - 50.0).abs() < 0.01, "{shares:?}");
-        assert_eq!(LeaderCounts::default().interval(1), Duration::from_secs(1));
+        assert_eq!(QueuePartitionLeaderCounts::default().interval(1), Duration::from_secs(1));
     }
 
     #[test]
@@ -98,7 +98,7 @@ mod tests {
             assert_eq!(BROKERS.map(|counts| counts.in_flight_share(limit)), shares, "{limit}");
         }
         assert_eq!(
-            LeaderCounts::default().in_flight_share(9),
+            QueuePartitionLeaderCounts::default().in_flight_share(9),
             1,
             "a broker that leads no partitions still gets one"
         );

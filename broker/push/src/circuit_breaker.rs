@@ -19,11 +19,11 @@ pub(crate) const ENDPOINT_BACKOFF: Backoff = Backoff { first_ms: 1_000, max_ms: 
 pub(crate) struct CircuitBreaker {
     /// IDs of the requests that have failed since the last success.
     failed_ids: Vec<String>,
-    open: Option<OpenState>,
+    open: Option<OpenCircuitState>,
 }
 
 #[derive(Debug)]
-struct OpenState {
+struct OpenCircuitState {
     /// When the circuit opened or the last trial request failed.
     since: Instant,
     probe_at: Instant,
@@ -75,7 +75,7 @@ impl CircuitBreaker {
             }
         };
         let backoff = Duration::from_millis(ENDPOINT_BACKOFF.delay_ms(probes, jitter));
-        self.open = Some(OpenState { since: now, probe_at: now + backoff, probes });
+        self.open = Some(OpenCircuitState { since: now, probe_at: now + backoff, probes });
     }
 }
 

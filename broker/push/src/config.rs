@@ -1,6 +1,6 @@
 //! Configuration of webhook delivery.
 
-use settings::kind::{Number, TextList};
+use settings::kind::{StringListSetting, U32Setting};
 use settings::{AllowedRange, section};
 
 use super::allow_list::AllowEntry;
@@ -12,10 +12,10 @@ section! {
         /// `127.0.0.1`, `hooks.internal`, or `*.internal` for all subdomains. Unless they are listed here,
         /// the broker sends nothing to private, loopback or link-local addresses, because it may be able to
         /// reach hosts that its users must not (SSRF protection). Use the same value on all brokers.
-        pub allow: Vec<String> as TextList [AllowedRange::Any] = Vec::new();
+        pub allow: Vec<String> as StringListSetting [AllowedRange::Any] = Vec::new();
         /// Maximum number of concurrent webhook requests from this broker, across all subscriptions; 0 means
         /// unlimited. Set it if a small machine or a proxy can only handle a limited number.
-        pub max_in_flight: u32 as Number [AllowedRange::Any] = 0;
+        pub max_in_flight: u32 as U32Setting [AllowedRange::Any] = 0;
     }
 }
 

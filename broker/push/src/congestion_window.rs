@@ -28,12 +28,12 @@ pub(crate) struct CongestionWindow {
     successes: usize,
     /// When the window was last halved.
     halved_at: Option<Instant>,
-    min_latency: MinLatency,
+    min_latency: WindowedMinLatency,
 }
 
 /// The minimum response latency in the current and in the previous period.
 #[derive(Debug, Default)]
-struct MinLatency {
+struct WindowedMinLatency {
     period_start: Option<Instant>,
     current: Duration,
     previous: Duration,
@@ -46,7 +46,7 @@ impl Default for CongestionWindow {
             slow_start_threshold: MAX_WINDOW,
             successes: 0,
             halved_at: None,
-            min_latency: MinLatency::default(),
+            min_latency: WindowedMinLatency::default(),
         }
     }
 }
@@ -86,7 +86,7 @@ impl CongestionWindow {
     }
 }
 
-impl MinLatency {
+impl WindowedMinLatency {
     fn record(&mut self, latency: Duration, now: Instant) {
         match self.period_start {
             Some(period_start) if now.saturating_duration_since(period_start) < MIN_LATENCY_PERIOD => {

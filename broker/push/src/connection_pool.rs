@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use engine::runtime::{BoxStream, Tasks};
+use engine::runtime::{BoxStream, TaskScope};
 use http::{Request, StatusCode, header};
 use http_body_util::{BodyExt as _, Full};
 use hyper::body::Incoming;
@@ -17,7 +17,7 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
 use super::early_response::EarlyResponseStream;
-use super::egress::{ConnectError, Egress};
+use super::egress::{ConnectError, EgressConnector};
 use super::url::EndpointUrl;
 
 /// Maximum number of response body bytes that are read so that the connection can be reused.
@@ -34,9 +34,9 @@ const DNS_CACHE_TTL: Duration = Duration::from_secs(10);
 
 /// A pool of connections to one endpoint.
 pub(crate) struct ConnectionPool {
-    egress: Arc<Egress>,
+    egress: Arc<EgressConnector>,
     url: EndpointUrl,
-    tasks: Tasks,
+    tasks: TaskScope,
     /// Timeout for establishing a connection, including the DNS lookup.
     connect_timeout: Duration,
     /// Idle connections, longest idle first. There are never more than the peak number of concurrent
@@ -96,9 +96,9 @@ impl RequestError {
 impl ConnectionPool {
     /// Creates an empty pool. Connections are opened on demand.
     pub(crate) fn new(
-        egress: Arc<Egress>,
+        egress: Arc<EgressConnector>,
         url: EndpointUrl,
-        tasks: Tasks,
+        tasks: TaskScope,
         connect_timeout: Duration,
     ) -> Self {
         Self {

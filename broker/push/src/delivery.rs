@@ -5,16 +5,17 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use api::{
-    Api, LeasedRecord, Queue, SettleOutcome, Settlement, SpanAttributes, SpanOperation, trace_from_headers,
+    Api, LeasedRecord, QueueDefinition, SettleOutcome, Settlement, SpanAttributes, SpanOperation,
+    trace_from_headers,
 };
-use engine::runtime::{Random, Tasks, memory_limit};
+use engine::runtime::{Random, TaskScope, memory_limit};
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 use wire::ids::BrokerId;
 
 use super::destination::Destination;
-use super::egress::Egress;
-use super::endpoint_tracker::{CompletedRequest, EndpointTracker};
+use super::egress::EgressConnector;
+use super::endpoint_tracker::{CompletedWebhookRequest, EndpointTracker};
 use super::metrics::PushMetrics;
 use super::rate_limiter::RateLimiter;
 use super::response_policy::DeliveryResult;
@@ -25,11 +26,11 @@ const MAX_IN_FLIGHT_BYTES: usize = 256 << 20;
 const ENDPOINT_SHARE_DIVISOR: usize = 16;
 
 /// State shared by all push workers of a broker.
-pub(crate) struct PushContext {
+pub(crate) struct SharedPushWorkerState {
     pub(crate) api: Api,
     pub(crate) broker_id: BrokerId,
-    pub(crate) egress: Arc<Egress>,
-    pub(crate) tasks: Tasks,
+    pub(crate) egress: Arc<EgressConnector>,
+    pub(crate) tasks: TaskScope,
     pub(crate) random: Random,
     pub(crate) metrics: PushMetrics,
     pub(crate) in_flight_bytes: InFlightBytes,
@@ -39,7 +40,7 @@ pub(crate) struct PushContext {
     pub(crate) probe_limiter: Mutex<RateLimiter>,
 }
 
-impl PushContext {
+impl SharedPushWorkerState {
     /// Takes a token from the probe rate limiter. Returns `false` if none is available.
     pub(crate) fn try_acquire_probe(&self, now: Instant) -> bool {
         let mut probe_limiter = self.probe_limiter.lock().unwrap_or_else(PoisonError::into_inner);
@@ -83,14 +84,14 @@ impl InFlightBytes {
 }
 
 /// Delivers records to one destination, using one version of the queue's settings.
-pub(crate) struct Delivery {
-    pub(crate) context: Arc<PushContext>,
-    pub(crate) queue: Arc<Queue>,
+pub(crate) struct QueueDeliverer {
+    pub(crate) context: Arc<SharedPushWorkerState>,
+    pub(crate) queue: Arc<QueueDefinition>,
     pub(crate) endpoint: Arc<EndpointTracker>,
     pub(crate) destination: Destination,
 }
 
-impl Delivery {
+impl QueueDeliverer {
     /// Sends the records in one request and returns a settlement for each. The caller must have called
     /// [`EndpointTracker::start_request`].
     pub(crate) async fn deliver(self: Arc<Self>, records: Vec<LeasedRecord>) -> Vec<Settlement> {
@@ -117,8 +118,12 @@ impl Delivery {
             );
         }
         context.metrics.record_attempt(result.metric_label());
-        let completed =
-            CompletedRequest { attempt, result: result.clone(), sent_at, jitter: context.random.u64() };
+        let completed = CompletedWebhookRequest {
+            attempt,
+            result: result.clone(),
+            sent_at,
+            jitter: context.random.u64(),
+        };
         let now = Instant::now();
         match self.endpoint.finish_request(completed, now) {
             (false, true) => {

@@ -3,13 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::{Api, LeasedRecord, Queue, TraceParent, WebhookAttempt};
-use engine::runtime::Tasks;
+use api::{Api, LeasedRecord, QueueDefinition, TraceParent, WebhookAttempt};
+use engine::runtime::TaskScope;
 use tokio::time::Instant;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
-use super::egress::Egress;
+use super::egress::EgressConnector;
 use super::response_policy::DeliveryResult;
 use super::sender::WebhookSender;
 
@@ -28,7 +28,11 @@ impl Destination {
     ///
     /// # Errors
     /// Returns a message if the queue has no endpoint, or if its URL or custom headers are invalid.
-    pub(crate) fn from_queue(queue: &Queue, egress: &Arc<Egress>, tasks: &Tasks) -> Result<Self, String> {
+    pub(crate) fn from_queue(
+        queue: &QueueDefinition,
+        egress: &Arc<EgressConnector>,
+        tasks: &TaskScope,
+    ) -> Result<Self, String> {
         match queue.settings.target_topic() {
             Some(topic) => Ok(Self::Topic(topic.to_owned())),
             None => WebhookSender::new(queue, egress, tasks).map(|sender| Self::Endpoint(Box::new(sender))),
@@ -42,7 +46,7 @@ impl Destination {
     /// If cancelled, the records may still be delivered.
     pub(crate) async fn send(
         &self,
-        (api, queue): (&Api, &Queue),
+        (api, queue): (&Api, &QueueDefinition),
         records: &[LeasedRecord],
         trace_parent: Option<TraceParent>,
     ) -> (WebhookAttempt, DeliveryResult, Option<Vec<DeliveryResult>>) {

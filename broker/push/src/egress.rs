@@ -25,7 +25,7 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 const ADDRESSES_MAX: usize = 4;
 
 /// Opens outbound connections to endpoints and enforces the allow list.
-pub(crate) struct Egress {
+pub(crate) struct EgressConnector {
     allow: AllowList,
     net: Arc<dyn Net>,
     lookups: Semaphore,
@@ -44,8 +44,8 @@ pub(crate) enum ConnectError {
     Failed(&'static str, String),
 }
 
-impl Egress {
-    /// Creates an `Egress` that permits public addresses and those matched by `allow`.
+impl EgressConnector {
+    /// Creates an `EgressConnector` that permits public addresses and those matched by `allow`.
     pub(crate) fn new(allow: AllowList, net: Arc<dyn Net>, tls: TlsClient) -> Self {
         Self { allow, net, lookups: Semaphore::new(LOOKUPS_MAX), tls, proxy: None }
     }
@@ -97,7 +97,7 @@ impl Egress {
         }
     }
 
-    /// Connects to one of the addresses returned by [`Egress::resolve`], without another lookup. The
+    /// Connects to one of the addresses returned by [`EgressConnector::resolve`], without another lookup. The
     /// addresses are tried in turn until `deadline`.
     ///
     /// # Errors

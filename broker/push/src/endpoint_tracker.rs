@@ -5,10 +5,10 @@ use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use api::{EndpointReport, WebhookAttempt};
+use api::{WebhookAttempt, WebhookHealthReport};
 use tokio::time::Instant;
 
-use super::broker_quota::BrokerQuota;
+use super::broker_quota::BrokerShareOfPushLimits;
 use super::circuit_breaker::{CircuitBreaker, ENDPOINT_BACKOFF};
 use super::congestion_window::CongestionWindow;
 use super::fault_code::STATUS_PREFIX;
@@ -25,10 +25,10 @@ const UNREACHABLE_THRESHOLD: u32 = 2;
 
 /// This broker's view of one endpoint: congestion window, circuit breaker, rate limit and recent attempts.
 #[derive(Debug, Default)]
-pub(crate) struct EndpointTracker(Mutex<TrackerState>);
+pub(crate) struct EndpointTracker(Mutex<EndpointTrackerState>);
 
 #[derive(Debug, Default)]
-struct TrackerState {
+struct EndpointTrackerState {
     window: CongestionWindow,
     circuit: CircuitBreaker,
     rate: RateLimiter,
@@ -73,7 +73,7 @@ pub(crate) enum SendDecision {
 
 /// A request that has completed, with or without a response.
 #[derive(Debug)]
-pub(crate) struct CompletedRequest {
+pub(crate) struct CompletedWebhookRequest {
     /// The attempt as shown in status reports.
     pub(crate) attempt: WebhookAttempt,
     pub(crate) result: DeliveryResult,
@@ -83,7 +83,7 @@ pub(crate) struct CompletedRequest {
 }
 
 impl EndpointTracker {
-    fn state(&self) -> MutexGuard<'_, TrackerState> {
+    fn state(&self) -> MutexGuard<'_, EndpointTrackerState> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -111,7 +111,7 @@ impl EndpointTracker {
     }
 
     /// Applies this broker's share of the queue's rate and concurrency limits.
-    pub(crate) fn set_quota(&self, quota: BrokerQuota) {
+    pub(crate) fn set_quota(&self, quota: BrokerShareOfPushLimits) {
         let mut state = self.state();
         state.rate.set_interval(quota.interval);
         state.max_in_flight = quota.in_flight;
@@ -146,8 +146,8 @@ impl EndpointTracker {
     }
 
     /// Records the completion of a request. Returns whether the circuit was open before and after it.
-    pub(crate) fn finish_request(&self, completed: CompletedRequest, now: Instant) -> (bool, bool) {
-        let CompletedRequest { attempt, result, sent_at, jitter } = completed;
+    pub(crate) fn finish_request(&self, completed: CompletedWebhookRequest, now: Instant) -> (bool, bool) {
+        let CompletedWebhookRequest { attempt, result, sent_at, jitter } = completed;
         let mut state = self.state();
         let was_open = state.circuit.probe_at().is_some();
         match &result {
@@ -219,12 +219,12 @@ impl EndpointTracker {
     }
 
     /// Returns the endpoint's status as reported to users.
-    pub(crate) fn report(&self, now: Instant) -> EndpointReport {
+    pub(crate) fn report(&self, now: Instant) -> WebhookHealthReport {
         let state = self.state();
         let backoff = state.not_before.map(|at| at.saturating_duration_since(now)).unwrap_or_default();
         let count = |number| u32::try_from(number).unwrap_or(u32::MAX);
         let unreachable = state.probe_failures.is_unreachable().then_some(&state.probe_failures);
-        EndpointReport {
+        WebhookHealthReport {
             is_circuit_open: state.circuit.probe_at().is_some(),
             in_flight: count(state.in_flight),
             window: count(state.window()),
@@ -245,7 +245,7 @@ impl ProbeFailures {
     }
 }
 
-impl TrackerState {
+impl EndpointTrackerState {
     /// Returns the maximum number of concurrent requests. It is 1 while the circuit is open or the endpoint
     /// is unreachable.
     fn window(&self) -> usize {
@@ -269,7 +269,7 @@ mod tests {
         let fault = result.error_message();
         let attempt =
             WebhookAttempt { id: id.to_string(), time_ms: i64::from(id), fault, ..WebhookAttempt::default() };
-        endpoint.finish_request(CompletedRequest { attempt, result, sent_at, jitter: 0 }, sent_at)
+        endpoint.finish_request(CompletedWebhookRequest { attempt, result, sent_at, jitter: 0 }, sent_at)
     }
 
     #[test]
@@ -319,7 +319,7 @@ mod tests {
         endpoint.start_request(now);
         assert_eq!(endpoint.send_decision(now), SendDecision::WaitForResponse);
         let attempt = WebhookAttempt { status: 500, ..WebhookAttempt::default() };
-        let completed = CompletedRequest {
+        let completed = CompletedWebhookRequest {
             attempt,
             result: DeliveryResult::Failed(String::new()),
             sent_at: now,
@@ -352,7 +352,8 @@ mod tests {
     #[test]
     fn quota_limits_concurrent_requests() {
         let (endpoint, now) = (EndpointTracker::default(), Instant::now());
-        endpoint.set_quota(BrokerQuota { in_flight: Some(2), ..BrokerQuota::default() });
+        endpoint
+            .set_quota(BrokerShareOfPushLimits { in_flight: Some(2), ..BrokerShareOfPushLimits::default() });
         assert_eq!((endpoint.send_decision(now), endpoint.report(now).window), (SendDecision::Now(2), 2));
     }
 

@@ -47,7 +47,7 @@ use std::time::Duration;
 
 use api::Api;
 use engine::raft::ClusterTime;
-use engine::runtime::{Env, Tasks};
+use engine::runtime::{Env, TaskScope};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use tokio::sync::Semaphore;
@@ -59,8 +59,8 @@ pub use proxy::Proxy;
 pub use retry_after::parse_retry_after;
 
 use allow_list::AllowList;
-use delivery::{InFlightBytes, PushContext};
-use egress::Egress;
+use delivery::{InFlightBytes, SharedPushWorkerState};
+use egress::EgressConnector;
 use rate_limiter::RateLimiter;
 use registry::{EndpointRegistry, supervise};
 use tls::TlsClient;
@@ -86,7 +86,7 @@ pub struct PushDependencies {
 
 /// Handle to the running push service, which owns all delivery tasks.
 #[derive(Debug)]
-pub struct PushService(Tasks);
+pub struct PushService(TaskScope);
 
 impl PushService {
     /// Starts delivering the records of all queues that have an endpoint.
@@ -96,7 +96,8 @@ impl PushService {
         let random = env.random.clone();
         let (allow, net) = (AllowList::new(&config.allow), env.net.clone());
         let proxy = Proxy::from_env(|name| std::env::var(name).ok());
-        let egress = Arc::new(Egress::new(allow, net, TlsClient::with_system_roots(env)).with_proxy(proxy));
+        let egress =
+            Arc::new(EgressConnector::new(allow, net, TlsClient::with_system_roots(env)).with_proxy(proxy));
         let endpoints = Arc::new(EndpointRegistry {
             egress: egress.clone(),
             tasks: tasks.clone(),
@@ -105,7 +106,7 @@ impl PushService {
             endpoints: Mutex::default(),
         });
         api.queues.set_pusher(endpoints.clone());
-        let context = PushContext {
+        let context = SharedPushWorkerState {
             api,
             broker_id: broker,
             egress,

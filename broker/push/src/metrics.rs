@@ -7,7 +7,7 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct ResultLabel {
+struct DeliveryResultLabel {
     /// One of the fixed values returned by [`crate::response_policy::DeliveryResult::metric_label`].
     result: &'static str,
 }
@@ -18,7 +18,7 @@ const RESULTS: [&str; 5] = [DONE, "later", "gone", "refused", "down"];
 /// All metrics of this crate. Handles are cheap to clone.
 #[derive(Debug, Clone, Default)]
 pub struct PushMetrics {
-    attempts: Family<ResultLabel, Counter>,
+    attempts: Family<DeliveryResultLabel, Counter>,
     pub(crate) in_flight: Gauge,
     pub(crate) circuits_open: Gauge,
 }
@@ -29,7 +29,7 @@ impl PushMetrics {
         let metrics = Self::default();
         // Create every label value up front, because an empty metric family is not exported.
         for result in RESULTS {
-            drop(metrics.attempts.get_or_create_owned(&ResultLabel { result }));
+            drop(metrics.attempts.get_or_create_owned(&DeliveryResultLabel { result }));
         }
         registry.register("altair_push_attempts", "Webhook requests by result", metrics.attempts.clone());
         registry.register(
@@ -47,12 +47,12 @@ impl PushMetrics {
 
     /// Returns the number of completed requests since startup, and how many of them succeeded.
     pub(crate) fn request_totals(&self) -> (u64, u64) {
-        let count = |result| self.attempts.get_or_create(&ResultLabel { result }).get();
+        let count = |result| self.attempts.get_or_create(&DeliveryResultLabel { result }).get();
         (RESULTS.into_iter().map(count).sum(), count(DONE))
     }
 
     /// Counts a completed request.
     pub(crate) fn record_attempt(&self, result: &'static str) {
-        self.attempts.get_or_create(&ResultLabel { result }).inc();
+        self.attempts.get_or_create(&DeliveryResultLabel { result }).inc();
     }
 }

@@ -4,9 +4,9 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use api::{EndpointReport, PushStats, Pusher, Queue, QueueId, WebhookAttempt};
+use api::{PushStats, QueueDefinition, QueueId, WebhookAttempt, WebhookHealthReport, WebhookPusher};
 use engine::raft::ClusterTime;
-use engine::runtime::Tasks;
+use engine::runtime::TaskScope;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use tokio::sync::watch;
@@ -14,19 +14,19 @@ use tokio::time::Instant;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
-use super::delivery::PushContext;
-use super::egress::{ConnectError, Egress};
+use super::delivery::SharedPushWorkerState;
+use super::egress::{ConnectError, EgressConnector};
 use super::endpoint_tracker::EndpointTracker;
 use super::metrics::PushMetrics;
 use super::sender::{WebhookSender, test_record};
 use super::url::EndpointUrl;
 use super::worker::PushWorker;
 
-/// Implements `Pusher` for the API layer. The `Api` holds this registry, so the registry holds no `Api`,
+/// Implements `WebhookPusher` for the API layer. The `Api` holds this registry, so the registry holds no `Api`,
 /// which would be a reference cycle.
 pub(crate) struct EndpointRegistry {
-    pub(crate) egress: Arc<Egress>,
-    pub(crate) tasks: Tasks,
+    pub(crate) egress: Arc<EgressConnector>,
+    pub(crate) tasks: TaskScope,
     pub(crate) time: ClusterTime,
     pub(crate) metrics: PushMetrics,
     /// The endpoint tracker of each running worker.
@@ -39,8 +39,8 @@ impl EndpointRegistry {
     }
 }
 
-impl Pusher for EndpointRegistry {
-    fn check(&self, queue: &Queue) -> BoxFuture<'_, Result<(), ApiError>> {
+impl WebhookPusher for EndpointRegistry {
+    fn check(&self, queue: &QueueDefinition) -> BoxFuture<'_, Result<(), ApiError>> {
         let url = queue.settings.push.as_ref().map(|push| push.url.as_str()).unwrap_or_default();
         let url = url.parse::<EndpointUrl>();
         let sender = WebhookSender::new(queue, &self.egress, &self.tasks).map(drop);
@@ -60,7 +60,7 @@ impl Pusher for EndpointRegistry {
         .boxed()
     }
 
-    fn test(&self, queue: Arc<Queue>) -> BoxFuture<'_, WebhookAttempt> {
+    fn test(&self, queue: Arc<QueueDefinition>) -> BoxFuture<'_, WebhookAttempt> {
         async move {
             let time_ms = self.time.now_ms();
             let attempt = match WebhookSender::new(&queue, &self.egress, &self.tasks) {
@@ -74,7 +74,7 @@ impl Pusher for EndpointRegistry {
         .boxed()
     }
 
-    fn report(&self, queue: &Queue) -> Option<EndpointReport> {
+    fn report(&self, queue: &QueueDefinition) -> Option<WebhookHealthReport> {
         let endpoint = self.endpoints().get(&queue.id).cloned();
         endpoint.map(|endpoint| endpoint.report(Instant::now()))
     }
@@ -95,12 +95,12 @@ impl Pusher for EndpointRegistry {
 
 /// Runs one worker for each queue that has an endpoint and at least one partition led by this broker. When a
 /// queue no longer qualifies, its worker finishes its in-flight requests and exits.
-pub(crate) async fn supervise(registry: Arc<EndpointRegistry>, context: Arc<PushContext>) {
+pub(crate) async fn supervise(registry: Arc<EndpointRegistry>, context: Arc<SharedPushWorkerState>) {
     let stop = context.tasks.token();
     let mut queues = context.api.queues.watch_push_queues();
-    let mut workers: BTreeMap<QueueId, watch::Sender<Arc<Queue>>> = BTreeMap::new();
+    let mut workers: BTreeMap<QueueId, watch::Sender<Arc<QueueDefinition>>> = BTreeMap::new();
     loop {
-        let push_queues: BTreeMap<QueueId, Arc<Queue>> =
+        let push_queues: BTreeMap<QueueId, Arc<QueueDefinition>> =
             queues.borrow_and_update().iter().map(|queue| (queue.id, queue.clone())).collect();
         workers.retain(|id, _| push_queues.contains_key(id));
         registry.endpoints().retain(|id, _| push_queues.contains_key(id));

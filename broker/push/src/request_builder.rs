@@ -21,7 +21,9 @@
 
 use std::fmt::Write as _;
 
-use api::{LeasedRecord, PushSettings, Queue, QueueId, TRACEPARENT, TRACESTATE, trace_from_headers};
+use api::{
+    LeasedRecord, PushSettings, QueueDefinition, QueueId, TRACEPARENT, TRACESTATE, trace_from_headers,
+};
 use aws_lc_rs::digest;
 use bytes::Bytes;
 use http::uri::PathAndQuery;
@@ -31,7 +33,7 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC};
 use serde::de::IgnoredAny;
 use wire::record::{OwnedRecord, is_null};
 
-use super::batch_body::BatchEntry;
+use super::batch_body::WebhookBatchRecord;
 use super::sign::Signer;
 use super::url::EndpointUrl;
 
@@ -80,7 +82,7 @@ impl RequestBuilder {
     /// # Errors
     /// Returns [`InvalidCustomHeader`] if a custom header is invalid or reserved.
     pub(crate) fn new(
-        queue: &Queue,
+        queue: &QueueDefinition,
         push: &PushSettings,
         url: &EndpointUrl,
     ) -> Result<Self, InvalidCustomHeader> {
@@ -121,8 +123,10 @@ impl RequestBuilder {
             }
             records => {
                 headers.insert("altair-records", HeaderValue::from(records.len()));
-                let entries: Vec<_> =
-                    records.iter().map(|record| BatchEntry::new(record, self.record_id(record))).collect();
+                let entries: Vec<_> = records
+                    .iter()
+                    .map(|record| WebhookBatchRecord::new(record, self.record_id(record)))
+                    .collect();
                 // Serializing strings and structs with named fields cannot fail.
                 let body = serde_json::to_vec(&entries).unwrap_or_default();
                 (self.batch_id(records), "application/json", Bytes::from(body))

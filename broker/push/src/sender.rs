@@ -3,14 +3,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::{LeasedRecord, Queue, TRACEPARENT, TraceParent, WebhookAttempt};
-use engine::runtime::Tasks;
+use api::{LeasedRecord, QueueDefinition, TRACEPARENT, TraceParent, WebhookAttempt};
+use engine::runtime::TaskScope;
 use tokio::time::Instant;
 use wire::ids::{Offset, PartitionIndex};
 use wire::record::OwnedRecord;
 
 use super::connection_pool::ConnectionPool;
-use super::egress::Egress;
+use super::egress::EgressConnector;
 use super::fault_code::status_fault_code;
 use super::request_builder::{RequestBuilder, ascii_header_value};
 use super::response_policy::DeliveryResult;
@@ -28,7 +28,11 @@ impl WebhookSender {
     ///
     /// # Errors
     /// Returns a message if the queue has no endpoint, or if its URL or custom headers are invalid.
-    pub(crate) fn new(queue: &Queue, egress: &Arc<Egress>, tasks: &Tasks) -> Result<Self, String> {
+    pub(crate) fn new(
+        queue: &QueueDefinition,
+        egress: &Arc<EgressConnector>,
+        tasks: &TaskScope,
+    ) -> Result<Self, String> {
         let push = queue.settings.push.as_ref().ok_or("the queue has no endpoint")?;
         let url: EndpointUrl = push.url.parse().map_err(|error: InvalidUrl| error.to_string())?;
         Ok(Self {
@@ -98,7 +102,7 @@ impl WebhookSender {
 }
 
 /// Builds a synthetic record for testing whether an endpoint responds.
-pub(crate) fn test_record(queue: &Queue, now_ms: i64) -> LeasedRecord {
+pub(crate) fn test_record(queue: &QueueDefinition, now_ms: i64) -> LeasedRecord {
     let topic = queue.settings.topics.topics.first().map_or("test", String::as_str);
     let value = serde_json::json!({ "test": true, "queue": queue.name.0 });
     let record = OwnedRecord {

@@ -18,12 +18,12 @@ use tokio_rustls::rustls::{ClientConfig, Error, RootCertStore};
 
 use super::url::Host;
 
-type RootsFuture = BoxFuture<'static, Vec<CertificateDer<'static>>>;
+type RootCertificatesFuture = BoxFuture<'static, Vec<CertificateDer<'static>>>;
 
 /// A TLS client that loads its root certificates on first use.
 pub(crate) struct TlsClient {
     connector: OnceCell<TlsConnector>,
-    read_roots: Box<dyn Fn() -> RootsFuture + Send + Sync>,
+    read_roots: Box<dyn Fn() -> RootCertificatesFuture + Send + Sync>,
 }
 
 /// Error message for a machine without root certificates, on which no endpoint can be verified.
@@ -33,7 +33,7 @@ const NO_ROOTS: &str =
 impl TlsClient {
     /// Creates a client that trusts the root certificates from `read_roots`, which is called again for each
     /// connection until it returns some.
-    pub(crate) fn new(read_roots: impl Fn() -> RootsFuture + Send + Sync + 'static) -> Self {
+    pub(crate) fn new(read_roots: impl Fn() -> RootCertificatesFuture + Send + Sync + 'static) -> Self {
         Self { connector: OnceCell::new(), read_roots: Box::new(read_roots) }
     }
 

@@ -13,8 +13,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api::{
-    LeasedRecord, Queue, QueueMode, ReceiveRequest, RequestContext, SettleOutcome, SettleRequest, Settlement,
-    WebhookAttempt,
+    LeasedRecord, QueueDefinition, QueueMode, ReceiveRequest, RequestContext, SettleOutcome, SettleRequest,
+    Settlement, WebhookAttempt,
 };
 use futures::FutureExt as _;
 use futures::StreamExt as _;
@@ -24,8 +24,8 @@ use tokio::sync::{OwnedSemaphorePermit, watch};
 use tokio::time::{Instant, sleep_until};
 use wire::api_error::ApiError;
 
-use super::broker_quota::BrokerQuota;
-use super::delivery::{Delivery, PushContext, estimated_size};
+use super::broker_quota::BrokerShareOfPushLimits;
+use super::delivery::{QueueDeliverer, SharedPushWorkerState, estimated_size};
 use super::destination::Destination;
 use super::endpoint_tracker::{EndpointTracker, SendDecision};
 
@@ -51,12 +51,12 @@ const QUOTA_REFRESH_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Delivers the records of one push queue.
 pub(crate) struct PushWorker {
-    context: Arc<PushContext>,
-    queue: Arc<Queue>,
-    changes: watch::Receiver<Arc<Queue>>,
+    context: Arc<SharedPushWorkerState>,
+    queue: Arc<QueueDefinition>,
+    changes: watch::Receiver<Arc<QueueDefinition>>,
     endpoint: Arc<EndpointTracker>,
     /// `None` if the queue's settings are invalid, so that nothing can be sent.
-    delivery: Option<Arc<Delivery>>,
+    delivery: Option<Arc<QueueDeliverer>>,
     /// `false` once this broker no longer serves the queue.
     is_open: bool,
     receiving: Option<BoxFuture<'static, Result<Vec<LeasedRecord>, ApiError>>>,
@@ -88,9 +88,9 @@ impl PushWorker {
     /// Creates a worker for a queue. It receives updates to the queue through `changes` until the sender is
     /// dropped.
     pub(crate) fn new(
-        context: Arc<PushContext>,
+        context: Arc<SharedPushWorkerState>,
         endpoint: Arc<EndpointTracker>,
-        mut changes: watch::Receiver<Arc<Queue>>,
+        mut changes: watch::Receiver<Arc<QueueDefinition>>,
     ) -> Self {
         let queue = changes.borrow_and_update().clone();
         let mut worker = Self {
@@ -266,7 +266,7 @@ impl PushWorker {
     fn refresh_quota(&mut self, now: Instant) {
         if self.quota_valid_until.is_none_or(|until| until <= now) {
             self.quota_valid_until = Some(now + QUOTA_REFRESH_INTERVAL);
-            self.endpoint.set_quota(BrokerQuota::compute(
+            self.endpoint.set_quota(BrokerShareOfPushLimits::compute(
                 &self.context.api,
                 self.context.broker_id,
                 &self.queue,
@@ -295,7 +295,7 @@ impl PushWorker {
         self.ready.extend(split_into_requests(records, self.receive_batch_size));
     }
 
-    fn send(&mut self, delivery: &Arc<Delivery>, now: Instant, permit: OwnedSemaphorePermit) {
+    fn send(&mut self, delivery: &Arc<QueueDeliverer>, now: Instant, permit: OwnedSemaphorePermit) {
         let Some(records) = self.ready.pop_front() else { return };
         if now.saturating_duration_since(self.leased_at) > LEASE_MARGIN / 2 {
             // The records have waited so long that their leases could expire before the response arrives.
@@ -388,10 +388,10 @@ impl PushWorker {
         }
     }
 
-    fn new_delivery(&self) -> Option<Arc<Delivery>> {
+    fn new_delivery(&self) -> Option<Arc<QueueDeliverer>> {
         let (context, queue, endpoint) = (self.context.clone(), self.queue.clone(), self.endpoint.clone());
         match Destination::from_queue(&queue, &context.egress, &context.tasks) {
-            Ok(destination) => Some(Arc::new(Delivery { context, queue, endpoint, destination })),
+            Ok(destination) => Some(Arc::new(QueueDeliverer { context, queue, endpoint, destination })),
             Err(error) => {
                 let time_ms = context.api.access.now_ms();
                 endpoint.record_attempt(WebhookAttempt { time_ms, error, ..WebhookAttempt::default() });

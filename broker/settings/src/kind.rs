@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use crate::RawValue;
+use crate::RawConfigValue;
 
 /// Defines how one type of setting is parsed and formatted. The [`section!`](crate::section) macro assigns a
 /// `SettingType` to each key.
@@ -20,7 +20,7 @@ pub trait SettingType {
     const IS_OPTIONAL: bool = false;
 
     /// Parses a value as the user wrote it.
-    fn read(raw: &RawValue) -> Result<Self::Value, String>;
+    fn read(raw: &RawConfigValue) -> Result<Self::Value, String>;
     /// Formats a value in a form that [`SettingType::read`] accepts.
     fn show(value: &Self::Value) -> String;
     /// Returns the number to check against the key's [`AllowedRange`], or `None` if the value is not numeric.
@@ -61,26 +61,26 @@ impl AllowedRange {
 }
 
 /// Builds the error message for a value of the wrong type.
-pub fn type_mismatch(expected: &str, raw: &RawValue) -> String {
+pub fn type_mismatch(expected: &str, raw: &RawConfigValue) -> String {
     format!("expected {expected}, found {}", raw.describe())
 }
 
-fn parse_u64(raw: &RawValue) -> Option<u64> {
+fn parse_u64(raw: &RawConfigValue) -> Option<u64> {
     match raw {
-        RawValue::Int(number) => u64::try_from(*number).ok(),
-        RawValue::Text(text) => text.trim().parse().ok(),
+        RawConfigValue::Int(number) => u64::try_from(*number).ok(),
+        RawConfigValue::Text(text) => text.trim().parse().ok(),
         _ => None,
     }
 }
 
 /// An unsigned 32-bit integer.
-pub struct Number;
+pub struct U32Setting;
 
-impl SettingType for Number {
+impl SettingType for U32Setting {
     type Value = u32;
     const NAME: &'static str = "integer";
 
-    fn read(raw: &RawValue) -> Result<u32, String> {
+    fn read(raw: &RawConfigValue) -> Result<u32, String> {
         parse_u64(raw)
             .and_then(|number| u32::try_from(number).ok())
             .ok_or_else(|| type_mismatch("an integer from 0 to 4294967295", raw))
@@ -96,14 +96,14 @@ impl SettingType for Number {
 }
 
 /// A value of type `K`, or `none`.
-pub struct Optional<K>(PhantomData<K>);
+pub struct OptionalSetting<K>(PhantomData<K>);
 
-impl<K: SettingType> SettingType for Optional<K> {
+impl<K: SettingType> SettingType for OptionalSetting<K> {
     type Value = Option<K::Value>;
     const NAME: &'static str = K::NAME;
     const IS_OPTIONAL: bool = true;
 
-    fn read(raw: &RawValue) -> Result<Self::Value, String> {
+    fn read(raw: &RawConfigValue) -> Result<Self::Value, String> {
         if raw.is_none() { Ok(None) } else { K::read(raw).map(Some) }
     }
 
@@ -117,26 +117,26 @@ impl<K: SettingType> SettingType for Optional<K> {
 }
 
 /// An integer, or `none`.
-pub type OptionalNumber = Optional<Number>;
+pub type OptionalNumber = OptionalSetting<U32Setting>;
 /// A duration, or `none`.
-pub type OptionalMillis = Optional<Millis>;
+pub type OptionalMillis = OptionalSetting<MillisSetting>;
 /// A size in bytes, or `none`.
-pub type OptionalSize = Optional<Size>;
+pub type OptionalSize = OptionalSetting<ByteSizeSetting>;
 /// A listen address, or `none`.
-pub type OptionalListenAddress = Optional<ListenAddress>;
+pub type OptionalListenAddress = OptionalSetting<ListenAddressSetting>;
 
 /// A boolean: `true` or `false`.
-pub struct Boolean;
+pub struct BoolSetting;
 
-impl SettingType for Boolean {
+impl SettingType for BoolSetting {
     type Value = bool;
     const NAME: &'static str = "boolean";
 
-    fn read(raw: &RawValue) -> Result<bool, String> {
+    fn read(raw: &RawConfigValue) -> Result<bool, String> {
         match raw {
-            RawValue::Bool(value) => Ok(*value),
-            RawValue::Text(text) if text.eq_ignore_ascii_case("true") => Ok(true),
-            RawValue::Text(text) if text.eq_ignore_ascii_case("false") => Ok(false),
+            RawConfigValue::Bool(value) => Ok(*value),
+            RawConfigValue::Text(text) if text.eq_ignore_ascii_case("true") => Ok(true),
+            RawConfigValue::Text(text) if text.eq_ignore_ascii_case("false") => Ok(false),
             other => Err(type_mismatch("true or false", other)),
         }
     }
@@ -147,16 +147,16 @@ impl SettingType for Boolean {
 }
 
 /// A string.
-pub struct Text;
+pub struct StringSetting;
 
-impl SettingType for Text {
+impl SettingType for StringSetting {
     type Value = String;
     const NAME: &'static str = "string";
 
-    fn read(raw: &RawValue) -> Result<String, String> {
+    fn read(raw: &RawConfigValue) -> Result<String, String> {
         match raw {
-            RawValue::Text(text) => Ok(text.clone()),
-            RawValue::Null => Ok(String::new()),
+            RawConfigValue::Text(text) => Ok(text.clone()),
+            RawConfigValue::Null => Ok(String::new()),
             other => Err(format!("{} (put it in quotes)", type_mismatch("a string", other))),
         }
     }
@@ -167,21 +167,21 @@ impl SettingType for Text {
 }
 
 /// A list of strings, written as a list or as one comma-separated string.
-pub struct TextList;
+pub struct StringListSetting;
 
-impl SettingType for TextList {
+impl SettingType for StringListSetting {
     type Value = Vec<String>;
     const NAME: &'static str = "list of strings";
 
-    fn read(raw: &RawValue) -> Result<Vec<String>, String> {
+    fn read(raw: &RawConfigValue) -> Result<Vec<String>, String> {
         match raw {
-            RawValue::Null => Ok(Vec::new()),
-            RawValue::Text(text) => Ok(text
+            RawConfigValue::Null => Ok(Vec::new()),
+            RawConfigValue::Text(text) => Ok(text
                 .split(',')
                 .map(|part| part.trim().to_owned())
                 .filter(|part| !part.is_empty())
                 .collect()),
-            RawValue::List(items) => items.iter().map(Text::read).collect(),
+            RawConfigValue::List(items) => items.iter().map(StringSetting::read).collect(),
             other => Err(type_mismatch("a list", other)),
         }
     }
@@ -192,18 +192,18 @@ impl SettingType for TextList {
 }
 
 /// A duration, stored in milliseconds.
-pub struct Millis;
+pub struct MillisSetting;
 
-impl SettingType for Millis {
+impl SettingType for MillisSetting {
     type Value = u64;
     const NAME: &'static str = "duration";
 
-    fn read(raw: &RawValue) -> Result<u64, String> {
+    fn read(raw: &RawConfigValue) -> Result<u64, String> {
         if let Some(number) = parse_u64(raw) {
             return Ok(number);
         }
         let expected = "a duration such as 500ms, 30s or 7d, or a number of milliseconds";
-        let RawValue::Text(text) = raw else {
+        let RawConfigValue::Text(text) = raw else {
             return Err(type_mismatch(expected, raw));
         };
         humantime::parse_duration(text)
@@ -225,18 +225,18 @@ impl SettingType for Millis {
 }
 
 /// A size in bytes.
-pub struct Size;
+pub struct ByteSizeSetting;
 
-impl SettingType for Size {
+impl SettingType for ByteSizeSetting {
     type Value = u64;
     const NAME: &'static str = "size";
 
-    fn read(raw: &RawValue) -> Result<u64, String> {
+    fn read(raw: &RawConfigValue) -> Result<u64, String> {
         if let Some(number) = parse_u64(raw) {
             return Ok(number);
         }
         let expected = "a size such as 64KiB, 16MiB or 1GiB, or a number of bytes";
-        let RawValue::Text(text) = raw else {
+        let RawConfigValue::Text(text) = raw else {
             return Err(type_mismatch(expected, raw));
         };
         text.parse::<bytesize::ByteSize>().map(|size| size.as_u64()).map_err(|_| type_mismatch(expected, raw))
@@ -258,15 +258,15 @@ impl SettingType for Size {
 }
 
 /// A socket address to listen on.
-pub struct ListenAddress;
+pub struct ListenAddressSetting;
 
-impl SettingType for ListenAddress {
+impl SettingType for ListenAddressSetting {
     type Value = SocketAddr;
     const NAME: &'static str = "address";
 
-    fn read(raw: &RawValue) -> Result<SocketAddr, String> {
+    fn read(raw: &RawConfigValue) -> Result<SocketAddr, String> {
         let expected = "an address such as 127.0.0.1:7400 or 0.0.0.0:7400";
-        let RawValue::Text(text) = raw else {
+        let RawConfigValue::Text(text) = raw else {
             return Err(type_mismatch(expected, raw));
         };
         text.trim().parse().map_err(|_| type_mismatch(expected, raw))
@@ -278,14 +278,14 @@ impl SettingType for ListenAddress {
 }
 
 /// A directory path.
-pub struct Directory;
+pub struct DirectorySetting;
 
-impl SettingType for Directory {
+impl SettingType for DirectorySetting {
     type Value = PathBuf;
     const NAME: &'static str = "path";
 
-    fn read(raw: &RawValue) -> Result<PathBuf, String> {
-        Text::read(raw).map(PathBuf::from)
+    fn read(raw: &RawConfigValue) -> Result<PathBuf, String> {
+        StringSetting::read(raw).map(PathBuf::from)
     }
 
     fn show(value: &PathBuf) -> String {

@@ -10,11 +10,11 @@ mod section;
 mod tree;
 
 pub use kind::AllowedRange;
-pub use secret::{Secret, SecretText};
+pub use secret::{SecretSettingType, SecretText};
 #[doc(hidden)]
 pub use section::join_docs;
-pub use section::{KeyInfo, Section};
-pub use tree::{MapEntry, RawValue, SyntaxError, find_confusable_char, parse};
+pub use section::{ConfigKeyInfo, ConfigSection};
+pub use tree::{PositionedMapEntry, RawConfigValue, SyntaxError, find_confusable_char, parse};
 
 /// One kibibyte, in bytes.
 pub const KIB: u64 = 1 << 10;

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use crate::RawValue;
+use crate::RawConfigValue;
 use crate::kind::SettingType;
 
 /// A string whose `Display` and `Debug` output reveal only whether it is set. Empty if the secret is not set.
@@ -40,17 +40,17 @@ impl fmt::Debug for SecretText {
 
 /// The [`SettingType`] of a secret setting. With the suffix `_file`, its key names a file that contains the
 /// secret.
-pub struct Secret;
+pub struct SecretSettingType;
 
-impl SettingType for Secret {
+impl SettingType for SecretSettingType {
     type Value = SecretText;
     const NAME: &'static str = "secret";
     const IS_SECRET: bool = true;
 
-    fn read(raw: &RawValue) -> Result<SecretText, String> {
+    fn read(raw: &RawConfigValue) -> Result<SecretText, String> {
         match raw {
-            RawValue::Text(text) => Ok(SecretText::new(text)),
-            RawValue::Null => Ok(SecretText::default()),
+            RawConfigValue::Text(text) => Ok(SecretText::new(text)),
+            RawConfigValue::Null => Ok(SecretText::default()),
             other => Err(format!("expected a string, found {} (put it in quotes)", other.type_name())),
         }
     }
@@ -66,12 +66,13 @@ mod tests {
 
     #[test]
     fn secret_prints_only_whether_it_is_set() {
-        let secret = Secret::read(&RawValue::Text("hunter2".to_owned())).expect("a string is accepted");
-        assert_eq!((secret.reveal(), Secret::show(&secret).as_str()), ("hunter2", "(set)"));
+        let secret = SecretSettingType::read(&RawConfigValue::Text("hunter2".to_owned()))
+            .expect("a string is accepted");
+        assert_eq!((secret.reveal(), SecretSettingType::show(&secret).as_str()), ("hunter2", "(set)"));
         assert_eq!(format!("{secret:?}"), "SecretText(set)");
-        let unset = Secret::read(&RawValue::Null).expect("null is accepted");
-        assert_eq!((unset.is_set(), Secret::show(&unset).as_str()), (false, ""));
-        let error = Secret::read(&RawValue::Int(12345)).expect_err("a number is rejected");
+        let unset = SecretSettingType::read(&RawConfigValue::Null).expect("null is accepted");
+        assert_eq!((unset.is_set(), SecretSettingType::show(&unset).as_str()), (false, ""));
+        let error = SecretSettingType::read(&RawConfigValue::Int(12345)).expect_err("a number is rejected");
         assert_eq!(error, "expected a string, found a number (put it in quotes)");
     }
 }

@@ -1,12 +1,12 @@
 //! The `section!` macro, which declares each key's type, default, range and documentation in one place, so
 //! that the struct, parser, formatter and reference documentation cannot diverge.
 
-use crate::kind::{AllowedRange, Millis, SettingType, Size};
-use crate::tree::RawValue;
+use crate::kind::{AllowedRange, ByteSizeSetting, MillisSetting, SettingType};
+use crate::tree::RawConfigValue;
 
 /// The metadata and current value of one configuration key, used for documentation, tools and validation.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct KeyInfo {
+pub struct ConfigKeyInfo {
     /// Full name, for example `storage.data_dir`.
     pub path: &'static str,
     /// Name of the value's type, for example `size`.
@@ -23,7 +23,7 @@ pub struct KeyInfo {
     pub description: String,
 }
 
-impl KeyInfo {
+impl ConfigKeyInfo {
     #[doc(hidden)]
     pub fn new<K: SettingType>(
         path: &'static str,
@@ -33,8 +33,8 @@ impl KeyInfo {
     ) -> Self {
         // Format the bounds of the range in the unit of the key's type.
         let format_number = |number: u64| match K::NAME {
-            "duration" => Millis::show(&number),
-            "size" => Size::show(&number),
+            "duration" => MillisSetting::show(&number),
+            "size" => ByteSizeSetting::show(&number),
             _ => number.to_string(),
         };
         let range_text = range.describe(format_number);
@@ -53,15 +53,15 @@ impl KeyInfo {
 }
 
 /// The settings of one component. Implemented by the [`section!`](crate::section) macro.
-pub trait Section {
+pub trait ConfigSection {
     /// Returns the section's full name, for example `storage`.
     fn name(&self) -> &'static str;
     /// Returns the section's documentation.
     fn about(&self) -> String;
     /// Returns all keys of the section with their current values.
-    fn keys(&self) -> Vec<KeyInfo>;
+    fn keys(&self) -> Vec<ConfigKeyInfo>;
     /// Parses `raw` and stores it in `field`. Returns `None` if the section has no such key.
-    fn read(&mut self, field: &str, raw: &RawValue) -> Option<Result<(), String>>;
+    fn read(&mut self, field: &str, raw: &RawConfigValue) -> Option<Result<(), String>>;
 }
 
 /// Joins doc comment lines into one string, removing the leading space of each line.
@@ -89,7 +89,7 @@ macro_rules! section {
             }
         }
 
-        impl $crate::Section for $name {
+        impl $crate::ConfigSection for $name {
             fn name(&self) -> &'static str {
                 $section
             }
@@ -98,8 +98,8 @@ macro_rules! section {
                 $crate::join_docs(&[$( $about ),+])
             }
 
-            fn keys(&self) -> Vec<$crate::KeyInfo> {
-                vec![ $( $crate::KeyInfo::new::<$kind>(
+            fn keys(&self) -> Vec<$crate::ConfigKeyInfo> {
+                vec![ $( $crate::ConfigKeyInfo::new::<$kind>(
                     concat!($section, ".", stringify!($field)),
                     &self.$field,
                     $range,
@@ -107,7 +107,7 @@ macro_rules! section {
                 ), )+ ]
             }
 
-            fn read(&mut self, field: &str, raw: &$crate::RawValue) -> Option<Result<(), String>> {
+            fn read(&mut self, field: &str, raw: &$crate::RawConfigValue) -> Option<Result<(), String>> {
                 match field {
                     $( stringify!($field) => {
                         Some(<$kind as $crate::kind::SettingType>::read(raw).map(|value| self.$field = value))

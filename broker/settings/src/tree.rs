@@ -9,7 +9,7 @@ use serde_saphyr::{Error, Spanned};
 
 /// An untyped configuration value, before it is converted to the type of its key.
 #[derive(Debug, Clone, PartialEq)]
-pub enum RawValue {
+pub enum RawConfigValue {
     /// A null or missing value.
     Null,
     /// `true` or `false`.
@@ -21,14 +21,14 @@ pub enum RawValue {
     /// A string.
     Text(String),
     /// A sequence of values.
-    List(Vec<RawValue>),
+    List(Vec<RawConfigValue>),
     /// A mapping from keys to values.
-    Map(Vec<MapEntry>),
+    Map(Vec<PositionedMapEntry>),
 }
 
 /// A key-value pair of a mapping, with the key's position in the file.
 #[derive(Debug, Clone, PartialEq)]
-pub struct MapEntry {
+pub struct PositionedMapEntry {
     /// The key.
     pub key: String,
     /// Line number of the key, starting at 1.
@@ -36,10 +36,10 @@ pub struct MapEntry {
     /// Column number of the key, starting at 1.
     pub column: u64,
     /// The key's value.
-    pub value: RawValue,
+    pub value: RawConfigValue,
 }
 
-impl RawValue {
+impl RawConfigValue {
     /// Returns true if the value is null or the string `none`.
     pub fn is_none(&self) -> bool {
         match self {
@@ -169,83 +169,83 @@ fn refine_error(text: &str, syntax_error: SyntaxError) -> SyntaxError {
 ///
 /// # Errors
 /// Returns the position and cause if the text is not valid YAML.
-pub fn parse(text: &str) -> Result<RawValue, SyntaxError> {
+pub fn parse(text: &str) -> Result<RawConfigValue, SyntaxError> {
     if text.lines().all(|line| line.trim().is_empty() || line.trim_start().starts_with('#')) {
-        return Ok(RawValue::Map(Vec::new()));
+        return Ok(RawConfigValue::Map(Vec::new()));
     }
-    serde_saphyr::from_str::<RawValue>(text).map_err(|error| refine_error(text, error.into()))
+    serde_saphyr::from_str::<RawConfigValue>(text).map_err(|error| refine_error(text, error.into()))
 }
 
-impl<'de> Deserialize<'de> for RawValue {
+impl<'de> Deserialize<'de> for RawConfigValue {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_any(RawVisitor)
+        deserializer.deserialize_any(RawConfigValueVisitor)
     }
 }
 
-struct RawVisitor;
+struct RawConfigValueVisitor;
 
-impl<'de> Visitor<'de> for RawVisitor {
-    type Value = RawValue;
+impl<'de> Visitor<'de> for RawConfigValueVisitor {
+    type Value = RawConfigValue;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("a config value")
     }
 
-    fn visit_bool<E>(self, value: bool) -> Result<RawValue, E> {
-        Ok(RawValue::Bool(value))
+    fn visit_bool<E>(self, value: bool) -> Result<RawConfigValue, E> {
+        Ok(RawConfigValue::Bool(value))
     }
 
-    fn visit_i64<E>(self, value: i64) -> Result<RawValue, E> {
-        Ok(RawValue::Int(i128::from(value)))
+    fn visit_i64<E>(self, value: i64) -> Result<RawConfigValue, E> {
+        Ok(RawConfigValue::Int(i128::from(value)))
     }
 
-    fn visit_u64<E>(self, value: u64) -> Result<RawValue, E> {
-        Ok(RawValue::Int(i128::from(value)))
+    fn visit_u64<E>(self, value: u64) -> Result<RawConfigValue, E> {
+        Ok(RawConfigValue::Int(i128::from(value)))
     }
 
-    fn visit_i128<E>(self, value: i128) -> Result<RawValue, E> {
-        Ok(RawValue::Int(value))
+    fn visit_i128<E>(self, value: i128) -> Result<RawConfigValue, E> {
+        Ok(RawConfigValue::Int(value))
     }
 
-    fn visit_f64<E>(self, value: f64) -> Result<RawValue, E> {
-        Ok(RawValue::Float(value))
+    fn visit_f64<E>(self, value: f64) -> Result<RawConfigValue, E> {
+        Ok(RawConfigValue::Float(value))
     }
 
-    fn visit_str<E>(self, value: &str) -> Result<RawValue, E> {
-        Ok(RawValue::Text(value.to_owned()))
+    fn visit_str<E>(self, value: &str) -> Result<RawConfigValue, E> {
+        Ok(RawConfigValue::Text(value.to_owned()))
     }
 
-    fn visit_unit<E>(self) -> Result<RawValue, E> {
-        Ok(RawValue::Null)
+    fn visit_unit<E>(self) -> Result<RawConfigValue, E> {
+        Ok(RawConfigValue::Null)
     }
 
-    fn visit_none<E>(self) -> Result<RawValue, E> {
-        Ok(RawValue::Null)
+    fn visit_none<E>(self) -> Result<RawConfigValue, E> {
+        Ok(RawConfigValue::Null)
     }
 
-    fn visit_some<D: Deserializer<'de>>(self, deserializer: D) -> Result<RawValue, D::Error> {
-        RawValue::deserialize(deserializer)
+    fn visit_some<D: Deserializer<'de>>(self, deserializer: D) -> Result<RawConfigValue, D::Error> {
+        RawConfigValue::deserialize(deserializer)
     }
 
-    fn visit_seq<A: SeqAccess<'de>>(self, mut seq: A) -> Result<RawValue, A::Error> {
+    fn visit_seq<A: SeqAccess<'de>>(self, mut seq: A) -> Result<RawConfigValue, A::Error> {
         let mut items = Vec::new();
-        while let Some(item) = seq.next_element::<RawValue>()? {
+        while let Some(item) = seq.next_element::<RawConfigValue>()? {
             items.push(item);
         }
-        Ok(RawValue::List(items))
+        Ok(RawConfigValue::List(items))
     }
 
-    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<RawValue, A::Error> {
+    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<RawConfigValue, A::Error> {
         let mut entries = Vec::new();
         while let Some(key) = map.next_key::<Spanned<String>>()? {
-            let value = map.next_value::<RawValue>()?;
-            entries.push(MapEntry {
+            let value = map.next_value::<RawConfigValue>()?;
+            entries.push(PositionedMapEntry {
                 line: key.referenced.line(),
                 column: key.referenced.column(),
                 key: key.value,
                 value,
             });
         }
-        Ok(RawValue::Map(entries))
+        Ok(RawConfigValue::Map(entries))
     }
 }

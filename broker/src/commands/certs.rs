@@ -35,14 +35,14 @@ pub(super) enum CertsCommand {
          and tls.ca on each broker to the generated files. Store ca.key securely elsewhere: anyone who has \
          it can issue certificates for the cluster"
     )]
-    Create(CreateArgs),
+    Create(CreateCertsArgs),
     /// Create a client certificate for mTLS authentication of a user. It cannot be used as a broker
     /// certificate
-    User(UserArgs),
+    User(IssueUserCertArgs),
 }
 
 #[derive(Debug, Args)]
-pub(super) struct CreateArgs {
+pub(super) struct CreateCertsArgs {
     /// Output directory
     #[arg(long, value_name = "FOLDER", default_value = "certs")]
     out: PathBuf,
@@ -57,7 +57,7 @@ pub(super) struct CreateArgs {
 }
 
 #[derive(Debug, Args)]
-pub(super) struct UserArgs {
+pub(super) struct IssueUserCertArgs {
     /// Name of the user
     name: String,
     /// Directory that contains the CA; the new files are written there too
@@ -67,8 +67,8 @@ pub(super) struct UserArgs {
 
 pub(super) fn run(command: &CertsCommand) -> Result<ExitCode> {
     let message = match command {
-        CertsCommand::Create(CreateArgs { out, hosts }) => create(out, hosts)?,
-        CertsCommand::User(UserArgs { name, out }) => create_user_cert(out, name)?,
+        CertsCommand::Create(CreateCertsArgs { out, hosts }) => create(out, hosts)?,
+        CertsCommand::User(IssueUserCertArgs { name, out }) => create_user_cert(out, name)?,
     };
     writeln!(io::stdout(), "{message}")?;
     Ok(ExitCode::SUCCESS)

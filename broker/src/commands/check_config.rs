@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use broker::config::{self, LoadedConfig};
 use clap::Args;
 
-use super::config_args::{ConfigArgs, Output};
+use super::config_args::{CommandOutputFormat, ConfigArgs};
 
 /// Flags of `check-config`.
 #[derive(Debug, Args)]
@@ -14,8 +14,8 @@ pub(crate) struct CheckConfigArgs {
     #[command(flatten)]
     config: ConfigArgs,
     /// Output format.
-    #[arg(long, short, value_enum, default_value_t = Output::Table)]
-    output: Output,
+    #[arg(long, short, value_enum, default_value_t = CommandOutputFormat::Table)]
+    output: CommandOutputFormat,
     /// Print only the reference of all configuration keys, as Markdown.
     #[arg(long)]
     reference: bool,
@@ -36,8 +36,8 @@ pub(crate) fn run(args: &CheckConfigArgs) -> anyhow::Result<ExitCode> {
             let _ = writeln!(std::io::stderr(), "warning: {warning}");
         }
         match args.output {
-            Output::Table => format_table(&loaded),
-            Output::Json => format_json(&loaded),
+            CommandOutputFormat::Table => format_table(&loaded),
+            CommandOutputFormat::Json => format_json(&loaded),
         }
     };
     let is_written = std::io::stdout().write_all(text.as_bytes()).is_ok();
@@ -54,12 +54,12 @@ fn resolve_listen_addresses(loaded: &mut LoadedConfig) {
 }
 
 fn format_table(loaded: &LoadedConfig) -> String {
-    let width = |cell_width: &dyn Fn(&config::Setting) -> usize| {
+    let width = |cell_width: &dyn Fn(&config::SettingWithOrigin) -> usize| {
         loaded.settings.iter().map(cell_width).max().unwrap_or(0)
     };
     let (key_width, value_width) = (width(&|s| s.path.len()), width(&|s| s.value.chars().count()).min(60));
     let mut text = format!("{:key_width$}  {:value_width$}  ORIGIN\n", "KEY", "VALUE");
-    for config::Setting { path, value, origin } in &loaded.settings {
+    for config::SettingWithOrigin { path, value, origin } in &loaded.settings {
         // A newline in a value would break the table.
         let value = cli::sanitize::escape_line(value);
         text.push_str(&format!("{path:key_width$}  {value:value_width$}  {origin}\n"));

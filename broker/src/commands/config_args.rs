@@ -2,12 +2,12 @@
 
 use std::path::PathBuf;
 
-use broker::config::{self, ConfigError, LoadArgs, LoadedConfig};
+use broker::config::{self, ConfigError, ConfigLoadInputs, LoadedConfig};
 use clap::{Args, ValueEnum};
 
 /// Output format of a command's result.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub(crate) enum Output {
+pub(crate) enum CommandOutputFormat {
     Table,
     Json,
 }
@@ -87,6 +87,6 @@ impl ConfigArgs {
                 Some((name.into_string().ok()?, value.to_string_lossy().into_owned()))
             })
             .collect();
-        config::load(&LoadArgs { file: self.config.clone(), env, flags })
+        config::load(&ConfigLoadInputs { file: self.config.clone(), env, flags })
     }
 }

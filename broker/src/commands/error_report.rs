@@ -3,7 +3,7 @@
 use std::io::{IsTerminal as _, Write as _};
 
 use broker::config::ConfigError;
-use broker::node::StartError;
+use broker::node::BrokerStartError;
 use wire::error_code::ErrorCode;
 
 /// Prints an error and its causes to standard error. On a terminal, the text is sanitized so that untrusted
@@ -24,7 +24,7 @@ fn error_code(error: &anyhow::Error) -> Option<ErrorCode> {
     if error.is::<ConfigError>() {
         return Some(ErrorCode::InvalidConfig);
     }
-    error.downcast_ref::<StartError>()?.code
+    error.downcast_ref::<BrokerStartError>()?.code
 }
 
 #[cfg(test)]
@@ -33,7 +33,8 @@ mod tests {
 
     #[test]
     fn error_code_survives_added_context() {
-        let locked = || anyhow::Error::from(StartError::new(Some(ErrorCode::DirectoryLocked), "locked"));
+        let locked =
+            || anyhow::Error::from(BrokerStartError::new(Some(ErrorCode::DirectoryLocked), "locked"));
         assert_eq!(error_code(&locked()), Some(ErrorCode::DirectoryLocked));
         assert_eq!(error_code(&locked().context("starting")), Some(ErrorCode::DirectoryLocked));
         assert_eq!(error_code(&anyhow::anyhow!("no port")), None);

@@ -9,7 +9,7 @@ use std::time::Duration;
 use anyhow::{Context as _, bail};
 use broker::certificates;
 use clap::Args;
-use engine::runtime::Tls;
+use engine::runtime::BrokerTlsContext;
 use local_cluster::supervise::{ProbeResponse, http_get, http_get_over};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -68,7 +68,7 @@ pub(super) async fn is_alive(address: SocketAddr, probe_timeout: Duration) -> bo
     })
 }
 
-async fn https_get(tls: &Tls, address: SocketAddr, path: &str) -> io::Result<ProbeResponse> {
+async fn https_get(tls: &BrokerTlsContext, address: SocketAddr, path: &str) -> io::Result<ProbeResponse> {
     let stream = tls.connect_to_broker(Box::new(TcpStream::connect(address).await?), "http/1.1").await?;
     http_get_over(stream, address, path).await
 }

@@ -7,14 +7,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use api::{BrokerSetting, ProcessInfo};
-use broker::config::{LoadedConfig, Setting, StorageMode};
+use api::{BrokerSetting, ProcessSettingsAndLog};
+use broker::config::{LoadedConfig, SettingWithOrigin, StorageMode};
 use broker::node::Node;
 use broker::telemetry;
 use clap::Args;
 use disk::Disk;
 use disk::faulty::FaultyDisk;
-use engine::runtime::{Clock, Env, Fatal, Probe, Random, Tasks, TcpNet, WalDriver, disk_io};
+use engine::runtime::{
+    BrokerEventReporter, Clock, Env, FatalShutdown, Random, TaskScope, TcpNet, WalDriver, disk_io,
+};
 use rustix::process::{Resource, Rlimit, getrlimit, set_parent_process_death_signal, setrlimit};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::time::timeout;
@@ -88,7 +90,7 @@ async fn run_broker(loaded: LoadedConfig) -> anyhow::Result<()> {
     let config = loaded.config;
     let mut signals = StopSignals::new()?;
     let stop_delay = Duration::from_millis(config.node.stop_delay_ms);
-    let fatal = Fatal::new();
+    let fatal = FatalShutdown::new();
     let disk: Arc<dyn Disk> = match config.storage.mode {
         StorageMode::Disk => Arc::new(disk::OsDisk::new()),
         StorageMode::Memory => Arc::new(FaultyDisk::without_crashes()),
@@ -99,10 +101,10 @@ async fn run_broker(loaded: LoadedConfig) -> anyhow::Result<()> {
         net: Arc::new(TcpNet),
         clock: Clock::system(),
         random: Random::from_os().context("seeding the random number generator")?,
-        tasks: Tasks::root(fatal.clone()),
+        tasks: TaskScope::root(fatal.clone()),
         fatal: fatal.clone(),
         wal: WalDriver::Thread,
-        probe: Probe::default(),
+        probe: BrokerEventReporter::default(),
     };
     let node = tokio::select! {
         started = Node::start(config, env) => started?,
@@ -148,13 +150,13 @@ async fn run_broker(loaded: LoadedConfig) -> anyhow::Result<()> {
 }
 
 /// Collects the effective settings and the source of recent logs for diagnostics. Secrets are redacted.
-fn process_info(loaded: &LoadedConfig) -> ProcessInfo {
-    let setting = |Setting { path, value, origin }: &Setting| BrokerSetting {
+fn process_info(loaded: &LoadedConfig) -> ProcessSettingsAndLog {
+    let setting = |SettingWithOrigin { path, value, origin }: &SettingWithOrigin| BrokerSetting {
         key: (*path).to_owned(),
         value: value.clone(),
         origin: origin.to_string(),
     };
-    ProcessInfo {
+    ProcessSettingsAndLog {
         settings: loaded.settings.iter().map(setting).collect(),
         log: Some(Arc::new(telemetry::recent_events)),
     }

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use settings::{MapEntry, RawValue, Section};
+use settings::{ConfigSection, PositionedMapEntry, RawConfigValue};
 
 use super::error::{ConfigOrigin, ConfigProblem};
 
@@ -22,7 +22,7 @@ const NOT_UTF_8: &str = "its value is not UTF-8";
 const SECRET_BYTES_MAX: u64 = 64 << 10;
 
 /// A key's canonical name, and whether it was written with the `_file` suffix, which only secrets support.
-type ResolvedKey = (&'static str, bool);
+type CanonicalConfigKey = (&'static str, bool);
 
 /// Converts a key to its canonical spelling: trimmed, lower case, and with `_` instead of `-`.
 fn normalize_key(raw_key: &str) -> String {
@@ -30,33 +30,33 @@ fn normalize_key(raw_key: &str) -> String {
 }
 
 /// Builds a configuration by applying layers in order of increasing precedence.
-pub(super) struct ConfigLayers<'a> {
-    sections: Vec<&'a mut dyn Section>,
+pub(super) struct LayeredConfigBuilder<'a> {
+    sections: Vec<&'a mut dyn ConfigSection>,
     /// The full name of every key, and whether it is a secret.
     keys: BTreeMap<&'static str, bool>,
     env: &'a BTreeMap<String, String>,
     /// For each secret that is set, the layer that last set it and whether it used the `_file` form.
     secrets: BTreeMap<String, (&'static str, bool)>,
-    outcome: MergeOutcome,
+    outcome: LayerOriginsAndProblems,
 }
 
 /// The origins, errors and warnings collected from all layers.
 #[derive(Debug, Default)]
-pub(super) struct MergeOutcome {
+pub(super) struct LayerOriginsAndProblems {
     /// The origin of each key that was set explicitly.
     pub(super) origins: BTreeMap<String, ConfigOrigin>,
     pub(super) problems: Vec<ConfigProblem>,
     pub(super) warnings: Vec<String>,
 }
 
-impl<'a> ConfigLayers<'a> {
-    pub(super) fn new(sections: Vec<&'a mut dyn Section>, env: &'a BTreeMap<String, String>) -> Self {
+impl<'a> LayeredConfigBuilder<'a> {
+    pub(super) fn new(sections: Vec<&'a mut dyn ConfigSection>, env: &'a BTreeMap<String, String>) -> Self {
         let keys = sections.iter().flat_map(|section| section.keys());
         let keys = keys.map(|key| (key.path, key.is_secret)).collect();
-        Self { sections, keys, env, secrets: BTreeMap::new(), outcome: MergeOutcome::default() }
+        Self { sections, keys, env, secrets: BTreeMap::new(), outcome: LayerOriginsAndProblems::default() }
     }
 
-    pub(super) fn finish(self) -> MergeOutcome {
+    pub(super) fn finish(self) -> LayerOriginsAndProblems {
         self.outcome
     }
 
@@ -70,8 +70,8 @@ impl<'a> ConfigLayers<'a> {
         }
         let origin_at = |line, column| ConfigOrigin::File { path: path.to_owned(), line, column };
         let sections = match settings::parse(text) {
-            Ok(RawValue::Map(entries)) => entries,
-            Ok(RawValue::Null) => Vec::new(),
+            Ok(RawConfigValue::Map(entries)) => entries,
+            Ok(RawConfigValue::Null) => Vec::new(),
             Ok(other) => {
                 let message = format!("expected sections with keys, found {}", other.type_name());
                 return self.add_problem("", origin_at(1, 1), message, "");
@@ -86,7 +86,12 @@ impl<'a> ConfigLayers<'a> {
     }
 
     /// Applies a section or a single key. `path` is the full name as written in the file.
-    fn add_entry(&mut self, path: String, entry: &MapEntry, origin_at: &dyn Fn(u64, u64) -> ConfigOrigin) {
+    fn add_entry(
+        &mut self,
+        path: String,
+        entry: &PositionedMapEntry,
+        origin_at: &dyn Fn(u64, u64) -> ConfigOrigin,
+    ) {
         if let Some(section) = [path.clone(), normalize_key(&path)].iter().find(|path| self.is_section(path))
         {
             return self.add_section(section, entry, origin_at);
@@ -108,17 +113,17 @@ impl<'a> ConfigLayers<'a> {
     }
 
     /// Warns about file entries that are valid but probably unintended.
-    fn warn_if_suspicious(&mut self, key: &str, raw: &RawValue, origin: &ConfigOrigin) {
+    fn warn_if_suspicious(&mut self, key: &str, raw: &RawConfigValue, origin: &ConfigOrigin) {
         if let Some(ConfigOrigin::File { line, .. }) = self.outcome.origins.get(key) {
             let line = *line;
             self.warn(format!(
                 "{origin}: {key} is set more than once; this value overrides the one on line {line}"
             ));
         }
-        if *raw == RawValue::Null {
+        if *raw == RawConfigValue::Null {
             self.warn(format!("{origin}: {key} has no value and is treated as none"));
         }
-        if let RawValue::Text(text) = raw
+        if let RawConfigValue::Text(text) = raw
             && !self.is_secret(key)
             && let Some(description) =
                 text.chars().next().and_then(|c| settings::find_confusable_char(c.encode_utf8(&mut [0; 4])))
@@ -137,10 +142,15 @@ impl<'a> ConfigLayers<'a> {
         })
     }
 
-    fn add_section(&mut self, path: &str, section: &MapEntry, origin_at: &dyn Fn(u64, u64) -> ConfigOrigin) {
+    fn add_section(
+        &mut self,
+        path: &str,
+        section: &PositionedMapEntry,
+        origin_at: &dyn Fn(u64, u64) -> ConfigOrigin,
+    ) {
         let keys = match &section.value {
-            RawValue::Null => return,
-            RawValue::Map(keys) => keys,
+            RawConfigValue::Null => return,
+            RawConfigValue::Map(keys) => keys,
             other => {
                 let message = format!("expected a section with keys, found {}", other.type_name());
                 return self.add_problem(path, origin_at(section.line, section.column), message, "");
@@ -164,7 +174,7 @@ impl<'a> ConfigLayers<'a> {
                 self.add_problem(&path, ConfigOrigin::Env(name.clone()), NOT_UTF_8.to_owned(), "");
                 continue;
             }
-            self.set(&path, &RawValue::Text(value.clone()), ConfigOrigin::Env(name.clone()));
+            self.set(&path, &RawConfigValue::Text(value.clone()), ConfigOrigin::Env(name.clone()));
         }
     }
 
@@ -180,12 +190,12 @@ impl<'a> ConfigLayers<'a> {
     /// Applies flags, each given as `(key, value, flag name)`. If a key is repeated, the last value wins.
     pub(super) fn add_flags(&mut self, flags: &[(String, String, String)]) {
         for (key, value, flag) in flags {
-            self.set(key, &RawValue::Text(value.clone()), ConfigOrigin::Flag(flag.clone()));
+            self.set(key, &RawConfigValue::Text(value.clone()), ConfigOrigin::Flag(flag.clone()));
         }
     }
 
     /// Parses `raw` and stores it under the key with this full name.
-    fn parse_into_key(&mut self, key: &str, raw: &RawValue) -> Result<(), String> {
+    fn parse_into_key(&mut self, key: &str, raw: &RawConfigValue) -> Result<(), String> {
         let Some((section, field)) = key.rsplit_once('.') else { return Ok(()) };
         let section = self.sections.iter_mut().find(|known| known.name() == section);
         section.and_then(|section| section.read(field, raw)).unwrap_or(Ok(()))
@@ -196,14 +206,14 @@ impl<'a> ConfigLayers<'a> {
         self.keys.get(key).copied().unwrap_or(false)
     }
 
-    fn set(&mut self, path: &str, raw: &RawValue, origin: ConfigOrigin) {
+    fn set(&mut self, path: &str, raw: &RawConfigValue, origin: ConfigOrigin) {
         match self.resolve_key(path) {
             Some(key) => self.set_key(key, raw, origin),
             None => self.report_unknown_key(path, origin),
         }
     }
 
-    fn set_key(&mut self, (name, from_file): ResolvedKey, raw: &RawValue, origin: ConfigOrigin) {
+    fn set_key(&mut self, (name, from_file): CanonicalConfigKey, raw: &RawConfigValue, origin: ConfigOrigin) {
         if from_file {
             return self.set_from_file(name, raw, origin);
         }
@@ -214,7 +224,7 @@ impl<'a> ConfigLayers<'a> {
     }
 
     /// Resolves a key as written to its canonical name, ignoring case and accepting `-` for `_`.
-    fn resolve_key(&self, raw_key: &str) -> Option<ResolvedKey> {
+    fn resolve_key(&self, raw_key: &str) -> Option<CanonicalConfigKey> {
         let lookup = |name: &str| self.keys.get_key_value(name).map(|(known, _)| *known);
         [raw_key.to_owned(), normalize_key(raw_key)].iter().find_map(|path| {
             // A duration includes its own unit (`session_timeout: 10s`), so its key may omit the `_ms`
@@ -239,12 +249,12 @@ impl<'a> ConfigLayers<'a> {
         self.add_problem(&escaped, origin, message, &hint);
     }
 
-    fn set_from_file(&mut self, key: &str, raw: &RawValue, origin: ConfigOrigin) {
+    fn set_from_file(&mut self, key: &str, raw: &RawConfigValue, origin: ConfigOrigin) {
         let text = match raw {
-            RawValue::Text(path) => read_secret(Path::new(path)),
+            RawConfigValue::Text(path) => read_secret(Path::new(path)),
             other => Err(format!("expected a file path, found {}", other.type_name())),
         };
-        match text.and_then(|text| self.parse_into_key(key, &RawValue::Text(text))) {
+        match text.and_then(|text| self.parse_into_key(key, &RawConfigValue::Text(text))) {
             Ok(()) => self.record_origin(key, origin, true),
             // Do not include the path in the message: it may be the secret itself, written under the wrong
             // key.
@@ -281,11 +291,11 @@ impl<'a> ConfigLayers<'a> {
     }
 
     /// Expands `${VAR}` and `${VAR:-default}` in string values. `$${` produces a literal `${`.
-    fn expand(&self, raw: &RawValue) -> Result<RawValue, String> {
+    fn expand(&self, raw: &RawConfigValue) -> Result<RawConfigValue, String> {
         match raw {
-            RawValue::Text(text) => self.expand_text(text).map(RawValue::Text),
-            RawValue::List(items) => {
-                items.iter().map(|item| self.expand(item)).collect::<Result<_, _>>().map(RawValue::List)
+            RawConfigValue::Text(text) => self.expand_text(text).map(RawConfigValue::Text),
+            RawConfigValue::List(items) => {
+                items.iter().map(|item| self.expand(item)).collect::<Result<_, _>>().map(RawConfigValue::List)
             }
             other => Ok(other.clone()),
         }

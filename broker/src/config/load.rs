@@ -4,11 +4,11 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use settings::KeyInfo;
-use text_encoding::ReadTextError;
+use settings::ConfigKeyInfo;
+use text_encoding::TextFileDecodeError;
 
 use super::error::{ConfigError, ConfigOrigin, ConfigProblem};
-use super::layers::{ConfigLayers, MergeOutcome};
+use super::layers::{LayerOriginsAndProblems, LayeredConfigBuilder};
 use super::{BrokerConfig, validate};
 
 /// Maximum size of a configuration file. A larger file is almost certainly the wrong file.
@@ -18,7 +18,7 @@ const DEFAULT_PATHS: [&str; 2] = ["altair.yaml", "/etc/altair/altair.yaml"];
 
 /// The inputs from which the configuration is loaded.
 #[derive(Debug, Clone, Default)]
-pub struct LoadArgs {
+pub struct ConfigLoadInputs {
     /// The configuration file given with `--config`, which must exist.
     pub file: Option<PathBuf>,
     /// The process environment.
@@ -29,7 +29,7 @@ pub struct LoadArgs {
 
 /// A key's value and where it came from.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Setting {
+pub struct SettingWithOrigin {
     /// Full name of the key.
     pub path: &'static str,
     /// Value, as it could be written in a file, except that secrets and the credentials in URLs are hidden.
@@ -44,7 +44,7 @@ pub struct LoadedConfig {
     /// The effective configuration.
     pub config: BrokerConfig,
     /// Every key with its value and origin, in the order of the documentation.
-    pub settings: Vec<Setting>,
+    pub settings: Vec<SettingWithOrigin>,
     /// The file that was read.
     pub file: Option<PathBuf>,
     /// Warnings about settings that are valid but probably unintended or unsafe.
@@ -55,17 +55,17 @@ pub struct LoadedConfig {
 ///
 /// # Errors
 /// [`ConfigError::Unreadable`] for a file that cannot be read, [`ConfigError::Invalid`] with every problem found.
-pub fn load(args: &LoadArgs) -> Result<LoadedConfig, ConfigError> {
+pub fn load(args: &ConfigLoadInputs) -> Result<LoadedConfig, ConfigError> {
     let file = find_file(args);
     let mut config = BrokerConfig::default();
-    let mut layers = ConfigLayers::new(config.sections(), &args.env);
+    let mut layers = LayeredConfigBuilder::new(config.sections(), &args.env);
     match &file {
         Some(path) => layers.add_file(path, &read_file(path)?),
         None => ignored_file_warnings().into_iter().for_each(|warning| layers.warn(warning)),
     }
     layers.add_env();
     layers.add_flags(&args.flags);
-    let MergeOutcome { origins, mut problems, mut warnings } = layers.finish();
+    let LayerOriginsAndProblems { origins, mut problems, mut warnings } = layers.finish();
     let origin = |key: &str| origins.get(key).cloned().unwrap_or(ConfigOrigin::Default);
     // A value that failed to parse keeps its default, so validating combinations of keys after such an error
     // could blame the wrong key.
@@ -82,15 +82,15 @@ pub fn load(args: &LoadArgs) -> Result<LoadedConfig, ConfigError> {
         return Err(ConfigError::Invalid(problems));
     }
     warnings.extend(validate::warnings(&config));
-    let setting = |KeyInfo { path, value, .. }| {
+    let setting = |ConfigKeyInfo { path, value, .. }| {
         let value = if value.contains("://") { crate::http_client::redact(&value) } else { value };
-        Setting { path, value, origin: origin(path) }
+        SettingWithOrigin { path, value, origin: origin(path) }
     };
     let settings = config.keys().into_iter().map(setting).collect();
     Ok(LoadedConfig { config, settings, file, warnings })
 }
 
-fn find_file(args: &LoadArgs) -> Option<PathBuf> {
+fn find_file(args: &ConfigLoadInputs) -> Option<PathBuf> {
     if let Some(path) = &args.file {
         return Some(path.clone());
     }
@@ -132,7 +132,7 @@ fn read_file(path: &Path) -> Result<String, ConfigError> {
         return Err(file_error(path, 0, 0, message, "check that this is the configuration file"));
     }
     let bytes = std::fs::read(path).map_err(unreadable)?;
-    text_encoding::decode(&bytes).map_err(|ReadTextError { position: place, reason }| {
+    text_encoding::decode(&bytes).map_err(|TextFileDecodeError { position: place, reason }| {
         file_error(path, place.line(), place.column(), reason.to_string(), "save the file as UTF-8 text")
     })
 }

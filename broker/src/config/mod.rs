@@ -16,17 +16,18 @@ mod validate;
 pub use advertised::AdvertisedAddresses;
 pub use docs::render_reference;
 pub use engine::config::{
-    AdminConfig, ClusterConfig, EngineConfig, GroupsConfig, LimitsConfig, NodeConfig, OidcConfig, PeerConfig,
-    ReplicaConfig, SecurityConfig, StorageConfig, StorageMode, TlsConfig, TopicsConfig,
+    ClusterConfig, EngineConfig, GroupsConfig, InitialAdminConfig, InterBrokerConfig, LimitsConfig,
+    NodeConfig, OidcConfig, ReplicationConfig, SecurityConfig, StorageConfig, StorageMode, TlsConfig,
+    TopicDefaultsConfig,
 };
 pub use error::{ConfigError, ConfigOrigin, ConfigProblem};
 pub use grpc_server::GrpcConfig;
 pub use http_server::HttpConfig;
 pub use kafka_server::KafkaConfig;
 pub use listeners::ListenerSettings;
-pub use load::{LoadArgs, LoadedConfig, Setting, load};
+pub use load::{ConfigLoadInputs, LoadedConfig, SettingWithOrigin, load};
 pub use push::PushConfig;
-use settings::{KeyInfo, Section};
+use settings::{ConfigKeyInfo, ConfigSection};
 pub use telemetry::{LogFormat, TelemetryConfig};
 
 /// The complete configuration of a broker.
@@ -43,13 +44,13 @@ pub struct BrokerConfig {
     /// The listener for Kafka clients.
     pub kafka: KafkaConfig,
     /// Broker-to-broker communication.
-    pub peer: PeerConfig,
+    pub peer: InterBrokerConfig,
     /// Where and how records are stored.
     pub storage: StorageConfig,
     /// Default settings for topics.
-    pub topics: TopicsConfig,
+    pub topics: TopicDefaultsConfig,
     /// Replication, including when a replica counts as in sync.
-    pub replica: ReplicaConfig,
+    pub replica: ReplicationConfig,
     /// Consumer groups.
     pub groups: GroupsConfig,
     /// Webhook delivery.
@@ -61,7 +62,7 @@ pub struct BrokerConfig {
     /// Authentication and authorization.
     pub security: SecurityConfig,
     /// The initial admin user.
-    pub admin: AdminConfig,
+    pub admin: InitialAdminConfig,
     /// Authentication with OpenID Connect tokens.
     pub oidc: OidcConfig,
     /// Logging and tracing.
@@ -70,7 +71,7 @@ pub struct BrokerConfig {
 
 impl BrokerConfig {
     /// Returns the sections in the order in which they are documented.
-    fn sections(&mut self) -> Vec<&mut dyn Section> {
+    fn sections(&mut self) -> Vec<&mut dyn ConfigSection> {
         vec![
             &mut self.node,
             &mut self.cluster,
@@ -93,7 +94,7 @@ impl BrokerConfig {
     }
 
     /// Returns all keys with their current values.
-    fn keys(&self) -> Vec<KeyInfo> {
+    fn keys(&self) -> Vec<ConfigKeyInfo> {
         self.clone().sections().iter().flat_map(|section| section.keys()).collect()
     }
 

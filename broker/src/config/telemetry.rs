@@ -1,20 +1,20 @@
 //! The `telemetry` configuration section: logging and tracing.
 
-use settings::kind::{SettingType, Text, type_mismatch};
-use settings::{AllowedRange, RawValue, section};
+use settings::kind::{SettingType, StringSetting, type_mismatch};
+use settings::{AllowedRange, RawConfigValue, section};
 
 section! {
     /// Logging and tracing.
     pub struct TelemetryConfig = "telemetry" {
         /// Log level: `error`, `warn`, `info` or `debug`. Can also be set per module:
         /// `info,engine::raft=debug`. `trace` logs no more than `debug`.
-        pub log_level: String as Text [AllowedRange::Any] = "info".to_owned();
+        pub log_level: String as StringSetting [AllowedRange::Any] = "info".to_owned();
         /// Log format: `text` (human-readable) or `json` (one object per line).
-        pub log_format: LogFormat as LogFormatKind [AllowedRange::Any] = LogFormat::Text;
+        pub log_format: LogFormat as LogFormatSettingType [AllowedRange::Any] = LogFormat::Text;
         /// URL of an OpenTelemetry collector that accepts OTLP over HTTP, such as `http://127.0.0.1:4318`.
         /// The broker exports its spans for the [traces](monitoring.md#tracing) that clients sample. If
         /// empty, `OTEL_EXPORTER_OTLP_ENDPOINT` is used; without an endpoint, no spans are exported.
-        pub otlp_endpoint: String as Text [AllowedRange::Any] = String::new();
+        pub otlp_endpoint: String as StringSetting [AllowedRange::Any] = String::new();
     }
 }
 
@@ -28,16 +28,16 @@ pub enum LogFormat {
 }
 
 /// Parses and formats a [`LogFormat`] setting: `text` or `json`.
-pub(super) struct LogFormatKind;
+pub(super) struct LogFormatSettingType;
 
-impl SettingType for LogFormatKind {
+impl SettingType for LogFormatSettingType {
     type Value = LogFormat;
     const NAME: &'static str = "text or json";
 
-    fn read(raw: &RawValue) -> Result<LogFormat, String> {
+    fn read(raw: &RawConfigValue) -> Result<LogFormat, String> {
         match raw {
-            RawValue::Text(text) if text == "text" => Ok(LogFormat::Text),
-            RawValue::Text(text) if text == "json" => Ok(LogFormat::Json),
+            RawConfigValue::Text(text) if text == "text" => Ok(LogFormat::Text),
+            RawConfigValue::Text(text) if text == "json" => Ok(LogFormat::Json),
             other => Err(type_mismatch("text or json", other)),
         }
     }

@@ -12,7 +12,7 @@ fn load_text(text: &[u8], env: &[(&str, &str)], flags: &[(&str, &str)]) -> Resul
     let dir = tempfile::tempdir().expect("create a temporary directory");
     let path = dir.path().join("altair.yaml");
     std::fs::write(&path, text).expect("write the configuration file");
-    let args = LoadArgs {
+    let args = ConfigLoadInputs {
         file: Some(path),
         env: env.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect(),
         flags: flags
@@ -330,7 +330,7 @@ fn malformed_files_are_rejected_without_panicking() {
     }
     let huge = vec![b'#'; (1 << 20) + 1];
     assert!(load_text(&huge, &[], &[]).expect_err("too large").to_string().contains("bytes"));
-    let args = LoadArgs { file: Some(std::env::temp_dir()), ..LoadArgs::default() };
+    let args = ConfigLoadInputs { file: Some(std::env::temp_dir()), ..ConfigLoadInputs::default() };
     assert!(load(&args).expect_err("not a file").to_string().contains("this is a directory"));
 }
 
@@ -343,13 +343,13 @@ proptest::proptest! {
 
 #[test]
 fn missing_file_is_an_error_only_if_specified() {
-    let args = LoadArgs {
+    let args = ConfigLoadInputs {
         file: Some(PathBuf::from("/nonexistent/altair.yaml")),
         env: BTreeMap::new(),
         flags: Vec::new(),
     };
     assert!(matches!(load(&args), Err(ConfigError::Unreadable { .. })));
-    assert!(load(&LoadArgs::default()).is_ok());
+    assert!(load(&ConfigLoadInputs::default()).is_ok());
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use api::HostPattern;
 use engine::runtime::TlsMode;
-use settings::KeyInfo;
+use settings::ConfigKeyInfo;
 use settings::address::{validate_advertised, validate_host_port};
 use tracing::level_filters::STATIC_MAX_LEVEL;
 
@@ -14,12 +14,12 @@ use crate::{telemetry, traces};
 const MAX_ANNOUNCED_BYTES: usize = 1024;
 
 /// A validation error, as `(key, message, hint)`.
-type Violation = (&'static str, String, String);
+type ConfigViolation = (&'static str, String, String);
 
 /// Collects the validation errors of a configuration whose values were all parsed successfully.
-struct Violations(Vec<Violation>);
+struct ConfigViolationCollector(Vec<ConfigViolation>);
 
-impl Violations {
+impl ConfigViolationCollector {
     fn add(&mut self, key: &'static str, message: impl Into<String>, hint: impl Into<String>) {
         self.0.push((key, message.into(), hint.into()));
     }
@@ -37,9 +37,10 @@ impl Violations {
     }
 }
 
-pub(super) fn problems(config: &BrokerConfig) -> Vec<Violation> {
-    let range_violation = |key: KeyInfo| Some((key.path, key.range_error?, String::new()));
-    let mut violations = Violations(config.keys().into_iter().filter_map(range_violation).collect());
+pub(super) fn problems(config: &BrokerConfig) -> Vec<ConfigViolation> {
+    let range_violation = |key: ConfigKeyInfo| Some((key.path, key.range_error?, String::new()));
+    let mut violations =
+        ConfigViolationCollector(config.keys().into_iter().filter_map(range_violation).collect());
     check_cluster(config, &mut violations);
     let needs_peer_tls = config.tls.mode == TlsMode::Required && bootstrap_broker_count(config) > 1;
     violations.add_if(
@@ -87,7 +88,7 @@ pub(super) fn warnings(config: &BrokerConfig) -> Vec<String> {
 const SERVER_ONLY_MESSAGE: &str =
     "permits only server authentication, but brokers also connect to each other as TLS clients";
 
-fn check_cluster(config: &BrokerConfig, violations: &mut Violations) {
+fn check_cluster(config: &BrokerConfig, violations: &mut ConfigViolationCollector) {
     let cluster = &config.cluster;
     let (name, seeds, voters) = (&cluster.name, &cluster.seeds, cluster.metadata_voters);
     violations.add_if(
@@ -137,7 +138,7 @@ fn has_control_char(text: &str) -> bool {
     text.contains(char::is_control)
 }
 
-fn check_strings(config: &BrokerConfig, violations: &mut Violations) {
+fn check_strings(config: &BrokerConfig, violations: &mut ConfigViolationCollector) {
     let rack = &config.node.rack;
     violations.add_if(
         rack.len() > MAX_ANNOUNCED_BYTES || has_control_char(rack),
@@ -181,7 +182,7 @@ fn check_strings(config: &BrokerConfig, violations: &mut Violations) {
     );
 }
 
-fn check_addresses(config: &BrokerConfig, violations: &mut Violations) {
+fn check_addresses(config: &BrokerConfig, violations: &mut ConfigViolationCollector) {
     let listeners = config.listeners();
     let required: Vec<_> = listeners.iter().filter(|listener| !listener.is_optional).collect();
     for (index, listener) in required.iter().enumerate() {
@@ -225,7 +226,7 @@ fn check_addresses(config: &BrokerConfig, violations: &mut Violations) {
     }
 }
 
-fn check_limits(config: &BrokerConfig, violations: &mut Violations) {
+fn check_limits(config: &BrokerConfig, violations: &mut ConfigViolationCollector) {
     let BrokerConfig { peer, groups, topics, limits, storage, .. } = config;
     violations.add_if(
         peer.dead_ms < peer.beat_ms.saturating_mul(3),

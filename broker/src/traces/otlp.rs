@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use api::{Span, SpanAttributes, SpanOperation};
+use api::{CompletedSpan, SpanAttributes, SpanOperation};
 use prost::{Enumeration, Message, Oneof};
 
 use super::semantic_conventions;
@@ -50,7 +50,7 @@ struct ScopeSpans {
     #[prost(message, optional, tag = "1")]
     scope: Option<Scope>,
     #[prost(message, repeated, tag = "2")]
-    spans: Vec<SpanMessage>,
+    spans: Vec<OtlpSpan>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -62,7 +62,7 @@ struct Scope {
 }
 
 #[derive(Clone, PartialEq, Message)]
-struct SpanMessage {
+struct OtlpSpan {
     #[prost(bytes = "vec", tag = "1")]
     trace_id: Vec<u8>,
     #[prost(bytes = "vec", tag = "2")]
@@ -139,7 +139,7 @@ fn int_attribute(key: &str, value: impl TryInto<i64>) -> KeyValue {
 pub(super) fn build_export_request(
     resource: &BTreeMap<String, String>,
     broker: u32,
-    spans: &[Span],
+    spans: &[CompletedSpan],
 ) -> ExportRequest {
     let broker = broker.to_string();
     let mut attributes = BTreeMap::from([
@@ -155,8 +155,8 @@ pub(super) fn build_export_request(
     ExportRequest { resource_spans: vec![ResourceSpans { resource: Some(Resource { attributes }), scopes }] }
 }
 
-fn to_span_message(span: &Span) -> SpanMessage {
-    let Span { parent, id, start_ns: began_ns, duration: took, attributes: facts } = span;
+fn to_span_message(span: &CompletedSpan) -> OtlpSpan {
+    let CompletedSpan { parent, id, start_ns: began_ns, duration: took, attributes: facts } = span;
     let duration_ns = u64::try_from(took.as_nanos()).unwrap_or(u64::MAX);
     // Map the broker's operation to its operation name, OpenTelemetry operation type and span kind.
     let (operation_name, operation_type, kind) = match facts.operation {
@@ -172,7 +172,7 @@ fn to_span_message(span: &Span) -> SpanMessage {
         string_attribute(semantic_conventions::OPERATION_TYPE, operation_type),
     ];
     attributes.extend(span_attributes(facts));
-    SpanMessage {
+    OtlpSpan {
         trace_id: parent.trace_id.to_be_bytes().to_vec(),
         span_id: id.to_be_bytes().to_vec(),
         parent_span_id: parent.parent_id.to_be_bytes().to_vec(),

@@ -7,12 +7,15 @@ use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 
-use super::log::{Record, TestLog, poll_until};
+use super::log::{ExpectedLogRecord, ScriptedPartition, poll_until};
 use super::reads::consume;
 
 /// Checks a reader that runs in the background. `received` returns all records received so far, in any order.
-async fn check_delivery(mut log: TestLog<'_>, mut received: impl AsyncFnMut(&TestLog<'_>) -> Vec<Record>) {
-    let contents = |records: Vec<Record>| {
+async fn check_delivery(
+    mut log: ScriptedPartition<'_>,
+    mut received: impl AsyncFnMut(&ScriptedPartition<'_>) -> Vec<ExpectedLogRecord>,
+) {
+    let contents = |records: Vec<ExpectedLogRecord>| {
         let mut contents: Vec<_> = records.into_iter().map(|record| (record.key, record.value)).collect();
         contents.sort();
         contents
@@ -28,7 +31,7 @@ async fn check_delivery(mut log: TestLog<'_>, mut received: impl AsyncFnMut(&Tes
 }
 
 /// Receives the available records from the queue and settles them with `outcome`.
-async fn receive_and_settle(log: &TestLog<'_>, outcome: &str) -> Vec<Record> {
+async fn receive_and_settle(log: &ScriptedPartition<'_>, outcome: &str) -> Vec<ExpectedLogRecord> {
     let response =
         log.send(&format!("POST queues/{}/receive", log.topic), json!({ "max": 100, "wait": "100ms" })).await;
     let messages = response["messages"].as_array().unwrap();
@@ -38,10 +41,10 @@ async fn receive_and_settle(log: &TestLog<'_>, outcome: &str) -> Vec<Record> {
             log.send(&format!("POST queues/{}/settle", log.topic), json!({ outcome: leases })).await;
         assert_eq!(settled["settled"], leases.len(), "{settled}");
     }
-    messages.iter().map(Record::from_json).collect()
+    messages.iter().map(ExpectedLogRecord::from_json).collect()
 }
 
-pub async fn queue(log: TestLog<'_>) {
+pub async fn queue(log: ScriptedPartition<'_>) {
     log.send("POST queues", json!({ "name": log.topic, "topics": [log.topic] })).await;
     let mut received = Vec::new();
     check_delivery(log, async |log| {
@@ -51,7 +54,7 @@ pub async fn queue(log: TestLog<'_>) {
     .await;
 }
 
-pub async fn dead_letters(log: TestLog<'_>) {
+pub async fn dead_letters(log: ScriptedPartition<'_>) {
     log.broker.topic("dlq", 1).await;
     log.send("POST queues", json!({ "name": log.topic, "topics": [log.topic], "dead_letters": "dlq" })).await;
     check_delivery(log, async |log| {
@@ -61,18 +64,18 @@ pub async fn dead_letters(log: TestLog<'_>) {
     .await;
 }
 
-async fn subscribe(log: &TestLog<'_>, url: &str) {
+async fn subscribe(log: &ScriptedPartition<'_>, url: &str) {
     let subscription = json!({ "name": log.topic, "topics": [log.topic], "url": url, "from": "earliest" });
     log.send("POST subscriptions", subscription).await;
 }
 
-pub async fn route(log: TestLog<'_>) {
+pub async fn route(log: ScriptedPartition<'_>) {
     log.broker.topic("target", 1).await;
     subscribe(&log, "topic:target").await;
     check_delivery(log, async |log| log.read("target").await).await;
 }
 
-pub async fn webhook(log: TestLog<'_>) {
+pub async fn webhook(log: ScriptedPartition<'_>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     subscribe(&log, &format!("http://{}/", listener.local_addr().unwrap())).await;
     // Delivery is at-least-once, so the endpoint deduplicates by offset.
@@ -91,7 +94,7 @@ pub async fn webhook(log: TestLog<'_>) {
 }
 
 /// Reads one request and responds with 204. Returns `None` if the broker closed the connection first.
-async fn accept_webhook(stream: TcpStream) -> Option<Record> {
+async fn accept_webhook(stream: TcpStream) -> Option<ExpectedLogRecord> {
     let (mut stream, mut headers) = (BufReader::new(stream), BTreeMap::new());
     loop {
         let mut line = String::new();
@@ -107,12 +110,12 @@ async fn accept_webhook(stream: TcpStream) -> Option<Record> {
     stream.read_exact(&mut body).await.ok()?;
     stream.write_all(b"HTTP/1.1 204 No Content\r\nconnection: close\r\n\r\n").await.ok()?;
     let value = (!headers.contains_key("altair-no-value")).then_some(&body[..]);
-    Some(Record::from_bytes(offset, Some(headers["altair-key"].as_bytes()), value))
+    Some(ExpectedLogRecord::from_bytes(offset, Some(headers["altair-key"].as_bytes()), value))
 }
 
 /// A full backup and an incremental one each restore the committed records at their offsets, as if an open
 /// transaction had been aborted.
-pub async fn backup_and_restore(mut log: TestLog<'_>) {
+pub async fn backup_and_restore(mut log: ScriptedPartition<'_>) {
     let directory = tempfile::tempdir().unwrap();
     let (location, topic) = (directory.path().display(), log.topic.clone());
     for copy in ["full", "incremental"] {

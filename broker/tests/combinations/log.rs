@@ -21,7 +21,7 @@ const FIRST_TIMESTAMP_MS: i64 = 1_700_000_000_000;
 
 /// One operation on a log. Each character of a string is the key of one record; the records form one batch.
 #[derive(Debug, Clone, Copy)]
-pub enum Step {
+pub enum LogScriptStep {
     Put(&'static str),
     Tombstone(&'static str),
     Commit(&'static str),
@@ -37,13 +37,13 @@ pub enum Step {
 
 /// The record fields that every reader can report.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Record {
+pub struct ExpectedLogRecord {
     pub offset: u64,
     pub key: String,
     pub value: Option<String>,
 }
 
-impl Record {
+impl ExpectedLogRecord {
     pub fn from_bytes(offset: u64, key: Option<&[u8]>, value: Option<&[u8]>) -> Self {
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         Self { offset, key: key.map(text).unwrap_or_default(), value: value.map(text) }
@@ -64,7 +64,7 @@ impl Record {
 }
 
 /// A single-partition topic and its expected contents.
-pub struct TestLog<'a> {
+pub struct ScriptedPartition<'a> {
     pub broker: &'a TestBroker,
     pub topic: String,
     /// Log start offset.
@@ -72,7 +72,7 @@ pub struct TestLog<'a> {
     /// Log end offset.
     pub end: u64,
     /// Non-transactional and committed records that neither compaction nor truncation has removed.
-    records: Vec<Record>,
+    records: Vec<ExpectedLogRecord>,
     /// The producer and first offset of the open transaction.
     open_transaction: Option<(ProducerIdentity, u64)>,
 }
@@ -94,8 +94,8 @@ pub async fn poll_until<T: Debug>(mut observe: impl AsyncFnMut() -> T, done: imp
     }
 }
 
-impl<'a> TestLog<'a> {
-    pub async fn build(broker: &'a TestBroker, topic: &str, steps: &[Step]) -> Self {
+impl<'a> ScriptedPartition<'a> {
+    pub async fn build(broker: &'a TestBroker, topic: &str, steps: &[LogScriptStep]) -> Self {
         broker.topic(topic, 1).await;
         let mut log = Self {
             broker,
@@ -112,13 +112,13 @@ impl<'a> TestLog<'a> {
     }
 
     /// The model: the records that a `read_committed` consumer sees.
-    pub fn visible(&self) -> Vec<Record> {
+    pub fn visible(&self) -> Vec<ExpectedLogRecord> {
         let last_stable_offset = self.open_transaction.map_or(self.end, |(_, first)| first);
         self.records.iter().filter(|record| record.offset < last_stable_offset).cloned().collect()
     }
 
     /// The visible records, plus those that are hidden only because they follow an open transaction.
-    pub fn committed(&self) -> Vec<Record> {
+    pub fn committed(&self) -> Vec<ExpectedLogRecord> {
         self.records.clone()
     }
 
@@ -130,7 +130,7 @@ impl<'a> TestLog<'a> {
     /// sentinel, any record that it would wrongly deliver has also arrived.
     pub async fn finish(&mut self) {
         self.end_transaction(TransactionOutcome::Abort).await;
-        self.apply(Step::Put("z")).await;
+        self.apply(LogScriptStep::Put("z")).await;
     }
 
     /// Sends a REST request that must succeed. `request_line` is a method and a path relative to `/api/v1`.
@@ -157,9 +157,9 @@ impl<'a> TestLog<'a> {
     }
 
     /// All records of a topic, read through REST.
-    pub async fn read(&self, topic: &str) -> Vec<Record> {
+    pub async fn read(&self, topic: &str) -> Vec<ExpectedLogRecord> {
         let page = self.get(&format!("topics/{topic}/messages?from=earliest")).await;
-        page["messages"].as_array().unwrap().iter().map(Record::from_json).collect()
+        page["messages"].as_array().unwrap().iter().map(ExpectedLogRecord::from_json).collect()
     }
 
     pub async fn list_offset(&self, position: pb::partition_offset_query::At) -> u64 {
@@ -171,24 +171,24 @@ impl<'a> TestLog<'a> {
         result.offset
     }
 
-    async fn apply(&mut self, step: Step) {
+    async fn apply(&mut self, step: LogScriptStep) {
         let api = self.broker.node.api();
         match step {
-            Step::Put(keys) | Step::Tombstone(keys) => {
-                let written = self.append(keys, matches!(step, Step::Put(_)), None).await;
+            LogScriptStep::Put(keys) | LogScriptStep::Tombstone(keys) => {
+                let written = self.append(keys, matches!(step, LogScriptStep::Put(_)), None).await;
                 self.records.extend(written);
             }
-            Step::Commit(keys) => {
+            LogScriptStep::Commit(keys) => {
                 let written = self.begin_transaction(keys).await;
                 self.records.extend(written);
                 self.end_transaction(TransactionOutcome::Commit).await;
             }
-            Step::Abort(keys) => {
+            LogScriptStep::Abort(keys) => {
                 self.begin_transaction(keys).await;
                 self.end_transaction(TransactionOutcome::Abort).await;
             }
-            Step::Open(keys) => drop(self.begin_transaction(keys).await),
-            Step::Compact => {
+            LogScriptStep::Open(keys) => drop(self.begin_transaction(keys).await),
+            LogScriptStep::Compact => {
                 self.configure(json!({ "cleanup_policy": "compact" })).await;
                 api.compact_topic(&context(), self.topic.clone(), Vec::new()).await.unwrap();
                 let all = self.records.clone();
@@ -196,12 +196,12 @@ impl<'a> TestLog<'a> {
                     .retain(|old| !all.iter().any(|new| new.key == old.key && new.offset > old.offset));
                 poll_until(async || self.read(&self.topic).await, |read| *read == self.visible()).await;
             }
-            Step::Expire => {
+            LogScriptStep::Expire => {
                 self.configure(json!({ "retention_ms": "1s" })).await;
                 self.wait_for_log_start(self.end).await;
                 self.configure(json!({ "retention_ms": "7d" })).await;
             }
-            Step::DeleteBefore(offset) => {
+            LogScriptStep::DeleteBefore(offset) => {
                 api.records.delete_records(&context(), self.partition(), Some(Offset(offset))).await.unwrap();
                 self.wait_for_log_start(offset).await;
             }
@@ -223,7 +223,7 @@ impl<'a> TestLog<'a> {
         self.records.retain(|record| record.offset >= start);
     }
 
-    async fn begin_transaction(&mut self, keys: &str) -> Vec<Record> {
+    async fn begin_transaction(&mut self, keys: &str) -> Vec<ExpectedLogRecord> {
         let api = self.broker.node.api();
         let request = InitTransactionalProducerRequest {
             id: self.topic.clone(),
@@ -257,12 +257,12 @@ impl<'a> TestLog<'a> {
         keys: &str,
         with_values: bool,
         transaction: Option<ProducerIdentity>,
-    ) -> Vec<Record> {
+    ) -> Vec<ExpectedLogRecord> {
         let mut builder = RecordBatchBuilder::new(Compression::None);
         let mut written = Vec::new();
         for key in keys.chars() {
             let value = with_values.then(|| format!("v{}", self.end));
-            let record = Record { offset: self.end, key: key.to_string(), value };
+            let record = ExpectedLogRecord { offset: self.end, key: key.to_string(), value };
             let value = record.value.as_deref().map(str::as_bytes);
             builder.push(record.timestamp_ms(), Some(record.key.as_bytes()), value, &[]);
             written.push(record);

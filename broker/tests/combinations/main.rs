@@ -1,7 +1,7 @@
 //! Matrix tests: every kind of log content against every feature that reads or copies a log.
 //!
 //! A row is a script that builds a log. A column reads or copies that log and compares the result with
-//! [`log::TestLog::visible`], the shared model of the records that consumers may see. A feature that changes
+//! [`log::ScriptedPartition::visible`], the shared model of the records that consumers may see. A feature that changes
 //! what a log can contain adds a row; a feature that reads logs adds a column.
 
 #![expect(
@@ -23,15 +23,15 @@ use std::panic::AssertUnwindSafe;
 use futures::FutureExt as _;
 use futures::future::{LocalBoxFuture, join_all};
 
-use self::log::Step::{Abort, Commit, Compact, DeleteBefore, Expire, Open, Put, Tombstone};
-use self::log::{Step, TestLog};
+use self::log::LogScriptStep::{Abort, Commit, Compact, DeleteBefore, Expire, Open, Put, Tombstone};
+use self::log::{LogScriptStep, ScriptedPartition};
 use crate::support::rest::cluster;
 
-type Column = for<'a> fn(TestLog<'a>) -> LocalBoxFuture<'a, ()>;
+type MatrixColumnCheck = for<'a> fn(ScriptedPartition<'a>) -> LocalBoxFuture<'a, ()>;
 
 macro_rules! columns {
     ($($module:ident::$column:ident),+ $(,)?) => {
-        const COLUMNS: &[(&str, Column)] = &[$((stringify!($column), |log| $module::$column(log).boxed_local())),+];
+        const COLUMNS: &[(&str, MatrixColumnCheck)] = &[$((stringify!($column), |log| $module::$column(log).boxed_local())),+];
     };
 }
 
@@ -74,10 +74,10 @@ rows! {
 }
 
 /// Runs all columns concurrently, each on its own topic, and reports every column that fails.
-async fn check_row(steps: &[Step]) {
+async fn check_row(steps: &[LogScriptStep]) {
     let broker = cluster(1).await.remove(0);
     let cells = COLUMNS.iter().map(async |(name, column)| {
-        let cell = async { column(TestLog::build(&broker, name, steps).await).await };
+        let cell = async { column(ScriptedPartition::build(&broker, name, steps).await).await };
         AssertUnwindSafe(cell).catch_unwind().await.is_err().then_some(*name)
     });
     let failed: Vec<&str> = join_all(cells).await.into_iter().flatten().collect();

@@ -6,17 +6,19 @@ use wire::pb;
 use wire::pb::partition_offset_query::At;
 use wire::record::{decode_records, split_batches};
 
-use super::log::{Record, TestLog, poll_until};
-use crate::support::kafka::{Client, FETCH, encode_string};
+use super::log::{ExpectedLogRecord, ScriptedPartition, poll_until};
+use crate::support::kafka::{FETCH, RawKafkaClient, encode_string};
 
-fn decode(batch: &bytes::Bytes) -> impl Iterator<Item = Record> + use<> {
+fn decode(batch: &bytes::Bytes) -> impl Iterator<Item = ExpectedLogRecord> + use<> {
     let records = decode_records(batch, 1 << 20).unwrap().into_iter();
-    records.map(|record| Record::from_bytes(record.offset.0, record.key.as_deref(), record.value.as_deref()))
+    records.map(|record| {
+        ExpectedLogRecord::from_bytes(record.offset.0, record.key.as_deref(), record.value.as_deref())
+    })
 }
 
 /// Fetches in all three formats: plain records, batches without offset gaps (as the first SDK version
 /// requests them), and batches with gaps.
-pub async fn grpc_fetch(log: TestLog<'_>) {
+pub async fn grpc_fetch(log: ScriptedPartition<'_>) {
     let mut client = log.broker.broker().await;
     for (plain, gaps) in [(true, false), (false, false), (false, true)] {
         let (mut read, mut offset) = (Vec::new(), log.start);
@@ -28,7 +30,11 @@ pub async fn grpc_fetch(log: TestLog<'_>) {
             let mut next = offset;
             for stored in fetched.records {
                 let record = stored.record.unwrap();
-                read.push(Record::from_bytes(stored.offset, record.key.as_deref(), record.value.as_deref()));
+                read.push(ExpectedLogRecord::from_bytes(
+                    stored.offset,
+                    record.key.as_deref(),
+                    record.value.as_deref(),
+                ));
                 next = stored.offset + 1;
             }
             for (header, batch) in split_batches(fetched.batches).map(Result::unwrap) {
@@ -45,8 +51,8 @@ pub async fn grpc_fetch(log: TestLog<'_>) {
 }
 
 /// Sends Fetch version 4 with `read_committed` and filters out aborted records as a Kafka consumer does.
-pub async fn kafka_fetch(log: TestLog<'_>) {
-    let mut client = Client::connect(log.broker).await;
+pub async fn kafka_fetch(log: ScriptedPartition<'_>) {
+    let mut client = RawKafkaClient::connect(log.broker).await;
     let (mut read, mut offset) = (Vec::new(), log.start);
     loop {
         let mut request = BytesMut::new();
@@ -85,15 +91,15 @@ pub async fn kafka_fetch(log: TestLog<'_>) {
 }
 
 /// The last `count` visible records.
-fn newest(log: &TestLog<'_>, count: usize) -> Vec<Record> {
+fn newest(log: &ScriptedPartition<'_>, count: usize) -> Vec<ExpectedLogRecord> {
     let visible = log.visible();
     visible[visible.len().saturating_sub(count)..].to_vec()
 }
 
-pub async fn rest_read(log: TestLog<'_>) {
-    let messages = async |path: &str| -> Vec<Record> {
+pub async fn rest_read(log: ScriptedPartition<'_>) {
+    let messages = async |path: &str| -> Vec<ExpectedLogRecord> {
         let page = log.get(&format!("topics/{}/{path}", log.topic)).await;
-        page["messages"].as_array().unwrap().iter().map(Record::from_json).collect()
+        page["messages"].as_array().unwrap().iter().map(ExpectedLogRecord::from_json).collect()
     };
     assert_eq!(messages("messages?from=earliest").await, log.visible());
     assert_eq!(messages("messages?from=-2").await, newest(&log, 2));
@@ -103,20 +109,20 @@ pub async fn rest_read(log: TestLog<'_>) {
 }
 
 /// Returns the records printed by `altair-cli consume`, which reads through the Rust SDK.
-pub async fn consume(log: &TestLog<'_>, topic: &str, from: &str) -> Vec<Record> {
+pub async fn consume(log: &ScriptedPartition<'_>, topic: &str, from: &str) -> Vec<ExpectedLogRecord> {
     let lines = log.cli(&format!("consume {topic} --from {from} -o json")).await;
-    lines.lines().map(|line| Record::from_json(&serde_json::from_str(line).unwrap())).collect()
+    lines.lines().map(|line| ExpectedLogRecord::from_json(&serde_json::from_str(line).unwrap())).collect()
 }
 
-pub async fn cli_consume(log: TestLog<'_>) {
+pub async fn cli_consume(log: ScriptedPartition<'_>) {
     assert_eq!(consume(&log, &log.topic, "earliest").await, log.visible());
     assert_eq!(consume(&log, &log.topic, "-2").await, newest(&log, 2));
 }
 
 /// A consumer that seeks to a time reads exactly the visible records from that time on.
-pub async fn seek_by_time(log: TestLog<'_>) {
+pub async fn seek_by_time(log: ScriptedPartition<'_>) {
     for offset in 0..=log.end {
-        let time_ms = Record::from_bytes(offset, None, None).timestamp_ms() - 500;
+        let time_ms = ExpectedLogRecord::from_bytes(offset, None, None).timestamp_ms() - 500;
         let seek_offset = log.list_offset(At::TimestampMs(time_ms)).await;
         for record in log.visible() {
             assert_eq!(
@@ -129,17 +135,17 @@ pub async fn seek_by_time(log: TestLog<'_>) {
     }
 }
 
-async fn commit(log: &TestLog<'_>, offset: u64) {
+async fn commit(log: &ScriptedPartition<'_>, offset: u64) {
     let offsets = json!({ "offsets": [{ "topic": log.topic, "partition": 0, "offset": offset }] });
     log.send(&format!("POST groups/{}/offsets", log.topic), offsets).await;
 }
 
 /// The offset that a Kafka consumer commits after it has processed every visible record.
-fn after_last_record(log: &TestLog<'_>) -> u64 {
+fn after_last_record(log: &ScriptedPartition<'_>) -> u64 {
     log.visible().last().map_or(log.start, |last| last.offset + 1)
 }
 
-pub async fn lag(log: TestLog<'_>) {
+pub async fn lag(log: ScriptedPartition<'_>) {
     let lag_at = async |offset: u64| {
         commit(&log, offset).await;
         let lag = log.get(&format!("groups/{}/lag", log.topic)).await;
@@ -154,7 +160,7 @@ pub async fn lag(log: TestLog<'_>) {
 }
 
 /// `explain` reports no problem for a consumer that is caught up, but does report an open transaction.
-pub async fn explain(log: TestLog<'_>) {
+pub async fn explain(log: ScriptedPartition<'_>) {
     commit(&log, after_last_record(&log)).await;
     for subject in ["topic", "group"] {
         let causes = async || -> Vec<Value> {

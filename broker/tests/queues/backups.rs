@@ -40,13 +40,13 @@ fn partition(topic: &str) -> TopicPartition {
 }
 
 /// A transactional producer that keeps its epoch across transactions, as Kafka clients do.
-struct Producer<'a> {
+struct TestTxnProducer<'a> {
     broker: &'a TestBroker,
     id: (String, ProducerIdentity),
     sequences: BTreeMap<String, u32>,
 }
 
-impl<'a> Producer<'a> {
+impl<'a> TestTxnProducer<'a> {
     async fn new(broker: &'a TestBroker, id: &str) -> Self {
         let request = InitTransactionalProducerRequest {
             id: id.to_owned(),
@@ -108,7 +108,7 @@ async fn restore_preserves_offsets_when_log_ends_with_transaction() {
     ];
     for (topic, outcomes, _) in &cases {
         broker.topic(topic, 1).await;
-        let mut producer = Producer::new(&broker, topic).await;
+        let mut producer = TestTxnProducer::new(&broker, topic).await;
         for outcome in outcomes {
             producer.send(topic, "v").await;
             if let Some(outcome) = outcome {
@@ -248,8 +248,8 @@ fn parse_point_in_time(rows: &str) -> i64 {
 async fn backup_includes_transaction_committed_after_open_one() {
     let fixture = BackupFixture::new(&["in", "x", "y"]).await;
     fixture.produce("in", "k", "order").await;
-    let mut slow = Producer::new(&fixture.broker, "slow").await;
-    let mut fast = Producer::new(&fixture.broker, "fast").await;
+    let mut slow = TestTxnProducer::new(&fixture.broker, "slow").await;
+    let mut fast = TestTxnProducer::new(&fixture.broker, "fast").await;
     slow.send("x", "pending").await;
     fast.send("x", "aborted").await;
     fast.end(Abort).await;
@@ -276,7 +276,7 @@ async fn backup_includes_transaction_committed_after_open_one() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn point_in_time_restore_stops_at_transaction_boundary_or_reports_earlier_time() {
     let fixture = BackupFixture::new(&["in", "x"]).await;
-    let mut producer = Producer::new(&fixture.broker, "app").await;
+    let mut producer = TestTxnProducer::new(&fixture.broker, "app").await;
     producer.send("x", "1").await;
     producer.end(Commit).await;
     producer.send("x", "2a").await;
@@ -320,7 +320,7 @@ async fn run_transactions(
     with_offsets: bool,
     commits: &watch::Sender<Option<u64>>,
 ) {
-    let mut producer = Producer::new(broker, name).await;
+    let mut producer = TestTxnProducer::new(broker, name).await;
     for n in 1.. {
         producer.send("x", &format!("{name}:{n}")).await;
         producer.send("y", &format!("{name}:{n}")).await;

@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use crate::support::{TEST_TIMEOUT, TestBroker};
 use api::{
-    Acks, Api, DeadLetterQuery, DeleteTopicRequest, LeasedRecord, PlainRecord, ProduceItem, ProducePayload,
-    ProduceRequest, PutQueueRequest, QueueUpdate, ReceiveRequest, RequestContext, ResetTarget,
-    ScheduledQuery, SeekQueueRequest, SettleDeadLettersRequest, SettleOutcome, SettleRequest, Settlement,
-    UndeleteTopicRequest,
+    Acks, Api, DeadLetterQuery, DeleteTopicRequest, LeasedRecord, ListScheduledRecordsQuery, ProduceItem,
+    ProducePayload, ProduceRequest, PutQueueRequest, QueueSettingsUpdate, ReceiveRequest,
+    RedriveOrDropRequest, RequestContext, ResetTarget, SeekQueueRequest, SettleOutcome, SettleRequest,
+    Settlement, UndeleteTopicRequest, UnencodedRecord,
 };
 use tokio::time::Instant;
 use wire::api_error::ApiError;
@@ -20,15 +20,15 @@ fn context() -> RequestContext {
     RequestContext::anonymous("test", Instant::now() + TEST_TIMEOUT)
 }
 
-fn record(key: &str, value: &str) -> PlainRecord {
-    PlainRecord {
+fn record(key: &str, value: &str) -> UnencodedRecord {
+    UnencodedRecord {
         key: Some(key.to_owned().into()),
         value: Some(value.to_owned().into()),
-        ..PlainRecord::default()
+        ..UnencodedRecord::default()
     }
 }
 
-async fn produce(api: &Api, topic: &str, records: Vec<PlainRecord>) -> Vec<String> {
+async fn produce(api: &Api, topic: &str, records: Vec<UnencodedRecord>) -> Vec<String> {
     let payload = ProducePayload::Records(records);
     let items = vec![ProduceItem { topic: topic.to_owned(), partition: None, payload }];
     let outcomes =
@@ -38,13 +38,13 @@ async fn produce(api: &Api, topic: &str, records: Vec<PlainRecord>) -> Vec<Strin
     outcomes.into_iter().flat_map(|outcome| outcome.delayed_ids).collect()
 }
 
-async fn create(api: &Api, name: &str, settings: QueueUpdate) -> Result<(), ApiError> {
+async fn create(api: &Api, name: &str, settings: QueueSettingsUpdate) -> Result<(), ApiError> {
     let request = PutQueueRequest { name: name.to_owned(), update: settings, dry_run: false };
     api.queues.create_queue(&context(), request).await.map(drop)
 }
 
-fn for_topic(topic: &str) -> QueueUpdate {
-    QueueUpdate { topics: vec![topic.to_owned()], ..QueueUpdate::default() }
+fn for_topic(topic: &str) -> QueueSettingsUpdate {
+    QueueSettingsUpdate { topics: vec![topic.to_owned()], ..QueueSettingsUpdate::default() }
 }
 
 async fn receive(api: &Api, queue: &str, max_records: usize, wait: Duration) -> Vec<LeasedRecord> {
@@ -181,7 +181,7 @@ async fn keyed_queue_orders_records_per_key_without_blocking_other_keys() {
     broker.topic("orders", 1).await;
     let api = broker.node.api();
     let mode = Some("keyed-queue".to_owned());
-    create(api, "billing", QueueUpdate { mode, ..for_topic("orders") }).await.unwrap();
+    create(api, "billing", QueueSettingsUpdate { mode, ..for_topic("orders") }).await.unwrap();
     produce(api, "orders", vec![record("a", "a1"), record("a", "a2"), record("b", "b1")]).await;
     let first = receive_all(api, "billing", 2).await;
     assert_eq!(first.iter().map(value).collect::<Vec<_>>(), ["a1", "b1"]);
@@ -193,9 +193,13 @@ async fn keyed_queue_orders_records_per_key_without_blocking_other_keys() {
     assert_eq!(value(&receive_all(api, "billing", 1).await[0]), "a2");
 
     // A worker that processes records in order receives several records of one key at once.
-    create(api, "shipping", QueueUpdate { mode: Some("keyed-queue".to_owned()), ..for_topic("orders") })
-        .await
-        .unwrap();
+    create(
+        api,
+        "shipping",
+        QueueSettingsUpdate { mode: Some("keyed-queue".to_owned()), ..for_topic("orders") },
+    )
+    .await
+    .unwrap();
     let request = ReceiveRequest { in_order: true, ..receive_request("shipping", 10, TEST_TIMEOUT) };
     let batch = api.queues.receive(&context(), request).await.unwrap();
     assert_eq!(batch.iter().map(value).collect::<Vec<_>>(), ["a1", "a2", "b1"]);
@@ -246,16 +250,16 @@ async fn record_age_uses_append_time_and_deleted_records_are_not_delivered() {
     let api = broker.node.api();
     let ttl = Some(Duration::from_secs(3_600));
     let dead_letters = Some("orders.dlq".to_owned());
-    create(api, "billing", QueueUpdate { ttl, dead_letters, ..for_topic("orders") }).await.unwrap();
+    create(api, "billing", QueueSettingsUpdate { ttl, dead_letters, ..for_topic("orders") }).await.unwrap();
     let backdated =
-        |value: &str| PlainRecord { timestamp_ms: api.access.now_ms() - 7_200_000, ..record("k", value) };
+        |value: &str| UnencodedRecord { timestamp_ms: api.access.now_ms() - 7_200_000, ..record("k", value) };
     produce(
         api,
         "orders",
         vec![
             backdated("0"),
             backdated("1"),
-            PlainRecord { ttl: Duration::from_secs(3_600), ..record("k", "2") },
+            UnencodedRecord { ttl: Duration::from_secs(3_600), ..record("k", "2") },
         ],
     )
     .await;
@@ -271,7 +275,7 @@ async fn record_age_uses_append_time_and_deleted_records_are_not_delivered() {
         dead_letter[0].record.headers.iter().all(|(name, _)| name != "altair-expires-at"),
         "{dead_letter:?}"
     );
-    let old = PlainRecord {
+    let old = UnencodedRecord {
         headers: vec![
             ("altair-expires-at".into(), "1".into()),
             ("altair-dlq-reason".into(), "rejected".into()),
@@ -300,7 +304,7 @@ async fn record_is_dead_lettered_once_after_max_attempts_and_can_be_redriven() {
         broker.topic(topic, 1).await;
     }
     let api = broker.node.api();
-    let settings = QueueUpdate {
+    let settings = QueueSettingsUpdate {
         max_attempts: Some(2),
         initial_backoff: Some(Duration::from_millis(10)),
         dead_letters: Some("orders.dlq".to_owned()),
@@ -332,11 +336,8 @@ async fn record_is_dead_lettered_once_after_max_attempts_and_can_be_redriven() {
     assert_eq!((dead_letter.error.as_str(), dead_letter.origin.as_str()), ("no such key", "orders/0@0"));
     assert_eq!((dead_letter.queue.as_str(), dead_letter.record.headers.len()), ("billing", 0));
 
-    let redrive = SettleDeadLettersRequest {
-        query: query.clone(),
-        redrive: true,
-        ..SettleDeadLettersRequest::default()
-    };
+    let redrive =
+        RedriveOrDropRequest { query: query.clone(), redrive: true, ..RedriveOrDropRequest::default() };
     assert_eq!(api.queues.settle_dead_letters(&context(), redrive).await.unwrap(), 1);
     assert!(api.queues.dead_letters(&context(), query).await.unwrap().letters.is_empty());
     let described = api.queues.describe_queue(&context(), "billing".to_owned()).await.unwrap();
@@ -360,18 +361,19 @@ async fn delayed_record_is_delivered_when_due_and_can_be_cancelled() {
     // Long enough that even a busy machine lists the record before it is due.
     let delay = Duration::from_secs(10);
     let start = Instant::now();
-    let late = PlainRecord { delay, ..record("k", "late") };
-    let never = PlainRecord { delay: Duration::from_secs(3600), ..record("k", "never") };
+    let late = UnencodedRecord { delay, ..record("k", "late") };
+    let never = UnencodedRecord { delay: Duration::from_secs(3600), ..record("k", "never") };
     let ids = produce(api, "orders", vec![late, record("k", "now"), never]).await;
     assert_eq!(ids.len(), 2);
     // This record becomes due while its topic is deleted.
     broker.topic("gone", 1).await;
-    let pending = PlainRecord { delay: Duration::from_secs(1), ..record("k", "back") };
+    let pending = UnencodedRecord { delay: Duration::from_secs(1), ..record("k", "back") };
     produce(api, "gone", vec![pending]).await;
     let delete = DeleteTopicRequest { name: "gone".into(), dry_run: false };
     api.records.delete_topic(&context(), delete).await.unwrap();
     assert_eq!(value(&receive_all(api, "billing", 1).await[0]), "now");
-    let query = ScheduledQuery { topic: "orders".to_owned(), ..ScheduledQuery::default() };
+    let query =
+        ListScheduledRecordsQuery { topic: "orders".to_owned(), ..ListScheduledRecordsQuery::default() };
     let scheduled = api.queues.list_scheduled(&context(), query).await.unwrap();
     assert_eq!(
         scheduled.records.iter().map(|record| &record.id).collect::<Vec<_>>(),
@@ -411,22 +413,23 @@ async fn delayed_record_is_listed_among_many_of_another_topic() {
     for topic in ["many", "one"] {
         broker.topic(topic, 1).await;
     }
-    let delayed = |hours: u64, value: String| PlainRecord {
+    let delayed = |hours: u64, value: String| UnencodedRecord {
         value: Some(value.into()),
         delay: Duration::from_secs(3600 * hours),
-        ..PlainRecord::default()
+        ..UnencodedRecord::default()
     };
     for _ in 0..5 {
         produce(api, "many", (0..4_000).map(|n| delayed(1, n.to_string())).collect()).await;
     }
     let ids = produce(api, "one", vec![delayed(2, "wanted".into())]).await;
     let start = Instant::now();
-    let query = |topic: &str, limit| ScheduledQuery { topic: topic.into(), limit, after: String::new() };
+    let query =
+        |topic: &str, limit| ListScheduledRecordsQuery { topic: topic.into(), limit, after: String::new() };
     let page = api.queues.list_scheduled(&context(), query("one", 0)).await.unwrap();
     assert_eq!(page.records.iter().map(|record| &record.id).collect::<Vec<_>>(), [&ids[0]]);
     assert_eq!((page.waiting, page.next.as_str()), (20_001, ""), "after {:?}", start.elapsed());
     let mut first = api.queues.list_scheduled(&context(), query("", 3)).await.unwrap();
-    let next = ScheduledQuery { after: std::mem::take(&mut first.next), ..query("many", 2) };
+    let next = ListScheduledRecordsQuery { after: std::mem::take(&mut first.next), ..query("many", 2) };
     let second = api.queues.list_scheduled(&context(), next).await.unwrap();
     let values: Vec<_> =
         first.records.iter().chain(&second.records).map(|record| record.record.value.clone()).collect();
@@ -440,7 +443,7 @@ async fn rejected_queued_record_is_counted_once() {
     let broker = crate::support::start().await;
     broker.topic("orders", 1).await;
     let api = broker.node.api();
-    let forwarding = RequestContext { routing_scope: api::RoutingScope::Cluster, ..context() };
+    let forwarding = RequestContext { routing_scope: api::PartitionRoutingScope::Cluster, ..context() };
     let write = || {
         let payload = ProducePayload::Records(vec![record("k", "v")]);
         let items = vec![ProduceItem { topic: "orders".to_owned(), partition: None, payload }];
@@ -465,7 +468,7 @@ async fn single_records_behind_a_write_in_flight_share_one_batch() {
     let broker = crate::support::start().await;
     broker.topic("orders", 1).await;
     let api = broker.node.api();
-    let forwarding = RequestContext { routing_scope: api::RoutingScope::Cluster, ..context() };
+    let forwarding = RequestContext { routing_scope: api::PartitionRoutingScope::Cluster, ..context() };
     let write = |_| {
         let payload = ProducePayload::Records(vec![record("k", "v")]);
         let items = vec![ProduceItem { topic: "orders".to_owned(), partition: None, payload }];

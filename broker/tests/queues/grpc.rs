@@ -24,12 +24,12 @@ use wire::pb::settlement::Outcome as WireOutcome;
 const SHORT_WAIT: Duration = Duration::from_millis(300);
 
 /// A raw gRPC client for one queue.
-struct TestQueue {
+struct RawQueueClient {
     stub: QueuesClient<Channel>,
     name: String,
 }
 
-impl TestQueue {
+impl RawQueueClient {
     async fn create(broker: &TestBroker, name: &str, settings: pb::QueueSettings) -> Self {
         let mut stub = QueuesClient::new(broker.channel().await);
         let request = pb::CreateQueueRequest { name: name.into(), settings: Some(settings), dry_run: false };
@@ -131,7 +131,7 @@ async fn record_is_leased_to_one_worker_until_acknowledged() {
         let records = (0..4).map(|number| record("k", &format!("{partition}{number}"))).collect();
         produce(&broker, "orders", partition, records).await;
     }
-    let mut queue = TestQueue::create(&broker, "billing", for_topic("orders")).await;
+    let mut queue = RawQueueClient::create(&broker, "billing", for_topic("orders")).await;
 
     let first = queue.receive(3, TEST_TIMEOUT / 2).await;
     assert_eq!((first.len(), first[0].attempt), (3, 1));
@@ -172,7 +172,7 @@ async fn failed_record_is_retried_and_dead_lettered_once() {
         backoff_first_ms: Some(50),
         ..for_topic("orders")
     };
-    let mut queue = TestQueue::create(&broker, "billing", settings).await;
+    let mut queue = RawQueueClient::create(&broker, "billing", settings).await;
 
     let leases: BTreeMap<_, _> =
         queue.receive_all(3).await.into_iter().map(|leased| (value(&leased), leased.lease)).collect();
@@ -224,7 +224,7 @@ async fn redrive_restores_value_too_large_for_dead_letter() {
     let large = "x".repeat((1 << 20) - 200);
     produce(&broker, "orders", 0, vec![record("k", &large)]).await;
     let settings = pb::QueueSettings { dead_letters: Some("orders.dlq".into()), ..for_topic("orders") };
-    let mut queue = TestQueue::create(&broker, "billing", settings).await;
+    let mut queue = RawQueueClient::create(&broker, "billing", settings).await;
     let lease = queue.receive_all(1).await.remove(0).lease;
     queue.settle(vec![(lease, WireOutcome::Rejected("no amount".into()))]).await;
 
@@ -244,7 +244,7 @@ async fn receive_stream_limits_unsettled_records() {
     let broker = start().await;
     broker.topic("orders", 1).await;
     produce(&broker, "orders", 0, (0..10).map(|number| record("k", &number.to_string())).collect()).await;
-    let mut queue = TestQueue::create(&broker, "billing", for_topic("orders")).await;
+    let mut queue = RawQueueClient::create(&broker, "billing", for_topic("orders")).await;
     let request = pb::ReceiveRequest { queue: "billing".into(), max_records: 4, ..Default::default() };
     let mut stream = queue.stub.receive_stream(request).await.unwrap().into_inner();
 
@@ -284,7 +284,7 @@ async fn receive_response_fits_default_grpc_message_limit() {
         produce(&broker, "orders", 0, vec![record("k", &"x".repeat(size))]).await;
     }
     // This client's message size limit is 4 MiB, the default of most gRPC clients.
-    let mut queue = TestQueue::create(&broker, "billing", for_topic("orders")).await;
+    let mut queue = RawQueueClient::create(&broker, "billing", for_topic("orders")).await;
     let mut seen = 0;
     while seen < 4 {
         let records = queue.receive(100, TEST_TIMEOUT / 2).await;
@@ -299,7 +299,7 @@ async fn receive_response_fits_default_grpc_message_limit() {
 async fn delayed_record_is_delivered_when_due_unless_cancelled() {
     let broker = start().await;
     broker.topic("orders", 2).await;
-    let mut queue = TestQueue::create(&broker, "billing", for_topic("orders")).await;
+    let mut queue = RawQueueClient::create(&broker, "billing", for_topic("orders")).await;
     let delayed = |value: &str, delay_ms| pb::Record { delay_ms, ..record("k", value) };
     let records = vec![delayed("one", 3_600_000), delayed("two", 7_200_000)];
     let results = try_produce(&broker, "orders", None, records).await;
@@ -328,7 +328,7 @@ async fn delayed_record_is_delivered_when_due_unless_cancelled() {
 async fn invalid_requests_return_specific_errors() {
     let broker = start().await;
     broker.topic("orders", 1).await;
-    let mut queue = TestQueue::create(&broker, "billing", for_topic("orders")).await;
+    let mut queue = RawQueueClient::create(&broker, "billing", for_topic("orders")).await;
     let stub = &mut queue.stub;
     let receive = |queue: &str| pb::ReceiveRequest { queue: queue.into(), ..Default::default() };
     assert_eq!(error_name(stub.receive(receive("nobody")).await), "unknown_group");

@@ -1,6 +1,6 @@
 //! Idempotency keys over REST, combined with compaction, recreated topics, atomic batches, routes and traces.
 
-use api::{Acks, PlainRecord, ProduceItem, ProducePayload, ProduceRequest, RequestContext};
+use api::{Acks, ProduceItem, ProducePayload, ProduceRequest, RequestContext, UnencodedRecord};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 use wire::ids::PartitionIndex;
@@ -144,7 +144,7 @@ async fn retry_keeps_batch_split_of_older_broker() {
     // In the second case only partition 1 accepts its batch.
     for (topic, counts, written) in [("all", [600, 1], 601), ("part", [2_000, 5], 5)] {
         run_ok(&broker, &format!("topic create {topic} --partitions 2 --config max_batch_bytes=64KiB")).await;
-        let record = PlainRecord { value: Some(value.clone().into()), ..PlainRecord::default() };
+        let record = UnencodedRecord { value: Some(value.clone().into()), ..UnencodedRecord::default() };
         let (mut items, mut messages) = (Vec::new(), Vec::new());
         for (partition, count) in (0..).zip(counts) {
             messages.extend(vec![json!({"value": value, "partition": partition}); count]);

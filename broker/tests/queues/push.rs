@@ -9,10 +9,10 @@ use std::time::Duration;
 
 use crate::support::{TEST_TIMEOUT, TestBroker, start_with};
 use api::{
-    Acks, PlainRecord, ProduceItem, ProducePayload, ProduceRequest, PushUpdate, PutQueueRequest,
-    QueueDescription, QueueUpdate, RequestContext,
+    Acks, ProduceItem, ProducePayload, ProduceRequest, PushSettingsUpdate, PutQueueRequest, QueueDescription,
+    QueueSettingsUpdate, RequestContext, UnencodedRecord,
 };
-use engine::runtime::{Fatal, Tasks};
+use engine::runtime::{FatalShutdown, TaskScope};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;
@@ -22,34 +22,36 @@ use wire::error_code::ErrorCode;
 
 /// A webhook request as received by an endpoint.
 #[derive(Debug, Clone)]
-pub struct WebhookRequest {
+pub struct ReceivedWebhookRequest {
     received_at: Instant,
     headers: BTreeMap<String, String>,
     body: String,
 }
 
-impl WebhookRequest {
+impl ReceivedWebhookRequest {
     pub fn header(&self, name: &str) -> &str {
         self.headers.get(name).map_or("", String::as_str)
     }
 }
 
 /// A mock webhook endpoint on loopback.
-pub struct Endpoint {
+pub struct MockWebhookEndpoint {
     pub url: String,
-    requests: mpsc::Receiver<WebhookRequest>,
+    requests: mpsc::Receiver<ReceivedWebhookRequest>,
 }
 
-type Responder = dyn Fn(&WebhookRequest) -> &'static str + Send + Sync;
+type MockResponseFn = dyn Fn(&ReceivedWebhookRequest) -> &'static str + Send + Sync;
 
-impl Endpoint {
+impl MockWebhookEndpoint {
     /// Starts an endpoint that responds to each request with the status and headers that `respond` returns,
     /// and no body.
-    pub async fn start(respond: impl Fn(&WebhookRequest) -> &'static str + Send + Sync + 'static) -> Self {
+    pub async fn start(
+        respond: impl Fn(&ReceivedWebhookRequest) -> &'static str + Send + Sync + 'static,
+    ) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}/hook", listener.local_addr().unwrap());
         let (sender, requests) = mpsc::channel(10_000);
-        let respond: Arc<Responder> = Arc::new(respond);
+        let respond: Arc<MockResponseFn> = Arc::new(respond);
         spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
                 spawn(serve(stream, respond.clone(), sender.clone()));
@@ -58,7 +60,7 @@ impl Endpoint {
         Self { url, requests }
     }
 
-    pub async fn next(&mut self) -> WebhookRequest {
+    pub async fn next(&mut self) -> ReceivedWebhookRequest {
         timeout(TEST_TIMEOUT, self.requests.recv())
             .await
             .expect("timed out waiting for a webhook request")
@@ -67,10 +69,14 @@ impl Endpoint {
 }
 
 pub fn spawn(task: impl Future<Output = ()> + Send + 'static) {
-    Tasks::root(Fatal::new()).spawn("endpoint", 0, task);
+    TaskScope::root(FatalShutdown::new()).spawn("endpoint", 0, task);
 }
 
-async fn serve(stream: TcpStream, respond: Arc<Responder>, sender: mpsc::Sender<WebhookRequest>) {
+async fn serve(
+    stream: TcpStream,
+    respond: Arc<MockResponseFn>,
+    sender: mpsc::Sender<ReceivedWebhookRequest>,
+) {
     let mut stream = BufReader::new(stream);
     while let Some(request) = read_request(&mut stream).await {
         let response = match respond(&request) {
@@ -85,7 +91,7 @@ async fn serve(stream: TcpStream, respond: Arc<Responder>, sender: mpsc::Sender<
     }
 }
 
-async fn read_request(stream: &mut BufReader<TcpStream>) -> Option<WebhookRequest> {
+async fn read_request(stream: &mut BufReader<TcpStream>) -> Option<ReceivedWebhookRequest> {
     let mut headers = BTreeMap::new();
     loop {
         let mut line = String::new();
@@ -100,7 +106,11 @@ async fn read_request(stream: &mut BufReader<TcpStream>) -> Option<WebhookReques
     }
     let mut body = vec![0; headers.get("content-length")?.parse().ok()?];
     stream.read_exact(&mut body).await.ok()?;
-    Some(WebhookRequest { received_at: Instant::now(), headers, body: String::from_utf8(body).unwrap() })
+    Some(ReceivedWebhookRequest {
+        received_at: Instant::now(),
+        headers,
+        body: String::from_utf8(body).unwrap(),
+    })
 }
 
 async fn start() -> TestBroker {
@@ -119,39 +129,39 @@ fn context() -> RequestContext {
 pub async fn subscribe(
     broker: &TestBroker,
     name: &str,
-    push: PushUpdate,
+    push: PushSettingsUpdate,
 ) -> Result<QueueDescription, ApiError> {
     create(broker, name, queue_settings(push)).await
 }
 
-fn queue_settings(push: PushUpdate) -> QueueUpdate {
-    QueueUpdate {
+fn queue_settings(push: PushSettingsUpdate) -> QueueSettingsUpdate {
+    QueueSettingsUpdate {
         topics: vec!["orders".to_owned()],
         initial_backoff: Some(Duration::from_millis(50)),
         max_backoff: Some(Duration::from_millis(100)),
         push: Some(push),
-        ..QueueUpdate::default()
+        ..QueueSettingsUpdate::default()
     }
 }
 
 async fn create(
     broker: &TestBroker,
     name: &str,
-    settings: QueueUpdate,
+    settings: QueueSettingsUpdate,
 ) -> Result<QueueDescription, ApiError> {
     let request = PutQueueRequest { name: name.to_owned(), update: settings, dry_run: false };
     broker.node.api().queues.create_queue(&context(), request).await
 }
 
-pub fn push_to(url: &str) -> PushUpdate {
-    PushUpdate { url: Some(url.to_owned()), ..PushUpdate::default() }
+pub fn push_to(url: &str) -> PushSettingsUpdate {
+    PushSettingsUpdate { url: Some(url.to_owned()), ..PushSettingsUpdate::default() }
 }
 
 async fn produce(broker: &TestBroker, values: impl Iterator<Item = String>) {
-    let record = |value: String| PlainRecord {
+    let record = |value: String| UnencodedRecord {
         key: Some("customer 7".into()),
         value: Some(value.into()),
-        ..PlainRecord::default()
+        ..UnencodedRecord::default()
     };
     let payload = ProducePayload::Records(values.map(record).collect());
     let items = vec![ProduceItem { topic: "orders".to_owned(), partition: None, payload }];
@@ -191,7 +201,7 @@ fn pending_records(description: &QueueDescription) -> u64 {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn record_is_retried_until_endpoint_accepts_it() {
     let broker = start().await;
-    let mut endpoint = Endpoint::start(|request| match request.header("altair-attempt") {
+    let mut endpoint = MockWebhookEndpoint::start(|request| match request.header("altair-attempt") {
         "1" => "500 Internal Server Error",
         "2" => "302 Found\r\nlocation: http://127.0.0.1:1/",
         _ => "200 OK",
@@ -229,7 +239,7 @@ async fn record_is_retried_until_endpoint_accepts_it() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn unreachable_endpoint_does_not_block_other_subscriptions() {
     let broker = start().await;
-    let mut healthy = Endpoint::start(|_| "204 No Content").await;
+    let mut healthy = MockWebhookEndpoint::start(|_| "204 No Content").await;
     let dead = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
     subscribe(&broker, "dead", push_to(&format!("http://{dead}/hook"))).await.unwrap();
     subscribe(&broker, "well", push_to(&healthy.url)).await.unwrap();
@@ -253,7 +263,7 @@ async fn unreachable_endpoint_does_not_block_other_subscriptions() {
     let (sender, mut requests) = mpsc::channel(1_000);
     spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
-            spawn(serve(stream, Arc::new(|_: &WebhookRequest| "200 OK"), sender.clone()));
+            spawn(serve(stream, Arc::new(|_: &ReceivedWebhookRequest| "200 OK"), sender.clone()));
         }
     });
     let mut seen = BTreeSet::new();
@@ -270,15 +280,15 @@ async fn unreachable_endpoint_does_not_block_other_subscriptions() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn retry_after_delays_delivery_and_410_pauses_subscription() {
     let broker = start().await;
-    let mut busy = Endpoint::start(|request| match request.header("altair-attempt") {
+    let mut busy = MockWebhookEndpoint::start(|request| match request.header("altair-attempt") {
         "1" => "503 Service Unavailable\r\nretry-after: 2",
         _ => "200 OK",
     })
     .await;
     subscribe(&broker, "busy", push_to(&busy.url)).await.unwrap();
-    let mut gone = Endpoint::start(|_| "410 Gone").await;
+    let mut gone = MockWebhookEndpoint::start(|_| "410 Gone").await;
     subscribe(&broker, "gone", push_to(&gone.url)).await.unwrap();
-    let slow = Endpoint::start(|_| "429 Too Many Requests\r\nretry-after: 600").await;
+    let slow = MockWebhookEndpoint::start(|_| "429 Too Many Requests\r\nretry-after: 600").await;
     subscribe(&broker, "slow", push_to(&slow.url)).await.unwrap();
     produce(&broker, std::iter::once("one".to_owned())).await;
     wait_for(&broker, "slow", |queue| queue.endpoint.as_ref().is_some_and(|state| state.pause_ms > 500_000))
@@ -307,7 +317,7 @@ async fn unusual_responses_are_classified_by_status() {
     // The endpoint counts requests itself, because the attempt number also increases when a leased record is
     // not sent because of a backoff.
     let counts = Mutex::new(BTreeMap::<String, usize>::new());
-    let mut endpoint = Endpoint::start(move |request| {
+    let mut endpoint = MockWebhookEndpoint::start(move |request| {
         let mut counts = counts.lock().unwrap();
         let times = counts.entry(request.body.clone()).or_default();
         *times += 1;
@@ -324,8 +334,8 @@ async fn unusual_responses_are_classified_by_status() {
     .await;
     let dead_letters = Some("orders.dlq".to_owned());
     // A response that never ends takes this long to time out.
-    let push = PushUpdate { timeout: Some(Duration::from_secs(3)), ..push_to(&endpoint.url) };
-    let settings = QueueUpdate { max_attempts: Some(1), dead_letters, ..queue_settings(push) };
+    let push = PushSettingsUpdate { timeout: Some(Duration::from_secs(3)), ..push_to(&endpoint.url) };
+    let settings = QueueSettingsUpdate { max_attempts: Some(1), dead_letters, ..queue_settings(push) };
     create(&broker, "odd", settings).await.unwrap();
     let expected = [("away", 2), ("busy", 3), ("cut", 1), ("large", 1), ("no end", 1), ("poison", 1)];
     produce(&broker, expected.iter().map(|(value, _)| (*value).to_owned())).await;
@@ -342,8 +352,10 @@ async fn unusual_responses_are_classified_by_status() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn records_are_batched_into_one_request() {
     let broker = start().await;
-    let mut endpoint = Endpoint::start(|_| "200 OK").await;
-    subscribe(&broker, "billing", PushUpdate { batch: Some(100), ..push_to(&endpoint.url) }).await.unwrap();
+    let mut endpoint = MockWebhookEndpoint::start(|_| "200 OK").await;
+    subscribe(&broker, "billing", PushSettingsUpdate { batch: Some(100), ..push_to(&endpoint.url) })
+        .await
+        .unwrap();
     produce(&broker, (0..150).map(|number| number.to_string())).await;
     let (mut values, mut request_count) = (BTreeSet::new(), 0);
     while values.len() < 150 {
@@ -365,12 +377,13 @@ async fn records_with_same_key_are_batched_in_order() {
     produce(&broker, (0..150).map(|number| number.to_string())).await;
     let fail_next = Arc::new(AtomicBool::new(false));
     let should_fail = fail_next.clone();
-    let respond =
-        move |_: &WebhookRequest| if should_fail.swap(false, Relaxed) { "503 Busy" } else { "200 OK" };
-    let mut endpoint = Endpoint::start(respond).await;
-    let push = PushUpdate { batch: Some(100), ..push_to(&endpoint.url) };
+    let respond = move |_: &ReceivedWebhookRequest| {
+        if should_fail.swap(false, Relaxed) { "503 Busy" } else { "200 OK" }
+    };
+    let mut endpoint = MockWebhookEndpoint::start(respond).await;
+    let push = PushSettingsUpdate { batch: Some(100), ..push_to(&endpoint.url) };
     let (mode, start) = (Some("keyed-queue".to_owned()), Some("earliest".to_owned()));
-    create(&broker, "billing", QueueUpdate { mode, start, ..queue_settings(push) }).await.unwrap();
+    create(&broker, "billing", QueueSettingsUpdate { mode, start, ..queue_settings(push) }).await.unwrap();
     let mut read = async |count: usize| {
         let (mut values, mut request_count) = (Vec::new(), 0);
         while values.len() < count {
@@ -412,7 +425,7 @@ async fn addresses_outside_allowlist_are_rejected() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn test_endpoint_sends_test_request() {
     let broker = start().await;
-    let mut endpoint = Endpoint::start(|_| "418 I'm a teapot").await;
+    let mut endpoint = MockWebhookEndpoint::start(|_| "418 I'm a teapot").await;
     subscribe(&broker, "billing", push_to(&endpoint.url)).await.unwrap();
     let attempt = broker.node.api().queues.test_endpoint(&context(), "billing".to_owned()).await.unwrap();
     assert_eq!((attempt.status, attempt.error.contains("418")), (418, true), "{attempt:?}");
@@ -433,7 +446,7 @@ async fn idle_endpoint_is_probed() {
     let address = listener.local_addr().unwrap();
     drop(listener);
     let interval = Some(Duration::from_secs(1));
-    let push = PushUpdate { probe_every: interval, ..push_to(&format!("http://{address}/hook")) };
+    let push = PushSettingsUpdate { probe_every: interval, ..push_to(&format!("http://{address}/hook")) };
     subscribe(&broker, "idle", push).await.unwrap();
     let down_since =
         |queue: &QueueDescription| queue.endpoint.as_ref().and_then(|state| state.unreachable_since_ms);
@@ -463,7 +476,7 @@ async fn in_flight_requests_respect_configured_limits() {
     for (name, max_in_flight) in [("bound", Some(1)), ("free", None), ("other", None)] {
         let gauges = (max_in_flight.map(|_| subscription_gauge.clone()), broker_gauge.clone());
         let (url, requests) = slow_endpoint(gauges).await;
-        subscribe(&broker, name, PushUpdate { max_in_flight, ..push_to(&url) }).await.unwrap();
+        subscribe(&broker, name, PushSettingsUpdate { max_in_flight, ..push_to(&url) }).await.unwrap();
         endpoints.push(requests);
     }
     produce(&broker, (0..40).map(|number| number.to_string())).await;
@@ -499,7 +512,7 @@ impl ConcurrencyGauge {
 /// Starts an endpoint that delays each response briefly and counts its concurrent requests in `gauges`.
 async fn slow_endpoint(
     gauges: (Option<Arc<ConcurrencyGauge>>, Arc<ConcurrencyGauge>),
-) -> (String, mpsc::Receiver<WebhookRequest>) {
+) -> (String, mpsc::Receiver<ReceivedWebhookRequest>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("http://{}/hook", listener.local_addr().unwrap());
     let (sender, requests) = mpsc::channel(1_000);
@@ -525,7 +538,7 @@ async fn slow_endpoint(
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn requests_without_a_body_have_a_content_length() {
     let broker = start().await;
-    let mut endpoint = Endpoint::start(|_| "204 No Content").await;
+    let mut endpoint = MockWebhookEndpoint::start(|_| "204 No Content").await;
     subscribe(&broker, "billing", push_to(&endpoint.url)).await.unwrap();
     for value in [serde_json::Value::Null, "".into()] {
         let message = serde_json::json!({"topic": "orders", "key": "k", "value": value});

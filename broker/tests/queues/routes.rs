@@ -5,8 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api::{
-    Acks, Api, FetchItem, FetchRequest, Isolation, PlainRecord, ProduceItem, ProducePayload, ProduceRequest,
-    PushUpdate, PutQueueRequest, QueueUpdate, RequestContext, RoutingScope,
+    Acks, Api, FetchRequest, Isolation, PartitionFetchRequest, PartitionRoutingScope, ProduceItem,
+    ProducePayload, ProduceRequest, PushSettingsUpdate, PutQueueRequest, QueueSettingsUpdate, RequestContext,
+    UnencodedRecord,
 };
 use broker::config::StorageMode;
 use disk::faulty::FaultyDisk;
@@ -157,16 +158,16 @@ async fn invalid_records_do_not_stop_a_route() {
 }
 
 async fn produce(api: &Api, from: usize, to: usize) {
-    let record = |number: usize| PlainRecord {
+    let record = |number: usize| UnencodedRecord {
         key: (!number.is_multiple_of(10)).then(|| format!("key-{}", number % 10).into()),
         value: Some(number.to_string().into()),
-        ..PlainRecord::default()
+        ..UnencodedRecord::default()
     };
     let payload = ProducePayload::Records((from..to).map(record).collect());
     let items = vec![ProduceItem { topic: "from".into(), partition: None, payload }];
     let request = ProduceRequest { acks: Acks::All, items, idempotency_key: None };
     // With cluster-wide routing, the request waits for a leader.
-    let context = RequestContext { routing_scope: RoutingScope::Cluster, ..context() };
+    let context = RequestContext { routing_scope: PartitionRoutingScope::Cluster, ..context() };
     for outcome in api.writes.produce(&context, request).await.unwrap() {
         outcome.result.unwrap();
     }
@@ -177,7 +178,7 @@ async fn read(api: &Api, topic: &str, partition: u32) -> Vec<OwnedRecord> {
     let (mut records, mut offset) = (Vec::new(), Offset(0));
     loop {
         let (topic, partition) = (topic.to_owned(), PartitionIndex(partition));
-        let item = FetchItem { topic, partition, offset, max_bytes: 1 << 20, leader_epoch: None };
+        let item = PartitionFetchRequest { topic, partition, offset, max_bytes: 1 << 20, leader_epoch: None };
         let request = FetchRequest {
             items: vec![item],
             min_bytes: 0,
@@ -226,8 +227,12 @@ async fn route_delivers_exactly_once_in_order_across_crashes() {
     broker.topic("to", PARTITIONS).await;
     // The rate is low enough that the broker is killed while records are in flight.
     let (url, batch, rate) = (Some("topic:to".into()), Some(50), Some(40));
-    let push = PushUpdate { url, batch, rate, ..PushUpdate::default() };
-    let settings = QueueUpdate { topics: vec!["from".into()], push: Some(push), ..QueueUpdate::default() };
+    let push = PushSettingsUpdate { url, batch, rate, ..PushSettingsUpdate::default() };
+    let settings = QueueSettingsUpdate {
+        topics: vec!["from".into()],
+        push: Some(push),
+        ..QueueSettingsUpdate::default()
+    };
     let request = PutQueueRequest { name: "copy".into(), update: settings, dry_run: false };
     broker.node.api().queues.create_queue(&context(), request).await.unwrap();
     let count = |values: &BTreeMap<_, Vec<usize>>| values.values().map(Vec::len).sum::<usize>();

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use wire::pb;
 
 use super::cli::{run, run_ok};
-use crate::support::kafka::{Client, encode_string};
+use crate::support::kafka::{RawKafkaClient, encode_string};
 use crate::support::rest::{cluster, get, http, send};
 use crate::support::{TEST_TIMEOUT, TestBroker, config, start, start_on};
 
@@ -151,7 +151,7 @@ async fn classic_kafka_group_cannot_be_paused() {
     const JOIN_GROUP: i16 = 11;
     const SYNC_GROUP: i16 = 14;
     let broker = start().await;
-    let mut consumer = Client::connect(&broker).await;
+    let mut consumer = RawKafkaClient::connect(&broker).await;
     let int = |number: i32| number.to_be_bytes().to_vec();
     let join = [
         encode_string("g"),

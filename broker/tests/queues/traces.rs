@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::push::{Endpoint, push_to, spawn, subscribe};
+use crate::push::{MockWebhookEndpoint, push_to, spawn, subscribe};
 use crate::support::rest::{call, http, send};
 use crate::support::{TEST_TIMEOUT, TestBroker, start_with};
 use prost::Message;
@@ -150,7 +150,7 @@ async fn trace_follows_record_from_producer_to_endpoint() {
     let broker = start(&collector).await;
     let (sender, mut exported) = mpsc::channel(100);
     spawn(run_collector(collector, sender));
-    let mut endpoint = Endpoint::start(|_| "204 No Content").await;
+    let mut endpoint = MockWebhookEndpoint::start(|_| "204 No Content").await;
     subscribe(&broker, "billing", push_to(&endpoint.url)).await.unwrap();
     let queue = json!({"name": "packing", "topics": ["orders"]});
     assert_eq!(send(http(&broker), "POST /api/v1/queues", queue).await.0, 201);

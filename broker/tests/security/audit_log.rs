@@ -1,9 +1,9 @@
 //! Tests what the audit log records, and that clients cannot write to it.
 
 use api::{
-    Acks, AclOperation, Api, CreateTopicRequest, DeleteTopicRequest, FetchItem, FetchRequest, Isolation,
-    PlainRecord, Principal, ProduceItem, ProducePayload, ProduceRequest, PutUserRequest, ResourceKind,
-    SecretText, UndeleteTopicRequest, UpdateTopicRequest,
+    Acks, AclOperation, Api, CreateTopicRequest, DeleteTopicRequest, FetchRequest, Isolation,
+    PartitionFetchRequest, Principal, ProduceItem, ProducePayload, ProduceRequest, PutUserRequest,
+    ResourceKind, SecretText, UndeleteTopicRequest, UnencodedRecord, UpdateTopicRequest,
 };
 use serde_json::Value;
 use std::sync::Arc;
@@ -21,7 +21,7 @@ use super::{
 
 /// Returns all entries of the audit log.
 async fn read_audit_log(api: &Api) -> Vec<Value> {
-    let item = FetchItem {
+    let item = PartitionFetchRequest {
         topic: AUDIT.into(),
         partition: PartitionIndex(0),
         offset: Offset(0),
@@ -175,7 +175,7 @@ async fn repeated_logins_and_denials_are_audited_once_and_log_is_read_only() {
     ];
     api.access.alter_acls(&broker_context(), acls, true).await.unwrap();
     let write = || {
-        let payload = ProducePayload::Records(vec![PlainRecord::default()]);
+        let payload = ProducePayload::Records(vec![UnencodedRecord::default()]);
         let items = vec![ProduceItem { topic: AUDIT.into(), partition: None, payload }];
         ProduceRequest { acks: Acks::All, items, idempotency_key: None }
     };

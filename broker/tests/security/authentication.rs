@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use api::{
-    AclOperation, Api, CreateApiKeyRequest, CreateTopicRequest, Credentials, ListQueuesRequest,
-    PasswordLoginRequest, PushUpdate, PutQueueRequest, QueueUpdate, ResourceKind,
+    AclOperation, Api, CreateApiKeyRequest, CreateTopicRequest, ListQueuesRequest, PasswordLoginRequest,
+    PresentedCredentials, PushSettingsUpdate, PutQueueRequest, QueueSettingsUpdate, ResourceKind,
 };
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -155,7 +155,8 @@ async fn revoked_sessions_stay_revoked_after_many_logouts() {
         let login = PasswordLoginRequest { user, password, is_private: true, host: None };
         let (_, session) = api.access.log_in(login).await.unwrap();
         let header = format!("Bearer {session}");
-        let credentials = || Credentials { authorization: Some(header.as_bytes()), ..Default::default() };
+        let credentials =
+            || PresentedCredentials { authorization: Some(header.as_bytes()), ..Default::default() };
         api.access
             .log_out(&context_for(api.access.authenticate(credentials()).await.unwrap()))
             .await
@@ -163,7 +164,8 @@ async fn revoked_sessions_stay_revoked_after_many_logouts() {
         sessions.push(header);
     }
     for header in sessions {
-        let credentials = Credentials { authorization: Some(header.as_bytes()), ..Default::default() };
+        let credentials =
+            PresentedCredentials { authorization: Some(header.as_bytes()), ..Default::default() };
         assert_eq!(api.access.authenticate(credentials).await.unwrap_err().code, ErrorCode::LoginExpired);
     }
     broker.stop().await;
@@ -220,8 +222,15 @@ async fn webhook_url_is_redacted_without_subscription_permission() {
     let broker = start_with(config).await;
     let api = broker.node.api();
     create_orders_topic(api).await;
-    let push = PushUpdate { url: Some("http://127.0.0.1:9/hooks/SECRET?x".into()), ..PushUpdate::default() };
-    let settings = QueueUpdate { topics: vec!["orders".into()], push: Some(push), ..QueueUpdate::default() };
+    let push = PushSettingsUpdate {
+        url: Some("http://127.0.0.1:9/hooks/SECRET?x".into()),
+        ..PushSettingsUpdate::default()
+    };
+    let settings = QueueSettingsUpdate {
+        topics: vec!["orders".into()],
+        push: Some(push),
+        ..QueueSettingsUpdate::default()
+    };
     let request = PutQueueRequest { name: "billing".into(), update: settings, dry_run: false };
     api.queues.create_queue(&broker_context(), request).await.unwrap();
     let grant = |kind| vec![allow_acl("viewer", AclOperation::Describe, kind, "billing")];

@@ -16,14 +16,15 @@ use wire::scram;
 
 use super::sample_requests::{TOPIC, generous_quota};
 use super::support::kafka::{
-    Client, METADATA, PRODUCE, SASL_AUTHENTICATE, SASL_HANDSHAKE, batch, encode_string, produce_body, request,
+    METADATA, PRODUCE, RawKafkaClient, SASL_AUTHENTICATE, SASL_HANDSHAKE, batch, encode_string, produce_body,
+    request,
 };
 use super::support::{TestBroker, start_with};
 use super::{PASSWORD, allow_acl, broker_context, create_user, start};
 
 /// Authenticates as the admin user with SASL/PLAIN. Returns the client and the error code.
-async fn log_in(broker: &TestBroker, password: &str) -> (Client, i16) {
-    let mut client = Client::connect(broker).await;
+async fn log_in(broker: &TestBroker, password: &str) -> (RawKafkaClient, i16) {
+    let mut client = RawKafkaClient::connect(broker).await;
     let mut response = client.call(SASL_HANDSHAKE, 1, &encode_string("PLAIN")).await;
     assert_eq!((response.get_i16(), response.get_i32()), (0, 4));
     let (error, _) = authenticate(&mut client, &format!("\0admin\0{password}")).await;
@@ -33,7 +34,7 @@ async fn log_in(broker: &TestBroker, password: &str) -> (Client, i16) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn requests_before_authentication_close_the_connection() {
     let broker = start().await;
-    let mut unauthenticated = Client::connect(&broker).await;
+    let mut unauthenticated = RawKafkaClient::connect(&broker).await;
     unauthenticated.send(&request(METADATA, 1, 1, &(-1_i32).to_be_bytes())).await;
     assert_eq!(unauthenticated.receive().await, None, "unauthenticated request should close the connection");
     let (mut rejected, error) = log_in(&broker, "a guess").await;
@@ -48,7 +49,7 @@ async fn requests_before_authentication_close_the_connection() {
 async fn sasl_handshake_v0_is_supported() {
     let broker = start().await;
     for (password, is_correct) in [("a guess", false), (PASSWORD, true)] {
-        let mut client = Client::connect(&broker).await;
+        let mut client = RawKafkaClient::connect(&broker).await;
         assert_eq!(client.call(SASL_HANDSHAKE, 0, &encode_string("PLAIN")).await.get_i16(), 0);
         let token = format!("\0admin\0{password}");
         let token = [&i32::try_from(token.len()).unwrap().to_be_bytes()[..], token.as_bytes()].concat();
@@ -68,7 +69,7 @@ async fn scram_exchange_cannot_be_replayed() {
     let first = login.first();
     let mut sent = None;
     for expected in [0, 58] {
-        let mut client = Client::connect(&broker).await;
+        let mut client = RawKafkaClient::connect(&broker).await;
         let mut response = client.call(SASL_HANDSHAKE, 1, &encode_string("SCRAM-SHA-256")).await;
         assert_eq!(response.get_i16(), 0);
         let (error, challenge) = authenticate(&mut client, &first).await;
@@ -83,8 +84,8 @@ async fn scram_exchange_cannot_be_replayed() {
 }
 
 /// Authenticates with SCRAM-SHA-256. Returns the client and the error code.
-async fn log_in_with_scram(broker: &TestBroker, user: &str, password: &str) -> (Client, i16) {
-    let mut client = Client::connect(broker).await;
+async fn log_in_with_scram(broker: &TestBroker, user: &str, password: &str) -> (RawKafkaClient, i16) {
+    let mut client = RawKafkaClient::connect(broker).await;
     assert_eq!(client.call(SASL_HANDSHAKE, 1, &encode_string("SCRAM-SHA-256")).await.get_i16(), 0);
     let login = scram::Login::new(scram::Hash::Sha256, user, password, "nonce");
     let (_, challenge) = authenticate(&mut client, &login.first()).await;
@@ -93,7 +94,7 @@ async fn log_in_with_scram(broker: &TestBroker, user: &str, password: &str) -> (
 }
 
 /// Sends one SaslAuthenticate request. Returns the error code and the broker's SASL token.
-async fn authenticate(client: &mut Client, token: &str) -> (i16, String) {
+async fn authenticate(client: &mut RawKafkaClient, token: &str) -> (i16, String) {
     let body = [&i32::try_from(token.len()).unwrap().to_be_bytes()[..], token.as_bytes()].concat();
     let mut response = client.call(SASL_AUTHENTICATE, 0, &body).await;
     let error = response.get_i16();
@@ -135,7 +136,7 @@ async fn client_over_quota_is_throttled_and_order_is_preserved() {
     let limits =
         Quota { produced: Some(500), fetched: Some(1_000), ..generous_quota(QuotaKind::Topic, TOPIC) };
     api.access.set_quota(&broker_context(), limits).await.unwrap();
-    let mut client = Client::connect(&broker).await;
+    let mut client = RawKafkaClient::connect(&broker).await;
     let records = batch(&["a text of some length, so that few of them are enough"], Compression::None);
     let encode_request =
         |correlation| request(PRODUCE, 3, correlation, &produce_body(TOPIC, 0, -1, &records));
@@ -212,7 +213,7 @@ async fn acls_created_through_kafka_api_are_listed_and_enforced() {
     assert_eq!(anna.produce(TOPIC, 0, -1, &records).await.0, 29);
 
     let insecure = start_with(super::support::config()).await;
-    let response = Client::connect(&insecure).await.call(DESCRIBE, 1, &literal_acl).await;
+    let response = RawKafkaClient::connect(&insecure).await.call(DESCRIBE, 1, &literal_acl).await;
     assert_eq!(response[4..6], [0, 54], "expected SECURITY_DISABLED");
 }
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use engine::runtime::{Clock, Fatal, Tasks};
+use engine::runtime::{Clock, FatalShutdown, TaskScope};
 use jsonwebtoken::jwk::Jwk;
 use jsonwebtoken::{Algorithm, EncodingKey, Header, encode};
 use rcgen::KeyPair;
@@ -63,7 +63,7 @@ impl MockIssuer {
                 drop(stream.write_all(format!("{head}\r\n\r\n{body}").as_bytes()).await);
             }
         };
-        Tasks::root(Fatal::new()).spawn("issuer", 0, serve);
+        TaskScope::root(FatalShutdown::new()).spawn("issuer", 0, serve);
         Self { address, keys, publishes_both_keys, responding }
     }
 

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use api::{
-    AclOperation, AuthMethod, AuthenticatedUser, CheckPermissionRequest, DeleteTopicRequest, FetchItem,
-    FetchRequest, Isolation, Operation, Principal, ResourceKind, UndeleteTopicRequest,
+    AclOperation, AuthMethod, AuthenticatedUser, CheckPermissionRequest, DeleteTopicRequest, FetchRequest,
+    Isolation, Operation, PartitionFetchRequest, Principal, ResourceKind, UndeleteTopicRequest,
 };
 use wire::error_code::ErrorCode;
 use wire::ids::{Offset, PartitionIndex};
@@ -129,13 +129,13 @@ async fn explain_returns_only_authorized_facts() {
         allow_acl("carol", AclOperation::All, ResourceKind::Cluster, "*"),
     ];
     api.access.alter_acls(&broker_context(), acls, true).await.unwrap();
-    let topic = || api::Subject { kind: api::SubjectKind::Topic, name: TOPIC.to_owned() };
+    let topic = || api::DiagnosisSubject { kind: api::SubjectKind::Topic, name: TOPIC.to_owned() };
     let explanation = api.explain(&context_for(cert_principal("eve")), topic()).await.unwrap();
     assert!(
         explanation.facts.brokers.is_empty() && explanation.facts.partitions.is_empty(),
         "{explanation:?}"
     );
-    let cluster = api::Subject { kind: api::SubjectKind::Cluster, name: String::new() };
+    let cluster = api::DiagnosisSubject { kind: api::SubjectKind::Cluster, name: String::new() };
     let error = api
         .explain(&context_for(cert_principal("eve")), cluster)
         .await
@@ -166,7 +166,7 @@ async fn explain_shows_a_transactional_id_only_to_callers_who_may_describe_it() 
         vec![allow_acl("carol", AclOperation::Describe, ResourceKind::TransactionalId, "payroll")];
     for (acls, expected) in [(acls, ""), (describe_id, "payroll")] {
         api.access.alter_acls(&broker_context(), acls, true).await.unwrap();
-        let topic = api::Subject { kind: api::SubjectKind::Topic, name: TOPIC.to_owned() };
+        let topic = api::DiagnosisSubject { kind: api::SubjectKind::Topic, name: TOPIC.to_owned() };
         let facts = api.explain(&context_for(cert_principal("carol")), topic).await.unwrap().facts;
         let transaction = facts.partitions[&format!("{TOPIC}/0")].transaction.as_ref();
         assert_eq!(transaction.map(|open| open.id.as_str()), Some(expected), "{facts:?}");
@@ -183,7 +183,8 @@ async fn revoked_permission_applies_to_pending_fetch() {
     let acls = vec![allow_acl("eve", AclOperation::Read, ResourceKind::Topic, TOPIC)];
     api.access.alter_acls(&broker_context(), acls.clone(), true).await.unwrap();
     let (topic, partition) = (TOPIC.to_owned(), PartitionIndex(0));
-    let item = FetchItem { topic, partition, offset: Offset(0), max_bytes: 9, leader_epoch: None };
+    let item =
+        PartitionFetchRequest { topic, partition, offset: Offset(0), max_bytes: 9, leader_epoch: None };
     let request = FetchRequest {
         items: vec![item],
         min_bytes: 1,

@@ -7,17 +7,17 @@ use api::{
     Acks, AclOperation, Api, CheckPermissionRequest, ClassicMemberIdentity, CommitOffsetsRequest,
     ConsumerHeartbeatRequest, CreateApiKeyRequest, CreateTopicRequest, DeadLetterQuery, DeleteGroupRequest,
     DeleteOffsetsRequest, DeleteQueueRequest, DeleteTopicRequest, DescribeGroupsRequest,
-    DescribePartitionsRequest, EpochQuery, FetchItem, FetchOffsetsRequest, FetchRequest, HeartbeatRequest,
+    DescribePartitionsRequest, EpochEndOffsetQuery, FetchOffsetsRequest, FetchRequest, HeartbeatRequest,
     InitTransactionalProducerRequest, Isolation, JobAction, JoinClassicRequest, JoinGroupRequest,
     KafkaCommitRequest, LeaveClassicRequest, LeaveGroupRequest, ListOffsetsRequest, ListQueuesRequest,
-    MemberIdentity, OffsetQuery, OffsetSpec, Operation, PartitionProgress, PauseGroupRequest,
-    PauseQueueRequest, PlainRecord, ProduceItem, ProducePayload, ProduceRequest, ProducerIdentity,
-    PutQueueRequest, PutUserRequest, QueueUpdate, Quota, QuotaKind, QuotaMetric, ReceiveRequest,
-    RecoverClusterRequest, RecoverPartitionRequest, RequestContext, RequestedSubscription,
-    ResetOffsetsRequest, ResetTarget, ResourceKind, RestoreRecordsRequest, RotateSecretRequest,
-    ScheduledQuery, SecretText, SeekQueueRequest, SetProgressRequest, SetStartOffsetRequest,
-    SettleDeadLettersRequest, SettleRequest, StartJobRequest, SyncClassicRequest, TransactionOutcome,
-    TransferLeaderRequest, UndeleteTopicRequest, UpdateTopicRequest,
+    ListScheduledRecordsQuery, MemberIdentity, OffsetQuery, OffsetSpec, Operation, PartitionAckProgress,
+    PartitionFetchRequest, PauseGroupRequest, PauseQueueRequest, ProduceItem, ProducePayload, ProduceRequest,
+    ProducerIdentity, PutQueueRequest, PutUserRequest, QueueSettingsUpdate, Quota, QuotaKind, QuotaMetric,
+    ReceiveRequest, RecoverClusterRequest, RecoverPartitionRequest, RedriveOrDropRequest, RequestContext,
+    RequestedSubscription, ResetOffsetsRequest, ResetTarget, ResourceKind, RestoreRecordsRequest,
+    RotateSecretRequest, SecretText, SeekQueueRequest, SetAckProgressRequest, SetStartOffsetRequest,
+    SettleRequest, StartJobRequest, SyncClassicRequest, TransactionOutcome, TransferLeaderRequest,
+    UndeleteTopicRequest, UnencodedRecord, UpdateTopicRequest,
 };
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
@@ -34,7 +34,7 @@ fn sample_partition() -> TopicPartition {
 }
 
 fn queue_request() -> PutQueueRequest {
-    let settings = QueueUpdate { topics: vec![TOPIC.to_owned()], ..QueueUpdate::default() };
+    let settings = QueueSettingsUpdate { topics: vec![TOPIC.to_owned()], ..QueueSettingsUpdate::default() };
     PutQueueRequest { name: GROUP.to_owned(), update: settings, dry_run: true }
 }
 
@@ -210,12 +210,12 @@ pub async fn call_operation(
         }
         Operation::ClusterStatus => api.cluster_status(context).await.map(drop),
         Operation::Explain => {
-            let subject = api::Subject { kind: api::SubjectKind::Topic, name: TOPIC.to_owned() };
+            let subject = api::DiagnosisSubject { kind: api::SubjectKind::Topic, name: TOPIC.to_owned() };
             api.explain(context, subject).await.map(drop)
         }
         Operation::ExplainAll => api.explain_all(context, api::SubjectKind::Topic).await.map(drop),
         Operation::LastHour => {
-            api.last_hour(context, api::SeriesScope::Topic(TOPIC.to_owned())).await.map(drop)
+            api.last_hour(context, api::TimeSeriesScope::Topic(TOPIC.to_owned())).await.map(drop)
         }
         Operation::ClusterTraffic => api.traffic(context).await.map(drop),
         Operation::UpgradeStatus => api.access.upgrade_status(context).map(drop),
@@ -238,7 +238,7 @@ async fn call_record_operation(
     let (topic, partition) = (TOPIC.to_owned(), PartitionIndex(0));
     match operation {
         Operation::Produce | Operation::ProduceAtomically => {
-            let payload = ProducePayload::Records(vec![PlainRecord::default()]);
+            let payload = ProducePayload::Records(vec![UnencodedRecord::default()]);
             let items = vec![ProduceItem { topic, partition: Some(partition), payload }];
             let request = ProduceRequest { acks: Acks::All, items, idempotency_key: None };
             let outcomes = match operation {
@@ -248,7 +248,13 @@ async fn call_record_operation(
             outcomes.into_iter().try_for_each(|outcome| outcome.result.map(drop))
         }
         Operation::Fetch => {
-            let item = FetchItem { topic, partition, offset: Offset(0), max_bytes: 9, leader_epoch: None };
+            let item = PartitionFetchRequest {
+                topic,
+                partition,
+                offset: Offset(0),
+                max_bytes: 9,
+                leader_epoch: None,
+            };
             let request = FetchRequest {
                 items: vec![item],
                 min_bytes: 0,
@@ -270,7 +276,7 @@ async fn call_record_operation(
             items.into_iter().try_for_each(|item| item.result.map(drop))
         }
         Operation::FindEpochEnd => {
-            let query = EpochQuery { topic, partition, epoch: 0.into(), current_leader_epoch: None };
+            let query = EpochEndOffsetQuery { topic, partition, epoch: 0.into(), current_leader_epoch: None };
             api.records.epoch_end(context, query).await.map(drop)
         }
         Operation::FindNewestRecord => api
@@ -422,11 +428,11 @@ async fn call_queue_operation(
         Operation::ListDeadLetters => api.queues.dead_letters(context, dead_letter_query()).await.map(drop),
         Operation::SettleDeadLetters => {
             let request =
-                SettleDeadLettersRequest { query: dead_letter_query(), dry_run: true, ..Default::default() };
+                RedriveOrDropRequest { query: dead_letter_query(), dry_run: true, ..Default::default() };
             api.queues.settle_dead_letters(context, request).await.map(drop)
         }
         Operation::ListScheduled => {
-            api.queues.list_scheduled(context, ScheduledQuery::default()).await.map(drop)
+            api.queues.list_scheduled(context, ListScheduledRecordsQuery::default()).await.map(drop)
         }
         Operation::QueueProgress => api.queues.queue_progress(context, name).await.map(drop),
         Operation::CreatePausedQueue => {
@@ -434,8 +440,8 @@ async fn call_queue_operation(
         }
         Operation::SetQueueProgress => {
             let progress =
-                PartitionProgress { topic_partition: sample_partition(), floor: 0, acked: Vec::new() };
-            api.queues.set_queue_progress(context, SetProgressRequest { name, progress, add: false }).await
+                PartitionAckProgress { topic_partition: sample_partition(), floor: 0, acked: Vec::new() };
+            api.queues.set_queue_progress(context, SetAckProgressRequest { name, progress, add: false }).await
         }
         Operation::CancelScheduled => api.queues.cancel_scheduled(context, "0@0".to_owned()).await,
         _ => api.queues.trace_record(context, sample_partition(), Offset(0)).await.map(drop),

@@ -4,9 +4,9 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::Health;
+use api::HealthLevel;
 use client::{Client, ClientConfig, Login, Tls};
-use engine::runtime::{Clock, TlsFiles, TlsMode, UserNameSource};
+use engine::runtime::{CertUserNameField, Clock, TlsMode, TlsPemContents};
 use futures::future::join_all;
 use rcgen::{BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -62,9 +62,9 @@ async fn health_reports_expiring_and_expired_certificate() {
     let day = Duration::from_secs(86_400);
     let now = std::time::UNIX_EPOCH + Duration::from_millis(u64::try_from(Clock::system().now_ms()).unwrap());
     for (expires_at, health, expected) in [
-        (now + 400 * day, Health::Healthy, ""),
-        (now + 10 * day + day / 2, Health::Degraded, "in 10 days"),
-        (now - day, Health::Unhealthy, "expired at"),
+        (now + 400 * day, HealthLevel::Healthy, ""),
+        (now + 10 * day + day / 2, HealthLevel::Degraded, "in 10 days"),
+        (now - day, HealthLevel::Unhealthy, "expired at"),
     ] {
         let mut params = CertificateParams::new(vec!["localhost".to_owned()]).unwrap();
         params.not_after = expires_at.into();
@@ -112,7 +112,7 @@ async fn server_only_certificate_works_for_clients_but_not_between_brokers() {
         let flags = [("tls.mode", "required"), ("tls.cert", cert), ("cluster.seeds", seeds)];
         let flags = flags.into_iter().chain([("cluster.bootstrap_expect", "2")]);
         let flags = flags.map(|(key, value)| set(key, value)).collect();
-        broker::config::load(&broker::config::LoadArgs { flags, ..Default::default() }).map(drop)
+        broker::config::load(&broker::config::ConfigLoadInputs { flags, ..Default::default() }).map(drop)
     };
     assert!(check_config(&config.tls.cert).is_ok());
     let error = check_config(&config.tls.clients_cert).unwrap_err().to_string();
@@ -243,17 +243,19 @@ async fn tls_mode_both_accepts_plaintext_and_tls() {
 /// A certificate that is valid only for client authentication does not identify a peer broker.
 #[tokio::test(flavor = "multi_thread")]
 async fn user_certificate_is_rejected_on_peer_port() {
-    use engine::runtime::{Net as _, PeerNet, TcpNet};
+    use engine::runtime::{Net as _, TcpNet, TlsPeerNetwork};
     let test_ca = TestCa::new();
     let peer_net = |certificate: (String, String)| {
-        let files = TlsFiles {
+        let files = TlsPemContents {
             certificate: certificate.0.into(),
             key: certificate.1.into(),
             authorities: test_ca.1.clone().into(),
             for_clients: None,
         };
-        let tls = engine::runtime::Tls::new(TlsMode::Required, UserNameSource::CommonName, &files).unwrap();
-        PeerNet::new(Arc::new(TcpNet), Arc::new(tls))
+        let tls =
+            engine::runtime::BrokerTlsContext::new(TlsMode::Required, CertUserNameField::CommonName, &files)
+                .unwrap();
+        TlsPeerNetwork::new(Arc::new(TcpNet), Arc::new(tls))
     };
     let broker = peer_net(test_ca.sign("altair-broker", true));
     let listener = broker.listen("127.0.0.1:0".parse().unwrap()).await.unwrap();

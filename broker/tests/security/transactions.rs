@@ -5,9 +5,9 @@ use std::time::Duration;
 use api::{
     Acks, AclOperation, Api, ConsumerHeartbeatRequest, CreateTopicRequest, FetchOffsetsRequest,
     HeartbeatRequest, InitTransactionalProducerRequest, JoinGroupRequest, KafkaCommitRequest,
-    LeaveGroupRequest, MemberIdentity, PartitionCommit, PlainRecord, ProduceItem, ProducePayload,
-    ProduceRequest, ProducerIdentity, RequestedSubscription, ResourceKind, TransactionOutcome,
-    TransactionState,
+    LeaveGroupRequest, MemberIdentity, PartitionCommit, ProduceItem, ProducePayload, ProduceRequest,
+    ProducerIdentity, RequestedSubscription, ResourceKind, TransactionOutcome, TransactionState,
+    UnencodedRecord,
 };
 use bytes::{Buf as _, Bytes};
 use tokio::time::Instant;
@@ -16,7 +16,8 @@ use wire::ids::{Offset, PartitionIndex, ProducerId, TopicPartition};
 use wire::record::{Compression, set_producer, set_transaction};
 
 use super::support::kafka::{
-    Client, INIT_PRODUCER_ID, PRODUCE, SASL_AUTHENTICATE, SASL_HANDSHAKE, batch, encode_string, produce_body,
+    INIT_PRODUCER_ID, PRODUCE, RawKafkaClient, SASL_AUTHENTICATE, SASL_HANDSHAKE, batch, encode_string,
+    produce_body,
 };
 use super::support::{self, TEST_TIMEOUT, TestBroker};
 use super::{allow_acl, broker_context, cert_principal, context_for, create_user, start};
@@ -69,8 +70,8 @@ async fn start_with_users() -> TestBroker {
     broker
 }
 
-async fn log_in(broker: &TestBroker, name: &str) -> Client {
-    let mut client = Client::connect(broker).await;
+async fn log_in(broker: &TestBroker, name: &str) -> RawKafkaClient {
+    let mut client = RawKafkaClient::connect(broker).await;
     client.call(SASL_HANDSHAKE, 1, &encode_string("PLAIN")).await;
     let token = format!("\0{name}\0secret");
     let body = [&u32::try_from(token.len()).unwrap().to_be_bytes()[..], token.as_bytes()].concat();
@@ -107,7 +108,7 @@ async fn end_transaction(
 }
 
 /// Sends a Kafka Produce request that names a transactional id. Returns the error code and the offset.
-async fn produce_as(client: &mut Client, id: &str, records: &[u8]) -> (i16, i64) {
+async fn produce_as(client: &mut RawKafkaClient, id: &str, records: &[u8]) -> (i16, i64) {
     let body = [&encode_string(id)[..], &produce_body("t", 0, -1, records)[2..]].concat();
     let mut response = client.call(PRODUCE, 3, &body).await;
     response.advance(4 + 3 + 4 + 4);
@@ -126,7 +127,7 @@ async fn write(api: &Api, name: &str, batches: Vec<u8>) -> Result<bool, ErrorCod
 
 /// Sends `TxnOffsetCommit` for `t/0` and the group `g`. Returns the error code.
 async fn commit_offset(
-    client: &mut Client,
+    client: &mut RawKafkaClient,
     id: &str,
     producer: ProducerIdentity,
     member: (i32, &str),
@@ -211,7 +212,7 @@ async fn producer_ids_without_a_transactional_id_belong_to_their_user() {
     // The producer id of an atomic request is the broker's, whatever the ACLs allow.
     let all_ids = vec![allow_acl("eve", AclOperation::Write, ResourceKind::TransactionalId, "*")];
     api.access.alter_acls(&broker_context(), all_ids, true).await.unwrap();
-    let record = PlainRecord { value: Some("atomic".into()), ..PlainRecord::default() };
+    let record = UnencodedRecord { value: Some("atomic".into()), ..UnencodedRecord::default() };
     let payload = ProducePayload::Records(vec![record]);
     let items = vec![ProduceItem { topic: "t".to_owned(), partition: None, payload }];
     let request = ProduceRequest { acks: Acks::All, items, idempotency_key: None };
@@ -303,7 +304,7 @@ async fn transactional_commit_with_stale_member_epoch_is_abortable() {
     let (group, topics) = ("g".to_owned(), Some(vec!["t".to_owned()]));
     let request = ConsumerHeartbeatRequest { group, member: "m".to_owned(), topics, ..Default::default() };
     let epoch = api.groups.consumer_group_heartbeat(&broker_context(), request).await.unwrap().epoch;
-    let mut client = Client::connect(&broker).await;
+    let mut client = RawKafkaClient::connect(&broker).await;
     for (sent, expected) in [(epoch - 1, 22), (epoch + 1, 22), (epoch, 0)] {
         assert_eq!(commit_offset(&mut client, "pay", producer, (sent, "m")).await, expected, "epoch {sent}");
     }
@@ -315,7 +316,7 @@ async fn transactional_commit_is_accepted_between_join_and_sync() {
     let api = broker.node.api();
     create_topic(api).await;
     let producer = begin_transaction(api, 600_000).await;
-    let mut client = Client::connect(&broker).await;
+    let mut client = RawKafkaClient::connect(&broker).await;
     let (session, protocols) =
         (600_000_i32.to_be_bytes(), [&ONE[..], &encode_string("range"), &[0; 4]].concat());
     let body =
@@ -425,7 +426,7 @@ async fn one_broker_lists_a_transaction_and_every_replica_describes_its_producer
     let producer = begin_transaction(api, 600_000).await;
     let mut clients = Vec::new();
     for broker in &brokers {
-        clients.push(Client::connect(broker).await);
+        clients.push(RawKafkaClient::connect(broker).await);
     }
     let describe = [&[0, 2][..], &compact_string("t"), &[2, 0, 0, 0, 0, 0, 0]].concat();
     let producer_state = [&[2][..], &producer.id.0.to_be_bytes()].concat();

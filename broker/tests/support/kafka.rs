@@ -21,7 +21,7 @@ pub const SASL_AUTHENTICATE: i16 = 36;
 pub const ALTER_PARTITION_REASSIGNMENTS: i16 = 45;
 
 /// A raw connection to the Kafka listener. Requests are sent without validation.
-pub struct Client(TcpStream);
+pub struct RawKafkaClient(TcpStream);
 
 /// Encodes a request frame for a non-flexible API version (no varint lengths).
 pub fn request(api_key: i16, version: i16, correlation_id: i32, body: &[u8]) -> Vec<u8> {
@@ -39,7 +39,7 @@ pub fn encode_string(text: &str) -> Vec<u8> {
     [&i16::try_from(text.len()).unwrap().to_be_bytes()[..], text.as_bytes()].concat()
 }
 
-impl Client {
+impl RawKafkaClient {
     pub async fn connect(broker: &TestBroker) -> Self {
         Self::connect_to(broker.node.address_of("kafka").expect("the Kafka listener should be enabled")).await
     }

@@ -11,11 +11,11 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::Frontend;
+use api::UnboundFrontend;
 use broker::config::{BrokerConfig, StorageMode};
 use broker::frontends::frontends;
-use broker::node::{Node, StartError};
-use engine::runtime::{Clock, Env, Fatal, Random, Tasks, TcpNet, disk_io};
+use broker::node::{BrokerStartError, Node};
+use engine::runtime::{Clock, Env, FatalShutdown, Random, TaskScope, TcpNet, disk_io};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tonic::transport::Channel;
@@ -30,7 +30,7 @@ pub const TEST_TIMEOUT: Duration = Duration::from_secs(40);
 pub struct TestBroker {
     pub node: Node,
     pub disk: Arc<dyn disk::Disk>,
-    pub fatal: Fatal,
+    pub fatal: FatalShutdown,
 }
 
 /// Returns the default configuration, with ephemeral ports and in-memory storage.
@@ -45,7 +45,10 @@ pub fn config() -> BrokerConfig {
 }
 
 /// Starts a broker on the given disk.
-pub async fn start_on(config: BrokerConfig, disk: Arc<dyn disk::Disk>) -> Result<TestBroker, StartError> {
+pub async fn start_on(
+    config: BrokerConfig,
+    disk: Arc<dyn disk::Disk>,
+) -> Result<TestBroker, BrokerStartError> {
     start_with_clock(config, disk, Clock::system()).await
 }
 
@@ -54,35 +57,35 @@ pub async fn start_with_clock(
     config: BrokerConfig,
     disk: Arc<dyn disk::Disk>,
     clock: Clock,
-) -> Result<TestBroker, StartError> {
+) -> Result<TestBroker, BrokerStartError> {
     start_node(frontends(&config), config, disk, clock).await
 }
 
 /// Starts an in-memory broker with the given protocol frontends.
-pub async fn start_with_frontends(frontends: Vec<Frontend>, config: BrokerConfig) -> TestBroker {
+pub async fn start_with_frontends(frontends: Vec<UnboundFrontend>, config: BrokerConfig) -> TestBroker {
     let disk = Arc::new(disk::faulty::FaultyDisk::without_crashes());
     start_node(frontends, config, disk, Clock::system()).await.expect("failed to start the broker")
 }
 
 async fn start_node(
-    frontends: Vec<Frontend>,
+    frontends: Vec<UnboundFrontend>,
     config: BrokerConfig,
     disk: Arc<dyn disk::Disk>,
     clock: Clock,
-) -> Result<TestBroker, StartError> {
-    let fatal = Fatal::new();
+) -> Result<TestBroker, BrokerStartError> {
+    let fatal = FatalShutdown::new();
     let env = Env {
         disk: disk.clone(),
         io: disk_io(),
         net: Arc::new(TcpNet),
         clock,
         random: Random::from_os().unwrap(),
-        tasks: Tasks::root(fatal.clone()),
+        tasks: TaskScope::root(fatal.clone()),
         fatal: fatal.clone(),
         // Runs the WAL as a task, as the simulator does. The tests of the binary cover the dedicated WAL
         // thread.
         wal: engine::runtime::WalDriver::Task,
-        probe: engine::runtime::Probe::default(),
+        probe: engine::runtime::BrokerEventReporter::default(),
     };
     let node = Node::start_with(frontends, config, env).await?;
     tokio::time::timeout(TEST_TIMEOUT, node.ready())

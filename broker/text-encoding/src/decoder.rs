@@ -7,7 +7,7 @@ const DETECTION_BYTES: usize = 4;
 
 /// The reason why input is not valid text.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum TextDecodeError {
+pub enum CharsetDecodeError {
     /// A byte that is invalid at this position in the encoding.
     #[error("byte 0x{byte:02X} is not valid {encoding}")]
     InvalidByte {
@@ -36,19 +36,19 @@ pub enum TextDecodeError {
 /// A byte-order mark determines the encoding and is not part of the output. Without one, UTF-16 is detected
 /// if the first two characters are ASCII. Anything else is decoded as UTF-8, or as the encoding passed to
 /// [`for_label`](Self::for_label).
-pub struct TextDecoder {
+pub struct CharsetDecoder {
     /// The leading bytes, buffered until the encoding is known.
     head: Vec<u8>,
     inner: Option<encoding_rs::Decoder>,
 }
 
-impl Default for TextDecoder {
+impl Default for CharsetDecoder {
     fn default() -> Self {
         Self::new()
     }
 }
 
-impl TextDecoder {
+impl CharsetDecoder {
     /// Creates a decoder that detects the encoding from the input.
     pub fn new() -> Self {
         Self { head: Vec::new(), inner: None }
@@ -67,7 +67,7 @@ impl TextDecoder {
     ///
     /// # Errors
     /// Fails if the input is invalid. The decoder must not be used after an error.
-    pub fn push(&mut self, bytes: &[u8], text: &mut String) -> Result<(), TextDecodeError> {
+    pub fn push(&mut self, bytes: &[u8], text: &mut String) -> Result<(), CharsetDecodeError> {
         if let Some(decoder) = &mut self.inner {
             return decode_chunk(decoder, bytes, text, false);
         }
@@ -79,14 +79,14 @@ impl TextDecoder {
     ///
     /// # Errors
     /// See [`push`](Self::push).
-    pub fn finish(&mut self, text: &mut String) -> Result<(), TextDecodeError> {
+    pub fn finish(&mut self, text: &mut String) -> Result<(), CharsetDecodeError> {
         if self.inner.is_none() {
             self.detect_and_decode_head(text)?;
         }
         self.inner.as_mut().map_or(Ok(()), |decoder| decode_chunk(decoder, &[], text, true))
     }
 
-    fn detect_and_decode_head(&mut self, text: &mut String) -> Result<(), TextDecodeError> {
+    fn detect_and_decode_head(&mut self, text: &mut String) -> Result<(), CharsetDecodeError> {
         let head = std::mem::take(&mut self.head);
         let decoder = self.inner.insert(detect_encoding(&head)?.new_decoder());
         decode_chunk(decoder, &head, text, false)
@@ -101,13 +101,13 @@ fn can_detect_encoding(head: &[u8]) -> bool {
 
 /// Detects the encoding from the leading bytes. UTF-8 and UTF-16 byte-order marks are handled by the
 /// `encoding_rs` decoder itself.
-fn detect_encoding(head: &[u8]) -> Result<&'static Encoding, TextDecodeError> {
+fn detect_encoding(head: &[u8]) -> Result<&'static Encoding, CharsetDecodeError> {
     if head.starts_with(&[0xff, 0xfe, 0, 0]) || head.starts_with(&[0, 0, 0xfe, 0xff]) {
-        return Err(TextDecodeError::Utf32);
+        return Err(CharsetDecodeError::Utf32);
     }
     let is_nul: Vec<bool> = head.iter().take(DETECTION_BYTES).map(|byte| *byte == 0).collect();
     match is_nul.as_slice() {
-        [true, true, true, false] | [false, true, true, true] => Err(TextDecodeError::Utf32),
+        [true, true, true, false] | [false, true, true, true] => Err(CharsetDecodeError::Utf32),
         [false, true] | [false, true, false, true] => Ok(UTF_16LE),
         [true, false] | [true, false, true, false] => Ok(UTF_16BE),
         _ => Ok(UTF_8),
@@ -119,7 +119,7 @@ fn decode_chunk(
     mut bytes: &[u8],
     text: &mut String,
     is_last: bool,
-) -> Result<(), TextDecodeError> {
+) -> Result<(), CharsetDecodeError> {
     loop {
         text.reserve(decoder.max_utf8_buffer_length_without_replacement(bytes.len()).unwrap_or(bytes.len()));
         let (result, read) = decoder.decode_to_string_without_replacement(bytes, text, is_last);
@@ -127,16 +127,16 @@ fn decode_chunk(
             DecoderResult::InputEmpty => return Ok(()),
             DecoderResult::OutputFull => bytes = bytes.get(read..).unwrap_or_default(),
             DecoderResult::Malformed(..) if is_last && read == bytes.len() => {
-                return Err(TextDecodeError::Truncated);
+                return Err(CharsetDecodeError::Truncated);
             }
             DecoderResult::Malformed(length, after) => {
                 let first = read.checked_sub(usize::from(length) + usize::from(after));
                 let encoding = decoder.encoding().name();
                 return Err(match first.and_then(|first| bytes.get(first)) {
                     Some(byte) if encoding == UTF_8.name() => {
-                        TextDecodeError::InvalidByte { byte: *byte, encoding }
+                        CharsetDecodeError::InvalidByte { byte: *byte, encoding }
                     }
-                    _ => TextDecodeError::InvalidSequence(encoding),
+                    _ => CharsetDecodeError::InvalidSequence(encoding),
                 });
             }
         }

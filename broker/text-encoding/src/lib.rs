@@ -7,36 +7,36 @@
 mod decoder;
 mod position;
 
-pub use decoder::{TextDecodeError, TextDecoder};
+pub use decoder::{CharsetDecodeError, CharsetDecoder};
 pub use position::TextPosition;
 
 /// An error from decoding a file, with the position of the invalid input.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{reason}")]
-pub struct ReadTextError {
+pub struct TextFileDecodeError {
     /// The position at which the valid text ends.
     pub position: TextPosition,
     /// Why the input at that position is invalid.
-    pub reason: TextDecodeError,
+    pub reason: CharsetDecodeError,
 }
 
 /// Decodes a whole text file. The result has `\n` line endings and no byte-order mark.
 ///
 /// # Errors
 /// Returns the position of the first invalid byte. A NUL character counts as invalid.
-pub fn decode(bytes: &[u8]) -> Result<String, ReadTextError> {
-    let mut decoder = TextDecoder::new();
+pub fn decode(bytes: &[u8]) -> Result<String, TextFileDecodeError> {
+    let mut decoder = CharsetDecoder::new();
     let mut text = String::new();
     let decoded = decoder.push(bytes, &mut text).and_then(|()| decoder.finish(&mut text));
     let (valid_prefix, reason) = match (text.find('\0'), decoded) {
-        (Some(index), _) => (text.get(..index).unwrap_or_default(), TextDecodeError::Nul),
+        (Some(index), _) => (text.get(..index).unwrap_or_default(), CharsetDecodeError::Nul),
         (None, Err(reason)) => (text.as_str(), reason),
         (None, Ok(())) if !text.contains('\r') => return Ok(text),
         (None, Ok(())) => return Ok(text.replace("\r\n", "\n").replace('\r', "\n")),
     };
     let mut position = TextPosition::default();
     valid_prefix.chars().for_each(|c| position.advance(c));
-    Err(ReadTextError { position, reason })
+    Err(TextFileDecodeError { position, reason })
 }
 
 #[cfg(test)]
@@ -100,26 +100,26 @@ mod tests {
     fn named_encoding_is_used_unless_a_bom_overrides_it() {
         let decoded = |name: &str, bytes: &[u8]| {
             let mut text = String::new();
-            let mut decoder = TextDecoder::for_label(name).expect("the encoding label is known");
+            let mut decoder = CharsetDecoder::for_label(name).expect("the encoding label is known");
             decoder.push(bytes, &mut text).and_then(|()| decoder.finish(&mut text)).map(|()| text)
         };
         assert_eq!(decoded("windows-1252", b"gr\xfcn \x80").as_deref(), Ok("grün €"));
         assert_eq!(decoded("Latin1", b"\xe4").as_deref(), Ok("ä"));
         assert_eq!(decoded("latin1", b"\xef\xbb\xbf\xc3\xa4").as_deref(), Ok("ä"));
-        assert!(TextDecoder::for_label("morse").is_none());
+        assert!(CharsetDecoder::for_label("morse").is_none());
     }
 
     proptest! {
         #[test]
         fn decoding_is_independent_of_chunk_size(text in "[a-zäß🦀\n]{0,40}", step in 1_usize..9) {
             for (variant, bytes) in encoded_variants(&format!("ab{text}")) {
-                let mut decoder = TextDecoder::new();
+                let mut decoder = CharsetDecoder::new();
                 let (mut whole, mut parts) = (String::new(), String::new());
                 for part in bytes.chunks(step) {
                     decoder.push(part, &mut parts).unwrap();
                 }
                 decoder.finish(&mut parts).unwrap();
-                let mut whole_decoder = TextDecoder::new();
+                let mut whole_decoder = CharsetDecoder::new();
                 whole_decoder.push(&bytes, &mut whole).unwrap();
                 whole_decoder.finish(&mut whole).unwrap();
                 prop_assert_eq!(&parts, &whole, "{}", variant);

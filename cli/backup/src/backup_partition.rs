@@ -8,7 +8,7 @@ use wire::record::{BatchHeader, split_batches, validate_batch};
 
 use crate::exclusions::ExcludedBatches;
 use crate::layout;
-use crate::manifest::{PartitionBackup, RecordFile};
+use crate::manifest::{PartitionBackup, RecordFileMetadata};
 use crate::partition_client::PartitionClient;
 use crate::progress::CopyProgress;
 use crate::slice::fillers;
@@ -22,7 +22,7 @@ pub(crate) const FETCH_BYTES: u32 = 4 << 20;
 
 /// Destination and options for the backup of one partition.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct BackupTarget<'a> {
+pub(crate) struct PartitionBackupParams<'a> {
     pub(crate) store: &'a dyn BackupStore,
     /// The topic's directory in the store.
     pub(crate) topic_dir: &'a str,
@@ -36,9 +36,9 @@ pub(crate) struct BackupTarget<'a> {
 
 /// Copies the records between the end of `chain` and the partition's end offset into new files.
 pub(crate) async fn backup_partition(
-    target: BackupTarget<'_>,
+    target: PartitionBackupParams<'_>,
     partition: &mut PartitionClient,
-    mut chain: Vec<RecordFile>,
+    mut chain: Vec<RecordFileMetadata>,
     start: u64,
     end: u64,
 ) -> Result<PartitionBackup, ApiError> {
@@ -146,12 +146,13 @@ impl RecordFileBuilder {
         Some(next)
     }
 
-    async fn finish(self, target: BackupTarget<'_>) -> Result<Option<RecordFile>, ApiError> {
+    async fn finish(self, target: PartitionBackupParams<'_>) -> Result<Option<RecordFileMetadata>, ApiError> {
         let Some((first, end)) = self.range else { return Ok(None) };
         let content = self.content.freeze();
         let bytes = u64::try_from(content.len()).unwrap_or(u64::MAX);
-        let tail = if end > target.stable_offset { RecordFile::PROVISIONAL } else { self.last_batch_crc };
-        let file = RecordFile { first, end, bytes, crc: crc32c::crc32c(&content), tail };
+        let tail =
+            if end > target.stable_offset { RecordFileMetadata::PROVISIONAL } else { self.last_batch_crc };
+        let file = RecordFileMetadata { first, end, bytes, crc: crc32c::crc32c(&content), tail };
         let name = format!("{}/{}", target.topic_dir, layout::record_file_name(target.index, &file));
         target.store.put(name, content).await?;
         Ok(Some(file))

@@ -10,20 +10,20 @@ use wire::pb;
 use wire::topic_name;
 use wire::topic_pattern::TopicPattern;
 
-use crate::backup_partition::{BackupTarget, backup_partition};
+use crate::backup_partition::{PartitionBackupParams, backup_partition};
 use crate::cluster::ClusterClients;
 use crate::exclusions::ExcludedBatches;
 use crate::incremental;
 use crate::layout;
 use crate::manifest::{
-    CompactionState, FORMAT_VERSION, FORMAT_WITHOUT_TRANSACTIONS, PartitionBackup, RecordFile, RunManifest,
-    TopicBackup, is_compacted,
+    CompactionProgress, FORMAT_VERSION, FORMAT_WITHOUT_TRANSACTIONS, PartitionBackup, RecordFileMetadata,
+    RunManifest, TopicBackup, is_compacted,
 };
 use crate::partition_client::PartitionClient;
 use crate::progress::CopyProgress;
 use crate::prune::prune;
-use crate::runs::{self, StoredRun};
-use crate::snapshot::{self, ClusterSnapshot};
+use crate::runs::{self, ManifestWithPath};
+use crate::snapshot::{self, ConsistentOffsetSnapshot};
 use crate::store::BackupStore;
 
 /// Number of partitions that are copied concurrently. Limits memory use and the extra load on the brokers.
@@ -51,7 +51,7 @@ pub struct BackupOptions {
 #[derive(Debug, Clone)]
 pub struct BackupResult {
     /// The new run.
-    pub stored: StoredRun,
+    pub stored: ManifestWithPath,
     /// Number of expired runs that were deleted.
     pub pruned_runs: usize,
 }
@@ -87,7 +87,7 @@ pub async fn create(
     };
     if options.dry_run {
         return Ok(BackupResult {
-            stored: StoredRun { file: String::new(), run: Arc::new(run) },
+            stored: ManifestWithPath { file: String::new(), run: Arc::new(run) },
             pruned_runs: 0,
         });
     }
@@ -120,7 +120,7 @@ async fn copy_run(
     let (mut topic_backups, mut compacted_during_copy) = (Vec::with_capacity(topics.len()), Vec::new());
     for topic in &topics {
         let topic_dir = layout::topic_dir(&options.name, &topic.topic_id);
-        let mut files: BTreeMap<u32, Vec<RecordFile>> = BTreeMap::new();
+        let mut files: BTreeMap<u32, Vec<RecordFileMetadata>> = BTreeMap::new();
         for (index, file) in store
             .list_files(topic_dir.clone())
             .await?
@@ -173,13 +173,13 @@ struct TopicCopier<'a> {
     cluster: &'a ClusterClients,
     store: &'a dyn BackupStore,
     progress: &'a CopyProgress,
-    snapshot: &'a ClusterSnapshot<'a>,
+    snapshot: &'a ConsistentOffsetSnapshot<'a>,
     topic: &'a pb::TopicInfo,
     /// The topic as recorded in the latest run.
     previous: Option<&'a TopicBackup>,
     topic_dir: String,
     /// The existing record files in `topic_dir`, by partition.
-    files: BTreeMap<u32, Vec<RecordFile>>,
+    files: BTreeMap<u32, Vec<RecordFileMetadata>>,
     dry_run: bool,
 }
 
@@ -210,7 +210,7 @@ impl TopicCopier<'_> {
             None => ExcludedBatches::default(),
         };
         let (topic_dir, topic_id) = (self.topic_dir.as_str(), topic.topic_id.as_str());
-        let target = BackupTarget {
+        let target = PartitionBackupParams {
             store,
             topic_dir,
             topic_id,
@@ -226,13 +226,18 @@ impl TopicCopier<'_> {
         // A record after the end of the run may have superseded one in it, or compaction may have removed a
         // tombstone whose old value was copied.
         let is_invalidated = after.offset > stable || after.tombstones != before.tombstones;
-        let compaction = Some(CompactionState { running: before.running || before != after, ..after });
+        let compaction = Some(CompactionProgress { running: before.running || before != after, ..after });
         let copied = PartitionBackup { transactional: state.transactional, compaction, ..copied };
         Ok((copied, is_invalidated.then(|| partition.name())))
     }
 
     /// The existing files of a partition that compaction has not changed.
-    fn reusable_files(&self, index: u32, compaction: Option<CompactionState>, start: u64) -> Vec<RecordFile> {
+    fn reusable_files(
+        &self,
+        index: u32,
+        compaction: Option<CompactionProgress>,
+        start: u64,
+    ) -> Vec<RecordFileMetadata> {
         let empty = PartitionBackup::default();
         let previous = self
             .previous

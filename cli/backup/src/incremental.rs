@@ -10,7 +10,7 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::record::split_batches;
 
-use crate::manifest::{CompactionState, PartitionBackup, RecordFile};
+use crate::manifest::{CompactionProgress, PartitionBackup, RecordFileMetadata};
 use crate::partition_client::PartitionClient;
 
 /// Fetch size that returns a single batch. The broker always returns the first batch, whatever its size.
@@ -18,16 +18,19 @@ const SINGLE_BATCH_FETCH_BYTES: u32 = 1;
 
 /// Builds the chain of reusable files: the files of the latest run (`previous`) up to the first missing or
 /// corrupt one, followed by the files that an interrupted run left. `existing` lists the files in the store.
-pub(crate) fn build_chain(previous: &[RecordFile], existing: &[RecordFile]) -> Vec<RecordFile> {
+pub(crate) fn build_chain(
+    previous: &[RecordFileMetadata],
+    existing: &[RecordFileMetadata],
+) -> Vec<RecordFileMetadata> {
     // A file with the same name but a different size was truncated and must be copied again.
-    let is_truncated = |file: &RecordFile| {
+    let is_truncated = |file: &RecordFileMetadata| {
         previous.iter().any(|previous| *previous != *file && has_same_name(previous, file))
     };
-    let usable: Vec<RecordFile> =
+    let usable: Vec<RecordFileMetadata> =
         existing.iter().filter(|file| !file.is_provisional() && !is_truncated(file)).copied().collect();
-    let previous: Vec<RecordFile> =
+    let previous: Vec<RecordFileMetadata> =
         previous.iter().take_while(|file| usable.contains(file)).copied().collect();
-    let extend_chain = |mut chain: Vec<RecordFile>| {
+    let extend_chain = |mut chain: Vec<RecordFileMetadata>| {
         while let Some(last) = chain.last()
             && let Some(next) =
                 usable.iter().filter(|file| file.first == last.end).max_by_key(|file| file.end)
@@ -50,13 +53,13 @@ pub(crate) fn build_chain(previous: &[RecordFile], existing: &[RecordFile]) -> V
 /// tombstone has been removed. `previous` is the partition in the latest run, and `start` is its current log
 /// start offset.
 pub(crate) fn truncate_at_compaction(
-    mut chain: Vec<RecordFile>,
+    mut chain: Vec<RecordFileMetadata>,
     previous: &PartitionBackup,
-    current: CompactionState,
+    current: CompactionProgress,
     start: u64,
-) -> Vec<RecordFile> {
+) -> Vec<RecordFileMetadata> {
     let is_unchanged = previous.compaction == Some(current) && !current.running;
-    let is_current = |file: &RecordFile| {
+    let is_current = |file: &RecordFileMetadata| {
         file.first.max(start) >= current.offset || is_unchanged && previous.files.contains(file)
     };
     chain.retain(|file| file.end >= start);
@@ -64,17 +67,17 @@ pub(crate) fn truncate_at_compaction(
     chain
 }
 
-fn has_same_name(file: &RecordFile, other: &RecordFile) -> bool {
+fn has_same_name(file: &RecordFileMetadata, other: &RecordFileMetadata) -> bool {
     (file.first, file.end, file.crc, file.tail) == (other.first, other.end, other.crc, other.tail)
 }
 
 /// Trims a chain to the files that still match the partition between its log start offset and its end offset.
 pub(crate) async fn trim_to_partition(
-    mut chain: Vec<RecordFile>,
+    mut chain: Vec<RecordFileMetadata>,
     partition: &mut PartitionClient,
     start: u64,
     end: u64,
-) -> Result<Vec<RecordFile>, ApiError> {
+) -> Result<Vec<RecordFileMetadata>, ApiError> {
     while let Some(last) = chain.last() {
         if last.end < start {
             // Retention deleted records that were never backed up, so the chain cannot be continued.
@@ -91,7 +94,10 @@ pub(crate) async fn trim_to_partition(
 }
 
 /// Returns true if the partition still has the file's last batch at the same offset.
-async fn last_batch_matches(partition: &mut PartitionClient, file: &RecordFile) -> Result<bool, ApiError> {
+async fn last_batch_matches(
+    partition: &mut PartitionClient,
+    file: &RecordFileMetadata,
+) -> Result<bool, ApiError> {
     match partition.fetch(file.end - 1, SINGLE_BATCH_FETCH_BYTES).await {
         Ok(fetched) => Ok(first_batch_end_and_crc(fetched.batches) == Some((file.end, file.tail))),
         // Retention deleted the batch in the meantime.
@@ -111,20 +117,22 @@ mod tests {
 
     #[test]
     fn leftover_files_are_reused_if_they_continue_the_chain() {
-        let file = |first, end| RecordFile { first, end, bytes: 1, crc: 0, tail: 1 };
+        let file = |first, end| RecordFileMetadata { first, end, bytes: 1, crc: 0, tail: 1 };
         let previous = [file(0, 10), file(10, 20)];
         let existing = [file(0, 10), file(10, 20), file(20, 25), file(20, 30), file(30, 31), file(40, 50)];
-        let ends = |chain: Vec<RecordFile>| chain.into_iter().map(|file| file.end).collect::<Vec<_>>();
+        let ends =
+            |chain: Vec<RecordFileMetadata>| chain.into_iter().map(|file| file.end).collect::<Vec<_>>();
         assert_eq!(ends(build_chain(&previous, &existing)), [10, 20, 30, 31]);
         assert_eq!(ends(build_chain(&previous, &existing[..2])), [10, 20]);
         assert_eq!(ends(build_chain(&previous, &existing[..1])), [10], "a missing file is copied again");
-        let truncated = [existing[0], RecordFile { bytes: 0, ..existing[1] }];
+        let truncated = [existing[0], RecordFileMetadata { bytes: 0, ..existing[1] }];
         assert_eq!(ends(build_chain(&previous, &truncated)), [10], "a truncated file is copied again");
         assert_eq!(ends(build_chain(&previous, &[])), [0; 0]);
         assert_eq!(ends(build_chain(&[], &existing)), [50]);
         assert_eq!(ends(build_chain(&[], &existing[..4])), [10, 20, 30]);
         assert_eq!(ends(build_chain(&[], &[])), [0; 0]);
-        let provisional = [existing[0], RecordFile { tail: RecordFile::PROVISIONAL, ..existing[1] }];
+        let provisional =
+            [existing[0], RecordFileMetadata { tail: RecordFileMetadata::PROVISIONAL, ..existing[1] }];
         assert_eq!(ends(build_chain(&provisional, &provisional)), [10]);
     }
 }

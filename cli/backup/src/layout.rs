@@ -6,7 +6,7 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::place::time_text;
 
-use crate::manifest::RecordFile;
+use crate::manifest::RecordFileMetadata;
 
 const RECORD_FILE_SUFFIX: &str = ".batches";
 const MANIFEST_SUFFIX: &str = ".json";
@@ -51,20 +51,20 @@ pub(crate) fn topic_dir(backup: &str, topic_id: &str) -> String {
 }
 
 /// The path of a record file, relative to its topic's directory.
-pub(crate) fn record_file_name(partition: u32, file: &RecordFile) -> String {
-    let RecordFile { first, end, crc, tail, .. } = file;
+pub(crate) fn record_file_name(partition: u32, file: &RecordFileMetadata) -> String {
+    let RecordFileMetadata { first, end, crc, tail, .. } = file;
     format!("{partition}/{first:020}-{end:020}-{crc:08x}-{tail:08x}{RECORD_FILE_SUFFIX}")
 }
 
 /// Parses the path of a record file into its partition and metadata. Returns `None` for any other file.
-pub(crate) fn parse_record_file_name(name: &str, bytes: u64) -> Option<(u32, RecordFile)> {
+pub(crate) fn parse_record_file_name(name: &str, bytes: u64) -> Option<(u32, RecordFileMetadata)> {
     let (partition, name) = name.split_once('/')?;
     let mut parts = name.strip_suffix(RECORD_FILE_SUFFIX)?.split('-');
     let (first, end) = (parts.next()?.parse().ok()?, parts.next()?.parse().ok()?);
     let mut next_checksum = || u32::from_str_radix(parts.next()?, 16).ok();
     let (crc, tail) = (next_checksum()?, next_checksum()?);
     let is_valid = parts.next().is_none() && first < end;
-    is_valid.then_some((partition.parse().ok()?, RecordFile { first, end, bytes, crc, tail }))
+    is_valid.then_some((partition.parse().ok()?, RecordFileMetadata { first, end, bytes, crc, tail }))
 }
 
 /// File name of a run's manifest: the time of the run and the checksum of the file. Names sort
@@ -109,7 +109,7 @@ mod tests {
 
     #[test]
     fn file_names_round_trip() {
-        let file = RecordFile { first: 5, end: 4711, bytes: 99, crc: 0xab, tail: u32::MAX };
+        let file = RecordFileMetadata { first: 5, end: 4711, bytes: 99, crc: 0xab, tail: u32::MAX };
         let name = record_file_name(3, &file);
         assert_eq!(name, "3/00000000000000000005-00000000000000004711-000000ab-ffffffff.batches");
         assert_eq!(parse_record_file_name(&name, 99), Some((3, file)));

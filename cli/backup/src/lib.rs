@@ -43,11 +43,11 @@ pub use cluster::ClusterClients;
 pub use create::{BackupOptions, BackupResult, create};
 pub use location::BackupLocation;
 pub use manifest::{
-    CompactionState, DecidedTransactions, GroupBackup, OffsetBackup, PartitionBackup, QueueBackup,
-    QueueProgressBackup, QueueSettingsBackup, RecordFile, RunManifest, TopicBackup, WebhookBackup,
+    CompactionProgress, DecidedTransactions, GroupBackup, OffsetBackup, PartitionBackup, QueueBackup,
+    QueueProgressBackup, QueueSettingsBackup, RecordFileMetadata, RunManifest, TopicBackup, WebhookBackup,
 };
 pub use progress::CopyProgress;
-pub use restore::{RestoreOptions, RestoredTopic, restore};
-pub use runs::{BackupSummary, StoredRun, list_backups, list_runs};
+pub use restore::{RestoreOptions, TopicRestoreResult, restore};
+pub use runs::{BackupSummary, ManifestWithPath, list_backups, list_runs};
 pub use store::{BackupStore, FileEntry, StoreError};
-pub use verify::{FileFault, VerifyReport, verify};
+pub use verify::{BadBackupFile, VerifyReport, verify};

@@ -202,11 +202,11 @@ pub struct PartitionBackup {
     /// Offset after the last record.
     pub end: u64,
     /// The record files, in offset order. Each starts at the end offset of the previous one.
-    pub files: Vec<RecordFile>,
+    pub files: Vec<RecordFileMetadata>,
     /// True if a transaction has ever used the partition.
     pub transactional: bool,
     /// Compaction state when the copy finished; `None` if the cluster could not report it.
-    pub compaction: Option<CompactionState>,
+    pub compaction: Option<CompactionProgress>,
 }
 
 impl PartitionBackup {
@@ -219,7 +219,7 @@ impl PartitionBackup {
 /// The compaction progress of a partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct CompactionState {
+pub struct CompactionProgress {
     /// Superseded records below this offset may have been removed.
     pub offset: u64,
     /// Tombstones below this offset may have been removed.
@@ -235,7 +235,7 @@ pub(crate) fn is_compacted(config: &BTreeMap<String, String>) -> bool {
 
 /// Metadata of a record file, which holds batches in the brokers' storage format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RecordFile {
+pub struct RecordFileMetadata {
     /// Offset of the first record.
     pub first: u64,
     /// Offset after the last record.
@@ -249,7 +249,7 @@ pub struct RecordFile {
     pub tail: u32,
 }
 
-impl RecordFile {
+impl RecordFileMetadata {
     /// The `tail` of a provisional file. It matches no batch, so older versions do not reuse the file either.
     pub(crate) const PROVISIONAL: u32 = 0;
 

@@ -12,7 +12,7 @@ use wire::pb;
 use wire::pb::partition_offset_query::At;
 
 use crate::cluster::ClusterClients;
-use crate::manifest::CompactionState;
+use crate::manifest::CompactionProgress;
 
 /// How long a fetch waits on the broker for records that are not committed yet.
 const FETCH_MAX_WAIT_MS: u32 = 500;
@@ -33,11 +33,11 @@ pub(crate) struct PartitionClient {
 
 /// The state of a partition as its leader reports it.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct PartitionState {
+pub(crate) struct LeaderPartitionStatus {
     /// The log end, including open transactions.
     pub(crate) end: u64,
     pub(crate) transactional: bool,
-    pub(crate) compaction: CompactionState,
+    pub(crate) compaction: CompactionProgress,
 }
 
 /// Fetched record batches, in storage format.
@@ -91,14 +91,18 @@ impl PartitionClient {
     }
 
     /// Fetches the partition's log end, transaction flag and compaction state. Requires feature level 12.
-    pub(crate) async fn state(&mut self) -> Result<PartitionState, ApiError> {
+    pub(crate) async fn state(&mut self) -> Result<LeaderPartitionStatus, ApiError> {
         let response = self.read_raw_log(0, 0).await?;
-        let compaction = CompactionState {
+        let compaction = CompactionProgress {
             offset: response.compacted_offset,
             tombstones: response.tombstones_offset,
             running: response.compacting,
         };
-        Ok(PartitionState { end: response.end_offset, transactional: response.transactional, compaction })
+        Ok(LeaderPartitionStatus {
+            end: response.end_offset,
+            transactional: response.transactional,
+            compaction,
+        })
     }
 
     async fn read_raw_log(

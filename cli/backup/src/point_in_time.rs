@@ -31,7 +31,7 @@ const REASON_RECORDS_MISSING: &str =
 
 /// The state of a topic that was selected for a restore.
 #[derive(Debug, Clone)]
-pub(crate) struct SelectedTopic {
+pub(crate) struct TopicRestorePoint {
     /// The topic, truncated at `time_ms`.
     pub(crate) topic: TopicBackup,
     /// The manifest that holds the groups and queues to restore with the topic.
@@ -45,10 +45,10 @@ pub(crate) struct SelectedTopic {
 }
 
 /// The latest time that can be restored, if it is before the requested time, and the reason.
-type RestoreLimit = (i64, &'static str);
+type LatestRestorableTime = (i64, &'static str);
 
 /// Two consecutive runs, and the requested time between them.
-pub(crate) struct RunInterval<'a> {
+pub(crate) struct AdjacentBackupRuns<'a> {
     store: &'a dyn BackupStore,
     backup: &'a str,
     previous: &'a RunManifest,
@@ -60,7 +60,7 @@ pub(crate) struct RunInterval<'a> {
     positions: Arc<RunManifest>,
 }
 
-impl<'a> RunInterval<'a> {
+impl<'a> AdjacentBackupRuns<'a> {
     pub(crate) fn new(
         store: &'a dyn BackupStore,
         backup: &'a str,
@@ -81,7 +81,7 @@ impl<'a> RunInterval<'a> {
     }
 
     /// Extends a topic of the previous run; `None` if the next run does not have it.
-    pub(crate) async fn extend(&self, topic: &TopicBackup) -> Result<Option<SelectedTopic>, ApiError> {
+    pub(crate) async fn extend(&self, topic: &TopicBackup) -> Result<Option<TopicRestorePoint>, ApiError> {
         let Some(next) = self.next.topics.iter().find(|next| next.id == topic.id) else { return Ok(None) };
         self.truncate_topic(topic, next).await.map(Some)
     }
@@ -91,7 +91,7 @@ impl<'a> RunInterval<'a> {
     pub(crate) async fn truncate_new_topic(
         &self,
         next: &TopicBackup,
-    ) -> Result<Option<SelectedTopic>, ApiError> {
+    ) -> Result<Option<TopicRestorePoint>, ApiError> {
         let empty =
             TopicBackup { partitions: next.partitions.iter().map(empty_partition).collect(), ..next.clone() };
         let selected = self.truncate_topic(&empty, next).await?;
@@ -102,7 +102,7 @@ impl<'a> RunInterval<'a> {
         &self,
         previous: &TopicBackup,
         next: &TopicBackup,
-    ) -> Result<SelectedTopic, ApiError> {
+    ) -> Result<TopicRestorePoint, ApiError> {
         let (mut selected, limit) = self.truncate_partitions(previous, next, self.until_ms).await?;
         if let Some((reached_ms, reason)) = limit {
             // Truncate the other partitions at the same time.
@@ -121,7 +121,7 @@ impl<'a> RunInterval<'a> {
         previous: &TopicBackup,
         next: &TopicBackup,
         time_ms: i64,
-    ) -> Result<(SelectedTopic, Option<RestoreLimit>), ApiError> {
+    ) -> Result<(TopicRestorePoint, Option<LatestRestorableTime>), ApiError> {
         let (topic_dir, progress) = (layout::topic_dir(self.backup, &next.id), CopyProgress::default());
         let may_be_compacted = is_compacted(&previous.config) || is_compacted(&next.config);
         let (mut partitions, mut exclusions, mut limits) = (Vec::new(), BTreeMap::new(), Vec::new());
@@ -129,7 +129,7 @@ impl<'a> RunInterval<'a> {
             let earlier =
                 previous.partitions.get(partitions.len()).cloned().unwrap_or_else(|| empty_partition(later));
             let default_compacted_offset = if may_be_compacted { u64::MAX } else { 0 };
-            let mut scan = TruncationScan {
+            let mut scan = RestoreCutoffScanner {
                 interval: self,
                 earlier: &earlier,
                 time_ms,
@@ -157,15 +157,16 @@ impl<'a> RunInterval<'a> {
         }
         let topic = TopicBackup { partitions, ..previous.clone() };
         let warnings = [self.previous.warnings.as_slice(), self.next.warnings.as_slice()].concat();
-        let selected = SelectedTopic { topic, run: self.positions.clone(), time_ms, exclusions, warnings };
+        let selected =
+            TopicRestorePoint { topic, run: self.positions.clone(), time_ms, exclusions, warnings };
         let limit = limits.into_iter().map(|(ms, reason)| (ms.max(self.previous.moment_ms), reason)).min();
         Ok((selected, limit.filter(|(reached_ms, _)| *reached_ms < self.until_ms)))
     }
 }
 
 /// Scans the batches that the next run adds to a partition, and finds the truncation point.
-struct TruncationScan<'a> {
-    interval: &'a RunInterval<'a>,
+struct RestoreCutoffScanner<'a> {
+    interval: &'a AdjacentBackupRuns<'a>,
     /// The partition in the previous run.
     earlier: &'a PartitionBackup,
     time_ms: i64,
@@ -177,11 +178,11 @@ struct TruncationScan<'a> {
     newest_ms: i64,
     /// The values of `end` and `newest_ms` at the first offset whose record compaction may have removed.
     first_gap: Option<(u64, i64)>,
-    limit: Option<RestoreLimit>,
+    limit: Option<LatestRestorableTime>,
     exclusions: ExcludedBatches,
 }
 
-impl TruncationScan<'_> {
+impl RestoreCutoffScanner<'_> {
     async fn run(
         &mut self,
         source: RecordFileReader<'_>,
@@ -256,7 +257,7 @@ impl TruncationScan<'_> {
     fn add_marker(&mut self, header: &BatchHeader, batch: &[u8]) -> Result<(), ApiError> {
         // Record files contain no aborted batches, so abort markers can be ignored.
         let Marker::Commit(stamp) = read_marker(batch)? else { return Ok(()) };
-        let RunInterval { previous, until_ms, transaction_blocker, .. } = *self.interval;
+        let AdjacentBackupRuns { previous, until_ms, transaction_blocker, .. } = *self.interval;
         let is_in_previous = previous
             .transactions
             .as_ref()
@@ -277,7 +278,7 @@ impl TruncationScan<'_> {
         Ok(())
     }
 
-    fn record_limit(&mut self, limit: RestoreLimit) {
+    fn record_limit(&mut self, limit: LatestRestorableTime) {
         self.limit = Some(self.limit.map_or(limit, |current| current.min(limit)));
     }
 }

@@ -6,7 +6,7 @@ use wire::api_error::ApiError;
 
 use crate::layout;
 use crate::manifest::RunManifest;
-use crate::runs::{self, StoredRun};
+use crate::runs::{self, ManifestWithPath};
 use crate::store::BackupStore;
 
 /// Deletes the runs that are at least `retention_ms` older than `newest`, which is always kept. Returns the
@@ -22,7 +22,7 @@ use crate::store::BackupStore;
 pub(crate) async fn prune(
     store: &dyn BackupStore,
     backup: &str,
-    newest: &StoredRun,
+    newest: &ManifestWithPath,
     retention_ms: u64,
 ) -> Result<usize, ApiError> {
     let cutoff_ms = newest.run.moment_ms.saturating_sub(i64::try_from(retention_ms).unwrap_or(i64::MAX));

@@ -21,7 +21,7 @@ use crate::exclusions::ExcludedBatches;
 use crate::layout;
 use crate::manifest::TopicBackup;
 use crate::partition_client::PartitionClient;
-use crate::point_in_time::SelectedTopic;
+use crate::point_in_time::TopicRestorePoint;
 use crate::progress::CopyProgress;
 use crate::restore_offsets::OffsetRestorer;
 use crate::restore_partition::{RecordFileReader, restore_partition};
@@ -61,7 +61,7 @@ pub struct RestoreOptions {
 
 /// The result of restoring one topic.
 #[derive(Debug, Clone)]
-pub struct RestoredTopic {
+pub struct TopicRestoreResult {
     /// The topic's name in the cluster.
     pub name: String,
     /// The topic as recorded in the backup.
@@ -85,7 +85,7 @@ pub async fn restore(
     store: &dyn BackupStore,
     options: &RestoreOptions,
     progress: &CopyProgress,
-) -> Result<Vec<RestoredTopic>, ApiError> {
+) -> Result<Vec<TopicRestoreResult>, ApiError> {
     let selected = select_topics(store, &options.name, &options.topics, options.until_ms).await?;
     if let Some(name) = &options.rename {
         topic_name::validate(name)?;
@@ -108,7 +108,7 @@ pub async fn restore(
                 runs::corrupt_file_error(&file, "the file is missing or truncated").hint(MISSING_FILE_HINT)
             );
         }
-        let topic = TopicRestore { cluster, store, options, progress, name, restore_description, selected };
+        let topic = TopicRestorer { cluster, store, options, progress, name, restore_description, selected };
         let is_resumed = topic.check_target().await?;
         topics.push((topic, is_resumed));
     }
@@ -133,13 +133,13 @@ pub async fn restore(
         }
     }
     let restored = topics.into_iter().zip(notes).map(|((topic, _), notes)| {
-        let SelectedTopic { topic: source, time_ms, warnings, .. } = topic.selected;
-        RestoredTopic { name: topic.name, source, time_ms, notes, warnings }
+        let TopicRestorePoint { topic: source, time_ms, warnings, .. } = topic.selected;
+        TopicRestoreResult { name: topic.name, source, time_ms, notes, warnings }
     });
     Ok(restored.collect())
 }
 
-struct TopicRestore<'a> {
+struct TopicRestorer<'a> {
     cluster: &'a ClusterClients,
     store: &'a dyn BackupStore,
     options: &'a RestoreOptions,
@@ -148,10 +148,10 @@ struct TopicRestore<'a> {
     name: String,
     /// The topic's description while the restore is incomplete. Identifies the restore when it is resumed.
     restore_description: String,
-    selected: SelectedTopic,
+    selected: TopicRestorePoint,
 }
 
-impl TopicRestore<'_> {
+impl TopicRestorer<'_> {
     /// Checks that the topic can be restored. Returns true if an earlier attempt has already created it.
     ///
     /// # Errors

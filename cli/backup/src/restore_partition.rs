@@ -12,7 +12,7 @@ use wire::record::{BatchHeader, settled, split_batches};
 
 use crate::exclusions::ExcludedBatches;
 use crate::layout;
-use crate::manifest::{PartitionBackup, RecordFile};
+use crate::manifest::{PartitionBackup, RecordFileMetadata};
 use crate::partition_client::PartitionClient;
 use crate::progress::CopyProgress;
 use crate::runs::corrupt_file_error;
@@ -38,7 +38,7 @@ impl RecordFileReader<'_> {
     ///
     /// # Errors
     /// `DamagedBackup` if the file is missing or corrupt.
-    pub(crate) async fn read(&self, file: &RecordFile) -> Result<Bytes, ApiError> {
+    pub(crate) async fn read(&self, file: &RecordFileMetadata) -> Result<Bytes, ApiError> {
         let name = format!("{}/{}", self.topic_dir, layout::record_file_name(self.index, file));
         let content = self.store.get(name.clone()).await.map_err(|error| match error {
             StoreError::Missing(_) => corrupt_file_error(&name, "the file does not exist"),
@@ -75,7 +75,7 @@ pub(crate) async fn restore_partition(
         return Err(concurrent_write_error(partition, position));
     }
     let mut writer =
-        PartitionWriter { partition, producer: (producer, position), last_progress: Instant::now() };
+        RestoredBatchWriter { partition, producer: (producer, position), last_progress: Instant::now() };
     source.progress.add(position - backup.start, 0);
     for file in &backup.files {
         if file.end <= position || position >= backup.end {
@@ -122,9 +122,9 @@ fn batches_to_restore(
 }
 
 /// Batches as tuples of base offset, next offset and content.
-type OffsetBatches = Vec<(u64, u64, Bytes)>;
+type BatchesWithOffsetRanges = Vec<(u64, u64, Bytes)>;
 
-struct PartitionWriter<'a> {
+struct RestoredBatchWriter<'a> {
     partition: &'a mut PartitionClient,
     /// The producer ID, and the offset that corresponds to sequence number 0.
     producer: (ProducerId, u64),
@@ -132,7 +132,7 @@ struct PartitionWriter<'a> {
     last_progress: Instant,
 }
 
-impl PartitionWriter<'_> {
+impl RestoredBatchWriter<'_> {
     /// Appends batches starting at offset `position`, and returns the offset after them.
     ///
     /// An append with an unknown outcome may still be committed later. Each retry therefore resumes at the
@@ -140,7 +140,7 @@ impl PartitionWriter<'_> {
     /// duplicates.
     async fn append_all(
         &mut self,
-        batches: OffsetBatches,
+        batches: BatchesWithOffsetRanges,
         mut position: u64,
         progress: &CopyProgress,
     ) -> Result<u64, ApiError> {

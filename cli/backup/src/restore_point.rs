@@ -9,7 +9,7 @@ use wire::place::time_text;
 
 use crate::layout::ManifestName;
 use crate::manifest::{RunManifest, TopicBackup};
-use crate::point_in_time::{RunInterval, SelectedTopic};
+use crate::point_in_time::{AdjacentBackupRuns, TopicRestorePoint};
 use crate::runs;
 use crate::store::BackupStore;
 
@@ -23,17 +23,17 @@ pub(crate) async fn select_topics(
     backup: &str,
     topics: &[String],
     until_ms: Option<i64>,
-) -> Result<Vec<SelectedTopic>, ApiError> {
+) -> Result<Vec<TopicRestorePoint>, ApiError> {
     let names = runs::manifest_names(store, backup).await?;
     if names.is_empty() {
         return Err(runs::unknown_backup_error(store, backup));
     }
     let earlier_runs = names.partition_point(|name| until_ms.is_none_or(|until_ms| !name.is_after(until_ms)));
-    let search = RunSearch { store, backup, names, earlier_runs, until_ms };
+    let search = RestorePointSearch { store, backup, names, earlier_runs, until_ms };
     if earlier_runs == 0 { search.find_before_first_run(topics).await } else { search.find(topics).await }
 }
 
-struct RunSearch<'a> {
+struct RestorePointSearch<'a> {
     store: &'a dyn BackupStore,
     backup: &'a str,
     names: Vec<ManifestName>,
@@ -42,7 +42,7 @@ struct RunSearch<'a> {
     until_ms: Option<i64>,
 }
 
-impl RunSearch<'_> {
+impl RestorePointSearch<'_> {
     async fn read_run(&self, index: usize) -> Result<Arc<RunManifest>, ApiError> {
         let name =
             self.names.get(index).cloned().ok_or_else(|| self.not_found_error("the run does not exist"))?;
@@ -64,7 +64,7 @@ impl RunSearch<'_> {
 
     /// Searches backwards from the last run before the requested time until all topics are found. Manifests
     /// can be large, so each is read once for all topics.
-    async fn find(&self, topics: &[String]) -> Result<Vec<SelectedTopic>, ApiError> {
+    async fn find(&self, topics: &[String]) -> Result<Vec<TopicRestorePoint>, ApiError> {
         let mut index = self.earlier_runs - 1;
         let previous = self.read_run(index).await?;
         // The first run after the requested time has the records that were written since the previous run.
@@ -74,9 +74,9 @@ impl RunSearch<'_> {
             }
             _ => None,
         };
-        let interval = next
-            .as_ref()
-            .map(|(next, until_ms)| RunInterval::new(self.store, self.backup, &previous, next, *until_ms));
+        let interval = next.as_ref().map(|(next, until_ms)| {
+            AdjacentBackupRuns::new(self.store, self.backup, &previous, next, *until_ms)
+        });
         let mut names = topic_names(topics, &previous);
         let mut remaining: BTreeSet<String> = names.iter().cloned().collect();
         let (mut found, mut run) = (BTreeMap::new(), previous.clone());
@@ -116,14 +116,14 @@ impl RunSearch<'_> {
     }
 
     /// Returns a topic exactly as `run` recorded it, for when no later run continues it.
-    fn select_unchanged(&self, topic: &TopicBackup, run: &Arc<RunManifest>) -> SelectedTopic {
+    fn select_unchanged(&self, topic: &TopicBackup, run: &Arc<RunManifest>) -> TopicRestorePoint {
         let mut warnings = run.warnings.clone();
         if self.until_ms.is_some_and(|until_ms| until_ms > run.moment_ms) {
             let run_time = time_text(run.moment_ms);
             warnings
                 .push(format!("{} is restored as of {run_time}: no later backup continues it", topic.name));
         }
-        SelectedTopic {
+        TopicRestorePoint {
             topic: topic.clone(),
             run: run.clone(),
             time_ms: run.moment_ms,
@@ -133,10 +133,10 @@ impl RunSearch<'_> {
     }
 
     /// Handles a time before the first run by truncating the topics of that run to the records they had then.
-    async fn find_before_first_run(&self, topics: &[String]) -> Result<Vec<SelectedTopic>, ApiError> {
+    async fn find_before_first_run(&self, topics: &[String]) -> Result<Vec<TopicRestorePoint>, ApiError> {
         let (empty_run, run) =
             (RunManifest { moment_ms: i64::MIN, ..RunManifest::default() }, self.read_run(0).await?);
-        let interval = RunInterval::new(
+        let interval = AdjacentBackupRuns::new(
             self.store,
             self.backup,
             &empty_run,

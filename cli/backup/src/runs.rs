@@ -18,7 +18,7 @@ const MAX_CONCURRENT_READS: usize = 8;
 
 /// A run manifest together with its path in the store.
 #[derive(Debug, Clone)]
-pub struct StoredRun {
+pub struct ManifestWithPath {
     /// Path of the manifest, relative to the store's root.
     pub file: String,
     /// The parsed manifest.
@@ -61,7 +61,7 @@ pub async fn list_backups(store: &dyn BackupStore) -> Result<Vec<BackupSummary>,
 ///
 /// # Errors
 /// `UnknownBackup` if the backup has no runs; `BackupStore`.
-pub async fn list_runs(store: &dyn BackupStore, backup: &str) -> Result<Vec<StoredRun>, ApiError> {
+pub async fn list_runs(store: &dyn BackupStore, backup: &str) -> Result<Vec<ManifestWithPath>, ApiError> {
     let names = manifest_names(store, backup).await?;
     if names.is_empty() {
         return Err(unknown_backup_error(store, backup));
@@ -113,7 +113,10 @@ pub(crate) async fn check_files_exist(
 }
 
 /// Returns the latest readable run, or `None` if there is none.
-pub(crate) async fn latest_run(store: &dyn BackupStore, backup: &str) -> Result<Option<StoredRun>, ApiError> {
+pub(crate) async fn latest_run(
+    store: &dyn BackupStore,
+    backup: &str,
+) -> Result<Option<ManifestWithPath>, ApiError> {
     for name in manifest_names(store, backup).await?.into_iter().rev() {
         let result = read_run(store, backup, name).await;
         if !is_corrupt(&result) {
@@ -129,7 +132,7 @@ pub(crate) async fn save_run(
     store: &dyn BackupStore,
     backup: &str,
     run: RunManifest,
-) -> Result<StoredRun, ApiError> {
+) -> Result<ManifestWithPath, ApiError> {
     check_files_exist(store, backup, &run).await?;
     let content = serde_json::to_vec(&run).map_err(|error| {
         ApiError::new(ErrorCode::Internal, format!("failed to serialize the manifest: {error}"))
@@ -143,7 +146,7 @@ pub(crate) async fn save_run(
         }
         return Err(error);
     }
-    Ok(StoredRun { file, run: Arc::new(run) })
+    Ok(ManifestWithPath { file, run: Arc::new(run) })
 }
 
 pub(crate) async fn manifest_names(
@@ -162,7 +165,7 @@ pub(crate) async fn read_run(
     store: &dyn BackupStore,
     backup: &str,
     name: ManifestName,
-) -> Result<StoredRun, ApiError> {
+) -> Result<ManifestWithPath, ApiError> {
     let file = format!("{}/{name}", layout::runs_dir(backup));
     let content = store.get(file.clone()).await.map_err(|error| match error {
         StoreError::Missing(_) => corrupt_file_error(&file, "the file no longer exists"),
@@ -179,7 +182,7 @@ pub(crate) async fn read_run(
             ApiError::new(ErrorCode::UnsupportedVersion, message).hint("use that version or a newer one")
         );
     }
-    Ok(StoredRun { file, run: Arc::new(run) })
+    Ok(ManifestWithPath { file, run: Arc::new(run) })
 }
 
 /// The error for a backup name that has no runs.
@@ -195,13 +198,13 @@ pub(crate) fn corrupt_file_error(file: &str, reason: &str) -> ApiError {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::manifest::{PartitionBackup, RecordFile};
+    use crate::manifest::{PartitionBackup, RecordFileMetadata};
     use crate::prune::prune;
     use crate::store::tests::MemoryStore;
 
     /// Writes one record file and returns the manifest of a run with a single topic that references it.
     async fn run(store: &MemoryStore, topic: &str, moment_ms: i64) -> RunManifest {
-        let file = RecordFile { first: 0, end: 1, bytes: 4, crc: 0, tail: 0 };
+        let file = RecordFileMetadata { first: 0, end: 1, bytes: 4, crc: 0, tail: 0 };
         let name = format!("{}/{}", layout::topic_dir("nightly", topic), layout::record_file_name(0, &file));
         store.put(name, Bytes::from_static(b"file")).await.unwrap();
         let partition = PartitionBackup { start: 0, end: 1, files: vec![file], ..PartitionBackup::default() };

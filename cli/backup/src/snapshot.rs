@@ -29,7 +29,7 @@ const CONCURRENT_REQUESTS: usize = 32;
 
 /// The state of the cluster that a run copies.
 #[derive(Debug)]
-pub(crate) struct ClusterSnapshot<'a> {
+pub(crate) struct ConsistentOffsetSnapshot<'a> {
     pub(crate) transactions: Option<DecidedTransactions>,
     pub(crate) groups: Vec<GroupBackup>,
     pub(crate) queues: Vec<QueueBackup>,
@@ -40,7 +40,7 @@ pub(crate) struct ClusterSnapshot<'a> {
 pub(crate) async fn take_snapshot<'a>(
     cluster: &ClusterClients,
     topics: &'a [pb::TopicInfo],
-) -> Result<ClusterSnapshot<'a>, ApiError> {
+) -> Result<ConsistentOffsetSnapshot<'a>, ApiError> {
     let client = &cluster.client;
     let names: BTreeSet<&str> = topics.iter().map(|topic| topic.name.as_str()).collect();
     // Queue positions are read before the end offsets, so that no position is beyond the copied records.
@@ -57,7 +57,7 @@ pub(crate) async fn take_snapshot<'a>(
                 query_each_partition(cluster, topics, async |mut partition| partition.end_offset().await)
                     .await?;
             let ends = ends.into_iter().map(|(key, end)| (key, (end, end))).collect();
-            return Ok(ClusterSnapshot { transactions: None, groups, queues, ends });
+            return Ok(ConsistentOffsetSnapshot { transactions: None, groups, queues, ends });
         }
         Err(error) => return Err(error.into_api()),
     };
@@ -71,7 +71,7 @@ pub(crate) async fn take_snapshot<'a>(
         paused: group.paused,
         offsets: group.offsets.into_iter().filter_map(groups::offset_from_proto).collect(),
     });
-    Ok(ClusterSnapshot {
+    Ok(ConsistentOffsetSnapshot {
         transactions: Some(DecidedTransactions { next_number: response.next_number, open }),
         groups: groups.collect(),
         queues,

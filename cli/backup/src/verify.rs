@@ -7,7 +7,7 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
 use crate::layout;
-use crate::manifest::{PartitionBackup, RecordFile, RunManifest};
+use crate::manifest::{PartitionBackup, RecordFileMetadata, RunManifest};
 use crate::progress::CopyProgress;
 use crate::restore_partition::RecordFileReader;
 use crate::runs;
@@ -26,12 +26,12 @@ pub struct VerifyReport {
     /// Total size of these files, in bytes.
     pub bytes: u64,
     /// The problems found. If empty, every run can be restored.
-    pub faults: Vec<FileFault>,
+    pub faults: Vec<BadBackupFile>,
 }
 
 /// A backup file that is missing, corrupt or unsupported.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct FileFault {
+pub struct BadBackupFile {
     /// Path of the file, relative to the store's root.
     pub file: String,
     /// Description of the problem.
@@ -39,7 +39,7 @@ pub struct FileFault {
 }
 
 /// Record files by topic directory and partition index.
-type ReferencedFiles = BTreeMap<(String, u32), BTreeMap<String, RecordFile>>;
+type ReferencedFiles = BTreeMap<(String, u32), BTreeMap<String, RecordFileMetadata>>;
 
 /// Verifies all run manifests of a backup and every record file that they reference.
 ///
@@ -84,7 +84,7 @@ pub async fn verify(
             }
         })
     });
-    let found: Vec<Option<FileFault>> =
+    let found: Vec<Option<BadBackupFile>> =
         stream::iter(checks).buffered(MAX_CONCURRENT_READS).try_collect().await?;
     report.faults.extend(found.into_iter().flatten());
     Ok(report)
@@ -96,7 +96,7 @@ fn collect_references(
     name: &str,
     run: &RunManifest,
     referenced: &mut ReferencedFiles,
-) -> Vec<FileFault> {
+) -> Vec<BadBackupFile> {
     let mut faults = BTreeSet::new();
     for topic in &run.topics {
         let topic_dir = layout::topic_dir(backup, &topic.id);
@@ -109,12 +109,12 @@ fn collect_references(
             files.extend(partition.files.iter().map(|file| (layout::record_file_name(index, file), *file)));
         }
     }
-    faults.into_iter().map(|reason| FileFault { file: name.to_owned(), reason }).collect()
+    faults.into_iter().map(|reason| BadBackupFile { file: name.to_owned(), reason }).collect()
 }
 
 /// Returns true if the partition's files are contiguous and cover its whole offset range.
 fn is_complete(partition: &PartitionBackup) -> bool {
-    let is_contiguous = |pair: &[RecordFile]| matches!(pair, [file, next] if file.end == next.first);
+    let is_contiguous = |pair: &[RecordFileMetadata]| matches!(pair, [file, next] if file.end == next.first);
     let ends = partition.files.first().zip(partition.files.last());
     let covers = ends.map_or(partition.start == partition.end, |(first, last)| {
         first.first <= partition.start && last.end >= partition.end
@@ -123,11 +123,11 @@ fn is_complete(partition: &PartitionBackup) -> bool {
 }
 
 /// Converts a corruption or version error into a finding. Any other error aborts the verification.
-fn to_fault(file: &str, error: ApiError) -> Result<FileFault, ApiError> {
+fn to_fault(file: &str, error: ApiError) -> Result<BadBackupFile, ApiError> {
     match error.code {
         ErrorCode::DamagedBackup | ErrorCode::UnsupportedVersion => {
             let reason = if error.reason.is_empty() { error.message } else { error.reason };
-            Ok(FileFault { file: file.to_owned(), reason })
+            Ok(BadBackupFile { file: file.to_owned(), reason })
         }
         _ => Err(error),
     }

@@ -7,9 +7,9 @@ use wire::pb::start_job_request::Order;
 use super::job;
 use super::view::{broker_state, format_partitions, partitions_json, warn_if_stale};
 use crate::args::BrokerCommand;
-use crate::context::Context;
-use crate::exit::Failure;
-use crate::output::{View, kind};
+use crate::context::CommandContext;
+use crate::exit::CommandFailure;
+use crate::output::{CommandOutput, kind};
 use crate::terminal;
 
 kind! {
@@ -33,7 +33,7 @@ kind! {
     follows: "array of string", "describe only: partitions for which the broker is a follower";
 }
 
-pub(crate) async fn run(context: &Context, command: BrokerCommand) -> Result<(), Failure> {
+pub(crate) async fn run(context: &CommandContext, command: BrokerCommand) -> Result<(), CommandFailure> {
     if !matches!(command, BrokerCommand::Drain { .. } | BrokerCommand::Remove { .. }) {
         context.out.exit_if_field_help(&BROKERS)?;
     }
@@ -52,7 +52,7 @@ pub(crate) async fn run(context: &Context, command: BrokerCommand) -> Result<(),
     }
 }
 
-async fn undrain(context: &Context, id: u32, dry_run: bool) -> Result<(), Failure> {
+async fn undrain(context: &CommandContext, id: u32, dry_run: bool) -> Result<(), CommandFailure> {
     let admin = context.client()?.admin();
     let request = context.log_request("Admin/UndrainBroker", pb::UndrainBrokerRequest { id, dry_run });
     admin.undrain_broker(request).await?;
@@ -64,23 +64,23 @@ async fn undrain(context: &Context, id: u32, dry_run: bool) -> Result<(), Failur
     describe(context, id).await
 }
 
-async fn list(context: &Context) -> Result<(), Failure> {
+async fn list(context: &CommandContext) -> Result<(), CommandFailure> {
     let admin = context.client()?.admin();
     let response =
         admin.list_brokers(context.log_request("Admin/ListBrokers", pb::ListBrokersRequest {})).await?;
     warn_if_stale(response.stale_ms);
     let mut brokers = response.brokers;
     brokers.sort_by_key(|broker| broker.id);
-    context.out.show(View::list(&BROKERS, brokers.iter().map(row).collect()))
+    context.out.show(CommandOutput::list(&BROKERS, brokers.iter().map(row).collect()))
 }
 
-async fn describe(context: &Context, id: u32) -> Result<(), Failure> {
+async fn describe(context: &CommandContext, id: u32) -> Result<(), CommandFailure> {
     let admin = context.client()?.admin();
     let request = context.log_request("Admin/DescribeBroker", pb::DescribeBrokerRequest { id });
     let response = admin.describe_broker(request).await?;
-    let broker = response
-        .broker
-        .ok_or_else(|| Failure::new(ErrorCode::UnknownBroker, format!("broker {id} does not exist")))?;
+    let broker = response.broker.ok_or_else(|| {
+        CommandFailure::new(ErrorCode::UnknownBroker, format!("broker {id} does not exist"))
+    })?;
     let mut row = row(&broker);
     row.add("leads", partitions_json(&response.leads));
     row.add("follows", partitions_json(&response.follows));
@@ -92,5 +92,5 @@ async fn describe(context: &Context, id: u32) -> Result<(), Failure> {
         response.follows.len(),
         format_partitions(&response.follows, 20),
     );
-    context.out.show(View::single(&BROKERS, row).detail(text))
+    context.out.show(CommandOutput::single(&BROKERS, row).detail(text))
 }

@@ -15,10 +15,10 @@ use super::broker::{BROKERS, row as broker_row};
 use super::job;
 use super::view::{format_partitions, or_dash, partitions_json, warn_if_stale};
 use crate::args::ClusterCommand;
-use crate::context::Context;
+use crate::context::CommandContext;
 use crate::convert::pluralize;
-use crate::exit::{Failure, UNHEALTHY};
-use crate::output::{Row, View, kind};
+use crate::exit::{CommandFailure, UNHEALTHY};
+use crate::output::{CommandOutput, Row, kind};
 use crate::terminal;
 use fetch_status::HEALTH_POLL_INTERVAL;
 pub(super) use fetch_status::fetch_cluster_status;
@@ -51,7 +51,7 @@ const HEALTHY: &str = "healthy";
 /// Delay before `--wait` first prints what it is waiting for, and the minimum interval between such messages.
 const WAIT_NOTICE_INTERVAL: Duration = Duration::from_secs(3);
 
-pub(crate) async fn run(context: &Context, command: ClusterCommand) -> Result<(), Failure> {
+pub(crate) async fn run(context: &CommandContext, command: ClusterCommand) -> Result<(), CommandFailure> {
     if matches!(command, ClusterCommand::Status { .. } | ClusterCommand::Health { .. }) {
         context.out.exit_if_field_help(&CLUSTER)?;
     }
@@ -71,12 +71,12 @@ pub(crate) async fn run(context: &Context, command: ClusterCommand) -> Result<()
     }
 }
 
-async fn status(context: &Context) -> Result<(), Failure> {
+async fn status(context: &CommandContext) -> Result<(), CommandFailure> {
     let mut status = fetch_cluster_status(context).await?;
     warn_if_stale(status.stale_ms);
     status.brokers.sort_by_key(|broker| broker.id);
     let text = format_status(&status);
-    context.out.show(View::single(&CLUSTER, row(&status)).detail(text))
+    context.out.show(CommandOutput::single(&CLUSTER, row(&status)).detail(text))
 }
 
 fn format_status(status: &pb::ClusterStatusResponse) -> String {
@@ -132,20 +132,20 @@ fn require_broker_count(brokers: usize, mut status: pb::ClusterStatusResponse) -
     status
 }
 
-fn show_health(context: &Context, status: &pb::ClusterStatusResponse) -> Result<(), Failure> {
+fn show_health(context: &CommandContext, status: &pb::ClusterStatusResponse) -> Result<(), CommandFailure> {
     let mut text = status.verdict.clone();
     for reason in &status.reasons {
         let _ = write!(text, "\n  {reason}");
     }
     let healthy = status.verdict == HEALTHY;
-    let view = View::single(&CLUSTER, row(status)).detail(text);
+    let view = CommandOutput::single(&CLUSTER, row(status)).detail(text);
     context.out.show(view.note_if(!healthy, "next: altair-cli cluster status"))?;
-    if healthy { Ok(()) } else { Err(Failure::Reported(UNHEALTHY)) }
+    if healthy { Ok(()) } else { Err(CommandFailure::Reported(UNHEALTHY)) }
 }
 
 /// Polls until the cluster is healthy, printing the reasons why it is not. On timeout, shows the last known
 /// status.
-async fn wait_for_health(context: &Context, brokers: usize) -> Result<(), Failure> {
+async fn wait_for_health(context: &CommandContext, brokers: usize) -> Result<(), CommandFailure> {
     let deadline = Instant::now() + context.timeout();
     let mut last: Option<pb::ClusterStatusResponse> = None;
     let mut last_notice = (Instant::now(), Vec::new());
@@ -165,7 +165,7 @@ async fn wait_for_health(context: &Context, brokers: usize) -> Result<(), Failur
                 report_waiting(&status.reasons);
                 last = Some(status);
             }
-            Ok(Err(Failure::Api(error))) if error.retriable() => {
+            Ok(Err(CommandFailure::Api(error))) if error.retriable() => {
                 // Show the diagnosis but keep polling: this may be the wrong port, or a proxy whose broker is
                 // still starting.
                 report_waiting(&[context.diagnose_connection_error(error).await.message]);
@@ -179,7 +179,7 @@ async fn wait_for_health(context: &Context, brokers: usize) -> Result<(), Failur
                 return show_health(context, &status);
             }
             terminal::note(&format!("timed out waiting for a response from {}", context.addresses()));
-            return Err(Failure::Reported(UNHEALTHY));
+            return Err(CommandFailure::Reported(UNHEALTHY));
         }
         tokio::time::sleep(HEALTH_POLL_INTERVAL).await;
     }

@@ -14,13 +14,13 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::place::{LogPosition, Range};
 
-use self::plan::{OffsetRange, POLL_TIMEOUT, ReadPlan};
+use self::plan::{POLL_TIMEOUT, ReadPlan, RemainingOffsetRange};
 use self::printer::RecordPrinter;
 use crate::args::ConsumeArgs;
 use crate::cluster_time;
-use crate::context::Context;
-use crate::exit::Failure;
-use crate::interrupt::Interrupts;
+use crate::context::CommandContext;
+use crate::exit::CommandFailure;
+use crate::interrupt::TerminationSignals;
 use crate::output::kind;
 use crate::terminal;
 
@@ -39,10 +39,10 @@ kind! {
     headers: "array of object", "record headers, each with key and either value or value_base64";
 }
 
-pub(crate) async fn run(context: &Context, args: &ConsumeArgs) -> Result<(), Failure> {
+pub(crate) async fn run(context: &CommandContext, args: &ConsumeArgs) -> Result<(), CommandFailure> {
     context.out.exit_if_field_help(&RECORDS)?;
     if args.from.is_some_and(|range| range.to.is_some()) && (args.to.is_some() || args.follow) {
-        return Err(Failure::usage(
+        return Err(CommandFailure::usage(
             "--from already specifies an end position",
             "omit --to and --follow, or pass a single position to --from",
         ));
@@ -50,7 +50,7 @@ pub(crate) async fn run(context: &Context, args: &ConsumeArgs) -> Result<(), Fai
     if let (Some(Range { from: Some(from), .. }), Some(to)) = (args.from, args.to)
         && from.is_behind(to)
     {
-        return Err(Failure::usage("--to is before --from", "swap the two positions"));
+        return Err(CommandFailure::usage("--to is before --from", "swap the two positions"));
     }
     if let Some(group) = &args.group {
         return group::run(context, args, group).await;
@@ -80,18 +80,18 @@ pub(crate) async fn run(context: &Context, args: &ConsumeArgs) -> Result<(), Fai
             reader.read(plan).await
         }
     };
-    let mut interrupts = Interrupts::listen()?;
+    let mut interrupts = TerminationSignals::listen()?;
     let outcome = tokio::select! {
         outcome = work => outcome,
         () = interrupts.next() => Ok(()),
-        () = terminal::stdout_closed() => Err(Failure::BrokenPipe),
+        () = terminal::stdout_closed() => Err(CommandFailure::BrokenPipe),
     };
     reader.printer.finish(context).await?;
     outcome
 }
 
 struct TopicReader<'a> {
-    context: &'a Context,
+    context: &'a CommandContext,
     args: &'a ConsumeArgs,
     consumer: Consumer,
     printer: RecordPrinter,
@@ -106,7 +106,7 @@ impl TopicReader<'_> {
 
     /// Follows the topic indefinitely. Leaderless partitions are read once they have a leader, and new
     /// partitions are read from the beginning.
-    async fn follow(&mut self, client: &Client) -> Result<(), Failure> {
+    async fn follow(&mut self, client: &Client) -> Result<(), CommandFailure> {
         let from = match self.args.from {
             Some(Range { from: Some(position), .. }) => position,
             _ => LogPosition::Latest,
@@ -161,7 +161,7 @@ impl TopicReader<'_> {
 
     /// Waits until a topic with this name exists again. Reading resumes at the previous position if the topic
     /// was undeleted, and at the first record otherwise.
-    async fn wait_for_topic(&mut self) -> Result<(), Failure> {
+    async fn wait_for_topic(&mut self) -> Result<(), CommandFailure> {
         loop {
             match self.assign().await {
                 Err(error) if error.code() == ErrorCode::UnknownTopic => {
@@ -176,7 +176,7 @@ impl TopicReader<'_> {
     async fn resolve_start_positions(
         &self,
         client: &Client,
-    ) -> Result<BTreeMap<TopicPartition, Position>, Failure> {
+    ) -> Result<BTreeMap<TopicPartition, Position>, CommandFailure> {
         let mut notified = false;
         loop {
             let plan = ReadPlan::resolve((client, self.context.timeout()), self.args).await?;
@@ -200,7 +200,7 @@ impl TopicReader<'_> {
 
     /// Reads until every range is exhausted, `-n` is reached, or no progress is made within the timeout.
     /// Leaderless partitions are reported as an error at the end.
-    async fn read(&mut self, plan: ReadPlan) -> Result<(), Failure> {
+    async fn read(&mut self, plan: ReadPlan) -> Result<(), CommandFailure> {
         let ReadPlan { mut ranges, missing } = plan;
         let topic = self.args.topic.as_str();
         ranges.retain(|_, range| !range.is_exhausted());
@@ -211,11 +211,11 @@ impl TopicReader<'_> {
             self.consumer.seek(topic, *partition, Position::Offset(range.next))?;
         }
         let mut last_progress = Instant::now();
-        while !self.reached_count() && !ranges.values().all(OffsetRange::is_exhausted) {
+        while !self.reached_count() && !ranges.values().all(RemainingOffsetRange::is_exhausted) {
             if self.poll_and_print(&mut ranges).await? {
                 last_progress = Instant::now();
             }
-            if !ranges.values().all(OffsetRange::is_exhausted)
+            if !ranges.values().all(RemainingOffsetRange::is_exhausted)
                 && last_progress.elapsed() > self.context.timeout()
             {
                 return Err(self.timeout_error(&ranges));
@@ -225,13 +225,16 @@ impl TopicReader<'_> {
     }
 
     /// Polls once and prints the records received. Returns true if the consumer made progress.
-    async fn poll_and_print(&mut self, ranges: &mut BTreeMap<u32, OffsetRange>) -> Result<bool, Failure> {
+    async fn poll_and_print(
+        &mut self,
+        ranges: &mut BTreeMap<u32, RemainingOffsetRange>,
+    ) -> Result<bool, CommandFailure> {
         let records = self.consumer.poll(self.context.timeout().min(POLL_TIMEOUT)).await?;
         if self.is_recreated.load(Ordering::Relaxed) {
             let message =
                 format!("topic {:?} was deleted and recreated while it was being read", self.args.topic);
             let error = ApiError::new(ErrorCode::Conflict, message);
-            return Err(Failure::Api(error.hint("run the command again to read the new topic")));
+            return Err(CommandFailure::Api(error.hint("run the command again to read the new topic")));
         }
         self.printer.load_partition_counts(&records).await;
         for record in &records {
@@ -254,7 +257,7 @@ impl TopicReader<'_> {
         Ok(progressed)
     }
 
-    fn timeout_error(&self, ranges: &BTreeMap<u32, OffsetRange>) -> Failure {
+    fn timeout_error(&self, ranges: &BTreeMap<u32, RemainingOffsetRange>) -> CommandFailure {
         let unfinished = ranges.iter().filter(|(_, range)| !range.is_exhausted());
         let remaining: Vec<String> = unfinished
             .map(|(partition, range)| format!("{}/{partition} at {}", self.args.topic, range.next))
@@ -262,7 +265,7 @@ impl TopicReader<'_> {
         let message =
             format!("no records received for {}", humantime::format_duration(self.context.timeout()));
         let error = ApiError::new(ErrorCode::Timeout, message);
-        Failure::Api(error.reason(format!("still to read: {}", remaining.join(", "))).hint(format!(
+        CommandFailure::Api(error.reason(format!("still to read: {}", remaining.join(", "))).hint(format!(
             "increase --timeout, or check for partitions without a leader: altair-cli topic describe {}",
             self.args.topic
         )))

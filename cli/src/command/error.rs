@@ -2,9 +2,9 @@
 
 use wire::error_code::ErrorCode;
 
-use crate::context::Context;
-use crate::exit::{Failure, exit_code};
-use crate::output::{View, kind};
+use crate::context::CommandContext;
+use crate::exit::{CommandFailure, exit_code};
+use crate::output::{CommandOutput, kind};
 
 kind! {
     ERRORS = "errors" [
@@ -26,17 +26,17 @@ kind! {
     definite: "boolean", "true if the request is guaranteed to have had no effect" = code.definite();
 }
 
-pub(crate) fn run(context: &Context, code: Option<&str>) -> Result<(), Failure> {
+pub(crate) fn run(context: &CommandContext, code: Option<&str>) -> Result<(), CommandFailure> {
     context.out.exit_if_field_help(&ERRORS)?;
     let Some(code) = code else {
         return context
             .out
-            .show(View::list(&ERRORS, ErrorCode::ALL.iter().map(|row| error_row(*row)).collect()));
+            .show(CommandOutput::list(&ERRORS, ErrorCode::ALL.iter().map(|row| error_row(*row)).collect()));
     };
     let found = ErrorCode::from_code(code).or_else(|| ErrorCode::from_name(code)).ok_or_else(|| {
-        Failure::usage(format!("unknown error code {code:?}"), "to list all errors: altair-cli error")
+        CommandFailure::usage(format!("unknown error code {code:?}"), "to list all errors: altair-cli error")
     })?;
-    context.out.show(View::single(&ERRORS, error_row(found)).detail(format_explanation(found)))
+    context.out.show(CommandOutput::single(&ERRORS, error_row(found)).detail(format_explanation(found)))
 }
 
 fn format_explanation(code: ErrorCode) -> String {

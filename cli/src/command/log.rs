@@ -20,10 +20,10 @@ use wire::record::BatchHeader;
 use self::segment::{SegmentScanner, segment_base};
 use super::view;
 use crate::args::LogCommand;
-use crate::context::Context;
+use crate::context::CommandContext;
 use crate::convert::time_text;
-use crate::exit::Failure;
-use crate::output::{Row, View, kind};
+use crate::exit::CommandFailure;
+use crate::output::{CommandOutput, Row, kind};
 
 kind! {
     FILES = "files" [
@@ -63,28 +63,28 @@ kind! {
     damage: "string", "segment: description and byte position of the corruption; all earlier data is intact";
 }
 
-pub(crate) fn run(context: &Context, command: LogCommand) -> Result<(), Failure> {
+pub(crate) fn run(context: &CommandContext, command: LogCommand) -> Result<(), CommandFailure> {
     context.out.exit_if_field_help(&FILES)?;
     let LogCommand::Dump { directory, full, group } = command;
     let disk = OsDisk::new();
     let _lock = lock(&disk, &directory)?;
-    let mut dump = DirectoryDump { disk: &disk, root: &directory, full, group, rows: Vec::new() };
+    let mut dump = DataDirDumper { disk: &disk, root: &directory, full, group, rows: Vec::new() };
     dump.dump_identity()?;
     dump.dump_wal()?;
     dump.dump_checkpoints()?;
     dump.dump_opaque_files("metadata", &layout::metadata_dir(&directory), parse_snapshot_number)?;
     dump.dump_opaque_files("quarantine", &layout::quarantine_dir(&directory), |_| Some(0))?;
     dump.dump_groups()?;
-    context.out.show(View::list(&FILES, dump.rows))
+    context.out.show(CommandOutput::list(&FILES, dump.rows))
 }
 
 /// Locks the data directory so that no broker can start on it during the dump. Fails if the directory is in
 /// use.
-fn lock(disk: &OsDisk, root: &Path) -> Result<Option<Box<dyn DiskLock>>, Failure> {
+fn lock(disk: &OsDisk, root: &Path) -> Result<Option<Box<dyn DiskLock>>, CommandFailure> {
     let root_display = root.display();
     if !disk.exists(&layout::meta_properties(root)) {
         let message = format!("{root_display} is not a broker data directory");
-        return Err(Failure::Api(
+        return Err(CommandFailure::Api(
             ApiError::new(ErrorCode::InvalidDataDirectory, message)
                 .reason("meta.properties is missing")
                 .hint("pass the directory that is configured as the broker's storage.data_dir"),
@@ -97,7 +97,7 @@ fn lock(disk: &OsDisk, root: &Path) -> Result<Option<Box<dyn DiskLock>>, Failure
     }
     match disk.lock(&path) {
         Ok(lock) => Ok(Some(lock)),
-        Err(DiskError::Locked { .. }) => Err(Failure::Api(
+        Err(DiskError::Locked { .. }) => Err(CommandFailure::Api(
             ApiError::new(
                 ErrorCode::DirectoryLocked,
                 format!("{root_display} is in use by a running broker"),
@@ -109,16 +109,16 @@ fn lock(disk: &OsDisk, root: &Path) -> Result<Option<Box<dyn DiskLock>>, Failure
     }
 }
 
-fn local_io_failure(error: &DiskError) -> Failure {
+fn local_io_failure(error: &DiskError) -> CommandFailure {
     let reason = std::error::Error::source(error).map(ToString::to_string).unwrap_or_default();
-    Failure::Api(ApiError::new(ErrorCode::LocalIo, error.to_string()).reason(reason))
+    CommandFailure::Api(ApiError::new(ErrorCode::LocalIo, error.to_string()).reason(reason))
 }
 
 fn parse_snapshot_number(name: &str) -> Option<u64> {
     name.strip_suffix(".snap")?.parse().ok()
 }
 
-struct DirectoryDump<'a> {
+struct DataDirDumper<'a> {
     disk: &'a OsDisk,
     root: &'a Path,
     full: bool,
@@ -128,12 +128,12 @@ struct DirectoryDump<'a> {
 
 /// Identifies the replica that a directory belongs to.
 #[derive(Clone, Copy)]
-struct ReplicaKey {
+struct ReplicaDirectoryId {
     group: u64,
     replica: u64,
 }
 
-impl DirectoryDump<'_> {
+impl DataDirDumper<'_> {
     fn push<const N: usize>(
         &mut self,
         kind: &str,
@@ -147,9 +147,9 @@ impl DirectoryDump<'_> {
         self.rows.push(Row { name: path, ..Row::from_json_with_cells(&FILES, json, cell_overrides) });
     }
 
-    fn dump_identity(&mut self) -> Result<(), Failure> {
+    fn dump_identity(&mut self) -> Result<(), CommandFailure> {
         let identity = NodeIdentity::load(self.disk, self.root).map_err(|error| {
-            Failure::Api(
+            CommandFailure::Api(
                 ApiError::new(ErrorCode::InvalidDataDirectory, error.to_string())
                     .reason(std::error::Error::source(&error).map(ToString::to_string).unwrap_or_default()),
             )
@@ -174,7 +174,7 @@ impl DirectoryDump<'_> {
     }
 
     /// Lists a directory. A missing directory is treated as empty.
-    fn list(&self, dir: &Path) -> Result<Vec<disk::DirEntry>, Failure> {
+    fn list(&self, dir: &Path) -> Result<Vec<disk::DirEntry>, CommandFailure> {
         match self.disk.list(dir) {
             Ok(entries) => Ok(entries),
             Err(DiskError::NotFound { .. }) => Ok(Vec::new()),
@@ -188,7 +188,7 @@ impl DirectoryDump<'_> {
         kind: &str,
         dir: &Path,
         parse_sequence: fn(&str) -> Option<u64>,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), CommandFailure> {
         for entry in self.list(dir)? {
             let found = parse_sequence(&entry.name);
             let note = if found.is_some() { "" } else { "incomplete or leftover file" };
@@ -202,21 +202,21 @@ impl DirectoryDump<'_> {
         Ok(())
     }
 
-    fn dump_groups(&mut self) -> Result<(), Failure> {
+    fn dump_groups(&mut self) -> Result<(), CommandFailure> {
         let root = layout::groups_dir(self.root);
         for shard in self.list(&root)? {
             let shard = root.join(shard.name);
             for entry in self.list(&shard)? {
                 let Some((group, replica)) = layout::parse_group_name(&entry.name) else { continue };
                 if self.group.is_none_or(|selected| selected == group) {
-                    self.dump_replica(ReplicaKey { group, replica }, &shard.join(entry.name))?;
+                    self.dump_replica(ReplicaDirectoryId { group, replica }, &shard.join(entry.name))?;
                 }
             }
         }
         Ok(())
     }
 
-    fn dump_replica(&mut self, owner: ReplicaKey, dir: &Path) -> Result<(), Failure> {
+    fn dump_replica(&mut self, owner: ReplicaDirectoryId, dir: &Path) -> Result<(), CommandFailure> {
         let entries = self.list(dir)?;
         for entry in &entries {
             let path = dir.join(&entry.name);
@@ -238,11 +238,11 @@ impl DirectoryDump<'_> {
 
     fn dump_segment(
         &mut self,
-        owner: ReplicaKey,
+        owner: ReplicaDirectoryId,
         dir: &Path,
         base: u64,
         sealed: bool,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), CommandFailure> {
         let disk: Arc<dyn Disk> = Arc::new(*self.disk);
         let file = partition_log::open_segment(&disk, dir, Offset(base))
             .map_err(|error| local_io_failure(&error))?;
@@ -276,7 +276,7 @@ impl DirectoryDump<'_> {
         Ok(())
     }
 
-    fn dump_batch(&mut self, owner: ReplicaKey, path: &Path, position: u64, header: &BatchHeader) {
+    fn dump_batch(&mut self, owner: ReplicaDirectoryId, path: &Path, position: u64, header: &BatchHeader) {
         let codec = header.compression().map_or_else(|_| "unknown".to_owned(), |codec| codec.to_string());
         let latest = time_text(header.max_timestamp);
         let json = json!({
@@ -327,7 +327,7 @@ mod tests {
 
     fn dump(root: &Path, full: bool, group: Option<u64>) -> Vec<Value> {
         let disk = OsDisk::new();
-        let mut dump = DirectoryDump { disk: &disk, root, full, group, rows: Vec::new() };
+        let mut dump = DataDirDumper { disk: &disk, root, full, group, rows: Vec::new() };
         dump.dump_identity().unwrap();
         dump.dump_wal().unwrap();
         dump.dump_checkpoints().unwrap();
@@ -412,7 +412,7 @@ mod tests {
         let (dir, _) = data_dir();
         let disk = OsDisk::new();
         let lock_error_code = |root: &Path| match lock(&disk, root) {
-            Err(Failure::Api(error)) => error.code,
+            Err(CommandFailure::Api(error)) => error.code,
             _ => panic!("expected the lock to be rejected"),
         };
         let held = disk.lock(&layout::lock_file(dir.path())).unwrap();

@@ -11,10 +11,10 @@ use wire::pb::start_job_request::Order;
 use super::job;
 use super::view::{check_item_error, format_brokers, or_dash};
 use crate::args::PartitionCommand;
-use crate::context::Context;
+use crate::context::CommandContext;
 use crate::convert::{format_duration_ms, parse_partition_name, pluralize};
-use crate::exit::Failure;
-use crate::output::{Row, View, kind};
+use crate::exit::CommandFailure;
+use crate::output::{CommandOutput, Row, kind};
 use crate::terminal;
 
 kind! {
@@ -68,7 +68,7 @@ kind! {
     dry_run: "boolean", "true if this was a dry run and nothing was changed" = dry_run;
 }
 
-pub(crate) async fn run(context: &Context, command: PartitionCommand) -> Result<(), Failure> {
+pub(crate) async fn run(context: &CommandContext, command: PartitionCommand) -> Result<(), CommandFailure> {
     match command {
         PartitionCommand::List { .. } | PartitionCommand::TransferLeader { .. } => {
             context.out.exit_if_field_help(&PARTITIONS)?
@@ -98,18 +98,18 @@ pub(crate) async fn run(context: &Context, command: PartitionCommand) -> Result<
     }
 }
 
-async fn list(context: &Context, topic: Option<&str>) -> Result<(), Failure> {
-    context.out.show(View::list(&PARTITIONS, rows(context, topic).await?))
+async fn list(context: &CommandContext, topic: Option<&str>) -> Result<(), CommandFailure> {
+    context.out.show(CommandOutput::list(&PARTITIONS, rows(context, topic).await?))
 }
 
 /// Returns one row per partition of `topic`, or of all topics if it is `None`.
-pub(super) async fn rows(context: &Context, topic: Option<&str>) -> Result<Vec<Row>, Failure> {
+pub(super) async fn rows(context: &CommandContext, topic: Option<&str>) -> Result<Vec<Row>, CommandFailure> {
     let admin = context.client()?.admin();
     let names: Vec<String> = topic.iter().map(|name| (*name).to_owned()).collect();
     let request = context.log_request("Admin/DescribeTopics", pb::DescribeTopicsRequest { names });
     let topics = admin.describe_topics(request).await?.topics;
     if let (Some(name), true) = (topic, topics.is_empty()) {
-        return Err(Failure::new(ErrorCode::UnknownTopic, format!("topic {name:?} does not exist")));
+        return Err(CommandFailure::new(ErrorCode::UnknownTopic, format!("topic {name:?} does not exist")));
     }
     let request =
         pb::DescribePartitionsRequest { topic: topic.unwrap_or_default().to_owned(), ..Default::default() };
@@ -151,7 +151,7 @@ fn replica_json(status: &pb::ReplicaStatus) -> Value {
     })
 }
 
-async fn transfer(context: &Context, partition: &str, to: Option<u32>) -> Result<(), Failure> {
+async fn transfer(context: &CommandContext, partition: &str, to: Option<u32>) -> Result<(), CommandFailure> {
     let (topic, index) = parse_partition_name(partition)?;
     let request = pb::TransferLeaderRequest {
         topic: topic.clone(),
@@ -167,7 +167,7 @@ async fn transfer(context: &Context, partition: &str, to: Option<u32>) -> Result
             // Older brokers return `NotReplica`, which is meant for consumers and suggests retrying on
             // another broker. Here it is a usage error.
             if error.code() == ErrorCode::NotReplica {
-                Failure::usage(
+                CommandFailure::usage(
                     error.into_api().message,
                     "choose a broker that hosts a replica of the partition",
                 )
@@ -181,13 +181,15 @@ async fn transfer(context: &Context, partition: &str, to: Option<u32>) -> Result
         "transferred": true,
     });
     let next = format!("next: altair-cli partition list {topic}");
-    context.out.show(View::single(&PARTITIONS, Row::without_cells(partition, json)).detail(text).note(next))
+    context
+        .out
+        .show(CommandOutput::single(&PARTITIONS, Row::without_cells(partition, json)).detail(text).note(next))
 }
 
 /// The error for a recovery without `--unsafe`. Data that only the lost brokers stored is gone afterwards, so
 /// the operator must opt in.
-pub(super) fn loss_not_accepted() -> Failure {
-    Failure::usage(
+pub(super) fn loss_not_accepted() -> CommandFailure {
+    CommandFailure::usage(
         "recovery can lose acknowledged data that only the lost brokers stored, and fences them \
              permanently",
         "run with --dry-run to see what may be lost, then with --unsafe to proceed",
@@ -198,7 +200,7 @@ pub(super) fn loss_not_accepted() -> Failure {
 const MAX_CONCURRENT_RECOVERIES: usize = 32;
 
 /// A partition to recover.
-struct RecoveryTarget {
+struct PartitionToRecover {
     topic: String,
     partition: u32,
     /// True if the user named this partition explicitly. It is then reported even if it needs no recovery.
@@ -207,13 +209,16 @@ struct RecoveryTarget {
 
 /// Resolves `names` to the explicitly named partitions, plus the partitions of the named topics that have
 /// lost quorum.
-async fn resolve_targets(context: &Context, names: Vec<String>) -> Result<Vec<RecoveryTarget>, Failure> {
+async fn resolve_targets(
+    context: &CommandContext,
+    names: Vec<String>,
+) -> Result<Vec<PartitionToRecover>, CommandFailure> {
     let (partitions, topics): (Vec<String>, Vec<String>) =
         names.into_iter().partition(|name| name.contains('/'));
     let mut targets = Vec::new();
     for name in &partitions {
         let (topic, partition) = parse_partition_name(name)?;
-        targets.push(RecoveryTarget { topic, partition, explicit: true });
+        targets.push(PartitionToRecover { topic, partition, explicit: true });
     }
     if !topics.is_empty() {
         targets.extend(find_unavailable(context, &topics).await?);
@@ -222,7 +227,10 @@ async fn resolve_targets(context: &Context, names: Vec<String>) -> Result<Vec<Re
 }
 
 /// Finds the partitions that have no leader or no quorum in `topics`, or in all topics if `topics` is empty.
-async fn find_unavailable(context: &Context, topics: &[String]) -> Result<Vec<RecoveryTarget>, Failure> {
+async fn find_unavailable(
+    context: &CommandContext,
+    topics: &[String],
+) -> Result<Vec<PartitionToRecover>, CommandFailure> {
     let admin = context.client()?.admin();
     let request =
         context.log_request("Admin/DescribeTopics", pb::DescribeTopicsRequest { names: topics.to_vec() });
@@ -246,19 +254,19 @@ async fn find_unavailable(context: &Context, topics: &[String]) -> Result<Vec<Re
         found.extend(without_quorum.map(|partition| (topic.name.clone(), partition.partition)));
     }
     let found = found.into_iter().filter(|(topic, _)| topics.is_empty() || topics.contains(topic));
-    Ok(found.map(|(topic, partition)| RecoveryTarget { topic, partition, explicit: false }).collect())
+    Ok(found.map(|(topic, partition)| PartitionToRecover { topic, partition, explicit: false }).collect())
 }
 
 /// Recovers the partitions. A rejected recovery does not stop the others.
 async fn recover(
-    context: &Context,
-    partitions: Vec<RecoveryTarget>,
+    context: &CommandContext,
+    partitions: Vec<PartitionToRecover>,
     accepts_loss: bool,
     dry_run: bool,
-) -> Result<(), Failure> {
+) -> Result<(), CommandFailure> {
     let admin = context.client()?.admin();
     let (mut recoveries, mut last_error) = (Vec::new(), None);
-    let send_request = |RecoveryTarget { topic, partition, explicit }| {
+    let send_request = |PartitionToRecover { topic, partition, explicit }| {
         let request = pb::RecoverPartitionRequest {
             topic: topic.clone(),
             partition,
@@ -294,10 +302,10 @@ async fn recover(
     };
     if recoveries.len() == 1 {
         let (_, (row, text)) = recoveries.remove(0);
-        context.out.show(View::single(&RECOVERIES, row).detail(text).note(next))?;
+        context.out.show(CommandOutput::single(&RECOVERIES, row).detail(text).note(next))?;
     } else if last_error.is_none() || !recoveries.is_empty() {
         let rows = recoveries.into_iter().map(|(_, (row, _))| row).collect();
-        context.out.show(View::list(&RECOVERIES, rows).note(next))?;
+        context.out.show(CommandOutput::list(&RECOVERIES, rows).note(next))?;
     }
     last_error.map_or(Ok(()), |error| Err(error.into()))
 }

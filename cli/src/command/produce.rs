@@ -18,13 +18,13 @@ use wire::error_code::ErrorCode;
 use wire::limits::BATCH_BYTES_DEFAULT;
 use wire::pb;
 
-use self::args::TimeArgs;
-use self::record_template::{RecordTemplate, key_rule};
+use self::args::DelayAndTtlArgs;
+use self::record_template::{ProducerRecordFactory, key_rule};
 use self::report::{RECEIPT, SUMMARY, delayed_receipt, delivery_failure, receipt};
 use crate::args::ProduceArgs;
-use crate::context::{Context, millis};
-use crate::exit::Failure;
-use crate::output::View;
+use crate::context::{CommandContext, millis};
+use crate::exit::CommandFailure;
+use crate::output::CommandOutput;
 use crate::terminal;
 
 /// Batch size for streaming input. Larger batches add latency for little gain in throughput.
@@ -33,7 +33,7 @@ const STREAM_BATCH_BYTES: u32 = 256 << 10;
 /// further delay.
 const STREAM_LINGER_MS: u32 = 10;
 
-pub(crate) async fn run(context: &Context, args: &ProduceArgs) -> Result<(), Failure> {
+pub(crate) async fn run(context: &CommandContext, args: &ProduceArgs) -> Result<(), CommandFailure> {
     let single = args.value.is_some();
     context.out.exit_if_field_help(if single { &RECEIPT } else { &SUMMARY })?;
     // Validate the command line before connecting to the cluster.
@@ -56,7 +56,8 @@ pub(crate) async fn run(context: &Context, args: &ProduceArgs) -> Result<(), Fai
     };
     let producer = context.streaming_client()?.producer(streaming)?;
     let (keys, compression) = (key_rule(args), args.compression);
-    let target = (producer, RecordTemplate { template, keys, compression, max_batch_bytes, partitions });
+    let target =
+        (producer, ProducerRecordFactory { template, keys, compression, max_batch_bytes, partitions });
     if args.atomic {
         return Box::pin(atomic::run(context, args, target, framing)).await;
     }
@@ -65,7 +66,7 @@ pub(crate) async fn run(context: &Context, args: &ProduceArgs) -> Result<(), Fai
 
 /// Checks the topic and partition before reading any input, so that a mistyped topic does not consume the
 /// contents of a pipe. Returns the topic's partition count.
-async fn check_topic(client: &Client, args: &ProduceArgs) -> Result<u32, Failure> {
+async fn check_topic(client: &Client, args: &ProduceArgs) -> Result<u32, CommandFailure> {
     let partitions = client.partitions_to_write(&args.topic).await?;
     match args.partition {
         Some(partition) if partition >= partitions => {
@@ -74,14 +75,18 @@ async fn check_topic(client: &Client, args: &ProduceArgs) -> Result<u32, Failure
                 args.topic,
                 crate::convert::pluralize(partitions.into(), "partition")
             );
-            Err(Failure::new(ErrorCode::UnknownPartition, message))
+            Err(CommandFailure::new(ErrorCode::UnknownPartition, message))
         }
         _ => Ok(partitions),
     }
 }
 
 /// Returns the maximum batch size that the topic accepts, in bytes.
-async fn fetch_max_batch_bytes(context: &Context, client: &Client, topic: &str) -> Result<usize, Failure> {
+async fn fetch_max_batch_bytes(
+    context: &CommandContext,
+    client: &Client,
+    topic: &str,
+) -> Result<usize, CommandFailure> {
     let request = pb::DescribeTopicsRequest { names: vec![topic.to_owned()] };
     let response =
         client.admin().describe_topics(context.log_request("Admin/DescribeTopics", request)).await?;
@@ -107,7 +112,7 @@ fn producer_config(args: &ProduceArgs) -> ProducerConfig {
 
 /// Builds a record with the fields that all produced records share.
 fn template(args: &ProduceArgs) -> ProducerRecord {
-    let TimeArgs { delay, at, ttl } = args.time;
+    let DelayAndTtlArgs { delay, at, ttl } = args.time;
     let at = at.map(|ms| UNIX_EPOCH + Duration::from_millis(u64::try_from(ms).unwrap_or_default()));
     let record = ProducerRecord {
         topic: Arc::from(args.topic.as_str()),
@@ -125,18 +130,18 @@ fn template(args: &ProduceArgs) -> ProducerRecord {
 }
 
 async fn produce_single(
-    context: &Context,
+    context: &CommandContext,
     producer: &Producer,
     template: ProducerRecord,
     value: String,
-) -> Result<(), Failure> {
+) -> Result<(), CommandFailure> {
     let topic = Arc::clone(&template.topic);
     let record = ProducerRecord { value: Some(Bytes::from(value)), ..template };
     context.log_request("Broker/ProduceStream", &record);
     let sent = async {
-        let delivery = producer.send(record).await.map_err(|error| Failure::Api(error.into_api()))?;
+        let delivery = producer.send(record).await.map_err(|error| CommandFailure::Api(error.into_api()))?;
         let schedule_id = delivery.schedule_id().await.map_err(delivery_failure)?;
-        Ok::<_, Failure>((delivery.await.map_err(delivery_failure)?, schedule_id))
+        Ok::<_, CommandFailure>((delivery.await.map_err(delivery_failure)?, schedule_id))
     };
     let (written, schedule_id) =
         stall_notice::with_stall_notices(producer.clone(), terminal::note, sent).await?;
@@ -146,7 +151,7 @@ async fn produce_single(
             format!("next: altair-cli schedule list --topic {topic}   |   altair-cli schedule cancel {id}");
         return context
             .out
-            .show(View::single(&RECEIPT, delayed_receipt(&written, &id)).detail(text).note(next));
+            .show(CommandOutput::single(&RECEIPT, delayed_receipt(&written, &id)).detail(text).note(next));
     }
     let next = match written.offset {
         Some(offset) => {
@@ -154,5 +159,5 @@ async fn produce_single(
         }
         None => format!("next: altair-cli consume {topic} --from -1"),
     };
-    context.out.show(View::single(&RECEIPT, receipt(&written)).note(next))
+    context.out.show(CommandOutput::single(&RECEIPT, receipt(&written)).note(next))
 }

@@ -17,20 +17,20 @@ use wire::pb::start_job_request::Order;
 use wire::topic_label::Selector;
 
 use super::job;
-use super::job::args::JobFlags;
+use super::job::args::StartJobArgs;
 use super::view::{check_item_error, topic_status, warn_if_stale};
-use crate::args::{TopicCommand, TopicCreateArgs, TopicSettings, TopicUpdateArgs};
-use crate::context::Context;
+use crate::args::{TopicCommand, TopicConfigArgs, TopicCreateArgs, TopicUpdateArgs};
+use crate::context::CommandContext;
 use crate::convert;
-use crate::exit::Failure;
+use crate::exit::CommandFailure;
 use crate::hints::shell_quote;
-use crate::output::{Row, View, kind};
+use crate::output::{CommandOutput, Row, kind};
 use crate::terminal;
 use row::{TOPICS, current_rows, labels_text, matches_filter, partition_json, topic_row};
 
 const SECOND_MS: u64 = 1_000;
 
-pub(crate) async fn run(context: &Context, command: TopicCommand) -> Result<(), Failure> {
+pub(crate) async fn run(context: &CommandContext, command: TopicCommand) -> Result<(), CommandFailure> {
     context.out.exit_if_field_help(&TOPICS)?;
     match command {
         TopicCommand::Create(args) => create(context, &args).await,
@@ -49,7 +49,7 @@ pub(crate) async fn run(context: &Context, command: TopicCommand) -> Result<(), 
 }
 
 /// Merges all flags into one map of topic settings. A dedicated flag overrides `--config`.
-fn collect_settings(args: &TopicSettings) -> Result<BTreeMap<String, String>, Failure> {
+fn collect_settings(args: &TopicConfigArgs) -> Result<BTreeMap<String, String>, CommandFailure> {
     let mut all: BTreeMap<String, String> = args.config.iter().cloned().collect();
     let flags = [
         ("retention_ms", args.retention.clone()),
@@ -60,7 +60,7 @@ fn collect_settings(args: &TopicSettings) -> Result<BTreeMap<String, String>, Fa
     for (key, value) in flags {
         let Some(value) = value else { continue };
         let (key, value) = convert::parse_topic_setting(&format!("{key}={value}")).map_err(|message| {
-            Failure::usage(message, "for example --retention 7d or --retention-bytes 10GiB")
+            CommandFailure::usage(message, "for example --retention 7d or --retention-bytes 10GiB")
         })?;
         all.insert(key, value);
     }
@@ -70,7 +70,7 @@ fn collect_settings(args: &TopicSettings) -> Result<BTreeMap<String, String>, Fa
 
 /// Warns about a small retention value without a unit. It is interpreted as milliseconds, which suits scripts
 /// but is rarely what a person means.
-fn warn_unitless_retention(args: &TopicSettings) {
+fn warn_unitless_retention(args: &TopicConfigArgs) {
     let unitless_ms = args.retention.as_deref().and_then(|text| text.trim().parse::<u64>().ok());
     if let Some(ms) = unitless_ms.filter(|ms| *ms > 0 && *ms < SECOND_MS) {
         terminal::note(&format!(
@@ -80,7 +80,7 @@ fn warn_unitless_retention(args: &TopicSettings) {
     }
 }
 
-async fn create(context: &Context, args: &TopicCreateArgs) -> Result<(), Failure> {
+async fn create(context: &CommandContext, args: &TopicCreateArgs) -> Result<(), CommandFailure> {
     let config = collect_settings(&args.settings)?;
     warn_unitless_retention(&args.settings);
     for name in &args.names {
@@ -119,11 +119,11 @@ async fn create(context: &Context, args: &TopicCreateArgs) -> Result<(), Failure
     let Some(first) = rows.first().map(|row| row.name.clone()) else { return outcome };
     let next =
         format!("altair-cli produce {first} --key a hello   |   altair-cli consume {first} --from earliest");
-    context.out.show(View::list(&TOPICS, rows).suggest_next("created", args.dry_run, next))?;
+    context.out.show(CommandOutput::list(&TOPICS, rows).suggest_next("created", args.dry_run, next))?;
     outcome
 }
 
-async fn compact(context: &Context, names: &[String]) -> Result<(), Failure> {
+async fn compact(context: &CommandContext, names: &[String]) -> Result<(), CommandFailure> {
     let admin = context.client()?.admin();
     let compact = async |name: &str| {
         let request = pb::CompactTopicRequest { name: name.to_owned(), partitions: Vec::new() };
@@ -141,18 +141,22 @@ async fn compact(context: &Context, names: &[String]) -> Result<(), Failure> {
         Ok(row)
     };
     let (rows, outcome) = context.for_each_name(names, compact).await;
-    context.out.show(View::list(&TOPICS, rows))?;
+    context.out.show(CommandOutput::list(&TOPICS, rows))?;
     outcome
 }
 
 /// Returns one row per topic.
-pub(super) async fn rows(context: &Context) -> Result<Vec<Row>, Failure> {
+pub(super) async fn rows(context: &CommandContext) -> Result<Vec<Row>, CommandFailure> {
     let request = context.log_request("Admin/DescribeTopics", pb::DescribeTopicsRequest::default());
     let topics = context.client()?.admin().describe_topics(request).await?.topics;
     Ok(topics.iter().map(topic_row).collect())
 }
 
-async fn list(context: &Context, filter: Option<&str>, labels: &[Selector]) -> Result<(), Failure> {
+async fn list(
+    context: &CommandContext,
+    filter: Option<&str>,
+    labels: &[Selector],
+) -> Result<(), CommandFailure> {
     let admin = context.client()?.admin();
     let request = context.log_request("Admin/DescribeTopics", pb::DescribeTopicsRequest::default());
     let response = admin.describe_topics(request).await?;
@@ -161,14 +165,14 @@ async fn list(context: &Context, filter: Option<&str>, labels: &[Selector]) -> R
     topics.retain(|topic| matches_filter(topic, filter, labels));
     topics.sort_by(|a, b| a.name.cmp(&b.name));
     let rows = current_rows(context, &topics, response.stale_ms.is_some()).await;
-    context.out.show(View::list(&TOPICS, rows).note_if_empty(if labels.is_empty() {
+    context.out.show(CommandOutput::list(&TOPICS, rows).note_if_empty(if labels.is_empty() {
         "no topics; next: altair-cli topic create orders --rf 3"
     } else {
         "no topic has this label; to see all labels: altair-cli topic list -o wide"
     }))
 }
 
-async fn describe(context: &Context, names: &[String]) -> Result<(), Failure> {
+async fn describe(context: &CommandContext, names: &[String]) -> Result<(), CommandFailure> {
     let admin = context.client()?.admin();
     let request = pb::DescribeTopicsRequest { names: names.to_vec() };
     let topics = admin.describe_topics(context.log_request("Admin/DescribeTopics", request)).await?.topics;
@@ -176,12 +180,17 @@ async fn describe(context: &Context, names: &[String]) -> Result<(), Failure> {
         check_item_error(topic.error.clone())?;
     }
     if let Some(missing) = names.iter().find(|name| topics.iter().all(|topic| topic.name != **name)) {
-        return Err(Failure::new(ErrorCode::UnknownTopic, format!("topic {missing:?} does not exist")));
+        return Err(CommandFailure::new(
+            ErrorCode::UnknownTopic,
+            format!("topic {missing:?} does not exist"),
+        ));
     }
     let human_readable = io::stdout().is_terminal();
     let text =
         topics.iter().map(|topic| format_topic(topic, human_readable)).collect::<Vec<_>>().join("\n\n");
-    context.out.show(View::single_or_list(&TOPICS, topics.iter().map(topic_row).collect()).detail(text))
+    context
+        .out
+        .show(CommandOutput::single_or_list(&TOPICS, topics.iter().map(topic_row).collect()).detail(text))
 }
 
 kind! {
@@ -220,14 +229,14 @@ fn format_topic(topic: &pb::TopicInfo, human_readable: bool) -> String {
     text
 }
 
-async fn update(context: &Context, args: TopicUpdateArgs) -> Result<(), Failure> {
+async fn update(context: &CommandContext, args: TopicUpdateArgs) -> Result<(), CommandFailure> {
     let set = collect_settings(&args.settings)?;
     warn_unitless_retention(&args.settings);
     let reset: Vec<String> = args.reset.iter().map(|key| convert::normalize_setting_key(key)).collect();
     let replicas = args
         .replicas
         .map(|replication_factor| pb::SetReplicas { topic: args.name.clone(), replication_factor });
-    let flags = JobFlags { dry_run: args.dry_run, wait: args.wait };
+    let flags = StartJobArgs { dry_run: args.dry_run, wait: args.wait };
     let protected = args.protect.then_some(true).or_else(|| args.unprotect.then_some(false));
     let (added, removed): (Vec<_>, Vec<_>) = args.labels.into_iter().partition(|(_, value)| value.is_some());
     let labels: BTreeMap<String, String> =
@@ -236,7 +245,7 @@ async fn update(context: &Context, args: TopicUpdateArgs) -> Result<(), Failure>
     let changes_attributes = protected.is_some() || !labels.is_empty() || !remove_labels.is_empty();
     if set.is_empty() && reset.is_empty() && args.partitions.is_none() && !changes_attributes {
         let Some(replicas) = replicas else {
-            return Err(Failure::usage(
+            return Err(CommandFailure::usage(
                 "no changes specified",
                 "use --partitions, --rf, --retention, --config, --reset, --label or --protect",
             ));
@@ -277,7 +286,7 @@ async fn update(context: &Context, args: TopicUpdateArgs) -> Result<(), Failure>
         row.set_status("not changed (dry run)".to_owned());
     }
     let changed = changed.into_iter().filter(|_| !args.dry_run);
-    let view = changed.fold(View::single(&TOPICS, row), View::note);
+    let view = changed.fold(CommandOutput::single(&TOPICS, row), CommandOutput::note);
     context.out.show(view.note(format!("next: altair-cli topic describe {}", request.name)))?;
     match replicas {
         Some(replicas) => set_replication_factor(context, replicas, flags).await,
@@ -291,13 +300,13 @@ fn format_changed_setting(topic: &pb::TopicInfo, key: &str) -> Option<String> {
 
 /// Starts a job that changes the topic's replication factor.
 async fn set_replication_factor(
-    context: &Context,
+    context: &CommandContext,
     replicas: pb::SetReplicas,
-    flags: JobFlags,
-) -> Result<(), Failure> {
+    flags: StartJobArgs,
+) -> Result<(), CommandFailure> {
     let started = job::start(context, Order::Replicas(replicas.clone()), flags).await;
     started.map_err(|failure| match failure {
-        Failure::Api(error) if error.code == ErrorCode::InvalidConfig => {
+        CommandFailure::Api(error) if error.code == ErrorCode::InvalidConfig => {
             hint_lower_min_insync(error, &replicas).into()
         }
         failure => failure,
@@ -312,7 +321,12 @@ fn hint_lower_min_insync(error: ApiError, replicas: &pb::SetReplicas) -> ApiErro
     error.hint(format!("altair-cli topic update {topic} --min-insync-replicas {factor} --rf {factor}"))
 }
 
-async fn delete(context: &Context, names: &[String], yes: bool, dry_run: bool) -> Result<(), Failure> {
+async fn delete(
+    context: &CommandContext,
+    names: &[String],
+    yes: bool,
+    dry_run: bool,
+) -> Result<(), CommandFailure> {
     if !dry_run {
         confirm::delete(context, names, yes).await?;
     }
@@ -336,8 +350,8 @@ async fn delete(context: &Context, names: &[String], yes: bool, dry_run: bool) -
     if let Some((row, wait)) = deleted.iter().find(|(_, wait)| *wait > 0 && !dry_run) {
         notes.extend([disk_reclaim_note(*wait), format!("undo: altair-cli topic undelete {}", row.name)]);
     }
-    let view = View::list(&TOPICS, deleted.into_iter().map(|(row, _)| row).collect());
-    context.out.show(notes.into_iter().fold(view, View::note))?;
+    let view = CommandOutput::list(&TOPICS, deleted.into_iter().map(|(row, _)| row).collect());
+    context.out.show(notes.into_iter().fold(view, CommandOutput::note))?;
     outcome
 }
 
@@ -355,7 +369,7 @@ mod tests {
 
     #[test]
     fn dedicated_flags_override_config_flag() {
-        let args = TopicSettings {
+        let args = TopicConfigArgs {
             retention: Some("7d".into()),
             retention_bytes: Some("none".into()),
             min_insync_replicas: Some(2),

@@ -8,9 +8,9 @@ use wire::pb;
 
 use super::view::warn_if_stale;
 use crate::args::UpgradeCommand;
-use crate::context::Context;
-use crate::exit::Failure;
-use crate::output::{Row, View, kind, render};
+use crate::context::CommandContext;
+use crate::exit::CommandFailure;
+use crate::output::{CommandOutput, Row, kind, render};
 
 kind! {
     pub(super) STATUS = "upgrades" [phase "PHASE"] row(status: &pb::UpgradeStatusResponse)
@@ -44,7 +44,7 @@ kind! {
 const INITIAL_FEATURE_LEVEL: u32 = 1;
 const FINALIZE_COMMAND: &str = "altair-cli cluster upgrade finalize";
 
-pub(super) async fn run(context: &Context, command: UpgradeCommand) -> Result<(), Failure> {
+pub(super) async fn run(context: &CommandContext, command: UpgradeCommand) -> Result<(), CommandFailure> {
     match command {
         UpgradeCommand::Status { watch } => {
             context.out.exit_if_field_help(&STATUS)?;
@@ -57,16 +57,18 @@ pub(super) async fn run(context: &Context, command: UpgradeCommand) -> Result<()
     }
 }
 
-async fn status(context: &Context) -> Result<(), Failure> {
+async fn status(context: &CommandContext) -> Result<(), CommandFailure> {
     let status = fetch_status(context).await?;
     warn_if_stale(status.stale_ms);
-    let view = View::single(&STATUS, row(&status)).detail(format_status(&status));
+    let view = CommandOutput::single(&STATUS, row(&status)).detail(format_status(&status));
     context
         .out
         .show(next_step(&status).into_iter().fold(view, |view, next| view.note(format!("next: {next}"))))
 }
 
-pub(super) async fn fetch_status(context: &Context) -> Result<pb::UpgradeStatusResponse, Failure> {
+pub(super) async fn fetch_status(
+    context: &CommandContext,
+) -> Result<pb::UpgradeStatusResponse, CommandFailure> {
     let request = context.log_request("Admin/UpgradeStatus", pb::UpgradeStatusRequest {});
     match context.client()?.admin().upgrade_status(request).await {
         Err(error) if error.code() == ErrorCode::UnsupportedVersion => legacy_status(context).await,
@@ -75,7 +77,7 @@ pub(super) async fn fetch_status(context: &Context) -> Result<pb::UpgradeStatusR
 }
 
 /// Builds the upgrade status for a cluster whose brokers are all too old to support the `UpgradeStatus` RPC.
-async fn legacy_status(context: &Context) -> Result<pb::UpgradeStatusResponse, Failure> {
+async fn legacy_status(context: &CommandContext) -> Result<pb::UpgradeStatusResponse, CommandFailure> {
     let request = context.log_request("Admin/ListBrokers", pb::ListBrokersRequest {});
     let response = context.client()?.admin().list_brokers(request).await?;
     let mut brokers = response.brokers;
@@ -156,7 +158,7 @@ fn next_step(status: &pb::UpgradeStatusResponse) -> Option<String> {
     ))
 }
 
-async fn finalize(context: &Context, dry_run: bool) -> Result<(), Failure> {
+async fn finalize(context: &CommandContext, dry_run: bool) -> Result<(), CommandFailure> {
     let request = context.log_request("Admin/FinalizeUpgrade", pb::FinalizeUpgradeRequest { dry_run });
     let pb::FinalizeUpgradeResponse { before, after } =
         match context.client()?.admin().finalize_upgrade(request).await {
@@ -173,14 +175,16 @@ async fn finalize(context: &Context, dry_run: bool) -> Result<(), Failure> {
     let row = Row::without_cells(after, json!({ "before": before, "after": after, "dry_run": dry_run }));
     let warning =
         "Finalizing cannot be undone. To see the features that it enables: altair-cli cluster upgrade status";
-    context.out.show(View::single(&FINALIZED, row).detail(text).note_if(dry_run && after > before, warning))
+    context
+        .out
+        .show(CommandOutput::single(&FINALIZED, row).detail(text).note_if(dry_run && after > before, warning))
 }
 
 /// The error for a broker that does not support `FinalizeUpgrade`. Such a broker is outdated, so it blocks
 /// the upgrade.
-fn outdated_broker_error() -> Failure {
+fn outdated_broker_error() -> CommandFailure {
     let error = wire::api_error::ApiError::new(ErrorCode::Conflict, "the upgrade cannot be finalized yet");
-    Failure::Api(error.reason("some brokers run an older version").hint(
+    CommandFailure::Api(error.reason("some brokers run an older version").hint(
         "restart every broker with the new version; `altair-cli cluster upgrade status` lists the \
                  remaining brokers",
     ))

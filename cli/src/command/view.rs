@@ -5,7 +5,7 @@ use wire::api_error::ApiError;
 use wire::pb;
 
 use crate::convert::{format_count, format_duration_ms};
-use crate::exit::Failure;
+use crate::exit::CommandFailure;
 use crate::output::{display_limit, join_truncated};
 use crate::terminal;
 
@@ -86,8 +86,8 @@ pub(crate) fn warn_if_stale(stale_ms: Option<u64>) {
     }
 }
 
-/// Converts the per-item error of a response, if any, into a `Failure`.
-pub(crate) fn check_item_error(error: Option<pb::ErrorDetail>) -> Result<(), Failure> {
+/// Converts the per-item error of a response, if any, into a `CommandFailure`.
+pub(crate) fn check_item_error(error: Option<pb::ErrorDetail>) -> Result<(), CommandFailure> {
     match error {
         Some(detail) if !detail.code.is_empty() => Err(ApiError::from(detail).into()),
         _ => Ok(()),

@@ -12,10 +12,10 @@ use std::ops::Range;
 use text_encoding::TextPosition;
 use wire::limits::BATCH_BYTES_MAX;
 
-use super::StopReason;
+use super::ParseStopReason;
 use super::columns::{ColumnArgs, ColumnLayout};
 use super::input_record::{InputError, RecordContent};
-use super::text::TextReader;
+use super::text::CharsetDecodingReader;
 
 /// The separators that are detected automatically.
 const SEPARATORS: [char; 3] = [',', ';', '\t'];
@@ -53,7 +53,7 @@ impl CsvParser {
         Self { first_line, ..self }
     }
 
-    pub(crate) fn parse(self, mut text: TextReader<'_>) -> Result<(), StopReason> {
+    pub(crate) fn parse(self, mut text: CharsetDecodingReader<'_>) -> Result<(), ParseStopReason> {
         let separator = match self.separator {
             Some(separator) => separator,
             None => self.find_separator(&mut text)?,
@@ -82,7 +82,7 @@ impl CsvParser {
     }
 
     /// Detects the separator from the header row, or from the `sep=` line that Excel may write above it.
-    fn find_separator(&self, text: &mut TextReader<'_>) -> Result<char, StopReason> {
+    fn find_separator(&self, text: &mut CharsetDecodingReader<'_>) -> Result<char, ParseStopReason> {
         let first_line = loop {
             let (ahead, mut is_quoted) = (text.buffered(), false);
             let end = ahead.find(|c: char| {
@@ -140,7 +140,11 @@ impl CsvParser {
     }
 
     /// Reads the next row; `None` at the end of the input.
-    fn read_row(&self, text: &mut TextReader<'_>, separator: char) -> Result<Option<CsvRow>, StopReason> {
+    fn read_row(
+        &self,
+        text: &mut CharsetDecodingReader<'_>,
+        separator: char,
+    ) -> Result<Option<CsvRow>, ParseStopReason> {
         let mut row = CsvRow::default();
         loop {
             let position = text.position;
@@ -170,11 +174,11 @@ impl CsvParser {
     /// Reads an unquoted cell that starts with `next`, and returns the character that ends it.
     fn read_unquoted_cell(
         &self,
-        text: &mut TextReader<'_>,
+        text: &mut CharsetDecodingReader<'_>,
         separator: char,
         mut next: Option<char>,
         row: &mut String,
-    ) -> Result<Option<char>, StopReason> {
+    ) -> Result<Option<char>, ParseStopReason> {
         let (begin, mut position) = (row.len(), text.position);
         while let Some(c) = next.filter(|c| !ends_cell(*c, separator)) {
             if c == '"' && row.get(begin..).is_some_and(|cell| cell.trim().is_empty()) {
@@ -197,11 +201,11 @@ impl CsvParser {
     /// Reads a quoted cell whose opening quote is at `opened_at`, and returns the character that ends it.
     fn read_quoted_cell(
         &self,
-        text: &mut TextReader<'_>,
+        text: &mut CharsetDecodingReader<'_>,
         separator: char,
         opened_at: TextPosition,
         row: &mut String,
-    ) -> Result<Option<char>, StopReason> {
+    ) -> Result<Option<char>, ParseStopReason> {
         let end = loop {
             match text.next()? {
                 Some('"') if row.len() <= self.max_row_bytes => {
@@ -249,7 +253,7 @@ impl CsvRow {
 mod tests {
     use bytes::Bytes;
     use proptest::prelude::*;
-    use text_encoding::TextDecoder;
+    use text_encoding::CharsetDecoder;
 
     use super::super::input_record::InputRecord;
     use super::super::tests::{into_result, parse_bytes};
@@ -263,7 +267,7 @@ mod tests {
 
     fn read(bytes: &[u8], step: usize, csv: CsvParser) -> Result<Vec<ParsedRow>, InputError> {
         let out = into_result(parse_bytes(bytes, step, |source| {
-            csv.parse(TextReader::new(source, TextDecoder::new()))
+            csv.parse(CharsetDecodingReader::new(source, CharsetDecoder::new()))
         }))?;
         let text = |bytes: Bytes| String::from_utf8(bytes.to_vec()).unwrap();
         let to_row = |record: InputRecord| match record.content {

@@ -12,9 +12,9 @@ use text_encoding::TextPosition;
 use wire::limits::BATCH_BYTES_MAX;
 use wire::record::null;
 
-use super::StopReason;
+use super::ParseStopReason;
 use super::input_record::{InputError, RecordContent, RecordFields};
-use super::text::TextReader;
+use super::text::CharsetDecodingReader;
 
 /// Maximum size of the JSON text of one record. JSON can encode one byte as six (`\u0000`).
 const MAX_OBJECT_BYTES: usize = 6 * BATCH_BYTES_MAX + (1 << 20);
@@ -38,7 +38,7 @@ enum ParserState {
 
 /// Parses a sequence or an array of JSON objects into records. An object may span several lines. Everything
 /// before line `first_line` is skipped without being parsed.
-pub(crate) fn parse(mut text: TextReader<'_>, first_line: u64) -> Result<(), StopReason> {
+pub(crate) fn parse(mut text: CharsetDecodingReader<'_>, first_line: u64) -> Result<(), ParseStopReason> {
     let mut state = if first_line > 1 { ParserState::Unknown } else { ParserState::TopLevel };
     text.skip_to(first_line)?;
     let mut warned = false;
@@ -62,13 +62,13 @@ pub(crate) fn parse(mut text: TextReader<'_>, first_line: u64) -> Result<(), Sto
     }
 }
 
-fn truncated_input_error(message: &str, position: TextPosition) -> StopReason {
+fn truncated_input_error(message: &str, position: TextPosition) -> ParseStopReason {
     let hint = "the input may be truncated; the records before this position were written";
     InputError::new(position.line(), message, hint).with_position(position).into()
 }
 
 /// Reads the text of an object whose opening brace has been consumed.
-fn read_object(text: &mut TextReader<'_>, start: TextPosition) -> Result<String, StopReason> {
+fn read_object(text: &mut CharsetDecodingReader<'_>, start: TextPosition) -> Result<String, ParseStopReason> {
     let mut object = "{".to_owned();
     let (mut depth, mut in_string, mut is_escaped) = (1, false, false);
     // The size of the object at the last syntax check.
@@ -142,11 +142,11 @@ fn syntax_error(start: TextPosition, error: &serde_json::Error) -> InputError {
 }
 
 /// The fields of an object as raw JSON text, so that numbers keep all their digits.
-type RawFields = BTreeMap<String, Box<RawValue>>;
+type RawJsonFields = BTreeMap<String, Box<RawValue>>;
 
 /// Parses an object into the fields of a record and an optional warning.
 fn parse_record(start: TextPosition, object: &str) -> Result<(RecordFields, Option<String>), InputError> {
-    let fields: RawFields = serde_json::from_str(object).map_err(|error| syntax_error(start, &error))?;
+    let fields: RawJsonFields = serde_json::from_str(object).map_err(|error| syntax_error(start, &error))?;
     to_record_fields(fields).map_err(|(message, hint)| InputError::new(start.line(), message, hint))
 }
 
@@ -156,7 +156,7 @@ type FieldError = (String, &'static str);
 /// An optional, nullable field. The outer `None` means absent, and the inner `None` means `null`.
 type NullableField<T> = Option<Option<T>>;
 
-fn to_record_fields(fields: RawFields) -> Result<(RecordFields, Option<String>), FieldError> {
+fn to_record_fields(fields: RawJsonFields) -> Result<(RecordFields, Option<String>), FieldError> {
     let (mut key, mut value): (NullableField<Bytes>, NullableField<Bytes>) = (None, None);
     let (mut time, mut time_ms, mut warning) = (None, None, None);
     let mut record = RecordFields::default();
@@ -305,7 +305,7 @@ fn parse_headers(field: Value) -> Result<Vec<(String, Bytes)>, FieldError> {
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
-    use text_encoding::TextDecoder;
+    use text_encoding::CharsetDecoder;
     use wire::record::is_null;
 
     use super::super::input_record::InputRecord;
@@ -315,7 +315,7 @@ mod tests {
     /// Parses `text` from line `first_line` on, feeding it in chunks of `step` bytes.
     fn parse_from_line(first_line: u64, text: &str, step: usize) -> Result<Vec<InputRecord>, InputError> {
         into_result(tests::parse_bytes(text.as_bytes(), step, move |source| {
-            parse(TextReader::new(source, TextDecoder::new()), first_line)
+            parse(CharsetDecodingReader::new(source, CharsetDecoder::new()), first_line)
         }))
     }
 

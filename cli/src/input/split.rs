@@ -4,7 +4,7 @@ use bytes::{Buf as _, BytesMut};
 use wire::limits::BATCH_BYTES_MAX;
 
 use super::input_record::{InputError, RecordContent};
-use super::{InputSource, StopReason};
+use super::{ParseStopReason, ParserInputAndSink};
 use crate::terminal;
 
 /// Splits the input at every delimiter. The delimiter is not part of any record, and the bytes after the last
@@ -28,7 +28,7 @@ impl DelimiterSplitter {
         Self { first_record, ..self }
     }
 
-    pub(crate) fn parse(self, source: &mut InputSource) -> Result<(), StopReason> {
+    pub(crate) fn parse(self, source: &mut ParserInputAndSink) -> Result<(), ParseStopReason> {
         if let Some(warning) = self.encoding_warning(source.peek()?) {
             terminal::note(warning);
         }
@@ -54,7 +54,12 @@ impl DelimiterSplitter {
         if pending.is_empty() { Ok(()) } else { self.emit(source, number, pending) }
     }
 
-    fn emit(&self, source: &mut InputSource, number: u64, record: BytesMut) -> Result<(), StopReason> {
+    fn emit(
+        &self,
+        source: &mut ParserInputAndSink,
+        number: u64,
+        record: BytesMut,
+    ) -> Result<(), ParseStopReason> {
         if number < self.first_record || (record.is_empty() && !self.keep_empty) {
             return Ok(());
         }
@@ -65,7 +70,7 @@ impl DelimiterSplitter {
         Ok(())
     }
 
-    fn too_long_error(&self, number: u64) -> StopReason {
+    fn too_long_error(&self, number: u64) -> ParseStopReason {
         let hint = if self.delimiter.is_empty() {
             "the whole input is one record; use --format or --delimiter to split it"
         } else {

@@ -1,23 +1,23 @@
 //! Decodes text input in any supported encoding and splits it into lines.
 
 use bytes::Bytes;
-use text_encoding::{TextDecodeError, TextDecoder, TextPosition};
+use text_encoding::{CharsetDecodeError, CharsetDecoder, TextPosition};
 use wire::limits::BATCH_BYTES_MAX;
 
 use super::input_record::{InputError, RecordContent};
 use super::split::DelimiterSplitter;
-use super::{InputSource, StopReason};
+use super::{ParseStopReason, ParserInputAndSink};
 use crate::terminal;
 
 /// Reads the characters of an input in any supported encoding.
-pub(crate) struct TextReader<'s> {
-    source: &'s mut InputSource,
-    decoder: TextDecoder,
+pub(crate) struct CharsetDecodingReader<'s> {
+    source: &'s mut ParserInputAndSink,
+    decoder: CharsetDecoder,
     /// The most recently decoded text. The part before `consumed` has been read.
     buffer: String,
     consumed: usize,
     /// A decoding error that follows the text in `buffer`.
-    decode_error: Option<TextDecodeError>,
+    decode_error: Option<CharsetDecodeError>,
     is_eof: bool,
     /// The position of the next character.
     pub(super) position: TextPosition,
@@ -25,8 +25,8 @@ pub(crate) struct TextReader<'s> {
     pub(super) record_start_line: u64,
 }
 
-impl<'s> TextReader<'s> {
-    pub(crate) fn new(source: &'s mut InputSource, decoder: TextDecoder) -> Self {
+impl<'s> CharsetDecodingReader<'s> {
+    pub(crate) fn new(source: &'s mut ParserInputAndSink, decoder: CharsetDecoder) -> Self {
         let (buffer, position) = (String::new(), TextPosition::default());
         Self {
             source,
@@ -41,7 +41,7 @@ impl<'s> TextReader<'s> {
     }
 
     /// Consumes the next character. Returns `None` at the end of the input.
-    pub(super) fn next(&mut self) -> Result<Option<char>, StopReason> {
+    pub(super) fn next(&mut self) -> Result<Option<char>, ParseStopReason> {
         loop {
             if let Some(next) = self.buffered().chars().next() {
                 self.consumed += next.len_utf8();
@@ -61,7 +61,7 @@ impl<'s> TextReader<'s> {
 
     /// Decodes more input, and returns false at the end. A decoding error is reported only on the following
     /// call, so that the valid records before it are emitted first.
-    pub(super) fn fill_buffer(&mut self) -> Result<bool, StopReason> {
+    pub(super) fn fill_buffer(&mut self) -> Result<bool, ParseStopReason> {
         if let Some(reason) = &self.decode_error {
             let mut position = self.position;
             self.buffered().chars().for_each(|c| position.advance(c));
@@ -87,7 +87,7 @@ impl<'s> TextReader<'s> {
     }
 
     /// Skips the input before this line, without parsing it.
-    pub(super) fn skip_to(&mut self, line: u64) -> Result<(), StopReason> {
+    pub(super) fn skip_to(&mut self, line: u64) -> Result<(), ParseStopReason> {
         self.record_start_line = line;
         while self.position.line() < line && self.next()?.is_some() {}
         Ok(())
@@ -113,7 +113,7 @@ impl LineParser {
         Self { first_line, keep_empty, max_line_bytes: BATCH_BYTES_MAX }
     }
 
-    pub(crate) fn parse(self, mut text: TextReader<'_>) -> Result<(), StopReason> {
+    pub(crate) fn parse(self, mut text: CharsetDecodingReader<'_>) -> Result<(), ParseStopReason> {
         text.skip_to(self.first_line)?;
         let mut line = String::new();
         loop {
@@ -146,10 +146,10 @@ impl LineParser {
 /// byte-order mark. In UTF-16 the byte `\n` also occurs inside other characters, so the text must be decoded
 /// first.
 pub(crate) fn parse_default_format(
-    source: &mut InputSource,
+    source: &mut ParserInputAndSink,
     splitter: DelimiterSplitter,
     line_parser: LineParser,
-) -> Result<(), StopReason> {
+) -> Result<(), ParseStopReason> {
     if !matches!(source.peek()?, [0xff, 0xfe, ..] | [0xfe, 0xff, ..]) {
         return splitter.parse(source);
     }
@@ -157,7 +157,7 @@ pub(crate) fn parse_default_format(
         "the input is UTF-16, so its lines are converted to UTF-8; use --format lines to write the \
              bytes unchanged",
     );
-    line_parser.parse(TextReader::new(source, TextDecoder::new()))
+    line_parser.parse(CharsetDecodingReader::new(source, CharsetDecoder::new()))
 }
 
 #[cfg(test)]
@@ -169,7 +169,9 @@ mod tests {
     use super::*;
 
     fn lines(bytes: &[u8], step: usize, lines: LineParser) -> (Vec<InputRecord>, Option<InputError>) {
-        parse_bytes(bytes, step, |source| lines.parse(TextReader::new(source, TextDecoder::new())))
+        parse_bytes(bytes, step, |source| {
+            lines.parse(CharsetDecodingReader::new(source, CharsetDecoder::new()))
+        })
     }
 
     fn read(bytes: &[u8], step: usize, keep_empty: bool) -> Result<Vec<(u64, Bytes)>, InputError> {

@@ -39,13 +39,13 @@ use self::context::CheckContext;
 use crate::history::History;
 
 pub use self::findings::{Anomaly, CheckResult, Finding};
-pub use crate::history::Expectations;
+pub use crate::history::RunAssumptions;
 
 /// A family of checks. It runs once over the indexed history.
-type Check = fn(&CheckContext<'_>);
+type HistoryCheckFn = fn(&CheckContext<'_>);
 
 /// All checks. Their order does not matter because the result sorts findings by anomaly.
-const CHECKS: &[Check] = &[
+const CHECKS: &[HistoryCheckFn] = &[
     values::check,
     offsets::check,
     loss::check,
@@ -60,7 +60,7 @@ const CHECKS: &[Check] = &[
 ];
 
 /// Checks a history for anomalies. Takes O(n log n) time in the number of events and records.
-pub fn check(history: &History, expectations: &Expectations) -> CheckResult {
+pub fn check(history: &History, expectations: &RunAssumptions) -> CheckResult {
     let context = CheckContext::new(history, *expectations);
     for check in CHECKS {
         check(&context);

@@ -1,7 +1,7 @@
 //! The history: a log of client requests and their outcomes, which is the input of the checker.
 //!
 //! # Format
-//! JSON Lines, with one [`Event`] per line in chronological order. Every line has `t` (nanoseconds since the
+//! JSON Lines, with one [`HistoryEvent`] per line in chronological order. Every line has `t` (nanoseconds since the
 //! harness started, from one monotonic clock shared by all files), `w` (the worker number) and `e` (the event
 //! type):
 //!
@@ -27,7 +27,7 @@
 //! ```
 //!
 //! The first line is `begin`. The optional `expect` line stores the assumptions of the checks
-//! ([`Expectations`]), so that checking the history again elsewhere gives the same result. It may appear at
+//! ([`RunAssumptions`]), so that checking the history again elsewhere gives the same result. It may appear at
 //! most once across all files of a run.
 //!
 //! A call is one `invoke` followed by at most one of `ok` (it took effect), `fail` (it definitely had no
@@ -48,19 +48,19 @@ mod queue;
 mod recorder;
 
 pub use self::event::{
-    AckLevel, CallId, Delay, Event, EventKind, Expectations, Fault, FaultOutcome, FinalRead,
-    FinalReadResponse, FinalRecord, ListOffsets, ListOffsetsResponse, Metadata, MetadataResponse, OffsetKind,
-    Op, PartitionLeader, Poll, PollResponse, PolledPartition, Response, Seek, SeekTo, Send, SendResponse,
-    TopicView, VERSION,
+    AckLevel, CallId, Delay, FaultDescription, FaultOutcome, FinalRead, FinalReadRecord, FinalReadResponse,
+    HistoryEvent, HistoryEventPayload, ListOffsets, ListOffsetsResponse, Metadata, MetadataResponse,
+    ObservedTopicMetadata, Op, PartitionLeader, Poll, PollResponse, PolledPartition, Response,
+    RunAssumptions, Seek, SeekTo, Send, SendResponse, StartOrEndOffset, VERSION,
 };
 pub use self::files::find_history_files;
-pub use self::group::{Assign, Commit, Committed, CommittedResponse, Drain, PartitionCommit, Release};
-pub use self::merge::{Call, EventTime, FaultEvent, History, HistoryError, Outcome};
+pub use self::group::{Assign, Commit, Committed, CommittedOffsetResponse, Drain, PartitionCommit, Release};
+pub use self::merge::{CallOutcome, CallWithOutcome, FaultEvent, History, HistoryError, HistoryPosition};
 pub use self::queue::{
     Arrive, DeadLetter, DeadLettersResponse, Empty, Letters, OpenQueue, Receive, ReceiveResponse,
     ReceivedPartition, ReceivedRecord, Settle, SettleAction,
 };
-pub use self::recorder::{Clock, Recorder};
+pub use self::recorder::{Clock, HistoryRecorder};
 
 /// Sentinel value for a record that this workload did not write, meaning that its payload is not 16 hex
 /// digits followed by optional padding.

@@ -22,12 +22,13 @@ use std::collections::BTreeMap;
 use serde::Serialize;
 
 use crate::check::{Anomaly, CheckResult, Finding, check};
-use crate::history::{Expectations, History};
+use crate::history::{History, RunAssumptions};
 
 pub use self::counts::{
-    CallCounts, FaultCounts, GroupCounts, HistoryCounts, QueueCounts, ReadCounts, SendCounts, SentRecords,
+    CallCounts, FaultCounts, GroupCounts, HistoryCounts, QueueCounts, ReadCounts, SendCountsByAcks,
+    SendOutcomeCounts,
 };
-pub use self::gaps::{AckGap, AckGapSummary, WINDOW_MIN_MS, percentile};
+pub use self::gaps::{WINDOW_MIN_MS, WriteAvailabilityGap, WriteAvailabilityGapStats, percentile};
 
 /// Maximum number of findings per anomaly that a report includes with evidence. The rest are only counted.
 const MAX_FINDINGS_PER_ANOMALY: usize = 5;
@@ -65,21 +66,21 @@ pub struct Report {
     #[serde(flatten)]
     pub counts: HistoryCounts,
     /// Periods in which a partition acknowledged no write although one was pending.
-    pub without_ack: AckGapSummary,
+    pub without_ack: WriteAvailabilityGapStats,
     /// The expectations that the history was checked against.
-    pub expectations: Expectations,
+    pub expectations: RunAssumptions,
 }
 
 impl Report {
     /// Checks a history and builds its report.
     #[must_use]
-    pub fn from_history(history: &History, expectations: &Expectations) -> Self {
+    pub fn from_history(history: &History, expectations: &RunAssumptions) -> Self {
         Self::new(history, expectations, check(history, expectations))
     }
 
     /// Builds a report from a history and the result of [`check`].
     #[must_use]
-    pub fn new(history: &History, expectations: &Expectations, result: CheckResult) -> Self {
+    pub fn new(history: &History, expectations: &RunAssumptions, result: CheckResult) -> Self {
         let counts = HistoryCounts::from_history(history);
         let mut shown: BTreeMap<Anomaly, usize> = BTreeMap::new();
         let mut evidence = result.findings.clone();
@@ -107,7 +108,7 @@ impl Report {
             partitions: counts.partitions(),
             acked: counts.sends.acked(),
             counts,
-            without_ack: AckGapSummary::from_history(history),
+            without_ack: WriteAvailabilityGapStats::from_history(history),
             expectations: *expectations,
         }
     }

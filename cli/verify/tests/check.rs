@@ -6,8 +6,8 @@ mod write;
 
 use std::collections::BTreeMap;
 
-use verify::check::{Anomaly, CheckResult, Expectations, check};
-use verify::history::{History, Op, Outcome, Response};
+use verify::check::{Anomaly, CheckResult, RunAssumptions, check};
+use verify::history::{CallOutcome, History, Op, Response};
 use verify::report::Report;
 
 /// Number of valid histories that must pass.
@@ -86,18 +86,20 @@ fn generator_covers_all_scenarios() {
         let (mut unknown, mut stored, mut has_deleted_records) = (Vec::new(), Vec::new(), false);
         for call in &history.calls {
             match (&call.op, &call.outcome) {
-                (Op::FinalRead(read), Outcome::Ok(Response::FinalRead(response))) if read.replica == 1 => {
+                (Op::FinalRead(read), CallOutcome::Ok(Response::FinalRead(response)))
+                    if read.replica == 1 =>
+                {
                     stored.extend(response.recs.iter().map(|record| record.val));
                     has_deleted_records |= response.start > 0;
                 }
-                (Op::Send(send), Outcome::Info(_)) => unknown.extend(&send.vals),
+                (Op::Send(send), CallOutcome::Info(_)) => unknown.extend(&send.vals),
                 _ => {}
             }
             let outcome = match &call.outcome {
-                Outcome::Ok(_) => "ok",
-                Outcome::Fail(_) => "fail",
-                Outcome::Info(error) if error.is_empty() => "open",
-                Outcome::Info(_) => "info",
+                CallOutcome::Ok(_) => "ok",
+                CallOutcome::Fail(_) => "fail",
+                CallOutcome::Info(error) if error.is_empty() => "open",
+                CallOutcome::Info(_) => "info",
             };
             count_if(outcome, true);
         }
@@ -124,7 +126,7 @@ fn generated_history_round_trips_through_files() {
         let read = History::read(&verify::history::find_history_files(&[dir.path()]).unwrap()).unwrap();
         assert_eq!(check(&read, &expectations), check(&history, &expectations));
         assert_eq!((read.expectations, read.calls.len()), (history.expectations, history.calls.len()));
-        let content = |history: &History| -> Vec<(Op, Outcome)> {
+        let content = |history: &History| -> Vec<(Op, CallOutcome)> {
             history.calls.iter().map(|call| (call.op.clone(), call.outcome.clone())).collect()
         };
         assert_eq!(content(&read), content(&history));
@@ -133,10 +135,10 @@ fn generated_history_round_trips_through_files() {
 
 #[test]
 fn empty_history_is_clean_and_missing_final_reads_add_a_note() {
-    assert_eq!(check(&History::default(), &Expectations::default()), CheckResult::default());
+    assert_eq!(check(&History::default(), &RunAssumptions::default()), CheckResult::default());
     let (mut history, _) = fixtures::clean(3, STEPS);
     history.calls.retain(|call| !matches!(call.op, Op::FinalRead(_)));
-    let relaxed = Expectations { retention: true, grows: true, ..Expectations::default() };
+    let relaxed = RunAssumptions { retention: true, grows: true, ..RunAssumptions::default() };
     let result = check(&history, &relaxed);
     assert!(result.is_clean(), "{}", describe_findings(3, &result));
     assert!(result.notes[0].contains("were not read at the end"), "{:?}", result.notes);
@@ -148,11 +150,11 @@ fn report_stays_short_with_thousands_of_violations() {
     // Every replica loses all its records although retention is disabled, which causes thousands of findings
     // of several types.
     for call in &mut history.calls {
-        if let Outcome::Ok(Response::FinalRead(response)) = &mut call.outcome {
+        if let CallOutcome::Ok(Response::FinalRead(response)) = &mut call.outcome {
             response.recs.clear();
         }
     }
-    let report = Report::from_history(&history, &Expectations::default());
+    let report = Report::from_history(&history, &RunAssumptions::default());
     assert!(report.violations > 1_000, "{}", report.violations);
     let text = report.to_string();
     assert!(text.lines().count() < 50, "{text}");

@@ -38,7 +38,7 @@ macro_rules! calls {
                     let call = |connection: crate::connection::Connection, request| async move {
                         calls!(@call connection, request, $service.$name $(, $other.$call)?).await
                     };
-                    self.core.call_any_broker(crate::retry::RetryPolicy::$repeat, wait, call, request).await
+                    self.core.call_any_broker(crate::retry::RetryCondition::$repeat, wait, call, request).await
                 }
             )+
         }

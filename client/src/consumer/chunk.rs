@@ -8,14 +8,14 @@ use wire::ids::Offset;
 use wire::record::{OwnedRecord, decode_batch, split_batches};
 
 use super::record::ConsumedRecord;
-use super::shared::{Chunk, SharedConsumerState};
+use super::shared::{FetchedPartitionBatches, SharedConsumerState};
 use crate::config::ConsumerConfig;
 use crate::error::ClientError;
 
 /// A fetched chunk, decoded batch by batch.
 #[derive(Debug)]
-pub(super) struct OpenChunk {
-    pub(super) chunk: Chunk,
+pub(super) struct FetchedChunkDecoder {
+    pub(super) chunk: FetchedPartitionBatches,
     remaining_batches: VecDeque<Bytes>,
     /// The batch that `records` was decoded from.
     batch: Option<Bytes>,
@@ -26,8 +26,8 @@ pub(super) struct OpenChunk {
     position: u64,
 }
 
-impl OpenChunk {
-    pub(super) fn new(mut chunk: Chunk) -> Self {
+impl FetchedChunkDecoder {
+    pub(super) fn new(mut chunk: FetchedPartitionBatches) -> Self {
         let remaining_batches = std::mem::take(&mut chunk.batches);
         let position = chunk.from;
         Self {
@@ -40,8 +40,8 @@ impl OpenChunk {
         }
     }
 
-    /// Converts back into a `Chunk` that starts at the first record not yet returned.
-    pub(super) fn into_remaining(self) -> Chunk {
+    /// Converts back into a `FetchedPartitionBatches` that starts at the first record not yet returned.
+    pub(super) fn into_remaining(self) -> FetchedPartitionBatches {
         let Self { mut chunk, remaining_batches, batch, position, .. } = self;
         chunk.from = position;
         chunk.batches = batch.into_iter().chain(remaining_batches).collect();

@@ -19,32 +19,34 @@ use wire::pb;
 use super::chunk::split_fetched_batches;
 use super::in_flight::InFlightFetches;
 use super::offsets::{self, LeaderOffsets, OffsetQuery, PARTITIONS_MAX};
-use super::partition_state::{InFlightCall, NextAction, PartitionFetchState, ResetCause, TopicMatch};
+use super::partition_state::{
+    InFlightFetchRef, NextFetchAction, PartitionFetchState, PositionResetCause, TopicIdComparison,
+};
 use super::record::{Position, topic_partition};
-use super::shared::{Chunk, ConsumerState, SharedConsumerState};
+use super::shared::{ConsumerState, FetchedPartitionBatches, SharedConsumerState};
 use crate::config::{ConsumerConfig, OffsetReset};
 use crate::core::ClientCore;
 use crate::error::{CallFailure, ClientError};
-use crate::metadata::{ClusterView, MetadataChanges, Route, TopicView};
+use crate::metadata::{CachedTopicMetadata, ClusterView, LeaderLookupResult, MetadataUpdateReceiver};
 use crate::time::{ms, sleep_until};
 
 /// Time allowed for a healthy broker to respond after the long poll has expired.
 const RESPONSE_GRACE_PERIOD: Duration = Duration::from_secs(2);
 
-pub(super) enum CallResult {
+pub(super) enum FetcherRpcResult {
     Fetched { call: u64, partitions: Vec<TopicPartition>, response: Result<pb::FetchResponse, CallFailure> },
     OffsetsResolved { call: u64, results: LeaderOffsets },
-    TopicLookup(TopicLookup),
+    TopicLookupResult(TopicLookupResult),
 }
 
 /// The result of looking up a topic that a broker did not know or that may have been recreated.
-pub(super) struct TopicLookup {
+pub(super) struct TopicLookupResult {
     pub(super) topic: String,
-    pub(super) result: Result<Option<TopicView>, ClientError>,
+    pub(super) result: Result<Option<CachedTopicMetadata>, ClientError>,
 }
 
 /// The fetch and offset lookups being assembled for one broker.
-struct BrokerRequest {
+struct BrokerFetchPlan {
     address: String,
     call: u64,
     /// The partitions to fetch, each with its fetch offset.
@@ -56,8 +58,8 @@ pub(super) struct Fetcher {
     pub(super) core: Arc<ClientCore>,
     pub(super) config: ConsumerConfig,
     pub(super) shared: Arc<SharedConsumerState>,
-    metadata: MetadataChanges,
-    pub(super) calls: JoinSet<CallResult>,
+    metadata: MetadataUpdateReceiver,
+    pub(super) calls: JoinSet<FetcherRpcResult>,
     in_flight: InFlightFetches,
     /// Topics that are currently being looked up.
     pub(super) pending_lookups: BTreeSet<String>,
@@ -92,9 +94,9 @@ impl Fetcher {
                 biased;
                 () = stop.cancelled() => return,
                 Some(joined) = self.calls.join_next() => match joined {
-                    Ok(CallResult::Fetched { call, partitions: wanted, response: answer }) => self.on_fetched(call, &wanted, answer),
-                    Ok(CallResult::OffsetsResolved { call, results }) => self.on_resolved(call, results),
-                    Ok(CallResult::TopicLookup(lookup)) => self.on_topic_lookup(lookup),
+                    Ok(FetcherRpcResult::Fetched { call, partitions: wanted, response: answer }) => self.on_fetched(call, &wanted, answer),
+                    Ok(FetcherRpcResult::OffsetsResolved { call, results }) => self.on_resolved(call, results),
+                    Ok(FetcherRpcResult::TopicLookupResult(lookup)) => self.on_topic_lookup(lookup),
                     // The request was aborted because it was no longer needed.
                     Err(error) if error.is_cancelled() => {}
                     // The request task panicked. Its result is unknown, so its partitions are not fetched
@@ -118,11 +120,11 @@ impl Fetcher {
         // A topic assigned as a whole may have gained partitions.
         let assigned_topic =
             state.topic_assignment.as_ref().and_then(|assigned_topic| view.topic(&assigned_topic.topic));
-        if let Some(count) = assigned_topic.map(TopicView::partition_count) {
+        if let Some(count) = assigned_topic.map(CachedTopicMetadata::partition_count) {
             state.grow(count);
         }
         self.abort_stale_calls(&mut state, &view);
-        let mut requests: BTreeMap<u32, BrokerRequest> = BTreeMap::new();
+        let mut requests: BTreeMap<u32, BrokerFetchPlan> = BTreeMap::new();
         let (mut saturated_brokers, mut topics_to_look_up) = (BTreeSet::new(), BTreeMap::new());
         let mut next_wakeup: Option<Instant> = None;
         for (tp, partition_state) in
@@ -134,14 +136,14 @@ impl Fetcher {
             }
             let route = view.route(&partition_state.topic, tp.partition.0);
             if partition_state.needs_topic_lookup
-                || matches!(route, Route::UnknownTopic | Route::UnknownPartition)
+                || matches!(route, LeaderLookupResult::UnknownTopic | LeaderLookupResult::UnknownPartition)
             {
                 partition_state.needs_topic_lookup = true;
                 let max_partition = topics_to_look_up.entry(tp.topic.clone()).or_insert(0);
                 *max_partition = tp.partition.0.max(*max_partition);
                 continue;
             }
-            let Route::Leader { broker, address, epoch } = route else {
+            let LeaderLookupResult::Leader { broker, address, epoch } = route else {
                 let retry_at = now + self.back_off(partition_state, 0);
                 next_wakeup = Some(next_wakeup.map_or(retry_at, |next_wakeup| next_wakeup.min(retry_at)));
                 self.core.metadata.request_refresh();
@@ -149,13 +151,15 @@ impl Fetcher {
             };
             let request = requests.entry(broker).or_insert_with(|| {
                 let call = self.in_flight.next_call_id();
-                BrokerRequest { address, call, partitions: Vec::new(), offset_queries: Vec::new() }
+                BrokerFetchPlan { address, call, partitions: Vec::new(), offset_queries: Vec::new() }
             });
             match partition_state.next {
-                NextAction::Resolve(position) if request.offset_queries.len() < PARTITIONS_MAX => {
+                NextFetchAction::Resolve(position) if request.offset_queries.len() < PARTITIONS_MAX => {
                     request.offset_queries.push((tp.clone(), position));
                 }
-                NextAction::Fetch(offset) if has_capacity && request.partitions.len() < PARTITIONS_MAX => {
+                NextFetchAction::Fetch(offset)
+                    if has_capacity && request.partitions.len() < PARTITIONS_MAX =>
+                {
                     if !self.in_flight.has_capacity(broker) {
                         saturated_brokers.insert(broker);
                         continue;
@@ -164,7 +168,7 @@ impl Fetcher {
                 }
                 _ => continue,
             }
-            partition_state.call = Some(InFlightCall { id: request.call, broker, leader_epoch: epoch });
+            partition_state.call = Some(InFlightFetchRef { id: request.call, broker, leader_epoch: epoch });
         }
         for (topic, partition) in topics_to_look_up {
             self.start_topic_lookup(topic, partition);
@@ -186,7 +190,9 @@ impl Fetcher {
         for (tp, partition_state) in &mut state.partitions {
             let Some(call) = partition_state.call else { continue };
             match view.route(&partition_state.topic, tp.partition.0) {
-                Route::Leader { broker, epoch, .. } if broker != call.broker && epoch > call.leader_epoch => {
+                LeaderLookupResult::Leader { broker, epoch, .. }
+                    if broker != call.broker && epoch > call.leader_epoch =>
+                {
                     partition_state.call = None;
                 }
                 _ => drop(active_calls.insert(call.id)),
@@ -214,13 +220,13 @@ impl Fetcher {
         now
     }
 
-    fn send_requests(&mut self, broker: u32, request: BrokerRequest) {
-        let BrokerRequest { address, call, partitions, offset_queries } = request;
+    fn send_requests(&mut self, broker: u32, request: BrokerFetchPlan) {
+        let BrokerFetchPlan { address, call, partitions, offset_queries } = request;
         if !offset_queries.is_empty() {
             let (core, address) = (Arc::clone(&self.core), address.clone());
             let timeout = RESPONSE_GRACE_PERIOD;
             self.calls.spawn(async move {
-                CallResult::OffsetsResolved {
+                FetcherRpcResult::OffsetsResolved {
                     call,
                     results: offsets::query_leader(&core, address, offset_queries, false, timeout).await,
                 }
@@ -265,7 +271,7 @@ impl Fetcher {
                 .connections
                 .call(&address, timeout, |connection| async move { connection.broker().fetch(request).await })
                 .await;
-            CallResult::Fetched {
+            FetcherRpcResult::Fetched {
                 call,
                 partitions: partitions.into_iter().map(|(tp, _)| tp).collect(),
                 response,
@@ -365,7 +371,7 @@ impl Fetcher {
             let error = ApiError::new(ErrorCode::NotSupported, message).hint("upgrade the cluster");
             return self.handle_error(state, tp, error);
         }
-        let NextAction::Fetch(from) = partition_state.next else { return };
+        let NextFetchAction::Fetch(from) = partition_state.next else { return };
         partition_state.backoff.reset();
         partition_state.not_before = None;
         partition_state.high_watermark = Some(fetched.high_watermark);
@@ -375,9 +381,9 @@ impl Fetcher {
             partition_state.consecutive_errors = 0;
         }
         if let Some(Offset(end)) = end {
-            partition_state.next = NextAction::Fetch(end.max(from));
+            partition_state.next = NextFetchAction::Fetch(end.max(from));
             let (topic, generation) = (Arc::clone(&partition_state.topic), partition_state.generation);
-            state.push(Chunk { tp: tp.clone(), topic, generation, from, batches, bytes });
+            state.push(FetchedPartitionBatches { tp: tp.clone(), topic, generation, from, batches, bytes });
         }
         if let Some(error) = corruption {
             state.report_and_retry(tp, ClientError::Failed(error));
@@ -399,14 +405,14 @@ impl Fetcher {
         let (id, id_from_broker) = if id.is_empty() { (known_id, false) } else { (id, true) };
         partition_state.identity.broker_sends_id |= id_from_broker && view.is_some();
         match partition_state.identity.classify(id, Instant::now()) {
-            TopicMatch::Current => true,
+            TopicIdComparison::Current => true,
             // The stale ID came from the client's own metadata, not from the broker.
-            TopicMatch::Previous if !id_from_broker => true,
-            TopicMatch::Previous => {
+            TopicIdComparison::Previous if !id_from_broker => true,
+            TopicIdComparison::Previous => {
                 self.back_off(partition_state, 0);
                 false
             }
-            TopicMatch::Different => {
+            TopicIdComparison::Different => {
                 self.switch_topic(state, tp, id);
                 false
             }
@@ -420,7 +426,7 @@ impl Fetcher {
         partition_state.call = None;
         match error.code {
             ErrorCode::OffsetOutOfRange => {
-                let missed = ResetCause::Missed(partition_state.fetch_offset());
+                let missed = PositionResetCause::Missed(partition_state.fetch_offset());
                 match self.config.offset_reset {
                     OffsetReset::Earliest => partition_state.begin_reset(Position::Earliest, missed),
                     OffsetReset::Latest => partition_state.begin_reset(Position::Latest, missed),

@@ -10,7 +10,7 @@
 //! before the position are skipped during decoding.
 //!
 //! **Invariant:** a position belongs to a topic ID, not to a topic name. If the name is reused by a new
-//! topic, that topic is read from the start, or an error reports the change; see `TopicIdentity`.
+//! topic, that topic is read from the start, or an error reports the change; see `TopicIdTracker`.
 
 mod chunk;
 mod fetcher;
@@ -32,17 +32,17 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::TopicPartition;
 
-use self::chunk::OpenChunk;
+use self::chunk::FetchedChunkDecoder;
 use self::fetcher::Fetcher;
 use self::notice::NoticeListener;
 use self::offsets::OffsetResults;
-use self::shared::{FetchEvent, TopicAssignment};
+use self::shared::{FetchEvent, WholeTopicAssignment};
 use crate::config::ConsumerConfig;
 use crate::core::ClientCore;
 use crate::error::ClientError;
 use crate::metadata::unknown_partition;
 use crate::metrics::ConsumerMetrics;
-use crate::tasks::Tasks;
+use crate::tasks::BackgroundTaskSet;
 use crate::time::{deadline_after, ms};
 
 pub use self::notice::Notice;
@@ -57,16 +57,16 @@ pub struct Consumer {
     config: ConsumerConfig,
     pub(crate) shared: Arc<SharedConsumerState>,
     /// The fetched chunk whose records are currently being returned.
-    open_chunk: Option<OpenChunk>,
+    open_chunk: Option<FetchedChunkDecoder>,
     listener: NoticeListener,
-    tasks: Tasks,
+    tasks: BackgroundTaskSet,
 }
 
 impl Consumer {
     pub(crate) fn start(core: Arc<ClientCore>, config: ConsumerConfig) -> Result<Self, ClientError> {
         config.validate()?;
         let shared = Arc::new(SharedConsumerState::new(config.prefetch_bytes as usize));
-        let tasks = Tasks::new(&core.runtime);
+        let tasks = BackgroundTaskSet::new(&core.runtime);
         tasks.spawn(Fetcher::new(Arc::clone(&core), config.clone(), Arc::clone(&shared)).run(tasks.token()));
         Ok(Self { core, config, shared, open_chunk: None, listener: NoticeListener::default(), tasks })
     }
@@ -100,7 +100,7 @@ impl Consumer {
     /// Same as [`assign`](Self::assign).
     pub async fn assign_topic(&mut self, topic: &str) -> Result<(), ClientError> {
         let partitions = self.partition_count(topic).await?;
-        let topic_assignment = TopicAssignment { topic: topic.to_owned(), partitions };
+        let topic_assignment = WholeTopicAssignment { topic: topic.to_owned(), partitions };
         self.shared.assign(
             (0..partitions).map(|partition| topic_partition(topic, partition)).collect(),
             Some(topic_assignment),
@@ -297,7 +297,9 @@ impl Consumer {
         while out.len() < limit {
             if self.open_chunk.is_none() {
                 match self.shared.next_event(out.is_empty()) {
-                    Some(FetchEvent::Chunk(chunk)) => self.open_chunk = Some(OpenChunk::new(chunk)),
+                    Some(FetchEvent::FetchedPartitionBatches(chunk)) => {
+                        self.open_chunk = Some(FetchedChunkDecoder::new(chunk))
+                    }
                     Some(FetchEvent::PositionReset(resume)) => {
                         resume.notice.into_iter().for_each(|notice| self.listener.notify(notice));
                     }

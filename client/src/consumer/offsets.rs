@@ -15,7 +15,7 @@ use wire::pb;
 use super::record::{Position, topic_partition};
 use crate::core::ClientCore;
 use crate::error::ClientError;
-use crate::metadata::Route;
+use crate::metadata::LeaderLookupResult;
 use crate::retry::{Backoff, read_only_error};
 
 /// Maximum number of partitions in one call; a broker accepts 10,000.
@@ -105,8 +105,12 @@ async fn query_leaders(
     let mut by_leader: BTreeMap<String, Vec<OffsetQuery>> = BTreeMap::new();
     for tp in partitions {
         match view.route(&tp.topic, tp.partition.0) {
-            Route::Leader { address, .. } => by_leader.entry(address).or_default().push((tp, position)),
-            Route::NoLeader | Route::UnknownTopic | Route::UnknownPartition => {
+            LeaderLookupResult::Leader { address, .. } => {
+                by_leader.entry(address).or_default().push((tp, position))
+            }
+            LeaderLookupResult::NoLeader
+            | LeaderLookupResult::UnknownTopic
+            | LeaderLookupResult::UnknownPartition => {
                 let error = ApiError::new(ErrorCode::NoLeader, format!("{tp} currently has no leader"));
                 results.push((tp, Err(error)));
             }

@@ -18,7 +18,7 @@ const ERROR_BACKOFF_RANGE: (Duration, Duration) = (Duration::from_millis(500), D
 
 /// The fetcher's next action for a partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum NextAction {
+pub(super) enum NextFetchAction {
     /// Resolve this position to an offset.
     Resolve(Position),
     /// Fetch from this offset.
@@ -40,7 +40,7 @@ pub(super) enum AssignmentSource {
 
 /// The in-flight request that includes a partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct InFlightCall {
+pub(super) struct InFlightFetchRef {
     pub(super) id: u64,
     pub(super) broker: u32,
     pub(super) leader_epoch: u32,
@@ -48,7 +48,7 @@ pub(super) struct InFlightCall {
 
 /// The cause of a position reset. It is reported once the new offset is known.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum ResetCause {
+pub(super) enum PositionResetCause {
     /// The record at this offset no longer exists.
     Missed(u64),
     /// The topic was recreated. The old topic was read up to this offset.
@@ -62,20 +62,20 @@ pub(super) struct PartitionFetchState {
     pub(super) source: AssignmentSource,
     /// Increases with every seek. Records fetched under an older generation are discarded.
     pub(super) generation: u64,
-    pub(super) next: NextAction,
+    pub(super) next: NextFetchAction,
     /// Offset of the next record to return.
     pub(super) position: Option<u64>,
     /// The offset at which reading started after the last seek; `None` while it is being resolved.
     pub(super) start: Option<u64>,
-    pub(super) identity: TopicIdentity,
-    pub(super) reset_cause: Option<ResetCause>,
+    pub(super) identity: TopicIdTracker,
+    pub(super) reset_cause: Option<PositionResetCause>,
     /// True until `poll` reaches a pending position reset. Records fetched before the reset cannot be fetched
     /// again.
     pub(super) is_reset_pending: bool,
     pub(super) paused: bool,
     pub(super) high_watermark: Option<u64>,
     /// The in-flight request for this partition, if any.
-    pub(super) call: Option<InFlightCall>,
+    pub(super) call: Option<InFlightFetchRef>,
     /// True if the topic must be looked up before reading continues, because a broker did not know the topic
     /// or partition, or may have responded for a different topic with the same name.
     pub(super) needs_topic_lookup: bool,
@@ -101,10 +101,10 @@ impl PartitionFetchState {
             topic: tp.topic.as_str().into(),
             source,
             generation,
-            next: NextAction::Halted,
+            next: NextFetchAction::Halted,
             position: None,
             start: None,
-            identity: TopicIdentity::default(),
+            identity: TopicIdTracker::default(),
             reset_cause: None,
             is_reset_pending: false,
             paused: false,
@@ -127,12 +127,12 @@ impl PartitionFetchState {
         (self.next, self.position) = match to {
             Position::Offset(offset) => {
                 self.identity.forget_deleted_topic();
-                (NextAction::Fetch(offset), Some(offset))
+                (NextFetchAction::Fetch(offset), Some(offset))
             }
             lookup => {
                 // Forget the topic ID. The next response determines it.
-                self.identity = TopicIdentity::default();
-                (NextAction::Resolve(lookup), None)
+                self.identity = TopicIdTracker::default();
+                (NextFetchAction::Resolve(lookup), None)
             }
         };
         self.start = self.position;
@@ -155,8 +155,8 @@ impl PartitionFetchState {
 
     /// Starts a position reset by requesting an offset lookup. Records that were already fetched are still
     /// returned.
-    pub(super) fn begin_reset(&mut self, position: Position, reset_cause: ResetCause) {
-        self.next = NextAction::Resolve(position);
+    pub(super) fn begin_reset(&mut self, position: Position, reset_cause: PositionResetCause) {
+        self.next = NextFetchAction::Resolve(position);
         self.reset_cause.get_or_insert(reset_cause);
         self.is_reset_pending = true;
         self.call = None;
@@ -171,24 +171,24 @@ impl PartitionFetchState {
     /// The next offset to fetch.
     pub(super) fn fetch_offset(&self) -> u64 {
         match self.next {
-            NextAction::Fetch(offset) => offset,
-            NextAction::Resolve(_) | NextAction::Halted => self.position.unwrap_or(0),
+            NextFetchAction::Fetch(offset) => offset,
+            NextFetchAction::Resolve(_) | NextFetchAction::Halted => self.position.unwrap_or(0),
         }
     }
 
     /// Returns true if the partition has no request in flight and is neither halted nor paused. A paused
     /// partition can still resolve its offset.
     pub(super) fn is_fetchable(&self) -> bool {
-        let is_fetch_paused = self.paused && matches!(self.next, NextAction::Fetch(_));
-        self.call.is_none() && self.next != NextAction::Halted && !is_fetch_paused
+        let is_fetch_paused = self.paused && matches!(self.next, NextFetchAction::Fetch(_));
+        self.call.is_none() && self.next != NextFetchAction::Halted && !is_fetch_paused
     }
 }
 
 /// Tracks the ID of the topic that a position belongs to. Topic names can be reused, but IDs cannot.
 #[derive(Debug, Default)]
-pub(super) struct TopicIdentity {
+pub(super) struct TopicIdTracker {
     current_id: Option<Arc<str>>,
-    previous: Option<PreviousTopic>,
+    previous: Option<PreviousTopicIncarnation>,
     /// True if brokers include the topic ID in their responses. Otherwise the topic could have been recreated
     /// unnoticed after any failure.
     pub(super) broker_sends_id: bool,
@@ -196,7 +196,7 @@ pub(super) struct TopicIdentity {
 
 /// The topic that had this name before the current one.
 #[derive(Debug)]
-struct PreviousTopic {
+struct PreviousTopicIncarnation {
     id: Arc<str>,
     /// The next offset to read in that topic.
     next_offset: u64,
@@ -206,7 +206,7 @@ struct PreviousTopic {
 
 /// Which topic a response refers to, based on its topic ID.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum TopicMatch {
+pub(super) enum TopicIdComparison {
     /// The topic being read.
     Current,
     /// A different topic with the same name. This includes the previous topic if it was restored.
@@ -215,41 +215,42 @@ pub(super) enum TopicMatch {
     Previous,
 }
 
-impl TopicIdentity {
+impl TopicIdTracker {
     /// Classifies the topic ID of a response. The first ID seen is adopted, and an empty ID (not sent by the
     /// broker) matches. The previous topic counts as restored once all responses have carried its ID for
     /// [`MISSING_TOPIC_GRACE`].
-    pub(super) fn classify(&mut self, id: &str, now: Instant) -> TopicMatch {
+    pub(super) fn classify(&mut self, id: &str, now: Instant) -> TopicIdComparison {
         if id.is_empty() {
-            return TopicMatch::Current;
+            return TopicIdComparison::Current;
         }
         if let Some(previous) = &mut self.previous {
             if *previous.id == *id && self.current_id.is_none() {
-                return TopicMatch::Different;
+                return TopicIdComparison::Different;
             }
             if *previous.id == *id {
                 let since = *previous.seen_since.get_or_insert(now);
                 return if now - since >= MISSING_TOPIC_GRACE {
-                    TopicMatch::Different
+                    TopicIdComparison::Different
                 } else {
-                    TopicMatch::Previous
+                    TopicIdComparison::Previous
                 };
             }
             previous.seen_since = None;
         }
         match self.current_id.as_deref() {
-            Some(current_id) if current_id != id => TopicMatch::Different,
-            Some(_) => TopicMatch::Current,
+            Some(current_id) if current_id != id => TopicIdComparison::Different,
+            Some(_) => TopicIdComparison::Current,
             None => {
                 self.current_id = Some(id.into());
-                TopicMatch::Current
+                TopicIdComparison::Current
             }
         }
     }
 
     /// Records that the topic was deleted. If the same topic is restored, reading resumes at `next_offset`.
     pub(super) fn into_deleted(self, next_offset: u64) -> Self {
-        let previous = self.current_id.map(|id| PreviousTopic { id, next_offset, seen_since: None });
+        let previous =
+            self.current_id.map(|id| PreviousTopicIncarnation { id, next_offset, seen_since: None });
         Self { current_id: None, previous, broker_sends_id: self.broker_sends_id }
     }
 
@@ -266,7 +267,7 @@ impl TopicIdentity {
         let saved_offset =
             self.previous.take().filter(|previous| *previous.id == *id).map(|previous| previous.next_offset);
         let outgoing_id = self.current_id.replace(id.into());
-        self.previous = outgoing_id.map(|id| PreviousTopic { id, next_offset, seen_since: None });
+        self.previous = outgoing_id.map(|id| PreviousTopicIncarnation { id, next_offset, seen_since: None });
         saved_offset
     }
 }
@@ -277,30 +278,33 @@ mod tests {
 
     #[test]
     fn previous_topic_id_is_accepted_only_after_grace_period() {
-        let mut identity = TopicIdentity::default();
+        let mut identity = TopicIdTracker::default();
         let now = Instant::now();
-        assert_eq!(identity.classify("", now), TopicMatch::Current);
-        assert_eq!(identity.classify("a", now), TopicMatch::Current);
-        assert_eq!(identity.classify("b", now), TopicMatch::Different);
+        assert_eq!(identity.classify("", now), TopicIdComparison::Current);
+        assert_eq!(identity.classify("a", now), TopicIdComparison::Current);
+        assert_eq!(identity.classify("b", now), TopicIdComparison::Different);
         assert_eq!(identity.replace("b", 7), None);
-        assert_eq!([identity.classify("b", now), identity.classify("", now)], [TopicMatch::Current; 2]);
-        assert_eq!(identity.classify("a", now), TopicMatch::Previous);
-        assert_eq!(identity.classify("c", now), TopicMatch::Different);
+        assert_eq!(
+            [identity.classify("b", now), identity.classify("", now)],
+            [TopicIdComparison::Current; 2]
+        );
+        assert_eq!(identity.classify("a", now), TopicIdComparison::Previous);
+        assert_eq!(identity.classify("c", now), TopicIdComparison::Different);
 
         // A response for the current topic restarts the grace period: the other responses came from a stale
         // broker.
-        assert_eq!(identity.classify("a", now), TopicMatch::Previous);
-        assert_eq!(identity.classify("b", now), TopicMatch::Current);
+        assert_eq!(identity.classify("a", now), TopicIdComparison::Previous);
+        assert_eq!(identity.classify("b", now), TopicIdComparison::Current);
         let later = now + MISSING_TOPIC_GRACE;
-        assert_eq!(identity.classify("a", later), TopicMatch::Previous);
-        assert_eq!(identity.classify("a", later + MISSING_TOPIC_GRACE), TopicMatch::Different);
+        assert_eq!(identity.classify("a", later), TopicIdComparison::Previous);
+        assert_eq!(identity.classify("a", later + MISSING_TOPIC_GRACE), TopicIdComparison::Different);
         assert_eq!(identity.replace("a", 3), Some(7), "reading resumes at the saved position");
-        assert_eq!(identity.classify("b", later), TopicMatch::Previous);
+        assert_eq!(identity.classify("b", later), TopicIdComparison::Previous);
 
         // The topic is deleted, and then either restored or replaced by a new topic.
         let mut deleted = identity.into_deleted(9);
-        assert_eq!(deleted.classify("a", later), TopicMatch::Different);
+        assert_eq!(deleted.classify("a", later), TopicIdComparison::Different);
         assert_eq!(deleted.replace("a", 0), Some(9));
-        assert_eq!(deleted.into_deleted(9).classify("c", later), TopicMatch::Current);
+        assert_eq!(deleted.into_deleted(9).classify("c", later), TopicIdComparison::Current);
     }
 }

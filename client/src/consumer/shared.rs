@@ -9,7 +9,7 @@ use tokio::sync::Notify;
 use wire::ids::TopicPartition;
 
 use super::notice::Notice;
-use super::partition_state::{AssignmentSource, NextAction, PartitionFetchState, ResetCause};
+use super::partition_state::{AssignmentSource, NextFetchAction, PartitionFetchState, PositionResetCause};
 use super::record::{Position, topic_partition};
 use crate::error::ClientError;
 use crate::metrics::ConsumerMetrics;
@@ -17,7 +17,7 @@ use crate::sync::Mutex;
 
 /// The batches of one partition from one fetch response.
 #[derive(Debug)]
-pub(super) struct Chunk {
+pub(super) struct FetchedPartitionBatches {
     pub(super) tp: TopicPartition,
     pub(super) topic: Arc<str>,
     pub(super) generation: u64,
@@ -30,16 +30,16 @@ pub(super) struct Chunk {
 /// An entry in the ordered queue that `poll` consumes.
 #[derive(Debug)]
 pub(super) enum FetchEvent {
-    Chunk(Chunk),
+    FetchedPartitionBatches(FetchedPartitionBatches),
     /// An error that prevents reading the partition.
     Error(TopicPartition, ClientError),
     /// A position reset, which takes effect after all previously fetched records.
-    PositionReset(ResumePoint),
+    PositionReset(PositionAfterReset),
 }
 
 /// The offset at which a partition resumes after a reset, with an optional notice for the application.
 #[derive(Debug)]
-pub(super) struct ResumePoint {
+pub(super) struct PositionAfterReset {
     tp: TopicPartition,
     generation: u64,
     to: u64,
@@ -48,7 +48,7 @@ pub(super) struct ResumePoint {
 
 /// A topic whose partitions are all assigned, and its known partition count.
 #[derive(Debug)]
-pub(super) struct TopicAssignment {
+pub(super) struct WholeTopicAssignment {
     pub(super) topic: String,
     pub(super) partitions: u32,
 }
@@ -56,7 +56,7 @@ pub(super) struct TopicAssignment {
 #[derive(Debug, Default)]
 pub(super) struct ConsumerState {
     pub(super) partitions: BTreeMap<TopicPartition, PartitionFetchState>,
-    pub(super) topic_assignment: Option<TopicAssignment>,
+    pub(super) topic_assignment: Option<WholeTopicAssignment>,
     ready: VecDeque<FetchEvent>,
     /// Total size of the chunks in `ready` and of the chunk currently being returned.
     buffered_bytes: usize,
@@ -89,7 +89,7 @@ impl SharedConsumerState {
     pub(super) fn assign(
         &self,
         assignment: BTreeSet<TopicPartition>,
-        topic_assignment: Option<TopicAssignment>,
+        topic_assignment: Option<WholeTopicAssignment>,
         initial: Position,
     ) {
         let origin =
@@ -175,13 +175,13 @@ impl SharedConsumerState {
         let Some(partition_state) = state.partitions.get_mut(&tp) else { return false };
         if paused
             && !partition_state.paused
-            && partition_state.next != NextAction::Halted
+            && partition_state.next != NextFetchAction::Halted
             && !partition_state.is_reset_pending
             && let Some(position) = partition_state.position
         {
             // Discard prefetched records, which would occupy buffer space that other partitions need.
             partition_state.generation = generation;
-            partition_state.next = NextAction::Fetch(position);
+            partition_state.next = NextFetchAction::Fetch(position);
             partition_state.call = None;
         }
         partition_state.paused = paused;
@@ -254,16 +254,18 @@ impl SharedConsumerState {
         let mut state = self.state.lock();
         loop {
             let next = state.ready.iter().position(|event| !state.is_event_paused(event))?;
-            if !allow_non_chunk && !matches!(state.ready.get(next), Some(FetchEvent::Chunk(_))) {
+            if !allow_non_chunk
+                && !matches!(state.ready.get(next), Some(FetchEvent::FetchedPartitionBatches(_)))
+            {
                 return None;
             }
             match state.ready.remove(next)? {
-                FetchEvent::Chunk(chunk) => {
+                FetchEvent::FetchedPartitionBatches(chunk) => {
                     let partition_state = state.partitions.get(&chunk.tp);
                     if partition_state
                         .is_some_and(|partition_state| partition_state.generation == chunk.generation)
                     {
-                        return Some(FetchEvent::Chunk(chunk));
+                        return Some(FetchEvent::FetchedPartitionBatches(chunk));
                     }
                     state.buffered_bytes = state.buffered_bytes.saturating_sub(chunk.bytes);
                     self.fetcher_wakeup.notify_one();
@@ -288,7 +290,7 @@ impl SharedConsumerState {
     }
 
     /// Returns false if a seek or a new assignment has made the chunk stale.
-    pub(super) fn is_current(&self, chunk: &Chunk) -> bool {
+    pub(super) fn is_current(&self, chunk: &FetchedPartitionBatches) -> bool {
         let state = self.state.lock();
         state
             .partitions
@@ -297,19 +299,19 @@ impl SharedConsumerState {
     }
 
     /// Returns true if the chunk is current and its partition is paused.
-    pub(super) fn is_chunk_paused(&self, chunk: &Chunk) -> bool {
+    pub(super) fn is_chunk_paused(&self, chunk: &FetchedPartitionBatches) -> bool {
         self.state.lock().is_paused(&chunk.tp, chunk.generation)
     }
 
     /// Returns a partially consumed chunk to the front of the queue.
-    pub(super) fn requeue(&self, chunk: Chunk) {
-        self.state.lock().ready.push_front(FetchEvent::Chunk(chunk));
+    pub(super) fn requeue(&self, chunk: FetchedPartitionBatches) {
+        self.state.lock().ready.push_front(FetchEvent::FetchedPartitionBatches(chunk));
         // Paused chunks do not count against the prefetch limit, so other partitions may be fetchable again.
         self.fetcher_wakeup.notify_one();
     }
 
     /// Advances the chunk's partition to `position` and adds `returned` to the record counter.
-    pub(super) fn advance(&self, chunk: &Chunk, position: u64, returned: usize) {
+    pub(super) fn advance(&self, chunk: &FetchedPartitionBatches, position: u64, returned: usize) {
         let mut state = self.state.lock();
         state.counters.records += returned as u64;
         if let Some(partition_state) = state
@@ -325,7 +327,7 @@ impl SharedConsumerState {
     }
 
     /// Releases the buffer space of a chunk that was fully returned or discarded.
-    pub(super) fn release_chunk(&self, chunk: &Chunk) {
+    pub(super) fn release_chunk(&self, chunk: &FetchedPartitionBatches) {
         let mut state = self.state.lock();
         state.buffered_bytes = state.buffered_bytes.saturating_sub(chunk.bytes);
         drop(state);
@@ -335,7 +337,7 @@ impl SharedConsumerState {
     /// Handles a chunk that cannot be decoded. Later chunks of the partition are discarded, because returning
     /// them would skip the corrupt records. The records are fetched again, since another replica may have an
     /// intact copy.
-    pub(super) fn handle_decode_error(&self, chunk: &Chunk, error: ClientError) {
+    pub(super) fn handle_decode_error(&self, chunk: &FetchedPartitionBatches, error: ClientError) {
         let mut state = self.state.lock();
         let generation = state.next_generation();
         let Some(partition_state) = state
@@ -348,7 +350,7 @@ impl SharedConsumerState {
         partition_state.generation = generation;
         match partition_state.position.filter(|_| !partition_state.is_reset_pending) {
             Some(position) => {
-                partition_state.next = NextAction::Fetch(position);
+                partition_state.next = NextFetchAction::Fetch(position);
                 state.report_and_retry(&chunk.tp, error);
             }
             // The position belongs to a deleted topic, so the records cannot be fetched again.
@@ -398,7 +400,7 @@ impl ConsumerState {
     /// Returns true if the event is a chunk or position reset of a paused partition.
     fn is_event_paused(&self, event: &FetchEvent) -> bool {
         let (tp, generation) = match event {
-            FetchEvent::Chunk(chunk) => (&chunk.tp, chunk.generation),
+            FetchEvent::FetchedPartitionBatches(chunk) => (&chunk.tp, chunk.generation),
             FetchEvent::PositionReset(resume) => (&resume.tp, resume.generation),
             FetchEvent::Error(..) => return false,
         };
@@ -413,29 +415,31 @@ impl ConsumerState {
 
     fn paused_bytes(&self) -> usize {
         let paused_events = self.ready.iter().filter(|event| self.is_event_paused(event));
-        paused_events.map(|event| if let FetchEvent::Chunk(chunk) = event { chunk.bytes } else { 0 }).sum()
+        paused_events
+            .map(|event| if let FetchEvent::FetchedPartitionBatches(chunk) = event { chunk.bytes } else { 0 })
+            .sum()
     }
 
     /// Applies the result of an offset lookup to a partition.
     pub(super) fn set_resolved_offset(&mut self, tp: &TopicPartition, offset: u64) {
         let Some(partition_state) = self.partitions.get_mut(tp) else { return };
         partition_state.backoff.reset();
-        partition_state.next = NextAction::Fetch(offset);
+        partition_state.next = NextFetchAction::Fetch(offset);
         partition_state.start = Some(offset);
         let Some(reset_cause) = partition_state.reset_cause.take() else {
             partition_state.position = Some(offset);
             return;
         };
         let notice = match reset_cause {
-            ResetCause::Missed(from) if from < offset => {
+            PositionResetCause::Missed(from) if from < offset => {
                 Some(Notice::Missed { at: tp.clone(), from, to: offset })
             }
             // The position was beyond the end of the log.
-            ResetCause::Missed(_) => None,
-            ResetCause::Recreated(reached) => Some(Notice::Recreated { at: tp.clone(), reached }),
+            PositionResetCause::Missed(_) => None,
+            PositionResetCause::Recreated(reached) => Some(Notice::Recreated { at: tp.clone(), reached }),
         };
         let resume =
-            ResumePoint { tp: tp.clone(), generation: partition_state.generation, to: offset, notice };
+            PositionAfterReset { tp: tp.clone(), generation: partition_state.generation, to: offset, notice };
         self.ready.push_back(FetchEvent::PositionReset(resume));
     }
 
@@ -453,7 +457,7 @@ impl ConsumerState {
                 Some(partition_state) => {
                     partition_state.begin_reset(
                         Position::Earliest,
-                        ResetCause::Recreated(partition_state.fetch_offset()),
+                        PositionResetCause::Recreated(partition_state.fetch_offset()),
                     );
                     partition_state.is_deleted = false;
                 }
@@ -492,11 +496,11 @@ impl ConsumerState {
         self.ready.extend(newly_deleted.map(|tp| FetchEvent::Error(tp, error)));
     }
 
-    pub(super) fn push(&mut self, chunk: Chunk) {
+    pub(super) fn push(&mut self, chunk: FetchedPartitionBatches) {
         self.buffered_bytes += chunk.bytes;
         self.counters.batches += chunk.batches.len() as u64;
         self.counters.bytes += chunk.bytes as u64;
-        self.ready.push_back(FetchEvent::Chunk(chunk));
+        self.ready.push_back(FetchEvent::FetchedPartitionBatches(chunk));
     }
 
     /// Queues an error behind the records already fetched and schedules a retry of the partition. The error
@@ -514,7 +518,7 @@ impl ConsumerState {
     /// Halts a partition until a seek, and queues the error behind the records already fetched.
     pub(super) fn report_and_halt(&mut self, tp: &TopicPartition, error: ClientError) {
         if let Some(partition_state) = self.partitions.get_mut(tp) {
-            partition_state.next = NextAction::Halted;
+            partition_state.next = NextFetchAction::Halted;
             partition_state.call = None;
             self.ready.push_back(FetchEvent::Error(tp.clone(), error));
         }

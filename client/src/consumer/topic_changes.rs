@@ -8,13 +8,13 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::TopicPartition;
 
-use super::fetcher::{CallResult, Fetcher, TopicLookup};
-use super::partition_state::{AssignmentSource, NextAction, ResetCause};
+use super::fetcher::{Fetcher, FetcherRpcResult, TopicLookupResult};
+use super::partition_state::{AssignmentSource, NextFetchAction, PositionResetCause};
 use super::record::Position;
 use super::shared::ConsumerState;
 use crate::config::OffsetReset;
 use crate::error::ClientError;
-use crate::metadata::{MISSING_TOPIC_GRACE, TopicView, unknown_partition};
+use crate::metadata::{CachedTopicMetadata, MISSING_TOPIC_GRACE, unknown_partition};
 
 /// Timeout of one topic lookup. A lookup that times out is retried.
 const TOPIC_LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);
@@ -32,18 +32,18 @@ impl Fetcher {
         }
         let core = Arc::clone(&self.core);
         self.calls.spawn(async move {
-            let has_partition = |result: &TopicView| result.partition_count() > partition;
+            let has_partition = |result: &CachedTopicMetadata| result.partition_count() > partition;
             let deadline = Instant::now() + TOPIC_LOOKUP_TIMEOUT;
             let result =
                 core.metadata.wait_for_topic(&topic, deadline, MISSING_TOPIC_GRACE, has_partition).await;
-            CallResult::TopicLookup(TopicLookup { topic, result })
+            FetcherRpcResult::TopicLookupResult(TopicLookupResult { topic, result })
         });
     }
 
     /// Applies a topic lookup to the partitions that were waiting for it. Each partition resumes, restarts on
     /// the recreated topic, or stops.
-    pub(super) fn on_topic_lookup(&mut self, lookup: TopicLookup) {
-        let TopicLookup { topic, result: found } = lookup;
+    pub(super) fn on_topic_lookup(&mut self, lookup: TopicLookupResult) {
+        let TopicLookupResult { topic, result: found } = lookup;
         self.pending_lookups.remove(&topic);
         let mut state = self.shared.state.lock();
         let affected = state
@@ -83,7 +83,12 @@ impl Fetcher {
     }
 
     /// Updates a partition after a lookup has confirmed that its topic exists.
-    fn apply_topic_metadata(&self, state: &mut ConsumerState, tp: &TopicPartition, topic_view: &TopicView) {
+    fn apply_topic_metadata(
+        &self,
+        state: &mut ConsumerState,
+        tp: &TopicPartition,
+        topic_view: &CachedTopicMetadata,
+    ) {
         let Some(partition_state) = state.partitions.get_mut(tp) else { return };
         if tp.partition.0 >= topic_view.partition_count() {
             match partition_state.source {
@@ -96,7 +101,7 @@ impl Fetcher {
                 // The recreated topic has fewer partitions. Stop reading this one without an error.
                 AssignmentSource::Topic => {
                     (partition_state.is_deleted, partition_state.needs_topic_lookup, partition_state.next) =
-                        (true, false, NextAction::Halted);
+                        (true, false, NextFetchAction::Halted);
                     state.shrink(topic_view.partition_count());
                 }
             }
@@ -118,7 +123,7 @@ impl Fetcher {
         let old_offset = partition_state.fetch_offset();
         let saved_offset = partition_state.identity.replace(id, old_offset);
         if let Some(offset) = saved_offset.filter(|_| partition_state.source != AssignmentSource::Group) {
-            partition_state.begin_reset(Position::Earliest, ResetCause::Missed(offset));
+            partition_state.begin_reset(Position::Earliest, PositionResetCause::Missed(offset));
             return state.set_resolved_offset(tp, offset);
         }
         if partition_state.source != AssignmentSource::Group && self.config.offset_reset == OffsetReset::Error
@@ -129,7 +134,7 @@ impl Fetcher {
                 .hint("seek to a position in the new topic");
             return state.report_and_halt(tp, ClientError::Failed(error));
         }
-        partition_state.begin_reset(Position::Earliest, ResetCause::Recreated(old_offset));
+        partition_state.begin_reset(Position::Earliest, PositionResetCause::Recreated(old_offset));
         if partition_state.source == AssignmentSource::Group {
             partition_state.not_before = Some(Instant::now() + GROUP_REASSIGN_TIMEOUT);
         }

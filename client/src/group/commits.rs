@@ -20,14 +20,16 @@ use wire::error_code::ErrorCode;
 use wire::ids::TopicPartition;
 use wire::pb;
 
-use super::membership::Membership;
-use super::offset_tracker::{CommitFence, FencedOffsets, OffsetCommit, OffsetTracker, PendingRelease};
+use super::membership::SharedMembershipState;
+use super::offset_tracker::{
+    MemberIdAndEpoch, OffsetCommit, OffsetTracker, OffsetsWithMemberEpoch, PendingPartitionRelease,
+};
 use crate::any_broker::{CallTimeouts, PreferredBroker};
 use crate::connection::Connection;
 use crate::consumer::SharedConsumerState;
 use crate::core::ClientCore;
 use crate::error::ClientError;
-use crate::retry::RetryPolicy;
+use crate::retry::RetryCondition;
 use crate::time::{ms, sleep_until};
 
 /// Maximum number of queued commits; further commits are rejected. Each commit is bounded by the partitions
@@ -42,18 +44,18 @@ const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(3);
 const SEEK_RESOLVE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A queued offset commit.
-pub(super) struct CommitRequest {
+pub(super) struct QueuedOffsetCommit {
     /// The offsets to commit. `None` if the request only carries an action that must run after all earlier
     /// commits.
-    fenced: Option<FencedOffsets>,
+    fenced: Option<OffsetsWithMemberEpoch>,
     /// Partitions whose seek target is committed too, as soon as it is known.
     pending_seeks: Vec<TopicPartition>,
     action: PostCommitAction,
 }
 
-impl CommitRequest {
+impl QueuedOffsetCommit {
     /// Returns true if this request can be merged into one RPC with `others`.
-    fn can_merge_with(&self, others: Option<&FencedOffsets>) -> bool {
+    fn can_merge_with(&self, others: Option<&OffsetsWithMemberEpoch>) -> bool {
         let (Some(own), Some(others)) = (&self.fenced, others) else { return true };
         own.fence == others.fence && own.offsets.len() + others.offsets.len() <= PARTITIONS_MAX
     }
@@ -74,7 +76,7 @@ enum PostCommitAction {
     /// awaited.
     Close(CommitReplySender),
     /// Release the partitions to the group.
-    Release(PendingRelease),
+    Release(PendingPartitionRelease),
 }
 
 type CommitReplySender = oneshot::Sender<Result<(), ClientError>>;
@@ -83,7 +85,7 @@ type CommitReplySender = oneshot::Sender<Result<(), ClientError>>;
 #[derive(Debug, Clone)]
 pub struct Committer {
     offset_tracker: Arc<OffsetTracker>,
-    queue: mpsc::Sender<CommitRequest>,
+    queue: mpsc::Sender<QueuedOffsetCommit>,
 }
 
 /// A commit in progress. Await it for the result; dropping it does not cancel the commit.
@@ -95,7 +97,7 @@ pub struct PendingCommit {
 }
 
 impl Committer {
-    pub(super) fn new(offset_tracker: Arc<OffsetTracker>) -> (Self, mpsc::Receiver<CommitRequest>) {
+    pub(super) fn new(offset_tracker: Arc<OffsetTracker>) -> (Self, mpsc::Receiver<QueuedOffsetCommit>) {
         let (queue, requests) = mpsc::channel(MAX_QUEUED_COMMITS);
         (Self { offset_tracker, queue }, requests)
     }
@@ -118,14 +120,14 @@ impl Committer {
     /// Queues a commit of `uncommitted`, if any, and of the seek targets of `pending_seeks`.
     pub(super) fn enqueue_commit(
         &self,
-        uncommitted: Option<FencedOffsets>,
+        uncommitted: Option<OffsetsWithMemberEpoch>,
         pending_seeks: Vec<TopicPartition>,
     ) -> PendingCommit {
         let Some(fenced) = self.offsets_to_commit(uncommitted, &pending_seeks) else {
             return PendingCommit::from_result(Ok(()));
         };
         let (reply, receiver) = oneshot::channel();
-        match self.queue.try_send(CommitRequest {
+        match self.queue.try_send(QueuedOffsetCommit {
             fenced: Some(fenced),
             pending_seeks,
             action: PostCommitAction::Respond(reply),
@@ -150,11 +152,11 @@ impl Committer {
     /// returned).
     pub(super) async fn finish(
         &self,
-        uncommitted: Option<FencedOffsets>,
+        uncommitted: Option<OffsetsWithMemberEpoch>,
         pending_seeks: Vec<TopicPartition>,
     ) -> Result<(), ClientError> {
         let (reply, receiver) = oneshot::channel();
-        let request = CommitRequest {
+        let request = QueuedOffsetCommit {
             fenced: self.offsets_to_commit(uncommitted, &pending_seeks),
             pending_seeks,
             action: PostCommitAction::Close(reply),
@@ -170,7 +172,7 @@ impl Committer {
         let Ok(permit) = self.queue.try_reserve() else { return };
         let (release, uncommitted) = self.offset_tracker.begin_release(partitions);
         let fenced = uncommitted.filter(|_| auto_commit);
-        permit.send(CommitRequest {
+        permit.send(QueuedOffsetCommit {
             fenced,
             pending_seeks: Vec::new(),
             action: PostCommitAction::Release(release),
@@ -179,11 +181,11 @@ impl Committer {
 
     fn offsets_to_commit(
         &self,
-        uncommitted: Option<FencedOffsets>,
+        uncommitted: Option<OffsetsWithMemberEpoch>,
         pending_seeks: &[TopicPartition],
-    ) -> Option<FencedOffsets> {
+    ) -> Option<OffsetsWithMemberEpoch> {
         let fence = || self.offset_tracker.fence().filter(|_| !pending_seeks.is_empty());
-        uncommitted.or_else(|| fence().map(|fence| FencedOffsets { fence, offsets: Vec::new() }))
+        uncommitted.or_else(|| fence().map(|fence| OffsetsWithMemberEpoch { fence, offsets: Vec::new() }))
     }
 }
 
@@ -210,7 +212,7 @@ pub(super) struct CommitTask {
     pub(super) core: Arc<ClientCore>,
     pub(super) group_id: String,
     pub(super) offset_tracker: Arc<OffsetTracker>,
-    pub(super) membership: Arc<Membership>,
+    pub(super) membership: Arc<SharedMembershipState>,
     pub(super) reader: Arc<SharedConsumerState>,
     /// The latest failure that no caller received, with the offsets of all such failures that no later commit
     /// has superseded.
@@ -220,7 +222,11 @@ pub(super) struct CommitTask {
 }
 
 impl CommitTask {
-    pub(super) async fn run(mut self, mut requests: mpsc::Receiver<CommitRequest>, stop: CancellationToken) {
+    pub(super) async fn run(
+        mut self,
+        mut requests: mpsc::Receiver<QueuedOffsetCommit>,
+        stop: CancellationToken,
+    ) {
         let mut next_auto_commit = self.auto_commit_interval.map(|interval| Instant::now() + interval);
         loop {
             let mut batch = Vec::new();
@@ -253,9 +259,9 @@ impl CommitTask {
 
     /// Commits a batch of requests, merging consecutive requests with the same fence. Known offsets are
     /// committed first, without waiting for seek targets to be resolved.
-    async fn commit_batch(&mut self, batch: Vec<CommitRequest>) {
+    async fn commit_batch(&mut self, batch: Vec<QueuedOffsetCommit>) {
         let mut batch = VecDeque::from(batch);
-        while let Some(CommitRequest { mut fenced, pending_seeks, action }) = batch.pop_front() {
+        while let Some(QueuedOffsetCommit { mut fenced, pending_seeks, action }) = batch.pop_front() {
             let mut actions = vec![(action, pending_seeks)];
             while batch.front().is_some_and(|next| next.can_merge_with(fenced.as_ref()))
                 && let Some(next) = batch.pop_front()
@@ -298,9 +304,9 @@ impl CommitTask {
     /// a commit must not move it backwards.
     fn forward_seek_commits(
         &self,
-        fence: CommitFence,
+        fence: MemberIdAndEpoch,
         seek_offsets: &BTreeMap<TopicPartition, Option<u64>>,
-    ) -> FencedOffsets {
+    ) -> OffsetsWithMemberEpoch {
         let seek_offsets = seek_offsets.iter().filter_map(|(tp, offset)| Some((tp, (*offset)?)));
         let forward_offsets =
             seek_offsets.filter(|(tp, offset)| self.offset_tracker.committed_offset(tp) <= Some(*offset));
@@ -309,7 +315,7 @@ impl CommitTask {
             offset,
             metadata: String::new(),
         };
-        FencedOffsets { fence, offsets: forward_offsets.map(commit).collect() }
+        OffsetsWithMemberEpoch { fence, offsets: forward_offsets.map(commit).collect() }
     }
 
     /// Runs the post-commit action of each merged request with the result of the commit.
@@ -359,8 +365,8 @@ impl CommitTask {
         }
     }
 
-    async fn commit(&mut self, fenced: FencedOffsets) -> Result<(), CommitFailure> {
-        let FencedOffsets { fence, offsets } = fenced;
+    async fn commit(&mut self, fenced: OffsetsWithMemberEpoch) -> Result<(), CommitFailure> {
+        let OffsetsWithMemberEpoch { fence, offsets } = fenced;
         // Commit the highest offset per partition, because workers can finish in any order.
         let mut highest: BTreeMap<TopicPartition, OffsetCommit> = BTreeMap::new();
         for commit in offsets {
@@ -391,7 +397,11 @@ impl CommitTask {
         outcome
     }
 
-    async fn commit_chunk(&self, fence: &CommitFence, chunk: &[OffsetCommit]) -> Result<(), ClientError> {
+    async fn commit_chunk(
+        &self,
+        fence: &MemberIdAndEpoch,
+        chunk: &[OffsetCommit],
+    ) -> Result<(), ClientError> {
         let request = pb::CommitOffsetsRequest {
             group_id: self.group_id.clone(),
             member_id: fence.member_id.clone(),
@@ -407,7 +417,7 @@ impl CommitTask {
         };
         let pending = self.core.call_any_broker_with_timeouts(
             timeouts,
-            RetryPolicy::Idempotent,
+            RetryCondition::Idempotent,
             PreferredBroker::Coordinator,
             call,
         );

@@ -137,13 +137,13 @@ impl GroupConsumer {
         self.ready.front().is_some_and(|record| record.offset == *offset && is_from_partition(record, tp))
     }
 
-    fn take_next_record(&mut self) -> Option<InFlightRecord<'_>> {
+    fn take_next_record(&mut self) -> Option<RecordRedeliveryGuard<'_>> {
         let record = self.ready.pop_front()?;
         let tp = topic_partition(&*record.topic, record.partition);
         // The handler may commit the record itself.
         self.offset_tracker.set_returned(&tp, Some(record.offset + 1));
         let redeliver = self.config.guarantee != Guarantee::AtMostOnce;
-        Some(InFlightRecord {
+        Some(RecordRedeliveryGuard {
             ready: &mut self.ready,
             offset_tracker: &self.offset_tracker,
             tp,
@@ -155,7 +155,7 @@ impl GroupConsumer {
 
 /// A record that a handler is processing. If this guard is dropped before the record is marked as processed
 /// (the handler failed or was cancelled) and `redeliver` is set, the record is requeued.
-struct InFlightRecord<'c> {
+struct RecordRedeliveryGuard<'c> {
     ready: &'c mut VecDeque<ConsumedRecord>,
     offset_tracker: &'c OffsetTracker,
     tp: TopicPartition,
@@ -163,14 +163,14 @@ struct InFlightRecord<'c> {
     redeliver: bool,
 }
 
-impl InFlightRecord<'_> {
+impl RecordRedeliveryGuard<'_> {
     fn mark_processed(mut self) {
         self.redeliver = false;
         self.offset_tracker.mark_processed([self.tp.clone()]);
     }
 }
 
-impl Drop for InFlightRecord<'_> {
+impl Drop for RecordRedeliveryGuard<'_> {
     fn drop(&mut self) {
         if self.redeliver {
             self.offset_tracker.set_returned(&self.tp, Some(self.record.offset));

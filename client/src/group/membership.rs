@@ -22,7 +22,7 @@ pub(super) struct Subscription {
 
 /// The consumer's membership as confirmed by the coordinator.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Member {
+pub(super) struct ConfirmedMembership {
     pub(super) id: String,
     /// The latest member epoch received from the coordinator.
     pub(super) epoch: u64,
@@ -44,7 +44,7 @@ pub(super) enum MembershipEvent {
 
 /// The next action of the session task.
 #[derive(Debug, Clone, PartialEq)]
-pub(super) enum SessionAction {
+pub(super) enum NextSessionAction {
     /// Wait until the consumer requests something.
     Wait,
     Join {
@@ -53,7 +53,7 @@ pub(super) enum SessionAction {
         subscription: Subscription,
     },
     Heartbeat {
-        member: Member,
+        member: ConfirmedMembership,
         released: Vec<TopicPartition>,
         /// The subscription, if it has patterns. It is resent because the patterns may match topics created
         /// later.
@@ -61,7 +61,7 @@ pub(super) enum SessionAction {
     },
     /// Leave the group because the application exceeded the maximum poll interval.
     PollIntervalExceeded {
-        member: Member,
+        member: ConfirmedMembership,
     },
     Leave {
         id: Option<String>,
@@ -75,7 +75,7 @@ struct MembershipState {
     /// The version of the latest subscription. `joined_version` is the version that the coordinator knows.
     subscription_version: u64,
     joined_version: u64,
-    member: Option<Member>,
+    member: Option<ConfirmedMembership>,
     pending_event: Option<MembershipEvent>,
     /// The error that prevents joining the group. It is reported once.
     join_error: Option<ApiError>,
@@ -92,7 +92,7 @@ struct MembershipState {
 
 /// The membership state behind a lock, with the notifications that signal changes to it.
 #[derive(Debug)]
-pub(super) struct Membership {
+pub(super) struct SharedMembershipState {
     state: Mutex<MembershipState>,
     max_poll_interval: Duration,
     /// Wakes `poll`.
@@ -101,7 +101,7 @@ pub(super) struct Membership {
     session_wakeup: Notify,
 }
 
-impl Membership {
+impl SharedMembershipState {
     pub(super) fn new(max_poll_interval: Duration) -> Self {
         Self {
             state: Mutex::default(),
@@ -126,7 +126,7 @@ impl Membership {
         self.state.lock().subscription.clone().unwrap_or_default()
     }
 
-    pub(super) fn member(&self) -> Option<Member> {
+    pub(super) fn member(&self) -> Option<ConfirmedMembership> {
         self.state.lock().member.clone()
     }
 
@@ -214,33 +214,33 @@ impl Membership {
         self.session_wakeup.notified().await;
     }
 
-    pub(super) fn next_action(&self, now: Instant) -> SessionAction {
+    pub(super) fn next_action(&self, now: Instant) -> NextSessionAction {
         let state = self.state.lock();
         let id = state.member.as_ref().map(|member| member.id.clone());
         if let Some(permanent) = state.leaving {
-            return SessionAction::Leave { id, permanent };
+            return NextSessionAction::Leave { id, permanent };
         }
         let is_lost = matches!(state.pending_event, Some(MembershipEvent::Lost(_)));
         let Some(subscription) =
             state.subscription.as_ref().filter(|_| !is_lost && state.join_error.is_none())
         else {
-            return SessionAction::Wait;
+            return NextSessionAction::Wait;
         };
         if let Some(member) = &state.member
             && state
                 .busy_since
                 .is_some_and(|since| now.saturating_duration_since(since) >= self.max_poll_interval)
         {
-            return SessionAction::PollIntervalExceeded { member: member.clone() };
+            return NextSessionAction::PollIntervalExceeded { member: member.clone() };
         }
         match &state.member {
             Some(member) if state.joined_version == state.subscription_version => {
                 let released = state.released.iter().cloned().collect();
                 let pattern_subscription =
                     Some(subscription).filter(|current| !current.patterns.is_empty()).cloned();
-                SessionAction::Heartbeat { member: member.clone(), released, pattern_subscription }
+                NextSessionAction::Heartbeat { member: member.clone(), released, pattern_subscription }
             }
-            _ => SessionAction::Join {
+            _ => NextSessionAction::Join {
                 id,
                 subscription_version: state.subscription_version,
                 subscription: subscription.clone(),
@@ -257,7 +257,12 @@ impl Membership {
             || state.released.iter().any(|tp| !in_flight_releases.contains(tp))
     }
 
-    pub(super) fn on_joined(&self, subscription_version: u64, member: Member, assignment: pb::Assignment) {
+    pub(super) fn on_joined(
+        &self,
+        subscription_version: u64,
+        member: ConfirmedMembership,
+        assignment: pb::Assignment,
+    ) {
         let mut state = self.state.lock();
         state.joined_version = subscription_version;
         state.pending_event =

@@ -40,15 +40,15 @@ use wire::topic_pattern::TopicPattern;
 
 use self::commits::{CommitTask, partition_commit};
 use self::config::{GroupConfig, Guarantee};
-use self::membership::{Membership, Subscription};
-use self::offset_tracker::{FencedOffsets, OffsetTracker};
+use self::membership::{SharedMembershipState, Subscription};
+use self::offset_tracker::{OffsetTracker, OffsetsWithMemberEpoch};
 use self::owned_partition::{OwnedPartitionState, RebalanceListener, is_from_partition};
-use self::session::GroupSession;
+use self::session::GroupHeartbeatTask;
 use crate::consumer::{ConsumedRecord, Consumer, Notice, topic_partition};
 use crate::core::ClientCore;
 use crate::error::ClientError;
 use crate::metrics::ConsumerMetrics;
-use crate::tasks::Tasks;
+use crate::tasks::BackgroundTaskSet;
 use crate::time::{deadline_after, ms, sleep_until};
 
 pub use self::commits::{Committer, PendingCommit};
@@ -84,7 +84,7 @@ pub struct GroupConsumer {
     core: Arc<ClientCore>,
     config: GroupConfig,
     reader: Consumer,
-    membership: Arc<Membership>,
+    membership: Arc<SharedMembershipState>,
     offset_tracker: Arc<OffsetTracker>,
     committer: Committer,
     owned_partitions: BTreeMap<TopicPartition, OwnedPartitionState>,
@@ -102,7 +102,7 @@ pub struct GroupConsumer {
     group_paused: bool,
     pending_rebalances: VecDeque<Rebalance>,
     listener: Option<RebalanceListener>,
-    tasks: Tasks,
+    tasks: BackgroundTaskSet,
 }
 
 impl fmt::Debug for GroupConsumer {
@@ -118,11 +118,11 @@ impl GroupConsumer {
     pub(crate) fn start(core: Arc<ClientCore>, config: GroupConfig) -> Result<Self, ClientError> {
         config.validate()?;
         let reader = Consumer::start(Arc::clone(&core), config.consumer.clone())?;
-        let membership = Arc::new(Membership::new(ms(config.max_poll_interval_ms)));
+        let membership = Arc::new(SharedMembershipState::new(ms(config.max_poll_interval_ms)));
         let offset_tracker = Arc::new(OffsetTracker::default());
         let (committer, requests) = Committer::new(Arc::clone(&offset_tracker));
-        let tasks = Tasks::new(&core.runtime);
-        let session = GroupSession::new(Arc::clone(&core), config.clone(), Arc::clone(&membership));
+        let tasks = BackgroundTaskSet::new(&core.runtime);
+        let session = GroupHeartbeatTask::new(Arc::clone(&core), config.clone(), Arc::clone(&membership));
         tasks.spawn(session.run(tasks.token()));
         let auto_commit = config.guarantee == Guarantee::AtLeastOnce;
         let commits = CommitTask {
@@ -405,7 +405,7 @@ impl GroupConsumer {
     /// Waits for the final commit and all earlier commits, leaves the group, and stops all tasks.
     async fn commit_and_leave(
         self,
-        uncommitted: Option<FencedOffsets>,
+        uncommitted: Option<OffsetsWithMemberEpoch>,
         pending_seeks: Vec<TopicPartition>,
         permanent: bool,
     ) -> Result<(), ClientError> {
@@ -434,7 +434,7 @@ impl GroupConsumer {
     /// Waits until there are records to return. Returns false if `deadline` passes first.
     async fn wait_for_records(&mut self, deadline: Instant) -> Result<bool, ClientError> {
         self.mark_processed();
-        let _poll_guard = PollGuard::new(&self.membership);
+        let _poll_guard = InsidePollGuard::new(&self.membership);
         loop {
             self.process_membership_events().await?;
             let valid_until = self.membership.valid_until().filter(|until| *until > Instant::now());
@@ -509,7 +509,7 @@ impl GroupConsumer {
 }
 
 /// Checks that a subscribed topic exists, and has `poll` report it if it does not.
-async fn check_topic_exists(core: Arc<ClientCore>, membership: Arc<Membership>, topic: String) {
+async fn check_topic_exists(core: Arc<ClientCore>, membership: Arc<SharedMembershipState>, topic: String) {
     loop {
         match core.metadata.partition_count(&topic, Instant::now() + POLL_TIMEOUT).await {
             Err(ClientError::Failed(error)) if error.code == ErrorCode::UnknownTopic => {
@@ -539,16 +539,16 @@ fn next_offsets_by_partition<'r>(
 }
 
 /// Marks the application as waiting in `poll`. Dropping the guard marks it as processing records.
-struct PollGuard(Arc<Membership>);
+struct InsidePollGuard(Arc<SharedMembershipState>);
 
-impl PollGuard {
-    fn new(membership: &Arc<Membership>) -> Self {
+impl InsidePollGuard {
+    fn new(membership: &Arc<SharedMembershipState>) -> Self {
         membership.set_busy(false);
         Self(Arc::clone(membership))
     }
 }
 
-impl Drop for PollGuard {
+impl Drop for InsidePollGuard {
     fn drop(&mut self) {
         self.0.set_busy(true);
     }

@@ -12,7 +12,7 @@ use crate::sync::Mutex;
 /// The member ID and epoch that fence a commit. They are the values under which the application received the
 /// records.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct CommitFence {
+pub(super) struct MemberIdAndEpoch {
     pub(super) member_id: String,
     pub(super) epoch: u64,
 }
@@ -30,7 +30,7 @@ pub struct OffsetCommit {
 
 /// The tracked offsets of one partition that the member owns.
 #[derive(Debug, Clone, Default)]
-struct PartitionOffsets {
+struct TrackedPartitionOffsets {
     /// Offset after the last record that `poll` returned. Nothing beyond it may be committed.
     returned: Option<u64>,
     /// Offset after the last processed record.
@@ -43,22 +43,22 @@ struct PartitionOffsets {
 
 #[derive(Debug, Default)]
 struct OffsetTrackerState {
-    fence: Option<CommitFence>,
-    partitions: BTreeMap<TopicPartition, PartitionOffsets>,
+    fence: Option<MemberIdAndEpoch>,
+    partitions: BTreeMap<TopicPartition, TrackedPartitionOffsets>,
     last_release_id: u64,
 }
 
 /// Partitions that are released to the group once their processed records have been committed.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct PendingRelease {
+pub(super) struct PendingPartitionRelease {
     id: u64,
     partitions: Vec<TopicPartition>,
 }
 
 /// Offsets to commit under one member ID and epoch.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct FencedOffsets {
-    pub(super) fence: CommitFence,
+pub(super) struct OffsetsWithMemberEpoch {
+    pub(super) fence: MemberIdAndEpoch,
     pub(super) offsets: Vec<OffsetCommit>,
 }
 
@@ -68,7 +68,8 @@ pub(super) struct OffsetTracker(Mutex<OffsetTrackerState>);
 impl OffsetTracker {
     /// Starts tracking a partition at its committed offset.
     pub(super) fn add_partition(&self, tp: &TopicPartition, committed: Option<u64>) {
-        let entry = PartitionOffsets { returned: committed, committed, ..PartitionOffsets::default() };
+        let entry =
+            TrackedPartitionOffsets { returned: committed, committed, ..TrackedPartitionOffsets::default() };
         self.0.lock().partitions.insert(tp.clone(), entry);
     }
 
@@ -82,7 +83,7 @@ impl OffsetTracker {
     pub(super) fn begin_release(
         &self,
         mut partitions: Vec<TopicPartition>,
-    ) -> (PendingRelease, Option<FencedOffsets>) {
+    ) -> (PendingPartitionRelease, Option<OffsetsWithMemberEpoch>) {
         partitions.sort_unstable();
         let mut state = self.0.lock();
         let uncommitted = state.collect_uncommitted(|tp, entry| {
@@ -95,13 +96,13 @@ impl OffsetTracker {
                 entry.release_id = Some(id);
             }
         }
-        (PendingRelease { id, partitions }, uncommitted)
+        (PendingPartitionRelease { id, partitions }, uncommitted)
     }
 
     /// Completes a release after its final commit, whether or not the commit succeeded. Returns the released
     /// partitions, excluding any that were reassigned to this member or lost in the meantime.
-    pub(super) fn finish_release(&self, release: PendingRelease) -> Vec<TopicPartition> {
-        let PendingRelease { id, mut partitions } = release;
+    pub(super) fn finish_release(&self, release: PendingPartitionRelease) -> Vec<TopicPartition> {
+        let PendingPartitionRelease { id, mut partitions } = release;
         let mut state = self.0.lock();
         partitions.retain(|tp| state.partitions.get(tp).is_some_and(|entry| entry.release_id == Some(id)));
         for tp in &partitions {
@@ -130,7 +131,7 @@ impl OffsetTracker {
 
     /// Sets the fence for later commits. `None` means that the consumer is not a member, and clears all
     /// partitions.
-    pub(super) fn set_fence(&self, fence: Option<CommitFence>) {
+    pub(super) fn set_fence(&self, fence: Option<MemberIdAndEpoch>) {
         let mut state = self.0.lock();
         if fence.is_none() {
             state.partitions.clear();
@@ -177,17 +178,17 @@ impl OffsetTracker {
     }
 
     /// Offsets that are processed but not committed.
-    pub(super) fn uncommitted_processed(&self) -> Option<FencedOffsets> {
+    pub(super) fn uncommitted_processed(&self) -> Option<OffsetsWithMemberEpoch> {
         self.0.lock().collect_uncommitted(|_, entry| entry.processed)
     }
 
     /// Offsets that were returned but not committed.
-    pub(super) fn uncommitted_returned(&self) -> Option<FencedOffsets> {
+    pub(super) fn uncommitted_returned(&self) -> Option<OffsetsWithMemberEpoch> {
         self.0.lock().collect_uncommitted(|_, entry| entry.returned)
     }
 
     /// The fence for new commits; `None` if the consumer is not a member.
-    pub(super) fn fence(&self) -> Option<CommitFence> {
+    pub(super) fn fence(&self) -> Option<MemberIdAndEpoch> {
         self.0.lock().fence.clone()
     }
 
@@ -200,7 +201,7 @@ impl OffsetTracker {
     pub(super) fn validate_commits(
         &self,
         offsets: Vec<OffsetCommit>,
-    ) -> (Option<FencedOffsets>, Option<ApiError>) {
+    ) -> (Option<OffsetsWithMemberEpoch>, Option<ApiError>) {
         let state = self.0.lock();
         let mut rejected = None;
         let mut accepted = Vec::new();
@@ -211,7 +212,7 @@ impl OffsetTracker {
             }
         }
         let fence = state.fence.clone().filter(|_| !accepted.is_empty());
-        (fence.map(|fence| FencedOffsets { fence, offsets: accepted }), rejected)
+        (fence.map(|fence| OffsetsWithMemberEpoch { fence, offsets: accepted }), rejected)
     }
 
     /// The committed offset of a partition that the member owns.
@@ -220,7 +221,7 @@ impl OffsetTracker {
     }
 
     /// Records that an offset was committed.
-    pub(super) fn mark_committed(&self, fence: &CommitFence, tp: &TopicPartition, offset: u64) {
+    pub(super) fn mark_committed(&self, fence: &MemberIdAndEpoch, tp: &TopicPartition, offset: u64) {
         let mut state = self.0.lock();
         if state.fence.as_ref().is_none_or(|current| current.member_id != fence.member_id) {
             return;
@@ -249,8 +250,8 @@ impl OffsetTrackerState {
 
     fn collect_uncommitted(
         &self,
-        select_offset: impl Fn(&TopicPartition, &PartitionOffsets) -> Option<u64>,
-    ) -> Option<FencedOffsets> {
+        select_offset: impl Fn(&TopicPartition, &TrackedPartitionOffsets) -> Option<u64>,
+    ) -> Option<OffsetsWithMemberEpoch> {
         let active = self.partitions.iter().filter(|(_, entry)| entry.release_id.is_none());
         let uncommitted = active.filter_map(|(tp, entry)| {
             let offset = select_offset(tp, entry)
@@ -259,7 +260,7 @@ impl OffsetTrackerState {
         });
         let offsets: Vec<OffsetCommit> = uncommitted.collect();
         let fence = self.fence.clone().filter(|_| !offsets.is_empty())?;
-        Some(FencedOffsets { fence, offsets })
+        Some(OffsetsWithMemberEpoch { fence, offsets })
     }
 }
 
@@ -273,11 +274,11 @@ mod tests {
         TopicPartition { topic: "t".into(), partition: PartitionIndex(n) }
     }
 
-    fn fence(epoch: u64) -> CommitFence {
-        CommitFence { member_id: "m".into(), epoch }
+    fn fence(epoch: u64) -> MemberIdAndEpoch {
+        MemberIdAndEpoch { member_id: "m".into(), epoch }
     }
 
-    fn offsets(fenced: Option<FencedOffsets>) -> Vec<(u32, u64)> {
+    fn offsets(fenced: Option<OffsetsWithMemberEpoch>) -> Vec<(u32, u64)> {
         let offsets = fenced.map(|fenced| fenced.offsets).unwrap_or_default();
         offsets.into_iter().map(|commit| (commit.at.partition.0, commit.offset)).collect()
     }
@@ -367,7 +368,7 @@ mod tests {
         tracker.add_partition(&tp(0), Some(1));
         let (release, _) = tracker.begin_release(vec![tp(0)]);
         tracker.set_fence(None);
-        tracker.set_fence(Some(CommitFence { member_id: "another".into(), epoch: 1 }));
+        tracker.set_fence(Some(MemberIdAndEpoch { member_id: "another".into(), epoch: 1 }));
         tracker.add_partition(&tp(0), Some(3));
         assert_eq!(tracker.finish_release(release), []);
         assert!(tracker.contains(&tp(0)));
@@ -391,7 +392,7 @@ mod tests {
         tracker.add_partition(&tp(0), Some(3));
         assert_eq!(code(9), Err(ErrorCode::StaleGeneration));
         assert_eq!(code(3).unwrap().fence, fence(2));
-        tracker.mark_committed(&CommitFence { member_id: "another".into(), epoch: 1 }, &tp(0), 9);
+        tracker.mark_committed(&MemberIdAndEpoch { member_id: "another".into(), epoch: 1 }, &tp(0), 9);
         tracker.set_returned(&tp(0), Some(4));
         assert_eq!(
             offsets(tracker.uncommitted_returned()),

@@ -12,7 +12,7 @@ use wire::pb;
 use super::GroupConsumer;
 use super::config::Guarantee;
 use super::membership::MembershipEvent;
-use super::offset_tracker::CommitFence;
+use super::offset_tracker::MemberIdAndEpoch;
 use super::owned_partition::{OwnedPartitionState, Rebalance, is_from_partition};
 use crate::config::OffsetReset;
 use crate::consumer::{Position, topic_partition};
@@ -26,7 +26,7 @@ impl GroupConsumer {
                 MembershipEvent::Lost(error) => self.handle_membership_lost(error),
                 MembershipEvent::Assignment { member, epoch, assignment } => {
                     self.offset_tracker
-                        .set_fence(Some(CommitFence { member_id: member.clone(), epoch: *epoch }));
+                        .set_fence(Some(MemberIdAndEpoch { member_id: member.clone(), epoch: *epoch }));
                     self.remove_released();
                     self.apply_assignment(assignment);
                 }

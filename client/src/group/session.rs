@@ -17,7 +17,9 @@ use wire::ids::TopicPartition;
 use wire::pb;
 
 use super::config::GroupConfig;
-use super::membership::{Member, Membership, SessionAction, Subscription, poll_interval_exceeded_error};
+use super::membership::{
+    ConfirmedMembership, NextSessionAction, SharedMembershipState, Subscription, poll_interval_exceeded_error,
+};
 use crate::connection::Connection;
 use crate::core::ClientCore;
 use crate::hedge::no_address_error;
@@ -32,10 +34,10 @@ const JOIN_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long a closing consumer keeps trying to leave the group.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(5);
 
-pub(super) struct GroupSession {
+pub(super) struct GroupHeartbeatTask {
     core: Arc<ClientCore>,
     config: GroupConfig,
-    membership: Arc<Membership>,
+    membership: Arc<SharedMembershipState>,
     backoff: Backoff,
     /// The member ID of a failed join attempt, which the next attempt reuses.
     pending_member_id: Option<String>,
@@ -43,8 +45,12 @@ pub(super) struct GroupSession {
     failing_since: Option<Instant>,
 }
 
-impl GroupSession {
-    pub(super) fn new(core: Arc<ClientCore>, config: GroupConfig, membership: Arc<Membership>) -> Self {
+impl GroupHeartbeatTask {
+    pub(super) fn new(
+        core: Arc<ClientCore>,
+        config: GroupConfig,
+        membership: Arc<SharedMembershipState>,
+    ) -> Self {
         Self {
             core,
             config,
@@ -61,20 +67,20 @@ impl GroupSession {
         let work = async {
             loop {
                 match membership.next_action(Instant::now()) {
-                    SessionAction::Wait => membership.wait_for_request().await,
-                    SessionAction::Join { id, subscription_version, subscription } => {
+                    NextSessionAction::Wait => membership.wait_for_request().await,
+                    NextSessionAction::Join { id, subscription_version, subscription } => {
                         self.join(id, subscription_version, subscription).await
                     }
-                    SessionAction::Heartbeat { member, released, pattern_subscription } => {
+                    NextSessionAction::Heartbeat { member, released, pattern_subscription } => {
                         self.send_heartbeat(member, released, pattern_subscription.unwrap_or_default()).await;
                     }
-                    SessionAction::PollIntervalExceeded { member } => {
+                    NextSessionAction::PollIntervalExceeded { member } => {
                         let _ = self.leave(&member.id, true, member.session_timeout).await;
                         membership.on_membership_lost(poll_interval_exceeded_error(ms(self
                             .config
                             .max_poll_interval_ms)));
                     }
-                    SessionAction::Leave { id, permanent } => {
+                    NextSessionAction::Leave { id, permanent } => {
                         let leave_result = match (id, self.pending_member_id.take()) {
                             (Some(id), _) => self.leave(&id, permanent, LEAVE_TIMEOUT).await,
                             (None, Some(id)) => {
@@ -122,7 +128,7 @@ impl GroupSession {
             Ok(joined) => {
                 self.failing_since = None;
                 self.core.coordinator.update(joined.coordinator_id);
-                let member = Member {
+                let member = ConfirmedMembership {
                     id: joined.member_id,
                     epoch: joined.member_epoch,
                     generation: joined.generation,
@@ -160,7 +166,7 @@ impl GroupSession {
     /// RPC is cancelled if the consumer has something new to send.
     async fn send_heartbeat(
         &mut self,
-        member: Member,
+        member: ConfirmedMembership,
         released: Vec<TopicPartition>,
         pattern_subscription: Subscription,
     ) {
@@ -277,7 +283,10 @@ impl GroupSession {
 }
 
 /// Waits until the next heartbeat should be sent immediately.
-async fn wait_for_immediate_heartbeat(membership: &Membership, in_flight_releases: &[TopicPartition]) {
+async fn wait_for_immediate_heartbeat(
+    membership: &SharedMembershipState,
+    in_flight_releases: &[TopicPartition],
+) {
     while !membership.needs_immediate_heartbeat(in_flight_releases) {
         membership.wait_for_request().await;
     }

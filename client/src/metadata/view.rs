@@ -25,7 +25,7 @@ pub struct Broker {
 
 /// The leader and leader epoch of a partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Leadership {
+pub(crate) struct CachedLeaderAndEpoch {
     /// `None` while there is no leader.
     pub(crate) broker: Option<u32>,
     pub(crate) epoch: u32,
@@ -33,9 +33,9 @@ pub(crate) struct Leadership {
 
 /// A flag that is set whenever a topic is looked up, so that unused topics can be evicted.
 #[derive(Debug, Clone, Default)]
-struct UsedFlag(Arc<AtomicBool>);
+struct TopicRecentlyUsedFlag(Arc<AtomicBool>);
 
-impl UsedFlag {
+impl TopicRecentlyUsedFlag {
     fn set(&self) {
         // This runs for every batch but rarely changes the value. Reading first avoids invalidating the cache
         // line on other cores.
@@ -51,18 +51,18 @@ impl UsedFlag {
 
 /// A topic according to the latest metadata.
 #[derive(Debug, Clone)]
-pub(crate) struct TopicView {
+pub(crate) struct CachedTopicMetadata {
     /// The topic ID. A topic that is deleted and recreated under the same name gets a new ID. Partition
     /// numbers and offsets are only meaningful for a given ID.
     pub(crate) id: Arc<str>,
     /// Indexed by partition number. For a given topic ID, the list only grows.
-    pub(crate) partitions: Vec<Leadership>,
+    pub(crate) partitions: Vec<CachedLeaderAndEpoch>,
     /// The topic's maximum batch size in bytes, if the broker reports it.
     pub(crate) batch_bytes_max: Option<usize>,
-    used: UsedFlag,
+    used: TopicRecentlyUsedFlag,
 }
 
-impl TopicView {
+impl CachedTopicMetadata {
     /// Returns the number of partitions of the topic.
     pub(crate) fn partition_count(&self) -> u32 {
         u32::try_from(self.partitions.len()).unwrap_or(u32::MAX)
@@ -75,7 +75,7 @@ struct MissingTopic {
     first_reported: Instant,
     /// When a broker most recently reported the topic as missing.
     last_reported: Instant,
-    used: UsedFlag,
+    used: TopicRecentlyUsedFlag,
 }
 
 /// An immutable snapshot of the cluster metadata: all brokers, and the topics that were requested.
@@ -84,7 +84,7 @@ pub(crate) struct ClusterView {
     pub(crate) cluster_id: String,
     version: u64,
     pub(crate) brokers: BTreeMap<u32, Broker>,
-    pub(crate) topics: BTreeMap<String, TopicView>,
+    pub(crate) topics: BTreeMap<String, CachedTopicMetadata>,
     missing: BTreeMap<String, MissingTopic>,
     /// Topics whose existence the last responding broker could not determine, with the error that it
     /// returned.
@@ -93,7 +93,7 @@ pub(crate) struct ClusterView {
 
 /// The result of looking up a partition's leader.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Route {
+pub(crate) enum LeaderLookupResult {
     Leader {
         broker: u32,
         address: String,
@@ -113,7 +113,7 @@ impl ClusterView {
     }
 
     /// Returns a topic if it is known, and marks it as in use.
-    pub(crate) fn topic(&self, name: &str) -> Option<&TopicView> {
+    pub(crate) fn topic(&self, name: &str) -> Option<&CachedTopicMetadata> {
         let found = self.topics.get(name)?;
         found.used.set();
         Some(found)
@@ -134,13 +134,13 @@ impl ClusterView {
     }
 
     /// Returns where to send requests for a partition.
-    pub(crate) fn route(&self, topic: &str, partition: u32) -> Route {
-        let Some(view) = self.topic(topic) else { return Route::UnknownTopic };
+    pub(crate) fn route(&self, topic: &str, partition: u32) -> LeaderLookupResult {
+        let Some(view) = self.topic(topic) else { return LeaderLookupResult::UnknownTopic };
         let Some(leadership) = view.partitions.get(partition as usize) else {
-            return Route::UnknownPartition;
+            return LeaderLookupResult::UnknownPartition;
         };
         let found = leadership.broker.and_then(|id| self.brokers.get(&id));
-        found.map_or(Route::NoLeader, |broker| Route::Leader {
+        found.map_or(LeaderLookupResult::NoLeader, |broker| LeaderLookupResult::Leader {
             broker: broker.id,
             address: broker.address.clone(),
             epoch: leadership.epoch,
@@ -150,7 +150,9 @@ impl ClusterView {
     /// Returns whether the topic was looked up since the last call, and clears that flag.
     pub(super) fn take_used(&self, topic: &str) -> bool {
         let found = self.topics.get(topic).map(|topic| &topic.used);
-        found.or_else(|| self.missing.get(topic).map(|missing| &missing.used)).is_some_and(UsedFlag::take)
+        found
+            .or_else(|| self.missing.get(topic).map(|missing| &missing.used))
+            .is_some_and(TopicRecentlyUsedFlag::take)
     }
 
     /// Returns a new view with a metadata response merged in. The response may be stale.
@@ -183,7 +185,7 @@ impl ClusterView {
                     let new_entry = || MissingTopic {
                         first_reported: now,
                         last_reported: now,
-                        used: UsedFlag::default(),
+                        used: TopicRecentlyUsedFlag::default(),
                     };
                     view.missing.entry(topic.name).or_insert_with(new_entry).last_reported = now;
                 }
@@ -220,14 +222,14 @@ impl ClusterView {
         if !is_newer || hint.address.is_empty() {
             return false;
         }
-        *cached = Leadership { broker, epoch };
+        *cached = CachedLeaderAndEpoch { broker, epoch };
         let address = hint.address.clone();
         self.brokers.insert(hint.broker.0, Broker { id: hint.broker.0, address });
         true
     }
 }
 
-impl TopicView {
+impl CachedTopicMetadata {
     /// Merges newly fetched metadata. For each partition the highest leader epoch wins, regardless of which
     /// broker reported it.
     fn update(&mut self, incoming: Self, is_newer: bool) {
@@ -244,20 +246,20 @@ impl TopicView {
     }
 }
 
-fn topic_view(topic: &pb::TopicInfo) -> TopicView {
+fn topic_view(topic: &pb::TopicInfo) -> CachedTopicMetadata {
     // The list should be sorted and complete, but a missing entry would shift all later ones, so index the
     // partitions by their number.
     let partitions: BTreeMap<u32, &pb::PartitionInfo> =
         topic.partitions.iter().map(|partition| (partition.partition, partition)).collect();
     let dense = (0..).zip(partitions).map_while(|(expected_number, (number, partition))| {
-        let leadership = Leadership { broker: partition.leader, epoch: partition.leader_epoch };
+        let leadership = CachedLeaderAndEpoch { broker: partition.leader, epoch: partition.leader_epoch };
         (number == expected_number).then_some(leadership)
     });
-    TopicView {
+    CachedTopicMetadata {
         id: topic.topic_id.as_str().into(),
         partitions: dense.collect(),
         batch_bytes_max: topic.config.get("max_batch_bytes").and_then(|bytes| bytes.parse().ok()),
-        used: UsedFlag::default(),
+        used: TopicRecentlyUsedFlag::default(),
     }
 }
 
@@ -298,7 +300,7 @@ mod tests {
 
     fn leader(view: &ClusterView) -> Option<(u32, u32)> {
         match view.route("t", 0) {
-            Route::Leader { broker, epoch, .. } => Some((broker, epoch)),
+            LeaderLookupResult::Leader { broker, epoch, .. } => Some((broker, epoch)),
             _ => None,
         }
     }
@@ -328,8 +330,8 @@ mod tests {
     #[test]
     fn route_reports_unknown_partition_and_unknown_topic() {
         let view = merged(&ClusterView::default(), metadata_response(1, Some(1), 1));
-        assert_eq!(view.route("t", 1), Route::UnknownPartition);
-        assert_eq!(view.route("u", 0), Route::UnknownTopic);
+        assert_eq!(view.route("t", 1), LeaderLookupResult::UnknownPartition);
+        assert_eq!(view.route("u", 0), LeaderLookupResult::UnknownTopic);
     }
 
     #[test]
@@ -353,7 +355,7 @@ mod tests {
         let start = Instant::now();
         let view = merged(&ClusterView::default(), metadata_response(5, Some(1), 1))
             .merge(missing_topic_response(6, "t"), start);
-        assert_eq!(view.route("t", 0), Route::UnknownTopic);
+        assert_eq!(view.route("t", 0), LeaderLookupResult::UnknownTopic);
         assert!(
             !view.is_gone("t"),
             "a single response may fall between the deletion and recreation of a topic"

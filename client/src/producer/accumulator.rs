@@ -12,16 +12,17 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::record::{RecordBatchBuilder, RecordError};
 
-use super::delivery::{BatchOutcome, BatchReceipt, Delivery, RecordLocation};
-use super::failures::FailureTracker;
+use super::delivery::{BatchOutcome, BatchReceipt, Delivery, RecordOutcomeRef};
+use super::failures::UnreportedFailureTracker;
 use super::flush_tracker::FlushTracker;
 use super::partition_queue::{
-    BatchHandle, OpenBatch, PartitionQueue, QueueState, SealedBatch, TopicLimits, TopicQueues,
+    OpenBatch, PartitionBatchQueueState, PartitionQueue, SealedBatch, TopicBatchQueues, TopicLimits,
+    UnresolvedBatchResources,
 };
 use super::record::ProducerRecord;
 use crate::config::ProducerConfig;
 use crate::error::{DeliveryError, SendError};
-use crate::metadata::TopicView;
+use crate::metadata::CachedTopicMetadata;
 use crate::metrics::{ProducerMetrics, SharedMetrics};
 use crate::sync::{Mutex, RwLock};
 use crate::time::ms;
@@ -42,11 +43,11 @@ pub(crate) enum AppendError {
 #[derive(Debug)]
 pub(crate) struct Accumulator {
     pub(super) config: ProducerConfig,
-    pub(super) topics: RwLock<BTreeMap<Arc<str>, TopicQueues>>,
+    pub(super) topics: RwLock<BTreeMap<Arc<str>, TopicBatchQueues>>,
     pub(super) next_pipeline_id: AtomicUsize,
     /// Notified when the queues of a topic are replaced.
     pub(super) queues_replaced: Notify,
-    pub(super) failures: FailureTracker,
+    pub(super) failures: UnreportedFailureTracker,
     pub(crate) meter: SharedMetrics<ProducerMetrics>,
     byte_permits: Semaphore,
     record_permits: Option<Semaphore>,
@@ -70,7 +71,7 @@ impl Accumulator {
             topics: RwLock::default(),
             next_pipeline_id: AtomicUsize::new(0),
             queues_replaced: Notify::new(),
-            failures: FailureTracker::default(),
+            failures: UnreportedFailureTracker::default(),
             meter: SharedMetrics::default(),
             byte_permits: Semaphore::new(config.buffer_bytes as usize),
             record_permits: (config.buffer_records > 0)
@@ -102,7 +103,7 @@ impl Accumulator {
     /// Creates queues for any partitions of a topic that have none. Returns false if the existing queues
     /// belong to a different topic with the same name. The sender replaces those once none of their batches
     /// is in flight.
-    pub(crate) fn ensure_queues(&self, name: &Arc<str>, topic: &TopicView) -> bool {
+    pub(crate) fn ensure_queues(&self, name: &Arc<str>, topic: &CachedTopicMetadata) -> bool {
         let leaderless: Vec<u32> = (0..)
             .zip(&topic.partitions)
             .filter_map(|(partition, leadership)| leadership.broker.is_none().then_some(partition))
@@ -123,7 +124,7 @@ impl Accumulator {
             }
         }
         let mut topics = self.topics.write();
-        let topic_queues = topics.entry(Arc::clone(name)).or_insert_with(|| TopicQueues::new(topic));
+        let topic_queues = topics.entry(Arc::clone(name)).or_insert_with(|| TopicBatchQueues::new(topic));
         if topic_queues.id != topic.id {
             return false;
         }
@@ -233,7 +234,7 @@ impl Accumulator {
         if semaphore.is_closed() {
             return Err(SendError::Closed);
         }
-        let _blocked = BlockedSendGuard::new(self);
+        let _blocked = BufferWaiterCountGuard::new(self);
         match tokio::time::timeout_at(deadline, semaphore.acquire_many(permits)).await {
             Ok(Ok(permit)) => Ok(permit),
             Ok(Err(_closed)) => Err(SendError::Closed),
@@ -287,12 +288,12 @@ impl Accumulator {
     pub(super) fn append_to_batch(
         &self,
         queue: &PartitionQueue,
-        state: &mut QueueState,
+        state: &mut PartitionBatchQueueState,
         record: &ProducerRecord,
         timestamp_ms: i64,
         reserved_bytes: usize,
         new_batch: impl FnOnce(usize) -> OpenBatch,
-    ) -> (RecordLocation, bool) {
+    ) -> (RecordOutcomeRef, bool) {
         let batch_limit = queue.limits.batch_bytes_max().min(self.config.batch_size as usize);
         let mut completed = false;
         if state
@@ -307,7 +308,7 @@ impl Accumulator {
         let batch = state.open.get_or_insert_with(|| new_batch(capacity));
         push_record(&mut batch.builder, record, timestamp_ms);
         let index = batch.handle.add(reserved_bytes, record.partition.is_some());
-        let location = RecordLocation { outcome: batch.outcome.clone(), index };
+        let location = RecordOutcomeRef { outcome: batch.outcome.clone(), index };
         if batch.builder.estimated_bytes() >= batch_limit {
             self.seal(queue, state);
             completed = true;
@@ -390,7 +391,11 @@ impl Accumulator {
     }
 
     /// Reports a batch's outcome and releases its buffer space.
-    pub(crate) fn resolve(&self, handle: BatchHandle, outcome: Result<BatchReceipt, DeliveryError>) {
+    pub(crate) fn resolve(
+        &self,
+        handle: UnresolvedBatchResources,
+        outcome: Result<BatchReceipt, DeliveryError>,
+    ) {
         if outcome.is_err() && self.config.halt_on_failure && !self.halted.swap(true, Ordering::AcqRel) {
             self.close();
             self.signal_urgent();
@@ -455,7 +460,7 @@ impl Accumulator {
         deadline: Instant,
         capacity: usize,
     ) -> OpenBatch {
-        let (handle, outcome) = BatchHandle::new(ticket, Instant::now());
+        let (handle, outcome) = UnresolvedBatchResources::new(ticket, Instant::now());
         OpenBatch {
             builder: RecordBatchBuilder::new(self.config.compression).with_capacity(capacity),
             opened_at: handle.created_at,
@@ -467,15 +472,18 @@ impl Accumulator {
 
     /// Creates the handle for a single record that is sent outside of any batch. Buffer space must already be
     /// reserved for it.
-    pub(super) fn single_record_handle(&self, reserved_bytes: usize) -> (BatchHandle, RecordLocation) {
-        let (mut handle, outcome) = BatchHandle::new(self.flush_tracker.issue(), Instant::now());
+    pub(super) fn single_record_handle(
+        &self,
+        reserved_bytes: usize,
+    ) -> (UnresolvedBatchResources, RecordOutcomeRef) {
+        let (mut handle, outcome) = UnresolvedBatchResources::new(self.flush_tracker.issue(), Instant::now());
         let index = handle.add(reserved_bytes, false);
-        (handle, RecordLocation { outcome, index })
+        (handle, RecordOutcomeRef { outcome, index })
     }
 
     /// Encodes the open batch and moves it to the sealed batches. The partitioner is notified, so that
     /// records without a key move on to another partition.
-    pub(super) fn seal(&self, queue: &PartitionQueue, state: &mut QueueState) {
+    pub(super) fn seal(&self, queue: &PartitionQueue, state: &mut PartitionBatchQueueState) {
         let Some(open) = state.open.take() else { return };
         let OpenBatch { builder, deadline, handle, .. } = open;
         // Add about 3% for longer varints, because a buffer that is a few bytes too small has to be
@@ -494,7 +502,7 @@ impl Accumulator {
         if self.config.is_idempotent() { builder.build_unsealed() } else { builder.build() }
     }
 
-    fn linger_deadline(&self, state: &QueueState) -> Option<Instant> {
+    fn linger_deadline(&self, state: &PartitionBatchQueueState) -> Option<Instant> {
         let open = state.open.as_ref()?;
         let skip_linger = open.handle.ticket < self.flush_below.load(Ordering::Acquire)
             || self.blocked_sends.load(Ordering::Relaxed) > 0
@@ -511,9 +519,9 @@ impl Accumulator {
 }
 
 /// Counts a `send` call as waiting for buffer space until this guard is dropped.
-struct BlockedSendGuard<'a>(&'a Accumulator);
+struct BufferWaiterCountGuard<'a>(&'a Accumulator);
 
-impl<'a> BlockedSendGuard<'a> {
+impl<'a> BufferWaiterCountGuard<'a> {
     fn new(accumulator: &'a Accumulator) -> Self {
         accumulator.blocked_sends.fetch_add(1, Ordering::Relaxed);
         accumulator.signal_urgent();
@@ -521,7 +529,7 @@ impl<'a> BlockedSendGuard<'a> {
     }
 }
 
-impl Drop for BlockedSendGuard<'_> {
+impl Drop for BufferWaiterCountGuard<'_> {
     fn drop(&mut self) {
         self.0.blocked_sends.fetch_sub(1, Ordering::Relaxed);
     }

@@ -20,7 +20,7 @@ use wire::pb;
 use super::accumulator::{Accumulator, max_encoded_bytes};
 use super::delayed_queue::{DelayedGroupKey, DelayedQueue, DelayedRecord};
 use super::delivery::{BatchReceipt, Delivery};
-use super::record::{RecordTiming, is_timing_header};
+use super::record::{RecordDelayAndTtl, is_timing_header};
 use super::request::{proto_acks, receipt_from_result, write_timeout_ms};
 use super::sender::halted_error;
 use super::{ProducerInner, ProducerRecord};
@@ -28,7 +28,7 @@ use crate::any_broker::{CallTimeouts, PreferredBroker};
 use crate::connection::Connection;
 use crate::core::ClientCore;
 use crate::error::{ClientError, DeliveryError, SendError};
-use crate::retry::RetryPolicy;
+use crate::retry::RetryCondition;
 use crate::time::ms;
 
 /// Maximum number of records per request. Each record uses a few hundred bytes of broker memory, however
@@ -42,7 +42,7 @@ impl ProducerInner {
     pub(super) async fn send_delayed(
         &self,
         record: ProducerRecord,
-        timing: RecordTiming,
+        timing: RecordDelayAndTtl,
     ) -> Result<Delivery, SendError> {
         let started_at = Instant::now();
         if let Some(rate_limiter) = &self.rate_limiter {
@@ -72,7 +72,7 @@ impl ProducerInner {
         Ok(Delivery::new(outcome, timestamp_ms))
     }
 
-    fn group_key(&self, record: &ProducerRecord, timing: RecordTiming) -> DelayedGroupKey {
+    fn group_key(&self, record: &ProducerRecord, timing: RecordDelayAndTtl) -> DelayedGroupKey {
         // For a record without a key, the broker picks a partition that has a leader when the record is due.
         let partitions = self.accumulator.topic_limits(&record.topic).map_or(1, |(partitions, _)| partitions);
         let partition = record
@@ -89,7 +89,7 @@ impl ProducerInner {
     }
 }
 
-fn to_proto_record(record: ProducerRecord, timing: RecordTiming, timestamp_ms: i64) -> pb::Record {
+fn to_proto_record(record: ProducerRecord, timing: RecordDelayAndTtl, timestamp_ms: i64) -> pb::Record {
     let headers = record.headers.into_iter().filter(|(name, _)| !is_timing_header(name));
     let proto_record = pb::Record {
         key: record.key,
@@ -215,7 +215,7 @@ impl DelayedSender {
         // Brokers deduplicate retries by this key. Without it, the request is retried only if it definitely
         // had no effect.
         let key = config.is_idempotent().then(|| new_idempotency_key(&self.core));
-        let policy = if key.is_some() { RetryPolicy::Idempotent } else { RetryPolicy::IfDefinite };
+        let policy = if key.is_some() { RetryCondition::Idempotent } else { RetryCondition::IfDefinite };
         let now = Instant::now();
         let timeouts = CallTimeouts {
             attempt: ms(write_timeout_ms(config)),

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use tokio::time::Instant;
 use wire::pb;
 
-use super::partition_queue::BatchHandle;
+use super::partition_queue::UnresolvedBatchResources;
 
 use crate::sync::Mutex;
 
@@ -23,7 +23,7 @@ pub(super) type DelayedGroupKey = (Arc<str>, Option<u32>, Option<u32>);
 #[derive(Debug)]
 pub(super) struct DelayedRecord {
     pub(super) record: pb::Record,
-    pub(super) handle: BatchHandle,
+    pub(super) handle: UnresolvedBatchResources,
     pub(super) deadline: Instant,
 }
 

@@ -10,7 +10,7 @@ use tokio::sync::oneshot;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
-use super::failures::FailureRef;
+use super::failures::BatchFailureRef;
 use crate::config::Acks;
 use crate::error::DeliveryError;
 
@@ -61,17 +61,17 @@ impl RecordMetadata {
 #[derive(Debug, Clone)]
 pub(crate) enum BatchOutcome {
     Written(BatchReceipt),
-    Failed(DeliveryError, FailureRef),
+    Failed(DeliveryError, BatchFailureRef),
     /// The batch's records were moved to other batches. Holds the new location of each record, in order.
-    Moved(Arc<[RecordLocation]>),
+    Moved(Arc<[RecordOutcomeRef]>),
 }
 
-pub(crate) type SharedOutcome = Shared<oneshot::Receiver<BatchOutcome>>;
+pub(crate) type SharedBatchOutcome = Shared<oneshot::Receiver<BatchOutcome>>;
 
 /// Identifies a record by its batch's outcome and its index in that batch.
 #[derive(Debug, Clone)]
-pub(crate) struct RecordLocation {
-    pub(crate) outcome: SharedOutcome,
+pub(crate) struct RecordOutcomeRef {
+    pub(crate) outcome: SharedBatchOutcome,
     pub(crate) index: u32,
 }
 
@@ -84,12 +84,12 @@ pub(crate) struct RecordLocation {
 #[derive(Debug)]
 #[must_use = "the record is sent in the background; await the delivery or call flush() before you rely on it"]
 pub struct Delivery {
-    location: RecordLocation,
+    location: RecordOutcomeRef,
     timestamp_ms: i64,
 }
 
 impl Delivery {
-    pub(crate) fn new(location: RecordLocation, timestamp_ms: i64) -> Self {
+    pub(crate) fn new(location: RecordOutcomeRef, timestamp_ms: i64) -> Self {
         Self { location, timestamp_ms }
     }
 

@@ -14,19 +14,19 @@ use crate::sync::Mutex;
 
 /// The unreported failures of one interval between two flush completions.
 #[derive(Debug, Default)]
-struct FailureBucket {
+struct FlushIntervalFailures {
     records: u64,
     /// A representative error. An unknown outcome takes priority over a definite failure.
     error: Option<DeliveryError>,
 }
 
 #[derive(Debug, Default)]
-struct FailureLog {
+struct UnreportedFailureState {
     /// The ID of the bucket that receives new failures.
     current_bucket: u64,
     /// Buckets with a lower ID have been reported by a completed flush.
     first_unreported: u64,
-    buckets: BTreeMap<u64, FailureBucket>,
+    buckets: BTreeMap<u64, FlushIntervalFailures>,
     /// Maps the ID of each flush in progress to the first bucket that it covers.
     flushes: BTreeMap<u64, u64>,
     next_flush: u64,
@@ -34,18 +34,18 @@ struct FailureLog {
 
 /// Tracks the unreported failures of one producer.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct FailureTracker(Arc<Mutex<FailureLog>>);
+pub(crate) struct UnreportedFailureTracker(Arc<Mutex<UnreportedFailureState>>);
 
 /// A reference to the recorded failure of one batch.
 #[derive(Debug, Clone)]
-pub(crate) struct FailureRef {
-    tracker: FailureTracker,
+pub(crate) struct BatchFailureRef {
+    tracker: UnreportedFailureTracker,
     bucket_id: u64,
 }
 
-impl FailureTracker {
+impl UnreportedFailureTracker {
     /// Records the failure of a batch with `records` records.
-    pub(crate) fn add(&self, records: u32, error: &DeliveryError) -> FailureRef {
+    pub(crate) fn add(&self, records: u32, error: &DeliveryError) -> BatchFailureRef {
         let mut log = self.0.lock();
         let current_bucket = log.current_bucket;
         let bucket = log.buckets.entry(current_bucket).or_default();
@@ -53,20 +53,20 @@ impl FailureTracker {
         if bucket.error.as_ref().is_none_or(DeliveryError::definite) {
             bucket.error = Some(error.clone());
         }
-        FailureRef { tracker: self.clone(), bucket_id: current_bucket }
+        BatchFailureRef { tracker: self.clone(), bucket_id: current_bucket }
     }
 
     /// Begins a flush that covers all unreported failures.
-    pub(crate) fn begin_flush(&self) -> FlushScope {
+    pub(crate) fn begin_flush(&self) -> FlushInProgressGuard {
         let mut log = self.0.lock();
         let (flush_id, first_bucket) = (log.next_flush, log.first_unreported);
         log.next_flush += 1;
         log.flushes.insert(flush_id, first_bucket);
-        FlushScope { tracker: self.clone(), flush_id }
+        FlushInProgressGuard { tracker: self.clone(), flush_id }
     }
 }
 
-impl FailureRef {
+impl BatchFailureRef {
     /// Marks the failure of one record as reported through its `Delivery`.
     pub(crate) fn mark_reported(&self) {
         let mut log = self.tracker.0.lock();
@@ -78,12 +78,12 @@ impl FailureRef {
 
 /// A flush in progress. If it is dropped without `finish` being called, its failures remain unreported.
 #[derive(Debug)]
-pub(crate) struct FlushScope {
-    tracker: FailureTracker,
+pub(crate) struct FlushInProgressGuard {
+    tracker: UnreportedFailureTracker,
     flush_id: u64,
 }
 
-impl FlushScope {
+impl FlushInProgressGuard {
     /// Returns true if there are failures to report.
     pub(crate) fn has_failures(&self) -> bool {
         let log = self.tracker.0.lock();
@@ -95,7 +95,7 @@ impl FlushScope {
     pub(crate) fn finish(self) -> Result<(), ClientError> {
         let mut log = self.tracker.0.lock();
         let first_bucket = log.flushes.remove(&self.flush_id).unwrap_or(log.first_unreported);
-        let mut total = FailureBucket::default();
+        let mut total = FlushIntervalFailures::default();
         for (_, bucket) in log.buckets.range(first_bucket..).filter(|(_, bucket)| bucket.records > 0) {
             total.records += bucket.records;
             if total.error.as_ref().is_none_or(DeliveryError::definite) {
@@ -111,7 +111,7 @@ impl FlushScope {
     }
 }
 
-impl Drop for FlushScope {
+impl Drop for FlushInProgressGuard {
     fn drop(&mut self) {
         self.tracker.0.lock().flushes.remove(&self.flush_id);
     }
@@ -152,7 +152,7 @@ mod tests {
 
     #[test]
     fn failure_is_reported_once_by_delivery_or_flush() {
-        let failures = FailureTracker::default();
+        let failures = UnreportedFailureTracker::default();
         failures.add(3, &definite_failure()).mark_reported();
         assert_eq!(failed_count(failures.begin_flush().finish()), 2);
         assert_eq!(failed_count(failures.begin_flush().finish()), 0);
@@ -160,7 +160,7 @@ mod tests {
 
     #[test]
     fn concurrent_flushes_each_report_all_failures() {
-        let failures = FailureTracker::default();
+        let failures = UnreportedFailureTracker::default();
         let early = failures.add(1, &definite_failure());
         let (first_flush, second_flush) = (failures.begin_flush(), failures.begin_flush());
         failures.add(2, &definite_failure());
@@ -173,7 +173,7 @@ mod tests {
 
     #[test]
     fn cancelled_flush_leaves_failures_unreported() {
-        let failures = FailureTracker::default();
+        let failures = UnreportedFailureTracker::default();
         failures.add(5, &definite_failure());
         drop(failures.begin_flush());
         let last = failures.begin_flush();

@@ -9,13 +9,13 @@ use tokio::sync::watch;
 use crate::sync::Mutex;
 
 #[derive(Debug, Default)]
-struct TicketState {
+struct UnresolvedBatchTickets {
     next_ticket: u64,
     /// The number of unresolved batches that hold each ticket.
     holders: BTreeMap<u64, u32>,
 }
 
-impl TicketState {
+impl UnresolvedBatchTickets {
     /// Returns the lowest unresolved ticket. All lower tickets are resolved.
     fn low_watermark(&self) -> u64 {
         self.holders.first_key_value().map_or(self.next_ticket, |(ticket, _)| *ticket)
@@ -24,7 +24,7 @@ impl TicketState {
 
 #[derive(Debug, Default)]
 pub(super) struct FlushTracker {
-    state: Mutex<TicketState>,
+    state: Mutex<UnresolvedBatchTickets>,
     low_watermark: watch::Sender<u64>,
 }
 

@@ -43,15 +43,15 @@ use self::delayed_queue::DelayedQueue;
 use self::delivery::Delivery;
 use self::pipeline::PipelineContext;
 use self::rate_limiter::RateLimiter;
-use self::record::RecordTiming;
-use self::send_order::SendOrder;
+use self::record::RecordDelayAndTtl;
+use self::send_order::SendWaitQueues;
 use self::sender::Sender;
 use crate::config::ProducerConfig;
 use crate::core::ClientCore;
 use crate::error::{ClientError, SendError};
-use crate::metadata::{MISSING_TOPIC_GRACE, TopicView};
+use crate::metadata::{CachedTopicMetadata, MISSING_TOPIC_GRACE};
 use crate::metrics::ProducerMetrics;
-use crate::tasks::Tasks;
+use crate::tasks::BackgroundTaskSet;
 use crate::time::ms;
 
 pub use self::record::ProducerRecord;
@@ -68,11 +68,11 @@ struct ProducerInner {
     core: Arc<ClientCore>,
     config: ProducerConfig,
     accumulator: Arc<Accumulator>,
-    send_order: SendOrder,
+    send_order: SendWaitQueues,
     rate_limiter: Option<RateLimiter>,
     /// Pending records that have a delay, a delivery time or a TTL.
     delayed: Arc<DelayedQueue>,
-    tasks: Tasks,
+    tasks: BackgroundTaskSet,
 }
 
 impl Drop for ProducerInner {
@@ -94,10 +94,10 @@ impl Producer {
             random: Arc::clone(&core.random),
             accumulator: Arc::clone(&accumulator),
         };
-        let tasks = Tasks::new(&core.runtime);
+        let tasks = BackgroundTaskSet::new(&core.runtime);
         tasks.spawn(Sender::new(Arc::clone(&core), cx, tasks.token()).run());
         let rate_limiter = (config.rate_limit_per_s > 0).then(|| RateLimiter::new(config.rate_limit_per_s));
-        let (send_order, delayed) = (SendOrder::default(), Arc::default());
+        let (send_order, delayed) = (SendWaitQueues::default(), Arc::default());
         Ok(Self {
             inner: Arc::new(ProducerInner {
                 core,
@@ -125,7 +125,7 @@ impl Producer {
     /// Cancel safe: if the call is cancelled, the record is not accepted.
     pub async fn send(&self, record: ProducerRecord) -> Result<Delivery, SendError> {
         let inner = &self.inner;
-        if let Some(timing) = RecordTiming::from_headers(&record.headers) {
+        if let Some(timing) = RecordDelayAndTtl::from_headers(&record.headers) {
             // Boxed because this future is large and most records have no delay or TTL.
             return Box::pin(inner.send_delayed(record, timing)).await;
         }
@@ -315,7 +315,7 @@ impl ProducerInner {
             return Ok(());
         }
         let deadline = self.deadline(started_at);
-        let is_acceptable = |topic: &TopicView| has_partition(topic.partition_count());
+        let is_acceptable = |topic: &CachedTopicMetadata| has_partition(topic.partition_count());
         let grace = MISSING_TOPIC_GRACE.min(self.max_block());
         let lookup = || self.core.metadata.wait_for_topic(topic, deadline, grace, is_acceptable);
         let to_send_error = |error: ClientError| SendError::Refused(error.into_api());

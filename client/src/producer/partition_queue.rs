@@ -11,8 +11,8 @@ use tokio::time::Instant;
 use wire::api_error::ApiError;
 use wire::record::RecordBatchBuilder;
 
-use super::delivery::{BatchOutcome, SharedOutcome};
-use crate::metadata::TopicView;
+use super::delivery::{BatchOutcome, SharedBatchOutcome};
+use crate::metadata::CachedTopicMetadata;
 use crate::sync::Mutex;
 
 /// An encoded batch that has no sequence number yet.
@@ -20,13 +20,13 @@ use crate::sync::Mutex;
 pub(crate) struct SealedBatch {
     pub(crate) bytes: Bytes,
     pub(crate) deadline: Instant,
-    pub(crate) handle: BatchHandle,
+    pub(crate) handle: UnresolvedBatchResources,
 }
 
 /// The resources that a batch holds until it is resolved: its buffer space, its flush ticket and the channel
 /// for its outcome.
 #[derive(Debug)]
-pub(crate) struct BatchHandle {
+pub(crate) struct UnresolvedBatchResources {
     pub(crate) record_count: u32,
     pub(super) reserved_bytes: usize,
     /// The ticket that flushes wait on. Batches that are split or repartitioned from another batch inherit
@@ -38,9 +38,9 @@ pub(crate) struct BatchHandle {
     pub(super) outcome_tx: oneshot::Sender<BatchOutcome>,
 }
 
-impl BatchHandle {
+impl UnresolvedBatchResources {
     /// Creates the handle for an empty batch with the given flush ticket.
-    pub(super) fn new(ticket: u64, created_at: Instant) -> (Self, SharedOutcome) {
+    pub(super) fn new(ticket: u64, created_at: Instant) -> (Self, SharedBatchOutcome) {
         let (outcome_tx, outcome) = oneshot::channel();
         (
             Self {
@@ -90,12 +90,12 @@ pub(super) struct OpenBatch {
     pub(super) builder: RecordBatchBuilder,
     pub(super) opened_at: Instant,
     pub(super) deadline: Instant,
-    pub(super) handle: BatchHandle,
-    pub(super) outcome: SharedOutcome,
+    pub(super) handle: UnresolvedBatchResources,
+    pub(super) outcome: SharedBatchOutcome,
 }
 
 #[derive(Debug, Default)]
-pub(super) struct QueueState {
+pub(super) struct PartitionBatchQueueState {
     pub(super) open: Option<OpenBatch>,
     pub(super) sealed: VecDeque<SealedBatch>,
     /// The size of the previous batch, used as the initial capacity of the next one.
@@ -116,7 +116,7 @@ pub(crate) struct PartitionQueue {
     /// The ID of the sender's pipeline for this queue.
     pub(crate) pipeline_id: usize,
     pub(super) limits: Arc<TopicLimits>,
-    pub(super) state: Mutex<QueueState>,
+    pub(super) state: Mutex<PartitionBatchQueueState>,
     /// The retriable error from the last send attempt, while records are waiting to be retried.
     last_error: Mutex<Option<ApiError>>,
 }
@@ -153,22 +153,22 @@ impl TopicLimits {
 
 /// The queues of one topic. The topic ID never changes: a recreated topic with the same name gets new queues.
 #[derive(Debug)]
-pub(super) struct TopicQueues {
+pub(super) struct TopicBatchQueues {
     pub(super) id: Arc<str>,
     pub(super) limits: Arc<TopicLimits>,
     /// Indexed by partition number.
     pub(super) queues: Vec<Arc<PartitionQueue>>,
 }
 
-impl TopicQueues {
-    pub(super) fn new(topic: &TopicView) -> Self {
+impl TopicBatchQueues {
+    pub(super) fn new(topic: &CachedTopicMetadata) -> Self {
         let limits =
             TopicLimits { partitions: AtomicU32::new(0), batch_bytes_max: AtomicUsize::new(usize::MAX) };
         Self { id: Arc::clone(&topic.id), limits: Arc::new(limits), queues: Vec::new() }
     }
 
     /// Updates the maximum batch size, which can change independently of the partitions.
-    pub(super) fn update_limits(&self, topic: &TopicView) {
+    pub(super) fn update_limits(&self, topic: &CachedTopicMetadata) {
         let max_bytes = topic.batch_bytes_max.unwrap_or(usize::MAX);
         self.limits.batch_bytes_max.store(max_bytes, Ordering::Relaxed);
     }
@@ -177,7 +177,7 @@ impl TopicQueues {
     pub(super) fn add_missing_queues(
         &mut self,
         name: &Arc<str>,
-        topic: &TopicView,
+        topic: &CachedTopicMetadata,
         next_pipeline_id: &AtomicUsize,
     ) {
         let partitions = topic.partition_count();

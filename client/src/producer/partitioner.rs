@@ -62,12 +62,12 @@ impl Partitioner for KeyHashOrSticky {
 #[derive(Debug)]
 pub struct Sticky {
     random: Mutex<Random>,
-    current: Mutex<BTreeMap<String, StickyPartition>>,
+    current: Mutex<BTreeMap<String, TopicStickyState>>,
 }
 
 /// The sticky partitioning state of one topic.
 #[derive(Debug, Default)]
-struct StickyPartition {
+struct TopicStickyState {
     /// The current partition, or `None` if one has to be chosen.
     partition: Option<u32>,
     /// The partitions without a leader, in ascending order.
@@ -112,7 +112,7 @@ impl Partitioner for Sticky {
     fn partition(&self, topic: &str, _key: Option<&[u8]>, partitions: u32) -> u32 {
         let mut current = self.current.lock();
         if !current.contains_key(topic) {
-            current.insert(topic.to_owned(), StickyPartition::default());
+            current.insert(topic.to_owned(), TopicStickyState::default());
         }
         let Some(sticky) = current.get_mut(topic) else { return 0 };
         match sticky.partition {

@@ -55,7 +55,7 @@ pub(crate) struct PipelineContext {
 
 /// One attempt to send a batch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Attempt {
+pub(crate) struct BatchAttemptId {
     /// The ID of the batch within its pipeline.
     pub(crate) batch_id: u64,
     /// The attempt number, starting at 1. Distinguishes a late response to an earlier attempt from the
@@ -66,14 +66,14 @@ pub(crate) struct Attempt {
 /// A batch that is ready to be added to a produce request.
 #[derive(Debug, Clone)]
 pub(crate) struct OutgoingBatch {
-    pub(crate) attempt: Attempt,
+    pub(crate) attempt: BatchAttemptId,
     pub(crate) bytes: Bytes,
     pub(crate) deadline: Instant,
 }
 
 /// Where and when an attempt was sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct SendInfo {
+pub(crate) struct AttemptDestinationAndTime {
     pub(crate) broker: u32,
     pub(crate) epoch: u32,
     pub(crate) stream_id: u64,
@@ -81,7 +81,7 @@ pub(crate) struct SendInfo {
 }
 
 #[derive(Debug)]
-struct PendingBatch {
+struct UnacknowledgedBatch {
     /// The batch ID, which determines its order within the pipeline.
     id: u64,
     /// The number of consecutive IDs, starting at its own, that are reserved for splitting this batch.
@@ -91,7 +91,7 @@ struct PendingBatch {
     sealed: SealedBatch,
     sequence: Option<u32>,
     /// The attempt in flight, or `None` while the batch is waiting to be sent or retried.
-    sent: Option<SendInfo>,
+    sent: Option<AttemptDestinationAndTime>,
     attempts: u32,
     /// True once an attempt has ended with an unknown outcome.
     maybe_written: bool,
@@ -103,9 +103,9 @@ struct PendingBatch {
 pub(crate) struct PartitionPipeline {
     pub(crate) queue: Arc<PartitionQueue>,
     /// Unresolved batches that have been sent at least once, in order.
-    window: VecDeque<PendingBatch>,
+    window: VecDeque<UnacknowledgedBatch>,
     /// Batches that were definitely not written and are waiting for a new producer ID, in order.
-    requeued: VecDeque<PendingBatch>,
+    requeued: VecDeque<UnacknowledgedBatch>,
     identity: Option<ProducerIdentity>,
     next_sequence: u32,
     /// True if a batch has been acknowledged under the current producer ID.
@@ -218,7 +218,7 @@ impl PartitionPipeline {
     pub(crate) fn take_sendable_batches(
         &mut self,
         cx: &PipelineContext,
-        target: SendInfo,
+        target: AttemptDestinationAndTime,
         ready_by: Instant,
     ) -> Vec<OutgoingBatch> {
         let mut outgoing = Vec::new();
@@ -259,7 +259,7 @@ impl PartitionPipeline {
     pub(crate) fn on_success(
         &mut self,
         cx: &PipelineContext,
-        attempt: Attempt,
+        attempt: BatchAttemptId,
         receipt: BatchReceipt,
         now: Instant,
     ) {
@@ -277,7 +277,7 @@ impl PartitionPipeline {
     pub(crate) fn on_failure(
         &mut self,
         cx: &PipelineContext,
-        attempt: Attempt,
+        attempt: BatchAttemptId,
         failure: CallFailure,
         now: Instant,
     ) {
@@ -294,23 +294,25 @@ impl PartitionPipeline {
         batch.maybe_written |= !definite;
         let retry_after_ms = error.retry_after_ms;
         let action = classify_failure(&error, batch, cx, had_pending_predecessor);
-        if matches!(action, FailureAction::Retry) {
+        if matches!(action, FailedBatchAction::Retry) {
             self.queue.set_last_error(Some(error.clone()));
         }
         batch.last_error = Some(error);
         match action {
-            FailureAction::Retry => {
+            FailedBatchAction::Retry => {
                 self.back_off(cx, now, retry_after_ms);
                 if self.resetting {
                     self.requeue_unwritten();
                 }
             }
-            FailureAction::ResetProducerId if !self.window[index].maybe_written => {
+            FailedBatchAction::ResetProducerId if !self.window[index].maybe_written => {
                 self.back_off(cx, now, retry_after_ms);
                 self.reset_identity();
             }
-            FailureAction::Split => self.split_batch(cx, attempt.batch_id),
-            FailureAction::ResetProducerId | FailureAction::Fail => self.fail(cx, attempt.batch_id, None),
+            FailedBatchAction::Split => self.split_batch(cx, attempt.batch_id),
+            FailedBatchAction::ResetProducerId | FailedBatchAction::Fail => {
+                self.fail(cx, attempt.batch_id, None)
+            }
         }
     }
 
@@ -376,7 +378,7 @@ impl PartitionPipeline {
     }
 
     /// Returns the oldest attempt in flight.
-    pub(crate) fn oldest_in_flight(&self) -> Option<SendInfo> {
+    pub(crate) fn oldest_in_flight(&self) -> Option<AttemptDestinationAndTime> {
         self.window.iter().filter_map(|batch| batch.sent).min_by_key(|sent| sent.sent_at)
     }
 
@@ -384,7 +386,8 @@ impl PartitionPipeline {
     /// not written. No batch may be in flight. Batches that may have been written cannot move to a new topic,
     /// so they fail with an unknown outcome.
     pub(crate) fn take_all(&mut self, cx: &PipelineContext) -> Vec<UnwrittenBatch> {
-        let mut batches: Vec<PendingBatch> = self.window.drain(..).chain(self.requeued.drain(..)).collect();
+        let mut batches: Vec<UnacknowledgedBatch> =
+            self.window.drain(..).chain(self.requeued.drain(..)).collect();
         batches.sort_by_key(|batch| batch.id);
         let mut unwritten = Vec::new();
         for batch in batches {
@@ -403,7 +406,7 @@ impl PartitionPipeline {
     /// Fails all batches that are waiting to be sent. With `include_in_flight`, also fails those that are
     /// awaiting a response.
     pub(crate) fn fail_pending(&mut self, cx: &PipelineContext, reason: &ApiError, include_in_flight: bool) {
-        let (to_fail, kept): (VecDeque<PendingBatch>, VecDeque<PendingBatch>) =
+        let (to_fail, kept): (VecDeque<UnacknowledgedBatch>, VecDeque<UnacknowledgedBatch>) =
             self.window.drain(..).partition(|batch| include_in_flight || batch.sent.is_none());
         self.window = kept;
         for batch in to_fail.into_iter().chain(self.requeued.drain(..)) {
@@ -412,19 +415,19 @@ impl PartitionPipeline {
         }
     }
 
-    fn next_in_order(&mut self, cx: &PipelineContext, ready_by: Instant) -> Option<PendingBatch> {
+    fn next_in_order(&mut self, cx: &PipelineContext, ready_by: Instant) -> Option<UnacknowledgedBatch> {
         if let Some(batch) = self.requeued.pop_front() {
             return Some(batch);
         }
         let sealed = cx.accumulator.pop(&self.queue, ready_by)?;
         let id = self.next_batch_id;
         self.next_batch_id += BATCH_ID_STRIDE;
-        Some(PendingBatch::new(id, BATCH_ID_STRIDE, sealed))
+        Some(UnacknowledgedBatch::new(id, BATCH_ID_STRIDE, sealed))
     }
 
     /// Assigns the next sequence number to a batch. Returns false if the producer ID has run out of sequence
     /// numbers.
-    fn assign_sequence(&mut self, batch: &mut PendingBatch) -> bool {
+    fn assign_sequence(&mut self, batch: &mut UnacknowledgedBatch) -> bool {
         let Some(identity) = self.identity else { return true };
         let Some(next) = self
             .next_sequence
@@ -452,7 +455,7 @@ impl PartitionPipeline {
         let (moved, kept) =
             self.window.drain(..).partition(|batch| batch.sent.is_none() && !batch.maybe_written);
         self.window = kept;
-        let moved: VecDeque<PendingBatch> = moved;
+        let moved: VecDeque<UnacknowledgedBatch> = moved;
         self.requeued.extend(moved);
         self.requeued.make_contiguous().sort_by_key(|batch| batch.id);
     }
@@ -487,7 +490,7 @@ impl PartitionPipeline {
         let id_span = batch.id_span / 2;
         let original = UnwrittenBatch { partition: self.queue.partition, batch: batch.sealed };
         for (index, part) in (0..).zip(cx.accumulator.split_batch(original)) {
-            self.requeued.push_back(PendingBatch::new(id + index * id_span, id_span, part));
+            self.requeued.push_back(UnacknowledgedBatch::new(id + index * id_span, id_span, part));
         }
         self.requeued.make_contiguous().sort_by_key(|batch| batch.id);
     }
@@ -496,12 +499,12 @@ impl PartitionPipeline {
         self.window.iter().position(|batch| batch.id == id)
     }
 
-    fn remove(&mut self, id: u64) -> Option<PendingBatch> {
+    fn remove(&mut self, id: u64) -> Option<UnacknowledgedBatch> {
         self.position(id).and_then(|index| self.window.remove(index))
     }
 }
 
-impl PendingBatch {
+impl UnacknowledgedBatch {
     fn new(id: u64, id_span: u64, sealed: SealedBatch) -> Self {
         Self {
             id,
@@ -516,18 +519,18 @@ impl PendingBatch {
         }
     }
 
-    fn start_attempt(&mut self, target: SendInfo) -> OutgoingBatch {
+    fn start_attempt(&mut self, target: AttemptDestinationAndTime) -> OutgoingBatch {
         self.attempts += 1;
         self.sent = Some(target);
         OutgoingBatch {
-            attempt: Attempt { batch_id: self.id, number: self.attempts },
+            attempt: BatchAttemptId { batch_id: self.id, number: self.attempts },
             bytes: self.sealed.bytes.clone(),
             deadline: self.sealed.deadline,
         }
     }
 }
 
-enum FailureAction {
+enum FailedBatchAction {
     /// Resend the same bytes with the same sequence number.
     Retry,
     /// The batch was not written, and cannot be written with the current producer ID.
@@ -539,31 +542,31 @@ enum FailureAction {
 
 fn classify_failure(
     error: &ApiError,
-    batch: &PendingBatch,
+    batch: &UnacknowledgedBatch,
     cx: &PipelineContext,
     had_pending_predecessor: bool,
-) -> FailureAction {
+) -> FailedBatchAction {
     if error.code == ErrorCode::RecordTooLarge && batch.sealed.handle.record_count > 1 && !batch.maybe_written
     {
-        return FailureAction::Split;
+        return FailedBatchAction::Split;
     }
     if batch.attempts > cx.retry.retries {
-        return FailureAction::Fail;
+        return FailedBatchAction::Fail;
     }
     match error.code {
         ErrorCode::OutOfOrderSequence | ErrorCode::UnknownProducer if had_pending_predecessor => {
-            FailureAction::Retry
+            FailedBatchAction::Retry
         }
         ErrorCode::OutOfOrderSequence | ErrorCode::UnknownProducer | ErrorCode::ProducerFenced => {
-            FailureAction::ResetProducerId
+            FailedBatchAction::ResetProducerId
         }
         // Without idempotence, a retry could write the batch twice.
-        _ if batch.maybe_written && !cx.config.is_idempotent() => FailureAction::Fail,
+        _ if batch.maybe_written && !cx.config.is_idempotent() => FailedBatchAction::Fail,
         // This is only one broker's view. The sender checks the cluster metadata, and fails the topic's
         // records only once that confirms the topic is gone.
-        ErrorCode::UnknownTopic | ErrorCode::UnknownPartition => FailureAction::Retry,
-        code if code.retriable() => FailureAction::Retry,
-        _ => FailureAction::Fail,
+        ErrorCode::UnknownTopic | ErrorCode::UnknownPartition => FailedBatchAction::Retry,
+        code if code.retriable() => FailedBatchAction::Retry,
+        _ => FailedBatchAction::Fail,
     }
 }
 

@@ -10,11 +10,11 @@ use wire::limits;
 use wire::record::{OwnedRecord, RecordBatchBuilder, decode_records, seal};
 
 use super::accumulator::{Accumulator, max_encoded_bytes, push_record};
-use super::delivery::{BatchOutcome, RecordLocation};
-use super::partition_queue::{BatchHandle, SealedBatch, TopicQueues};
+use super::delivery::{BatchOutcome, RecordOutcomeRef};
+use super::partition_queue::{SealedBatch, TopicBatchQueues, UnresolvedBatchResources};
 use super::record::ProducerRecord;
 use crate::error::DeliveryError;
-use crate::metadata::TopicView;
+use crate::metadata::CachedTopicMetadata;
 
 /// A batch that was not written, with its original partition.
 #[derive(Debug)]
@@ -34,12 +34,12 @@ impl Accumulator {
         let (mut locations, mut halves) = (Vec::with_capacity(records.len()), Vec::new());
         for records in [first, second] {
             let mut builder = RecordBatchBuilder::new(self.config.compression);
-            let (mut half_handle, outcome) = BatchHandle::new(handle.ticket, handle.created_at);
+            let (mut half_handle, outcome) = UnresolvedBatchResources::new(handle.ticket, handle.created_at);
             self.flush_tracker.share(handle.ticket);
             for record in records {
                 push_record(&mut builder, record, record.timestamp_ms.unwrap_or_default());
                 let index = half_handle.add(max_encoded_bytes(record), record.partition.is_some());
-                locations.push(RecordLocation { outcome: outcome.clone(), index });
+                locations.push(RecordOutcomeRef { outcome: outcome.clone(), index });
             }
             match self.encode(builder) {
                 Ok(bytes) => halves.push(SealedBatch { bytes, deadline, handle: half_handle }),
@@ -59,7 +59,7 @@ impl Accumulator {
     pub(crate) fn replace_topic(
         &self,
         name: &Arc<str>,
-        new_topic: Option<&TopicView>,
+        new_topic: Option<&CachedTopicMetadata>,
         mut unwritten: Vec<UnwrittenBatch>,
     ) {
         // Hold the lock until the end, so that records sent concurrently are ordered after the moved ones.
@@ -81,7 +81,7 @@ impl Accumulator {
                 }
             }
             Some(topic) => {
-                let mut queues = TopicQueues::new(topic);
+                let mut queues = TopicBatchQueues::new(topic);
                 queues.update_limits(topic);
                 queues.add_missing_queues(name, topic, &self.next_pipeline_id);
                 // All moved batches share the lowest ticket, so a flush that waits for any of them also waits
@@ -98,7 +98,13 @@ impl Accumulator {
     }
 
     /// Distributes the records of a batch across the queues of the recreated topic.
-    fn repartition(&self, name: &Arc<str>, queues: &TopicQueues, unwritten: UnwrittenBatch, ticket: u64) {
+    fn repartition(
+        &self,
+        name: &Arc<str>,
+        queues: &TopicBatchQueues,
+        unwritten: UnwrittenBatch,
+        ticket: u64,
+    ) {
         let partitions = queues.limits.partitions();
         let unknown_partition = || {
             let message =
@@ -115,9 +121,9 @@ impl Accumulator {
         for record in &records {
             let reserved_bytes = max_encoded_bytes(record);
             if record.partition.is_some_and(|partition| partition >= partitions) {
-                let (mut failed_handle, outcome) = BatchHandle::new(ticket, handle.created_at);
+                let (mut failed_handle, outcome) = UnresolvedBatchResources::new(ticket, handle.created_at);
                 self.flush_tracker.share(ticket);
-                locations.push(RecordLocation { outcome, index: failed_handle.add(reserved_bytes, true) });
+                locations.push(RecordOutcomeRef { outcome, index: failed_handle.add(reserved_bytes, true) });
                 self.resolve(failed_handle, unknown_partition());
                 continue;
             }
@@ -175,7 +181,7 @@ impl Accumulator {
 
     /// Redirects the deliveries of a batch to the new batches of its records, which have taken over its
     /// buffer space.
-    fn redirect_deliveries(&self, handle: BatchHandle, locations: Vec<RecordLocation>) {
+    fn redirect_deliveries(&self, handle: UnresolvedBatchResources, locations: Vec<RecordOutcomeRef>) {
         // The receiver may be gone, because callers can drop their `Delivery`.
         let _ignored = handle.outcome_tx.send(BatchOutcome::Moved(locations.into()));
         self.flush_tracker.release(handle.ticket);

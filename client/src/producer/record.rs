@@ -113,13 +113,13 @@ pub(super) fn is_timing_header(name: &str) -> bool {
 
 /// A record's delay, delivery time and TTL, in milliseconds. Zero means not set.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(super) struct RecordTiming {
+pub(super) struct RecordDelayAndTtl {
     pub(super) delay: u64,
     pub(super) deliver_at: u64,
     pub(super) ttl: u64,
 }
 
-impl RecordTiming {
+impl RecordDelayAndTtl {
     /// Reads the timing pseudo-headers. Returns `None` if the record has none.
     pub(super) fn from_headers(headers: &[(String, Bytes)]) -> Option<Self> {
         let mut timing = Self::default();
@@ -143,15 +143,18 @@ mod tests {
 
     #[test]
     fn timing_options_round_trip_and_last_value_wins() {
-        let timing = |record: &ProducerRecord| RecordTiming::from_headers(&record.headers);
+        let timing = |record: &ProducerRecord| RecordDelayAndTtl::from_headers(&record.headers);
         let record = ProducerRecord::new("orders", "v").header("type", "cake");
         assert_eq!(timing(&record), None);
         let twice =
             record.delay(Duration::from_secs(9)).delay(Duration::from_secs(2)).ttl(Duration::from_secs(60));
-        assert_eq!(timing(&twice), Some(RecordTiming { delay: 2_000, ttl: 60_000, deliver_at: 0 }));
+        assert_eq!(timing(&twice), Some(RecordDelayAndTtl { delay: 2_000, ttl: 60_000, deliver_at: 0 }));
         let past = ProducerRecord::new("orders", "v").deliver_at(SystemTime::UNIX_EPOCH);
         assert!(past.headers.is_empty(), "a delivery time at the Unix epoch adds no header");
         let never = ProducerRecord::new("orders", "v").delay(Duration::MAX);
-        assert_eq!(timing(&never), Some(RecordTiming { delay: u64::MAX, ..RecordTiming::default() }));
+        assert_eq!(
+            timing(&never),
+            Some(RecordDelayAndTtl { delay: u64::MAX, ..RecordDelayAndTtl::default() })
+        );
     }
 }

@@ -9,7 +9,7 @@ use wire::pb;
 
 use super::delivery::{BatchReceipt, RecordMetadata};
 use super::pipeline::{OutgoingBatch, PartitionPipeline, PipelineContext};
-use super::stream::{ProduceStream, RequestItem};
+use super::stream::{ProduceStream, RequestBatchRef};
 use crate::config::{Acks, ProducerConfig};
 use crate::time::to_ms;
 
@@ -18,7 +18,7 @@ use crate::time::to_ms;
 const MIN_WRITE_TIMEOUT_MS: u32 = 1_000;
 
 /// A batch that will be added to a request at the end of the sender's current iteration.
-pub(super) struct StagedBatch {
+pub(super) struct BatchForNextRequest {
     pub(super) pipeline_id: usize,
     pub(super) topic: Arc<str>,
     pub(super) partition: u32,
@@ -30,7 +30,7 @@ pub(super) fn push_request(
     stream: &mut ProduceStream,
     cx: &PipelineContext,
     correlation_id: &mut u64,
-    batches: Vec<StagedBatch>,
+    batches: Vec<BatchForNextRequest>,
     now: Instant,
 ) {
     if batches.is_empty() {
@@ -39,7 +39,7 @@ pub(super) fn push_request(
     *correlation_id += 1;
     let items = batches
         .iter()
-        .map(|batch| RequestItem { pipeline_id: batch.pipeline_id, attempt: batch.outgoing.attempt })
+        .map(|batch| RequestBatchRef { pipeline_id: batch.pipeline_id, attempt: batch.outgoing.attempt })
         .collect();
     let remaining = batches.iter().map(|batch| batch.outgoing.deadline.saturating_duration_since(now)).min();
     let remaining = remaining.map_or(u32::MAX, to_ms);

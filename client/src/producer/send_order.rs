@@ -16,7 +16,7 @@ use tokio::time::timeout;
 use crate::sync::Mutex;
 
 /// The calling task's ID (`None` outside of a task) and the topic.
-type QueueKey = (Option<tokio::task::Id>, Arc<str>);
+type TaskAndTopicKey = (Option<tokio::task::Id>, Arc<str>);
 
 #[derive(Debug, Default)]
 struct FifoLock {
@@ -27,7 +27,7 @@ struct FifoLock {
 }
 
 #[derive(Debug, Default)]
-struct WaitQueue {
+struct SendWaitQueue {
     fifo: Arc<FifoLock>,
     /// The number of calls in the queue, including the one that holds the lock.
     calls: usize,
@@ -35,13 +35,13 @@ struct WaitQueue {
 
 /// The wait queues of one producer.
 #[derive(Debug, Default)]
-pub(super) struct SendOrder {
-    queues: Mutex<HashMap<QueueKey, WaitQueue>>,
+pub(super) struct SendWaitQueues {
+    queues: Mutex<HashMap<TaskAndTopicKey, SendWaitQueue>>,
     /// The number of queues. It is checked for every record, so that the fast path needs no lock.
     queue_count: AtomicUsize,
 }
 
-impl SendOrder {
+impl SendWaitQueues {
     /// Returns true if the current task has a waiting call for this topic, which a new call must not
     /// overtake.
     pub(super) fn has_waiter(&self, topic: &Arc<str>) -> bool {
@@ -62,15 +62,15 @@ impl SendOrder {
     }
 }
 
-fn queue_key(topic: &Arc<str>) -> QueueKey {
+fn queue_key(topic: &Arc<str>) -> TaskAndTopicKey {
     (tokio::task::try_id(), Arc::clone(topic))
 }
 
 /// A call's position in a wait queue. Dropping it leaves the queue.
 #[derive(Debug)]
 pub(super) struct SendWaiter<'a> {
-    send_order: &'a SendOrder,
-    key: QueueKey,
+    send_order: &'a SendWaitQueues,
+    key: TaskAndTopicKey,
     fifo: Arc<FifoLock>,
 }
 

@@ -13,16 +13,18 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::pb;
 
-use super::pipeline::{PartitionPipeline, PipelineContext, SendInfo};
+use super::pipeline::{AttemptDestinationAndTime, PartitionPipeline, PipelineContext};
 use super::producer_id::{ProducerIdentity, init_producer};
 use super::request::{
-    StagedBatch, batch_receipt, is_result_for, is_routing_error, push_request, stream_closed_error,
+    BatchForNextRequest, batch_receipt, is_result_for, is_routing_error, push_request, stream_closed_error,
     write_timeout_ms,
 };
-use super::stream::{self, MAX_IN_FLIGHT_REQUESTS, ProduceStream, StreamEvent, StreamEventKind};
+use super::stream::{
+    self, MAX_IN_FLIGHT_REQUESTS, ProduceStream, ProduceStreamEvent, ProduceStreamEventKind,
+};
 use crate::core::ClientCore;
 use crate::error::CallFailure;
-use crate::metadata::{MetadataChanges, Route};
+use crate::metadata::{LeaderLookupResult, MetadataUpdateReceiver};
 use crate::retry::read_only_error;
 use crate::time::{ms, sleep_until};
 
@@ -37,19 +39,19 @@ const RESPONSE_GRACE: Duration = Duration::from_secs(1);
 const EVENT_CHANNEL_CAPACITY: usize = 256;
 
 /// The state of one iteration of the sender loop.
-struct Iteration {
+struct SenderLoopIteration {
     now: Instant,
     /// Batches whose linger time ends by this instant are sent in this iteration.
     ready_by: Instant,
     /// Batches to be sent at the end of the iteration, by broker.
-    staged: BTreeMap<u32, Vec<StagedBatch>>,
+    staged: BTreeMap<u32, Vec<BatchForNextRequest>>,
 }
 
 pub(crate) struct Sender {
     pub(super) core: Arc<ClientCore>,
     pub(super) cx: PipelineContext,
     stop: CancellationToken,
-    metadata: MetadataChanges,
+    metadata: MetadataUpdateReceiver,
     pub(super) pipelines: BTreeMap<usize, PartitionPipeline>,
     /// When to check each pipeline again, as pairs of time and pipeline ID.
     timers: BTreeSet<(Instant, usize)>,
@@ -68,8 +70,8 @@ pub(crate) struct Sender {
     awaiting_identity: BTreeSet<usize>,
     /// Topics that were deleted or recreated. Nothing more is sent to the old topic.
     pub(super) changed_topics: BTreeSet<Arc<str>>,
-    events: mpsc::Receiver<StreamEvent>,
-    events_tx: mpsc::Sender<StreamEvent>,
+    events: mpsc::Receiver<ProduceStreamEvent>,
+    events_tx: mpsc::Sender<ProduceStreamEvent>,
     tasks: JoinSet<()>,
 }
 
@@ -143,7 +145,7 @@ impl Sender {
         if self.cx.accumulator.is_halted() {
             self.cx.accumulator.drain_all(&halted_error());
         }
-        let mut iteration = Iteration { now, ready_by: now, staged: BTreeMap::new() };
+        let mut iteration = SenderLoopIteration { now, ready_by: now, staged: BTreeMap::new() };
         while let Some(id) = self.dirty.pop_first() {
             self.poll_pipeline(id, &mut iteration);
         }
@@ -161,9 +163,9 @@ impl Sender {
 
     /// Adds still-lingering batches to small requests that are going to the same broker anyway. A separate
     /// request would cost both sides more than sending a batch with a few records less.
-    fn piggyback_lingering(&mut self, iteration: &mut Iteration) {
+    fn piggyback_lingering(&mut self, iteration: &mut SenderLoopIteration) {
         let batch_size = self.cx.config.batch_size as usize;
-        let is_small = |batches: &Vec<StagedBatch>| {
+        let is_small = |batches: &Vec<BatchForNextRequest>| {
             batches.iter().map(|batch| batch.outgoing.bytes.len()).sum::<usize>() < batch_size
         };
         let small_request_brokers: BTreeSet<u32> = iteration
@@ -180,14 +182,15 @@ impl Sender {
         for id in self.lingering.clone() {
             let Some(pipeline) = self.pipelines.get(&id) else { continue };
             let route = view.route(&pipeline.queue.topic, pipeline.queue.partition);
-            if matches!(route, Route::Leader { broker, .. } if small_request_brokers.contains(&broker)) {
+            if matches!(route, LeaderLookupResult::Leader { broker, .. } if small_request_brokers.contains(&broker))
+            {
                 self.poll_pipeline(id, iteration);
             }
         }
     }
 
     /// Stages the ready batches of a pipeline and schedules its next check.
-    fn poll_pipeline(&mut self, id: usize, iteration: &mut Iteration) {
+    fn poll_pipeline(&mut self, id: usize, iteration: &mut SenderLoopIteration) {
         let Some(mut pipeline) = self.pipelines.remove(&id) else { return };
         self.stage_batches(id, &mut pipeline, iteration);
         let next = pipeline.next_check_at(&self.cx, iteration.now, STALL_TIMEOUT);
@@ -203,7 +206,12 @@ impl Sender {
         self.pipelines.insert(id, pipeline);
     }
 
-    fn stage_batches(&mut self, id: usize, pipeline: &mut PartitionPipeline, iteration: &mut Iteration) {
+    fn stage_batches(
+        &mut self,
+        id: usize,
+        pipeline: &mut PartitionPipeline,
+        iteration: &mut SenderLoopIteration,
+    ) {
         let now = iteration.now;
         pipeline.expire(&self.cx, now);
         self.check_for_stall(pipeline, now);
@@ -219,7 +227,7 @@ impl Sender {
         let is_same_topic =
             view.topic(&pipeline.queue.topic).is_some_and(|topic| topic.id == pipeline.queue.topic_id);
         let route = view.route(&pipeline.queue.topic, pipeline.queue.partition);
-        if let Route::Leader { broker, epoch, .. } = &route
+        if let LeaderLookupResult::Leader { broker, epoch, .. } = &route
             && is_same_topic
         {
             pipeline.on_leader_changed(&self.cx, *broker, *epoch);
@@ -234,7 +242,7 @@ impl Sender {
         if !self.ensure_identity(id, pipeline) {
             return;
         }
-        let Route::Leader { broker, address, epoch } = route else {
+        let LeaderLookupResult::Leader { broker, address, epoch } = route else {
             self.core.metadata.request_refresh();
             let partition = format!("{}/{}", pipeline.queue.topic, pipeline.queue.partition);
             pipeline.queue.set_last_error(Some(ApiError::new(
@@ -249,10 +257,10 @@ impl Sender {
             stream.waiting.insert(id);
             return;
         }
-        let target = SendInfo { broker, epoch, stream_id: stream.id, sent_at: now };
+        let target = AttemptDestinationAndTime { broker, epoch, stream_id: stream.id, sent_at: now };
         let batches = iteration.staged.entry(broker).or_default();
         batches.extend(pipeline.take_sendable_batches(&self.cx, target, iteration.ready_by).into_iter().map(
-            |outgoing| StagedBatch {
+            |outgoing| BatchForNextRequest {
                 pipeline_id: id,
                 topic: Arc::clone(&pipeline.queue.topic),
                 partition: pipeline.queue.partition,
@@ -302,9 +310,12 @@ impl Sender {
             );
             // Report this through the event channel, because the pipeline is borrowed here. If the channel is
             // full, responses are arriving after all.
-            let kind = StreamEventKind::Closed { error, opened: true };
-            let _ignored =
-                self.events_tx.try_send(StreamEvent { broker: sent.broker, stream_id: sent.stream_id, kind });
+            let kind = ProduceStreamEventKind::Closed { error, opened: true };
+            let _ignored = self.events_tx.try_send(ProduceStreamEvent {
+                broker: sent.broker,
+                stream_id: sent.stream_id,
+                kind,
+            });
         }
     }
 
@@ -328,10 +339,10 @@ impl Sender {
 
     /// Combines the batches of many partitions into as few requests as possible. A request carries at most
     /// one batch per partition, because a response has one result per partition.
-    fn dispatch(&mut self, broker: u32, batches: Vec<StagedBatch>, now: Instant) {
+    fn dispatch(&mut self, broker: u32, batches: Vec<BatchForNextRequest>, now: Instant) {
         let Some(stream) = self.streams.get_mut(&broker) else { return };
         let limit = self.cx.config.max_request_bytes as usize;
-        let mut rounds: Vec<Vec<StagedBatch>> = Vec::new();
+        let mut rounds: Vec<Vec<BatchForNextRequest>> = Vec::new();
         let mut round_by_pipeline: BTreeMap<usize, usize> = BTreeMap::new();
         for batch in batches {
             let round =
@@ -379,10 +390,10 @@ impl Sender {
         self.dirty.append(&mut self.awaiting_identity);
     }
 
-    fn on_event(&mut self, StreamEvent { broker, stream_id, kind }: StreamEvent) {
+    fn on_event(&mut self, ProduceStreamEvent { broker, stream_id, kind }: ProduceStreamEvent) {
         match kind {
-            StreamEventKind::Response(response) => self.on_response(broker, stream_id, *response),
-            StreamEventKind::Closed { error, opened } => {
+            ProduceStreamEventKind::Response(response) => self.on_response(broker, stream_id, *response),
+            ProduceStreamEventKind::Closed { error, opened } => {
                 self.on_stream_closed(broker, stream_id, &error, opened)
             }
         }
@@ -430,7 +441,9 @@ impl Sender {
             if is_routing_error(code) {
                 let (topic, partition) = (&pipeline.queue.topic, pipeline.queue.partition);
                 self.core.metadata.on_not_leader(topic, partition, hint.as_ref());
-                if let Route::Leader { epoch, .. } = self.core.metadata.view().route(topic, partition) {
+                if let LeaderLookupResult::Leader { epoch, .. } =
+                    self.core.metadata.view().route(topic, partition)
+                {
                     pipeline.end_backoff_if_new_leader(epoch);
                 }
                 // During a leadership transfer, the old leader rejects writes before any broker knows the new

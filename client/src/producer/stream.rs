@@ -12,7 +12,7 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::pb;
 
-use super::pipeline::Attempt;
+use super::pipeline::BatchAttemptId;
 use crate::config::DEDUP_WINDOW_BATCHES;
 use crate::connection::{Connection, ConnectionPool, failure_from_status};
 
@@ -27,14 +27,14 @@ const STREAM_IDLE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// An event from a produce stream, tagged with the broker and the stream ID.
 #[derive(Debug)]
-pub(crate) struct StreamEvent {
+pub(crate) struct ProduceStreamEvent {
     pub(crate) broker: u32,
     pub(crate) stream_id: u64,
-    pub(crate) kind: StreamEventKind,
+    pub(crate) kind: ProduceStreamEventKind,
 }
 
 #[derive(Debug)]
-pub(crate) enum StreamEventKind {
+pub(crate) enum ProduceStreamEventKind {
     /// A produce response. Boxed because events are moved often.
     Response(Box<pb::ProduceResponse>),
     /// The stream ended. `opened` is false if it was never established, so nothing was sent on it.
@@ -43,9 +43,9 @@ pub(crate) enum StreamEventKind {
 
 /// Identifies one batch in a produce request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct RequestItem {
+pub(crate) struct RequestBatchRef {
     pub(crate) pipeline_id: usize,
-    pub(crate) attempt: Attempt,
+    pub(crate) attempt: BatchAttemptId,
 }
 
 /// The sender's handle to a produce stream.
@@ -56,8 +56,8 @@ pub(crate) struct ProduceStream {
     requests: mpsc::Sender<pb::ProduceRequest>,
     /// Requests that have not been written to the stream yet. Bounded, because pipelines add nothing while it
     /// is not empty.
-    outbox: VecDeque<(pb::ProduceRequest, Vec<RequestItem>)>,
-    in_flight: BTreeMap<u64, Vec<RequestItem>>,
+    outbox: VecDeque<(pb::ProduceRequest, Vec<RequestBatchRef>)>,
+    in_flight: BTreeMap<u64, Vec<RequestBatchRef>>,
     /// When the stream last sent a request or received a response.
     last_used: Instant,
     /// The IDs of the pipelines that are waiting for capacity on this stream.
@@ -89,7 +89,7 @@ impl ProduceStream {
         self.outbox.is_empty() && self.in_flight.len() < MAX_IN_FLIGHT_REQUESTS
     }
 
-    pub(crate) fn push(&mut self, request: pb::ProduceRequest, items: Vec<RequestItem>) {
+    pub(crate) fn push(&mut self, request: pb::ProduceRequest, items: Vec<RequestBatchRef>) {
         self.last_used = Instant::now();
         self.outbox.push_back((request, items));
         self.flush_outbox();
@@ -102,7 +102,7 @@ impl ProduceStream {
     }
 
     /// Returns the batches of the request that a response belongs to, and sends the next queued request.
-    pub(crate) fn on_response(&mut self, correlation_id: u64) -> Option<Vec<RequestItem>> {
+    pub(crate) fn on_response(&mut self, correlation_id: u64) -> Option<Vec<RequestBatchRef>> {
         let items = self.in_flight.remove(&correlation_id);
         self.last_used = Instant::now();
         self.flush_outbox();
@@ -110,7 +110,7 @@ impl ProduceStream {
     }
 
     /// Closes the stream. Returns the batches that may have been sent, and those that definitely were not.
-    pub(crate) fn close(self) -> (Vec<RequestItem>, Vec<RequestItem>) {
+    pub(crate) fn close(self) -> (Vec<RequestBatchRef>, Vec<RequestBatchRef>) {
         self.task.abort();
         let sent = self.in_flight.into_values().flatten().collect();
         let unsent = self.outbox.into_iter().flat_map(|(_, items)| items).collect();
@@ -144,19 +144,19 @@ pub(crate) async fn run(
     connections: Arc<ConnectionPool>,
     address: String,
     requests: mpsc::Receiver<pb::ProduceRequest>,
-    events: mpsc::Sender<StreamEvent>,
+    events: mpsc::Sender<ProduceStreamEvent>,
     broker: u32,
     stream_id: u64,
 ) {
-    let emit = |kind| events.send(StreamEvent { broker, stream_id, kind });
+    let emit = |kind| events.send(ProduceStreamEvent { broker, stream_id, kind });
     let closed = match connections.get(&address).await {
-        Err(failure) => StreamEventKind::Closed { error: failure.error, opened: false },
+        Err(failure) => ProduceStreamEventKind::Closed { error: failure.error, opened: false },
         Ok(connection) => {
-            let emit_response = |response| emit(StreamEventKind::Response(Box::new(response)));
+            let emit_response = |response| emit(ProduceStreamEventKind::Response(Box::new(response)));
             let error = exchange(&connection, &address, requests, emit_response).await;
             // Whatever ended the stream, the next stream should use a new connection.
             connections.evict(&connection);
-            StreamEventKind::Closed { error, opened: true }
+            ProduceStreamEventKind::Closed { error, opened: true }
         }
     };
     // Sending fails if the producer has been dropped, which is harmless.

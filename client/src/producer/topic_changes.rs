@@ -10,7 +10,7 @@ use tokio::time::Instant;
 
 use super::pipeline::PartitionPipeline;
 use super::sender::Sender;
-use crate::metadata::{ClusterView, Route};
+use crate::metadata::{ClusterView, LeaderLookupResult};
 
 impl Sender {
     /// Reconciles the topics in use with the latest metadata.
@@ -29,7 +29,9 @@ impl Sender {
         }
         let cx = &self.cx;
         for (id, pipeline) in self.pipelines.iter_mut().filter(|(_, pipeline)| !pipeline.is_idle(cx)) {
-            if let Route::Leader { epoch, .. } = view.route(&pipeline.queue.topic, pipeline.queue.partition) {
+            if let LeaderLookupResult::Leader { epoch, .. } =
+                view.route(&pipeline.queue.topic, pipeline.queue.partition)
+            {
                 pipeline.end_backoff_if_new_leader(epoch);
                 self.dirty.insert(*id);
             }

@@ -22,13 +22,13 @@ use futures::FutureExt;
 
 use self::record::receive;
 use self::rpc::BATCH_MAX;
-use self::settler::Settler;
+use self::settler::SettlementSender;
 use self::worker_pool::{RecordHandler, WorkerPool};
 use crate::error::ClientError;
 
 pub use self::outcome::{IntoOutcome, Outcome};
 pub use self::record::{QueueRecord, Settled};
-pub(crate) use self::settler::SettlerRegistry;
+pub(crate) use self::settler::SettlementSendersByQueue;
 
 /// Default maximum number of records that one call to [`QueueWorker::receive`] returns.
 const DEFAULT_RECEIVE_BATCH: u32 = 10;
@@ -49,14 +49,14 @@ const DEFAULT_MAX_PREFETCH: u32 = 1_000;
 #[derive(Debug, Clone)]
 #[must_use = "a queue worker does nothing until `run` or `receive` is called"]
 pub struct QueueWorker {
-    settler: Arc<Settler>,
+    settler: Arc<SettlementSender>,
     parallel: u32,
     lease: Option<Duration>,
     batch: Option<u32>,
 }
 
 impl QueueWorker {
-    pub(crate) fn new(settler: Arc<Settler>) -> Self {
+    pub(crate) fn new(settler: Arc<SettlementSender>) -> Self {
         Self { settler, parallel: 1, lease: None, batch: None }
     }
 

@@ -15,7 +15,7 @@ use wire::pb::settlement::Outcome as SettleAction;
 
 use super::lease::Lease;
 use super::outcome::Outcome;
-use super::settler::Settler;
+use super::settler::SettlementSender;
 use crate::consumer::ConsumedRecord;
 use crate::error::ClientError;
 use crate::time::to_ms;
@@ -31,11 +31,11 @@ pub struct QueueRecord {
     record: ConsumedRecord,
     attempt: u32,
     pub(super) lease: Arc<Lease>,
-    settler: Arc<Settler>,
+    settler: Arc<SettlementSender>,
 }
 
 impl QueueRecord {
-    fn new(topic: Arc<str>, leased: pb::LeasedRecord, lease: Lease, settler: &Arc<Settler>) -> Self {
+    fn new(topic: Arc<str>, leased: pb::LeasedRecord, lease: Lease, settler: &Arc<SettlementSender>) -> Self {
         let stored = leased.record.unwrap_or_default();
         let mut record = stored.record.unwrap_or_default();
         let headers = record.take_headers();
@@ -120,7 +120,7 @@ impl QueueRecord {
 /// # Errors
 /// Only non-retriable errors.
 pub(super) async fn receive(
-    settler: &Arc<Settler>,
+    settler: &Arc<SettlementSender>,
     max_records: u32,
     lease: Option<Duration>,
     in_order: bool,
@@ -141,7 +141,7 @@ pub(super) async fn receive(
 }
 
 /// Settles a record with `outcome`. Only the first settlement of a lease takes effect.
-pub(super) fn settle(settler: &Arc<Settler>, lease: &Arc<Lease>, outcome: Outcome) -> Settled {
+pub(super) fn settle(settler: &Arc<SettlementSender>, lease: &Arc<Lease>, outcome: Outcome) -> Settled {
     if !lease.mark_settled() {
         return Settled(None);
     }

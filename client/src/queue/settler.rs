@@ -36,11 +36,11 @@ const SETTLE_RETRY_BACKOFF: Duration = Duration::from_millis(100);
 
 /// A client's settlers, keyed by queue name. All workers of a queue share one settler.
 #[derive(Debug, Default)]
-pub(crate) struct SettlerRegistry(Mutex<BTreeMap<String, Weak<Settler>>>);
+pub(crate) struct SettlementSendersByQueue(Mutex<BTreeMap<String, Weak<SettlementSender>>>);
 
 /// Batches, sends and retries the settlements of one queue.
 #[derive(Debug)]
-pub(crate) struct Settler {
+pub(crate) struct SettlementSender {
     pub(super) rpc: QueueRpcClient,
     /// Settlements not yet sent. Bounded by the number of records leased to the workers.
     pending: Mutex<SettlementQueue>,
@@ -72,22 +72,23 @@ struct PendingSettlement {
     outcome_unknown: bool,
 }
 
-enum SenderStep {
+enum NextSettlementStep {
     Send(Vec<PendingSettlement>),
     WaitUntil(Instant),
     Exit,
 }
 
-impl SettlerRegistry {
+impl SettlementSendersByQueue {
     /// Returns the settler of a queue, creating it if necessary.
-    pub(crate) fn get_or_create(&self, core: &Arc<ClientCore>, queue: String) -> Arc<Settler> {
+    pub(crate) fn get_or_create(&self, core: &Arc<ClientCore>, queue: String) -> Arc<SettlementSender> {
         let mut settlers = self.0.lock();
         if let Some(settler) = settlers.get(&queue).and_then(Weak::upgrade) {
             return settler;
         }
         settlers.retain(|_, settler| settler.strong_count() > 0);
         let rpc = QueueRpcClient::new(Arc::clone(core), queue.clone());
-        let settler = Arc::new(Settler { rpc, pending: Mutex::default(), sender_wakeup: Notify::new() });
+        let settler =
+            Arc::new(SettlementSender { rpc, pending: Mutex::default(), sender_wakeup: Notify::new() });
         settlers.insert(queue, Arc::downgrade(&settler));
         settler
     }
@@ -124,7 +125,7 @@ impl PendingSettlement {
     }
 }
 
-impl Settler {
+impl SettlementSender {
     /// Queues a settlement or lease extension, and returns a receiver for its result.
     pub(super) fn submit(
         self: &Arc<Self>,
@@ -150,7 +151,7 @@ impl Settler {
         !is_sending
     }
 
-    fn next_step(&self) -> SenderStep {
+    fn next_step(&self) -> NextSettlementStep {
         let now = Instant::now();
         let mut pending = self.pending.lock();
         let (mut count, mut bytes) = (0, 0);
@@ -164,13 +165,13 @@ impl Settler {
         };
         let ready: Vec<PendingSettlement> = pending.settlements.extract_if(.., fits).collect();
         if !ready.is_empty() {
-            return SenderStep::Send(ready);
+            return NextSettlementStep::Send(ready);
         }
         match pending.settlements.iter().map(|entry| entry.not_before).min() {
-            Some(send_at) => SenderStep::WaitUntil(send_at),
+            Some(send_at) => NextSettlementStep::WaitUntil(send_at),
             None => {
                 pending.is_sending = false;
-                SenderStep::Exit
+                NextSettlementStep::Exit
             }
         }
     }
@@ -188,15 +189,15 @@ impl Settler {
         let mut backoff = Backoff::default();
         loop {
             let batch = match self.next_step() {
-                SenderStep::Send(batch) => batch,
-                SenderStep::WaitUntil(send_at) => {
+                NextSettlementStep::Send(batch) => batch,
+                NextSettlementStep::WaitUntil(send_at) => {
                     tokio::select! {
                         () = self.sender_wakeup.notified() => {}
                         () = tokio::time::sleep_until(send_at) => {}
                     }
                     continue;
                 }
-                SenderStep::Exit => return,
+                NextSettlementStep::Exit => return,
             };
             let (obsolete, batch): (Vec<PendingSettlement>, Vec<PendingSettlement>) =
                 batch.into_iter().partition(PendingSettlement::is_obsolete);
@@ -335,9 +336,9 @@ fn handle_settlement_error(
 mod tests {
     use super::*;
 
-    type ResultReceiver = oneshot::Receiver<Result<(), ClientError>>;
+    type SettleResultReceiver = oneshot::Receiver<Result<(), ClientError>>;
 
-    fn pending_settlement(lease: &str, action: SettleAction) -> (PendingSettlement, ResultReceiver) {
+    fn pending_settlement(lease: &str, action: SettleAction) -> (PendingSettlement, SettleResultReceiver) {
         let (reply, receiver) = oneshot::channel();
         (
             PendingSettlement::new(Arc::new(Lease::new(lease.to_owned(), Instant::now())), action, reply),

@@ -18,7 +18,7 @@ use super::lease::Lease;
 use super::outcome::Outcome;
 use super::record::{QueueRecord, receive, settle};
 use super::rpc::BATCH_MAX;
-use super::settler::Settler;
+use super::settler::SettlementSender;
 use crate::error::ClientError;
 use crate::time::to_ms;
 
@@ -37,7 +37,7 @@ type ReceiveFuture = BoxFuture<'static, Result<Vec<QueueRecord>, ClientError>>;
 
 /// The handler tasks and prefetched records of one call to `run`.
 pub(super) struct WorkerPool {
-    settler: Arc<Settler>,
+    settler: Arc<SettlementSender>,
     handler: RecordHandler,
     lease: Duration,
     /// If true, records with the same key arrive consecutively and are processed sequentially by one task.
@@ -63,7 +63,7 @@ pub(super) struct WorkerPool {
 
 impl WorkerPool {
     pub(super) fn new(
-        settler: Arc<Settler>,
+        settler: Arc<SettlementSender>,
         handler: RecordHandler,
         parallel: u32,
         max_prefetch: u32,
@@ -246,7 +246,7 @@ impl Drop for WorkerPool {
 /// Runs the handler on a record and settles it. Returns a future that completes with the settlement, and
 /// whether the outcome is final (acknowledged or rejected).
 async fn process_record(
-    settler: &Arc<Settler>,
+    settler: &Arc<SettlementSender>,
     handler: &RecordHandler,
     record: QueueRecord,
 ) -> (BoxFuture<'static, ()>, bool) {

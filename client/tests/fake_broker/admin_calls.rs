@@ -6,11 +6,11 @@ use altair_client::{Client, ProducerConfig, ProducerRecord};
 use tokio::time::{Instant, timeout};
 use wire::pb;
 
-use crate::fake_cluster::Cluster;
+use crate::fake_cluster::FakeCluster;
 
 #[tokio::test]
 async fn unresponsive_broker_delays_first_calls_but_fails_none() {
-    let cluster = Cluster::start(3, "t", 1);
+    let cluster = FakeCluster::start(3, "t", 1);
     let client = Client::connect(cluster.config()).await.unwrap();
     cluster.freeze(2);
     let started = Instant::now();
@@ -25,7 +25,7 @@ async fn unresponsive_broker_delays_first_calls_but_fails_none() {
 
 #[tokio::test]
 async fn one_reachable_bootstrap_address_is_enough() {
-    let cluster = Cluster::start(3, "t", 1);
+    let cluster = FakeCluster::start(3, "t", 1);
     cluster.kill(1);
     cluster.kill(2);
     for seed in 0..60 {
@@ -38,7 +38,7 @@ async fn one_reachable_bootstrap_address_is_enough() {
 
 #[tokio::test]
 async fn client_sees_its_added_partitions_immediately() {
-    let cluster = Cluster::start(1, "t", 1);
+    let cluster = FakeCluster::start(1, "t", 1);
     let client = Client::connect(cluster.config()).await.unwrap();
     assert_eq!(client.partitions("t").await.unwrap(), 1);
     let update = |partitions, dry_run| pb::UpdateTopicRequest {
@@ -60,7 +60,7 @@ async fn client_sees_its_added_partitions_immediately() {
 /// finalize.
 #[tokio::test]
 async fn slow_finalize_upgrade_is_sent_to_only_one_broker() {
-    let cluster = Cluster::start(3, "t", 1);
+    let cluster = FakeCluster::start(3, "t", 1);
     cluster.state.lock().unwrap().feature_level = 1;
     let client = Client::connect(cluster.config()).await.unwrap();
     let request = pb::FinalizeUpgradeRequest { dry_run: false };

@@ -10,7 +10,7 @@ use wire::error_code::ErrorCode;
 use wire::ids::PartitionIndex;
 
 use crate::consume::{consumer, fill, offsets, read};
-use crate::fake_cluster::Cluster;
+use crate::fake_cluster::FakeCluster;
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -36,7 +36,7 @@ async fn recreated_topic_is_read_from_beginning() {
     for (is_legacy, batches, reset) in
         [(false, 1, OffsetReset::Latest), (false, 5, OffsetReset::Earliest), (true, 5, OffsetReset::Latest)]
     {
-        let cluster = Cluster::start(2, "t", 1);
+        let cluster = FakeCluster::start(2, "t", 1);
         cluster.state.lock().unwrap().is_legacy = is_legacy;
         fill(&cluster, 0, 3);
         let mut consumer = consumer(&cluster, with_reset(reset)).await;
@@ -68,7 +68,7 @@ async fn recreated_topic_is_read_from_beginning() {
 
 #[tokio::test]
 async fn recreated_topic_returns_error_with_error_reset_policy() {
-    let cluster = Cluster::start(1, "t", 1);
+    let cluster = FakeCluster::start(1, "t", 1);
     fill(&cluster, 0, 1);
     let mut consumer = consumer(&cluster, with_reset(OffsetReset::Error)).await;
     consumer.assign_topic("t").await.unwrap();
@@ -83,7 +83,7 @@ async fn recreated_topic_returns_error_with_error_reset_policy() {
 
 #[tokio::test]
 async fn records_deleted_before_being_read_are_reported() {
-    let cluster = Cluster::start(1, "t", 2);
+    let cluster = FakeCluster::start(1, "t", 2);
     (0..2).for_each(|partition| fill(&cluster, partition, 1));
     let mut consumer = consumer(&cluster, ConsumerConfig::default()).await;
     consumer.assign_topic("t").await.unwrap();
@@ -104,7 +104,7 @@ async fn records_deleted_before_being_read_are_reported() {
 
 #[tokio::test]
 async fn added_partitions_are_read_from_first_record() {
-    let cluster = Cluster::start(2, "t", 1);
+    let cluster = FakeCluster::start(2, "t", 1);
     let mut whole_topic = consumer(&cluster, with_reset(OffsetReset::Latest)).await;
     let mut one_partition = consumer(&cluster, ConsumerConfig::default()).await;
     whole_topic.assign_topic("t").await.unwrap();
@@ -133,7 +133,7 @@ async fn added_partitions_are_read_from_first_record() {
 
 #[tokio::test]
 async fn deleted_topic_is_reported_once_and_other_topics_continue() {
-    let cluster = Cluster::start(2, "t", 2);
+    let cluster = FakeCluster::start(2, "t", 2);
     cluster.create("u", 3);
     let mut consumer = consumer(&cluster, ConsumerConfig::default()).await;
     consumer.assign([("t", 0), ("u", 0), ("u", 1), ("u", 2)]).await.unwrap();
@@ -159,7 +159,7 @@ async fn deleted_topic_is_reported_once_and_other_topics_continue() {
 
 #[tokio::test]
 async fn find_offsets_queries_each_leader_once_and_fails_only_leaderless_partition() {
-    let cluster = Cluster::start(2, "t", 50);
+    let cluster = FakeCluster::start(2, "t", 50);
     fill(&cluster, 1, 2);
     cluster.with_partition("t", 7, |partition| (partition.leader, partition.epoch) = (0, 2));
     let consumer = consumer(&cluster, ConsumerConfig::default()).await;
@@ -175,7 +175,7 @@ async fn find_offsets_queries_each_leader_once_and_fails_only_leaderless_partiti
 
 #[tokio::test]
 async fn partition_assigned_twice_keeps_its_position() {
-    let cluster = Cluster::start(1, "t", 1);
+    let cluster = FakeCluster::start(1, "t", 1);
     fill(&cluster, 0, 1);
     let mut consumer = consumer(&cluster, ConsumerConfig::default()).await;
     consumer.assign([("t", 0)]).await.unwrap();
@@ -189,7 +189,7 @@ async fn partition_assigned_twice_keeps_its_position() {
 /// partitions are repositioned one at a time so that each has its own fetch.
 #[tokio::test]
 async fn seek_does_not_wait_for_idle_fetches() {
-    let cluster = Cluster::start(1, "t", 6);
+    let cluster = FakeCluster::start(1, "t", 6);
     (0..6).for_each(|partition| fill(&cluster, partition, 1));
     let config = ConsumerConfig { fetch_max_wait_ms: 20_000, ..ConsumerConfig::default() };
     let mut consumer = consumer(&cluster, config).await;
@@ -208,7 +208,7 @@ async fn seek_does_not_wait_for_idle_fetches() {
 /// and the records after the gap fill the prefetch buffer.
 #[tokio::test]
 async fn paused_partition_stays_paused_after_offset_reset() {
-    let cluster = Cluster::start(1, "t", 2);
+    let cluster = FakeCluster::start(1, "t", 2);
     fill(&cluster, 0, 1);
     let config = ConsumerConfig { max_poll_records: 3, prefetch_bytes: 1_024, ..ConsumerConfig::default() };
     let mut consumer = consumer(&cluster, config).await;
@@ -244,7 +244,7 @@ async fn paused_partition_stays_paused_after_offset_reset() {
 
 #[tokio::test]
 async fn consumer_skips_offsets_removed_by_compaction() {
-    let cluster = Cluster::start(1, "t", 1);
+    let cluster = FakeCluster::start(1, "t", 1);
     fill(&cluster, 0, 3);
     cluster.with_partition("t", 0, |partition| partition.batches.remove(1));
     let mut consumer = consumer(&cluster, ConsumerConfig::default()).await;

@@ -14,7 +14,7 @@ use wire::error_code::ErrorCode;
 use wire::ids::PartitionIndex;
 use wire::record::RecordBatchBuilder;
 
-use crate::fake_cluster::Cluster;
+use crate::fake_cluster::FakeCluster;
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -27,7 +27,7 @@ pub(crate) fn batch(from: u64, count: u64) -> Bytes {
 }
 
 /// Writes `batches` batches of ten records.
-pub(crate) fn fill(cluster: &Cluster, partition: usize, batches: u64) {
+pub(crate) fn fill(cluster: &FakeCluster, partition: usize, batches: u64) {
     cluster.with_partition("t", partition, |partition| {
         for _ in 0..batches {
             partition.append(&batch(partition.log_end, 10)).unwrap();
@@ -35,7 +35,7 @@ pub(crate) fn fill(cluster: &Cluster, partition: usize, batches: u64) {
     });
 }
 
-pub(crate) async fn consumer(cluster: &Cluster, config: ConsumerConfig) -> Consumer {
+pub(crate) async fn consumer(cluster: &FakeCluster, config: ConsumerConfig) -> Consumer {
     Client::connect(cluster.config()).await.unwrap().consumer(config).unwrap()
 }
 
@@ -57,7 +57,7 @@ pub(crate) fn offsets(records: &[ConsumedRecord], partition: u32) -> Vec<u64> {
 
 #[tokio::test]
 async fn partitions_are_read_once_in_order_across_leader_changes() {
-    let cluster = Cluster::start(3, "t", 3);
+    let cluster = FakeCluster::start(3, "t", 3);
     (0..3).for_each(|partition| fill(&cluster, partition, 20));
     // Small buffers force many fetches.
     let config = ConsumerConfig {
@@ -86,7 +86,7 @@ async fn partitions_are_read_once_in_order_across_leader_changes() {
 
 #[tokio::test]
 async fn seek_into_batch_skips_earlier_records() {
-    let cluster = Cluster::start(1, "t", 1);
+    let cluster = FakeCluster::start(1, "t", 1);
     fill(&cluster, 0, 3);
     let mut consumer = consumer(&cluster, ConsumerConfig::default()).await;
     consumer.assign([("t", 0)]).await.unwrap();
@@ -104,7 +104,7 @@ async fn seek_into_batch_skips_earlier_records() {
 #[tokio::test]
 async fn out_of_range_offset_follows_reset_policy() {
     for reset in [OffsetReset::Earliest, OffsetReset::Latest, OffsetReset::Error] {
-        let cluster = Cluster::start(1, "t", 1);
+        let cluster = FakeCluster::start(1, "t", 1);
         fill(&cluster, 0, 3);
         cluster.with_partition("t", 0, |partition| partition.log_start = 20);
         let mut consumer =
@@ -133,7 +133,7 @@ async fn out_of_range_offset_follows_reset_policy() {
 
 #[tokio::test]
 async fn corrupt_batch_is_reported_after_preceding_records() {
-    let cluster = Cluster::start(1, "t", 1);
+    let cluster = FakeCluster::start(1, "t", 1);
     fill(&cluster, 0, 3);
     cluster.with_partition("t", 0, |partition| {
         partition.fetch_errors.push_back(ErrorCode::NotReady);
@@ -153,7 +153,7 @@ async fn corrupt_batch_is_reported_after_preceding_records() {
 
 #[tokio::test]
 async fn records_after_corrupt_batch_are_withheld_until_seek() {
-    let cluster = Cluster::start(1, "t", 1);
+    let cluster = FakeCluster::start(1, "t", 1);
     fill(&cluster, 0, 100);
     cluster.with_partition("t", 0, |partition| {
         let mut corrupt = partition.batches[20].to_vec();
@@ -191,7 +191,7 @@ async fn records_after_corrupt_batch_are_withheld_until_seek() {
 /// afterwards.
 #[tokio::test]
 async fn temporary_denial_loses_no_records() {
-    let cluster = Cluster::start(1, "t", 2);
+    let cluster = FakeCluster::start(1, "t", 2);
     (0..2).for_each(|partition| fill(&cluster, partition, 1));
     for partition in 0..2 {
         cluster.with_partition("t", partition, |partition| {
@@ -218,7 +218,7 @@ async fn temporary_denial_loses_no_records() {
 
 #[tokio::test]
 async fn paused_partition_does_not_block_others() {
-    let cluster = Cluster::start(1, "t", 2);
+    let cluster = FakeCluster::start(1, "t", 2);
     (0..2).for_each(|partition| fill(&cluster, partition, 5));
     let mut consumer =
         consumer(&cluster, ConsumerConfig { max_poll_records: 3, ..ConsumerConfig::default() }).await;
@@ -236,7 +236,7 @@ async fn paused_partition_does_not_block_others() {
 
 #[tokio::test]
 async fn stream_yields_individual_records() {
-    let cluster = Cluster::start(2, "t", 1);
+    let cluster = FakeCluster::start(2, "t", 1);
     fill(&cluster, 0, 3);
     let mut consumer = consumer(&cluster, ConsumerConfig::default()).await;
     consumer.assign_topic("t").await.unwrap();
@@ -251,7 +251,7 @@ async fn stream_yields_individual_records() {
 
 #[tokio::test]
 async fn dropped_stream_loses_no_records() {
-    let cluster = Cluster::start(1, "t", 1);
+    let cluster = FakeCluster::start(1, "t", 1);
     fill(&cluster, 0, 5);
     let mut consumer = consumer(&cluster, ConsumerConfig::default()).await;
     consumer.assign_topic("t").await.unwrap();
@@ -269,7 +269,7 @@ async fn dropped_stream_loses_no_records() {
 
 #[tokio::test]
 async fn beginning_and_end_offsets_are_available_without_fetching() {
-    let cluster = Cluster::start(2, "t", 2);
+    let cluster = FakeCluster::start(2, "t", 2);
     fill(&cluster, 1, 3);
     cluster.with_partition("t", 1, |partition| partition.log_start = 10);
     let consumer = consumer(&cluster, ConsumerConfig::default()).await;
@@ -283,7 +283,7 @@ async fn beginning_and_end_offsets_are_available_without_fetching() {
 
 #[tokio::test]
 async fn fetch_size_is_capped_at_client_message_limit() {
-    let cluster = Cluster::start(1, "t", 1);
+    let cluster = FakeCluster::start(1, "t", 1);
     // Several times the client's maximum message size.
     fill(&cluster, 0, 4_000);
     assert!(
@@ -298,7 +298,7 @@ async fn fetch_size_is_capped_at_client_message_limit() {
 
 #[tokio::test]
 async fn health_reports_reachable_brokers() {
-    let cluster = Cluster::start(3, "t", 1);
+    let cluster = FakeCluster::start(3, "t", 1);
     let client = Client::connect(cluster.config()).await.unwrap();
     assert!(client.health().await.healthy);
     cluster.kill(2);

@@ -5,15 +5,15 @@ use std::time::Duration;
 use tonic::{Request, Response, Status};
 use wire::pb;
 
-use crate::fake_cluster::SharedState;
+use crate::fake_cluster::SharedFakeClusterState;
 
 /// The highest feature level that the fake brokers support.
 const MAX_FEATURE_LEVEL: u32 = 2;
 
 /// The `Admin` service of one fake broker.
 #[derive(Debug, Clone)]
-pub(crate) struct FakeAdmin {
-    pub(crate) state: SharedState,
+pub(crate) struct FakeAdminService {
+    pub(crate) state: SharedFakeClusterState,
 }
 
 fn unsupported<T>() -> Result<Response<T>, Status> {
@@ -21,7 +21,7 @@ fn unsupported<T>() -> Result<Response<T>, Status> {
 }
 
 #[tonic::async_trait]
-impl pb::admin_server::Admin for FakeAdmin {
+impl pb::admin_server::Admin for FakeAdminService {
     async fn update_topic(
         &self,
         request: Request<pb::UpdateTopicRequest>,

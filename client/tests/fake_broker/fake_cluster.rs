@@ -22,12 +22,12 @@ use wire::ids::{BrokerId, LeaderEpoch, Offset, ProducerId};
 use wire::pb;
 use wire::record::{BatchHeader, decode_records, stamp, validate_batch};
 
-use crate::fake_admin::FakeAdmin;
-use crate::fake_groups::{FakeGroups, SharedGroup};
+use crate::fake_admin::FakeAdminService;
+use crate::fake_groups::{FakeGroupsService, SharedFakeGroupState};
 
 /// A fault that a broker injects when it handles one produce batch.
 #[derive(Debug, Clone)]
-pub(crate) enum Fault {
+pub(crate) enum InjectedProduceFault {
     /// Moves leadership to another broker and responds with `NotLeader`, with or without a leader hint.
     MoveLeader { hint: bool },
     /// Writes the batch, then breaks the stream.
@@ -58,7 +58,7 @@ pub(crate) struct FakePartition {
     pub(crate) batches: Vec<Bytes>,
     pub(crate) log_end: u64,
     producers: BTreeMap<u64, VecDeque<(u32, u32, u64)>>,
-    pub(crate) faults: VecDeque<Fault>,
+    pub(crate) faults: VecDeque<InjectedProduceFault>,
     /// Number of times to report an unknown outcome for a batch although it was written, keyed by the batch's
     /// first value.
     pub(crate) unknown_outcomes: BTreeMap<String, u32>,
@@ -134,7 +134,7 @@ impl FakePartition {
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct ClusterState {
+pub(crate) struct FakeClusterState {
     pub(crate) brokers: u32,
     pub(crate) topics: BTreeMap<String, Vec<FakePartition>>,
     /// The maximum batch size of all topics, if any, and whether metadata responses advertise it.
@@ -154,7 +154,7 @@ pub(crate) struct ClusterState {
     pub(crate) is_legacy: bool,
 }
 
-impl ClusterState {
+impl FakeClusterState {
     pub(crate) fn topic_id(&self, topic: &str) -> String {
         let generation = self.generations.get(topic).copied().unwrap_or(0);
         if self.topics.contains_key(topic) { format!("{topic}-{generation}") } else { String::new() }
@@ -179,34 +179,34 @@ fn empty_partitions(count: u32, brokers: u32) -> Vec<FakePartition> {
     (0..count).map(partition).collect()
 }
 
-pub(crate) type SharedState = Arc<Mutex<ClusterState>>;
+pub(crate) type SharedFakeClusterState = Arc<Mutex<FakeClusterState>>;
 
 /// The fake brokers and the in-memory network that connects clients to them.
 #[derive(Debug)]
-pub(crate) struct Cluster {
-    pub(crate) state: SharedState,
-    pub(crate) group: SharedGroup,
-    network: Arc<Network>,
+pub(crate) struct FakeCluster {
+    pub(crate) state: SharedFakeClusterState,
+    pub(crate) group: SharedFakeGroupState,
+    network: Arc<InMemoryNetwork>,
     _servers: JoinSet<()>,
 }
 
 #[derive(Debug, Default)]
-struct Network {
+struct InMemoryNetwork {
     listeners: Mutex<BTreeMap<String, mpsc::Sender<io::Result<DuplexStream>>>>,
     down: Mutex<BTreeSet<String>>,
     /// Brokers that accept connections but never respond, with the server ends of those connections, which
     /// are never read.
     frozen: Mutex<BTreeMap<String, Vec<DuplexStream>>>,
-    relays: Mutex<Relays>,
+    relays: Mutex<ByteRelayTasks>,
 }
 
 /// The tasks that relay bytes between clients and brokers, and their abort handles by broker address.
-type Relays = (JoinSet<()>, BTreeMap<String, Vec<AbortHandle>>);
+type ByteRelayTasks = (JoinSet<()>, BTreeMap<String, Vec<AbortHandle>>);
 
 #[derive(Debug, Clone)]
-struct FakeConnect(Arc<Network>);
+struct InMemoryConnector(Arc<InMemoryNetwork>);
 
-impl Connect for FakeConnect {
+impl Connect for InMemoryConnector {
     fn connect(&self, address: &str) -> BoxFuture<'static, io::Result<Box<dyn ByteStream>>> {
         let network = Arc::clone(&self.0);
         let address = address.to_owned();
@@ -236,13 +236,13 @@ impl Connect for FakeConnect {
     }
 }
 
-impl Cluster {
+impl FakeCluster {
     pub(crate) fn start(brokers: u32, topic: &str, partitions: u32) -> Self {
         let topics = BTreeMap::from([(topic.to_owned(), empty_partitions(partitions, brokers))]);
-        let state: SharedState =
-            Arc::new(Mutex::new(ClusterState { brokers, topics, ..ClusterState::default() }));
-        let group = SharedGroup::default();
-        let network = Arc::new(Network::default());
+        let state: SharedFakeClusterState =
+            Arc::new(Mutex::new(FakeClusterState { brokers, topics, ..FakeClusterState::default() }));
+        let group = SharedFakeGroupState::default();
+        let network = Arc::new(InMemoryNetwork::default());
         let mut servers = JoinSet::new();
         for id in 1..=brokers {
             let (listener, incoming) = mpsc::channel(16);
@@ -250,8 +250,8 @@ impl Cluster {
             let service = pb::broker_server::BrokerServer::new(FakeBroker { id, state: Arc::clone(&state) })
                 .max_decoding_message_size(16 << 20)
                 .max_encoding_message_size(16 << 20);
-            let groups = FakeGroups { id, group: Arc::clone(&group) };
-            let admin = FakeAdmin { state: Arc::clone(&state) };
+            let groups = FakeGroupsService { id, group: Arc::clone(&group) };
+            let admin = FakeAdminService { state: Arc::clone(&state) };
             servers.spawn(async move {
                 let _result = tonic::transport::Server::builder()
                     .add_service(service)
@@ -267,7 +267,7 @@ impl Cluster {
     pub(crate) fn config(&self) -> ClientConfig {
         let brokers = self.state.lock().unwrap().brokers;
         ClientConfig {
-            connect: Arc::new(FakeConnect(Arc::clone(&self.network))),
+            connect: Arc::new(InMemoryConnector(Arc::clone(&self.network))),
             random_seed: Some(1),
             ..ClientConfig::new((1..=brokers).map(address))
         }
@@ -291,7 +291,7 @@ impl Cluster {
         state.topics.get_mut(topic).unwrap().push(partition);
     }
 
-    pub(crate) fn inject(&self, topic: &str, partition: usize, inject: Fault) {
+    pub(crate) fn inject(&self, topic: &str, partition: usize, inject: InjectedProduceFault) {
         self.with_partition(topic, partition, |partition| partition.faults.push_back(inject));
     }
 
@@ -341,10 +341,10 @@ fn address(id: u32) -> String {
 #[derive(Debug, Clone)]
 struct FakeBroker {
     id: u32,
-    state: SharedState,
+    state: SharedFakeClusterState,
 }
 
-enum ProduceAction {
+enum FakeProduceReaction {
     Respond(Box<pb::ProduceResult>),
     BreakStream,
     Hang,
@@ -352,13 +352,13 @@ enum ProduceAction {
 
 impl FakeBroker {
     /// Handles one partition of a produce request. Returns the action to take and the delay before taking it.
-    fn produce_one(&self, part: &pb::PartitionProduce, acks: i32) -> (ProduceAction, Duration) {
+    fn produce_one(&self, part: &pb::PartitionProduce, acks: i32) -> (FakeProduceReaction, Duration) {
         let mut state = self.state.lock().unwrap();
         let brokers = state.brokers;
         let reject = |error: ApiError| {
             let mut result = self.result(part);
             result.error = Some(error.into());
-            ProduceAction::Respond(Box::new(result))
+            FakeProduceReaction::Respond(Box::new(result))
         };
         let injected_error = |injected_error| ApiError::new(injected_error, "injected fault");
         let too_large = state.batch_bytes_max.is_some_and(|(limit, _)| part.batches.len() > limit);
@@ -378,31 +378,35 @@ impl FakeBroker {
         }
         let mut delay = Duration::ZERO;
         let action = match partition.faults.pop_front() {
-            Some(Fault::MoveLeader { hint }) => {
+            Some(InjectedProduceFault::MoveLeader { hint }) => {
                 partition.move_leader(brokers);
                 reject(if hint { not_leader(partition) } else { injected_error(ErrorCode::NotLeader) })
             }
-            Some(Fault::DropBeforeAppend) => ProduceAction::BreakStream,
-            Some(Fault::DropAfterAppend) => {
+            Some(InjectedProduceFault::DropBeforeAppend) => FakeProduceReaction::BreakStream,
+            Some(InjectedProduceFault::DropAfterAppend) => {
                 let _written = partition.append(&part.batches);
-                ProduceAction::BreakStream
+                FakeProduceReaction::BreakStream
             }
-            Some(Fault::AppendMoveDrop) => {
+            Some(InjectedProduceFault::AppendMoveDrop) => {
                 let _written = partition.append(&part.batches);
                 partition.move_leader(brokers);
-                ProduceAction::BreakStream
+                FakeProduceReaction::BreakStream
             }
-            Some(Fault::AppendThenUnknown) => {
+            Some(InjectedProduceFault::AppendThenUnknown) => {
                 let _written = partition.append(&part.batches);
                 reject(injected_error(ErrorCode::OutcomeUnknown))
             }
-            Some(Fault::LoseThenUnknown) => reject(injected_error(ErrorCode::OutcomeUnknown)),
-            Some(Fault::Reject(error_code)) => reject(injected_error(error_code).retry_after_ms(5)),
-            Some(Fault::Hang) => ProduceAction::Hang,
+            Some(InjectedProduceFault::LoseThenUnknown) => reject(injected_error(ErrorCode::OutcomeUnknown)),
+            Some(InjectedProduceFault::Reject(error_code)) => {
+                reject(injected_error(error_code).retry_after_ms(5))
+            }
+            Some(InjectedProduceFault::Hang) => FakeProduceReaction::Hang,
             other => {
                 match other {
-                    Some(Fault::Delay(wait)) => delay = wait,
-                    Some(Fault::ForgetProducers) if !partition.is_first_or_retry(&part.batches) => {
+                    Some(InjectedProduceFault::Delay(wait)) => delay = wait,
+                    Some(InjectedProduceFault::ForgetProducers)
+                        if !partition.is_first_or_retry(&part.batches) =>
+                    {
                         partition.producers.clear();
                     }
                     _ => {}
@@ -410,7 +414,7 @@ impl FakeBroker {
                 match partition.append(&part.batches) {
                     Ok((base, duplicate)) => {
                         let acks_all = acks == i32::from(pb::Acks::All);
-                        ProduceAction::Respond(Box::new(pb::ProduceResult {
+                        FakeProduceReaction::Respond(Box::new(pb::ProduceResult {
                             level: acks,
                             base_offset: acks_all.then_some(base),
                             leader_epoch: partition.epoch,
@@ -443,9 +447,9 @@ impl FakeBroker {
             let (action, delay) = self.produce_one(part, request.acks);
             tokio::time::sleep(delay).await;
             match action {
-                ProduceAction::Respond(result) => response.results.push(*result),
-                ProduceAction::BreakStream => return None,
-                ProduceAction::Hang => std::future::pending().await,
+                FakeProduceReaction::Respond(result) => response.results.push(*result),
+                FakeProduceReaction::BreakStream => return None,
+                FakeProduceReaction::Hang => std::future::pending().await,
             }
         }
         Some(response)

@@ -11,7 +11,7 @@ use wire::pb;
 
 /// The kind of group request that a broker received.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum GroupCall {
+pub(crate) enum GroupRequestKind {
     Join,
     Heartbeat,
     Commit,
@@ -20,7 +20,7 @@ pub(crate) enum GroupCall {
 
 /// The state of the fake consumer group.
 #[derive(Debug)]
-pub(crate) struct GroupState {
+pub(crate) struct FakeGroupState {
     /// The broker that all brokers report as the coordinator.
     pub(crate) coordinator: Option<u32>,
     pub(crate) epoch: u64,
@@ -33,12 +33,12 @@ pub(crate) struct GroupState {
     /// Number of upcoming commits to reject.
     pub(crate) commits_to_reject: u32,
     /// Every request received, with the id of the broker that received it.
-    pub(crate) calls: Vec<(u32, GroupCall)>,
+    pub(crate) calls: Vec<(u32, GroupRequestKind)>,
     pub(crate) committed: Vec<pb::PartitionCommit>,
     pub(crate) released: Vec<pb::PartitionRef>,
 }
 
-impl Default for GroupState {
+impl Default for FakeGroupState {
     fn default() -> Self {
         Self {
             coordinator: None,
@@ -55,20 +55,20 @@ impl Default for GroupState {
     }
 }
 
-pub(crate) type SharedGroup = Arc<Mutex<GroupState>>;
+pub(crate) type SharedFakeGroupState = Arc<Mutex<FakeGroupState>>;
 
 /// The `Groups` service of one fake broker.
 #[derive(Debug, Clone)]
-pub(crate) struct FakeGroups {
+pub(crate) struct FakeGroupsService {
     pub(crate) id: u32,
-    pub(crate) group: SharedGroup,
+    pub(crate) group: SharedFakeGroupState,
 }
 
 /// Interval at which a blocked request rechecks the group state.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-impl FakeGroups {
-    fn record_call(&self, call: GroupCall) {
+impl FakeGroupsService {
+    fn record_call(&self, call: GroupRequestKind) {
         self.group.lock().unwrap().calls.push((self.id, call));
     }
 }
@@ -78,12 +78,12 @@ fn unsupported<T>() -> Result<Response<T>, Status> {
 }
 
 #[tonic::async_trait]
-impl pb::groups_server::Groups for FakeGroups {
+impl pb::groups_server::Groups for FakeGroupsService {
     async fn join_group(
         &self,
         request: Request<pb::JoinGroupRequest>,
     ) -> Result<Response<pb::JoinGroupResponse>, Status> {
-        self.record_call(GroupCall::Join);
+        self.record_call(GroupRequestKind::Join);
         let group = self.group.lock().unwrap();
         Ok(Response::new(pb::JoinGroupResponse {
             member_id: request.into_inner().member_id,
@@ -101,7 +101,7 @@ impl pb::groups_server::Groups for FakeGroups {
         &self,
         request: Request<pb::HeartbeatRequest>,
     ) -> Result<Response<pb::HeartbeatResponse>, Status> {
-        self.record_call(GroupCall::Heartbeat);
+        self.record_call(GroupRequestKind::Heartbeat);
         let request = request.into_inner();
         self.group.lock().unwrap().released.extend(request.released);
         let deadline = tokio::time::Instant::now() + Duration::from_millis(u64::from(request.wait_ms));
@@ -127,7 +127,7 @@ impl pb::groups_server::Groups for FakeGroups {
         &self,
         _request: Request<pb::LeaveGroupRequest>,
     ) -> Result<Response<pb::LeaveGroupResponse>, Status> {
-        self.record_call(GroupCall::Leave);
+        self.record_call(GroupRequestKind::Leave);
         Ok(Response::new(pb::LeaveGroupResponse {}))
     }
 
@@ -135,7 +135,7 @@ impl pb::groups_server::Groups for FakeGroups {
         &self,
         request: Request<pb::CommitOffsetsRequest>,
     ) -> Result<Response<pb::CommitOffsetsResponse>, Status> {
-        self.record_call(GroupCall::Commit);
+        self.record_call(GroupRequestKind::Commit);
         while self.group.lock().unwrap().block_commits {
             tokio::time::sleep(POLL_INTERVAL).await;
         }

@@ -12,8 +12,8 @@ use wire::ids::PartitionIndex;
 use wire::pb;
 
 use crate::consume::fill;
-use crate::fake_cluster::Cluster;
-use crate::fake_groups::{GroupCall, GroupState};
+use crate::fake_cluster::FakeCluster;
+use crate::fake_groups::{FakeGroupState, GroupRequestKind};
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 /// Poll timeout for one iteration of a wait loop.
@@ -28,16 +28,16 @@ fn partition_ref(partition: u32) -> pb::PartitionRef {
 }
 
 /// Creates a member whose auto-commit interval is too long to elapse during a test.
-async fn idle_member(cluster: &Cluster, guarantee: Guarantee) -> GroupConsumer {
+async fn idle_member(cluster: &FakeCluster, guarantee: Guarantee) -> GroupConsumer {
     member_with(cluster, GroupConfig { guarantee, auto_commit_interval_ms: 600_000, ..GroupConfig::new("g") })
         .await
 }
 
-async fn member(cluster: &Cluster, auto_commit_interval_ms: u32) -> GroupConsumer {
+async fn member(cluster: &FakeCluster, auto_commit_interval_ms: u32) -> GroupConsumer {
     member_with(cluster, GroupConfig { auto_commit_interval_ms, ..GroupConfig::new("g") }).await
 }
 
-async fn member_with(cluster: &Cluster, config: GroupConfig) -> GroupConsumer {
+async fn member_with(cluster: &FakeCluster, config: GroupConfig) -> GroupConsumer {
     let mut consumer = Client::connect(cluster.config()).await.unwrap().group_consumer(config).unwrap();
     consumer.subscribe(["t"]).unwrap();
     consumer
@@ -45,10 +45,10 @@ async fn member_with(cluster: &Cluster, config: GroupConfig) -> GroupConsumer {
 
 /// Polls the consumer until the group state satisfies `condition`.
 async fn poll_until(
-    cluster: &Cluster,
+    cluster: &FakeCluster,
     consumer: &mut GroupConsumer,
     description: &str,
-    condition: impl Fn(&GroupState) -> bool,
+    condition: impl Fn(&FakeGroupState) -> bool,
 ) {
     let deadline = Instant::now() + TIMEOUT;
     while !condition(&cluster.group.lock().unwrap()) {
@@ -73,8 +73,8 @@ async fn read(consumer: &mut GroupConsumer, count: usize) -> Vec<ConsumedRecord>
 }
 
 /// Starts a single broker with `partitions` partitions of topic `t`, all assigned to the member.
-fn cluster(partitions: u32) -> Cluster {
-    let cluster = Cluster::start(1, "t", partitions);
+fn cluster(partitions: u32) -> FakeCluster {
+    let cluster = FakeCluster::start(1, "t", partitions);
     {
         let mut group = cluster.group.lock().unwrap();
         group.epoch = 1;
@@ -89,12 +89,12 @@ fn commit(partition: u32, offset: u64) -> OffsetCommit {
 }
 
 /// Returns the committed `(partition, offset)` pairs, in commit order.
-fn committed(cluster: &Cluster) -> Vec<(u32, u64)> {
+fn committed(cluster: &FakeCluster) -> Vec<(u32, u64)> {
     cluster.group.lock().unwrap().committed.iter().map(|entry| (entry.partition, entry.offset)).collect()
 }
 
 /// Waits until any broker has received a request of this kind.
-async fn wait_for_call(cluster: &Cluster, expected: GroupCall) {
+async fn wait_for_call(cluster: &FakeCluster, expected: GroupRequestKind) {
     let deadline = Instant::now() + TIMEOUT;
     while !cluster.group.lock().unwrap().calls.iter().any(|(_, call)| *call == expected) {
         assert!(Instant::now() < deadline, "timed out waiting for a {expected:?} request");
@@ -103,7 +103,7 @@ async fn wait_for_call(cluster: &Cluster, expected: GroupCall) {
 }
 
 /// Returns whether there have been at least ten requests and the last ten all went to `broker`.
-fn all_sent_to(group: &GroupState, broker: u32) -> bool {
+fn all_sent_to(group: &FakeGroupState, broker: u32) -> bool {
     let last = group.calls.iter().rev().take(10);
     group.calls.len() >= 10 && last.clone().all(|(id, _)| *id == broker)
 }
@@ -112,7 +112,7 @@ fn all_sent_to(group: &GroupState, broker: u32) -> bool {
 /// coordinator dies. The brokers report a new coordinator only some time after the failure.
 #[tokio::test]
 async fn group_requests_go_to_coordinator_and_fail_over() {
-    let cluster = Cluster::start(3, "t", 3);
+    let cluster = FakeCluster::start(3, "t", 3);
     {
         let mut group = cluster.group.lock().unwrap();
         (group.coordinator, group.epoch) = (Some(2), 1);
@@ -122,7 +122,7 @@ async fn group_requests_go_to_coordinator_and_fail_over() {
     poll_until(&cluster, &mut consumer, "requests to the coordinator", |group| all_sent_to(group, 2)).await;
     fill(&cluster, 0, 1);
     poll_until(&cluster, &mut consumer, "a commit to the coordinator", |group| {
-        group.calls.contains(&(2, GroupCall::Commit))
+        group.calls.contains(&(2, GroupRequestKind::Commit))
     })
     .await;
 
@@ -136,8 +136,14 @@ async fn group_requests_go_to_coordinator_and_fail_over() {
     cluster.group.lock().unwrap().coordinator = Some(3);
     poll_until(&cluster, &mut consumer, "requests to the new coordinator", |group| all_sent_to(group, 3))
         .await;
-    let joins =
-        cluster.group.lock().unwrap().calls.iter().filter(|(_, call)| *call == GroupCall::Join).count();
+    let joins = cluster
+        .group
+        .lock()
+        .unwrap()
+        .calls
+        .iter()
+        .filter(|(_, call)| *call == GroupRequestKind::Join)
+        .count();
     assert_eq!(joins, 1, "the member should not have rejoined");
     assert_eq!(consumer.assignment().len(), 3);
 }
@@ -146,7 +152,7 @@ async fn group_requests_go_to_coordinator_and_fail_over() {
 /// revoked partition is blocked, and the partition is released only after that commit completes.
 #[tokio::test]
 async fn retained_partition_is_consumed_while_revocation_commit_blocks() {
-    let cluster = Cluster::start(1, "t", 2);
+    let cluster = FakeCluster::start(1, "t", 2);
     {
         let mut group = cluster.group.lock().unwrap();
         group.epoch = 1;
@@ -172,7 +178,8 @@ async fn retained_partition_is_consumed_while_revocation_commit_blocks() {
             ..Default::default()
         };
     }
-    let has_commit = |group: &GroupState| group.calls.iter().any(|(_, call)| *call == GroupCall::Commit);
+    let has_commit =
+        |group: &FakeGroupState| group.calls.iter().any(|(_, call)| *call == GroupRequestKind::Commit);
     poll_until(&cluster, &mut consumer, "the final commit", has_commit).await;
     assert!(matches!(changes.try_recv(), Ok(Rebalance::Revoked(revoked)) if revoked.len() == 1));
     (0..2).for_each(|partition| fill(&cluster, partition, 1));
@@ -205,7 +212,7 @@ async fn retained_partition_is_consumed_while_revocation_commit_blocks() {
 /// without committing.
 #[tokio::test]
 async fn abandon_leaves_group_without_committing() {
-    let cluster = Cluster::start(1, "t", 1);
+    let cluster = FakeCluster::start(1, "t", 1);
     {
         let mut group = cluster.group.lock().unwrap();
         (group.epoch, group.assignment.partitions) = (1, vec![assigned(0)]);
@@ -218,7 +225,7 @@ async fn abandon_leaves_group_without_committing() {
     consumer.abandon().await.unwrap();
     let group = cluster.group.lock().unwrap();
     assert_eq!(group.committed, []);
-    assert_eq!(group.calls.last().map(|(_, call)| *call), Some(GroupCall::Leave));
+    assert_eq!(group.calls.last().map(|(_, call)| *call), Some(GroupRequestKind::Leave));
 }
 
 /// A record counts as processed only when its handler returns `Ok`. The handler of the second record never
@@ -271,12 +278,12 @@ async fn unawaited_commit_completes_before_leaving_group() {
     drop(consumer.commit());
     let mut closing = tokio::task::JoinSet::new();
     closing.spawn(consumer.close());
-    wait_for_call(&cluster, GroupCall::Commit).await;
-    assert!(!cluster.group.lock().unwrap().calls.contains(&(1, GroupCall::Leave)));
+    wait_for_call(&cluster, GroupRequestKind::Commit).await;
+    assert!(!cluster.group.lock().unwrap().calls.contains(&(1, GroupRequestKind::Leave)));
     cluster.group.lock().unwrap().block_commits = false;
     closing.join_next().await.unwrap().unwrap().unwrap();
     assert_eq!(committed(&cluster), [(0, 10)]);
-    assert!(cluster.group.lock().unwrap().calls.contains(&(1, GroupCall::Leave)));
+    assert!(cluster.group.lock().unwrap().calls.contains(&(1, GroupRequestKind::Leave)));
 }
 
 /// A commit that is not awaited completes before its partition is released, so the next owner starts at the
@@ -401,28 +408,34 @@ async fn unresolved_seek_does_not_block_other_commits() {
 /// committed by an awaited commit, by the final commit on close, only in part, or not at all.
 #[tokio::test]
 async fn failed_commit_is_not_reported_once_superseded() {
-    enum Retry {
+    enum CommitRetryCase {
         All,
         OnClose,
         Partial,
         Nothing,
     }
-    for (retry, expect_ok) in
-        [(Retry::All, true), (Retry::OnClose, true), (Retry::Partial, false), (Retry::Nothing, false)]
-    {
+    for (retry, expect_ok) in [
+        (CommitRetryCase::All, true),
+        (CommitRetryCase::OnClose, true),
+        (CommitRetryCase::Partial, false),
+        (CommitRetryCase::Nothing, false),
+    ] {
         let cluster = cluster(2);
         (0..2).for_each(|partition| fill(&cluster, partition, 1));
-        let guarantee =
-            if matches!(retry, Retry::OnClose) { Guarantee::AtLeastOnce } else { Guarantee::Manual };
+        let guarantee = if matches!(retry, CommitRetryCase::OnClose) {
+            Guarantee::AtLeastOnce
+        } else {
+            Guarantee::Manual
+        };
         let mut consumer = idle_member(&cluster, guarantee).await;
         read(&mut consumer, 20).await;
         cluster.group.lock().unwrap().commits_to_reject = 1;
         drop(consumer.commit());
-        wait_for_call(&cluster, GroupCall::Commit).await;
+        wait_for_call(&cluster, GroupRequestKind::Commit).await;
         match retry {
-            Retry::All => consumer.commit().await.unwrap(),
-            Retry::Partial => consumer.committer().commit([commit(0, 10)]).await.unwrap(),
-            Retry::OnClose | Retry::Nothing => {}
+            CommitRetryCase::All => consumer.commit().await.unwrap(),
+            CommitRetryCase::Partial => consumer.committer().commit([commit(0, 10)]).await.unwrap(),
+            CommitRetryCase::OnClose | CommitRetryCase::Nothing => {}
         }
         let closed = consumer.close().await;
         assert_eq!(closed.is_ok(), expect_ok, "{closed:?}");
@@ -433,7 +446,7 @@ async fn failed_commit_is_not_reported_once_superseded() {
 /// its first record.
 #[tokio::test]
 async fn partition_added_after_group_creation_is_read_from_first_record() {
-    let cluster = Cluster::start(1, "t", 2);
+    let cluster = FakeCluster::start(1, "t", 2);
     {
         let mut group = cluster.group.lock().unwrap();
         group.epoch = 1;

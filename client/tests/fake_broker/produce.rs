@@ -9,11 +9,11 @@ use altair_client::{
 use tokio::time::{Instant, timeout};
 use wire::error_code::ErrorCode;
 
-use crate::fake_cluster::{Cluster, Fault};
+use crate::fake_cluster::{FakeCluster, InjectedProduceFault};
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 
-async fn producer(cluster: &Cluster, config: ProducerConfig) -> Producer {
+async fn producer(cluster: &FakeCluster, config: ProducerConfig) -> Producer {
     Client::connect(cluster.config()).await.unwrap().producer(config).unwrap()
 }
 
@@ -36,8 +36,8 @@ fn numbers(count: usize) -> Vec<String> {
     (0..count).map(|number| number.to_string()).collect()
 }
 
-async fn assert_written_once_in_order(faults: &[Fault]) {
-    let cluster = Cluster::start(3, "t", 1);
+async fn assert_written_once_in_order(faults: &[InjectedProduceFault]) {
+    let cluster = FakeCluster::start(3, "t", 1);
     for fault in faults {
         cluster.inject("t", 0, fault.clone());
     }
@@ -51,7 +51,7 @@ async fn assert_written_once_in_order(faults: &[Fault]) {
 
 #[tokio::test]
 async fn batched_records_get_individual_offsets() {
-    let cluster = Cluster::start(1, "t", 1);
+    let cluster = FakeCluster::start(1, "t", 1);
     let producer = producer(&cluster, ProducerConfig { linger_ms: 20, ..ProducerConfig::default() }).await;
     let outcomes = send(&producer, 100).await;
     for (number, outcome) in outcomes.into_iter().enumerate() {
@@ -64,7 +64,7 @@ async fn batched_records_get_individual_offsets() {
 
 #[tokio::test]
 async fn request_includes_lingering_batches_for_same_broker() {
-    let cluster = Cluster::start(1, "t", 2);
+    let cluster = FakeCluster::start(1, "t", 2);
     let config = ProducerConfig { batch_size: 1000, linger_ms: 30_000, ..ProducerConfig::default() };
     let producer = producer(&cluster, config).await;
     let lingering = producer.send(ProducerRecord::new("t", "a").partition(0)).await.unwrap();
@@ -81,16 +81,30 @@ async fn request_includes_lingering_batches_for_same_broker() {
 #[tokio::test]
 async fn retries_do_not_duplicate_reorder_or_lose_records() {
     let cases = [
-        vec![Fault::MoveLeader { hint: true }],
-        vec![Fault::MoveLeader { hint: false }, Fault::MoveLeader { hint: false }],
-        vec![Fault::DropAfterAppend],
-        vec![Fault::DropBeforeAppend, Fault::DropAfterAppend, Fault::DropAfterAppend],
-        vec![Fault::AppendMoveDrop],
-        vec![Fault::AppendThenUnknown, Fault::LoseThenUnknown],
-        vec![Fault::Reject(ErrorCode::Overloaded), Fault::Reject(ErrorCode::NotEnoughReplicas)],
-        vec![Fault::Reject(ErrorCode::NoLeader), Fault::AppendMoveDrop, Fault::MoveLeader { hint: true }],
-        vec![Fault::Reject(ErrorCode::UnknownTopic)],
-        vec![Fault::Delay(Duration::from_millis(100)), Fault::DropAfterAppend],
+        vec![InjectedProduceFault::MoveLeader { hint: true }],
+        vec![
+            InjectedProduceFault::MoveLeader { hint: false },
+            InjectedProduceFault::MoveLeader { hint: false },
+        ],
+        vec![InjectedProduceFault::DropAfterAppend],
+        vec![
+            InjectedProduceFault::DropBeforeAppend,
+            InjectedProduceFault::DropAfterAppend,
+            InjectedProduceFault::DropAfterAppend,
+        ],
+        vec![InjectedProduceFault::AppendMoveDrop],
+        vec![InjectedProduceFault::AppendThenUnknown, InjectedProduceFault::LoseThenUnknown],
+        vec![
+            InjectedProduceFault::Reject(ErrorCode::Overloaded),
+            InjectedProduceFault::Reject(ErrorCode::NotEnoughReplicas),
+        ],
+        vec![
+            InjectedProduceFault::Reject(ErrorCode::NoLeader),
+            InjectedProduceFault::AppendMoveDrop,
+            InjectedProduceFault::MoveLeader { hint: true },
+        ],
+        vec![InjectedProduceFault::Reject(ErrorCode::UnknownTopic)],
+        vec![InjectedProduceFault::Delay(Duration::from_millis(100)), InjectedProduceFault::DropAfterAppend],
     ];
     for faults in &cases {
         assert_written_once_in_order(faults).await;
@@ -99,16 +113,16 @@ async fn retries_do_not_duplicate_reorder_or_lose_records() {
 
 #[tokio::test]
 async fn metrics_count_retries_and_errors() {
-    let cluster = Cluster::start(1, "t", 1);
+    let cluster = FakeCluster::start(1, "t", 1);
     for _ in 0..2 {
-        cluster.inject("t", 0, Fault::Reject(ErrorCode::Overloaded));
+        cluster.inject("t", 0, InjectedProduceFault::Reject(ErrorCode::Overloaded));
     }
     let producer = producer(&cluster, unbatched()).await;
     send(&producer, 1).await.remove(0).unwrap();
     let metrics = producer.metrics();
     assert_eq!((metrics.batches_sent, metrics.retries, metrics.errors), (3, 2, 2), "{metrics:?}");
     assert_eq!((metrics.records_written, metrics.latency.count), (1, 1), "{metrics:?}");
-    cluster.inject("t", 0, Fault::Reject(ErrorCode::InvalidRecord));
+    cluster.inject("t", 0, InjectedProduceFault::Reject(ErrorCode::InvalidRecord));
     send(&producer, 1).await.remove(0).unwrap_err();
     let metrics = producer.metrics();
     assert_eq!((metrics.records_failed, metrics.errors, metrics.retries), (1, 3, 2), "{metrics:?}");
@@ -118,9 +132,9 @@ async fn metrics_count_retries_and_errors() {
 /// that cause and is definite (the record was not written).
 #[tokio::test]
 async fn producer_reports_why_records_are_delayed() {
-    let cluster = Cluster::start(1, "t", 1);
+    let cluster = FakeCluster::start(1, "t", 1);
     for _ in 0..10_000 {
-        cluster.inject("t", 0, Fault::Reject(ErrorCode::StorageFull));
+        cluster.inject("t", 0, InjectedProduceFault::Reject(ErrorCode::StorageFull));
     }
     let config = ProducerConfig { delivery_timeout_ms: 1_500, ..unbatched() };
     let producer = producer(&cluster, config).await;
@@ -145,10 +159,10 @@ async fn producer_reports_why_records_are_delayed() {
 
 #[tokio::test]
 async fn producer_fails_over_from_unresponsive_leader() {
-    let cluster = Cluster::start(3, "t", 1);
+    let cluster = FakeCluster::start(3, "t", 1);
     let producer = producer(&cluster, unbatched()).await;
     send(&producer, 1).await.remove(0).unwrap();
-    cluster.inject("t", 0, Fault::Hang);
+    cluster.inject("t", 0, InjectedProduceFault::Hang);
     let started = Instant::now();
     let sending = send(&producer, 5);
     let moving = async {
@@ -168,8 +182,8 @@ async fn producer_fails_over_from_unresponsive_leader() {
 /// metadata refresh.
 #[tokio::test(start_paused = true)]
 async fn producer_discovers_new_leader_during_retry_backoff() {
-    for fault in [Fault::DropBeforeAppend, Fault::Reject(ErrorCode::NoLeader)] {
-        let cluster = Cluster::start(3, "t", 1);
+    for fault in [InjectedProduceFault::DropBeforeAppend, InjectedProduceFault::Reject(ErrorCode::NoLeader)] {
+        let cluster = FakeCluster::start(3, "t", 1);
         let mut config = cluster.config();
         (config.retry.backoff_ms, config.retry.backoff_max_ms) = (60_000, 60_000);
         let producer = Client::connect(config).await.unwrap().producer(unbatched()).unwrap();
@@ -186,7 +200,7 @@ async fn producer_discovers_new_leader_during_retry_backoff() {
 
 #[tokio::test]
 async fn broker_crash_loses_no_records() {
-    let cluster = Cluster::start(3, "t", 3);
+    let cluster = FakeCluster::start(3, "t", 3);
     let producer = producer(&cluster, unbatched()).await;
     send(&producer, 3).await.into_iter().for_each(|outcome| drop(outcome.unwrap()));
     cluster.kill(1);
@@ -202,10 +216,10 @@ async fn broker_crash_loses_no_records() {
 
 #[tokio::test]
 async fn permanently_rejected_batch_does_not_fail_others() {
-    let cluster = Cluster::start(1, "t", 1);
+    let cluster = FakeCluster::start(1, "t", 1);
     let producer = producer(&cluster, unbatched()).await;
     send(&producer, 1).await.remove(0).unwrap();
-    cluster.inject("t", 0, Fault::Reject(ErrorCode::RecordTooLarge));
+    cluster.inject("t", 0, InjectedProduceFault::Reject(ErrorCode::RecordTooLarge));
     let outcomes = send(&producer, 10).await;
     assert!(
         matches!(&outcomes[0], Err(DeliveryError::Failed(error)) if error.code == ErrorCode::RecordTooLarge)
@@ -218,10 +232,10 @@ async fn permanently_rejected_batch_does_not_fail_others() {
 
 #[tokio::test]
 async fn expired_producer_continues_with_new_id() {
-    let cluster = Cluster::start(1, "t", 1);
+    let cluster = FakeCluster::start(1, "t", 1);
     let producer = producer(&cluster, unbatched()).await;
     send(&producer, 3).await.into_iter().for_each(|outcome| drop(outcome.unwrap()));
-    cluster.inject("t", 0, Fault::ForgetProducers);
+    cluster.inject("t", 0, InjectedProduceFault::ForgetProducers);
     send(&producer, 10).await.into_iter().for_each(|outcome| drop(outcome.unwrap()));
     assert_eq!(
         cluster.with_partition("t", 0, |partition| partition.values()),
@@ -233,10 +247,11 @@ async fn expired_producer_continues_with_new_id() {
 /// deadline.
 #[tokio::test(start_paused = true)]
 async fn delivery_timeout_distinguishes_failed_from_unknown() {
-    for (fault, unknown) in
-        [(Fault::Reject(ErrorCode::NotEnoughReplicas), false), (Fault::LoseThenUnknown, true)]
-    {
-        let cluster = Cluster::start(1, "t", 1);
+    for (fault, unknown) in [
+        (InjectedProduceFault::Reject(ErrorCode::NotEnoughReplicas), false),
+        (InjectedProduceFault::LoseThenUnknown, true),
+    ] {
+        let cluster = FakeCluster::start(1, "t", 1);
         for _ in 0..1_000 {
             cluster.inject("t", 0, fault.clone());
         }
@@ -254,8 +269,8 @@ async fn delivery_timeout_distinguishes_failed_from_unknown() {
 
 #[tokio::test]
 async fn unresponsive_broker_causes_unknown_outcome_at_timeout() {
-    let cluster = Cluster::start(1, "t", 1);
-    cluster.inject("t", 0, Fault::Hang);
+    let cluster = FakeCluster::start(1, "t", 1);
+    cluster.inject("t", 0, InjectedProduceFault::Hang);
     let producer = producer(&cluster, ProducerConfig { delivery_timeout_ms: 300, ..unbatched() }).await;
     let outcome = send(&producer, 1).await.remove(0);
     assert!(matches!(outcome, Err(DeliveryError::Unknown(_))), "{outcome:?}");
@@ -263,10 +278,10 @@ async fn unresponsive_broker_causes_unknown_outcome_at_timeout() {
 
 #[tokio::test]
 async fn lost_response_is_unknown_and_not_retried_without_idempotence() {
-    let cluster = Cluster::start(1, "t", 1);
+    let cluster = FakeCluster::start(1, "t", 1);
     let config = ProducerConfig { idempotent: Some(false), ..unbatched() };
     let producer = producer(&cluster, config).await;
-    cluster.inject("t", 0, Fault::DropAfterAppend);
+    cluster.inject("t", 0, InjectedProduceFault::DropAfterAppend);
     let outcomes = send(&producer, 5).await;
     assert!(matches!(outcomes[0], Err(DeliveryError::Unknown(_))), "{:?}", outcomes[0]);
     outcomes.iter().skip(1).for_each(|outcome| assert!(outcome.is_ok(), "{outcome:?}"));
@@ -276,9 +291,9 @@ async fn lost_response_is_unknown_and_not_retried_without_idempotence() {
 #[tokio::test]
 async fn weaker_acks_give_provisional_receipts_without_offsets_and_keep_order() {
     for acks in [Acks::None, Acks::Leader] {
-        let cluster = Cluster::start(3, "t", 1);
-        cluster.inject("t", 0, Fault::Reject(ErrorCode::Overloaded));
-        cluster.inject("t", 0, Fault::MoveLeader { hint: true });
+        let cluster = FakeCluster::start(3, "t", 1);
+        cluster.inject("t", 0, InjectedProduceFault::Reject(ErrorCode::Overloaded));
+        cluster.inject("t", 0, InjectedProduceFault::MoveLeader { hint: true });
         let producer = producer(&cluster, ProducerConfig { acks, ..unbatched() }).await;
         for outcome in send(&producer, 10).await {
             let receipt = outcome.unwrap();
@@ -290,8 +305,8 @@ async fn weaker_acks_give_provisional_receipts_without_offsets_and_keep_order() 
 
 #[tokio::test]
 async fn full_buffer_fails_fast_or_blocks_as_configured() {
-    let cluster = Cluster::start(1, "t", 1);
-    cluster.inject("t", 0, Fault::Delay(Duration::from_millis(400)));
+    let cluster = FakeCluster::start(1, "t", 1);
+    cluster.inject("t", 0, InjectedProduceFault::Delay(Duration::from_millis(400)));
     let config = ProducerConfig { buffer_bytes: 1_024, max_block_ms: 0, ..ProducerConfig::default() };
     let fail_fast = producer(&cluster, config.clone()).await;
     let record = || ProducerRecord::new("t", vec![b'x'; 400]).partition(0);
@@ -321,7 +336,7 @@ async fn full_buffer_fails_fast_or_blocks_as_configured() {
 
 #[tokio::test]
 async fn flush_does_not_linger_and_waits_for_receipts() {
-    let cluster = Cluster::start(1, "t", 4);
+    let cluster = FakeCluster::start(1, "t", 4);
     let producer =
         producer(&cluster, ProducerConfig { linger_ms: 30_000, ..ProducerConfig::default() }).await;
     for number in 0..40_u32 {
@@ -337,7 +352,7 @@ async fn flush_does_not_linger_and_waits_for_receipts() {
 
 #[tokio::test]
 async fn send_rejects_unknown_topics_and_partitions() {
-    let cluster = Cluster::start(1, "t", 1);
+    let cluster = FakeCluster::start(1, "t", 1);
     let producer =
         producer(&cluster, ProducerConfig { max_block_ms: 5_000, ..ProducerConfig::default() }).await;
     let unknown = producer.send(ProducerRecord::new("nope", "x")).await.unwrap_err().into_api();
@@ -349,7 +364,7 @@ async fn send_rejects_unknown_topics_and_partitions() {
 
 #[tokio::test]
 async fn rate_limit_throttles_sends() {
-    let cluster = Cluster::start(1, "t", 1);
+    let cluster = FakeCluster::start(1, "t", 1);
     let producer =
         producer(&cluster, ProducerConfig { rate_limit_per_s: 100, ..ProducerConfig::default() }).await;
     let started = Instant::now();
@@ -363,11 +378,11 @@ async fn rate_limit_throttles_sends() {
 /// later batches are in flight.
 #[tokio::test]
 async fn halt_on_failure_writes_nothing_after_failed_record() {
-    let cluster = Cluster::start(3, "t", 1);
+    let cluster = FakeCluster::start(3, "t", 1);
     for _ in 0..4 {
-        cluster.inject("t", 0, Fault::Delay(Duration::ZERO));
+        cluster.inject("t", 0, InjectedProduceFault::Delay(Duration::ZERO));
     }
-    cluster.inject("t", 0, Fault::Reject(ErrorCode::RecordTooLarge));
+    cluster.inject("t", 0, InjectedProduceFault::Reject(ErrorCode::RecordTooLarge));
     let producer = producer(&cluster, ProducerConfig { halt_on_failure: true, ..unbatched() }).await;
     let mut deliveries = Vec::new();
     for number in 0..40 {

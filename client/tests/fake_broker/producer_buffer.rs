@@ -14,11 +14,11 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 use wire::error_code::ErrorCode;
 
-use crate::fake_cluster::{Cluster, Fault};
+use crate::fake_cluster::{FakeCluster, InjectedProduceFault};
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 
-async fn producer(cluster: &Cluster, config: ProducerConfig) -> Producer {
+async fn producer(cluster: &FakeCluster, config: ProducerConfig) -> Producer {
     Client::connect(cluster.config()).await.unwrap().producer(config).unwrap()
 }
 
@@ -38,9 +38,9 @@ fn reported_failures(outcome: Result<(), ClientError>) -> (usize, ErrorCode) {
 
 #[tokio::test]
 async fn flush_and_close_report_number_of_failed_records() {
-    let cluster = Cluster::start(1, "t", 1);
+    let cluster = FakeCluster::start(1, "t", 1);
     let producer = producer(&cluster, unbatched()).await;
-    let reject_next = || cluster.inject("t", 0, Fault::Reject(ErrorCode::InvalidRecord));
+    let reject_next = || cluster.inject("t", 0, InjectedProduceFault::Reject(ErrorCode::InvalidRecord));
     for number in 0..6 {
         if number < 3 {
             reject_next();
@@ -60,7 +60,7 @@ async fn flush_and_close_report_number_of_failed_records() {
 
 #[tokio::test]
 async fn flush_reports_failures_when_broker_is_down() {
-    let cluster = Cluster::start(1, "t", 1);
+    let cluster = FakeCluster::start(1, "t", 1);
     let producer = producer(&cluster, ProducerConfig { delivery_timeout_ms: 300, ..unbatched() }).await;
     producer.send(record(0)).await.unwrap().await.unwrap();
     cluster.kill(1);
@@ -73,7 +73,7 @@ async fn flush_reports_failures_when_broker_is_down() {
 #[tokio::test]
 async fn batches_are_split_to_fit_topic_limit() {
     for is_advertised in [true, false] {
-        let cluster = Cluster::start(1, "t", 1);
+        let cluster = FakeCluster::start(1, "t", 1);
         cluster.state.lock().unwrap().batch_bytes_max = Some((1_000, is_advertised));
         let config = ProducerConfig { batch_size: 2 << 20, linger_ms: 50, ..ProducerConfig::default() };
         let producer = producer(&cluster, config).await;
@@ -100,7 +100,7 @@ async fn batches_are_split_to_fit_topic_limit() {
 
 /// Sends 300 records concurrently from one task and returns their values in log order.
 async fn send_concurrently(config: ProducerConfig) -> Vec<String> {
-    let cluster = Cluster::start(1, "t", 1);
+    let cluster = FakeCluster::start(1, "t", 1);
     let producer = producer(&cluster, config).await;
     let deliveries = timeout(TIMEOUT, join_all((0..300).map(|number| producer.send(record(number))))).await;
     for delivery in deliveries.unwrap() {
@@ -127,7 +127,7 @@ async fn concurrent_sends_from_one_task_keep_their_order() {
 
 #[tokio::test]
 async fn retried_batch_is_deduplicated_after_repeated_unknown_outcomes() {
-    let cluster = Cluster::start(1, "t", 1);
+    let cluster = FakeCluster::start(1, "t", 1);
     let producer = producer(&cluster, unbatched()).await;
     producer.send(record(0)).await.unwrap().await.unwrap();
     cluster.with_partition("t", 0, |partition| partition.unknown_outcomes.insert("0005".into(), 8));
@@ -143,10 +143,10 @@ async fn retried_batch_is_deduplicated_after_repeated_unknown_outcomes() {
 
 #[tokio::test]
 async fn second_close_waits_for_same_shutdown() {
-    let cluster = Cluster::start(1, "t", 1);
+    let cluster = FakeCluster::start(1, "t", 1);
     let producer = producer(&cluster, ProducerConfig::default()).await;
     producer.send(record(0)).await.unwrap().await.unwrap();
-    cluster.inject("t", 0, Fault::Delay(Duration::from_millis(300)));
+    cluster.inject("t", 0, InjectedProduceFault::Delay(Duration::from_millis(300)));
     drop(producer.send(record(1)).await.unwrap());
     // The first `close` is cancelled before it completes, as in a `select!`.
     assert!(timeout(Duration::from_millis(50), producer.close()).await.is_err());
@@ -157,7 +157,7 @@ async fn second_close_waits_for_same_shutdown() {
 
 #[tokio::test]
 async fn send_with_zero_max_block_fails_fast() {
-    let cluster = Cluster::start(3, "t", 1);
+    let cluster = FakeCluster::start(3, "t", 1);
     let producer = producer(&cluster, ProducerConfig { max_block_ms: 0, ..ProducerConfig::default() }).await;
     let started = Instant::now();
     let error = producer.send(ProducerRecord::new("nope", "x")).await.unwrap_err().into_api();
@@ -168,7 +168,7 @@ async fn send_with_zero_max_block_fails_fast() {
 
 #[tokio::test]
 async fn expired_record_error_names_its_partition() {
-    let cluster = Cluster::start(1, "t", 1);
+    let cluster = FakeCluster::start(1, "t", 1);
     // Without a leader the record is never sent, so its outcome is definite.
     cluster.with_partition("t", 0, |partition| partition.leader = 0);
     let producer = producer(&cluster, ProducerConfig { delivery_timeout_ms: 200, ..unbatched() }).await;
@@ -179,7 +179,7 @@ async fn expired_record_error_names_its_partition() {
 
 #[tokio::test]
 async fn linger_longer_than_delivery_timeout_does_not_expire_records() {
-    let cluster = Cluster::start(1, "t", 1);
+    let cluster = FakeCluster::start(1, "t", 1);
     let config =
         ProducerConfig { linger_ms: 60_000, delivery_timeout_ms: 1_500, ..ProducerConfig::default() };
     let producer = producer(&cluster, config).await;
@@ -190,7 +190,7 @@ async fn linger_longer_than_delivery_timeout_does_not_expire_records() {
 fn producer_can_be_created_outside_runtime() {
     assert!(matches!(Client::start(altair_client::ClientConfig::default()), Err(ClientError::Config(_))));
     let runtime = tokio::runtime::Runtime::new().unwrap();
-    let cluster = runtime.block_on(async { Cluster::start(1, "t", 1) });
+    let cluster = runtime.block_on(async { FakeCluster::start(1, "t", 1) });
     let client = runtime.block_on(Client::connect(cluster.config())).unwrap();
     let producer = client.producer(ProducerConfig::default()).unwrap();
     let sent = async { producer.send(record(0)).await.unwrap().await };
@@ -209,7 +209,7 @@ impl Partitioner for OutOfRangePartitioner {
 
 #[tokio::test]
 async fn out_of_range_partitioner_result_is_rejected() {
-    let cluster = Cluster::start(1, "t", 2);
+    let cluster = FakeCluster::start(1, "t", 2);
     let config = ProducerConfig { partitioner: Arc::new(OutOfRangePartitioner), ..ProducerConfig::default() };
     let producer = producer(&cluster, config).await;
     let record = ProducerRecord::new("t", "x");
@@ -223,7 +223,7 @@ async fn out_of_range_partitioner_result_is_rejected() {
 /// producer.
 #[tokio::test]
 async fn unpolled_send_blocks_next_send_only_until_timeout() {
-    let cluster = Cluster::start(1, "t", 1);
+    let cluster = FakeCluster::start(1, "t", 1);
     let producer =
         producer(&cluster, ProducerConfig { max_block_ms: 100, ..ProducerConfig::default() }).await;
     let mut unpolled = Box::pin(producer.send(record(0)));
@@ -237,7 +237,7 @@ async fn unpolled_send_blocks_next_send_only_until_timeout() {
 /// The rate limit may delay a long queue of sends for longer than `max_block_ms` without failing them.
 #[tokio::test]
 async fn queued_sends_do_not_time_out_while_queue_advances() {
-    let cluster = Cluster::start(1, "t", 1);
+    let cluster = FakeCluster::start(1, "t", 1);
     let config = ProducerConfig { max_block_ms: 0, rate_limit_per_s: 20, ..ProducerConfig::default() };
     let producer = producer(&cluster, config).await;
     for sent in join_all((0..30).map(|number| producer.send(record(number)))).await {
@@ -247,7 +247,7 @@ async fn queued_sends_do_not_time_out_while_queue_advances() {
 
 #[tokio::test]
 async fn partitioner_runs_once_per_record_even_when_throttled() {
-    let cluster = Cluster::start(1, "t", 2);
+    let cluster = FakeCluster::start(1, "t", 2);
     let partitioner = Arc::new(RoundRobin::default());
     let config = ProducerConfig { partitioner, rate_limit_per_s: 20, ..ProducerConfig::default() };
     let producer = producer(&cluster, config).await;
@@ -260,7 +260,7 @@ async fn partitioner_runs_once_per_record_even_when_throttled() {
 
 #[tokio::test]
 async fn unsent_records_of_dropped_producer_fail_definitely() {
-    let cluster = Cluster::start(1, "t", 1);
+    let cluster = FakeCluster::start(1, "t", 1);
     let producer =
         producer(&cluster, ProducerConfig { linger_ms: 30_000, ..ProducerConfig::default() }).await;
     let delivery = producer.send(record(0)).await.unwrap();

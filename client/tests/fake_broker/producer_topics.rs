@@ -9,11 +9,11 @@ use tokio::time::{Instant, timeout};
 use wire::error_code::ErrorCode;
 use wire::murmur2::partition_for_key;
 
-use crate::fake_cluster::{Cluster, Fault};
+use crate::fake_cluster::{FakeCluster, InjectedProduceFault};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-async fn producer(cluster: &Cluster, config: ProducerConfig) -> Producer {
+async fn producer(cluster: &FakeCluster, config: ProducerConfig) -> Producer {
     Client::connect(cluster.config()).await.unwrap().producer(config).unwrap()
 }
 
@@ -33,7 +33,7 @@ async fn send(producer: &Producer, numbers: std::ops::Range<usize>) -> Vec<altai
 
 #[tokio::test]
 async fn topic_recreated_with_fewer_partitions_receives_all_records_in_order() {
-    let cluster = Cluster::start(3, "t", 6);
+    let cluster = FakeCluster::start(3, "t", 6);
     let producer = producer(&cluster, unbatched()).await;
     for delivery in send(&producer, 0..20).await {
         delivery.await.unwrap();
@@ -65,7 +65,7 @@ async fn topic_recreated_with_fewer_partitions_receives_all_records_in_order() {
 
 #[tokio::test]
 async fn send_to_removed_explicit_partition_fails() {
-    let cluster = Cluster::start(1, "t", 4);
+    let cluster = FakeCluster::start(1, "t", 4);
     let producer = producer(&cluster, unbatched()).await;
     let record = |partition| ProducerRecord::new("t", "x").partition(partition);
     producer.send(record(3)).await.unwrap().await.unwrap();
@@ -79,7 +79,7 @@ async fn send_to_removed_explicit_partition_fails() {
 
 #[tokio::test]
 async fn deleted_topic_does_not_block_other_topics() {
-    let cluster = Cluster::start(3, "t", 1);
+    let cluster = FakeCluster::start(3, "t", 1);
     cluster.create("other", 1);
     let config = ProducerConfig { buffer_bytes: 2_048, ..unbatched() };
     let producer = producer(&cluster, config).await;
@@ -111,7 +111,7 @@ async fn deleted_topic_does_not_block_other_topics() {
 
 #[tokio::test]
 async fn first_send_to_added_partition_succeeds() {
-    let cluster = Cluster::start(1, "t", 1);
+    let cluster = FakeCluster::start(1, "t", 1);
     let producer = producer(&cluster, unbatched()).await;
     producer.send(ProducerRecord::new("t", "x").partition(0)).await.unwrap().await.unwrap();
     let add = async {
@@ -125,7 +125,7 @@ async fn first_send_to_added_partition_succeeds() {
 
 #[tokio::test]
 async fn keyless_records_rotate_over_partitions_with_leader() {
-    let cluster = Cluster::start(1, "t", 5);
+    let cluster = FakeCluster::start(1, "t", 5);
     cluster.with_partition("t", 3, |partition| partition.leader = 0);
     let producer = producer(&cluster, ProducerConfig { linger_ms: 1, ..ProducerConfig::default() }).await;
     let mut seen = BTreeSet::new();
@@ -138,12 +138,14 @@ async fn keyless_records_rotate_over_partitions_with_leader() {
 
 #[tokio::test]
 async fn immediate_topic_recreation_loses_no_in_flight_records() {
-    let cluster = Cluster::start(1, "t", 2);
+    let cluster = FakeCluster::start(1, "t", 2);
     let producer = producer(&cluster, unbatched()).await;
     for delivery in send(&producer, 0..10).await {
         delivery.await.unwrap();
     }
-    (0..2).for_each(|index| cluster.inject("t", index, Fault::Delay(Duration::from_millis(100))));
+    (0..2).for_each(|index| {
+        cluster.inject("t", index, InjectedProduceFault::Delay(Duration::from_millis(100)))
+    });
     let in_flight = send(&producer, 10..50).await;
     cluster.create("t", 3);
     for delivery in in_flight {
@@ -156,7 +158,7 @@ async fn immediate_topic_recreation_loses_no_in_flight_records() {
 #[tokio::test]
 async fn batch_is_repartitioned_by_key_or_explicit_partition() {
     const KEYS: usize = 12;
-    let cluster = Cluster::start(1, "t", 1);
+    let cluster = FakeCluster::start(1, "t", 1);
     cluster.with_partition("t", 0, |partition| partition.leader = 0);
     let producer = producer(&cluster, ProducerConfig::default()).await;
     let mut deliveries = Vec::new();
@@ -180,7 +182,7 @@ async fn batch_is_repartitioned_by_key_or_explicit_partition() {
 /// clock, which advances whenever all tasks are idle.
 #[tokio::test(start_paused = true)]
 async fn idle_topic_is_dropped_from_metadata_requests() {
-    let cluster = Cluster::start(1, "t", 1);
+    let cluster = FakeCluster::start(1, "t", 1);
     let producer = producer(&cluster, unbatched()).await;
     let write = || async { producer.send(ProducerRecord::new("t", "x").partition(0)).await.unwrap().await };
     write().await.unwrap();

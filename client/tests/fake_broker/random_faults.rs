@@ -8,7 +8,7 @@ use altair_client::{Client, DeliveryError, ProducerConfig, ProducerRecord};
 use tokio::time::timeout;
 use wire::error_code::ErrorCode;
 
-use crate::fake_cluster::{Cluster, Fault};
+use crate::fake_cluster::{FakeCluster, InjectedProduceFault};
 
 const RECORDS: usize = 300;
 const PARTITIONS: usize = 3;
@@ -23,33 +23,33 @@ impl XorShiftRng {
         self.0 % bound
     }
 
-    fn fault(&mut self) -> Fault {
+    fn fault(&mut self) -> InjectedProduceFault {
         match self.below(12) {
-            0 => Fault::MoveLeader { hint: true },
-            1 => Fault::MoveLeader { hint: false },
-            2 => Fault::DropAfterAppend,
-            3 => Fault::DropBeforeAppend,
-            4 => Fault::AppendMoveDrop,
-            5 => Fault::AppendThenUnknown,
-            6 => Fault::LoseThenUnknown,
-            7 => Fault::Reject(ErrorCode::Overloaded),
-            8 => Fault::Reject(ErrorCode::NotEnoughReplicas),
-            9 => Fault::Reject(ErrorCode::RecordTooLarge),
-            10 => Fault::ForgetProducers,
-            _ => Fault::Delay(Duration::from_millis(self.below(20))),
+            0 => InjectedProduceFault::MoveLeader { hint: true },
+            1 => InjectedProduceFault::MoveLeader { hint: false },
+            2 => InjectedProduceFault::DropAfterAppend,
+            3 => InjectedProduceFault::DropBeforeAppend,
+            4 => InjectedProduceFault::AppendMoveDrop,
+            5 => InjectedProduceFault::AppendThenUnknown,
+            6 => InjectedProduceFault::LoseThenUnknown,
+            7 => InjectedProduceFault::Reject(ErrorCode::Overloaded),
+            8 => InjectedProduceFault::Reject(ErrorCode::NotEnoughReplicas),
+            9 => InjectedProduceFault::Reject(ErrorCode::RecordTooLarge),
+            10 => InjectedProduceFault::ForgetProducers,
+            _ => InjectedProduceFault::Delay(Duration::from_millis(self.below(20))),
         }
     }
 }
 
 /// Runs the test for one seed and returns the number of records per outcome.
 async fn run_seed(seed: u64) -> BTreeMap<&'static str, usize> {
-    let cluster = Cluster::start(3, "t", u32::try_from(PARTITIONS).unwrap());
+    let cluster = FakeCluster::start(3, "t", u32::try_from(PARTITIONS).unwrap());
     let mut rng = XorShiftRng(seed * 2 + 1);
     for partition in 0..PARTITIONS {
         for _ in 0..40 {
             // Zero delays between the faults let the window of in-flight batches fill up.
             for _ in 0..rng.below(4) {
-                cluster.inject("t", partition, Fault::Delay(Duration::ZERO));
+                cluster.inject("t", partition, InjectedProduceFault::Delay(Duration::ZERO));
             }
             let fault = rng.fault();
             cluster.inject("t", partition, fault);

@@ -10,7 +10,7 @@ use std::process::ExitCode;
 
 use anyhow::Result;
 use clap::Parser;
-use verify::history::{Expectations, History, find_history_files};
+use verify::history::{History, RunAssumptions, find_history_files};
 use verify::report::Report;
 
 /// Check recorded histories for acknowledged records that were lost, duplicated or reordered, and for
@@ -62,9 +62,9 @@ fn check_histories(args: &Args) -> Result<Report> {
 
 impl Args {
     /// Returns the expectations recorded in the history, overridden by the command-line flags.
-    fn expectations(&self, history: &History) -> Expectations {
+    fn expectations(&self, history: &History) -> RunAssumptions {
         let recorded = history.expectations.unwrap_or_default();
-        Expectations {
+        RunAssumptions {
             retention: recorded.retention || self.retention,
             replicas: self.replicas.unwrap_or(recorded.replicas),
             dense: recorded.dense && !self.sparse,

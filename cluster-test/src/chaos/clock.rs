@@ -31,11 +31,11 @@ fn find_libfaketime() -> Option<&'static str> {
 
 /// The adjustable wall clock of one broker.
 #[derive(Debug, Clone)]
-pub(super) struct BrokerClock {
+pub(super) struct AdjustableWallClock {
     file: PathBuf,
 }
 
-impl BrokerClock {
+impl AdjustableWallClock {
     /// Creates a clock with offset 0. The offset is stored in a file in `dir`, which must exist.
     pub(super) fn create(dir: &Path, broker: u32) -> Result<Self> {
         let clock = Self { file: dir.join(format!("clock-{broker}")) };
@@ -87,7 +87,7 @@ mod tests {
             return;
         }
         let dir = tempfile::tempdir().unwrap();
-        let clock = BrokerClock::create(dir.path(), 1).unwrap();
+        let clock = AdjustableWallClock::create(dir.path(), 1).unwrap();
         let real_time = unix_time_with_env(&BTreeMap::new());
         assert!((unix_time_with_env(&clock.environment()) - real_time).abs() < 60);
         clock.set_offset(7_200).unwrap();

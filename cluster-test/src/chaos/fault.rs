@@ -4,7 +4,7 @@ use super::fabric::{Capability, LinkShaping, LinkState};
 
 /// The role of the broker that a fault targets. It is resolved to a broker ID when the fault is injected.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum FaultTarget {
+pub enum TargetBrokerRole {
     /// The leader of this partition of the workload's topic.
     Leader(u32),
     /// A follower of this partition.
@@ -19,7 +19,7 @@ pub struct Fault {
     /// Name of the fault in histories and reports.
     pub kind: &'static str,
     /// The targeted broker, or `None` for all brokers.
-    pub target: Option<FaultTarget>,
+    pub target: Option<TargetBrokerRole>,
     /// The action that is applied to the targeted brokers.
     pub action: FaultAction,
 }
@@ -34,7 +34,7 @@ pub enum FaultAction {
     /// Restarts the brokers one at a time, waiting for each to become ready.
     RollingRestart,
     /// Puts the links that the network partition selects into the given state.
-    Links(NetworkPartition, LinkState),
+    Links(NetworkPartitionShape, LinkState),
     /// Takes the broker's network interface down, which isolates it from all brokers and clients.
     Unplug,
     /// Makes the next disk sync fail with EIO. The broker must exit, and is restarted when the fault ends.
@@ -59,7 +59,7 @@ pub enum FaultAction {
 
 /// The shape of a network partition: which links a fault affects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum NetworkPartition {
+pub enum NetworkPartitionShape {
     /// All links of the target broker, including those from clients.
     Isolate,
     /// The links between the target and the other brokers. Clients can still reach the target.

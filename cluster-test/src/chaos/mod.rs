@@ -26,7 +26,7 @@
 //!
 //! **To add a fault**, add a variant to `FaultAction` and declare the capability that it requires, add a row
 //! to `FAMILIES` in `plan.rs`, and add a match arm in `nemesis/actions.rs` that injects the fault and records
-//! how to undo it. A fault that only breaks links is a variant of `NetworkPartition` instead.
+//! how to undo it. A fault that only breaks links is a variant of `NetworkPartitionShape` instead.
 
 mod clock;
 pub mod fabric;

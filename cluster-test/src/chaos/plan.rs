@@ -10,7 +10,7 @@ use std::time::Duration;
 use engine::runtime::Random;
 
 use super::fabric::{Capability, LinkShaping, LinkState};
-use super::fault::{Fault, FaultAction, FaultTarget, NetworkPartition};
+use super::fault::{Fault, FaultAction, NetworkPartitionShape, TargetBrokerRole};
 
 /// Time allotted to one fault, including the quiet period before it. With less time, the cluster would not
 /// recover from one fault before the next.
@@ -25,7 +25,7 @@ const LATE_HEARTBEATS_SALT: u64 = 0x1A7E;
 
 /// A fault family: its name, whether it targets a single broker (otherwise all), and a function that
 /// generates a random action.
-type FaultFamily = (&'static str, bool, fn(&FaultSampler<'_>) -> FaultAction);
+type FaultFamily = (&'static str, bool, fn(&FaultParameterSampler<'_>) -> FaultAction);
 
 /// The fault families that are injected by default. A new fault only needs a row here and a match arm in
 /// `nemesis`.
@@ -33,28 +33,34 @@ const FAMILIES: &[FaultFamily] = &[
     ("kill", true, |_| FaultAction::Kill),
     ("kill-all", false, |_| FaultAction::Kill),
     ("pause", true, |_| FaultAction::Pause),
-    ("isolate", true, |sampler| FaultAction::Links(NetworkPartition::Isolate, sampler.broken_link_state())),
-    ("isolate-from-brokers", true, |sampler| {
-        FaultAction::Links(NetworkPartition::IsolateFromBrokers, sampler.broken_link_state())
+    ("isolate", true, |sampler| {
+        FaultAction::Links(NetworkPartitionShape::Isolate, sampler.broken_link_state())
     }),
-    ("minority", true, |sampler| FaultAction::Links(NetworkPartition::Minority, sampler.broken_link_state())),
+    ("isolate-from-brokers", true, |sampler| {
+        FaultAction::Links(NetworkPartitionShape::IsolateFromBrokers, sampler.broken_link_state())
+    }),
+    ("minority", true, |sampler| {
+        FaultAction::Links(NetworkPartitionShape::Minority, sampler.broken_link_state())
+    }),
     ("one-way-in", true, |sampler| {
-        FaultAction::Links(NetworkPartition::Inbound, sampler.broken_link_state())
+        FaultAction::Links(NetworkPartitionShape::Inbound, sampler.broken_link_state())
     }),
     ("one-way-out", true, |sampler| {
-        FaultAction::Links(NetworkPartition::Outbound, sampler.broken_link_state())
+        FaultAction::Links(NetworkPartitionShape::Outbound, sampler.broken_link_state())
     }),
-    ("bridge", true, |sampler| FaultAction::Links(NetworkPartition::Bridge, sampler.broken_link_state())),
+    ("bridge", true, |sampler| {
+        FaultAction::Links(NetworkPartitionShape::Bridge, sampler.broken_link_state())
+    }),
     (SLOW_LINK, true, |sampler| {
-        FaultAction::Links(NetworkPartition::Isolate, LinkState::Shaped(sampler.slow_link()))
+        FaultAction::Links(NetworkPartitionShape::Isolate, LinkState::Shaped(sampler.slow_link()))
     }),
     ("loss", true, |sampler| {
-        FaultAction::Links(NetworkPartition::Isolate, LinkState::Shaped(sampler.lossy_link()))
+        FaultAction::Links(NetworkPartitionShape::Isolate, LinkState::Shaped(sampler.lossy_link()))
     }),
-    ("hold", true, |_| FaultAction::Links(NetworkPartition::Inbound, LinkState::Held)),
+    ("hold", true, |_| FaultAction::Links(NetworkPartitionShape::Inbound, LinkState::Held)),
     ("unplug", true, |_| FaultAction::Unplug),
     ("no-clients", true, |sampler| {
-        FaultAction::Links(NetworkPartition::Clients, sampler.broken_link_state())
+        FaultAction::Links(NetworkPartitionShape::Clients, sampler.broken_link_state())
     }),
     ("sync-error", true, |_| FaultAction::SyncError),
     ("slow-sync", true, |sampler| FaultAction::SlowSync(sampler.one_of(&[20, 100, 400]))),
@@ -132,7 +138,8 @@ impl RunPlan {
     pub fn round(&self, number: u32) -> RoundPlan {
         let seed = derive_seed(self.seed, u64::from(number));
         let random = Random::from_seed(seed);
-        let sampler = FaultSampler { random: &random, partitions: 3 + 3 * u32::from(self.brokers > 3) };
+        let sampler =
+            FaultParameterSampler { random: &random, partitions: 3 + 3 * u32::from(self.brokers > 3) };
         let steps = self.steps(number, &sampler);
         let capabilities: Vec<Capability> =
             steps.iter().filter_map(|step| step.fault.required_capability()).collect();
@@ -156,7 +163,7 @@ impl RunPlan {
         }
     }
 
-    fn steps(&self, number: u32, sampler: &FaultSampler<'_>) -> Vec<FaultStep> {
+    fn steps(&self, number: u32, sampler: &FaultParameterSampler<'_>) -> Vec<FaultStep> {
         let count = self.round_duration.as_secs().div_euclid(STEP_DURATION.as_secs()).max(1);
         let step_duration = self.round_duration / u32::try_from(count).unwrap_or(1);
         let first = u64::from(number.saturating_sub(1)) * count;
@@ -200,7 +207,7 @@ fn maybe_delay_heartbeats(kind: &str, action: FaultAction, seed: u64) -> FaultAc
         return action;
     }
     FaultAction::Links(
-        NetworkPartition::Isolate,
+        NetworkPartitionShape::Isolate,
         LinkState::Shaped(LinkShaping { delay_ms: 1_500, jitter_ms: 1_400, loss_permille: 0 }),
     )
 }
@@ -219,7 +226,7 @@ fn security_settings(seed: u64) -> Vec<(String, String)> {
 
 /// Returns broker settings with small sizes and short intervals, so that files roll over and snapshots are
 /// taken within seconds.
-fn broker_settings(brokers: u32, sampler: &FaultSampler<'_>) -> BTreeMap<String, String> {
+fn broker_settings(brokers: u32, sampler: &FaultParameterSampler<'_>) -> BTreeMap<String, String> {
     let voters = if brokers > 3 { sampler.one_of(&["3", "5"]) } else { "3" };
     [
         ("cluster.metadata_voters", voters),
@@ -235,12 +242,12 @@ fn broker_settings(brokers: u32, sampler: &FaultSampler<'_>) -> BTreeMap<String,
 }
 
 /// Samples the random parameters of faults.
-struct FaultSampler<'a> {
+struct FaultParameterSampler<'a> {
     random: &'a Random,
     partitions: u32,
 }
 
-impl FaultSampler<'_> {
+impl FaultParameterSampler<'_> {
     fn one_of<T: Copy>(&self, choices: &[T]) -> T {
         let index = usize::try_from(self.random.range(0..choices.len() as u64)).unwrap_or(0);
         choices[index]
@@ -253,12 +260,12 @@ impl FaultSampler<'_> {
 
     /// Picks the target of a fault. Leaders are picked more often, because their failure exercises more code
     /// paths.
-    fn fault_target(&self) -> FaultTarget {
+    fn fault_target(&self) -> TargetBrokerRole {
         let partition = self.in_range(0, self.partitions - 1);
         match self.in_range(0, 3) {
-            0 => FaultTarget::Follower(partition),
-            1 => FaultTarget::MetadataLeader,
-            _ => FaultTarget::Leader(partition),
+            0 => TargetBrokerRole::Follower(partition),
+            1 => TargetBrokerRole::MetadataLeader,
+            _ => TargetBrokerRole::Leader(partition),
         }
     }
 

@@ -36,12 +36,12 @@ const REQUIRED_TOOLS: &[(&str, &str)] =
 
 /// The mounted disk image of one broker. Dropping it unmounts and deletes the image.
 #[derive(Debug)]
-pub(super) struct ImageDisk {
+pub(super) struct LoopMountedDisk {
     mount_point: PathBuf,
     image: PathBuf,
 }
 
-impl ImageDisk {
+impl LoopMountedDisk {
     /// Creates a filesystem of size `bytes` in the file `image`, which should be in memory, and mounts it at
     /// the empty directory `mount_point`.
     pub(super) fn create(mount_point: &Path, image: PathBuf, bytes: u64) -> Result<Self> {
@@ -86,7 +86,7 @@ impl ImageDisk {
     }
 }
 
-impl Drop for ImageDisk {
+impl Drop for LoopMountedDisk {
     fn drop(&mut self) {
         // Unmount lazily, because a process that is being killed may still have a file open. The loop device
         // is removed when the last file is closed.
@@ -97,7 +97,7 @@ impl Drop for ImageDisk {
 
 /// Shuts down the filesystems of these disks simultaneously, discarding unsynced data. The processes that
 /// write to them must be frozen first, so that they cannot acknowledge anything: see [`wait_until_frozen`].
-pub(super) fn shut_down_filesystems(disks: &[&ImageDisk]) -> Result<()> {
+pub(super) fn shut_down_filesystems(disks: &[&LoopMountedDisk]) -> Result<()> {
     let paths: Vec<String> = disks.iter().map(|disk| path_to_string(&disk.mount_point)).collect();
     let mut args = vec!["-c", SHUTDOWN_SCRIPT];
     args.extend(paths.iter().map(String::as_str));
@@ -143,7 +143,7 @@ mod tests {
     #[expect(clippy::disallowed_types, reason = "the test exercises the real filesystem")]
     async fn power_cut_keeps_synced_data_and_loses_unsynced_data() {
         let (dir, memory) = (tempfile::tempdir().unwrap(), tempfile::tempdir_in("/dev/shm").unwrap());
-        let disk = match ImageDisk::create(dir.path(), memory.path().join("image"), 64 << 20) {
+        let disk = match LoopMountedDisk::create(dir.path(), memory.path().join("image"), 64 << 20) {
             Ok(disk) => disk,
             // Mounting is not permitted on this machine.
             Err(error) => return eprintln!("skipped: {error:#}"),

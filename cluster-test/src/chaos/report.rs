@@ -6,7 +6,7 @@ use std::fmt::Write as _;
 use serde::Serialize;
 use serde_json::json;
 use verify::history::{FaultOutcome, History};
-use verify::report::{AckGap, WINDOW_MIN_MS, percentile};
+use verify::report::{WINDOW_MIN_MS, WriteAvailabilityGap, percentile};
 
 /// Maximum number of findings that are printed per round, in total and per kind. The saved artifacts contain
 /// all of them.
@@ -310,14 +310,16 @@ impl RunReport {
 /// Returns the unavailability windows of a history in chronological order, each attributed to the fault that
 /// was active.
 pub(super) fn unavailability_windows(history: &History, faults: &[FaultReport]) -> Vec<UnavailabilityWindow> {
-    let mut windows: Vec<UnavailabilityWindow> =
-        AckGap::windows(history).into_iter().map(|gap| attribute_to_fault(gap, faults)).collect();
+    let mut windows: Vec<UnavailabilityWindow> = WriteAvailabilityGap::windows(history)
+        .into_iter()
+        .map(|gap| attribute_to_fault(gap, faults))
+        .collect();
     windows.sort_by(|a, b| (a.from_ms, &a.partition).cmp(&(b.from_ms, &b.partition)));
     windows
 }
 
-fn attribute_to_fault(gap: AckGap, faults: &[FaultReport]) -> UnavailabilityWindow {
-    let AckGap { partition, ms, from_ms, .. } = gap;
+fn attribute_to_fault(gap: WriteAvailabilityGap, faults: &[FaultReport]) -> UnavailabilityWindow {
+    let WriteAvailabilityGap { partition, ms, from_ms, .. } = gap;
     let injected = faults.iter().filter(|fault| fault.outcome != FaultOutcome::Skipped);
     let mut overlapping =
         injected.filter(|fault| fault.from_ms < from_ms + ms && fault.from_ms + fault.ms > from_ms);
@@ -433,7 +435,7 @@ mod tests {
         };
         let faults = [fault("kill", true, 150, 900), fault("kill-all", false, 1_450, 1_490)];
         let attribution = |from, ms| {
-            let gap = AckGap { partition: "t/0".to_owned(), ms, from_ms: from, ended: true };
+            let gap = WriteAvailabilityGap { partition: "t/0".to_owned(), ms, from_ms: from, ended: true };
             let window = attribute_to_fault(gap, &faults);
             (window.fault_kind, window.quorum)
         };

@@ -9,7 +9,7 @@ use client::{Client, ClientConfig};
 use tokio::time::Instant;
 use wire::pb;
 
-use super::fault::FaultTarget;
+use super::fault::TargetBrokerRole;
 
 /// Timeout of one metadata request. A healthy cluster responds within milliseconds.
 const REQUEST_TIMEOUT_MS: u32 = 2_000;
@@ -18,27 +18,27 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Leaders and replicas, as reported by the cluster.
 #[derive(Debug, Clone, Default)]
-pub(super) struct ClusterLayout {
+pub(super) struct LeaderAndReplicaLayout {
     /// Partitions of the workload's topic.
     partitions: BTreeMap<u32, pb::PartitionInfo>,
     /// Leader of the metadata group.
     metadata_leader: Option<u32>,
 }
 
-impl ClusterLayout {
+impl LeaderAndReplicaLayout {
     /// Resolves the target of a fault to a broker ID.
-    pub(super) fn resolve_target(&self, target: &FaultTarget) -> Result<u32, String> {
+    pub(super) fn resolve_target(&self, target: &TargetBrokerRole) -> Result<u32, String> {
         let partition_info = |partition: &u32| {
             self.partitions.get(partition).ok_or(format!("partition {partition} does not exist"))
         };
         match target {
-            FaultTarget::MetadataLeader => {
+            TargetBrokerRole::MetadataLeader => {
                 self.metadata_leader.ok_or_else(|| "the metadata group has no leader".to_owned())
             }
-            FaultTarget::Leader(partition) => {
+            TargetBrokerRole::Leader(partition) => {
                 partition_info(partition)?.leader.ok_or(format!("partition {partition} has no leader"))
             }
-            FaultTarget::Follower(partition) => {
+            TargetBrokerRole::Follower(partition) => {
                 let partition_info = partition_info(partition)?;
                 let followers =
                     partition_info.replicas.iter().filter(|id| Some(**id) != partition_info.leader);
@@ -82,12 +82,12 @@ impl ClusterLayout {
 
 /// Queries the cluster for the layout of one topic.
 #[derive(Debug)]
-pub(super) struct TopicProbe {
+pub(super) struct TopicLayoutFetcher {
     client: Client,
     topic: String,
 }
 
-impl TopicProbe {
+impl TopicLayoutFetcher {
     /// Creates the probe and its client without sending a request.
     pub(super) fn new(client: ClientConfig, topic: &str) -> Result<Self> {
         let config = ClientConfig { request_timeout_ms: REQUEST_TIMEOUT_MS, ..client };
@@ -100,7 +100,7 @@ impl TopicProbe {
     }
 
     /// Fetches the current layout from the cluster.
-    pub(super) async fn fetch_layout(&self) -> Result<ClusterLayout> {
+    pub(super) async fn fetch_layout(&self) -> Result<LeaderAndReplicaLayout> {
         let response = self
             .client
             .admin()
@@ -110,11 +110,11 @@ impl TopicProbe {
         let topics = response.topics.into_iter().filter(|topic| topic.error.is_none());
         let partitions =
             topics.flat_map(|topic| topic.partitions).map(|info| (info.partition, info)).collect();
-        Ok(ClusterLayout { partitions, metadata_leader: response.controller_id })
+        Ok(LeaderAndReplicaLayout { partitions, metadata_leader: response.controller_id })
     }
 
     /// Waits until every replica is in sync and every Raft group has a leader.
-    pub(super) async fn wait_until_stable(&self, timeout: Duration) -> Result<ClusterLayout> {
+    pub(super) async fn wait_until_stable(&self, timeout: Duration) -> Result<LeaderAndReplicaLayout> {
         let deadline = Instant::now() + timeout;
         loop {
             let reason = match self.fetch_layout().await {
@@ -141,22 +141,28 @@ mod tests {
         pb::PartitionInfo { leader, replicas, isr, ..pb::PartitionInfo::default() }
     }
 
-    fn five_broker_layout() -> ClusterLayout {
+    fn five_broker_layout() -> LeaderAndReplicaLayout {
         let partitions = [
             (0, partition_info(Some(2), &[1, 2, 3], &[1, 2, 3])),
             (1, partition_info(None, &[3, 4, 5], &[4, 5])),
         ];
-        ClusterLayout { partitions: partitions.into(), metadata_leader: Some(4) }
+        LeaderAndReplicaLayout { partitions: partitions.into(), metadata_leader: Some(4) }
     }
 
     #[test]
     fn fault_targets_are_resolved_by_role() {
         let layout = five_broker_layout();
-        assert_eq!(layout.resolve_target(&FaultTarget::Leader(0)), Ok(2));
-        assert_eq!(layout.resolve_target(&FaultTarget::Follower(0)), Ok(1));
-        assert_eq!(layout.resolve_target(&FaultTarget::MetadataLeader), Ok(4));
-        assert_eq!(layout.resolve_target(&FaultTarget::Leader(1)).unwrap_err(), "partition 1 has no leader");
-        assert_eq!(layout.resolve_target(&FaultTarget::Leader(9)).unwrap_err(), "partition 9 does not exist");
+        assert_eq!(layout.resolve_target(&TargetBrokerRole::Leader(0)), Ok(2));
+        assert_eq!(layout.resolve_target(&TargetBrokerRole::Follower(0)), Ok(1));
+        assert_eq!(layout.resolve_target(&TargetBrokerRole::MetadataLeader), Ok(4));
+        assert_eq!(
+            layout.resolve_target(&TargetBrokerRole::Leader(1)).unwrap_err(),
+            "partition 1 has no leader"
+        );
+        assert_eq!(
+            layout.resolve_target(&TargetBrokerRole::Leader(9)).unwrap_err(),
+            "partition 9 does not exist"
+        );
     }
 
     #[test]

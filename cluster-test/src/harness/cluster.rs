@@ -8,7 +8,9 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use client::{Client, ClientConfig};
-use local_cluster::supervise::{BrokerSpec, ClusterSpec, LocalCluster, PortChoice, ProcessState};
+use local_cluster::supervise::{
+    ClusterSpec, LocalBrokerOverrides, LocalCluster, PortAllocationMode, ProcessState,
+};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use wire::pb;
 
@@ -52,7 +54,7 @@ impl TestCluster {
                 let binary = binary_link(dir, id).display().to_string();
                 // The first argument is the binary that all brokers share by default; `shift` drops it.
                 let wrapper = ["sh", "-c", r#"shift; exec "$0" "$@""#, &binary].map(String::from).to_vec();
-                (id, BrokerSpec { wrapper, ..BrokerSpec::default() })
+                (id, LocalBrokerOverrides { wrapper, ..LocalBrokerOverrides::default() })
             };
             (1..=brokers).map(spec).collect()
         };
@@ -78,7 +80,7 @@ impl TestCluster {
         brokers: u32,
         settings: &[(&str, &str)],
         kafka: bool,
-        broker_specs: impl FnOnce(&Path) -> BTreeMap<u32, BrokerSpec>,
+        broker_specs: impl FnOnce(&Path) -> BTreeMap<u32, LocalBrokerOverrides>,
     ) -> Result<Self> {
         let permit = CLUSTER_SEMAPHORE.clone().acquire_owned().await?;
         let dir = tempfile::Builder::new().prefix("altair-test-").tempdir()?;
@@ -88,7 +90,7 @@ impl TestCluster {
             brokers,
             dir: dir.path().to_owned(),
             binary: altair(),
-            ports: PortChoice::Free,
+            ports: PortAllocationMode::Free,
             kafka,
             settings,
             overrides: broker_specs(dir.path()),

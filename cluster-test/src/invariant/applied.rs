@@ -2,26 +2,26 @@
 
 use std::collections::BTreeMap;
 
-use engine::runtime::ProbeEvent;
-use raft_store::{GroupReplica, LogPosition};
+use engine::runtime::InternalBrokerEvent;
+use raft_store::{GroupReplicaId, LogPosition};
 
-use super::log_model::ClusterLogs;
+use super::log_model::ClusterRaftLogModel;
 use super::{Invariant, ObservedEvent};
 
 #[derive(Debug, Default)]
-pub(super) struct AppliesOnlyCommitted {
+pub(super) struct ApplyCommittedInvariant {
     /// For each replica, the broker's boot number and the index of the last applied entry.
-    last_applied: BTreeMap<GroupReplica, (u64, u64)>,
+    last_applied: BTreeMap<GroupReplicaId, (u64, u64)>,
 }
 
-impl Invariant for AppliesOnlyCommitted {
-    fn check(&mut self, logs: &ClusterLogs, observed: &ObservedEvent<'_>) -> Result<(), String> {
+impl Invariant for ApplyCommittedInvariant {
+    fn check(&mut self, logs: &ClusterRaftLogModel, observed: &ObservedEvent<'_>) -> Result<(), String> {
         match observed.event {
-            ProbeEvent::Applied { replica, position, .. } => {
+            InternalBrokerEvent::Applied { replica, position, .. } => {
                 self.check_apply(logs, observed.boot_number, *replica, *position)
             }
-            ProbeEvent::Opened { replica, applied: up_to, .. }
-            | ProbeEvent::Installed { replica, last_included: up_to, .. } => {
+            InternalBrokerEvent::Opened { replica, applied: up_to, .. }
+            | InternalBrokerEvent::Installed { replica, last_included: up_to, .. } => {
                 match up_to {
                     Some(up_to) => self.last_applied.insert(*replica, (observed.boot_number, up_to.index)),
                     None => self.last_applied.remove(replica),
@@ -33,12 +33,12 @@ impl Invariant for AppliesOnlyCommitted {
     }
 }
 
-impl AppliesOnlyCommitted {
+impl ApplyCommittedInvariant {
     fn check_apply(
         &mut self,
-        logs: &ClusterLogs,
+        logs: &ClusterRaftLogModel,
         boot_number: u64,
-        replica: GroupReplica,
+        replica: GroupReplicaId,
         position: LogPosition,
     ) -> Result<(), String> {
         let previous = self.last_applied.insert(replica, (boot_number, position.index));
@@ -67,19 +67,19 @@ impl AppliesOnlyCommitted {
 
 #[cfg(test)]
 mod tests {
-    use super::super::scenario::Scenario;
+    use super::super::scenario::InvariantFixture;
     use super::*;
 
-    fn applied(position: (u64, u64)) -> ProbeEvent {
-        Scenario::applied(1, position, 0)
+    fn applied(position: (u64, u64)) -> InternalBrokerEvent {
+        InvariantFixture::applied(1, position, 0)
     }
 
-    fn scenario() -> Scenario {
-        let mut scenario = Scenario::new(AppliesOnlyCommitted::default());
+    fn scenario() -> InvariantFixture {
+        let mut scenario = InvariantFixture::new(ApplyCommittedInvariant::default());
         for index in 1..=3 {
-            scenario.assert_ok(1, Scenario::appended(1, (1, index), 7));
+            scenario.assert_ok(1, InvariantFixture::appended(1, (1, index), 7));
         }
-        scenario.assert_ok(1, Scenario::committed(1, (1, 2)));
+        scenario.assert_ok(1, InvariantFixture::committed(1, (1, 2)));
         scenario
     }
 
@@ -101,7 +101,10 @@ mod tests {
         scenario.assert_ok(1, applied((1, 1)));
         scenario.assert_violation(1, applied((1, 1)), "after index 1");
         let mut scenario = self::scenario();
-        scenario.assert_ok(1, ProbeEvent::Opened { replica: Scenario::replica(1), applied: None, end: 0 });
+        scenario.assert_ok(
+            1,
+            InternalBrokerEvent::Opened { replica: InvariantFixture::replica(1), applied: None, end: 0 },
+        );
         scenario.assert_ok(1, applied((1, 2)));
     }
 

@@ -1,25 +1,29 @@
 //! **Committed entries are immutable:** two replicas never have different committed entries at the same
 //! index, and only a purge may remove a committed entry.
 
-use engine::runtime::ProbeEvent;
-use raft_store::{GroupReplica, LogPosition, WalEvent};
+use engine::runtime::InternalBrokerEvent;
+use raft_store::{GroupReplicaId, LogPosition, WalEvent};
 
 use super::ObservedEvent;
-use super::log_model::ClusterLogs;
+use super::log_model::ClusterRaftLogModel;
 
-pub(super) fn check(logs: &ClusterLogs, observed: &ObservedEvent<'_>) -> Result<(), String> {
+pub(super) fn check(logs: &ClusterRaftLogModel, observed: &ObservedEvent<'_>) -> Result<(), String> {
     match observed.event {
-        ProbeEvent::Wal(WalEvent::Committed { owner: replica, upto: up_to }) => {
+        InternalBrokerEvent::Wal(WalEvent::Committed { owner: replica, upto: up_to }) => {
             check_commit(logs, *replica, *up_to)
         }
-        ProbeEvent::Wal(WalEvent::Truncated { owner: replica, from }) => {
+        InternalBrokerEvent::Wal(WalEvent::Truncated { owner: replica, from }) => {
             check_truncation(logs, *replica, *from)
         }
         _ => Ok(()),
     }
 }
 
-fn check_commit(logs: &ClusterLogs, replica: GroupReplica, up_to: LogPosition) -> Result<(), String> {
+fn check_commit(
+    logs: &ClusterRaftLogModel,
+    replica: GroupReplicaId,
+    up_to: LogPosition,
+) -> Result<(), String> {
     let Some(log) = logs.log(replica) else { return Ok(()) };
     if log.memory.get(&up_to.index).is_some_and(|entry| entry.term != up_to.term) {
         return Err(format!(
@@ -44,7 +48,7 @@ fn check_commit(logs: &ClusterLogs, replica: GroupReplica, up_to: LogPosition) -
     Ok(())
 }
 
-fn check_truncation(logs: &ClusterLogs, replica: GroupReplica, from: u64) -> Result<(), String> {
+fn check_truncation(logs: &ClusterRaftLogModel, replica: GroupReplicaId, from: u64) -> Result<(), String> {
     let (Some(log), Some(group)) = (logs.log(replica), logs.groups.get(&replica.group)) else {
         return Ok(());
     };
@@ -59,37 +63,43 @@ fn check_truncation(logs: &ClusterLogs, replica: GroupReplica, from: u64) -> Res
 
 #[cfg(test)]
 mod tests {
-    use super::super::scenario::Scenario;
+    use super::super::scenario::InvariantFixture;
     use super::*;
 
     #[test]
     fn conflicting_commits_at_same_index_are_detected() {
-        let mut scenario = Scenario::new(check);
-        scenario.assert_ok(1, Scenario::appended(1, (1, 1), 7));
-        scenario.assert_ok(1, Scenario::committed(1, (1, 1)));
-        scenario.assert_ok(2, Scenario::appended(2, (2, 1), 8));
+        let mut scenario = InvariantFixture::new(check);
+        scenario.assert_ok(1, InvariantFixture::appended(1, (1, 1), 7));
+        scenario.assert_ok(1, InvariantFixture::committed(1, (1, 1)));
+        scenario.assert_ok(2, InvariantFixture::appended(2, (2, 1), 8));
         scenario.assert_violation(
             2,
-            Scenario::committed(2, (2, 1)),
+            InvariantFixture::committed(2, (2, 1)),
             "committed entry 2.1, but another replica committed 1.1",
         );
     }
 
     #[test]
     fn truncating_committed_entry_is_detected() {
-        let mut scenario = Scenario::new(check);
-        scenario.assert_ok(1, Scenario::appended(1, (1, 1), 7));
-        scenario.assert_ok(1, Scenario::appended(1, (1, 2), 8));
-        scenario.assert_ok(1, Scenario::committed(1, (1, 1)));
-        let truncated = |from| ProbeEvent::Wal(WalEvent::Truncated { owner: Scenario::replica(1), from });
+        let mut scenario = InvariantFixture::new(check);
+        scenario.assert_ok(1, InvariantFixture::appended(1, (1, 1), 7));
+        scenario.assert_ok(1, InvariantFixture::appended(1, (1, 2), 8));
+        scenario.assert_ok(1, InvariantFixture::committed(1, (1, 1)));
+        let truncated = |from| {
+            InternalBrokerEvent::Wal(WalEvent::Truncated { owner: InvariantFixture::replica(1), from })
+        };
         scenario.assert_ok(1, truncated(2));
         scenario.assert_violation(1, truncated(1), "truncated committed entry 1.1");
     }
 
     #[test]
     fn commit_that_conflicts_with_local_log_is_detected() {
-        let mut scenario = Scenario::new(check);
-        scenario.assert_ok(1, Scenario::appended(1, (1, 1), 7));
-        scenario.assert_violation(1, Scenario::committed(1, (2, 1)), "has a different entry at that index");
+        let mut scenario = InvariantFixture::new(check);
+        scenario.assert_ok(1, InvariantFixture::appended(1, (1, 1), 7));
+        scenario.assert_violation(
+            1,
+            InvariantFixture::committed(1, (2, 1)),
+            "has a different entry at that index",
+        );
     }
 }

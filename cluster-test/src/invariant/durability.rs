@@ -3,10 +3,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use engine::runtime::ProbeEvent;
-use raft_store::{GroupReplica, LogPosition, RecoveredEntry, Vote, WalEvent};
+use engine::runtime::InternalBrokerEvent;
+use raft_store::{GroupReplicaId, LogPosition, RecoveredEntry, Vote, WalEvent};
 
-use super::log_model::{ClusterLogs, ReplicaLog};
+use super::log_model::{ClusterRaftLogModel, ReplicaLogModel};
 use super::{Invariant, ObservedEvent};
 
 /// Corruption near the end of the log is indistinguishable from a write torn by a power failure. Recovery is
@@ -14,19 +14,19 @@ use super::{Invariant, ObservedEvent};
 const TORN_TAIL_WRITES: u64 = 6;
 
 #[derive(Debug, Default)]
-pub(super) struct Durability {
+pub(super) struct DurabilityInvariant {
     /// The replicas whose logs the current recovery has reported, keyed by broker.
-    recovered: BTreeMap<u32, BTreeSet<GroupReplica>>,
+    recovered: BTreeMap<u32, BTreeSet<GroupReplicaId>>,
 }
 
-impl Invariant for Durability {
-    fn check(&mut self, logs: &ClusterLogs, observed: &ObservedEvent<'_>) -> Result<(), String> {
+impl Invariant for DurabilityInvariant {
+    fn check(&mut self, logs: &ClusterRaftLogModel, observed: &ObservedEvent<'_>) -> Result<(), String> {
         match observed.event {
-            ProbeEvent::Wal(event @ WalEvent::Recovered { owner: replica, .. }) => {
+            InternalBrokerEvent::Wal(event @ WalEvent::Recovered { owner: replica, .. }) => {
                 self.recovered.entry(observed.broker).or_default().insert(*replica);
                 logs.log(*replica).map_or(Ok(()), |log| check_recovered_log(logs, log, observed, event))
             }
-            ProbeEvent::Wal(WalEvent::Opened) => {
+            InternalBrokerEvent::Wal(WalEvent::Opened) => {
                 let recovered_replicas = self.recovered.remove(&observed.broker).unwrap_or_default();
                 let missing = logs
                     .on_broker(observed.broker)
@@ -36,7 +36,7 @@ impl Invariant for Durability {
                     Some((replica, _)) => Err(format!("the log of {replica} is missing after a restart")),
                 }
             }
-            ProbeEvent::DataLost { replica, reason } if observed.disk_intact => {
+            InternalBrokerEvent::DataLost { replica, reason } if observed.disk_intact => {
                 Err(format!("{replica} is missing durable data although its disk is intact: {reason}"))
             }
             _ => Ok(()),
@@ -45,8 +45,8 @@ impl Invariant for Durability {
 }
 
 fn check_recovered_log(
-    logs: &ClusterLogs,
-    log: &ReplicaLog,
+    logs: &ClusterRaftLogModel,
+    log: &ReplicaLogModel,
     observed: &ObservedEvent<'_>,
     event: &WalEvent,
 ) -> Result<(), String> {
@@ -102,7 +102,7 @@ fn index(position: Option<LogPosition>) -> Option<u64> {
     position.map(|position| position.index)
 }
 
-fn check_vote(log: &ReplicaLog, recovered_vote: Option<Vote>) -> Result<(), String> {
+fn check_vote(log: &ReplicaLogModel, recovered_vote: Option<Vote>) -> Result<(), String> {
     let Some(promised) = log.binding_vote.filter(|promised| promised.leader_id.term > 0) else {
         return Ok(());
     };
@@ -124,7 +124,7 @@ fn check_vote(log: &ReplicaLog, recovered_vote: Option<Vote>) -> Result<(), Stri
 }
 
 fn check_entries(
-    log: &ReplicaLog,
+    log: &ReplicaLogModel,
     purged: Option<LogPosition>,
     entries: &[RecoveredEntry],
     disk_intact: bool,
@@ -151,15 +151,18 @@ fn check_entries(
 
 #[cfg(test)]
 mod tests {
-    use super::super::scenario::{Scenario, recovered, vote};
+    use super::super::scenario::{InvariantFixture, recovered, vote};
     use super::*;
 
-    fn scenario() -> Scenario {
-        let mut scenario = Scenario::new(Durability::default());
-        scenario.assert_ok(1, ProbeEvent::Wal(WalEvent::Created { owner: Scenario::replica(1) }));
+    fn scenario() -> InvariantFixture {
+        let mut scenario = InvariantFixture::new(DurabilityInvariant::default());
+        scenario.assert_ok(
+            1,
+            InternalBrokerEvent::Wal(WalEvent::Created { owner: InvariantFixture::replica(1) }),
+        );
         for index in 1..=2 {
-            scenario.assert_ok(1, Scenario::appended(1, (1, index), 7));
-            scenario.assert_ok(1, Scenario::durable(1, (1, index), 7));
+            scenario.assert_ok(1, InvariantFixture::appended(1, (1, index), 7));
+            scenario.assert_ok(1, InvariantFixture::durable(1, (1, index), 7));
         }
         scenario
     }
@@ -167,7 +170,7 @@ mod tests {
     #[test]
     fn lost_entry_is_violation_only_if_it_was_durable() {
         let mut scenario = scenario();
-        scenario.assert_ok(1, Scenario::appended(1, (1, 3), 7));
+        scenario.assert_ok(1, InvariantFixture::appended(1, (1, 3), 7));
         scenario.restart();
         scenario.assert_ok(1, recovered(1, None, &[(1, 1, 7), (1, 2, 7)]));
         scenario.restart();
@@ -177,9 +180,12 @@ mod tests {
     #[test]
     fn reappearing_truncated_entry_is_detected() {
         let mut scenario = scenario();
-        scenario.assert_ok(1, ProbeEvent::Wal(WalEvent::Truncated { owner: Scenario::replica(1), from: 1 }));
-        scenario.assert_ok(1, Scenario::appended(1, (2, 1), 8));
-        scenario.assert_ok(1, Scenario::durable(1, (2, 1), 8));
+        scenario.assert_ok(
+            1,
+            InternalBrokerEvent::Wal(WalEvent::Truncated { owner: InvariantFixture::replica(1), from: 1 }),
+        );
+        scenario.assert_ok(1, InvariantFixture::appended(1, (2, 1), 8));
+        scenario.assert_ok(1, InvariantFixture::durable(1, (2, 1), 8));
         scenario.restart();
         scenario.assert_violation(
             1,
@@ -191,7 +197,10 @@ mod tests {
     #[test]
     fn lost_vote_is_detected() {
         let mut scenario = scenario();
-        scenario.assert_ok(1, ProbeEvent::Voted { replica: Scenario::replica(1), vote: vote(4, 3, false) });
+        scenario.assert_ok(
+            1,
+            InternalBrokerEvent::Voted { replica: InvariantFixture::replica(1), vote: vote(4, 3, false) },
+        );
         scenario.restart();
         let entries = [(1, 1, 7), (1, 2, 7)];
         scenario.assert_violation(1, recovered(1, Some(vote(4, 2, false)), &entries), "had voted");
@@ -202,11 +211,16 @@ mod tests {
         let elected = vote(4, 2, true);
         let after_saving_vote = |saved_vote| {
             let mut scenario = scenario();
-            scenario
-                .assert_ok(1, ProbeEvent::Voted { replica: Scenario::replica(1), vote: vote(4, 1, false) });
             scenario.assert_ok(
                 1,
-                ProbeEvent::Wal(WalEvent::Vote { owner: Scenario::replica(1), vote: saved_vote }),
+                InternalBrokerEvent::Voted { replica: InvariantFixture::replica(1), vote: vote(4, 1, false) },
+            );
+            scenario.assert_ok(
+                1,
+                InternalBrokerEvent::Wal(WalEvent::Vote {
+                    owner: InvariantFixture::replica(1),
+                    vote: saved_vote,
+                }),
             );
             scenario.restart();
             scenario
@@ -219,17 +233,17 @@ mod tests {
     #[test]
     fn lost_commit_index_is_violation_only_if_entry_was_durable() {
         let committed = |index| WalEvent::CommittedDurable {
-            owner: Scenario::replica(1),
+            owner: InvariantFixture::replica(1),
             upto: LogPosition { term: 1, index },
         };
         let entries = [(1, 1, 7), (1, 2, 7)];
         let mut scenario = scenario();
-        scenario.assert_ok(1, ProbeEvent::Wal(committed(2)));
+        scenario.assert_ok(1, InternalBrokerEvent::Wal(committed(2)));
         scenario.restart();
         scenario.assert_violation(1, recovered(1, None, &entries), "had commit index Some(2)");
-        let mut scenario = Scenario::new(Durability::default());
-        scenario.assert_ok(1, Scenario::appended(1, (1, 1), 7));
-        scenario.assert_ok(1, ProbeEvent::Wal(committed(1)));
+        let mut scenario = InvariantFixture::new(DurabilityInvariant::default());
+        scenario.assert_ok(1, InvariantFixture::appended(1, (1, 1), 7));
+        scenario.assert_ok(1, InternalBrokerEvent::Wal(committed(1)));
         scenario.restart();
         scenario.assert_ok(1, recovered(1, None, &[]));
     }
@@ -238,13 +252,20 @@ mod tests {
     fn missing_log_is_violation_unless_wiped_or_being_deleted() {
         let mut scenario = scenario();
         scenario.restart();
-        scenario.assert_violation(1, ProbeEvent::Wal(WalEvent::Opened), "is missing after a restart");
+        scenario.assert_violation(
+            1,
+            InternalBrokerEvent::Wal(WalEvent::Opened),
+            "is missing after a restart",
+        );
         scenario.wipe_disk(1);
-        scenario.assert_ok(1, ProbeEvent::Wal(WalEvent::Opened));
+        scenario.assert_ok(1, InternalBrokerEvent::Wal(WalEvent::Opened));
         let mut scenario = self::scenario();
-        scenario.assert_ok(1, ProbeEvent::Wal(WalEvent::Deleting { owner: Scenario::replica(1) }));
+        scenario.assert_ok(
+            1,
+            InternalBrokerEvent::Wal(WalEvent::Deleting { owner: InvariantFixture::replica(1) }),
+        );
         scenario.restart();
-        scenario.assert_ok(1, ProbeEvent::Wal(WalEvent::Opened));
+        scenario.assert_ok(1, InternalBrokerEvent::Wal(WalEvent::Opened));
     }
 
     #[test]
@@ -255,8 +276,8 @@ mod tests {
         scenario.assert_ok(1, recovered(1, None, &[(1, 1, 7)]));
         let mut scenario = self::scenario();
         for index in 3..20 {
-            scenario.assert_ok(1, Scenario::appended(1, (1, index), 7));
-            scenario.assert_ok(1, Scenario::durable(1, (1, index), 7));
+            scenario.assert_ok(1, InvariantFixture::appended(1, (1, index), 7));
+            scenario.assert_ok(1, InvariantFixture::durable(1, (1, index), 7));
         }
         scenario.corrupt_disk();
         scenario.restart();
@@ -268,7 +289,7 @@ mod tests {
         let all_recovered = || recovered(1, None, &[(1, 1, 7), (1, 2, 7)]);
         let restarted_after_purge = || {
             let mut recovery_event = recovered(1, None, &[(1, 2, 7)]);
-            if let ProbeEvent::Wal(WalEvent::Recovered { purged, .. }) = &mut recovery_event {
+            if let InternalBrokerEvent::Wal(WalEvent::Recovered { purged, .. }) = &mut recovery_event {
                 *purged = Some(LogPosition { term: 1, index: 1 });
             }
             let mut scenario = scenario();
@@ -287,8 +308,8 @@ mod tests {
 
     #[test]
     fn data_loss_on_intact_disk_is_detected() {
-        let data_lost = || ProbeEvent::DataLost {
-            replica: Scenario::replica(1),
+        let data_lost = || InternalBrokerEvent::DataLost {
+            replica: InvariantFixture::replica(1),
             reason: "a segment is truncated".to_owned(),
         };
         scenario().assert_violation(1, data_lost(), "although its disk is intact");

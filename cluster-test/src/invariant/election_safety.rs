@@ -3,10 +3,10 @@
 
 use std::collections::BTreeMap;
 
-use engine::runtime::ProbeEvent;
-use raft_store::{GroupReplica, WalEvent};
+use engine::runtime::InternalBrokerEvent;
+use raft_store::{GroupReplicaId, WalEvent};
 
-use super::log_model::ClusterLogs;
+use super::log_model::ClusterRaftLogModel;
 use super::{Invariant, ObservedEvent};
 
 #[derive(Debug, Default)]
@@ -14,9 +14,9 @@ pub(super) struct ElectionSafety {
     /// The leader's replica ID, keyed by Raft group and term.
     leaders: BTreeMap<(u64, u64), u64>,
     /// The candidate that received the vote, keyed by voter and term.
-    votes: BTreeMap<(GroupReplica, u64), u64>,
+    votes: BTreeMap<(GroupReplicaId, u64), u64>,
     /// The broker's boot number when a replica became leader, keyed by replica and term.
-    leader_boots: BTreeMap<(GroupReplica, u64), u64>,
+    leader_boots: BTreeMap<(GroupReplicaId, u64), u64>,
 }
 
 impl ElectionSafety {
@@ -30,22 +30,22 @@ impl ElectionSafety {
 }
 
 impl Invariant for ElectionSafety {
-    fn check(&mut self, _: &ClusterLogs, observed: &ObservedEvent<'_>) -> Result<(), String> {
+    fn check(&mut self, _: &ClusterRaftLogModel, observed: &ObservedEvent<'_>) -> Result<(), String> {
         match observed.event {
             // Term 0 holds the initial membership, which is written without an election.
-            ProbeEvent::Wal(WalEvent::Vote { owner: replica, vote })
+            InternalBrokerEvent::Wal(WalEvent::Vote { owner: replica, vote })
                 if vote.committed && vote.leader_id.term > 0 =>
             {
                 self.record_leader(replica.group, vote.leader_id.term, vote.leader_id.voted_for)
             }
-            ProbeEvent::BecameLeader { replica, term } if *term > 0 => {
+            InternalBrokerEvent::BecameLeader { replica, term } if *term > 0 => {
                 let boot_number = *self.leader_boots.entry((*replica, *term)).or_insert(observed.boot_number);
                 if boot_number != observed.boot_number {
                     return Err(format!("{replica} resumed leadership in term {term} after a restart"));
                 }
                 self.record_leader(replica.group, *term, replica.replica)
             }
-            ProbeEvent::Voted { replica, vote } => {
+            InternalBrokerEvent::Voted { replica, vote } => {
                 let (term, candidate) = (vote.leader_id.term, vote.leader_id.voted_for);
                 let first = *self.votes.entry((*replica, term)).or_insert(candidate);
                 if first == candidate {
@@ -60,35 +60,47 @@ impl Invariant for ElectionSafety {
 
 #[cfg(test)]
 mod tests {
-    use super::super::scenario::{Scenario, vote};
+    use super::super::scenario::{InvariantFixture, vote};
     use super::*;
 
     #[test]
     fn two_leaders_in_same_term_are_detected() {
-        let mut scenario = Scenario::new(ElectionSafety::default());
-        scenario.assert_ok(1, ProbeEvent::BecameLeader { replica: Scenario::replica(1), term: 2 });
-        scenario.assert_ok(2, ProbeEvent::BecameLeader { replica: Scenario::replica(2), term: 3 });
+        let mut scenario = InvariantFixture::new(ElectionSafety::default());
+        scenario.assert_ok(
+            1,
+            InternalBrokerEvent::BecameLeader { replica: InvariantFixture::replica(1), term: 2 },
+        );
+        scenario.assert_ok(
+            2,
+            InternalBrokerEvent::BecameLeader { replica: InvariantFixture::replica(2), term: 3 },
+        );
         scenario.assert_violation(
             2,
-            ProbeEvent::BecameLeader { replica: Scenario::replica(2), term: 2 },
+            InternalBrokerEvent::BecameLeader { replica: InvariantFixture::replica(2), term: 2 },
             "both leaders in term 2",
         );
     }
 
     #[test]
     fn following_second_leader_in_same_term_is_detected() {
-        let mut scenario = Scenario::new(ElectionSafety::default());
-        let follows = |leader| WalEvent::Vote { owner: Scenario::replica(3), vote: vote(2, leader, true) };
-        scenario.assert_ok(1, ProbeEvent::BecameLeader { replica: Scenario::replica(1), term: 2 });
-        scenario.assert_ok(3, ProbeEvent::Wal(follows(1)));
-        scenario.assert_violation(3, ProbeEvent::Wal(follows(2)), "both leaders in term 2");
+        let mut scenario = InvariantFixture::new(ElectionSafety::default());
+        let follows =
+            |leader| WalEvent::Vote { owner: InvariantFixture::replica(3), vote: vote(2, leader, true) };
+        scenario.assert_ok(
+            1,
+            InternalBrokerEvent::BecameLeader { replica: InvariantFixture::replica(1), term: 2 },
+        );
+        scenario.assert_ok(3, InternalBrokerEvent::Wal(follows(1)));
+        scenario.assert_violation(3, InternalBrokerEvent::Wal(follows(2)), "both leaders in term 2");
     }
 
     #[test]
     fn second_vote_in_same_term_is_detected() {
-        let mut scenario = Scenario::new(ElectionSafety::default());
-        let voted =
-            |candidate| ProbeEvent::Voted { replica: Scenario::replica(3), vote: vote(2, candidate, false) };
+        let mut scenario = InvariantFixture::new(ElectionSafety::default());
+        let voted = |candidate| InternalBrokerEvent::Voted {
+            replica: InvariantFixture::replica(3),
+            vote: vote(2, candidate, false),
+        };
         scenario.assert_ok(3, voted(1));
         scenario.assert_ok(3, voted(1));
         scenario.assert_violation(3, voted(2), "voted for both 1 and 2 in term 2");
@@ -96,8 +108,9 @@ mod tests {
 
     #[test]
     fn resuming_leadership_after_restart_is_detected() {
-        let mut scenario = Scenario::new(ElectionSafety::default());
-        let became_leader = |term| ProbeEvent::BecameLeader { replica: Scenario::replica(1), term };
+        let mut scenario = InvariantFixture::new(ElectionSafety::default());
+        let became_leader =
+            |term| InternalBrokerEvent::BecameLeader { replica: InvariantFixture::replica(1), term };
         scenario.assert_ok(1, became_leader(2));
         scenario.restart();
         scenario.assert_ok(1, became_leader(3));

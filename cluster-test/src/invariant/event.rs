@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use engine::runtime::ProbeEvent;
+use engine::runtime::InternalBrokerEvent;
 
 /// A probe event together with the broker and time at which it occurred.
 #[derive(Debug, Clone, Copy)]
@@ -16,5 +16,5 @@ pub struct ObservedEvent<'a> {
     /// False once durable data on the broker's disk has been corrupted.
     pub disk_intact: bool,
     /// The event itself.
-    pub event: &'a ProbeEvent,
+    pub event: &'a InternalBrokerEvent,
 }

@@ -5,39 +5,39 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use engine::runtime::ProbeEvent;
+use engine::runtime::InternalBrokerEvent;
 use wire::ids::MemberId;
 
-use super::log_model::ClusterLogs;
+use super::log_model::ClusterRaftLogModel;
 use super::{Invariant, ObservedEvent};
 
 #[derive(Debug, Default)]
-pub(super) struct LeasesHonored {
+pub(super) struct SessionLeaseInvariant {
     /// The lease of each member that expires last. Entries are never removed, because a run has only a few
     /// members.
-    leases: BTreeMap<MemberId, GrantedLease>,
+    leases: BTreeMap<MemberId, GrantedSessionLease>,
 }
 
 /// A session lease that a coordinator granted to a member.
 #[derive(Debug, Clone, Copy, Default)]
-struct GrantedLease {
+struct GrantedSessionLease {
     expires_at: Duration,
     /// Index of the last metadata log entry that the coordinator knew when it granted the lease. An eviction
     /// at or before this index is no violation, because the member has rejoined since.
     index: u64,
 }
 
-impl Invariant for LeasesHonored {
-    fn check(&mut self, _: &ClusterLogs, observed: &ObservedEvent<'_>) -> Result<(), String> {
+impl Invariant for SessionLeaseInvariant {
+    fn check(&mut self, _: &ClusterRaftLogModel, observed: &ObservedEvent<'_>) -> Result<(), String> {
         match observed.event {
-            ProbeEvent::Leased { member, lease, index } => {
+            InternalBrokerEvent::Leased { member, lease, index } => {
                 let granted = self.leases.entry(*member).or_default();
                 if observed.time + *lease > granted.expires_at {
-                    *granted = GrantedLease { expires_at: observed.time + *lease, index: *index };
+                    *granted = GrantedSessionLease { expires_at: observed.time + *lease, index: *index };
                 }
                 Ok(())
             }
-            ProbeEvent::MemberEvicted { member, index } => match self.leases.get(member) {
+            InternalBrokerEvent::MemberEvicted { member, index } => match self.leases.get(member) {
                 Some(granted) if granted.expires_at > observed.time && *index > granted.index => {
                     let remaining = granted.expires_at - observed.time;
                     Err(format!(
@@ -55,15 +55,15 @@ impl Invariant for LeasesHonored {
 mod tests {
     use uuid::Uuid;
 
-    use super::super::scenario::Scenario;
+    use super::super::scenario::InvariantFixture;
     use super::*;
 
     #[test]
     fn eviction_before_lease_expiry_is_detected() {
         let member = MemberId(Uuid::from_u128(1));
-        let leased = |index| ProbeEvent::Leased { member, lease: Duration::from_secs(2), index };
-        let evicted = |index| ProbeEvent::MemberEvicted { member, index };
-        let mut scenario = Scenario::new(LeasesHonored::default());
+        let leased = |index| InternalBrokerEvent::Leased { member, lease: Duration::from_secs(2), index };
+        let evicted = |index| InternalBrokerEvent::MemberEvicted { member, index };
+        let mut scenario = InvariantFixture::new(SessionLeaseInvariant::default());
         scenario.assert_ok(1, leased(5));
         scenario.advance_time(Duration::from_secs(1));
         // A second coordinator also receives a heartbeat from the member.

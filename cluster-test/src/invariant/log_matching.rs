@@ -3,10 +3,10 @@
 
 use std::collections::BTreeMap;
 
-use engine::runtime::ProbeEvent;
+use engine::runtime::InternalBrokerEvent;
 use raft_store::{LogPosition, WalEvent};
 
-use super::log_model::ClusterLogs;
+use super::log_model::ClusterRaftLogModel;
 use super::{Invariant, ObservedEvent};
 
 #[derive(Debug, Default)]
@@ -16,8 +16,9 @@ pub(super) struct LogMatching {
 }
 
 impl Invariant for LogMatching {
-    fn check(&mut self, logs: &ClusterLogs, observed: &ObservedEvent<'_>) -> Result<(), String> {
-        let ProbeEvent::Wal(WalEvent::Appended { owner: replica, position, digest, .. }) = observed.event
+    fn check(&mut self, logs: &ClusterRaftLogModel, observed: &ObservedEvent<'_>) -> Result<(), String> {
+        let InternalBrokerEvent::Wal(WalEvent::Appended { owner: replica, position, digest, .. }) =
+            observed.event
         else {
             return Ok(());
         };
@@ -41,26 +42,26 @@ impl Invariant for LogMatching {
 
 #[cfg(test)]
 mod tests {
-    use super::super::scenario::Scenario;
+    use super::super::scenario::InvariantFixture;
     use super::*;
 
     #[test]
     fn differing_content_at_same_position_is_detected() {
-        let mut scenario = Scenario::new(LogMatching::default());
-        scenario.assert_ok(1, Scenario::appended(1, (2, 1), 7));
-        scenario.assert_ok(2, Scenario::appended(2, (2, 1), 7));
-        scenario.assert_violation(3, Scenario::appended(3, (2, 1), 8), "with different content");
+        let mut scenario = InvariantFixture::new(LogMatching::default());
+        scenario.assert_ok(1, InvariantFixture::appended(1, (2, 1), 7));
+        scenario.assert_ok(2, InvariantFixture::appended(2, (2, 1), 7));
+        scenario.assert_violation(3, InvariantFixture::appended(3, (2, 1), 8), "with different content");
     }
 
     #[test]
     fn differing_predecessor_is_detected() {
-        let mut scenario = Scenario::new(LogMatching::default());
-        scenario.assert_ok(1, Scenario::appended(1, (1, 1), 5));
-        scenario.assert_ok(1, Scenario::appended(1, (3, 2), 7));
-        scenario.assert_ok(2, Scenario::appended(2, (2, 1), 6));
+        let mut scenario = InvariantFixture::new(LogMatching::default());
+        scenario.assert_ok(1, InvariantFixture::appended(1, (1, 1), 5));
+        scenario.assert_ok(1, InvariantFixture::appended(1, (3, 2), 7));
+        scenario.assert_ok(2, InvariantFixture::appended(2, (2, 1), 6));
         scenario.assert_violation(
             2,
-            Scenario::appended(2, (3, 2), 7),
+            InvariantFixture::appended(2, (3, 2), 7),
             "after 2.1, but another replica appended it after 1.1",
         );
     }

@@ -4,13 +4,13 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use engine::runtime::ProbeEvent;
-use raft_store::{CheckpointedReplica, GroupReplica, LogPosition, RecoveredEntry, Vote, WalEvent};
+use engine::runtime::InternalBrokerEvent;
+use raft_store::{CheckpointedReplica, GroupReplicaId, LogPosition, RecoveredEntry, Vote, WalEvent};
 
 use super::ObservedEvent;
 
 /// The voters of a membership: one set, or two during joint consensus.
-pub(super) type Voters = Vec<BTreeSet<u64>>;
+pub(super) type JointVoterSets = Vec<BTreeSet<u64>>;
 
 /// An entry in one replica's log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -43,7 +43,7 @@ struct PendingTruncation {
 
 /// The model of one replica's Raft log.
 #[derive(Debug, Default)]
-pub(super) struct ReplicaLog {
+pub(super) struct ReplicaLogModel {
     pub(super) broker: u32,
     /// Readable entries, keyed by index. They are not necessarily durable.
     pub(super) memory: BTreeMap<u64, LogEntry>,
@@ -70,7 +70,7 @@ pub(super) struct ReplicaLog {
     pub(super) lost: bool,
 }
 
-impl ReplicaLog {
+impl ReplicaLogModel {
     /// Returns true if this replica has the entry on disk: in its log, in a snapshot, or in its own files
     /// according to a checkpoint.
     pub(super) fn has_on_disk(&self, position: LogPosition) -> bool {
@@ -166,7 +166,7 @@ pub(super) struct BrokerWalState {
     last_write_at: Duration,
     /// The purged positions recorded in each retained checkpoint, oldest first. Holds at most two
     /// checkpoints.
-    pub(super) checkpoints: VecDeque<BTreeMap<GroupReplica, Option<LogPosition>>>,
+    pub(super) checkpoints: VecDeque<BTreeMap<GroupReplicaId, Option<LogPosition>>>,
 }
 
 /// An entry that is known to be committed.
@@ -180,28 +180,28 @@ pub(super) struct CommittedEntry {
 
 /// The committed entries and memberships of one Raft group, across all of its replicas.
 #[derive(Debug, Default)]
-pub(super) struct GroupLog {
+pub(super) struct RaftGroupCommittedLog {
     pub(super) committed: BTreeMap<u64, CommittedEntry>,
     /// Membership entries, keyed by index and term.
-    pub(super) memberships: BTreeMap<(u64, u64), Voters>,
+    pub(super) memberships: BTreeMap<(u64, u64), JointVoterSets>,
 }
 
 /// The model of all Raft logs in the cluster.
 #[derive(Debug, Default)]
-pub(super) struct ClusterLogs {
-    pub(super) replicas: BTreeMap<GroupReplica, ReplicaLog>,
+pub(super) struct ClusterRaftLogModel {
+    pub(super) replicas: BTreeMap<GroupReplicaId, ReplicaLogModel>,
     pub(super) brokers: BTreeMap<u32, BrokerWalState>,
-    pub(super) groups: BTreeMap<u64, GroupLog>,
+    pub(super) groups: BTreeMap<u64, RaftGroupCommittedLog>,
 }
 
-impl ClusterLogs {
+impl ClusterRaftLogModel {
     /// Returns the log of a replica, if it is known.
-    pub(super) fn log(&self, replica: GroupReplica) -> Option<&ReplicaLog> {
+    pub(super) fn log(&self, replica: GroupReplicaId) -> Option<&ReplicaLogModel> {
         self.replicas.get(&replica)
     }
 
     /// Returns the logs on one broker that have not been deleted or lost.
-    pub(super) fn on_broker(&self, broker: u32) -> impl Iterator<Item = (&GroupReplica, &ReplicaLog)> {
+    pub(super) fn on_broker(&self, broker: u32) -> impl Iterator<Item = (&GroupReplicaId, &ReplicaLogModel)> {
         self.replicas.iter().filter(move |(_, log)| log.broker == broker && !log.deleted && !log.lost)
     }
 
@@ -210,7 +210,7 @@ impl ClusterLogs {
         self.brokers.remove(&broker);
     }
 
-    fn log_mut(&mut self, replica: GroupReplica, broker: u32) -> &mut ReplicaLog {
+    fn log_mut(&mut self, replica: GroupReplicaId, broker: u32) -> &mut ReplicaLogModel {
         let log = self.replicas.entry(replica).or_default();
         log.broker = broker;
         log
@@ -220,14 +220,16 @@ impl ClusterLogs {
     pub(super) fn apply(&mut self, observed: &ObservedEvent<'_>) {
         let broker = observed.broker;
         match observed.event {
-            ProbeEvent::Wal(event) => self.apply_wal_event(observed, event),
-            ProbeEvent::Voted { replica, vote } => self.log_mut(*replica, broker).record_binding_vote(*vote),
-            ProbeEvent::BecameLeader { replica, term } => {
+            InternalBrokerEvent::Wal(event) => self.apply_wal_event(observed, event),
+            InternalBrokerEvent::Voted { replica, vote } => {
+                self.log_mut(*replica, broker).record_binding_vote(*vote)
+            }
+            InternalBrokerEvent::BecameLeader { replica, term } => {
                 let leader_id = raft_store::LeaderId { term: *term, voted_for: replica.replica };
                 self.log_mut(*replica, broker).record_binding_vote(Vote { leader_id, committed: true });
             }
-            ProbeEvent::DataLost { replica, .. } => self.log_mut(*replica, broker).damaged = true,
-            ProbeEvent::Installed { replica, last_included: up_to, .. } => {
+            InternalBrokerEvent::DataLost { replica, .. } => self.log_mut(*replica, broker).damaged = true,
+            InternalBrokerEvent::Installed { replica, last_included: up_to, .. } => {
                 let log = self.log_mut(*replica, broker);
                 log.installed = log.installed.max(*up_to);
                 log.committed = log.committed.max(*up_to);
@@ -236,7 +238,7 @@ impl ClusterLogs {
                     log.flushed = log.flushed.max(*up_to);
                 }
             }
-            ProbeEvent::SnapshotFound { replica, last_included: up_to } => {
+            InternalBrokerEvent::SnapshotFound { replica, last_included: up_to } => {
                 let log = self.log_mut(*replica, broker);
                 log.flushed = log.flushed.max(Some(*up_to));
             }
@@ -251,18 +253,18 @@ impl ClusterLogs {
             WalEvent::Opened => {
                 // Recovery clears `deleting`, so these deletions reached the disk before the crash.
                 for log in self.replicas.values_mut().filter(|log| log.broker == broker && log.deleting) {
-                    *log = ReplicaLog { broker, deleted: true, ..ReplicaLog::default() };
+                    *log = ReplicaLogModel { broker, deleted: true, ..ReplicaLogModel::default() };
                 }
             }
             WalEvent::FileReleased { .. } => {}
             WalEvent::Created { owner: replica } => {
                 self.count_write(broker, time);
-                *self.log_mut(*replica, broker) = ReplicaLog { broker, ..ReplicaLog::default() };
+                *self.log_mut(*replica, broker) = ReplicaLogModel { broker, ..ReplicaLogModel::default() };
             }
             WalEvent::Deleting { owner: replica } => self.log_mut(*replica, broker).deleting = true,
             WalEvent::Deleted { owner: replica } => {
                 let log = self.log_mut(*replica, broker);
-                *log = ReplicaLog { broker, deleted: true, ..ReplicaLog::default() };
+                *log = ReplicaLogModel { broker, deleted: true, ..ReplicaLogModel::default() };
             }
             WalEvent::Vote { owner: replica, vote } => self.log_mut(*replica, broker).vote = Some(*vote),
             WalEvent::VoteDurable { owner: replica, vote } => {
@@ -338,7 +340,7 @@ impl ClusterLogs {
             file: entry.file,
             write_number: 0,
         };
-        *log = ReplicaLog {
+        *log = ReplicaLogModel {
             broker,
             memory,
             disk: entries.iter().map(|entry| (entry.position.index, durable(entry))).collect(),
@@ -349,11 +351,11 @@ impl ClusterLogs {
             committed_durable: *committed,
             flushed: *applied,
             damaged: *damaged,
-            ..ReplicaLog::default()
+            ..ReplicaLogModel::default()
         };
     }
 
-    fn commit(&mut self, replica: GroupReplica, up_to: LogPosition) {
+    fn commit(&mut self, replica: GroupReplicaId, up_to: LogPosition) {
         let Some(log) = self.replicas.get_mut(&replica) else { return };
         log.committed = log.committed.max(Some(up_to));
         let commit_term = log.vote.map_or(0, |vote| vote.leader_id.term);

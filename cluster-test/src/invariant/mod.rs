@@ -1,14 +1,14 @@
 //! Cluster invariants, checked during a run against the events that the brokers emit
-//! ([`engine::runtime::ProbeEvent`]).
+//! ([`engine::runtime::InternalBrokerEvent`]).
 //!
 //! Each invariant has its own file. A check has no side effects on the cluster: it receives each event
-//! together with the state of the logs before that event (`ClusterLogs`) and reports violations. Unlike a
+//! together with the state of the logs before that event (`ClusterRaftLogModel`) and reports violations. Unlike a
 //! broker, it sees all replicas at once, so it detects problems that clients would notice much later or
 //! never.
 //!
 //! To add an invariant, create a file for it and add a row to `InvariantChecker::default`. Its tests should
-//! use `Scenario` to construct the violations that it must detect. If no existing event has the required
-//! information, add a variant to `ProbeEvent` and emit it in the broker.
+//! use `WorkloadPreset` to construct the violations that it must detect. If no existing event has the required
+//! information, add a variant to `InternalBrokerEvent` and emit it in the broker.
 
 mod applied;
 mod committed;
@@ -33,11 +33,11 @@ mod watermark;
 pub use event::ObservedEvent;
 use interface::Invariant;
 pub use isr_lag::MAX_REPLICA_LAG;
-use log_model::ClusterLogs;
+use log_model::ClusterRaftLogModel;
 
 /// Checks all invariants, and maintains the model of all replicas' logs that they need.
 pub struct InvariantChecker {
-    logs: ClusterLogs,
+    logs: ClusterRaftLogModel,
     /// Each invariant with the name under which its violations are reported.
     invariants: Vec<(&'static str, Box<dyn Invariant>)>,
 }
@@ -50,16 +50,16 @@ impl Default for InvariantChecker {
             ("leader-completeness", Box::new(leader_completeness::check)),
             ("committed-immutable", Box::new(committed::check)),
             ("committed-by-quorum", Box::new(quorum::check)),
-            ("applied-committed", Box::new(applied::AppliesOnlyCommitted::default())),
-            ("watermark-monotonic", Box::new(watermark::WatermarkMonotonic::default())),
-            ("replicas-identical", Box::new(replicas_identical::ReplicasIdentical::default())),
-            ("durable-kept", Box::new(durability::Durability::default())),
+            ("applied-committed", Box::new(applied::ApplyCommittedInvariant::default())),
+            ("watermark-monotonic", Box::new(watermark::MonotonicWatermarkInvariant::default())),
+            ("replicas-identical", Box::new(replicas_identical::IdenticalReplicasInvariant::default())),
+            ("durable-kept", Box::new(durability::DurabilityInvariant::default())),
             ("wal-covered", Box::new(wal_retention::check)),
             ("replica-identity", Box::new(replica_identity::check)),
-            ("in-sync-near", Box::new(isr_lag::IsrLagBounded::default())),
-            ("leases-kept", Box::new(leases::LeasesHonored::default())),
+            ("in-sync-near", Box::new(isr_lag::IsrLagBoundInvariant::default())),
+            ("leases-kept", Box::new(leases::SessionLeaseInvariant::default())),
         ];
-        Self { logs: ClusterLogs::default(), invariants }
+        Self { logs: ClusterRaftLogModel::default(), invariants }
     }
 }
 

@@ -3,39 +3,39 @@
 
 use std::collections::BTreeMap;
 
-use engine::runtime::ProbeEvent;
-use raft_store::{GroupReplica, LogPosition};
+use engine::runtime::InternalBrokerEvent;
+use raft_store::{GroupReplicaId, LogPosition};
 
-use super::log_model::ClusterLogs;
+use super::log_model::ClusterRaftLogModel;
 use super::{Invariant, ObservedEvent};
 
 #[derive(Debug, Default)]
-pub(super) struct ReplicasIdentical {
-    groups: BTreeMap<u64, ExpectedPartition>,
+pub(super) struct IdenticalReplicasInvariant {
+    groups: BTreeMap<u64, ExpectedPartitionContent>,
 }
 
 /// The expected content of a partition, as first reported by any replica.
 #[derive(Debug, Default)]
-struct ExpectedPartition {
+struct ExpectedPartitionContent {
     /// End offset and digest of each batch, keyed by base offset.
     batches: BTreeMap<u64, (u64, u32)>,
     /// Log end offset after each entry, keyed by Raft index.
     end_offsets: BTreeMap<u64, u64>,
 }
 
-impl Invariant for ReplicasIdentical {
-    fn check(&mut self, _: &ClusterLogs, observed: &ObservedEvent<'_>) -> Result<(), String> {
+impl Invariant for IdenticalReplicasInvariant {
+    fn check(&mut self, _: &ClusterRaftLogModel, observed: &ObservedEvent<'_>) -> Result<(), String> {
         match observed.event {
             // Ignore data read back from a corrupted disk: readers detect bit rot themselves, and it does not
             // mean that the replicas diverged.
-            ProbeEvent::Stored { read_back: true, .. } if !observed.disk_intact => Ok(()),
-            ProbeEvent::Stored { replica, base, next, digest, .. } => {
+            InternalBrokerEvent::Stored { read_back: true, .. } if !observed.disk_intact => Ok(()),
+            InternalBrokerEvent::Stored { replica, base, next, digest, .. } => {
                 let batches = &mut self.groups.entry(replica.group).or_default().batches;
                 check_batch(batches, *replica, *base..*next, *digest)
             }
-            ProbeEvent::Applied { replica, position, end }
-            | ProbeEvent::Opened { replica, applied: Some(position), end }
-            | ProbeEvent::Installed { replica, last_included: Some(position), end } => {
+            InternalBrokerEvent::Applied { replica, position, end }
+            | InternalBrokerEvent::Opened { replica, applied: Some(position), end }
+            | InternalBrokerEvent::Installed { replica, last_included: Some(position), end } => {
                 let end_offsets = &mut self.groups.entry(replica.group).or_default().end_offsets;
                 check_end_offset(end_offsets, *replica, *position, *end)
             }
@@ -46,7 +46,7 @@ impl Invariant for ReplicasIdentical {
 
 fn check_batch(
     batches: &mut BTreeMap<u64, (u64, u32)>,
-    replica: GroupReplica,
+    replica: GroupReplicaId,
     offsets: std::ops::Range<u64>,
     digest: u32,
 ) -> Result<(), String> {
@@ -73,7 +73,7 @@ fn check_batch(
 
 fn check_end_offset(
     end_offsets: &mut BTreeMap<u64, u64>,
-    replica: GroupReplica,
+    replica: GroupReplicaId,
     position: LogPosition,
     end: u64,
 ) -> Result<(), String> {
@@ -88,17 +88,23 @@ fn check_end_offset(
 
 #[cfg(test)]
 mod tests {
-    use super::super::scenario::Scenario;
+    use super::super::scenario::InvariantFixture;
     use super::*;
 
-    fn stored(replica: u64, offsets: std::ops::Range<u64>, digest: u32) -> ProbeEvent {
+    fn stored(replica: u64, offsets: std::ops::Range<u64>, digest: u32) -> InternalBrokerEvent {
         let (base, next) = (offsets.start, offsets.end);
-        ProbeEvent::Stored { replica: Scenario::replica(replica), base, next, digest, read_back: false }
+        InternalBrokerEvent::Stored {
+            replica: InvariantFixture::replica(replica),
+            base,
+            next,
+            digest,
+            read_back: false,
+        }
     }
 
     #[test]
     fn differing_batch_on_another_replica_is_detected() {
-        let mut scenario = Scenario::new(ReplicasIdentical::default());
+        let mut scenario = InvariantFixture::new(IdenticalReplicasInvariant::default());
         scenario.assert_ok(1, stored(1, 0..5, 7));
         scenario.assert_ok(2, stored(2, 0..5, 7));
         scenario.assert_violation(3, stored(3, 0..5, 8), "batch at offset 0 that differs");
@@ -106,7 +112,7 @@ mod tests {
 
     #[test]
     fn overlapping_batches_are_detected() {
-        let mut scenario = Scenario::new(ReplicasIdentical::default());
+        let mut scenario = InvariantFixture::new(IdenticalReplicasInvariant::default());
         scenario.assert_ok(1, stored(1, 5..9, 7));
         scenario.assert_ok(1, stored(1, 0..5, 6));
         scenario.assert_violation(
@@ -119,12 +125,12 @@ mod tests {
 
     #[test]
     fn differing_end_offset_after_same_entry_is_detected() {
-        let mut scenario = Scenario::new(ReplicasIdentical::default());
-        scenario.assert_ok(1, Scenario::applied(1, (1, 4), 9));
-        scenario.assert_ok(2, Scenario::applied(2, (1, 4), 9));
+        let mut scenario = InvariantFixture::new(IdenticalReplicasInvariant::default());
+        scenario.assert_ok(1, InvariantFixture::applied(1, (1, 4), 9));
+        scenario.assert_ok(2, InvariantFixture::applied(2, (1, 4), 9));
         let opened = |end| {
             let applied = Some(LogPosition { term: 1, index: 4 });
-            ProbeEvent::Opened { replica: Scenario::replica(1), applied, end }
+            InternalBrokerEvent::Opened { replica: InvariantFixture::replica(1), applied, end }
         };
         scenario.assert_ok(1, opened(9));
         scenario.assert_violation(1, opened(12), "log end offset 12 after entry 1.4");

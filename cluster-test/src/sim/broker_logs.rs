@@ -16,13 +16,13 @@ const DEFAULT_FILTER: &str = "openraft=error,h2=warn,hyper=warn,tonic=warn,turmo
 pub(super) fn install(level: &str, trace: &Trace) -> Result<()> {
     let (filter, trace) = (EnvFilter::try_new(format!("{DEFAULT_FILTER},{level}"))?, trace.clone());
     let subscriber = tracing_subscriber::fmt().with_env_filter(filter).with_ansi(false).without_time();
-    subscriber.with_writer(move || TraceWriter(trace.clone())).try_init().map_err(|error| anyhow!(error))
+    subscriber.with_writer(move || LogToTraceWriter(trace.clone())).try_init().map_err(|error| anyhow!(error))
 }
 
 /// A writer that appends one formatted log event to the trace.
-struct TraceWriter(Trace);
+struct LogToTraceWriter(Trace);
 
-impl io::Write for TraceWriter {
+impl io::Write for LogToTraceWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.0.append_log(&String::from_utf8_lossy(bytes));
         Ok(bytes.len())

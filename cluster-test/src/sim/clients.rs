@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use client::{Client, ClientConfig, ClientError, Clock};
-use verify::history::Recorder;
+use verify::history::HistoryRecorder;
 use verify::workload::{
     FinalReadSpec, FinalReadSummary, GroupDrainSpec, QueueDrainSpec, Workload, create_queue, drain_group,
     drain_queue, final_read,
@@ -18,10 +18,10 @@ use super::initial_offsets::{rotate_leaders, start_mid_batch};
 use super::kafka::KafkaConsumer;
 use super::machine::{grpc_address, wall_ms};
 use super::net::SimConnector;
-use super::operator::Operator;
+use super::operator::SimulatedOperator;
 use super::plan::{InitialState, SimPlan};
 use super::reassignments::stabilize_cluster;
-use super::signals::RunSignals;
+use super::signals::RunPhaseSignals;
 use super::trace::{SimClock, Trace};
 use super::workload::{GROUP, REPLICATION_FACTOR, TOPIC};
 
@@ -50,9 +50,9 @@ pub(super) struct ClientContext {
     pub(super) plan: Arc<SimPlan>,
     pub(super) clock: SimClock,
     pub(super) trace: Trace,
-    pub(super) signals: Arc<RunSignals>,
-    pub(super) operator: Arc<Operator>,
-    pub(super) recorder: Recorder,
+    pub(super) signals: Arc<RunPhaseSignals>,
+    pub(super) operator: Arc<SimulatedOperator>,
+    pub(super) recorder: HistoryRecorder,
 }
 
 impl ClientContext {

@@ -30,26 +30,26 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 type LatestRecord = (u64, Option<Bytes>);
 
 #[derive(Debug, Default)]
-struct WorkloadState {
+struct CompactedWorkloadState {
     /// The latest acknowledged record of each key.
     acked: BTreeMap<u8, LatestRecord>,
     /// The view of the consumer that tails the topic.
-    tailed: ConsumerView,
+    tailed: ConsumedLatestByKey,
 }
 
 /// A consumer's view of the topic: the latest record of each key, and the next offset to read.
 #[derive(Debug, Clone, Default)]
-struct ConsumerView {
+struct ConsumedLatestByKey {
     keys: BTreeMap<u8, LatestRecord>,
     next_offset: u64,
 }
 
 /// The compacted-topic workload, which tracks the produced and the consumed records.
 #[derive(Debug, Clone, Default)]
-pub(super) struct CompactedWorkload(Arc<Mutex<WorkloadState>>);
+pub(super) struct CompactedWorkload(Arc<Mutex<CompactedWorkloadState>>);
 
 impl CompactedWorkload {
-    fn lock(&self) -> MutexGuard<'_, WorkloadState> {
+    fn lock(&self) -> MutexGuard<'_, CompactedWorkloadState> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -126,7 +126,7 @@ impl CompactedWorkload {
         if acked.is_empty() {
             return Ok(());
         }
-        let mut full_read = ConsumerView::default();
+        let mut full_read = ConsumedLatestByKey::default();
         let read = async {
             full_read.read_to_end(config).await?;
             tailed.read_to_end(config).await
@@ -154,7 +154,7 @@ impl CompactedWorkload {
     }
 }
 
-impl ConsumerView {
+impl ConsumedLatestByKey {
     fn apply(&mut self, record: ConsumedRecord) {
         let key = record.key.as_deref().and_then(|key| key.first().copied()).unwrap_or_default();
         self.next_offset = record.offset + 1;

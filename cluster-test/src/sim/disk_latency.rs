@@ -4,19 +4,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use disk::faulty::FaultyDisk;
-use disk::{BlockingExecutor, Io};
-use engine::runtime::{Random, Tasks};
+use disk::{BlockingExecutor, BlockingIoRunner};
+use engine::runtime::{Random, TaskScope};
 
 /// Runs disk jobs in tasks of the simulated host, each after a simulated delay.
-struct SimDevice {
-    tasks: Tasks,
+struct DelayedDiskJobRunner {
+    tasks: TaskScope,
     disk: FaultyDisk,
     random: Random,
     /// Maximum latency of a healthy device, in milliseconds.
     max_latency_ms: u64,
 }
 
-impl BlockingExecutor for SimDevice {
+impl BlockingExecutor for DelayedDiskJobRunner {
     fn submit(&self, job: Box<dyn FnOnce() + Send>) {
         let base_latency = Duration::from_millis(self.random.range(0..self.max_latency_ms + 1));
         let delay = base_latency + self.disk.sync_latency();
@@ -33,6 +33,11 @@ impl BlockingExecutor for SimDevice {
 
 /// Creates the I/O handle for `disk`, valid until the broker's next restart. Pending jobs are dropped
 /// together with `tasks`.
-pub(super) fn create_io(tasks: Tasks, disk: FaultyDisk, random: Random, max_latency_ms: u64) -> Io {
-    Io::new(Arc::new(SimDevice { tasks, disk, random, max_latency_ms }))
+pub(super) fn create_io(
+    tasks: TaskScope,
+    disk: FaultyDisk,
+    random: Random,
+    max_latency_ms: u64,
+) -> BlockingIoRunner {
+    BlockingIoRunner::new(Arc::new(DelayedDiskJobRunner { tasks, disk, random, max_latency_ms }))
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use client::{Client, ProducerConfig, ProducerRecord};
-use verify::history::{AckLevel, Op, Recorder, Response, Send, SendResponse, value};
+use verify::history::{AckLevel, HistoryRecorder, Op, Response, Send, SendResponse, value};
 use verify::workload::encode_value;
 
 use super::kafka::{delete_records, fetch_leaders};
@@ -27,7 +27,7 @@ const RETRY_BACKOFF: Duration = Duration::from_millis(100);
 /// of each partition.
 pub(super) async fn start_mid_batch(
     client: &Client,
-    recorder: &Recorder,
+    recorder: &HistoryRecorder,
     worker: u32,
     partitions: u32,
 ) -> Result<BTreeMap<u32, u64>> {

@@ -11,7 +11,7 @@ use client::{Client, ClientError};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio_util::sync::CancellationToken;
 use turmoil::net::TcpStream;
-use verify::history::{Op, Poll, PollResponse, PolledPartition, Recorder, Response, Seek, SeekTo};
+use verify::history::{HistoryRecorder, Op, Poll, PollResponse, PolledPartition, Response, Seek, SeekTo};
 use verify::workload::decode_value;
 use wire::limits::INFLATED_BYTES_MAX;
 use wire::record::{decode_records, split_batches};
@@ -129,7 +129,7 @@ struct FetchPosition {
 #[derive(Debug)]
 pub(super) struct KafkaConsumer {
     client: Client,
-    recorder: Recorder,
+    recorder: HistoryRecorder,
     worker: u32,
     positions: BTreeMap<u32, FetchPosition>,
 }
@@ -138,7 +138,7 @@ impl KafkaConsumer {
     /// Creates a consumer positioned at the start offset of each partition.
     pub(super) async fn new(
         client: Client,
-        recorder: Recorder,
+        recorder: HistoryRecorder,
         worker: u32,
         start_offsets: &BTreeMap<u32, u64>,
     ) -> Self {

@@ -31,7 +31,7 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 type RecordId = (String, u32, u64);
 
 #[derive(Debug, Default)]
-struct WorkloadState {
+struct LateTopicsWorkloadState {
     /// True once the group has had a member. Only partitions created after that are checked.
     group_exists: bool,
     produced: BTreeSet<RecordId>,
@@ -41,10 +41,10 @@ struct WorkloadState {
 /// The late-topics workload, which tracks the records produced to new partitions and those that the group has
 /// consumed.
 #[derive(Debug, Clone, Default)]
-pub(super) struct LateTopicsWorkload(Arc<Mutex<WorkloadState>>);
+pub(super) struct LateTopicsWorkload(Arc<Mutex<LateTopicsWorkloadState>>);
 
 impl LateTopicsWorkload {
-    fn lock(&self) -> MutexGuard<'_, WorkloadState> {
+    fn lock(&self) -> MutexGuard<'_, LateTopicsWorkloadState> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

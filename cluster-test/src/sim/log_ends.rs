@@ -2,22 +2,22 @@
 
 use std::collections::BTreeMap;
 
-use engine::runtime::ProbeEvent;
-use raft_store::{GroupReplica, LogPosition, WalEvent};
+use engine::runtime::InternalBrokerEvent;
+use raft_store::{GroupReplicaId, LogPosition, WalEvent};
 
-use super::trigger::TriggerPoint;
+use super::trigger::FaultTriggerPoint;
 
 /// The state of the end of one replica's log.
 #[derive(Debug, Default)]
-struct LogEnd {
+struct ReplicaLogEndState {
     /// Index of the last entry.
     last_index: u64,
-    truncation: Option<Truncation>,
+    truncation: Option<UnreplacedTruncation>,
 }
 
 /// A truncation whose removed entries have not yet been replaced by durable ones.
 #[derive(Debug)]
-struct Truncation {
+struct UnreplacedTruncation {
     /// The highest index that was removed.
     last_index: u64,
     /// Position of the first entry appended after the truncation, if any.
@@ -26,16 +26,16 @@ struct Truncation {
 
 /// Tracks the log end of every replica, using constant space per replica.
 #[derive(Debug, Default)]
-pub(super) struct LogEndTracker(BTreeMap<GroupReplica, LogEnd>);
+pub(super) struct LogEndTracker(BTreeMap<GroupReplicaId, ReplicaLogEndState>);
 
 impl LogEndTracker {
     /// Applies an event and returns the trigger point that it completes, if any.
-    pub(super) fn observe(&mut self, event: &ProbeEvent) -> Option<TriggerPoint> {
-        let ProbeEvent::Wal(event) = event else { return None };
+    pub(super) fn observe(&mut self, event: &InternalBrokerEvent) -> Option<FaultTriggerPoint> {
+        let InternalBrokerEvent::Wal(event) = event else { return None };
         match event {
             WalEvent::Recovered { owner: replica, entries, .. } => {
                 let last_index = entries.iter().map(|entry| entry.position.index).max().unwrap_or(0);
-                self.0.insert(*replica, LogEnd { last_index, truncation: None });
+                self.0.insert(*replica, ReplicaLogEndState { last_index, truncation: None });
                 None
             }
             WalEvent::Appended { owner: replica, position, .. } => {
@@ -53,9 +53,9 @@ impl LogEndTracker {
                     .truncation
                     .as_ref()
                     .map_or(log_end.last_index, |truncation| truncation.last_index.max(log_end.last_index));
-                *log_end = LogEnd {
+                *log_end = ReplicaLogEndState {
                     last_index: from.saturating_sub(1),
-                    truncation: Some(Truncation { last_index, first_new_entry: None }),
+                    truncation: Some(UnreplacedTruncation { last_index, first_new_entry: None }),
                 };
                 None
             }
@@ -64,9 +64,9 @@ impl LogEndTracker {
                 let truncation =
                     log_end.truncation.take_if(|truncation| truncation.first_new_entry == Some(*position))?;
                 Some(if log_end.last_index < truncation.last_index {
-                    TriggerPoint::Shortened
+                    FaultTriggerPoint::Shortened
                 } else {
-                    TriggerPoint::Overwritten
+                    FaultTriggerPoint::Overwritten
                 })
             }
             _ => None,
@@ -78,27 +78,27 @@ impl LogEndTracker {
 mod tests {
     use super::*;
 
-    const REPLICA: GroupReplica = GroupReplica { group: 1, replica: 1 };
+    const REPLICA: GroupReplicaId = GroupReplicaId { group: 1, replica: 1 };
 
     fn appended(tracker: &mut LogEndTracker, term: u64, index: u64) {
         let position = LogPosition { term, index };
         let event = WalEvent::Appended { owner: REPLICA, position, digest: 0, voters: None };
-        assert_eq!(tracker.observe(&ProbeEvent::Wal(event)), None);
+        assert_eq!(tracker.observe(&InternalBrokerEvent::Wal(event)), None);
     }
 
-    fn durable(tracker: &mut LogEndTracker, term: u64, index: u64) -> Option<TriggerPoint> {
+    fn durable(tracker: &mut LogEndTracker, term: u64, index: u64) -> Option<FaultTriggerPoint> {
         let position = LogPosition { term, index };
         let event = WalEvent::EntryDurable { owner: REPLICA, position, digest: 0, file: 1, relocated: false };
-        tracker.observe(&ProbeEvent::Wal(event))
+        tracker.observe(&InternalBrokerEvent::Wal(event))
     }
 
     #[test]
     fn shortened_log_is_distinguished_from_overwritten_log() {
-        for (entries, expected) in [(1, TriggerPoint::Shortened), (2, TriggerPoint::Overwritten)] {
+        for (entries, expected) in [(1, FaultTriggerPoint::Shortened), (2, FaultTriggerPoint::Overwritten)] {
             let mut tracker = LogEndTracker::default();
             (1..=4).for_each(|index| appended(&mut tracker, 1, index));
             assert_eq!(
-                tracker.observe(&ProbeEvent::Wal(WalEvent::Truncated { owner: REPLICA, from: 3 })),
+                tracker.observe(&InternalBrokerEvent::Wal(WalEvent::Truncated { owner: REPLICA, from: 3 })),
                 None
             );
             (3..3 + entries).for_each(|index| appended(&mut tracker, 2, index));

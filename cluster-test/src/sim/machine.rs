@@ -8,11 +8,11 @@ use std::time::Duration;
 use broker::config::BrokerConfig;
 use broker::node::Node;
 use disk::faulty::FaultyDisk;
-use engine::runtime::{Clock, Env, Fatal, Random, Tasks, WalDriver};
+use engine::runtime::{Clock, Env, FatalShutdown, Random, TaskScope, WalDriver};
 use tokio_util::sync::CancellationToken;
 
 use super::disk_latency;
-use super::monitor::ClusterMonitor;
+use super::monitor::ProbeEventMonitor;
 use super::net::SimNet;
 use super::plan::SimPlan;
 use super::trace::{SimClock, Trace};
@@ -75,14 +75,14 @@ pub(super) struct MachineState {
 
 /// The cluster that a machine belongs to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum ClusterRole {
+pub(super) enum OriginalOrClonedCluster {
     /// The cluster under test.
     Original,
     /// A clone that was started from copies of the original's disks, on the same network.
     Cloned,
 }
 
-impl ClusterRole {
+impl OriginalOrClonedCluster {
     fn host_name(self, id: u32) -> String {
         match self {
             Self::Original => broker_host_name(id),
@@ -93,26 +93,26 @@ impl ClusterRole {
 
 /// A simulated broker machine, shared between the `World` and the code that runs on the machine.
 #[derive(Debug)]
-pub(super) struct Machine {
+pub(super) struct SimBrokerMachine {
     /// Broker ID, starting at 1.
     pub(super) id: u32,
     /// Host name in the simulated network.
     pub(super) name: String,
     /// The machine's disk.
     pub(super) disk: FaultyDisk,
-    cluster: ClusterRole,
+    cluster: OriginalOrClonedCluster,
     skew_ms: Arc<AtomicI64>,
     state: Mutex<MachineState>,
-    pub(super) context: MachineContext,
+    pub(super) context: SharedMachineContext,
 }
 
 /// State shared by all machines of a cluster.
 #[derive(Debug, Clone)]
-pub(super) struct MachineContext {
+pub(super) struct SharedMachineContext {
     pub(super) plan: Arc<SimPlan>,
     pub(super) clock: SimClock,
     pub(super) trace: Trace,
-    pub(super) monitor: ClusterMonitor,
+    pub(super) monitor: ProbeEventMonitor,
 }
 
 /// Returns the host name of a broker in the simulated network.
@@ -130,9 +130,9 @@ pub(super) fn wall_ms(clock: &SimClock) -> i64 {
     START_TIME_MS + i64::try_from(clock.now_ns() / 1_000_000).unwrap_or(i64::MAX - START_TIME_MS)
 }
 
-impl Machine {
-    pub(super) fn new(cluster: ClusterRole, id: u32, context: MachineContext) -> Arc<Self> {
-        let boot_number = if cluster == ClusterRole::Cloned { CLONE_BOOT_OFFSET } else { 0 };
+impl SimBrokerMachine {
+    pub(super) fn new(cluster: OriginalOrClonedCluster, id: u32, context: SharedMachineContext) -> Arc<Self> {
+        let boot_number = if cluster == OriginalOrClonedCluster::Cloned { CLONE_BOOT_OFFSET } else { 0 };
         let seed = context.plan.derive_seed(0xD15C, u64::from(id) + boot_number);
         let state = MachineState {
             boot_number,
@@ -193,7 +193,7 @@ impl Machine {
         // A cluster's only seed broker must know the other brokers when it restarts with an empty or outdated
         // disk. Otherwise, while partitioned from them, it could not discover that the cluster exists and
         // would bootstrap a new one.
-        let seeds_all_brokers = self.state().disk_replaced || self.cluster == ClusterRole::Cloned;
+        let seeds_all_brokers = self.state().disk_replaced || self.cluster == OriginalOrClonedCluster::Cloned;
         let seeds = if seeds_all_brokers { self.context.plan.nodes } else { bootstrap.seed_count };
         config.cluster.seeds =
             (1..=seeds).map(|id| format!("{}:{PEER_PORT}", self.cluster.host_name(id))).collect();
@@ -248,9 +248,9 @@ impl Machine {
     }
 
     async fn run_broker(&self, boot_number: u64, stop: CancellationToken) -> ExitReason {
-        let fatal = Fatal::new();
+        let fatal = FatalShutdown::new();
         let seed = self.context.plan.derive_seed(u64::from(self.id), boot_number);
-        let device_tasks = Tasks::root(fatal.clone());
+        let device_tasks = TaskScope::root(fatal.clone());
         let latency = Random::from_seed(seed ^ 0x10);
         let env = Env {
             disk: Arc::new(self.disk.clone()),
@@ -263,7 +263,7 @@ impl Machine {
             net: Arc::new(SimNet),
             clock: self.wall_clock(),
             random: Random::from_seed(seed),
-            tasks: Tasks::root(fatal.clone()),
+            tasks: TaskScope::root(fatal.clone()),
             fatal: fatal.clone(),
             wal: WalDriver::Task,
             probe: self.context.monitor.probe(self.id, boot_number, self.disk.clone()),

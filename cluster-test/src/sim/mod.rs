@@ -52,4 +52,4 @@ mod world;
 
 pub use fault::FaultKind;
 pub use options::{SeedReport, SimConfig};
-pub use run::{SeedOutcome, run_seed};
+pub use run::{SeedReportWithTrace, run_seed};

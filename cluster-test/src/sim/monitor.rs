@@ -6,18 +6,18 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use disk::faulty::FaultyDisk;
-use engine::runtime::{Probe, ProbeEvent};
+use engine::runtime::{BrokerEventReporter, InternalBrokerEvent};
 use raft_store::WalEvent;
 
 use super::fault::FaultKind;
 use super::log_ends::LogEndTracker;
 use super::trace::{SimClock, Trace};
-use super::trigger::TriggerPoint;
+use super::trigger::FaultTriggerPoint;
 use crate::invariant::{InvariantChecker, ObservedEvent};
 
 /// The fault applied to the broker that triggers a trap.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum TrapAction {
+pub(super) enum TargetedFaultAction {
     /// The broker process is killed.
     Kill,
     /// The broker's machine loses power.
@@ -30,26 +30,26 @@ pub(super) enum TrapAction {
 
 /// A pending targeted fault, which fires when a broker reaches a trigger point.
 #[derive(Debug, Clone)]
-pub(super) struct Trap {
+pub(super) struct PendingTargetedFault {
     pub(super) kind: FaultKind,
-    pub(super) trigger_point: TriggerPoint,
+    pub(super) trigger_point: FaultTriggerPoint,
     /// Number of occurrences of the trigger point to skip before firing.
     pub(super) skips: u64,
-    pub(super) action: TrapAction,
+    pub(super) action: TargetedFaultAction,
 }
 
 /// A trap that was triggered.
 #[derive(Debug, Clone)]
-pub(super) struct TriggeredTrap {
+pub(super) struct TriggeredTargetedFault {
     pub(super) broker: u32,
-    pub(super) trap: Trap,
+    pub(super) trap: PendingTargetedFault,
     /// The event that triggered the trap, formatted for display.
     pub(super) event: String,
 }
 
 /// Observes the probe events of all brokers in a cluster. Cheap to clone.
 #[derive(Debug, Clone)]
-pub(super) struct ClusterMonitor(Arc<MonitorInner>);
+pub(super) struct ProbeEventMonitor(Arc<MonitorInner>);
 
 #[derive(Debug)]
 struct MonitorInner {
@@ -71,11 +71,11 @@ struct MonitorState {
     /// Raft groups that have had a leader.
     groups_with_leader: BTreeSet<u64>,
     log_ends: LogEndTracker,
-    traps: Vec<Trap>,
-    triggered: Vec<TriggeredTrap>,
+    traps: Vec<PendingTargetedFault>,
+    triggered: Vec<TriggeredTargetedFault>,
 }
 
-impl ClusterMonitor {
+impl ProbeEventMonitor {
     pub(super) fn new(clock: SimClock, trace: Trace) -> Self {
         Self(Arc::new(MonitorInner { clock, trace, state: Mutex::default() }))
     }
@@ -85,12 +85,12 @@ impl ClusterMonitor {
     }
 
     /// Creates the probe for one boot of a broker.
-    pub(super) fn probe(&self, broker: u32, boot_number: u64, disk: FaultyDisk) -> Probe {
+    pub(super) fn probe(&self, broker: u32, boot_number: u64, disk: FaultyDisk) -> BrokerEventReporter {
         let monitor = self.clone();
-        Probe::new(move |event| monitor.on_event(broker, boot_number, &disk, event))
+        BrokerEventReporter::new(move |event| monitor.on_event(broker, boot_number, &disk, event))
     }
 
-    fn on_event(&self, broker: u32, boot_number: u64, disk: &FaultyDisk, event: &ProbeEvent) {
+    fn on_event(&self, broker: u32, boot_number: u64, disk: &FaultyDisk, event: &InternalBrokerEvent) {
         let time = Duration::from_nanos(self.0.clock.now_ns());
         let mut state = self.state();
         let disk_intact = !state.corrupted_brokers.contains(&broker);
@@ -99,20 +99,22 @@ impl ClusterMonitor {
         if let (Err(message), None) = (result, &state.violation) {
             state.violation = Some(message);
         }
-        if let ProbeEvent::Wal(WalEvent::EntryDurable { file, .. }) = event {
+        if let InternalBrokerEvent::Wal(WalEvent::EntryDurable { file, .. }) = event {
             state.wal_files.insert(broker, *file);
         }
-        if let ProbeEvent::BecameLeader { replica, .. } | ProbeEvent::Applied { replica, .. } = event {
+        if let InternalBrokerEvent::BecameLeader { replica, .. }
+        | InternalBrokerEvent::Applied { replica, .. } = event
+        {
             state.brokers_by_group.entry(replica.group).or_default().insert(broker);
         }
-        if let ProbeEvent::BecameLeader { replica, .. } = event {
+        if let InternalBrokerEvent::BecameLeader { replica, .. } = event {
             state.groups_with_leader.insert(replica.group);
         }
         if is_traced(event) {
             self.0.trace.record(format_args!("broker-{broker} {event:?}"));
         }
         let Some(triggered) = state.fire_trap(broker, event) else { return };
-        if matches!(triggered.trap.action, TrapAction::Kill | TrapAction::PowerOff) {
+        if matches!(triggered.trap.action, TargetedFaultAction::Kill | TargetedFaultAction::PowerOff) {
             // Power off the disk immediately, so that none of the broker's later writes take effect.
             disk.power_off();
         }
@@ -130,7 +132,7 @@ impl ClusterMonitor {
     }
 
     /// Arms a trap.
-    pub(super) fn arm(&self, trap: Trap) {
+    pub(super) fn arm(&self, trap: PendingTargetedFault) {
         self.state().traps.push(trap);
     }
 
@@ -145,7 +147,7 @@ impl ClusterMonitor {
     }
 
     /// Removes and returns the traps triggered since the last call.
-    pub(super) fn take_triggered(&self) -> Vec<TriggeredTrap> {
+    pub(super) fn take_triggered(&self) -> Vec<TriggeredTargetedFault> {
         std::mem::take(&mut self.state().triggered)
     }
 
@@ -174,12 +176,12 @@ impl ClusterMonitor {
 }
 
 impl MonitorState {
-    fn fire_trap(&mut self, broker: u32, event: &ProbeEvent) -> Option<TriggeredTrap> {
+    fn fire_trap(&mut self, broker: u32, event: &InternalBrokerEvent) -> Option<TriggeredTargetedFault> {
         let log_end_point = self.log_ends.observe(event);
         let overwritten = log_end_point
-            .filter(|trigger_point| *trigger_point == TriggerPoint::Shortened)
-            .map(|_| TriggerPoint::Overwritten);
-        let trigger_points = [TriggerPoint::from_event(event), log_end_point, overwritten];
+            .filter(|trigger_point| *trigger_point == FaultTriggerPoint::Shortened)
+            .map(|_| FaultTriggerPoint::Overwritten);
+        let trigger_points = [FaultTriggerPoint::from_event(event), log_end_point, overwritten];
         // Fire only one trap at a time, because the next trigger point may be a consequence of the first
         // fault.
         if !self.triggered.is_empty() {
@@ -196,43 +198,45 @@ impl MonitorState {
             }
         }
         let trap = self.traps.remove(due_index?);
-        Some(TriggeredTrap { broker, trap, event: format!("{event:?}") })
+        Some(TriggeredTargetedFault { broker, trap, event: format!("{event:?}") })
     }
 }
 
 /// Returns true if the event is infrequent enough to be recorded in the trace.
-fn is_traced(event: &ProbeEvent) -> bool {
+fn is_traced(event: &InternalBrokerEvent) -> bool {
     matches!(
         event,
-        ProbeEvent::BecameLeader { .. }
-            | ProbeEvent::Opened { .. }
-            | ProbeEvent::DataLost { .. }
-            | ProbeEvent::Installing { .. }
-            | ProbeEvent::Installed { .. }
-            | ProbeEvent::TransferStarted { .. }
-            | ProbeEvent::TransferDone { .. }
+        InternalBrokerEvent::BecameLeader { .. }
+            | InternalBrokerEvent::Opened { .. }
+            | InternalBrokerEvent::DataLost { .. }
+            | InternalBrokerEvent::Installing { .. }
+            | InternalBrokerEvent::Installed { .. }
+            | InternalBrokerEvent::TransferStarted { .. }
+            | InternalBrokerEvent::TransferDone { .. }
     )
 }
 
 #[cfg(test)]
 mod tests {
-    use raft_store::GroupReplica;
+    use raft_store::GroupReplicaId;
 
     use super::*;
 
     #[test]
     fn trap_skips_configured_occurrences_and_fires_once() {
         let clock = SimClock::default();
-        let monitor = ClusterMonitor::new(clock.clone(), Trace::new(clock, false));
+        let monitor = ProbeEventMonitor::new(clock.clone(), Trace::new(clock, false));
         let disk = FaultyDisk::without_crashes();
-        monitor.arm(Trap {
+        monitor.arm(PendingTargetedFault {
             kind: FaultKind::AtVote,
-            trigger_point: TriggerPoint::Elected,
+            trigger_point: FaultTriggerPoint::Elected,
             skips: 1,
-            action: TrapAction::Isolate,
+            action: TargetedFaultAction::Isolate,
         });
-        let became_leader =
-            |term| ProbeEvent::BecameLeader { replica: GroupReplica { group: 1, replica: 1 }, term };
+        let became_leader = |term| InternalBrokerEvent::BecameLeader {
+            replica: GroupReplicaId { group: 1, replica: 1 },
+            term,
+        };
         let probe = |term| monitor.on_event(1, 1, &disk, &became_leader(term));
         probe(1);
         assert!(monitor.take_triggered().is_empty());
@@ -248,11 +252,16 @@ mod tests {
     #[test]
     fn first_invariant_violation_is_retained() {
         let clock = SimClock::default();
-        let monitor = ClusterMonitor::new(clock.clone(), Trace::new(clock, false));
+        let monitor = ProbeEventMonitor::new(clock.clone(), Trace::new(clock, false));
         let disk = FaultyDisk::without_crashes();
         for replica in [1, 2, 3] {
-            let group_replica = GroupReplica { group: 1, replica };
-            monitor.on_event(1, 1, &disk, &ProbeEvent::BecameLeader { replica: group_replica, term: 2 });
+            let group_replica = GroupReplicaId { group: 1, replica };
+            monitor.on_event(
+                1,
+                1,
+                &disk,
+                &InternalBrokerEvent::BecameLeader { replica: group_replica, term: 2 },
+            );
         }
         let violation = monitor.violation().expect("two leaders in one term should be a violation");
         assert!(violation.contains("election-safety: broker 1: replicas 1 and 2"), "{violation}");

@@ -7,13 +7,13 @@ use std::time::Duration;
 
 use client::{Client, ClientConfig, ClientError};
 use tokio_util::sync::CancellationToken;
-use verify::history::{FaultOutcome, Recorder};
+use verify::history::{FaultOutcome, HistoryRecorder};
 use wire::pb;
 
 use super::compacted::CompactedWorkload;
 use super::fault::FaultKind;
 use super::late_topics::LateTopicsWorkload;
-use super::reassignments::AdminAction;
+use super::reassignments::ReassignmentAction;
 use super::trace::Trace;
 use super::workload::TOPIC;
 use crate::exactly_once::ExactlyOnceWorkload;
@@ -38,12 +38,12 @@ pub(super) enum OperatorTask {
     /// Requests a compaction of the compacted topic.
     Compact,
     /// Starts or reverts a long-running reassignment.
-    Reassign(AdminAction),
+    Reassign(ReassignmentAction),
 }
 
 /// The simulated operator: a queue of admin tasks, and the auxiliary workloads.
 #[derive(Debug, Default)]
-pub(super) struct Operator {
+pub(super) struct SimulatedOperator {
     tasks: Mutex<VecDeque<OperatorTask>>,
     /// The workload that consumes the topics that the operator creates.
     pub(super) late_topics: LateTopicsWorkload,
@@ -55,7 +55,7 @@ pub(super) struct Operator {
     pub(super) succeeded: AtomicU64,
 }
 
-impl Operator {
+impl SimulatedOperator {
     /// Queues a task. Always returns `Err` with a reason, so that the nemesis records the fault as skipped.
     /// The operator records the actual outcome once it is known.
     pub(super) fn submit<T>(&self, task: OperatorTask) -> Result<T, String> {
@@ -75,7 +75,7 @@ impl Operator {
     pub(super) async fn run(
         self: Arc<Self>,
         config: ClientConfig,
-        recorder: Recorder,
+        recorder: HistoryRecorder,
         trace: Trace,
         stop: CancellationToken,
     ) -> Result<(), ClientError> {

@@ -22,7 +22,7 @@ const REQUIRED_STABLE_POLLS: u32 = 20;
 
 /// An admin operation that starts or reverts a reassignment.
 #[derive(Debug, Clone)]
-pub(super) enum AdminAction {
+pub(super) enum ReassignmentAction {
     /// Starts a reassignment job.
     StartJob(Order),
     /// Puts a draining broker back into service.
@@ -31,7 +31,7 @@ pub(super) enum AdminAction {
     CancelJob,
 }
 
-impl AdminAction {
+impl ReassignmentAction {
     /// Generates a random action, which may be invalid. The cluster must reject invalid ones.
     pub(super) fn generate(random: &Random, plan: &SimPlan) -> Self {
         let broker = || u32::try_from(random.range(1..u64::from(plan.nodes) + 1)).unwrap_or(1);
@@ -111,7 +111,7 @@ async fn stabilize_step(client: &Client, plan: &SimPlan) -> Result<Option<String
     let admin = client.admin();
     let brokers = admin.list_brokers(pb::ListBrokersRequest {}).await?.brokers;
     if let Some(broker) = brokers.iter().find(|broker| broker.state == pb::BrokerState::Draining as i32) {
-        AdminAction::Undrain(broker.id).submit(client).await?;
+        ReassignmentAction::Undrain(broker.id).submit(client).await?;
         return Ok(Some(format!("broker {} is draining", broker.id)));
     }
     let jobs = admin.list_jobs(pb::ListJobsRequest {}).await?.jobs;
@@ -132,7 +132,7 @@ async fn stabilize_step(client: &Client, plan: &SimPlan) -> Result<Option<String
         partitions.clone().find(|partition| partition.replicas.len() != REPLICATION_FACTOR as usize);
     if let Some(misreplicated) = misreplicated {
         let job_spec = pb::SetReplicas { topic: TOPIC.to_owned(), replication_factor: REPLICATION_FACTOR };
-        AdminAction::StartJob(Order::Replicas(job_spec)).submit(client).await?;
+        ReassignmentAction::StartJob(Order::Replicas(job_spec)).submit(client).await?;
         return Ok(Some(format!("{misreplicated:?}")));
     }
     Ok(None)

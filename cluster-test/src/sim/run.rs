@@ -5,19 +5,19 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use anyhow::Result;
-use verify::check::{CheckResult, Expectations, check};
-use verify::history::{Event, EventKind, History, Recorder};
+use verify::check::{CheckResult, RunAssumptions, check};
+use verify::history::{History, HistoryEvent, HistoryEventPayload, HistoryRecorder};
 use verify::workload::FinalReadSummary;
 use wire::error_code::ErrorCode;
 
 use super::broker_logs;
 use super::clients::ClientContext;
-use super::machine::{BrokerPhase, Machine};
+use super::machine::{BrokerPhase, SimBrokerMachine};
 use super::nemesis::Nemesis;
-use super::operator::Operator;
+use super::operator::SimulatedOperator;
 use super::options::{SeedReport, SimConfig};
 use super::plan::{InitialState, SimPlan};
-use super::signals::RunSignals;
+use super::signals::RunPhaseSignals;
 use super::trace::Trace;
 use super::workload::{CLIENT_MACHINES, REPLICATION_FACTOR};
 use super::world::World;
@@ -41,13 +41,13 @@ const MAX_FINDINGS_PER_ANOMALY: usize = 3;
 
 /// The complete result of running one seed.
 #[derive(Debug)]
-pub struct SeedOutcome {
+pub struct SeedReportWithTrace {
     /// The summary of the run.
     pub report: SeedReport,
     /// The event trace. It contains lines only if they were kept.
     pub trace: Trace,
     /// The history of client operations and injected faults.
-    pub history: Vec<Event>,
+    pub history: Vec<HistoryEvent>,
 }
 
 /// Runs one seed. Call this only once per process, because thread-local state outlives a run and would leak
@@ -55,7 +55,7 @@ pub struct SeedOutcome {
 ///
 /// # Errors
 /// Fails if the test harness itself fails. Findings are returned in the report.
-pub fn run_seed(seed: u64, config: &SimConfig) -> Result<SeedOutcome> {
+pub fn run_seed(seed: u64, config: &SimConfig) -> Result<SeedReportWithTrace> {
     let mut run = SimRun::new(seed, config)?;
     run.run_phases(config)?;
     run.finish()
@@ -63,9 +63,9 @@ pub fn run_seed(seed: u64, config: &SimConfig) -> Result<SeedOutcome> {
 
 struct SimRun {
     world: World,
-    signals: Arc<RunSignals>,
+    signals: Arc<RunPhaseSignals>,
     nemesis: Nemesis,
-    recorder: Recorder,
+    recorder: HistoryRecorder,
     report: SeedReport,
 }
 
@@ -76,8 +76,9 @@ impl SimRun {
             broker_logs::install(level, &world.trace)?;
         }
         let clock = world.clock.clone();
-        let recorder = Recorder::memory(Arc::new(move || clock.now_ns()));
-        let (signals, operator) = (Arc::new(RunSignals::default()), Arc::new(Operator::default()));
+        let recorder = HistoryRecorder::memory(Arc::new(move || clock.now_ns()));
+        let (signals, operator) =
+            (Arc::new(RunPhaseSignals::default()), Arc::new(SimulatedOperator::default()));
         let nemesis = Nemesis::new(&world, recorder.clone(), operator.clone());
         let clients = ClientContext {
             plan: world.plan.clone(),
@@ -175,7 +176,7 @@ impl SimRun {
     fn check_clone_liveness(&mut self) -> Result<()> {
         let clones = self.world.clones.clone();
         let partitions = usize::try_from(self.world.plan.workload.partitions).unwrap_or(usize::MAX);
-        let is_serving = |machine: &Arc<Machine>| {
+        let is_serving = |machine: &Arc<SimBrokerMachine>| {
             machine.phase() == BrokerPhase::Running
                 && machine.context.monitor.groups_with_leader_count() > partitions
         };
@@ -230,7 +231,7 @@ impl SimRun {
         }
     }
 
-    fn finish(mut self) -> Result<SeedOutcome> {
+    fn finish(mut self) -> Result<SeedReportWithTrace> {
         let invariant_violation = self.world.monitor.violation();
         let final_reads = if invariant_violation.is_some() { None } else { self.check_final_reads() };
         let Self { world, signals, nemesis, recorder, mut report } = self;
@@ -244,7 +245,7 @@ impl SimRun {
         // A missing final read is already a liveness failure; the rest of the history is still checked.
         let replicas = if final_reads.is_some() { REPLICATION_FACTOR } else { 0 };
         let retention = world.plan.initial_state == InitialState::StartsMidBatch;
-        let expectations = Expectations { replicas, retention, ..Expectations::default() };
+        let expectations = RunAssumptions { replicas, retention, ..RunAssumptions::default() };
         let merged = History::from_events(vec![(format!("seed-{}", report.seed), history.clone())])?;
         // The history of an aborted run is incomplete, so it is not checked.
         if invariant_violation.is_none() {
@@ -261,7 +262,7 @@ impl SimRun {
         report.events = world.trace.events();
         report.sim_ms = u64::try_from(world.elapsed().as_millis()).unwrap_or(u64::MAX);
         report.cpu_ms = u64::try_from(Duration::from_secs_f64(cpu_seconds("self")?).as_millis())?;
-        Ok(SeedOutcome { report, trace: world.trace, history })
+        Ok(SeedReportWithTrace { report, trace: world.trace, history })
     }
 }
 
@@ -281,9 +282,9 @@ fn format_findings(verdict: &CheckResult) -> Vec<String> {
 
 /// Reports the first out-of-range error in the history. If no records are ever deleted, such an error is
 /// always wrong, because no consumer requests an offset beyond what has already been read.
-fn find_false_out_of_range(history: &[Event]) -> Option<String> {
+fn find_false_out_of_range(history: &[HistoryEvent]) -> Option<String> {
     let failure = history.iter().find(|event| match &event.kind {
-        EventKind::Fail { err, .. } => *err == ErrorCode::OffsetOutOfRange.name(),
+        HistoryEventPayload::Fail { err, .. } => *err == ErrorCode::OffsetOutOfRange.name(),
         _ => false,
     })?;
     let time = Duration::from_nanos(failure.t);

@@ -4,11 +4,11 @@ use std::sync::atomic::AtomicU32;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use tokio_util::sync::CancellationToken;
-use verify::workload::{FinalReadSummary, Progress, ProgressHandle, WorkerProgress};
+use verify::workload::{FinalReadSummary, ProgressHandle, WorkerProgress, WorkloadProgressSnapshot};
 
 /// Signals and counters shared between the simulation driver and the simulated clients.
 #[derive(Debug, Default)]
-pub(super) struct RunSignals {
+pub(super) struct RunPhaseSignals {
     /// Cancelled once the workload topic exists.
     pub(super) ready: CancellationToken,
     /// Cancelled to stop the workload.
@@ -21,7 +21,7 @@ pub(super) struct RunSignals {
     final_reads: Mutex<Option<Result<FinalReadSummary, String>>>,
 }
 
-impl RunSignals {
+impl RunPhaseSignals {
     /// Registers the progress counters of a workload.
     pub(super) fn watch(&self, watch: ProgressHandle) {
         lock(&self.progress_watches).push(watch);
@@ -49,7 +49,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 /// The progress counters of all workloads at one point in time.
 #[derive(Debug, Default)]
-pub(super) struct ProgressSnapshot(Vec<Progress>);
+pub(super) struct ProgressSnapshot(Vec<WorkloadProgressSnapshot>);
 
 impl ProgressSnapshot {
     /// Returns the total number of acknowledged records.
@@ -87,11 +87,11 @@ mod tests {
 
     use super::*;
 
-    fn acked(counts: [u64; 2]) -> Progress {
+    fn acked(counts: [u64; 2]) -> WorkloadProgressSnapshot {
         let entry = |(partition, acked)| {
             (("t".to_owned(), partition), PartitionProgress { acked, ..Default::default() })
         };
-        Progress { workers: Vec::new(), partitions: (0..).zip(counts).map(entry).collect() }
+        WorkloadProgressSnapshot { workers: Vec::new(), partitions: (0..).zip(counts).map(entry).collect() }
     }
 
     #[test]

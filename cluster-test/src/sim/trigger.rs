@@ -1,11 +1,11 @@
 //! Trigger points: the steps of a broker's work at which a targeted fault can be injected.
 
-use engine::runtime::ProbeEvent;
+use engine::runtime::InternalBrokerEvent;
 use raft_store::WalEvent;
 
 /// A step that a broker is performing or has just completed, at which a targeted fault can fire.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum TriggerPoint {
+pub(super) enum FaultTriggerPoint {
     /// The broker granted its vote to a candidate.
     Voted,
     /// The broker is persisting a vote.
@@ -22,7 +22,7 @@ pub(super) enum TriggerPoint {
     Truncated,
     /// The first entry after a truncation became durable.
     Overwritten,
-    /// Like [`TriggerPoint::Overwritten`], but the log is shorter than before the truncation.
+    /// Like [`FaultTriggerPoint::Overwritten`], but the log is shorter than before the truncation.
     Shortened,
     /// The broker created a replica's log.
     ReplicaCreated,
@@ -40,18 +40,18 @@ pub(super) enum TriggerPoint {
     TransferCompleted,
 }
 
-impl TriggerPoint {
+impl FaultTriggerPoint {
     /// Returns the trigger point that corresponds to an event, if any.
-    pub(super) fn from_event(event: &ProbeEvent) -> Option<Self> {
+    pub(super) fn from_event(event: &InternalBrokerEvent) -> Option<Self> {
         Some(match event {
-            ProbeEvent::Voted { .. } => Self::Voted,
-            ProbeEvent::BecameLeader { .. } => Self::Elected,
-            ProbeEvent::Applied { .. } => Self::Applied,
-            ProbeEvent::Installing { .. } => Self::InstallingSnapshot,
-            ProbeEvent::Installed { .. } => Self::SnapshotInstalled,
-            ProbeEvent::TransferStarted { .. } => Self::TransferStarted,
-            ProbeEvent::TransferDone { .. } => Self::TransferCompleted,
-            ProbeEvent::Wal(event) => match event {
+            InternalBrokerEvent::Voted { .. } => Self::Voted,
+            InternalBrokerEvent::BecameLeader { .. } => Self::Elected,
+            InternalBrokerEvent::Applied { .. } => Self::Applied,
+            InternalBrokerEvent::Installing { .. } => Self::InstallingSnapshot,
+            InternalBrokerEvent::Installed { .. } => Self::SnapshotInstalled,
+            InternalBrokerEvent::TransferStarted { .. } => Self::TransferStarted,
+            InternalBrokerEvent::TransferDone { .. } => Self::TransferCompleted,
+            InternalBrokerEvent::Wal(event) => match event {
                 WalEvent::Vote { .. } => Self::PersistingVote,
                 WalEvent::EntryDurable { .. } => Self::EntryDurable,
                 WalEvent::Committed { .. } => Self::Committed,

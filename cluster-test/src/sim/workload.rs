@@ -5,8 +5,8 @@ use std::time::Duration;
 use client::{Acks, ProducerConfig};
 use engine::runtime::Random;
 use verify::workload::{
-    ClientConfigFactory, MemberSpec, ObserverSpec, Partitioning, QueueSpec, QueueWorkerSpec, RawWriterSpec,
-    ReaderSpec, TopicTarget, WorkloadSpec, WriterSpec,
+    ClientConfigFactory, GroupMemberSpec, ObserverSpec, PartitioningStrategy, QueueSpec, QueueWorkerSpec,
+    RawWriterSpec, ReaderSpec, WorkloadSpec, WorkloadTopic, WriterSpec,
 };
 use wire::record::Compression;
 
@@ -44,7 +44,7 @@ pub(super) struct WorkloadPlan {
     /// Minimum number of in-sync replicas for an acks=all write to be accepted.
     pub(super) min_insync: u32,
     /// The workers of each client machine.
-    pub(super) machines: Vec<MachineWorkers>,
+    pub(super) machines: Vec<ClientMachineWorkers>,
     /// The queue configuration, if this run has a queue.
     pub(super) queue: Option<QueueSpec>,
     /// True if the workload produces delayed records.
@@ -53,11 +53,11 @@ pub(super) struct WorkloadPlan {
 
 /// The workers that run on one client machine.
 #[derive(Debug, Clone, Default)]
-pub(super) struct MachineWorkers {
+pub(super) struct ClientMachineWorkers {
     writers: Vec<WriterSpec>,
     readers: Vec<ReaderSpec>,
     observers: Vec<ObserverSpec>,
-    members: Vec<MemberSpec>,
+    members: Vec<GroupMemberSpec>,
     raw_writers: Vec<RawWriterSpec>,
     queue_workers: Vec<QueueWorkerSpec>,
 }
@@ -67,14 +67,14 @@ impl WorkloadPlan {
         let reader = |seek_every| ReaderSpec { poll_timeout: Duration::from_millis(200), seek_every };
         // Always include one acks=all writer, whose acknowledgements prove that every partition accepts
         // writes.
-        let first = MachineWorkers {
+        let first = ClientMachineWorkers {
             writers: vec![steady_writer(random)],
             readers: vec![reader(Duration::ZERO)],
             observers: vec![ObserverSpec { interval: Duration::from_millis(pick(random, &[50, 100, 300])) }],
             members: vec![member_spec(Duration::ZERO)],
-            ..MachineWorkers::default()
+            ..ClientMachineWorkers::default()
         };
-        let second = MachineWorkers {
+        let second = ClientMachineWorkers {
             writers: vec![random_writer(random)],
             readers: vec![reader(Duration::from_millis(pick(random, &[500, 1_000, 3_000])))],
             observers: Vec::new(),
@@ -83,7 +83,7 @@ impl WorkloadPlan {
                 member_spec(Duration::from_millis(pick(random, &[3_000, 6_000, 12_000]))),
             ],
             raw_writers: vec![RawWriterSpec::default()],
-            ..MachineWorkers::default()
+            ..ClientMachineWorkers::default()
         };
         let mut machines = vec![first, second];
         if random.range(0..LARGE_RECORDS_ONE_IN) == 0 {
@@ -116,7 +116,7 @@ impl WorkloadPlan {
         for (index, workers) in self.machines.iter_mut().enumerate() {
             workers.queue_workers = vec![worker(), worker()];
             // Use few keys, so that records with the same key block each other.
-            let keyed = WriterSpec { partitioning: Partitioning::Keyed(6), ..steady_writer(&random) };
+            let keyed = WriterSpec { partitioning: PartitioningStrategy::Keyed(6), ..steady_writer(&random) };
             let delayed =
                 WriterSpec { delay: MAX_DELAY, interval: Duration::from_millis(200), ..keyed.clone() };
             workers.writers.extend(queue.keyed.then_some(keyed));
@@ -126,15 +126,15 @@ impl WorkloadPlan {
     }
 
     /// Returns the workload topic with its partition count.
-    pub(super) fn topics(&self) -> Vec<TopicTarget> {
-        vec![TopicTarget::new(TOPIC, self.partitions)]
+    pub(super) fn topics(&self) -> Vec<WorkloadTopic> {
+        vec![WorkloadTopic::new(TOPIC, self.partitions)]
     }
 
     /// Builds the workload spec for one client machine.
     pub(super) fn spec(&self, machine: u32, seed: u64, clients: ClientConfigFactory) -> WorkloadSpec {
         let index = usize::try_from(machine).unwrap_or(usize::MAX);
         let workers = self.machines.get(index).cloned();
-        let MachineWorkers { writers, readers, observers, members, raw_writers, queue_workers } =
+        let ClientMachineWorkers { writers, readers, observers, members, raw_writers, queue_workers } =
             workers.unwrap_or_default();
         WorkloadSpec {
             first_worker: 1 + machine * WORKERS_PER_MACHINE,
@@ -152,8 +152,13 @@ impl WorkloadPlan {
 
 /// Builds the spec of a consumer group member. Its session timeout is short, so that faults cause sessions to
 /// expire.
-fn member_spec(restart_every: Duration) -> MemberSpec {
-    MemberSpec { group: GROUP.to_owned(), session_timeout_ms: 2_000, restart_every, ..MemberSpec::default() }
+fn member_spec(restart_every: Duration) -> GroupMemberSpec {
+    GroupMemberSpec {
+        group: GROUP.to_owned(),
+        session_timeout_ms: 2_000,
+        restart_every,
+        ..GroupMemberSpec::default()
+    }
 }
 
 /// Makes a writer produce large uncompressed values that fill WAL files quickly. Segments then still depend
@@ -167,7 +172,7 @@ fn use_large_values(writer: &mut WriterSpec) {
 fn steady_writer(random: &Random) -> WriterSpec {
     WriterSpec {
         producer: producer_config(random, Acks::All),
-        partitioning: Partitioning::RoundRobin,
+        partitioning: PartitioningStrategy::RoundRobin,
         max_in_flight: pick(random, &[6, 12, 32]),
         restart_after: None,
         ..random_rate_and_size(random)
@@ -178,7 +183,10 @@ fn random_writer(random: &Random) -> WriterSpec {
     let acks = pick(random, &[Acks::All, Acks::All, Acks::All, Acks::Leader, Acks::None]);
     WriterSpec {
         producer: producer_config(random, acks),
-        partitioning: pick(random, &[Partitioning::RoundRobin, Partitioning::Random, Partitioning::Keyed(5)]),
+        partitioning: pick(
+            random,
+            &[PartitioningStrategy::RoundRobin, PartitioningStrategy::Random, PartitioningStrategy::Keyed(5)],
+        ),
         max_in_flight: pick(random, &[1, 8, 32]),
         restart_after: pick(random, &[None, None, Some(50), Some(400)]),
         ..random_rate_and_size(random)

@@ -6,8 +6,8 @@ use std::time::{Duration, SystemTime};
 use anyhow::{Result, anyhow};
 use engine::runtime::set_raft_seed;
 
-use super::machine::{BrokerPhase, ClusterRole, Machine, MachineContext};
-use super::monitor::ClusterMonitor;
+use super::machine::{BrokerPhase, OriginalOrClonedCluster, SharedMachineContext, SimBrokerMachine};
+use super::monitor::ProbeEventMonitor;
 use super::plan::SimPlan;
 use super::trace::{SimClock, Trace};
 
@@ -34,9 +34,9 @@ pub(super) struct World {
     /// The network and its hosts.
     pub(super) sim: turmoil::Sim<'static>,
     /// The broker machines, ordered by broker ID starting at 1.
-    pub(super) machines: Vec<Arc<Machine>>,
+    pub(super) machines: Vec<Arc<SimBrokerMachine>>,
     /// The machines of the cloned cluster, if there is one.
-    pub(super) clones: Vec<Arc<Machine>>,
+    pub(super) clones: Vec<Arc<SimBrokerMachine>>,
     /// Host names of the client machines.
     pub(super) clients: Vec<String>,
     /// The plan generated from the seed.
@@ -46,7 +46,7 @@ pub(super) struct World {
     /// The event trace of the run.
     pub(super) trace: Trace,
     /// The monitor that receives the events of all brokers.
-    pub(super) monitor: ClusterMonitor,
+    pub(super) monitor: ProbeEventMonitor,
 }
 
 impl World {
@@ -66,15 +66,16 @@ impl World {
             .build();
         let clock = SimClock::default();
         let trace = Trace::new(clock.clone(), keep_trace);
-        let monitor = ClusterMonitor::new(clock.clone(), trace.clone());
-        let context = MachineContext {
+        let monitor = ProbeEventMonitor::new(clock.clone(), trace.clone());
+        let context = SharedMachineContext {
             plan: plan.clone(),
             clock: clock.clone(),
             trace: trace.clone(),
             monitor: monitor.clone(),
         };
-        let machines: Vec<_> =
-            (1..=plan.nodes).map(|id| Machine::new(ClusterRole::Original, id, context.clone())).collect();
+        let machines: Vec<_> = (1..=plan.nodes)
+            .map(|id| SimBrokerMachine::new(OriginalOrClonedCluster::Original, id, context.clone()))
+            .collect();
         let mut world =
             Self { sim, machines, clones: Vec::new(), clients: Vec::new(), plan, clock, trace, monitor };
         for machine in world.machines.clone() {
@@ -83,20 +84,20 @@ impl World {
         world
     }
 
-    fn add_machine(&mut self, machine: Arc<Machine>) {
+    fn add_machine(&mut self, machine: Arc<SimBrokerMachine>) {
         let name = machine.name.clone();
         self.sim.host(name.as_str(), move || machine.clone().run_host());
     }
 
     /// Adds the machines of a cloned cluster. `populate_disk` is called to fill each machine's disk. The
     /// brokers start shortly afterwards.
-    pub(super) fn add_cloned_cluster(&mut self, mut populate_disk: impl FnMut(&Machine)) {
+    pub(super) fn add_cloned_cluster(&mut self, mut populate_disk: impl FnMut(&SimBrokerMachine)) {
         let (plan, clock, trace) = (self.plan.clone(), self.clock.clone(), self.trace.clone());
         // The invariants apply to a single cluster, so the clone gets its own monitor.
-        let monitor = ClusterMonitor::new(clock.clone(), Trace::new(clock.clone(), false));
-        let context = MachineContext { plan, clock, trace, monitor };
+        let monitor = ProbeEventMonitor::new(clock.clone(), Trace::new(clock.clone(), false));
+        let context = SharedMachineContext { plan, clock, trace, monitor };
         for id in 1..=self.plan.nodes {
-            let machine = Machine::new(ClusterRole::Cloned, id, context.clone());
+            let machine = SimBrokerMachine::new(OriginalOrClonedCluster::Cloned, id, context.clone());
             populate_disk(&machine);
             self.clones.push(machine.clone());
             self.add_machine(machine);
@@ -128,13 +129,13 @@ impl World {
     }
 
     /// Returns the machine of the broker with this ID.
-    pub(super) fn machine(&self, id: u32) -> Arc<Machine> {
+    pub(super) fn machine(&self, id: u32) -> Arc<SimBrokerMachine> {
         let index = usize::try_from(id.clamp(1, self.plan.nodes) - 1).unwrap_or(0);
         self.machines[index].clone()
     }
 
     /// Crashes a machine immediately.
-    pub(super) fn crash(&mut self, machine: &Machine, kind: CrashKind) {
+    pub(super) fn crash(&mut self, machine: &SimBrokerMachine, kind: CrashKind) {
         self.trace.record(format_args!("{} crashed: {kind:?}", machine.name));
         // Power off the disk first, so that nothing can write to it while the process is dropped.
         machine.disk.power_off();
@@ -148,7 +149,7 @@ impl World {
     }
 
     /// Starts a broker that is down or has exited.
-    pub(super) fn start(&mut self, machine: &Machine) {
+    pub(super) fn start(&mut self, machine: &SimBrokerMachine) {
         if machine.phase() != BrokerPhase::Down {
             self.crash(machine, CrashKind::Kill);
         }

@@ -17,7 +17,7 @@ const BROKERS: usize = 3;
 
 /// Selects which of the two processes of a chaos run is killed.
 #[derive(Clone, Copy)]
-enum HarnessProcess {
+enum HarnessProcessToKill {
     /// The launcher process, which the user starts.
     Launcher,
     /// The sandboxed child process, which runs the rounds.
@@ -26,17 +26,17 @@ enum HarnessProcess {
 
 #[test]
 fn killed_harness_leaks_nothing_on_the_netns_fabric() -> Result<()> {
-    assert_no_leaks_after_kill("netns", HarnessProcess::Launcher)?;
-    assert_no_leaks_after_kill("netns", HarnessProcess::Sandboxed)
+    assert_no_leaks_after_kill("netns", HarnessProcessToKill::Launcher)?;
+    assert_no_leaks_after_kill("netns", HarnessProcessToKill::Sandboxed)
 }
 
 #[test]
 fn killed_harness_leaks_nothing_on_the_proxy_fabric() -> Result<()> {
-    assert_no_leaks_after_kill("proxy", HarnessProcess::Launcher)?;
-    assert_no_leaks_after_kill("proxy", HarnessProcess::Sandboxed)
+    assert_no_leaks_after_kill("proxy", HarnessProcessToKill::Launcher)?;
+    assert_no_leaks_after_kill("proxy", HarnessProcessToKill::Sandboxed)
 }
 
-fn assert_no_leaks_after_kill(fabric: &str, target: HarnessProcess) -> Result<()> {
+fn assert_no_leaks_after_kill(fabric: &str, target: HarnessProcessToKill) -> Result<()> {
     if is_fabric_unavailable(fabric) {
         return Ok(());
     }
@@ -48,11 +48,13 @@ fn assert_no_leaks_after_kill(fabric: &str, target: HarnessProcess) -> Result<()
     // These faults keep the loop devices of the harness in use.
     let mut run =
         runner.spawn(&format!("--fabric {fabric} --rounds 1 --secs 600 --faults power-cut,pause"))?;
-    let has_brokers = |at_least| move |running: &RunProcesses| running.brokers.len() >= at_least;
+    let has_brokers = |at_least| move |running: &ChaosRunPids| running.brokers.len() >= at_least;
     let running = wait_until("the cluster to start", &runner, has_brokers(BROKERS))?;
     let victim = match target {
-        HarnessProcess::Launcher => run.id(),
-        HarnessProcess::Sandboxed => running.sandboxed_pid.context("the sandboxed process is not running")?,
+        HarnessProcessToKill::Launcher => run.id(),
+        HarnessProcessToKill::Sandboxed => {
+            running.sandboxed_pid.context("the sandboxed process is not running")?
+        }
     };
     kill_process(to_pid(victim)?, Signal::KILL)?;
     run.wait()?;
@@ -72,7 +74,7 @@ fn assert_no_leaks_after_kill(fabric: &str, target: HarnessProcess) -> Result<()
 }
 
 /// The processes that belong to this test's chaos run.
-struct RunProcesses {
+struct ChaosRunPids {
     brokers: Vec<String>,
     sandboxed_pid: Option<u32>,
 }
@@ -80,8 +82,8 @@ struct RunProcesses {
 fn wait_until(
     description: &str,
     runner: &ChaosRunner,
-    condition: impl Fn(&RunProcesses) -> bool,
-) -> Result<RunProcesses> {
+    condition: impl Fn(&ChaosRunPids) -> bool,
+) -> Result<ChaosRunPids> {
     let deadline = Instant::now() + TIMEOUT;
     loop {
         let running = find_processes(runner.dir.path())?;
@@ -100,9 +102,9 @@ fn wait_until(
 }
 
 /// Finds the processes whose command line contains the test directory.
-fn find_processes(dir: &Path) -> Result<RunProcesses> {
+fn find_processes(dir: &Path) -> Result<ChaosRunPids> {
     let (dir, mut running) =
-        (dir.to_string_lossy(), RunProcesses { brokers: Vec::new(), sandboxed_pid: None });
+        (dir.to_string_lossy(), ChaosRunPids { brokers: Vec::new(), sandboxed_pid: None });
     for entry in std::fs::read_dir("/proc")?.flatten() {
         // Skip entries that are not processes, and processes that have just exited.
         let Some(pid) = entry.file_name().to_str().and_then(|name| name.parse().ok()) else { continue };

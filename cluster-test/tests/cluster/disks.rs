@@ -15,9 +15,9 @@ use wire::error_code::ErrorCode;
 const REMAINING_FREE_BYTES: u64 = 60 << 20;
 
 /// A small separate filesystem, unmounted when dropped.
-struct Mount(std::path::PathBuf);
+struct TempFilesystemMount(std::path::PathBuf);
 
-impl Mount {
+impl TempFilesystemMount {
     /// `None` if this machine does not allow mounts.
     fn tmpfs(path: &std::path::Path, size: &str) -> Result<Option<Self>> {
         std::fs::create_dir_all(path)?;
@@ -29,7 +29,7 @@ impl Mount {
     }
 }
 
-impl Drop for Mount {
+impl Drop for TempFilesystemMount {
     fn drop(&mut self) {
         let _ = Command::new("umount").arg("-l").arg(&self.0).status();
     }
@@ -39,7 +39,7 @@ impl Drop for Mount {
 async fn full_disk_rejects_writes_serves_reads_and_recovers() -> Result<()> {
     let mut cluster = TestCluster::prepare(1, &[]).await?;
     let data = cluster.brokers.dir(1)?.join("data");
-    let Some(_mount) = Mount::tmpfs(&data, "2500m")? else {
+    let Some(_mount) = TempFilesystemMount::tmpfs(&data, "2500m")? else {
         eprintln!("skipped: this test needs permission to mount a tmpfs");
         return Ok(());
     };

@@ -12,10 +12,10 @@ use cluster_test::harness::{TestCluster, altair, altair_cli, eventually, run};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use verify::check::check;
-use verify::history::Recorder;
+use verify::history::HistoryRecorder;
 use verify::workload::{
-    FinalReadSpec, GroupDrainSpec, MemberSpec, Progress, ProgressHandle, RawWriterSpec, TopicTarget,
-    Workload, WorkloadSpec, drain_group, final_read,
+    FinalReadSpec, GroupDrainSpec, GroupMemberSpec, ProgressHandle, RawWriterSpec, Workload,
+    WorkloadProgressSnapshot, WorkloadSpec, WorkloadTopic, drain_group, final_read,
 };
 use wire::error_code::ErrorCode;
 use wire::pb;
@@ -28,12 +28,12 @@ const BROKERS: u32 = 3;
 /// Generous, so that only a hang exceeds it.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-fn workload_spec(bootstrap: Vec<String>, topics: Vec<TopicTarget>) -> WorkloadSpec {
+fn workload_spec(bootstrap: Vec<String>, topics: Vec<WorkloadTopic>) -> WorkloadSpec {
     let clients = Arc::new(move |worker| ClientConfig {
         random_seed: Some(u64::from(worker)),
         ..ClientConfig::new(bootstrap.clone())
     });
-    let member = MemberSpec { session_timeout_ms: 10_000, ..MemberSpec::default() };
+    let member = GroupMemberSpec { session_timeout_ms: 10_000, ..GroupMemberSpec::default() };
     let mut spec = WorkloadSpec::new(5, clients, topics);
     (spec.members, spec.raw_writers) = (vec![member; 2], vec![RawWriterSpec::default()]);
     spec
@@ -42,7 +42,7 @@ fn workload_spec(bootstrap: Vec<String>, topics: Vec<TopicTarget>) -> WorkloadSp
 /// Waits until every worker and every partition has made progress.
 async fn wait_for_progress(progress: &ProgressHandle) -> Result<()> {
     let before = progress.snapshot();
-    let has_progressed = |current: &Progress| {
+    let has_progressed = |current: &WorkloadProgressSnapshot| {
         current.idle_workers(&before).is_empty() && current.idle_partitions(&before).is_empty()
     };
     eventually("progress of every worker and partition", TIMEOUT, || async {
@@ -146,9 +146,9 @@ async fn rollback_under_load_loses_and_duplicates_no_records() -> Result<()> {
     let client = cluster.client().await?;
     cluster.create_topic(&client, TOPIC, PARTITIONS, 3).await?;
 
-    let topics = vec![TopicTarget::new(TOPIC, PARTITIONS)];
+    let topics = vec![WorkloadTopic::new(TOPIC, PARTITIONS)];
     let started_at = Instant::now();
-    let recorder = Recorder::memory(Arc::new(move || {
+    let recorder = HistoryRecorder::memory(Arc::new(move || {
         u64::try_from(started_at.elapsed().as_nanos()).unwrap_or(u64::MAX)
     }));
     let spec = workload_spec(cluster.brokers.bootstrap(), topics.clone());

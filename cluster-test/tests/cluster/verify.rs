@@ -12,7 +12,7 @@ use anyhow::{Context, Result, ensure};
 use client::Client;
 use cluster_test::harness::{TestCluster, altair_cli, eventually, run};
 use rustix::process::{Pid, Signal, kill_process};
-use verify::history::{History, Op, Outcome, Response};
+use verify::history::{CallOutcome, History, Op, Response};
 use wire::pb;
 
 const TIMEOUT: Duration = Duration::from_secs(120);
@@ -160,13 +160,15 @@ async fn recheck_saved_history(cluster: &TestCluster, history_dir: &Path) -> Res
 /// offset of that record.
 fn drop_one_acked_record(file: &Path) -> Result<(History, u64)> {
     let mut history = History::read(&[file])?;
-    let committed = |call: &verify::history::Call| match (&call.op, &call.outcome) {
-        (Op::Send(send), Outcome::Ok(Response::Send(receipt))) => Some((send.vals[0], *receipt.off.first()?)),
+    let committed = |call: &verify::history::CallWithOutcome| match (&call.op, &call.outcome) {
+        (Op::Send(send), CallOutcome::Ok(Response::Send(receipt))) => {
+            Some((send.vals[0], *receipt.off.first()?))
+        }
         _ => None,
     };
     let (value, offset) = history.calls.iter().find_map(committed).context("no acknowledged record")?;
     for call in &mut history.calls {
-        if let Outcome::Ok(Response::FinalRead(read)) = &mut call.outcome {
+        if let CallOutcome::Ok(Response::FinalRead(read)) = &mut call.outcome {
             read.recs.retain(|record| record.val != value);
         }
     }

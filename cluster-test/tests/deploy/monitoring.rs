@@ -10,7 +10,7 @@ use serde_json::Value;
 
 use super::dashboards::{DASHBOARDS, dashboard_queries, load_dashboard};
 use super::files::{is_installed, parse_yaml, read_file, run_tool};
-use super::prometheus::Prometheus;
+use super::prometheus::PrometheusProcess;
 
 /// Generous, so that only a hang exceeds it.
 const TIMEOUT: Duration = Duration::from_secs(180);
@@ -141,7 +141,7 @@ async fn all_queries_return_data_and_alerts_fire_when_a_broker_stops() -> Result
         cli(&cluster, command).await?;
     }
     let writer = BackgroundWriter::start(&client, "orders", 3)?;
-    let prometheus = Prometheus::start(&cluster)?;
+    let prometheus = PrometheusProcess::start(&cluster)?;
     eventually("several scrapes of each broker", TIMEOUT, || async {
         let series = prometheus.query("count(count_over_time((up == 1)[1m:1s]) > 3) == 3").await.ok()?;
         (!series.is_empty()).then_some(())

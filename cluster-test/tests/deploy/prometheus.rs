@@ -15,20 +15,20 @@ use super::files::read_file;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A running Prometheus process, which is killed on drop.
-pub(crate) struct Prometheus {
+pub(crate) struct PrometheusProcess {
     process: Child,
     address: SocketAddr,
     _dir: tempfile::TempDir,
 }
 
-impl Drop for Prometheus {
+impl Drop for PrometheusProcess {
     fn drop(&mut self) {
         let _ = self.process.kill();
         let _ = self.process.wait();
     }
 }
 
-impl Prometheus {
+impl PrometheusProcess {
     /// Starts a Prometheus that scrapes the brokers every second and fires alerts immediately (`for: 0s`).
     pub(crate) fn start(cluster: &TestCluster) -> Result<Self> {
         let dir = tempfile::tempdir()?;

@@ -10,15 +10,15 @@ use client::{Acks, ClientConfig, ProducerConfig};
 use cluster_test::harness::{TestCluster, eventually};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
-use verify::history::{AckLevel, History, Op, Outcome, Recorder, Response};
+use verify::history::{AckLevel, CallOutcome, History, HistoryRecorder, Op, Response};
 use verify::workload::{
-    FinalReadSpec, Partitioning, Progress, ProgressHandle, TopicTarget, Workload, WorkloadSpec, WriterSpec,
-    final_read,
+    FinalReadSpec, PartitioningStrategy, ProgressHandle, Workload, WorkloadProgressSnapshot, WorkloadSpec,
+    WorkloadTopic, WriterSpec, final_read,
 };
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-fn workload_spec(bootstrap: Vec<String>, topics: Vec<TopicTarget>) -> WorkloadSpec {
+fn workload_spec(bootstrap: Vec<String>, topics: Vec<WorkloadTopic>) -> WorkloadSpec {
     let clients = Arc::new(move |worker| ClientConfig {
         random_seed: Some(u64::from(worker)),
         ..ClientConfig::new(bootstrap.clone())
@@ -26,18 +26,18 @@ fn workload_spec(bootstrap: Vec<String>, topics: Vec<TopicTarget>) -> WorkloadSp
     let mut spec = WorkloadSpec::new(11, clients, topics);
     let writer_with_acks = |acks| WriterSpec {
         producer: ProducerConfig { acks, ..WriterSpec::default().producer },
-        partitioning: Partitioning::Random,
+        partitioning: PartitioningStrategy::Random,
         ..WriterSpec::default()
     };
     spec.writers[0].restart_after = Some(150);
-    spec.writers[1].partitioning = Partitioning::Keyed(20);
+    spec.writers[1].partitioning = PartitioningStrategy::Keyed(20);
     spec.writers.extend([writer_with_acks(Acks::Leader), writer_with_acks(Acks::None)]);
     spec
 }
 
 async fn wait_for_progress(progress: &ProgressHandle) -> Result<()> {
     let before = progress.snapshot();
-    let has_progressed = |current: &Progress| {
+    let has_progressed = |current: &WorkloadProgressSnapshot| {
         current.idle_workers(&before).is_empty() && current.idle_partitions(&before).is_empty()
     };
     eventually("progress of every worker and partition", TIMEOUT, || async {
@@ -51,9 +51,9 @@ async fn workload_survives_a_leader_failure_and_all_replicas_hold_acked_records(
     let mut cluster = TestCluster::start(3).await?;
     let client = cluster.client().await?;
     cluster.create_topic(&client, "orders", 3, 3).await?;
-    let topics = vec![TopicTarget::new("orders", 3)];
+    let topics = vec![WorkloadTopic::new("orders", 3)];
     let started_at = Instant::now();
-    let recorder = Recorder::memory(Arc::new(move || {
+    let recorder = HistoryRecorder::memory(Arc::new(move || {
         u64::try_from(started_at.elapsed().as_nanos()).unwrap_or(u64::MAX)
     }));
     let workload =
@@ -95,13 +95,13 @@ fn assert_replicas_hold_acked_records(history: &History) {
     let mut polled = BTreeSet::new();
     for call in &history.calls {
         match (&call.op, &call.outcome) {
-            (Op::FinalRead(op), Outcome::Ok(Response::FinalRead(read))) => {
+            (Op::FinalRead(op), CallOutcome::Ok(Response::FinalRead(read))) => {
                 contents.insert((op.part, op.replica), read);
             }
-            (Op::Send(op), Outcome::Ok(Response::Send(receipt))) if op.acks == AckLevel::All => {
+            (Op::Send(op), CallOutcome::Ok(Response::Send(receipt))) if op.acks == AckLevel::All => {
                 committed.push((op.part, receipt.off[0], op.vals[0]));
             }
-            (Op::Poll(_), Outcome::Ok(Response::Poll(response))) => {
+            (Op::Poll(_), CallOutcome::Ok(Response::Poll(response))) => {
                 let records = response.parts.iter().flat_map(|part| part.recs.iter());
                 polled.extend(records.map(|(_, value)| *value));
             }

@@ -130,7 +130,7 @@ fn parse_methods(source: &SourceFile) -> Vec<ApiMethod> {
         let signature = text.split(')').next().unwrap_or_default();
         let name = signature.split("fn ").nth(1).unwrap_or_default();
         let is_identifier_char = |c: &char| c.is_alphanumeric() || *c == '_';
-        // `Access` calls `admit` on itself, and the other layers call it on their `access` field. The call may
+        // `AccessLayer` calls `admit` on itself, and the other layers call it on their `access` field. The call may
         // be wrapped over several lines.
         let body = text.split_whitespace().collect::<String>().replace("self.access.admit(", "self.admit(");
         // Only count operations passed to `admit`. A method may additionally authorize the same or other

@@ -29,7 +29,7 @@ type ItemPath = Vec<String>;
 
 /// The imports and references of one source file.
 #[derive(Default)]
-struct ModuleInfo {
+struct ModuleDependencies {
     file: String,
     /// The path that each imported name refers to.
     imports: BTreeMap<String, ItemPath>,
@@ -39,11 +39,11 @@ struct ModuleInfo {
 
 /// The files of a crate, keyed by module path.
 struct CrateModules {
-    modules: BTreeMap<ItemPath, ModuleInfo>,
+    modules: BTreeMap<ItemPath, ModuleDependencies>,
 }
 
 /// A set of files that all depend on each other, directly or indirectly.
-struct Cycle {
+struct FileDependencyCycle {
     files: BTreeSet<String>,
     /// The dependencies within the cycle, each formatted as `from -> to: item`.
     edges: Vec<String>,
@@ -87,7 +87,7 @@ impl CrateModules {
     /// Returns the dependency graph: for each file, the files that it depends on and one item that causes
     /// each dependency.
     fn dependency_graph(&self) -> BTreeMap<&str, BTreeMap<&str, String>> {
-        let dependencies_of = |module: &ModuleInfo| {
+        let dependencies_of = |module: &ModuleDependencies| {
             let mut dependencies = BTreeMap::new();
             for item_path in &module.references {
                 if let Some(file) =
@@ -101,7 +101,7 @@ impl CrateModules {
         self.modules.values().map(|module| (module.file.as_str(), dependencies_of(module))).collect()
     }
 
-    fn find_cycles(&self) -> Vec<Cycle> {
+    fn find_cycles(&self) -> Vec<FileDependencyCycle> {
         let graph = self.dependency_graph();
         let reachable_from: BTreeMap<&str, BTreeSet<&str>> =
             graph.keys().map(|file| (*file, reachable(&graph, file))).collect();
@@ -117,7 +117,7 @@ impl CrateModules {
             let outgoing =
                 files.iter().flat_map(|from| graph[from].iter().map(move |(to, name)| (from, to, name)));
             let edges = outgoing.filter(|(_, to, _)| files.contains(*to));
-            cycles.push(Cycle {
+            cycles.push(FileDependencyCycle {
                 edges: edges.map(|(from, to, name)| format!("{from} -> {to}: {name}")).collect(),
                 files: files.into_iter().map(String::from).collect(),
             });
@@ -161,8 +161,8 @@ impl<'a> ModuleParser<'a> {
         Self { tokens: tokenize(text), position: 0, module, depth: 0, inline_modules: Vec::new() }
     }
 
-    fn parse(mut self, file: &str) -> ModuleInfo {
-        let mut module = ModuleInfo { file: file.to_owned(), ..ModuleInfo::default() };
+    fn parse(mut self, file: &str) -> ModuleDependencies {
+        let mut module = ModuleDependencies { file: file.to_owned(), ..ModuleDependencies::default() };
         let mut identifiers = BTreeSet::new();
         while let Some(token) = self.tokens.get(self.position).copied() {
             let previous =

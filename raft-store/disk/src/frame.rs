@@ -23,7 +23,7 @@ const HEADER_LEN_FIELD: u16 = 24;
 
 /// An error from reading a framed file.
 #[derive(Debug, thiserror::Error)]
-pub enum FrameError {
+pub enum FramedFileError {
     /// The file does not exist.
     #[error("{path} does not exist")]
     Missing {
@@ -117,17 +117,17 @@ pub fn write_framed(
 /// Reads and validates the file at `path`, and returns its version and payload.
 ///
 /// # Errors
-/// [`FrameError::Missing`], [`FrameError::Corrupt`] or [`FrameError::Disk`].
-pub fn read_framed(disk: &dyn Disk, path: &Path, magic: [u8; 8]) -> Result<(u16, Vec<u8>), FrameError> {
-    let corrupt = |reason| FrameError::Corrupt { path: path.to_path_buf(), reason };
+/// [`FramedFileError::Missing`], [`FramedFileError::Corrupt`] or [`FramedFileError::Disk`].
+pub fn read_framed(disk: &dyn Disk, path: &Path, magic: [u8; 8]) -> Result<(u16, Vec<u8>), FramedFileError> {
+    let corrupt = |reason| FramedFileError::Corrupt { path: path.to_path_buf(), reason };
     let file = disk.open(path, OpenOptions::default()).map_err(|error| match error {
-        DiskError::NotFound { path } => FrameError::Missing { path },
-        other => FrameError::Disk(other),
+        DiskError::NotFound { path } => FramedFileError::Missing { path },
+        other => FramedFileError::Disk(other),
     })?;
-    let len = file.len().map_err(FrameError::Disk)?;
+    let len = file.len().map_err(FramedFileError::Disk)?;
     let len = usize::try_from(len).map_err(|_| corrupt("file is too large to load into memory"))?;
     let mut bytes = vec![0; len];
-    file.read_exact_at(&mut bytes, 0).map_err(FrameError::Disk)?;
+    file.read_exact_at(&mut bytes, 0).map_err(FramedFileError::Disk)?;
     let (version, payload) = decode(&bytes, magic).map_err(corrupt)?;
     Ok((version, payload.to_vec()))
 }

@@ -15,11 +15,11 @@ pub trait BlockingExecutor: Send + Sync {
 
 /// A cheap handle for running blocking disk work from async code.
 #[derive(Clone)]
-pub struct Io {
+pub struct BlockingIoRunner {
     executor: Option<Arc<dyn BlockingExecutor>>,
 }
 
-impl Io {
+impl BlockingIoRunner {
     /// Creates a handle that runs jobs on `executor`.
     #[must_use]
     pub fn new(executor: Arc<dyn BlockingExecutor>) -> Self {
@@ -56,7 +56,7 @@ impl Io {
     }
 }
 
-impl fmt::Debug for Io {
+impl fmt::Debug for BlockingIoRunner {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(if self.executor.is_some() { "Io(pool)" } else { "Io(inline)" })
     }
@@ -89,9 +89,9 @@ mod tests {
         }
     }
 
-    struct ThreadPerJob;
+    struct ThreadPerJobExecutor;
 
-    impl BlockingExecutor for ThreadPerJob {
+    impl BlockingExecutor for ThreadPerJobExecutor {
         fn submit(&self, job: Box<dyn FnOnce() + Send>) {
             thread::spawn(job);
         }
@@ -99,13 +99,13 @@ mod tests {
 
     #[test]
     fn result_is_returned_from_threaded_and_inline_jobs() {
-        assert_eq!(block_on(Io::inline().run(|| 7)), 7);
-        assert_eq!(block_on(Io::new(Arc::new(ThreadPerJob)).run(|| 8)), 8);
+        assert_eq!(block_on(BlockingIoRunner::inline().run(|| 7)), 7);
+        assert_eq!(block_on(BlockingIoRunner::new(Arc::new(ThreadPerJobExecutor)).run(|| 8)), 8);
     }
 
     #[test]
     #[should_panic(expected = "bad block")]
     fn job_panic_propagates_to_caller() {
-        block_on(Io::new(Arc::new(ThreadPerJob)).run(|| panic!("bad block")));
+        block_on(BlockingIoRunner::new(Arc::new(ThreadPerJobExecutor)).run(|| panic!("bad block")));
     }
 }

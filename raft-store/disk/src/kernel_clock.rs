@@ -6,7 +6,7 @@ use std::time::Duration;
 
 /// The synchronization status of the system clock, as reported by the kernel.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct KernelClock {
+pub struct KernelClockSyncStatus {
     /// True while a time daemon (NTP, PTP) keeps the clock synchronized.
     pub synchronized: bool,
     /// Maximum clock error, as estimated by the time daemon.
@@ -17,7 +17,7 @@ pub struct KernelClock {
 ///
 /// # Errors
 /// Returns the operating system error. Some sandboxes deny this system call.
-pub fn kernel_clock() -> io::Result<KernelClock> {
+pub fn kernel_clock() -> io::Result<KernelClockSyncStatus> {
     // SAFETY: `timex` contains only integers, so all zeros is a valid value. No mode bit is set, so the call
     // changes nothing.
     #[expect(unsafe_code, reason = "no crate offers a safe wrapper for this system call")]
@@ -29,7 +29,7 @@ pub fn kernel_clock() -> io::Result<KernelClock> {
         return Err(io::Error::last_os_error());
     }
     let max_error = u64::try_from(timex.maxerror).unwrap_or(u64::MAX);
-    Ok(KernelClock {
+    Ok(KernelClockSyncStatus {
         synchronized: state != libc::TIME_ERROR && timex.status & libc::STA_UNSYNC == 0,
         max_error: Duration::from_micros(max_error),
     })

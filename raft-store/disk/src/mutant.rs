@@ -452,7 +452,7 @@ pub const fn is_active(_mutant: Mutant) -> bool {
 }
 
 #[cfg(feature = "mutants")]
-pub use chosen::{ActivationError, activate, is_active};
+pub use chosen::{MutantActivationError, activate, is_active};
 
 #[cfg(feature = "mutants")]
 mod chosen {
@@ -467,7 +467,7 @@ mod chosen {
 
     /// An error from activating a mutant.
     #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-    pub enum ActivationError {
+    pub enum MutantActivationError {
         /// There is no mutant with that name.
         #[error("unknown mutant {0:?}")]
         Unknown(String),
@@ -479,15 +479,15 @@ mod chosen {
     /// Activates the mutant with this name for the lifetime of the process.
     ///
     /// # Errors
-    /// Returns an [`ActivationError`] and changes nothing if the name is unknown or a mutant is already
+    /// Returns an [`MutantActivationError`] and changes nothing if the name is unknown or a mutant is already
     /// active.
-    pub fn activate(name: &str) -> Result<&'static MutantInfo, ActivationError> {
+    pub fn activate(name: &str) -> Result<&'static MutantInfo, MutantActivationError> {
         let found = ALL.iter().find(|info| info.name == name);
-        let found = found.ok_or_else(|| ActivationError::Unknown(name.to_owned()))?;
+        let found = found.ok_or_else(|| MutantActivationError::Unknown(name.to_owned()))?;
         let number = found.mutant as u8;
         ACTIVE
             .compare_exchange(0, number, Ordering::Relaxed, Ordering::Relaxed)
-            .map_err(|_| ActivationError::AlreadyActive)?;
+            .map_err(|_| MutantActivationError::AlreadyActive)?;
         Ok(found)
     }
 
@@ -504,9 +504,9 @@ mod chosen {
         #[test]
         fn only_the_first_activated_mutant_is_active() {
             assert!(!ALL.iter().any(|info| is_active(info.mutant)));
-            assert_eq!(activate("no-such"), Err(ActivationError::Unknown("no-such".to_owned())));
+            assert_eq!(activate("no-such"), Err(MutantActivationError::Unknown("no-such".to_owned())));
             assert_eq!(activate("skip-fsync").map(|found| found.mutant), Ok(Mutant::SkipFsync));
-            assert_eq!(activate("ack-before-fsync"), Err(ActivationError::AlreadyActive));
+            assert_eq!(activate("ack-before-fsync"), Err(MutantActivationError::AlreadyActive));
             let active: Vec<_> = ALL.iter().filter(|info| is_active(info.mutant)).collect();
             assert_eq!(active.len(), 1);
         }

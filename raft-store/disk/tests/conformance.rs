@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use disk::faulty::FaultyDisk;
-use disk::frame::{FrameError, read_framed, write_framed};
+use disk::frame::{FramedFileError, read_framed, write_framed};
 use disk::{AlignedBuf, DIRECT_ALIGN, Disk, DiskError, DiskFile, OpenOptions, OsDisk};
 
 /// A directory that exists for the duration of a test.
@@ -316,7 +316,7 @@ fn direct_io_accepts_aligned_blocks(dir: &TestDir) {
 
 fn framed_files_are_replaced_atomically(dir: &TestDir) {
     let (disk, path) = (dir.disk.as_ref(), dir.path("state"));
-    assert!(matches!(read_framed(disk, &path, *b"ALTRTEST"), Err(FrameError::Missing { .. })));
+    assert!(matches!(read_framed(disk, &path, *b"ALTRTEST"), Err(FramedFileError::Missing { .. })));
     write_framed(disk, &path, *b"ALTRTEST", 1, &[9; 10_000]).unwrap();
     write_framed(disk, &path, *b"ALTRTEST", 2, b"short").unwrap();
     assert_eq!(read_framed(disk, &path, *b"ALTRTEST").unwrap(), (2, b"short".to_vec()));
@@ -326,10 +326,10 @@ fn framed_files_are_replaced_atomically(dir: &TestDir) {
 fn corrupt_framed_file_is_rejected(dir: &TestDir) {
     let (disk, path) = (dir.disk.as_ref(), dir.path("state"));
     write_framed(disk, &path, *b"ALTRTEST", 1, b"payload").unwrap();
-    assert!(matches!(read_framed(disk, &path, *b"ALTRELSE"), Err(FrameError::Corrupt { .. })));
+    assert!(matches!(read_framed(disk, &path, *b"ALTRELSE"), Err(FramedFileError::Corrupt { .. })));
     let write = OpenOptions { write: true, ..OpenOptions::default() };
     disk.open(&path, write).unwrap().write_at(b"q", 26).unwrap();
-    assert!(matches!(read_framed(disk, &path, *b"ALTRTEST"), Err(FrameError::Corrupt { .. })));
+    assert!(matches!(read_framed(disk, &path, *b"ALTRTEST"), Err(FramedFileError::Corrupt { .. })));
 }
 
 #[test]

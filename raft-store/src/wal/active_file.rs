@@ -6,7 +6,7 @@ use std::sync::Arc;
 use disk::{AlignedBuf, DiskError, DiskFile, OpenOptions};
 use tokio::time::Instant;
 
-use super::files::{LiveFile, NextFile, open_file};
+use super::files::{LiveFile, NextWalFileSource, open_file};
 use super::frame::{BLOCK_SIZE, FileHeader};
 use super::shared::WalShared;
 use crate::layout;
@@ -37,7 +37,7 @@ pub(super) fn start_file(
     salt: u64,
 ) -> Result<(ActiveFile, bool), DiskError> {
     let next_file = shared.files.take_next_file(Instant::now());
-    let (NextFile::Spare(number) | NextFile::OnDemand(number)) = next_file;
+    let (NextWalFileSource::Spare(number) | NextWalFileSource::OnDemand(number)) = next_file;
     let path = layout::recycle_file(&shared.root, number);
     let header = FileHeader { direct, seq, salt, first_lsn, previous_last_lsn: first_lsn - 1 };
     let result = write_header(shared, &path, header, next_file);
@@ -63,10 +63,10 @@ fn write_header(
     shared: &WalShared,
     path: &Path,
     header: FileHeader,
-    next_file: NextFile,
+    next_file: NextWalFileSource,
 ) -> Result<(Arc<dyn DiskFile>, bool), DiskError> {
     let (file, direct) = open_file(shared.disk.as_ref(), path, header.direct)?;
-    if matches!(next_file, NextFile::OnDemand(_)) {
+    if matches!(next_file, NextWalFileSource::OnDemand(_)) {
         file.zero_range(0, ON_DEMAND_ZERO_BYTES.min(shared.config.file_bytes))?;
     }
     let mut block = AlignedBuf::with_capacity(BLOCK_SIZE);

@@ -13,7 +13,7 @@ use tokio::sync::Semaphore;
 
 /// A limit on outstanding WAL bytes that applies backpressure to writers. Cheap to clone.
 #[derive(Debug, Clone)]
-pub struct ByteBudget {
+pub struct WalSpaceBudget {
     inner: Arc<BudgetState>,
     /// The configured limit, which applies while the disk has enough space.
     configured_limit: usize,
@@ -37,14 +37,14 @@ struct BudgetUsage {
     deficit: usize,
 }
 
-/// Bytes reserved from a [`ByteBudget`]. Dropping the permit returns them to the budget.
+/// Bytes reserved from a [`WalSpaceBudget`]. Dropping the permit returns them to the budget.
 #[derive(Debug)]
-pub struct BudgetPermit {
+pub struct WalSpacePermit {
     bytes: usize,
     inner: Arc<BudgetState>,
 }
 
-impl ByteBudget {
+impl WalSpaceBudget {
     pub(crate) fn new(limit: u64) -> Self {
         let limit = clamp_bytes(limit);
         let usage = BudgetUsage { limit, used: 0, deficit: 0 };
@@ -57,23 +57,23 @@ impl ByteBudget {
     ///
     /// # Cancel safety
     /// Dropping the future reserves nothing.
-    pub async fn acquire(&self, bytes: u64) -> BudgetPermit {
+    pub async fn acquire(&self, bytes: u64) -> WalSpacePermit {
         let bytes = self.cap_to_limit(bytes);
         // The semaphore is never closed, so this cannot fail. If it did, an empty permit would be the correct
         // result.
         match self.inner.free.acquire_many(permit_count(bytes)).await {
             Ok(permit) => permit.forget(),
-            Err(_) => return BudgetPermit { bytes: 0, inner: Arc::clone(&self.inner) },
+            Err(_) => return WalSpacePermit { bytes: 0, inner: Arc::clone(&self.inner) },
         }
-        BudgetPermit { bytes, inner: Arc::clone(&self.inner) }
+        WalSpacePermit { bytes, inner: Arc::clone(&self.inner) }
     }
 
     /// Reserves `bytes` if they are available immediately.
     #[must_use]
-    pub fn try_acquire(&self, bytes: u64) -> Option<BudgetPermit> {
+    pub fn try_acquire(&self, bytes: u64) -> Option<WalSpacePermit> {
         let bytes = self.cap_to_limit(bytes);
         self.inner.free.try_acquire_many(permit_count(bytes)).ok()?.forget();
-        Some(BudgetPermit { bytes, inner: Arc::clone(&self.inner) })
+        Some(WalSpacePermit { bytes, inner: Arc::clone(&self.inner) })
     }
 
     /// Returns the number of bytes that can be reserved immediately.
@@ -145,7 +145,7 @@ impl BudgetState {
     }
 }
 
-impl BudgetPermit {
+impl WalSpacePermit {
     /// Returns the number of bytes that this permit holds.
     #[must_use]
     pub fn bytes(&self) -> u64 {
@@ -153,7 +153,7 @@ impl BudgetPermit {
     }
 }
 
-impl Drop for BudgetPermit {
+impl Drop for WalSpacePermit {
     fn drop(&mut self) {
         let mut usage = self.inner.lock();
         self.inner.refund(&mut usage, self.bytes);
@@ -176,7 +176,7 @@ mod tests {
 
     #[test]
     fn dropped_permit_returns_its_bytes() {
-        let budget = ByteBudget::new(100);
+        let budget = WalSpaceBudget::new(100);
         let permit = budget.try_acquire(60).unwrap();
         assert!(budget.try_acquire(60).is_none());
         drop(permit);
@@ -185,7 +185,7 @@ mod tests {
 
     #[test]
     fn written_bytes_count_until_they_are_released() {
-        let budget = ByteBudget::new(100);
+        let budget = WalSpaceBudget::new(100);
         budget.record_written(70);
         assert_eq!((budget.available(), budget.outstanding()), (30, 70));
         budget.record_written(70);
@@ -196,7 +196,7 @@ mod tests {
 
     #[test]
     fn waiter_acquires_permit_when_file_is_released() {
-        let budget = ByteBudget::new(100);
+        let budget = WalSpaceBudget::new(100);
         budget.record_written(100);
         let mut waiting = Box::pin(budget.acquire(10));
         assert!((&mut waiting).now_or_never().is_none());
@@ -206,7 +206,7 @@ mod tests {
 
     #[test]
     fn lowered_limit_rejects_permits_until_it_is_raised() {
-        let budget = ByteBudget::new(100);
+        let budget = WalSpaceBudget::new(100);
         budget.record_written(40);
         budget.set_limit(40);
         assert!(budget.is_reduced() && budget.try_acquire(1).is_none());
@@ -219,7 +219,7 @@ mod tests {
 
     #[test]
     fn oversized_request_is_capped_at_the_limit() {
-        let budget = ByteBudget::new(100);
+        let budget = WalSpaceBudget::new(100);
         assert_eq!(budget.try_acquire(1000).map(|permit| permit.bytes()), Some(100));
     }
 }

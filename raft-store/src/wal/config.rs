@@ -4,7 +4,7 @@ use disk::FreeSpaceReserve;
 
 use super::error::WalError;
 use super::frame;
-use crate::observer::Observer;
+use crate::observer::WalEventObserver;
 
 /// Minimum size of a WAL file in bytes. A file must hold at least a few blocks.
 const FILE_BYTES_MIN: u64 = 64 << 10;
@@ -46,7 +46,7 @@ pub struct WalConfig {
     /// Default: no reserve.
     pub disk_reserve: FreeSpaceReserve,
     /// Receives the events of the WAL. Default: no listener.
-    pub observer: Observer,
+    pub observer: WalEventObserver,
 }
 
 impl Default for WalConfig {
@@ -62,7 +62,7 @@ impl Default for WalConfig {
             tail_cache_bytes: 64 << 20,
             relocate_after_files: 8,
             disk_reserve: FreeSpaceReserve::default(),
-            observer: Observer::default(),
+            observer: WalEventObserver::default(),
         }
     }
 }

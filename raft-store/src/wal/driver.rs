@@ -19,7 +19,7 @@ const STALL_RETRY_BACKOFF: Duration = Duration::from_millis(200);
 pub fn drive_in_thread(mut writer: WalWriter) -> std::io::Result<WalThread> {
     let shared = Arc::clone(&writer.shared);
     let thread = std::thread::Builder::new().name("wal".into()).spawn(move || {
-        let _guard = FailOnPanic(Arc::clone(&writer.shared));
+        let _guard = WriterPanicGuard(Arc::clone(&writer.shared));
         loop {
             match writer.step(WaitMode::Block) {
                 StepOutcome::Closed | StepOutcome::Failed => return,
@@ -64,9 +64,9 @@ pub async fn drive_in_task(mut writer: WalWriter) {
 }
 
 /// Marks the WAL as failed if the writer panics, so that pending requests do not wait forever.
-struct FailOnPanic(Arc<WalShared>);
+struct WriterPanicGuard(Arc<WalShared>);
 
-impl Drop for FailOnPanic {
+impl Drop for WriterPanicGuard {
     fn drop(&mut self) {
         if std::thread::panicking() {
             self.0.fail(&WalError::Failed { reason: "the WAL writer panicked".to_owned() });

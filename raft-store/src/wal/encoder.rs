@@ -7,7 +7,7 @@ use bytes::Bytes;
 use disk::memory_len;
 use disk::mutant::{self, Mutant};
 
-use super::frame::{self, BLOCK_SIZE, FRAME_HEADER_LEN, FrameHeader, FrameKind, WriteStart};
+use super::frame::{self, BLOCK_SIZE, FRAME_HEADER_LEN, FrameHeader, FrameKind, WriteStartFrameBody};
 use super::group_state::WalGroup;
 use super::request_queue::{WalOp, WalRequest};
 use super::shared::WalShared;
@@ -16,7 +16,7 @@ use crate::entry;
 use crate::observer::WalEvent;
 use crate::types::LogPosition;
 
-/// Limits on the group list in a `WriteStart` frame: the maximum number of groups, and the divisor that caps
+/// Limits on the group list in a `WriteStartFrameBody` frame: the maximum number of groups, and the divisor that caps
 /// the list at a fraction of the file size.
 const MAX_LISTED_GROUPS: u64 = 8192;
 const GROUP_LIST_FILE_DIVISOR: u64 = 64;
@@ -31,17 +31,17 @@ pub(super) struct EncodedEntry {
 }
 
 /// A batch of requests that has been encoded into the write buffer but not written to a file yet.
-pub(super) struct PendingWrite {
+pub(super) struct EncodedRequestBatch {
     pub(super) requests: Vec<WalRequest>,
     pub(super) first_lsn: u64,
-    /// Number of frames encoded for Raft groups, excluding the `WriteStart` and `Pad` frames.
+    /// Number of frames encoded for Raft groups, excluding the `WriteStartFrameBody` and `Pad` frames.
     pub(super) frames: usize,
     pub(super) entries: Vec<EncodedEntry>,
     pub(super) groups: BTreeSet<u64>,
 }
 
 /// The contents of a frame before it is encoded.
-struct Frame {
+struct UnencodedFrame {
     kind: FrameKind,
     flags: u8,
     /// The group ID, Raft index and Raft term.
@@ -53,7 +53,7 @@ struct Frame {
     use_page_cache: bool,
 }
 
-impl Frame {
+impl UnencodedFrame {
     fn new(kind: FrameKind, group_index_term: [u64; 3], body: impl Into<Bytes>) -> Self {
         Self { kind, flags: 0, group_index_term, body: body.into(), crc: None, use_page_cache: true }
     }
@@ -105,7 +105,12 @@ impl FrameEncoder {
     ///
     /// Groups with a large, locally proposed entry are encoded last, so that everything before them can be
     /// written as one contiguous range with direct I/O.
-    pub(super) fn encode(&mut self, requests: Vec<WalRequest>, salt: u64, durable_lsn: u64) -> PendingWrite {
+    pub(super) fn encode(
+        &mut self,
+        requests: Vec<WalRequest>,
+        salt: u64,
+        durable_lsn: u64,
+    ) -> EncodedRequestBatch {
         assert_eq!(self.buf.len(), 0, "the previous write must finish before the next one is encoded");
         self.salt = salt;
         let first_lsn = self.next_lsn;
@@ -124,7 +129,7 @@ impl FrameEncoder {
         }
         let frames = memory_len(self.next_lsn - first_lsn) - 1;
         self.put_pad();
-        PendingWrite { requests, first_lsn, frames, entries, groups }
+        EncodedRequestBatch { requests, first_lsn, frames, entries, groups }
     }
 
     /// Clears the buffer after it has been written, and remembers which groups had frames in it.
@@ -136,14 +141,14 @@ impl FrameEncoder {
     }
 
     fn put_write_start(&mut self, durable_lsn: u64) {
-        let start = WriteStart {
+        let start = WriteStartFrameBody {
             durable_lsn,
             previous_first_lsn: self.previous_first_lsn,
             previous_groups: self.previous_groups.as_ref().map(|groups| groups.iter().copied().collect()),
         };
         let mut body = Vec::new();
         start.encode(&mut body);
-        self.put_frame(Frame::new(FrameKind::WriteStart, [0; 3], body));
+        self.put_frame(UnencodedFrame::new(FrameKind::WriteStartFrameBody, [0; 3], body));
     }
 
     fn put_op(&mut self, op: &WalOp, entries: &mut Vec<EncodedEntry>, groups: &mut BTreeSet<u64>) {
@@ -169,7 +174,7 @@ impl FrameEncoder {
                 let flags = frame::entry_flags(*kind, *relocated);
                 let group_index_term = [group.group, *index, *term];
                 let (body, use_page_cache) = (body.clone(), *is_own || !self.is_direct);
-                self.put_frame(Frame {
+                self.put_frame(UnencodedFrame {
                     kind: FrameKind::Entry,
                     flags,
                     group_index_term,
@@ -203,18 +208,26 @@ impl FrameEncoder {
                     entry::VOTE_LEN,
                     "an encoded vote must have the length that recovery expects"
                 );
-                self.put_frame(Frame::new(FrameKind::Vote, [group.group, 0, vote.leader_id.term], body));
+                self.put_frame(UnencodedFrame::new(
+                    FrameKind::Vote,
+                    [group.group, 0, vote.leader_id.term],
+                    body,
+                ));
                 self.defer_event(|| WalEvent::VoteDurable { owner: group.owner(), vote: *vote });
                 self.track_group(group, groups);
             }
             WalOp::Truncate { .. } if mutant::is_active(Mutant::TruncateNotPersisted) => {}
             WalOp::Truncate { group, from } => {
-                self.put_frame(Frame::new(FrameKind::Truncate, [group.group, *from, 0], Bytes::new()));
+                self.put_frame(UnencodedFrame::new(
+                    FrameKind::Truncate,
+                    [group.group, *from, 0],
+                    Bytes::new(),
+                ));
                 self.defer_event(|| WalEvent::TruncateDurable { owner: group.owner(), from: *from });
                 self.track_group(group, groups);
             }
             WalOp::Purge { group, upto } => {
-                self.put_frame(Frame::new(
+                self.put_frame(UnencodedFrame::new(
                     FrameKind::Purge,
                     [group.group, upto.index, upto.term],
                     Bytes::new(),
@@ -232,7 +245,7 @@ impl FrameEncoder {
         let mut body = group.replica.to_le_bytes().to_vec();
         body.extend_from_slice(group.topic.as_bytes());
         body.extend_from_slice(&group.partition.to_le_bytes());
-        self.put_frame(Frame::new(FrameKind::GroupCreate, [group.group, 0, 0], body));
+        self.put_frame(UnencodedFrame::new(FrameKind::GroupCreate, [group.group, 0, 0], body));
         group.lock().created_lsn = lsn;
         self.defer_event(|| WalEvent::Created { owner: group.owner() });
         self.track_group(group, groups);
@@ -240,7 +253,7 @@ impl FrameEncoder {
 
     fn put_delete(&mut self, group: &Arc<WalGroup>, groups: &mut BTreeSet<u64>) {
         let body = group.replica.to_le_bytes().to_vec();
-        self.put_frame(Frame::new(FrameKind::GroupDelete, [group.group, 0, 0], body));
+        self.put_frame(UnencodedFrame::new(FrameKind::GroupDelete, [group.group, 0, 0], body));
         self.shared.emit(|| WalEvent::Deleting { owner: group.owner() });
         self.defer_event(|| WalEvent::Deleted { owner: group.owner() });
         groups.insert(group.group);
@@ -265,7 +278,7 @@ impl FrameEncoder {
         };
         if let Some(upto) = committed {
             let group_index_term = [group.group, upto.index, upto.term];
-            self.put_frame(Frame::new(FrameKind::Committed, group_index_term, Bytes::new()));
+            self.put_frame(UnencodedFrame::new(FrameKind::Committed, group_index_term, Bytes::new()));
             self.defer_event(|| WalEvent::CommittedDurable { owner: group.owner(), upto });
             groups.insert(group.group);
         }
@@ -301,8 +314,9 @@ impl FrameEncoder {
     }
 
     /// Appends one frame to the write buffer.
-    fn put_frame(&mut self, frame: Frame) {
-        let Frame { kind, flags, group_index_term: [group, index, term], body, crc, use_page_cache } = frame;
+    fn put_frame(&mut self, frame: UnencodedFrame) {
+        let UnencodedFrame { kind, flags, group_index_term: [group, index, term], body, crc, use_page_cache } =
+            frame;
         let body_len = u32::try_from(body.len()).unwrap_or(u32::MAX);
         assert!(body_len < u32::MAX, "body length must have been limited to half a file on append");
         let body_crc = crc.unwrap_or_else(|| crc32c::crc32c(&body));
@@ -319,7 +333,7 @@ impl FrameEncoder {
             remaining => remaining,
         };
         let zeros = vec![0; pad_len - FRAME_HEADER_LEN];
-        self.put_frame(Frame::new(FrameKind::Pad, [0; 3], zeros));
+        self.put_frame(UnencodedFrame::new(FrameKind::Pad, [0; 3], zeros));
         assert!(self.buf.len().is_multiple_of(BLOCK_SIZE), "the next write must start on a block boundary");
     }
 }

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 use super::config::{DirectIoMode, WalConfig};
 use crate::layout;
-use crate::observer::{Observer, WalEvent};
+use crate::observer::{WalEvent, WalEventObserver};
 
 /// Number of spare files that are preallocated. Released files are also recycled as spares, up to the
 /// configured pool size. Zeroing the entire pool on the first start would delay it by seconds.
@@ -66,13 +66,13 @@ pub(crate) struct WalFiles {
     disk_reserve: FreeSpaceReserve,
     /// Whether files are zeroed with direct I/O.
     direct: bool,
-    observer: Observer,
+    observer: WalEventObserver,
     table: Mutex<FileTable>,
 }
 
 /// The file that will become the next active file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum NextFile {
+pub(crate) enum NextWalFileSource {
     /// An existing spare file, either zeroed or recycled.
     Spare(u64),
     /// No spare file was available, so this file must be created on demand.
@@ -169,27 +169,29 @@ impl WalFiles {
     }
 
     /// Takes a spare file from the pool, or allocates the number of a new file if the pool is empty.
-    pub(crate) fn take_next_file(&self, now: Instant) -> NextFile {
+    pub(crate) fn take_next_file(&self, now: Instant) -> NextWalFileSource {
         let mut table = self.lock();
         table.filled_fast = table.newest_started_at.is_some_and(|newest_started_at| {
             now.saturating_duration_since(newest_started_at) < FAST_FILL_THRESHOLD
         });
         table.newest_started_at = Some(now);
         match table.spare.pop_first() {
-            Some(number) => NextFile::Spare(number),
+            Some(number) => NextWalFileSource::Spare(number),
             None => {
                 table.next_number += 1;
-                NextFile::OnDemand(table.next_number - 1)
+                NextWalFileSource::OnDemand(table.next_number - 1)
             }
         }
     }
 
     /// Returns a file that could not be started to the pool. A file that was created on demand is removed
     /// instead, because a partially created file is useless.
-    pub(crate) fn return_to_pool(&self, next_file: NextFile) {
+    pub(crate) fn return_to_pool(&self, next_file: NextWalFileSource) {
         match next_file {
-            NextFile::Spare(number) => drop(self.lock().spare.insert(number)),
-            NextFile::OnDemand(number) => drop(self.disk.remove(&layout::recycle_file(&self.root, number))),
+            NextWalFileSource::Spare(number) => drop(self.lock().spare.insert(number)),
+            NextWalFileSource::OnDemand(number) => {
+                drop(self.disk.remove(&layout::recycle_file(&self.root, number)))
+            }
         }
     }
 

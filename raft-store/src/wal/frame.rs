@@ -17,7 +17,7 @@
 //! | 48 | 24 | reserved, 0 |
 //! | 72 | 4 | CRC-32C of bytes 0..72 |
 //!
-//! The header block is followed by frames. Each write starts on a block boundary with a `WriteStart` frame
+//! The header block is followed by frames. Each write starts on a block boundary with a `WriteStartFrameBody` frame
 //! and is padded to the next boundary with a `Pad` frame. A frame consists of the following header, the body,
 //! and zero padding to a multiple of 8 bytes:
 //!
@@ -47,7 +47,7 @@
 //! | 255 Pad | – | zeros |
 //!
 //! Every frame checksum includes the salt, which invalidates stale frames in a recycled file. The group list
-//! in `WriteStart` lets recovery determine which groups had frames in a corrupt write.
+//! in `WriteStartFrameBody` lets recovery determine which groups had frames in a corrupt write.
 
 use bytes::{Buf, BufMut};
 
@@ -55,7 +55,7 @@ use bytes::{Buf, BufMut};
 pub(crate) const BLOCK_SIZE: usize = disk::DIRECT_ALIGN;
 /// The size of a frame header in bytes.
 pub(crate) const FRAME_HEADER_LEN: usize = 48;
-/// The `count` value of a `WriteStart` frame that omits the group list.
+/// The `count` value of a `WriteStartFrameBody` frame that omits the group list.
 const GROUPS_NOT_LISTED: u32 = u32::MAX;
 const FILE_MAGIC: &[u8; 8] = b"ALTRWAL1";
 const FILE_VERSION: u16 = 1;
@@ -82,7 +82,7 @@ const PAYLOAD_KIND_SHIFT: u8 = 4;
 #[repr(u8)]
 pub(crate) enum FrameKind {
     /// Marks the start of a write.
-    WriteStart = 0,
+    WriteStartFrameBody = 0,
     /// One Raft log entry.
     Entry = 1,
     /// A Raft vote.
@@ -104,7 +104,7 @@ pub(crate) enum FrameKind {
 impl FrameKind {
     fn from_byte(byte: u8) -> Option<Self> {
         Some(match byte {
-            0 => Self::WriteStart,
+            0 => Self::WriteStartFrameBody,
             1 => Self::Entry,
             2 => Self::Vote,
             3 => Self::Truncate,
@@ -193,9 +193,9 @@ fn header_crc(bytes: &[u8; FRAME_HEADER_LEN], salt: u64) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c(&salt.to_le_bytes()), &bytes[..44])
 }
 
-/// The body of a `WriteStart` frame.
+/// The body of a `WriteStartFrameBody` frame.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub(crate) struct WriteStart {
+pub(crate) struct WriteStartFrameBody {
     /// All frames up to this LSN were durable before this write started.
     pub(crate) durable_lsn: u64,
     /// The first LSN of the previous write, or 0 if this is the first write since the WAL was opened.
@@ -204,7 +204,7 @@ pub(crate) struct WriteStart {
     pub(crate) previous_groups: Option<Vec<u64>>,
 }
 
-impl WriteStart {
+impl WriteStartFrameBody {
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         out.put_u64_le(self.durable_lsn);
         out.put_u64_le(self.previous_first_lsn);
@@ -351,10 +351,10 @@ mod tests {
     #[test]
     fn write_start_round_trips() {
         for previous_groups in [None, Some(vec![]), Some(vec![1, 9])] {
-            let start = WriteStart { durable_lsn: 4, previous_first_lsn: 2, previous_groups };
+            let start = WriteStartFrameBody { durable_lsn: 4, previous_first_lsn: 2, previous_groups };
             let mut body = Vec::new();
             start.encode(&mut body);
-            assert_eq!(WriteStart::decode(&body), Some(start));
+            assert_eq!(WriteStartFrameBody::decode(&body), Some(start));
         }
     }
 
@@ -363,7 +363,7 @@ mod tests {
         fn decoding_arbitrary_bytes_never_panics(bytes: [u8; FRAME_HEADER_LEN], block: Vec<u8>, salt: u64) {
             let _ = FrameHeader::decode(&bytes, salt);
             let _ = FileHeader::decode(&block);
-            let _ = WriteStart::decode(&block);
+            let _ = WriteStartFrameBody::decode(&block);
         }
     }
 }

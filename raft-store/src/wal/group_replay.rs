@@ -6,12 +6,12 @@ use disk::mutant::{self, Mutant};
 
 use super::frame::{FrameHeader, FrameKind};
 use super::group_state::{EntrySlot, WalGroup, WalGroupState};
-use crate::checkpoint::CheckpointGroup;
+use crate::checkpoint::CheckpointedGroupState;
 use crate::types::{LogPosition, Vote};
 
 /// The state of one group while its frames are being replayed.
-pub(super) struct GroupReplay {
-    pub(super) base: CheckpointGroup,
+pub(super) struct GroupReplayState {
+    pub(super) base: CheckpointedGroupState,
     slots: BTreeMap<u64, EntrySlot>,
     /// Entries that were durable but are no longer readable, as a map from index to term.
     pub(super) lost_entries: BTreeMap<u64, u64>,
@@ -22,8 +22,8 @@ pub(super) struct GroupReplay {
     committed_by_term: BTreeMap<u64, LogPosition>,
 }
 
-impl GroupReplay {
-    pub(super) fn new(base: CheckpointGroup) -> Self {
+impl GroupReplayState {
+    pub(super) fn new(base: CheckpointedGroupState) -> Self {
         let (purged, committed) = (base.purged, base.committed.map(|upto| (upto.term, upto)));
         Self {
             base,

@@ -8,9 +8,9 @@ use bytes::Bytes;
 use disk::{locked, memory_len};
 use uuid::Uuid;
 
-use crate::checkpoint::FlushMark;
+use crate::checkpoint::ReplicaFlushPosition;
 use crate::entry;
-use crate::observer::{GroupReplica, RecoveredEntry, WalEvent};
+use crate::observer::{GroupReplicaId, RecoveredEntry, WalEvent};
 use crate::types::{LogPosition, Payload, Vote};
 
 /// Memory overhead per entry in bytes, in addition to its body. It counts against the tail cache limit.
@@ -66,7 +66,7 @@ pub(crate) struct WalGroupState {
     pub(crate) committed: Option<LogPosition>,
     /// Whether `committed` is newer than the commit index recorded in the WAL.
     pub(crate) committed_dirty: bool,
-    pub(crate) flush_mark: Option<FlushMark>,
+    pub(crate) flush_mark: Option<ReplicaFlushPosition>,
     /// The LSN of the group's `GroupCreate` frame, or 0 until that frame is written.
     pub(crate) created_lsn: u64,
     pub(crate) deleted: bool,
@@ -79,7 +79,7 @@ pub(crate) struct WalGroupState {
 
 /// The result of looking up an entry: either its cached payload or its location on disk.
 #[derive(Debug, Clone)]
-pub(crate) enum EntryLookup {
+pub(crate) enum EntryLookupResult {
     Memory { index: u64, term: u64, payload: Payload },
     Disk { index: u64, slot: EntrySlot, location: FrameLocation },
 }
@@ -90,8 +90,8 @@ impl WalGroup {
     }
 
     /// Returns the replica that owns this log.
-    pub(crate) fn owner(&self) -> GroupReplica {
-        GroupReplica { group: self.group, replica: self.replica }
+    pub(crate) fn owner(&self) -> GroupReplicaId {
+        GroupReplicaId { group: self.group, replica: self.replica }
     }
 
     /// Builds the observer's `Recovered` event for this log.
@@ -232,7 +232,7 @@ impl WalGroupState {
 
     /// Looks up the entries in `start..end` that exist in the log. Stops at `max_bytes`, but returns at least
     /// one entry if there is any.
-    pub(crate) fn lookup(&self, start: u64, end: u64, max_bytes: u64) -> Vec<EntryLookup> {
+    pub(crate) fn lookup(&self, start: u64, end: u64, max_bytes: u64) -> Vec<EntryLookupResult> {
         let mut entries = Vec::new();
         let mut bytes = 0;
         for index in start.max(self.first_index)..end {
@@ -243,9 +243,9 @@ impl WalGroupState {
             }
             entries.push(match (&slot.payload, slot.location) {
                 (Some(payload), _) => {
-                    EntryLookup::Memory { index, term: slot.term, payload: payload.clone() }
+                    EntryLookupResult::Memory { index, term: slot.term, payload: payload.clone() }
                 }
-                (None, Some(location)) => EntryLookup::Disk { index, slot: slot.clone(), location },
+                (None, Some(location)) => EntryLookupResult::Disk { index, slot: slot.clone(), location },
                 // Cannot happen: a payload is only evicted after its location is known.
                 (None, None) => break,
             });
@@ -307,10 +307,10 @@ mod tests {
         assert!(matches!(
             entries[..],
             [
-                EntryLookup::Disk { .. },
-                EntryLookup::Disk { .. },
-                EntryLookup::Memory { .. },
-                EntryLookup::Memory { .. }
+                EntryLookupResult::Disk { .. },
+                EntryLookupResult::Disk { .. },
+                EntryLookupResult::Memory { .. },
+                EntryLookupResult::Memory { .. }
             ]
         ));
         assert_eq!(state.purge(LogPosition { term: 1, index: 4 }), 0);

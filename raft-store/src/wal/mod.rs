@@ -44,20 +44,20 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex};
 
-use disk::{Disk, Io};
+use disk::{BlockingIoRunner, Disk};
 use tokio::sync::watch;
 use uuid::Uuid;
 
 use crate::layout;
-use crate::log_store::GroupLog;
+use crate::log_store::RaftGroupLogStore;
 use crate::metrics::WalMetrics;
-use crate::types::StoreConfig;
+use crate::types::SupportedRaftTypeConfig;
 
-pub use budget::{BudgetPermit, ByteBudget};
+pub use budget::{WalSpaceBudget, WalSpacePermit};
 pub use config::{DirectIoMode, WalConfig};
 pub use driver::{WalThread, drive_in_task, drive_in_thread};
 pub use error::WalError;
-pub use recovery_result::{RecoveredGroup, Recovery, RecoveryReport};
+pub use recovery_result::{RecoveredGroup, RecoveryReport, WalRecoveryResult};
 pub use release::CheckpointReport;
 pub(crate) use shared::WalShared;
 pub use writer::{StepOutcome, WaitMode, WalWriter};
@@ -71,7 +71,7 @@ const OLDEST_GROUPS_MAX: usize = 16;
 
 /// The parameters for creating the log of a Raft group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct GroupSpec {
+pub struct GroupLogSpec {
     /// The Raft group ID.
     pub group: u64,
     /// The ID of the group's replica on this broker.
@@ -130,11 +130,11 @@ impl Wal {
     /// [`WalError::Unrecoverable`] if votes would be lost, [`WalError::Config`], or [`WalError::Disk`].
     pub fn open(
         disk: Arc<dyn Disk>,
-        io: Io,
+        io: BlockingIoRunner,
         root: &Path,
         config: WalConfig,
         random: impl FnMut() -> u64 + Send + 'static,
-    ) -> Result<(Self, WalWriter, Recovery), WalError> {
+    ) -> Result<(Self, WalWriter, WalRecoveryResult), WalError> {
         config.validate()?;
         let recovered = recovery::recover(&disk, root, &config)?;
         let files = WalFiles::new(Arc::clone(&disk), root.to_path_buf(), &config);
@@ -144,7 +144,7 @@ impl Wal {
             io,
             queue: RequestQueue::default(),
             files,
-            budget: ByteBudget::new(config.max_outstanding_bytes - config.reserved_bytes),
+            budget: WalSpaceBudget::new(config.max_outstanding_bytes - config.reserved_bytes),
             metrics: WalMetrics::default(),
             cached_bytes: AtomicU64::new(0),
             failed: watch::Sender::new(None),
@@ -154,7 +154,7 @@ impl Wal {
             config,
         });
         shared.emit_recovered_events();
-        let recovery = Recovery::from_groups(&shared.lock_groups(), recovered.report);
+        let recovery = WalRecoveryResult::from_groups(&shared.lock_groups(), recovered.report);
         let writer = WalWriter::start(&shared, recovered.resume, Box::new(random))?;
         shared.replenish_spare_files();
         Ok((Self { shared }, writer, recovery))
@@ -164,7 +164,7 @@ impl Wal {
     ///
     /// # Errors
     /// [`WalError::ReplicaMismatch`], [`WalError::Corrupt`], or [`WalError::Failed`] if the WAL has failed.
-    pub async fn create_group(&self, spec: GroupSpec) -> Result<(), WalError> {
+    pub async fn create_group(&self, spec: GroupLogSpec) -> Result<(), WalError> {
         let receiver = {
             let mut groups = self.shared.lock_groups();
             let op = match groups.get(&spec.group) {
@@ -216,16 +216,20 @@ impl Wal {
     ///
     /// # Errors
     /// [`WalError::UnknownGroup`], [`WalError::ReplicaMismatch`] or [`WalError::Corrupt`].
-    pub fn log<C: StoreConfig>(&self, group: u64, replica: u64) -> Result<GroupLog<C>, WalError> {
+    pub fn log<C: SupportedRaftTypeConfig>(
+        &self,
+        group: u64,
+        replica: u64,
+    ) -> Result<RaftGroupLogStore<C>, WalError> {
         self.untyped_log(group, replica)
     }
 
     /// Like [`Wal::log`], but does not require an openraft type configuration.
-    pub(crate) fn untyped_log<C>(&self, group: u64, replica: u64) -> Result<GroupLog<C>, WalError> {
+    pub(crate) fn untyped_log<C>(&self, group: u64, replica: u64) -> Result<RaftGroupLogStore<C>, WalError> {
         let groups = self.shared.lock_groups();
         let existing = groups.get(&group).ok_or(WalError::UnknownGroup { group })?;
         let existing = check_replica(existing, replica)?;
-        Ok(GroupLog::new(Arc::clone(&self.shared), Arc::clone(existing)))
+        Ok(RaftGroupLogStore::new(Arc::clone(&self.shared), Arc::clone(existing)))
     }
 
     /// Returns the current state of a group's log in the form that recovery reports it, or `None` if the
@@ -237,7 +241,7 @@ impl Wal {
 
     /// Returns the budget that limits outstanding WAL bytes.
     #[must_use]
-    pub fn budget(&self) -> &ByteBudget {
+    pub fn budget(&self) -> &WalSpaceBudget {
         &self.shared.budget
     }
 

@@ -9,7 +9,7 @@ use disk::memory_len;
 use super::error::WalError;
 use super::files::WalFiles;
 use super::frame::FRAME_HEADER_LEN;
-use super::group_state::{EntryLookup, EntrySlot, FrameLocation, WalGroup};
+use super::group_state::{EntryLookupResult, EntrySlot, FrameLocation, WalGroup};
 use super::shared::WalShared;
 use crate::entry;
 use crate::types::{Entry, LogPosition, Payload};
@@ -32,7 +32,7 @@ impl WalShared {
         max_bytes: u64,
     ) -> Result<Vec<Entry>, WalError> {
         let lookups = group.lock().lookup(start, end, max_bytes);
-        if lookups.iter().all(|lookup| matches!(lookup, EntryLookup::Memory { .. })) {
+        if lookups.iter().all(|lookup| matches!(lookup, EntryLookupResult::Memory { .. })) {
             return Ok(lookups.into_iter().filter_map(cached_entry).collect());
         }
         loop {
@@ -46,22 +46,27 @@ impl WalShared {
         }
     }
 
-    fn load_entries(&self, group: &WalGroup, lookups: Vec<EntryLookup>) -> Result<Vec<Entry>, WalError> {
+    fn load_entries(
+        &self,
+        group: &WalGroup,
+        lookups: Vec<EntryLookupResult>,
+    ) -> Result<Vec<Entry>, WalError> {
         let mut entries = Vec::with_capacity(lookups.len());
         for lookup in lookups {
             match lookup {
-                EntryLookup::Memory { index, term, payload } => {
+                EntryLookupResult::Memory { index, term, payload } => {
                     entries.push(build_entry(index, term, payload))
                 }
-                EntryLookup::Disk { index, slot, location } => match read_slot(&self.files, &slot, location)?
-                {
-                    Some(payload) => entries.push(build_entry(index, slot.term, payload)),
-                    None => match self.retry_read(group, index, &slot) {
-                        Some(Ok(payload)) => entries.push(build_entry(index, slot.term, payload)),
-                        Some(Err(error)) => return Err(error),
-                        None => entries.clear(),
-                    },
-                },
+                EntryLookupResult::Disk { index, slot, location } => {
+                    match read_slot(&self.files, &slot, location)? {
+                        Some(payload) => entries.push(build_entry(index, slot.term, payload)),
+                        None => match self.retry_read(group, index, &slot) {
+                            Some(Ok(payload)) => entries.push(build_entry(index, slot.term, payload)),
+                            Some(Err(error)) => return Err(error),
+                            None => entries.clear(),
+                        },
+                    }
+                }
             }
         }
         Ok(entries)
@@ -96,10 +101,10 @@ fn read_slot(
     Ok(entry::decode_payload(slot.kind, Bytes::from(body)).ok())
 }
 
-fn cached_entry(lookup: EntryLookup) -> Option<Entry> {
+fn cached_entry(lookup: EntryLookupResult) -> Option<Entry> {
     match lookup {
-        EntryLookup::Memory { index, term, payload } => Some(build_entry(index, term, payload)),
-        EntryLookup::Disk { .. } => None,
+        EntryLookupResult::Memory { index, term, payload } => Some(build_entry(index, term, payload)),
+        EntryLookupResult::Disk { .. } => None,
     }
 }
 

@@ -27,7 +27,7 @@ use super::files::LiveFile;
 use super::frame::{BLOCK_SIZE, FileHeader};
 use super::group_state::WalGroup;
 use super::recovery_result::RecoveryReport;
-use super::replay::WalReplay;
+use super::replay::WalReplayState;
 use super::retained_checkpoints::{RetainedCheckpoints, load_checkpoints, oldest_needed};
 use super::scan::FileScanner;
 use crate::layout;
@@ -76,7 +76,7 @@ pub(super) fn recover(
         seqs.into_iter().map(|(seq, _)| seq).partition(|seq| *seq >= oldest_needed_seq);
     resume.unused.extend(stale);
     resume.next_seq = needed.last().map_or(oldest_needed_seq.max(1), |last| last.saturating_add(1));
-    let mut replay = WalReplay::new(base, config, report);
+    let mut replay = WalReplayState::new(base, config, report);
     let headers = read_headers(disk, root, &needed)?;
     replay.find_start(base, &headers)?;
     let mut buffer = Vec::new();

@@ -6,12 +6,12 @@ use std::sync::Arc;
 use uuid::Uuid;
 
 use super::group_state::WalGroup;
-use crate::checkpoint::FlushMark;
+use crate::checkpoint::ReplicaFlushPosition;
 use crate::types::{LogPosition, Vote};
 
 /// The groups found by WAL recovery, and a report of the recovery.
 #[derive(Debug, Clone, Default)]
-pub struct Recovery {
+pub struct WalRecoveryResult {
     /// Every group that has a log in this WAL, by group ID.
     pub groups: BTreeMap<u64, RecoveredGroup>,
     /// Statistics and problems that were recorded during recovery.
@@ -30,7 +30,7 @@ pub struct RecoveredGroup {
     /// The partition index within the topic.
     pub partition: u32,
     /// How far the replica's own files have been flushed. Entries after this point must be applied again.
-    pub flush_mark: Option<FlushMark>,
+    pub flush_mark: Option<ReplicaFlushPosition>,
     /// Whether the group lost durable frames. If so, the replica must not rejoin the group and must be
     /// replaced (I4).
     pub corrupt: bool,
@@ -67,7 +67,7 @@ pub struct RecoveryReport {
     pub corrupt_groups: Vec<u64>,
 }
 
-impl Recovery {
+impl WalRecoveryResult {
     pub(super) fn from_groups(groups: &BTreeMap<u64, Arc<WalGroup>>, report: RecoveryReport) -> Self {
         Self {
             groups: groups.iter().map(|(id, group)| (*id, RecoveredGroup::from_group(group))).collect(),

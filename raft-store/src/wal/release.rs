@@ -8,10 +8,10 @@ use tokio::sync::oneshot;
 
 use super::Wal;
 use super::error::WalError;
-use super::request_queue::{Completion, WalOp, WalRequest};
+use super::request_queue::{CompletionNotifier, WalOp, WalRequest};
 use super::retained_checkpoints::RetainedCheckpoints;
 use super::shared::WalShared;
-use crate::checkpoint::{Checkpoint, FlushMark};
+use crate::checkpoint::{ReplicaFlushPosition, WalCheckpoint};
 use crate::layout;
 
 /// The result of writing a checkpoint.
@@ -38,7 +38,7 @@ impl Wal {
     /// Fails if the WAL has failed. An error while writing the checkpoint is fatal to the WAL, like any other
     /// write error. Resource exhaustion ([`WalError::is_resource_exhausted`]) is not fatal: the earlier
     /// checkpoints remain valid, and the next checkpoint also includes these marks.
-    pub async fn checkpoint(&self, marks: Vec<FlushMark>) -> Result<CheckpointReport, WalError> {
+    pub async fn checkpoint(&self, marks: Vec<ReplicaFlushPosition>) -> Result<CheckpointReport, WalError> {
         let shared = &self.shared;
         let mut retained = shared.checkpoints.lock().await;
         shared.update_flush_marks(marks);
@@ -47,7 +47,7 @@ impl Wal {
         let (reply, captured) = oneshot::channel();
         shared.queue.push([WalRequest {
             op: WalOp::CaptureCheckpoint { id, reply },
-            completion: Completion::Ignore,
+            completion: CompletionNotifier::Ignore,
         }])?;
         let checkpoint = captured.await.map_err(|_| shared.failure())?;
         let lsn = checkpoint.lsn;
@@ -60,7 +60,7 @@ impl Wal {
 }
 
 impl WalShared {
-    fn update_flush_marks(&self, marks: Vec<FlushMark>) {
+    fn update_flush_marks(&self, marks: Vec<ReplicaFlushPosition>) {
         let groups = self.lock_groups();
         for mark in marks {
             if let Some(group) = groups.get(&mark.group).filter(|group| group.replica == mark.replica) {
@@ -72,7 +72,7 @@ impl WalShared {
     async fn save_checkpoint(
         &self,
         retained: &mut RetainedCheckpoints,
-        checkpoint: Checkpoint,
+        checkpoint: WalCheckpoint,
     ) -> Result<(), WalError> {
         let (disk, root) = (Arc::clone(&self.disk), self.root.clone());
         let surplus: Vec<u64> = match retained.checkpoints.len() {

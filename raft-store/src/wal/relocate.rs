@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::error::WalError;
 use super::group_state::{self, WalGroup};
-use super::request_queue::{Completion, WalOp, WalRequest};
+use super::request_queue::{CompletionNotifier, WalOp, WalRequest};
 use super::shared::WalShared;
 use crate::types::LogPosition;
 
@@ -38,15 +38,18 @@ impl WalShared {
     /// counts as old when it is two files behind, provided that their combined size is small. If the WAL is
     /// half full or cannot create more files, every file except the newest counts as old for all groups,
     /// because a single entry must not block a WAL that has only a few files.
-    fn find_stragglers(&self) -> Vec<Straggler> {
+    fn find_stragglers(&self) -> Vec<GroupPinningOldFiles> {
         let newest = self.files.newest();
         let half_full =
             self.budget.outstanding() > (self.config.max_outstanding_bytes - self.config.reserved_bytes) / 2;
         let min_files_behind =
             if half_full || self.files.counts().exhausted { 1 } else { self.config.relocate_after_files };
-        let mut candidates: Vec<Straggler> =
-            self.lock_groups().values().filter_map(|group| Straggler::from_group(group, newest)).collect();
-        let is_small = |candidate: &Straggler| {
+        let mut candidates: Vec<GroupPinningOldFiles> = self
+            .lock_groups()
+            .values()
+            .filter_map(|group| GroupPinningOldFiles::from_group(group, newest))
+            .collect();
+        let is_small = |candidate: &GroupPinningOldFiles| {
             candidate.files_behind >= EARLY_RELOCATION_FILES
                 && candidate.bytes <= self.config.file_bytes / SMALL_GROUP_DIVISOR
         };
@@ -86,7 +89,7 @@ impl WalShared {
                     relocated: true,
                     proposed_locally: false,
                 },
-                completion: Completion::Ignore,
+                completion: CompletionNotifier::Ignore,
             });
         }
         assert!(
@@ -101,14 +104,14 @@ impl WalShared {
 }
 
 /// A group that still has entries in a file older than the newest one.
-struct Straggler {
+struct GroupPinningOldFiles {
     group: Arc<WalGroup>,
     files_behind: u64,
     /// The total size of the group's live entries.
     bytes: u64,
 }
 
-impl Straggler {
+impl GroupPinningOldFiles {
     fn from_group(group: &Arc<WalGroup>, newest: u64) -> Option<Self> {
         let mut state = group.lock();
         let files_behind = newest.checked_sub(state.oldest_file()?).filter(|behind| *behind > 0)?;

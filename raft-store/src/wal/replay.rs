@@ -10,12 +10,12 @@ use uuid::Uuid;
 
 use super::config::WalConfig;
 use super::error::WalError;
-use super::frame::{BLOCK_SIZE, FileHeader, FrameHeader, FrameKind, WriteStart};
-use super::group_replay::GroupReplay;
+use super::frame::{BLOCK_SIZE, FileHeader, FrameHeader, FrameKind, WriteStartFrameBody};
+use super::group_replay::GroupReplayState;
 use super::group_state::{EntrySlot, FrameLocation, WalGroup, WalGroupState};
 use super::recovery_result::RecoveryReport;
 use super::scan::{FileScanner, ScannedFrame};
-use crate::checkpoint::{Checkpoint, CheckpointGroup};
+use crate::checkpoint::{CheckpointedGroupState, WalCheckpoint};
 use crate::entry;
 use crate::types::LogPosition;
 
@@ -25,10 +25,10 @@ struct LsnGap {
     to: u64,
 }
 
-pub(super) struct WalReplay {
+pub(super) struct WalReplayState {
     pub(super) next_lsn: u64,
     base_lsn: u64,
-    groups: BTreeMap<u64, GroupReplay>,
+    groups: BTreeMap<u64, GroupReplayState>,
     gaps: Vec<LsnGap>,
     /// The groups that lost frames.
     corrupt_groups: BTreeSet<u64>,
@@ -40,13 +40,13 @@ pub(super) struct WalReplay {
     pub(super) report: RecoveryReport,
 }
 
-impl WalReplay {
-    pub(super) fn new(base: Option<&Checkpoint>, config: &WalConfig, report: RecoveryReport) -> Self {
+impl WalReplayState {
+    pub(super) fn new(base: Option<&WalCheckpoint>, config: &WalConfig, report: RecoveryReport) -> Self {
         let groups = base.into_iter().flat_map(|base| base.groups.values());
         Self {
             next_lsn: 1,
             base_lsn: base.map_or(0, |base| base.lsn),
-            groups: groups.map(|group| (group.group, GroupReplay::new(group.clone()))).collect(),
+            groups: groups.map(|group| (group.group, GroupReplayState::new(group.clone()))).collect(),
             gaps: Vec::new(),
             corrupt_groups: BTreeSet::new(),
             all_corrupt: false,
@@ -60,7 +60,7 @@ impl WalReplay {
     /// Determines the LSN at which replay starts, and checks that the existing files go back far enough.
     pub(super) fn find_start(
         &mut self,
-        base: Option<&Checkpoint>,
+        base: Option<&WalCheckpoint>,
         headers: &[(u64, Option<FileHeader>)],
     ) -> Result<(), WalError> {
         let first_lsn = headers.iter().find_map(|(_, header)| header.map(|header| header.first_lsn));
@@ -207,7 +207,7 @@ impl WalReplay {
             FrameKind::GroupDelete if frame.lsn > self.base_lsn => {
                 self.groups.remove(&frame.group);
             }
-            // A `WriteStart` frame only loses its value as proof of durability, a `Pad` frame has no content,
+            // A `WriteStartFrameBody` frame only loses its value as proof of durability, a `Pad` frame has no content,
             // and the remaining kinds have no body.
             _ => {}
         }
@@ -215,7 +215,7 @@ impl WalReplay {
 
     /// Returns the group that the frame belongs to, unless the group no longer exists or was created after
     /// the frame.
-    fn live_group(&mut self, frame: &FrameHeader) -> Option<&mut GroupReplay> {
+    fn live_group(&mut self, frame: &FrameHeader) -> Option<&mut GroupReplayState> {
         self.groups.get_mut(&frame.group).filter(|group| frame.lsn > group.base.created_lsn)
     }
 
@@ -229,9 +229,9 @@ impl WalReplay {
         self.next_lsn = frame.lsn + 1;
         self.report.frames += 1;
         match frame.kind {
-            FrameKind::WriteStart => {
+            FrameKind::WriteStartFrameBody => {
                 self.last_write_offset = position as u64;
-                let start = WriteStart::decode(scanner.read_body(position, frame)?);
+                let start = WriteStartFrameBody::decode(scanner.read_body(position, frame)?);
                 self.attribute_gaps(frame.lsn, start.as_ref());
             }
             FrameKind::Pad => {}
@@ -271,8 +271,8 @@ impl WalReplay {
         Ok(())
     }
 
-    /// Attributes lost frames to their groups, using the group list in a later `WriteStart` frame.
-    fn attribute_gaps(&mut self, lsn: u64, start: Option<&WriteStart>) {
+    /// Attributes lost frames to their groups, using the group list in a later `WriteStartFrameBody` frame.
+    fn attribute_gaps(&mut self, lsn: u64, start: Option<&WriteStartFrameBody>) {
         for gap in std::mem::take(&mut self.gaps) {
             let listed = start
                 .filter(|start| start.previous_first_lsn != 0 && start.previous_first_lsn <= gap.from)
@@ -293,7 +293,7 @@ impl WalReplay {
         else {
             return;
         };
-        let created = CheckpointGroup {
+        let created = CheckpointedGroupState {
             group: frame.group,
             replica,
             topic: Uuid::from_bytes(*topic),
@@ -306,7 +306,7 @@ impl WalReplay {
             corrupt: false,
         };
         self.corrupt_groups.remove(&frame.group);
-        self.groups.insert(frame.group, GroupReplay::new(created));
+        self.groups.insert(frame.group, GroupReplayState::new(created));
     }
 
     fn apply_entry(

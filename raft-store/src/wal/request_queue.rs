@@ -1,7 +1,7 @@
 //! The queue of requests that are waiting for the WAL writer.
 //!
 //! The queue is unbounded because its inputs are already limited. Data from producers and peers is limited by
-//! the [`ByteBudget`](super::ByteBudget). Everything else is limited by openraft, which waits for each vote
+//! the [`WalSpaceBudget`](super::ByteBudget). Everything else is limited by openraft, which waits for each vote
 //! and has a bounded number of appends in flight per group.
 
 use std::collections::VecDeque;
@@ -16,8 +16,8 @@ use tokio::sync::{Notify, oneshot};
 use super::error::WalError;
 use super::frame::{self, FRAME_HEADER_LEN};
 use super::group_state::WalGroup;
-use crate::checkpoint::Checkpoint;
-use crate::types::{DurableToken, LogPosition, Vote};
+use crate::checkpoint::WalCheckpoint;
+use crate::types::{LocalDurabilityNotifier, LogPosition, Vote};
 
 /// An operation for the WAL writer: either a frame to write or an action to perform between writes.
 pub(crate) enum WalOp {
@@ -56,7 +56,7 @@ pub(crate) enum WalOp {
     /// Captures the state of all groups at the current LSN for a checkpoint. Writes no frame.
     CaptureCheckpoint {
         id: u64,
-        reply: oneshot::Sender<Checkpoint>,
+        reply: oneshot::Sender<WalCheckpoint>,
     },
 }
 
@@ -92,22 +92,27 @@ impl WalOp {
 }
 
 /// Called with the result of an append.
-pub(crate) type Callback = Box<dyn FnOnce(io::Result<()>) + Send>;
+pub(crate) type AppendCallback = Box<dyn FnOnce(io::Result<()>) + Send>;
 
 /// How the submitter is notified when a request is durable.
-pub(crate) enum Completion {
+pub(crate) enum CompletionNotifier {
     Ignore,
-    Append { group: u64, coalesce: bool, callback: Callback, tokens: Vec<(LogPosition, Arc<DurableToken>)> },
+    Append {
+        group: u64,
+        coalesce: bool,
+        callback: AppendCallback,
+        tokens: Vec<(LogPosition, Arc<LocalDurabilityNotifier>)>,
+    },
     Signal(oneshot::Sender<Result<(), WalError>>),
 }
 
 /// A queued WAL operation and its completion handler.
 pub(crate) struct WalRequest {
     pub(crate) op: WalOp,
-    pub(crate) completion: Completion,
+    pub(crate) completion: CompletionNotifier,
 }
 
-impl Completion {
+impl CompletionNotifier {
     pub(crate) fn complete(self, outcome: Result<(), &WalError>) {
         match self {
             Self::Ignore => {}

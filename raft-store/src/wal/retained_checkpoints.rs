@@ -6,18 +6,18 @@ use disk::Disk;
 
 use super::error::WalError;
 use super::recovery_result::RecoveryReport;
-use crate::checkpoint::Checkpoint;
+use crate::checkpoint::WalCheckpoint;
 use crate::layout;
 
 /// The retained checkpoints, oldest first. There are at most two.
 #[derive(Debug, Default)]
 pub(crate) struct RetainedCheckpoints {
-    pub(crate) checkpoints: Vec<Checkpoint>,
+    pub(crate) checkpoints: Vec<WalCheckpoint>,
     pub(crate) next_id: u64,
 }
 
 /// Returns the sequence number of the oldest WAL file that any retained checkpoint needs.
-pub(super) fn oldest_needed(retained: &RetainedCheckpoints, base: &Checkpoint) -> u64 {
+pub(super) fn oldest_needed(retained: &RetainedCheckpoints, base: &WalCheckpoint) -> u64 {
     retained
         .checkpoints
         .iter()
@@ -37,7 +37,7 @@ pub(super) fn load_checkpoints(
             continue;
         };
         retained.next_id = retained.next_id.max(id.saturating_add(1));
-        match Checkpoint::load(disk, root, id)? {
+        match WalCheckpoint::load(disk, root, id)? {
             Some(checkpoint) => retained.checkpoints.push(checkpoint),
             None => {
                 report.corrupt_checkpoints += 1;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use disk::mutant::{self, Mutant};
 use disk::{DiskError, DiskFile, memory_len};
 
-use super::frame::{BLOCK_SIZE, FRAME_HEADER_LEN, FrameHeader, FrameKind, WriteStart};
+use super::frame::{BLOCK_SIZE, FRAME_HEADER_LEN, FrameHeader, FrameKind, WriteStartFrameBody};
 
 /// Number of bytes read at a time.
 const READ_CHUNK_BYTES: usize = 4 << 20;
@@ -128,10 +128,10 @@ impl FileScanner {
         let mut offset = (position + 1).next_multiple_of(BLOCK_SIZE);
         while offset + FRAME_HEADER_LEN <= self.length {
             if let ScannedFrame::Valid(header) = self.read_frame(offset, salt)?
-                && header.kind == FrameKind::WriteStart
+                && header.kind == FrameKind::WriteStartFrameBody
                 && header.lsn > lsn
             {
-                let start = WriteStart::decode(self.read_body(offset, &header)?);
+                let start = WriteStartFrameBody::decode(self.read_body(offset, &header)?);
                 if start.is_some_and(|start| start.durable_lsn >= lsn) {
                     return Ok(true);
                 }

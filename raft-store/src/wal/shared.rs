@@ -5,16 +5,16 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use disk::{Disk, DiskError, Io, locked};
+use disk::{BlockingIoRunner, Disk, DiskError, locked};
 use futures::FutureExt;
 use tokio::sync::{oneshot, watch};
 
-use super::budget::ByteBudget;
+use super::budget::WalSpaceBudget;
 use super::config::WalConfig;
 use super::error::WalError;
 use super::files::{self, WalFiles};
 use super::group_state::WalGroup;
-use super::request_queue::{Completion, RequestQueue, WalOp, WalRequest};
+use super::request_queue::{CompletionNotifier, RequestQueue, WalOp, WalRequest};
 use super::retained_checkpoints::RetainedCheckpoints;
 use crate::metrics::WalMetrics;
 use crate::observer::WalEvent;
@@ -26,11 +26,11 @@ pub(super) type CompletionReceiver = oneshot::Receiver<Result<(), WalError>>;
 pub(crate) struct WalShared {
     pub(crate) root: PathBuf,
     pub(crate) disk: Arc<dyn Disk>,
-    pub(crate) io: Io,
+    pub(crate) io: BlockingIoRunner,
     pub(crate) config: WalConfig,
     pub(crate) queue: RequestQueue,
     pub(crate) files: WalFiles,
-    pub(crate) budget: ByteBudget,
+    pub(crate) budget: WalSpaceBudget,
     pub(crate) metrics: WalMetrics,
     pub(crate) cached_bytes: AtomicU64,
     pub(crate) failed: watch::Sender<Option<String>>,
@@ -68,7 +68,7 @@ impl WalShared {
     /// Queues a request for the writer. The returned receiver completes once the request is durable.
     pub(super) fn submit(&self, op: WalOp) -> Result<CompletionReceiver, WalError> {
         let (sender, receiver) = oneshot::channel();
-        self.queue.push([WalRequest { op, completion: Completion::Signal(sender) }])?;
+        self.queue.push([WalRequest { op, completion: CompletionNotifier::Signal(sender) }])?;
         Ok(receiver)
     }
 
@@ -129,7 +129,8 @@ impl WalShared {
     /// Waits until all previously submitted requests are durable.
     pub(super) async fn wait_durable(&self) -> Result<(), WalError> {
         let (sender, receiver) = oneshot::channel();
-        self.queue.push([WalRequest { op: WalOp::Barrier, completion: Completion::Signal(sender) }])?;
+        self.queue
+            .push([WalRequest { op: WalOp::Barrier, completion: CompletionNotifier::Signal(sender) }])?;
         receiver.await.unwrap_or_else(|_| Err(self.failure()))
     }
 

@@ -15,15 +15,15 @@ use tokio::time::Instant;
 
 use super::active_file::{ActiveFile, start_file};
 use super::config::DirectIoMode;
-use super::encoder::{EncodedEntry, FrameEncoder, PendingWrite};
+use super::encoder::{EncodedEntry, EncodedRequestBatch, FrameEncoder};
 use super::error::WalError;
 use super::frame::BLOCK_SIZE;
 use super::group_commit::GroupCommitPolicy;
 use super::group_state::FrameLocation;
 use super::recovery::WriterResumeState;
-use super::request_queue::{Completion, WaitOutcome, WalOp, WalRequest};
+use super::request_queue::{CompletionNotifier, WaitOutcome, WalOp, WalRequest};
 use super::shared::WalShared;
-use crate::checkpoint::{Checkpoint, CheckpointGroup};
+use crate::checkpoint::{CheckpointedGroupState, WalCheckpoint};
 
 /// Idle time after which a durability marker is written. The marker is an empty write that proves that the
 /// previous write was durable, so that recovery can distinguish later corruption of it from a torn write.
@@ -81,7 +81,7 @@ pub struct WalWriter {
     /// Entries before this location have had their payloads evicted from memory.
     evicted_upto: FrameLocation,
     /// An encoded write that is waiting for disk space or file descriptors.
-    stalled_write: Option<PendingWrite>,
+    stalled_write: Option<EncodedRequestBatch>,
     failed: bool,
 }
 
@@ -217,7 +217,7 @@ impl WalWriter {
     }
 
     /// Writes the encoded buffer. After resource exhaustion, it can be called again with the same write.
-    fn write(&mut self, write: &mut PendingWrite) -> Result<StepOutcome, DiskError> {
+    fn write(&mut self, write: &mut EncodedRequestBatch) -> Result<StepOutcome, DiskError> {
         // All earlier writes are already durable, so it is safe to start the next file now.
         let encoded_salt = self.active.salt;
         let bytes = self.encoder.buf.len() as u64;
@@ -363,7 +363,7 @@ impl WalWriter {
         }
         let mut newest = BTreeMap::new();
         for (index, request) in requests.iter().enumerate() {
-            if let Completion::Append { group, coalesce: true, .. } = &request.completion {
+            if let CompletionNotifier::Append { group, coalesce: true, .. } = &request.completion {
                 newest.insert(*group, index);
             }
         }
@@ -372,7 +372,7 @@ impl WalWriter {
                 (WalOp::CaptureCheckpoint { id, reply }, _) => {
                     let _ = reply.send(self.capture_checkpoint(id));
                 }
-                (_, Completion::Append { group, coalesce: true, tokens, .. })
+                (_, CompletionNotifier::Append { group, coalesce: true, tokens, .. })
                     if newest.get(&group) != Some(&index) =>
                 {
                     for (position, token) in tokens {
@@ -385,7 +385,7 @@ impl WalWriter {
     }
 
     /// Captures the state of all groups at the current LSN as a checkpoint.
-    fn capture_checkpoint(&self, id: u64) -> Checkpoint {
+    fn capture_checkpoint(&self, id: u64) -> WalCheckpoint {
         let mut oldest_needed_file = self.active.seq;
         let mut groups = BTreeMap::new();
         for group in self.shared.lock_groups().values() {
@@ -397,7 +397,7 @@ impl WalWriter {
             oldest_needed_file = oldest_needed_file.min(state.oldest_file().unwrap_or(oldest_needed_file));
             groups.insert(
                 group.group,
-                CheckpointGroup {
+                CheckpointedGroupState {
                     group: group.group,
                     replica: group.replica,
                     topic: group.topic,
@@ -412,7 +412,7 @@ impl WalWriter {
             );
         }
         let oldest_needed_lsn = self.shared.files.first_lsn(oldest_needed_file).unwrap_or(0);
-        Checkpoint { id, lsn: self.encoder.last_lsn(), oldest_needed_file, oldest_needed_lsn, groups }
+        WalCheckpoint { id, lsn: self.encoder.last_lsn(), oldest_needed_file, oldest_needed_lsn, groups }
     }
 }
 

@@ -12,7 +12,7 @@ use std::io;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 
-use disk::{Disk, Io};
+use disk::{BlockingIoRunner, Disk};
 use futures::{Stream, StreamExt, TryStreamExt};
 use openraft::storage::{
     EntryResponder, IOFlushed, RaftLogStorage, RaftStateMachine, Snapshot, SnapshotMeta,
@@ -20,9 +20,9 @@ use openraft::storage::{
 use openraft::type_config::TypeConfigExt;
 use openraft::{OptionalSend, RaftSnapshotBuilder, RaftTypeConfig};
 use raft_store::{
-    BrokerRef, CommittedLeaderId, Entry, EntryData, GroupLog, GroupSpec, LeaderId, LogId, LogPosition,
-    Payload, Recovery, StoredMembership, Vote, Wal, WalConfig, WalError, WalThread, WalWriter,
-    drive_in_thread,
+    CommittedLeaderId, Entry, EntryData, GroupLogSpec, LeaderId, LogId, LogPosition, Payload,
+    RaftGroupLogStore, ReplicaHostBroker, StoredMembership, Vote, Wal, WalConfig, WalError,
+    WalRecoveryResult, WalThread, WalWriter, drive_in_thread,
 };
 
 /// The openraft type configuration used by the tests.
@@ -33,7 +33,7 @@ impl RaftTypeConfig for TestTypeConfig {
     type D = EntryData;
     type R = u64;
     type NodeId = u64;
-    type Node = BrokerRef;
+    type Node = ReplicaHostBroker;
     type Term = u64;
     type LeaderId = LeaderId;
     type Vote = Vote;
@@ -51,7 +51,7 @@ impl RaftTypeConfig for TestTypeConfig {
     type ErrorSource = openraft::impls::BoxedErrorSource;
 }
 
-pub type TestLog = GroupLog<TestTypeConfig>;
+pub type TestLog = RaftGroupLogStore<TestTypeConfig>;
 
 /// A minimal state machine that only tracks the last applied log ID, the membership and the snapshot
 /// metadata.
@@ -59,10 +59,10 @@ pub type TestLog = GroupLog<TestTypeConfig>;
 pub struct TestStateMachine {
     pub applied: Option<LogId>,
     pub membership: StoredMembership,
-    pub snapshot: Arc<Mutex<Option<SnapshotMeta<CommittedLeaderId, u64, BrokerRef>>>>,
+    pub snapshot: Arc<Mutex<Option<SnapshotMeta<CommittedLeaderId, u64, ReplicaHostBroker>>>>,
 }
 
-type TestSnapshot = Snapshot<CommittedLeaderId, u64, BrokerRef, ()>;
+type TestSnapshot = Snapshot<CommittedLeaderId, u64, ReplicaHostBroker, ()>;
 
 impl RaftSnapshotBuilder<TestTypeConfig> for TestStateMachine {
     type SnapshotData = ();
@@ -104,7 +104,7 @@ impl RaftStateMachine<TestTypeConfig> for TestStateMachine {
 
     async fn install_snapshot(
         &mut self,
-        meta: &SnapshotMeta<CommittedLeaderId, u64, BrokerRef>,
+        meta: &SnapshotMeta<CommittedLeaderId, u64, ReplicaHostBroker>,
         (): (),
     ) -> Result<(), io::Error> {
         self.applied = meta.last_log_id;
@@ -145,20 +145,24 @@ pub fn open(
     root: &Path,
     config: WalConfig,
     seed: u64,
-) -> Result<(Wal, WalWriter, Recovery), WalError> {
+) -> Result<(Wal, WalWriter, WalRecoveryResult), WalError> {
     disk.create_dir_all(root)?;
     // The caller of `Wal::open` is responsible for making the root's own directory entry durable.
     disk.sync_dir(root.parent().unwrap())?;
-    Wal::open(disk, Io::inline(), root, config, seeded_rng(seed))
+    Wal::open(disk, BlockingIoRunner::inline(), root, config, seeded_rng(seed))
 }
 
-pub fn open_with_thread(disk: Arc<dyn Disk>, root: &Path, config: WalConfig) -> (Wal, WalThread, Recovery) {
+pub fn open_with_thread(
+    disk: Arc<dyn Disk>,
+    root: &Path,
+    config: WalConfig,
+) -> (Wal, WalThread, WalRecoveryResult) {
     let (wal, writer, recovery) = open(disk, root, config, 7).unwrap();
     (wal, drive_in_thread(writer).unwrap(), recovery)
 }
 
-pub fn group_spec(group: u64) -> GroupSpec {
-    GroupSpec { group, replica: group + 100, topic: uuid::Uuid::from_u128(group.into()), partition: 0 }
+pub fn group_spec(group: u64) -> GroupLogSpec {
+    GroupLogSpec { group, replica: group + 100, topic: uuid::Uuid::from_u128(group.into()), partition: 0 }
 }
 
 pub fn entry(term: u64, index: u64, body: &[u8]) -> Entry {
@@ -170,7 +174,10 @@ pub fn entry(term: u64, index: u64, body: &[u8]) -> Entry {
 
 /// Builds an entry as its leader proposes it, with a durability token.
 pub fn leader_entry(term: u64, index: u64, body: &[u8]) -> Entry {
-    let data = EntryData::with_token(bytes::Bytes::copy_from_slice(body), raft_store::DurableToken::new().0);
+    let data = EntryData::with_token(
+        bytes::Bytes::copy_from_slice(body),
+        raft_store::LocalDurabilityNotifier::new().0,
+    );
     Entry { payload: Payload::Normal(data), ..entry(term, index, &[]) }
 }
 

@@ -21,8 +21,8 @@ use openraft::RaftLogReader;
 use openraft::storage::{IOFlushed, RaftLogStorage};
 use openraft::type_config::TypeConfigExt;
 use raft_store::{
-    FlushMark, GroupSpec, LogPosition, Payload, Recovery, StepOutcome, Vote, WaitMode, Wal, WalConfig,
-    WalError, WalWriter,
+    GroupLogSpec, LogPosition, Payload, ReplicaFlushPosition, StepOutcome, Vote, WaitMode, Wal, WalConfig,
+    WalError, WalRecoveryResult, WalWriter,
 };
 
 use crate::common::{TestLog, TestTypeConfig, entry, leader_entry, open, seeded_rng};
@@ -32,14 +32,14 @@ const GROUP_COUNT: u64 = 4;
 
 /// The logical state of a group's log: its replica ID, entries, vote and purge position.
 #[derive(Debug, Clone, PartialEq, Default)]
-pub struct ModelState {
+pub struct ExpectedGroupLogState {
     pub replica: Option<u64>,
     pub entries: Vec<(u64, u64, Vec<u8>)>,
     pub vote: Option<Vote>,
     pub purged: Option<LogPosition>,
 }
 
-impl ModelState {
+impl ExpectedGroupLogState {
     fn next_index(&self) -> u64 {
         let after_purged = self.purged.map_or(0, |purged| purged.index + 1);
         self.entries.last().map_or(after_purged, |(index, ..)| index + 1)
@@ -52,21 +52,21 @@ impl ModelState {
 
 /// The history of states of one group, and the index of the latest state that is known to be durable.
 #[derive(Debug, Clone, Default)]
-pub struct GroupModel {
-    pub states: Vec<ModelState>,
+pub struct GroupLogStateHistory {
+    pub states: Vec<ExpectedGroupLogState>,
     pub acked: usize,
 }
 
-impl GroupModel {
+impl GroupLogStateHistory {
     fn new() -> Self {
-        Self { states: vec![ModelState::default()], acked: 0 }
+        Self { states: vec![ExpectedGroupLogState::default()], acked: 0 }
     }
 
-    pub fn current(&self) -> &ModelState {
+    pub fn current(&self) -> &ExpectedGroupLogState {
         self.states.last().unwrap()
     }
 
-    fn push(&mut self, state: ModelState) -> usize {
+    fn push(&mut self, state: ExpectedGroupLogState) -> usize {
         self.states.push(state);
         self.states.len() - 1
     }
@@ -79,7 +79,7 @@ pub struct WalHarness {
     pub disk: FaultyDisk,
     pub wal: Wal,
     pub writer: WalWriter,
-    pub models: BTreeMap<u64, GroupModel>,
+    pub models: BTreeMap<u64, GroupLogStateHistory>,
     pending_appends: Vec<(u64, usize, Receiver)>,
     random: Box<dyn FnMut() -> u64 + Send>,
     next_replica: u64,
@@ -98,13 +98,13 @@ pub fn sim_config() -> WalConfig {
 }
 
 impl WalHarness {
-    pub fn open(disk: &FaultyDisk, seed: u64) -> Result<(Self, Recovery), WalError> {
+    pub fn open(disk: &FaultyDisk, seed: u64) -> Result<(Self, WalRecoveryResult), WalError> {
         let (wal, writer, recovery) = open(Arc::new(disk.clone()), Path::new(ROOT), sim_config(), seed)?;
         let sim = Self {
             disk: disk.clone(),
             wal,
             writer,
-            models: (0..GROUP_COUNT).map(|group| (group, GroupModel::new())).collect(),
+            models: (0..GROUP_COUNT).map(|group| (group, GroupLogStateHistory::new())).collect(),
             pending_appends: Vec::new(),
             random: Box::new(seeded_rng(seed ^ 0x5eed)),
             next_replica: 1000 + seed * 100_000,
@@ -174,22 +174,25 @@ impl WalHarness {
 
     fn create(&mut self, group: u64) -> bool {
         self.next_replica += 1;
-        let spec = GroupSpec {
+        let spec = GroupLogSpec {
             group,
             replica: self.next_replica,
             topic: uuid::Uuid::from_u128(group.into()),
             partition: 3,
         };
         let replica = Some(spec.replica);
-        let state_index =
-            self.models.get_mut(&group).unwrap().push(ModelState { replica, ..ModelState::default() });
+        let state_index = self
+            .models
+            .get_mut(&group)
+            .unwrap()
+            .push(ExpectedGroupLogState { replica, ..ExpectedGroupLogState::default() });
         let wal = self.wal.clone();
         self.drive_and_ack(group, state_index, async move { wal.create_group(spec).await })
     }
 
     fn delete(&mut self, group: u64) -> bool {
         let Some(replica) = self.models[&group].current().replica else { return true };
-        let state_index = self.models.get_mut(&group).unwrap().push(ModelState::default());
+        let state_index = self.models.get_mut(&group).unwrap().push(ExpectedGroupLogState::default());
         let wal = self.wal.clone();
         self.drive_and_ack(group, state_index, async move { wal.delete_group(group, replica).await })
     }
@@ -293,7 +296,7 @@ impl WalHarness {
         self.checkpoint_with(Vec::new())
     }
 
-    pub fn checkpoint_with(&mut self, marks: Vec<FlushMark>) -> bool {
+    pub fn checkpoint_with(&mut self, marks: Vec<ReplicaFlushPosition>) -> bool {
         let wal = self.wal.clone();
         let succeeded = self.drive(async move { wal.checkpoint(marks).await }).is_some();
         self.collect_acks();
@@ -307,8 +310,8 @@ impl WalHarness {
     }
 
     /// Reads the actual state of a group from the WAL.
-    pub fn read_state(wal: &Wal, recovery: &Recovery, group: u64) -> ModelState {
-        let Some(recovered) = recovery.groups.get(&group) else { return ModelState::default() };
+    pub fn read_state(wal: &Wal, recovery: &WalRecoveryResult, group: u64) -> ExpectedGroupLogState {
+        let Some(recovered) = recovery.groups.get(&group) else { return ExpectedGroupLogState::default() };
         let mut log: TestLog = wal.log(group, recovered.replica).unwrap();
         let state = log.get_log_state().now_or_never().unwrap().unwrap();
         let entries = log.try_get_log_entries(0..).now_or_never().unwrap().unwrap();
@@ -316,7 +319,7 @@ impl WalHarness {
             let Payload::Normal(data) = entry.payload else { panic!("expected only normal entries") };
             (entry.log_id.index, entry.log_id.leader_id.term, data.body.to_vec())
         });
-        ModelState {
+        ExpectedGroupLogState {
             replica: Some(recovered.replica),
             entries: entries.collect(),
             vote: log.read_vote().now_or_never().unwrap().unwrap(),
@@ -360,7 +363,7 @@ impl WalHarness {
                 summarize_state(&recovered),
                 model.states[model.acked..].iter().map(summarize_state).collect::<Vec<_>>()
             );
-            *model = GroupModel { states: vec![recovered], acked: 0 };
+            *model = GroupLogStateHistory { states: vec![recovered], acked: 0 };
         }
         sim.models = models;
         sim.next_replica = next_replica;
@@ -368,7 +371,7 @@ impl WalHarness {
     }
 }
 
-fn summarize_state(state: &ModelState) -> String {
+fn summarize_state(state: &ExpectedGroupLogState) -> String {
     let entries: Vec<_> = state.entries.iter().map(|(index, term, body)| (index, term, body.len())).collect();
     format!("{:?} purged {:?} vote {:?} {entries:?}", state.replica, state.purged, state.vote)
 }

@@ -8,14 +8,14 @@ use tokio::time::Instant;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
-use crate::access::Access;
-use crate::access::audit::buffer::AuditTicket;
+use crate::access::AccessLayer;
+use crate::access::audit::buffer::AdmittedRequestAudit;
 use crate::{Operation, Principal, RequestContext};
 
-impl Access {
+impl AccessLayer {
     /// Runs the checks common to all requests: deadline, readiness, authorization and request quota. `names`
     /// are the resources that the request accesses. A request that discovers its resources later passes no
-    /// names and calls [`Access::authorize`] for each.
+    /// names and calls [`AccessLayer::authorize`] for each.
     ///
     /// # Errors
     /// `Timeout` if the deadline has passed; `NotReady` until the broker has joined its cluster;
@@ -25,7 +25,7 @@ impl Access {
         context: &RequestContext,
         operation: Operation,
         names: &[&str],
-    ) -> Result<AuditTicket, ApiError> {
+    ) -> Result<AdmittedRequestAudit, ApiError> {
         let RequestContext {
             principal,
             client_id,
@@ -67,7 +67,7 @@ impl Access {
     /// error.
     pub(crate) fn run_admitted<'a, T: Send + 'a>(
         &'a self,
-        admitted: Result<AuditTicket, ApiError>,
+        admitted: Result<AdmittedRequestAudit, ApiError>,
         work: impl Future<Output = Result<T, ApiError>> + Send + 'a,
     ) -> BoxFuture<'a, Result<T, ApiError>> {
         match admitted {

@@ -17,7 +17,7 @@ use crate::access::quota_usage::quota_exceeded;
 /// Retry delay reported to a client that exceeds its connection quota.
 const RETRY_AFTER: std::time::Duration = std::time::Duration::from_secs(1);
 
-type SlotCounts<K> = Arc<Mutex<BTreeMap<K, u32>>>;
+type ConnectionCountsByKey<K> = Arc<Mutex<BTreeMap<K, u32>>>;
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
@@ -25,12 +25,12 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 /// One of a limited number of connection slots for a key. Released on drop.
 struct ConnectionSlot<K: Ord> {
-    counts: SlotCounts<K>,
+    counts: ConnectionCountsByKey<K>,
     key: K,
 }
 
 impl<K: Ord + Clone> ConnectionSlot<K> {
-    fn try_acquire(counts: &SlotCounts<K>, key: K, limit: u32) -> Option<Self> {
+    fn try_acquire(counts: &ConnectionCountsByKey<K>, key: K, limit: u32) -> Option<Self> {
         let mut in_use = lock(counts);
         let count = in_use.get(&key).copied().unwrap_or_default();
         if count >= limit {
@@ -54,16 +54,16 @@ impl<K: Ord> Drop for ConnectionSlot<K> {
 
 /// Registry of open connections, with counts per address, user and client ID.
 #[derive(Default)]
-pub(crate) struct OpenConnections {
+pub(crate) struct OpenConnectionRegistry {
     /// Proxies whose `X-Forwarded-For` header is trusted.
     trusted_proxies: Vec<HostPattern>,
-    unauthenticated: SlotCounts<IpAddr>,
-    quota_counts: SlotCounts<(QuotaKind, String)>,
+    unauthenticated: ConnectionCountsByKey<IpAddr>,
+    quota_counts: ConnectionCountsByKey<(QuotaKind, String)>,
     open: Mutex<BTreeMap<u64, Weak<ConnectionAuth>>>,
     next_id: AtomicU64,
 }
 
-impl fmt::Debug for OpenConnections {
+impl fmt::Debug for OpenConnectionRegistry {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("OpenConnections")
     }
@@ -72,7 +72,7 @@ impl fmt::Debug for OpenConnections {
 /// The authentication state of one client connection.
 pub struct ConnectionAuth {
     id: u64,
-    registry: Arc<OpenConnections>,
+    registry: Arc<OpenConnectionRegistry>,
     identity: Mutex<ConnectionIdentity>,
     revoked: CancellationToken,
 }
@@ -103,7 +103,7 @@ impl Drop for ConnectionAuth {
     }
 }
 
-impl OpenConnections {
+impl OpenConnectionRegistry {
     /// Creates an empty registry. `proxies` lists the addresses and networks of trusted proxies, as
     /// configured.
     pub(crate) fn new(proxies: &[String]) -> Self {
@@ -246,7 +246,7 @@ mod tests {
 
     #[test]
     fn unauthenticated_connections_are_limited_per_address_until_login() {
-        let open = Arc::new(OpenConnections::default());
+        let open = Arc::new(OpenConnectionRegistry::default());
         let [address_a, address_b] = [[10, 0, 0, 1], [10, 0, 0, 2]].map(IpAddr::from);
         let first = open.register(address_a, Some(1)).unwrap();
         assert!(open.register(address_a, Some(1)).is_none() && open.register(address_b, Some(1)).is_some());
@@ -261,7 +261,7 @@ mod tests {
     fn forwarded_for_is_honored_only_from_trusted_proxies() {
         let proxies = ["10.0.0.0/24".to_owned(), "fd00::1".to_owned()];
         let connection =
-            Arc::new(OpenConnections::new(&proxies)).register([10, 0, 0, 1].into(), None).unwrap();
+            Arc::new(OpenConnectionRegistry::new(&proxies)).register([10, 0, 0, 1].into(), None).unwrap();
         let client =
             |from: &str, header| connection.client_address(from.parse().unwrap(), header).to_string();
         assert_eq!(client("10.0.0.1", "6.6.6.6, 1.2.3.4"), "1.2.3.4", "the first entry is client-supplied");
@@ -276,7 +276,7 @@ mod tests {
 
     #[test]
     fn connection_closes_when_its_latest_credentials_become_invalid() {
-        let open = Arc::new(OpenConnections::default());
+        let open = Arc::new(OpenConnectionRegistry::default());
         let [first, second, anonymous] = [(); 3].map(|()| open.register([10, 0, 0, 1].into(), None).unwrap());
         let quotas = Quotas::default();
         assert!(first.set_identity(Some(&login("alice")), "", &quotas).unwrap());
@@ -299,7 +299,7 @@ mod tests {
 
     #[test]
     fn user_connection_quota_is_enforced() {
-        let open = Arc::new(OpenConnections::default());
+        let open = Arc::new(OpenConnectionRegistry::default());
         let mut quotas = Quotas::default();
         quotas.insert(Quota {
             kind: QuotaKind::User,

@@ -11,7 +11,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
-use crate::access::connection_auth::{ConnectionAuth, OpenConnections};
+use crate::access::connection_auth::{ConnectionAuth, OpenConnectionRegistry};
 use crate::metrics::{ALL_CONNECTIONS, ApiMetrics, CONNECTIONS_BEFORE_LOGIN, CONNECTIONS_PER_ADDRESS};
 
 /// Retry delay reported to a rejected client.
@@ -24,27 +24,27 @@ const MAX_TOTAL_IN_FLIGHT_BYTES: usize = 512 << 20;
 #[derive(Debug, Clone)]
 pub struct ConnectionLimiter {
     permits: Arc<Semaphore>,
-    addresses: Arc<AddressLimiter>,
+    addresses: Arc<PerAddressConnectionLimiter>,
     metrics: ApiMetrics,
     requests_per_connection: usize,
     bytes_per_connection: u64,
     /// In-flight bytes across all connections.
-    total_bytes: Arc<ByteBudget>,
-    registry: Arc<OpenConnections>,
+    total_bytes: Arc<InFlightByteBudget>,
+    registry: Arc<OpenConnectionRegistry>,
     /// Maximum number of unauthenticated connections per address, or `None` if security is disabled.
     max_unauthenticated: Option<u32>,
 }
 
 /// A count of in-flight bytes with an upper limit.
 #[derive(Debug)]
-struct ByteBudget {
+struct InFlightByteBudget {
     used: AtomicU64,
     limit: u64,
     /// A single permit that lets one request at a time exceed the limit.
     overdraft: Arc<Semaphore>,
 }
 
-impl ByteBudget {
+impl InFlightByteBudget {
     fn new(limit: u64) -> Arc<Self> {
         Arc::new(Self { used: AtomicU64::new(0), limit, overdraft: Arc::new(Semaphore::new(1)) })
     }
@@ -75,23 +75,23 @@ impl ConnectionLimiter {
         };
         Self {
             permits: Arc::new(Semaphore::new(max_connections)),
-            addresses: Arc::new(AddressLimiter { limit: per_address, open: Mutex::default() }),
+            addresses: Arc::new(PerAddressConnectionLimiter { limit: per_address, open: Mutex::default() }),
             metrics,
             requests_per_connection: count(limits.in_flight_requests),
             bytes_per_connection: limits.in_flight_bytes,
             // The total limit is never lower than the per-connection limit.
-            total_bytes: ByteBudget::new(
+            total_bytes: InFlightByteBudget::new(
                 u64::try_from(memory_limit().fraction(8, MAX_TOTAL_IN_FLIGHT_BYTES))
                     .unwrap_or(u64::MAX)
                     .max(limits.in_flight_bytes),
             ),
-            registry: Arc::new(OpenConnections::new(&security.trusted_proxies)),
+            registry: Arc::new(OpenConnectionRegistry::new(&security.trusted_proxies)),
             max_unauthenticated: security.enabled.then_some(limits.connections_before_login),
         }
     }
 
     /// The registry of open connections and their users.
-    pub(crate) fn registry(&self) -> &OpenConnections {
+    pub(crate) fn registry(&self) -> &OpenConnectionRegistry {
         &self.registry
     }
 
@@ -126,7 +126,7 @@ impl ConnectionLimiter {
         let in_flight = InFlightLimiter {
             requests: Arc::new(Semaphore::new(self.requests_per_connection)),
             requests_max: self.requests_per_connection,
-            bytes: ByteBudget::new(self.bytes_per_connection),
+            bytes: InFlightByteBudget::new(self.bytes_per_connection),
             total_bytes: self.total_bytes.clone(),
         };
         Ok(ConnectionPermit {
@@ -153,18 +153,18 @@ impl ConnectionLimiter {
 
 /// Counts open connections per client address.
 #[derive(Debug)]
-struct AddressLimiter {
+struct PerAddressConnectionLimiter {
     limit: usize,
     /// Addresses without connections are removed, so the map is bounded by the number of open connections.
     open: Mutex<BTreeMap<IpAddr, usize>>,
 }
 
-impl AddressLimiter {
+impl PerAddressConnectionLimiter {
     fn open(&self) -> MutexGuard<'_, BTreeMap<IpAddr, usize>> {
         self.open.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn try_acquire(self: Arc<Self>, from: IpAddr, is_exempt: bool) -> Option<AddressPermit> {
+    fn try_acquire(self: Arc<Self>, from: IpAddr, is_exempt: bool) -> Option<PerAddressConnectionPermit> {
         let address = address_limit_key(from);
         let mut counts = self.open();
         let open = counts.get(&address).copied().unwrap_or_default();
@@ -173,18 +173,18 @@ impl AddressLimiter {
         }
         counts.insert(address, open + 1);
         drop(counts);
-        Some(AddressPermit { addresses: self, address })
+        Some(PerAddressConnectionPermit { addresses: self, address })
     }
 }
 
 /// Counts one connection against its address's limit. Released on drop.
 #[derive(Debug)]
-struct AddressPermit {
-    addresses: Arc<AddressLimiter>,
+struct PerAddressConnectionPermit {
+    addresses: Arc<PerAddressConnectionLimiter>,
     address: IpAddr,
 }
 
-impl Drop for AddressPermit {
+impl Drop for PerAddressConnectionPermit {
     fn drop(&mut self) {
         let mut counts = self.addresses.open();
         match counts.get_mut(&self.address) {
@@ -209,7 +209,7 @@ pub(crate) fn address_limit_key(from: IpAddr) -> IpAddr {
 #[derive(Debug)]
 pub struct ConnectionPermit {
     _permit: OwnedSemaphorePermit,
-    _address: AddressPermit,
+    _address: PerAddressConnectionPermit,
     metrics: ApiMetrics,
     in_flight: InFlightLimiter,
     connection: Arc<ConnectionAuth>,
@@ -243,9 +243,9 @@ impl Drop for ConnectionPermit {
 pub struct InFlightLimiter {
     requests: Arc<Semaphore>,
     requests_max: usize,
-    bytes: Arc<ByteBudget>,
+    bytes: Arc<InFlightByteBudget>,
     /// The byte budget shared by all connections.
-    total_bytes: Arc<ByteBudget>,
+    total_bytes: Arc<InFlightByteBudget>,
 }
 
 impl InFlightLimiter {
@@ -258,14 +258,14 @@ impl InFlightLimiter {
     ///
     /// # Errors
     /// `Overloaded` if the connection has too many requests in flight.
-    pub fn begin(&self) -> Result<RequestGuard, ApiError> {
+    pub fn begin(&self) -> Result<InFlightRequestPermit, ApiError> {
         let permit = self
             .requests
             .clone()
             .try_acquire_owned()
             .map_err(|_| overloaded("too many requests in flight on this connection"))?;
         let budgets = [self.bytes.clone(), self.total_bytes.clone()];
-        Ok(RequestGuard { _permit: permit, budgets, reserved: AtomicU64::new(0), overdraft: None })
+        Ok(InFlightRequestPermit { _permit: permit, budgets, reserved: AtomicU64::new(0), overdraft: None })
     }
 }
 
@@ -277,16 +277,16 @@ fn overloaded(message: &str) -> ApiError {
 
 /// Accounts for one in-flight request and its bytes. Dropping the guard releases both.
 #[derive(Debug)]
-pub struct RequestGuard {
+pub struct InFlightRequestPermit {
     _permit: OwnedSemaphorePermit,
     /// The connection's byte budget, followed by the broker-wide budget.
-    budgets: [Arc<ByteBudget>; 2],
+    budgets: [Arc<InFlightByteBudget>; 2],
     reserved: AtomicU64,
-    /// See [`RequestGuard::grow`].
+    /// See [`InFlightRequestPermit::grow`].
     overdraft: Option<OwnedSemaphorePermit>,
 }
 
-impl RequestGuard {
+impl InFlightRequestPermit {
     /// Reserves capacity for bytes that were received.
     ///
     /// # Errors
@@ -311,12 +311,12 @@ impl RequestGuard {
         Ok(())
     }
 
-    /// Like [`RequestGuard::add_bytes`], for a partially received request that waits for capacity. If all
+    /// Like [`InFlightRequestPermit::add_bytes`], for a partially received request that waits for capacity. If all
     /// requests waited while holding bytes, they would deadlock, so one request at a time may exceed the
     /// broker-wide limit.
     ///
     /// # Errors
-    /// Same as [`RequestGuard::add_bytes`]. The call can be retried.
+    /// Same as [`InFlightRequestPermit::add_bytes`]. The call can be retried.
     pub fn grow(&mut self, bytes: usize) -> Result<(), ApiError> {
         let Err(error) = self.add_bytes(bytes) else { return Ok(()) };
         let [_, total] = &self.budgets;
@@ -328,7 +328,7 @@ impl RequestGuard {
     }
 }
 
-impl Drop for RequestGuard {
+impl Drop for InFlightRequestPermit {
     fn drop(&mut self) {
         let reserved = self.reserved.load(Ordering::Relaxed);
         self.budgets.iter().for_each(|total| total.release(reserved));
@@ -406,7 +406,7 @@ mod tests {
     #[test]
     fn total_in_flight_bytes_are_limited() {
         let mut limiter = new_limiter(LimitsConfig { in_flight_bytes: 100, ..Default::default() });
-        limiter.total_bytes = ByteBudget::new(150);
+        limiter.total_bytes = InFlightByteBudget::new(150);
         let permits = ["10.0.0.1", "10.0.0.2"]
             .map(|from| limiter.admit(address(from)).expect("connection is admitted"));
         let [first, second] =
@@ -421,7 +421,7 @@ mod tests {
     #[test]
     fn one_request_may_exceed_total_limit_to_avoid_deadlock() {
         let mut limiter = new_limiter(LimitsConfig { in_flight_bytes: 100, ..Default::default() });
-        limiter.total_bytes = ByteBudget::new(100);
+        limiter.total_bytes = InFlightByteBudget::new(100);
         let permits = ["10.0.0.1", "10.0.0.2"]
             .map(|from| limiter.admit(address(from)).expect("connection is admitted"));
         let [mut first, mut second] =

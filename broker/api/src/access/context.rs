@@ -29,7 +29,7 @@ pub struct RequestContext {
     /// The value of the `tracestate` header, or empty if there is none.
     pub trace_state: Arc<str>,
     /// Whether the request may be forwarded to partition leaders on other brokers.
-    pub routing_scope: RoutingScope,
+    pub routing_scope: PartitionRoutingScope,
     /// If set, a request that exceeds a quota is served and the resulting delay is recorded here. If `None`,
     /// it is rejected.
     pub throttle_delay: Option<Arc<ThrottleDelay>>,
@@ -37,7 +37,7 @@ pub struct RequestContext {
 
 /// The set of partitions that a request may read and write.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub enum RoutingScope {
+pub enum PartitionRoutingScope {
     /// Only partitions on this broker. For other partitions, the client is redirected to the leader.
     #[default]
     Broker,
@@ -106,7 +106,7 @@ impl RequestContext {
             deadline,
             trace: None,
             trace_state: Arc::default(),
-            routing_scope: RoutingScope::Broker,
+            routing_scope: PartitionRoutingScope::Broker,
             throttle_delay: None,
         }
     }

@@ -22,7 +22,7 @@ use engine::metadata::Metadata;
 use engine::metadata::command::{Command, CommandReply};
 use engine::partition::PartitionManager;
 use engine::raft::RaftGroups;
-use engine::runtime::{Env, Tls};
+use engine::runtime::{BrokerTlsContext, Env};
 use prometheus_client::registry::Registry;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
@@ -32,10 +32,10 @@ use wire::ids::BrokerId;
 
 use crate::access::audit::buffer::AuditBuffer;
 use crate::access::audit::recent_denials::RecentDenials;
-use crate::access::auth::credential_cache::AuthenticationState;
-use crate::access::auth::security_cache::SecurityCache;
+use crate::access::auth::credential_cache::BrokerAuthCaches;
+use crate::access::auth::security_cache::ParsedSecurityStateCache;
 use crate::access::connection_limits::ConnectionLimiter;
-use crate::access::quota_usage::QuotaUsage;
+use crate::access::quota_usage::QuotaUsageTracker;
 use crate::access::spans::SpanRecorder;
 use crate::metrics::ApiMetrics;
 
@@ -57,7 +57,7 @@ pub struct ApiDependencies {
     /// Write-ahead log.
     pub wal: raft_store::Wal,
     /// The TLS configuration, or `None` if TLS is disabled.
-    pub tls: Option<Arc<Tls>>,
+    pub tls: Option<Arc<BrokerTlsContext>>,
     /// The metrics registry of the whole broker, which includes this crate's metrics.
     pub registry: Arc<Registry>,
     /// This crate's metrics, registered with `registry`.
@@ -68,16 +68,16 @@ pub struct ApiDependencies {
 
 /// The lowest API layer, which authenticates, authorizes and admits requests. Cheap to clone.
 #[derive(Clone)]
-pub struct Access(Arc<AccessState>);
+pub struct AccessLayer(Arc<AccessLayerState>);
 
-/// The state shared by all clones of [`Access`].
-pub struct AccessState {
+/// The state shared by all clones of [`AccessLayer`].
+pub struct AccessLayerState {
     deps: ApiDependencies,
     pub(crate) broker_id: BrokerId,
     pub(crate) connections: ConnectionLimiter,
-    pub(crate) security_cache: SecurityCache,
-    pub(crate) auth_state: AuthenticationState,
-    pub(crate) quota_usage: QuotaUsage,
+    pub(crate) security_cache: ParsedSecurityStateCache,
+    pub(crate) auth_state: BrokerAuthCaches,
+    pub(crate) quota_usage: QuotaUsageTracker,
     pub(crate) audit_log: AuditBuffer,
     pub(crate) recent_denials: RecentDenials,
     /// Serializes changes to users, ACLs and API keys. Otherwise two concurrent changes could each remove the
@@ -90,23 +90,23 @@ pub struct AccessState {
     is_leaving: AtomicBool,
 }
 
-impl Deref for Access {
-    type Target = AccessState;
+impl Deref for AccessLayer {
+    type Target = AccessLayerState;
 
-    fn deref(&self) -> &AccessState {
+    fn deref(&self) -> &AccessLayerState {
         &self.0
     }
 }
 
-impl Access {
+impl AccessLayer {
     pub(crate) fn new(deps: ApiDependencies) -> Self {
         let EngineConfig { limits, security, .. } = &*deps.config;
-        Self(Arc::new(AccessState {
+        Self(Arc::new(AccessLayerState {
             broker_id: BrokerId(deps.config.node.id),
             connections: ConnectionLimiter::new(limits, security, deps.metrics.clone()),
-            security_cache: SecurityCache::default(),
-            auth_state: AuthenticationState::default(),
-            quota_usage: QuotaUsage::default(),
+            security_cache: ParsedSecurityStateCache::default(),
+            auth_state: BrokerAuthCaches::default(),
+            quota_usage: QuotaUsageTracker::default(),
             audit_log: AuditBuffer::default(),
             recent_denials: RecentDenials::default(),
             security_update_lock: Mutex::default(),
@@ -151,7 +151,7 @@ impl Access {
         self.stopping.is_cancelled()
     }
 
-    /// Waits for [`Access::begin_shutdown`].
+    /// Waits for [`AccessLayer::begin_shutdown`].
     ///
     /// # Cancel safety
     /// This method is cancel safe.

@@ -16,22 +16,22 @@ const MAX_RETRY_AFTER: Duration = Duration::from_secs(10);
 const EVICTION_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Identifies a token bucket: the entity type, the metric and the entity name.
-pub(crate) type QuotaKey = (QuotaKind, QuotaMetric, String);
+pub(crate) type QuotaBucketKey = (QuotaKind, QuotaMetric, String);
 
 /// The token buckets that track recent quota usage.
-pub(crate) struct QuotaUsage {
-    state: Mutex<UsageState>,
+pub(crate) struct QuotaUsageTracker {
+    state: Mutex<QuotaBucketTable>,
     started: Instant,
 }
 
 #[derive(Default)]
-struct UsageState {
-    buckets: BTreeMap<QuotaKey, TokenBucket>,
+struct QuotaBucketTable {
+    buckets: BTreeMap<QuotaBucketKey, TokenBucket>,
     /// Time of the last eviction scan, relative to `started`.
     last_eviction: Duration,
 }
 
-impl Default for QuotaUsage {
+impl Default for QuotaUsageTracker {
     fn default() -> Self {
         Self { state: Mutex::default(), started: Instant::now() }
     }
@@ -53,14 +53,14 @@ impl ThrottleDelay {
     }
 }
 
-impl QuotaUsage {
+impl QuotaUsageTracker {
     /// Charges `amount` to all buckets. If one is exhausted, charges none and returns the time to wait and
     /// that bucket's key.
     pub(crate) fn try_consume(
         &self,
-        limits: &[(QuotaKey, u64)],
+        limits: &[(QuotaBucketKey, u64)],
         amount: u64,
-    ) -> Result<(), (Duration, QuotaKey)> {
+    ) -> Result<(), (Duration, QuotaBucketKey)> {
         self.consume(limits, amount, false).map(drop)
     }
 
@@ -68,18 +68,18 @@ impl QuotaUsage {
     /// to wait and that bucket's key.
     pub(crate) fn consume_with_overdraft(
         &self,
-        limits: &[(QuotaKey, u64)],
+        limits: &[(QuotaBucketKey, u64)],
         amount: u64,
-    ) -> Option<(Duration, QuotaKey)> {
+    ) -> Option<(Duration, QuotaBucketKey)> {
         self.consume(limits, amount, true).unwrap_or_else(Some)
     }
 
     fn consume(
         &self,
-        limits: &[(QuotaKey, u64)],
+        limits: &[(QuotaBucketKey, u64)],
         amount: u64,
         allow_overdraft: bool,
-    ) -> Result<Option<(Duration, QuotaKey)>, (Duration, QuotaKey)> {
+    ) -> Result<Option<(Duration, QuotaBucketKey)>, (Duration, QuotaBucketKey)> {
         let now = self.started.elapsed();
         let mut usage = self.state.lock().unwrap_or_else(PoisonError::into_inner);
         let usage = &mut *usage;
@@ -90,10 +90,10 @@ impl QuotaUsage {
         }
         // If the table is still full, new names share one overflow bucket.
         let is_full = buckets.len() >= MAX_BUCKETS;
-        let bucket_key = |key: &QuotaKey, buckets: &BTreeMap<QuotaKey, TokenBucket>| {
+        let bucket_key = |key: &QuotaBucketKey, buckets: &BTreeMap<QuotaBucketKey, TokenBucket>| {
             if is_full && !buckets.contains_key(key) { (key.0, key.1, String::new()) } else { key.clone() }
         };
-        let bucket_keys: Vec<(QuotaKey, u64)> =
+        let bucket_keys: Vec<(QuotaBucketKey, u64)> =
             limits.iter().map(|(key, rate)| (bucket_key(key, buckets), *rate)).collect();
         for ((bucket_key, rate), (key, _)) in bucket_keys.iter().zip(limits) {
             let bucket = buckets.entry(bucket_key.clone()).or_insert_with(|| TokenBucket::new(*rate, now));
@@ -117,7 +117,7 @@ impl QuotaUsage {
     }
 
     /// Charges for usage that has already occurred.
-    pub(crate) fn charge(&self, limits: &[(QuotaKey, u64)], amount: u64) {
+    pub(crate) fn charge(&self, limits: &[(QuotaBucketKey, u64)], amount: u64) {
         let mut usage = self.state.lock().unwrap_or_else(PoisonError::into_inner);
         for (key, _) in limits {
             // A name that did not fit into the table is charged to the shared overflow bucket.
@@ -142,7 +142,7 @@ mod tests {
 
     #[test]
     fn reads_are_charged_when_the_table_is_full() {
-        let usage = QuotaUsage::default();
+        let usage = QuotaUsageTracker::default();
         let limit = |name: String| [((QuotaKind::Client, QuotaMetric::Fetched, name), 1)];
         for number in 0..MAX_BUCKETS {
             usage.try_consume(&limit(number.to_string()), 1_000_000).unwrap();

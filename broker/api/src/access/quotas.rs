@@ -8,11 +8,11 @@ use engine::security::{Quota, QuotaKind, QuotaMetric, ResourceKind, SecurityEntr
 use futures::future::{BoxFuture, FutureExt as _, ready};
 use wire::api_error::ApiError;
 
-use crate::access::Access;
+use crate::access::AccessLayer;
 use crate::access::auth::acl_validation::validate_resource_name;
 use crate::access::auth::authorize::CLUSTER_RESOURCE;
 use crate::access::auth::users::{put_entry, remove_entry};
-use crate::access::quota_usage::QuotaKey;
+use crate::access::quota_usage::QuotaBucketKey;
 use crate::access::quota_usage::quota_exceeded;
 use crate::invalid;
 use crate::{Operation, Principal, RequestContext};
@@ -20,14 +20,14 @@ use crate::{Operation, Principal, RequestContext};
 /// Maximum length of the name that a quota applies to, in bytes.
 const NAME_BYTES_MAX: usize = 249;
 
-impl Access {
+impl AccessLayer {
     /// The rate limits that apply to a request, each with the key that its usage is tracked under.
     fn applicable_rates(
         &self,
         context: &RequestContext,
         metric: QuotaMetric,
         topic: Option<&str>,
-    ) -> Vec<(QuotaKey, u64)> {
+    ) -> Vec<(QuotaBucketKey, u64)> {
         let security = self.security();
         if security.quotas.is_empty() || context.principal == Principal::Broker {
             return Vec::new();
@@ -61,7 +61,7 @@ impl Access {
             return Ok(());
         }
         let amount = u64::try_from(amount).unwrap_or(u64::MAX);
-        let report_exceeded = |(wait, (kind, metric, name)): (Duration, QuotaKey)| {
+        let report_exceeded = |(wait, (kind, metric, name)): (Duration, QuotaBucketKey)| {
             let unit = match metric {
                 QuotaMetric::Produced => "produced bytes",
                 QuotaMetric::Fetched => "fetched bytes",

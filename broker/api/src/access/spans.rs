@@ -19,7 +19,7 @@ pub const TRACESTATE: &str = "tracestate";
 
 /// A completed tracing span.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Span {
+pub struct CompletedSpan {
     /// The trace ID and the parent span.
     pub parent: TraceParent,
     /// The span ID. Never 0.
@@ -65,10 +65,10 @@ pub enum SpanOperation {
 
 /// Records spans for export. Cheap to clone, and a no-op if no collector is configured.
 #[derive(Clone, Default)]
-pub struct SpanRecorder(Option<Arc<SpanSink>>);
+pub struct SpanRecorder(Option<Arc<SpanExportQueue>>);
 
-struct SpanSink {
-    sender: mpsc::Sender<Span>,
+struct SpanExportQueue {
+    sender: mpsc::Sender<CompletedSpan>,
     random: Random,
     clock: Clock,
     dropped: Counter,
@@ -92,9 +92,9 @@ impl SpanRecorder {
         clock: Clock,
         capacity: usize,
         dropped: Counter,
-    ) -> (Self, mpsc::Receiver<Span>) {
+    ) -> (Self, mpsc::Receiver<CompletedSpan>) {
         let (sender, receiver) = mpsc::channel(capacity);
-        (Self(Some(Arc::new(SpanSink { sender, random, clock, dropped }))), receiver)
+        (Self(Some(Arc::new(SpanExportQueue { sender, random, clock, dropped }))), receiver)
     }
 
     /// Starts a span. Returns `None` if tracing is disabled or the trace is missing or not sampled. `trace`
@@ -112,7 +112,7 @@ impl SpanRecorder {
         let (Some(sink), ActiveSpan { parent, id, started_at, start_ns }) = (&self.0, active) else { return };
         if sink
             .sender
-            .try_send(Span { parent, id, start_ns, duration: started_at.elapsed(), attributes })
+            .try_send(CompletedSpan { parent, id, start_ns, duration: started_at.elapsed(), attributes })
             .is_err()
         {
             sink.dropped.inc();

@@ -6,15 +6,15 @@ use std::time::Duration;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
-use crate::access::Access;
+use crate::access::AccessLayer;
 
 /// Retry delay reported to clients while this broker's metadata may be stale.
 const RETRY_AFTER_MS: u32 = 200;
 
 /// The reason why the local metadata may be stale. Used to turn not-found errors into `NotReady`.
-pub(crate) struct StaleMetadata(String);
+pub(crate) struct StaleMetadataReason(String);
 
-impl StaleMetadata {
+impl StaleMetadataReason {
     /// Converts a not-found error into a retriable `NotReady` error.
     pub(crate) fn to_not_ready(&self, error: &ApiError) -> ApiError {
         ApiError::new(ErrorCode::NotReady, format!("{}, as far as this broker knows", error.message))
@@ -24,14 +24,14 @@ impl StaleMetadata {
 }
 
 /// Converts a not-found error into `NotReady` if `stale` is set, and returns it unchanged otherwise.
-pub(crate) fn qualify_not_found(error: ApiError, stale: Option<&StaleMetadata>) -> ApiError {
+pub(crate) fn qualify_not_found(error: ApiError, stale: Option<&StaleMetadataReason>) -> ApiError {
     match stale {
         Some(stale) => stale.to_not_ready(&error),
         None => error,
     }
 }
 
-impl Access {
+impl AccessLayer {
     /// How long this broker's metadata has been stale, or `None` if it is current.
     #[must_use]
     pub fn stale_for(&self) -> Option<Duration> {
@@ -66,16 +66,18 @@ impl Access {
     }
 
     /// The reason why this broker's metadata may be stale, or `None` if it is current.
-    pub(crate) fn stale_metadata(&self) -> Option<StaleMetadata> {
+    pub(crate) fn stale_metadata(&self) -> Option<StaleMetadataReason> {
         self.stale_for().map(|_| self.staleness_reason())
     }
 
-    fn staleness_reason(&self) -> StaleMetadata {
+    fn staleness_reason(&self) -> StaleMetadataReason {
         let metadata = &self.deps().metadata;
-        StaleMetadata(metadata.quorum().describe_problem().unwrap_or_else(|| match metadata.is_joined() {
-            true => "this broker's metadata is lagging behind the cluster".to_owned(),
-            false => self.join_wait_reason(),
-        }))
+        StaleMetadataReason(metadata.quorum().describe_problem().unwrap_or_else(
+            || match metadata.is_joined() {
+                true => "this broker's metadata is lagging behind the cluster".to_owned(),
+                false => self.join_wait_reason(),
+            },
+        ))
     }
 
     /// Converts a not-found error into `NotReady` if this broker's metadata is stale. Other errors are

@@ -17,7 +17,7 @@ const METADATA_CATCH_UP_TIMEOUT: Duration = Duration::from_millis(400);
 
 /// A broker's report about itself.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct BrokerStatus {
+pub(crate) struct BrokerSelfReport {
     /// Why the broker is not ready to serve clients; `None` if it is ready.
     pub(crate) not_ready_reason: Option<String>,
     /// Why the broker rejects writes to some or all of its partitions.
@@ -30,9 +30,9 @@ pub(crate) struct BrokerStatus {
 
 /// The outcome of a status request to one broker.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum StatusResponse {
+pub(crate) enum BrokerStatusOutcome {
     /// The broker returned its report.
-    Reported(BrokerStatus),
+    Reported(BrokerSelfReport),
     /// The broker is running, but its version does not support the request. The caller falls back to the
     /// metadata.
     Unsupported,
@@ -42,7 +42,7 @@ pub(crate) enum StatusResponse {
 
 impl Api {
     /// Builds this broker's status report. `version` is the metadata version of the requesting broker.
-    pub(crate) async fn local_broker_status(&self, version: u64) -> BrokerStatus {
+    pub(crate) async fn local_broker_status(&self, version: u64) -> BrokerSelfReport {
         let metadata = &self.access.deps().metadata;
         let is_caught_up =
             metadata.wait_for_version(version, Instant::now() + METADATA_CATCH_UP_TIMEOUT).await;
@@ -53,7 +53,7 @@ impl Api {
             .values()
             .next()
             .map(|reason| format!("{} replicas have failed: {reason}", failures.len()));
-        BrokerStatus {
+        BrokerSelfReport {
             not_ready_reason,
             write_rejection: self.access.deps().partitions.rejection_reason(),
             problems: failure.into_iter().chain(self.replica_limit_warning()).collect(),
@@ -93,10 +93,10 @@ impl Api {
         image: &MetadataImage,
         version: u64,
         deadline: Instant,
-    ) -> BTreeMap<BrokerId, StatusResponse> {
+    ) -> BTreeMap<BrokerId, BrokerStatusOutcome> {
         let requests = image.brokers.keys().map(|broker| async move {
             if *broker == self.access.broker_id {
-                return (*broker, StatusResponse::Reported(self.local_broker_status(version).await));
+                return (*broker, BrokerStatusOutcome::Reported(self.local_broker_status(version).await));
             }
             (*broker, self.request_broker_status(*broker, version, deadline).await)
         });

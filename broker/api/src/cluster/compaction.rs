@@ -8,7 +8,7 @@ use std::time::Duration;
 use engine::metadata::image::{MetadataImage, Partition, Topic};
 use engine::metadata::topic::config::kafka::max_compaction_lag_ms;
 use engine::partition::{CompactionBounds, Replica};
-use engine::runtime::Tasks;
+use engine::runtime::TaskScope;
 use futures::future::{BoxFuture, join_all};
 use tokio::time::Instant;
 use wire::api_error::ApiError;
@@ -25,14 +25,14 @@ const PROGRESS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// For each partition, the last round that all replicas have completed and whose completion was announced to
 /// them.
-type AnnouncedRounds = BTreeMap<RaftGroupId, CompactionBounds>;
+type AnnouncedCompactionRounds = BTreeMap<RaftGroupId, CompactionBounds>;
 
 impl Api {
     /// Spawns the task that compacts the partitions of compacted topics while this broker leads them.
-    pub fn spawn_compaction_driver(&self, tasks: &Tasks) {
+    pub fn spawn_compaction_driver(&self, tasks: &TaskScope) {
         let (api, stop) = (self.clone(), tasks.token());
         tasks.spawn("compaction", 0, async move {
-            let mut announced = AnnouncedRounds::new();
+            let mut announced = AnnouncedCompactionRounds::new();
             loop {
                 tokio::select! {
                     biased;
@@ -47,7 +47,7 @@ impl Api {
         });
     }
 
-    async fn drive_compaction(&self, topic: &Topic, announced: &mut AnnouncedRounds) {
+    async fn drive_compaction(&self, topic: &Topic, announced: &mut AnnouncedCompactionRounds) {
         let led = self.locally_led_partitions(topic);
         let max_lag_ms = max_compaction_lag_ms(&topic.attributes.labels);
         let mut completed = Vec::new();

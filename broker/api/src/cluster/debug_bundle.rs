@@ -8,11 +8,11 @@ use wire::ids::BrokerId;
 
 use crate::access::auth::authorize::CLUSTER_RESOURCE;
 use crate::routing::brokers::unknown_broker;
-use crate::{Api, BrokerSetting, Operation, ProcessInfo, RequestContext};
+use crate::{Api, BrokerSetting, Operation, ProcessSettingsAndLog, RequestContext};
 
 /// Diagnostic information about one broker.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct BrokerInspection {
+pub struct BrokerDebugInfo {
     /// The broker's `/health` response, as JSON.
     pub health: String,
     /// The broker's `/metrics` response.
@@ -26,7 +26,7 @@ pub struct BrokerInspection {
 impl Api {
     /// Provides the settings and log access that only the host process has. Only the first call has an
     /// effect.
-    pub fn set_process_info(&self, process: ProcessInfo) {
+    pub fn set_process_info(&self, process: ProcessSettingsAndLog) {
         // A broker runs in a single process, so later calls can be ignored.
         let _ = self.0.process.set(process);
     }
@@ -39,7 +39,7 @@ impl Api {
         &self,
         context: &RequestContext,
         broker: BrokerId,
-    ) -> BoxFuture<'_, Result<BrokerInspection, ApiError>> {
+    ) -> BoxFuture<'_, Result<BrokerDebugInfo, ApiError>> {
         let admitted = self.access.admit(context, Operation::InspectBroker, &[CLUSTER_RESOURCE]);
         self.access.run_admitted(admitted, self.inspect_local_or_remote(broker, context.deadline))
     }
@@ -64,7 +64,7 @@ impl Api {
         &self,
         broker: BrokerId,
         deadline: Instant,
-    ) -> Result<BrokerInspection, ApiError> {
+    ) -> Result<BrokerDebugInfo, ApiError> {
         if broker == self.access.broker_id {
             return Ok(self.inspect_local().await);
         }
@@ -74,9 +74,9 @@ impl Api {
         self.request_inspection(broker, deadline).await
     }
 
-    pub(crate) async fn inspect_local(&self) -> BrokerInspection {
+    pub(crate) async fn inspect_local(&self) -> BrokerDebugInfo {
         let process = self.0.process.get().cloned().unwrap_or_default();
-        BrokerInspection {
+        BrokerDebugInfo {
             health: self.health().await.to_json().to_string(),
             metrics: self.metrics_text().await,
             settings: process.settings,

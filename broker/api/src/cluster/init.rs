@@ -6,17 +6,17 @@ use bytes::Bytes;
 use engine::raft::{Hello, PeerService};
 use futures::future::BoxFuture;
 
-use crate::access::{Access, ApiDependencies};
+use crate::access::{AccessLayer, ApiDependencies};
 use crate::cluster::explain::{ClusterFactsCache, TopCauseCache};
-use crate::cluster::health::{CounterHistory, HealthHistory};
+use crate::cluster::health::{HealthCounterSnapshots, HealthHistory};
 use crate::cluster::timeseries::TimeSeriesStore;
 use crate::cluster::traffic::TrafficRecorder;
 use crate::cluster::{Api, ApiState, rpc};
-use crate::groups::ConsumerGroups;
+use crate::groups::ConsumerGroupLayer;
 use crate::produce::ProduceHandler;
-use crate::queues::Queues;
-use crate::records::Records;
-use crate::routing::Routing;
+use crate::queues::QueueLayer;
+use crate::records::RecordsLayer;
+use crate::routing::RoutingLayer;
 use crate::routing::peer_rpc::{PEER_SERVICE_ID, UNKNOWN_METHOD_ERROR};
 use crate::{groups, queues, records};
 
@@ -27,11 +27,11 @@ struct PeerRpcHandler(Weak<ApiState>);
 impl Api {
     /// Builds all API layers and registers the handler for RPCs from other brokers.
     pub fn new(parts: ApiDependencies) -> Self {
-        let access = Access::new(parts);
-        let routing = Arc::new(Routing::new(access.clone()));
-        let records = Arc::new(Records::new(routing.clone()));
-        let groups = Arc::new(ConsumerGroups::new(records.clone()));
-        let queues = Arc::new(Queues::new(groups.clone()));
+        let access = AccessLayer::new(parts);
+        let routing = Arc::new(RoutingLayer::new(access.clone()));
+        let records = Arc::new(RecordsLayer::new(routing.clone()));
+        let groups = Arc::new(ConsumerGroupLayer::new(records.clone()));
+        let queues = Arc::new(QueueLayer::new(groups.clone()));
         let api = Self(Arc::new(ApiState {
             writes: ProduceHandler::new(queues.clone()),
             access,
@@ -43,7 +43,7 @@ impl Api {
             time_series: TimeSeriesStore::default(),
             facts_cache: ClusterFactsCache::default(),
             top_causes: TopCauseCache::default(),
-            counter_history: CounterHistory::default(),
+            counter_history: HealthCounterSnapshots::default(),
             health_history: HealthHistory::default(),
             process: OnceLock::new(),
         }));

@@ -23,34 +23,34 @@ use std::fmt;
 use std::ops::Deref;
 use std::sync::{Arc, OnceLock};
 
-use crate::access::Access;
+use crate::access::AccessLayer;
 use crate::cluster::explain::{ClusterFactsCache, TopCauseCache};
-use crate::cluster::health::{CounterHistory, HealthHistory};
+use crate::cluster::health::{HealthCounterSnapshots, HealthHistory};
 use crate::cluster::timeseries::TimeSeriesStore;
 use crate::cluster::traffic::TrafficRecorder;
-use crate::groups::ConsumerGroups;
+use crate::groups::ConsumerGroupLayer;
 use crate::produce::ProduceHandler;
-use crate::queues::Queues;
-use crate::records::Records;
-use crate::routing::Routing;
+use crate::queues::QueueLayer;
+use crate::records::RecordsLayer;
+use crate::routing::RoutingLayer;
 
-pub use debug_bundle::BrokerInspection;
-pub use explain::Explanation;
-pub use health::{ComponentHealth, Health, HealthChange, HealthReport, check_certificate_expiry};
+pub use debug_bundle::BrokerDebugInfo;
+pub use explain::DiagnosisWithFacts;
+pub use health::{ComponentHealth, HealthChange, HealthLevel, HealthReport, check_certificate_expiry};
 pub use jobs::{
     JobAction, JobDescription, JobEstimate, JobState, ReassignmentStep, StartJobRequest, StartedJob,
 };
 pub use partitions::{
-    DescribePartitionsRequest, PartitionLeader, RaftPosition, ReplicaDescription, ReplicaRole,
+    DescribePartitionsRequest, PartitionLeader, RaftTermAndIndexes, ReplicaDescription, ReplicaRole,
     TransferLeaderRequest, leader_transfer_timeout,
 };
-pub use process::{BrokerSetting, ProcessInfo};
-pub use recovery::{PartitionRecovery, RecoverClusterRequest, RecoverPartitionRequest};
+pub use process::{BrokerSetting, ProcessSettingsAndLog};
+pub use recovery::{PartitionRecoveryOutcome, RecoverClusterRequest, RecoverPartitionRequest};
 pub use rpc::replica_to_proto;
 pub use status::ClusterStatus;
-pub use timeseries::{SeriesScope, TimeSeries, TimelineEvent};
-pub use timeseries_sampler::LastHour;
-pub use traffic::{TopicTraffic, Traffic, TrafficSample};
+pub use timeseries::{TimeSeries, TimeSeriesScope, TimelineEvent};
+pub use timeseries_sampler::LastHourTimeSeries;
+pub use traffic::{RecentThroughput, TopicTraffic, TrafficSample};
 
 /// The top layer of the broker's protocol-independent API. Cheap to clone.
 #[derive(Clone)]
@@ -59,15 +59,15 @@ pub struct Api(Arc<ApiState>);
 /// The layers and the state that all clones of an [`Api`] share.
 pub struct ApiState {
     /// Admission, authentication, authorization and quotas.
-    pub access: Access,
+    pub access: AccessLayer,
     /// Partition lookup and RPCs to other brokers.
-    pub routing: Arc<Routing>,
+    pub routing: Arc<RoutingLayer>,
     /// Topics, fetches and offset lookups.
-    pub records: Arc<Records>,
+    pub records: Arc<RecordsLayer>,
     /// Consumer groups and transactions.
-    pub groups: Arc<ConsumerGroups>,
+    pub groups: Arc<ConsumerGroupLayer>,
     /// Queues, subscriptions and delayed records.
-    pub queues: Arc<Queues>,
+    pub queues: Arc<QueueLayer>,
     /// Produce requests.
     pub writes: ProduceHandler,
     traffic: TrafficRecorder,
@@ -75,9 +75,9 @@ pub struct ApiState {
     facts_cache: ClusterFactsCache,
     top_causes: TopCauseCache,
     /// Counter snapshots of the last minute, for `/health`.
-    counter_history: CounterHistory,
+    counter_history: HealthCounterSnapshots,
     health_history: HealthHistory,
-    process: OnceLock<ProcessInfo>,
+    process: OnceLock<ProcessSettingsAndLog>,
 }
 
 impl fmt::Debug for Api {

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use engine::metadata::image::{MetadataImage, Partition, Replica, Topic};
-use engine::raft::{GroupError, GroupStatus, RaftRole};
+use engine::raft::{RaftGroupError, RaftGroupStatus, RaftRole};
 use engine::security::ResourceKind;
 use futures::future::{BoxFuture, join_all};
 use tokio::time::Instant;
@@ -46,7 +46,7 @@ pub struct ReplicaDescription {
     /// The replica's role in the Raft group.
     pub role: ReplicaRole,
     /// The replica's Raft term and log indexes.
-    pub raft: RaftPosition,
+    pub raft: RaftTermAndIndexes,
     /// The voters of the Raft group, as known to this replica.
     pub voters: Vec<ReplicaId>,
     /// The log start offset: the first offset that the replica stores.
@@ -71,7 +71,7 @@ pub struct ReplicaDescription {
 
 /// The term and log indexes of a Raft replica. A value of 0 means none.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct RaftPosition {
+pub struct RaftTermAndIndexes {
     /// The current term.
     pub term: u64,
     /// Index of the last log entry.
@@ -354,7 +354,7 @@ fn placeholder_description(topic: &Topic, partition: &Partition, replica: Replic
         broker: replica.broker,
         id: replica.id,
         role: ReplicaRole::Stopped,
-        raft: RaftPosition::default(),
+        raft: RaftTermAndIndexes::default(),
         voters: Vec::new(),
         log_start: Offset(0),
         high_watermark: Offset(0),
@@ -383,9 +383,9 @@ fn unreachable_replicas(
     hosted.collect()
 }
 
-fn fill_raft_status(description: &mut ReplicaDescription, raft: &GroupStatus) {
+fn fill_raft_status(description: &mut ReplicaDescription, raft: &RaftGroupStatus) {
     description.role = raft.role.into();
-    description.raft = RaftPosition {
+    description.raft = RaftTermAndIndexes {
         term: raft.term,
         last_log_index: raft.last_index.unwrap_or_default(),
         committed: raft.committed.unwrap_or_default(),
@@ -401,12 +401,12 @@ fn fill_raft_status(description: &mut ReplicaDescription, raft: &GroupStatus) {
     }
 }
 
-type TransferTarget<'a> = (&'a Topic, &'a Partition, Replica);
+type LeaderTransferTarget<'a> = (&'a Topic, &'a Partition, Replica);
 
 fn resolve_transfer_target<'a>(
     image: &'a MetadataImage,
     request: &TransferLeaderRequest,
-) -> Result<TransferTarget<'a>, ApiError> {
+) -> Result<LeaderTransferTarget<'a>, ApiError> {
     let topic = lookup::topic(image, &request.topic_partition.topic)?;
     let partition = lookup::partition(topic, request.topic_partition.partition)?;
     let to = match request.to {
@@ -430,13 +430,13 @@ fn resolve_transfer_target<'a>(
     Ok((topic, partition, to))
 }
 
-fn transfer_error(topic: &Topic, partition: &Partition, error: &GroupError) -> ApiError {
+fn transfer_error(topic: &Topic, partition: &Partition, error: &RaftGroupError) -> ApiError {
     let name = format!("{}/{}", topic.name, partition.index);
     let code = match error {
-        GroupError::NotLeader(_) | GroupError::NotRunning(_) => ErrorCode::NotLeader,
-        GroupError::IneligibleTarget { .. } => ErrorCode::Conflict,
-        GroupError::Timeout(_) => ErrorCode::OutcomeUnknown,
-        GroupError::AlreadyOpen(_) | GroupError::Wal { .. } | GroupError::Stopped { .. } => {
+        RaftGroupError::NotLeader(_) | RaftGroupError::NotRunning(_) => ErrorCode::NotLeader,
+        RaftGroupError::IneligibleTarget { .. } => ErrorCode::Conflict,
+        RaftGroupError::Timeout(_) => ErrorCode::OutcomeUnknown,
+        RaftGroupError::AlreadyOpen(_) | RaftGroupError::Wal { .. } | RaftGroupError::Stopped { .. } => {
             ErrorCode::Unavailable
         }
     };

@@ -16,14 +16,14 @@ pub struct BrokerSetting {
 
 /// Information that only the process hosting the broker has.
 #[derive(Clone, Default)]
-pub struct ProcessInfo {
+pub struct ProcessSettingsAndLog {
     /// All configuration settings.
     pub settings: Vec<BrokerSetting>,
     /// Returns the most recent log lines; `None` if the process does not retain any.
     pub log: Option<Arc<dyn Fn() -> String + Send + Sync>>,
 }
 
-impl fmt::Debug for ProcessInfo {
+impl fmt::Debug for ProcessSettingsAndLog {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "ProcessInfo({} settings)", self.settings.len())
     }

@@ -7,10 +7,10 @@
 
 use std::collections::BTreeSet;
 
-use engine::config::ReplicaConfig;
+use engine::config::ReplicationConfig;
 use engine::metadata::command::Command;
 use engine::metadata::image::{LEVEL_TAG, MetadataImage, Partition};
-use engine::metadata::{ClusterRecovery, RecoveryLoss, feature_level};
+use engine::metadata::{QuorumRecoveryReport, RecoveryLossEstimate, feature_level};
 use futures::future::BoxFuture;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
@@ -38,7 +38,7 @@ pub struct RecoverPartitionRequest {
 
 /// The outcome of a partition recovery, or the expected outcome of a dry run.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct PartitionRecovery {
+pub struct PartitionRecoveryOutcome {
     /// The broker whose replica becomes the only voter.
     pub survivor: BrokerId,
     /// The brokers whose replicas are fenced and abandoned.
@@ -48,7 +48,7 @@ pub struct PartitionRecovery {
     /// Number of entries in the survivor's Raft log after `end`. Their records are kept as well.
     pub unapplied_entries: u64,
     /// The possible data loss.
-    pub loss: RecoveryLoss,
+    pub loss: RecoveryLossEstimate,
     /// The survivor's leader epoch; `None` if it has not become leader yet.
     pub epoch: Option<LeaderEpoch>,
 }
@@ -76,7 +76,7 @@ impl Api {
         &self,
         context: &RequestContext,
         request: RecoverPartitionRequest,
-    ) -> BoxFuture<'_, Result<Option<PartitionRecovery>, ApiError>> {
+    ) -> BoxFuture<'_, Result<Option<PartitionRecoveryOutcome>, ApiError>> {
         let deadline = context.deadline;
         self.access.run_admitted(
             self.access.admit(context, Operation::RecoverPartition, &[CLUSTER_RESOURCE]),
@@ -116,7 +116,7 @@ impl Api {
                     let (_, partition) = image.group(group)?;
                     (partition.leader == Some(survivor)).then_some(partition.leader_epoch)
                 });
-                Ok(Some(PartitionRecovery { epoch: epoch.await, ..plan.outcome }))
+                Ok(Some(PartitionRecoveryOutcome { epoch: epoch.await, ..plan.outcome }))
             },
         )
     }
@@ -131,7 +131,7 @@ impl Api {
         &self,
         context: &RequestContext,
         request: RecoverClusterRequest,
-    ) -> BoxFuture<'_, Result<ClusterRecovery, ApiError>> {
+    ) -> BoxFuture<'_, Result<QuorumRecoveryReport, ApiError>> {
         self.access.run_admitted(
             self.access.admit(context, Operation::RecoverCluster, &[CLUSTER_RESOURCE]),
             async move {
@@ -150,9 +150,9 @@ impl Api {
     }
 }
 
-struct RecoveryPlan {
+struct UncleanRecoveryPlan {
     survivor: ReplicaId,
-    outcome: PartitionRecovery,
+    outcome: PartitionRecoveryOutcome,
 }
 
 /// Why a partition recovery was rejected.
@@ -182,8 +182,8 @@ fn plan_partition_recovery(
     image: &MetadataImage,
     partition: &Partition,
     replicas: &[ReplicaDescription],
-    limits: &ReplicaConfig,
-) -> Result<RecoveryPlan, RecoveryRejection> {
+    limits: &ReplicationConfig,
+) -> Result<UncleanRecoveryPlan, RecoveryRejection> {
     let name = replicas.first().map_or_else(String::new, |replica| replica.topic_partition.to_string());
     let conflict = |message: String| ApiError::new(ErrorCode::Conflict, message);
     let is_lost = |replica: &ReplicaDescription| {
@@ -245,20 +245,22 @@ fn plan_partition_recovery(
     check_feature_level(image)?;
     let loss = if voters.len() - live_voters < majority {
         // Every acknowledged record is on a majority of the replicas, so at least one survivor has it.
-        RecoveryLoss::Nothing
+        RecoveryLossEstimate::Nothing
     } else if partition.leader == Some(survivor.id)
         && survivor.raft.last_term >= u64::from(partition.leader_epoch.0)
     {
-        RecoveryLoss::Nothing
+        RecoveryLossEstimate::Nothing
     } else if survivor.raft.leader_commit_index > survivor.raft.last_log_index {
-        RecoveryLoss::AtLeast { entries: survivor.raft.leader_commit_index - survivor.raft.last_log_index }
+        RecoveryLossEstimate::AtLeast {
+            entries: survivor.raft.leader_commit_index - survivor.raft.last_log_index,
+        }
     } else if partition.isr.contains(&survivor.id) {
-        RecoveryLoss::Recent { ms: limits.lag_max_ms }
+        RecoveryLossEstimate::Recent { ms: limits.lag_max_ms }
     } else {
-        RecoveryLoss::Unknown
+        RecoveryLossEstimate::Unknown
     };
     let abandoned = partition.all_replicas().filter(|replica| replica.id != survivor.id);
-    let outcome = PartitionRecovery {
+    let outcome = PartitionRecoveryOutcome {
         survivor: survivor.broker,
         fenced_brokers: abandoned.map(|replica| replica.broker).collect(),
         end: survivor.high_watermark,
@@ -266,7 +268,7 @@ fn plan_partition_recovery(
         loss,
         epoch: None,
     };
-    Ok(RecoveryPlan { survivor: survivor.id, outcome })
+    Ok(UncleanRecoveryPlan { survivor: survivor.id, outcome })
 }
 
 /// Checks that all brokers support the recovery command. It requires a feature level that a cluster with
@@ -315,7 +317,7 @@ mod tests {
     use wire::ids::PartitionIndex;
 
     use super::*;
-    use crate::{RaftPosition, ReplicaRole};
+    use crate::{RaftTermAndIndexes, ReplicaRole};
     use engine::metadata::command::LeaderReport;
     use engine::metadata::state::testing::{MetadataFixture, new_topic};
 
@@ -340,11 +342,11 @@ mod tests {
             broker: partition.replica(ReplicaId(id)).unwrap().broker,
             id: ReplicaId(id),
             role: ReplicaRole::Follower,
-            raft: RaftPosition {
+            raft: RaftTermAndIndexes {
                 last_term,
                 last_log_index: last_log,
                 applied: last_log,
-                ..RaftPosition::default()
+                ..RaftTermAndIndexes::default()
             },
             voters: [1, 2, 3].map(ReplicaId).to_vec(),
             log_start: Offset(0),
@@ -370,13 +372,13 @@ mod tests {
     fn plan_for(
         cluster: &MetadataFixture,
         replicas: &[ReplicaDescription],
-    ) -> Result<RecoveryPlan, RecoveryRejection> {
+    ) -> Result<UncleanRecoveryPlan, RecoveryRejection> {
         let image = cluster.state.image();
         plan_partition_recovery(
             image,
             &image.topic("t").unwrap().partitions[0],
             replicas,
-            &ReplicaConfig::default(),
+            &ReplicationConfig::default(),
         )
     }
 
@@ -431,20 +433,23 @@ mod tests {
         };
         assert_eq!(
             loss(&cluster, running_replica(&cluster, 1, 4, 9)),
-            RecoveryLoss::Nothing,
+            RecoveryLossEstimate::Nothing,
             "the survivor was the leader"
         );
-        assert!(matches!(loss(&cluster, running_replica(&cluster, 2, 4, 9)), RecoveryLoss::Recent { .. }));
+        assert!(matches!(
+            loss(&cluster, running_replica(&cluster, 2, 4, 9)),
+            RecoveryLossEstimate::Recent { .. }
+        ));
         let mut lagging = running_replica(&cluster, 2, 4, 9);
         lagging.raft.leader_commit_index = 12;
-        assert_eq!(loss(&cluster, lagging), RecoveryLoss::AtLeast { entries: 3 });
+        assert_eq!(loss(&cluster, lagging), RecoveryLossEstimate::AtLeast { entries: 3 });
         let isr = [1, 2].map(ReplicaId).to_vec();
         let report =
             engine::metadata::command::IsrReport { group, leader: ReplicaId(1), epoch: LeaderEpoch(4), isr };
         cluster.apply_ok(Command::ReportIsr(vec![report]));
         assert_eq!(
             loss(&cluster, running_replica(&cluster, 3, 4, 9)),
-            RecoveryLoss::Unknown,
+            RecoveryLossEstimate::Unknown,
             "the survivor was not in the ISR"
         );
     }

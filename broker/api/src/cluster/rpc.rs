@@ -5,21 +5,21 @@ use std::time::Duration;
 use bytes::Bytes;
 use engine::metadata::controller::broker_load::{ClusterLoad, PartitionLoad};
 use engine::partition::PartitionHealth;
-use engine::raft::PeerError;
+use engine::raft::PeerRpcError;
 use prost::Message as _;
 use tokio::time::Instant;
 use wire::api_error::ApiError;
 use wire::ids::{BrokerId, LeaderEpoch, Offset, PartitionIndex, RaftGroupId, ReplicaId, TopicPartition};
 use wire::{internal, pb};
 
-use crate::cluster::broker_status::{BrokerStatus, StatusResponse};
-use crate::cluster::explain::FactsSelection;
+use crate::cluster::broker_status::{BrokerSelfReport, BrokerStatusOutcome};
+use crate::cluster::explain::FactsPartitionSelection;
 use crate::cluster::partitions::leader_transfer_timeout;
-use crate::cluster::timeseries::{SeriesScope, TimeSeries};
+use crate::cluster::timeseries::{TimeSeries, TimeSeriesScope};
 use crate::routing::peer_rpc::{PEER_RPC_TIMEOUT, encode, malformed_response, map_read_error};
 use crate::{
-    Api, BrokerInspection, BrokerSetting, DescribePartitionsRequest, PartitionLeader, RaftPosition,
-    ReplicaDescription, ReplicaRole, TopicTraffic, Traffic, TrafficSample, TransferLeaderRequest,
+    Api, BrokerDebugInfo, BrokerSetting, DescribePartitionsRequest, PartitionLeader, RaftTermAndIndexes,
+    RecentThroughput, ReplicaDescription, ReplicaRole, TopicTraffic, TrafficSample, TransferLeaderRequest,
 };
 
 const DESCRIBE_PARTITIONS: u8 = 1;
@@ -77,7 +77,7 @@ pub(crate) async fn handle_request(api: &Api, kind: u8, body: Bytes) -> Option<R
         PING => Ok(encode(Ok(internal::PingResponse {}))),
         TIME_SERIES => match internal::HourRequest::decode(body) {
             Ok(request) => {
-                let scope = SeriesScope::from_kind_and_name(&request.of, request.name);
+                let scope = TimeSeriesScope::from_kind_and_name(&request.of, request.name);
                 let series = scope.map(|scope| api.local_time_series(&scope)).unwrap_or_default();
                 Ok(encode(Ok(internal::HourResponse {
                     series: series.into_iter().map(series_to_proto).collect(),
@@ -147,7 +147,7 @@ impl Api {
         broker: BrokerId,
         version: u64,
         deadline: Instant,
-    ) -> StatusResponse {
+    ) -> BrokerStatusOutcome {
         let rpc_request = internal::WordRequest { version };
         let timeout = deadline.saturating_duration_since(Instant::now()).min(PEER_RPC_TIMEOUT);
         match self
@@ -155,10 +155,10 @@ impl Api {
             .try_call_peer::<internal::WordResponse>(broker, STATUS, &rpc_request, timeout)
             .await
         {
-            Ok(Ok(status)) => StatusResponse::Reported(status_from_proto(status)),
+            Ok(Ok(status)) => BrokerStatusOutcome::Reported(status_from_proto(status)),
             // Earlier releases reject this RPC, which still shows that the broker is running.
-            Ok(Err(_)) | Err(PeerError::Rejected(_)) => StatusResponse::Unsupported,
-            Err(PeerError::Unreachable(_) | PeerError::Timeout(_)) => StatusResponse::Unreachable,
+            Ok(Err(_)) | Err(PeerRpcError::Rejected(_)) => BrokerStatusOutcome::Unsupported,
+            Err(PeerRpcError::Unreachable(_) | PeerRpcError::Timeout(_)) => BrokerStatusOutcome::Unreachable,
         }
     }
 
@@ -177,7 +177,7 @@ impl Api {
     pub(crate) async fn request_facts(
         &self,
         broker: BrokerId,
-        selection: &FactsSelection,
+        selection: &FactsPartitionSelection,
         deadline: Instant,
     ) -> Result<diagnostics::Facts, ApiError> {
         let timeout = deadline.saturating_duration_since(Instant::now());
@@ -193,14 +193,14 @@ impl Api {
             .routing
             .try_call_peer::<internal::PingResponse>(broker, PING, &internal::PingRequest {}, timeout)
             .await;
-        !matches!(response, Err(PeerError::Unreachable(_) | PeerError::Timeout(_)))
+        !matches!(response, Err(PeerRpcError::Unreachable(_) | PeerRpcError::Timeout(_)))
     }
 
     /// Requests another broker's time series of the last hour.
     pub(crate) async fn request_time_series(
         &self,
         broker: BrokerId,
-        scope: &SeriesScope,
+        scope: &TimeSeriesScope,
         deadline: Instant,
     ) -> Result<Vec<TimeSeries>, ApiError> {
         let (kind, name) = scope.kind_and_name();
@@ -216,7 +216,7 @@ impl Api {
         &self,
         broker: BrokerId,
         deadline: Instant,
-    ) -> Result<BrokerInspection, ApiError> {
+    ) -> Result<BrokerDebugInfo, ApiError> {
         let timeout = deadline.saturating_duration_since(Instant::now()).min(PEER_RPC_TIMEOUT);
         // The response grows with the number of topics, so keep it off the connection that carries votes and
         // heartbeats.
@@ -230,7 +230,7 @@ impl Api {
         &self,
         broker: BrokerId,
         deadline: Instant,
-    ) -> Result<Traffic, ApiError> {
+    ) -> Result<RecentThroughput, ApiError> {
         let timeout = deadline.saturating_duration_since(Instant::now()).min(PEER_RPC_TIMEOUT);
         let result =
             self.routing.call_peer_bulk(broker, TRAFFIC, &internal::TrafficRequest {}, timeout).await;
@@ -245,7 +245,7 @@ impl Api {
     }
 }
 
-pub(crate) fn status_to_proto(status: BrokerStatus) -> internal::WordResponse {
+pub(crate) fn status_to_proto(status: BrokerSelfReport) -> internal::WordResponse {
     let partition = |(group, health): (RaftGroupId, PartitionHealth)| internal::PartitionWord {
         group: group.0,
         standing: health.code(),
@@ -258,12 +258,12 @@ pub(crate) fn status_to_proto(status: BrokerStatus) -> internal::WordResponse {
     }
 }
 
-pub(crate) fn status_from_proto(status: internal::WordResponse) -> BrokerStatus {
+pub(crate) fn status_from_proto(status: internal::WordResponse) -> BrokerSelfReport {
     let non_empty = |text: String| Some(text).filter(|text| !text.is_empty());
     let partition = |entry: internal::PartitionWord| {
         (RaftGroupId(entry.group), PartitionHealth::from_code(entry.standing))
     };
-    BrokerStatus {
+    BrokerSelfReport {
         not_ready_reason: non_empty(status.not_ready),
         write_rejection: non_empty(status.refuses),
         problems: status.troubles,
@@ -271,7 +271,7 @@ pub(crate) fn status_from_proto(status: internal::WordResponse) -> BrokerStatus 
     }
 }
 
-fn facts_query_to_proto(selection: &FactsSelection) -> internal::FactsRequest {
+fn facts_query_to_proto(selection: &FactsPartitionSelection) -> internal::FactsRequest {
     let query = |(topic_partition, keys_from): &(TopicPartition, Option<u64>)| internal::FactsQuery {
         topic: topic_partition.topic.clone(),
         partition: topic_partition.partition.0,
@@ -283,13 +283,13 @@ fn facts_query_to_proto(selection: &FactsSelection) -> internal::FactsRequest {
     }
 }
 
-fn facts_query_from_proto(request: internal::FactsRequest) -> FactsSelection {
+fn facts_query_from_proto(request: internal::FactsRequest) -> FactsPartitionSelection {
     let query = |query: internal::FactsQuery| {
         let topic_partition =
             TopicPartition { topic: query.topic, partition: PartitionIndex(query.partition) };
         (topic_partition, query.keys_from)
     };
-    FactsSelection {
+    FactsPartitionSelection {
         partitions: request.partitions.into_iter().map(query).collect(),
         include_busiest: request.busiest,
     }
@@ -332,7 +332,7 @@ pub(crate) fn load_from_proto(response: internal::LoadResponse, broker: BrokerId
         partitions: response.groups.into_iter().map(RaftGroupId).zip(loads).collect(),
     }
 }
-pub(crate) fn inspection_to_proto(inspection: BrokerInspection) -> internal::InspectionResponse {
+pub(crate) fn inspection_to_proto(inspection: BrokerDebugInfo) -> internal::InspectionResponse {
     let setting = |BrokerSetting { key, value, origin }| internal::KnownSetting { key, value, origin };
     internal::InspectionResponse {
         health: inspection.health,
@@ -342,9 +342,9 @@ pub(crate) fn inspection_to_proto(inspection: BrokerInspection) -> internal::Ins
     }
 }
 
-pub(crate) fn inspection_from_proto(response: internal::InspectionResponse) -> BrokerInspection {
+pub(crate) fn inspection_from_proto(response: internal::InspectionResponse) -> BrokerDebugInfo {
     let setting = |internal::KnownSetting { key, value, origin }| BrokerSetting { key, value, origin };
-    BrokerInspection {
+    BrokerDebugInfo {
         health: response.health,
         metrics: response.metrics,
         settings: response.settings.into_iter().map(setting).collect(),
@@ -410,7 +410,7 @@ pub(crate) fn replica_from_proto(replica: pb::ReplicaStatus) -> ReplicaDescripti
         id: ReplicaId(replica.replica_id),
         // A role that only a newer broker knows is reported as `Stopped`.
         role: ReplicaRole::from_name(&replica.role).unwrap_or(ReplicaRole::Stopped),
-        raft: RaftPosition {
+        raft: RaftTermAndIndexes {
             term: replica.term,
             last_log_index: replica.last_log_index,
             committed: replica.committed_index,
@@ -465,7 +465,7 @@ pub(crate) fn leader_from_proto(response: pb::TransferLeaderResponse) -> Partiti
     PartitionLeader { broker: BrokerId(response.leader), epoch: LeaderEpoch(response.leader_epoch) }
 }
 
-pub(crate) fn traffic_to_proto(traffic: Traffic) -> internal::TrafficResponse {
+pub(crate) fn traffic_to_proto(traffic: RecentThroughput) -> internal::TrafficResponse {
     let sample = |sample: TrafficSample| internal::TrafficSample {
         time_ms: sample.time_ms,
         records_in: sample.records_in,
@@ -486,7 +486,7 @@ pub(crate) fn traffic_to_proto(traffic: Traffic) -> internal::TrafficResponse {
     }
 }
 
-pub(crate) fn traffic_from_proto(response: internal::TrafficResponse) -> Traffic {
+pub(crate) fn traffic_from_proto(response: internal::TrafficResponse) -> RecentThroughput {
     let sample = |sample: internal::TrafficSample| TrafficSample {
         time_ms: sample.time_ms,
         records_in: sample.records_in,
@@ -501,7 +501,7 @@ pub(crate) fn traffic_from_proto(response: internal::TrafficResponse) -> Traffic
         bytes_in: topic.bytes_in,
         size_bytes: topic.size_bytes,
     };
-    Traffic {
+    RecentThroughput {
         history: response.history.into_iter().map(sample).collect(),
         topics: response.topics.into_iter().map(topic).collect(),
     }
@@ -519,7 +519,7 @@ mod tests {
             broker: BrokerId(2),
             id: ReplicaId(9),
             role: ReplicaRole::Learner,
-            raft: RaftPosition {
+            raft: RaftTermAndIndexes {
                 term: 1,
                 last_log_index: 5,
                 committed: 4,
@@ -548,7 +548,7 @@ mod tests {
             (decoded.topic_partition, decoded.to, timeout),
             (request.topic_partition.clone(), request.to, Duration::from_millis(700))
         );
-        let selection = FactsSelection {
+        let selection = FactsPartitionSelection {
             partitions: vec![
                 (request.topic_partition.clone(), Some(5)),
                 (request.topic_partition.clone(), None),

@@ -17,11 +17,11 @@ use wire::ids::{BrokerId, TopicPartition};
 use wire::topic_name;
 
 use crate::access::auth::authorize::CLUSTER_RESOURCE;
-use crate::cluster::broker_status::{BrokerStatus, StatusResponse};
+use crate::cluster::broker_status::{BrokerSelfReport, BrokerStatusOutcome};
 use crate::cluster::health::not_joined_message;
 use crate::groups::stuck_transaction_findings;
 use crate::routing::brokers;
-use crate::{Api, BrokerDescription, Health, Operation, RequestContext, count};
+use crate::{Api, BrokerDescription, HealthLevel, Operation, RequestContext, count};
 
 /// Maximum number of partitions in each list of the response. The counts in `reasons` cover all of them.
 const MAX_LISTED_PARTITIONS: usize = 1_000;
@@ -56,7 +56,7 @@ pub struct ClusterStatus {
     /// Partitions with out-of-sync replicas (at most 1,000).
     pub under_replicated: Vec<TopicPartition>,
     /// The overall health of the cluster.
-    pub health: Health,
+    pub health: HealthLevel,
     /// Why the cluster is not healthy, most severe reason first.
     pub reasons: Vec<String>,
     /// The active feature level, which determines the features that brokers may use with each other.
@@ -109,27 +109,30 @@ impl Api {
             let cause = quorum
                 .describe_problem()
                 .unwrap_or_else(|| "the metadata quorum has no reachable leader".into());
-            reasons
-                .push((Health::Unhealthy, format!("{cause}: topic changes and leader updates are blocked")));
+            reasons.push((
+                HealthLevel::Unhealthy,
+                format!("{cause}: topic changes and leader updates are blocked"),
+            ));
         }
         reasons.extend(problems.reasons());
         reasons.extend(
             metadata
                 .joining_brokers()
                 .into_iter()
-                .map(|broker| (Health::Degraded, not_joined_message(broker))),
+                .map(|broker| (HealthLevel::Degraded, not_joined_message(broker))),
         );
         reasons.extend(image.brokers.keys().flat_map(|broker| broker_problems(&image, *broker, &statuses)));
-        reasons.extend(self.low_disk_reasons(&image, &statuses).map(|reason| (Health::Degraded, reason)));
+        reasons
+            .extend(self.low_disk_reasons(&image, &statuses).map(|reason| (HealthLevel::Degraded, reason)));
         let transactions = stuck_transaction_findings(&image, self.access.now_ms(), &|kind, name| {
             self.access.may_describe(context, kind, name)
         });
-        reasons.extend(transactions.into_iter().map(|reason| (Health::Degraded, reason)));
-        reasons.extend(self.clock_skew_problems().into_iter().map(|reason| (Health::Degraded, reason)));
+        reasons.extend(transactions.into_iter().map(|reason| (HealthLevel::Degraded, reason)));
+        reasons.extend(self.clock_skew_problems().into_iter().map(|reason| (HealthLevel::Degraded, reason)));
         reasons.sort_by_key(|(health, _)| std::cmp::Reverse(*health));
         let mut brokers = self.routing.all_brokers(&image);
         for broker in &mut brokers {
-            if statuses.get(&broker.id) == Some(&StatusResponse::Unreachable) {
+            if statuses.get(&broker.id) == Some(&BrokerStatusOutcome::Unreachable) {
                 broker.state = BrokerState::Fenced;
             }
         }
@@ -144,7 +147,7 @@ impl Api {
             leaderless: truncate_list(problems.leaderless),
             without_majority: truncate_list(problems.without_majority),
             under_replicated: truncate_list(problems.under_replicated),
-            health: reasons.first().map_or(Health::Healthy, |(worst, _)| *worst),
+            health: reasons.first().map_or(HealthLevel::Healthy, |(worst, _)| *worst),
             reasons: reasons.into_iter().map(|(_, reason)| reason).collect(),
             feature_level: image.feature_level,
             max_feature_level: self.access.supported_feature_level(),
@@ -158,11 +161,11 @@ impl Api {
     fn low_disk_reasons(
         &self,
         image: &MetadataImage,
-        statuses: &BTreeMap<BrokerId, StatusResponse>,
+        statuses: &BTreeMap<BrokerId, BrokerStatusOutcome>,
     ) -> impl Iterator<Item = String> + use<> {
         let mut low_disk = self.access.deps().metadata.low_disk_brokers();
         low_disk.retain(
-            |broker| !matches!(statuses.get(broker), Some(StatusResponse::Reported(status)) if status.write_rejection.is_some()),
+            |broker| !matches!(statuses.get(broker), Some(BrokerStatusOutcome::Reported(status)) if status.write_rejection.is_some()),
         );
         let partitions =
             image.live_topics().flat_map(|topic| &topic.partitions).filter(|_| !low_disk.is_empty());
@@ -205,7 +208,7 @@ struct PartitionProblems {
 }
 
 impl PartitionProblems {
-    fn classify(image: &MetadataImage, statuses: &BTreeMap<BrokerId, StatusResponse>) -> Self {
+    fn classify(image: &MetadataImage, statuses: &BTreeMap<BrokerId, BrokerStatusOutcome>) -> Self {
         let mut problems = Self::default();
         for topic in image.live_topics() {
             for partition in &topic.partitions {
@@ -226,21 +229,25 @@ impl PartitionProblems {
         problems
     }
 
-    fn reasons(&self) -> impl Iterator<Item = (Health, String)> + use<> {
+    fn reasons(&self) -> impl Iterator<Item = (HealthLevel, String)> + use<> {
         let all = [
-            (Health::Unhealthy, self.leaderless.len(), "writes to {} are failing: no leader is reachable"),
             (
-                Health::Unhealthy,
+                HealthLevel::Unhealthy,
+                self.leaderless.len(),
+                "writes to {} are failing: no leader is reachable",
+            ),
+            (
+                HealthLevel::Unhealthy,
                 self.without_majority.len(),
                 "writes to {} are failing: a majority of the replicas is unavailable",
             ),
             (
-                Health::Unhealthy,
+                HealthLevel::Unhealthy,
                 self.under_min_isr,
                 "writes to {} are failing: fewer replicas are in sync than min_insync_replicas",
             ),
-            (Health::Degraded, self.under_replicated.len(), "out-of-sync replicas in {}"),
-            (Health::Degraded, self.unknown, "the new leader of {} has not heard from all replicas yet"),
+            (HealthLevel::Degraded, self.under_replicated.len(), "out-of-sync replicas in {}"),
+            (HealthLevel::Degraded, self.unknown, "the new leader of {} has not heard from all replicas yet"),
         ];
         all.into_iter().filter(|(_, count, _)| *count > 0).map(|(health, count, template)| {
             let plural = if count == 1 { "" } else { "s" };
@@ -259,19 +266,19 @@ fn is_under_replicated(health: PartitionHealth) -> bool {
 /// Returns the health of a partition as reported by its leader, or `None` if it has no reachable leader.
 pub(super) fn partition_health(
     partition: &Partition,
-    statuses: &BTreeMap<BrokerId, StatusResponse>,
+    statuses: &BTreeMap<BrokerId, BrokerStatusOutcome>,
 ) -> Option<PartitionHealth> {
     let health = match statuses.get(&partition.leader_broker()?)? {
-        StatusResponse::Reported(status) => {
+        BrokerStatusOutcome::Reported(status) => {
             status.partitions.get(&partition.group).copied().unwrap_or(PartitionHealth::Healthy)
         }
-        StatusResponse::Unsupported => PartitionHealth::Healthy,
-        StatusResponse::Unreachable => return None,
+        BrokerStatusOutcome::Unsupported => PartitionHealth::Healthy,
+        BrokerStatusOutcome::Unreachable => return None,
     };
     // After a majority of the replicas is lost, the previous leader remains the last known leader but cannot
     // be re-elected.
     let is_reachable = |replica: &&Replica| {
-        statuses.get(&replica.broker).is_some_and(|response| *response != StatusResponse::Unreachable)
+        statuses.get(&replica.broker).is_some_and(|response| *response != BrokerStatusOutcome::Unreachable)
     };
     let has_majority = partition.replicas.iter().filter(is_reachable).count() > partition.replicas.len() / 2;
     Some(if health == PartitionHealth::Unknown && !has_majority {
@@ -285,23 +292,25 @@ pub(super) fn partition_health(
 fn broker_problems(
     image: &MetadataImage,
     id: BrokerId,
-    statuses: &BTreeMap<BrokerId, StatusResponse>,
-) -> Vec<(Health, String)> {
+    statuses: &BTreeMap<BrokerId, BrokerStatusOutcome>,
+) -> Vec<(HealthLevel, String)> {
     let state = image.broker(id).map_or(BrokerState::Fenced, |broker| broker.state());
-    let degraded = |reason: String| vec![(Health::Degraded, reason)];
+    let degraded = |reason: String| vec![(HealthLevel::Degraded, reason)];
     let state = if hosts_no_replicas(image, id) && state == BrokerState::Draining {
         BrokerState::Alive
     } else {
         state
     };
     match (statuses.get(&id), state) {
-        (Some(StatusResponse::Reported(status)), _) => reported_problems(image, id, status),
+        (Some(BrokerStatusOutcome::Reported(status)), _) => reported_problems(image, id, status),
         (_, BrokerState::Fenced) => degraded(format!("broker {id} is down")),
-        (Some(StatusResponse::Unsupported), BrokerState::Alive) => Vec::new(),
-        (Some(StatusResponse::Unsupported), BrokerState::Draining) => {
+        (Some(BrokerStatusOutcome::Unsupported), BrokerState::Alive) => Vec::new(),
+        (Some(BrokerStatusOutcome::Unsupported), BrokerState::Draining) => {
             degraded(format!("broker {id} is draining"))
         }
-        (Some(StatusResponse::Unreachable) | None, _) => degraded(format!("broker {id} is not responding")),
+        (Some(BrokerStatusOutcome::Unreachable) | None, _) => {
+            degraded(format!("broker {id} is not responding"))
+        }
     }
 }
 
@@ -313,12 +322,16 @@ fn hosts_no_replicas(image: &MetadataImage, id: BrokerId) -> bool {
 }
 
 /// Returns the problems listed in a broker's own status report.
-fn reported_problems(image: &MetadataImage, id: BrokerId, status: &BrokerStatus) -> Vec<(Health, String)> {
+fn reported_problems(
+    image: &MetadataImage,
+    id: BrokerId,
+    status: &BrokerSelfReport,
+) -> Vec<(HealthLevel, String)> {
     let mut partitions = image.live_topics().flat_map(|topic| &topic.partitions);
     let rejection = status.write_rejection.as_ref().map(|cause| {
         // If the broker leads no partitions, other brokers accept the writes.
         let leads = partitions.any(|partition| partition.leader_broker() == Some(id));
-        let health = if leads { Health::Unhealthy } else { Health::Degraded };
+        let health = if leads { HealthLevel::Unhealthy } else { HealthLevel::Degraded };
         (health, format!("broker {id} is rejecting writes: {cause}"))
     });
     // A broker that an operator has fully drained is expected to report that it is not ready.
@@ -329,7 +342,10 @@ fn reported_problems(image: &MetadataImage, id: BrokerId, status: &BrokerStatus)
         .filter(|_| !is_drained)
         .map(|cause| format!("broker {id} is not ready: {cause}"));
     let problems = status.problems.iter().map(|problem| format!("broker {id}: {problem}"));
-    rejection.into_iter().chain(not_ready.chain(problems).map(|reason| (Health::Degraded, reason))).collect()
+    rejection
+        .into_iter()
+        .chain(not_ready.chain(problems).map(|reason| (HealthLevel::Degraded, reason)))
+        .collect()
 }
 
 #[cfg(test)]
@@ -356,14 +372,14 @@ mod tests {
         cluster.state.image().clone()
     }
 
-    fn healthy_statuses() -> BTreeMap<BrokerId, StatusResponse> {
-        (1..=3).map(|id| (BrokerId(id), StatusResponse::Reported(BrokerStatus::default()))).collect()
+    fn healthy_statuses() -> BTreeMap<BrokerId, BrokerStatusOutcome> {
+        (1..=3).map(|id| (BrokerId(id), BrokerStatusOutcome::Reported(BrokerSelfReport::default()))).collect()
     }
 
     fn evaluate(
         image: &MetadataImage,
-        statuses: &BTreeMap<BrokerId, StatusResponse>,
-    ) -> (Option<Health>, Vec<String>) {
+        statuses: &BTreeMap<BrokerId, BrokerStatusOutcome>,
+    ) -> (Option<HealthLevel>, Vec<String>) {
         let broker_reasons =
             image.brokers.keys().flat_map(|broker| broker_problems(image, *broker, statuses));
         let all: Vec<_> =
@@ -375,21 +391,22 @@ mod tests {
     fn cluster_is_healthy_only_if_every_broker_is() {
         let (image, mut statuses) = (cluster(), healthy_statuses());
         assert_eq!(evaluate(&image, &statuses), (None, vec![]));
-        statuses.insert(BrokerId(2), StatusResponse::Unsupported);
+        statuses.insert(BrokerId(2), BrokerStatusOutcome::Unsupported);
         assert_eq!(
             evaluate(&image, &statuses).0,
             None,
             "an older broker sends no report, and the metadata shows it as alive"
         );
-        statuses.insert(BrokerId(2), StatusResponse::Unreachable);
+        statuses.insert(BrokerId(2), BrokerStatusOutcome::Unreachable);
         let (worst, reasons) = evaluate(&image, &statuses);
-        assert_eq!(worst, Some(Health::Unhealthy), "the unreachable broker leads a partition");
+        assert_eq!(worst, Some(HealthLevel::Unhealthy), "the unreachable broker leads a partition");
         assert!(reasons.contains(&"broker 2 is not responding".to_owned()), "{reasons:?}");
-        let starting = BrokerStatus { not_ready_reason: Some("starting".into()), ..BrokerStatus::default() };
-        statuses.insert(BrokerId(2), StatusResponse::Reported(starting));
+        let starting =
+            BrokerSelfReport { not_ready_reason: Some("starting".into()), ..BrokerSelfReport::default() };
+        statuses.insert(BrokerId(2), BrokerStatusOutcome::Reported(starting));
         assert_eq!(
             evaluate(&image, &statuses),
-            (Some(Health::Degraded), vec!["broker 2 is not ready: starting".into()])
+            (Some(HealthLevel::Degraded), vec!["broker 2 is not ready: starting".into()])
         );
     }
 
@@ -397,16 +414,16 @@ mod tests {
     fn partition_health_comes_from_the_leader_report() {
         let (image, mut statuses) = (cluster(), healthy_statuses());
         let cases = [
-            (PartitionHealth::NoMajority, Health::Unhealthy),
-            (PartitionHealth::UnderMinIsr, Health::Unhealthy),
-            (PartitionHealth::UnderReplicated, Health::Degraded),
-            (PartitionHealth::Unknown, Health::Degraded),
+            (PartitionHealth::NoMajority, HealthLevel::Unhealthy),
+            (PartitionHealth::UnderMinIsr, HealthLevel::Unhealthy),
+            (PartitionHealth::UnderReplicated, HealthLevel::Degraded),
+            (PartitionHealth::Unknown, HealthLevel::Degraded),
         ];
         for (reported, expected) in cases {
             let partitions = BTreeMap::from([(RaftGroupId(3), reported)]);
             statuses.insert(
                 BrokerId(3),
-                StatusResponse::Reported(BrokerStatus { partitions, ..BrokerStatus::default() }),
+                BrokerStatusOutcome::Reported(BrokerSelfReport { partitions, ..BrokerSelfReport::default() }),
             );
             assert_eq!(evaluate(&image, &statuses).0, Some(expected), "{reported:?}");
         }
@@ -414,7 +431,7 @@ mod tests {
         assert!(
             problems.without_majority.is_empty() && problems.leaderless.is_empty() && problems.unknown == 1
         );
-        statuses.extend([1, 2].map(|id| (BrokerId(id), StatusResponse::Unreachable)));
+        statuses.extend([1, 2].map(|id| (BrokerId(id), BrokerStatusOutcome::Unreachable)));
         let problems = PartitionProblems::classify(&image, &statuses);
         assert_eq!((problems.leaderless.len(), problems.without_majority.len(), problems.unknown), (2, 1, 0));
     }
@@ -430,20 +447,20 @@ mod tests {
         cluster.apply_ok(Command::RecoverReplica { group, survivor, known });
         cluster.apply_ok(Command::ReportLeaders(vec![LeaderReport { group, replica: survivor, epoch }]));
         let result = evaluate(cluster.state.image(), &healthy_statuses());
-        assert_eq!(result, (Some(Health::Degraded), vec!["out-of-sync replicas in 1 partition".into()]));
+        assert_eq!(result, (Some(HealthLevel::Degraded), vec!["out-of-sync replicas in 1 partition".into()]));
     }
 
     #[test]
     fn broker_rejecting_writes_is_unhealthy_only_as_leader() {
         let (image, mut statuses) = (cluster(), healthy_statuses());
-        let full = StatusResponse::Reported(BrokerStatus {
+        let full = BrokerStatusOutcome::Reported(BrokerSelfReport {
             write_rejection: Some("full".into()),
-            ..BrokerStatus::default()
+            ..BrokerSelfReport::default()
         });
         statuses.insert(BrokerId(1), full);
         assert_eq!(
             evaluate(&image, &statuses),
-            (Some(Health::Unhealthy), vec!["broker 1 is rejecting writes: full".into()])
+            (Some(HealthLevel::Unhealthy), vec!["broker 1 is rejecting writes: full".into()])
         );
         let mut cluster = MetadataFixture::with_brokers(3);
         cluster.apply_ok(Command::CreateTopic(new_topic(1, "t", 1, 3)));
@@ -451,7 +468,7 @@ mod tests {
         assert!(
             broker_problems(leaderless_image, BrokerId(1), &statuses)
                 .iter()
-                .all(|(health, _)| *health == Health::Degraded)
+                .all(|(health, _)| *health == HealthLevel::Degraded)
         );
     }
 }

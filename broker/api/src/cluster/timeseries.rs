@@ -29,7 +29,7 @@ fn storage_unit(name: &str) -> u64 {
 
 /// The entity that a set of time series describes.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub enum SeriesScope {
+pub enum TimeSeriesScope {
     /// All brokers together.
     Cluster,
     /// A topic.
@@ -38,7 +38,7 @@ pub enum SeriesScope {
     Group(String),
 }
 
-impl SeriesScope {
+impl TimeSeriesScope {
     /// Returns the names of the series that are recorded for this scope.
     pub(super) fn series_names(&self) -> &'static [&'static str] {
         match self {
@@ -102,10 +102,10 @@ pub(crate) struct TimeSeriesStore(Mutex<TimeSeriesState>);
 
 #[derive(Debug, Default)]
 pub(super) struct TimeSeriesState {
-    by_scope: BTreeMap<SeriesScope, InterleavedSeries>,
+    by_scope: BTreeMap<TimeSeriesScope, InterleavedSeries>,
     /// The metadata image at the time of the previous sample.
     pub(super) previous_image: Option<Arc<MetadataImage>>,
-    events: VecDeque<(SeriesScope, TimelineEvent)>,
+    events: VecDeque<(TimeSeriesScope, TimelineEvent)>,
 }
 
 impl TimeSeriesStore {
@@ -114,7 +114,7 @@ impl TimeSeriesStore {
     }
 
     /// Returns the series that this broker has recorded for `scope`.
-    pub(crate) fn series(&self, scope: &SeriesScope) -> Vec<TimeSeries> {
+    pub(crate) fn series(&self, scope: &TimeSeriesScope) -> Vec<TimeSeries> {
         let state = self.lock();
         let Some(stored) = state.by_scope.get(scope) else { return Vec::new() };
         let names = scope.series_names();
@@ -129,7 +129,7 @@ impl TimeSeriesStore {
     }
 
     /// Returns the events of `scope`, oldest first.
-    pub(crate) fn events(&self, scope: &SeriesScope) -> Vec<TimelineEvent> {
+    pub(crate) fn events(&self, scope: &TimeSeriesScope) -> Vec<TimelineEvent> {
         let state = self.lock();
         state.events.iter().filter(|(other, _)| other == scope).map(|(_, event)| event.clone()).collect()
     }
@@ -138,13 +138,13 @@ impl TimeSeriesStore {
 impl TimeSeriesState {
     /// Adds `counts` to the values of `step`. The last value of a group (its lag) is a gauge, so it replaces
     /// the stored value instead.
-    pub(super) fn add(&mut self, scope: SeriesScope, step: u64, counts: &[u64]) {
+    pub(super) fn add(&mut self, scope: TimeSeriesScope, step: u64, counts: &[u64]) {
         let is_idle = counts.iter().all(|count| *count == 0);
         if !self.by_scope.contains_key(&scope) && (is_idle || !self.try_make_space(&scope, step)) {
             return;
         }
         let units: Vec<u64> = scope.series_names().iter().map(|name| storage_unit(name)).collect();
-        let ends_with_gauge = matches!(scope, SeriesScope::Group(_));
+        let ends_with_gauge = matches!(scope, TimeSeriesScope::Group(_));
         let width = scope.series_names().len();
         let stored = self.by_scope.entry(scope).or_default();
         if stored.counts.is_empty() {
@@ -177,9 +177,9 @@ impl TimeSeriesState {
 
     /// Returns true if another scope of this kind can be tracked. At the limit, evicts one that was idle for
     /// the whole hour, if there is one.
-    fn try_make_space(&mut self, scope: &SeriesScope, step: u64) -> bool {
+    fn try_make_space(&mut self, scope: &TimeSeriesScope, step: u64) -> bool {
         let is_same_kind =
-            |other: &SeriesScope| std::mem::discriminant(other) == std::mem::discriminant(scope);
+            |other: &TimeSeriesScope| std::mem::discriminant(other) == std::mem::discriminant(scope);
         if self.by_scope.keys().filter(|other| is_same_kind(other)).count() < MAX_TRACKED_PER_KIND {
             return true;
         }
@@ -193,7 +193,7 @@ impl TimeSeriesState {
         idle.is_some_and(|idle| self.by_scope.remove(&idle).is_some())
     }
 
-    pub(super) fn record_event(&mut self, scope: SeriesScope, event: TimelineEvent) {
+    pub(super) fn record_event(&mut self, scope: TimeSeriesScope, event: TimelineEvent) {
         if self.events.len() >= EVENTS_MAX {
             self.events.pop_front();
         }
@@ -251,7 +251,7 @@ mod tests {
     #[test]
     fn samples_are_summed_and_gaps_are_preserved() {
         let store = TimeSeriesStore::default();
-        let topic = || SeriesScope::Topic("orders".into());
+        let topic = || TimeSeriesScope::Topic("orders".into());
         store.lock().add(topic(), 9, &[0, 0]);
         assert!(store.series(&topic()).is_empty(), "an idle topic must not be tracked");
         for (step, count) in [(10, 1), (10, 2), (13, 4)] {
@@ -289,18 +289,18 @@ mod tests {
     fn group_lag_is_a_gauge_and_only_idle_scopes_are_evicted() {
         let store = TimeSeriesStore::default();
         for lag in [50, 70] {
-            store.lock().add(SeriesScope::Group("billing".into()), 5, &[10, 8, lag]);
+            store.lock().add(TimeSeriesScope::Group("billing".into()), 5, &[10, 8, lag]);
         }
         let counts: Vec<_> = store
-            .series(&SeriesScope::Group("billing".into()))
+            .series(&TimeSeriesScope::Group("billing".into()))
             .into_iter()
             .map(|series| series.counts[0])
             .collect();
         assert_eq!(counts, [Some(20), Some(16), Some(70)]);
         for number in 0..MAX_TRACKED_PER_KIND + 5 {
-            store.lock().add(SeriesScope::Topic(number.to_string()), 5, &[1, 1]);
+            store.lock().add(TimeSeriesScope::Topic(number.to_string()), 5, &[1, 1]);
         }
-        let extra_topic = |number: usize| SeriesScope::Topic((MAX_TRACKED_PER_KIND + number).to_string());
+        let extra_topic = |number: usize| TimeSeriesScope::Topic((MAX_TRACKED_PER_KIND + number).to_string());
         assert!(store.series(&extra_topic(1)).is_empty());
         store.lock().add(extra_topic(1), 400, &[1, 8_000_000_000]);
         let series = store.series(&extra_topic(1));

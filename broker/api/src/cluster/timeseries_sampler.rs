@@ -10,14 +10,14 @@ use wire::api_error::ApiError;
 use wire::ids::{BrokerId, RaftGroupId};
 
 use crate::access::auth::authorize::CLUSTER_RESOURCE;
-use crate::cluster::timeseries::{STEP_MS, SeriesScope, TimeSeries, TimelineEvent, sum_series};
+use crate::cluster::timeseries::{STEP_MS, TimeSeries, TimeSeriesScope, TimelineEvent, sum_series};
 use crate::cluster::traffic::TopicTraffic;
 use crate::groups::{commit_progress, member_changes};
 use crate::{Api, Operation, RequestContext};
 
 /// The time series and events of the cluster, a topic or a group during the last hour.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct LastHour {
+pub struct LastHourTimeSeries {
     /// Duration of one step, in milliseconds.
     pub step_ms: u64,
     /// When the newest complete step ended, as Unix time in milliseconds.
@@ -36,18 +36,18 @@ impl Api {
     pub fn last_hour(
         &self,
         context: &RequestContext,
-        scope: SeriesScope,
-    ) -> BoxFuture<'_, Result<LastHour, ApiError>> {
+        scope: TimeSeriesScope,
+    ) -> BoxFuture<'_, Result<LastHourTimeSeries, ApiError>> {
         let context = context.clone();
         self.access.run_admitted(self.access.admit(&context, Operation::LastHour, &[]), async move {
             match &scope {
-                SeriesScope::Cluster => {
+                TimeSeriesScope::Cluster => {
                     self.access.authorize(&context, Operation::ClusterTraffic, CLUSTER_RESOURCE)?
                 }
-                SeriesScope::Topic(name) => {
+                TimeSeriesScope::Topic(name) => {
                     self.access.authorize(&context, Operation::DescribeTopics, name)?
                 }
-                SeriesScope::Group(name) => {
+                TimeSeriesScope::Group(name) => {
                     self.access.authorize(&context, Operation::DescribeGroups, name)?
                 }
             }
@@ -58,7 +58,7 @@ impl Api {
                 series.into_iter().map(|summed| summed.without_open_steps(now_ms)).collect();
             let last = series.first().and_then(|series| i64::try_from(series.last_step).ok());
             let time_ms = last.map_or(now_ms, |last| last.saturating_mul(STEP_MS));
-            Ok(LastHour {
+            Ok(LastHourTimeSeries {
                 step_ms: STEP_MS.unsigned_abs(),
                 time_ms,
                 series,
@@ -70,7 +70,7 @@ impl Api {
     /// Collects the series of `scope` from this broker and from every other broker that responds.
     pub(super) async fn collect_time_series(
         &self,
-        scope: &SeriesScope,
+        scope: &TimeSeriesScope,
         deadline: Instant,
     ) -> Vec<TimeSeries> {
         let image = self.access.deps().metadata.image();
@@ -84,7 +84,7 @@ impl Api {
         remote.chain(self.local_time_series(scope)).collect()
     }
 
-    pub(crate) fn local_time_series(&self, scope: &SeriesScope) -> Vec<TimeSeries> {
+    pub(crate) fn local_time_series(&self, scope: &TimeSeriesScope) -> Vec<TimeSeries> {
         self.0.time_series.series(scope)
     }
 
@@ -101,9 +101,9 @@ impl Api {
         let step = u64::try_from(time_ms.saturating_add(STEP_MS - 1) / STEP_MS).unwrap_or(0);
         let image = self.access.deps().metadata.image();
         let mut state = self.0.time_series.lock();
-        state.add(SeriesScope::Cluster, step, &counts);
+        state.add(TimeSeriesScope::Cluster, step, &counts);
         for topic in topics {
-            state.add(SeriesScope::Topic(topic.name.clone()), step, &[topic.records_in, topic.bytes_in]);
+            state.add(TimeSeriesScope::Topic(topic.name.clone()), step, &[topic.records_in, topic.bytes_in]);
         }
         let Some(previous_image) = state.previous_image.replace(image.clone()) else { return };
         for (id, entry) in image.consumer_groups.all() {
@@ -126,7 +126,7 @@ impl Api {
                     .zip([written, committed, end.saturating_sub(next_offset)])
                     .for_each(|(sum, value)| *sum += value);
             }
-            state.add(SeriesScope::Group(id.0.clone()), step, &sums);
+            state.add(TimeSeriesScope::Group(id.0.clone()), step, &sums);
         }
         for (scope, client, text) in events_between(&previous_image, &image) {
             state.record_event(scope, TimelineEvent { time_ms, client, text });
@@ -138,7 +138,7 @@ impl Api {
 fn events_between(
     before: &Arc<MetadataImage>,
     now: &Arc<MetadataImage>,
-) -> Vec<(SeriesScope, String, String)> {
+) -> Vec<(TimeSeriesScope, String, String)> {
     let mut events = Vec::new();
     if Arc::ptr_eq(before, now) {
         return events;
@@ -151,18 +151,22 @@ fn events_between(
             (None, false) => "joined",
             _ => continue,
         };
-        events.push((SeriesScope::Cluster, String::new(), format!("broker {id} {action}")));
+        events.push((TimeSeriesScope::Cluster, String::new(), format!("broker {id} {action}")));
     }
     for change in member_changes(before, now) {
         let action = if change.joined { "joined" } else { "left" };
         let text = format!("member {:?} {action}", change.client_id);
-        events.push((SeriesScope::Group(change.group), change.client_id, text));
+        events.push((TimeSeriesScope::Group(change.group), change.client_id, text));
     }
     for (id, entry) in now.consumer_groups.all() {
         let was_paused = before.consumer_groups.get(id).is_some_and(|previous| previous.group.paused);
         if was_paused != entry.group.paused {
             let action = if entry.group.paused { "paused" } else { "resumed" };
-            events.push((SeriesScope::Group(id.0.clone()), String::new(), format!("the group was {action}")));
+            events.push((
+                TimeSeriesScope::Group(id.0.clone()),
+                String::new(),
+                format!("the group was {action}"),
+            ));
         }
     }
     events

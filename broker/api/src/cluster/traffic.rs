@@ -15,7 +15,7 @@ const TOPICS_MAX: usize = 500;
 
 /// The recent throughput of the cluster or of one broker.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Traffic {
+pub struct RecentThroughput {
     /// The five-second samples of the last ten minutes, oldest first.
     pub history: Vec<TrafficSample>,
     /// The latest sample of each of the busiest topics.
@@ -121,7 +121,7 @@ pub(super) fn busiest_topics(mut topics: Vec<TopicTraffic>) -> Vec<TopicTraffic>
 }
 
 /// Sums the samples that several brokers took for the same intervals.
-pub(super) fn merge_traffic(all: Vec<Traffic>) -> Traffic {
+pub(super) fn merge_traffic(all: Vec<RecentThroughput>) -> RecentThroughput {
     let mut history: BTreeMap<i64, TrafficSample> = BTreeMap::new();
     let mut topics: BTreeMap<String, TopicTraffic> = BTreeMap::new();
     for traffic in all {
@@ -148,7 +148,10 @@ pub(super) fn merge_traffic(all: Vec<Traffic>) -> Traffic {
     }
     let history: Vec<TrafficSample> = history.into_values().collect();
     let excess = history.len().saturating_sub(MAX_SAMPLES);
-    Traffic { history: history[excess..].to_vec(), topics: busiest_topics(topics.into_values().collect()) }
+    RecentThroughput {
+        history: history[excess..].to_vec(),
+        topics: busiest_topics(topics.into_values().collect()),
+    }
 }
 
 #[cfg(test)]
@@ -157,7 +160,7 @@ mod tests {
 
     #[test]
     fn samples_of_the_same_interval_are_summed() {
-        let traffic = |time_ms, records_in, name: &str| Traffic {
+        let traffic = |time_ms, records_in, name: &str| RecentThroughput {
             history: vec![TrafficSample { time_ms, records_in, ..Default::default() }],
             topics: vec![TopicTraffic { name: name.into(), records_in, ..Default::default() }],
         };

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use engine::metadata::image::BrokerState;
 use engine::partition::Isolation;
-use engine::runtime::Tasks;
+use engine::runtime::TaskScope;
 use futures::future::{BoxFuture, join_all};
 use tokio::time::Instant;
 use wire::api_error::ApiError;
@@ -13,8 +13,8 @@ use wire::ids::{BrokerId, RaftGroupId};
 
 use crate::access::auth::authorize::CLUSTER_RESOURCE;
 use crate::cluster::traffic::{
-    MAX_SAMPLES, SAMPLE_INTERVAL_MS, SMOOTHING_FACTOR, TopicTraffic, Traffic, TrafficSample, TrafficTotals,
-    busiest_topics, merge_traffic,
+    MAX_SAMPLES, RecentThroughput, SAMPLE_INTERVAL_MS, SMOOTHING_FACTOR, TopicTraffic, TrafficSample,
+    TrafficTotals, busiest_topics, merge_traffic,
 };
 use crate::{Api, Operation, RequestContext};
 
@@ -23,7 +23,7 @@ type AppendedByPartition = BTreeMap<RaftGroupId, (u64, u64)>;
 
 impl Api {
     /// Spawns the task that samples this broker's throughput until `tasks` shuts down.
-    pub fn spawn_traffic_sampler(&self, tasks: &Tasks) {
+    pub fn spawn_traffic_sampler(&self, tasks: &TaskScope) {
         let (api, stop) = (self.clone(), tasks.token());
         tasks.spawn("traffic", 0, async move {
             loop {
@@ -42,7 +42,7 @@ impl Api {
     ///
     /// # Errors
     /// Only the errors common to all requests.
-    pub fn traffic(&self, context: &RequestContext) -> BoxFuture<'_, Result<Traffic, ApiError>> {
+    pub fn traffic(&self, context: &RequestContext) -> BoxFuture<'_, Result<RecentThroughput, ApiError>> {
         let deadline = context.deadline;
         self.access.run_admitted(
             self.access.admit(context, Operation::ClusterTraffic, &[CLUSTER_RESOURCE]),
@@ -50,7 +50,7 @@ impl Api {
         )
     }
 
-    async fn collect_traffic(&self, deadline: Instant) -> Vec<Traffic> {
+    async fn collect_traffic(&self, deadline: Instant) -> Vec<RecentThroughput> {
         let image = self.access.deps().metadata.image();
         let alive = image.brokers.values().filter(|broker| broker.state() != BrokerState::Fenced);
         let others: Vec<BrokerId> =
@@ -61,9 +61,9 @@ impl Api {
     }
 
     /// Returns this broker's recent throughput.
-    pub(crate) fn local_traffic(&self) -> Traffic {
+    pub(crate) fn local_traffic(&self) -> RecentThroughput {
         let state = self.0.traffic.lock();
-        Traffic { history: state.history.iter().copied().collect(), topics: state.topics.clone() }
+        RecentThroughput { history: state.history.iter().copied().collect(), topics: state.topics.clone() }
     }
 
     fn sample_traffic(&self) {

@@ -13,7 +13,7 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::BrokerId;
 
-use crate::access::Access;
+use crate::access::AccessLayer;
 use crate::access::auth::authorize::CLUSTER_RESOURCE;
 use crate::access::auth::initial_admin::LEVEL_RAISE_TIMEOUT;
 use crate::access::auth::users::put_entry;
@@ -24,7 +24,7 @@ pub(crate) const LEVEL_REFRESH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The cluster's feature level before and after a request to raise it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct FeatureLevels {
+pub struct FeatureLevelChange {
     /// The level before the request.
     pub before: u32,
     /// The level after the request. For a dry run, the level that would result.
@@ -86,7 +86,7 @@ pub struct UpgradeStatus {
     pub stale: Option<Duration>,
 }
 
-impl Access {
+impl AccessLayer {
     /// Returns the status of the rolling upgrade.
     ///
     /// # Errors
@@ -112,7 +112,7 @@ impl Access {
         &self,
         context: &RequestContext,
         dry_run: bool,
-    ) -> BoxFuture<'_, Result<FeatureLevels, ApiError>> {
+    ) -> BoxFuture<'_, Result<FeatureLevelChange, ApiError>> {
         let deadline = context.deadline;
         self.run_admitted(self.admit(context, Operation::FinalizeUpgrade, &[CLUSTER_RESOURCE]), async move {
             let before = self.deps().metadata.image().feature_level;
@@ -130,7 +130,7 @@ impl Access {
                 }
                 self.propose_metadata(Command::RaiseLevel { level: after }, deadline).await?;
             }
-            Ok(FeatureLevels { before, after })
+            Ok(FeatureLevelChange { before, after })
         })
     }
 

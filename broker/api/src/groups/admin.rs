@@ -5,7 +5,7 @@ use futures::future::BoxFuture;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
-use crate::groups::{ConsumerGroups, validate};
+use crate::groups::{ConsumerGroupLayer, validate};
 use crate::{Operation, RequestContext, count};
 
 /// A request to delete a consumer group.
@@ -26,7 +26,7 @@ pub struct PauseGroupRequest {
     pub paused: bool,
 }
 
-impl ConsumerGroups {
+impl ConsumerGroupLayer {
     /// Deletes a group that has no members, including its committed offsets.
     ///
     /// # Errors

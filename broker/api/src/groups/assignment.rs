@@ -4,7 +4,7 @@ use disk::mutant::{self, Mutant};
 use engine::metadata::image::MetadataImage;
 use wire::ids::{LeaderEpoch, MemberEpoch, Offset, TopicId, TopicIdPartition, TopicPartition};
 
-use crate::groups::MemberView;
+use crate::groups::BorrowedGroupMember;
 
 /// A member's partition assignment as of its epoch.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -42,7 +42,7 @@ pub struct AssignedPartition {
 /// offset for it. The member stays at an earlier epoch meanwhile, which makes every broker send the assignment once the transaction ends.
 pub(super) fn stable_epoch(
     image: &MetadataImage,
-    member: &MemberView<'_>,
+    member: &BorrowedGroupMember<'_>,
     known_epoch: MemberEpoch,
 ) -> MemberEpoch {
     if member.epoch() <= known_epoch {
@@ -60,7 +60,7 @@ pub(super) fn stable_epoch(
 /// so the offsets include every commit of a previous owner, and that owner cannot commit any more.
 pub(super) fn member_assignment(
     image: &MetadataImage,
-    member: &MemberView<'_>,
+    member: &BorrowedGroupMember<'_>,
     epoch: MemberEpoch,
 ) -> MemberAssignment {
     let mut assignment = MemberAssignment { paused: member.group.paused, ..Default::default() };

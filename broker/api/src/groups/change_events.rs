@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use engine::group::GroupEntry;
+use engine::group::GroupWithOffsets;
 use engine::metadata::image::MetadataImage;
 use wire::ids::{MemberId, TopicIdPartition};
 
@@ -11,7 +11,7 @@ use crate::groups::describe::group_partitions;
 
 /// A member that joined or left a group.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct MemberChange {
+pub(crate) struct MemberJoinOrLeave {
     pub(crate) group: String,
     /// The member's client id.
     pub(crate) client_id: String,
@@ -19,7 +19,7 @@ pub(crate) struct MemberChange {
 }
 
 /// Returns the members that joined or left between two images.
-pub(crate) fn member_changes(before: &MetadataImage, after: &MetadataImage) -> Vec<MemberChange> {
+pub(crate) fn member_changes(before: &MetadataImage, after: &MetadataImage) -> Vec<MemberJoinOrLeave> {
     let mut changes = Vec::new();
     for (id, entry) in after.consumer_groups.all() {
         let previous = before.consumer_groups.get(id);
@@ -32,7 +32,7 @@ pub(crate) fn member_changes(before: &MetadataImage, after: &MetadataImage) -> V
         );
         let difference = |members: &[(MemberId, &str)], others: &[(MemberId, &str)], joined: bool| {
             let missing = members.iter().filter(|(id, _)| !others.iter().any(|(other_id, _)| other_id == id));
-            let change = |(_, client_id): &(MemberId, &str)| MemberChange {
+            let change = |(_, client_id): &(MemberId, &str)| MemberJoinOrLeave {
                 group: id.0.clone(),
                 client_id: (*client_id).to_owned(),
                 joined,
@@ -45,7 +45,7 @@ pub(crate) fn member_changes(before: &MetadataImage, after: &MetadataImage) -> V
     changes
 }
 
-fn member_client_ids(entry: &GroupEntry) -> Vec<(MemberId, &str)> {
+fn member_client_ids(entry: &GroupWithOffsets) -> Vec<(MemberId, &str)> {
     let members = entry.group.members.iter().filter(|(_, member)| !member.is_away);
     let members = members.map(|(id, member)| (*id, member.client_id.as_str()));
     let classic = entry.classic.iter().flat_map(|classic| &classic.members);
@@ -58,12 +58,12 @@ pub(crate) fn commit_progress<'a>(
     before: &'a MetadataImage,
     after: &'a MetadataImage,
     id: &'a wire::ids::GroupId,
-    entry: &'a GroupEntry,
+    entry: &'a GroupWithOffsets,
 ) -> impl Iterator<Item = (TopicIdPartition, u64, u64)> + 'a {
     let previous = before.consumer_groups.get(id);
     group_partitions(after, entry).into_iter().map(move |partition_id| {
         let committed =
-            |entry: &GroupEntry| entry.committed(partition_id).map(|committed| committed.offset.0);
+            |entry: &GroupWithOffsets| entry.committed(partition_id).map(|committed| committed.offset.0);
         let next = committed(entry).unwrap_or(0);
         let previous_offset = previous.and_then(|previous| committed(previous));
         (

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use engine::group::classic::{ClassicGroup, ClassicMember, assigned_partitions, member_topics};
-use engine::group::{GroupEntry, GroupPhase, Member, Subscription};
+use engine::group::{GroupPhase, GroupWithOffsets, Member, Subscription};
 use engine::metadata::image::MetadataImage;
 use wire::ids::{MemberEpoch, MemberId, TopicIdPartition};
 
@@ -19,7 +19,7 @@ pub(super) struct ClassicMembers {
 }
 
 impl ClassicMembers {
-    pub(super) fn from_entry(image: &MetadataImage, entry: &GroupEntry) -> Self {
+    pub(super) fn from_entry(image: &MetadataImage, entry: &GroupWithOffsets) -> Self {
         let mut result = Self::default();
         let Some(classic) = entry.classic.as_deref() else { return result };
         for (id, member) in &classic.members {
@@ -37,7 +37,7 @@ impl ClassicMembers {
 }
 
 /// The phase of a group, whichever protocol its members use.
-pub(super) fn phase(entry: &GroupEntry) -> GroupPhase {
+pub(super) fn phase(entry: &GroupWithOffsets) -> GroupPhase {
     match entry.classic.as_deref().filter(|classic| !classic.members.is_empty()) {
         None => entry.group.phase(),
         Some(classic) if classic.is_stable => GroupPhase::Stable,
@@ -46,13 +46,13 @@ pub(super) fn phase(entry: &GroupEntry) -> GroupPhase {
 }
 
 /// The assignor that the classic protocol members selected, or `None` if they have not selected one yet.
-pub(super) fn assignor(entry: &GroupEntry) -> Option<String> {
+pub(super) fn assignor(entry: &GroupWithOffsets) -> Option<String> {
     let classic = entry.classic.as_deref().filter(|classic| !classic.members.is_empty())?;
     Some(classic.protocol.clone()).filter(|name| !name.is_empty())
 }
 
 /// The names of the topics that the classic protocol members subscribe to.
-pub(super) fn topics(entry: &GroupEntry) -> BTreeSet<String> {
+pub(super) fn topics(entry: &GroupWithOffsets) -> BTreeSet<String> {
     let Some(classic) = entry.classic.as_deref() else { return BTreeSet::new() };
     classic.members.values().flat_map(|member| subscribed_topics(classic, member)).collect()
 }

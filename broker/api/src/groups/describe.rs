@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use engine::group::{GroupEntry, Member, PartitionLosses, PartitionSlot};
+use engine::group::{GroupWithOffsets, Member, PartitionOwnership, RecordLossByPartition};
 use engine::metadata::image::{MetadataImage, Topic};
 use engine::security::ResourceKind;
 use futures::future::BoxFuture;
@@ -12,8 +12,8 @@ use wire::error_code::ErrorCode;
 use wire::ids::{BrokerId, Generation, GroupId, MemberId, TopicId, TopicIdPartition};
 
 use crate::groups::classic_members::ClassicMembers;
-use crate::groups::description::{GroupDescription, GroupMember, GroupPartition, GroupSummary};
-use crate::groups::{ConsumerGroups, assignment, classic_members, validate};
+use crate::groups::description::{GroupDescription, GroupMember, GroupPartitionDescription, GroupSummary};
+use crate::groups::{ConsumerGroupLayer, assignment, classic_members, validate};
 use crate::{Operation, RequestContext, count};
 
 /// Maximum number of groups in one describe request.
@@ -54,7 +54,7 @@ pub struct DescribeGroupResult {
     pub result: Result<GroupDescription, ApiError>,
 }
 
-impl ConsumerGroups {
+impl ConsumerGroupLayer {
     /// Lists the groups whose id contains `filter` and that are visible to the caller.
     ///
     /// # Errors
@@ -124,7 +124,10 @@ impl ConsumerGroups {
 
 /// All partitions of the topics that the group consumes, including those without a committed offset, which
 /// also count toward lag.
-pub(super) fn group_partitions(image: &MetadataImage, entry: &GroupEntry) -> BTreeSet<TopicIdPartition> {
+pub(super) fn group_partitions(
+    image: &MetadataImage,
+    entry: &GroupWithOffsets,
+) -> BTreeSet<TopicIdPartition> {
     let partitions = |(topic, metadata): (TopicId, &'_ Arc<Topic>)| {
         let indexes = metadata.partitions.iter().map(|partition_meta| partition_meta.index);
         indexes.map(|partition| TopicIdPartition { topic, partition }).collect::<Vec<_>>()
@@ -136,7 +139,7 @@ pub(super) fn group_partitions(image: &MetadataImage, entry: &GroupEntry) -> BTr
 /// replaced by the current topic of the same name, because members subscribe by name.
 pub(super) fn group_topics<'a>(
     image: &'a MetadataImage,
-    entry: &GroupEntry,
+    entry: &GroupWithOffsets,
 ) -> BTreeMap<TopicId, &'a Arc<Topic>> {
     let mut topic_ids: BTreeSet<TopicId> = entry.offsets.keys().copied().collect();
     topic_ids.extend(entry.group.assignment.slots().keys().map(|partition_id| partition_id.topic));
@@ -145,7 +148,7 @@ pub(super) fn group_topics<'a>(
     topic_ids.into_iter().filter_map(current_topic).map(|topic| (topic.id, topic)).collect()
 }
 
-fn summarize_group(image: &MetadataImage, id: &GroupId, entry: &GroupEntry) -> GroupSummary {
+fn summarize_group(image: &MetadataImage, id: &GroupId, entry: &GroupWithOffsets) -> GroupSummary {
     let group = &entry.group;
     let topics = group_topics(image, entry);
     let mut names: Vec<String> = topics.values().map(|topic| topic.name.clone()).collect();
@@ -195,7 +198,7 @@ fn describe_group(image: &MetadataImage, id: &GroupId) -> Result<GroupDescriptio
 }
 
 /// The generation of the classic protocol group, or 0 if there is none.
-fn classic_generation(entry: &GroupEntry) -> Generation {
+fn classic_generation(entry: &GroupWithOffsets) -> Generation {
     let generation = entry.classic.as_ref().and_then(|classic| u64::try_from(classic.generation).ok());
     Generation(generation.unwrap_or(0))
 }
@@ -203,11 +206,11 @@ fn classic_generation(entry: &GroupEntry) -> Generation {
 fn describe_partition(
     image: &MetadataImage,
     id: &GroupId,
-    entry: &GroupEntry,
+    entry: &GroupWithOffsets,
     classic_owners: &BTreeMap<TopicIdPartition, MemberId>,
-    losses: &PartitionLosses,
+    losses: &RecordLossByPartition,
     partition_id: TopicIdPartition,
-) -> Option<GroupPartition> {
+) -> Option<GroupPartitionDescription> {
     let slot = entry.group.assignment.slots().get(&partition_id).copied().unwrap_or_default();
     let (owner, next_owner) = current_and_next_owner(slot);
     let owner = owner.or_else(|| classic_owners.get(&partition_id).copied());
@@ -215,7 +218,7 @@ fn describe_partition(
     let (committed, is_new_partition) =
         (entry.committed(partition_id).cloned(), image.is_newer_than_group(id, partition_id));
     let loss = losses.get(&partition_id).copied().unwrap_or_default();
-    Some(GroupPartition {
+    Some(GroupPartitionDescription {
         topic_partition,
         owner,
         next_owner,
@@ -227,7 +230,7 @@ fn describe_partition(
 }
 
 /// Returns the current owner and, if the partition is moving to another member, the next owner.
-fn current_and_next_owner(slot: PartitionSlot) -> (Option<MemberId>, Option<MemberId>) {
+fn current_and_next_owner(slot: PartitionOwnership) -> (Option<MemberId>, Option<MemberId>) {
     let owner = slot.owner.map(|owner| owner.member);
     (owner, slot.target.filter(|target| Some(*target) != owner))
 }

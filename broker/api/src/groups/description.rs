@@ -1,6 +1,8 @@
 //! The types that describe a consumer group to clients and operators.
 
-use engine::group::{Assignor, GroupPhase, Member, OffsetAndMetadata, PartitionLoss, Rebalance};
+use engine::group::{
+    Assignor, GroupPhase, Member, OffsetAndMetadata, RebalanceSummary, UnconsumedRecordLoss,
+};
 use wire::api_error::ApiError;
 use wire::ids::{Generation, GroupId, MemberEpoch, MemberId, Offset, TopicPartition};
 
@@ -49,18 +51,18 @@ pub struct GroupDescription {
     /// The group epoch, which increases with each change of the assignment.
     pub epoch: MemberEpoch,
     /// The most recent rebalance.
-    pub last_rebalance: Option<Rebalance>,
+    pub last_rebalance: Option<RebalanceSummary>,
     /// The group's members.
     pub members: Vec<GroupMember>,
     /// The partitions that the group consumes.
-    pub partitions: Vec<GroupPartition>,
+    pub partitions: Vec<GroupPartitionDescription>,
     /// The total lag. `None` if lag was not requested or a partition leader did not respond.
-    pub lag: Option<Lag>,
+    pub lag: Option<ConsumerLag>,
 }
 
 /// A partition that a group consumes.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct GroupPartition {
+pub struct GroupPartitionDescription {
     /// The topic and partition.
     pub topic_partition: TopicPartition,
     /// The member that owns the partition.
@@ -73,28 +75,28 @@ pub struct GroupPartition {
     /// from its first record.
     pub is_new_partition: bool,
     /// The recorded count of records that were deleted from this partition before the group consumed them.
-    pub loss: PartitionLoss,
+    pub loss: UnconsumedRecordLoss,
     /// The group's lag in this partition, as reported by the partition leader. `None` if lag was not
     /// requested.
-    pub position: Option<Result<GroupPosition, ApiError>>,
+    pub position: Option<Result<GroupPartitionLag, ApiError>>,
 }
 
 /// A group's lag in one partition, with the partition's offset range.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct GroupPosition {
+pub struct GroupPartitionLag {
     /// The log start offset.
     pub log_start: Offset,
     /// The first offset that is not readable yet.
     pub high_watermark: Offset,
     /// The group's lag.
-    pub lag: Lag,
+    pub lag: ConsumerLag,
     /// False if the group has read everything, even if `lag` still counts transaction markers and aborted records.
     pub has_unread: bool,
 }
 
 /// The lag in one partition or across several. Record counts are summed, and the time is the maximum.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Lag {
+pub struct ConsumerLag {
     /// The number of stored records at or after the committed offset.
     pub records: u64,
     /// The age of the oldest of these records in milliseconds, or 0 if there are none.
@@ -103,7 +105,7 @@ pub struct Lag {
     pub lost: u64,
 }
 
-impl Lag {
+impl ConsumerLag {
     /// Computes the lag in a partition where `next` is the next offset to consume. Records between `next` and
     /// `log_start` count as lost.
     pub(super) fn from_offsets(next: u64, log_start: u64, high_watermark: u64, age_ms: Option<u64>) -> Self {
@@ -113,8 +115,8 @@ impl Lag {
     }
 
     /// Includes the group's recorded loss in `lost`. `next` and `log_start` are the values passed to
-    /// [`Lag::from_offsets`].
-    pub(super) fn with_loss(self, loss: &PartitionLoss, next: Offset, log_start: Offset) -> Self {
+    /// [`ConsumerLag::from_offsets`].
+    pub(super) fn with_loss(self, loss: &UnconsumedRecordLoss, next: Offset, log_start: Offset) -> Self {
         Self { lost: loss.records.saturating_add(loss.uncounted(next, log_start)), ..self }
     }
 

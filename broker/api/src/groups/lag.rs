@@ -4,11 +4,13 @@ use engine::metadata::image::MetadataImage;
 use tokio::time::Instant;
 use wire::ids::Offset;
 
-use crate::groups::ConsumerGroups;
-use crate::groups::description::{GroupDescription, GroupPartition, GroupPosition, Lag};
+use crate::groups::ConsumerGroupLayer;
+use crate::groups::description::{
+    ConsumerLag, GroupDescription, GroupPartitionDescription, GroupPartitionLag,
+};
 use crate::groups::partition_offsets::{OffsetRangeQuery, PartitionOffsetRange};
 
-impl ConsumerGroups {
+impl ConsumerGroupLayer {
     /// Queries the leaders of all partitions of these groups and fills in the lag per partition and per
     /// group.
     pub(super) async fn fill_lag(
@@ -21,7 +23,7 @@ impl ConsumerGroups {
         let queries: Vec<OffsetRangeQuery> = partitions.map(lag_query).collect();
         let mut results = self.offset_ranges(image, &queries, false, deadline).await.into_iter();
         for group in groups {
-            let mut total = Some(Lag::default());
+            let mut total = Some(ConsumerLag::default());
             for (partition, result) in group.partitions.iter_mut().zip(&mut results) {
                 let position = result.map(|range| group_position(partition, &range));
                 let lag = position.as_ref().ok().map(|position| position.lag);
@@ -33,7 +35,7 @@ impl ConsumerGroups {
     }
 }
 
-fn lag_query(partition: &GroupPartition) -> OffsetRangeQuery {
+fn lag_query(partition: &GroupPartitionDescription) -> OffsetRangeQuery {
     let next = partition.committed.as_ref().map_or(Offset(0), |committed| committed.offset);
     OffsetRangeQuery {
         topic_partition: partition.topic_partition.clone(),
@@ -42,16 +44,21 @@ fn lag_query(partition: &GroupPartition) -> OffsetRangeQuery {
     }
 }
 
-fn group_position(partition: &GroupPartition, range: &PartitionOffsetRange) -> GroupPosition {
+fn group_position(partition: &GroupPartitionDescription, range: &PartitionOffsetRange) -> GroupPartitionLag {
     let (log_start, high_watermark) = (range.log_start, range.high_watermark);
     let committed = partition.committed.as_ref().map(|committed| committed.offset);
     let next = committed.unwrap_or(if partition.is_new_partition { Offset(0) } else { log_start });
-    let lag = Lag::from_offsets(next.0, log_start.0, high_watermark.0, range.age_ms).with_loss(
+    let lag = ConsumerLag::from_offsets(next.0, log_start.0, high_watermark.0, range.age_ms).with_loss(
         &partition.loss,
         next,
         log_start,
     );
-    GroupPosition { log_start, high_watermark, lag, has_unread: lag.records > 0 && range.age_ms.is_some() }
+    GroupPartitionLag {
+        log_start,
+        high_watermark,
+        lag,
+        has_unread: lag.records > 0 && range.age_ms.is_some(),
+    }
 }
 
 #[cfg(test)]
@@ -60,20 +67,24 @@ mod tests {
 
     #[test]
     fn lag_counts_stored_uncommitted_records() {
-        assert_eq!(Lag::from_offsets(5, 0, 10, Some(700)), Lag { records: 5, ms: 700, lost: 0 });
-        assert_eq!(Lag::from_offsets(10, 0, 10, None), Lag::default());
-        assert_eq!(Lag::from_offsets(2, 8, 10, Some(3)), Lag { records: 2, ms: 3, lost: 6 });
         assert_eq!(
-            Lag::from_offsets(2, 10, 10, None),
-            Lag { lost: 8, ..Lag::default() },
+            ConsumerLag::from_offsets(5, 0, 10, Some(700)),
+            ConsumerLag { records: 5, ms: 700, lost: 0 }
+        );
+        assert_eq!(ConsumerLag::from_offsets(10, 0, 10, None), ConsumerLag::default());
+        assert_eq!(ConsumerLag::from_offsets(2, 8, 10, Some(3)), ConsumerLag { records: 2, ms: 3, lost: 6 });
+        assert_eq!(
+            ConsumerLag::from_offsets(2, 10, 10, None),
+            ConsumerLag { lost: 8, ..ConsumerLag::default() },
             "nothing is left to read"
         );
         assert_eq!(
-            Lag::from_offsets(12, 0, 10, Some(3)),
-            Lag::default(),
+            ConsumerLag::from_offsets(12, 0, 10, Some(3)),
+            ConsumerLag::default(),
             "a stale high watermark gives no lag"
         );
-        let sum = Lag { records: 1, ms: 9, lost: 2 }.merge(Lag { records: 4, ms: 2, lost: 1 });
-        assert_eq!(sum, Lag { records: 5, ms: 9, lost: 3 });
+        let sum =
+            ConsumerLag { records: 1, ms: 9, lost: 2 }.merge(ConsumerLag { records: 4, ms: 2, lost: 1 });
+        assert_eq!(sum, ConsumerLag { records: 5, ms: 9, lost: 3 });
     }
 }

@@ -3,21 +3,21 @@
 
 use std::collections::BTreeMap;
 
-use engine::group::PartitionLoss;
+use engine::group::UnconsumedRecordLoss;
 use engine::metadata::image::MetadataImage;
 use engine::partition::Isolation;
 use wire::ids::{Offset, TopicIdPartition};
 
-use crate::groups::ConsumerGroups;
+use crate::groups::ConsumerGroupLayer;
 use crate::groups::describe::group_partitions;
-use crate::groups::description::Lag;
+use crate::groups::description::ConsumerLag;
 use crate::groups::partition_offsets::oldest_unread_age_ms;
 use crate::metrics::{GroupLabels, GroupMetrics};
 
 /// Maximum number of (group, topic) series that are exported. Those with the highest time lag take priority.
 const SERIES_MAX: usize = 1_000;
 
-impl ConsumerGroups {
+impl ConsumerGroupLayer {
     /// Updates the group and transaction gauges, including the lag of every group in the partitions that this
     /// broker leads.
     pub(crate) async fn update_group_metrics(&self, metrics: &GroupMetrics) {
@@ -27,7 +27,7 @@ impl ConsumerGroups {
         metrics.groups.set(to_gauge(groups.len()));
         metrics.members.set(to_gauge(groups.values().map(|entry| entry.member_count()).sum()));
         set_transaction_gauges(metrics, &image, self.access.now_ms());
-        let mut lags: BTreeMap<GroupLabels, Lag> = BTreeMap::new();
+        let mut lags: BTreeMap<GroupLabels, ConsumerLag> = BTreeMap::new();
         for (id, entry) in groups {
             let losses = image.losses(id);
             for partition_id in group_partitions(&image, entry) {
@@ -49,8 +49,8 @@ impl ConsumerGroups {
         &self,
         next: Option<Offset>,
         partition_id: TopicIdPartition,
-        loss: &PartitionLoss,
-    ) -> Option<Lag> {
+        loss: &UnconsumedRecordLoss,
+    ) -> Option<ConsumerLag> {
         let replica = self
             .access
             .deps()
@@ -60,7 +60,7 @@ impl ConsumerGroups {
         let (start, end) = (replica.log_start(), replica.readable_end(Isolation::Uncommitted));
         let next = next.unwrap_or(start);
         let age_ms = oldest_unread_age_ms(self, &replica, next.max(start), end).await.ok().flatten();
-        Some(Lag::from_offsets(next.0, start.0, end.0, age_ms).with_loss(loss, next, start))
+        Some(ConsumerLag::from_offsets(next.0, start.0, end.0, age_ms).with_loss(loss, next, start))
     }
 }
 
@@ -77,7 +77,7 @@ fn ms_to_seconds(ms: u64) -> f64 {
     ms as f64 / 1_000.0
 }
 
-fn set_lag_gauges(metrics: &GroupMetrics, lags: BTreeMap<GroupLabels, Lag>) {
+fn set_lag_gauges(metrics: &GroupMetrics, lags: BTreeMap<GroupLabels, ConsumerLag>) {
     metrics.lag_messages.clear();
     metrics.lag_seconds.clear();
     metrics.lost_messages.clear();

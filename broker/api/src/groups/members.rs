@@ -11,7 +11,7 @@ use wire::ids::{BrokerId, Generation, MemberEpoch, MemberId, TopicPartition};
 
 use crate::groups::assignment::MemberAssignment;
 use crate::groups::subscription::RequestedSubscription;
-use crate::groups::{ConsumerGroups, assignment, find_member, saturating_millis, validate};
+use crate::groups::{ConsumerGroupLayer, assignment, find_member, saturating_millis, validate};
 use crate::{Operation, RequestContext};
 
 /// A heartbeat long-polls for at most the session timeout divided by this, so that the next heartbeat still
@@ -43,7 +43,7 @@ pub struct JoinGroupRequest {
 
 /// The response to a successful [`JoinGroupRequest`].
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct JoinedGroup {
+pub struct JoinGroupReply {
     /// The member id.
     pub member: MemberId,
     /// The member epoch, which the member must send with its later requests.
@@ -90,15 +90,15 @@ pub struct HeartbeatRequest {
 /// The response to a [`HeartbeatRequest`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HeartbeatReply {
-    /// See [`JoinedGroup::epoch`].
+    /// See [`JoinGroupReply::epoch`].
     pub epoch: MemberEpoch,
-    /// See [`JoinedGroup::generation`].
+    /// See [`JoinGroupReply::generation`].
     pub generation: Generation,
-    /// See [`JoinedGroup::lease_ms`].
+    /// See [`JoinGroupReply::lease_ms`].
     pub lease_ms: u32,
     /// The new assignment, if it changed since the epoch in the request.
     pub assignment: Option<MemberAssignment>,
-    /// See [`JoinedGroup::coordinator`].
+    /// See [`JoinGroupReply::coordinator`].
     pub coordinator: Option<BrokerId>,
 }
 
@@ -114,7 +114,7 @@ pub struct LeaveGroupRequest {
     pub keep_assignment: bool,
 }
 
-impl ConsumerGroups {
+impl ConsumerGroupLayer {
     /// Generates an id for a new member. A caller that has the id before it joins can leave the group even if
     /// it never receives the join response.
     pub fn new_member_id(&self) -> MemberId {
@@ -130,7 +130,7 @@ impl ConsumerGroups {
         &self,
         context: &RequestContext,
         request: JoinGroupRequest,
-    ) -> BoxFuture<'_, Result<JoinedGroup, ApiError>> {
+    ) -> BoxFuture<'_, Result<JoinGroupReply, ApiError>> {
         let (deadline, client_id) = (context.deadline, context.client_id.to_string());
         let host = context.host.map(|host| host.to_string()).unwrap_or_default();
         let admitted = self.access.admit(context, Operation::JoinGroup, &[&request.group]);
@@ -168,7 +168,7 @@ impl ConsumerGroups {
                 return Err(ApiError::new(ErrorCode::OffsetUndecided, message).retry_after_ms(100));
             }
             let interval_ms = config.heartbeat_interval_ms.min(u64::from(session_timeout_ms) / 3);
-            Ok(JoinedGroup {
+            Ok(JoinGroupReply {
                 member,
                 epoch,
                 generation: view.group.generation,

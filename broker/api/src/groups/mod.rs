@@ -35,30 +35,32 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::{BrokerId, GroupId, MemberEpoch, MemberId};
 
-use crate::access::Access;
+use crate::access::AccessLayer;
 use crate::groups::kafka::regex_subscriptions::RegexSubscriptions;
-use crate::records::Records;
-use crate::routing::Routing;
+use crate::records::RecordsLayer;
+use crate::routing::RoutingLayer;
 
 pub use admin::{DeleteGroupRequest, PauseGroupRequest};
 pub use assignment::{AssignedPartition, MemberAssignment};
 pub(crate) use change_events::{commit_progress, member_changes};
 pub use describe::{DescribeGroupResult, DescribeGroupsRequest, GroupDescriptions};
-pub use description::{GroupDescription, GroupMember, GroupPartition, GroupPosition, GroupSummary, Lag};
+pub use description::{
+    ConsumerLag, GroupDescription, GroupMember, GroupPartitionDescription, GroupPartitionLag, GroupSummary,
+};
 pub use members::{
-    HeartbeatReply, HeartbeatRequest, JoinGroupRequest, JoinedGroup, LeaveGroupRequest, MemberIdentity,
+    HeartbeatReply, HeartbeatRequest, JoinGroupReply, JoinGroupRequest, LeaveGroupRequest, MemberIdentity,
 };
 pub use offsets::{
     CommitOffsetsRequest, CommittedOffset, DeleteOffsetsRequest, FetchOffsetsRequest, PartitionCommit,
     RejectedCommit,
 };
-pub(crate) use offsets::{CommitOrigin, native_committer, resolve_commit};
+pub(crate) use offsets::{OffsetCommitProtocol, native_committer, resolve_commit};
 pub use open_transactions::TransactionDescription;
 pub(crate) use open_transactions::stuck_transaction_findings;
 pub(crate) use partition_offsets::{OffsetRangeQuery, oldest_unread_age_ms};
 pub(crate) use reset::compute_reset;
-pub use reset::{PartitionReset, ResetOffsetsRequest, ResetScope, ResetTarget};
-pub use snapshot::{GroupSnapshot, PartitionChunk, ReadPartitionRequest, TransactionSnapshot};
+pub use reset::{PartitionResetResult, ResetOffsetsRequest, ResetPartitionSelection, ResetTarget};
+pub use snapshot::{BackupConsistencyPoint, BackupGroupOffsets, BackupPartitionChunk, ReadPartitionRequest};
 pub use subscription::RequestedSubscription;
 pub use transactions::InitTransactionalProducerRequest;
 pub(crate) use transactions::unexpected_reply;
@@ -69,16 +71,16 @@ pub(crate) use validate::{
 
 /// The API layer for consumer groups and transactions. Cheap to clone.
 #[derive(Clone)]
-pub struct ConsumerGroups {
-    pub(crate) access: Access,
-    pub(crate) routing: Arc<Routing>,
-    pub(crate) records: Arc<Records>,
+pub struct ConsumerGroupLayer {
+    pub(crate) access: AccessLayer,
+    pub(crate) routing: Arc<RoutingLayer>,
+    pub(crate) records: Arc<RecordsLayer>,
     /// The regular expressions that members subscribe with, kept while this broker is the coordinator.
     pub(crate) expressions: Arc<RegexSubscriptions>,
 }
 
-impl ConsumerGroups {
-    pub(crate) fn new(records: Arc<Records>) -> Self {
+impl ConsumerGroupLayer {
+    pub(crate) fn new(records: Arc<RecordsLayer>) -> Self {
         Self {
             access: records.access.clone(),
             routing: records.routing.clone(),
@@ -130,15 +132,15 @@ impl ConsumerGroups {
 }
 
 /// A group member together with its group, borrowed from a metadata image.
-struct MemberView<'a> {
+struct BorrowedGroupMember<'a> {
     group_id: &'a GroupId,
     group: &'a Group,
-    entry: &'a engine::group::GroupEntry,
+    entry: &'a engine::group::GroupWithOffsets,
     id: MemberId,
     member: &'a engine::group::Member,
 }
 
-impl MemberView<'_> {
+impl BorrowedGroupMember<'_> {
     /// The epoch to report to the member.
     fn epoch(&self) -> MemberEpoch {
         self.member.epoch
@@ -149,11 +151,11 @@ fn find_member<'a>(
     image: &'a MetadataImage,
     group: &'a GroupId,
     id: MemberId,
-) -> Result<MemberView<'a>, GroupError> {
+) -> Result<BorrowedGroupMember<'a>, GroupError> {
     let entry = image.consumer_groups.get(group);
     let entry = entry.ok_or_else(|| GroupError::UnknownGroup { group: group.clone() })?;
     let member = entry.group.members.get(&id).ok_or(GroupError::UnknownMember { member: id })?;
-    Ok(MemberView { group_id: group, group: &entry.group, entry, id, member })
+    Ok(BorrowedGroupMember { group_id: group, group: &entry.group, entry, id, member })
 }
 
 fn saturating_millis(duration: Duration) -> u32 {

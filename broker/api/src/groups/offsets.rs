@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use engine::group::{
-    COMMIT_METADATA_BYTES_MAX, CommitCommand, CommitOffset, Committer, GroupCommand, KafkaCommit,
-    OffsetAndMetadata,
+    COMMIT_METADATA_BYTES_MAX, CommitCommand, CommitterIdentity, GroupCommand, KafkaCommitCommand,
+    OffsetAndMetadata, PartitionOffsetCommit,
 };
 use engine::metadata::image::MetadataImage;
 use engine::security::{AclOperation, ResourceKind};
@@ -17,7 +17,7 @@ use wire::error_code::ErrorCode;
 use wire::ids::{GroupId, LeaderEpoch, MemberEpoch, MemberId, Offset, TopicIdPartition, TopicPartition};
 
 use crate::groups::partition_offsets::{OffsetRangeQuery, PartitionOffsetRange};
-use crate::groups::{ConsumerGroups, MemberIdentity, assignment, validate};
+use crate::groups::{ConsumerGroupLayer, MemberIdentity, assignment, validate};
 use crate::{Operation, RequestContext};
 
 /// Timeout for querying offset ranges from partition leaders, so that an unresponsive leader does not block a
@@ -80,11 +80,11 @@ pub struct FetchOffsetsRequest {
 
 /// The sender of a commit, which determines the protocol rules that validate it.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum CommitOrigin {
+pub(crate) enum OffsetCommitProtocol {
     /// A native protocol client: a member with its epoch, or `None` for an admin tool.
     Native(Option<(MemberId, MemberEpoch)>),
     /// A Kafka client.
-    Kafka(Committer),
+    Kafka(CommitterIdentity),
 }
 
 /// The committed offset of one partition.
@@ -126,7 +126,7 @@ pub struct DeleteOffsetsRequest {
     pub partitions: Vec<TopicPartition>,
 }
 
-impl ConsumerGroups {
+impl ConsumerGroupLayer {
     /// Fails unless the caller has the describe permission on the topics of these partitions. Without it, a
     /// topic is treated as if it did not exist.
     pub(crate) fn authorize_describe_partitions<'a>(
@@ -169,14 +169,14 @@ impl ConsumerGroups {
         })
     }
 
-    /// Like [`ConsumerGroups::commit_offsets`], for offsets entered by hand: an offset beyond the end of its
+    /// Like [`ConsumerGroupLayer::commit_offsets`], for offsets entered by hand: an offset beyond the end of its
     /// partition is rejected. If the partition leader does not respond, the offset is committed unchecked.
     ///
     /// # Errors
-    /// Same as [`ConsumerGroups::commit_offsets`].
+    /// Same as [`ConsumerGroupLayer::commit_offsets`].
     ///
     /// # Cancel safety
-    /// Same as [`ConsumerGroups::commit_offsets`].
+    /// Same as [`ConsumerGroupLayer::commit_offsets`].
     pub fn commit_offsets_up_to_end(
         &self,
         context: &RequestContext,
@@ -211,21 +211,21 @@ impl ConsumerGroups {
             None => None,
             Some(member) => Some((validate::parse_member_id(&member.id)?, member.epoch)),
         };
-        self.commit(&group, CommitOrigin::Native(committer), request.offsets, deadline).await
+        self.commit(&group, OffsetCommitProtocol::Native(committer), request.offsets, deadline).await
     }
 
     /// Commits offsets. Returns the partitions that were rejected, each with its error.
     pub(crate) async fn commit(
         &self,
         group: &GroupId,
-        origin: CommitOrigin,
+        origin: OffsetCommitProtocol,
         offsets: Vec<PartitionCommit>,
         deadline: Instant,
     ) -> Result<Vec<RejectedCommit>, ApiError> {
         validate::check_partition_count(offsets.len())?;
         let image = self.access.deps().metadata.image();
         let mut rejected = Vec::new();
-        let mut chunks = CommitChunks::default();
+        let mut chunks = OffsetCommitChunker::default();
         for commit in offsets {
             match resolve_commit(&image, &commit) {
                 Ok(offset) => chunks.push(offset),
@@ -283,19 +283,19 @@ impl ConsumerGroups {
     async fn commit_chunk(
         &self,
         group: &GroupId,
-        origin: CommitOrigin,
-        offsets: Vec<CommitOffset>,
+        origin: OffsetCommitProtocol,
+        offsets: Vec<PartitionOffsetCommit>,
         deadline: Instant,
     ) -> Result<Vec<RejectedCommit>, ApiError> {
         let partition_ids: Vec<TopicIdPartition> =
             offsets.iter().map(|offset| offset.topic_partition).collect();
         let time_ms = self.access.now_ms();
         let commit = match origin {
-            CommitOrigin::Native(committer) => {
+            OffsetCommitProtocol::Native(committer) => {
                 GroupCommand::Commit(CommitCommand { committer, offsets, time_ms })
             }
-            CommitOrigin::Kafka(committer) => {
-                GroupCommand::CommitAsKafka(KafkaCommit { committer, offsets, time_ms })
+            OffsetCommitProtocol::Kafka(committer) => {
+                GroupCommand::CommitAsKafka(KafkaCommitCommand { committer, offsets, time_ms })
             }
         };
         let rejected = self.access.deps().metadata.commit(group.clone(), commit, deadline).await?;
@@ -436,10 +436,10 @@ impl ConsumerGroups {
     }
 }
 
-/// Builds the `Committer` for a commit over Altair's native protocol.
-pub(crate) fn native_committer(member: Option<MemberIdentity>) -> Result<Committer, ApiError> {
-    let Some(member) = member else { return Ok(Committer::NonMember) };
-    Ok(Committer::Member { member: validate::parse_member_id(&member.id)?, epoch: member.epoch })
+/// Builds the `CommitterIdentity` for a commit over Altair's native protocol.
+pub(crate) fn native_committer(member: Option<MemberIdentity>) -> Result<CommitterIdentity, ApiError> {
+    let Some(member) = member else { return Ok(CommitterIdentity::NonMember) };
+    Ok(CommitterIdentity::Member { member: validate::parse_member_id(&member.id)?, epoch: member.epoch })
 }
 
 fn pending_offset_error(topic_partition: &TopicPartition) -> ApiError {
@@ -452,17 +452,17 @@ fn pending_offset_error(topic_partition: &TopicPartition) -> ApiError {
 
 /// Splits offsets into chunks that each fit into one metadata command.
 #[derive(Default)]
-struct CommitChunks {
-    full: Vec<Vec<CommitOffset>>,
-    current: Vec<CommitOffset>,
+struct OffsetCommitChunker {
+    full: Vec<Vec<PartitionOffsetCommit>>,
+    current: Vec<PartitionOffsetCommit>,
     bytes: usize,
     /// The chunk index and the position within that chunk of each partition, so that a later offset for the
     /// same partition replaces the earlier one.
     positions: BTreeMap<TopicIdPartition, (usize, usize)>,
 }
 
-impl CommitChunks {
-    fn push(&mut self, offset: CommitOffset) {
+impl OffsetCommitChunker {
+    fn push(&mut self, offset: PartitionOffsetCommit) {
         if let Some((chunk, position)) = self.positions.get(&offset.topic_partition).copied() {
             let chunk = self.full.get_mut(chunk).unwrap_or(&mut self.current);
             if let Some(earlier) = chunk.get_mut(position) {
@@ -479,7 +479,7 @@ impl CommitChunks {
         self.current.push(offset);
     }
 
-    fn finish(mut self) -> Vec<Vec<CommitOffset>> {
+    fn finish(mut self) -> Vec<Vec<PartitionOffsetCommit>> {
         if !self.current.is_empty() {
             self.full.push(self.current);
         }
@@ -490,7 +490,7 @@ impl CommitChunks {
 pub(crate) fn resolve_commit(
     image: &MetadataImage,
     commit: &PartitionCommit,
-) -> Result<CommitOffset, ApiError> {
+) -> Result<PartitionOffsetCommit, ApiError> {
     let partition_id = validate::resolve_partition(image, &commit.topic_partition)?;
     let bytes = commit.metadata.len();
     if bytes > COMMIT_METADATA_BYTES_MAX {
@@ -499,7 +499,7 @@ pub(crate) fn resolve_commit(
         );
         return Err(ApiError::new(ErrorCode::CommitMetadataTooLarge, message));
     }
-    Ok(CommitOffset {
+    Ok(PartitionOffsetCommit {
         topic_partition: partition_id,
         offset: commit.offset,
         leader_epoch: commit.leader_epoch,
@@ -514,8 +514,8 @@ mod tests {
 
     use super::*;
 
-    fn commit_offset(partition: u32, offset: u64, metadata_len: usize) -> CommitOffset {
-        CommitOffset {
+    fn commit_offset(partition: u32, offset: u64, metadata_len: usize) -> PartitionOffsetCommit {
+        PartitionOffsetCommit {
             topic_partition: TopicIdPartition {
                 topic: TopicId(Uuid::nil()),
                 partition: PartitionIndex(partition),
@@ -528,7 +528,7 @@ mod tests {
 
     #[test]
     fn offsets_are_chunked_and_last_duplicate_wins() {
-        let mut chunks = CommitChunks::default();
+        let mut chunks = OffsetCommitChunker::default();
         (0..200).for_each(|n| chunks.push(commit_offset(n, 1, 4_000)));
         chunks.push(commit_offset(0, 9, 1));
         chunks.push(commit_offset(199, 8, 1));
@@ -537,7 +537,7 @@ mod tests {
         assert_eq!(chunks.iter().map(Vec::len).sum::<usize>(), 200);
         assert_eq!(chunks[0][0].offset, Offset(9));
         assert_eq!(chunks.last().unwrap().last().unwrap().offset, Offset(8));
-        assert!(CommitChunks::default().finish().is_empty());
+        assert!(OffsetCommitChunker::default().finish().is_empty());
     }
 
     #[test]

@@ -5,13 +5,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use engine::metadata::image::MetadataImage;
-use engine::queue::Queue;
+use engine::queue::QueueDefinition;
 use engine::security::ResourceKind;
 use engine::transaction::{INTERNAL_ID_PREFIX, TransactionMetadata, TxnState};
 use wire::api_error::ApiError;
 use wire::ids::{TopicId, TopicIdPartition, TopicPartition};
 
-use crate::groups::ConsumerGroups;
+use crate::groups::ConsumerGroupLayer;
 use crate::groups::describe::group_topics;
 use crate::{Operation, RequestContext};
 
@@ -35,7 +35,7 @@ pub struct TransactionDescription {
     pub blocked_groups: Vec<String>,
 }
 
-impl ConsumerGroups {
+impl ConsumerGroupLayer {
     /// Describes the given transactional ids, or all of them if `ids` is empty.
     ///
     /// # Errors
@@ -146,7 +146,8 @@ fn groups_consuming(image: &MetadataImage, partitions: &[TopicIdPartition]) -> V
     let groups = image.consumer_groups.all().iter().filter(|(_, group)| {
         group.member_count() > 0 && group_topics(image, group).keys().any(|topic| topics.contains_key(topic))
     });
-    let reads_topic = |queue: &&Arc<Queue>| topics.values().any(|topic| queue.settings.topics.covers(topic));
+    let reads_topic =
+        |queue: &&Arc<QueueDefinition>| topics.values().any(|topic| queue.settings.topics.covers(topic));
     let queues = image.queues.values().filter(reads_topic).map(|queue| &queue.name);
     let all: BTreeSet<String> =
         groups.map(|(name, _)| name).chain(queues).map(|name| name.0.clone()).collect();

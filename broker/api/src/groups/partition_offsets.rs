@@ -12,7 +12,7 @@ use wire::error_code::ErrorCode;
 use wire::ids::{BrokerId, Offset, TopicPartition};
 use wire::record::BatchHeader;
 
-use crate::groups::ConsumerGroups;
+use crate::groups::ConsumerGroupLayer;
 use crate::routing::lookup;
 
 /// A query for the offset range of one partition.
@@ -44,7 +44,7 @@ const MAX_PARTITIONS_PER_RPC: usize = 2_000;
 const SKIP_READS_MAX: usize = 18;
 const SKIP_READ_BYTES: usize = 512 << 10;
 
-impl ConsumerGroups {
+impl ConsumerGroupLayer {
     /// Sends each query to its partition's leader. Returns one result per query, in the same order.
     pub(crate) async fn offset_ranges(
         &self,
@@ -92,7 +92,7 @@ fn find_leader(image: &MetadataImage, topic_partition: &TopicPartition) -> Resul
 
 /// Handles the queries for partitions that this broker leads.
 pub(crate) async fn offset_ranges_local(
-    api: &ConsumerGroups,
+    api: &ConsumerGroupLayer,
     queries: &[OffsetRangeQuery],
     linearizable: bool,
     deadline: Instant,
@@ -103,7 +103,7 @@ pub(crate) async fn offset_ranges_local(
 }
 
 async fn partition_offset_range(
-    api: &ConsumerGroups,
+    api: &ConsumerGroupLayer,
     image: &MetadataImage,
     query: &OffsetRangeQuery,
     linearizable: bool,
@@ -134,7 +134,7 @@ async fn partition_offset_range(
 
 /// Age of the first batch at or after `offset` that holds records for a consumer; `None` if there is none below `high_watermark`.
 pub(crate) async fn oldest_unread_age_ms(
-    api: &ConsumerGroups,
+    api: &ConsumerGroupLayer,
     replica: &Replica,
     offset: Offset,
     high_watermark: Offset,

@@ -12,7 +12,7 @@ use wire::error_code::ErrorCode;
 use wire::ids::{GroupId, Offset, PartitionIndex, TopicIdPartition, TopicPartition};
 
 use crate::groups::partition_offsets::{OffsetRangeQuery, PartitionOffsetRange};
-use crate::groups::{ConsumerGroups, assignment, describe, validate};
+use crate::groups::{ConsumerGroupLayer, assignment, describe, validate};
 use crate::routing::lookup;
 use crate::{Operation, RequestContext};
 
@@ -22,7 +22,7 @@ pub struct ResetOffsetsRequest {
     /// The group id.
     pub group: String,
     /// The partitions to reset. If empty, all partitions of the topics that the group consumes.
-    pub scope: Vec<ResetScope>,
+    pub scope: Vec<ResetPartitionSelection>,
     /// The position to reset to.
     pub target: ResetTarget,
     /// Return the new offsets without committing them.
@@ -31,7 +31,7 @@ pub struct ResetOffsetsRequest {
 
 /// The partitions of one topic to reset.
 #[derive(Debug, Clone)]
-pub struct ResetScope {
+pub struct ResetPartitionSelection {
     /// The topic name.
     pub topic: String,
     /// The partitions. If empty, all partitions of the topic.
@@ -58,7 +58,7 @@ pub enum ResetTarget {
 
 /// The result of an offset reset, or of its dry run, for one partition.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct PartitionReset {
+pub struct PartitionResetResult {
     /// The topic and partition.
     pub topic_partition: TopicPartition,
     /// The previous committed offset, if any.
@@ -71,7 +71,7 @@ pub struct PartitionReset {
     pub high_watermark: Offset,
 }
 
-impl ConsumerGroups {
+impl ConsumerGroupLayer {
     /// Resets committed offsets, or only computes them in a dry run. If the request names topics, a group
     /// that does not exist is created.
     ///
@@ -82,7 +82,7 @@ impl ConsumerGroups {
         &self,
         context: &RequestContext,
         request: ResetOffsetsRequest,
-    ) -> BoxFuture<'_, Result<Vec<PartitionReset>, ApiError>> {
+    ) -> BoxFuture<'_, Result<Vec<PartitionResetResult>, ApiError>> {
         let (deadline, context) = (context.deadline, context.clone());
         let admitted = self.access.admit(&context, Operation::ResetOffsets, &[&request.group]);
         let topics: Vec<&str> = request.scope.iter().map(|selection| selection.topic.as_str()).collect();
@@ -131,7 +131,7 @@ impl ConsumerGroups {
 fn resolve_scope(
     image: &MetadataImage,
     group: &GroupId,
-    scope: &[ResetScope],
+    scope: &[ResetPartitionSelection],
 ) -> Result<BTreeMap<TopicIdPartition, TopicPartition>, ApiError> {
     let mut partitions = BTreeSet::new();
     if scope.is_empty() {
@@ -166,7 +166,7 @@ pub(crate) fn compute_reset(
     before: Option<Offset>,
     target: ResetTarget,
     range: PartitionOffsetRange,
-) -> PartitionReset {
+) -> PartitionResetResult {
     let PartitionOffsetRange { log_start, high_watermark, offset_at_time, .. } = range;
     let requested = match target {
         ResetTarget::Earliest => log_start,
@@ -177,7 +177,7 @@ pub(crate) fn compute_reset(
         ResetTarget::ShiftBy(delta) => Offset(before.unwrap_or(log_start).0.saturating_add_signed(delta)),
     };
     let after = requested.clamp(log_start, high_watermark.max(log_start));
-    PartitionReset { topic_partition, before, after, log_start, high_watermark }
+    PartitionResetResult { topic_partition, before, after, log_start, high_watermark }
 }
 
 #[cfg(test)]

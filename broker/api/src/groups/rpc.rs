@@ -7,14 +7,14 @@ use wire::api_error::ApiError;
 use wire::ids::{BrokerId, Offset, PartitionIndex, TopicPartition};
 use wire::{internal, pb};
 
-use crate::groups::ConsumerGroups;
+use crate::groups::ConsumerGroupLayer;
 use crate::groups::partition_offsets::{OffsetRangeQuery, PartitionOffsetRange, offset_ranges_local};
 use crate::routing::peer_rpc::{PEER_RPC_TIMEOUT, encode, malformed_response};
 
 pub(crate) const OFFSET_RANGES_RPC: u8 = 3;
 
 /// Handles an [`OFFSET_RANGES_RPC`] request from another broker.
-pub(crate) async fn handle_rpc(api: &ConsumerGroups, body: Bytes) -> Result<Bytes, String> {
+pub(crate) async fn handle_rpc(api: &ConsumerGroupLayer, body: Bytes) -> Result<Bytes, String> {
     let request = internal::BoundsRequest::decode(body).map_err(|error| error.to_string())?;
     let queries: Vec<OffsetRangeQuery> = request.partitions.into_iter().map(query_from_proto).collect();
     let ranges = offset_ranges_local(api, &queries, request.linearizable, Instant::now() + PEER_RPC_TIMEOUT);
@@ -22,7 +22,7 @@ pub(crate) async fn handle_rpc(api: &ConsumerGroups, body: Bytes) -> Result<Byte
     Ok(encode(Ok(internal::BoundsResponse { partitions })))
 }
 
-impl ConsumerGroups {
+impl ConsumerGroupLayer {
     /// Requests offset ranges from the broker that leads the partitions. Returns one result per query, in the
     /// same order.
     pub(crate) async fn request_offset_ranges(

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
-use engine::group::{GroupEntry, OffsetAndMetadata};
+use engine::group::{GroupWithOffsets, OffsetAndMetadata};
 use engine::metadata::feature_level;
 use engine::metadata::image::MetadataImage;
 use engine::partition::{FetchResult, Isolation};
@@ -16,7 +16,7 @@ use wire::error_code::ErrorCode;
 use wire::ids::{Offset, PartitionIndex, TopicId, TopicPartition};
 use wire::record::{BatchHeader, filler};
 
-use crate::groups::ConsumerGroups;
+use crate::groups::ConsumerGroupLayer;
 use crate::records::restore_checks::reject_if_restoring;
 use crate::{Operation, RequestContext};
 
@@ -25,18 +25,18 @@ const READ_BYTES_MAX: u32 = 8 << 20;
 
 /// The transactions that were decided, and the group offsets, at one point of the metadata log.
 #[derive(Debug, Clone)]
-pub struct TransactionSnapshot {
+pub struct BackupConsistencyPoint {
     /// Transactions with this number or a higher one had not begun.
     pub next_number: u64,
     /// Numbers of the transactions that were open.
     pub open: Vec<u64>,
     /// The groups with offsets in the requested topics.
-    pub groups: Vec<GroupSnapshot>,
+    pub groups: Vec<BackupGroupOffsets>,
 }
 
-/// A consumer group in a [`TransactionSnapshot`].
+/// A consumer group in a [`BackupConsistencyPoint`].
 #[derive(Debug, Clone)]
-pub struct GroupSnapshot {
+pub struct BackupGroupOffsets {
     /// The group's id.
     pub group_id: String,
     /// True if the group is paused.
@@ -45,7 +45,7 @@ pub struct GroupSnapshot {
     pub offsets: Vec<(TopicPartition, OffsetAndMetadata)>,
 }
 
-/// Arguments of [`ConsumerGroups::read_partition`].
+/// Arguments of [`ConsumerGroupLayer::read_partition`].
 #[derive(Debug, Clone, Default)]
 pub struct ReadPartitionRequest {
     /// The topic.
@@ -60,7 +60,7 @@ pub struct ReadPartitionRequest {
 
 /// Batches of a partition, with the state of its log.
 #[derive(Debug, Clone)]
-pub struct PartitionChunk {
+pub struct BackupPartitionChunk {
     /// The id of the topic that has the requested name now.
     pub topic_id: TopicId,
     /// Contiguous batches as stored. Below the last stable offset, empty batches replace the aborted ones.
@@ -77,7 +77,7 @@ pub struct PartitionChunk {
     pub compacting: bool,
 }
 
-impl ConsumerGroups {
+impl ConsumerGroupLayer {
     /// Returns which transactions are decided and the group offsets in `topics`, both from one metadata image. Waits until the decided
     /// transactions have their markers in `topics`.
     ///
@@ -87,7 +87,7 @@ impl ConsumerGroups {
         &self,
         context: &RequestContext,
         topics: Vec<String>,
-    ) -> BoxFuture<'_, Result<TransactionSnapshot, ApiError>> {
+    ) -> BoxFuture<'_, Result<BackupConsistencyPoint, ApiError>> {
         let names: Vec<&str> = topics.iter().map(String::as_str).collect();
         let admitted = self.access.admit(context, Operation::SnapshotTransactions, &names);
         let (deadline, context) = (context.deadline, context.clone());
@@ -119,7 +119,7 @@ impl ConsumerGroups {
             let groups =
                 groups.filter(|(id, _)| self.access.is_allowed(&context, Operation::FetchOffsets, &id.0));
             let groups = groups.map(|(id, entry)| group_snapshot(&id.0, entry, &by_id));
-            Ok(TransactionSnapshot {
+            Ok(BackupConsistencyPoint {
                 next_number: image.next_producer.0,
                 open: image
                     .transactions
@@ -139,7 +139,7 @@ impl ConsumerGroups {
         &self,
         context: &RequestContext,
         request: ReadPartitionRequest,
-    ) -> BoxFuture<'_, Result<PartitionChunk, ApiError>> {
+    ) -> BoxFuture<'_, Result<BackupPartitionChunk, ApiError>> {
         let admitted =
             self.access.admit(context, Operation::ReadPartition, &[&request.topic]).and_then(|guard| {
                 self.access.charge_quota(context, QuotaMetric::Fetched, Some(&request.topic), 0)?;
@@ -166,7 +166,7 @@ impl ConsumerGroups {
             // Read before `has_transactions`, which must cover everything below it.
             let end = replica.readable_end(Isolation::Uncommitted);
             let compaction = replica.compaction_status().state;
-            Ok(PartitionChunk {
+            Ok(BackupPartitionChunk {
                 topic_id: topic.id,
                 batches,
                 end_offset: end,
@@ -187,7 +187,11 @@ fn transactions_missing_markers(image: &MetadataImage, topics: &BTreeMap<TopicId
     states.filter_map(|state| state.number()).collect()
 }
 
-fn group_snapshot(id: &str, entry: &GroupEntry, topics: &BTreeMap<TopicId, String>) -> GroupSnapshot {
+fn group_snapshot(
+    id: &str,
+    entry: &GroupWithOffsets,
+    topics: &BTreeMap<TopicId, String>,
+) -> BackupGroupOffsets {
     let selected = entry.offsets.iter().filter_map(|(topic, offsets)| Some((topics.get(topic)?, offsets)));
     let offsets = selected.flat_map(|(topic, offsets)| {
         offsets.iter().map(move |(partition, committed)| {
@@ -197,7 +201,7 @@ fn group_snapshot(id: &str, entry: &GroupEntry, topics: &BTreeMap<TopicId, Strin
             )
         })
     });
-    GroupSnapshot { group_id: id.to_owned(), paused: entry.group.paused, offsets: offsets.collect() }
+    BackupGroupOffsets { group_id: id.to_owned(), paused: entry.group.paused, offsets: offsets.collect() }
 }
 
 /// Joins the batches, with a filler in place of each aborted one.

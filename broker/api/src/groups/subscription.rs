@@ -12,7 +12,7 @@ use wire::topic_pattern::TopicPattern;
 
 use crate::RequestContext;
 use crate::access::auth::authorize::READ_TOPIC;
-use crate::groups::{ConsumerGroups, validate};
+use crate::groups::{ConsumerGroupLayer, validate};
 
 /// A subscription as the client sends it: topic names and patterns.
 #[derive(Debug, Clone, Default)]
@@ -23,7 +23,7 @@ pub struct RequestedSubscription {
     pub patterns: Vec<String>,
 }
 
-impl ConsumerGroups {
+impl ConsumerGroupLayer {
     /// Fails unless the caller may read every named topic, and each pattern can match a topic that the caller
     /// may read.
     pub(super) fn authorize_subscription(

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use engine::group::{CommitOffset, Committer};
+use engine::group::{CommitterIdentity, PartitionOffsetCommit};
 use engine::metadata::command::{Command, CommandReply};
 use engine::metadata::feature_level;
 use engine::security::{AclOperation, ResourceKind};
@@ -19,7 +19,7 @@ use wire::ids::{GroupId, TopicIdPartition, TopicPartition};
 use super::open_transactions::to_topic_partition_including_deleted;
 use crate::groups::kafka::KafkaCommitRequest;
 use crate::groups::{
-    ConsumerGroups, PartitionCommit, RejectedCommit, parse_group_id, resolve_commit, resolve_partition,
+    ConsumerGroupLayer, PartitionCommit, RejectedCommit, parse_group_id, resolve_commit, resolve_partition,
 };
 use crate::records::producer_access::producer_owner;
 use crate::{Operation, Principal, RequestContext, invalid};
@@ -40,7 +40,7 @@ pub struct InitTransactionalProducerRequest {
     pub timeout_ms: u32,
 }
 
-impl ConsumerGroups {
+impl ConsumerGroupLayer {
     /// Initializes a producer under a transactional id. The previous producer with that id is fenced, and its
     /// open transaction is aborted.
     ///
@@ -104,7 +104,7 @@ impl ConsumerGroups {
     /// `ProducerFenced`, `UnknownProducer`; `NotReady` while the previous transaction is ending.
     ///
     /// # Cancel safety
-    /// Same as [`ConsumerGroups::init_transactional_producer`].
+    /// Same as [`ConsumerGroupLayer::init_transactional_producer`].
     pub fn add_partitions_to_transaction(
         &self,
         context: &RequestContext,
@@ -140,11 +140,11 @@ impl ConsumerGroups {
     /// commits. Returns the rejected partitions, each with its error.
     ///
     /// # Errors
-    /// Those of [`ConsumerGroups::commit_kafka_offsets`] and
-    /// [`ConsumerGroups::add_partitions_to_transaction`]; `TransactionNotOpen`.
+    /// Those of [`ConsumerGroupLayer::commit_kafka_offsets`] and
+    /// [`ConsumerGroupLayer::add_partitions_to_transaction`]; `TransactionNotOpen`.
     ///
     /// # Cancel safety
-    /// Same as [`ConsumerGroups::init_transactional_producer`].
+    /// Same as [`ConsumerGroupLayer::init_transactional_producer`].
     pub fn commit_in_transaction(
         &self,
         context: &RequestContext,
@@ -190,13 +190,13 @@ impl ConsumerGroups {
         &self,
         id: &str,
         producer: ProducerIdentity,
-        (group, member, is_owner): (GroupId, Option<Committer>, bool),
+        (group, member, is_owner): (GroupId, Option<CommitterIdentity>, bool),
         offsets: Vec<PartitionCommit>,
         deadline: Instant,
     ) -> Result<Vec<RejectedCommit>, ApiError> {
         let last_ended = self.last_ended_transaction(id, deadline).await?;
         let image = self.access.deps().metadata.image();
-        let (mut accepted, mut rejected) = (Vec::<CommitOffset>::new(), Vec::new());
+        let (mut accepted, mut rejected) = (Vec::<PartitionOffsetCommit>::new(), Vec::new());
         for commit in offsets {
             match resolve_commit(&image, &commit) {
                 Ok(offset) => accepted.push(offset),
@@ -237,7 +237,7 @@ impl ConsumerGroups {
     /// `UnknownProducer`; `TransactionNotOpen`.
     ///
     /// # Cancel safety
-    /// Same as [`ConsumerGroups::init_transactional_producer`].
+    /// Same as [`ConsumerGroupLayer::init_transactional_producer`].
     pub fn abort_transaction(
         &self,
         context: &RequestContext,
@@ -269,7 +269,7 @@ impl ConsumerGroups {
     /// be retried.
     ///
     /// # Cancel safety
-    /// Same as [`ConsumerGroups::init_transactional_producer`].
+    /// Same as [`ConsumerGroupLayer::init_transactional_producer`].
     pub fn end_transaction(
         &self,
         context: &RequestContext,

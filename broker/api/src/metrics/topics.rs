@@ -18,7 +18,7 @@ const TOPICS_MAX: usize = 1_000;
 
 /// Traffic counters and disk usage of one topic on this broker.
 #[derive(Debug, Default)]
-pub(crate) struct TopicCounters {
+pub(crate) struct TopicTrafficAndDiskStats {
     stored_records: AtomicU64,
     stored_bytes: AtomicU64,
     fetched_bytes: AtomicU64,
@@ -37,7 +37,7 @@ pub(crate) struct TopicCompactionStats {
     pub(crate) freed_bytes: u64,
 }
 
-impl TopicCounters {
+impl TopicTrafficAndDiskStats {
     fn compaction(&self) -> Option<TopicCompactionStats> {
         *locked(&self.compaction)
     }
@@ -56,7 +56,7 @@ pub(crate) struct TopicMetrics {
 }
 
 #[derive(Debug, Clone, Default)]
-struct CountersByTopic(Arc<RwLock<BTreeMap<String, TopicCounters>>>);
+struct CountersByTopic(Arc<RwLock<BTreeMap<String, TopicTrafficAndDiskStats>>>);
 
 impl TopicMetrics {
     /// Registers the metrics with `registry`.
@@ -106,7 +106,7 @@ impl TopicMetrics {
 }
 
 impl CountersByTopic {
-    fn update(&self, topic: &str, apply: impl Fn(&TopicCounters)) {
+    fn update(&self, topic: &str, apply: impl Fn(&TopicTrafficAndDiskStats)) {
         {
             let topics = self.read();
             match topics.get(topic) {
@@ -123,19 +123,19 @@ impl CountersByTopic {
         }
     }
 
-    fn read(&self) -> RwLockReadGuard<'_, BTreeMap<String, TopicCounters>> {
+    fn read(&self) -> RwLockReadGuard<'_, BTreeMap<String, TopicTrafficAndDiskStats>> {
         // Poisoning can be ignored, because no code panics while holding the lock.
         self.0.read().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn write(&self) -> RwLockWriteGuard<'_, BTreeMap<String, TopicCounters>> {
+    fn write(&self) -> RwLockWriteGuard<'_, BTreeMap<String, TopicTrafficAndDiskStats>> {
         self.0.write().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl Collector for CountersByTopic {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
-        type Value = fn(&TopicCounters) -> Option<u64>;
+        type Value = fn(&TopicTrafficAndDiskStats) -> Option<u64>;
         let descriptors: [(&str, &str, MetricType, Value); 8] = [
             (
                 "altair_topic_stored_records",

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use engine::group::Committer;
+use engine::group::CommitterIdentity;
 use engine::security::{AclOperation, QuotaMetric, ResourceKind};
 use engine::transaction::{ProducerIdentity, TransactionReply, TxnOutcome, TxnState};
 use futures::future::BoxFuture;
@@ -16,7 +16,7 @@ use wire::ids::PartitionIndex;
 use crate::access::spans::{ActiveSpan, SpanAttributes};
 use crate::groups::{PartitionCommit, native_committer, parse_group_id, resolve_partition, unexpected_reply};
 use crate::produce::ProduceHandler;
-use crate::produce::keyed_transaction::KeyedTransaction;
+use crate::produce::keyed_transaction::IdempotencyKeyTransaction;
 use crate::produce::{add_trace_headers, produce_span_facts};
 use crate::queues::delayed;
 use crate::records::append::ValidatedBatches;
@@ -24,8 +24,8 @@ use crate::records::idempotency::{IdempotencyKey, key_reused_error};
 use crate::records::produce_types::WriteOptions;
 use crate::records::topics::reject_internal_topic;
 use crate::{
-    Acks, CommitOffsetsRequest, Operation, Principal, ProduceItem, ProduceOutcome, ProducePayload,
-    ProduceRequest, Receipt, RequestContext, RoutingScope, invalid,
+    Acks, CommitOffsetsRequest, Operation, PartitionProduceOutcome, PartitionRoutingScope, Principal,
+    ProduceItem, ProducePayload, ProduceReceipt, ProduceRequest, RequestContext, invalid,
 };
 
 /// Added to the request deadline to get the transaction timeout, in milliseconds. If the broker crashes
@@ -39,7 +39,7 @@ impl ProduceHandler {
     /// Atomically appends all records of a request and commits the given offsets.
     ///
     /// # Errors
-    /// Same as [`ProduceHandler::produce`] and [`crate::ConsumerGroups::commit_offsets`]. Nothing was written or
+    /// Same as [`ProduceHandler::produce`] and [`crate::ConsumerGroupLayer::commit_offsets`]. Nothing was written or
     /// committed unless the error is `OutcomeUnknown`, after which the request can be retried safely if it
     /// has an idempotency key.
     ///
@@ -50,7 +50,7 @@ impl ProduceHandler {
         context: &RequestContext,
         request: ProduceRequest,
         commit: Option<CommitOffsetsRequest>,
-    ) -> BoxFuture<'_, Result<Vec<ProduceOutcome>, ApiError>> {
+    ) -> BoxFuture<'_, Result<Vec<PartitionProduceOutcome>, ApiError>> {
         let authorize_item = |item: &ProduceItem| {
             self.access.authorize(context, Operation::ProduceAtomically, &item.topic)?;
             if context.principal != Principal::Broker {
@@ -99,7 +99,7 @@ impl ProduceHandler {
         span: Option<ActiveSpan>,
         request: ProduceRequest,
         commit: Option<CommitOffsetsRequest>,
-    ) -> Result<Vec<ProduceOutcome>, ApiError> {
+    ) -> Result<Vec<PartitionProduceOutcome>, ApiError> {
         let topic = request.items.first().map(|item| item.topic.clone()).unwrap_or_default();
         let result = match request.idempotency_key.clone() {
             Some(key) => self.write_with_key(context, &key, request, commit).await,
@@ -122,7 +122,7 @@ impl ProduceHandler {
         context: &RequestContext,
         mut request: ProduceRequest,
         commit: Option<CommitOffsetsRequest>,
-    ) -> Result<Vec<ProduceOutcome>, ApiError> {
+    ) -> Result<Vec<PartitionProduceOutcome>, ApiError> {
         add_trace_headers(context, &mut request);
         let id = self.txn_ids.acquire(self.access.broker_id.0);
         let written = self
@@ -142,7 +142,7 @@ impl ProduceHandler {
         key: &str,
         mut request: ProduceRequest,
         commit: Option<CommitOffsetsRequest>,
-    ) -> Result<Vec<ProduceOutcome>, ApiError> {
+    ) -> Result<Vec<PartitionProduceOutcome>, ApiError> {
         let (principal, deadline, metadata) =
             (&context.principal, context.deadline, &self.access.deps().metadata);
         IdempotencyKey::new_internal(key)?;
@@ -152,10 +152,10 @@ impl ProduceHandler {
         let scoped_key = IdempotencyKey::for_client(key, principal, &image)?;
         // Compute the checksum before adding trace headers, because each attempt can belong to a different
         // trace.
-        let keyed = KeyedTransaction::new(&image, principal, key, &request.items, commit.as_ref());
+        let keyed = IdempotencyKeyTransaction::new(&image, principal, key, &request.items, commit.as_ref());
         add_trace_headers(context, &mut request);
         if !keyed.is_used {
-            let options = WriteOptions { acks: Acks::All, reach: RoutingScope::Cluster, deadline };
+            let options = WriteOptions { acks: Acks::All, reach: PartitionRoutingScope::Cluster, deadline };
             let items: Vec<_> = request.items.iter().cloned().enumerate().collect();
             let already_written = self.records.probe_key(&scoped_key, &items, options).await?;
             if already_written.contains(&true) {
@@ -179,8 +179,8 @@ impl ProduceHandler {
         items: Vec<ProduceItem>,
         commit: Option<CommitOffsetsRequest>,
         deadline: Instant,
-    ) -> Result<Vec<ProduceOutcome>, ApiError> {
-        let options = WriteOptions { acks: Acks::All, reach: RoutingScope::Cluster, deadline };
+    ) -> Result<Vec<PartitionProduceOutcome>, ApiError> {
+        let options = WriteOptions { acks: Acks::All, reach: PartitionRoutingScope::Cluster, deadline };
         let mut parts = self.records.prepare_atomic_items(items, key)?;
         let remaining_ms = deadline.saturating_duration_since(Instant::now()).as_millis();
         let timeout_ms =
@@ -258,7 +258,7 @@ impl ProduceHandler {
         deadline: Instant,
     ) -> Result<(), ApiError> {
         let group = parse_group_id(&commit.group)?;
-        let member: Committer = native_committer(commit.member)?;
+        let member: CommitterIdentity = native_committer(commit.member)?;
         let offsets: Vec<PartitionCommit> = commit.offsets;
         let rejected = self
             .groups
@@ -269,9 +269,9 @@ impl ProduceHandler {
 }
 
 /// The outcome of records that an earlier attempt of the same request committed.
-fn duplicate_outcome(part: ValidatedBatches) -> ProduceOutcome {
+fn duplicate_outcome(part: ValidatedBatches) -> PartitionProduceOutcome {
     let record_count = part.record_count();
-    part.into_outcome(Ok(Receipt {
+    part.into_outcome(Ok(ProduceReceipt {
         level: Acks::All,
         base_offset: None,
         record_count,

@@ -7,9 +7,9 @@ use engine::transaction::INTERNAL_ID_PREFIX;
 /// The broker's internal transactional ids: the number created so far, and those that are free. Each id
 /// serves one request at a time.
 #[derive(Debug, Default)]
-pub(crate) struct InternalTxnIds(Mutex<(u32, Vec<String>)>);
+pub(crate) struct InternalTxnIdPool(Mutex<(u32, Vec<String>)>);
 
-impl InternalTxnIds {
+impl InternalTxnIdPool {
     pub(crate) fn acquire(&self, broker: u32) -> String {
         let mut ids = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         ids.1.pop().unwrap_or_else(|| {

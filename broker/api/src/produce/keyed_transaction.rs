@@ -12,7 +12,7 @@ use wire::ids::TopicId;
 use crate::{CommitOffsetsRequest, Principal, ProduceItem, ProducePayload};
 
 /// The transaction of an atomic request with an idempotency key.
-pub(crate) struct KeyedTransaction {
+pub(crate) struct IdempotencyKeyTransaction {
     /// The transactional id.
     pub(crate) id: String,
     /// Equal for all attempts of the same request.
@@ -21,7 +21,7 @@ pub(crate) struct KeyedTransaction {
     pub(crate) is_used: bool,
 }
 
-impl KeyedTransaction {
+impl IdempotencyKeyTransaction {
     pub(crate) fn new(
         image: &MetadataImage,
         principal: &Principal,

@@ -16,19 +16,19 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::topic_name;
 
-use crate::access::Access;
+use crate::access::AccessLayer;
 use crate::access::spans::{SpanAttributes, SpanOperation, TRACEPARENT, TRACESTATE, header_text};
-use crate::groups::ConsumerGroups;
-use crate::produce::internal_txn_ids::InternalTxnIds;
-use crate::produce::keyed_transaction::KeyedTransaction;
-use crate::queues::{Queues, delayed};
-use crate::records::Records;
+use crate::groups::ConsumerGroupLayer;
+use crate::produce::internal_txn_ids::InternalTxnIdPool;
+use crate::produce::keyed_transaction::IdempotencyKeyTransaction;
+use crate::queues::{QueueLayer, delayed};
+use crate::records::RecordsLayer;
 use crate::records::idempotency::{IdempotencyKey, key_reused_error};
 use crate::records::produce_types::{
-    ProduceItem, ProduceOutcome, ProducePayload, ProduceRequest, WriteOptions,
+    PartitionProduceOutcome, ProduceItem, ProducePayload, ProduceRequest, WriteOptions,
 };
 use crate::records::topics::reject_internal_topic;
-use crate::{Acks, CreateTopicRequest, Operation, Principal, RequestContext, RoutingScope};
+use crate::{Acks, CreateTopicRequest, Operation, PartitionRoutingScope, Principal, RequestContext};
 
 /// Maximum length of a `tracestate` header that is kept, in bytes. The W3C standard requires no more.
 const TRACE_STATE_MAX: usize = 512;
@@ -38,30 +38,30 @@ const SHARED_KEY_GRACE_MS: i64 = 24 * 3_600_000;
 
 /// The layer that handles produce requests: plain, delayed and atomic.
 pub struct ProduceHandler {
-    access: Access,
-    records: Arc<Records>,
-    groups: Arc<ConsumerGroups>,
-    queues: Arc<Queues>,
+    access: AccessLayer,
+    records: Arc<RecordsLayer>,
+    groups: Arc<ConsumerGroupLayer>,
+    queues: Arc<QueueLayer>,
     /// The transactional ids under which this broker runs atomic produce requests.
-    txn_ids: InternalTxnIds,
+    txn_ids: InternalTxnIdPool,
 }
 
 impl ProduceHandler {
-    pub(crate) fn new(queues: Arc<Queues>) -> Self {
+    pub(crate) fn new(queues: Arc<QueueLayer>) -> Self {
         Self {
             access: queues.access.clone(),
             records: queues.records.clone(),
             groups: queues.groups.clone(),
             queues,
-            txn_ids: InternalTxnIds::default(),
+            txn_ids: InternalTxnIdPool::default(),
         }
     }
 
-    /// Appends to partitions that this broker leads, or to any partition with [`RoutingScope::Cluster`].
+    /// Appends to partitions that this broker leads, or to any partition with [`PartitionRoutingScope::Cluster`].
     /// Returns one outcome per partition of each item, in order. The outcome of batches that are in flight at
     /// the deadline is unknown.
     ///
-    /// With [`RoutingScope::Broker`], the first poll enqueues the batches at their replicas, unless a topic
+    /// With [`PartitionRoutingScope::Broker`], the first poll enqueues the batches at their replicas, unless a topic
     /// must be created first. A caller that polls two of these futures in order therefore gets its batches
     /// appended in order.
     ///
@@ -75,7 +75,7 @@ impl ProduceHandler {
         &self,
         context: &RequestContext,
         mut request: ProduceRequest,
-    ) -> BoxFuture<'_, Result<Vec<ProduceOutcome>, ApiError>> {
+    ) -> BoxFuture<'_, Result<Vec<PartitionProduceOutcome>, ApiError>> {
         let has_atomic_key = self.has_atomic_key(&context.principal, &request);
         if !has_atomic_key {
             add_trace_headers(context, &mut request);
@@ -106,7 +106,7 @@ impl ProduceHandler {
             if self.access.deps().config.topics.auto_create {
                 self.create_missing_topics(&caller, &request, &denied).await;
             }
-            if options.reach == RoutingScope::Cluster {
+            if options.reach == PartitionRoutingScope::Cluster {
                 let topics = request.items.iter().map(|item| item.topic.as_str()).collect();
                 self.records.refresh_if_topics_unknown(topics, options.deadline).await;
             }
@@ -133,7 +133,7 @@ impl ProduceHandler {
                 None => None,
             };
             let appended = self.append_all(items, key.as_ref(), options, now_ms).await;
-            for ProduceOutcome { topic, result, .. } in &appended {
+            for PartitionProduceOutcome { topic, result, .. } in &appended {
                 let denied = result.as_ref().err().into_iter();
                 denied.for_each(|error| {
                     self.access.record_rejection(&caller, (ResourceKind::Topic, topic), error)
@@ -168,7 +168,7 @@ impl ProduceHandler {
     fn has_atomic_key(&self, principal: &Principal, request: &ProduceRequest) -> bool {
         let Some(key) = &request.idempotency_key else { return false };
         request.items.iter().all(|item| matches!(item.payload, ProducePayload::Records(_)))
-            && KeyedTransaction::is_key_used(
+            && IdempotencyKeyTransaction::is_key_used(
                 &self.access.deps().metadata.image(),
                 principal,
                 key.as_str(),
@@ -183,7 +183,7 @@ impl ProduceHandler {
         key: Option<&IdempotencyKey>,
         options: WriteOptions,
         now_ms: i64,
-    ) -> Vec<ProduceOutcome> {
+    ) -> Vec<PartitionProduceOutcome> {
         if items.iter().any(|(_, item)| delayed::has_delay_or_ttl(std::slice::from_ref(item))) {
             self.queues.append_with_delays(items, key, options, now_ms).await
         } else {
@@ -287,13 +287,14 @@ pub(crate) fn add_trace_headers(context: &RequestContext, request: &mut ProduceR
 }
 
 /// Builds the span attributes of a produce request from its outcomes.
-pub(crate) fn produce_span_facts(outcomes: &[ProduceOutcome]) -> SpanAttributes {
+pub(crate) fn produce_span_facts(outcomes: &[PartitionProduceOutcome]) -> SpanAttributes {
     let single = if let [single] = outcomes { Some(single) } else { None };
-    let count = |outcome: &ProduceOutcome| match &outcome.result {
+    let count = |outcome: &PartitionProduceOutcome| match &outcome.result {
         Ok(receipt) => usize::try_from(receipt.record_count).unwrap_or(usize::MAX),
         Err(_) => outcome.record_indexes.len(),
     };
-    let offset = |single: &ProduceOutcome| single.result.as_ref().ok()?.base_offset.map(|offset| offset.0);
+    let offset =
+        |single: &PartitionProduceOutcome| single.result.as_ref().ok()?.base_offset.map(|offset| offset.0);
     let fault = outcomes.iter().find_map(|outcome| outcome.result.as_ref().err());
     SpanAttributes {
         operation: SpanOperation::Write,
@@ -306,9 +307,14 @@ pub(crate) fn produce_span_facts(outcomes: &[ProduceOutcome]) -> SpanAttributes 
 }
 
 /// The outcome of an item that the caller is not allowed to write.
-fn denied_outcome(index: usize, item: ProduceItem, error: ApiError, taken_ms: i64) -> ProduceOutcome {
+fn denied_outcome(
+    index: usize,
+    item: ProduceItem,
+    error: ApiError,
+    taken_ms: i64,
+) -> PartitionProduceOutcome {
     let count = if let ProducePayload::Records(records) = &item.payload { records.len() } else { 0 };
-    ProduceOutcome {
+    PartitionProduceOutcome {
         topic: item.topic,
         partition: item.partition.unwrap_or_default(),
         item_index: index,

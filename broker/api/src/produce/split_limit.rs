@@ -16,7 +16,7 @@ use crate::produce::ProduceHandler;
 use crate::produce::keyed_transaction::transactional_id;
 use crate::records::idempotency::IdempotencyKey;
 use crate::records::produce_types::EXPIRES_AT_HEADER;
-use crate::{PlainRecord, Principal, ProduceItem, ProducePayload, ProduceRequest};
+use crate::{Principal, ProduceItem, ProducePayload, ProduceRequest, UnencodedRecord};
 
 /// Has the length of the shortest value of the [`EXPIRES_AT_HEADER`] header.
 const SHORTEST_EXPIRY: &[u8] = b"1000000000000";
@@ -51,7 +51,7 @@ fn is_partly_writable(item: &ProduceItem, key: &IdempotencyKey, partitions: u32,
     if records.iter().any(|record| record.deliver_at_ms != 0 || !record.delay.is_zero()) {
         return true;
     }
-    let mut batches: BTreeMap<PartitionIndex, Vec<&PlainRecord>> = BTreeMap::new();
+    let mut batches: BTreeMap<PartitionIndex, Vec<&UnencodedRecord>> = BTreeMap::new();
     for record in records {
         let partition = item.partition.unwrap_or_else(|| match &record.key {
             Some(record_key) => partition_for_key(record_key, partitions),
@@ -63,7 +63,7 @@ fn is_partly_writable(item: &ProduceItem, key: &IdempotencyKey, partitions: u32,
 }
 
 /// A lower bound for the size of a batch. It must be equal for all attempts, so it ignores the clock and the request's trace.
-fn min_batch_bytes(records: &[&PlainRecord]) -> usize {
+fn min_batch_bytes(records: &[&UnencodedRecord]) -> usize {
     let has_timestamps = records.iter().all(|record| record.timestamp_ms != 0);
     let mut builder = RecordBatchBuilder::new(Compression::None);
     for record in records {

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use engine::metadata::command::{Command, StoredQueue};
+use engine::metadata::command::{Command, SerializedQueue};
 use engine::metadata::feature_level;
 use engine::metadata::image::MetadataImage;
-use engine::queue::{PauseInfo, Queue, QueueId, QueueSettings, Secret, SigningSecret};
+use engine::queue::{PauseInfo, QueueDefinition, QueueId, QueueSettings, Secret, SigningSecret};
 use engine::security::{AclOperation, ResourceKind};
 use futures::future::BoxFuture;
 use tokio::time::Instant;
@@ -17,11 +17,11 @@ use wire::error_code::ErrorCode;
 use wire::topic_name::INTERNAL_PREFIX;
 use wire::topic_pattern::TopicPattern;
 
-use crate::access::audit::buffer::AuditTicket;
+use crate::access::audit::buffer::AdmittedRequestAudit;
 use crate::queues::requests::{
     DeleteQueueRequest, PauseQueueRequest, PutQueueRequest, QueueDescription, RotateSecretRequest,
 };
-use crate::queues::{Queues, WebhookAttempt, topic_sink_check, validate};
+use crate::queues::{QueueLayer, WebhookAttempt, topic_sink_check, validate};
 use crate::{Operation, RequestContext};
 
 /// How long to wait for the partition leaders to initialize a new queue. Leaders that miss this initialize it
@@ -36,7 +36,7 @@ const SECRETS_MAX: usize = 5;
 /// Length of a new signing key, in bytes.
 const SIGNING_KEY_BYTES: usize = 32;
 
-impl Queues {
+impl QueueLayer {
     /// Creates a queue. Records written after this returns are delivered by the queue, whatever its start
     /// position.
     ///
@@ -55,7 +55,7 @@ impl Queues {
     /// Creates a queue in the paused state. It delivers no records until it is resumed.
     ///
     /// # Errors
-    /// Same as [`Queues::create_queue`].
+    /// Same as [`QueueLayer::create_queue`].
     pub fn create_paused_queue(
         &self,
         context: &RequestContext,
@@ -69,7 +69,7 @@ impl Queues {
     fn create_queue_inner(
         &self,
         context: &RequestContext,
-        admitted: Result<AuditTicket, ApiError>,
+        admitted: Result<AdmittedRequestAudit, ApiError>,
         paused: Option<String>,
         request: PutQueueRequest,
     ) -> BoxFuture<'_, Result<QueueDescription, ApiError>> {
@@ -94,7 +94,7 @@ impl Queues {
             let new_secrets = self.ensure_secret(&mut settings);
             settings.paused = paused.map(|reason| PauseInfo { reason, since_ms: self.access.now_ms() });
             let id = QueueId(self.access.deps().env.random.uuid());
-            let queue = Queue { id, name, version: 1, created_ms: self.access.now_ms(), settings };
+            let queue = QueueDefinition { id, name, version: 1, created_ms: self.access.now_ms(), settings };
             self.check_endpoint(&queue).await?;
             if request.dry_run {
                 let is_taken = image.queues.contains_key(&queue.name)
@@ -116,7 +116,7 @@ impl Queues {
     /// Updates the settings of a queue.
     ///
     /// # Errors
-    /// Same as [`Queues::create_queue`], plus `UnknownGroup`, and `Conflict` if the queue is updated
+    /// Same as [`QueueLayer::create_queue`], plus `UnknownGroup`, and `Conflict` if the queue is updated
     /// concurrently.
     pub fn update_queue(
         &self,
@@ -135,7 +135,7 @@ impl Queues {
                 self.require_push_options(&settings, deadline).await?;
                 self.check_route(&request.name, &settings, deadline).await?;
                 let new_secrets = self.ensure_secret(&mut settings);
-                let queue = Queue { version: current.version + 1, settings, ..(*current).clone() };
+                let queue = QueueDefinition { version: current.version + 1, settings, ..(*current).clone() };
                 self.check_endpoint(&queue).await?;
                 if request.dry_run {
                     return Ok(QueueDescription::from_queue(Arc::new(queue), false));
@@ -175,7 +175,7 @@ impl Queues {
     /// Pauses or resumes a queue. Records that are already leased can still be settled while it is paused.
     ///
     /// # Errors
-    /// Same as [`Queues::update_queue`].
+    /// Same as [`QueueLayer::update_queue`].
     pub fn pause_queue(
         &self,
         context: &RequestContext,
@@ -196,10 +196,10 @@ impl Queues {
     /// Pauses a webhook subscription because its endpoint is gone.
     ///
     /// # Errors
-    /// Same as [`Queues::update_queue`].
+    /// Same as [`QueueLayer::update_queue`].
     pub fn pause_push_queue(
         &self,
-        queue: &Arc<Queue>,
+        queue: &Arc<QueueDefinition>,
         reason: String,
     ) -> BoxFuture<'_, Result<(), ApiError>> {
         let queue = queue.clone();
@@ -211,24 +211,27 @@ impl Queues {
 
     async fn set_paused(
         &self,
-        current: &Arc<Queue>,
+        current: &Arc<QueueDefinition>,
         reason: Option<String>,
         deadline: Instant,
-    ) -> Result<Arc<Queue>, ApiError> {
+    ) -> Result<Arc<QueueDefinition>, ApiError> {
         if current.settings.paused.is_some() == reason.is_some() {
             return Ok(current.clone());
         }
         let paused = reason.map(|reason| PauseInfo { reason, since_ms: self.access.now_ms() });
         let settings = QueueSettings { paused, ..current.settings.clone() };
-        self.put_queue(Queue { version: current.version + 1, settings, ..(**current).clone() }, deadline)
-            .await
+        self.put_queue(
+            QueueDefinition { version: current.version + 1, settings, ..(**current).clone() },
+            deadline,
+        )
+        .await
     }
 
     /// Adds a new signing secret for webhook requests. The previous secrets stay valid for the overlap
     /// period.
     ///
     /// # Errors
-    /// Same as [`Queues::update_queue`]; `InvalidRequest` if the queue has no webhook endpoint.
+    /// Same as [`QueueLayer::update_queue`]; `InvalidRequest` if the queue has no webhook endpoint.
     pub fn rotate_secret(
         &self,
         context: &RequestContext,
@@ -239,7 +242,7 @@ impl Queues {
             self.access.admit(context, Operation::RotateSecret, &[&request.name]),
             async move {
                 let current = self.find_user_queue(&request.name, deadline).await?;
-                let mut queue = Queue { version: current.version + 1, ..(*current).clone() };
+                let mut queue = QueueDefinition { version: current.version + 1, ..(*current).clone() };
                 let has_secrets = queue.settings.target_topic().is_none();
                 let push = queue.settings.push.as_mut().filter(|_| has_secrets);
                 let push = push.ok_or_else(|| no_endpoint_error(&request.name))?;
@@ -286,7 +289,7 @@ impl Queues {
         &self,
         name: &str,
         deadline: Instant,
-    ) -> Result<Arc<Queue>, ApiError> {
+    ) -> Result<Arc<QueueDefinition>, ApiError> {
         let queue = self.resolve_queue(name, deadline).await?;
         if queue.name.0.starts_with(INTERNAL_PREFIX) {
             Err(validate::queue_not_found(name))
@@ -296,14 +299,18 @@ impl Queues {
     }
 
     /// Stores a queue in the metadata. The local metadata image includes it when this returns.
-    async fn put_queue(&self, queue: Queue, deadline: Instant) -> Result<Arc<Queue>, ApiError> {
-        let stored = StoredQueue::new(&queue);
+    async fn put_queue(
+        &self,
+        queue: QueueDefinition,
+        deadline: Instant,
+    ) -> Result<Arc<QueueDefinition>, ApiError> {
+        let stored = SerializedQueue::new(&queue);
         let stored = stored.map_err(|error| ApiError::new(ErrorCode::Internal, error.to_string()))?;
         self.access.propose_metadata(Command::PutQueue(stored), deadline).await?;
         Ok(Arc::new(queue))
     }
 
-    async fn check_endpoint(&self, queue: &Queue) -> Result<(), ApiError> {
+    async fn check_endpoint(&self, queue: &QueueDefinition) -> Result<(), ApiError> {
         match (&queue.settings.push, self.registry.pusher()) {
             (None, _) => Ok(()),
             _ if queue.settings.target_topic().is_some() => Ok(()),
@@ -415,7 +422,7 @@ impl Queues {
     }
 
     /// Waits until all partition leaders have initialized the queue, or until the deadline.
-    pub(crate) async fn wait_until_initialized(&self, queue: &Queue, until: Instant) {
+    pub(crate) async fn wait_until_initialized(&self, queue: &QueueDefinition, until: Instant) {
         loop {
             let status = self.partition_statuses(queue, until).await;
             let image = self.access.deps().metadata.image();
@@ -437,7 +444,7 @@ fn no_endpoint_error(name: &str) -> ApiError {
 
 impl QueueDescription {
     /// Creates a description that contains only the queue's settings, without status.
-    pub(crate) fn from_queue(queue: Arc<Queue>, new_secrets: bool) -> Self {
+    pub(crate) fn from_queue(queue: Arc<QueueDefinition>, new_secrets: bool) -> Self {
         Self { queue, new_secrets, partitions: Vec::new(), endpoint: None, dead_letter_count: 0 }
     }
 }

@@ -11,8 +11,8 @@ use disk::mutant::{self, Mutant};
 use engine::group::Subscription;
 use engine::metadata::image::{MetadataImage, Topic};
 use engine::partition::Replica;
-use engine::queue::{IncomingRecord, OffsetRanges, PendingDeadLetter};
-use engine::queue::{Queue, QueueId, QueueSettings};
+use engine::queue::{DispatcherInputRecord, OffsetRanges, PendingDeadLetter};
+use engine::queue::{QueueDefinition, QueueId, QueueSettings};
 use futures::future::{BoxFuture, join_all};
 use tokio::time::Instant;
 use uuid::Uuid;
@@ -21,11 +21,11 @@ use wire::error_code::ErrorCode;
 use wire::ids::{GroupId, Offset, PartitionIndex, TopicId, TopicPartition};
 use wire::record::{BatchHeader, OwnedRecord, decode_records};
 
-use crate::queues::Queues;
+use crate::queues::QueueLayer;
 use crate::queues::actor::partition::{not_leader_error, read_offsets};
-use crate::queues::describe::QueueReportQuery;
+use crate::queues::describe::QueueReportOptions;
 use crate::records::topics::reject_internal_topic;
-use crate::{FetchItem, FetchRequest, Isolation, Operation, PlainRecord, RequestContext};
+use crate::{FetchRequest, Isolation, Operation, PartitionFetchRequest, RequestContext, UnencodedRecord};
 
 pub(crate) use crate::queues::delayed::{EXPIRES_AT_HEADER, MAX_RESPONSE_BYTES};
 
@@ -79,9 +79,9 @@ pub struct DeadLetterQuery {
 
 /// A page of dead letters, or a summary of the dead-letter topics.
 #[derive(Debug, Clone, Default)]
-pub struct DeadLetters {
+pub struct DeadLetterListing {
     /// The dead-letter topics. Only set if the query names no topic.
-    pub topics: Vec<DeadLetterTopic>,
+    pub topics: Vec<DeadLetterTopicSummary>,
     /// The dead letters, oldest first within each partition.
     pub letters: Vec<DeadLetter>,
     /// Cursor for the next page; empty on the last page.
@@ -100,7 +100,7 @@ pub(crate) enum DeadLetterState {
 
 /// Summary of a dead-letter topic.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct DeadLetterTopic {
+pub struct DeadLetterTopicSummary {
     /// The topic name.
     pub topic: String,
     /// Number of dead letters that have been neither redriven nor dropped.
@@ -134,7 +134,7 @@ pub struct DeadLetter {
 
 /// A request to redrive dead letters to their original topics, or to drop them.
 #[derive(Debug, Clone, Default)]
-pub struct SettleDeadLettersRequest {
+pub struct RedriveOrDropRequest {
     /// Selects the dead letters. Its `limit` and `after` are ignored.
     pub query: DeadLetterQuery,
     /// Restricts the selection to these ids. Empty selects all that match the query.
@@ -146,7 +146,7 @@ pub struct SettleDeadLettersRequest {
 }
 
 /// The internal queues of all dead-letter topics that are in use.
-pub(crate) fn dlq_queues(image: &MetadataImage) -> Vec<Arc<Queue>> {
+pub(crate) fn dlq_queues(image: &MetadataImage) -> Vec<Arc<QueueDefinition>> {
     let mut names: Vec<&String> =
         image.queues.values().filter_map(|queue| queue.settings.dead_letters.as_ref()).collect();
     names.sort_unstable();
@@ -156,9 +156,9 @@ pub(crate) fn dlq_queues(image: &MetadataImage) -> Vec<Arc<Queue>> {
 
 /// The internal queue on a dead-letter topic. It tracks which dead letters are settled for as long as the
 /// topic exists.
-pub(crate) fn dlq_queue(topic: &Topic) -> Arc<Queue> {
+pub(crate) fn dlq_queue(topic: &Topic) -> Arc<QueueDefinition> {
     let topics = Subscription { topics: [topic.name.clone()].into(), ..Subscription::default() };
-    Arc::new(Queue {
+    Arc::new(QueueDefinition {
         id: queue_id(topic.id),
         name: GroupId(format!("{QUEUE_NAME_PREFIX}{}", topic.name)),
         version: 1,
@@ -173,18 +173,18 @@ pub(crate) fn queue_id(topic: TopicId) -> QueueId {
 }
 
 /// Looks up the internal queue on a dead-letter topic by its queue name.
-pub(crate) fn dlq_queue_by_name(image: &MetadataImage, name: &str) -> Option<Arc<Queue>> {
+pub(crate) fn dlq_queue_by_name(image: &MetadataImage, name: &str) -> Option<Arc<QueueDefinition>> {
     image.topic(name.strip_prefix(QUEUE_NAME_PREFIX)?).map(|topic| dlq_queue(topic))
 }
 
 /// The source of a dead-lettered record: its partition, the leader replica, and the queue's seek count.
-pub(crate) type DeadLetterSource<'a> = (&'a TopicPartition, &'a Replica, u32);
+pub(crate) type DeadLetterSourcePartition<'a> = (&'a TopicPartition, &'a Replica, u32);
 
 /// Writes dead letters for these records, exactly once even if retried. Returns the result for each record.
 pub(crate) async fn write_dead_letters(
-    api: &Queues,
-    queue: &Queue,
-    source: DeadLetterSource<'_>,
+    api: &QueueLayer,
+    queue: &QueueDefinition,
+    source: DeadLetterSourcePartition<'_>,
     mut dead: Vec<PendingDeadLetter>,
 ) -> Vec<(PendingDeadLetter, Result<(), ApiError>)> {
     dead.sort_unstable_by_key(|dead| dead.offset);
@@ -215,9 +215,9 @@ pub(crate) async fn write_dead_letters(
 
 /// Writes one dead letter. `record` is `None` if compaction or retention has removed it: the letter then has only origin and reason.
 async fn write_one(
-    api: &Queues,
-    queue: &Queue,
-    (tp, replica, seeks): DeadLetterSource<'_>,
+    api: &QueueLayer,
+    queue: &QueueDefinition,
+    (tp, replica, seeks): DeadLetterSourcePartition<'_>,
     dead: &PendingDeadLetter,
     record: Option<&OwnedRecord>,
 ) -> Result<(), ApiError> {
@@ -235,11 +235,11 @@ async fn write_one(
     if record.is_none() {
         headers.push(header(OMITTED_HEADER, "record".to_owned()));
     }
-    let mut letter = PlainRecord {
+    let mut letter = UnencodedRecord {
         key: record.and_then(|record| record.key.clone()),
         value: record.and_then(|record| record.value.clone()),
         headers,
-        ..PlainRecord::default()
+        ..UnencodedRecord::default()
     };
     let epoch = if mutant::is_active(Mutant::DeadLettersRepeat) { replica.leader_epoch().0 } else { 0 };
     let key = format!("letter:{}:{}:{}:{seeks}:{epoch}", queue.id.0, replica.group(), dead.offset);
@@ -328,7 +328,7 @@ fn parse_origin(letter: &DeadLetter) -> Result<(&str, &str), ApiError> {
     })
 }
 
-impl Queues {
+impl QueueLayer {
     /// Lists the dead letters that have been neither redriven nor dropped, or a summary of the dead-letter
     /// topics.
     ///
@@ -338,7 +338,7 @@ impl Queues {
         &self,
         context: &RequestContext,
         query: DeadLetterQuery,
-    ) -> BoxFuture<'_, Result<DeadLetters, ApiError>> {
+    ) -> BoxFuture<'_, Result<DeadLetterListing, ApiError>> {
         let (deadline, context) = (context.deadline, context.clone());
         self.access.run_admitted(
             self.access.admit(&context, Operation::ListDeadLetters, &topic_if_set(&query.topic)),
@@ -348,14 +348,14 @@ impl Queues {
                     topics.retain(|topic| {
                         self.access.is_allowed(&context, Operation::ListDeadLetters, &topic.topic)
                     });
-                    return Ok(DeadLetters { topics, ..DeadLetters::default() });
+                    return Ok(DeadLetterListing { topics, ..DeadLetterListing::default() });
                 }
                 let limit = if query.limit == 0 { DEFAULT_LIMIT } else { query.limit.min(MAX_LIMIT) };
                 let from = parse_cursor(&query.after)?;
                 let (letters, next) = self.pending_letters(&query, (&[], from, limit), deadline).await?;
                 let next =
                     next.map(|(partition, offset)| format!("{partition}@{offset}")).unwrap_or_default();
-                Ok(DeadLetters { topics: Vec::new(), letters, next })
+                Ok(DeadLetterListing { topics: Vec::new(), letters, next })
             },
         )
     }
@@ -364,14 +364,14 @@ impl Queues {
     /// ones remain in the topic.
     pub(crate) async fn find_dead_letter(
         &self,
-        queue: &Queue,
+        queue: &QueueDefinition,
         tp: &TopicPartition,
         offset: Offset,
         deadline: Instant,
     ) -> Option<(DeadLetter, DeadLetterState)> {
         let image = self.access.deps().metadata.image();
         let topic = image.topic(queue.settings.dead_letters.as_ref()?)?;
-        let report_query = QueueReportQuery { with_acked: true, ..QueueReportQuery::default() };
+        let report_query = QueueReportOptions { with_acked: true, ..QueueReportOptions::default() };
         let reports = self.leader_reports(&image, &self::dlq_queue(topic), &report_query, deadline).await;
         let origin = format!("{tp}@{offset}");
         let is_match = |letter: &DeadLetter| letter.queue == queue.name.0 && letter.origin == origin;
@@ -444,12 +444,13 @@ impl Queues {
     /// Counts the dead letters of a queue that have been neither redriven nor dropped. `None` if the count is
     /// unavailable: the queue has no dead-letter topic, or shares one that holds too many dead letters to
     /// scan.
-    pub(crate) async fn count_dead_letters(&self, queue: &Queue, deadline: Instant) -> Option<u64> {
+    pub(crate) async fn count_dead_letters(&self, queue: &QueueDefinition, deadline: Instant) -> Option<u64> {
         let image = self.access.deps().metadata.image();
         let topic = image.topic(queue.settings.dead_letters.as_ref()?)?;
         let status = self.partition_statuses(&self::dlq_queue(topic), deadline).await;
         let total: u64 = status.values().map(|status| status.backlog).sum();
-        let uses_topic = |other: &&Arc<Queue>| other.settings.dead_letters.as_ref() == Some(&topic.name);
+        let uses_topic =
+            |other: &&Arc<QueueDefinition>| other.settings.dead_letters.as_ref() == Some(&topic.name);
         if total == 0 || image.queues.values().filter(uses_topic).count() == 1 {
             return Some(total);
         }
@@ -463,14 +464,15 @@ impl Queues {
         next.is_none().then_some(count as u64)
     }
 
-    async fn dead_letter_topics(&self, deadline: Instant) -> Vec<DeadLetterTopic> {
+    async fn dead_letter_topics(&self, deadline: Instant) -> Vec<DeadLetterTopicSummary> {
         let image = self.access.deps().metadata.image();
         let mut topics = Vec::new();
         for queue in dlq_queues(&image) {
             let Some(topic) = queue.settings.topics.topics.first().cloned() else { continue };
             let status = self.partition_statuses(&queue, deadline).await;
-            let uses_topic = |other: &&Arc<Queue>| other.settings.dead_letters.as_ref() == Some(&topic);
-            topics.push(DeadLetterTopic {
+            let uses_topic =
+                |other: &&Arc<QueueDefinition>| other.settings.dead_letters.as_ref() == Some(&topic);
+            topics.push(DeadLetterTopicSummary {
                 letters: status.values().map(|status| status.backlog).sum(),
                 queues: image.queues.values().filter(uses_topic).map(|queue| queue.name.0.clone()).collect(),
                 topic,
@@ -483,11 +485,11 @@ impl Queues {
     /// affected.
     ///
     /// # Errors
-    /// Same as [`Queues::dead_letters`]. Dead letters that were settled before an error stay settled.
+    /// Same as [`QueueLayer::dead_letters`]. Dead letters that were settled before an error stay settled.
     pub fn settle_dead_letters(
         &self,
         context: &RequestContext,
-        request: SettleDeadLettersRequest,
+        request: RedriveOrDropRequest,
     ) -> BoxFuture<'_, Result<u64, ApiError>> {
         let (deadline, context) = (context.deadline, context.clone());
         self.access.run_admitted(
@@ -540,7 +542,7 @@ impl Queues {
     /// others failed.
     async fn settle_chunk(
         &self,
-        queue: &Queue,
+        queue: &QueueDefinition,
         letters: &[DeadLetter],
         redrive: bool,
         deadline: Instant,
@@ -568,7 +570,7 @@ impl Queues {
     /// longer exists. The expiry header is removed, because a redrive means that the record is still wanted.
     async fn redrive_letter(
         &self,
-        queue: &Queue,
+        queue: &QueueDefinition,
         letter: &DeadLetter,
         deadline: Instant,
     ) -> Result<(), ApiError> {
@@ -582,7 +584,7 @@ impl Queues {
             value = self.read_omitted_value(letter, deadline).await?;
         }
         headers.retain(|(name, _)| name != EXPIRES_AT_HEADER && name != OMITTED_HEADER);
-        let record = PlainRecord { key, value, headers, ..PlainRecord::default() };
+        let record = UnencodedRecord { key, value, headers, ..UnencodedRecord::default() };
         // The key includes the queue id, because a recreated dead-letter topic reuses the same offsets.
         let dedup_key = format!("again:{}:{}@{offset}", queue.id.0, letter.topic_partition.partition);
         self.records.write_internal_record(topic, partition, record, &dedup_key).await.map(drop)
@@ -630,10 +632,11 @@ impl Queues {
         let image = self.access.deps().metadata.image();
         let topic = self.routing.topic(&image, &query.topic)?.clone();
         let queue = dlq_queue(&topic);
-        let report_query = QueueReportQuery { with_acked: true, ..QueueReportQuery::default() };
+        let report_query = QueueReportOptions { with_acked: true, ..QueueReportOptions::default() };
         let reports = self.leader_reports(&image, &queue, &report_query, deadline).await;
         let statuses: BTreeMap<_, _> = reports.into_iter().flat_map(|report| report.partitions).collect();
-        let uses_topic = |queue: &Arc<Queue>| queue.settings.dead_letters.as_ref() == Some(&topic.name);
+        let uses_topic =
+            |queue: &Arc<QueueDefinition>| queue.settings.dead_letters.as_ref() == Some(&topic.name);
         let is_in_use = image.queues.values().any(uses_topic);
         if statuses.is_empty() && !is_in_use {
             let message = format!("topic {:?} is not the dead-letter topic of any queue", topic.name);
@@ -661,7 +664,7 @@ impl Queues {
                     }
                     let letter = DeadLetter::from_record(&topic.name, partition, &record);
                     if letter.matches(query, ids) {
-                        bytes += IncomingRecord::size(&record);
+                        bytes += DispatcherInputRecord::size(&record);
                         letters.push(letter);
                     }
                 }
@@ -684,7 +687,7 @@ impl Queues {
         deadline: Instant,
     ) -> Result<(Vec<OwnedRecord>, u64), ApiError> {
         let from = acked.range_end(from).unwrap_or(from);
-        let item = FetchItem {
+        let item = PartitionFetchRequest {
             topic: tp.topic.clone(),
             partition: tp.partition,
             offset: Offset(from),

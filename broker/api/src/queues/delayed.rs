@@ -17,8 +17,8 @@ use engine::group::Subscription;
 use engine::metadata::feature_level;
 use engine::metadata::image::{MetadataImage, Topic};
 use engine::metadata::topic::config::{BATCH_BYTES_MAX, TopicConfig};
-use engine::queue::{Backoff, Queue, QueueId, QueueSettings};
-use engine::runtime::Tasks;
+use engine::queue::{Backoff, QueueDefinition, QueueId, QueueSettings};
+use engine::runtime::TaskScope;
 use futures::StreamExt as _;
 use futures::future::{BoxFuture, OptionFuture, join_all};
 use futures::stream::FuturesUnordered;
@@ -30,13 +30,15 @@ use wire::ids::{GroupId, PartitionIndex, TopicId, TopicPartition};
 use wire::record::OwnedRecord;
 use wire::topic_name;
 
-use crate::queues::Queues;
+use crate::queues::QueueLayer;
 use crate::queues::actor::command::QueueCommand;
 use crate::queues::requests::{LeasedRecord, ReceiveRequest, SettleOutcome, Settlement};
 use crate::records::idempotency::IdempotencyKey;
 use crate::records::produce_types::TARGET_TOPIC_ID_HEADER;
 use crate::records::produce_types::WriteOptions;
-use crate::{Acks, PlainRecord, ProduceItem, ProduceOutcome, ProducePayload, RoutingScope};
+use crate::{
+    Acks, PartitionProduceOutcome, PartitionRoutingScope, ProduceItem, ProducePayload, UnencodedRecord,
+};
 
 /// Headers that name the target topic and partition of a delayed record.
 const TARGET_TOPIC_HEADER: &str = "altair-schedule-topic";
@@ -66,11 +68,11 @@ const MAX_DELAY_MS: i64 = 10 * 366 * 24 * 3_600_000;
 pub(crate) const MAX_RESPONSE_BYTES: usize = 2 << 20;
 
 /// The internal queue on the schedule topic, or `None` if that topic has not been created.
-pub(crate) fn schedule_queue(image: &MetadataImage) -> Option<Arc<Queue>> {
+pub(crate) fn schedule_queue(image: &MetadataImage) -> Option<Arc<QueueDefinition>> {
     let created_ms = image.topic(SCHEDULE_TOPIC)?.created_ms;
     let topics = Subscription { topics: [SCHEDULE_TOPIC.to_owned()].into(), ..Subscription::default() };
     let settings = QueueSettings { topics, ..QueueSettings::default() };
-    Some(Arc::new(Queue {
+    Some(Arc::new(QueueDefinition {
         id: SCHEDULE_QUEUE_ID,
         name: GroupId(SCHEDULE_TOPIC.to_owned()),
         version: 1,
@@ -102,7 +104,7 @@ pub(crate) fn delayed_not_found(id: &str) -> ApiError {
     ApiError::new(ErrorCode::UnknownSchedule, format!("no pending delayed record has the id {truncated:?}"))
 }
 
-fn plain_records(item: &ProduceItem) -> &[PlainRecord] {
+fn plain_records(item: &ProduceItem) -> &[UnencodedRecord] {
     match &item.payload {
         ProducePayload::Records(records) => records,
         ProducePayload::Batches(_) => &[],
@@ -111,15 +113,20 @@ fn plain_records(item: &ProduceItem) -> &[PlainRecord] {
 
 /// True if any record has a delivery time, a delay or a TTL.
 pub(crate) fn has_delay_or_ttl(items: &[ProduceItem]) -> bool {
-    let has_time =
-        |record: &PlainRecord| record.deliver_at_ms != 0 || !record.delay.is_zero() || !record.ttl.is_zero();
+    let has_time = |record: &UnencodedRecord| {
+        record.deliver_at_ms != 0 || !record.delay.is_zero() || !record.ttl.is_zero()
+    };
     items.iter().flat_map(plain_records).any(has_time)
 }
 
 /// The time at which a record is due, or `None` to write it now. With an idempotency key, a record that has a
 /// time is always scheduled, even if that time has passed, so that a retry is deduplicated against the first
 /// attempt.
-fn delivery_time(record: &PlainRecord, is_idempotent: bool, now_ms: i64) -> Result<Option<i64>, ApiError> {
+fn delivery_time(
+    record: &UnencodedRecord,
+    is_idempotent: bool,
+    now_ms: i64,
+) -> Result<Option<i64>, ApiError> {
     let delay_ms = i64::try_from(record.delay.as_millis()).unwrap_or(i64::MAX);
     let at_ms = match (record.deliver_at_ms, delay_ms) {
         (0, 0) => return Ok(None),
@@ -139,7 +146,7 @@ fn delivery_time(record: &PlainRecord, is_idempotent: bool, now_ms: i64) -> Resu
 }
 
 /// The records of one produce item that are either all immediate or all delayed.
-struct ItemPart {
+struct ImmediateOrDelayedRecords {
     /// Index of the item in the request.
     item_index: usize,
     item: ProduceItem,
@@ -150,28 +157,28 @@ struct ItemPart {
 }
 
 /// The id of a deleted topic, and the topic name that the delayed records were sent to.
-type DeletedTarget = (TopicId, String);
+type DeletedTargetTopic = (TopicId, String);
 
 /// The outcome of trying to write a due record to its target topic.
-enum DelayedOutcome {
+enum DueRecordWriteOutcome {
     /// Settle the record's lease with this outcome.
     Settle(SettleOutcome),
     /// Park the record, because its target topic is deleted but can still be restored.
-    Park(DeletedTarget),
+    Park(DeletedTargetTopic),
 }
 
 /// Converts a record's TTL, counted from `from_ms`, into an expiry header.
-fn with_expiry(mut record: PlainRecord, from_ms: i64) -> PlainRecord {
+fn with_expiry(mut record: UnencodedRecord, from_ms: i64) -> UnencodedRecord {
     if !record.ttl.is_zero() {
         let ttl_ms = i64::try_from(record.ttl.as_millis()).unwrap_or(i64::MAX);
         record
             .headers
             .push((EXPIRES_AT_HEADER.to_owned(), Bytes::from(from_ms.saturating_add(ttl_ms).to_string())));
     }
-    PlainRecord { ttl: Duration::ZERO, ..record }
+    UnencodedRecord { ttl: Duration::ZERO, ..record }
 }
 
-impl Queues {
+impl QueueLayer {
     /// Appends immediate records to their topics and delayed records to the schedule topic. Validation
     /// accepts or rejects each item as a whole.
     pub(crate) async fn append_with_delays(
@@ -180,7 +187,7 @@ impl Queues {
         key: Option<&IdempotencyKey>,
         options: WriteOptions,
         now_ms: i64,
-    ) -> Vec<ProduceOutcome> {
+    ) -> Vec<PartitionProduceOutcome> {
         let mut schedule = None;
         let mut ready = Vec::with_capacity(items.len());
         for (item_index, item) in items {
@@ -195,7 +202,7 @@ impl Queues {
                     parts = Err(error.clone());
                 }
             }
-            ready.push(parts.map_err(|error| ProduceOutcome {
+            ready.push(parts.map_err(|error| PartitionProduceOutcome {
                 topic,
                 partition,
                 item_index,
@@ -225,11 +232,16 @@ impl Queues {
         item: ProduceItem,
         is_idempotent: bool,
         now_ms: i64,
-    ) -> Result<Vec<ItemPart>, ApiError> {
+    ) -> Result<Vec<ImmediateOrDelayedRecords>, ApiError> {
         let ProduceItem { topic, partition, payload } = item;
         let ProducePayload::Records(records) = payload else {
             let item = ProduceItem { topic, partition, payload };
-            return Ok(vec![ItemPart { item_index, item, indexes: Vec::new(), delayed_to: None }]);
+            return Ok(vec![ImmediateOrDelayedRecords {
+                item_index,
+                item,
+                indexes: Vec::new(),
+                delayed_to: None,
+            }]);
         };
         let image = self.access.deps().metadata.image();
         if records.iter().any(|record| !record.delay.is_zero()) {
@@ -249,10 +261,10 @@ impl Queues {
             records.push(record);
             indexes.push(index);
         }
-        let part = |name: &str, partition, (records, indexes): (Vec<PlainRecord>, Vec<usize>)| {
+        let part = |name: &str, partition, (records, indexes): (Vec<UnencodedRecord>, Vec<usize>)| {
             let item =
                 ProduceItem { topic: name.to_owned(), partition, payload: ProducePayload::Records(records) };
-            ItemPart { item_index, item, indexes, delayed_to: None }
+            ImmediateOrDelayedRecords { item_index, item, indexes, delayed_to: None }
         };
         let mut parts = Vec::new();
         // Keep an empty item, so that the normal append path rejects it.
@@ -260,7 +272,7 @@ impl Queues {
             parts.push(part(&topic, partition, immediate));
         }
         if !delayed.0.is_empty() {
-            parts.push(ItemPart {
+            parts.push(ImmediateOrDelayedRecords {
                 delayed_to: Some((topic, partition)),
                 ..part(SCHEDULE_TOPIC, None, delayed)
             });
@@ -282,13 +294,13 @@ impl Queues {
 
     async fn append_part(
         &self,
-        part: ItemPart,
+        part: ImmediateOrDelayedRecords,
         key: Option<&IdempotencyKey>,
         options: WriteOptions,
-    ) -> Vec<ProduceOutcome> {
-        let ItemPart { item_index, item, indexes, delayed_to } = part;
+    ) -> Vec<PartitionProduceOutcome> {
+        let ImmediateOrDelayedRecords { item_index, item, indexes, delayed_to } = part;
         let options = match delayed_to {
-            Some(_) => WriteOptions { acks: Acks::All, reach: RoutingScope::Cluster, ..options },
+            Some(_) => WriteOptions { acks: Acks::All, reach: PartitionRoutingScope::Cluster, ..options },
             None => options,
         };
         let mut outcomes = self.records.append([(item_index, item)], key, options).await;
@@ -328,10 +340,10 @@ impl Queues {
 
     /// Writes one due record to its topic and settles it. If the settlement is lost, the write is retried and
     /// deduplicated. Returns the deleted target topic if the record was parked.
-    async fn process_due(self, leased: LeasedRecord) -> Option<DeletedTarget> {
+    async fn process_due(self, leased: LeasedRecord) -> Option<DeletedTargetTopic> {
         let outcome = match self.write_due(&leased).await {
-            DelayedOutcome::Settle(outcome) => outcome,
-            DelayedOutcome::Park(topic) => {
+            DueRecordWriteOutcome::Settle(outcome) => outcome,
+            DueRecordWriteOutcome::Park(topic) => {
                 if let (Some(task), Ok(lease)) =
                     (self.registry.task_handle(SCHEDULE_QUEUE_ID), leased.lease.parse())
                 {
@@ -365,20 +377,20 @@ impl Queues {
 
     /// Writes a due record to its target topic. The attempt counts as a failure only if the write may have
     /// succeeded, because a failure makes the record impossible to cancel.
-    async fn write_due(&self, leased: &LeasedRecord) -> DelayedOutcome {
+    async fn write_due(&self, leased: &LeasedRecord) -> DueRecordWriteOutcome {
         let metadata = &self.access.deps().metadata;
         let image = metadata.image();
         let (topic, partition, record) = unwrap_delayed(&image, &leased.record);
         if topic.is_empty() {
             // The record has no target, so it was written to the schedule topic directly.
-            return DelayedOutcome::Settle(SettleOutcome::Done);
+            return DueRecordWriteOutcome::Settle(SettleOutcome::Done);
         }
         if let Some(deleted) = deleted_target(&image, &leased.record) {
-            return DelayedOutcome::Park(deleted);
+            return DueRecordWriteOutcome::Park(deleted);
         }
         let key = format!("due:{}@{}", leased.partition, leased.record.offset);
         let Err(error) = self.records.write_internal_record(&topic, partition, record, &key).await else {
-            return DelayedOutcome::Settle(SettleOutcome::Done);
+            return DueRecordWriteOutcome::Settle(SettleOutcome::Done);
         };
         let backoff = Duration::from_millis(Backoff::default().delay_ms(leased.attempt, 0));
         if !matches!(error.code, ErrorCode::UnknownTopic | ErrorCode::UnknownPartition) {
@@ -389,29 +401,29 @@ impl Queues {
             } else {
                 SettleOutcome::Release(backoff)
             };
-            return DelayedOutcome::Settle(retry);
+            return DueRecordWriteOutcome::Settle(retry);
         }
         // This broker's metadata may be stale.
         let is_current = metadata.refresh(Instant::now() + METADATA_REFRESH_TIMEOUT).await.is_ok();
         let image = metadata.image();
         if let Some(deleted) = deleted_target(&image, &leased.record) {
-            return DelayedOutcome::Park(deleted);
+            return DueRecordWriteOutcome::Park(deleted);
         }
         let target_exists = target_topic(&image, &leased.record)
             .is_some_and(|topic| partition.is_none_or(|partition| topic.partition(partition).is_some()));
         if target_exists || !is_current {
-            return DelayedOutcome::Settle(SettleOutcome::Release(backoff));
+            return DueRecordWriteOutcome::Settle(SettleOutcome::Release(backoff));
         }
         tracing::warn!(%topic, %error, "dropping due record because its topic or partition no longer exists");
-        DelayedOutcome::Settle(SettleOutcome::Done)
+        DueRecordWriteOutcome::Settle(SettleOutcome::Done)
     }
 
     /// Unparks the records whose deleted target topic was restored, purged or replaced. Topics that are still
     /// deleted remain in `parked_topics`.
-    async fn unpark_resolved(&self, parked_topics: &mut BTreeSet<DeletedTarget>) {
+    async fn unpark_resolved(&self, parked_topics: &mut BTreeSet<DeletedTargetTopic>) {
         let image = self.access.deps().metadata.image();
         // If another topic has taken the name, the records go to that topic.
-        let is_still_deleted = |(id, name): &DeletedTarget| {
+        let is_still_deleted = |(id, name): &DeletedTargetTopic| {
             let is_deleted = image.topic_by_id(*id).is_some_and(|topic| topic.deleted_ms.is_some());
             is_deleted && image.topic(name).is_none()
         };
@@ -427,7 +439,7 @@ impl Queues {
 
 /// Spawns the task that writes due records to their topics, for the schedule partitions that this broker
 /// leads. It runs until the scope is cancelled.
-pub(crate) fn spawn_scheduler(api: &Queues, tasks: &Tasks) {
+pub(crate) fn spawn_scheduler(api: &QueueLayer, tasks: &TaskScope) {
     let (api, stop) = (api.clone(), tasks.token());
     tasks.spawn("schedule", 0, async move {
         let mut writes = FuturesUnordered::new();
@@ -469,12 +481,12 @@ pub(crate) fn spawn_scheduler(api: &Queues, tasks: &Tasks) {
 
 /// Adds the headers with which a delayed record is stored in the schedule topic.
 fn with_schedule_headers(
-    mut record: PlainRecord,
+    mut record: UnencodedRecord,
     topic: &str,
     id: Option<TopicId>,
     partition: Option<PartitionIndex>,
     at_ms: i64,
-) -> PlainRecord {
+) -> UnencodedRecord {
     record.headers.push((TARGET_TOPIC_HEADER.to_owned(), Bytes::copy_from_slice(topic.as_bytes())));
     record.headers.extend(id.map(|id| (TARGET_TOPIC_ID_HEADER.to_owned(), Bytes::from(id.to_string()))));
     record.headers.extend(
@@ -498,7 +510,7 @@ fn target_topic<'a>(image: &'a MetadataImage, stored: &OwnedRecord) -> Option<&'
 }
 
 /// The target topic of a delayed record if it is deleted but restorable, and no other topic has its name.
-fn deleted_target(image: &MetadataImage, stored: &OwnedRecord) -> Option<DeletedTarget> {
+fn deleted_target(image: &MetadataImage, stored: &OwnedRecord) -> Option<DeletedTargetTopic> {
     if target_topic(image, stored).is_some() {
         return None;
     }
@@ -515,18 +527,18 @@ fn deleted_target(image: &MetadataImage, stored: &OwnedRecord) -> Option<Deleted
 pub(crate) fn unwrap_delayed(
     image: &MetadataImage,
     stored: &OwnedRecord,
-) -> (String, Option<PartitionIndex>, PlainRecord) {
+) -> (String, Option<PartitionIndex>, UnencodedRecord) {
     let topic = target_topic(image, stored).map(|topic| topic.name.clone());
     let topic = topic.or_else(|| text_header(stored, TARGET_TOPIC_HEADER)).unwrap_or_default();
     let partition =
         text_header(stored, TARGET_PARTITION_HEADER).and_then(|text| text.parse().ok()).map(PartitionIndex);
     let is_forwarded =
         |name: &str| ![TARGET_TOPIC_HEADER, TARGET_TOPIC_ID_HEADER, TARGET_PARTITION_HEADER].contains(&name);
-    let record = PlainRecord {
+    let record = UnencodedRecord {
         key: stored.key.clone(),
         value: stored.value.clone(),
         headers: stored.headers.iter().filter(|(name, _)| is_forwarded(name)).cloned().collect(),
-        ..PlainRecord::default()
+        ..UnencodedRecord::default()
     };
     (topic, partition, record)
 }
@@ -534,15 +546,15 @@ pub(crate) fn unwrap_delayed(
 /// Converts the outcome of a write to the schedule topic for the client: the records get schedule ids, but no
 /// offsets in the target topic yet.
 fn to_scheduled_outcome(
-    mut outcome: ProduceOutcome,
+    mut outcome: PartitionProduceOutcome,
     topic: &str,
     partition: Option<PartitionIndex>,
-) -> ProduceOutcome {
+) -> PartitionProduceOutcome {
     if let Ok(receipt) = &mut outcome.result
         && let Some(first) = receipt.base_offset.take()
     {
         let ids = (first.0..).take(outcome.record_indexes.len());
         outcome.delayed_ids = ids.map(|offset| format!("{}@{offset}", outcome.partition)).collect();
     }
-    ProduceOutcome { topic: topic.to_owned(), partition: partition.unwrap_or_default(), ..outcome }
+    PartitionProduceOutcome { topic: topic.to_owned(), partition: partition.unwrap_or_default(), ..outcome }
 }

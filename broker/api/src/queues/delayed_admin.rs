@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use engine::metadata::image::MetadataImage;
-use engine::queue::{AckState, Queue, QueueId};
-use engine::queue::{IncomingRecord, OffsetRanges};
+use engine::queue::{AckState, QueueDefinition, QueueId};
+use engine::queue::{DispatcherInputRecord, OffsetRanges};
 use futures::future::{BoxFuture, join_all};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
@@ -15,10 +15,10 @@ use wire::ids::{PartitionIndex, TopicPartition};
 use wire::record::OwnedRecord;
 
 use crate::invalid;
-use crate::queues::Queues;
-use crate::queues::actor::command::{DelayedEntry, DelayedQuery, QueueCommand};
+use crate::queues::QueueLayer;
+use crate::queues::actor::command::{DelayedRecordDueEntry, ListDelayedCommand, QueueCommand};
 use crate::queues::admin::INIT_TIMEOUT;
-use crate::{Operation, PlainRecord, RequestContext};
+use crate::{Operation, RequestContext, UnencodedRecord};
 
 pub(crate) use crate::queues::delayed::{
     DELIVER_AT_HEADER, MAX_RESPONSE_BYTES, SCHEDULE_PARTITIONS, SCHEDULE_QUEUE_ID, SCHEDULE_TOPIC,
@@ -37,7 +37,7 @@ const LIST_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Selects the delayed records to list.
 #[derive(Debug, Clone, Default)]
-pub struct ScheduledQuery {
+pub struct ListScheduledRecordsQuery {
     /// Only list records for this target topic. Empty lists all.
     pub topic: String,
     /// Maximum number of records to return; 0 means 100.
@@ -48,7 +48,7 @@ pub struct ScheduledQuery {
 
 /// A page of delayed records, ordered by due time.
 #[derive(Debug, Clone, Default)]
-pub struct ScheduledRecords {
+pub struct ScheduledRecordPage {
     /// The delayed records on this page.
     pub records: Vec<ScheduledRecord>,
     /// Cursor for the next page; empty on the last page. A page can be short or empty and still have a
@@ -68,16 +68,16 @@ pub struct ScheduledRecord {
     /// When the record is due, in Unix milliseconds.
     pub deliver_at_ms: i64,
     /// The record.
-    pub record: PlainRecord,
+    pub record: UnencodedRecord,
     /// Why the topic, with its current settings, rejects the record. The record waits until it is accepted or cancelled.
     pub error: Option<ApiError>,
 }
 
 /// The records of a scan that pass the topic filter, by partition and offset. A record that did not fit into
 /// the cache is `None`.
-type MatchingRecords = BTreeMap<(PartitionIndex, u64), Option<ScheduledRecord>>;
+type TopicFilteredScanRecords = BTreeMap<(PartitionIndex, u64), Option<ScheduledRecord>>;
 
-impl Queues {
+impl QueueLayer {
     /// Lists delayed records, ordered by due time.
     ///
     /// # Errors
@@ -85,18 +85,18 @@ impl Queues {
     pub fn list_scheduled(
         &self,
         context: &RequestContext,
-        query: ScheduledQuery,
-    ) -> BoxFuture<'_, Result<ScheduledRecords, ApiError>> {
+        query: ListScheduledRecordsQuery,
+    ) -> BoxFuture<'_, Result<ScheduledRecordPage, ApiError>> {
         let (deadline, context) = (context.deadline, context.clone());
         self.access.run_admitted(self.access.admit(&context, Operation::ListScheduled, &[]), async move {
             let image = self.access.deps().metadata.image();
-            let Some(queue) = schedule_queue(&image) else { return Ok(ScheduledRecords::default()) };
+            let Some(queue) = schedule_queue(&image) else { return Ok(ScheduledRecordPage::default()) };
             let limit = if query.limit == 0 { DEFAULT_LIMIT } else { query.limit.min(MAX_LIMIT) };
             let mut last = parse_cursor(&query.after)?;
             self.wait_until_initialized(&queue, deadline.min(Instant::now() + INIT_TIMEOUT)).await;
             let status = self.partition_statuses(&queue, deadline).await;
             let waiting = status.values().map(|status| status.backlog).sum();
-            let mut found = ScheduledRecords { waiting, ..ScheduledRecords::default() };
+            let mut found = ScheduledRecordPage { waiting, ..ScheduledRecordPage::default() };
             let (until, mut bytes) = (Instant::now() + LIST_TIMEOUT, 0);
             let is_included = |topic: &str| {
                 (query.topic.is_empty() || query.topic == topic)
@@ -147,7 +147,7 @@ impl Queues {
                     .unwrap_or_default()
             }
         });
-        let failed: Vec<DelayedEntry> =
+        let failed: Vec<DelayedRecordDueEntry> =
             join_all(requests).await.into_iter().flatten().take(DEFAULT_LIMIT).collect();
         let read = self.read_matching(&image, &failed, &|_: &str| true, deadline).await.unwrap_or_default();
         let records = read.into_values().flatten().map(|record| self.with_error(&image, record));
@@ -157,7 +157,7 @@ impl Queues {
     }
 
     /// Records that were due and could not be written, in the partitions that this broker leads.
-    pub(crate) fn failed_scheduled_local(&self, limit: usize) -> Vec<DelayedEntry> {
+    pub(crate) fn failed_scheduled_local(&self, limit: usize) -> Vec<DelayedRecordDueEntry> {
         let image = self.access.deps().metadata.image();
         let Some(topic) = image.topic(SCHEDULE_TOPIC) else { return Vec::new() };
         let failed_in = |partition: PartitionIndex| {
@@ -167,7 +167,7 @@ impl Queues {
                 .partitions
                 .get(topic.id, partition)
                 .filter(|replica| replica.is_leader())?;
-            replica.with_ack_state(SCHEDULE_QUEUE_ID, |state: &AckState| -> Vec<DelayedEntry> {
+            replica.with_ack_state(SCHEDULE_QUEUE_ID, |state: &AckState| -> Vec<DelayedRecordDueEntry> {
                 let retries = state.retries.iter().take(limit);
                 retries.map(|(offset, tried)| (tried.due_ms, partition, *offset)).collect()
             })
@@ -188,11 +188,11 @@ impl Queues {
     async fn next_delayed(
         &self,
         image: &MetadataImage,
-        queue: &Queue,
-        last: ScheduleCursor,
+        queue: &QueueDefinition,
+        last: ScheduledPageCursor,
         limit: usize,
         deadline: Instant,
-    ) -> Vec<DelayedEntry> {
+    ) -> Vec<DelayedRecordDueEntry> {
         // Request extra entries, because records in several partitions may have the same due time and offset
         // as the cursor.
         let (from, scan_limit) =
@@ -206,8 +206,9 @@ impl Queues {
                     .unwrap_or_default()
             }
         });
-        let mut entries: Vec<DelayedEntry> = join_all(requests).await.into_iter().flatten().collect();
-        let sort_key = |(due_ms, partition, offset): &DelayedEntry| (*due_ms, *offset, *partition);
+        let mut entries: Vec<DelayedRecordDueEntry> =
+            join_all(requests).await.into_iter().flatten().collect();
+        let sort_key = |(due_ms, partition, offset): &DelayedRecordDueEntry| (*due_ms, *offset, *partition);
         entries.retain(|entry| sort_key(entry) > last);
         entries.sort_unstable_by_key(sort_key);
         entries.truncate(limit);
@@ -219,10 +220,10 @@ impl Queues {
         queue: QueueId,
         from: (i64, u64),
         limit: usize,
-    ) -> Vec<DelayedEntry> {
+    ) -> Vec<DelayedRecordDueEntry> {
         let Some(task) = self.registry.task_handle(queue) else { return Vec::new() };
         let (reply, response) = oneshot::channel();
-        task.send(QueueCommand::ListDelayed(DelayedQuery { from, limit, reply })).await;
+        task.send(QueueCommand::ListDelayed(ListDelayedCommand { from, limit, reply })).await;
         response.await.unwrap_or_default()
     }
 
@@ -231,15 +232,15 @@ impl Queues {
     async fn read_matching(
         &self,
         image: &MetadataImage,
-        page: &[DelayedEntry],
+        page: &[DelayedRecordDueEntry],
         is_included: &(impl Fn(&str) -> bool + Sync),
         deadline: Instant,
-    ) -> Result<MatchingRecords, ApiError> {
+    ) -> Result<TopicFilteredScanRecords, ApiError> {
         let mut positions: Vec<(PartitionIndex, u64)> =
             page.iter().map(|(_, partition, offset)| (*partition, *offset)).collect();
         positions.sort_unstable();
         let (mut matching, mut cached_bytes, mut remaining) =
-            (MatchingRecords::new(), 0, positions.as_slice());
+            (TopicFilteredScanRecords::new(), 0, positions.as_slice());
         while let Some((partition, from)) = remaining.first().copied() {
             let tp = TopicPartition { topic: SCHEDULE_TOPIC.to_owned(), partition };
             let (records, next) = self.read_unacked(&tp, from, &OffsetRanges::default(), deadline).await?;
@@ -255,7 +256,7 @@ impl Queues {
                 }
                 let scheduled = to_scheduled_record(image, partition, record);
                 if is_included(&scheduled.topic) {
-                    cached_bytes += IncomingRecord::size(record);
+                    cached_bytes += DispatcherInputRecord::size(record);
                     matching.insert(position, Some(scheduled).filter(|_| cached_bytes <= MAX_CACHED_BYTES));
                 }
             }
@@ -333,10 +334,10 @@ fn to_scheduled_record(
 }
 
 /// Pagination cursor: the due time, offset and partition of the last record of a page.
-type ScheduleCursor = (i64, u64, PartitionIndex);
+type ScheduledPageCursor = (i64, u64, PartitionIndex);
 
 /// Parses a pagination cursor.
-fn parse_cursor(text: &str) -> Result<ScheduleCursor, ApiError> {
+fn parse_cursor(text: &str) -> Result<ScheduledPageCursor, ApiError> {
     if text.is_empty() {
         return Ok((i64::MIN, 0, PartitionIndex(0)));
     }
@@ -351,11 +352,11 @@ fn parse_cursor(text: &str) -> Result<ScheduleCursor, ApiError> {
 }
 
 /// Formats a pagination cursor.
-fn format_cursor((due_ms, offset, partition): ScheduleCursor) -> String {
+fn format_cursor((due_ms, offset, partition): ScheduledPageCursor) -> String {
     format!("{due_ms}-{offset}-{partition}")
 }
 
-fn record_size(record: &PlainRecord) -> usize {
+fn record_size(record: &UnencodedRecord) -> usize {
     let len = |bytes: &Option<Bytes>| bytes.as_ref().map_or(0, Bytes::len);
     let headers = record.headers.iter().map(|(name, value)| name.len() + value.len());
     len(&record.key) + len(&record.value) + headers.sum::<usize>()

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use engine::metadata::image::MetadataImage;
 use engine::queue::OffsetRanges;
-use engine::queue::{PushSettings, Queue, QueueSettings};
+use engine::queue::{PushSettings, QueueDefinition, QueueSettings};
 use engine::security::ResourceKind;
 use futures::future::{BoxFuture, join_all};
 use tokio::sync::oneshot;
@@ -15,10 +15,12 @@ use wire::api_error::ApiError;
 use wire::ids::{BrokerId, Offset, TopicPartition};
 
 use crate::groups::OffsetRangeQuery;
-use crate::queues::Queues;
+use crate::queues::QueueLayer;
 use crate::queues::actor::command::QueueCommand;
-use crate::queues::push_endpoint::EndpointReport;
-use crate::queues::requests::{ListQueuesRequest, QueueDescription, QueuePartition, QueuePartitionStatus};
+use crate::queues::push_endpoint::WebhookHealthReport;
+use crate::queues::requests::{
+    ListQueuesRequest, QueueDescription, QueuePartitionDescription, QueuePartitionStatus,
+};
 use crate::routing::lookup;
 use crate::{Operation, RequestContext};
 
@@ -31,7 +33,7 @@ const MAX_REPORTED_ATTEMPTS: usize = 20;
 #[derive(Debug, Clone, Default)]
 pub(crate) struct LeaderQueueReport {
     pub(crate) partitions: BTreeMap<TopicPartition, (QueuePartitionStatus, OffsetRanges)>,
-    pub(crate) endpoint: Option<EndpointReport>,
+    pub(crate) endpoint: Option<WebhookHealthReport>,
     pub(crate) dead_lettered: u64,
     /// Status of the requested record: attempt count, state description, and due or lease expiry time.
     pub(crate) record: Option<(u32, String, Option<i64>)>,
@@ -39,12 +41,12 @@ pub(crate) struct LeaderQueueReport {
 
 /// Optional details to include in a [`LeaderQueueReport`].
 #[derive(Debug, Clone, Default)]
-pub(crate) struct QueueReportQuery {
+pub(crate) struct QueueReportOptions {
     pub(crate) record: Option<(TopicPartition, Offset)>,
     pub(crate) with_acked: bool,
 }
 
-impl Queues {
+impl QueueLayer {
     /// Lists queues in name order, without partition status.
     ///
     /// # Errors
@@ -57,13 +59,13 @@ impl Queues {
         let context = context.clone();
         self.access.run_admitted(self.access.admit(&context, Operation::ListQueues, &[]), async move {
             let image = self.access.deps().metadata.image();
-            let is_listed = |queue: &&Arc<Queue>| {
+            let is_listed = |queue: &&Arc<QueueDefinition>| {
                 queue.name.0.contains(&request.filter)
                     && (!request.push_only || queue.settings.push.is_some())
                     && self.access.may_describe(&context, ResourceKind::Group, &queue.name.0)
             };
             let queues = image.queues.values().filter(is_listed);
-            let describe = |queue: &Arc<Queue>| {
+            let describe = |queue: &Arc<QueueDefinition>| {
                 self.redact_endpoint(&context, QueueDescription::from_queue(queue.clone(), false))
             };
             Ok(queues.map(describe).collect())
@@ -86,7 +88,7 @@ impl Queues {
                 let queue = self.find_user_queue(&name, deadline).await?;
                 let image = self.access.deps().metadata.image();
                 let reports =
-                    self.leader_reports(&image, &queue, &QueueReportQuery::default(), deadline).await;
+                    self.leader_reports(&image, &queue, &QueueReportOptions::default(), deadline).await;
                 let mut description = QueueDescription::from_queue(queue.clone(), false);
                 let mut statuses = BTreeMap::new();
                 for report in reports {
@@ -99,7 +101,7 @@ impl Queues {
                         let tp = TopicPartition { topic: topic.name.clone(), partition: partition.index };
                         let no_report = || lookup::redirect_to_leader(&image, topic, partition);
                         let result = statuses.remove(&tp).map(|(status, _)| status).ok_or_else(no_report);
-                        description.partitions.push(QueuePartition {
+                        description.partitions.push(QueuePartitionDescription {
                             topic: tp.topic,
                             partition: tp.partition,
                             result,
@@ -132,18 +134,25 @@ impl Queues {
         }
         let push = PushSettings { url: redact_url(&push.url), ..push.clone() };
         let settings = QueueSettings { push: Some(push), ..queue.settings.clone() };
-        let queue = Arc::new(Queue { settings, ..Queue::clone(queue) });
-        let endpoint = description.endpoint.map(|report| EndpointReport { attempts: Vec::new(), ..report });
+        let queue = Arc::new(QueueDefinition { settings, ..QueueDefinition::clone(queue) });
+        let endpoint =
+            description.endpoint.map(|report| WebhookHealthReport { attempts: Vec::new(), ..report });
         QueueDescription { queue, endpoint, ..description }
     }
 
     /// Fills in the age of the oldest unacknowledged record of each partition.
-    async fn add_ages(&self, image: &MetadataImage, partitions: &mut [QueuePartition], deadline: Instant) {
-        let backlogged = |partition: &&mut QueuePartition| {
+    async fn add_ages(
+        &self,
+        image: &MetadataImage,
+        partitions: &mut [QueuePartitionDescription],
+        deadline: Instant,
+    ) {
+        let backlogged = |partition: &&mut QueuePartitionDescription| {
             partition.result.as_ref().is_ok_and(|status| status.backlog > 0)
         };
-        let mut backlogged: Vec<&mut QueuePartition> = partitions.iter_mut().filter(backlogged).collect();
-        let query = |partition: &&mut QueuePartition| OffsetRangeQuery {
+        let mut backlogged: Vec<&mut QueuePartitionDescription> =
+            partitions.iter_mut().filter(backlogged).collect();
+        let query = |partition: &&mut QueuePartitionDescription| OffsetRangeQuery {
             topic_partition: TopicPartition {
                 topic: partition.topic.clone(),
                 partition: partition.partition,
@@ -163,11 +172,11 @@ impl Queues {
     /// The status of a queue in each partition whose leader responds.
     pub(crate) async fn partition_statuses(
         &self,
-        queue: &Queue,
+        queue: &QueueDefinition,
         deadline: Instant,
     ) -> BTreeMap<TopicPartition, QueuePartitionStatus> {
         let image = self.access.deps().metadata.image();
-        let reports = self.leader_reports(&image, queue, &QueueReportQuery::default(), deadline).await;
+        let reports = self.leader_reports(&image, queue, &QueueReportOptions::default(), deadline).await;
         reports
             .into_iter()
             .flat_map(|report| report.partitions)
@@ -179,8 +188,8 @@ impl Queues {
     pub(crate) async fn leader_reports(
         &self,
         image: &MetadataImage,
-        queue: &Queue,
-        query: &QueueReportQuery,
+        queue: &QueueDefinition,
+        query: &QueueReportOptions,
         deadline: Instant,
     ) -> Vec<LeaderQueueReport> {
         let requests = self.leaders_of_queue(image, queue).into_iter().map(|leader: BrokerId| async move {
@@ -196,8 +205,8 @@ impl Queues {
     /// Builds this broker's report on a queue.
     pub(crate) async fn local_queue_report(
         &self,
-        queue: &Queue,
-        query: &QueueReportQuery,
+        queue: &QueueDefinition,
+        query: &QueueReportOptions,
     ) -> LeaderQueueReport {
         let endpoint = self.registry.pusher().and_then(|pusher| pusher.report(queue));
         let mut report = LeaderQueueReport { endpoint, ..LeaderQueueReport::default() };
@@ -229,7 +238,7 @@ fn redact_url(url: &str) -> String {
 }
 
 /// Merges another broker's report on an endpoint into `merged`.
-fn merge_endpoint_report(merged: &mut Option<EndpointReport>, other: Option<EndpointReport>) {
+fn merge_endpoint_report(merged: &mut Option<WebhookHealthReport>, other: Option<WebhookHealthReport>) {
     let Some(other) = other else { return };
     let Some(merged) = merged else {
         *merged = Some(other);

@@ -26,7 +26,7 @@ pub(crate) type OffsetRun = (u64, u64);
 
 /// A lease on one record, or on a range of records that were delivered together.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Lease {
+pub(crate) struct LeaseToken {
     /// The partition of the leased records.
     pub(crate) topic_partition: TopicPartition,
     /// Offset of the first record.
@@ -40,7 +40,7 @@ pub(crate) struct Lease {
     checksum: u32,
 }
 
-impl Lease {
+impl LeaseToken {
     /// Creates the lease for one record from its offset and lease number. Without a topic id, the checksum
     /// covers the topic name, as on older brokers.
     pub(crate) fn new(
@@ -85,7 +85,7 @@ fn lease_checksum(
     run.fold(crc, |crc, part| crc32c::crc32c_append(crc, &part.to_le_bytes()))
 }
 
-impl fmt::Display for Lease {
+impl fmt::Display for LeaseToken {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self {
             topic_partition: TopicPartition { topic, partition },
@@ -104,7 +104,7 @@ impl fmt::Display for Lease {
     }
 }
 
-impl FromStr for Lease {
+impl FromStr for LeaseToken {
     type Err = ApiError;
 
     fn from_str(text: &str) -> Result<Self, ApiError> {
@@ -171,19 +171,19 @@ mod tests {
         let tp = TopicPartition { topic: "shop.orders-eu".to_owned(), partition: PartitionIndex(3) };
         let [topic, recreated] = [8, 9].map(|id| TopicId(uuid::Uuid::from_u128(id)));
         assert!(
-            Lease::new(queue, None, tp.clone(), 4711, 7, None).is_issued_by(queue, topic),
+            LeaseToken::new(queue, None, tp.clone(), 4711, 7, None).is_issued_by(queue, topic),
             "a lease in the older format should still be accepted"
         );
-        let lease = Lease::new(queue, Some(topic), tp, 4711, 0x1f_0000_0002, None);
+        let lease = LeaseToken::new(queue, Some(topic), tp, 4711, 0x1f_0000_0002, None);
         let text = lease.to_string();
         assert!(text.starts_with("shop.orders-eu/3@4711:1f00000002") && text.len() == 40, "{text}");
-        assert_eq!(text.parse::<Lease>().unwrap(), lease);
+        assert_eq!(text.parse::<LeaseToken>().unwrap(), lease);
         assert!(lease.is_issued_by(queue, topic) && !lease.is_issued_by(QueueId(uuid::Uuid::nil()), topic));
         assert!(
             !lease.is_issued_by(queue, recreated),
             "a recreated topic should not accept leases of the deleted one"
         );
-        let range: Lease = text.replace("@4711", "@4711-4790").parse().unwrap();
+        let range: LeaseToken = text.replace("@4711", "@4711-4790").parse().unwrap();
         assert_eq!((range.first, range.last, range.is_issued_by(queue, topic)), (4711, 4790, true));
         let invalid = [
             "",
@@ -200,7 +200,7 @@ mod tests {
             &format!("{}/0@5:a12345678", "o".repeat(TOPIC_NAME_LEN_MAX + 1)),
         ];
         for text in invalid {
-            assert_eq!(text.parse::<Lease>().unwrap_err().code, ErrorCode::UnknownLease, "{text}");
+            assert_eq!(text.parse::<LeaseToken>().unwrap_err().code, ErrorCode::UnknownLease, "{text}");
         }
     }
 
@@ -208,27 +208,27 @@ mod tests {
     fn checksum_covers_delivered_offsets() {
         let (queue, topic) = (QueueId(uuid::Uuid::from_u128(7)), TopicId(uuid::Uuid::from_u128(8)));
         let tp = TopicPartition { topic: "a.b".to_owned(), partition: PartitionIndex(3) };
-        let text = Lease::new(queue, Some(topic), tp, 17, 1 << 32, Some((16, 2))).to_string();
-        let lease: Lease = text.parse().unwrap();
+        let text = LeaseToken::new(queue, Some(topic), tp, 17, 1 << 32, Some((16, 2))).to_string();
+        let lease: LeaseToken = text.parse().unwrap();
         assert!(lease.is_issued_by(queue, topic));
         assert_eq!([15, 16, 17, 18].map(|offset| lease.covers(offset)), [false, true, true, false]);
         let stem = text.strip_suffix(".10.2").unwrap();
         for edited in ["", ".10.3", ".f.2"] {
             assert!(
-                !format!("{stem}{edited}").parse::<Lease>().unwrap().is_issued_by(queue, topic),
+                !format!("{stem}{edited}").parse::<LeaseToken>().unwrap().is_issued_by(queue, topic),
                 "{edited}"
             );
         }
         for malformed in [".", ".10", ".10.", ".+10.2", ".10.2.1"] {
-            assert!(format!("{stem}{malformed}").parse::<Lease>().is_err(), "{malformed}");
+            assert!(format!("{stem}{malformed}").parse::<LeaseToken>().is_err(), "{malformed}");
         }
     }
 
     proptest! {
         #[test]
         fn lease_parser_never_panics(text in "[a-z0-9/@:.-]{0,40}|\\PC{0,20}") {
-            if let Ok(lease) = text.parse::<Lease>() {
-                prop_assert_eq!(lease.to_string().parse::<Lease>().unwrap(), lease);
+            if let Ok(lease) = text.parse::<LeaseToken>() {
+                prop_assert_eq!(lease.to_string().parse::<LeaseToken>().unwrap(), lease);
             }
         }
     }

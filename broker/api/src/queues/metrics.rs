@@ -8,20 +8,20 @@ use wire::topic_name::INTERNAL_PREFIX;
 
 use crate::groups::oldest_unread_age_ms;
 use crate::metrics::{QueueLabel, QueueMetrics};
-use crate::queues::{LeaderQueueReport, QueueReportQuery, Queues, delayed};
+use crate::queues::{LeaderQueueReport, QueueLayer, QueueReportOptions, delayed};
 
 /// Maximum number of queues that get metric series. Queues with the oldest unacknowledged records take
 /// priority.
 const SERIES_MAX: usize = 1_000;
 
-impl Queues {
+impl QueueLayer {
     /// Updates the queue metrics from the partitions that this broker leads.
     pub(crate) async fn update_queue_metrics(&self, metrics: &QueueMetrics) {
         let queues = self.registry.active_queues();
         let to_gauge = |n: u64| i64::try_from(n).unwrap_or(i64::MAX);
         let (mut samples, mut ages) = (Vec::new(), BTreeMap::new());
         for queue in queues {
-            let report = self.local_queue_report(&queue, &QueueReportQuery::default()).await;
+            let report = self.local_queue_report(&queue, &QueueReportOptions::default()).await;
             let statuses = report.partitions.values().map(|(status, _)| status);
             let (backlog, leased) = statuses
                 .fold((0, 0), |(backlog, leased), status| (backlog + status.backlog, leased + status.leased));

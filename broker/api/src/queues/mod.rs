@@ -31,44 +31,46 @@ mod validate;
 
 use std::sync::Arc;
 
-use crate::access::Access;
-use crate::groups::ConsumerGroups;
-use crate::queues::registry::QueueRegistry;
-use crate::records::Records;
-use crate::routing::Routing;
+use crate::access::AccessLayer;
+use crate::groups::ConsumerGroupLayer;
+use crate::queues::registry::QueueTaskRegistry;
+use crate::records::RecordsLayer;
+use crate::routing::RoutingLayer;
 
-pub(crate) use actor::command::DelayedEntry;
-pub use dead_letters::{DeadLetter, DeadLetterQuery, DeadLetterTopic, DeadLetters, SettleDeadLettersRequest};
-pub use delayed_admin::{ScheduledQuery, ScheduledRecord, ScheduledRecords};
-pub(crate) use describe::{LeaderQueueReport, QueueReportQuery};
-pub use progress::{PartitionProgress, SetProgressRequest};
-pub use push_endpoint::{EndpointReport, PushStats, Pusher, WebhookAttempt};
-pub use requests::{
-    DeleteQueueRequest, LeasedRecord, ListQueuesRequest, PauseQueueRequest, PushUpdate, PutQueueRequest,
-    QueueDescription, QueuePartition, QueuePartitionStatus, QueueUpdate, ReceiveRequest, RotateSecretRequest,
-    SettleOutcome, SettleRequest, Settlement,
+pub(crate) use actor::command::DelayedRecordDueEntry;
+pub use dead_letters::{
+    DeadLetter, DeadLetterListing, DeadLetterQuery, DeadLetterTopicSummary, RedriveOrDropRequest,
 };
-pub(crate) use seek::AckUpdate;
+pub use delayed_admin::{ListScheduledRecordsQuery, ScheduledRecord, ScheduledRecordPage};
+pub(crate) use describe::{LeaderQueueReport, QueueReportOptions};
+pub use progress::{PartitionAckProgress, SetAckProgressRequest};
+pub use push_endpoint::{PushStats, WebhookAttempt, WebhookHealthReport, WebhookPusher};
+pub use requests::{
+    DeleteQueueRequest, LeasedRecord, ListQueuesRequest, PauseQueueRequest, PushSettingsUpdate,
+    PutQueueRequest, QueueDescription, QueuePartitionDescription, QueuePartitionStatus, QueueSettingsUpdate,
+    ReceiveRequest, RotateSecretRequest, SettleOutcome, SettleRequest, Settlement,
+};
+pub(crate) use seek::AdminAckStateChange;
 pub use seek::{PartitionSeekResult, SeekQueueRequest};
-pub use trace::{TraceStep, TracedRecord};
+pub use trace::{RecordHistoryEvent, RecordWithHistory};
 
 pub use engine::queue::{
-    Backoff, PauseInfo, PushConnectionOptions, PushSettings, Queue, QueueId, QueueMode, QueueSettings,
-    QueueStart, Secret, SigningSecret,
+    Backoff, PauseInfo, PushConnectionOptions, PushSettings, QueueDefinition, QueueId, QueueMode,
+    QueueSettings, QueueStartPosition, Secret, SigningSecret,
 };
 
 /// The API layer for queues and delayed records. Cheap to clone.
 #[derive(Clone)]
-pub struct Queues {
-    pub(crate) access: Access,
-    pub(crate) routing: Arc<Routing>,
-    pub(crate) records: Arc<Records>,
-    pub(crate) groups: Arc<ConsumerGroups>,
-    registry: Arc<QueueRegistry>,
+pub struct QueueLayer {
+    pub(crate) access: AccessLayer,
+    pub(crate) routing: Arc<RoutingLayer>,
+    pub(crate) records: Arc<RecordsLayer>,
+    pub(crate) groups: Arc<ConsumerGroupLayer>,
+    registry: Arc<QueueTaskRegistry>,
 }
 
-impl Queues {
-    pub(crate) fn new(groups: Arc<ConsumerGroups>) -> Self {
+impl QueueLayer {
+    pub(crate) fn new(groups: Arc<ConsumerGroupLayer>) -> Self {
         Self {
             access: groups.access.clone(),
             routing: groups.routing.clone(),

@@ -8,7 +8,7 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::TopicPartition;
 
-use crate::queues::{AckUpdate, QueueReportQuery, Queues};
+use crate::queues::{AdminAckStateChange, QueueLayer, QueueReportOptions};
 use crate::routing::lookup;
 use crate::{Operation, RequestContext};
 
@@ -19,7 +19,7 @@ const ACK_CHUNK_SIZE: usize = 10_000;
 
 /// The records of one partition that a queue has acknowledged.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct PartitionProgress {
+pub struct PartitionAckProgress {
     /// The partition.
     pub topic_partition: TopicPartition,
     /// The ack floor: all records below this offset are acknowledged.
@@ -30,16 +30,16 @@ pub struct PartitionProgress {
 
 /// A request to set a queue's progress in one partition, for example from a backup.
 #[derive(Debug, Clone)]
-pub struct SetProgressRequest {
+pub struct SetAckProgressRequest {
     /// The queue name.
     pub name: String,
     /// The acknowledged records of one partition.
-    pub progress: PartitionProgress,
+    pub progress: PartitionAckProgress,
     /// If true, adds these acknowledgements to the existing ones instead of replacing them.
     pub add: bool,
 }
 
-impl Queues {
+impl QueueLayer {
     /// Returns the acknowledged records of a queue in each partition that it reads.
     ///
     /// # Errors
@@ -49,12 +49,12 @@ impl Queues {
         &self,
         context: &RequestContext,
         name: String,
-    ) -> BoxFuture<'_, Result<Vec<PartitionProgress>, ApiError>> {
+    ) -> BoxFuture<'_, Result<Vec<PartitionAckProgress>, ApiError>> {
         let deadline = context.deadline;
         self.access.run_admitted(self.access.admit(context, Operation::QueueProgress, &[&name]), async move {
             let queue = self.find_user_queue(&name, deadline).await?;
             let image = self.access.deps().metadata.image();
-            let query = QueueReportQuery { with_acked: true, ..QueueReportQuery::default() };
+            let query = QueueReportOptions { with_acked: true, ..QueueReportOptions::default() };
             let reports = self.leader_reports(&image, &queue, &query, deadline).await;
             let mut statuses: BTreeMap<_, _> =
                 reports.into_iter().flat_map(|report| report.partitions).collect();
@@ -65,7 +65,7 @@ impl Queues {
                     let initialized = statuses.remove(&tp).filter(|(status, _)| status.is_initialized);
                     let (status, acked) =
                         initialized.ok_or_else(|| lookup::redirect_to_leader(&image, topic, partition))?;
-                    progress.push(PartitionProgress {
+                    progress.push(PartitionAckProgress {
                         topic_partition: tp,
                         floor: status.floor,
                         acked: acked.iter().collect(),
@@ -88,15 +88,15 @@ impl Queues {
     pub fn set_queue_progress(
         &self,
         context: &RequestContext,
-        request: SetProgressRequest,
+        request: SetAckProgressRequest,
     ) -> BoxFuture<'_, Result<(), ApiError>> {
         let deadline = context.deadline;
         self.access.run_admitted(
             self.access.admit(context, Operation::SetQueueProgress, &[&request.name]),
             async move {
-                let SetProgressRequest {
+                let SetAckProgressRequest {
                     name,
-                    progress: PartitionProgress { topic_partition: tp, floor, acked },
+                    progress: PartitionAckProgress { topic_partition: tp, floor, acked },
                     add,
                 } = request;
                 let queue = self.find_user_queue(&name, deadline).await?;
@@ -106,10 +106,10 @@ impl Queues {
                 }
                 let offsets = expand_ranges(&acked)?;
                 if !add {
-                    self.update_acks(&name, &tp, AckUpdate::Seek(floor), deadline).await?;
+                    self.update_acks(&name, &tp, AdminAckStateChange::Seek(floor), deadline).await?;
                 }
                 for part in offsets.chunks(ACK_CHUNK_SIZE) {
-                    self.update_acks(&name, &tp, AckUpdate::Ack(part.to_vec()), deadline).await?;
+                    self.update_acks(&name, &tp, AdminAckStateChange::Ack(part.to_vec()), deadline).await?;
                 }
                 Ok(())
             },

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use engine::queue::Queue;
+use engine::queue::QueueDefinition;
 use futures::future::BoxFuture;
 use wire::api_error::ApiError;
 
@@ -28,7 +28,7 @@ pub struct WebhookAttempt {
 
 /// The health of a webhook endpoint, as seen by one broker or merged across all brokers.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct EndpointReport {
+pub struct WebhookHealthReport {
     /// True if the circuit breaker is open: only occasional probe requests are sent.
     pub is_circuit_open: bool,
     /// When the circuit breaker opened, in Unix milliseconds.
@@ -69,18 +69,18 @@ pub struct PushStats {
 
 /// Sends requests to webhook endpoints. An injected dependency: the `push` crate implements it, and tests of
 /// this crate run without one.
-pub trait Pusher: Send + Sync + 'static {
+pub trait WebhookPusher: Send + Sync + 'static {
     /// Validates that requests can be sent to the endpoint of this queue.
     ///
     /// # Errors
     /// `InvalidEndpoint` with the reason, or `InvalidRequest` if requests cannot be built from the settings.
-    fn check(&self, queue: &Queue) -> BoxFuture<'_, Result<(), ApiError>>;
+    fn check(&self, queue: &QueueDefinition) -> BoxFuture<'_, Result<(), ApiError>>;
 
     /// Sends a synthetic test record and returns the result.
-    fn test(&self, queue: Arc<Queue>) -> BoxFuture<'_, WebhookAttempt>;
+    fn test(&self, queue: Arc<QueueDefinition>) -> BoxFuture<'_, WebhookAttempt>;
 
     /// The health of the queue's endpoint, as seen by this broker.
-    fn report(&self, queue: &Queue) -> Option<EndpointReport>;
+    fn report(&self, queue: &QueueDefinition) -> Option<WebhookHealthReport>;
 
     /// This broker's delivery statistics across all endpoints.
     fn stats(&self) -> PushStats;

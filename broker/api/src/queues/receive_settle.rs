@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use disk::mutant::{self, Mutant};
 use engine::metadata::image::MetadataImage;
-use engine::queue::{Queue, QueueId, QueueMode};
+use engine::queue::{QueueDefinition, QueueId, QueueMode};
 use engine::security::{QuotaMetric, ResourceKind};
 use futures::StreamExt as _;
 use futures::future::{BoxFuture, join_all};
@@ -19,13 +19,13 @@ use wire::error_code::ErrorCode;
 use wire::ids::BrokerId;
 use wire::record::OwnedRecord;
 
-use crate::access::audit::buffer::AuditTicket;
+use crate::access::audit::buffer::AdmittedRequestAudit;
 use crate::access::spans::{SpanAttributes, SpanOperation, trace_from_headers};
 use crate::queues::actor::command::{PendingReceive, QueueCommand};
 use crate::queues::actor::partition::not_leader_error;
-use crate::queues::lease::Lease;
+use crate::queues::lease::LeaseToken;
 use crate::queues::requests::{LeasedRecord, ReceiveRequest, SettleOutcome, SettleRequest, Settlement};
-use crate::queues::{Queues, validate};
+use crate::queues::{QueueLayer, validate};
 use crate::routing::lookup;
 use crate::{Operation, RequestContext};
 
@@ -50,7 +50,7 @@ const NO_WAIT_TIMEOUT: Duration = Duration::from_secs(3);
 /// worker has disconnected.
 const READY_POLL_TIMEOUT: Duration = Duration::from_secs(1);
 
-impl Queues {
+impl QueueLayer {
     /// Leases records to a worker from any partition leader. Returns no records if none become available
     /// within the wait time.
     ///
@@ -84,7 +84,7 @@ impl Queues {
 
     fn poll_leaders(
         &self,
-        admitted: Result<AuditTicket, ApiError>,
+        admitted: Result<AdmittedRequestAudit, ApiError>,
         context: RequestContext,
         request: ReceiveRequest,
     ) -> BoxFuture<'_, Result<Vec<LeasedRecord>, ApiError>> {
@@ -143,7 +143,7 @@ impl Queues {
     }
 
     /// Records a span for the delivery in the record's trace.
-    fn trace_delivery(&self, queue: &Queue, leased: &LeasedRecord) {
+    fn trace_delivery(&self, queue: &QueueDefinition, leased: &LeasedRecord) {
         if let Some(span) = self.access.spans().begin(|| trace_from_headers(&leased.record.headers)) {
             let facts = SpanAttributes {
                 operation: SpanOperation::Deliver,
@@ -157,7 +157,7 @@ impl Queues {
     async fn receive_from(
         &self,
         leader: BrokerId,
-        queue: &Arc<Queue>,
+        queue: &Arc<QueueDefinition>,
         request: &ReceiveRequest,
     ) -> Result<Vec<LeasedRecord>, ApiError> {
         let request = ReceiveRequest { wait: Duration::ZERO, ..request.clone() };
@@ -179,7 +179,7 @@ impl Queues {
     }
 
     /// Releases leased records that never reached a worker.
-    async fn release_undelivered(&self, queue: &Queue, records: Vec<LeasedRecord>) {
+    async fn release_undelivered(&self, queue: &QueueDefinition, records: Vec<LeasedRecord>) {
         let release = |record: LeasedRecord| Settlement {
             lease: record.lease,
             outcome: SettleOutcome::Release(Duration::ZERO),
@@ -196,7 +196,7 @@ impl Queues {
         &self,
         leaders: &[BrokerId],
         images: &mut watch::Receiver<Arc<MetadataImage>>,
-        queue: &Queue,
+        queue: &QueueDefinition,
         until: Instant,
     ) {
         let mut waits: FuturesUnordered<_> = leaders
@@ -337,7 +337,7 @@ impl Queues {
 
     async fn settle_at_leaders(
         &self,
-        queue: &Queue,
+        queue: &QueueDefinition,
         settlements: &[Settlement],
         pending: &[usize],
         results: &mut [Result<(), ApiError>],
@@ -367,7 +367,7 @@ impl Queues {
         }
     }
 
-    /// Like [`Queues::settle`], for records in partitions that this broker leads.
+    /// Like [`QueueLayer::settle`], for records in partitions that this broker leads.
     pub fn settle_local(
         &self,
         queue: QueueId,
@@ -377,7 +377,7 @@ impl Queues {
             let mut results = vec![Err(not_leader_error()); settlements.len()];
             let (mut parsed, mut indexes) = (Vec::with_capacity(settlements.len()), Vec::new());
             for (index, settlement) in settlements.into_iter().enumerate() {
-                match settlement.lease.parse::<Lease>() {
+                match settlement.lease.parse::<LeaseToken>() {
                     Ok(lease) => {
                         parsed.push((lease, settlement));
                         indexes.push(index);
@@ -400,7 +400,11 @@ impl Queues {
 
     /// Looks up a queue by name. Refreshes the metadata on a miss, because another broker may have just
     /// created the queue.
-    pub(crate) async fn resolve_queue(&self, name: &str, deadline: Instant) -> Result<Arc<Queue>, ApiError> {
+    pub(crate) async fn resolve_queue(
+        &self,
+        name: &str,
+        deadline: Instant,
+    ) -> Result<Arc<QueueDefinition>, ApiError> {
         let metadata = &self.access.deps().metadata;
         if let Some(queue) = self.find_queue(&metadata.image(), name) {
             return Ok(queue);
@@ -425,7 +429,7 @@ fn check_size(settlements: &[Settlement]) -> Result<(), ApiError> {
         let message = format!("a request can contain at most {MAX_SETTLEMENTS} settlements, got {count}");
         return Err(ApiError::new(ErrorCode::InvalidRequest, message));
     }
-    let leases = settlements.iter().filter_map(|settlement| settlement.lease.parse::<Lease>().ok());
+    let leases = settlements.iter().filter_map(|settlement| settlement.lease.parse::<LeaseToken>().ok());
     let records: u64 = leases.map(|lease| lease.last - lease.first + 1).sum();
     if records > MAX_SETTLED_RECORDS {
         let message = format!("a request can settle at most {MAX_SETTLED_RECORDS} records, got {records}");
@@ -444,7 +448,7 @@ fn record_size(record: &OwnedRecord) -> usize {
 }
 
 /// The error for the first partition of a queue that has no leader, if there is one.
-fn leaderless_error(image: &MetadataImage, queue: &Queue) -> Option<ApiError> {
+fn leaderless_error(image: &MetadataImage, queue: &QueueDefinition) -> Option<ApiError> {
     image.covered_topics(&queue.settings.topics).into_iter().find_map(|topic| {
         let leaderless = topic.partitions.iter().find(|partition| partition.leader_broker().is_none())?;
         Some(lookup::redirect_to_leader(image, topic, leaderless))
@@ -468,8 +472,8 @@ fn validate_receive(request: ReceiveRequest) -> Result<ReceiveRequest, ApiError>
 }
 
 /// The broker that leads the partition named in a lease.
-fn lease_leader(image: &MetadataImage, queue: &Queue, lease: &str) -> Result<BrokerId, ApiError> {
-    let lease: Lease = lease.parse()?;
+fn lease_leader(image: &MetadataImage, queue: &QueueDefinition, lease: &str) -> Result<BrokerId, ApiError> {
+    let lease: LeaseToken = lease.parse()?;
     let name = &lease.topic_partition.topic;
     let topic = image.topic(name).filter(|topic| queue.settings.topics.covers(&topic.name));
     let partition = topic.and_then(|topic| topic.partition(lease.topic_partition.partition));

@@ -4,39 +4,39 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
-use engine::queue::{Queue, QueueId};
-use engine::runtime::{Tasks, memory_limit};
+use engine::queue::{QueueDefinition, QueueId};
+use engine::runtime::{TaskScope, memory_limit};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use crate::queues::actor::command::{LedPartition, QueueHandle};
+use crate::queues::actor::command::{LocalLeaderPartition, QueueTaskHandle};
 use crate::queues::actor::partition::ReadAheadBudget;
-use crate::queues::push_endpoint::Pusher;
+use crate::queues::push_endpoint::WebhookPusher;
 
 /// Maximum memory for records that queues read ahead, in bytes. The budget is also capped at a sixteenth of
 /// the memory limit.
 const MAX_READ_AHEAD_BYTES: usize = 256 << 20;
 
 /// This broker's queue tasks and their shared resources.
-pub(crate) struct QueueRegistry {
+pub(crate) struct QueueTaskRegistry {
     pub(crate) queue_tasks: Mutex<BTreeMap<QueueId, QueueTaskEntry>>,
-    pub(crate) push_queues: watch::Sender<Arc<Vec<Arc<Queue>>>>,
+    pub(crate) push_queues: watch::Sender<Arc<Vec<Arc<QueueDefinition>>>>,
     pub(crate) read_ahead: Arc<ReadAheadBudget>,
-    pub(crate) pusher: OnceLock<Arc<dyn Pusher>>,
-    pub(crate) tasks: OnceLock<Tasks>,
+    pub(crate) pusher: OnceLock<Arc<dyn WebhookPusher>>,
+    pub(crate) tasks: OnceLock<TaskScope>,
     round_robin: AtomicUsize,
 }
 
 /// A running queue task, with the settings and partitions that were last sent to it.
 #[derive(Clone)]
 pub(crate) struct QueueTaskEntry {
-    pub(crate) handle: QueueHandle,
-    pub(crate) queue: Arc<Queue>,
-    pub(crate) led: Vec<LedPartition>,
+    pub(crate) handle: QueueTaskHandle,
+    pub(crate) queue: Arc<QueueDefinition>,
+    pub(crate) led: Vec<LocalLeaderPartition>,
     pub(crate) stop: CancellationToken,
 }
 
-impl Default for QueueRegistry {
+impl Default for QueueTaskRegistry {
     fn default() -> Self {
         Self {
             queue_tasks: Mutex::default(),
@@ -49,18 +49,18 @@ impl Default for QueueRegistry {
     }
 }
 
-impl QueueRegistry {
+impl QueueTaskRegistry {
     pub(crate) fn queue_tasks(&self) -> MutexGuard<'_, BTreeMap<QueueId, QueueTaskEntry>> {
         self.queue_tasks.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The handle of a queue's task, or `None` if this broker runs no task for the queue.
-    pub(crate) fn task_handle(&self, queue: QueueId) -> Option<QueueHandle> {
+    pub(crate) fn task_handle(&self, queue: QueueId) -> Option<QueueTaskHandle> {
         self.queue_tasks().get(&queue).map(|entry| entry.handle.clone())
     }
 
     /// The queues that have a task on this broker.
-    pub(crate) fn active_queues(&self) -> Vec<Arc<Queue>> {
+    pub(crate) fn active_queues(&self) -> Vec<Arc<QueueDefinition>> {
         self.queue_tasks().values().map(|entry| entry.queue.clone()).collect()
     }
 
@@ -69,14 +69,14 @@ impl QueueRegistry {
         self.round_robin.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// The task scope for background work on behalf of workers; `None` until [`super::Queues::serve_queues`]
+    /// The task scope for background work on behalf of workers; `None` until [`super::QueueLayer::serve_queues`]
     /// is called.
-    pub(crate) fn tasks(&self) -> Option<&Tasks> {
+    pub(crate) fn tasks(&self) -> Option<&TaskScope> {
         self.tasks.get()
     }
 
     /// The webhook sender, if one is installed.
-    pub(crate) fn pusher(&self) -> Option<&Arc<dyn Pusher>> {
+    pub(crate) fn pusher(&self) -> Option<&Arc<dyn WebhookPusher>> {
         self.pusher.get()
     }
 }

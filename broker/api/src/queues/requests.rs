@@ -5,18 +5,18 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use engine::queue::Queue;
+use engine::queue::QueueDefinition;
 use wire::api_error::ApiError;
 use wire::ids::PartitionIndex;
 use wire::record::OwnedRecord;
 
 use crate::access::spans::SpanAttributes;
-use crate::queues::push_endpoint::EndpointReport;
+use crate::queues::push_endpoint::WebhookHealthReport;
 
 /// Settings to apply to a queue. A field that is `None` keeps its current value, or takes its default in a
 /// new queue.
 #[derive(Debug, Clone, Default)]
-pub struct QueueUpdate {
+pub struct QueueSettingsUpdate {
     /// Topic names or patterns. Empty keeps the current topics.
     pub topics: Vec<String>,
     /// The queue mode: `queue` or `keyed-queue`.
@@ -38,12 +38,12 @@ pub struct QueueUpdate {
     /// Filter expression that records must match to be delivered. An empty string removes it.
     pub filter: Option<String>,
     /// Settings for pushing the records to a webhook endpoint or another topic.
-    pub push: Option<PushUpdate>,
+    pub push: Option<PushSettingsUpdate>,
 }
 
-/// Push settings to apply to a queue. As in [`QueueUpdate`], a field that is `None` keeps its current value.
+/// Push settings to apply to a queue. As in [`QueueSettingsUpdate`], a field that is `None` keeps its current value.
 #[derive(Clone, Default)]
-pub struct PushUpdate {
+pub struct PushSettingsUpdate {
     /// The endpoint URL.
     pub url: Option<String>,
     /// Headers added to each request. `None` keeps the current headers.
@@ -62,7 +62,7 @@ pub struct PushUpdate {
     pub probe_every: Option<Duration>,
 }
 
-impl fmt::Debug for PushUpdate {
+impl fmt::Debug for PushSettingsUpdate {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { url, headers, batch, rate, timeout, max_in_flight, connect_timeout, probe_every } = self;
         // Header values may be secrets, so only the names are shown.
@@ -94,7 +94,7 @@ pub struct PutQueueRequest {
     /// The queue name.
     pub name: String,
     /// The settings to apply.
-    pub update: QueueUpdate,
+    pub update: QueueSettingsUpdate,
     /// Only validate the request; change nothing.
     pub dry_run: bool,
 }
@@ -122,20 +122,20 @@ pub struct ListQueuesRequest {
 pub struct QueueDescription {
     /// The queue and its settings. Includes signing secrets, which frontends reveal only if
     /// [`QueueDescription::new_secrets`] is set.
-    pub queue: Arc<Queue>,
+    pub queue: Arc<QueueDefinition>,
     /// True only in the response to the request that generated the signing secrets.
     pub new_secrets: bool,
     /// One entry per partition that the queue reads, ordered by topic and partition. Empty in list responses.
-    pub partitions: Vec<QueuePartition>,
+    pub partitions: Vec<QueuePartitionDescription>,
     /// The health of the queue's webhook endpoint.
-    pub endpoint: Option<EndpointReport>,
+    pub endpoint: Option<WebhookHealthReport>,
     /// Number of dead letters that have been neither redriven nor dropped.
     pub dead_letter_count: u64,
 }
 
 /// One partition of a queue.
 #[derive(Debug, Clone)]
-pub struct QueuePartition {
+pub struct QueuePartitionDescription {
     /// Name of the topic.
     pub topic: String,
     /// The partition.

@@ -14,11 +14,13 @@ use wire::ids::{BrokerId, Offset, PartitionIndex, TopicPartition};
 use wire::record::OwnedRecord;
 use wire::{internal, pb};
 
-use crate::queues::{AckUpdate, DelayedEntry, LeaderQueueReport, QueueReportQuery, Queues};
+use crate::queues::{
+    AdminAckStateChange, DelayedRecordDueEntry, LeaderQueueReport, QueueLayer, QueueReportOptions,
+};
 use crate::routing::peer_rpc::{PEER_RPC_TIMEOUT, encode, malformed_response};
 use crate::{
-    EndpointReport, LeasedRecord, Queue, QueuePartitionStatus, ReceiveRequest, SettleOutcome, Settlement,
-    WebhookAttempt,
+    LeasedRecord, QueueDefinition, QueuePartitionStatus, ReceiveRequest, SettleOutcome, Settlement,
+    WebhookAttempt, WebhookHealthReport,
 };
 
 pub(crate) const RECEIVE: u8 = 10;
@@ -29,7 +31,7 @@ pub(crate) const LIST_DELAYED: u8 = 14;
 pub(crate) const UPDATE_ACKS: u8 = 15;
 
 /// Handles a queue RPC from another broker.
-pub(crate) async fn handle_rpc(api: &Queues, method: u8, body: Bytes) -> Result<Bytes, String> {
+pub(crate) async fn handle_rpc(api: &QueueLayer, method: u8, body: Bytes) -> Result<Bytes, String> {
     let decode_error = |error: prost::DecodeError| error.to_string();
     Ok(match method {
         RECEIVE => {
@@ -69,7 +71,7 @@ pub(crate) async fn handle_rpc(api: &Queues, method: u8, body: Bytes) -> Result<
             let request = internal::QueueStandingRequest::decode(body).map_err(decode_error)?;
             let tp = TopicPartition { topic: request.topic, partition: PartitionIndex(request.partition) };
             let record = request.offset.map(|offset| (tp, Offset(offset)));
-            let query = QueueReportQuery { record, with_acked: request.with_done };
+            let query = QueueReportOptions { record, with_acked: request.with_done };
             encode(match find_queue(api, &request.queue) {
                 Ok(queue) => Ok(report_to_proto(api.local_queue_report(&queue, &query).await)),
                 Err(error) => Err(error),
@@ -82,7 +84,8 @@ pub(crate) async fn handle_rpc(api: &Queues, method: u8, body: Bytes) -> Result<
         _ => {
             let request = internal::QueueMarkRequest::decode(body).map_err(decode_error)?;
             let tp = TopicPartition { topic: request.topic, partition: PartitionIndex(request.partition) };
-            let update = request.seek.map_or(AckUpdate::Ack(request.done), AckUpdate::Seek);
+            let update =
+                request.seek.map_or(AdminAckStateChange::Ack(request.done), AdminAckStateChange::Seek);
             encode(
                 api.update_acks_local(&request.queue, &tp, update)
                     .await
@@ -93,7 +96,7 @@ pub(crate) async fn handle_rpc(api: &Queues, method: u8, body: Bytes) -> Result<
 }
 
 async fn list_delayed(
-    api: &Queues,
+    api: &QueueLayer,
     request: internal::QueueSoonRequest,
 ) -> Result<internal::QueueSoonResponse, ApiError> {
     let queue = find_queue(api, &request.queue)?;
@@ -102,7 +105,7 @@ async fn list_delayed(
         true => api.failed_scheduled_local(limit),
         false => api.list_delayed_local(queue.id, (request.from_ms, request.offset), limit).await,
     };
-    let record = |(due_ms, partition, offset): DelayedEntry| internal::SoonRecord {
+    let record = |(due_ms, partition, offset): DelayedRecordDueEntry| internal::SoonRecord {
         due_ms,
         partition: partition.0,
         offset,
@@ -111,7 +114,7 @@ async fn list_delayed(
 }
 
 /// Looks up a queue by name. This broker's metadata may lag behind the caller's, so a miss is retriable.
-fn find_queue(api: &Queues, name: &str) -> Result<Arc<Queue>, ApiError> {
+fn find_queue(api: &QueueLayer, name: &str) -> Result<Arc<QueueDefinition>, ApiError> {
     let queue = api.find_queue(&api.access.deps().metadata.image(), name);
     queue.ok_or_else(|| {
         ApiError::new(ErrorCode::NotReady, "the queue is not in this broker's metadata yet")
@@ -119,7 +122,7 @@ fn find_queue(api: &Queues, name: &str) -> Result<Arc<Queue>, ApiError> {
     })
 }
 
-impl Queues {
+impl QueueLayer {
     pub(crate) async fn receive_remote(
         &self,
         broker: BrokerId,
@@ -185,7 +188,7 @@ impl Queues {
         &self,
         broker: BrokerId,
         queue: &str,
-        query: &QueueReportQuery,
+        query: &QueueReportOptions,
         deadline: Instant,
     ) -> Result<LeaderQueueReport, ApiError> {
         let (tp, offset) = query.record.clone().unzip();
@@ -208,7 +211,7 @@ impl Queues {
         limit: usize,
         failed_only: bool,
         deadline: Instant,
-    ) -> Result<Vec<DelayedEntry>, ApiError> {
+    ) -> Result<Vec<DelayedRecordDueEntry>, ApiError> {
         let limit = u32::try_from(limit).unwrap_or(u32::MAX);
         let rpc_request =
             internal::QueueSoonRequest { queue: queue.to_owned(), from_ms, offset, limit, failed_only };
@@ -224,12 +227,12 @@ impl Queues {
         broker: BrokerId,
         queue: &str,
         tp: &TopicPartition,
-        update: AckUpdate,
+        update: AdminAckStateChange,
         deadline: Instant,
     ) -> Result<(), ApiError> {
         let (seek, done) = match update {
-            AckUpdate::Seek(offset) => (Some(offset), Vec::new()),
-            AckUpdate::Ack(offsets) => (None, offsets),
+            AdminAckStateChange::Seek(offset) => (Some(offset), Vec::new()),
+            AdminAckStateChange::Ack(offsets) => (None, offsets),
         };
         let (queue, topic) = (queue.to_owned(), tp.topic.clone());
         let rpc_request = internal::QueueMarkRequest { queue, topic, partition: tp.partition.0, seek, done };
@@ -345,8 +348,8 @@ fn settled_to_proto(results: Vec<Result<(), ApiError>>) -> pb::SettleResponse {
     pb::SettleResponse { refused: rejected.collect() }
 }
 
-impl From<EndpointReport> for pb::EndpointState {
-    fn from(report: EndpointReport) -> Self {
+impl From<WebhookHealthReport> for pb::EndpointState {
+    fn from(report: WebhookHealthReport) -> Self {
         Self {
             circuit: if report.is_circuit_open { "open" } else { "closed" }.to_owned(),
             in_flight: report.in_flight,
@@ -369,7 +372,7 @@ impl From<WebhookAttempt> for pb::DeliveryAttempt {
     }
 }
 
-fn endpoint_from_proto(state: pb::EndpointState) -> EndpointReport {
+fn endpoint_from_proto(state: pb::EndpointState) -> WebhookHealthReport {
     let attempt = |attempt: pb::DeliveryAttempt| WebhookAttempt {
         time_ms: attempt.time_ms,
         id: attempt.id,
@@ -379,7 +382,7 @@ fn endpoint_from_proto(state: pb::EndpointState) -> EndpointReport {
         fault: attempt.fault,
         response_body: attempt.answer,
     };
-    EndpointReport {
+    WebhookHealthReport {
         is_circuit_open: state.circuit == "open",
         in_flight: state.in_flight,
         window: state.window,

@@ -11,11 +11,11 @@ use wire::error_code::ErrorCode;
 use wire::ids::{BrokerId, Offset, PartitionIndex, TopicPartition};
 
 use crate::groups::{OffsetRangeQuery, compute_reset};
-use crate::queues::Queues;
+use crate::queues::QueueLayer;
 use crate::queues::actor::command::QueueCommand;
 use crate::queues::actor::partition::not_leader_error;
 use crate::routing::lookup;
-use crate::{Operation, PartitionReset, RequestContext, ResetTarget};
+use crate::{Operation, PartitionResetResult, RequestContext, ResetTarget};
 
 /// A request to reset a queue to a position. Records from that position on are delivered, even if they were
 /// acknowledged before; earlier records are skipped.
@@ -39,19 +39,19 @@ pub struct PartitionSeekResult {
     /// The partition.
     pub partition: PartitionIndex,
     /// The ack floor before the seek, and the offset at which delivery resumes.
-    pub result: Result<PartitionReset, ApiError>,
+    pub result: Result<PartitionResetResult, ApiError>,
 }
 
 /// An administrative change to a queue's ack state in one partition, applied by the partition leader.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum AckUpdate {
+pub(crate) enum AdminAckStateChange {
     /// Resets the queue to this offset.
     Seek(u64),
     /// Acknowledges these offsets without a lease.
     Ack(Vec<u64>),
 }
 
-impl Queues {
+impl QueueLayer {
     /// Resets the offsets of a queue. This invalidates outstanding leases.
     ///
     /// # Errors
@@ -107,7 +107,7 @@ impl Queues {
                                     self.update_acks(
                                         &request.name,
                                         &tp,
-                                        AckUpdate::Seek(reset.after.0),
+                                        AdminAckStateChange::Seek(reset.after.0),
                                         deadline,
                                     )
                                     .await
@@ -131,7 +131,7 @@ impl Queues {
         offsets: Vec<u64>,
         deadline: Instant,
     ) -> Result<(), ApiError> {
-        self.update_acks(queue, tp, AckUpdate::Ack(offsets), deadline).await
+        self.update_acks(queue, tp, AdminAckStateChange::Ack(offsets), deadline).await
     }
 
     /// Applies an update to the ack state of a partition, forwarding it to the leader if necessary.
@@ -139,7 +139,7 @@ impl Queues {
         &self,
         queue: &str,
         tp: &TopicPartition,
-        update: AckUpdate,
+        update: AdminAckStateChange,
         deadline: Instant,
     ) -> Result<(), ApiError> {
         let image = self.access.deps().metadata.image();
@@ -159,15 +159,15 @@ impl Queues {
         &self,
         queue: &str,
         tp: &TopicPartition,
-        update: AckUpdate,
+        update: AdminAckStateChange,
     ) -> Result<(), ApiError> {
         let queue = self.find_queue(&self.access.deps().metadata.image(), queue);
         let task =
             queue.and_then(|queue| self.registry.task_handle(queue.id)).ok_or_else(not_leader_error)?;
         let (reply, response) = oneshot::channel();
         let command = match update {
-            AckUpdate::Seek(offset) => QueueCommand::Seek(tp.clone(), offset, reply),
-            AckUpdate::Ack(offsets) => QueueCommand::ForceAck(tp.clone(), offsets, reply),
+            AdminAckStateChange::Seek(offset) => QueueCommand::Seek(tp.clone(), offset, reply),
+            AdminAckStateChange::Ack(offsets) => QueueCommand::ForceAck(tp.clone(), offsets, reply),
         };
         task.send(command).await;
         response.await.ok().and_then(|mut results| results.pop()).unwrap_or_else(|| Err(not_leader_error()))

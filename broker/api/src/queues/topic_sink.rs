@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use engine::metadata::image::{MetadataImage, Topic};
-use engine::queue::Queue;
+use engine::queue::QueueDefinition;
 use futures::future::{BoxFuture, join_all};
 use tokio::time::Instant;
 use wire::api_error::ApiError;
@@ -16,13 +16,15 @@ use wire::ids::PartitionIndex;
 use wire::limits::{ENTRY_BYTES_MAX, INFLATED_REQUEST_BYTES_MAX};
 use wire::murmur2::partition_for_key;
 
-use crate::queues::Queues;
+use crate::queues::QueueLayer;
 use crate::queues::actor::partition::not_leader_error;
 use crate::queues::requests::LeasedRecord;
 use crate::records::append::ValidatedBatches;
 use crate::records::idempotency::IdempotencyKey;
 use crate::records::produce_types::WriteOptions;
-use crate::{Acks, PlainRecord, ProduceItem, ProduceOutcome, ProducePayload, RoutingScope};
+use crate::{
+    Acks, PartitionProduceOutcome, PartitionRoutingScope, ProduceItem, ProducePayload, UnencodedRecord,
+};
 
 /// Upper bound on the per-batch overhead in a Raft log entry, in bytes.
 const BATCH_OVERHEAD_BYTES: usize = 64;
@@ -31,9 +33,9 @@ const BATCH_OVERHEAD_BYTES: usize = 64;
 const STICKY_OFFSET_WINDOW: u64 = 1_024;
 
 /// Validated batches, with the indexes of their records in the input.
-type IndexedBatches = (Vec<usize>, ValidatedBatches);
+type BatchesWithRecordIndexes = (Vec<usize>, ValidatedBatches);
 
-impl Queues {
+impl QueueLayer {
     /// Writes records of a queue to a topic, exactly once even if retried. Returns one result per record.
     ///
     /// Keys, values, headers and timestamps are preserved, and so is the order per key: once a record fails,
@@ -43,7 +45,7 @@ impl Queues {
     /// The records may be written even if the future is dropped.
     pub fn copy_to_topic(
         &self,
-        queue: &Queue,
+        queue: &QueueDefinition,
         topic: &str,
         records: &[LeasedRecord],
         deadline: Instant,
@@ -57,7 +59,7 @@ impl Queues {
                 Err(error) => return vec![Err(error); records.len()],
             };
             let (mut results, mut blocked_keys) = (vec![Ok(()); records.len()], BTreeSet::new());
-            let mut by_partition: BTreeMap<PartitionIndex, Vec<IndexedBatches>> = BTreeMap::new();
+            let mut by_partition: BTreeMap<PartitionIndex, Vec<BatchesWithRecordIndexes>> = BTreeMap::new();
             for (index, record) in records.iter().enumerate() {
                 let key = record.record.key.as_ref();
                 let is_blocked = key.is_some_and(|key| blocked_keys.contains(key));
@@ -88,10 +90,10 @@ impl Queues {
     async fn write_in_order(
         &self,
         image: &MetadataImage,
-        batches: Vec<IndexedBatches>,
+        batches: Vec<BatchesWithRecordIndexes>,
         deadline: Instant,
     ) -> Vec<(usize, Result<(), ApiError>)> {
-        let options = WriteOptions { acks: Acks::All, reach: RoutingScope::Cluster, deadline };
+        let options = WriteOptions { acks: Acks::All, reach: PartitionRoutingScope::Cluster, deadline };
         let (mut results, mut result) = (Vec::new(), Ok(()));
         for (indexes, part) in merge_into_entries(batches) {
             if result.is_ok() {
@@ -105,7 +107,7 @@ impl Queues {
     fn prepare_copy(
         &self,
         image: &MetadataImage,
-        queue: &Queue,
+        queue: &QueueDefinition,
         target: &Topic,
         LeasedRecord { topic, partition, record, .. }: &LeasedRecord,
     ) -> Result<ValidatedBatches, ApiError> {
@@ -124,19 +126,19 @@ impl Queues {
                 PartitionIndex(u32::try_from(slot).unwrap_or_default())
             }
         };
-        let plain = PlainRecord {
+        let plain = UnencodedRecord {
             key: record.key.clone(),
             value: record.value.clone(),
             headers: record.headers.clone(),
             timestamp_ms: record.timestamp_ms,
-            ..PlainRecord::default()
+            ..UnencodedRecord::default()
         };
         let payload = ProducePayload::Records(vec![plain]);
         let item = ProduceItem { topic: target.name.clone(), partition: Some(target_partition), payload };
         let mut inflate_budget = INFLATED_REQUEST_BYTES_MAX;
         match self.records.prepare_item(image, (0, item), Some(&key), &mut inflate_budget).pop() {
             Some(Ok(checked)) => Ok(checked),
-            Some(Err(ProduceOutcome { result: Err(error), .. })) => Err(error),
+            Some(Err(PartitionProduceOutcome { result: Err(error), .. })) => Err(error),
             _ => Err(not_leader_error()),
         }
     }
@@ -148,8 +150,8 @@ fn blocked_by_key() -> ApiError {
 }
 
 /// Merges batches for one partition into parts that each fit into one Raft log entry.
-fn merge_into_entries(batches: Vec<IndexedBatches>) -> Vec<IndexedBatches> {
-    let (mut parts, mut remaining) = (Vec::<IndexedBatches>::new(), 0);
+fn merge_into_entries(batches: Vec<BatchesWithRecordIndexes>) -> Vec<BatchesWithRecordIndexes> {
+    let (mut parts, mut remaining) = (Vec::<BatchesWithRecordIndexes>::new(), 0);
     for (indexes, batch) in batches {
         let bytes = batch.bytes() + BATCH_OVERHEAD_BYTES;
         match parts.last_mut() {

@@ -37,10 +37,10 @@ pub(crate) fn check_targets(
 #[cfg(test)]
 mod tests {
     use engine::group::Subscription;
-    use engine::metadata::command::{Command, StoredQueue};
+    use engine::metadata::command::{Command, SerializedQueue};
     use engine::metadata::feature_level;
     use engine::metadata::state::testing::{MetadataFixture, new_topic};
-    use engine::queue::{PushSettings, Queue, QueueId};
+    use engine::queue::{PushSettings, QueueDefinition, QueueId};
     use wire::ids::GroupId;
 
     use super::*;
@@ -59,8 +59,8 @@ mod tests {
         }
         for (number, (from, to)) in (1..).zip([("a", "b"), ("b", "c")]) {
             let (id, name) = (QueueId(uuid::Uuid::from_u128(number)), GroupId(format!("{from}-{to}")));
-            let queue = Queue { id, name, version: 1, created_ms: 0, settings: route(from, to) };
-            cluster.apply_ok(Command::PutQueue(StoredQueue::new(&queue).unwrap()));
+            let queue = QueueDefinition { id, name, version: 1, created_ms: 0, settings: route(from, to) };
+            cluster.apply_ok(Command::PutQueue(SerializedQueue::new(&queue).unwrap()));
         }
         let check = |name: &str, from: &str, to: &str| {
             check_targets(cluster.state.image(), name, &route(from, to)).map_err(|error| error.message)
@@ -75,8 +75,8 @@ mod tests {
 
     fn put(name: &str, version: u64, settings: QueueSettings) -> Command {
         let id = QueueId(uuid::Uuid::from_u128(name.bytes().map(u128::from).sum()));
-        let queue = Queue { id, name: GroupId(name.to_owned()), version, created_ms: 0, settings };
-        Command::PutQueue(StoredQueue::new(&queue).unwrap())
+        let queue = QueueDefinition { id, name: GroupId(name.to_owned()), version, created_ms: 0, settings };
+        Command::PutQueue(SerializedQueue::new(&queue).unwrap())
     }
 
     #[test]

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use engine::queue::{OffsetRanges, Queue};
+use engine::queue::{OffsetRanges, QueueDefinition};
 use engine::security::ResourceKind;
 use futures::future::BoxFuture;
 use tokio::time::Instant;
@@ -13,8 +13,8 @@ use wire::ids::{Offset, TopicIdPartition, TopicPartition};
 use wire::record::OwnedRecord;
 
 use crate::queues::dead_letters::DeadLetterState;
-use crate::queues::describe::{LeaderQueueReport, QueueReportQuery};
-use crate::queues::{Queues, delayed};
+use crate::queues::describe::{LeaderQueueReport, QueueReportOptions};
+use crate::queues::{QueueLayer, delayed};
 use crate::routing::lookup;
 use crate::{Operation, RequestContext};
 
@@ -25,16 +25,16 @@ const DLQ_LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A record and its processing history.
 #[derive(Debug, Clone)]
-pub struct TracedRecord {
+pub struct RecordWithHistory {
     /// The record.
     pub record: Arc<OwnedRecord>,
     /// The steps in chronological order, as far as that is known.
-    pub steps: Vec<TraceStep>,
+    pub steps: Vec<RecordHistoryEvent>,
 }
 
 /// One event in the history of a record.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct TraceStep {
+pub struct RecordHistoryEvent {
     /// When the event happened, in Unix milliseconds; 0 if unknown.
     pub time_ms: i64,
     /// The group or queue that the event belongs to; empty for events of the topic itself.
@@ -43,7 +43,7 @@ pub struct TraceStep {
     pub description: String,
 }
 
-impl Queues {
+impl QueueLayer {
     /// Reads a record and reports its status in every consumer group and queue that the caller may see.
     ///
     /// # Errors
@@ -53,7 +53,7 @@ impl Queues {
         context: &RequestContext,
         tp: TopicPartition,
         offset: Offset,
-    ) -> BoxFuture<'_, Result<TracedRecord, ApiError>> {
+    ) -> BoxFuture<'_, Result<RecordWithHistory, ApiError>> {
         let (deadline, context) = (context.deadline, context.clone());
         self.access.run_admitted(
             self.access.admit(&context, Operation::TraceRecord, &[&tp.topic]),
@@ -69,7 +69,7 @@ impl Queues {
                         format!("{tp} has no record at offset {offset}"),
                     )
                 })?;
-                let step = |time_ms, group: &str, description: String| TraceStep {
+                let step = |time_ms, group: &str, description: String| RecordHistoryEvent {
                     time_ms,
                     group: group.to_owned(),
                     description,
@@ -92,8 +92,8 @@ impl Queues {
                         steps.push(step(0, &name.0, description.to_owned()));
                     }
                 }
-                let query = QueueReportQuery { record: Some((tp.clone(), offset)), with_acked: true };
-                let reads_topic = |queue: &&Arc<Queue>| {
+                let query = QueueReportOptions { record: Some((tp.clone(), offset)), with_acked: true };
+                let reads_topic = |queue: &&Arc<QueueDefinition>| {
                     queue.settings.topics.covers(&topic.name) && is_visible(&queue.name.0)
                 };
                 for queue in image.queues.values().filter(reads_topic) {
@@ -126,7 +126,7 @@ impl Queues {
                         }
                     }
                 }
-                Ok(TracedRecord { record: Arc::new(record), steps })
+                Ok(RecordWithHistory { record: Arc::new(record), steps })
             },
         )
     }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use engine::group::{SUBSCRIPTIONS_MAX, Subscription};
 use engine::metadata::image::MetadataImage;
 use engine::queue::{PushSettings, QueueSettings, Secret};
-use engine::queue::{QueueMode, QueueStart, TOPIC_URL_PREFIX};
+use engine::queue::{QueueMode, QueueStartPosition, TOPIC_URL_PREFIX};
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::GroupId;
@@ -14,7 +14,7 @@ use wire::topic_name;
 use wire::topic_pattern::TopicPattern;
 
 use crate::groups;
-use crate::queues::requests::{PushUpdate, QueueUpdate};
+use crate::queues::requests::{PushSettingsUpdate, QueueSettingsUpdate};
 use crate::records::fetch_filter::parse_filter;
 
 /// Allowed lease durations.
@@ -75,7 +75,7 @@ fn millis_u32(duration: Duration) -> u32 {
 pub(crate) fn apply_update(
     image: &MetadataImage,
     mut settings: QueueSettings,
-    update: QueueUpdate,
+    update: QueueSettingsUpdate,
     is_new: bool,
 ) -> Result<QueueSettings, ApiError> {
     if !update.topics.is_empty() {
@@ -90,8 +90,8 @@ pub(crate) fn apply_update(
         settings.mode = parse_mode(&text, (!is_new).then_some(settings.mode))?;
     }
     settings.start = match (update.start.as_deref(), is_new) {
-        (Some("earliest"), true) => QueueStart::Earliest,
-        (Some("latest"), true) => QueueStart::Latest,
+        (Some("earliest"), true) => QueueStartPosition::Earliest,
+        (Some("latest"), true) => QueueStartPosition::Latest,
         (Some(other), true) => {
             let truncated: String = other.chars().take(60).collect();
             return Err(invalid(format!("invalid start position {truncated:?}: must be earliest or latest"))
@@ -101,7 +101,7 @@ pub(crate) fn apply_update(
             return Err(invalid("the start position of an existing queue cannot be changed")
                 .hint("seek to the desired position instead"));
         }
-        (None, true) if update.push.is_some() => QueueStart::Latest,
+        (None, true) if update.push.is_some() => QueueStartPosition::Latest,
         (None, _) => settings.start,
     };
     if let Some(duration) = update.lease {
@@ -149,7 +149,7 @@ pub(crate) fn apply_update(
 /// Parses a queue mode. `current` is the mode of the existing queue, which cannot be changed.
 fn parse_mode(text: &str, current: Option<QueueMode>) -> Result<QueueMode, ApiError> {
     let mode = match text {
-        "queue" => QueueMode::Queue,
+        "queue" => QueueMode::QueueDefinition,
         "keyed-queue" | "keyed_queue" => QueueMode::KeyedQueue,
         other => {
             let truncated: String = other.chars().take(60).collect();
@@ -211,7 +211,7 @@ fn check_dlq_topic(image: &MetadataImage, settings: &QueueSettings) -> Result<()
 }
 
 /// Applies an update to the push settings and performs the checks that need no DNS lookup.
-fn apply_push_update(mut push: PushSettings, update: PushUpdate) -> Result<PushSettings, ApiError> {
+fn apply_push_update(mut push: PushSettings, update: PushSettingsUpdate) -> Result<PushSettings, ApiError> {
     let was_topic = push.url.starts_with(TOPIC_URL_PREFIX);
     match update.url.as_ref().map(|url| url.starts_with(TOPIC_URL_PREFIX)) {
         // Routes use the maximum batch size, because no external endpoint has to parse the request.
@@ -277,56 +277,87 @@ mod tests {
     use engine::metadata::command::Command;
     use engine::metadata::state::testing::{MetadataFixture, new_topic};
 
-    fn check(update: QueueUpdate) -> Result<QueueSettings, ErrorCode> {
+    fn check(update: QueueSettingsUpdate) -> Result<QueueSettings, ErrorCode> {
         let mut cluster = MetadataFixture::with_brokers(1);
         cluster.apply_ok(Command::CreateTopic(new_topic(1, "orders.dlq", 1, 1)));
         let topics = if update.topics.is_empty() { vec!["orders".to_owned()] } else { update.topics.clone() };
-        apply_update(cluster.state.image(), QueueSettings::default(), QueueUpdate { topics, ..update }, true)
-            .map_err(|error| error.code)
+        apply_update(
+            cluster.state.image(),
+            QueueSettings::default(),
+            QueueSettingsUpdate { topics, ..update },
+            true,
+        )
+        .map_err(|error| error.code)
     }
 
     #[test]
     fn update_yields_settings_or_specific_error_code() {
         let text = |text: &str| Some(text.to_owned());
-        let dlq =
-            QueueUpdate { max_attempts: Some(3), dead_letters: text("orders.dlq"), ..QueueUpdate::default() };
+        let dlq = QueueSettingsUpdate {
+            max_attempts: Some(3),
+            dead_letters: text("orders.dlq"),
+            ..QueueSettingsUpdate::default()
+        };
         assert_eq!(check(dlq.clone()).unwrap().max_attempts, 3);
-        let self_consuming = QueueUpdate { topics: vec!["orders.>".into()], ..dlq.clone() };
-        let missing = QueueUpdate { dead_letters: text("no.dlq"), ..dlq.clone() };
-        let no_dlq = QueueUpdate { dead_letters: None, ..dlq };
+        let self_consuming = QueueSettingsUpdate { topics: vec!["orders.>".into()], ..dlq.clone() };
+        let missing = QueueSettingsUpdate { dead_letters: text("no.dlq"), ..dlq.clone() };
+        let no_dlq = QueueSettingsUpdate { dead_letters: None, ..dlq };
         for update in [self_consuming, missing, no_dlq] {
             assert_eq!(check(update), Err(ErrorCode::NoDeadLetterTopic));
         }
         let rejected = [
-            (QueueUpdate { mode: text("stream"), ..QueueUpdate::default() }, ErrorCode::InvalidRequest),
-            (QueueUpdate { start: text("@-1h"), ..QueueUpdate::default() }, ErrorCode::InvalidRequest),
             (
-                QueueUpdate { lease: Some(Duration::from_millis(999)), ..QueueUpdate::default() },
+                QueueSettingsUpdate { mode: text("stream"), ..QueueSettingsUpdate::default() },
                 ErrorCode::InvalidRequest,
             ),
             (
-                QueueUpdate { initial_backoff: Some(Duration::from_hours(1)), ..QueueUpdate::default() },
+                QueueSettingsUpdate { start: text("@-1h"), ..QueueSettingsUpdate::default() },
                 ErrorCode::InvalidRequest,
             ),
-            (QueueUpdate { filter: text("key ="), ..QueueUpdate::default() }, ErrorCode::InvalidFilter),
             (
-                QueueUpdate { topics: vec!["a b".into()], ..QueueUpdate::default() },
+                QueueSettingsUpdate {
+                    lease: Some(Duration::from_millis(999)),
+                    ..QueueSettingsUpdate::default()
+                },
+                ErrorCode::InvalidRequest,
+            ),
+            (
+                QueueSettingsUpdate {
+                    initial_backoff: Some(Duration::from_hours(1)),
+                    ..QueueSettingsUpdate::default()
+                },
+                ErrorCode::InvalidRequest,
+            ),
+            (
+                QueueSettingsUpdate { filter: text("key ="), ..QueueSettingsUpdate::default() },
+                ErrorCode::InvalidFilter,
+            ),
+            (
+                QueueSettingsUpdate { topics: vec!["a b".into()], ..QueueSettingsUpdate::default() },
                 ErrorCode::InvalidTopicName,
             ),
             (
-                QueueUpdate { push: Some(PushUpdate::default()), ..QueueUpdate::default() },
+                QueueSettingsUpdate {
+                    push: Some(PushSettingsUpdate::default()),
+                    ..QueueSettingsUpdate::default()
+                },
                 ErrorCode::InvalidEndpoint,
             ),
         ];
         for (update, code) in rejected {
             assert_eq!(check(update.clone()), Err(code), "{update:?}");
         }
-        let push = PushUpdate { url: text("https://example.com"), ..PushUpdate::default() };
-        let settings = check(QueueUpdate { push: Some(push), ..QueueUpdate::default() }).unwrap();
-        assert_eq!(settings.start, QueueStart::Latest, "a subscription should default to new records only");
+        let push = PushSettingsUpdate { url: text("https://example.com"), ..PushSettingsUpdate::default() };
+        let settings =
+            check(QueueSettingsUpdate { push: Some(push), ..QueueSettingsUpdate::default() }).unwrap();
+        assert_eq!(
+            settings.start,
+            QueueStartPosition::Latest,
+            "a subscription should default to new records only"
+        );
         let switched =
             ["topic:copy", "https://example.com"].into_iter().fold(PushSettings::default(), |push, url| {
-                let update = PushUpdate { url: text(url), ..PushUpdate::default() };
+                let update = PushSettingsUpdate { url: text(url), ..PushSettingsUpdate::default() };
                 apply_push_update(push, update).unwrap()
             });
         assert_eq!(
@@ -335,13 +366,13 @@ mod tests {
             "only routes should default to the maximum batch size"
         );
         let with_options = |connect_timeout, probe_every| {
-            let push = PushUpdate {
+            let push = PushSettingsUpdate {
                 url: text("https://example.com"),
                 connect_timeout,
                 probe_every,
-                ..PushUpdate::default()
+                ..PushSettingsUpdate::default()
             };
-            check(QueueUpdate { push: Some(push), ..QueueUpdate::default() })
+            check(QueueSettingsUpdate { push: Some(push), ..QueueSettingsUpdate::default() })
                 .map(|settings| settings.push.unwrap().terms)
         };
         assert_eq!(with_options(None, Some(Duration::ZERO)).unwrap().probe_every_ms, 0);

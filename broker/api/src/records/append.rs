@@ -8,7 +8,7 @@ use bytes::{Bytes, BytesMut};
 use engine::config::StorageMode;
 use engine::metadata::feature_level;
 use engine::metadata::image::{MetadataImage, Topic};
-use engine::partition::{Acks, ProduceBatches, Receipt, Replica};
+use engine::partition::{Acks, PartitionProduceRequest, ProduceReceipt, Replica};
 use engine::transaction::{ProducerIdentity, untag_producer_id};
 use futures::future::join_all;
 use tokio::time::Instant;
@@ -19,13 +19,13 @@ use wire::limits::INFLATED_REQUEST_BYTES_MAX;
 use wire::murmur2::partition_for_key;
 use wire::record::{BatchHeader, Compression, RecordBatchBuilder, set_append_time, set_transaction};
 
-use crate::PlainRecord;
+use crate::PartitionProduceOutcome;
+use crate::PartitionRoutingScope;
 use crate::ProduceItem;
-use crate::ProduceOutcome;
 use crate::ProducePayload;
-use crate::RoutingScope;
+use crate::UnencodedRecord;
 use crate::invalid;
-use crate::records::Records;
+use crate::records::RecordsLayer;
 use crate::records::coalesce::CoalesceResult;
 use crate::records::idempotency::{DedupMode, IdempotencyKey};
 use crate::records::produce_types::WriteOptions;
@@ -43,7 +43,7 @@ pub(crate) struct ValidatedBatches {
     pub(crate) topic: String,
     pub(crate) partition: PartitionIndex,
     batches: Vec<(BatchHeader, Bytes)>,
-    /// This field and the next three are copied to [`ProduceOutcome`].
+    /// This field and the next three are copied to [`PartitionProduceOutcome`].
     item_index: usize,
     record_indexes: Vec<usize>,
     received_ms: i64,
@@ -95,10 +95,10 @@ impl ValidatedBatches {
     }
 
     /// Combines these batches with the result of their write.
-    pub(crate) fn into_outcome(self, result: Result<Receipt, ApiError>) -> ProduceOutcome {
+    pub(crate) fn into_outcome(self, result: Result<ProduceReceipt, ApiError>) -> PartitionProduceOutcome {
         let Self { topic, partition, item_index, record_indexes, received_ms, append_ms, .. } = self;
         let delayed_ids = Vec::new();
-        ProduceOutcome {
+        PartitionProduceOutcome {
             topic,
             partition,
             item_index,
@@ -111,20 +111,20 @@ impl ValidatedBatches {
     }
 }
 
-impl Records {
+impl RecordsLayer {
     /// Writes an internal record of the broker. Retries with the same idempotency `key` write it only once.
     pub(crate) async fn write_internal_record(
         &self,
         topic: &str,
         partition: Option<PartitionIndex>,
-        record: PlainRecord,
+        record: UnencodedRecord,
         key: &str,
-    ) -> Result<Receipt, ApiError> {
+    ) -> Result<ProduceReceipt, ApiError> {
         let key = IdempotencyKey::new_internal(key)?;
         let deadline = Instant::now() + INTERNAL_WRITE_TIMEOUT;
         let payload = ProducePayload::Records(vec![record]);
         let item = ProduceItem { topic: topic.to_owned(), partition, payload };
-        let options = WriteOptions { acks: Acks::All, reach: RoutingScope::Cluster, deadline };
+        let options = WriteOptions { acks: Acks::All, reach: PartitionRoutingScope::Cluster, deadline };
         let outcome = self.append([(0, item)], Some(&key), options).await.pop();
         outcome.map_or_else(
             || Err(invalid("the request contains no records", "send at least one record")),
@@ -138,7 +138,7 @@ impl Records {
         items: impl IntoIterator<Item = (usize, ProduceItem)> + Send,
         key: Option<&IdempotencyKey>,
         options: WriteOptions,
-    ) -> Vec<ProduceOutcome> {
+    ) -> Vec<PartitionProduceOutcome> {
         let image = self.access.deps().metadata.image();
         let mut decompress_budget = INFLATED_REQUEST_BYTES_MAX;
         let mut items: Vec<_> = items.into_iter().collect();
@@ -153,7 +153,7 @@ impl Records {
             .into_iter()
             .flat_map(|item| self.prepare_item(&image, item, key, &mut decompress_budget))
             .collect();
-        if options.reach == RoutingScope::Cluster {
+        if options.reach == PartitionRoutingScope::Cluster {
             return self.submit_in_partition_order(&image, prepared, options).await;
         }
         let writes = prepared.into_iter().map(|entry| async {
@@ -171,7 +171,7 @@ impl Records {
         image: &MetadataImage,
         validated: ValidatedBatches,
         options: WriteOptions,
-    ) -> ProduceOutcome {
+    ) -> PartitionProduceOutcome {
         let ValidatedBatches {
             topic,
             partition,
@@ -182,8 +182,8 @@ impl Records {
             append_ms,
             dedup,
         } = validated;
-        let produce = ProduceBatches { batches, acks: options.acks, deadline: options.deadline };
-        let outcome = |result| ProduceOutcome {
+        let produce = PartitionProduceRequest { batches, acks: options.acks, deadline: options.deadline };
+        let outcome = |result| PartitionProduceOutcome {
             topic: topic.clone(),
             partition,
             item_index,
@@ -211,8 +211,12 @@ impl Records {
         };
         let result = match (producer_check, options.reach) {
             (Err(error), _) => Err(error),
-            (Ok(()), RoutingScope::Broker) => self.produce_local(image, &topic, partition, produce).await,
-            (Ok(()), RoutingScope::Cluster) => self.produce_at_leader(&topic, partition, &produce).await,
+            (Ok(()), PartitionRoutingScope::Broker) => {
+                self.produce_local(image, &topic, partition, produce).await
+            }
+            (Ok(()), PartitionRoutingScope::Cluster) => {
+                self.produce_at_leader(&topic, partition, &produce).await
+            }
         };
         let result = match idempotent_batch {
             Some((_, sent)) => {
@@ -241,8 +245,8 @@ impl Records {
         image: &MetadataImage,
         topic: &str,
         partition: PartitionIndex,
-        produce: ProduceBatches,
-    ) -> Result<Receipt, ApiError> {
+        produce: PartitionProduceRequest,
+    ) -> Result<ProduceReceipt, ApiError> {
         let replica = self.routing.replica(image, self.routing.topic(image, topic)?, partition)?;
         let mut receipt = match transactional_producer(&produce) {
             Some(producer) => self.produce_in_transaction(&replica, producer, produce).await?,
@@ -261,8 +265,8 @@ impl Records {
         &self,
         replica: &Replica,
         producer: ProducerIdentity,
-        produce: ProduceBatches,
-    ) -> Result<Receipt, ApiError> {
+        produce: PartitionProduceRequest,
+    ) -> Result<ProduceReceipt, ApiError> {
         let deadline = produce.deadline;
         let partition_id = replica.topic_partition();
         let metadata = &self.access.deps().metadata;
@@ -300,7 +304,7 @@ impl Records {
     pub(crate) async fn check_producer_ids_issued(
         &self,
         image: &MetadataImage,
-        produce: &ProduceBatches,
+        produce: &PartitionProduceRequest,
     ) -> Result<(), ApiError> {
         let producers = produce.batches.iter().filter_map(|(header, _)| header.producer());
         match producers.map(|producer| producer.id).max_by_key(|id| untag_producer_id(*id)) {
@@ -338,7 +342,7 @@ impl Records {
         (item_index, item): (usize, ProduceItem),
         key: Option<&IdempotencyKey>,
         decompress_budget: &mut usize,
-    ) -> Vec<Result<ValidatedBatches, ProduceOutcome>> {
+    ) -> Vec<Result<ValidatedBatches, PartitionProduceOutcome>> {
         let record_count = match &item.payload {
             ProducePayload::Batches(_) => 0,
             ProducePayload::Records(records) => records.len(),
@@ -352,7 +356,7 @@ impl Records {
                 self.access.metrics().record_failed(error.code, records);
                 let (record_indexes, received_ms) = ((0..record_count).collect(), self.access.now_ms());
                 let (item_index, append_ms, result, delayed_ids) = (item_index, None, Err(error), Vec::new());
-                vec![Err(ProduceOutcome {
+                vec![Err(PartitionProduceOutcome {
                     topic,
                     partition,
                     item_index,
@@ -419,7 +423,7 @@ impl Records {
         &self,
         topic: &Topic,
         partition: Option<PartitionIndex>,
-        record: &PlainRecord,
+        record: &UnencodedRecord,
     ) -> Result<(), ApiError> {
         self.build_batches(topic, partition, vec![record.clone()], None).map(drop)
     }
@@ -429,7 +433,7 @@ impl Records {
         &self,
         topic: &Topic,
         partition: Option<PartitionIndex>,
-        records: Vec<PlainRecord>,
+        records: Vec<UnencodedRecord>,
         key: Option<(&IdempotencyKey, usize)>,
     ) -> Result<Vec<ValidatedBatches>, ApiError> {
         if records.is_empty() {
@@ -516,7 +520,7 @@ fn check_transactional_batches(
 }
 
 /// Returns the producer's id and epoch if the batches are transactional.
-fn transactional_producer(produce: &ProduceBatches) -> Option<ProducerIdentity> {
+fn transactional_producer(produce: &PartitionProduceRequest) -> Option<ProducerIdentity> {
     let (first, _) = produce.batches.first().filter(|(first, _)| first.is_transactional())?;
     first.producer().map(|stamp| ProducerIdentity { id: stamp.id, epoch: stamp.epoch })
 }
@@ -548,7 +552,7 @@ fn producer_lookup_error(error: ApiError) -> ApiError {
         .retry_after_ms(100)
 }
 
-fn push_record(builder: &mut RecordBatchBuilder, record: &PlainRecord, now: i64) {
+fn push_record(builder: &mut RecordBatchBuilder, record: &UnencodedRecord, now: i64) {
     let headers: Vec<(&str, &[u8])> =
         record.headers.iter().map(|(name, value)| (name.as_str(), value.as_ref())).collect();
     let timestamp = if record.timestamp_ms == 0 { now } else { record.timestamp_ms };

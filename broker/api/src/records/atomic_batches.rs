@@ -4,16 +4,16 @@ use bytes::Bytes;
 use wire::api_error::ApiError;
 use wire::limits::INFLATED_REQUEST_BYTES_MAX;
 
-use crate::records::Records;
+use crate::records::RecordsLayer;
 use crate::records::append::ValidatedBatches;
 use crate::records::idempotency::IdempotencyKey;
-use crate::{PlainRecord, ProduceItem, ProducePayload, invalid};
+use crate::{ProduceItem, ProducePayload, UnencodedRecord, invalid};
 
 /// Upper bounds on the encoding overhead of a batch and of a record, beyond keys, values and headers.
 const BATCH_OVERHEAD_BYTES: usize = 128;
 const RECORD_OVERHEAD_BYTES: usize = 32;
 
-impl Records {
+impl RecordsLayer {
     /// Validates the items of an atomic request, and splits them by partition and into batches within each
     /// topic's size limit.
     ///
@@ -59,7 +59,7 @@ fn split_item(item: ProduceItem, max_batch_bytes: usize) -> Vec<(usize, ProduceI
     let ProduceItem { topic, partition, payload: ProducePayload::Records(records) } = item else {
         return vec![(0, item)];
     };
-    let mut chunks: Vec<(usize, Vec<PlainRecord>)> = vec![(0, Vec::new())];
+    let mut chunks: Vec<(usize, Vec<UnencodedRecord>)> = vec![(0, Vec::new())];
     let mut bytes = BATCH_OVERHEAD_BYTES;
     for (index, record) in records.into_iter().enumerate() {
         let headers =

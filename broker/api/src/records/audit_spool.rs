@@ -4,7 +4,7 @@
 
 use std::path::Path;
 
-use disk::frame::{FrameError, read_framed, write_framed};
+use disk::frame::{FramedFileError, read_framed, write_framed};
 use disk::{Disk, DiskError};
 use raft_store::layout::audit_spool_file;
 use serde::{Deserialize, Serialize};
@@ -25,7 +25,7 @@ pub(crate) struct AuditBatch {
 /// Loads the batches spooled by the previous run. Logs an error and returns none if the file is unreadable.
 pub(crate) fn load(disk: &dyn Disk, data_dir: &Path) -> Vec<AuditBatch> {
     let result = match read_framed(disk, &audit_spool_file(data_dir), MAGIC) {
-        Err(FrameError::Missing { .. }) => return Vec::new(),
+        Err(FramedFileError::Missing { .. }) => return Vec::new(),
         Err(error) => Err(error.to_string()),
         Ok((_, payload)) => serde_json::from_slice(&payload).map_err(|error| error.to_string()),
     };

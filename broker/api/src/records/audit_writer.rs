@@ -8,7 +8,7 @@ use bytes::Bytes;
 use disk::Disk;
 use engine::metadata::topic::config::{BATCH_BYTES_MAX, TopicConfig};
 use engine::partition::Acks;
-use engine::runtime::Tasks;
+use engine::runtime::TaskScope;
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, Shared};
 use tokio::time::Instant;
@@ -16,12 +16,12 @@ use wire::api_error::ApiError;
 use wire::ids::PartitionIndex;
 use wire::topic_name;
 
-use crate::RoutingScope;
+use crate::PartitionRoutingScope;
 use crate::access::audit::buffer::PendingAuditEntry;
-use crate::records::Records;
+use crate::records::RecordsLayer;
 use crate::records::audit_spool::{self, AuditBatch};
 use crate::records::idempotency::IdempotencyKey;
-use crate::records::produce_types::{PlainRecord, ProduceItem, ProducePayload, WriteOptions};
+use crate::records::produce_types::{ProduceItem, ProducePayload, UnencodedRecord, WriteOptions};
 
 /// The timeout of one write attempt, and the backoff before the next.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -37,10 +37,10 @@ const AUDIT_RETENTION_MS: u64 = 365 * 24 * 3_600_000;
 /// A future that completes `SHUTDOWN_FLUSH_TIMEOUT` after shutdown begins.
 type ShutdownDeadline = Shared<BoxFuture<'static, ()>>;
 
-impl Records {
+impl RecordsLayer {
     /// Starts the audit log writer and the other background tasks that authentication needs. Does nothing if
     /// security is disabled.
-    pub fn start_security_tasks(&self, tasks: &Tasks) {
+    pub fn start_security_tasks(&self, tasks: &TaskScope) {
         if self.access.is_security_enabled() {
             tasks.spawn("audit-trail", 0, self.clone().run_audit_writer(tasks.clone()));
             self.access.spawn_user_tasks(tasks);
@@ -48,7 +48,7 @@ impl Records {
     }
 
     /// Writes audit log entries until the broker stops, beginning with those spooled by the previous run.
-    pub(crate) async fn run_audit_writer(self, tasks: Tasks) {
+    pub(crate) async fn run_audit_writer(self, tasks: TaskScope) {
         let stop = tasks.token();
         let shutdown_deadline = {
             let stop = stop.clone();
@@ -182,17 +182,17 @@ impl Records {
             self.ensure_internal_topic("the audit log", topic_name::AUDIT, 1, config, &overridden, deadline)
                 .await?;
             let key = IdempotencyKey::new_internal(key)?;
-            let records = entries.iter().map(|(time_ms, text)| PlainRecord {
+            let records = entries.iter().map(|(time_ms, text)| UnencodedRecord {
                 value: Some(Bytes::from(text.clone())),
                 timestamp_ms: *time_ms,
-                ..PlainRecord::default()
+                ..UnencodedRecord::default()
             });
             let item = ProduceItem {
                 topic: topic_name::AUDIT.to_owned(),
                 partition: Some(PartitionIndex(0)),
                 payload: ProducePayload::Records(records.collect()),
             };
-            let options = WriteOptions { acks: Acks::All, reach: RoutingScope::Cluster, deadline };
+            let options = WriteOptions { acks: Acks::All, reach: PartitionRoutingScope::Cluster, deadline };
             let outcomes = self.append([(0, item)], Some(&key), options).await;
             outcomes.into_iter().try_for_each(|outcome| outcome.result.map(drop))
         })

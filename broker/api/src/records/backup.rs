@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use engine::metadata::feature_level;
 use engine::metadata::image::Topic;
-use engine::partition::{Acks, ProduceBatches, Receipt};
+use engine::partition::{Acks, PartitionProduceRequest, ProduceReceipt};
 use engine::security::QuotaMetric;
 use futures::future::BoxFuture;
 use wire::api_error::ApiError;
@@ -12,7 +12,7 @@ use wire::error_code::ErrorCode;
 use wire::ids::{Offset, TopicPartition};
 use wire::limits::INFLATED_REQUEST_BYTES_MAX;
 
-use crate::records::Records;
+use crate::records::RecordsLayer;
 use crate::records::restore_checks::check_restore_supported;
 use crate::records::topics::{COMPACTION_UNSUPPORTED, reject_internal_topic};
 use crate::records::validate::validate_batches;
@@ -50,7 +50,7 @@ fn check_restoring(topic: &Topic) -> Result<(), ApiError> {
         .hint("use a regular produce request to write to this topic"))
 }
 
-impl Records {
+impl RecordsLayer {
     /// Sets the start offset of a partition that has never had a record, in a topic that is being restored.
     /// Must be called on the partition leader.
     ///
@@ -93,7 +93,7 @@ impl Records {
     ///
     /// # Errors
     /// `Conflict` if the topic is not being restored; otherwise the same as
-    /// [`Queues::produce`](crate::Queues::produce).
+    /// [`QueueLayer::produce`](crate::Queues::produce).
     ///
     /// # Cancel safety
     /// Batches that were already submitted are written even if the future is dropped.
@@ -101,7 +101,7 @@ impl Records {
         &self,
         context: &RequestContext,
         request: RestoreRecordsRequest,
-    ) -> BoxFuture<'_, Result<Receipt, ApiError>> {
+    ) -> BoxFuture<'_, Result<ProduceReceipt, ApiError>> {
         let deadline = context.deadline;
         let topic = request.topic_partition.topic.as_str();
         let admission = self.access.admit(context, Operation::RestoreRecords, &[topic]).and_then(|guard| {
@@ -123,7 +123,7 @@ impl Records {
                     .require_feature_level(feature_level::COMPACTION, COMPACTION_UNSUPPORTED, deadline)
                     .await?;
             }
-            let produce = ProduceBatches { batches, acks: Acks::All, deadline };
+            let produce = PartitionProduceRequest { batches, acks: Acks::All, deadline };
             self.check_producer_ids_issued(&image, &produce).await?;
             self.produce_local(&image, &topic_partition.topic, topic_partition.partition, produce).await
         })

@@ -6,7 +6,7 @@ use wire::api_error::ApiError;
 use wire::ids::BrokerId;
 
 use crate::access::auth::authorize::CLUSTER_RESOURCE;
-use crate::records::Records;
+use crate::records::RecordsLayer;
 use crate::{BrokerDescription, DescribeTopicResult, Operation, RequestContext};
 
 /// The brokers, topics and partition leaders of the cluster.
@@ -26,7 +26,7 @@ pub struct ClusterMetadata {
     pub controller: Option<BrokerId>,
 }
 
-impl Records {
+impl RecordsLayer {
     /// Returns the brokers and the given topics with their partitions and leaders. Returns all topics if
     /// `topics` is empty.
     ///

@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use disk::locked;
 use engine::metadata::image::MetadataImage;
-use engine::partition::Receipt;
-use engine::runtime::Tasks;
+use engine::partition::ProduceReceipt;
+use engine::runtime::TaskScope;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout, timeout_at};
 use wire::api_error::ApiError;
@@ -19,13 +19,15 @@ use wire::error_code::ErrorCode;
 use wire::ids::{Offset, PartitionIndex};
 use wire::murmur2::partition_for_key;
 
-use crate::RoutingScope;
+use crate::PartitionRoutingScope;
 use crate::invalid;
-use crate::records::Records;
+use crate::records::RecordsLayer;
 use crate::records::coalesce_queue::{
     CoalesceKey, CoalesceQueue, CoalescedWriteResult, QueuedRecord, max_encoded_size,
 };
-use crate::records::produce_types::{PlainRecord, ProduceItem, ProduceOutcome, ProducePayload, WriteOptions};
+use crate::records::produce_types::{
+    PartitionProduceOutcome, ProduceItem, ProducePayload, UnencodedRecord, WriteOptions,
+};
 use crate::routing::lookup;
 
 /// Maximum size of a record that is coalesced. Larger records gain nothing from batching.
@@ -39,7 +41,7 @@ const MIN_TOPIC_BATCH_LIMIT: u32 = 2 * (64 << 10);
 const QUEUE_TIMEOUT: Duration = Duration::from_millis(500);
 /// Held while a single-record write is in flight. Dropping it flushes the records queued behind it, even if
 /// the request was cancelled.
-pub(crate) struct InFlightWriteGuard(Records, CoalesceKey);
+pub(crate) struct InFlightWriteGuard(RecordsLayer, CoalesceKey);
 
 impl Drop for InFlightWriteGuard {
     fn drop(&mut self) {
@@ -64,12 +66,12 @@ pub(crate) enum CoalesceResult {
     /// write.
     NotCoalesced(Option<InFlightWriteGuard>),
     /// The record was handled as part of a coalesced batch, with this outcome.
-    Coalesced(ProduceOutcome),
+    Coalesced(PartitionProduceOutcome),
 }
 
-impl Records {
+impl RecordsLayer {
     /// Enables write coalescing, with its background writes running in `tasks`.
-    pub fn enable_write_coalescing(&self, tasks: &Tasks) {
+    pub fn enable_write_coalescing(&self, tasks: &TaskScope) {
         drop(self.coalescer.tasks.set(tasks.clone()));
     }
 
@@ -128,7 +130,7 @@ impl Records {
         };
         let (topic, partition) = (topic_name, queue_key.partition);
         let (record_indexes, delayed_ids) = (vec![0], Vec::new());
-        CoalesceResult::Coalesced(ProduceOutcome {
+        CoalesceResult::Coalesced(PartitionProduceOutcome {
             topic,
             partition,
             item_index,
@@ -147,7 +149,7 @@ impl Records {
         image: &MetadataImage,
         items: &'a mut [(usize, ProduceItem)],
         options: WriteOptions,
-    ) -> Option<(CoalesceKey, usize, String, &'a mut PlainRecord)> {
+    ) -> Option<(CoalesceKey, usize, String, &'a mut UnencodedRecord)> {
         let [(item_index, ProduceItem { topic: name, partition, payload: ProducePayload::Records(records) })] =
             items
         else {
@@ -159,7 +161,10 @@ impl Records {
             && max_encoded_size(record) <= MAX_RECORD_BYTES
             && !topic.is_restoring()
             && (record.key.is_some() || !topic.is_compacted());
-        if options.reach != RoutingScope::Cluster || !is_eligible || self.coalescer.tasks.get().is_none() {
+        if options.reach != PartitionRoutingScope::Cluster
+            || !is_eligible
+            || self.coalescer.tasks.get().is_none()
+        {
             return None;
         }
         let partition_count = u32::try_from(topic.partitions.len()).ok()?;
@@ -203,7 +208,7 @@ impl Records {
             };
             // Sending fails only if the caller has cancelled.
             for (index, reply) in (0..).zip(replies) {
-                let receipt = result.clone().map(|batch| Receipt {
+                let receipt = result.clone().map(|batch| ProduceReceipt {
                     base_offset: batch.base_offset.map(|base| Offset(base.0 + index)),
                     record_count: 1,
                     ..batch
@@ -220,7 +225,7 @@ impl Records {
     async fn write_coalesced_batch(
         &self,
         queue_key: CoalesceKey,
-        records: Vec<PlainRecord>,
+        records: Vec<UnencodedRecord>,
         deadline: Instant,
     ) -> Result<CoalescedWriteResult, ApiError> {
         let image = self.access.deps().metadata.image();
@@ -234,7 +239,7 @@ impl Records {
             topic.and_then(|topic| self.build_batches(topic, Some(queue_key.partition), records, None));
         let empty_error = || invalid("the request contains no records", "send at least one record");
         let batch = built?.pop().ok_or_else(empty_error)?;
-        let options = WriteOptions { acks: queue_key.acks, reach: RoutingScope::Cluster, deadline };
+        let options = WriteOptions { acks: queue_key.acks, reach: PartitionRoutingScope::Cluster, deadline };
         let outcome = self.submit_batches(&image, batch, options).await;
         Ok((outcome.result, outcome.append_ms))
     }

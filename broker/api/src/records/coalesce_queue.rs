@@ -6,14 +6,14 @@ use std::sync::atomic::AtomicU64;
 use std::sync::{Mutex, OnceLock};
 
 use disk::locked;
-use engine::partition::{Acks, Receipt};
-use engine::runtime::Tasks;
+use engine::partition::{Acks, ProduceReceipt};
+use engine::runtime::TaskScope;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 use wire::api_error::ApiError;
 use wire::ids::{PartitionIndex, TopicId};
 
-use crate::records::produce_types::PlainRecord;
+use crate::records::produce_types::UnencodedRecord;
 
 /// Upper bounds on the encoding overhead in bytes: of a record beyond its key, value and headers, and of a
 /// header beyond its name and value.
@@ -33,7 +33,7 @@ pub(crate) struct CoalesceKey {
 #[derive(Debug, Default)]
 pub(crate) struct WriteCoalescer {
     /// The task scope for the coalesced writes. Coalescing is disabled until this is set.
-    pub(crate) tasks: OnceLock<Tasks>,
+    pub(crate) tasks: OnceLock<TaskScope>,
     pub(crate) queues: Mutex<BTreeMap<CoalesceKey, CoalesceQueue>>,
     /// The id of the next queued record.
     pub(crate) next_id: AtomicU64,
@@ -50,13 +50,13 @@ pub(crate) struct CoalesceQueue {
 #[derive(Debug)]
 pub(crate) struct QueuedRecord {
     pub(crate) id: u64,
-    pub(crate) record: PlainRecord,
+    pub(crate) record: UnencodedRecord,
     pub(crate) deadline: Instant,
     pub(crate) reply: oneshot::Sender<CoalescedWriteResult>,
 }
 
 /// The result of writing a record, and its timestamp if the topic uses the broker's append time.
-pub(crate) type CoalescedWriteResult = (Result<Receipt, ApiError>, Option<i64>);
+pub(crate) type CoalescedWriteResult = (Result<ProduceReceipt, ApiError>, Option<i64>);
 
 impl WriteCoalescer {
     /// Removes the queue if it is empty. Returns false if records are waiting in it.
@@ -70,7 +70,7 @@ impl WriteCoalescer {
     }
 
     /// Removes a record from its queue. Returns `None` if the record was already taken for writing.
-    pub(crate) fn withdraw(&self, key: CoalesceKey, id: u64) -> Option<PlainRecord> {
+    pub(crate) fn withdraw(&self, key: CoalesceKey, id: u64) -> Option<UnencodedRecord> {
         let mut queues = locked(&self.queues);
         let queue = queues.get_mut(&key)?;
         let position = queue.records.iter().position(|queued| queued.id == id)?;
@@ -94,7 +94,7 @@ impl WriteCoalescer {
 }
 
 /// An upper bound on the encoded size of a record in a batch.
-pub(crate) fn max_encoded_size(record: &PlainRecord) -> usize {
+pub(crate) fn max_encoded_size(record: &UnencodedRecord) -> usize {
     record.bytes() + RECORD_OVERHEAD_BYTES + record.headers.len() * HEADER_OVERHEAD_BYTES
 }
 
@@ -115,7 +115,7 @@ mod tests {
         let records = (0..4).map(|id| {
             let (reply, receiver) = oneshot::channel();
             receivers.push(receiver);
-            let record = PlainRecord { value: Some(Bytes::from_static(b"12345")), ..Default::default() };
+            let record = UnencodedRecord { value: Some(Bytes::from_static(b"12345")), ..Default::default() };
             QueuedRecord { id, record, deadline: Instant::now() + Duration::from_secs(1), reply }
         });
         let records: VecDeque<_> = records.collect();

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use engine::group::{CatalogTopic, TopicCatalog as _};
 use engine::metadata::feature_level;
 use engine::metadata::image::MetadataImage;
-use engine::partition::{FetchResult, FetchSample, Isolation, ReadBatches, Replica};
+use engine::partition::{BufferBackedBatches, FetchResult, FetchSample, Isolation, Replica};
 use engine::queue::Filter;
 use engine::security::QuotaMetric;
 use futures::StreamExt as _;
@@ -20,16 +20,16 @@ use wire::error_code::ErrorCode;
 use wire::ids::{LeaderEpoch, Offset, PartitionIndex};
 use wire::record::{BatchHeader, filler_for_skipped, records_in};
 
-use crate::records::Records;
+use crate::records::RecordsLayer;
 use crate::records::fetch_filter::apply_filter;
 use crate::records::restore_checks::reject_if_restoring;
-use crate::{Operation, RequestContext, RoutingScope};
+use crate::{Operation, PartitionRoutingScope, RequestContext};
 
 /// A request to fetch from any number of partitions.
 #[derive(Debug, Clone)]
 pub struct FetchRequest {
     /// The partitions to read.
-    pub items: Vec<FetchItem>,
+    pub items: Vec<PartitionFetchRequest>,
     /// Respond as soon as this many bytes are available, or more than fit into the response.
     pub min_bytes: usize,
     /// The size limit of the whole response. The first batch is returned even if it is larger.
@@ -44,7 +44,7 @@ pub struct FetchRequest {
 
 /// One partition to read.
 #[derive(Debug, Clone)]
-pub struct FetchItem {
+pub struct PartitionFetchRequest {
     /// The topic name.
     pub topic: String,
     /// The partition.
@@ -59,7 +59,7 @@ pub struct FetchItem {
 
 /// The fetch result of one partition.
 #[derive(Debug, Clone)]
-pub struct FetchedItem {
+pub struct PartitionFetchResult {
     /// The topic name.
     pub topic: String,
     /// The partition.
@@ -72,7 +72,7 @@ pub struct FetchedItem {
 }
 
 /// The latest read of one partition during a long-polling fetch.
-struct PartitionRead {
+struct LongPollPartitionState {
     /// The replica that was read, or `None` if this broker has none.
     replica: Option<Arc<Replica>>,
     result: Result<FetchResult, ApiError>,
@@ -81,7 +81,7 @@ struct PartitionRead {
     scan_offset: Offset,
 }
 
-impl PartitionRead {
+impl LongPollPartitionState {
     fn bytes(&self) -> usize {
         self.result.as_ref().map_or(0, fetched_bytes)
     }
@@ -99,12 +99,12 @@ impl PartitionRead {
     }
 
     /// Returns true if the filter dropped every record that was read.
-    fn is_all_filtered(&self, item: &FetchItem) -> bool {
+    fn is_all_filtered(&self, item: &PartitionFetchRequest) -> bool {
         self.scan_offset > item.offset && self.result.as_ref().is_ok_and(|fetched| fetched.batches.is_empty())
     }
 
     /// If the filter dropped every record, inserts an empty batch that advances the consumer past them.
-    fn skip_filtered(&mut self, item: &FetchItem) {
+    fn skip_filtered(&mut self, item: &PartitionFetchRequest) {
         let is_all_filtered = self.is_all_filtered(item);
         if let Ok(fetched) = &mut self.result
             && is_all_filtered
@@ -115,13 +115,13 @@ impl PartitionRead {
     }
 
     /// Returns true if the filter dropped every record so far and the log has more to scan.
-    fn has_more_to_scan(&self, item: &FetchItem) -> bool {
+    fn has_more_to_scan(&self, item: &PartitionFetchRequest) -> bool {
         self.is_all_filtered(item)
             && self.result.as_ref().is_ok_and(|fetched| self.scan_offset < fetched.high_watermark)
     }
 
     /// Returns true if a size limit excluded available records, so waiting longer would not add any.
-    fn is_truncated(&self, item: &FetchItem) -> bool {
+    fn is_truncated(&self, item: &PartitionFetchRequest) -> bool {
         let Ok(fetched) = &self.result else { return false };
         let last = fetched.batches.last().and_then(|batch| BatchHeader::parse(batch).ok());
         last.map_or(item.offset, |last| last.next_offset()) < fetched.high_watermark
@@ -143,9 +143,9 @@ fn fetched_bytes(fetched: &FetchResult) -> usize {
     fetched.batches.iter().map(Bytes::len).sum()
 }
 
-impl Records {
+impl RecordsLayer {
     /// Reads committed records. Returns one result per item, in request order. An error in any partition ends
-    /// the wait, so that the consumer can switch to another broker. With [`RoutingScope::Cluster`], the reads
+    /// the wait, so that the consumer can switch to another broker. With [`PartitionRoutingScope::Cluster`], the reads
     /// go to the partition leaders and include every record that was acknowledged before the call.
     ///
     /// # Errors
@@ -157,9 +157,9 @@ impl Records {
         &self,
         context: &RequestContext,
         request: FetchRequest,
-    ) -> BoxFuture<'_, Result<Vec<FetchedItem>, ApiError>> {
+    ) -> BoxFuture<'_, Result<Vec<PartitionFetchResult>, ApiError>> {
         let (deadline, reach) = (context.deadline, context.routing_scope);
-        let authorize_item = |item: &FetchItem| {
+        let authorize_item = |item: &PartitionFetchRequest| {
             self.access.authorize(context, Operation::Fetch, &item.topic)?;
             self.access.charge_quota(context, QuotaMetric::Fetched, Some(&item.topic), 0)
         };
@@ -176,8 +176,8 @@ impl Records {
             let until = deadline.min(Instant::now() + request.wait);
             let mut fetched = match reach {
                 _ if request.items.is_empty() && !denied.is_empty() => Vec::new(),
-                RoutingScope::Broker => self.fetch_until(&request, until, Some(&context)).await,
-                RoutingScope::Cluster => {
+                PartitionRoutingScope::Broker => self.fetch_until(&request, until, Some(&context)).await,
+                PartitionRoutingScope::Cluster => {
                     if request.filter.is_some() {
                         // Older leaders would ignore the filter and return every record.
                         let message = "some brokers do not support fetch filters yet";
@@ -215,12 +215,12 @@ impl Records {
         self.access.admit(context, Operation::BeginReading, &[topic]).map(drop)
     }
 
-    /// Like [`Records::fetch`], but reads only from local replicas that are leaders.
+    /// Like [`RecordsLayer::fetch`], but reads only from local replicas that are leaders.
     pub(crate) async fn fetch_local_leaders(
         &self,
         request: &FetchRequest,
         until: Instant,
-    ) -> Vec<FetchedItem> {
+    ) -> Vec<PartitionFetchResult> {
         let mut fetched = self.fetch_until(request, until, None).await;
         let image = self.access.deps().metadata.image();
         for (item, response) in request.items.iter().zip(&mut fetched) {
@@ -240,7 +240,7 @@ impl Records {
         request: &FetchRequest,
         until: Instant,
         caller: Option<&RequestContext>,
-    ) -> Vec<FetchedItem> {
+    ) -> Vec<PartitionFetchResult> {
         let started = Instant::now();
         let mut reads = Vec::with_capacity(request.items.len());
         let (image, bytes) = loop {
@@ -281,11 +281,11 @@ impl Records {
                 replica.readers.record(&reader.client_id, reader.host, served);
             }
         }
-        let to_item = |(item, read): (&FetchItem, PartitionRead)| {
+        let to_item = |(item, read): (&PartitionFetchRequest, LongPollPartitionState)| {
             let (topic, partition) = (item.topic.clone(), item.partition);
-            FetchedItem { shape: image.by_name(&topic), topic, partition, result: read.result }
+            PartitionFetchResult { shape: image.by_name(&topic), topic, partition, result: read.result }
         };
-        let records = reads.iter().map(PartitionRead::records).sum();
+        let records = reads.iter().map(LongPollPartitionState::records).sum();
         let fetched = request.items.iter().zip(reads).map(to_item).collect();
         self.access.metrics().fetched_bytes.inc_by(u64::try_from(bytes).unwrap_or(u64::MAX));
         self.access.metrics().messages_fetched.inc_by(records);
@@ -299,9 +299,9 @@ impl Records {
         &self,
         image: &MetadataImage,
         request: &FetchRequest,
-        reads: &mut Vec<PartitionRead>,
+        reads: &mut Vec<LongPollPartitionState>,
     ) -> usize {
-        let mut bytes: usize = reads.iter().map(PartitionRead::bytes).sum();
+        let mut bytes: usize = reads.iter().map(LongPollPartitionState::bytes).sum();
         for (index, item) in request.items.iter().enumerate() {
             let replica = self.replica_of(image, item);
             let previous = reads.get(index);
@@ -311,7 +311,7 @@ impl Records {
             {
                 continue;
             }
-            bytes -= previous.map_or(0, PartitionRead::bytes);
+            bytes -= previous.map_or(0, LongPollPartitionState::bytes);
             let from = previous.map_or(item.offset, |previous| previous.scan_offset);
             let read = read_one_partition(item, from, replica, bytes, request).await;
             bytes += read.bytes();
@@ -323,14 +323,18 @@ impl Records {
         bytes
     }
 
-    fn replica_of(&self, image: &MetadataImage, item: &FetchItem) -> Result<Arc<Replica>, ApiError> {
+    fn replica_of(
+        &self,
+        image: &MetadataImage,
+        item: &PartitionFetchRequest,
+    ) -> Result<Arc<Replica>, ApiError> {
         let topic = self.routing.topic(image, &item.topic)?;
         reject_if_restoring(topic)?;
         self.routing.readable_replica(image, topic, item.partition)
     }
 
     /// Waits until a partition has new readable records, the deadline passes or the broker stops.
-    async fn wait_for_more(&self, reads: &[PartitionRead], isolation: Isolation, until: Instant) {
+    async fn wait_for_more(&self, reads: &[LongPollPartitionState], isolation: Isolation, until: Instant) {
         let waits = reads.iter().filter_map(|read| {
             let (replica, fetched) = (read.replica.as_ref()?, read.result.as_ref().ok()?);
             Some(replica.wait_readable_isolated(fetched.high_watermark, isolation))
@@ -346,15 +350,15 @@ impl Records {
 
 /// Reads one partition starting at `from`. Other partitions already use `used_bytes` of the response.
 async fn read_one_partition(
-    item: &FetchItem,
+    item: &PartitionFetchRequest,
     from: Offset,
     replica: Result<Arc<Replica>, ApiError>,
     used_bytes: usize,
     request: &FetchRequest,
-) -> PartitionRead {
+) -> LongPollPartitionState {
     let replica = match replica {
         Ok(replica) => replica,
-        Err(error) => return PartitionRead { replica: None, result: Err(error), scan_offset: from },
+        Err(error) => return LongPollPartitionState { replica: None, result: Err(error), scan_offset: from },
     };
     let remaining = request.max_bytes.saturating_sub(used_bytes);
     // The first batch of a response is returned whatever its size. If the response is already full, no
@@ -368,21 +372,25 @@ async fn read_one_partition(
             match apply_filter(&mut batches, filter, from, fetched.leader_epoch) {
                 Ok(resume_at) => scan_offset = resume_at.unwrap_or(from),
                 Err(error) => {
-                    return PartitionRead { replica: Some(replica), result: Err(error.into()), scan_offset };
+                    return LongPollPartitionState {
+                        replica: Some(replica),
+                        result: Err(error.into()),
+                        scan_offset,
+                    };
                 }
             }
             fetched.batches = batches.into();
         }
         if used_bytes > 0 && fetched_bytes(fetched) > remaining {
             // The first batch alone exceeds the remaining space. A later response returns it.
-            fetched.batches = ReadBatches::default();
+            fetched.batches = BufferBackedBatches::default();
         }
         let partition_name = || format!("{}/{}", item.topic, item.partition);
         if let Err(fenced) = check_leader_epoch(partition_name, item.leader_epoch, fetched.leader_epoch) {
             result = Err(fenced);
         }
     }
-    PartitionRead { replica: Some(replica), result, scan_offset }
+    LongPollPartitionState { replica: Some(replica), result, scan_offset }
 }
 
 /// Rejects a request whose leader epoch differs from the local replica's.
@@ -419,7 +427,7 @@ pub(crate) fn check_leader_epoch(
 fn split_denied(
     mut request: FetchRequest,
     denied: Vec<Option<ApiError>>,
-) -> (FetchRequest, Vec<(usize, FetchedItem)>) {
+) -> (FetchRequest, Vec<(usize, PartitionFetchResult)>) {
     if denied.iter().all(Option::is_none) {
         return (request, Vec::new());
     }
@@ -429,7 +437,10 @@ fn split_denied(
             None => items.push(item),
             Some(error) => {
                 let (topic, partition) = (item.topic, item.partition);
-                denied_items.push((index, FetchedItem { topic, partition, shape: None, result: Err(error) }));
+                denied_items.push((
+                    index,
+                    PartitionFetchResult { topic, partition, shape: None, result: Err(error) },
+                ));
             }
         }
     }
@@ -438,7 +449,10 @@ fn split_denied(
 }
 
 /// Inserts the denied items at their original indexes.
-fn merge_denied(mut fetched: Vec<FetchedItem>, denied: Vec<(usize, FetchedItem)>) -> Vec<FetchedItem> {
+fn merge_denied(
+    mut fetched: Vec<PartitionFetchResult>,
+    denied: Vec<(usize, PartitionFetchResult)>,
+) -> Vec<PartitionFetchResult> {
     denied.into_iter().for_each(|(index, item)| fetched.insert(index.min(fetched.len()), item));
     fetched
 }

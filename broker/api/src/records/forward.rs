@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use engine::group::TopicCatalog as _;
 use engine::metadata::image::MetadataImage;
-use engine::partition::ProduceBatches;
+use engine::partition::PartitionProduceRequest;
 use futures::StreamExt as _;
 use futures::future::join_all;
 use futures::stream::FuturesUnordered;
@@ -17,13 +17,13 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::{BrokerId, PartitionIndex};
 
-use crate::records::Records;
+use crate::records::RecordsLayer;
 use crate::records::append::ValidatedBatches;
 use crate::records::produce_types::WriteOptions;
 use crate::routing::lookup;
 use crate::{
-    FetchItem, FetchRequest, FetchResult, FetchedItem, ListOffsetsRequest, OffsetQuery, OffsetQueryResult,
-    ProduceOutcome, Receipt,
+    FetchRequest, FetchResult, ListOffsetsRequest, OffsetQuery, OffsetQueryResult, PartitionFetchRequest,
+    PartitionFetchResult, PartitionProduceOutcome, ProduceReceipt,
 };
 
 /// How long to retry while the partition has no reachable leader. A failover takes less than a second.
@@ -34,9 +34,9 @@ const RETRY_BACKOFF: Duration = Duration::from_millis(50);
 const METADATA_REFRESH_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The indexes of a request's items, grouped by partition leader.
-type IndexesByLeader = BTreeMap<BrokerId, Vec<usize>>;
+type ItemIndexesByLeader = BTreeMap<BrokerId, Vec<usize>>;
 
-impl Records {
+impl RecordsLayer {
     /// Refreshes the metadata if one of these topics is unknown: another broker may have just created it.
     pub(crate) async fn refresh_if_topics_unknown(&self, topics: BTreeSet<&str>, deadline: Instant) {
         let metadata = &self.access.deps().metadata;
@@ -55,9 +55,9 @@ impl Records {
     pub(crate) async fn submit_in_partition_order(
         &self,
         image: &MetadataImage,
-        prepared: Vec<Result<ValidatedBatches, ProduceOutcome>>,
+        prepared: Vec<Result<ValidatedBatches, PartitionProduceOutcome>>,
         options: WriteOptions,
-    ) -> Vec<ProduceOutcome> {
+    ) -> Vec<PartitionProduceOutcome> {
         let mut by_partition: BTreeMap<(String, PartitionIndex), Vec<(usize, ValidatedBatches)>> =
             BTreeMap::new();
         let mut outcomes = Vec::with_capacity(prepared.len());
@@ -87,8 +87,8 @@ impl Records {
         &self,
         topic: &str,
         partition: PartitionIndex,
-        produce: &ProduceBatches,
-    ) -> Result<Receipt, ApiError> {
+        produce: &PartitionProduceRequest,
+    ) -> Result<ProduceReceipt, ApiError> {
         let retry_deadline = produce.deadline.min(Instant::now() + LEADER_WAIT_TIMEOUT);
         // The partition deduplicates batches that have a producer id, so retrying them resolves an unknown
         // outcome.
@@ -113,8 +113,8 @@ impl Records {
         &self,
         topic: &str,
         partition: PartitionIndex,
-        produce: &ProduceBatches,
-    ) -> Result<Receipt, ApiError> {
+        produce: &PartitionProduceRequest,
+    ) -> Result<ProduceReceipt, ApiError> {
         let image = self.access.deps().metadata.image();
         let leader = self.require_leader(&image, topic, partition)?;
         if leader == self.access.broker_id {
@@ -141,8 +141,8 @@ impl Records {
         &self,
         image: &MetadataImage,
         partitions: impl Iterator<Item = (&'a str, PartitionIndex)>,
-    ) -> (IndexesByLeader, Vec<(usize, ApiError)>) {
-        let (mut by_leader, mut unroutable) = (IndexesByLeader::new(), Vec::new());
+    ) -> (ItemIndexesByLeader, Vec<(usize, ApiError)>) {
+        let (mut by_leader, mut unroutable) = (ItemIndexesByLeader::new(), Vec::new());
         for (index, (topic, partition)) in partitions.enumerate() {
             match self.require_leader(image, topic, partition) {
                 Ok(leader) => by_leader.entry(leader).or_default().push(index),
@@ -155,7 +155,11 @@ impl Records {
     /// Fetches partitions from their leaders. A single leader long-polls directly. With several leaders, all
     /// are first read without waiting; if none has records, all are long-polled and the first response is
     /// used.
-    pub(crate) async fn fetch_at_leaders(&self, request: &FetchRequest, until: Instant) -> Vec<FetchedItem> {
+    pub(crate) async fn fetch_at_leaders(
+        &self,
+        request: &FetchRequest,
+        until: Instant,
+    ) -> Vec<PartitionFetchResult> {
         let image = self.access.deps().metadata.image();
         let partitions = request.items.iter().map(|item| (item.topic.as_str(), item.partition));
         let (by_leader, unroutable) = self.group_by_leader(&image, partitions);
@@ -167,13 +171,13 @@ impl Records {
                 (leader, indexes, FetchRequest { items, max_bytes, ..request.clone() })
             })
             .collect();
-        let no_response = |item: &FetchItem| FetchedItem {
+        let no_response = |item: &PartitionFetchRequest| PartitionFetchResult {
             topic: item.topic.clone(),
             partition: item.partition,
             shape: image.by_name(&item.topic),
             result: Err(ApiError::new(ErrorCode::Unavailable, "the partition leader did not respond")),
         };
-        let mut responses: Vec<FetchedItem> = request.items.iter().map(no_response).collect();
+        let mut responses: Vec<PartitionFetchResult> = request.items.iter().map(no_response).collect();
         let is_single_leader = subrequests.len() == 1 && unroutable.is_empty();
         unroutable.into_iter().for_each(|(index, error)| responses[index].result = Err(error));
         let send = |(leader, indexes, request): &(BrokerId, Vec<usize>, FetchRequest), until| {
@@ -186,8 +190,9 @@ impl Records {
         {
             indexes.into_iter().zip(fetched).for_each(|(index, result)| responses[index].result = result);
         }
-        let is_empty =
-            |item: &FetchedItem| item.result.as_ref().is_ok_and(|fetched| fetched.batches.is_empty());
+        let is_empty = |item: &PartitionFetchResult| {
+            item.result.as_ref().is_ok_and(|fetched| fetched.batches.is_empty())
+        };
         if !is_single_leader && Instant::now() < until && responses.iter().all(is_empty) {
             let mut polls: FuturesUnordered<_> =
                 subrequests.iter().map(|subrequest| send(subrequest, until)).collect();

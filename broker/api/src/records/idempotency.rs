@@ -27,12 +27,13 @@ use wire::record::{OwnedRecord, ProducerStamp, RecordBatchBuilder, decode_record
 
 use crate::access::spans::{TRACEPARENT, TRACESTATE};
 use crate::invalid;
-use crate::records::Records;
+use crate::records::RecordsLayer;
 use crate::records::produce_types::{
     DELIVER_AT_HEADER, EXPIRES_AT_HEADER, TARGET_TOPIC_ID_HEADER, WriteOptions,
 };
 use crate::{
-    FetchItem, FetchRequest, Isolation, PlainRecord, Principal, ProduceItem, ProducePayload, Receipt,
+    FetchRequest, Isolation, PartitionFetchRequest, Principal, ProduceItem, ProducePayload, ProduceReceipt,
+    UnencodedRecord,
 };
 
 /// The sequence number of a probe. It is far beyond any sequence number that the batch of a key can reach.
@@ -110,7 +111,7 @@ impl IdempotencyKey {
     }
 
     /// Returns how a retry of these records is recognized.
-    pub(crate) fn dedup_mode(&self, records: &[PlainRecord]) -> DedupMode {
+    pub(crate) fn dedup_mode(&self, records: &[UnencodedRecord]) -> DedupMode {
         match self.user {
             _ if self.is_probe => DedupMode::Probe,
             None => DedupMode::ByKey,
@@ -133,7 +134,7 @@ impl IdempotencyKey {
         batch: RecordBatchBuilder,
         item_index: usize,
         dedup: DedupMode,
-        records: impl Iterator<Item = &'a PlainRecord>,
+        records: impl Iterator<Item = &'a UnencodedRecord>,
         feature_level: u32,
     ) -> RecordBatchBuilder {
         let (epoch, base_sequence) = match dedup {
@@ -166,7 +167,7 @@ impl IdempotencyKey {
     }
 }
 
-impl Records {
+impl RecordsLayer {
     /// For each batch that `items` would be written as, whether its partition already knows the key. Writes nothing.
     ///
     /// # Errors
@@ -185,7 +186,7 @@ impl Records {
                 continue;
             };
             let partition_count = u32::try_from(topic.partitions.len()).unwrap_or(u32::MAX).max(1);
-            let partition_of = |record: &PlainRecord| match (item.partition, &record.key) {
+            let partition_of = |record: &UnencodedRecord| match (item.partition, &record.key) {
                 (Some(partition), _) => partition,
                 (None, Some(record_key)) => partition_for_key(record_key, partition_count),
                 (None, None) => key.partition(partition_count),
@@ -193,7 +194,7 @@ impl Records {
             let partitions: BTreeSet<PartitionIndex> = records.iter().map(partition_of).collect();
             for partition in partitions.into_iter().filter(|partition| partition.0 < partition_count) {
                 // A compacted topic accepts only records with a key.
-                let record = PlainRecord { key: Some(Bytes::new()), ..PlainRecord::default() };
+                let record = UnencodedRecord { key: Some(Bytes::new()), ..UnencodedRecord::default() };
                 let payload = ProducePayload::Records(vec![record]);
                 probes.push((
                     *item_index,
@@ -217,9 +218,9 @@ impl Records {
         &self,
         (topic, partition, dedup): (&str, PartitionIndex, DedupMode),
         sent: &Bytes,
-        result: Result<Receipt, ApiError>,
+        result: Result<ProduceReceipt, ApiError>,
         deadline: Instant,
-    ) -> Result<Receipt, ApiError> {
+    ) -> Result<ProduceReceipt, ApiError> {
         let receipt = match result {
             // A sequence gap means that the key was used before with a different number of records.
             Err(error) if error.code == ErrorCode::OutOfOrderSequence => return Err(key_reused_error()),
@@ -259,7 +260,8 @@ impl Records {
         deadline: Instant,
     ) -> Result<Vec<OwnedRecord>, ApiError> {
         let topic = topic.to_owned();
-        let item = FetchItem { topic, partition, offset: base_offset, max_bytes, leader_epoch: None };
+        let item =
+            PartitionFetchRequest { topic, partition, offset: base_offset, max_bytes, leader_epoch: None };
         let request = FetchRequest {
             items: vec![item],
             min_bytes: 0,
@@ -306,7 +308,7 @@ fn is_compared_header(name: &str, compare_times: bool) -> bool {
 
 /// A checksum of everything that [`is_same_record`] compares, reduced to the 31 bits of a sequence number. It
 /// is stored, so it must never change.
-fn checksum<'a>(records: impl Iterator<Item = &'a PlainRecord>, compare_times: bool) -> u32 {
+fn checksum<'a>(records: impl Iterator<Item = &'a UnencodedRecord>, compare_times: bool) -> u32 {
     let mut sum = 0;
     let mut add = |tag: u8, part: Option<&[u8]>| {
         let length = part.map_or(u64::MAX, |part| part.len() as u64);

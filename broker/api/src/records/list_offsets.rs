@@ -7,8 +7,8 @@ use tokio::time::Instant;
 use wire::api_error::ApiError;
 use wire::ids::{LeaderEpoch, Offset, PartitionIndex, TopicId};
 
-use crate::records::Records;
-use crate::{Operation, RequestContext, RoutingScope};
+use crate::records::RecordsLayer;
+use crate::{Operation, PartitionRoutingScope, RequestContext};
 
 /// A request to look up offsets.
 #[derive(Debug, Clone)]
@@ -54,7 +54,7 @@ pub struct FoundOffset {
     pub leader_epoch: LeaderEpoch,
 }
 
-impl Records {
+impl RecordsLayer {
     /// Looks up offsets. Returns one result per query, in request order.
     ///
     /// # Errors
@@ -75,7 +75,7 @@ impl Records {
                 &request.queries.iter().map(|query| query.topic.as_str()).collect::<Vec<_>>(),
             ),
             async move {
-                if reach == RoutingScope::Broker {
+                if reach == PartitionRoutingScope::Broker {
                     return Ok(self.list_offsets_local(&request, deadline).await);
                 }
                 self.refresh_if_topics_unknown(
@@ -88,7 +88,7 @@ impl Records {
         )
     }
 
-    /// Like [`Records::list_offsets`], but uses only the replicas on this broker.
+    /// Like [`RecordsLayer::list_offsets`], but uses only the replicas on this broker.
     pub(crate) async fn list_offsets_local(
         &self,
         request: &ListOffsetsRequest,

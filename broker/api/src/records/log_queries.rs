@@ -1,7 +1,7 @@
 //! Queries about a partition's log (the end offset of a leader epoch, the record with the highest timestamp,
 //! the active producers), and the requests to adopt a producer and to delete old records.
 
-use engine::metadata::error::MetaError;
+use engine::metadata::error::MetadataCommandError;
 use engine::metadata::feature_level;
 use engine::partition::{Isolation, ProducerDescription};
 use futures::future::BoxFuture;
@@ -10,14 +10,14 @@ use wire::error_code::ErrorCode;
 use wire::ids::{LeaderEpoch, Offset, PartitionIndex, TopicId, TopicPartition};
 use wire::record::ProducerStamp;
 
-use crate::records::Records;
+use crate::records::RecordsLayer;
 use crate::records::fetch::check_leader_epoch;
 use crate::records::topics::reject_internal_topic;
 use crate::{Operation, RequestContext};
 
 /// A query for the end offset of a leader epoch.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct EpochQuery {
+pub struct EpochEndOffsetQuery {
     /// The topic name.
     pub topic: String,
     /// The partition.
@@ -28,7 +28,7 @@ pub struct EpochQuery {
     pub current_leader_epoch: Option<LeaderEpoch>,
 }
 
-impl Records {
+impl RecordsLayer {
     /// Returns the latest epoch at or before the requested one that wrote records, and the offset after its
     /// last record. A consumer whose position is beyond that offset has read records that were truncated.
     ///
@@ -40,7 +40,7 @@ impl Records {
     pub fn epoch_end(
         &self,
         context: &RequestContext,
-        query: EpochQuery,
+        query: EpochEndOffsetQuery,
     ) -> BoxFuture<'_, Result<(LeaderEpoch, Offset), ApiError>> {
         let deadline = context.deadline;
         self.access.run_admitted(
@@ -179,7 +179,7 @@ impl Records {
                 let image = self.access.deps().metadata.image();
                 let topic = self.routing.topic(&image, &topic_partition.topic)?;
                 if topic.attributes.protected {
-                    return Err(MetaError::TopicProtected {
+                    return Err(MetadataCommandError::TopicProtected {
                         name: topic_partition.topic,
                         reduces_retention: true,
                     }

@@ -26,25 +26,25 @@ pub(crate) mod validate;
 
 use std::sync::Arc;
 
-use crate::access::Access;
+use crate::access::AccessLayer;
 use crate::records::coalesce_queue::WriteCoalescer;
 use crate::records::producer_id_block::ProducerIdBlock;
-use crate::records::sticky_partitioner::StickyPartitioner;
-use crate::routing::Routing;
+use crate::records::sticky_partitioner::StickyWindow;
+use crate::routing::RoutingLayer;
 
 /// The API layer that manages, writes and reads topics. Cheap to clone.
 #[derive(Clone)]
-pub struct Records {
-    pub(crate) access: Access,
-    pub(crate) routing: Arc<Routing>,
+pub struct RecordsLayer {
+    pub(crate) access: AccessLayer,
+    pub(crate) routing: Arc<RoutingLayer>,
     pub(crate) producer_ids: Arc<ProducerIdBlock>,
     /// Chooses the partition for records without a key.
-    pub(crate) partitioner: Arc<StickyPartitioner>,
+    pub(crate) partitioner: Arc<StickyWindow>,
     pub(crate) coalescer: Arc<WriteCoalescer>,
 }
 
-impl Records {
-    pub(crate) fn new(routing: Arc<Routing>) -> Self {
+impl RecordsLayer {
+    pub(crate) fn new(routing: Arc<RoutingLayer>) -> Self {
         Self {
             access: routing.access.clone(),
             routing,

@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use engine::partition::{Acks, Receipt};
+use engine::partition::{Acks, ProduceReceipt};
 use tokio::time::Instant;
 use wire::api_error::ApiError;
 use wire::ids::PartitionIndex;
 
-use crate::RoutingScope;
+use crate::PartitionRoutingScope;
 
 /// The header that holds a delayed record's delivery time, in Unix milliseconds.
 pub(crate) const DELIVER_AT_HEADER: &str = "altair-deliver-at";
@@ -49,7 +49,7 @@ pub enum ProducePayload {
     /// Concatenated record batches, not yet validated.
     Batches(Bytes),
     /// Plain records that the broker puts into a batch.
-    Records(Vec<PlainRecord>),
+    Records(Vec<UnencodedRecord>),
 }
 
 impl ProducePayload {
@@ -57,14 +57,14 @@ impl ProducePayload {
     pub(crate) fn bytes(&self) -> usize {
         match self {
             Self::Batches(bytes) => bytes.len(),
-            Self::Records(records) => records.iter().map(PlainRecord::bytes).sum(),
+            Self::Records(records) => records.iter().map(UnencodedRecord::bytes).sum(),
         }
     }
 }
 
 /// A record that is not yet encoded in a batch.
 #[derive(Debug, Clone, Default)]
-pub struct PlainRecord {
+pub struct UnencodedRecord {
     /// The key, or `None` for a null key.
     pub key: Option<Bytes>,
     /// The value, or `None` for a null value.
@@ -82,7 +82,7 @@ pub struct PlainRecord {
     pub ttl: Duration,
 }
 
-impl PlainRecord {
+impl UnencodedRecord {
     pub(crate) fn bytes(&self) -> usize {
         let headers = self.headers.iter().map(|(name, value)| name.len() + value.len()).sum::<usize>();
         self.key.as_ref().map_or(0, Bytes::len) + self.value.as_ref().map_or(0, Bytes::len) + headers
@@ -91,7 +91,7 @@ impl PlainRecord {
 
 /// The result of a produce for one partition.
 #[derive(Debug, Clone)]
-pub struct ProduceOutcome {
+pub struct PartitionProduceOutcome {
     /// The topic name.
     pub topic: String,
     /// The partition, or 0 if the item failed before one was chosen.
@@ -105,7 +105,7 @@ pub struct ProduceOutcome {
     /// The timestamp given to all records if the topic uses the broker's append time, in Unix milliseconds.
     pub append_ms: Option<i64>,
     /// The receipt, or the error.
-    pub result: Result<Receipt, ApiError>,
+    pub result: Result<ProduceReceipt, ApiError>,
     /// The ids of delayed records, in request order. They have no offset in the topic yet.
     pub delayed_ids: Vec<String>,
 }
@@ -114,6 +114,6 @@ pub struct ProduceOutcome {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct WriteOptions {
     pub(crate) acks: Acks,
-    pub(crate) reach: RoutingScope,
+    pub(crate) reach: PartitionRoutingScope,
     pub(crate) deadline: Instant,
 }

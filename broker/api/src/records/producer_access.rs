@@ -6,13 +6,13 @@
 use bytes::Bytes;
 use engine::metadata::feature_level;
 use engine::metadata::image::MetadataImage;
-use engine::transaction::{INTERNAL_ID_PREFIX, ProducerOwner};
+use engine::transaction::{INTERNAL_ID_PREFIX, ProducerOwnerHash};
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::ProducerId;
 use wire::record::split_batches;
 
-use crate::records::Records;
+use crate::records::RecordsLayer;
 use crate::{Operation, Principal, RequestContext};
 
 const DENIAL_REASON: &str =
@@ -24,7 +24,7 @@ pub fn is_producer_denial(error: &ApiError) -> bool {
     error.reason == DENIAL_REASON
 }
 
-impl Records {
+impl RecordsLayer {
     /// Authorizes a write under the transactional id that a request names.
     ///
     /// # Errors
@@ -95,8 +95,8 @@ impl Records {
             Some(id) => self.access.authorize(context, Operation::JoinTransaction, id).is_ok(),
             // The leader rejects a transactional batch whose producer has no transactional id.
             None if is_transactional => true,
-            None => ProducerOwner::from_producer(producer)
-                .is_none_or(|owner| Some(owner) == ProducerOwner::from_user(user)),
+            None => ProducerOwnerHash::from_producer(producer)
+                .is_none_or(|owner| Some(owner) == ProducerOwnerHash::from_user(user)),
         };
         if is_allowed {
             return Ok(());
@@ -111,7 +111,7 @@ impl Records {
 }
 
 /// The owner to tag a new producer id with. There is none below the feature level at which all brokers accept tagged ids.
-pub(crate) fn producer_owner(image: &MetadataImage, principal: &Principal) -> Option<ProducerOwner> {
-    ProducerOwner::from_user(principal.name())
+pub(crate) fn producer_owner(image: &MetadataImage, principal: &Principal) -> Option<ProducerOwnerHash> {
+    ProducerOwnerHash::from_user(principal.name())
         .filter(|_| image.feature_level >= feature_level::PRODUCER_OWNERS)
 }

@@ -9,7 +9,7 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::ProducerId;
 
-use crate::records::Records;
+use crate::records::RecordsLayer;
 use crate::records::producer_access::producer_owner;
 use crate::{Operation, RequestContext};
 
@@ -17,7 +17,7 @@ use crate::{Operation, RequestContext};
 /// 2^64 ids.
 const ID_BLOCK_SIZE: u32 = 1000;
 
-impl Records {
+impl RecordsLayer {
     /// Returns a new producer id, to be used with epoch 0.
     ///
     /// # Errors

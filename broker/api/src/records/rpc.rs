@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use engine::partition::{ProduceBatches, ReadBatches};
+use engine::partition::{BufferBackedBatches, PartitionProduceRequest};
 use prost::Message as _;
 use tokio::time::Instant;
 use wire::api_error::ApiError;
@@ -12,14 +12,14 @@ use wire::ids::{BrokerId, LeaderEpoch, Offset, PartitionIndex, RaftIndex, TopicP
 use wire::pb;
 use wire::record::split_batches;
 
-use crate::records::Records;
+use crate::records::RecordsLayer;
 use crate::records::fetch_filter::parse_filter;
 use crate::records::topics::data_loss::{CountExpiredRequest, CountExpiredResponse};
 use crate::routing::peer_rpc::{PEER_RPC_TIMEOUT, encode, malformed_response, map_read_error};
 use crate::routing::{FORWARD_PERMIT_BYTES, MAX_FORWARD_BYTES};
 use crate::{
-    Acks, FetchItem, FetchRequest, FetchResult, FetchedItem, FoundOffset, Isolation, ListOffsetsRequest,
-    OffsetQuery, OffsetQueryResult, OffsetSpec, Receipt,
+    Acks, FetchRequest, FetchResult, FoundOffset, Isolation, ListOffsetsRequest, OffsetQuery,
+    OffsetQueryResult, OffsetSpec, PartitionFetchRequest, PartitionFetchResult, ProduceReceipt,
 };
 
 const PRODUCE_RPC: u8 = 5;
@@ -33,7 +33,11 @@ const FORWARD_PERMIT_TIMEOUT: Duration = Duration::from_millis(500);
 const RESPONSE_MARGIN: Duration = Duration::from_millis(200);
 
 /// Handles an RPC from another broker. Returns `None` if `rpc_kind` does not belong to this layer.
-pub(crate) async fn handle_rpc(api: &Records, rpc_kind: u8, body: Bytes) -> Option<Result<Bytes, String>> {
+pub(crate) async fn handle_rpc(
+    api: &RecordsLayer,
+    rpc_kind: u8,
+    body: Bytes,
+) -> Option<Result<Bytes, String>> {
     Some(match rpc_kind {
         PRODUCE_RPC => handle_produce(api, body).await,
         FETCH_RPC => handle_fetch(api, body).await,
@@ -45,7 +49,7 @@ pub(crate) async fn handle_rpc(api: &Records, rpc_kind: u8, body: Bytes) -> Opti
     })
 }
 
-async fn handle_produce(api: &Records, body: Bytes) -> Result<Bytes, String> {
+async fn handle_produce(api: &RecordsLayer, body: Bytes) -> Result<Bytes, String> {
     let request = pb::ProduceRequest::decode(body).map_err(|error| error.to_string())?;
     let (topic_partition, produce) = produce_from_proto(request)?;
     let image = api.access.deps().metadata.image();
@@ -53,28 +57,28 @@ async fn handle_produce(api: &Records, body: Bytes) -> Result<Bytes, String> {
     Ok(encode(result.map(|receipt| receipt_to_proto(&receipt))))
 }
 
-async fn handle_fetch(api: &Records, body: Bytes) -> Result<Bytes, String> {
+async fn handle_fetch(api: &RecordsLayer, body: Bytes) -> Result<Bytes, String> {
     let request = fetch_from_proto(pb::FetchRequest::decode(body).map_err(|error| error.to_string())?)?;
     let fetched = api.fetch_local_leaders(&request, Instant::now() + request.wait).await;
     Ok(encode(Ok(fetch_response_to_proto(fetched))))
 }
 
-async fn handle_list_offsets(api: &Records, body: Bytes) -> Result<Bytes, String> {
+async fn handle_list_offsets(api: &RecordsLayer, body: Bytes) -> Result<Bytes, String> {
     let request =
         list_offsets_from_proto(pb::ListOffsetsRequest::decode(body).map_err(|error| error.to_string())?)?;
     let results = api.list_offsets_local(&request, Instant::now() + PEER_RPC_TIMEOUT).await;
     Ok(encode(Ok(offsets_response_to_proto(results))))
 }
 
-impl Records {
+impl RecordsLayer {
     /// Forwards batches to the broker that leads their partition.
     pub(crate) async fn forward_produce(
         &self,
         broker: BrokerId,
         topic: &str,
         partition: PartitionIndex,
-        produce: &ProduceBatches,
-    ) -> Result<Receipt, ApiError> {
+        produce: &PartitionProduceRequest,
+    ) -> Result<ProduceReceipt, ApiError> {
         let permits =
             produce.bytes().div_ceil(FORWARD_PERMIT_BYTES).clamp(1, MAX_FORWARD_BYTES / FORWARD_PERMIT_BYTES);
         let permits = u32::try_from(permits).unwrap_or(u32::MAX);
@@ -153,14 +157,14 @@ fn saturating_usize(bytes: u32) -> usize {
 pub(crate) fn produce_to_proto(
     topic: &str,
     partition: PartitionIndex,
-    produce: &ProduceBatches,
+    produce: &PartitionProduceRequest,
     timeout: Duration,
 ) -> pb::ProduceRequest {
     let batches: Vec<_> = produce.batches.iter().map(|(_, batch)| batch.clone()).collect();
     let item = pb::PartitionProduce {
         topic: topic.to_owned(),
         partition: Some(partition.0),
-        batches: ReadBatches::from(batches).to_contiguous(),
+        batches: BufferBackedBatches::from(batches).to_contiguous(),
         records: Vec::new(),
     };
     pb::ProduceRequest {
@@ -173,7 +177,7 @@ pub(crate) fn produce_to_proto(
 
 pub(crate) fn produce_from_proto(
     request: pb::ProduceRequest,
-) -> Result<(TopicPartition, ProduceBatches), String> {
+) -> Result<(TopicPartition, PartitionProduceRequest), String> {
     let [item] = <[_; 1]>::try_from(request.partitions)
         .map_err(|_| "a forwarded produce must contain exactly one partition")?;
     let acks = acks_from_proto(request.acks).ok_or("unknown acks value")?;
@@ -184,7 +188,7 @@ pub(crate) fn produce_from_proto(
         return Err("the request contains no records".to_owned());
     }
     let deadline = Instant::now() + Duration::from_millis(u64::from(request.timeout_ms));
-    Ok((TopicPartition { topic: item.topic, partition }, ProduceBatches { batches, acks, deadline }))
+    Ok((TopicPartition { topic: item.topic, partition }, PartitionProduceRequest { batches, acks, deadline }))
 }
 
 fn acks_to_proto(acks: Acks) -> pb::Acks {
@@ -206,7 +210,7 @@ fn acks_from_proto(acks: i32) -> Option<Acks> {
 
 /// Converts a receipt to its protobuf form. The topic and partition fields are left unset.
 #[must_use]
-pub fn receipt_to_proto(receipt: &Receipt) -> pb::ProduceResult {
+pub fn receipt_to_proto(receipt: &ProduceReceipt) -> pb::ProduceResult {
     pb::ProduceResult {
         level: acks_to_proto(receipt.level).into(),
         base_offset: receipt.base_offset.map(|offset| offset.0),
@@ -220,12 +224,12 @@ pub fn receipt_to_proto(receipt: &Receipt) -> pb::ProduceResult {
     }
 }
 
-pub(crate) fn receipt_from_proto(response: &pb::ProduceResult) -> Receipt {
+pub(crate) fn receipt_from_proto(response: &pb::ProduceResult) -> ProduceReceipt {
     let level = acks_from_proto(response.level).unwrap_or_default();
     // With `Acks::None`, the batch has no known position in the Raft log, so the term and index fields are
     // unset.
     let has_log_position = level != Acks::None;
-    Receipt {
+    ProduceReceipt {
         level,
         base_offset: response.base_offset.map(Offset),
         record_count: response.record_count.into(),
@@ -257,7 +261,7 @@ pub(crate) fn fetch_to_proto(request: &FetchRequest, wait: Duration) -> pb::Fetc
 }
 
 pub(crate) fn fetch_from_proto(request: pb::FetchRequest) -> Result<FetchRequest, String> {
-    let items = request.partitions.into_iter().map(|item| FetchItem {
+    let items = request.partitions.into_iter().map(|item| PartitionFetchRequest {
         topic: item.topic,
         partition: PartitionIndex(item.partition),
         offset: Offset(item.offset),
@@ -274,8 +278,8 @@ pub(crate) fn fetch_from_proto(request: pb::FetchRequest) -> Result<FetchRequest
     })
 }
 
-pub(crate) fn fetch_response_to_proto(fetched: Vec<FetchedItem>) -> pb::FetchResponse {
-    let to_proto = |item: FetchedItem| {
+pub(crate) fn fetch_response_to_proto(fetched: Vec<PartitionFetchResult>) -> pb::FetchResponse {
+    let to_proto = |item: PartitionFetchResult| {
         let base = pb::PartitionFetched { partition: item.partition.0, ..Default::default() };
         match item.result {
             Ok(fetched) => pb::PartitionFetched {
@@ -297,7 +301,7 @@ pub(crate) fn fetched_from_proto(response: pb::PartitionFetched) -> Result<Fetch
     }
     let batches = split_batches(response.batches.clone()).map(|split| split.map(|(_, batch)| batch));
     Ok(FetchResult {
-        batches: ReadBatches::from_buffer(response.batches, batches.collect::<Result<_, _>>()?),
+        batches: BufferBackedBatches::from_buffer(response.batches, batches.collect::<Result<_, _>>()?),
         aborted: Vec::new(),
         high_watermark: Offset(response.high_watermark),
         end: Offset(response.high_watermark),
@@ -380,7 +384,7 @@ mod tests {
     fn produce_and_fetch_messages_round_trip() {
         let batches: Vec<_> =
             ["a", "b"].map(batch).into_iter().map(|b| (BatchHeader::parse(&b).unwrap(), b)).collect();
-        let produce = ProduceBatches { batches, acks: Acks::Leader, deadline: Instant::now() };
+        let produce = PartitionProduceRequest { batches, acks: Acks::Leader, deadline: Instant::now() };
         let message = produce_to_proto("orders", PartitionIndex(3), &produce, Duration::from_secs(1));
         let (topic_partition, decoded) = produce_from_proto(message.clone()).unwrap();
         assert_eq!(
@@ -394,7 +398,7 @@ mod tests {
         truncated.partitions[0].batches.truncate(70);
         assert!(produce_from_proto(truncated).is_err());
 
-        let receipt = Receipt {
+        let receipt = ProduceReceipt {
             level: Acks::All,
             base_offset: Some(Offset(7)),
             record_count: 2,
@@ -414,8 +418,12 @@ mod tests {
             log_start: Offset(2),
             leader_epoch: LeaderEpoch(4),
         };
-        let item =
-            |result| FetchedItem { topic: "t".into(), partition: PartitionIndex(0), shape: None, result };
+        let item = |result| PartitionFetchResult {
+            topic: "t".into(),
+            partition: PartitionIndex(0),
+            shape: None,
+            result,
+        };
         let error = ApiError::new(ErrorCode::OffsetOutOfRange, "gone");
         let response = fetch_response_to_proto(vec![item(Ok(fetched.clone())), item(Err(error.clone()))]);
         let decoded: Vec<_> = response.partitions.into_iter().map(fetched_from_proto).collect();

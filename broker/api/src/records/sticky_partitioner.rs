@@ -14,9 +14,9 @@ const STICKY_WINDOW_MS: u32 = 20;
 /// The current window: its number in the upper 32 bits, and its start time in milliseconds in the lower 32
 /// bits.
 #[derive(Debug, Default)]
-pub(crate) struct StickyPartitioner(AtomicU64);
+pub(crate) struct StickyWindow(AtomicU64);
 
-impl StickyPartitioner {
+impl StickyWindow {
     /// Returns the number of the window for a record that arrives at `now`, starting a new window if the
     /// current one has expired. `now` is measured from any fixed point in the past.
     pub(crate) fn window_at(&self, now: Duration) -> u32 {
@@ -44,7 +44,7 @@ mod tests {
 
     #[test]
     fn close_records_share_a_window_and_sparse_records_rotate() {
-        let partitioner = StickyPartitioner::default();
+        let partitioner = StickyWindow::default();
         let window_at = |ms| partitioner.window_at(Duration::from_millis(ms));
         assert_eq!([100, 101, 119, 120, 139].map(window_at), [1, 1, 1, 2, 2]);
         assert_eq!([1_000, 2_000, 3_000].map(window_at), [3, 4, 5]);

@@ -11,19 +11,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use engine::metadata::command::{ChangeTopic, Command, CreateTopic};
-use engine::metadata::error::MetaError;
+use engine::metadata::error::MetadataCommandError;
 use engine::metadata::feature_level;
 use engine::metadata::image::{MetadataImage, Topic};
 use engine::metadata::placement::eligible_brokers;
-use engine::metadata::replica_limit::ReplicaCounts;
+use engine::metadata::replica_limit::ReplicaCountsByBroker;
 use engine::metadata::state::topics::{check_config, compute_topic_change};
 use engine::metadata::topic::attributes::{TopicAttributes, TopicAttributesChange};
 use engine::metadata::topic::cleanup_policy::CleanupPolicy;
 use engine::metadata::topic::config::{
-    RESTORING, SettingError, TIMESTAMP_TYPE, TopicConfig, TopicSetting, canonical_key, override_key,
-    parse_setting,
+    RESTORING, TIMESTAMP_TYPE, TopicConfig, TopicSetting, TopicSettingParseError, canonical_key,
+    override_key, parse_setting,
 };
-use engine::queue::Queue;
+use engine::queue::QueueDefinition;
 use engine::security::ResourceKind;
 use futures::future::BoxFuture;
 use tokio::time::Instant;
@@ -32,7 +32,7 @@ use wire::error_code::ErrorCode;
 use wire::ids::{PartitionIndex, TopicId};
 use wire::{limits, topic_name};
 
-use crate::records::Records;
+use crate::records::RecordsLayer;
 use crate::records::restore_checks::check_restore_supported;
 use crate::{Operation, RequestContext};
 
@@ -81,7 +81,7 @@ pub struct CreateTopicRequest {
 
 /// The result of creating or updating a topic.
 #[derive(Debug, Clone)]
-pub struct CreatedTopic {
+pub struct CreateOrUpdateTopicResult {
     /// The resulting topic.
     pub topic: TopicDescription,
     /// Warnings to show to the user.
@@ -101,7 +101,7 @@ pub struct DeleteTopicRequest {
 
 /// The result of deleting a topic.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct DeletedTopic {
+pub struct TopicDeletionResult {
     /// The id of the deleted topic.
     pub id: TopicId,
     /// How long the topic's data is kept, unless a disk that holds it runs low on space.
@@ -127,7 +127,7 @@ pub struct UpdateTopicRequest {
     pub dry_run: bool,
 }
 
-impl Records {
+impl RecordsLayer {
     /// Creates a topic.
     ///
     /// # Errors
@@ -140,7 +140,7 @@ impl Records {
         &self,
         context: &RequestContext,
         mut request: CreateTopicRequest,
-    ) -> BoxFuture<'_, Result<CreatedTopic, ApiError>> {
+    ) -> BoxFuture<'_, Result<CreateOrUpdateTopicResult, ApiError>> {
         let deadline = context.deadline;
         self.access.run_admitted(
             self.access.admit(context, Operation::CreateTopic, &[&request.name]),
@@ -200,7 +200,7 @@ impl Records {
                         None => warnings.push(NO_LEADER_WARNING.to_owned()),
                     }
                 }
-                Ok(CreatedTopic { topic: (&*topic).into(), warnings, ready_after })
+                Ok(CreateOrUpdateTopicResult { topic: (&*topic).into(), warnings, ready_after })
             },
         )
     }
@@ -359,7 +359,7 @@ impl Records {
             requested => requested,
         };
         if request.dry_run && eligible_brokers::max_replication_factor(image, rf) < rf {
-            return Err(MetaError::not_enough_brokers(&request.name, rf, image).into());
+            return Err(MetadataCommandError::not_enough_brokers(&request.name, rf, image).into());
         }
         if request.dry_run {
             check_replica_limit(image, partitions, rf)?;
@@ -408,7 +408,7 @@ impl Records {
         &self,
         context: &RequestContext,
         request: DeleteTopicRequest,
-    ) -> BoxFuture<'_, Result<DeletedTopic, ApiError>> {
+    ) -> BoxFuture<'_, Result<TopicDeletionResult, ApiError>> {
         let (deadline, context) = (context.deadline, context.clone());
         self.access.run_admitted(
             self.access.admit(&context, Operation::DeleteTopic, &[&request.name]),
@@ -420,9 +420,12 @@ impl Records {
                 // Only a dry run relies on the local image for this check, because the image may not show yet
                 // that the protection was removed.
                 if dry_run && image.topic_by_id(id).is_some_and(|topic| topic.attributes.protected) {
-                    return Err(MetaError::TopicProtected { name, reduces_retention: false }.into());
+                    return Err(
+                        MetadataCommandError::TopicProtected { name, reduces_retention: false }.into()
+                    );
                 }
-                let uses_as_dlq = |queue: &&Arc<Queue>| queue.settings.dead_letters.as_ref() == Some(&name);
+                let uses_as_dlq =
+                    |queue: &&Arc<QueueDefinition>| queue.settings.dead_letters.as_ref() == Some(&name);
                 if let Some(queue) = image.queues.values().find(uses_as_dlq) {
                     let is_visible = self.access.may_describe(&context, ResourceKind::Group, &queue.name.0);
                     let queue_text =
@@ -431,7 +434,8 @@ impl Records {
                     return Err(ApiError::new(ErrorCode::Conflict, message)
                         .hint("give the queue a different dead-letter topic, or delete the queue first"));
                 }
-                let deleted = DeletedTopic { id, removed_after_ms: self.undelete_window_ms(&image, id) };
+                let deleted =
+                    TopicDeletionResult { id, removed_after_ms: self.undelete_window_ms(&image, id) };
                 if dry_run {
                     return Ok(deleted);
                 }
@@ -466,7 +470,7 @@ impl Records {
         &self,
         context: &RequestContext,
         mut request: UpdateTopicRequest,
-    ) -> BoxFuture<'_, Result<CreatedTopic, ApiError>> {
+    ) -> BoxFuture<'_, Result<CreateOrUpdateTopicResult, ApiError>> {
         let deadline = context.deadline;
         self.access.run_admitted(
             self.access.admit(context, Operation::UpdateTopic, &[&request.name]),
@@ -537,7 +541,7 @@ impl Records {
                 }
                 let image = self.access.deps().metadata.image();
                 let topic = image.topic_by_id(id).unwrap_or(&before);
-                Ok(CreatedTopic { topic: (&**topic).into(), warnings, ready_after: None })
+                Ok(CreateOrUpdateTopicResult { topic: (&**topic).into(), warnings, ready_after: None })
             },
         )
     }
@@ -588,10 +592,10 @@ impl Records {
 }
 
 /// Checks for a dry run that the brokers can host `added` more partitions. The state machine checks real changes.
-fn check_replica_limit(image: &MetadataImage, added: u32, rf: u32) -> Result<(), MetaError> {
+fn check_replica_limit(image: &MetadataImage, added: u32, rf: u32) -> Result<(), MetadataCommandError> {
     let eligible: Vec<_> =
         eligible_brokers::candidate_brokers(image, rf).iter().map(|broker| broker.id).collect();
-    ReplicaCounts::new(image).check_total(&eligible, added, rf)
+    ReplicaCountsByBroker::new(image).check_total(&eligible, added, rf)
 }
 
 fn not_yet_visible_error(name: &str) -> ApiError {
@@ -606,7 +610,7 @@ fn dry_run_result(
     create: &CreateTopic,
     attrs: TopicAttributes,
     mut warnings: Vec<String>,
-) -> CreatedTopic {
+) -> CreateOrUpdateTopicResult {
     let planned = |index| PartitionDescription { index: PartitionIndex(index), ..Default::default() };
     let topic = TopicDescription {
         name: create.name.clone(),
@@ -625,7 +629,7 @@ fn dry_run_result(
     if total_partitions > PARTITION_WARNING_THRESHOLD {
         warnings.push(format!("the cluster would have {total_partitions} partitions"));
     }
-    CreatedTopic { topic, warnings, ready_after: None }
+    CreateOrUpdateTopicResult { topic, warnings, ready_after: None }
 }
 
 /// Returns a warning that lists the unavailable brokers that will be assigned replicas, if there are any.
@@ -675,7 +679,7 @@ fn parse_updated_settings(request: &UpdateTopicRequest) -> Result<Vec<TopicSetti
     Ok(set)
 }
 
-fn invalid_setting_error(error: SettingError) -> ApiError {
+fn invalid_setting_error(error: TopicSettingParseError) -> ApiError {
     ApiError::new(ErrorCode::InvalidConfig, error.to_string()).hint(error.hint())
 }
 
@@ -692,7 +696,8 @@ fn reject_dlq_compaction(
 ) -> Result<(), ApiError> {
     let (_, overridden, _) = compute_topic_change(before, change)?;
     let after = Topic { overridden, ..before.clone() };
-    let uses_as_dlq = |queue: &&Arc<Queue>| queue.settings.dead_letters.as_ref() == Some(&before.name);
+    let uses_as_dlq =
+        |queue: &&Arc<QueueDefinition>| queue.settings.dead_letters.as_ref() == Some(&before.name);
     match image.queues.values().find(uses_as_dlq).filter(|_| after.is_compacted() && !before.is_compacted()) {
         None => Ok(()),
         Some(queue) => {

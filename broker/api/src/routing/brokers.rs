@@ -10,7 +10,7 @@ use wire::error_code::ErrorCode;
 use wire::ids::{BrokerId, TopicPartition};
 
 use crate::access::auth::authorize::CLUSTER_RESOURCE;
-use crate::routing::Routing;
+use crate::routing::RoutingLayer;
 use crate::{Operation, RequestContext};
 
 /// A broker's registration, state and replica counts.
@@ -70,7 +70,7 @@ pub struct BrokerPartitions {
     pub follows: Vec<TopicPartition>,
 }
 
-impl Routing {
+impl RoutingLayer {
     /// All brokers in `image`, ordered by ID. A broker that the failure detector considers dead is reported
     /// as fenced, even if the metadata does not say so yet.
     pub(crate) fn all_brokers(&self, image: &MetadataImage) -> Vec<BrokerDescription> {

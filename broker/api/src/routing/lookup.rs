@@ -10,7 +10,7 @@ use wire::api_error::{ApiError, LeaderHint};
 use wire::error_code::ErrorCode;
 use wire::ids::{BrokerId, PartitionIndex};
 
-use crate::routing::Routing;
+use crate::routing::RoutingLayer;
 
 /// The error for a topic that does not exist.
 pub(crate) fn unknown_topic(name: &str) -> ApiError {
@@ -53,7 +53,7 @@ pub(crate) fn redirect_to_leader(image: &MetadataImage, topic: &Topic, partition
     }
 }
 
-impl Routing {
+impl RoutingLayer {
     /// The partition leader according to the local Raft state, falling back to the metadata image.
     pub(crate) fn leader_of(&self, partition: &Partition) -> Option<BrokerId> {
         let raft_leader = self.access.deps().groups.status(partition.group).and_then(|status| status.leader);

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use tokio::sync::Semaphore;
 
-use crate::access::Access;
+use crate::access::AccessLayer;
 
 /// Maximum size of the records being forwarded to other brokers, equal to the default in-flight limit of one
 /// client connection. It is counted in units of [`FORWARD_PERMIT_BYTES`].
@@ -17,14 +17,14 @@ pub(crate) const FORWARD_PERMIT_BYTES: usize = 1 << 10;
 
 /// The API layer that locates partitions and calls other brokers. Cheap to clone.
 #[derive(Clone)]
-pub struct Routing {
-    pub(crate) access: Access,
+pub struct RoutingLayer {
+    pub(crate) access: AccessLayer,
     /// Limits the bytes forwarded to other brokers on behalf of this broker's clients.
     pub(crate) forward_permits: Arc<Semaphore>,
 }
 
-impl Routing {
-    pub(crate) fn new(access: Access) -> Self {
+impl RoutingLayer {
+    pub(crate) fn new(access: AccessLayer) -> Self {
         Self { access, forward_permits: Arc::new(Semaphore::new(MAX_FORWARD_BYTES / FORWARD_PERMIT_BYTES)) }
     }
 }

@@ -39,7 +39,7 @@
 use std::time::Duration;
 
 use bytes::{BufMut as _, Bytes, BytesMut};
-use engine::raft::PeerError;
+use engine::raft::PeerRpcError;
 use prost::Message;
 use tokio::time::Instant;
 use wire::api_error::ApiError;
@@ -47,7 +47,7 @@ use wire::error_code::ErrorCode;
 use wire::ids::BrokerId;
 use wire::pb;
 
-use crate::routing::Routing;
+use crate::routing::RoutingLayer;
 
 /// The ID of this service in the peer RPC protocol.
 pub(crate) const PEER_SERVICE_ID: u8 = 2;
@@ -86,7 +86,7 @@ pub(crate) fn decode<M: Message + Default>(mut body: Bytes) -> Result<M, ApiErro
     }
 }
 
-impl Routing {
+impl RoutingLayer {
     pub(crate) async fn call_peer<M: Message + Default>(
         &self,
         broker: BrokerId,
@@ -118,7 +118,7 @@ impl Routing {
         method: u8,
         request: &impl Message,
         timeout: Duration,
-    ) -> Result<Result<M, ApiError>, PeerError> {
+    ) -> Result<Result<M, ApiError>, PeerRpcError> {
         let response = self
             .access
             .deps()
@@ -131,7 +131,7 @@ impl Routing {
 }
 
 /// RPCs that carry records use a separate connection, so that they do not delay Raft votes and heartbeats.
-impl Routing {
+impl RoutingLayer {
     pub(crate) async fn call_peer_bulk<M: Message + Default>(
         &self,
         broker: BrokerId,
@@ -159,8 +159,8 @@ pub(crate) fn malformed_response() -> ApiError {
     ApiError::new(ErrorCode::Internal, "failed to decode the response from another broker")
 }
 
-fn map_peer_error(broker: BrokerId, error: &PeerError) -> ApiError {
-    if *error == PeerError::Rejected(UNKNOWN_METHOD_ERROR.to_owned()) {
+fn map_peer_error(broker: BrokerId, error: &PeerRpcError) -> ApiError {
+    if *error == PeerRpcError::Rejected(UNKNOWN_METHOD_ERROR.to_owned()) {
         let message =
             format!("broker {broker} runs an older version that does not support this forwarded request");
         return ApiError::new(ErrorCode::Unavailable, message).hint(
@@ -169,7 +169,7 @@ fn map_peer_error(broker: BrokerId, error: &PeerError) -> ApiError {
     }
     let message = format!("broker {broker} did not respond");
     let code = match error {
-        PeerError::Timeout(_) => ErrorCode::OutcomeUnknown,
+        PeerRpcError::Timeout(_) => ErrorCode::OutcomeUnknown,
         _ => ErrorCode::Unavailable,
     };
     ApiError::new(code, message).reason(error.to_string())

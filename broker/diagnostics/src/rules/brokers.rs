@@ -9,7 +9,7 @@ use crate::facts::{Broker, BrokerLiveness, Disk, Facts, FsyncStats};
 use crate::format::{
     format_duration_ms, format_size, format_time_of_day, percent, pluralize, shell_quote, time_text as time,
 };
-use crate::{Cause, Certainty, Code, Impact};
+use crate::{Cause, CauseImpact, Certainty, Code};
 
 /// A mean fsync latency of at least this many microseconds is slow if it is also `SLOWNESS_FACTOR` times that
 /// of the other brokers.
@@ -72,7 +72,7 @@ fn disk_space(id: u32, broker: &Broker) -> Option<Cause> {
             let text =
                 format!("broker {id} is rejecting writes with only {space} free{}", disk_usage_suffix(disk));
             // If the broker no longer leads any partition, other brokers accept the writes.
-            let impact = if broker.leaders == Some(0) { Impact::Slows } else { Impact::Stops };
+            let impact = if broker.leaders == Some(0) { CauseImpact::Slows } else { CauseImpact::Stops };
             Some(
                 Cause::new(Code::DiskFull, text)
                     .with_impact(impact)
@@ -219,11 +219,11 @@ fn certificate_expiry(facts: &Facts, id: u32, broker: &Broker) -> Option<Cause> 
     let (text, impact) = if remaining <= 0 {
         (
             format!("the certificate of broker {id} expired at {}", format_time_of_day(expires_ms)),
-            Impact::Stops,
+            CauseImpact::Stops,
         )
     } else {
         let remaining = format_duration_ms(remaining.unsigned_abs() / 60_000 * 60_000);
-        (format!("the certificate of broker {id} expires in {remaining}"), Impact::Threatens)
+        (format!("the certificate of broker {id} expires in {remaining}"), CauseImpact::Threatens)
     };
     Some(
         Cause::new(Code::CertificateExpired, text)

@@ -7,7 +7,7 @@ use super::lag::{LagCause, LaggingPartition, last_minute_rate, share_percent};
 use super::{clients, outage, transactions};
 use crate::facts::{ConsumerProgress, Facts, Group, MembershipChange, topic_of};
 use crate::format::{format_count, format_duration_ms, format_rate, pluralize, shell_quote};
-use crate::{Cause, Certainty, Code, Impact};
+use crate::{Cause, CauseImpact, Certainty, Code};
 
 /// Only membership changes within this window are considered, in milliseconds.
 const MEMBERSHIP_WINDOW_MS: i64 = 600_000;
@@ -60,13 +60,13 @@ pub(super) fn diagnose(facts: &Facts, name: &str, lag_threshold_ms: u64) -> Rule
         facts,
         blocked.iter().map(|(partition, _)| partition.as_str()),
         0,
-        Impact::Stops,
+        CauseImpact::Stops,
     ));
     let upcoming = lagging.iter().filter(|(partition, progress)| {
         transactions::upcoming_transaction(facts, partition, progress).is_some()
     });
     let upcoming = upcoming.map(|(partition, _)| partition.as_str());
-    findings.causes.extend(transactions::causes(facts, upcoming, lag_threshold_ms, Impact::Threatens));
+    findings.causes.extend(transactions::causes(facts, upcoming, lag_threshold_ms, CauseImpact::Threatens));
     findings.causes.extend(flapping_member(facts, group));
     findings.causes.extend(lag_causes(facts, name, group, &lagging));
     findings.ruled_out.extend(rule_out_rebalances(facts, group));
@@ -140,7 +140,7 @@ fn records_lost_to_retention(facts: &Facts, name: &str, group: &Group) -> RuleFi
     // A group that has committed past every gap is working again, but the retention may still be too short.
     let has_resumed =
         group.partitions.values().all(|progress| progress.removed == 0 || progress.removed_ms.is_some());
-    let impact = if has_resumed { Impact::Threatens } else { Impact::Stops };
+    let impact = if has_resumed { CauseImpact::Threatens } else { CauseImpact::Stops };
     RuleFindings {
         causes: vec![
             Cause::new(Code::RecordsRemoved, text)

@@ -15,7 +15,7 @@ mod writes;
 use std::collections::BTreeSet;
 
 use crate::facts::{Facts, topic_of};
-use crate::{Cause, Code, Impact, Subject, SubjectKind};
+use crate::{Cause, CauseImpact, Code, DiagnosisSubject, SubjectKind};
 
 pub(crate) use findings::RuleFindings;
 
@@ -25,7 +25,7 @@ const SUBJECT_LAG_THRESHOLD_MS: u64 = 10_000;
 /// The lag threshold when the whole cluster is diagnosed, in milliseconds.
 const CLUSTER_LAG_THRESHOLD_MS: u64 = 60_000;
 
-pub(crate) fn evaluate(facts: &Facts, subject: &Subject) -> RuleFindings {
+pub(crate) fn evaluate(facts: &Facts, subject: &DiagnosisSubject) -> RuleFindings {
     let name = subject.name.as_str();
     match subject.kind {
         SubjectKind::Cluster => diagnose_cluster(facts),
@@ -84,7 +84,7 @@ fn diagnose_cluster(facts: &Facts) -> RuleFindings {
             .filter(|cause| !outage::is_outage(cause))
             .min_by_key(|cause| cause.impact);
         first.map(|cause| {
-            let impact = cause.impact.max(Impact::Slows);
+            let impact = cause.impact.max(CauseImpact::Slows);
             cause.with_impact(impact).with_subject(subject)
         })
     };
@@ -98,9 +98,14 @@ fn diagnose_cluster(facts: &Facts) -> RuleFindings {
     });
     findings.causes.extend(groups.chain(queues));
     let partitions = facts.partitions.keys().map(String::as_str);
-    findings.causes.extend(transactions::causes(facts, partitions, CLUSTER_LAG_THRESHOLD_MS, Impact::Slows));
+    findings.causes.extend(transactions::causes(
+        facts,
+        partitions,
+        CLUSTER_LAG_THRESHOLD_MS,
+        CauseImpact::Slows,
+    ));
     let overdue = facts.rejected_delayed.keys().filter_map(|topic| delayed::rejection_cause(facts, topic));
-    findings.causes.extend(overdue.map(|cause| cause.with_impact(Impact::Slows)));
+    findings.causes.extend(overdue.map(|cause| cause.with_impact(CauseImpact::Slows)));
     let reported: BTreeSet<(String, String)> =
         findings.causes.iter().map(|cause| (cause.code.clone(), cause.text.clone())).collect();
     let client_causes = clients::all_causes(facts).into_iter().map(confine_to_client);
@@ -113,10 +118,10 @@ fn diagnose_cluster(facts: &Facts) -> RuleFindings {
 /// Downgrades a rejection: it stops only the client that receives it, not the cluster or topic that others
 /// use.
 fn confine_to_client(cause: Cause) -> Cause {
-    if cause.impact != Impact::Stops {
+    if cause.impact != CauseImpact::Stops {
         return cause;
     }
-    cause.with_impact(Impact::Threatens).effects(vec!["only this client is affected".to_owned()])
+    cause.with_impact(CauseImpact::Threatens).effects(vec!["only this client is affected".to_owned()])
 }
 
 /// Diagnoses a topic, or some of its partitions.
@@ -133,7 +138,7 @@ fn diagnose_topic(facts: &Facts, name: &str, partitions: &BTreeSet<&str>) -> Rul
         facts,
         partitions.iter().copied(),
         SUBJECT_LAG_THRESHOLD_MS,
-        Impact::Slows,
+        CauseImpact::Slows,
     ));
     // Include the problems of every broker that leads or hosts one of these partitions.
     let hosts: BTreeSet<u32> = partitions

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use super::findings::RuleFindings;
 use crate::facts::{BrokerLiveness, Facts, Partition, ReplicationStatus};
 use crate::format::{brokers_are, format_list, format_time_of_day, pluralize};
-use crate::{Cause, Certainty, Code, Impact};
+use crate::{Cause, CauseImpact, Certainty, Code};
 
 /// Diagnoses an outage across the whole cluster.
 pub(super) fn diagnose_cluster(facts: &Facts) -> RuleFindings {
@@ -44,8 +44,10 @@ pub(super) fn consumer_cause(
     partitions: &BTreeSet<&str>,
     is_lag_unknown: bool,
 ) -> Option<Cause> {
-    let outage =
-        diagnose_partitions(facts, partitions).causes.into_iter().find(|cause| cause.impact == Impact::Stops);
+    let outage = diagnose_partitions(facts, partitions)
+        .causes
+        .into_iter()
+        .find(|cause| cause.impact == CauseImpact::Stops);
     match (outage, is_lag_unknown) {
         // Having too few in-sync replicas stops producers, but not consumers.
         (Some(cause), false) if cause.code == Code::TooFewInSync.name() && facts.undecided.is_none() => None,

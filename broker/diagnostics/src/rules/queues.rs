@@ -6,7 +6,7 @@ use super::findings::RuleFindings;
 use super::{clients, outage, transactions};
 use crate::facts::{Endpoint, Facts, Queue};
 use crate::format::{format_duration_ms, format_time_of_day, percent, pluralize, shell_quote};
-use crate::{Cause, Certainty, Code, Impact};
+use crate::{Cause, CauseImpact, Certainty, Code};
 
 /// An endpoint counts as failing once this percentage of its requests has failed.
 const FAILURE_PERCENT: u64 = 50;
@@ -26,7 +26,7 @@ pub(super) fn diagnose(facts: &Facts, name: &str, lag_threshold_ms: u64) -> Rule
             "in the last hour, {} expired before {name} could process them",
             pluralize(queue.removed, "record")
         );
-        let impact = if is_lagging { Impact::Stops } else { Impact::Threatens };
+        let impact = if is_lagging { CauseImpact::Stops } else { CauseImpact::Threatens };
         findings.causes.push(
             Cause::new(Code::RecordsRemoved, text)
                 .with_impact(impact)
@@ -97,7 +97,7 @@ fn partition_findings(facts: &Facts, queue: &Queue, lag_threshold_ms: u64, is_la
         blockers.first().map(|blocker| format!("Not included in the backlog: {}.", blocker.describe())),
     );
     // If the backlog is old, the workers have not reached the transaction yet, so it is only a risk.
-    let impact = if is_lagging { Impact::Threatens } else { Impact::Stops };
+    let impact = if is_lagging { CauseImpact::Threatens } else { CauseImpact::Stops };
     let mut causes = transactions::causes(facts, partitions.iter().copied(), lag_threshold_ms, impact);
     // A queue keeps its state in the partitions, so it works without a metadata quorum.
     let outage = outage::consumer_cause(facts, &partitions, queue.error.is_some());

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use crate::facts::{ConsumerProgress, Facts, Transaction};
 use crate::format::{format_duration_ms, format_list, pluralize, shell_quote};
-use crate::{Cause, Code, Impact};
+use crate::{Cause, CauseImpact, Code};
 
 /// How much older than its transaction a record may appear: the producer sets its timestamp before the transaction opens.
 const TIMESTAMP_SLACK_MS: u64 = 2_000;
@@ -33,7 +33,7 @@ impl BlockingTransaction<'_> {
         )
     }
 
-    fn cause(&self, impact: Impact) -> Cause {
+    fn cause(&self, impact: CauseImpact) -> Cause {
         let Transaction { id, since_ms, timeout_ms, .. } = self.transaction;
         let next = match id.as_str() {
             "" => "altair-cli transaction list".to_owned(),
@@ -80,7 +80,7 @@ pub(super) fn causes<'a>(
     facts: &'a Facts,
     partitions: impl IntoIterator<Item = &'a str>,
     min_age_ms: u64,
-    impact: Impact,
+    impact: CauseImpact,
 ) -> Vec<Cause> {
     let old =
         blocking_transactions(facts, partitions).into_iter().filter(|blocker| blocker.age_ms >= min_age_ms);

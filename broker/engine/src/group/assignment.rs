@@ -21,7 +21,7 @@ pub struct PartitionOwner {
 
 /// The assignment state of one partition. Field order is part of the stored format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub struct PartitionSlot {
+pub struct PartitionOwnership {
     /// Current owner.
     pub owner: Option<PartitionOwner>,
     /// Intended owner, or `None` if no member subscribes to the partition's topic.
@@ -31,13 +31,13 @@ pub struct PartitionSlot {
 /// The assignment of a group's partitions.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(transparent)]
-pub struct Assignment {
-    slots: BTreeMap<TopicIdPartition, PartitionSlot>,
+pub struct GroupAssignment {
+    slots: BTreeMap<TopicIdPartition, PartitionOwnership>,
 }
 
-impl Assignment {
+impl GroupAssignment {
     /// Every partition with an owner or a target.
-    pub fn slots(&self) -> &BTreeMap<TopicIdPartition, PartitionSlot> {
+    pub fn slots(&self) -> &BTreeMap<TopicIdPartition, PartitionOwnership> {
         &self.slots
     }
 
@@ -67,7 +67,8 @@ impl Assignment {
     /// Returns each partition's owner, or its target if it has no owner. This is the input for the sticky
     /// assignor.
     pub(super) fn current_owners(&self) -> BTreeMap<TopicIdPartition, MemberId> {
-        let owner_or_target = |slot: &PartitionSlot| slot.owner.map(|owner| owner.member).or(slot.target);
+        let owner_or_target =
+            |slot: &PartitionOwnership| slot.owner.map(|owner| owner.member).or(slot.target);
         self.slots.iter().filter_map(|(tp, slot)| Some((*tp, owner_or_target(slot)?))).collect()
     }
 
@@ -162,7 +163,7 @@ impl Assignment {
     }
 }
 
-impl PartitionSlot {
+impl PartitionOwnership {
     /// Moves the partition one step towards its target. Returns the member to notify.
     fn advance(&mut self, epoch: MemberEpoch) -> Option<MemberId> {
         match (&mut self.owner, self.target) {

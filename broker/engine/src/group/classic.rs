@@ -20,8 +20,8 @@ mod tests;
 
 pub use consumer_protocol::{assigned_partitions, member_topics};
 pub use messages::{
-    ClassicOutput, ClassicPhase, ClassicResponse, ClassicWrite, JoinResult, JoinedMember, RequestTicket,
-    StoredChange,
+    ClassicMachineOutput, ClassicPhase, ClassicResponse, GroupPersistRequest, JoinResult, JoinResultMember,
+    PendingRequestId, StoredGroupChange,
 };
 pub use state_machine::{ClassicGroupMachine, ClassicJoinRequest, ClassicLeaveRequest, ClassicSyncRequest};
-pub use stored::{ClassicGroup, ClassicMember, ClassicProtocol};
+pub use stored::{ClassicGroup, ClassicMember, SupportedProtocol};

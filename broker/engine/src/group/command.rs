@@ -39,7 +39,7 @@ pub struct JoinCommand {
 
 /// The offset to commit for one partition.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct CommitOffset {
+pub struct PartitionOffsetCommit {
     /// The partition.
     pub topic_partition: TopicIdPartition,
     /// The offset of the next record to read.
@@ -57,14 +57,14 @@ pub struct CommitCommand {
     /// tool, which may commit only while the group is empty.
     pub committer: Option<(MemberId, MemberEpoch)>,
     /// The offsets to commit. Each is accepted or rejected individually.
-    pub offsets: Vec<CommitOffset>,
+    pub offsets: Vec<PartitionOffsetCommit>,
     /// Cluster time, as Unix time in milliseconds.
     pub time_ms: i64,
 }
 
 /// The client that commits offsets through the Kafka protocol.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Committer {
+pub enum CommitterIdentity {
     /// An admin tool, or a consumer with manually assigned partitions. It may commit only while the group is
     /// empty.
     NonMember,
@@ -86,11 +86,11 @@ pub enum Committer {
 
 /// Commits offsets with Kafka semantics, which allow an offset to move backwards.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct KafkaCommit {
+pub struct KafkaCommitCommand {
     /// The committing client.
-    pub committer: Committer,
+    pub committer: CommitterIdentity,
     /// The offsets to commit. Each is accepted or rejected individually.
-    pub offsets: Vec<CommitOffset>,
+    pub offsets: Vec<PartitionOffsetCommit>,
     /// Cluster time, as Unix time in milliseconds.
     pub time_ms: i64,
 }
@@ -168,7 +168,7 @@ pub enum GroupCommand {
         time_ms: i64,
     },
     /// Commits offsets with Kafka semantics. Requires feature level 10.
-    CommitAsKafka(KafkaCommit),
+    CommitAsKafka(KafkaCommitCommand),
     /// A partition's log start offset has advanced: records below it that the group has not committed are
     /// added to its [`super::Loss`]. The metadata state applies this command itself, because the total is
     /// stored outside the group. Requires feature level 12.

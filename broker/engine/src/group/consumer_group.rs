@@ -6,7 +6,7 @@ use disk::mutant::{self, Mutant};
 use serde::{Deserialize, Serialize};
 use wire::ids::{Generation, MemberEpoch, MemberId, TopicId, TopicIdPartition};
 
-use super::assignment::{Assignment, PartitionOwner, PartitionSlot};
+use super::assignment::{GroupAssignment, PartitionOwner, PartitionOwnership};
 use super::assignor::{Assignor, AssignorInput};
 use super::catalog::TopicCatalog;
 use super::command::{GroupReply, JoinCommand};
@@ -17,7 +17,7 @@ use super::{MEMBERS_MAX, SUBSCRIPTION_BYTES_MAX, SUBSCRIPTIONS_MAX};
 
 /// A summary of a group's last rebalance. Field order is part of the stored format.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Rebalance {
+pub struct RebalanceSummary {
     /// The event that triggered the rebalance.
     pub reason: RebalanceReason,
     /// The cluster time of the rebalance, as Unix time in milliseconds. `None` if it was triggered by a topic
@@ -59,13 +59,13 @@ pub struct Group {
     /// The group's members, by ID.
     pub members: BTreeMap<MemberId, Member>,
     /// The current and target owner of each partition.
-    pub assignment: Assignment,
+    pub assignment: GroupAssignment,
     /// The assignor of the last rebalance.
     pub assignor: Assignor,
     /// True if consumption is paused for all members.
     pub paused: bool,
     /// The last rebalance.
-    pub last_rebalance: Option<Rebalance>,
+    pub last_rebalance: Option<RebalanceSummary>,
     /// When the last member left or, if none has, when the group was created, as Unix time in milliseconds.
     pub idle_since_ms: i64,
 }
@@ -268,10 +268,10 @@ impl Group {
         let to_notify = self.assignment.retarget(&targets, |tp| catalog.has_partition(tp), next_epoch);
         self.generation.0 += 1;
         let is_moving =
-            |slot: &&PartitionSlot| slot.owner.is_some_and(|owner| Some(owner.member) != slot.target);
+            |slot: &&PartitionOwnership| slot.owner.is_some_and(|owner| Some(owner.member) != slot.target);
         let moved = self.assignment.slots().values().filter(is_moving).count();
         self.last_rebalance =
-            Some(Rebalance { reason, time_ms, moved: u32::try_from(moved).unwrap_or(u32::MAX) });
+            Some(RebalanceSummary { reason, time_ms, moved: u32::try_from(moved).unwrap_or(u32::MAX) });
         self.notify_members(&to_notify, next_epoch);
         self.assert_assignment_invariants();
     }
@@ -302,7 +302,7 @@ impl Group {
     /// Asserts the assignment invariants, which must hold after every rebalance.
     fn assert_assignment_invariants(&self) {
         let is_member = |id: MemberId| self.members.contains_key(&id);
-        for PartitionSlot { owner, target } in self.assignment.slots().values() {
+        for PartitionOwnership { owner, target } in self.assignment.slots().values() {
             assert!(target.is_none_or(is_member), "a partition's target must be a member");
             let Some(PartitionOwner { member, assigned_epoch, revoke_epoch }) = *owner else { continue };
             assert!(is_member(member), "a partition's owner must be a member (I12)");

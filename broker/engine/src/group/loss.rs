@@ -7,7 +7,7 @@ use wire::ids::{Offset, TopicIdPartition};
 
 /// The records that a group has lost in one partition. Field order is part of the stored format.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct PartitionLoss {
+pub struct UnconsumedRecordLoss {
     /// Total number of records.
     pub records: u64,
     /// The log start up to which `records` is counted, so that no offset is counted twice.
@@ -17,9 +17,9 @@ pub struct PartitionLoss {
 }
 
 /// A group's losses by partition.
-pub type PartitionLosses = BTreeMap<TopicIdPartition, PartitionLoss>;
+pub type RecordLossByPartition = BTreeMap<TopicIdPartition, UnconsumedRecordLoss>;
 
-impl PartitionLoss {
+impl UnconsumedRecordLoss {
     /// The number of removed records at or after `next`, the group's next offset, that `records` does not include yet.
     #[must_use]
     pub fn uncounted(&self, next: Offset, log_start: Offset) -> u64 {

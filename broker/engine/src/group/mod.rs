@@ -31,20 +31,20 @@ mod size;
 #[cfg(test)]
 mod tests;
 
-pub use assignment::{Assignment, PartitionOwner, PartitionSlot};
+pub use assignment::{GroupAssignment, PartitionOwner, PartitionOwnership};
 pub use assignor::Assignor;
 pub use catalog::{CatalogTopic, TopicCatalog};
 pub use command::{
-    CommitCommand, CommitOffset, Committer, GroupCommand, GroupReply, JoinCommand, KafkaCommit,
-    PendingRebalance, RebalanceOutcome, RebalanceTiming, RejectedOffset,
+    CommitCommand, CommitterIdentity, GroupCommand, GroupReply, JoinCommand, KafkaCommitCommand,
+    PartitionOffsetCommit, PendingRebalance, RebalanceOutcome, RebalanceTiming, RejectedOffset,
 };
-pub use consumer_group::{Group, GroupPhase, Rebalance};
+pub use consumer_group::{Group, GroupPhase, RebalanceSummary};
 pub use error::GroupError;
-pub use loss::{PartitionLoss, PartitionLosses};
+pub use loss::{RecordLossByPartition, UnconsumedRecordLoss};
 pub use member::{Member, Subscription};
 pub use offsets::{OffsetAndMetadata, TopicOffsets};
 pub use rebalance_reason::RebalanceReason;
-pub use registry::{ConsumerGroupRegistry, GroupEntry};
+pub use registry::{ConsumerGroupRegistry, GroupWithOffsets};
 
 /// Maximum number of groups in a cluster. Every broker keeps all of them in memory.
 pub const GROUPS_MAX: usize = 10_000;

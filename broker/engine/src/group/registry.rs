@@ -11,8 +11,8 @@ use wire::ids::{GroupId, MemberId, TopicId, TopicIdPartition};
 use super::catalog::TopicCatalog;
 use super::classic::ClassicGroup;
 use super::command::{
-    CommitOffset, Committer, GroupCommand, GroupReply, PendingRebalance, RebalanceOutcome, RebalanceTiming,
-    RejectedOffset,
+    CommitterIdentity, GroupCommand, GroupReply, PartitionOffsetCommit, PendingRebalance, RebalanceOutcome,
+    RebalanceTiming, RejectedOffset,
 };
 use super::consumer_group::{Group, limit_error};
 use super::error::GroupError;
@@ -23,7 +23,7 @@ use super::{COMMIT_METADATA_BYTES_MAX, GROUP_BYTES_MAX, GROUPS_MAX, TOTAL_GROUP_
 
 /// A consumer group and its committed offsets.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct GroupEntry {
+pub struct GroupWithOffsets {
     /// Members and assignment.
     pub group: Arc<Group>,
     /// Committed offsets of each topic.
@@ -34,7 +34,7 @@ pub struct GroupEntry {
     sizes: (usize, usize),
 }
 
-impl GroupEntry {
+impl GroupWithOffsets {
     /// Creates an entry from state loaded from storage.
     pub fn new(group: Group, offsets: BTreeMap<TopicId, Arc<TopicOffsets>>) -> Self {
         let sizes = (group.bytes(), offset_bytes(&offsets));
@@ -87,7 +87,7 @@ impl GroupEntry {
 /// All consumer groups of a cluster, with their committed offsets.
 #[derive(Debug, Clone, Default)]
 pub struct ConsumerGroupRegistry {
-    groups: Arc<BTreeMap<GroupId, Arc<GroupEntry>>>,
+    groups: Arc<BTreeMap<GroupId, Arc<GroupWithOffsets>>>,
     /// Size of all groups, in bytes.
     bytes: usize,
 }
@@ -102,19 +102,19 @@ impl Eq for ConsumerGroupRegistry {}
 
 impl ConsumerGroupRegistry {
     /// Creates the registry from groups loaded from storage.
-    pub fn from_stored(groups: BTreeMap<GroupId, GroupEntry>) -> Self {
-        let bytes = groups.values().map(GroupEntry::bytes).sum();
+    pub fn from_stored(groups: BTreeMap<GroupId, GroupWithOffsets>) -> Self {
+        let bytes = groups.values().map(GroupWithOffsets::bytes).sum();
         let groups = groups.into_iter().map(|(id, entry)| (id, Arc::new(entry))).collect();
         Self { groups: Arc::new(groups), bytes }
     }
 
     /// All groups, by id.
-    pub fn all(&self) -> &BTreeMap<GroupId, Arc<GroupEntry>> {
+    pub fn all(&self) -> &BTreeMap<GroupId, Arc<GroupWithOffsets>> {
         &self.groups
     }
 
     /// Looks up a group by ID.
-    pub fn get(&self, id: &GroupId) -> Option<&Arc<GroupEntry>> {
+    pub fn get(&self, id: &GroupId) -> Option<&Arc<GroupWithOffsets>> {
         self.groups.get(id)
     }
 
@@ -137,9 +137,9 @@ impl ConsumerGroupRegistry {
         let unknown = || GroupError::UnknownGroup { group: id.clone() };
         let reply = match command {
             GroupCommand::Commit(commit) => {
-                let committer = commit
-                    .committer
-                    .map_or(Committer::NonMember, |(member, epoch)| Committer::Member { member, epoch });
+                let committer = commit.committer.map_or(CommitterIdentity::NonMember, |(member, epoch)| {
+                    CommitterIdentity::Member { member, epoch }
+                });
                 let (offsets, time_ms) = (&commit.offsets, commit.time_ms);
                 self.commit(id, &CommitRequest { committer, offsets, time_ms, allow_rewind: false }, catalog)
             }
@@ -306,12 +306,12 @@ impl ConsumerGroupRegistry {
     pub fn check_commit(
         &self,
         id: &GroupId,
-        committer: Option<Committer>,
-        offsets: &[CommitOffset],
+        committer: Option<CommitterIdentity>,
+        offsets: &[PartitionOffsetCommit],
         catalog: &dyn TopicCatalog,
     ) -> Result<Vec<RejectedOffset>, GroupError> {
         committer.map_or(Ok(()), |committer| self.check_committer(id, committer))?;
-        let committer = committer.unwrap_or(Committer::NonMember);
+        let committer = committer.unwrap_or(CommitterIdentity::NonMember);
         let empty_entry = Arc::default();
         let entry = self.get(id).unwrap_or(&empty_entry);
         let commit = CommitRequest { committer, offsets, time_ms: 0, allow_rewind: true };
@@ -434,8 +434,8 @@ impl ConsumerGroupRegistry {
     }
 
     /// Looks up a member and returns it with its group.
-    pub fn member(&self, group: &GroupId, member: MemberId) -> Option<(&GroupEntry, &super::Member)> {
-        let entry: &GroupEntry = self.get(group)?;
+    pub fn member(&self, group: &GroupId, member: MemberId) -> Option<(&GroupWithOffsets, &super::Member)> {
+        let entry: &GroupWithOffsets = self.get(group)?;
         Some((entry, entry.group.members.get(&member)?))
     }
 
@@ -450,7 +450,7 @@ impl ConsumerGroupRegistry {
 
     /// Modifies an entry and updates the total size. The entry is cloned first if it is shared with an older
     /// state.
-    fn update<T>(&mut self, id: &GroupId, update: impl FnOnce(&mut GroupEntry) -> T) -> T {
+    fn update<T>(&mut self, id: &GroupId, update: impl FnOnce(&mut GroupWithOffsets) -> T) -> T {
         let entry = Arc::make_mut(Arc::make_mut(&mut self.groups).entry(id.clone()).or_default());
         let before = entry.bytes();
         assert!(before <= self.bytes, "the total size must include this group's size");
@@ -487,8 +487,8 @@ impl ConsumerGroupRegistry {
 
 /// A commit in a form that is independent of the client protocol.
 struct CommitRequest<'a> {
-    committer: Committer,
-    offsets: &'a [CommitOffset],
+    committer: CommitterIdentity,
+    offsets: &'a [PartitionOffsetCommit],
     time_ms: i64,
     /// True if an offset lower than the committed one is accepted.
     allow_rewind: bool,
@@ -506,9 +506,9 @@ fn can_defer_rebalance(group: &Group, command: &GroupCommand, catalog: &dyn Topi
 /// Checks invariant I12 for one partition, and that the group does not exceed `max_bytes` with the new
 /// offset.
 fn validate_offset(
-    entry: &GroupEntry,
+    entry: &GroupWithOffsets,
     commit: &CommitRequest<'_>,
-    offset: &CommitOffset,
+    offset: &PartitionOffsetCommit,
     catalog: &dyn TopicCatalog,
     max_bytes: usize,
 ) -> Result<(), GroupError> {
@@ -521,7 +521,7 @@ fn validate_offset(
     if !catalog.has_partition(tp) {
         return Err(GroupError::UnknownPartition { topic_partition: tp });
     }
-    if let Committer::Member { member, epoch: requested } = commit.committer {
+    if let CommitterIdentity::Member { member, epoch: requested } = commit.committer {
         let owner = entry.group.assignment.owner(tp).filter(|owner| owner.member == member);
         let assigned_epoch = owner.ok_or(GroupError::NotOwner { topic_partition: tp })?.assigned_epoch;
         if requested < assigned_epoch {

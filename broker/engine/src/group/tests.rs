@@ -58,7 +58,7 @@ fn join(n: u128, topics: &[&str]) -> JoinCommand {
 }
 
 fn commit(committer: Option<(u128, u64)>, offsets: &[(TopicIdPartition, u64)]) -> GroupCommand {
-    let offsets = offsets.iter().map(|(tp, offset)| CommitOffset {
+    let offsets = offsets.iter().map(|(tp, offset)| PartitionOffsetCommit {
         topic_partition: *tp,
         offset: Offset(*offset),
         leader_epoch: None,
@@ -70,13 +70,13 @@ fn commit(committer: Option<(u128, u64)>, offsets: &[(TopicIdPartition, u64)]) -
 
 /// A registry with one group under test, and a few topics.
 #[derive(Clone)]
-struct Fixture {
+struct GroupRegistryFixture {
     topics: TestCatalog,
     groups: ConsumerGroupRegistry,
     id: GroupId,
 }
 
-impl Fixture {
+impl GroupRegistryFixture {
     fn new(topics: &[(&str, u128, u32)]) -> Self {
         let mut fixture = Self {
             topics: TestCatalog::default(),
@@ -159,7 +159,7 @@ impl Fixture {
 
 #[test]
 fn partition_moves_to_new_member_only_after_release() {
-    let mut fixture = Fixture::new(&[("t", 1, 4)]);
+    let mut fixture = GroupRegistryFixture::new(&[("t", 1, 4)]);
     fixture.join(join(1, &["t"]));
     assert_eq!(fixture.assigned(1), [tp(1, 0), tp(1, 1), tp(1, 2), tp(1, 3)]);
     assert_eq!(fixture.group().phase(), GroupPhase::Stable);
@@ -181,7 +181,7 @@ fn partition_moves_to_new_member_only_after_release() {
 #[test]
 fn expired_or_leaving_member_frees_partitions_immediately() {
     for expire in [true, false] {
-        let mut fixture = Fixture::new(&[("t", 1, 2)]);
+        let mut fixture = GroupRegistryFixture::new(&[("t", 1, 2)]);
         fixture.join(join(1, &["t"]));
         fixture.join(join(2, &["t"]));
         let removal = if expire {
@@ -199,7 +199,7 @@ fn expired_or_leaving_member_frees_partitions_immediately() {
 
 #[test]
 fn commits_are_fenced_by_epoch_and_ownership_and_cannot_rewind() {
-    let mut fixture = Fixture::new(&[("t", 1, 2)]);
+    let mut fixture = GroupRegistryFixture::new(&[("t", 1, 2)]);
     let first = fixture.join(join(1, &["t"]));
     let (p0, p1) = (tp(1, 0), tp(1, 1));
     assert_eq!(fixture.rejected_offsets(&commit(Some((1, first)), &[(p0, 10), (p1, 20)])), []);
@@ -234,7 +234,7 @@ fn commits_are_fenced_by_epoch_and_ownership_and_cannot_rewind() {
 
 #[test]
 fn commit_delayed_across_two_reassignments_is_fenced() {
-    let mut fixture = Fixture::new(&[("t", 1, 1)]);
+    let mut fixture = GroupRegistryFixture::new(&[("t", 1, 1)]);
     let first = fixture.join(join(1, &["t"]));
     fixture.join(join(2, &["t"]));
     // The partition moves to the second member, and returns to the first member after it rejoins.
@@ -247,7 +247,7 @@ fn commit_delayed_across_two_reassignments_is_fenced() {
 
 #[test]
 fn delayed_release_of_earlier_assignment_is_ignored() {
-    let mut fixture = Fixture::new(&[("t", 1, 2)]);
+    let mut fixture = GroupRegistryFixture::new(&[("t", 1, 2)]);
     fixture.join(join(1, &["t"]));
     fixture.join(join(2, &["t"]));
     let late = GroupCommand::Release {
@@ -274,7 +274,7 @@ fn delayed_release_of_earlier_assignment_is_ignored() {
 
 #[test]
 fn subscription_follows_topic_creation_growth_and_deletion() {
-    let mut fixture = Fixture::new(&[("orders.eu", 1, 1), ("other", 2, 1)]);
+    let mut fixture = GroupRegistryFixture::new(&[("orders.eu", 1, 1), ("other", 2, 1)]);
     fixture.join(join(1, &["orders.*", "later"]));
     assert_eq!(fixture.assigned(1), [tp(1, 0)]);
     fixture.set_topic("orders.us", 3, Some(2));
@@ -295,7 +295,7 @@ fn subscription_follows_topic_creation_growth_and_deletion() {
 
 #[test]
 fn unsubscribed_partition_stays_owned_until_released() {
-    let mut fixture = Fixture::new(&[("a", 1, 1), ("b", 2, 1)]);
+    let mut fixture = GroupRegistryFixture::new(&[("a", 1, 1), ("b", 2, 1)]);
     fixture.join(join(1, &["a", "b"]));
     fixture.join(join(1, &["a"]));
     assert_eq!((fixture.assigned(1), fixture.to_release(1)), (vec![tp(1, 0)], vec![tp(2, 0)]));
@@ -307,7 +307,7 @@ fn unsubscribed_partition_stays_owned_until_released() {
 
 #[test]
 fn static_member_rejoins_without_rebalance() {
-    let mut fixture = Fixture::new(&[("t", 1, 4)]);
+    let mut fixture = GroupRegistryFixture::new(&[("t", 1, 4)]);
     let static_join =
         |n, take_over| JoinCommand { instance: Some("pod-1".into()), take_over, ..join(n, &["t"]) };
     let old_epoch = fixture.join(static_join(1, false));
@@ -333,7 +333,7 @@ fn static_member_rejoins_without_rebalance() {
 
 #[test]
 fn reset_rewinds_offsets_and_fences_in_flight_commits() {
-    let mut fixture = Fixture::new(&[("t", 1, 2)]);
+    let mut fixture = GroupRegistryFixture::new(&[("t", 1, 2)]);
     let epoch = fixture.join(join(1, &["t"]));
     fixture.apply_ok(&commit(Some((1, epoch)), &[(tp(1, 0), 50), (tp(1, 1), 60)]));
     fixture.apply_ok(&GroupCommand::Reset { offsets: vec![(tp(1, 0), Offset(5))], time_ms: 6 });
@@ -348,7 +348,7 @@ fn reset_rewinds_offsets_and_fences_in_flight_commits() {
 
 #[test]
 fn groups_and_offsets_can_be_deleted_only_when_unused() {
-    let mut fixture = Fixture::new(&[("t", 1, 2)]);
+    let mut fixture = GroupRegistryFixture::new(&[("t", 1, 2)]);
     let (delete, p0) = (GroupCommand::Delete, tp(1, 0));
     let offsets = GroupCommand::DeleteOffsets { partitions: vec![p0] };
     assert_eq!(fixture.apply_err(&delete), ErrorCode::UnknownGroup);
@@ -371,7 +371,7 @@ fn groups_and_offsets_can_be_deleted_only_when_unused() {
 
 #[test]
 fn pause_notifies_all_members_without_rebalance() {
-    let mut fixture = Fixture::new(&[("t", 1, 2)]);
+    let mut fixture = GroupRegistryFixture::new(&[("t", 1, 2)]);
     assert_eq!(fixture.apply_err(&GroupCommand::SetPaused { paused: true }), ErrorCode::UnknownGroup);
     fixture.join(join(1, &["t"]));
     fixture.join(join(2, &["t"]));
@@ -387,7 +387,7 @@ fn pause_notifies_all_members_without_rebalance() {
 
 #[test]
 fn group_limits_are_enforced() {
-    let mut fixture = Fixture::new(&[("t", 1, 1)]);
+    let mut fixture = GroupRegistryFixture::new(&[("t", 1, 1)]);
     let names: Vec<String> = (0..=SUBSCRIPTIONS_MAX).map(|n| format!("t{n}")).collect();
     let names: Vec<&str> = names.iter().map(String::as_str).collect();
     assert_eq!(fixture.apply_err(&GroupCommand::Join(join(1, &names))), ErrorCode::GroupLimit);
@@ -401,10 +401,10 @@ fn group_limits_are_enforced() {
     let max_members =
         (1..=MEMBERS_MAX as u128).map(|n| (member(n), fixture.group().members[&member(1)].clone()));
     let group = Group { members: max_members.collect(), ..Group::default() };
-    let entry = GroupEntry::new(group, BTreeMap::new());
+    let entry = GroupWithOffsets::new(group, BTreeMap::new());
     fixture.groups = ConsumerGroupRegistry::from_stored(BTreeMap::from([(fixture.id.clone(), entry)]));
     assert_eq!(fixture.apply_err(&GroupCommand::Join(join(5_000, &["t"]))), ErrorCode::GroupLimit);
-    let max_groups = (0..GROUPS_MAX).map(|n| (GroupId(n.to_string()), GroupEntry::default()));
+    let max_groups = (0..GROUPS_MAX).map(|n| (GroupId(n.to_string()), GroupWithOffsets::default()));
     fixture.groups = ConsumerGroupRegistry::from_stored(max_groups.collect());
     assert_eq!(fixture.apply_err(&GroupCommand::Join(join(1, &["t"]))), ErrorCode::GroupLimit);
     assert_eq!(fixture.apply_err(&commit(None, &[(tp(1, 0), 1)])), ErrorCode::GroupLimit);
@@ -412,7 +412,7 @@ fn group_limits_are_enforced() {
 
 #[test]
 fn size_limits_are_enforced_per_subscription_group_and_cluster() {
-    let mut fixture = Fixture::new(&[("t", 1, 100_000)]);
+    let mut fixture = GroupRegistryFixture::new(&[("t", 1, 100_000)]);
     let long = "x".repeat(wire::limits::TOPIC_NAME_LEN_MAX);
     let names: Vec<String> = (0..300).map(|n| format!("{n}{}", &long[4..])).collect();
     let names: Vec<&str> = names.iter().map(String::as_str).collect();
@@ -432,7 +432,7 @@ fn size_limits_are_enforced_per_subscription_group_and_cluster() {
     let text = "x".repeat(COMMIT_METADATA_BYTES_MAX);
     let mut accepted = 0;
     let rejected = (0..100_000).step_by(1_000).find_map(|first| {
-        let offsets = (first..first + 1_000).map(|n| CommitOffset {
+        let offsets = (first..first + 1_000).map(|n| PartitionOffsetCommit {
             topic_partition: tp(1, n),
             offset: Offset(1),
             leader_epoch: None,
@@ -459,7 +459,7 @@ fn size_limits_are_enforced_per_subscription_group_and_cluster() {
 
 #[test]
 fn fully_rejected_commit_does_not_create_group() {
-    let mut fixture = Fixture::new(&[("t", 1, 1)]);
+    let mut fixture = GroupRegistryFixture::new(&[("t", 1, 1)]);
     assert_eq!(fixture.rejected_offsets(&commit(None, &[(tp(9, 0), 1)])), [(0, ErrorCode::UnknownPartition)]);
     assert!(fixture.groups.all().is_empty());
     assert_eq!(fixture.groups, ConsumerGroupRegistry::default());
@@ -467,7 +467,7 @@ fn fully_rejected_commit_does_not_create_group() {
 
 #[test]
 fn group_uses_assignor_preferred_by_most_members() {
-    let mut fixture = Fixture::new(&[("t", 1, 4)]);
+    let mut fixture = GroupRegistryFixture::new(&[("t", 1, 4)]);
     let join_with = |n, assignor| JoinCommand { assignor, ..join(n, &["t"]) };
     fixture.join(join_with(1, Some(Assignor::Range)));
     assert_eq!(fixture.group().assignor, Assignor::Range);
@@ -483,14 +483,14 @@ fn group_uses_assignor_preferred_by_most_members() {
 /// A client's view of its state: the last epoch that it received, the partitions that it reads, and those
 /// that it has stopped reading but not yet released.
 #[derive(Debug, Clone, Default)]
-struct Client {
+struct SimulatedMember {
     member_epoch: u64,
     reading: BTreeSet<TopicIdPartition>,
     unreleased: BTreeSet<TopicIdPartition>,
 }
 
 #[derive(Debug, Clone)]
-enum Step {
+enum GroupHistoryStep {
     Join(u128, usize, Option<Assignor>),
     Heartbeat(u128),
     Release(u128),
@@ -502,34 +502,34 @@ enum Step {
     Replay(usize),
 }
 
-fn step() -> impl Strategy<Value = Step> {
+fn step() -> impl Strategy<Value = GroupHistoryStep> {
     let member_number = 1..5_u128;
     let assignor = prop::sample::select(vec![None, Some(Assignor::Range), Some(Assignor::RoundRobin)]);
     prop_oneof![
-        3 => (member_number.clone(), 0..3_usize, assignor).prop_map(|(n, topics, a)| Step::Join(n, topics, a)),
-        6 => member_number.clone().prop_map(Step::Heartbeat),
-        6 => member_number.clone().prop_map(Step::Release),
-        1 => member_number.clone().prop_map(Step::Expire),
-        6 => (member_number, 0..6_u32, 0..100_u64, any::<bool>()).prop_map(|(n, p, o, old)| Step::Commit(n, p, o, old)),
-        1 => (1..6_u32).prop_map(Step::AddPartitions),
-        1 => (0..6_u32, 0..100_u64).prop_map(|(p, o)| Step::Reset(p, o)),
-        2 => (0..1_000_usize).prop_map(Step::Replay),
+        3 => (member_number.clone(), 0..3_usize, assignor).prop_map(|(n, topics, a)| GroupHistoryStep::Join(n, topics, a)),
+        6 => member_number.clone().prop_map(GroupHistoryStep::Heartbeat),
+        6 => member_number.clone().prop_map(GroupHistoryStep::Release),
+        1 => member_number.clone().prop_map(GroupHistoryStep::Expire),
+        6 => (member_number, 0..6_u32, 0..100_u64, any::<bool>()).prop_map(|(n, p, o, old)| GroupHistoryStep::Commit(n, p, o, old)),
+        1 => (1..6_u32).prop_map(GroupHistoryStep::AddPartitions),
+        1 => (0..6_u32, 0..100_u64).prop_map(|(p, o)| GroupHistoryStep::Reset(p, o)),
+        2 => (0..1_000_usize).prop_map(GroupHistoryStep::Replay),
     ]
 }
 
 /// A group, its simulated clients, and the committed offsets that an observer expects.
-struct Model {
-    fixture: Fixture,
-    clients: BTreeMap<u128, Client>,
+struct GroupHistoryModel {
+    fixture: GroupRegistryFixture,
+    clients: BTreeMap<u128, SimulatedMember>,
     committed: BTreeMap<TopicIdPartition, u64>,
     sent: Vec<GroupCommand>,
 }
 
 const SUBSCRIPTIONS: [&[&str]; 3] = [&["t"], &["t", "u"], &["*"]];
 
-impl Model {
+impl GroupHistoryModel {
     fn new() -> Self {
-        let fixture = Fixture::new(&[("t", 1, 4), ("u", 2, 2)]);
+        let fixture = GroupRegistryFixture::new(&[("t", 1, 4), ("u", 2, 2)]);
         Self { fixture, clients: BTreeMap::new(), committed: BTreeMap::new(), sent: Vec::new() }
     }
 
@@ -573,44 +573,44 @@ impl Model {
         }
     }
 
-    fn run_step(&mut self, step: Step) {
+    fn run_step(&mut self, step: GroupHistoryStep) {
         match step {
-            Step::Join(n, subscription, assignor) => {
+            GroupHistoryStep::Join(n, subscription, assignor) => {
                 self.send(GroupCommand::Join(JoinCommand {
                     assignor,
                     ..join(n, SUBSCRIPTIONS[subscription])
                 }));
                 self.heartbeat(n);
             }
-            Step::Heartbeat(n) => self.heartbeat(n),
-            Step::Release(n) => {
+            GroupHistoryStep::Heartbeat(n) => self.heartbeat(n),
+            GroupHistoryStep::Release(n) => {
                 let Some(client) = self.clients.get_mut(&n) else { return };
                 let partitions = std::mem::take(&mut client.unreleased).into_iter().collect();
                 let epoch = MemberEpoch(client.member_epoch);
                 self.send(GroupCommand::Release { member: member(n), epoch, partitions });
             }
-            Step::Expire(n) => {
+            GroupHistoryStep::Expire(n) => {
                 self.fixture.apply_ignoring_errors(&GroupCommand::Expire { member: member(n), time_ms: 1 });
                 // The client finds out later, but its local session timeout has already made it stop reading.
                 self.clients.remove(&n);
             }
-            Step::Commit(n, partition, offset, other_topic) => {
+            GroupHistoryStep::Commit(n, partition, offset, other_topic) => {
                 let member_epoch = self.clients.get(&n).map_or(1, |client| client.member_epoch);
                 let target = tp(1 + u128::from(other_topic), partition);
                 self.send(commit(Some((n, member_epoch)), &[(target, offset)]));
             }
-            Step::AddPartitions(partitions) => {
+            GroupHistoryStep::AddPartitions(partitions) => {
                 let current = self.fixture.topics.0["u"].partitions;
                 self.fixture.set_topic("u", 2, Some(partitions.max(current)));
             }
-            Step::Reset(partition, offset) => {
+            GroupHistoryStep::Reset(partition, offset) => {
                 let reset =
                     GroupCommand::Reset { offsets: vec![(tp(1, partition), Offset(offset))], time_ms: 1 };
                 if self.fixture.apply(&reset).is_ok() {
                     self.committed.insert(tp(1, partition), offset);
                 }
             }
-            Step::Replay(index) => {
+            GroupHistoryStep::Replay(index) => {
                 let Some(old) = self.sent.get(index.checked_rem(self.sent.len()).unwrap_or(0)).cloned()
                 else {
                     return;
@@ -637,7 +637,7 @@ impl Model {
             assert_eq!(self.fixture.committed(*tp), Some(*offset));
         }
         let stored = self.fixture.groups.all().iter().map(|(id, entry)| {
-            (id.clone(), GroupEntry::new(Group::clone(&entry.group), entry.offsets.clone()))
+            (id.clone(), GroupWithOffsets::new(Group::clone(&entry.group), entry.offsets.clone()))
         });
         assert_eq!(
             ConsumerGroupRegistry::from_stored(stored.collect()),
@@ -651,10 +651,10 @@ impl Model {
     fn converge(&mut self) {
         for _ in 0..20 {
             for n in 1..5 {
-                self.run_step(Step::Heartbeat(n));
+                self.run_step(GroupHistoryStep::Heartbeat(n));
                 self.check();
-                self.run_step(Step::Release(n));
-                self.run_step(Step::Heartbeat(n));
+                self.run_step(GroupHistoryStep::Release(n));
+                self.run_step(GroupHistoryStep::Heartbeat(n));
                 self.check();
             }
         }
@@ -676,7 +676,7 @@ impl Model {
     }
 }
 
-impl Fixture {
+impl GroupRegistryFixture {
     fn apply_ignoring_errors(&mut self, command: &GroupCommand) {
         // The group may not exist yet.
         let _ = self.apply(command);
@@ -689,7 +689,7 @@ proptest! {
     fn random_histories_keep_single_ownership_and_monotonic_commits(
         steps in proptest::collection::vec(step(), 1..80)
     ) {
-        let mut model = Model::new();
+        let mut model = GroupHistoryModel::new();
         let mut generation = 0;
         for step in steps {
             model.run_step(step);

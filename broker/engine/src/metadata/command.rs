@@ -13,17 +13,17 @@ use wire::ids::{
     BrokerId, GroupId, LeaderEpoch, Offset, ProducerId, RaftGroupId, ReplicaId, TopicId, TopicIdPartition,
 };
 
-use super::error::MetaError;
+use super::error::MetadataCommandError;
 pub use super::image::BrokerRegistration;
-use super::job::{JobEnd, StartJob};
+use super::job::{JobCompletion, StartJob};
 use super::secret_text::SecretText;
 use super::storage::codec;
-use super::storage::codec::DecodeError;
+use super::storage::codec::MetadataDecodeError;
 use super::storage::tagged_fields::TaggedFields;
 use super::topic::attributes::TopicAttributesChange;
 use super::topic::config::{TopicConfig, TopicSetting};
 use crate::group::{GroupCommand, GroupReply};
-use crate::queue::{Queue, QueueId};
+use crate::queue::{QueueDefinition, QueueId};
 use crate::transaction::{TransactionCommand, TransactionReply};
 
 /// The parameters of a new topic. The state machine decides only the replica placement.
@@ -85,7 +85,7 @@ pub struct IsrReport {
 
 /// The serialized form of a queue, used in commands and snapshots.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct StoredQueue {
+pub struct SerializedQueue {
     /// The queue name, which is a group id.
     pub name: GroupId,
     /// The queue id. The proposer generates it, so that a retry can recognize the queue that it already
@@ -99,14 +99,14 @@ pub struct StoredQueue {
     pub settings: SecretText,
 }
 
-impl StoredQueue {
+impl SerializedQueue {
     /// Converts a queue to its serialized form.
     ///
     /// # Errors
     /// If the settings cannot be serialized, which does not happen in practice because they are plain values.
-    pub fn new(queue: &Queue) -> Result<Self, serde_json::Error> {
+    pub fn new(queue: &QueueDefinition) -> Result<Self, serde_json::Error> {
         let settings = SecretText(serde_json::to_string(&queue.settings)?);
-        let Queue { id, name, version, created_ms, .. } = queue;
+        let QueueDefinition { id, name, version, created_ms, .. } = queue;
         Ok(Self { name: name.clone(), id: *id, version: *version, created_ms: *created_ms, settings })
     }
 
@@ -114,10 +114,16 @@ impl StoredQueue {
     ///
     /// # Errors
     /// If the settings are not valid JSON queue settings.
-    pub fn to_queue(&self) -> Result<Queue, serde_json::Error> {
+    pub fn to_queue(&self) -> Result<QueueDefinition, serde_json::Error> {
         let settings = serde_json::from_str(&self.settings.0)?;
         let Self { name, id, version, created_ms, .. } = self;
-        Ok(Queue { id: *id, name: name.clone(), version: *version, created_ms: *created_ms, settings })
+        Ok(QueueDefinition {
+            id: *id,
+            name: name.clone(),
+            version: *version,
+            created_ms: *created_ms,
+            settings,
+        })
     }
 }
 
@@ -270,7 +276,7 @@ pub enum Command {
         time_ms: i64,
     },
     /// Creates a queue, or updates it if its current version immediately precedes the given one.
-    PutQueue(StoredQueue),
+    PutQueue(SerializedQueue),
     /// Deletes a queue.
     DropQueue {
         /// The queue name.
@@ -333,7 +339,7 @@ pub enum Command {
         /// The job number.
         number: u64,
         /// The job's outcome and end time.
-        end: JobEnd,
+        end: JobCompletion,
     },
     /// Removes a broker that hosts no replicas from the cluster. Its data directory can never rejoin.
     RemoveBroker {
@@ -463,7 +469,7 @@ pub struct CommandReplies {
     /// Raft index of the entry. An image with at least this version includes its effects.
     pub index: u64,
     /// One result for each command.
-    pub results: Vec<Result<CommandReply, MetaError>>,
+    pub results: Vec<Result<CommandReply, MetadataCommandError>>,
 }
 
 impl fmt::Display for CommandReplies {
@@ -484,8 +490,8 @@ pub fn encode_commands(commands: &[Command]) -> Result<Bytes, CodecError> {
 /// Decodes the commands in the body of a Raft entry.
 ///
 /// # Errors
-/// [`DecodeError`] if the body is invalid or contains anything that this build does not support.
-pub fn decode_commands(body: &[u8]) -> Result<Vec<Command>, DecodeError> {
+/// [`MetadataDecodeError`] if the body is invalid or contains anything that this build does not support.
+pub fn decode_commands(body: &[u8]) -> Result<Vec<Command>, MetadataDecodeError> {
     codec::decode(codec::COMMANDS, body)
 }
 

@@ -10,7 +10,7 @@ use wire::error_code::ErrorCode;
 use wire::ids::{BrokerId, GroupId, RaftGroupId, ReplicaId, TopicId};
 
 use super::image::{BrokerEntry, MetadataImage};
-use super::topic::config::SettingError;
+use super::topic::config::TopicSettingParseError;
 use crate::group::GroupError;
 use crate::transaction::TransactionError;
 
@@ -33,7 +33,7 @@ impl IneligibleBroker {
     }
 }
 
-impl MetaError {
+impl MetadataCommandError {
     /// Builds the error for a replication factor that exceeds the number of eligible brokers.
     pub fn not_enough_brokers(topic: &str, requested: u32, image: &MetadataImage) -> Self {
         let (eligible, others): (Vec<_>, Vec<_>) =
@@ -50,7 +50,7 @@ impl MetaError {
 /// The reason why a command was rejected. A rejected command changes nothing, so all of these errors are
 /// definite. Variants may only be appended.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
-pub enum MetaError {
+pub enum MetadataCommandError {
     /// A topic with this name already exists.
     #[error("topic {name:?} already exists")]
     TopicExists {
@@ -269,62 +269,62 @@ pub enum MetaError {
     },
 }
 
-impl From<MetaError> for ApiError {
-    fn from(error: MetaError) -> Self {
+impl From<MetadataCommandError> for ApiError {
+    fn from(error: MetadataCommandError) -> Self {
         let message = error.to_string();
         let with_code = |code| Self::new(code, message.clone());
         match error {
-            MetaError::TopicExists { .. } => with_code(ErrorCode::TopicExists),
-            MetaError::UnknownTopic { .. } => with_code(ErrorCode::UnknownTopic),
-            MetaError::InvalidTopicName { rule, .. } => with_code(ErrorCode::InvalidTopicName)
+            MetadataCommandError::TopicExists { .. } => with_code(ErrorCode::TopicExists),
+            MetadataCommandError::UnknownTopic { .. } => with_code(ErrorCode::UnknownTopic),
+            MetadataCommandError::InvalidTopicName { rule, .. } => with_code(ErrorCode::InvalidTopicName)
                 .reason(rule)
                 .hint("use 1 to 249 characters from a-z A-Z 0-9 . _ -"),
-            MetaError::InvalidPartitionCount { .. } => with_code(ErrorCode::InvalidPartitionCount),
-            MetaError::ReplicaLimit { .. } => with_code(ErrorCode::InvalidPartitionCount)
+            MetadataCommandError::InvalidPartitionCount { .. } => with_code(ErrorCode::InvalidPartitionCount),
+            MetadataCommandError::ReplicaLimit { .. } => with_code(ErrorCode::InvalidPartitionCount)
                 .reason("the default limit depends on the broker's memory and open file limit; replicas of \
                      deleted topics count until they are purged")
                 .hint("use fewer partitions or replicas, delete unused topics, add brokers, or raise limits.replicas together with the brokers' memory"),
-            MetaError::InvalidReplicationFactor { .. } => {
+            MetadataCommandError::InvalidReplicationFactor { .. } => {
                 with_code(ErrorCode::InvalidReplicationFactor).hint("use a replication factor of 1, 3 or 5")
             }
-            MetaError::NotEnoughBrokers { eligible, requested, ineligible, .. } => {
+            MetadataCommandError::NotEnoughBrokers { eligible, requested, ineligible, .. } => {
                 with_code(ErrorCode::NotEnoughBrokers)
                     .reason(describe_ineligible(&ineligible, eligible))
                     .hint(not_enough_brokers_hint(&ineligible, eligible, requested))
             }
-            MetaError::InvalidConfig { key, .. } if key == "min_insync_replicas" => {
+            MetadataCommandError::InvalidConfig { key, .. } if key == "min_insync_replicas" => {
                 with_code(ErrorCode::InvalidConfig).hint("lower min_insync_replicas, or increase the replication factor")
             }
-            MetaError::InvalidConfig { .. } => with_code(ErrorCode::InvalidConfig),
-            MetaError::UnknownBroker { .. } => with_code(ErrorCode::UnknownBroker),
-            MetaError::DuplicateBroker { broker, .. } => with_code(ErrorCode::Conflict)
+            MetadataCommandError::InvalidConfig { .. } => with_code(ErrorCode::InvalidConfig),
+            MetadataCommandError::UnknownBroker { .. } => with_code(ErrorCode::UnknownBroker),
+            MetadataCommandError::DuplicateBroker { broker, .. } => with_code(ErrorCode::Conflict)
                 .hint(format!("give this broker a different node.id, or stop the other broker {broker}")),
-            MetaError::WrongCluster { .. } => with_code(ErrorCode::WrongCluster),
-            MetaError::NotFormed => with_code(ErrorCode::NotReady),
-            MetaError::UnknownGroup { .. } => with_code(ErrorCode::UnknownPartition),
-            MetaError::UnknownReplica { .. } => with_code(ErrorCode::NotReplica),
-            MetaError::StaleIncarnation { .. }
-            | MetaError::ReplaceConflict { .. }
-            | MetaError::UnsupportedLevel { .. }
-            | MetaError::QueueChanged { .. }
-            | MetaError::Removed { .. }
-            | MetaError::TooManyJobs { .. }
-            | MetaError::TopicState { .. } => with_code(ErrorCode::Conflict),
-            MetaError::UnknownJob { .. } => with_code(ErrorCode::UnknownJob),
-            MetaError::SecurityPrecondition { exists: true, .. } => with_code(ErrorCode::UserExists),
-            MetaError::SecurityPrecondition { exists: false, .. } => with_code(ErrorCode::UnknownUser),
-            MetaError::GroupExists { .. } => with_code(ErrorCode::GroupModeDiffers),
-            MetaError::UnknownQueue { .. } => with_code(ErrorCode::UnknownGroup),
-            MetaError::TopicProtected { .. } => with_code(ErrorCode::TopicProtected),
-            MetaError::OutOfBounds { .. } => with_code(ErrorCode::InvalidRequest),
-            MetaError::Group(error) => error.into(),
-            MetaError::Transaction(error) => error.into(),
+            MetadataCommandError::WrongCluster { .. } => with_code(ErrorCode::WrongCluster),
+            MetadataCommandError::NotFormed => with_code(ErrorCode::NotReady),
+            MetadataCommandError::UnknownGroup { .. } => with_code(ErrorCode::UnknownPartition),
+            MetadataCommandError::UnknownReplica { .. } => with_code(ErrorCode::NotReplica),
+            MetadataCommandError::StaleIncarnation { .. }
+            | MetadataCommandError::ReplaceConflict { .. }
+            | MetadataCommandError::UnsupportedLevel { .. }
+            | MetadataCommandError::QueueChanged { .. }
+            | MetadataCommandError::Removed { .. }
+            | MetadataCommandError::TooManyJobs { .. }
+            | MetadataCommandError::TopicState { .. } => with_code(ErrorCode::Conflict),
+            MetadataCommandError::UnknownJob { .. } => with_code(ErrorCode::UnknownJob),
+            MetadataCommandError::SecurityPrecondition { exists: true, .. } => with_code(ErrorCode::UserExists),
+            MetadataCommandError::SecurityPrecondition { exists: false, .. } => with_code(ErrorCode::UnknownUser),
+            MetadataCommandError::GroupExists { .. } => with_code(ErrorCode::GroupModeDiffers),
+            MetadataCommandError::UnknownQueue { .. } => with_code(ErrorCode::UnknownGroup),
+            MetadataCommandError::TopicProtected { .. } => with_code(ErrorCode::TopicProtected),
+            MetadataCommandError::OutOfBounds { .. } => with_code(ErrorCode::InvalidRequest),
+            MetadataCommandError::Group(error) => error.into(),
+            MetadataCommandError::Transaction(error) => error.into(),
         }
     }
 }
 
-impl From<SettingError> for ApiError {
-    fn from(error: SettingError) -> Self {
+impl From<TopicSettingParseError> for ApiError {
+    fn from(error: TopicSettingParseError) -> Self {
         Self::new(ErrorCode::InvalidConfig, error.to_string()).hint(error.hint())
     }
 }
@@ -385,8 +385,13 @@ mod tests {
             };
             let ineligible = ineligible.into_iter().map(to_ineligible).collect();
             let topic = "orders".to_owned();
-            ApiError::from(MetaError::NotEnoughBrokers { topic, requested: 3, eligible, ineligible })
-                .to_string()
+            ApiError::from(MetadataCommandError::NotEnoughBrokers {
+                topic,
+                requested: 3,
+                eligible,
+                ineligible,
+            })
+            .to_string()
         };
         assert_eq!(
             render(2, vec![(3, false)]),
@@ -407,22 +412,27 @@ mod tests {
     fn every_error_is_definite_and_has_a_hint() {
         let group = RaftGroupId(4);
         let all = [
-            MetaError::TopicExists { name: "a".into() },
-            MetaError::UnknownTopic { id: TopicId(Uuid::nil()) },
-            MetaError::InvalidPartitionCount { count: 0, rule: "r".into() },
-            MetaError::InvalidReplicationFactor { factor: 9 },
-            MetaError::NotEnoughBrokers { topic: "t".into(), requested: 3, eligible: 0, ineligible: vec![] },
-            MetaError::UnknownBroker { broker: BrokerId(1) },
-            MetaError::DuplicateBroker { broker: BrokerId(1), peer: "a:1".into() },
-            MetaError::StaleIncarnation { broker: BrokerId(1) },
-            MetaError::NotFormed,
-            MetaError::UnknownGroup { group },
-            MetaError::UnknownReplica { group, replica: ReplicaId(3) },
-            MetaError::ReplaceConflict { group, rule: "r".into() },
-            MetaError::TopicState { name: "t".into(), rule: "r".into() },
-            MetaError::OutOfBounds { what: "n".into(), given: 0, max: 1 },
-            MetaError::UnsupportedLevel { broker: BrokerId(1), supported: 1, level: 2 },
-            MetaError::TopicProtected { name: "t".into(), reduces_retention: true },
+            MetadataCommandError::TopicExists { name: "a".into() },
+            MetadataCommandError::UnknownTopic { id: TopicId(Uuid::nil()) },
+            MetadataCommandError::InvalidPartitionCount { count: 0, rule: "r".into() },
+            MetadataCommandError::InvalidReplicationFactor { factor: 9 },
+            MetadataCommandError::NotEnoughBrokers {
+                topic: "t".into(),
+                requested: 3,
+                eligible: 0,
+                ineligible: vec![],
+            },
+            MetadataCommandError::UnknownBroker { broker: BrokerId(1) },
+            MetadataCommandError::DuplicateBroker { broker: BrokerId(1), peer: "a:1".into() },
+            MetadataCommandError::StaleIncarnation { broker: BrokerId(1) },
+            MetadataCommandError::NotFormed,
+            MetadataCommandError::UnknownGroup { group },
+            MetadataCommandError::UnknownReplica { group, replica: ReplicaId(3) },
+            MetadataCommandError::ReplaceConflict { group, rule: "r".into() },
+            MetadataCommandError::TopicState { name: "t".into(), rule: "r".into() },
+            MetadataCommandError::OutOfBounds { what: "n".into(), given: 0, max: 1 },
+            MetadataCommandError::UnsupportedLevel { broker: BrokerId(1), supported: 1, level: 2 },
+            MetadataCommandError::TopicProtected { name: "t".into(), reduces_retention: true },
         ];
         for rejection in all {
             let text = rejection.to_string();

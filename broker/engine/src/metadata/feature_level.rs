@@ -242,7 +242,7 @@ pub(crate) fn raise_if_unused(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::metadata::error::MetaError;
+    use crate::metadata::error::MetadataCommandError;
     use crate::metadata::image::LEVEL_TAG;
     use crate::metadata::state::tests::{MetadataFixture, new_topic, registration};
     use crate::metadata::storage::tagged_fields::TaggedFields;
@@ -318,7 +318,10 @@ mod tests {
         cluster.apply_ok(register(SECOND_RELEASE));
         let raise = Command::RaiseLevel { level: NEWEST };
         let error = cluster.apply(raise.clone()).unwrap_err();
-        assert!(matches!(error, MetaError::UnsupportedLevel { broker: BrokerId(2), .. }), "{error}");
+        assert!(
+            matches!(error, MetadataCommandError::UnsupportedLevel { broker: BrokerId(2), .. }),
+            "{error}"
+        );
         assert_eq!(cluster.state.image().feature_level, SECOND_RELEASE);
         cluster.apply_ok(register(NEWEST));
         cluster.apply_ok(raise);

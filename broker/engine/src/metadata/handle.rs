@@ -18,30 +18,30 @@ use wire::ids::{BrokerId, RaftGroupId, ReplicaId};
 
 use super::bootstrap::paxos::{AcceptorState, AcceptorStateError};
 use super::bootstrap::quorum_recovery;
-use super::bootstrap::quorum_recovery::ClusterRecovery;
+use super::bootstrap::quorum_recovery::QuorumRecoveryReport;
 use super::bootstrap::recovery_epoch::RecoveryEpochError;
 use super::bootstrap::{incarnation, recovery_epoch};
 use super::command::{Command, CommandReply};
 use super::controller::broker_load::ClusterLoad;
 use super::coordinator::classic;
-use super::coordinator::classic::table::ClassicGroups;
+use super::coordinator::classic::table::SharedClassicGroupTable;
 use super::coordinator::heartbeats;
 use super::coordinator::watchers;
 use super::coordinator::watchers::WatchedGroups;
 use super::image::MetadataImage;
-use super::quorum::QuorumStatus;
-use super::replication::pending::{AppliedCommand, PendingCommand, PendingHeartbeat, no_quorum};
+use super::quorum::QuorumReachability;
+use super::replication::pending::{AppliedCommandReply, PendingCommand, PendingHeartbeat, no_quorum};
 use super::replication::proposer;
 use super::replication::proposer::ProposalLimits;
 use super::replication::rpc_service::MetadataRpcService;
-use super::replication::state_machine::{MetadataMachine, MetadataSnapshotTransfer};
-use super::shared::{METADATA_SERVICE, MetadataConfig, MetadataCore};
+use super::replication::state_machine::{MetadataRaftStateMachine, MetadataSnapshotTransfer};
+use super::shared::{METADATA_SERVICE, MetadataConfig, SharedMetadataContext};
 use super::storage::checkpoint;
-use super::storage::snapshot_store::{SnapshotError, SnapshotStore};
+use super::storage::snapshot_store::{SnapshotLoadError, SnapshotStore};
 use super::{bootstrap, controller, coordinator};
 use crate::raft::{
-    BoxedStateMachine, FencedReplicas, GroupError, GroupProfile, GroupStatus, LocalIdentity, OpenGroupSpec,
-    RaftGroups,
+    BoxedStateMachine, FencedReplicas, LocalIdentity, OpenGroupSpec, RaftGroupError, RaftGroupStatus,
+    RaftGroups, RaftTimingProfile,
 };
 use crate::runtime::Env;
 
@@ -76,10 +76,10 @@ pub struct MetadataDeps {
 
 /// An error from starting the metadata subsystem.
 #[derive(Debug, thiserror::Error)]
-pub enum MetadataError {
+pub enum MetadataStartError {
     /// The snapshots on disk cannot be used.
     #[error(transparent)]
-    Snapshot(#[from] SnapshotError),
+    Snapshot(#[from] SnapshotLoadError),
     /// The metadata in the data directory belongs to a different cluster than the directory itself.
     #[error(
         "the data directory belongs to cluster {directory}, but the metadata in it belongs to cluster \
@@ -93,7 +93,7 @@ pub enum MetadataError {
     },
     /// The metadata group could not be opened.
     #[error("failed to open the metadata group")]
-    Group(#[from] GroupError),
+    Group(#[from] RaftGroupError),
     /// The acceptor state for cluster bootstrap could not be read.
     #[error(transparent)]
     AcceptorState(#[from] AcceptorStateError),
@@ -105,7 +105,7 @@ pub enum MetadataError {
 /// A handle to the cluster metadata. Cheap to clone.
 #[derive(Clone)]
 pub struct Metadata {
-    pub(crate) core: Arc<MetadataCore>,
+    pub(crate) core: Arc<SharedMetadataContext>,
 }
 
 impl Metadata {
@@ -113,25 +113,25 @@ impl Metadata {
     /// background. Use [`Metadata::wait_until_joined`] to wait until the broker is a cluster member.
     ///
     /// # Errors
-    /// [`MetadataError`] if the data directory cannot be used. Problems that are only detected later, such as
-    /// a wrong cluster or a duplicate broker id, stop the broker through its [`crate::runtime::Fatal`].
-    pub fn start(deps: MetadataDeps) -> BoxFuture<'static, Result<Self, MetadataError>> {
+    /// [`MetadataStartError`] if the data directory cannot be used. Problems that are only detected later, such as
+    /// a wrong cluster or a duplicate broker id, stop the broker through its [`crate::runtime::FatalShutdown`].
+    pub fn start(deps: MetadataDeps) -> BoxFuture<'static, Result<Self, MetadataStartError>> {
         // Boxed, like all engine futures that the binary calls, so that it is compiled in this crate and not
         // again whenever the binary changes.
         Self::open(deps).boxed()
     }
 
-    async fn open(deps: MetadataDeps) -> Result<Self, MetadataError> {
+    async fn open(deps: MetadataDeps) -> Result<Self, MetadataStartError> {
         let MetadataDeps { env, wal, groups, config, root, mut node, identity } = deps;
         recovery_epoch::quarantine_old_metadata(&env, &wal, &root, &node).await?;
         let files = SnapshotStore::new(env.disk.clone(), env.io.clone(), &root);
         remove_legacy_state(&env, &root).await;
         let probe = env.probe.for_replica(RaftGroupId::METADATA.0, node.metadata_replica);
-        let (machine, shared) = MetadataMachine::open(files, env.fatal.clone(), probe)?;
+        let (machine, shared) = MetadataRaftStateMachine::open(files, env.fatal.clone(), probe)?;
         let image = shared.image.subscribe();
         let state = image.borrow().cluster_id;
         if let Some(directory) = node.cluster_id.filter(|id| !state.is_nil() && *id != state) {
-            return Err(MetadataError::WrongCluster { directory, state });
+            return Err(MetadataStartError::WrongCluster { directory, state });
         }
         let applied = LogPosition { term: shared.applied_term(), index: image.borrow().version };
         recovery_epoch::complete_recovery(&env, &wal, &root, &mut node, applied).await?;
@@ -139,7 +139,7 @@ impl Metadata {
         let open = OpenGroupSpec {
             group: RaftGroupId::METADATA,
             replica: ReplicaId(node.metadata_replica),
-            profile: GroupProfile::Metadata,
+            profile: RaftTimingProfile::Metadata,
             topic: Uuid::nil(),
             partition: 0,
             fenced: FencedReplicas::default(),
@@ -154,7 +154,7 @@ impl Metadata {
         let (queue, commands) = mpsc::channel(proposer::PROPOSAL_QUEUE_CAPACITY);
         let (commits, commit_rx) = mpsc::channel(proposer::PROPOSAL_QUEUE_CAPACITY);
         let (heartbeats, heartbeat_rx) = mpsc::channel(heartbeats::QUEUE_CAPACITY);
-        let core = Arc::new(MetadataCore {
+        let core = Arc::new(SharedMetadataContext {
             env,
             wal,
             groups,
@@ -168,7 +168,7 @@ impl Metadata {
             heartbeats,
             watched_groups: Arc::new(WatchedGroups::default()),
             sessions: std::sync::Mutex::default(),
-            classic: ClassicGroups::default(),
+            classic: SharedClassicGroupTable::default(),
             root,
             identity,
             node: tokio::sync::Mutex::new(node),
@@ -180,7 +180,7 @@ impl Metadata {
         });
         core.publish_directory();
         core.groups.peers().register_service(METADATA_SERVICE, Arc::new(MetadataRpcService(core.clone())));
-        spawn_tasks(&core, TaskReceivers { commands, commits: commit_rx, heartbeats: heartbeat_rx });
+        spawn_tasks(&core, TaskQueueReceivers { commands, commits: commit_rx, heartbeats: heartbeat_rx });
         Ok(Self { core })
     }
 
@@ -230,7 +230,7 @@ impl Metadata {
         command: Command,
         deadline: Instant,
         permit: Option<OwnedSemaphorePermit>,
-    ) -> Result<AppliedCommand, ApiError> {
+    ) -> Result<AppliedCommandReply, ApiError> {
         let (mut pending, reply) = PendingCommand::new(command, deadline);
         if let Some(permit) = permit {
             pending = pending.with_permit(permit);
@@ -249,7 +249,7 @@ impl Metadata {
     }
 
     /// Returns the local Raft status of the metadata group.
-    pub fn status(&self) -> Option<GroupStatus> {
+    pub fn status(&self) -> Option<RaftGroupStatus> {
         self.core.status()
     }
 
@@ -299,7 +299,7 @@ impl Metadata {
 
     /// Returns the state of the metadata quorum as seen by this broker. Without a quorum, the local image may
     /// be stale.
-    pub fn quorum(&self) -> QuorumStatus {
+    pub fn quorum(&self) -> QuorumReachability {
         self.core.quorum()
     }
 
@@ -371,7 +371,7 @@ impl Metadata {
     ///
     /// # Errors
     /// `Conflict`, with the reason why recovery is not allowed or not yet possible.
-    pub async fn plan_recovery(&self) -> Result<ClusterRecovery, ApiError> {
+    pub async fn plan_recovery(&self) -> Result<QuorumRecoveryReport, ApiError> {
         quorum_recovery::plan_recovery(&self.core).await
     }
 
@@ -381,7 +381,7 @@ impl Metadata {
     /// # Errors
     /// The errors of [`Metadata::plan_recovery`]. It also fails if the missing brokers differ from
     /// `lost_brokers`.
-    pub async fn recover(&self, lost_brokers: &BTreeSet<BrokerId>) -> Result<ClusterRecovery, ApiError> {
+    pub async fn recover(&self, lost_brokers: &BTreeSet<BrokerId>) -> Result<QuorumRecoveryReport, ApiError> {
         quorum_recovery::recover(&self.core, lost_brokers).await
     }
 
@@ -430,17 +430,17 @@ async fn remove_legacy_state(env: &Env, root: &Path) {
 }
 
 /// The receiving ends of the background tasks' queues.
-struct TaskReceivers {
+struct TaskQueueReceivers {
     commands: mpsc::Receiver<PendingCommand>,
     commits: mpsc::Receiver<PendingCommand>,
     heartbeats: mpsc::Receiver<PendingHeartbeat>,
 }
 
 /// Spawns the metadata background tasks.
-fn spawn_tasks(core: &Arc<MetadataCore>, receivers: TaskReceivers) {
+fn spawn_tasks(core: &Arc<SharedMetadataContext>, receivers: TaskQueueReceivers) {
     let tasks = core.env.tasks.child("metadata");
     let token = tasks.token();
-    let TaskReceivers { commands, commits, heartbeats } = receivers;
+    let TaskQueueReceivers { commands, commits, heartbeats } = receivers;
     tasks.spawn(
         "metadata-proposer",
         0,

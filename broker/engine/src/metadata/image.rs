@@ -22,7 +22,7 @@ use super::topic::cleanup_policy;
 use super::topic::cleanup_policy::{CLEANUP_POLICY, CleanupPolicy};
 use super::topic::config::{RESTORING, TIMESTAMP_TYPE, TopicConfig};
 use crate::group::{CatalogTopic, ConsumerGroupRegistry, Subscription, TopicCatalog};
-use crate::queue::Queue;
+use crate::queue::QueueDefinition;
 use crate::raft::{AdvertisedListeners, FencedReplicas};
 use crate::transaction::TransactionRegistry;
 
@@ -90,7 +90,7 @@ pub(crate) const GROUP_CREATION_TAG: u32 = 1;
 /// The last registered start of a broker process on its data directory. Field order is part of the storage
 /// format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct BrokerStartEntry {
+pub struct RegisteredBrokerStart {
     /// The broker.
     pub broker: BrokerId,
     /// The broker's incarnation (data directory id).
@@ -101,7 +101,7 @@ pub struct BrokerStartEntry {
     pub token: u64,
 }
 
-impl BrokerStartEntry {
+impl RegisteredBrokerStart {
     /// Returns the start's number and token, without the broker's identity.
     pub fn start(&self) -> BrokerStart {
         BrokerStart { number: self.number, token: self.token }
@@ -310,7 +310,7 @@ impl Topic {
 
 /// A member of the metadata group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct MetadataMember {
+pub struct MetadataGroupMember {
     /// The member's replica id in the metadata group.
     pub replica: ReplicaId,
     /// The member's broker.
@@ -319,7 +319,7 @@ pub struct MetadataMember {
 
 /// A replica that this broker should run.
 #[derive(Debug, Clone)]
-pub struct LocalReplica {
+pub struct LocalReplicaAssignment {
     /// The topic.
     pub topic: Arc<Topic>,
     /// The partition.
@@ -352,9 +352,9 @@ pub struct MetadataImage {
     /// Purged topics, whose data may be deleted permanently, with the log index of the purge command.
     pub purged: Arc<BTreeMap<TopicId, u64>>,
     /// Voters of the metadata group.
-    pub metadata_voters: Vec<MetadataMember>,
+    pub metadata_voters: Vec<MetadataGroupMember>,
     /// Learners of the metadata group.
-    pub metadata_learners: Vec<MetadataMember>,
+    pub metadata_learners: Vec<MetadataGroupMember>,
     /// The next replica id to allocate. Ids at or above it are unknown to this image.
     pub next_replica: ReplicaId,
     /// The next producer id to allocate. As of this image, no id at or above it has been allocated.
@@ -365,9 +365,9 @@ pub struct MetadataImage {
     pub group_fields: Arc<BTreeMap<GroupId, TaggedFields>>,
     /// The last registered start of each broker. A data directory that does not contain this start is an old
     /// copy.
-    pub starts: Arc<BTreeMap<BrokerId, BrokerStartEntry>>,
+    pub starts: Arc<BTreeMap<BrokerId, RegisteredBrokerStart>>,
     /// Queues, which are groups that distribute individual records instead of partitions.
-    pub queues: Arc<BTreeMap<GroupId, Arc<Queue>>>,
+    pub queues: Arc<BTreeMap<GroupId, Arc<QueueDefinition>>>,
     /// Users, ACLs and API keys, in the text form that [`crate::security`] parses.
     pub security_entries: Arc<BTreeMap<String, SecretText>>,
     /// The replicas that were fenced when their partition was recovered without its quorum.
@@ -459,7 +459,7 @@ impl MetadataImage {
     /// Returns the replicas that `broker` should run. This includes replicas of deleted topics that have not
     /// been purged, which accept no requests but must be kept. It excludes replicas that were lost with an
     /// earlier disk, which must never vote again.
-    pub fn local_replicas(&self, broker: BrokerId) -> Vec<LocalReplica> {
+    pub fn local_replicas(&self, broker: BrokerId) -> Vec<LocalReplicaAssignment> {
         let mut found = Vec::new();
         for topic in self.topics.values() {
             for partition in &topic.partitions {
@@ -470,7 +470,7 @@ impl MetadataImage {
     }
 
     /// Like [`Self::local_replicas`], for a single Raft group.
-    pub fn local_replicas_of(&self, group: RaftGroupId, broker: BrokerId) -> Vec<LocalReplica> {
+    pub fn local_replicas_of(&self, group: RaftGroupId, broker: BrokerId) -> Vec<LocalReplicaAssignment> {
         let found = self.group(group).into_iter();
         found.flat_map(|(topic, partition)| self.partition_replicas_on(broker, topic, partition)).collect()
     }
@@ -480,10 +480,10 @@ impl MetadataImage {
         broker: BrokerId,
         topic: &'a Arc<Topic>,
         partition: &'a Arc<Partition>,
-    ) -> impl Iterator<Item = LocalReplica> + 'a {
+    ) -> impl Iterator<Item = LocalReplicaAssignment> + 'a {
         let is_local = move |replica: &Replica| replica.broker == broker && !self.is_lost(*replica);
         let fenced_replicas = self.fenced_replicas(partition.group);
-        let to_local_replica = move |replica| LocalReplica {
+        let to_local_replica = move |replica| LocalReplicaAssignment {
             topic: topic.clone(),
             partition: partition.clone(),
             replica,

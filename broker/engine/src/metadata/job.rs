@@ -69,12 +69,12 @@ pub struct Job {
     /// The request that started the job.
     pub start: StartJob,
     /// How the job ended, or `None` while it is running.
-    pub end: Option<JobEnd>,
+    pub end: Option<JobCompletion>,
 }
 
 /// When and how a job ended.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct JobEnd {
+pub struct JobCompletion {
     /// Cluster time, as Unix time in milliseconds.
     pub time_ms: i64,
     /// The job's outcome.

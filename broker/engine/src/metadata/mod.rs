@@ -30,13 +30,13 @@ pub mod topic;
 
 pub use self::shared::MetadataConfig;
 pub use bootstrap::paxos::AcceptorStateError;
-pub use bootstrap::quorum_recovery::{ClusterRecovery, RecoveryLoss};
+pub use bootstrap::quorum_recovery::{QuorumRecoveryReport, RecoveryLossEstimate};
 pub use bootstrap::recovery_epoch::RecoveryEpochError;
 pub use coordinator::classic::{ClassicMemberKey, ClassicRequest};
 pub use coordinator::watchers::GroupWatcher;
-pub use handle::{Metadata, MetadataDeps, MetadataError};
-pub use quorum::QuorumStatus;
-pub use replication::pending::MemberLease;
+pub use handle::{Metadata, MetadataDeps, MetadataStartError};
+pub use quorum::QuorumReachability;
+pub use replication::pending::MembershipLeaseGrant;
 
 #[cfg(test)]
 mod tests;

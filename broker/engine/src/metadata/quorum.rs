@@ -10,14 +10,14 @@ use crate::raft::{PeerHealth, PeerLiveness, RaftMember};
 
 /// The reachability of the metadata voters, as seen by one broker.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct QuorumStatus {
+pub struct QuorumReachability {
     /// Voters that are unreachable.
     pub unreachable: BTreeSet<BrokerId>,
     /// How long a majority has been unreachable, or `None` if a majority is reachable.
     pub lost_for: Option<Duration>,
 }
 
-impl QuorumStatus {
+impl QuorumReachability {
     /// Computes the status as seen by broker `me`, from the group's members and the health of its peers.
     pub(crate) fn from_peer_health(
         me: BrokerId,
@@ -106,8 +106,11 @@ mod tests {
         (BrokerId(id), health)
     }
 
-    fn quorum_status(ids: &[u32], peers: impl IntoIterator<Item = (BrokerId, PeerHealth)>) -> QuorumStatus {
-        QuorumStatus::from_peer_health(BrokerId(1), &voters(ids), &peers.into_iter().collect())
+    fn quorum_status(
+        ids: &[u32],
+        peers: impl IntoIterator<Item = (BrokerId, PeerHealth)>,
+    ) -> QuorumReachability {
+        QuorumReachability::from_peer_health(BrokerId(1), &voters(ids), &peers.into_iter().collect())
     }
 
     #[test]

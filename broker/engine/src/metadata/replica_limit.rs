@@ -8,17 +8,17 @@ use std::collections::BTreeMap;
 
 use wire::ids::BrokerId;
 
-use super::error::MetaError;
+use super::error::MetadataCommandError;
 use super::image::{MetadataImage, REPLICA_LIMIT_TAG};
 
 /// The number of replicas on each broker, to compare with the brokers' limits.
 #[derive(Debug, Clone)]
-pub struct ReplicaCounts<'a> {
+pub struct ReplicaCountsByBroker<'a> {
     image: &'a MetadataImage,
     hosted: BTreeMap<BrokerId, u32>,
 }
 
-impl<'a> ReplicaCounts<'a> {
+impl<'a> ReplicaCountsByBroker<'a> {
     /// Counts the replicas of all topics, including those that are being added.
     pub fn new(image: &'a MetadataImage) -> Self {
         let mut counts = Self { image, hosted: BTreeMap::new() };
@@ -51,18 +51,28 @@ impl<'a> ReplicaCounts<'a> {
     }
 
     /// Checks that a broker can host `added` more replicas.
-    pub(crate) fn check(&self, broker: BrokerId, added: u32) -> Result<(), MetaError> {
+    pub(crate) fn check(&self, broker: BrokerId, added: u32) -> Result<(), MetadataCommandError> {
         if added <= self.remaining_capacity(broker) {
             return Ok(());
         }
-        Err(MetaError::ReplicaLimit { broker, hosted: self.hosted(broker), added, limit: self.limit(broker) })
+        Err(MetadataCommandError::ReplicaLimit {
+            broker,
+            hosted: self.hosted(broker),
+            added,
+            limit: self.limit(broker),
+        })
     }
 
     /// Checks that `brokers` together can host `factor` replicas of each of `partitions` new partitions.
     ///
     /// # Errors
-    /// [`MetaError::ReplicaLimit`] for the broker with the least free capacity.
-    pub fn check_total(&self, brokers: &[BrokerId], partitions: u32, factor: u32) -> Result<(), MetaError> {
+    /// [`MetadataCommandError::ReplicaLimit`] for the broker with the least free capacity.
+    pub fn check_total(
+        &self,
+        brokers: &[BrokerId],
+        partitions: u32,
+        factor: u32,
+    ) -> Result<(), MetadataCommandError> {
         // A broker hosts at most one replica of each partition.
         let usable: u64 =
             brokers.iter().map(|broker| u64::from(self.remaining_capacity(*broker).min(partitions))).sum();
@@ -79,7 +89,7 @@ impl<'a> ReplicaCounts<'a> {
         mut self,
         placement: &mut [Vec<BrokerId>],
         brokers: &[BrokerId],
-    ) -> Result<(), MetaError> {
+    ) -> Result<(), MetadataCommandError> {
         placement.iter().flatten().for_each(|broker| self.add(*broker));
         let rack = |broker: BrokerId| self.image.broker(broker).map(|entry| &entry.rack);
         let racks: BTreeMap<BrokerId, _> = brokers.iter().map(|broker| (*broker, rack(*broker))).collect();
@@ -107,7 +117,7 @@ impl<'a> ReplicaCounts<'a> {
         let added = placement.iter().flatten().filter(|other| **other == broker).count();
         let added = u32::try_from(added).unwrap_or(u32::MAX);
         let hosted = self.hosted(broker).saturating_sub(added);
-        Err(MetaError::ReplicaLimit { broker, hosted, added, limit: self.limit(broker) })
+        Err(MetadataCommandError::ReplicaLimit { broker, hosted, added, limit: self.limit(broker) })
     }
 
     fn is_over_limit(&self, broker: BrokerId) -> bool {
@@ -146,7 +156,7 @@ pub(crate) mod tests {
     }
 
     fn hosted(cluster: &MetadataFixture) -> Vec<u32> {
-        ReplicaCounts::new(cluster.state.image()).hosted.into_values().collect()
+        ReplicaCountsByBroker::new(cluster.state.image()).hosted.into_values().collect()
     }
 
     #[test]

@@ -9,31 +9,31 @@ use std::time::Duration;
 
 use disk::locked;
 use raft_store::codec::CodecError;
-use raft_store::{IdentityError, NodeIdentity, RecoveryEpoch, Wal};
+use raft_store::{IdentityFileError, NodeIdentity, RecoveryEpoch, Wal};
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::time::Instant;
 use uuid::Uuid;
 use wire::ids::{BrokerId, RaftGroupId, ReplicaId};
 
-use super::bootstrap::paxos::{AcceptorState, BallotRejected, BootstrapRecord};
+use super::bootstrap::paxos::{AcceptorState, BallotRejected, BootstrapProposal};
 use super::command::{BrokerRegistration, Command};
 use super::controller::broker_load::ClusterLoad;
-use super::coordinator::classic::table::ClassicGroups;
+use super::coordinator::classic::table::SharedClassicGroupTable;
 use super::coordinator::sessions::SessionTable;
 use super::coordinator::watchers::WatchedGroups;
 use super::feature_level;
 use super::image::MetadataImage;
 use super::image::REPLICA_LIMIT_TAG;
-use super::quorum::QuorumStatus;
+use super::quorum::QuorumReachability;
 use super::replication::pending::{PendingCommand, PendingHeartbeat};
 use super::replication::rpc_message::{
-    BrokerEndpoints, registration, registration_tagged_fields, to_endpoints,
+    BrokerPeerAddress, registration, registration_tagged_fields, to_endpoints,
 };
 use super::replication::state_machine::StateMachineShared;
 use super::storage::tagged_fields::TaggedFields;
 use crate::raft::{
-    GroupStatus, Hello, LocalIdentity, PeerAddress, PeerHealth, PeerLiveness, RaftGroups, RaftHandle,
-    RaftRole, TrustedPeers,
+    Hello, LocalIdentity, PeerAddress, PeerHealth, PeerLiveness, RaftGroupStatus, RaftGroups, RaftHandle,
+    RaftRole, TrustedPeerAddresses,
 };
 use crate::runtime::Env;
 
@@ -66,7 +66,7 @@ pub struct MetadataConfig {
 }
 
 /// State shared by all metadata tasks. Each broker has one instance.
-pub(crate) struct MetadataCore {
+pub(crate) struct SharedMetadataContext {
     pub(crate) env: Env,
     pub(crate) wal: Wal,
     pub(crate) groups: RaftGroups,
@@ -82,7 +82,7 @@ pub(crate) struct MetadataCore {
     pub(crate) watched_groups: Arc<WatchedGroups>,
     pub(crate) sessions: Mutex<SessionTable>,
     /// The classic protocol groups, while this broker is their coordinator.
-    pub(crate) classic: ClassicGroups,
+    pub(crate) classic: SharedClassicGroupTable,
     pub(crate) root: PathBuf,
     pub(crate) identity: watch::Sender<Arc<LocalIdentity>>,
     pub(crate) node: tokio::sync::Mutex<NodeIdentity>,
@@ -123,7 +123,7 @@ struct DiscoveredAddress {
     image_address: Option<String>,
 }
 
-impl MetadataCore {
+impl SharedMetadataContext {
     /// Returns this broker's id.
     pub(crate) fn broker_id(&self) -> BrokerId {
         self.identity.borrow().broker_id
@@ -173,7 +173,7 @@ impl MetadataCore {
     }
 
     /// Returns the local Raft status of the metadata group.
-    pub(crate) fn status(&self) -> Option<GroupStatus> {
+    pub(crate) fn status(&self) -> Option<RaftGroupStatus> {
         self.groups.status(RaftGroupId::METADATA)
     }
 
@@ -209,7 +209,7 @@ impl MetadataCore {
     pub(crate) fn record_addresses(
         &self,
         source: AddressSource,
-        endpoints: impl IntoIterator<Item = BrokerEndpoints>,
+        endpoints: impl IntoIterator<Item = BrokerPeerAddress>,
     ) {
         let (me, image) = (self.broker_id(), self.image());
         let mut changed = false;
@@ -259,21 +259,23 @@ impl MetadataCore {
 
     /// Returns the addresses of the peers that are trusted to judge whether this broker's data directory is
     /// current.
-    fn witnesses(&self, image: &MetadataImage) -> TrustedPeers {
+    fn witnesses(&self, image: &MetadataImage) -> TrustedPeerAddresses {
         let own_address = self.identity.borrow().peer_addr.clone();
         let is_at_registered_address =
             image.broker(self.broker_id()).is_some_and(|known| known.peer == own_address);
         let members =
             image.brokers.values().filter(|_| is_at_registered_address).map(|broker| broker.peer.clone());
-        let mut witnesses =
-            TrustedPeers { seeds: self.config.seeds.iter().cloned().collect(), members: members.collect() };
+        let mut witnesses = TrustedPeerAddresses {
+            seeds: self.config.seeds.iter().cloned().collect(),
+            members: members.collect(),
+        };
         witnesses.seeds.remove(&own_address);
         witnesses.members.remove(&own_address);
         witnesses
     }
 
     /// Returns the peer endpoints of all brokers in the image.
-    pub(crate) fn broker_endpoints(&self) -> Vec<BrokerEndpoints> {
+    pub(crate) fn broker_endpoints(&self) -> Vec<BrokerPeerAddress> {
         self.image().brokers.values().map(|broker| to_endpoints(broker)).collect()
     }
 
@@ -285,9 +287,9 @@ impl MetadataCore {
     }
 
     /// Returns the state of the metadata quorum as seen by this broker.
-    pub(crate) fn quorum(&self) -> QuorumStatus {
+    pub(crate) fn quorum(&self) -> QuorumReachability {
         let members = self.status().map(|status| status.members).unwrap_or_default();
-        QuorumStatus::from_peer_health(self.broker_id(), &members, &self.groups.peers().health())
+        QuorumReachability::from_peer_health(self.broker_id(), &members, &self.groups.peers().health())
     }
 
     /// Returns the live brokers, including this one, whose self-reported status satisfies `predicate`.
@@ -347,7 +349,7 @@ impl MetadataCore {
     }
 
     /// Returns the bootstrap record that this broker last accepted, if any.
-    pub(crate) async fn bootstrap_record(&self) -> Option<BootstrapRecord> {
+    pub(crate) async fn bootstrap_record(&self) -> Option<BootstrapProposal> {
         self.acceptor.lock().await.accepted().map(|(_, record)| record.clone())
     }
 
@@ -390,7 +392,7 @@ impl MetadataCore {
     pub(crate) async fn update_node_identity(
         &self,
         change: impl FnOnce(&mut NodeIdentity),
-    ) -> Result<NodeIdentity, IdentityError> {
+    ) -> Result<NodeIdentity, IdentityFileError> {
         let mut node = self.node.lock().await;
         let mut changed = node.clone();
         change(&mut changed);
@@ -424,7 +426,7 @@ fn live_handshakes(health: BTreeMap<BrokerId, PeerHealth>) -> impl Iterator<Item
 }
 
 /// Formats the fatal error message for a failed write of `meta.properties`.
-pub(crate) fn identity_write_error(error: &IdentityError) -> String {
+pub(crate) fn identity_write_error(error: &IdentityFileError) -> String {
     let cause = error.source().map_or_else(|| error.to_string(), ToString::to_string);
     format!("failed to write meta.properties: {cause}")
 }

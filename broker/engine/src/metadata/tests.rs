@@ -19,8 +19,8 @@ use super::command::{Command, CommandReply, CreateTopic};
 use super::image::BrokerState;
 use super::state::tests::{new_topic, registration};
 use super::{Metadata, MetadataConfig, MetadataDeps};
-use crate::raft::{GRPC_LISTENER, HTTP_LISTENER, LocalIdentity, PeerConfig, RaftGroups};
-use crate::runtime::{Clock, Env, Fatal, Net, Random, Tasks, TcpNet};
+use crate::raft::{GRPC_LISTENER, HTTP_LISTENER, LocalIdentity, PeerHeartbeatConfig, RaftGroups};
+use crate::runtime::{Clock, Env, FatalShutdown, Net, Random, TaskScope, TcpNet};
 
 mod classic;
 mod cluster_bootstrap;
@@ -41,13 +41,13 @@ async fn wait_until(description: &str, mut condition: impl FnMut() -> bool) {
 struct TestBroker {
     metadata: Metadata,
     addr: String,
-    fatal: Fatal,
-    tasks: Tasks,
+    fatal: FatalShutdown,
+    tasks: TaskScope,
     identity: watch::Receiver<Arc<LocalIdentity>>,
     wal: Option<WalThread>,
 }
 
-struct BrokerOptions {
+struct TestBrokerOptions {
     id: u32,
     seeds: Vec<String>,
     bootstrap_expect: u32,
@@ -60,7 +60,7 @@ struct BrokerOptions {
     disk: Arc<dyn disk::Disk>,
 }
 
-impl BrokerOptions {
+impl TestBrokerOptions {
     fn new(id: u32, seeds: &[String], bootstrap_expect: u32) -> Self {
         let (seeds, addr) = (seeds.to_vec(), "127.0.0.1:0".into());
         let (level, disk) = (super::feature_level::NEWEST, Arc::new(OsDisk::new()));
@@ -79,11 +79,11 @@ fn wal_config() -> WalConfig {
     }
 }
 
-async fn start_broker(root: &Path, options: BrokerOptions) -> TestBroker {
+async fn start_broker(root: &Path, options: TestBrokerOptions) -> TestBroker {
     let listener = TcpNet.listen(options.addr.parse().unwrap()).await.unwrap();
     let addr = listener.local_addr().unwrap().to_string();
-    let fatal = Fatal::new();
-    let tasks = Tasks::root(fatal.clone());
+    let fatal = FatalShutdown::new();
+    let tasks = TaskScope::root(fatal.clone());
     let random = Random::from_os().unwrap();
     let env = Env {
         disk: options.disk.clone(),
@@ -94,7 +94,7 @@ async fn start_broker(root: &Path, options: BrokerOptions) -> TestBroker {
         tasks: tasks.clone(),
         fatal: fatal.clone(),
         wal: crate::runtime::WalDriver::Thread,
-        probe: crate::runtime::Probe::default(),
+        probe: crate::runtime::BrokerEventReporter::default(),
     };
     let disk = env.disk.clone();
     let stored_identity = NodeIdentity::load(disk.as_ref(), root).unwrap();
@@ -123,7 +123,8 @@ async fn start_broker(root: &Path, options: BrokerOptions) -> TestBroker {
         recovery_epoch: node.recovery_epoch,
     };
     let (identity_sender, identity) = watch::channel(Arc::new(identity));
-    let groups = RaftGroups::start(&env, wal.clone(), identity.clone(), listener, PeerConfig::default());
+    let groups =
+        RaftGroups::start(&env, wal.clone(), identity.clone(), listener, PeerHeartbeatConfig::default());
     let config = MetadataConfig {
         cluster_name: options.cluster_name.into(),
         seeds: options.seeds,
@@ -194,9 +195,9 @@ async fn start_three_brokers(data_dirs: &[PathBuf]) -> (Vec<TestBroker>, Vec<Str
     let seeds = free_addresses(3).await;
     let mut brokers = Vec::new();
     for (index, root) in data_dirs.iter().take(3).enumerate() {
-        let options = BrokerOptions {
+        let options = TestBrokerOptions {
             addr: seeds[index].clone(),
-            ..BrokerOptions::new(u32::try_from(index).unwrap() + 1, &seeds, 3)
+            ..TestBrokerOptions::new(u32::try_from(index).unwrap() + 1, &seeds, 3)
         };
         brokers.push(start_broker(root, options).await);
     }
@@ -210,7 +211,7 @@ async fn start_three_brokers(data_dirs: &[PathBuf]) -> (Vec<TestBroker>, Vec<Str
 async fn single_broker_forms_a_cluster_and_keeps_it_after_restart() {
     let (_dir, data_dirs) = data_dirs(1);
     let started_at = Instant::now();
-    let broker = start_broker(&data_dirs[0], BrokerOptions::new(1, &[], 1)).await;
+    let broker = start_broker(&data_dirs[0], TestBrokerOptions::new(1, &[], 1)).await;
     broker.wait_joined().await;
     println!("first start: {:?}", started_at.elapsed());
     let cluster = broker.metadata.image().cluster_id;
@@ -222,7 +223,7 @@ async fn single_broker_forms_a_cluster_and_keeps_it_after_restart() {
     broker.kill().await;
 
     let started_at = Instant::now();
-    let broker = start_broker(&data_dirs[0], BrokerOptions::new(1, &[], 1)).await;
+    let broker = start_broker(&data_dirs[0], TestBrokerOptions::new(1, &[], 1)).await;
     broker.wait_joined().await;
     println!("restart: {:?}", started_at.elapsed());
     let image = broker.metadata.image();
@@ -277,7 +278,7 @@ async fn three_brokers_bootstrap_one_cluster_and_all_accept_proposals() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn discovered_broker_is_joining_until_it_is_registered() {
     let (_dir, data_dirs) = data_dirs(1);
-    let broker = start_broker(&data_dirs[0], BrokerOptions::new(1, &[], 1)).await;
+    let broker = start_broker(&data_dirs[0], TestBrokerOptions::new(1, &[], 1)).await;
     broker.wait_joined().await;
     assert!(broker.metadata.joining_brokers().is_empty());
     broker.metadata.core.record_fresh_broker(registration(2, 2));
@@ -293,7 +294,7 @@ async fn fourth_broker_joins_through_any_seed_and_hosts_replicas() {
     let (brokers, seeds) = start_three_brokers(&data_dirs).await;
     let follower =
         brokers.iter().position(|b| b.metadata.controller() != Some(b.metadata.broker_id())).unwrap();
-    let fourth = start_broker(&data_dirs[3], BrokerOptions::new(4, &seeds[follower..=follower], 3)).await;
+    let fourth = start_broker(&data_dirs[3], TestBrokerOptions::new(4, &seeds[follower..=follower], 3)).await;
     fourth.wait_joined().await;
     let image = fourth.metadata.image();
     assert_eq!(image.cluster_id, brokers[0].metadata.image().cluster_id);
@@ -342,7 +343,7 @@ async fn killed_leader_is_fenced_and_the_cluster_stays_writable() {
         brokers[0].metadata.image().broker(leader).unwrap().state() == BrokerState::Fenced
     })
     .await;
-    let options = BrokerOptions { addr, ..BrokerOptions::new(leader.0, &seeds, 3) };
+    let options = TestBrokerOptions { addr, ..TestBrokerOptions::new(leader.0, &seeds, 3) };
     let restarted = start_broker(&data_dirs[index], options).await;
     restarted.wait_joined().await;
     assert!(restarted.metadata.image().topic("after").is_some());
@@ -356,7 +357,7 @@ async fn new_brokers_replace_dead_voters() {
     for (victim, new_id) in [(BrokerId(1), 4), (BrokerId(2), 5)] {
         let broker = start_broker(
             &data_dirs[new_id - 1],
-            BrokerOptions::new(u32::try_from(new_id).unwrap(), &seeds, 3),
+            TestBrokerOptions::new(u32::try_from(new_id).unwrap(), &seeds, 3),
         )
         .await;
         broker.wait_joined().await;
@@ -375,10 +376,10 @@ async fn new_brokers_replace_dead_voters() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn broker_from_another_cluster_stops_with_an_error() {
     let (_dir, data_dirs) = data_dirs(2);
-    let foreign = start_broker(&data_dirs[0], BrokerOptions::new(1, &[], 1)).await;
+    let foreign = start_broker(&data_dirs[0], TestBrokerOptions::new(1, &[], 1)).await;
     foreign.wait_joined().await;
     foreign.kill().await;
-    let local = start_broker(&data_dirs[1], BrokerOptions::new(2, &[], 1)).await;
+    let local = start_broker(&data_dirs[1], TestBrokerOptions::new(2, &[], 1)).await;
     local.wait_joined().await;
     // Restart with the same node identity, but without its log and with the seeds of another cluster.
     let disk = OsDisk::new();
@@ -387,7 +388,7 @@ async fn broker_from_another_cluster_stops_with_an_error() {
     disk::Disk::create_dir_all(&disk, &data_dirs[0]).unwrap();
     node.save(&disk, &data_dirs[0]).unwrap();
     let misconfigured =
-        start_broker(&data_dirs[0], BrokerOptions::new(1, std::slice::from_ref(&local.addr), 2)).await;
+        start_broker(&data_dirs[0], TestBrokerOptions::new(1, std::slice::from_ref(&local.addr), 2)).await;
     let reason = tokio::time::timeout(TEST_TIMEOUT, misconfigured.fatal.stopped()).await.unwrap();
     assert!(reason.contains("cluster"), "{reason}");
     assert!(local.fatal.reason().is_none());
@@ -399,7 +400,7 @@ async fn duplicate_broker_id_is_rejected_and_broker_with_lost_disk_rejoins() {
     let (_dir, data_dirs) = data_dirs(4);
     let (mut brokers, seeds) = start_three_brokers(&data_dirs).await;
     brokers[0].create_topic(1, "orders", 3).await.unwrap();
-    let duplicate = start_broker(&data_dirs[3], BrokerOptions::new(3, &seeds[..1], 3)).await;
+    let duplicate = start_broker(&data_dirs[3], TestBrokerOptions::new(3, &seeds[..1], 3)).await;
     let reason = tokio::time::timeout(TEST_TIMEOUT, duplicate.fatal.stopped()).await.unwrap();
     assert!(reason.contains("broker id 3") || reason.contains("node.id 3"), "{reason}");
     duplicate.kill().await;
@@ -409,7 +410,7 @@ async fn duplicate_broker_id_is_rejected_and_broker_with_lost_disk_rejoins() {
     disk::Disk::remove_dir_all(&disk, &data_dirs[2]).unwrap();
     disk::Disk::create_dir_all(&disk, &data_dirs[2]).unwrap();
     let restarted =
-        start_broker(&data_dirs[2], BrokerOptions { addr, ..BrokerOptions::new(3, &seeds, 3) }).await;
+        start_broker(&data_dirs[2], TestBrokerOptions { addr, ..TestBrokerOptions::new(3, &seeds, 3) }).await;
     restarted.wait_joined().await;
     wait_until("the broker's replicas are being replaced", || {
         let image = restarted.metadata.image();
@@ -450,7 +451,7 @@ async fn proposal_without_a_majority_fails_by_its_deadline() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn broker_takes_snapshots_and_restarts_from_one() {
     let (_dir, data_dirs) = data_dirs(1);
-    let broker = start_broker(&data_dirs[0], BrokerOptions::new(1, &[], 1)).await;
+    let broker = start_broker(&data_dirs[0], TestBrokerOptions::new(1, &[], 1)).await;
     broker.wait_joined().await;
     for n in 0..1_100_u32 {
         if n % 100 == 0 {
@@ -465,7 +466,7 @@ async fn broker_takes_snapshots_and_restarts_from_one() {
     .await;
     let before = broker.metadata.image();
     broker.kill().await;
-    let broker = start_broker(&data_dirs[0], BrokerOptions::new(1, &[], 1)).await;
+    let broker = start_broker(&data_dirs[0], TestBrokerOptions::new(1, &[], 1)).await;
     broker.wait_joined().await;
     let after = broker.metadata.image();
     let topics =

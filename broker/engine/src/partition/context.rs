@@ -17,12 +17,12 @@ use super::replica::Replica;
 use super::replica_map::ReplicaMap;
 use super::replication::isr;
 use super::replication::isr::LagLimits;
-use super::replication::throttle::CopyThrottle;
+use super::replication::throttle::SegmentCopyThrottle;
 use super::storage::disk_guard::{DiskGuard, DiskWatermarks, WatchedVolume};
-use crate::config::{ReplicaConfig, StorageConfig};
+use crate::config::{ReplicationConfig, StorageConfig};
 use crate::metadata::Metadata;
 use crate::raft::RaftGroups;
-use crate::runtime::{Env, Tasks, memory_limit, open_files_max};
+use crate::runtime::{Env, TaskScope, memory_limit, open_files_max};
 
 /// Upper and lower bound for the total size of pending produce requests on this broker. The lower bound fits
 /// two maximum-size messages.
@@ -56,7 +56,7 @@ pub struct PartitionManagerArgs {
     /// Storage settings.
     pub storage: StorageConfig,
     /// Settings for in-sync replicas.
-    pub replica: ReplicaConfig,
+    pub replica: ReplicationConfig,
     /// Memory in bytes for caching the newest records of all partitions. 0 means a tenth of the broker's
     /// memory limit.
     pub tail_cache_bytes: u64,
@@ -65,12 +65,12 @@ pub struct PartitionManagerArgs {
 }
 
 /// State shared by the partition manager's background tasks.
-pub(crate) struct SharedContext {
+pub(crate) struct PartitionManagerContext {
     args: PartitionManagerArgs,
-    pub(crate) tasks: Tasks,
+    pub(crate) tasks: TaskScope,
     pub(crate) disk_guard: DiskGuard,
     pub(crate) produce_budget: Arc<Semaphore>,
-    pub(crate) copy_throttle: Arc<CopyThrottle>,
+    pub(crate) copy_throttle: Arc<SegmentCopyThrottle>,
     pub(crate) cache: SegmentCache,
     /// Memory budget for caching the newest records of all partitions.
     pub(crate) tail_budget: TailCacheBudget,
@@ -109,15 +109,15 @@ pub(crate) struct RetiredReplica {
     pub replica: ReplicaId,
 }
 
-impl std::ops::Deref for SharedContext {
+impl std::ops::Deref for PartitionManagerContext {
     type Target = PartitionManagerArgs;
     fn deref(&self) -> &PartitionManagerArgs {
         &self.args
     }
 }
 
-impl SharedContext {
-    pub(crate) fn new(args: PartitionManagerArgs, tasks: Tasks) -> Self {
+impl PartitionManagerContext {
+    pub(crate) fn new(args: PartitionManagerArgs, tasks: TaskScope) -> Self {
         let mut recovered = args.recovered.clone();
         recovered.remove(&RaftGroupId::METADATA.0);
         let memory = memory_limit();
@@ -132,7 +132,7 @@ impl SharedContext {
             tasks,
             disk_guard: DiskGuard::new(),
             produce_budget: Arc::new(Semaphore::new(broker_bytes)),
-            copy_throttle: Arc::new(CopyThrottle::new(args.replica.copy_bytes_per_second)),
+            copy_throttle: Arc::new(SegmentCopyThrottle::new(args.replica.copy_bytes_per_second)),
             cache: SegmentCache::new(segments.max(SEGMENTS_OPEN_MIN).min(max_open_segments())),
             tail_budget: TailCacheBudget::new(tail_bytes),
             wal_usage: WalUsage::default(),
@@ -227,7 +227,7 @@ impl SharedContext {
         *self.ready.borrow()
     }
 
-    /// Returns true until the replica is closed by [`SharedContext::close`].
+    /// Returns true until the replica is closed by [`PartitionManagerContext::close`].
     pub(crate) fn is_open(&self, replica: &Arc<Replica>) -> bool {
         self.replicas.get_by_group(replica.group()).is_some_and(|open| Arc::ptr_eq(&open, replica))
     }

@@ -12,7 +12,7 @@ use partition_log::TailCacheBudget;
 use tokio::time::Instant;
 use wire::ids::{PartitionIndex, RaftGroupId, TopicId};
 
-use super::context::{PartitionManagerArgs, SharedContext};
+use super::context::{PartitionManagerArgs, PartitionManagerContext};
 use super::lifecycle::reconcile;
 use super::produce::producer_expiry;
 use super::replica::Replica;
@@ -28,14 +28,14 @@ const MAX_CONCURRENT_TRANSFERS: usize = 32;
 
 /// Manages the partition replicas on this broker. Cheap to clone.
 #[derive(Clone)]
-pub struct PartitionManager(Arc<SharedContext>);
+pub struct PartitionManager(Arc<PartitionManagerContext>);
 
 impl PartitionManager {
     /// Starts to run the replicas that the metadata image assigns to this broker.
     #[must_use]
     pub fn start(args: PartitionManagerArgs) -> Self {
         let tasks = args.env.tasks.child("partitions");
-        let shared = Arc::new(SharedContext::new(args, tasks.clone()));
+        let shared = Arc::new(PartitionManagerContext::new(args, tasks.clone()));
         shared.watch_disk();
         let stop = tasks.token();
         tasks.spawn("partition-registry", 0, reconcile::run(shared.clone(), stop.clone()));

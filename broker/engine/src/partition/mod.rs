@@ -34,25 +34,25 @@ pub(crate) mod storage;
 mod tests;
 pub(crate) mod transaction;
 
-pub use apply::command::{Command, CommandError, IdleProducerPolicy};
+pub use apply::command::{Command, CommandDecodeError, IdleProducerAction};
 pub use apply::state_machine::{DurableSnapshotBuilder, PartitionStateMachine};
 pub use context::PartitionManagerArgs;
 pub use fetch::high_watermark::HighWatermark;
 pub use fetch::log_queries::ProducerDescription;
-pub use fetch::reader_stats::{FetchSample, ReaderStats, ReaderTracker};
+pub use fetch::reader_stats::{FetchClientStats, FetchClientTracker, FetchSample};
 pub use fetch::request::{FetchResult, Isolation, ListedOffset, OffsetSpec};
 pub use health::PartitionHealth;
 pub use leader_epoch::leader_epoch;
 pub use manager::PartitionManager;
-pub use partition_log::{CompactionBounds, ReadBatches};
-pub use produce::batch_result::{BatchOutcome, PartitionReply};
-pub use produce::receipt::{Acks, ProduceBatches, Receipt};
-pub use replica::{Replica, WriteTimes};
+pub use partition_log::{BufferBackedBatches, CompactionBounds};
+pub use produce::batch_result::{BatchOutcome, EntryApplyReply};
+pub use produce::receipt::{Acks, PartitionProduceRequest, ProduceReceipt};
+pub use replica::{Replica, WriteLatencyTotals};
 pub use status::ReplicaStatus;
 pub use storage::compaction::CompactionStatus;
 pub use storage::compaction_state::{CompactionState, CompactionStats};
 pub use storage::disk_guard::{DiskGuard, DiskSpaceState, DiskWatermarks, WatchedVolume};
-pub use storage::manifest::{Manifest, ManifestError};
+pub use storage::manifest::{ManifestDecodeError, ReplicaStateManifest};
 pub use transaction::state::{
     AbortedRange, OngoingTransaction, PartitionTransactions, TransactionChange, TransactionEnd,
 };

@@ -11,16 +11,18 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::{LeaderEpoch, Offset, RaftGroupId, ReplicaId, TopicIdPartition};
 
-use super::fetch::reader_stats::ReaderTracker;
+use super::fetch::reader_stats::FetchClientTracker;
 use super::health::PartitionHealth;
 use super::produce::batch_result::BatchOutcome;
-use super::produce::receipt::{Acks, ProduceBatches, Receipt};
-use super::produce::request_queue::{ProduceQueue, WriteHandle, WriteResult, outcome_unknown, timeout_error};
-use super::replica_core::{RETRY_AFTER_MS, ReplicaCore};
+use super::produce::receipt::{Acks, PartitionProduceRequest, ProduceReceipt};
+use super::produce::request_queue::{
+    ProduceChunkHandle, ProduceQueue, WrittenBatchPosition, outcome_unknown, timeout_error,
+};
+use super::replica_core::{RETRY_AFTER_MS, SharedReplicaState};
 
 /// Write latency breakdown, summed over all entries, in microseconds.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct WriteTimes {
+pub struct WriteLatencyTotals {
     /// Number of Raft entries.
     pub entries: u64,
     /// Number of batches in those entries.
@@ -35,21 +37,21 @@ pub struct WriteTimes {
 
 /// One replica of a partition on this broker. Cheap to share.
 pub struct Replica {
-    core: Arc<ReplicaCore>,
+    core: Arc<SharedReplicaState>,
     queue: ProduceQueue,
     /// Highest lease number that any queue has issued on this replica. Stored here because queues drop their
     /// partition state while a topic is deleted, and may resume in the same epoch if it is undeleted.
     pub last_lease: AtomicU64,
     /// Fetch statistics of the clients that read from this replica.
-    pub readers: ReaderTracker,
+    pub readers: FetchClientTracker,
 }
 
 impl Replica {
-    pub(crate) fn new(core: Arc<ReplicaCore>, queue: ProduceQueue) -> Self {
-        Self { core, queue, last_lease: AtomicU64::new(0), readers: ReaderTracker::default() }
+    pub(crate) fn new(core: Arc<SharedReplicaState>, queue: ProduceQueue) -> Self {
+        Self { core, queue, last_lease: AtomicU64::new(0), readers: FetchClientTracker::default() }
     }
 
-    pub(crate) fn core(&self) -> &Arc<ReplicaCore> {
+    pub(crate) fn core(&self) -> &Arc<SharedReplicaState> {
         &self.core
     }
 
@@ -121,9 +123,9 @@ impl Replica {
 
     /// Returns the latency breakdown of the writes that this replica handled as leader in the last minute.
     #[must_use]
-    pub fn write_times(&self) -> WriteTimes {
+    pub fn write_times(&self) -> WriteLatencyTotals {
         let [entries, batches, queued_us, disk_us, total_us] = self.core.writes.sums().counts;
-        WriteTimes { entries, batches, queued_us, disk_us, total_us }
+        WriteLatencyTotals { entries, batches, queued_us, disk_us, total_us }
     }
 
     /// Reads during the last minute that had to wait for the disk.
@@ -157,13 +159,13 @@ impl Replica {
     ///
     /// # Cancel safety
     /// Dropping the future does not cancel the write.
-    pub async fn produce(&self, produce: ProduceBatches) -> Result<Receipt, ApiError> {
+    pub async fn produce(&self, produce: PartitionProduceRequest) -> Result<ProduceReceipt, ApiError> {
         self.check_writable(produce.acks)?;
         let record_count = produce.records();
-        let ProduceBatches { batches, acks, deadline } = produce;
+        let PartitionProduceRequest { batches, acks, deadline } = produce;
         let batches: Vec<Bytes> = batches.into_iter().map(|(_, batch)| batch).collect();
         let queued = self.queue.enqueue(batches, acks, deadline).await?;
-        let mut receipt = Receipt::accepted(acks, record_count);
+        let mut receipt = ProduceReceipt::accepted(acks, record_count);
         if acks == Acks::None {
             return Ok(receipt);
         }
@@ -235,7 +237,10 @@ impl Replica {
 
 /// Waits for the result of one chunk. If the deadline passes, the chunk is withdrawn unless it was already
 /// proposed.
-async fn await_chunk(queued: WriteHandle, deadline: Instant) -> Result<WriteResult, ApiError> {
+async fn await_chunk(
+    queued: ProduceChunkHandle,
+    deadline: Instant,
+) -> Result<WrittenBatchPosition, ApiError> {
     match timeout_at(deadline, queued.response).await {
         Ok(Ok(response)) => response,
         Ok(Err(_)) => Err(outcome_unknown("the replica stopped before the outcome was known")),
@@ -244,7 +249,7 @@ async fn await_chunk(queued: WriteHandle, deadline: Instant) -> Result<WriteResu
     }
 }
 
-impl Receipt {
+impl ProduceReceipt {
     fn accepted(level: Acks, record_count: u64) -> Self {
         Self {
             level,
@@ -260,7 +265,7 @@ impl Receipt {
 
     /// Merges the result of the next chunk. The first chunk determines the base offset, and the last one the
     /// Raft position.
-    fn add(&mut self, result: WriteResult) {
+    fn add(&mut self, result: WrittenBatchPosition) {
         if self.level == Acks::All {
             self.duplicate = result.duplicate && (self.raft_index.is_none() || self.duplicate);
             self.base_offset = self.base_offset.or(result.base_offset);

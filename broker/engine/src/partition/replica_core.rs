@@ -6,10 +6,10 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use disk::{Io, locked};
+use disk::{BlockingIoRunner, locked};
 use openraft::async_runtime::WatchReceiver;
 use partition_log::LogConfig;
-use raft_store::RollingMinute;
+use raft_store::RollingMinuteCounters;
 use tokio::time::{Instant, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 use wire::api_error::ApiError;
@@ -20,11 +20,11 @@ use super::apply::replica_log::ReplicaLog;
 use super::health::{HealthMeasurement, PartitionHealth};
 use super::leader_epoch::leader_epoch;
 use super::storage::disk_guard::DiskGuard;
-use super::storage::disk_wait::DiskWaiter;
+use super::storage::disk_wait::DiskResourceWaiter;
 use crate::metadata::Metadata;
 use crate::metadata::topic::cleanup_policy::CleanupPolicy;
 use crate::metadata::topic::config::TopicConfig;
-use crate::raft::{GRPC_LISTENER, GroupProfile, RaftGroups, RaftHandle};
+use crate::raft::{GRPC_LISTENER, RaftGroups, RaftHandle, RaftTimingProfile};
 
 /// How long a produce response waits for the Raft metrics to show which replicas have persisted the entry.
 /// Another task updates the metrics right after the commit.
@@ -35,14 +35,14 @@ pub(crate) const RETRY_AFTER_MS: u32 = 100;
 const STORAGE_FULL_RETRY_AFTER_MS: u32 = 1000;
 
 /// State shared by the handle and the background tasks of one replica.
-pub(crate) struct ReplicaCore {
+pub(crate) struct SharedReplicaState {
     pub group: RaftHandle,
     pub groups: RaftGroups,
     pub metadata: Metadata,
     pub log: Arc<ReplicaLog>,
-    pub io: Io,
+    pub io: BlockingIoRunner,
     pub disk_guard: DiskGuard,
-    pub disk_wait: DiskWaiter,
+    pub disk_wait: DiskResourceWaiter,
     pub topic: TopicId,
     /// Can change, because a deleted topic may be undeleted under another name.
     pub topic_name: ArcSwap<String>,
@@ -59,10 +59,10 @@ pub(crate) struct ReplicaCore {
     /// Bytes proposed since the replica was opened; the followers' lag in bytes is computed from it.
     pub proposed_bytes: AtomicU64,
     /// Write statistics for the last minute: entry count, batch count and three latency sums in microseconds.
-    /// See `WriteTimes`.
-    pub writes: RollingMinute<5>,
+    /// See `WriteLatencyTotals`.
+    pub writes: RollingMinuteCounters<5>,
     /// Number of reads in the last minute that had to wait for the disk.
-    pub cold_reads: RollingMinute<1>,
+    pub cold_reads: RollingMinuteCounters<1>,
     /// True once the topic is deleted. Its data is kept, but writes are rejected.
     pub deleted: AtomicBool,
     /// True while the topic is being restored from a backup. Queues deliver none of its records until then.
@@ -75,7 +75,7 @@ pub(crate) struct ReplicaCore {
     pub stop: CancellationToken,
 }
 
-impl ReplicaCore {
+impl SharedReplicaState {
     pub(crate) fn group_id(&self) -> RaftGroupId {
         self.log.group()
     }
@@ -169,7 +169,7 @@ impl ReplicaCore {
         let metrics = self.group.metrics();
         let acked = metrics.borrow_watched().last_quorum_acked;
         acked.is_some_and(|acked| {
-            acked.elapsed() < Duration::from_millis(GroupProfile::Partition.lease_ms() / 2)
+            acked.elapsed() < Duration::from_millis(RaftTimingProfile::Partition.lease_ms() / 2)
         })
     }
 
@@ -179,7 +179,7 @@ impl ReplicaCore {
             return;
         }
         let renewal =
-            timeout(max_wait, self.groups.ensure_lease(self.group_id(), GroupProfile::Partition)).await;
+            timeout(max_wait, self.groups.ensure_lease(self.group_id(), RaftTimingProfile::Partition)).await;
         if let Ok(Err(error)) = renewal {
             tracing::debug!(raft_group = %self.group_id(), error = %error, "failed to renew leader lease");
         }

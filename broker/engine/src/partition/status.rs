@@ -3,7 +3,7 @@
 use wire::ids::{BrokerId, LeaderEpoch, Offset, PartitionIndex, RaftGroupId, ReplicaId, TopicId};
 
 use super::replica::Replica;
-use crate::raft::{GroupStatus, RaftRole};
+use crate::raft::{RaftGroupStatus, RaftRole};
 
 /// State of one replica.
 #[derive(Debug, Clone)]
@@ -39,7 +39,7 @@ pub struct ReplicaStatus {
     /// Raft index of the last entry of the log.
     pub last_index: u64,
     /// Raft's full state.
-    pub raft: Option<GroupStatus>,
+    pub raft: Option<RaftGroupStatus>,
     /// Why the group stopped, if it did.
     pub stopped: Option<String>,
 }

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use super::settings::{Queue, QueueSettings};
+use super::settings::{QueueDefinition, QueueSettings};
 
 fn output_topics(settings: &QueueSettings) -> impl Iterator<Item = &str> {
     settings.target_topic().into_iter().chain(settings.dead_letters.as_deref())
@@ -19,7 +19,7 @@ pub fn has_same_edges(left: &QueueSettings, right: &QueueSettings) -> bool {
 /// The shortest cycle through the queue `name` if it had these settings, as in `a → b → a`. Its entry in `queues` is ignored.
 #[must_use]
 pub fn find_cycle<'a>(
-    queues: impl Iterator<Item = &'a Queue>,
+    queues: impl Iterator<Item = &'a QueueDefinition>,
     name: &str,
     settings: &'a QueueSettings,
 ) -> Option<String> {

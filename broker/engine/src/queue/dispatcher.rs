@@ -21,11 +21,11 @@ use wire::record::OwnedRecord;
 
 use super::ack_change::RetryState;
 use super::ack_state::AckState;
-use super::key_order::KeyQueues;
+use super::key_order::RecordQueuesByKey;
 use super::ranges::OffsetRanges;
 use super::types::{
-    DeadLetterReason, DeliveryPolicy, DispatchedRecord, IncomingRecord, LeaseError, LeaseOptions,
-    PendingDeadLetter,
+    DeadLetterReason, DeliveryPolicy, DispatchedRecord, DispatcherInputRecord, LeaseError,
+    LeaseRequestOptions, PendingDeadLetter,
 };
 
 /// Maximum number of unacknowledged records that one dispatcher tracks. At the limit, the queue stops
@@ -44,7 +44,7 @@ const MAX_READY_RECORDS: usize = 2_000;
 const ONE_PER_KEY_FLAG: u64 = 1 << 31;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-enum RecordState {
+enum RecordDeliveryState {
     #[default]
     Ready,
     /// Blocked by an earlier record with the same key, and not due before this time.
@@ -59,8 +59,8 @@ enum RecordState {
 }
 
 #[derive(Debug, Clone)]
-struct PendingRecord {
-    state: RecordState,
+struct UnackedRecord {
+    state: RecordDeliveryState,
     attempts: u32,
     failures: u32,
     rejected: bool,
@@ -70,7 +70,7 @@ struct PendingRecord {
     record: Option<Arc<OwnedRecord>>,
     error: Option<Arc<str>>,
     /// Whether the record was acknowledged before it reached the head of its key queue.
-    early_ack: EarlyAck,
+    early_ack: BlockedRecordAckState,
     /// The lease that was revoked when an earlier record with the same key was requeued.
     revoked_lease: u64,
 }
@@ -78,26 +78,26 @@ struct PendingRecord {
 /// Progress of an acknowledgement for a record that is still blocked. Its worker received it from an earlier
 /// dispatcher.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-enum EarlyAck {
+enum BlockedRecordAckState {
     #[default]
     NotAcked,
     Received,
     Committed,
 }
 
-impl Default for PendingRecord {
+impl Default for UnackedRecord {
     fn default() -> Self {
         Self {
-            state: RecordState::Ready,
+            state: RecordDeliveryState::Ready,
             attempts: 0,
             failures: 0,
             rejected: false,
             key: None,
             expires_ms: i64::MAX,
-            bytes: IncomingRecord::OVERHEAD_BYTES,
+            bytes: DispatcherInputRecord::OVERHEAD_BYTES,
             record: None,
             error: None,
-            early_ack: EarlyAck::NotAcked,
+            early_ack: BlockedRecordAckState::NotAcked,
             revoked_lease: 0,
         }
     }
@@ -120,13 +120,13 @@ pub struct Dispatcher {
     retries: BTreeMap<u64, RetryState>,
     /// Unacknowledged records below `next_offset`. Delayed records that await their first delivery are only
     /// in `delayed`.
-    pending: BTreeMap<u64, PendingRecord>,
+    pending: BTreeMap<u64, UnackedRecord>,
     ready: BTreeSet<u64>,
     delayed: BTreeSet<(i64, u64)>,
     /// Offsets in `delayed` that are parked until a deleted topic is restored or purged, by topic.
     parked: BTreeMap<TopicId, Vec<u64>>,
     leased: BTreeSet<(i64, u64)>,
-    key_queues: KeyQueues,
+    key_queues: RecordQueuesByKey,
     dead_letters: Vec<PendingDeadLetter>,
     /// Number of records that were removed from the log before they were acknowledged.
     lost: u64,
@@ -163,7 +163,7 @@ impl Dispatcher {
             delayed: BTreeSet::new(),
             parked: BTreeMap::new(),
             leased: BTreeSet::new(),
-            key_queues: KeyQueues::default(),
+            key_queues: RecordQueuesByKey::default(),
             dead_letters: Vec::new(),
             lost: 0,
             lost_ms: 0,
@@ -226,8 +226,8 @@ impl Dispatcher {
     }
 
     /// Adds a record read from the log. Records must be added in offset order.
-    pub fn add_record(&mut self, incoming: IncomingRecord, now_ms: i64) {
-        let IncomingRecord { offset, key, due_ms, expires_ms, bytes, record } = incoming;
+    pub fn add_record(&mut self, incoming: DispatcherInputRecord, now_ms: i64) {
+        let DispatcherInputRecord { offset, key, due_ms, expires_ms, bytes, record } = incoming;
         if !self.needs_record(offset) {
             return;
         }
@@ -241,9 +241,10 @@ impl Dispatcher {
             return;
         }
         self.cached_bytes += record.as_ref().map_or(0, |_| bytes);
-        let early_ack = if is_acked { EarlyAck::Received } else { EarlyAck::NotAcked };
+        let early_ack =
+            if is_acked { BlockedRecordAckState::Received } else { BlockedRecordAckState::NotAcked };
         let RetryState { attempts, failures, rejected, .. } = retry;
-        let entry = PendingRecord {
+        let entry = UnackedRecord {
             attempts,
             failures,
             rejected,
@@ -252,9 +253,9 @@ impl Dispatcher {
             bytes,
             record,
             early_ack,
-            ..PendingRecord::default()
+            ..UnackedRecord::default()
         };
-        self.pending.insert(offset, PendingRecord { state: RecordState::Blocked(due_ms), ..entry });
+        self.pending.insert(offset, UnackedRecord { state: RecordDeliveryState::Blocked(due_ms), ..entry });
         if key.is_none_or(|key| self.key_queues.push(key, offset)) {
             self.unblock(offset, due_ms, now_ms);
         }
@@ -269,8 +270,9 @@ impl Dispatcher {
             self.advance_to(log_start);
             self.lost += unread.saturating_sub(acked_before - self.done.count());
         }
-        let is_lost = |entry: &PendingRecord| {
-            entry.state != RecordState::Completing && entry.early_ack == EarlyAck::NotAcked
+        let is_lost = |entry: &UnackedRecord| {
+            entry.state != RecordDeliveryState::Completing
+                && entry.early_ack == BlockedRecordAckState::NotAcked
         };
         self.lost += self.pending.range(..log_start).filter(|(_, entry)| is_lost(entry)).count() as u64;
         if self.lost > lost_before {
@@ -289,9 +291,9 @@ impl Dispatcher {
     fn unblock(&mut self, offset: u64, due_ms: i64, now_ms: i64) -> bool {
         let Some(entry) = self.pending.get_mut(&offset) else { return false };
         match entry.early_ack {
-            EarlyAck::NotAcked => self.schedule(offset, due_ms, now_ms),
-            EarlyAck::Received => entry.state = RecordState::Completing,
-            EarlyAck::Committed => {
+            BlockedRecordAckState::NotAcked => self.schedule(offset, due_ms, now_ms),
+            BlockedRecordAckState::Received => entry.state = RecordDeliveryState::Completing,
+            BlockedRecordAckState::Committed => {
                 self.remove_pending(offset);
                 return false;
             }
@@ -316,7 +318,7 @@ impl Dispatcher {
             if self.cancelled.remove(&offset) {
                 continue;
             }
-            self.pending.entry(offset).or_default().state = RecordState::Ready;
+            self.pending.entry(offset).or_default().state = RecordDeliveryState::Ready;
             self.ready.insert(offset);
         }
         if mutant::is_active(Mutant::LeasesNeverEnd) {
@@ -326,7 +328,7 @@ impl Dispatcher {
         for (_, offset) in expired {
             let Some(entry) = self.pending.get(&offset) else { continue };
             // An earlier record with the same key also expired, which revoked this lease.
-            if !matches!(entry.state, RecordState::Leased { .. }) {
+            if !matches!(entry.state, RecordDeliveryState::Leased { .. }) {
                 continue;
             }
             // Only the first record of a key counts as failed: the worker cannot have started on those after
@@ -362,14 +364,14 @@ impl Dispatcher {
     }
 
     /// Leases the next ready records to a worker.
-    pub fn lease_records(&mut self, request: LeaseOptions, now_ms: i64) -> Vec<DispatchedRecord> {
-        let LeaseOptions { max_records, max_bytes, lease_ms, in_order } = request;
+    pub fn lease_records(&mut self, request: LeaseRequestOptions, now_ms: i64) -> Vec<DispatchedRecord> {
+        let LeaseRequestOptions { max_records, max_bytes, lease_ms, in_order } = request;
         let (mut chosen, mut total_bytes, mut follower, mut has_followers) = (Vec::new(), 0, None, false);
         while chosen.len() < max_records && total_bytes < max_bytes {
             let Some(offset) = follower.take().or_else(|| self.ready.pop_first()) else { break };
             let entry = self.pending.entry(offset).or_default();
             assert!(
-                matches!(entry.state, RecordState::Ready | RecordState::Blocked(_)),
+                matches!(entry.state, RecordDeliveryState::Ready | RecordDeliveryState::Blocked(_)),
                 "a record selected for delivery must be ready or next in its key queue"
             );
             if entry.expires_ms <= now_ms {
@@ -394,7 +396,7 @@ impl Dispatcher {
     fn lease_record(&mut self, offset: u64, lease: u64, until_ms: i64) -> DispatchedRecord {
         let entry = self.pending.entry(offset).or_default();
         entry.attempts = entry.attempts.saturating_add(1);
-        entry.state = RecordState::Leased { lease, until_ms };
+        entry.state = RecordDeliveryState::Leased { lease, until_ms };
         let (attempt, failures, bytes) = (entry.attempts, entry.failures, entry.bytes);
         let record = entry.record.take();
         self.cached_bytes -= record.as_ref().map_or(0, |_| bytes);
@@ -409,8 +411,9 @@ impl Dispatcher {
         let key = previous.key?;
         let next_offset = self.key_queues.first_blocked(key)?;
         let entry = self.pending.get(&next_offset)?;
-        let is_due = matches!(entry.state, RecordState::Blocked(due_ms) if due_ms <= now_ms);
-        let is_fresh = entry.failures == 0 && !entry.rejected && entry.early_ack == EarlyAck::NotAcked;
+        let is_due = matches!(entry.state, RecordDeliveryState::Blocked(due_ms) if due_ms <= now_ms);
+        let is_fresh =
+            entry.failures == 0 && !entry.rejected && entry.early_ack == BlockedRecordAckState::NotAcked;
         if !is_due || !is_fresh || entry.expires_ms <= now_ms {
             return None;
         }
@@ -438,10 +441,10 @@ impl Dispatcher {
                 false => Err(LeaseError::Unknown),
             };
         }
-        let entry = self
-            .pending
-            .get(&offset)
-            .filter(|entry| entry.state != RecordState::Completing && entry.early_ack == EarlyAck::NotAcked);
+        let entry = self.pending.get(&offset).filter(|entry| {
+            entry.state != RecordDeliveryState::Completing
+                && entry.early_ack == BlockedRecordAckState::NotAcked
+        });
         let Some(entry) = entry else {
             return Err(match self.final_leases.get(&offset) {
                 Some(final_lease) if *final_lease != lease => LeaseError::Expired,
@@ -449,9 +452,9 @@ impl Dispatcher {
             });
         };
         match entry.state {
-            RecordState::Leased { lease: held, .. } if held == lease => Ok(()),
-            RecordState::Ready | RecordState::Delayed(_) if survives_failover => Ok(()),
-            RecordState::Blocked(_) if entry.revoked_lease == lease => Err(LeaseError::Revoked),
+            RecordDeliveryState::Leased { lease: held, .. } if held == lease => Ok(()),
+            RecordDeliveryState::Ready | RecordDeliveryState::Delayed(_) if survives_failover => Ok(()),
+            RecordDeliveryState::Blocked(_) if entry.revoked_lease == lease => Err(LeaseError::Revoked),
             _ if sequence > self.last_lease => Err(LeaseError::Unknown),
             _ => Err(LeaseError::Expired),
         }
@@ -461,7 +464,7 @@ impl Dispatcher {
     #[must_use]
     pub fn is_leased(&self, offset: u64, lease: u64) -> bool {
         let state = self.pending.get(&offset).map(|entry| entry.state);
-        matches!(state, Some(RecordState::Leased { lease: held, .. }) if held == lease)
+        matches!(state, Some(RecordDeliveryState::Leased { lease: held, .. }) if held == lease)
     }
 
     /// Acknowledges a record whose lease the caller has checked. The record is not deliverable while the
@@ -491,8 +494,8 @@ impl Dispatcher {
         if let Some(entry) = self.pending.get_mut(&offset) {
             match entry.state {
                 // The record completes when it reaches the head of its key queue.
-                RecordState::Blocked(_) => entry.early_ack = EarlyAck::Received,
-                _ => entry.state = RecordState::Completing,
+                RecordDeliveryState::Blocked(_) => entry.early_ack = BlockedRecordAckState::Received,
+                _ => entry.state = RecordDeliveryState::Completing,
             }
         }
     }
@@ -512,8 +515,9 @@ impl Dispatcher {
             // delivered.
             return (self.delayed.len() >= MAX_DELAYED_RECORDS).then_some(true);
         }
-        let is_cancellable =
-            |entry: &PendingRecord| matches!(entry.state, RecordState::Delayed(_)) && entry.failures == 0;
+        let is_cancellable = |entry: &UnackedRecord| {
+            matches!(entry.state, RecordDeliveryState::Delayed(_)) && entry.failures == 0
+        };
         Some(self.pending.get(&offset).is_none_or(is_cancellable))
     }
 
@@ -540,9 +544,9 @@ impl Dispatcher {
             return;
         }
         let Some(entry) = self.pending.get_mut(&offset) else { return };
-        if let RecordState::Blocked(_) = entry.state {
+        if let RecordDeliveryState::Blocked(_) = entry.state {
             // Keep the record in its key queue, because later records must still wait for the earlier ones.
-            entry.early_ack = EarlyAck::Committed;
+            entry.early_ack = BlockedRecordAckState::Committed;
             return;
         }
         if let Some(key) = self.remove_pending(offset)
@@ -558,10 +562,10 @@ impl Dispatcher {
             self.key_queues.admit_next(key);
             let state = self.pending.get(&next_offset).map(|entry| entry.state);
             assert!(
-                matches!(state, Some(RecordState::Blocked(_))),
+                matches!(state, Some(RecordDeliveryState::Blocked(_))),
                 "a record waiting in a key queue must be blocked"
             );
-            let due_ms = if let Some(RecordState::Blocked(due_ms)) = state { due_ms } else { now_ms };
+            let due_ms = if let Some(RecordDeliveryState::Blocked(due_ms)) = state { due_ms } else { now_ms };
             if self.unblock(next_offset, due_ms, now_ms)
                 || !self.key_queues.deactivate(key, next_offset, false)
             {
@@ -590,7 +594,7 @@ impl Dispatcher {
     /// Requeues a leased record that never reached its worker. The delivery does not count as an attempt.
     pub fn undo_delivery(&mut self, offset: u64, lease: u64, now_ms: i64) {
         let Some(entry) = self.pending.get_mut(&offset) else { return };
-        if let RecordState::Leased { lease: held, until_ms } = entry.state
+        if let RecordDeliveryState::Leased { lease: held, until_ms } = entry.state
             && held == lease
         {
             entry.attempts = entry.attempts.saturating_sub(1);
@@ -603,8 +607,8 @@ impl Dispatcher {
     /// from an earlier dispatcher.
     pub fn extend(&mut self, offset: u64, until_ms: i64) -> bool {
         let Some(entry) = self.pending.get_mut(&offset) else { return false };
-        let RecordState::Leased { lease, until_ms: old_until_ms } = entry.state else { return false };
-        entry.state = RecordState::Leased { lease, until_ms };
+        let RecordDeliveryState::Leased { lease, until_ms: old_until_ms } = entry.state else { return false };
+        entry.state = RecordDeliveryState::Leased { lease, until_ms };
         self.leased.remove(&(old_until_ms, offset));
         self.leased.insert((until_ms, offset))
     }
@@ -616,7 +620,7 @@ impl Dispatcher {
         entry.rejected = true;
         let retry =
             RetryState { attempts: entry.attempts, failures: entry.failures, due_ms: 0, rejected: true };
-        if let RecordState::Blocked(_) = entry.state {
+        if let RecordDeliveryState::Blocked(_) = entry.state {
             // The record is dead-lettered when it reaches the head of its key queue.
             entry.error = error;
         } else {
@@ -631,7 +635,7 @@ impl Dispatcher {
         // Lease 0 matches no lease, so a late settlement from the last holder is rejected.
         self.remember_final_lease(offset, 0);
         let entry = self.pending.entry(offset).or_default();
-        entry.state = RecordState::Completing;
+        entry.state = RecordDeliveryState::Completing;
         let error = error.or(entry.error.take());
         self.dead_letters.push(PendingDeadLetter { offset, attempts: entry.attempts, cause, error });
     }
@@ -663,7 +667,7 @@ impl Dispatcher {
             let Some(entry) = self.pending.get_mut(&offset).filter(|entry| entry.attempts > 0) else {
                 continue;
             };
-            entry.state = RecordState::Delayed(now_ms);
+            entry.state = RecordDeliveryState::Delayed(now_ms);
             self.delayed.remove(&(due_ms, offset));
             self.delayed.insert((now_ms, offset));
         }
@@ -699,13 +703,17 @@ impl Dispatcher {
     pub fn record_status(&self, offset: u64) -> Option<(u32, &'static str, Option<i64>)> {
         let entry = self.pending.get(&offset)?;
         Some(match entry.state {
-            RecordState::Ready => (entry.attempts, "ready", None),
-            RecordState::Blocked(_) => {
+            RecordDeliveryState::Ready => (entry.attempts, "ready", None),
+            RecordDeliveryState::Blocked(_) => {
                 (entry.attempts, "blocked by an earlier record with the same key", None)
             }
-            RecordState::Delayed(due_ms) => (entry.attempts, "waiting for its next delivery", Some(due_ms)),
-            RecordState::Leased { until_ms, .. } => (entry.attempts, "leased to a worker", Some(until_ms)),
-            RecordState::Completing => (entry.attempts, "settled, commit pending", None),
+            RecordDeliveryState::Delayed(due_ms) => {
+                (entry.attempts, "waiting for its next delivery", Some(due_ms))
+            }
+            RecordDeliveryState::Leased { until_ms, .. } => {
+                (entry.attempts, "leased to a worker", Some(until_ms))
+            }
+            RecordDeliveryState::Completing => (entry.attempts, "settled, commit pending", None),
         })
     }
 
@@ -723,9 +731,9 @@ impl Dispatcher {
             return RetryState { due_ms, ..RetryState::default() };
         };
         let (attempts, failures, key) = (entry.attempts, entry.failures, entry.key);
-        let was_blocked = matches!(entry.state, RecordState::Blocked(_));
+        let was_blocked = matches!(entry.state, RecordDeliveryState::Blocked(_));
         if let Some(key) = key {
-            entry.state = RecordState::Blocked(due_ms);
+            entry.state = RecordDeliveryState::Blocked(due_ms);
             if !was_blocked {
                 self.revoke_later_leases(key, offset, now_ms);
                 if self.key_queues.deactivate(key, offset, true) {
@@ -745,8 +753,8 @@ impl Dispatcher {
             self.key_queues.active(Some(key)).rev().take_while(|other| *other > offset).collect();
         for later_offset in later_offsets {
             let Some(entry) = self.pending.get_mut(&later_offset) else { continue };
-            if let RecordState::Leased { lease, until_ms } = entry.state {
-                (entry.revoked_lease, entry.state) = (lease, RecordState::Blocked(now_ms));
+            if let RecordDeliveryState::Leased { lease, until_ms } = entry.state {
+                (entry.revoked_lease, entry.state) = (lease, RecordDeliveryState::Blocked(now_ms));
                 self.leased.remove(&(until_ms, later_offset));
                 self.key_queues.deactivate(key, later_offset, true);
             }
@@ -760,10 +768,10 @@ impl Dispatcher {
         } else if self.policy.max_attempts > 0 && entry.failures >= self.policy.max_attempts {
             self.dead_letter(offset, DeadLetterReason::Attempts, None);
         } else if due_ms > now_ms {
-            entry.state = RecordState::Delayed(due_ms);
+            entry.state = RecordDeliveryState::Delayed(due_ms);
             self.delayed.insert((due_ms, offset));
         } else {
-            entry.state = RecordState::Ready;
+            entry.state = RecordDeliveryState::Ready;
             self.ready.insert(offset);
         }
     }
@@ -771,16 +779,16 @@ impl Dispatcher {
     /// Removes a record from the `ready`, `delayed` or `leased` set, according to its state.
     fn remove_from_index(&mut self, offset: u64) {
         match self.pending.get(&offset).map(|entry| entry.state) {
-            Some(RecordState::Ready) => {
+            Some(RecordDeliveryState::Ready) => {
                 self.ready.remove(&offset);
             }
-            Some(RecordState::Delayed(due_ms)) => {
+            Some(RecordDeliveryState::Delayed(due_ms)) => {
                 self.delayed.remove(&(due_ms, offset));
             }
-            Some(RecordState::Leased { until_ms, .. }) => {
+            Some(RecordDeliveryState::Leased { until_ms, .. }) => {
                 self.leased.remove(&(until_ms, offset));
             }
-            Some(RecordState::Blocked(_) | RecordState::Completing) | None => {}
+            Some(RecordDeliveryState::Blocked(_) | RecordDeliveryState::Completing) | None => {}
         }
     }
 }

@@ -28,7 +28,7 @@ pub struct Filter {
 /// A syntax error in a filter expression.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{what} at character {at}")]
-pub struct FilterError {
+pub struct FilterSyntaxError {
     /// Description of the error.
     what: String,
     /// Character position of the error, starting at 1.
@@ -68,7 +68,7 @@ impl Filter {
     ///
     /// # Errors
     /// The syntax error and its position.
-    pub fn parse(text: &str) -> Result<Self, FilterError> {
+    pub fn parse(text: &str) -> Result<Self, FilterSyntaxError> {
         Self::parse_with(text, false)
     }
 
@@ -76,7 +76,7 @@ impl Filter {
     ///
     /// # Errors
     /// The syntax error and its position.
-    pub fn from_input(text: &str) -> Result<Self, FilterError> {
+    pub fn from_input(text: &str) -> Result<Self, FilterSyntaxError> {
         reject_comparisons(text)?;
         Self::parse_with(text, false)
     }
@@ -86,15 +86,15 @@ impl Filter {
     ///
     /// # Errors
     /// The syntax error and its position.
-    pub fn from_search(text: &str) -> Result<Self, FilterError> {
+    pub fn from_search(text: &str) -> Result<Self, FilterSyntaxError> {
         reject_comparisons(text)?;
         Self::parse_with(text, true)
     }
 
-    fn parse_with(text: &str, allows_values: bool) -> Result<Self, FilterError> {
+    fn parse_with(text: &str, allows_values: bool) -> Result<Self, FilterSyntaxError> {
         if text.len() > MAX_FILTER_BYTES {
             let what = format!("filter exceeds the limit of {MAX_FILTER_BYTES} bytes");
-            return Err(FilterError { what, at: MAX_FILTER_BYTES + 1 });
+            return Err(FilterSyntaxError { what, at: MAX_FILTER_BYTES + 1 });
         }
         let mut parser =
             Parser { tokens: tokenize(text)?, cursor: 0, end: text.chars().count() + 1, allows_values };
@@ -188,7 +188,7 @@ impl fmt::Display for Token {
 }
 
 /// Splits a filter into tokens, each with the position of its first character.
-fn tokenize(text: &str) -> Result<Vec<(usize, Token)>, FilterError> {
+fn tokenize(text: &str) -> Result<Vec<(usize, Token)>, FilterSyntaxError> {
     let mut tokens = Vec::new();
     let mut rest = (1..).zip(text.chars()).peekable();
     while let Some((position, c)) = rest.next() {
@@ -204,7 +204,10 @@ fn tokenize(text: &str) -> Result<Vec<(usize, Token)>, FilterError> {
             }
             '!' if rest.next_if(|(_, c)| *c == '=').is_some() => Token::Symbol("!="),
             '!' => {
-                return Err(FilterError { what: "expected \"not\", found \"!\"".to_owned(), at: position });
+                return Err(FilterSyntaxError {
+                    what: "expected \"not\", found \"!\"".to_owned(),
+                    at: position,
+                });
             }
             '"' | '\'' => Token::Quoted(read_quoted(c, position, &mut rest)?),
             first => {
@@ -222,7 +225,7 @@ fn tokenize(text: &str) -> Result<Vec<(usize, Token)>, FilterError> {
 }
 
 /// Rejects unquoted `<` and `>`. Otherwise `header.n>=5` would test a header named `n>` and match nothing.
-fn reject_comparisons(text: &str) -> Result<(), FilterError> {
+fn reject_comparisons(text: &str) -> Result<(), FilterSyntaxError> {
     let mut rest = (1..).zip(text.chars().take(MAX_FILTER_BYTES));
     while let Some((position, c)) = rest.next() {
         match c {
@@ -233,7 +236,7 @@ fn reject_comparisons(text: &str) -> Result<(), FilterError> {
                     "the supported operators are =, != and ~ (pattern), and a value that contains < or > must be quoted: \
                     found \"{c}\""
                 );
-                return Err(FilterError { what, at: position });
+                return Err(FilterSyntaxError { what, at: position });
             }
             _ => {}
         }
@@ -246,7 +249,7 @@ fn read_quoted(
     quote: char,
     position: usize,
     rest: &mut impl Iterator<Item = (usize, char)>,
-) -> Result<String, FilterError> {
+) -> Result<String, FilterSyntaxError> {
     let mut text = String::new();
     while let Some((_, c)) = rest.next() {
         match c {
@@ -255,7 +258,7 @@ fn read_quoted(
             c => text.push(c),
         }
     }
-    Err(FilterError { what: "unterminated string".to_owned(), at: position })
+    Err(FilterSyntaxError { what: "unterminated string".to_owned(), at: position })
 }
 
 struct Parser {
@@ -282,19 +285,19 @@ impl Parser {
         is_match
     }
 
-    fn expected(&self, expected: &str) -> FilterError {
+    fn expected(&self, expected: &str) -> FilterSyntaxError {
         match self.tokens.get(self.cursor) {
             Some((position, token)) => {
-                FilterError { what: format!("expected {expected}, found {token}"), at: *position }
+                FilterSyntaxError { what: format!("expected {expected}, found {token}"), at: *position }
             }
-            None => FilterError {
+            None => FilterSyntaxError {
                 what: format!("expected {expected}, found the end of the filter"),
                 at: self.end,
             },
         }
     }
 
-    fn parse_or(&mut self, depth: usize) -> Result<Expr, FilterError> {
+    fn parse_or(&mut self, depth: usize) -> Result<Expr, FilterSyntaxError> {
         let mut operands = vec![self.parse_and(depth)?];
         while self.accept("or") {
             operands.push(self.parse_and(depth)?);
@@ -302,7 +305,7 @@ impl Parser {
         Ok(if operands.len() == 1 { operands.remove(0) } else { Expr::Or(operands) })
     }
 
-    fn parse_and(&mut self, depth: usize) -> Result<Expr, FilterError> {
+    fn parse_and(&mut self, depth: usize) -> Result<Expr, FilterSyntaxError> {
         let mut operands = vec![self.parse_term(depth)?];
         while self.accept("and") {
             operands.push(self.parse_term(depth)?);
@@ -310,7 +313,7 @@ impl Parser {
         Ok(if operands.len() == 1 { operands.remove(0) } else { Expr::And(operands) })
     }
 
-    fn parse_term(&mut self, depth: usize) -> Result<Expr, FilterError> {
+    fn parse_term(&mut self, depth: usize) -> Result<Expr, FilterSyntaxError> {
         if depth > DEPTH_MAX {
             return Err(self.expected("a less deeply nested expression"));
         }
@@ -338,7 +341,7 @@ impl Parser {
         Ok(Expr::Match(field, None))
     }
 
-    fn parse_field(&mut self) -> Result<Field, FilterError> {
+    fn parse_field(&mut self) -> Result<Field, FilterSyntaxError> {
         let field = match self.peek() {
             Some(Token::Bare(token)) if token == "key" => Some(Field::Key),
             Some(Token::Bare(token)) if self.allows_values && token == "value" => {
@@ -364,7 +367,7 @@ impl Parser {
         })
     }
 
-    fn parse_value(&mut self) -> Result<String, FilterError> {
+    fn parse_value(&mut self) -> Result<String, FilterSyntaxError> {
         let value = match self.peek() {
             Some(Token::Bare(text) | Token::Quoted(text)) => text.clone(),
             _ => return Err(self.expected("a value")),

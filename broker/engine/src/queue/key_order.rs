@@ -4,7 +4,7 @@ use std::collections::{BTreeSet, HashMap};
 
 /// The unacknowledged records that share one key.
 #[derive(Debug, Default)]
-struct KeyQueue {
+struct SameKeyRecordQueue {
     /// The unblocked records: usually one, or several that were leased to a worker together.
     active: BTreeSet<u64>,
     blocked: BTreeSet<u64>,
@@ -14,9 +14,9 @@ struct KeyQueue {
 ///
 /// **Invariant:** every key queue has at least one active record.
 #[derive(Debug, Default)]
-pub(super) struct KeyQueues(HashMap<u64, KeyQueue>);
+pub(super) struct RecordQueuesByKey(HashMap<u64, SameKeyRecordQueue>);
 
-impl KeyQueues {
+impl RecordQueuesByKey {
     /// Appends a record to the queue of its key. Returns true if it is active immediately.
     pub(super) fn push(&mut self, key: u64, offset: u64) -> bool {
         let queue = self.0.entry(key).or_default();

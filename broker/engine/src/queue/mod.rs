@@ -33,12 +33,12 @@ pub use filter::Filter;
 pub use key_hash::key_hash;
 pub use ranges::OffsetRanges;
 pub use settings::{
-    Backoff, PauseInfo, PushConnectionOptions, PushSettings, Queue, QueueId, QueueMode, QueueSettings,
-    QueueStart, Secret, SigningSecret, TOPIC_URL_PREFIX,
+    Backoff, PauseInfo, PushConnectionOptions, PushSettings, QueueDefinition, QueueId, QueueMode,
+    QueueSettings, QueueStartPosition, Secret, SigningSecret, TOPIC_URL_PREFIX,
 };
 pub use types::{
-    DeadLetterReason, DeliveryPolicy, DispatchedRecord, IncomingRecord, LeaseError, LeaseOptions,
-    PendingDeadLetter,
+    DeadLetterReason, DeliveryPolicy, DispatchedRecord, DispatcherInputRecord, LeaseError,
+    LeaseRequestOptions, PendingDeadLetter,
 };
 
 /// Maximum number of queues in a cluster. Every broker keeps the settings of all of them in memory.

@@ -29,7 +29,7 @@ impl fmt::Debug for QueueId {
 
 /// A queue as stored in the cluster metadata.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Queue {
+pub struct QueueDefinition {
     /// The unique id of the queue.
     pub id: QueueId,
     /// The queue name, which is also its group id.
@@ -48,7 +48,8 @@ pub struct Queue {
 pub enum QueueMode {
     /// Any worker can receive any record.
     #[default]
-    Queue,
+    #[serde(rename = "queue")]
+    QueueDefinition,
     /// Records with the same key are delivered in FIFO order. Different keys are processed concurrently.
     KeyedQueue,
 }
@@ -58,7 +59,7 @@ impl QueueMode {
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
-            Self::Queue => "queue",
+            Self::QueueDefinition => "queue",
             Self::KeyedQueue => "keyed-queue",
         }
     }
@@ -68,7 +69,7 @@ impl QueueMode {
 /// first record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum QueueStart {
+pub enum QueueStartPosition {
     /// At the log start offset.
     #[default]
     Earliest,
@@ -123,7 +124,7 @@ pub struct QueueSettings {
     /// How records are distributed among workers.
     pub mode: QueueMode,
     /// Where the queue starts in partitions that existed when it was created.
-    pub start: QueueStart,
+    pub start: QueueStartPosition,
     /// Partitions whose Raft group id is at least this value were created after the queue. Set by the
     /// cluster.
     pub next_group: u64,
@@ -159,7 +160,7 @@ impl Default for QueueSettings {
         Self {
             topics: Subscription::default(),
             mode: QueueMode::default(),
-            start: QueueStart::default(),
+            start: QueueStartPosition::default(),
             next_group: 0,
             lease_ms: 30_000,
             max_attempts: 0,

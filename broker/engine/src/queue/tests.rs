@@ -12,7 +12,7 @@ const QUEUE: QueueId = QueueId(Uuid::from_u128(1));
 
 /// A simulated event in a partition with a queue. Index values select one of the existing leases.
 #[derive(Debug, Clone)]
-enum Event {
+enum SimulatedQueueEvent {
     Write(u8),
     Receive(usize, bool),
     /// A worker disconnects before it receives the records that were leased to it together.
@@ -31,19 +31,19 @@ enum Event {
     Failover,
 }
 
-fn events() -> impl Strategy<Value = Vec<Event>> {
+fn events() -> impl Strategy<Value = Vec<SimulatedQueueEvent>> {
     let event = prop_oneof![
-        4 => (0u8..4).prop_map(Event::Write),
-        4 => (1usize..5, any::<bool>()).prop_map(|(max_records, in_order)| Event::Receive(max_records, in_order)),
-        1 => (0usize..8).prop_map(Event::Undelivered),
-        1 => (0u64..3).prop_map(Event::Truncate),
-        4 => (0usize..8).prop_map(Event::Ack),
-        2 => (0usize..8, 0i64..50).prop_map(|(index, delay_ms)| Event::Nack(index, delay_ms)),
-        1 => (0usize..8).prop_map(Event::Reject),
-        3 => Just(Event::WriteDeadLetters),
-        2 => (1i64..60).prop_map(Event::AdvanceTime),
-        3 => Just(Event::Commit),
-        1 => Just(Event::Failover),
+        4 => (0u8..4).prop_map(SimulatedQueueEvent::Write),
+        4 => (1usize..5, any::<bool>()).prop_map(|(max_records, in_order)| SimulatedQueueEvent::Receive(max_records, in_order)),
+        1 => (0usize..8).prop_map(SimulatedQueueEvent::Undelivered),
+        1 => (0u64..3).prop_map(SimulatedQueueEvent::Truncate),
+        4 => (0usize..8).prop_map(SimulatedQueueEvent::Ack),
+        2 => (0usize..8, 0i64..50).prop_map(|(index, delay_ms)| SimulatedQueueEvent::Nack(index, delay_ms)),
+        1 => (0usize..8).prop_map(SimulatedQueueEvent::Reject),
+        3 => Just(SimulatedQueueEvent::WriteDeadLetters),
+        2 => (1i64..60).prop_map(SimulatedQueueEvent::AdvanceTime),
+        3 => Just(SimulatedQueueEvent::Commit),
+        1 => Just(SimulatedQueueEvent::Failover),
     ];
     proptest::collection::vec(event, 1..120)
 }
@@ -95,11 +95,11 @@ impl SimulatedPartition {
         }
     }
 
-    fn apply(&mut self, event: &Event) {
+    fn apply(&mut self, event: &SimulatedQueueEvent) {
         match event {
-            Event::Write(key) => self.keys.push(*key),
-            Event::Receive(max_records, in_order) => self.receive(*max_records, *in_order),
-            Event::Undelivered(index) => {
+            SimulatedQueueEvent::Write(key) => self.keys.push(*key),
+            SimulatedQueueEvent::Receive(max_records, in_order) => self.receive(*max_records, *in_order),
+            SimulatedQueueEvent::Undelivered(index) => {
                 let Some(picked) = self.take_lease(*index) else { return };
                 let (mut undelivered, held): (Vec<_>, Vec<_>) =
                     self.held.drain(..).partition(|other| other.1 == picked.1);
@@ -110,17 +110,17 @@ impl SimulatedPartition {
                     self.dispatcher.undo_delivery(offset, lease, self.now_ms);
                 }
             }
-            Event::Truncate(count) => {
+            SimulatedQueueEvent::Truncate(count) => {
                 let start = (self.log_start + count).min(self.keys.len() as u64);
                 self.log_start = start;
                 self.ack_states.truncate_before(start);
                 self.dispatcher.truncate_before(start, self.now_ms);
                 self.confirmed.extend(0..start);
             }
-            Event::Ack(index) => self.settle(*index, false),
-            Event::Reject(index) => self.settle(*index, true),
-            Event::WriteDeadLetters => self.write_dead_letters(),
-            Event::Nack(index, delay_ms) => {
+            SimulatedQueueEvent::Ack(index) => self.settle(*index, false),
+            SimulatedQueueEvent::Reject(index) => self.settle(*index, true),
+            SimulatedQueueEvent::WriteDeadLetters => self.write_dead_letters(),
+            SimulatedQueueEvent::Nack(index, delay_ms) => {
                 let Some((offset, lease)) = self.take_lease(*index) else { return };
                 if self.dispatcher.check_lease(offset, lease).is_ok()
                     && offset < self.dispatcher.next_offset()
@@ -129,13 +129,13 @@ impl SimulatedPartition {
                     self.uncommitted.push(AckChange::Retry(vec![(offset, retry)]));
                 }
             }
-            Event::AdvanceTime(ms) => {
+            SimulatedQueueEvent::AdvanceTime(ms) => {
                 self.now_ms += ms;
                 let expired = self.dispatcher.tick(self.now_ms);
                 self.uncommitted.push(AckChange::Retry(expired));
             }
-            Event::Commit => self.commit(),
-            Event::Failover => {
+            SimulatedQueueEvent::Commit => self.commit(),
+            SimulatedQueueEvent::Failover => {
                 self.uncommitted.clear();
                 self.completing.clear();
                 self.rejecting.clear();
@@ -154,11 +154,17 @@ impl SimulatedPartition {
         let end = self.keys.len() as u64;
         while let Some(offset) = self.dispatcher.next_read_offset().filter(|offset| *offset < end) {
             let key = Some(u64::from(self.key(offset)));
-            let incoming =
-                IncomingRecord { offset, key, due_ms: 0, expires_ms: i64::MAX, bytes: 10, record: None };
+            let incoming = DispatcherInputRecord {
+                offset,
+                key,
+                due_ms: 0,
+                expires_ms: i64::MAX,
+                bytes: 10,
+                record: None,
+            };
             self.dispatcher.add_record(incoming, self.now_ms);
         }
-        let options = LeaseOptions { max_records, max_bytes: 1_000, lease_ms: 40, in_order };
+        let options = LeaseRequestOptions { max_records, max_bytes: 1_000, lease_ms: 40, in_order };
         let mut batch = BTreeSet::new();
         for delivery in self.dispatcher.lease_records(options, self.now_ms) {
             assert!(
@@ -242,7 +248,7 @@ impl SimulatedPartition {
     fn drain(&mut self) {
         let mut rounds = 0;
         while self.confirmed.len() < self.keys.len() {
-            self.apply(&Event::AdvanceTime(100));
+            self.apply(&SimulatedQueueEvent::AdvanceTime(100));
             self.receive(10, true);
             while !self.held.is_empty() {
                 self.settle(0, false);
@@ -320,8 +326,8 @@ fn ack_changes_match_golden_bytes() {
 #[test]
 fn lease_is_valid_only_for_its_holder() {
     let mut partition = SimulatedPartition::new(DeliveryPolicy { keyed: false, max_attempts: 0 });
-    partition.apply(&Event::Write(1));
-    partition.apply(&Event::Write(1));
+    partition.apply(&SimulatedQueueEvent::Write(1));
+    partition.apply(&SimulatedQueueEvent::Write(1));
     partition.receive(1, false);
     let (offset, lease) = partition.held[0];
     assert_eq!(partition.dispatcher.check_lease(offset, lease), Ok(()));
@@ -332,9 +338,9 @@ fn lease_is_valid_only_for_its_holder() {
         "the lease is for another record"
     );
     assert_eq!(partition.dispatcher.check_lease(9, lease), Err(LeaseError::Unknown));
-    partition.apply(&Event::AdvanceTime(41));
+    partition.apply(&SimulatedQueueEvent::AdvanceTime(41));
     assert_eq!(partition.dispatcher.check_lease(offset, lease), Err(LeaseError::Expired));
-    partition.apply(&Event::Failover);
+    partition.apply(&SimulatedQueueEvent::Failover);
     assert_eq!(partition.dispatcher.check_lease(offset, lease), Ok(()), "no other worker holds the record");
     partition.receive(2, false);
     assert_eq!(
@@ -350,7 +356,7 @@ fn lease_is_valid_only_for_its_holder() {
 fn nack_revokes_later_records_with_the_same_key() {
     let setup = |keys: &[u8]| {
         let mut partition = SimulatedPartition::new(DeliveryPolicy { keyed: true, max_attempts: 3 });
-        keys.iter().for_each(|key| partition.apply(&Event::Write(*key)));
+        keys.iter().for_each(|key| partition.apply(&SimulatedQueueEvent::Write(*key)));
         partition.receive(10, true);
         let lease = partition.held[0].1;
         (partition, lease)
@@ -377,14 +383,19 @@ fn nack_revokes_later_records_with_the_same_key() {
 fn lease_with_several_records_per_key_expires_on_failover() {
     for failovers in 0..2 {
         let mut partition = SimulatedPartition::new(DeliveryPolicy { keyed: true, max_attempts: 0 });
-        [7, 7].iter().for_each(|key| partition.apply(&Event::Write(*key)));
+        [7, 7].iter().for_each(|key| partition.apply(&SimulatedQueueEvent::Write(*key)));
         partition.receive(2, true);
         let (_, lease) = std::mem::take(&mut partition.held)[1];
-        for event in [Event::Failover, Event::Receive(1, true), Event::Ack(0), Event::Commit] {
+        for event in [
+            SimulatedQueueEvent::Failover,
+            SimulatedQueueEvent::Receive(1, true),
+            SimulatedQueueEvent::Ack(0),
+            SimulatedQueueEvent::Commit,
+        ] {
             partition.apply(&event);
         }
         // A third leader does not know what the second leader delivered.
-        (0..failovers).for_each(|_| partition.apply(&Event::Failover));
+        (0..failovers).for_each(|_| partition.apply(&SimulatedQueueEvent::Failover));
         assert_eq!(
             partition.dispatcher.check_lease(1, lease),
             Err(LeaseError::Expired),
@@ -398,10 +409,10 @@ fn lease_with_several_records_per_key_expires_on_failover() {
 #[test]
 fn lease_with_one_record_per_key_survives_failover() {
     let mut partition = SimulatedPartition::new(DeliveryPolicy { keyed: true, max_attempts: 0 });
-    [7, 8].iter().for_each(|key| partition.apply(&Event::Write(*key)));
+    [7, 8].iter().for_each(|key| partition.apply(&SimulatedQueueEvent::Write(*key)));
     partition.receive(2, true);
     let (_, lease) = partition.held[1];
-    partition.apply(&Event::Failover);
+    partition.apply(&SimulatedQueueEvent::Failover);
     assert_eq!(
         partition.dispatcher.check_lease(1, lease),
         Ok(()),
@@ -423,12 +434,23 @@ fn lease_numbers_match_golden_values_and_unflagged_keyed_leases_expire() {
             Dispatcher::new(&AckState::default(), DeliveryPolicy { keyed, max_attempts: 0 }, last_lease);
         for (offset, key) in (0..).zip([7, 8, 8].map(Some)) {
             dispatcher.add_record(
-                IncomingRecord { offset, key, due_ms: 0, expires_ms: i64::MAX, bytes: 1, record: None },
+                DispatcherInputRecord {
+                    offset,
+                    key,
+                    due_ms: 0,
+                    expires_ms: i64::MAX,
+                    bytes: 1,
+                    record: None,
+                },
                 0,
             );
         }
-        let options =
-            |max_records| LeaseOptions { max_records, max_bytes: 1_000, lease_ms: 1_000, in_order: true };
+        let options = |max_records| LeaseRequestOptions {
+            max_records,
+            max_bytes: 1_000,
+            lease_ms: 1_000,
+            in_order: true,
+        };
         [1, 2].map(|max_records| dispatcher.lease_records(options(max_records), 0)[0].lease)
     };
     assert_eq!(numbers(false, 5 << 32), [0x5_0000_0001, 0x5_0000_0002]);
@@ -445,11 +467,11 @@ fn lease_numbers_match_golden_values_and_unflagged_keyed_leases_expire() {
 #[test]
 fn seek_expires_leases() {
     let mut partition = SimulatedPartition::new(DeliveryPolicy { keyed: false, max_attempts: 0 });
-    partition.apply(&Event::Write(1));
+    partition.apply(&SimulatedQueueEvent::Write(1));
     partition.receive(1, false);
     let (offset, lease) = partition.held[0];
     partition.ack_states.apply(QUEUE, &AckChange::Seek(0));
-    partition.apply(&Event::Failover);
+    partition.apply(&SimulatedQueueEvent::Failover);
     assert_eq!(
         partition.dispatcher.check_lease(offset, lease),
         Err(LeaseError::Expired),
@@ -469,8 +491,14 @@ fn delayed_record_is_cancellable_until_it_is_due_or_fails() {
     let mut dispatcher = Dispatcher::new(&AckState::default(), policy, 0);
     assert_eq!(dispatcher.is_cancellable(0), None, "the record has not been read yet");
     for offset in 0..3 {
-        let incoming =
-            IncomingRecord { offset, key: None, due_ms: 100, expires_ms: i64::MAX, bytes: 1, record: None };
+        let incoming = DispatcherInputRecord {
+            offset,
+            key: None,
+            due_ms: 100,
+            expires_ms: i64::MAX,
+            bytes: 1,
+            record: None,
+        };
         dispatcher.add_record(incoming, 0);
     }
     let cancellable = |dispatcher: &Dispatcher| {
@@ -479,7 +507,7 @@ fn delayed_record_is_cancellable_until_it_is_due_or_fails() {
     assert_eq!(cancellable(&dispatcher), [true; 3]);
     dispatcher.tick(100);
     assert_eq!(cancellable(&dispatcher), [false; 3], "the records are due");
-    let options = LeaseOptions { max_records: 2, max_bytes: 1_000, lease_ms: 1_000, in_order: false };
+    let options = LeaseRequestOptions { max_records: 2, max_bytes: 1_000, lease_ms: 1_000, in_order: false };
     assert_eq!(dispatcher.lease_records(options, 100).len(), 2);
     assert_eq!(cancellable(&dispatcher), [false; 3]);
     dispatcher.release(0, 200, 100);
@@ -497,12 +525,18 @@ fn parked_records_do_not_block_other_records() {
         Dispatcher::new(&AckState::default(), DeliveryPolicy { keyed: false, max_attempts: 0 }, 0);
     let deleted_topic = TopicId(Uuid::from_u128(1));
     let options =
-        LeaseOptions { max_records: 1_000, max_bytes: usize::MAX, lease_ms: 1_000, in_order: false };
+        LeaseRequestOptions { max_records: 1_000, max_bytes: usize::MAX, lease_ms: 1_000, in_order: false };
     for first in (0..200_000).step_by(1_000) {
         assert_eq!(dispatcher.next_read_offset(), Some(first));
         for offset in first..first + 1_000 {
-            let incoming =
-                IncomingRecord { offset, key: None, due_ms: 5, expires_ms: i64::MAX, bytes: 1, record: None };
+            let incoming = DispatcherInputRecord {
+                offset,
+                key: None,
+                due_ms: 5,
+                expires_ms: i64::MAX,
+                bytes: 1,
+                record: None,
+            };
             dispatcher.add_record(incoming, 9);
         }
         for delivery in dispatcher.lease_records(options, 9) {
@@ -554,11 +588,18 @@ fn records_removed_before_acknowledgement_count_as_lost() {
         Dispatcher::new(&AckState::default(), DeliveryPolicy { keyed: false, max_attempts: 0 }, 0);
     for offset in 0..10 {
         dispatcher.add_record(
-            IncomingRecord { offset, key: None, due_ms: 0, expires_ms: i64::MAX, bytes: 1, record: None },
+            DispatcherInputRecord {
+                offset,
+                key: None,
+                due_ms: 0,
+                expires_ms: i64::MAX,
+                bytes: 1,
+                record: None,
+            },
             1,
         );
     }
-    let options = LeaseOptions { max_records: 3, max_bytes: 1_000, lease_ms: 1_000, in_order: false };
+    let options = LeaseRequestOptions { max_records: 3, max_bytes: 1_000, lease_ms: 1_000, in_order: false };
     for delivery in dispatcher.lease_records(options, 1) {
         dispatcher.acknowledge(delivery.offset, delivery.lease);
     }

@@ -15,7 +15,7 @@ pub struct DeliveryPolicy {
 
 /// A record read from the log, to be added to the dispatcher.
 #[derive(Debug, Clone)]
-pub struct IncomingRecord {
+pub struct DispatcherInputRecord {
     /// The record's offset.
     pub offset: u64,
     /// Hash of the record's key, if it has one.
@@ -30,7 +30,7 @@ pub struct IncomingRecord {
     pub record: Option<Arc<OwnedRecord>>,
 }
 
-impl IncomingRecord {
+impl DispatcherInputRecord {
     /// Estimated memory overhead of a record, and of each header, in bytes.
     pub(super) const OVERHEAD_BYTES: usize = 64;
 
@@ -46,7 +46,7 @@ impl IncomingRecord {
 
 /// The limits and options of a worker's request for records.
 #[derive(Debug, Clone, Copy)]
-pub struct LeaseOptions {
+pub struct LeaseRequestOptions {
     /// Maximum number of records.
     pub max_records: usize,
     /// Size limit in bytes. No more records are added once it is reached.

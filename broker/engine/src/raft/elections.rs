@@ -15,7 +15,7 @@ use tokio::time::Instant;
 use wire::ids::{BrokerId, RaftGroupId, ReplicaId};
 
 use super::peer::failure_detector::PeerLiveness;
-use super::peer::links::{ElectionTrigger, PeerLinks};
+use super::peer::links::{ElectionTrigger, PeerTransportState};
 use super::running_group::{RaftGroupSummary, RunningGroup};
 
 /// Interval between sweeps over all groups. A sweep takes well under a microsecond per group.
@@ -84,7 +84,7 @@ struct ObservedPeer {
 }
 
 /// A newly connected broker whose replicas have not all responded to their local leaders yet.
-struct NewLink {
+struct ReconnectedPeerProgress {
     opened_at: Instant,
     /// Number of groups in which the broker has not responded.
     unacked: usize,
@@ -94,16 +94,19 @@ struct NewLink {
 
 /// The background task that starts elections.
 pub(crate) struct ElectionScheduler {
-    links: Arc<PeerLinks>,
+    links: Arc<PeerTransportState>,
     triggers: mpsc::Receiver<(u64, ElectionTrigger)>,
     pending: BTreeMap<u64, PendingElection>,
     peers: BTreeMap<BrokerId, ObservedPeer>,
-    new_links: BTreeMap<BrokerId, NewLink>,
+    new_links: BTreeMap<BrokerId, ReconnectedPeerProgress>,
 }
 
 impl ElectionScheduler {
     /// Creates the scheduler. `triggers` delivers the groups that may need a leader.
-    pub(crate) fn new(links: Arc<PeerLinks>, triggers: mpsc::Receiver<(u64, ElectionTrigger)>) -> Self {
+    pub(crate) fn new(
+        links: Arc<PeerTransportState>,
+        triggers: mpsc::Receiver<(u64, ElectionTrigger)>,
+    ) -> Self {
         Self { links, triggers, pending: BTreeMap::new(), peers: BTreeMap::new(), new_links: BTreeMap::new() }
     }
 
@@ -159,7 +162,8 @@ impl ElectionScheduler {
             if linked {
                 let opened_at = Instant::now();
                 let unacked = self.announce_leaders(broker, Duration::ZERO).await;
-                self.new_links.insert(broker, NewLink { opened_at, unacked, last_progress: opened_at });
+                self.new_links
+                    .insert(broker, ReconnectedPeerProgress { opened_at, unacked, last_progress: opened_at });
             }
         }
         self.elect_due().await;
@@ -224,7 +228,7 @@ impl ElectionScheduler {
             }
             let unacked = self.announce_leaders(broker, link.opened_at.elapsed()).await;
             let last_progress = if unacked < link.unacked { Instant::now() } else { link.last_progress };
-            self.new_links.insert(broker, NewLink { unacked, last_progress, ..link });
+            self.new_links.insert(broker, ReconnectedPeerProgress { unacked, last_progress, ..link });
         }
     }
 

@@ -4,7 +4,7 @@ use wire::ids::{RaftGroupId, ReplicaId};
 
 /// Why an RPC to a peer failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum PeerError {
+pub enum PeerRpcError {
     /// The request was never sent, so the peer definitely did not process it.
     #[error("peer is unreachable: {0}")]
     Unreachable(String),
@@ -18,7 +18,7 @@ pub enum PeerError {
 
 /// Why an operation on a Raft group failed.
 #[derive(Debug, thiserror::Error)]
-pub enum GroupError {
+pub enum RaftGroupError {
     /// The group is not running on this broker.
     #[error("raft group {0} is not running on this broker")]
     NotRunning(RaftGroupId),

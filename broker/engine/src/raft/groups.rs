@@ -8,29 +8,29 @@ use futures::future::BoxFuture;
 use openraft::async_runtime::WatchReceiver;
 use openraft::metrics::RaftServerMetrics;
 use openraft::type_config::alias::WatchReceiverOf;
-use raft_store::{GroupSpec, Wal};
+use raft_store::{GroupLogSpec, Wal};
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 use uuid::Uuid;
 use wire::ids::{RaftGroupId, ReplicaId};
 
 use super::elections::ElectionScheduler;
-use super::error::GroupError;
+use super::error::RaftGroupError;
 use super::fenced_replicas::FencedReplicas;
 use super::peer::Peers;
 use super::peer::acceptor;
 use super::peer::handshake::LocalIdentity;
-use super::peer::links::{ElectionTrigger, PeerLinks, WalReservation};
-use super::peer::state::PeerConfig;
+use super::peer::links::{ElectionTrigger, PeerTransportState, WalReservation};
+use super::peer::state::PeerHeartbeatConfig;
 use super::running_group::RunningGroup;
 use super::snapshot::SnapshotExchange;
 use super::state_machine::{BoxedStateMachine, RaftHandle};
-use super::status::GroupStatus;
+use super::status::RaftGroupStatus;
 use super::transport::connection::TrafficClass;
 use super::transport::frame::{Frame, FrameKind};
-use super::transport::network::GroupNetwork;
-use super::types::{GroupProfile, TypeConfig};
-use crate::runtime::{Env, Listener, ProbeEvent, ReplicaProbe};
+use super::transport::network::GroupNetworkFactory;
+use super::types::{RaftTimingProfile, TypeConfig};
+use crate::runtime::{Env, InternalBrokerEvent, Listener, ReplicaEventReporter};
 
 /// Capacity of the queue of election triggers.
 const TRIGGER_QUEUE_CAPACITY: usize = 16 << 10;
@@ -58,7 +58,7 @@ pub struct OpenGroupSpec {
     /// The local replica of the group.
     pub replica: ReplicaId,
     /// The group's timing profile.
-    pub profile: GroupProfile,
+    pub profile: RaftTimingProfile,
     /// Topic id; nil for the metadata group.
     pub topic: Uuid,
     /// Partition number.
@@ -73,7 +73,7 @@ pub struct OpenGroupSpec {
 pub struct RaftGroups(Arc<RaftGroupsInner>);
 
 struct RaftGroupsInner {
-    links: Arc<PeerLinks>,
+    links: Arc<PeerTransportState>,
     wal: Wal,
 }
 
@@ -86,7 +86,7 @@ impl RaftGroups {
         wal: Wal,
         identity: watch::Receiver<Arc<LocalIdentity>>,
         listener: Box<dyn Listener>,
-        config: PeerConfig,
+        config: PeerHeartbeatConfig,
     ) -> Self {
         let budget = wal.budget().clone();
         let reserve = move |bytes: usize| {
@@ -98,7 +98,7 @@ impl RaftGroups {
             .boxed()
         };
         let (trigger_tx, trigger_rx) = mpsc::channel(TRIGGER_QUEUE_CAPACITY);
-        let links = PeerLinks::new(env.clone(), identity, config, Arc::new(reserve), trigger_tx);
+        let links = PeerTransportState::new(env.clone(), identity, config, Arc::new(reserve), trigger_tx);
         let tasks = &links.tasks;
         tasks.spawn("peer-listener", 0, acceptor::listen(links.clone(), listener));
         tasks.spawn("peer-silence", 0, links.run_failure_detector());
@@ -107,7 +107,7 @@ impl RaftGroups {
         Self(Arc::new(RaftGroupsInner { links, wal }))
     }
 
-    pub(crate) fn links(&self) -> &Arc<PeerLinks> {
+    pub(crate) fn links(&self) -> &Arc<PeerTransportState> {
         &self.0.links
     }
 
@@ -126,33 +126,37 @@ impl RaftGroups {
     /// Opens a group, creating its log in the WAL if necessary. Does not initialize the membership.
     ///
     /// # Errors
-    /// [`GroupError::AlreadyOpen`] if the group is already running, [`GroupError::Wal`] if the WAL has no
-    /// usable log for this replica, or [`GroupError::Stopped`] if openraft cannot start from the stored
+    /// [`RaftGroupError::AlreadyOpen`] if the group is already running, [`RaftGroupError::Wal`] if the WAL has no
+    /// usable log for this replica, or [`RaftGroupError::Stopped`] if openraft cannot start from the stored
     /// state.
     pub async fn open(
         &self,
         spec: OpenGroupSpec,
         state_machine: BoxedStateMachine,
         snapshots: Arc<dyn SnapshotExchange>,
-    ) -> Result<RaftHandle, GroupError> {
+    ) -> Result<RaftHandle, RaftGroupError> {
         let OpenGroupSpec { group, replica, profile, topic, partition, fenced } = spec;
         if self.0.links.groups.get(group.0).is_some() {
-            return Err(GroupError::AlreadyOpen(group));
+            return Err(RaftGroupError::AlreadyOpen(group));
         }
-        let wal_error = |source| GroupError::Wal { group, source };
+        let wal_error = |source| RaftGroupError::Wal { group, source };
         // Required even if the WAL already lists the log: an earlier attempt to create it may still be in
         // progress, or may have failed.
-        let spec = GroupSpec { group: group.0, replica: replica.0, topic, partition };
+        let spec = GroupLogSpec { group: group.0, replica: replica.0, topic, partition };
         self.0.wal.create_group(spec).await.map_err(wal_error)?;
         let mut log = self.0.wal.log(group.0, replica.0).map_err(wal_error)?;
         if snapshots.check_space(REAPPLIED_BYTES).is_err() {
             log = log.without_committed();
         }
-        let stopped = |reason: String| GroupError::Stopped { group, reason };
+        let stopped = |reason: String| RaftGroupError::Stopped { group, reason };
         let config = profile.config().map_err(|error| stopped(error.to_string()))?;
         let links = self.0.links.clone();
-        let network =
-            GroupNetwork { links, group: group.0, local_replica: replica.0, snapshots: snapshots.clone() };
+        let network = GroupNetworkFactory {
+            links,
+            group: group.0,
+            local_replica: replica.0,
+            snapshots: snapshots.clone(),
+        };
         let tasks = self.0.links.tasks.child("group");
         let raft = tasks
             .run_in_scope(openraft::Raft::new(replica.0, config, network, log, state_machine))
@@ -177,7 +181,7 @@ impl RaftGroups {
         });
         if !self.0.links.groups.insert(group.0, running.clone()) {
             running.stop().await;
-            return Err(GroupError::AlreadyOpen(group));
+            return Err(RaftGroupError::AlreadyOpen(group));
         }
         tasks.spawn("new-group-monitor", group.0, monitor_new_group(group.0, running, self.0.links.clone()));
         Ok(raft)
@@ -194,16 +198,16 @@ impl RaftGroups {
     /// Stops a group and deletes its log, durably. The caller removes the replica's directory.
     ///
     /// # Errors
-    /// [`GroupError::Wal`], if the WAL holds another replica's log or failed.
-    pub async fn delete(&self, group: RaftGroupId, replica: ReplicaId) -> Result<(), GroupError> {
+    /// [`RaftGroupError::Wal`], if the WAL holds another replica's log or failed.
+    pub async fn delete(&self, group: RaftGroupId, replica: ReplicaId) -> Result<(), RaftGroupError> {
         self.close(group).await;
         let deleted = self.0.wal.delete_group(group.0, replica.0).await;
-        deleted.map_err(|source| GroupError::Wal { group, source })
+        deleted.map_err(|source| RaftGroupError::Wal { group, source })
     }
 
     /// Returns the status of a group, or `None` if it is not running on this broker.
     #[must_use]
-    pub fn status(&self, group: RaftGroupId) -> Option<GroupStatus> {
+    pub fn status(&self, group: RaftGroupId) -> Option<RaftGroupStatus> {
         self.0.links.groups.get(group.0).map(|running| running.status())
     }
 
@@ -213,17 +217,21 @@ impl RaftGroups {
         self.0.links.groups.ids()
     }
 
-    pub(crate) fn running_group(&self, group: RaftGroupId) -> Result<Arc<RunningGroup>, GroupError> {
-        self.0.links.groups.get(group.0).ok_or(GroupError::NotRunning(group))
+    pub(crate) fn running_group(&self, group: RaftGroupId) -> Result<Arc<RunningGroup>, RaftGroupError> {
+        self.0.links.groups.get(group.0).ok_or(RaftGroupError::NotRunning(group))
     }
 
     /// Ensures that the leader lease is valid before a write, because an idle leader does not renew it.
     /// Returns immediately if a quorum acknowledged the leader recently; otherwise takes one round trip.
     ///
     /// # Errors
-    /// [`GroupError::NotRunning`], [`GroupError::NotLeader`], or [`GroupError::Timeout`] if no quorum
+    /// [`RaftGroupError::NotRunning`], [`RaftGroupError::NotLeader`], or [`RaftGroupError::Timeout`] if no quorum
     /// responds.
-    pub async fn ensure_lease(&self, group: RaftGroupId, profile: GroupProfile) -> Result<(), GroupError> {
+    pub async fn ensure_lease(
+        &self,
+        group: RaftGroupId,
+        profile: RaftTimingProfile,
+    ) -> Result<(), RaftGroupError> {
         let running = self.running_group(group)?;
         let lease_is_fresh = |running: &Arc<RunningGroup>| {
             running.quorum_age_ms().is_some_and(|age| age < profile.lease_ms() / 2)
@@ -233,14 +241,14 @@ impl RaftGroups {
         }
         let summary = running.summary();
         if !summary.is_leader {
-            return Err(GroupError::NotLeader(group));
+            return Err(RaftGroupError::NotLeader(group));
         }
         if summary.voters().count() == 1 {
             return Ok(());
         }
         running.send_heartbeat().await;
         let renewed = wait_for(&running, LEASE_RENEWAL_TIMEOUT, || lease_is_fresh(&running)).await;
-        if renewed { Ok(()) } else { Err(GroupError::Timeout(group)) }
+        if renewed { Ok(()) } else { Err(RaftGroupError::Timeout(group)) }
     }
 
     /// Transfers leadership to a live voter that is nearly caught up. If the transfer gets stuck, the other
@@ -248,46 +256,47 @@ impl RaftGroups {
     /// writes forever.
     ///
     /// # Errors
-    /// [`GroupError::NotRunning`], [`GroupError::NotLeader`], [`GroupError::IneligibleTarget`], or
-    /// [`GroupError::Timeout`] if the target did not become leader in time.
+    /// [`RaftGroupError::NotRunning`], [`RaftGroupError::NotLeader`], [`RaftGroupError::IneligibleTarget`], or
+    /// [`RaftGroupError::Timeout`] if the target did not become leader in time.
     pub async fn transfer_leadership(
         &self,
         group: RaftGroupId,
         to: ReplicaId,
         timeout: Duration,
-    ) -> Result<(), GroupError> {
+    ) -> Result<(), RaftGroupError> {
         let running = self.running_group(group)?;
         self.check_transfer_target(group, &running.status(), to)?;
         let expires_at = Instant::now() + timeout;
         let probe = self.0.links.env.probe.for_replica(group.0, running.replica_id());
-        probe.emit(|replica| ProbeEvent::TransferStarted { replica, to: to.0 });
+        probe.emit(|replica| InternalBrokerEvent::TransferStarted { replica, to: to.0 });
         running.start_transfer(to).await;
         let stepped_down = || !running.summary().is_leader;
         if wait_for(&running, TRANSFER_TIMEOUT.min(timeout), stepped_down).await {
             let target_is_leader = || running.summary().leader.is_some_and(|(leader, _)| leader == to);
             let remaining = expires_at.saturating_duration_since(Instant::now());
             return if wait_for(&running, remaining, target_is_leader).await {
-                probe.emit(|replica| ProbeEvent::TransferDone { replica, to: to.0 });
+                probe.emit(|replica| InternalBrokerEvent::TransferDone { replica, to: to.0 });
                 Ok(())
             } else {
-                Err(GroupError::Timeout(group))
+                Err(RaftGroupError::Timeout(group))
             };
         }
         tracing::warn!(group = %group, to = %to, "leadership transfer is stuck; trying the other voters");
         self.redirect_transfer(group, &running, to).await;
-        Err(GroupError::Timeout(group))
+        Err(RaftGroupError::Timeout(group))
     }
 
     fn check_transfer_target(
         &self,
         group: RaftGroupId,
-        status: &GroupStatus,
+        status: &RaftGroupStatus,
         to: ReplicaId,
-    ) -> Result<(), GroupError> {
+    ) -> Result<(), RaftGroupError> {
         if !status.is_leader() {
-            return Err(GroupError::NotLeader(group));
+            return Err(RaftGroupError::NotLeader(group));
         }
-        let ineligible = |reason: &str| GroupError::IneligibleTarget { group, to, reason: reason.to_owned() };
+        let ineligible =
+            |reason: &str| RaftGroupError::IneligibleTarget { group, to, reason: reason.to_owned() };
         let member = status.members.iter().find(|member| member.replica == to && member.is_voter);
         let member = member.ok_or_else(|| ineligible("the replica is not a voter"))?;
         if to == status.replica {
@@ -354,7 +363,7 @@ async fn wait_for(running: &Arc<RunningGroup>, timeout: Duration, condition: imp
 
 /// Notifies the election scheduler once the group has voters, then monitors the previously known leader. A
 /// new replica has no voters until it is initialized or contacted by its leader.
-async fn monitor_new_group(group: u64, running: Arc<RunningGroup>, links: Arc<PeerLinks>) {
+async fn monitor_new_group(group: u64, running: Arc<RunningGroup>, links: Arc<PeerTransportState>) {
     loop {
         let changed = running.changed();
         if running.summary().voters().next().is_some() {
@@ -372,7 +381,7 @@ async fn monitor_new_group(group: u64, running: Arc<RunningGroup>, links: Arc<Pe
 /// soon as its link is up. If it stays silent while its broker is alive, it is no longer the leader, for
 /// example because its disk was wiped while this broker was down. Without this check the group would wait for
 /// it forever.
-async fn verify_previous_leader(group: u64, running: Arc<RunningGroup>, links: Arc<PeerLinks>) {
+async fn verify_previous_leader(group: u64, running: Arc<RunningGroup>, links: Arc<PeerTransportState>) {
     let (opened_at, initial) = (Instant::now(), running.summary());
     // There is nothing to wait for if this replica is the leader.
     let Some((_, broker)) = initial.leader.filter(|_| !initial.is_leader) else { return };
@@ -396,7 +405,7 @@ async fn verify_previous_leader(group: u64, running: Arc<RunningGroup>, links: A
 /// Reports a probe event each time this replica becomes leader.
 async fn report_leadership(
     mut metrics: WatchReceiverOf<TypeConfig, RaftServerMetrics<TypeConfig>>,
-    probe: ReplicaProbe,
+    probe: ReplicaEventReporter,
 ) {
     let mut reported_term = None;
     loop {
@@ -405,7 +414,7 @@ async fn report_leadership(
             (current.state.is_leader(), current.vote.leader_id.term)
         };
         if is_leader && reported_term != Some(term) {
-            probe.emit(|replica| ProbeEvent::BecameLeader { replica, term });
+            probe.emit(|replica| InternalBrokerEvent::BecameLeader { replica, term });
         }
         reported_term = is_leader.then_some(term);
         if metrics.changed().await.is_err() {
@@ -415,7 +424,7 @@ async fn report_leadership(
 }
 
 /// Stops the broker if the WAL fails (I3).
-async fn watch_wal(links: Arc<PeerLinks>, mut failed: watch::Receiver<Option<String>>) {
+async fn watch_wal(links: Arc<PeerTransportState>, mut failed: watch::Receiver<Option<String>>) {
     let stop = links.tasks.token();
     tokio::select! {
         () = stop.cancelled() => {}

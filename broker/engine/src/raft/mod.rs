@@ -19,22 +19,22 @@ mod types;
 
 pub use clock::cluster_time::{ClockUncertainty, ClusterTime, format_skew};
 pub use clock::persisted_time::read_last_time;
-pub use error::{GroupError, PeerError};
+pub use error::{PeerRpcError, RaftGroupError};
 pub use fenced_replicas::FencedReplicas;
 pub use groups::{OpenGroupSpec, RaftGroups};
 pub use peer::Peers;
 pub use peer::advertised_listeners::{AdvertisedListeners, GRPC_LISTENER, HTTP_LISTENER};
 pub use peer::failure_detector::{PeerHealth, PeerLiveness};
-pub use peer::handshake::{Hello, HelloError, LocalIdentity, PROTOCOL_VERSION};
-pub use peer::incarnation_check::{RegisteredIncarnations, TrustedPeers};
+pub use peer::handshake::{Hello, HelloDecodeError, LocalIdentity, PROTOCOL_VERSION};
+pub use peer::incarnation_check::{RegisteredIncarnations, TrustedPeerAddresses};
 pub use peer::links::{MAX_RPC_BYTES, PeerService};
-pub(crate) use peer::state::{BrokerRemoved, UnsupportedFeatureLevel};
-pub use peer::state::{PeerAddress, PeerConfig};
-pub use snapshot::{MAX_RANGE_BYTES, RangePuller, SnapshotExchange};
+pub(crate) use peer::state::{BrokerRemovedError, UnsupportedFeatureLevel};
+pub use peer::state::{PeerAddress, PeerHeartbeatConfig};
+pub use snapshot::{MAX_RANGE_BYTES, SnapshotExchange, SnapshotRangeFetcher};
 pub use state_machine::{BoxedStateMachine, RaftHandle};
-pub use status::{GroupStatus, RaftMember, RaftRole};
-pub use type_erased::TypeErased;
-pub use types::{GroupProfile, Payload, SnapshotMeta, TypeConfig};
+pub use status::{RaftGroupStatus, RaftMember, RaftRole};
+pub use type_erased::TypeErasedValue;
+pub use types::{Payload, RaftTimingProfile, SnapshotMeta, TypeConfig};
 
 #[cfg(test)]
 pub(crate) use peer::handshake::tests::hello;

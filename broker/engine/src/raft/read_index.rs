@@ -11,7 +11,7 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use wire::ids::RaftGroupId;
 
-use super::error::GroupError;
+use super::error::RaftGroupError;
 use super::groups::RaftGroups;
 use super::transport::connection::TrafficClass;
 use super::transport::frame::{Frame, FrameKind, RAFT_HEARTBEAT};
@@ -21,11 +21,15 @@ impl RaftGroups {
     /// Confirms with a quorum that the local replica is still the leader of the group.
     ///
     /// # Errors
-    /// [`GroupError::NotRunning`], [`GroupError::NotLeader`], or [`GroupError::Timeout`] if no majority
+    /// [`RaftGroupError::NotRunning`], [`RaftGroupError::NotLeader`], or [`RaftGroupError::Timeout`] if no majority
     /// confirms in time.
-    pub async fn confirm_leadership(&self, group: RaftGroupId, timeout: Duration) -> Result<(), GroupError> {
+    pub async fn confirm_leadership(
+        &self,
+        group: RaftGroupId,
+        timeout: Duration,
+    ) -> Result<(), RaftGroupError> {
         let running = self.running_group(group)?;
-        let claim = running.leader_claim().ok_or(GroupError::NotLeader(group))?;
+        let claim = running.leader_claim().ok_or(RaftGroupError::NotLeader(group))?;
         let mut confirmed = BTreeSet::from([running.replica_id()]);
         let others = claim.voter_brokers.iter().filter(|(replica, _)| *replica != running.replica_id());
         let mut responses: FuturesUnordered<_> = others
@@ -47,7 +51,7 @@ impl RaftGroups {
         while !claim.is_confirmed_by(&confirmed) {
             match responses.next().await {
                 Some(follower) => confirmed.extend(follower),
-                None => return Err(GroupError::Timeout(group)),
+                None => return Err(RaftGroupError::Timeout(group)),
             }
         }
         Ok(())

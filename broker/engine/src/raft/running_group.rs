@@ -25,15 +25,16 @@ use wire::ids::{BrokerId, RaftGroupId, ReplicaId};
 
 use super::fenced_replicas::FencedReplicas;
 use super::leader_claim::LeaderClaim;
-use super::safety_check::{self, CommittedState};
-use super::snapshot::{RangePuller, SnapshotExchange};
+use super::safety_check::{self, CommittedLogIdAndVote};
+use super::snapshot::{SnapshotExchange, SnapshotRangeFetcher};
 use super::state_machine::RaftHandle;
-use super::status::{GroupStatus, RaftMember, RaftRole};
+use super::status::{RaftGroupStatus, RaftMember, RaftRole};
 use super::transport::message::{
-    AppendRejection, AppendRequestBody, SnapshotOffer, TransferRequestBody, VoteRequestBody, VoteResponseBody,
+    AppendRejection, AppendRequestBody, SnapshotOffer, TransferLeaderRequestBody, VoteRequestBody,
+    VoteResponseBody,
 };
 use super::types::TypeConfig;
-use crate::runtime::{Fatal, ProbeEvent, ReplicaProbe, Tasks};
+use crate::runtime::{FatalShutdown, InternalBrokerEvent, ReplicaEventReporter, TaskScope};
 
 /// Timeout for stopping a group.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -69,7 +70,7 @@ impl RaftGroupSummary {
 const APPEND_QUEUE_CAPACITY: usize = 256;
 
 /// The follower's side of a leader's pipelined appends.
-pub(crate) struct AppendSession {
+pub(crate) struct FollowerAppendStream {
     /// Append requests, in order.
     pub(crate) requests: mpsc::Sender<AppendRequestBody>,
     /// Responses, in request order. The stream ends after the first rejection.
@@ -82,13 +83,13 @@ pub(crate) struct RunningGroup {
     pub(crate) raft: RaftHandle,
     pub(crate) snapshots: Arc<dyn SnapshotExchange>,
     pub(crate) metrics: WatchReceiverOf<TypeConfig, RaftMetrics<TypeConfig>>,
-    pub(crate) tasks: Tasks,
+    pub(crate) tasks: TaskScope,
     /// Held while a snapshot is pulled and installed.
     pub(crate) snapshot_lock: tokio::sync::Mutex<()>,
-    pub(crate) probe: ReplicaProbe,
+    pub(crate) probe: ReplicaEventReporter,
     /// The most recent leadership transfer.
     pub(crate) last_transfer: Mutex<Option<LeadershipTransfer>>,
-    pub(crate) fatal: Fatal,
+    pub(crate) fatal: FatalShutdown,
     /// Replicas whose messages are rejected.
     pub(crate) fenced: FencedReplicas,
 }
@@ -121,7 +122,7 @@ struct AppendValidator {
     group: u64,
     fenced: FencedReplicas,
     metrics: WatchReceiverOf<TypeConfig, RaftMetrics<TypeConfig>>,
-    fatal: Fatal,
+    fatal: FatalShutdown,
 }
 
 impl AppendValidator {
@@ -129,12 +130,12 @@ impl AppendValidator {
     fn check(
         &self,
         vote: &Vote,
-        find_violation: impl FnOnce(CommittedState) -> Option<String>,
+        find_violation: impl FnOnce(CommittedLogIdAndVote) -> Option<String>,
     ) -> Result<(), String> {
         self.fenced.check(vote.leader_id.voted_for)?;
         let state = {
             let current = self.metrics.borrow_watched();
-            CommittedState { committed: current.local_committed, vote: current.vote }
+            CommittedLogIdAndVote { committed: current.local_committed, vote: current.vote }
         };
         let Some(reason) = find_violation(state) else { return Ok(()) };
         self.fatal.stop(safety_check::violation_message(self.group, &reason));
@@ -180,11 +181,11 @@ fn quorum_ack_age_ms(metrics: &RaftMetrics<TypeConfig>) -> Option<u64> {
     u64::try_from(acked.elapsed().as_millis()).ok()
 }
 
-fn status(metrics: &RaftMetrics<TypeConfig>) -> GroupStatus {
+fn status(metrics: &RaftMetrics<TypeConfig>) -> RaftGroupStatus {
     let members = members(metrics);
     let config = &metrics.membership_config;
     let matched = metrics.replication.iter().flatten();
-    GroupStatus {
+    RaftGroupStatus {
         replica: ReplicaId(metrics.id),
         role: role(metrics.state),
         term: metrics.current_term,
@@ -305,7 +306,7 @@ impl RunningGroup {
         *self.raft.node_id()
     }
 
-    pub(crate) fn status(&self) -> GroupStatus {
+    pub(crate) fn status(&self) -> RaftGroupStatus {
         self.with_metrics(status)
     }
 
@@ -321,7 +322,7 @@ impl RunningGroup {
             if pre_vote { self.raft.pre_vote(request).await } else { self.raft.vote(request).await };
         let response = response.map_err(|error| error.to_string())?;
         if response.vote_granted && !pre_vote {
-            self.probe.emit(|replica| ProbeEvent::Voted { replica, vote: body.vote });
+            self.probe.emit(|replica| InternalBrokerEvent::Voted { replica, vote: body.vote });
         }
         Ok(VoteResponseBody {
             vote: response.vote,
@@ -338,7 +339,7 @@ impl RunningGroup {
         to_append_result(self.raft.append_entries(to_raft_request(append)).await)
     }
 
-    pub(crate) fn append_session(&self) -> AppendSession {
+    pub(crate) fn append_session(&self) -> FollowerAppendStream {
         let (requests, queue) = mpsc::channel(APPEND_QUEUE_CAPACITY);
         let validator = self.validator();
         let is_valid = move |append: &AppendRequestBody| {
@@ -352,7 +353,7 @@ impl RunningGroup {
                 Err(fatal) => Err(fatal.to_string()),
             })
             .boxed();
-        AppendSession { requests, responses }
+        FollowerAppendStream { requests, responses }
     }
 
     /// Checks that this replica currently has space for entries with a total size of `bytes`. Returns the
@@ -362,7 +363,7 @@ impl RunningGroup {
     }
 
     /// Handles a request to take over leadership. Returns true if this replica starts an election.
-    pub(crate) async fn handle_transfer(&self, transfer: TransferRequestBody) -> Result<bool, String> {
+    pub(crate) async fn handle_transfer(&self, transfer: TransferLeaderRequestBody) -> Result<bool, String> {
         self.fenced.check(transfer.from.leader_id.voted_for)?;
         let request = TransferLeaderRequest::new(transfer.from, transfer.to, transfer.last_log_id);
         let response = self.raft.handle_transfer_leader(request).await.map_err(|fatal| fatal.to_string())?;
@@ -373,7 +374,7 @@ impl RunningGroup {
         &self,
         from: BrokerId,
         offer: SnapshotOffer,
-        puller: RangePuller,
+        puller: SnapshotRangeFetcher,
     ) -> Result<Vote, String> {
         let last = offer.meta.last_log_id.as_ref();
         self.validator().check(&offer.vote, |state| state.find_entry_violation(last?))?;
@@ -432,7 +433,7 @@ impl RunningGroup {
         let mut request = VoteRequest::new(vote, Some(last));
         request.leadership_transfer = true;
         if self.raft.vote(request).await.is_ok_and(|response| response.vote_granted) {
-            self.probe.emit(|replica| ProbeEvent::Voted { replica, vote });
+            self.probe.emit(|replica| InternalBrokerEvent::Voted { replica, vote });
         }
     }
 
@@ -475,11 +476,11 @@ impl RunningGroup {
 
     /// Builds the request that asks the replica `to` to take over leadership. Returns `None` if this replica
     /// is not the leader.
-    pub(crate) fn transfer_request(&self, to: ReplicaId) -> Option<TransferRequestBody> {
+    pub(crate) fn transfer_request(&self, to: ReplicaId) -> Option<TransferLeaderRequestBody> {
         self.with_metrics(|metrics| {
             // No last log ID is needed: the election itself checks that the target's log is up to date.
             let is_leader = metrics.state == ServerState::Leader;
-            is_leader.then_some(TransferRequestBody { from: metrics.vote, to: to.0, last_log_id: None })
+            is_leader.then_some(TransferLeaderRequestBody { from: metrics.vote, to: to.0, last_log_id: None })
         })
     }
 
@@ -500,9 +501,9 @@ impl RunningGroup {
 
 /// The Raft groups that are running on this broker, by group ID.
 #[derive(Default)]
-pub(crate) struct GroupTable(RwLock<BTreeMap<u64, Arc<RunningGroup>>>);
+pub(crate) struct RunningGroupTable(RwLock<BTreeMap<u64, Arc<RunningGroup>>>);
 
-impl GroupTable {
+impl RunningGroupTable {
     pub(crate) fn get(&self, group: u64) -> Option<Arc<RunningGroup>> {
         self.0.read().unwrap_or_else(PoisonError::into_inner).get(&group).cloned()
     }

@@ -11,12 +11,12 @@ use super::transport::message::AppendRequestBody;
 
 /// The local replica's committed log ID and vote, against which incoming appends are checked.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct CommittedState {
+pub(crate) struct CommittedLogIdAndVote {
     pub(crate) committed: Option<LogId>,
     pub(crate) vote: Vote,
 }
 
-impl CommittedState {
+impl CommittedLogIdAndVote {
     /// Returns a description of the safety violation if `append` cannot come from the leader of a healthy
     /// cluster.
     pub(crate) fn find_violation(&self, append: &AppendRequestBody) -> Option<String> {
@@ -73,7 +73,7 @@ mod tests {
 
     #[test]
     fn leader_that_overwrites_committed_entries_is_detected() {
-        let state = CommittedState { committed: Some(log_id(3, 10)), vote: Vote::new_committed(3, 1) };
+        let state = CommittedLogIdAndVote { committed: Some(log_id(3, 10)), vote: Vote::new_committed(3, 1) };
         let violates = |prev, entries: &[LogId]| {
             state.find_violation(&append(Vote::new_committed(5, 2), Some(prev), entries)).is_some()
         };
@@ -87,7 +87,7 @@ mod tests {
 
     #[test]
     fn two_leaders_in_one_term_are_detected() {
-        let state = |vote| CommittedState { committed: None, vote };
+        let state = |vote| CommittedLogIdAndVote { committed: None, vote };
         let append_from = |vote| append(vote, None, &[]);
         let leader_vote = |id| Vote::new_committed(4, id);
         assert!(state(leader_vote(1)).find_violation(&append_from(leader_vote(2))).is_some());

@@ -11,8 +11,8 @@ use wire::ids::{BrokerId, RaftGroupId};
 
 use super::transport::connection::TrafficClass;
 use super::transport::frame::{Frame, FrameKind};
-use super::transport::link::Link;
-use super::type_erased::TypeErased;
+use super::transport::link::OutboundPeerLink;
+use super::type_erased::TypeErasedValue;
 use super::types::SnapshotMeta;
 
 /// Maximum size of a snapshot range, in bytes.
@@ -23,7 +23,7 @@ const RANGE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Transfers the snapshots of one group from and to its state machine's files.
 pub trait SnapshotExchange: Send + Sync + 'static {
     /// On the leader: returns the manifest that a follower needs to pull the snapshot. At most 15 MiB.
-    fn offer(&self, data: &TypeErased) -> Bytes;
+    fn offer(&self, data: &TypeErasedValue) -> Bytes;
 
     /// On the follower: checks that there is disk space for entries with a total size of `bytes`. The leader
     /// retries rejected entries.
@@ -42,8 +42,8 @@ pub trait SnapshotExchange: Send + Sync + 'static {
         from: BrokerId,
         meta: SnapshotMeta,
         manifest: Bytes,
-        puller: RangePuller,
-    ) -> BoxFuture<'static, io::Result<TypeErased>>;
+        puller: SnapshotRangeFetcher,
+    ) -> BoxFuture<'static, io::Result<TypeErasedValue>>;
 
     /// On the leader: reads one range of an offered snapshot, at most [`MAX_RANGE_BYTES`] bytes.
     fn read_range(&self, request: Bytes) -> BoxFuture<'static, io::Result<Bytes>>;
@@ -51,15 +51,15 @@ pub trait SnapshotExchange: Send + Sync + 'static {
 
 /// Pulls ranges of one offered snapshot from the broker that offered it; cheap to clone.
 #[derive(Clone)]
-pub struct RangePuller {
-    pub(crate) link: Arc<Link>,
+pub struct SnapshotRangeFetcher {
+    pub(crate) link: Arc<OutboundPeerLink>,
     pub(crate) from: BrokerId,
     pub(crate) group: u64,
     /// The replica that offered the snapshot; other replicas may have different segments.
     pub(crate) replica: u64,
 }
 
-impl RangePuller {
+impl SnapshotRangeFetcher {
     /// Pulls one range. The [`SnapshotExchange`] implementation defines the request format.
     ///
     /// # Errors
@@ -76,7 +76,7 @@ impl RangePuller {
     }
 }
 
-impl std::fmt::Debug for RangePuller {
+impl std::fmt::Debug for SnapshotRangeFetcher {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "RangePuller({} of {})", RaftGroupId(self.group), self.from)
     }

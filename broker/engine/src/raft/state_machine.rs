@@ -7,17 +7,18 @@ use futures::future::BoxFuture;
 use futures::{FutureExt, Stream};
 use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::{OptionalSend, RaftSnapshotBuilder};
-use raft_store::{BrokerRef, CommittedLeaderId, LogId, StoredMembership};
+use raft_store::{CommittedLeaderId, LogId, ReplicaHostBroker, StoredMembership};
 
-use super::type_erased::TypeErased;
+use super::type_erased::TypeErasedValue;
 use super::types::{SnapshotMeta, TypeConfig};
 
-type Snapshot<T = TypeErased> = openraft::storage::Snapshot<CommittedLeaderId, u64, BrokerRef, T>;
+type Snapshot<T = TypeErasedValue> =
+    openraft::storage::Snapshot<CommittedLeaderId, u64, ReplicaHostBroker, T>;
 type EntryStream<'a> =
     &'a mut (dyn Stream<Item = io::Result<EntryResponder<TypeConfig>>> + Unpin + Send + 'a);
 
 fn erase_snapshot<T: Send + Sync + 'static>(snapshot: Snapshot<T>) -> Snapshot {
-    Snapshot { meta: snapshot.meta, snapshot: TypeErased::new(snapshot.snapshot) }
+    Snapshot { meta: snapshot.meta, snapshot: TypeErasedValue::new(snapshot.snapshot) }
 }
 
 /// Object-safe version of openraft's `RaftStateMachine`, with type-erased snapshot data.
@@ -25,7 +26,11 @@ trait DynStateMachine: Send + Sync {
     fn applied(&mut self) -> BoxFuture<'_, io::Result<(Option<LogId>, StoredMembership)>>;
     fn apply_entries<'a>(&'a mut self, entries: EntryStream<'a>) -> BoxFuture<'a, io::Result<()>>;
     fn builder(&mut self, force: bool) -> BoxFuture<'_, Option<SnapshotBuilder>>;
-    fn install<'a>(&'a mut self, meta: &'a SnapshotMeta, data: TypeErased) -> BoxFuture<'a, io::Result<()>>;
+    fn install<'a>(
+        &'a mut self,
+        meta: &'a SnapshotMeta,
+        data: TypeErasedValue,
+    ) -> BoxFuture<'a, io::Result<()>>;
     fn snapshot(&mut self) -> BoxFuture<'_, io::Result<Option<Snapshot>>>;
 }
 
@@ -46,7 +51,11 @@ impl<SM: RaftStateMachine<TypeConfig, SnapshotData: Send + Sync>> DynStateMachin
         .boxed()
     }
 
-    fn install<'a>(&'a mut self, meta: &'a SnapshotMeta, data: TypeErased) -> BoxFuture<'a, io::Result<()>> {
+    fn install<'a>(
+        &'a mut self,
+        meta: &'a SnapshotMeta,
+        data: TypeErasedValue,
+    ) -> BoxFuture<'a, io::Result<()>> {
         self.install_snapshot(meta, data.downcast()).boxed()
     }
 
@@ -70,7 +79,7 @@ impl BoxedStateMachine {
 }
 
 impl RaftStateMachine<TypeConfig> for BoxedStateMachine {
-    type SnapshotData = TypeErased;
+    type SnapshotData = TypeErasedValue;
     type SnapshotBuilder = SnapshotBuilder;
 
     async fn applied_state(&mut self) -> io::Result<(Option<LogId>, StoredMembership)> {
@@ -93,7 +102,7 @@ impl RaftStateMachine<TypeConfig> for BoxedStateMachine {
         builder.unwrap_or_else(|| unreachable!("a snapshot builder is always created when forced"))
     }
 
-    async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: TypeErased) -> io::Result<()> {
+    async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: TypeErasedValue) -> io::Result<()> {
         self.0.install(meta, snapshot).await
     }
 
@@ -117,7 +126,7 @@ impl<B: RaftSnapshotBuilder<TypeConfig, SnapshotData: Send + Sync>> DynSnapshotB
 pub struct SnapshotBuilder(Box<dyn DynSnapshotBuilder>);
 
 impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
-    type SnapshotData = TypeErased;
+    type SnapshotData = TypeErasedValue;
 
     async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
         self.0.build().await

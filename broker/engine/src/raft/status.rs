@@ -32,7 +32,7 @@ pub struct RaftMember {
 
 /// State of a group, as known by this replica.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct GroupStatus {
+pub struct RaftGroupStatus {
     /// The local replica.
     pub replica: ReplicaId,
     /// The local replica's role.
@@ -67,7 +67,7 @@ pub struct GroupStatus {
     pub quorum_age_ms: Option<u64>,
 }
 
-impl GroupStatus {
+impl RaftGroupStatus {
     /// Returns true if the local replica is the leader.
     #[must_use]
     pub fn is_leader(&self) -> bool {

@@ -5,9 +5,9 @@ use std::fmt;
 
 /// A type-erased state machine response or snapshot. Only the code for that kind of group knows the concrete
 /// type.
-pub struct TypeErased(Box<dyn Any + Send + Sync>);
+pub struct TypeErasedValue(Box<dyn Any + Send + Sync>);
 
-impl TypeErased {
+impl TypeErasedValue {
     /// Erases the type of `value`.
     #[must_use]
     pub fn new<T: Send + Sync + 'static>(value: T) -> Self {
@@ -29,7 +29,7 @@ impl TypeErased {
     /// Borrows the value as the concrete type.
     ///
     /// # Panics
-    /// Same as [`TypeErased::downcast`].
+    /// Same as [`TypeErasedValue::downcast`].
     #[must_use]
     pub fn downcast_ref<T: 'static>(&self) -> &T {
         self.0.downcast_ref().unwrap_or_else(|| panic_wrong_type::<T>())
@@ -40,13 +40,13 @@ fn panic_wrong_type<T>() -> ! {
     unreachable!("type-erased value is not a {}: it belongs to another kind of group", type_name::<T>())
 }
 
-impl fmt::Debug for TypeErased {
+impl fmt::Debug for TypeErasedValue {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("TypeErased")
     }
 }
 
-impl fmt::Display for TypeErased {
+impl fmt::Display for TypeErasedValue {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("state machine response")
     }

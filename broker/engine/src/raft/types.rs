@@ -5,9 +5,9 @@ use std::sync::Arc;
 use disk::mutant::{self, Mutant};
 use openraft::impls::{BoxedErrorSource, InlineBatch, OneshotResponder};
 use openraft::{Config, ConfigError, RaftTypeConfig, SnapshotPolicy};
-use raft_store::{BrokerRef, CommittedLeaderId, Entry, EntryData, LeaderId, Vote};
+use raft_store::{CommittedLeaderId, Entry, EntryData, LeaderId, ReplicaHostBroker, Vote};
 
-use super::type_erased::TypeErased;
+use super::type_erased::TypeErasedValue;
 use crate::runtime::RaftRuntime;
 
 /// openraft's type configuration. All groups share it, so that openraft is instantiated only once.
@@ -16,9 +16,9 @@ pub struct TypeConfig;
 
 impl RaftTypeConfig for TypeConfig {
     type D = EntryData;
-    type R = TypeErased;
+    type R = TypeErasedValue;
     type NodeId = u64;
-    type Node = BrokerRef;
+    type Node = ReplicaHostBroker;
     type Term = u64;
     type LeaderId = LeaderId;
     type Vote = Vote;
@@ -37,13 +37,13 @@ impl RaftTypeConfig for TypeConfig {
 }
 
 /// Payload of an entry.
-pub type Payload = openraft::EntryPayload<EntryData, u64, BrokerRef>;
+pub type Payload = openraft::EntryPayload<EntryData, u64, ReplicaHostBroker>;
 /// Metadata of a snapshot.
-pub type SnapshotMeta = openraft::SnapshotMeta<CommittedLeaderId, u64, BrokerRef>;
+pub type SnapshotMeta = openraft::SnapshotMeta<CommittedLeaderId, u64, ReplicaHostBroker>;
 
 /// Timing and limits of a group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum GroupProfile {
+pub enum RaftTimingProfile {
     /// The metadata group. openraft's timers are enabled, so it runs elections and sends heartbeats on its
     /// own.
     Metadata,
@@ -52,7 +52,7 @@ pub enum GroupProfile {
     Partition,
 }
 
-impl GroupProfile {
+impl RaftTimingProfile {
     /// Returns the leader lease in milliseconds. A voter also rejects other candidates for this long after
     /// contact from its leader.
     #[must_use]
@@ -112,17 +112,17 @@ impl GroupProfile {
 
 #[cfg(test)]
 mod tests {
-    use super::GroupProfile;
+    use super::RaftTimingProfile;
 
     #[test]
     fn openraft_accepts_both_profiles() {
-        assert!(GroupProfile::Metadata.config().unwrap().enable_tick);
-        assert!(!GroupProfile::Partition.config().unwrap().enable_tick);
+        assert!(RaftTimingProfile::Metadata.config().unwrap().enable_tick);
+        assert!(!RaftTimingProfile::Partition.config().unwrap().enable_tick);
     }
 
     #[test]
     fn building_a_snapshot_never_purges_the_log() {
-        for profile in [GroupProfile::Metadata, GroupProfile::Partition] {
+        for profile in [RaftTimingProfile::Metadata, RaftTimingProfile::Partition] {
             assert_eq!(profile.config().unwrap().max_in_snapshot_log_to_keep, u64::MAX);
         }
     }

@@ -7,10 +7,10 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 /// Source of wall-clock time; cheap to clone. Deadlines and waits use `tokio::time` instead.
 #[derive(Clone)]
-pub struct Clock(Source);
+pub struct Clock(WallClockSource);
 
 #[derive(Clone)]
-enum Source {
+enum WallClockSource {
     System,
     Simulated(Arc<dyn Fn() -> i64 + Send + Sync>),
 }
@@ -19,20 +19,20 @@ impl Clock {
     /// The operating system's clock.
     #[must_use]
     pub fn system() -> Self {
-        Self(Source::System)
+        Self(WallClockSource::System)
     }
 
     /// A clock that a simulation drives: `now` returns milliseconds since the Unix epoch.
     pub fn simulated(now: impl Fn() -> i64 + Send + Sync + 'static) -> Self {
-        Self(Source::Simulated(Arc::new(now)))
+        Self(WallClockSource::Simulated(Arc::new(now)))
     }
 
     /// Milliseconds since the Unix epoch; a clock set before 1970 reads 0.
     #[must_use]
     pub fn now_ms(&self) -> i64 {
         match &self.0 {
-            Source::System => system_ms(),
-            Source::Simulated(now) => now(),
+            WallClockSource::System => system_ms(),
+            WallClockSource::Simulated(now) => now(),
         }
     }
 }
@@ -46,8 +46,8 @@ fn system_ms() -> i64 {
 impl fmt::Debug for Clock {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self.0 {
-            Source::System => "Clock(system)",
-            Source::Simulated(_) => "Clock(simulated)",
+            WallClockSource::System => "Clock(system)",
+            WallClockSource::Simulated(_) => "Clock(simulated)",
         })
     }
 }

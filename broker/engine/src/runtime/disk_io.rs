@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
-use disk::{BlockingExecutor, Io};
+use disk::{BlockingExecutor, BlockingIoRunner};
 
 /// Submits jobs to tokio's blocking thread pool. It keeps a runtime handle because the WAL thread, which is
 /// outside the runtime, also submits jobs.
-struct BlockingThreads(tokio::runtime::Handle);
+struct TokioBlockingSpawner(tokio::runtime::Handle);
 
-impl BlockingExecutor for BlockingThreads {
+impl BlockingExecutor for TokioBlockingSpawner {
     fn submit(&self, job: Box<dyn FnOnce() + Send>) {
         // The job reports its own result, so the join handle is not needed.
         drop(self.0.spawn_blocking(job));
@@ -21,8 +21,8 @@ impl BlockingExecutor for BlockingThreads {
 /// # Panics
 /// Panics if called outside a tokio runtime.
 #[must_use]
-pub fn disk_io() -> Io {
-    Io::new(Arc::new(BlockingThreads(tokio::runtime::Handle::current())))
+pub fn disk_io() -> BlockingIoRunner {
+    BlockingIoRunner::new(Arc::new(TokioBlockingSpawner(tokio::runtime::Handle::current())))
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@ use tokio::sync::watch;
 /// state machine. A stopped replica can be repaired, whereas a corrupt one would spread its errors. Cheap to
 /// clone.
 #[derive(Clone, Debug)]
-pub struct Fatal(Arc<watch::Sender<Option<StopRequest>>>);
+pub struct FatalShutdown(Arc<watch::Sender<Option<StopRequest>>>);
 
 /// The reason for stopping the broker, and whether to restart it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -20,13 +20,13 @@ struct StopRequest {
     drain_requests: bool,
 }
 
-impl Default for Fatal {
+impl Default for FatalShutdown {
     fn default() -> Self {
         Self::new()
     }
 }
 
-impl Fatal {
+impl FatalShutdown {
     /// Creates a handle on which no stop has been requested.
     #[must_use]
     pub fn new() -> Self {
@@ -45,13 +45,13 @@ impl Fatal {
         }
     }
 
-    /// Like [`Fatal::stop`], for failures that a restart can fix: the supervisor restarts the broker
+    /// Like [`FatalShutdown::stop`], for failures that a restart can fix: the supervisor restarts the broker
     /// immediately.
     pub fn restart(&self, reason: impl Into<String>) {
         self.request(StopRequest { reason: reason.into(), restart: true, drain_requests: false });
     }
 
-    /// Like [`Fatal::restart`], for a broker whose responses are still valid: in-flight requests complete
+    /// Like [`FatalShutdown::restart`], for a broker whose responses are still valid: in-flight requests complete
     /// first.
     pub fn drain_and_restart(&self, reason: impl Into<String>) {
         self.request(StopRequest { reason: reason.into(), restart: true, drain_requests: true });
@@ -113,11 +113,11 @@ pub fn format_error_chain(error: &dyn std::error::Error) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::Fatal;
+    use super::FatalShutdown;
 
     #[tokio::test]
     async fn first_reason_is_kept_and_seen_by_late_waiters() {
-        let fatal = Fatal::new();
+        let fatal = FatalShutdown::new();
         assert_eq!(fatal.reason(), None);
         fatal.stop("disk");
         fatal.stop("later");

@@ -1,20 +1,20 @@
-//! A hyper executor that spawns tasks in a [`Tasks`] scope.
+//! A hyper executor that spawns tasks in a [`TaskScope`] scope.
 
 use std::future::Future;
 
-use super::Tasks;
+use super::TaskScope;
 
 /// Spawns the tasks of an HTTP connection in a scope.
 #[derive(Debug, Clone)]
 pub struct HttpExecutor {
-    tasks: Tasks,
+    tasks: TaskScope,
     name: &'static str,
 }
 
 impl HttpExecutor {
     /// Spawns tasks called `name` in the scope `tasks`.
     #[must_use]
-    pub fn new(tasks: Tasks, name: &'static str) -> Self {
+    pub fn new(tasks: TaskScope, name: &'static str) -> Self {
         Self { tasks, name }
     }
 }

@@ -28,18 +28,19 @@ use std::sync::Arc;
 pub use accept::AcceptLoop;
 pub use clock::Clock;
 pub use disk_io::disk_io;
-pub use fatal::{Fatal, format_error_chain};
+pub use fatal::{FatalShutdown, format_error_chain};
 pub use fd_limit::{check_open_files, open_files_max, required_open_files};
 pub use http_executor::HttpExecutor;
 pub use memory::{MemoryLimit, default_replica_limit, memory_limit, memory_used};
 pub use net::{BoxStream, Duplex, Listener, Net, TcpNet};
-pub(crate) use probe::ReplicaProbe;
-pub use probe::{Probe, ProbeEvent};
-pub use raft_runtime::{RaftRuntime, RaftTask, RaftTaskError, set_raft_seed};
+pub(crate) use probe::ReplicaEventReporter;
+pub use probe::{BrokerEventReporter, InternalBrokerEvent};
+pub use raft_runtime::{RaftRuntime, RaftTaskError, RaftTaskHandle, set_raft_seed};
 pub use random::Random;
-pub use tasks::Tasks;
+pub use tasks::TaskScope;
 pub use tls::{
-    AcceptedConnection, PeerNet, Tls, TlsError, TlsFiles, TlsMode, UserNameSource, pem_allows_client_auth,
+    AcceptedConnection, BrokerTlsContext, CertUserNameField, TlsCertLoadError, TlsMode, TlsPeerNetwork,
+    TlsPemContents, pem_allows_client_auth,
 };
 
 /// A broker's injected dependencies: disk, network, clock, randomness and tasks. Cheap to clone.
@@ -48,7 +49,7 @@ pub struct Env {
     /// The file system.
     pub disk: Arc<dyn disk::Disk>,
     /// Runs blocking `disk` calls for async code.
-    pub io: disk::Io,
+    pub io: disk::BlockingIoRunner,
     /// The network.
     pub net: Arc<dyn Net>,
     /// The local wall clock. Used only as an input to cluster time.
@@ -56,13 +57,13 @@ pub struct Env {
     /// Seeded randomness and ids.
     pub random: Random,
     /// The scope that owns all tasks.
-    pub tasks: Tasks,
+    pub tasks: TaskScope,
     /// Stops the broker after an unrecoverable error.
-    pub fatal: Fatal,
+    pub fatal: FatalShutdown,
     /// Selects how the WAL writer runs.
     pub wal: WalDriver,
     /// Observer of internal events; none in production.
-    pub probe: Probe,
+    pub probe: BrokerEventReporter,
 }
 
 /// Selects whether the single writer of the write-ahead log runs on a thread or as a task.
@@ -71,6 +72,6 @@ pub enum WalDriver {
     /// A dedicated thread that blocks on disk I/O.
     #[default]
     Thread,
-    /// A task in [`Tasks`]. Used by simulations, which have no threads and a non-blocking disk.
+    /// A task in [`TaskScope`]. Used by simulations, which have no threads and a non-blocking disk.
     Task,
 }

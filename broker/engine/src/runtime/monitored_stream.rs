@@ -29,17 +29,17 @@ const KEEPALIVE_PROBES: u32 = 3;
 /// How often to check on unacknowledged data, and how long the client may be unresponsive before the
 /// connection fails.
 #[derive(Debug, Clone, Copy)]
-struct LivenessConfig {
+struct TcpLivenessConfig {
     check_interval: Duration,
     timeout: Duration,
 }
 
-const DEFAULT_LIVENESS: LivenessConfig =
-    LivenessConfig { check_interval: Duration::from_secs(5), timeout: Duration::from_secs(20) };
+const DEFAULT_LIVENESS: TcpLivenessConfig =
+    TcpLivenessConfig { check_interval: Duration::from_secs(5), timeout: Duration::from_secs(20) };
 
 /// The kernel's delivery state for the data written to a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum SendState {
+enum TcpDeliveryState {
     /// The client's host has acknowledged all data.
     Acknowledged,
     /// Some data is in flight, or is waiting for the client's receive window to open.
@@ -49,16 +49,16 @@ enum SendState {
 }
 
 /// An accepted TCP connection that detects when the client's host becomes unreachable.
-pub(super) struct MonitoredStream {
+pub(super) struct LivenessCheckedStream {
     stream: TcpStream,
     /// The time since which there has been no evidence that the client's host is reachable. `None` if no data
     /// is awaiting acknowledgement.
     waiting_since: Option<Instant>,
     check_timer: Pin<Box<Sleep>>,
-    liveness: LivenessConfig,
+    liveness: TcpLivenessConfig,
 }
 
-impl MonitoredStream {
+impl LivenessCheckedStream {
     /// # Errors
     /// Returns the operating system's error if a socket option cannot be set.
     pub(super) fn new(stream: TcpStream) -> io::Result<Self> {
@@ -70,7 +70,7 @@ impl MonitoredStream {
         Ok(Self::with_liveness(stream, DEFAULT_LIVENESS))
     }
 
-    fn with_liveness(stream: TcpStream, liveness: LivenessConfig) -> Self {
+    fn with_liveness(stream: TcpStream, liveness: TcpLivenessConfig) -> Self {
         let check_timer = Box::pin(tokio::time::sleep(liveness.check_interval));
         Self { stream, waiting_since: None, check_timer, liveness }
     }
@@ -82,10 +82,12 @@ impl MonitoredStream {
         {
             let now = Instant::now();
             self.waiting_since = match send_state(&self.stream) {
-                SendState::Acknowledged => None,
-                SendState::Pending => Some(now),
-                SendState::Unresponsive if now.duration_since(since) < self.liveness.timeout => Some(since),
-                SendState::Unresponsive => {
+                TcpDeliveryState::Acknowledged => None,
+                TcpDeliveryState::Pending => Some(now),
+                TcpDeliveryState::Unresponsive if now.duration_since(since) < self.liveness.timeout => {
+                    Some(since)
+                }
+                TcpDeliveryState::Unresponsive => {
                     return Err(io::Error::new(io::ErrorKind::TimedOut, "the client's host is unreachable"));
                 }
             };
@@ -106,7 +108,7 @@ impl MonitoredStream {
     }
 }
 
-impl AsyncRead for MonitoredStream {
+impl AsyncRead for LivenessCheckedStream {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
         let before = buf.filled().len();
@@ -120,7 +122,7 @@ impl AsyncRead for MonitoredStream {
     }
 }
 
-impl AsyncWrite for MonitoredStream {
+impl AsyncWrite for LivenessCheckedStream {
     fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
         let this = self.get_mut();
         this.check_liveness(cx)?;
@@ -154,7 +156,7 @@ impl AsyncWrite for MonitoredStream {
     }
 }
 
-fn send_state(stream: &TcpStream) -> SendState {
+fn send_state(stream: &TcpStream) -> TcpDeliveryState {
     /// Values of `idiag_timer`: the retransmission timer and the zero-window probe timer.
     const RETRANSMIT_TIMER: u8 = 1;
     const ZERO_WINDOW_TIMER: u8 = 4;
@@ -162,10 +164,10 @@ fn send_state(stream: &TcpStream) -> SendState {
     const MIN_FAILED_ATTEMPTS: u8 = 2;
     let query = || query_tcp_timer(stream.local_addr()?, stream.peer_addr()?);
     match query() {
-        Ok((RETRANSMIT_TIMER | ZERO_WINDOW_TIMER, MIN_FAILED_ATTEMPTS..)) => SendState::Unresponsive,
-        Ok((RETRANSMIT_TIMER | ZERO_WINDOW_TIMER, _)) => SendState::Pending,
+        Ok((RETRANSMIT_TIMER | ZERO_WINDOW_TIMER, MIN_FAILED_ATTEMPTS..)) => TcpDeliveryState::Unresponsive,
+        Ok((RETRANSMIT_TIMER | ZERO_WINDOW_TIMER, _)) => TcpDeliveryState::Pending,
         // If `sock_diag` is unavailable, rely on TCP keepalive alone.
-        Ok(_) | Err(_) => SendState::Acknowledged,
+        Ok(_) | Err(_) => TcpDeliveryState::Acknowledged,
     }
 }
 
@@ -241,8 +243,10 @@ sys.stdin.read()
     /// than the socket buffers hold, starting with the slow client.
     #[tokio::test]
     async fn unreachable_client_times_out_but_slow_client_does_not() {
-        let liveness =
-            LivenessConfig { check_interval: Duration::from_millis(50), timeout: Duration::from_millis(700) };
+        let liveness = TcpLivenessConfig {
+            check_interval: Duration::from_millis(50),
+            timeout: Duration::from_millis(700),
+        };
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port().to_string();
         let mut clients = Vec::new();
@@ -250,7 +254,8 @@ sys.stdin.read()
             let mut python = Command::new("python3");
             python.args(["-c", CLIENT_SCRIPT, &port, kind]).stdin(Stdio::piped());
             let process = python.spawn().expect("python3 must be installed");
-            let mut stream = MonitoredStream::with_liveness(listener.accept().await.unwrap().0, liveness);
+            let mut stream =
+                LivenessCheckedStream::with_liveness(listener.accept().await.unwrap().0, liveness);
             let first_byte = stream.read_u8().await;
             if first_byte.is_err() && kind == "gone" {
                 eprintln!("skipped: attaching a socket filter requires root on this system");
@@ -265,7 +270,7 @@ sys.stdin.read()
             clients.push((process, stream));
         }
         let [(mut slow_process, mut slow), (mut gone_process, mut gone)] = clients.try_into().ok().unwrap();
-        let write_until_error = async |stream: &mut MonitoredStream| loop {
+        let write_until_error = async |stream: &mut LivenessCheckedStream| loop {
             if let Err(error) = stream.write_all(&[0; 1 << 16]).await {
                 return error.kind();
             }
@@ -276,7 +281,7 @@ sys.stdin.read()
             error_kind = write_until_error(&mut gone) => error_kind,
         };
         assert_eq!(error_kind, io::ErrorKind::TimedOut);
-        assert_eq!(send_state(&slow.stream), SendState::Pending);
+        assert_eq!(send_state(&slow.stream), TcpDeliveryState::Pending);
         for process in [&mut slow_process, &mut gone_process] {
             drop(process.stdin.take());
             process.wait().unwrap();
@@ -289,12 +294,12 @@ sys.stdin.read()
             // Some machines have no IPv6.
             let Ok(listener) = TcpListener::bind(address).await else { continue };
             let mut client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
-            let mut server = MonitoredStream::new(listener.accept().await.unwrap().0).unwrap();
+            let mut server = LivenessCheckedStream::new(listener.accept().await.unwrap().0).unwrap();
             server.write_all(b"hello").await.unwrap();
             client.read_exact(&mut [0; 5]).await.unwrap();
             let (local, peer) = (server.stream.local_addr().unwrap(), server.stream.peer_addr().unwrap());
             query_tcp_timer(local, peer).expect("sock_diag should find the connection");
-            while send_state(&server.stream) != SendState::Acknowledged {}
+            while send_state(&server.stream) != TcpDeliveryState::Acknowledged {}
         }
     }
 }

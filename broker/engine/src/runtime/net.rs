@@ -11,7 +11,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 
 use super::dns::DnsResolver;
-use super::monitored_stream::MonitoredStream;
+use super::monitored_stream::LivenessCheckedStream;
 
 /// The DNS resolver. It is shared by all brokers in the process, because they share the system resolver.
 static RESOLVER: LazyLock<DnsResolver> = LazyLock::new(DnsResolver::default);
@@ -99,7 +99,7 @@ impl Listener for TcpListener {
     fn accept(&self) -> BoxFuture<'_, io::Result<(BoxStream, SocketAddr)>> {
         async move {
             let (stream, peer_addr) = TcpListener::accept(self).await?;
-            Ok((Box::new(MonitoredStream::new(stream)?) as BoxStream, peer_addr))
+            Ok((Box::new(LivenessCheckedStream::new(stream)?) as BoxStream, peer_addr))
         }
         .boxed()
     }

@@ -8,32 +8,32 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use raft_store::{GroupReplica, LogPosition, Observer, Vote, WalEvent};
+use raft_store::{GroupReplicaId, LogPosition, Vote, WalEvent, WalEventObserver};
 use wire::ids::MemberId;
 
 /// An internal broker event. The events of one replica are reported in the order in which they occurred.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum ProbeEvent {
+pub enum InternalBrokerEvent {
     /// An event of the write-ahead log.
     Wal(WalEvent),
     /// A replica granted its vote to a candidate.
     Voted {
         /// The voter.
-        replica: GroupReplica,
+        replica: GroupReplicaId,
         /// The vote.
         vote: Vote,
     },
     /// A replica became leader.
     BecameLeader {
         /// The leader.
-        replica: GroupReplica,
+        replica: GroupReplicaId,
         /// The leader's term.
         term: u64,
     },
     /// A partition replica was opened from its local files.
     Opened {
         /// The replica.
-        replica: GroupReplica,
+        replica: GroupReplicaId,
         /// Last entry that the files contain.
         applied: Option<LogPosition>,
         /// The end offset of the replica's partition log.
@@ -42,14 +42,14 @@ pub enum ProbeEvent {
     /// A replica was not opened because its files have lost data. It must be rebuilt from its peers.
     DataLost {
         /// The replica.
-        replica: GroupReplica,
+        replica: GroupReplicaId,
         /// A description of the missing data.
         reason: String,
     },
     /// A batch is present in a replica's partition log.
     Stored {
         /// The replica.
-        replica: GroupReplica,
+        replica: GroupReplicaId,
         /// The batch's base offset.
         base: u64,
         /// The offset that follows the batch.
@@ -62,7 +62,7 @@ pub enum ProbeEvent {
     /// An entry was applied.
     Applied {
         /// The replica.
-        replica: GroupReplica,
+        replica: GroupReplicaId,
         /// The entry.
         position: LogPosition,
         /// The end offset of the partition log after the entry, or 0 for the metadata group.
@@ -71,21 +71,21 @@ pub enum ProbeEvent {
     /// A replica's high watermark changed.
     Watermark {
         /// The replica.
-        replica: GroupReplica,
+        replica: GroupReplicaId,
         /// The new high watermark.
         to: u64,
     },
     /// A replica started to replace its local files with a peer's snapshot.
     Installing {
         /// The replica.
-        replica: GroupReplica,
+        replica: GroupReplicaId,
         /// Last entry that the snapshot covers.
         last_included: Option<LogPosition>,
     },
     /// A replica finished installing a snapshot.
     Installed {
         /// The replica.
-        replica: GroupReplica,
+        replica: GroupReplicaId,
         /// Last entry that the snapshot covers.
         last_included: Option<LogPosition>,
         /// The end offset of the partition log, or 0 for the metadata group.
@@ -94,28 +94,28 @@ pub enum ProbeEvent {
     /// The metadata group found a snapshot among its files; it survives restarts without a checkpoint.
     SnapshotFound {
         /// The replica.
-        replica: GroupReplica,
+        replica: GroupReplicaId,
         /// Last entry that the snapshot covers.
         last_included: LogPosition,
     },
     /// A leader started a leadership transfer.
     TransferStarted {
         /// The leader.
-        replica: GroupReplica,
+        replica: GroupReplicaId,
         /// The target of the transfer.
         to: u64,
     },
     /// The old leader observed that the target replica has become leader.
     TransferDone {
         /// The old leader.
-        replica: GroupReplica,
+        replica: GroupReplicaId,
         /// The new leader.
         to: u64,
     },
     /// A leader reports its in-sync replica set (ISR).
     InSync {
         /// The leader.
-        replica: GroupReplica,
+        replica: GroupReplicaId,
         /// The leader's term.
         term: u64,
         /// The replicas, including the leader.
@@ -140,17 +140,17 @@ pub enum ProbeEvent {
     },
 }
 
-type Listener = dyn Fn(&ProbeEvent) + Send + Sync;
+type BrokerEventCallback = dyn Fn(&InternalBrokerEvent) + Send + Sync;
 
 /// A handle for reporting events to a broker's observer. By default there is no observer. Cheap to clone.
 ///
 /// The listener is called from the broker's tasks and threads. It must not call the broker.
 #[derive(Clone, Default)]
-pub struct Probe(Option<Arc<Listener>>);
+pub struct BrokerEventReporter(Option<Arc<BrokerEventCallback>>);
 
-impl Probe {
+impl BrokerEventReporter {
     /// A probe that passes every event to `listener`.
-    pub fn new(listener: impl Fn(&ProbeEvent) + Send + Sync + 'static) -> Self {
+    pub fn new(listener: impl Fn(&InternalBrokerEvent) + Send + Sync + 'static) -> Self {
         Self(Some(Arc::new(listener)))
     }
 
@@ -161,27 +161,29 @@ impl Probe {
     }
 
     /// Reports an event. The event is constructed only if the probe has a listener.
-    pub(crate) fn emit(&self, event: impl FnOnce() -> ProbeEvent) {
+    pub(crate) fn emit(&self, event: impl FnOnce() -> InternalBrokerEvent) {
         if let Some(listener) = &self.0 {
             listener(&event());
         }
     }
 
     /// Returns a WAL observer that forwards its events to this probe.
-    pub fn wal_observer(&self) -> Observer {
+    pub fn wal_observer(&self) -> WalEventObserver {
         match self.0.clone() {
-            Some(listener) => Observer::new(move |event| listener(&ProbeEvent::Wal(event.clone()))),
-            None => Observer::default(),
+            Some(listener) => {
+                WalEventObserver::new(move |event| listener(&InternalBrokerEvent::Wal(event.clone())))
+            }
+            None => WalEventObserver::default(),
         }
     }
 
     /// A probe that reports events of one replica.
-    pub(crate) fn for_replica(&self, group: u64, replica: u64) -> ReplicaProbe {
-        ReplicaProbe { probe: self.clone(), replica: GroupReplica { group, replica } }
+    pub(crate) fn for_replica(&self, group: u64, replica: u64) -> ReplicaEventReporter {
+        ReplicaEventReporter { probe: self.clone(), replica: GroupReplicaId { group, replica } }
     }
 }
 
-impl fmt::Debug for Probe {
+impl fmt::Debug for BrokerEventReporter {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(if self.is_enabled() { "Probe(listening)" } else { "Probe(disabled)" })
     }
@@ -189,19 +191,19 @@ impl fmt::Debug for Probe {
 
 /// A probe that adds the replica to each event. Cheap to clone.
 #[derive(Debug, Clone)]
-pub(crate) struct ReplicaProbe {
-    probe: Probe,
-    replica: GroupReplica,
+pub(crate) struct ReplicaEventReporter {
+    probe: BrokerEventReporter,
+    replica: GroupReplicaId,
 }
 
-impl ReplicaProbe {
-    /// See [`Probe::is_enabled`].
+impl ReplicaEventReporter {
+    /// See [`BrokerEventReporter::is_enabled`].
     pub(crate) fn is_enabled(&self) -> bool {
         self.probe.is_enabled()
     }
 
-    /// Like [`Probe::emit`], but passes this probe's replica to `event`.
-    pub(crate) fn emit(&self, event: impl FnOnce(GroupReplica) -> ProbeEvent) {
+    /// Like [`BrokerEventReporter::emit`], but passes this probe's replica to `event`.
+    pub(crate) fn emit(&self, event: impl FnOnce(GroupReplicaId) -> InternalBrokerEvent) {
         self.probe.emit(|| event(self.replica));
     }
 }
@@ -214,14 +216,17 @@ mod tests {
 
     #[test]
     fn event_is_constructed_only_if_probe_has_listener() {
-        Probe::default().for_replica(1, 2).emit(|_| unreachable!("the probe has no listener"));
-        let events: Arc<Mutex<Vec<ProbeEvent>>> = Arc::default();
+        BrokerEventReporter::default().for_replica(1, 2).emit(|_| unreachable!("the probe has no listener"));
+        let events: Arc<Mutex<Vec<InternalBrokerEvent>>> = Arc::default();
         let sink = events.clone();
-        let probe = Probe::new(move |event| sink.lock().unwrap().push(event.clone()));
+        let probe = BrokerEventReporter::new(move |event| sink.lock().unwrap().push(event.clone()));
         probe
             .for_replica(1, 2)
-            .emit(|group_replica| ProbeEvent::BecameLeader { replica: group_replica, term: 3 });
-        let group_replica = GroupReplica { group: 1, replica: 2 };
-        assert_eq!(*events.lock().unwrap(), [ProbeEvent::BecameLeader { replica: group_replica, term: 3 }]);
+            .emit(|group_replica| InternalBrokerEvent::BecameLeader { replica: group_replica, term: 3 });
+        let group_replica = GroupReplicaId { group: 1, replica: 2 };
+        assert_eq!(
+            *events.lock().unwrap(),
+            [InternalBrokerEvent::BecameLeader { replica: group_replica, term: 3 }]
+        );
     }
 }

@@ -15,10 +15,10 @@ use rand::SeedableRng;
 use rand::rngs::{SmallRng, SysRng};
 use tokio::task::JoinHandle;
 
-use super::Tasks;
+use super::TaskScope;
 use super::tasks::panic_message;
 
-/// The runtime that every Raft group runs on. Channels are tokio's; tasks belong to the [`Tasks`] scope in
+/// The runtime that every Raft group runs on. Channels are tokio's; tasks belong to the [`TaskScope`] scope in
 /// which the group was opened; random numbers come from this thread's seeded stream.
 #[derive(Debug)]
 pub struct RaftRuntime(TokioRuntime);
@@ -35,9 +35,9 @@ pub enum RaftTaskError {
 }
 
 /// Handle of a task that openraft spawned.
-pub struct RaftTask<T>(JoinHandle<Result<T, String>>);
+pub struct RaftTaskHandle<T>(JoinHandle<Result<T, String>>);
 
-impl<T> Future for RaftTask<T> {
+impl<T> Future for RaftTaskHandle<T> {
     type Output = Result<T, RaftTaskError>;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
@@ -50,7 +50,7 @@ impl<T> Future for RaftTask<T> {
     }
 }
 
-impl<T> fmt::Debug for RaftTask<T> {
+impl<T> fmt::Debug for RaftTaskHandle<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("RaftTask")
     }
@@ -71,7 +71,7 @@ pub fn set_raft_seed(seed: u64) {
 
 impl AsyncRuntime for RaftRuntime {
     type JoinError = RaftTaskError;
-    type JoinHandle<T: OptionalSend + 'static> = RaftTask<T>;
+    type JoinHandle<T: OptionalSend + 'static> = RaftTaskHandle<T>;
     type Sleep = tokio::time::Sleep;
     type Instant = <TokioRuntime as AsyncRuntime>::Instant;
     type TimeoutError = tokio::time::error::Elapsed;
@@ -87,7 +87,7 @@ impl AsyncRuntime for RaftRuntime {
         T: Future + OptionalSend + 'static,
         T::Output: OptionalSend + 'static,
     {
-        RaftTask(match Tasks::current() {
+        RaftTaskHandle(match TaskScope::current() {
             Some(owner) => owner.spawn_owned("raft", future),
             // No current scope: happens only in openraft's own test suites.
             None => TokioRuntime::spawn(async move { Ok(future.await) }),

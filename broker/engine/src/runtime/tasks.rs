@@ -14,28 +14,28 @@ use tokio::sync::Notify;
 use tokio::task::{AbortHandle, JoinHandle};
 use tokio_util::sync::CancellationToken;
 
-use super::Fatal;
+use super::FatalShutdown;
 
 tokio::task_local! {
     /// The scope of the running task; tasks that openraft spawns inherit it.
-    static OWNER: Tasks;
+    static OWNER: TaskScope;
 }
 
 /// A scope of tasks; scopes form a tree. Cheap to clone; clones are the same scope.
 ///
-/// A panic in any task triggers [`Fatal`], because a stopped replica can be repaired, whereas a corrupt one
+/// A panic in any task triggers [`FatalShutdown`], because a stopped replica can be repaired, whereas a corrupt one
 /// would spread its errors.
 #[derive(Clone)]
-pub struct Tasks(Arc<Scope>);
+pub struct TaskScope(Arc<TaskScopeState>);
 
-struct Scope {
+struct TaskScopeState {
     name: &'static str,
     token: CancellationToken,
-    fatal: Fatal,
+    fatal: FatalShutdown,
     live: Mutex<LiveTasks>,
     /// Notified when the last live task of this scope ends.
     idle: Notify,
-    children: Mutex<Vec<Weak<Scope>>>,
+    children: Mutex<Vec<Weak<TaskScopeState>>>,
 }
 
 #[derive(Default)]
@@ -47,12 +47,12 @@ struct LiveTasks {
 }
 
 /// Removes a task from its scope's list of live tasks when the task completes, is aborted or panics.
-struct TaskGuard {
-    scope: Arc<Scope>,
+struct TaskRegistrationGuard {
+    scope: Arc<TaskScopeState>,
     id: u64,
 }
 
-impl Drop for TaskGuard {
+impl Drop for TaskRegistrationGuard {
     fn drop(&mut self) {
         let mut live = locked(&self.scope.live);
         live.tasks.remove(&self.id);
@@ -62,7 +62,7 @@ impl Drop for TaskGuard {
     }
 }
 
-impl Scope {
+impl TaskScopeState {
     fn register_task(&self) -> u64 {
         let mut live = locked(&self.live);
         let id = live.next_id;
@@ -71,7 +71,7 @@ impl Scope {
         id
     }
 
-    fn new(name: &'static str, token: CancellationToken, fatal: Fatal) -> Arc<Self> {
+    fn new(name: &'static str, token: CancellationToken, fatal: FatalShutdown) -> Arc<Self> {
         Arc::new(Self {
             name,
             token,
@@ -83,17 +83,17 @@ impl Scope {
     }
 }
 
-impl Tasks {
+impl TaskScope {
     /// The root scope of a broker.
     #[must_use]
-    pub fn root(fatal: Fatal) -> Self {
-        Self(Scope::new("root", CancellationToken::new(), fatal))
+    pub fn root(fatal: FatalShutdown) -> Self {
+        Self(TaskScopeState::new("root", CancellationToken::new(), fatal))
     }
 
     /// Creates a child scope. It can be cancelled on its own, and is also cancelled with its parent.
     #[must_use]
     pub fn child(&self, name: &'static str) -> Self {
-        let scope = Scope::new(name, self.0.token.child_token(), self.0.fatal.clone());
+        let scope = TaskScopeState::new(name, self.0.token.child_token(), self.0.fatal.clone());
         let mut children = locked(&self.0.children);
         children.retain(|child| child.strong_count() > 0);
         children.push(Arc::downgrade(&scope));
@@ -134,7 +134,7 @@ impl Tasks {
         drop(self.spawn_owned(name, task));
     }
 
-    /// Like [`Tasks::spawn`], for a task with a result; `Err` holds the panic's message.
+    /// Like [`TaskScope::spawn`], for a task with a result; `Err` holds the panic's message.
     pub(super) fn spawn_owned<T: Send + 'static>(
         &self,
         name: &'static str,
@@ -153,7 +153,7 @@ impl Tasks {
         // entry. The lock is not held during the spawn: a runtime that is shutting down drops the task
         // immediately, and the task's guard takes the lock.
         let id = self.0.register_task();
-        let guard = TaskGuard { scope: self.0.clone(), id };
+        let guard = TaskRegistrationGuard { scope: self.0.clone(), id };
         let fatal = self.0.fatal.clone();
         let guarded = async move {
             let _guard = guard;
@@ -214,7 +214,7 @@ impl Tasks {
         }
     }
 
-    fn descendants(&self) -> Vec<Arc<Scope>> {
+    fn descendants(&self) -> Vec<Arc<TaskScopeState>> {
         let mut scopes = vec![self.0.clone()];
         let mut next = 0;
         while let Some(scope) = scopes.get(next).cloned() {
@@ -227,13 +227,13 @@ impl Tasks {
     }
 }
 
-impl std::fmt::Debug for Tasks {
+impl std::fmt::Debug for TaskScope {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "Tasks({}, {} alive)", self.0.name, self.len())
     }
 }
 
-async fn wait_idle(scope: &Scope) {
+async fn wait_idle(scope: &TaskScopeState) {
     loop {
         let notified = scope.idle.notified();
         if locked(&scope.live).tasks.is_empty() {
@@ -261,11 +261,11 @@ pub(super) fn panic_message(panic: &(dyn Any + Send)) -> String {
 mod tests {
     use std::time::Duration;
 
-    use super::{Fatal, Tasks};
+    use super::{FatalShutdown, TaskScope};
 
     #[tokio::test]
     async fn shutdown_waits_for_tasks_that_honor_cancellation() {
-        let tasks = Tasks::root(Fatal::new());
+        let tasks = TaskScope::root(FatalShutdown::new());
         let child = tasks.child("child");
         let token = child.token();
         child.spawn("loop", 0, async move { token.cancelled().await });
@@ -276,7 +276,7 @@ mod tests {
 
     #[tokio::test]
     async fn shutdown_aborts_a_task_that_ignores_the_token() {
-        let tasks = Tasks::root(Fatal::new());
+        let tasks = TaskScope::root(FatalShutdown::new());
         tasks.spawn("deaf", 0, std::future::pending());
         assert!(!tasks.shutdown(Duration::from_millis(10)).await);
         super::wait_idle(&tasks.0).await;
@@ -285,8 +285,8 @@ mod tests {
 
     #[tokio::test]
     async fn panic_stops_broker_and_reports_task_name() {
-        let fatal = Fatal::new();
-        let tasks = Tasks::root(fatal.clone());
+        let fatal = FatalShutdown::new();
+        let tasks = TaskScope::root(fatal.clone());
         tasks.spawn("bad", 0, async { panic!("boom") });
         assert_eq!(fatal.stopped().await, "task bad panicked: boom");
     }
@@ -294,14 +294,14 @@ mod tests {
     #[test]
     fn spawn_during_runtime_shutdown_does_not_deadlock() {
         // Spawns a task when it is dropped, which happens while the runtime shuts down.
-        struct SpawnsInDrop(Tasks);
+        struct SpawnsInDrop(TaskScope);
         impl Drop for SpawnsInDrop {
             fn drop(&mut self) {
                 self.0.spawn("late", 0, std::future::pending());
             }
         }
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).build().unwrap();
-        let tasks = Tasks::root(Fatal::new());
+        let tasks = TaskScope::root(FatalShutdown::new());
         let guard = SpawnsInDrop(tasks.clone());
         let enter_guard = runtime.enter();
         tasks.spawn("early", 0, async move {
@@ -315,7 +315,7 @@ mod tests {
 
     #[tokio::test]
     async fn task_spawned_after_kill_never_runs() {
-        let tasks = Tasks::root(Fatal::new());
+        let tasks = TaskScope::root(FatalShutdown::new());
         tasks.kill();
         let (sender, mut receiver) = tokio::sync::oneshot::channel::<()>();
         tasks.spawn("late", 0, async move {

@@ -53,7 +53,7 @@ pub enum TlsMode {
 
 /// The field of a client certificate that provides the user name.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub enum UserNameSource {
+pub enum CertUserNameField {
     /// The subject's common name.
     #[default]
     CommonName,
@@ -67,7 +67,7 @@ pub enum UserNameSource {
 
 /// The contents of the PEM files with certificates and private keys.
 #[derive(Clone, PartialEq, Eq)]
-pub struct TlsFiles {
+pub struct TlsPemContents {
     /// The broker's certificate, followed by any intermediate certificates.
     pub certificate: Vec<u8>,
     /// The private key for `certificate`.
@@ -78,7 +78,7 @@ pub struct TlsFiles {
     pub for_clients: Option<(Vec<u8>, Vec<u8>)>,
 }
 
-impl fmt::Debug for TlsFiles {
+impl fmt::Debug for TlsPemContents {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("TlsFiles")
     }
@@ -86,7 +86,7 @@ impl fmt::Debug for TlsFiles {
 
 /// An error loading the TLS certificates.
 #[derive(Debug, thiserror::Error)]
-pub enum TlsError {
+pub enum TlsCertLoadError {
     /// A file is not valid PEM, or does not have the expected content.
     #[error("{0}")]
     File(&'static str),
@@ -96,7 +96,7 @@ pub enum TlsError {
 }
 
 /// The rustls configurations built from one set of certificates.
-struct TlsConfigs {
+struct RustlsConfigSet {
     client_listener: ServerConfig,
     peer_listener: ServerConfig,
     peer_connector: Arc<ClientConfig>,
@@ -106,13 +106,13 @@ struct TlsConfigs {
 }
 
 /// The broker's TLS mode and its reloadable certificates.
-pub struct Tls {
+pub struct BrokerTlsContext {
     mode: TlsMode,
-    user_from: UserNameSource,
-    configs: ArcSwap<TlsConfigs>,
+    user_from: CertUserNameField,
+    configs: ArcSwap<RustlsConfigSet>,
 }
 
-impl fmt::Debug for Tls {
+impl fmt::Debug for BrokerTlsContext {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Tls({:?})", self.mode)
     }
@@ -131,9 +131,9 @@ pub struct AcceptedConnection {
 fn parse_certificates(
     pem: &[u8],
     error_message: &'static str,
-) -> Result<Vec<CertificateDer<'static>>, TlsError> {
+) -> Result<Vec<CertificateDer<'static>>, TlsCertLoadError> {
     let parsed = CertificateDer::pem_slice_iter(pem).collect::<Result<Vec<_>, _>>();
-    parsed.ok().filter(|parsed| !parsed.is_empty()).ok_or(TlsError::File(error_message))
+    parsed.ok().filter(|parsed| !parsed.is_empty()).ok_or(TlsCertLoadError::File(error_message))
 }
 
 /// A certificate chain and its private key.
@@ -155,25 +155,28 @@ fn allows_client_auth(certificate: &CertificateDer<'_>) -> bool {
     usage.is_none_or(|usage| usage.value.any || usage.value.client_auth)
 }
 
-impl TlsFiles {
+impl TlsPemContents {
     /// Returns the certificate chain and key that this broker presents to other brokers.
-    fn broker_identity(&self) -> Result<ChainAndKey, TlsError> {
+    fn broker_identity(&self) -> Result<ChainAndKey, TlsCertLoadError> {
         let chain = parse_certificates(&self.certificate, "tls.cert does not contain a PEM certificate")?;
         let key = PrivateKeyDer::from_pem_slice(&self.key);
-        Ok((chain, key.map_err(|_| TlsError::File("tls.key does not contain a PEM private key"))?))
+        Ok((chain, key.map_err(|_| TlsCertLoadError::File("tls.key does not contain a PEM private key"))?))
     }
 
     /// Returns the certificate chain and key that this broker presents to clients.
-    fn client_facing_identity(&self) -> Result<ChainAndKey, TlsError> {
+    fn client_facing_identity(&self) -> Result<ChainAndKey, TlsCertLoadError> {
         let Some((certificate, key)) = &self.for_clients else { return self.broker_identity() };
         let chain = parse_certificates(certificate, "tls.clients_cert does not contain a PEM certificate")?;
         let key = PrivateKeyDer::from_pem_slice(key);
-        Ok((chain, key.map_err(|_| TlsError::File("tls.clients_key does not contain a PEM private key"))?))
+        Ok((
+            chain,
+            key.map_err(|_| TlsCertLoadError::File("tls.clients_key does not contain a PEM private key"))?,
+        ))
     }
 }
 
-impl TlsConfigs {
-    fn new(files: &TlsFiles) -> Result<Self, TlsError> {
+impl RustlsConfigSet {
+    fn new(files: &TlsPemContents) -> Result<Self, TlsCertLoadError> {
         let provider = Arc::new(default_provider());
         let (chain, key) = files.broker_identity()?;
         let client_facing = files.client_facing_identity()?;
@@ -183,8 +186,8 @@ impl TlsConfigs {
         }
         let roots = Arc::new(roots);
         let verifier = || WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone());
-        let invalid_ca = |_| TlsError::File("tls.ca cannot be used to verify certificates");
-        let server = |verifier, (chain, key): ChainAndKey| -> Result<ServerConfig, TlsError> {
+        let invalid_ca = |_| TlsCertLoadError::File("tls.ca cannot be used to verify certificates");
+        let server = |verifier, (chain, key): ChainAndKey| -> Result<ServerConfig, TlsCertLoadError> {
             Ok(ServerConfig::builder_with_provider(provider.clone())
                 .with_safe_default_protocol_versions()?
                 .with_client_cert_verifier(verifier)
@@ -223,21 +226,25 @@ impl TlsConfigs {
     }
 }
 
-impl Tls {
+impl BrokerTlsContext {
     /// Creates the TLS state from the given certificates.
     ///
     /// # Errors
-    /// Returns [`TlsError`] if the certificates or keys are invalid.
-    pub fn new(mode: TlsMode, user_from: UserNameSource, files: &TlsFiles) -> Result<Self, TlsError> {
-        Ok(Self { mode, user_from, configs: ArcSwap::from_pointee(TlsConfigs::new(files)?) })
+    /// Returns [`TlsCertLoadError`] if the certificates or keys are invalid.
+    pub fn new(
+        mode: TlsMode,
+        user_from: CertUserNameField,
+        files: &TlsPemContents,
+    ) -> Result<Self, TlsCertLoadError> {
+        Ok(Self { mode, user_from, configs: ArcSwap::from_pointee(RustlsConfigSet::new(files)?) })
     }
 
     /// Replaces the certificates for new connections.
     ///
     /// # Errors
-    /// Returns [`TlsError`] if the certificates or keys are invalid. The previous ones then remain in use.
-    pub fn reload(&self, files: &TlsFiles) -> Result<(), TlsError> {
-        self.configs.store(Arc::new(TlsConfigs::new(files)?));
+    /// Returns [`TlsCertLoadError`] if the certificates or keys are invalid. The previous ones then remain in use.
+    pub fn reload(&self, files: &TlsPemContents) -> Result<(), TlsCertLoadError> {
+        self.configs.store(Arc::new(RustlsConfigSet::new(files)?));
         Ok(())
     }
 
@@ -327,20 +334,20 @@ fn certificate_expiry_ms(certificate: &CertificateDer<'_>) -> Option<i64> {
     Some(certificate.validity().not_after.timestamp().saturating_mul(1_000))
 }
 
-fn certificate_user(certificate: &CertificateDer<'_>, from: UserNameSource) -> Option<Arc<str>> {
+fn certificate_user(certificate: &CertificateDer<'_>, from: CertUserNameField) -> Option<Arc<str>> {
     use x509_parser::prelude::{FromDer as _, GeneralName, X509Certificate};
     let (_, certificate) = X509Certificate::from_der(certificate).ok()?;
     let names = certificate.subject_alternative_name().ok().flatten();
     let names = names.map(|names| names.value.general_names.as_slice()).unwrap_or_default();
     let user = match from {
-        UserNameSource::Disabled => None,
-        UserNameSource::CommonName => {
+        CertUserNameField::Disabled => None,
+        CertUserNameField::CommonName => {
             certificate.subject().iter_common_name().next().and_then(|name| name.as_str().ok())
         }
-        UserNameSource::Dns => names
+        CertUserNameField::Dns => names
             .iter()
             .find_map(|name| if let GeneralName::DNSName(name) = name { Some(*name) } else { None }),
-        UserNameSource::Email => names
+        CertUserNameField::Email => names
             .iter()
             .find_map(|name| if let GeneralName::RFC822Name(name) = name { Some(*name) } else { None }),
     };
@@ -416,24 +423,24 @@ impl ServerCertVerifier for BrokerCertVerifier {
 }
 
 /// The inter-broker network, which wraps every stream in TLS.
-pub struct PeerNet {
+pub struct TlsPeerNetwork {
     net: Arc<dyn Net>,
-    tls: Arc<Tls>,
+    tls: Arc<BrokerTlsContext>,
 }
 
-impl PeerNet {
+impl TlsPeerNetwork {
     /// Wraps `net` in TLS.
     #[must_use]
-    pub fn new(net: Arc<dyn Net>, tls: Arc<Tls>) -> Self {
+    pub fn new(net: Arc<dyn Net>, tls: Arc<BrokerTlsContext>) -> Self {
         Self { net, tls }
     }
 }
 
-impl Net for PeerNet {
+impl Net for TlsPeerNetwork {
     fn listen(&self, addr: SocketAddr) -> BoxFuture<'_, io::Result<Box<dyn Listener>>> {
         async move {
             let inner = self.net.listen(addr).await?;
-            Ok(Box::new(PeerListener { inner, tls: self.tls.clone() }) as Box<dyn Listener>)
+            Ok(Box::new(TlsPeerListener { inner, tls: self.tls.clone() }) as Box<dyn Listener>)
         }
         .boxed()
     }
@@ -464,12 +471,12 @@ impl Net for PeerNet {
     }
 }
 
-struct PeerListener {
+struct TlsPeerListener {
     inner: Box<dyn Listener>,
-    tls: Arc<Tls>,
+    tls: Arc<BrokerTlsContext>,
 }
 
-impl Listener for PeerListener {
+impl Listener for TlsPeerListener {
     fn accept(&self) -> BoxFuture<'_, io::Result<(BoxStream, SocketAddr)>> {
         async move {
             let (stream, from) = self.inner.accept().await?;

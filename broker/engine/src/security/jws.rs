@@ -10,7 +10,7 @@ use serde_json::Value;
 /// A public JSON Web Key. The fields that are present depend on the key type.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(default)]
-pub(super) struct PublicKey {
+pub(super) struct PublicJwk {
     #[serde(rename = "kid")]
     pub(super) id: Option<String>,
     #[serde(rename = "kty")]
@@ -27,13 +27,13 @@ pub(super) struct PublicKey {
 
 /// Parses the signing keys in a JWKS document. Keys that cannot be parsed are skipped, so that the others
 /// remain usable.
-pub(super) fn parse_jwks(text: &str) -> Result<Vec<PublicKey>, serde_json::Error> {
+pub(super) fn parse_jwks(text: &str) -> Result<Vec<PublicJwk>, serde_json::Error> {
     #[derive(Deserialize)]
     struct JwksDocument {
         keys: Vec<Value>,
     }
     let document: JwksDocument = serde_json::from_str(text)?;
-    let parsed = document.keys.into_iter().filter_map(|key| serde_json::from_value::<PublicKey>(key).ok());
+    let parsed = document.keys.into_iter().filter_map(|key| serde_json::from_value::<PublicJwk>(key).ok());
     Ok(parsed.filter(|key| key.purpose.as_deref().is_none_or(|purpose| purpose == "sig")).collect())
 }
 
@@ -58,7 +58,7 @@ fn ecdsa_parameters(algorithm: &str) -> Option<(&'static str, &'static EcdsaVeri
     })
 }
 
-impl PublicKey {
+impl PublicJwk {
     /// True if `signature` is valid for this key. The algorithm comes from the untrusted token, so it must
     /// match the key type. This prevents using the public key as an HMAC secret.
     pub(super) fn verify(&self, algorithm: &str, message: &[u8], signature: &[u8]) -> bool {
@@ -91,7 +91,7 @@ mod tests {
 
     use super::*;
 
-    fn parse_key(jwk: Value) -> PublicKey {
+    fn parse_key(jwk: Value) -> PublicJwk {
         parse_jwks(&json!({ "keys": [{ "kty": 7 }, { "kty": "new" }, jwk] }).to_string())
             .unwrap()
             .pop()

@@ -15,6 +15,6 @@ pub use oidc::{OidcIssuer, OidcIssuerConfig, TokenError, TokenIdentity, looks_li
 pub use quota::{Quota, QuotaKind, QuotaMetric, Quotas, TokenBucket};
 pub use store::{
     API_KEY_PREFIX, ApiKey, PER_USER_KEYS_PATH, RevokedSession, SESSION_PREFIX, SESSION_TTL_MS,
-    SIGNING_KEY_PATH, SecurityEntry, SecurityState, SigningKey, User, acl_id, acl_path, api_key_path,
+    SIGNING_KEY_PATH, SecurityEntry, SecurityState, SessionSigningKey, User, acl_id, acl_path, api_key_path,
     diff_entries, key_digest, quota_path, revocation_cutoff_id, revoked_session_path, session_id, user_path,
 };

@@ -8,7 +8,7 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use super::acl::{ADMIN_ROLE, ROLE_PREFIX, is_valid_user_name};
-use super::jws::{PublicKey, parse_jwks};
+use super::jws::{PublicJwk, parse_jwks};
 
 /// Allowed clock skew between the issuer and the brokers, in seconds.
 const MAX_CLOCK_SKEW_S: i64 = 60;
@@ -36,7 +36,7 @@ pub struct OidcIssuerConfig {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OidcIssuer {
     config: OidcIssuerConfig,
-    keys: Vec<PublicKey>,
+    keys: Vec<PublicJwk>,
 }
 
 /// The identity extracted from a valid token.
@@ -135,7 +135,7 @@ impl OidcIssuer {
         Ok(TokenIdentity { user: user.to_owned(), roles: self.roles(&claims), expires_ms })
     }
 
-    fn find_key(&self, id: Option<&str>) -> Result<&PublicKey, TokenError> {
+    fn find_key(&self, id: Option<&str>) -> Result<&PublicJwk, TokenError> {
         match (id, self.keys.as_slice()) {
             (Some(id), keys) => {
                 keys.iter().find(|key| key.id.as_deref() == Some(id)).ok_or(TokenError::UnknownKey)
@@ -245,24 +245,24 @@ mod tests {
 
     const NOW_MS: i64 = 1_800_000_000_000;
 
-    struct Signer {
+    struct TestJwtSigner {
         key: EncodingKey,
         jwk: Value,
     }
 
-    fn signer(id: &str) -> Signer {
+    fn signer(id: &str) -> TestJwtSigner {
         let pair = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let key = EncodingKey::from_ec_der(&pair.serialize_der());
         let mut jwk = serde_json::to_value(Jwk::from_encoding_key(&key, Algorithm::ES256).unwrap()).unwrap();
         jwk["kid"] = json!(id);
-        Signer { key, jwk }
+        TestJwtSigner { key, jwk }
     }
 
-    fn issuer(signers: &[&Signer]) -> OidcIssuer {
+    fn issuer(signers: &[&TestJwtSigner]) -> OidcIssuer {
         issuer_with(signers, |_| {})
     }
 
-    fn issuer_with(signers: &[&Signer], change: impl Fn(&mut OidcIssuerConfig)) -> OidcIssuer {
+    fn issuer_with(signers: &[&TestJwtSigner], change: impl Fn(&mut OidcIssuerConfig)) -> OidcIssuer {
         let keys: Vec<&Value> = signers.iter().map(|signer| &signer.jwk).collect();
         let mut config = OidcIssuerConfig {
             issuer: "https://login.example".into(),
@@ -283,7 +283,7 @@ mod tests {
         })
     }
 
-    fn sign_token(signer: &Signer, id: &str, claims: &Value) -> String {
+    fn sign_token(signer: &TestJwtSigner, id: &str, claims: &Value) -> String {
         let header = Header { kid: Some(id.into()), ..Header::new(Algorithm::ES256) };
         encode(&header, claims, &signer.key).unwrap()
     }

@@ -75,15 +75,15 @@ pub struct RevokedSession {
 /// The cluster-wide HMAC key that signs session tokens, so that any broker can verify a token issued by
 /// another.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SigningKey(String);
+pub struct SessionSigningKey(String);
 
-impl fmt::Debug for SigningKey {
+impl fmt::Debug for SessionSigningKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("SigningKey")
     }
 }
 
-impl SigningKey {
+impl SessionSigningKey {
     /// Creates a key from random bytes.
     #[must_use]
     pub fn new(random: [u8; 32]) -> Self {
@@ -132,7 +132,7 @@ pub enum SecurityEntry {
     Key(ApiKey),
     /// The session signing key, stored at `seal`.
     #[serde(rename = "seal")]
-    SigningKey(SigningKey),
+    SessionSigningKey(SessionSigningKey),
     /// A quota, stored at `quota/KIND/NAME`.
     Quota(Quota),
     /// A revoked session, stored at `ended/ID`.
@@ -212,30 +212,30 @@ pub fn key_digest(key: &str) -> String {
 }
 
 /// A copy-on-write map by name. Unchanged values are shared between copies.
-type SharedMap<T> = Arc<BTreeMap<String, Arc<T>>>;
+type CopyOnWriteNameMap<T> = Arc<BTreeMap<String, Arc<T>>>;
 
 /// The parsed security state of the cluster.
 #[derive(Debug, Clone, Default)]
 pub struct SecurityState {
     /// Users by name.
-    pub users: SharedMap<User>,
+    pub users: CopyOnWriteNameMap<User>,
     /// ACLs by ID.
-    pub acls: SharedMap<AclRule>,
+    pub acls: CopyOnWriteNameMap<AclRule>,
     /// API keys by ID.
-    pub api_keys: SharedMap<ApiKey>,
+    pub api_keys: CopyOnWriteNameMap<ApiKey>,
     /// Revoked sessions by ID.
-    pub revoked_sessions: SharedMap<RevokedSession>,
+    pub revoked_sessions: CopyOnWriteNameMap<RevokedSession>,
     /// The time since which idempotency keys are scoped per user, as Unix time in milliseconds. Set only on
     /// clusters that were upgraded to per-user keys.
     pub per_user_keys_since_ms: Option<i64>,
     /// The session signing key. It exists as soon as there is a user.
-    pub signing_key: Option<SigningKey>,
+    pub signing_key: Option<SessionSigningKey>,
     /// The ACLs, indexed for authorization.
     pub acl_index: AclIndex,
     /// All quotas.
     pub quotas: Quotas,
     /// The roles of each user, prefixed with `role:`.
-    pub roles: SharedMap<Vec<String>>,
+    pub roles: CopyOnWriteNameMap<Vec<String>>,
 }
 
 /// Compares two sets of raw entries. Returns each changed path with its new text, or `None` if it was
@@ -258,11 +258,11 @@ pub fn diff_entries<'t>(
     changes
 }
 
-fn set<T>(all: &mut SharedMap<T>, id: &str, value: T) {
+fn set<T>(all: &mut CopyOnWriteNameMap<T>, id: &str, value: T) {
     Arc::make_mut(all).insert(id.to_owned(), Arc::new(value));
 }
 
-fn unset<T>(all: &mut SharedMap<T>, id: &str) -> Option<Arc<T>> {
+fn unset<T>(all: &mut CopyOnWriteNameMap<T>, id: &str) -> Option<Arc<T>> {
     if all.contains_key(id) { Arc::make_mut(all).remove(id) } else { None }
 }
 
@@ -313,7 +313,7 @@ impl SecurityState {
                 }
                 Ok(SecurityEntry::Key(key)) => set(&mut state.api_keys, id, key),
                 Ok(SecurityEntry::Revoked(revoked)) => set(&mut state.revoked_sessions, id, revoked),
-                Ok(SecurityEntry::SigningKey(signing_key)) => state.signing_key = Some(signing_key),
+                Ok(SecurityEntry::SessionSigningKey(signing_key)) => state.signing_key = Some(signing_key),
                 Ok(SecurityEntry::PerUserKeysSince(since_ms)) => {
                     state.per_user_keys_since_ms = Some(since_ms)
                 }
@@ -358,10 +358,10 @@ mod tests {
 
     #[test]
     fn session_token_verifies_only_with_same_key_and_unmodified() {
-        let signing_key = SigningKey::new([7; 32]);
+        let signing_key = SessionSigningKey::new([7; 32]);
         let session = signing_key.issue_session("alice.b", 0xab, 99);
         assert_eq!(signing_key.verify_session(&session), Some(("alice.b".into(), 0xab, 99)));
-        assert_eq!(SigningKey::new([8; 32]).verify_session(&session), None);
+        assert_eq!(SessionSigningKey::new([8; 32]).verify_session(&session), None);
         for index in SESSION_PREFIX.len()..session.len() {
             let mut tampered = session.clone().into_bytes();
             tampered[index] = if tampered[index] == b'x' { b'y' } else { b'x' };

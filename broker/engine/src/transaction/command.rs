@@ -8,8 +8,8 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::{GroupId, ProducerId, TopicIdPartition};
 
-use super::owner::ProducerOwner;
-use crate::group::{CommitOffset, Committer, RejectedOffset};
+use super::owner::ProducerOwnerHash;
+use crate::group::{CommitterIdentity, PartitionOffsetCommit, RejectedOffset};
 
 /// The producer ID and epoch that a producer writes with.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -68,11 +68,11 @@ pub enum TransactionCommand {
         group: GroupId,
         /// The member that read the records. If `None`, the producer named no member and membership is not
         /// checked.
-        member: Option<Committer>,
+        member: Option<CommitterIdentity>,
         /// True if the member must still own the partitions when the transaction commits.
         requires_ownership: bool,
         /// The offsets to add. Each is accepted or rejected individually.
-        offsets: Vec<CommitOffset>,
+        offsets: Vec<PartitionOffsetCommit>,
         /// Cluster time, as Unix time in milliseconds.
         time_ms: i64,
     },
@@ -110,7 +110,7 @@ pub enum TransactionCommand {
     /// evicts by owner. Requires feature level 12.
     InitProducerWithOwner {
         /// The user who sent the request; `None` for an anonymous client.
-        owner: Option<ProducerOwner>,
+        owner: Option<ProducerOwnerHash>,
         /// The producer's previous identity, if it resumes after an error.
         previous: Option<ProducerIdentity>,
         /// The transaction timeout.

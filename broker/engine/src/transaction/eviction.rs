@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use super::owner::ProducerOwner;
+use super::owner::ProducerOwnerHash;
 use super::transaction_metadata::{TransactionMetadata, TxnState};
 
 /// Ids that have been idle for this long are evicted first. Kafka expires them after the same time.
@@ -21,7 +21,7 @@ pub(super) fn select_victims<'a>(
     let mut groups: BTreeMap<_, Vec<_>> = BTreeMap::new();
     for (id, entry) in entries {
         let is_idle = entry.state == TxnState::Idle;
-        let key = (ProducerOwner::from_producer(entry.producer.id), entry.last_ended != 0 || !is_idle);
+        let key = (ProducerOwnerHash::from_producer(entry.producer.id), entry.last_ended != 0 || !is_idle);
         groups.entry(key).or_default().push((is_idle, Reverse(entry.changed_ms), id));
     }
     let mut ranked = Vec::new();
@@ -44,7 +44,7 @@ mod tests {
     use super::*;
 
     fn entry(user: &str, changed_ms: i64) -> TransactionMetadata {
-        TransactionMetadata::new((1, None), ProducerOwner::from_user(user), changed_ms, &mut 1)
+        TransactionMetadata::new((1, None), ProducerOwnerHash::from_user(user), changed_ms, &mut 1)
     }
 
     fn victims(
@@ -84,7 +84,7 @@ mod tests {
     fn a_user_who_fills_the_table_evicts_only_their_own_ids() {
         let (mut registry, mut next) = (TransactionRegistry::default(), 1);
         for index in 0..=MAX_TRANSACTIONAL_IDS {
-            let owner = ProducerOwner::from_user(if index == 0 { "anna" } else { "eve" });
+            let owner = ProducerOwnerHash::from_user(if index == 0 { "anna" } else { "eve" });
             let time_ms = i64::try_from(index).unwrap();
             let begin = TransactionCommand::InitProducerWithOwner {
                 owner,

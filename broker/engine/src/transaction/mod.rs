@@ -26,7 +26,7 @@ mod registry;
 mod sharded_map;
 mod transaction_metadata;
 pub use command::{ProducerIdentity, TransactionCommand, TransactionError, TransactionReply, TxnOutcome};
-pub use owner::{ProducerOwner, tag_producer_id, untag_producer_id};
+pub use owner::{ProducerOwnerHash, tag_producer_id, untag_producer_id};
 pub use registry::TransactionRegistry;
 pub use transaction_metadata::{PendingOffsets, PendingOffsetsByGroup, TransactionMetadata, TxnState};
 

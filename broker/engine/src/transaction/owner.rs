@@ -13,9 +13,9 @@ const TAGGED: u64 = 1 << (SERIAL_BITS + HASH_BITS);
 
 /// The user that a producer id was issued to, as a hash of the user name. The hash function is part of the stored format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct ProducerOwner(u64);
+pub struct ProducerOwnerHash(u64);
 
-impl ProducerOwner {
+impl ProducerOwnerHash {
     /// The owner for a user name; `None` for the empty name of an anonymous client.
     #[must_use]
     pub fn from_user(name: &str) -> Option<Self> {
@@ -31,9 +31,9 @@ impl ProducerOwner {
 
 /// Builds the producer id for a serial number. It stays untagged if there is no owner or the number is too large.
 #[must_use]
-pub fn tag_producer_id(serial: ProducerId, owner: Option<ProducerOwner>) -> ProducerId {
+pub fn tag_producer_id(serial: ProducerId, owner: Option<ProducerOwnerHash>) -> ProducerId {
     match owner {
-        Some(ProducerOwner(hash)) if serial.0 < 1 << SERIAL_BITS => {
+        Some(ProducerOwnerHash(hash)) if serial.0 < 1 << SERIAL_BITS => {
             ProducerId(TAGGED | ((hash & HASH_MASK) << SERIAL_BITS) | serial.0)
         }
         _ => serial,
@@ -43,7 +43,7 @@ pub fn tag_producer_id(serial: ProducerId, owner: Option<ProducerOwner>) -> Prod
 /// Returns the serial number of a producer id, without its owner.
 #[must_use]
 pub fn untag_producer_id(id: ProducerId) -> ProducerId {
-    ProducerOwner::from_producer(id).map_or(id, |_| ProducerId(id.0 & ((1 << SERIAL_BITS) - 1)))
+    ProducerOwnerHash::from_producer(id).map_or(id, |_| ProducerId(id.0 & ((1 << SERIAL_BITS) - 1)))
 }
 
 #[cfg(test)]
@@ -53,13 +53,13 @@ mod tests {
     #[test]
     fn tagged_ids_round_trip_and_other_ids_have_no_owner() {
         // The check value of CRC-32C is 0xe3069283.
-        let owner = ProducerOwner::from_user("123456789");
+        let owner = ProducerOwnerHash::from_user("123456789");
         let id = tag_producer_id(ProducerId(7), owner);
         assert_eq!(id, ProducerId(0x2692_8300_0000_0007));
-        assert_eq!((ProducerOwner::from_producer(id), untag_producer_id(id)), (owner, ProducerId(7)));
+        assert_eq!((ProducerOwnerHash::from_producer(id), untag_producer_id(id)), (owner, ProducerId(7)));
         for plain in [1 << SERIAL_BITS, (1 << 62) | id.0, u64::MAX].map(ProducerId) {
             assert_eq!((tag_producer_id(plain, owner), untag_producer_id(plain)), (plain, plain));
-            assert_eq!(ProducerOwner::from_producer(plain), None);
+            assert_eq!(ProducerOwnerHash::from_producer(plain), None);
         }
     }
 }

@@ -6,9 +6,9 @@ use serde::{Deserialize, Serialize};
 use wire::ids::{GroupId, ProducerId, TopicIdPartition};
 
 use super::command::{ProducerIdentity, TransactionCommand, TransactionError, TransactionReply, TxnOutcome};
-use super::owner::{ProducerOwner, tag_producer_id};
+use super::owner::{ProducerOwnerHash, tag_producer_id};
 use super::{MAX_PENDING_OFFSET_BYTES, PARTITIONS_MAX, TIMEOUT_MAX_MS};
-use crate::group::{CommitOffset, Committer, OffsetAndMetadata, RejectedOffset};
+use crate::group::{CommitterIdentity, OffsetAndMetadata, PartitionOffsetCommit, RejectedOffset};
 
 /// The highest producer epoch that is issued. Epochs are signed 16-bit values in the record format, and
 /// `i16::MAX` has a special meaning to clients.
@@ -20,7 +20,7 @@ const MAX_PRODUCER_EPOCH: u16 = i16::MAX.cast_unsigned() - 1;
 pub struct PendingOffsets {
     /// The member that must still own the partitions when the transaction commits. If `None`, a new owner
     /// waits for the transaction to end instead.
-    pub owner: Option<Committer>,
+    pub owner: Option<CommitterIdentity>,
     /// The offsets to commit, by partition.
     pub offsets: BTreeMap<TopicIdPartition, OffsetAndMetadata>,
 }
@@ -114,7 +114,7 @@ impl TransactionMetadata {
     /// producer ID is allocated.
     pub(super) fn new(
         (timeout_ms, request_checksum): (u32, Option<u32>),
-        owner: Option<ProducerOwner>,
+        owner: Option<ProducerOwnerHash>,
         time_ms: i64,
         counter: &mut u64,
     ) -> Self {
@@ -147,19 +147,20 @@ impl TransactionMetadata {
     pub(crate) fn offsets_requiring_ownership(
         &self,
         command: &TransactionCommand,
-    ) -> Vec<(&GroupId, Committer, Vec<CommitOffset>)> {
+    ) -> Vec<(&GroupId, CommitterIdentity, Vec<PartitionOffsetCommit>)> {
         let TxnState::Open { offsets, .. } = &self.state else { return Vec::new() };
         if !matches!(command, TransactionCommand::End { producer, last_ended, outcome: TxnOutcome::Commit, .. }
             if *producer == self.producer && *last_ended == self.last_ended)
         {
             return Vec::new();
         }
-        let to_commit_offset = |(tp, committed): (&TopicIdPartition, &OffsetAndMetadata)| CommitOffset {
-            topic_partition: *tp,
-            offset: committed.offset,
-            leader_epoch: committed.leader_epoch,
-            metadata: String::new(),
-        };
+        let to_commit_offset =
+            |(tp, committed): (&TopicIdPartition, &OffsetAndMetadata)| PartitionOffsetCommit {
+                topic_partition: *tp,
+                offset: committed.offset,
+                leader_epoch: committed.leader_epoch,
+                metadata: String::new(),
+            };
         let owned = offsets.iter().filter_map(|(group, pending)| Some((group, pending.owner?, pending)));
         owned
             .map(|(group, owner, pending)| {
@@ -405,13 +406,13 @@ impl TransactionMetadata {
     fn increment_epoch(&mut self, counter: &mut u64) {
         let ProducerIdentity { id, epoch } = self.producer;
         self.producer = match epoch {
-            MAX_PRODUCER_EPOCH.. => new_identity(ProducerOwner::from_producer(id), counter),
+            MAX_PRODUCER_EPOCH.. => new_identity(ProducerOwnerHash::from_producer(id), counter),
             _ => ProducerIdentity { id, epoch: epoch + 1 },
         };
     }
 }
 
-fn new_identity(owner: Option<ProducerOwner>, counter: &mut u64) -> ProducerIdentity {
+fn new_identity(owner: Option<ProducerOwnerHash>, counter: &mut u64) -> ProducerIdentity {
     ProducerIdentity { id: tag_producer_id(ProducerId(allocate_number(counter)), owner), epoch: 0 }
 }
 

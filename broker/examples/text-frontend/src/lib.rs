@@ -16,8 +16,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api::{
-    AcceptedClient, Acks, Api, ConnectionHandler, FetchItem, FetchRequest, Frontend, Isolation, PlainRecord,
-    ProduceItem, ProducePayload, ProduceRequest, RequestContext,
+    Acks, AdmittedClientConnection, Api, ConnectionHandler, FetchRequest, Isolation, PartitionFetchRequest,
+    ProduceItem, ProducePayload, ProduceRequest, RequestContext, UnboundFrontend, UnencodedRecord,
 };
 use bytes::Bytes;
 use engine::runtime::BoxStream;
@@ -45,14 +45,14 @@ const FETCH_BYTES: usize = 1;
 const USAGE: &str = "commands are: PUT topic key value, GET topic partition offset, TOPICS";
 
 /// Creates the text frontend, which will listen on `address`.
-pub fn frontend(address: SocketAddr) -> Frontend {
-    Frontend::new("text", address, |api, _| Ok(Arc::new(TextHandler(api.clone()))))
+pub fn frontend(address: SocketAddr) -> UnboundFrontend {
+    UnboundFrontend::new("text", address, |api, _| Ok(Arc::new(TextConnectionHandler(api.clone()))))
 }
 
-struct TextHandler(Api);
+struct TextConnectionHandler(Api);
 
-impl ConnectionHandler for TextHandler {
-    fn serve(&self, client: AcceptedClient) -> BoxFuture<'static, ()> {
+impl ConnectionHandler for TextConnectionHandler {
+    fn serve(&self, client: AdmittedClientConnection) -> BoxFuture<'static, ()> {
         serve_connection(self.0.clone(), client).boxed()
     }
 
@@ -62,7 +62,7 @@ impl ConnectionHandler for TextHandler {
 }
 
 /// Handles one request per line until the client disconnects or the broker shuts down.
-async fn serve_connection(api: Api, client: AcceptedClient) {
+async fn serve_connection(api: Api, client: AdmittedClientConnection) {
     let stop = client.tasks.token();
     let mut stream = BufReader::new(client.stream);
     let base_context = RequestContext {
@@ -130,7 +130,7 @@ async fn put(
     [key, value]: [&str; 2],
 ) -> Result<String, ApiError> {
     let bytes = |text: &str| Some(Bytes::copy_from_slice(text.as_bytes()));
-    let record = PlainRecord { key: bytes(key), value: bytes(value), ..PlainRecord::default() };
+    let record = UnencodedRecord { key: bytes(key), value: bytes(value), ..UnencodedRecord::default() };
     let item = ProduceItem {
         topic: topic.to_owned(),
         partition: None,
@@ -152,7 +152,7 @@ async fn get(
         partition.parse().map_err(|_| invalid("invalid partition: must be a non-negative integer"))?;
     let offset =
         Offset(offset.parse().map_err(|_| invalid("invalid offset: must be a non-negative integer"))?);
-    let item = FetchItem {
+    let item = PartitionFetchRequest {
         topic: topic.to_owned(),
         partition: PartitionIndex(partition),
         offset,

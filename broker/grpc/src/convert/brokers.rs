@@ -1,8 +1,8 @@
 //! Protobuf conversions for brokers and cluster status.
 
 use api::{
-    BrokerDescription, BrokerInspection, BrokerPartitions, BrokerSetting, BrokerState, ClusterMetadata,
-    ClusterRecovery, ClusterStatus, RecoveryLoss, UpgradeStatus,
+    BrokerDebugInfo, BrokerDescription, BrokerPartitions, BrokerSetting, BrokerState, ClusterMetadata,
+    ClusterStatus, QuorumRecoveryReport, RecoveryLossEstimate, UpgradeStatus,
 };
 use engine::raft::{GRPC_LISTENER, HTTP_LISTENER};
 use wire::pb;
@@ -54,8 +54,8 @@ pub(crate) fn cluster_status(cluster_status: ClusterStatus, secured: bool) -> pb
     }
 }
 
-pub(crate) fn inspect_response(inspection: BrokerInspection) -> pb::InspectBrokerResponse {
-    let BrokerInspection { health, metrics, settings, log } = inspection;
+pub(crate) fn inspect_response(inspection: BrokerDebugInfo) -> pb::InspectBrokerResponse {
+    let BrokerDebugInfo { health, metrics, settings, log } = inspection;
     let setting = |BrokerSetting { key, value, origin }| pb::KnownSetting { key, value, origin };
     pb::InspectBrokerResponse { health, metrics, settings: settings.into_iter().map(setting).collect(), log }
 }
@@ -102,13 +102,17 @@ fn broker(broker: BrokerDescription) -> pb::BrokerInfo {
     }
 }
 
-pub(crate) fn recovery_response(recovery: ClusterRecovery) -> pb::RecoverClusterResponse {
+pub(crate) fn recovery_response(recovery: QuorumRecoveryReport) -> pb::RecoverClusterResponse {
     pb::RecoverClusterResponse {
         survivor: recovery.survivor.0,
         gone: broker_ids(&recovery.gone),
         living: broker_ids(&recovery.reachable),
         metadata_version: recovery.version,
         missing: recovery.loss.name().to_owned(),
-        missing_entries: if let RecoveryLoss::AtLeast { entries } = recovery.loss { entries } else { 0 },
+        missing_entries: if let RecoveryLossEstimate::AtLeast { entries } = recovery.loss {
+            entries
+        } else {
+            0
+        },
     }
 }

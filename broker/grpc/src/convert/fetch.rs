@@ -1,7 +1,7 @@
 //! Protobuf conversions for fetch requests and responses. Data is returned as record batches or as decoded
 //! records.
 
-use api::{FetchItem, FetchResult, FetchedItem};
+use api::{FetchResult, PartitionFetchRequest, PartitionFetchResult};
 use bytes::Bytes;
 use prost::Message as _;
 use wire::api_error::ApiError;
@@ -18,9 +18,11 @@ pub(crate) const RECORD_OVERHEAD_BYTES: usize = 6;
 const PARTITION_BYTES_DEFAULT: usize = 1 << 20;
 
 /// Validates and converts the partitions of a fetch request.
-pub(crate) fn items_from_proto(partitions: Vec<pb::PartitionFetch>) -> Result<Vec<FetchItem>, ApiError> {
+pub(crate) fn items_from_proto(
+    partitions: Vec<pb::PartitionFetch>,
+) -> Result<Vec<PartitionFetchRequest>, ApiError> {
     check_partition_count(partitions.len())?;
-    let items = partitions.into_iter().map(|item| FetchItem {
+    let items = partitions.into_iter().map(|item| PartitionFetchRequest {
         topic: item.topic,
         partition: PartitionIndex(item.partition),
         offset: Offset(item.offset),
@@ -34,12 +36,12 @@ pub(crate) fn items_from_proto(partitions: Vec<pb::PartitionFetch>) -> Result<Ve
 }
 
 /// The number of bytes that remain for records in a response.
-pub(crate) struct ResponseBudget {
+pub(crate) struct FetchResponseByteBudget {
     remaining: usize,
     is_unused: bool,
 }
 
-impl ResponseBudget {
+impl FetchResponseByteBudget {
     pub(crate) fn new(remaining: usize) -> Self {
         Self { remaining, is_unused: true }
     }
@@ -60,13 +62,13 @@ impl ResponseBudget {
 /// for as long as they fit in `budget`. Otherwise returns batches, which are rewritten to have no offset gaps
 /// unless `gaps` is set. The result includes the next offset to fetch.
 pub(crate) fn partition_to_proto(
-    item: FetchedItem,
+    item: PartitionFetchResult,
     offset: Offset,
     plain: bool,
     gaps: bool,
-    budget: &mut ResponseBudget,
+    budget: &mut FetchResponseByteBudget,
 ) -> pb::PartitionFetched {
-    let FetchedItem { topic, partition, shape, result } = item;
+    let PartitionFetchResult { topic, partition, shape, result } = item;
     let base = pb::PartitionFetched {
         topic,
         partition: partition.0,
@@ -136,7 +138,7 @@ fn next_offset(batch: &Bytes) -> Offset {
 fn plain_records(
     fetched: &FetchResult,
     offset: Offset,
-    budget: &mut ResponseBudget,
+    budget: &mut FetchResponseByteBudget,
 ) -> Result<(Vec<pb::StoredRecord>, Option<Offset>), ApiError> {
     let mut records = Vec::new();
     for batch in &fetched.batches {

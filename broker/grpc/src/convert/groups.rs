@@ -1,8 +1,8 @@
 //! Protobuf conversions for consumer group administration: listing, describing and resetting offsets.
 
 use api::{
-    DescribeGroupResult, GroupDescription, GroupDescriptions, GroupMember, GroupPartition, GroupSummary,
-    PartitionReset, ResetOffsetsRequest, ResetScope, ResetTarget,
+    DescribeGroupResult, GroupDescription, GroupDescriptions, GroupMember, GroupPartitionDescription,
+    GroupSummary, PartitionResetResult, ResetOffsetsRequest, ResetPartitionSelection, ResetTarget,
 };
 use wire::api_error::ApiError;
 use wire::ids::{MemberId, Offset, PartitionIndex};
@@ -25,7 +25,7 @@ pub(crate) fn reset_request(request: pb::ResetOffsetsRequest) -> Result<ResetOff
             return Err(invalid(message));
         }
     };
-    let scope = |scope: pb::ResetScope| ResetScope {
+    let scope = |scope: pb::ResetScope| ResetPartitionSelection {
         topic: scope.topic,
         partitions: scope.partitions.into_iter().map(PartitionIndex).collect(),
     };
@@ -37,8 +37,8 @@ pub(crate) fn reset_request(request: pb::ResetOffsetsRequest) -> Result<ResetOff
     })
 }
 
-pub(crate) fn reset_response(offsets: Vec<PartitionReset>) -> pb::ResetOffsetsResponse {
-    let to_proto = |reset: PartitionReset| pb::ResetOffset {
+pub(crate) fn reset_response(offsets: Vec<PartitionResetResult>) -> pb::ResetOffsetsResponse {
+    let to_proto = |reset: PartitionResetResult| pb::ResetOffset {
         topic: reset.topic_partition.topic,
         partition: reset.topic_partition.partition.0,
         before: reset.before.map(|offset| offset.0),
@@ -116,7 +116,7 @@ fn member(GroupMember { id, member, partitions }: GroupMember) -> pb::GroupMembe
     }
 }
 
-fn partition(partition: GroupPartition) -> pb::GroupPartition {
+fn partition(partition: GroupPartitionDescription) -> pb::GroupPartition {
     let id_string = |member: Option<MemberId>| member.map(|id| id.to_string()).unwrap_or_default();
     let (position, error) = match partition.position {
         Some(Ok(position)) => (Some(position), None),

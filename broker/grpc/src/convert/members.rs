@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use api::{
     AssignedPartition, CommitOffsetsRequest, CommittedOffset, HeartbeatReply, HeartbeatRequest,
-    JoinGroupRequest, JoinedGroup, MemberAssignment, MemberIdentity, PartitionCommit, RejectedCommit,
+    JoinGroupReply, JoinGroupRequest, MemberAssignment, MemberIdentity, PartitionCommit, RejectedCommit,
     RequestedSubscription,
 };
 use wire::ids::{LeaderEpoch, MemberEpoch, Offset};
@@ -24,7 +24,7 @@ pub(crate) fn join_request(request: pb::JoinGroupRequest) -> JoinGroupRequest {
     }
 }
 
-pub(crate) fn join_result(join_result: JoinedGroup) -> pb::JoinGroupResponse {
+pub(crate) fn join_result(join_result: JoinGroupReply) -> pb::JoinGroupResponse {
     pb::JoinGroupResponse {
         member_id: join_result.member.to_string(),
         member_epoch: join_result.epoch.0,

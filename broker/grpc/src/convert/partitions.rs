@@ -1,18 +1,18 @@
 //! Protobuf conversion for the result of an unclean partition recovery.
 
-use api::{PartitionRecovery, RecoveryLoss};
+use api::{PartitionRecoveryOutcome, RecoveryLossEstimate};
 use wire::pb;
 
 use super::broker_ids;
 
-pub(crate) fn recovery_response(recovery: Option<PartitionRecovery>) -> pb::RecoverPartitionResponse {
+pub(crate) fn recovery_response(recovery: Option<PartitionRecoveryOutcome>) -> pb::RecoverPartitionResponse {
     let Some(recovery) = recovery else {
         return pb::RecoverPartitionResponse { needless: true, ..Default::default() };
     };
     let (missing_entries, recent_ms) = match recovery.loss {
-        RecoveryLoss::AtLeast { entries } => (entries, 0),
-        RecoveryLoss::Recent { ms } => (0, ms),
-        RecoveryLoss::Nothing | RecoveryLoss::Unknown => (0, 0),
+        RecoveryLossEstimate::AtLeast { entries } => (entries, 0),
+        RecoveryLossEstimate::Recent { ms } => (0, ms),
+        RecoveryLossEstimate::Nothing | RecoveryLossEstimate::Unknown => (0, 0),
     };
     pb::RecoverPartitionResponse {
         survivor: recovery.survivor.0,

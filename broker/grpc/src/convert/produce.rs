@@ -2,7 +2,10 @@
 
 use std::time::Duration;
 
-use api::{Acks, PlainRecord, ProduceItem, ProduceOutcome, ProducePayload, ProduceRequest, RoutingScope};
+use api::{
+    Acks, PartitionProduceOutcome, PartitionRoutingScope, ProduceItem, ProducePayload, ProduceRequest,
+    UnencodedRecord,
+};
 use wire::api_error::ApiError;
 use wire::ids::PartitionIndex;
 use wire::pb;
@@ -28,16 +31,16 @@ pub(crate) fn request(request: pb::ProduceRequest) -> Result<ProduceRequest, Api
 
 /// Decides whether a request may be forwarded to other brokers. Clients find partition leaders themselves,
 /// but they do not know where delayed records are stored or which partition an idempotency key selects.
-pub(crate) fn routing_scope(request: &ProduceRequest) -> RoutingScope {
-    let is_delayed = |record: &PlainRecord| record.deliver_at_ms != 0 || !record.delay.is_zero();
+pub(crate) fn routing_scope(request: &ProduceRequest) -> PartitionRoutingScope {
+    let is_delayed = |record: &UnencodedRecord| record.deliver_at_ms != 0 || !record.delay.is_zero();
     let has_delayed_records = |item: &ProduceItem| match &item.payload {
         ProducePayload::Batches(_) => false,
         ProducePayload::Records(records) => records.iter().any(is_delayed),
     };
     if request.idempotency_key.is_some() || request.items.iter().any(has_delayed_records) {
-        RoutingScope::Cluster
+        PartitionRoutingScope::Cluster
     } else {
-        RoutingScope::Broker
+        PartitionRoutingScope::Broker
     }
 }
 
@@ -50,8 +53,8 @@ fn item_from_proto(item: pb::PartitionProduce) -> Result<ProduceItem, ApiError> 
     Ok(ProduceItem { topic: item.topic, partition: item.partition.map(PartitionIndex), payload })
 }
 
-fn record_from_proto(mut record: pb::Record) -> PlainRecord {
-    PlainRecord {
+fn record_from_proto(mut record: pb::Record) -> UnencodedRecord {
+    UnencodedRecord {
         headers: record.take_headers(),
         key: record.key,
         value: record.value,
@@ -63,7 +66,7 @@ fn record_from_proto(mut record: pb::Record) -> PlainRecord {
 }
 
 /// Converts a record that was produced but is not stored in its topic yet, such as a delayed record.
-pub(crate) fn pending_record_to_proto(record: PlainRecord) -> pb::Record {
+pub(crate) fn pending_record_to_proto(record: UnencodedRecord) -> pb::Record {
     let plain = pb::Record {
         key: record.key,
         value: record.value,
@@ -77,8 +80,8 @@ pub(crate) fn pending_record_to_proto(record: PlainRecord) -> pb::Record {
 }
 
 /// Converts the produce result of one partition.
-pub(crate) fn outcome(outcome: ProduceOutcome) -> pb::ProduceResult {
-    let ProduceOutcome { topic, partition, result, delayed_ids: scheduled, append_ms, .. } = outcome;
+pub(crate) fn outcome(outcome: PartitionProduceOutcome) -> pb::ProduceResult {
+    let PartitionProduceOutcome { topic, partition, result, delayed_ids: scheduled, append_ms, .. } = outcome;
     let converted = match result {
         Err(error) => pb::ProduceResult { error: Some(error.into()), ..Default::default() },
         Ok(receipt) => api::receipt_to_proto(&receipt),

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use api::{
-    CreateTopicRequest, CreatedTopic, DeletedTopicDescription, DescribeTopicResult, PartitionDescription,
-    TopicDescription, UpdateTopicRequest,
+    CreateOrUpdateTopicResult, CreateTopicRequest, DeletedTopicDescription, DescribeTopicResult,
+    PartitionDescription, TopicDescription, UpdateTopicRequest,
 };
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
@@ -20,7 +20,7 @@ pub(crate) fn create_request(request: pb::CreateTopicRequest, wait: Duration) ->
     CreateTopicRequest { name, partitions, replication_factor, config, labels, protected, dry_run, wait }
 }
 
-pub(crate) fn created_topic(created_topic: CreatedTopic) -> pb::CreateTopicResponse {
+pub(crate) fn created_topic(created_topic: CreateOrUpdateTopicResult) -> pb::CreateTopicResponse {
     let ready = created_topic.ready_after.map_or(0, |ready| ready.as_millis().max(1));
     pb::CreateTopicResponse {
         topic: Some(topic(created_topic.topic)),

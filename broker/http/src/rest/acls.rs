@@ -7,8 +7,8 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
 use super::framework::operation::{JsonResponse, RestRequest, operations};
-use super::framework::query::{Parameter, quote_input};
-use crate::problem::Problem;
+use super::framework::query::{ParameterSpec, quote_input};
+use crate::problem::HttpProblem;
 use crate::response_macro::document;
 
 /// The wildcard that matches any principal, resource name or host.
@@ -22,14 +22,14 @@ operations! {
         => new(check), parameters(CHECK_PARAMETERS);
 }
 
-const CHECK_PARAMETERS: &[Parameter] = &[
-    Parameter::text("user", "The user name"),
-    Parameter::text("right", "The permission: read, write, create, delete, alter or describe"),
-    Parameter::text(
+const CHECK_PARAMETERS: &[ParameterSpec] = &[
+    ParameterSpec::text("user", "The user name"),
+    ParameterSpec::text("right", "The permission: read, write, create, delete, alter or describe"),
+    ParameterSpec::text(
         "resource",
         "The resource type: cluster, topic (default), group, subscription or transactional-id",
     ),
-    Parameter::text("name", "The resource name"),
+    ParameterSpec::text("name", "The resource name"),
 ];
 
 /// A list of ACL rules, in the same order as in the other APIs.
@@ -37,13 +37,13 @@ const CHECK_PARAMETERS: &[Parameter] = &[
 #[schemars(rename = "Rules")]
 struct AclRuleList {
     /// The rules. In the response to a change, only the rules that were actually added or removed.
-    rules: Vec<RuleDocument>,
+    rules: Vec<AclRuleDocument>,
 }
 
 document! {
     /// An ACL rule.
     #[schemars(rename = "Rule")]
-    struct RuleDocument from (id, rule): (String, AclRule) {
+    struct AclRuleDocument from (id, rule): (String, AclRule) {
         /// The rule ID, which is used to remove the rule.
         id: String = id,
         /// A user name, `role:NAME`, or `*` for all users.
@@ -67,7 +67,8 @@ document! {
 /// An ACL rule to add.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-struct NewRule {
+#[schemars(rename = "NewRule")]
+struct AddAclRuleBody {
     /// A user name, `role:NAME`, or `*` for all users.
     principal: String,
     /// True (the default) for an allow rule, false for a deny rule.
@@ -97,7 +98,7 @@ struct AclDecision {
     /// True if the user has the permission.
     allowed: bool,
     /// The deciding rule. Null if no rule matches, in which case access is denied.
-    rule: Option<RuleDocument>,
+    rule: Option<AclRuleDocument>,
     /// True if the cluster has no such user. Users can also come from certificates and tokens.
     unknown_user: bool,
 }
@@ -127,13 +128,13 @@ fn parse_permission(text: &str) -> Result<AclOperation, ApiError> {
     parse_variant("a valid permission", &variants, AclOperation::name, text)
 }
 
-async fn list(req: RestRequest) -> Result<JsonResponse<AclRuleList>, Problem> {
+async fn list(req: RestRequest) -> Result<JsonResponse<AclRuleList>, HttpProblem> {
     let rules = req.api.access.list_acls(&req.context)?;
-    Ok(AclRuleList { rules: rules.into_iter().map(RuleDocument::from).collect() }.into())
+    Ok(AclRuleList { rules: rules.into_iter().map(AclRuleDocument::from).collect() }.into())
 }
 
-async fn add(req: RestRequest, body: NewRule) -> Result<JsonResponse<AclRuleList>, Problem> {
-    let NewRule { principal: who, allow, right: permission, resource, name, prefix, host } = body;
+async fn add(req: RestRequest, body: AddAclRuleBody) -> Result<JsonResponse<AclRuleList>, HttpProblem> {
+    let AddAclRuleBody { principal: who, allow, right: permission, resource, name, prefix, host } = body;
     let or_wildcard =
         |text: Option<String>| text.filter(|text| !text.is_empty()).unwrap_or_else(|| WILDCARD.to_owned());
     let kind = parse_resource_kind(&resource)?;
@@ -148,10 +149,10 @@ async fn add(req: RestRequest, body: NewRule) -> Result<JsonResponse<AclRuleList
         host: or_wildcard(host),
     };
     let changed = req.api.access.alter_acls(&req.context, vec![rule], true).await?;
-    Ok(AclRuleList { rules: changed.into_iter().map(RuleDocument::from).collect() }.into())
+    Ok(AclRuleList { rules: changed.into_iter().map(AclRuleDocument::from).collect() }.into())
 }
 
-async fn remove(req: RestRequest) -> Result<JsonResponse<AclRuleList>, Problem> {
+async fn remove(req: RestRequest) -> Result<JsonResponse<AclRuleList>, HttpProblem> {
     let id = req.path_param("rule");
     let matching = req.api.access.list_acls(&req.context)?.into_iter().filter(|(rule_id, _)| *rule_id == id);
     let matching: Vec<AclRule> = matching.map(|(_, rule)| rule).collect();
@@ -160,10 +161,10 @@ async fn remove(req: RestRequest) -> Result<JsonResponse<AclRuleList>, Problem> 
         return Ok(AclRuleList { rules: Vec::new() }.into());
     }
     let changed = req.api.access.alter_acls(&req.context, matching, false).await?;
-    Ok(AclRuleList { rules: changed.into_iter().map(RuleDocument::from).collect() }.into())
+    Ok(AclRuleList { rules: changed.into_iter().map(AclRuleDocument::from).collect() }.into())
 }
 
-async fn check(req: RestRequest) -> Result<JsonResponse<AclDecision>, Problem> {
+async fn check(req: RestRequest) -> Result<JsonResponse<AclDecision>, HttpProblem> {
     let text = |name| req.query.text(name).unwrap_or_default().to_owned();
     let kind = req.query.text("resource").map_or(Ok(ResourceKind::Topic), parse_resource_kind)?;
     let request = CheckPermissionRequest {
@@ -173,6 +174,6 @@ async fn check(req: RestRequest) -> Result<JsonResponse<AclDecision>, Problem> {
         name: text("name"),
     };
     let (decision, is_known) = req.api.access.test_permission(&req.context, &request)?;
-    let rule = decision.rule.map(|rule| RuleDocument::from((String::new(), AclRule::clone(&rule))));
+    let rule = decision.rule.map(|rule| AclRuleDocument::from((String::new(), AclRule::clone(&rule))));
     Ok(AclDecision { allowed: decision.allowed, rule, unknown_user: !is_known }.into())
 }

@@ -8,7 +8,7 @@ use wire::ids::{BrokerId, TopicPartition};
 
 use super::framework::lookup::millis;
 use super::framework::operation::{JsonResponse, RestRequest, operations};
-use crate::problem::Problem;
+use crate::problem::HttpProblem;
 use crate::response_macro::document;
 
 /// Length of one traffic sample, in seconds.
@@ -26,14 +26,15 @@ operations! {
 
 /// The list of brokers.
 #[derive(Serialize, JsonSchema)]
-struct Brokers {
+#[schemars(rename = "Brokers")]
+struct BrokerListDocument {
     /// All brokers, sorted by ID.
-    brokers: Vec<Broker>,
+    brokers: Vec<BrokerDocument>,
 }
 
 document! {
     /// A broker.
-    struct Broker from broker: BrokerDescription {
+     #[schemars(rename = "Broker")] struct BrokerDocument from broker: BrokerDescription {
         /// The broker's `node.id`.
         id: u32 = broker.id.0,
         /// The broker's state: `alive`, `fenced` or `draining`.
@@ -71,7 +72,7 @@ document! {
 
 document! {
     /// The status of the cluster.
-    struct Cluster from status: ClusterStatus {
+     #[schemars(rename = "Cluster")] struct ClusterStatusDocument from status: ClusterStatus {
         /// The unique ID of the cluster.
         cluster_id: String = status.cluster_id.to_string(),
         /// The name of the cluster.
@@ -96,7 +97,7 @@ document! {
         /// Partitions that are missing an in-sync replica (at most 1,000 are listed).
         under_replicated: Vec<String> = partition_names(&status.under_replicated),
         /// All brokers.
-        brokers: Vec<Broker> = status.brokers.into_iter().map(Broker::from).collect(),
+        brokers: Vec<BrokerDocument> = status.brokers.into_iter().map(BrokerDocument::from).collect(),
         /// The active feature level, which determines the features that brokers may use with each other.
         feature_level: u32 = status.feature_level,
         /// The highest feature level that can be activated now.
@@ -119,20 +120,21 @@ struct ClusterHealth {
 
 /// Recent throughput of the cluster.
 #[derive(Serialize, JsonSchema)]
-struct Stats {
+#[schemars(rename = "Stats")]
+struct ClusterThroughputDocument {
     /// The most recent rates.
     #[serde(flatten)]
-    now: Rates,
+    now: ThroughputSampleDocument,
     /// The busiest topics (at most 50).
-    topics: Vec<TopicStats>,
+    topics: Vec<TopicThroughputDocument>,
     /// Rates for the last 10 minutes in 5-second samples, oldest first.
-    history: Vec<Rates>,
+    history: Vec<ThroughputSampleDocument>,
 }
 
 document! {
     /// Cluster throughput during one 5-second sample.
-    #[derive(Clone, Default)]
-    struct Rates from sample: TrafficSample {
+    #[derive(Clone, Default)] #[schemars(rename = "Rates")]
+    struct ThroughputSampleDocument from sample: TrafficSample {
         /// The end of the sample, as Unix time in milliseconds.
         time_ms: i64 = sample.time_ms,
         /// Records produced per second.
@@ -150,7 +152,7 @@ document! {
 
 document! {
     /// Write throughput of a topic during one 5-second sample.
-    struct TopicStats from topic: TopicTraffic {
+     #[schemars(rename = "TopicStats")] struct TopicThroughputDocument from topic: TopicTraffic {
         /// The topic name.
         name: String = topic.name,
         /// Records written per second.
@@ -171,40 +173,44 @@ fn partition_names(partitions: &[TopicPartition]) -> Vec<String> {
     partitions.iter().map(ToString::to_string).collect()
 }
 
-async fn list_brokers(req: RestRequest) -> Result<JsonResponse<Brokers>, Problem> {
+async fn list_brokers(req: RestRequest) -> Result<JsonResponse<BrokerListDocument>, HttpProblem> {
     let brokers = req.api.routing.list_brokers(&req.context)?;
-    Ok(Brokers { brokers: brokers.into_iter().map(Broker::from).collect() }.into())
+    Ok(BrokerListDocument { brokers: brokers.into_iter().map(BrokerDocument::from).collect() }.into())
 }
 
 /// Parses the `{broker}` path parameter.
-pub(crate) fn broker_id(req: &RestRequest) -> Result<BrokerId, Problem> {
+pub(crate) fn broker_id(req: &RestRequest) -> Result<BrokerId, HttpProblem> {
     let id = req.path_param("broker").parse();
     id.map(BrokerId).map_err(|_| {
-        Problem::invalid("invalid broker ID: must be a number", "list the brokers with GET /api/v1/brokers")
+        HttpProblem::invalid(
+            "invalid broker ID: must be a number",
+            "list the brokers with GET /api/v1/brokers",
+        )
     })
 }
 
-async fn describe_broker(req: RestRequest) -> Result<JsonResponse<Broker>, Problem> {
+async fn describe_broker(req: RestRequest) -> Result<JsonResponse<BrokerDocument>, HttpProblem> {
     let description = req.api.routing.describe_broker(&req.context, broker_id(&req)?)?;
     let (leads, follows) =
         (Some(partition_names(&description.leads)), Some(partition_names(&description.follows)));
-    Ok(Broker { leads, follows, ..description.broker.into() }.into())
+    Ok(BrokerDocument { leads, follows, ..description.broker.into() }.into())
 }
 
-async fn describe_cluster(req: RestRequest) -> Result<JsonResponse<Cluster>, Problem> {
-    Ok(Cluster::from(req.api.cluster_status(&req.context).await?).into())
+async fn describe_cluster(req: RestRequest) -> Result<JsonResponse<ClusterStatusDocument>, HttpProblem> {
+    Ok(ClusterStatusDocument::from(req.api.cluster_status(&req.context).await?).into())
 }
 
-async fn cluster_health(req: RestRequest) -> Result<JsonResponse<ClusterHealth>, Problem> {
+async fn cluster_health(req: RestRequest) -> Result<JsonResponse<ClusterHealth>, HttpProblem> {
     let status = req.api.cluster_status(&req.context).await?;
     Ok(ClusterHealth { verdict: status.health.name(), reasons: status.reasons }.into())
 }
 
-async fn stats(req: RestRequest) -> Result<JsonResponse<Stats>, Problem> {
+async fn stats(req: RestRequest) -> Result<JsonResponse<ClusterThroughputDocument>, HttpProblem> {
     let traffic = req.api.traffic(&req.context).await?;
-    let history: Vec<Rates> = traffic.history.into_iter().map(Rates::from).collect();
-    let topics = traffic.topics.into_iter().take(MAX_STATS_TOPICS).map(TopicStats::from);
+    let history: Vec<ThroughputSampleDocument> =
+        traffic.history.into_iter().map(ThroughputSampleDocument::from).collect();
+    let topics = traffic.topics.into_iter().take(MAX_STATS_TOPICS).map(TopicThroughputDocument::from);
     // Prefer the second newest sample, because some brokers may not have contributed to the newest one yet.
     let now = history.iter().rev().nth(1).or(history.last()).cloned().unwrap_or_default();
-    Ok(Stats { now, topics: topics.collect(), history }.into())
+    Ok(ClusterThroughputDocument { now, topics: topics.collect(), history }.into())
 }

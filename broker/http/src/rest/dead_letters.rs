@@ -1,15 +1,15 @@
 //! REST operations to list, redrive and drop the records in dead-letter topics.
 
-use api::{DeadLetter, DeadLetterQuery, DeadLetterTopic, SettleDeadLettersRequest};
+use api::{DeadLetter, DeadLetterQuery, DeadLetterTopicSummary, RedriveOrDropRequest};
 use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer, Serialize};
 use wire::place::time_text;
 
 use super::framework::operation::{JsonResponse, RestRequest, operations};
-use super::framework::query::{Parameter, quote_input};
+use super::framework::query::{ParameterSpec, quote_input};
 use super::framework::{body, lookup};
-use super::record::ContentDocument;
-use crate::problem::Problem;
+use super::record::RecordContentDocument;
+use crate::problem::HttpProblem;
 use crate::response_macro::document;
 
 /// Maximum number of dead letter IDs in one request.
@@ -17,16 +17,16 @@ const IDS_MAX: usize = 10_000;
 /// The reasons for which a record can be dead-lettered.
 const REASONS: [&str; 3] = ["attempts", "expired", "rejected"];
 
-const LIST_PARAMETERS: &[Parameter] = &[
-    Parameter::text("reason", "Filter by reason: `attempts`, `expired` or `rejected`"),
-    Parameter::text("key", "Return only records with this key"),
-    Parameter::text(
+const LIST_PARAMETERS: &[ParameterSpec] = &[
+    ParameterSpec::text("reason", "Filter by reason: `attempts`, `expired` or `rejected`"),
+    ParameterSpec::text("key", "Return only records with this key"),
+    ParameterSpec::text(
         "from",
         "Return only records dead-lettered at or after this time, such as `@-1h` or `@2026-11-20T10:00Z`",
     ),
-    Parameter::text("until", "Return only records dead-lettered before this time"),
-    Parameter::number("limit", 1, 10_000, "Maximum number of results (default: 100)"),
-    Parameter::text("after", "Pagination cursor: the `next` value of the previous response"),
+    ParameterSpec::text("until", "Return only records dead-lettered before this time"),
+    ParameterSpec::number("limit", 1, 10_000, "Maximum number of results (default: 100)"),
+    ParameterSpec::text("after", "Pagination cursor: the `next` value of the previous response"),
 ];
 
 operations! {
@@ -43,13 +43,13 @@ operations! {
 #[schemars(rename = "Topics")]
 struct DeadLetterTopicList {
     /// The topics, sorted by name.
-    topics: Vec<Topic>,
+    topics: Vec<DeadLetterTopicDocument>,
 }
 
 document! {
     /// A dead-letter topic.
     #[schemars(rename = "DeadLetterTopic")]
-    struct Topic from found: DeadLetterTopic {
+    struct DeadLetterTopicDocument from found: DeadLetterTopicSummary {
         /// The topic name.
         topic: String = found.topic,
         /// Number of dead letters that have not been redriven or dropped.
@@ -61,7 +61,8 @@ document! {
 
 /// A page of dead letters.
 #[derive(Serialize, JsonSchema)]
-struct DeadLetters {
+#[schemars(rename = "DeadLetters")]
+struct DeadLetterPageDocument {
     /// The dead letters, oldest first.
     letters: Vec<DeadLetterDocument>,
     /// The `after` value for the next page, or null on the last page.
@@ -90,7 +91,7 @@ document! {
         /// When the record was dead-lettered, as Unix time in milliseconds.
         time_ms: i64 = letter.time_ms,
         #[serde(flatten)]
-        content: ContentDocument = ContentDocument::new(record.key.as_ref(), record.value.as_ref(), &record.headers),
+        content: RecordContentDocument = RecordContentDocument::new(record.key.as_ref(), record.value.as_ref(), &record.headers),
     } where {
         let record = letter.record;
     }
@@ -119,7 +120,7 @@ struct DeadLetterSelection {
 /// The result of redriving or dropping dead letters.
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "SettledLetters")]
-struct DeadLetterSettleResult {
+struct RedriveOrDropResult {
     /// Number of dead letters that were redriven or dropped, or that would be in a dry run.
     letters: u64,
     /// True if this was a dry run and nothing was changed.
@@ -130,12 +131,13 @@ fn ids<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<String>, D::Err
     body::bounded_list(deserializer, IDS_MAX, "ids")
 }
 
-async fn list_topics(req: RestRequest) -> Result<JsonResponse<DeadLetterTopicList>, Problem> {
+async fn list_topics(req: RestRequest) -> Result<JsonResponse<DeadLetterTopicList>, HttpProblem> {
     let result = req.api.queues.dead_letters(&req.context, DeadLetterQuery::default()).await?;
-    Ok(DeadLetterTopicList { topics: result.topics.into_iter().map(Topic::from).collect() }.into())
+    Ok(DeadLetterTopicList { topics: result.topics.into_iter().map(DeadLetterTopicDocument::from).collect() }
+        .into())
 }
 
-async fn list_dead_letters(req: RestRequest) -> Result<JsonResponse<DeadLetters>, Problem> {
+async fn list_dead_letters(req: RestRequest) -> Result<JsonResponse<DeadLetterPageDocument>, HttpProblem> {
     let text = |name| req.query.text(name).map(str::to_owned);
     let selection = DeadLetterSelection {
         ids: Vec::new(),
@@ -149,18 +151,21 @@ async fn list_dead_letters(req: RestRequest) -> Result<JsonResponse<DeadLetters>
     let query = DeadLetterQuery { limit, after, ..build_query(&req, selection)? };
     let result = req.api.queues.dead_letters(&req.context, query).await?;
     let next = Some(result.next).filter(|next| !next.is_empty());
-    Ok(DeadLetters { letters: result.letters.into_iter().map(DeadLetterDocument::from).collect(), next }
-        .into())
+    Ok(DeadLetterPageDocument {
+        letters: result.letters.into_iter().map(DeadLetterDocument::from).collect(),
+        next,
+    }
+    .into())
 }
 
 /// Builds the query for the selected dead letters in the `{topic}` of the path.
-fn build_query(req: &RestRequest, selection: DeadLetterSelection) -> Result<DeadLetterQuery, Problem> {
+fn build_query(req: &RestRequest, selection: DeadLetterSelection) -> Result<DeadLetterQuery, HttpProblem> {
     let time = |text: Option<String>| text.map_or(Ok(0), |text| lookup::parse_timestamp(&req.api, &text));
     let reason = selection.reason.unwrap_or_default();
     // Reject unknown reasons, because a typo would silently match nothing.
     if !reason.is_empty() && !REASONS.contains(&reason.as_str()) {
         let message = format!("unknown dead letter reason {}", quote_input(&reason));
-        return Err(Problem::invalid(message, format!("valid reasons: {}", REASONS.join(", "))));
+        return Err(HttpProblem::invalid(message, format!("valid reasons: {}", REASONS.join(", "))));
     }
     Ok(DeadLetterQuery {
         topic: req.path_param("topic"),
@@ -176,9 +181,9 @@ async fn redrive_or_drop(
     req: RestRequest,
     mut selection: DeadLetterSelection,
     redrive: bool,
-) -> Result<JsonResponse<DeadLetterSettleResult>, Problem> {
+) -> Result<JsonResponse<RedriveOrDropResult>, HttpProblem> {
     let (ids, dry_run) = (std::mem::take(&mut selection.ids), selection.dry_run.unwrap_or(false));
-    let request = SettleDeadLettersRequest { query: build_query(&req, selection)?, ids, redrive, dry_run };
+    let request = RedriveOrDropRequest { query: build_query(&req, selection)?, ids, redrive, dry_run };
     let count = req.api.queues.settle_dead_letters(&req.context, request).await?;
-    Ok(DeadLetterSettleResult { letters: count, dry_run }.into())
+    Ok(RedriveOrDropResult { letters: count, dry_run }.into())
 }

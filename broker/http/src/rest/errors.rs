@@ -7,7 +7,7 @@ use wire::error_code::ErrorCode;
 
 use super::framework::operation::{JsonResponse, RestRequest, operations};
 use super::framework::query::quote_input;
-use crate::problem::Problem;
+use crate::problem::HttpProblem;
 use crate::response_macro::document;
 
 operations! {
@@ -46,11 +46,11 @@ document! {
     }
 }
 
-async fn list(_: RestRequest) -> Result<JsonResponse<ErrorCodeList>, Problem> {
+async fn list(_: RestRequest) -> Result<JsonResponse<ErrorCodeList>, HttpProblem> {
     Ok(ErrorCodeList { errors: ErrorCode::ALL.iter().copied().map(ErrorCodeDocument::from).collect() }.into())
 }
 
-async fn explain(req: RestRequest) -> Result<JsonResponse<ErrorCodeDocument>, Problem> {
+async fn explain(req: RestRequest) -> Result<JsonResponse<ErrorCodeDocument>, HttpProblem> {
     let name = req.path_param("code");
     let found = ErrorCode::from_code(&name).or_else(|| ErrorCode::from_name(&name)).ok_or_else(|| {
         ApiError::new(ErrorCode::InvalidRequest, format!("unknown error code {}", quote_input(&name)))

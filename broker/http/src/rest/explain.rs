@@ -2,25 +2,26 @@
 //! hour.
 
 use api::{
-    Diagnosis, LastHour, SeriesScope, Subject, SubjectKind, SubjectSummary, TimeSeries, TimelineEvent,
+    Diagnosis, DiagnosisSubject, LastHourTimeSeries, SubjectKind, SubjectSummary, TimeSeries,
+    TimeSeriesScope, TimelineEvent,
 };
 use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::framework::operation::{JsonResponse, RestRequest, operations};
-use super::framework::query::Parameter;
-use crate::problem::Problem;
+use super::framework::query::ParameterSpec;
+use crate::problem::HttpProblem;
 use crate::response_macro::document;
 
 const KINDS_HINT: &str = "valid kinds: cluster, broker, topic, partition, group, queue, subscription";
 
-const EXPLAIN_ALL_PARAMETERS: &[Parameter] = &[Parameter::text(
+const EXPLAIN_ALL_PARAMETERS: &[ParameterSpec] = &[ParameterSpec::text(
     "kind",
     "Resource kind: topic (default), broker, group, queue, subscription or partition",
 )];
-const LAST_HOUR_PARAMETERS: &[Parameter] = &[
-    Parameter::text("topic", "Return the metrics of this topic"),
-    Parameter::text("group", "Return the metrics of this consumer group"),
+const LAST_HOUR_PARAMETERS: &[ParameterSpec] = &[
+    ParameterSpec::text("topic", "Return the metrics of this topic"),
+    ParameterSpec::text("group", "Return the metrics of this consumer group"),
 ];
 
 operations! {
@@ -43,7 +44,7 @@ struct UnhealthyResources {
 document! {
     /// Metrics and events of the last hour.
     #[schemars(rename = "Hour")]
-    struct LastHourDocument from hour: LastHour {
+    struct LastHourDocument from hour: LastHourTimeSeries {
         /// The interval between data points, in milliseconds.
         step_ms: u64 = hour.step_ms,
         /// The end of the newest interval, as Unix time in milliseconds.
@@ -69,37 +70,38 @@ document! {
     }
 }
 
-fn parse_kind(text: &str) -> Result<SubjectKind, Problem> {
-    text.parse().map_err(|error: String| Problem::invalid(error, KINDS_HINT))
+fn parse_kind(text: &str) -> Result<SubjectKind, HttpProblem> {
+    text.parse().map_err(|error: String| HttpProblem::invalid(error, KINDS_HINT))
 }
 
-async fn explain_all(req: RestRequest) -> Result<JsonResponse<UnhealthyResources>, Problem> {
+async fn explain_all(req: RestRequest) -> Result<JsonResponse<UnhealthyResources>, HttpProblem> {
     let kind = parse_kind(req.query.text("kind").unwrap_or("topic"))?;
     let (time_ms, things) = req.api.explain_all(&req.context, kind).await?;
     Ok(UnhealthyResources { time_ms, things }.into())
 }
 
-async fn explain_cluster(req: RestRequest) -> Result<JsonResponse<Diagnosis>, Problem> {
-    let subject = Subject { kind: SubjectKind::Cluster, name: String::new() };
+async fn explain_cluster(req: RestRequest) -> Result<JsonResponse<Diagnosis>, HttpProblem> {
+    let subject = DiagnosisSubject { kind: SubjectKind::Cluster, name: String::new() };
     Ok(req.api.explain(&req.context, subject).await?.diagnosis.into())
 }
 
-async fn explain_resource(req: RestRequest) -> Result<JsonResponse<Diagnosis>, Problem> {
-    let subject = Subject { kind: parse_kind(&req.path_param("kind"))?, name: req.path_param("name") };
+async fn explain_resource(req: RestRequest) -> Result<JsonResponse<Diagnosis>, HttpProblem> {
+    let subject =
+        DiagnosisSubject { kind: parse_kind(&req.path_param("kind"))?, name: req.path_param("name") };
     Ok(req.api.explain(&req.context, subject).await?.diagnosis.into())
 }
 
-async fn last_hour(req: RestRequest) -> Result<JsonResponse<LastHourDocument>, Problem> {
+async fn last_hour(req: RestRequest) -> Result<JsonResponse<LastHourDocument>, HttpProblem> {
     let scope = match (req.query.text("topic"), req.query.text("group")) {
         (Some(_), Some(_)) => {
-            return Err(Problem::invalid(
+            return Err(HttpProblem::invalid(
                 "topic and group cannot be used together",
                 "specify only one of them",
             ));
         }
-        (Some(topic), None) => SeriesScope::Topic(topic.to_owned()),
-        (None, Some(group)) => SeriesScope::Group(group.to_owned()),
-        (None, None) => SeriesScope::Cluster,
+        (Some(topic), None) => TimeSeriesScope::Topic(topic.to_owned()),
+        (None, Some(group)) => TimeSeriesScope::Group(group.to_owned()),
+        (None, None) => TimeSeriesScope::Cluster,
     };
     Ok(LastHourDocument::from(req.api.last_hour(&req.context, scope).await?).into())
 }

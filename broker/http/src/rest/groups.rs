@@ -1,9 +1,10 @@
 //! REST operations for consumer groups: members, lag, committed offsets and offset resets.
 
 use api::{
-    CommitOffsetsRequest, DeleteGroupRequest, DescribeGroupsRequest, FetchOffsetsRequest, GroupDescription,
-    GroupMember, GroupPartition, GroupSummary, Lag, OffsetAndMetadata, PartitionCommit, PartitionReset,
-    PauseGroupRequest, RejectedCommit, ResetOffsetsRequest, ResetScope,
+    CommitOffsetsRequest, ConsumerLag, DeleteGroupRequest, DescribeGroupsRequest, FetchOffsetsRequest,
+    GroupDescription, GroupMember, GroupPartitionDescription, GroupSummary, OffsetAndMetadata,
+    PartitionCommit, PartitionResetResult, PauseGroupRequest, RejectedCommit, ResetOffsetsRequest,
+    ResetPartitionSelection,
 };
 use http::StatusCode;
 use schemars::JsonSchema;
@@ -13,17 +14,17 @@ use wire::ids::{BrokerId, MemberId, Offset, PartitionIndex, TopicPartition};
 
 use super::framework::lookup;
 use super::framework::operation::{JsonResponse, RestRequest, operations};
-use super::framework::query::{DRY_RUN, Parameter};
-use crate::problem::{Problem, ProblemDocument};
+use super::framework::query::{DRY_RUN, ParameterSpec};
+use crate::problem::{HttpProblem, ProblemDocument};
 use crate::response_macro::document;
 
 /// Default page size. All groups on a page are described in one request.
 const DEFAULT_PAGE_SIZE: usize = 1_000;
 
-const LIST_PARAMETERS: &[Parameter] = &[
-    Parameter::text("name", "Return only groups whose ID contains this text"),
-    Parameter::number("limit", 1, 1_000, "Maximum number of groups (default: 1000)"),
-    Parameter::text("after", "Pagination cursor: the `next` value of the previous response"),
+const LIST_PARAMETERS: &[ParameterSpec] = &[
+    ParameterSpec::text("name", "Return only groups whose ID contains this text"),
+    ParameterSpec::number("limit", 1, 1_000, "Maximum number of groups (default: 1000)"),
+    ParameterSpec::text("after", "Pagination cursor: the `next` value of the previous response"),
 ];
 
 operations! {
@@ -41,16 +42,17 @@ operations! {
 
 /// A page of consumer groups.
 #[derive(Serialize, JsonSchema)]
-struct Groups {
+#[schemars(rename = "Groups")]
+struct GroupPageDocument {
     /// The groups, sorted by ID.
-    groups: Vec<Summary>,
+    groups: Vec<GroupSummaryDocument>,
     /// The `after` value for the next page, or null on the last page.
     next: Option<String>,
 }
 
 document! {
     /// A summary of a consumer group.
-    struct Summary from (group, lag): (GroupSummary, Option<Lag>) {
+     #[schemars(rename = "Summary")] struct GroupSummaryDocument from (group, lag): (GroupSummary, Option<ConsumerLag>) {
         /// The group ID.
         group_id: String = group.id.0,
         /// The group's state: `empty`, `rebalancing` or `stable`.
@@ -88,15 +90,15 @@ document! {
 
 document! {
     /// A consumer group.
-    struct Group from (group, coordinator): (GroupDescription, Option<BrokerId>) {
+     #[schemars(rename = "Group")] struct GroupDocument from (group, coordinator): (GroupDescription, Option<BrokerId>) {
         #[serde(flatten)]
-        summary: Summary = (group.summary, group.lag).into(),
+        summary: GroupSummaryDocument = (group.summary, group.lag).into(),
         /// The broker that coordinates the group, or null if it is unknown.
         coordinator: Option<u32> = coordinator.map(|broker| broker.0),
         /// The most recent rebalance.
         last_rebalance: Option<LastRebalance> = last_rebalance,
         /// The members of the group.
-        members: Vec<Member> = group.members.into_iter().map(Member::from).collect(),
+        members: Vec<GroupMemberDocument> = group.members.into_iter().map(GroupMemberDocument::from).collect(),
         /// The group's position in each partition.
         partitions: Vec<GroupPartitionDocument> = group.partitions.into_iter().map(GroupPartitionDocument::from).collect(),
     } where {
@@ -121,7 +123,7 @@ struct LastRebalance {
 
 document! {
     /// A member of a consumer group.
-    struct Member from one: GroupMember {
+     #[schemars(rename = "Member")] struct GroupMemberDocument from one: GroupMember {
         /// The member ID.
         member_id: String = one.id.to_string(),
         /// The `group.instance.id` of a static member, which keeps its partitions across restarts.
@@ -152,7 +154,7 @@ document! {
 document! {
     /// The position of a consumer group in one partition.
     #[schemars(rename = "Reading")]
-    struct GroupPartitionDocument from partition: GroupPartition {
+    struct GroupPartitionDocument from partition: GroupPartitionDescription {
         /// The topic name.
         topic: String = partition.topic_partition.topic,
         /// The partition index.
@@ -227,15 +229,16 @@ document! {
 #[derive(Deserialize, JsonSchema)]
 #[schemars(rename = "Commit")]
 #[serde(deny_unknown_fields)]
-struct CommitBody {
+struct CommitOffsetsBody {
     /// One entry per partition.
-    offsets: Vec<NewOffset>,
+    offsets: Vec<OffsetToCommit>,
 }
 
 /// An offset to commit.
 #[derive(Clone, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-struct NewOffset {
+#[schemars(rename = "NewOffset")]
+struct OffsetToCommit {
     /// The topic name.
     topic: String,
     /// The partition index.
@@ -253,7 +256,7 @@ struct NewOffset {
 #[schemars(rename = "CommitAnswer")]
 struct CommitResult {
     /// The offsets that were committed.
-    offsets: Vec<NewOffset>,
+    offsets: Vec<OffsetToCommit>,
     /// The offsets that were rejected, each with its error.
     refused: Vec<RejectedCommitDocument>,
 }
@@ -292,14 +295,14 @@ struct OffsetResetBody {
 #[schemars(rename = "Moved")]
 struct OffsetResetResult {
     /// One entry per partition.
-    offsets: Vec<MovedOffset>,
+    offsets: Vec<PartitionResetDocument>,
     /// True if this was a dry run and nothing was changed.
     dry_run: bool,
 }
 
 document! {
     /// The old and new offset of one partition in an offset reset.
-    struct MovedOffset from moved: PartitionReset {
+     #[schemars(rename = "MovedOffset")] struct PartitionResetDocument from moved: PartitionResetResult {
         /// The topic name.
         topic: String = moved.topic_partition.topic,
         /// The partition index.
@@ -317,66 +320,67 @@ document! {
 
 /// The result of deleting a group.
 #[derive(Serialize, JsonSchema)]
-struct DeletedGroup {
+#[schemars(rename = "DeletedGroup")]
+struct DeleteGroupResultDocument {
     /// The group ID.
     group_id: String,
     /// False if this was a dry run.
     deleted: bool,
 }
 
-async fn list(req: RestRequest) -> Result<JsonResponse<Groups>, Problem> {
+async fn list(req: RestRequest) -> Result<JsonResponse<GroupPageDocument>, HttpProblem> {
     let all = req.api.groups.list_groups(&req.context, req.query.text("name").unwrap_or_default())?;
     let ids: Vec<String> = all.into_iter().map(|group| group.id.0).collect();
     let (page_ids, next) = req.query.paginate(DEFAULT_PAGE_SIZE, ids, String::as_str);
     if page_ids.is_empty() {
-        return Ok(Groups { groups: Vec::new(), next }.into());
+        return Ok(GroupPageDocument { groups: Vec::new(), next }.into());
     }
     let request = DescribeGroupsRequest { groups: page_ids, include_lag: true };
     let described = req.api.groups.describe_groups(&req.context, request).await?;
     // A group may have been deleted since it was listed.
     let existing = described.groups.into_iter().filter_map(|entry| entry.result.ok());
     let groups = existing.map(|group| (group.summary, group.lag).into()).collect();
-    Ok(Groups { groups, next }.into())
+    Ok(GroupPageDocument { groups, next }.into())
 }
 
 /// Describes the `{group}` of the path, even if it was just created through another broker.
-async fn load_group(req: &RestRequest, with_lag: bool) -> Result<Group, Problem> {
+async fn load_group(req: &RestRequest, with_lag: bool) -> Result<GroupDocument, HttpProblem> {
     let group = req.path_param("group");
     let first = try_load_group(req, &group, with_lag).await;
     if first.is_ok() {
-        return first.map_err(Problem::from);
+        return first.map_err(HttpProblem::from);
     }
     // A linearizable offset fetch makes this broker catch up with the metadata.
     let request = FetchOffsetsRequest { group: group.clone(), linearizable: true, ..Default::default() };
     req.api.groups.fetch_offsets(&req.context, request).await?;
-    try_load_group(req, &group, with_lag).await.map_err(Problem::from)
+    try_load_group(req, &group, with_lag).await.map_err(HttpProblem::from)
 }
 
-async fn try_load_group(req: &RestRequest, group: &str, with_lag: bool) -> Result<Group, ApiError> {
+async fn try_load_group(req: &RestRequest, group: &str, with_lag: bool) -> Result<GroupDocument, ApiError> {
     let request = DescribeGroupsRequest { groups: vec![group.to_owned()], include_lag: with_lag };
     let described = req.api.groups.describe_groups(&req.context, request).await?;
     let entry = described.groups.into_iter().next().ok_or_else(lookup::missing_result)?;
     Ok((entry.result?, described.coordinator).into())
 }
 
-async fn describe(req: RestRequest) -> Result<JsonResponse<Group>, Problem> {
+async fn describe(req: RestRequest) -> Result<JsonResponse<GroupDocument>, HttpProblem> {
     Ok(load_group(&req, true).await?.into())
 }
 
-async fn get_lag(req: RestRequest) -> Result<JsonResponse<GroupLag>, Problem> {
-    let Group { summary, partitions, .. } = load_group(&req, true).await?;
-    let Summary { group_id, lag_records, lag_ms, lost_records, .. } = summary;
+async fn get_lag(req: RestRequest) -> Result<JsonResponse<GroupLag>, HttpProblem> {
+    let GroupDocument { summary, partitions, .. } = load_group(&req, true).await?;
+    let GroupSummaryDocument { group_id, lag_records, lag_ms, lost_records, .. } = summary;
     Ok(GroupLag { group_id, lag_records, lag_ms, lost_records, partitions }.into())
 }
 
-async fn delete(req: RestRequest) -> Result<JsonResponse<DeletedGroup>, Problem> {
+async fn delete(req: RestRequest) -> Result<JsonResponse<DeleteGroupResultDocument>, HttpProblem> {
     let (group_id, dry_run) = (req.path_param("group"), req.query.flag("dry_run"));
     let request = DeleteGroupRequest { group: group_id.clone(), dry_run };
     req.api.groups.delete_group(&req.context, request).await?;
-    Ok(DeletedGroup { group_id, deleted: !dry_run }.into())
+    Ok(DeleteGroupResultDocument { group_id, deleted: !dry_run }.into())
 }
 
-async fn list_offsets(req: RestRequest) -> Result<JsonResponse<CommittedOffsetList>, Problem> {
+async fn list_offsets(req: RestRequest) -> Result<JsonResponse<CommittedOffsetList>, HttpProblem> {
     let request =
         FetchOffsetsRequest { group: req.path_param("group"), linearizable: true, ..Default::default() };
     let committed = req.api.groups.fetch_offsets(&req.context, request).await?;
@@ -385,8 +389,11 @@ async fn list_offsets(req: RestRequest) -> Result<JsonResponse<CommittedOffsetLi
     Ok(CommittedOffsetList { offsets: entries.collect() }.into())
 }
 
-async fn commit(req: RestRequest, commit: CommitBody) -> Result<JsonResponse<CommitResult>, Problem> {
-    let to_commit = |offset: &NewOffset| PartitionCommit {
+async fn commit(
+    req: RestRequest,
+    commit: CommitOffsetsBody,
+) -> Result<JsonResponse<CommitResult>, HttpProblem> {
+    let to_commit = |offset: &OffsetToCommit| PartitionCommit {
         topic_partition: TopicPartition {
             topic: offset.topic.clone(),
             partition: PartitionIndex(offset.partition),
@@ -404,7 +411,7 @@ async fn commit(req: RestRequest, commit: CommitBody) -> Result<JsonResponse<Com
     if let Some(first) = rejected.first().filter(|_| rejected.len() >= commit.offsets.len()) {
         return Err(first.error.clone().into());
     }
-    let is_rejected = |offset: &NewOffset| {
+    let is_rejected = |offset: &OffsetToCommit| {
         rejected.iter().any(|entry| {
             entry.topic_partition.topic == offset.topic
                 && entry.topic_partition.partition.0 == offset.partition
@@ -419,16 +426,16 @@ async fn commit(req: RestRequest, commit: CommitBody) -> Result<JsonResponse<Com
 async fn reset_offsets(
     req: RestRequest,
     reset: OffsetResetBody,
-) -> Result<JsonResponse<OffsetResetResult>, Problem> {
+) -> Result<JsonResponse<OffsetResetResult>, HttpProblem> {
     let to = lookup::parse_reset_target(&req.api, &reset.to)?;
     let partitions = reset.partitions.unwrap_or_default().into_iter().map(PartitionIndex).collect::<Vec<_>>();
     if reset.topic.is_none() && !partitions.is_empty() {
-        return Err(Problem::invalid(
+        return Err(HttpProblem::invalid(
             "partitions requires topic",
             "set topic to the topic that the partitions belong to",
         ));
     }
-    let scope = reset.topic.map(|topic| ResetScope { topic, partitions });
+    let scope = reset.topic.map(|topic| ResetPartitionSelection { topic, partitions });
     let dry_run = reset.dry_run.unwrap_or(false);
     let request = ResetOffsetsRequest {
         group: req.path_param("group"),
@@ -437,10 +444,11 @@ async fn reset_offsets(
         dry_run,
     };
     let moved = req.api.groups.reset_offsets(&req.context, request).await?;
-    Ok(OffsetResetResult { offsets: moved.into_iter().map(MovedOffset::from).collect(), dry_run }.into())
+    Ok(OffsetResetResult { offsets: moved.into_iter().map(PartitionResetDocument::from).collect(), dry_run }
+        .into())
 }
 
-async fn set_paused(req: RestRequest, paused: bool) -> Result<JsonResponse<Group>, Problem> {
+async fn set_paused(req: RestRequest, paused: bool) -> Result<JsonResponse<GroupDocument>, HttpProblem> {
     let request = PauseGroupRequest { group: req.path_param("group"), paused };
     req.api.groups.pause_group(&req.context, request).await?;
     Ok(load_group(&req, false).await?.into())

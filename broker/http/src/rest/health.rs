@@ -11,7 +11,7 @@ use wire::error_code::ErrorCode;
 
 use super::cluster::broker_id;
 use super::framework::operation::{JsonResponse, RestRequest, operations};
-use crate::problem::Problem;
+use crate::problem::HttpProblem;
 
 operations! {
     "GET /api/v1/brokers/{broker}/health" "Get the health of a broker's components"
@@ -56,13 +56,13 @@ struct ComponentHealth {
     /// When the component was last checked.
     last_check: String,
     /// Recent status changes, oldest first. The last entry is the current status.
-    history: Vec<StatusChange>,
+    history: Vec<HealthChangeDocument>,
 }
 
 /// A change of a component's status.
 #[derive(Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "Change")]
-struct StatusChange {
+struct HealthChangeDocument {
     /// When the change was observed.
     time: String,
     /// The new status.
@@ -71,7 +71,7 @@ struct StatusChange {
     message: String,
 }
 
-async fn health(req: RestRequest) -> Result<JsonResponse<BrokerHealth>, Problem> {
+async fn health(req: RestRequest) -> Result<JsonResponse<BrokerHealth>, HttpProblem> {
     let document = req.api.broker_health(&req.context, broker_id(&req)?).await?;
     let health: BrokerHealth = serde_json::from_value(document).map_err(|error| {
         ApiError::new(ErrorCode::Internal, "failed to parse the broker's health report")

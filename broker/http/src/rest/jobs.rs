@@ -10,7 +10,7 @@ use super::cluster::broker_id;
 use super::framework::lookup::millis;
 use super::framework::operation::{JsonResponse, RestRequest, operations};
 use super::framework::query::DRY_RUN;
-use crate::problem::Problem;
+use crate::problem::HttpProblem;
 use crate::response_macro::document;
 
 operations! {
@@ -26,7 +26,8 @@ operations! {
 /// The job to start.
 #[derive(Deserialize, JsonSchema)]
 #[serde(tag = "order", rename_all = "snake_case", deny_unknown_fields)]
-enum NewJob {
+#[schemars(rename = "NewJob")]
+enum StartJobBody {
     /// Move all replicas off a broker and keep it empty until it is undrained.
     Drain {
         /// The broker's `node.id`.
@@ -38,7 +39,8 @@ enum NewJob {
         broker: u32,
     },
     /// Reassign the replicas of a partition to the given brokers.
-    Move {
+    #[serde(rename = "move")]
+    ReplicaMoveDocument {
         /// The topic name.
         topic: String,
         /// The partition index.
@@ -57,26 +59,26 @@ enum NewJob {
     Rebalance {},
 }
 
-impl From<NewJob> for JobAction {
-    fn from(job: NewJob) -> Self {
+impl From<StartJobBody> for JobAction {
+    fn from(job: StartJobBody) -> Self {
         match job {
-            NewJob::Drain { broker } => Self::Drain(BrokerId(broker)),
-            NewJob::Remove { broker } => Self::Remove(BrokerId(broker)),
-            NewJob::Move { topic, partition, brokers } => Self::Move {
+            StartJobBody::Drain { broker } => Self::Drain(BrokerId(broker)),
+            StartJobBody::Remove { broker } => Self::Remove(BrokerId(broker)),
+            StartJobBody::ReplicaMoveDocument { topic, partition, brokers } => Self::Move {
                 topic_partition: TopicPartition { topic, partition: PartitionIndex(partition) },
                 to: brokers.into_iter().map(BrokerId).collect(),
             },
-            NewJob::Replicas { topic, replication_factor } => {
+            StartJobBody::Replicas { topic, replication_factor } => {
                 Self::Replicas { topic, factor: replication_factor }
             }
-            NewJob::Rebalance {} => Self::Rebalance,
+            StartJobBody::Rebalance {} => Self::Rebalance,
         }
     }
 }
 
 document! {
     /// The plan of a job.
-    struct Plan from (started, dry_run): (StartedJob, bool) {
+     #[schemars(rename = "Plan")] struct JobPlanDocument from (started, dry_run): (StartedJob, bool) {
         /// The job number, or null for a dry run.
         job: Option<u64> = started.number,
         /// True if this was a dry run and nothing was changed.
@@ -113,14 +115,15 @@ document! {
 
 /// The list of jobs.
 #[derive(Serialize, JsonSchema)]
-struct Jobs {
+#[schemars(rename = "Jobs")]
+struct JobListDocument {
     /// The jobs, newest first.
-    jobs: Vec<Job>,
+    jobs: Vec<ReassignmentJobDocument>,
 }
 
 document! {
     /// A reassignment job.
-    struct Job from job: JobDescription {
+     #[schemars(rename = "Job")] struct ReassignmentJobDocument from job: JobDescription {
         /// The job number, or null for work that the cluster started automatically.
         job: Option<u64> = number,
         /// A human-readable description of the job.
@@ -149,23 +152,23 @@ document! {
     }
 }
 
-async fn list(req: RestRequest) -> Result<JsonResponse<Jobs>, Problem> {
+async fn list(req: RestRequest) -> Result<JsonResponse<JobListDocument>, HttpProblem> {
     let jobs = req.api.list_jobs(&req.context).await?;
-    Ok(Jobs { jobs: jobs.into_iter().map(Job::from).collect() }.into())
+    Ok(JobListDocument { jobs: jobs.into_iter().map(ReassignmentJobDocument::from).collect() }.into())
 }
 
-async fn start(req: RestRequest, job: NewJob) -> Result<JsonResponse<Plan>, Problem> {
+async fn start(req: RestRequest, job: StartJobBody) -> Result<JsonResponse<JobPlanDocument>, HttpProblem> {
     let dry_run = req.query.flag("dry_run");
     let request = StartJobRequest { action: job.into(), dry_run };
     let started = req.api.start_job(&req.context, request).await?;
     Ok(JsonResponse { status: StatusCode::CREATED, header: None, body: (started, dry_run).into() })
 }
 
-async fn cancel(req: RestRequest) -> Result<JsonResponse<Job>, Problem> {
+async fn cancel(req: RestRequest) -> Result<JsonResponse<ReassignmentJobDocument>, HttpProblem> {
     // An invalid number becomes 0, which no job has. This leaves the authorization check to the `api` layer.
     let number = req.path_param("job").parse().unwrap_or(0);
     let dry_run = req.query.flag("dry_run");
-    Ok(Job::from(req.api.cancel_job(&req.context, number, dry_run).await?).into())
+    Ok(ReassignmentJobDocument::from(req.api.cancel_job(&req.context, number, dry_run).await?).into())
 }
 
 /// The result of returning a broker to service.
@@ -178,7 +181,7 @@ struct UndrainResult {
     dry_run: bool,
 }
 
-async fn undrain(req: RestRequest) -> Result<JsonResponse<UndrainResult>, Problem> {
+async fn undrain(req: RestRequest) -> Result<JsonResponse<UndrainResult>, HttpProblem> {
     let (broker, dry_run) = (broker_id(&req)?, req.query.flag("dry_run"));
     req.api.undrain_broker(&req.context, broker, dry_run).await?;
     Ok(UndrainResult { broker: broker.0, dry_run }.into())

@@ -32,10 +32,10 @@ mod websocket;
 use api::Api;
 
 use crate::router::Route;
-use framework::operation::Operation;
+use framework::operation::RestOperation;
 
 /// Returns all REST operations with their OpenAPI tags.
-fn operations() -> Vec<Operation> {
+fn operations() -> Vec<RestOperation> {
     [
         ("Topics", topics::operations()),
         (framework::operation::MESSAGES_TAG, produce::operations()),

@@ -13,17 +13,17 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::TopicPartition;
 
-use super::record::Record;
+use super::record::RecordWithTopicPartition;
 
 /// Upper bound on N. Finding the newest N records across partitions reads up to N from each, so this limits
 /// both work and memory.
 const MAX_NEWEST_RECORDS: usize = 10_000;
 
 /// The records of some offset ranges, in chunks.
-pub(crate) type RecordStream = BoxStream<'static, Result<Vec<Record>, ApiError>>;
+pub(crate) type RecordChunkStream = BoxStream<'static, Result<Vec<RecordWithTopicPartition>, ApiError>>;
 
 /// The search state of one partition.
-struct PartitionSearch {
+struct PartitionTailSearch {
     /// Offsets that have not been read yet.
     unread: Range<u64>,
     /// Number of records found so far.
@@ -33,7 +33,7 @@ struct PartitionSearch {
 /// Returns the start offset in each partition such that together they cover the newest `count` records.
 /// `logs` holds the offset range of each partition.
 pub(crate) async fn find_newest(
-    read: impl Fn(Vec<(TopicPartition, Range<u64>)>) -> RecordStream,
+    read: impl Fn(Vec<(TopicPartition, Range<u64>)>) -> RecordChunkStream,
     partitions: &[TopicPartition],
     logs: &[Range<u64>],
     count: u64,
@@ -54,8 +54,9 @@ pub(crate) async fn find_newest(
             .hint("specify a time such as @-15m, or a single partition");
         return if is_single { Ok(by_offsets()) } else { Err(error) };
     }
-    let searches = logs.iter().map(|log| PartitionSearch { unread: log.clone(), found: 0 });
-    let mut searches: BTreeMap<&TopicPartition, PartitionSearch> = partitions.iter().zip(searches).collect();
+    let searches = logs.iter().map(|log| PartitionTailSearch { unread: log.clone(), found: 0 });
+    let mut searches: BTreeMap<&TopicPartition, PartitionTailSearch> =
+        partitions.iter().zip(searches).collect();
     let mut newest: Vec<Reverse<(i64, TopicPartition, u64)>> = Vec::new();
     let mut window = count;
     while !searches.is_empty() {
@@ -67,7 +68,7 @@ pub(crate) async fn find_newest(
         }
         let mut chunks = read(ranges);
         while let Some(records) = chunks.try_next().await? {
-            for Record { topic, partition, record, .. } in records {
+            for RecordWithTopicPartition { topic, partition, record, .. } in records {
                 let tp = TopicPartition { topic: topic.to_string(), partition: partition.into() };
                 if let Some(search) = searches.get_mut(&tp) {
                     search.found += 1;

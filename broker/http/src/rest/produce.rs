@@ -5,8 +5,8 @@ use std::fmt;
 use std::str::FromStr;
 
 use api::{
-    Acks, Api, FetchItem, FetchRequest, Isolation, PlainRecord, ProduceItem, ProduceOutcome, ProducePayload,
-    ProduceRequest, RequestContext,
+    Acks, Api, FetchRequest, Isolation, PartitionFetchRequest, PartitionProduceOutcome, ProduceItem,
+    ProducePayload, ProduceRequest, RequestContext, UnencodedRecord,
 };
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use bytes::Bytes;
@@ -21,10 +21,10 @@ use wire::limits::BATCH_BYTES_DEFAULT;
 use wire::record::{BatchHeader, null};
 
 use super::framework::operation::{BodySchema, JsonResponse, RestRequest, operations};
-use super::framework::query::Parameter;
+use super::framework::query::ParameterSpec;
 use super::framework::time_format::{HumanDuration, UtcTimestamp};
 use super::framework::{body, lookup};
-use crate::problem::{BodyLocation, Problem, ProblemDocument};
+use crate::problem::{BodyErrorLocation, HttpProblem, ProblemDocument};
 
 /// Maximum number of records in one request. Each record uses a few hundred bytes of memory, however short it
 /// is.
@@ -43,28 +43,33 @@ const TRACEPARENT_BYTES: usize = 72;
 const TRACESTATE_NAME_BYTES: usize = 16;
 const EXPIRES_BYTES: usize = 40;
 
-const IDEMPOTENCY_KEY: Parameter = Parameter::text(
+const IDEMPOTENCY_KEY: ParameterSpec = ParameterSpec::text(
     "Idempotency-Key",
     "1 to 255 visible characters. Repeating a request with the same key writes it only once. The \
          partition remembers the key for at least a day, unless 61,440 newer keys arrive first",
 );
-const IDEMPOTENCY_HEADERS: &[Parameter] = &[IDEMPOTENCY_KEY];
-const RAW_PRODUCE_HEADERS: &[Parameter] = &[
+const IDEMPOTENCY_HEADERS: &[ParameterSpec] = &[IDEMPOTENCY_KEY];
+const RAW_PRODUCE_HEADERS: &[ParameterSpec] = &[
     IDEMPOTENCY_KEY,
-    Parameter::text("Altair-Key", "The record key"),
-    Parameter::number("Altair-Partition", 0, u64::MAX, "The target partition (default: chosen by the key)"),
-    Parameter::number(
+    ParameterSpec::text("Altair-Key", "The record key"),
+    ParameterSpec::number(
+        "Altair-Partition",
+        0,
+        u64::MAX,
+        "The target partition (default: chosen by the key)",
+    ),
+    ParameterSpec::number(
         "Altair-Timestamp-Ms",
         0,
         u64::MAX,
         "The record timestamp, as Unix time in milliseconds (default: now)",
     ),
-    Parameter::text("Altair-Delay", "Delay before the record appears in its topic, for example `10m`"),
-    Parameter::text(
+    ParameterSpec::text("Altair-Delay", "Delay before the record appears in its topic, for example `10m`"),
+    ParameterSpec::text(
         "Altair-Deliver-At",
         "Time at which the record appears in its topic, for example `2026-12-24T18:00Z`",
     ),
-    Parameter::text(
+    ParameterSpec::text(
         "Altair-Ttl",
         "Time to live: queues and webhook subscriptions dead-letter the record once it is older than this",
     ),
@@ -76,7 +81,7 @@ operations! {
     "POST /api/v1/messages" "Produce a record" => with_json_body(produce_one), headers(IDEMPOTENCY_HEADERS);
     "POST /api/v1/messages/batch" "Produce a batch of records to a topic"
         => with_json_body(produce_batch), headers(IDEMPOTENCY_HEADERS),
-        responds_with(StatusCode::MULTI_STATUS, BodySchema::json::<ProducedBatch>());
+        responds_with(StatusCode::MULTI_STATUS, BodySchema::json::<ProduceBatchResult>());
     "POST /api/v1/topics/{topic}/messages"
         "Produce the raw request body as a record value; each `Altair-Header-<name>` becomes a record \
              header"
@@ -117,7 +122,7 @@ macro_rules! message {
             /// The key as base64, instead of `key`.
             key_base64: Option<String>,
             /// The record headers.
-            headers: Option<Headers>,
+            headers: Option<RecordHeaderPairs>,
             /// The target partition. By default it is chosen by the key.
             partition: Option<u32>,
             /// The record timestamp, as Unix time in milliseconds. If omitted or 0, the current time is used.
@@ -134,8 +139,8 @@ macro_rules! message {
         impl $name {
             /// Converts the request to a record. `at` is the JSON pointer to it in the request body, for
             /// errors.
-            fn into_record(self, at: &str) -> Result<PlainRecord, Problem> {
-                Ok(PlainRecord {
+            fn into_record(self, at: &str) -> Result<UnencodedRecord, HttpProblem> {
+                Ok(UnencodedRecord {
                     value: value(at, self.value, self.value_base64)?,
                     key: key(at, self.key, self.key_base64)?,
                     headers: self.headers.map(|headers| headers.0).unwrap_or_default(),
@@ -151,7 +156,7 @@ macro_rules! message {
 
 message! {
     /// A record to produce.
-    pub(crate) struct NewMessage {
+    pub(crate) struct ProduceRecordBody {
         /// The topic name.
         topic: String,
         /// When the write is acknowledged (default: `all`).
@@ -162,13 +167,14 @@ message! {
 
 message! {
     /// One record of a batch.
-    struct BatchMessage {}
+    struct ProduceBatchRecord {}
 }
 
 /// A batch of records to produce to one topic.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-struct NewMessages {
+#[schemars(rename = "NewMessages")]
+struct ProduceBatchBody {
     /// The topic name.
     topic: String,
     /// When the write is acknowledged (default: `all`).
@@ -180,16 +186,17 @@ struct NewMessages {
     /// The records (1 to 20,000).
     #[serde(deserialize_with = "bounded_messages")]
     #[schemars(length(min = 1, max = 20_000), extend("examples" = [[{ "value": "a" }, { "value": "b" }]]))]
-    messages: Vec<BatchMessage>,
+    messages: Vec<ProduceBatchRecord>,
 }
 
 /// Record headers as name-value pairs, in request order.
-struct Headers(Vec<(String, Bytes)>);
+struct RecordHeaderPairs(Vec<(String, Bytes)>);
 
 /// A record header whose value can be text, binary or null.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-struct Header {
+#[schemars(rename = "Header")]
+struct RecordHeaderInput {
     /// The header name.
     key: String,
     /// The header value as text, or null for a null value.
@@ -204,15 +211,15 @@ struct Header {
 #[derive(JsonSchema)]
 #[schemars(untagged, rename = "Headers")]
 #[expect(dead_code, reason = "only used to generate the schema")]
-enum HeadersDocument {
+enum RecordHeadersInput {
     Texts(BTreeMap<String, Option<String>>),
-    List(Vec<Header>),
+    List(Vec<RecordHeaderInput>),
 }
 
 /// The result of producing a record.
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "Written")]
-pub(crate) struct ProducedRecord {
+pub(crate) struct ProduceRecordResult {
     /// The topic name.
     topic: String,
     /// The partition index, or null for a delayed record.
@@ -231,21 +238,22 @@ pub(crate) struct ProducedRecord {
 /// The result of producing a batch.
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "BatchWritten")]
-struct ProducedBatch {
+struct ProduceBatchResult {
     /// The topic name.
     topic: String,
     /// Number of records written.
     written: usize,
     /// The result for each record, in request order.
-    results: Vec<BatchResult>,
+    results: Vec<BatchRecordResult>,
 }
 
 /// The result for one record of a batch.
 #[derive(Serialize, JsonSchema)]
 #[serde(untagged)]
-enum BatchResult {
+#[schemars(rename = "BatchResult")]
+enum BatchRecordResult {
     /// The record was written.
-    ProducedRecord {
+    ProduceRecordResult {
         /// The partition index, or null for a delayed record.
         partition: Option<u32>,
         /// The record's offset. Null unless `acks` is `all`.
@@ -263,38 +271,38 @@ enum BatchResult {
     },
 }
 
-impl JsonSchema for Headers {
+impl JsonSchema for RecordHeaderPairs {
     fn schema_name() -> std::borrow::Cow<'static, str> {
-        HeadersDocument::schema_name()
+        RecordHeadersInput::schema_name()
     }
 
     fn json_schema(generator: &mut schemars::SchemaGenerator) -> schemars::Schema {
-        HeadersDocument::json_schema(generator)
+        RecordHeadersInput::json_schema(generator)
     }
 }
 
-impl<'de> Deserialize<'de> for Headers {
+impl<'de> Deserialize<'de> for RecordHeaderPairs {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         struct HeadersVisitor;
 
         impl<'de> Visitor<'de> for HeadersVisitor {
-            type Value = Headers;
+            type Value = RecordHeaderPairs;
 
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
                 f.write_str("headers as an object of strings or as a list of objects with key and value")
             }
 
-            fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Headers, A::Error> {
+            fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<RecordHeaderPairs, A::Error> {
                 let mut headers = Vec::new();
                 while let Some((name, value)) = map.next_entry::<String, Option<String>>()? {
                     push::<A::Error>(&mut headers, (name, value.map_or_else(null, Bytes::from)))?;
                 }
-                Ok(Headers(headers))
+                Ok(RecordHeaderPairs(headers))
             }
 
-            fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<Headers, A::Error> {
+            fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<RecordHeaderPairs, A::Error> {
                 let mut headers = Vec::new();
-                while let Some(Header { key, value, value_base64 }) = list.next_element()? {
+                while let Some(RecordHeaderInput { key, value, value_base64 }) = list.next_element()? {
                     let value = match (value, value_base64) {
                         (Some(text), None) => text.map_or_else(null, Bytes::from),
                         (None, Some(text)) => from_base64(&text).map_err(A::Error::custom)?,
@@ -306,7 +314,7 @@ impl<'de> Deserialize<'de> for Headers {
                     };
                     push::<A::Error>(&mut headers, (key, value))?;
                 }
-                Ok(Headers(headers))
+                Ok(RecordHeaderPairs(headers))
             }
         }
 
@@ -335,7 +343,7 @@ fn nullable_string<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<
     Option::deserialize(deserializer).map(Some)
 }
 
-fn bounded_messages<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<BatchMessage>, D::Error> {
+fn bounded_messages<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<ProduceBatchRecord>, D::Error> {
     body::bounded_list(deserializer, MESSAGES_MAX, "messages")
 }
 
@@ -344,12 +352,12 @@ fn from_base64(text: &str) -> Result<Bytes, String> {
 }
 
 /// Builds the error for an invalid `field` of the record at the JSON pointer `pointer`.
-fn invalid_field(pointer: &str, field: &str, message: &str, hint: &str) -> Problem {
-    let location = BodyLocation { pointer: Some(format!("{pointer}/{field}")), position: None };
-    Problem::invalid(message, hint).with_location(location)
+fn invalid_field(pointer: &str, field: &str, message: &str, hint: &str) -> HttpProblem {
+    let location = BodyErrorLocation { pointer: Some(format!("{pointer}/{field}")), position: None };
+    HttpProblem::invalid(message, hint).with_location(location)
 }
 
-fn decode_base64_field(pointer: &str, field: &str, text: &str) -> Result<Option<Bytes>, Problem> {
+fn decode_base64_field(pointer: &str, field: &str, text: &str) -> Result<Option<Bytes>, HttpProblem> {
     from_base64(text)
         .map(Some)
         .map_err(|error| invalid_field(pointer, field, &error, "use standard base64 with padding (RFC 4648)"))
@@ -359,7 +367,7 @@ fn value(
     pointer: &str,
     value: Option<Box<RawValue>>,
     base64: Option<String>,
-) -> Result<Option<Bytes>, Problem> {
+) -> Result<Option<Bytes>, HttpProblem> {
     let invalid_value = |message: &str, hint: &str| invalid_field(pointer, "value", message, hint);
     match (value, base64) {
         (Some(value), None) => match value.get() {
@@ -380,7 +388,7 @@ fn value(
     }
 }
 
-fn key(pointer: &str, key: Option<String>, base64: Option<String>) -> Result<Option<Bytes>, Problem> {
+fn key(pointer: &str, key: Option<String>, base64: Option<String>) -> Result<Option<Bytes>, HttpProblem> {
     match (key, base64) {
         (key, None) => Ok(key.map(Bytes::from)),
         (None, Some(text)) => decode_base64_field(pointer, "key_base64", &text),
@@ -394,33 +402,33 @@ fn key(pointer: &str, key: Option<String>, base64: Option<String>) -> Result<Opt
 }
 
 /// A validated record with its destination.
-pub(crate) struct OutgoingRecord {
+pub(crate) struct ValidatedProduceRecord {
     pub(crate) topic: String,
     /// `None` selects the partition by key.
     pub(crate) partition: Option<PartitionIndex>,
     pub(crate) acks: Acks,
-    pub(crate) record: PlainRecord,
+    pub(crate) record: UnencodedRecord,
 }
 
-impl NewMessage {
+impl ProduceRecordBody {
     /// Validates the request and converts it to a record with its destination.
     ///
     /// # Errors
     /// `InvalidRequest` if the key or value is invalid.
-    pub(crate) fn into_outgoing(self) -> Result<OutgoingRecord, Problem> {
+    pub(crate) fn into_outgoing(self) -> Result<ValidatedProduceRecord, HttpProblem> {
         let (topic, acks) = (self.topic.clone(), self.acks.into());
         let partition = self.partition.map(PartitionIndex);
-        Ok(OutgoingRecord { topic, partition, acks, record: self.into_record("")? })
+        Ok(ValidatedProduceRecord { topic, partition, acks, record: self.into_record("")? })
     }
 }
 
-impl ProducedRecord {
+impl ProduceRecordResult {
     /// Builds the result for the record at position `number` among those written together. `sent_ms` is the
     /// timestamp that the client supplied, or 0.
     ///
     /// # Errors
     /// The error that prevented the write.
-    fn from_outcome(outcome: &ProduceOutcome, number: u64, sent_ms: i64) -> Result<Self, ApiError> {
+    fn from_outcome(outcome: &PartitionProduceOutcome, number: u64, sent_ms: i64) -> Result<Self, ApiError> {
         let receipt = outcome.result.as_ref().map_err(ApiError::clone)?;
         let index = usize::try_from(number).unwrap_or(usize::MAX);
         let schedule_id = outcome.delayed_ids.get(index).cloned();
@@ -439,11 +447,11 @@ impl ProducedRecord {
     }
 }
 
-impl From<Result<ProducedRecord, ApiError>> for BatchResult {
-    fn from(result: Result<ProducedRecord, ApiError>) -> Self {
+impl From<Result<ProduceRecordResult, ApiError>> for BatchRecordResult {
+    fn from(result: Result<ProduceRecordResult, ApiError>) -> Self {
         match result {
-            Ok(ProducedRecord { partition, offset, duplicate, schedule_id, .. }) => {
-                Self::ProducedRecord { partition, offset, duplicate, schedule_id }
+            Ok(ProduceRecordResult { partition, offset, duplicate, schedule_id, .. }) => {
+                Self::ProduceRecordResult { partition, offset, duplicate, schedule_id }
             }
             Err(error) => Self::Failed { error: Box::new(ProblemDocument::from(error)) },
         }
@@ -461,11 +469,11 @@ impl From<WriteAcks> for Acks {
 }
 
 /// Returns the request's `Idempotency-Key` header, if any.
-fn idempotency_key(req: &RestRequest) -> Result<Option<String>, Problem> {
+fn idempotency_key(req: &RestRequest) -> Result<Option<String>, HttpProblem> {
     let mut keys = req.http_request.head.headers.get_all(IDEMPOTENCY_KEY.name).iter();
     let Some(key) = keys.next() else { return Ok(None) };
     if keys.next().is_some() {
-        return Err(Problem::invalid(
+        return Err(HttpProblem::invalid(
             "the request has more than one Idempotency-Key header",
             "send only one Idempotency-Key header",
         ));
@@ -474,7 +482,10 @@ fn idempotency_key(req: &RestRequest) -> Result<Option<String>, Problem> {
     Ok(Some(String::from_utf8_lossy(key.as_bytes()).into_owned()))
 }
 
-async fn produce_one(req: RestRequest, body: NewMessage) -> Result<JsonResponse<ProducedRecord>, Problem> {
+async fn produce_one(
+    req: RestRequest,
+    body: ProduceRecordBody,
+) -> Result<JsonResponse<ProduceRecordResult>, HttpProblem> {
     let key = idempotency_key(&req)?;
     Ok(write_one(&req, key, body.into_outgoing()?).await?.into())
 }
@@ -482,9 +493,9 @@ async fn produce_one(req: RestRequest, body: NewMessage) -> Result<JsonResponse<
 async fn write_one(
     req: &RestRequest,
     key: Option<String>,
-    message: OutgoingRecord,
-) -> Result<ProducedRecord, Problem> {
-    let OutgoingRecord { topic, partition, acks, record } = message;
+    message: ValidatedProduceRecord,
+) -> Result<ProduceRecordResult, HttpProblem> {
+    let ValidatedProduceRecord { topic, partition, acks, record } = message;
     let (api, context) = (&req.api, &req.context);
     let written =
         write_records(api, context, (&topic, acks, key), vec![(partition, record)], false).await?.pop();
@@ -501,11 +512,11 @@ pub(crate) async fn write_records(
     api: &Api,
     context: &RequestContext,
     (topic, acks, idempotency_key): (&str, Acks, Option<String>),
-    messages: Vec<(Option<PartitionIndex>, PlainRecord)>,
+    messages: Vec<(Option<PartitionIndex>, UnencodedRecord)>,
     atomic: bool,
-) -> Result<Vec<Result<ProducedRecord, ApiError>>, ApiError> {
+) -> Result<Vec<Result<ProduceRecordResult, ApiError>>, ApiError> {
     let timestamps: Vec<i64> = messages.iter().map(|(_, record)| record.timestamp_ms).collect();
-    let mut by_partition: BTreeMap<Option<PartitionIndex>, Vec<(usize, PlainRecord)>> = BTreeMap::new();
+    let mut by_partition: BTreeMap<Option<PartitionIndex>, Vec<(usize, UnencodedRecord)>> = BTreeMap::new();
     for (index, (partition, record)) in messages.into_iter().enumerate() {
         by_partition.entry(partition).or_default().push((index, record));
     }
@@ -532,7 +543,7 @@ pub(crate) async fn write_records(
         for (number, position) in (0..).zip(&outcome.record_indexes) {
             let index = record_indexes.get(*position).copied().unwrap_or(usize::MAX);
             if let (Some(result), Some(sent_ms)) = (results.get_mut(index), timestamps.get(index)) {
-                *result = ProducedRecord::from_outcome(&outcome, number, *sent_ms);
+                *result = ProduceRecordResult::from_outcome(&outcome, number, *sent_ms);
             }
         }
     }
@@ -548,7 +559,7 @@ async fn stored_timestamp(
     offset: Offset,
 ) -> Option<i64> {
     let (topic, partition, max_bytes) = (topic.to_owned(), PartitionIndex(partition), 1);
-    let item = FetchItem { topic, partition, offset, max_bytes, leader_epoch: None };
+    let item = PartitionFetchRequest { topic, partition, offset, max_bytes, leader_epoch: None };
     let wait = std::time::Duration::ZERO;
     let isolation = Isolation::Committed;
     let request = FetchRequest { items: vec![item], min_bytes: 0, max_bytes, wait, isolation, filter: None };
@@ -558,24 +569,27 @@ async fn stored_timestamp(
 }
 
 /// Parses a duration or a time from a request header.
-fn parse_time_header<T: FromStr<Err = String>>(req: &RestRequest, name: &str) -> Result<Option<T>, Problem> {
+fn parse_time_header<T: FromStr<Err = String>>(
+    req: &RestRequest,
+    name: &str,
+) -> Result<Option<T>, HttpProblem> {
     let Some(value) = req.http_request.head.headers.get(name) else { return Ok(None) };
     let parsed = String::from_utf8_lossy(value.as_bytes()).parse().map(Some);
     parsed.map_err(|error| {
-        Problem::invalid(
+        HttpProblem::invalid(
             format!("invalid {name} header: {error}"),
             "use a duration such as 10m, or for Altair-Deliver-At a time such as 2026-12-24T18:00Z",
         )
     })
 }
 
-async fn produce_raw(req: RestRequest) -> Result<JsonResponse<ProducedRecord>, Problem> {
+async fn produce_raw(req: RestRequest) -> Result<JsonResponse<ProduceRecordResult>, HttpProblem> {
     let key = idempotency_key(&req)?;
     let number = |name: &str| match req.http_request.head.headers.get(name) {
         None => Ok(None),
         Some(value) => match value.to_str().map(str::parse::<u64>) {
             Ok(Ok(number)) => Ok(Some(number)),
-            _ => Err(Problem::invalid(
+            _ => Err(HttpProblem::invalid(
                 format!("invalid {name} header: must be a number"),
                 "set the header to a non-negative integer",
             )),
@@ -589,7 +603,7 @@ async fn produce_raw(req: RestRequest) -> Result<JsonResponse<ProducedRecord>, P
         let name = name.as_str().strip_prefix(RECORD_HEADER_PREFIX)?;
         Some((name.to_owned(), Bytes::copy_from_slice(value.as_bytes())))
     });
-    let record = PlainRecord {
+    let record = UnencodedRecord {
         key: request_headers.get("Altair-Key").map(|key| Bytes::copy_from_slice(key.as_bytes())),
         value: Some(req.body.clone()),
         headers: headers.collect(),
@@ -598,21 +612,25 @@ async fn produce_raw(req: RestRequest) -> Result<JsonResponse<ProducedRecord>, P
         delay: parse_time_header::<HumanDuration>(&req, "Altair-Delay")?.unwrap_or_default().0,
         ttl: parse_time_header::<HumanDuration>(&req, "Altair-Ttl")?.unwrap_or_default().0,
     };
-    let message = OutgoingRecord { topic: req.path_param("topic"), partition, acks: Acks::All, record };
+    let message =
+        ValidatedProduceRecord { topic: req.path_param("topic"), partition, acks: Acks::All, record };
     Ok(write_one(&req, key, message).await?.into())
 }
 
-async fn produce_batch(req: RestRequest, batch: NewMessages) -> Result<JsonResponse<ProducedBatch>, Problem> {
+async fn produce_batch(
+    req: RestRequest,
+    batch: ProduceBatchBody,
+) -> Result<JsonResponse<ProduceBatchResult>, HttpProblem> {
     let idempotency_key = idempotency_key(&req)?;
     if batch.messages.is_empty() {
-        return Err(Problem::invalid("messages is empty", "send at least one record"));
+        return Err(HttpProblem::invalid("messages is empty", "send at least one record"));
     }
-    let message = |(index, message): (usize, BatchMessage)| {
+    let message = |(index, message): (usize, ProduceBatchRecord)| {
         let partition = message.partition.map(PartitionIndex);
         Ok((partition, message.into_record(&format!("/messages/{index}"))?))
     };
     let messages =
-        batch.messages.into_iter().enumerate().map(message).collect::<Result<Vec<_>, Problem>>()?;
+        batch.messages.into_iter().enumerate().map(message).collect::<Result<Vec<_>, HttpProblem>>()?;
     let target = (batch.topic.as_str(), batch.acks.into(), idempotency_key);
     let results = write_records(&req.api, &req.context, target, messages, batch.atomic).await?;
     let written = results.iter().filter(|result| result.is_ok()).count();
@@ -621,41 +639,45 @@ async fn produce_batch(req: RestRequest, batch: NewMessages) -> Result<JsonRespo
         Some(_) => StatusCode::MULTI_STATUS,
         None => StatusCode::OK,
     };
-    let results = results.into_iter().map(BatchResult::from).collect();
-    Ok(JsonResponse { status, header: None, body: ProducedBatch { topic: batch.topic, written, results } })
+    let results = results.into_iter().map(BatchRecordResult::from).collect();
+    Ok(JsonResponse {
+        status,
+        header: None,
+        body: ProduceBatchResult { topic: batch.topic, written, results },
+    })
 }
 
 /// How much of a request fits into one batch of its topic.
 #[derive(Clone, Copy)]
-struct TopicLimit {
+struct TopicBatchSizeLimit {
     /// The topic's `max_batch_bytes`.
     batch_bytes: usize,
     /// Bytes of trace headers that the broker may add to each record.
     trace_bytes: usize,
 }
 
-fn topic_limit(api: &Api, context: &RequestContext, request: &ProduceRequest) -> Option<TopicLimit> {
+fn topic_limit(api: &Api, context: &RequestContext, request: &ProduceRequest) -> Option<TopicBatchSizeLimit> {
     let batch_bytes = api.writes.split_limit(&context.principal, request)?;
     if request.idempotency_key.is_some() {
         // A retry must be split at the same records, although it may belong to another trace.
-        return Some(TopicLimit { batch_bytes, trace_bytes: TRACEPARENT_BYTES });
+        return Some(TopicBatchSizeLimit { batch_bytes, trace_bytes: TRACEPARENT_BYTES });
     }
     let trace_bytes =
         context.trace.map_or(0, |_| TRACEPARENT_BYTES + TRACESTATE_NAME_BYTES + context.trace_state.len());
-    Some(TopicLimit { batch_bytes, trace_bytes })
+    Some(TopicBatchSizeLimit { batch_bytes, trace_bytes })
 }
 
 /// Splits the records of each partition into items. Also returns, for each item, the indexes of its records in the request.
 fn split_into_items(
     topic: &str,
-    by_partition: impl IntoIterator<Item = (Option<PartitionIndex>, Vec<(usize, PlainRecord)>)>,
+    by_partition: impl IntoIterator<Item = (Option<PartitionIndex>, Vec<(usize, UnencodedRecord)>)>,
     header_overhead: usize,
-    limit: Option<TopicLimit>,
+    limit: Option<TopicBatchSizeLimit>,
 ) -> (Vec<ProduceItem>, Vec<Vec<usize>>) {
     let (mut items, mut item_indexes) = (Vec::new(), Vec::new());
     for (partition, partition_records) in by_partition {
         for chunk in split_into_batches(partition_records, header_overhead, limit) {
-            let (indexes, records): (Vec<usize>, Vec<PlainRecord>) = chunk.into_iter().unzip();
+            let (indexes, records): (Vec<usize>, Vec<UnencodedRecord>) = chunk.into_iter().unzip();
             let payload = ProducePayload::Records(records);
             items.push(ProduceItem { topic: topic.to_owned(), partition, payload });
             item_indexes.push(indexes);
@@ -666,12 +688,12 @@ fn split_into_items(
 
 /// Splits records into chunks that each fit in one batch, whichever partitions they are routed to.
 fn split_into_batches(
-    records: Vec<(usize, PlainRecord)>,
+    records: Vec<(usize, UnencodedRecord)>,
     header_overhead: usize,
-    limit: Option<TopicLimit>,
-) -> Vec<Vec<(usize, PlainRecord)>> {
-    let TopicLimit { batch_bytes, trace_bytes } =
-        limit.unwrap_or(TopicLimit { batch_bytes: usize::MAX, trace_bytes: 0 });
+    limit: Option<TopicBatchSizeLimit>,
+) -> Vec<Vec<(usize, UnencodedRecord)>> {
+    let TopicBatchSizeLimit { batch_bytes, trace_bytes } =
+        limit.unwrap_or(TopicBatchSizeLimit { batch_bytes: usize::MAX, trace_bytes: 0 });
     let (mut chunks, mut chunk, mut bytes, mut stored) = (Vec::new(), Vec::new(), 0, BATCH_HEADER_BYTES);
     for (index, record) in records {
         let headers: usize =
@@ -699,8 +721,8 @@ mod tests {
 
     use super::*;
 
-    fn record(json: &str) -> Result<PlainRecord, Problem> {
-        body::parse::<BatchMessage>(json.as_bytes())?.into_record("/messages/3")
+    fn record(json: &str) -> Result<UnencodedRecord, HttpProblem> {
+        body::parse::<ProduceBatchRecord>(json.as_bytes())?.into_record("/messages/3")
     }
 
     #[test]
@@ -747,7 +769,7 @@ mod tests {
 
     #[test]
     fn records_are_split_into_chunks_that_fit_a_batch() {
-        let record = |_| PlainRecord { value: Some(vec![7; 300 << 10].into()), ..Default::default() };
+        let record = |_| UnencodedRecord { value: Some(vec![7; 300 << 10].into()), ..Default::default() };
         let chunks = split_into_batches(
             (0..7).map(|index| (index, record(index))).collect(),
             RECORD_OVERHEAD_BYTES,

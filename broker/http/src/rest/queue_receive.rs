@@ -15,7 +15,7 @@ use super::framework::operation::{BodySchema, JsonResponse, RestRequest, operati
 use super::framework::time_format::HumanDuration;
 use super::framework::{body, lookup};
 use super::record::RecordDocument;
-use crate::problem::{BodyLocation, Problem, ProblemDocument};
+use crate::problem::{BodyErrorLocation, HttpProblem, ProblemDocument};
 use crate::response_macro::document;
 
 /// Maximum number of leases per outcome in one request.
@@ -134,11 +134,11 @@ fn leases<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Vec<Strin
 }
 
 impl SettleBody {
-    fn into_settlements(self) -> Result<Vec<Settlement>, Problem> {
+    fn into_settlements(self) -> Result<Vec<Settlement>, HttpProblem> {
         let Self { done, release, after, failed, rejected, reason, extend, by } = self;
         let invalid = |field: &str, message: &str, hint: &str| {
-            Err(Problem::invalid(message, hint)
-                .with_location(BodyLocation { pointer: Some(field.to_owned()), position: None }))
+            Err(HttpProblem::invalid(message, hint)
+                .with_location(BodyErrorLocation { pointer: Some(field.to_owned()), position: None }))
         };
         if after.is_some() && release.is_none() {
             return invalid(
@@ -171,7 +171,7 @@ impl SettleBody {
             (extend, SettleOutcome::Extend(by)),
         ];
         if outcomes.iter().all(|(leases, _)| leases.is_none()) {
-            return Err(Problem::invalid(
+            return Err(HttpProblem::invalid(
                 "no leases to settle",
                 r#"list at least one lease, such as "done": ["orders/3@4711:1f000000025e6c1a2b"]"#,
             ));
@@ -186,7 +186,7 @@ impl SettleBody {
 
 /// Receives records. A worker that disconnects while it waits gets none. A worker that had already closed its
 /// write side may still be reading, so it gets the available records without waiting.
-async fn receive(req: RestRequest, body: ReceiveBody) -> Result<JsonResponse<ReceivedRecords>, Problem> {
+async fn receive(req: RestRequest, body: ReceiveBody) -> Result<JsonResponse<ReceivedRecords>, HttpProblem> {
     let stream = &req.http_request.connection.stream;
     let is_half_closed = stream.wait_for_eof().now_or_never().is_some();
     let wait = body.wait.filter(|_| !is_half_closed).map_or(Duration::ZERO, |wait| wait.0.min(WAIT_MAX));
@@ -206,7 +206,7 @@ async fn receive(req: RestRequest, body: ReceiveBody) -> Result<JsonResponse<Rec
     Ok(ReceivedRecords { messages: records.into_iter().map(LeasedRecordDocument::from).collect() }.into())
 }
 
-async fn settle(req: RestRequest, body: SettleBody) -> Result<JsonResponse<SettleResult>, Problem> {
+async fn settle(req: RestRequest, body: SettleBody) -> Result<JsonResponse<SettleResult>, HttpProblem> {
     let settlements = body.into_settlements()?;
     let leases: Vec<String> = settlements.iter().map(|settlement| settlement.lease.clone()).collect();
     let request = SettleRequest { queue: req.path_param("queue"), settlements };

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::acls::parse_variant;
 use super::framework::operation::{JsonResponse, RestRequest, operations};
-use crate::problem::Problem;
+use crate::problem::HttpProblem;
 use crate::response_macro::document;
 
 operations! {
@@ -18,7 +18,8 @@ operations! {
 
 /// The list of quotas.
 #[derive(Serialize, JsonSchema)]
-struct Quotas {
+#[schemars(rename = "Quotas")]
+struct QuotaListDocument {
     /// All quotas, sorted by the entity that they apply to.
     quotas: Vec<QuotaDocument>,
 }
@@ -44,20 +45,20 @@ document! {
     }
 }
 
-fn parse_kind(text: &str) -> Result<QuotaKind, Problem> {
+fn parse_kind(text: &str) -> Result<QuotaKind, HttpProblem> {
     Ok(parse_variant("a valid quota kind", &QuotaKind::ALL, QuotaKind::name, text)?)
 }
 
-fn list_response(req: &RestRequest) -> Result<JsonResponse<Quotas>, Problem> {
+fn list_response(req: &RestRequest) -> Result<JsonResponse<QuotaListDocument>, HttpProblem> {
     let quotas = req.api.access.list_quotas(&req.context)?;
-    Ok(Quotas { quotas: quotas.into_iter().map(QuotaDocument::from).collect() }.into())
+    Ok(QuotaListDocument { quotas: quotas.into_iter().map(QuotaDocument::from).collect() }.into())
 }
 
-async fn list(req: RestRequest) -> Result<JsonResponse<Quotas>, Problem> {
+async fn list(req: RestRequest) -> Result<JsonResponse<QuotaListDocument>, HttpProblem> {
     list_response(&req)
 }
 
-async fn set(req: RestRequest, body: QuotaDocument) -> Result<JsonResponse<Quotas>, Problem> {
+async fn set(req: RestRequest, body: QuotaDocument) -> Result<JsonResponse<QuotaListDocument>, HttpProblem> {
     let QuotaDocument {
         kind: kind_name,
         name,
@@ -71,7 +72,7 @@ async fn set(req: RestRequest, body: QuotaDocument) -> Result<JsonResponse<Quota
     list_response(&req)
 }
 
-async fn delete(req: RestRequest) -> Result<JsonResponse<Quotas>, Problem> {
+async fn delete(req: RestRequest) -> Result<JsonResponse<QuotaListDocument>, HttpProblem> {
     req.api
         .access
         .delete_quota(&req.context, parse_kind(&req.path_param("kind"))?, req.path_param("name"))

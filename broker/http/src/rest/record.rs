@@ -15,7 +15,7 @@ use crate::response_macro::document;
 
 /// A record with its topic and partition.
 #[derive(Debug, Clone)]
-pub(crate) struct Record {
+pub(crate) struct RecordWithTopicPartition {
     pub(crate) topic: Arc<str>,
     /// Identifies the topic among others that had the same name, if known.
     pub(crate) id_prefix: Option<TopicIdPrefix>,
@@ -41,7 +41,7 @@ impl TopicIdPrefix {
     }
 }
 
-impl Record {
+impl RecordWithTopicPartition {
     /// Returns the approximate size of the record in a response, in bytes.
     pub(crate) fn estimated_size(&self) -> usize {
         const OVERHEAD_BYTES: usize = 200;
@@ -68,14 +68,14 @@ document! {
         /// The record timestamp, as Unix time in milliseconds.
         timestamp_ms: i64 = record.timestamp_ms,
         #[serde(flatten)]
-        content: ContentDocument = ContentDocument::new(record.key.as_ref(), record.value.as_ref(), &record.headers),
+        content: RecordContentDocument = RecordContentDocument::new(record.key.as_ref(), record.value.as_ref(), &record.headers),
     }
 }
 
 /// The key, value and headers of a record.
 #[derive(Debug, Serialize, JsonSchema)]
 #[schemars(rename = "MessageContent")]
-pub(crate) struct ContentDocument {
+pub(crate) struct RecordContentDocument {
     /// The key as text, or null if the record has no key.
     #[serde(skip_serializing_if = "Option::is_none")]
     key: Option<Option<String>>,
@@ -115,7 +115,7 @@ fn text_or_base64(bytes: Option<&Bytes>) -> (Option<Option<String>>, Option<Stri
     }
 }
 
-impl ContentDocument {
+impl RecordContentDocument {
     pub(crate) fn new(key: Option<&Bytes>, value: Option<&Bytes>, headers: &[(String, Bytes)]) -> Self {
         let ((key, key_base64), (value, value_base64)) = (text_or_base64(key), text_or_base64(value));
         let header = |(name, value): &(String, Bytes)| {
@@ -126,8 +126,8 @@ impl ContentDocument {
     }
 }
 
-impl From<&Record> for RecordDocument {
-    fn from(Record { topic, partition, record, .. }: &Record) -> Self {
+impl From<&RecordWithTopicPartition> for RecordDocument {
+    fn from(RecordWithTopicPartition { topic, partition, record, .. }: &RecordWithTopicPartition) -> Self {
         (&**topic, *partition, record).into()
     }
 }
@@ -155,7 +155,8 @@ mod tests {
             value: None,
             headers: vec![("via".into(), Bytes::from_static(b"curl"))],
         };
-        let record = Record { topic: "orders".into(), id_prefix: None, partition: 3, record };
+        let record =
+            RecordWithTopicPartition { topic: "orders".into(), id_prefix: None, partition: 3, record };
         let document = serde_json::to_value(RecordDocument::from(&record)).unwrap();
         let expected = json!({
             "topic": "orders", "partition": 3, "offset": 7, "timestamp": "1970-01-01T00:00:00.000Z", "timestamp_ms": 0,

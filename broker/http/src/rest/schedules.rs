@@ -1,20 +1,20 @@
 //! REST operations that list and cancel delayed records, which are waiting for their delivery time.
 
-use api::{ScheduledQuery, ScheduledRecord};
+use api::{ListScheduledRecordsQuery, ScheduledRecord};
 use schemars::JsonSchema;
 use serde::Serialize;
 use wire::place::time_text;
 
 use super::framework::operation::{JsonResponse, RestRequest, operations};
-use super::framework::query::Parameter;
-use super::record::ContentDocument;
-use crate::problem::Problem;
+use super::framework::query::ParameterSpec;
+use super::record::RecordContentDocument;
+use crate::problem::HttpProblem;
 use crate::response_macro::document;
 
-const LIST_PARAMETERS: &[Parameter] = &[
-    Parameter::text("topic", "Return only records for this topic"),
-    Parameter::number("limit", 1, 10_000, "Maximum number of results (default: 100)"),
-    Parameter::text("after", "Pagination cursor: the `next` value of the previous response"),
+const LIST_PARAMETERS: &[ParameterSpec] = &[
+    ParameterSpec::text("topic", "Return only records for this topic"),
+    ParameterSpec::number("limit", 1, 10_000, "Maximum number of results (default: 100)"),
+    ParameterSpec::text("after", "Pagination cursor: the `next` value of the previous response"),
 ];
 
 operations! {
@@ -26,7 +26,8 @@ operations! {
 
 /// A page of delayed records.
 #[derive(Serialize, JsonSchema)]
-struct Schedules {
+#[schemars(rename = "Schedules")]
+struct ScheduledRecordPageDocument {
     /// The records, earliest delivery time first.
     messages: Vec<DelayedRecordDocument>,
     /// The `after` value for the next page, or null on the last page.
@@ -50,7 +51,7 @@ document! {
         /// Why the topic would reject the record with its current settings, or null if it would accept it.
         error: Option<String> = scheduled.error.map(|error| error.message),
         #[serde(flatten)]
-        content: ContentDocument = ContentDocument::new(record.key.as_ref(), record.value.as_ref(), &record.headers),
+        content: RecordContentDocument = RecordContentDocument::new(record.key.as_ref(), record.value.as_ref(), &record.headers),
     } where {
         let record = scheduled.record;
     }
@@ -58,25 +59,26 @@ document! {
 
 /// The result of cancelling a delayed record.
 #[derive(Serialize, JsonSchema)]
-struct CancelledMessage {
+#[schemars(rename = "CancelledMessage")]
+struct CancelScheduledResult {
     /// The schedule ID.
     id: String,
     /// Always true.
     cancelled: bool,
 }
 
-async fn list(req: RestRequest) -> Result<JsonResponse<Schedules>, Problem> {
+async fn list(req: RestRequest) -> Result<JsonResponse<ScheduledRecordPageDocument>, HttpProblem> {
     let text = |name| req.query.text(name).unwrap_or_default().to_owned();
     let (topic, after) = (text("topic"), text("after"));
-    let query = ScheduledQuery { topic, limit: req.query.count("limit").unwrap_or(0), after };
+    let query = ListScheduledRecordsQuery { topic, limit: req.query.count("limit").unwrap_or(0), after };
     let page = req.api.queues.list_scheduled(&req.context, query).await?;
     let next = Some(page.next).filter(|next| !next.is_empty());
     let messages = page.records.into_iter().map(DelayedRecordDocument::from).collect();
-    Ok(Schedules { messages, next, waiting: page.waiting }.into())
+    Ok(ScheduledRecordPageDocument { messages, next, waiting: page.waiting }.into())
 }
 
-async fn cancel(req: RestRequest) -> Result<JsonResponse<CancelledMessage>, Problem> {
+async fn cancel(req: RestRequest) -> Result<JsonResponse<CancelScheduledResult>, HttpProblem> {
     let id = req.path_param("schedule");
     req.api.queues.cancel_scheduled(&req.context, id.clone()).await?;
-    Ok(CancelledMessage { id, cancelled: true }.into())
+    Ok(CancelScheduledResult { id, cancelled: true }.into())
 }

@@ -8,8 +8,8 @@ use wire::api_error::ApiError;
 
 use super::acls;
 use super::framework::operation::{JsonResponse, RestRequest, operations};
-use super::framework::query::Parameter;
-use crate::problem::Problem;
+use super::framework::query::ParameterSpec;
+use crate::problem::HttpProblem;
 use crate::request::{HttpRequest, SESSION_COOKIE};
 
 operations! {
@@ -19,12 +19,12 @@ operations! {
     "DELETE /api/v1/session" "Log out and clear the session cookie" => new(log_out);
 }
 
-const RESOURCE_PARAMETERS: &[Parameter] = &[
-    Parameter::text(
+const RESOURCE_PARAMETERS: &[ParameterSpec] = &[
+    ParameterSpec::text(
         "resource",
         "The resource type: cluster, topic (default), group, subscription or transactional-id",
     ),
-    Parameter::text(
+    ParameterSpec::text(
         "name",
         "The resource name. If omitted, returns the permissions on any resource of the type",
     ),
@@ -38,7 +38,7 @@ struct PermissionList {
     rights: Vec<&'static str>,
 }
 
-async fn get_permissions(req: RestRequest) -> Result<JsonResponse<PermissionList>, Problem> {
+async fn get_permissions(req: RestRequest) -> Result<JsonResponse<PermissionList>, HttpProblem> {
     let resource = req.query.text("resource").unwrap_or(ResourceKind::Topic.name());
     let kind = acls::parse_resource_kind(resource)?;
     let permissions = req.api.access.list_own_permissions(
@@ -52,7 +52,8 @@ async fn get_permissions(req: RestRequest) -> Result<JsonResponse<PermissionList
 /// Login credentials.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-struct Login {
+#[schemars(rename = "Login")]
+struct LoginBody {
     /// The user name.
     user: String,
     /// The password.
@@ -61,7 +62,8 @@ struct Login {
 
 /// The identity of the caller.
 #[derive(Serialize, JsonSchema)]
-struct Session {
+#[schemars(rename = "Session")]
+struct CallerIdentityDocument {
     /// False if authentication is disabled, in which case every client has full access.
     secured: bool,
     /// The user name, or null if the caller is not logged in.
@@ -79,7 +81,11 @@ fn is_https(request: &HttpRequest) -> bool {
 }
 
 /// Builds a response that sets the session cookie, or clears it if `value` is empty.
-fn with_cookie(session: Session, value: &str, is_https: bool) -> JsonResponse<Session> {
+fn with_cookie(
+    session: CallerIdentityDocument,
+    value: &str,
+    is_https: bool,
+) -> JsonResponse<CallerIdentityDocument> {
     let max_age_secs = if value.is_empty() { 0 } else { 12 * 3_600 };
     let secure = if is_https { "; Secure" } else { "" };
     let cookie = format!(
@@ -88,17 +94,25 @@ fn with_cookie(session: Session, value: &str, is_https: bool) -> JsonResponse<Se
     JsonResponse { status: StatusCode::OK, header: Some((header::SET_COOKIE, cookie)), body: session }
 }
 
-fn current_session(api: &Api, context: &RequestContext) -> Result<Session, ApiError> {
+fn current_session(api: &Api, context: &RequestContext) -> Result<CallerIdentityDocument, ApiError> {
     let (secured, user) = (api.access.is_security_enabled(), api.access.who_am_i(context)?);
     let admin = !secured || user.roles.iter().any(|role| role == ADMIN_ROLE);
-    Ok(Session { secured, user: Some(user.name).filter(|name| !name.is_empty()), roles: user.roles, admin })
+    Ok(CallerIdentityDocument {
+        secured,
+        user: Some(user.name).filter(|name| !name.is_empty()),
+        roles: user.roles,
+        admin,
+    })
 }
 
-async fn get_session(req: RestRequest) -> Result<JsonResponse<Session>, Problem> {
+async fn get_session(req: RestRequest) -> Result<JsonResponse<CallerIdentityDocument>, HttpProblem> {
     Ok(current_session(&req.api, &req.context)?.into())
 }
 
-async fn log_in(req: RestRequest, Login { user, password }: Login) -> Result<JsonResponse<Session>, Problem> {
+async fn log_in(
+    req: RestRequest,
+    LoginBody { user, password }: LoginBody,
+) -> Result<JsonResponse<CallerIdentityDocument>, HttpProblem> {
     let (is_private, host) = (req.http_request.is_safe_for_passwords(), Some(req.http_request.client_ip()));
     let login = PasswordLoginRequest { user, password, is_private, host };
     let (principal, cookie) = req.api.access.log_in(login).await?;
@@ -106,9 +120,9 @@ async fn log_in(req: RestRequest, Login { user, password }: Login) -> Result<Jso
     Ok(with_cookie(current_session(&req.api, &context)?, &cookie, is_https(&req.http_request)))
 }
 
-async fn log_out(req: RestRequest) -> Result<JsonResponse<Session>, Problem> {
+async fn log_out(req: RestRequest) -> Result<JsonResponse<CallerIdentityDocument>, HttpProblem> {
     req.api.access.log_out(&req.context).await?;
     let secured = req.api.access.is_security_enabled();
-    let anonymous = Session { secured, user: None, roles: Vec::new(), admin: !secured };
+    let anonymous = CallerIdentityDocument { secured, user: None, roles: Vec::new(), admin: !secured };
     Ok(with_cookie(anonymous, "", is_https(&req.http_request)))
 }

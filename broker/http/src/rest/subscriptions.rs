@@ -8,19 +8,19 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::framework::operation::{BodySchema, JsonResponse, RestRequest, operations};
-use super::framework::query::{DRY_RUN, Parameter};
+use super::framework::query::{DRY_RUN, ParameterSpec};
 use super::framework::time_format::HumanDuration;
 use super::queues::{
-    AttemptDocument, LIST_PARAMETERS, NewSubscription, QueueDocument, SeekResult, SubscriptionChange, create,
-    delete, describe, list_page, resolve_name, seek, set_paused, update,
+    LIST_PARAMETERS, NewSubscription, QueueDocument, SeekResult, SubscriptionChange, WebhookAttemptDocument,
+    create, delete, describe, list_page, resolve_name, seek, set_paused, update,
 };
-use crate::problem::Problem;
+use crate::problem::HttpProblem;
 
 /// The overlap to use when the old secret should expire immediately. Zero would select the broker's default.
 const MIN_OVERLAP: Duration = Duration::from_millis(1);
 
-const ROTATE_PARAMETERS: &[Parameter] =
-    &[Parameter::text("overlap", "How long the previous secret stays valid (default: `24h`)")];
+const ROTATE_PARAMETERS: &[ParameterSpec] =
+    &[ParameterSpec::text("overlap", "How long the previous secret stays valid (default: `24h`)")];
 
 operations! {
     "GET /api/v1/subscriptions" "List webhook subscriptions" => new(list), parameters(LIST_PARAMETERS);
@@ -50,7 +50,8 @@ operations! {
 
 /// A page of webhook subscriptions.
 #[derive(Serialize, JsonSchema)]
-struct Subscriptions {
+#[schemars(rename = "Subscriptions")]
+struct SubscriptionPageDocument {
     /// The subscriptions, sorted by name.
     subscriptions: Vec<QueueDocument>,
     /// The `after` value for the next page, or null on the last page.
@@ -71,21 +72,21 @@ struct ReplayBody {
     dry_run: Option<bool>,
 }
 
-async fn list(req: RestRequest) -> Result<JsonResponse<Subscriptions>, Problem> {
+async fn list(req: RestRequest) -> Result<JsonResponse<SubscriptionPageDocument>, HttpProblem> {
     let (subscriptions, next) = list_page(&req, true).await?;
-    Ok(Subscriptions { subscriptions, next }.into())
+    Ok(SubscriptionPageDocument { subscriptions, next }.into())
 }
 
-async fn test_endpoint(req: RestRequest) -> Result<JsonResponse<AttemptDocument>, Problem> {
+async fn test_endpoint(req: RestRequest) -> Result<JsonResponse<WebhookAttemptDocument>, HttpProblem> {
     let name = resolve_name(&req).await?;
-    Ok(AttemptDocument::from(req.api.queues.test_endpoint(&req.context, name).await?).into())
+    Ok(WebhookAttemptDocument::from(req.api.queues.test_endpoint(&req.context, name).await?).into())
 }
 
-async fn rotate_secret(req: RestRequest) -> Result<JsonResponse<QueueDocument>, Problem> {
+async fn rotate_secret(req: RestRequest) -> Result<JsonResponse<QueueDocument>, HttpProblem> {
     let overlap = match req.query.text("overlap").map(str::parse::<HumanDuration>) {
         None => Duration::ZERO,
         Some(Ok(HumanDuration(overlap))) => overlap.max(MIN_OVERLAP),
-        Some(Err(error)) => return Err(Problem::invalid(error, "use a duration such as overlap=1h")),
+        Some(Err(error)) => return Err(HttpProblem::invalid(error, "use a duration such as overlap=1h")),
     };
     let request = RotateSecretRequest { name: resolve_name(&req).await?, overlap };
     Ok(QueueDocument::from(&req.api.queues.rotate_secret(&req.context, request).await?).into())

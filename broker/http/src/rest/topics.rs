@@ -5,8 +5,9 @@ use std::num::NonZeroU32;
 use std::time::Duration;
 
 use api::{
-    CreateTopicRequest, CreatedTopic, DeleteTopicRequest, DeletedTopicDescription, DescribePartitionsRequest,
-    PartitionDescription, ReplicaDescription, TopicDescription, UndeleteTopicRequest, UpdateTopicRequest,
+    CreateOrUpdateTopicResult, CreateTopicRequest, DeleteTopicRequest, DeletedTopicDescription,
+    DescribePartitionsRequest, PartitionDescription, ReplicaDescription, TopicDescription,
+    UndeleteTopicRequest, UpdateTopicRequest,
 };
 use http::StatusCode;
 use schemars::JsonSchema;
@@ -18,8 +19,8 @@ use wire::topic_pattern::TopicPattern;
 use super::framework::lookup;
 use super::framework::lookup::millis;
 use super::framework::operation::{JsonResponse, RestRequest, operations};
-use super::framework::query::{DRY_RUN, Parameter, quote_input};
-use crate::problem::Problem;
+use super::framework::query::{DRY_RUN, ParameterSpec, quote_input};
+use crate::problem::HttpProblem;
 use crate::response_macro::document;
 
 /// How long topic creation waits for the partitions to become writable.
@@ -27,28 +28,28 @@ const READY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Default number of topics per page.
 const DEFAULT_PAGE_SIZE: usize = 1_000;
 
-const LIST_PARAMETERS: &[Parameter] = &[
-    Parameter::text(
+const LIST_PARAMETERS: &[ParameterSpec] = &[
+    ParameterSpec::text(
         "name",
         "A substring of the name, or a pattern: `orders.*` matches one more name segment, `orders.>` \
              one or more",
     ),
-    Parameter::text(
+    ParameterSpec::text(
         "label",
         "Return only topics with this label: `team=shop`, or `team` for any value. If repeated, all \
              must match",
     )
     .repeated(),
-    Parameter::number("limit", 1, 10_000, "Maximum number of topics (default: 1000)"),
-    Parameter::text("after", "Pagination cursor: the `next` value of the previous response"),
+    ParameterSpec::number("limit", 1, 10_000, "Maximum number of topics (default: 1000)"),
+    ParameterSpec::text("after", "Pagination cursor: the `next` value of the previous response"),
 ];
-const UNDELETE_PARAMETERS: &[Parameter] = &[
-    Parameter::text(
+const UNDELETE_PARAMETERS: &[ParameterSpec] = &[
+    ParameterSpec::text(
         "id",
         "The topic ID, if several deleted topics had this name (default: the most recently deleted)",
     ),
-    Parameter::text("as", "Restore the topic under this new name"),
-    Parameter::flag("dry_run", "Validate the request without changing anything"),
+    ParameterSpec::text("as", "Restore the topic under this new name"),
+    ParameterSpec::flag("dry_run", "Validate the request without changing anything"),
 ];
 
 operations! {
@@ -65,16 +66,17 @@ operations! {
 
 /// A page of topics, sorted by name.
 #[derive(Serialize, JsonSchema)]
-struct Topics {
+#[schemars(rename = "Topics")]
+struct TopicPageDocument {
     /// The topics. Fields that only the partition leaders know are null in this list.
-    topics: Vec<Topic>,
+    topics: Vec<TopicDocument>,
     /// The `after` value for the next page, or null on the last page.
     next: Option<String>,
 }
 
 document! {
     /// A topic.
-    struct Topic from topic: TopicDescription {
+     #[schemars(rename = "Topic")] struct TopicDocument from topic: TopicDescription {
         /// The topic name.
         name: String = topic.name,
         /// The unique topic ID. A later topic with the same name gets a different ID. Null if the topic has
@@ -95,7 +97,7 @@ document! {
         /// True if the topic is protected: it cannot be deleted, and its retention cannot be reduced.
         protected: bool = topic.protected,
         /// The partitions, sorted by index.
-        partitions: Vec<Partition> = topic.partitions.into_iter().map(Partition::from).collect(),
+        partitions: Vec<PartitionDocument> = topic.partitions.into_iter().map(PartitionDocument::from).collect(),
         /// Warnings from the broker.
         #[serde(skip_serializing_if = "Vec::is_empty")]
         warnings: Vec<String> = Vec::new(),
@@ -120,7 +122,7 @@ document! {
 
 document! {
     /// A partition of a topic.
-    struct Partition from partition: PartitionDescription {
+     #[schemars(rename = "Partition")] struct PartitionDocument from partition: PartitionDescription {
         /// The partition index, starting at 0.
         partition: u32 = partition.index.0,
         /// The current leader, or null if there is none.
@@ -144,8 +146,8 @@ document! {
     }
 }
 
-impl Topic {
-    fn from_change(from_change: CreatedTopic, dry_run: bool) -> Self {
+impl TopicDocument {
+    fn from_change(from_change: CreateOrUpdateTopicResult, dry_run: bool) -> Self {
         let ready_ms = from_change.ready_after.map(millis);
         let topic =
             Self { warnings: from_change.warnings, ready_ms, dry_run, ..Self::from(from_change.topic) };
@@ -173,7 +175,8 @@ impl Topic {
 /// The value of a topic setting.
 #[derive(Deserialize, JsonSchema)]
 #[serde(untagged, expecting = "a setting must be a string or a number")]
-enum Setting {
+#[schemars(rename = "Setting")]
+enum TopicSettingValue {
     /// A string, such as `7d`, `64MiB` or `none`.
     Text(String),
     /// An integer in the setting's unit.
@@ -182,7 +185,7 @@ enum Setting {
     Share(f64),
 }
 
-impl Setting {
+impl TopicSettingValue {
     fn into_text(self) -> String {
         match self {
             Self::Text(text) => text,
@@ -195,7 +198,8 @@ impl Setting {
 /// A topic to create.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-struct NewTopic {
+#[schemars(rename = "NewTopic")]
+struct CreateTopicBody {
     /// The topic name: 1 to 249 characters from a–z, A–Z, 0–9, `.`, `_` and `-`.
     #[schemars(regex(pattern = r"^[A-Za-z0-9-][A-Za-z0-9._-]{0,248}$"))]
     name: String,
@@ -207,7 +211,7 @@ struct NewTopic {
     replication_factor: Option<NonZeroU32>,
     /// Settings that differ from the defaults.
     #[schemars(extend("examples" = [{ "retention": "7d" }]))]
-    config: Option<BTreeMap<String, Setting>>,
+    config: Option<BTreeMap<String, TopicSettingValue>>,
     /// Up to 32 labels for finding the topic.
     #[schemars(extend("examples" = [{ "team": "shop" }]))]
     labels: Option<BTreeMap<String, String>>,
@@ -220,13 +224,14 @@ struct NewTopic {
 /// Changes to a topic.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-struct TopicChange {
+#[schemars(rename = "TopicChange")]
+struct UpdateTopicBody {
     /// The new number of partitions. It cannot be lower than the current number.
     #[schemars(range(max = 10_000))]
     partitions: Option<NonZeroU32>,
     /// Settings to change. A null value restores the default.
     #[schemars(extend("examples" = [{ "retention": "7d" }]))]
-    config: Option<BTreeMap<String, Option<Setting>>>,
+    config: Option<BTreeMap<String, Option<TopicSettingValue>>>,
     /// Labels to set. A null value removes the label. Other labels are unchanged.
     #[schemars(extend("examples" = [{ "team": "billing", "old": null }]))]
     labels: Option<BTreeMap<String, Option<String>>>,
@@ -238,7 +243,8 @@ struct TopicChange {
 
 /// The result of deleting a topic.
 #[derive(Serialize, JsonSchema)]
-struct DeletedTopic {
+#[schemars(rename = "DeletedTopic")]
+struct DeleteTopicResultDocument {
     /// The topic name.
     name: String,
     /// False if this was a dry run.
@@ -247,7 +253,7 @@ struct DeletedTopic {
     removed_after_ms: u64,
 }
 
-async fn list(req: RestRequest) -> Result<JsonResponse<Topics>, Problem> {
+async fn list(req: RestRequest) -> Result<JsonResponse<TopicPageDocument>, HttpProblem> {
     let name = req.query.text("name").unwrap_or_default();
     let pattern = TopicPattern::is_pattern(name).then(|| TopicPattern::parse(name)).transpose()?;
     let labels = req.query.all("label").map(Selector::parse).collect::<Result<Vec<_>, _>>()?;
@@ -263,10 +269,10 @@ async fn list(req: RestRequest) -> Result<JsonResponse<Topics>, Problem> {
         .filter(|topic| labels.iter().all(|label| label.matches(&topic.labels)))
         .collect();
     let (matching, next) = req.query.paginate(DEFAULT_PAGE_SIZE, matching, |topic| &topic.name);
-    Ok(Topics { topics: matching.into_iter().map(Topic::from).collect(), next }.into())
+    Ok(TopicPageDocument { topics: matching.into_iter().map(TopicDocument::from).collect(), next }.into())
 }
 
-async fn create(req: RestRequest, body: NewTopic) -> Result<JsonResponse<Topic>, Problem> {
+async fn create(req: RestRequest, body: CreateTopicBody) -> Result<JsonResponse<TopicDocument>, HttpProblem> {
     let dry_run = body.dry_run.unwrap_or(false);
     let config = body.config.unwrap_or_default().into_iter();
     let request = CreateTopicRequest {
@@ -279,19 +285,23 @@ async fn create(req: RestRequest, body: NewTopic) -> Result<JsonResponse<Topic>,
         dry_run,
         wait: Some(READY_TIMEOUT),
     };
-    let topic = Topic::from_change(req.api.records.create_topic(&req.context, request).await?, dry_run);
+    let topic =
+        TopicDocument::from_change(req.api.records.create_topic(&req.context, request).await?, dry_run);
     Ok(JsonResponse::created(format!("/api/v1/topics/{}", topic.name), topic))
 }
 
-async fn describe(req: RestRequest) -> Result<JsonResponse<Topic>, Problem> {
+async fn describe(req: RestRequest) -> Result<JsonResponse<TopicDocument>, HttpProblem> {
     let name = req.path_param("topic");
-    let mut topic = Topic::from(lookup::find_topic(&req.api, &req.context, &name).await?);
+    let mut topic = TopicDocument::from(lookup::find_topic(&req.api, &req.context, &name).await?);
     let request = DescribePartitionsRequest { topic: Some(name), ..Default::default() };
     topic.add_leader_stats(&req.api.describe_partitions(&req.context, request).await?);
     Ok(topic.into())
 }
 
-async fn update(req: RestRequest, change: TopicChange) -> Result<JsonResponse<Topic>, Problem> {
+async fn update(
+    req: RestRequest,
+    change: UpdateTopicBody,
+) -> Result<JsonResponse<TopicDocument>, HttpProblem> {
     let dry_run = change.dry_run.unwrap_or(false);
     let (mut set, mut reset) = (BTreeMap::new(), Vec::new());
     for (key, value) in change.config.unwrap_or_default() {
@@ -312,12 +322,13 @@ async fn update(req: RestRequest, change: TopicChange) -> Result<JsonResponse<To
         dry_run,
     };
     let changed = req.api.records.update_topic(&req.context, request).await?;
-    Ok(Topic::from_change(changed, dry_run).into())
+    Ok(TopicDocument::from_change(changed, dry_run).into())
 }
 
 /// The deleted topics that can be restored.
 #[derive(Serialize, JsonSchema)]
-struct DeletedTopics {
+#[schemars(rename = "DeletedTopics")]
+struct RestorableTopicList {
     /// The topics, most recently deleted first.
     topics: Vec<DeletedTopicDocument>,
 }
@@ -342,29 +353,30 @@ document! {
     }
 }
 
-async fn list_deleted(req: RestRequest) -> Result<JsonResponse<DeletedTopics>, Problem> {
+async fn list_deleted(req: RestRequest) -> Result<JsonResponse<RestorableTopicList>, HttpProblem> {
     let topics =
         req.api.records.deleted_topics(&req.context)?.into_iter().map(DeletedTopicDocument::from).collect();
-    Ok(DeletedTopics { topics }.into())
+    Ok(RestorableTopicList { topics }.into())
 }
 
-async fn undelete(req: RestRequest) -> Result<JsonResponse<Topic>, Problem> {
+async fn undelete(req: RestRequest) -> Result<JsonResponse<TopicDocument>, HttpProblem> {
     let (name, dry_run) = (req.path_param("topic"), req.query.flag("dry_run"));
     let id = req.query.text("id").map(parse_topic_id).transpose()?;
     let new_name = req.query.text("as").map(str::to_owned);
     let request = UndeleteTopicRequest { name, id, new_name, dry_run };
-    Ok(Topic::from(req.api.records.undelete_topic(&req.context, request).await?).into())
+    Ok(TopicDocument::from(req.api.records.undelete_topic(&req.context, request).await?).into())
 }
 
-fn parse_topic_id(text: &str) -> Result<TopicId, Problem> {
+fn parse_topic_id(text: &str) -> Result<TopicId, HttpProblem> {
     let hint = "find the ID with GET /api/v1/deleted-topics";
-    text.parse().map_err(|_| Problem::invalid(format!("invalid topic ID {}", quote_input(text)), hint))
+    text.parse().map_err(|_| HttpProblem::invalid(format!("invalid topic ID {}", quote_input(text)), hint))
 }
 
-async fn delete(req: RestRequest) -> Result<JsonResponse<DeletedTopic>, Problem> {
+async fn delete(req: RestRequest) -> Result<JsonResponse<DeleteTopicResultDocument>, HttpProblem> {
     let (name, dry_run) = (req.path_param("topic"), req.query.flag("dry_run"));
     lookup::find_topic(&req.api, &req.context, &name).await?;
     let request = DeleteTopicRequest { name: name.clone(), dry_run };
     let deleted = req.api.records.delete_topic(&req.context, request).await?;
-    Ok(DeletedTopic { name, deleted: !dry_run, removed_after_ms: deleted.removed_after_ms }.into())
+    Ok(DeleteTopicResultDocument { name, deleted: !dry_run, removed_after_ms: deleted.removed_after_ms }
+        .into())
 }

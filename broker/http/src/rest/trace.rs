@@ -1,6 +1,6 @@
 //! The REST operation that traces the lifecycle of one record.
 
-use api::TraceStep;
+use api::RecordHistoryEvent;
 use schemars::JsonSchema;
 use serde::Serialize;
 use wire::ids::{Offset, PartitionIndex, TopicPartition};
@@ -8,7 +8,7 @@ use wire::place::time_text;
 
 use super::framework::operation::{JsonResponse, RestRequest, operations};
 use super::record::RecordDocument;
-use crate::problem::Problem;
+use crate::problem::HttpProblem;
 use crate::response_macro::document;
 
 operations! {
@@ -20,7 +20,7 @@ operations! {
 /// A record and its history.
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "TracedMessage")]
-struct TracedRecord {
+struct RecordHistoryDocument {
     /// The record.
     message: RecordDocument,
     /// The events in the record's history, in chronological order where known.
@@ -30,7 +30,7 @@ struct TracedRecord {
 document! {
     /// An event in the history of a record.
     #[schemars(rename = "TraceStep")]
-    struct TraceStepDocument from step: TraceStep {
+    struct TraceStepDocument from step: RecordHistoryEvent {
         /// When the event occurred, or null if unknown.
         time: Option<String> = time_ms.map(time_text),
         /// When the event occurred, as Unix time in milliseconds.
@@ -44,20 +44,23 @@ document! {
     }
 }
 
-async fn trace(req: RestRequest) -> Result<JsonResponse<TracedRecord>, Problem> {
+async fn trace(req: RestRequest) -> Result<JsonResponse<RecordHistoryDocument>, HttpProblem> {
     let (topic, partition) = (req.path_param("topic"), PartitionIndex(parse_path_number(&req, "partition")?));
     let tp = TopicPartition { topic: topic.clone(), partition };
     let traced =
         req.api.queues.trace_record(&req.context, tp, Offset(parse_path_number(&req, "offset")?)).await?;
     let message = (topic.as_str(), partition.0, &*traced.record).into();
-    Ok(TracedRecord { message, steps: traced.steps.into_iter().map(TraceStepDocument::from).collect() }
-        .into())
+    Ok(RecordHistoryDocument {
+        message,
+        steps: traced.steps.into_iter().map(TraceStepDocument::from).collect(),
+    }
+    .into())
 }
 
 /// Parses a numeric path parameter.
-fn parse_path_number<T: std::str::FromStr>(req: &RestRequest, name: &str) -> Result<T, Problem> {
+fn parse_path_number<T: std::str::FromStr>(req: &RestRequest, name: &str) -> Result<T, HttpProblem> {
     let invalid = |_| {
-        Problem::invalid(
+        HttpProblem::invalid(
             format!("invalid {name}: must be a number"),
             "use a path such as partitions/3/messages/4711",
         )

@@ -7,7 +7,7 @@ use serde::Serialize;
 use super::framework::lookup::millis;
 use super::framework::operation::{JsonResponse, RestRequest, operations};
 use super::framework::query::DRY_RUN;
-use crate::problem::Problem;
+use crate::problem::HttpProblem;
 use crate::response_macro::document;
 
 operations! {
@@ -19,7 +19,7 @@ operations! {
 
 document! {
     /// The status of a rolling upgrade.
-    struct Upgrade from status: UpgradeStatus {
+     #[schemars(rename = "Upgrade")] struct UpgradeStatusDocument from status: UpgradeStatus {
         /// The upgrade phase: `none`, `rolling` (some brokers run an older version or are down) or `ready`
         /// (it can be finalized).
         phase: &'static str = status.phase.name(),
@@ -64,18 +64,18 @@ document! {
 /// The result of finalizing an upgrade.
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "Finalized")]
-struct FinalizeResult {
+struct FinalizeUpgradeResult {
     /// The previous feature level.
     before: u32,
     /// The new feature level. With `dry_run`, the level that would be activated.
     after: u32,
 }
 
-async fn upgrade_status(req: RestRequest) -> Result<JsonResponse<Upgrade>, Problem> {
-    Ok(Upgrade::from(req.api.access.upgrade_status(&req.context)?).into())
+async fn upgrade_status(req: RestRequest) -> Result<JsonResponse<UpgradeStatusDocument>, HttpProblem> {
+    Ok(UpgradeStatusDocument::from(req.api.access.upgrade_status(&req.context)?).into())
 }
 
-async fn finalize(req: RestRequest) -> Result<JsonResponse<FinalizeResult>, Problem> {
+async fn finalize(req: RestRequest) -> Result<JsonResponse<FinalizeUpgradeResult>, HttpProblem> {
     let levels = req.api.access.finalize_upgrade(&req.context, req.query.flag("dry_run")).await?;
-    Ok(FinalizeResult { before: levels.before, after: levels.after }.into())
+    Ok(FinalizeUpgradeResult { before: levels.before, after: levels.after }.into())
 }

@@ -6,7 +6,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::framework::operation::{JsonResponse, RestRequest, operations};
-use crate::problem::Problem;
+use crate::problem::HttpProblem;
 use crate::response_macro::document;
 
 operations! {
@@ -20,14 +20,15 @@ operations! {
 
 /// The list of users.
 #[derive(Serialize, JsonSchema)]
-struct Users {
+#[schemars(rename = "Users")]
+struct UserListDocument {
     /// All users, sorted by name.
-    users: Vec<User>,
+    users: Vec<UserDocument>,
 }
 
 document! {
     /// A user.
-    struct User from user: UserDescription {
+     #[schemars(rename = "User")] struct UserDocument from user: UserDescription {
         /// The user name.
         name: String = user.name,
         /// The user's roles. ACL rules for `role:NAME` also apply to the user.
@@ -42,7 +43,8 @@ document! {
 /// A user to create.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-struct NewUser {
+#[schemars(rename = "NewUser")]
+struct CreateUserBody {
     /// The user name.
     name: String,
     /// The password. Without one, the user must authenticate by another method.
@@ -55,7 +57,8 @@ struct NewUser {
 /// Changes to a user. Omitted fields are unchanged.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-struct UserChange {
+#[schemars(rename = "UserChange")]
+struct UpdateUserBody {
     /// The new password. Users can always change their own password.
     password: Option<String>,
     /// The new roles, which replace the current ones.
@@ -65,24 +68,27 @@ struct UserChange {
 /// The result of deleting a user.
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "Deleted")]
-struct DeletedUser {
+struct DeleteUserResultDocument {
     /// The name of the deleted user.
     deleted: String,
 }
 
-async fn list(req: RestRequest) -> Result<JsonResponse<Users>, Problem> {
+async fn list(req: RestRequest) -> Result<JsonResponse<UserListDocument>, HttpProblem> {
     let users = req.api.access.list_users(&req.context)?;
-    Ok(Users { users: users.into_iter().map(User::from).collect() }.into())
+    Ok(UserListDocument { users: users.into_iter().map(UserDocument::from).collect() }.into())
 }
 
-async fn create(req: RestRequest, body: NewUser) -> Result<JsonResponse<User>, Problem> {
-    let NewUser { name, password, roles } = body;
+async fn create(req: RestRequest, body: CreateUserBody) -> Result<JsonResponse<UserDocument>, HttpProblem> {
+    let CreateUserBody { name, password, roles } = body;
     let request = PutUserRequest { name, password: password.map(SecretText), roles, exists: false };
     let user = req.api.access.put_user(&req.context, request).await?;
     Ok(JsonResponse::created("/api/v1/users".to_owned(), user.into()))
 }
 
-async fn update(req: RestRequest, change: UserChange) -> Result<JsonResponse<UpdatedUser>, Problem> {
+async fn update(
+    req: RestRequest,
+    change: UpdateUserBody,
+) -> Result<JsonResponse<UpdateUserResultDocument>, HttpProblem> {
     let (name, password) = (req.path_param("user"), change.password.map(SecretText));
     match (change.roles, password) {
         (Some(roles), password) => {
@@ -92,21 +98,23 @@ async fn update(req: RestRequest, change: UserChange) -> Result<JsonResponse<Upd
         (None, Some(password)) => {
             req.api.access.change_password(&req.context, name.clone(), password).await?;
         }
-        (None, None) => return Err(Problem::invalid("no changes specified", "set roles, password or both")),
+        (None, None) => {
+            return Err(HttpProblem::invalid("no changes specified", "set roles, password or both"));
+        }
     }
-    Ok(UpdatedUser { changed: name }.into())
+    Ok(UpdateUserResultDocument { changed: name }.into())
 }
 
 /// The result of updating a user.
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "Changed")]
-struct UpdatedUser {
+struct UpdateUserResultDocument {
     /// The name of the updated user.
     changed: String,
 }
 
-async fn delete(req: RestRequest) -> Result<JsonResponse<DeletedUser>, Problem> {
+async fn delete(req: RestRequest) -> Result<JsonResponse<DeleteUserResultDocument>, HttpProblem> {
     let name = req.path_param("user");
     req.api.access.delete_user(&req.context, name.clone()).await?;
-    Ok(DeletedUser { deleted: name }.into())
+    Ok(DeleteUserResultDocument { deleted: name }.into())
 }

@@ -1,6 +1,6 @@
 //! `AddOffsetsToTxn`: adds a consumer group's offsets to a producer's transaction.
 
-use crate::api_call::ApiCall;
+use crate::api_call::KafkaRequestContext;
 use crate::error::NONE;
 use crate::transactional::{producer_identity, txn_error_code};
 
@@ -21,7 +21,7 @@ messages! {
 /// First version that supports the `PRODUCER_FENCED` error code.
 const PRODUCER_FENCED_MIN_VERSION: i16 = 2;
 
-pub(super) async fn handle(call: ApiCall, request: Request) -> Response {
+pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Response {
     let producer = (request.transactional_id, producer_identity(request.producer_id, request.producer_epoch));
     // `TxnOffsetCommit` names the group again, so this request only needs to start the transaction.
     let error_code =

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use crate::api_call::{ApiCall, to_topic_partition};
+use crate::api_call::{KafkaRequestContext, to_topic_partition};
 use crate::error::{self, NONE};
-use crate::messages::Topic;
+use crate::messages::TopicWithPartitions;
 use crate::transactional::{OPERATION_NOT_ATTEMPTED, producer_identity, txn_error_code};
 
 messages! {
@@ -12,15 +12,15 @@ messages! {
         transactional_id: String = ..;
         producer_id: i64 = ..;
         producer_epoch: i16 = ..;
-        topics: Vec<Topic<i32>> = ..;
+        topics: Vec<TopicWithPartitions<i32>> = ..;
     }
 
     struct Response {
         throttle_time_ms: i32 = ..;
-        results: Vec<Topic<Partition>> = ..;
+        results: Vec<TopicWithPartitions<AddPartitionResult>> = ..;
     }
 
-    struct Partition {
+    struct AddPartitionResult {
         partition_index: i32 = ..;
         partition_error_code: i16 = ..;
     }
@@ -29,7 +29,7 @@ messages! {
 /// First version that supports the `PRODUCER_FENCED` error code.
 const PRODUCER_FENCED_MIN_VERSION: i16 = 2;
 
-pub(super) async fn handle(call: ApiCall, request: Request) -> Response {
+pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Response {
     let producer = (request.transactional_id, producer_identity(request.producer_id, request.producer_epoch));
     let requested = request.topics.iter().flat_map(|topic| {
         topic.partitions.iter().map(|index| to_topic_partition(topic.name.clone(), *index))
@@ -46,12 +46,12 @@ pub(super) async fn handle(call: ApiCall, request: Request) -> Response {
         }
         Err(error) => (txn_error_code(&error, call.version >= PRODUCER_FENCED_MIN_VERSION), BTreeMap::new()),
     };
-    let results = request.topics.into_iter().map(|Topic { name, partitions }| {
+    let results = request.topics.into_iter().map(|TopicWithPartitions { name, partitions }| {
         let result = |partition_index| {
             let rejected = rejected.get(&to_topic_partition(name.clone(), partition_index)).copied();
-            Partition { partition_index, partition_error_code: rejected.unwrap_or(default_code) }
+            AddPartitionResult { partition_index, partition_error_code: rejected.unwrap_or(default_code) }
         };
-        Topic { partitions: partitions.into_iter().map(result).collect(), name }
+        TopicWithPartitions { partitions: partitions.into_iter().map(result).collect(), name }
     });
     Response { results: results.collect(), ..Default::default() }
 }

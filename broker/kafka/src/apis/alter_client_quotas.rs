@@ -7,7 +7,7 @@ use api::QuotaMetric;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
-use crate::api_call::{ApiCall, run_concurrently};
+use crate::api_call::{KafkaRequestContext, run_concurrently};
 use crate::error::admin_code_and_message;
 use crate::quota_entities::{QUOTA_KEYS, QuotaEntity, parse_quota_entity};
 
@@ -30,17 +30,17 @@ messages! {
 
     struct Response {
         throttle_time_ms: i32 = ..;
-        entries: Vec<EntryResult> = ..;
+        entries: Vec<QuotaAlterationResult> = ..;
     }
 
-    struct EntryResult {
+    struct QuotaAlterationResult {
         error_code: i16 = ..;
         error_message: Option<String> = ..;
         entity: Vec<QuotaEntity> = ..;
     }
 }
 
-pub(super) async fn handle(call: ApiCall, request: Request) -> Response {
+pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Response {
     let Request { entries, validate_only } = request;
     let call = &call;
     let entries = entries.into_iter().map(|QuotaAlteration { entity, ops }| async move {
@@ -51,7 +51,7 @@ pub(super) async fn handle(call: ApiCall, request: Request) -> Response {
             Err(error) => Err(error),
         };
         let (error_code, error_message) = admin_code_and_message(&result);
-        EntryResult { error_code, error_message, entity }
+        QuotaAlterationResult { error_code, error_message, entity }
     });
     Response { entries: run_concurrently(entries).await, ..Default::default() }
 }

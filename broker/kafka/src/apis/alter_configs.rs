@@ -8,7 +8,7 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
 use super::describe_configs::{BROKER, TOPIC, unsupported_resource_error};
-use crate::api_call::ApiCall;
+use crate::api_call::KafkaRequestContext;
 use crate::config_changes::TopicConfigChanges;
 use crate::error;
 use crate::topic_configs::{
@@ -17,11 +17,11 @@ use crate::topic_configs::{
 
 messages! {
     struct Request<C> {
-        resources: Vec<Resource<C>> = ..;
+        resources: Vec<AlterConfigsResource<C>> = ..;
         validate_only: bool = ..;
     }
 
-    struct Resource<C> {
+    struct AlterConfigsResource<C> {
         resource_type: i8 = ..;
         resource_name: String = ..;
         configs: Vec<C> = ..;
@@ -32,7 +32,7 @@ messages! {
         value: Option<String> = ..;
     }
 
-    struct ConfigOperation {
+    struct IncrementalConfigEntry {
         name: String = ..;
         config_operation: i8 = ..;
         value: Option<String> = ..;
@@ -66,20 +66,26 @@ const THROTTLE_RATES: [&str; 3] = [
 
 /// Handles `AlterConfigs`. Every setting that has a Kafka equivalent and is not in the request is reset to
 /// its default.
-pub(super) async fn handle_replace(call: ApiCall, request: Request<AlterableConfig>) -> Response {
+pub(super) async fn handle_replace(call: KafkaRequestContext, request: Request<AlterableConfig>) -> Response {
     alter(call, request, replacement_changes).await
 }
 
-pub(super) async fn handle_incremental(call: ApiCall, request: Request<ConfigOperation>) -> Response {
+pub(super) async fn handle_incremental(
+    call: KafkaRequestContext,
+    request: Request<IncrementalConfigEntry>,
+) -> Response {
     alter(call, request, incremental_changes).await
 }
 
 /// Applies the changes that `compute_changes` returns for each resource. `None` means that there is nothing
 /// to change.
 async fn alter<C>(
-    call: ApiCall,
+    call: KafkaRequestContext,
     request: Request<C>,
-    compute_changes: fn(&ApiCall, &Resource<C>) -> Result<Option<TopicConfigChanges>, ApiError>,
+    compute_changes: fn(
+        &KafkaRequestContext,
+        &AlterConfigsResource<C>,
+    ) -> Result<Option<TopicConfigChanges>, ApiError>,
 ) -> Response {
     let mut responses = Vec::with_capacity(request.resources.len());
     for resource in request.resources {
@@ -90,7 +96,7 @@ async fn alter<C>(
             other => other.map(drop),
         };
         let (error_code, error_message) = error::code_and_message(&result);
-        let Resource { resource_type, resource_name, .. } = resource;
+        let AlterConfigsResource { resource_type, resource_name, .. } = resource;
         responses.push(ResourceResponse { error_code, error_message, resource_type, resource_name });
     }
     Response { responses, ..Default::default() }
@@ -109,8 +115,8 @@ fn require_topic(resource_type: i8) -> Result<(), ApiError> {
 }
 
 fn replacement_changes(
-    call: &ApiCall,
-    resource: &Resource<AlterableConfig>,
+    call: &KafkaRequestContext,
+    resource: &AlterConfigsResource<AlterableConfig>,
 ) -> Result<Option<TopicConfigChanges>, ApiError> {
     require_topic(resource.resource_type)?;
     let entries = resource.configs.iter().map(|config| (config.name.as_str(), config.value.as_deref()));
@@ -125,15 +131,15 @@ fn replacement_changes(
 }
 
 fn incremental_changes(
-    call: &ApiCall,
-    resource: &Resource<ConfigOperation>,
+    call: &KafkaRequestContext,
+    resource: &AlterConfigsResource<IncrementalConfigEntry>,
 ) -> Result<Option<TopicConfigChanges>, ApiError> {
     if resource.resource_type == BROKER {
         return resource.configs.iter().try_for_each(check_broker_change).map(|()| None);
     }
     require_topic(resource.resource_type)?;
     let mut changes = TopicConfigChanges::default();
-    for ConfigOperation { name, config_operation, value } in &resource.configs {
+    for IncrementalConfigEntry { name, config_operation, value } in &resource.configs {
         let value = value.as_deref();
         match *config_operation {
             operation @ (SET | DELETE) => changes.add(name, value.filter(|_| operation != DELETE))?,
@@ -167,8 +173,8 @@ fn incremental_changes(
 
 /// Accepts the broker config changes that need no action: setting a throttle rate, and any deletion, because
 /// tools also delete configs that they never set.
-fn check_broker_change(change: &ConfigOperation) -> Result<(), ApiError> {
-    let ConfigOperation { name, config_operation, value } = change;
+fn check_broker_change(change: &IncrementalConfigEntry) -> Result<(), ApiError> {
+    let IncrementalConfigEntry { name, config_operation, value } = change;
     match *config_operation {
         DELETE => Ok(()),
         SET if THROTTLE_RATES.contains(&name.as_str()) => {
@@ -186,8 +192,8 @@ fn check_broker_change(change: &ConfigOperation) -> Result<(), ApiError> {
 
 /// Returns the current value of a topic's list config.
 fn current_list_value(
-    call: &ApiCall,
-    resource: &Resource<ConfigOperation>,
+    call: &KafkaRequestContext,
+    resource: &AlterConfigsResource<IncrementalConfigEntry>,
     name: &str,
 ) -> Result<String, ApiError> {
     let described =
@@ -210,7 +216,7 @@ fn edit_list(list: &str, elements: &str, add: bool) -> String {
 
 /// Applies config changes to a topic.
 async fn update_topic(
-    call: &ApiCall,
+    call: &KafkaRequestContext,
     name: String,
     changes: TopicConfigChanges,
     dry_run: bool,

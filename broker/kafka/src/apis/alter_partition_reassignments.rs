@@ -7,19 +7,19 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::{BrokerId, TopicPartition};
 
-use crate::api_call::{ApiCall, duration_from_ms, to_topic_partition};
+use crate::api_call::{KafkaRequestContext, duration_from_ms, to_topic_partition};
 use crate::brokers::node_id;
 use crate::error;
-use crate::messages::{PartitionResult, Topic};
+use crate::messages::{PartitionResult, TopicWithPartitions};
 
 messages! {
     struct Request {
         timeout_ms: i32 = .. => 60_000;
         allow_replication_factor_change: bool = 1.. => true;
-        topics: Vec<Topic<Partition>> = ..;
+        topics: Vec<TopicWithPartitions<ReassignablePartition>> = ..;
     }
 
-    struct Partition {
+    struct ReassignablePartition {
         partition_index: i32 = ..;
         replicas: Option<Vec<i32>> = ..;
     }
@@ -29,14 +29,14 @@ messages! {
         allow_replication_factor_change: bool = 1.. => true;
         error_code: i16 = ..;
         error_message: Option<String> = ..;
-        responses: Vec<Topic<PartitionResult>> = ..;
+        responses: Vec<TopicWithPartitions<PartitionResult>> = ..;
     }
 }
 
 const INVALID_REPLICA_ASSIGNMENT: i16 = 39;
 const NO_REASSIGNMENT_IN_PROGRESS: i16 = 85;
 
-pub(super) async fn handle(mut call: ApiCall, request: Request) -> Response {
+pub(super) async fn handle(mut call: KafkaRequestContext, request: Request) -> Response {
     call.context = call.context_with_timeout(duration_from_ms(request.timeout_ms));
     let mut responses = Vec::with_capacity(request.topics.len());
     for topic in request.topics {
@@ -50,7 +50,7 @@ pub(super) async fn handle(mut call: ApiCall, request: Request) -> Response {
             None => Ok(()),
         };
         let mut partitions = Vec::with_capacity(topic.partitions.len());
-        for Partition { partition_index, replicas } in topic.partitions {
+        for ReassignablePartition { partition_index, replicas } in topic.partitions {
             let result = match &resized {
                 Ok(()) => {
                     reassign_or_cancel(&call, to_topic_partition(&topic.name, partition_index), replicas)
@@ -60,7 +60,7 @@ pub(super) async fn handle(mut call: ApiCall, request: Request) -> Response {
             };
             partitions.push(to_partition_result(partition_index, &result));
         }
-        responses.push(Topic { name: topic.name, partitions });
+        responses.push(TopicWithPartitions { name: topic.name, partitions });
     }
     Response {
         allow_replication_factor_change: request.allow_replication_factor_change,
@@ -71,7 +71,10 @@ pub(super) async fn handle(mut call: ApiCall, request: Request) -> Response {
 
 /// Returns the new replication factor if the request assigns all partitions of the topic the same, different
 /// number of valid replicas. The replication factor can only change for a whole topic.
-fn new_replication_factor(call: &ApiCall, topic: &Topic<Partition>) -> Option<u32> {
+fn new_replication_factor(
+    call: &KafkaRequestContext,
+    topic: &TopicWithPartitions<ReassignablePartition>,
+) -> Option<u32> {
     let map = call.api.records.metadata(&call.context, std::slice::from_ref(&topic.name)).ok()?;
     let current = map.topics.iter().find_map(|described| described.result.as_ref().ok())?;
     let broker_exists = |id: &i32| map.brokers.iter().any(|broker| node_id(broker.id) == *id);
@@ -89,12 +92,12 @@ fn new_replication_factor(call: &ApiCall, topic: &Topic<Partition>) -> Option<u3
     u32::try_from(factor).ok().filter(|factor| covers_topic && *factor != current.replication_factor)
 }
 
-async fn start_job(call: &ApiCall, spec: JobAction) -> Result<(), ApiError> {
+async fn start_job(call: &KafkaRequestContext, spec: JobAction) -> Result<(), ApiError> {
     call.api.start_job(&call.context, StartJobRequest { action: spec, dry_run: false }).await.map(drop)
 }
 
 async fn reassign_or_cancel(
-    call: &ApiCall,
+    call: &KafkaRequestContext,
     partition: TopicPartition,
     replicas: Option<Vec<i32>>,
 ) -> Result<(), ApiError> {
@@ -116,7 +119,7 @@ fn to_partition_result(partition_index: i32, result: &Result<(), ApiError>) -> P
 }
 
 /// Cancels the running reassignment of a partition.
-async fn cancel_reassignment(call: &ApiCall, partition: &TopicPartition) -> Result<(), ApiError> {
+async fn cancel_reassignment(call: &KafkaRequestContext, partition: &TopicPartition) -> Result<(), ApiError> {
     let jobs = call.api.list_jobs(&call.context).await?;
     let is_reassigning = |job: &&JobDescription| {
         job.state == JobState::Running

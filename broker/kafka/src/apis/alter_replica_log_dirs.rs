@@ -4,9 +4,9 @@
 use std::collections::BTreeMap;
 
 use super::describe_log_dirs::LOG_DIR_NAME;
-use crate::api_call::ApiCall;
+use crate::api_call::KafkaRequestContext;
 use crate::error::{self, NONE, UNKNOWN_TOPIC_OR_PARTITION};
-use crate::messages::Topic;
+use crate::messages::TopicWithPartitions;
 
 messages! {
     struct Request {
@@ -15,12 +15,12 @@ messages! {
 
     struct LogDir {
         path: String = ..;
-        topics: Vec<Topic<i32>> = ..;
+        topics: Vec<TopicWithPartitions<i32>> = ..;
     }
 
     struct Response {
         throttle_time_ms: i32 = ..;
-        results: Vec<Topic<PartitionResult>> = ..;
+        results: Vec<TopicWithPartitions<PartitionResult>> = ..;
     }
 
     struct PartitionResult {
@@ -31,7 +31,7 @@ messages! {
 
 const LOG_DIR_NOT_FOUND: i16 = 57;
 
-pub(super) async fn handle(call: ApiCall, request: Request) -> Response {
+pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Response {
     let mut results = Vec::new();
     // Describing a topic is costly, and a request can name the same one many times.
     let mut partition_counts = BTreeMap::new();
@@ -58,7 +58,7 @@ pub(super) async fn handle(call: ApiCall, request: Request) -> Response {
 }
 
 /// Returns the number of partitions of a topic, or Kafka's error code.
-fn count_partitions(call: &ApiCall, topic: &str) -> Result<usize, i16> {
+fn count_partitions(call: &KafkaRequestContext, topic: &str) -> Result<usize, i16> {
     let described = call.api.records.describe_topics(&call.context, &[topic.to_owned()]);
     let found = described.and_then(|mut topics| topics.pop().map(|entry| entry.result).transpose());
     found

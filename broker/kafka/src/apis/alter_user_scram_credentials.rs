@@ -8,7 +8,7 @@ use wire::error_code::ErrorCode;
 use wire::scram::{Hash, Verifier};
 
 use super::describe_user_scram_credentials::{MECHANISMS, RESOURCE_NOT_FOUND};
-use crate::api_call::{ApiCall, run_concurrently};
+use crate::api_call::{KafkaRequestContext, run_concurrently};
 use crate::error::{CodeAndMessage, UNSUPPORTED_SASL_MECHANISM, admin_code_and_message};
 
 messages! {
@@ -48,7 +48,7 @@ const UNACCEPTABLE_CREDENTIAL: i16 = 93;
 /// The changes to one user's credentials, by hash function. `None` deletes the credential.
 type CredentialChanges = BTreeMap<Hash, Option<Verifier>>;
 
-pub(super) async fn handle(call: ApiCall, request: Request) -> Response {
+pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Response {
     let deletions = request
         .deletions
         .into_iter()
@@ -81,7 +81,7 @@ fn add_change(
 }
 
 async fn alter_user(
-    call: &ApiCall,
+    call: &KafkaRequestContext,
     user: String,
     changes: Result<CredentialChanges, CodeAndMessage>,
 ) -> UserResult {

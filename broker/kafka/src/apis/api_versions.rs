@@ -2,7 +2,7 @@
 
 use std::ops::RangeFrom;
 
-use crate::api_call::ApiCall;
+use crate::api_call::KafkaRequestContext;
 use crate::error::{NONE, UNSUPPORTED_VERSION};
 use crate::header::SupportedApi;
 
@@ -51,7 +51,7 @@ const SUPPORTED_FEATURES_VERSIONS: RangeFrom<i16> = 4..;
 /// The `transaction.version` in which every transaction has its own producer epoch (KIP-890).
 const TRANSACTION_VERSION: i16 = 2;
 
-pub(super) async fn handle(call: ApiCall, _: Request) -> Response {
+pub(super) async fn handle(call: KafkaRequestContext, _: Request) -> Response {
     let api_keys = call.settings.apis.iter().map(to_api_version).collect();
     let response = Response { error_code: NONE, api_keys, ..Default::default() };
     let Some(level) = call.api.groups.level_with_transactions() else { return response };
@@ -88,7 +88,7 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
-    use crate::codec::{Field as _, MessageVersion, Reader, Writer};
+    use crate::codec::{MessageVersion, Reader, WireField as _, Writer};
 
     #[test]
     fn supported_features_are_omitted_before_version_4() {

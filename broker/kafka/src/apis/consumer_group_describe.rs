@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use api::{Assignor, DescribeGroupsRequest, GroupDescription, GroupMember, GroupPartition};
+use api::{Assignor, DescribeGroupsRequest, GroupDescription, GroupMember, GroupPartitionDescription};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use uuid::Uuid;
@@ -10,7 +10,7 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::MemberId;
 
-use crate::api_call::{ApiCall, deduplicate, run_concurrently};
+use crate::api_call::{KafkaRequestContext, deduplicate, run_concurrently};
 use crate::error::{self, GROUP_ID_NOT_FOUND};
 
 messages! {
@@ -64,7 +64,7 @@ messages! {
 /// The `member_type` of a member that uses the consumer group protocol.
 const MEMBER_TYPE_CONSUMER: i8 = 1;
 
-pub(super) async fn handle(call: ApiCall, request: Request) -> Response {
+pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Response {
     let groups = deduplicate(request.group_ids).into_iter().map(async |group_id: String| {
         let described = describe(&call, &group_id).await;
         let error_result = |error: ApiError| DescribedGroup {
@@ -81,7 +81,7 @@ pub(super) async fn handle(call: ApiCall, request: Request) -> Response {
     Response { groups: run_concurrently(groups).await, ..Default::default() }
 }
 
-async fn describe(call: &ApiCall, group: &str) -> Result<DescribedGroup, ApiError> {
+async fn describe(call: &KafkaRequestContext, group: &str) -> Result<DescribedGroup, ApiError> {
     match call.api.groups.describe_kafka_group(&call.context, group.to_owned()).await {
         Err(error) if error.code == ErrorCode::OtherGroupProtocol => {}
         Err(error) => return Err(error),
@@ -110,7 +110,7 @@ async fn describe(call: &ApiCall, group: &str) -> Result<DescribedGroup, ApiErro
     })
 }
 
-fn topic_ids(call: &ApiCall, names: &[String]) -> Result<BTreeMap<String, Uuid>, ApiError> {
+fn topic_ids(call: &KafkaRequestContext, names: &[String]) -> Result<BTreeMap<String, Uuid>, ApiError> {
     if names.is_empty() {
         return Ok(BTreeMap::new());
     }
@@ -120,11 +120,11 @@ fn topic_ids(call: &ApiCall, names: &[String]) -> Result<BTreeMap<String, Uuid>,
 
 fn describe_member(
     group_member: GroupMember,
-    partitions: &[GroupPartition],
+    partitions: &[GroupPartitionDescription],
     ids: &BTreeMap<String, Uuid>,
 ) -> Member {
-    let current_owner = |partition: &GroupPartition| partition.owner;
-    let target_owner = |partition: &GroupPartition| partition.next_owner.or(partition.owner);
+    let current_owner = |partition: &GroupPartitionDescription| partition.owner;
+    let target_owner = |partition: &GroupPartitionDescription| partition.next_owner.or(partition.owner);
     Member {
         member_id: URL_SAFE_NO_PAD.encode(group_member.id.0.as_bytes()),
         instance_id: group_member.member.instance,
@@ -141,9 +141,9 @@ fn describe_member(
 
 fn member_assignment(
     member: MemberId,
-    partitions: &[GroupPartition],
+    partitions: &[GroupPartitionDescription],
     ids: &BTreeMap<String, Uuid>,
-    owner_of: impl Fn(&GroupPartition) -> Option<MemberId>,
+    owner_of: impl Fn(&GroupPartitionDescription) -> Option<MemberId>,
 ) -> Assignment {
     let mut topics: BTreeMap<&str, Vec<i32>> = BTreeMap::new();
     for entry in partitions.iter().filter(|entry| owner_of(entry) == Some(member)) {

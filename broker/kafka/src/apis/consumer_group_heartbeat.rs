@@ -5,7 +5,7 @@ use api::{ConsumerHeartbeatRequest, TopicPartitions as Partitions};
 use uuid::Uuid;
 use wire::ids::{PartitionIndex, TopicId};
 
-use crate::api_call::ApiCall;
+use crate::api_call::KafkaRequestContext;
 use crate::error;
 
 messages! {
@@ -42,7 +42,7 @@ messages! {
     }
 }
 
-pub(super) async fn handle(call: ApiCall, request: Request) -> Response {
+pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Response {
     let heartbeat = ConsumerHeartbeatRequest {
         group: request.group_id,
         member: request.member_id,

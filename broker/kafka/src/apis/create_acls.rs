@@ -1,7 +1,7 @@
 //! `CreateAcls`: converts each Kafka ACL to an Altair ACL and stores it.
 
 use crate::acls::{KafkaAcl, security_disabled_error};
-use crate::api_call::{ApiCall, run_concurrently};
+use crate::api_call::{KafkaRequestContext, run_concurrently};
 use crate::error::{CodeAndMessage, admin_code_and_message};
 
 messages! {
@@ -20,14 +20,14 @@ messages! {
     }
 }
 
-pub(super) async fn handle(call: ApiCall, request: Request) -> Response {
+pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Response {
     let results = run_concurrently(request.creations.into_iter().map(|acl| create_acl(&call, acl))).await;
     let results =
         results.into_iter().map(|(error_code, error_message)| CreationResult { error_code, error_message });
     Response { results: results.collect(), ..Default::default() }
 }
 
-async fn create_acl(call: &ApiCall, acl: KafkaAcl) -> CodeAndMessage {
+async fn create_acl(call: &KafkaRequestContext, acl: KafkaAcl) -> CodeAndMessage {
     if !call.api.access.is_security_enabled() {
         return security_disabled_error();
     }

@@ -4,23 +4,23 @@ use api::UpdateTopicRequest;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
-use crate::api_call::{ApiCall, duration_from_ms};
+use crate::api_call::{KafkaRequestContext, duration_from_ms};
 use crate::error;
 
 messages! {
     struct Request {
-        topics: Vec<Topic> = ..;
+        topics: Vec<CreatePartitionsTopic> = ..;
         timeout_ms: i32 = ..;
         validate_only: bool = ..;
     }
 
-    struct Topic {
+    struct CreatePartitionsTopic {
         name: String = ..;
         count: i32 = ..;
-        assignments: Option<Vec<Assignment>> = ..;
+        assignments: Option<Vec<NewPartitionReplicas>> = ..;
     }
 
-    struct Assignment {
+    struct NewPartitionReplicas {
         broker_ids: Vec<i32> = ..;
     }
 
@@ -36,7 +36,7 @@ messages! {
     }
 }
 
-pub(super) async fn handle(mut call: ApiCall, request: Request) -> Response {
+pub(super) async fn handle(mut call: KafkaRequestContext, request: Request) -> Response {
     call.context = call.context_with_timeout(duration_from_ms(request.timeout_ms));
     let mut results = Vec::with_capacity(request.topics.len());
     for topic in request.topics {
@@ -47,7 +47,11 @@ pub(super) async fn handle(mut call: ApiCall, request: Request) -> Response {
     Response { results, ..Default::default() }
 }
 
-async fn add_partitions(call: &ApiCall, topic: &Topic, dry_run: bool) -> Result<(), ApiError> {
+async fn add_partitions(
+    call: &KafkaRequestContext,
+    topic: &CreatePartitionsTopic,
+    dry_run: bool,
+) -> Result<(), ApiError> {
     let described = call.api.records.describe_topics(&call.context, std::slice::from_ref(&topic.name))?.pop();
     let current =
         described.map(|described| described.result).transpose()?.map_or(0, |topic| topic.partitions.len());

@@ -3,34 +3,34 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use api::{CreateTopicRequest, CreatedTopic};
+use api::{CreateOrUpdateTopicResult, CreateTopicRequest};
 use uuid::Uuid;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
 use super::alter_configs::AlterableConfig;
 use super::metadata::topic_uuid;
-use crate::api_call::{ApiCall, duration_from_ms};
+use crate::api_call::{KafkaRequestContext, duration_from_ms};
 use crate::config_changes::TopicConfigChanges;
 use crate::error;
 use crate::topic_configs::{ConfigEntry, describe_topic_configs, translate_config_error};
 
 messages! {
     struct Request {
-        topics: Vec<Topic> = ..;
+        topics: Vec<CreatableTopic> = ..;
         timeout_ms: i32 = .. => 60_000;
         validate_only: bool = ..;
     }
 
-    struct Topic {
+    struct CreatableTopic {
         name: String = ..;
         num_partitions: i32 = ..;
         replication_factor: i16 = ..;
-        assignments: Vec<Assignment> = ..;
+        assignments: Vec<CreatableReplicaAssignment> = ..;
         configs: Vec<AlterableConfig> = ..;
     }
 
-    struct Assignment {
+    struct CreatableReplicaAssignment {
         partition_index: i32 = ..;
         broker_ids: Vec<i32> = ..;
     }
@@ -47,10 +47,10 @@ messages! {
         error_message: Option<String> = ..;
         num_partitions: i32 = 5.. => -1;
         replication_factor: i16 = 5.. => -1;
-        configs: Option<Vec<TopicConfig>> = 5..;
+        configs: Option<Vec<CreatedTopicConfigEntry>> = 5..;
     }
 
-    struct TopicConfig {
+    struct CreatedTopicConfigEntry {
         name: String = ..;
         value: Option<String> = ..;
         read_only: bool = ..;
@@ -62,9 +62,9 @@ messages! {
 /// The partition count or replication factor that selects the broker's default.
 const USE_DEFAULT: i32 = -1;
 
-pub(super) async fn handle(call: ApiCall, request: Request) -> Response {
+pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Response {
     let timeout = duration_from_ms(request.timeout_ms);
-    let call = ApiCall { context: call.context_with_timeout(timeout), ..call };
+    let call = KafkaRequestContext { context: call.context_with_timeout(timeout), ..call };
     let mut topics = Vec::with_capacity(request.topics.len());
     // Create the topics sequentially: each one changes the same metadata, and a duplicate name must see the
     // topic created earlier.
@@ -92,17 +92,17 @@ pub(super) async fn handle(call: ApiCall, request: Request) -> Response {
     Response { topics, ..Default::default() }
 }
 
-fn to_topic_config(config: ConfigEntry) -> TopicConfig {
+fn to_topic_config(config: ConfigEntry) -> CreatedTopicConfigEntry {
     let ConfigEntry { name, value, read_only, config_source, is_sensitive, .. } = config;
-    TopicConfig { name, value, read_only, config_source, is_sensitive }
+    CreatedTopicConfigEntry { name, value, read_only, config_source, is_sensitive }
 }
 
 async fn create_topic(
-    call: &ApiCall,
-    topic: Topic,
+    call: &KafkaRequestContext,
+    topic: CreatableTopic,
     timeout: Duration,
     dry_run: bool,
-) -> Result<CreatedTopic, ApiError> {
+) -> Result<CreateOrUpdateTopicResult, ApiError> {
     let assigned = topic.assignments.first().map(|first| (topic.assignments.len(), first.broker_ids.len()));
     let ((partitions, replicas), factor) = (assigned.unzip(), topic.replication_factor.into());
     let resolve_count = |number: i32, assigned: Option<usize>, code, noun| match (number, assigned) {

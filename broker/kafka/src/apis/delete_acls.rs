@@ -4,7 +4,7 @@ use api::AclRule;
 use wire::api_error::ApiError;
 
 use crate::acls::{KafkaAcl, KafkaAclFilter, security_disabled_error};
-use crate::api_call::ApiCall;
+use crate::api_call::KafkaRequestContext;
 use crate::error::{CodeAndMessage, NONE, admin_code_and_message};
 
 messages! {
@@ -39,7 +39,7 @@ messages! {
 /// Maximum number of ACLs deleted in one metadata change.
 const DELETE_BATCH_SIZE: usize = 1_000;
 
-pub(super) async fn handle(call: ApiCall, request: Request) -> Response {
+pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Response {
     let filter_result = |(error_code, error_message): CodeAndMessage| FilterResult {
         error_code,
         error_message,
@@ -72,7 +72,7 @@ pub(super) async fn handle(call: ApiCall, request: Request) -> Response {
 /// Deletes the ACLs that match `filter` and removes them from `existing`, so that each ACL is reported only
 /// for the first filter that matches it.
 async fn delete_matching(
-    call: &ApiCall,
+    call: &KafkaRequestContext,
     filter: &KafkaAclFilter,
     existing: &mut Vec<(KafkaAcl, AclRule)>,
 ) -> Result<Vec<MatchingAcl>, ApiError> {

@@ -2,7 +2,7 @@
 
 use api::DeleteGroupRequest;
 
-use crate::api_call::{ApiCall, run_concurrently};
+use crate::api_call::{KafkaRequestContext, run_concurrently};
 use crate::error;
 
 messages! {
@@ -21,7 +21,7 @@ messages! {
     }
 }
 
-pub(super) async fn handle(call: ApiCall, request: Request) -> Response {
+pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Response {
     let delete = async |group_id: String| {
         let request = DeleteGroupRequest { group: group_id.clone(), dry_run: false };
         let deleted = call.api.groups.delete_group(&call.context, request).await;

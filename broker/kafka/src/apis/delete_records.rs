@@ -2,24 +2,24 @@
 
 use wire::ids::Offset;
 
-use crate::api_call::{ApiCall, duration_from_ms, map_partitions, to_topic_partition};
+use crate::api_call::{KafkaRequestContext, duration_from_ms, map_partitions, to_topic_partition};
 use crate::error;
-use crate::messages::Topic;
+use crate::messages::TopicWithPartitions;
 
 messages! {
     struct Request {
-        topics: Vec<Topic<Partition>> = ..;
+        topics: Vec<TopicWithPartitions<DeleteRecordsPartition>> = ..;
         timeout_ms: i32 = ..;
     }
 
-    struct Partition {
+    struct DeleteRecordsPartition {
         partition_index: i32 = ..;
         offset: i64 = ..;
     }
 
     struct Response {
         throttle_time_ms: i32 = ..;
-        topics: Vec<Topic<PartitionResult>> = ..;
+        topics: Vec<TopicWithPartitions<PartitionResult>> = ..;
     }
 
     struct PartitionResult {
@@ -33,7 +33,7 @@ messages! {
 const HIGH_WATERMARK: i64 = -1;
 const OFFSET_OUT_OF_RANGE: i16 = 1;
 
-pub(super) async fn handle(mut call: ApiCall, request: Request) -> Response {
+pub(super) async fn handle(mut call: KafkaRequestContext, request: Request) -> Response {
     call.context = call.context_with_timeout(duration_from_ms(request.timeout_ms));
     let topics =
         map_partitions(request.topics, |topic, partition| delete_from_partition(&call, topic, partition))
@@ -41,8 +41,12 @@ pub(super) async fn handle(mut call: ApiCall, request: Request) -> Response {
     Response { topics, ..Default::default() }
 }
 
-async fn delete_from_partition(call: &ApiCall, topic: String, partition: Partition) -> PartitionResult {
-    let Partition { partition_index, offset } = partition;
+async fn delete_from_partition(
+    call: &KafkaRequestContext,
+    topic: String,
+    partition: DeleteRecordsPartition,
+) -> PartitionResult {
+    let DeleteRecordsPartition { partition_index, offset } = partition;
     let result = |low_watermark, error_code| PartitionResult { partition_index, low_watermark, error_code };
     let before = match (offset, u64::try_from(offset)) {
         (HIGH_WATERMARK, _) => None,

@@ -5,17 +5,17 @@ use uuid::Uuid;
 use wire::api_error::ApiError;
 use wire::ids::TopicId;
 
-use crate::api_call::{ApiCall, duration_from_ms};
+use crate::api_call::{KafkaRequestContext, duration_from_ms};
 use crate::error::{self, UNKNOWN_TOPIC_ID};
 
 messages! {
     struct Request {
-        topics: Vec<Topic> = 6..;
+        topics: Vec<TopicToDelete> = 6..;
         topic_names: Vec<String> = ..=5;
         timeout_ms: i32 = ..;
     }
 
-    struct Topic {
+    struct TopicToDelete {
         name: Option<String> = ..;
         topic_id: Uuid = ..;
     }
@@ -33,13 +33,13 @@ messages! {
     }
 }
 
-pub(super) async fn handle(call: ApiCall, request: Request) -> Response {
+pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Response {
     let by_name =
-        request.topic_names.into_iter().map(|name| Topic { name: Some(name), topic_id: Uuid::nil() });
-    let requested: Vec<Topic> = request.topics.into_iter().chain(by_name).collect();
+        request.topic_names.into_iter().map(|name| TopicToDelete { name: Some(name), topic_id: Uuid::nil() });
+    let requested: Vec<TopicToDelete> = request.topics.into_iter().chain(by_name).collect();
     let context = call.context_with_timeout(duration_from_ms(request.timeout_ms));
     let mut responses = Vec::with_capacity(requested.len());
-    for Topic { name, topic_id } in requested {
+    for TopicToDelete { name, topic_id } in requested {
         let by_id = match name {
             Some(_) => Ok(None),
             None => call

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::acls::{KafkaAcl, KafkaAclFilter, security_disabled_error};
-use crate::api_call::ApiCall;
+use crate::api_call::KafkaRequestContext;
 use crate::error::{CodeAndMessage, admin_code_and_message};
 
 messages! {
@@ -11,10 +11,10 @@ messages! {
         throttle_time_ms: i32 = ..;
         error_code: i16 = ..;
         error_message: Option<String> = ..;
-        resources: Vec<Resource> = ..;
+        resources: Vec<ResourceWithAcls> = ..;
     }
 
-    struct Resource {
+    struct ResourceWithAcls {
         resource_type: i8 = ..;
         resource_name: String = ..;
         pattern_type: i8 = 1.. => 3;
@@ -29,7 +29,7 @@ messages! {
     }
 }
 
-pub(super) async fn handle(call: ApiCall, filter: KafkaAclFilter) -> Result<Response, Response> {
+pub(super) async fn handle(call: KafkaRequestContext, filter: KafkaAclFilter) -> Result<Response, Response> {
     let error_response = |(error_code, error_message): CodeAndMessage| Response {
         error_code,
         error_message,
@@ -58,7 +58,7 @@ pub(super) async fn handle(call: ApiCall, filter: KafkaAclFilter) -> Result<Resp
         acls.push(AclDescription { principal, host, operation, permission_type });
     }
     let resources = resources.into_iter().map(|((resource_type, resource_name, pattern_type), acls)| {
-        Resource { resource_type, resource_name, pattern_type, acls }
+        ResourceWithAcls { resource_type, resource_name, pattern_type, acls }
     });
     Ok(Response { resources: resources.collect(), ..Default::default() })
 }

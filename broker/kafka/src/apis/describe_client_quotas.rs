@@ -1,6 +1,6 @@
 //! `DescribeClientQuotas`: lists the user and client quotas that have a Kafka equivalent.
 
-use crate::api_call::ApiCall;
+use crate::api_call::KafkaRequestContext;
 use crate::error::{INVALID_REQUEST, admin_code_and_message};
 use crate::quota_entities::{QUOTA_KEYS, QuotaEntity};
 
@@ -50,7 +50,7 @@ impl FilterComponent {
     }
 }
 
-pub(super) async fn handle(call: ApiCall, request: Request) -> Response {
+pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Response {
     let Request { components, strict } = request;
     if components.iter().any(|component| !(MATCH_EXACT..=MATCH_ANY).contains(&component.match_type)) {
         let message = "invalid match type: must be exact name (0), default (1) or any (2)".to_owned();

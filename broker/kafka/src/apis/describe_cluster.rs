@@ -2,7 +2,7 @@
 
 use api::BrokerState;
 
-use crate::api_call::ApiCall;
+use crate::api_call::KafkaRequestContext;
 use crate::brokers::{BrokerEndpoint, broker_endpoints, cluster_id, controller_id};
 use crate::error;
 
@@ -37,7 +37,7 @@ messages! {
 const ENDPOINT_TYPE_BROKER: i8 = 1;
 const MISMATCHED_ENDPOINT_TYPE: i16 = 114;
 
-pub(super) async fn handle(call: ApiCall, request: Request) -> Result<Response, Response> {
+pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Result<Response, Response> {
     let error_response = |error_code, error_message| Response {
         error_code,
         error_message,

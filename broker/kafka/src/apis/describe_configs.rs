@@ -7,7 +7,7 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::BrokerId;
 
-use crate::api_call::ApiCall;
+use crate::api_call::KafkaRequestContext;
 use crate::topic_configs::{
     ConfigEntry, ConfigType, SOURCE_BROKER, SOURCE_DEFAULT, config_entry, describe_topic_configs,
 };
@@ -15,12 +15,12 @@ use crate::{broker_configs, error};
 
 messages! {
     struct Request {
-        resources: Vec<Resource> = ..;
+        resources: Vec<DescribeConfigsResource> = ..;
         include_synonyms: bool = ..;
         include_documentation: bool = 3..;
     }
 
-    struct Resource {
+    struct DescribeConfigsResource {
         resource_type: i8 = ..;
         resource_name: String = ..;
         configuration_keys: Option<Vec<String>> = ..;
@@ -43,14 +43,15 @@ messages! {
 pub(super) const TOPIC: i8 = 2;
 pub(super) const BROKER: i8 = 4;
 
-pub(super) async fn handle(call: ApiCall, request: Request) -> Response {
+pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Response {
     let mut results = Vec::with_capacity(request.resources.len());
     let mut seen = BTreeSet::new();
     for resource in request.resources {
         if !seen.insert((resource.resource_type, resource.resource_name.clone())) {
             continue;
         }
-        let Resource { resource_type, resource_name, configuration_keys: requested_keys } = resource;
+        let DescribeConfigsResource { resource_type, resource_name, configuration_keys: requested_keys } =
+            resource;
         let result = match resource_type {
             TOPIC => describe_topic(&call, &resource_name),
             BROKER => describe_broker(&call, &resource_name).await,
@@ -84,7 +85,7 @@ pub(super) fn unsupported_resource_error(resource_type: i8) -> ApiError {
     ApiError::new(ErrorCode::InvalidRequest, message).hint("use TOPIC (2) or BROKER (4)")
 }
 
-fn describe_topic(call: &ApiCall, name: &str) -> Result<Vec<ConfigEntry>, ApiError> {
+fn describe_topic(call: &KafkaRequestContext, name: &str) -> Result<Vec<ConfigEntry>, ApiError> {
     let described = call.api.records.describe_topics(&call.context, &[name.to_owned()])?.pop();
     let topic = described.map_or_else(|| Ok(TopicDescription::default()), |described| described.result)?;
     Ok(describe_topic_configs(&topic))
@@ -92,7 +93,7 @@ fn describe_topic(call: &ApiCall, name: &str) -> Result<Vec<ConfigEntry>, ApiErr
 
 /// Returns a broker's settings under their native names. The settings that Kafka tools expect are also listed
 /// under their Kafka names.
-async fn describe_broker(call: &ApiCall, name: &str) -> Result<Vec<ConfigEntry>, ApiError> {
+async fn describe_broker(call: &KafkaRequestContext, name: &str) -> Result<Vec<ConfigEntry>, ApiError> {
     let not_found = || ApiError::new(ErrorCode::UnknownBroker, format!("broker {name:?} does not exist"));
     if name.is_empty() {
         // An empty name requests the cluster-wide dynamic defaults, and there are none.

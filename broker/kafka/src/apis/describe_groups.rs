@@ -5,7 +5,7 @@ use bytes::Bytes;
 use wire::error_code::ErrorCode;
 use wire::ids::MemberId;
 
-use crate::api_call::{ApiCall, deduplicate, run_concurrently};
+use crate::api_call::{KafkaRequestContext, deduplicate, run_concurrently};
 use crate::error::{self, GROUP_ID_NOT_FOUND};
 
 messages! {
@@ -44,12 +44,12 @@ messages! {
 /// state `Dead`.
 const NOT_FOUND_MIN_VERSION: i16 = 6;
 
-pub(super) async fn handle(call: ApiCall, request: Request) -> Response {
+pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Response {
     let groups = deduplicate(request.groups).into_iter().map(|group| describe(&call, group));
     Response { groups: run_concurrently(groups).await, ..Default::default() }
 }
 
-async fn describe(call: &ApiCall, group_id: String) -> DescribedGroup {
+async fn describe(call: &KafkaRequestContext, group_id: String) -> DescribedGroup {
     let description = call.api.groups.describe_kafka_group(&call.context, group_id.clone()).await;
     let KafkaGroupDescription { phase, group } = match description {
         Ok(description) => description,

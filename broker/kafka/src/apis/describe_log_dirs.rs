@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 
 use api::DescribePartitionsRequest;
 
-use crate::api_call::{ApiCall, unique_partitions};
+use crate::api_call::{KafkaRequestContext, unique_partitions};
 use crate::error;
-use crate::messages::Topic;
+use crate::messages::TopicWithPartitions;
 
 messages! {
     struct Request {
-        topics: Option<Vec<Topic<i32>>> = ..;
+        topics: Option<Vec<TopicWithPartitions<i32>>> = ..;
     }
 
     struct Response {
@@ -22,12 +22,12 @@ messages! {
     struct LogDirResult {
         error_code: i16 = ..;
         log_dir: String = ..;
-        topics: Vec<Topic<Partition>> = ..;
+        topics: Vec<TopicWithPartitions<LogDirPartitionSize>> = ..;
         total_bytes: i64 = 4.. => -1;
         usable_bytes: i64 = 4.. => -1;
     }
 
-    struct Partition {
+    struct LogDirPartitionSize {
         partition_index: i32 = ..;
         partition_size: i64 = ..;
         offset_lag: i64 = ..;
@@ -38,13 +38,13 @@ messages! {
 /// The name reported for the broker's only log directory. The real path is not disclosed to clients.
 pub(super) const LOG_DIR_NAME: &str = "data";
 
-pub(super) async fn handle(call: ApiCall, request: Request) -> Result<Response, Response> {
+pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Result<Response, Response> {
     let local_request = DescribePartitionsRequest { local_only: true, ..Default::default() };
     let error_response = |error| Response { error_code: error::kafka_code(&error), ..Default::default() };
     let replicas =
         call.api.describe_partitions(&call.context, local_request).await.map_err(error_response)?;
     let requested = request.topics.map(unique_partitions);
-    let mut topics: BTreeMap<String, Vec<Partition>> = BTreeMap::new();
+    let mut topics: BTreeMap<String, Vec<LogDirPartitionSize>> = BTreeMap::new();
     for replica in replicas {
         let partition_index = i32::try_from(replica.topic_partition.partition.0).unwrap_or(i32::MAX);
         let is_requested = requested.as_ref().is_none_or(|requested| {
@@ -53,14 +53,15 @@ pub(super) async fn handle(call: ApiCall, request: Request) -> Result<Response, 
                 .is_some_and(|partitions| partitions.contains(&partition_index))
         });
         if is_requested {
-            topics.entry(replica.topic_partition.topic).or_default().push(Partition {
+            topics.entry(replica.topic_partition.topic).or_default().push(LogDirPartitionSize {
                 partition_index,
                 partition_size: i64::try_from(replica.size_bytes).unwrap_or(i64::MAX),
                 ..Default::default()
             });
         }
     }
-    let topics = topics.into_iter().map(|(name, partitions)| Topic { name, partitions }).collect();
+    let topics =
+        topics.into_iter().map(|(name, partitions)| TopicWithPartitions { name, partitions }).collect();
     let result = LogDirResult { log_dir: LOG_DIR_NAME.to_owned(), topics, ..Default::default() };
     Ok(Response { results: vec![result], ..Default::default() })
 }

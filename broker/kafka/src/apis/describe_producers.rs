@@ -2,21 +2,21 @@
 
 use api::ProducerDescription;
 
-use crate::api_call::{ApiCall, to_topic_partition, unique_partitions};
+use crate::api_call::{KafkaRequestContext, to_topic_partition, unique_partitions};
 use crate::error;
-use crate::messages::Topic;
+use crate::messages::TopicWithPartitions;
 
 messages! {
     struct Request {
-        topics: Vec<Topic<i32>> = ..;
+        topics: Vec<TopicWithPartitions<i32>> = ..;
     }
 
     struct Response {
         throttle_time_ms: i32 = ..;
-        topics: Vec<Topic<Partition>> = ..;
+        topics: Vec<TopicWithPartitions<PartitionProducers>> = ..;
     }
 
-    struct Partition {
+    struct PartitionProducers {
         partition_index: i32 = ..;
         error_code: i16 = ..;
         error_message: Option<String> = ..;
@@ -33,17 +33,18 @@ messages! {
     }
 }
 
-pub(super) async fn handle(call: ApiCall, request: Request) -> Response {
+pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Response {
     // Deduplicate the partitions, because the result for one partition can be large.
-    let topics = unique_partitions(request.topics).into_iter().map(|(name, partitions)| Topic {
-        partitions: partitions.iter().map(|index| describe_partition(&call, &name, *index)).collect(),
-        name,
-    });
+    let topics =
+        unique_partitions(request.topics).into_iter().map(|(name, partitions)| TopicWithPartitions {
+            partitions: partitions.iter().map(|index| describe_partition(&call, &name, *index)).collect(),
+            name,
+        });
     Response { topics: topics.collect(), ..Default::default() }
 }
 
-fn describe_partition(call: &ApiCall, topic: &str, partition_index: i32) -> Partition {
-    let mut result = Partition { partition_index, ..Default::default() };
+fn describe_partition(call: &KafkaRequestContext, topic: &str, partition_index: i32) -> PartitionProducers {
+    let mut result = PartitionProducers { partition_index, ..Default::default() };
     match call.api.records.describe_producers(&call.context, &to_topic_partition(topic, partition_index)) {
         Ok(producers) => result.active_producers = producers.into_iter().map(to_producer_state).collect(),
         Err(error) => {

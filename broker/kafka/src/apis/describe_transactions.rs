@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use api::{TransactionDescription, TransactionState};
 
-use crate::api_call::{ApiCall, deduplicate};
+use crate::api_call::{KafkaRequestContext, deduplicate};
 use crate::error::NONE;
 use crate::transactional::{state_name, txn_error_code};
 
@@ -27,10 +27,10 @@ messages! {
         transaction_start_time_ms: i64 = .. => -1;
         producer_id: i64 = .. => -1;
         producer_epoch: i16 = .. => -1;
-        topics: Vec<Topic> = ..;
+        topics: Vec<TransactionTopicPartitions> = ..;
     }
 
-    struct Topic {
+    struct TransactionTopicPartitions {
         topic: String = ..;
         partitions: Vec<i32> = ..;
     }
@@ -38,7 +38,7 @@ messages! {
 
 const TRANSACTIONAL_ID_NOT_FOUND: i16 = 105;
 
-pub(super) async fn handle(call: ApiCall, request: Request) -> Response {
+pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Response {
     // Each id is authorized separately, so that one denial does not fail the others.
     let describe = |id: String| {
         let found = call.api.groups.describe_transactions(&call.context, std::slice::from_ref(&id));
@@ -71,6 +71,9 @@ fn to_result(transaction: TransactionDescription) -> TransactionResult {
         transaction_start_time_ms: start_time_ms,
         producer_id: i64::try_from(transaction.state.producer.id.0).unwrap_or(i64::MAX),
         producer_epoch: i16::try_from(transaction.state.producer.epoch).unwrap_or(i16::MAX),
-        topics: topics.into_iter().map(|(topic, partitions)| Topic { topic, partitions }).collect(),
+        topics: topics
+            .into_iter()
+            .map(|(topic, partitions)| TransactionTopicPartitions { topic, partitions })
+            .collect(),
     }
 }

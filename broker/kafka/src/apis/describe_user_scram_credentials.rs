@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use wire::scram::Hash;
 
-use crate::api_call::{ApiCall, deduplicate};
+use crate::api_call::{KafkaRequestContext, deduplicate};
 use crate::error::{NONE, admin_code_and_message};
 
 messages! {
@@ -39,7 +39,7 @@ messages! {
 pub(super) const MECHANISMS: [(i8, Hash); 2] = [(1, Hash::Sha256), (2, Hash::Sha512)];
 pub(super) const RESOURCE_NOT_FOUND: i16 = 91;
 
-pub(super) async fn handle(call: ApiCall, request: Request) -> Response {
+pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Response {
     let users = call.api.access.list_users(&call.context);
     let (error_code, error_message) = admin_code_and_message(&users);
     let users = users.unwrap_or_default().into_iter().filter(|user| user.has_password);

@@ -5,28 +5,28 @@ use std::collections::BTreeMap;
 use api::{DescribeTopicResult, TransferLeaderRequest};
 use wire::ids::{PartitionIndex, TopicPartition};
 
-use crate::api_call::{ApiCall, duration_from_ms};
+use crate::api_call::{KafkaRequestContext, duration_from_ms};
 use crate::error::{self, INVALID_REQUEST, NONE, UNKNOWN_TOPIC_OR_PARTITION};
-use crate::messages::{PartitionResult, Topic};
+use crate::messages::{PartitionResult, TopicWithPartitions};
 
 messages! {
     struct Request {
         election_type: i8 = 1..;
-        topic_partitions: Option<Vec<Topic<i32>>> = ..;
+        topic_partitions: Option<Vec<TopicWithPartitions<i32>>> = ..;
         timeout_ms: i32 = .. => 60_000;
     }
 
     struct Response {
         throttle_time_ms: i32 = ..;
         error_code: i16 = 1..;
-        replica_election_results: Vec<Topic<PartitionResult>> = ..;
+        replica_election_results: Vec<TopicWithPartitions<PartitionResult>> = ..;
     }
 }
 
 const PREFERRED_ELECTION: i8 = 0;
 const ELECTION_NOT_NEEDED: i16 = 84;
 
-pub(super) async fn handle(mut call: ApiCall, request: Request) -> Result<Response, Response> {
+pub(super) async fn handle(mut call: KafkaRequestContext, request: Request) -> Result<Response, Response> {
     call.context = call.context_with_timeout(duration_from_ms(request.timeout_ms));
     let names: Vec<String> =
         request.topic_partitions.iter().flatten().map(|topic| topic.name.clone()).collect();
@@ -57,20 +57,20 @@ pub(super) async fn handle(mut call: ApiCall, request: Request) -> Result<Respon
                 partitions.push(PartitionResult { partition_index, error_code, error_message });
             }
         }
-        results.push(Topic { name: topic.name, partitions });
+        results.push(TopicWithPartitions { name: topic.name, partitions });
     }
     Ok(Response { replica_election_results: results, ..Default::default() })
 }
 
-fn all_partitions(topic: &DescribeTopicResult) -> Topic<i32> {
+fn all_partitions(topic: &DescribeTopicResult) -> TopicWithPartitions<i32> {
     let partitions = topic.result.iter().flat_map(|topic| &topic.partitions);
     let partitions = partitions.filter_map(|partition| i32::try_from(partition.index.0).ok()).collect();
-    Topic { name: topic.name.clone(), partitions }
+    TopicWithPartitions { name: topic.name.clone(), partitions }
 }
 
 /// Transfers one partition's leadership to its preferred leader. Returns the error code and message.
 async fn elect_preferred_leader(
-    call: &ApiCall,
+    call: &KafkaRequestContext,
     topic: &str,
     description: Option<&DescribeTopicResult>,
     partition: i32,

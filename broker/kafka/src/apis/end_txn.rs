@@ -2,7 +2,7 @@
 
 use api::TransactionOutcome;
 
-use crate::api_call::ApiCall;
+use crate::api_call::KafkaRequestContext;
 use crate::transactional::{producer_identity, to_kafka_id_and_epoch, txn_error_code};
 
 messages! {
@@ -26,7 +26,7 @@ const PRODUCER_FENCED_MIN_VERSION: i16 = 2;
 /// First version that bumps the producer epoch after every transaction (KIP-890).
 const EPOCH_BUMP_MIN_VERSION: i16 = 5;
 
-pub(super) async fn handle(call: ApiCall, request: Request) -> Response {
+pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Response {
     let producer = (request.transactional_id, producer_identity(request.producer_id, request.producer_epoch));
     let outcome = if request.committed { TransactionOutcome::Commit } else { TransactionOutcome::Abort };
     match call

@@ -2,15 +2,15 @@
 
 use std::time::Duration;
 
-use api::{FetchItem, FetchRequest, FetchResult, Isolation};
+use api::{FetchRequest, FetchResult, Isolation, PartitionFetchRequest};
 use uuid::Uuid;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::{Offset, PartitionIndex, TopicId};
 
-use crate::api_call::{ApiCall, DEFAULT_REQUEST_TIMEOUT, duration_from_ms};
+use crate::api_call::{DEFAULT_REQUEST_TIMEOUT, KafkaRequestContext, duration_from_ms};
 use crate::brokers::{BrokerEndpoint, LeaderIdAndEpoch, LeaderRedirects};
-use crate::codec::Records;
+use crate::codec::FetchedRecordBatches;
 use crate::epochs;
 use crate::error::{self, LEADER_NOT_AVAILABLE, NONE, UNKNOWN_TOPIC_ID, UNKNOWN_TOPIC_OR_PARTITION};
 
@@ -23,18 +23,18 @@ messages! {
         isolation_level: i8 = ..;
         session_id: i32 = 7..;
         session_epoch: i32 = 7.. => -1;
-        topics: Vec<Topic<Partition>> = ..;
-        forgotten_topics_data: Vec<Topic<i32>> = 7..;
+        topics: Vec<FetchRequestTopic<FetchRequestPartition>> = ..;
+        forgotten_topics_data: Vec<FetchRequestTopic<i32>> = 7..;
         rack_id: String = 11..;
     }
 
-    struct Topic<P> {
+    struct FetchRequestTopic<P> {
         topic: String = ..=12;
         topic_id: Uuid = 13..;
         partitions: Vec<P> = ..;
     }
 
-    struct Partition {
+    struct FetchRequestPartition {
         partition: i32 = ..;
         current_leader_epoch: i32 = 9.. => -1;
         fetch_offset: i64 = ..;
@@ -47,7 +47,7 @@ messages! {
         throttle_time_ms: i32 = ..;
         error_code: i16 = 7..;
         session_id: i32 = 7..;
-        responses: Vec<Topic<PartitionData>> = ..;
+        responses: Vec<FetchRequestTopic<PartitionData>> = ..;
     }
     tags {
         0 node_endpoints: Vec<BrokerEndpoint> = 16..;
@@ -61,7 +61,7 @@ messages! {
         log_start_offset: i64 = 5.. => -1;
         aborted_transactions: Option<Vec<AbortedTransaction>> = ..;
         preferred_read_replica: i32 = 11.. => -1;
-        records: Records = ..;
+        records: FetchedRecordBatches = ..;
     }
     tags {
         1 current_leader: LeaderIdAndEpoch = 12..;
@@ -83,7 +83,7 @@ const OFFSET_NOT_AVAILABLE_MIN_VERSION: i16 = 10;
 /// First version that identifies topics by id.
 const TOPIC_ID_MIN_VERSION: i16 = 13;
 
-pub(super) async fn handle(call: ApiCall, request: Request) -> Result<Response, Response> {
+pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Result<Response, Response> {
     if request.session_id != 0 && !FULL_FETCH_EPOCHS.contains(&request.session_epoch) {
         // This broker never creates fetch sessions, so the session id must come from another broker.
         return Err(Response { error_code: FETCH_SESSION_ID_NOT_FOUND, ..Default::default() });
@@ -104,7 +104,7 @@ pub(super) async fn handle(call: ApiCall, request: Request) -> Result<Response, 
                 items.push(item);
             }
         }
-        responses.push(Topic { topic: topic.topic, topic_id: topic.topic_id, partitions });
+        responses.push(FetchRequestTopic { topic: topic.topic, topic_id: topic.topic_id, partitions });
     }
     // If any partition has already failed, respond without waiting for `min_bytes`.
     let has_error =
@@ -147,7 +147,10 @@ pub(super) async fn handle(call: ApiCall, request: Request) -> Result<Response, 
 }
 
 /// Resolves the name of each requested topic. An unknown topic id yields `None`.
-fn resolve_topic_names(call: &ApiCall, request: &Request) -> Result<Vec<Option<String>>, ApiError> {
+fn resolve_topic_names(
+    call: &KafkaRequestContext,
+    request: &Request,
+) -> Result<Vec<Option<String>>, ApiError> {
     if call.version < TOPIC_ID_MIN_VERSION {
         return Ok(request.topics.iter().map(|topic| Some(topic.topic.clone())).collect());
     }
@@ -156,10 +159,14 @@ fn resolve_topic_names(call: &ApiCall, request: &Request) -> Result<Vec<Option<S
 }
 
 /// Builds the fetch item for a partition, or returns an error code if its index or offset is negative.
-fn to_fetch_item(call: &ApiCall, topic: &str, partition: &Partition) -> (i16, Option<FetchItem>) {
+fn to_fetch_item(
+    call: &KafkaRequestContext,
+    topic: &str,
+    partition: &FetchRequestPartition,
+) -> (i16, Option<PartitionFetchRequest>) {
     let Ok(index) = u32::try_from(partition.partition) else { return (UNKNOWN_TOPIC_OR_PARTITION, None) };
     let Ok(offset) = u64::try_from(partition.fetch_offset) else { return (OFFSET_OUT_OF_RANGE, None) };
-    let item = FetchItem {
+    let item = PartitionFetchRequest {
         topic: topic.to_owned(),
         partition: PartitionIndex(index),
         offset: Offset(offset),
@@ -180,7 +187,7 @@ fn empty_partition_data(partition_index: i32, error_code: i16) -> PartitionData 
 }
 
 fn fill_partition_data(
-    call: &ApiCall,
+    call: &KafkaRequestContext,
     data: &mut PartitionData,
     topic: &str,
     result: Result<FetchResult, ApiError>,
@@ -196,7 +203,7 @@ fn fill_partition_data(
             });
             data.aborted_transactions = Some(aborted.collect());
             data.log_start_offset = offset(fetched.log_start);
-            data.records = Records(fetched.batches.into());
+            data.records = FetchedRecordBatches(fetched.batches.into());
         }
         Err(error) => {
             data.error_code = match error.code {

@@ -2,7 +2,7 @@
 
 use wire::error_code::ErrorCode;
 
-use crate::api_call::ApiCall;
+use crate::api_call::KafkaRequestContext;
 use crate::brokers::BrokerEndpoint;
 use crate::error::{self, COORDINATOR_NOT_AVAILABLE, INVALID_REQUEST, NONE};
 use crate::transactional::TRANSACTIONAL_ID_AUTHORIZATION_FAILED;
@@ -39,7 +39,7 @@ const KEY_TYPE_GROUP: i8 = 0;
 /// The key is a transactional id.
 const KEY_TYPE_TRANSACTION: i8 = 1;
 
-pub(super) async fn handle(call: ApiCall, request: Request) -> Response {
+pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Response {
     let find = |key: String| find_coordinator(&call, request.key_type, key);
     if call.version >= 4 {
         let coordinators = request.coordinator_keys.into_iter().map(find).collect();
@@ -49,7 +49,7 @@ pub(super) async fn handle(call: ApiCall, request: Request) -> Response {
     Response { error_code, error_message, node_id, host, port, ..Default::default() }
 }
 
-fn find_coordinator(call: &ApiCall, key_type: i8, key: String) -> Coordinator {
+fn find_coordinator(call: &KafkaRequestContext, key_type: i8, key: String) -> Coordinator {
     let coordinator = match key_type {
         KEY_TYPE_GROUP => call.api.groups.find_coordinator(&call.context, &key),
         KEY_TYPE_TRANSACTION => call.api.groups.find_transaction_coordinator(&call.context, &key),

@@ -2,7 +2,7 @@
 
 use api::ClassicMemberIdentity;
 
-use crate::api_call::ApiCall;
+use crate::api_call::KafkaRequestContext;
 use crate::error;
 
 messages! {
@@ -19,7 +19,7 @@ messages! {
     }
 }
 
-pub(super) async fn handle(call: ApiCall, request: Request) -> Response {
+pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Response {
     let member = ClassicMemberIdentity {
         id: request.member_id,
         instance: request.group_instance_id,

@@ -2,7 +2,7 @@
 
 use api::{InitTransactionalProducerRequest, TIMEOUT_MAX_MS};
 
-use crate::api_call::ApiCall;
+use crate::api_call::KafkaRequestContext;
 use crate::error;
 use crate::transactional::{producer_identity, to_kafka_id_and_epoch, txn_error_code};
 
@@ -27,7 +27,7 @@ const INVALID_TRANSACTION_TIMEOUT: i16 = 50;
 /// First version that supports the `PRODUCER_FENCED` error code.
 const PRODUCER_FENCED_MIN_VERSION: i16 = 4;
 
-pub(super) async fn handle(call: ApiCall, request: Request) -> Response {
+pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Response {
     let error_response = |error_code| Response { error_code, producer_epoch: -1, ..Default::default() };
     if let Some(id) = request.transactional_id {
         let timeout_ms = u32::try_from(request.transaction_timeout_ms).unwrap_or(0);

@@ -1,9 +1,9 @@
 //! `JoinGroup`: joins a classic group. The group leader also receives the member list.
 
-use api::{ClassicProtocol, JoinClassicReply, JoinClassicRequest, JoinedMember};
+use api::{JoinClassicReply, JoinClassicRequest, JoinResultMember, SupportedProtocol};
 use bytes::Bytes;
 
-use crate::api_call::ApiCall;
+use crate::api_call::KafkaRequestContext;
 use crate::error::{self, MEMBER_ID_REQUIRED};
 
 messages! {
@@ -14,11 +14,11 @@ messages! {
         member_id: String = ..;
         group_instance_id: Option<String> = 5..;
         protocol_type: String = ..;
-        protocols: Vec<Protocol> = ..;
+        protocols: Vec<JoinGroupRequestProtocol> = ..;
         reason: Option<String> = 8..;
     }
 
-    struct Protocol {
+    struct JoinGroupRequestProtocol {
         name: String = ..;
         metadata: Bytes = ..;
     }
@@ -32,10 +32,10 @@ messages! {
         leader: String = ..;
         skip_assignment: bool = 9..;
         member_id: String = ..;
-        members: Vec<Member> = ..;
+        members: Vec<JoinGroupResponseMember> = ..;
     }
 
-    struct Member {
+    struct JoinGroupResponseMember {
         member_id: String = ..;
         group_instance_id: Option<String> = 5..;
         metadata: Bytes = ..;
@@ -48,10 +48,12 @@ const MEMBER_ID_REQUIRED_MIN_VERSION: i16 = 4;
 /// First version in which the group leader can be instructed to skip the assignment (KIP-814).
 const SKIP_ASSIGNMENT_MIN_VERSION: i16 = 9;
 
-pub(super) async fn handle(call: ApiCall, request: Request) -> Response {
+pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Response {
     let member_id = request.member_id.clone();
-    let protocol =
-        |offered: Protocol| ClassicProtocol { name: offered.name, metadata: offered.metadata.to_vec() };
+    let protocol = |offered: JoinGroupRequestProtocol| SupportedProtocol {
+        name: offered.name,
+        metadata: offered.metadata.to_vec(),
+    };
     let join = JoinClassicRequest {
         group: request.group_id,
         member: request.member_id,
@@ -74,7 +76,7 @@ pub(super) async fn handle(call: ApiCall, request: Request) -> Response {
         Ok(JoinClassicReply::IdRequired(id)) => return error_response(MEMBER_ID_REQUIRED, id.to_string()),
         Err(error) => return error_response(error::group_error_code(&error), member_id),
     };
-    let member = |member: JoinedMember| Member {
+    let member = |member: JoinResultMember| JoinGroupResponseMember {
         member_id: member.id.to_string(),
         group_instance_id: member.instance,
         metadata: Bytes::from(member.metadata),

@@ -2,7 +2,7 @@
 
 use api::{LeaveClassicRequest, LeavingMember};
 
-use crate::api_call::ApiCall;
+use crate::api_call::KafkaRequestContext;
 use crate::error;
 
 messages! {
@@ -34,7 +34,7 @@ messages! {
 /// First version in which one request can remove several members.
 const BATCH_MIN_VERSION: i16 = 3;
 
-pub(super) async fn handle(call: ApiCall, request: Request) -> Result<Response, Response> {
+pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Result<Response, Response> {
     let identities = if call.version >= BATCH_MIN_VERSION {
         request.members
     } else {

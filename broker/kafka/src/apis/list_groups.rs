@@ -3,7 +3,7 @@
 use api::KafkaGroupListing;
 use wire::error_code::ErrorCode;
 
-use crate::api_call::ApiCall;
+use crate::api_call::KafkaRequestContext;
 use crate::error;
 
 messages! {
@@ -26,7 +26,7 @@ messages! {
     }
 }
 
-pub(super) async fn handle(call: ApiCall, request: Request) -> Response {
+pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Response {
     let groups = match call.api.groups.list_kafka_groups(&call.context) {
         Ok(groups) => groups,
         // Clients query every broker and merge the responses.

@@ -4,19 +4,19 @@ use api::{Isolation, ListOffsetsRequest, OffsetQuery, OffsetSpec};
 use wire::api_error::ApiError;
 use wire::ids::{LeaderEpoch, Offset, TopicPartition};
 
-use crate::api_call::{ApiCall, duration_from_ms, map_partitions, to_topic_partition};
+use crate::api_call::{KafkaRequestContext, duration_from_ms, map_partitions, to_topic_partition};
 use crate::error::{self, INVALID_REQUEST};
-use crate::messages::Topic;
+use crate::messages::TopicWithPartitions;
 
 messages! {
     struct Request {
         replica_id: i32 = ..;
         isolation_level: i8 = 2..;
-        topics: Vec<Topic<Partition>> = ..;
+        topics: Vec<TopicWithPartitions<ListOffsetsRequestPartition>> = ..;
         timeout_ms: i32 = 10..;
     }
 
-    struct Partition {
+    struct ListOffsetsRequestPartition {
         partition_index: i32 = ..;
         current_leader_epoch: i32 = 4.. => -1;
         timestamp: i64 = ..;
@@ -24,7 +24,7 @@ messages! {
 
     struct Response {
         throttle_time_ms: i32 = 2..;
-        topics: Vec<Topic<PartitionResponse>> = ..;
+        topics: Vec<TopicWithPartitions<PartitionResponse>> = ..;
     }
 
     struct PartitionResponse {
@@ -45,7 +45,7 @@ const EARLIEST_LOCAL: i64 = -4;
 /// The last offset in tiered storage, which never exists.
 const LATEST_TIERED: i64 = -5;
 
-pub(super) async fn handle(mut call: ApiCall, request: Request) -> Response {
+pub(super) async fn handle(mut call: KafkaRequestContext, request: Request) -> Response {
     call.context = call.context_with_timeout(duration_from_ms(request.timeout_ms));
     let isolation = if request.isolation_level == 0 { Isolation::Uncommitted } else { Isolation::Stable };
     let handle_partition = |topic, partition| list_partition_offset(&call, topic, partition, isolation);
@@ -54,12 +54,12 @@ pub(super) async fn handle(mut call: ApiCall, request: Request) -> Response {
 }
 
 async fn list_partition_offset(
-    call: &ApiCall,
+    call: &KafkaRequestContext,
     topic: String,
-    partition: Partition,
+    partition: ListOffsetsRequestPartition,
     isolation: Isolation,
 ) -> PartitionResponse {
-    let Partition { partition_index, timestamp, .. } = partition;
+    let ListOffsetsRequestPartition { partition_index, timestamp, .. } = partition;
     let mut response = PartitionResponse { partition_index, ..Default::default() };
     let topic_partition = to_topic_partition(topic, partition_index);
     let (latest, at_time) = match isolation {
@@ -93,7 +93,7 @@ struct OffsetAndTimestamp {
 }
 
 async fn find_offset(
-    call: &ApiCall,
+    call: &KafkaRequestContext,
     topic_partition: TopicPartition,
     spec: OffsetSpec,
 ) -> Result<Option<OffsetAndTimestamp>, ApiError> {
@@ -115,7 +115,7 @@ async fn find_offset(
 }
 
 async fn find_max_timestamp(
-    call: &ApiCall,
+    call: &KafkaRequestContext,
     topic_partition: TopicPartition,
     isolation: Isolation,
 ) -> Result<Option<OffsetAndTimestamp>, ApiError> {

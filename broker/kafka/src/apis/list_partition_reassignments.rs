@@ -6,25 +6,25 @@ use api::JobState;
 use wire::api_error::ApiError;
 use wire::ids::BrokerId;
 
-use crate::api_call::{ApiCall, duration_from_ms};
+use crate::api_call::{KafkaRequestContext, duration_from_ms};
 use crate::brokers::node_id;
 use crate::error;
-use crate::messages::Topic;
+use crate::messages::TopicWithPartitions;
 
 messages! {
     struct Request {
         timeout_ms: i32 = .. => 60_000;
-        topics: Option<Vec<Topic<i32>>> = ..;
+        topics: Option<Vec<TopicWithPartitions<i32>>> = ..;
     }
 
     struct Response {
         throttle_time_ms: i32 = ..;
         error_code: i16 = ..;
         error_message: Option<String> = ..;
-        topics: Vec<Topic<Partition>> = ..;
+        topics: Vec<TopicWithPartitions<OngoingPartitionReassignment>> = ..;
     }
 
-    struct Partition {
+    struct OngoingPartitionReassignment {
         partition_index: i32 = ..;
         replicas: Vec<i32> = ..;
         adding_replicas: Vec<i32> = ..;
@@ -32,7 +32,7 @@ messages! {
     }
 }
 
-pub(super) async fn handle(mut call: ApiCall, request: Request) -> Response {
+pub(super) async fn handle(mut call: KafkaRequestContext, request: Request) -> Response {
     call.context = call.context_with_timeout(duration_from_ms(request.timeout_ms));
     match list_reassignments(&call, request.topics.as_deref()).await {
         Ok(topics) => Response { topics, ..Default::default() },
@@ -45,17 +45,18 @@ pub(super) async fn handle(mut call: ApiCall, request: Request) -> Response {
 }
 
 async fn list_reassignments(
-    call: &ApiCall,
-    requested: Option<&[Topic<i32>]>,
-) -> Result<Vec<Topic<Partition>>, ApiError> {
+    call: &KafkaRequestContext,
+    requested: Option<&[TopicWithPartitions<i32>]>,
+) -> Result<Vec<TopicWithPartitions<OngoingPartitionReassignment>>, ApiError> {
     let jobs = call.api.list_jobs(&call.context).await?;
-    let mut topics: BTreeMap<String, Vec<Partition>> = BTreeMap::new();
+    let mut topics: BTreeMap<String, Vec<OngoingPartitionReassignment>> = BTreeMap::new();
     for (moved, target) in
         jobs.into_iter().filter(|job| job.state == JobState::Running).filter_map(|job| job.partition_move)
     {
         let partition_index = i32::try_from(moved.partition.0).unwrap_or(i32::MAX);
-        let is_requested =
-            |topic: &Topic<i32>| topic.name == moved.topic && topic.partitions.contains(&partition_index);
+        let is_requested = |topic: &TopicWithPartitions<i32>| {
+            topic.name == moved.topic && topic.partitions.contains(&partition_index)
+        };
         if requested.is_some_and(|requested| !requested.iter().any(is_requested)) {
             continue;
         }
@@ -71,8 +72,9 @@ async fn list_reassignments(
         let (adding_replicas, removing_replicas) =
             (difference(&target, &current), difference(&current, &target));
         let replicas = current.into_iter().map(node_id).chain(adding_replicas.iter().copied()).collect();
-        let partition = Partition { partition_index, replicas, adding_replicas, removing_replicas };
+        let partition =
+            OngoingPartitionReassignment { partition_index, replicas, adding_replicas, removing_replicas };
         topics.entry(moved.topic).or_default().push(partition);
     }
-    Ok(topics.into_iter().map(|(name, partitions)| Topic { name, partitions }).collect())
+    Ok(topics.into_iter().map(|(name, partitions)| TopicWithPartitions { name, partitions }).collect())
 }

@@ -2,7 +2,7 @@
 
 use api::{TransactionDescription, TransactionState};
 
-use crate::api_call::ApiCall;
+use crate::api_call::KafkaRequestContext;
 use crate::transactional::{STATE_NAMES, state_name, txn_error_code};
 
 messages! {
@@ -26,7 +26,7 @@ messages! {
     }
 }
 
-pub(super) async fn handle(call: ApiCall, request: Request) -> Response {
+pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Response {
     // Clients query every broker and concatenate the responses.
     let listed = call.api.groups.is_transaction_coordinator().and_then(|is_coordinator| {
         if is_coordinator {

@@ -8,7 +8,7 @@ use wire::error_code::ErrorCode;
 use wire::ids::{BrokerId, TopicId};
 use wire::topic_name;
 
-use crate::api_call::{ApiCall, run_concurrently};
+use crate::api_call::{KafkaRequestContext, run_concurrently};
 use crate::brokers::{BrokerEndpoint, broker_endpoints, cluster_id, controller_id, node_id};
 use crate::epochs;
 use crate::error::{self, LEADER_NOT_AVAILABLE, NONE, UNKNOWN_TOPIC_ID};
@@ -31,21 +31,21 @@ messages! {
         brokers: Vec<BrokerEndpoint> = ..;
         cluster_id: Option<String> = 2..;
         controller_id: i32 = 1.. => -1;
-        topics: Vec<Topic> = ..;
+        topics: Vec<MetadataResponseTopic> = ..;
         cluster_authorized_operations: i32 = 8..=10 => -2_147_483_648;
         error_code: i16 = 13..;
     }
 
-    struct Topic {
+    struct MetadataResponseTopic {
         error_code: i16 = ..;
         name: Option<String> = ..;
         topic_id: Uuid = 10..;
         is_internal: bool = 1..;
-        partitions: Vec<Partition> = ..;
+        partitions: Vec<MetadataResponsePartition> = ..;
         topic_authorized_operations: i32 = 8.. => -2_147_483_648;
     }
 
-    struct Partition {
+    struct MetadataResponsePartition {
         error_code: i16 = ..;
         partition_index: i32 = ..;
         leader_id: i32 = ..;
@@ -60,7 +60,7 @@ messages! {
 /// anyway.
 const AUTO_CREATE_TIMEOUT: Duration = Duration::from_secs(5);
 
-pub(super) async fn handle(call: ApiCall, request: Request) -> Result<Response, Response> {
+pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Result<Response, Response> {
     let requested = match request.topics {
         // In version 0, an empty list means all topics.
         Some(topics) if topics.is_empty() && call.version == 0 => None,
@@ -76,9 +76,11 @@ pub(super) async fn handle(call: ApiCall, request: Request) -> Result<Response, 
     for (id, name) in ids.iter().zip(resolved_names) {
         match name {
             Some(name) => names.push(name),
-            None => {
-                unknown.push(Topic { error_code: UNKNOWN_TOPIC_ID, topic_id: id.0, ..Default::default() })
-            }
+            None => unknown.push(MetadataResponseTopic {
+                error_code: UNKNOWN_TOPIC_ID,
+                topic_id: id.0,
+                ..Default::default()
+            }),
         }
     }
     names.extend(requested.into_iter().flatten().filter_map(|topic| topic.name));
@@ -105,7 +107,7 @@ pub(super) async fn handle(call: ApiCall, request: Request) -> Result<Response, 
 }
 
 /// Creates the requested topics that do not exist. Returns true if at least one of them exists afterwards.
-async fn create_missing_topics(call: &ApiCall, cluster: &ClusterMetadata) -> bool {
+async fn create_missing_topics(call: &KafkaRequestContext, cluster: &ClusterMetadata) -> bool {
     let is_missing = |topic: &&DescribeTopicResult| {
         let is_unknown = matches!(&topic.result, Err(error) if error.code == ErrorCode::UnknownTopic);
         is_unknown && !topic_name::is_internal(&topic.name)
@@ -131,22 +133,22 @@ async fn create_missing_topics(call: &ApiCall, cluster: &ClusterMetadata) -> boo
 }
 
 fn topic_metadata(
-    call: &ApiCall,
+    call: &KafkaRequestContext,
     named_topic: &DescribeTopicResult,
     nodes: &[BrokerEndpoint],
     may_create: bool,
-) -> Topic {
+) -> MetadataResponseTopic {
     let name = Some(named_topic.name.clone());
     let client_epoch = |epoch| epochs::to_client(&call.api, &named_topic.name, epoch);
     match &named_topic.result {
-        Ok(topic) => Topic {
+        Ok(topic) => MetadataResponseTopic {
             name,
             topic_id: topic_uuid(topic),
             is_internal: topic_name::is_internal(&topic.name),
             partitions: topic
                 .partitions
                 .iter()
-                .map(|partition| Partition {
+                .map(|partition| MetadataResponsePartition {
                     leader_epoch: client_epoch(partition.leader_epoch),
                     ..partition_metadata(partition, nodes)
                 })
@@ -159,7 +161,7 @@ fn topic_metadata(
             let name_error = topic_name::validate(&named_topic.name).err();
             let name_error = name_error.filter(|_| error.code == ErrorCode::UnknownTopic && may_create);
             let error_code = error::kafka_code(name_error.as_ref().unwrap_or(error));
-            Topic { error_code, name, ..Default::default() }
+            MetadataResponseTopic { error_code, name, ..Default::default() }
         }
     }
 }
@@ -169,14 +171,17 @@ pub(super) fn topic_uuid(topic: &TopicDescription) -> Uuid {
     topic.id.map_or(Uuid::nil(), |id| id.0)
 }
 
-fn partition_metadata(partition: &PartitionDescription, nodes: &[BrokerEndpoint]) -> Partition {
+fn partition_metadata(
+    partition: &PartitionDescription,
+    nodes: &[BrokerEndpoint],
+) -> MetadataResponsePartition {
     let is_online = |id: &i32| nodes.iter().any(|node| node.node_id == *id);
     let ids = |brokers: &[BrokerId]| brokers.iter().copied().map(node_id).collect::<Vec<i32>>();
     let leader = partition.leader.map(node_id).filter(is_online);
     let mut replicas = ids(&partition.replicas);
     // Kafka tools treat the first replica as the preferred leader.
     replicas.sort_by_key(|id| Some(*id) != partition.preferred_leader.map(node_id));
-    Partition {
+    MetadataResponsePartition {
         error_code: if leader.is_some() { NONE } else { LEADER_NOT_AVAILABLE },
         partition_index: i32::try_from(partition.index.0).unwrap_or(i32::MAX),
         leader_id: leader.unwrap_or(-1),

@@ -54,10 +54,10 @@ mod txn_offset_commit;
 use bytes::Bytes;
 use futures::future::{BoxFuture, FutureExt as _, ready};
 
-use crate::api_call::ApiCall;
-use crate::codec::{DecodeError, Field, MessageVersion, Reader};
+use crate::api_call::KafkaRequestContext;
+use crate::codec::{DecodeError, MessageVersion, Reader, WireField};
 
-use crate::header::{API_VERSIONS, RequestError, RequestHeader, SASL_AUTHENTICATE, SupportedApi};
+use crate::header::{API_VERSIONS, RequestDecodeError, RequestHeader, SASL_AUTHENTICATE, SupportedApi};
 use response::EncodeResponse;
 pub(crate) use response::ResponseAction;
 
@@ -70,11 +70,11 @@ const NEVER: i16 = i16::MAX;
 
 /// A supported API, its version range and its handler.
 #[derive(Debug)]
-pub(crate) struct ApiEntry {
+pub(crate) struct ApiDispatchEntry {
     supported: SupportedApi,
     /// First flexible version, which uses varint lengths and tagged fields.
     first_flexible_version: i16,
-    dispatch: fn(ApiCall, RequestHeader, Reader) -> Result<ResponseFuture, DecodeError>,
+    dispatch: fn(KafkaRequestContext, RequestHeader, Reader) -> Result<ResponseFuture, DecodeError>,
     #[cfg(any(test, feature = "fuzzing"))]
     check_round_trip: fn(Reader) -> Result<(), DecodeError>,
 }
@@ -85,7 +85,7 @@ pub(crate) type ResponseFuture = BoxFuture<'static, ResponseAction>;
 macro_rules! table {
     ($($name:literal $key:literal, $oldest:literal..=$newest:literal, flexible $flexible:expr => $handler:path;)+) => {
         /// All supported APIs, ordered by API key.
-        pub(crate) static TABLE: &[ApiEntry] = &[$(ApiEntry {
+        pub(crate) static TABLE: &[ApiDispatchEntry] = &[$(ApiDispatchEntry {
             supported: SupportedApi { name: $name, key: $key, min_version: $oldest, max_version: $newest },
             first_flexible_version: $flexible,
             dispatch: |call, header, reader| decode_and_handle(call, header, reader, $handler),
@@ -151,13 +151,13 @@ impl RequestHeader {
     /// Parses a request header.
     ///
     /// # Errors
-    /// [`RequestError`] if the header is malformed, or the API or its version is not supported.
-    pub(crate) fn read(bytes: &Bytes) -> Result<Self, RequestError> {
+    /// [`RequestDecodeError`] if the header is malformed, or the API or its version is not supported.
+    pub(crate) fn read(bytes: &Bytes) -> Result<Self, RequestDecodeError> {
         Self::read_with(bytes, |key| find_api(key).map(|api| (api.supported, api.first_flexible_version)))
     }
 }
 
-fn find_api(key: i16) -> Option<&'static ApiEntry> {
+fn find_api(key: i16) -> Option<&'static ApiDispatchEntry> {
     TABLE.iter().find(|api| api.supported.key == key)
 }
 
@@ -180,16 +180,16 @@ pub(crate) fn responds_after_session_ends(key: i16) -> bool {
 /// Decodes a request and returns the future that handles it. The future does nothing until it is polled.
 ///
 /// # Errors
-/// [`RequestError`] if the request cannot be decoded. Nothing has been executed in that case.
+/// [`RequestDecodeError`] if the request cannot be decoded. Nothing has been executed in that case.
 pub(crate) fn dispatch_request(
-    call: ApiCall,
+    call: KafkaRequestContext,
     header: RequestHeader,
     bytes: &Bytes,
-) -> Result<ResponseFuture, RequestError> {
+) -> Result<ResponseFuture, RequestDecodeError> {
     if header.is_raw_sasl_token() {
         return Ok(sasl_authenticate::handle_raw_token(call, bytes.clone()).boxed());
     }
-    let api = find_api(header.key).ok_or(RequestError::UnknownApiKey(header.key))?;
+    let api = find_api(header.key).ok_or(RequestDecodeError::UnknownApiKey(header.key))?;
     if !api.supported.supports(header.version) {
         return Ok(ready(
             api_versions::unsupported_version_response(&api.supported)
@@ -204,13 +204,13 @@ pub(crate) fn dispatch_request(
 }
 
 fn decode_and_handle<Q, A, F>(
-    call: ApiCall,
+    call: KafkaRequestContext,
     header: RequestHeader,
     mut reader: Reader,
-    handler: impl FnOnce(ApiCall, Q) -> F + Send + 'static,
+    handler: impl FnOnce(KafkaRequestContext, Q) -> F + Send + 'static,
 ) -> Result<ResponseFuture, DecodeError>
 where
-    Q: Field + Send + 'static,
+    Q: WireField + Send + 'static,
     A: EncodeResponse,
     F: Future<Output = A> + Send,
 {
@@ -220,9 +220,9 @@ where
 
 /// Decodes a request, re-encodes it, and asserts that decoding the result yields the same request.
 #[cfg(any(test, feature = "fuzzing"))]
-fn check_round_trip<Q: Field + PartialEq + std::fmt::Debug, F>(
+fn check_round_trip<Q: WireField + PartialEq + std::fmt::Debug, F>(
     mut reader: Reader,
-    _: impl FnOnce(ApiCall, Q) -> F,
+    _: impl FnOnce(KafkaRequestContext, Q) -> F,
 ) -> Result<(), DecodeError> {
     let (request, version) = (Q::read(&mut reader)?, reader.message_version());
     let mut writer = crate::codec::Writer::new(version);

@@ -6,9 +6,9 @@ use api::{ClassicMemberIdentity, KafkaCommitRequest, PartitionCommit};
 use wire::error_code::ErrorCode;
 use wire::ids::{LeaderEpoch, Offset, PartitionIndex, TopicPartition};
 
-use crate::api_call::ApiCall;
+use crate::api_call::KafkaRequestContext;
 use crate::error::{self, UNKNOWN_TOPIC_OR_PARTITION};
-use crate::messages::Topic;
+use crate::messages::TopicWithPartitions;
 
 messages! {
     struct Request {
@@ -17,10 +17,10 @@ messages! {
         member_id: String = ..;
         group_instance_id: Option<String> = 7..;
         retention_time_ms: i64 = ..=4 => -1;
-        topics: Vec<Topic<Partition>> = ..;
+        topics: Vec<TopicWithPartitions<OffsetCommitRequestPartition>> = ..;
     }
 
-    struct Partition {
+    struct OffsetCommitRequestPartition {
         partition_index: i32 = ..;
         committed_offset: i64 = ..;
         committed_leader_epoch: i32 = 6.. => -1;
@@ -29,7 +29,7 @@ messages! {
 
     struct Response {
         throttle_time_ms: i32 = 3..;
-        topics: Vec<Topic<PartitionErrorCode>> = ..;
+        topics: Vec<TopicWithPartitions<PartitionErrorCode>> = ..;
     }
 
     struct PartitionErrorCode {
@@ -38,7 +38,7 @@ messages! {
     }
 }
 
-pub(super) async fn handle(call: ApiCall, request: Request) -> Response {
+pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Response {
     let offsets = request.topics.iter().flat_map(|topic| {
         topic.partitions.iter().filter_map(|partition| to_partition_commit(&topic.name, partition))
     });
@@ -71,16 +71,19 @@ pub(super) async fn handle(call: ApiCall, request: Request) -> Response {
         };
         PartitionErrorCode { partition_index, error_code }
     };
-    let topics = request.topics.into_iter().map(|Topic { name, partitions }| {
+    let topics = request.topics.into_iter().map(|TopicWithPartitions { name, partitions }| {
         let partitions =
             partitions.iter().map(|partition| partition_result(&name, partition.partition_index));
-        Topic { partitions: partitions.collect(), name }
+        TopicWithPartitions { partitions: partitions.collect(), name }
     });
     Response { topics: topics.collect(), ..Default::default() }
 }
 
 /// Converts one partition's commit. Returns `None` if the partition index is negative.
-pub(super) fn to_partition_commit(topic: &str, partition: &Partition) -> Option<PartitionCommit> {
+pub(super) fn to_partition_commit(
+    topic: &str,
+    partition: &OffsetCommitRequestPartition,
+) -> Option<PartitionCommit> {
     let index = PartitionIndex(u32::try_from(partition.partition_index).ok()?);
     Some(PartitionCommit {
         topic_partition: TopicPartition { topic: topic.to_owned(), partition: index },

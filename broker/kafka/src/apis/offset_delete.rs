@@ -4,26 +4,26 @@ use api::DeleteOffsetsRequest;
 use wire::error_code::ErrorCode;
 
 use super::offset_commit::PartitionErrorCode;
-use crate::api_call::{ApiCall, to_topic_partition};
+use crate::api_call::{KafkaRequestContext, to_topic_partition};
 use crate::error::{self, GROUP_SUBSCRIBED_TO_TOPIC, NONE, UNKNOWN_TOPIC_OR_PARTITION};
-use crate::messages::Topic;
+use crate::messages::TopicWithPartitions;
 
 messages! {
     struct Request {
         group_id: String = ..;
-        topics: Vec<Topic<i32>> = ..;
+        topics: Vec<TopicWithPartitions<i32>> = ..;
     }
 
     struct Response {
         error_code: i16 = ..;
         throttle_time_ms: i32 = ..;
-        topics: Vec<Topic<PartitionErrorCode>> = ..;
+        topics: Vec<TopicWithPartitions<PartitionErrorCode>> = ..;
     }
 }
 
-pub(super) async fn handle(call: ApiCall, request: Request) -> Result<Response, Response> {
+pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Result<Response, Response> {
     let mut response = Response::default();
-    for Topic { name, partitions: requested } in request.topics {
+    for TopicWithPartitions { name, partitions: requested } in request.topics {
         let mut partitions = Vec::with_capacity(requested.len());
         for partition_index in requested {
             let partition = to_topic_partition(&name, partition_index);
@@ -45,7 +45,7 @@ pub(super) async fn handle(call: ApiCall, request: Request) -> Result<Response, 
             };
             partitions.push(PartitionErrorCode { partition_index, error_code });
         }
-        response.topics.push(Topic { name, partitions });
+        response.topics.push(TopicWithPartitions { name, partitions });
     }
     Ok(response)
 }

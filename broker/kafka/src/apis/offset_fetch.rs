@@ -7,33 +7,33 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::{PartitionIndex, TopicPartition};
 
-use crate::api_call::{ApiCall, deduplicate, run_concurrently};
+use crate::api_call::{KafkaRequestContext, deduplicate, run_concurrently};
 use crate::error::{self, NONE};
-use crate::messages::Topic;
+use crate::messages::TopicWithPartitions;
 
 messages! {
     struct Request {
         group_id: String = ..=7;
-        topics: Option<Vec<Topic<i32>>> = ..=7;
-        groups: Vec<Group> = 8..;
+        topics: Option<Vec<TopicWithPartitions<i32>>> = ..=7;
+        groups: Vec<OffsetFetchRequestGroup> = 8..;
         require_stable: bool = 7..;
     }
 
-    struct Group {
+    struct OffsetFetchRequestGroup {
         group_id: String = ..;
         member_id: Option<String> = 9..;
         member_epoch: i32 = 9.. => -1;
-        topics: Option<Vec<Topic<i32>>> = ..;
+        topics: Option<Vec<TopicWithPartitions<i32>>> = ..;
     }
 
     struct Response {
         throttle_time_ms: i32 = 3..;
-        topics: Vec<Topic<Partition>> = ..=7;
+        topics: Vec<TopicWithPartitions<OffsetFetchResponsePartition>> = ..=7;
         error_code: i16 = 2..=7;
         groups: Vec<GroupResponse> = 8..;
     }
 
-    struct Partition {
+    struct OffsetFetchResponsePartition {
         partition_index: i32 = ..;
         committed_offset: i64 = ..;
         committed_leader_epoch: i32 = 5.. => -1;
@@ -43,7 +43,7 @@ messages! {
 
     struct GroupResponse {
         group_id: String = ..;
-        topics: Vec<Topic<Partition>> = ..;
+        topics: Vec<TopicWithPartitions<OffsetFetchResponsePartition>> = ..;
         error_code: i16 = ..;
     }
 }
@@ -55,7 +55,7 @@ const MAX_PARTITIONS_PER_QUERY: usize = 10_000;
 /// First version with a group-level error code. Earlier versions repeat the error for each partition.
 const GROUP_ERROR_MIN_VERSION: i16 = 2;
 
-pub(super) async fn handle(call: ApiCall, request: Request) -> Response {
+pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Response {
     if call.version >= BATCH_MIN_VERSION {
         let mut seen = BTreeSet::new();
         let groups = request.groups.into_iter().filter(|group| seen.insert(group.group_id.clone()));
@@ -64,17 +64,23 @@ pub(super) async fn handle(call: ApiCall, request: Request) -> Response {
         return Response { groups, ..Default::default() };
     }
     let requested = request.topics.clone().unwrap_or_default();
-    let group = Group { group_id: request.group_id, topics: request.topics, ..Default::default() };
+    let group =
+        OffsetFetchRequestGroup { group_id: request.group_id, topics: request.topics, ..Default::default() };
     let GroupResponse { mut topics, error_code, .. } =
         fetch_group(&call, group, request.require_stable).await;
     if error_code != NONE && call.version < GROUP_ERROR_MIN_VERSION {
-        let error_result = |index| Partition { error_code, ..partition_result(index, None) };
+        let error_result =
+            |index| OffsetFetchResponsePartition { error_code, ..partition_result(index, None) };
         topics = requested.into_iter().map(|topic| topic.map(error_result)).collect();
     }
     Response { error_code, topics, ..Default::default() }
 }
 
-async fn fetch_group(call: &ApiCall, group: Group, require_stable: bool) -> GroupResponse {
+async fn fetch_group(
+    call: &KafkaRequestContext,
+    group: OffsetFetchRequestGroup,
+    require_stable: bool,
+) -> GroupResponse {
     let offsets = match &group.topics {
         Some(topics) if topics.iter().all(|topic| topic.partitions.is_empty()) => Ok(Vec::new()),
         requested => {
@@ -99,13 +105,13 @@ async fn fetch_group(call: &ApiCall, group: Group, require_stable: bool) -> Grou
     let requested = group.topics.unwrap_or_else(|| {
         let committed_topics = by_topic.iter();
         committed_topics
-            .map(|(name, partitions)| Topic {
+            .map(|(name, partitions)| TopicWithPartitions {
                 name: name.clone(),
                 partitions: partitions.keys().copied().collect(),
             })
             .collect()
     });
-    let committed = |topic: Topic<i32>| {
+    let committed = |topic: TopicWithPartitions<i32>| {
         let mut topic_offsets = by_topic.remove(&topic.name).unwrap_or_default();
         topic.map(|index| partition_result(index, topic_offsets.remove(&index)))
     };
@@ -115,9 +121,9 @@ async fn fetch_group(call: &ApiCall, group: Group, require_stable: bool) -> Grou
 
 /// Fetches the group's committed offsets for `topics`, or for all topics if `topics` is empty.
 async fn query_offsets(
-    call: &ApiCall,
+    call: &KafkaRequestContext,
     group: &str,
-    topics: &[Topic<i32>],
+    topics: &[TopicWithPartitions<i32>],
     require_stable: bool,
 ) -> Result<Vec<CommittedOffset>, ApiError> {
     let query = |partitions: Vec<TopicPartition>| {
@@ -165,22 +171,22 @@ async fn query_offsets(
     Ok(offsets)
 }
 
-fn topic_partitions(topic: &Topic<i32>) -> impl Iterator<Item = TopicPartition> + '_ {
+fn topic_partitions(topic: &TopicWithPartitions<i32>) -> impl Iterator<Item = TopicPartition> + '_ {
     let valid = topic.partitions.iter().filter_map(|index| u32::try_from(*index).ok());
     valid.map(|index| TopicPartition { topic: topic.name.clone(), partition: PartitionIndex(index) })
 }
 
 /// Builds the result for one partition. If there is no committed offset or the partition does not exist, the
 /// offset is -1 and the client applies `auto.offset.reset`.
-fn partition_result(partition_index: i32, offset: Option<CommittedOffset>) -> Partition {
-    let no_offset = Partition {
+fn partition_result(partition_index: i32, offset: Option<CommittedOffset>) -> OffsetFetchResponsePartition {
+    let no_offset = OffsetFetchResponsePartition {
         partition_index,
         committed_offset: -1,
         metadata: Some(String::new()),
         ..Default::default()
     };
     match offset.map(|offset| offset.result) {
-        Some(Ok(Some(committed))) => Partition {
+        Some(Ok(Some(committed))) => OffsetFetchResponsePartition {
             committed_offset: i64::try_from(committed.offset.0).unwrap_or(i64::MAX),
             committed_leader_epoch: committed
                 .leader_epoch
@@ -190,7 +196,7 @@ fn partition_result(partition_index: i32, offset: Option<CommittedOffset>) -> Pa
             ..no_offset
         },
         Some(Err(error)) if matches!(error.code, ErrorCode::Denied | ErrorCode::OffsetUndecided) => {
-            Partition { error_code: error::kafka_code(&error), ..no_offset }
+            OffsetFetchResponsePartition { error_code: error::kafka_code(&error), ..no_offset }
         }
         _ => no_offset,
     }

@@ -1,19 +1,19 @@
 //! `OffsetForLeaderEpoch`: returns the end offset of a leader epoch. Consumers use it to detect log
 //! truncation.
 
-use api::EpochQuery;
+use api::EpochEndOffsetQuery;
 
-use crate::api_call::{ApiCall, map_partitions, to_topic_partition};
-use crate::messages::Topic;
+use crate::api_call::{KafkaRequestContext, map_partitions, to_topic_partition};
+use crate::messages::TopicWithPartitions;
 use crate::{epochs, error};
 
 messages! {
     struct Request {
         replica_id: i32 = 3.. => -2;
-        topics: Vec<Topic<Partition>> = ..;
+        topics: Vec<TopicWithPartitions<OffsetForLeaderPartition>> = ..;
     }
 
-    struct Partition {
+    struct OffsetForLeaderPartition {
         partition: i32 = ..;
         current_leader_epoch: i32 = .. => -1;
         leader_epoch: i32 = ..;
@@ -21,7 +21,7 @@ messages! {
 
     struct Response {
         throttle_time_ms: i32 = ..;
-        topics: Vec<Topic<EpochEndOffset>> = ..;
+        topics: Vec<TopicWithPartitions<EpochEndOffset>> = ..;
     }
 
     struct EpochEndOffset {
@@ -32,15 +32,19 @@ messages! {
     }
 }
 
-pub(super) async fn handle(call: ApiCall, request: Request) -> Response {
+pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Response {
     let topics =
         map_partitions(request.topics, |topic, partition| epoch_end_offset(&call, topic, partition)).await;
     Response { topics, ..Default::default() }
 }
 
-async fn epoch_end_offset(call: &ApiCall, topic: String, requested: Partition) -> EpochEndOffset {
+async fn epoch_end_offset(
+    call: &KafkaRequestContext,
+    topic: String,
+    requested: OffsetForLeaderPartition,
+) -> EpochEndOffset {
     let partition = to_topic_partition(topic, requested.partition);
-    let query = EpochQuery {
+    let query = EpochEndOffsetQuery {
         epoch: epochs::from_record_epoch(&call.api, &partition.topic, requested.leader_epoch),
         current_leader_epoch: epochs::from_client(
             &call.api,

@@ -1,6 +1,6 @@
 //! `Produce`: appends record batches without re-encoding them.
 
-use api::{Acks, ProduceItem, ProduceOutcome, ProducePayload, ProduceRequest};
+use api::{Acks, PartitionProduceOutcome, ProduceItem, ProducePayload, ProduceRequest};
 use bytes::Bytes;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
@@ -8,10 +8,10 @@ use wire::ids::PartitionIndex;
 use wire::record::{RecordError, clear_stray_producer_fields, split_batches, validate_batch};
 
 use super::ResponseAction;
-use crate::api_call::{ApiCall, duration_from_ms};
+use crate::api_call::{KafkaRequestContext, duration_from_ms};
 use crate::brokers::{BrokerEndpoint, LeaderIdAndEpoch, LeaderRedirects};
 use crate::error::{self, INVALID_RECORD, INVALID_REQUIRED_ACKS, NONE, UNKNOWN_TOPIC_OR_PARTITION};
-use crate::messages::Topic;
+use crate::messages::TopicWithPartitions;
 use crate::produce_retry;
 use crate::transactional::{
     INVALID_PRODUCER_ID_MAPPING, TRANSACTIONAL_ID_AUTHORIZATION_FAILED, is_unmapped_producer,
@@ -22,16 +22,16 @@ messages! {
         transactional_id: Option<String> = ..;
         acks: i16 = ..;
         timeout_ms: i32 = ..;
-        topic_data: Vec<Topic<Partition>> = ..;
+        topic_data: Vec<TopicWithPartitions<PartitionProduceData>> = ..;
     }
 
-    struct Partition {
+    struct PartitionProduceData {
         index: i32 = ..;
         records: Option<Bytes> = ..;
     }
 
     struct Response {
-        responses: Vec<Topic<PartitionResponse>> = ..;
+        responses: Vec<TopicWithPartitions<PartitionResponse>> = ..;
         throttle_time_ms: i32 = ..;
     }
     tags {
@@ -44,14 +44,14 @@ messages! {
         base_offset: i64 = ..;
         log_append_time_ms: i64 = .. => -1;
         log_start_offset: i64 = 5.. => -1;
-        record_errors: Vec<RecordErrors> = 8..;
+        record_errors: Vec<BatchIndexAndErrorMessage> = 8..;
         error_message: Option<String> = 8..;
     }
     tags {
         0 current_leader: LeaderIdAndEpoch = 10..;
     }
 
-    struct RecordErrors {
+    struct BatchIndexAndErrorMessage {
         batch_index: i32 = ..;
         batch_index_error_message: Option<String> = ..;
     }
@@ -61,7 +61,7 @@ const CORRUPT_MESSAGE: i16 = 2;
 /// First version in which a produce request adds its partitions to the transaction implicitly (KIP-890).
 const IMPLICIT_TXN_MIN_VERSION: i16 = 12;
 
-pub(super) async fn handle(call: ApiCall, request: Request) -> ResponseAction<Response> {
+pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> ResponseAction<Response> {
     let (expects_response, timeout) = (request.acks != 0, duration_from_ms(request.timeout_ms));
     let transaction =
         request.transactional_id.clone().map(|id| (id, call.version >= IMPLICIT_TXN_MIN_VERSION));
@@ -104,7 +104,7 @@ pub(super) async fn handle(call: ApiCall, request: Request) -> ResponseAction<Re
 /// Builds the produce response from the outcomes of the submitted items.
 #[derive(Debug, Default)]
 struct ResponseBuilder {
-    responses: Vec<Topic<PartitionResponse>>,
+    responses: Vec<TopicWithPartitions<PartitionResponse>>,
     /// For each submitted item: the positions of its topic and partition in `responses`, and its records.
     submitted: Vec<(usize, usize, Bytes)>,
 }
@@ -123,7 +123,9 @@ impl ResponseBuilder {
         let (mut builder, mut items) = (Self::default(), Vec::new());
         for (topic_pos, topic) in request.topic_data.into_iter().enumerate() {
             let mut partitions = Vec::with_capacity(topic.partitions.len());
-            for (partition_pos, Partition { index, records }) in topic.partitions.into_iter().enumerate() {
+            for (partition_pos, PartitionProduceData { index, records }) in
+                topic.partitions.into_iter().enumerate()
+            {
                 let error_code = match (acks, u32::try_from(index), records) {
                     (Err(error), ..) => error,
                     (_, Err(_), _) => UNKNOWN_TOPIC_OR_PARTITION,
@@ -140,12 +142,12 @@ impl ResponseBuilder {
                 let response = PartitionResponse { index, error_code, base_offset: -1, ..Default::default() };
                 partitions.push(response);
             }
-            builder.responses.push(Topic { name: topic.name, partitions });
+            builder.responses.push(TopicWithPartitions { name: topic.name, partitions });
         }
         (builder, ProduceRequest { acks: acks.unwrap_or_default(), items, idempotency_key: None })
     }
 
-    fn record_outcome(&mut self, call: &ApiCall, outcome: &ProduceOutcome) {
+    fn record_outcome(&mut self, call: &KafkaRequestContext, outcome: &PartitionProduceOutcome) {
         let Some((topic, partition, records)) = self.submitted.get(outcome.item_index) else { return };
         let topic = self.responses.get_mut(*topic);
         let Some(partition) = topic.and_then(|topic| topic.partitions.get_mut(*partition)) else { return };
@@ -159,7 +161,7 @@ impl ResponseBuilder {
         }
     }
 
-    fn fail_all(&mut self, call: &ApiCall, error: &ApiError) {
+    fn fail_all(&mut self, call: &KafkaRequestContext, error: &ApiError) {
         let partitions = self.responses.iter_mut().flat_map(|topic| &mut topic.partitions);
         partitions
             .filter(|partition| partition.error_code == NONE)
@@ -168,7 +170,7 @@ impl ResponseBuilder {
 }
 
 fn set_partition_error(
-    call: &ApiCall,
+    call: &KafkaRequestContext,
     partition: &mut PartitionResponse,
     topic: &str,
     records: &Bytes,

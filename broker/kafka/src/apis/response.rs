@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use crate::codec::{Field, MessageVersion, Writer};
+use crate::codec::{MessageVersion, WireField, Writer};
 use crate::header::{API_VERSIONS, RequestHeader};
 
 /// The action to take on the connection after a request. `BASE_MS` is the response message or, once encoded,
@@ -26,7 +26,7 @@ pub(crate) trait EncodeResponse {
     fn encode_response(self, header: &RequestHeader, version: MessageVersion) -> ResponseAction;
 }
 
-impl<T: Field> EncodeResponse for ResponseAction<T> {
+impl<T: WireField> EncodeResponse for ResponseAction<T> {
     fn encode_response(self, header: &RequestHeader, version: MessageVersion) -> ResponseAction {
         let encode = |message: T| {
             let mut writer = Writer::new(version);
@@ -48,13 +48,13 @@ impl<T: Field> EncodeResponse for ResponseAction<T> {
     }
 }
 
-impl<T: Field> EncodeResponse for T {
+impl<T: WireField> EncodeResponse for T {
     fn encode_response(self, header: &RequestHeader, version: MessageVersion) -> ResponseAction {
         ResponseAction::Send(self).encode_response(header, version)
     }
 }
 
-impl<T: Field> EncodeResponse for Result<T, T> {
+impl<T: WireField> EncodeResponse for Result<T, T> {
     fn encode_response(self, header: &RequestHeader, version: MessageVersion) -> ResponseAction {
         self.unwrap_or_else(|error_response| error_response).encode_response(header, version)
     }

@@ -9,7 +9,7 @@ use wire::error_code::ErrorCode;
 
 use super::ResponseAction;
 use super::sasl_handshake::{OAUTHBEARER, PLAIN};
-use crate::api_call::ApiCall;
+use crate::api_call::KafkaRequestContext;
 use crate::error::{self, ILLEGAL_SASL_STATE, SASL_AUTHENTICATION_FAILED};
 
 messages! {
@@ -28,7 +28,7 @@ messages! {
 /// Separator between the key-value pairs of an OAUTHBEARER message.
 const OAUTHBEARER_SEPARATOR: char = '\u{1}';
 
-pub(super) async fn handle(call: ApiCall, request: Request) -> ResponseAction<Response> {
+pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> ResponseAction<Response> {
     let Some((mechanism, first_messages)) = call.session.sasl_state() else {
         let message = "SaslAuthenticate must be preceded by SaslHandshake version 1 or later";
         return reject_and_close(ILLEGAL_SASL_STATE, Some(message.to_owned()));
@@ -60,7 +60,7 @@ pub(super) async fn handle(call: ApiCall, request: Request) -> ResponseAction<Re
 
 /// Handles a raw SASL token, which clients send after `SaslHandshake` version 0. The response is also a raw
 /// token, so it cannot report why authentication failed.
-pub(super) async fn handle_raw_token(call: ApiCall, auth_bytes: Bytes) -> ResponseAction {
+pub(super) async fn handle_raw_token(call: KafkaRequestContext, auth_bytes: Bytes) -> ResponseAction {
     match handle(call, Request { auth_bytes }).await {
         ResponseAction::Send(response) => ResponseAction::Send(vec![response.auth_bytes]),
         _ => ResponseAction::Close("authentication failed".to_owned()),
@@ -82,7 +82,10 @@ fn authentication_error(message: &str) -> ApiError {
 
 /// Authenticates with credentials in the format of an HTTP `Authorization` header and ends the SASL exchange.
 /// Returns the session's expiry time, if any.
-async fn complete_authentication(call: &ApiCall, authorization: &str) -> Result<Option<i64>, ApiError> {
+async fn complete_authentication(
+    call: &KafkaRequestContext,
+    authorization: &str,
+) -> Result<Option<i64>, ApiError> {
     let principal =
         call.session.authenticate(&call.api, Some(authorization), &call.context.client_id).await?;
     call.session.advance_sasl(None);
@@ -93,7 +96,7 @@ async fn complete_authentication(call: &ApiCall, authorization: &str) -> Result<
 }
 
 /// Handles a PLAIN message (RFC 4616): `[authorization identity] NUL name NUL password`.
-async fn authenticate_plain(call: &ApiCall, payload: &str) -> SaslStepResult {
+async fn authenticate_plain(call: &KafkaRequestContext, payload: &str) -> SaslStepResult {
     let parts: Vec<&str> = payload.split('\0').collect();
     let [authorization_id, name, password] = parts[..] else {
         return Err(authentication_error("malformed SASL PLAIN message"));
@@ -108,7 +111,7 @@ async fn authenticate_plain(call: &ApiCall, payload: &str) -> SaslStepResult {
 }
 
 /// Handles an OAUTHBEARER message (RFC 7628): `n,, SOH auth=Bearer token SOH SOH`.
-async fn authenticate_bearer(call: &ApiCall, payload: &str) -> SaslStepResult {
+async fn authenticate_bearer(call: &KafkaRequestContext, payload: &str) -> SaslStepResult {
     let token =
         payload.split(OAUTHBEARER_SEPARATOR).find_map(|part| part.strip_prefix("auth=")).unwrap_or_default();
     if !token.to_ascii_lowercase().starts_with("bearer ") {
@@ -119,7 +122,7 @@ async fn authenticate_bearer(call: &ApiCall, payload: &str) -> SaslStepResult {
 
 /// Handles one of the two round trips of a SCRAM exchange (RFC 5802).
 async fn authenticate_scram(
-    call: &ApiCall,
+    call: &KafkaRequestContext,
     mechanism: &str,
     first_messages: Option<(String, String)>,
     payload: &str,

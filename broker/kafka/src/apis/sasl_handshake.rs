@@ -1,6 +1,6 @@
 //! `SaslHandshake`: selects the SASL mechanism.
 
-use crate::api_call::ApiCall;
+use crate::api_call::KafkaRequestContext;
 use crate::error::{ILLEGAL_SASL_STATE, NONE, UNSUPPORTED_SASL_MECHANISM};
 
 messages! {
@@ -19,7 +19,7 @@ pub(super) const OAUTHBEARER: &str = "OAUTHBEARER";
 /// The names of all supported SASL mechanisms.
 pub(super) const MECHANISMS: [&str; 4] = [PLAIN, "SCRAM-SHA-256", "SCRAM-SHA-512", OAUTHBEARER];
 
-pub(super) async fn handle(call: ApiCall, request: Request) -> Response {
+pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Response {
     if !call.api.access.is_security_enabled() {
         // Kafka returns the same error on a listener without SASL.
         return Response { error_code: ILLEGAL_SASL_STATE, mechanisms: Vec::new() };

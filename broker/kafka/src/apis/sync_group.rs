@@ -3,7 +3,7 @@
 use api::{ClassicMemberIdentity, SyncClassicRequest};
 use bytes::Bytes;
 
-use crate::api_call::ApiCall;
+use crate::api_call::KafkaRequestContext;
 use crate::error;
 
 messages! {
@@ -14,10 +14,10 @@ messages! {
         group_instance_id: Option<String> = 3..;
         protocol_type: Option<String> = 5..;
         protocol_name: Option<String> = 5..;
-        assignments: Vec<Assignment> = ..;
+        assignments: Vec<SyncGroupRequestAssignment> = ..;
     }
 
-    struct Assignment {
+    struct SyncGroupRequestAssignment {
         member_id: String = ..;
         assignment: Bytes = ..;
     }
@@ -31,7 +31,7 @@ messages! {
     }
 }
 
-pub(super) async fn handle(call: ApiCall, request: Request) -> Response {
+pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Response {
     let assignments =
         request.assignments.into_iter().map(|entry| (entry.member_id, entry.assignment.to_vec()));
     let sync = SyncClassicRequest {

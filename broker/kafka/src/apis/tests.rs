@@ -4,11 +4,11 @@ use bytes::{BufMut as _, Bytes, BytesMut};
 use proptest::prelude::*;
 use proptest::sample::select;
 
-use super::{ApiEntry, TABLE, fuzz_request};
-use crate::header::{RequestError, RequestHeader};
+use super::{ApiDispatchEntry, TABLE, fuzz_request};
+use crate::header::{RequestDecodeError, RequestHeader};
 
 /// Builds a request frame for `api` with a valid header and the given body.
-fn frame(api: &ApiEntry, version: i16, body: &[u8]) -> Bytes {
+fn frame(api: &ApiDispatchEntry, version: i16, body: &[u8]) -> Bytes {
     let mut frame = BytesMut::new();
     frame.put_i16(api.supported.key);
     frame.put_i16(version);
@@ -32,10 +32,16 @@ fn unsupported_keys_and_versions_are_rejected() {
     let produce = &TABLE[0];
     assert!(RequestHeader::read(&frame(produce, produce.supported.max_version, &[])).is_ok());
     let newer = RequestHeader::read(&frame(produce, produce.supported.max_version + 1, &[]));
-    assert!(matches!(newer, Err(RequestError::UnsupportedVersion { name: "Produce", .. })), "{newer:?}");
+    assert!(
+        matches!(newer, Err(RequestDecodeError::UnsupportedVersion { name: "Produce", .. })),
+        "{newer:?}"
+    );
     let unknown = RequestHeader::read(&Bytes::from_static(&[0x7f, 0, 0, 0, 0, 0, 0, 1]));
-    assert!(matches!(unknown, Err(RequestError::UnknownApiKey(0x7f00))), "{unknown:?}");
-    assert!(matches!(RequestHeader::read(&Bytes::from_static(&[0, 0, 0])), Err(RequestError::Malformed(_))));
+    assert!(matches!(unknown, Err(RequestDecodeError::UnknownApiKey(0x7f00))), "{unknown:?}");
+    assert!(matches!(
+        RequestHeader::read(&Bytes::from_static(&[0, 0, 0])),
+        Err(RequestDecodeError::Malformed(_))
+    ));
 }
 
 /// The manual page that documents the supported APIs.
@@ -47,7 +53,7 @@ fn documented_apis_match_the_table() {
     let rows = rows.lines().take_while(|line| line.starts_with('|'));
     let documented: Vec<String> =
         rows.map(|row| row.split('|').take(3).collect::<Vec<_>>().join("|")).collect();
-    let versions = |api: &ApiEntry| match api.supported.min_version == api.supported.max_version {
+    let versions = |api: &ApiDispatchEntry| match api.supported.min_version == api.supported.max_version {
         true => api.supported.max_version.to_string(),
         false => format!("{}–{}", api.supported.min_version, api.supported.max_version),
     };

@@ -6,10 +6,10 @@ use api::{ClassicMemberIdentity, KafkaCommitRequest};
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
-use super::offset_commit::{Partition, to_partition_commit};
-use crate::api_call::{ApiCall, to_topic_partition};
+use super::offset_commit::{OffsetCommitRequestPartition, to_partition_commit};
+use crate::api_call::{KafkaRequestContext, to_topic_partition};
 use crate::error::NONE;
-use crate::messages::Topic;
+use crate::messages::TopicWithPartitions;
 use crate::transactional::{producer_identity, txn_commit_error_code};
 
 messages! {
@@ -21,7 +21,7 @@ messages! {
         generation_id: i32 = 3.. => -1;
         member_id: String = 3..;
         group_instance_id: Option<String> = 3..;
-        topics: Vec<Topic<PartitionOffset>> = ..;
+        topics: Vec<TopicWithPartitions<PartitionOffset>> = ..;
     }
 
     struct PartitionOffset {
@@ -33,7 +33,7 @@ messages! {
 
     struct Response {
         throttle_time_ms: i32 = ..;
-        topics: Vec<Topic<PartitionErrorCode>> = ..;
+        topics: Vec<TopicWithPartitions<PartitionErrorCode>> = ..;
     }
 
     struct PartitionErrorCode {
@@ -46,8 +46,8 @@ const TOPIC_AUTHORIZATION_FAILED: i16 = 29;
 /// First version in which this request can start a transaction implicitly (KIP-890).
 const IMPLICIT_TXN_MIN_VERSION: i16 = 5;
 
-pub(super) async fn handle(call: ApiCall, request: Request) -> Response {
-    let offset = |offset: &PartitionOffset| Partition {
+pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Response {
+    let offset = |offset: &PartitionOffset| OffsetCommitRequestPartition {
         partition_index: offset.partition_index,
         committed_offset: offset.committed_offset,
         committed_leader_epoch: offset.committed_leader_epoch,
@@ -87,12 +87,12 @@ pub(super) async fn handle(call: ApiCall, request: Request) -> Response {
     };
     let rejected: BTreeMap<_, _> =
         rejected.into_iter().map(|entry| (entry.topic_partition, partition_error(&entry.error))).collect();
-    let topics = request.topics.into_iter().map(|Topic { name, partitions }| {
+    let topics = request.topics.into_iter().map(|TopicWithPartitions { name, partitions }| {
         let partition_result = |PartitionOffset { partition_index, .. }| {
             let rejected = rejected.get(&to_topic_partition(name.clone(), partition_index)).copied();
             PartitionErrorCode { partition_index, error_code: rejected.unwrap_or(default_code) }
         };
-        Topic { partitions: partitions.into_iter().map(partition_result).collect(), name }
+        TopicWithPartitions { partitions: partitions.into_iter().map(partition_result).collect(), name }
     });
     Response { topics: topics.collect(), ..Default::default() }
 }

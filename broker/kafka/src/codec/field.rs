@@ -9,7 +9,7 @@ use super::{DecodeError, Reader, Writer};
 const MAX_PREALLOCATED_ELEMENTS: usize = 1_000;
 
 /// A primitive value or structure that has a Kafka wire encoding.
-pub(crate) trait Field: Sized {
+pub(crate) trait WireField: Sized {
     fn read(reader: &mut Reader) -> Result<Self, DecodeError>;
     fn write(&self, writer: &mut Writer);
 }
@@ -22,7 +22,7 @@ pub(crate) trait Nullable: Sized {
 
 macro_rules! numbers {
     ($($number:ty),+) => { $(
-        impl Field for $number {
+        impl WireField for $number {
             fn read(reader: &mut Reader) -> Result<Self, DecodeError> {
                 Ok(Self::from_be_bytes(reader.read_array()?))
             }
@@ -36,7 +36,7 @@ macro_rules! numbers {
 
 numbers!(i8, i16, i32, i64, f64);
 
-impl Field for bool {
+impl WireField for bool {
     fn read(reader: &mut Reader) -> Result<Self, DecodeError> {
         Ok(i8::read(reader)? != 0)
     }
@@ -46,7 +46,7 @@ impl Field for bool {
     }
 }
 
-impl Field for Uuid {
+impl WireField for Uuid {
     fn read(reader: &mut Reader) -> Result<Self, DecodeError> {
         Ok(Self::from_bytes(reader.read_array()?))
     }
@@ -89,7 +89,7 @@ impl Nullable for Bytes {
     }
 }
 
-impl<T: Field> Nullable for Vec<T> {
+impl<T: WireField> Nullable for Vec<T> {
     fn read_or_null(reader: &mut Reader) -> Result<Option<Self>, DecodeError> {
         let Some(count) = reader.read_length(4)? else { return Ok(None) };
         reader.reserve_elements(count)?;
@@ -108,7 +108,7 @@ impl<T: Field> Nullable for Vec<T> {
 
 macro_rules! never_null {
     ($($field:ty $(, $element:ident)?;)+) => { $(
-        impl$(<$element: Field>)? Field for $field {
+        impl$(<$element: WireField>)? WireField for $field {
             fn read(reader: &mut Reader) -> Result<Self, DecodeError> {
                 Self::read_or_null(reader)?.ok_or(DecodeError::UnexpectedNull)
             }
@@ -126,7 +126,7 @@ never_null! {
     Vec<T>, T;
 }
 
-impl<T: Nullable> Field for Option<T> {
+impl<T: Nullable> WireField for Option<T> {
     fn read(reader: &mut Reader) -> Result<Self, DecodeError> {
         T::read_or_null(reader)
     }
@@ -138,9 +138,9 @@ impl<T: Nullable> Field for Option<T> {
 
 /// Stored record batches in a fetch response.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub(crate) struct Records(pub(crate) Vec<Bytes>);
+pub(crate) struct FetchedRecordBatches(pub(crate) Vec<Bytes>);
 
-impl Field for Records {
+impl WireField for FetchedRecordBatches {
     fn read(reader: &mut Reader) -> Result<Self, DecodeError> {
         Ok(Self(Bytes::read_or_null(reader)?.into_iter().collect()))
     }

@@ -25,18 +25,18 @@ macro_rules! messages {
             }
         }
 
-        impl$(<$of: crate::codec::Field>)? crate::codec::Field for $name$(<$of>)? {
+        impl$(<$of: crate::codec::WireField>)? crate::codec::WireField for $name$(<$of>)? {
             fn read(reader: &mut crate::codec::Reader) -> Result<Self, crate::codec::DecodeError> {
                 #[allow(unused_mut, reason = "some structures have no fields")]
                 let mut read = Self::default();
                 $(if std::ops::RangeBounds::contains(&($versions), &reader.version()) {
-                    read.$field = crate::codec::Field::read(reader)?;
+                    read.$field = crate::codec::WireField::read(reader)?;
                 })*
                 for _ in 0..reader.read_tag_count()? {
                     #[allow(unused_mut, unused_variables, reason = "most structures have no tagged fields")]
                     let (tag, mut field) = reader.read_tagged_field()?;
                     $(match tag {
-                        $($tag => read.$tagged = crate::codec::Field::read(&mut field)?,)+
+                        $($tag => read.$tagged = crate::codec::WireField::read(&mut field)?,)+
                         _ => {}
                     })?
                 }
@@ -45,7 +45,7 @@ macro_rules! messages {
 
             fn write(&self, writer: &mut crate::codec::Writer) {
                 $(if std::ops::RangeBounds::contains(&($versions), &writer.version()) {
-                    crate::codec::Field::write(&self.$field, writer);
+                    crate::codec::WireField::write(&self.$field, writer);
                 })*
                 #[allow(unused_mut, reason = "most structures have no tagged fields")]
                 let mut tagged = Vec::new();
@@ -55,7 +55,7 @@ macro_rules! messages {
                         && self.$tagged != defaults.$tagged
                     {
                         let mut field = writer.tagged_field_writer();
-                        crate::codec::Field::write(&self.$tagged, &mut field);
+                        crate::codec::WireField::write(&self.$tagged, &mut field);
                         tagged.push(($tag, field));
                     })+
                 )?
@@ -63,15 +63,15 @@ macro_rules! messages {
             }
         }
 
-        impl$(<$of: crate::codec::Field>)? crate::codec::Nullable for $name$(<$of>)? {
+        impl$(<$of: crate::codec::WireField>)? crate::codec::Nullable for $name$(<$of>)? {
             fn read_or_null(reader: &mut crate::codec::Reader) -> Result<Option<Self>, crate::codec::DecodeError> {
-                let is_present = <i8 as crate::codec::Field>::read(reader)? >= 0;
-                is_present.then(|| crate::codec::Field::read(reader)).transpose()
+                let is_present = <i8 as crate::codec::WireField>::read(reader)? >= 0;
+                is_present.then(|| crate::codec::WireField::read(reader)).transpose()
             }
 
             fn write_or_null(field: Option<&Self>, writer: &mut crate::codec::Writer) {
-                crate::codec::Field::write(&if field.is_some() { 1_i8 } else { -1 }, writer);
-                field.into_iter().for_each(|field| crate::codec::Field::write(field, writer));
+                crate::codec::WireField::write(&if field.is_some() { 1_i8 } else { -1 }, writer);
+                field.into_iter().for_each(|field| crate::codec::WireField::write(field, writer));
             }
         }
     )+ };

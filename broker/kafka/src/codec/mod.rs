@@ -14,7 +14,7 @@ mod reader;
 mod writer;
 
 pub(crate) use buffers::ChunkedBuf;
-pub(crate) use field::{Field, Nullable, Records};
+pub(crate) use field::{FetchedRecordBatches, Nullable, WireField};
 pub(crate) use reader::{DecodeError, Reader};
 pub(crate) use writer::{Writer, total_len};
 

@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use proptest::prelude::*;
 
-use super::{DecodeError, Field, MessageVersion, Reader, Records, Writer, total_len};
+use super::{DecodeError, FetchedRecordBatches, MessageVersion, Reader, WireField, Writer, total_len};
 
 messages! {
     struct TestMessage {
@@ -14,7 +14,7 @@ messages! {
     struct Topic {
         name: String = ..;
         start: i64 = 5.. => -1;
-        records: Records = ..;
+        records: FetchedRecordBatches = ..;
     }
     tags {
         0 leader: i32 = 10.. => -1;
@@ -25,13 +25,13 @@ fn version(number: i16, flexible: i16) -> MessageVersion {
     MessageVersion { number, is_flexible: number >= flexible }
 }
 
-fn encode(message: &impl Field, version: MessageVersion) -> Vec<u8> {
+fn encode(message: &impl WireField, version: MessageVersion) -> Vec<u8> {
     let mut writer = Writer::new(version);
     message.write(&mut writer);
     writer.into_chunks().concat()
 }
 
-fn decode<T: Field>(bytes: &[u8], version: MessageVersion) -> Result<T, DecodeError> {
+fn decode<T: WireField>(bytes: &[u8], version: MessageVersion) -> Result<T, DecodeError> {
     T::read(&mut Reader::new(Bytes::copy_from_slice(bytes), version))
 }
 
@@ -52,7 +52,8 @@ fn fields_are_encoded_only_in_their_declared_versions() {
 #[test]
 fn large_batches_are_encoded_without_copying() {
     let batch = Bytes::from(vec![7; 100_000]);
-    let topic = Topic { records: Records(vec![batch.clone(), batch.clone()]), ..Default::default() };
+    let topic =
+        Topic { records: FetchedRecordBatches(vec![batch.clone(), batch.clone()]), ..Default::default() };
     let message = TestMessage { topics: Some(vec![topic]) };
     for number in [8, 9] {
         let mut writer = Writer::new(version(number, 9));

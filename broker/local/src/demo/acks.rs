@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::verify::{RecordId, RecordPosition};
+use super::verify::{RecordPosition, WriterSequenceId};
 
 /// An acknowledged record, with the times at which it was sent and acknowledged.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Ack {
-    pub(super) id: RecordId,
+pub(super) struct AckedRecordTiming {
+    pub(super) id: WriterSequenceId,
     pub(super) position: RecordPosition,
     pub(super) sent: Instant,
     pub(super) acked: Instant,
@@ -19,7 +19,7 @@ pub(super) struct Ack {
 
 /// Returns the longest interval between two consecutive acks on one partition that ends after `from`.
 /// Partitions without any ack are ignored, because they have no interval to measure.
-pub(super) fn longest_gap(acks: &[Ack], from: Instant) -> Duration {
+pub(super) fn longest_gap(acks: &[AckedRecordTiming], from: Instant) -> Duration {
     let mut times: BTreeMap<u32, Vec<Instant>> = BTreeMap::new();
     for ack in acks {
         times.entry(ack.position.partition).or_default().push(ack.acked);
@@ -40,7 +40,7 @@ pub(super) fn longest_gap(acks: &[Ack], from: Instant) -> Duration {
 
 /// Returns the median and 99th percentile ack latency, in milliseconds, of the records sent in
 /// `[from, until)`.
-pub(super) fn percentiles(acks: &[Ack], from: Instant, until: Instant) -> (f64, f64) {
+pub(super) fn percentiles(acks: &[AckedRecordTiming], from: Instant, until: Instant) -> (f64, f64) {
     let sent = acks.iter().filter(|ack| ack.sent >= from && ack.sent < until);
     let mut latencies: Vec<Duration> =
         sent.map(|ack| ack.acked.saturating_duration_since(ack.sent)).collect();
@@ -60,9 +60,9 @@ pub(super) fn round(value: f64) -> f64 {
 mod tests {
     use super::*;
 
-    fn ack(partition: u32, number: u64, start: Instant, sent_ms: u64, acked_ms: u64) -> Ack {
-        Ack {
-            id: RecordId { writer: 0, sequence: number },
+    fn ack(partition: u32, number: u64, start: Instant, sent_ms: u64, acked_ms: u64) -> AckedRecordTiming {
+        AckedRecordTiming {
+            id: WriterSequenceId { writer: 0, sequence: number },
             position: RecordPosition { partition, offset: number },
             sent: start + Duration::from_millis(sent_ms),
             acked: start + Duration::from_millis(acked_ms),
@@ -90,7 +90,7 @@ mod tests {
     #[test]
     fn percentiles_ignore_records_sent_outside_the_window() {
         let start = Instant::now();
-        let mut acks: Vec<Ack> = (0..100).map(|n| ack(0, n, start, n, n + 2)).collect();
+        let mut acks: Vec<AckedRecordTiming> = (0..100).map(|n| ack(0, n, start, n, n + 2)).collect();
         acks.push(ack(0, 100, start, 200, 5_000));
         let (p50, p99) = percentiles(&acks, start, start + Duration::from_millis(150));
         assert!((1.9..2.1).contains(&p50) && (1.9..2.1).contains(&p99), "{p50} {p99}");

@@ -10,8 +10,8 @@ use client::{Client, Producer, ProducerRecord, TopicPartition};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use super::acks::Ack;
-use super::verify::{RecordId, RecordPosition};
+use super::acks::AckedRecordTiming;
+use super::verify::{RecordPosition, WriterSequenceId};
 
 /// The topic that the demo writes to.
 pub(super) const TOPIC: &str = "demo";
@@ -19,7 +19,7 @@ const WRITERS: u32 = 4;
 
 /// Controls and counters shared between the demo and its writers.
 #[derive(Debug, Default)]
-pub(super) struct LoadControl {
+pub(super) struct WorkloadControl {
     /// Target rate of all writers combined, in records per second. 0 means unthrottled.
     pub(super) rate: AtomicU32,
     /// Set to make the writers stop.
@@ -34,9 +34,9 @@ pub(super) fn spawn_writers(
     producer: &Producer,
     partitions: u32,
     record_bytes: usize,
-    control: &Arc<LoadControl>,
-) -> JoinSet<Result<Vec<Ack>>> {
-    let filler = "x".repeat(record_bytes.saturating_sub(RecordId::LEN));
+    control: &Arc<WorkloadControl>,
+) -> JoinSet<Result<Vec<AckedRecordTiming>>> {
+    let filler = "x".repeat(record_bytes.saturating_sub(WriterSequenceId::LEN));
     let writer = |writer| run_writer(writer, producer.clone(), partitions, filler.clone(), control.clone());
     (0..WRITERS).map(writer).collect()
 }
@@ -46,8 +46,8 @@ async fn run_writer(
     producer: Producer,
     partitions: u32,
     filler: String,
-    control: Arc<LoadControl>,
-) -> Result<Vec<Ack>> {
+    control: Arc<WorkloadControl>,
+) -> Result<Vec<AckedRecordTiming>> {
     let mut next_send_at = Instant::now();
     // Acks are collected in completion order, so that a stalled partition does not delay the measurements of
     // the others. The producer limits the number of records in flight.
@@ -63,7 +63,7 @@ async fn run_writer(
                 tokio::time::sleep_until(next_send_at).await;
             }
         }
-        let id = RecordId { writer, sequence: number };
+        let id = WriterSequenceId { writer, sequence: number };
         let partition = u32::try_from(number % u64::from(partitions)).unwrap_or(0);
         let value = Bytes::from(format!("{}{filler}", id.encode()));
         let record = ProducerRecord::new(TOPIC, value).partition(partition);
@@ -79,7 +79,7 @@ async fn run_writer(
                 .inspect_err(|error| tracing::warn!(%error, "record was not acknowledged"));
             let position = RecordPosition { partition, offset: receipt.ok()?.offset? };
             control.acked.fetch_add(1, Ordering::Relaxed);
-            Some(Ack { id, position, sent, acked: Instant::now() })
+            Some(AckedRecordTiming { id, position, sent, acked: Instant::now() })
         });
         while let Some(joined) = in_flight.try_join_next() {
             acks.extend(joined?);
@@ -99,7 +99,7 @@ pub(super) async fn read_all(
     client: &Client,
     partitions: u32,
     idle_timeout: Duration,
-) -> Result<Vec<(RecordId, RecordPosition)>> {
+) -> Result<Vec<(WriterSequenceId, RecordPosition)>> {
     let partitions: Vec<TopicPartition> = (0..partitions)
         .map(|number| TopicPartition { topic: TOPIC.to_owned(), partition: number.into() })
         .collect();
@@ -123,7 +123,7 @@ pub(super) async fn read_all(
             let id = record
                 .value
                 .as_deref()
-                .and_then(RecordId::decode)
+                .and_then(WriterSequenceId::decode)
                 .context("read a record that the demo did not write")?;
             read.push((id, RecordPosition { partition: record.partition, offset: record.offset }));
         }

@@ -14,14 +14,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use crate::supervise::{ClusterSpec, LocalCluster, PortChoice, allow_local_webhooks};
+use crate::supervise::{ClusterSpec, LocalCluster, PortAllocationMode, allow_local_webhooks};
 use anyhow::{Context, Result};
 use clap::{Args, ValueEnum};
 use client::{Client, ClientConfig, ProducerConfig};
 use tokio::time::Instant;
 
 use crate::print::{print_stderr, print_stdout};
-use load::{LoadControl, TOPIC};
+use load::{TOPIC, WorkloadControl};
 use report::DemoReport;
 
 /// Timeout for the brokers to become ready and for the topic's leaders to be elected.
@@ -35,7 +35,7 @@ const DELIVERY_TIMEOUT_MS: u32 = 20_000;
 
 /// Output format of the report.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub enum Output {
+pub enum DemoOutputFormat {
     /// Human-readable text.
     Text,
     /// One line of JSON at the end; progress goes to standard error.
@@ -76,8 +76,8 @@ pub struct DemoArgs {
     #[arg(long)]
     keep: bool,
     /// Output format of the report.
-    #[arg(short, long, value_enum, default_value_t = Output::Text)]
-    output: Output,
+    #[arg(short, long, value_enum, default_value_t = DemoOutputFormat::Text)]
+    output: DemoOutputFormat,
 }
 
 /// Runs the demo.
@@ -106,8 +106,8 @@ async fn run_and_report(args: DemoArgs) -> Result<ExitCode> {
     }
     let report = outcome?;
     match args.output {
-        Output::Text => print_stdout(&format!("\n{}", report.to_text())),
-        Output::Json => print_stdout(&serde_json::to_string(&report)?),
+        DemoOutputFormat::Text => print_stdout(&format!("\n{}", report.to_text())),
+        DemoOutputFormat::Json => print_stdout(&serde_json::to_string(&report)?),
     }
     Ok(if report.passed() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
@@ -117,7 +117,7 @@ async fn run_scenario(args: &DemoArgs, dir: &std::path::Path) -> Result<DemoRepo
         brokers: args.brokers,
         dir: dir.to_owned(),
         binary: std::env::current_exe().context("locating the current executable")?,
-        ports: PortChoice::Free,
+        ports: PortAllocationMode::Free,
         kafka: true,
         settings: BTreeMap::from([allow_local_webhooks()]),
         overrides: BTreeMap::new(),
@@ -144,7 +144,7 @@ async fn run_scenario(args: &DemoArgs, dir: &std::path::Path) -> Result<DemoRepo
 async fn run_workload(args: &DemoArgs, cluster: &mut LocalCluster, client: &Client) -> Result<DemoReport> {
     let config = ProducerConfig { delivery_timeout_ms: DELIVERY_TIMEOUT_MS, ..ProducerConfig::default() };
     let producer = client.producer(config)?;
-    let control = Arc::new(LoadControl::default());
+    let control = Arc::new(WorkloadControl::default());
     let count = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
     let seconds = Duration::from_secs(u64::from(args.seconds));
 

@@ -2,7 +2,7 @@
 
 use serde::Serialize;
 
-use super::verify::Violations;
+use super::verify::GuaranteeViolationCounts;
 
 /// The result of a demo run. Its JSON form is a single line, and its keys are a stable interface.
 #[derive(Debug, Clone, PartialEq, Serialize)]
@@ -17,7 +17,7 @@ pub(super) struct DemoReport {
     pub(super) read: u64,
     /// Counts of lost, duplicated and reordered records.
     #[serde(flatten)]
-    pub(super) verdict: Violations,
+    pub(super) verdict: GuaranteeViolationCounts,
     /// Longest time without an ack on any partition around the kill, in milliseconds.
     pub(super) unavailable_ms: u64,
     /// Throughput of the first, unthrottled phase, in MiB/s.
@@ -33,7 +33,7 @@ pub(super) struct DemoReport {
 impl DemoReport {
     /// Returns true if at least one record was acknowledged and none was lost, duplicated or reordered.
     pub(super) fn passed(&self) -> bool {
-        self.verdict == Violations::default() && self.acked > 0
+        self.verdict == GuaranteeViolationCounts::default() && self.acked > 0
     }
 
     /// Formats the report as human-readable text.
@@ -46,7 +46,7 @@ impl DemoReport {
             "A DELIVERY GUARANTEE WAS VIOLATED"
         };
         let Self { brokers, records, acked, read, killed_broker, .. } = self;
-        let Violations { lost, duplicated, reordered } = self.verdict;
+        let GuaranteeViolationCounts { lost, duplicated, reordered } = self.verdict;
         let Self { unavailable_ms, produce_mib_s, ack_p50_ms, ack_p99_ms, .. } = self;
         format!(
             "  brokers            {brokers}
@@ -76,7 +76,7 @@ mod tests {
             records: 10,
             acked: 10,
             read: 10,
-            verdict: Violations::default(),
+            verdict: GuaranteeViolationCounts::default(),
             unavailable_ms: 900,
             produce_mib_s: 12.5,
             ack_p50_ms: 1.5,
@@ -98,7 +98,10 @@ mod tests {
     #[test]
     fn report_fails_if_one_record_is_lost() {
         assert!(report().passed());
-        let broken = DemoReport { verdict: Violations { lost: 1, ..Violations::default() }, ..report() };
+        let broken = DemoReport {
+            verdict: GuaranteeViolationCounts { lost: 1, ..GuaranteeViolationCounts::default() },
+            ..report()
+        };
         assert!(!broken.passed());
         assert!(broken.to_text().contains("A DELIVERY GUARANTEE WAS VIOLATED"));
     }

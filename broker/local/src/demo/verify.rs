@@ -7,12 +7,12 @@ use serde::Serialize;
 
 /// Identifies a record by its writer and that writer's sequence number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct RecordId {
+pub(super) struct WriterSequenceId {
     pub(super) writer: u32,
     pub(super) sequence: u64,
 }
 
-impl RecordId {
+impl WriterSequenceId {
     /// Length of the encoded ID at the start of a record's value.
     pub(super) const LEN: usize = 8 + 1 + 16;
 
@@ -41,7 +41,7 @@ pub(super) struct RecordPosition {
 
 /// Counts of the guarantee violations found by [`verify`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize)]
-pub(super) struct Violations {
+pub(super) struct GuaranteeViolationCounts {
     /// Records that were acknowledged but not found at the offset in their receipt.
     pub(super) lost: u64,
     /// Records that were read more than once.
@@ -53,11 +53,11 @@ pub(super) struct Violations {
 /// Compares the acknowledged records with those read back. `read` must be in offset order within each
 /// partition.
 pub(super) fn verify(
-    acked: &[(RecordId, RecordPosition)],
-    read: &[(RecordId, RecordPosition)],
-) -> Violations {
-    let mut violations = Violations::default();
-    let id_by_position: BTreeMap<RecordPosition, RecordId> =
+    acked: &[(WriterSequenceId, RecordPosition)],
+    read: &[(WriterSequenceId, RecordPosition)],
+) -> GuaranteeViolationCounts {
+    let mut violations = GuaranteeViolationCounts::default();
+    let id_by_position: BTreeMap<RecordPosition, WriterSequenceId> =
         read.iter().map(|(id, position)| (*position, *id)).collect();
     for (id, position) in acked {
         if id_by_position.get(position) != Some(id) {
@@ -84,30 +84,30 @@ pub(super) fn verify(
 mod tests {
     use super::*;
 
-    fn record(writer: u32, sequence: u64, partition: u32, offset: u64) -> (RecordId, RecordPosition) {
-        (RecordId { writer, sequence }, RecordPosition { partition, offset })
+    fn record(writer: u32, sequence: u64, partition: u32, offset: u64) -> (WriterSequenceId, RecordPosition) {
+        (WriterSequenceId { writer, sequence }, RecordPosition { partition, offset })
     }
 
     #[test]
     fn record_id_round_trips() {
-        let id = RecordId { writer: 7, sequence: u64::MAX };
+        let id = WriterSequenceId { writer: 7, sequence: u64::MAX };
         let text = id.encode();
-        assert_eq!(text.len(), RecordId::LEN);
-        assert_eq!(RecordId::decode(format!("{text}xxxx").as_bytes()), Some(id));
-        assert_eq!(RecordId::decode(b"short"), None);
-        assert_eq!(RecordId::decode(&[0xff; 40]), None);
+        assert_eq!(text.len(), WriterSequenceId::LEN);
+        assert_eq!(WriterSequenceId::decode(format!("{text}xxxx").as_bytes()), Some(id));
+        assert_eq!(WriterSequenceId::decode(b"short"), None);
+        assert_eq!(WriterSequenceId::decode(&[0xff; 40]), None);
     }
 
     #[test]
     fn acked_records_read_in_order_pass() {
         let log = [record(1, 0, 0, 0), record(2, 0, 0, 1), record(1, 2, 0, 2), record(1, 1, 1, 0)];
-        assert_eq!(verify(&log, &log), Violations::default());
+        assert_eq!(verify(&log, &log), GuaranteeViolationCounts::default());
     }
 
     #[test]
     fn unacked_record_in_the_log_is_not_a_violation() {
         let log = [record(1, 0, 0, 0), record(1, 1, 0, 1)];
-        assert_eq!(verify(&log[..1], &log), Violations::default());
+        assert_eq!(verify(&log[..1], &log), GuaranteeViolationCounts::default());
     }
 
     #[test]
@@ -116,9 +116,9 @@ mod tests {
         assert_eq!(verify(&acked, &acked[..1]).lost, 1, "missing");
         assert_eq!(
             verify(&acked, &[record(1, 1, 0, 0), record(1, 0, 0, 1)]),
-            Violations { lost: 2, duplicated: 0, reordered: 1 }
+            GuaranteeViolationCounts { lost: 2, duplicated: 0, reordered: 1 }
         );
         let twice = [record(1, 0, 0, 0), record(1, 1, 0, 1), record(1, 0, 0, 2)];
-        assert_eq!(verify(&acked, &twice), Violations { lost: 0, duplicated: 1, reordered: 0 });
+        assert_eq!(verify(&acked, &twice), GuaranteeViolationCounts { lost: 0, duplicated: 1, reordered: 0 });
     }
 }

@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
-use crate::supervise::{ClusterSpec, LocalCluster, PortChoice, allow_local_webhooks};
+use crate::supervise::{ClusterSpec, LocalCluster, PortAllocationMode, allow_local_webhooks};
 use anyhow::{Context, Result};
 use clap::Args;
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -28,7 +28,7 @@ use crate::print::{print_stderr, print_stdout};
 use discovery_file::DiscoveryFile;
 use session::{DevSession, LoopControl};
 use socket::CommandRequest;
-use tls::DevSecurity;
+use tls::DevCertsAndCredentials;
 pub use tls::{CreateCertificatesFn, write_secret};
 
 /// Maximum number of commands that can wait while another one runs. A user normally types one at a time.
@@ -91,7 +91,8 @@ async fn run_async(
     let listener = socket::bind(&dir).await?;
     let mut settings = parse_settings(&args.settings)?;
     let has_kafka = settings.contains_key("kafka.addr");
-    let security = args.tls.then(|| DevSecurity::prepare(&dir, &mut settings, create_certs)).transpose()?;
+    let security =
+        args.tls.then(|| DevCertsAndCredentials::prepare(&dir, &mut settings, create_certs)).transpose()?;
     let mut overrides = BTreeMap::new();
     if let Some(security) = &security {
         overrides = (1..=args.brokers).map(|id| (id, security.broker_spec())).collect();
@@ -100,7 +101,7 @@ async fn run_async(
         brokers: args.brokers,
         dir: dir.clone(),
         binary: std::env::current_exe().context("locating the current executable")?,
-        ports: if args.free_ports { PortChoice::Free } else { PortChoice::Standard },
+        ports: if args.free_ports { PortAllocationMode::Free } else { PortAllocationMode::Standard },
         kafka: !has_kafka,
         settings,
         overrides,

@@ -11,8 +11,8 @@ use client::{Client, ClientConfig};
 use tokio::time::Instant;
 
 use super::commands::{DevCommand, HELP, LifecycleAction};
-use super::tls::DevSecurity;
-use super::traffic::{TrafficCounters, TrafficWorker};
+use super::tls::DevCertsAndCredentials;
+use super::traffic::{SampleTrafficTask, TrafficCounters};
 
 /// Timeout for a broker to become ready.
 const READY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -34,8 +34,8 @@ pub(super) struct DevSession {
     client: Client,
     rf: u32,
     counters: Arc<TrafficCounters>,
-    producer: TrafficWorker,
-    consumer: TrafficWorker,
+    producer: SampleTrafficTask,
+    consumer: SampleTrafficTask,
 }
 
 impl DevSession {
@@ -43,7 +43,10 @@ impl DevSession {
     ///
     /// # Errors
     /// Fails if a broker does not become ready.
-    pub(super) async fn start(mut cluster: LocalCluster, security: Option<&DevSecurity>) -> Result<Self> {
+    pub(super) async fn start(
+        mut cluster: LocalCluster,
+        security: Option<&DevCertsAndCredentials>,
+    ) -> Result<Self> {
         cluster.start_all(READY_TIMEOUT).await?;
         let config = ClientConfig::new(cluster.bootstrap());
         let config = match security {
@@ -57,8 +60,8 @@ impl DevSession {
             client,
             rf,
             counters: Arc::default(),
-            producer: TrafficWorker::default(),
-            consumer: TrafficWorker::default(),
+            producer: SampleTrafficTask::default(),
+            consumer: SampleTrafficTask::default(),
         })
     }
 
@@ -187,7 +190,7 @@ impl DevSession {
             }
             Err(_) => text.push_str("\n\ncluster: status request timed out"),
         }
-        let running = |worker: &TrafficWorker| if worker.is_running() { "running" } else { "stopped" };
+        let running = |worker: &SampleTrafficTask| if worker.is_running() { "running" } else { "stopped" };
         let count = |counter: &std::sync::atomic::AtomicU64| counter.load(Ordering::Relaxed);
         let _ = write!(
             text,

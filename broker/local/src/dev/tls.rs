@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, bail};
 use client::{ClientConfig, Login};
 
-use crate::supervise::BrokerSpec;
+use crate::supervise::LocalBrokerOverrides;
 
 const ADMIN_NAME_ENV: &str = "ALTAIR_SECURITY__ADMIN__NAME";
 const ADMIN_PASSWORD_ENV: &str = "ALTAIR_SECURITY__ADMIN__PASSWORD";
@@ -20,7 +20,7 @@ const PASSWORD_BYTES: usize = 12;
 pub type CreateCertificatesFn = fn(&Path, &[String]) -> Result<String>;
 
 /// The admin credentials and certificate directory of a development cluster that uses TLS.
-pub(super) struct DevSecurity {
+pub(super) struct DevCertsAndCredentials {
     cert_dir: PathBuf,
     user: String,
     password: String,
@@ -29,7 +29,7 @@ pub(super) struct DevSecurity {
     password_file: Option<PathBuf>,
 }
 
-impl DevSecurity {
+impl DevCertsAndCredentials {
     /// Creates the certificates and password if they are missing. Removes the admin credentials from
     /// `settings`, and adds the settings that enable TLS and authentication.
     ///
@@ -105,10 +105,10 @@ impl DevSecurity {
 
     /// Returns a broker spec that passes the admin credentials in environment variables, which other users of
     /// this machine cannot read.
-    pub(super) fn broker_spec(&self) -> BrokerSpec {
+    pub(super) fn broker_spec(&self) -> LocalBrokerOverrides {
         let environment = [(ADMIN_NAME_ENV, &self.user), (ADMIN_PASSWORD_ENV, &self.password)];
         let environment = environment.map(|(name, value)| (name.to_owned(), value.clone())).into();
-        BrokerSpec { environment, ..BrokerSpec::default() }
+        LocalBrokerOverrides { environment, ..LocalBrokerOverrides::default() }
     }
 
     /// Adds the admin credentials to a client configuration.
@@ -157,11 +157,11 @@ pub fn write_secret(path: &Path, text: &str) -> std::io::Result<()> {
 mod tests {
     use super::*;
 
-    fn prepare(overrides: &[(&str, &str)]) -> Result<(DevSecurity, BTreeMap<String, String>)> {
+    fn prepare(overrides: &[(&str, &str)]) -> Result<(DevCertsAndCredentials, BTreeMap<String, String>)> {
         let dir = tempfile::tempdir()?;
         let mut settings =
             overrides.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect();
-        let security = DevSecurity::prepare(dir.path(), &mut settings, |_, _| Ok(String::new()))?;
+        let security = DevCertsAndCredentials::prepare(dir.path(), &mut settings, |_, _| Ok(String::new()))?;
         Ok((security, settings))
     }
 

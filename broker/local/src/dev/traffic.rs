@@ -33,11 +33,11 @@ pub(super) struct TrafficCounters {
 
 /// Handle to the background task of the sample producer or consumer.
 #[derive(Debug, Default)]
-pub(super) struct TrafficWorker {
+pub(super) struct SampleTrafficTask {
     running: Option<(CancellationToken, JoinSet<()>)>,
 }
 
-impl TrafficWorker {
+impl SampleTrafficTask {
     /// Returns true if the task has been started and not stopped.
     pub(super) fn is_running(&self) -> bool {
         self.running.as_ref().is_some_and(|(_, tasks)| !tasks.is_empty())

@@ -10,7 +10,7 @@ use std::time::Duration;
 use rustix::process::Signal;
 use tokio::time::Instant;
 
-use super::ports::{self, BrokerAddresses, PortChoice};
+use super::ports::{self, BrokerAddresses, PortAllocationMode};
 use super::probe::http_get;
 use super::process::{BrokerProcess, ProcessState};
 
@@ -31,19 +31,19 @@ pub struct ClusterSpec {
     /// The `altair` binary.
     pub binary: PathBuf,
     /// How the brokers' ports are allocated.
-    pub ports: PortChoice,
+    pub ports: PortAllocationMode,
     /// Whether to set `kafka.addr` in each broker's configuration. Binaries of the first release do not
     /// support that setting.
     pub kafka: bool,
     /// Settings that override the defaults on all brokers, for example `("storage.segment_bytes", "1MiB")`.
     pub settings: BTreeMap<String, String>,
     /// Per-broker overrides, keyed by broker ID. May be empty.
-    pub overrides: BTreeMap<u32, BrokerSpec>,
+    pub overrides: BTreeMap<u32, LocalBrokerOverrides>,
 }
 
 /// Overrides for a single broker of a local cluster.
 #[derive(Debug, Clone, Default)]
-pub struct BrokerSpec {
+pub struct LocalBrokerOverrides {
     /// Listen addresses to use instead of the allocated ones.
     pub addresses: Option<BrokerAddresses>,
     /// Settings that override the cluster-wide settings.
@@ -58,12 +58,12 @@ pub struct BrokerSpec {
 /// An error from setting up or controlling a local cluster, with a human-readable message.
 #[derive(Debug, thiserror::Error)]
 #[error("{message}")]
-pub struct SuperviseError {
+pub struct LocalClusterError {
     message: String,
     source: Option<std::io::Error>,
 }
 
-impl SuperviseError {
+impl LocalClusterError {
     fn new(message: String, source: Option<std::io::Error>) -> Self {
         Self { message, source }
     }
@@ -91,16 +91,17 @@ impl LocalCluster {
     ///
     /// # Errors
     /// Fails if there are not enough free ports or a file cannot be written.
-    pub fn prepare(spec: ClusterSpec) -> Result<Self, SuperviseError> {
+    pub fn prepare(spec: ClusterSpec) -> Result<Self, LocalClusterError> {
         let (mut addresses, uses_fallback_ports) = ports::allocate(spec.brokers, spec.ports)
-            .map_err(|source| SuperviseError::new("finding free ports".to_owned(), Some(source)))?;
+            .map_err(|source| LocalClusterError::new("finding free ports".to_owned(), Some(source)))?;
         for (id, picked) in (1..).zip(&mut addresses) {
             *picked = spec.overrides.get(&id).and_then(|overrides| overrides.addresses).unwrap_or(*picked);
         }
         let mut members = BTreeMap::new();
         for (id, own_addresses) in (1..).zip(&addresses) {
             let dir = spec.dir.join(format!("broker-{id}"));
-            let io_error = |source| SuperviseError::new(format!("preparing {}", dir.display()), Some(source));
+            let io_error =
+                |source| LocalClusterError::new(format!("preparing {}", dir.display()), Some(source));
             std::fs::create_dir_all(&dir).map_err(io_error)?;
             let text = render_config(&spec, id, own_addresses, &addresses);
             std::fs::write(dir.join("altair.yaml"), text).map_err(io_error)?;
@@ -124,7 +125,7 @@ impl LocalCluster {
     ///
     /// # Errors
     /// Fails if the broker does not exist or its process cannot be spawned.
-    pub fn start(&mut self, id: u32) -> Result<(), SuperviseError> {
+    pub fn start(&mut self, id: u32) -> Result<(), LocalClusterError> {
         let binary = self.spec.binary.clone();
         let overrides = self.spec.overrides.get(&id).cloned().unwrap_or_default();
         let member = self.member_mut(id)?;
@@ -141,7 +142,10 @@ impl LocalCluster {
             .env("ALTAIR_DIE_WITH_PARENT", "1");
         let process =
             BrokerProcess::spawn(&mut command, &member.dir.join("broker.log")).map_err(|source| {
-                SuperviseError::new(format!("starting broker {id} from {}", binary.display()), Some(source))
+                LocalClusterError::new(
+                    format!("starting broker {id} from {}", binary.display()),
+                    Some(source),
+                )
             })?;
         member.process = Some(process);
         Ok(())
@@ -151,7 +155,7 @@ impl LocalCluster {
     ///
     /// # Errors
     /// See [`LocalCluster::start`] and [`LocalCluster::wait_ready`].
-    pub async fn start_all(&mut self, timeout: Duration) -> Result<(), SuperviseError> {
+    pub async fn start_all(&mut self, timeout: Duration) -> Result<(), LocalClusterError> {
         for id in self.ids() {
             self.start(id)?;
         }
@@ -162,7 +166,7 @@ impl LocalCluster {
     ///
     /// # Errors
     /// See [`LocalCluster::wait_ready`].
-    pub async fn wait_all_ready(&self, timeout: Duration) -> Result<(), SuperviseError> {
+    pub async fn wait_all_ready(&self, timeout: Duration) -> Result<(), LocalClusterError> {
         let ready_by = Instant::now() + timeout;
         for id in self.ids() {
             if self.member(id)?.process.is_some() {
@@ -176,7 +180,7 @@ impl LocalCluster {
     ///
     /// # Errors
     /// Fails if the broker exits, does not become ready in time, or does not exist.
-    pub async fn wait_ready(&self, id: u32, timeout: Duration) -> Result<(), SuperviseError> {
+    pub async fn wait_ready(&self, id: u32, timeout: Duration) -> Result<(), LocalClusterError> {
         let ready_by = Instant::now() + timeout;
         loop {
             let member = self.member(id)?;
@@ -185,7 +189,7 @@ impl LocalCluster {
                 let log = self.log_tail(id);
                 let message =
                     format!("broker {id} exited before it was ready ({state}); last log lines:\n{log}");
-                return Err(SuperviseError::new(message, None));
+                return Err(LocalClusterError::new(message, None));
             }
             let last_failure = match http_get(member.addresses.http, "/health/ready", PROBE_TIMEOUT).await {
                 Ok(response) if response.status == 200 => return Ok(()),
@@ -198,7 +202,7 @@ impl LocalCluster {
                     "broker {id} was not ready within {timeout:?}: {last_failure}; see its log at {}",
                     log.display()
                 );
-                return Err(SuperviseError::new(message, None));
+                return Err(LocalClusterError::new(message, None));
             }
             tokio::time::sleep(PROBE_INTERVAL).await;
         }
@@ -208,7 +212,7 @@ impl LocalCluster {
     ///
     /// # Errors
     /// Fails if the broker does not exist.
-    pub async fn kill(&mut self, id: u32) -> Result<(), SuperviseError> {
+    pub async fn kill(&mut self, id: u32) -> Result<(), LocalClusterError> {
         if let Some(process) = &self.member(id)?.process {
             process.signal(Signal::KILL);
             process.wait_for_exit(Duration::from_secs(10)).await;
@@ -221,7 +225,7 @@ impl LocalCluster {
     ///
     /// # Errors
     /// Fails if the broker does not exist.
-    pub async fn stop(&mut self, id: u32, grace: Duration) -> Result<bool, SuperviseError> {
+    pub async fn stop(&mut self, id: u32, grace: Duration) -> Result<bool, LocalClusterError> {
         let member = self.member_mut(id)?;
         let Some(process) = member.process.take() else { return Ok(true) };
         process.signal(Signal::TERM);
@@ -250,7 +254,7 @@ impl LocalCluster {
     ///
     /// # Errors
     /// Fails if the broker does not exist.
-    pub fn pause(&self, id: u32) -> Result<(), SuperviseError> {
+    pub fn pause(&self, id: u32) -> Result<(), LocalClusterError> {
         self.signal(id, Signal::STOP)
     }
 
@@ -258,11 +262,11 @@ impl LocalCluster {
     ///
     /// # Errors
     /// Fails if the broker does not exist.
-    pub fn resume(&self, id: u32) -> Result<(), SuperviseError> {
+    pub fn resume(&self, id: u32) -> Result<(), LocalClusterError> {
         self.signal(id, Signal::CONT)
     }
 
-    fn signal(&self, id: u32, signal: Signal) -> Result<(), SuperviseError> {
+    fn signal(&self, id: u32, signal: Signal) -> Result<(), LocalClusterError> {
         if let Some(process) = &self.member(id)?.process {
             process.signal(signal);
         }
@@ -273,7 +277,7 @@ impl LocalCluster {
     ///
     /// # Errors
     /// Fails if the broker does not exist.
-    pub fn state(&self, id: u32) -> Result<ProcessState, SuperviseError> {
+    pub fn state(&self, id: u32) -> Result<ProcessState, LocalClusterError> {
         Ok(self.member(id)?.state())
     }
 
@@ -281,7 +285,7 @@ impl LocalCluster {
     ///
     /// # Errors
     /// Fails if the broker does not exist.
-    pub fn addresses(&self, id: u32) -> Result<BrokerAddresses, SuperviseError> {
+    pub fn addresses(&self, id: u32) -> Result<BrokerAddresses, LocalClusterError> {
         Ok(self.member(id)?.addresses)
     }
 
@@ -289,7 +293,7 @@ impl LocalCluster {
     ///
     /// # Errors
     /// Fails if the broker does not exist.
-    pub fn dir(&self, id: u32) -> Result<&Path, SuperviseError> {
+    pub fn dir(&self, id: u32) -> Result<&Path, LocalClusterError> {
         Ok(&self.member(id)?.dir)
     }
 
@@ -309,17 +313,17 @@ impl LocalCluster {
         lines.iter().skip(from).copied().collect::<Vec<_>>().join("\n")
     }
 
-    fn member(&self, id: u32) -> Result<&LocalBroker, SuperviseError> {
+    fn member(&self, id: u32) -> Result<&LocalBroker, LocalClusterError> {
         self.members.get(&id).ok_or_else(|| unknown_broker_error(id, self.spec.brokers))
     }
 
-    fn member_mut(&mut self, id: u32) -> Result<&mut LocalBroker, SuperviseError> {
+    fn member_mut(&mut self, id: u32) -> Result<&mut LocalBroker, LocalClusterError> {
         self.members.get_mut(&id).ok_or_else(|| unknown_broker_error(id, self.spec.brokers))
     }
 }
 
-fn unknown_broker_error(id: u32, brokers: u32) -> SuperviseError {
-    SuperviseError::new(format!("broker {id} does not exist; valid IDs are 1 to {brokers}"), None)
+fn unknown_broker_error(id: u32, brokers: u32) -> LocalClusterError {
+    LocalClusterError::new(format!("broker {id} does not exist; valid IDs are 1 to {brokers}"), None)
 }
 
 impl LocalBroker {
@@ -397,7 +401,7 @@ mod tests {
             brokers: 3,
             dir: dir.to_owned(),
             binary: PathBuf::from(binary),
-            ports: PortChoice::Free,
+            ports: PortAllocationMode::Free,
             kafka: true,
             settings: BTreeMap::from([("topics.default_rf".to_owned(), "1".to_owned())]),
             overrides: BTreeMap::new(),
@@ -423,7 +427,8 @@ mod tests {
         let addresses =
             BrokerAddresses { grpc: address(1), http: address(2), kafka: address(4), peer: address(3) };
         let settings = BTreeMap::from([("topics.default_rf".to_owned(), "2".to_owned())]);
-        let overrides = BrokerSpec { addresses: Some(addresses), settings, ..BrokerSpec::default() };
+        let overrides =
+            LocalBrokerOverrides { addresses: Some(addresses), settings, ..LocalBrokerOverrides::default() };
         let mut spec = spec(dir.path(), "true");
         spec.overrides.insert(2, overrides);
         let cluster = LocalCluster::prepare(spec).unwrap();
@@ -438,7 +443,8 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let mut spec = spec(dir.path(), "false");
         // Runs `env false serve …`: the binary is passed as an argument to the wrapper.
-        let overrides = BrokerSpec { wrapper: vec!["env".to_owned()], ..BrokerSpec::default() };
+        let overrides =
+            LocalBrokerOverrides { wrapper: vec!["env".to_owned()], ..LocalBrokerOverrides::default() };
         spec.overrides.insert(1, overrides);
         spec.brokers = 1;
         let mut cluster = LocalCluster::prepare(spec).unwrap();

@@ -7,7 +7,7 @@ mod ports;
 mod probe;
 mod process;
 
-pub use cluster::{BrokerSpec, ClusterSpec, LocalCluster, SuperviseError, allow_local_webhooks};
-pub use ports::{BrokerAddresses, PortChoice, free_addresses};
+pub use cluster::{ClusterSpec, LocalBrokerOverrides, LocalCluster, LocalClusterError, allow_local_webhooks};
+pub use ports::{BrokerAddresses, PortAllocationMode, free_addresses};
 pub use probe::{ProbeResponse, http_get, http_get_over};
 pub use process::ProcessState;

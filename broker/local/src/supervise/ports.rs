@@ -13,7 +13,7 @@ const PEER_BASE: u16 = 7500;
 
 /// How ports are allocated to the brokers of a local cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum PortChoice {
+pub enum PortAllocationMode {
     /// Use consecutive ports starting at 7400, 8080, 7500 and 9092. Fall back to free ports if one of them is
     /// in use.
     Standard,
@@ -43,15 +43,18 @@ pub struct BrokerAddresses {
 ///
 /// # Errors
 /// Returns the I/O error if there are not enough free ports.
-pub(super) fn allocate(brokers: u32, choice: PortChoice) -> std::io::Result<(Vec<BrokerAddresses>, bool)> {
+pub(super) fn allocate(
+    brokers: u32,
+    choice: PortAllocationMode,
+) -> std::io::Result<(Vec<BrokerAddresses>, bool)> {
     // All ports stay bound until the last one is allocated, so that no port is returned twice.
-    let reserve = |bases: &[u16]| match (choice == PortChoice::Standard)
+    let reserve = |bases: &[u16]| match (choice == PortAllocationMode::Standard)
         .then(|| bind_standard_ports(bases, brokers))
         .flatten()
     {
         Some(listeners) => Ok((listeners, false)),
         None => bind_free_ports(bases.len() * brokers as usize)
-            .map(|listeners| (listeners, choice == PortChoice::Standard)),
+            .map(|listeners| (listeners, choice == PortAllocationMode::Standard)),
     };
     let (native, used_fallback) = reserve(&[GRPC_BASE, HTTP_BASE, PEER_BASE])?;
     let (kafka, _) = reserve(&[KAFKA_BASE])?;
@@ -95,7 +98,7 @@ mod tests {
 
     #[test]
     fn free_ports_are_distinct() {
-        let (addresses, _) = allocate(5, PortChoice::Free).unwrap();
+        let (addresses, _) = allocate(5, PortAllocationMode::Free).unwrap();
         let ports: BTreeSet<u16> = addresses
             .iter()
             .flat_map(|a| [a.grpc, a.http, a.kafka, a.peer].map(|address| address.port()))

@@ -15,12 +15,12 @@
 use std::path::{Path, PathBuf};
 
 use bytes::BufMut;
-use disk::frame::{FrameError, read_framed, write_framed};
+use disk::frame::{FramedFileError, read_framed, write_framed};
 use disk::{Disk, DiskError, memory_len};
 use wire::ids::Offset;
 
 use crate::LogError;
-use crate::append_times::{SegmentTimes, decode_times, encode_times};
+use crate::append_times::{AppendTimesBySegment, decode_times, encode_times};
 use crate::paths::incoming_dir;
 
 const MAGIC: [u8; 8] = *b"ALTRINST";
@@ -32,7 +32,7 @@ pub(super) const JOURNAL_FILE: &str = "journal";
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct InstallJournal {
     pub(super) downloaded: Vec<Offset>,
-    pub(super) times: SegmentTimes,
+    pub(super) times: AppendTimesBySegment,
     /// The bytes that were passed to [`crate::SegmentInstaller::with_journal`].
     pub(super) snapshot: Vec<u8>,
 }
@@ -46,9 +46,9 @@ impl InstallJournal {
     pub(super) fn read(disk: &dyn Disk, dir: &Path) -> Result<Option<Self>, LogError> {
         let journal = match read_framed(disk, &journal_file(dir), MAGIC) {
             Ok((version, payload)) => Self::decode(&payload).filter(|_| version == VERSION),
-            Err(FrameError::Missing { .. }) => return Ok(None),
-            Err(FrameError::Corrupt { .. }) => None,
-            Err(FrameError::Disk(error)) => return Err(error.into()),
+            Err(FramedFileError::Missing { .. }) => return Ok(None),
+            Err(FramedFileError::Corrupt { .. }) => None,
+            Err(FramedFileError::Disk(error)) => return Err(error.into()),
         };
         let reason = "the journal of an interrupted snapshot installation is corrupt";
         let journal = journal.ok_or(LogError::Unrestorable { segment: Offset(0), reason })?;
@@ -102,8 +102,11 @@ mod tests {
 
     #[test]
     fn journal_matches_its_golden_bytes() {
-        let journal =
-            InstallJournal { downloaded: vec![Offset(258)], times: SegmentTimes::new(), snapshot: vec![7] };
+        let journal = InstallJournal {
+            downloaded: vec![Offset(258)],
+            times: AppendTimesBySegment::new(),
+            snapshot: vec![7],
+        };
         let golden = [8, 0, 0, 0, 2, 1, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 7];
         assert_eq!(journal.encode(), golden);
         assert_eq!(InstallJournal::decode(&golden), Some(journal));

@@ -8,10 +8,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use disk::faulty::FaultyDisk;
-use disk::frame::{FrameError, read_framed, write_framed};
+use disk::frame::{FramedFileError, read_framed, write_framed};
 use disk::{Disk, DiskError, OpenOptions};
 use partition_log::{
-    LogConfig, LogError, OpenReport, PartitionLog, ReadOutcome, StateSnapshot, WalBatchLocation,
+    LogConfig, LogError, LogRecoveryReport, LogStateSnapshot, PartitionLog, ReadOutcome, WalBatchLocation,
 };
 use wire::ids::{LeaderEpoch, Offset};
 use wire::record::{BatchHeader, Compression, RecordBatchBuilder, stamp};
@@ -41,7 +41,7 @@ impl BatchSpec {
 
 /// A batch in the form in which the log must store it.
 #[derive(Debug, Clone)]
-pub(crate) struct StoredBatch {
+pub(crate) struct ExpectedBatch {
     pub(crate) base: u64,
     pub(crate) next: u64,
     pub(crate) bytes: Bytes,
@@ -50,12 +50,12 @@ pub(crate) struct StoredBatch {
 
 /// The model of a log: every batch that was ever appended, and the log start offset.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Model {
-    pub(crate) batches: Vec<StoredBatch>,
+pub(crate) struct ReferenceLogModel {
+    pub(crate) batches: Vec<ExpectedBatch>,
     pub(crate) log_start: u64,
 }
 
-impl Model {
+impl ReferenceLogModel {
     pub(crate) fn next_offset(&self) -> u64 {
         self.batches.last().map_or(0, |last| last.next)
     }
@@ -65,7 +65,7 @@ impl Model {
         let mut bytes = input.batch().to_vec();
         stamp(&mut bytes, Offset(base), LeaderEpoch(input.epoch));
         let next = base + input.timestamps.len() as u64;
-        self.batches.push(StoredBatch {
+        self.batches.push(ExpectedBatch {
             base,
             next,
             bytes: bytes.into(),
@@ -105,18 +105,18 @@ impl Model {
 }
 
 /// Plays the broker's role around the log: owns the disk and maintains the state file.
-pub(crate) struct TestHost {
+pub(crate) struct LogTestHarness {
     pub(crate) disk: FaultyDisk,
     pub(crate) dir: PathBuf,
     pub(crate) config: LogConfig,
     /// The WAL that contains the batches, or `None` if the segments write all bytes themselves.
-    pub(crate) wal: Option<RefCell<Wal>>,
+    pub(crate) wal: Option<RefCell<FakeWal>>,
 }
 
 /// A simple write-ahead log: files of a few batches, reused once a flush covers their content and no segment
 /// links to them.
 #[derive(Debug, Default)]
-pub(crate) struct Wal {
+pub(crate) struct FakeWal {
     files: Vec<PathBuf>,
     batches_in_newest: usize,
     released_files: usize,
@@ -125,7 +125,7 @@ pub(crate) struct Wal {
 const WAL_SLOT_BYTES: usize = 4096;
 const WAL_SLOTS_PER_FILE: usize = 5;
 
-impl Wal {
+impl FakeWal {
     fn write(&mut self, disk: &FaultyDisk, batch: &[u8]) -> Result<WalBatchLocation, DiskError> {
         let options = OpenOptions { create: true, write: true, ..OpenOptions::default() };
         if self.files.is_empty() || self.batches_in_newest == WAL_SLOTS_PER_FILE {
@@ -158,12 +158,12 @@ impl Wal {
     }
 }
 
-impl TestHost {
+impl LogTestHarness {
     pub(crate) fn new(disk: FaultyDisk, config: LogConfig) -> Self {
         Self { disk, dir: PathBuf::from("/data/groups/7-1"), config, wal: None }
     }
 
-    /// Like [`TestHost::new`], but segments may reference batches in WAL files.
+    /// Like [`LogTestHarness::new`], but segments may reference batches in WAL files.
     pub(crate) fn with_wal(disk: FaultyDisk, config: LogConfig) -> Self {
         let config = LogConfig { write_once_bytes: 0, ..config };
         Self { wal: Some(RefCell::default()), ..Self::new(disk, config) }
@@ -192,10 +192,10 @@ impl TestHost {
         self.disk.sync_dir(Path::new("/"))
     }
 
-    pub(crate) fn load(&self, name: &str) -> Option<StateSnapshot> {
+    pub(crate) fn load(&self, name: &str) -> Option<LogStateSnapshot> {
         match read_framed(&self.disk, &self.state_path(name), STATE_MAGIC) {
-            Ok((_, bytes)) => Some(StateSnapshot::decode(&bytes).unwrap()),
-            Err(FrameError::Missing { .. }) => None,
+            Ok((_, bytes)) => Some(LogStateSnapshot::decode(&bytes).unwrap()),
+            Err(FramedFileError::Missing { .. }) => None,
             Err(error) => panic!("{error}"),
         }
     }
@@ -212,9 +212,9 @@ impl TestHost {
     }
 
     /// Opens the log with the newest state.
-    pub(crate) fn open(&self) -> Result<(PartitionLog, OpenReport), LogError> {
+    pub(crate) fn open(&self) -> Result<(PartitionLog, LogRecoveryReport), LogError> {
         let state = self.load("state");
-        let recovery_point = state.as_ref().map(StateSnapshot::recovery_point);
+        let recovery_point = state.as_ref().map(LogStateSnapshot::recovery_point);
         PartitionLog::open(Arc::new(self.disk.clone()), &self.dir, self.config.clone(), state, recovery_point)
     }
 
@@ -264,7 +264,11 @@ pub(crate) fn append(log: &mut PartitionLog, input: &BatchSpec) -> Result<(), Lo
 }
 
 /// Appends everything after the restored state again, as WAL replay does after recovery.
-pub(crate) fn replay(log: &mut PartitionLog, model: &Model, inputs: &[BatchSpec]) -> Result<(), LogError> {
+pub(crate) fn replay(
+    log: &mut PartitionLog,
+    model: &ReferenceLogModel,
+    inputs: &[BatchSpec],
+) -> Result<(), LogError> {
     let from = log.next_offset().0;
     assert!(
         from == 0 || model.batches.iter().any(|stored| stored.next == from),

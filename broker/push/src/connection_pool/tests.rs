@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::net::IpAddr;
 
-use engine::runtime::{BoxStream, Fatal, Listener, Net, TcpNet};
+use engine::runtime::{BoxStream, FatalShutdown, Listener, Net, TcpNet};
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, ready};
 use rcgen::{CertifiedKey, generate_simple_self_signed};
@@ -72,8 +72,13 @@ impl Net for FakeDns {
 
 /// Creates a pool for `url` with `127.0.0.1` on the allow list.
 fn new_pool(url: &str, net: Arc<FakeDns>, tls: TlsClient) -> ConnectionPool {
-    let egress = Egress::new(AllowList::new(&["127.0.0.1".to_owned()]), net, tls);
-    ConnectionPool::new(Arc::new(egress), url.parse().unwrap(), Tasks::root(Fatal::new()), TEST_TIMEOUT)
+    let egress = EgressConnector::new(AllowList::new(&["127.0.0.1".to_owned()]), net, tls);
+    ConnectionPool::new(
+        Arc::new(egress),
+        url.parse().unwrap(),
+        TaskScope::root(FatalShutdown::new()),
+        TEST_TIMEOUT,
+    )
 }
 
 fn tls_without_roots() -> TlsClient {
@@ -111,7 +116,7 @@ fn serve(
     requests_per_connection: usize,
 ) -> mpsc::Receiver<usize> {
     let (sender, receiver) = mpsc::channel(100);
-    Tasks::root(Fatal::new()).spawn("endpoint", 0, async move {
+    TaskScope::root(FatalShutdown::new()).spawn("endpoint", 0, async move {
         for index in 0.. {
             let (mut stream, _) = listener.accept().await.unwrap();
             for _ in 0..requests_per_connection {
@@ -132,7 +137,7 @@ async fn send_to_endpoint<F: Future<Output = ()> + Send + 'static>(
     endpoint: impl FnOnce(TcpStream) -> F + Send + 'static,
 ) -> Result<EndpointResponse, RequestError> {
     let (listener, url) = listen().await;
-    Tasks::root(Fatal::new()).spawn("endpoint", 0, async move {
+    TaskScope::root(FatalShutdown::new()).spawn("endpoint", 0, async move {
         let (mut stream, _) = listener.accept().await.unwrap();
         read_request(&mut stream).await;
         endpoint(stream).await;
@@ -216,7 +221,7 @@ async fn early_response_is_received() {
     let large = || Request::post("/in").body(Full::from(vec![b'x'; 8 << 20])).unwrap();
     for closes in [true, false] {
         let (listener, url) = listen().await;
-        Tasks::root(Fatal::new()).spawn("endpoint", 0, async move {
+        TaskScope::root(FatalShutdown::new()).spawn("endpoint", 0, async move {
             let mut open = Vec::new();
             while let Ok((mut stream, _)) = listener.accept().await {
                 stream.read_exact(&mut [0; 100]).await.unwrap();
@@ -265,7 +270,7 @@ async fn invalid_http_response_is_an_error() {
 async fn addresses_are_validated_on_every_lookup() {
     let net =
         FakeDns::new(&[("rebinding.example", &["1.1.1.1", "169.254.169.254"]), ("none.example", &[""])]);
-    let egress = Egress::new(AllowList::default(), net, tls_without_roots());
+    let egress = EgressConnector::new(AllowList::default(), net, tls_without_roots());
     let url = "http://rebinding.example/".parse().unwrap();
     assert_eq!(egress.resolve(&url).await.unwrap()[0].to_string(), "1.1.1.1:80");
     assert!(matches!(egress.resolve(&url).await, Err(ConnectError::Forbidden(_))));
@@ -283,9 +288,12 @@ async fn forbidden_address_is_never_connected_to() {
     let port = listener.local_addr().unwrap().port();
     let net = FakeDns::new(&[("hooks.example", &["127.0.0.1"])]);
     for url in [url, format!("http://hooks.example:{port}/"), format!("http://[::ffff:7f00:1]:{port}/")] {
-        let egress =
-            Egress::new(AllowList::new(&["10.0.0.0/8".to_owned()]), net.clone(), tls_without_roots());
-        let tasks = Tasks::root(Fatal::new());
+        let egress = EgressConnector::new(
+            AllowList::new(&["10.0.0.0/8".to_owned()]),
+            net.clone(),
+            tls_without_roots(),
+        );
+        let tasks = TaskScope::root(FatalShutdown::new());
         let pool = ConnectionPool::new(Arc::new(egress), url.parse().unwrap(), tasks, TEST_TIMEOUT);
         let result = pool.send(request(), TEST_TIMEOUT).await;
         assert!(
@@ -310,7 +318,7 @@ async fn serve_tls() -> (u16, TlsClient) {
         .unwrap();
     let (listener, _) = listen().await;
     let port = listener.local_addr().unwrap().port();
-    Tasks::root(Fatal::new()).spawn("endpoint", 0, async move {
+    TaskScope::root(FatalShutdown::new()).spawn("endpoint", 0, async move {
         let (stream, _) = listener.accept().await.unwrap();
         // The client may reject the certificate.
         if let Ok(mut stream) = TlsAcceptor::from(Arc::new(config)).accept(stream).await {
@@ -328,7 +336,7 @@ async fn public_endpoint_is_reached_through_proxy() {
     let (listener, _) = listen().await;
     let proxy_url = format!("http://{}", listener.local_addr().unwrap());
     let (sender, mut receiver) = mpsc::channel(9);
-    Tasks::root(Fatal::new()).spawn("proxy", 0, async move {
+    TaskScope::root(FatalShutdown::new()).spawn("proxy", 0, async move {
         while let Ok((mut stream, _)) = listener.accept().await {
             let mut connect_request = Vec::new();
             while !connect_request.ends_with(b"\r\n\r\n") {
@@ -347,11 +355,16 @@ async fn public_endpoint_is_reached_through_proxy() {
         }
     });
     let proxy = || Proxy::from_env(|name| (name == "https_proxy").then(|| proxy_url.clone()));
-    let egress =
-        Egress::new(AllowList::default(), Arc::<FakeDns>::default(), trusting_tls).with_proxy(proxy());
+    let egress = EgressConnector::new(AllowList::default(), Arc::<FakeDns>::default(), trusting_tls)
+        .with_proxy(proxy());
     let egress = Arc::new(egress);
     let pool_for = |url: &str| {
-        ConnectionPool::new(egress.clone(), url.parse().unwrap(), Tasks::root(Fatal::new()), TEST_TIMEOUT)
+        ConnectionPool::new(
+            egress.clone(),
+            url.parse().unwrap(),
+            TaskScope::root(FatalShutdown::new()),
+            TEST_TIMEOUT,
+        )
     };
     let response = pool_for("https://hooks.example:8443/").send(request(), TEST_TIMEOUT).await.unwrap();
     assert_eq!(response.status, StatusCode::NO_CONTENT);
@@ -397,7 +410,7 @@ async fn https_endpoint_certificate_is_verified() {
     let without_roots = new_pool(&format!("https://hooks.example:{port}/"), names(), tls_without_roots());
     let (listener, _) = listen().await;
     let port = listener.local_addr().unwrap().port();
-    Tasks::root(Fatal::new()).spawn("endpoint", 0, async move {
+    TaskScope::root(FatalShutdown::new()).spawn("endpoint", 0, async move {
         let (mut stream, _) = listener.accept().await.unwrap();
         stream.write_all(b"HTTP/1.1 400 Bad Request\r\n\r\n").await.unwrap();
         read_request(&mut stream).await;
@@ -431,9 +444,13 @@ async fn probe_connects_without_sending_request() {
         stream.read(&mut [0]).await.unwrap()
     });
     assert_eq!((probe.is_ok(), bytes_read), (true, 0));
-    let egress = Egress::new(AllowList::default(), Arc::<FakeDns>::default(), tls_without_roots());
-    let forbidden =
-        ConnectionPool::new(Arc::new(egress), url.parse().unwrap(), Tasks::root(Fatal::new()), TEST_TIMEOUT);
+    let egress = EgressConnector::new(AllowList::default(), Arc::<FakeDns>::default(), tls_without_roots());
+    let forbidden = ConnectionPool::new(
+        Arc::new(egress),
+        url.parse().unwrap(),
+        TaskScope::root(FatalShutdown::new()),
+        TEST_TIMEOUT,
+    );
     assert_eq!(forbidden.probe().await.unwrap_err().code(), "not_allowed");
     assert!(listener.accept().now_or_never().is_none());
     drop(listener);
@@ -447,11 +464,18 @@ async fn connect_timeout_applies_to_tls_handshake() {
     let (listener, _) = listen().await;
     let url = format!("https://{}/", listener.local_addr().unwrap());
     let (_, trusting_tls) = serve_tls().await;
-    let egress =
-        Egress::new(AllowList::new(&["127.0.0.1".to_owned()]), Arc::<FakeDns>::default(), trusting_tls);
+    let egress = EgressConnector::new(
+        AllowList::new(&["127.0.0.1".to_owned()]),
+        Arc::<FakeDns>::default(),
+        trusting_tls,
+    );
     let short = Duration::from_millis(200);
-    let silent =
-        ConnectionPool::new(Arc::new(egress), url.parse().unwrap(), Tasks::root(Fatal::new()), short);
+    let silent = ConnectionPool::new(
+        Arc::new(egress),
+        url.parse().unwrap(),
+        TaskScope::root(FatalShutdown::new()),
+        short,
+    );
     let error = silent.send(request(), TEST_TIMEOUT).await.unwrap_err();
     assert_eq!((error.code(), error.to_string().contains("within 200 ms")), ("timeout", true), "{error}");
 }

@@ -11,7 +11,7 @@ use wire::record::OwnedRecord;
 use super::*;
 
 fn new_builder(push: PushSettings) -> Result<RequestBuilder, InvalidCustomHeader> {
-    let queue = Queue {
+    let queue = QueueDefinition {
         id: QueueId(Default::default()),
         name: GroupId("billing für alle".into()),
         version: 1,

@@ -30,7 +30,7 @@ pub(super) struct Finding {
 }
 
 /// The name of a check and its finding.
-pub(super) type CheckResult = (&'static str, Finding);
+pub(super) type NamedFinding = (&'static str, Finding);
 
 pub(super) fn ok(message: impl Into<String>) -> Finding {
     Finding { severity: Severity::Ok, message: message.into(), advice: String::new() }

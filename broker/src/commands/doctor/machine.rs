@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use broker::config::BrokerConfig;
-use disk::{KernelClock, kernel_clock};
+use disk::{KernelClockSyncStatus, kernel_clock};
 use engine::runtime::{memory_limit, required_open_files};
 use raft_store::layout;
 use rustix::process::{Resource, getrlimit};
 
-use super::finding::{CheckResult, Finding, format_bytes, ok, problem, warning};
+use super::finding::{Finding, NamedFinding, format_bytes, ok, problem, warning};
 use super::running::RunningBroker;
 
 /// The first kernel version in which a read can test whether its data is in the page cache. On older kernels,
@@ -23,7 +23,7 @@ const RECOMMENDED_OPEN_FILES: u64 = 65_536;
 /// which time-based retention stops.
 const MAX_CLOCK_ERROR: Duration = Duration::from_secs(1);
 
-pub(super) fn check(config: &BrokerConfig, running: Option<&RunningBroker>) -> Vec<CheckResult> {
+pub(super) fn check(config: &BrokerConfig, running: Option<&RunningBroker>) -> Vec<NamedFinding> {
     let release = rustix::system::uname().release().to_string_lossy().into_owned();
     vec![
         ("kernel", check_kernel(&release)),
@@ -104,14 +104,14 @@ fn count_replicas(config: &BrokerConfig) -> usize {
     names.filter(|name| layout::parse_group_name(&name.to_string_lossy()).is_some()).count()
 }
 
-fn check_clock(status: std::io::Result<KernelClock>) -> Finding {
+fn check_clock(status: std::io::Result<KernelClockSyncStatus>) -> Finding {
     let advice = "run chrony, systemd-timesyncd or ntpd: time-based retention stops when broker clocks differ \
              by a minute";
     match status {
-        Ok(KernelClock { synchronized: false, .. }) => {
+        Ok(KernelClockSyncStatus { synchronized: false, .. }) => {
             warning("not synchronized, according to the kernel", advice)
         }
-        Ok(KernelClock { max_error: off_max, .. }) => {
+        Ok(KernelClockSyncStatus { max_error: off_max, .. }) => {
             let message = format!(
                 "synchronized, with a maximum error of {} ms according to the kernel",
                 off_max.as_millis()
@@ -144,8 +144,11 @@ mod tests {
     #[test]
     fn unsynchronized_clock_causes_a_warning() {
         let state = |in_step, ms| {
-            check_clock(Ok(KernelClock { synchronized: in_step, max_error: Duration::from_millis(ms) }))
-                .severity
+            check_clock(Ok(KernelClockSyncStatus {
+                synchronized: in_step,
+                max_error: Duration::from_millis(ms),
+            }))
+            .severity
         };
         assert_eq!(
             (state(true, 20), state(true, 5_000), state(false, 0)),

@@ -18,9 +18,9 @@ use broker::config::{LoadedConfig, StorageMode};
 use clap::Args;
 use disk::OsDisk;
 
-use self::finding::{CheckResult, Finding, Severity, ok, warning};
+use self::finding::{Finding, NamedFinding, Severity, ok, warning};
 use self::running::RunningBroker;
-use super::config_args::{ConfigArgs, Output};
+use super::config_args::{CommandOutputFormat, ConfigArgs};
 
 /// Flags of `doctor`.
 #[derive(Debug, Args)]
@@ -28,8 +28,8 @@ pub(crate) struct DoctorArgs {
     #[command(flatten)]
     config: ConfigArgs,
     /// Output format.
-    #[arg(long, short, value_enum, default_value_t = Output::Table)]
-    output: Output,
+    #[arg(long, short, value_enum, default_value_t = CommandOutputFormat::Table)]
+    output: CommandOutputFormat,
 }
 
 /// Runs all checks and prints the report. The exit code is 10 if any check finds a problem.
@@ -40,8 +40,8 @@ pub(crate) fn run(args: &DoctorArgs) -> anyhow::Result<ExitCode> {
     let loaded = args.config.load()?;
     let findings = run_checks(&loaded);
     let text = match args.output {
-        Output::Table => format_table(&findings),
-        Output::Json => format_json(&loaded, &findings),
+        CommandOutputFormat::Table => format_table(&findings),
+        CommandOutputFormat::Json => format_json(&loaded, &findings),
     };
     if std::io::stdout().write_all(text.as_bytes()).is_err() {
         return Ok(ExitCode::FAILURE);
@@ -50,7 +50,7 @@ pub(crate) fn run(args: &DoctorArgs) -> anyhow::Result<ExitCode> {
     Ok(if is_healthy { ExitCode::SUCCESS } else { ExitCode::from(cli::exit::UNHEALTHY) })
 }
 
-fn run_checks(loaded: &LoadedConfig) -> Vec<CheckResult> {
+fn run_checks(loaded: &LoadedConfig) -> Vec<NamedFinding> {
     let config = &loaded.config;
     let file = match &loaded.file {
         Some(file) => format!("{} is valid", file.display()),
@@ -73,11 +73,11 @@ fn run_checks(loaded: &LoadedConfig) -> Vec<CheckResult> {
     findings
 }
 
-fn worst_severity(findings: &[CheckResult]) -> Severity {
+fn worst_severity(findings: &[NamedFinding]) -> Severity {
     findings.iter().map(|(_, finding)| finding.severity).max().unwrap_or(Severity::Ok)
 }
 
-fn format_table(findings: &[CheckResult]) -> String {
+fn format_table(findings: &[NamedFinding]) -> String {
     let width = findings.iter().map(|(check, _)| check.len()).max().unwrap_or(0);
     let mut text = String::new();
     for (check, Finding { severity: state, message, advice }) in findings {
@@ -98,7 +98,7 @@ fn format_table(findings: &[CheckResult]) -> String {
     text
 }
 
-fn format_json(loaded: &LoadedConfig, findings: &[CheckResult]) -> String {
+fn format_json(loaded: &LoadedConfig, findings: &[NamedFinding]) -> String {
     let checks: Vec<_> = findings
         .iter()
         .map(|(check, finding)| {

@@ -10,14 +10,14 @@ use futures::future::join_all;
 use tokio::net::{TcpSocket, TcpStream, lookup_host};
 use tokio::time::timeout;
 
-use super::finding::{CheckResult, Finding, ok, problem, warning};
+use super::finding::{Finding, NamedFinding, ok, problem, warning};
 use super::running::RunningBroker;
 use crate::commands::health;
 
 /// Timeout for a DNS lookup or a connection attempt.
 const NETWORK_TIMEOUT: Duration = Duration::from_secs(3);
 
-pub(super) fn check(config: &BrokerConfig, running: Option<&RunningBroker>) -> Vec<CheckResult> {
+pub(super) fn check(config: &BrokerConfig, running: Option<&RunningBroker>) -> Vec<NamedFinding> {
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => return vec![("port", problem(format!("cannot open sockets: {error}"), ""))],

@@ -10,7 +10,7 @@ use raft_store::{NodeIdentity, layout};
 use rustix::fs::{Access, access};
 use tokio::time::Instant;
 
-use super::finding::{CheckResult, Finding, format_bytes, ok, problem, warning};
+use super::finding::{Finding, NamedFinding, format_bytes, ok, problem, warning};
 use super::running::RunningBroker;
 
 const DIRECTORY_CHECK: &str = "data directory";
@@ -35,7 +35,7 @@ pub(super) fn check(
     config: &BrokerConfig,
     disk: &dyn Disk,
     running: Option<&RunningBroker>,
-) -> Vec<CheckResult> {
+) -> Vec<NamedFinding> {
     let root = &config.storage.data_dir;
     let Some(dir) = nearest_existing_dir(root) else {
         let message = format!("{} cannot be found", root.display());

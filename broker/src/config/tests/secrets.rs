@@ -4,27 +4,31 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use settings::kind::Text;
-use settings::{AllowedRange, Secret, SecretText, Section as _, section};
+use settings::kind::StringSetting;
+use settings::{AllowedRange, ConfigSection as _, SecretSettingType, SecretText, section};
 
-use super::super::layers::{ConfigLayers, MergeOutcome};
+use super::super::layers::{LayerOriginsAndProblems, LayeredConfigBuilder};
 
 section! {
     /// The admin user.
     pub struct AdminConfig = "vault.admin" {
         /// Name of this user.
-        pub name: String as Text [AllowedRange::Any] = "admin".to_owned();
+        pub name: String as StringSetting [AllowedRange::Any] = "admin".to_owned();
         /// Password of this user.
-        pub password: SecretText as Secret [AllowedRange::Any] = SecretText::default();
+        pub password: SecretText as SecretSettingType [AllowedRange::Any] = SecretText::default();
     }
 }
 
-fn apply_layers(file: &str, env: &[(&str, &str)], flags: &[(&str, &str)]) -> (AdminConfig, MergeOutcome) {
+fn apply_layers(
+    file: &str,
+    env: &[(&str, &str)],
+    flags: &[(&str, &str)],
+) -> (AdminConfig, LayerOriginsAndProblems) {
     let mut config = AdminConfig::default();
     let env: BTreeMap<_, _> =
         env.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
     let flag = |(key, value): &(&str, &str)| ((*key).to_owned(), (*value).to_owned(), "--set".to_owned());
-    let mut layers = ConfigLayers::new(vec![&mut config], &env);
+    let mut layers = LayeredConfigBuilder::new(vec![&mut config], &env);
     layers.add_file(Path::new("altair.yaml"), file);
     layers.add_env();
     layers.add_flags(&flags.iter().map(flag).collect::<Vec<_>>());

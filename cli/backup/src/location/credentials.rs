@@ -23,7 +23,7 @@ use tokio::time::timeout;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
-use super::http::{HttpClient, RequestError, parse_error_body, xml_text};
+use super::http::{HttpAttemptError, HttpClient, parse_error_body, xml_text};
 use super::sigv4::{Credentials, percent_encode};
 
 /// Temporary credentials are refreshed this many milliseconds before they expire.
@@ -65,7 +65,7 @@ enum CredentialSource {
 /// The JSON format in which container endpoints and the instance metadata service return credentials.
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct CredentialsDocument {
+struct AwsCredentialsResponse {
     access_key_id: String,
     secret_access_key: String,
     token: String,
@@ -97,7 +97,10 @@ impl CredentialProvider {
     }
 
     /// Returns credentials, refreshing them if they expire soon. Returns `None` if none are configured.
-    pub(super) async fn credentials(&self, http: &HttpClient) -> Result<Option<Credentials>, RequestError> {
+    pub(super) async fn credentials(
+        &self,
+        http: &HttpClient,
+    ) -> Result<Option<Credentials>, HttpAttemptError> {
         let now_ms = Clock::system().now_ms();
         let cached = self.cached.lock().unwrap_or_else(PoisonError::into_inner).clone();
         if let Some(fetched) = cached.filter(|fetched| fetched.expires_at_ms - REFRESH_MARGIN_MS > now_ms) {
@@ -124,8 +127,8 @@ impl CredentialProvider {
             }
         };
         let result = timeout(FETCH_TIMEOUT, fetch).await;
-        let fetched = result.unwrap_or_else(|_| Err(RequestError::transient("the request timed out")));
-        let fetched = fetched.map_err(|error| RequestError {
+        let fetched = result.unwrap_or_else(|_| Err(HttpAttemptError::transient("the request timed out")));
+        let fetched = fetched.map_err(|error| HttpAttemptError {
             reason: format!("failed to get credentials for the bucket: {}", error.reason),
             ..error
         })?;
@@ -184,7 +187,7 @@ async fn assume_role(
     sts: &str,
     [role, session]: [&String; 2],
     token_file: &str,
-) -> Result<ExpiringCredentials, RequestError> {
+) -> Result<ExpiringCredentials, HttpAttemptError> {
     // Read the file every time, because the token is rotated while this process runs.
     let token = read_token_file(token_file)?;
     let [role, session, token] = [role, session, &token].map(|text| percent_encode(text, false));
@@ -198,10 +201,10 @@ async fn assume_role(
     let text = String::from_utf8_lossy(&text);
     let required_element = |name| {
         xml_text(&text, name).ok_or_else(|| {
-            RequestError::permanent(format!("the response from {sts} does not contain {name}"))
+            HttpAttemptError::permanent(format!("the response from {sts} does not contain {name}"))
         })
     };
-    from_document(CredentialsDocument {
+    from_document(AwsCredentialsResponse {
         access_key_id: required_element("AccessKeyId")?,
         secret_access_key: required_element("SecretAccessKey")?,
         token: required_element("SessionToken")?,
@@ -210,7 +213,7 @@ async fn assume_role(
 }
 
 /// Fetches credentials from the instance metadata service (IMDSv2), which requires a session token.
-async fn fetch_from_imds(http: &HttpClient, endpoint: &str) -> Result<ExpiringCredentials, RequestError> {
+async fn fetch_from_imds(http: &HttpClient, endpoint: &str) -> Result<ExpiringCredentials, HttpAttemptError> {
     let latest = format!("{}/latest", endpoint.trim_end_matches('/'));
     let seconds = IMDS_TOKEN_TTL_SECS.to_string();
     let ttl_header = [("x-aws-ec2-metadata-token-ttl-seconds", seconds.as_str())];
@@ -229,7 +232,7 @@ async fn send_without_body(
     method: &str,
     uri: &str,
     headers: &[(&str, &str)],
-) -> Result<Bytes, RequestError> {
+) -> Result<Bytes, HttpAttemptError> {
     let request =
         headers.iter().fold(Request::builder().method(method).uri(uri), |request, (name, value)| {
             request.header(*name, *value)
@@ -237,9 +240,12 @@ async fn send_without_body(
     send(http, request.body(Full::default())).await
 }
 
-async fn send(http: &HttpClient, request: http::Result<Request<Full<Bytes>>>) -> Result<Bytes, RequestError> {
+async fn send(
+    http: &HttpClient,
+    request: http::Result<Request<Full<Bytes>>>,
+) -> Result<Bytes, HttpAttemptError> {
     let request =
-        request.map_err(|_| RequestError::permanent("a URL or token in the environment is invalid"))?;
+        request.map_err(|_| HttpAttemptError::permanent("a URL or token in the environment is invalid"))?;
     let host = request.uri().authority().map(ToString::to_string).unwrap_or_default();
     let response = http.exchange(request).await?;
     let status = response.status();
@@ -248,32 +254,32 @@ async fn send(http: &HttpClient, request: http::Result<Request<Full<Bytes>>>) ->
     }
     let (code, message) = parse_error_body(response.body());
     let is_transient = status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS;
-    Err(RequestError {
+    Err(HttpAttemptError {
         reason: format!("{host} returned {status} {code} {message}").trim_end().to_owned(),
         is_transient,
     })
 }
 
-fn read_token_file(file: &str) -> Result<String, RequestError> {
+fn read_token_file(file: &str) -> Result<String, HttpAttemptError> {
     let text = std::fs::read_to_string(file);
     text.map(|text| text.trim().to_owned())
-        .map_err(|error| RequestError::permanent(format!("{file}: {error}")))
+        .map_err(|error| HttpAttemptError::permanent(format!("{file}: {error}")))
 }
 
-fn parse_document(text: &[u8]) -> Result<ExpiringCredentials, RequestError> {
+fn parse_document(text: &[u8]) -> Result<ExpiringCredentials, HttpAttemptError> {
     // Discard the parse error, because it could quote a secret.
     from_document(
         serde_json::from_slice(text)
-            .map_err(|_| RequestError::permanent("the response contains no valid credentials"))?,
+            .map_err(|_| HttpAttemptError::permanent("the response contains no valid credentials"))?,
     )
 }
 
-fn from_document(document: CredentialsDocument) -> Result<ExpiringCredentials, RequestError> {
+fn from_document(document: AwsCredentialsResponse) -> Result<ExpiringCredentials, HttpAttemptError> {
     let expiration = humantime::parse_rfc3339(document.expiration.trim()).ok();
     let expiration = expiration.and_then(|expiration| expiration.duration_since(UNIX_EPOCH).ok());
-    let expiration =
-        expiration.ok_or_else(|| RequestError::permanent("the credentials have no valid expiration time"))?;
-    let CredentialsDocument { access_key_id: key, secret_access_key: secret, token, .. } = document;
+    let expiration = expiration
+        .ok_or_else(|| HttpAttemptError::permanent("the credentials have no valid expiration time"))?;
+    let AwsCredentialsResponse { access_key_id: key, secret_access_key: secret, token, .. } = document;
     Ok(ExpiringCredentials {
         credentials: Credentials { key, secret, token: Some(token) },
         expires_at_ms: i64::try_from(expiration.as_millis()).unwrap_or(i64::MAX),

@@ -30,12 +30,12 @@ const UPLOAD_BYTES_PER_SECOND_MIN: u64 = 100_000;
 
 /// The error of one request attempt.
 #[derive(Debug)]
-pub(super) struct RequestError {
+pub(super) struct HttpAttemptError {
     pub(super) reason: String,
     pub(super) is_transient: bool,
 }
 
-impl RequestError {
+impl HttpAttemptError {
     pub(super) fn permanent(reason: impl Into<String>) -> Self {
         Self { reason: reason.into(), is_transient: false }
     }
@@ -85,8 +85,8 @@ impl HttpClient {
     pub(super) async fn exchange(
         &self,
         request: Request<Full<Bytes>>,
-    ) -> Result<Response<Bytes>, RequestError> {
-        let timed_out = |_| RequestError::transient("the request timed out");
+    ) -> Result<Response<Bytes>, HttpAttemptError> {
+        let timed_out = |_| HttpAttemptError::transient("the request timed out");
         let length = request.headers().get("content-length").and_then(|length| length.to_str().ok());
         let length: u64 = length.and_then(|length| length.parse().ok()).unwrap_or_default();
         let upload = Duration::from_secs(length / UPLOAD_BYTES_PER_SECOND_MIN);
@@ -96,11 +96,11 @@ impl HttpClient {
         };
         let response = timeout(self.timeout + upload, pending).await.map_err(timed_out)?;
         let (head, body) =
-            response.map_err(|error| RequestError::transient(root_cause(&error)))?.into_parts();
+            response.map_err(|error| HttpAttemptError::transient(root_cause(&error)))?.into_parts();
         let (mut body, mut content) = (Limited::new(body, MAX_RESPONSE_BYTES), BytesMut::new());
         while let Some(frame) = timeout(self.timeout, body.frame()).await.map_err(timed_out)? {
-            let frame =
-                frame.map_err(|_| RequestError::transient("failed to read the complete response body"))?;
+            let frame = frame
+                .map_err(|_| HttpAttemptError::transient("failed to read the complete response body"))?;
             content.extend_from_slice(&frame.into_data().unwrap_or_default());
         }
         Ok(Response::from_parts(head, content.freeze()))

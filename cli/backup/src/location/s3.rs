@@ -21,7 +21,7 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
 use super::credentials::CredentialProvider;
-use super::http::{HttpClient, RequestError, parse_error_body, xml_elements, xml_text};
+use super::http::{HttpAttemptError, HttpClient, parse_error_body, xml_elements, xml_text};
 use super::proxy::Proxy;
 use super::sigv4::{UnsignedRequest, percent_encode, signed_headers};
 use crate::store::{BackupStore, FileEntry, StoreError};
@@ -156,7 +156,7 @@ impl S3Store {
     /// Sends a request, and sends it again without its checksum if the server may have rejected that.
     ///
     /// Servers reject checksums in many ways. Checksums are turned off only once the same request has succeeded without one.
-    async fn try_request(&self, request: &S3Request<'_>) -> Result<Option<Bytes>, RequestError> {
+    async fn try_request(&self, request: &S3Request<'_>) -> Result<Option<Bytes>, HttpAttemptError> {
         let accepts_checksums = self.accepts_checksums.get().copied();
         if request.body.is_empty() || accepts_checksums.is_some() {
             return self.send(request, !request.body.is_empty() && accepts_checksums == Some(true)).await;
@@ -178,7 +178,7 @@ impl S3Store {
         &self,
         s3_request: &S3Request<'_>,
         has_checksum: bool,
-    ) -> Result<Option<Bytes>, RequestError> {
+    ) -> Result<Option<Bytes>, HttpAttemptError> {
         let path = match s3_request.key {
             // An empty key addresses the bucket itself.
             "" => format!("{}/", self.path),
@@ -205,7 +205,7 @@ impl S3Store {
         let request =
             request.header("content-length", s3_request.body.len()).body(Full::new(s3_request.body.clone()));
         let request = request.map_err(|_| {
-            RequestError::permanent(
+            HttpAttemptError::permanent(
                 "cannot build a request: the URL or the credentials contain invalid characters",
             )
         })?;
@@ -223,7 +223,7 @@ impl S3Store {
 
     /// Converts an error response. Region and credential problems get a hint; other errors keep the server's
     /// message.
-    fn classify_error(&self, response: &Response<Bytes>, code: String, message: String) -> RequestError {
+    fn classify_error(&self, response: &Response<Bytes>, code: String, message: String) -> HttpAttemptError {
         let status = response.status();
         let transient_statuses = [StatusCode::REQUEST_TIMEOUT, StatusCode::TOO_MANY_REQUESTS];
         let is_server_failure = status.is_server_error() && status != StatusCode::NOT_IMPLEMENTED;
@@ -248,7 +248,7 @@ impl S3Store {
                 .collect::<Vec<_>>()
                 .join(", "),
         };
-        RequestError { reason, is_transient }
+        HttpAttemptError { reason, is_transient }
     }
 
     /// Lists the objects under `dir`, following pagination. If `with_dirs` is true, lists one level only and

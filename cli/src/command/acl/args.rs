@@ -7,14 +7,14 @@ use crate::completion_candidates;
 
 /// Subcommands of `acl`.
 #[derive(Debug, Subcommand)]
-pub(crate) enum Acl {
+pub(crate) enum AclCommand {
     /// Add ACLs. Authorization denies any request that no ACL matches, and a deny ACL overrides all allow
     /// ACLs
     #[command(after_help = "Examples:\n  \
         altair-cli acl add --principal alice --allow read --topic shop. --prefix\n  \
         altair-cli acl add --principal alice --allow read --group billing\n  \
         altair-cli acl add --principal role:ops --allow all --cluster --host 10.1.0.0/16")]
-    Add(AclFlags),
+    Add(AclSelectorArgs),
     /// List ACLs
     List {
         /// Show only the ACLs of this user or role:NAME
@@ -26,7 +26,7 @@ pub(crate) enum Acl {
         /// ACL IDs, as shown by `acl list`
         ids: Vec<String>,
         #[command(flatten)]
-        rules: AclFlags,
+        rules: AclSelectorArgs,
     },
     /// Check whether a user has a permission and show the deciding ACL. Exits with code 5 if access is denied
     #[command(after_help = "Example: altair-cli acl check alice read orders")]
@@ -35,7 +35,7 @@ pub(crate) enum Acl {
         user: String,
         /// Permission to check
         #[arg(value_enum)]
-        right: AclPermission,
+        right: AclOperationArg,
         /// Topic name, or the name of another resource with --resource
         #[arg(default_value = "*", hide_default_value = true)]
         name: String,
@@ -47,7 +47,7 @@ pub(crate) enum Acl {
 
 /// An operation that an ACL allows or denies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub(crate) enum AclPermission {
+pub(crate) enum AclOperationArg {
     /// All permissions
     All,
     /// Read records or offsets, and join a consumer group
@@ -81,16 +81,16 @@ pub(crate) enum AclResourceType {
 
 /// Flags that select ACLs: one ACL for each combination of principal, permission and resource.
 #[derive(Debug, Clone, Default, Args)]
-pub(crate) struct AclFlags {
+pub(crate) struct AclSelectorArgs {
     /// A user name, role:NAME, or '*' for all users; can be repeated
     #[arg(long = "principal", value_name = "NAME", value_delimiter = ',')]
     pub(crate) principals: Vec<String>,
     /// Permissions to allow: all, read, write, create, delete, alter, describe; can be repeated
     #[arg(long, value_enum, value_name = "RIGHT", value_delimiter = ',', hide_possible_values = true)]
-    pub(crate) allow: Vec<AclPermission>,
+    pub(crate) allow: Vec<AclOperationArg>,
     /// Permissions to deny
     #[arg(long, value_enum, value_name = "RIGHT", value_delimiter = ',', hide_possible_values = true)]
-    pub(crate) deny: Vec<AclPermission>,
+    pub(crate) deny: Vec<AclOperationArg>,
     /// A topic, or '*' for all; can be repeated
     #[arg(long = "topic", value_name = "TOPIC", value_delimiter = ',', add = ArgValueCompleter::new(completion_candidates::topics))]
     pub(crate) topics: Vec<String>,

@@ -7,13 +7,13 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::pb;
 
-use self::args::{Acl, AclFlags, AclPermission, AclResourceType};
+use self::args::{AclCommand, AclOperationArg, AclResourceType, AclSelectorArgs};
 use super::view::non_empty;
-use crate::context::Context;
+use crate::context::CommandContext;
 use crate::convert::value_name;
-use crate::exit::{DENIED, Failure};
+use crate::exit::{CommandFailure, DENIED};
 use crate::hints;
-use crate::output::{Row, View, kind};
+use crate::output::{CommandOutput, Row, kind};
 
 kind! {
     RULES = "rules" [
@@ -39,24 +39,26 @@ kind! {
     unknown_user: "boolean", "true if the user does not exist in the cluster";
 }
 
-pub(crate) async fn run(context: &Context, command: Acl) -> Result<(), Failure> {
-    let kind = if matches!(command, Acl::Check { .. }) { &DECISION } else { &RULES };
+pub(crate) async fn run(context: &CommandContext, command: AclCommand) -> Result<(), CommandFailure> {
+    let kind = if matches!(command, AclCommand::Check { .. }) { &DECISION } else { &RULES };
     context.out.exit_if_field_help(kind)?;
     match command {
-        Acl::Add(rules) => {
+        AclCommand::Add(rules) => {
             let rules = rules.to_acls()?;
             let changed = change_acls(context, rules, false).await?.iter().map(row).collect();
-            context.out.show(View::list(&RULES, changed).note_if_empty("these ACLs already exist"))
+            context.out.show(CommandOutput::list(&RULES, changed).note_if_empty("these ACLs already exist"))
         }
-        Acl::Remove { ids, rules } => remove(context, &ids, &rules).await,
-        Acl::List { principal } => {
+        AclCommand::Remove { ids, rules } => remove(context, &ids, &rules).await,
+        AclCommand::List { principal } => {
             let mut rules = list_acls(context).await?;
             rules.retain(|rule| principal.as_ref().is_none_or(|principal| rule.who == *principal));
             let empty_message =
                 "no ACLs; next: altair-cli acl add --principal alice --allow read --topic orders";
-            context.out.show(View::list(&RULES, rules.iter().map(row).collect()).note_if_empty(empty_message))
+            context.out.show(
+                CommandOutput::list(&RULES, rules.iter().map(row).collect()).note_if_empty(empty_message),
+            )
         }
-        Acl::Check { user, right, name, resource } => {
+        AclCommand::Check { user, right, name, resource } => {
             let request = pb::CheckRightRequest {
                 user,
                 right: value_name(right),
@@ -72,8 +74,8 @@ pub(crate) async fn run(context: &Context, command: Acl) -> Result<(), Failure> 
             });
             let row = Row::from_json_with_cells(&DECISION, json, [("REASON", reason)]);
             let notes = check_notes(&request, &response).into_iter();
-            context.out.show(notes.fold(View::single(&DECISION, row), View::note))?;
-            if response.allowed { Ok(()) } else { Err(Failure::Reported(DENIED)) }
+            context.out.show(notes.fold(CommandOutput::single(&DECISION, row), CommandOutput::note))?;
+            if response.allowed { Ok(()) } else { Err(CommandFailure::Reported(DENIED)) }
         }
     }
 }
@@ -101,21 +103,25 @@ fn check_notes(request: &pb::CheckRightRequest, response: &pb::CheckRightRespons
     notes
 }
 
-async fn list_acls(context: &Context) -> Result<Vec<pb::Rule>, Failure> {
+async fn list_acls(context: &CommandContext) -> Result<Vec<pb::Rule>, CommandFailure> {
     let request = context.log_request("Security/ListRules", pb::ListRulesRequest {});
     Ok(context.client()?.security().list_rules(request).await?.rules)
 }
 
 async fn change_acls(
-    context: &Context,
+    context: &CommandContext,
     rules: Vec<pb::Rule>,
     remove: bool,
-) -> Result<Vec<pb::Rule>, Failure> {
+) -> Result<Vec<pb::Rule>, CommandFailure> {
     let request = context.log_request("Security/ChangeRules", pb::ChangeRulesRequest { rules, remove });
     Ok(context.client()?.security().change_rules(request).await?.rules)
 }
 
-async fn remove(context: &Context, ids: &[String], flags: &AclFlags) -> Result<(), Failure> {
+async fn remove(
+    context: &CommandContext,
+    ids: &[String],
+    flags: &AclSelectorArgs,
+) -> Result<(), CommandFailure> {
     let mut rules = if ids.is_empty() { flags.to_acls()? } else { Vec::new() };
     if !ids.is_empty() {
         let known = list_acls(context).await?;
@@ -123,18 +129,18 @@ async fn remove(context: &Context, ids: &[String], flags: &AclFlags) -> Result<(
             let found = known.iter().find(|rule| rule.id == *id).cloned();
             rules.push(found.ok_or_else(|| {
                 let error = ApiError::new(ErrorCode::UnknownUser, format!("ACL {id:?} does not exist"));
-                Failure::Api(error.hint("to list ACL IDs: altair-cli acl list"))
+                CommandFailure::Api(error.hint("to list ACL IDs: altair-cli acl list"))
             })?);
         }
     }
     let removed = change_acls(context, rules, true).await?.iter().map(row).collect();
-    context.out.show(View::list(&RULES, removed).note_if_empty("no matching ACLs"))
+    context.out.show(CommandOutput::list(&RULES, removed).note_if_empty("no matching ACLs"))
 }
 
-impl AclFlags {
+impl AclSelectorArgs {
     /// Expands the flags into one ACL for each combination of principal, permission and resource.
-    fn to_acls(&self) -> Result<Vec<pb::Rule>, Failure> {
-        let usage = |message: &str, hint: &str| Err(Failure::usage(message, hint));
+    fn to_acls(&self) -> Result<Vec<pb::Rule>, CommandFailure> {
+        let usage = |message: &str, hint: &str| Err(CommandFailure::usage(message, hint));
         if self.principals.is_empty() {
             return usage("no principal specified", "for example --principal alice");
         }
@@ -152,7 +158,7 @@ impl AclFlags {
         if resources.is_empty() {
             return usage("no resource specified", "for example --topic orders, or --cluster");
         }
-        let permissions: Vec<(AclPermission, bool)> = self
+        let permissions: Vec<(AclOperationArg, bool)> = self
             .allow
             .iter()
             .map(|right| (*right, false))
@@ -220,12 +226,12 @@ mod tests {
 
     #[test]
     fn flags_expand_to_one_acl_per_combination_and_reject_missing_parts() {
-        let mut flags = AclFlags {
+        let mut flags = AclSelectorArgs {
             principals: vec!["alice".into(), "role:ops".into()],
-            allow: vec![AclPermission::Read, AclPermission::Write],
+            allow: vec![AclOperationArg::Read, AclOperationArg::Write],
             topics: vec!["shop.".into(), "*".into()],
             prefix: true,
-            ..AclFlags::default()
+            ..AclSelectorArgs::default()
         };
         let rules = flags.to_acls().unwrap();
         assert_eq!(rules.len(), 8);

@@ -7,7 +7,7 @@ use crate::convert;
 
 /// Subcommands of `audit`.
 #[derive(Debug, Subcommand)]
-pub(crate) enum Audit {
+pub(crate) enum AuditCommand {
     /// Show the most recent audit log entries: authentication attempts, denied requests and changes
     #[command(after_help = "Example: altair-cli audit tail -f")]
     Tail {

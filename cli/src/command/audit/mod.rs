@@ -14,14 +14,14 @@ use wire::error_code::ErrorCode;
 use wire::ids::PartitionIndex;
 use wire::topic_name::AUDIT;
 
-use self::args::{Audit, AuditFilter};
+use self::args::{AuditCommand, AuditFilter};
 use super::view::non_empty;
 use crate::cluster_time;
-use crate::context::Context;
+use crate::context::CommandContext;
 use crate::convert::value_name;
-use crate::exit::Failure;
-use crate::interrupt::Interrupts;
-use crate::output::{OutputFormat, Row, View, display_limit, join_truncated, kind};
+use crate::exit::CommandFailure;
+use crate::interrupt::TerminationSignals;
+use crate::output::{CommandOutput, OutputFormat, Row, display_limit, join_truncated, kind};
 use crate::sanitize;
 use crate::terminal;
 
@@ -50,12 +50,12 @@ kind! {
     times: "number", "number of occurrences since the previous entry; omitted if 1";
 }
 
-pub(crate) async fn run(context: &Context, command: Audit) -> Result<(), Failure> {
+pub(crate) async fn run(context: &CommandContext, command: AuditCommand) -> Result<(), CommandFailure> {
     context.out.exit_if_field_help(&ENTRIES)?;
     let client = context.client()?;
     let mut reader = AuditLogReader::open(context, &client).await?;
     match command {
-        Audit::Tail { count, follow } => {
+        AuditCommand::Tail { count, follow } => {
             let end = reader.find_offset(Position::Latest).await?;
             reader.seek(end.saturating_sub(count))?;
             let entries = reader.read(end, usize::MAX, |_| true).await?;
@@ -65,7 +65,7 @@ pub(crate) async fn run(context: &Context, command: Audit) -> Result<(), Failure
             entries.into_iter().try_for_each(|entry| print(context, entry))?;
             reader.follow().await
         }
-        Audit::Search { since, wanted: filter, count } => {
+        AuditCommand::Search { since, wanted: filter, count } => {
             let since = cluster_time::resolve(&client, since).await?;
             let from = since.map_or(Position::Earliest, Position::Timestamp);
             let (from, end) = (reader.find_offset(from).await?, reader.find_offset(Position::Latest).await?);
@@ -77,18 +77,18 @@ pub(crate) async fn run(context: &Context, command: Audit) -> Result<(), Failure
 
 /// Reads the audit log, which is stored in a single-partition topic.
 struct AuditLogReader<'a> {
-    context: &'a Context,
+    context: &'a CommandContext,
     consumer: Consumer,
 }
 
 impl<'a> AuditLogReader<'a> {
-    async fn open(context: &'a Context, client: &Client) -> Result<Self, Failure> {
+    async fn open(context: &'a CommandContext, client: &Client) -> Result<Self, CommandFailure> {
         let mut consumer = client.consumer(ConsumerConfig::default())?;
         let assigned = consumer.assign([(AUDIT, 0)]).await;
         assigned.map_err(|error| match error.code() {
             ErrorCode::UnknownTopic => {
                 let error = ApiError::new(ErrorCode::UnknownTopic, "the cluster has no audit log");
-                Failure::Api(
+                CommandFailure::Api(
                     error.hint(
                         "the audit log is created when authentication is enabled: set security.enabled",
                     ),
@@ -103,17 +103,16 @@ impl<'a> AuditLogReader<'a> {
         TopicPartition { topic: AUDIT.to_owned(), partition: PartitionIndex(0) }
     }
 
-    async fn find_offset(&self, position: Position) -> Result<u64, Failure> {
+    async fn find_offset(&self, position: Position) -> Result<u64, CommandFailure> {
         let found =
             self.consumer.find_offsets(&[Self::topic_partition()], position, self.context.timeout()).await;
-        let (_, offset) = found
-            .into_iter()
-            .next()
-            .ok_or_else(|| Failure::new(ErrorCode::NoLeader, "the audit log partition has no leader"))?;
+        let (_, offset) = found.into_iter().next().ok_or_else(|| {
+            CommandFailure::new(ErrorCode::NoLeader, "the audit log partition has no leader")
+        })?;
         Ok(offset?)
     }
 
-    fn seek(&mut self, offset: u64) -> Result<(), Failure> {
+    fn seek(&mut self, offset: u64) -> Result<(), CommandFailure> {
         Ok(self.consumer.seek(AUDIT, 0, Position::Offset(offset))?)
     }
 
@@ -123,7 +122,7 @@ impl<'a> AuditLogReader<'a> {
         end: u64,
         limit: usize,
         filter: impl Fn(&Value) -> bool,
-    ) -> Result<VecDeque<Value>, Failure> {
+    ) -> Result<VecDeque<Value>, CommandFailure> {
         let (mut entries, mut last_progress) = (VecDeque::new(), Instant::now());
         loop {
             let position = self.consumer.positions().into_iter().find_map(|(_, position)| position);
@@ -134,7 +133,7 @@ impl<'a> AuditLogReader<'a> {
             if !records.is_empty() {
                 last_progress = Instant::now();
             } else if last_progress.elapsed() > self.context.timeout() {
-                return Err(Failure::new(
+                return Err(CommandFailure::new(
                     ErrorCode::Timeout,
                     "timed out before reaching the end of the audit log",
                 ));
@@ -150,13 +149,13 @@ impl<'a> AuditLogReader<'a> {
         }
     }
 
-    async fn follow(&mut self) -> Result<(), Failure> {
-        let mut interrupts = Interrupts::listen()?;
+    async fn follow(&mut self) -> Result<(), CommandFailure> {
+        let mut interrupts = TerminationSignals::listen()?;
         loop {
             let records = tokio::select! {
                 records = self.consumer.poll(POLL_TIMEOUT) => records?,
                 () = interrupts.next() => return Ok(()),
-                () = terminal::stdout_closed() => return Err(Failure::BrokenPipe),
+                () = terminal::stdout_closed() => return Err(CommandFailure::BrokenPipe),
             };
             records.iter().filter_map(parse_entry).try_for_each(|entry| print(self.context, entry))?;
         }
@@ -213,14 +212,15 @@ fn row(entry: Value) -> Row {
     Row { name, ..Row::from_json_with_cells(&ENTRIES, entry, cell_overrides) }
 }
 
-fn show(context: &Context, entries: VecDeque<Value>) -> Result<(), Failure> {
+fn show(context: &CommandContext, entries: VecDeque<Value>) -> Result<(), CommandFailure> {
     context.out.show(
-        View::list(&ENTRIES, entries.into_iter().map(row).collect()).note_if_empty("no matching entries"),
+        CommandOutput::list(&ENTRIES, entries.into_iter().map(row).collect())
+            .note_if_empty("no matching entries"),
     )
 }
 
 /// Prints one entry on a single line, for `--follow`.
-fn print(context: &Context, entry: Value) -> Result<(), Failure> {
+fn print(context: &CommandContext, entry: Value) -> Result<(), CommandFailure> {
     let mut out = io::stdout().lock();
     if context.chosen_format().is_none_or(|format| matches!(format, OutputFormat::Table | OutputFormat::Wide))
     {

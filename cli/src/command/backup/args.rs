@@ -9,7 +9,7 @@ use crate::completion_candidates;
 use crate::convert;
 
 #[derive(Debug, Subcommand)]
-pub(crate) enum Backup {
+pub(crate) enum BackupCommand {
     /// Back up topics to a directory or S3 bucket for disaster recovery. Reusing a backup name makes an
     /// incremental backup
     #[command(
@@ -19,7 +19,7 @@ pub(crate) enum Backup {
          groups.\n\nExamples:\n  altair-cli backup create nightly --to /mnt/backups --topic \
          orders\n  altair-cli backup create nightly --to s3://backups/shop --keep 30d"
     )]
-    Create(BackupCreate),
+    Create(BackupCreateArgs),
     /// List the backups in a location, or the restore points of one backup
     #[command(after_help = "Example: altair-cli backup list --from /mnt/backups")]
     List {
@@ -54,7 +54,7 @@ pub(crate) enum Backup {
          restore nightly --from /mnt/backups --topic orders\n  altair-cli backup restore nightly --from \
          /mnt/backups --topic orders --as orders-friday --until 2026-11-20T10:00Z"
     )]
-    Restore(BackupRestore),
+    Restore(BackupRestoreArgs),
 }
 
 /// The endpoint of an S3-compatible object store other than Amazon S3.
@@ -68,7 +68,7 @@ pub(crate) struct S3EndpointArgs {
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct BackupCreate {
+pub(crate) struct BackupCreateArgs {
     /// Name of the backup
     pub(crate) name: String,
     /// Destination directory, or s3://bucket/prefix; it may contain other backups
@@ -93,7 +93,7 @@ pub(crate) struct BackupCreate {
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct BackupRestore {
+pub(crate) struct BackupRestoreArgs {
     /// Name of the backup
     pub(crate) name: String,
     /// Directory that contains the backup, or s3://bucket/prefix

@@ -8,41 +8,41 @@ use std::collections::BTreeSet;
 
 use backup::{BackupOptions, ClusterClients, CopyProgress, RestoreOptions};
 
-use self::args::{Backup, BackupCreate, BackupRestore, S3EndpointArgs};
+use self::args::{BackupCommand, BackupCreateArgs, BackupRestoreArgs, S3EndpointArgs};
 use self::progress_bar::with_progress_bar;
 use crate::cluster_time;
-use crate::context::Context;
+use crate::context::CommandContext;
 use crate::convert::{format_size, pluralize};
-use crate::exit::{Failure, UNHEALTHY};
+use crate::exit::{CommandFailure, UNHEALTHY};
 use crate::hints::shell_quote;
-use crate::output::View;
+use crate::output::CommandOutput;
 use crate::terminal;
 
 const DRY_RUN_NOTE: &str = "nothing was changed; run again without --dry-run to apply";
 
-pub(crate) async fn run(context: &Context, command: Backup) -> Result<(), Failure> {
+pub(crate) async fn run(context: &CommandContext, command: BackupCommand) -> Result<(), CommandFailure> {
     let kind = match &command {
-        Backup::Create(_) | Backup::Restore(_) => &view::TOPICS,
-        Backup::List { name: None, .. } => &view::BACKUPS,
-        Backup::List { .. } => &view::RESTORE_POINTS,
-        Backup::Verify { .. } => &view::FAULTS,
+        BackupCommand::Create(_) | BackupCommand::Restore(_) => &view::TOPICS,
+        BackupCommand::List { name: None, .. } => &view::BACKUPS,
+        BackupCommand::List { .. } => &view::RESTORE_POINTS,
+        BackupCommand::Verify { .. } => &view::FAULTS,
     };
     context.out.exit_if_field_help(kind)?;
     match command {
-        Backup::Create(args) => create(context, args).await,
-        Backup::List { name, from, endpoint } => list(context, name, from, endpoint).await,
-        Backup::Verify { name, from, endpoint, no_progress } => {
+        BackupCommand::Create(args) => create(context, args).await,
+        BackupCommand::List { name, from, endpoint } => list(context, name, from, endpoint).await,
+        BackupCommand::Verify { name, from, endpoint, no_progress } => {
             verify(context, &name, from, endpoint, !no_progress).await
         }
-        Backup::Restore(args) => restore(context, args).await,
+        BackupCommand::Restore(args) => restore(context, args).await,
     }
 }
 
-fn connect(context: &Context) -> Result<ClusterClients, Failure> {
+fn connect(context: &CommandContext) -> Result<ClusterClients, CommandFailure> {
     Ok(ClusterClients::connect(context.config()?, context.timeout())?)
 }
 
-async fn create(context: &Context, args: BackupCreate) -> Result<(), Failure> {
+async fn create(context: &CommandContext, args: BackupCreateArgs) -> Result<(), CommandFailure> {
     let endpoint = args.endpoint.endpoint;
     let (cluster, store) = (connect(context)?, args.to.open(endpoint.as_deref(), context.timeout())?);
     let progress = CopyProgress::default();
@@ -56,7 +56,7 @@ async fn create(context: &Context, args: BackupCreate) -> Result<(), Failure> {
     let created = with_progress_bar(context, &progress, !args.no_progress && !args.dry_run, work).await?;
     let run = &created.stored.run;
     let rows = run.topics.iter().map(|topic| view::topic(&topic.name, topic, run.moment_ms)).collect();
-    let mut view = View::list(&view::TOPICS, rows);
+    let mut view = CommandOutput::list(&view::TOPICS, rows);
     terminal::warn(&run.warnings);
     if args.dry_run {
         let records = pluralize(progress.total_records(), "record");
@@ -84,28 +84,30 @@ async fn create(context: &Context, args: BackupCreate) -> Result<(), Failure> {
 }
 
 async fn list(
-    context: &Context,
+    context: &CommandContext,
     name: Option<String>,
     from: backup::BackupLocation,
     endpoint: S3EndpointArgs,
-) -> Result<(), Failure> {
+) -> Result<(), CommandFailure> {
     let store = from.open(endpoint.endpoint.as_deref(), context.timeout())?;
     let Some(name) = name else {
         let listed = backup::list_backups(store.as_ref()).await?;
-        return context.out.show(View::list(&view::BACKUPS, listed.iter().map(view::backup).collect()));
+        return context
+            .out
+            .show(CommandOutput::list(&view::BACKUPS, listed.iter().map(view::backup).collect()));
     };
     let runs = backup::list_runs(store.as_ref(), &name).await?;
     let rows = runs.iter().map(|stored_run| view::run(&name, &stored_run.run)).collect();
-    context.out.show(View::list(&view::RESTORE_POINTS, rows))
+    context.out.show(CommandOutput::list(&view::RESTORE_POINTS, rows))
 }
 
 async fn verify(
-    context: &Context,
+    context: &CommandContext,
     name: &str,
     from: backup::BackupLocation,
     endpoint: S3EndpointArgs,
     show_progress: bool,
-) -> Result<(), Failure> {
+) -> Result<(), CommandFailure> {
     let (store, progress) =
         (from.open(endpoint.endpoint.as_deref(), context.timeout())?, CopyProgress::default());
     let work = backup::verify(store.as_ref(), name, &progress);
@@ -116,15 +118,15 @@ async fn verify(
         pluralize(u64::try_from(verified.files).unwrap_or(u64::MAX), "file"),
         format_size(verified.bytes)
     );
-    let view = View::list(&view::FAULTS, verified.faults.iter().map(view::fault).collect());
+    let view = CommandOutput::list(&view::FAULTS, verified.faults.iter().map(view::fault).collect());
     if verified.faults.is_empty() {
         return context.out.show(view.detail(format!("backup {name} is intact")).note(summary));
     }
     context.out.show(view.note(summary).note("missing or corrupt files cannot be restored"))?;
-    Err(Failure::Reported(UNHEALTHY))
+    Err(CommandFailure::Reported(UNHEALTHY))
 }
 
-async fn restore(context: &Context, args: BackupRestore) -> Result<(), Failure> {
+async fn restore(context: &CommandContext, args: BackupRestoreArgs) -> Result<(), CommandFailure> {
     let (cluster, store) =
         (connect(context)?, args.from.open(args.endpoint.endpoint.as_deref(), context.timeout())?);
     let progress = CopyProgress::default();
@@ -141,7 +143,7 @@ async fn restore(context: &Context, args: BackupRestore) -> Result<(), Failure> 
     let work = backup::restore(&cluster, store.as_ref(), &options, &progress);
     let restored = with_progress_bar(context, &progress, !args.no_progress && !args.dry_run, work).await?;
     let rows = restored.iter().map(|topic| view::topic(&topic.name, &topic.source, topic.time_ms)).collect();
-    let mut view = View::list(&view::TOPICS, rows);
+    let mut view = CommandOutput::list(&view::TOPICS, rows);
     let warnings: BTreeSet<String> = restored.iter().flat_map(|topic| topic.warnings.clone()).collect();
     terminal::warn(&Vec::from_iter(warnings));
     for note in restored.iter().flat_map(|topic| &topic.notes) {

@@ -8,22 +8,22 @@ use backup::CopyProgress;
 use indicatif::{ProgressBar, ProgressStyle};
 use wire::api_error::ApiError;
 
-use crate::context::Context;
+use crate::context::CommandContext;
 use crate::convert::format_size;
-use crate::exit::{ERROR, Failure};
-use crate::interrupt::Interrupts;
+use crate::exit::{CommandFailure, ERROR};
+use crate::interrupt::TerminationSignals;
 use crate::terminal;
 
 const REFRESH_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Runs `work` until it completes or the user interrupts it. Progress made before an interruption is kept.
 pub(super) async fn with_progress_bar<T>(
-    context: &Context,
+    context: &CommandContext,
     progress: &CopyProgress,
     show_progress: bool,
     work: impl Future<Output = Result<T, ApiError>>,
-) -> Result<T, Failure> {
-    let mut interrupts = Interrupts::listen()?;
+) -> Result<T, CommandFailure> {
+    let mut interrupts = TerminationSignals::listen()?;
     let bar = if show_progress && context.out.is_human_readable() {
         ProgressBar::new(0)
     } else {
@@ -49,7 +49,7 @@ pub(super) async fn with_progress_bar<T>(
         Some(result) => Ok(result?),
         None => {
             terminal::note("interrupted: run the same command again to resume");
-            Err(Failure::Reported(ERROR))
+            Err(CommandFailure::Reported(ERROR))
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Table and JSON output for backups.
 
-use backup::{BackupSummary, FileFault, RunManifest, TopicBackup};
+use backup::{BackupSummary, BadBackupFile, RunManifest, TopicBackup};
 
 use crate::output::kind;
 
@@ -56,7 +56,7 @@ fn total_bytes(run: &RunManifest) -> u64 {
 }
 
 kind! {
-    pub(super) FAULTS = "faults" [file "FILE", reason "PROBLEM"] fault(fault: &FileFault)
+    pub(super) FAULTS = "faults" [file "FILE", reason "PROBLEM"] fault(fault: &BadBackupFile)
     file: "string", "path of the missing or corrupt file, relative to the backup location" = fault.file;
     reason: "string", "description of the problem" = fault.reason;
 }

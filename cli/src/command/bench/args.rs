@@ -8,27 +8,27 @@ use crate::convert;
 
 /// Subcommands of `bench`.
 #[derive(Debug, Subcommand)]
-pub(crate) enum Bench {
+pub(crate) enum BenchCommand {
     /// Measure write throughput and acknowledgement latency
     #[command(after_help = "Examples:\n  \
         altair-cli bench produce\n  \
         altair-cli bench produce --record-size 100 --acks leader --duration 30s\n  \
         altair-cli bench produce --rate 1000 --linger 0ms\n  \
         altair-cli bench produce --scenario realistic -o json")]
-    Produce(ProduceBench),
+    Produce(BenchProduceCommandArgs),
     /// Measure read throughput. Without --topic, first writes the records to a new topic
     #[command(after_help = "Examples:\n  \
         altair-cli bench consume --preload 1GiB\n  \
         altair-cli bench consume --topic orders")]
-    Consume(ConsumeBench),
+    Consume(BenchConsumeCommandArgs),
     /// Measure end-to-end latency from producer to consumer
     #[command(after_help = "Example: altair-cli bench e2e --rate 1000 --record-size 1KiB --duration 30s")]
-    E2e(E2eBench),
+    E2e(BenchE2eCommandArgs),
 }
 
 /// A predefined workload.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub(crate) enum Scenario {
+pub(crate) enum WorkloadPreset {
     /// Maximum throughput with full batches
     Size,
     /// 10 records per second, one record per batch
@@ -63,7 +63,7 @@ pub(crate) struct BenchTopicArgs {
 /// Producer settings for a benchmark.
 #[derive(Debug, Clone, Args)]
 #[command(next_help_heading = "Records")]
-pub(crate) struct BenchProducerArgs {
+pub(crate) struct ProducerTuningArgs {
     /// Size of the value of each record
     #[arg(long, value_name = "SIZE", default_value = "1KiB", value_parser = convert::parse_size)]
     pub(crate) record_size: u64,
@@ -91,7 +91,7 @@ pub(crate) struct BenchProducerArgs {
 /// Flags that control the measurement period.
 #[derive(Debug, Clone, Args)]
 #[command(next_help_heading = "Measurement")]
-pub(crate) struct MeasurementArgs {
+pub(crate) struct MeasurementPeriodArgs {
     /// How long to measure
     #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = convert::parse_duration)]
     pub(crate) duration: Duration,
@@ -105,29 +105,29 @@ pub(crate) struct MeasurementArgs {
 
 /// Arguments of `bench produce`.
 #[derive(Debug, Args)]
-pub(crate) struct ProduceBench {
+pub(crate) struct BenchProduceCommandArgs {
     #[command(flatten)]
     pub(crate) target: BenchTopicArgs,
     #[command(flatten)]
-    pub(crate) writing: BenchProducerArgs,
+    pub(crate) writing: ProducerTuningArgs,
     #[command(flatten)]
-    pub(crate) span: MeasurementArgs,
+    pub(crate) span: MeasurementPeriodArgs,
     /// Total records per second across all producers. Latency is then measured from each record's scheduled
     /// send time, so it includes time spent waiting during a stall [default: as fast as possible]
     #[arg(long, value_name = "N", default_value_t = 0, hide_default_value = true)]
     pub(crate) rate: u32,
     /// Use a predefined workload instead of --rate, --record-size and --linger
     #[arg(long, value_enum, conflicts_with_all = ["rate", "record_size", "linger"])]
-    pub(crate) scenario: Option<Scenario>,
+    pub(crate) scenario: Option<WorkloadPreset>,
 }
 
 /// Arguments of `bench consume`.
 #[derive(Debug, Args)]
-pub(crate) struct ConsumeBench {
+pub(crate) struct BenchConsumeCommandArgs {
     #[command(flatten)]
     pub(crate) target: BenchTopicArgs,
     #[command(flatten)]
-    pub(crate) writing: BenchProducerArgs,
+    pub(crate) writing: ProducerTuningArgs,
     /// How much data to write to the new topic before reading it
     #[arg(long, value_name = "SIZE", default_value = "256MiB", value_parser = convert::parse_size)]
     pub(crate) preload: u64,
@@ -141,13 +141,13 @@ pub(crate) struct ConsumeBench {
 
 /// Arguments of `bench e2e`.
 #[derive(Debug, Args)]
-pub(crate) struct E2eBench {
+pub(crate) struct BenchE2eCommandArgs {
     #[command(flatten)]
     pub(crate) target: BenchTopicArgs,
     #[command(flatten)]
-    pub(crate) writing: BenchProducerArgs,
+    pub(crate) writing: ProducerTuningArgs,
     #[command(flatten)]
-    pub(crate) span: MeasurementArgs,
+    pub(crate) span: MeasurementPeriodArgs,
     /// Records per second; 0 means as fast as possible, in which case latency is mostly queueing time in the
     /// producer
     #[arg(long, value_name = "N", default_value_t = 1_000)]

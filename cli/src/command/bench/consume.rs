@@ -7,14 +7,14 @@ use client::{Client, Consumer, ConsumerConfig, TopicPartition};
 use tokio::time::Instant;
 use wire::error_code::ErrorCode;
 
-use super::args::ConsumeBench;
-use super::measure::{MeasurementWindow, ProgressMeter, RecordStats};
-use super::report::Result as BenchResult;
+use super::args::BenchConsumeCommandArgs;
+use super::measure::{BenchRecordStats, LiveThroughputDisplay, MeasurementWindow};
+use super::report::BenchCommandResult as BenchResult;
 use super::resource_usage::CpuSnapshot;
 use super::topic::BenchTopic;
-use super::workload::{RunParams, StopCondition, Workload, producer_config, send};
-use crate::context::Context;
-use crate::exit::Failure;
+use super::workload::{ProducerWorkload, StopCondition, WorkloadRunParams, producer_config, send};
+use crate::context::CommandContext;
+use crate::exit::CommandFailure;
 
 /// Maximum time for writing the records that the benchmark then reads.
 const PRELOAD_TIMEOUT: Duration = Duration::from_secs(600);
@@ -24,18 +24,18 @@ const POLL_TIMEOUT: Duration = Duration::from_millis(200);
 const MAX_POLL_RECORDS: u32 = 10_000;
 
 pub(super) async fn measure(
-    context: &Context,
-    args: &ConsumeBench,
+    context: &CommandContext,
+    args: &BenchConsumeCommandArgs,
     topic: BenchTopic,
-) -> Result<BenchResult, Failure> {
-    let meter = ProgressMeter::new(context, args.no_progress);
+) -> Result<BenchResult, CommandFailure> {
+    let meter = LiveThroughputDisplay::new(context, args.no_progress);
     if topic.is_temporary {
         meter.show_during("preloading records", preload(context, args, &topic, &meter)).await?;
     }
     let client = context.streaming_client()?;
     let consumer = client
         .consumer(ConsumerConfig { max_poll_records: MAX_POLL_RECORDS, ..ConsumerConfig::default() })?;
-    let meter = ProgressMeter::new(context, args.no_progress);
+    let meter = LiveThroughputDisplay::new(context, args.no_progress);
     let before = CpuSnapshot::now();
     let work = read(&client, consumer, &topic, args.duration, &meter);
     let (stats, seconds) = meter.show_during("consume", work).await?;
@@ -46,19 +46,19 @@ pub(super) async fn measure(
 }
 
 async fn preload(
-    context: &Context,
-    args: &ConsumeBench,
+    context: &CommandContext,
+    args: &BenchConsumeCommandArgs,
     topic: &BenchTopic,
-    meter: &ProgressMeter,
-) -> Result<(), Failure> {
-    let load = Workload::new(&topic.name, topic.partitions, &args.writing, 0)?;
+    meter: &LiveThroughputDisplay,
+) -> Result<(), CommandFailure> {
+    let load = ProducerWorkload::new(&topic.name, topic.partitions, &args.writing, 0)?;
     let producer = context.streaming_client()?.producer(producer_config(&args.writing))?;
     let window = MeasurementWindow::after(Duration::ZERO, PRELOAD_TIMEOUT);
-    let run = RunParams { window, until: StopCondition::Bytes(args.preload), meter };
+    let run = WorkloadRunParams { window, until: StopCondition::Bytes(args.preload), meter };
     let stats = send(&producer, &load, run).await?;
     if stats.failed + stats.unknown > 0 {
         let lost = stats.failed + stats.unknown;
-        return Err(Failure::new(
+        return Err(CommandFailure::new(
             ErrorCode::DeliveryExpired,
             format!("failed to write {lost} of the preload records"),
         ));
@@ -73,8 +73,8 @@ async fn read(
     mut consumer: Consumer,
     topic: &BenchTopic,
     max_duration: Duration,
-    meter: &ProgressMeter,
-) -> Result<(RecordStats, f64), Failure> {
+    meter: &LiveThroughputDisplay,
+) -> Result<(BenchRecordStats, f64), CommandFailure> {
     let partitions: Vec<TopicPartition> = (0..client.partitions(&topic.name).await?)
         .map(|partition| TopicPartition { topic: topic.name.clone(), partition: partition.into() })
         .collect();
@@ -88,7 +88,7 @@ async fn read(
         .map(|(partition, end)| (partition.partition.0, *end))
         .collect();
     consumer.assign_topic(&topic.name).await?;
-    let (started_at, mut stats) = (Instant::now(), RecordStats::default());
+    let (started_at, mut stats) = (Instant::now(), BenchRecordStats::default());
     while !remaining.is_empty() && started_at.elapsed() < max_duration {
         let (mut records, mut bytes) = (0, 0);
         for record in consumer.poll(POLL_TIMEOUT).await? {

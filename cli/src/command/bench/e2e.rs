@@ -8,14 +8,16 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use wire::error_code::ErrorCode;
 
-use super::args::E2eBench;
-use super::measure::{ArrivalStats, MeasurementWindow, ProgressMeter, RecordStats};
+use super::args::BenchE2eCommandArgs;
+use super::measure::{BenchRecordStats, ConsumedRecordStats, LiveThroughputDisplay, MeasurementWindow};
 use super::produce::measure_usage;
-use super::report::Result as BenchResult;
+use super::report::BenchCommandResult as BenchResult;
 use super::topic::BenchTopic;
-use super::workload::{LatencyStamp, RunParams, StopCondition, Workload, producer_config, send};
-use crate::context::Context;
-use crate::exit::Failure;
+use super::workload::{
+    ProducerWorkload, SendTimeStamper, StopCondition, WorkloadRunParams, producer_config, send,
+};
+use crate::context::CommandContext;
+use crate::exit::CommandFailure;
 
 /// Maximum time to wait for the last records to arrive.
 const ARRIVAL_TIMEOUT: Duration = Duration::from_secs(30);
@@ -23,25 +25,25 @@ const ARRIVAL_TIMEOUT: Duration = Duration::from_secs(30);
 const POLL_TIMEOUT: Duration = Duration::from_millis(100);
 
 pub(super) async fn measure(
-    context: &Context,
-    args: &E2eBench,
+    context: &CommandContext,
+    args: &BenchE2eCommandArgs,
     topic: BenchTopic,
-) -> Result<BenchResult, Failure> {
-    let producer_args = super::args::BenchProducerArgs { producers: 1, ..args.writing.clone() };
-    let load = Workload::new(&topic.name, topic.partitions, &producer_args, args.rate)?;
+) -> Result<BenchResult, CommandFailure> {
+    let producer_args = super::args::ProducerTuningArgs { producers: 1, ..args.writing.clone() };
+    let load = ProducerWorkload::new(&topic.name, topic.partitions, &producer_args, args.rate)?;
     let client = context.streaming_client()?;
     let consumer = consumer_at_end(&client, &topic).await?;
     let producer = context.streaming_client()?.producer(producer_config(&producer_args))?;
-    let meter = ProgressMeter::new(context, args.span.no_progress);
-    let stamp = LatencyStamp::now();
+    let meter = LiveThroughputDisplay::new(context, args.span.no_progress);
+    let stamp = SendTimeStamper::now();
     let load = load.with_stamp(stamp);
     let window = MeasurementWindow::after(args.span.warmup, args.span.duration);
-    let run = RunParams { window, until: StopCondition::WindowEnds, meter: &meter };
+    let run = WorkloadRunParams { window, until: StopCondition::WindowEnds, meter: &meter };
     let (expected_tx, expected) = watch::channel(None);
     let sending = async {
         let stats = send(&producer, &load, run).await?;
         expected_tx.send_replace(Some(stats.latencies.count()));
-        Ok::<RecordStats, Failure>(stats)
+        Ok::<BenchRecordStats, CommandFailure>(stats)
     };
     let work = async {
         let both = async { tokio::try_join!(sending, read(consumer, stamp, window, expected)) };
@@ -62,7 +64,7 @@ pub(super) async fn measure(
 }
 
 /// Creates a consumer positioned at the end of every partition.
-async fn consumer_at_end(client: &Client, topic: &BenchTopic) -> Result<Consumer, Failure> {
+async fn consumer_at_end(client: &Client, topic: &BenchTopic) -> Result<Consumer, CommandFailure> {
     let mut consumer = client.consumer(ConsumerConfig::default())?;
     consumer.assign_topic(&topic.name).await?;
     consumer.seek_all(Position::Latest);
@@ -73,7 +75,7 @@ async fn consumer_at_end(client: &Client, topic: &BenchTopic) -> Result<Consumer
         if started_at.elapsed() >= ARRIVAL_TIMEOUT {
             let message =
                 format!("failed to fetch the end offsets of {} within {ARRIVAL_TIMEOUT:?}", topic.name);
-            return Err(Failure::new(ErrorCode::Timeout, message));
+            return Err(CommandFailure::new(ErrorCode::Timeout, message));
         }
         consumer.poll(POLL_TIMEOUT).await?;
     }
@@ -83,11 +85,11 @@ async fn consumer_at_end(client: &Client, topic: &BenchTopic) -> Result<Consumer
 /// Reads until every acknowledged record of the measurement window has arrived.
 async fn read(
     mut consumer: Consumer,
-    stamp: LatencyStamp,
+    stamp: SendTimeStamper,
     window: MeasurementWindow,
     mut expected: watch::Receiver<Option<u64>>,
-) -> Result<ArrivalStats, Failure> {
-    let mut arrived = ArrivalStats::default();
+) -> Result<ConsumedRecordStats, CommandFailure> {
+    let mut arrived = ConsumedRecordStats::default();
     let mut waiting_since = None;
     loop {
         let records = consumer.poll(POLL_TIMEOUT).await?;
@@ -107,7 +109,7 @@ async fn read(
         if waiting_since.get_or_insert_with(Instant::now).elapsed() >= ARRIVAL_TIMEOUT {
             let missing = count - arrived.latencies.count();
             let message = format!("{missing} acknowledged records did not arrive within {ARRIVAL_TIMEOUT:?}");
-            return Err(Failure::new(ErrorCode::Timeout, message));
+            return Err(CommandFailure::new(ErrorCode::Timeout, message));
         }
     }
 }

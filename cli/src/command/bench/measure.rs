@@ -7,7 +7,7 @@ use hdrhistogram::Histogram;
 use indicatif::{ProgressBar, ProgressStyle};
 use tokio::time::Instant;
 
-use crate::context::Context;
+use crate::context::CommandContext;
 use crate::convert::{format_count, format_size};
 
 /// Largest latency that the histogram records, in microseconds. Larger values are clamped.
@@ -82,7 +82,7 @@ impl LatencyHistogram {
 
 /// Record counts and latencies of a benchmark run.
 #[derive(Debug, Default)]
-pub(super) struct RecordStats {
+pub(super) struct BenchRecordStats {
     /// Number of records completed within the measurement window.
     pub(super) records: u64,
     pub(super) bytes: u64,
@@ -96,14 +96,14 @@ pub(super) struct RecordStats {
 
 /// Statistics of the records that reached the consumer.
 #[derive(Debug, Default)]
-pub(super) struct ArrivalStats {
+pub(super) struct ConsumedRecordStats {
     /// Value bytes that arrived within the window, regardless of when they were sent.
     pub(super) bytes: u64,
     /// End-to-end latencies of the records that were sent within the window.
     pub(super) latencies: LatencyHistogram,
 }
 
-impl RecordStats {
+impl BenchRecordStats {
     pub(super) fn merge(mut self, other: &Self) -> Self {
         self.records += other.records;
         self.bytes += other.bytes;
@@ -116,15 +116,15 @@ impl RecordStats {
 
 /// Shows the current throughput while a benchmark runs.
 #[derive(Debug)]
-pub(super) struct ProgressMeter {
+pub(super) struct LiveThroughputDisplay {
     bar: ProgressBar,
     records: AtomicU64,
     bytes: AtomicU64,
 }
 
-impl ProgressMeter {
+impl LiveThroughputDisplay {
     /// Creates a meter that is drawn on the terminal unless `hidden` is set.
-    pub(super) fn new(context: &Context, hidden: bool) -> Self {
+    pub(super) fn new(context: &CommandContext, hidden: bool) -> Self {
         let bar = if hidden || !context.out.is_human_readable() {
             ProgressBar::hidden()
         } else {

@@ -15,28 +15,28 @@ mod resource_usage;
 mod topic;
 mod workload;
 
-use args::Bench;
+use args::BenchCommand;
 use report::RESULT;
 use topic::with_bench_topic;
 
-use crate::context::Context;
-use crate::exit::Failure;
+use crate::context::CommandContext;
+use crate::exit::CommandFailure;
 
 /// Runs one benchmark.
-pub(crate) async fn run(context: &Context, bench: Bench) -> Result<(), Failure> {
+pub(crate) async fn run(context: &CommandContext, bench: BenchCommand) -> Result<(), CommandFailure> {
     if context.out.print_field_help(&RESULT)? {
         return Ok(());
     }
     let (result, next) = match &bench {
-        Bench::Produce(args) => (
+        BenchCommand::Produce(args) => (
             with_bench_topic(context, &args.target, |topic| produce::measure(context, args, topic)).await?,
             "next: altair-cli bench consume   |   altair-cli bench e2e --rate 1000",
         ),
-        Bench::Consume(args) => (
+        BenchCommand::Consume(args) => (
             with_bench_topic(context, &args.target, |topic| consume::measure(context, args, topic)).await?,
             "next: altair-cli bench e2e --rate 1000",
         ),
-        Bench::E2e(args) => (
+        BenchCommand::E2e(args) => (
             with_bench_topic(context, &args.target, |topic| e2e::measure(context, args, topic)).await?,
             "next: altair-cli bench produce   |   altair-cli bench e2e --help",
         ),

@@ -3,29 +3,29 @@
 use client::Producer;
 use futures::future::try_join_all;
 
-use super::args::ProduceBench;
-use super::measure::{MeasurementWindow, ProgressMeter, RecordStats};
-use super::report::Result as BenchResult;
+use super::args::BenchProduceCommandArgs;
+use super::measure::{BenchRecordStats, LiveThroughputDisplay, MeasurementWindow};
+use super::report::BenchCommandResult as BenchResult;
 use super::resource_usage::{CpuSnapshot, ResourceUsage};
 use super::topic::BenchTopic;
-use super::workload::{RunParams, StopCondition, Workload, producer_config, send};
-use crate::context::Context;
-use crate::exit::Failure;
+use super::workload::{ProducerWorkload, StopCondition, WorkloadRunParams, producer_config, send};
+use crate::context::CommandContext;
+use crate::exit::CommandFailure;
 
 pub(super) async fn measure(
-    context: &Context,
-    args: &ProduceBench,
+    context: &CommandContext,
+    args: &BenchProduceCommandArgs,
     topic: BenchTopic,
-) -> Result<BenchResult, Failure> {
-    let load = Workload::new(&topic.name, topic.partitions, &args.writing, args.rate)?;
+) -> Result<BenchResult, CommandFailure> {
+    let load = ProducerWorkload::new(&topic.name, topic.partitions, &args.writing, args.rate)?;
     let load = match args.scenario {
         Some(scenario) => load.with_scenario(scenario, args.writing.producers),
         None => load,
     };
     let producers = create_producers(context, args)?;
-    let meter = ProgressMeter::new(context, args.span.no_progress);
+    let meter = LiveThroughputDisplay::new(context, args.span.no_progress);
     let window = MeasurementWindow::after(args.span.warmup, args.span.duration);
-    let run = RunParams { window, until: StopCondition::WindowEnds, meter: &meter };
+    let run = WorkloadRunParams { window, until: StopCondition::WindowEnds, meter: &meter };
     let sends = producers.iter().map(|producer| send(producer, &load, run));
     let work = async { tokio::join!(try_join_all(sends), measure_usage(window)) };
     let (producer_stats, usage) = meter.show_during("produce", work).await;
@@ -33,7 +33,7 @@ pub(super) async fn measure(
         bench: "produce",
         settings: Some(args.writing.clone()),
         seconds: window.seconds(),
-        stats: producer_stats?.iter().fold(RecordStats::default(), RecordStats::merge),
+        stats: producer_stats?.iter().fold(BenchRecordStats::default(), BenchRecordStats::merge),
         arrived: None,
         corrected: load.is_rate_limited(),
         usage,
@@ -41,7 +41,10 @@ pub(super) async fn measure(
     })
 }
 
-fn create_producers(context: &Context, args: &ProduceBench) -> Result<Vec<Producer>, Failure> {
+fn create_producers(
+    context: &CommandContext,
+    args: &BenchProduceCommandArgs,
+) -> Result<Vec<Producer>, CommandFailure> {
     let config = producer_config(&args.writing);
     (0..args.writing.producers).map(|_| Ok(context.streaming_client()?.producer(config.clone())?)).collect()
 }

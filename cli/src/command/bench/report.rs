@@ -2,14 +2,14 @@
 
 use serde_json::{Value, json};
 
-use super::args::BenchProducerArgs;
-use super::measure::{ArrivalStats, LatencyHistogram, RecordStats, truncate_to_u64};
+use super::args::ProducerTuningArgs;
+use super::measure::{BenchRecordStats, ConsumedRecordStats, LatencyHistogram, truncate_to_u64};
 use super::resource_usage::ResourceUsage;
 use super::topic::BenchTopic;
-use crate::context::Context;
+use crate::context::CommandContext;
 use crate::convert::{format_count, format_size};
-use crate::exit::{ERROR, Failure};
-use crate::output::{Column, OutputSchema, Row, View};
+use crate::exit::{CommandFailure, ERROR};
+use crate::output::{Column, CommandOutput, OutputSchema, Row};
 
 pub(super) const RESULT: OutputSchema = OutputSchema {
     list_key: "results",
@@ -70,27 +70,31 @@ pub(super) const RESULT: OutputSchema = OutputSchema {
 
 /// The outcome of one benchmark.
 #[derive(Debug)]
-pub(super) struct Result {
+pub(super) struct BenchCommandResult {
     pub(super) bench: &'static str,
     pub(super) topic: BenchTopic,
     /// The producer settings, if the benchmark wrote the records itself.
-    pub(super) settings: Option<BenchProducerArgs>,
+    pub(super) settings: Option<ProducerTuningArgs>,
     pub(super) seconds: f64,
-    pub(super) stats: RecordStats,
+    pub(super) stats: BenchRecordStats,
     /// Statistics of the consumer, for an end-to-end run.
-    pub(super) arrived: Option<ArrivalStats>,
+    pub(super) arrived: Option<ConsumedRecordStats>,
     /// True if latency is measured from each record's scheduled send time, which corrects for coordinated
     /// omission.
     pub(super) corrected: bool,
     pub(super) usage: ResourceUsage,
 }
 
-impl Result {
+impl BenchCommandResult {
     /// Prints the result. Returns an error if any record failed or had an unknown outcome.
-    pub(super) fn show(self, context: &Context, next: &str) -> std::result::Result<(), Failure> {
+    pub(super) fn show(
+        self,
+        context: &CommandContext,
+        next: &str,
+    ) -> std::result::Result<(), CommandFailure> {
         let lost = self.stats.failed + self.stats.unknown;
-        context.out.show(View::single(&RESULT, self.row()).note(next))?;
-        if lost > 0 { Err(Failure::Reported(ERROR)) } else { Ok(()) }
+        context.out.show(CommandOutput::single(&RESULT, self.row()).note(next))?;
+        if lost > 0 { Err(CommandFailure::Reported(ERROR)) } else { Ok(()) }
     }
 
     fn rate(&self, count: u64) -> f64 {
@@ -154,7 +158,7 @@ impl Result {
     }
 }
 
-fn settings_json(args: &BenchProducerArgs) -> Value {
+fn settings_json(args: &ProducerTuningArgs) -> Value {
     json!({
         "record_size": args.record_size,
         "batch_size": args.batch_size,

@@ -9,9 +9,9 @@ use wire::error_code::ErrorCode;
 use wire::pb;
 
 use super::args::BenchTopicArgs;
-use crate::context::{Context, millis};
-use crate::exit::{ERROR, Failure};
-use crate::interrupt::Interrupts;
+use crate::context::{CommandContext, millis};
+use crate::exit::{CommandFailure, ERROR};
+use crate::interrupt::TerminationSignals;
 use crate::terminal;
 
 /// Maximum time for all partitions of a new topic to elect a leader.
@@ -32,19 +32,19 @@ pub(super) struct BenchTopic {
 /// # Errors
 /// Fails if the topic does not exist or cannot be created, or if `bench` fails. Exits with [`ERROR`] if
 /// interrupted.
-pub(super) async fn with_bench_topic<T, F: Future<Output = Result<T, Failure>>>(
-    context: &Context,
+pub(super) async fn with_bench_topic<T, F: Future<Output = Result<T, CommandFailure>>>(
+    context: &CommandContext,
     target: &BenchTopicArgs,
     bench: impl FnOnce(BenchTopic) -> F,
-) -> Result<T, Failure> {
+) -> Result<T, CommandFailure> {
     let client = context.client()?;
-    let mut interrupts = Interrupts::listen()?;
+    let mut interrupts = TerminationSignals::listen()?;
     let created_topic = Cell::new(None);
     let outcome = tokio::select! {
         outcome = async { bench(prepare(context, &client, target, &created_topic).await?).await } => outcome,
         () = interrupts.next() => {
             terminal::note("interrupted: no result");
-            Err(Failure::Reported(ERROR))
+            Err(CommandFailure::Reported(ERROR))
         }
     };
     if let Some(name) = created_topic.take().filter(|_| !target.keep) {
@@ -61,11 +61,11 @@ pub(super) async fn with_bench_topic<T, F: Future<Output = Result<T, Failure>>>(
 /// Looks up the existing topic or creates a temporary one. The name is stored in `created_topic` as soon as
 /// the topic may exist, so that an interrupted run can delete it.
 async fn prepare(
-    context: &Context,
+    context: &CommandContext,
     client: &Client,
     target: &BenchTopicArgs,
     created_topic: &Cell<Option<String>>,
-) -> Result<BenchTopic, Failure> {
+) -> Result<BenchTopic, CommandFailure> {
     if let Some(name) = &target.topic {
         wire::topic_name::validate(name)?;
         return Ok(BenchTopic {
@@ -97,7 +97,7 @@ async fn prepare(
     Ok(topic)
 }
 
-async fn delete_topic(context: &Context, client: &Client, name: &str) {
+async fn delete_topic(context: &CommandContext, client: &Client, name: &str) {
     let request = pb::DeleteTopicRequest { name: name.to_owned(), dry_run: false };
     match client.admin().delete_topic(context.log_request("Admin/DeleteTopic", request)).await {
         Ok(_) => {}

@@ -9,10 +9,10 @@ use futures::future::join_all;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
-use super::args::{BenchProducerArgs, Scenario};
-use super::measure::{MeasurementWindow, ProgressMeter, RecordStats};
+use super::args::{ProducerTuningArgs, WorkloadPreset};
+use super::measure::{BenchRecordStats, LiveThroughputDisplay, MeasurementWindow};
 use crate::context::millis;
-use crate::exit::Failure;
+use crate::exit::CommandFailure;
 
 /// Maximum number of pending acknowledgements per channel; sending blocks at the limit. This is more than the
 /// number of small records that fit in the SDK's buffer.
@@ -23,12 +23,12 @@ const TIMER_SLACK: Duration = Duration::from_millis(2);
 const KEY_COUNT: usize = 64;
 /// Record sizes of the realistic scenario: mostly small, some large.
 const MIXED_SIZES: [usize; 8] = [120, 250, 250, 400, 700, 1_024, 2_048, 16_384];
-/// Length of the `LatencyStamp` at the start of each value in an end-to-end run.
+/// Length of the `SendTimeStamper` at the start of each value in an end-to-end run.
 const STAMP_BYTES: usize = 16;
 
 /// The workload of one producer.
 #[derive(Debug, Clone)]
-pub(super) struct Workload {
+pub(super) struct ProducerWorkload {
     topic: Arc<str>,
     /// Number of partitions, which are filled round-robin, one batch at a time. `None` partitions by key.
     partitions: Option<u32>,
@@ -39,17 +39,17 @@ pub(super) struct Workload {
     send_interval: Option<Duration>,
     /// Incompressible random bytes from which values are sliced.
     random_bytes: Bytes,
-    stamp: Option<LatencyStamp>,
+    stamp: Option<SendTimeStamper>,
 }
 
 /// Encodes the scheduled send time and a run ID at the start of each value in an end-to-end run.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct LatencyStamp {
+pub(super) struct SendTimeStamper {
     started_at: Instant,
     nonce: u64,
 }
 
-impl LatencyStamp {
+impl SendTimeStamper {
     /// Creates a stamp for a run that starts now.
     pub(super) fn now() -> Self {
         Self { started_at: Instant::now(), nonce: u64::from(std::process::id()) }
@@ -74,17 +74,17 @@ impl LatencyStamp {
     }
 }
 
-impl Workload {
+impl ProducerWorkload {
     /// Creates the workload for one of the `args.producers` producers, which share `rate` equally.
     pub(super) fn new(
         topic: &str,
         partitions: u32,
-        args: &BenchProducerArgs,
+        args: &ProducerTuningArgs,
         rate: u32,
-    ) -> Result<Self, Failure> {
+    ) -> Result<Self, CommandFailure> {
         let size = usize::try_from(args.record_size).unwrap_or(usize::MAX);
         if size > wire::limits::MESSAGE_BYTES_MAX {
-            return Err(Failure::usage(
+            return Err(CommandFailure::usage(
                 format!("record size of {size} bytes exceeds the maximum request size"),
                 format!("--record-size must be at most {} bytes", wire::limits::MESSAGE_BYTES_MAX),
             ));
@@ -103,15 +103,15 @@ impl Workload {
     }
 
     /// Applies a predefined scenario.
-    pub(super) fn with_scenario(mut self, with_scenario: Scenario, producers: u32) -> Self {
+    pub(super) fn with_scenario(mut self, with_scenario: WorkloadPreset, producers: u32) -> Self {
         let interval_for = |rate: f64| Some(Duration::from_secs_f64(f64::from(producers) / rate));
         match with_scenario {
-            Scenario::Size => {}
-            Scenario::Time => {
+            WorkloadPreset::Size => {}
+            WorkloadPreset::Time => {
                 self.sizes = vec![256];
                 self.send_interval = interval_for(10.0);
             }
-            Scenario::Realistic => {
+            WorkloadPreset::Realistic => {
                 self.partitions = None;
                 self.sizes = MIXED_SIZES.to_vec();
                 self.send_interval = interval_for(2_000.0);
@@ -121,7 +121,7 @@ impl Workload {
     }
 
     /// Prefixes every value with `stamp`.
-    pub(super) fn with_stamp(self, stamp: LatencyStamp) -> Self {
+    pub(super) fn with_stamp(self, stamp: SendTimeStamper) -> Self {
         Self { stamp: Some(stamp), ..self }
     }
 
@@ -170,7 +170,7 @@ fn random_bytes(len: usize) -> Bytes {
 }
 
 /// Builds the SDK producer configuration from the command-line arguments.
-pub(super) fn producer_config(args: &BenchProducerArgs) -> ProducerConfig {
+pub(super) fn producer_config(args: &ProducerTuningArgs) -> ProducerConfig {
     let bytes = |size: u64| u32::try_from(size).unwrap_or(u32::MAX);
     let defaults = ProducerConfig::default();
     ProducerConfig {
@@ -185,7 +185,7 @@ pub(super) fn producer_config(args: &BenchProducerArgs) -> ProducerConfig {
     }
 }
 
-fn acks(args: &BenchProducerArgs) -> Acks {
+fn acks(args: &ProducerTuningArgs) -> Acks {
     match args.acks.as_str() {
         "none" | "0" => Acks::None,
         "leader" | "1" => Acks::Leader,
@@ -204,10 +204,10 @@ pub(super) enum StopCondition {
 
 /// Parameters for one run of a workload.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct RunParams<'a> {
+pub(super) struct WorkloadRunParams<'a> {
     pub(super) window: MeasurementWindow,
     pub(super) until: StopCondition,
-    pub(super) meter: &'a ProgressMeter,
+    pub(super) meter: &'a LiveThroughputDisplay,
 }
 
 /// A record in flight: its scheduled send time, its size and its pending acknowledgement.
@@ -219,9 +219,9 @@ type InFlightRecord = (Instant, usize, Delivery);
 /// Fails if the SDK rejects a record.
 pub(super) async fn send(
     producer: &Producer,
-    load: &Workload,
-    run: RunParams<'_>,
-) -> Result<RecordStats, Failure> {
+    load: &ProducerWorkload,
+    run: WorkloadRunParams<'_>,
+) -> Result<BenchRecordStats, CommandFailure> {
     let (senders, receivers): (Vec<_>, Vec<_>) =
         (0..load.channel_count()).map(|_| mpsc::channel(ACK_CHANNEL_CAPACITY)).unzip();
     let receipts = join_all(receivers.into_iter().map(|receiver| collect_acks(receiver, run)));
@@ -233,15 +233,15 @@ pub(super) async fn send(
     };
     let (sent, channel_stats) = tokio::join!(sending, receipts);
     sent?;
-    Ok(channel_stats.iter().fold(RecordStats::default(), RecordStats::merge))
+    Ok(channel_stats.iter().fold(BenchRecordStats::default(), BenchRecordStats::merge))
 }
 
 async fn send_all(
     producer: &Producer,
-    load: &Workload,
-    run: RunParams<'_>,
+    load: &ProducerWorkload,
+    run: WorkloadRunParams<'_>,
     senders: Vec<mpsc::Sender<InFlightRecord>>,
-) -> Result<(), Failure> {
+) -> Result<(), CommandFailure> {
     let started_at = Instant::now();
     let (mut sequence, mut channel, mut channel_bytes, mut total) = (0_u64, 0, 0, 0);
     loop {
@@ -258,7 +258,7 @@ async fn send_all(
         }
         let record = load.record(channel, sequence, due);
         let bytes = record.value.as_ref().map_or(0, Bytes::len);
-        let delivery = producer.send(record).await.map_err(|error| Failure::Api(error.into_api()))?;
+        let delivery = producer.send(record).await.map_err(|error| CommandFailure::Api(error.into_api()))?;
         // The channel is closed only if its receiver panicked, in which case there is nothing to report to.
         let _ = senders[channel].send((due, bytes, delivery)).await;
         sequence += 1;
@@ -280,9 +280,12 @@ async fn wait_until(due: Instant) -> Instant {
 }
 
 /// Collects the acknowledgements of one channel.
-async fn collect_acks(mut channel: mpsc::Receiver<InFlightRecord>, run: RunParams<'_>) -> RecordStats {
-    let RunParams { window, meter, .. } = run;
-    let mut stats = RecordStats::default();
+async fn collect_acks(
+    mut channel: mpsc::Receiver<InFlightRecord>,
+    run: WorkloadRunParams<'_>,
+) -> BenchRecordStats {
+    let WorkloadRunParams { window, meter, .. } = run;
+    let mut stats = BenchRecordStats::default();
     while let Some((due, bytes, delivery)) = channel.recv().await {
         match delivery.await {
             Ok(_) => {
@@ -307,8 +310,8 @@ async fn collect_acks(mut channel: mpsc::Receiver<InFlightRecord>, run: RunParam
 mod tests {
     use super::*;
 
-    fn load(size: u64, scenario: Option<Scenario>) -> Workload {
-        let args = BenchProducerArgs {
+    fn load(size: u64, scenario: Option<WorkloadPreset>) -> ProducerWorkload {
+        let args = ProducerTuningArgs {
             record_size: size,
             batch_size: 4_096,
             linger: Duration::from_millis(5),
@@ -317,15 +320,15 @@ mod tests {
             compression: wire::record::Compression::None,
             producers: 2,
         };
-        let load =
-            Workload::new("t", 3, &args, 1_000).unwrap_or_else(|_| panic!("the workload should be valid"));
+        let load = ProducerWorkload::new("t", 3, &args, 1_000)
+            .unwrap_or_else(|_| panic!("the workload should be valid"));
         scenario.map_or(load.clone(), |scenario| load.with_scenario(scenario, 2))
     }
 
     #[test]
     fn two_producers_share_the_rate() {
         assert_eq!(load(10, None).send_interval, Some(Duration::from_millis(2)));
-        assert_eq!(load(10, Some(Scenario::Time)).send_interval, Some(Duration::from_millis(200)));
+        assert_eq!(load(10, Some(WorkloadPreset::Time)).send_interval, Some(Duration::from_millis(200)));
     }
 
     #[test]
@@ -337,18 +340,18 @@ mod tests {
                 Some(100_000)
             );
         }
-        let (stamp, due) = (LatencyStamp::now(), Instant::now());
+        let (stamp, due) = (SendTimeStamper::now(), Instant::now());
         let stamped = load.with_stamp(stamp).record(2, 7, due);
         let value = stamped.value.unwrap_or_default();
         assert_eq!((value.len(), stamp.decode(&value)), (100_000, Some(due)));
-        assert_eq!(LatencyStamp { nonce: 0, ..stamp }.decode(&value), None);
+        assert_eq!(SendTimeStamper { nonce: 0, ..stamp }.decode(&value), None);
         assert_eq!(stamp.decode(&value[..15]), None);
         assert_eq!(stamped.partition, Some(2));
     }
 
     #[test]
     fn realistic_records_have_keys_and_mixed_sizes() {
-        let load = load(10, Some(Scenario::Realistic));
+        let load = load(10, Some(WorkloadPreset::Realistic));
         let sizes: std::collections::BTreeSet<_> = (0..64)
             .map(|sequence| load.record(5, sequence, Instant::now()).value.map(|value| value.len()))
             .collect();

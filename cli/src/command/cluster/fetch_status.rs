@@ -4,13 +4,15 @@ use std::time::Duration;
 
 use wire::pb;
 
-use crate::context::Context;
-use crate::exit::Failure;
+use crate::context::CommandContext;
+use crate::exit::CommandFailure;
 
 /// Interval between status requests while waiting for the cluster to become healthy.
 pub(super) const HEALTH_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-pub(crate) async fn fetch_cluster_status(context: &Context) -> Result<pb::ClusterStatusResponse, Failure> {
+pub(crate) async fn fetch_cluster_status(
+    context: &CommandContext,
+) -> Result<pb::ClusterStatusResponse, CommandFailure> {
     let admin = context.client()?.admin();
     Ok(admin.cluster_status(context.log_request("Admin/ClusterStatus", pb::ClusterStatusRequest {})).await?)
 }

@@ -6,10 +6,10 @@ use wire::pb;
 use super::fetch_status::{HEALTH_POLL_INTERVAL, fetch_cluster_status};
 use crate::command::partition::loss_not_accepted;
 use crate::command::view::{format_brokers, format_ids};
-use crate::context::Context;
+use crate::context::CommandContext;
 use crate::convert::pluralize;
-use crate::exit::Failure;
-use crate::output::{View, kind};
+use crate::exit::CommandFailure;
+use crate::output::{CommandOutput, kind};
 use crate::terminal;
 
 kind! {
@@ -26,12 +26,12 @@ kind! {
 }
 
 pub(super) async fn run(
-    context: &Context,
+    context: &CommandContext,
     accepts_loss: bool,
     gone: Vec<u32>,
     yes: bool,
     dry_run: bool,
-) -> Result<(), Failure> {
+) -> Result<(), CommandFailure> {
     context.out.exit_if_field_help(&RECOVERIES)?;
     if dry_run {
         let request = pb::RecoverClusterRequest { dry_run, ..Default::default() };
@@ -45,14 +45,19 @@ pub(super) async fn run(
 }
 
 async fn request_recovery(
-    context: &Context,
+    context: &CommandContext,
     request: pb::RecoverClusterRequest,
-) -> Result<pb::RecoverClusterResponse, Failure> {
+) -> Result<pb::RecoverClusterResponse, CommandFailure> {
     let admin = context.client()?.admin();
     Ok(admin.recover_cluster(context.log_request("Admin/RecoverCluster", request)).await?)
 }
 
-async fn recover(context: &Context, accepts_loss: bool, gone: Vec<u32>, yes: bool) -> Result<(), Failure> {
+async fn recover(
+    context: &CommandContext,
+    accepts_loss: bool,
+    gone: Vec<u32>,
+    yes: bool,
+) -> Result<(), CommandFailure> {
     let mut request = pb::RecoverClusterRequest { gone, accepts_loss, dry_run: false };
     if accepts_loss && request.gone.is_empty() {
         let dry_run = pb::RecoverClusterRequest { dry_run: true, ..Default::default() };
@@ -75,7 +80,7 @@ async fn recover(context: &Context, accepts_loss: bool, gone: Vec<u32>, yes: boo
 }
 
 /// Waits until the metadata group has a leader again. The survivor has to restart first.
-async fn wait_for_controller(context: &Context) {
+async fn wait_for_controller(context: &CommandContext) {
     let deadline = Instant::now() + context.timeout();
     while Instant::now() < deadline {
         let status = tokio::time::timeout_at(deadline, fetch_cluster_status(context)).await;
@@ -91,10 +96,10 @@ async fn wait_for_controller(context: &Context) {
 }
 
 fn show_recovery(
-    context: &Context,
+    context: &CommandContext,
     recovery: &pb::RecoverClusterResponse,
     dry_run: bool,
-) -> Result<(), Failure> {
+) -> Result<(), CommandFailure> {
     let missing = match recovery.missing.as_str() {
         "nothing" => "no acknowledged changes".to_owned(),
         "entries" => format!("{} or more", pluralize(recovery.missing_entries, "change")),
@@ -114,5 +119,5 @@ fn show_recovery(
         true => format!("next: altair-cli cluster recover --unsafe --gone {}", format_ids(&recovery.gone)),
         false => "next: altair-cli partition recover --all --dry-run".to_owned(),
     };
-    context.out.show(View::single(&RECOVERIES, row(recovery, dry_run)).detail(text).note(next))
+    context.out.show(CommandOutput::single(&RECOVERIES, row(recovery, dry_run)).detail(text).note(next))
 }

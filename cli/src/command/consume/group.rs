@@ -17,17 +17,21 @@ use wire::{pb, topic_name};
 use super::plan::{self, POLL_TIMEOUT, UnavailablePartitions};
 use super::printer::RecordPrinter;
 use crate::args::ConsumeArgs;
-use crate::context::Context;
+use crate::context::CommandContext;
 use crate::convert::pluralize;
-use crate::exit::{ERROR, Failure};
+use crate::exit::{CommandFailure, ERROR};
 use crate::hints::shell_quote;
-use crate::interrupt::Interrupts;
+use crate::interrupt::TerminationSignals;
 use crate::terminal;
 
 /// Time allowed for the group to reassign a dead member's partitions after its session expires.
 const REBALANCE_GRACE_PERIOD: Duration = Duration::from_secs(5);
 
-pub(super) async fn run(context: &Context, args: &ConsumeArgs, group: &str) -> Result<(), Failure> {
+pub(super) async fn run(
+    context: &CommandContext,
+    args: &ConsumeArgs,
+    group: &str,
+) -> Result<(), CommandFailure> {
     let client = context.streaming_client()?;
     // An invalid topic name is rejected below, when subscribing.
     let is_valid_name = topic_name::validate(&args.topic).is_ok();
@@ -36,7 +40,7 @@ pub(super) async fn run(context: &Context, args: &ConsumeArgs, group: &str) -> R
     {
         let message = format!("topic {:?} does not exist", args.topic);
         if !args.follow {
-            return Err(Failure::new(ErrorCode::UnknownTopic, message));
+            return Err(CommandFailure::new(ErrorCode::UnknownTopic, message));
         }
         terminal::note(&format!("{message} yet: waiting for it to be created"));
     }
@@ -47,7 +51,7 @@ pub(super) async fn run(context: &Context, args: &ConsumeArgs, group: &str) -> R
     };
     let mut member = client.group_consumer(GroupConfig { consumer, ..GroupConfig::new(group) })?;
     // From here on the member may have joined the group, so it must leave cleanly on an interrupt.
-    let mut interrupts = Interrupts::listen()?;
+    let mut interrupts = TerminationSignals::listen()?;
     member.subscribe([&args.topic])?;
     member.on_notice(|notice| terminal::note(&notice.to_string()));
     let stop = CancellationToken::new();
@@ -57,25 +61,25 @@ pub(super) async fn run(context: &Context, args: &ConsumeArgs, group: &str) -> R
         let outcome = tokio::select! {
             outcome = reader.read(args, &mut member, &mut printer) => outcome,
             () = stop.cancelled() => Ok(()),
-            () = terminal::stdout_closed() => Err(Failure::BrokenPipe),
+            () = terminal::stdout_closed() => Err(CommandFailure::BrokenPipe),
         };
         leave(context, member, &mut printer, outcome).await
     };
-    interrupts.run_interruptible(&stop, "", work).await.unwrap_or(Err(Failure::Reported(ERROR)))
+    interrupts.run_interruptible(&stop, "", work).await.unwrap_or(Err(CommandFailure::Reported(ERROR)))
 }
 
 /// Leaves the group. Offsets are committed only if all records were written to standard output.
 async fn leave(
-    context: &Context,
+    context: &CommandContext,
     member: GroupConsumer,
     printer: &mut RecordPrinter,
-    outcome: Result<(), Failure>,
-) -> Result<(), Failure> {
+    outcome: Result<(), CommandFailure>,
+) -> Result<(), CommandFailure> {
     let written = printer.finish(context).await;
     let all_printed = match (&written, &outcome) {
-        (Ok(flushed), Ok(()) | Err(Failure::Reported(_))) => *flushed,
-        (Ok(flushed), Err(Failure::Api(error))) => *flushed && error.code != ErrorCode::LocalIo,
-        (Err(_), _) | (_, Err(Failure::BrokenPipe)) => false,
+        (Ok(flushed), Ok(()) | Err(CommandFailure::Reported(_))) => *flushed,
+        (Ok(flushed), Err(CommandFailure::Api(error))) => *flushed && error.code != ErrorCode::LocalIo,
+        (Err(_), _) | (_, Err(CommandFailure::BrokenPipe)) => false,
     };
     let left = if all_printed { member.close().await } else { member.abandon().await };
     outcome?;
@@ -84,12 +88,12 @@ async fn leave(
 }
 
 /// Maps `--from` to the offset reset policy for partitions without a committed offset.
-fn offset_reset_policy(from: Option<Range>, group: &str) -> Result<OffsetReset, Failure> {
+fn offset_reset_policy(from: Option<Range>, group: &str) -> Result<OffsetReset, CommandFailure> {
     match from {
         None => Ok(OffsetReset::Earliest),
         Some(Range { from: Some(LogPosition::Earliest), to: None }) => Ok(OffsetReset::Earliest),
         Some(Range { from: Some(LogPosition::Latest), to: None }) => Ok(OffsetReset::Latest),
-        Some(_) => Err(Failure::usage(
+        Some(_) => Err(CommandFailure::usage(
             "with --group, reading starts at the committed offsets; --from applies only to partitions \
                  that have none",
             format!(
@@ -103,10 +107,10 @@ fn offset_reset_policy(from: Option<Range>, group: &str) -> Result<OffsetReset, 
 
 /// Reads the assigned partitions up to their end offsets, and times out if no progress is made.
 struct GroupReader<'a> {
-    context: &'a Context,
+    context: &'a CommandContext,
     client: Client,
     group: &'a str,
-    end_offsets: EndOffsets,
+    end_offsets: EndOffsetsAtAssignment,
     /// The last time that a position advanced or a new partition was assigned.
     last_progress: Instant,
     /// The sum of the member's positions at the last check, used to detect progress.
@@ -115,8 +119,8 @@ struct GroupReader<'a> {
 }
 
 impl<'a> GroupReader<'a> {
-    fn new(context: &'a Context, client: Client, group: &'a str) -> Self {
-        let (end_offsets, last_progress) = (EndOffsets::default(), Instant::now());
+    fn new(context: &'a CommandContext, client: Client, group: &'a str) -> Self {
+        let (end_offsets, last_progress) = (EndOffsetsAtAssignment::default(), Instant::now());
         Self {
             context,
             client,
@@ -133,7 +137,7 @@ impl<'a> GroupReader<'a> {
         args: &ConsumeArgs,
         member: &mut GroupConsumer,
         printer: &mut RecordPrinter,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), CommandFailure> {
         while args.count != Some(printer.printed) {
             let records = poll_records(args, member).await?;
             printer.load_partition_counts(&records).await;
@@ -207,19 +211,19 @@ async fn poll_records(
 
 /// The end offset of each partition at the time it was assigned.
 #[derive(Default)]
-struct EndOffsets {
+struct EndOffsetsAtAssignment {
     known: BTreeMap<TopicPartition, u64>,
     /// Partitions without a leader, which are not waited for.
     missing: UnavailablePartitions,
 }
 
-impl EndOffsets {
+impl EndOffsetsAtAssignment {
     /// Fetches the end offsets of newly assigned partitions. Returns true if there were any.
     async fn fetch_new(
         &mut self,
         lookup: (&Client, Duration),
         member: &GroupConsumer,
-    ) -> Result<bool, Failure> {
+    ) -> Result<bool, CommandFailure> {
         let is_new = |partition: &TopicPartition| {
             !self.known.contains_key(partition) && !self.missing.contains_key(partition)
         };
@@ -251,7 +255,7 @@ impl EndOffsets {
     }
 }
 
-fn timeout_error(waited: Duration, member: &GroupConsumer, group: &str) -> Failure {
+fn timeout_error(waited: Duration, member: &GroupConsumer, group: &str) -> CommandFailure {
     let message = format!("no records received for {}", humantime::format_duration(waited));
     let reason = match (member.member(), member.assignment().len()) {
         (None, _) => "this consumer has not joined the group yet".to_owned(),
@@ -261,7 +265,7 @@ fn timeout_error(waited: Duration, member: &GroupConsumer, group: &str) -> Failu
             pluralize(count as u64, "partition")
         ),
     };
-    Failure::Api(ApiError::new(ErrorCode::Timeout, message).reason(reason).hint(format!(
+    CommandFailure::Api(ApiError::new(ErrorCode::Timeout, message).reason(reason).hint(format!(
         "use --follow to wait indefinitely; to see the partition assignment: altair-cli group describe \
              {}",
         shell_quote(group).unwrap_or_default()

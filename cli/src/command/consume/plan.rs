@@ -14,7 +14,7 @@ use wire::place::{LogPosition, Range};
 use crate::args::ConsumeArgs;
 use crate::cluster_time;
 use crate::convert::pluralize;
-use crate::exit::{Failure, UNAVAILABLE, exit_code};
+use crate::exit::{CommandFailure, UNAVAILABLE, exit_code};
 use crate::output::join_truncated;
 
 /// Maximum time that one poll waits for records.
@@ -29,12 +29,12 @@ const CONCURRENT_SEARCHES: usize = 16;
 
 /// The offsets of a partition that remain to be read. `end` is exclusive.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct OffsetRange {
+pub(super) struct RemainingOffsetRange {
     pub(super) next: u64,
     pub(super) end: u64,
 }
 
-impl OffsetRange {
+impl RemainingOffsetRange {
     pub(super) fn is_exhausted(&self) -> bool {
         self.next >= self.end
     }
@@ -46,7 +46,7 @@ pub(super) type UnavailablePartitions = BTreeMap<TopicPartition, ApiError>;
 /// The offset ranges that `consume` reads, and the partitions whose range could not be resolved.
 #[derive(Debug, Default)]
 pub(super) struct ReadPlan {
-    pub(super) ranges: BTreeMap<u32, OffsetRange>,
+    pub(super) ranges: BTreeMap<u32, RemainingOffsetRange>,
     pub(super) missing: UnavailablePartitions,
 }
 
@@ -56,7 +56,10 @@ impl ReadPlan {
     ///
     /// # Errors
     /// Fails if the topic or a partition does not exist, or if a position is invalid.
-    pub(super) async fn resolve(lookup: (&Client, Duration), args: &ConsumeArgs) -> Result<Self, Failure> {
+    pub(super) async fn resolve(
+        lookup: (&Client, Duration),
+        args: &ConsumeArgs,
+    ) -> Result<Self, CommandFailure> {
         let partitions = selected_partitions(lookup.0, args).await?;
         let range = args.from.unwrap_or(Range { from: None, to: None });
         let (from, to) = (
@@ -69,7 +72,7 @@ impl ReadPlan {
         for (topic_partition, begin) in begin {
             let offset_range = end.get(&topic_partition).map_or_else(
                 || Err(no_leader(&topic_partition)),
-                |end| Ok(OffsetRange { next: begin.clone()?, end: end.clone()? }),
+                |end| Ok(RemainingOffsetRange { next: begin.clone()?, end: end.clone()? }),
             );
             match offset_range {
                 Ok(offset_range) => drop(plan.ranges.insert(topic_partition.partition.0, offset_range)),
@@ -87,7 +90,7 @@ impl ReadPlan {
 pub(super) async fn selected_partitions(
     client: &Client,
     args: &ConsumeArgs,
-) -> Result<Vec<TopicPartition>, Failure> {
+) -> Result<Vec<TopicPartition>, CommandFailure> {
     let count = client.partitions(&args.topic).await?;
     let selected: Vec<u32> =
         if args.partition.is_empty() { (0..count).collect() } else { args.partition.clone() };
@@ -96,7 +99,7 @@ pub(super) async fn selected_partitions(
             "topic {:?} has no partition {missing}: its partition count is {count}, numbered from 0",
             args.topic
         );
-        return Err(Failure::new(ErrorCode::UnknownPartition, message));
+        return Err(CommandFailure::new(ErrorCode::UnknownPartition, message));
     }
     let topic_partition =
         |partition| TopicPartition { topic: args.topic.clone(), partition: PartitionIndex(partition) };
@@ -104,7 +107,7 @@ pub(super) async fn selected_partitions(
 }
 
 /// Returns an error that lists the partitions that could not be read, or `Ok` if there are none.
-pub(super) fn check_all_read(missing: &UnavailablePartitions) -> Result<(), Failure> {
+pub(super) fn check_all_read(missing: &UnavailablePartitions) -> Result<(), CommandFailure> {
     let Some((first, error)) = missing.first_key_value() else { return Ok(()) };
     // An unreachable leader can cause many different errors. Always report one that marks the failure as
     // worth retrying.
@@ -115,7 +118,7 @@ pub(super) fn check_all_read(missing: &UnavailablePartitions) -> Result<(), Fail
         pluralize(missing.len() as u64, "partition"),
         format_unavailable(missing)
     );
-    Err(Failure::Api(
+    Err(CommandFailure::Api(
         ApiError::new(code, message)
             .reason(format!("{error:#}; all other partitions were read to the end"))
             .hint(format!("to see their replicas: altair-cli topic describe {}", first.topic)),
@@ -128,7 +131,7 @@ pub(super) fn format_unavailable(missing: &UnavailablePartitions) -> String {
 }
 
 /// The offset of each partition, or the error that prevented its lookup.
-pub(super) type PartitionOffsets = BTreeMap<TopicPartition, Result<u64, ApiError>>;
+pub(super) type OffsetLookupResults = BTreeMap<TopicPartition, Result<u64, ApiError>>;
 
 /// Resolves `position` to an offset in each partition.
 ///
@@ -138,7 +141,7 @@ pub(super) async fn resolve_offsets(
     lookup: (&Client, Duration),
     partitions: &[TopicPartition],
     position: Position,
-) -> Result<PartitionOffsets, Failure> {
+) -> Result<OffsetLookupResults, CommandFailure> {
     let (client, timeout) = lookup;
     let consumer = client.consumer(ConsumerConfig::default())?;
     let found = consumer.find_offsets(partitions, position, timeout).await;
@@ -153,12 +156,15 @@ pub(super) async fn resolve_offsets(
 /// The current start and end offsets of the selected partitions.
 struct PartitionBounds<'a> {
     lookup: (&'a Client, Duration),
-    begin: PartitionOffsets,
-    end: PartitionOffsets,
+    begin: OffsetLookupResults,
+    end: OffsetLookupResults,
 }
 
 impl<'a> PartitionBounds<'a> {
-    async fn fetch(lookup: (&'a Client, Duration), partitions: &[TopicPartition]) -> Result<Self, Failure> {
+    async fn fetch(
+        lookup: (&'a Client, Duration),
+        partitions: &[TopicPartition],
+    ) -> Result<Self, CommandFailure> {
         let (begin, end) = tokio::try_join!(
             resolve_offsets(lookup, partitions, Position::Earliest),
             resolve_offsets(lookup, partitions, Position::Latest)
@@ -167,7 +173,7 @@ impl<'a> PartitionBounds<'a> {
     }
 
     /// Resolves a command-line position to an offset in each partition.
-    async fn resolve(&self, position: LogPosition) -> Result<PartitionOffsets, Failure> {
+    async fn resolve(&self, position: LogPosition) -> Result<OffsetLookupResults, CommandFailure> {
         let at_time = match position {
             LogPosition::Earliest => return Ok(self.begin.clone()),
             LogPosition::Latest => return Ok(self.end.clone()),
@@ -183,7 +189,7 @@ impl<'a> PartitionBounds<'a> {
     }
 
     /// Finds the offset at which the last `count` records of each partition start.
-    async fn before_end(&self, count: u64) -> Result<PartitionOffsets, Failure> {
+    async fn before_end(&self, count: u64) -> Result<OffsetLookupResults, CommandFailure> {
         let ends = self.map(|_, end| Ok(end))?;
         let search = |(topic_partition, end): (TopicPartition, Result<u64, ApiError>)| async move {
             let (Some(Ok(begin)), Ok(last)) = (self.begin.get(&topic_partition), &end) else {
@@ -192,13 +198,16 @@ impl<'a> PartitionBounds<'a> {
             match find_last_records(self.lookup, &topic_partition, *begin..*last, count).await {
                 Ok(offset) => Ok((topic_partition, Ok(offset))),
                 Err(error) if error.retriable() => Ok((topic_partition, Err(error))),
-                Err(error) => Err(Failure::Api(error)),
+                Err(error) => Err(CommandFailure::Api(error)),
             }
         };
         stream::iter(ends).map(search).buffer_unordered(CONCURRENT_SEARCHES).try_collect().await
     }
 
-    fn map(&self, offset: impl Fn(u64, u64) -> Result<u64, Failure>) -> Result<PartitionOffsets, Failure> {
+    fn map(
+        &self,
+        offset: impl Fn(u64, u64) -> Result<u64, CommandFailure>,
+    ) -> Result<OffsetLookupResults, CommandFailure> {
         let resolve_one = |(topic_partition, begin): (&TopicPartition, &Result<u64, ApiError>)| {
             let found = match (begin, self.end.get(topic_partition)) {
                 (Ok(begin), Some(Ok(end))) => Ok(offset(*begin, *end)?),
@@ -263,12 +272,12 @@ fn no_leader(topic_partition: &TopicPartition) -> ApiError {
 
 /// Clamps `offset` to the partition's range when several partitions are read. With a single partition, an
 /// out-of-range offset is an error.
-fn clamp_offset(offset: u64, begin: u64, end: u64, partition_count: usize) -> Result<u64, Failure> {
+fn clamp_offset(offset: u64, begin: u64, end: u64, partition_count: usize) -> Result<u64, CommandFailure> {
     if partition_count > 1 || (begin..=end).contains(&offset) {
         return Ok(offset.clamp(begin, end.max(begin)));
     }
     let message = format!("offset {offset} is out of range: the partition has offsets {begin} to {end}");
-    Err(Failure::Api(ApiError::new(ErrorCode::OffsetOutOfRange, message).hint(format!(
+    Err(CommandFailure::Api(ApiError::new(ErrorCode::OffsetOutOfRange, message).hint(format!(
         "use --from {begin}..{end}; records after an open transaction become visible when it ends"
     ))))
 }
@@ -292,7 +301,7 @@ mod tests {
         let partition = |n| TopicPartition { topic: "t".into(), partition: PartitionIndex(n) };
         assert!(check_all_read(&UnavailablePartitions::new()).is_ok());
         let unavailable = |n| (partition(n), ApiError::new(ErrorCode::OutcomeUnknown, "no response"));
-        let Err(Failure::Api(error)) = check_all_read(&(0..10).map(unavailable).collect()) else {
+        let Err(CommandFailure::Api(error)) = check_all_read(&(0..10).map(unavailable).collect()) else {
             panic!("expected an API error")
         };
         assert_eq!(exit_code(error.code), UNAVAILABLE);

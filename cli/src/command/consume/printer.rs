@@ -14,7 +14,7 @@ use tokio::task::JoinHandle;
 
 use super::super::record::{format_bytes, record_json};
 use crate::args::ConsumeArgs;
-use crate::context::Context;
+use crate::context::CommandContext;
 use crate::convert::{pluralize, time_text};
 use crate::output::OutputFormat;
 use crate::sanitize;
@@ -41,7 +41,7 @@ pub(super) struct RecordPrinter {
 
 impl RecordPrinter {
     /// Creates a printer. `client` should be the consuming client, which already has the topic metadata.
-    pub(super) fn new(context: &Context, args: &ConsumeArgs, client: Client) -> Self {
+    pub(super) fn new(context: &CommandContext, args: &ConsumeArgs, client: Client) -> Self {
         Self {
             format: context.chosen_format().unwrap_or(OutputFormat::Value),
             delimiter: args.delimiter.clone(),
@@ -149,7 +149,7 @@ impl RecordPrinter {
     ///
     /// # Errors
     /// See [`flush`](Self::flush).
-    pub(super) async fn finish(&mut self, context: &Context) -> io::Result<bool> {
+    pub(super) async fn finish(&mut self, context: &CommandContext) -> io::Result<bool> {
         let Ok(written) = tokio::time::timeout(FINAL_FLUSH_TIMEOUT, self.flush()).await else {
             return Ok(false);
         };

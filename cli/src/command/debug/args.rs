@@ -5,9 +5,9 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand};
 
 #[derive(Debug, Subcommand)]
-pub(crate) enum Debug {
+pub(crate) enum DebugCommand {
     /// Collect cluster diagnostics into one archive for support, without secrets
-    Bundle(Bundle),
+    Bundle(DebugBundleArgs),
 }
 
 #[derive(Debug, Args)]
@@ -21,7 +21,7 @@ pub(crate) enum Debug {
      from an unreachable broker; everything else is still included.\n\nExamples:\n  altair-cli debug \
      bundle\n  altair-cli --timeout 1m debug bundle --out case-4711.tar.gz"
 )]
-pub(crate) struct Bundle {
+pub(crate) struct DebugBundleArgs {
     /// Path of the archive to create; the file must not exist [default: altair-bundle-<time>.tar.gz]
     #[arg(long, value_name = "FILE")]
     pub(super) out: Option<PathBuf>,

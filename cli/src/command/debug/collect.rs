@@ -3,7 +3,7 @@
 use std::fmt::Write as _;
 use std::future::Future;
 
-use diagnostics::{Subject, SubjectKind};
+use diagnostics::{DiagnosisSubject, SubjectKind};
 use futures::future::join_all;
 use serde_json::{Map, Value, json};
 use wire::error_code::ErrorCode;
@@ -11,8 +11,8 @@ use wire::pb;
 
 use super::archive::ArchiveEntry;
 use crate::command::{broker, cluster, explain, group, partition, sub, topic, upgrade};
-use crate::context::Context;
-use crate::exit::{DENIED, Failure};
+use crate::context::CommandContext;
+use crate::exit::{CommandFailure, DENIED};
 use crate::output::Row;
 
 /// The files collected for a bundle, and descriptions of the data that could not be collected.
@@ -26,7 +26,7 @@ pub(super) struct BundleContents {
 ///
 /// # Errors
 /// Fails if no broker responds or the caller is not authorized.
-pub(super) async fn collect_all(context: &Context) -> Result<BundleContents, Failure> {
+pub(super) async fn collect_all(context: &CommandContext) -> Result<BundleContents, CommandFailure> {
     let admin = context.client()?.admin();
     let brokers = admin
         .list_brokers(context.log_request("Admin/ListBrokers", pb::ListBrokersRequest {}))
@@ -47,9 +47,10 @@ pub(super) async fn collect_all(context: &Context) -> Result<BundleContents, Fai
     }
     contents
         .add("facts.json", async {
-            let cluster_subject = Subject { kind: SubjectKind::Cluster, name: String::new() };
+            let cluster_subject = DiagnosisSubject { kind: SubjectKind::Cluster, name: String::new() };
             let (_, facts) = explain::request_diagnosis(context, &cluster_subject, true).await?;
-            serde_json::from_str(&facts).map_err(|error| Failure::new(ErrorCode::Internal, error.to_string()))
+            serde_json::from_str(&facts)
+                .map_err(|error| CommandFailure::new(ErrorCode::Internal, error.to_string()))
         })
         .await;
     contents
@@ -65,7 +66,7 @@ pub(super) async fn collect_all(context: &Context) -> Result<BundleContents, Fai
     Ok(contents)
 }
 
-async fn inspect(context: &Context, id: u32) -> Result<pb::InspectBrokerResponse, Failure> {
+async fn inspect(context: &CommandContext, id: u32) -> Result<pb::InspectBrokerResponse, CommandFailure> {
     let request = context.log_request("Admin/InspectBroker", pb::InspectBrokerRequest { id });
     Ok(context.client()?.admin().inspect_broker(request).await?)
 }
@@ -75,7 +76,7 @@ fn rows_to_json(rows: impl IntoIterator<Item = Row>) -> Value {
 }
 
 impl BundleContents {
-    async fn add(&mut self, name: &str, fetch: impl Future<Output = Result<Value, Failure>>) {
+    async fn add(&mut self, name: &str, fetch: impl Future<Output = Result<Value, CommandFailure>>) {
         match fetch.await {
             Ok(value) => self.add_json(name, &value),
             Err(failure) => self.record_missing(name, &failure),
@@ -103,10 +104,10 @@ impl BundleContents {
         self.add_text(&format!("brokers/{id}/log.txt"), inspection.log);
     }
 
-    pub(super) fn record_missing(&mut self, item: &str, failure: &Failure) {
+    pub(super) fn record_missing(&mut self, item: &str, failure: &CommandFailure) {
         let reason = match failure {
-            Failure::Api(error) => format!("{error:#}"),
-            Failure::Reported(_) | Failure::BrokenPipe => "no response".to_owned(),
+            CommandFailure::Api(error) => format!("{error:#}"),
+            CommandFailure::Reported(_) | CommandFailure::BrokenPipe => "no response".to_owned(),
         };
         self.missing.push(format!("{item}: {reason}"));
     }
@@ -168,7 +169,7 @@ mod tests {
         contents.add_json("cluster.json", &json!({}));
         contents.record_missing(
             "broker 3",
-            &Failure::new(wire::error_code::ErrorCode::Timeout, "broker 3 did not respond"),
+            &CommandFailure::new(wire::error_code::ErrorCode::Timeout, "broker 3 did not respond"),
         );
         contents.add_about_file("now", 0);
         let about = String::from_utf8(contents.files[0].content.clone()).unwrap();

@@ -15,13 +15,13 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
 use self::archive::{ArchiveEntry, pack};
-use self::args::{Bundle, Debug};
+use self::args::{DebugBundleArgs, DebugCommand};
 use self::collect::BundleContents;
 use crate::command::view::non_empty;
-use crate::context::Context;
+use crate::context::CommandContext;
 use crate::convert::{format_size, pluralize};
-use crate::exit::Failure;
-use crate::output::{Row, View, kind};
+use crate::exit::CommandFailure;
+use crate::output::{CommandOutput, Row, kind};
 use crate::terminal;
 
 kind! {
@@ -33,13 +33,13 @@ kind! {
     with_records: "boolean", "true if the archive contains records";
 }
 
-pub(super) async fn run(context: &Context, command: Debug) -> Result<(), Failure> {
+pub(super) async fn run(context: &CommandContext, command: DebugCommand) -> Result<(), CommandFailure> {
     context.out.exit_if_field_help(&BUNDLES)?;
-    let Debug::Bundle(args) = command;
+    let DebugCommand::Bundle(args) = command;
     bundle(context, &args).await
 }
 
-async fn bundle(context: &Context, args: &Bundle) -> Result<(), Failure> {
+async fn bundle(context: &CommandContext, args: &DebugBundleArgs) -> Result<(), CommandFailure> {
     let now = now_seconds();
     let stamp =
         humantime::format_rfc3339_seconds(std::time::UNIX_EPOCH + std::time::Duration::from_secs(now));
@@ -65,7 +65,9 @@ async fn bundle(context: &Context, args: &Bundle) -> Result<(), Failure> {
     let missing_text = non_empty(&missing.join("; ")).unwrap_or("-").to_owned();
     let cell_overrides =
         [("SIZE", format_size(size)), ("FILES", names.len().to_string()), ("MISSING", missing_text)];
-    context.out.show(View::single(&BUNDLES, Row::from_json_with_cells(&BUNDLES, json, cell_overrides)))?;
+    context
+        .out
+        .show(CommandOutput::single(&BUNDLES, Row::from_json_with_cells(&BUNDLES, json, cell_overrides)))?;
     print_contents_notice(&files, args.records);
     Ok(())
 }
@@ -99,7 +101,7 @@ fn now_seconds() -> u64 {
     clippy::disallowed_types,
     reason = "this is the user's file, not broker data, so it does not go through Disk"
 )]
-fn write_archive(path: &Path, packed: &[u8]) -> Result<(), Failure> {
+fn write_archive(path: &Path, packed: &[u8]) -> Result<(), CommandFailure> {
     let file = std::fs::OpenOptions::new().write(true).create_new(true).mode(0o600).open(path);
     let written = file.and_then(|mut file| {
         let written = file.write_all(packed).and_then(|()| file.sync_all());
@@ -112,7 +114,7 @@ fn write_archive(path: &Path, packed: &[u8]) -> Result<(), Failure> {
     written.map_err(|error| write_failure(path, &error.to_string()))
 }
 
-fn write_failure(path: &Path, reason: &str) -> Failure {
+fn write_failure(path: &Path, reason: &str) -> CommandFailure {
     let error = ApiError::new(ErrorCode::LocalIo, format!("failed to write {}", path.display()));
-    Failure::Api(error.reason(reason).hint("choose another path with --out"))
+    CommandFailure::Api(error.reason(reason).hint("choose another path with --out"))
 }

@@ -10,8 +10,8 @@ use wire::pb;
 use super::archive::ArchiveEntry;
 use super::collect::BundleContents;
 use crate::command::record::record_json;
-use crate::context::Context;
-use crate::exit::Failure;
+use crate::context::CommandContext;
+use crate::exit::CommandFailure;
 
 /// Size limit for one topic's records in a bundle. Further records are omitted.
 const MAX_BYTES_PER_TOPIC: usize = 64 << 20;
@@ -20,7 +20,7 @@ const MAX_FILE_NAME_LEN: usize = 50;
 const POLL_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// Adds one file per topic with the last `count` records of each partition.
-pub(super) async fn add(context: &Context, count: u32, bundle: &mut BundleContents) {
+pub(super) async fn add(context: &CommandContext, count: u32, bundle: &mut BundleContents) {
     let topics = match list_topics(context).await {
         Ok(topics) => topics,
         Err(failure) => return bundle.record_missing("records", &failure),
@@ -36,14 +36,18 @@ pub(super) async fn add(context: &Context, count: u32, bundle: &mut BundleConten
     }
 }
 
-async fn list_topics(context: &Context) -> Result<Vec<String>, Failure> {
+async fn list_topics(context: &CommandContext) -> Result<Vec<String>, CommandFailure> {
     let request = context.log_request("Admin/DescribeTopics", pb::DescribeTopicsRequest::default());
     let topics = context.client()?.admin().describe_topics(request).await?.topics;
     Ok(topics.into_iter().map(|topic| topic.name).collect())
 }
 
 /// Reads the last `count` records of each partition of `topic` as NDJSON.
-async fn read_last_records(context: &Context, topic: &str, count: u32) -> Result<Vec<u8>, Failure> {
+async fn read_last_records(
+    context: &CommandContext,
+    topic: &str,
+    count: u32,
+) -> Result<Vec<u8>, CommandFailure> {
     let mut consumer = context.client()?.consumer(ConsumerConfig::default())?;
     consumer.assign_topic(topic).await?;
     let partitions: Vec<TopicPartition> = consumer.positions().into_keys().collect();

@@ -10,7 +10,7 @@ use crate::watch::WatchArgs;
 
 /// Subcommands of `dlq`.
 #[derive(Debug, Subcommand)]
-pub(crate) enum Dlq {
+pub(crate) enum DlqCommand {
     /// List dead-letter (DLQ) topics, or the dead letters in one topic
     List {
         /// Dead-letter topic [default: list all dead-letter topics]
@@ -43,10 +43,10 @@ pub(crate) enum Dlq {
     #[command(
         after_help = "Example: altair-cli dlq redrive orders.dlq --reason attempts --from @-1h --dry-run"
     )]
-    Redrive(DlqSettleArgs),
+    Redrive(DlqRedriveOrDropArgs),
     /// Permanently drop dead letters
     #[command(after_help = "Example: altair-cli dlq drop orders.dlq --key customer-7 --yes")]
-    Drop(DlqSettleArgs),
+    Drop(DlqRedriveOrDropArgs),
 }
 
 /// The reason why a record was dead-lettered.
@@ -81,7 +81,7 @@ pub(crate) struct DeadLetterFilter {
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct DlqSettleArgs {
+pub(crate) struct DlqRedriveOrDropArgs {
     /// Dead-letter topic
     #[arg(add = ArgValueCompleter::new(completion_candidates::topics))]
     pub(crate) topic: String,

@@ -8,50 +8,50 @@ use std::collections::BTreeSet;
 use serde_json::json;
 use wire::pb;
 
-use self::args::{DeadLetterFilter, Dlq, DlqSettleArgs};
+use self::args::{DeadLetterFilter, DlqCommand, DlqRedriveOrDropArgs};
 use self::view::{DEAD_LETTERS, SETTLED, TOPICS, dead_letter_row, format_dead_letter, topic_row};
 use crate::cluster_time;
-use crate::context::Context;
+use crate::context::CommandContext;
 use crate::convert::{self, format_count, pluralize};
-use crate::exit::Failure;
+use crate::exit::CommandFailure;
 use crate::hints::shell_quote;
-use crate::output::{Row, View};
+use crate::output::{CommandOutput, Row};
 use crate::terminal;
 
 /// Maximum number of dead letters per response. Each one contains its full record.
 const PAGE_SIZE: usize = 100;
 
-pub(crate) async fn run(context: &Context, command: Dlq) -> Result<(), Failure> {
+pub(crate) async fn run(context: &CommandContext, command: DlqCommand) -> Result<(), CommandFailure> {
     let kind = match &command {
-        Dlq::List { topic: None, .. } => &TOPICS,
-        Dlq::List { .. } | Dlq::Inspect { .. } => &DEAD_LETTERS,
-        Dlq::Redrive(_) | Dlq::Drop(_) => &SETTLED,
+        DlqCommand::List { topic: None, .. } => &TOPICS,
+        DlqCommand::List { .. } | DlqCommand::Inspect { .. } => &DEAD_LETTERS,
+        DlqCommand::Redrive(_) | DlqCommand::Drop(_) => &SETTLED,
     };
     context.out.exit_if_field_help(kind)?;
     match command {
-        Dlq::List { topic: Some(topic), which: filter, count, watch } => {
+        DlqCommand::List { topic: Some(topic), which: filter, count, watch } => {
             context.watch(&watch, || list(context, &topic, &filter, count)).await
         }
-        Dlq::List { topic: None, which: filter, watch, .. } => {
+        DlqCommand::List { topic: None, which: filter, watch, .. } => {
             if filter != DeadLetterFilter::default() {
-                return Err(Failure::usage(
+                return Err(CommandFailure::usage(
                     "filter flags require a dead-letter topic",
                     "specify the topic; to list dead-letter topics: altair-cli dlq list",
                 ));
             }
             context.watch(&watch, || list_topics(context)).await
         }
-        Dlq::Inspect { topic, which: filter, count } => inspect(context, &topic, &filter, count).await,
-        Dlq::Redrive(args) => redrive_or_drop(context, &args, true).await,
-        Dlq::Drop(args) => redrive_or_drop(context, &args, false).await,
+        DlqCommand::Inspect { topic, which: filter, count } => inspect(context, &topic, &filter, count).await,
+        DlqCommand::Redrive(args) => redrive_or_drop(context, &args, true).await,
+        DlqCommand::Drop(args) => redrive_or_drop(context, &args, false).await,
     }
 }
 
-async fn list_topics(context: &Context) -> Result<(), Failure> {
+async fn list_topics(context: &CommandContext) -> Result<(), CommandFailure> {
     let queues = context.client()?.queues();
     let request = context.log_request("Queues/ListDeadLetters", pb::ListDeadLettersRequest::default());
     let found = queues.list_dead_letters(request).await?.topics;
-    let view = View::list(&TOPICS, found.iter().map(topic_row).collect());
+    let view = CommandOutput::list(&TOPICS, found.iter().map(topic_row).collect());
     context.out.show(match found.iter().find(|topic| topic.letters > 0) {
         Some(topic) => view.note(format!("next: altair-cli dlq inspect {}", topic.topic)),
         None => view.note("no dead letters"),
@@ -59,29 +59,29 @@ async fn list_topics(context: &Context) -> Result<(), Failure> {
 }
 
 async fn list(
-    context: &Context,
+    context: &CommandContext,
     topic: &str,
     filter: &DeadLetterFilter,
     count: usize,
-) -> Result<(), Failure> {
+) -> Result<(), CommandFailure> {
     let (found, is_complete) = fetch_dead_letters(context, topic, filter, count).await?;
-    let view = View::list(&DEAD_LETTERS, found.iter().map(dead_letter_row).collect());
+    let view = CommandOutput::list(&DEAD_LETTERS, found.iter().map(dead_letter_row).collect());
     context.out.show(with_list_note(view, topic, found.len(), is_complete))
 }
 
 async fn inspect(
-    context: &Context,
+    context: &CommandContext,
     topic: &str,
     filter: &DeadLetterFilter,
     count: usize,
-) -> Result<(), Failure> {
+) -> Result<(), CommandFailure> {
     let (found, is_complete) = fetch_dead_letters(context, topic, filter, count).await?;
     let text = found.iter().map(format_dead_letter).collect::<Vec<_>>().join("\n\n");
-    let view = View::list(&DEAD_LETTERS, found.iter().map(dead_letter_row).collect()).detail(text);
+    let view = CommandOutput::list(&DEAD_LETTERS, found.iter().map(dead_letter_row).collect()).detail(text);
     context.out.show(with_list_note(view, topic, found.len(), is_complete))
 }
 
-fn with_list_note(view: View, topic: &str, count: usize, is_complete: bool) -> View {
+fn with_list_note(view: CommandOutput, topic: &str, count: usize, is_complete: bool) -> CommandOutput {
     match (count, is_complete) {
         (0, _) => view.note(format!("no matching dead letters in {topic}")),
         (_, true) => view.note(format!("next: altair-cli dlq redrive {topic} --dry-run")),
@@ -95,11 +95,11 @@ fn with_list_note(view: View, topic: &str, count: usize, is_complete: bool) -> V
 /// Fetches the first `count` dead letters that match `filter`. The returned flag is true if there are no
 /// further matches.
 async fn fetch_dead_letters(
-    context: &Context,
+    context: &CommandContext,
     topic: &str,
     filter: &DeadLetterFilter,
     count: usize,
-) -> Result<(Vec<pb::DeadLetter>, bool), Failure> {
+) -> Result<(Vec<pb::DeadLetter>, bool), CommandFailure> {
     let queues = context.client()?.queues();
     let (from_ms, until_ms) = resolve_time_range(context, filter).await?;
     let mut missing: BTreeSet<&str> = filter.ids.iter().map(String::as_str).collect();
@@ -134,7 +134,11 @@ async fn fetch_dead_letters(
     }
 }
 
-async fn redrive_or_drop(context: &Context, args: &DlqSettleArgs, redrive: bool) -> Result<(), Failure> {
+async fn redrive_or_drop(
+    context: &CommandContext,
+    args: &DlqRedriveOrDropArgs,
+    redrive: bool,
+) -> Result<(), CommandFailure> {
     let queues = context.client()?.queues();
     let (from_ms, until_ms) = resolve_time_range(context, &args.which).await?;
     let preview = pb::SettleDeadLettersRequest {
@@ -170,7 +174,7 @@ async fn redrive_or_drop(context: &Context, args: &DlqSettleArgs, redrive: bool)
     let json =
         json!({ "topic": args.topic, "letters": dead_letters, "outcome": outcome, "dry_run": args.dry_run });
     let next = format!("altair-cli dlq list {}", shell_quote(&args.topic).unwrap_or_default());
-    context.out.show(View::single(&SETTLED, Row::from_json(&SETTLED, json)).suggest_next(
+    context.out.show(CommandOutput::single(&SETTLED, Row::from_json(&SETTLED, json)).suggest_next(
         "changed",
         args.dry_run,
         next,
@@ -178,12 +182,15 @@ async fn redrive_or_drop(context: &Context, args: &DlqSettleArgs, redrive: bool)
 }
 
 /// Resolves `--from` and `--until` to Unix time in milliseconds. 0 means unbounded.
-async fn resolve_time_range(context: &Context, filter: &DeadLetterFilter) -> Result<(i64, i64), Failure> {
+async fn resolve_time_range(
+    context: &CommandContext,
+    filter: &DeadLetterFilter,
+) -> Result<(i64, i64), CommandFailure> {
     let client = context.client()?;
     let from = cluster_time::resolve(&client, filter.from).await?.unwrap_or(0);
     let until = cluster_time::resolve(&client, filter.until).await?.unwrap_or(0);
     if until != 0 && from >= until {
-        return Err(Failure::usage("--until must be later than --from", "swap the two times"));
+        return Err(CommandFailure::usage("--until must be later than --from", "swap the two times"));
     }
     Ok((from, until))
 }

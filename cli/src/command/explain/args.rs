@@ -14,7 +14,7 @@ use diagnostics::SubjectKind;
      billing\n  altair-cli explain partition orders/7\n  altair-cli explain group billing --facts \
      altair-bundle-20261120T021500Z.tar.gz"
 )]
-pub(crate) struct Explain {
+pub(crate) struct ExplainArgs {
     /// Resource type to diagnose: cluster, broker, topic, partition, group, queue or subscription
     #[arg(value_name = "KIND", default_value = "cluster", hide_default_value = true, value_parser = str::parse::<SubjectKind>)]
     pub(super) kind: SubjectKind,

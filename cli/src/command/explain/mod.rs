@@ -5,17 +5,17 @@ pub(crate) mod args;
 use std::fmt::Write as _;
 use std::path::Path;
 
-use diagnostics::{Diagnosis, Facts, Subject, SubjectKind};
+use diagnostics::{Diagnosis, DiagnosisSubject, Facts, SubjectKind};
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::pb;
 
-use self::args::Explain;
+use self::args::ExplainArgs;
 use crate::command::debug::archive::extract_file;
-use crate::context::Context;
+use crate::context::CommandContext;
 use crate::convert::time_text;
-use crate::exit::{Failure, UNHEALTHY};
-use crate::output::{View, kind};
+use crate::exit::{CommandFailure, UNHEALTHY};
+use crate::output::{CommandOutput, kind};
 
 kind! {
     DIAGNOSES = "answers" [name "NAME", state "STATE"] row(answer: &Diagnosis)
@@ -31,11 +31,11 @@ kind! {
     unknown: "array of string", "data that could not be collected" = answer.unknown;
 }
 
-pub(crate) async fn run(context: &Context, args: Explain) -> Result<(), Failure> {
+pub(crate) async fn run(context: &CommandContext, args: ExplainArgs) -> Result<(), CommandFailure> {
     context.out.exit_if_field_help(&DIAGNOSES)?;
-    let subject = Subject { kind: args.kind, name: args.name.unwrap_or_default() };
+    let subject = DiagnosisSubject { kind: args.kind, name: args.name.unwrap_or_default() };
     if subject.kind == SubjectKind::Cluster && !subject.name.is_empty() {
-        return Err(Failure::usage("explain cluster does not take a name", "omit the name"));
+        return Err(CommandFailure::usage("explain cluster does not take a name", "omit the name"));
     }
     let (diagnosis, from_file) = match args.facts {
         Some(file) => {
@@ -43,37 +43,37 @@ pub(crate) async fn run(context: &Context, args: Explain) -> Result<(), Failure>
         }
         None => (request_diagnosis(context, &subject, false).await?.0, false),
     };
-    let view =
-        View::single(&DIAGNOSES, row(&diagnosis)).detail(format_diagnosis(&subject, &diagnosis, from_file));
+    let view = CommandOutput::single(&DIAGNOSES, row(&diagnosis))
+        .detail(format_diagnosis(&subject, &diagnosis, from_file));
     let next = diagnosis.causes.iter().find_map(|cause| cause.next.as_ref());
     context.out.show(match next {
         Some(command) => view.note(format!("next: {command}")),
         None => view,
     })?;
-    if diagnosis.causes.is_empty() { Ok(()) } else { Err(Failure::Reported(UNHEALTHY)) }
+    if diagnosis.causes.is_empty() { Ok(()) } else { Err(CommandFailure::Reported(UNHEALTHY)) }
 }
 
 /// Requests a diagnosis from a broker. Also returns the underlying facts as JSON if `with_facts` is set.
 pub(crate) async fn request_diagnosis(
-    context: &Context,
-    subject: &Subject,
+    context: &CommandContext,
+    subject: &DiagnosisSubject,
     with_facts: bool,
-) -> Result<(Diagnosis, String), Failure> {
+) -> Result<(Diagnosis, String), CommandFailure> {
     let (kind, name) = (subject.kind.name().to_owned(), subject.name.clone());
     let request = context.log_request("Admin/Explain", pb::ExplainRequest { kind, name, with_facts });
     let response = context.client()?.admin().explain(request).await?;
     let parse_failure = |error: serde_json::Error| {
-        Failure::new(ErrorCode::Internal, format!("failed to parse the broker's response: {error}"))
+        CommandFailure::new(ErrorCode::Internal, format!("failed to parse the broker's response: {error}"))
     };
     Ok((serde_json::from_str(&response.answer).map_err(parse_failure)?, response.facts))
 }
 
 /// Reads facts from a `facts.json` file, or from a debug bundle that contains one.
-fn read_facts(file: &Path) -> Result<Facts, Failure> {
+fn read_facts(file: &Path) -> Result<Facts, CommandFailure> {
     let read_failure = |reason: String| {
         let error =
             ApiError::new(ErrorCode::LocalIo, format!("failed to read facts from {}", file.display()));
-        Failure::Api(
+        CommandFailure::Api(
             error
                 .reason(reason)
                 .hint("pass a bundle created by altair-cli debug bundle, or the facts.json file from it"),
@@ -91,7 +91,7 @@ fn read_facts(file: &Path) -> Result<Facts, Failure> {
 }
 
 /// Returns a copy of `facts` if they cover `subject`, and a not-found error otherwise.
-fn require_subject(facts: &Facts, subject: &Subject, file: &Path) -> Result<Facts, Failure> {
+fn require_subject(facts: &Facts, subject: &DiagnosisSubject, file: &Path) -> Result<Facts, CommandFailure> {
     if facts.covers(subject) {
         return Ok(facts.clone());
     }
@@ -104,10 +104,10 @@ fn require_subject(facts: &Facts, subject: &Subject, file: &Path) -> Result<Fact
         SubjectKind::Topic | SubjectKind::Partition => "it did not exist, or was healthy and mostly idle",
         _ => "it did not exist",
     };
-    Err(Failure::new(code, format!("{} has no data about {subject}: {reason}", file.display())))
+    Err(CommandFailure::new(code, format!("{} has no data about {subject}: {reason}", file.display())))
 }
 
-fn format_diagnosis(subject: &Subject, diagnosis: &Diagnosis, from_file: bool) -> String {
+fn format_diagnosis(subject: &DiagnosisSubject, diagnosis: &Diagnosis, from_file: bool) -> String {
     let mut text = format!("{subject}: {}", diagnosis.state.name());
     if from_file {
         // Writing to a String cannot fail.
@@ -153,7 +153,7 @@ mod tests {
         };
         facts.brokers.insert(3, down);
         facts.standings.insert(diagnostics::ReplicationStatus::UnderMinIsr, 2);
-        let subject = Subject { kind: SubjectKind::Cluster, name: String::new() };
+        let subject = DiagnosisSubject { kind: SubjectKind::Cluster, name: String::new() };
         let diagnosis = diagnostics::explain(&facts, &subject);
         let text = format_diagnosis(&subject, &diagnosis, false);
         assert!(text.starts_with("cluster: stopped\nBroker 3 is down (since 01:52 UTC).\n"), "{text}");

@@ -14,16 +14,16 @@ use crate::watch::WatchArgs;
 
 /// Subcommands of `group`.
 #[derive(Debug, Subcommand)]
-pub(crate) enum Group {
+pub(crate) enum GroupSubcommand {
     /// Create a consumer group or a work queue
     #[command(after_help = "Examples:\n  \
         altair-cli group create billing --topic orders --mode queue\n  \
         altair-cli group create billing --topic orders --mode keyed-queue --max-attempts 5 --dlq orders.dlq\n  \
         altair-cli group create reports --topic orders --mode stream --from latest")]
-    Create(Box<GroupCreate>),
+    Create(Box<GroupCreateArgs>),
     /// Change the settings of a queue
     #[command(after_help = "Example: altair-cli group update billing --lease 5m --backoff 10s..1h")]
-    Update(Box<GroupUpdate>),
+    Update(Box<GroupUpdateArgs>),
     /// List consumer groups and queues
     List {
         /// Only groups whose ID contains this text
@@ -58,7 +58,7 @@ pub(crate) enum Group {
              group seek billing --to @-15m --topic orders\n  altair-cli group seek billing --shift -100 \
              --partition orders/3 --yes"
     )]
-    Seek(GroupSeek),
+    Seek(GroupSeekArgs),
     /// Delete queues or empty consumer groups, including their offsets
     Delete {
         /// Group IDs
@@ -97,7 +97,7 @@ pub(crate) enum GroupMode {
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct GroupCreate {
+pub(crate) struct GroupCreateArgs {
     /// ID of the new group
     pub(crate) name: String,
     /// Topic to read, or a pattern such as 'pay.>'; can be repeated
@@ -121,7 +121,7 @@ pub(crate) struct GroupCreate {
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct GroupUpdate {
+pub(crate) struct GroupUpdateArgs {
     /// Queue ID
     #[arg(add = ArgValueCompleter::new(completion_candidates::groups))]
     pub(crate) name: String,
@@ -139,7 +139,7 @@ pub(crate) struct GroupUpdate {
 }
 
 #[derive(Debug, Clone, Args)]
-pub(crate) struct GroupSeek {
+pub(crate) struct GroupSeekArgs {
     /// Group ID
     #[arg(add = ArgValueCompleter::new(completion_candidates::groups))]
     pub(crate) name: String,

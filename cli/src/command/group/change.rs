@@ -4,23 +4,26 @@ use serde_json::json;
 use wire::pb;
 
 use super::super::queue::view as queue;
-use super::args::GroupUpdate;
-use super::modes::GroupsByMode;
+use super::args::GroupUpdateArgs;
+use super::modes::GroupNamesByMode;
 use super::view::{GROUPS, group_row};
-use crate::context::{Context, millis};
-use crate::exit::Failure;
+use crate::context::{CommandContext, millis};
+use crate::exit::CommandFailure;
 use crate::hints::shell_quote;
-use crate::output::{Row, View};
+use crate::output::{CommandOutput, Row};
 use crate::terminal;
 
-pub(super) async fn update(context: &Context, args: &GroupUpdate) -> Result<(), Failure> {
+pub(super) async fn update(context: &CommandContext, args: &GroupUpdateArgs) -> Result<(), CommandFailure> {
     let settings = pb::QueueSettings {
         topics: args.topics.clone(),
         lease_ms: args.lease.map(millis),
         ..args.rules.settings()
     };
     if settings == pb::QueueSettings::default() {
-        return Err(Failure::usage("no changes specified", "for example --lease 1m or --max-attempts 5"));
+        return Err(CommandFailure::usage(
+            "no changes specified",
+            "for example --lease 1m or --max-attempts 5",
+        ));
     }
     let request =
         pb::UpdateQueueRequest { name: args.name.clone(), settings: Some(settings), dry_run: args.dry_run };
@@ -29,22 +32,22 @@ pub(super) async fn update(context: &Context, args: &GroupUpdate) -> Result<(), 
     let mut row = Row::from_json(&GROUPS, queue::summary_json(&described));
     row.add("dry_run", json!(args.dry_run));
     let next = format!("altair-cli group describe {}", shell_quote(&args.name).unwrap_or_default());
-    context.out.show(View::single(&GROUPS, row).suggest_next("changed", args.dry_run, next))
+    context.out.show(CommandOutput::single(&GROUPS, row).suggest_next("changed", args.dry_run, next))
 }
 
 pub(super) async fn delete(
-    context: &Context,
+    context: &CommandContext,
     names: &[String],
     yes: bool,
     dry_run: bool,
-) -> Result<(), Failure> {
+) -> Result<(), CommandFailure> {
     if !dry_run {
         let question = format!("delete {} and all committed offsets", names.join(", "));
         terminal::confirm(&question, yes, "use --dry-run to check whether the deletion would succeed")?;
     }
     let client = context.client()?;
     let (groups, queues) = (client.groups(), client.queues());
-    let by_mode = GroupsByMode::lookup(context, names).await?;
+    let by_mode = GroupNamesByMode::lookup(context, names).await?;
     let delete = async |name: &str| {
         if by_mode.is_queue(name) {
             let request = pb::DeleteQueueRequest { name: name.to_owned(), dry_run };
@@ -60,10 +63,14 @@ pub(super) async fn delete(
     context.show_each(&GROUPS, names, delete).await
 }
 
-pub(super) async fn pause(context: &Context, names: &[String], paused: bool) -> Result<(), Failure> {
+pub(super) async fn pause(
+    context: &CommandContext,
+    names: &[String],
+    paused: bool,
+) -> Result<(), CommandFailure> {
     let client = context.client()?;
     let (groups, queues) = (client.groups(), client.queues());
-    let by_mode = GroupsByMode::lookup(context, names).await?;
+    let by_mode = GroupNamesByMode::lookup(context, names).await?;
     for name in &by_mode.streams {
         let request = pb::PauseGroupRequest { group_id: name.clone(), paused };
         groups.pause_group(context.log_request("Groups/PauseGroup", request)).await?;
@@ -82,5 +89,5 @@ pub(super) async fn pause(context: &Context, names: &[String], paused: bool) -> 
         rows.push(Row::from_json(&GROUPS, queue::summary_json(&described)));
     }
     let next = format!("next: altair-cli group resume {}", names.join(" "));
-    context.out.show(View::list(&GROUPS, rows).note_if(paused, next))
+    context.out.show(CommandOutput::list(&GROUPS, rows).note_if(paused, next))
 }

@@ -11,22 +11,22 @@ use super::super::queue::args::StartPosition;
 use super::super::queue::missing_topics_note;
 use super::super::queue::policy_args::DeliveryPolicyArgs;
 use super::super::queue::view as queue;
-use super::args::{GroupCreate, GroupMode};
+use super::args::{GroupCreateArgs, GroupMode};
 use super::modes;
 use super::view::{GROUPS, group_row};
-use crate::context::{Context, millis};
+use crate::context::{CommandContext, millis};
 use crate::convert;
-use crate::exit::Failure;
+use crate::exit::CommandFailure;
 use crate::hints::shell_quote;
-use crate::output::{Row, View};
+use crate::output::{CommandOutput, Row};
 
-pub(super) async fn run(context: &Context, args: &GroupCreate) -> Result<(), Failure> {
+pub(super) async fn run(context: &CommandContext, args: &GroupCreateArgs) -> Result<(), CommandFailure> {
     let mut row = match args.mode {
         GroupMode::Stream => create_stream_group(context, args).await?,
         GroupMode::Queue | GroupMode::KeyedQueue => create_queue(context, args).await?,
     };
     row.add("dry_run", json!(args.dry_run));
-    let mut view = View::single(&GROUPS, row);
+    let mut view = CommandOutput::single(&GROUPS, row);
     if args.mode != GroupMode::Stream
         && let Some(missing) = missing_topics_note(context, &args.topics).await
     {
@@ -40,7 +40,7 @@ pub(super) async fn run(context: &Context, args: &GroupCreate) -> Result<(), Fai
     context.out.show(view.suggest_next("created", args.dry_run, next))
 }
 
-async fn create_queue(context: &Context, args: &GroupCreate) -> Result<Row, Failure> {
+async fn create_queue(context: &CommandContext, args: &GroupCreateArgs) -> Result<Row, CommandFailure> {
     let settings = pb::QueueSettings {
         topics: args.topics.clone(),
         mode: Some(convert::value_name(args.mode)),
@@ -57,13 +57,16 @@ async fn create_queue(context: &Context, args: &GroupCreate) -> Result<Row, Fail
 
 /// Creates a consumer group by committing its initial offsets. Its members choose their own subscriptions
 /// later.
-async fn create_stream_group(context: &Context, args: &GroupCreate) -> Result<Row, Failure> {
+async fn create_stream_group(
+    context: &CommandContext,
+    args: &GroupCreateArgs,
+) -> Result<Row, CommandFailure> {
     reject_queue_flags(args)?;
     if exists(context, &args.name).await? {
         let message = format!("group {:?} already exists", args.name);
         let error = ApiError::new(ErrorCode::Conflict, message);
         let name = shell_quote(&args.name).unwrap_or_default();
-        return Err(Failure::Api(
+        return Err(CommandFailure::Api(
             error.hint(format!("to reset its offsets: altair-cli group seek {name} --to earliest")),
         ));
     }
@@ -92,11 +95,11 @@ async fn create_stream_group(context: &Context, args: &GroupCreate) -> Result<Ro
 }
 
 /// Rejects flags that apply only to queues.
-fn reject_queue_flags(args: &GroupCreate) -> Result<(), Failure> {
+fn reject_queue_flags(args: &GroupCreateArgs) -> Result<(), CommandFailure> {
     if args.lease.is_none() && args.rules == DeliveryPolicyArgs::default() {
         return Ok(());
     }
-    Err(Failure::usage(
+    Err(CommandFailure::usage(
         "stream mode does not support leases, retries, dead letters or filters: its members only \
              commit offsets",
         "use --mode queue, or pass only --topic and --from",
@@ -105,7 +108,10 @@ fn reject_queue_flags(args: &GroupCreate) -> Result<(), Failure> {
 
 /// Expands topic patterns to the existing topics that match, because offsets can be set only for those. Plain
 /// names are kept. This does not restrict what members subscribe to later.
-async fn expand_topic_patterns(context: &Context, requested: &[String]) -> Result<Vec<String>, Failure> {
+async fn expand_topic_patterns(
+    context: &CommandContext,
+    requested: &[String],
+) -> Result<Vec<String>, CommandFailure> {
     let (patterns, mut topics): (Vec<String>, Vec<String>) =
         requested.iter().cloned().partition(|name| TopicPattern::is_pattern(name));
     if !patterns.is_empty() {
@@ -117,7 +123,10 @@ async fn expand_topic_patterns(context: &Context, requested: &[String]) -> Resul
             topics
                 .extend(known.iter().map(|topic| &topic.name).filter(|name| pattern.matches(name)).cloned());
             if topics.len() == before {
-                return Err(Failure::new(ErrorCode::UnknownTopic, format!("no topic matches {text:?}")));
+                return Err(CommandFailure::new(
+                    ErrorCode::UnknownTopic,
+                    format!("no topic matches {text:?}"),
+                ));
             }
         }
     }
@@ -128,7 +137,7 @@ async fn expand_topic_patterns(context: &Context, requested: &[String]) -> Resul
 
 /// Returns true if a group or queue with this name exists. Setting the offsets of an existing group would
 /// reposition its members.
-async fn exists(context: &Context, name: &str) -> Result<bool, Failure> {
+async fn exists(context: &CommandContext, name: &str) -> Result<bool, CommandFailure> {
     let groups = context.client()?.groups();
     let request = pb::ListGroupsRequest { filter: name.to_owned() };
     let groups_found = groups.list_groups(context.log_request("Groups/ListGroups", request)).await?.groups;
@@ -144,7 +153,7 @@ mod tests {
 
     #[test]
     fn stream_mode_rejects_queue_flags() {
-        let args = |lease: Option<Duration>| GroupCreate {
+        let args = |lease: Option<Duration>| GroupCreateArgs {
             name: "g".into(),
             topics: vec!["orders".into()],
             mode: GroupMode::Stream,

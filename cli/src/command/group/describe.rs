@@ -7,35 +7,36 @@ use wire::pb;
 
 use super::super::queue::{describe_queues, view as queue};
 use super::super::view::{check_item_error, format_record_count, format_time_lag, non_empty, nonzero_time};
-use super::modes::GroupsByMode;
+use super::modes::GroupNamesByMode;
 use super::view::{GROUPS, format_state, group_row, partition_row};
-use crate::context::Context;
+use crate::context::CommandContext;
 use crate::convert::{pluralize, time_text};
-use crate::exit::Failure;
-use crate::output::{Row, View, kind, merge_json, render};
+use crate::exit::CommandFailure;
+use crate::output::{CommandOutput, Row, kind, merge_json, render};
 
-pub(super) async fn run(context: &Context, names: &[String]) -> Result<(), Failure> {
-    let by_mode = GroupsByMode::lookup(context, names).await?;
+pub(super) async fn run(context: &CommandContext, names: &[String]) -> Result<(), CommandFailure> {
+    let by_mode = GroupNamesByMode::lookup(context, names).await?;
     let streams = describe_groups(context, by_mode.streams).await?;
     let queues = describe_queues(context, &by_mode.queues).await?;
     let sections = streams.iter().map(format_group).chain(queues.iter().map(queue::format_queue));
     let details = sections.collect::<Vec<_>>().join("\n\n");
     let queues = queues.iter().map(|description| Row::from_json(&GROUPS, queue::queue_json(description)));
-    context
-        .out
-        .show(View::single_or_list(&GROUPS, streams.iter().map(row).chain(queues).collect()).detail(details))
+    context.out.show(
+        CommandOutput::single_or_list(&GROUPS, streams.iter().map(row).chain(queues).collect())
+            .detail(details),
+    )
 }
 
 /// Returns one row per named consumer group. Fails if any of them does not exist.
-pub(super) async fn rows(context: &Context, names: Vec<String>) -> Result<Vec<Row>, Failure> {
+pub(super) async fn rows(context: &CommandContext, names: Vec<String>) -> Result<Vec<Row>, CommandFailure> {
     Ok(describe_groups(context, names).await?.iter().map(row).collect())
 }
 
 /// Describes the named consumer groups, including lag. Fails if any of them does not exist.
 pub(super) async fn describe_groups(
-    context: &Context,
+    context: &CommandContext,
     names: Vec<String>,
-) -> Result<Vec<pb::GroupDescription>, Failure> {
+) -> Result<Vec<pb::GroupDescription>, CommandFailure> {
     if names.is_empty() {
         return Ok(Vec::new());
     }

@@ -5,20 +5,24 @@ use wire::pb;
 
 use super::super::queue::{describe_queues, view as queue};
 use super::describe::{describe_groups, member_display_name};
-use super::modes::{self, GroupsByMode};
+use super::modes::{self, GroupNamesByMode};
 use super::view::{LAGS, PARTITION_LAGS, lag_row, partition_row};
-use crate::context::Context;
-use crate::exit::Failure;
-use crate::output::{Row, View};
+use crate::context::CommandContext;
+use crate::exit::CommandFailure;
+use crate::output::{CommandOutput, Row};
 
 /// Maximum number of groups per `DescribeGroups` request.
 const MAX_GROUPS_PER_REQUEST: usize = 1_000;
 
-pub(super) async fn run(context: &Context, names: &[String], partitions: bool) -> Result<(), Failure> {
+pub(super) async fn run(
+    context: &CommandContext,
+    names: &[String],
+    partitions: bool,
+) -> Result<(), CommandFailure> {
     let by_mode = if names.is_empty() {
         list_all_groups(context).await?
     } else {
-        GroupsByMode::lookup(context, names).await?
+        GroupNamesByMode::lookup(context, names).await?
     };
     let mut groups = Vec::new();
     for chunk in by_mode.streams.chunks(MAX_GROUPS_PER_REQUEST) {
@@ -27,20 +31,20 @@ pub(super) async fn run(context: &Context, names: &[String], partitions: bool) -
     let queues = describe_queues(context, &by_mode.queues).await?;
     let view = if partitions {
         let queues = queues.iter().map(to_group_description).collect::<Vec<_>>();
-        View::list(&PARTITION_LAGS, groups.iter().chain(&queues).flat_map(partition_rows).collect())
+        CommandOutput::list(&PARTITION_LAGS, groups.iter().chain(&queues).flat_map(partition_rows).collect())
     } else {
         let row = |group: &pb::GroupDescription| lag_row(&group.summary.clone().unwrap_or_default(), group);
-        View::list(&LAGS, groups.iter().map(row).chain(queues.iter().map(queue_row)).collect())
+        CommandOutput::list(&LAGS, groups.iter().map(row).chain(queues.iter().map(queue_row)).collect())
     };
     context.out.show(view)
 }
 
-async fn list_all_groups(context: &Context) -> Result<GroupsByMode, Failure> {
+async fn list_all_groups(context: &CommandContext) -> Result<GroupNamesByMode, CommandFailure> {
     let groups = context.client()?.groups();
     let request = context.log_request("Groups/ListGroups", pb::ListGroupsRequest::default());
     let streams = groups.list_groups(request).await?.groups;
     let queues = modes::list_queues(context, "").await?;
-    Ok(GroupsByMode {
+    Ok(GroupNamesByMode {
         streams: streams.into_iter().map(|group| group.group_id).collect(),
         queues: queues.into_iter().map(|queue| queue.name).collect(),
     })

@@ -12,39 +12,45 @@ mod view;
 
 use wire::pb;
 
-use self::args::Group;
+use self::args::GroupSubcommand;
 use self::view::{GROUPS, LAGS, PARTITION_LAGS, SEEKS, group_row};
 use super::queue::view as queue;
 use super::view::warn_if_stale;
-use crate::context::Context;
-use crate::exit::Failure;
-use crate::output::{Row, View};
+use crate::context::CommandContext;
+use crate::exit::CommandFailure;
+use crate::output::{CommandOutput, Row};
 
-pub(crate) async fn run(context: &Context, command: Group) -> Result<(), Failure> {
+pub(crate) async fn run(context: &CommandContext, command: GroupSubcommand) -> Result<(), CommandFailure> {
     let kind = match &command {
-        Group::Seek(_) => &SEEKS,
-        Group::Lag { partitions: true, .. } => &PARTITION_LAGS,
-        Group::Lag { .. } => &LAGS,
+        GroupSubcommand::Seek(_) => &SEEKS,
+        GroupSubcommand::Lag { partitions: true, .. } => &PARTITION_LAGS,
+        GroupSubcommand::Lag { .. } => &LAGS,
         _ => &GROUPS,
     };
     context.out.exit_if_field_help(kind)?;
     match command {
-        Group::Create(args) => create::run(context, &args).await,
-        Group::Update(args) => change::update(context, &args).await,
-        Group::List { filter, watch } => context.watch(&watch, || list(context, filter.as_deref())).await,
-        Group::Describe { names, watch } => context.watch(&watch, || describe::run(context, &names)).await,
-        Group::Lag { names, partitions, watch } => {
+        GroupSubcommand::Create(args) => create::run(context, &args).await,
+        GroupSubcommand::Update(args) => change::update(context, &args).await,
+        GroupSubcommand::List { filter, watch } => {
+            context.watch(&watch, || list(context, filter.as_deref())).await
+        }
+        GroupSubcommand::Describe { names, watch } => {
+            context.watch(&watch, || describe::run(context, &names)).await
+        }
+        GroupSubcommand::Lag { names, partitions, watch } => {
             context.watch(&watch, || lag::run(context, &names, partitions)).await
         }
-        Group::Seek(args) => seek::run(context, &args).await,
-        Group::Delete { names, yes, dry_run } => change::delete(context, &names, yes, dry_run).await,
-        Group::Pause { names } => change::pause(context, &names, true).await,
-        Group::Resume { names } => change::pause(context, &names, false).await,
+        GroupSubcommand::Seek(args) => seek::run(context, &args).await,
+        GroupSubcommand::Delete { names, yes, dry_run } => {
+            change::delete(context, &names, yes, dry_run).await
+        }
+        GroupSubcommand::Pause { names } => change::pause(context, &names, true).await,
+        GroupSubcommand::Resume { names } => change::pause(context, &names, false).await,
     }
 }
 
 /// Returns rows for all consumer groups and queues. Consumer group rows include members and lag.
-pub(super) async fn all_rows(context: &Context) -> Result<Vec<Row>, Failure> {
+pub(super) async fn all_rows(context: &CommandContext) -> Result<Vec<Row>, CommandFailure> {
     let request = context.log_request("Groups/ListGroups", pb::ListGroupsRequest::default());
     let streams = context.client()?.groups().list_groups(request).await?.groups;
     let names = streams.into_iter().map(|group| group.group_id).collect();
@@ -53,7 +59,7 @@ pub(super) async fn all_rows(context: &Context) -> Result<Vec<Row>, Failure> {
     Ok(describe::rows(context, names).await?.into_iter().chain(queues).collect())
 }
 
-async fn list(context: &Context, filter: Option<&str>) -> Result<(), Failure> {
+async fn list(context: &CommandContext, filter: Option<&str>) -> Result<(), CommandFailure> {
     let filter = filter.unwrap_or_default();
     let groups = context.client()?.groups();
     let request = pb::ListGroupsRequest { filter: filter.to_owned() };
@@ -65,5 +71,5 @@ async fn list(context: &Context, filter: Option<&str>) -> Result<(), Failure> {
     let mut rows: Vec<Row> = streams.chain(queues).collect();
     rows.sort_by(|a, b| a.name.cmp(&b.name));
     let empty_message = "no groups; next: altair-cli consume orders --group billing";
-    context.out.show(View::list(&GROUPS, rows).note_if_empty(empty_message))
+    context.out.show(CommandOutput::list(&GROUPS, rows).note_if_empty(empty_message))
 }

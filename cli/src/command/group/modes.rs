@@ -7,15 +7,15 @@ use client::ClientError;
 use wire::error_code::ErrorCode;
 use wire::pb;
 
-use crate::context::Context;
-use crate::exit::Failure;
+use crate::context::CommandContext;
+use crate::exit::CommandFailure;
 
 /// Lists the queues whose name contains `filter`. Returns an empty list if the broker is too old to support
 /// queues.
 pub(super) async fn list_queues(
-    context: &Context,
+    context: &CommandContext,
     filter: &str,
-) -> Result<Vec<pb::QueueDescription>, Failure> {
+) -> Result<Vec<pb::QueueDescription>, CommandFailure> {
     let request = pb::ListQueuesRequest { filter: filter.to_owned(), push_only: false };
     let admin = context.client()?.queues();
     empty_if_unsupported(admin.list_queues(context.log_request("Queues/ListQueues", request)).await)
@@ -23,7 +23,7 @@ pub(super) async fn list_queues(
 
 fn empty_if_unsupported(
     response: Result<pb::ListQueuesResponse, ClientError>,
-) -> Result<Vec<pb::QueueDescription>, Failure> {
+) -> Result<Vec<pb::QueueDescription>, CommandFailure> {
     match response {
         Ok(response) => Ok(response.queues),
         Err(error) if is_unsupported(error.code()) => Ok(Vec::new()),
@@ -37,15 +37,15 @@ fn is_unsupported(code: ErrorCode) -> bool {
 
 /// Group names, split into consumer groups (`streams`) and queues.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct GroupsByMode {
+pub(super) struct GroupNamesByMode {
     pub(super) streams: Vec<String>,
     pub(super) queues: Vec<String>,
 }
 
-impl GroupsByMode {
+impl GroupNamesByMode {
     /// Looks up which of `names` are queues. Unknown names are treated as consumer groups, so the group
     /// service reports them as not found.
-    pub(super) async fn lookup(context: &Context, names: &[String]) -> Result<Self, Failure> {
+    pub(super) async fn lookup(context: &CommandContext, names: &[String]) -> Result<Self, CommandFailure> {
         let filter = if let [only] = names { only.as_str() } else { "" };
         Ok(Self::split(names, &list_queues(context, filter).await?))
     }
@@ -71,7 +71,7 @@ mod tests {
     fn queue_name_must_match_exactly() {
         let queue = |name: &str| pb::QueueDescription { name: name.into(), ..Default::default() };
         let names = ["bill".to_owned(), "billing".to_owned(), "nobody".to_owned()];
-        let by_mode = GroupsByMode::split(&names, &[queue("billing"), queue("rebilling")]);
+        let by_mode = GroupNamesByMode::split(&names, &[queue("billing"), queue("rebilling")]);
         assert_eq!(
             (by_mode.streams.as_slice(), by_mode.is_queue("billing")),
             (&["bill".into(), "nobody".into()][..], true)

@@ -5,18 +5,21 @@ use wire::pb;
 use wire::pb::seek_queue_request::To;
 use wire::place::LogPosition;
 
-use super::super::sub::args::SubReplay;
+use super::super::sub::args::SubscriptionReplayArgs;
 use super::super::view::check_item_error;
 use super::view::SEEKS;
 use crate::cluster_time;
-use crate::context::Context;
+use crate::context::CommandContext;
 use crate::convert::pluralize;
-use crate::exit::Failure;
+use crate::exit::CommandFailure;
 use crate::hints::shell_quote;
-use crate::output::{Row, View};
+use crate::output::{CommandOutput, Row};
 use crate::terminal;
 
-pub(crate) async fn run(context: &Context, seek: &SubReplay) -> Result<(), Failure> {
+pub(crate) async fn run(
+    context: &CommandContext,
+    seek: &SubscriptionReplayArgs,
+) -> Result<(), CommandFailure> {
     context.out.exit_if_field_help(&SEEKS)?;
     let to = resolve_target(context, seek.from).await?;
     let mut results = seek_partitions(context, seek, to, true).await?;
@@ -36,18 +39,18 @@ pub(crate) async fn run(context: &Context, seek: &SubReplay) -> Result<(), Failu
         .map(|result| row(result, seek.dry_run))
         .collect();
     let next = format!("altair-cli group describe {}", shell_quote(&seek.name).unwrap_or_default());
-    context.out.show(View::list(&SEEKS, rows).suggest_next("changed", seek.dry_run, next))?;
+    context.out.show(CommandOutput::list(&SEEKS, rows).suggest_next("changed", seek.dry_run, next))?;
     results.into_iter().try_for_each(|result| check_item_error(result.error))
 }
 
 /// Sends the seek requests to position `to`, and returns the old and new offset of each partition. With
 /// `dry_run`, nothing is changed.
 async fn seek_partitions(
-    context: &Context,
-    seek: &SubReplay,
+    context: &CommandContext,
+    seek: &SubscriptionReplayArgs,
     to: To,
     dry_run: bool,
-) -> Result<Vec<pb::SoughtPartition>, Failure> {
+) -> Result<Vec<pb::SoughtPartition>, CommandFailure> {
     let queues = context.client()?.queues();
     let all_topics = [String::new()];
     let mut results = Vec::new();
@@ -59,7 +62,7 @@ async fn seek_partitions(
     Ok(results)
 }
 
-async fn resolve_target(context: &Context, position: LogPosition) -> Result<To, Failure> {
+async fn resolve_target(context: &CommandContext, position: LogPosition) -> Result<To, CommandFailure> {
     Ok(match position {
         LogPosition::Earliest => To::Earliest(true),
         LogPosition::Latest => To::Latest(true),

@@ -7,20 +7,20 @@ use wire::pb;
 use wire::pb::reset_offsets_request::To;
 use wire::place::LogPosition;
 
-use super::super::sub::args::SubReplay;
-use super::args::GroupSeek;
-use super::modes::GroupsByMode;
+use super::super::sub::args::SubscriptionReplayArgs;
+use super::args::GroupSeekArgs;
+use super::modes::GroupNamesByMode;
 use super::queue_seek;
 use super::view::{SEEKS, seek_row};
 use crate::cluster_time;
-use crate::context::Context;
+use crate::context::CommandContext;
 use crate::convert::parse_partition_name;
-use crate::exit::Failure;
-use crate::output::View;
+use crate::exit::CommandFailure;
+use crate::output::CommandOutput;
 use crate::terminal;
 
-pub(super) async fn run(context: &Context, args: &GroupSeek) -> Result<(), Failure> {
-    if GroupsByMode::lookup(context, std::slice::from_ref(&args.name)).await?.is_queue(&args.name) {
+pub(super) async fn run(context: &CommandContext, args: &GroupSeekArgs) -> Result<(), CommandFailure> {
+    if GroupNamesByMode::lookup(context, std::slice::from_ref(&args.name)).await?.is_queue(&args.name) {
         return queue_seek::run(context, &queue_seek_args(args)?).await;
     }
     let client = context.client()?;
@@ -45,27 +45,27 @@ pub(super) async fn run(context: &Context, args: &GroupSeek) -> Result<(), Failu
     }
     let rows = response.partitions.iter().map(|offset| seek_row(offset, args.dry_run)).collect();
     let next = format!("altair-cli group describe {}", args.name);
-    context.out.show(View::list(&SEEKS, rows).suggest_next("changed", args.dry_run, next))
+    context.out.show(CommandOutput::list(&SEEKS, rows).suggest_next("changed", args.dry_run, next))
 }
 
 /// Converts the arguments to a queue seek. A queue can seek only whole topics to a position, because it has
 /// no single committed offset to shift from.
-fn queue_seek_args(args: &GroupSeek) -> Result<SubReplay, Failure> {
+fn queue_seek_args(args: &GroupSeekArgs) -> Result<SubscriptionReplayArgs, CommandFailure> {
     let (Some(to), true) = (args.to, args.partition.is_empty()) else {
         let message =
             format!("group {} is a queue, and queues do not support --shift or --partition", args.name);
-        return Err(Failure::usage(message, "use --to, optionally with --topic"));
+        return Err(CommandFailure::usage(message, "use --to, optionally with --topic"));
     };
-    let GroupSeek { name, topic, yes, dry_run, .. } = args.clone();
-    Ok(SubReplay { name, from: to, topic, yes, dry_run })
+    let GroupSeekArgs { name, topic, yes, dry_run, .. } = args.clone();
+    Ok(SubscriptionReplayArgs { name, from: to, topic, yes, dry_run })
 }
 
-fn seek_target(args: &GroupSeek, now_ms: i64) -> Result<To, Failure> {
+fn seek_target(args: &GroupSeekArgs, now_ms: i64) -> Result<To, CommandFailure> {
     let position = match (args.to, args.shift) {
         (_, Some(shift)) => return Ok(To::ShiftBy(shift)),
         (Some(position), None) => position,
         (None, None) => {
-            return Err(Failure::usage(
+            return Err(CommandFailure::usage(
                 "no target position specified",
                 "for example --to earliest, or --shift -100",
             ));
@@ -85,7 +85,7 @@ fn seek_target(args: &GroupSeek, now_ms: i64) -> Result<To, Failure> {
 }
 
 /// Builds the reset scope from `--topic` (all partitions) and `--partition` (single partitions).
-fn scope(args: &GroupSeek) -> Result<Vec<pb::ResetScope>, Failure> {
+fn scope(args: &GroupSeekArgs) -> Result<Vec<pb::ResetScope>, CommandFailure> {
     let mut selected: BTreeMap<String, Vec<u32>> = BTreeMap::new();
     for name in &args.partition {
         let (topic, partition) = parse_partition_name(name)?;
@@ -105,7 +105,7 @@ mod tests {
 
     #[test]
     fn topic_flag_overrides_partition_flags_of_the_same_topic() {
-        let args = GroupSeek {
+        let args = GroupSeekArgs {
             name: "g".into(),
             to: Some(LogPosition::Before(5)),
             shift: None,
@@ -120,7 +120,7 @@ mod tests {
         assert_eq!((scope[1].topic.as_str(), scope[1].partitions.as_slice()), ("pay", [1, 2].as_slice()));
         assert_eq!(seek_target(&args, 0).unwrap(), To::BeforeEnd(5));
         assert_eq!(
-            seek_target(&GroupSeek { to: None, shift: Some(-3), ..args }, 0).unwrap(),
+            seek_target(&GroupSeekArgs { to: None, shift: Some(-3), ..args }, 0).unwrap(),
             To::ShiftBy(-3)
         );
     }

@@ -6,7 +6,7 @@ use crate::watch::WatchArgs;
 
 /// List, watch and cancel replica reassignments.
 #[derive(Debug, Subcommand)]
-pub(crate) enum Job {
+pub(crate) enum JobCommand {
     /// List running jobs, including automatic reassignments
     List {
         /// Also list recently finished jobs
@@ -32,7 +32,7 @@ pub(crate) enum Job {
 
 /// Flags of every command that starts a job.
 #[derive(Debug, Clone, Copy, Args)]
-pub(crate) struct JobFlags {
+pub(crate) struct StartJobArgs {
     /// Show the planned moves, their size, the estimated duration and any risks, without changing anything
     #[arg(long)]
     pub(crate) dry_run: bool,

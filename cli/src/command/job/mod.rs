@@ -13,13 +13,13 @@ use wire::error_code::ErrorCode;
 use wire::pb;
 use wire::pb::start_job_request::Order;
 
-use self::args::{Job, JobFlags};
+use self::args::{JobCommand, StartJobArgs};
 use super::view::non_empty;
-use crate::context::Context;
+use crate::context::CommandContext;
 use crate::convert::{format_duration_ms, format_size, pluralize};
-use crate::exit::Failure;
-use crate::interrupt::Interrupts;
-use crate::output::{Row, View, display_limit, kind};
+use crate::exit::CommandFailure;
+use crate::interrupt::TerminationSignals;
+use crate::output::{CommandOutput, Row, display_limit, kind};
 use crate::terminal;
 
 kind! {
@@ -56,51 +56,53 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 /// Maximum number of replica moves listed in text output. `-o json` lists all of them.
 const MAX_MOVES_SHOWN: usize = 20;
 
-pub(crate) async fn run(context: &Context, command: Job) -> Result<(), Failure> {
+pub(crate) async fn run(context: &CommandContext, command: JobCommand) -> Result<(), CommandFailure> {
     context.out.exit_if_field_help(&JOBS)?;
     match command {
-        Job::List { all, watch } => context.watch(&watch, || list(context, all)).await,
-        Job::Watch { number } => follow(context, number).await,
-        Job::Cancel { number, dry_run } => cancel(context, number, dry_run).await,
+        JobCommand::List { all, watch } => context.watch(&watch, || list(context, all)).await,
+        JobCommand::Watch { number } => follow(context, number).await,
+        JobCommand::Cancel { number, dry_run } => cancel(context, number, dry_run).await,
     }
 }
 
-async fn list_jobs(context: &Context) -> Result<Vec<pb::Job>, Failure> {
+async fn list_jobs(context: &CommandContext) -> Result<Vec<pb::Job>, CommandFailure> {
     let admin = context.client()?.admin();
     Ok(admin.list_jobs(context.log_request("Admin/ListJobs", pb::ListJobsRequest {})).await?.jobs)
 }
 
-async fn list(context: &Context, include_ended: bool) -> Result<(), Failure> {
+async fn list(context: &CommandContext, include_ended: bool) -> Result<(), CommandFailure> {
     let jobs = list_jobs(context).await?;
     let shown = jobs.iter().filter(|job| include_ended || job.ended_ms.is_none());
-    context.out.show(View::list(&JOBS, shown.map(row).collect()))
+    context.out.show(CommandOutput::list(&JOBS, shown.map(row).collect()))
 }
 
 fn row(job: &pb::Job) -> Row {
     Row { name: job.number.to_string(), ..plain_row(job) }
 }
 
-async fn cancel(context: &Context, number: u64, dry_run: bool) -> Result<(), Failure> {
+async fn cancel(context: &CommandContext, number: u64, dry_run: bool) -> Result<(), CommandFailure> {
     let request = context.log_request("Admin/CancelJob", pb::CancelJobRequest { number, dry_run });
     let job = context.client()?.admin().cancel_job(request).await?.job.unwrap_or_default();
     let outcome = if dry_run { "can be cancelled" } else { "was cancelled" };
-    context.out.show(View::single(&JOBS, row(&job)).detail(format!("job {number} ({}) {outcome}", job.what)))
+    context.out.show(
+        CommandOutput::single(&JOBS, row(&job)).detail(format!("job {number} ({}) {outcome}", job.what)),
+    )
 }
 
 /// Polls a job and prints its progress until it ends.
-async fn follow(context: &Context, number: u64) -> Result<(), Failure> {
-    let mut interrupts = Interrupts::listen_for_ctrl_c()?;
+async fn follow(context: &CommandContext, number: u64) -> Result<(), CommandFailure> {
+    let mut interrupts = TerminationSignals::listen_for_ctrl_c()?;
     let mut last_progress: Option<Instant> = None;
     loop {
         let found = list_jobs(context).await?.into_iter().find(|job| job.number == number);
-        let not_found = || Failure::new(ErrorCode::UnknownJob, format!("job {number} does not exist"));
+        let not_found = || CommandFailure::new(ErrorCode::UnknownJob, format!("job {number} does not exist"));
         let job = found.ok_or_else(not_found)?;
         if job.ended_ms.is_some() {
             let message = format!("job {number} ({}) is {}", job.what, job.state);
             if job.state == "failed" {
                 return Err(ApiError::new(ErrorCode::Conflict, message).reason(job.reason).into());
             }
-            return context.out.show(View::single(&JOBS, row(&job)).detail(message));
+            return context.out.show(CommandOutput::single(&JOBS, row(&job)).detail(message));
         }
         if last_progress.is_none_or(|last_progress| last_progress.elapsed() >= PROGRESS_INTERVAL) {
             last_progress = Some(Instant::now());
@@ -129,13 +131,17 @@ fn format_progress(job: &pb::Job) -> String {
 }
 
 /// Starts a job and prints its plan. With `--wait`, follows the job until it ends.
-pub(crate) async fn start(context: &Context, spec: Order, flags: JobFlags) -> Result<(), Failure> {
+pub(crate) async fn start(
+    context: &CommandContext,
+    spec: Order,
+    flags: StartJobArgs,
+) -> Result<(), CommandFailure> {
     context.out.exit_if_field_help(&PLANS)?;
     let request = pb::StartJobRequest { order: Some(spec), dry_run: flags.dry_run };
     let plan = context.client()?.admin().start_job(context.log_request("Admin/StartJob", request)).await?;
     terminal::warn(&plan.warnings);
-    let mut view =
-        View::single(&PLANS, plan_row(&plan, flags.dry_run)).detail(format_plan(&plan, flags.dry_run));
+    let mut view = CommandOutput::single(&PLANS, plan_row(&plan, flags.dry_run))
+        .detail(format_plan(&plan, flags.dry_run));
     if let Some(number) = plan.job.filter(|_| !flags.wait) {
         view = view.note(format!("next: altair-cli job watch {number}"));
     }

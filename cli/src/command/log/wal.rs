@@ -1,15 +1,15 @@
 //! Dumps the write-ahead log (WAL) and the checkpoints of a data directory.
 
 use disk::{Disk, DiskError};
-use raft_store::inspect::{self, CheckpointView, FrameContent, FrameView, WalFileView};
+use raft_store::inspect::{self, CheckpointFileSummary, FrameContent, InspectedWalFrame, WalFileSummary};
 use raft_store::{LogPosition, WalError, layout};
 use serde_json::json;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
-use super::{DirectoryDump, local_io_failure};
+use super::{DataDirDumper, local_io_failure};
 use crate::convert::format_size;
-use crate::exit::Failure;
+use crate::exit::CommandFailure;
 
 /// Frame statistics of one WAL file.
 #[derive(Default)]
@@ -19,8 +19,8 @@ struct WalFileStats {
     next_lsn: u64,
 }
 
-impl DirectoryDump<'_> {
-    pub(super) fn dump_wal(&mut self) -> Result<(), Failure> {
+impl DataDirDumper<'_> {
+    pub(super) fn dump_wal(&mut self) -> Result<(), CommandFailure> {
         if !self.disk.exists(&layout::wal_dir(self.root)) {
             return Ok(());
         }
@@ -30,7 +30,7 @@ impl DirectoryDump<'_> {
         Ok(())
     }
 
-    fn dump_wal_file(&mut self, file: &WalFileView) -> Result<(), Failure> {
+    fn dump_wal_file(&mut self, file: &WalFileSummary) -> Result<(), CommandFailure> {
         let mut stats = WalFileStats { next_lsn: file.first_lsn.unwrap_or(0), ..WalFileStats::default() };
         let mut listed = Vec::new();
         let (full, group) = (self.full, self.group);
@@ -70,7 +70,7 @@ impl DirectoryDump<'_> {
         Ok(())
     }
 
-    pub(super) fn dump_checkpoints(&mut self) -> Result<(), Failure> {
+    pub(super) fn dump_checkpoints(&mut self) -> Result<(), CommandFailure> {
         if !self.disk.exists(&layout::checkpoint_dir(self.root)) {
             return Ok(());
         }
@@ -80,7 +80,7 @@ impl DirectoryDump<'_> {
         Ok(())
     }
 
-    fn dump_checkpoint(&mut self, dump_checkpoint: &CheckpointView) {
+    fn dump_checkpoint(&mut self, dump_checkpoint: &CheckpointFileSummary) {
         let path = layout::checkpoint_file(self.root, dump_checkpoint.id);
         let note = match dump_checkpoint.lsn {
             None => "corrupt".to_owned(),
@@ -116,7 +116,7 @@ impl DirectoryDump<'_> {
     }
 }
 
-fn wal_failure(error: &WalError) -> Failure {
+fn wal_failure(error: &WalError) -> CommandFailure {
     let mut source = std::error::Error::source(error);
     while let Some(cause) = source {
         if let Some(disk) = cause.downcast_ref::<DiskError>() {
@@ -124,7 +124,7 @@ fn wal_failure(error: &WalError) -> Failure {
         }
         source = cause.source();
     }
-    Failure::Api(ApiError::new(ErrorCode::LocalIo, error.to_string()))
+    CommandFailure::Api(ApiError::new(ErrorCode::LocalIo, error.to_string()))
 }
 
 /// Formats a log position as `term.index`.
@@ -132,7 +132,7 @@ fn format_position(position: LogPosition) -> String {
     format!("{}.{}", position.term, position.index)
 }
 
-fn describe_frame(frame: &FrameView) -> String {
+fn describe_frame(frame: &InspectedWalFrame) -> String {
     match &frame.content {
         FrameContent::WriteStart { durable_lsn } => {
             format!("start of group commit, durable up to LSN {durable_lsn}")
@@ -160,8 +160,8 @@ fn describe_frame(frame: &FrameView) -> String {
 mod tests {
     use std::sync::Arc;
 
-    use disk::{Io, OsDisk};
-    use raft_store::{FlushMark, GroupSpec, NodeIdentity, Wal, WalConfig, drive_in_thread};
+    use disk::{BlockingIoRunner, OsDisk};
+    use raft_store::{GroupLogSpec, NodeIdentity, ReplicaFlushPosition, Wal, WalConfig, drive_in_thread};
     use serde_json::Value;
 
     use super::*;
@@ -183,13 +183,16 @@ mod tests {
             salt += 1;
             salt
         };
-        let (wal, writer, _) = Wal::open(disk.clone(), Io::inline(), dir.path(), config, random).unwrap();
+        let (wal, writer, _) =
+            Wal::open(disk.clone(), BlockingIoRunner::inline(), dir.path(), config, random).unwrap();
         let thread = drive_in_thread(writer).unwrap();
         for group in [5, 6] {
             let topic = uuid::Uuid::from_u128(1);
-            wal.create_group(GroupSpec { group, replica: group + 100, topic, partition: 0 }).await.unwrap();
+            wal.create_group(GroupLogSpec { group, replica: group + 100, topic, partition: 0 })
+                .await
+                .unwrap();
         }
-        let mark = FlushMark {
+        let mark = ReplicaFlushPosition {
             group: 5,
             replica: 105,
             applied: LogPosition { term: 2, index: 9 },
@@ -204,7 +207,7 @@ mod tests {
 
         let dumped = |full, group| {
             let mut dump =
-                DirectoryDump { disk: &OsDisk::new(), root: dir.path(), full, group, rows: Vec::new() };
+                DataDirDumper { disk: &OsDisk::new(), root: dir.path(), full, group, rows: Vec::new() };
             dump.dump_wal().unwrap();
             dump.dump_checkpoints().unwrap();
             dump.rows.into_iter().map(|row| row.json).collect::<Vec<Value>>()

@@ -4,7 +4,7 @@ use clap::Subcommand;
 
 /// Subcommands of `message`.
 #[derive(Debug, Subcommand)]
-pub(crate) enum Message {
+pub(crate) enum MessageCommand {
     /// Show a record and how each group processed it
     #[command(after_help = "Example: altair-cli message trace orders/3@4711")]
     Trace {

@@ -5,13 +5,13 @@ pub(crate) mod args;
 use serde_json::json;
 use wire::pb;
 
-use self::args::Message;
+use self::args::MessageCommand;
 use super::record::{contents_json, contents_text};
 use super::view::{non_empty, nonzero_time};
-use crate::context::Context;
+use crate::context::CommandContext;
 use crate::convert::{parse_record_position, time_text};
-use crate::exit::Failure;
-use crate::output::{Row, View, kind, render};
+use crate::exit::CommandFailure;
+use crate::output::{CommandOutput, Row, kind, render};
 use crate::sanitize;
 
 kind! {
@@ -23,8 +23,8 @@ kind! {
     steps: "array of object", "events: time_ms (null if unknown), group_id (null for events of the topic itself), what";
 }
 
-pub(crate) async fn run(context: &Context, command: Message) -> Result<(), Failure> {
-    let Message::Trace { record } = command;
+pub(crate) async fn run(context: &CommandContext, command: MessageCommand) -> Result<(), CommandFailure> {
+    let MessageCommand::Trace { record } = command;
     context.out.exit_if_field_help(&TRACES)?;
     let (topic, partition, offset) = parse_record_position(&record)?;
     let request = pb::TraceRecordRequest { topic, partition, offset };
@@ -36,7 +36,11 @@ pub(crate) async fn run(context: &Context, command: Message) -> Result<(), Failu
         "record": contents_json(&contents), "steps": response.steps.iter().map(step_json).collect::<Vec<_>>(),
     });
     let row = Row::without_cells(&record, json);
-    context.out.show(View::single(&TRACES, row).detail(format_trace(&record, &contents, &response.steps)))
+    context.out.show(CommandOutput::single(&TRACES, row).detail(format_trace(
+        &record,
+        &contents,
+        &response.steps,
+    )))
 }
 
 fn step_json(step: &pb::TraceStep) -> serde_json::Value {

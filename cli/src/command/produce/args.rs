@@ -9,7 +9,7 @@ use crate::convert;
 use crate::input::columns::ColumnArgs;
 
 #[derive(Debug, Clone, Args)]
-pub(crate) struct InputArgs {
+pub(crate) struct InputFormatArgs {
     /// Format of the input
     #[arg(long, value_enum, value_name = "FORMAT")]
     pub(crate) format: Option<InputFormat>,
@@ -28,7 +28,7 @@ pub(crate) struct InputArgs {
 
 /// Flags for delayed delivery and record expiry.
 #[derive(Debug, Clone, Default, Args)]
-pub(crate) struct TimeArgs {
+pub(crate) struct DelayAndTtlArgs {
     /// Delay delivery: the records appear in the topic after this duration, for example 10m
     #[arg(long, value_name = "DURATION", value_parser = convert::parse_duration, conflicts_with = "at")]
     pub(crate) delay: Option<Duration>,

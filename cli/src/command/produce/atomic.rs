@@ -4,26 +4,26 @@ use client::{ClientError, DeliveryError, Producer};
 use tokio::time::Instant;
 use wire::api_error::ApiError;
 
-use super::format::InputLocator;
-use super::record_template::{RecordTemplate, payload_bytes};
+use super::format::InputLocationFormatter;
+use super::record_template::{ProducerRecordFactory, payload_bytes};
 use super::report::{ProduceReport, SUMMARY, delivery_failure};
 use crate::args::ProduceArgs;
-use crate::context::Context;
-use crate::exit::Failure;
-use crate::input::{InputParser, RecordReader};
-use crate::output::View;
+use crate::context::CommandContext;
+use crate::exit::CommandFailure;
+use crate::input::{BackgroundInputReader, InputParser};
+use crate::output::CommandOutput;
 use crate::terminal;
 
 /// Reads the whole input, splits it into records according to `framing`, and writes them in one transaction.
 pub(super) async fn run(
-    context: &Context,
+    context: &CommandContext,
     args: &ProduceArgs,
-    (producer, template): (Producer, RecordTemplate),
+    (producer, template): (Producer, ProducerRecordFactory),
     framing: InputParser,
-) -> Result<(), Failure> {
+) -> Result<(), CommandFailure> {
     let started_at = Instant::now();
-    let input = InputLocator::new(args);
-    let mut records = RecordReader::open(args.file.as_deref(), framing)?;
+    let input = InputLocationFormatter::new(args);
+    let mut records = BackgroundInputReader::open(args.file.as_deref(), framing)?;
     let mut report = ProduceReport::new(&args.topic, input.unit());
     let mut transaction = producer.begin();
     while let Some(batch) = records.next().await {
@@ -57,9 +57,11 @@ pub(super) async fn run(
     }
     report.mark_all_written();
     let next = format!("next: altair-cli consume {} --from earliest -n 5", args.topic);
-    context.out.show(View::single(&SUMMARY, report.with_elapsed(started_at.elapsed()).row()).note(next))
+    context
+        .out
+        .show(CommandOutput::single(&SUMMARY, report.with_elapsed(started_at.elapsed()).row()).note(next))
 }
 
-fn nothing_written(error: ApiError) -> Failure {
-    Failure::Api(error.reason("no records were written").hint(""))
+fn nothing_written(error: ApiError) -> CommandFailure {
+    CommandFailure::Api(error.reason("no records were written").hint(""))
 }

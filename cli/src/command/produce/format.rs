@@ -3,17 +3,17 @@
 use std::fmt::Display;
 use std::path::Path;
 
-use text_encoding::TextDecoder;
+use text_encoding::CharsetDecoder;
 
-use super::args::{InputArgs, InputFormat};
+use super::args::{InputFormat, InputFormatArgs};
 use crate::args::ProduceArgs;
 use crate::convert::value_name;
-use crate::exit::Failure;
+use crate::exit::CommandFailure;
 use crate::input::columns::ColumnArgs;
 use crate::input::csv::CsvParser;
 use crate::input::input_record::InputError;
 use crate::input::split::DelimiterSplitter;
-use crate::input::text::{LineParser, TextReader, parse_default_format};
+use crate::input::text::{CharsetDecodingReader, LineParser, parse_default_format};
 use crate::input::{InputParser, json};
 
 /// Returns the effective input format. An empty delimiter makes the whole input one record.
@@ -28,7 +28,7 @@ pub(super) fn effective_format(args: &ProduceArgs) -> InputFormat {
 ///
 /// # Errors
 /// Fails if a flag does not apply to the selected format.
-pub(super) fn build_parser(args: &ProduceArgs) -> Result<InputParser, Failure> {
+pub(super) fn build_parser(args: &ProduceArgs) -> Result<InputParser, CommandFailure> {
     validate_flags(args)?;
     let (input, start_at, keep_empty) = (&args.input, args.input.start_at, args.keep_empty);
     let lines = LineParser::new(start_at, keep_empty);
@@ -46,23 +46,23 @@ pub(super) fn build_parser(args: &ProduceArgs) -> Result<InputParser, Failure> {
         }
         InputFormat::Text => {
             let decoder = build_decoder(input)?;
-            Box::new(|source| lines.parse(TextReader::new(source, decoder)))
+            Box::new(|source| lines.parse(CharsetDecodingReader::new(source, decoder)))
         }
         InputFormat::Json => {
             let decoder = build_decoder(input)?;
-            Box::new(move |source| json::parse(TextReader::new(source, decoder), start_at))
+            Box::new(move |source| json::parse(CharsetDecodingReader::new(source, decoder), start_at))
         }
         InputFormat::Csv => {
             let csv = CsvParser::new(input.columns.clone(), parse_separator(input)?, keep_empty)
                 .starting_at(start_at);
             let decoder = build_decoder(input)?;
-            Box::new(|source| csv.parse(TextReader::new(source, decoder)))
+            Box::new(|source| csv.parse(CharsetDecodingReader::new(source, decoder)))
         }
     })
 }
 
 /// Rejects flags that would have no effect with the selected format.
-fn validate_flags(args: &ProduceArgs) -> Result<(), Failure> {
+fn validate_flags(args: &ProduceArgs) -> Result<(), CommandFailure> {
     use InputFormat::{Csv, Json, Lines, Text, Whole};
     let input = &args.input;
     let has_csv_flags = input.separator.is_some() || input.columns != ColumnArgs::default();
@@ -82,35 +82,38 @@ fn validate_flags(args: &ProduceArgs) -> Result<(), Failure> {
     for (flags, is_used, formats) in rules {
         if is_used && !formats.contains(&format) {
             let names: Vec<String> = formats.iter().copied().map(value_name).collect();
-            return Err(Failure::usage(
+            return Err(CommandFailure::usage(
                 format!("{flags} cannot be used with --format {}", value_name(format)),
                 format!("use --format {}", names.join(" or ")),
             ));
         }
     }
     if args.key.is_some() && input.columns.key.is_some() {
-        return Err(Failure::usage("--key and --key-column cannot be used together", "omit one of them"));
+        return Err(CommandFailure::usage(
+            "--key and --key-column cannot be used together",
+            "omit one of them",
+        ));
     }
     Ok(())
 }
 
-fn build_decoder(input: &InputArgs) -> Result<TextDecoder, Failure> {
-    let Some(name) = &input.encoding else { return Ok(TextDecoder::new()) };
-    TextDecoder::for_label(name).ok_or_else(|| {
-        Failure::usage(
+fn build_decoder(input: &InputFormatArgs) -> Result<CharsetDecoder, CommandFailure> {
+    let Some(name) = &input.encoding else { return Ok(CharsetDecoder::new()) };
+    CharsetDecoder::for_label(name).ok_or_else(|| {
+        CommandFailure::usage(
             format!("unknown encoding {name:?}"),
             "for example windows-1252, iso-8859-15, utf-16le, shift_jis, gb18030",
         )
     })
 }
 
-fn parse_separator(input: &InputArgs) -> Result<Option<char>, Failure> {
+fn parse_separator(input: &InputFormatArgs) -> Result<Option<char>, CommandFailure> {
     let Some(text) = &input.separator else { return Ok(None) };
     let text = if matches!(text.as_str(), "\\t" | "tab") { "\t" } else { text };
     let mut chars = text.chars();
     match (chars.next(), chars.next()) {
         (Some(separator), None) if !matches!(separator, '"' | '\n' | '\r') => Ok(Some(separator)),
-        _ => Err(Failure::usage(
+        _ => Err(CommandFailure::usage(
             format!("invalid column separator {text:?}"),
             "use a single character, for example ; or \\t",
         )),
@@ -119,7 +122,7 @@ fn parse_separator(input: &InputArgs) -> Result<Option<char>, Failure> {
 
 /// Formats locations in the input (file, line or record number) for error messages.
 #[derive(Debug, Clone)]
-pub(super) struct InputLocator {
+pub(super) struct InputLocationFormatter {
     /// The input file, or `None` for standard input.
     file: Option<String>,
     format: InputFormat,
@@ -127,7 +130,7 @@ pub(super) struct InputLocator {
     is_by_line: bool,
 }
 
-impl InputLocator {
+impl InputLocationFormatter {
     pub(super) fn new(args: &ProduceArgs) -> Self {
         let file = args.file.as_deref().filter(|path| *path != Path::new("-"));
         let format = effective_format(args);

@@ -14,7 +14,7 @@ use crate::input::input_record::{RecordContent, RecordFields};
 use crate::input::key::KeyExtractor;
 
 /// The settings for turning raw input records into producer records.
-pub(super) struct RecordTemplate {
+pub(super) struct ProducerRecordFactory {
     /// The fields that all records share.
     pub(super) template: ProducerRecord,
     /// How to extract the key from the text of a record.
@@ -27,7 +27,7 @@ pub(super) struct RecordTemplate {
     pub(super) partitions: u32,
 }
 
-impl RecordTemplate {
+impl ProducerRecordFactory {
     /// Builds a producer record from `content`. Fails if the record is invalid or too large for the topic.
     pub(super) fn build_record(&self, content: RecordContent) -> Result<ProducerRecord, ApiError> {
         let record = match content {

@@ -10,7 +10,7 @@ use wire::error_code::ErrorCode;
 
 use super::super::view::or_dash;
 use crate::convert::{format_count, pluralize};
-use crate::exit::{ERROR, Failure};
+use crate::exit::{CommandFailure, ERROR};
 use crate::output::{Row, display_limit, kind};
 use crate::terminal;
 
@@ -18,15 +18,15 @@ use crate::terminal;
 const MAX_PARTITIONS_SHOWN: usize = 4;
 
 /// Converts a delivery error into the command's failure.
-pub(super) fn delivery_failure(error: DeliveryError) -> Failure {
+pub(super) fn delivery_failure(error: DeliveryError) -> CommandFailure {
     match error {
-        DeliveryError::Failed(error) => Failure::Api(error),
+        DeliveryError::Failed(error) => CommandFailure::Api(error),
         // Whatever the underlying error, the user must be told that the outcome is unknown.
-        DeliveryError::Unknown(error) if error.definite() => Failure::Api(
+        DeliveryError::Unknown(error) if error.definite() => CommandFailure::Api(
             ApiError::new(ErrorCode::OutcomeUnknown, "the record may or may not have been written")
                 .reason(format!("{error:#}")),
         ),
-        DeliveryError::Unknown(error) => Failure::Api(error),
+        DeliveryError::Unknown(error) => CommandFailure::Api(error),
     }
 }
 
@@ -96,7 +96,7 @@ pub(super) fn delayed_receipt(written: &RecordMetadata, id: &str) -> Row {
 }
 
 #[derive(Debug, Default)]
-struct PartitionReport {
+struct PartitionWriteSummary {
     records: u64,
     first: Option<u64>,
     last: Option<u64>,
@@ -125,7 +125,7 @@ pub(super) struct ProduceReport {
     failed: u64,
     unknown: u64,
     duplicates: u64,
-    partitions: BTreeMap<u32, PartitionReport>,
+    partitions: BTreeMap<u32, PartitionWriteSummary>,
     /// Input position of the last record sent.
     last_number: u64,
     /// Number of records sent before the first record at `last_number`.
@@ -235,7 +235,7 @@ impl ProduceReport {
 
     /// Returns the result of the command. An error reports the first failure, the number of affected records,
     /// and where to resume.
-    pub(super) fn outcome(&self) -> Result<(), Failure> {
+    pub(super) fn outcome(&self) -> Result<(), CommandFailure> {
         let Some(first) = self.first_unwritten else { return Ok(()) };
         let written_after = match self.written().saturating_sub(first.sent_before) {
             0 => "nothing".to_owned(),
@@ -261,10 +261,10 @@ impl ProduceReport {
         }
         let Some(error) = &self.cause else {
             return Err(match &self.rejection {
-                Some(rejection) => Failure::Api(rejection.clone().reason(progress)),
+                Some(rejection) => CommandFailure::Api(rejection.clone().reason(progress)),
                 None => {
                     terminal::note(&format!("interrupted: {progress}"));
-                    Failure::Reported(ERROR)
+                    CommandFailure::Reported(ERROR)
                 }
             });
         };
@@ -279,7 +279,7 @@ impl ProduceReport {
             (cause.code, format!("{failed} of {} could not be written", pluralize(self.sent, "record")))
         };
         let reason = format!("{cause:#}\n  {progress}");
-        Err(Failure::Api(ApiError::new(code, message).reason(reason).hint(cause.hint.clone())))
+        Err(CommandFailure::Api(ApiError::new(code, message).reason(reason).hint(cause.hint.clone())))
     }
 
     pub(super) fn row(&self) -> Row {
@@ -361,10 +361,10 @@ mod tests {
         let error = |code| ApiError::new(code, "x");
         let position = report.record_sent(1, 10);
         report.record_result(position, Err(DeliveryError::Failed(error(ErrorCode::RecordTooLarge))));
-        let Err(Failure::Api(failed)) = report.outcome() else { panic!("expected an API error") };
+        let Err(CommandFailure::Api(failed)) = report.outcome() else { panic!("expected an API error") };
         assert_eq!(failed.code, ErrorCode::RecordTooLarge);
         report.record_result(position, Err(DeliveryError::Unknown(error(ErrorCode::ConnectionLost))));
-        let Err(Failure::Api(unknown)) = report.outcome() else { panic!("expected an API error") };
+        let Err(CommandFailure::Api(unknown)) = report.outcome() else { panic!("expected an API error") };
         assert_eq!(unknown.code, ErrorCode::OutcomeUnknown);
         assert_eq!(
             (report.row().json["failed"].clone(), report.row().json["unknown"].clone()),
@@ -383,7 +383,7 @@ mod tests {
         report.record_result(positions[3], written(1, 8));
         report.record_result(positions[0], written(0, 7));
         assert_eq!(report.row().json["first_unwritten"], 3);
-        let Err(Failure::Api(error)) = report.outcome() else { panic!("expected an API error") };
+        let Err(CommandFailure::Api(error)) = report.outcome() else { panic!("expected an API error") };
         assert_eq!(error.code, ErrorCode::StorageFull);
         assert!(error.reason.contains("before record 3 was written, and 1 record after it"), "{error}");
     }
@@ -409,7 +409,7 @@ mod tests {
             report.record_result(position, written(0, offset));
         }
         report.record_rejected(2, ApiError::new(ErrorCode::InvalidRequest, "x"));
-        let Err(Failure::Api(error)) = report.outcome() else { panic!("expected an API error") };
+        let Err(CommandFailure::Api(error)) = report.outcome() else { panic!("expected an API error") };
         for expected in [
             "before line 2 was written, plus 2 records from it, and nothing after",
             "duplicates those records",

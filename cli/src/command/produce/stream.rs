@@ -14,17 +14,17 @@ use tokio_util::sync::CancellationToken;
 use wire::api_error::ApiError;
 
 use super::args::InputFormat;
-use super::format::{self, InputLocator};
-use super::record_template::{RecordTemplate, payload_bytes};
+use super::format::{self, InputLocationFormatter};
+use super::record_template::{ProducerRecordFactory, payload_bytes};
 use super::report::{InputPosition, ProduceReport, SUMMARY};
 use super::stall_notice;
 use crate::args::ProduceArgs;
-use crate::context::Context;
-use crate::exit::Failure;
+use crate::context::CommandContext;
+use crate::exit::CommandFailure;
 use crate::input::input_record::InputRecord;
-use crate::input::{InputParser, RecordReader};
-use crate::interrupt::Interrupts;
-use crate::output::View;
+use crate::input::{BackgroundInputReader, InputParser};
+use crate::interrupt::TerminationSignals;
+use crate::output::CommandOutput;
 use crate::terminal;
 
 /// Interval between updates of the progress bar.
@@ -36,14 +36,14 @@ const RATE_LIMITED_INTERRUPT_NOTICE: &str =
 
 /// Reads the input that `args` selects, splits it into records according to `framing`, and sends them.
 pub(super) async fn run(
-    context: &Context,
+    context: &CommandContext,
     args: &ProduceArgs,
-    (producer, template): (Producer, RecordTemplate),
+    (producer, template): (Producer, ProducerRecordFactory),
     framing: InputParser,
-) -> Result<(), Failure> {
-    let mut interrupts = Interrupts::listen()?;
-    let mut records = RecordReader::open(args.file.as_deref(), framing)?;
-    let input = InputLocator::new(args);
+) -> Result<(), CommandFailure> {
+    let mut interrupts = TerminationSignals::listen()?;
+    let mut records = BackgroundInputReader::open(args.file.as_deref(), framing)?;
+    let input = InputLocationFormatter::new(args);
     if records.total_bytes.is_none() && std::io::stdin().is_terminal() && context.out.is_human_readable() {
         terminal::note(match format::effective_format(args) {
             InputFormat::Whole => "everything up to Ctrl-D becomes one record",
@@ -54,7 +54,7 @@ pub(super) async fn run(
             _ => "every line becomes a record; end with Ctrl-D",
         });
     }
-    let mut stream = RecordStream {
+    let mut stream = StreamingProduceRun {
         report: ProduceReport::new(&args.topic, input.unit()),
         input,
         in_flight: FuturesUnordered::new(),
@@ -86,7 +86,7 @@ pub(super) async fn run(
         report.interrupt();
     }
     let report = report.with_elapsed(started_at.elapsed());
-    let view = View::single(&SUMMARY, report.row());
+    let view = CommandOutput::single(&SUMMARY, report.row());
     let is_delayed = args.time.delay.is_some() || args.time.at.is_some();
     let next = match is_delayed {
         true => format!("next: altair-cli schedule list --topic {}", args.topic),
@@ -96,7 +96,11 @@ pub(super) async fn run(
     report.outcome().and(flushed)
 }
 
-fn progress_bar(context: &Context, args: &ProduceArgs, records: &RecordReader) -> ProgressBar {
+fn progress_bar(
+    context: &CommandContext,
+    args: &ProduceArgs,
+    records: &BackgroundInputReader,
+) -> ProgressBar {
     let enabled = std::io::stderr().is_terminal() && context.out.is_human_readable() && !args.no_progress;
     // A progress bar would overwrite the input that the user is typing on the same terminal.
     let typing = records.total_bytes.is_none() && std::io::stdin().is_terminal();
@@ -121,22 +125,22 @@ fn progress_bar(context: &Context, args: &ProduceArgs, records: &RecordReader) -
 /// The state of a running `produce` stream.
 ///
 /// **Invariant:** records are sent in input order, and the producer sends nothing after a failed record.
-struct RecordStream {
+struct StreamingProduceRun {
     report: ProduceReport,
     /// Pending deliveries. Bounded by the producer's buffer, because a record that has left the buffer is
     /// resolved.
     in_flight: FuturesUnordered<Join<Ready<InputPosition>, Delivery>>,
     bar: ProgressBar,
     last_drawn: Instant,
-    input: InputLocator,
+    input: InputLocationFormatter,
     producer: Producer,
-    template: RecordTemplate,
+    template: ProducerRecordFactory,
     is_rate_limited: bool,
 }
 
-impl RecordStream {
+impl StreamingProduceRun {
     /// Sends records until the input ends, a record fails, or `stop` is cancelled.
-    async fn send_all(&mut self, records: &mut RecordReader, stop: &CancellationToken) {
+    async fn send_all(&mut self, records: &mut BackgroundInputReader, stop: &CancellationToken) {
         while let Some(batch) = self.next_batch(records, stop).await {
             for record in batch {
                 // With a low rate limit, sending the read-ahead records could take hours.
@@ -158,7 +162,7 @@ impl RecordStream {
     /// Waits for the next batch of input, collecting delivery results in the meantime.
     async fn next_batch(
         &mut self,
-        records: &mut RecordReader,
+        records: &mut BackgroundInputReader,
         stop: &CancellationToken,
     ) -> Option<Vec<InputRecord>> {
         let mut ending = stop.is_cancelled();
@@ -225,7 +229,7 @@ impl RecordStream {
     }
 
     /// Flushes the producer and waits for all delivery results.
-    async fn flush(&mut self) -> Result<(), Failure> {
+    async fn flush(&mut self) -> Result<(), CommandFailure> {
         let producer = self.producer.clone();
         let (flushed, ()) = tokio::join!(producer.flush(), self.drain());
         Ok(flushed?)

@@ -19,7 +19,7 @@ pub(crate) enum StartPosition {
 
 /// Subcommands of `queue`: the operations of a worker.
 #[derive(Debug, Subcommand)]
-pub(crate) enum Queue {
+pub(crate) enum QueueSubcommand {
     /// Receive records from a queue. Each record has a lease (visibility timeout): acknowledge it before the
     /// lease expires, or it is redelivered
     #[command(
@@ -42,7 +42,7 @@ pub(crate) enum Queue {
     )]
     Ack {
         #[command(flatten)]
-        leases: LeaseArgs,
+        leases: SettleLeasesArgs,
     },
     /// Release records back to the queue for redelivery
     #[command(
@@ -50,7 +50,7 @@ pub(crate) enum Queue {
     )]
     Release {
         #[command(flatten)]
-        leases: LeaseArgs,
+        leases: SettleLeasesArgs,
         /// Delay the redelivery by this duration
         #[arg(long, value_name = "DURATION", default_value = "0s", hide_default_value = true, value_parser = convert::parse_duration)]
         after: Duration,
@@ -62,7 +62,7 @@ pub(crate) enum Queue {
     )]
     Fail {
         #[command(flatten)]
-        leases: LeaseArgs,
+        leases: SettleLeasesArgs,
         /// Error message; stored with the dead letter if this was the last attempt
         #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
         reason: String,
@@ -73,7 +73,7 @@ pub(crate) enum Queue {
     )]
     Reject {
         #[command(flatten)]
-        leases: LeaseArgs,
+        leases: SettleLeasesArgs,
         /// Reason for the rejection; stored with the dead letter
         #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
         reason: String,
@@ -84,7 +84,7 @@ pub(crate) enum Queue {
     )]
     Extend {
         #[command(flatten)]
-        leases: LeaseArgs,
+        leases: SettleLeasesArgs,
         /// New lease duration, measured from now
         #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = convert::parse_duration)]
         lease: Duration,
@@ -109,7 +109,7 @@ pub(crate) struct ReceiveArgs {
 
 /// A queue, and the leases of the records to settle.
 #[derive(Debug, Args)]
-pub(crate) struct LeaseArgs {
+pub(crate) struct SettleLeasesArgs {
     /// Queue ID
     #[arg(add = ArgValueCompleter::new(completion_candidates::groups))]
     pub(crate) name: String,

@@ -12,29 +12,31 @@ use wire::pb;
 use wire::pb::settlement::Outcome;
 use wire::topic_pattern::TopicPattern;
 
-use self::args::Queue;
-use crate::context::{Context, millis};
-use crate::exit::Failure;
+use self::args::QueueSubcommand;
+use crate::context::{CommandContext, millis};
+use crate::exit::CommandFailure;
 
 /// Maximum number of concurrent `DescribeQueue` requests. Each one queries the leaders of the queue's
 /// partitions.
 const MAX_CONCURRENT_DESCRIBES: usize = 16;
 
-pub(crate) async fn run(context: &Context, command: Queue) -> Result<(), Failure> {
+pub(crate) async fn run(context: &CommandContext, command: QueueSubcommand) -> Result<(), CommandFailure> {
     let (leases, outcome) = match command {
-        Queue::Receive(args) => return receive::run(context, &args).await,
-        Queue::Ack { leases } => (leases, Outcome::Done(true)),
-        Queue::Release { leases, after } => (leases, Outcome::ReleaseAfterMs(u64::from(millis(after)))),
-        Queue::Fail { leases, reason } => (leases, Outcome::Failed(reason)),
-        Queue::Reject { leases, reason } => (leases, Outcome::Rejected(reason)),
-        Queue::Extend { leases, lease } => (leases, Outcome::ExtendMs(millis(lease))),
+        QueueSubcommand::Receive(args) => return receive::run(context, &args).await,
+        QueueSubcommand::Ack { leases } => (leases, Outcome::Done(true)),
+        QueueSubcommand::Release { leases, after } => {
+            (leases, Outcome::ReleaseAfterMs(u64::from(millis(after))))
+        }
+        QueueSubcommand::Fail { leases, reason } => (leases, Outcome::Failed(reason)),
+        QueueSubcommand::Reject { leases, reason } => (leases, Outcome::Rejected(reason)),
+        QueueSubcommand::Extend { leases, lease } => (leases, Outcome::ExtendMs(millis(lease))),
     };
     settle::run(context, &leases, &outcome).await
 }
 
 /// Returns a note that lists the topics that do not exist yet. A queue may be created before its topics, but
 /// the name could also be a typo.
-pub(crate) async fn missing_topics_note(context: &Context, topics: &[String]) -> Option<String> {
+pub(crate) async fn missing_topics_note(context: &CommandContext, topics: &[String]) -> Option<String> {
     let literal_names: Vec<String> =
         topics.iter().filter(|name| !TopicPattern::is_pattern(name)).cloned().collect();
     if literal_names.is_empty() {
@@ -57,9 +59,9 @@ pub(crate) async fn missing_topics_note(context: &Context, topics: &[String]) ->
 /// # Errors
 /// Fails if a name does not exist or is not a queue.
 pub(crate) async fn describe_queues(
-    context: &Context,
+    context: &CommandContext,
     names: &[String],
-) -> Result<Vec<pb::QueueDescription>, Failure> {
+) -> Result<Vec<pb::QueueDescription>, CommandFailure> {
     let queues = &context.client()?.queues();
     let describe = |name: &String| {
         let request =

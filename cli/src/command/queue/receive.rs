@@ -12,8 +12,8 @@ use wire::pb::settlement::Outcome;
 
 use super::super::record::{format_bytes, record_json, to_consumed_record};
 use super::args::ReceiveArgs;
-use crate::context::{Context, millis};
-use crate::exit::Failure;
+use crate::context::{CommandContext, millis};
+use crate::exit::CommandFailure;
 use crate::output::{OutputFormat, kind};
 use crate::sanitize;
 use crate::terminal;
@@ -44,7 +44,7 @@ kind! {
 }
 
 /// Receives up to `--count` available records. Waits only for the first record.
-pub(super) async fn run(context: &Context, args: &ReceiveArgs) -> Result<(), Failure> {
+pub(super) async fn run(context: &CommandContext, args: &ReceiveArgs) -> Result<(), CommandFailure> {
     context.out.exit_if_field_help(&RECORDS)?;
     let queues = context.client()?.queues();
     let format = context.chosen_format().unwrap_or(OutputFormat::Table);

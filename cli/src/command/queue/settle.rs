@@ -7,14 +7,14 @@ use wire::error_code::ErrorCode;
 use wire::pb;
 use wire::pb::settlement::Outcome;
 
-use super::args::LeaseArgs;
-use crate::context::Context;
+use super::args::SettleLeasesArgs;
+use crate::context::CommandContext;
 use crate::convert::{format_count, pluralize};
-use crate::exit::Failure;
-use crate::input::RecordReader;
+use crate::exit::CommandFailure;
+use crate::input::BackgroundInputReader;
 use crate::input::input_record::{InputRecord, RecordContent};
 use crate::input::split::DelimiterSplitter;
-use crate::output::{Row, View, kind};
+use crate::output::{CommandOutput, Row, kind};
 
 /// Maximum number of leases per `Settle` request.
 const MAX_LEASES_PER_REQUEST: usize = 10_000;
@@ -32,7 +32,11 @@ kind! {
     refusals: "array of object", "the first 1,000 rejected leases: lease, code, message";
 }
 
-pub(super) async fn run(context: &Context, args: &LeaseArgs, outcome: &Outcome) -> Result<(), Failure> {
+pub(super) async fn run(
+    context: &CommandContext,
+    args: &SettleLeasesArgs,
+    outcome: &Outcome,
+) -> Result<(), CommandFailure> {
     context.out.exit_if_field_help(&SETTLED)?;
     let queues = context.client()?.queues();
     let mut report = SettleReport::default();
@@ -44,13 +48,13 @@ pub(super) async fn run(context: &Context, args: &LeaseArgs, outcome: &Outcome) 
     }
     // Settlements accepted before a failure remain in effect, so report them.
     if result.is_ok() || report.accepted + report.rejected > 0 {
-        context.out.show(View::single(&SETTLED, report.row(&args.name, outcome)))?;
+        context.out.show(CommandOutput::single(&SETTLED, report.row(&args.name, outcome)))?;
     }
     result.and(report.outcome())
 }
 
 struct LeaseSettler<'a> {
-    context: &'a Context,
+    context: &'a CommandContext,
     queues: QueueAdmin,
     queue: &'a str,
     outcome: &'a Outcome,
@@ -59,13 +63,13 @@ struct LeaseSettler<'a> {
 impl LeaseSettler<'_> {
     /// Settles leases from standard input as they arrive, because they could expire while waiting for more
     /// input.
-    async fn settle_from_stdin(&self, report: &mut SettleReport) -> Result<(), Failure> {
+    async fn settle_from_stdin(&self, report: &mut SettleReport) -> Result<(), CommandFailure> {
         let lines = DelimiterSplitter::new(b"\n".to_vec(), false);
-        let mut lines = RecordReader::open(None, Box::new(|source| lines.parse(source)))?;
+        let mut lines = BackgroundInputReader::open(None, Box::new(|source| lines.parse(source)))?;
         while let Some(raw_records) = lines.next().await {
             let raw_records = raw_records.map_err(|input_error| {
                 let hint = "pass only the leases: altair-cli queue receive billing -o name";
-                Failure::Api(input_error.error.hint(hint))
+                CommandFailure::Api(input_error.error.hint(hint))
             })?;
             // An invalid line ends the input, but the leases before it are still settled.
             let (mut leases, mut parse_result) = (Vec::with_capacity(raw_records.len()), Ok(()));
@@ -84,7 +88,7 @@ impl LeaseSettler<'_> {
         Ok(())
     }
 
-    async fn settle_all(&self, leases: Vec<String>, report: &mut SettleReport) -> Result<(), Failure> {
+    async fn settle_all(&self, leases: Vec<String>, report: &mut SettleReport) -> Result<(), CommandFailure> {
         for chunk in leases.chunks(MAX_LEASES_PER_REQUEST) {
             let settlement =
                 |lease: &String| pb::Settlement { lease: lease.clone(), outcome: Some(self.outcome.clone()) };
@@ -99,9 +103,9 @@ impl LeaseSettler<'_> {
 
 /// Parses one input line: either a plain lease or a JSON record with a `lease` field. Returns `None` for a
 /// blank line.
-fn parse_lease(raw_record: &InputRecord) -> Result<Option<String>, Failure> {
+fn parse_lease(raw_record: &InputRecord) -> Result<Option<String>, CommandFailure> {
     let invalid_line = || {
-        Failure::usage(
+        CommandFailure::usage(
             format!("line {} of the input does not contain a lease", raw_record.number),
             "each line must be a lease, or a JSON record with a lease field",
         )
@@ -152,21 +156,21 @@ impl SettleReport {
     }
 
     /// Returns the result of the command: an error based on the first rejection, if there was one.
-    fn outcome(self) -> Result<(), Failure> {
+    fn outcome(self) -> Result<(), CommandFailure> {
         if self.rejected == 0 {
             return Ok(());
         }
         let total = pluralize(self.accepted + self.rejected, "lease");
         let Some((lease, error)) = self.rejections.into_iter().next() else {
             let message = format!("{} of {total} rejected", format_count(self.rejected));
-            return Err(Failure::new(ErrorCode::UnknownLease, message));
+            return Err(CommandFailure::new(ErrorCode::UnknownLease, message));
         };
         if self.accepted == 0 && self.rejected == 1 {
-            return Err(Failure::Api(error));
+            return Err(CommandFailure::Api(error));
         }
         let message = format!("{} of {total} rejected, starting with {lease}", format_count(self.rejected));
         let reason = if error.reason.is_empty() { error.message } else { error.reason };
-        Err(Failure::Api(ApiError::new(error.code, message).reason(reason).hint(error.hint)))
+        Err(CommandFailure::Api(ApiError::new(error.code, message).reason(reason).hint(error.hint)))
     }
 }
 
@@ -218,7 +222,7 @@ mod tests {
         let row = report.row("billing", &Outcome::Done(true));
         assert_eq!(row.cells, ["billing", "done", "4", "2"]);
         assert_eq!(row.json["refusals"][0]["lease"], "a/0@2:2");
-        let Err(Failure::Api(error)) = report.outcome() else { panic!("expected an API error") };
+        let Err(CommandFailure::Api(error)) = report.outcome() else { panic!("expected an API error") };
         assert_eq!((error.code, error.reason.as_str()), (ErrorCode::LeaseLost, "the lease expired"));
         assert_eq!(error.message, "2 of 6 leases rejected, starting with a/0@2:2");
     }

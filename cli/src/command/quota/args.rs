@@ -7,7 +7,7 @@ use crate::completion_candidates;
 
 /// Subcommands of `quota`.
 #[derive(Debug, Subcommand)]
-pub(crate) enum Quota {
+pub(crate) enum QuotaCommand {
     /// Set per-broker rate limits for a user, client or topic. Limits that are not specified stay unchanged
     #[command(
         after_help = "Each limit falls back to that of '*' separately: a user with only --fetch keeps the --produce limit of '*'.\n\n\
@@ -21,16 +21,16 @@ pub(crate) enum Quota {
         whose: QuotaEntity,
         /// Produce throughput in bytes per second, such as 10MiB; none removes the limit
         #[arg(long, value_name = "BYTES", value_parser = parse_byte_limit)]
-        produce: Option<QuotaLimit>,
+        produce: Option<QuotaFlagValue>,
         /// Fetch throughput in bytes per second
         #[arg(long, value_name = "BYTES", value_parser = parse_byte_limit)]
-        fetch: Option<QuotaLimit>,
+        fetch: Option<QuotaFlagValue>,
         /// Requests per second
         #[arg(long, value_name = "COUNT", value_parser = parse_count_limit)]
-        requests: Option<QuotaLimit>,
+        requests: Option<QuotaFlagValue>,
         /// Maximum number of open connections; for users and clients only
         #[arg(long, value_name = "COUNT", value_parser = parse_count_limit)]
-        connections: Option<QuotaLimit>,
+        connections: Option<QuotaFlagValue>,
     },
     /// List quotas
     List,
@@ -43,21 +43,21 @@ pub(crate) enum Quota {
 
 /// The value of a quota flag. `None` means unlimited.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct QuotaLimit(pub(crate) Option<u64>);
+pub(crate) struct QuotaFlagValue(pub(crate) Option<u64>);
 
-fn parse_byte_limit(text: &str) -> Result<QuotaLimit, String> {
+fn parse_byte_limit(text: &str) -> Result<QuotaFlagValue, String> {
     if text == "none" {
-        Ok(QuotaLimit(None))
+        Ok(QuotaFlagValue(None))
     } else {
-        crate::convert::parse_size(text).map(|bytes| QuotaLimit(Some(bytes)))
+        crate::convert::parse_size(text).map(|bytes| QuotaFlagValue(Some(bytes)))
     }
 }
 
-fn parse_count_limit(text: &str) -> Result<QuotaLimit, String> {
+fn parse_count_limit(text: &str) -> Result<QuotaFlagValue, String> {
     if text == "none" {
-        return Ok(QuotaLimit(None));
+        return Ok(QuotaFlagValue(None));
     }
-    text.parse().map(|count| QuotaLimit(Some(count))).map_err(|_| "expected a number or none".to_owned())
+    text.parse().map(|count| QuotaFlagValue(Some(count))).map_err(|_| "expected a number or none".to_owned())
 }
 
 /// The user, client or topic that a quota applies to.

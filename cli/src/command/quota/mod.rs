@@ -5,10 +5,10 @@ pub(crate) mod args;
 use serde_json::json;
 use wire::pb;
 
-use self::args::{Quota, QuotaEntity, QuotaLimit};
-use crate::context::Context;
-use crate::exit::Failure;
-use crate::output::{Row, View, kind};
+use self::args::{QuotaCommand, QuotaEntity, QuotaFlagValue};
+use crate::context::CommandContext;
+use crate::exit::CommandFailure;
+use crate::output::{CommandOutput, Row, kind};
 
 kind! {
     QUOTAS = "quotas" [
@@ -24,24 +24,24 @@ kind! {
     deleted: "boolean", "delete: true if the quota was deleted";
 }
 
-pub(crate) async fn run(context: &Context, command: Quota) -> Result<(), Failure> {
+pub(crate) async fn run(context: &CommandContext, command: QuotaCommand) -> Result<(), CommandFailure> {
     context.out.exit_if_field_help(&QUOTAS)?;
     let security = context.client()?.security();
     let list_quotas = async || {
         let request = context.log_request("Security/ListQuotas", pb::ListQuotasRequest {});
-        Ok::<_, Failure>(security.list_quotas(request).await?.quotas)
+        Ok::<_, CommandFailure>(security.list_quotas(request).await?.quotas)
     };
     match command {
-        Quota::Set { whose: entity, produce, fetch, requests, connections } => {
+        QuotaCommand::Set { whose: entity, produce, fetch, requests, connections } => {
             if [produce, fetch, requests, connections].iter().all(Option::is_none) {
-                return Err(Failure::usage("no limit specified", "for example --produce 10MiB"));
+                return Err(CommandFailure::usage("no limit specified", "for example --produce 10MiB"));
             }
             let (kind, name) = entity.kind_and_name();
             let existing =
                 list_quotas().await?.into_iter().find(|quota| quota.kind == kind && quota.name == name);
             let mut quota = existing.unwrap_or_else(|| pb::Quota { kind, name, ..pb::Quota::default() });
-            let apply = |field: &mut Option<u64>, limit: Option<QuotaLimit>| {
-                if let Some(QuotaLimit(limit)) = limit {
+            let apply = |field: &mut Option<u64>, limit: Option<QuotaFlagValue>| {
+                if let Some(QuotaFlagValue(limit)) = limit {
                     *field = limit;
                 }
             };
@@ -53,23 +53,23 @@ pub(crate) async fn run(context: &Context, command: Quota) -> Result<(), Failure
             quota.connections = max_connections.map(|count| u32::try_from(count).unwrap_or(u32::MAX));
             let request = pb::SetQuotaRequest { quota: Some(quota.clone()) };
             security.set_quota(context.log_request("Security/SetQuota", request)).await?;
-            context.out.show(View::single(&QUOTAS, row(&quota)))
+            context.out.show(CommandOutput::single(&QUOTAS, row(&quota)))
         }
-        Quota::List => {
+        QuotaCommand::List => {
             let rows: Vec<Row> = list_quotas().await?.iter().map(row).collect();
             let note = match rows.is_empty() {
                 true => "no quotas; next: altair-cli quota set --principal alice --produce 10MiB",
                 false => "each broker enforces these limits independently",
             };
-            context.out.show(View::list(&QUOTAS, rows).note(note))
+            context.out.show(CommandOutput::list(&QUOTAS, rows).note(note))
         }
-        Quota::Delete { whose: entity } => {
+        QuotaCommand::Delete { whose: entity } => {
             let (kind, name) = entity.kind_and_name();
             let request = pb::DeleteQuotaRequest { kind: kind.clone(), name: name.clone() };
             security.delete_quota(context.log_request("Security/DeleteQuota", request)).await?;
             let mut row = row(&pb::Quota { kind, name, ..pb::Quota::default() });
             row.add("deleted", json!(true));
-            context.out.show(View::single(&QUOTAS, row))
+            context.out.show(CommandOutput::single(&QUOTAS, row))
         }
     }
 }

@@ -8,7 +8,7 @@ use crate::watch::WatchArgs;
 
 /// Subcommands of `schedule`.
 #[derive(Debug, Subcommand)]
-pub(crate) enum Schedule {
+pub(crate) enum ScheduleCommand {
     /// List delayed records, earliest delivery time first
     List {
         /// Only records for this topic

@@ -5,12 +5,12 @@ pub(crate) mod args;
 use serde_json::json;
 use wire::pb;
 
-use self::args::Schedule;
+use self::args::ScheduleCommand;
 use super::record::{contents_json, format_preview};
-use crate::context::Context;
+use crate::context::CommandContext;
 use crate::convert::pluralize;
-use crate::exit::Failure;
-use crate::output::{Row, View, kind};
+use crate::exit::CommandFailure;
+use crate::output::{CommandOutput, Row, kind};
 
 /// Maximum number of records per response. Each one is returned in full.
 const PAGE_SIZE: usize = 100;
@@ -31,17 +31,17 @@ kind! {
     cancelled: "boolean", "cancel: true if the record was cancelled";
 }
 
-pub(crate) async fn run(context: &Context, command: Schedule) -> Result<(), Failure> {
+pub(crate) async fn run(context: &CommandContext, command: ScheduleCommand) -> Result<(), CommandFailure> {
     context.out.exit_if_field_help(&SCHEDULED)?;
     match command {
-        Schedule::List { topic, count, watch } => {
+        ScheduleCommand::List { topic, count, watch } => {
             context.watch(&watch, || list(context, topic.as_deref().unwrap_or_default(), count)).await
         }
-        Schedule::Cancel { ids } => cancel(context, &ids).await,
+        ScheduleCommand::Cancel { ids } => cancel(context, &ids).await,
     }
 }
 
-async fn list(context: &Context, topic: &str, count: usize) -> Result<(), Failure> {
+async fn list(context: &CommandContext, topic: &str, count: usize) -> Result<(), CommandFailure> {
     let queues = context.client()?.queues();
     let (mut rows, mut after) = (Vec::new(), String::new());
     let total = loop {
@@ -63,16 +63,16 @@ async fn list(context: &Context, topic: &str, count: usize) -> Result<(), Failur
     let is_empty = listed == 0 && count > 0;
     let has_more = !is_empty && topic.is_empty() && total > listed;
     let total_note = format!("{} scheduled in total", pluralize(total, "record"));
-    context
-        .out
-        .show(View::list(&SCHEDULED, rows).note_if(is_empty, empty_message).note_if(has_more, total_note))
+    context.out.show(
+        CommandOutput::list(&SCHEDULED, rows).note_if(is_empty, empty_message).note_if(has_more, total_note),
+    )
 }
 
 fn record_contents(scheduled: &pb::ScheduledRecord) -> pb::Record {
     scheduled.record.clone().unwrap_or_default()
 }
 
-async fn cancel(context: &Context, ids: &[String]) -> Result<(), Failure> {
+async fn cancel(context: &CommandContext, ids: &[String]) -> Result<(), CommandFailure> {
     let queues = context.client()?.queues();
     let cancel = async |id: &str| {
         let request = pb::CancelScheduledRequest { id: id.to_owned() };

@@ -14,7 +14,7 @@ use crate::watch::WatchArgs;
 
 /// Subcommands of `sub`.
 #[derive(Debug, Subcommand)]
-pub(crate) enum Sub {
+pub(crate) enum SubscriptionCommand {
     /// Create a webhook subscription with at-least-once delivery to an HTTP endpoint and print its signing
     /// secret, or create a route to another topic
     #[command(
@@ -26,7 +26,7 @@ pub(crate) enum Sub {
              https://shop.example/orders --header-env authorization=SHOP_TOKEN\n  altair-cli sub create \
              orders-eu --topic orders --to orders.eu --filter 'header.region = eu'"
     )]
-    Create(Box<SubCreate>),
+    Create(Box<SubscriptionCreateArgs>),
     /// List subscriptions and the status of their endpoints
     List {
         /// Only subscriptions whose name contains this text
@@ -67,10 +67,10 @@ pub(crate) enum Sub {
              partition), a time in UTC (@2026-11-20T10:00Z), or a relative time (@-15m).\nExample: \
              altair-cli sub replay billing --from @-1h --dry-run"
     )]
-    Replay(SubReplay),
+    Replay(SubscriptionReplayArgs),
     /// Update a subscription. Settings that are not specified stay unchanged
     #[command(after_help = "Example: altair-cli sub update billing --url https://shop.example/new --rate 50")]
-    Update(Box<SubUpdate>),
+    Update(Box<SubscriptionUpdateArgs>),
     /// Delete subscriptions. The records in their topics are kept
     Delete {
         /// Names of subscriptions
@@ -97,14 +97,14 @@ pub(crate) enum Sub {
 
 /// The ordering guarantee of a subscription.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub(crate) enum OrderBy {
+pub(crate) enum DeliveryOrderArg {
     /// FIFO per key: records with the same key are delivered one at a time
     Key,
     /// No ordering: every record is delivered as soon as possible
     None,
 }
 
-impl OrderBy {
+impl DeliveryOrderArg {
     /// Returns the queue mode that provides this ordering.
     pub(super) fn mode(self) -> String {
         match self {
@@ -148,7 +148,7 @@ pub(crate) struct WebhookRequestArgs {
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct SubCreate {
+pub(crate) struct SubscriptionCreateArgs {
     /// Name of the new subscription
     pub(crate) name: String,
     /// Topic to read, or a pattern such as 'orders.>'; can be repeated
@@ -162,7 +162,7 @@ pub(crate) struct SubCreate {
     pub(crate) to: Option<String>,
     /// Ordering guarantee [default: none, or key with --to]
     #[arg(long, value_enum)]
-    pub(crate) order_by: Option<OrderBy>,
+    pub(crate) order_by: Option<DeliveryOrderArg>,
     /// Initial position [default: latest]
     #[arg(long, value_enum, value_name = "POSITION")]
     pub(crate) from: Option<StartPosition>,
@@ -176,7 +176,7 @@ pub(crate) struct SubCreate {
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct SubUpdate {
+pub(crate) struct SubscriptionUpdateArgs {
     /// Name of the subscription
     #[arg(add = ArgValueCompleter::new(completion_candidates::subscriptions))]
     pub(crate) name: String,
@@ -202,7 +202,7 @@ pub(crate) struct SubUpdate {
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct SubReplay {
+pub(crate) struct SubscriptionReplayArgs {
     /// Name of the subscription
     #[arg(add = ArgValueCompleter::new(completion_candidates::subscriptions))]
     pub(crate) name: String,

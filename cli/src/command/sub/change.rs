@@ -7,14 +7,14 @@ use serde_json::json;
 use wire::pb;
 
 use super::super::queue::missing_topics_note;
-use super::args::{OrderBy, SubCreate, SubUpdate, WebhookRequestArgs};
+use super::args::{DeliveryOrderArg, SubscriptionCreateArgs, SubscriptionUpdateArgs, WebhookRequestArgs};
 use super::headers;
 use super::rows::{SUBSCRIPTIONS, changed_row};
-use crate::context::{Context, millis};
+use crate::context::{CommandContext, millis};
 use crate::convert;
-use crate::exit::Failure;
+use crate::exit::CommandFailure;
 use crate::hints::shell_quote;
-use crate::output::{OutputFormat, Row, View};
+use crate::output::{CommandOutput, OutputFormat, Row};
 use crate::terminal;
 
 /// A one-line explanation of how an endpoint verifies the signature of a request.
@@ -22,10 +22,13 @@ const SIGNATURE_HELP: &str = "the webhook-signature header is \"v1,\" followed b
      ID.TIMESTAMP.BODY (from the webhook-id and webhook-timestamp headers); the key is the base64-decoded \
      part of the secret after whsec_";
 
-pub(super) async fn create(context: &Context, args: &SubCreate) -> Result<(), Failure> {
+pub(super) async fn create(
+    context: &CommandContext,
+    args: &SubscriptionCreateArgs,
+) -> Result<(), CommandFailure> {
     let settings = pb::QueueSettings {
         topics: args.topics.clone(),
-        mode: args.order_by.map(OrderBy::mode),
+        mode: args.order_by.map(DeliveryOrderArg::mode),
         start: args.from.map(convert::value_name),
         push: Some(push_settings(destination_url(&args.url, &args.to), &args.requests)?),
         ..args.rules.settings()
@@ -42,12 +45,15 @@ pub(super) async fn create(context: &Context, args: &SubCreate) -> Result<(), Fa
         let mut row = changed_row(&subscription);
         row.add("dry_run", json!(true));
         let note = "nothing was created; run again without --dry-run to apply";
-        return context.out.show(View::single(&SUBSCRIPTIONS, row).note(note));
+        return context.out.show(CommandOutput::single(&SUBSCRIPTIONS, row).note(note));
     }
     show_secrets(context, &subscription)
 }
 
-pub(super) async fn update(context: &Context, args: &SubUpdate) -> Result<(), Failure> {
+pub(super) async fn update(
+    context: &CommandContext,
+    args: &SubscriptionUpdateArgs,
+) -> Result<(), CommandFailure> {
     let push = pb::PushSettings {
         only_these_headers: args.no_headers,
         ..push_settings(destination_url(&args.url, &args.to), &args.requests)?
@@ -58,7 +64,7 @@ pub(super) async fn update(context: &Context, args: &SubUpdate) -> Result<(), Fa
         ..args.rules.settings()
     };
     if settings == pb::QueueSettings::default() {
-        return Err(Failure::usage(
+        return Err(CommandFailure::usage(
             "no changes specified",
             "for example --url, --to, --rate or --max-attempts",
         ));
@@ -75,7 +81,7 @@ pub(super) async fn update(context: &Context, args: &SubUpdate) -> Result<(), Fa
         return show_secrets(context, &subscription);
     }
     let next = format!("altair-cli sub test {}", shell_quote(&args.name).unwrap_or_default());
-    context.out.show(View::single(&SUBSCRIPTIONS, row).suggest_next("changed", args.dry_run, next))
+    context.out.show(CommandOutput::single(&SUBSCRIPTIONS, row).suggest_next("changed", args.dry_run, next))
 }
 
 /// Warns if the broker ignored settings because it is too old to support them.
@@ -96,7 +102,7 @@ fn destination_url(url: &Option<String>, topic: &Option<String>) -> Option<Strin
     url.clone().or_else(|| topic.as_ref().map(|topic| format!("topic:{topic}")))
 }
 
-fn push_settings(url: Option<String>, args: &WebhookRequestArgs) -> Result<pb::PushSettings, Failure> {
+fn push_settings(url: Option<String>, args: &WebhookRequestArgs) -> Result<pb::PushSettings, CommandFailure> {
     Ok(pb::PushSettings {
         url,
         headers: headers::read(args, |name| std::env::var(name).ok())?,
@@ -114,12 +120,12 @@ fn push_settings(url: Option<String>, args: &WebhookRequestArgs) -> Result<pb::P
 
 /// Prints a subscription with the signing secrets from the response. With `-o value`, prints only the
 /// secrets, for scripts.
-fn show_secrets(context: &Context, subscription: &pb::QueueDescription) -> Result<(), Failure> {
+fn show_secrets(context: &CommandContext, subscription: &pb::QueueDescription) -> Result<(), CommandFailure> {
     let name = shell_quote(&subscription.name).unwrap_or_default();
     if subscription.secrets.is_empty() {
         // A route to a topic has no signing secret.
         let next = format!("next: altair-cli sub describe {name}");
-        return context.out.show(View::single(&SUBSCRIPTIONS, changed_row(subscription)).note(next));
+        return context.out.show(CommandOutput::single(&SUBSCRIPTIONS, changed_row(subscription)).note(next));
     }
     match context.chosen_format() {
         Some(OutputFormat::Value) => {
@@ -136,7 +142,7 @@ fn show_secrets(context: &Context, subscription: &pb::QueueDescription) -> Resul
     let detail =
         format!("subscription {}\nsigning secret {}", subscription.name, subscription.secrets.join("\n"));
     context.out.show(
-        View::single(&SUBSCRIPTIONS, changed_row(subscription))
+        CommandOutput::single(&SUBSCRIPTIONS, changed_row(subscription))
             .detail(detail)
             .note("store the secret where the endpoint can read it: it is not shown again")
             .note(format!("to verify a request: {SIGNATURE_HELP}"))
@@ -154,9 +160,13 @@ fn redact_header_values(settings: &Option<pb::QueueSettings>) -> Option<pb::Queu
     settings
 }
 
-pub(super) async fn rotate_secret(context: &Context, name: String, overlap: Duration) -> Result<(), Failure> {
+pub(super) async fn rotate_secret(
+    context: &CommandContext,
+    name: String,
+    overlap: Duration,
+) -> Result<(), CommandFailure> {
     if overlap.is_zero() {
-        return Err(Failure::usage(
+        return Err(CommandFailure::usage(
             "--overlap must be greater than 0: the endpoint could not verify the signatures of \
                  in-flight requests",
             "allow time to update the endpoint, for example --overlap 1m",
@@ -169,7 +179,11 @@ pub(super) async fn rotate_secret(context: &Context, name: String, overlap: Dura
     show_secrets(context, &subscription)
 }
 
-pub(super) async fn pause(context: &Context, names: &[String], paused: bool) -> Result<(), Failure> {
+pub(super) async fn pause(
+    context: &CommandContext,
+    names: &[String],
+    paused: bool,
+) -> Result<(), CommandFailure> {
     let queues = context.client()?.queues();
     let pause = async |name: &str| {
         let request = pb::PauseQueueRequest { name: name.to_owned(), paused };
@@ -178,17 +192,17 @@ pub(super) async fn pause(context: &Context, names: &[String], paused: bool) -> 
     let (rows, outcome) = context.for_each_name(names, pause).await;
     if !rows.is_empty() {
         let next = format!("next: altair-cli sub resume {}", names.join(" "));
-        context.out.show(View::list(&SUBSCRIPTIONS, rows).note_if(paused, next))?;
+        context.out.show(CommandOutput::list(&SUBSCRIPTIONS, rows).note_if(paused, next))?;
     }
     outcome
 }
 
 pub(super) async fn delete(
-    context: &Context,
+    context: &CommandContext,
     names: &[String],
     yes: bool,
     dry_run: bool,
-) -> Result<(), Failure> {
+) -> Result<(), CommandFailure> {
     if !dry_run {
         let question = format!("delete {} and stop delivery to the endpoint", names.join(", "));
         terminal::confirm(&question, yes, "use --dry-run to check whether the deletion would succeed")?;

@@ -6,44 +6,52 @@ use std::collections::BTreeMap;
 use wire::error_code::ErrorCode;
 
 use super::args::WebhookRequestArgs;
-use crate::exit::Failure;
+use crate::exit::CommandFailure;
 
 /// Collects the headers from `--header` and `--header-env`.
 pub(super) fn read(
     args: &WebhookRequestArgs,
     env_var: impl Fn(&str) -> Option<String>,
-) -> Result<BTreeMap<String, String>, Failure> {
+) -> Result<BTreeMap<String, String>, CommandFailure> {
     let mut headers = BTreeMap::new();
     for argument in &args.headers {
         let Some(path) = argument.strip_prefix('@') else {
             insert_header(&mut headers, argument, "--header")?;
             continue;
         };
-        let text = std::fs::read_to_string(path)
-            .map_err(|error| Failure::new(ErrorCode::LocalIo, format!("cannot read {path}: {error}")))?;
+        let text = std::fs::read_to_string(path).map_err(|error| {
+            CommandFailure::new(ErrorCode::LocalIo, format!("cannot read {path}: {error}"))
+        })?;
         for (number, line) in (1..).zip(text.lines()).filter(|(_, line)| !line.trim().is_empty()) {
             insert_header(&mut headers, line, &format!("{path}:{number}"))?;
         }
     }
     for (name, env_name) in &args.header_env {
         let value = env_var(env_name).ok_or_else(|| {
-            Failure::usage(format!("the environment variable {env_name} is not set"), "set and export it")
+            CommandFailure::usage(
+                format!("the environment variable {env_name} is not set"),
+                "set and export it",
+            )
         })?;
         insert_header(&mut headers, &format!("{name}: {value}"), env_name)?;
     }
     Ok(headers)
 }
 
-fn insert_header(headers: &mut BTreeMap<String, String>, line: &str, source: &str) -> Result<(), Failure> {
+fn insert_header(
+    headers: &mut BTreeMap<String, String>,
+    line: &str,
+    source: &str,
+) -> Result<(), CommandFailure> {
     let header = line.split_once(':').map(|(name, value)| (name.trim().to_ascii_lowercase(), value.trim()));
     let Some((name, value)) = header.filter(|(name, _)| is_token(name)) else {
-        return Err(Failure::usage(
+        return Err(CommandFailure::usage(
             format!("invalid header in {source}"),
             "use the format 'NAME: VALUE', for example 'x-shop: berlin'",
         ));
     };
     if headers.insert(name.clone(), value.to_owned()).is_some() {
-        return Err(Failure::usage(format!("duplicate header {name}"), "omit one of them"));
+        return Err(CommandFailure::usage(format!("duplicate header {name}"), "omit one of them"));
     }
     Ok(())
 }
@@ -99,7 +107,7 @@ mod tests {
             requests(&[], &[("a", "NOT_SET")]),
             requests(&["authorization: x"], &[("authorization", "TOKEN")]),
         ] {
-            let Err(Failure::Api(error)) = read(&invalid, env_var) else {
+            let Err(CommandFailure::Api(error)) = read(&invalid, env_var) else {
                 panic!("expected {invalid:?} to be rejected")
             };
             assert!(!error.to_string().contains("planted"), "{error}");

@@ -8,43 +8,54 @@ mod rows;
 
 use wire::pb;
 
-use self::args::Sub;
+use self::args::SubscriptionCommand;
 use self::rows::{SUBSCRIPTIONS, row};
 use super::group::queue_seek;
 use super::queue::describe_queues;
 use super::queue::view::{ATTEMPTS, attempt_row, format_queue};
-use crate::context::Context;
-use crate::exit::{ERROR, Failure};
-use crate::output::{Row, View};
+use crate::context::CommandContext;
+use crate::exit::{CommandFailure, ERROR};
+use crate::output::{CommandOutput, Row};
 
-pub(crate) async fn run(context: &Context, command: Sub) -> Result<(), Failure> {
-    let kind = if matches!(command, Sub::Test { .. }) { &ATTEMPTS } else { &SUBSCRIPTIONS };
-    if !matches!(command, Sub::Replay(_)) {
+pub(crate) async fn run(
+    context: &CommandContext,
+    command: SubscriptionCommand,
+) -> Result<(), CommandFailure> {
+    let kind = if matches!(command, SubscriptionCommand::Test { .. }) { &ATTEMPTS } else { &SUBSCRIPTIONS };
+    if !matches!(command, SubscriptionCommand::Replay(_)) {
         context.out.exit_if_field_help(kind)?;
     }
     match command {
-        Sub::Create(args) => change::create(context, &args).await,
-        Sub::List { filter, watch } => context.watch(&watch, || list(context, filter.as_deref())).await,
-        Sub::Describe { names, watch } => context.watch(&watch, || describe(context, &names)).await,
-        Sub::Test { name } => test_endpoint(context, name).await,
-        Sub::Pause { names } => change::pause(context, &names, true).await,
-        Sub::Resume { names } => change::pause(context, &names, false).await,
-        Sub::Replay(args) => queue_seek::run(context, &args).await,
-        Sub::Update(args) => change::update(context, &args).await,
-        Sub::Delete { names, yes, dry_run } => change::delete(context, &names, yes, dry_run).await,
-        Sub::RotateSecret { name, overlap } => change::rotate_secret(context, name, overlap).await,
+        SubscriptionCommand::Create(args) => change::create(context, &args).await,
+        SubscriptionCommand::List { filter, watch } => {
+            context.watch(&watch, || list(context, filter.as_deref())).await
+        }
+        SubscriptionCommand::Describe { names, watch } => {
+            context.watch(&watch, || describe(context, &names)).await
+        }
+        SubscriptionCommand::Test { name } => test_endpoint(context, name).await,
+        SubscriptionCommand::Pause { names } => change::pause(context, &names, true).await,
+        SubscriptionCommand::Resume { names } => change::pause(context, &names, false).await,
+        SubscriptionCommand::Replay(args) => queue_seek::run(context, &args).await,
+        SubscriptionCommand::Update(args) => change::update(context, &args).await,
+        SubscriptionCommand::Delete { names, yes, dry_run } => {
+            change::delete(context, &names, yes, dry_run).await
+        }
+        SubscriptionCommand::RotateSecret { name, overlap } => {
+            change::rotate_secret(context, name, overlap).await
+        }
     }
 }
 
 /// Returns one row per subscription, including the state of its endpoint.
-pub(super) async fn all_rows(context: &Context) -> Result<Vec<Row>, Failure> {
+pub(super) async fn all_rows(context: &CommandContext) -> Result<Vec<Row>, CommandFailure> {
     Ok(describe_matching(context, None).await?.iter().map(row).collect())
 }
 
 async fn describe_matching(
-    context: &Context,
+    context: &CommandContext,
     filter: Option<&str>,
-) -> Result<Vec<pb::QueueDescription>, Failure> {
+) -> Result<Vec<pb::QueueDescription>, CommandFailure> {
     let queues = context.client()?.queues();
     let request = pb::ListQueuesRequest { filter: filter.unwrap_or_default().to_owned(), push_only: true };
     let listed = queues.list_queues(context.log_request("Queues/ListQueues", request)).await?.queues;
@@ -53,26 +64,28 @@ async fn describe_matching(
     describe_queues(context, &names).await
 }
 
-async fn list(context: &Context, filter: Option<&str>) -> Result<(), Failure> {
+async fn list(context: &CommandContext, filter: Option<&str>) -> Result<(), CommandFailure> {
     let subscriptions = describe_matching(context, filter).await?;
     let empty_message = "no subscriptions; next: altair-cli sub create billing --topic orders --url https://shop.example/orders";
     context.out.show(
-        View::list(&SUBSCRIPTIONS, subscriptions.iter().map(row).collect()).note_if_empty(empty_message),
+        CommandOutput::list(&SUBSCRIPTIONS, subscriptions.iter().map(row).collect())
+            .note_if_empty(empty_message),
     )
 }
 
-async fn describe(context: &Context, names: &[String]) -> Result<(), Failure> {
+async fn describe(context: &CommandContext, names: &[String]) -> Result<(), CommandFailure> {
     let subscriptions = describe_queues(context, names).await?;
     let details = subscriptions.iter().map(format_queue).collect::<Vec<_>>().join("\n\n");
-    context
-        .out
-        .show(View::single_or_list(&SUBSCRIPTIONS, subscriptions.iter().map(row).collect()).detail(details))
+    context.out.show(
+        CommandOutput::single_or_list(&SUBSCRIPTIONS, subscriptions.iter().map(row).collect())
+            .detail(details),
+    )
 }
 
-async fn test_endpoint(context: &Context, name: String) -> Result<(), Failure> {
+async fn test_endpoint(context: &CommandContext, name: String) -> Result<(), CommandFailure> {
     let queues = context.client()?.queues();
     let request = pb::TestEndpointRequest { name };
     let attempt = queues.test_endpoint(context.log_request("Queues/TestEndpoint", request)).await?;
-    context.out.show(View::single(&ATTEMPTS, attempt_row(&attempt)))?;
-    if (200..300).contains(&attempt.status) { Ok(()) } else { Err(Failure::Reported(ERROR)) }
+    context.out.show(CommandOutput::single(&ATTEMPTS, attempt_row(&attempt)))?;
+    if (200..300).contains(&attempt.status) { Ok(()) } else { Err(CommandFailure::Reported(ERROR)) }
 }

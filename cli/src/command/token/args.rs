@@ -8,7 +8,7 @@ use crate::convert;
 
 /// Subcommands of `token`.
 #[derive(Debug, Subcommand)]
-pub(crate) enum Token {
+pub(crate) enum TokenCommand {
     /// Create an API token for authentication as a user. The token is printed only once
     #[command(
         after_help = "Example: export ALTAIR_TOKEN=$(altair-cli token create billing --expires 90d -o value)"

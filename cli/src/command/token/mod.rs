@@ -7,11 +7,11 @@ use std::io::Write as _;
 use serde_json::json;
 use wire::pb;
 
-use self::args::Token;
+use self::args::TokenCommand;
 use super::view::{non_empty, nonzero_time};
-use crate::context::Context;
-use crate::exit::Failure;
-use crate::output::{OutputFormat, Row, View, kind};
+use crate::context::CommandContext;
+use crate::exit::CommandFailure;
+use crate::output::{CommandOutput, OutputFormat, Row, kind};
 use crate::terminal;
 
 kind! {
@@ -26,11 +26,11 @@ kind! {
     deleted: "boolean", "delete: true if the token was deleted";
 }
 
-pub(crate) async fn run(context: &Context, command: Token) -> Result<(), Failure> {
+pub(crate) async fn run(context: &CommandContext, command: TokenCommand) -> Result<(), CommandFailure> {
     context.out.exit_if_field_help(&TOKENS)?;
     let security = context.client()?.security();
     match command {
-        Token::Create { user, expires, note } => {
+        TokenCommand::Create { user, expires, note } => {
             let lifetime_ms = expires.map_or(0, |time| u64::try_from(time.as_millis()).unwrap_or(u64::MAX));
             let request = pb::CreateKeyRequest { user, lasts_ms: lifetime_ms, note };
             let response = security.create_key(context.log_request("Security/CreateKey", request)).await?;
@@ -40,17 +40,17 @@ pub(crate) async fn run(context: &Context, command: Token) -> Result<(), Failure
             let mut row = row(&response.key.unwrap_or_default());
             row.add("token", json!(response.secret));
             let detail = format!("token {}", response.secret);
-            context.out.show(View::single(&TOKENS, row).detail(detail).note(
+            context.out.show(CommandOutput::single(&TOKENS, row).detail(detail).note(
                 "the token is not shown again; applications read it from ALTAIR_TOKEN, or send it \
                          as `authorization: Bearer …`",
             ))
         }
-        Token::List => {
+        TokenCommand::List => {
             let request = context.log_request("Security/ListKeys", pb::ListKeysRequest {});
             let keys = security.list_keys(request).await?.keys;
-            context.out.show(View::list(&TOKENS, keys.iter().map(row).collect()))
+            context.out.show(CommandOutput::list(&TOKENS, keys.iter().map(row).collect()))
         }
-        Token::Delete { ids, yes } => {
+        TokenCommand::Delete { ids, yes } => {
             terminal::confirm(&format!("delete {}", ids.join(", ")), yes, "")?;
             let delete = async |id: &str| {
                 let request = pb::DeleteKeyRequest { id: id.to_owned() };

@@ -4,8 +4,8 @@ use std::io::{self, IsTerminal as _};
 
 use wire::pb;
 
-use crate::context::Context;
-use crate::exit::Failure;
+use crate::context::CommandContext;
+use crate::exit::CommandFailure;
 use crate::terminal;
 
 /// Prefix of the broker's warnings that an update would delete existing records.
@@ -13,7 +13,10 @@ const DATA_LOSS_PREFIX: &str = "data loss: ";
 
 /// On a terminal, shows how many records an update would delete and asks for confirmation. Scripts are never asked. Returns true if
 /// the user confirmed a data loss.
-pub(super) async fn update(context: &Context, request: &pb::UpdateTopicRequest) -> Result<bool, Failure> {
+pub(super) async fn update(
+    context: &CommandContext,
+    request: &pb::UpdateTopicRequest,
+) -> Result<bool, CommandFailure> {
     let changes_settings = !request.set.is_empty() || !request.reset.is_empty();
     if request.dry_run || !changes_settings || !is_interactive() {
         return Ok(false);
@@ -36,7 +39,11 @@ pub(super) fn is_data_loss(warning: &str) -> bool {
 
 /// Asks for confirmation before topics are deleted. On a terminal, first warns about each topic whose
 /// deletion could not be undone.
-pub(super) async fn delete(context: &Context, names: &[String], yes: bool) -> Result<(), Failure> {
+pub(super) async fn delete(
+    context: &CommandContext,
+    names: &[String],
+    yes: bool,
+) -> Result<(), CommandFailure> {
     if !yes && is_interactive() {
         let admin = context.client()?.admin();
         for name in names {

@@ -6,10 +6,10 @@ use wire::topic_label::Selector;
 
 use super::row::{TOPICS, description, matches_filter, topic_row};
 use crate::args::TopicUndeleteArgs;
-use crate::context::Context;
+use crate::context::CommandContext;
 use crate::convert;
-use crate::exit::Failure;
-use crate::output::{OutputSchema, Row, View, columns};
+use crate::exit::CommandFailure;
+use crate::output::{CommandOutput, OutputSchema, Row, columns};
 
 const DELETED_TOPICS: OutputSchema = OutputSchema {
     columns: columns![
@@ -20,14 +20,14 @@ const DELETED_TOPICS: OutputSchema = OutputSchema {
 };
 
 pub(super) async fn list(
-    context: &Context,
+    context: &CommandContext,
     filter: Option<&str>,
     labels: &[Selector],
-) -> Result<(), Failure> {
+) -> Result<(), CommandFailure> {
     let request = context.log_request("Admin/ListDeletedTopics", pb::ListDeletedTopicsRequest {});
     let mut topics = context.client()?.admin().list_deleted_topics(request).await?.topics;
     topics.retain(|entry| entry.topic.as_ref().is_some_and(|topic| matches_filter(topic, filter, labels)));
-    let view = View::list(&DELETED_TOPICS, topics.iter().map(row).collect());
+    let view = CommandOutput::list(&DELETED_TOPICS, topics.iter().map(row).collect());
     let names: Vec<&str> =
         topics.iter().filter_map(|entry| Some(entry.topic.as_ref()?.name.as_str())).collect();
     let Some(first) = names.first() else {
@@ -68,10 +68,16 @@ fn format_time_left(ms: u64) -> String {
     }
 }
 
-pub(super) async fn undelete(context: &Context, args: &TopicUndeleteArgs) -> Result<(), Failure> {
+pub(super) async fn undelete(
+    context: &CommandContext,
+    args: &TopicUndeleteArgs,
+) -> Result<(), CommandFailure> {
     let TopicUndeleteArgs { names, id, new_name, dry_run } = args;
     if (id.is_some() || new_name.is_some()) && names.len() > 1 {
-        return Err(Failure::usage("--id and --as apply to a single topic", "specify exactly one topic"));
+        return Err(CommandFailure::usage(
+            "--id and --as apply to a single topic",
+            "specify exactly one topic",
+        ));
     }
     let admin = context.client()?.admin();
     let undelete = async |name: &str| {
@@ -92,7 +98,7 @@ pub(super) async fn undelete(context: &Context, args: &TopicUndeleteArgs) -> Res
     let (rows, outcome) = context.for_each_name(names, undelete).await;
     let Some(first) = rows.first().map(|row| row.name.clone()) else { return outcome };
     let next = format!("altair-cli topic describe {first}");
-    context.out.show(View::list(&TOPICS, rows).suggest_next("changed", *dry_run, next))?;
+    context.out.show(CommandOutput::list(&TOPICS, rows).suggest_next("changed", *dry_run, next))?;
     outcome
 }
 

@@ -5,7 +5,7 @@ use wire::pb;
 use wire::topic_label::Selector;
 
 use crate::command::view::{format_retention, topic_status};
-use crate::context::Context;
+use crate::context::CommandContext;
 use crate::output::{Row, kind};
 
 kind! {
@@ -50,7 +50,11 @@ impl Row {
 
 /// The rows of `topic list`. Stale metadata still names the leaders from before the outage, so the status then comes from the
 /// brokers that respond now.
-pub(super) async fn current_rows(context: &Context, topics: &[pb::TopicInfo], is_stale: bool) -> Vec<Row> {
+pub(super) async fn current_rows(
+    context: &CommandContext,
+    topics: &[pb::TopicInfo],
+    is_stale: bool,
+) -> Vec<Row> {
     let mut rows: Vec<Row> = topics.iter().map(topic_row).collect();
     if !is_stale {
         return rows;

@@ -7,7 +7,7 @@ use crate::watch::WatchArgs;
 
 /// Inspect and abort the transactions of exactly-once producers.
 #[derive(Debug, Subcommand)]
-pub(crate) enum Transaction {
+pub(crate) enum TransactionSubcommand {
     /// List transactional IDs, starting with those that have an open transaction
     List {
         /// Only IDs with an open transaction, which blocks consumers until it ends

@@ -6,10 +6,10 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::pb;
 
-use self::args::Transaction;
-use crate::context::Context;
-use crate::exit::Failure;
-use crate::output::{View, kind, render};
+use self::args::TransactionSubcommand;
+use crate::context::CommandContext;
+use crate::exit::CommandFailure;
+use crate::output::{CommandOutput, kind, render};
 
 kind! {
     TRANSACTIONS = "transactions" [
@@ -27,49 +27,52 @@ kind! {
     waiting: "array of string", "groups and queues that read these partitions and are blocked until the transaction ends" = info.waiting;
 }
 
-pub(crate) async fn run(context: &Context, command: Transaction) -> Result<(), Failure> {
+pub(crate) async fn run(
+    context: &CommandContext,
+    command: TransactionSubcommand,
+) -> Result<(), CommandFailure> {
     context.out.exit_if_field_help(&TRANSACTIONS)?;
     match command {
-        Transaction::List { open, watch } => context.watch(&watch, || list(context, open)).await,
-        Transaction::Describe { id } => {
+        TransactionSubcommand::List { open, watch } => context.watch(&watch, || list(context, open)).await,
+        TransactionSubcommand::Describe { id } => {
             let info = find(context, id).await?;
             let text = format_transaction(&info);
             let next = format!("next: altair-cli transaction abort {}", info.id);
             // Suggest the command only for IDs that need no quoting, because quoting depends on the shell.
             let is_plain = info.id.chars().all(|c| c.is_ascii_alphanumeric() || "._:/".contains(c));
             context.out.show(
-                View::single(&TRANSACTIONS, row(&info))
+                CommandOutput::single(&TRANSACTIONS, row(&info))
                     .detail(text)
                     .note_if(info.began_ms > 0 && is_plain, next),
             )
         }
-        Transaction::Abort { id } => abort(context, id).await,
+        TransactionSubcommand::Abort { id } => abort(context, id).await,
     }
 }
 
-async fn list(context: &Context, open: bool) -> Result<(), Failure> {
+async fn list(context: &CommandContext, open: bool) -> Result<(), CommandFailure> {
     let request =
         context.log_request("Transactions/ListTransactions", pb::ListTransactionsRequest::default());
     let mut transactions = context.client()?.transactions().list_transactions(request).await?.transactions;
     transactions.retain(|info| !open || info.began_ms > 0);
     transactions.sort_by_key(|info| (info.began_ms == 0, info.began_ms, info.id.clone()));
-    context.out.show(View::list(&TRANSACTIONS, transactions.iter().map(row).collect()))
+    context.out.show(CommandOutput::list(&TRANSACTIONS, transactions.iter().map(row).collect()))
 }
 
-async fn abort(context: &Context, id: String) -> Result<(), Failure> {
+async fn abort(context: &CommandContext, id: String) -> Result<(), CommandFailure> {
     let transactions = context.client()?.transactions();
     let request = pb::AbortTransactionRequest { id: id.clone() };
     transactions.abort_transaction(context.log_request("Transactions/AbortTransaction", request)).await?;
     let info = find(context, id).await?;
-    context.out.show(View::list(&TRANSACTIONS, vec![row(&info)]))
+    context.out.show(CommandOutput::list(&TRANSACTIONS, vec![row(&info)]))
 }
 
-async fn find(context: &Context, id: String) -> Result<pb::TransactionInfo, Failure> {
+async fn find(context: &CommandContext, id: String) -> Result<pb::TransactionInfo, CommandFailure> {
     let request = context.log_request("Transactions/ListTransactions", pb::ListTransactionsRequest { id });
     let found = context.client()?.transactions().list_transactions(request).await?.transactions.pop();
     found.ok_or_else(|| {
         let message = "unknown transactional ID: no producer has used it";
-        Failure::Api(
+        CommandFailure::Api(
             ApiError::new(ErrorCode::UnknownProducer, message).hint("see `altair-cli transaction list`"),
         )
     })

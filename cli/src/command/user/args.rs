@@ -2,11 +2,11 @@
 
 use clap::Subcommand;
 
-pub(crate) use super::password::PasswordArgs;
+pub(crate) use super::password::PasswordSourceArgs;
 
 /// Subcommands of `user`.
 #[derive(Debug, Subcommand)]
-pub(crate) enum User {
+pub(crate) enum UserCommand {
     /// Create a user for authentication, for example with SASL. Grant permissions with ACLs
     #[command(after_help = "Examples:\n  \
         altair-cli user create alice\n  \
@@ -22,7 +22,7 @@ pub(crate) enum User {
         #[arg(long, conflicts_with = "password_stdin")]
         no_password: bool,
         #[command(flatten)]
-        password: PasswordArgs,
+        password: PasswordSourceArgs,
     },
     /// Change the roles of a user
     Update {
@@ -37,7 +37,7 @@ pub(crate) enum User {
         /// Name of the user
         name: String,
         #[command(flatten)]
-        password: PasswordArgs,
+        password: PasswordSourceArgs,
     },
     /// List users
     List,

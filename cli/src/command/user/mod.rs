@@ -6,12 +6,12 @@ mod password;
 use serde_json::json;
 use wire::pb;
 
-use self::args::User;
+use self::args::UserCommand;
 use super::view::nonzero_time;
-use crate::context::Context;
-use crate::exit::Failure;
+use crate::context::CommandContext;
+use crate::exit::CommandFailure;
 use crate::hints::shell_quote;
-use crate::output::{Row, View, kind};
+use crate::output::{CommandOutput, Row, kind};
 use crate::terminal;
 
 kind! {
@@ -26,18 +26,18 @@ kind! {
     deleted: "boolean", "delete: true if the user was deleted";
 }
 
-pub(crate) async fn run(context: &Context, command: User) -> Result<(), Failure> {
+pub(crate) async fn run(context: &CommandContext, command: UserCommand) -> Result<(), CommandFailure> {
     context.out.exit_if_field_help(&USERS)?;
     match command {
-        User::Create { name, roles, no_password, password } => {
+        UserCommand::Create { name, roles, no_password, password } => {
             let password = if no_password { String::new() } else { password.read(&name)? };
             put_user(context, pb::PutUserRequest { name, password, roles, exists: false }).await
         }
-        User::Update { name, roles } => {
+        UserCommand::Update { name, roles } => {
             let roles = roles.into_iter().filter(|role| !role.is_empty()).collect();
             put_user(context, pb::PutUserRequest { name, password: String::new(), roles, exists: true }).await
         }
-        User::Passwd { name, password } => {
+        UserCommand::Passwd { name, password } => {
             let password = password.read(&name)?;
             context.log_request("Security/ChangePassword", &name);
             let request = pb::ChangePasswordRequest { name: name.clone(), password };
@@ -47,40 +47,40 @@ pub(crate) async fn run(context: &Context, command: User) -> Result<(), Failure>
             ));
             Ok(())
         }
-        User::List => list(context).await,
-        User::Whoami => who_am_i(context).await,
-        User::Delete { names, yes } => delete(context, &names, yes).await,
+        UserCommand::List => list(context).await,
+        UserCommand::Whoami => who_am_i(context).await,
+        UserCommand::Delete { names, yes } => delete(context, &names, yes).await,
     }
 }
 
 /// Creates or updates a user. Only the name is shown with `-v`, because the request contains a password.
-async fn put_user(context: &Context, request: pb::PutUserRequest) -> Result<(), Failure> {
+async fn put_user(context: &CommandContext, request: pb::PutUserRequest) -> Result<(), CommandFailure> {
     context.log_request("Security/PutUser", &request.name);
     let (name, is_new) = (request.name.clone(), !request.exists);
     let user = context.client()?.security().put_user(request).await?;
     let has_no_roles = is_new && user.roles.is_empty();
     let name = shell_quote(&name).unwrap_or_default();
     let next = format!("next: altair-cli acl add --principal {name} --allow read,write --topic orders");
-    context.out.show(View::single(&USERS, row(&user)).note_if(has_no_roles, next))
+    context.out.show(CommandOutput::single(&USERS, row(&user)).note_if(has_no_roles, next))
 }
 
-async fn list(context: &Context) -> Result<(), Failure> {
+async fn list(context: &CommandContext) -> Result<(), CommandFailure> {
     let security = context.client()?.security();
     let users =
         security.list_users(context.log_request("Security/ListUsers", pb::ListUsersRequest {})).await?.users;
-    let view = View::list(&USERS, users.iter().map(row).collect());
+    let view = CommandOutput::list(&USERS, users.iter().map(row).collect());
     context.out.show(view.note_if_empty("no users; next: altair-cli user create alice"))
 }
 
-async fn who_am_i(context: &Context) -> Result<(), Failure> {
+async fn who_am_i(context: &CommandContext) -> Result<(), CommandFailure> {
     let security = context.client()?.security();
     let user = security.who_am_i(context.log_request("Security/WhoAmI", pb::WhoAmIRequest {})).await?;
     let anonymous_note =
         "anonymous: authentication is disabled, or no credentials were given (--user, ALTAIR_TOKEN)";
-    context.out.show(View::single(&USERS, row(&user)).note_if(user.name.is_empty(), anonymous_note))
+    context.out.show(CommandOutput::single(&USERS, row(&user)).note_if(user.name.is_empty(), anonymous_note))
 }
 
-async fn delete(context: &Context, names: &[String], yes: bool) -> Result<(), Failure> {
+async fn delete(context: &CommandContext, names: &[String], yes: bool) -> Result<(), CommandFailure> {
     let question = format!("delete {}, revoke their API tokens and end their sessions", names.join(", "));
     terminal::confirm(&question, yes, "")?;
     let security = context.client()?.security();

@@ -5,21 +5,21 @@ use std::io::{self, BufRead, IsTerminal, Write};
 use clap::Args;
 use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
 
-use crate::exit::Failure;
+use crate::exit::CommandFailure;
 
 /// The flag that selects where the password is read from.
 #[derive(Debug, Clone, Default, Args)]
-pub(crate) struct PasswordArgs {
+pub(crate) struct PasswordSourceArgs {
     /// Read the password from the first line of standard input
     #[arg(long)]
     password_stdin: bool,
 }
 
-impl PasswordArgs {
+impl PasswordSourceArgs {
     /// Reads the new password for user `name`. On a terminal, prompts twice for confirmation.
-    pub(super) fn read(&self, name: &str) -> Result<String, Failure> {
+    pub(super) fn read(&self, name: &str) -> Result<String, CommandFailure> {
         if !self.password_stdin && !io::stdin().is_terminal() {
-            return Err(Failure::usage(
+            return Err(CommandFailure::usage(
                 "cannot prompt for the password: standard input is not a terminal",
                 "pass it on standard input, with --password-stdin",
             ));
@@ -30,23 +30,23 @@ impl PasswordArgs {
             prompt_hidden(&format!("password for {name}: "))?
         };
         if password.is_empty() {
-            return Err(Failure::usage("the password is empty", "enter a non-empty password"));
+            return Err(CommandFailure::usage("the password is empty", "enter a non-empty password"));
         }
         if !self.password_stdin && prompt_hidden("repeat password: ")? != password {
-            return Err(Failure::usage("the passwords do not match", "enter the same password twice"));
+            return Err(CommandFailure::usage("the passwords do not match", "enter the same password twice"));
         }
         Ok(password)
     }
 }
 
-fn read_stdin_line() -> Result<String, Failure> {
+fn read_stdin_line() -> Result<String, CommandFailure> {
     let mut line = String::new();
     io::stdin().lock().read_line(&mut line)?;
     Ok(line.trim_end_matches(['\n', '\r']).to_owned())
 }
 
 /// Prompts on the terminal with echo disabled.
-fn prompt_hidden(prompt: &str) -> Result<String, Failure> {
+fn prompt_hidden(prompt: &str) -> Result<String, CommandFailure> {
     let (terminal, mut err) = (io::stdin(), io::stderr());
     write!(err, "{prompt}")?;
     err.flush()?;

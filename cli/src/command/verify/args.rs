@@ -8,9 +8,9 @@ use clap::{Args, Subcommand, ValueEnum};
 use crate::convert;
 
 #[derive(Debug, Subcommand)]
-pub(crate) enum Verify {
+pub(crate) enum VerifyCommand {
     /// Write and read records for a while, then check that none was lost, duplicated or reordered
-    Run(Box<VerifyRun>),
+    Run(Box<VerifyRunArgs>),
     /// Check the saved history of a run again
     #[command(
         after_help = "Exit codes: 0 no violations, 10 violations found, 2 the history is unreadable or \
@@ -40,7 +40,7 @@ pub(crate) enum Verify {
      --partitions 12 --with transfers --yes\n  altair-cli verify run --minutes 30 --keep kept/ -o json; \
      altair-cli verify report kept/"
 )]
-pub(crate) struct VerifyRun {
+pub(crate) struct VerifyRunArgs {
     /// How long to run, in minutes [default: 1]
     #[arg(long, value_name = "M", value_parser = clap::value_parser!(u32).range(1..=10_080), conflicts_with = "duration")]
     pub(crate) minutes: Option<u32>,

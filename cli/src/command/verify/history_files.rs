@@ -4,12 +4,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use tokio::time::Instant;
-use verify::history::Recorder;
+use verify::history::HistoryRecorder;
 use verify::report::Report;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
-use crate::exit::Failure;
+use crate::exit::CommandFailure;
 
 /// File name of the history in the `--keep` directory.
 const HISTORY_FILE_NAME: &str = "history.jsonl";
@@ -27,7 +27,7 @@ impl HistoryFiles {
     ///
     /// # Errors
     /// Fails if the directory or file cannot be created, or if the history file already exists.
-    pub(super) fn create(dir: Option<&Path>, topic: &str) -> Result<(Self, Recorder), Failure> {
+    pub(super) fn create(dir: Option<&Path>, topic: &str) -> Result<(Self, HistoryRecorder), CommandFailure> {
         let history = match dir {
             Some(dir) => {
                 std::fs::create_dir_all(dir).map_err(|error| write_failure(dir, &error))?;
@@ -38,7 +38,7 @@ impl HistoryFiles {
         let file = create_new(&history)?;
         let started_at = Instant::now();
         let clock = Arc::new(move || u64::try_from(started_at.elapsed().as_nanos()).unwrap_or(u64::MAX));
-        let recorder = Recorder::writer(clock, file);
+        let recorder = HistoryRecorder::writer(clock, file);
         Ok((Self { dir: dir.map(Path::to_owned), history }, recorder))
     }
 
@@ -51,7 +51,7 @@ impl HistoryFiles {
     ///
     /// # Errors
     /// Fails if a report file cannot be written.
-    pub(super) fn save_report(&self, report: &Report) -> Result<(), Failure> {
+    pub(super) fn save_report(&self, report: &Report) -> Result<(), CommandFailure> {
         let Some(dir) = &self.dir else { return Ok(()) };
         for (name, text) in
             [("report.txt", report.to_string()), ("report.json", format!("{}\n", report.json_line()))]
@@ -73,10 +73,10 @@ impl HistoryFiles {
     clippy::disallowed_types,
     reason = "this is the user's file, not broker data, so it does not go through Disk"
 )]
-fn create_new(path: &Path) -> Result<Box<dyn std::io::Write + Send>, Failure> {
+fn create_new(path: &Path) -> Result<Box<dyn std::io::Write + Send>, CommandFailure> {
     match std::fs::File::create_new(path) {
         Ok(file) => Ok(Box::new(file)),
-        Err(error) if error.kind() == std::io::ErrorKind::AlreadyExists => Err(Failure::Api(
+        Err(error) if error.kind() == std::io::ErrorKind::AlreadyExists => Err(CommandFailure::Api(
             ApiError::new(ErrorCode::Conflict, format!("{} already exists", path.display()))
                 .reason("it may be the history of another run, so it is not overwritten")
                 .hint("use another directory with --keep"),
@@ -85,8 +85,8 @@ fn create_new(path: &Path) -> Result<Box<dyn std::io::Write + Send>, Failure> {
     }
 }
 
-fn write_failure(path: &Path, error: &std::io::Error) -> Failure {
-    Failure::Api(
+fn write_failure(path: &Path, error: &std::io::Error) -> CommandFailure {
+    CommandFailure::Api(
         ApiError::new(ErrorCode::LocalIo, format!("failed to write {}", path.display()))
             .reason(error.to_string())
             .hint("pass a writable directory to --keep"),

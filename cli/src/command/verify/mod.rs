@@ -13,22 +13,22 @@ use std::path::PathBuf;
 
 use serde_json::Map;
 
-use self::args::Verify;
+use self::args::VerifyCommand;
 use self::verdict::{VERDICTS, check_history, exit_status, show};
-use crate::context::Context;
-use crate::exit::Failure;
+use crate::context::CommandContext;
+use crate::exit::CommandFailure;
 
-pub(crate) async fn run(context: &Context, command: Verify) -> Result<(), Failure> {
+pub(crate) async fn run(context: &CommandContext, command: VerifyCommand) -> Result<(), CommandFailure> {
     if context.out.print_field_help(&VERDICTS)? {
         return Ok(());
     }
     match command {
-        Verify::Run(args) => run::run(context, &args).await,
-        Verify::Report { files } => report(context, &files),
+        VerifyCommand::Run(args) => run::run(context, &args).await,
+        VerifyCommand::Report { files } => report(context, &files),
     }
 }
 
-fn report(context: &Context, files: &[PathBuf]) -> Result<(), Failure> {
+fn report(context: &CommandContext, files: &[PathBuf]) -> Result<(), CommandFailure> {
     let report = check_history(files)?;
     show(context, &report, Map::new(), None)?;
     exit_status(&report)

@@ -7,9 +7,9 @@ use std::time::Duration;
 use indicatif::{ProgressBar, ProgressStyle};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
-use verify::workload::{Progress, ProgressHandle};
+use verify::workload::{ProgressHandle, WorkloadProgressSnapshot};
 
-use crate::context::Context;
+use crate::context::CommandContext;
 use crate::convert::{format_count, format_duration_ms, pluralize};
 use crate::terminal;
 
@@ -23,7 +23,7 @@ const STALL_THRESHOLD: Duration = Duration::from_secs(3);
 /// Shows the workload's progress until `stop` is cancelled: a bar on a terminal, periodic lines otherwise,
 /// and nothing with `-q`.
 pub(super) async fn show(
-    context: &Context,
+    context: &CommandContext,
     progress: &ProgressHandle,
     total: Duration,
     stop: &CancellationToken,
@@ -84,7 +84,7 @@ struct StallDetector(BTreeMap<(String, u32), (u64, Option<Instant>)>);
 impl StallDetector {
     /// Updates the counts and returns the partitions that have had no new acknowledgement for
     /// `STALL_THRESHOLD`.
-    fn update(&mut self, snapshot: &Progress, sampled_at: Instant) -> Vec<String> {
+    fn update(&mut self, snapshot: &WorkloadProgressSnapshot, sampled_at: Instant) -> Vec<String> {
         let mut stalled = Vec::new();
         for (key, partition) in &snapshot.partitions {
             let (acked, since) = self.0.entry(key.clone()).or_default();
@@ -99,7 +99,7 @@ impl StallDetector {
     }
 }
 
-fn format_progress(snapshot: &Progress, stalled: &[String]) -> String {
+fn format_progress(snapshot: &WorkloadProgressSnapshot, stalled: &[String]) -> String {
     let total = |counter: fn(&verify::workload::WorkerProgress) -> u64| format_count(snapshot.total(counter));
     let mut text = format!(
         "{} acked, {} failed, {} unknown, {} read",
@@ -128,7 +128,7 @@ mod tests {
 
     #[test]
     fn partitions_without_new_acks_are_reported_as_stalled() {
-        let mut snapshot = Progress::default();
+        let mut snapshot = WorkloadProgressSnapshot::default();
         for part in [0, 1] {
             snapshot.partitions.insert(("t".into(), part), PartitionProgress::default());
         }

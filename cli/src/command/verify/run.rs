@@ -7,24 +7,24 @@ use std::time::Duration;
 use client::{Acks, Client, ProducerConfig};
 use serde_json::{Map, Value, json};
 use tokio_util::sync::CancellationToken;
-use verify::history::{Expectations, Recorder};
+use verify::history::{HistoryRecorder, RunAssumptions};
 use verify::report::Report;
 use verify::workload::{
-    FinalReadSpec, FinalReadSummary, Partitioning, ReaderSpec, ReplicaProblem, TopicTarget, Workload,
-    WorkloadSpec, WriterSpec, final_read,
+    FinalReadSpec, FinalReadSummary, PartitioningStrategy, ReaderSpec, UnreadableReplica, Workload,
+    WorkloadSpec, WorkloadTopic, WriterSpec, final_read,
 };
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
-use super::args::{VerifyFault, VerifyRun};
+use super::args::{VerifyFault, VerifyRunArgs};
 use super::history_files::HistoryFiles;
 use super::topic::{self, delete_command};
 use super::verdict::{check_history, exit_status, invalid_history, show};
 use super::{progress, transfers};
-use crate::context::Context;
+use crate::context::CommandContext;
 use crate::convert::{format_duration_ms, pluralize};
-use crate::exit::{ERROR, Failure};
-use crate::interrupt::Interrupts;
+use crate::exit::{CommandFailure, ERROR};
+use crate::interrupt::TerminationSignals;
 use crate::terminal;
 
 /// Duration of the workload if neither `--minutes` nor `--duration` is given.
@@ -36,7 +36,7 @@ const INTERRUPT_NOTICE: &str =
 /// Number of distinct keys for writers that partition by key.
 const KEY_COUNT: u32 = 100;
 
-pub(super) async fn run(context: &Context, args: &VerifyRun) -> Result<(), Failure> {
+pub(super) async fn run(context: &CommandContext, args: &VerifyRunArgs) -> Result<(), CommandFailure> {
     let name = topic::unique_name(&args.topic_prefix)?;
     if !args.with.is_empty() {
         let question = format!(
@@ -46,12 +46,12 @@ pub(super) async fn run(context: &Context, args: &VerifyRun) -> Result<(), Failu
         terminal::confirm(&question, args.yes, "omit --with to run without leader transfers")?;
     }
     let client = context.client()?;
-    let mut interrupts = Interrupts::listen()?;
+    let mut interrupts = TerminationSignals::listen()?;
     let (files, recorder) = HistoryFiles::create(args.keep.as_deref(), &name)?;
     let may_exist = Cell::new(false);
     let prepared = tokio::select! {
         prepared = prepare(context, &client, args, &name, &may_exist) => prepared,
-        () = interrupts.next() => Err(Failure::Reported(ERROR)),
+        () = interrupts.next() => Err(CommandFailure::Reported(ERROR)),
     };
     if prepared.is_err() && may_exist.get() {
         tokio::select! {
@@ -63,38 +63,38 @@ pub(super) async fn run(context: &Context, args: &VerifyRun) -> Result<(), Failu
     }
     let rf = prepared.inspect_err(|_| files.remove())?;
     let stop = CancellationToken::new();
-    let run = Verification { context, args, client, name, rf, recorder, files, stop: stop.clone() };
+    let run = VerifyRunner { context, args, client, name, rf, recorder, files, stop: stop.clone() };
     let outcome = interrupts.run_interruptible(&stop, INTERRUPT_NOTICE, run.execute()).await;
     outcome.unwrap_or_else(|| run.abandon())
 }
 
 /// Creates the topic and returns its replication factor.
 async fn prepare(
-    context: &Context,
+    context: &CommandContext,
     client: &Client,
-    args: &VerifyRun,
+    args: &VerifyRunArgs,
     name: &str,
     may_exist: &Cell<bool>,
-) -> Result<u32, Failure> {
+) -> Result<u32, CommandFailure> {
     let rf = topic::choose_replication_factor(context, client, args.rf).await?;
     topic::create(context, client, args, name, rf, may_exist).await?;
     Ok(rf)
 }
 
-struct Verification<'a> {
-    context: &'a Context,
-    args: &'a VerifyRun,
+struct VerifyRunner<'a> {
+    context: &'a CommandContext,
+    args: &'a VerifyRunArgs,
     client: Client,
     name: String,
     rf: u32,
-    recorder: Recorder,
+    recorder: HistoryRecorder,
     files: HistoryFiles,
     /// Cancelled when the duration has elapsed or the user interrupts the run.
     stop: CancellationToken,
 }
 
-impl Verification<'_> {
-    async fn execute(&self) -> Result<(), Failure> {
+impl VerifyRunner<'_> {
+    async fn execute(&self) -> Result<(), CommandFailure> {
         let duration = self.duration();
         self.print_status(&format!(
             "topic {}: {}, {}; {} writers and {} readers for {}",
@@ -124,9 +124,10 @@ impl Verification<'_> {
     }
 
     /// Runs the workload. Returns true if it was interrupted.
-    async fn run_workload(&self, duration: Duration) -> Result<bool, Failure> {
-        let workload = Workload::new(self.workload_spec()?, self.recorder.clone())
-            .map_err(|error| Failure::usage(error.to_string(), "check --addr, --writers and --readers"))?;
+    async fn run_workload(&self, duration: Duration) -> Result<bool, CommandFailure> {
+        let workload = Workload::new(self.workload_spec()?, self.recorder.clone()).map_err(|error| {
+            CommandFailure::usage(error.to_string(), "check --addr, --writers and --readers")
+        })?;
         let progress = workload.progress();
         let timer = async {
             tokio::select! {
@@ -150,7 +151,7 @@ impl Verification<'_> {
         Ok(interrupted)
     }
 
-    fn workload_spec(&self) -> Result<WorkloadSpec, Failure> {
+    fn workload_spec(&self) -> Result<WorkloadSpec, CommandFailure> {
         let config = self.context.config()?;
         let clients = Arc::new(move |_worker| config.clone());
         // The seed need not be reproducible, because the history records everything that happened.
@@ -161,38 +162,38 @@ impl Verification<'_> {
         Ok(spec)
     }
 
-    fn topics(&self) -> Vec<TopicTarget> {
-        vec![TopicTarget::new(&*self.name, self.args.partitions)]
+    fn topics(&self) -> Vec<WorkloadTopic> {
+        vec![WorkloadTopic::new(&*self.name, self.args.partitions)]
     }
 
-    fn final_spec(&self) -> Result<FinalReadSpec, Failure> {
+    fn final_spec(&self) -> Result<FinalReadSpec, CommandFailure> {
         Ok(FinalReadSpec::new(self.context.config()?, self.topics()))
     }
 
     /// Builds the checker's expectations. Replicas that the cluster knew to be offline are not required to be
     /// readable; in-sync replicas are.
-    fn expectations(&self, final_reads: &FinalReadSummary) -> Expectations {
+    fn expectations(&self, final_reads: &FinalReadSummary) -> RunAssumptions {
         let is_inconclusive = find_unconfirmed_end(final_reads).is_some();
         let replicas = if is_inconclusive {
             0
         } else {
             self.rf.saturating_sub(max_offline_replicas(&final_reads.problems))
         };
-        Expectations { replicas, ..Expectations::default() }
+        RunAssumptions { replicas, ..RunAssumptions::default() }
     }
 
-    async fn check_history(&self) -> Result<Report, Failure> {
+    async fn check_history(&self) -> Result<Report, CommandFailure> {
         let path = self.files.history.clone();
         // Run on a blocking thread: a long history takes seconds to check, and Ctrl-C must still be handled.
         let checked = tokio::task::spawn_blocking(move || check_history(&[path])).await;
         checked.map_err(|error| {
-            Failure::new(ErrorCode::Internal, format!("failed to check the history: {error}"))
+            CommandFailure::new(ErrorCode::Internal, format!("failed to check the history: {error}"))
         })?
     }
 
     /// Prints the report, and deletes the topic and history unless they are needed as evidence or the user
     /// asked to keep them.
-    async fn conclude(&self, report: &Report, end: (&FinalReadSummary, bool)) -> Result<(), Failure> {
+    async fn conclude(&self, report: &Report, end: (&FinalReadSummary, bool)) -> Result<(), CommandFailure> {
         let (final_reads, interrupted) = end;
         let removed = report.is_clean()
             && !self.args.keep_topic
@@ -227,20 +228,24 @@ impl Verification<'_> {
 
     /// Fails if the run is inconclusive: a clean verdict means nothing if no record was acknowledged or the
     /// final read was incomplete.
-    fn check_conclusive(&self, report: &Report, final_reads: &FinalReadSummary) -> Result<(), Failure> {
+    fn check_conclusive(
+        &self,
+        report: &Report,
+        final_reads: &FinalReadSummary,
+    ) -> Result<(), CommandFailure> {
         let reason = match find_unconfirmed_end(final_reads) {
             Some(failure) => format!("the final read was incomplete: {failure}"),
             None if report.acked == 0 => "no record was acknowledged".to_owned(),
             None => return Ok(()),
         };
-        Err(Failure::Api(
+        Err(CommandFailure::Api(
             ApiError::new(ErrorCode::Unavailable, format!("the run is inconclusive: {reason}"))
                 .hint("run the command again when the cluster is healthy"),
         ))
     }
 
     /// Handles a second interrupt: exits without checking the history or cleaning up.
-    fn abandon(&self) -> Result<(), Failure> {
+    fn abandon(&self) -> Result<(), CommandFailure> {
         // Close the history cleanly so that it can be checked later.
         let _ = self.recorder.finish();
         terminal::note(&format!(
@@ -248,7 +253,7 @@ impl Verification<'_> {
             self.files.history.display(),
             delete_command(&self.name)
         ));
-        Err(Failure::Reported(ERROR))
+        Err(CommandFailure::Reported(ERROR))
     }
 
     fn print_status(&self, line: &str) {
@@ -265,14 +270,14 @@ fn writer_spec(number: u32) -> WriterSpec {
     match number % 4 {
         0 => defaults,
         1 => WriterSpec {
-            partitioning: Partitioning::Keyed(KEY_COUNT),
+            partitioning: PartitioningStrategy::Keyed(KEY_COUNT),
             restart_after: Some(RESTART_AFTER_RECORDS),
             ..defaults
         },
-        2 => WriterSpec { partitioning: Partitioning::Random, ..defaults },
+        2 => WriterSpec { partitioning: PartitioningStrategy::Random, ..defaults },
         _ => {
             let producer = ProducerConfig { acks: Acks::Leader, ..defaults.producer };
-            WriterSpec { producer, partitioning: Partitioning::Random, ..defaults }
+            WriterSpec { producer, partitioning: PartitioningStrategy::Random, ..defaults }
         }
     }
 }
@@ -284,7 +289,7 @@ fn reader_spec(number: u32) -> ReaderSpec {
 
 /// Builds the result of a final read that could not be started.
 fn failed_final_read(topic: &str, error: ApiError) -> FinalReadSummary {
-    let failure = ReplicaProblem {
+    let failure = UnreadableReplica {
         topic: topic.to_owned(),
         partition: 0,
         broker: None,
@@ -296,13 +301,13 @@ fn failed_final_read(topic: &str, error: ApiError) -> FinalReadSummary {
 
 /// Finds a partition whose end offset could not be confirmed, so the contents of its replicas may not be
 /// final.
-fn find_unconfirmed_end(final_reads: &FinalReadSummary) -> Option<&ReplicaProblem> {
+fn find_unconfirmed_end(final_reads: &FinalReadSummary) -> Option<&UnreadableReplica> {
     final_reads.problems.iter().find(|failure| failure.broker.is_none())
 }
 
 /// Returns the largest number of replicas of any one partition that the cluster knew to be offline. Returns 0
 /// if an in-sync replica could not be read, because that counts as a violation.
-fn max_offline_replicas(failures: &[ReplicaProblem]) -> u32 {
+fn max_offline_replicas(failures: &[UnreadableReplica]) -> u32 {
     if failures.iter().any(|failure| failure.in_sync) {
         return 0;
     }
@@ -317,7 +322,7 @@ mod tests {
 
     #[test]
     fn known_offline_replicas_are_not_expected_in_the_final_read() {
-        let failure = |partition, broker, in_sync| ReplicaProblem {
+        let failure = |partition, broker, in_sync| UnreadableReplica {
             topic: "t".into(),
             partition,
             broker: Some(broker),

@@ -7,10 +7,10 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::pb;
 
-use super::args::VerifyRun;
-use crate::context::Context;
+use super::args::VerifyRunArgs;
+use crate::context::CommandContext;
 use crate::convert::{pluralize, time_text};
-use crate::exit::Failure;
+use crate::exit::CommandFailure;
 use crate::terminal;
 
 /// Replication factor if `--rf` is not given and the cluster has enough brokers.
@@ -23,7 +23,7 @@ const TIMESTAMP_LEN: usize = 15;
 ///
 /// # Errors
 /// Fails if the prefix results in an invalid topic name.
-pub(super) fn unique_name(prefix: &str) -> Result<String, Failure> {
+pub(super) fn unique_name(prefix: &str) -> Result<String, CommandFailure> {
     // Truncate a time like 2026-11-20T10:00:00.123Z to seconds, and drop the punctuation.
     let now = time_text(Clock::system().now_ms());
     let now: String = now.chars().filter(char::is_ascii_alphanumeric).take(TIMESTAMP_LEN).collect();
@@ -37,10 +37,10 @@ pub(super) fn unique_name(prefix: &str) -> Result<String, Failure> {
 /// # Errors
 /// Fails if the brokers cannot be listed.
 pub(super) async fn choose_replication_factor(
-    context: &Context,
+    context: &CommandContext,
     client: &Client,
     requested: Option<u32>,
-) -> Result<u32, Failure> {
+) -> Result<u32, CommandFailure> {
     if let Some(requested) = requested {
         return Ok(requested);
     }
@@ -63,13 +63,13 @@ pub(super) async fn choose_replication_factor(
 /// # Errors
 /// Returns the broker's error, for example if there are too few brokers or the name is taken.
 pub(super) async fn create(
-    context: &Context,
+    context: &CommandContext,
     client: &Client,
-    args: &VerifyRun,
+    args: &VerifyRunArgs,
     name: &str,
     rf: u32,
     may_exist: &Cell<bool>,
-) -> Result<(), Failure> {
+) -> Result<(), CommandFailure> {
     let setting = |key: &str, value: &str| (key.to_owned(), value.to_owned());
     let request = pb::CreateTopicRequest {
         name: name.to_owned(),
@@ -93,8 +93,8 @@ pub(super) async fn create(
     })
 }
 
-fn create_failure(error: ApiError) -> Failure {
-    Failure::Api(match error.code {
+fn create_failure(error: ApiError) -> CommandFailure {
+    CommandFailure::Api(match error.code {
         ErrorCode::TopicExists => error
             .reason("the existing topic does not belong to this run")
             .hint("run the command again, or use a different --topic-prefix"),
@@ -106,7 +106,7 @@ fn create_failure(error: ApiError) -> Failure {
 }
 
 /// Deletes the topic and returns true on success. A failure is reported but does not affect the verdict.
-pub(super) async fn remove(context: &Context, client: &Client, name: &str) -> bool {
+pub(super) async fn remove(context: &CommandContext, client: &Client, name: &str) -> bool {
     let request = pb::DeleteTopicRequest { name: name.to_owned(), dry_run: false };
     match client.admin().delete_topic(context.log_request("Admin/DeleteTopic", request)).await {
         Ok(_) => true,
@@ -135,7 +135,7 @@ mod tests {
         assert!(name.starts_with("mine-20") && name.len() < 60, "{name}");
         assert!(name.ends_with(&format!("-{}", std::process::id())), "{name}");
         for invalid in ["a b", "__altair", "é"] {
-            let Err(Failure::Api(error)) = unique_name(invalid) else {
+            let Err(CommandFailure::Api(error)) = unique_name(invalid) else {
                 panic!("expected {invalid} to be rejected")
             };
             assert_eq!(error.code, ErrorCode::InvalidTopicName);
@@ -145,7 +145,7 @@ mod tests {
     #[test]
     fn topic_exists_and_not_enough_brokers_errors_have_hints() {
         let hint_and_exit_code = |code| match create_failure(ApiError::new(code, "x")) {
-            Failure::Api(error) => (error.next_step().to_owned(), crate::exit::exit_code(error.code)),
+            CommandFailure::Api(error) => (error.next_step().to_owned(), crate::exit::exit_code(error.code)),
             other => panic!("{other:?}"),
         };
         let (next, exit) = hint_and_exit_code(ErrorCode::TopicExists);

@@ -4,10 +4,10 @@
 use std::time::Duration;
 
 use client::Client;
-use verify::history::{FaultOutcome, Recorder};
+use verify::history::{FaultOutcome, HistoryRecorder};
 use wire::pb;
 
-use crate::context::Context;
+use crate::context::CommandContext;
 
 /// Interval between transfers: long enough for writes to resume, and short enough for several transfers per
 /// minute.
@@ -17,7 +17,12 @@ const TRANSFER_TIMEOUT_MS: u32 = 5_000;
 
 /// Transfers leadership until the future is dropped, one partition at a time, each to its next in-sync
 /// replica.
-pub(super) async fn transfer_leaders(context: &Context, client: &Client, topic: &str, recorder: &Recorder) {
+pub(super) async fn transfer_leaders(
+    context: &CommandContext,
+    client: &Client,
+    topic: &str,
+    recorder: &HistoryRecorder,
+) {
     for round in 0_usize.. {
         tokio::time::sleep(TRANSFER_INTERVAL).await;
         let Some((partition, to)) = pick_target(client, topic, round).await else {

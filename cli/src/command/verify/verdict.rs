@@ -8,10 +8,10 @@ use verify::report::Report;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
-use crate::context::Context;
+use crate::context::CommandContext;
 use crate::convert::format_count;
-use crate::exit::{Failure, UNHEALTHY};
-use crate::output::{Column, OutputSchema, Row, View};
+use crate::exit::{CommandFailure, UNHEALTHY};
+use crate::output::{Column, CommandOutput, OutputSchema, Row};
 
 pub(super) const VERDICTS: OutputSchema = OutputSchema {
     list_key: "verdicts",
@@ -58,24 +58,24 @@ pub(super) const VERDICTS: OutputSchema = OutputSchema {
 };
 
 /// Reads a history and checks it against the expectations recorded in it.
-pub(super) fn check_history(paths: &[PathBuf]) -> Result<Report, Failure> {
+pub(super) fn check_history(paths: &[PathBuf]) -> Result<Report, CommandFailure> {
     let history =
         find_history_files(paths).and_then(|files| History::read(&files)).map_err(|e| invalid_history(&e))?;
     Ok(Report::from_history(&history, &history.expectations.unwrap_or_default()))
 }
 
-pub(super) fn invalid_history(error: &HistoryError) -> Failure {
+pub(super) fn invalid_history(error: &HistoryError) -> CommandFailure {
     let reason = std::error::Error::source(error).map(ToString::to_string).unwrap_or_default();
-    Failure::Api(ApiError::new(ErrorCode::InvalidHistory, error.to_string()).reason(reason))
+    CommandFailure::Api(ApiError::new(ErrorCode::InvalidHistory, error.to_string()).reason(reason))
 }
 
 /// Prints a report with the run's extra fields and an optional suggested next command.
 pub(super) fn show(
-    context: &Context,
+    context: &CommandContext,
     report: &Report,
     extra_fields: Map<String, Value>,
     next: Option<String>,
-) -> Result<(), Failure> {
+) -> Result<(), CommandFailure> {
     let mut fields = match json!(report) {
         Value::Object(fields) => fields,
         _ => Map::new(),
@@ -87,7 +87,7 @@ pub(super) fn show(
         cells: std::iter::once(report.verdict.to_owned()).chain(numbers).collect(),
         json: Value::Object(fields),
     };
-    let view = View::single(&VERDICTS, row).detail(report.to_string().trim_end().to_owned());
+    let view = CommandOutput::single(&VERDICTS, row).detail(report.to_string().trim_end().to_owned());
     context.out.show(match next {
         Some(next) => view.note(next),
         None => view,
@@ -95,8 +95,8 @@ pub(super) fn show(
 }
 
 /// Maps a report to the command's result: a failure if it contains violations.
-pub(super) fn exit_status(report: &Report) -> Result<(), Failure> {
-    if report.is_clean() { Ok(()) } else { Err(Failure::Reported(UNHEALTHY)) }
+pub(super) fn exit_status(report: &Report) -> Result<(), CommandFailure> {
+    if report.is_clean() { Ok(()) } else { Err(CommandFailure::Reported(UNHEALTHY)) }
 }
 
 #[cfg(test)]
@@ -106,7 +106,7 @@ mod tests {
     #[test]
     fn every_report_field_is_documented() {
         let report =
-            json!(Report::from_history(&History::default(), &verify::history::Expectations::default()));
+            json!(Report::from_history(&History::default(), &verify::history::RunAssumptions::default()));
         for name in report.as_object().unwrap().keys() {
             assert!(VERDICTS.fields.iter().any(|(known, ..)| known == name), "{name}");
         }

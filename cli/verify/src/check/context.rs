@@ -5,11 +5,11 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, HashMap};
 use std::fmt;
 
-use super::Expectations;
-use super::findings::{Anomaly, CheckResult, Findings};
+use super::RunAssumptions;
+use super::findings::{Anomaly, CheckResult, FindingCollector};
 use crate::history::{
-    AckLevel, Call, EventTime, FOREIGN, FinalReadResponse, History, OffsetKind, Op, Outcome, PollResponse,
-    ReceiveResponse, Response, Send, value_parts,
+    AckLevel, CallOutcome, CallWithOutcome, FOREIGN, FinalReadResponse, History, HistoryPosition, Op,
+    PollResponse, ReceiveResponse, Response, Send, StartOrEndOffset, value_parts,
 };
 
 /// A topic name and a partition number.
@@ -40,7 +40,7 @@ pub(super) enum ObservationSource {
 
 /// One observation of a value at an offset.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Observation {
+pub(super) struct ValueObservation {
     pub(super) offset: u64,
     pub(super) value: u64,
     pub(super) source: ObservationSource,
@@ -50,7 +50,7 @@ pub(super) struct Observation {
 
 /// The last successful final read of one replica.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct ReplicaRead<'h> {
+pub(super) struct LastFinalRead<'h> {
     pub(super) call: usize,
     pub(super) response: &'h FinalReadResponse,
 }
@@ -61,13 +61,13 @@ pub(super) struct PartitionHistory<'h> {
     /// Indexes of the calls that sent records to this partition, in order.
     pub(super) sends: Vec<usize>,
     /// All observations, sorted by offset and then by value.
-    pub(super) observations: Vec<Observation>,
+    pub(super) observations: Vec<ValueObservation>,
     /// All observed (value, offset) pairs, sorted and deduplicated.
     pub(super) offsets: Vec<(u64, u64)>,
     /// All offsets at which a value was observed, sorted.
     pub(super) visible_offsets: Vec<u64>,
     /// Final reads by replica.
-    pub(super) final_reads: BTreeMap<u32, ReplicaRead<'h>>,
+    pub(super) final_reads: BTreeMap<u32, LastFinalRead<'h>>,
     /// The highest log start offset returned to any client.
     pub(super) log_start: u64,
 }
@@ -80,7 +80,7 @@ impl PartitionHistory<'_> {
     }
 
     /// Returns the first observation of `value` at `offset`.
-    pub(super) fn find_observation(&self, offset: u64, value: u64) -> Option<&Observation> {
+    pub(super) fn find_observation(&self, offset: u64, value: u64) -> Option<&ValueObservation> {
         let index = self.observations.partition_point(|seen| (seen.offset, seen.value) < (offset, value));
         self.observations.get(index).filter(|seen| (seen.offset, seen.value) == (offset, value))
     }
@@ -90,20 +90,20 @@ impl PartitionHistory<'_> {
 #[derive(Debug)]
 pub(super) struct CheckContext<'h> {
     pub(super) history: &'h History,
-    pub(super) expectations: Expectations,
-    findings: RefCell<Findings>,
+    pub(super) expectations: RunAssumptions,
+    findings: RefCell<FindingCollector>,
     pub(super) partitions: BTreeMap<TopicPartitionRef<'h>, PartitionHistory<'h>>,
     /// Index of the call that sent each value. Use it only for lookups, because its iteration order is
     /// random.
     senders: HashMap<u64, usize>,
-    calls_by_completion: Vec<(EventTime, usize)>,
+    calls_by_completion: Vec<(HistoryPosition, usize)>,
 }
 
 impl<'h> CheckContext<'h> {
-    pub(super) fn new(history: &'h History, expectations: Expectations) -> Self {
+    pub(super) fn new(history: &'h History, expectations: RunAssumptions) -> Self {
         let with_completion_time =
-            |(index, call): (usize, &Call)| (call.completed.unwrap_or(call.invoked), index);
-        let mut calls_by_completion: Vec<(EventTime, usize)> =
+            |(index, call): (usize, &CallWithOutcome)| (call.completed.unwrap_or(call.invoked), index);
+        let mut calls_by_completion: Vec<(HistoryPosition, usize)> =
             history.calls.iter().enumerate().map(with_completion_time).collect();
         calls_by_completion.sort();
         let (findings, partitions, senders) = Default::default();
@@ -141,20 +141,22 @@ impl<'h> CheckContext<'h> {
         self.findings.into_inner().into_result()
     }
 
-    fn index_call(&mut self, index: usize, call: &'h Call) {
+    fn index_call(&mut self, index: usize, call: &'h CallWithOutcome) {
         match (&call.op, &call.outcome) {
             (Op::Send(_) | Op::Delay(_), outcome) => self.index_send(index, &call.op, outcome),
-            (Op::Poll(_), Outcome::Ok(Response::Poll(response))) => self.index_poll(index, response),
-            (Op::Receive(_), Outcome::Ok(Response::Receive(response))) => self.index_receive(index, response),
-            (Op::ListOffsets(query), Outcome::Ok(Response::ListOffsets(response)))
-                if query.kind == OffsetKind::Start =>
+            (Op::Poll(_), CallOutcome::Ok(Response::Poll(response))) => self.index_poll(index, response),
+            (Op::Receive(_), CallOutcome::Ok(Response::Receive(response))) => {
+                self.index_receive(index, response)
+            }
+            (Op::ListOffsets(query), CallOutcome::Ok(Response::ListOffsets(response)))
+                if query.kind == StartOrEndOffset::Start =>
             {
                 let partition = self.partition_mut(&query.topic, query.part);
                 partition.log_start = partition.log_start.max(response.off);
             }
-            (Op::FinalRead(read), Outcome::Ok(Response::FinalRead(response))) => {
+            (Op::FinalRead(read), CallOutcome::Ok(Response::FinalRead(response))) => {
                 let partition = self.partition_mut(&read.topic, read.part);
-                partition.final_reads.insert(read.replica, ReplicaRead { call: index, response });
+                partition.final_reads.insert(read.replica, LastFinalRead { call: index, response });
                 partition.log_start = partition.log_start.max(response.start);
                 let seen = response.recs.iter().map(|record| (record.off, record.val));
                 add_observations(partition, index, ObservationSource::FinalRead, seen);
@@ -163,12 +165,12 @@ impl<'h> CheckContext<'h> {
         }
     }
 
-    fn index_send(&mut self, index: usize, op: &'h Op, outcome: &'h Outcome) {
+    fn index_send(&mut self, index: usize, op: &'h Op, outcome: &'h CallOutcome) {
         let Some(send) = op.as_send() else { return };
         self.senders.extend(send.vals.iter().map(|value| (*value, index)));
         let partition = self.partition_mut(&send.topic, send.part);
         partition.sends.push(index);
-        if let Outcome::Ok(Response::Send(receipt)) = outcome {
+        if let CallOutcome::Ok(Response::Send(receipt)) = outcome {
             let seen = receipt.off.iter().copied().zip(send.vals.iter().copied());
             add_observations(partition, index, ObservationSource::Ack, seen);
         }
@@ -200,18 +202,18 @@ impl<'h> CheckContext<'h> {
         self.calls_by_completion.iter().map(|(_, index)| *index)
     }
 
-    pub(super) fn call(&self, index: usize) -> &'h Call {
+    pub(super) fn call(&self, index: usize) -> &'h CallWithOutcome {
         &self.history.calls[index]
     }
 
     /// Returns the send at an index taken from [`PartitionHistory::sends`] or [`sender`](Self::sender).
-    pub(super) fn send(&self, index: usize) -> Option<(&'h Call, &'h Send)> {
+    pub(super) fn send(&self, index: usize) -> Option<(&'h CallWithOutcome, &'h Send)> {
         let call = self.call(index);
         Some((call, call.op.as_send()?))
     }
 
     /// Returns the call that sent `value`, if any.
-    pub(super) fn sender(&self, value: u64) -> Option<(&'h Call, &'h Send)> {
+    pub(super) fn sender(&self, value: u64) -> Option<(&'h CallWithOutcome, &'h Send)> {
         self.senders.get(&value).and_then(|index| self.send(*index))
     }
 
@@ -221,7 +223,7 @@ impl<'h> CheckContext<'h> {
     }
 
     /// Describes the call in which a value was observed.
-    pub(super) fn describe_observation(&self, seen: &Observation) -> String {
+    pub(super) fn describe_observation(&self, seen: &ValueObservation) -> String {
         match seen.source {
             ObservationSource::Ack => format!("acknowledged in {}", self.describe_call(seen.call)),
             ObservationSource::Poll | ObservationSource::Receive | ObservationSource::FinalRead => {
@@ -237,11 +239,16 @@ fn add_observations(
     source: ObservationSource,
     records: impl Iterator<Item = (u64, u64)>,
 ) {
-    partition.observations.extend(records.map(|(offset, value)| Observation { offset, value, source, call }));
+    partition.observations.extend(records.map(|(offset, value)| ValueObservation {
+        offset,
+        value,
+        source,
+        call,
+    }));
 }
 
 /// Describes a call: its operation, worker, time and line numbers in the history file.
-pub(super) fn describe_call(history: &History, call: &Call) -> String {
+pub(super) fn describe_call(history: &History, call: &CallWithOutcome) -> String {
     let operation = match &call.op {
         Op::Send(send) => match send.acks {
             AckLevel::All => "send".to_owned(),
@@ -279,7 +286,7 @@ pub(super) fn describe_call(history: &History, call: &Call) -> String {
 }
 
 /// Formats a time in seconds with microsecond precision.
-pub(super) fn format_time(at: EventTime) -> String {
+pub(super) fn format_time(at: HistoryPosition) -> String {
     format!("{}.{:06} s", at.t / 1_000_000_000, at.t % 1_000_000_000 / 1_000)
 }
 

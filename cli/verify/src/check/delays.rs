@@ -3,7 +3,7 @@
 
 use super::context::{CheckContext, PartitionHistory, TopicPartitionRef, format_value};
 use super::findings::Anomaly;
-use crate::history::{Delay, EventTime, Op, Outcome};
+use crate::history::{CallOutcome, Delay, HistoryPosition, Op};
 
 /// Maximum clock skew between brokers, in milliseconds.
 const MAX_CLOCK_SKEW_MS: u64 = 100;
@@ -17,7 +17,7 @@ const CLOCK_JUMP_FAULT: &str = "clock_jump";
 pub(super) fn check(context: &CheckContext<'_>) {
     let calls = context.history.calls.iter();
     let all_delivered =
-        calls.filter(|call| matches!((&call.op, &call.outcome), (Op::Arrive(_), Outcome::Ok(_))));
+        calls.filter(|call| matches!((&call.op, &call.outcome), (Op::Arrive(_), CallOutcome::Ok(_))));
     // With retention, a missing record may have been deleted, so its absence is not checked.
     let all_delivered =
         all_delivered.map(|call| call.invoked).max().filter(|_| !context.expectations.retention);
@@ -47,7 +47,7 @@ fn check_not_early(
         let first =
             partition.observations.partition_point(|seen| (seen.offset, seen.value) < (offset, *value));
         let seen = partition.observations.iter().skip(first).take_while(|seen| seen.offset == offset);
-        let is_early = |seen: &&super::context::Observation| {
+        let is_early = |seen: &&super::context::ValueObservation| {
             seen.value == *value && context.call(seen.call).completed.is_some_and(|at| at.t < due)
         };
         if let Some(early) = { seen }.find(is_early) {
@@ -67,10 +67,10 @@ fn check_delivered(
     partition: &PartitionHistory<'_>,
     index: usize,
     delay: &Delay,
-    all_delivered: Option<EventTime>,
+    all_delivered: Option<HistoryPosition>,
 ) {
     let call = context.call(index);
-    let is_accepted = matches!(call.outcome, Outcome::Ok(_))
+    let is_accepted = matches!(call.outcome, CallOutcome::Ok(_))
         && all_delivered
             .is_some_and(|all_delivered| call.completed.is_some_and(|at| at.happens_before(all_delivered)));
     if !is_accepted || partition.final_reads.is_empty() {

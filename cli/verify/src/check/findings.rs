@@ -101,13 +101,13 @@ pub(super) const MAX_RETAINED_FINDINGS: u64 = 20;
 
 /// Collects the findings of all checks.
 #[derive(Debug, Default)]
-pub(super) struct Findings {
+pub(super) struct FindingCollector {
     counts: BTreeMap<Anomaly, u64>,
     retained: Vec<Finding>,
     pub(super) notes: Vec<String>,
 }
 
-impl Findings {
+impl FindingCollector {
     pub(super) fn add(
         &mut self,
         anomaly: Anomaly,

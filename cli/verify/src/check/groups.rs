@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 
 use super::context::{CheckContext, ObservationSource, TopicPartitionRef};
 use super::findings::Anomaly;
-use crate::history::{Assign, Commit, EventTime, Op, Outcome, PolledPartition, Response};
+use crate::history::{Assign, CallOutcome, Commit, HistoryPosition, Op, PolledPartition, Response};
 
 /// A period in which one member owned a partition.
-struct Ownership {
+struct OwnershipPeriod {
     start_offset: Option<u64>,
     /// Index of the `Assign` call that started the ownership.
     call: usize,
@@ -25,9 +25,9 @@ struct CommittedOffset {
 
 /// The ownerships, commits and deliveries of one partition in one group.
 #[derive(Default)]
-struct GroupPartition {
+struct GroupPartitionHistory {
     /// Ownerships, keyed by assignment epoch and consumer.
-    ownerships: BTreeMap<(u64, u64), Ownership>,
+    ownerships: BTreeMap<(u64, u64), OwnershipPeriod>,
     commits: Vec<CommittedOffset>,
     /// Offsets of the records delivered to members. Sorted after all calls are processed.
     delivered: Vec<u64>,
@@ -38,7 +38,7 @@ type GroupPartitionKey<'h> = (&'h str, TopicPartitionRef<'h>);
 /// The state of all groups, built by replaying calls in order of completion.
 #[derive(Default)]
 struct GroupChecker<'h> {
-    partitions: BTreeMap<GroupPartitionKey<'h>, GroupPartition>,
+    partitions: BTreeMap<GroupPartitionKey<'h>, GroupPartitionHistory>,
     /// The group of each consumer.
     group_by_consumer: BTreeMap<u64, &'h str>,
     /// For each consumer and partition: the epoch of the latest assignment, and whether it was released.
@@ -50,22 +50,22 @@ pub(super) fn check(context: &CheckContext<'_>) {
     for index in context.calls_by_completion() {
         let call = context.call(index);
         match (&call.op, &call.outcome) {
-            (Op::Assign(assign), Outcome::Ok(_)) => groups.assign(context, index, assign),
-            (Op::Release(release), Outcome::Ok(_)) => {
+            (Op::Assign(assign), CallOutcome::Ok(_)) => groups.assign(context, index, assign),
+            (Op::Release(release), CallOutcome::Ok(_)) => {
                 let key = (release.consumer, TopicPartitionRef { topic: &release.topic, part: release.part });
                 if let Some((_, is_released)) = groups.assignments.get_mut(&key) {
                     *is_released = true;
                 }
             }
-            (Op::Poll(poll), Outcome::Ok(Response::Poll(response))) => {
+            (Op::Poll(poll), CallOutcome::Ok(Response::Poll(response))) => {
                 if let Some(group) = groups.group_by_consumer.get(&poll.consumer).copied() {
                     for part in response.parts.iter().filter(|part| !part.recs.is_empty()) {
                         groups.poll(context, index, group, poll.consumer, part);
                     }
                 }
             }
-            (Op::Commit(commit), Outcome::Ok(_)) => groups.commit(context, index, commit),
-            (Op::Committed(query), Outcome::Ok(Response::Committed(response))) => {
+            (Op::Commit(commit), CallOutcome::Ok(_)) => groups.commit(context, index, commit),
+            (Op::Committed(query), CallOutcome::Ok(Response::Committed(response))) => {
                 let key = (&*query.group, TopicPartitionRef { topic: &query.topic, part: query.part });
                 let offset = response.off.unwrap_or(0);
                 groups.partitions.entry(key).or_default().commits.push(CommittedOffset {
@@ -104,7 +104,7 @@ impl<'h> GroupChecker<'h> {
                 )
             });
         }
-        state.ownerships.insert((epoch, consumer), Ownership { start_offset: assign.from, call });
+        state.ownerships.insert((epoch, consumer), OwnershipPeriod { start_offset: assign.from, call });
     }
 
     fn poll(
@@ -168,7 +168,7 @@ impl<'h> GroupChecker<'h> {
     /// Checks that every record acknowledged before a group was drained was delivered to one of its members.
     fn check_drained(&self, context: &CheckContext<'h>) {
         for call in &context.history.calls {
-            let (Op::Drain(drain), Outcome::Ok(_)) = (&call.op, &call.outcome) else { continue };
+            let (Op::Drain(drain), CallOutcome::Ok(_)) = (&call.op, &call.outcome) else { continue };
             for (partition_id, partition) in &context.partitions {
                 if !drain.topics.iter().any(|topic| **topic == *partition_id.topic) {
                     continue;
@@ -200,15 +200,15 @@ impl<'h> GroupChecker<'h> {
     }
 }
 
-impl GroupPartition {
+impl GroupPartitionHistory {
     /// Returns an ownership by another member, in a later epoch, that started before `at`.
     fn find_later_owner(
         &self,
         context: &CheckContext<'_>,
         consumer: u64,
         epoch: u64,
-        at: EventTime,
-    ) -> Option<&Ownership> {
+        at: HistoryPosition,
+    ) -> Option<&OwnershipPeriod> {
         let later = self.ownerships.range((epoch.saturating_add(1), 0)..);
         let mut later = later.filter(|((_, other), _)| *other != consumer).map(|(_, ownership)| ownership);
         later.find(|ownership| {

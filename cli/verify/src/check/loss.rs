@@ -4,11 +4,11 @@
 use std::fmt::Write as _;
 
 use super::context::{
-    CheckContext, Observation, ObservationSource, PartitionHistory, ReplicaRead, TopicPartitionRef,
+    CheckContext, LastFinalRead, ObservationSource, PartitionHistory, TopicPartitionRef, ValueObservation,
     format_value,
 };
 use super::findings::Anomaly;
-use crate::history::FinalRecord;
+use crate::history::FinalReadRecord;
 
 pub(super) fn check(context: &CheckContext<'_>) {
     let mut unread = 0;
@@ -46,7 +46,7 @@ fn check_all_replicas_read(
 
 /// What a replica stores at an offset, compared with the expected value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum OffsetContent {
+enum ReplicaValueComparison {
     Expected,
     Different(u64),
     Missing,
@@ -57,27 +57,27 @@ enum OffsetContent {
 }
 
 /// A cursor over one replica's final read, which is compared with the observations in offset order.
-struct ReplicaCursor<'h> {
+struct FinalReadCursor<'h> {
     replica: u32,
-    read: ReplicaRead<'h>,
+    read: LastFinalRead<'h>,
     next: usize,
-    content: OffsetContent,
+    content: ReplicaValueComparison,
 }
 
-impl ReplicaCursor<'_> {
+impl FinalReadCursor<'_> {
     /// Advances to `offset` and compares the record there with `value`. Offsets must not decrease between
     /// calls.
     fn compare_at(&mut self, offset: u64, value: u64, retention: bool) {
         let response = self.read.response;
-        let rest: &[FinalRecord] = response.recs.get(self.next..).unwrap_or_default();
+        let rest: &[FinalReadRecord] = response.recs.get(self.next..).unwrap_or_default();
         self.next += rest.iter().take_while(|record| record.off < offset).count();
         let current = response.recs.get(self.next).filter(|record| record.off == offset);
         self.content = match current {
-            Some(record) if record.val == value => OffsetContent::Expected,
-            Some(record) => OffsetContent::Different(record.val),
-            None if offset < response.start && retention => OffsetContent::BelowLogStart,
-            None if offset >= response.hw => OffsetContent::AboveHighWatermark,
-            None => OffsetContent::Missing,
+            Some(record) if record.val == value => ReplicaValueComparison::Expected,
+            Some(record) => ReplicaValueComparison::Different(record.val),
+            None if offset < response.start && retention => ReplicaValueComparison::BelowLogStart,
+            None if offset >= response.hw => ReplicaValueComparison::AboveHighWatermark,
+            None => ReplicaValueComparison::Missing,
         };
     }
 }
@@ -89,14 +89,14 @@ fn check_records_stored(
     partition_id: TopicPartitionRef<'_>,
     partition: &PartitionHistory<'_>,
 ) {
-    let mut cursors: Vec<ReplicaCursor<'_>> = partition
+    let mut cursors: Vec<FinalReadCursor<'_>> = partition
         .final_reads
         .iter()
-        .map(|(replica, read)| ReplicaCursor {
+        .map(|(replica, read)| FinalReadCursor {
             replica: *replica,
             read: *read,
             next: 0,
-            content: OffsetContent::Expected,
+            content: ReplicaValueComparison::Expected,
         })
         .collect();
     for group in partition.observations.chunk_by(|a, b| (a.offset, a.value) == (b.offset, b.value)) {
@@ -109,15 +109,17 @@ fn check_records_stored(
         // A different value at an offset that a consumer read is reported as an inconsistent offset. It also
         // counts as data loss only if the record was acknowledged.
         let is_acked = seen.source == ObservationSource::Ack;
-        let is_lost = |cursor: &ReplicaCursor<'_>| match cursor.content {
-            OffsetContent::Missing => true,
-            OffsetContent::Different(_) => is_acked,
-            OffsetContent::Expected | OffsetContent::BelowLogStart | OffsetContent::AboveHighWatermark => {
-                false
-            }
+        let is_lost = |cursor: &FinalReadCursor<'_>| match cursor.content {
+            ReplicaValueComparison::Missing => true,
+            ReplicaValueComparison::Different(_) => is_acked,
+            ReplicaValueComparison::Expected
+            | ReplicaValueComparison::BelowLogStart
+            | ReplicaValueComparison::AboveHighWatermark => false,
         };
-        let lagging =
-            cursors.iter().filter(|cursor| cursor.content == OffsetContent::AboveHighWatermark).count();
+        let lagging = cursors
+            .iter()
+            .filter(|cursor| cursor.content == ReplicaValueComparison::AboveHighWatermark)
+            .count();
         if cursors.iter().any(is_lost) || lagging == cursors.len() {
             context.report(Anomaly::LostWrite, &partition_id, || describe_loss(context, seen, &cursors));
         } else if lagging > 0 {
@@ -126,7 +128,11 @@ fn check_records_stored(
     }
 }
 
-fn describe_loss(context: &CheckContext<'_>, seen: &Observation, cursors: &[ReplicaCursor<'_>]) -> String {
+fn describe_loss(
+    context: &CheckContext<'_>,
+    seen: &ValueObservation,
+    cursors: &[FinalReadCursor<'_>],
+) -> String {
     let mut text = format!(
         "value {} at offset {} was {}",
         format_value(seen.value),
@@ -136,16 +142,18 @@ fn describe_loss(context: &CheckContext<'_>, seen: &Observation, cursors: &[Repl
     for cursor in cursors {
         let response = cursor.read.response;
         let status = match cursor.content {
-            OffsetContent::Expected => "has the record".to_owned(),
-            OffsetContent::Different(value) => format!("has value {} at that offset", format_value(value)),
-            OffsetContent::Missing if seen.offset < response.start => {
+            ReplicaValueComparison::Expected => "has the record".to_owned(),
+            ReplicaValueComparison::Different(value) => {
+                format!("has value {} at that offset", format_value(value))
+            }
+            ReplicaValueComparison::Missing if seen.offset < response.start => {
                 format!("has log start offset {}", response.start)
             }
-            OffsetContent::Missing => "has no record at that offset".to_owned(),
-            OffsetContent::BelowLogStart => {
+            ReplicaValueComparison::Missing => "has no record at that offset".to_owned(),
+            ReplicaValueComparison::BelowLogStart => {
                 format!("deleted it by retention and has log start offset {}", response.start)
             }
-            OffsetContent::AboveHighWatermark => format!("has high watermark {}", response.hw),
+            ReplicaValueComparison::AboveHighWatermark => format!("has high watermark {}", response.hw),
         };
         let call = context.history.call_name(context.call(cursor.read.call));
         // Writing to a string cannot fail.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::context::{CheckContext, TopicPartitionRef};
 use super::findings::Anomaly;
-use crate::history::{Op, Outcome, Response, TopicView};
+use crate::history::{CallOutcome, ObservedTopicMetadata, Op, Response};
 
 /// Topic metadata observed so far. Each value is paired with the index of the call that reported it.
 #[derive(Default)]
@@ -23,7 +23,8 @@ struct ObservedMetadata<'h> {
 pub(super) fn check(context: &CheckContext<'_>) {
     let mut observed = ObservedMetadata::default();
     for (index, call) in context.history.calls.iter().enumerate() {
-        let (Op::Metadata(request), Outcome::Ok(Response::Metadata(response))) = (&call.op, &call.outcome)
+        let (Op::Metadata(request), CallOutcome::Ok(Response::Metadata(response))) =
+            (&call.op, &call.outcome)
         else {
             continue;
         };
@@ -40,7 +41,7 @@ pub(super) fn check(context: &CheckContext<'_>) {
 }
 
 impl<'h> ObservedMetadata<'h> {
-    fn check_topic_id(&mut self, context: &CheckContext<'h>, call: usize, view: &'h TopicView) {
+    fn check_topic_id(&mut self, context: &CheckContext<'h>, call: usize, view: &'h ObservedTopicMetadata) {
         let topic: &str = &view.topic;
         let (id, earlier_call) = *self.ids.entry(topic).or_insert((&view.id, call));
         if id != view.id {
@@ -72,7 +73,7 @@ impl<'h> ObservedMetadata<'h> {
         &mut self,
         context: &CheckContext<'h>,
         call: usize,
-        view: &'h TopicView,
+        view: &'h ObservedTopicMetadata,
         broker: u32,
     ) {
         let topic: &str = &view.topic;
@@ -97,7 +98,7 @@ impl<'h> ObservedMetadata<'h> {
         }
     }
 
-    fn check_leaders(&mut self, context: &CheckContext<'h>, call: usize, view: &'h TopicView) {
+    fn check_leaders(&mut self, context: &CheckContext<'h>, call: usize, view: &'h ObservedTopicMetadata) {
         for (part, reported) in (0_u32..).zip(&view.parts) {
             let Some(leader) = reported.leader.filter(|_| reported.epoch > 0) else { continue };
             let partition_id = TopicPartitionRef { topic: &view.topic, part };

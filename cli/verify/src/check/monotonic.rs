@@ -1,6 +1,6 @@
 //! Monotonicity checking: tracks the highest offset observed before a given point in a history.
 
-use crate::history::EventTime;
+use crate::history::HistoryPosition;
 
 /// Tracks the highest offset observed so far and the call that observed it. Observations from other files
 /// with exactly the same timestamp do not count yet, because their relative order is unknown. Timestamps
@@ -23,7 +23,7 @@ pub(super) struct ObservedOffset {
 
 impl MaxOffsetTracker {
     /// Records an offset that a call observed at `at`.
-    pub(super) fn observe(&mut self, at: EventTime, observed: ObservedOffset) {
+    pub(super) fn observe(&mut self, at: HistoryPosition, observed: ObservedOffset) {
         self.advance(at.t);
         match self.current_by_file.iter_mut().find(|(file, _)| *file == at.file) {
             Some((_, highest)) => *highest = max_by_offset(*highest, observed),
@@ -32,7 +32,7 @@ impl MaxOffsetTracker {
     }
 
     /// Returns the highest offset that was definitely observed before `at`.
-    pub(super) fn max_before(&mut self, at: EventTime) -> Option<ObservedOffset> {
+    pub(super) fn max_before(&mut self, at: HistoryPosition) -> Option<ObservedOffset> {
         self.advance(at.t);
         let same_file =
             self.current_by_file.iter().find(|(file, _)| *file == at.file).map(|(_, observed)| *observed);
@@ -61,7 +61,7 @@ fn max_by_offset(first: ObservedOffset, second: ObservedOffset) -> ObservedOffse
 /// An event in a monotonicity check: an offset is observed, or a call starts whose result must not be lower
 /// than any offset observed earlier.
 #[derive(Debug, Clone, Copy)]
-pub(super) enum OffsetEvent {
+pub(super) enum MonotonicityEvent {
     /// The offset is known from this point on.
     Observed(ObservedOffset),
     /// A call starts that later returns this offset.
@@ -71,7 +71,7 @@ pub(super) enum OffsetEvent {
 /// Replays the events in time order. Returns each call whose offset is lower than one observed before the
 /// call started, paired with the highest such offset.
 pub(super) fn find_regressions(
-    mut events: Vec<(EventTime, OffsetEvent)>,
+    mut events: Vec<(HistoryPosition, MonotonicityEvent)>,
 ) -> Vec<(ObservedOffset, ObservedOffset)> {
     // The sort is stable, so events from the same history line keep their order.
     events.sort_by_key(|(at, _)| *at);
@@ -79,8 +79,8 @@ pub(super) fn find_regressions(
     let mut regressions = Vec::new();
     for (at, event) in events {
         match event {
-            OffsetEvent::Observed(observed) => tracker.observe(at, observed),
-            OffsetEvent::Invoked(returned) => {
+            MonotonicityEvent::Observed(observed) => tracker.observe(at, observed),
+            MonotonicityEvent::Invoked(returned) => {
                 if let Some(highest) = tracker.max_before(at)
                     && returned.offset < highest.offset
                 {
@@ -96,8 +96,8 @@ pub(super) fn find_regressions(
 mod tests {
     use super::*;
 
-    fn moment(t: u64, file: u16, line: u32) -> EventTime {
-        EventTime { t, file, line }
+    fn moment(t: u64, file: u16, line: u32) -> HistoryPosition {
+        HistoryPosition { t, file, line }
     }
 
     fn observed(offset: u64) -> ObservedOffset {

@@ -2,7 +2,7 @@
 
 use super::context::{CheckContext, PartitionHistory, TopicPartitionRef, format_value};
 use super::findings::Anomaly;
-use crate::history::{AckLevel, Outcome, Response};
+use crate::history::{AckLevel, CallOutcome, Response};
 
 pub(super) fn check(context: &CheckContext<'_>) {
     for (partition_id, partition) in &context.partitions {
@@ -74,7 +74,7 @@ fn check_missing_offsets(
 ) {
     for index in &partition.sends {
         let Some((call, send)) = context.send(*index) else { continue };
-        let Outcome::Ok(Response::Send(receipt)) = &call.outcome else { continue };
+        let CallOutcome::Ok(Response::Send(receipt)) = &call.outcome else { continue };
         if send.acks == AckLevel::All && receipt.off.is_empty() && !send.vals.is_empty() {
             context.report(Anomaly::MissingOffset, &partition_id, || {
                 format!(

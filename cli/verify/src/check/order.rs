@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use super::context::{CheckContext, PartitionHistory, TopicPartitionRef, format_value};
 use super::findings::Anomaly;
-use super::monotonic::{ObservedOffset, OffsetEvent, find_regressions};
-use crate::history::{Op, Outcome, Response, Send};
+use super::monotonic::{MonotonicityEvent, ObservedOffset, find_regressions};
+use crate::history::{CallOutcome, Op, Response, Send};
 
 pub(super) fn check(context: &CheckContext<'_>) {
     for (partition_id, partition) in &context.partitions {
@@ -25,12 +25,12 @@ fn check_real_time_order(
     for index in &partition.sends {
         let Some((call, send)) = context.send(*index) else { continue };
         if let Some(offset) = lowest_offset(partition, send) {
-            events.push((call.invoked, OffsetEvent::Invoked(ObservedOffset { offset, call: *index })));
+            events.push((call.invoked, MonotonicityEvent::Invoked(ObservedOffset { offset, call: *index })));
         }
-        if let (Outcome::Ok(Response::Send(receipt)), Some(at)) = (&call.outcome, call.completed)
+        if let (CallOutcome::Ok(Response::Send(receipt)), Some(at)) = (&call.outcome, call.completed)
             && let Some(offset) = receipt.off.iter().copied().max()
         {
-            events.push((at, OffsetEvent::Observed(ObservedOffset { offset, call: *index })));
+            events.push((at, MonotonicityEvent::Observed(ObservedOffset { offset, call: *index })));
         }
     }
     for (later, earlier) in find_regressions(events) {
@@ -73,7 +73,7 @@ fn check_producer_order(
         let mut highest_acked: Option<(u64, u64)> = None;
         for (_, index) in sends {
             let Some((call, send)) = context.send(index) else { continue };
-            let acknowledged = matches!(call.outcome, Outcome::Ok(_));
+            let acknowledged = matches!(call.outcome, CallOutcome::Ok(_));
             let mut highest_in_send: Option<(u64, u64)> = None;
             for value in &send.vals {
                 let Some(offset) = partition.offset_of(*value) else { continue };

@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 
 use super::context::{CheckContext, PartitionHistory, TopicPartitionRef, format_value};
 use super::findings::Anomaly;
-use crate::history::{Op, Outcome, PolledPartition, Response, SeekTo};
+use crate::history::{CallOutcome, Op, PolledPartition, Response, SeekTo};
 
 /// The next expected offset for each consumer and partition. If there is no entry, any offset is accepted.
-type Positions<'h> = BTreeMap<(u64, TopicPartitionRef<'h>), u64>;
+type ExpectedPollOffsets<'h> = BTreeMap<(u64, TopicPartitionRef<'h>), u64>;
 
 pub(super) fn check(context: &CheckContext<'_>) {
-    let mut positions = Positions::new();
+    let mut positions = ExpectedPollOffsets::new();
     for index in context.calls_by_completion() {
         let call = context.call(index);
         match (&call.op, &call.outcome) {
@@ -18,7 +18,7 @@ pub(super) fn check(context: &CheckContext<'_>) {
                 let key = (assign.consumer, TopicPartitionRef { topic: &assign.topic, part: assign.part });
                 positions.insert(key, assign.from.unwrap_or(0));
             }
-            (Op::Seek(seek), Outcome::Ok(_)) => {
+            (Op::Seek(seek), CallOutcome::Ok(_)) => {
                 let key = (seek.consumer, TopicPartitionRef { topic: &seek.topic, part: seek.part });
                 match seek.to {
                     // If retention is enabled, skipped offsets below the log start offset are not reported.
@@ -31,7 +31,7 @@ pub(super) fn check(context: &CheckContext<'_>) {
             (Op::Seek(seek), _) => {
                 positions.remove(&(seek.consumer, TopicPartitionRef { topic: &seek.topic, part: seek.part }));
             }
-            (Op::Poll(poll), Outcome::Ok(Response::Poll(response))) => {
+            (Op::Poll(poll), CallOutcome::Ok(Response::Poll(response))) => {
                 for part in &response.parts {
                     let partition_id = TopicPartitionRef { topic: &part.topic, part: part.part };
                     let Some(partition) = context.partitions.get(&partition_id) else { continue };
@@ -43,7 +43,7 @@ pub(super) fn check(context: &CheckContext<'_>) {
                 }
             }
             // A poll with an unknown outcome may have advanced the consumer's positions.
-            (Op::Poll(poll), Outcome::Info(_)) => {
+            (Op::Poll(poll), CallOutcome::Info(_)) => {
                 positions.retain(|(consumer, _), _| *consumer != poll.consumer)
             }
             _ => {}

@@ -6,29 +6,29 @@ use std::collections::BTreeMap;
 use super::context::{CheckContext, ObservationSource, TopicPartitionRef, format_value};
 use super::findings::Anomaly;
 use crate::history::{
-    DeadLetter, EventTime, Op, OpenQueue, Outcome, ReceiveResponse, Response, Settle, SettleAction,
+    CallOutcome, DeadLetter, HistoryPosition, Op, OpenQueue, ReceiveResponse, Response, Settle, SettleAction,
 };
 
 /// The relevant time of a call (its invocation or its completion), and the call's index.
-type TimedCall = (EventTime, usize);
+type TimeAndCallIndex = (HistoryPosition, usize);
 
 /// The deliveries and settlements of one record in one queue.
 #[derive(Default)]
-struct DeliveryHistory<'h> {
+struct RecordDeliveryHistory<'h> {
     key: Option<&'h str>,
     /// Completion of the first receive that delivered the record.
-    first_delivery: Option<TimedCall>,
+    first_delivery: Option<TimeAndCallIndex>,
     /// Offset of the first record with the same key in that response, if the worker processes them in order.
     /// Otherwise the record's own offset.
     key_batch_start: u64,
     /// Indexes of all calls that delivered the record.
     deliveries: Vec<usize>,
     /// Invocation of the last receive that delivered the record.
-    last_delivery: Option<TimedCall>,
+    last_delivery: Option<TimeAndCallIndex>,
     /// Completion of the first confirmed acknowledgement or rejection.
-    confirmed_settlement: Option<TimedCall>,
+    confirmed_settlement: Option<TimeAndCallIndex>,
     /// Invocation of the first acknowledgement or rejection that may have taken effect.
-    first_settle_attempt: Option<TimedCall>,
+    first_settle_attempt: Option<TimeAndCallIndex>,
     /// True if a worker's acknowledgement may have taken effect.
     maybe_acked: bool,
     dead_letters: Vec<&'h DeadLetter>,
@@ -40,7 +40,7 @@ struct QueueHistory<'h> {
     settings: Option<&'h OpenQueue>,
     /// Index of the call that listed the queue's dead letters.
     dead_letters_call: Option<usize>,
-    records: BTreeMap<(TopicPartitionRef<'h>, u64), DeliveryHistory<'h>>,
+    records: BTreeMap<(TopicPartitionRef<'h>, u64), RecordDeliveryHistory<'h>>,
     /// Indexes of the calls that drained the queue, leaving no unsettled records.
     drain_calls: Vec<usize>,
 }
@@ -73,16 +73,16 @@ fn collect_queues<'h>(context: &CheckContext<'h>) -> BTreeMap<&'h str, QueueHist
     for (index, call) in context.history.calls.iter().enumerate() {
         match (&call.op, &call.outcome) {
             (Op::OpenQueue(open), _) => queues.entry(&open.queue).or_default().settings = Some(open),
-            (Op::Receive(receive), Outcome::Ok(Response::Receive(response))) => {
+            (Op::Receive(receive), CallOutcome::Ok(Response::Receive(response))) => {
                 queues.entry(&receive.queue).or_default().receive(context, index, receive.in_order, response);
             }
-            (Op::Settle(settle), outcome) if !matches!(outcome, Outcome::Fail(_)) => {
+            (Op::Settle(settle), outcome) if !matches!(outcome, CallOutcome::Fail(_)) => {
                 queues.entry(&settle.queue).or_default().settle(context, index, settle);
             }
-            (Op::Empty(empty), Outcome::Ok(_)) => {
+            (Op::Empty(empty), CallOutcome::Ok(_)) => {
                 queues.entry(&empty.queue).or_default().drain_calls.push(index);
             }
-            (Op::Letters(request), Outcome::Ok(Response::Letters(response))) => {
+            (Op::Letters(request), CallOutcome::Ok(Response::Letters(response))) => {
                 let queue = queues.entry(&request.queue).or_default();
                 // A later listing includes all dead letters of an earlier one.
                 queue.records.values_mut().for_each(|history| history.dead_letters.clear());
@@ -136,7 +136,7 @@ impl<'h> QueueHistory<'h> {
             return;
         }
         let call = context.call(index);
-        let confirmed = call.completed.filter(|_| matches!(call.outcome, Outcome::Ok(_)));
+        let confirmed = call.completed.filter(|_| matches!(call.outcome, CallOutcome::Ok(_)));
         let partition_id = TopicPartitionRef { topic: &settle.topic, part: settle.part };
         for offset in settle.off..=settle.last {
             let history = self.records.entry((partition_id, offset)).or_default();
@@ -162,7 +162,7 @@ impl<'h> QueueHistory<'h> {
     fn check_key_order(&self, context: &CheckContext<'_>, name: &str) {
         // Records deleted by retention are never settled by a client.
         let settlements_known = self.dead_letters_known() && !context.expectations.retention;
-        let mut keys: BTreeMap<(TopicPartitionRef<'_>, &str), Vec<(u64, &DeliveryHistory<'_>)>> =
+        let mut keys: BTreeMap<(TopicPartitionRef<'_>, &str), Vec<(u64, &RecordDeliveryHistory<'_>)>> =
             BTreeMap::new();
         for ((partition_id, offset), history) in &self.records {
             if let Some(key) = history.key {
@@ -172,7 +172,7 @@ impl<'h> QueueHistory<'h> {
         for ((partition_id, key), records) in keys {
             // For each record: the latest delivery and the latest settlement among that record and all
             // earlier ones.
-            let mut prefixes: Vec<KeyPredecessors> = Vec::with_capacity(records.len());
+            let mut prefixes: Vec<SameKeyLatestEvents> = Vec::with_capacity(records.len());
             for (offset, history) in &records {
                 let predecessors = prefixes.last().copied().unwrap_or_default();
                 let head = records.partition_point(|(other, _)| *other < history.key_batch_start);
@@ -212,7 +212,7 @@ impl<'h> QueueHistory<'h> {
                 }
                 let start = if context.expectations.retention { partition.log_start } else { 0 };
                 for group in partition.observations.chunk_by(|a, b| a.offset == b.offset) {
-                    let is_before = |seen: &&super::context::Observation| {
+                    let is_before = |seen: &&super::context::ValueObservation| {
                         seen.source != ObservationSource::FinalRead
                             && context.call(seen.call).completed.is_some_and(|at| at.happens_before(invoked))
                     };
@@ -245,22 +245,28 @@ impl<'h> QueueHistory<'h> {
 /// The latest delivery and the latest settlement, each with its offset, among a set of earlier records with
 /// the same key.
 #[derive(Clone, Copy, Default)]
-struct KeyPredecessors {
-    last_delivery: Option<(TimedCall, u64)>,
-    last_settlement: Option<(Option<TimedCall>, u64)>,
+struct SameKeyLatestEvents {
+    last_delivery: Option<(TimeAndCallIndex, u64)>,
+    last_settlement: Option<(Option<TimeAndCallIndex>, u64)>,
 }
 
-impl KeyPredecessors {
+impl SameKeyLatestEvents {
     /// Returns the set extended by one record.
-    fn with_record(mut self, offset: u64, history: &DeliveryHistory<'_>, settlements_known: bool) -> Self {
+    fn with_record(
+        mut self,
+        offset: u64,
+        history: &RecordDeliveryHistory<'_>,
+        settlements_known: bool,
+    ) -> Self {
         self.last_delivery = self.last_delivery.max(history.last_delivery.map(|at| (at, offset)));
         // A dead-lettered record may have been settled at any time.
         if history.dead_letters.is_empty() && settlements_known {
-            let is_later = |latest: (Option<TimedCall>, u64)| match (latest.0, history.first_settle_attempt) {
-                (None, _) => false,
-                (_, None) => true,
-                (Some(latest), Some(candidate)) => candidate > latest,
-            };
+            let is_later =
+                |latest: (Option<TimeAndCallIndex>, u64)| match (latest.0, history.first_settle_attempt) {
+                    (None, _) => false,
+                    (_, None) => true,
+                    (Some(latest), Some(candidate)) => candidate > latest,
+                };
             if self.last_settlement.is_none_or(is_later) {
                 self.last_settlement = Some((history.first_settle_attempt, offset));
             }
@@ -272,7 +278,7 @@ impl KeyPredecessors {
     /// settled.
     fn find_early_delivery(
         &self,
-        history: &DeliveryHistory<'_>,
+        history: &RecordDeliveryHistory<'_>,
         context: &CheckContext<'_>,
     ) -> Option<String> {
         let (first, call) = history.first_delivery?;
@@ -303,7 +309,7 @@ impl KeyPredecessors {
     /// given, later record. The predecessor's effect would then be applied last.
     fn find_late_redelivery(
         &self,
-        history: &DeliveryHistory<'_>,
+        history: &RecordDeliveryHistory<'_>,
         context: &CheckContext<'_>,
     ) -> Option<String> {
         let ((redelivered, other), earlier) = self.last_delivery?;
@@ -322,7 +328,7 @@ impl KeyPredecessors {
     }
 }
 
-impl DeliveryHistory<'_> {
+impl RecordDeliveryHistory<'_> {
     fn check_no_redelivery_after_settlement(
         &self,
         context: &CheckContext<'_>,

@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 
 use super::context::{CheckContext, TopicPartitionRef};
 use super::findings::Anomaly;
-use super::monotonic::{ObservedOffset, OffsetEvent, find_regressions};
-use crate::history::{Call, EventTime, OffsetKind, Op, Outcome, Response};
+use super::monotonic::{MonotonicityEvent, ObservedOffset, find_regressions};
+use crate::history::{CallOutcome, CallWithOutcome, HistoryPosition, Op, Response, StartOrEndOffset};
 
-type OffsetEvents = Vec<(EventTime, OffsetEvent)>;
+type MonotonicityEvents = Vec<(HistoryPosition, MonotonicityEvent)>;
 
 /// Identifies one client's view of the log start offset or high watermark of one partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -16,11 +16,11 @@ struct ClientOffsetKey<'h> {
     partition_id: TopicPartitionRef<'h>,
     /// The name of the offset: log start or high watermark.
     offset_name: &'static str,
-    client: Client,
+    client: ObservingClientId,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Client {
+enum ObservingClientId {
     Worker(u32),
     Consumer(u64),
 }
@@ -28,15 +28,15 @@ enum Client {
 #[derive(Default)]
 struct OffsetTimeline<'h> {
     /// For each partition: the observed end offsets and all linearizable end offset queries.
-    end_offsets: BTreeMap<TopicPartitionRef<'h>, OffsetEvents>,
+    end_offsets: BTreeMap<TopicPartitionRef<'h>, MonotonicityEvents>,
     /// The offsets returned to each client.
-    by_client: BTreeMap<ClientOffsetKey<'h>, OffsetEvents>,
+    by_client: BTreeMap<ClientOffsetKey<'h>, MonotonicityEvents>,
 }
 
 pub(super) fn check(context: &CheckContext<'_>) {
     let mut timeline = OffsetTimeline::default();
     for (index, call) in context.history.calls.iter().enumerate() {
-        let (Outcome::Ok(response), Some(at)) = (&call.outcome, call.completed) else { continue };
+        let (CallOutcome::Ok(response), Some(at)) = (&call.outcome, call.completed) else { continue };
         timeline.add_call(index, call, response, at);
     }
     for (partition_id, events) in timeline.end_offsets {
@@ -69,7 +69,13 @@ pub(super) fn check(context: &CheckContext<'_>) {
 }
 
 impl<'h> OffsetTimeline<'h> {
-    fn add_call(&mut self, index: usize, call: &'h Call, response: &'h Response, at: EventTime) {
+    fn add_call(
+        &mut self,
+        index: usize,
+        call: &'h CallWithOutcome,
+        response: &'h Response,
+        at: HistoryPosition,
+    ) {
         match (&call.op, response) {
             (Op::Send(send), Response::Send(receipt)) => {
                 let partition_id = TopicPartitionRef { topic: &send.topic, part: send.part };
@@ -88,7 +94,7 @@ impl<'h> OffsetTimeline<'h> {
                     if let Some(offset) = after_last.max(part.hw) {
                         self.add_end_offset(partition_id, at, ObservedOffset { offset, call: index });
                     }
-                    let client = Client::Consumer(poll.consumer);
+                    let client = ObservingClientId::Consumer(poll.consumer);
                     for (offset_name, reported) in [("high watermark", part.hw), ("log start", part.start)] {
                         let Some(offset) = reported else { continue };
                         self.add_client_observation(
@@ -103,9 +109,9 @@ impl<'h> OffsetTimeline<'h> {
             (Op::ListOffsets(query), Response::ListOffsets(response)) => {
                 let partition_id = TopicPartitionRef { topic: &query.topic, part: query.part };
                 let observed = ObservedOffset { offset: response.off, call: index };
-                let client = Client::Worker(call.worker);
+                let client = ObservingClientId::Worker(call.worker);
                 match query.kind {
-                    OffsetKind::Start => {
+                    StartOrEndOffset::Start => {
                         self.add_client_observation(
                             ClientOffsetKey { partition_id, offset_name: "log start", client },
                             call.invoked,
@@ -113,7 +119,7 @@ impl<'h> OffsetTimeline<'h> {
                             observed,
                         );
                     }
-                    OffsetKind::End => {
+                    StartOrEndOffset::End => {
                         self.add_end_offset(partition_id, at, observed);
                         // Any replica may serve a non-linearizable query from its local state, which can be
                         // stale.
@@ -121,7 +127,7 @@ impl<'h> OffsetTimeline<'h> {
                             self.end_offsets
                                 .entry(partition_id)
                                 .or_default()
-                                .push((call.invoked, OffsetEvent::Invoked(observed)));
+                                .push((call.invoked, MonotonicityEvent::Invoked(observed)));
                             self.add_client_observation(
                                 ClientOffsetKey { partition_id, offset_name: "high watermark", client },
                                 call.invoked,
@@ -139,21 +145,21 @@ impl<'h> OffsetTimeline<'h> {
     fn add_end_offset(
         &mut self,
         partition_id: TopicPartitionRef<'h>,
-        at: EventTime,
+        at: HistoryPosition,
         observed: ObservedOffset,
     ) {
-        self.end_offsets.entry(partition_id).or_default().push((at, OffsetEvent::Observed(observed)));
+        self.end_offsets.entry(partition_id).or_default().push((at, MonotonicityEvent::Observed(observed)));
     }
 
     fn add_client_observation(
         &mut self,
         key: ClientOffsetKey<'h>,
-        invoked: EventTime,
-        at: EventTime,
+        invoked: HistoryPosition,
+        at: HistoryPosition,
         observed: ObservedOffset,
     ) {
         let events = self.by_client.entry(key).or_default();
-        events.push((invoked, OffsetEvent::Invoked(observed)));
-        events.push((at, OffsetEvent::Observed(observed)));
+        events.push((invoked, MonotonicityEvent::Invoked(observed)));
+        events.push((at, MonotonicityEvent::Observed(observed)));
     }
 }

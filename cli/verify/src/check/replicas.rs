@@ -1,8 +1,8 @@
 //! Checks that all replicas of a partition are identical and that no log has offset gaps.
 
-use super::context::{CheckContext, ReplicaRead, TopicPartitionRef, format_value};
+use super::context::{CheckContext, LastFinalRead, TopicPartitionRef, format_value};
 use super::findings::Anomaly;
-use crate::history::FinalRecord;
+use crate::history::FinalReadRecord;
 
 pub(super) fn check(context: &CheckContext<'_>) {
     for (partition_id, partition) in &context.partitions {
@@ -26,7 +26,7 @@ fn check_offsets_increase(
     context: &CheckContext<'_>,
     partition_id: TopicPartitionRef<'_>,
     _: u32,
-    read: ReplicaRead<'_>,
+    read: LastFinalRead<'_>,
 ) {
     for pair in read.response.recs.windows(2) {
         let [previous, next] = pair else { continue };
@@ -48,7 +48,7 @@ fn check_no_gaps(
     context: &CheckContext<'_>,
     partition_id: TopicPartitionRef<'_>,
     replica: u32,
-    read: ReplicaRead<'_>,
+    read: LastFinalRead<'_>,
 ) {
     let response = read.response;
     let mut expected = response.start;
@@ -78,12 +78,12 @@ fn check_no_gaps(
 fn check_replicas_match(
     context: &CheckContext<'_>,
     partition_id: TopicPartitionRef<'_>,
-    pair: [(u32, ReplicaRead<'_>); 2],
+    pair: [(u32, LastFinalRead<'_>); 2],
 ) {
     let [(left_id, left_read), (right_id, right_read)] = pair;
     let from = left_read.response.start.max(right_read.response.start);
     let to = left_read.response.hw.min(right_read.response.hw);
-    let within = |record: &&FinalRecord| (from..to).contains(&record.off);
+    let within = |record: &&FinalReadRecord| (from..to).contains(&record.off);
     let mut left = left_read.response.recs.iter().filter(within).peekable();
     let mut right = right_read.response.recs.iter().filter(within).peekable();
     let mut first = None;
@@ -110,13 +110,13 @@ fn check_replicas_match(
 }
 
 /// Returns true if both records exist and match. An unknown (zero) epoch or checksum matches any value.
-fn records_match(left: Option<&FinalRecord>, right: Option<&FinalRecord>) -> bool {
+fn records_match(left: Option<&FinalReadRecord>, right: Option<&FinalReadRecord>) -> bool {
     let (Some(left), Some(right)) = (left, right) else { return false };
     let equal = |a: u32, b: u32| a == b || a == 0 || b == 0;
     left.val == right.val && equal(left.epoch, right.epoch) && equal(left.sum, right.sum)
 }
 
-fn describe_record(record: Option<&FinalRecord>) -> String {
+fn describe_record(record: Option<&FinalReadRecord>) -> String {
     record.map_or_else(
         || "no record".to_owned(),
         |record| {

@@ -2,7 +2,7 @@
 
 use super::context::{CheckContext, ObservationSource, PartitionHistory, TopicPartitionRef, format_value};
 use super::findings::Anomaly;
-use crate::history::Outcome;
+use crate::history::CallOutcome;
 
 pub(super) fn check(context: &CheckContext<'_>) {
     for (partition_id, partition) in &context.partitions {
@@ -41,12 +41,12 @@ fn check_partition(
             });
             continue;
         }
-        if let Outcome::Fail(error) = &call.outcome {
+        if let CallOutcome::Fail(error) = &call.outcome {
             context.report(Anomaly::FailedRead, &partition_id, || {
                 format!("{}, but {} definitely failed ({error})", describe_read(), describe_send())
             });
         }
-        let too_early = |seen: &&super::context::Observation| {
+        let too_early = |seen: &&super::context::ValueObservation| {
             seen.source != ObservationSource::Ack
                 && context.call(seen.call).completed.is_some_and(|at| at.happens_before(call.invoked))
         };

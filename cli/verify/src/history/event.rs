@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::group::{Assign, Commit, Committed, CommittedResponse, Drain, Release};
+use super::group::{Assign, Commit, Committed, CommittedOffsetResponse, Drain, Release};
 use super::queue::{
     Arrive, DeadLettersResponse, Empty, Letters, OpenQueue, Receive, ReceiveResponse, Settle,
 };
@@ -27,27 +27,27 @@ impl fmt::Display for CallId {
 
 /// One line of a history. The module documentation shows the format of each event type.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub struct Event {
+pub struct HistoryEvent {
     /// Time of the event, in nanoseconds since the harness started.
     pub t: u64,
     /// The worker number, or 0 for the harness itself.
     pub w: u32,
     /// The event type and its payload.
     #[serde(flatten)]
-    pub kind: EventKind,
+    pub kind: HistoryEventPayload,
 }
 
 /// The type and payload of an event.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(tag = "e", rename_all = "snake_case")]
-pub enum EventKind {
+pub enum HistoryEventPayload {
     /// The first line of a recording.
     Begin {
         /// The format version; see [`VERSION`].
         version: u32,
     },
     /// The assumptions of the checks. Appears at most once.
-    Expect(Expectations),
+    Expect(RunAssumptions),
     /// A call started.
     Invoke {
         /// The call ID.
@@ -79,7 +79,8 @@ pub enum EventKind {
         err: String,
     },
     /// A fault was injected into the cluster.
-    Fault(Fault),
+    #[serde(rename = "fault")]
+    FaultDescription(FaultDescription),
     /// The recording finished cleanly.
     End {
         /// Number of lines before this one.
@@ -90,7 +91,7 @@ pub enum EventKind {
 /// Assumptions about a run, provided by the harness or user that started it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Expectations {
+pub struct RunAssumptions {
     /// True if retention may delete records from the start of a log during the run. Defaults to false, in
     /// which case a record missing below the log start offset counts as lost.
     pub retention: bool,
@@ -103,7 +104,7 @@ pub struct Expectations {
     pub grows: bool,
 }
 
-impl Default for Expectations {
+impl Default for RunAssumptions {
     fn default() -> Self {
         Self { retention: false, replicas: 0, dense: true, grows: false }
     }
@@ -193,7 +194,7 @@ calls! {
     /// A group member commits offsets. The outcome applies to all of them.
     Commit,
     /// Fetches a committed offset.
-    Committed -> CommittedResponse,
+    Committed -> CommittedOffsetResponse,
     /// A group consumes and commits all remaining records.
     Drain,
     /// Creates a queue.
@@ -341,7 +342,7 @@ pub struct ListOffsets {
     pub part: u32,
     /// Which offset is requested.
     #[serde(rename = "what")]
-    pub kind: OffsetKind,
+    pub kind: StartOrEndOffset,
     /// True if the result must reflect every record acknowledged before the call.
     pub linearizable: bool,
 }
@@ -349,7 +350,7 @@ pub struct ListOffsets {
 /// Selects the start or end offset of a partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum OffsetKind {
+pub enum StartOrEndOffset {
     /// The log start offset: the oldest retained offset.
     Start,
     /// The high watermark: the offset after the newest committed record.
@@ -375,12 +376,12 @@ pub struct Metadata {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MetadataResponse {
     /// The workload's topics. Topics that the broker does not know yet are omitted.
-    pub topics: Vec<TopicView>,
+    pub topics: Vec<ObservedTopicMetadata>,
 }
 
 /// Metadata of one topic.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct TopicView {
+pub struct ObservedTopicMetadata {
     /// The topic name.
     pub topic: Arc<str>,
     /// The topic ID, as formatted by the broker.
@@ -419,13 +420,13 @@ pub struct FinalReadResponse {
     /// High watermark of the replica.
     pub hw: u64,
     /// All records in `[start, hw)`.
-    pub recs: Vec<FinalRecord>,
+    pub recs: Vec<FinalReadRecord>,
 }
 
 /// A stored record, serialized as `[offset, value, leader epoch, checksum]`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(into = "(u64, u64, u32, u32)")]
-pub struct FinalRecord {
+pub struct FinalReadRecord {
     /// Offset.
     pub off: u64,
     /// Value.
@@ -436,8 +437,8 @@ pub struct FinalRecord {
     pub sum: u32,
 }
 
-impl From<FinalRecord> for (u64, u64, u32, u32) {
-    fn from(record: FinalRecord) -> Self {
+impl From<FinalReadRecord> for (u64, u64, u32, u32) {
+    fn from(record: FinalReadRecord) -> Self {
         (record.off, record.val, record.epoch, record.sum)
     }
 }
@@ -445,7 +446,7 @@ impl From<FinalRecord> for (u64, u64, u32, u32) {
 /// A fault injected into the cluster or its environment, or the end of such a fault (for example, when `kind`
 /// is `heal`).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Fault {
+pub struct FaultDescription {
     /// The fault type, such as `kill`.
     pub kind: String,
     /// The target of the fault, such as `broker 2`.

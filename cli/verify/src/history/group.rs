@@ -76,7 +76,7 @@ pub struct Committed {
 
 /// The response to a committed offset query.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct CommittedResponse {
+pub struct CommittedOffsetResponse {
     /// The committed offset, or `None` if there is none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub off: Option<u64>,

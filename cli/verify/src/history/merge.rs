@@ -3,11 +3,13 @@
 use std::collections::HashMap;
 use std::path::Path;
 
-use super::event::{CallId, Event, EventKind, Expectations, Fault, Op, Response, VERSION};
+use super::event::{
+    CallId, FaultDescription, HistoryEvent, HistoryEventPayload, Op, Response, RunAssumptions, VERSION,
+};
 
 /// The position of an event in a history: its time, file and line.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct EventTime {
+pub struct HistoryPosition {
     /// Nanoseconds since the harness started.
     pub t: u64,
     /// The file, as an index in [`History::files`].
@@ -16,7 +18,7 @@ pub struct EventTime {
     pub line: u32,
 }
 
-impl EventTime {
+impl HistoryPosition {
     /// Returns true if this event definitely happened before `other`: on an earlier line of the same file, or
     /// at an earlier time in a different file. Events with the same time in different files are unordered.
     pub fn happens_before(self, other: Self) -> bool {
@@ -26,7 +28,7 @@ impl EventTime {
 
 /// Outcome of a call.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Outcome {
+pub enum CallOutcome {
     /// The call succeeded.
     Ok(Response),
     /// The call definitely had no effect. Holds the error name.
@@ -37,7 +39,7 @@ pub enum Outcome {
 
 /// A call and its outcome.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Call {
+pub struct CallWithOutcome {
     /// The call's ID within its file.
     pub id: CallId,
     /// The worker that made the call.
@@ -45,31 +47,31 @@ pub struct Call {
     /// The request.
     pub op: Op,
     /// When the call started.
-    pub invoked: EventTime,
+    pub invoked: HistoryPosition,
     /// When the outcome was recorded, or `None` if the call never completed.
-    pub completed: Option<EventTime>,
+    pub completed: Option<HistoryPosition>,
     /// The outcome of the call.
-    pub outcome: Outcome,
+    pub outcome: CallOutcome,
 }
 
 /// An injected fault and the time at which it was recorded.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FaultEvent {
     /// When the fault was recorded.
-    pub at: EventTime,
+    pub at: HistoryPosition,
     /// The fault.
-    pub fault: Fault,
+    pub fault: FaultDescription,
 }
 
 /// All client calls of a run, with their outcomes.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct History {
     /// The calls, sorted by invocation time.
-    pub calls: Vec<Call>,
+    pub calls: Vec<CallWithOutcome>,
     /// The faults, sorted by time.
     pub faults: Vec<FaultEvent>,
     /// The expectations, if the recording has any.
-    pub expectations: Option<Expectations>,
+    pub expectations: Option<RunAssumptions>,
     /// Names of the files that the history was read from.
     pub files: Vec<String>,
     /// Number of lines read.
@@ -179,7 +181,7 @@ impl History {
     ///
     /// # Errors
     /// Same as [`read`](Self::read). A recorder's n-th event is reported as line n.
-    pub fn from_events(recorders: Vec<(String, Vec<Event>)>) -> Result<Self, HistoryError> {
+    pub fn from_events(recorders: Vec<(String, Vec<HistoryEvent>)>) -> Result<Self, HistoryError> {
         let mut history = Self::default();
         for (name, events) in recorders {
             history.add_file(&name, events.into_iter().map(Ok))?;
@@ -188,7 +190,7 @@ impl History {
     }
 
     /// Returns the display name of a call: its ID, prefixed with the file name if there are several files.
-    pub fn call_name(&self, call: &Call) -> String {
+    pub fn call_name(&self, call: &CallWithOutcome) -> String {
         match self.files.get(usize::from(call.invoked.file)) {
             Some(file) if self.files.len() > 1 => format!("{file}{}", call.id),
             _ => call.id.to_string(),
@@ -198,13 +200,17 @@ impl History {
     fn add_file(
         &mut self,
         name: &str,
-        events: impl Iterator<Item = Result<Event, HistoryError>>,
+        events: impl Iterator<Item = Result<HistoryEvent, HistoryError>>,
     ) -> Result<(), HistoryError> {
         let file = u16::try_from(self.files.len())
             .map_err(|_| HistoryError::TooLarge { path: name.to_owned(), limit: "65,535 files" })?;
         self.files.push(name.to_owned());
-        let mut loader =
-            FileLoader { path: name, file, first_call: self.calls.len(), ..FileLoader::default() };
+        let mut loader = HistoryFileLoader {
+            path: name,
+            file,
+            first_call: self.calls.len(),
+            ..HistoryFileLoader::default()
+        };
         for (number, event) in (1_u64..).zip(events) {
             let line = u32::try_from(number)
                 .map_err(|_| HistoryError::TooLarge { path: name.to_owned(), limit: "4 billion lines" })?;
@@ -245,7 +251,10 @@ impl History {
 }
 
 /// Parses the events of one file. The last line must end with a newline.
-fn parse_lines<'a>(path: &'a str, bytes: &'a [u8]) -> impl Iterator<Item = Result<Event, HistoryError>> + 'a {
+fn parse_lines<'a>(
+    path: &'a str,
+    bytes: &'a [u8],
+) -> impl Iterator<Item = Result<HistoryEvent, HistoryError>> + 'a {
     let is_truncated = !bytes.is_empty() && bytes.last() != Some(&b'\n');
     let body = bytes.strip_suffix(b"\n").unwrap_or(bytes);
     let count = if bytes.is_empty() { 0 } else { body.split(|byte| *byte == b'\n').count() };
@@ -259,13 +268,13 @@ fn parse_lines<'a>(path: &'a str, bytes: &'a [u8]) -> impl Iterator<Item = Resul
         if is_truncated && index + 1 == count {
             return Err(corrupt("the last line is truncated".to_owned(), HINT_TRUNCATED));
         }
-        Event::parse(text).map_err(|problem| corrupt(problem, HINT_INVALID_LINE))
+        HistoryEvent::parse(text).map_err(|problem| corrupt(problem, HINT_INVALID_LINE))
     })
 }
 
 /// Loads the events of one file into a history and matches each outcome with its call.
 #[derive(Default)]
-struct FileLoader<'a> {
+struct HistoryFileLoader<'a> {
     path: &'a str,
     file: u16,
     /// Index of this file's first call in the history. Call n is at `first_call + n - 1`.
@@ -276,8 +285,13 @@ struct FileLoader<'a> {
     ended: bool,
 }
 
-impl FileLoader<'_> {
-    fn add_event(&mut self, history: &mut History, line: u32, event: Event) -> Result<(), HistoryError> {
+impl HistoryFileLoader<'_> {
+    fn add_event(
+        &mut self,
+        history: &mut History,
+        line: u32,
+        event: HistoryEvent,
+    ) -> Result<(), HistoryError> {
         if self.ended {
             return Err(self.corrupt(line, "unexpected line after the \"end\" event".to_owned(), HINT_ORDER));
         }
@@ -285,22 +299,30 @@ impl FileLoader<'_> {
             let problem = format!("time goes backwards from {} ns to {} ns", self.last_time, event.t);
             return Err(self.corrupt(line, problem, HINT_ORDER));
         }
-        let at = EventTime { t: event.t, file: self.file, line };
-        let is_begin = matches!(event.kind, EventKind::Begin { .. });
+        let at = HistoryPosition { t: event.t, file: self.file, line };
+        let is_begin = matches!(event.kind, HistoryEventPayload::Begin { .. });
         if is_begin != (self.lines == 0) {
             let problem = if is_begin { "duplicate \"begin\" event" } else { "missing \"begin\" event" };
             return Err(self.corrupt(line, problem.to_owned(), HINT_BEGIN));
         }
         match event.kind {
-            EventKind::Begin { version } => self.check_version(line, version)?,
-            EventKind::Expect(expectations) => self.set_expectations(history, line, expectations)?,
-            EventKind::Invoke { id, op } => self.add_call(history, at, id, event.w, op)?,
-            EventKind::Ok { id, response } => self.complete_call(history, at, id, Outcome::Ok(response))?,
-            EventKind::Fail { id, err } => self.complete_call(history, at, id, Outcome::Fail(err))?,
-            EventKind::Info { id, err } => self.complete_call(history, at, id, Outcome::Info(err))?,
-            EventKind::Fault(fault) => history.faults.push(FaultEvent { at, fault }),
-            EventKind::End { events } if events == self.lines => self.ended = true,
-            EventKind::End { events } => {
+            HistoryEventPayload::Begin { version } => self.check_version(line, version)?,
+            HistoryEventPayload::Expect(expectations) => {
+                self.set_expectations(history, line, expectations)?
+            }
+            HistoryEventPayload::Invoke { id, op } => self.add_call(history, at, id, event.w, op)?,
+            HistoryEventPayload::Ok { id, response } => {
+                self.complete_call(history, at, id, CallOutcome::Ok(response))?
+            }
+            HistoryEventPayload::Fail { id, err } => {
+                self.complete_call(history, at, id, CallOutcome::Fail(err))?
+            }
+            HistoryEventPayload::Info { id, err } => {
+                self.complete_call(history, at, id, CallOutcome::Info(err))?
+            }
+            HistoryEventPayload::FaultDescription(fault) => history.faults.push(FaultEvent { at, fault }),
+            HistoryEventPayload::End { events } if events == self.lines => self.ended = true,
+            HistoryEventPayload::End { events } => {
                 let problem = format!(
                     "the \"end\" event expects {events} preceding lines, but there are {}",
                     self.lines
@@ -325,7 +347,7 @@ impl FileLoader<'_> {
         &self,
         history: &mut History,
         line: u32,
-        expectations: Expectations,
+        expectations: RunAssumptions,
     ) -> Result<(), HistoryError> {
         match history.expectations.replace(expectations) {
             None => Ok(()),
@@ -336,7 +358,7 @@ impl FileLoader<'_> {
     fn add_call(
         &mut self,
         history: &mut History,
-        at: EventTime,
+        at: HistoryPosition,
         id: CallId,
         worker: u32,
         op: Op,
@@ -346,17 +368,17 @@ impl FileLoader<'_> {
             return Err(self.corrupt(at.line, problem, HINT_MISSING_LINES));
         }
         self.calls += 1;
-        let outcome = Outcome::Info(String::new());
-        history.calls.push(Call { id, worker, op, invoked: at, completed: None, outcome });
+        let outcome = CallOutcome::Info(String::new());
+        history.calls.push(CallWithOutcome { id, worker, op, invoked: at, completed: None, outcome });
         Ok(())
     }
 
     fn complete_call(
         &self,
         history: &mut History,
-        at: EventTime,
+        at: HistoryPosition,
         id: CallId,
-        outcome: Outcome,
+        outcome: CallOutcome,
     ) -> Result<(), HistoryError> {
         let call =
             id.0.checked_sub(1)
@@ -384,8 +406,8 @@ impl FileLoader<'_> {
 }
 
 /// Describes the mismatch if an outcome does not fit its request.
-fn outcome_mismatch(op: &Op, outcome: &Outcome) -> Option<String> {
-    let Outcome::Ok(response) = outcome else { return None };
+fn outcome_mismatch(op: &Op, outcome: &CallOutcome) -> Option<String> {
+    let CallOutcome::Ok(response) = outcome else { return None };
     if op.name() != response.name() {
         return Some(format!("is a {:?} request, but has a {:?} response", op.name(), response.name()));
     }

@@ -2,12 +2,12 @@
 
 use serde::Deserialize;
 
-use super::event::{CallId, Event, EventKind, OpName, parse_json};
+use super::event::{CallId, HistoryEvent, HistoryEventPayload, OpName, parse_json};
 
 /// The common fields of a line, which determine how to parse the rest. They are parsed first because
 /// `#[serde(flatten)]` would buffer every line.
 #[derive(Deserialize)]
-struct EventHeader {
+struct HistoryLineHeader {
     t: u64,
     #[serde(default)]
     w: u32,
@@ -45,24 +45,30 @@ struct EndFields {
     events: u64,
 }
 
-impl Event {
+impl HistoryEvent {
     /// Parses one line of a history.
     ///
     /// # Errors
     /// Returns a description of the problem if the line is not a valid event.
     pub fn parse(line: &[u8]) -> Result<Self, String> {
-        let header: EventHeader = parse_json(line)?;
+        let header: HistoryLineHeader = parse_json(line)?;
         let id = || header.id.ok_or_else(|| "call event is missing \"id\"".to_owned());
         let op = || header.op.ok_or_else(|| "call event is missing \"op\"".to_owned());
         let kind = match header.e {
-            EventType::Begin => EventKind::Begin { version: parse_json::<BeginFields>(line)?.version },
-            EventType::Expect => EventKind::Expect(parse_json(line)?),
-            EventType::Invoke => EventKind::Invoke { id: id()?, op: op()?.op(line)? },
-            EventType::Ok => EventKind::Ok { id: id()?, response: op()?.parse_response(line)? },
-            EventType::Fail => EventKind::Fail { id: id()?, err: parse_json::<ErrorFields>(line)?.err },
-            EventType::Info => EventKind::Info { id: id()?, err: parse_json::<ErrorFields>(line)?.err },
-            EventType::Fault => EventKind::Fault(parse_json(line)?),
-            EventType::End => EventKind::End { events: parse_json::<EndFields>(line)?.events },
+            EventType::Begin => {
+                HistoryEventPayload::Begin { version: parse_json::<BeginFields>(line)?.version }
+            }
+            EventType::Expect => HistoryEventPayload::Expect(parse_json(line)?),
+            EventType::Invoke => HistoryEventPayload::Invoke { id: id()?, op: op()?.op(line)? },
+            EventType::Ok => HistoryEventPayload::Ok { id: id()?, response: op()?.parse_response(line)? },
+            EventType::Fail => {
+                HistoryEventPayload::Fail { id: id()?, err: parse_json::<ErrorFields>(line)?.err }
+            }
+            EventType::Info => {
+                HistoryEventPayload::Info { id: id()?, err: parse_json::<ErrorFields>(line)?.err }
+            }
+            EventType::Fault => HistoryEventPayload::FaultDescription(parse_json(line)?),
+            EventType::End => HistoryEventPayload::End { events: parse_json::<EndFields>(line)?.events },
         };
         Ok(Self { t: header.t, w: header.w, kind })
     }

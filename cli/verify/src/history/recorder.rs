@@ -6,7 +6,10 @@ use std::io::{BufWriter, Write};
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use super::event::{CallId, Event, EventKind, Expectations, Fault, FaultOutcome, Op, Response, VERSION};
+use super::event::{
+    CallId, FaultDescription, FaultOutcome, HistoryEvent, HistoryEventPayload, Op, Response, RunAssumptions,
+    VERSION,
+};
 use super::merge::{History, HistoryError};
 
 /// Returns the time in nanoseconds since the harness started. All recorders of a run share one clock.
@@ -18,7 +21,7 @@ pub type Clock = Arc<dyn Fn() -> u64 + std::marker::Send + Sync>;
 /// the same calls produces the same history. An [`invoke`](Self::invoke) made after an [`ok`](Self::ok) has
 /// returned also follows it in the history, regardless of the clock's resolution.
 #[derive(Clone)]
-pub struct Recorder {
+pub struct HistoryRecorder {
     clock: Clock,
     state: Arc<Mutex<RecorderState>>,
 }
@@ -35,17 +38,17 @@ struct RecorderState {
 }
 
 enum Sink {
-    Memory(Vec<Event>),
+    Memory(Vec<HistoryEvent>),
     Writer(Box<dyn Write + std::marker::Send>),
 }
 
-impl fmt::Debug for Recorder {
+impl fmt::Debug for HistoryRecorder {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Recorder").field("events", &self.lock().events).finish_non_exhaustive()
     }
 }
 
-impl Recorder {
+impl HistoryRecorder {
     /// Creates a recorder that keeps the history in memory. Retrieve it with [`history`](Self::history).
     pub fn memory(clock: Clock) -> Self {
         Self::new(clock, Sink::Memory(Vec::new()))
@@ -81,14 +84,14 @@ impl Recorder {
             write_error: None,
         };
         let recorder = Self { clock, state: Arc::new(Mutex::new(state)) };
-        recorder.write(&mut recorder.lock(), 0, EventKind::Begin { version: VERSION });
+        recorder.write(&mut recorder.lock(), 0, HistoryEventPayload::Begin { version: VERSION });
         recorder
     }
 
     /// Records the expectations. Call this only once per run, on one recorder: a history with two `expect`
     /// events is rejected.
-    pub fn expect(&self, expectations: Expectations) {
-        self.write(&mut self.lock(), 0, EventKind::Expect(expectations));
+    pub fn expect(&self, expectations: RunAssumptions) {
+        self.write(&mut self.lock(), 0, HistoryEventPayload::Expect(expectations));
     }
 
     /// Returns the current time of the history's clock, in nanoseconds.
@@ -102,23 +105,23 @@ impl Recorder {
         state.calls += 1;
         let id = CallId(state.calls);
         state.pending.insert(id, worker);
-        self.write(&mut state, worker, EventKind::Invoke { id, op });
+        self.write(&mut state, worker, HistoryEventPayload::Invoke { id, op });
         id
     }
 
     /// Records that the call succeeded. Call this after the response has arrived.
     pub fn ok(&self, id: CallId, response: Response) {
-        self.record_outcome(id, EventKind::Ok { id, response });
+        self.record_outcome(id, HistoryEventPayload::Ok { id, response });
     }
 
     /// Records that the call definitely had no effect. `err` is the reason.
     pub fn fail(&self, id: CallId, err: impl fmt::Display) {
-        self.record_outcome(id, EventKind::Fail { id, err: err.to_string() });
+        self.record_outcome(id, HistoryEventPayload::Fail { id, err: err.to_string() });
     }
 
     /// Records that the outcome of the call is unknown.
     pub fn info(&self, id: CallId, err: impl fmt::Display) {
-        self.record_outcome(id, EventKind::Info { id, err: err.to_string() });
+        self.record_outcome(id, HistoryEventPayload::Info { id, err: err.to_string() });
     }
 
     /// Records an injected fault with its type, target, outcome and human-readable details.
@@ -129,8 +132,9 @@ impl Recorder {
         outcome: FaultOutcome,
         detail: impl Into<String>,
     ) {
-        let fault = Fault { kind: kind.into(), target: target.into(), outcome, detail: detail.into() };
-        self.write(&mut self.lock(), 0, EventKind::Fault(fault));
+        let fault =
+            FaultDescription { kind: kind.into(), target: target.into(), outcome, detail: detail.into() };
+        self.write(&mut self.lock(), 0, HistoryEventPayload::FaultDescription(fault));
     }
 
     /// Returns the number of events recorded so far.
@@ -148,7 +152,7 @@ impl Recorder {
         let mut state = self.lock();
         if !state.finished {
             let events = state.events;
-            self.write(&mut state, 0, EventKind::End { events });
+            self.write(&mut state, 0, HistoryEventPayload::End { events });
             state.finished = true;
             if let Sink::Writer(writer) = &mut state.sink
                 && let Err(error) = writer.flush()
@@ -174,7 +178,7 @@ impl Recorder {
 
     /// Removes and returns the events buffered in memory. Returns nothing if the recorder writes to a file or
     /// writer.
-    pub fn take_events(&self) -> Vec<Event> {
+    pub fn take_events(&self) -> Vec<HistoryEvent> {
         match &mut self.lock().sink {
             Sink::Memory(events) => std::mem::take(events),
             Sink::Writer(_) => Vec::new(),
@@ -183,20 +187,20 @@ impl Recorder {
 
     /// Records the outcome of a call. A duplicate outcome indicates a bug in the harness, and is written
     /// anyway so that loading the history fails.
-    fn record_outcome(&self, id: CallId, kind: EventKind) {
+    fn record_outcome(&self, id: CallId, kind: HistoryEventPayload) {
         let mut state = self.lock();
         let worker = state.pending.remove(&id).unwrap_or(0);
         self.write(&mut state, worker, kind);
     }
 
-    fn write(&self, state: &mut RecorderState, worker: u32, kind: EventKind) {
+    fn write(&self, state: &mut RecorderState, worker: u32, kind: HistoryEventPayload) {
         if state.finished {
             return;
         }
         // The clock is read under the lock and clamped so that it never decreases within a file. This keeps
         // the lines in time order.
         state.last_time = state.last_time.max((self.clock)());
-        let event = Event { t: state.last_time, w: worker, kind };
+        let event = HistoryEvent { t: state.last_time, w: worker, kind };
         state.events += 1;
         match &mut state.sink {
             Sink::Memory(events) => events.push(event),

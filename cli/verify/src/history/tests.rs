@@ -22,7 +22,7 @@ fn receipt(off: Vec<u64>) -> Response {
 }
 
 /// Records every event type at least once.
-fn record_all(recorder: &Recorder) {
+fn record_all(recorder: &HistoryRecorder) {
     let id = recorder.invoke(7, send(vec![value(7, 0), value(7, 1)]));
     recorder.ok(id, receipt(vec![5, 6]));
     let id = recorder.invoke(7, send(vec![value(7, 2)]));
@@ -40,21 +40,21 @@ fn record_all(recorder: &Recorder) {
         let id = recorder.invoke(8, Op::Seek(Seek { consumer: 8, topic: "t".into(), part: 3, to }));
         recorder.ok(id, Response::Seek);
     }
-    for kind in [OffsetKind::Start, OffsetKind::End] {
+    for kind in [StartOrEndOffset::Start, StartOrEndOffset::End] {
         let query = ListOffsets { topic: "t".into(), part: 3, kind, linearizable: true };
         let id = recorder.invoke(8, Op::ListOffsets(query));
         recorder.ok(id, Response::ListOffsets(ListOffsetsResponse { off: 7 }));
     }
     recorder.fault("kill", "broker 2", FaultOutcome::Indeterminate, "pid 17");
     let id = recorder.invoke(9, Op::Metadata(Metadata { broker: 2 }));
-    let topic = TopicView {
+    let topic = ObservedTopicMetadata {
         topic: "t".into(),
         id: "1f".into(),
         parts: vec![PartitionLeader { leader: Some(1), epoch: 4 }, PartitionLeader::default()],
     };
     recorder.ok(id, Response::Metadata(MetadataResponse { topics: vec![topic] }));
     let id = recorder.invoke(9, Op::FinalRead(FinalRead { topic: "t".into(), part: 3, replica: 2 }));
-    let recs = vec![FinalRecord { off: 5, val: value(7, 0), epoch: 9, sum: 77 }];
+    let recs = vec![FinalReadRecord { off: 5, val: value(7, 0), epoch: 9, sum: 77 }];
     recorder.ok(id, Response::FinalRead(FinalReadResponse { start: 5, hw: 6, recs }));
     record_group(recorder);
     record_queue(recorder);
@@ -63,7 +63,7 @@ fn record_all(recorder: &Recorder) {
     recorder.invoke(7, send(vec![value(7, 4)]));
 }
 
-fn record_group(recorder: &Recorder) {
+fn record_group(recorder: &HistoryRecorder) {
     let (group, topic): (Arc<str>, Arc<str>) = ("g".into(), "t".into());
     for from in [None, Some(5)] {
         let (group, topic) = (group.clone(), topic.clone());
@@ -80,13 +80,13 @@ fn record_group(recorder: &Recorder) {
     for off in [None, Some(6)] {
         let query = Committed { group: group.clone(), topic: topic.clone(), part: 3 };
         let id = recorder.invoke(8, Op::Committed(query));
-        recorder.ok(id, Response::Committed(CommittedResponse { off }));
+        recorder.ok(id, Response::Committed(CommittedOffsetResponse { off }));
     }
     let id = recorder.invoke(8, Op::Drain(Drain { group, topics: vec![topic] }));
     recorder.ok(id, Response::Drain);
 }
 
-fn record_queue(recorder: &Recorder) {
+fn record_queue(recorder: &HistoryRecorder) {
     let (queue, topic): (Arc<str>, Arc<str>) = ("q".into(), "t".into());
     let topics = vec![topic.clone()];
     let open =
@@ -126,8 +126,8 @@ fn record_queue(recorder: &Recorder) {
 fn history_file_matches_in_memory_history() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("history.jsonl");
-    let memory = Recorder::memory(ticking_clock());
-    let file = Recorder::file(ticking_clock(), &path).unwrap();
+    let memory = HistoryRecorder::memory(ticking_clock());
+    let file = HistoryRecorder::file(ticking_clock(), &path).unwrap();
     record_all(&memory);
     record_all(&file);
     file.finish().unwrap();
@@ -136,7 +136,7 @@ fn history_file_matches_in_memory_history() {
     assert_eq!(in_memory.calls.len(), 29);
     assert_eq!(in_memory.faults.len(), 1);
     assert_eq!(in_memory.calls[28].completed, None, "the last send has no outcome");
-    assert_eq!(in_memory.calls[28].outcome, Outcome::Info(String::new()));
+    assert_eq!(in_memory.calls[28].outcome, CallOutcome::Info(String::new()));
     in_memory.files.clone_from(&from_file.files);
     assert_eq!(in_memory, from_file);
 }
@@ -146,7 +146,7 @@ fn identical_calls_produce_identical_files() {
     let dir = tempfile::tempdir().unwrap();
     let write = |name: &str| {
         let path = dir.path().join(name);
-        let recorder = Recorder::file(ticking_clock(), &path).unwrap();
+        let recorder = HistoryRecorder::file(ticking_clock(), &path).unwrap();
         record_all(&recorder);
         recorder.finish().unwrap();
         std::fs::read(path).unwrap()
@@ -165,10 +165,10 @@ fn module_doc_example_parses_and_round_trips() {
         .collect();
     let history = History::from_bytes("doc", lines.as_bytes()).unwrap();
     assert_eq!((history.calls.len(), history.faults.len(), history.end), (7, 1, 999));
-    assert_eq!(history.expectations, Some(Expectations { replicas: 3, ..Expectations::default() }));
+    assert_eq!(history.expectations, Some(RunAssumptions { replicas: 3, ..RunAssumptions::default() }));
     // Serializing the parsed events reproduces the same bytes.
     for line in lines.lines() {
-        let event = Event::parse(line.as_bytes()).unwrap();
+        let event = HistoryEvent::parse(line.as_bytes()).unwrap();
         assert_eq!(serde_json::to_string(&event).unwrap(), line);
     }
 }
@@ -274,18 +274,18 @@ fn missing_file_error_includes_the_path() {
 
 #[test]
 fn events_recorded_after_finish_are_dropped() {
-    let recorder = Recorder::memory(ticking_clock());
+    let recorder = HistoryRecorder::memory(ticking_clock());
     let id = recorder.invoke(1, send(vec![1]));
     recorder.finish().unwrap();
     recorder.ok(id, receipt(vec![0]));
     let history = recorder.history().unwrap();
-    assert_eq!(history.calls[0].outcome, Outcome::Info(String::new()));
+    assert_eq!(history.calls[0].outcome, CallOutcome::Info(String::new()));
 }
 
 #[test]
 fn finish_reports_write_errors() {
-    struct FullDisk;
-    impl std::io::Write for FullDisk {
+    struct FullDiskWriter;
+    impl std::io::Write for FullDiskWriter {
         fn write(&mut self, _: &[u8]) -> std::io::Result<usize> {
             Err(std::io::ErrorKind::StorageFull.into())
         }
@@ -293,7 +293,7 @@ fn finish_reports_write_errors() {
             Ok(())
         }
     }
-    let recorder = Recorder::writer(ticking_clock(), Box::new(FullDisk));
+    let recorder = HistoryRecorder::writer(ticking_clock(), Box::new(FullDiskWriter));
     recorder.invoke(1, send(vec![1]));
     assert!(matches!(recorder.finish(), Err(HistoryError::Write { .. })));
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use serde::Serialize;
 
-use crate::history::{AckLevel, Call, FaultOutcome, History, Op, Outcome, Response};
+use crate::history::{AckLevel, CallOutcome, CallWithOutcome, FaultOutcome, History, Op, Response};
 
 /// Call counts by outcome.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]
@@ -19,18 +19,18 @@ pub struct CallCounts {
 }
 
 impl CallCounts {
-    fn add(&mut self, outcome: &Outcome) {
+    fn add(&mut self, outcome: &CallOutcome) {
         match outcome {
-            Outcome::Ok(_) => self.ok += 1,
-            Outcome::Fail(_) => self.failed += 1,
-            Outcome::Info(_) => self.unknown += 1,
+            CallOutcome::Ok(_) => self.ok += 1,
+            CallOutcome::Fail(_) => self.failed += 1,
+            CallOutcome::Info(_) => self.unknown += 1,
         }
     }
 }
 
 /// Counts of the records sent at one `acks` level.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]
-pub struct SentRecords {
+pub struct SendOutcomeCounts {
     /// Records passed to a producer.
     pub sent: u64,
     /// Records that were acknowledged.
@@ -43,23 +43,23 @@ pub struct SentRecords {
 
 /// Counts of sent records, by `acks` level.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]
-pub struct SendCounts {
+pub struct SendCountsByAcks {
     /// `acks=all`.
-    pub all: SentRecords,
+    pub all: SendOutcomeCounts,
     /// `acks=leader`.
-    pub leader: SentRecords,
+    pub leader: SendOutcomeCounts,
     /// `acks=none`.
-    pub none: SentRecords,
+    pub none: SendOutcomeCounts,
 }
 
-impl SendCounts {
+impl SendCountsByAcks {
     /// Returns the number of acknowledged records across all `acks` levels.
     #[must_use]
     pub const fn acked(&self) -> u64 {
         self.all.acked + self.leader.acked + self.none.acked
     }
 
-    const fn level_mut(&mut self, acks: AckLevel) -> &mut SentRecords {
+    const fn level_mut(&mut self, acks: AckLevel) -> &mut SendOutcomeCounts {
         match acks {
             AckLevel::All => &mut self.all,
             AckLevel::Leader => &mut self.leader,
@@ -116,15 +116,15 @@ impl QueueCounts {
         *self == Self::default()
     }
 
-    fn add(&mut self, call: &Call) {
+    fn add(&mut self, call: &CallWithOutcome) {
         match (&call.op, &call.outcome) {
-            (Op::Receive(_), Outcome::Ok(Response::Receive(response))) => {
+            (Op::Receive(_), CallOutcome::Ok(Response::Receive(response))) => {
                 self.received += response.parts.iter().map(|part| part.recs.len() as u64).sum::<u64>();
             }
             (Op::Settle(_), outcome) => self.settled.add(outcome),
             (Op::Delay(_), outcome) => self.delayed.add(outcome),
-            (Op::Empty(_), Outcome::Ok(_)) => self.emptied += 1,
-            (Op::Letters(_), Outcome::Ok(Response::Letters(response))) => {
+            (Op::Empty(_), CallOutcome::Ok(_)) => self.emptied += 1,
+            (Op::Letters(_), CallOutcome::Ok(Response::Letters(response))) => {
                 self.letters += response.letters.len() as u64;
             }
             _ => {}
@@ -147,7 +147,7 @@ pub struct FaultCounts {
 #[derive(Debug, Clone, Default, PartialEq, Serialize)]
 pub struct HistoryCounts {
     /// Records passed to producers, by `acks` level.
-    pub sends: SendCounts,
+    pub sends: SendCountsByAcks,
     /// Polls, seeks and final reads.
     pub reads: ReadCounts,
     /// Queries for offsets.
@@ -190,7 +190,7 @@ impl HistoryCounts {
         self.topic_partitions.len()
     }
 
-    fn add(&mut self, call: &Call) {
+    fn add(&mut self, call: &CallWithOutcome) {
         match &call.op {
             Op::Send(send) => {
                 self.add_partition(&send.topic, send.part);
@@ -198,14 +198,14 @@ impl HistoryCounts {
                 let level_counts = self.sends.level_mut(send.acks);
                 level_counts.sent += records;
                 match call.outcome {
-                    Outcome::Ok(_) => level_counts.acked += records,
-                    Outcome::Fail(_) => level_counts.failed += records,
-                    Outcome::Info(_) => level_counts.unknown += records,
+                    CallOutcome::Ok(_) => level_counts.acked += records,
+                    CallOutcome::Fail(_) => level_counts.failed += records,
+                    CallOutcome::Info(_) => level_counts.unknown += records,
                 }
             }
             Op::Poll(_) => {
                 self.reads.polls.add(&call.outcome);
-                if let Outcome::Ok(Response::Poll(response)) = &call.outcome {
+                if let CallOutcome::Ok(Response::Poll(response)) = &call.outcome {
                     for part in &response.parts {
                         self.add_partition(&part.topic, part.part);
                         self.reads.records += part.recs.len() as u64;
@@ -218,13 +218,13 @@ impl HistoryCounts {
             Op::FinalRead(read) => {
                 self.add_partition(&read.topic, read.part);
                 self.reads.final_reads.add(&call.outcome);
-                if let Outcome::Ok(Response::FinalRead(response)) = &call.outcome {
+                if let CallOutcome::Ok(Response::FinalRead(response)) = &call.outcome {
                     self.reads.final_records += response.recs.len() as u64;
                 }
             }
             Op::Assign(_) => self.groups.assigned += 1,
             Op::Commit(_) => self.groups.commits.add(&call.outcome),
-            Op::Drain(_) => self.groups.drained += u64::from(matches!(call.outcome, Outcome::Ok(_))),
+            Op::Drain(_) => self.groups.drained += u64::from(matches!(call.outcome, CallOutcome::Ok(_))),
             Op::Release(_) | Op::Committed(_) | Op::OpenQueue(_) | Op::Arrive(_) => {}
             Op::Receive(_) | Op::Settle(_) | Op::Empty(_) | Op::Letters(_) | Op::Delay(_) => {
                 self.queues.add(call);

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use serde::Serialize;
 
-use crate::history::{AckLevel, EventTime, History, Op, Outcome};
+use crate::history::{AckLevel, CallOutcome, History, HistoryPosition, Op};
 
 /// Minimum length of a gap that counts as an unavailability window, in milliseconds. It is longer than the
 /// latency of a single write on a slow disk or a busy machine, and shorter than an outage that users would
@@ -22,7 +22,7 @@ const MAX_REPORTED_PARTITIONS: usize = 20;
 /// then. It ends at the next acknowledgement; failed sends do not end it. If no acknowledgement follows, it
 /// ends at the last send outcome.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
-pub struct AckGapSummary {
+pub struct WriteAvailabilityGapStats {
     /// Number of unavailability windows (gaps of at least [`WINDOW_MIN_MS`]) across all partitions.
     pub windows: u64,
     /// Median window length in milliseconds, or 0 if there are no windows.
@@ -34,12 +34,12 @@ pub struct AckGapSummary {
     /// Length of the longest gap in milliseconds, even if it is too short to count as a window.
     pub longest_ms: u64,
     /// The longest gap of each partition, longest first; at most 20.
-    pub partitions: Vec<AckGap>,
+    pub partitions: Vec<WriteAvailabilityGap>,
 }
 
 /// A period in which one partition acknowledged no write although one was pending.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub struct AckGap {
+pub struct WriteAvailabilityGap {
     /// Topic and partition as `topic/3`.
     #[serde(rename = "place")]
     pub partition: String,
@@ -60,7 +60,7 @@ enum SendEvent {
     NotAcked,
 }
 
-impl AckGap {
+impl WriteAvailabilityGap {
     /// Returns all gaps of at least [`WINDOW_MIN_MS`], ordered by partition and time.
     #[must_use]
     pub fn windows(history: &History) -> Vec<Self> {
@@ -71,15 +71,15 @@ impl AckGap {
     }
 }
 
-impl AckGapSummary {
+impl WriteAvailabilityGapStats {
     /// Finds the gaps of a history.
     #[must_use]
     pub fn from_history(history: &History) -> Self {
-        let mut windows: Vec<u64> = AckGap::windows(history).iter().map(|gap| gap.ms).collect();
+        let mut windows: Vec<u64> = WriteAvailabilityGap::windows(history).iter().map(|gap| gap.ms).collect();
         windows.sort_unstable();
         // Among gaps of equal length, pick the first.
-        let longest = |gaps: Vec<AckGap>| gaps.into_iter().rev().max_by_key(|gap| gap.ms);
-        let mut partitions: Vec<AckGap> = send_events_by_partition(history)
+        let longest = |gaps: Vec<WriteAvailabilityGap>| gaps.into_iter().rev().max_by_key(|gap| gap.ms);
+        let mut partitions: Vec<WriteAvailabilityGap> = send_events_by_partition(history)
             .into_iter()
             .filter_map(|(partition, events)| longest(find_gaps(&partition, events)))
             .collect();
@@ -98,7 +98,7 @@ impl AckGapSummary {
 }
 
 type TopicPartition = (Arc<str>, u32);
-type SendEvents = Vec<(EventTime, SendEvent)>;
+type SendEvents = Vec<(HistoryPosition, SendEvent)>;
 
 /// Returns the events of the `acks=all` sends of each partition, in time order.
 fn send_events_by_partition(history: &History) -> BTreeMap<TopicPartition, SendEvents> {
@@ -111,7 +111,7 @@ fn send_events_by_partition(history: &History) -> BTreeMap<TopicPartition, SendE
         let events = by_partition.entry((Arc::clone(&send.topic), send.part)).or_default();
         events.push((call.invoked, SendEvent::Invoked));
         if let Some(at) = call.completed {
-            let acked = matches!(call.outcome, Outcome::Ok(_));
+            let acked = matches!(call.outcome, CallOutcome::Ok(_));
             events.push((at, if acked { SendEvent::Acked } else { SendEvent::NotAcked }));
         }
     }
@@ -121,11 +121,11 @@ fn send_events_by_partition(history: &History) -> BTreeMap<TopicPartition, SendE
     by_partition
 }
 
-fn find_gaps((topic, part): &TopicPartition, events: SendEvents) -> Vec<AckGap> {
+fn find_gaps((topic, part): &TopicPartition, events: SendEvents) -> Vec<WriteAvailabilityGap> {
     const NS_PER_MS: u64 = 1_000_000;
     let gap = |from: u64, to: u64, ended| {
         let (ms, from_ms) = ((to - from) / NS_PER_MS, from / NS_PER_MS);
-        AckGap { partition: format!("{topic}/{part}"), ms, from_ms, ended }
+        WriteAvailabilityGap { partition: format!("{topic}/{part}"), ms, from_ms, ended }
     };
     let (mut gaps, mut pending, mut last) = (Vec::new(), 0_u64, 0);
     // Start of the gap in progress, if any.

@@ -3,13 +3,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::*;
 use crate::history::{
-    AckLevel, CallId, FaultOutcome, FinalRead, FinalReadResponse, FinalRecord, Op, Poll, PollResponse,
-    PolledPartition, Recorder, Response, Send, SendResponse, value,
+    AckLevel, CallId, FaultOutcome, FinalRead, FinalReadRecord, FinalReadResponse, HistoryRecorder, Op, Poll,
+    PollResponse, PolledPartition, Response, Send, SendResponse, value,
 };
 
 /// A recorder with a manual clock that the test sets in milliseconds.
 struct HistoryBuilder {
-    recorder: Recorder,
+    recorder: HistoryRecorder,
     now: Arc<AtomicU64>,
     sent: AtomicU64,
 }
@@ -18,11 +18,11 @@ impl HistoryBuilder {
     fn new() -> Self {
         let now = Arc::new(AtomicU64::new(0));
         let clock = Arc::clone(&now);
-        let recorder = Recorder::memory(Arc::new(move || clock.load(Ordering::Relaxed) * 1_000_000));
+        let recorder = HistoryRecorder::memory(Arc::new(move || clock.load(Ordering::Relaxed) * 1_000_000));
         Self { recorder, now, sent: AtomicU64::new(0) }
     }
 
-    fn at(&self, ms: u64) -> &Recorder {
+    fn at(&self, ms: u64) -> &HistoryRecorder {
         self.now.store(ms, Ordering::Relaxed);
         &self.recorder
     }
@@ -43,11 +43,12 @@ impl HistoryBuilder {
     fn final_read(&self, ms: u64, replica: u32, recs: Vec<(u64, u64)>) {
         let call = self.at(ms).invoke(9, Op::FinalRead(FinalRead { topic: "t".into(), part: 0, replica }));
         let hw = recs.last().map_or(0, |(off, _)| off + 1);
-        let recs = recs.into_iter().map(|(off, val)| FinalRecord { off, val, epoch: 1, sum: 1 }).collect();
+        let recs =
+            recs.into_iter().map(|(off, val)| FinalReadRecord { off, val, epoch: 1, sum: 1 }).collect();
         self.recorder.ok(call, Response::FinalRead(FinalReadResponse { start: 0, hw, recs }));
     }
 
-    fn report(&self, expectations: &Expectations) -> Report {
+    fn report(&self, expectations: &RunAssumptions) -> Report {
         Report::from_history(&self.recorder.history().unwrap(), expectations)
     }
 }
@@ -76,7 +77,7 @@ fn report_with_lost_records(lost: usize) -> Report {
     for replica in [1, 2] {
         builder.final_read(2_000, replica, stored.clone());
     }
-    builder.report(&Expectations::default())
+    builder.report(&RunAssumptions::default())
 }
 
 #[test]
@@ -156,7 +157,7 @@ fn gap_lasts_from_pending_send_to_next_ack() {
     // Sends with acks=leader or acks=none carry no guarantee and are ignored.
     let leader_acks_send = builder.send(0, 2, AckLevel::Leader);
     builder.at(60_000).info(leader_acks_send, "RequestTimedOut");
-    let gaps = builder.report(&Expectations::default()).without_ack;
+    let gaps = builder.report(&RunAssumptions::default()).without_ack;
     let actual: Vec<_> = gaps.partitions.iter().map(|g| (&*g.partition, g.ms, g.from_ms, g.ended)).collect();
     assert_eq!(actual, [("t/0", 1_000, 6_000, true), ("t/1", 800, 8_600, false)]);
     assert_eq!((gaps.windows, gaps.p50_ms, gaps.p90_ms, gaps.longest_ms), (3, 800, 1_000, 1_000));

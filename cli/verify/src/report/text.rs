@@ -2,8 +2,8 @@
 
 use std::fmt;
 
-use super::counts::{CallCounts, FaultCounts, QueueCounts, SentRecords};
-use super::{AckGap, Report, WINDOW_MIN_MS};
+use super::counts::{CallCounts, FaultCounts, QueueCounts, SendOutcomeCounts};
+use super::{Report, WINDOW_MIN_MS, WriteAvailabilityGap};
 use crate::check::{Anomaly, Finding};
 
 /// Maximum number of findings shown per anomaly in the text report. The JSON report includes more.
@@ -154,7 +154,7 @@ impl Report {
     }
 }
 
-fn format_sent_records(records: &SentRecords) -> String {
+fn format_sent_records(records: &SendOutcomeCounts) -> String {
     format!(
         "{} records sent: {} acknowledged, {} failed, {} unknown",
         format_count(records.sent),
@@ -187,7 +187,7 @@ fn format_faults(counts: &FaultCounts) -> String {
     }
 }
 
-fn format_gap(gap: &AckGap) -> String {
+fn format_gap(gap: &WriteAvailabilityGap) -> String {
     let end = if gap.ended { "" } else { ", until the end of the run" };
     format!("{}: {}, starting at {}{end}", gap.partition, format_seconds(gap.ms), format_seconds(gap.from_ms))
 }

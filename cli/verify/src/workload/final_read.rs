@@ -12,9 +12,9 @@ use wire::error_code::ErrorCode;
 use wire::pb;
 
 use super::replica;
-use super::spec::TopicTarget;
+use super::spec::WorkloadTopic;
 use super::worker::WorkloadPartition;
-use crate::history::{FinalRead, Op, Recorder, Response};
+use crate::history::{FinalRead, HistoryRecorder, Op, Response};
 
 /// Interval between checks of replicas that have not caught up, and between read attempts.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -27,7 +27,7 @@ pub struct FinalReadSpec {
     /// Client configuration for connecting to the cluster.
     pub client: ClientConfig,
     /// The topics of the workload.
-    pub topics: Vec<TopicTarget>,
+    pub topics: Vec<WorkloadTopic>,
     /// Worker number under which the calls are recorded. The workload must not use it.
     pub worker: u32,
     /// Time allowed for all replicas to reach the leader's end offset, measured from the start of the final
@@ -40,7 +40,7 @@ pub struct FinalReadSpec {
 impl FinalReadSpec {
     /// Creates a spec with a 30 s catch-up timeout, a 60 s read timeout per replica, and the highest worker
     /// number.
-    pub fn new(client: ClientConfig, topics: Vec<TopicTarget>) -> Self {
+    pub fn new(client: ClientConfig, topics: Vec<WorkloadTopic>) -> Self {
         Self {
             client,
             topics,
@@ -53,7 +53,7 @@ impl FinalReadSpec {
 
 /// A replica that did not catch up or could not be read.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ReplicaProblem {
+pub struct UnreadableReplica {
     /// Topic.
     pub topic: String,
     /// Partition.
@@ -67,7 +67,7 @@ pub struct ReplicaProblem {
     pub reason: String,
 }
 
-impl fmt::Display for ReplicaProblem {
+impl fmt::Display for UnreadableReplica {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}/{}", self.topic, self.partition)?;
         if let Some(broker) = self.broker {
@@ -87,7 +87,7 @@ pub struct FinalReadSummary {
     pub records: u64,
     /// Replicas that were not read, or were not read up to the leader's end offset. Empty if there were no
     /// problems.
-    pub problems: Vec<ReplicaProblem>,
+    pub problems: Vec<UnreadableReplica>,
 }
 
 /// Waits until the replicas of every partition have reached the leader's linearizable (quorum-confirmed) end
@@ -106,7 +106,10 @@ pub struct FinalReadSummary {
 ///
 /// # Cancel safety
 /// Dropping the future leaves calls without an outcome in the history, which counts as unknown.
-pub async fn final_read(spec: &FinalReadSpec, recorder: &Recorder) -> Result<FinalReadSummary, ClientError> {
+pub async fn final_read(
+    spec: &FinalReadSpec,
+    recorder: &HistoryRecorder,
+) -> Result<FinalReadSummary, ClientError> {
     let client = Client::start(spec.client.clone())?;
     let partitions = WorkloadPartition::all(&spec.topics);
     let deadline = Instant::now() + spec.catch_up_timeout;
@@ -151,7 +154,7 @@ struct ReplicaToRead<'a> {
     end: u64,
 }
 
-type ReplicaStatus<'a> = (Vec<ReplicaToRead<'a>>, Vec<ReplicaProblem>);
+type ReplicaStatus<'a> = (Vec<ReplicaToRead<'a>>, Vec<UnreadableReplica>);
 
 /// Returns the replicas that can be read, and the problems of those that have not reached their leader's end
 /// offset.
@@ -220,9 +223,9 @@ async fn check_partition<'a>(
 /// Reads one replica into the history and returns its record count.
 async fn read_replica(
     spec: &FinalReadSpec,
-    recorder: &Recorder,
+    recorder: &HistoryRecorder,
     replica: ReplicaToRead<'_>,
-) -> Result<u64, ReplicaProblem> {
+) -> Result<u64, UnreadableReplica> {
     let ReplicaToRead { target, broker, in_sync, pinned, end } = replica;
     let to_problem = |reason: String| new_problem(target, Some((broker, in_sync)), &reason);
     let deadline = Instant::now() + spec.read_timeout;
@@ -268,8 +271,8 @@ fn is_transient(error: &ApiError) -> bool {
     error.code.retriable() || error.code == ErrorCode::OffsetOutOfRange
 }
 
-fn new_problem(target: &WorkloadPartition, broker: Option<(u32, bool)>, reason: &str) -> ReplicaProblem {
-    ReplicaProblem {
+fn new_problem(target: &WorkloadPartition, broker: Option<(u32, bool)>, reason: &str) -> UnreadableReplica {
+    UnreadableReplica {
         topic: target.topic.to_string(),
         partition: target.part,
         broker: broker.map(|(broker, _)| broker),

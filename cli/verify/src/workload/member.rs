@@ -13,11 +13,11 @@ use tokio_util::sync::CancellationToken;
 use wire::pb;
 
 use super::reader::{group_by_partition, sleep_or_stop};
-use super::spec::{GroupDrainSpec, MemberSpec};
-use super::worker::{STOPPED, Worker, WorkloadPartition};
+use super::spec::{GroupDrainSpec, GroupMemberSpec};
+use super::worker::{CommonWorkerState, STOPPED, WorkloadPartition};
 use crate::history::{
-    Assign, CallId, Commit, Committed, CommittedResponse, Drain, Op, PartitionCommit, Poll, PollResponse,
-    Recorder, Release, Response,
+    Assign, CallId, Commit, Committed, CommittedOffsetResponse, Drain, HistoryRecorder, Op, PartitionCommit,
+    Poll, PollResponse, Release, Response,
 };
 
 /// Backoff after a failed poll, so that a permanent error does not flood the history.
@@ -28,8 +28,8 @@ const READ_BACK_ONE_IN: u64 = 4;
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(super) struct GroupMember {
-    worker: Worker,
-    spec: MemberSpec,
+    worker: CommonWorkerState,
+    spec: GroupMemberSpec,
     group: Arc<str>,
     /// Number of consumers created so far.
     consumers_created: u32,
@@ -41,7 +41,7 @@ pub(super) struct GroupMember {
 }
 
 impl GroupMember {
-    pub(super) fn new(worker: Worker, spec: MemberSpec) -> Self {
+    pub(super) fn new(worker: CommonWorkerState, spec: GroupMemberSpec) -> Self {
         let group = spec.group.as_str().into();
         Self {
             worker,
@@ -256,7 +256,7 @@ impl GroupMember {
         match found {
             Ok(Some(found)) => {
                 let off = found.offset;
-                self.worker.recorder.ok(call, Response::Committed(CommittedResponse { off }));
+                self.worker.recorder.ok(call, Response::Committed(CommittedOffsetResponse { off }));
                 return off;
             }
             Ok(None) => self.worker.recorder.fail(call, "NoAnswer"),
@@ -311,10 +311,10 @@ pub struct DrainError {
 /// # Errors
 /// Fails if a client error occurs, or if the group is not drained before the timeout, which means that the
 /// cluster is not making progress.
-pub async fn drain_group(spec: &GroupDrainSpec, recorder: &Recorder) -> Result<(), DrainError> {
-    let worker = Worker::for_drain(spec.worker, &spec.client, recorder, &spec.topics);
+pub async fn drain_group(spec: &GroupDrainSpec, recorder: &HistoryRecorder) -> Result<(), DrainError> {
+    let worker = CommonWorkerState::for_drain(spec.worker, &spec.client, recorder, &spec.topics);
     let mut member =
-        GroupMember::new(worker, MemberSpec { group: spec.group.clone(), ..MemberSpec::default() });
+        GroupMember::new(worker, GroupMemberSpec { group: spec.group.clone(), ..GroupMemberSpec::default() });
     let (group, topics) = (Arc::clone(&member.group), member.worker.topics());
     let call = member.worker.begin_call(Op::Drain(Drain { group, topics }));
     let reason = match tokio::time::timeout(spec.timeout, member.consume_to_end()).await {

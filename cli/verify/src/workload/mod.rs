@@ -46,22 +46,25 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use self::member::GroupMember;
-use self::observer::Observer;
+use self::observer::OffsetAndLeaderObserver;
 use self::queue_worker::QueueWorker;
-use self::raw_writer::RawWriter;
+use self::raw_writer::RawProduceRpcWriter;
 use self::reader::Reader;
 use self::rng::WorkerRng;
-use self::worker::{Worker, WorkloadPartition};
+use self::worker::{CommonWorkerState, WorkloadPartition};
 use self::writer::Writer;
-use crate::history::Recorder;
+use crate::history::HistoryRecorder;
 
-pub use self::final_read::{FinalReadSpec, FinalReadSummary, ReplicaProblem, final_read};
+pub use self::final_read::{FinalReadSpec, FinalReadSummary, UnreadableReplica, final_read};
 pub use self::member::{DrainError, drain_group};
-pub use self::progress::{PartitionProgress, Progress, ProgressHandle, WorkerProgress, WorkerRole};
+pub use self::progress::{
+    PartitionProgress, ProgressHandle, WorkerProgress, WorkerRole, WorkloadProgressSnapshot,
+};
 pub use self::queue_lifecycle::{create_queue, drain_queue};
 pub use self::spec::{
-    ClientConfigFactory, GroupDrainSpec, MemberSpec, ObserverSpec, Partitioning, QueueDrainSpec, QueueSpec,
-    QueueWorkerSpec, RawWriterSpec, ReaderSpec, SpecError, TopicTarget, WorkloadSpec, WriterSpec,
+    ClientConfigFactory, GroupDrainSpec, GroupMemberSpec, ObserverSpec, PartitioningStrategy, QueueDrainSpec,
+    QueueSpec, QueueWorkerSpec, RawWriterSpec, ReaderSpec, SpecError, WorkloadSpec, WorkloadTopic,
+    WriterSpec,
 };
 pub use self::value::{decode as decode_value, encode as encode_value};
 
@@ -69,7 +72,7 @@ pub use self::value::{decode as decode_value, encode as encode_value};
 #[derive(Debug)]
 pub struct Workload {
     spec: WorkloadSpec,
-    recorder: Recorder,
+    recorder: HistoryRecorder,
     progress: ProgressHandle,
 }
 
@@ -78,7 +81,7 @@ impl Workload {
     ///
     /// # Errors
     /// Returns an error that lists every invalid option.
-    pub fn new(spec: WorkloadSpec, recorder: Recorder) -> Result<Self, SpecError> {
+    pub fn new(spec: WorkloadSpec, recorder: HistoryRecorder) -> Result<Self, SpecError> {
         spec.validate()?;
         let progress = ProgressHandle::new(&spec);
         Ok(Self { spec, recorder, progress })
@@ -95,13 +98,13 @@ impl Workload {
     /// # Cancel safety
     /// Dropping the future stops all workers immediately. Their in-flight calls have no outcome in the
     /// history, which counts as unknown.
-    pub async fn run(self, stop: CancellationToken) -> Progress {
+    pub async fn run(self, stop: CancellationToken) -> WorkloadProgressSnapshot {
         let Self { spec, recorder, progress } = self;
         let partitions: Arc<[WorkloadPartition]> = WorkloadPartition::all(&spec.topics).into();
         let mut numbers = spec.first_worker..;
         let mut new_worker = || {
             let number = numbers.next().unwrap_or(u32::MAX);
-            Worker {
+            CommonWorkerState {
                 number,
                 config: (spec.clients)(number),
                 recorder: recorder.clone(),
@@ -118,13 +121,13 @@ impl Workload {
             workers.spawn(Reader::new(new_worker(), *reader).run(stop.clone()));
         }
         for observer in &spec.observers {
-            workers.spawn(Observer::new(new_worker(), *observer).run(stop.clone()));
+            workers.spawn(OffsetAndLeaderObserver::new(new_worker(), *observer).run(stop.clone()));
         }
         for member in &spec.members {
             workers.spawn(GroupMember::new(new_worker(), member.clone()).run(stop.clone()));
         }
         for raw_writer in &spec.raw_writers {
-            workers.spawn(RawWriter::new(new_worker(), *raw_writer).run(stop.clone()));
+            workers.spawn(RawProduceRpcWriter::new(new_worker(), *raw_writer).run(stop.clone()));
         }
         for queue_worker in &spec.queue_workers {
             workers.spawn(QueueWorker::new(new_worker(), queue_worker.clone()).run(stop.clone()));

@@ -8,19 +8,19 @@ use wire::pb;
 
 use super::reader::sleep_or_stop;
 use super::spec::ObserverSpec;
-use super::worker::{STOPPED, Worker, WorkloadPartition};
+use super::worker::{CommonWorkerState, STOPPED, WorkloadPartition};
 use crate::history::{
-    CallId, ListOffsets, ListOffsetsResponse, Metadata, MetadataResponse, OffsetKind, Op, PartitionLeader,
-    Response, TopicView,
+    CallId, ListOffsets, ListOffsetsResponse, Metadata, MetadataResponse, ObservedTopicMetadata, Op,
+    PartitionLeader, Response, StartOrEndOffset,
 };
 
-pub(super) struct Observer {
-    worker: Worker,
+pub(super) struct OffsetAndLeaderObserver {
+    worker: CommonWorkerState,
     spec: ObserverSpec,
 }
 
-impl Observer {
-    pub(super) fn new(worker: Worker, spec: ObserverSpec) -> Self {
+impl OffsetAndLeaderObserver {
+    pub(super) fn new(worker: CommonWorkerState, spec: ObserverSpec) -> Self {
         Self { worker, spec }
     }
 
@@ -37,8 +37,8 @@ impl Observer {
             let partitions = Arc::clone(&self.worker.partitions);
             let Some(partition) = self.worker.rng.choose(&partitions) else { return };
             match self.worker.rng.below(10) {
-                0..5 => self.query_offset(&consumer, partition, OffsetKind::End, &stop).await,
-                5..7 => self.query_offset(&consumer, partition, OffsetKind::Start, &stop).await,
+                0..5 => self.query_offset(&consumer, partition, StartOrEndOffset::End, &stop).await,
+                5..7 => self.query_offset(&consumer, partition, StartOrEndOffset::Start, &stop).await,
                 _ => self.query_metadata(&client, &stop).await,
             }
             sleep_or_stop(self.spec.interval, &stop).await;
@@ -49,19 +49,19 @@ impl Observer {
         &self,
         consumer: &Consumer,
         partition: &WorkloadPartition,
-        kind: OffsetKind,
+        kind: StartOrEndOffset,
         stop: &CancellationToken,
     ) {
         let requested = [partition.to_topic_partition()];
         // The SDK uses a read index for the end offset, but only asks the leader for the start offset.
-        let linearizable = kind == OffsetKind::End;
+        let linearizable = kind == StartOrEndOffset::End;
         let (topic, part) = (Arc::clone(&partition.topic), partition.part);
         let op = Op::ListOffsets(ListOffsets { topic, part, kind, linearizable });
         let call = self.worker.begin_call(op);
         let request = async {
             let offsets = match kind {
-                OffsetKind::End => consumer.end_offsets(&requested).await?,
-                OffsetKind::Start => consumer.beginning_offsets(&requested).await?,
+                StartOrEndOffset::End => consumer.end_offsets(&requested).await?,
+                StartOrEndOffset::Start => consumer.beginning_offsets(&requested).await?,
             };
             Ok(offsets.into_values().next())
         };
@@ -124,7 +124,7 @@ impl Observer {
 
 /// Converts topic metadata to its history form. Partitions are sorted by number and truncated at the first
 /// missing one.
-fn to_topic_view(topic: pb::TopicInfo) -> TopicView {
+fn to_topic_view(topic: pb::TopicInfo) -> ObservedTopicMetadata {
     let mut partitions = topic.partitions;
     partitions.sort_by_key(|partition| partition.partition);
     let contiguous =
@@ -133,5 +133,9 @@ fn to_topic_view(topic: pb::TopicInfo) -> TopicView {
         leader: partition.leader,
         epoch: partition.leader_epoch,
     };
-    TopicView { topic: topic.name.into(), id: topic.topic_id, parts: contiguous.map(leader).collect() }
+    ObservedTopicMetadata {
+        topic: topic.name.into(),
+        id: topic.topic_id,
+        parts: contiguous.map(leader).collect(),
+    }
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use super::spec::{TopicTarget, WorkloadSpec};
+use super::spec::{WorkloadSpec, WorkloadTopic};
 
 /// Role of a worker.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -58,14 +58,14 @@ pub struct PartitionProgress {
 
 /// A snapshot of all counters.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Progress {
+pub struct WorkloadProgressSnapshot {
     /// The counters of each worker, ordered by worker number.
     pub workers: Vec<WorkerProgress>,
     /// The counters of each partition of the workload's topics.
     pub partitions: BTreeMap<(String, u32), PartitionProgress>,
 }
 
-impl Progress {
+impl WorkloadProgressSnapshot {
     /// Sum of a counter over all workers.
     pub fn total(&self, counter: impl Fn(&WorkerProgress) -> u64) -> u64 {
         self.workers.iter().map(counter).sum()
@@ -104,7 +104,7 @@ impl Progress {
 #[derive(Debug, Clone, Default)]
 pub struct ProgressHandle {
     first_worker: u32,
-    current: Arc<Mutex<Progress>>,
+    current: Arc<Mutex<WorkloadProgressSnapshot>>,
 }
 
 impl ProgressHandle {
@@ -123,19 +123,19 @@ impl ProgressHandle {
             role,
             ..WorkerProgress::default()
         });
-        let partitions = |topic: &TopicTarget| {
+        let partitions = |topic: &WorkloadTopic| {
             let name = topic.name.clone();
             (0..topic.partitions)
                 .map(move |partition| ((name.clone(), partition), PartitionProgress::default()))
         };
         let partitions = spec.topics.iter().flat_map(partitions).collect();
-        let current = Progress { workers: workers.collect(), partitions };
+        let current = WorkloadProgressSnapshot { workers: workers.collect(), partitions };
         Self { first_worker: spec.first_worker, current: Arc::new(Mutex::new(current)) }
     }
 
     /// Returns a snapshot of the current counters.
     #[must_use]
-    pub fn snapshot(&self) -> Progress {
+    pub fn snapshot(&self) -> WorkloadProgressSnapshot {
         self.lock().clone()
     }
 
@@ -159,7 +159,7 @@ impl ProgressHandle {
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Progress> {
+    fn lock(&self) -> MutexGuard<'_, WorkloadProgressSnapshot> {
         self.current.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -176,7 +176,7 @@ mod tests {
         let clients = Arc::new(|_| ClientConfig::default());
         ProgressHandle::new(&WorkloadSpec {
             first_worker: 7,
-            ..WorkloadSpec::new(1, clients, vec![TopicTarget::new("t", 2)])
+            ..WorkloadSpec::new(1, clients, vec![WorkloadTopic::new("t", 2)])
         })
     }
 

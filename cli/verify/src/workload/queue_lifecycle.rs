@@ -10,11 +10,11 @@ use wire::pb;
 
 use super::member::DrainError;
 use super::queue_worker::{begin_receive, complete_receive, receive, settle};
-use super::spec::{QueueDrainSpec, QueueSpec, TopicTarget};
+use super::spec::{QueueDrainSpec, QueueSpec, WorkloadTopic};
 use super::value;
-use super::worker::Worker;
+use super::worker::CommonWorkerState;
 use crate::history::{
-    Arrive, DeadLetter, DeadLettersResponse, Empty, Letters, Op, OpenQueue, Recorder, Response,
+    Arrive, DeadLetter, DeadLettersResponse, Empty, HistoryRecorder, Letters, Op, OpenQueue, Response,
 };
 
 /// Interval between retries and status checks.
@@ -37,8 +37,8 @@ const ABANDON_DELAY: Duration = Duration::from_millis(500);
 pub async fn create_queue(
     client: &Client,
     queue: &QueueSpec,
-    topics: &[TopicTarget],
-    recorder: &Recorder,
+    topics: &[WorkloadTopic],
+    recorder: &HistoryRecorder,
     worker: u32,
 ) -> Result<(), ClientError> {
     let call = recorder.invoke(
@@ -61,7 +61,7 @@ pub async fn create_queue(
 async fn create_queue_and_dlq(
     client: &Client,
     queue: &QueueSpec,
-    topics: &[TopicTarget],
+    topics: &[WorkloadTopic],
 ) -> Result<(), ClientError> {
     let (admin, queues) = (client.admin(), client.queues());
     if let Some(dead_letter_topic) = &queue.dead_letter_topic {
@@ -110,8 +110,8 @@ where
 /// # Errors
 /// Fails if a step does not finish before the timeout, which means that the queue is not delivering its
 /// records, or if the final check for abandoned receives fails.
-pub async fn drain_queue(spec: &QueueDrainSpec, recorder: &Recorder) -> Result<(), DrainError> {
-    let worker = Worker::for_drain(spec.worker, &spec.client, recorder, &[]);
+pub async fn drain_queue(spec: &QueueDrainSpec, recorder: &HistoryRecorder) -> Result<(), DrainError> {
+    let worker = CommonWorkerState::for_drain(spec.worker, &spec.client, recorder, &[]);
     let result = async {
         let client = Client::start(spec.client.clone()).map_err(|error| error.to_string())?;
         let deadline = Instant::now() + spec.timeout;
@@ -128,7 +128,11 @@ pub async fn drain_queue(spec: &QueueDrainSpec, recorder: &Recorder) -> Result<(
 }
 
 /// Waits until all delayed records have been delivered to their topics.
-async fn wait_for_delayed_records(worker: &Worker, client: &Client, deadline: Instant) -> Result<(), String> {
+async fn wait_for_delayed_records(
+    worker: &CommonWorkerState,
+    client: &Client,
+    deadline: Instant,
+) -> Result<(), String> {
     let mut status = "no broker reported the number of pending delayed records".to_owned();
     loop {
         let request = pb::ListScheduledRequest { limit: 1, ..pb::ListScheduledRequest::default() };
@@ -150,7 +154,7 @@ async fn wait_for_delayed_records(worker: &Worker, client: &Client, deadline: In
 
 /// Receives and acknowledges records until the queue has no unsettled records.
 async fn ack_remaining_records(
-    worker: &Worker,
+    worker: &CommonWorkerState,
     client: &Client,
     queue: &QueueSpec,
     deadline: Instant,
@@ -183,7 +187,7 @@ async fn ack_remaining_records(
 
 /// Reads the queue's dead letters into the history, retrying until the deadline.
 async fn record_dead_letters(
-    worker: &Worker,
+    worker: &CommonWorkerState,
     client: &Client,
     queue: &QueueSpec,
     deadline: Instant,

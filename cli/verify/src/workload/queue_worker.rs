@@ -12,7 +12,7 @@ use wire::pb::settlement::Outcome;
 use super::reader::sleep_or_stop;
 use super::spec::QueueWorkerSpec;
 use super::value;
-use super::worker::{STOPPED, Worker};
+use super::worker::{CommonWorkerState, STOPPED};
 use crate::history::{
     CallId, Op, Receive, ReceiveResponse, ReceivedPartition, ReceivedRecord, Response, Settle, SettleAction,
 };
@@ -33,7 +33,7 @@ const CANCEL_ONE_IN: u64 = 25;
 const CANCELLED: &str = "hung_up";
 
 pub(super) struct QueueWorker {
-    worker: Worker,
+    worker: CommonWorkerState,
     spec: QueueWorkerSpec,
     queue: Arc<str>,
 }
@@ -54,7 +54,7 @@ impl LeasedRecord {
 }
 
 impl QueueWorker {
-    pub(super) fn new(worker: Worker, spec: QueueWorkerSpec) -> Self {
+    pub(super) fn new(worker: CommonWorkerState, spec: QueueWorkerSpec) -> Self {
         let queue = spec.queue.name.as_str().into();
         Self { worker, spec, queue }
     }
@@ -151,12 +151,12 @@ impl QueueWorker {
 }
 
 /// Records the start of a receive.
-pub(super) fn begin_receive(worker: &Worker, queue: &Arc<str>) -> CallId {
+pub(super) fn begin_receive(worker: &CommonWorkerState, queue: &Arc<str>) -> CallId {
     worker.begin_call(Op::Receive(Receive { queue: Arc::clone(queue), in_order: true }))
 }
 
 /// Records the result of a successful receive.
-pub(super) fn complete_receive(worker: &Worker, call: CallId, records: &[LeasedRecord]) {
+pub(super) fn complete_receive(worker: &CommonWorkerState, call: CallId, records: &[LeasedRecord]) {
     let mut parts: Vec<ReceivedPartition> = Vec::new();
     for LeasedRecord { topic, part, record, .. } in records {
         let existing = parts.iter_mut().find(|existing| existing.part == *part && existing.topic == *topic);
@@ -212,7 +212,7 @@ impl From<pb::LeasedRecord> for LeasedRecord {
 /// Settles records and records the outcomes. Adjacent records with the same outcome are settled as one range.
 pub(super) async fn settle(
     client: &Client,
-    worker: &Worker,
+    worker: &CommonWorkerState,
     queue: &Arc<str>,
     outcomes: Vec<(LeasedRecord, Outcome)>,
 ) {

@@ -17,7 +17,7 @@ use wire::record::RecordBatchBuilder;
 use super::reader::sleep_or_stop;
 use super::spec::RawWriterSpec;
 use super::value;
-use super::worker::{Worker, WorkloadPartition};
+use super::worker::{CommonWorkerState, WorkloadPartition};
 use crate::history::{AckLevel, CallId, Op, Response, Send, SendResponse, value as value_of};
 
 /// Error name recorded for a batch that was never sent.
@@ -40,7 +40,7 @@ struct ProducerState {
 }
 
 /// A single-record batch with its sequence number.
-struct Batch {
+struct SingleRecordBatch {
     call: CallId,
     value: u64,
     sequence: u32,
@@ -54,8 +54,8 @@ enum ProduceOutcome {
     Unknown(String),
 }
 
-pub(super) struct RawWriter {
-    worker: Worker,
+pub(super) struct RawProduceRpcWriter {
+    worker: CommonWorkerState,
     spec: RawWriterSpec,
     /// The current producer of each partition.
     producers: BTreeMap<WorkloadPartition, ProducerState>,
@@ -65,8 +65,8 @@ pub(super) struct RawWriter {
     values_sent: u64,
 }
 
-impl RawWriter {
-    pub(super) fn new(worker: Worker, spec: RawWriterSpec) -> Self {
+impl RawProduceRpcWriter {
+    pub(super) fn new(worker: CommonWorkerState, spec: RawWriterSpec) -> Self {
         let (producers, leaders) = Default::default();
         Self { worker, spec, producers, leaders, producers_created: 0, values_sent: 0 }
     }
@@ -167,7 +167,12 @@ impl RawWriter {
     }
 
     /// Records the start of a send whose sequence number is `nth` after the producer's next one.
-    fn begin_send(&mut self, target: &WorkloadPartition, producer: ProducerState, nth: u32) -> Batch {
+    fn begin_send(
+        &mut self,
+        target: &WorkloadPartition,
+        producer: ProducerState,
+        nth: u32,
+    ) -> SingleRecordBatch {
         let (worker_id, sequence) = (self.worker.number, producer.next_sequence + nth);
         let value = value_of(worker_id, self.values_sent);
         self.values_sent += 1;
@@ -182,7 +187,7 @@ impl RawWriter {
         };
         let call = self.worker.begin_call(Op::Send(send));
         self.worker.update_progress(|worker| worker.sent += 1);
-        Batch { call, value, sequence }
+        SingleRecordBatch { call, value, sequence }
     }
 
     /// Sends the batch in a single produce request, without retries.
@@ -191,7 +196,7 @@ impl RawWriter {
         client: &Client,
         target: &WorkloadPartition,
         producer: ProducerState,
-        batch: &Batch,
+        batch: &SingleRecordBatch,
     ) -> ProduceOutcome {
         let mut builder = RecordBatchBuilder::new(Compression::None);
         let now_ms = self.worker.config.clock.now_ms();
@@ -218,8 +223,13 @@ impl RawWriter {
     }
 
     /// Records the outcome of a batch and updates the producer state.
-    fn complete_send(&mut self, target: &WorkloadPartition, batch: &Batch, outcome: ProduceOutcome) {
-        let Worker { recorder, .. } = &self.worker;
+    fn complete_send(
+        &mut self,
+        target: &WorkloadPartition,
+        batch: &SingleRecordBatch,
+        outcome: ProduceOutcome,
+    ) {
+        let CommonWorkerState { recorder, .. } = &self.worker;
         match outcome {
             ProduceOutcome::Written(response) => {
                 recorder.ok(batch.call, Response::Send(response));

@@ -11,7 +11,7 @@ use wire::error_code::ErrorCode;
 
 use super::spec::ReaderSpec;
 use super::value;
-use super::worker::{STOPPED, Worker, WorkloadPartition};
+use super::worker::{CommonWorkerState, STOPPED, WorkloadPartition};
 use crate::history::{Op, Poll, PollResponse, PolledPartition, Response, Seek, SeekTo};
 
 /// Backoff after a failed poll or assignment, so that a permanent error does not flood the history.
@@ -21,7 +21,7 @@ const SEEK_BACK_MAX: u64 = 1_000;
 
 /// The range of offsets that a reader has read from one partition.
 #[derive(Debug, Clone, Copy)]
-struct ReadRange {
+struct ConsumedRange {
     /// The lowest offset read. A log may start at any offset.
     first: u64,
     /// One past the highest offset read.
@@ -31,15 +31,15 @@ struct ReadRange {
 }
 
 pub(super) struct Reader {
-    worker: Worker,
+    worker: CommonWorkerState,
     spec: ReaderSpec,
     /// Number of consumers created so far.
     consumers_created: u32,
-    read_ranges: BTreeMap<WorkloadPartition, ReadRange>,
+    read_ranges: BTreeMap<WorkloadPartition, ConsumedRange>,
 }
 
 impl Reader {
-    pub(super) fn new(worker: Worker, spec: ReaderSpec) -> Self {
+    pub(super) fn new(worker: CommonWorkerState, spec: ReaderSpec) -> Self {
         Self { worker, spec, consumers_created: 0, read_ranges: BTreeMap::new() }
     }
 
@@ -120,9 +120,9 @@ impl Reader {
                 });
             if let Some(partition) = partition {
                 let (offset, timestamp_ms) = (record.offset, record.timestamp_ms);
-                let initial = ReadRange { first: offset, end: offset + 1, timestamp_ms };
+                let initial = ConsumedRange { first: offset, end: offset + 1, timestamp_ms };
                 let range = self.read_ranges.entry(partition.clone()).or_insert(initial);
-                *range = ReadRange {
+                *range = ConsumedRange {
                     first: range.first.min(offset),
                     end: range.end.max(offset + 1),
                     timestamp_ms,

@@ -9,7 +9,7 @@ use wire::record::{decode_records, split_batches, validate_batch};
 
 use super::value;
 use super::worker::WorkloadPartition;
-use crate::history::{FinalReadResponse, FinalRecord};
+use crate::history::{FinalReadRecord, FinalReadResponse};
 
 /// Maximum size of one fetch, in bytes.
 const MAX_FETCH_BYTES: u32 = 4 << 20;
@@ -110,7 +110,7 @@ fn append_page(contents: &mut FinalReadResponse, from: u64, batches: bytes::Byte
             let off = record.offset.0;
             if (next..contents.hw).contains(&off) {
                 let val = value::decode(record.value.as_deref());
-                contents.recs.push(FinalRecord { off, val, epoch, sum: header.crc });
+                contents.recs.push(FinalReadRecord { off, val, epoch, sum: header.crc });
             }
         }
         next = next.max(header.next_offset().0);

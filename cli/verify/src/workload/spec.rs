@@ -19,14 +19,14 @@ const WORKER_NUMBER_LIMIT: u32 = (1 << 24) - 1;
 
 /// An existing topic that the workload uses.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct TopicTarget {
+pub struct WorkloadTopic {
     /// The topic name.
     pub name: String,
     /// The number of partitions, at least 1.
     pub partitions: u32,
 }
 
-impl TopicTarget {
+impl WorkloadTopic {
     /// Creates a target from a topic name and its partition count.
     pub fn new(name: impl Into<String>, partitions: u32) -> Self {
         Self { name: name.into(), partitions }
@@ -35,7 +35,7 @@ impl TopicTarget {
 
 /// How a writer chooses the partition of each record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Partitioning {
+pub enum PartitioningStrategy {
     /// The writer cycles through the partitions.
     RoundRobin,
     /// The writer picks a random partition.
@@ -53,7 +53,7 @@ pub struct WriterSpec {
     /// Producer settings such as acks, batching and timeouts. The partitioner must be the default one.
     pub producer: ProducerConfig,
     /// How partitions are chosen.
-    pub partitioning: Partitioning,
+    pub partitioning: PartitioningStrategy,
     /// Maximum number of records in flight. Range 1..=10_000.
     pub max_in_flight: u32,
     /// Interval between sends. Zero sends as fast as `max_in_flight` allows.
@@ -78,7 +78,7 @@ impl Default for WriterSpec {
                 max_block_ms: 20_000,
                 ..ProducerConfig::default()
             },
-            partitioning: Partitioning::RoundRobin,
+            partitioning: PartitioningStrategy::RoundRobin,
             max_in_flight: 8,
             interval: Duration::from_millis(10),
             value_bytes: 64,
@@ -118,7 +118,7 @@ impl Default for ObserverSpec {
 
 /// Configuration of one consumer group member. It consumes all topics and commits after each poll.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct MemberSpec {
+pub struct GroupMemberSpec {
     /// The group.
     pub group: String,
     /// Maximum time that one poll waits.
@@ -131,7 +131,7 @@ pub struct MemberSpec {
     pub restart_every: Duration,
 }
 
-impl Default for MemberSpec {
+impl Default for GroupMemberSpec {
     fn default() -> Self {
         Self {
             group: "verify".to_owned(),
@@ -248,7 +248,7 @@ pub struct GroupDrainSpec {
     /// The group.
     pub group: String,
     /// The topics that the group consumes.
-    pub topics: Vec<TopicTarget>,
+    pub topics: Vec<WorkloadTopic>,
     /// Overall timeout, including the time for the sessions of crashed members to expire.
     pub timeout: Duration,
 }
@@ -265,7 +265,7 @@ pub struct WorkloadSpec {
     /// Client configuration of each worker.
     pub clients: ClientConfigFactory,
     /// Topics that are written and read; at least one.
-    pub topics: Vec<TopicTarget>,
+    pub topics: Vec<WorkloadTopic>,
     /// The writers.
     pub writers: Vec<WriterSpec>,
     /// The readers.
@@ -273,7 +273,7 @@ pub struct WorkloadSpec {
     /// The observers.
     pub observers: Vec<ObserverSpec>,
     /// The consumer group members.
-    pub members: Vec<MemberSpec>,
+    pub members: Vec<GroupMemberSpec>,
     /// The raw writers, which bypass the SDK's producer.
     pub raw_writers: Vec<RawWriterSpec>,
     /// The queue workers.
@@ -302,7 +302,7 @@ impl fmt::Debug for WorkloadSpec {
 
 impl WorkloadSpec {
     /// Creates a workload with two writers, one sequential reader, one seeking reader and one observer.
-    pub fn new(seed: u64, clients: ClientConfigFactory, topics: Vec<TopicTarget>) -> Self {
+    pub fn new(seed: u64, clients: ClientConfigFactory, topics: Vec<WorkloadTopic>) -> Self {
         Self {
             seed,
             first_worker: 0,
@@ -355,11 +355,14 @@ impl WorkloadSpec {
                 (value::DIGITS..=1 << 20).contains(&writer.value_bytes),
                 "the value size must be between 16 bytes and 1 MiB",
             );
-            check(writer.partitioning != Partitioning::Keyed(0), "keyed partitioning needs at least one key");
+            check(
+                writer.partitioning != PartitioningStrategy::Keyed(0),
+                "keyed partitioning needs at least one key",
+            );
             let partitions = self.topics.first().map_or(0, |topic| topic.partitions);
             let partition_exists = |part| part < partitions;
             check(
-                !matches!(writer.partitioning, Partitioning::Pinned(part) if !partition_exists(part)),
+                !matches!(writer.partitioning, PartitioningStrategy::Pinned(part) if !partition_exists(part)),
                 "a pinned writer must use a partition that exists in the first topic",
             );
             check(

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::*;
-use crate::history::{History, Op, Outcome};
+use crate::history::{CallOutcome, History, Op};
 
 /// A connector that refuses every connection.
 #[derive(Debug)]
@@ -31,18 +31,18 @@ fn spec(seed: u64) -> WorkloadSpec {
         clock: Clock::from_fn(|| 0),
         ..ClientConfig::default()
     });
-    let mut spec = WorkloadSpec::new(seed, clients, vec![TopicTarget::new("t", 2)]);
+    let mut spec = WorkloadSpec::new(seed, clients, vec![WorkloadTopic::new("t", 2)]);
     for writer in &mut spec.writers {
         writer.producer.max_block_ms = 3_000;
-        writer.partitioning = Partitioning::Random;
+        writer.partitioning = PartitioningStrategy::Random;
     }
     spec
 }
 
-async fn run(spec: WorkloadSpec, duration: Duration) -> (History, Progress) {
+async fn run(spec: WorkloadSpec, duration: Duration) -> (History, WorkloadProgressSnapshot) {
     let started = Instant::now();
     let clock = move || u64::try_from(started.elapsed().as_nanos()).unwrap();
-    let recorder = Recorder::memory(Arc::new(clock));
+    let recorder = HistoryRecorder::memory(Arc::new(clock));
     let stop = CancellationToken::new();
     let workload = Workload::new(spec, recorder.clone()).unwrap();
     let stop_handle = stop.clone();
@@ -59,7 +59,7 @@ async fn sends_fail_definitely_and_writers_keep_running_without_a_cluster() {
     let sends: Vec<_> = history.calls.iter().filter(|call| matches!(call.op, Op::Send(_))).collect();
     assert!(sends.len() >= 2 * 15, "only {} sends in one minute, with 3 s per send", sends.len());
     for call in &sends {
-        assert!(matches!(call.outcome, Outcome::Fail(_)), "{call:?}");
+        assert!(matches!(call.outcome, CallOutcome::Fail(_)), "{call:?}");
         assert!(call.completed.is_some());
     }
     assert_eq!(progress.total(|worker| worker.failed), sends.len() as u64);
@@ -88,7 +88,7 @@ async fn same_seed_produces_the_same_history() {
 async fn pinned_writer_sends_only_to_its_partition() {
     let mut spec = spec(3);
     spec.writers.truncate(1);
-    spec.writers[0].partitioning = Partitioning::Pinned(1);
+    spec.writers[0].partitioning = PartitioningStrategy::Pinned(1);
     let (history, _) = run(spec, Duration::from_secs(20)).await;
     let parts = history.calls.iter().filter_map(|call| match &call.op {
         Op::Send(send) => Some(send.part),
@@ -100,11 +100,11 @@ async fn pinned_writer_sends_only_to_its_partition() {
 
 #[tokio::test(start_paused = true)]
 async fn final_read_fails_in_bounded_time_without_a_cluster() {
-    let recorder = Recorder::memory(Arc::new(|| 0));
+    let recorder = HistoryRecorder::memory(Arc::new(|| 0));
     let client = ClientConfig { connect: Arc::new(RefusingConnector), ..ClientConfig::default() };
     let spec = FinalReadSpec {
         catch_up_timeout: Duration::from_secs(5),
-        ..FinalReadSpec::new(client, vec![TopicTarget::new("t", 1)])
+        ..FinalReadSpec::new(client, vec![WorkloadTopic::new("t", 1)])
     };
     let started = Instant::now();
     assert!(final_read(&spec, &recorder).await.is_err());
@@ -116,9 +116,9 @@ fn invalid_spec_reports_every_problem() {
     let clients = Arc::new(|_| ClientConfig::new(["nowhere"]));
     let mut spec = WorkloadSpec::new(1, clients, Vec::new());
     spec.writers[0].max_in_flight = 0;
-    spec.writers[1].partitioning = Partitioning::Keyed(0);
-    spec.writers.push(WriterSpec { partitioning: Partitioning::Pinned(0), ..WriterSpec::default() });
-    let problems = Workload::new(spec, Recorder::memory(Arc::new(|| 0))).unwrap_err().to_string();
+    spec.writers[1].partitioning = PartitioningStrategy::Keyed(0);
+    spec.writers.push(WriterSpec { partitioning: PartitioningStrategy::Pinned(0), ..WriterSpec::default() });
+    let problems = Workload::new(spec, HistoryRecorder::memory(Arc::new(|| 0))).unwrap_err().to_string();
     for fragment in
         ["at least one topic", "in-flight", "one key", "a pinned writer", "`nowhere` is not host:port"]
     {

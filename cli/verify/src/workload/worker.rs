@@ -6,8 +6,8 @@ use client::{ClientConfig, ClientError, TopicPartition};
 
 use super::progress::{ProgressHandle, WorkerProgress};
 use super::rng::WorkerRng;
-use super::spec::TopicTarget;
-use crate::history::{CallId, Op, Recorder, Response};
+use super::spec::WorkloadTopic;
+use crate::history::{CallId, HistoryRecorder, Op, Response};
 
 /// A partition that the workload uses.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -24,8 +24,8 @@ impl WorkloadPartition {
         TopicPartition { topic: self.topic.to_string(), partition: self.part.into() }
     }
 
-    pub(super) fn all(topics: &[TopicTarget]) -> Vec<Self> {
-        let topic_partitions = |target: &TopicTarget| {
+    pub(super) fn all(topics: &[WorkloadTopic]) -> Vec<Self> {
+        let topic_partitions = |target: &WorkloadTopic| {
             let (topic, partition_count): (Arc<str>, u32) = (target.name.as_str().into(), target.partitions);
             (0..partition_count).map(move |part| Self { topic: Arc::clone(&topic), part, partition_count })
         };
@@ -35,22 +35,22 @@ impl WorkloadPartition {
 
 /// The state that every worker has, regardless of its role.
 #[derive(Debug)]
-pub(super) struct Worker {
+pub(super) struct CommonWorkerState {
     pub(super) number: u32,
     pub(super) config: ClientConfig,
-    pub(super) recorder: Recorder,
+    pub(super) recorder: HistoryRecorder,
     pub(super) progress: ProgressHandle,
     pub(super) rng: WorkerRng,
     pub(super) partitions: Arc<[WorkloadPartition]>,
 }
 
-impl Worker {
+impl CommonWorkerState {
     /// Creates a worker that drains a group or queue after the workload has stopped.
     pub(super) fn for_drain(
         number: u32,
         config: &ClientConfig,
-        recorder: &Recorder,
-        topics: &[TopicTarget],
+        recorder: &HistoryRecorder,
+        topics: &[WorkloadTopic],
     ) -> Self {
         Self {
             number,

@@ -11,9 +11,9 @@ use tokio_util::sync::CancellationToken;
 use wire::error_code::ErrorCode;
 use wire::murmur2::partition_for_key;
 
-use super::spec::{Partitioning, WriterSpec};
+use super::spec::{PartitioningStrategy, WriterSpec};
 use super::value;
-use super::worker::{STOPPED, Worker, WorkloadPartition};
+use super::worker::{CommonWorkerState, STOPPED, WorkloadPartition};
 use crate::history::{AckLevel, CallId, Delay, Op, Response, Send, SendResponse, value as value_of};
 
 /// Backoff after the SDK fails to create a producer, which happens only with an invalid configuration.
@@ -35,7 +35,7 @@ struct CompletedSend {
 }
 
 pub(super) struct Writer {
-    worker: Worker,
+    worker: CommonWorkerState,
     spec: WriterSpec,
     /// Number of producers created so far.
     producers_created: u32,
@@ -49,7 +49,7 @@ pub(super) struct Writer {
 }
 
 impl Writer {
-    pub(super) fn new(worker: Worker, spec: WriterSpec) -> Self {
+    pub(super) fn new(worker: CommonWorkerState, spec: WriterSpec) -> Self {
         let (in_flight, pending_calls) = Default::default();
         Self { worker, spec, producers_created: 0, values_sent: 0, seq: 0, in_flight, pending_calls }
     }
@@ -164,17 +164,17 @@ impl Writer {
         let record =
             ProducerRecord::new(partition.topic.clone(), value::encode(value, self.spec.value_bytes));
         let record = match self.spec.partitioning {
-            Partitioning::RoundRobin => record.partition(partition.part),
-            Partitioning::Random => {
+            PartitioningStrategy::RoundRobin => record.partition(partition.part),
+            PartitioningStrategy::Random => {
                 partition = self.worker.rng.choose(&partitions).unwrap_or(&partition).clone();
                 ProducerRecord { topic: partition.topic.clone(), ..record }.partition(partition.part)
             }
-            Partitioning::Keyed(keys) => {
+            PartitioningStrategy::Keyed(keys) => {
                 let key = format!("key-{}", self.worker.rng.below(u64::from(keys)));
                 partition.part = partition_for_key(key.as_bytes(), partition.partition_count).0;
                 record.key(key)
             }
-            Partitioning::Pinned(part) => {
+            PartitioningStrategy::Pinned(part) => {
                 // The partitions of the first topic are at the start of the list, in order.
                 partition = usize::try_from(part)
                     .ok()

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use clap::Parser;
-use cluster_test::chaos::fabric::FabricKind;
+use cluster_test::chaos::fabric::NetworkBackendKind;
 use cluster_test::chaos::plan::fault_family_names;
 
 /// Injects faults into clusters of real `altair` processes and checks the history that the clients recorded.
@@ -23,7 +23,7 @@ use cluster_test::chaos::plan::fault_family_names;
 pub(crate) struct Args {
     /// Network to run on: network namespaces (netns; requires root) or TCP proxies (proxy; unprivileged).
     #[arg(long, default_value = "netns", value_parser = parse_fabric)]
-    pub(crate) fabric: FabricKind,
+    pub(crate) fabric: NetworkBackendKind,
     /// Number of brokers in each cluster: 3 or 5.
     #[arg(long, default_value_t = 3, value_parser = parse_cluster_size)]
     pub(crate) nodes: u32,
@@ -74,10 +74,10 @@ impl Args {
     }
 }
 
-fn parse_fabric(text: &str) -> Result<FabricKind, String> {
+fn parse_fabric(text: &str) -> Result<NetworkBackendKind, String> {
     match text {
-        "netns" => Ok(FabricKind::Netns),
-        "proxy" => Ok(FabricKind::Proxy),
+        "netns" => Ok(NetworkBackendKind::Netns),
+        "proxy" => Ok(NetworkBackendKind::Proxy),
         _ => Err("supported fabrics are netns, proxy".to_owned()),
     }
 }

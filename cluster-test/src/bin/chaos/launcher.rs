@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode, Stdio};
 
 use anyhow::{Context, Result, ensure};
-use cluster_test::chaos::fabric::FabricKind;
+use cluster_test::chaos::fabric::NetworkBackendKind;
 use cluster_test::chaos::{sandbox, workdir};
 use cluster_test::harness::{self, print_err};
 
@@ -21,10 +21,10 @@ pub(crate) fn run(args: &Args) -> Result<ExitCode> {
         return Ok(ExitCode::SUCCESS);
     }
     let sandboxed = match args.fabric {
-        FabricKind::Netns => sandbox::check_netns_support().map(|()| true)?,
+        NetworkBackendKind::Netns => sandbox::check_netns_support().map(|()| true)?,
         // Namespaces are optional for this fabric, but they guarantee cleanup and allow disk images to be
         // mounted.
-        FabricKind::Proxy => sandbox::is_supported(),
+        NetworkBackendKind::Proxy => sandbox::is_supported(),
     };
     let binary = resolve_server_binary(args.binary.as_deref())?;
     let seed = match args.seed {

@@ -25,14 +25,14 @@ pub(super) struct RunOptions {
 pub(super) type Measurements = BTreeMap<&'static str, f64>;
 
 /// One of the systems or configurations that a benchmark compares.
-pub(super) struct TestedSystem {
+pub(super) struct SystemUnderTest {
     pub(super) name: &'static str,
     /// The durability guarantee that the system gives when it acknowledges a write.
     pub(super) durability: &'static str,
     pub(super) measure: Box<dyn Fn() -> LocalBoxFuture<'static, Result<Measurements>>>,
 }
 
-impl TestedSystem {
+impl SystemUnderTest {
     pub(super) fn new<F>(
         name: &'static str,
         durability: &'static str,
@@ -47,12 +47,12 @@ impl TestedSystem {
 
 /// A performance target: the lower or upper bound that a result must meet.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub(super) enum Bound {
+pub(super) enum PerformanceTarget {
     AtLeast(f64),
     AtMost(f64),
 }
 
-impl Bound {
+impl PerformanceTarget {
     pub(super) fn is_met_by(self, value: f64) -> bool {
         match self {
             Self::AtLeast(min) => value >= min,
@@ -72,7 +72,7 @@ pub(super) struct MetricRow {
     pub(super) system: &'static str,
     /// The system whose result is the denominator of the ratio. If `None`, the absolute value is used.
     pub(super) baseline: Option<&'static str>,
-    pub(super) target: Option<Bound>,
+    pub(super) target: Option<PerformanceTarget>,
     /// Whether to use the worst (highest) value of all runs instead of the median.
     pub(super) use_worst: bool,
 }
@@ -92,11 +92,11 @@ impl MetricRow {
     }
 
     pub(super) const fn at_least(self, min: f64) -> Self {
-        Self { target: Some(Bound::AtLeast(min)), ..self }
+        Self { target: Some(PerformanceTarget::AtLeast(min)), ..self }
     }
 
     pub(super) const fn at_most(self, max: f64) -> Self {
-        Self { target: Some(Bound::AtMost(max)), ..self }
+        Self { target: Some(PerformanceTarget::AtMost(max)), ..self }
     }
 
     pub(super) const fn worst_run(self) -> Self {
@@ -108,7 +108,7 @@ impl MetricRow {
 pub(super) struct Benchmark {
     pub(super) name: &'static str,
     pub(super) description: &'static str,
-    pub(super) systems: Vec<TestedSystem>,
+    pub(super) systems: Vec<SystemUnderTest>,
     pub(super) rows: Vec<MetricRow>,
     /// Number of runs per system. Overrides [`RunOptions::runs`].
     pub(super) runs: Option<u32>,
@@ -128,7 +128,7 @@ impl Benchmark {
     pub(super) fn new(
         name: &'static str,
         description: &'static str,
-        systems: Vec<TestedSystem>,
+        systems: Vec<SystemUnderTest>,
         rows: Vec<MetricRow>,
     ) -> Self {
         Self { name, description, systems, rows, runs: None }
@@ -145,7 +145,7 @@ impl Benchmark {
     where
         F: Future<Output = Result<Measurements>> + 'static,
     {
-        let systems = vec![TestedSystem::new(ALTAIR, FSYNC_ALL, measure)];
+        let systems = vec![SystemUnderTest::new(ALTAIR, FSYNC_ALL, measure)];
         Self { runs: Some(runs), ..Self::new(name, description, systems, rows) }
     }
 
@@ -236,7 +236,7 @@ pub(super) fn select_by_name(benchmarks: Vec<Benchmark>, names: &[String]) -> Re
 mod tests {
     use super::*;
 
-    fn sample_result(target: Bound) -> BenchmarkResult {
+    fn sample_result(target: PerformanceTarget) -> BenchmarkResult {
         let runs =
             |values: &[f64]| values.iter().map(|value| Measurements::from([("rate", *value)])).collect();
         BenchmarkResult {
@@ -252,16 +252,16 @@ mod tests {
 
     #[test]
     fn ratio_of_medians_is_checked_against_the_target() {
-        let passing = sample_result(Bound::AtLeast(2.0));
+        let passing = sample_result(PerformanceTarget::AtLeast(2.0));
         assert_eq!(passing.rows.first().and_then(|row| passing.checked_value(row)), Some(2.0));
         assert!(passing.meets_targets());
-        assert!(!sample_result(Bound::AtLeast(2.1)).meets_targets());
-        assert!(!sample_result(Bound::AtMost(1.9)).meets_targets());
+        assert!(!sample_result(PerformanceTarget::AtLeast(2.1)).meets_targets());
+        assert!(!sample_result(PerformanceTarget::AtMost(1.9)).meets_targets());
     }
 
     #[test]
     fn worst_run_is_used_when_the_row_requests_it() {
-        let mut result = sample_result(Bound::AtMost(9.0));
+        let mut result = sample_result(PerformanceTarget::AtMost(9.0));
         result.rows = vec![MetricRow { baseline: None, use_worst: true, ..result.rows[0] }];
         assert_eq!(result.rows.first().and_then(|row| result.checked_value(row)), Some(9.0));
     }

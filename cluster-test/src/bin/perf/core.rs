@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use super::altair::bench_new_cluster;
-use super::benchmark::{ALTAIR, Benchmark, FSYNC_ALL, MetricRow, RunOptions, TestedSystem};
+use super::benchmark::{ALTAIR, Benchmark, FSYNC_ALL, MetricRow, RunOptions, SystemUnderTest};
 use super::brokers::failover_benchmark;
 use super::nats::SyncPolicy;
-use super::nats_load::{PublishLoad, consume, publish};
+use super::nats_load::{NatsPublishParams, consume, publish};
 use super::unbatched::{self, Protocol};
 use super::{find_executable, hardware, kafka, keep_alive, queues, scale, secured, slow_links};
 
@@ -50,23 +50,23 @@ fn altair_system(
     brokers: u32,
     args: &'static str,
     duration: Option<Duration>,
-) -> TestedSystem {
-    TestedSystem::new(ALTAIR, durability, move || {
+) -> SystemUnderTest {
+    SystemUnderTest::new(ALTAIR, durability, move || {
         bench_new_cluster(brokers, args, duration.map(|duration| duration.as_secs()))
     })
 }
 
 /// NATS as a system under test, driven by an equivalent load.
-fn nats_system(sync: SyncPolicy, load: PublishLoad, duration: Duration) -> TestedSystem {
+fn nats_system(sync: SyncPolicy, load: NatsPublishParams, duration: Duration) -> SystemUnderTest {
     let (name, durability) = match sync {
         SyncPolicy::Default => (NATS, "no fsync before the ack"),
         SyncPolicy::Always => (NATS_SYNC, FSYNC_ALL),
     };
-    TestedSystem::new(name, durability, move || publish(sync, load, duration))
+    SystemUnderTest::new(name, durability, move || publish(sync, load, duration))
 }
 
 fn machine_limits(duration: Duration) -> Benchmark {
-    let system = TestedSystem::new(MACHINE, "fdatasync", move || async move {
+    let system = SystemUnderTest::new(MACHINE, "fdatasync", move || async move {
         let mut measurements = hardware::measure_sync_rate(duration).await?;
         measurements.extend(hardware::measure_loopback(duration).await?);
         Ok(measurements)
@@ -92,7 +92,9 @@ fn one_broker(duration: Duration) -> Benchmark {
         "one broker, one partition, 64 KiB batches, compared with the raw disk write path",
         vec![
             altair,
-            TestedSystem::new(MACHINE, baseline_durability, move || hardware::measure_write_path(duration)),
+            SystemUnderTest::new(MACHINE, baseline_durability, move || {
+                hardware::measure_write_path(duration)
+            }),
         ],
         vec![rate.relative_to(MACHINE).at_least(0.5)],
     )
@@ -100,7 +102,8 @@ fn one_broker(duration: Duration) -> Benchmark {
 
 fn produce_benchmarks(duration: Duration) -> [Benchmark; 3] {
     let altair = |args| altair_system(FSYNC_ALL, 3, args, Some(duration));
-    let nats = |sync, size| nats_system(sync, PublishLoad { size, ..PublishLoad::default() }, duration);
+    let nats =
+        |sync, size| nats_system(sync, NatsPublishParams { size, ..NatsPublishParams::default() }, duration);
     let rate = MetricRow::new("mib", "MiB/s", "produce, 12 partitions, 1 KiB records, one producer");
     let small_record_rate =
         MetricRow::new("records", "records/s", "produce, 12 partitions, 100 B records, one producer");
@@ -147,7 +150,7 @@ fn produce_benchmarks(duration: Duration) -> [Benchmark; 3] {
 fn one_partition(duration: Duration) -> Benchmark {
     const ALTAIR_BATCH_100: &str = "Altair, batches of 100";
     const ALTAIR_READ: &str = "Altair, read";
-    let system = |name, durability, args, duration| TestedSystem {
+    let system = |name, durability, args, duration| SystemUnderTest {
         name,
         ..altair_system(durability, 3, args, duration)
     };
@@ -199,7 +202,7 @@ fn secured_1k(duration: Duration) -> Benchmark {
         "records of 1 KiB with and without TLS, authentication and a quota",
         vec![
             altair_system(FSYNC_ALL, 3, ARGS, Some(duration)),
-            TestedSystem::new(ALTAIR_SECURED, FSYNC_ALL, move || secured::measure_produce(ARGS, duration)),
+            SystemUnderTest::new(ALTAIR_SECURED, FSYNC_ALL, move || secured::measure_produce(ARGS, duration)),
         ],
         vec![
             row("mib", "MiB/s", "produce with TLS, authentication and a quota").at_least(0.75),
@@ -213,7 +216,7 @@ fn login_rate(duration: Duration) -> Benchmark {
         "logins",
         "clients connect over TLS, authenticate with a cached password hash and disconnect, while \
              20,000 records/s are produced",
-        vec![TestedSystem::new(ALTAIR, FSYNC_ALL, move || secured::measure_logins(duration))],
+        vec![SystemUnderTest::new(ALTAIR, FSYNC_ALL, move || secured::measure_logins(duration))],
         vec![
             MetricRow::new("logins", "/s", "logins over new TLS connections, with a cached password hash")
                 .at_least(1_000.0),
@@ -230,8 +233,8 @@ fn kafka_1k() -> Benchmark {
         "Kafka's performance tools against Altair and Kafka: 500,000 records of 1 KiB, 6 partitions, \
              acks=all",
         vec![
-            TestedSystem::new(ALTAIR, FSYNC_ALL, || kafka::measure("altair")),
-            TestedSystem::new(KAFKA, "no fsync before the ack", || kafka::measure("kafka")),
+            SystemUnderTest::new(ALTAIR, FSYNC_ALL, || kafka::measure("altair")),
+            SystemUnderTest::new(KAFKA, "no fsync before the ack", || kafka::measure("kafka")),
         ],
         vec![
             rate("written", "Kafka Java producer, 1 KiB records").at_least(5.0),
@@ -248,7 +251,7 @@ fn consume_1k() -> Benchmark {
         "one consumer reads 256 MiB of recently written 1 KiB records from start to end",
         vec![
             altair_system("page cache", 3, args, None),
-            TestedSystem::new(NATS, "page cache", || consume(1 << 10)),
+            SystemUnderTest::new(NATS, "page cache", || consume(1 << 10)),
         ],
         vec![rate.relative_to(NATS).at_least(2.0), MetricRow::new("cpu", "CPU-s/GB", "… client and cluster")],
     )
@@ -264,7 +267,7 @@ fn tail_1k(duration: Duration) -> Benchmark {
             altair_system(FSYNC_ALL, 3, args, Some(duration)),
             nats_system(
                 SyncPolicy::Default,
-                PublishLoad { with_consumer: true, ..PublishLoad::default() },
+                NatsPublishParams { with_consumer: true, ..NatsPublishParams::default() },
                 duration,
             ),
         ],
@@ -283,7 +286,7 @@ fn e2e_1k(duration: Duration) -> Benchmark {
             altair_system(FSYNC_ALL, 3, args, Some(duration)),
             nats_system(
                 SyncPolicy::Always,
-                PublishLoad { with_consumer: true, rate: Some(1_000), ..PublishLoad::default() },
+                NatsPublishParams { with_consumer: true, rate: Some(1_000), ..NatsPublishParams::default() },
                 duration,
             ),
         ],
@@ -296,7 +299,7 @@ fn e2e_1k(duration: Duration) -> Benchmark {
 
 fn acks_leader(duration: Duration) -> Benchmark {
     let system = |name, durability, acks| {
-        TestedSystem::new(name, durability, move || slow_links::acks(acks, duration.as_secs()))
+        SystemUnderTest::new(name, durability, move || slow_links::acks(acks, duration.as_secs()))
     };
     Benchmark::new(
         "acks-leader",
@@ -326,7 +329,7 @@ fn unbatched_benchmarks(duration: Duration) -> [Benchmark; 3] {
         Benchmark::new(
             name,
             description,
-            vec![TestedSystem::new(ALTAIR, FSYNC_ALL, move || unbatched::measure(protocol, duration))],
+            vec![SystemUnderTest::new(ALTAIR, FSYNC_ALL, move || unbatched::measure(protocol, duration))],
             rows,
         )
     };
@@ -355,7 +358,7 @@ fn unbatched_benchmarks(duration: Duration) -> [Benchmark; 3] {
 
 fn keep_alive(duration: Duration) -> Benchmark {
     let idle_system = |name, interval_ms| {
-        TestedSystem::new(name, "idle connections", move || {
+        SystemUnderTest::new(name, "idle connections", move || {
             keep_alive::measure_idle_cpu(interval_ms, duration)
         })
     };

@@ -17,7 +17,7 @@ use tokio::net::unix::pipe;
 use super::altair::bench_cluster;
 use super::benchmark::{Benchmark, Measurements, MetricRow};
 use super::secured::SecuredCluster;
-use super::unbatched::{ProduceTarget, Protocol};
+use super::unbatched::{ClusterAndListener, Protocol};
 use super::{kafka, queues};
 
 /// Number of stack samples per second and CPU.
@@ -162,7 +162,7 @@ async fn preloaded_kafka_cluster(records: u64) -> Result<TestCluster> {
 }
 
 async fn http_write() -> Result<Measurements> {
-    let target = ProduceTarget::start(Protocol::Http).await?;
+    let target = ClusterAndListener::start(Protocol::Http).await?;
     target.write(Duration::from_secs(MEASURE_SECS)).await?;
     let (latencies, cpu_time) = profile(target.write(Duration::from_secs(MEASURE_SECS))).await?;
     Ok(per_unit(&cpu_time, latencies.len() as f64 / 1e6))

@@ -31,7 +31,7 @@ const MIB: f64 = 1024.0 * 1024.0;
 pub(super) async fn measure_sync_rate(duration: Duration) -> Result<Measurements> {
     let rate = tokio::task::spawn_blocking(move || -> Result<f64> {
         let dir = tempfile::tempdir()?;
-        let mut log = RingFile::open(dir.path(), 4096)?;
+        let mut log = RingBufferFile::open(dir.path(), 4096)?;
         let started_at = Instant::now();
         let mut count = 0.0;
         while started_at.elapsed() < duration {
@@ -52,7 +52,7 @@ pub(super) async fn measure_sync_rate(duration: Duration) -> Result<Measurements
 pub(super) async fn measure_write_path(duration: Duration) -> Result<Measurements> {
     let rate = tokio::task::spawn_blocking(move || -> Result<f64> {
         let dir = tempfile::tempdir()?;
-        let mut log = RingFile::open(dir.path(), BATCH_BYTES * BATCHES_IN_FLIGHT)?;
+        let mut log = RingBufferFile::open(dir.path(), BATCH_BYTES * BATCHES_IN_FLIGHT)?;
         let disk = OsDisk::new();
         let options = OpenOptions { create: true, write: true, ..OpenOptions::default() };
         let segment = disk.open(&dir.path().join("segment"), options)?;
@@ -78,13 +78,13 @@ pub(super) async fn measure_write_path(duration: Duration) -> Result<Measurement
 }
 
 /// A file that is written as a ring buffer, with direct I/O if possible.
-struct RingFile {
+struct RingBufferFile {
     file: std::sync::Arc<dyn disk::DiskFile>,
     buf: AlignedBuf,
     position: u64,
 }
 
-impl RingFile {
+impl RingBufferFile {
     fn open(dir: &Path, len: usize) -> Result<Self> {
         let disk = OsDisk::new();
         let path = dir.join("ring");

@@ -36,7 +36,7 @@ const MIB: f64 = 1024.0 * 1024.0;
 
 /// Parameters of a publish workload.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct PublishLoad {
+pub(super) struct NatsPublishParams {
     /// Message size in bytes.
     pub(super) size: usize,
     /// Messages per second, or `None` to publish at full speed.
@@ -45,7 +45,7 @@ pub(super) struct PublishLoad {
     pub(super) with_consumer: bool,
 }
 
-impl Default for PublishLoad {
+impl Default for NatsPublishParams {
     /// Messages of 1 KiB at full speed, without a consumer.
     fn default() -> Self {
         Self { size: 1 << 10, rate: None, with_consumer: false }
@@ -67,7 +67,11 @@ struct MeasurementWindow {
 ///
 /// # Errors
 /// Fails if a server fails, or if an ack or a message times out.
-pub(super) async fn publish(sync: SyncPolicy, load: PublishLoad, duration: Duration) -> Result<Measurements> {
+pub(super) async fn publish(
+    sync: SyncPolicy,
+    load: NatsPublishParams,
+    duration: Duration,
+) -> Result<Measurements> {
     let servers = NatsCluster::start(sync).await?;
     let (writer, reader) = (connect_jetstream(&servers).await?, connect_jetstream(&servers).await?);
     create_streams(&writer).await?;
@@ -167,7 +171,7 @@ type PendingAck = (Instant, PublishAckFuture);
 /// with its send time, in nanoseconds since the start of the workload.
 async fn publish_all(
     context: &jetstream::Context,
-    load: PublishLoad,
+    load: NatsPublishParams,
     window: MeasurementWindow,
     ack_sender: mpsc::Sender<PendingAck>,
 ) -> Result<()> {
@@ -196,7 +200,10 @@ async fn publish_all(
 }
 
 /// Reads all messages of a fixed-rate workload, or reads until the measurement window ends at full speed.
-async fn read_messages(messages: Option<Messages>, window: MeasurementWindow) -> Result<LatencyStats> {
+async fn read_messages(
+    messages: Option<NatsMessageStream>,
+    window: MeasurementWindow,
+) -> Result<LatencyStats> {
     let mut stats = LatencyStats::new()?;
     let Some(mut messages) = messages else { return Ok(stats) };
     let mut count = 0;
@@ -216,7 +223,7 @@ async fn read_messages(messages: Option<Messages>, window: MeasurementWindow) ->
     Ok(stats)
 }
 
-async fn next_message(messages: &mut Messages) -> Result<jetstream::Message> {
+async fn next_message(messages: &mut NatsMessageStream) -> Result<jetstream::Message> {
     Ok(tokio::time::timeout(RESPONSE_TIMEOUT, messages.next())
         .await?
         .context("the message stream ended unexpectedly")??)
@@ -258,10 +265,13 @@ async fn create_streams(context: &jetstream::Context) -> Result<()> {
     Ok(())
 }
 
-type Messages = futures::stream::SelectAll<pull::Stream>;
+type NatsMessageStream = futures::stream::SelectAll<pull::Stream>;
 
 /// Creates a pull consumer for every stream and merges their messages.
-async fn create_consumers(context: &jetstream::Context, deliver_policy: DeliverPolicy) -> Result<Messages> {
+async fn create_consumers(
+    context: &jetstream::Context,
+    deliver_policy: DeliverPolicy,
+) -> Result<NatsMessageStream> {
     let mut message_streams = Vec::new();
     for number in 0..PARTITIONS {
         let config = pull::Config { deliver_policy, ack_policy: AckPolicy::None, ..pull::Config::default() };

@@ -3,7 +3,7 @@
 use anyhow::Result;
 use serde_json::{Value, json};
 
-use super::benchmark::{BenchmarkResult, Bound, MetricRow};
+use super::benchmark::{BenchmarkResult, MetricRow, PerformanceTarget};
 
 /// Prints a line of results to standard output.
 #[expect(clippy::print_stdout, reason = "the output of a command-line tool")]
@@ -55,10 +55,10 @@ fn format_row(result: &BenchmarkResult, row: &MetricRow) -> String {
     )
 }
 
-fn format_target(bound: Bound) -> String {
+fn format_target(bound: PerformanceTarget) -> String {
     match bound {
-        Bound::AtLeast(value) => format!("≥ {}", format_number(value)),
-        Bound::AtMost(value) => format!("≤ {}", format_number(value)),
+        PerformanceTarget::AtLeast(value) => format!("≥ {}", format_number(value)),
+        PerformanceTarget::AtMost(value) => format!("≤ {}", format_number(value)),
     }
 }
 
@@ -86,8 +86,8 @@ fn result_to_json(result: &BenchmarkResult) -> Value {
         .map(|row| {
             let (bound, is_minimum) = match row.target {
                 None => (None, false),
-                Some(Bound::AtLeast(value)) => (Some(value), true),
-                Some(Bound::AtMost(value)) => (Some(value), false),
+                Some(PerformanceTarget::AtLeast(value)) => (Some(value), true),
+                Some(PerformanceTarget::AtMost(value)) => (Some(value), false),
             };
             json!({
                 "what": row.description,

@@ -11,7 +11,7 @@ const IMAGE_SIZE: (u32, u32) = (860, 340);
 const FONT: &str = "sans-serif";
 
 /// One chart of the plot: its title, its unit, and the metric, label and colour of each line.
-struct Panel {
+struct ChartSpec {
     title: &'static str,
     unit: &'static str,
     lines: &'static [(&'static str, &'static str, RGBColor)],
@@ -20,13 +20,13 @@ struct Panel {
 const BLUE_LINE: RGBColor = RGBColor(31, 119, 180);
 const ORANGE_LINE: RGBColor = RGBColor(255, 127, 14);
 
-const PANELS: [Panel; 2] = [
-    Panel {
+const PANELS: [ChartSpec; 2] = [
+    ChartSpec {
         title: "memory of the largest broker",
         unit: "MiB",
         lines: &[("idle_rss", "idle", BLUE_LINE), ("trickle_rss", "1 record/s per partition", ORANGE_LINE)],
     },
-    Panel {
+    ChartSpec {
         title: "CPU",
         unit: "% of a core",
         lines: &[

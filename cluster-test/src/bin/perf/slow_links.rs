@@ -5,7 +5,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::Result;
-use cluster_test::chaos::fabric::{Fabric, FabricKind, FabricSpec, LinkEndpoint, LinkShaping, LinkState};
+use cluster_test::chaos::fabric::{
+    ChaosClusterSpec, ClusterWithFaultNetwork, LinkEndpoint, LinkShaping, LinkState, NetworkBackendKind,
+};
 use cluster_test::harness::altair;
 
 use super::altair::bench_cluster;
@@ -22,7 +24,7 @@ const READY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Fails if the cluster does not start or the benchmark fails.
 pub(super) async fn acks(acks: &'static str, seconds: u64) -> Result<Measurements> {
     let dir = tempfile::tempdir()?;
-    let spec = FabricSpec {
+    let spec = ChaosClusterSpec {
         brokers: BROKERS,
         dir: dir.path().to_owned(),
         binary: altair(),
@@ -30,7 +32,7 @@ pub(super) async fn acks(acks: &'static str, seconds: u64) -> Result<Measurement
         adjustable_clocks: false,
         disk_bytes: None,
     };
-    let mut fabric = Fabric::prepare(FabricKind::Proxy, &spec, 1).await?;
+    let mut fabric = ClusterWithFaultNetwork::prepare(NetworkBackendKind::Proxy, &spec, 1).await?;
     for id in 1..=BROKERS {
         fabric.start(id)?;
     }

@@ -38,7 +38,7 @@ pub(super) enum Protocol {
 }
 
 /// A three-broker cluster with the benchmark topic, and the listener to produce to.
-pub(super) struct ProduceTarget {
+pub(super) struct ClusterAndListener {
     cluster: TestCluster,
     protocol: Protocol,
     address: SocketAddr,
@@ -49,7 +49,7 @@ pub(super) struct ProduceTarget {
 /// # Errors
 /// Fails if a record is rejected.
 pub(super) async fn measure(protocol: Protocol, duration: Duration) -> Result<Measurements> {
-    let target = ProduceTarget::start(protocol).await?;
+    let target = ClusterAndListener::start(protocol).await?;
     target.write(WARMUP).await?;
     let total_cpu = || anyhow::Ok(target.cluster.usage()?.cpu_seconds + cpu_seconds("self")?);
     let ((entries, syncs), before) = (wal_counters(&target.cluster).await?, total_cpu()?);
@@ -65,7 +65,7 @@ pub(super) async fn measure(protocol: Protocol, duration: Duration) -> Result<Me
     ]))
 }
 
-impl ProduceTarget {
+impl ClusterAndListener {
     pub(super) async fn start(protocol: Protocol) -> Result<Self> {
         let cluster = TestCluster::start_with_kafka(REPLICAS).await?;
         let client = cluster.client().await?;

@@ -80,7 +80,7 @@ pub(crate) struct Args {
 
 /// The run mode selected on the command line.
 #[derive(Debug)]
-pub(crate) enum Mode {
+pub(crate) enum SimulatorRunMode {
     /// Runs one seed in this process and prints its report for the parent process.
     ChildProcess(u64),
     /// Runs one seed in this process and prints its trace for the user.
@@ -95,9 +95,9 @@ pub(crate) enum Mode {
 
 impl Args {
     /// Returns the selected mode. Fails unless exactly one mode was given.
-    pub(crate) fn mode(&self) -> Result<Mode, String> {
+    pub(crate) fn mode(&self) -> Result<SimulatorRunMode, String> {
         if let Some(seed) = self.one {
-            return Ok(Mode::ChildProcess(seed));
+            return Ok(SimulatorRunMode::ChildProcess(seed));
         }
         let uses_mutants = !self.mutants.is_empty() || self.mutant.is_some();
         if uses_mutants && !cfg!(feature = "mutants") {
@@ -106,10 +106,10 @@ impl Args {
         let selected_mutants =
             (!self.mutants.is_empty()).then(|| mutants::find_by_name(&self.mutants)).transpose()?;
         let modes = [
-            selected_mutants.map(Mode::Mutants),
-            self.seeds.clone().map(Mode::Sweep),
-            self.replay.map(Mode::Replay),
-            self.determinism.clone().map(Mode::Determinism),
+            selected_mutants.map(SimulatorRunMode::Mutants),
+            self.seeds.clone().map(SimulatorRunMode::Sweep),
+            self.replay.map(SimulatorRunMode::Replay),
+            self.determinism.clone().map(SimulatorRunMode::Determinism),
         ];
         let mut modes = modes.into_iter().flatten();
         match (modes.next(), modes.next()) {
@@ -198,7 +198,7 @@ mod tests {
     #[cfg(not(feature = "mutants"))]
     #[test]
     fn mutants_flag_without_feature_explains_how_to_enable_it() {
-        assert!(refused(&["--mutants", "all"]).contains("--features mutants"));
+        assert!(parse_error(&["--mutants", "all"]).contains("--features mutants"));
     }
 
     #[cfg(feature = "mutants")]
@@ -211,7 +211,7 @@ mod tests {
     fn child_process_accepts_parent_arguments_plus_overrides() {
         let argv = "sim --seeds 0..9 --secs 7 --queues --with kill,wipe --one 5 --queues --with hold";
         let args = Args::try_parse_from(argv.split(' ')).expect("the arguments should be valid");
-        assert!(matches!(args.mode(), Ok(Mode::ChildProcess(5))));
+        assert!(matches!(args.mode(), Ok(SimulatorRunMode::ChildProcess(5))));
         assert_eq!((args.secs, format_fault_kinds(&args.with)), (7, "kill,wipe,hold".to_owned()));
     }
 
@@ -219,7 +219,7 @@ mod tests {
     fn largest_seed_can_be_replayed() {
         let args = Args::try_parse_from(["sim", "--replay", "18446744073709551615", "--nodes", "5"]);
         let args = args.expect("the arguments should be valid");
-        assert!(matches!(args.mode(), Ok(Mode::Replay(u64::MAX))));
+        assert!(matches!(args.mode(), Ok(SimulatorRunMode::Replay(u64::MAX))));
         assert_eq!(args.format_nodes(), "5");
     }
 }

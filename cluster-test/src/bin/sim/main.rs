@@ -13,7 +13,7 @@ use std::process::ExitCode;
 use clap::Parser;
 use cluster_test::harness::print_err;
 
-use args::{Args, Mode};
+use args::{Args, SimulatorRunMode};
 
 /// The same allocator as the broker's. It makes simulation runs about 10% faster.
 #[global_allocator]
@@ -34,11 +34,11 @@ fn main() -> ExitCode {
         }
     };
     let passed = match mode {
-        Mode::ChildProcess(seed) => single_seed::run(&args, seed, false),
-        Mode::Replay(seed) => single_seed::run(&args, seed, true),
-        Mode::Determinism(seeds) => determinism::run(&args, seeds),
-        Mode::Sweep(seeds) => sweep::run(&args, seeds),
-        Mode::Mutants(named) => mutants::run(&args, &named),
+        SimulatorRunMode::ChildProcess(seed) => single_seed::run(&args, seed, false),
+        SimulatorRunMode::Replay(seed) => single_seed::run(&args, seed, true),
+        SimulatorRunMode::Determinism(seeds) => determinism::run(&args, seeds),
+        SimulatorRunMode::Sweep(seeds) => sweep::run(&args, seeds),
+        SimulatorRunMode::Mutants(named) => mutants::run(&args, &named),
     };
     match passed {
         Ok(true) => ExitCode::SUCCESS,

@@ -8,7 +8,7 @@ use anyhow::{Context, Result};
 use cluster_test::harness::{print, print_err};
 use cluster_test::sim::{SimConfig, run_seed};
 use rustix::process::{Signal, set_parent_process_death_signal};
-use verify::history::Event;
+use verify::history::HistoryEvent;
 
 use super::args::Args;
 use super::output::print_findings;
@@ -60,7 +60,7 @@ fn enable_mutant(name: &str) -> Result<()> {
 }
 
 #[cfg(not(feature = "mutants"))]
-fn carry(_: &str) -> Result<()> {
+fn enable_mutant(_: &str) -> Result<()> {
     anyhow::bail!(super::args::MUTANTS_DISABLED_MESSAGE)
 }
 
@@ -81,7 +81,7 @@ fn start_watchdog(timeout_secs: u64) {
 
 /// Writes a history as JSON Lines.
 #[expect(clippy::disallowed_types, reason = "the history is a test output file, not broker data")]
-fn write_history(directory: &Path, seed: u64, history: &[Event]) -> Result<PathBuf> {
+fn write_history(directory: &Path, seed: u64, history: &[HistoryEvent]) -> Result<PathBuf> {
     let path = directory.join(format!("seed-{seed}.jsonl"));
     let write = || -> Result<()> {
         std::fs::create_dir_all(directory)?;

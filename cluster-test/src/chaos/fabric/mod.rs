@@ -20,18 +20,20 @@ use anyhow::{Context, Result};
 use client::{ByteStream, ClientConfig, Connect, TcpConnect};
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use local_cluster::supervise::{BrokerSpec, ClusterSpec, LocalCluster, PortChoice, ProcessState};
+use local_cluster::supervise::{
+    ClusterSpec, LocalBrokerOverrides, LocalCluster, PortAllocationMode, ProcessState,
+};
 
 pub use self::network::{Capability, LinkEndpoint, LinkShaping, LinkState};
 use self::network::{LinkStates, Network};
-use super::clock::{self, BrokerClock};
-use super::power_cut::{self, ImageDisk};
+use super::clock::{self, AdjustableWallClock};
+use super::power_cut::{self, LoopMountedDisk};
 use super::sandbox;
 use super::system_command;
 
-/// Specification of the cluster that a [`Fabric`] runs.
+/// Specification of the cluster that a [`ClusterWithFaultNetwork`] runs.
 #[derive(Debug, Clone)]
-pub struct FabricSpec {
+pub struct ChaosClusterSpec {
     /// Number of brokers. Their IDs start at 1.
     pub brokers: u32,
     /// Empty directory for configs, logs and data.
@@ -49,14 +51,14 @@ pub struct FabricSpec {
 
 /// The network implementation of a fabric.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum FabricKind {
+pub enum NetworkBackendKind {
     /// Network namespaces created by the harness.
     Netns,
     /// TCP proxies in the harness's process.
     Proxy,
 }
 
-impl FabricKind {
+impl NetworkBackendKind {
     /// Returns the name that is used on the command line and in reports.
     pub fn name(self) -> &'static str {
         match self {
@@ -68,31 +70,32 @@ impl FabricKind {
 
 /// A cluster together with its network. Dropping it kills all brokers and removes everything that it created.
 #[derive(Debug)]
-pub struct Fabric {
+pub struct ClusterWithFaultNetwork {
     /// The broker processes. Declared first, so that they are dropped before the resources that they use.
     pub cluster: LocalCluster,
     /// The adjustable wall clocks, by broker ID.
-    pub(super) clocks: BTreeMap<u32, BrokerClock>,
+    pub(super) clocks: BTreeMap<u32, AdjustableWallClock>,
     /// The disk images by broker ID, or the reason why the data is stored in plain directories.
-    disks: Result<BTreeMap<u32, ImageDisk>, String>,
+    disks: Result<BTreeMap<u32, LoopMountedDisk>, String>,
     links: LinkStates,
     network: Box<dyn Network>,
 }
 
-impl Fabric {
+impl ClusterWithFaultNetwork {
     /// Creates the network, directories and disks without starting any broker. `seed` determines which
     /// packets are dropped or delayed.
     ///
     /// # Errors
     /// Fails if the network or the directories cannot be set up on this machine.
-    pub async fn prepare(kind: FabricKind, spec: &FabricSpec, seed: u64) -> Result<Self> {
-        let (network, mut broker_specs): (Box<dyn Network>, BTreeMap<u32, BrokerSpec>) = match kind {
-            FabricKind::Netns => netns::create_network(spec.brokers, seed)?,
-            FabricKind::Proxy => proxy::create_network(spec.brokers, seed).await?,
+    pub async fn prepare(kind: NetworkBackendKind, spec: &ChaosClusterSpec, seed: u64) -> Result<Self> {
+        let (network, mut broker_specs): (Box<dyn Network>, BTreeMap<u32, LocalBrokerOverrides>) = match kind
+        {
+            NetworkBackendKind::Netns => netns::create_network(spec.brokers, seed)?,
+            NetworkBackendKind::Proxy => proxy::create_network(spec.brokers, seed).await?,
         };
         let mut clocks = BTreeMap::new();
         for (id, broker) in broker_specs.iter_mut().filter(|_| spec.adjustable_clocks) {
-            let clock = BrokerClock::create(&spec.dir, *id)?;
+            let clock = AdjustableWallClock::create(&spec.dir, *id)?;
             broker.environment = clock.environment();
             clocks.insert(*id, clock);
         }
@@ -100,14 +103,14 @@ impl Fabric {
             brokers: spec.brokers,
             dir: spec.dir.clone(),
             binary: spec.binary.clone(),
-            ports: PortChoice::Free,
+            ports: PortAllocationMode::Free,
             kafka: false,
             settings: spec.settings.clone(),
             overrides: broker_specs,
         })?;
         let disk = |id, bytes| {
             let image = sandbox::tmpfs_dir()?.join(format!("altair-chaos-{id}.img"));
-            Ok((id, ImageDisk::create(&cluster.dir(id)?.join("data"), image, bytes)?))
+            Ok((id, LoopMountedDisk::create(&cluster.dir(id)?.join("data"), image, bytes)?))
         };
         let disks = match spec.disk_bytes {
             None => Err("this round does not use disk images".to_owned()),
@@ -175,7 +178,7 @@ impl Fabric {
     /// lost. Afterwards the brokers are stopped and their disks are mounted again.
     pub(super) async fn cut_power(&mut self, ids: &[u32]) -> Result<()> {
         let images = self.disks.as_ref().map_err(|reason| anyhow::anyhow!("{reason}"))?;
-        let disks: Vec<&ImageDisk> = ids.iter().filter_map(|id| images.get(id)).collect();
+        let disks: Vec<&LoopMountedDisk> = ids.iter().filter_map(|id| images.get(id)).collect();
         for id in ids {
             self.cluster.pause(*id)?;
         }

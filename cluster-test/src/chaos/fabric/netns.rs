@@ -13,7 +13,7 @@ use std::fmt::Write as _;
 use std::net::SocketAddr;
 
 use anyhow::{Context, Result};
-use local_cluster::supervise::{BrokerAddresses, BrokerSpec};
+use local_cluster::supervise::{BrokerAddresses, LocalBrokerOverrides};
 
 use super::addresses::{GRPC_PORT, HTTP_PORT, KAFKA_PORT, PEER_PORT, endpoint_ip};
 use super::network::{Capability, LinkEndpoint, LinkState, LinkStates, Network};
@@ -32,7 +32,7 @@ struct NetnsNetwork {
 pub(super) fn create_network(
     brokers: u32,
     seed: u64,
-) -> Result<(Box<dyn Network>, BTreeMap<u32, BrokerSpec>)> {
+) -> Result<(Box<dyn Network>, BTreeMap<u32, LocalBrokerOverrides>)> {
     // Clear any rules left by an earlier cluster.
     system_command::run("iptables-restore", &[], &iptables_rules(&LinkStates::new()))
         .context("failed to set up the firewall")?;
@@ -51,7 +51,10 @@ pub(super) fn create_network(
             peer: socket_addr(PEER_PORT),
         };
         let wrapper = vec!["nsenter".to_owned(), format!("--net=/run/netns/n{id}")];
-        broker_specs.insert(id, BrokerSpec { addresses: Some(addresses), wrapper, ..BrokerSpec::default() });
+        broker_specs.insert(
+            id,
+            LocalBrokerOverrides { addresses: Some(addresses), wrapper, ..LocalBrokerOverrides::default() },
+        );
     }
     Ok((Box::new(network), broker_specs))
 }

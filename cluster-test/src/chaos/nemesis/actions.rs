@@ -8,12 +8,12 @@ use tokio::time::Instant;
 
 use super::disk_snapshot::DiskSnapshot;
 use super::links::broken_links;
-use super::storage::FileSelection;
-use super::tracer::{SyncFault, Tracer};
-use super::{FaultSkipped, Nemesis, UndoAction, storage};
-use crate::chaos::fabric::{Fabric, LinkState};
+use super::storage::BitFlipFileScope;
+use super::tracer::{FsyncFault, StraceProcess};
+use super::{FaultSkippedError, Nemesis, UndoAction, storage};
+use crate::chaos::fabric::{ClusterWithFaultNetwork, LinkState};
 use crate::chaos::fault::FaultAction;
-use crate::chaos::topic_probe::ClusterLayout;
+use crate::chaos::topic_probe::LeaderAndReplicaLayout;
 
 /// Maximum time for a broker to exit after a failed sync.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(15);
@@ -25,12 +25,12 @@ const MIN_FREE_BYTES: u64 = 40 << 20;
 
 impl Nemesis {
     /// Applies `action` to the brokers in `ids`, which is either one broker or all of them, and returns
-    /// details for the report. After an error other than [`FaultSkipped`], it is unknown whether the fault
+    /// details for the report. After an error other than [`FaultSkippedError`], it is unknown whether the fault
     /// took effect. `self.undo` reverts it in either case.
     pub(super) async fn apply_action(
         &mut self,
-        fabric: &mut Fabric,
-        layout: &ClusterLayout,
+        fabric: &mut ClusterWithFaultNetwork,
+        layout: &LeaderAndReplicaLayout,
         action: FaultAction,
         ids: &[u32],
     ) -> Result<String> {
@@ -63,12 +63,12 @@ impl Nemesis {
             }
             FaultAction::SyncError => self.fail_syncs(fabric, id).await?,
             FaultAction::SlowSync(ms) => {
-                self.undo = UndoAction::DetachTracer(attach_tracer(fabric, id, SyncFault::Slow(ms)).await?);
+                self.undo = UndoAction::DetachTracer(attach_tracer(fabric, id, FsyncFault::Slow(ms)).await?);
                 return Ok(format!("{ms} ms per sync"));
             }
             FaultAction::DiskFull(free_bytes) => {
                 let ballast = storage::fill_disk(&fabric.data_dir(id)?, free_bytes)
-                    .map_err(|error| FaultSkipped(format!("{error:#}")))?;
+                    .map_err(|error| FaultSkippedError(format!("{error:#}")))?;
                 if free_bytes < MIN_FREE_BYTES {
                     self.allowed_to_exit.insert(id);
                 }
@@ -96,7 +96,11 @@ impl Nemesis {
     }
 
     /// Kills the brokers. They are restarted when the fault ends.
-    pub(super) async fn kill_brokers(&mut self, fabric: &mut Fabric, ids: &[u32]) -> Result<()> {
+    pub(super) async fn kill_brokers(
+        &mut self,
+        fabric: &mut ClusterWithFaultNetwork,
+        ids: &[u32],
+    ) -> Result<()> {
         self.down.extend(ids);
         self.undo = UndoAction::StartBrokers(ids.to_vec());
         for id in ids {
@@ -105,10 +109,10 @@ impl Nemesis {
         Ok(())
     }
 
-    async fn fail_syncs(&mut self, fabric: &mut Fabric, id: u32) -> Result<()> {
+    async fn fail_syncs(&mut self, fabric: &mut ClusterWithFaultNetwork, id: u32) -> Result<()> {
         self.allowed_to_exit.insert(id);
         self.undo = UndoAction::StartBrokers(vec![id]);
-        let tracer = attach_tracer(fabric, id, SyncFault::Fail).await?;
+        let tracer = attach_tracer(fabric, id, FsyncFault::Fail).await?;
         let deadline = Instant::now() + EXIT_TIMEOUT;
         let exit = loop {
             match fabric.cluster.state(id)? {
@@ -137,22 +141,22 @@ impl Nemesis {
     /// keeps running.
     async fn corrupt_files(
         &mut self,
-        fabric: &mut Fabric,
-        layout: &ClusterLayout,
+        fabric: &mut ClusterWithFaultNetwork,
+        layout: &LeaderAndReplicaLayout,
         id: u32,
         stopped: bool,
     ) -> Result<String> {
         if let Some(reason) = layout.instability_reason() {
-            bail!(FaultSkipped(format!(
+            bail!(FaultSkippedError(format!(
                 "the other replicas may not have all of the broker's data: {reason}"
             )));
         }
         let id = *self.corrupted_broker.get_or_insert(id);
         let files = if stopped {
             self.kill_brokers(fabric, &[id]).await?;
-            FileSelection::All
+            BitFlipFileScope::All
         } else {
-            FileSelection::Cached
+            BitFlipFileScope::Cached
         };
         let count = self.random.range(1..4);
         let flips = storage::flip_bits(&fabric.data_dir(id)?, files, count, &self.random)?;
@@ -161,7 +165,11 @@ impl Nemesis {
     }
 
     /// Reverts a fault and returns details for the report.
-    pub(super) async fn revert(&mut self, fabric: &mut Fabric, undo: UndoAction) -> Result<String> {
+    pub(super) async fn revert(
+        &mut self,
+        fabric: &mut ClusterWithFaultNetwork,
+        undo: UndoAction,
+    ) -> Result<String> {
         match undo {
             UndoAction::Nothing => {}
             UndoAction::StartBrokers(ids) => return self.start_brokers(fabric, &ids).await,
@@ -183,12 +191,17 @@ impl Nemesis {
     }
 }
 
-async fn attach_tracer(fabric: &Fabric, id: u32, sync_fault: SyncFault) -> Result<Tracer> {
-    Tracer::attach(fabric.pid(id)?.with_context(|| format!("broker {id} is not running"))?, sync_fault).await
+async fn attach_tracer(
+    fabric: &ClusterWithFaultNetwork,
+    id: u32,
+    sync_fault: FsyncFault,
+) -> Result<StraceProcess> {
+    StraceProcess::attach(fabric.pid(id)?.with_context(|| format!("broker {id} is not running"))?, sync_fault)
+        .await
 }
 
 /// Waits until the wall clock time that a broker reports is offset by about `seconds`.
-async fn wait_for_clock_jump(fabric: &Fabric, id: u32, seconds: i64) -> Result<()> {
+async fn wait_for_clock_jump(fabric: &ClusterWithFaultNetwork, id: u32, seconds: i64) -> Result<()> {
     let deadline = Instant::now() + CLOCK_JUMP_TIMEOUT;
     loop {
         let offset_ms = clock_offset_ms(fabric, id).await.unwrap_or_default();
@@ -206,7 +219,7 @@ async fn wait_for_clock_jump(fabric: &Fabric, id: u32, seconds: i64) -> Result<(
 }
 
 /// Returns the offset of a broker's wall clock from the real time, in milliseconds.
-async fn clock_offset_ms(fabric: &Fabric, id: u32) -> Option<i64> {
+async fn clock_offset_ms(fabric: &ClusterWithFaultNetwork, id: u32) -> Option<i64> {
     let response =
         http_get(fabric.cluster.addresses(id).ok()?.http, "/health", CLOCK_JUMP_TIMEOUT).await.ok()?;
     let document: serde_json::Value = serde_json::from_str(&response.body).ok()?;

@@ -5,13 +5,13 @@ use anyhow::Result;
 
 use super::disk_snapshot::{DiskSnapshot, copy_dir};
 use super::{Nemesis, storage};
-use crate::chaos::fabric::Fabric;
+use crate::chaos::fabric::ClusterWithFaultNetwork;
 
 impl Nemesis {
     /// Kills all brokers, replaces their data with the snapshot, and restarts them.
     pub(super) async fn roll_back_disks(
         &mut self,
-        fabric: &mut Fabric,
+        fabric: &mut ClusterWithFaultNetwork,
         snapshot: &DiskSnapshot,
     ) -> Result<String> {
         let ids: Vec<u32> = (1..=self.brokers).collect();

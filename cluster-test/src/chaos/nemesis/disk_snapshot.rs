@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result};
 use tempfile::TempDir;
 
-use crate::chaos::fabric::Fabric;
+use crate::chaos::fabric::ClusterWithFaultNetwork;
 use crate::chaos::system_command;
 
 /// A point-in-time copy of every broker's data directory.
@@ -14,7 +14,7 @@ pub(super) struct DiskSnapshot(TempDir);
 
 impl DiskSnapshot {
     /// Copies the data directories of the given brokers, which must be stopped.
-    pub(super) fn capture(fabric: &Fabric, ids: &[u32]) -> Result<Self> {
+    pub(super) fn capture(fabric: &ClusterWithFaultNetwork, ids: &[u32]) -> Result<Self> {
         let snapshot =
             Self(tempfile::tempdir().context("failed to create a directory for the disk snapshot")?);
         for id in ids {

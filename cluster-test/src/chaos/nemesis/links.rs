@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 
 use crate::chaos::fabric::LinkEndpoint;
-use crate::chaos::fault::NetworkPartition;
+use crate::chaos::fault::NetworkPartitionShape;
 
 /// Returns the links that a network partition around the `target` broker breaks.
 pub(super) fn broken_links(
-    kind: NetworkPartition,
+    kind: NetworkPartitionShape,
     target: u32,
     brokers: u32,
 ) -> Vec<(LinkEndpoint, LinkEndpoint)> {
@@ -16,17 +16,17 @@ pub(super) fn broken_links(
     let outbound = inbound.clone().map(|(peer, target)| (target, peer));
     let clients = std::iter::once((LinkEndpoint::Clients, LinkEndpoint::Broker(target)));
     match kind {
-        NetworkPartition::Isolate => inbound.chain(outbound).chain(clients).collect(),
-        NetworkPartition::IsolateFromBrokers => inbound.chain(outbound).collect(),
-        NetworkPartition::Inbound => inbound.collect(),
-        NetworkPartition::Outbound => outbound.collect(),
-        NetworkPartition::Clients => clients.collect(),
-        NetworkPartition::Minority => {
+        NetworkPartitionShape::Isolate => inbound.chain(outbound).chain(clients).collect(),
+        NetworkPartitionShape::IsolateFromBrokers => inbound.chain(outbound).collect(),
+        NetworkPartitionShape::Inbound => inbound.collect(),
+        NetworkPartitionShape::Outbound => outbound.collect(),
+        NetworkPartitionShape::Clients => clients.collect(),
+        NetworkPartitionShape::Minority => {
             let side = largest_minority(target, brokers);
             let (left, right): (Vec<u32>, _) = (1..=brokers).partition(|id| side.contains(id));
             links_between(&left, &right)
         }
-        NetworkPartition::Bridge => {
+        NetworkPartitionShape::Bridge => {
             let (left, right) = others.split_at(others.len() / 2);
             links_between(left, right)
         }
@@ -35,10 +35,10 @@ pub(super) fn broken_links(
 
 /// Returns the brokers that a network partition separates from the majority while clients can still reach
 /// them. May be empty.
-pub(super) fn reachable_minority(kind: NetworkPartition, target: u32, brokers: u32) -> BTreeSet<u32> {
+pub(super) fn reachable_minority(kind: NetworkPartitionShape, target: u32, brokers: u32) -> BTreeSet<u32> {
     match kind {
-        NetworkPartition::IsolateFromBrokers | NetworkPartition::Outbound => [target].into(),
-        NetworkPartition::Minority => largest_minority(target, brokers),
+        NetworkPartitionShape::IsolateFromBrokers | NetworkPartitionShape::Outbound => [target].into(),
+        NetworkPartitionShape::Minority => largest_minority(target, brokers),
         _ => BTreeSet::new(),
     }
 }
@@ -62,7 +62,7 @@ fn links_between(left: &[u32], right: &[u32]) -> Vec<(LinkEndpoint, LinkEndpoint
 mod tests {
     use super::*;
 
-    fn broken_pairs(kind: NetworkPartition, target: u32, brokers: u32) -> Vec<(u32, u32)> {
+    fn broken_pairs(kind: NetworkPartitionShape, target: u32, brokers: u32) -> Vec<(u32, u32)> {
         let id = |end| if let LinkEndpoint::Broker(id) = end { id } else { 0 };
         let mut pairs: Vec<_> =
             broken_links(kind, target, brokers).into_iter().map(|(from, to)| (id(from), id(to))).collect();
@@ -73,34 +73,37 @@ mod tests {
     #[test]
     fn isolation_cuts_peer_links_and_optionally_client_links() {
         assert_eq!(
-            broken_pairs(NetworkPartition::IsolateFromBrokers, 2, 3),
+            broken_pairs(NetworkPartitionShape::IsolateFromBrokers, 2, 3),
             [(1, 2), (2, 1), (2, 3), (3, 2)]
         );
-        assert_eq!(broken_pairs(NetworkPartition::Isolate, 2, 3), [(0, 2), (1, 2), (2, 1), (2, 3), (3, 2)]);
-        assert_eq!(reachable_minority(NetworkPartition::IsolateFromBrokers, 2, 3), [2].into());
-        assert!(reachable_minority(NetworkPartition::Isolate, 2, 3).is_empty());
+        assert_eq!(
+            broken_pairs(NetworkPartitionShape::Isolate, 2, 3),
+            [(0, 2), (1, 2), (2, 1), (2, 3), (3, 2)]
+        );
+        assert_eq!(reachable_minority(NetworkPartitionShape::IsolateFromBrokers, 2, 3), [2].into());
+        assert!(reachable_minority(NetworkPartitionShape::Isolate, 2, 3).is_empty());
     }
 
     #[test]
     fn minority_partition_separates_the_largest_minority() {
-        assert_eq!(reachable_minority(NetworkPartition::Minority, 5, 5), [1, 5].into());
-        let links = broken_pairs(NetworkPartition::Minority, 5, 5);
+        assert_eq!(reachable_minority(NetworkPartitionShape::Minority, 5, 5), [1, 5].into());
+        let links = broken_pairs(NetworkPartitionShape::Minority, 5, 5);
         assert_eq!(links.len(), 12);
         assert!(links.contains(&(1, 2)) && links.contains(&(4, 5)) && !links.contains(&(1, 5)));
-        assert_eq!(reachable_minority(NetworkPartition::Minority, 3, 3), [3].into());
+        assert_eq!(reachable_minority(NetworkPartitionShape::Minority, 3, 3), [3].into());
     }
 
     #[test]
     fn one_way_partition_breaks_one_direction() {
-        assert_eq!(broken_pairs(NetworkPartition::Inbound, 1, 3), [(2, 1), (3, 1)]);
-        assert_eq!(broken_pairs(NetworkPartition::Outbound, 1, 3), [(1, 2), (1, 3)]);
+        assert_eq!(broken_pairs(NetworkPartitionShape::Inbound, 1, 3), [(2, 1), (3, 1)]);
+        assert_eq!(broken_pairs(NetworkPartitionShape::Outbound, 1, 3), [(1, 2), (1, 3)]);
     }
 
     #[test]
     fn bridge_broker_stays_connected_to_both_halves() {
-        let links = broken_pairs(NetworkPartition::Bridge, 3, 5);
+        let links = broken_pairs(NetworkPartitionShape::Bridge, 3, 5);
         assert_eq!(links.len(), 8);
         assert!(links.iter().all(|(from, to)| *from != 3 && *to != 3), "{links:?}");
-        assert_eq!(broken_pairs(NetworkPartition::Bridge, 3, 3), [(1, 2), (2, 1)]);
+        assert_eq!(broken_pairs(NetworkPartitionShape::Bridge, 3, 3), [(1, 2), (2, 1)]);
     }
 }

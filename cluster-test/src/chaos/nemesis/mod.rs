@@ -17,14 +17,14 @@ use std::path::PathBuf;
 
 use anyhow::Result;
 use engine::runtime::Random;
-use verify::history::{FaultOutcome, Recorder};
+use verify::history::{FaultOutcome, HistoryRecorder};
 
 use self::disk_snapshot::DiskSnapshot;
-use self::tracer::Tracer;
-use super::fabric::{Fabric, LinkEndpoint};
+use self::tracer::StraceProcess;
+use super::fabric::{ClusterWithFaultNetwork, LinkEndpoint};
 use super::fault::{Fault, FaultAction};
 use super::report::FaultReport;
-use super::topic_probe::ClusterLayout;
+use super::topic_probe::LeaderAndReplicaLayout;
 
 /// The action that reverts a fault.
 #[derive(Debug, Default)]
@@ -36,7 +36,7 @@ enum UndoAction {
     Resume(u32),
     RestoreLinks(Vec<(LinkEndpoint, LinkEndpoint)>),
     BringInterfaceUp(u32),
-    DetachTracer(Tracer),
+    DetachTracer(StraceProcess),
     RemoveBallast(u32, PathBuf),
     ResetClock(u32),
     RollBackDisks(DiskSnapshot),
@@ -45,14 +45,14 @@ enum UndoAction {
 /// Error for a fault that was not injected, with the reason.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
-struct FaultSkipped(String);
+struct FaultSkippedError(String);
 
 /// Injects and reverts the faults of one round.
 #[derive(Debug)]
 pub(super) struct Nemesis {
     brokers: u32,
     random: Random,
-    recorder: Recorder,
+    recorder: HistoryRecorder,
     /// Brokers that are down because of a fault.
     down: BTreeSet<u32>,
     /// Brokers whose disk is failing or full, and which are therefore allowed to exit.
@@ -68,7 +68,7 @@ pub(super) struct Nemesis {
 
 impl Nemesis {
     /// Creates a nemesis for a cluster of `brokers` running brokers. It records every fault in the history.
-    pub(super) fn new(brokers: u32, seed: u64, recorder: Recorder) -> Self {
+    pub(super) fn new(brokers: u32, seed: u64, recorder: HistoryRecorder) -> Self {
         Self {
             brokers,
             random: Random::from_seed(seed),
@@ -85,8 +85,8 @@ impl Nemesis {
     /// start time and duration of the returned report.
     pub(super) async fn inject(
         &mut self,
-        fabric: &mut Fabric,
-        layout: &ClusterLayout,
+        fabric: &mut ClusterWithFaultNetwork,
+        layout: &LeaderAndReplicaLayout,
         fault: &Fault,
     ) -> FaultReport {
         self.undo = UndoAction::Nothing;
@@ -96,7 +96,7 @@ impl Nemesis {
             fault.target.as_ref().map(|target_id| layout.resolve_target(target_id)).transpose()
         });
         let (target, result) = match &target_id {
-            Err(reason) => (String::new(), Err(FaultSkipped(reason.clone()).into())),
+            Err(reason) => (String::new(), Err(FaultSkippedError(reason.clone()).into())),
             Ok(Some(id)) => {
                 (format!("broker {id}"), self.apply_action(fabric, layout, fault.action, &[*id]).await)
             }
@@ -107,7 +107,7 @@ impl Nemesis {
         };
         let (outcome, detail) = match result {
             Ok(detail) => (FaultOutcome::Installed, detail),
-            Err(error) if error.is::<FaultSkipped>() => (FaultOutcome::Skipped, error.to_string()),
+            Err(error) if error.is::<FaultSkippedError>() => (FaultOutcome::Skipped, error.to_string()),
             Err(error) => (FaultOutcome::Indeterminate, format!("{error:#}")),
         };
         let minority = match (outcome, fault.action, target_id) {
@@ -122,7 +122,11 @@ impl Nemesis {
     }
 
     /// Reverts the current fault and appends any details to its report.
-    pub(super) async fn end_fault(&mut self, fabric: &mut Fabric, report: &mut FaultReport) -> Result<()> {
+    pub(super) async fn end_fault(
+        &mut self,
+        fabric: &mut ClusterWithFaultNetwork,
+        report: &mut FaultReport,
+    ) -> Result<()> {
         let undo = std::mem::take(&mut self.undo);
         if matches!(undo, UndoAction::Nothing) {
             return Ok(());
@@ -134,7 +138,7 @@ impl Nemesis {
     }
 
     /// Reverts all remaining faults, so that every broker is running and every link is healthy.
-    pub(super) async fn heal(&mut self, fabric: &mut Fabric) -> Result<()> {
+    pub(super) async fn heal(&mut self, fabric: &mut ClusterWithFaultNetwork) -> Result<()> {
         fabric.heal()?;
         self.detect_unexpected_exits(fabric)?;
         let down: Vec<u32> = self.down.iter().copied().collect();

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use local_cluster::supervise::SuperviseError;
+use local_cluster::supervise::LocalClusterError;
 
 use super::{Nemesis, storage};
-use crate::chaos::fabric::Fabric;
+use crate::chaos::fabric::ClusterWithFaultNetwork;
 
 /// Maximum time for a restarted broker to become ready. After a power cut, a whole cluster should need at
 /// most half of this.
@@ -16,7 +16,10 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl Nemesis {
     /// Records a finding for every broker that has exited without a fault that explains it.
-    pub(in crate::chaos) fn detect_unexpected_exits(&mut self, fabric: &Fabric) -> Result<()> {
+    pub(in crate::chaos) fn detect_unexpected_exits(
+        &mut self,
+        fabric: &ClusterWithFaultNetwork,
+    ) -> Result<()> {
         for id in 1..=self.brokers {
             if fabric.pid(id)?.is_none() && self.down.insert(id) && !self.allowed_to_exit.contains(&id) {
                 self.findings.push(format!("broker {id} exited unexpectedly: {}", fabric.cluster.state(id)?));
@@ -28,7 +31,11 @@ impl Nemesis {
     /// Starts those of the given brokers that are not running, waits until each is ready, and returns details
     /// for the report. A broker that fails to restart is a finding, unless its files were corrupted: in that
     /// case it may refuse to start, and is given an empty disk.
-    pub(super) async fn start_brokers(&mut self, fabric: &mut Fabric, ids: &[u32]) -> Result<String> {
+    pub(super) async fn start_brokers(
+        &mut self,
+        fabric: &mut ClusterWithFaultNetwork,
+        ids: &[u32],
+    ) -> Result<String> {
         for id in ids {
             fabric.start(*id)?;
         }
@@ -53,9 +60,9 @@ impl Nemesis {
     /// would.
     async fn replace_disk(
         &mut self,
-        fabric: &mut Fabric,
+        fabric: &mut ClusterWithFaultNetwork,
         id: u32,
-        start_error: &SuperviseError,
+        start_error: &LocalClusterError,
     ) -> Result<String> {
         let message = format!("{start_error:#}");
         let reason = message.lines().last().unwrap_or_default().trim().to_owned();
@@ -73,7 +80,11 @@ impl Nemesis {
     }
 
     /// Restarts a broker if it has exited, and records a finding unless it was allowed to exit.
-    pub(super) async fn restart_if_exited(&mut self, fabric: &mut Fabric, id: u32) -> Result<String> {
+    pub(super) async fn restart_if_exited(
+        &mut self,
+        fabric: &mut ClusterWithFaultNetwork,
+        id: u32,
+    ) -> Result<String> {
         let was_allowed_to_exit = self.allowed_to_exit.remove(&id);
         if fabric.pid(id)?.is_some() {
             return Ok(String::new());
@@ -87,7 +98,11 @@ impl Nemesis {
     }
 
     /// Restarts the brokers one at a time, waiting for each to become ready.
-    pub(super) async fn rolling_restart(&mut self, fabric: &mut Fabric, ids: &[u32]) -> Result<()> {
+    pub(super) async fn rolling_restart(
+        &mut self,
+        fabric: &mut ClusterWithFaultNetwork,
+        ids: &[u32],
+    ) -> Result<()> {
         for id in ids {
             self.down.insert(*id);
             // A suspended process cannot handle SIGTERM, so resume it first.

@@ -50,7 +50,7 @@ fn grow_ballast(ballast: &Path, data_dir: &Path, left_free: u64) -> Result<()> {
 
 /// Selects the files in which bits may be flipped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum FileSelection {
+pub(super) enum BitFlipFileScope {
     /// Any file.
     All,
     /// Only files that a running broker accesses through the page cache, where flipping a bit has no side
@@ -80,13 +80,13 @@ impl std::fmt::Display for FlippedBit {
 /// Flips `count` random bits in a broker's files. Each kind of file is equally likely to be chosen.
 pub(super) fn flip_bits(
     data_dir: &Path,
-    selection: FileSelection,
+    selection: BitFlipFileScope,
     count: u64,
     random: &Random,
 ) -> Result<Vec<FlippedBit>> {
     let mut kinds: BTreeMap<String, Vec<(PathBuf, u64)>> = BTreeMap::new();
     for (path, len) in list_files(data_dir)? {
-        if selection == FileSelection::Cached && path.starts_with(data_dir.join(WAL_DIR)) {
+        if selection == BitFlipFileScope::Cached && path.starts_with(data_dir.join(WAL_DIR)) {
             continue;
         }
         kinds.entry(file_kind(data_dir, &path)).or_default().push((path, len));
@@ -194,7 +194,7 @@ mod tests {
         let before = vec![0x55_u8; 4_096];
         std::fs::write(data_dir.path().join("wal/1.wal"), &before).unwrap();
         std::fs::write(data_dir.path().join("empty"), "").unwrap();
-        let flips = flip_bits(data_dir.path(), FileSelection::All, 1, &Random::from_seed(3)).unwrap();
+        let flips = flip_bits(data_dir.path(), BitFlipFileScope::All, 1, &Random::from_seed(3)).unwrap();
         let after = std::fs::read(data_dir.path().join("wal/1.wal")).unwrap();
         let changed: Vec<usize> =
             (0..before.len()).filter(|offset| before[*offset] != after[*offset]).collect();
@@ -210,7 +210,7 @@ mod tests {
             std::fs::create_dir(data_dir.path().join(dir)).unwrap();
             std::fs::write(data_dir.path().join(dir).join("1"), "bytes").unwrap();
         }
-        let flips = flip_bits(data_dir.path(), FileSelection::Cached, 20, &Random::from_seed(5)).unwrap();
+        let flips = flip_bits(data_dir.path(), BitFlipFileScope::Cached, 20, &Random::from_seed(5)).unwrap();
         assert!(flips.iter().all(|flip| flip.file.starts_with("groups")), "{flips:?}");
     }
 
@@ -220,7 +220,7 @@ mod tests {
         let mut bytes = vec![0_u8; 64];
         bytes[..32].fill(0xff);
         std::fs::write(data_dir.path().join("log"), &bytes).unwrap();
-        let flips = flip_bits(data_dir.path(), FileSelection::All, 20, &Random::from_seed(5)).unwrap();
+        let flips = flip_bits(data_dir.path(), BitFlipFileScope::All, 20, &Random::from_seed(5)).unwrap();
         assert!(flips.iter().all(|flip| flip.offset < 32), "{flips:?}");
     }
 

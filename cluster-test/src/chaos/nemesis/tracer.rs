@@ -18,7 +18,7 @@ const SYNC_SYSCALLS: &str = "fdatasync,fsync,sync_file_range";
 
 /// The fault that is injected into sync calls while a broker is traced.
 #[derive(Debug, Clone, Copy)]
-pub(super) enum SyncFault {
+pub(super) enum FsyncFault {
     /// Syncs fail with EIO.
     Fail,
     /// Syncs are delayed by this many milliseconds.
@@ -27,18 +27,18 @@ pub(super) enum SyncFault {
 
 /// A running `strace` process. Dropping it kills the process.
 #[derive(Debug)]
-pub(super) struct Tracer {
+pub(super) struct StraceProcess {
     child: Child,
     /// The output of `strace`, with one line per system call.
     trace_file: tempfile::NamedTempFile,
 }
 
-impl Tracer {
+impl StraceProcess {
     /// Attaches to all threads of process `pid` and waits until each is traced.
-    pub(super) async fn attach(pid: u32, fault: SyncFault) -> Result<Self> {
+    pub(super) async fn attach(pid: u32, fault: FsyncFault) -> Result<Self> {
         let effect = match fault {
-            SyncFault::Fail => "error=EIO".to_owned(),
-            SyncFault::Slow(ms) => format!("delay_enter={}", u64::from(ms) * 1_000),
+            FsyncFault::Fail => "error=EIO".to_owned(),
+            FsyncFault::Slow(ms) => format!("delay_enter={}", u64::from(ms) * 1_000),
         };
         let trace_file =
             tempfile::NamedTempFile::new().context("failed to create the output file for strace")?;
@@ -91,7 +91,7 @@ impl Tracer {
     }
 }
 
-impl Drop for Tracer {
+impl Drop for StraceProcess {
     fn drop(&mut self) {
         let _ = self.child.kill();
         let _ = self.child.wait();

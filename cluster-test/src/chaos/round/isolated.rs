@@ -10,8 +10,8 @@ use anyhow::{Context, Result};
 use client::{ClientConfig, ProducerConfig};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
-use verify::history::{History, Op, Outcome, Recorder};
-use verify::workload::{Partitioning, TopicTarget, Workload, WorkloadSpec, WriterSpec};
+use verify::history::{CallOutcome, History, HistoryRecorder, Op};
+use verify::workload::{PartitioningStrategy, Workload, WorkloadSpec, WorkloadTopic, WriterSpec};
 
 /// Delivery timeout of these writes. It is short, so that several writes are attempted while the network is
 /// partitioned.
@@ -21,15 +21,15 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The running clients on the minority side of a network partition.
 #[derive(Debug)]
-pub(super) struct IsolatedClients {
-    writes: MinorityWrites,
+pub(super) struct MinoritySideClients {
+    writes: MinorityWriteSelector,
     stop: CancellationToken,
     task: JoinSet<()>,
 }
 
 /// Identifies the writes that were attempted on the minority side of a network partition.
 #[derive(Debug, Clone)]
-pub(super) struct MinorityWrites {
+pub(super) struct MinorityWriteSelector {
     brokers: BTreeSet<u32>,
     /// The topic partitions for which these brokers do not hold a majority of the replicas.
     partitions: BTreeSet<u32>,
@@ -39,15 +39,15 @@ pub(super) struct MinorityWrites {
     until_ns: u64,
 }
 
-impl IsolatedClients {
+impl MinoritySideClients {
     /// Starts one writer for each of `partitions`, with a client that can reach only the minority side. The
     /// producers are not idempotent, because allocating a producer ID requires a majority.
     pub(super) fn start(
         client: ClientConfig,
-        topic: TopicTarget,
+        topic: WorkloadTopic,
         (brokers, partitions): (BTreeSet<u32>, BTreeSet<u32>),
         first_worker: u32,
-        recorder: Recorder,
+        recorder: HistoryRecorder,
     ) -> Result<Self> {
         let writer = |partition: &u32| WriterSpec {
             producer: ProducerConfig {
@@ -56,7 +56,7 @@ impl IsolatedClients {
                 max_block_ms: DELIVERY_TIMEOUT_MS,
                 ..ProducerConfig::default()
             },
-            partitioning: Partitioning::Pinned(*partition),
+            partitioning: PartitioningStrategy::Pinned(*partition),
             interval: Duration::from_millis(50),
             ..WriterSpec::default()
         };
@@ -76,7 +76,7 @@ impl IsolatedClients {
         task.spawn(async move {
             workload.run(stopped).await;
         });
-        let writes = MinorityWrites { brokers, partitions, workers, until_ns: u64::MAX };
+        let writes = MinorityWriteSelector { brokers, partitions, workers, until_ns: u64::MAX };
         Ok(Self { writes, stop, task })
     }
 
@@ -86,14 +86,14 @@ impl IsolatedClients {
     }
 
     /// Stops the clients and returns their writes.
-    pub(super) async fn finish(self) -> MinorityWrites {
+    pub(super) async fn finish(self) -> MinorityWriteSelector {
         self.stop.cancel();
         self.task.join_all().await;
         self.writes
     }
 }
 
-impl MinorityWrites {
+impl MinorityWriteSelector {
     /// Returns the first worker ID that these clients did not use.
     pub(super) fn next_worker(&self) -> u32 {
         self.workers.end
@@ -110,7 +110,7 @@ impl MinorityWrites {
                 continue;
             }
             attempted += 1;
-            let acked = matches!(call.outcome, Outcome::Ok(_))
+            let acked = matches!(call.outcome, CallOutcome::Ok(_))
                 && call.completed.is_some_and(|at| at.t < self.until_ns);
             if acked {
                 findings.push(format!(
@@ -136,7 +136,8 @@ mod tests {
     fn history_with_ack(worker: u32, partition: u32, acked_at: u64) -> History {
         let now = Arc::new(std::sync::atomic::AtomicU64::new(10));
         let clock = Arc::clone(&now);
-        let recorder = Recorder::memory(Arc::new(move || clock.load(std::sync::atomic::Ordering::Relaxed)));
+        let recorder =
+            HistoryRecorder::memory(Arc::new(move || clock.load(std::sync::atomic::Ordering::Relaxed)));
         let (producer, vals) = (u64::from(worker), vec![value(worker, 0)]);
         let send = Send {
             topic: "t".into(),
@@ -155,8 +156,12 @@ mod tests {
 
     #[test]
     fn ack_from_the_minority_side_is_a_finding() {
-        let writes =
-            MinorityWrites { brokers: [2].into(), partitions: [1].into(), workers: 100..103, until_ns: 500 };
+        let writes = MinorityWriteSelector {
+            brokers: [2].into(),
+            partitions: [1].into(),
+            workers: 100..103,
+            until_ns: 500,
+        };
         let (attempted, findings) = writes.check(&history_with_ack(101, 1, 400));
         assert_eq!((attempted, findings.len()), (1, 1));
         assert!(findings[0].contains("partition 1") && findings[0].contains("{2}"), "{findings:?}");
@@ -164,8 +169,12 @@ mod tests {
 
     #[test]
     fn acks_after_healing_or_for_other_clients_or_partitions_are_not_findings() {
-        let writes =
-            MinorityWrites { brokers: [2].into(), partitions: [1].into(), workers: 100..103, until_ns: 500 };
+        let writes = MinorityWriteSelector {
+            brokers: [2].into(),
+            partitions: [1].into(),
+            workers: 100..103,
+            until_ns: 500,
+        };
         for (worker, partition, acked_at) in [(101, 1, 600), (7, 1, 400), (101, 0, 400)] {
             assert!(
                 writes.check(&history_with_ack(worker, partition, acked_at)).1.is_empty(),

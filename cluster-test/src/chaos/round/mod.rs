@@ -13,19 +13,19 @@ use client::{ClientConfig, Login};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use verify::check::{Anomaly, check};
-use verify::history::{Expectations, FaultOutcome, History, Recorder};
+use verify::history::{FaultOutcome, History, HistoryRecorder, RunAssumptions};
 use verify::workload::{
     FinalReadSpec, ProgressHandle, Workload, create_queue, drain_group, drain_queue, final_read,
 };
 use wire::pb::CreateTopicRequest;
 
-use self::isolated::{IsolatedClients, MinorityWrites};
+use self::isolated::{MinoritySideClients, MinorityWriteSelector};
 use self::workload_spec::TOPIC;
-use super::fabric::{Fabric, FabricKind, FabricSpec};
+use super::fabric::{ChaosClusterSpec, ClusterWithFaultNetwork, NetworkBackendKind};
 use super::nemesis::Nemesis;
 use super::plan::{ADMIN_PASSWORD, FaultStep, RoundPlan};
 use super::report::{FaultReport, RoundReport, unavailability_windows};
-use super::topic_probe::TopicProbe;
+use super::topic_probe::TopicLayoutFetcher;
 use crate::exactly_once::ExactlyOnceWorkload;
 
 const NS_PER_MS: u64 = 1_000_000;
@@ -48,7 +48,7 @@ const FIRST_MINORITY_WORKER: u32 = 10_000;
 #[derive(Debug, Clone)]
 pub struct RoundSpec {
     /// The kind of fabric.
-    pub fabric: FabricKind,
+    pub fabric: NetworkBackendKind,
     /// The planned faults and settings.
     pub plan: RoundPlan,
     /// Path of the `altair` binary.
@@ -88,11 +88,11 @@ pub async fn run(spec: &RoundSpec) -> RoundReport {
 async fn run_and_check(spec: &RoundSpec, report: &mut RoundReport) -> Result<()> {
     let started_at = Instant::now();
     let clock = Arc::new(move || u64::try_from(started_at.elapsed().as_nanos()).unwrap_or(u64::MAX));
-    let recorder = Recorder::file(clock, &spec.history_path())?;
-    recorder.expect(Expectations { replicas: spec.plan.replicas, ..Expectations::default() });
+    let recorder = HistoryRecorder::file(clock, &spec.history_path())?;
+    recorder.expect(RunAssumptions { replicas: spec.plan.replicas, ..RunAssumptions::default() });
     let dir = spec.dir.join("cluster");
     std::fs::create_dir_all(&dir).with_context(|| format!("failed to create {}", dir.display()))?;
-    let fabric_spec = FabricSpec {
+    let fabric_spec = ChaosClusterSpec {
         brokers: spec.plan.brokers,
         dir,
         binary: spec.binary.clone(),
@@ -100,9 +100,9 @@ async fn run_and_check(spec: &RoundSpec, report: &mut RoundReport) -> Result<()>
         adjustable_clocks: spec.plan.adjustable_clocks,
         disk_bytes: spec.plan.disk_bytes,
     };
-    let fabric = Fabric::prepare(spec.fabric, &fabric_spec, spec.plan.seed).await?;
+    let fabric = ClusterWithFaultNetwork::prepare(spec.fabric, &fabric_spec, spec.plan.seed).await?;
     report.disks = fabric.disk_kind();
-    let topic_probe = TopicProbe::new(admin_client_config(&fabric, |_| true), TOPIC)?;
+    let topic_probe = TopicLayoutFetcher::new(admin_client_config(&fabric, |_| true), TOPIC)?;
     let nemesis = Nemesis::new(spec.plan.brokers, spec.plan.seed, recorder.clone());
     let mut runner =
         RoundRunner { plan: &spec.plan, fabric, recorder, topic_probe, nemesis, minority_writes: Vec::new() };
@@ -120,16 +120,19 @@ async fn run_and_check(spec: &RoundSpec, report: &mut RoundReport) -> Result<()>
 /// The cluster and the other state of a round in progress.
 struct RoundRunner<'a> {
     plan: &'a RoundPlan,
-    fabric: Fabric,
-    recorder: Recorder,
-    topic_probe: TopicProbe,
+    fabric: ClusterWithFaultNetwork,
+    recorder: HistoryRecorder,
+    topic_probe: TopicLayoutFetcher,
     nemesis: Nemesis,
-    minority_writes: Vec<MinorityWrites>,
+    minority_writes: Vec<MinorityWriteSelector>,
 }
 
 /// Returns a client configuration with the admin credentials. Brokers that do not require authentication
 /// ignore them.
-fn admin_client_config(fabric: &Fabric, is_reachable: impl Fn(&u32) -> bool) -> ClientConfig {
+fn admin_client_config(
+    fabric: &ClusterWithFaultNetwork,
+    is_reachable: impl Fn(&u32) -> bool,
+) -> ClientConfig {
     fabric.client_config(is_reachable).login(Login::password("admin", ADMIN_PASSWORD))
 }
 
@@ -246,12 +249,12 @@ impl RoundRunner<'_> {
         &self,
         fault: &FaultReport,
         partitions: BTreeSet<u32>,
-    ) -> Result<IsolatedClients> {
+    ) -> Result<MinoritySideClients> {
         let client = admin_client_config(&self.fabric, |id| fault.minority.contains(id));
         let first_worker =
-            self.minority_writes.last().map_or(FIRST_MINORITY_WORKER, MinorityWrites::next_worker);
+            self.minority_writes.last().map_or(FIRST_MINORITY_WORKER, MinorityWriteSelector::next_worker);
         let sides = (fault.minority.clone(), partitions);
-        IsolatedClients::start(
+        MinoritySideClients::start(
             client,
             workload_spec::topic_target(self.plan),
             sides,
@@ -295,7 +298,7 @@ impl RoundRunner<'_> {
 /// partitions, and adds the findings to the report.
 fn check_history(
     spec: &RoundSpec,
-    minority_writes: &[MinorityWrites],
+    minority_writes: &[MinorityWriteSelector],
     report: &mut RoundReport,
 ) -> Result<()> {
     let history = History::read(&[spec.history_path()]).context("failed to read the history")?;

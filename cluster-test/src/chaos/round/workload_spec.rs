@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use client::{Acks, ClientConfig, ProducerConfig};
 use verify::workload::{
-    GroupDrainSpec, MemberSpec, Partitioning, QueueDrainSpec, QueueSpec, QueueWorkerSpec, TopicTarget,
-    WorkloadSpec, WriterSpec,
+    GroupDrainSpec, GroupMemberSpec, PartitioningStrategy, QueueDrainSpec, QueueSpec, QueueWorkerSpec,
+    WorkloadSpec, WorkloadTopic, WriterSpec,
 };
 
 use crate::chaos::plan::RoundPlan;
@@ -36,8 +36,8 @@ const QUEUE_DRAIN_TIMEOUT: Duration = Duration::from_secs(45);
 const MAX_RECORD_DELAY: Duration = Duration::from_secs(4);
 
 /// Returns the topic that the workload writes to.
-pub(super) fn topic_target(plan: &RoundPlan) -> TopicTarget {
-    TopicTarget::new(TOPIC, plan.partitions)
+pub(super) fn topic_target(plan: &RoundPlan) -> WorkloadTopic {
+    WorkloadTopic::new(TOPIC, plan.partitions)
 }
 
 /// Builds the workload of a round. It has one writer per partition, whose acks show when that partition
@@ -52,20 +52,20 @@ pub(super) fn main_workload(plan: &RoundPlan, client: ClientConfig) -> WorkloadS
     });
     let base_writer = WriterSpec { value_bytes: plan.value_bytes, ..WriterSpec::default() };
     let pinned = (0..plan.partitions).map(|partition| WriterSpec {
-        partitioning: Partitioning::Pinned(partition),
+        partitioning: PartitioningStrategy::Pinned(partition),
         interval: Duration::from_millis(25),
         ..base_writer.clone()
     });
     let writer_with_acks = |acks| WriterSpec {
         producer: ProducerConfig { acks, ..base_writer.producer.clone() },
-        partitioning: Partitioning::Random,
+        partitioning: PartitioningStrategy::Random,
         interval: Duration::from_millis(40),
         ..base_writer.clone()
     };
     let other_writers = [
         WriterSpec { restart_after: Some(RESTART_AFTER_RECORDS), ..base_writer.clone() },
         WriterSpec {
-            partitioning: Partitioning::Keyed(20),
+            partitioning: PartitioningStrategy::Keyed(20),
             interval: Duration::from_millis(20),
             ..base_writer.clone()
         },
@@ -75,8 +75,8 @@ pub(super) fn main_workload(plan: &RoundPlan, client: ClientConfig) -> WorkloadS
     ];
     let mut spec = WorkloadSpec::new(seed, clients, vec![topic_target(plan)]);
     spec.writers = pinned.chain(other_writers).collect();
-    let member = MemberSpec { group: GROUP.to_owned(), ..MemberSpec::default() };
-    let restarting_member = MemberSpec { restart_every: Duration::from_secs(8), ..member.clone() };
+    let member = GroupMemberSpec { group: GROUP.to_owned(), ..GroupMemberSpec::default() };
+    let restarting_member = GroupMemberSpec { restart_every: Duration::from_secs(8), ..member.clone() };
     spec.members = vec![member.clone(), member, restarting_member];
     spec.queue_workers = vec![QueueWorkerSpec::new(queue_spec(plan)); QUEUE_WORKERS];
     spec

@@ -3,15 +3,17 @@
 
 use std::time::Duration;
 
-use engine::runtime::ProbeEvent;
-use raft_store::{CheckpointedReplica, GroupReplica, LeaderId, LogPosition, RecoveredEntry, Vote, WalEvent};
+use engine::runtime::InternalBrokerEvent;
+use raft_store::{
+    CheckpointedReplica, GroupReplicaId, LeaderId, LogPosition, RecoveredEntry, Vote, WalEvent,
+};
 
-use super::log_model::ClusterLogs;
+use super::log_model::ClusterRaftLogModel;
 use super::{Invariant, ObservedEvent};
 
 /// A test fixture that holds one invariant and the log model that it checks against.
-pub(super) struct Scenario {
-    logs: ClusterLogs,
+pub(super) struct InvariantFixture {
+    logs: ClusterRaftLogModel,
     invariant: Box<dyn Invariant>,
     boot_number: u64,
     time: Duration,
@@ -20,7 +22,7 @@ pub(super) struct Scenario {
 
 /// One replica's entry in a checkpoint: its ID, applied position and purged position. Positions are
 /// `(term, index)`.
-type MarkSpec = (u64, (u64, u64), Option<(u64, u64)>);
+type CheckpointEntrySpec = (u64, (u64, u64), Option<(u64, u64)>);
 
 pub(super) fn log_position((term, index): (u64, u64)) -> LogPosition {
     LogPosition { term, index }
@@ -31,14 +33,18 @@ pub(super) fn vote(term: u64, voted_for: u64, committed: bool) -> Vote {
 }
 
 /// Builds the event for a recovery that finds these entries, each given as `(term, index, digest)`.
-pub(super) fn recovered(replica: u64, vote: Option<Vote>, entries: &[(u64, u64, u32)]) -> ProbeEvent {
+pub(super) fn recovered(
+    replica: u64,
+    vote: Option<Vote>,
+    entries: &[(u64, u64, u32)],
+) -> InternalBrokerEvent {
     let to_entry = |(term, index, digest): &(u64, u64, u32)| RecoveredEntry {
         position: log_position((*term, *index)),
         digest: *digest,
-        file: Scenario::WAL_FILE,
+        file: InvariantFixture::WAL_FILE,
     };
-    ProbeEvent::Wal(WalEvent::Recovered {
-        owner: Scenario::replica(replica),
+    InternalBrokerEvent::Wal(WalEvent::Recovered {
+        owner: InvariantFixture::replica(replica),
         vote,
         purged: None,
         committed: None,
@@ -48,14 +54,14 @@ pub(super) fn recovered(replica: u64, vote: Option<Vote>, entries: &[(u64, u64, 
     })
 }
 
-impl Scenario {
+impl InvariantFixture {
     /// The WAL file that contains every entry.
     pub(super) const WAL_FILE: u64 = 4;
 
     pub(super) fn new(invariant: impl Invariant + 'static) -> Self {
         let invariant = Box::new(invariant);
         Self {
-            logs: ClusterLogs::default(),
+            logs: ClusterRaftLogModel::default(),
             invariant,
             boot_number: 1,
             time: Duration::ZERO,
@@ -63,24 +69,28 @@ impl Scenario {
         }
     }
 
-    pub(super) fn replica(replica: u64) -> GroupReplica {
-        GroupReplica { group: 1, replica }
+    pub(super) fn replica(replica: u64) -> GroupReplicaId {
+        GroupReplicaId { group: 1, replica }
     }
 
-    pub(super) fn appended(replica: u64, position: (u64, u64), digest: u32) -> ProbeEvent {
+    pub(super) fn appended(replica: u64, position: (u64, u64), digest: u32) -> InternalBrokerEvent {
         let (group_replica, position) = (Self::replica(replica), log_position(position));
-        ProbeEvent::Wal(WalEvent::Appended { owner: group_replica, position, digest, voters: None })
+        InternalBrokerEvent::Wal(WalEvent::Appended { owner: group_replica, position, digest, voters: None })
     }
 
-    pub(super) fn membership_appended(replica: u64, position: (u64, u64), voters: &[u64]) -> ProbeEvent {
+    pub(super) fn membership_appended(
+        replica: u64,
+        position: (u64, u64),
+        voters: &[u64],
+    ) -> InternalBrokerEvent {
         let (group_replica, position) = (Self::replica(replica), log_position(position));
         let voters = Some(vec![voters.iter().copied().collect()]);
-        ProbeEvent::Wal(WalEvent::Appended { owner: group_replica, position, digest: 1, voters })
+        InternalBrokerEvent::Wal(WalEvent::Appended { owner: group_replica, position, digest: 1, voters })
     }
 
-    pub(super) fn durable(replica: u64, position: (u64, u64), digest: u32) -> ProbeEvent {
+    pub(super) fn durable(replica: u64, position: (u64, u64), digest: u32) -> InternalBrokerEvent {
         let (group_replica, position) = (Self::replica(replica), log_position(position));
-        ProbeEvent::Wal(WalEvent::EntryDurable {
+        InternalBrokerEvent::Wal(WalEvent::EntryDurable {
             owner: group_replica,
             position,
             digest,
@@ -89,23 +99,30 @@ impl Scenario {
         })
     }
 
-    pub(super) fn committed(replica: u64, up_to: (u64, u64)) -> ProbeEvent {
-        ProbeEvent::Wal(WalEvent::Committed { owner: Self::replica(replica), upto: log_position(up_to) })
+    pub(super) fn committed(replica: u64, up_to: (u64, u64)) -> InternalBrokerEvent {
+        InternalBrokerEvent::Wal(WalEvent::Committed {
+            owner: Self::replica(replica),
+            upto: log_position(up_to),
+        })
     }
 
-    pub(super) fn applied(replica: u64, position: (u64, u64), end: u64) -> ProbeEvent {
-        ProbeEvent::Applied { replica: Self::replica(replica), position: log_position(position), end }
+    pub(super) fn applied(replica: u64, position: (u64, u64), end: u64) -> InternalBrokerEvent {
+        InternalBrokerEvent::Applied {
+            replica: Self::replica(replica),
+            position: log_position(position),
+            end,
+        }
     }
 
     /// Builds the event for a checkpoint with these per-replica positions.
-    pub(super) fn checkpoint(marks: &[MarkSpec]) -> ProbeEvent {
-        let mark = |(replica, applied, purged): &MarkSpec| CheckpointedReplica {
+    pub(super) fn checkpoint(marks: &[CheckpointEntrySpec]) -> InternalBrokerEvent {
+        let mark = |(replica, applied, purged): &CheckpointEntrySpec| CheckpointedReplica {
             owner: Self::replica(*replica),
             vote: None,
             purged: purged.map(log_position),
             applied: Some(log_position(*applied)),
         };
-        ProbeEvent::Wal(WalEvent::Checkpoint { id: 1, replicas: marks.iter().map(mark).collect() })
+        InternalBrokerEvent::Wal(WalEvent::Checkpoint { id: 1, replicas: marks.iter().map(mark).collect() })
     }
 
     pub(super) fn restart(&mut self) {
@@ -124,7 +141,7 @@ impl Scenario {
         self.logs.on_disk_wiped(broker);
     }
 
-    fn observe(&mut self, broker: u32, event: &ProbeEvent) -> Result<(), String> {
+    fn observe(&mut self, broker: u32, event: &InternalBrokerEvent) -> Result<(), String> {
         self.time += Duration::from_micros(1);
         let observed = ObservedEvent {
             broker,
@@ -138,11 +155,11 @@ impl Scenario {
         result
     }
 
-    pub(super) fn assert_ok(&mut self, broker: u32, event: ProbeEvent) {
+    pub(super) fn assert_ok(&mut self, broker: u32, event: InternalBrokerEvent) {
         assert_eq!(self.observe(broker, &event), Ok(()), "{event:?}");
     }
 
-    pub(super) fn assert_violation(&mut self, broker: u32, event: ProbeEvent, reason: &str) {
+    pub(super) fn assert_violation(&mut self, broker: u32, event: InternalBrokerEvent, reason: &str) {
         let message = self.observe(broker, &event).expect_err("the event should violate the invariant");
         assert!(message.contains(reason), "{message}");
     }

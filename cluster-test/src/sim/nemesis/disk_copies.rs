@@ -10,32 +10,35 @@
 
 use std::time::Duration;
 
-use super::super::machine::{BrokerPhase, ExitReason, Machine};
+use super::super::machine::{BrokerPhase, ExitReason, SimBrokerMachine};
 use super::super::world::{CrashKind, World};
 use super::disks::{DiskCopyState, DiskImage, wipe_disk};
-use super::{FaultReport, Nemesis, UndoAction};
+use super::{FaultFollowUpAction, FaultInjectionOutcome, Nemesis};
 
 /// Time within which a broker's new incarnation is registered once all brokers can reach each other.
 const REGISTRATION_DELAY: Duration = Duration::from_secs(3);
 
 impl Nemesis {
     /// Stops the victim, copies its disk, and schedules a later rollback to that copy.
-    pub(super) fn save_disk_for_rollback(&mut self, world: &mut World) -> Result<FaultReport, String> {
+    pub(super) fn save_disk_for_rollback(
+        &mut self,
+        world: &mut World,
+    ) -> Result<FaultInjectionOutcome, String> {
         if self.victim_corrupted || !matches!(self.victim_copy, DiskCopyState::Absent) {
             return Err("the victim's disk is corrupted or already copied".to_owned());
         }
         let machine = world.machine(self.plan.victim);
         self.stop_victim(world, &machine)?;
         self.victim_copy = DiskCopyState::Saved(DiskImage::from_machine(&machine)?);
-        self.schedule_undo(world, 50..1_000, UndoAction::StartBroker(machine.id));
-        let detail = self.schedule_undo(world, 2_000..8_000, UndoAction::RollBackDisk(machine.id));
-        Ok(FaultReport::injected(&machine.name, format!("disk copied, copy held {detail}")))
+        self.schedule_undo(world, 50..1_000, FaultFollowUpAction::StartBroker(machine.id));
+        let detail = self.schedule_undo(world, 2_000..8_000, FaultFollowUpAction::RollBackDisk(machine.id));
+        Ok(FaultInjectionOutcome::injected(&machine.name, format!("disk copied, copy held {detail}")))
     }
 
     /// Replaces the disk's contents with the saved copy, provided that all brokers are running and connected.
     /// A rollback is only detectable if a later incarnation has been registered, which requires a majority of
     /// the metadata group.
-    pub(super) fn roll_back_disk(&mut self, world: &mut World, machine: &Machine) {
+    pub(super) fn roll_back_disk(&mut self, world: &mut World, machine: &SimBrokerMachine) {
         let DiskCopyState::Saved(image) = std::mem::take(&mut self.victim_copy) else { return };
         if !self.are_incarnations_registered(world) || self.victim_corrupted {
             world.trace.record(format_args!("disk rollback of {} skipped", machine.name));
@@ -50,7 +53,7 @@ impl Nemesis {
             }
         }
         world.trace.record(format_args!("disk of {} rolled back to an old copy", machine.name));
-        self.schedule_undo(world, 50..1_000, UndoAction::StartBroker(machine.id));
+        self.schedule_undo(world, 50..1_000, FaultFollowUpAction::StartBroker(machine.id));
     }
 
     /// Returns true if every broker can be assumed to know the latest incarnation of every other broker.
@@ -61,7 +64,10 @@ impl Nemesis {
     }
 
     /// Stops all brokers, copies their disks, and schedules the start of a cloned cluster from the copies.
-    pub(super) fn save_disks_for_clone(&mut self, world: &mut World) -> Result<FaultReport, String> {
+    pub(super) fn save_disks_for_clone(
+        &mut self,
+        world: &mut World,
+    ) -> Result<FaultInjectionOutcome, String> {
         if !world.clones.is_empty() || !self.clone_images.is_empty() {
             return Err("the cluster has already been copied".to_owned());
         }
@@ -71,10 +77,10 @@ impl Nemesis {
         for machine in world.machines.clone() {
             world.crash(&machine, CrashKind::Kill);
             self.clone_images.push(DiskImage::from_machine(&machine)?);
-            self.schedule_undo(world, 50..1_000, UndoAction::StartBroker(machine.id));
+            self.schedule_undo(world, 50..1_000, FaultFollowUpAction::StartBroker(machine.id));
         }
-        let detail = self.schedule_undo(world, 5_000..9_000, UndoAction::StartClone);
-        Ok(FaultReport::injected("all", format!("disks copied, copies held {detail}")))
+        let detail = self.schedule_undo(world, 5_000..9_000, FaultFollowUpAction::StartClone);
+        Ok(FaultInjectionOutcome::injected("all", format!("disks copied, copies held {detail}")))
     }
 
     /// Starts a cloned cluster next to the original. As with a single broker's rollback, the copies are
@@ -111,7 +117,7 @@ impl Nemesis {
     pub(super) fn handle_rollback_exit(
         &mut self,
         world: &World,
-        machine: &Machine,
+        machine: &SimBrokerMachine,
         exit: &ExitReason,
     ) -> bool {
         let detected_rollback = machine.id == self.plan.victim

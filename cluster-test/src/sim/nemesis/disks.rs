@@ -6,7 +6,7 @@ use std::time::Duration;
 use disk::faulty::FaultyDisk;
 use disk::{Disk, DiskError, OpenOptions};
 
-use super::super::machine::Machine;
+use super::super::machine::SimBrokerMachine;
 use super::super::world::World;
 
 /// Capacity in bytes of a disk that is not full.
@@ -34,7 +34,7 @@ pub(super) enum DiskCopyState {
 }
 
 impl DiskImage {
-    pub(super) fn from_machine(machine: &Machine) -> Result<Self, String> {
+    pub(super) fn from_machine(machine: &SimBrokerMachine) -> Result<Self, String> {
         let mut image = Self::default();
         image.copy_directory(&machine.disk, Path::new(DATA_DIR)).map_err(|error| error.to_string())?;
         Ok(image)
@@ -73,7 +73,7 @@ impl DiskImage {
 }
 
 /// Clears all active and scheduled faults of a disk.
-pub(super) fn clear_disk_faults(machine: &Machine) {
+pub(super) fn clear_disk_faults(machine: &SimBrokerMachine) {
     // Operation number `u64::MAX` is never reached.
     machine.disk.fail_sync(u64::MAX);
     machine.disk.fail_write(u64::MAX);
@@ -83,13 +83,13 @@ pub(super) fn clear_disk_faults(machine: &Machine) {
 }
 
 /// Restores the full capacity of a disk.
-pub(super) fn free_disk_space(machine: &Machine) {
+pub(super) fn free_disk_space(machine: &SimBrokerMachine) {
     machine.disk.set_capacity(DISK_CAPACITY);
     machine.set_disk_full(false);
 }
 
 /// Deletes all data from a machine's disk.
-pub(super) fn wipe_disk(world: &World, machine: &Machine) {
+pub(super) fn wipe_disk(world: &World, machine: &SimBrokerMachine) {
     // The disk is healthy and not in use, so this cannot fail.
     let _ = remove_files_durably(&machine.disk, Path::new(DATA_DIR));
     let _ = machine.disk.remove_dir_all(Path::new(DATA_DIR));

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use super::super::machine::{BrokerPhase, Machine};
+use super::super::machine::{BrokerPhase, SimBrokerMachine};
 use super::super::world::{CrashKind, World};
-use super::{FaultReport, InjectResult, Nemesis, UndoAction};
+use super::{FaultFollowUpAction, FaultInjectionOutcome, InjectResult, Nemesis};
 
 /// Possible wall-clock jumps in milliseconds. The largest is eight days, which exceeds any retention period.
 const CLOCK_JUMPS_MS: [i64; 8] =
@@ -20,8 +20,8 @@ impl Nemesis {
     pub(super) fn crash_one(&mut self, world: &mut World, crash_kind: CrashKind) -> InjectResult {
         let machine = self.pick_running_broker(world)?;
         world.crash(&machine, crash_kind);
-        let detail = self.schedule_undo(world, 50..5_000, UndoAction::StartBroker(machine.id));
-        Ok(FaultReport::injected(&machine.name, detail))
+        let detail = self.schedule_undo(world, 50..5_000, FaultFollowUpAction::StartBroker(machine.id));
+        Ok(FaultInjectionOutcome::injected(&machine.name, detail))
     }
 
     pub(super) fn kill_many(&mut self, world: &mut World) -> InjectResult {
@@ -31,13 +31,13 @@ impl Nemesis {
         for _ in 0..count {
             let Ok(machine) = self.pick_running_broker(world) else { break };
             world.crash(&machine, CrashKind::Kill);
-            self.schedule_undo(world, 50..3_000, UndoAction::StartBroker(machine.id));
+            self.schedule_undo(world, 50..3_000, FaultFollowUpAction::StartBroker(machine.id));
             killed.push(machine.name.clone());
         }
         if killed.is_empty() {
             Err("no broker is running".to_owned())
         } else {
-            Ok(FaultReport::injected(killed.join(" "), ""))
+            Ok(FaultInjectionOutcome::injected(killed.join(" "), ""))
         }
     }
 
@@ -47,10 +47,10 @@ impl Nemesis {
                 world.crash(&machine, CrashKind::PowerLoss);
             }
             if !self.pending_starts.contains(&machine.id) {
-                self.schedule_undo(world, 50..2_000, UndoAction::StartBroker(machine.id));
+                self.schedule_undo(world, 50..2_000, FaultFollowUpAction::StartBroker(machine.id));
             }
         }
-        Ok(FaultReport::injected("all", ""))
+        Ok(FaultInjectionOutcome::injected("all", ""))
     }
 
     pub(super) fn power_off_mid_write(&mut self, world: &mut World) -> InjectResult {
@@ -58,18 +58,18 @@ impl Nemesis {
         let operations = self.random.range(1..40);
         machine.state().disk_faulted = true;
         machine.disk.power_off_at(operations);
-        self.schedule_undo(world, 20..500, UndoAction::PowerCycle(machine.id));
-        Ok(FaultReport::injected(&machine.name, format!("at disk operation {operations}")))
+        self.schedule_undo(world, 20..500, FaultFollowUpAction::PowerCycle(machine.id));
+        Ok(FaultInjectionOutcome::injected(&machine.name, format!("at disk operation {operations}")))
     }
 
     pub(super) fn restart(&mut self, world: &mut World) -> InjectResult {
         let machine = self.pick_running_broker(world)?;
         machine.state().stop.cancel();
-        Ok(FaultReport::injected(&machine.name, ""))
+        Ok(FaultInjectionOutcome::injected(&machine.name, ""))
     }
 
     pub(super) fn clock_jump(&mut self, world: &mut World) -> InjectResult {
-        let machine: Arc<Machine> = self.pick_running_broker(world)?;
+        let machine: Arc<SimBrokerMachine> = self.pick_running_broker(world)?;
         let index = usize::try_from(self.random.range(0..CLOCK_JUMPS_MS.len() as u64)).unwrap_or(0);
         let (workload, jump_ms) = (&world.plan.workload, CLOCK_JUMPS_MS[index].abs());
         let is_large = jump_ms > MAX_TOLERATED_JUMP_MS;
@@ -84,6 +84,6 @@ impl Nemesis {
             return Err("large clock jumps affect either the victim or the other brokers".to_owned());
         }
         machine.set_skew(CLOCK_JUMPS_MS[index]);
-        Ok(FaultReport::injected(&machine.name, format!("{} ms", CLOCK_JUMPS_MS[index])))
+        Ok(FaultInjectionOutcome::injected(&machine.name, format!("{} ms", CLOCK_JUMPS_MS[index])))
     }
 }

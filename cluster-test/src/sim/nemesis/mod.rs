@@ -19,14 +19,14 @@ use std::time::Duration;
 
 use disks::{DiskCopyState, DiskImage};
 use engine::runtime::Random;
-use verify::history::{FaultOutcome, Recorder};
+use verify::history::{FaultOutcome, HistoryRecorder};
 
 use super::fault::FaultKind;
-use super::machine::{BrokerPhase, ExitReason, Machine};
-use super::operator::{Operator, OperatorTask};
+use super::machine::{BrokerPhase, ExitReason, SimBrokerMachine};
+use super::operator::{OperatorTask, SimulatedOperator};
 use super::plan::FaultPlan;
 use super::random::pick;
-use super::reassignments::AdminAction;
+use super::reassignments::ReassignmentAction;
 use super::world::{CrashKind, LATENCY_MAX, World};
 
 /// The faults injected during cluster bootstrap. Their mean interval is short, because bootstrap takes only
@@ -44,16 +44,16 @@ const BOOTSTRAP_FAULT_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The outcome of an attempt to inject a fault, as recorded in the history.
 #[derive(Debug)]
-struct FaultReport {
+struct FaultInjectionOutcome {
     outcome: FaultOutcome,
     target: String,
     detail: String,
 }
 
 /// The result of injecting a fault. The error is the reason why the fault was skipped.
-type InjectResult = Result<FaultReport, String>;
+type InjectResult = Result<FaultInjectionOutcome, String>;
 
-impl FaultReport {
+impl FaultInjectionOutcome {
     fn injected(target: impl Into<String>, detail: impl Into<String>) -> Self {
         Self { outcome: FaultOutcome::Installed, target: target.into(), detail: detail.into() }
     }
@@ -65,7 +65,7 @@ impl FaultReport {
 
 /// A scheduled action that reverts a fault or continues it with its next step.
 #[derive(Debug)]
-enum UndoAction {
+enum FaultFollowUpAction {
     /// Starts a broker that is down.
     StartBroker(u32),
     /// Restores these directed links.
@@ -92,10 +92,10 @@ enum UndoAction {
 pub(super) struct Nemesis {
     random: Random,
     plan: FaultPlan,
-    recorder: Recorder,
-    operator: Arc<Operator>,
+    recorder: HistoryRecorder,
+    operator: Arc<SimulatedOperator>,
     next_fault_at: Duration,
-    scheduled: BTreeMap<(Duration, u64), UndoAction>,
+    scheduled: BTreeMap<(Duration, u64), FaultFollowUpAction>,
     undo_sequence: u64,
     /// True while links are cut or held. Only one such fault is active at a time.
     network_fault_active: bool,
@@ -120,7 +120,7 @@ pub(super) struct Nemesis {
 
 impl Nemesis {
     /// Creates a nemesis that follows the fault plan of `world`.
-    pub(super) fn new(world: &World, recorder: Recorder, operator: Arc<Operator>) -> Self {
+    pub(super) fn new(world: &World, recorder: HistoryRecorder, operator: Arc<SimulatedOperator>) -> Self {
         Self {
             random: Random::from_seed(world.plan.derive_seed(0xBAD, 0)),
             plan: world.plan.faults.clone(),
@@ -211,10 +211,10 @@ impl Nemesis {
         for machine in world.machines.clone() {
             disks::clear_disk_faults(&machine);
             if matches!(machine.phase(), BrokerPhase::Down | BrokerPhase::Exited(_)) {
-                self.run_undo(world, UndoAction::StartBroker(machine.id));
+                self.run_undo(world, FaultFollowUpAction::StartBroker(machine.id));
             }
         }
-        self.record(world, "heal", FaultReport::injected("all", ""));
+        self.record(world, "heal", FaultInjectionOutcome::injected("all", ""));
     }
 
     fn choose_fault(&self) -> Option<FaultKind> {
@@ -232,7 +232,7 @@ impl Nemesis {
         None
     }
 
-    fn inject(&mut self, world: &mut World, kind: FaultKind) -> FaultReport {
+    fn inject(&mut self, world: &mut World, kind: FaultKind) -> FaultInjectionOutcome {
         match kind {
             FaultKind::Kill => self.crash_one(world, CrashKind::Kill),
             FaultKind::KillMany => self.kill_many(world),
@@ -268,11 +268,12 @@ impl Nemesis {
             FaultKind::Orders => {
                 let mut report = self
                     .operator
-                    .submit(OperatorTask::Reassign(AdminAction::generate(&self.random, &world.plan)));
+                    .submit(OperatorTask::Reassign(ReassignmentAction::generate(&self.random, &world.plan)));
                 for _ in 0..self.random.range(0..4) {
-                    report = self
-                        .operator
-                        .submit(OperatorTask::Reassign(AdminAction::generate(&self.random, &world.plan)));
+                    report = self.operator.submit(OperatorTask::Reassign(ReassignmentAction::generate(
+                        &self.random,
+                        &world.plan,
+                    )));
                 }
                 report
             }
@@ -284,11 +285,11 @@ impl Nemesis {
             | FaultKind::AtCreate => self.arm_trap(world, kind),
             FaultKind::AtTruncate => self.isolate_until_truncation(world),
         }
-        .unwrap_or_else(FaultReport::skipped)
+        .unwrap_or_else(FaultInjectionOutcome::skipped)
     }
 
-    fn record(&mut self, world: &World, kind: &str, report: FaultReport) {
-        let FaultReport { outcome, target, detail } = report;
+    fn record(&mut self, world: &World, kind: &str, report: FaultInjectionOutcome) {
+        let FaultInjectionOutcome { outcome, target, detail } = report;
         if outcome == FaultOutcome::Installed && kind != "heal" {
             self.injected_count += 1;
         }
@@ -298,9 +299,14 @@ impl Nemesis {
 
     /// Schedules `action` after a random delay from the range `delay_ms`. Returns the delay formatted for the
     /// fault's description.
-    fn schedule_undo(&mut self, world: &World, delay_ms: std::ops::Range<u64>, action: UndoAction) -> String {
+    fn schedule_undo(
+        &mut self,
+        world: &World,
+        delay_ms: std::ops::Range<u64>,
+        action: FaultFollowUpAction,
+    ) -> String {
         let delay = Duration::from_millis(self.random.range(delay_ms));
-        if let UndoAction::StartBroker(id) = action {
+        if let FaultFollowUpAction::StartBroker(id) = action {
             self.pending_starts.insert(id);
         }
         self.undo_sequence += 1;
@@ -308,44 +314,46 @@ impl Nemesis {
         format!("for {delay:?}")
     }
 
-    fn run_undo(&mut self, world: &mut World, action: UndoAction) {
+    fn run_undo(&mut self, world: &mut World, action: FaultFollowUpAction) {
         match action {
-            UndoAction::StartBroker(id) => {
+            FaultFollowUpAction::StartBroker(id) => {
                 self.pending_starts.remove(&id);
                 let machine = world.machine(id);
                 if matches!(machine.phase(), BrokerPhase::Down | BrokerPhase::Exited(_)) {
                     world.start(&machine);
                 }
             }
-            UndoAction::RepairLinks(links) => {
+            FaultFollowUpAction::RepairLinks(links) => {
                 links.iter().for_each(|(from, to)| world.sim.repair_oneway(from.as_str(), to.as_str()));
                 (self.network_fault_active, self.network_healed_at) = (false, world.elapsed());
                 world.trace.record(format_args!("network links restored"));
             }
-            UndoAction::ReleasePackets(links) => {
+            FaultFollowUpAction::ReleasePackets(links) => {
                 links.iter().for_each(|(a, b)| world.sim.release(a.as_str(), b.as_str()));
                 (self.network_fault_active, self.network_healed_at) = (false, world.elapsed());
                 world.trace.record(format_args!("held packets released"));
             }
-            UndoAction::RestoreLinkLatency(links) => {
+            FaultFollowUpAction::RestoreLinkLatency(links) => {
                 links.iter().for_each(|(a, b)| {
                     world.sim.set_link_max_message_latency(a.as_str(), b.as_str(), LATENCY_MAX)
                 });
                 self.links_slow = false;
                 world.trace.record(format_args!("link latency restored"));
             }
-            UndoAction::RestoreDiskLatency(id) => world.machine(id).disk.set_sync_latency(Duration::ZERO),
-            UndoAction::RollBackDisk(id) => {
+            FaultFollowUpAction::RestoreDiskLatency(id) => {
+                world.machine(id).disk.set_sync_latency(Duration::ZERO)
+            }
+            FaultFollowUpAction::RollBackDisk(id) => {
                 let machine = world.machine(id);
                 self.roll_back_disk(world, &machine);
             }
-            UndoAction::StartClone => self.start_clone(world),
-            UndoAction::FreeDiskSpace(id) => disks::free_disk_space(&world.machine(id)),
-            UndoAction::PowerCycle(id) => {
+            FaultFollowUpAction::StartClone => self.start_clone(world),
+            FaultFollowUpAction::FreeDiskSpace(id) => disks::free_disk_space(&world.machine(id)),
+            FaultFollowUpAction::PowerCycle(id) => {
                 let machine = world.machine(id);
                 if machine.phase() != BrokerPhase::Down {
                     world.crash(&machine, CrashKind::PowerLoss);
-                    self.schedule_undo(world, 100..3_000, UndoAction::StartBroker(id));
+                    self.schedule_undo(world, 100..3_000, FaultFollowUpAction::StartBroker(id));
                 }
             }
         }
@@ -353,7 +361,7 @@ impl Nemesis {
 
     /// Handles a broker that exited without being killed: reports a violation if the exit was unexpected, and
     /// schedules a restart.
-    fn handle_exit(&mut self, world: &mut World, machine: &Arc<Machine>, exit: &ExitReason) {
+    fn handle_exit(&mut self, world: &mut World, machine: &Arc<SimBrokerMachine>, exit: &ExitReason) {
         let removed = self.was_removed(exit);
         let expected = removed
             || self.handle_rollback_exit(world, machine, exit)
@@ -382,7 +390,7 @@ impl Nemesis {
             world.trace.record(format_args!("{} had its disk replaced with an empty one", machine.name));
         }
         if !self.pending_starts.contains(&machine.id) {
-            self.schedule_undo(world, 100..2_000, UndoAction::StartBroker(machine.id));
+            self.schedule_undo(world, 100..2_000, FaultFollowUpAction::StartBroker(machine.id));
         }
     }
 
@@ -393,8 +401,8 @@ impl Nemesis {
     }
 
     /// Picks a random running broker. Fails if none is running.
-    fn pick_running_broker(&self, world: &World) -> Result<Arc<Machine>, String> {
-        let running: Vec<&Arc<Machine>> =
+    fn pick_running_broker(&self, world: &World) -> Result<Arc<SimBrokerMachine>, String> {
+        let running: Vec<&Arc<SimBrokerMachine>> =
             world.machines.iter().filter(|machine| machine.phase() == BrokerPhase::Running).collect();
         let index = usize::try_from(self.random.range(0..running.len() as u64)).unwrap_or(0);
         running.get(index).map(|machine| Arc::clone(machine)).ok_or_else(|| "no broker is running".to_owned())

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::super::world::World;
-use super::{FaultReport, InjectResult, Nemesis, UndoAction};
+use super::{FaultFollowUpAction, FaultInjectionOutcome, InjectResult, Nemesis};
 
 type Links = Vec<(String, String)>;
 
@@ -35,7 +35,7 @@ impl Nemesis {
             world.sim.partition_oneway(from.as_str(), to.as_str());
         }
         self.network_fault_active = true;
-        self.schedule_undo(world, PARTITION_DURATION_MS, UndoAction::RepairLinks(links))
+        self.schedule_undo(world, PARTITION_DURATION_MS, FaultFollowUpAction::RepairLinks(links))
     }
 
     pub(super) fn isolate(&mut self, world: &World) -> InjectResult {
@@ -45,7 +45,7 @@ impl Nemesis {
         let others = Self::other_hosts(world, &machine.name, include_clients);
         let detail = self.cut_links(world, links_between(std::slice::from_ref(&machine.name), &others));
         let scope = if include_clients { "from all" } else { "from brokers" };
-        Ok(FaultReport::injected(&machine.name, format!("{scope} {detail}")))
+        Ok(FaultInjectionOutcome::injected(&machine.name, format!("{scope} {detail}")))
     }
 
     pub(super) fn split(&mut self, world: &World) -> InjectResult {
@@ -67,7 +67,7 @@ impl Nemesis {
         }
         let [left, right] = sides;
         let detail = self.cut_links(world, links_between(&left, &right));
-        Ok(FaultReport::injected(format!("{} | {}", left.join(" "), right.join(" ")), detail))
+        Ok(FaultInjectionOutcome::injected(format!("{} | {}", left.join(" "), right.join(" ")), detail))
     }
 
     pub(super) fn cut_pair(&mut self, world: &World) -> InjectResult {
@@ -78,7 +78,7 @@ impl Nemesis {
         }
         let detail = self
             .cut_links(world, links_between(std::slice::from_ref(&a.name), std::slice::from_ref(&b.name)));
-        Ok(FaultReport::injected(format!("{} {}", a.name, b.name), detail))
+        Ok(FaultInjectionOutcome::injected(format!("{} {}", a.name, b.name), detail))
     }
 
     pub(super) fn cut_one_way(&mut self, world: &World) -> InjectResult {
@@ -91,7 +91,7 @@ impl Nemesis {
         };
         let links = others.into_iter().map(link).collect();
         let detail = self.cut_links(world, links);
-        Ok(FaultReport::injected(
+        Ok(FaultInjectionOutcome::injected(
             &machine.name,
             format!("{} {detail}", if drop_inbound { "inbound blocked" } else { "outbound blocked" }),
         ))
@@ -104,8 +104,8 @@ impl Nemesis {
         let links: Links = others.into_iter().map(|other| (machine.name.clone(), other)).collect();
         links.iter().for_each(|(a, b)| world.sim.hold(a.as_str(), b.as_str()));
         self.network_fault_active = true;
-        let detail = self.schedule_undo(world, 500..30_000, UndoAction::ReleasePackets(links));
-        Ok(FaultReport::injected(&machine.name, detail))
+        let detail = self.schedule_undo(world, 500..30_000, FaultFollowUpAction::ReleasePackets(links));
+        Ok(FaultInjectionOutcome::injected(&machine.name, detail))
     }
 
     pub(super) fn slow_link(&mut self, world: &World) -> InjectResult {
@@ -135,8 +135,8 @@ impl Nemesis {
             .iter()
             .for_each(|(a, b)| world.sim.set_link_max_message_latency(a.as_str(), b.as_str(), latency));
         self.links_slow = true;
-        let detail = self.schedule_undo(world, 500..10_000, UndoAction::RestoreLinkLatency(links));
-        Ok(FaultReport::injected(&machine.name, format!("{latency:?} {detail}")))
+        let detail = self.schedule_undo(world, 500..10_000, FaultFollowUpAction::RestoreLinkLatency(links));
+        Ok(FaultInjectionOutcome::injected(&machine.name, format!("{latency:?} {detail}")))
     }
 }
 

@@ -6,10 +6,10 @@ use std::time::Duration;
 use disk::{Disk, OpenOptions};
 use raft_store::layout;
 
-use super::super::machine::{BrokerPhase, Machine};
+use super::super::machine::{BrokerPhase, SimBrokerMachine};
 use super::super::world::{CrashKind, World};
 use super::disks::{DATA_DIR, DiskCopyState, wipe_disk};
-use super::{FaultReport, InjectResult, Nemesis, UndoAction};
+use super::{FaultFollowUpAction, FaultInjectionOutcome, InjectResult, Nemesis};
 
 /// Size of the header that precedes the first frame in a WAL file, in bytes.
 const WAL_HEADER_BYTES: u64 = 4_096;
@@ -19,8 +19,9 @@ impl Nemesis {
         let machine = self.pick_running_broker(world)?;
         let latency = Duration::from_millis(self.random.range(5..400));
         machine.disk.set_sync_latency(latency);
-        let detail = self.schedule_undo(world, 500..8_000, UndoAction::RestoreDiskLatency(machine.id));
-        Ok(FaultReport::injected(&machine.name, format!("{latency:?} {detail}")))
+        let detail =
+            self.schedule_undo(world, 500..8_000, FaultFollowUpAction::RestoreDiskLatency(machine.id));
+        Ok(FaultInjectionOutcome::injected(&machine.name, format!("{latency:?} {detail}")))
     }
 
     /// Makes a future fsync fail, either on any file or only on the WAL. In the WAL case, the machine loses
@@ -32,12 +33,15 @@ impl Nemesis {
         if self.random.range(0..2) == 0 {
             let nth = self.random.range(1..60);
             machine.disk.fail_sync(nth);
-            return Ok(FaultReport::injected(&machine.name, format!("fsync number {nth} from now")));
+            return Ok(FaultInjectionOutcome::injected(
+                &machine.name,
+                format!("fsync number {nth} from now"),
+            ));
         }
         let nth = self.random.range(1..20);
         machine.disk.fail_sync_under(&layout::wal_dir(Path::new(DATA_DIR)), nth);
-        let detail = self.schedule_undo(world, 300..2_000, UndoAction::PowerCycle(machine.id));
-        Ok(FaultReport::injected(
+        let detail = self.schedule_undo(world, 300..2_000, FaultFollowUpAction::PowerCycle(machine.id));
+        Ok(FaultInjectionOutcome::injected(
             &machine.name,
             format!("WAL fsync number {nth} from now, power stays on {detail}"),
         ))
@@ -48,7 +52,7 @@ impl Nemesis {
         let nth = self.random.range(1..60);
         machine.state().disk_faulted = true;
         machine.disk.fail_write(nth);
-        Ok(FaultReport::injected(&machine.name, format!("write number {nth} from now")))
+        Ok(FaultInjectionOutcome::injected(&machine.name, format!("write number {nth} from now")))
     }
 
     pub(super) fn disk_full(&mut self, world: &World) -> InjectResult {
@@ -58,8 +62,8 @@ impl Nemesis {
         let free_bytes = self.random.range(0..4) * (4 << 20);
         machine.set_disk_full(true);
         machine.disk.set_capacity(machine.disk.bytes_used() + free_bytes);
-        let detail = self.schedule_undo(world, 500..6_000, UndoAction::FreeDiskSpace(machine.id));
-        Ok(FaultReport::injected(&machine.name, format!("{free_bytes} bytes free {detail}")))
+        let detail = self.schedule_undo(world, 500..6_000, FaultFollowUpAction::FreeDiskSpace(machine.id));
+        Ok(FaultInjectionOutcome::injected(&machine.name, format!("{free_bytes} bytes free {detail}")))
     }
 
     pub(super) fn bit_rot(&mut self, world: &mut World) -> InjectResult {
@@ -80,15 +84,20 @@ impl Nemesis {
         let Some(written_len) =
             written_len(&machine, &path).filter(|written_len| *written_len > WAL_HEADER_BYTES)
         else {
-            self.schedule_undo(world, 50..1_000, UndoAction::StartBroker(machine.id));
-            return Ok(FaultReport::skipped("the newest WAL file is missing or empty"));
+            self.schedule_undo(world, 50..1_000, FaultFollowUpAction::StartBroker(machine.id));
+            return Ok(FaultInjectionOutcome::skipped("the newest WAL file is missing or empty"));
         };
         Ok(self.flip_bits(world, &machine, &[(path, written_len)]))
     }
 
     /// Flips a few random bits on the disk of a stopped broker. `files` lists the candidate paths with their
     /// lengths.
-    fn flip_bits(&mut self, world: &World, machine: &Machine, files: &[(PathBuf, u64)]) -> FaultReport {
+    fn flip_bits(
+        &mut self,
+        world: &World,
+        machine: &SimBrokerMachine,
+        files: &[(PathBuf, u64)],
+    ) -> FaultInjectionOutcome {
         let mut flipped = Vec::new();
         for _ in 0..self.random.range(1..4) {
             let index = usize::try_from(self.random.range(0..files.len() as u64)).unwrap_or(0);
@@ -101,8 +110,8 @@ impl Nemesis {
         }
         self.victim_corrupted = true;
         world.monitor.on_disk_corrupted(machine.id);
-        self.schedule_undo(world, 50..1_000, UndoAction::StartBroker(machine.id));
-        FaultReport::injected(&machine.name, flipped.join(" "))
+        self.schedule_undo(world, 50..1_000, FaultFollowUpAction::StartBroker(machine.id));
+        FaultInjectionOutcome::injected(&machine.name, flipped.join(" "))
     }
 
     pub(super) fn wipe(&mut self, world: &mut World) -> InjectResult {
@@ -114,12 +123,12 @@ impl Nemesis {
         self.stop_victim(world, &machine)?;
         wipe_disk(world, &machine);
         self.victim_copy = DiskCopyState::Absent;
-        self.schedule_undo(world, 50..1_000, UndoAction::StartBroker(machine.id));
-        Ok(FaultReport::injected(&machine.name, ""))
+        self.schedule_undo(world, 50..1_000, FaultFollowUpAction::StartBroker(machine.id));
+        Ok(FaultInjectionOutcome::injected(&machine.name, ""))
     }
 
     /// Kills the victim, but only if all brokers are running. Otherwise its data may be needed for a quorum.
-    pub(super) fn stop_victim(&self, world: &mut World, victim: &Machine) -> Result<(), String> {
+    pub(super) fn stop_victim(&self, world: &mut World, victim: &SimBrokerMachine) -> Result<(), String> {
         if world.machines.iter().any(|machine| machine.phase() != BrokerPhase::Running) {
             return Err("not all brokers are running".to_owned());
         }
@@ -129,7 +138,7 @@ impl Nemesis {
 }
 
 /// Returns the length of the written part of a file that was preallocated with zeros.
-fn written_len(machine: &Machine, path: &Path) -> Option<u64> {
+fn written_len(machine: &SimBrokerMachine, path: &Path) -> Option<u64> {
     let file = machine.disk.open(path, OpenOptions::default()).ok()?;
     let mut bytes = vec![0; usize::try_from(file.len().ok()?).ok()?];
     let read = file.read_at(&mut bytes, 0).ok()?;
@@ -138,7 +147,7 @@ fn written_len(machine: &Machine, path: &Path) -> Option<u64> {
 }
 
 /// Recursively lists the non-empty files below a directory, with their lengths, sorted by name.
-fn list_files(machine: &Machine, directory: &Path) -> Vec<(PathBuf, u64)> {
+fn list_files(machine: &SimBrokerMachine, directory: &Path) -> Vec<(PathBuf, u64)> {
     let mut files = Vec::new();
     for entry in machine.disk.list(directory).unwrap_or_default() {
         let path = directory.join(&entry.name);

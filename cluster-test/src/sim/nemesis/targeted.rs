@@ -1,21 +1,21 @@
 //! Targeted faults: traps that fire on the first broker to reach a chosen trigger point.
 
 use super::super::machine::BrokerPhase;
-use super::super::monitor::{Trap, TrapAction, TriggeredTrap};
+use super::super::monitor::{PendingTargetedFault, TargetedFaultAction, TriggeredTargetedFault};
 use super::super::random::pick;
-use super::super::trigger::TriggerPoint;
+use super::super::trigger::FaultTriggerPoint;
 use super::super::world::{CrashKind, World};
 use super::network::links_between;
-use super::{FaultReport, InjectResult, Nemesis, UndoAction};
+use super::{FaultFollowUpAction, FaultInjectionOutcome, InjectResult, Nemesis};
 use crate::sim::FaultKind;
 
 /// The actions that a trap can take. Power loss is listed twice to make it twice as likely.
-const TRAP_ACTIONS: &[TrapAction] = &[
-    TrapAction::Kill,
-    TrapAction::PowerOff,
-    TrapAction::PowerOff,
-    TrapAction::Isolate,
-    TrapAction::IsolateWithClients,
+const TRAP_ACTIONS: &[TargetedFaultAction] = &[
+    TargetedFaultAction::Kill,
+    TargetedFaultAction::PowerOff,
+    TargetedFaultAction::PowerOff,
+    TargetedFaultAction::Isolate,
+    TargetedFaultAction::IsolateWithClients,
 ];
 
 /// Maximum number of armed traps. The limit applies to the total rather than per kind, because some trigger
@@ -33,31 +33,34 @@ impl Nemesis {
         if world.monitor.trap_count() >= MAX_TRAPS {
             return Err("too many traps are already armed".to_owned());
         }
-        let (trigger_points, skips): (&[TriggerPoint], u64) = match kind {
-            FaultKind::AtVote => {
-                (&[TriggerPoint::Voted, TriggerPoint::PersistingVote, TriggerPoint::Elected], MAX_SKIPS)
-            }
+        let (trigger_points, skips): (&[FaultTriggerPoint], u64) = match kind {
+            FaultKind::AtVote => (
+                &[FaultTriggerPoint::Voted, FaultTriggerPoint::PersistingVote, FaultTriggerPoint::Elected],
+                MAX_SKIPS,
+            ),
             FaultKind::AtWrite => (
-                &[TriggerPoint::EntryDurable, TriggerPoint::Committed, TriggerPoint::Applied],
+                &[FaultTriggerPoint::EntryDurable, FaultTriggerPoint::Committed, FaultTriggerPoint::Applied],
                 MAX_ENTRY_SKIPS,
             ),
             FaultKind::AtRelease => (
                 &[
-                    TriggerPoint::Checkpointed,
-                    TriggerPoint::Purged,
-                    TriggerPoint::Truncated,
-                    TriggerPoint::Overwritten,
+                    FaultTriggerPoint::Checkpointed,
+                    FaultTriggerPoint::Purged,
+                    FaultTriggerPoint::Truncated,
+                    FaultTriggerPoint::Overwritten,
                 ],
                 MAX_SKIPS,
             ),
-            FaultKind::AtCreate => (&[TriggerPoint::ReplicaCreated], MAX_SKIPS),
-            FaultKind::AtInstall => (&[TriggerPoint::InstallingSnapshot, TriggerPoint::SnapshotInstalled], 1),
-            _ => (&[TriggerPoint::TransferStarted, TriggerPoint::TransferCompleted], 1),
+            FaultKind::AtCreate => (&[FaultTriggerPoint::ReplicaCreated], MAX_SKIPS),
+            FaultKind::AtInstall => {
+                (&[FaultTriggerPoint::InstallingSnapshot, FaultTriggerPoint::SnapshotInstalled], 1)
+            }
+            _ => (&[FaultTriggerPoint::TransferStarted, FaultTriggerPoint::TransferCompleted], 1),
         };
         let trigger_point = pick(&self.random, trigger_points);
         let action = pick(&self.random, TRAP_ACTIONS);
         let skips = self.random.range(0..skips);
-        world.monitor.arm(Trap { kind, trigger_point, skips, action });
+        world.monitor.arm(PendingTargetedFault { kind, trigger_point, skips, action });
         Err(format!("trap armed at {trigger_point:?}, skipping {skips} occurrences, action {action:?}"))
     }
 
@@ -70,10 +73,10 @@ impl Nemesis {
             return Err("too many traps are already armed".to_owned());
         }
         let machine = self.pick_running_broker(world)?;
-        let action = pick(&self.random, &[TrapAction::Kill, TrapAction::PowerOff]);
-        world.monitor.arm(Trap {
+        let action = pick(&self.random, &[TargetedFaultAction::Kill, TargetedFaultAction::PowerOff]);
+        world.monitor.arm(PendingTargetedFault {
             kind: FaultKind::AtTruncate,
-            trigger_point: TriggerPoint::Shortened,
+            trigger_point: FaultTriggerPoint::Shortened,
             skips: 0,
             action,
         });
@@ -81,7 +84,7 @@ impl Nemesis {
         side.extend(world.clients.iter().cloned());
         let detail =
             self.cut_links(world, links_between(&side, &Self::other_hosts(world, &machine.name, false)));
-        Ok(FaultReport::injected(
+        Ok(FaultInjectionOutcome::injected(
             &machine.name,
             format!("isolated with the clients {detail}, then {action:?}"),
         ))
@@ -89,12 +92,12 @@ impl Nemesis {
 
     /// Applies the faults of all traps that have fired since the last call.
     pub(super) fn apply_triggered_traps(&mut self, world: &mut World) {
-        for TriggeredTrap { broker, trap, event } in world.monitor.take_triggered() {
+        for TriggeredTargetedFault { broker, trap, event } in world.monitor.take_triggered() {
             let machine = world.machine(broker);
             let crash_kind = match trap.action {
-                TrapAction::Kill => CrashKind::Kill,
-                TrapAction::PowerOff => CrashKind::PowerLoss,
-                TrapAction::Isolate | TrapAction::IsolateWithClients => {
+                TargetedFaultAction::Kill => CrashKind::Kill,
+                TargetedFaultAction::PowerOff => CrashKind::PowerLoss,
+                TargetedFaultAction::Isolate | TargetedFaultAction::IsolateWithClients => {
                     let report = self.isolate_for_trap(world, &machine.name, &trap, &event);
                     self.record(world, trap.kind.name(), report);
                     continue;
@@ -104,23 +107,30 @@ impl Nemesis {
                 continue;
             }
             world.crash(&machine, crash_kind);
-            let detail = self.schedule_undo(world, 20..3_000, UndoAction::StartBroker(broker));
-            let report = FaultReport::injected(&machine.name, format!("{crash_kind:?} {detail} at {event}"));
+            let detail = self.schedule_undo(world, 20..3_000, FaultFollowUpAction::StartBroker(broker));
+            let report =
+                FaultInjectionOutcome::injected(&machine.name, format!("{crash_kind:?} {detail} at {event}"));
             self.record(world, trap.kind.name(), report);
         }
     }
 
     /// Temporarily partitions a broker from the other brokers after it triggered a trap.
-    fn isolate_for_trap(&mut self, world: &World, name: &str, trap: &Trap, event: &str) -> FaultReport {
+    fn isolate_for_trap(
+        &mut self,
+        world: &World,
+        name: &str,
+        trap: &PendingTargetedFault,
+        event: &str,
+    ) -> FaultInjectionOutcome {
         if let Err(reason) = self.ensure_no_network_fault() {
-            return FaultReport::skipped(reason);
+            return FaultInjectionOutcome::skipped(reason);
         }
         let others = Self::other_hosts(world, name, false);
         let mut side = vec![name.to_owned()];
-        if trap.action == TrapAction::IsolateWithClients {
+        if trap.action == TargetedFaultAction::IsolateWithClients {
             side.extend(world.clients.iter().cloned());
         }
         let detail = self.cut_links(world, links_between(&side, &others));
-        FaultReport::injected(name, format!("isolated from brokers {detail} at {event}"))
+        FaultInjectionOutcome::injected(name, format!("isolated from brokers {detail} at {event}"))
     }
 }

@@ -21,7 +21,7 @@ type PageData = Box<[u8; PAGE_SIZE]>;
 /// A page's content before its unsynced writes. `image` is `None` if the page was all zeros or past the end
 /// of the file.
 #[derive(Debug, Default)]
-struct PreImage {
+struct PageBeforeUnsyncedWrites {
     image: Option<PageData>,
     /// Bitmap of the sectors written since the last sync.
     dirty_sectors: u8,
@@ -31,10 +31,10 @@ struct PreImage {
 pub(super) struct FileContent {
     pages: BTreeMap<u64, PageData>,
     /// Pre-images of the pages with unsynced writes.
-    dirty: BTreeMap<u64, PreImage>,
+    dirty: BTreeMap<u64, PageBeforeUnsyncedWrites>,
     /// Pre-images of the pages whose sync failed. The page cache treats them as clean, but they never reached
     /// the device, which is why callers must stop (I3).
-    lost: BTreeMap<u64, PreImage>,
+    lost: BTreeMap<u64, PageBeforeUnsyncedWrites>,
     len: u64,
     durable_len: u64,
 }
@@ -140,7 +140,10 @@ impl FileContent {
             std::collections::btree_map::Entry::Occupied(entry) => entry.into_mut(),
             std::collections::btree_map::Entry::Vacant(entry) => {
                 let lost = self.lost.remove(&span.page);
-                let clean = || PreImage { image: self.pages.get(&span.page).cloned(), dirty_sectors: 0 };
+                let clean = || PageBeforeUnsyncedWrites {
+                    image: self.pages.get(&span.page).cloned(),
+                    dirty_sectors: 0,
+                };
                 // Dirtiness is tracked per page, so the next successful sync also writes the sectors that a
                 // failed sync left unwritten.
                 entry.insert(lost.unwrap_or_else(clean))
@@ -207,7 +210,12 @@ impl FileContent {
 
     /// Restores a page's pre-image, except for the first `persisted_len(SECTOR_SIZE)` bytes of each dirty
     /// sector.
-    fn restore(&mut self, page: u64, pre_image: &PreImage, persisted_len: &mut dyn FnMut(usize) -> usize) {
+    fn restore(
+        &mut self,
+        page: u64,
+        pre_image: &PageBeforeUnsyncedWrites,
+        persisted_len: &mut dyn FnMut(usize) -> usize,
+    ) {
         let mut image = pre_image.image.clone().unwrap_or_else(zero_page);
         let live = self.pages.remove(&page);
         for sector in 0..PAGE_SIZE / SECTOR_SIZE {

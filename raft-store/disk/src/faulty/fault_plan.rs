@@ -99,7 +99,7 @@ pub struct DiskStats {
     pub dir_syncs: u64,
 }
 
-type Hook = Arc<dyn Fn(&DiskOp<'_>) -> FaultAction + Send + Sync>;
+type FaultInjectionHook = Arc<dyn Fn(&DiskOp<'_>) -> FaultAction + Send + Sync>;
 
 pub(super) struct FaultPlan {
     pub(super) powered_off: bool,
@@ -113,7 +113,7 @@ pub(super) struct FaultPlan {
     pub(super) direct_io_unsupported: bool,
     pub(super) cold_cache: bool,
     pub(super) sync_latency: Duration,
-    pub(super) hook: Option<Hook>,
+    pub(super) hook: Option<FaultInjectionHook>,
     pub(super) stats: DiskStats,
 }
 

@@ -27,7 +27,7 @@ use content::PAGE_SIZE;
 pub use fault_plan::{DiskOp, DiskStats, FaultAction, OpKind};
 use fault_plan::{FaultPlan, io_error};
 use file::{FaultyFile, FaultyLock};
-use namespace::{Namespace, Node, is_root};
+use namespace::{DirEntryTarget, SimulatedDirTree, is_root};
 use rng::SplitMix64;
 use state::{DiskState, SharedDisk};
 
@@ -59,7 +59,7 @@ impl FaultyDisk {
     fn build(seed: u64, track_unsynced: bool) -> Self {
         let state = DiskState {
             rng: SplitMix64::new(seed),
-            namespace: Namespace::new(track_unsynced),
+            namespace: SimulatedDirTree::new(track_unsynced),
             files: BTreeMap::new(),
             next_inode: 1,
             locks: BTreeSet::new(),
@@ -167,7 +167,7 @@ impl FaultyDisk {
     pub fn flip_bit(&self, path: &Path, offset: u64, bit: u8) -> bool {
         let state = self.shared.state();
         match state.namespace.get(path) {
-            Some(Node::File(inode)) => {
+            Some(DirEntryTarget::File(inode)) => {
                 state.files.get(&inode).is_some_and(|content| locked(content).flip_bit(offset, bit))
             }
             _ => false,
@@ -194,11 +194,11 @@ impl Disk for FaultyDisk {
             return Err(DiskError::DirectIoUnsupported { path: path.to_path_buf() });
         }
         let inode = match state.namespace.get(path) {
-            Some(Node::Directory) => return Err(io_error(OpKind::Open, path, "is a directory")),
-            Some(Node::File(_)) if options.create_new => {
+            Some(DirEntryTarget::Directory) => return Err(io_error(OpKind::Open, path, "is a directory")),
+            Some(DirEntryTarget::File(_)) if options.create_new => {
                 return Err(DiskError::AlreadyExists { path: path.to_path_buf() });
             }
-            Some(Node::File(inode)) => inode,
+            Some(DirEntryTarget::File(inode)) => inode,
             None if options.create || options.create_new => {
                 state.plan.admit(OpKind::Create, path)?;
                 state.create(path)?
@@ -227,22 +227,22 @@ impl Disk for FaultyDisk {
         let mut missing: Vec<&Path> = Vec::new();
         for ancestor in path.ancestors().filter(|ancestor| !is_root(ancestor)) {
             match state.namespace.get(ancestor) {
-                Some(Node::Directory) => break,
-                Some(Node::File(_)) => {
+                Some(DirEntryTarget::Directory) => break,
+                Some(DirEntryTarget::File(_)) => {
                     return Err(io_error(OpKind::Create, ancestor, "is not a directory"));
                 }
                 None => missing.push(ancestor),
             }
         }
         for directory in missing.into_iter().rev() {
-            state.namespace.link(directory, Node::Directory);
+            state.namespace.link(directory, DirEntryTarget::Directory);
         }
         Ok(())
     }
 
     fn sync_dir(&self, path: &Path) -> Result<()> {
         let mut state = self.shared.begin_op(OpKind::SyncDir, path, None)?;
-        if state.namespace.get(path) != Some(Node::Directory) {
+        if state.namespace.get(path) != Some(DirEntryTarget::Directory) {
             return Err(DiskError::NotFound { path: path.to_path_buf() });
         }
         if state.plan.sync_fails(path) {
@@ -262,7 +262,7 @@ impl Disk for FaultyDisk {
             return Err(DiskError::NotFound { path: from.to_path_buf() });
         };
         let replaced = state.namespace.get(to);
-        if replaced == Some(Node::Directory) {
+        if replaced == Some(DirEntryTarget::Directory) {
             return Err(io_error(OpKind::Rename, to, "is a directory"));
         }
         for (path, child_node) in state.namespace.subtree(from) {
@@ -273,7 +273,7 @@ impl Disk for FaultyDisk {
             }
         }
         state.namespace.rename(from, to, node);
-        if let Some(Node::File(inode)) = replaced {
+        if let Some(DirEntryTarget::File(inode)) = replaced {
             state.release(inode);
         }
         Ok(())
@@ -286,8 +286,8 @@ impl Disk for FaultyDisk {
             return Err(DiskError::AlreadyExists { path: to.to_path_buf() });
         }
         match state.namespace.get(from) {
-            Some(node @ Node::File(_)) => state.namespace.link(to, node),
-            Some(Node::Directory) => return Err(io_error(OpKind::Create, from, "is a directory")),
+            Some(node @ DirEntryTarget::File(_)) => state.namespace.link(to, node),
+            Some(DirEntryTarget::Directory) => return Err(io_error(OpKind::Create, from, "is a directory")),
             None => return Err(DiskError::NotFound { path: from.to_path_buf() }),
         }
         Ok(())
@@ -296,10 +296,10 @@ impl Disk for FaultyDisk {
     fn link_count(&self, path: &Path) -> Result<u64> {
         let state = self.shared.begin_op(OpKind::Read, path, None)?;
         match state.namespace.get(path) {
-            Some(Node::File(inode)) => {
+            Some(DirEntryTarget::File(inode)) => {
                 Ok(state.namespace.live_files().filter(|other_inode| *other_inode == inode).count() as u64)
             }
-            Some(Node::Directory) => Err(io_error(OpKind::Read, path, "is a directory")),
+            Some(DirEntryTarget::Directory) => Err(io_error(OpKind::Read, path, "is a directory")),
             None => Err(DiskError::NotFound { path: path.to_path_buf() }),
         }
     }
@@ -307,12 +307,12 @@ impl Disk for FaultyDisk {
     fn remove(&self, path: &Path) -> Result<()> {
         let mut state = self.shared.begin_op(OpKind::Remove, path, None)?;
         match state.namespace.get(path) {
-            Some(Node::File(inode)) => {
+            Some(DirEntryTarget::File(inode)) => {
                 state.namespace.unlink(path);
                 state.release(inode);
                 Ok(())
             }
-            Some(Node::Directory) => Err(io_error(OpKind::Remove, path, "is a directory")),
+            Some(DirEntryTarget::Directory) => Err(io_error(OpKind::Remove, path, "is a directory")),
             None => Err(DiskError::NotFound { path: path.to_path_buf() }),
         }
     }
@@ -322,7 +322,7 @@ impl Disk for FaultyDisk {
         // Remove children before their parent directory, as a real filesystem does.
         for (name, node) in state.namespace.subtree(path).into_iter().rev() {
             state.namespace.unlink(&name);
-            if let Node::File(inode) = node {
+            if let DirEntryTarget::File(inode) = node {
                 state.release(inode);
             }
         }
@@ -331,7 +331,7 @@ impl Disk for FaultyDisk {
 
     fn list(&self, path: &Path) -> Result<Vec<DirEntry>> {
         let state = self.shared.begin_op(OpKind::Read, path, None)?;
-        if state.namespace.get(path) != Some(Node::Directory) {
+        if state.namespace.get(path) != Some(DirEntryTarget::Directory) {
             return Err(DiskError::NotFound { path: path.to_path_buf() });
         }
         let mut entries: Vec<DirEntry> = state
@@ -339,8 +339,8 @@ impl Disk for FaultyDisk {
             .children(path)
             .into_iter()
             .map(|(name, node)| match node {
-                Node::Directory => DirEntry { name, is_dir: true, len: 0 },
-                Node::File(inode) => {
+                DirEntryTarget::Directory => DirEntry { name, is_dir: true, len: 0 },
+                DirEntryTarget::File(inode) => {
                     let len = state.files.get(&inode).map_or(0, |content| locked(content).len());
                     DirEntry { name, is_dir: false, len }
                 }

@@ -8,7 +8,7 @@ use super::rng::SplitMix64;
 
 /// The target of a directory entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Node {
+pub(super) enum DirEntryTarget {
     Directory,
     /// A file, identified by its inode number.
     File(u64),
@@ -16,13 +16,13 @@ pub(super) enum Node {
 
 /// A namespace change that has not been made durable by a directory sync.
 #[derive(Debug, Clone)]
-enum NamespaceChange {
-    Link(PathBuf, Node),
+enum UnsyncedDirChange {
+    Link(PathBuf, DirEntryTarget),
     Unlink(PathBuf),
-    Rename { from: PathBuf, to: PathBuf, node: Node },
+    Rename { from: PathBuf, to: PathBuf, node: DirEntryTarget },
 }
 
-impl NamespaceChange {
+impl UnsyncedDirChange {
     fn is_within(&self, directory: &Path) -> bool {
         let within = |path: &Path| path.parent() == Some(directory);
         match self {
@@ -31,7 +31,7 @@ impl NamespaceChange {
         }
     }
 
-    fn apply(&self, entries: &mut BTreeMap<PathBuf, Node>) {
+    fn apply(&self, entries: &mut BTreeMap<PathBuf, DirEntryTarget>) {
         match self {
             Self::Link(path, node) => {
                 entries.insert(path.clone(), *node);
@@ -48,29 +48,29 @@ impl NamespaceChange {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Namespace {
-    live: BTreeMap<PathBuf, Node>,
-    durable: BTreeMap<PathBuf, Node>,
+pub(super) struct SimulatedDirTree {
+    live: BTreeMap<PathBuf, DirEntryTarget>,
+    durable: BTreeMap<PathBuf, DirEntryTarget>,
     /// Unsynced changes, oldest first.
-    pending: Vec<NamespaceChange>,
+    pending: Vec<UnsyncedDirChange>,
     /// False if crashes are not simulated, in which case unsynced changes are not tracked.
     track_unsynced: bool,
 }
 
-impl Namespace {
+impl SimulatedDirTree {
     pub(super) fn new(track_unsynced: bool) -> Self {
         Self { track_unsynced, ..Self::default() }
     }
 
-    pub(super) fn get(&self, path: &Path) -> Option<Node> {
+    pub(super) fn get(&self, path: &Path) -> Option<DirEntryTarget> {
         if is_root(path) {
-            return Some(Node::Directory);
+            return Some(DirEntryTarget::Directory);
         }
         self.live.get(path).copied()
     }
 
     /// Returns the entry at `path` and all entries under it.
-    pub(super) fn subtree(&self, path: &Path) -> Vec<(PathBuf, Node)> {
+    pub(super) fn subtree(&self, path: &Path) -> Vec<(PathBuf, DirEntryTarget)> {
         self.live
             .range(path.to_path_buf()..)
             .take_while(|(name, _)| name.starts_with(path))
@@ -79,7 +79,7 @@ impl Namespace {
     }
 
     /// Returns the direct children of a directory.
-    pub(super) fn children(&self, directory: &Path) -> Vec<(String, Node)> {
+    pub(super) fn children(&self, directory: &Path) -> Vec<(String, DirEntryTarget)> {
         self.subtree(directory)
             .into_iter()
             .filter(|(path, _)| path.parent() == Some(directory))
@@ -90,24 +90,24 @@ impl Namespace {
     /// Returns the inode numbers of all visible files.
     pub(super) fn live_files(&self) -> impl Iterator<Item = u64> {
         self.live.values().filter_map(|node| match node {
-            Node::File(inode) => Some(*inode),
-            Node::Directory => None,
+            DirEntryTarget::File(inode) => Some(*inode),
+            DirEntryTarget::Directory => None,
         })
     }
 
-    pub(super) fn link(&mut self, path: &Path, node: Node) {
-        self.change(NamespaceChange::Link(path.to_path_buf(), node));
+    pub(super) fn link(&mut self, path: &Path, node: DirEntryTarget) {
+        self.change(UnsyncedDirChange::Link(path.to_path_buf(), node));
     }
 
     pub(super) fn unlink(&mut self, path: &Path) {
-        self.change(NamespaceChange::Unlink(path.to_path_buf()));
+        self.change(UnsyncedDirChange::Unlink(path.to_path_buf()));
     }
 
-    pub(super) fn rename(&mut self, from: &Path, to: &Path, node: Node) {
-        self.change(NamespaceChange::Rename { from: from.to_path_buf(), to: to.to_path_buf(), node });
+    pub(super) fn rename(&mut self, from: &Path, to: &Path, node: DirEntryTarget) {
+        self.change(UnsyncedDirChange::Rename { from: from.to_path_buf(), to: to.to_path_buf(), node });
     }
 
-    fn change(&mut self, change: NamespaceChange) {
+    fn change(&mut self, change: UnsyncedDirChange) {
         change.apply(&mut self.live);
         if self.track_unsynced {
             self.pending.push(change);
@@ -118,14 +118,14 @@ impl Namespace {
     pub(super) fn sync(&mut self, directory: &Path) {
         let (synced, rest) = std::mem::take(&mut self.pending)
             .into_iter()
-            .partition(|change: &NamespaceChange| change.is_within(directory));
-        let synced: Vec<NamespaceChange> = synced;
+            .partition(|change: &UnsyncedDirChange| change.is_within(directory));
+        let synced: Vec<UnsyncedDirChange> = synced;
         for change in &synced {
             change.apply(&mut self.durable);
         }
         self.pending = rest;
         let removed = synced.iter().filter_map(|change| match change {
-            NamespaceChange::Unlink(path) if !self.live.contains_key(path) => Some(path.as_path()),
+            UnsyncedDirChange::Unlink(path) if !self.live.contains_key(path) => Some(path.as_path()),
             _ => None,
         });
         let removed: BTreeSet<&Path> = removed.collect();
@@ -139,8 +139,8 @@ impl Namespace {
     fn remove_subtrees(&mut self, removed: &BTreeSet<&Path>) {
         let is_under_removed = |path: &Path| path.ancestors().skip(1).any(|parent| removed.contains(parent));
         self.pending.retain(|change| match change {
-            NamespaceChange::Link(path, _) | NamespaceChange::Unlink(path) => !is_under_removed(path),
-            NamespaceChange::Rename { from, to, .. } => !(is_under_removed(from) && is_under_removed(to)),
+            UnsyncedDirChange::Link(path, _) | UnsyncedDirChange::Unlink(path) => !is_under_removed(path),
+            UnsyncedDirChange::Rename { from, to, .. } => !(is_under_removed(from) && is_under_removed(to)),
         });
         for directory in removed {
             let names = self.durable.range(directory.to_path_buf()..).map(|(name, _)| name);
@@ -154,13 +154,13 @@ impl Namespace {
 
     /// Returns true if a durable or pending entry could still reference the file after a crash.
     pub(super) fn may_survive_crash(&self, inode: u64) -> bool {
-        let node = Node::File(inode);
+        let node = DirEntryTarget::File(inode);
         self.durable.values().any(|&found| found == node)
             || self.pending.iter().any(|change| match change {
-                NamespaceChange::Link(_, found) | NamespaceChange::Rename { node: found, .. } => {
+                UnsyncedDirChange::Link(_, found) | UnsyncedDirChange::Rename { node: found, .. } => {
                     *found == node
                 }
-                NamespaceChange::Unlink(_) => false,
+                UnsyncedDirChange::Unlink(_) => false,
             })
     }
 
@@ -181,7 +181,7 @@ impl Namespace {
         for (path, node) in &all {
             // Sorted by name: parents come before their children.
             let parent = path.parent().unwrap_or(Path::new(""));
-            if is_root(parent) || self.durable.get(parent) == Some(&Node::Directory) {
+            if is_root(parent) || self.durable.get(parent) == Some(&DirEntryTarget::Directory) {
                 self.durable.insert(path.clone(), *node);
             }
         }

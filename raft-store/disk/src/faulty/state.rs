@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use super::content::FileContent;
 use super::fault_plan::{FaultPlan, OpKind, io_error};
-use super::namespace::{Namespace, Node};
+use super::namespace::{DirEntryTarget, SimulatedDirTree};
 use super::rng::SplitMix64;
 use crate::{DiskError, Result, locked};
 
@@ -22,7 +22,7 @@ pub(super) struct SharedDisk {
 #[derive(Debug)]
 pub(super) struct DiskState {
     pub(super) rng: SplitMix64,
-    pub(super) namespace: Namespace,
+    pub(super) namespace: SimulatedDirTree,
     pub(super) files: BTreeMap<u64, Arc<Mutex<FileContent>>>,
     pub(super) next_inode: u64,
     pub(super) locks: BTreeSet<PathBuf>,
@@ -94,7 +94,7 @@ impl DiskState {
     pub(super) fn check_parent_exists(&self, path: &Path) -> Result<()> {
         let parent = path.parent().unwrap_or(Path::new(""));
         match self.namespace.get(parent) {
-            Some(Node::Directory) => Ok(()),
+            Some(DirEntryTarget::Directory) => Ok(()),
             _ => Err(DiskError::NotFound { path: parent.to_path_buf() }),
         }
     }
@@ -104,7 +104,7 @@ impl DiskState {
         let inode = self.next_inode;
         self.next_inode += 1;
         self.files.insert(inode, Arc::default());
-        self.namespace.link(path, Node::File(inode));
+        self.namespace.link(path, DirEntryTarget::File(inode));
         Ok(inode)
     }
 }

@@ -94,7 +94,7 @@ pub(crate) struct AuditEntry {
 }
 
 impl AuditEntry {
-    fn dedup_key(&self) -> DedupKey {
+    fn dedup_key(&self) -> AuditDedupKey {
         (self.actor.clone(), self.operation.clone(), self.names.clone(), self.outcome)
     }
 }
@@ -104,9 +104,9 @@ fn is_one(times: &u64) -> bool {
 }
 
 /// The fields that identify repetitions of the same login or denial.
-type DedupKey = (AuditActor, String, Vec<String>, AuditOutcome);
+type AuditDedupKey = (AuditActor, String, Vec<String>, AuditOutcome);
 
-struct RepeatedEvent {
+struct AuditRepeatCounter {
     since: Instant,
     last: AuditEntry,
     repeats: u64,
@@ -115,7 +115,7 @@ struct RepeatedEvent {
 /// Buffers audit entries until the audit writer takes them.
 #[derive(Default)]
 pub(crate) struct AuditBuffer {
-    state: Mutex<BufferState>,
+    state: Mutex<AuditBufferState>,
     pub(crate) entry_added: Notify,
 }
 
@@ -131,20 +131,20 @@ pub(crate) struct PendingAuditEntry {
 
 /// Recently seen events, tracked for deduplication.
 #[derive(Default)]
-struct RecentEvents {
-    events: BTreeMap<DedupKey, RepeatedEvent>,
+struct AuditDedupTable {
+    events: BTreeMap<AuditDedupKey, AuditRepeatCounter>,
     /// Number of tracked events per client address.
     count_by_host: BTreeMap<Option<IpAddr>, usize>,
 }
 
-impl RecentEvents {
+impl AuditDedupTable {
     /// Removes the events first seen at least `min_age` ago, and returns summary entries for those that were
     /// repeated.
     fn take_expired(&mut self, min_age: Duration) -> Vec<PendingAuditEntry> {
         let expired = self.events.extract_if(.., |_, event| event.since.elapsed() >= min_age);
-        let expired: Vec<RepeatedEvent> = expired.map(|(_, event)| event).collect();
+        let expired: Vec<AuditRepeatCounter> = expired.map(|(_, event)| event).collect();
         let mut summaries = Vec::new();
-        for RepeatedEvent { last, repeats, .. } in expired {
+        for AuditRepeatCounter { last, repeats, .. } in expired {
             let host = last.actor.host.map(address_limit_key);
             match self.count_by_host.get_mut(&host) {
                 Some(count) if *count > 1 => *count -= 1,
@@ -162,16 +162,16 @@ impl RecentEvents {
 }
 
 #[derive(Default)]
-struct BufferState {
+struct AuditBufferState {
     pending: VecDeque<PendingAuditEntry>,
-    logins: RecentEvents,
-    denials: RecentEvents,
+    logins: AuditDedupTable,
+    denials: AuditDedupTable,
     /// Number of entries dropped because the buffer was full.
     lost: u64,
 }
 
 impl AuditBuffer {
-    fn lock(&self) -> MutexGuard<'_, BufferState> {
+    fn lock(&self) -> MutexGuard<'_, AuditBufferState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -192,7 +192,7 @@ impl AuditBuffer {
     /// other clients.
     pub(crate) fn add_deduplicated(&self, mut entry: AuditEntry) {
         let mut state = self.lock();
-        let BufferState { logins, denials, .. } = &mut *state;
+        let AuditBufferState { logins, denials, .. } = &mut *state;
         let recent = if entry.outcome == AuditOutcome::Done { logins } else { denials };
         if !recent.events.contains_key(&entry.dedup_key()) {
             let host = entry.actor.host.map(address_limit_key);
@@ -210,7 +210,9 @@ impl AuditBuffer {
             return;
         }
         *recent.count_by_host.entry(entry.actor.host.map(address_limit_key)).or_default() += 1;
-        recent.events.insert(key, RepeatedEvent { since: Instant::now(), last: entry.clone(), repeats: 0 });
+        recent
+            .events
+            .insert(key, AuditRepeatCounter { since: Instant::now(), last: entry.clone(), repeats: 0 });
         drop(state);
         self.add(&entry, None);
     }
@@ -240,17 +242,17 @@ impl AuditBuffer {
 
 /// Returned when a request is admitted. Holds the change to audit, if the request is audited.
 #[derive(Default)]
-pub(crate) struct AuditTicket(pub(crate) Option<Box<AuditedChange>>);
+pub(crate) struct AdmittedRequestAudit(pub(crate) Option<Box<ChangeToAudit>>);
 
 /// A change that is about to be made, with the state before it.
-pub(crate) struct AuditedChange {
+pub(crate) struct ChangeToAudit {
     pub(crate) actor: AuditActor,
     pub(crate) operation: Operation,
     pub(crate) names: Vec<String>,
     pub(crate) before: Value,
 }
 
-impl AuditTicket {
+impl AdmittedRequestAudit {
     /// True if the request is not audited.
     pub(crate) fn is_empty(&self) -> bool {
         self.0.is_none()

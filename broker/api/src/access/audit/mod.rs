@@ -16,16 +16,22 @@ use tokio::time::timeout;
 use wire::api_error::ApiError;
 use wire::ids::GroupId;
 
-use crate::access::Access;
-use crate::access::audit::buffer::{AuditActor, AuditEntry, AuditOutcome, AuditTicket, AuditedChange};
+use crate::access::AccessLayer;
+use crate::access::audit::buffer::{
+    AdmittedRequestAudit, AuditActor, AuditEntry, AuditOutcome, ChangeToAudit,
+};
 use crate::{Operation, Principal, RequestContext};
 
 /// Maximum time that a response waits for its audit entry to be written.
 const AUDIT_WRITE_TIMEOUT: Duration = Duration::from_secs(2);
 
-impl AuditTicket {
+impl AdmittedRequestAudit {
     /// Sets the resource names to audit, for changes where they differ from the names that were authorized.
-    pub(crate) fn with_resources(mut self, api: &Access, names: impl IntoIterator<Item = String>) -> Self {
+    pub(crate) fn with_resources(
+        mut self,
+        api: &AccessLayer,
+        names: impl IntoIterator<Item = String>,
+    ) -> Self {
         if let Some(change) = &mut self.0 {
             change.names = names.into_iter().collect();
             change.before = api.resource_states(change.operation, &change.names);
@@ -36,12 +42,12 @@ impl AuditTicket {
 
 /// Guards a change in progress. If the request is cancelled, dropping the guard audits the outcome as
 /// unknown.
-struct AuditGuard<'a> {
-    api: &'a Access,
-    change: Option<Box<AuditedChange>>,
+struct InFlightChangeAuditGuard<'a> {
+    api: &'a AccessLayer,
+    change: Option<Box<ChangeToAudit>>,
 }
 
-impl Drop for AuditGuard<'_> {
+impl Drop for InFlightChangeAuditGuard<'_> {
     fn drop(&mut self) {
         if let Some(change) = self.change.take() {
             let entry = self.api.audit_entry(*change, AuditOutcome::Unknown, None);
@@ -50,20 +56,20 @@ impl Drop for AuditGuard<'_> {
     }
 }
 
-impl Access {
+impl AccessLayer {
     /// Captures the state before a change. Returns an empty ticket if the request is not audited.
     pub(crate) fn begin_audit(
         &self,
         context: &RequestContext,
         operation: Operation,
         names: &[&str],
-    ) -> AuditTicket {
+    ) -> AdmittedRequestAudit {
         if !operation.is_audited() || !self.is_security_enabled() || context.principal == Principal::Broker {
-            return AuditTicket(None);
+            return AdmittedRequestAudit(None);
         }
         let names: Vec<String> = names.iter().map(|name| (*name).to_owned()).collect();
         let before = self.resource_states(operation, &names);
-        AuditTicket(Some(Box::new(AuditedChange {
+        AdmittedRequestAudit(Some(Box::new(ChangeToAudit {
             actor: AuditActor::from_context(context),
             operation,
             names,
@@ -74,10 +80,10 @@ impl Access {
     /// Runs a change, then waits for its audit entry to be written before returning the result.
     pub(crate) async fn run_audited<T>(
         &self,
-        AuditTicket(change): AuditTicket,
+        AdmittedRequestAudit(change): AdmittedRequestAudit,
         work: impl Future<Output = Result<T, ApiError>>,
     ) -> Result<T, ApiError> {
-        let mut guard = AuditGuard { api: self, change };
+        let mut guard = InFlightChangeAuditGuard { api: self, change };
         let result = work.await;
         let Some(change) = guard.change.take() else { return result };
         let (outcome, error) = match &result {
@@ -99,11 +105,11 @@ impl Access {
 
     fn audit_entry(
         &self,
-        change: AuditedChange,
+        change: ChangeToAudit,
         outcome: AuditOutcome,
         error: Option<&ApiError>,
     ) -> AuditEntry {
-        let AuditedChange { actor, operation, names, before } = change;
+        let ChangeToAudit { actor, operation, names, before } = change;
         AuditEntry {
             time_ms: self.now_ms(),
             actor,
@@ -139,7 +145,7 @@ impl Access {
         self.record_rejection(context, (operation.resource(), name), error);
         let names = vec![name.chars().take(wire::limits::TOPIC_NAME_LEN_MAX).collect()];
         let change =
-            AuditedChange { actor: AuditActor::from_context(context), operation, names, before: Value::Null };
+            ChangeToAudit { actor: AuditActor::from_context(context), operation, names, before: Value::Null };
         let entry =
             AuditEntry { after: Value::Null, ..self.audit_entry(change, AuditOutcome::Refused, Some(error)) };
         self.audit_log.add_deduplicated(entry);

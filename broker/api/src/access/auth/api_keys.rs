@@ -11,7 +11,7 @@ use engine::security::{API_KEY_PREFIX, ApiKey, SecurityEntry, api_key_path, key_
 use futures::future::BoxFuture;
 use wire::api_error::ApiError;
 
-use crate::access::Access;
+use crate::access::AccessLayer;
 use crate::access::auth::authorize::CLUSTER_RESOURCE;
 use crate::access::auth::users::{put_entry, remove_entry, unknown_user};
 use crate::invalid;
@@ -61,7 +61,7 @@ impl RequestContext {
     }
 }
 
-impl Access {
+impl AccessLayer {
     /// Creates an API key. The secret is returned only once, because the cluster stores only its digest.
     ///
     /// # Errors

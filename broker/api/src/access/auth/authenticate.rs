@@ -11,8 +11,9 @@ use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD as BASE64, URL_SAFE_NO_PAD as URL_BASE64};
 use engine::metadata::command::WritePrecondition;
 use engine::security::{
-    API_KEY_PREFIX, RevokedSession, SESSION_PREFIX, SESSION_TTL_MS, SecurityEntry, SecurityState, SigningKey,
-    is_valid_user_name, key_digest, looks_like_jwt, revocation_cutoff_id, revoked_session_path, session_id,
+    API_KEY_PREFIX, RevokedSession, SESSION_PREFIX, SESSION_TTL_MS, SecurityEntry, SecurityState,
+    SessionSigningKey, is_valid_user_name, key_digest, looks_like_jwt, revocation_cutoff_id,
+    revoked_session_path, session_id,
 };
 use futures::future::{BoxFuture, FutureExt as _, ready};
 use tokio::sync::SemaphorePermit;
@@ -21,7 +22,7 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::scram::{ClientFirst, ClientLast, Hash, ITERATIONS, SALT_BYTES, ScramError, Verifier};
 
-use crate::access::Access;
+use crate::access::AccessLayer;
 use crate::access::audit::buffer::AuditActor;
 use crate::access::auth::authorize::may_administer;
 use crate::access::auth::credential_cache::login_failed;
@@ -41,7 +42,7 @@ const THROTTLE_WAIT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The credentials that a client presented, and the connection that they arrived on.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Credentials<'a> {
+pub struct PresentedCredentials<'a> {
     /// The value of the `authorization` header.
     pub authorization: Option<&'a [u8]>,
     /// The user named in the client certificate.
@@ -108,7 +109,7 @@ fn users_not_loaded() -> ApiError {
         .retry_after_ms(200)
 }
 
-impl Access {
+impl AccessLayer {
     /// Authenticates a request and returns its principal. If security is disabled, the principal is
     /// anonymous.
     ///
@@ -117,7 +118,7 @@ impl Access {
     /// `QuotaExceeded` if the user has too many connections.
     pub fn authenticate(
         &self,
-        credentials: Credentials<'_>,
+        credentials: PresentedCredentials<'_>,
     ) -> BoxFuture<'static, Result<Principal, ApiError>> {
         if !self.is_security_enabled() && self.security().quotas.is_empty() {
             return ready(Ok(Principal::Anonymous)).boxed();
@@ -160,7 +161,7 @@ impl Access {
 
     fn resolve_principal(
         &self,
-        credentials: Credentials<'_>,
+        credentials: PresentedCredentials<'_>,
     ) -> BoxFuture<'static, Result<Principal, ApiError>> {
         if !self.is_security_enabled() {
             return ready(Ok(Principal::Anonymous)).boxed();
@@ -381,7 +382,8 @@ impl Access {
             let encoded = BASE64.encode(format!("{user}:{password}"));
             let header = format!("Basic {encoded}");
             let authorization = Some(header.as_bytes());
-            let credentials = Credentials { authorization, is_private, host, ..Credentials::default() };
+            let credentials =
+                PresentedCredentials { authorization, is_private, host, ..PresentedCredentials::default() };
             let principal = self.authenticate(credentials).await?;
             self.audit_login(AuditActor::from_login_attempt(&user, host, ""), None);
             let security = self.security();
@@ -545,7 +547,7 @@ fn verifier_or_dummy(security: &SecurityState, name: &str, hash: Hash) -> Option
 
 /// A MAC that proves that the cluster issued the nonce for this client-first message and this kind of
 /// frontend.
-fn nonce_mac(signing_key: &SigningKey, request: &ScramRequest, nonce_body: &str) -> String {
+fn nonce_mac(signing_key: &SessionSigningKey, request: &ScramRequest, nonce_body: &str) -> String {
     let purpose = if request.server_first.is_some() { "nonce of a connection" } else { "nonce" };
     let mac = signing_key.mac(purpose, &format!("{nonce_body}\0{}", request.client_first));
     URL_BASE64.encode(mac.get(..12).unwrap_or_default())

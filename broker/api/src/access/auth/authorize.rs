@@ -10,7 +10,7 @@ use engine::security::{
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
-use crate::access::Access;
+use crate::access::AccessLayer;
 use crate::access::context::{AuthMethod, AuthenticatedUser};
 use crate::{Operation, Principal, RequestContext};
 
@@ -19,7 +19,7 @@ pub(crate) const CLUSTER_RESOURCE: &str = "cluster";
 /// The permission required to read a topic.
 pub(crate) const READ_TOPIC: (AclOperation, ResourceKind) = (AclOperation::Read, ResourceKind::Topic);
 
-impl Access {
+impl AccessLayer {
     /// The cluster's current users, ACLs, API keys and quotas.
     pub(crate) fn security(&self) -> Arc<SecurityState> {
         self.security_cache.get(&self.deps().metadata.image().security_entries)

@@ -18,21 +18,21 @@ const MAX_CACHED_PASSWORDS: usize = 10_000;
 
 /// This broker's authentication state: credential caches, the login throttle and the password hashing
 /// permits.
-pub(crate) struct AuthenticationState {
-    passwords: Mutex<PasswordCache>,
+pub(crate) struct BrokerAuthCaches {
+    passwords: Mutex<VerifiedPasswordCache>,
     pub(crate) throttle: LoginThrottle,
     pub(crate) hash_permits: Semaphore,
     pub(crate) oidc: OidcValidator,
 }
 
 #[derive(Default)]
-struct PasswordCache {
+struct VerifiedPasswordCache {
     /// Maps the digest of a user name and password to the password's stamp.
     stamps: BTreeMap<Vec<u8>, u64>,
     insertion_order: VecDeque<Vec<u8>>,
 }
 
-impl Default for AuthenticationState {
+impl Default for BrokerAuthCaches {
     fn default() -> Self {
         Self {
             passwords: Mutex::default(),
@@ -47,7 +47,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-impl AuthenticationState {
+impl BrokerAuthCaches {
     pub(crate) fn is_password_cached(&self, digest: &[u8], stamp: u64) -> bool {
         lock(&self.passwords).stamps.get(digest) == Some(&stamp)
     }

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use engine::metadata::command::{SecurityEntryWrite, WritePrecondition};
-use engine::runtime::Tasks;
+use engine::runtime::TaskScope;
 use engine::security::{
     ADMIN_ROLE, AclOperation, AclRule, ApiKey, ROLE_PREFIX, ResourceKind, SecurityEntry, User, WILDCARD,
     acl_path, api_key_path, user_path,
@@ -15,7 +15,7 @@ use wire::error_code::ErrorCode;
 use wire::topic_name::INTERNAL_PREFIX;
 
 use crate::SecretText;
-use crate::access::Access;
+use crate::access::AccessLayer;
 use crate::access::auth::acl_validation::validate_acl;
 use crate::access::auth::authorize::{check_not_revoked, has_administrator};
 use crate::access::auth::users::{put_entry, unknown_user};
@@ -46,10 +46,10 @@ fn full_access_acls(role: &str) -> impl Iterator<Item = AclRule> {
     })
 }
 
-impl Access {
+impl AccessLayer {
     /// Spawns the tasks that create the initial administrator and that close connections with invalid
     /// credentials. If no administrator password is configured, a bootstrap API key is logged instead.
-    pub(crate) fn spawn_user_tasks(&self, tasks: &Tasks) {
+    pub(crate) fn spawn_user_tasks(&self, tasks: &TaskScope) {
         tasks.spawn("ended-logins", 0, self.clone().close_expired_connections(tasks.clone()));
         let (api, stop) = (self.clone(), tasks.token());
         tasks.spawn("first-user", 0, async move {
@@ -85,7 +85,7 @@ impl Access {
     }
 
     /// Periodically closes connections whose credentials have expired or were revoked.
-    async fn close_expired_connections(self, tasks: Tasks) {
+    async fn close_expired_connections(self, tasks: TaskScope) {
         let stop = tasks.token();
         loop {
             tokio::select! {

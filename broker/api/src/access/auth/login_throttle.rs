@@ -29,14 +29,14 @@ const MAX_NAME_CHARS: usize = wire::limits::TOPIC_NAME_LEN_MAX;
 
 /// A key that failed logins are counted against.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
-enum ThrottleKey {
+enum FailedLoginKey {
     /// One user, from one address.
     AddressAndUser(IpAddr, String),
     Address(IpAddr),
     User(String),
 }
 
-impl ThrottleKey {
+impl FailedLoginKey {
     /// Returns the number of failures allowed without waiting, and the time it takes for one failure to
     /// expire.
     const fn allowance(&self) -> (u32, Duration) {
@@ -57,31 +57,31 @@ impl ThrottleKey {
 
 /// Tracks failed logins and computes how long further attempts must wait.
 #[derive(Default)]
-pub(crate) struct LoginThrottle(Mutex<ThrottleState>);
+pub(crate) struct LoginThrottle(Mutex<LoginThrottleState>);
 
 #[derive(Default)]
-struct ThrottleState {
+struct LoginThrottleState {
     /// For each key, the time at which all of its failures will have expired.
-    expiries: BTreeMap<ThrottleKey, Instant>,
+    expiries: BTreeMap<FailedLoginKey, Instant>,
     /// The (address, user) pairs with a successful login. They are exempt from the per-user limit, which
     /// other addresses can exhaust.
     succeeded: BTreeSet<(IpAddr, String)>,
-    /// Entries that did not fit into `expiries`, by [`ThrottleKey::overflow_slot`]. A collision can only
+    /// Entries that did not fit into `expiries`, by [`FailedLoginKey::overflow_slot`]. A collision can only
     /// throttle more, never less.
     overflow: BTreeMap<u64, Instant>,
     /// When `expiries` was last scanned for expired entries.
     purged_at: Option<Instant>,
 }
 
-impl ThrottleState {
+impl LoginThrottleState {
     /// The time at which all failed logins of `key` have expired, at least `now`.
-    fn expiry(&self, key: &ThrottleKey, now: Instant) -> Instant {
+    fn expiry(&self, key: &FailedLoginKey, now: Instant) -> Instant {
         let recorded = [self.expiries.get(key), self.overflow.get(&key.overflow_slot())];
         recorded.into_iter().flatten().copied().fold(now, Instant::max)
     }
 
     /// Stores a new expiry. A full table neither drops it nor evicts another: either would let a flood of names disable the throttle.
-    fn record(&mut self, key: ThrottleKey, expiry: Instant, now: Instant) {
+    fn record(&mut self, key: FailedLoginKey, expiry: Instant, now: Instant) {
         if self.expiries.len() >= MAX_ENTRIES && self.purged_at.is_none_or(|at| now >= at + PURGE_INTERVAL) {
             self.purged_at = Some(now);
             self.expiries.retain(|_, until| *until > now);
@@ -102,7 +102,7 @@ fn truncate_name(user: &str) -> String {
 }
 
 impl LoginThrottle {
-    fn state(&self) -> MutexGuard<'_, ThrottleState> {
+    fn state(&self) -> MutexGuard<'_, LoginThrottleState> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -110,11 +110,12 @@ impl LoginThrottle {
     pub(crate) fn required_wait(&self, host: Option<IpAddr>, user: &str, now: Instant) -> Duration {
         let Some(host) = host.map(address_limit_key) else { return Duration::ZERO };
         let (state, pair) = (self.state(), (host, truncate_name(user)));
-        let mut keys = vec![ThrottleKey::AddressAndUser(host, pair.1.clone()), ThrottleKey::Address(host)];
+        let mut keys =
+            vec![FailedLoginKey::AddressAndUser(host, pair.1.clone()), FailedLoginKey::Address(host)];
         if !state.succeeded.contains(&pair) {
-            keys.push(ThrottleKey::User(pair.1));
+            keys.push(FailedLoginKey::User(pair.1));
         }
-        let wait = |key: &ThrottleKey| {
+        let wait = |key: &FailedLoginKey| {
             let (burst, interval) = key.allowance();
             let backlog = state.expiry(key, now) - now;
             // The allowance must have capacity for one more failure.
@@ -128,14 +129,14 @@ impl LoginThrottle {
     pub(crate) fn record_failure(&self, host: Option<IpAddr>, user: &str, now: Instant) -> Duration {
         let Some(host) = host.map(address_limit_key) else { return Duration::ZERO };
         let (user, mut state) = (truncate_name(user), self.state());
-        let mut keys = vec![ThrottleKey::AddressAndUser(host, user.clone())];
+        let mut keys = vec![FailedLoginKey::AddressAndUser(host, user.clone())];
         if !user.is_empty() {
-            keys.extend([ThrottleKey::Address(host), ThrottleKey::User(user)]);
+            keys.extend([FailedLoginKey::Address(host), FailedLoginKey::User(user)]);
         }
         let mut delay = INITIAL_FAILURE_DELAY;
         for key in keys {
             let (_, interval) = key.allowance();
-            let is_pair_key = matches!(key, ThrottleKey::AddressAndUser(..));
+            let is_pair_key = matches!(key, FailedLoginKey::AddressAndUser(..));
             let until = state.expiry(&key, now) + interval;
             if is_pair_key {
                 let earlier_failures = (until - now - interval).as_millis().div_ceil(interval.as_millis());

@@ -9,12 +9,12 @@ use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use wire::api_error::ApiError;
 
-use crate::access::Access;
+use crate::access::AccessLayer;
 use crate::access::auth::credential_cache::login_failed;
-use crate::access::auth::oidc_tokens::{TrustedIssuer, jwks_unavailable};
+use crate::access::auth::oidc_tokens::{IssuerKeysAndTokenCache, jwks_unavailable};
 use crate::access::context::AuthenticatedUser;
 
-impl Access {
+impl AccessLayer {
     /// Records that a JWKS refresh has started.
     pub fn begin_jwks_refresh(&self) {
         self.auth_state.oidc.refreshes.send_modify(|progress| progress.started += 1);
@@ -28,7 +28,8 @@ impl Access {
         if let Some(issuer) = issuer {
             let mut trusted = tokens.trusted();
             if trusted.as_ref().is_none_or(|trusted| *trusted.issuer != issuer) {
-                *trusted = Some(TrustedIssuer { issuer: Arc::new(issuer), validated: BTreeMap::new() });
+                *trusted =
+                    Some(IssuerKeysAndTokenCache { issuer: Arc::new(issuer), validated: BTreeMap::new() });
             }
         }
         tokens.refreshes.send_modify(|progress| {

@@ -24,13 +24,13 @@ const JWKS_REFRESH_TIMEOUT: Duration = Duration::from_secs(15);
 /// The OIDC issuer's keys, the tokens validated with them, and the progress of JWKS refreshes.
 #[derive(Default)]
 pub(crate) struct OidcValidator {
-    pub(crate) trusted: Mutex<Option<TrustedIssuer>>,
+    pub(crate) trusted: Mutex<Option<IssuerKeysAndTokenCache>>,
     /// Notified when a token is signed with a key that is not in the JWKS.
     pub(crate) unknown_key: Notify,
     pub(crate) refreshes: watch::Sender<JwksRefreshProgress>,
 }
 
-pub(crate) struct TrustedIssuer {
+pub(crate) struct IssuerKeysAndTokenCache {
     pub(crate) issuer: Arc<OidcIssuer>,
     pub(crate) validated: BTreeMap<Vec<u8>, Arc<AuthenticatedUser>>,
 }
@@ -45,7 +45,7 @@ pub(crate) struct JwksRefreshProgress {
 }
 
 impl OidcValidator {
-    pub(crate) fn trusted(&self) -> MutexGuard<'_, Option<TrustedIssuer>> {
+    pub(crate) fn trusted(&self) -> MutexGuard<'_, Option<IssuerKeysAndTokenCache>> {
         self.trusted.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

@@ -9,13 +9,13 @@ use futures::future::BoxFuture;
 use wire::api_error::ApiError;
 use wire::scram::{Hash, Verifier};
 
-use crate::access::Access;
+use crate::access::AccessLayer;
 use crate::access::auth::acl_validation::validate_principal_name;
 use crate::access::auth::authorize::CLUSTER_RESOURCE;
 use crate::access::auth::users::{remove_entry, unknown_user};
 use crate::{Operation, RequestContext};
 
-impl Access {
+impl AccessLayer {
     /// Sets or removes (`None`) a user's SCRAM credentials for the given hash algorithms, leaving the others
     /// unchanged.
     ///

@@ -7,27 +7,27 @@ use arc_swap::ArcSwap;
 use engine::metadata::secret_text::SecretText;
 use engine::security::{SecurityState, diff_entries};
 
-type RawEntries = Arc<BTreeMap<String, SecretText>>;
+type UnparsedSecurityEntries = Arc<BTreeMap<String, SecretText>>;
 
 /// The most recently parsed security state, together with the raw entries that it was parsed from.
-pub(crate) struct SecurityCache {
-    cached: ArcSwap<(RawEntries, Arc<SecurityState>)>,
+pub(crate) struct ParsedSecurityStateCache {
+    cached: ArcSwap<(UnparsedSecurityEntries, Arc<SecurityState>)>,
     /// Held while a change is parsed, so that concurrent callers wait instead of repeating the work.
     refresh_lock: Mutex<()>,
 }
 
-impl Default for SecurityCache {
+impl Default for ParsedSecurityStateCache {
     fn default() -> Self {
         Self {
-            cached: ArcSwap::from_pointee((RawEntries::default(), Arc::default())),
+            cached: ArcSwap::from_pointee((UnparsedSecurityEntries::default(), Arc::default())),
             refresh_lock: Mutex::default(),
         }
     }
 }
 
-impl SecurityCache {
+impl ParsedSecurityStateCache {
     /// Returns the security state for `entries`, parsing only the entries that changed since the last call.
-    pub(crate) fn get(&self, entries: &RawEntries) -> Arc<SecurityState> {
+    pub(crate) fn get(&self, entries: &UnparsedSecurityEntries) -> Arc<SecurityState> {
         let lookup = || {
             let current = self.cached.load();
             Arc::ptr_eq(&current.0, entries).then(|| current.1.clone())

@@ -7,7 +7,7 @@ use engine::metadata::feature_level;
 use engine::metadata::secret_text::SecretText;
 use engine::security::{
     AclOperation, AclRule, AuthorizationDecision, ROLE_PREFIX, ResourceKind, SIGNING_KEY_PATH, SecurityEntry,
-    SecurityState, SigningKey, User, acl_id, acl_path, api_key_path, user_path,
+    SecurityState, SessionSigningKey, User, acl_id, acl_path, api_key_path, user_path,
 };
 use futures::future::BoxFuture;
 use tokio::time::Instant;
@@ -15,7 +15,7 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::scram::{Hash, ITERATIONS, SALT_BYTES, Verifier};
 
-use crate::access::Access;
+use crate::access::AccessLayer;
 use crate::access::auth::acl_validation::{validate_acl, validate_principal_name, validate_resource_name};
 use crate::access::auth::authorize::{CLUSTER_RESOURCE, evaluate_acls, has_administrator, is_allowed_on_any};
 use crate::invalid;
@@ -102,7 +102,7 @@ struct UserChange {
     exists: bool,
 }
 
-impl Access {
+impl AccessLayer {
     /// Creates a user, or updates the roles and password of an existing one.
     ///
     /// # Errors
@@ -434,7 +434,7 @@ impl Access {
         if self.security().signing_key.is_none() {
             let signing_key = put_entry(
                 SIGNING_KEY_PATH.to_owned(),
-                &SecurityEntry::SigningKey(SigningKey::new(self.random_secret())),
+                &SecurityEntry::SessionSigningKey(SessionSigningKey::new(self.random_secret())),
                 WritePrecondition::Absent,
             );
             match self.propose_metadata(Command::UpdateSecurity(vec![signing_key]), deadline).await {

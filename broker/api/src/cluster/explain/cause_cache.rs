@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
-use diagnostics::{Diagnosis, Facts, Subject};
+use diagnostics::{Diagnosis, DiagnosisSubject, Facts};
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
@@ -20,12 +20,12 @@ pub(crate) struct ClusterFactsCache(pub(super) Mutex<Option<(Instant, Arc<Facts>
 /// The top cause last reported for each subject, and when it last ranked first. Keeps `explain` from
 /// flapping.
 #[derive(Default)]
-pub(crate) struct TopCauseCache(std::sync::Mutex<BTreeMap<Subject, (String, Instant)>>);
+pub(crate) struct TopCauseCache(std::sync::Mutex<BTreeMap<DiagnosisSubject, (String, Instant)>>);
 
 impl TopCauseCache {
     /// Keeps the previously reported top cause first until another cause has outranked it for
     /// [`TOP_CAUSE_HOLD_TIME`].
-    pub(super) fn stabilize(&self, subject: &Subject, diagnosis: &mut Diagnosis) {
+    pub(super) fn stabilize(&self, subject: &DiagnosisSubject, diagnosis: &mut Diagnosis) {
         let mut cache = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let Some(top_code) = diagnosis.causes.first().map(|cause| cause.code.clone()) else {
             cache.remove(subject);

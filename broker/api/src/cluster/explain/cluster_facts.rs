@@ -6,7 +6,7 @@ use diagnostics::{Broker, BrokerLiveness, Facts, ReplicationStatus};
 use engine::metadata::image::{BrokerState, MetadataImage, Partition};
 use wire::ids::{BrokerId, PartitionIndex, TopicPartition};
 
-use crate::cluster::broker_status::StatusResponse;
+use crate::cluster::broker_status::BrokerStatusOutcome;
 use crate::cluster::status::partition_health;
 use crate::routing::brokers;
 
@@ -15,7 +15,7 @@ use crate::routing::brokers;
 const MAX_LISTED_PARTITIONS: usize = 1_000;
 
 /// Each broker's response to the status request.
-pub(super) type BrokerStatuses = BTreeMap<BrokerId, StatusResponse>;
+pub(super) type BrokerStatuses = BTreeMap<BrokerId, BrokerStatusOutcome>;
 
 /// Builds the facts about all brokers, and about the partitions that are unhealthy or selected by
 /// `is_wanted`.
@@ -76,7 +76,7 @@ fn partition_status(partition: &Partition, statuses: &BrokerStatuses) -> Replica
 }
 
 fn is_unreachable(statuses: &BrokerStatuses, broker: BrokerId) -> bool {
-    statuses.get(&broker).is_none_or(|status| *status == StatusResponse::Unreachable)
+    statuses.get(&broker).is_none_or(|status| *status == BrokerStatusOutcome::Unreachable)
 }
 
 /// Returns true if the partition would reject writes should `broker` fail now.
@@ -98,14 +98,13 @@ fn is_unwritable_without(
 fn broker_facts(image: &MetadataImage, statuses: &BrokerStatuses, id: BrokerId) -> Broker {
     let state = image.broker(id).map_or(BrokerState::Fenced, |broker| broker.state());
     let presence = match (statuses.get(&id), state) {
-        (Some(StatusResponse::Reported(_)), BrokerState::Draining) => BrokerLiveness::Draining,
-        (Some(StatusResponse::Reported(_)), _) | (Some(StatusResponse::Unsupported), BrokerState::Alive) => {
-            BrokerLiveness::Alive
-        }
+        (Some(BrokerStatusOutcome::Reported(_)), BrokerState::Draining) => BrokerLiveness::Draining,
+        (Some(BrokerStatusOutcome::Reported(_)), _)
+        | (Some(BrokerStatusOutcome::Unsupported), BrokerState::Alive) => BrokerLiveness::Alive,
         _ => BrokerLiveness::Down,
     };
     let write_rejection = match statuses.get(&id) {
-        Some(StatusResponse::Reported(status)) => status.write_rejection.clone(),
+        Some(BrokerStatusOutcome::Reported(status)) => status.write_rejection.clone(),
         _ => None,
     };
     let all_partitions = || image.live_topics().flat_map(|topic| &topic.partitions);
@@ -149,7 +148,7 @@ mod tests {
     use wire::ids::{LeaderEpoch, RaftGroupId};
 
     use super::*;
-    use crate::cluster::broker_status::BrokerStatus;
+    use crate::cluster::broker_status::BrokerSelfReport;
 
     #[test]
     fn down_brokers_are_reported_as_the_cause_of_an_outage() {
@@ -161,18 +160,22 @@ mod tests {
         let report = LeaderReport { group: RaftGroupId(1), replica: replica.id, epoch: LeaderEpoch(1) };
         cluster.apply_ok(Command::ReportLeaders(vec![report]));
         let image = cluster.state.image();
-        let mut statuses: BrokerStatuses =
-            (1..=3).map(|id| (BrokerId(id), StatusResponse::Reported(BrokerStatus::default()))).collect();
+        let mut statuses: BrokerStatuses = (1..=3)
+            .map(|id| (BrokerId(id), BrokerStatusOutcome::Reported(BrokerSelfReport::default())))
+            .collect();
         let diagnose = |statuses: &BrokerStatuses| {
             let facts = build_facts(image, statuses, 5, |_, _| false);
             diagnostics::explain(
                 &facts,
-                &diagnostics::Subject { kind: diagnostics::SubjectKind::Cluster, name: String::new() },
+                &diagnostics::DiagnosisSubject {
+                    kind: diagnostics::SubjectKind::Cluster,
+                    name: String::new(),
+                },
             )
         };
-        assert_eq!(diagnose(&statuses).state, diagnostics::SubjectState::Ok);
+        assert_eq!(diagnose(&statuses).state, diagnostics::SubjectHealth::Ok);
         let other = partition.replicas[1].broker;
-        statuses.insert(other, StatusResponse::Unreachable);
+        statuses.insert(other, BrokerStatusOutcome::Unreachable);
         let diagnosis = diagnose(&statuses);
         assert_eq!(
             (diagnosis.causes.len(), diagnosis.causes[0].code.as_str()),
@@ -184,7 +187,7 @@ mod tests {
             "{:?}",
             diagnosis.lines
         );
-        statuses.insert(replica.broker, StatusResponse::Unreachable);
+        statuses.insert(replica.broker, BrokerStatusOutcome::Unreachable);
         assert_eq!(diagnose(&statuses).causes[0].code, "no-majority");
     }
 }

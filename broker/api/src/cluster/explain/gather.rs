@@ -6,7 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use diagnostics::{
-    ConsumerProgress, Endpoint, Facts, Group, MembershipChange, Queue, RejectedRecords, Subject, SubjectKind,
+    ConsumerProgress, DiagnosisSubject, Endpoint, Facts, Group, MembershipChange, Queue, RejectedRecords,
+    SubjectKind,
 };
 use engine::metadata::image::MetadataImage;
 use futures::StreamExt as _;
@@ -15,9 +16,9 @@ use tokio::time::{Instant, timeout_at};
 use wire::ids::{BrokerId, GroupId, PartitionIndex, TopicPartition};
 
 use super::cluster_facts::{self, BrokerStatuses};
-use super::local_facts::FactsSelection;
-use crate::cluster::broker_status::StatusResponse;
-use crate::cluster::timeseries::{SeriesScope, sum_series};
+use super::local_facts::FactsPartitionSelection;
+use crate::cluster::broker_status::BrokerStatusOutcome;
+use crate::cluster::timeseries::{TimeSeriesScope, sum_series};
 use crate::{Api, DescribeGroupsRequest, GroupDescription, QueueDescription, RequestContext};
 
 /// Timeout for each round of requests.
@@ -34,7 +35,7 @@ const RECENT_LOSS_WINDOW_MS: i64 = 3_600_000;
 const MAX_EXAMINED_PARTITIONS: usize = 500;
 
 impl Api {
-    pub(super) async fn gather_facts(&self, subject: &Subject, deadline: Instant) -> Facts {
+    pub(super) async fn gather_facts(&self, subject: &DiagnosisSubject, deadline: Instant) -> Facts {
         let metadata = &self.access.deps().metadata;
         let quorum = metadata.quorum();
         let round_deadline = || deadline.min(Instant::now() + ROUND_TIMEOUT);
@@ -82,13 +83,13 @@ impl Api {
         &self,
         image: &MetadataImage,
         statuses: &BrokerStatuses,
-        query: &FactsSelection,
+        query: &FactsPartitionSelection,
         deadline: Instant,
     ) -> Vec<Facts> {
         let brokers = image
             .brokers
             .keys()
-            .filter(|id| statuses.get(*id).is_some_and(|status| *status != StatusResponse::Unreachable));
+            .filter(|id| statuses.get(*id).is_some_and(|status| *status != BrokerStatusOutcome::Unreachable));
         let requests = brokers.map(|broker: &BrokerId| async move {
             let facts = if *broker == self.access.broker_id {
                 timeout_at(deadline, self.local_facts(query)).await.ok()
@@ -124,7 +125,7 @@ impl Api {
     async fn group_facts(
         &self,
         image: &MetadataImage,
-        subject: &Subject,
+        subject: &DiagnosisSubject,
         deadline: Instant,
     ) -> BTreeMap<String, Group> {
         let all = || image.consumer_groups.all().keys().map(|id| id.0.clone());
@@ -144,7 +145,7 @@ impl Api {
                 .extend(described.filter_map(|entry| Some((entry.id.0, group_to_facts(entry.result.ok()?)))));
         }
         for (name, group) in &mut facts_by_group {
-            let events = self.0.time_series.events(&SeriesScope::Group(name.clone())).into_iter();
+            let events = self.0.time_series.events(&TimeSeriesScope::Group(name.clone())).into_iter();
             let member_events = events.filter(|event| !event.client.is_empty());
             group.moves = member_events
                 .map(|event| MembershipChange {
@@ -156,7 +157,7 @@ impl Api {
             // Skip the time series once the deadline has passed: partial counts would suggest a false trend.
             let has_time = Instant::now() < deadline;
             if has_time && group.partitions.values().any(|progress| progress.lag_ms >= LAG_THRESHOLD_MS) {
-                let scope = SeriesScope::Group(name.clone());
+                let scope = TimeSeriesScope::Group(name.clone());
                 let summed = sum_series(self.collect_time_series(&scope, deadline).await);
                 let counts = |name: &str| {
                     let series = summed.iter().find(|series| series.name == name);
@@ -171,7 +172,7 @@ impl Api {
 
     async fn rejected_delayed_facts(
         &self,
-        subject: &Subject,
+        subject: &DiagnosisSubject,
         deadline: Instant,
     ) -> BTreeMap<String, RejectedRecords> {
         let mut by_topic = BTreeMap::new();
@@ -191,10 +192,10 @@ impl Api {
     async fn queue_facts(
         &self,
         image: &MetadataImage,
-        subject: &Subject,
+        subject: &DiagnosisSubject,
         deadline: Instant,
     ) -> BTreeMap<String, Queue> {
-        let is_selected = |queue: &&Arc<engine::queue::Queue>| match subject.kind {
+        let is_selected = |queue: &&Arc<engine::queue::QueueDefinition>| match subject.kind {
             SubjectKind::Cluster => true,
             SubjectKind::Queue | SubjectKind::Subscription | SubjectKind::Group => {
                 queue.name == GroupId(subject.name.clone())
@@ -227,7 +228,7 @@ impl Api {
 }
 
 /// Returns the partitions that the subject consists of, if it is a topic or a partition.
-fn subject_partitions(image: &MetadataImage, subject: &Subject) -> Vec<TopicPartition> {
+fn subject_partitions(image: &MetadataImage, subject: &DiagnosisSubject) -> Vec<TopicPartition> {
     match subject.kind {
         SubjectKind::Topic => cluster_facts::topic_partitions(image, [subject.name.as_str()]),
         SubjectKind::Partition => {
@@ -244,7 +245,7 @@ fn subject_partitions(image: &MetadataImage, subject: &Subject) -> Vec<TopicPart
 /// lag includes blocked records and its lagging partitions are examined anyway.
 fn partitions_in_transactions(
     image: &MetadataImage,
-    subject: &Subject,
+    subject: &DiagnosisSubject,
     queues: &BTreeMap<String, Queue>,
     now_ms: i64,
 ) -> Vec<TopicPartition> {
@@ -276,7 +277,7 @@ fn build_facts_query(
     groups: &BTreeMap<String, Group>,
     requested: Vec<TopicPartition>,
     busiest: bool,
-) -> FactsSelection {
+) -> FactsPartitionSelection {
     let lagging = groups
         .values()
         .flat_map(|group| &group.partitions)
@@ -293,11 +294,11 @@ fn build_facts_query(
     partitions.sort_by(|a, b| (&a.0, a.1.is_none(), a.1).cmp(&(&b.0, b.1.is_none(), b.1)));
     partitions.dedup_by(|b, a| a.0 == b.0);
     partitions.truncate(MAX_EXAMINED_PARTITIONS);
-    FactsSelection { partitions, include_busiest: busiest }
+    FactsPartitionSelection { partitions, include_busiest: busiest }
 }
 
 fn unreachable_broker_notes(statuses: &BrokerStatuses) -> Vec<String> {
-    let unreachable = statuses.iter().filter(|(_, status)| **status == StatusResponse::Unreachable);
+    let unreachable = statuses.iter().filter(|(_, status)| **status == BrokerStatusOutcome::Unreachable);
     unreachable.map(|(id, _)| format!("broker {id} did not respond")).collect()
 }
 

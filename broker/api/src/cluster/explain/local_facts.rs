@@ -7,7 +7,7 @@ use std::time::Duration;
 use diagnostics::{Broker, Disk, Facts, FsyncStats, KeyShare, Partition, Transaction, WriteStats};
 use disk::FreeSpaceReserve;
 use engine::metadata::image::MetadataImage;
-use engine::partition::{Isolation, ReaderStats, Replica};
+use engine::partition::{FetchClientStats, Isolation, Replica};
 use engine::raft::ClockUncertainty;
 use engine::transaction::INTERNAL_ID_PREFIX;
 use futures::StreamExt as _;
@@ -42,7 +42,7 @@ const PING_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Selects the partitions for which a broker should report facts.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct FactsSelection {
+pub(crate) struct FactsPartitionSelection {
     /// The partitions, each with the offset at which key sampling starts. `None` samples the newest records.
     pub(crate) partitions: Vec<(TopicPartition, Option<u64>)>,
     /// If true, the broker also reports its busiest partitions.
@@ -50,7 +50,7 @@ pub(crate) struct FactsSelection {
 }
 
 impl Api {
-    pub(crate) async fn local_facts(&self, selection: &FactsSelection) -> Facts {
+    pub(crate) async fn local_facts(&self, selection: &FactsPartitionSelection) -> Facts {
         let mut facts = Facts::empty_at(self.access.now_ms());
         let (broker, clock_skews) = tokio::join!(self.broker_facts(), async { self.clock_skews() });
         facts.brokers.insert(self.access.broker_id.0, broker);
@@ -213,7 +213,7 @@ fn partition_names(image: &MetadataImage, groups: &[RaftGroupId]) -> Vec<TopicPa
     partitions.map(|(topic, partition)| brokers::topic_partition(topic, partition)).collect()
 }
 
-fn reader(reader: &ReaderStats, (now_ms, now): (i64, Instant)) -> diagnostics::Reader {
+fn reader(reader: &FetchClientStats, (now_ms, now): (i64, Instant)) -> diagnostics::Reader {
     let ago = now.saturating_duration_since(reader.requested_at).as_millis();
     diagnostics::Reader {
         client: reader.client.to_string(),

@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use diagnostics::{Diagnosis, Facts, Subject, SubjectKind, SubjectSummary};
+use diagnostics::{Diagnosis, DiagnosisSubject, Facts, SubjectKind, SubjectSummary};
 use engine::metadata::image::MetadataImage;
 use engine::security::ResourceKind;
 use futures::future::BoxFuture;
@@ -25,7 +25,7 @@ use crate::routing::lookup;
 use crate::{Api, Operation, RequestContext};
 
 pub(crate) use cause_cache::{ClusterFactsCache, TopCauseCache};
-pub(crate) use local_facts::FactsSelection;
+pub(crate) use local_facts::FactsPartitionSelection;
 
 /// How long cluster-wide facts are cached and shared between callers. Consoles poll frequently.
 const FACTS_CACHE_TTL: Duration = Duration::from_secs(2);
@@ -34,7 +34,7 @@ const GATHER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A diagnosis together with the facts that it is based on.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Explanation {
+pub struct DiagnosisWithFacts {
     /// The diagnosis, with its causes ranked.
     pub diagnosis: Diagnosis,
     /// The facts, with record keys removed. Empty unless the caller has permission to inspect brokers.
@@ -52,8 +52,8 @@ impl Api {
     pub fn explain(
         &self,
         context: &RequestContext,
-        subject: Subject,
-    ) -> BoxFuture<'_, Result<Explanation, ApiError>> {
+        subject: DiagnosisSubject,
+    ) -> BoxFuture<'_, Result<DiagnosisWithFacts, ApiError>> {
         let context = context.clone();
         self.access.run_admitted(self.access.admit(&context, Operation::Explain, &[]), async move {
             let subject = normalize_subject(subject);
@@ -72,7 +72,7 @@ impl Api {
             } else {
                 Facts::empty_at(facts.time_ms)
             };
-            Ok(Explanation { diagnosis, facts })
+            Ok(DiagnosisWithFacts { diagnosis, facts })
         })
     }
 
@@ -107,7 +107,7 @@ impl Api {
             {
                 return facts.clone();
             }
-            let cluster = Subject { kind: SubjectKind::Cluster, name: String::new() };
+            let cluster = DiagnosisSubject { kind: SubjectKind::Cluster, name: String::new() };
             // Other callers share these facts, so gather them with the full timeout even if this caller's
             // deadline is sooner.
             let facts = Arc::new(self.gather_facts(&cluster, Instant::now() + GATHER_TIMEOUT).await);
@@ -123,7 +123,7 @@ impl Api {
     fn check_subject(
         &self,
         context: &RequestContext,
-        Subject { kind, name }: &Subject,
+        DiagnosisSubject { kind, name }: &DiagnosisSubject,
     ) -> Result<(), ApiError> {
         let image = self.access.deps().metadata.image();
         match kind {
@@ -221,7 +221,7 @@ impl Api {
 }
 
 /// Normalizes the subject's name to the form used in facts and diagnoses: `orders/3`, not `orders/03`.
-fn normalize_subject(Subject { kind, name }: Subject) -> Subject {
+fn normalize_subject(DiagnosisSubject { kind, name }: DiagnosisSubject) -> DiagnosisSubject {
     let number = |text: &str| text.parse::<u32>().ok();
     let normalized = match kind {
         SubjectKind::Broker => number(&name).map(|id| id.to_string()),
@@ -231,7 +231,7 @@ fn normalize_subject(Subject { kind, name }: Subject) -> Subject {
         }
         _ => None,
     };
-    Subject { kind, name: normalized.unwrap_or(name) }
+    DiagnosisSubject { kind, name: normalized.unwrap_or(name) }
 }
 
 fn check_group(image: &MetadataImage, kind: SubjectKind, name: &str) -> Result<(), ApiError> {

@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use crate::cluster::health::component::{ComponentHealth, Health, format_timestamp};
+use crate::cluster::health::component::{ComponentHealth, HealthLevel, format_timestamp};
 
 const DAY_MS: i64 = 86_400_000;
 /// Warn this many days before expiry, because obtaining a new certificate can take several days.
@@ -10,18 +10,18 @@ const EXPIRY_WARNING_DAYS: i64 = 30;
 
 /// Returns a health status and a message if the certificate has expired or expires soon; otherwise `None`.
 #[must_use]
-pub fn check_certificate_expiry(expires_ms: i64, now_ms: i64) -> Option<(Health, String)> {
+pub fn check_certificate_expiry(expires_ms: i64, now_ms: i64) -> Option<(HealthLevel, String)> {
     let remaining_ms = expires_ms.saturating_sub(now_ms);
     let expiry = format_timestamp(expires_ms);
     if remaining_ms <= 0 {
         return Some((
-            Health::Unhealthy,
+            HealthLevel::Unhealthy,
             format!("the certificate in tls.cert expired at {expiry}: clients will reject it"),
         ));
     }
     let days = remaining_ms / DAY_MS;
     (days < EXPIRY_WARNING_DAYS).then(|| {
-        (Health::Degraded, format!("the certificate in tls.cert expires at {expiry}, in {days} days"))
+        (HealthLevel::Degraded, format!("the certificate in tls.cert expires at {expiry}, in {days} days"))
     })
 }
 
@@ -44,8 +44,8 @@ mod tests {
         let now = 1_795_255_320_000;
         let health_at =
             |days: i64| check_certificate_expiry(now + days * DAY_MS, now).map(|(health, _)| health);
-        assert_eq!([31, 30, 29].map(health_at), [None, None, Some(Health::Degraded)]);
-        assert_eq!([0, -400].map(health_at), [Some(Health::Unhealthy); 2]);
+        assert_eq!([31, 30, 29].map(health_at), [None, None, Some(HealthLevel::Degraded)]);
+        assert_eq!([0, -400].map(health_at), [Some(HealthLevel::Unhealthy); 2]);
         let component = certificate_health(now + 3 * DAY_MS, now);
         assert!(component.message.contains("in 3 days"), "{}", component.message);
         assert_eq!(component.details["days_left"], 3);

@@ -6,7 +6,7 @@ use serde_json::json;
 
 /// The health status of a component, a broker or the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Health {
+pub enum HealthLevel {
     /// Working normally.
     Healthy,
     /// Working, but needs an operator's attention.
@@ -15,7 +15,7 @@ pub enum Health {
     Unhealthy,
 }
 
-impl Health {
+impl HealthLevel {
     /// Returns the name shown to users.
     #[must_use]
     pub fn name(self) -> &'static str {
@@ -39,7 +39,7 @@ impl Health {
 #[derive(Debug, Clone)]
 pub struct ComponentHealth {
     /// The health status.
-    pub health: Health,
+    pub health: HealthLevel,
     /// Why the component is not healthy; empty if it is.
     pub message: String,
     /// The component's current measurements.
@@ -55,7 +55,7 @@ pub struct ComponentHealth {
 impl ComponentHealth {
     pub(crate) fn new(details: serde_json::Value) -> Self {
         let (rates, thresholds) = (json!({}), json!({}));
-        let (health, message, history) = (Health::Healthy, String::new(), Vec::new());
+        let (health, message, history) = (HealthLevel::Healthy, String::new(), Vec::new());
         Self { health, message, details, rates, thresholds, history }
     }
 
@@ -71,7 +71,7 @@ impl ComponentHealth {
     pub(crate) fn degrade_if(
         mut self,
         condition: bool,
-        health: Health,
+        health: HealthLevel,
         message: impl FnOnce() -> String,
     ) -> Self {
         if condition && health > self.health {
@@ -88,7 +88,7 @@ pub struct HealthChange {
     /// When the new status was first observed, as Unix time in milliseconds.
     pub time_ms: i64,
     /// The new status.
-    pub health: Health,
+    pub health: HealthLevel,
     /// The reason for the new status; empty if it is healthy.
     pub message: String,
 }

@@ -38,14 +38,14 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::Health;
+    use crate::HealthLevel;
 
     #[test]
     fn history_retains_only_the_most_recent_changes() {
         let history = HealthHistory::default();
         let record = |time_ms: i64, is_degraded: bool| {
             let wal = ComponentHealth::new(json!({}))
-                .degrade_if(is_degraded, Health::Degraded, || format!("since {time_ms}"));
+                .degrade_if(is_degraded, HealthLevel::Degraded, || format!("since {time_ms}"));
             let mut components = BTreeMap::from([("wal", wal)]);
             history.record(time_ms, &mut components);
             components.remove("wal").map(|wal| wal.history).unwrap_or_default()
@@ -53,8 +53,8 @@ mod tests {
         record(1, false);
         record(2, false);
         record(3, true);
-        let healthy = HealthChange { time_ms: 1, health: Health::Healthy, message: String::new() };
-        let degraded = HealthChange { time_ms: 3, health: Health::Degraded, message: "since 3".into() };
+        let healthy = HealthChange { time_ms: 1, health: HealthLevel::Healthy, message: String::new() };
+        let degraded = HealthChange { time_ms: 3, health: HealthLevel::Degraded, message: "since 3".into() };
         assert_eq!(record(4, true), [healthy, degraded]);
         for time_ms in 5..100 {
             record(time_ms, time_ms % 2 == 0);

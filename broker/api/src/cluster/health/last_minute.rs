@@ -8,7 +8,7 @@ use serde_json::json;
 use tokio::time::Instant;
 
 use crate::PushStats;
-use crate::cluster::health::component::{ComponentHealth, Health};
+use crate::cluster::health::component::{ComponentHealth, HealthLevel};
 
 /// Interval between two snapshots of the counters.
 pub(super) const SNAPSHOT_INTERVAL: Duration = Duration::from_secs(5);
@@ -75,9 +75,9 @@ impl HealthCounters {
 
 /// The counter snapshots of the last minute, oldest first.
 #[derive(Debug, Default)]
-pub(crate) struct CounterHistory(Mutex<VecDeque<(Instant, HealthCounters)>>);
+pub(crate) struct HealthCounterSnapshots(Mutex<VecDeque<(Instant, HealthCounters)>>);
 
-impl CounterHistory {
+impl HealthCounterSnapshots {
     pub(super) fn record(&self, counts: HealthCounters) {
         let mut snapshots = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if snapshots.len() == MAX_SNAPSHOTS {
@@ -93,12 +93,12 @@ impl CounterHistory {
 
 /// The increase of the counters during the last minute, or since startup if that is shorter.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct RecentCounts {
+pub(super) struct LastMinuteCounterDeltas {
     pub(super) counts: HealthCounters,
     pub(super) seconds: f64,
 }
 
-impl RecentCounts {
+impl LastMinuteCounterDeltas {
     /// Converts a count to a per-second rate, rounded to one decimal place.
     #[expect(
         clippy::cast_precision_loss,
@@ -132,7 +132,7 @@ impl RecentCounts {
             .thresholds(json!({ "success_rate": MIN_SUCCESS_RATE }))
             .degrade_if(
                 success < MIN_SUCCESS_RATE && attempted >= MIN_EVALUATED_RECORDS,
-                Health::Degraded,
+                HealthLevel::Degraded,
                 || format!("{failed} of {attempted} records could not be stored during the last minute"),
             )
     }
@@ -151,7 +151,7 @@ impl RecentCounts {
             "failures_per_second": self.per_second(requests.saturating_sub(succeeded)),
         }))
         .thresholds(json!({ "failing": threshold }))
-        .degrade_if(failing > threshold, Health::Degraded, || {
+        .degrade_if(failing > threshold, HealthLevel::Degraded, || {
             format!(
                 "{failing} of {endpoints} webhook endpoints are failing: check that this broker can reach \
                  them"
@@ -174,7 +174,7 @@ impl RecentCounts {
                 "misses_per_second": self.per_second(self.counts.cache_misses),
             }))
             .thresholds(json!({ "newest_records_bytes": threshold }))
-            .degrade_if(tail_cache_bytes > threshold, Health::Degraded, || {
+            .degrade_if(tail_cache_bytes > threshold, HealthLevel::Degraded, || {
                 "the tail cache uses more memory than limits.tail_cache_bytes allows".to_owned()
             })
     }
@@ -188,7 +188,7 @@ impl RecentCounts {
                 "errors_per_second": self.per_second(self.counts.connection_errors),
             }))
             .thresholds(json!({ "open": threshold }))
-            .degrade_if(open > threshold, Health::Degraded, || {
+            .degrade_if(open > threshold, HealthLevel::Degraded, || {
                 format!("{open} connections are open, and limits.connections allows {max}")
             })
     }
@@ -198,22 +198,22 @@ impl RecentCounts {
 mod tests {
     use super::*;
 
-    fn recent_counts(stored: u64, failed: u64) -> RecentCounts {
+    fn recent_counts(stored: u64, failed: u64) -> LastMinuteCounterDeltas {
         let counts = HealthCounters { records: stored + failed, stored, failed, ..HealthCounters::default() };
-        RecentCounts { counts, seconds: 60.0 }
+        LastMinuteCounterDeltas { counts, seconds: 60.0 }
     }
 
     #[test]
     fn failed_writes_degrade_the_broker() {
         let good = recent_counts(95, 5).evaluate_writes(1_000);
-        assert_eq!((good.health, &good.details["success_rate"]), (Health::Healthy, &json!(0.95)));
+        assert_eq!((good.health, &good.details["success_rate"]), (HealthLevel::Healthy, &json!(0.95)));
         assert_eq!(good.rates["records_per_second"], json!(1.7));
         let bad = recent_counts(90, 10).evaluate_writes(1_000);
-        assert_eq!(bad.health, Health::Degraded);
+        assert_eq!(bad.health, HealthLevel::Degraded);
         assert!(bad.message.starts_with("10 of 100 records"), "{}", bad.message);
         assert_eq!(
             recent_counts(0, 3).evaluate_writes(3).health,
-            Health::Healthy,
+            HealthLevel::Healthy,
             "too few records to evaluate"
         );
         assert_eq!(recent_counts(0, 0).evaluate_writes(0).details["success_rate"], json!(1.0));
@@ -225,23 +225,26 @@ mod tests {
             let status = PushStats { endpoints, failing, ..PushStats::default() };
             recent_counts(0, 0).evaluate_webhooks(status).health
         };
-        assert_eq!([health_with(1, 1), health_with(2, 2), health_with(9, 4)], [Health::Healthy; 3]);
-        assert_eq!([health_with(3, 3), health_with(9, 5)], [Health::Degraded; 2]);
+        assert_eq!([health_with(1, 1), health_with(2, 2), health_with(9, 4)], [HealthLevel::Healthy; 3]);
+        assert_eq!([health_with(3, 3), health_with(9, 5)], [HealthLevel::Degraded; 2]);
     }
 
     #[test]
     fn cache_health_reports_hit_rate_and_excess_memory() {
         let counts = HealthCounters { cache_hits: 600, cache_misses: 60, ..HealthCounters::default() };
         let usage = CacheUsage { tail_cache_bytes: 800, tail_cache_limit: 800, ..CacheUsage::default() };
-        let component = RecentCounts { counts, seconds: 60.0 }.evaluate_caches(usage);
-        assert_eq!((component.health, &component.rates["hits_per_second"]), (Health::Healthy, &json!(10.0)));
+        let component = LastMinuteCounterDeltas { counts, seconds: 60.0 }.evaluate_caches(usage);
+        assert_eq!(
+            (component.health, &component.rates["hits_per_second"]),
+            (HealthLevel::Healthy, &json!(10.0))
+        );
         let full = CacheUsage { tail_cache_bytes: 901, ..usage };
-        assert_eq!(recent_counts(0, 0).evaluate_caches(full).health, Health::Degraded);
+        assert_eq!(recent_counts(0, 0).evaluate_caches(full).health, HealthLevel::Degraded);
     }
 
     #[test]
     fn connections_near_their_limit_degrade_the_broker() {
-        assert_eq!(recent_counts(0, 0).evaluate_connections(90, 100).health, Health::Healthy);
-        assert_eq!(recent_counts(0, 0).evaluate_connections(91, 100).health, Health::Degraded);
+        assert_eq!(recent_counts(0, 0).evaluate_connections(90, 100).health, HealthLevel::Healthy);
+        assert_eq!(recent_counts(0, 0).evaluate_connections(91, 100).health, HealthLevel::Degraded);
     }
 }

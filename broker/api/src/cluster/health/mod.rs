@@ -22,15 +22,15 @@ use wire::api_error::ApiError;
 use wire::ids::BrokerId;
 
 use crate::access::auth::authorize::CLUSTER_RESOURCE;
-use crate::cluster::health::last_minute::RecentCounts;
+use crate::cluster::health::last_minute::LastMinuteCounterDeltas;
 use crate::routing::brokers::unknown_broker;
 use crate::{Api, ApiDependencies, Operation, RequestContext};
 use component::format_timestamp;
 
 pub use certificate::check_certificate_expiry;
-pub use component::{ComponentHealth, Health, HealthChange};
+pub use component::{ComponentHealth, HealthChange, HealthLevel};
 pub(crate) use history::HealthHistory;
-pub(crate) use last_minute::CounterHistory;
+pub(crate) use last_minute::HealthCounterSnapshots;
 
 /// Producers are throttled once the write-ahead log exceeds this percentage of its size limit.
 const WAL_BACKPRESSURE_PERCENT: u64 = 90;
@@ -51,13 +51,13 @@ pub struct HealthReport {
 
 impl HealthReport {
     /// Returns the health of the least healthy component.
-    pub fn overall(&self) -> Health {
-        self.components.values().map(|component| component.health).max().unwrap_or(Health::Healthy)
+    pub fn overall(&self) -> HealthLevel {
+        self.components.values().map(|component| component.health).max().unwrap_or(HealthLevel::Healthy)
     }
 
     /// Returns true if any component is unhealthy.
     pub fn is_unhealthy(&self) -> bool {
-        self.overall() == Health::Unhealthy
+        self.overall() == HealthLevel::Unhealthy
     }
 
     /// The components by name.
@@ -100,9 +100,9 @@ impl HealthReport {
             "components": components,
             "summary": {
                 "total_components": self.components.len(),
-                "healthy": count(Health::Healthy),
-                "degraded": count(Health::Degraded),
-                "unhealthy": count(Health::Unhealthy),
+                "healthy": count(HealthLevel::Healthy),
+                "degraded": count(HealthLevel::Degraded),
+                "unhealthy": count(HealthLevel::Unhealthy),
             },
         })
     }
@@ -334,9 +334,9 @@ impl Api {
             "last_flush": flushed_ms.map(format_timestamp),
         });
         ComponentHealth::new(details)
-            .degrade_if(near_limit.is_some(), Health::Degraded, || near_limit.unwrap_or_default())
-            .degrade_if(missing > 0, Health::Degraded, || format!("{missing} replicas are not open"))
-            .degrade_if(failure.is_some(), Health::Unhealthy, || failure.unwrap_or_default())
+            .degrade_if(near_limit.is_some(), HealthLevel::Degraded, || near_limit.unwrap_or_default())
+            .degrade_if(missing > 0, HealthLevel::Degraded, || format!("{missing} replicas are not open"))
+            .degrade_if(failure.is_some(), HealthLevel::Unhealthy, || failure.unwrap_or_default())
     }
 
     fn raft_groups_health(&self) -> ComponentHealth {
@@ -367,13 +367,13 @@ impl Api {
             "apply_lag": apply_lag,
         });
         ComponentHealth::new(details)
-            .degrade_if(leaderless > 0, Health::Degraded, || {
+            .degrade_if(leaderless > 0, HealthLevel::Degraded, || {
                 format!("{leaderless} Raft groups have no leader")
             })
-            .degrade_if(without_majority > 0, Health::Unhealthy, || {
+            .degrade_if(without_majority > 0, HealthLevel::Unhealthy, || {
                 format!("{without_majority} partitions led by this broker lack a majority of their replicas")
             })
-            .degrade_if(stopped.is_some(), Health::Unhealthy, || stopped.unwrap_or_default())
+            .degrade_if(stopped.is_some(), HealthLevel::Unhealthy, || stopped.unwrap_or_default())
     }
 
     fn metadata_health(&self) -> ComponentHealth {
@@ -390,13 +390,15 @@ impl Api {
             "partitions": image.partition_count(),
         });
         ComponentHealth::new(details)
-            .degrade_if(controller.is_none(), Health::Degraded, || {
+            .degrade_if(controller.is_none(), HealthLevel::Degraded, || {
                 "the metadata group has no leader".to_owned()
             })
-            .degrade_if(!image.is_formed(), Health::Unhealthy, || {
+            .degrade_if(!image.is_formed(), HealthLevel::Unhealthy, || {
                 format!("the broker has not joined a cluster yet: {}", self.access.join_wait_reason())
             })
-            .degrade_if(quorum_problem.is_some(), Health::Unhealthy, || quorum_problem.unwrap_or_default())
+            .degrade_if(quorum_problem.is_some(), HealthLevel::Unhealthy, || {
+                quorum_problem.unwrap_or_default()
+            })
     }
 
     fn clock_health(&self) -> ComponentHealth {
@@ -411,7 +413,7 @@ impl Api {
         let details =
             json!({ "time": format_timestamp(time.now_ms()), "removal_waits_seconds": retention_delay_secs });
         ComponentHealth::new(details)
-            .degrade_if(!problems.is_empty(), Health::Degraded, || problems.join("; "))
+            .degrade_if(!problems.is_empty(), HealthLevel::Degraded, || problems.join("; "))
     }
 
     /// Returns one message for each clock skew problem in the cluster.
@@ -459,12 +461,14 @@ impl Api {
         });
         ComponentHealth::new(details)
             .thresholds(json!({ "silent_ms": self.access.deps().config.peer.dead_ms }))
-            .degrade_if(!foreign_peers.is_empty(), Health::Degraded, || {
+            .degrade_if(!foreign_peers.is_empty(), HealthLevel::Degraded, || {
                 foreign_cluster_warning(&foreign_peers)
             })
-            .degrade_if(suspect > 0, Health::Degraded, || format!("{suspect} brokers have missed heartbeats"))
-            .degrade_if(!dead.is_empty(), Health::Degraded, || format!("brokers {dead:?} are down"))
-            .degrade_if(!joining.is_empty(), Health::Degraded, || {
+            .degrade_if(suspect > 0, HealthLevel::Degraded, || {
+                format!("{suspect} brokers have missed heartbeats")
+            })
+            .degrade_if(!dead.is_empty(), HealthLevel::Degraded, || format!("brokers {dead:?} are down"))
+            .degrade_if(!joining.is_empty(), HealthLevel::Degraded, || {
                 joining.into_iter().map(not_joined_message).collect::<Vec<_>>().join("; ")
             })
     }
@@ -486,22 +490,22 @@ pub(crate) fn not_joined_message(broker: BrokerId) -> String {
     format!("broker {broker} has not joined yet")
 }
 
-fn wal_health(parts: &ApiDependencies, recent: RecentCounts) -> ComponentHealth {
+fn wal_health(parts: &ApiDependencies, recent: LastMinuteCounterDeltas) -> ComponentHealth {
     let pressure = parts.wal.pressure();
     let backpressure_bytes = pressure.max / 100 * WAL_BACKPRESSURE_PERCENT;
     let failed = parts.wal.watch_failure().borrow().clone();
     ComponentHealth::new(json!({ "outstanding_bytes": pressure.outstanding, "max_bytes": pressure.max }))
         .rates(recent.wal_rates())
         .thresholds(json!({ "outstanding_bytes": backpressure_bytes }))
-        .degrade_if(pressure.outstanding > backpressure_bytes, Health::Degraded, || {
+        .degrade_if(pressure.outstanding > backpressure_bytes, HealthLevel::Degraded, || {
             "producers are throttled until segments are flushed".to_owned()
         })
-        .degrade_if(pressure.disk_full, Health::Degraded, || {
+        .degrade_if(pressure.disk_full, HealthLevel::Degraded, || {
             "not enough disk space above the reserve for a new write-ahead log file: writes wait until \
                  old files are freed"
                 .to_owned()
         })
-        .degrade_if(failed.is_some(), Health::Unhealthy, || failed.unwrap_or_default())
+        .degrade_if(failed.is_some(), HealthLevel::Unhealthy, || failed.unwrap_or_default())
 }
 
 async fn disk_health(parts: &ApiDependencies) -> ComponentHealth {
@@ -516,9 +520,9 @@ async fn disk_health(parts: &ApiDependencies) -> ComponentHealth {
     match space {
         Ok(space) => ComponentHealth::new(json!({ "free_bytes": space.free, "total_bytes": space.total }))
             .thresholds(json!({ "free_bytes": reserve.bytes_for(space.total) }))
-            .degrade_if(problem.is_some(), Health::Unhealthy, || problem.unwrap_or_default()),
+            .degrade_if(problem.is_some(), HealthLevel::Unhealthy, || problem.unwrap_or_default()),
         Err(error) => {
-            ComponentHealth::new(json!({})).degrade_if(true, Health::Unhealthy, || error.to_string())
+            ComponentHealth::new(json!({})).degrade_if(true, HealthLevel::Unhealthy, || error.to_string())
         }
     }
 }
@@ -527,7 +531,7 @@ async fn disk_health(parts: &ApiDependencies) -> ComponentHealth {
 mod tests {
     use super::*;
 
-    fn report(states: [Health; 3]) -> HealthReport {
+    fn report(states: [HealthLevel; 3]) -> HealthReport {
         let [a, b, c] = states.map(|health| ComponentHealth { health, ..ComponentHealth::new(json!({})) });
         HealthReport {
             components: BTreeMap::from([("a", a), ("b", b), ("c", c)]),
@@ -541,7 +545,8 @@ mod tests {
 
     #[test]
     fn report_has_worst_component_status_and_summary_counts() {
-        let document = report([Health::Healthy, Health::Degraded, Health::Unhealthy]).to_json();
+        let document =
+            report([HealthLevel::Healthy, HealthLevel::Degraded, HealthLevel::Unhealthy]).to_json();
         assert_eq!(document["status"], "unhealthy");
         assert_eq!(document["timestamp"], "2023-11-14T22:13:20.123Z");
         assert_eq!(document["uptime"], "1m 1s");
@@ -550,6 +555,6 @@ mod tests {
             document["summary"],
             json!({ "total_components": 3, "healthy": 1, "degraded": 1, "unhealthy": 1 })
         );
-        assert!(!report([Health::Healthy, Health::Degraded, Health::Healthy]).is_unhealthy());
+        assert!(!report([HealthLevel::Healthy, HealthLevel::Degraded, HealthLevel::Healthy]).is_unhealthy());
     }
 }

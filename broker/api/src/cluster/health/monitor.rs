@@ -1,16 +1,18 @@
 //! Periodically snapshots the counters and runs the health checks, so that `/health` can report recent rates
 //! and status changes.
 
-use engine::runtime::Tasks;
+use engine::runtime::TaskScope;
 
 use crate::Api;
 use crate::cluster::health::component::ComponentHealth;
-use crate::cluster::health::last_minute::{CacheUsage, HealthCounters, RecentCounts, SNAPSHOT_INTERVAL};
+use crate::cluster::health::last_minute::{
+    CacheUsage, HealthCounters, LastMinuteCounterDeltas, SNAPSHOT_INTERVAL,
+};
 
 impl Api {
     /// Spawns the task that snapshots the counters and runs the health checks every few seconds, until
     /// `tasks` shuts down.
-    pub fn spawn_health_monitor(&self, tasks: &Tasks) {
+    pub fn spawn_health_monitor(&self, tasks: &TaskScope) {
         let (api, stop) = (self.clone(), tasks.token());
         tasks.spawn("health", 0, async move {
             loop {
@@ -24,29 +26,29 @@ impl Api {
         });
     }
 
-    pub(super) fn recent_counts(&self) -> RecentCounts {
+    pub(super) fn recent_counts(&self) -> LastMinuteCounterDeltas {
         let (since, before) =
             self.0.counter_history.oldest().unwrap_or((self.access.started, HealthCounters::default()));
-        RecentCounts {
+        LastMinuteCounterDeltas {
             counts: self.health_counters().since(before),
             seconds: since.elapsed().as_secs_f64().max(1.0),
         }
     }
 
-    pub(super) fn writes_health(&self, recent: RecentCounts) -> ComponentHealth {
+    pub(super) fn writes_health(&self, recent: LastMinuteCounterDeltas) -> ComponentHealth {
         recent.evaluate_writes(self.access.metrics().messages_received.get())
     }
 
-    pub(super) fn connections_health(&self, recent: RecentCounts) -> ComponentHealth {
+    pub(super) fn connections_health(&self, recent: LastMinuteCounterDeltas) -> ComponentHealth {
         let (open, max) = self.access.connections().usage();
         recent.evaluate_connections(open, max)
     }
 
-    pub(super) fn push_health(&self, recent: RecentCounts) -> ComponentHealth {
+    pub(super) fn push_health(&self, recent: LastMinuteCounterDeltas) -> ComponentHealth {
         recent.evaluate_webhooks(self.queues.push_stats())
     }
 
-    pub(super) fn caches_health(&self, recent: RecentCounts) -> ComponentHealth {
+    pub(super) fn caches_health(&self, recent: LastMinuteCounterDeltas) -> ComponentHealth {
         let partitions = &self.access.deps().partitions;
         let (tail_cache, count) =
             (partitions.tail_cache_budget(), |number| u64::try_from(number).unwrap_or(u64::MAX));

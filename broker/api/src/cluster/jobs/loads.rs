@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use engine::metadata::controller::broker_load::{ClusterLoad, PartitionLoad};
-use engine::runtime::Tasks;
+use engine::runtime::TaskScope;
 use futures::future::join_all;
 use tokio::time::Instant;
 use wire::ids::BrokerId;
@@ -21,7 +21,7 @@ const COLLECT_TIMEOUT: Duration = Duration::from_secs(2);
 impl Api {
     /// Spawns the task that supplies the controller with the brokers' load while this broker leads the
     /// metadata group.
-    pub fn spawn_load_collector(&self, tasks: &Tasks) {
+    pub fn spawn_load_collector(&self, tasks: &TaskScope) {
         let (api, stop) = (self.clone(), tasks.token());
         tasks.spawn("loads", 0, async move {
             let (metadata, mut collected_at) = (&api.access.deps().metadata, None::<Instant>);

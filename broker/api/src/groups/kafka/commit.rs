@@ -1,6 +1,6 @@
 //! Offset commits from Kafka clients.
 
-use engine::group::Committer;
+use engine::group::CommitterIdentity;
 use engine::security::{AclOperation, ResourceKind};
 use futures::future::BoxFuture;
 use wire::api_error::ApiError;
@@ -11,7 +11,8 @@ use crate::groups::kafka::consumer_protocol::member_id;
 use crate::groups::kafka::requests::ClassicMemberIdentity;
 use crate::groups::kafka::validate;
 use crate::groups::{
-    CommitOrigin, ConsumerGroups, MAX_REQUEST_PARTITIONS, PartitionCommit, RejectedCommit, parse_group_id,
+    ConsumerGroupLayer, MAX_REQUEST_PARTITIONS, OffsetCommitProtocol, PartitionCommit, RejectedCommit,
+    parse_group_id,
 };
 use crate::{Operation, RequestContext};
 
@@ -27,7 +28,7 @@ pub struct KafkaCommitRequest {
     pub offsets: Vec<PartitionCommit>,
 }
 
-impl ConsumerGroups {
+impl ConsumerGroupLayer {
     /// Commits offsets with Kafka semantics. Returns the rejected partitions, each with its error.
     ///
     /// # Errors
@@ -68,7 +69,8 @@ impl ConsumerGroups {
             while !request.offsets.is_empty() {
                 let remaining = request.offsets.split_off(request.offsets.len().min(MAX_REQUEST_PARTITIONS));
                 let chunk = std::mem::replace(&mut request.offsets, remaining);
-                let committed = self.commit(&group, CommitOrigin::Kafka(committer), chunk, deadline).await;
+                let committed =
+                    self.commit(&group, OffsetCommitProtocol::Kafka(committer), chunk, deadline).await;
                 rejected.extend(committed.map_err(not_owner_to_unknown_member)?);
             }
             Ok(rejected)
@@ -80,21 +82,21 @@ impl ConsumerGroups {
         &self,
         group: &GroupId,
         identity: Option<&ClassicMemberIdentity>,
-    ) -> Result<Committer, ApiError> {
+    ) -> Result<CommitterIdentity, ApiError> {
         let metadata = &self.access.deps().metadata;
         let Some(identity) = identity else {
             metadata.check_classic_commit(group, None)?;
-            return Ok(Committer::NonMember);
+            return Ok(CommitterIdentity::NonMember);
         };
         let image = metadata.image();
         let member = member_id(&identity.id);
         if image.consumer_groups.member(group, member).is_some() {
             let epoch = MemberEpoch(u64::try_from(identity.generation).unwrap_or(0));
-            return Ok(Committer::Member { member, epoch });
+            return Ok(CommitterIdentity::Member { member, epoch });
         }
         let member = validate::parse_identity(identity)?;
         metadata.check_classic_commit(group, Some(&member))?;
-        Ok(Committer::Classic { member: member.member, generation: member.generation })
+        Ok(CommitterIdentity::Classic { member: member.member, generation: member.generation })
     }
 
     /// Validates the member of a transactional commit, which Kafka also accepts between `JoinGroup` and `SyncGroup`. Returns `None` for a
@@ -103,7 +105,7 @@ impl ConsumerGroups {
         &self,
         group: &GroupId,
         identity: &ClassicMemberIdentity,
-    ) -> Result<Option<Committer>, ApiError> {
+    ) -> Result<Option<CommitterIdentity>, ApiError> {
         match self.validate_committer(group, Some(identity)) {
             // The coordinator reports this only after it has accepted the member and its generation.
             Err(error) if error.code == ErrorCode::RebalanceInProgress => {}
@@ -113,7 +115,7 @@ impl ConsumerGroups {
             (validate::parse_identity(identity)?.member, self.access.deps().metadata.image());
         let stored = image.consumer_groups.get(group).and_then(|entry| entry.classic.as_ref());
         let is_stored = stored.is_some_and(|stored| stored.members.contains_key(&member));
-        Ok(is_stored.then_some(Committer::Classic { member, generation: identity.generation }))
+        Ok(is_stored.then_some(CommitterIdentity::Classic { member, generation: identity.generation }))
     }
 }
 

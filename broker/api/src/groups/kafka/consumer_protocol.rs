@@ -1,6 +1,6 @@
 //! Kafka's consumer group protocol (`group.protocol=consumer`, KIP-848), in which the broker assigns
 //! partitions. Its members are ordinary group members: one heartbeat request combines
-//! [`ConsumerGroups::join_group`], [`ConsumerGroups::heartbeat`] and [`ConsumerGroups::leave_group`].
+//! [`ConsumerGroupLayer::join_group`], [`ConsumerGroupLayer::heartbeat`] and [`ConsumerGroupLayer::leave_group`].
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,7 +20,7 @@ use wire::ids::{GroupId, MemberEpoch, MemberId, PartitionIndex, TopicId, TopicId
 use wire::topic_name;
 
 use crate::groups::kafka::validate;
-use crate::groups::{ConsumerGroups, parse_group_id, validate_name, validate_optional_name};
+use crate::groups::{ConsumerGroupLayer, parse_group_id, validate_name, validate_optional_name};
 use crate::{Operation, RequestContext};
 
 /// The member epoch that signals leaving the group.
@@ -91,7 +91,7 @@ pub(super) fn member_id(client_member_id: &str) -> MemberId {
     MemberId(id.unwrap_or_else(hashed))
 }
 
-impl ConsumerGroups {
+impl ConsumerGroupLayer {
     /// Handles a `ConsumerGroupHeartbeat`: adds, keeps or removes the member, and returns its assignment.
     ///
     /// # Errors

@@ -1,14 +1,14 @@
 //! Coordinator lookup, and listing and describing groups in the form that Kafka's admin tools expect.
 
 use engine::group::classic::{ClassicGroup, ClassicPhase};
-use engine::group::{GroupEntry, GroupPhase};
+use engine::group::{GroupPhase, GroupWithOffsets};
 use engine::security::ResourceKind;
 use futures::future::BoxFuture;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::GroupId;
 
-use crate::groups::{ConsumerGroups, parse_group_id};
+use crate::groups::{ConsumerGroupLayer, parse_group_id};
 use crate::{BrokerDescription, Operation, RequestContext};
 
 /// A group's entry in a `ListGroups` response.
@@ -34,7 +34,7 @@ pub struct KafkaGroupDescription {
     pub group: ClassicGroup,
 }
 
-impl ConsumerGroups {
+impl ConsumerGroupLayer {
     /// Returns the group coordinator. One broker coordinates all groups.
     ///
     /// # Errors
@@ -51,7 +51,7 @@ impl ConsumerGroups {
     /// Returns the transaction coordinator. One broker coordinates all transactions.
     ///
     /// # Errors
-    /// Same as [`ConsumerGroups::find_coordinator`].
+    /// Same as [`ConsumerGroupLayer::find_coordinator`].
     pub fn find_transaction_coordinator(
         &self,
         context: &RequestContext,
@@ -135,7 +135,7 @@ fn classic_listing(id: &GroupId, phase: ClassicPhase, protocol_type: String) -> 
 }
 
 /// The listing for a group that has no active classic members, built from the metadata image.
-fn stored_listing(id: &GroupId, entry: &GroupEntry) -> KafkaGroupListing {
+fn stored_listing(id: &GroupId, entry: &GroupWithOffsets) -> KafkaGroupListing {
     let uses_consumer_protocol = !entry.group.members.is_empty();
     let state = match entry.group.phase() {
         GroupPhase::Empty => "Empty",

@@ -14,11 +14,11 @@ use wire::ids::{GroupId, MemberId};
 
 use crate::ClassicMemberIdentity;
 use crate::groups::kafka::requests::{
-    JoinClassicReply, JoinClassicRequest, LeaveClassicRequest, LeavingMember, SyncClassicRequest,
-    SyncedMember,
+    JoinClassicReply, JoinClassicRequest, LeaveClassicRequest, LeavingMember, SyncClassicReply,
+    SyncClassicRequest,
 };
 use crate::groups::kafka::validate;
-use crate::groups::{ConsumerGroups, parse_group_id, validate_name, validate_optional_name};
+use crate::groups::{ConsumerGroupLayer, parse_group_id, validate_name, validate_optional_name};
 use crate::{Operation, RequestContext};
 
 /// Extra time that a call waits beyond the maximum rebalance timeout before it gives up.
@@ -26,7 +26,7 @@ const CALL_GRACE_PERIOD: Duration = Duration::from_secs(10);
 /// Upper limit on a member's rebalance timeout.
 const REBALANCE_TIMEOUT_MAX_MS: u32 = 24 * 3_600 * 1_000;
 
-impl ConsumerGroups {
+impl ConsumerGroupLayer {
     /// Joins a classic group. The response is sent once all members have joined, regardless of the request
     /// deadline. This can take up to the longest `rebalance_timeout_ms` of all members.
     ///
@@ -87,12 +87,12 @@ impl ConsumerGroups {
     /// `CoordinatorLoading`.
     ///
     /// # Cancel safety
-    /// Same as [`ConsumerGroups::join_classic`].
+    /// Same as [`ConsumerGroupLayer::join_classic`].
     pub fn sync_classic(
         &self,
         context: &RequestContext,
         request: SyncClassicRequest,
-    ) -> BoxFuture<'_, Result<SyncedMember, ApiError>> {
+    ) -> BoxFuture<'_, Result<SyncClassicReply, ApiError>> {
         self.access.run_admitted(
             self.access.admit(context, Operation::SyncClassic, &[&request.group]),
             async move {
@@ -111,7 +111,7 @@ impl ConsumerGroups {
                 };
                 match self.call_classic(group, ClassicRequest::Sync(call), REBALANCE_TIMEOUT_MAX_MS).await? {
                     ClassicResponse::Synced { protocol_type, protocol, assignment } => {
-                        Ok(SyncedMember { protocol_type, protocol, assignment })
+                        Ok(SyncClassicReply { protocol_type, protocol, assignment })
                     }
                     _ => Err(unexpected_response()),
                 }
@@ -123,7 +123,7 @@ impl ConsumerGroups {
     ///
     /// # Errors
     /// `RebalanceInProgress` if the member must rejoin; otherwise the same as
-    /// [`ConsumerGroups::sync_classic`].
+    /// [`ConsumerGroupLayer::sync_classic`].
     pub fn heartbeat_classic(
         &self,
         context: &RequestContext,

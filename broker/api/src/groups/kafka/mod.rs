@@ -1,7 +1,7 @@
 //! Consumer groups for Kafka clients: the classic protocol, the consumer protocol with broker-side assignment
 //! (`group.protocol=consumer`, KIP-848), and offset commits for both.
 //!
-//! These requests must be sent to the coordinator, which [`ConsumerGroups::find_coordinator`] returns. Any
+//! These requests must be sent to the coordinator, which [`ConsumerGroupLayer::find_coordinator`] returns. Any
 //! other broker responds with `NotCoordinator`. Calls that are waiting for other members also fail with that
 //! error when the coordinator changes. The new coordinator continues with the same generation.
 
@@ -17,9 +17,9 @@ pub use commit::KafkaCommitRequest;
 pub use consumer_protocol::{ConsumerHeartbeatRequest, ConsumerHeartbeatResponse, TopicPartitions};
 pub use describe::{KafkaGroupDescription, KafkaGroupListing};
 pub use engine::group::classic::{
-    ClassicGroup, ClassicMember, ClassicPhase, ClassicProtocol, JoinResult, JoinedMember,
+    ClassicGroup, ClassicMember, ClassicPhase, JoinResult, JoinResultMember, SupportedProtocol,
 };
 pub use requests::{
     ClassicMemberIdentity, JoinClassicReply, JoinClassicRequest, LeaveClassicRequest, LeavingMember,
-    SyncClassicRequest, SyncedMember,
+    SyncClassicReply, SyncClassicRequest,
 };

@@ -1,6 +1,6 @@
 //! Request and response types of Kafka's classic group protocol.
 
-use engine::group::classic::{ClassicProtocol, JoinResult};
+use engine::group::classic::{JoinResult, SupportedProtocol};
 use wire::ids::MemberId;
 
 /// A `JoinGroup` request, sent by a new member and by every member at each rebalance.
@@ -25,7 +25,7 @@ pub struct JoinClassicRequest {
     /// The protocol type that all members must share, such as `consumer`.
     pub protocol_type: String,
     /// The protocols that the member supports, in order of preference.
-    pub protocols: Vec<ClassicProtocol>,
+    pub protocols: Vec<SupportedProtocol>,
 }
 
 /// The response to a `JoinGroup` request.
@@ -66,7 +66,7 @@ pub struct SyncClassicRequest {
 
 /// The response to a `SyncGroup` request.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct SyncedMember {
+pub struct SyncClassicReply {
     /// The group's protocol type.
     pub protocol_type: String,
     /// The chosen protocol.

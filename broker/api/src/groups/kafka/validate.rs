@@ -1,7 +1,7 @@
 //! Validation of group requests from Kafka clients.
 
 use engine::group::GroupError;
-use engine::group::classic::ClassicProtocol;
+use engine::group::classic::SupportedProtocol;
 use engine::metadata::{ClassicMemberKey, feature_level};
 use tokio::time::Instant;
 use uuid::Uuid;
@@ -10,13 +10,16 @@ use wire::error_code::ErrorCode;
 use wire::ids::MemberId;
 
 use crate::groups::kafka::requests::{ClassicMemberIdentity, JoinClassicRequest};
-use crate::groups::{ConsumerGroups, SESSION_TIMEOUT_RANGE_MS, validate_optional_name};
+use crate::groups::{ConsumerGroupLayer, SESSION_TIMEOUT_RANGE_MS, validate_optional_name};
 
 /// Maximum number of protocols that a member may offer.
 const PROTOCOLS_MAX: usize = 100;
 
 /// Fails unless the cluster's feature level supports Kafka consumer groups.
-pub(super) async fn require_kafka_groups(api: &ConsumerGroups, deadline: Instant) -> Result<(), ApiError> {
+pub(super) async fn require_kafka_groups(
+    api: &ConsumerGroupLayer,
+    deadline: Instant,
+) -> Result<(), ApiError> {
     api.access
         .require_feature_level(
             feature_level::KAFKA_GROUPS,
@@ -49,7 +52,7 @@ pub(super) fn session_timeout(requested_ms: i32) -> Result<u32, ApiError> {
 
 /// Validates the offered protocols and takes them out of the request. A member that offers none is
 /// incompatible with every group.
-pub(super) fn take_protocols(request: &mut JoinClassicRequest) -> Result<Vec<ClassicProtocol>, ApiError> {
+pub(super) fn take_protocols(request: &mut JoinClassicRequest) -> Result<Vec<SupportedProtocol>, ApiError> {
     let count = request.protocols.len();
     if request.protocol_type.is_empty() || count == 0 {
         return Err(GroupError::InconsistentProtocol { protocol_type: String::new() }.into());

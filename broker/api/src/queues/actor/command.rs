@@ -4,16 +4,16 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use engine::partition::Replica;
-use engine::queue::{OffsetRanges, Queue};
+use engine::queue::{OffsetRanges, QueueDefinition};
 use tokio::sync::{mpsc, oneshot};
 use wire::ids::{PartitionIndex, TopicId, TopicIdPartition, TopicPartition};
 
-use crate::queues::actor::partition::ResultsSender;
-use crate::queues::lease::Lease;
+use crate::queues::actor::partition::ItemResultsSender;
+use crate::queues::lease::LeaseToken;
 use crate::queues::requests::{LeasedRecord, QueuePartitionStatus, Settlement};
 
 /// A partition that this broker leads.
-pub(crate) type LedPartition = (TopicIdPartition, Arc<str>, Arc<Replica>);
+pub(crate) type LocalLeaderPartition = (TopicIdPartition, Arc<str>, Arc<Replica>);
 
 /// A command for a queue task.
 pub(crate) enum QueueCommand {
@@ -22,40 +22,40 @@ pub(crate) enum QueueCommand {
     /// Notifies the sender when records are ready for delivery.
     NotifyReady(oneshot::Sender<()>),
     /// Applies settlements (acknowledge, release, nack, extend or reject) from workers.
-    Settle(Vec<(Lease, Settlement)>, ResultsSender),
+    Settle(Vec<(LeaseToken, Settlement)>, ItemResultsSender),
     /// Returns the status of the local partitions, with their acknowledged ranges if the flag is set, and the
     /// dead-letter count.
-    GetStatus(bool, oneshot::Sender<(PartitionStatuses, u64)>),
+    GetStatus(bool, oneshot::Sender<(QueueStatusByPartition, u64)>),
     /// Resets the queue to an offset in one partition.
-    Seek(TopicPartition, u64, ResultsSender),
+    Seek(TopicPartition, u64, ItemResultsSender),
     /// Acknowledges these offsets without a lease, even if a worker holds them.
-    ForceAck(TopicPartition, Vec<u64>, ResultsSender),
+    ForceAck(TopicPartition, Vec<u64>, ItemResultsSender),
     /// Parks a leased record until this deleted topic is restored or purged.
-    Park(Lease, TopicId),
+    Park(LeaseToken, TopicId),
     /// Releases the records that were parked for these topics.
     Unpark(Vec<TopicId>),
     /// Returns the attempt count, state description, and due or lease expiry time of one record.
     GetRecordStatus(TopicPartition, u64, oneshot::Sender<Option<(u32, &'static str, Option<i64>)>>),
     /// Lists delayed records.
-    ListDelayed(DelayedQuery),
+    ListDelayed(ListDelayedCommand),
     /// Replaces the set of partitions that this broker leads.
-    SetPartitions(Vec<LedPartition>),
+    SetPartitions(Vec<LocalLeaderPartition>),
     /// Applies updated queue settings.
-    UpdateSettings(Arc<Queue>),
+    UpdateSettings(Arc<QueueDefinition>),
 }
 
 /// The status of a queue in each partition, with the acknowledged offsets above the ack floor.
-pub(crate) type PartitionStatuses = BTreeMap<TopicPartition, (QueuePartitionStatus, OffsetRanges)>;
+pub(crate) type QueueStatusByPartition = BTreeMap<TopicPartition, (QueuePartitionStatus, OffsetRanges)>;
 
 /// The due time (Unix milliseconds), partition and offset of a delayed record.
-pub(crate) type DelayedEntry = (i64, PartitionIndex, u64);
+pub(crate) type DelayedRecordDueEntry = (i64, PartitionIndex, u64);
 
 /// A request to list delayed records.
-pub(crate) struct DelayedQuery {
+pub(crate) struct ListDelayedCommand {
     /// Inclusive lower bound of the listing, as (due time, offset).
     pub(crate) from: (i64, u64),
     pub(crate) limit: usize,
-    pub(crate) reply: oneshot::Sender<Vec<DelayedEntry>>,
+    pub(crate) reply: oneshot::Sender<Vec<DelayedRecordDueEntry>>,
 }
 
 /// A worker's pending request for records.
@@ -73,9 +73,9 @@ pub(crate) struct PendingReceive {
 
 /// Sends commands to a queue task.
 #[derive(Clone)]
-pub(crate) struct QueueHandle(pub(crate) mpsc::Sender<QueueCommand>);
+pub(crate) struct QueueTaskHandle(pub(crate) mpsc::Sender<QueueCommand>);
 
-impl QueueHandle {
+impl QueueTaskHandle {
     /// Sends a command. Returns false if the task has stopped.
     pub(crate) async fn send(&self, command: QueueCommand) -> bool {
         self.0.send(command).await.is_ok()

@@ -5,16 +5,18 @@ use std::sync::Arc;
 
 use engine::metadata::feature_level;
 use engine::partition::Replica;
-use engine::queue::{DispatchedRecord, IncomingRecord, OffsetRanges, QueueId};
+use engine::queue::{DispatchedRecord, DispatcherInputRecord, OffsetRanges, QueueId};
 use futures::future::join_all;
 use tokio::sync::oneshot;
 use wire::api_error::ApiError;
 use wire::ids::{LeaderEpoch, TopicId, TopicIdPartition, TopicPartition};
 use wire::record::OwnedRecord;
 
-use crate::queues::actor::event::{QueueEvent, UndeliveredReason, UndeliveredRecords};
-use crate::queues::actor::partition::{LeaderCheck, ServedPartition, not_leader_error, read_offsets};
-use crate::queues::lease::Lease;
+use crate::queues::actor::event::{QueueIoCompletion, UndeliveredReason, UndeliveredRecords};
+use crate::queues::actor::partition::{
+    QueuePartitionLeaderState, SharedLeadershipCheck, not_leader_error, read_offsets,
+};
+use crate::queues::lease::LeaseToken;
 use crate::queues::requests::LeasedRecord;
 
 /// Leased records from one partition that are about to be sent to a worker.
@@ -29,12 +31,12 @@ pub(crate) struct PartitionDelivery {
     epoch: LeaderEpoch,
     topic: Arc<str>,
     replica: Arc<Replica>,
-    leader_check: Arc<LeaderCheck>,
+    leader_check: Arc<SharedLeadershipCheck>,
     records: Vec<DispatchedRecord>,
 }
 
 /// The records that can be sent to the worker, and the offsets of those that cannot.
-struct LoadedRecords {
+struct DeliveryLoadResult {
     ready: Vec<LeasedRecord>,
     bytes: usize,
     /// Offsets that were removed from the log after they were leased.
@@ -45,7 +47,7 @@ struct LoadedRecords {
 
 impl PartitionDelivery {
     pub(crate) fn new(
-        partition: &ServedPartition,
+        partition: &QueuePartitionLeaderState,
         queue: QueueId,
         level: u32,
         records: Vec<DispatchedRecord>,
@@ -72,7 +74,7 @@ impl PartitionDelivery {
     }
 
     /// Loads up to about `budget` bytes of records, and at least one record if any still exists.
-    async fn load(&self, budget: usize) -> Result<LoadedRecords, ApiError> {
+    async fn load(&self, budget: usize) -> Result<DeliveryLoadResult, ApiError> {
         let is_missing = |leased: &&DispatchedRecord| leased.record.is_none();
         let mut missing: Vec<u64> =
             self.records.iter().filter(is_missing).map(|leased| leased.offset).collect();
@@ -86,7 +88,7 @@ impl PartitionDelivery {
             .sum::<usize>();
         let (loaded, scanned) =
             read_offsets(&self.replica, &missing, budget.saturating_sub(cached_bytes)).await?;
-        let read_bytes = loaded.iter().map(|record| IncomingRecord::size(record)).sum::<usize>();
+        let read_bytes = loaded.iter().map(|record| DispatcherInputRecord::size(record)).sum::<usize>();
         let loaded: BTreeMap<u64, Arc<OwnedRecord>> =
             loaded.into_iter().map(|record| (record.offset.0, record)).collect();
         let (scanned, deferred) = missing.split_at(scanned);
@@ -109,14 +111,14 @@ impl PartitionDelivery {
                 topic: self.topic.to_string(),
                 partition: self.partition_id.partition,
                 record,
-                lease: Lease::new(self.queue, self.checksum_topic, tp, leased.offset, leased.lease, run)
+                lease: LeaseToken::new(self.queue, self.checksum_topic, tp, leased.offset, leased.lease, run)
                     .to_string(),
                 attempt: leased.attempt,
                 failures: leased.failures,
                 lease_until_ms: leased.until_ms,
             }
         });
-        Ok(LoadedRecords {
+        Ok(DeliveryLoadResult {
             ready: ready.collect(),
             bytes: cached_bytes + read_bytes,
             removed: scanned.iter().copied().filter(|offset| !loaded.contains_key(offset)).collect(),
@@ -147,7 +149,7 @@ pub(crate) async fn deliver(
     deliveries: Vec<PartitionDelivery>,
     max_bytes: usize,
     reply: oneshot::Sender<Vec<LeasedRecord>>,
-) -> QueueEvent {
+) -> QueueIoCompletion {
     let confirmed = join_all(deliveries.into_iter().map(|delivery| async {
         let confirmed = delivery.confirm_leadership().await;
         (delivery, confirmed)
@@ -164,7 +166,7 @@ pub(crate) async fn deliver(
             Err(error) => Err(error),
         };
         match loaded {
-            Ok(LoadedRecords { ready, bytes, removed, deferred }) => {
+            Ok(DeliveryLoadResult { ready, bytes, removed, deferred }) => {
                 records.extend(ready);
                 budget = budget.saturating_sub(bytes);
                 let is_sent = |offset| !removed.contains(&offset) && !deferred.contains(&offset);
@@ -182,5 +184,5 @@ pub(crate) async fn deliver(
     if reply.send(records).is_err() {
         undelivered.extend(sent);
     }
-    QueueEvent::Delivered(undelivered)
+    QueueIoCompletion::Delivered(undelivered)
 }

@@ -6,18 +6,18 @@ use futures::stream::FuturesUnordered;
 use wire::api_error::ApiError;
 use wire::ids::TopicIdPartition;
 
-use crate::queues::actor::partition::{LoadedAckState, PendingResponse, RecordChunk};
+use crate::queues::actor::partition::{LoadedAckState, PendingItemResult, RecordsReadFromLog};
 
 /// The operations that a queue task has in flight.
-pub(crate) type InFlightOps = FuturesUnordered<BoxFuture<'static, QueueEvent>>;
+pub(crate) type InFlightOps = FuturesUnordered<BoxFuture<'static, QueueIoCompletion>>;
 
 /// The completion of an operation. The number after the partition id is the dispatcher generation in which
 /// the operation started.
-pub(crate) enum QueueEvent {
+pub(crate) enum QueueIoCompletion {
     Initialized(TopicIdPartition, u64, Result<LoadedAckState, ApiError>),
-    Read(TopicIdPartition, u64, Result<RecordChunk, ApiError>),
+    Read(TopicIdPartition, u64, Result<RecordsReadFromLog, ApiError>),
     Readable(TopicIdPartition),
-    AcksWritten(TopicIdPartition, u64, AckWrite, Result<(), ApiError>),
+    AcksWritten(TopicIdPartition, u64, InFlightAckStateWrite, Result<(), ApiError>),
     /// A delivery finished. Lists the records that did not reach the worker.
     Delivered(Vec<UndeliveredRecords>),
     /// Dead letters were written, with the result for each record.
@@ -25,9 +25,9 @@ pub(crate) enum QueueEvent {
 }
 
 /// The offset ranges that an ack state write acknowledges, and the responses that wait for it.
-pub(crate) struct AckWrite {
+pub(crate) struct InFlightAckStateWrite {
     pub(crate) acked: Vec<(u64, u64)>,
-    pub(crate) responses: Vec<PendingResponse>,
+    pub(crate) responses: Vec<PendingItemResult>,
 }
 
 /// Records from one partition that were leased but did not reach the worker.

@@ -19,7 +19,8 @@ use std::time::Duration;
 
 use disk::mutant::{self, Mutant};
 use engine::queue::{
-    AckState, DeliveryPolicy, Dispatcher, Filter, LeaseOptions, OffsetRanges, PendingDeadLetter, Queue,
+    AckState, DeliveryPolicy, Dispatcher, Filter, LeaseRequestOptions, OffsetRanges, PendingDeadLetter,
+    QueueDefinition,
 };
 use futures::StreamExt as _;
 use tokio::sync::{mpsc, oneshot};
@@ -30,18 +31,21 @@ use wire::error_code::ErrorCode;
 use wire::ids::{TopicIdPartition, TopicPartition};
 
 use crate::queues::actor::command::{
-    DelayedEntry, DelayedQuery, LedPartition, PartitionStatuses, PendingReceive, QueueCommand, QueueHandle,
+    DelayedRecordDueEntry, ListDelayedCommand, LocalLeaderPartition, PendingReceive, QueueCommand,
+    QueueStatusByPartition, QueueTaskHandle,
 };
 use crate::queues::actor::deliver::{PartitionDelivery, deliver};
-use crate::queues::actor::event::{AckWrite, InFlightOps, QueueEvent, UndeliveredReason, UndeliveredRecords};
-use crate::queues::actor::partition::{
-    LoadedAckState, PendingResponse, ReadAheadBudget, RecordChunk, ResultCollector, ResultsSender,
-    ServedPartition, not_leader_error,
+use crate::queues::actor::event::{
+    InFlightAckStateWrite, InFlightOps, QueueIoCompletion, UndeliveredReason, UndeliveredRecords,
 };
-use crate::queues::actor::settle::{SettleProgress, apply_settlement};
-use crate::queues::lease::Lease;
+use crate::queues::actor::partition::{
+    ItemResultsSender, LoadedAckState, PendingItemResult, QueuePartitionLeaderState, ReadAheadBudget,
+    RecordsReadFromLog, RequestResultCollector, not_leader_error,
+};
+use crate::queues::actor::settle::{SettlementWriteStatus, apply_settlement};
+use crate::queues::lease::LeaseToken;
 use crate::queues::requests::{QueuePartitionStatus, SettleOutcome, Settlement};
-use crate::queues::{Queues, delayed};
+use crate::queues::{QueueLayer, delayed};
 
 /// Capacity of the command channel. When it is full, senders wait (backpressure).
 const COMMAND_CHANNEL_CAPACITY: usize = 1_024;
@@ -59,10 +63,10 @@ const CACHE_IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The actor that serves one queue for the partitions that this broker leads.
 pub(crate) struct QueueTask {
-    api: Queues,
-    queue: Arc<Queue>,
+    api: QueueLayer,
+    queue: Arc<QueueDefinition>,
     filter: Option<Filter>,
-    partitions: BTreeMap<TopicIdPartition, ServedPartition>,
+    partitions: BTreeMap<TopicIdPartition, QueuePartitionLeaderState>,
     /// Source of dispatcher generation numbers.
     generations: Arc<AtomicU64>,
     /// Partitions with an ack state write in flight, including those that this broker no longer leads.
@@ -74,9 +78,9 @@ pub(crate) struct QueueTask {
     prune_threshold: usize,
     ready_watchers: VecDeque<oneshot::Sender<()>>,
     /// Queries for delayed records, which are served once all partitions have been read to the end.
-    delayed_queries: Vec<DelayedQuery>,
+    delayed_queries: Vec<ListDelayedCommand>,
     /// Requests to cancel delayed records, which are processed once the dispatcher has read those records.
-    cancels: Vec<(TopicPartition, Vec<u64>, PendingResponse)>,
+    cancels: Vec<(TopicPartition, Vec<u64>, PendingItemResult)>,
     commands: mpsc::Receiver<QueueCommand>,
     ops: InFlightOps,
     read_ahead: Arc<ReadAheadBudget>,
@@ -90,10 +94,10 @@ pub(crate) struct QueueTask {
 impl QueueTask {
     /// Creates a task and the handle that sends commands to it.
     pub(crate) fn new(
-        api: Queues,
-        queue: Arc<Queue>,
+        api: QueueLayer,
+        queue: Arc<QueueDefinition>,
         read_ahead: Arc<ReadAheadBudget>,
-    ) -> (Self, QueueHandle) {
+    ) -> (Self, QueueTaskHandle) {
         let (sender, commands) = mpsc::channel(COMMAND_CHANNEL_CAPACITY);
         let mut task = Self {
             api,
@@ -116,7 +120,7 @@ impl QueueTask {
             queue: queue.clone(),
         };
         task.update_settings(queue);
-        (task, QueueHandle(sender))
+        (task, QueueTaskHandle(sender))
     }
 
     /// Runs until `stop` is cancelled. Outstanding leases are then forgotten: their records are redelivered,
@@ -166,7 +170,8 @@ impl QueueTask {
                 drop(reply.send((self.statuses(with_acked), self.dead_lettered)))
             }
             QueueCommand::Seek(tp, offset, reply) => {
-                let response = PendingResponse { collector: ResultCollector::new(1, reply), index: 0 };
+                let response =
+                    PendingItemResult { collector: RequestResultCollector::new(1, reply), index: 0 };
                 let Some(partition) = self.find_partition(&tp) else {
                     return response.complete(Err(not_leader_error()));
                 };
@@ -174,7 +179,8 @@ impl QueueTask {
                 partition.outbox.responses.push(response);
             }
             QueueCommand::ForceAck(tp, offsets, reply) => {
-                let response = PendingResponse { collector: ResultCollector::new(1, reply), index: 0 };
+                let response =
+                    PendingItemResult { collector: RequestResultCollector::new(1, reply), index: 0 };
                 match self.find_partition(&tp) {
                     None => response.complete(Err(not_leader_error())),
                     Some(_) if *tp.topic == *delayed::SCHEDULE_TOPIC => {
@@ -243,7 +249,7 @@ impl QueueTask {
         }
     }
 
-    fn update_settings(&mut self, queue: Arc<Queue>) {
+    fn update_settings(&mut self, queue: Arc<QueueDefinition>) {
         // The filter was validated when it was set.
         self.filter = queue.settings.filter.as_deref().and_then(|text| Filter::parse(text).ok());
         let now_ms = self.now_ms();
@@ -257,17 +263,18 @@ impl QueueTask {
         self.queue = queue;
     }
 
-    fn set_partitions(&mut self, led: Vec<LedPartition>) {
+    fn set_partitions(&mut self, led: Vec<LocalLeaderPartition>) {
         let mut previous = std::mem::take(&mut self.partitions);
         for (id, topic, replica) in led {
-            let is_same = |partition: &ServedPartition| {
+            let is_same = |partition: &QueuePartitionLeaderState| {
                 Arc::ptr_eq(&partition.replica, &replica) && partition.topic == topic
             };
             let existing = previous.remove(&id).filter(is_same);
             self.partitions.insert(
                 id,
-                existing
-                    .unwrap_or_else(|| ServedPartition::new(id, topic, replica, self.generations.clone())),
+                existing.unwrap_or_else(|| {
+                    QueuePartitionLeaderState::new(id, topic, replica, self.generations.clone())
+                }),
             );
         }
         for partition in previous.values_mut() {
@@ -276,14 +283,14 @@ impl QueueTask {
         }
     }
 
-    fn settle(&mut self, settlements: Vec<(Lease, Settlement)>, reply: ResultsSender) {
-        let collector = ResultCollector::new(settlements.len(), reply);
+    fn settle(&mut self, settlements: Vec<(LeaseToken, Settlement)>, reply: ItemResultsSender) {
+        let collector = RequestResultCollector::new(settlements.len(), reply);
         let now_ms = self.now_ms();
         let mut settlements: Vec<_> = settlements.into_iter().enumerate().collect();
         // Settle in offset order, because the outcome of a record affects later records with the same key.
         settlements.sort_by_key(|(_, (lease, _))| lease.first);
         for (index, (lease, settlement)) in settlements {
-            let response = PendingResponse { collector: collector.clone(), index };
+            let response = PendingItemResult { collector: collector.clone(), index };
             match self.partitions.values_mut().find(|partition| partition.matches(&lease.topic_partition)) {
                 None => response.complete(Err(not_leader_error())),
                 Some(partition) if partition.dispatcher.is_none() => {
@@ -302,13 +309,13 @@ impl QueueTask {
         }
     }
 
-    fn find_partition(&mut self, tp: &TopicPartition) -> Option<&mut ServedPartition> {
+    fn find_partition(&mut self, tp: &TopicPartition) -> Option<&mut QueuePartitionLeaderState> {
         self.partitions.values_mut().find(|partition| partition.matches(tp))
     }
 
     /// Up to `limit` delayed records from each partition, starting at `from`.
-    fn list_delayed(&self, from: (i64, u64), limit: usize) -> Vec<DelayedEntry> {
-        let entries_of = |partition: &ServedPartition| -> Vec<DelayedEntry> {
+    fn list_delayed(&self, from: (i64, u64), limit: usize) -> Vec<DelayedRecordDueEntry> {
+        let entries_of = |partition: &QueuePartitionLeaderState| -> Vec<DelayedRecordDueEntry> {
             let delayed =
                 partition.dispatcher.iter().flat_map(|dispatcher| dispatcher.delayed_from(from).take(limit));
             delayed.map(|(due_ms, offset)| (due_ms, partition.id.partition, offset)).collect()
@@ -316,8 +323,8 @@ impl QueueTask {
         self.partitions.values().flat_map(entries_of).collect()
     }
 
-    fn statuses(&self, with_acked: bool) -> PartitionStatuses {
-        let status_of = |partition: &ServedPartition| {
+    fn statuses(&self, with_acked: bool) -> QueueStatusByPartition {
+        let status_of = |partition: &QueuePartitionLeaderState| {
             let high_watermark = partition.replica.high_watermark().0;
             let read = |state: &AckState| {
                 let acked = if with_acked { state.done.clone() } else { OffsetRanges::default() };
@@ -347,9 +354,9 @@ impl QueueTask {
         self.partitions.values().map(status_of).collect()
     }
 
-    fn handle_event(&mut self, event: QueueEvent) {
+    fn handle_event(&mut self, event: QueueIoCompletion) {
         match event {
-            QueueEvent::Initialized(id, generation, state) => {
+            QueueIoCompletion::Initialized(id, generation, state) => {
                 let (policy, queue) = (delivery_policy(&self.queue), self.queue.clone());
                 self.jitter = next_jitter(self.jitter);
                 let (now_ms, jitter) = (self.now_ms(), self.jitter);
@@ -378,16 +385,16 @@ impl QueueTask {
                     }
                 }
             }
-            QueueEvent::Read(id, generation, chunk) => self.on_chunk_read(id, generation, chunk),
-            QueueEvent::Readable(id) => {
+            QueueIoCompletion::Read(id, generation, chunk) => self.on_chunk_read(id, generation, chunk),
+            QueueIoCompletion::Readable(id) => {
                 if let Some(partition) = self.partitions.get_mut(&id) {
                     partition.in_flight.watching_log = false;
                 }
             }
-            QueueEvent::AcksWritten(id, generation, written, result) => {
+            QueueIoCompletion::AcksWritten(id, generation, written, result) => {
                 self.on_acks_written(id, generation, written, &result)
             }
-            QueueEvent::Delivered(undelivered) => {
+            QueueIoCompletion::Delivered(undelivered) => {
                 let now_ms = self.now_ms();
                 for UndeliveredRecords { partition_id: id, generation, records, reason } in undelivered {
                     let Some(partition) = self.current_partition(id, generation) else { continue };
@@ -414,7 +421,7 @@ impl QueueTask {
                     }
                 }
             }
-            QueueEvent::DeadLettersWritten(id, generation, results) => {
+            QueueIoCompletion::DeadLettersWritten(id, generation, results) => {
                 self.on_dead_letters_written(id, generation, results)
             }
         }
@@ -448,7 +455,11 @@ impl QueueTask {
 
     /// The partition that an operation was started for, or `None` if its dispatcher generation has changed
     /// since.
-    fn current_partition(&mut self, id: TopicIdPartition, generation: u64) -> Option<&mut ServedPartition> {
+    fn current_partition(
+        &mut self,
+        id: TopicIdPartition,
+        generation: u64,
+    ) -> Option<&mut QueuePartitionLeaderState> {
         self.partitions.get_mut(&id).filter(|partition| partition.generation == generation)
     }
 
@@ -456,7 +467,7 @@ impl QueueTask {
         &mut self,
         id: TopicIdPartition,
         generation: u64,
-        write: AckWrite,
+        write: InFlightAckStateWrite,
         result: &Result<(), ApiError>,
     ) {
         self.writing.remove(&id);
@@ -479,7 +490,12 @@ impl QueueTask {
         }
     }
 
-    fn on_chunk_read(&mut self, id: TopicIdPartition, generation: u64, chunk: Result<RecordChunk, ApiError>) {
+    fn on_chunk_read(
+        &mut self,
+        id: TopicIdPartition,
+        generation: u64,
+        chunk: Result<RecordsReadFromLog, ApiError>,
+    ) {
         let now_ms = self.now_ms();
         let (queue, read_ahead) = (self.queue.clone(), self.read_ahead.clone());
         let filter = self.filter.take();
@@ -519,7 +535,7 @@ impl QueueTask {
                 .for_each(|waiter: PendingReceive| drop(waiter.reply.send(Vec::new())));
         }
         if !self.delayed_queries.is_empty() && self.partitions.values().all(is_caught_up) {
-            for DelayedQuery { from, limit, reply } in std::mem::take(&mut self.delayed_queries) {
+            for ListDelayedCommand { from, limit, reply } in std::mem::take(&mut self.delayed_queries) {
                 drop(reply.send(self.list_delayed(from, limit)));
             }
         }
@@ -569,8 +585,8 @@ impl QueueTask {
             }
             let lease_ms = waiter.lease_ms.unwrap_or(self.queue.settings.lease_ms);
             let PendingReceive { max_records, max_bytes, in_order, .. } = *waiter;
-            let deliveries =
-                self.lease_records(LeaseOptions { max_records, max_bytes, lease_ms, in_order }, now_ms);
+            let deliveries = self
+                .lease_records(LeaseRequestOptions { max_records, max_bytes, lease_ms, in_order }, now_ms);
             if deliveries.is_empty() {
                 break;
             }
@@ -578,7 +594,7 @@ impl QueueTask {
                 self.ops.push(Box::pin(deliver(deliveries, waiter.max_bytes, waiter.reply)));
             }
         }
-        let is_ready = |partition: &ServedPartition| {
+        let is_ready = |partition: &QueuePartitionLeaderState| {
             !partition.replica.is_restoring()
                 && partition.dispatcher.as_ref().is_some_and(Dispatcher::is_ready)
         };
@@ -588,8 +604,8 @@ impl QueueTask {
         }
     }
 
-    fn lease_records(&mut self, options: LeaseOptions, now_ms: i64) -> Vec<PartitionDelivery> {
-        let LeaseOptions { max_records, max_bytes, .. } = options;
+    fn lease_records(&mut self, options: LeaseRequestOptions, now_ms: i64) -> Vec<PartitionDelivery> {
+        let LeaseRequestOptions { max_records, max_bytes, .. } = options;
         let level = self.api.access.deps().metadata.image().feature_level;
         let count = self.partitions.len().max(1);
         self.rotation = (self.rotation + 1) % count;
@@ -615,7 +631,7 @@ impl QueueTask {
             else {
                 continue;
             };
-            let remaining = LeaseOptions {
+            let remaining = LeaseRequestOptions {
                 max_records: max_records - records,
                 max_bytes: max_bytes - total_bytes,
                 ..options
@@ -663,8 +679,8 @@ impl QueueTask {
 }
 
 /// True if failed pushes may succeed now, because the endpoint URL changed or the subscription was resumed.
-fn should_retry_now(previous: &Queue, updated: &Queue) -> bool {
-    let url = |queue: &Queue| queue.settings.push.as_ref().map(|push| push.url.clone());
+fn should_retry_now(previous: &QueueDefinition, updated: &QueueDefinition) -> bool {
+    let url = |queue: &QueueDefinition| queue.settings.push.as_ref().map(|push| push.url.clone());
     updated.settings.push.is_some()
         && (url(previous) != url(updated)
             || previous.settings.paused.is_some() && updated.settings.paused.is_none())
@@ -676,14 +692,14 @@ fn next_jitter(last: u64) -> u64 {
 }
 
 /// True if the partition has no ready records and nothing left to read.
-fn is_exhausted(partition: &ServedPartition) -> bool {
+fn is_exhausted(partition: &QueuePartitionLeaderState) -> bool {
     partition.replica.is_restoring()
         || is_caught_up(partition)
             && partition.dispatcher.as_ref().is_none_or(|dispatcher| !dispatcher.is_ready())
 }
 
 /// True if the dispatcher has read everything that it currently can.
-fn is_caught_up(partition: &ServedPartition) -> bool {
+fn is_caught_up(partition: &QueuePartitionLeaderState) -> bool {
     let end = partition.replica.high_watermark().0;
     let has_read = |dispatcher: &Dispatcher| dispatcher.next_read_offset().is_none_or(|from| from >= end);
     partition.init_failed
@@ -698,7 +714,7 @@ fn schedule_backlog_error() -> ApiError {
 }
 
 /// Acknowledges records without a lease, even if a worker holds them.
-fn force_ack(partition: &mut ServedPartition, offsets: Vec<u64>, response: PendingResponse) {
+fn force_ack(partition: &mut QueuePartitionLeaderState, offsets: Vec<u64>, response: PendingItemResult) {
     for offset in offsets {
         partition.dispatcher.iter_mut().for_each(|dispatcher| dispatcher.cancel(offset));
         partition.outbox.acked.add(offset, offset + 1);
@@ -708,15 +724,17 @@ fn force_ack(partition: &mut ServedPartition, offsets: Vec<u64>, response: Pendi
 
 /// Applies a settlement, and completes its response immediately or once the change is written.
 fn settle_in_partition(
-    partition: &mut ServedPartition,
-    queue: &Queue,
-    (lease, outcome, response): (Lease, SettleOutcome, PendingResponse),
+    partition: &mut QueuePartitionLeaderState,
+    queue: &QueueDefinition,
+    (lease, outcome, response): (LeaseToken, SettleOutcome, PendingItemResult),
     now: (i64, u64),
 ) {
     match apply_settlement(partition, queue, &lease, outcome, now) {
-        SettleProgress::Finished(result) => response.complete(result),
-        SettleProgress::Buffered if mutant::is_active(Mutant::AckNotAwaited) => response.complete(Ok(())),
-        SettleProgress::Buffered => partition.outbox.responses.push(response),
+        SettlementWriteStatus::Finished(result) => response.complete(result),
+        SettlementWriteStatus::Buffered if mutant::is_active(Mutant::AckNotAwaited) => {
+            response.complete(Ok(()))
+        }
+        SettlementWriteStatus::Buffered => partition.outbox.responses.push(response),
     }
 }
 
@@ -727,7 +745,7 @@ async fn sleep_until(wakeup: Option<Instant>) {
     }
 }
 
-fn delivery_policy(queue: &Queue) -> DeliveryPolicy {
+fn delivery_policy(queue: &QueueDefinition) -> DeliveryPolicy {
     let settings = &queue.settings;
     DeliveryPolicy {
         keyed: settings.mode == engine::queue::QueueMode::KeyedQueue,
@@ -735,7 +753,7 @@ fn delivery_policy(queue: &Queue) -> DeliveryPolicy {
     }
 }
 
-fn back_off(partition: &mut ServedPartition, error: &ApiError) {
+fn back_off(partition: &mut QueuePartitionLeaderState, error: &ApiError) {
     tracing::debug!(partition = %partition.replica.name(), %error, "queue operation on partition failed, backing off");
     partition.backoff_until = Some(Instant::now() + PARTITION_BACKOFF);
 }

@@ -9,7 +9,8 @@ use std::time::Duration;
 use disk::mutant::{self, Mutant};
 use engine::partition::Replica;
 use engine::queue::{
-    AckChange, AckState, Dispatcher, IncomingRecord, OffsetRanges, PendingDeadLetter, QueueId, RetryState,
+    AckChange, AckState, Dispatcher, DispatcherInputRecord, OffsetRanges, PendingDeadLetter, QueueId,
+    RetryState,
 };
 use tokio::sync::oneshot;
 use tokio::time::Instant;
@@ -19,7 +20,7 @@ use wire::error_code::ErrorCode;
 use wire::ids::{LeaderEpoch, Offset, TopicIdPartition, TopicPartition};
 use wire::record::{BatchHeader, OwnedRecord, decode_records};
 
-use crate::queues::lease::Lease;
+use crate::queues::lease::LeaseToken;
 use crate::queues::requests::SettleOutcome;
 
 /// Timeout for a quorum to confirm that this replica is still the leader.
@@ -32,12 +33,12 @@ const MAX_DECOMPRESSED_BATCH_BYTES: usize = wire::limits::INFLATED_BYTES_MAX;
 const MAX_DECOMPRESSED_READ_BYTES: usize = 16 << 20;
 
 /// One partition of a queue that this broker leads.
-pub(crate) struct ServedPartition {
+pub(crate) struct QueuePartitionLeaderState {
     pub(crate) id: TopicIdPartition,
     /// Name of the topic.
     pub(crate) topic: Arc<str>,
     pub(crate) replica: Arc<Replica>,
-    pub(crate) leader_check: Arc<LeaderCheck>,
+    pub(crate) leader_check: Arc<SharedLeadershipCheck>,
     /// `None` until the ack state has been loaded, and again after any failure that leaves the ack state
     /// uncertain.
     pub(crate) dispatcher: Option<Dispatcher>,
@@ -50,7 +51,7 @@ pub(crate) struct ServedPartition {
     pub(crate) epoch: LeaderEpoch,
     /// The seek count of the ack state that the dispatcher was created from.
     pub(crate) seeks: u32,
-    pub(crate) in_flight: InFlightFlags,
+    pub(crate) in_flight: PartitionOpsInFlight,
     /// True if the last attempt to create the dispatcher failed. Requests then do not wait for this
     /// partition.
     pub(crate) init_failed: bool,
@@ -58,10 +59,10 @@ pub(crate) struct ServedPartition {
     pub(crate) backoff_until: Option<Instant>,
     /// After a failed dead-letter write, none is retried before this time.
     pub(crate) dlq_backoff_until: Option<Instant>,
-    pub(crate) outbox: AckOutbox,
+    pub(crate) outbox: BufferedAckChanges,
     pub(crate) dead_letters: VecDeque<PendingDeadLetter>,
     /// Settlements that arrived while there was no dispatcher.
-    pub(crate) deferred: Vec<(Lease, SettleOutcome, PendingResponse)>,
+    pub(crate) deferred: Vec<(LeaseToken, SettleOutcome, PendingItemResult)>,
     /// True once the queue's ack state is known to exist in this partition.
     pub(crate) has_ack_state: bool,
     /// Bytes of cached records that are currently charged to the broker's read-ahead budget.
@@ -70,7 +71,7 @@ pub(crate) struct ServedPartition {
     pub(crate) dropped: CancellationToken,
 }
 
-impl ServedPartition {
+impl QueuePartitionLeaderState {
     /// True if the offset is in the log and is not acknowledged.
     pub(crate) fn is_unacked(&self, queue: QueueId, offset: u64) -> bool {
         let is_acked =
@@ -94,7 +95,7 @@ impl ServedPartition {
     }
 }
 
-impl Drop for ServedPartition {
+impl Drop for QueuePartitionLeaderState {
     fn drop(&mut self) {
         self.dropped.cancel();
     }
@@ -108,7 +109,7 @@ pub(crate) struct LoadedAckState {
 
 /// Which operations are in flight for a partition.
 #[derive(Debug, Default, Clone, Copy)]
-pub(crate) struct InFlightFlags {
+pub(crate) struct PartitionOpsInFlight {
     pub(crate) initializing: bool,
     pub(crate) reading: bool,
     pub(crate) watching_log: bool,
@@ -117,15 +118,15 @@ pub(crate) struct InFlightFlags {
 
 /// Ack state changes that are buffered until the previous write completes.
 #[derive(Default)]
-pub(crate) struct AckOutbox {
+pub(crate) struct BufferedAckChanges {
     pub(crate) acked: OffsetRanges,
     pub(crate) retries: BTreeMap<u64, RetryState>,
     pub(crate) seek: Option<u64>,
     /// Responses to complete once these changes are written.
-    pub(crate) responses: Vec<PendingResponse>,
+    pub(crate) responses: Vec<PendingItemResult>,
 }
 
-impl AckOutbox {
+impl BufferedAckChanges {
     pub(crate) fn is_empty(&self) -> bool {
         self.acked.is_empty() && self.retries.is_empty() && self.seek.is_none()
     }
@@ -154,17 +155,17 @@ impl AckOutbox {
 }
 
 /// Reply channel that carries one result per item of a request.
-pub(crate) type ResultsSender = oneshot::Sender<Vec<Result<(), ApiError>>>;
+pub(crate) type ItemResultsSender = oneshot::Sender<Vec<Result<(), ApiError>>>;
 
 /// Collects the results of one request, and sends them when the last reference is dropped.
-pub(crate) struct ResultCollector {
+pub(crate) struct RequestResultCollector {
     results: Mutex<Vec<Result<(), ApiError>>>,
-    reply: Mutex<Option<ResultsSender>>,
+    reply: Mutex<Option<ItemResultsSender>>,
 }
 
-impl ResultCollector {
+impl RequestResultCollector {
     /// Creates a collector for `count` results, each of which is `OutcomeUnknown` until it is set.
-    pub(crate) fn new(count: usize, reply: ResultsSender) -> Arc<Self> {
+    pub(crate) fn new(count: usize, reply: ItemResultsSender) -> Arc<Self> {
         let unknown =
             ApiError::new(ErrorCode::OutcomeUnknown, "it is unknown whether the queue recorded the change")
                 .reason("the partition leader stopped before it could confirm the write");
@@ -172,7 +173,7 @@ impl ResultCollector {
     }
 }
 
-impl Drop for ResultCollector {
+impl Drop for RequestResultCollector {
     fn drop(&mut self) {
         let results = std::mem::take(self.results.get_mut().unwrap_or_else(PoisonError::into_inner));
         if let Some(reply) = self.reply.get_mut().unwrap_or_else(PoisonError::into_inner).take() {
@@ -182,12 +183,12 @@ impl Drop for ResultCollector {
 }
 
 /// One result of a request that has not been set yet.
-pub(crate) struct PendingResponse {
-    pub(crate) collector: Arc<ResultCollector>,
+pub(crate) struct PendingItemResult {
+    pub(crate) collector: Arc<RequestResultCollector>,
     pub(crate) index: usize,
 }
 
-impl PendingResponse {
+impl PendingItemResult {
     pub(crate) fn complete(self, result: Result<(), ApiError>) {
         let mut results = self.collector.results.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(slot) = results.get_mut(self.index) {
@@ -199,13 +200,13 @@ impl PendingResponse {
 /// Confirms with a quorum that a replica is still the leader. Callers that arrive during a check share the
 /// next one.
 #[derive(Debug, Default)]
-pub(crate) struct LeaderCheck {
+pub(crate) struct SharedLeadershipCheck {
     last_ticket: AtomicU64,
     /// Highest ticket covered by a successful check that started after the ticket was taken.
     confirmed: tokio::sync::Mutex<u64>,
 }
 
-impl LeaderCheck {
+impl SharedLeadershipCheck {
     pub(crate) async fn confirm(&self, replica: &Replica) -> Result<(), ApiError> {
         if mutant::is_active(Mutant::DispatchFromStaleAckState) {
             return Ok(());
@@ -238,7 +239,7 @@ impl ReadAheadBudget {
     }
 }
 
-impl ServedPartition {
+impl QueuePartitionLeaderState {
     pub(crate) fn new(
         id: TopicIdPartition,
         topic: Arc<str>,
@@ -255,11 +256,11 @@ impl ServedPartition {
             generations,
             epoch: LeaderEpoch::default(),
             seeks: 0,
-            in_flight: InFlightFlags::default(),
+            in_flight: PartitionOpsInFlight::default(),
             init_failed: false,
             backoff_until: None,
             dlq_backoff_until: None,
-            outbox: AckOutbox::default(),
+            outbox: BufferedAckChanges::default(),
             dead_letters: VecDeque::new(),
             deferred: Vec::new(),
             has_ack_state: false,
@@ -278,8 +279,10 @@ impl ServedPartition {
         self.dispatcher = None;
         self.generation = self.generations.fetch_add(1, Ordering::Relaxed);
         // In-flight operations belong to the old dispatcher, except for the log watch.
-        self.in_flight =
-            InFlightFlags { watching_log: self.in_flight.watching_log, ..InFlightFlags::default() };
+        self.in_flight = PartitionOpsInFlight {
+            watching_log: self.in_flight.watching_log,
+            ..PartitionOpsInFlight::default()
+        };
         self.dead_letters.clear();
         self.outbox.fail(error);
     }
@@ -304,13 +307,13 @@ pub(crate) fn not_leader_error() -> ApiError {
 }
 
 /// Records read from the log, and the offset to read from next.
-pub(crate) struct RecordChunk {
+pub(crate) struct RecordsReadFromLog {
     pub(crate) records: Vec<OwnedRecord>,
     pub(crate) next_offset: u64,
 }
 
 /// Reads committed records starting at `from`, or at the log start offset if retention has removed `from`.
-pub(crate) async fn read_chunk(replica: &Replica, from: u64) -> Result<RecordChunk, ApiError> {
+pub(crate) async fn read_chunk(replica: &Replica, from: u64) -> Result<RecordsReadFromLog, ApiError> {
     let from = from.max(replica.log_start().0);
     let fetched = replica.fetch(Offset(from), MAX_READ_BYTES).await?;
     let (mut records, mut decompressed, mut next_offset) = (Vec::new(), 0, from);
@@ -322,11 +325,11 @@ pub(crate) async fn read_chunk(replica: &Replica, from: u64) -> Result<RecordChu
             ApiError::new(ErrorCode::StorageFault, "failed to decode the records of a queue")
                 .reason(error.to_string())
         })?;
-        decompressed += decoded.iter().map(IncomingRecord::size).sum::<usize>();
+        decompressed += decoded.iter().map(DispatcherInputRecord::size).sum::<usize>();
         records.extend(decoded.into_iter().filter(|record| record.offset.0 >= from));
         next_offset = next_offset.max(BatchHeader::parse(batch)?.next_offset().0);
     }
-    Ok(RecordChunk { records, next_offset })
+    Ok(RecordsReadFromLog { records, next_offset })
 }
 
 /// Reads the records at the given ascending offsets, skipping those that no longer exist. Stops once it has
@@ -349,7 +352,7 @@ pub(crate) async fn read_offsets(
         for record in
             chunk.records.into_iter().filter(|record| in_chunk.binary_search(&record.offset.0).is_ok())
         {
-            bytes += IncomingRecord::size(&record);
+            bytes += DispatcherInputRecord::size(&record);
             found.push(Arc::new(record));
         }
         scanned = end_index;

@@ -8,8 +8,8 @@ use std::time::Duration;
 use disk::mutant::{self, Mutant};
 use engine::partition::Replica;
 use engine::queue::{
-    AckChange, Dispatcher, Filter, IncomingRecord, OffsetRanges, PendingDeadLetter, Queue, QueueId,
-    QueueStart, key_hash,
+    AckChange, Dispatcher, DispatcherInputRecord, Filter, OffsetRanges, PendingDeadLetter, QueueDefinition,
+    QueueId, QueueStartPosition, key_hash,
 };
 use tokio::time::Instant;
 use wire::api_error::ApiError;
@@ -17,11 +17,12 @@ use wire::error_code::ErrorCode;
 use wire::ids::{TopicIdPartition, TopicPartition};
 use wire::record::OwnedRecord;
 
-use crate::queues::actor::event::{AckWrite, InFlightOps, QueueEvent};
+use crate::queues::actor::event::{InFlightAckStateWrite, InFlightOps, QueueIoCompletion};
 use crate::queues::actor::partition::{
-    LoadedAckState, ReadAheadBudget, RecordChunk, ServedPartition, not_leader_error, read_chunk,
+    LoadedAckState, QueuePartitionLeaderState, ReadAheadBudget, RecordsReadFromLog, not_leader_error,
+    read_chunk,
 };
-use crate::queues::{Queues, dead_letters, delayed};
+use crate::queues::{QueueLayer, dead_letters, delayed};
 use crate::records::produce_types::EXPIRES_AT_HEADER;
 
 /// Timeout for reading or writing the ack state.
@@ -32,8 +33,8 @@ const DEAD_LETTER_BATCH_SIZE: usize = 1_000;
 
 /// Starts loading the ack state from which the partition's dispatcher is created.
 pub(crate) fn start_init(
-    partition: &mut ServedPartition,
-    queue: &Arc<Queue>,
+    partition: &mut QueuePartitionLeaderState,
+    queue: &Arc<QueueDefinition>,
     metadata_version: u64,
     ops: &InFlightOps,
 ) {
@@ -41,14 +42,18 @@ pub(crate) fn start_init(
     let (id, generation, replica, queue) =
         (partition.id, partition.generation, partition.replica.clone(), queue.clone());
     ops.push(Box::pin(async move {
-        QueueEvent::Initialized(id, generation, load_ack_state(&replica, &queue, metadata_version).await)
+        QueueIoCompletion::Initialized(
+            id,
+            generation,
+            load_ack_state(&replica, &queue, metadata_version).await,
+        )
     }));
 }
 
 /// Loads the ack state of a queue, and initializes it first if the queue is new to this partition.
 async fn load_ack_state(
     replica: &Replica,
-    queue: &Queue,
+    queue: &QueueDefinition,
     metadata_version: u64,
 ) -> Result<LoadedAckState, ApiError> {
     let deadline = Instant::now() + ACK_STATE_TIMEOUT;
@@ -57,8 +62,8 @@ async fn load_ack_state(
         // A partition that was created after the queue is read from its start.
         let predates_queue = replica.group().0 < queue.settings.next_group;
         let start_offset = match queue.settings.start {
-            QueueStart::Latest if predates_queue => replica.read_index(deadline).await?.0,
-            QueueStart::Latest | QueueStart::Earliest => replica.log_start().0,
+            QueueStartPosition::Latest if predates_queue => replica.read_index(deadline).await?.0,
+            QueueStartPosition::Latest | QueueStartPosition::Earliest => replica.log_start().0,
         };
         changes.push((queue.id, AckChange::Open { metadata_version, start_offset }));
     }
@@ -78,9 +83,9 @@ async fn load_ack_state(
 
 /// Adds a chunk of records to the dispatcher. Records that do not match the filter are acknowledged.
 pub(crate) fn add_chunk(
-    partition: &mut ServedPartition,
-    chunk: RecordChunk,
-    queue: &Queue,
+    partition: &mut QueuePartitionLeaderState,
+    chunk: RecordsReadFromLog,
+    queue: &QueueDefinition,
     filter: Option<&Filter>,
     now_ms: i64,
     budget: &ReadAheadBudget,
@@ -100,7 +105,7 @@ pub(crate) fn add_chunk(
             dispatcher.advance_to(offset + 1);
             continue;
         }
-        let incoming = IncomingRecord {
+        let incoming = DispatcherInputRecord {
             offset,
             key: key_hash(record.key.as_deref()),
             due_ms: delayed::due_ms(&record, &partition.topic),
@@ -111,7 +116,7 @@ pub(crate) fn add_chunk(
                 queue.settings.ttl_ms,
                 now_ms,
             ),
-            bytes: IncomingRecord::size(&record),
+            bytes: DispatcherInputRecord::size(&record),
             record: budget.has_capacity().then(|| Arc::new(record)),
         };
         dispatcher.add_record(incoming, now_ms);
@@ -128,8 +133,14 @@ pub(crate) fn add_chunk(
 fn skip_gap(dispatcher: &mut Dispatcher, acked: &mut OffsetRanges, end: u64, now_ms: i64) {
     for offset in dispatcher.pending_dead_letters(end) {
         acked.add(dispatcher.next_offset(), offset);
-        let removed =
-            IncomingRecord { offset, key: None, due_ms: 0, expires_ms: i64::MAX, bytes: 0, record: None };
+        let removed = DispatcherInputRecord {
+            offset,
+            key: None,
+            due_ms: 0,
+            expires_ms: i64::MAX,
+            bytes: 0,
+            record: None,
+        };
         dispatcher.add_record(removed, now_ms);
     }
     acked.add(dispatcher.next_offset(), end);
@@ -152,7 +163,7 @@ fn expires_ms(record: &OwnedRecord, topic: &str, replica: &Replica, ttl_ms: Opti
 }
 
 /// Starts the next read, or waits for new records if the dispatcher has reached the high watermark.
-pub(crate) fn start_read(partition: &mut ServedPartition, ops: &InFlightOps) {
+pub(crate) fn start_read(partition: &mut QueuePartitionLeaderState, ops: &InFlightOps) {
     let Some(from) = partition.dispatcher.as_ref().and_then(Dispatcher::next_read_offset) else { return };
     if partition.in_flight.reading {
         return;
@@ -160,7 +171,9 @@ pub(crate) fn start_read(partition: &mut ServedPartition, ops: &InFlightOps) {
     let (id, generation, replica) = (partition.id, partition.generation, partition.replica.clone());
     if from < replica.high_watermark().0 {
         partition.in_flight.reading = true;
-        ops.push(Box::pin(async move { QueueEvent::Read(id, generation, read_chunk(&replica, from).await) }));
+        ops.push(Box::pin(async move {
+            QueueIoCompletion::Read(id, generation, read_chunk(&replica, from).await)
+        }));
     } else if !partition.in_flight.watching_log {
         partition.in_flight.watching_log = true;
         let dropped = partition.dropped.clone();
@@ -169,14 +182,14 @@ pub(crate) fn start_read(partition: &mut ServedPartition, ops: &InFlightOps) {
                 () = replica.wait_readable(wire::ids::Offset(from)) => {}
                 () = dropped.cancelled() => {}
             }
-            QueueEvent::Readable(id)
+            QueueIoCompletion::Readable(id)
         }));
     }
 }
 
 /// Starts writing the outbox, unless `writing` shows that a write for this partition is already in flight.
 pub(crate) fn flush_outbox(
-    partition: &mut ServedPartition,
+    partition: &mut QueuePartitionLeaderState,
     queue: QueueId,
     writing: &mut BTreeSet<TopicIdPartition>,
     ops: &InFlightOps,
@@ -188,7 +201,7 @@ pub(crate) fn flush_outbox(
     let outbox = std::mem::take(&mut partition.outbox);
     let changes: Vec<_> = outbox.changes().into_iter().map(|change| (queue, change)).collect();
     let has_seek = outbox.seek.is_some();
-    let written = AckWrite { acked: outbox.acked.iter().collect(), responses: outbox.responses };
+    let written = InFlightAckStateWrite { acked: outbox.acked.iter().collect(), responses: outbox.responses };
     if has_seek {
         // The dispatcher is recreated from the ack state after the seek.
         let error = ApiError::new(ErrorCode::LeaseLost, "the queue's offsets were reset concurrently");
@@ -197,16 +210,16 @@ pub(crate) fn flush_outbox(
     let (id, generation, replica) = (partition.id, partition.generation, partition.replica.clone());
     ops.push(Box::pin(async move {
         let result = replica.propose_ack_changes(&changes, Instant::now() + ACK_STATE_TIMEOUT).await;
-        QueueEvent::AcksWritten(id, generation, written, result)
+        QueueIoCompletion::AcksWritten(id, generation, written, result)
     }));
 }
 
 /// Starts writing pending dead letters. If the queue has no dead-letter topic, the records are acknowledged
 /// instead.
 pub(crate) fn write_dead_letters(
-    partition: &mut ServedPartition,
-    queue: &Arc<Queue>,
-    api: &Queues,
+    partition: &mut QueuePartitionLeaderState,
+    queue: &Arc<QueueDefinition>,
+    api: &QueueLayer,
     ops: &InFlightOps,
 ) {
     let now = Instant::now();
@@ -230,7 +243,7 @@ pub(crate) fn write_dead_letters(
     let (api, queue, topic) = (api.clone(), queue.clone(), partition.topic.clone());
     ops.push(Box::pin(async move {
         let tp = TopicPartition { topic: topic.to_string(), partition: id.partition };
-        QueueEvent::DeadLettersWritten(
+        QueueIoCompletion::DeadLettersWritten(
             id,
             generation,
             dead_letters::write_dead_letters(&api, &queue, (&tp, &replica, seeks), dead).await,

@@ -1,11 +1,11 @@
 //! Applies a worker's settlement on the partition leader.
 
-use engine::queue::{Dispatcher, LeaseError, Queue};
+use engine::queue::{Dispatcher, LeaseError, QueueDefinition};
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
-use crate::queues::actor::partition::{ServedPartition, not_leader_error};
-use crate::queues::lease::Lease;
+use crate::queues::actor::partition::{QueuePartitionLeaderState, not_leader_error};
+use crate::queues::lease::LeaseToken;
 use crate::queues::requests::SettleOutcome;
 use crate::queues::validate;
 
@@ -13,7 +13,7 @@ use crate::queues::validate;
 const MAX_REASON_CHARS: usize = 300;
 
 /// Whether a settlement is finished or still has to be written.
-pub(crate) enum SettleProgress {
+pub(crate) enum SettlementWriteStatus {
     /// The settlement finished with this result; nothing needs to be written.
     Finished(Result<(), ApiError>),
     /// The settlement is in the outbox and completes when that is written.
@@ -23,25 +23,25 @@ pub(crate) enum SettleProgress {
 /// Applies a settlement to the records of a lease. A range is accepted or rejected as a whole. `jitter`
 /// randomizes the retry backoff.
 pub(crate) fn apply_settlement(
-    partition: &mut ServedPartition,
-    queue: &Queue,
-    lease: &Lease,
+    partition: &mut QueuePartitionLeaderState,
+    queue: &QueueDefinition,
+    lease: &LeaseToken,
     outcome: SettleOutcome,
     (now_ms, jitter): (i64, u64),
-) -> SettleProgress {
+) -> SettlementWriteStatus {
     let Some(dispatcher) = &mut partition.dispatcher else {
-        return SettleProgress::Finished(Err(not_leader_error()));
+        return SettlementWriteStatus::Finished(Err(not_leader_error()));
     };
     if !lease.is_issued_by(queue.id, partition.id.topic) || lease.last >= partition.replica.high_watermark().0
     {
-        return SettleProgress::Finished(Err(lease_error(lease, LeaseError::Unknown)));
+        return SettlementWriteStatus::Finished(Err(lease_error(lease, LeaseError::Unknown)));
     }
     let settings = &queue.settings;
     let offsets = lease.first..=lease.last;
     if let Some(error) =
         offsets.clone().find_map(|offset| check_settlement(dispatcher, offset, lease, &outcome))
     {
-        return SettleProgress::Finished(Err(lease_error(lease, error)));
+        return SettlementWriteStatus::Finished(Err(lease_error(lease, error)));
     }
     let from_now = |delay_ms: u64| now_ms.saturating_add(i64::try_from(delay_ms).unwrap_or(i64::MAX));
     let millis = |duration: std::time::Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
@@ -59,19 +59,19 @@ pub(crate) fn apply_settlement(
         }
         SettleOutcome::Extend(duration) => {
             if let Err(error) = validate::lease_duration(duration) {
-                return SettleProgress::Finished(Err(error));
+                return SettlementWriteStatus::Finished(Err(error));
             }
             let until_ms = from_now(millis(duration));
             let is_held =
                 offsets.map(|offset| dispatcher.extend(offset, until_ms)).filter(|held| !held).count() == 0;
-            return SettleProgress::Finished(if is_held {
+            return SettlementWriteStatus::Finished(if is_held {
                 Ok(())
             } else {
                 Err(lease_error(lease, LeaseError::Expired))
             });
         }
         SettleOutcome::Rejected(_) if settings.dead_letters.is_none() => {
-            return SettleProgress::Finished(Err(ApiError::new(
+            return SettlementWriteStatus::Finished(Err(ApiError::new(
                 ErrorCode::NoDeadLetterTopic,
                 "cannot reject the record: the queue has no dead-letter topic",
             )
@@ -80,7 +80,7 @@ pub(crate) fn apply_settlement(
         // The dispatcher has not read the record yet. The worker received it from an earlier leader, and it
         // will be redelivered.
         SettleOutcome::Rejected(_) if lease.last >= next_offset => {
-            return SettleProgress::Finished(Err(lease_error(lease, LeaseError::Expired)));
+            return SettlementWriteStatus::Finished(Err(lease_error(lease, LeaseError::Expired)));
         }
         SettleOutcome::Rejected(reason) => {
             let reason: std::sync::Arc<str> = truncate(reason);
@@ -89,7 +89,7 @@ pub(crate) fn apply_settlement(
             }
         }
         SettleOutcome::Release(after) if after > validate::MAX_BACKOFF => {
-            return SettleProgress::Finished(Err(validate::backoff_too_long(after)));
+            return SettlementWriteStatus::Finished(Err(validate::backoff_too_long(after)));
         }
         SettleOutcome::Release(after) => {
             let due_ms = if after.is_zero() { now_ms } else { from_now(millis(after)) };
@@ -106,14 +106,18 @@ pub(crate) fn apply_settlement(
             }
         }
     }
-    if partition.outbox.is_empty() { SettleProgress::Finished(Ok(())) } else { SettleProgress::Buffered }
+    if partition.outbox.is_empty() {
+        SettlementWriteStatus::Finished(Ok(()))
+    } else {
+        SettlementWriteStatus::Buffered
+    }
 }
 
 /// Returns the reason why the lease does not permit this outcome for the record, if any.
 fn check_settlement(
     dispatcher: &Dispatcher,
     offset: u64,
-    lease: &Lease,
+    lease: &LeaseToken,
     outcome: &SettleOutcome,
 ) -> Option<LeaseError> {
     let Err(error) = dispatcher.check_lease(offset, lease.number) else {
@@ -130,7 +134,7 @@ fn check_settlement(
     }
 }
 
-fn lease_error(lease: &Lease, error: LeaseError) -> ApiError {
+fn lease_error(lease: &LeaseToken, error: LeaseError) -> ApiError {
     match error {
         LeaseError::AlreadyAcked => ApiError::new(
             ErrorCode::LeaseLost,

@@ -9,31 +9,31 @@ use engine::group::Subscription;
 use engine::metadata::image::{MetadataImage, Topic};
 use engine::partition::Replica;
 use engine::queue::AckChange;
-use engine::queue::{Queue, QueueId};
-use engine::runtime::Tasks;
+use engine::queue::{QueueDefinition, QueueId};
+use engine::runtime::TaskScope;
 use tokio::sync::watch;
 use tokio::time::Instant;
 use wire::ids::{BrokerId, GroupId, TopicIdPartition};
 
 use crate::queues::actor::QueueTask;
-use crate::queues::actor::command::{LedPartition, QueueCommand};
-use crate::queues::push_endpoint::{PushStats, Pusher};
+use crate::queues::actor::command::{LocalLeaderPartition, QueueCommand};
+use crate::queues::push_endpoint::{PushStats, WebhookPusher};
 use crate::queues::registry::QueueTaskEntry;
-use crate::queues::{Queues, dead_letters, delayed};
+use crate::queues::{QueueLayer, dead_letters, delayed};
 
 /// Timeout for removing the ack state of a deleted queue. The next reconciliation retries.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
-impl Queues {
+impl QueueLayer {
     /// Installs the webhook sender. Only the first call has an effect.
-    pub fn set_pusher(&self, pusher: Arc<dyn Pusher>) {
+    pub fn set_pusher(&self, pusher: Arc<dyn WebhookPusher>) {
         drop(self.registry.pusher.set(pusher));
     }
 
     /// Watches the push queues that have partitions led by this broker. A changed queue is published as a new
     /// [`Arc`].
     #[must_use]
-    pub fn watch_push_queues(&self) -> watch::Receiver<Arc<Vec<Arc<Queue>>>> {
+    pub fn watch_push_queues(&self) -> watch::Receiver<Arc<Vec<Arc<QueueDefinition>>>> {
         self.registry.push_queues.subscribe()
     }
 
@@ -45,7 +45,7 @@ impl Queues {
     /// True if this broker leads the first partition of a queue, and so performs the work that only one
     /// broker should do.
     #[must_use]
-    pub fn leads_first_partition(&self, queue: &Queue) -> bool {
+    pub fn leads_first_partition(&self, queue: &QueueDefinition) -> bool {
         let image = self.access.deps().metadata.image();
         let topics = image.covered_topics(&queue.settings.topics);
         let first = topics.first().and_then(|topic| topic.partitions.first());
@@ -53,7 +53,7 @@ impl Queues {
     }
 
     /// Serves the queues of all partitions that this broker leads, until the scope is cancelled.
-    pub fn serve_queues(&self, tasks: &Tasks) {
+    pub fn serve_queues(&self, tasks: &TaskScope) {
         // Only the first scope is kept: there is one per broker start.
         let _ = self.registry.tasks.set(tasks.clone());
         let (api, scope, stop) = (self.clone(), tasks.clone(), tasks.token());
@@ -94,7 +94,7 @@ impl Queues {
         })
     }
 
-    async fn reconcile_queues(&self, image: &Arc<MetadataImage>, tasks: &Tasks) {
+    async fn reconcile_queues(&self, image: &Arc<MetadataImage>, tasks: &TaskScope) {
         let mut queues = all_queues(image);
         let led = self.led_partitions(image);
         // Keep serving a dead-letter topic's internal queue even if no queue uses the topic any more, so that
@@ -106,7 +106,7 @@ impl Queues {
             }
         }
         let mut push_queues = Vec::new();
-        let by_topic: BTreeMap<&str, &[LedPartition]> = led
+        let by_topic: BTreeMap<&str, &[LocalLeaderPartition]> = led
             .chunk_by(|a, b| a.1 == b.1)
             .filter_map(|partitions| Some((&*partitions.first()?.1, partitions)))
             .collect();
@@ -136,7 +136,12 @@ impl Queues {
     }
 
     /// Sends a queue's current settings and partitions to its task, starting the task if necessary.
-    async fn reconcile_queue(&self, queue: &Arc<Queue>, led: Vec<LedPartition>, tasks: &Tasks) {
+    async fn reconcile_queue(
+        &self,
+        queue: &Arc<QueueDefinition>,
+        led: Vec<LocalLeaderPartition>,
+        tasks: &TaskScope,
+    ) {
         let current = self.registry.queue_tasks().get(&queue.id).cloned();
         let Some(mut entry) = current.or_else(|| (!led.is_empty()).then(|| self.spawn_task(queue, tasks)))
         else {
@@ -145,8 +150,9 @@ impl Queues {
         if !Arc::ptr_eq(&entry.queue, queue) && *entry.queue != **queue {
             entry.handle.send(QueueCommand::UpdateSettings(queue.clone())).await;
         }
-        let is_same =
-            |(a, b): (&LedPartition, &LedPartition)| (a.0, &a.1) == (b.0, &b.1) && Arc::ptr_eq(&a.2, &b.2);
+        let is_same = |(a, b): (&LocalLeaderPartition, &LocalLeaderPartition)| {
+            (a.0, &a.1) == (b.0, &b.1) && Arc::ptr_eq(&a.2, &b.2)
+        };
         if entry.led.len() != led.len() || !entry.led.iter().zip(&led).all(is_same) {
             entry.handle.send(QueueCommand::SetPartitions(led.clone())).await;
         }
@@ -154,7 +160,7 @@ impl Queues {
         self.registry.queue_tasks().insert(queue.id, entry);
     }
 
-    fn spawn_task(&self, queue: &Arc<Queue>, tasks: &Tasks) -> QueueTaskEntry {
+    fn spawn_task(&self, queue: &Arc<QueueDefinition>, tasks: &TaskScope) -> QueueTaskEntry {
         let (task, handle) = QueueTask::new(self.clone(), queue.clone(), self.registry.read_ahead.clone());
         let stop = tasks.token().child_token();
         tasks.spawn("queue", 0, task.run(stop.clone()));
@@ -162,7 +168,7 @@ impl Queues {
     }
 
     /// The partitions that this broker leads, with their topics.
-    fn led_partitions(&self, image: &MetadataImage) -> Vec<LedPartition> {
+    fn led_partitions(&self, image: &MetadataImage) -> Vec<LocalLeaderPartition> {
         let mut led = Vec::new();
         for topic in image.live_topics() {
             let name: Arc<str> = topic.name.as_str().into();
@@ -188,7 +194,7 @@ impl Queues {
     }
 
     /// Looks up a queue by name, including internal queues.
-    pub(crate) fn find_queue(&self, image: &MetadataImage, name: &str) -> Option<Arc<Queue>> {
+    pub(crate) fn find_queue(&self, image: &MetadataImage, name: &str) -> Option<Arc<QueueDefinition>> {
         let current = image.queues.get(&GroupId(name.to_owned())).cloned();
         current
             .or_else(|| delayed::schedule_queue(image).filter(|queue| queue.name.0 == name))
@@ -196,7 +202,7 @@ impl Queues {
     }
 
     /// The brokers that lead partitions of a queue.
-    pub(crate) fn leaders_of_queue(&self, image: &MetadataImage, queue: &Queue) -> Vec<BrokerId> {
+    pub(crate) fn leaders_of_queue(&self, image: &MetadataImage, queue: &QueueDefinition) -> Vec<BrokerId> {
         let topics = image.covered_topics(&queue.settings.topics);
         let leaders = topics
             .into_iter()
@@ -218,9 +224,9 @@ impl Queues {
 /// subscription has patterns.
 fn subscribed_partitions(
     topics: &Subscription,
-    by_topic: &BTreeMap<&str, &[LedPartition]>,
-) -> Vec<LedPartition> {
-    let partitions: Vec<&[LedPartition]> = if topics.patterns.is_empty() {
+    by_topic: &BTreeMap<&str, &[LocalLeaderPartition]>,
+) -> Vec<LocalLeaderPartition> {
+    let partitions: Vec<&[LocalLeaderPartition]> = if topics.patterns.is_empty() {
         topics.topics.iter().filter_map(|name| by_topic.get(name.as_str()).copied()).collect()
     } else {
         let covered = by_topic.iter().filter(|(name, _)| topics.covers(name));
@@ -229,12 +235,12 @@ fn subscribed_partitions(
     partitions.concat()
 }
 
-fn all_queues(image: &MetadataImage) -> BTreeMap<QueueId, Arc<Queue>> {
+fn all_queues(image: &MetadataImage) -> BTreeMap<QueueId, Arc<QueueDefinition>> {
     image.queues.values().cloned().chain(internal_queues(image)).map(|queue| (queue.id, queue)).collect()
 }
 
 /// The internal queues: the one for delayed records, and one per dead-letter topic.
-fn internal_queues(image: &MetadataImage) -> impl Iterator<Item = Arc<Queue>> {
+fn internal_queues(image: &MetadataImage) -> impl Iterator<Item = Arc<QueueDefinition>> {
     delayed::schedule_queue(image).into_iter().chain(dead_letters::dlq_queues(image))
 }
 
@@ -242,9 +248,9 @@ fn internal_queues(image: &MetadataImage) -> impl Iterator<Item = Arc<Queue>> {
 /// not enough, because a stale image lacks queues that were created after it.
 fn close_stale_ack_states(
     image: &Arc<MetadataImage>,
-    queues: &BTreeMap<QueueId, Arc<Queue>>,
-    led: &[LedPartition],
-    tasks: &Tasks,
+    queues: &BTreeMap<QueueId, Arc<QueueDefinition>>,
+    led: &[LocalLeaderPartition],
+    tasks: &TaskScope,
 ) {
     for (_, topic, replica) in led {
         let is_stale = |(id, min_version): &(QueueId, u64)| {

@@ -15,7 +15,7 @@ use tokio::time::Instant;
 use wire::api_error::ApiError;
 use wire::ids::{BrokerId, Offset, PartitionIndex};
 
-use crate::records::Records;
+use crate::records::RecordsLayer;
 
 /// Start of every warning about deleted records. Clients match on it, so it must not change.
 const WARNING_PREFIX: &str = "data loss: ";
@@ -44,7 +44,7 @@ pub(crate) struct CountExpiredResponse {
     expired: u64,
 }
 
-impl Records {
+impl RecordsLayer {
     /// Warnings about existing records that are deleted if the settings of `before` become those of `after`.
     pub(super) async fn data_loss_warnings(
         &self,

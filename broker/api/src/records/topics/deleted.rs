@@ -10,7 +10,7 @@ use wire::error_code::ErrorCode;
 use wire::ids::TopicId;
 use wire::topic_name;
 
-use crate::records::Records;
+use crate::records::RecordsLayer;
 use crate::records::topics::{TopicDescription, not_yet_visible_error, reject_internal_topic};
 use crate::{Operation, RequestContext};
 
@@ -40,7 +40,7 @@ pub struct UndeleteTopicRequest {
     pub dry_run: bool,
 }
 
-impl Records {
+impl RecordsLayer {
     /// Lists the topics that can be undeleted, most recently deleted first.
     ///
     /// # Errors

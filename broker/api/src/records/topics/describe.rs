@@ -12,7 +12,7 @@ use wire::ids::{BrokerId, LeaderEpoch, PartitionIndex, RaftGroupId, ReplicaId, T
 use wire::topic_name;
 
 use crate::access::stale_metadata::qualify_not_found;
-use crate::records::Records;
+use crate::records::RecordsLayer;
 use crate::routing::lookup::topic;
 use crate::{Operation, RequestContext};
 
@@ -115,7 +115,7 @@ impl From<&Partition> for PartitionDescription {
     }
 }
 
-impl Records {
+impl RecordsLayer {
     /// Returns a watcher for topic changes from this point on.
     pub fn watch_topics(&self) -> TopicWatcher {
         TopicWatcher(self.access.deps().metadata.watch_topology())

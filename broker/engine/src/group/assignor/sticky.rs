@@ -72,28 +72,28 @@ pub(super) struct StickyState<'a> {
 /// The partitions assigned to one member.
 #[derive(Clone, Default)]
 struct MemberPartitions {
-    topics: BTreeMap<TopicId, TopicPartitions>,
+    topics: BTreeMap<TopicId, MemberTopicPartitions>,
     /// The member's topics, ordered by the number of partitions that it has of each.
     by_count: BTreeSet<(usize, TopicId)>,
 }
 
 /// A member's partitions of one topic.
 #[derive(Clone, Default)]
-struct TopicPartitions {
+struct MemberTopicPartitions {
     /// Partitions that the member owned before this rebalance.
     kept: BTreeSet<PartitionIndex>,
     /// Partitions that are newly assigned in this rebalance, which the member is not reading yet.
     added: BTreeSet<PartitionIndex>,
 }
 
-impl TopicPartitions {
+impl MemberTopicPartitions {
     fn len(&self) -> usize {
         self.kept.len() + self.added.len()
     }
 }
 
 impl MemberPartitions {
-    fn change(&mut self, topic: TopicId, change: impl FnOnce(&mut TopicPartitions)) {
+    fn change(&mut self, topic: TopicId, change: impl FnOnce(&mut MemberTopicPartitions)) {
         let topic_partitions = self.topics.entry(topic).or_default();
         self.by_count.remove(&(topic_partitions.len(), topic));
         change(topic_partitions);

@@ -23,26 +23,31 @@ fn tp(topic_number: u128, partition: u32) -> TopicIdPartition {
     TopicIdPartition { topic: topic(topic_number), partition: PartitionIndex(partition) }
 }
 
-type Members = Vec<(MemberId, BTreeSet<TopicId>)>;
-type Targets = BTreeMap<TopicIdPartition, MemberId>;
+type MembersById = Vec<(MemberId, BTreeSet<TopicId>)>;
+type TargetAssignment = BTreeMap<TopicIdPartition, MemberId>;
 
-fn subscribers(count: u128, topics: &[u128]) -> Members {
+fn subscribers(count: u128, topics: &[u128]) -> MembersById {
     (1..=count).map(|n| (member(n), topics.iter().map(|t| topic(*t)).collect())).collect()
 }
 
-fn run(assignor: Assignor, members: &Members, topics: &[(u128, u32)], owners: &Targets) -> Targets {
+fn run(
+    assignor: Assignor,
+    members: &MembersById,
+    topics: &[(u128, u32)],
+    owners: &TargetAssignment,
+) -> TargetAssignment {
     let topics = topics.iter().map(|(t, n)| (topic(*t), *n)).collect();
     assignor.assign(&AssignorInput { members, topics: &topics, current_owners: owners })
 }
 
-fn partitions_of(targets: &Targets, n: u128) -> Vec<(u128, u32)> {
+fn partitions_of(targets: &TargetAssignment, n: u128) -> Vec<(u128, u32)> {
     let owned = targets.iter().filter(|(_, m)| **m == member(n));
     owned.map(|(tp, _)| (tp.topic.0.as_u128() - 1_000, tp.partition.0)).collect()
 }
 
 #[test]
 fn range_colocates_equal_partition_numbers_across_topics() {
-    let targets = run(Assignor::Range, &subscribers(2, &[1, 2]), &[(1, 5), (2, 5)], &Targets::new());
+    let targets = run(Assignor::Range, &subscribers(2, &[1, 2]), &[(1, 5), (2, 5)], &TargetAssignment::new());
     assert_eq!(partitions_of(&targets, 1), [(1, 0), (1, 1), (1, 2), (2, 0), (2, 1), (2, 2)]);
     assert_eq!(partitions_of(&targets, 2), [(1, 3), (1, 4), (2, 3), (2, 4)]);
 }
@@ -51,7 +56,7 @@ fn range_colocates_equal_partition_numbers_across_topics() {
 fn round_robin_cycles_through_subscribers() {
     let mut members = subscribers(2, &[1, 2]);
     members.push((member(3), BTreeSet::from([topic(2)])));
-    let targets = run(Assignor::RoundRobin, &members, &[(1, 3), (2, 3)], &Targets::new());
+    let targets = run(Assignor::RoundRobin, &members, &[(1, 3), (2, 3)], &TargetAssignment::new());
     assert_eq!(partitions_of(&targets, 1), [(1, 0), (1, 2), (2, 2)]);
     assert_eq!(partitions_of(&targets, 2), [(1, 1), (2, 0)]);
     assert_eq!(partitions_of(&targets, 3), [(2, 1)]);
@@ -59,7 +64,7 @@ fn round_robin_cycles_through_subscribers() {
 
 #[test]
 fn sticky_spreads_every_topic_when_second_member_joins() {
-    let alone = run(Assignor::Sticky, &subscribers(1, &[1, 2]), &[(1, 2), (2, 2)], &Targets::new());
+    let alone = run(Assignor::Sticky, &subscribers(1, &[1, 2]), &[(1, 2), (2, 2)], &TargetAssignment::new());
     assert_eq!(alone.len(), 4);
     let both = run(Assignor::Sticky, &subscribers(2, &[1, 2]), &[(1, 2), (2, 2)], &alone);
     assert_eq!(partitions_of(&both, 1), [(1, 0), (2, 0)]);
@@ -70,7 +75,7 @@ fn sticky_spreads_every_topic_when_second_member_joins() {
 fn sticky_keeps_topic_with_sole_subscriber_and_balances_the_rest() {
     let members =
         vec![(member(1), BTreeSet::from([topic(1), topic(2)])), (member(2), BTreeSet::from([topic(2)]))];
-    let initial = run(Assignor::Sticky, &members[..1].to_vec(), &[(1, 4), (2, 4)], &Targets::new());
+    let initial = run(Assignor::Sticky, &members[..1].to_vec(), &[(1, 4), (2, 4)], &TargetAssignment::new());
     let targets = run(Assignor::Sticky, &members, &[(1, 4), (2, 4)], &initial);
     assert_eq!(partitions_of(&targets, 1), [(1, 0), (1, 1), (1, 2), (1, 3)]);
     assert_eq!(partitions_of(&targets, 2).len(), 4);
@@ -79,8 +84,8 @@ fn sticky_keeps_topic_with_sole_subscriber_and_balances_the_rest() {
 #[test]
 fn sticky_moves_only_partitions_of_leaving_member() {
     let fifty = subscribers(50, &[1]);
-    let before = run(Assignor::Sticky, &fifty, &[(1, 500)], &Targets::new());
-    let rest: Members = fifty.into_iter().filter(|(id, _)| *id != member(7)).collect();
+    let before = run(Assignor::Sticky, &fifty, &[(1, 500)], &TargetAssignment::new());
+    let rest: MembersById = fifty.into_iter().filter(|(id, _)| *id != member(7)).collect();
     let after = run(Assignor::Sticky, &rest, &[(1, 500)], &before);
     let moved = before.iter().filter(|(tp, id)| after.get(tp) != Some(id)).count();
     assert_eq!((moved, after.len()), (10, 500));
@@ -110,7 +115,7 @@ fn fewest_moves(loads: &[usize], partitions: usize) -> usize {
         .sum()
 }
 
-fn any_owners(members: u128, partitions: u32) -> impl Strategy<Value = Targets> {
+fn any_owners(members: u128, partitions: u32) -> impl Strategy<Value = TargetAssignment> {
     // Some partitions are unassigned, and some belong to a member that has left.
     proptest::collection::vec(0..=members + 1, partitions as usize).prop_map(move |owners| {
         let owned = (0..).zip(owners).filter(|(_, owner)| *owner > 0);
@@ -144,11 +149,11 @@ fn sticky_cost_per_move_is_independent_of_group_size() {
 
 /// The subscription of each member, the partition count of each topic, and the current owners as
 /// `(topic, partition, member)`.
-type AnyGroup = (Vec<BTreeSet<u128>>, Vec<u32>, Vec<(u128, u32, u128)>);
+type GeneratedGroupInput = (Vec<BTreeSet<u128>>, Vec<u32>, Vec<(u128, u32, u128)>);
 
 /// Generates members that each subscribe to a subset of four topics, partition counts, and owners that may
 /// have left or changed their subscriptions.
-fn any_group() -> impl Strategy<Value = AnyGroup> {
+fn any_group() -> impl Strategy<Value = GeneratedGroupInput> {
     (
         proptest::collection::vec(proptest::collection::btree_set(0..4_u128, 0..5), 0..9),
         proptest::collection::vec(0..14_u32, 4),
@@ -161,7 +166,7 @@ proptest! {
 
     #[test]
     fn sticky_matches_feature_level_1_reference((subscriptions, counts, owners) in any_group()) {
-        let members: Members = (1..).zip(&subscriptions)
+        let members: MembersById = (1..).zip(&subscriptions)
             .map(|(n, topics)| (member(n), topics.iter().map(|t| topic(*t)).collect())).collect();
         let topics = (0..).zip(counts).map(|(t, count)| (topic(t), count)).collect();
         let owners = owners.into_iter().map(|(t, n, owner)| (tp(t, n), member(owner))).collect();
@@ -178,7 +183,7 @@ proptest! {
     ) {
         let targets = run(Assignor::Sticky, &subscribers(members, &[1]), &[(1, partitions)], &owners);
         prop_assert_eq!(targets.len(), partitions as usize);
-        let count = |assignment: &Targets, n| assignment.values().filter(|id| **id == member(n)).count();
+        let count = |assignment: &TargetAssignment, n| assignment.values().filter(|id| **id == member(n)).count();
         let final_loads: Vec<usize> = (1..=members).map(|n| count(&targets, n)).collect();
         prop_assert!(final_loads.iter().max().unwrap() - final_loads.iter().min().unwrap() <= 1, "{:?}", final_loads);
         let initial_loads: Vec<usize> = (1..=members).map(|n| count(&owners, n)).collect();
@@ -194,10 +199,10 @@ proptest! {
         counts in proptest::collection::vec(0..9_u32, 4),
         assignor in prop::sample::select(vec![Assignor::Sticky, Assignor::Range, Assignor::RoundRobin]),
     ) {
-        let members: Members = (1..).zip(&subscriptions)
+        let members: MembersById = (1..).zip(&subscriptions)
             .map(|(n, topics)| (member(n), topics.iter().map(|t| topic(*t)).collect())).collect();
         let topics: Vec<(u128, u32)> = (0..).zip(counts).collect();
-        let targets = run(assignor, &members, &topics, &Targets::new());
+        let targets = run(assignor, &members, &topics, &TargetAssignment::new());
         for (t, count) in topics {
             let has_subscriber = subscriptions.iter().any(|topics| topics.contains(&t));
             for n in 0..count {

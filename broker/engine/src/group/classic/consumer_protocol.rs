@@ -8,7 +8,7 @@ use wire::ids::PartitionIndex;
 /// subscription.
 #[must_use]
 pub fn member_topics(metadata: &[u8]) -> Option<Vec<String>> {
-    let mut reader = Reader(metadata);
+    let mut reader = ConsumerProtocolReader(metadata);
     reader.read_version()?;
     (0..reader.read_array_len()?).map(|_| reader.read_string()).collect()
 }
@@ -20,9 +20,9 @@ pub fn assigned_partitions(assignment: &[u8]) -> Option<Vec<(String, Vec<Partiti
     if assignment.is_empty() {
         return Some(Vec::new());
     }
-    let mut reader = Reader(assignment);
+    let mut reader = ConsumerProtocolReader(assignment);
     reader.read_version()?;
-    let topic = |reader: &mut Reader<'_>| {
+    let topic = |reader: &mut ConsumerProtocolReader<'_>| {
         let topic = reader.read_string()?;
         let partitions =
             (0..reader.read_array_len()?).map(|_| reader.read_i32().and_then(|n| u32::try_from(n).ok()));
@@ -31,9 +31,9 @@ pub fn assigned_partitions(assignment: &[u8]) -> Option<Vec<(String, Vec<Partiti
     (0..reader.read_array_len()?).map(|_| topic(&mut reader)).collect()
 }
 
-struct Reader<'a>(&'a [u8]);
+struct ConsumerProtocolReader<'a>(&'a [u8]);
 
-impl Reader<'_> {
+impl ConsumerProtocolReader<'_> {
     fn read_bytes<const N: usize>(&mut self) -> Option<[u8; N]> {
         let (bytes, rest) = self.0.split_first_chunk::<N>()?;
         self.0 = rest;

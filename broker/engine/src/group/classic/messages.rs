@@ -8,7 +8,7 @@ use wire::ids::MemberId;
 use super::stored::{ClassicGroup, ClassicMember};
 
 /// Identifies a request that is waiting for its response.
-pub type RequestTicket = u64;
+pub type PendingRequestId = u64;
 
 /// The state of a classic group, with Kafka's state names.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -52,12 +52,12 @@ pub struct JoinResult {
     /// True if the leader should keep the existing assignment, because only its member ID changed.
     pub skip_assignment: bool,
     /// All members if the recipient is the leader, otherwise empty.
-    pub members: Vec<JoinedMember>,
+    pub members: Vec<JoinResultMember>,
 }
 
 /// A member as reported to the leader in a join result.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct JoinedMember {
+pub struct JoinResultMember {
     /// The member ID.
     pub id: MemberId,
     /// `group.instance.id` of a static member.
@@ -90,7 +90,7 @@ pub enum ClassicResponse {
 
 /// A change to a classic group's stored state.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum StoredChange {
+pub enum StoredGroupChange {
     /// Replaces the stored group.
     Replace(ClassicGroup),
     /// Removes these members from the stored group.
@@ -100,33 +100,33 @@ pub enum StoredChange {
 /// A request to persist a change. Writes must be applied in sequence order, and each result reported to
 /// [`super::ClassicGroupMachine::on_write_complete`].
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ClassicWrite {
+pub struct GroupPersistRequest {
     /// The sequence number of the write within its group.
     pub sequence: u64,
     /// The change to persist.
-    pub change: StoredChange,
+    pub change: StoredGroupChange,
 }
 
 /// The responses and writes that the state machine produced while handling requests and timeouts.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub struct ClassicOutput {
+pub struct ClassicMachineOutput {
     /// Responses that are ready to be sent.
-    pub responses: Vec<(RequestTicket, ClassicResponse)>,
+    pub responses: Vec<(PendingRequestId, ClassicResponse)>,
     /// Changes that must be persisted.
-    pub writes: Vec<ClassicWrite>,
+    pub writes: Vec<GroupPersistRequest>,
 }
 
 /// The coordinator's in-memory state for one member.
 #[derive(Debug, Default)]
-pub(super) struct LiveMember {
+pub(super) struct MemberRuntimeState {
     /// The part of the member's state that is persisted.
     pub(super) details: ClassicMember,
     /// When the member was last active. Its session timeout runs from this time.
     pub(super) last_seen: Duration,
     /// The member's `JoinGroup` requests that are waiting for the join phase to complete.
-    pub(super) pending_joins: Vec<RequestTicket>,
+    pub(super) pending_joins: Vec<PendingRequestId>,
     /// The member's `SyncGroup` requests that are waiting for the leader's assignment.
-    pub(super) pending_syncs: Vec<RequestTicket>,
+    pub(super) pending_syncs: Vec<PendingRequestId>,
     /// When the member's connection closed while it had a pending request. `None` if it has been active
     /// since.
     pub(super) disconnected_at: Option<Duration>,
@@ -138,7 +138,7 @@ pub(super) struct LiveMember {
     pub(super) is_stored: bool,
 }
 
-impl LiveMember {
+impl MemberRuntimeState {
     /// Returns true if the join phase need not wait for this member, because it has joined or has been
     /// disconnected for too long.
     pub(super) fn has_joined_or_disconnected(&self, now: Duration) -> bool {

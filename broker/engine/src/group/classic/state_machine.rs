@@ -7,8 +7,8 @@ use wire::api_error::ApiError;
 use wire::ids::MemberId;
 
 use super::messages::{
-    ClassicOutput, ClassicPhase, ClassicResponse, ClassicWrite, JoinResult, JoinedMember, LiveMember,
-    REJOIN_GRACE_PERIOD, RequestTicket, StoredChange,
+    ClassicMachineOutput, ClassicPhase, ClassicResponse, GroupPersistRequest, JoinResult, JoinResultMember,
+    MemberRuntimeState, PendingRequestId, REJOIN_GRACE_PERIOD, StoredGroupChange,
 };
 use super::stored::{ClassicGroup, ClassicMember};
 use crate::group::consumer_group::limit_error;
@@ -112,25 +112,25 @@ pub struct ClassicGroupMachine {
     protocol_type: String,
     protocol: String,
     leader: Option<MemberId>,
-    members: BTreeMap<MemberId, LiveMember>,
+    members: BTreeMap<MemberId, MemberRuntimeState>,
     /// Member IDs that were given to clients that have not joined with them yet.
     pending_members: BTreeMap<MemberId, PendingMember>,
     /// The sequence number of the most recent write.
     last_write_sequence: u64,
     /// In-flight writes by sequence number, each with the responses to send once it completes.
-    writes_in_flight: BTreeMap<u64, Vec<(RequestTicket, ClassicResponse)>>,
-    output: ClassicOutput,
+    writes_in_flight: BTreeMap<u64, Vec<(PendingRequestId, ClassicResponse)>>,
+    output: ClassicMachineOutput,
 }
 
 impl ClassicGroupMachine {
     /// Restores a group from its stored state. Every member starts with a full session timeout.
     #[must_use]
     pub fn from_stored(stored: &ClassicGroup, now: Duration) -> Self {
-        let to_live_member = |details: &ClassicMember| LiveMember {
+        let to_live_member = |details: &ClassicMember| MemberRuntimeState {
             details: details.clone(),
             last_seen: now,
             is_stored: true,
-            ..LiveMember::default()
+            ..MemberRuntimeState::default()
         };
         let mut group = Self {
             phase: RebalancePhase::Empty,
@@ -143,7 +143,7 @@ impl ClassicGroupMachine {
             pending_members: BTreeMap::new(),
             last_write_sequence: 0,
             writes_in_flight: BTreeMap::new(),
-            output: ClassicOutput::default(),
+            output: ClassicMachineOutput::default(),
         };
         if !group.members.is_empty() {
             let deadline = now + group.rebalance_timeout();
@@ -163,7 +163,7 @@ impl ClassicGroupMachine {
     }
 
     /// Takes the responses and writes produced since the previous call.
-    pub fn take_output(&mut self) -> ClassicOutput {
+    pub fn take_output(&mut self) -> ClassicMachineOutput {
         std::mem::take(&mut self.output)
     }
 
@@ -214,13 +214,13 @@ impl ClassicGroupMachine {
     }
 
     /// Handles a `JoinGroup` request. The response is normally produced when the join phase completes.
-    pub fn join(&mut self, ticket: RequestTicket, request: ClassicJoinRequest) {
+    pub fn join(&mut self, ticket: PendingRequestId, request: ClassicJoinRequest) {
         if let Err(error) = self.try_join(ticket, request) {
             self.reply(ticket, ClassicResponse::Rejected(error.into()));
         }
     }
 
-    fn try_join(&mut self, ticket: RequestTicket, request: ClassicJoinRequest) -> Result<(), GroupError> {
+    fn try_join(&mut self, ticket: PendingRequestId, request: ClassicJoinRequest) -> Result<(), GroupError> {
         self.check_protocols(&request)?;
         if let Some(id) = request.member {
             if self.pending_members.contains_key(&id) {
@@ -253,11 +253,11 @@ impl ClassicGroupMachine {
     /// members support.
     fn check_protocols(&self, request: &ClassicJoinRequest) -> Result<(), GroupError> {
         let instance = request.details.instance.as_deref();
-        let is_same_member = |id: &MemberId, member: &LiveMember| {
+        let is_same_member = |id: &MemberId, member: &MemberRuntimeState| {
             Some(*id) == request.member
                 || instance.is_some() && member.details.instance.as_deref() == instance
         };
-        let others: Vec<&LiveMember> = self
+        let others: Vec<&MemberRuntimeState> = self
             .members
             .iter()
             .filter(|(id, member)| !is_same_member(id, member))
@@ -277,7 +277,7 @@ impl ClassicGroupMachine {
     /// Adds a new member and starts a rebalance.
     fn add_member(
         &mut self,
-        ticket: RequestTicket,
+        ticket: PendingRequestId,
         id: MemberId,
         request: ClassicJoinRequest,
     ) -> Result<(), GroupError> {
@@ -291,12 +291,12 @@ impl ClassicGroupMachine {
         if self.members.is_empty() {
             self.protocol_type = request.protocol_type;
         }
-        let member = LiveMember {
+        let member = MemberRuntimeState {
             details: request.details,
             last_seen: self.now,
             is_new: true,
             pending_joins: vec![ticket],
-            ..LiveMember::default()
+            ..MemberRuntimeState::default()
         };
         self.members.insert(id, member);
         self.leader.get_or_insert(id);
@@ -309,7 +309,7 @@ impl ClassicGroupMachine {
 
     /// Handles a join from an existing member, which rejoins because of a rebalance, because its metadata
     /// changed, or because it missed the previous response.
-    fn rejoin(&mut self, ticket: RequestTicket, id: MemberId, request: ClassicJoinRequest) {
+    fn rejoin(&mut self, ticket: PendingRequestId, id: MemberId, request: ClassicJoinRequest) {
         let (is_leader, now) = (self.leader == Some(id), self.now);
         let Some(member) = self.members.get_mut(&id) else { return };
         (member.last_seen, member.disconnected_at) = (now, None);
@@ -335,7 +335,7 @@ impl ClassicGroupMachine {
     /// same instance ID.
     fn replace_static_member(
         &mut self,
-        ticket: RequestTicket,
+        ticket: PendingRequestId,
         old_id: MemberId,
         request: ClassicJoinRequest,
     ) {
@@ -361,7 +361,7 @@ impl ClassicGroupMachine {
             if let Some(member) = self.members.get_mut(&id) {
                 member.pending_joins.push(ticket);
                 if std::mem::take(&mut member.is_stored) {
-                    self.request_write(StoredChange::Remove(vec![old_id]), Vec::new());
+                    self.request_write(StoredGroupChange::Remove(vec![old_id]), Vec::new());
                 }
             }
             self.trigger_rebalance();
@@ -380,13 +380,13 @@ impl ClassicGroupMachine {
     }
 
     /// Handles a `SyncGroup` request, in which a member asks for its assignment.
-    pub fn sync(&mut self, ticket: RequestTicket, request: ClassicSyncRequest) {
+    pub fn sync(&mut self, ticket: PendingRequestId, request: ClassicSyncRequest) {
         if let Err(error) = self.try_sync(ticket, request) {
             self.reply(ticket, ClassicResponse::Rejected(error.into()));
         }
     }
 
-    fn try_sync(&mut self, ticket: RequestTicket, request: ClassicSyncRequest) -> Result<(), GroupError> {
+    fn try_sync(&mut self, ticket: PendingRequestId, request: ClassicSyncRequest) -> Result<(), GroupError> {
         let id = request.member;
         self.validate_member(id, request.instance.as_deref())?;
         // Check the generation first: a member whose generation is newer than the stored one must rejoin, and
@@ -473,7 +473,7 @@ impl ClassicGroupMachine {
     }
 
     /// Handles a `LeaveGroup` request. The response is produced once the removal is stored.
-    pub fn leave(&mut self, ticket: RequestTicket, requests: &[ClassicLeaveRequest]) {
+    pub fn leave(&mut self, ticket: PendingRequestId, requests: &[ClassicLeaveRequest]) {
         let mut removed = BTreeSet::new();
         let mut results: Vec<Result<(), ApiError>> = Vec::with_capacity(requests.len());
         for request in requests {
@@ -509,7 +509,7 @@ impl ClassicGroupMachine {
     }
 
     /// Cancels a pending request whose connection has closed.
-    pub fn cancel_request(&mut self, ticket: RequestTicket) {
+    pub fn cancel_request(&mut self, ticket: PendingRequestId) {
         for member in self.members.values_mut() {
             let before = member.pending_joins.len() + member.pending_syncs.len();
             member.pending_joins.retain(|waiting| *waiting != ticket);
@@ -560,7 +560,8 @@ impl ClassicGroupMachine {
             }
             RebalancePhase::Empty | RebalancePhase::Preparing { .. } => false,
         };
-        let has_expired = |member: &LiveMember| member.is_expired(now) || sync_expired && member.needs_sync;
+        let has_expired =
+            |member: &MemberRuntimeState| member.is_expired(now) || sync_expired && member.needs_sync;
         let removed: BTreeSet<MemberId> =
             self.members.iter().filter(|(_, member)| has_expired(member)).map(|(id, _)| *id).collect();
         if !removed.is_empty() || self.pending_members.len() < pending_before {
@@ -624,7 +625,9 @@ impl ClassicGroupMachine {
     /// Completes the join phase: the members that joined form the new generation. Static members that have
     /// not rejoined keep their membership until their session expires.
     fn complete_join(&mut self) {
-        let late = |member: &LiveMember| member.pending_joins.is_empty() && member.details.instance.is_none();
+        let late = |member: &MemberRuntimeState| {
+            member.pending_joins.is_empty() && member.details.instance.is_none()
+        };
         let late = self.members.iter().filter(|(_, member)| late(member)).map(|(id, _)| *id).collect();
         self.remove_members(&late);
         if self.members.is_empty() {
@@ -676,7 +679,8 @@ impl ClassicGroupMachine {
         if self.leader.is_some_and(|leader| removed.contains(&leader)) {
             self.leader = self.members.keys().next().copied();
         }
-        (!stored_ids.is_empty()).then(|| self.request_write(StoredChange::Remove(stored_ids), Vec::new()))
+        (!stored_ids.is_empty())
+            .then(|| self.request_write(StoredGroupChange::Remove(stored_ids), Vec::new()))
     }
 
     /// Continues after members were removed: starts a rebalance or, during the join phase, stops waiting for
@@ -693,26 +697,30 @@ impl ClassicGroupMachine {
 
     /// Requests a write of the group's current state. The `waiting` responses are sent when the write
     /// completes.
-    fn persist(&mut self, waiting: Vec<(RequestTicket, ClassicResponse)>) -> u64 {
+    fn persist(&mut self, waiting: Vec<(PendingRequestId, ClassicResponse)>) -> u64 {
         self.members.values_mut().for_each(|member| member.is_stored = true);
         let snapshot = self.to_stored();
-        self.request_write(StoredChange::Replace(snapshot), waiting)
+        self.request_write(StoredGroupChange::Replace(snapshot), waiting)
     }
 
-    fn request_write(&mut self, change: StoredChange, waiting: Vec<(RequestTicket, ClassicResponse)>) -> u64 {
+    fn request_write(
+        &mut self,
+        change: StoredGroupChange,
+        waiting: Vec<(PendingRequestId, ClassicResponse)>,
+    ) -> u64 {
         self.last_write_sequence += 1;
         let sequence = self.last_write_sequence;
         let previous = self.writes_in_flight.insert(sequence, waiting);
         assert!(previous.is_none(), "write sequence numbers must be unique");
-        self.output.writes.push(ClassicWrite { sequence, change });
+        self.output.writes.push(GroupPersistRequest { sequence, change });
         sequence
     }
 
-    fn reply(&mut self, ticket: RequestTicket, reply: ClassicResponse) {
+    fn reply(&mut self, ticket: PendingRequestId, reply: ClassicResponse) {
         self.output.responses.push((ticket, reply));
     }
 
-    fn send_assignment(&mut self, id: MemberId, ticket: RequestTicket) {
+    fn send_assignment(&mut self, id: MemberId, ticket: PendingRequestId) {
         let assignment = self.members.get(&id).map(|member| member.details.assignment.clone());
         let synced = ClassicResponse::Synced {
             protocol_type: self.protocol_type.clone(),
@@ -733,7 +741,7 @@ impl ClassicGroupMachine {
 
     fn join_result(&self, id: MemberId) -> JoinResult {
         let leader = self.leader.unwrap_or(id);
-        let members = self.members.iter().filter(|_| leader == id).map(|(id, member)| JoinedMember {
+        let members = self.members.iter().filter(|_| leader == id).map(|(id, member)| JoinResultMember {
             id: *id,
             instance: member.details.instance.clone(),
             metadata: member.details.metadata(&self.protocol).to_vec(),
@@ -771,7 +779,7 @@ impl ClassicGroupMachine {
     }
 
     fn static_member_id(&self, instance: &str) -> Option<MemberId> {
-        let holds = |member: &LiveMember| member.details.instance.as_deref() == Some(instance);
+        let holds = |member: &MemberRuntimeState| member.details.instance.as_deref() == Some(instance);
         self.members.iter().find(|(_, member)| holds(member)).map(|(id, _)| *id)
     }
 
@@ -789,7 +797,7 @@ impl ClassicGroupMachine {
         let Some(leader) = leader.or_else(|| self.members.values().next()) else { return String::new() };
         let names = leader.details.protocols.iter().map(|offered| offered.name.as_str());
         let common: Vec<&str> = names.filter(|name| supported_by_all(name)).collect();
-        let vote = |member: &LiveMember| {
+        let vote = |member: &MemberRuntimeState| {
             let preferred =
                 member.details.protocols.iter().find(|offered| common.contains(&offered.name.as_str()));
             preferred.map(|offered| offered.name.clone())
@@ -801,7 +809,7 @@ impl ClassicGroupMachine {
     }
 }
 
-impl LiveMember {
+impl MemberRuntimeState {
     /// Updates the member's details from a join request, keeping its assignment and join time.
     fn update(&mut self, details: ClassicMember) {
         let assignment = std::mem::take(&mut self.details.assignment);

@@ -7,7 +7,7 @@ use wire::ids::MemberId;
 
 /// An assignment protocol that a member supports, with the member's metadata for it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ClassicProtocol {
+pub struct SupportedProtocol {
     /// The protocol name, such as `range`.
     pub name: String,
     /// Opaque metadata that is passed on to the group leader.
@@ -30,7 +30,7 @@ pub struct ClassicMember {
     /// The cluster time at which the member joined, as Unix time in milliseconds.
     pub joined_ms: i64,
     /// The protocols that the member supports, in order of preference.
-    pub protocols: Vec<ClassicProtocol>,
+    pub protocols: Vec<SupportedProtocol>,
     /// The opaque assignment that the leader computed for this member.
     pub assignment: Vec<u8>,
 }

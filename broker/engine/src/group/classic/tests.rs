@@ -16,7 +16,7 @@ pub(super) fn id(n: u128) -> MemberId {
 }
 
 pub(super) fn details(name: &str, instance: Option<&str>, protocols: &[(&str, &str)]) -> ClassicMember {
-    let offered = |(name, metadata): &(&str, &str)| ClassicProtocol {
+    let offered = |(name, metadata): &(&str, &str)| SupportedProtocol {
         name: (*name).to_owned(),
         metadata: metadata.as_bytes().to_vec(),
     };
@@ -31,24 +31,24 @@ pub(super) fn details(name: &str, instance: Option<&str>, protocols: &[(&str, &s
 }
 
 /// A group with a manual clock. Requests get the tickets 1, 2, 3 and so on.
-struct Fixture {
+struct ClassicGroupFixture {
     group: ClassicGroupMachine,
     now: Duration,
-    ticket: RequestTicket,
+    ticket: PendingRequestId,
     /// The most recently stored state.
     stored: ClassicGroup,
 }
 
 const RANGE: &[(&str, &str)] = &[("range", "r")];
 
-impl Fixture {
+impl ClassicGroupFixture {
     fn new() -> Self {
         let group = ClassicGroupMachine::from_stored(&ClassicGroup::default(), Duration::ZERO);
         Self { group, now: Duration::ZERO, ticket: 0, stored: ClassicGroup::default() }
     }
 
     /// Collects the pending responses. Requested writes are applied immediately.
-    fn drain_responses(&mut self) -> Vec<(RequestTicket, ClassicResponse)> {
+    fn drain_responses(&mut self) -> Vec<(PendingRequestId, ClassicResponse)> {
         let mut responses = Vec::new();
         loop {
             let output = self.group.take_output();
@@ -58,15 +58,15 @@ impl Fixture {
             }
             for write in output.writes {
                 match write.change {
-                    StoredChange::Replace(group) => self.stored = group,
-                    StoredChange::Remove(members) => drop(self.stored.remove(&members)),
+                    StoredGroupChange::Replace(group) => self.stored = group,
+                    StoredGroupChange::Remove(members) => drop(self.stored.remove(&members)),
                 }
                 self.group.on_write_complete(write.sequence, Ok(()));
             }
         }
     }
 
-    fn advance_seconds(&mut self, seconds: u64) -> Vec<(RequestTicket, ClassicResponse)> {
+    fn advance_seconds(&mut self, seconds: u64) -> Vec<(PendingRequestId, ClassicResponse)> {
         let mut responses = Vec::new();
         for _ in 0..seconds {
             self.now += Duration::from_secs(1);
@@ -81,7 +81,7 @@ impl Fixture {
         n: u128,
         has_member_id: bool,
         details: ClassicMember,
-    ) -> Vec<(RequestTicket, ClassicResponse)> {
+    ) -> Vec<(PendingRequestId, ClassicResponse)> {
         self.ticket += 1;
         let request = ClassicJoinRequest {
             member: has_member_id.then(|| id(n)),
@@ -100,7 +100,7 @@ impl Fixture {
         n: u128,
         generation: i32,
         assignments: &[(u128, &str)],
-    ) -> Vec<(RequestTicket, ClassicResponse)> {
+    ) -> Vec<(PendingRequestId, ClassicResponse)> {
         self.ticket += 1;
         let request = ClassicSyncRequest {
             member: id(n),
@@ -136,17 +136,18 @@ impl Fixture {
     }
 }
 
-fn rejections(responses: &[(RequestTicket, ClassicResponse)]) -> Vec<(RequestTicket, ErrorCode)> {
-    let to_rejection = |(ticket, response): &(RequestTicket, ClassicResponse)| match response {
+fn rejections(responses: &[(PendingRequestId, ClassicResponse)]) -> Vec<(PendingRequestId, ErrorCode)> {
+    let to_rejection = |(ticket, response): &(PendingRequestId, ClassicResponse)| match response {
         ClassicResponse::Rejected(error) => Some((*ticket, error.code)),
         _ => None,
     };
     responses.iter().filter_map(to_rejection).collect()
 }
 
-fn join_results(responses: &[(RequestTicket, ClassicResponse)]) -> Vec<&JoinResult> {
-    let is_joined =
-        |(_, response): &'_ (RequestTicket, ClassicResponse)| matches!(response, ClassicResponse::Joined(_));
+fn join_results(responses: &[(PendingRequestId, ClassicResponse)]) -> Vec<&JoinResult> {
+    let is_joined = |(_, response): &'_ (PendingRequestId, ClassicResponse)| {
+        matches!(response, ClassicResponse::Joined(_))
+    };
     let all = responses.iter().filter(|response| is_joined(response));
     all.filter_map(
         |(_, response)| if let ClassicResponse::Joined(joined) = response { Some(joined) } else { None },
@@ -156,7 +157,7 @@ fn join_results(responses: &[(RequestTicket, ClassicResponse)]) -> Vec<&JoinResu
 
 #[test]
 fn members_join_and_receive_leader_assignment() {
-    let mut fixture = Fixture::new();
+    let mut fixture = ClassicGroupFixture::new();
     assert_eq!(fixture.join(1, false, details("a", None, &[("range", "ra"), ("sticky", "sa")])), []);
     assert_eq!(fixture.advance_seconds(2), [], "the initial delay waits for more members");
     assert_eq!(fixture.join(2, false, details("b", None, &[("sticky", "sb"), ("range", "rb")])), []);
@@ -174,7 +175,7 @@ fn members_join_and_receive_leader_assignment() {
     assert_eq!(fixture.sync(2, 1, &[]), []);
     assert_eq!(rejections(&fixture.sync(3, 2, &[])), [(5, ErrorCode::IllegalGeneration)]);
     let responses = fixture.sync(1, 1, &[(1, "x"), (2, "y"), (9, "nobody's")]);
-    let synced = |ticket: RequestTicket, assignment: &str| {
+    let synced = |ticket: PendingRequestId, assignment: &str| {
         let (protocol_type, protocol) = ("consumer".into(), "sticky".into());
         (ticket, ClassicResponse::Synced { protocol_type, protocol, assignment: assignment.into() })
     };
@@ -189,7 +190,7 @@ fn members_join_and_receive_leader_assignment() {
 
 #[test]
 fn pending_member_id_expires_unless_client_rejoins() {
-    let mut fixture = Fixture::new();
+    let mut fixture = ClassicGroupFixture::new();
     let mut request = ClassicJoinRequest {
         member: None,
         new_member_id: id(1),
@@ -213,7 +214,7 @@ fn pending_member_id_expires_unless_client_rejoins() {
 
 #[test]
 fn join_requires_protocol_supported_by_all_members() {
-    let mut fixture = Fixture::stable(1);
+    let mut fixture = ClassicGroupFixture::stable(1);
     let other = details("b", None, &[("sticky", "")]);
     assert_eq!(rejections(&fixture.join(2, false, other)), [(3, ErrorCode::OtherGroupProtocol)]);
     assert_eq!(
@@ -226,7 +227,7 @@ fn join_requires_protocol_supported_by_all_members() {
 
 #[test]
 fn leader_rejoin_triggers_rebalance_but_follower_retry_does_not() {
-    let mut fixture = Fixture::stable(2);
+    let mut fixture = ClassicGroupFixture::stable(2);
     let retry = fixture.join(2, true, details("c", None, RANGE));
     assert_eq!(join_results(&retry).iter().map(|result| result.generation).collect::<Vec<_>>(), [1]);
     assert_eq!(fixture.heartbeat(1, 1), Ok(()));
@@ -245,7 +246,7 @@ fn leader_rejoin_triggers_rebalance_but_follower_retry_does_not() {
 
 #[test]
 fn member_is_removed_after_session_or_rebalance_timeout() {
-    let mut fixture = Fixture::stable(3);
+    let mut fixture = ClassicGroupFixture::stable(3);
     for _ in 0..2 {
         fixture.advance_seconds(4);
         assert_eq!((fixture.heartbeat(1, 1), fixture.heartbeat(2, 1)), (Ok(()), Ok(())));
@@ -266,7 +267,7 @@ fn member_is_removed_after_session_or_rebalance_timeout() {
 
 #[test]
 fn join_phase_waits_briefly_for_disconnected_and_pending_members() {
-    let mut fixture = Fixture::stable(3);
+    let mut fixture = ClassicGroupFixture::stable(3);
     fixture.join(1, true, details("c", None, RANGE));
     fixture.join(2, true, details("c", None, RANGE));
     fixture.group.cancel_request(fixture.ticket);
@@ -297,7 +298,7 @@ fn join_phase_waits_briefly_for_disconnected_and_pending_members() {
 
 #[test]
 fn leader_crash_before_sync_fails_pending_syncs() {
-    let mut fixture = Fixture::stable(2);
+    let mut fixture = ClassicGroupFixture::stable(2);
     fixture.join(3, false, details("c", None, RANGE));
     fixture.join(1, true, details("c", None, RANGE));
     assert_eq!(join_results(&fixture.join(2, true, details("c", None, RANGE))).len(), 3);
@@ -314,7 +315,7 @@ fn leader_crash_before_sync_fails_pending_syncs() {
 
 #[test]
 fn static_member_rejoin_keeps_assignment_and_fences_old_id() {
-    let mut fixture = Fixture::new();
+    let mut fixture = ClassicGroupFixture::new();
     fixture.join(1, false, details("a", Some("i1"), RANGE));
     fixture.join(2, false, details("b", Some("i2"), RANGE));
     fixture.advance_seconds(6);
@@ -353,7 +354,7 @@ fn static_member_rejoin_keeps_assignment_and_fences_old_id() {
 
 #[test]
 fn members_leave_by_member_id_or_instance_id() {
-    let mut fixture = Fixture::new();
+    let mut fixture = ClassicGroupFixture::new();
     fixture.join(1, false, details("a", Some("i1"), RANGE));
     fixture.join(2, false, details("b", None, RANGE));
     fixture.advance_seconds(6);
@@ -374,7 +375,7 @@ fn members_leave_by_member_id_or_instance_id() {
 
 #[test]
 fn new_coordinator_resumes_from_stored_state() {
-    let mut fixture = Fixture::stable(2);
+    let mut fixture = ClassicGroupFixture::stable(2);
     fixture.group = ClassicGroupMachine::from_stored(&fixture.stored, fixture.now);
     assert_eq!((fixture.heartbeat(1, 1), fixture.heartbeat(2, 1)), (Ok(()), Ok(())));
     assert!(
@@ -390,7 +391,7 @@ fn new_coordinator_resumes_from_stored_state() {
 
 #[test]
 fn write_failure_is_returned_to_pending_syncs() {
-    let mut fixture = Fixture::stable(1);
+    let mut fixture = ClassicGroupFixture::stable(1);
     assert_eq!(join_results(&fixture.join(1, true, details("c", None, RANGE))).len(), 1);
     let request = ClassicSyncRequest {
         member: id(1),

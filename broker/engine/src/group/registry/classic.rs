@@ -6,14 +6,14 @@ use std::sync::Arc;
 
 use wire::ids::{GroupId, MemberId, TopicId, TopicIdPartition};
 
-use super::{ConsumerGroupRegistry, GroupEntry};
+use super::{ConsumerGroupRegistry, GroupWithOffsets};
 use crate::group::classic::{ClassicGroup, member_topics};
-use crate::group::command::{Committer, GroupCommand, GroupReply};
+use crate::group::command::{CommitterIdentity, GroupCommand, GroupReply};
 use crate::group::consumer_group::{Group, limit_error};
 use crate::group::error::GroupError;
 use crate::group::{GROUP_BYTES_MAX, TopicCatalog};
 
-impl GroupEntry {
+impl GroupWithOffsets {
     /// Attaches classic-protocol state loaded from storage.
     #[must_use]
     pub fn with_classic(mut self, classic: Option<ClassicGroup>) -> Self {
@@ -73,18 +73,22 @@ impl ConsumerGroupRegistry {
         }
     }
 
-    pub(super) fn check_committer(&self, id: &GroupId, committer: Committer) -> Result<(), GroupError> {
+    pub(super) fn check_committer(
+        &self,
+        id: &GroupId,
+        committer: CommitterIdentity,
+    ) -> Result<(), GroupError> {
         let entry = self.get(id);
         match committer {
-            Committer::NonMember => match entry.map_or(0, |entry| entry.member_count()) {
+            CommitterIdentity::NonMember => match entry.map_or(0, |entry| entry.member_count()) {
                 0 => Ok(()),
                 members => Err(GroupError::MembersOnly { members: saturating_u32(members) }),
             },
-            Committer::Member { member, epoch } => {
+            CommitterIdentity::Member { member, epoch } => {
                 let entry = entry.ok_or_else(|| GroupError::UnknownGroup { group: id.clone() })?;
                 entry.group.validate_member(member, epoch).map(drop)
             }
-            Committer::Classic { member, generation: requested } => {
+            CommitterIdentity::Classic { member, generation: requested } => {
                 let classic = entry.and_then(|entry| entry.classic.as_ref());
                 let classic = classic.filter(|classic| classic.members.contains_key(&member));
                 let current = classic.ok_or(GroupError::UnknownMember { member })?.generation;

@@ -8,12 +8,12 @@ use futures::future::join_all;
 use uuid::Uuid;
 use wire::ids::BrokerId;
 
-use super::paxos::BootstrapRecord;
+use super::paxos::BootstrapProposal;
 use crate::metadata::command::BrokerRegistration;
 use crate::metadata::feature_level;
 use crate::metadata::replication::rpc_message::{DiscoveryInfo, MetaRequest, MetaResponse};
-use crate::metadata::shared::{METADATA_SERVICE, MetadataCore};
-use crate::raft::{PeerError, PeerLiveness};
+use crate::metadata::shared::{METADATA_SERVICE, SharedMetadataContext};
+use crate::raft::{PeerLiveness, PeerRpcError};
 
 /// Timeout for a peer's response to a discovery request.
 const DISCOVERY_TIMEOUT: Duration = Duration::from_millis(800);
@@ -57,7 +57,7 @@ pub(crate) struct BootstrapPeers {
 /// Sends a discovery request to the seeds, to recently seen fresh brokers, to cluster members that have
 /// connected to this broker, and to `extra_addresses`.
 pub(crate) async fn discover(
-    core: &MetadataCore,
+    core: &SharedMetadataContext,
     extra_addresses: BTreeSet<String>,
 ) -> Result<DiscoveryRound, String> {
     let fresh = core.is_fresh().await;
@@ -87,11 +87,11 @@ pub(crate) async fn discover(
 }
 
 impl DiscoveryReply {
-    fn from_response(response: Result<bytes::Bytes, PeerError>, me: &BrokerRegistration) -> Self {
+    fn from_response(response: Result<bytes::Bytes, PeerRpcError>, me: &BrokerRegistration) -> Self {
         match response.map(|bytes| MetaResponse::decode(&bytes)) {
             Ok(Ok(MetaResponse::Discovered(info))) if info.broker.id == me.id => Self::ThisBroker,
             Ok(Ok(MetaResponse::Discovered(info))) => Self::OtherBroker(Box::new(info)),
-            Err(PeerError::Rejected(reason)) => Self::Rejected(reason),
+            Err(PeerRpcError::Rejected(reason)) => Self::Rejected(reason),
             _ => Self::NoResponse,
         }
     }
@@ -134,7 +134,11 @@ impl DiscoveryRound {
 
     /// Returns the brokers that can bootstrap a cluster with this one. `claimed` is the id of the cluster
     /// that this broker is already bootstrapping, if any.
-    pub(crate) fn bootstrap_peers(&self, core: &MetadataCore, claimed: Option<Uuid>) -> BootstrapPeers {
+    pub(crate) fn bootstrap_peers(
+        &self,
+        core: &SharedMetadataContext,
+        claimed: Option<Uuid>,
+    ) -> BootstrapPeers {
         let me = core.registration();
         let is_available = |info: &DiscoveryInfo| {
             !info.formed && (info.cluster_id.is_none() || (claimed.is_some() && info.cluster_id == claimed))
@@ -176,7 +180,7 @@ impl BootstrapPeers {
 
     /// If so many initial voters have returned without their data directories that the rest are not a
     /// majority, returns a description of what is missing and how to recover.
-    pub(crate) fn describe_lost_voters(&self, record: &BootstrapRecord) -> Option<String> {
+    pub(crate) fn describe_lost_voters(&self, record: &BootstrapProposal) -> Option<String> {
         let is_lost = |voter: &&BrokerRegistration| !self.contains(voter) && self.find(voter.id).is_some();
         let lost: Vec<String> =
             record.initial_voters.iter().filter(is_lost).map(|voter| voter.id.to_string()).collect();
@@ -255,11 +259,11 @@ mod tests {
         });
         let peers =
             BootstrapPeers { me: Some(registration(1, 10)), others: others.into(), seed_brokers: vec![] };
-        let record = |disks: [u128; 3]| BootstrapRecord {
+        let record = |disks: [u128; 3]| BootstrapProposal {
             cluster_id: Uuid::from_u128(7),
             initial_voters: (1..).zip(disks).map(|(id, disk)| registration(id, disk)).collect(),
         };
-        let is_possible = |record: &BootstrapRecord| record.has_majority(|voter| peers.contains(voter));
+        let is_possible = |record: &BootstrapProposal| record.has_majority(|voter| peers.contains(voter));
         assert!(
             is_possible(&record([10, 20, 30])) && peers.describe_lost_voters(&record([10, 20, 30])).is_none()
         );

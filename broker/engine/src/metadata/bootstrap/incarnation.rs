@@ -17,16 +17,16 @@ use std::time::Duration;
 use futures::StreamExt;
 use openraft::RaftLogReader;
 use openraft::storage::RaftLogStorage;
-use raft_store::{BrokerStart, IdentityError, Payload, StartHistory, Wal, WalError};
+use raft_store::{BrokerStart, IdentityFileError, Payload, StartHistory, Wal, WalError};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use wire::ids::{RaftGroupId, ReplicaId};
 
 use crate::metadata::command::{Command, decode_commands};
 use crate::metadata::feature_level;
-use crate::metadata::image::{BrokerStartEntry, MetadataImage};
+use crate::metadata::image::{MetadataImage, RegisteredBrokerStart};
 use crate::metadata::replication::pending::PendingCommand;
-use crate::metadata::shared::{MetadataCore, identity_write_error};
+use crate::metadata::shared::{SharedMetadataContext, identity_write_error};
 use crate::raft::{LocalIdentity, RegisteredIncarnations, TypeConfig};
 
 /// Interval at which a running broker records a new start. Machines are typically rolled back by hours or
@@ -80,7 +80,7 @@ async fn read_log(wal: &Wal, replica: ReplicaId, starts: &mut RegisteredIncarnat
 }
 
 /// The earliest times for the next registration and renewal.
-pub(crate) struct RenewalSchedule {
+pub(crate) struct IncarnationRenewalSchedule {
     /// When the current start may be registered.
     pub(crate) register_at: Instant,
     /// When the next start is recorded.
@@ -89,11 +89,12 @@ pub(crate) struct RenewalSchedule {
 
 /// Registers and renews this broker's starts, and checks for an old copy of the data directory. Runs until
 /// `token` is cancelled.
-pub(crate) async fn run(core: Arc<MetadataCore>, token: CancellationToken) {
+pub(crate) async fn run(core: Arc<SharedMetadataContext>, token: CancellationToken) {
     let mut images = core.shared.topology.subscribe();
     let mut outdated = core.groups.peers().incarnations().subscribe_old_copy();
     let started_at = Instant::now();
-    let mut schedule = RenewalSchedule { register_at: started_at, renew_at: started_at + RENEW_INTERVAL };
+    let mut schedule =
+        IncarnationRenewalSchedule { register_at: started_at, renew_at: started_at + RENEW_INTERVAL };
     loop {
         let image = images.borrow_and_update().clone();
         core.groups.peers().incarnations().add_registered(registered_starts(&image));
@@ -115,22 +116,22 @@ pub(crate) async fn run(core: Arc<MetadataCore>, token: CancellationToken) {
 }
 
 /// Returns this broker's registered start, if it belongs to the current data directory.
-fn own_start_entry(core: &MetadataCore, image: &MetadataImage) -> Option<BrokerStartEntry> {
+fn own_start_entry(core: &SharedMetadataContext, image: &MetadataImage) -> Option<RegisteredBrokerStart> {
     let incarnation = core.identity.borrow().directory_id;
     image.starts.get(&core.broker_id()).filter(|entry| entry.incarnation == incarnation).copied()
 }
 
 /// Returns the registered start if this broker's data directory does not contain it.
-fn missing_start(core: &MetadataCore, image: &MetadataImage) -> Option<BrokerStart> {
+fn missing_start(core: &SharedMetadataContext, image: &MetadataImage) -> Option<BrokerStart> {
     let last = own_start_entry(core, image)?.start();
     core.identity.borrow().incarnations.is_missing(last).then_some(last)
 }
 
 /// Registers the current start, and records a new one when the renewal is due.
 pub(crate) async fn register_or_renew(
-    core: &MetadataCore,
+    core: &SharedMetadataContext,
     image: &MetadataImage,
-    schedule: &mut RenewalSchedule,
+    schedule: &mut IncarnationRenewalSchedule,
 ) -> Result<(), String> {
     if image.feature_level < feature_level::SECOND_RELEASE || !*core.joined.borrow() {
         return Ok(());
@@ -151,7 +152,8 @@ pub(crate) async fn register_or_renew(
     if now < schedule.renew_at {
         return Ok(());
     }
-    *schedule = RenewalSchedule { register_at: now + REGISTER_DELAY, renew_at: now + RENEW_INTERVAL };
+    *schedule =
+        IncarnationRenewalSchedule { register_at: now + REGISTER_DELAY, renew_at: now + RENEW_INTERVAL };
     let token = core.env.random.u64();
     let changed = core.update_node_identity(|node| {
         last.into_iter().for_each(|last| node.starts.discard_before(last));
@@ -161,7 +163,7 @@ pub(crate) async fn register_or_renew(
         Ok(node) => node.starts,
         // As at startup, keep running, because only a running broker can free disk space. The next renewal is
         // due in an hour.
-        Err(IdentityError::Disk(error)) if error.is_resource_exhausted() => {
+        Err(IdentityFileError::Disk(error)) if error.is_resource_exhausted() => {
             tracing::warn!(%error, "failed to record a new broker start");
             return Ok(());
         }
@@ -173,7 +175,7 @@ pub(crate) async fn register_or_renew(
     Ok(())
 }
 
-async fn register(core: &MetadataCore, identity: &LocalIdentity) {
+async fn register(core: &SharedMetadataContext, identity: &LocalIdentity) {
     let command = Command::RegisterStart {
         broker: identity.broker_id,
         incarnation: identity.directory_id,
@@ -190,7 +192,7 @@ async fn register(core: &MetadataCore, identity: &LocalIdentity) {
 
 /// Stops or restarts the broker because it runs on an old copy of its data directory, which must no longer be
 /// used.
-async fn handle_old_copy(core: &MetadataCore, image: &MetadataImage, missing: BrokerStart) {
+async fn handle_old_copy(core: &SharedMetadataContext, image: &MetadataImage, missing: BrokerStart) {
     // Do this before writing anything: from now on, this broker's votes and acknowledgements must not count.
     core.groups.peers().incarnations().mark_old_copy(missing);
     let newest = core.identity.borrow().incarnations.newest();

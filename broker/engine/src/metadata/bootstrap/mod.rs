@@ -29,8 +29,8 @@ use discovery::{BootstrapPeers, DiscoveryReply, DiscoveryRound};
 use super::replication::pending::PendingCommand;
 use super::replication::proposer::{ProposeOutcome, propose_local};
 use super::replication::rpc_message::{MetaRequest, MetaResponse, to_endpoints};
-use super::shared::{AddressSource, METADATA_SERVICE, MetadataCore};
-use crate::raft::{BrokerRemoved, UnsupportedFeatureLevel};
+use super::shared::{AddressSource, METADATA_SERVICE, SharedMetadataContext};
+use crate::raft::{BrokerRemovedError, UnsupportedFeatureLevel};
 
 /// Interval between two steps of the bootstrap loop.
 const STEP_INTERVAL: Duration = Duration::from_millis(50);
@@ -54,7 +54,7 @@ const REGISTER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// This broker's progress in bootstrapping or joining a cluster.
 struct BootstrapState {
-    core: Arc<MetadataCore>,
+    core: Arc<SharedMetadataContext>,
     started_at: Instant,
     last_discovery: Option<Instant>,
     last_election: Option<Instant>,
@@ -79,7 +79,7 @@ struct BootstrapState {
 
 /// Registers this broker with the cluster, and then keeps checking that it is still a member. A permanent
 /// rejection stops the broker.
-pub(crate) async fn run(core: Arc<MetadataCore>, token: CancellationToken) {
+pub(crate) async fn run(core: Arc<SharedMetadataContext>, token: CancellationToken) {
     let mut image = core.image.clone();
     let started_at = Instant::now();
     let fatal = core.env.fatal.clone();
@@ -118,7 +118,7 @@ pub(crate) async fn run(core: Arc<MetadataCore>, token: CancellationToken) {
 }
 
 impl BootstrapState {
-    fn new(core: Arc<MetadataCore>, started_at: Instant) -> Self {
+    fn new(core: Arc<SharedMetadataContext>, started_at: Instant) -> Self {
         Self {
             core,
             started_at,
@@ -141,7 +141,7 @@ impl BootstrapState {
     async fn check_membership(&mut self) -> Result<(), String> {
         let (core, incarnation) = (&self.core, self.core.identity.borrow().directory_id);
         if core.image().removed_brokers.contains_key(&incarnation) {
-            return Err(BrokerRemoved(core.broker_id()).to_string());
+            return Err(BrokerRemovedError(core.broker_id()).to_string());
         }
         let peers = self.core.groups.peers().health();
         if peers.is_empty() || peers.values().any(|peer| peer.connected) {

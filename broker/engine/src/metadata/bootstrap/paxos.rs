@@ -1,7 +1,7 @@
 //! The consensus protocol for cluster bootstrap. It ensures that the seeds form exactly one cluster, in
 //! whatever order they start.
 //!
-//! This is single-decree Paxos, and the value is the [`BootstrapRecord`]. A proposer asks the seeds to
+//! This is single-decree Paxos, and the value is the [`BootstrapProposal`]. A proposer asks the seeds to
 //! promise its ballot, adopts any record that they have already accepted, and bootstraps the cluster once a
 //! majority of the seeds has accepted its record. All brokers of a cluster are configured with the same
 //! seeds, so any two majorities overlap and no second record can be chosen. If a proposer crashes at any
@@ -15,7 +15,7 @@
 
 use std::path::{Path, PathBuf};
 
-use disk::frame::{self, FrameError};
+use disk::frame::{self, FramedFileError};
 use disk::{Disk, DiskError};
 use raft_store::codec::CodecError;
 use raft_store::layout::bootstrap_file;
@@ -38,13 +38,13 @@ pub(crate) struct Ballot {
 
 /// The value that bootstrap agrees on: the new cluster's id and initial voters.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct BootstrapRecord {
+pub(crate) struct BootstrapProposal {
     pub(crate) cluster_id: Uuid,
     /// The initial voters of the metadata group.
     pub(crate) initial_voters: Vec<BrokerRegistration>,
 }
 
-impl BootstrapRecord {
+impl BootstrapProposal {
     /// Returns true if `is_included` holds for a majority of the initial voters. Those voters can elect a
     /// leader, and the remaining ones cannot.
     pub(crate) fn has_majority(&self, is_included: impl Fn(&BrokerRegistration) -> bool) -> bool {
@@ -58,7 +58,7 @@ pub(crate) struct AcceptorState {
     /// The highest promised ballot. Lower ballots are rejected.
     promised: Ballot,
     /// The last accepted record and its ballot.
-    accepted: Option<(Ballot, BootstrapRecord)>,
+    accepted: Option<(Ballot, BootstrapProposal)>,
 }
 
 /// The error for a ballot that is too low. Contains the higher ballot that was already promised.
@@ -71,7 +71,7 @@ impl AcceptorState {
         Ballot { round: self.promised.round.saturating_add(1), proposer }
     }
 
-    pub(crate) fn accepted(&self) -> Option<&(Ballot, BootstrapRecord)> {
+    pub(crate) fn accepted(&self) -> Option<&(Ballot, BootstrapProposal)> {
         self.accepted.as_ref()
     }
 
@@ -79,7 +79,7 @@ impl AcceptorState {
     pub(crate) fn promise(
         &mut self,
         ballot: Ballot,
-    ) -> Result<Option<(Ballot, BootstrapRecord)>, BallotRejected> {
+    ) -> Result<Option<(Ballot, BootstrapProposal)>, BallotRejected> {
         if ballot < self.promised {
             return Err(BallotRejected(self.promised));
         }
@@ -88,7 +88,7 @@ impl AcceptorState {
     }
 
     /// Accepts `record` unless a higher ballot has been promised.
-    pub(crate) fn accept(&mut self, ballot: Ballot, record: BootstrapRecord) -> Result<(), BallotRejected> {
+    pub(crate) fn accept(&mut self, ballot: Ballot, record: BootstrapProposal) -> Result<(), BallotRejected> {
         if ballot < self.promised {
             return Err(BallotRejected(self.promised));
         }
@@ -128,9 +128,9 @@ impl AcceptorState {
         let corrupt = |reason: String| AcceptorStateError::Corrupt { path: path.clone(), reason };
         let (version, bytes) = match frame::read_framed(disk, &path, MAGIC) {
             Ok(read) => read,
-            Err(FrameError::Missing { .. }) => return Ok(Self::default()),
-            Err(FrameError::Disk(error)) => return Err(error.into()),
-            Err(error @ FrameError::Corrupt { .. }) => return Err(corrupt(error.to_string())),
+            Err(FramedFileError::Missing { .. }) => return Ok(Self::default()),
+            Err(FramedFileError::Disk(error)) => return Err(error.into()),
+            Err(error @ FramedFileError::Corrupt { .. }) => return Err(corrupt(error.to_string())),
         };
         if version != VERSION {
             return Err(corrupt(format!("unsupported version {version}")));
@@ -167,8 +167,8 @@ mod tests {
         Ballot { round, proposer: Uuid::from_u128(proposer) }
     }
 
-    fn record(cluster: u128) -> BootstrapRecord {
-        BootstrapRecord {
+    fn record(cluster: u128) -> BootstrapProposal {
+        BootstrapProposal {
             cluster_id: Uuid::from_u128(cluster),
             initial_voters: vec![registration(1, 1), registration(2, 2)],
         }
@@ -181,7 +181,7 @@ mod tests {
         disk.create_dir_all(root).unwrap();
         assert_eq!(AcceptorState::load(&disk, root).unwrap(), AcceptorState::default());
         let mut acceptor = AcceptorState::default();
-        acceptor.accept(ballot(3, 7), BootstrapRecord { initial_voters: Vec::new(), ..record(9) }).unwrap();
+        acceptor.accept(ballot(3, 7), BootstrapProposal { initial_voters: Vec::new(), ..record(9) }).unwrap();
         acceptor.promise(ballot(300, 8)).unwrap();
         acceptor.save(&disk, root).unwrap();
         assert_eq!(AcceptorState::load(&disk, root).unwrap(), acceptor);
@@ -211,7 +211,7 @@ mod tests {
         #[test]
         fn at_most_one_record_is_chosen(steps in prop::collection::vec((0..3_usize, 0..8_u8, any::<bool>()), 1..60)) {
             let mut seeds = [AcceptorState::default(), AcceptorState::default(), AcceptorState::default()];
-            let mut ready: [Option<(Ballot, BootstrapRecord)>; 3] = [None, None, None];
+            let mut ready: [Option<(Ballot, BootstrapProposal)>; 3] = [None, None, None];
             let mut acceptances: BTreeMap<Ballot, (Uuid, BTreeSet<usize>)> = BTreeMap::new();
             for (proposer, reached, restarts) in steps {
                 let reached = (0..3).filter(|at| *at == proposer || reached & (1 << at) != 0);

@@ -5,15 +5,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures::future::join_all;
-use raft_store::BrokerRef;
+use raft_store::ReplicaHostBroker;
 use uuid::Uuid;
 use wire::ids::BrokerId;
 
 use super::discovery::{BootstrapPeer, BootstrapPeers};
-use super::paxos::{AcceptorState, Ballot, BallotRejected, BootstrapRecord};
+use super::paxos::{AcceptorState, Ballot, BallotRejected, BootstrapProposal};
 use crate::metadata::command::BrokerRegistration;
 use crate::metadata::replication::rpc_message::{MetaRequest, MetaResponse, to_endpoints};
-use crate::metadata::shared::{AddressSource, METADATA_SERVICE, MetadataCore};
+use crate::metadata::shared::{AddressSource, METADATA_SERVICE, SharedMetadataContext};
 use crate::raft::Hello;
 
 /// Timeout for a peer to promise or accept. The peer syncs a file before it responds.
@@ -35,7 +35,7 @@ pub(crate) enum BootstrapOutcome {
 /// # Errors
 /// If this broker's acceptor state cannot be persisted.
 pub(crate) async fn try_bootstrap(
-    core: &MetadataCore,
+    core: &SharedMetadataContext,
     peers: &BootstrapPeers,
 ) -> Result<BootstrapOutcome, String> {
     let agreed =
@@ -49,8 +49,11 @@ pub(crate) async fn try_bootstrap(
     if !record.initial_voters.iter().any(|voter| voter.metadata_replica == me) {
         return Ok(BootstrapOutcome::NotInitialVoter);
     }
-    let members: BTreeMap<u64, BrokerRef> =
-        record.initial_voters.iter().map(|f| (f.metadata_replica.0, BrokerRef { broker: f.id.0 })).collect();
+    let members: BTreeMap<u64, ReplicaHostBroker> = record
+        .initial_voters
+        .iter()
+        .map(|f| (f.metadata_replica.0, ReplicaHostBroker { broker: f.id.0 }))
+        .collect();
     tracing::info!(cluster_id = %record.cluster_id, founders = members.len(), "bootstrapping a new cluster");
     // A broker that completes another broker's attempt passes the same members and so initializes the same
     // group, which openraft allows.
@@ -61,12 +64,12 @@ pub(crate) async fn try_bootstrap(
 }
 
 /// Runs both Paxos phases locally in one step, for a broker that is a majority of its seeds on its own.
-async fn propose_alone(core: &MetadataCore) -> Result<Result<BootstrapRecord, String>, String> {
+async fn propose_alone(core: &SharedMetadataContext) -> Result<Result<BootstrapProposal, String>, String> {
     let (me, new_cluster_id) = (core.registration(), core.env.random.uuid());
     let agreed = core.update_acceptor(|acceptor| {
         let ballot = acceptor.next_ballot(me.incarnation);
         let record = match acceptor.promise(ballot)? {
-            None => BootstrapRecord { cluster_id: new_cluster_id, initial_voters: vec![me] },
+            None => BootstrapProposal { cluster_id: new_cluster_id, initial_voters: vec![me] },
             Some((_, record)) if record.has_majority(|voter| voter.incarnation == me.incarnation) => record,
             Some(_) => return Ok(None),
         };
@@ -80,9 +83,9 @@ async fn propose_alone(core: &MetadataCore) -> Result<Result<BootstrapRecord, St
 
 /// Runs both Paxos phases: collects promises, then asks the peers to accept the bootstrap record.
 async fn run_paxos(
-    core: &MetadataCore,
+    core: &SharedMetadataContext,
     peers: &BootstrapPeers,
-) -> Result<Result<BootstrapRecord, String>, String> {
+) -> Result<Result<BootstrapProposal, String>, String> {
     let me = core.registration();
     let own_promise = core.update_acceptor(|acceptor| {
         let ballot = acceptor.next_ballot(me.incarnation);
@@ -110,7 +113,7 @@ async fn run_paxos(
         None if promised.len() < core.bootstrap_expect() => {
             return Ok(Err(no_majority_message(&promised, "promised")));
         }
-        None => BootstrapRecord {
+        None => BootstrapProposal {
             cluster_id: core.env.random.uuid(),
             initial_voters: select_initial_voters(&me, core, peers, &promised),
         },
@@ -144,7 +147,7 @@ async fn run_paxos(
 /// lower, so that a cluster of five tolerates two failures.
 fn select_initial_voters(
     me: &BrokerRegistration,
-    core: &MetadataCore,
+    core: &SharedMetadataContext,
     peers: &BootstrapPeers,
     promised: &BTreeSet<BrokerId>,
 ) -> Vec<BrokerRegistration> {
@@ -165,12 +168,12 @@ fn no_majority_message(responders: &BTreeSet<BrokerId>, action: &str) -> String 
 }
 
 /// Promises the ballot `higher` locally, so that this broker's next ballot exceeds it.
-async fn observe_ballot(core: &MetadataCore, higher: Ballot) -> Result<(), String> {
+async fn observe_ballot(core: &SharedMetadataContext, higher: Ballot) -> Result<(), String> {
     core.update_acceptor(|acceptor| acceptor.promise(higher)).await.map(drop)
 }
 
 async fn request_promise(
-    core: &MetadataCore,
+    core: &SharedMetadataContext,
     peer: &BootstrapPeer,
     ballot: Ballot,
 ) -> (BrokerId, Option<MetaResponse>) {
@@ -185,10 +188,10 @@ async fn request_promise(
 }
 
 async fn request_accept(
-    core: &MetadataCore,
+    core: &SharedMetadataContext,
     peer: &BootstrapPeer,
     ballot: Ballot,
-    record: &BootstrapRecord,
+    record: &BootstrapProposal,
 ) -> (BrokerId, Option<MetaResponse>) {
     let request = if peer.supports_ballots {
         MetaRequest::Accept(ballot, record.clone())
@@ -198,7 +201,11 @@ async fn request_accept(
     (peer.broker.id, call_peer(core, peer, &request).await)
 }
 
-async fn call_peer(core: &MetadataCore, peer: &BootstrapPeer, request: &MetaRequest) -> Option<MetaResponse> {
+async fn call_peer(
+    core: &SharedMetadataContext,
+    peer: &BootstrapPeer,
+    request: &MetaRequest,
+) -> Option<MetaResponse> {
     let body = request.encode().ok()?;
     let response =
         core.groups.peers().call_addr(&peer.broker.peer, METADATA_SERVICE, body, RPC_TIMEOUT).await;
@@ -206,15 +213,15 @@ async fn call_peer(core: &MetadataCore, peer: &BootstrapPeer, request: &MetaRequ
 }
 
 /// Handles a `Promise` request (Paxos phase 1).
-pub(crate) async fn handle_promise(core: &MetadataCore, ballot: Ballot) -> MetaResponse {
+pub(crate) async fn handle_promise(core: &SharedMetadataContext, ballot: Ballot) -> MetaResponse {
     respond(core, |acceptor| acceptor.promise(ballot).map(MetaResponse::Promised)).await
 }
 
 /// Handles an `Accept` request (Paxos phase 2).
 pub(crate) async fn handle_accept(
-    core: &MetadataCore,
+    core: &SharedMetadataContext,
     ballot: Ballot,
-    record: BootstrapRecord,
+    record: BootstrapProposal,
 ) -> MetaResponse {
     let voters: Vec<_> = record.initial_voters.iter().map(to_endpoints).collect();
     let response =
@@ -228,7 +235,7 @@ pub(crate) async fn handle_accept(
 /// Handles a `Claim` request from an older build, which skips the promise phase and bootstraps as soon as all
 /// of its proposed members agree.
 pub(crate) async fn handle_claim(
-    core: &MetadataCore,
+    core: &SharedMetadataContext,
     from: &Hello,
     cluster_id: Uuid,
     voters: Vec<BrokerRegistration>,
@@ -250,7 +257,7 @@ pub(crate) async fn handle_claim(
                 Err(BallotRejected(*accepted_ballot))
             }
             _ => acceptor
-                .accept(ballot, BootstrapRecord { cluster_id, initial_voters: voters })
+                .accept(ballot, BootstrapProposal { cluster_id, initial_voters: voters })
                 .map(|()| MetaResponse::Claimed),
         }
     });
@@ -267,7 +274,7 @@ pub(crate) async fn handle_claim(
 }
 
 async fn respond(
-    core: &MetadataCore,
+    core: &SharedMetadataContext,
     change: impl FnOnce(&mut AcceptorState) -> Result<MetaResponse, BallotRejected>,
 ) -> MetaResponse {
     let reject = |reason: String| MetaResponse::Rejected { retriable: true, reason };

@@ -28,9 +28,9 @@ use wire::error_code::ErrorCode;
 use wire::ids::{BrokerId, RaftGroupId};
 
 use super::recovery_epoch::start_recovery_epoch;
-use crate::metadata::replication::rpc_message::{MetaRequest, MetaResponse, VoterStatus};
-use crate::metadata::shared::{METADATA_SERVICE, MetadataCore};
-use crate::raft::{PeerError, PeerLiveness, RaftRole};
+use crate::metadata::replication::rpc_message::{MetaRequest, MetaResponse, VoterRecoveryStatus};
+use crate::metadata::shared::{METADATA_SERVICE, SharedMetadataContext};
+use crate::raft::{PeerLiveness, PeerRpcError, RaftRole};
 
 /// Timeout for a live broker to report its voter status.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
@@ -39,7 +39,7 @@ const RECOVER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How much acknowledged data an unclean recovery may lose.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum RecoveryLoss {
+pub enum RecoveryLossEstimate {
     /// No acknowledged data is lost.
     Nothing,
     /// The survivor was in sync, so at most the data acknowledged shortly before the last leader failed is
@@ -57,7 +57,7 @@ pub enum RecoveryLoss {
     Unknown,
 }
 
-impl RecoveryLoss {
+impl RecoveryLossEstimate {
     /// The machine-readable name of this kind of loss.
     #[must_use]
     pub fn name(self) -> &'static str {
@@ -72,7 +72,7 @@ impl RecoveryLoss {
 
 /// The plan or the result of an unclean recovery of the metadata group.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ClusterRecovery {
+pub struct QuorumRecoveryReport {
     /// The broker whose metadata the cluster continues with.
     pub survivor: BrokerId,
     /// Brokers that are removed as voters.
@@ -82,14 +82,14 @@ pub struct ClusterRecovery {
     /// Index of the last entry in the survivor's metadata log.
     pub version: u64,
     /// How much acknowledged metadata may be lost.
-    pub loss: RecoveryLoss,
+    pub loss: RecoveryLossEstimate,
 }
 
 /// Runs an unclean recovery. `gone` lists the brokers that the operator confirmed as permanently lost.
 pub(crate) async fn recover(
-    core: &MetadataCore,
+    core: &SharedMetadataContext,
     gone: &BTreeSet<BrokerId>,
-) -> Result<ClusterRecovery, ApiError> {
+) -> Result<QuorumRecoveryReport, ApiError> {
     let recovery = plan_recovery(core).await?;
     check_lost_brokers(&recovery, gone)?;
     if recovery.survivor == core.broker_id() {
@@ -106,7 +106,7 @@ pub(crate) async fn recover(
         Ok(Ok(MetaResponse::Accepted)) => Ok(recovery),
         Ok(Ok(MetaResponse::Rejected { reason, .. })) => Err(rejected(reason)),
         Ok(response) => Err(rejected(format!("unexpected response: {response:?}"))),
-        Err(PeerError::Timeout(reason)) => Err(ApiError::new(
+        Err(PeerRpcError::Timeout(reason)) => Err(ApiError::new(
             ErrorCode::OutcomeUnknown,
             "timed out waiting for the surviving broker to respond",
         )
@@ -117,7 +117,10 @@ pub(crate) async fn recover(
 }
 
 /// Handles the request of a broker that chose this broker as the survivor.
-pub(crate) async fn handle_recover_request(core: &MetadataCore, gone: &BTreeSet<BrokerId>) -> MetaResponse {
+pub(crate) async fn handle_recover_request(
+    core: &SharedMetadataContext,
+    gone: &BTreeSet<BrokerId>,
+) -> MetaResponse {
     let start_recovery = async {
         let recovery = plan_recovery(core).await?;
         check_lost_brokers(&recovery, gone)?;
@@ -138,7 +141,7 @@ pub(crate) async fn handle_recover_request(core: &MetadataCore, gone: &BTreeSet<
 }
 
 /// Returns this broker's status in the metadata group.
-pub(crate) fn local_voter_status(core: &MetadataCore) -> VoterStatus {
+pub(crate) fn local_voter_status(core: &SharedMetadataContext) -> VoterRecoveryStatus {
     let (image, quorum, identity) = (core.image(), core.quorum(), core.identity.borrow().clone());
     let status = core.status();
     let log = core.wal.group_state(RaftGroupId::METADATA.0);
@@ -151,7 +154,7 @@ pub(crate) fn local_voter_status(core: &MetadataCore) -> VoterStatus {
     let was_leader = vote.is_some_and(|vote| vote.term == last.term && vote.voted_for == me.0);
     let members = status.iter().flat_map(|status| &status.members);
     let voters: Vec<_> = members.filter(|member| member.is_voter).collect();
-    VoterStatus {
+    VoterRecoveryStatus {
         last_entry: (last.term, last.index),
         reported_commit: status.as_ref().and_then(|status| status.leader_committed).unwrap_or_default(),
         was_leader: was_leader || status.as_ref().is_some_and(|status| status.role == RaftRole::Leader),
@@ -165,12 +168,12 @@ pub(crate) fn local_voter_status(core: &MetadataCore) -> VoterStatus {
 }
 
 /// Queries all other brokers and chooses the survivor.
-pub(crate) async fn plan_recovery(core: &MetadataCore) -> Result<ClusterRecovery, ApiError> {
+pub(crate) async fn plan_recovery(core: &SharedMetadataContext) -> Result<QuorumRecoveryReport, ApiError> {
     let (image, me) = (core.image(), core.broker_id());
     let members = core.status().map(|status| status.members).unwrap_or_default();
     let known = image.brokers.keys().copied().chain(members.iter().map(|member| member.broker));
     let others: BTreeSet<BrokerId> = known.filter(|broker| *broker != me).collect();
-    let body = MetaRequest::VoterStatus.encode();
+    let body = MetaRequest::VoterRecoveryStatus.encode();
     let body = &body.map_err(|error| ApiError::new(ErrorCode::Internal, error.to_string()))?;
     let requests = others.into_iter().map(|broker| async move {
         (broker, core.groups.peers().call(broker, METADATA_SERVICE, body.clone(), STATUS_TIMEOUT).await)
@@ -178,11 +181,11 @@ pub(crate) async fn plan_recovery(core: &MetadataCore) -> Result<ClusterRecovery
     let mut statuses = BTreeMap::from([(me, local_voter_status(core))]);
     for (broker, response) in join_all(requests).await {
         let reason = match response.map(|response| MetaResponse::decode(&response)) {
-            Ok(Ok(MetaResponse::VoterStatus(status))) => {
+            Ok(Ok(MetaResponse::VoterRecoveryStatus(status))) => {
                 statuses.insert(broker, status);
                 continue;
             }
-            Err(PeerError::Unreachable(_) | PeerError::Timeout(_))
+            Err(PeerRpcError::Unreachable(_) | PeerRpcError::Timeout(_))
                 if core.groups.peers().liveness(broker) == PeerLiveness::Dead =>
             {
                 continue;
@@ -200,7 +203,9 @@ pub(crate) async fn plan_recovery(core: &MetadataCore) -> Result<ClusterRecovery
 }
 
 /// Chooses the survivor from the statuses that the reachable brokers reported.
-fn choose_survivor(statuses: &BTreeMap<BrokerId, VoterStatus>) -> Result<ClusterRecovery, ApiError> {
+fn choose_survivor(
+    statuses: &BTreeMap<BrokerId, VoterRecoveryStatus>,
+) -> Result<QuorumRecoveryReport, ApiError> {
     if let Some((broker, _)) = statuses.iter().find(|(_, status)| status.has_majority) {
         return Err(conflict("the metadata group has a majority and does not need recovery".to_owned())
             .reason(format!("broker {broker} can reach a majority of the voters"))
@@ -209,7 +214,9 @@ fn choose_survivor(statuses: &BTreeMap<BrokerId, VoterStatus>) -> Result<Cluster
     let newest_epoch = statuses.values().map(|status| status.recovery_epoch).max();
     let candidates =
         statuses.iter().filter(|(_, status)| status.formed && Some(status.recovery_epoch) == newest_epoch);
-    let rank = |(id, status): &(&BrokerId, &VoterStatus)| (status.last_entry, status.is_voter, Reverse(**id));
+    let rank = |(id, status): &(&BrokerId, &VoterRecoveryStatus)| {
+        (status.last_entry, status.is_voter, Reverse(**id))
+    };
     let Some((survivor, best)) = candidates.max_by_key(rank) else {
         return Err(conflict("no reachable broker has the cluster's metadata".to_owned())
             .hint("start a broker with the data directory that it used in this cluster"));
@@ -218,13 +225,13 @@ fn choose_survivor(statuses: &BTreeMap<BrokerId, VoterStatus>) -> Result<Cluster
     // Every acknowledged entry is stored on a majority, so losing less than a majority cannot lose every
     // copy.
     let loss = if lost <= best.voters / 2 || best.was_leader {
-        RecoveryLoss::Nothing
+        RecoveryLossEstimate::Nothing
     } else if best.reported_commit > best.last_entry.1 {
-        RecoveryLoss::AtLeast { entries: best.reported_commit - best.last_entry.1 }
+        RecoveryLossEstimate::AtLeast { entries: best.reported_commit - best.last_entry.1 }
     } else {
-        RecoveryLoss::Unknown
+        RecoveryLossEstimate::Unknown
     };
-    Ok(ClusterRecovery {
+    Ok(QuorumRecoveryReport {
         survivor: *survivor,
         gone: best.unreachable.clone(),
         reachable: statuses.keys().copied().collect(),
@@ -233,7 +240,7 @@ fn choose_survivor(statuses: &BTreeMap<BrokerId, VoterStatus>) -> Result<Cluster
     })
 }
 
-fn check_lost_brokers(recovery: &ClusterRecovery, gone: &BTreeSet<BrokerId>) -> Result<(), ApiError> {
+fn check_lost_brokers(recovery: &QuorumRecoveryReport, gone: &BTreeSet<BrokerId>) -> Result<(), ApiError> {
     if recovery.gone == *gone {
         return Ok(());
     }
@@ -259,21 +266,21 @@ fn conflict(message: String) -> ApiError {
 mod tests {
     use super::*;
 
-    fn voter_status(last: (u64, u64), silent: &[u32]) -> VoterStatus {
+    fn voter_status(last: (u64, u64), silent: &[u32]) -> VoterRecoveryStatus {
         let silent: BTreeSet<BrokerId> = silent.iter().copied().map(BrokerId).collect();
         let has_majority = silent.len() <= 2;
-        VoterStatus {
+        VoterRecoveryStatus {
             last_entry: last,
             is_voter: true,
             formed: true,
             voters: 5,
             unreachable: silent,
             has_majority,
-            ..VoterStatus::default()
+            ..VoterRecoveryStatus::default()
         }
     }
 
-    fn plan_for(statuses: &[(u32, VoterStatus)]) -> Result<ClusterRecovery, ApiError> {
+    fn plan_for(statuses: &[(u32, VoterRecoveryStatus)]) -> Result<QuorumRecoveryReport, ApiError> {
         choose_survivor(&statuses.iter().map(|(id, status)| (BrokerId(*id), status.clone())).collect())
     }
 
@@ -285,14 +292,14 @@ mod tests {
         let recovery = plan_for(&[longer_log.clone(), higher_term.clone()]).unwrap();
         assert_eq!((recovery.survivor, recovery.version), (BrokerId(5), 300));
         assert_eq!(recovery.gone, gone.map(BrokerId).into());
-        assert_eq!(recovery.loss, RecoveryLoss::Unknown);
-        let lagging = (5, VoterStatus { reported_commit: 302, ..higher_term.1.clone() });
+        assert_eq!(recovery.loss, RecoveryLossEstimate::Unknown);
+        let lagging = (5, VoterRecoveryStatus { reported_commit: 302, ..higher_term.1.clone() });
         assert_eq!(
             plan_for(&[longer_log.clone(), lagging]).unwrap().loss,
-            RecoveryLoss::AtLeast { entries: 2 }
+            RecoveryLossEstimate::AtLeast { entries: 2 }
         );
-        let leader = (5, VoterStatus { was_leader: true, ..higher_term.1 });
-        assert_eq!(plan_for(&[longer_log, leader]).unwrap().loss, RecoveryLoss::Nothing);
+        let leader = (5, VoterRecoveryStatus { was_leader: true, ..higher_term.1 });
+        assert_eq!(plan_for(&[longer_log, leader]).unwrap().loss, RecoveryLossEstimate::Nothing);
     }
 
     #[test]
@@ -300,7 +307,7 @@ mod tests {
         let isolated = (4, voter_status((7, 900), &[1, 2, 3]));
         let with_majority = (5, voter_status((7, 900), &[1, 2]));
         assert!(plan_for(&[isolated.clone(), with_majority]).unwrap_err().message.contains("has a majority"));
-        let fresh = (4, VoterStatus { formed: false, ..isolated.1 });
+        let fresh = (4, VoterRecoveryStatus { formed: false, ..isolated.1 });
         assert!(plan_for(&[fresh]).unwrap_err().message.contains("no reachable broker"));
     }
 
@@ -308,14 +315,14 @@ mod tests {
     fn broker_with_earlier_recovery_epoch_is_not_chosen() {
         let gone = [1, 2, 3];
         let old = (4, voter_status((900, 900), &gone));
-        let new = (5, VoterStatus { recovery_epoch: (1, 7), ..voter_status((8, 300), &gone) });
+        let new = (5, VoterRecoveryStatus { recovery_epoch: (1, 7), ..voter_status((8, 300), &gone) });
         assert_eq!(plan_for(&[old, new]).unwrap().survivor, BrokerId(5));
     }
 
     #[test]
     fn losing_half_of_an_even_sized_group_loses_no_data() {
-        let half = VoterStatus { voters: 2, has_majority: false, ..voter_status((1, 1), &[1]) };
-        assert_eq!(plan_for(&[(2, half)]).unwrap().loss, RecoveryLoss::Nothing);
+        let half = VoterRecoveryStatus { voters: 2, has_majority: false, ..voter_status((1, 1), &[1]) };
+        assert_eq!(plan_for(&[(2, half)]).unwrap().loss, RecoveryLossEstimate::Nothing);
     }
 
     #[test]

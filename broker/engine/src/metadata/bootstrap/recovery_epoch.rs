@@ -8,8 +8,8 @@ use std::time::Duration;
 use disk::DiskError;
 use raft_store::codec::CodecError;
 use raft_store::{
-    BrokerRef, EntryData, GroupReplica, IdentityError, LogPosition, NodeIdentity, RecoveryEpoch, Wal,
-    quarantine_metadata,
+    EntryData, GroupReplicaId, IdentityFileError, LogPosition, NodeIdentity, RecoveryEpoch,
+    ReplicaHostBroker, Wal, quarantine_metadata,
 };
 use tokio_util::sync::CancellationToken;
 use wire::api_error::ApiError;
@@ -17,8 +17,8 @@ use wire::error_code::ErrorCode;
 use wire::ids::RaftGroupId;
 
 use crate::metadata::command::{Command, encode_commands};
-use crate::metadata::shared::{MetadataCore, identity_write_error};
-use crate::raft::GroupError;
+use crate::metadata::shared::{SharedMetadataContext, identity_write_error};
+use crate::raft::RaftGroupError;
 use crate::runtime::Env;
 
 /// Delay before the surviving broker restarts, so that its response can reach the broker that requested the
@@ -33,7 +33,7 @@ const SKIPPED_IDS: u64 = 1 << 20;
 pub enum RecoveryEpochError {
     /// The metadata log could not be modified.
     #[error("failed to modify the metadata log")]
-    Group(#[from] GroupError),
+    Group(#[from] RaftGroupError),
     /// The metadata from an earlier epoch could not be quarantined.
     #[error("failed to quarantine the metadata from before the cluster recovery")]
     Quarantine(#[from] DiskError),
@@ -42,11 +42,11 @@ pub enum RecoveryEpochError {
     Encode(#[from] CodecError),
     /// The data directory's identity could not be updated.
     #[error(transparent)]
-    Identity(#[from] IdentityError),
+    Identity(#[from] IdentityFileError),
 }
 
 /// Durably records that a new recovery epoch starts with this broker, and schedules a restart.
-pub(crate) async fn start_recovery_epoch(core: &MetadataCore) -> Result<(), ApiError> {
+pub(crate) async fn start_recovery_epoch(core: &SharedMetadataContext) -> Result<(), ApiError> {
     let token = core.env.random.u64();
     let update = core.update_node_identity(|node| {
         if !node.recovery_pending {
@@ -67,7 +67,7 @@ pub(crate) async fn start_recovery_epoch(core: &MetadataCore) -> Result<(), ApiE
 
 /// Waits until a peer reports a later recovery epoch, then restarts this broker in that epoch with a new
 /// metadata replica id. Returns early if `token` is cancelled.
-pub(crate) async fn follow_later_epoch(core: Arc<MetadataCore>, token: CancellationToken) {
+pub(crate) async fn follow_later_epoch(core: Arc<SharedMetadataContext>, token: CancellationToken) {
     let mut later_epoch = core.groups.peers().incarnations().subscribe_later_epoch();
     let epoch = tokio::select! {
         biased;
@@ -110,7 +110,7 @@ pub(crate) async fn quarantine_old_metadata(
     let quarantine_dir = env.io.run(move || quarantine_metadata(disk.as_ref(), &from, old_replica)).await?;
     tracing::warn!(aside = %quarantine_dir.display(), "quarantined the metadata from before the cluster recovery");
     let deleted = wal.delete_group(group.0, old_replica).await;
-    Ok(deleted.map_err(|source| GroupError::Wal { group, source })?)
+    Ok(deleted.map_err(|source| RaftGroupError::Wal { group, source })?)
 }
 
 /// Makes this broker the only member of the metadata group if it is the survivor of a pending recovery.
@@ -126,12 +126,13 @@ pub(crate) async fn complete_recovery(
         return Ok(());
     }
     let group = RaftGroupId::METADATA;
-    let replica = GroupReplica { group: group.0, replica: node.metadata_replica };
+    let replica = GroupReplicaId { group: group.0, replica: node.metadata_replica };
     let skip_ids = encode_commands(&[Command::SkipIds { count: SKIPPED_IDS }])?;
     let skip_ids = Some(EntryData::new(skip_ids));
-    let result =
-        wal.force_single_voter(replica, BrokerRef { broker: node.broker_id }, applied, skip_ids).await;
-    let position = result.map_err(|source| GroupError::Wal { group, source })?;
+    let result = wal
+        .force_single_voter(replica, ReplicaHostBroker { broker: node.broker_id }, applied, skip_ids)
+        .await;
+    let position = result.map_err(|source| RaftGroupError::Wal { group, source })?;
     tracing::warn!(at = %position, era = %node.recovery_epoch, "recovered the metadata group with this broker as the only voter");
     node.recovery_pending = false;
     let (disk, root, saved) = (env.disk.clone(), root.to_path_buf(), node.clone());

@@ -9,11 +9,11 @@ use super::balance::{self, PlannerInput};
 use super::broker_load::ClusterLoad;
 use crate::metadata::command::Command;
 use crate::metadata::image::MetadataImage;
-use crate::metadata::shared::MetadataCore;
+use crate::metadata::shared::SharedMetadataContext;
 
 /// The controller's balancing state, kept between planning rounds.
 #[derive(Default)]
-pub(crate) struct Balancer {
+pub(crate) struct BalancerState {
     last_idle_inputs: Option<BalancerInputs>,
     /// The loads that the brokers last reported.
     reported_loads: Arc<ClusterLoad>,
@@ -29,12 +29,12 @@ struct BalancerInputs {
     full_brokers: BTreeSet<BrokerId>,
 }
 
-impl Balancer {
+impl BalancerState {
     /// Returns the next commands to propose. Planning is skipped if the last round produced no commands and
     /// its inputs are unchanged.
     pub(crate) fn next_commands(
         &mut self,
-        core: &MetadataCore,
+        core: &SharedMetadataContext,
         image: &Arc<MetadataImage>,
         failed_brokers: BTreeSet<BrokerId>,
     ) -> Vec<Command> {
@@ -135,7 +135,11 @@ mod tests {
         })
     }
 
-    fn plan(balancer: &mut Balancer, cluster: &MetadataFixture, loads: &Arc<ClusterLoad>) -> Vec<Command> {
+    fn plan(
+        balancer: &mut BalancerState,
+        cluster: &MetadataFixture,
+        loads: &Arc<ClusterLoad>,
+    ) -> Vec<Command> {
         let (image, loads) = (Arc::new(cluster.state.image().clone()), loads.clone());
         let inputs =
             BalancerInputs { image, loads, failed_brokers: BTreeSet::new(), full_brokers: BTreeSet::new() };
@@ -144,7 +148,7 @@ mod tests {
 
     #[test]
     fn no_moves_are_planned_before_brokers_report_free_space() {
-        let ((cluster, to), mut balancer) = (draining_cluster(), Balancer::default());
+        let ((cluster, to), mut balancer) = (draining_cluster(), BalancerState::default());
         assert_eq!(plan(&mut balancer, &cluster, &Arc::default()), []);
         assert_eq!(plan(&mut balancer, &cluster, &load_report(9, to)), []);
         assert_eq!(plan(&mut balancer, &cluster, &load_report(20, to)).len(), 2);
@@ -152,7 +156,7 @@ mod tests {
 
     #[test]
     fn planned_move_reserves_disk_space_only_once() {
-        let ((mut cluster, to), mut balancer) = (draining_cluster(), Balancer::default());
+        let ((mut cluster, to), mut balancer) = (draining_cluster(), BalancerState::default());
         let loads = load_report(10, to);
         let mut commands = plan(&mut balancer, &cluster, &loads);
         assert_eq!(commands.len(), 1);

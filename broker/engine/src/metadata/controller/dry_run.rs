@@ -9,7 +9,7 @@ use wire::ids::{BrokerId, LeaderEpoch, RaftGroupId, ReplicaId};
 use super::balance::{self, PlannerInput};
 use super::broker_load::ClusterLoad;
 use crate::metadata::command::{Command, CommandReply, IsrReport, LeaderReport};
-use crate::metadata::error::MetaError;
+use crate::metadata::error::MetadataCommandError;
 use crate::metadata::image::{MetadataImage, Partition};
 use crate::metadata::job::{JobSpec, StartJob};
 use crate::metadata::state::{IdCounters, MetadataState};
@@ -52,7 +52,7 @@ pub fn dry_run(
     full_brokers: &BTreeSet<BrokerId>,
     failed_brokers: &BTreeSet<BrokerId>,
     spec: Option<&JobSpec>,
-) -> Result<DryRunResult, MetaError> {
+) -> Result<DryRunResult, MetadataCommandError> {
     let counters =
         IdCounters { next_group: u64::MAX / 2, next_replica: image.next_replica.0, next_producer: 1 };
     let mut state = MetadataState::from_image(image.clone(), counters);
@@ -130,7 +130,7 @@ impl DryRunResult {
 fn finish_in_flight_move(
     state: &mut MetadataState,
     partition: &Partition,
-    apply: &mut impl FnMut(&mut MetadataState, &Command) -> Result<CommandReply, MetaError>,
+    apply: &mut impl FnMut(&mut MetadataState, &Command) -> Result<CommandReply, MetadataCommandError>,
 ) {
     let group = partition.group;
     let is_eligible = |broker| state.image().broker(broker).is_some_and(|broker| broker.is_eligible());
@@ -144,7 +144,7 @@ fn finish_in_flight_move(
     };
     if let Some(completion) = completion {
         // A rejection means that the move was not in flight, so it can be ignored.
-        let _: Result<CommandReply, MetaError> = apply(state, &completion);
+        let _: Result<CommandReply, MetadataCommandError> = apply(state, &completion);
     }
     if partition.leader.is_some() {
         report_in_sync(state, group, apply);
@@ -156,8 +156,8 @@ fn finish_in_flight_move(
 fn complete_move(
     state: &mut MetadataState,
     command: &Command,
-    reply: Result<CommandReply, MetaError>,
-    apply: &mut impl FnMut(&mut MetadataState, &Command) -> Result<CommandReply, MetaError>,
+    reply: Result<CommandReply, MetadataCommandError>,
+    apply: &mut impl FnMut(&mut MetadataState, &Command) -> Result<CommandReply, MetadataCommandError>,
 ) {
     let completion = match (command, reply) {
         (
@@ -174,7 +174,7 @@ fn complete_move(
     };
     let group = *group;
     // The preceding command has just started this move, so completing it is valid.
-    let _: Result<CommandReply, MetaError> = apply(state, &completion);
+    let _: Result<CommandReply, MetadataCommandError> = apply(state, &completion);
     report_in_sync(state, group, apply);
 }
 
@@ -182,7 +182,7 @@ fn complete_move(
 fn report_in_sync(
     state: &mut MetadataState,
     group: RaftGroupId,
-    apply: &mut impl FnMut(&mut MetadataState, &Command) -> Result<CommandReply, MetaError>,
+    apply: &mut impl FnMut(&mut MetadataState, &Command) -> Result<CommandReply, MetadataCommandError>,
 ) {
     let image = state.image();
     let Some((_, partition)) = image.group(group) else { return };
@@ -190,9 +190,9 @@ fn report_in_sync(
     let leader = partition.leader.filter(|leader| isr.contains(leader)).or(isr.first().copied());
     let Some(replica) = leader else { return };
     let epoch = LeaderEpoch(partition.leader_epoch.0 + 1);
-    let _: Result<CommandReply, MetaError> =
+    let _: Result<CommandReply, MetadataCommandError> =
         apply(state, &Command::ReportLeaders(vec![LeaderReport { group, replica, epoch }]));
-    let _: Result<CommandReply, MetaError> =
+    let _: Result<CommandReply, MetadataCommandError> =
         apply(state, &Command::ReportIsr(vec![IsrReport { group, leader: replica, epoch, isr }]));
 }
 

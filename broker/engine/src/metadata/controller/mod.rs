@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use openraft::ChangeMembers;
 use openraft::async_runtime::WatchReceiver;
-use raft_store::BrokerRef;
+use raft_store::ReplicaHostBroker;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use wire::ids::{BrokerId, RaftGroupId};
@@ -23,10 +23,10 @@ use wire::ids::{BrokerId, RaftGroupId};
 use super::command::Command;
 use super::image::MetadataImage;
 use super::replication::proposer::{ProposeOutcome, propose_local};
-use super::shared::MetadataCore;
-use crate::raft::{GroupStatus, PeerLiveness};
-use balancer::Balancer;
-use reconcile::{ControllerView, MetadataMembershipChange, reconcile};
+use super::shared::SharedMetadataContext;
+use crate::raft::{PeerLiveness, RaftGroupStatus};
+use balancer::BalancerState;
+use reconcile::{MetadataMembershipChange, ObservedClusterState, reconcile};
 
 /// Maximum interval between two reconciliations. A change of the image or of a peer's liveness triggers one
 /// earlier.
@@ -49,7 +49,7 @@ const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Runs the controller until `token` is cancelled. It does nothing while another broker is the metadata
 /// leader.
-pub(crate) async fn run(core: Arc<MetadataCore>, token: CancellationToken) {
+pub(crate) async fn run(core: Arc<SharedMetadataContext>, token: CancellationToken) {
     let mut image = core.shared.topology.subscribe();
     let mut liveness = core.groups.peers().subscribe();
     let mut state: Option<ControllerState> = None;
@@ -79,7 +79,7 @@ struct ControllerState {
     leader_since: Instant,
     /// When this leader first observed each currently dead broker as dead.
     dead_since: BTreeMap<BrokerId, Instant>,
-    balancer: Balancer,
+    balancer: BalancerState,
     balancer_limiter: DutyCycleLimiter,
 }
 
@@ -87,11 +87,16 @@ impl ControllerState {
     fn new() -> Self {
         let leader_since = Instant::now();
         let balancer_limiter = DutyCycleLimiter { idle_until: leader_since };
-        Self { leader_since, dead_since: BTreeMap::new(), balancer: Balancer::default(), balancer_limiter }
+        Self {
+            leader_since,
+            dead_since: BTreeMap::new(),
+            balancer: BalancerState::default(),
+            balancer_limiter,
+        }
     }
 
     /// Runs the balancer, unless its duty cycle limit applies, and returns the commands to propose.
-    fn balance(&mut self, core: &MetadataCore, image: &Arc<MetadataImage>) -> Vec<Command> {
+    fn balance(&mut self, core: &SharedMetadataContext, image: &Arc<MetadataImage>) -> Vec<Command> {
         let failed_brokers = self.dead_for(core.config.replace_after);
         self.balancer_limiter
             .try_run(|| self.balancer.next_commands(core, image, failed_brokers))
@@ -136,7 +141,7 @@ impl DutyCycleLimiter {
     }
 }
 
-async fn reconcile_once(core: &MetadataCore, state: &mut ControllerState) {
+async fn reconcile_once(core: &SharedMetadataContext, state: &mut ControllerState) {
     let Some(status) = core.status() else { return };
     let image = core.image();
     let health = core.groups.peers().health();
@@ -152,7 +157,7 @@ async fn reconcile_once(core: &MetadataCore, state: &mut ControllerState) {
     let matched: BTreeMap<_, _> =
         status.matched.iter().filter_map(|(replica, index)| Some((*replica, (*index)?))).collect();
     let delete_retention = core.config.delete_retention.as_millis();
-    let view = ControllerView {
+    let view = ObservedClusterState {
         image: &image,
         me: core.broker_id(),
         peers,
@@ -202,8 +207,8 @@ fn target_voter_count(configured: u32, image: &MetadataImage) -> u32 {
 }
 
 /// Transfers leadership of the metadata group to the most up-to-date live voter, if there is one.
-pub(crate) async fn transfer_leadership(core: &MetadataCore, timeout: Duration) {
-    let Some(status) = core.status().filter(GroupStatus::is_leader) else { return };
+pub(crate) async fn transfer_leadership(core: &SharedMetadataContext, timeout: Duration) {
+    let Some(status) = core.status().filter(RaftGroupStatus::is_leader) else { return };
     let peers = core.groups.peers();
     let mut others: Vec<_> = status
         .members
@@ -221,7 +226,7 @@ pub(crate) async fn transfer_leadership(core: &MetadataCore, timeout: Duration) 
 }
 
 /// Returns the new voter set if the metadata group is in joint consensus.
-fn joint_consensus_voters(core: &MetadataCore) -> Option<BTreeSet<u64>> {
+fn joint_consensus_voters(core: &SharedMetadataContext) -> Option<BTreeSet<u64>> {
     let metrics = core.group.metrics();
     let current = metrics.borrow_watched();
     match current.membership_config.membership().get_joint_config().as_slice() {
@@ -230,13 +235,13 @@ fn joint_consensus_voters(core: &MetadataCore) -> Option<BTreeSet<u64>> {
     }
 }
 
-async fn change_membership(core: &MetadataCore, change: MetadataMembershipChange) {
+async fn change_membership(core: &SharedMetadataContext, change: MetadataMembershipChange) {
     tracing::info!(change = ?change, "changing metadata group membership");
     let group = &core.group;
     let request = async {
         match change {
             MetadataMembershipChange::AddLearner(member) => {
-                let node = BrokerRef { broker: member.broker.0 };
+                let node = ReplicaHostBroker { broker: member.broker.0 };
                 group.add_learner(member.replica.0, node, false).await
             }
             // Removed voters are not retained as learners. A broker that should stay is either a learner

@@ -9,7 +9,7 @@ use wire::ids::{BrokerId, ReplicaId};
 
 use crate::metadata::command::Command;
 use crate::metadata::feature_level;
-use crate::metadata::image::{MetadataImage, MetadataMember, Partition, Topic};
+use crate::metadata::image::{MetadataGroupMember, MetadataImage, Partition, Topic};
 use crate::raft::PeerLiveness;
 use crate::transaction::{TransactionCommand, TxnState};
 
@@ -31,7 +31,7 @@ const MAX_CLOCK_SKEW_MS: i64 = 60 * 60 * 1000;
 
 /// The cluster state as observed by the metadata leader.
 #[derive(Debug)]
-pub(crate) struct ControllerView<'a> {
+pub(crate) struct ObservedClusterState<'a> {
     pub(crate) image: &'a MetadataImage,
     /// This broker, which is always considered alive.
     pub(crate) me: BrokerId,
@@ -67,7 +67,7 @@ pub(crate) struct ControllerView<'a> {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum MetadataMembershipChange {
     /// Adds a broker as a learner, so that it starts to receive the log.
-    AddLearner(MetadataMember),
+    AddLearner(MetadataGroupMember),
     /// Replaces the set of voters.
     SetVoters(BTreeSet<u64>),
     /// Removes the learners of lost disks and removed brokers.
@@ -82,7 +82,7 @@ pub(crate) struct ControllerPlan {
 }
 
 /// Computes the actions that are needed to reconcile the cluster with `view`.
-pub(crate) fn reconcile(view: &ControllerView<'_>) -> ControllerPlan {
+pub(crate) fn reconcile(view: &ObservedClusterState<'_>) -> ControllerPlan {
     if !view.image.is_formed() {
         return ControllerPlan::default();
     }
@@ -105,7 +105,7 @@ pub(crate) fn reconcile(view: &ControllerView<'_>) -> ControllerPlan {
 }
 
 /// Fences brokers that have died and unfences those that have returned.
-fn update_fencing(view: &ControllerView<'_>, commands: &mut Vec<Command>) {
+fn update_fencing(view: &ObservedClusterState<'_>, commands: &mut Vec<Command>) {
     let time_ms = view.now_ms;
     for broker in view.image.brokers.values() {
         let (id, incarnation) = (broker.id, broker.incarnation);
@@ -133,7 +133,7 @@ fn update_fencing(view: &ControllerView<'_>, commands: &mut Vec<Command>) {
 }
 
 /// Designates a new initializer for Raft groups that have never had a leader and whose initializer is down.
-fn replace_initializers(view: &ControllerView<'_>, commands: &mut Vec<Command>) {
+fn replace_initializers(view: &ObservedClusterState<'_>, commands: &mut Vec<Command>) {
     let usable = |partition: &Partition, id: ReplicaId| {
         let member = partition.initial_members.iter().find(|member| member.id == id);
         member.is_some_and(|member| {
@@ -155,7 +155,7 @@ fn replace_initializers(view: &ControllerView<'_>, commands: &mut Vec<Command>) 
 
 /// Rebuilds replicas that were lost with a disk, on brokers that have returned and accept writes. On other
 /// brokers, the rebuild would stall and block the rebuilds of other brokers.
-fn rebuild_lost_replicas(view: &ControllerView<'_>, commands: &mut Vec<Command>) {
+fn rebuild_lost_replicas(view: &ObservedClusterState<'_>, commands: &mut Vec<Command>) {
     if view.image.brokers.values().all(|broker| broker.lost_below.0 == 0) {
         return;
     }
@@ -183,7 +183,7 @@ fn rebuild_lost_replicas(view: &ControllerView<'_>, commands: &mut Vec<Command>)
 
 /// Purges deleted topics whose retention has expired or whose disk space is needed, so that writes are never
 /// rejected because deleted topics fill the disk.
-fn purge_deleted_topics(view: &ControllerView<'_>, commands: &mut Vec<Command>) {
+fn purge_deleted_topics(view: &ObservedClusterState<'_>, commands: &mut Vec<Command>) {
     let can_correct_time = view.image.feature_level >= feature_level::SECOND_RELEASE;
     for topic in view.image.topics.values() {
         let Some(deleted_ms) = topic.deleted_ms else { continue };
@@ -202,7 +202,7 @@ fn purge_deleted_topics(view: &ControllerView<'_>, commands: &mut Vec<Command>) 
 }
 
 /// Aborts transactions that have exceeded their timeout, because they block `read_committed` consumers.
-fn abort_expired_transactions(view: &ControllerView<'_>, commands: &mut Vec<Command>) {
+fn abort_expired_transactions(view: &ObservedClusterState<'_>, commands: &mut Vec<Command>) {
     // At worst, a wrong clock aborts a transaction too early, and the producer retries it.
     let time_ms = view.now_ms;
     for (id, transaction) in view.image.transactions.open() {
@@ -220,7 +220,7 @@ fn abort_expired_transactions(view: &ControllerView<'_>, commands: &mut Vec<Comm
 }
 
 /// Returns true if the topic has a replica on a broker that is low on disk space.
-fn is_on_low_disk_broker(view: &ControllerView<'_>, topic: &Topic) -> bool {
+fn is_on_low_disk_broker(view: &ObservedClusterState<'_>, topic: &Topic) -> bool {
     let mut replicas = topic.partitions.iter().flat_map(|partition| partition.all_replicas());
     replicas.any(|replica| view.low_on_disk.contains(&replica.broker))
 }
@@ -233,7 +233,7 @@ fn partitions(image: &MetadataImage) -> impl Iterator<Item = &Partition> {
 
 /// Returns the next membership change. In order: add missing brokers as learners, adjust the voters to an odd
 /// number, and remove obsolete learners.
-fn next_membership_change(view: &ControllerView<'_>) -> Option<MetadataMembershipChange> {
+fn next_membership_change(view: &ObservedClusterState<'_>) -> Option<MetadataMembershipChange> {
     let present: BTreeSet<ReplicaId> = all_members(view.image).map(|member| member.replica).collect();
     let missing = view
         .image
@@ -241,7 +241,7 @@ fn next_membership_change(view: &ControllerView<'_>) -> Option<MetadataMembershi
         .values()
         .find(|broker| !broker.fenced && !present.contains(&broker.metadata_replica));
     if let Some(broker) = missing {
-        let member = MetadataMember { replica: broker.metadata_replica, broker: broker.id };
+        let member = MetadataGroupMember { replica: broker.metadata_replica, broker: broker.id };
         return Some(MetadataMembershipChange::AddLearner(member));
     }
     let current: BTreeSet<u64> = view.image.metadata_voters.iter().map(|member| member.replica.0).collect();
@@ -259,13 +259,13 @@ fn next_membership_change(view: &ControllerView<'_>) -> Option<MetadataMembershi
     (!obsolete.is_empty()).then_some(MetadataMembershipChange::RemoveLearners(obsolete))
 }
 
-fn all_members(image: &MetadataImage) -> impl Iterator<Item = &MetadataMember> {
+fn all_members(image: &MetadataImage) -> impl Iterator<Item = &MetadataGroupMember> {
     image.metadata_voters.iter().chain(&image.metadata_learners)
 }
 
 /// Returns true if the member's broker was removed from the cluster, and has either replicated its removal or
 /// is not alive to do so.
-fn has_left(view: &ControllerView<'_>, member: MetadataMember) -> bool {
+fn has_left(view: &ObservedClusterState<'_>, member: MetadataGroupMember) -> bool {
     let image = view.image;
     let removed = image.removed_brokers.values().any(|broker| *broker == member.broker);
     let alive = matches!(view.peers.get(&member.broker), Some((PeerLiveness::Alive, _)));
@@ -275,15 +275,15 @@ fn has_left(view: &ControllerView<'_>, member: MetadataMember) -> bool {
 
 /// Returns true if the member is its broker's currently registered metadata replica, or if the broker is not
 /// registered.
-fn is_current(image: &MetadataImage, member: MetadataMember) -> bool {
+fn is_current(image: &MetadataImage, member: MetadataGroupMember) -> bool {
     image.broker(member.broker).is_none_or(|broker| broker.metadata_replica == member.replica)
 }
 
 /// Computes the target voter set. It keeps the current voters, replaces those that lost their disk or have
 /// been dead for long, and adds more up to the target odd count.
-fn select_voters(view: &ControllerView<'_>, current: &BTreeSet<u64>) -> BTreeSet<u64> {
+fn select_voters(view: &ObservedClusterState<'_>, current: &BTreeSet<u64>) -> BTreeSet<u64> {
     let image = view.image;
-    let caught_up = |member: &&MetadataMember| {
+    let caught_up = |member: &&MetadataGroupMember| {
         // Require a known match index. In a short log, a learner that has replicated nothing would otherwise
         // seem to be caught up.
         let matched = view.matched.get(&member.replica);
@@ -333,7 +333,7 @@ fn select_voters(view: &ControllerView<'_>, current: &BTreeSet<u64>) -> BTreeSet
     if target.len() > MIN_RETAINED_VOTERS && target.len().is_multiple_of(2) {
         // An even number of voters tolerates no more failures than one fewer, so remove the least useful
         // voter.
-        let usefulness = |member: &&MetadataMember| {
+        let usefulness = |member: &&MetadataGroupMember| {
             (
                 member.broker == view.me,
                 is_alive(view, member),
@@ -351,13 +351,17 @@ fn select_voters(view: &ControllerView<'_>, current: &BTreeSet<u64>) -> BTreeSet
 
 /// Returns true if a majority of the other voters is alive, so that the group keeps its quorum without
 /// `leaving`.
-fn has_quorum_without(view: &ControllerView<'_>, target: &BTreeSet<u64>, leaving: &MetadataMember) -> bool {
+fn has_quorum_without(
+    view: &ObservedClusterState<'_>,
+    target: &BTreeSet<u64>,
+    leaving: &MetadataGroupMember,
+) -> bool {
     let others = view.image.metadata_voters.iter().filter(|member| target.contains(&member.replica.0));
     let others: Vec<_> = others.filter(|member| member.replica != leaving.replica).collect();
     2 * others.iter().filter(|member| is_alive(view, member)).count() > others.len()
 }
 
-fn is_alive(view: &ControllerView<'_>, member: &MetadataMember) -> bool {
+fn is_alive(view: &ObservedClusterState<'_>, member: &MetadataGroupMember) -> bool {
     member.broker == view.me || matches!(view.peers.get(&member.broker), Some((PeerLiveness::Alive, _)))
 }
 
@@ -370,8 +374,8 @@ mod tests {
     use crate::metadata::state::tests::{MetadataFixture, new_topic, registration};
     use wire::ids::{LeaderEpoch, RaftGroupId, TopicId};
 
-    fn member(id: u32) -> MetadataMember {
-        MetadataMember { replica: ReplicaId(u64::from(id) * 1000), broker: BrokerId(id) }
+    fn member(id: u32) -> MetadataGroupMember {
+        MetadataGroupMember { replica: ReplicaId(u64::from(id) * 1000), broker: BrokerId(id) }
     }
 
     fn set_members(state: &mut MetadataState, voters: &[u32], learners: &[u32]) {
@@ -380,11 +384,11 @@ mod tests {
     }
 
     /// Returns a view in which all brokers are alive and caught up.
-    fn healthy_view(image: &MetadataImage) -> ControllerView<'_> {
+    fn healthy_view(image: &MetadataImage) -> ObservedClusterState<'_> {
         let alive = |b: &std::sync::Arc<crate::metadata::image::BrokerEntry>| {
             (b.id, (PeerLiveness::Alive, Some(b.incarnation)))
         };
-        ControllerView {
+        ObservedClusterState {
             image,
             me: BrokerId(1),
             peers: image.brokers.values().map(alive).collect(),
@@ -473,14 +477,14 @@ mod tests {
         let mut fresh = registration(2, 222);
         fresh.metadata_replica = ReplicaId(2222);
         cluster.apply_ok(Command::RegisterBroker { broker: fresh, time_ms: 2 });
-        let full = ControllerView {
+        let full = ObservedClusterState {
             rejecting_writes: BTreeSet::from([broker]),
             ..healthy_view(cluster.state.image())
         };
         let is_replacing = |command: &Command| matches!(command, Command::ReplaceReplica { .. });
         assert!(!reconcile(&full).commands.iter().any(is_replacing), "the broker rejects writes");
         let first = reconcile(&healthy_view(cluster.state.image()));
-        let learner = MetadataMember { replica: ReplicaId(2222), broker };
+        let learner = MetadataGroupMember { replica: ReplicaId(2222), broker };
         assert_eq!(first.membership_change, Some(MetadataMembershipChange::AddLearner(learner)));
         let mut replaced = 0;
         for command in first.commands {
@@ -497,8 +501,8 @@ mod tests {
     }
 
     /// Returns a view whose time is long before the deletion time, as if a wrong clock had set that time.
-    fn view_before_deletion(image: &MetadataImage) -> ControllerView<'_> {
-        ControllerView { retention_time_ms: Some(-MAX_CLOCK_SKEW_MS), ..healthy_view(image) }
+    fn view_before_deletion(image: &MetadataImage) -> ObservedClusterState<'_> {
+        ObservedClusterState { retention_time_ms: Some(-MAX_CLOCK_SKEW_MS), ..healthy_view(image) }
     }
 
     #[test]
@@ -540,7 +544,7 @@ mod tests {
         cluster.apply_ok(Command::CreateTopic(new_topic(1, "t", 1, 1)));
         let holder = cluster.state.image().topics[&id].partitions[0].replicas[0].broker;
         fn plan_with_low_disk(image: &MetadataImage, broker: BrokerId) -> Vec<Command> {
-            reconcile(&ControllerView { low_on_disk: BTreeSet::from([broker]), ..healthy_view(image) })
+            reconcile(&ObservedClusterState { low_on_disk: BTreeSet::from([broker]), ..healthy_view(image) })
                 .commands
         }
         assert!(plan_with_low_disk(cluster.state.image(), holder).is_empty(), "the topic is not deleted");
@@ -719,7 +723,7 @@ mod tests {
         let mut fresh = registration(3, 333);
         fresh.metadata_replica = ReplicaId(3333);
         cluster.apply_ok(Command::RegisterBroker { broker: fresh, time_ms: 2 });
-        let new = MetadataMember { replica: ReplicaId(3333), broker };
+        let new = MetadataGroupMember { replica: ReplicaId(3333), broker };
         cluster.state.set_membership(vec![member(1), member(2), member(3)], vec![new]);
         let next = reconcile(&healthy_view(cluster.state.image())).membership_change;
         assert_eq!(next, Some(MetadataMembershipChange::SetVoters(BTreeSet::from([1000, 2000, 3333]))));

@@ -19,10 +19,10 @@ use wire::ids::MemberId;
 use super::heartbeats::no_coordinator;
 use super::session_leases;
 use crate::group::GroupCommand;
-use crate::group::classic::{ClassicJoinRequest, ClassicLeaveRequest, ClassicSyncRequest, StoredChange};
+use crate::group::classic::{ClassicJoinRequest, ClassicLeaveRequest, ClassicSyncRequest, StoredGroupChange};
 use crate::metadata::command::Command;
 use crate::metadata::replication::proposer::{ProposeOutcome, propose_local};
-use crate::metadata::shared::MetadataCore;
+use crate::metadata::shared::SharedMetadataContext;
 
 use table::{ClassicGroupTable, QueuedGroupWrite};
 
@@ -64,7 +64,9 @@ pub struct ClassicMemberKey {
 /// # Errors
 /// `NotCoordinator` if this broker is not the metadata leader, or `CoordinatorLoading` until it has applied
 /// everything that earlier leaders committed. In both cases, pending requests from an earlier term fail.
-pub(crate) fn lock_table(core: &MetadataCore) -> Result<MutexGuard<'_, ClassicGroupTable>, ApiError> {
+pub(crate) fn lock_table(
+    core: &SharedMetadataContext,
+) -> Result<MutexGuard<'_, ClassicGroupTable>, ApiError> {
     let is_leader = core.is_leader();
     let quorum_age = session_leases::refresh_sessions(core);
     let (term, now) = locked(&core.sessions).term_and_clock();
@@ -89,7 +91,7 @@ pub(crate) fn lock_table(core: &MetadataCore) -> Result<MutexGuard<'_, ClassicGr
 
 /// Runs the coordinator loop until `token` is cancelled. It does nothing while another broker is the metadata
 /// leader.
-pub(crate) async fn run(core: Arc<MetadataCore>, token: CancellationToken) {
+pub(crate) async fn run(core: Arc<SharedMetadataContext>, token: CancellationToken) {
     loop {
         let idle = locked(&core.classic.table).groups.is_empty();
         tokio::select! {
@@ -122,12 +124,12 @@ pub(crate) async fn run(core: Arc<MetadataCore>, token: CancellationToken) {
 
 /// Persists a batch of group changes in order. Only one batch is in flight at a time, and changes that arrive
 /// meanwhile go into the next batch.
-async fn persist(core: &MetadataCore, term: u64, writes: Vec<QueuedGroupWrite>) {
+async fn persist(core: &SharedMetadataContext, term: u64, writes: Vec<QueuedGroupWrite>) {
     let time_ms = core.now_ms();
     let command = |write: &QueuedGroupWrite| {
         let command = match write.change.clone() {
-            StoredChange::Replace(group) => GroupCommand::StoreClassic { group, time_ms },
-            StoredChange::Remove(members) => GroupCommand::RemoveClassic { members, time_ms },
+            StoredGroupChange::Replace(group) => GroupCommand::StoreClassic { group, time_ms },
+            StoredGroupChange::Remove(members) => GroupCommand::RemoveClassic { members, time_ms },
         };
         Command::Group { id: write.group.clone(), command }
     };

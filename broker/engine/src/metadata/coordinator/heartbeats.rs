@@ -13,10 +13,10 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::{GroupId, MemberId};
 
-use super::session_leases::{self, GrantedLeases};
-use crate::metadata::replication::pending::{MemberLease, PendingHeartbeat};
+use super::session_leases::{self, HeartbeatBatchResponse};
+use crate::metadata::replication::pending::{MembershipLeaseGrant, PendingHeartbeat};
 use crate::metadata::replication::rpc_message::{MetaRequest, MetaResponse};
-use crate::metadata::shared::{METADATA_SERVICE, MetadataCore};
+use crate::metadata::shared::{METADATA_SERVICE, SharedMetadataContext};
 
 /// Capacity of the heartbeat queue. Senders wait while it is full. Entries are small, since a group name has
 /// at most 249 bytes.
@@ -32,7 +32,7 @@ const RETRY_BACKOFF: (Duration, Duration) = (Duration::from_millis(10), Duration
 
 /// Collects queued heartbeats into batches and sends them, until `token` is cancelled.
 pub(crate) async fn run(
-    core: Arc<MetadataCore>,
+    core: Arc<SharedMetadataContext>,
     mut queue: mpsc::Receiver<PendingHeartbeat>,
     token: CancellationToken,
 ) {
@@ -55,7 +55,7 @@ pub(crate) async fn run(
 
 /// Retries a batch until every heartbeat has a response or has timed out. Sending a heartbeat twice is
 /// harmless.
-async fn send_batch(core: &MetadataCore, mut batch: Vec<PendingHeartbeat>) {
+async fn send_batch(core: &SharedMetadataContext, mut batch: Vec<PendingHeartbeat>) {
     let mut backoff = RETRY_BACKOFF.0;
     loop {
         let now = Instant::now();
@@ -73,7 +73,7 @@ async fn send_batch(core: &MetadataCore, mut batch: Vec<PendingHeartbeat>) {
         if let Some(granted) = granted.filter(|granted| granted.leases.len() == batch.len()) {
             for (heartbeat, lease) in batch.into_iter().zip(granted.leases) {
                 // The send fails only if the caller no longer waits for the response.
-                let _ = heartbeat.reply.send(Ok(MemberLease { index: granted.index, lease }));
+                let _ = heartbeat.reply.send(Ok(MembershipLeaseGrant { index: granted.index, lease }));
             }
             return;
         }
@@ -85,10 +85,10 @@ async fn send_batch(core: &MetadataCore, mut batch: Vec<PendingHeartbeat>) {
 /// Makes one attempt: handles the heartbeats locally if this broker is the leader, and otherwise sends them
 /// to the leader.
 async fn try_send(
-    core: &MetadataCore,
+    core: &SharedMetadataContext,
     members: Vec<(GroupId, MemberId)>,
     timeout: Duration,
-) -> Option<GrantedLeases> {
+) -> Option<HeartbeatBatchResponse> {
     let leader = core.leader()?;
     if leader == core.broker_id() {
         return session_leases::renew(core, &members);
@@ -98,7 +98,7 @@ async fn try_send(
     match MetaResponse::decode(&response) {
         Ok(MetaResponse::Heartbeats { index, leases_ms }) => {
             let leases = leases_ms.into_iter().map(|ms| ms.map(|ms| Duration::from_millis(u64::from(ms))));
-            Some(GrantedLeases { index, leases: leases.collect() })
+            Some(HeartbeatBatchResponse { index, leases: leases.collect() })
         }
         _ => None,
     }

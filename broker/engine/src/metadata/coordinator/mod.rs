@@ -18,7 +18,7 @@ use wire::ids::{GroupId, MemberId, RaftGroupId};
 
 use super::command::Command;
 use super::replication::proposer::{ProposeOutcome, propose_local};
-use super::shared::MetadataCore;
+use super::shared::SharedMetadataContext;
 use crate::group::{ConsumerGroupRegistry, GroupCommand};
 use session_leases::refresh_sessions;
 
@@ -35,7 +35,7 @@ const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Runs the coordinator until `token` is cancelled. It does nothing while another broker is the metadata
 /// leader.
-pub(crate) async fn run(core: Arc<MetadataCore>, token: CancellationToken) {
+pub(crate) async fn run(core: Arc<SharedMetadataContext>, token: CancellationToken) {
     let mut last_offset_check: Option<Instant> = None;
     loop {
         let idle = locked(&core.sessions).is_empty();
@@ -58,7 +58,7 @@ pub(crate) async fn run(core: Arc<MetadataCore>, token: CancellationToken) {
 
 /// Returns the read index for a linearizable read: an image version that includes everything acknowledged
 /// before the call. Returns `None` if this broker is not the leader or cannot confirm that in time.
-pub(crate) async fn read_index(core: &MetadataCore, timeout: Duration) -> Option<u64> {
+pub(crate) async fn read_index(core: &SharedMetadataContext, timeout: Duration) -> Option<u64> {
     // First get the index up to which the log must be applied, then confirm that this broker is still the
     // leader.
     let options = LinearizerOption::new(None, true);
@@ -69,7 +69,7 @@ pub(crate) async fn read_index(core: &MetadataCore, timeout: Duration) -> Option
     Some(core.image.borrow().version)
 }
 
-async fn evict_members(core: &MetadataCore, expired: Vec<(GroupId, MemberId)>) {
+async fn evict_members(core: &SharedMetadataContext, expired: Vec<(GroupId, MemberId)>) {
     if expired.is_empty() {
         return;
     }
@@ -82,7 +82,7 @@ async fn evict_members(core: &MetadataCore, expired: Vec<(GroupId, MemberId)>) {
 }
 
 /// Proposes the deletion of groups that have had no members and no commits for `groups.offset_retention_ms`.
-async fn delete_idle_groups(core: &MetadataCore) {
+async fn delete_idle_groups(core: &SharedMetadataContext) {
     let retention = i64::try_from(core.config.offset_retention.as_millis()).unwrap_or(i64::MAX);
     let Some(now_ms) = core.retention_time_ms() else { return };
     let cutoff_ms = now_ms.saturating_sub(retention);
@@ -101,7 +101,7 @@ fn idle_group_commands(groups: &ConsumerGroupRegistry, cutoff_ms: i64) -> Vec<Co
     idle.take(MAX_EXPIRED_GROUPS_PER_CHECK).collect()
 }
 
-async fn propose(core: &MetadataCore, commands: Vec<Command>) {
+async fn propose(core: &SharedMetadataContext, commands: Vec<Command>) {
     let count = commands.len();
     match propose_local(core, commands, PROPOSE_TIMEOUT).await {
         ProposeOutcome::Applied(_) => {}

@@ -13,9 +13,9 @@ use wire::ids::{BrokerId, GroupId, MemberId};
 
 use crate::group::GroupCommand;
 use crate::metadata::command::Command;
-use crate::metadata::shared::MetadataCore;
-use crate::raft::GroupStatus;
-use crate::runtime::ProbeEvent;
+use crate::metadata::shared::SharedMetadataContext;
+use crate::raft::RaftGroupStatus;
+use crate::runtime::InternalBrokerEvent;
 
 /// The session clock is paused while the last quorum acknowledgement of this leader is older than this.
 const QUORUM_AGE_MAX_MS: u64 = 1_000;
@@ -24,7 +24,7 @@ const LEASE_MARGIN_DIVISOR: u32 = 10;
 
 /// The coordinator's response to a batch of heartbeats.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct GrantedLeases {
+pub(crate) struct HeartbeatBatchResponse {
     /// An image of this version includes everything that the coordinator knew.
     pub(crate) index: u64,
     /// The lease duration for each heartbeat, or `None` if the sender is not a member.
@@ -34,8 +34,8 @@ pub(crate) struct GrantedLeases {
 /// Updates the sessions to the current time and image, and returns the milliseconds since a quorum last
 /// acknowledged this leader. Returns `None` if there was no such acknowledgement, or without updating if this
 /// broker is not the leader or has not applied everything that earlier leaders committed.
-pub(crate) fn refresh_sessions(core: &MetadataCore) -> Option<u64> {
-    let status = core.status().filter(GroupStatus::is_leader)?;
+pub(crate) fn refresh_sessions(core: &SharedMetadataContext) -> Option<u64> {
+    let status = core.status().filter(RaftGroupStatus::is_leader)?;
     if core.shared.applied_term() != status.term {
         return None;
     }
@@ -50,7 +50,7 @@ pub(crate) fn refresh_sessions(core: &MetadataCore) -> Option<u64> {
 
 /// Returns the current coordinator, if known. A leader without a recent quorum acknowledgement does not
 /// return itself, because another leader may already exist.
-pub(crate) fn current_coordinator(core: &MetadataCore) -> Option<BrokerId> {
+pub(crate) fn current_coordinator(core: &SharedMetadataContext) -> Option<BrokerId> {
     let status = core.status()?;
     let (_, leader) = status.leader?;
     let is_current =
@@ -59,14 +59,17 @@ pub(crate) fn current_coordinator(core: &MetadataCore) -> Option<BrokerId> {
 }
 
 /// Returns the milliseconds since a quorum last acknowledged this leader.
-fn quorum_age_ms(status: &GroupStatus) -> Option<u64> {
+fn quorum_age_ms(status: &RaftGroupStatus) -> Option<u64> {
     let is_sole_voter = status.members.iter().filter(|member| member.is_voter).count() == 1;
     if is_sole_voter { Some(0) } else { status.quorum_age_ms }
 }
 
 /// Records heartbeats from `members` and renews their leases. Returns `None` if this broker cannot act as the
 /// coordinator right now.
-pub(crate) fn renew(core: &MetadataCore, members: &[(GroupId, MemberId)]) -> Option<GrantedLeases> {
+pub(crate) fn renew(
+    core: &SharedMetadataContext,
+    members: &[(GroupId, MemberId)],
+) -> Option<HeartbeatBatchResponse> {
     let quorum_age = Duration::from_millis(refresh_sessions(core)?);
     let index = core.image.borrow().version;
     let mut sessions = locked(&core.sessions);
@@ -76,18 +79,18 @@ pub(crate) fn renew(core: &MetadataCore, members: &[(GroupId, MemberId)]) -> Opt
         leases.push(match sessions.record_heartbeat(group, *member) {
             Some(timeout) => {
                 let (member, lease) = (*member, lease(timeout)?);
-                core.env.probe.emit(|| ProbeEvent::Leased { member, lease, index });
+                core.env.probe.emit(|| InternalBrokerEvent::Leased { member, lease, index });
                 Some(lease)
             }
             None => None,
         });
     }
-    Some(GrantedLeases { index, leases })
+    Some(HeartbeatBatchResponse { index, leases })
 }
 
 /// Sets `take_over` in join commands before they are proposed. It depends on session state that only the
 /// coordinator has.
-pub(crate) fn resolve_takeovers(core: &MetadataCore, commands: &mut [Command]) {
+pub(crate) fn resolve_takeovers(core: &SharedMetadataContext, commands: &mut [Command]) {
     let joins = commands.iter_mut().filter_map(|command| match command {
         Command::Group { id, command: GroupCommand::Join(join) } => Some((id, join)),
         _ => None,

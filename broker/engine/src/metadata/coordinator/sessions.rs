@@ -39,11 +39,11 @@ pub(crate) struct SessionTable {
 #[derive(Debug)]
 struct GroupSessions {
     group: Arc<Group>,
-    members: BTreeMap<MemberId, Session>,
+    members: BTreeMap<MemberId, MemberSession>,
 }
 
 #[derive(Debug, Clone, Copy)]
-struct Session {
+struct MemberSession {
     /// Time of the member's last heartbeat, on the session clock.
     last_heartbeat: Duration,
     timeout: Duration,
@@ -121,7 +121,7 @@ impl SessionTable {
     pub(crate) fn is_unresponsive(&self, group: &GroupId, instance: &str) -> bool {
         let Some(tracked) = self.groups.get(group) else { return false };
         let Some((holder, _)) = tracked.group.instance(instance) else { return false };
-        let overdue = |session: &Session| self.clock - session.last_heartbeat >= session.timeout / 2;
+        let overdue = |session: &MemberSession| self.clock - session.last_heartbeat >= session.timeout / 2;
         tracked.members.get(&holder).is_some_and(overdue)
     }
 
@@ -151,8 +151,11 @@ impl GroupSessions {
         self.members.retain(|id, _| group.members.contains_key(id));
         for (id, member) in &group.members {
             let timeout = Duration::from_millis(u64::from(member.session_timeout_ms));
-            let session =
-                self.members.entry(*id).or_insert(Session { last_heartbeat: now, timeout, evicting: false });
+            let session = self.members.entry(*id).or_insert(MemberSession {
+                last_heartbeat: now,
+                timeout,
+                evicting: false,
+            });
             session.timeout = timeout;
         }
     }
@@ -170,9 +173,9 @@ mod tests {
         CatalogTopic, GroupCommand, JoinCommand, RebalanceTiming, Subscription, TopicCatalog,
     };
 
-    struct NoTopics;
+    struct EmptyTopicCatalog;
 
-    impl TopicCatalog for NoTopics {
+    impl TopicCatalog for EmptyTopicCatalog {
         fn by_name(&self, _name: &str) -> Option<CatalogTopic> {
             None
         }
@@ -191,7 +194,7 @@ mod tests {
     }
 
     fn apply(groups: &mut ConsumerGroupRegistry, command: &GroupCommand) {
-        groups.apply(&group(), command, &NoTopics, RebalanceTiming::Immediate).unwrap();
+        groups.apply(&group(), command, &EmptyTopicCatalog, RebalanceTiming::Immediate).unwrap();
     }
 
     fn join(n: u128, timeout_ms: u32) -> GroupCommand {
@@ -216,12 +219,12 @@ mod tests {
     const SECOND: Duration = Duration::from_secs(1);
 
     /// A session table in term 7, with a simulated current time.
-    struct Fixture {
+    struct SessionTableFixture {
         sessions: SessionTable,
         now: Instant,
     }
 
-    impl Fixture {
+    impl SessionTableFixture {
         fn new(groups: &ConsumerGroupRegistry) -> Self {
             let mut fixture = Self { sessions: SessionTable::default(), now: Instant::now() };
             fixture.sessions.set_term(7);
@@ -245,7 +248,7 @@ mod tests {
         let mut groups = ConsumerGroupRegistry::default();
         apply(&mut groups, &join(1, 2_000));
         apply(&mut groups, &join(2, 10_000));
-        let mut fixture = Fixture::new(&groups);
+        let mut fixture = SessionTableFixture::new(&groups);
         fixture.advance_secs(1, true);
         assert!(
             fixture.sessions.is_unresponsive(&group(), "i1")
@@ -277,7 +280,7 @@ mod tests {
     fn new_term_restarts_all_sessions() {
         let mut groups = ConsumerGroupRegistry::default();
         apply(&mut groups, &join(1, 2_000));
-        let mut fixture = Fixture::new(&groups);
+        let mut fixture = SessionTableFixture::new(&groups);
         fixture.advance_secs(3, true);
         fixture.sessions.set_term(7);
         assert_eq!(expired_ids(&mut fixture.sessions), [1]);
@@ -292,7 +295,7 @@ mod tests {
     fn coordinator_downtime_does_not_count_toward_timeouts() {
         let mut groups = ConsumerGroupRegistry::default();
         apply(&mut groups, &join(1, 2_000));
-        let mut fixture = Fixture::new(&groups);
+        let mut fixture = SessionTableFixture::new(&groups);
         fixture.advance_secs(60, false);
         // The coordinator's process was paused for an hour, and then checks once.
         fixture.now += 3_600 * SECOND;
@@ -305,7 +308,7 @@ mod tests {
     #[test]
     fn session_starts_when_the_member_joins_between_checks() {
         let mut groups = ConsumerGroupRegistry::default();
-        let mut fixture = Fixture::new(&groups);
+        let mut fixture = SessionTableFixture::new(&groups);
         apply(&mut groups, &join(1, 1_000));
         fixture.now += SECOND * 9 / 10;
         fixture.sessions.advance(fixture.now, true);

@@ -14,13 +14,13 @@ use wire::ids::GroupId;
 use super::Metadata;
 use crate::group::GroupError;
 use crate::group::classic::{
-    ClassicGroup, ClassicGroupMachine, ClassicPhase, ClassicResponse, RequestTicket,
+    ClassicGroup, ClassicGroupMachine, ClassicPhase, ClassicResponse, PendingRequestId,
 };
 use crate::metadata::coordinator::classic::{ClassicMemberKey, ClassicRequest, lock_table};
 use crate::metadata::coordinator::heartbeats::no_coordinator;
-use crate::metadata::error::MetaError;
+use crate::metadata::error::MetadataCommandError;
 use crate::metadata::image::MetadataImage;
-use crate::metadata::shared::MetadataCore;
+use crate::metadata::shared::SharedMetadataContext;
 
 /// Maximum time to wait for a new coordinator to finish loading.
 const COORDINATOR_LOAD_TIMEOUT: Duration = Duration::from_secs(5);
@@ -151,14 +151,17 @@ impl Metadata {
 }
 
 /// Fails if the group is a queue or has members that use a different protocol.
-fn check_group_protocol(image: &MetadataImage, id: &GroupId) -> Result<(), MetaError> {
+fn check_group_protocol(image: &MetadataImage, id: &GroupId) -> Result<(), MetadataCommandError> {
     if let Some(queue) = image.queues.get(id) {
-        return Err(MetaError::GroupExists { name: id.clone(), kind: queue.settings.mode.name().to_owned() });
+        return Err(MetadataCommandError::GroupExists {
+            name: id.clone(),
+            kind: queue.settings.mode.name().to_owned(),
+        });
     }
     let has_other_members =
         image.consumer_groups.get(id).is_some_and(|entry| !entry.group.members.is_empty());
     if has_other_members {
-        Err(MetaError::Group(GroupError::InconsistentProtocol { protocol_type: String::new() }))
+        Err(MetadataCommandError::Group(GroupError::InconsistentProtocol { protocol_type: String::new() }))
     } else {
         Ok(())
     }
@@ -166,9 +169,9 @@ fn check_group_protocol(image: &MetadataImage, id: &GroupId) -> Result<(), MetaE
 
 /// Withdraws a pending request when dropped, unless it has already been completed.
 struct PendingRequestGuard {
-    core: Arc<MetadataCore>,
+    core: Arc<SharedMetadataContext>,
     id: GroupId,
-    ticket: RequestTicket,
+    ticket: PendingRequestId,
 }
 
 impl Drop for PendingRequestGuard {

@@ -19,7 +19,7 @@ use crate::metadata::coordinator;
 use crate::metadata::coordinator::heartbeats::no_coordinator;
 use crate::metadata::coordinator::session_leases;
 use crate::metadata::coordinator::watchers::GroupWatcher;
-use crate::metadata::replication::pending::{MemberLease, PendingHeartbeat, no_quorum};
+use crate::metadata::replication::pending::{MembershipLeaseGrant, PendingHeartbeat, no_quorum};
 use crate::metadata::replication::rpc_message::{MetaRequest, MetaResponse};
 use crate::metadata::shared::METADATA_SERVICE;
 use crate::raft::PeerLiveness;
@@ -46,13 +46,13 @@ impl Metadata {
         group: GroupId,
         member: MemberId,
         deadline: Instant,
-    ) -> Result<MemberLease, ApiError> {
+    ) -> Result<MembershipLeaseGrant, ApiError> {
         // Fast path: if this broker is the coordinator, bypass the queue.
         let key = [(group, member)];
         if let Some(granted) = session_leases::renew(&self.core, &key)
             && let Some(lease) = granted.leases.first()
         {
-            return Ok(MemberLease { index: granted.index, lease: *lease });
+            return Ok(MembershipLeaseGrant { index: granted.index, lease: *lease });
         }
         let [(group, member)] = key;
         let (reply, response) = oneshot::channel();

@@ -21,7 +21,7 @@ pub struct PlacementCounts {
 }
 
 /// A candidate broker with its running counts during placement.
-struct BrokerTally<'a> {
+struct BrokerPlacementTally<'a> {
     id: BrokerId,
     rack: &'a str,
     /// Counts for the topic being placed.
@@ -46,18 +46,18 @@ pub fn place_evenly(
     existing: &BTreeMap<BrokerId, PlacementCounts>,
 ) -> Vec<ReplicaAssignment> {
     assert!(candidates.len() >= factor, "placement needs at least as many brokers as replicas");
-    let tallies = candidates.iter().map(|candidate| BrokerTally {
+    let tallies = candidates.iter().map(|candidate| BrokerPlacementTally {
         id: candidate.id,
         rack: &candidate.rack,
         in_topic: existing.get(&candidate.id).copied().unwrap_or_default(),
         total: PlacementCounts { replicas: candidate.replicas, leaders: candidate.leaders },
     });
-    let mut tallies: Vec<BrokerTally<'_>> = tallies.collect();
+    let mut tallies: Vec<BrokerPlacementTally<'_>> = tallies.collect();
     range.map(|partition| place_partition(&mut tallies, factor, partition_hash(topic, partition))).collect()
 }
 
 /// Chooses the brokers for one partition.
-fn place_partition(tallies: &mut [BrokerTally<'_>], factor: usize, key: u64) -> ReplicaAssignment {
+fn place_partition(tallies: &mut [BrokerPlacementTally<'_>], factor: usize, key: u64) -> ReplicaAssignment {
     let (mut assignment, mut racks) = (ReplicaAssignment::with_capacity(factor), Vec::with_capacity(factor));
     for _ in 0..factor {
         let unused = tallies.iter_mut().filter(|broker| !assignment.contains(&broker.id));

@@ -15,7 +15,7 @@ use crate::metadata::command::{Command, CommandReply};
 pub(crate) struct PendingCommand {
     pub(crate) command: Command,
     pub(crate) deadline: Instant,
-    pub(crate) reply: oneshot::Sender<Result<AppliedCommand, ApiError>>,
+    pub(crate) reply: oneshot::Sender<Result<AppliedCommandReply, ApiError>>,
     /// Set once an attempt has ended without a response. A timeout after that is reported as an unknown
     /// outcome.
     pub(crate) outcome_unknown: bool,
@@ -24,7 +24,7 @@ pub(crate) struct PendingCommand {
 }
 
 /// The reply to an applied command, and the index of its log entry.
-pub(crate) struct AppliedCommand {
+pub(crate) struct AppliedCommandReply {
     pub(crate) reply: CommandReply,
     pub(crate) index: u64,
 }
@@ -33,7 +33,7 @@ impl PendingCommand {
     pub(crate) fn new(
         command: Command,
         deadline: Instant,
-    ) -> (Self, oneshot::Receiver<Result<AppliedCommand, ApiError>>) {
+    ) -> (Self, oneshot::Receiver<Result<AppliedCommandReply, ApiError>>) {
         let (reply, receiver) = oneshot::channel();
         (Self { command, deadline, reply, outcome_unknown: false, _permit: None }, receiver)
     }
@@ -43,7 +43,7 @@ impl PendingCommand {
         Self { _permit: Some(permit), ..self }
     }
 
-    pub(crate) fn respond(self, result: Result<AppliedCommand, ApiError>) {
+    pub(crate) fn respond(self, result: Result<AppliedCommandReply, ApiError>) {
         // The send fails only if the caller no longer waits for the response.
         let _ = self.reply.send(result);
     }
@@ -64,12 +64,12 @@ pub(crate) struct PendingHeartbeat {
     pub(crate) group: GroupId,
     pub(crate) member: MemberId,
     pub(crate) deadline: Instant,
-    pub(crate) reply: oneshot::Sender<Result<MemberLease, ApiError>>,
+    pub(crate) reply: oneshot::Sender<Result<MembershipLeaseGrant, ApiError>>,
 }
 
 /// The coordinator's response to a member's heartbeat.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct MemberLease {
+pub struct MembershipLeaseGrant {
     /// An image of this version includes everything that the coordinator knew.
     pub index: u64,
     /// How long the member may assume that it is in the group, measured from before the call. `None` if it is

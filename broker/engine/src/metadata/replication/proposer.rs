@@ -15,12 +15,12 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::BrokerId;
 
-use super::pending::{AppliedCommand, PendingCommand, outcome_unknown_error};
+use super::pending::{AppliedCommandReply, PendingCommand, outcome_unknown_error};
 use super::rpc_message::{MetaRequest, MetaResponse};
 use crate::metadata::command::{Command, CommandReplies, encode_commands};
 use crate::metadata::coordinator::session_leases;
-use crate::metadata::shared::{METADATA_SERVICE, MetadataCore};
-use crate::raft::PeerError;
+use crate::metadata::shared::{METADATA_SERVICE, SharedMetadataContext};
+use crate::raft::PeerRpcError;
 
 /// Capacity of the queue of pending commands. When it is full, a caller waits for space until its deadline. A
 /// report on 10,000 partitions counts as one command.
@@ -68,7 +68,7 @@ pub(crate) enum ProposeOutcome {
 /// Collects queued commands into batches and proposes each batch until it completes. Runs until `token` is
 /// cancelled.
 pub(crate) async fn run(
-    core: Arc<MetadataCore>,
+    core: Arc<SharedMetadataContext>,
     limits: ProposalLimits,
     mut queue: mpsc::Receiver<PendingCommand>,
     token: CancellationToken,
@@ -93,7 +93,7 @@ pub(crate) async fn run(
 }
 
 /// Proposes a batch, and retries until every command in it has a result.
-async fn propose_with_retries(core: &MetadataCore, mut batch: Vec<PendingCommand>) {
+async fn propose_with_retries(core: &SharedMetadataContext, mut batch: Vec<PendingCommand>) {
     let mut backoff = RETRY_BACKOFF.0;
     loop {
         batch = drop_expired(batch);
@@ -142,7 +142,7 @@ fn send_replies(batch: Vec<PendingCommand>, replies: CommandReplies) {
     let mut results = replies.results.into_iter();
     for pending in batch {
         let result = match results.next() {
-            Some(result) => result.map(|reply| AppliedCommand { reply, index }).map_err(ApiError::from),
+            Some(result) => result.map(|reply| AppliedCommandReply { reply, index }).map_err(ApiError::from),
             None => Err(ApiError::new(
                 ErrorCode::Internal,
                 "the metadata leader returned fewer results than commands",
@@ -154,7 +154,7 @@ fn send_replies(batch: Vec<PendingCommand>, replies: CommandReplies) {
 
 /// Makes one attempt: locally if this broker is the leader, otherwise by forwarding to the leader.
 async fn try_propose(
-    core: &MetadataCore,
+    core: &SharedMetadataContext,
     commands: Vec<Command>,
     attempt_timeout: Duration,
 ) -> ProposeOutcome {
@@ -170,7 +170,7 @@ async fn try_propose(
 /// Proposes commands on the leader itself. A large batch is split into several entries, and the returned
 /// index is that of the last one.
 pub(crate) async fn propose_local(
-    core: &MetadataCore,
+    core: &SharedMetadataContext,
     mut commands: Vec<Command>,
     attempt_timeout: Duration,
 ) -> ProposeOutcome {
@@ -216,7 +216,7 @@ pub(crate) async fn propose_local(
 }
 
 async fn forward_to_leader(
-    core: &MetadataCore,
+    core: &SharedMetadataContext,
     leader: BrokerId,
     commands: Vec<Command>,
     attempt_timeout: Duration,
@@ -242,7 +242,7 @@ async fn forward_to_leader(
                 ProposeOutcome::Unknown(format!("failed to decode the metadata leader's response: {error}"))
             }
         },
-        Err(PeerError::Unreachable(_) | PeerError::Rejected(_)) => ProposeOutcome::NotLeader,
-        Err(PeerError::Timeout(reason)) => ProposeOutcome::Unknown(reason),
+        Err(PeerRpcError::Unreachable(_) | PeerRpcError::Rejected(_)) => ProposeOutcome::NotLeader,
+        Err(PeerRpcError::Timeout(reason)) => ProposeOutcome::Unknown(reason),
     }
 }

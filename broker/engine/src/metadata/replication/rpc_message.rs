@@ -9,11 +9,11 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 use wire::ids::{BrokerId, GroupId, MemberId};
 
-use crate::metadata::bootstrap::paxos::{Ballot, BootstrapRecord};
+use crate::metadata::bootstrap::paxos::{Ballot, BootstrapProposal};
 use crate::metadata::command::{BrokerRegistration, Command, CommandReplies};
 use crate::metadata::image::{LEVEL_TAG, LISTENERS_TAG};
 use crate::metadata::storage::codec;
-use crate::metadata::storage::codec::DecodeError;
+use crate::metadata::storage::codec::MetadataDecodeError;
 use crate::metadata::storage::tagged_fields::TaggedFields;
 use crate::raft::LocalIdentity;
 
@@ -51,11 +51,12 @@ pub(crate) enum MetaRequest {
     Promise(Ballot),
     /// Bootstrap Paxos phase 2: asks the receiver to accept the record under this ballot. Requires feature
     /// level 10.
-    Accept(Ballot, BootstrapRecord),
+    Accept(Ballot, BootstrapProposal),
     /// Asks the receiver to respond once its image has at least this version. Requires feature level 10.
     WaitForVersion(u64),
     /// Requests the receiver's status in the metadata group. Requires feature level 10.
-    VoterStatus,
+    #[serde(rename = "VoterStatus")]
+    VoterRecoveryStatus,
     /// Asks the receiver, which has the most complete metadata, to perform an unclean recovery as the only
     /// voter. An operator has declared the given brokers permanently lost. Requires feature level 10.
     RecoverUnclean(BTreeSet<BrokerId>),
@@ -63,7 +64,7 @@ pub(crate) enum MetaRequest {
 
 /// A broker's identity and peer address.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct BrokerEndpoints {
+pub(crate) struct BrokerPeerAddress {
     pub(crate) broker: BrokerId,
     pub(crate) incarnation: Uuid,
     pub(crate) peer: String,
@@ -83,7 +84,7 @@ pub(crate) struct DiscoveryInfo {
     /// The fresh brokers that the broker has seen recently.
     pub(crate) fresh_brokers: Vec<BrokerRegistration>,
     /// The brokers in the broker's image.
-    pub(crate) brokers: Vec<BrokerEndpoints>,
+    pub(crate) brokers: Vec<BrokerPeerAddress>,
 }
 
 /// A metadata RPC response.
@@ -98,7 +99,7 @@ pub(crate) enum MetaResponse {
         /// The cluster id.
         cluster_id: Uuid,
         /// The endpoints of the cluster's brokers.
-        brokers: Vec<BrokerEndpoints>,
+        brokers: Vec<BrokerPeerAddress>,
     },
     /// The response to `Propose`.
     Proposed(CommandReplies),
@@ -126,13 +127,14 @@ pub(crate) enum MetaResponse {
     /// The response to `ReadIndex`. Also the response to `WaitForVersion`, with the receiver's image version.
     ReadIndex(u64),
     /// The response to `Promise`, with the record that the receiver accepted earlier and its ballot, if any.
-    Promised(Option<(Ballot, BootstrapRecord)>),
+    Promised(Option<(Ballot, BootstrapProposal)>),
     /// The response to `Accept` and `RecoverUnclean`: the request was accepted and persisted.
     Accepted,
     /// The response to `Promise` and `Accept` if the receiver has already promised this higher ballot.
     BallotRejected(Ballot),
-    /// The response to `VoterStatus`.
-    VoterStatus(VoterStatus),
+    /// The response to `VoterRecoveryStatus`.
+    #[serde(rename = "VoterStatus")]
+    VoterRecoveryStatus(VoterRecoveryStatus),
 }
 
 impl MetaRequest {
@@ -140,7 +142,7 @@ impl MetaRequest {
         codec::encode(codec::REQUEST, self).map(Bytes::from)
     }
 
-    pub(crate) fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
+    pub(crate) fn decode(bytes: &[u8]) -> Result<Self, MetadataDecodeError> {
         codec::decode(codec::REQUEST, bytes)
     }
 }
@@ -150,14 +152,14 @@ impl MetaResponse {
         codec::encode(codec::RESPONSE, self).map(Bytes::from)
     }
 
-    pub(crate) fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
+    pub(crate) fn decode(bytes: &[u8]) -> Result<Self, MetadataDecodeError> {
         codec::decode(codec::RESPONSE, bytes)
     }
 }
 
 /// Extracts a broker's endpoints from its registration.
-pub(crate) fn to_endpoints(broker: &BrokerRegistration) -> BrokerEndpoints {
-    BrokerEndpoints { broker: broker.id, incarnation: broker.incarnation, peer: broker.peer.clone() }
+pub(crate) fn to_endpoints(broker: &BrokerRegistration) -> BrokerPeerAddress {
+    BrokerPeerAddress { broker: broker.id, incarnation: broker.incarnation, peer: broker.peer.clone() }
 }
 
 /// Builds this broker's registration from its local identity.
@@ -180,7 +182,7 @@ pub(crate) fn registration_tagged_fields(identity: &LocalIdentity) -> Result<Tag
 
 /// A broker's status in the metadata group, used to plan an unclean recovery.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct VoterStatus {
+pub(crate) struct VoterRecoveryStatus {
     /// The term and index of the broker's last log entry.
     pub(crate) last_entry: (u64, u64),
     /// The highest commit index that a leader has reported, whether or not the broker has that entry.
@@ -210,7 +212,7 @@ mod tests {
     #[test]
     fn requests_and_responses_round_trip() {
         let ballot = Ballot { round: 3, proposer: Uuid::from_u128(4) };
-        let record = BootstrapRecord { cluster_id: Uuid::from_u128(5), initial_voters: vec![] };
+        let record = BootstrapProposal { cluster_id: Uuid::from_u128(5), initial_voters: vec![] };
         let requests = [
             MetaRequest::Hello { fresh: true },
             MetaRequest::Claim { cluster_id: Uuid::from_u128(1), members: vec![] },
@@ -220,7 +222,7 @@ mod tests {
             MetaRequest::Promise(ballot),
             MetaRequest::Accept(ballot, record.clone()),
             MetaRequest::WaitForVersion(7),
-            MetaRequest::VoterStatus,
+            MetaRequest::VoterRecoveryStatus,
             MetaRequest::RecoverUnclean([BrokerId(2)].into()),
         ];
         for request in requests {
@@ -237,7 +239,10 @@ mod tests {
             MetaResponse::Promised(Some((ballot, record))),
             MetaResponse::Accepted,
             MetaResponse::BallotRejected(ballot),
-            MetaResponse::VoterStatus(VoterStatus { last_entry: (2, 3), ..VoterStatus::default() }),
+            MetaResponse::VoterRecoveryStatus(VoterRecoveryStatus {
+                last_entry: (2, 3),
+                ..VoterRecoveryStatus::default()
+            }),
         ];
         for response in responses {
             assert_eq!(MetaResponse::decode(&response.encode().unwrap()).unwrap(), response);

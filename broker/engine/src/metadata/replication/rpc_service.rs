@@ -15,9 +15,9 @@ use crate::metadata::bootstrap::quorum_recovery;
 use crate::metadata::command::{BrokerRegistration, Command, CommandReplies};
 use crate::metadata::coordinator;
 use crate::metadata::coordinator::session_leases;
-use crate::metadata::error::MetaError;
+use crate::metadata::error::MetadataCommandError;
 use crate::metadata::image::BrokerEntry;
-use crate::metadata::shared::{AddressSource, METADATA_SERVICE, MetadataCore};
+use crate::metadata::shared::{AddressSource, METADATA_SERVICE, SharedMetadataContext};
 use crate::raft::{Hello, PeerLiveness, PeerService};
 
 /// Timeout of a forwarded proposal. The forwarding broker waits slightly longer.
@@ -29,7 +29,7 @@ const PROBE_TIMEOUT: Duration = Duration::from_millis(1000);
 const VERSION_WAIT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// This broker's handler for metadata RPCs from peers.
-pub(crate) struct MetadataRpcService(pub(crate) Arc<MetadataCore>);
+pub(crate) struct MetadataRpcService(pub(crate) Arc<SharedMetadataContext>);
 
 impl PeerService for MetadataRpcService {
     fn handle(&self, from: Arc<Hello>, body: Bytes) -> BoxFuture<'static, Result<Bytes, String>> {
@@ -43,7 +43,7 @@ impl PeerService for MetadataRpcService {
     }
 }
 
-async fn handle_request(core: &MetadataCore, from: &Hello, request: MetaRequest) -> MetaResponse {
+async fn handle_request(core: &SharedMetadataContext, from: &Hello, request: MetaRequest) -> MetaResponse {
     match request {
         MetaRequest::Hello { fresh } => {
             let requester = registration(&from.identity);
@@ -93,7 +93,9 @@ async fn handle_request(core: &MetadataCore, from: &Hello, request: MetaRequest)
             Some(index) => MetaResponse::ReadIndex(index),
             None => MetaResponse::NotLeader { leader: core.leader() },
         },
-        MetaRequest::VoterStatus => MetaResponse::VoterStatus(quorum_recovery::local_voter_status(core)),
+        MetaRequest::VoterRecoveryStatus => {
+            MetaResponse::VoterRecoveryStatus(quorum_recovery::local_voter_status(core))
+        }
         MetaRequest::RecoverUnclean(gone) => quorum_recovery::handle_recover_request(core, &gone).await,
         MetaRequest::WaitForVersion(version) => {
             let mut images = core.image.clone();
@@ -105,7 +107,7 @@ async fn handle_request(core: &MetadataCore, from: &Hello, request: MetaRequest)
 }
 
 /// Returns this broker's view of the cluster, which is the response to a discovery request.
-pub(crate) async fn cluster_view(core: &MetadataCore) -> DiscoveryInfo {
+pub(crate) async fn cluster_view(core: &SharedMetadataContext) -> DiscoveryInfo {
     let image = core.image();
     let formed = image.is_formed();
     DiscoveryInfo {
@@ -119,7 +121,7 @@ pub(crate) async fn cluster_view(core: &MetadataCore) -> DiscoveryInfo {
 }
 
 /// Registers a broker: locally if this broker is the metadata leader, otherwise by forwarding the request.
-async fn join(core: &MetadataCore, broker: BrokerRegistration, forwarded: bool) -> MetaResponse {
+async fn join(core: &SharedMetadataContext, broker: BrokerRegistration, forwarded: bool) -> MetaResponse {
     if core.is_leader() {
         return join_local(core, broker).await;
     }
@@ -141,11 +143,11 @@ async fn join(core: &MetadataCore, broker: BrokerRegistration, forwarded: bool) 
     }
 }
 
-async fn join_local(core: &MetadataCore, broker: BrokerRegistration) -> MetaResponse {
+async fn join_local(core: &SharedMetadataContext, broker: BrokerRegistration) -> MetaResponse {
     let time_ms = core.now_ms();
     let register = Command::RegisterBroker { broker: broker.clone(), time_ms };
     let result = match propose_and_take_last(core, vec![register.clone()]).await {
-        Ok(Err(duplicate @ MetaError::DuplicateBroker { .. })) => {
+        Ok(Err(duplicate @ MetadataCommandError::DuplicateBroker { .. })) => {
             match core.image().broker(broker.id).cloned() {
                 Some(holder) if !is_holder_alive(core, &holder).await => {
                     // Fence and register in one entry, so that the broker id always has a holder.
@@ -164,7 +166,10 @@ async fn join_local(core: &MetadataCore, broker: BrokerRegistration) -> MetaResp
             MetaResponse::Joined { cluster_id: core.image().cluster_id, brokers: core.broker_endpoints() }
         }
         Ok(Err(rejection)) => {
-            let retriable = matches!(rejection, MetaError::NotFormed | MetaError::StaleIncarnation { .. });
+            let retriable = matches!(
+                rejection,
+                MetadataCommandError::NotFormed | MetadataCommandError::StaleIncarnation { .. }
+            );
             MetaResponse::Rejected { retriable, reason: rejection.to_string() }
         }
         Err(response) => response,
@@ -173,7 +178,7 @@ async fn join_local(core: &MetadataCore, broker: BrokerRegistration) -> MetaResp
 
 /// Returns true if the registered holder of a broker id responds at its address, or if the failure detector
 /// still considers it alive.
-async fn is_holder_alive(core: &MetadataCore, holder: &BrokerEntry) -> bool {
+async fn is_holder_alive(core: &SharedMetadataContext, holder: &BrokerEntry) -> bool {
     let Ok(body) = (MetaRequest::Hello { fresh: false }).encode() else { return true };
     let peers = core.groups.peers();
     match peers
@@ -195,9 +200,9 @@ async fn is_holder_alive(core: &MetadataCore, holder: &BrokerEntry) -> bool {
 /// Proposes the commands and returns the result of the last one. The outer `Err` is the response to send if
 /// the proposal produced no result.
 async fn propose_and_take_last(
-    core: &MetadataCore,
+    core: &SharedMetadataContext,
     commands: Vec<Command>,
-) -> Result<Result<(), MetaError>, MetaResponse> {
+) -> Result<Result<(), MetadataCommandError>, MetaResponse> {
     match propose_local(core, commands, PROPOSAL_TIMEOUT).await {
         ProposeOutcome::Applied(CommandReplies { mut results, .. }) => {
             Ok(results.pop().unwrap_or(Ok(DONE)).map(|_| ()))

@@ -11,21 +11,24 @@ use futures::future::BoxFuture;
 use futures::{FutureExt, Stream, StreamExt};
 use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::{OptionalSend, RaftSnapshotBuilder};
-use raft_store::{BrokerRef, CommittedLeaderId, Entry, LogId, LogPosition, Payload, StoredMembership};
+use raft_store::{
+    CommittedLeaderId, Entry, LogId, LogPosition, Payload, ReplicaHostBroker, StoredMembership,
+};
 use tokio::sync::watch;
 use wire::ids::BrokerId;
 
 use crate::group::{GroupCommand, TOTAL_GROUP_BYTES_MAX};
 use crate::metadata::command::{Command, CommandReplies, decode_commands};
 use crate::metadata::image::MetadataImage;
-use crate::metadata::storage::snapshot_format::AppliedState;
+use crate::metadata::storage::snapshot_format::AppliedMetadataState;
 use crate::metadata::storage::snapshot_store::{
-    LoadedSnapshot, MetadataSnapshot, SnapshotError, SnapshotStore,
+    EncodedMetadataSnapshot, LoadedSnapshot, SnapshotLoadError, SnapshotStore,
 };
-use crate::raft::{RangePuller, SnapshotExchange, SnapshotMeta, TypeConfig, TypeErased};
-use crate::runtime::{Fatal, ProbeEvent, ReplicaProbe};
+use crate::raft::{SnapshotExchange, SnapshotMeta, SnapshotRangeFetcher, TypeConfig, TypeErasedValue};
+use crate::runtime::{FatalShutdown, InternalBrokerEvent, ReplicaEventReporter};
 
-type Snapshot = openraft::storage::Snapshot<CommittedLeaderId, u64, BrokerRef, MetadataSnapshot>;
+type Snapshot =
+    openraft::storage::Snapshot<CommittedLeaderId, u64, ReplicaHostBroker, EncodedMetadataSnapshot>;
 type Responder = openraft::storage::ApplyResponder<TypeConfig>;
 
 /// Maximum number of entries to apply before publishing the image and responding to their proposers.
@@ -47,17 +50,17 @@ pub(crate) struct StateMachineShared {
     pub(crate) groups: watch::Sender<Arc<MetadataImage>>,
     /// The term of the last entry that the published images include.
     applied_term: AtomicU64,
-    fatal: Fatal,
+    fatal: FatalShutdown,
 }
 
 /// Which watch channels must receive the next image.
 #[derive(Debug, Clone, Copy, Default)]
-struct ChangedScopes {
+struct ChangedImageSections {
     topology: bool,
     groups: bool,
 }
 
-impl ChangedScopes {
+impl ChangedImageSections {
     const ALL: Self = Self { topology: true, groups: true };
 
     fn record(&mut self, command: &Command) {
@@ -74,7 +77,7 @@ impl ChangedScopes {
 #[derive(Clone)]
 struct LatestSnapshot {
     meta: SnapshotMeta,
-    snapshot: MetadataSnapshot,
+    snapshot: EncodedMetadataSnapshot,
 }
 
 impl StateMachineShared {
@@ -105,29 +108,29 @@ impl StateMachineShared {
 
     /// Returns the index up to which the log can be purged, because neither retained snapshot needs those
     /// entries.
-    pub(crate) fn fallback_index(&self) -> Result<Option<u64>, SnapshotError> {
+    pub(crate) fn fallback_index(&self) -> Result<Option<u64>, SnapshotLoadError> {
         self.files.fallback_index()
     }
 }
 
 /// Applies committed entries of the metadata log and publishes the resulting images.
-pub(crate) struct MetadataMachine {
-    applied: AppliedState,
+pub(crate) struct MetadataRaftStateMachine {
+    applied: AppliedMetadataState,
     shared: Arc<StateMachineShared>,
-    changed: ChangedScopes,
-    probe: ReplicaProbe,
+    changed: ChangedImageSections,
+    probe: ReplicaEventReporter,
 }
 
-impl MetadataMachine {
+impl MetadataRaftStateMachine {
     /// Restores the state from the latest snapshot. Later entries are replayed from the log.
     ///
     /// # Errors
-    /// [`SnapshotError`] if snapshots exist but none of them is valid.
+    /// [`SnapshotLoadError`] if snapshots exist but none of them is valid.
     pub(crate) fn open(
         files: SnapshotStore,
-        fatal: Fatal,
-        probe: ReplicaProbe,
-    ) -> Result<(Self, Arc<StateMachineShared>), SnapshotError> {
+        fatal: FatalShutdown,
+        probe: ReplicaEventReporter,
+    ) -> Result<(Self, Arc<StateMachineShared>), SnapshotLoadError> {
         let loaded = files.load()?.map(|LoadedSnapshot { applied, snapshot }| {
             let current = LatestSnapshot { meta: snapshot_meta(&applied), snapshot };
             (applied, current)
@@ -135,7 +138,7 @@ impl MetadataMachine {
         let (applied, current) = loaded.unzip();
         let applied = applied.unwrap_or_default();
         if let Some(upto) = applied.last {
-            probe.emit(|of| ProbeEvent::SnapshotFound { replica: of, last_included: upto });
+            probe.emit(|of| InternalBrokerEvent::SnapshotFound { replica: of, last_included: upto });
         }
         let initial_image = Arc::new(applied.state.image().clone());
         let shared = Arc::new(StateMachineShared {
@@ -147,7 +150,10 @@ impl MetadataMachine {
             applied_term: AtomicU64::new(applied.last.map_or(0, |last| last.term)),
             fatal,
         });
-        Ok((Self { applied, shared: shared.clone(), changed: ChangedScopes::default(), probe }, shared))
+        Ok((
+            Self { applied, shared: shared.clone(), changed: ChangedImageSections::default(), probe },
+            shared,
+        ))
     }
 
     fn apply_entry(&mut self, entry: Entry) -> io::Result<CommandReplies> {
@@ -157,7 +163,7 @@ impl MetadataMachine {
         assert_eq!(index, next, "entries must be applied in order without gaps");
         self.applied.state.advance_version(index);
         self.applied.last = Some(position);
-        self.probe.emit(|of| ProbeEvent::Applied { replica: of, position, end: 0 });
+        self.probe.emit(|of| InternalBrokerEvent::Applied { replica: of, position, end: 0 });
         let mut replies = CommandReplies { index, results: Vec::new() };
         match entry.payload {
             Payload::Blank => self.changed.topology = true,
@@ -171,7 +177,7 @@ impl MetadataMachine {
                 for command in &commands {
                     self.changed.record(command);
                     if let Command::Group { command: GroupCommand::Expire { member, .. }, .. } = command {
-                        self.probe.emit(|_| ProbeEvent::MemberEvicted { member: *member, index });
+                        self.probe.emit(|_| InternalBrokerEvent::MemberEvicted { member: *member, index });
                     }
                 }
                 replies.results = self.applied.state.apply_all(index, &commands);
@@ -201,26 +207,26 @@ impl MetadataMachine {
         }
         self.shared.applied_term.store(self.applied.last.map_or(0, |last| last.term), Ordering::Release);
         for (responder, replies) in responses.drain(..) {
-            responder.send(TypeErased::new(replies));
+            responder.send(TypeErasedValue::new(replies));
         }
     }
 }
 
-impl std::fmt::Debug for MetadataMachine {
+impl std::fmt::Debug for MetadataRaftStateMachine {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "MetadataMachine(applied {:?})", self.applied.last)
     }
 }
 
-fn snapshot_meta(applied: &AppliedState) -> SnapshotMeta {
+fn snapshot_meta(applied: &AppliedMetadataState) -> SnapshotMeta {
     SnapshotMeta {
         last_log_id: applied.last.map(LogPosition::log_id),
         last_membership: applied.membership.clone(),
     }
 }
 
-impl RaftStateMachine<TypeConfig> for MetadataMachine {
-    type SnapshotData = MetadataSnapshot;
+impl RaftStateMachine<TypeConfig> for MetadataRaftStateMachine {
+    type SnapshotData = EncodedMetadataSnapshot;
     type SnapshotBuilder = MetadataSnapshotBuilder;
 
     async fn applied_state(&mut self) -> Result<(Option<LogId>, StoredMembership), io::Error> {
@@ -254,9 +260,9 @@ impl RaftStateMachine<TypeConfig> for MetadataMachine {
     async fn install_snapshot(
         &mut self,
         _meta: &SnapshotMeta,
-        snapshot: MetadataSnapshot,
+        snapshot: EncodedMetadataSnapshot,
     ) -> Result<(), io::Error> {
-        let applied = AppliedState::decode_snapshot(&snapshot.bytes).map_err(io::Error::other)?;
+        let applied = AppliedMetadataState::decode_snapshot(&snapshot.bytes).map_err(io::Error::other)?;
         if applied.last.map(|last| last.index) != Some(snapshot.index) {
             return Err(io::Error::new(
                 io::ErrorKind::InvalidData,
@@ -264,13 +270,13 @@ impl RaftStateMachine<TypeConfig> for MetadataMachine {
             ));
         }
         let upto = applied.last;
-        self.probe.emit(|of| ProbeEvent::Installing { replica: of, last_included: upto });
+        self.probe.emit(|of| InternalBrokerEvent::Installing { replica: of, last_included: upto });
         self.shared.files.save(snapshot.clone()).await.map_err(io::Error::other)?;
         self.shared.update_snapshot(LatestSnapshot { meta: snapshot_meta(&applied), snapshot });
         self.applied = applied;
-        self.changed = ChangedScopes::ALL;
+        self.changed = ChangedImageSections::ALL;
         self.publish(&mut Vec::new());
-        self.probe.emit(|of| ProbeEvent::Installed { replica: of, last_included: upto, end: 0 });
+        self.probe.emit(|of| InternalBrokerEvent::Installed { replica: of, last_included: upto, end: 0 });
         Ok(())
     }
 
@@ -282,12 +288,12 @@ impl RaftStateMachine<TypeConfig> for MetadataMachine {
 
 /// Writes a copy of the state as a snapshot while the state machine continues to apply entries.
 pub(crate) struct MetadataSnapshotBuilder {
-    applied: AppliedState,
+    applied: AppliedMetadataState,
     shared: Arc<StateMachineShared>,
 }
 
 impl RaftSnapshotBuilder<TypeConfig> for MetadataSnapshotBuilder {
-    type SnapshotData = MetadataSnapshot;
+    type SnapshotData = EncodedMetadataSnapshot;
 
     async fn build_snapshot(&mut self) -> Result<Snapshot, io::Error> {
         let Some(last) = self.applied.last else {
@@ -307,7 +313,7 @@ impl RaftSnapshotBuilder<TypeConfig> for MetadataSnapshotBuilder {
             .run_blocking(move || applied.encode_snapshot())
             .await
             .map_err(io::Error::other)?;
-        let snapshot = MetadataSnapshot { index: last.index, bytes: bytes.into() };
+        let snapshot = EncodedMetadataSnapshot { index: last.index, bytes: bytes.into() };
         self.shared.files.save(snapshot.clone()).await.map_err(io::Error::other)?;
         self.shared.update_snapshot(LatestSnapshot { meta: meta.clone(), snapshot: snapshot.clone() });
         Ok(Snapshot { meta, snapshot })
@@ -329,8 +335,8 @@ pub(crate) struct MetadataSnapshotTransfer(pub(crate) Arc<StateMachineShared>);
 const SNAPSHOT_MAX: u64 = (16 << 20) + 2 * (TOTAL_GROUP_BYTES_MAX as u64);
 
 impl SnapshotExchange for MetadataSnapshotTransfer {
-    fn offer(&self, data: &TypeErased) -> Bytes {
-        let data: &MetadataSnapshot = data.downcast_ref();
+    fn offer(&self, data: &TypeErasedValue) -> Bytes {
+        let data: &EncodedMetadataSnapshot = data.downcast_ref();
         let mut offer = BytesMut::with_capacity(20);
         offer.put_u64_le(data.index);
         offer.put_u64_le(data.bytes.len() as u64);
@@ -343,8 +349,8 @@ impl SnapshotExchange for MetadataSnapshotTransfer {
         _from: BrokerId,
         _meta: SnapshotMeta,
         mut offer: Bytes,
-        pull: RangePuller,
-    ) -> BoxFuture<'static, io::Result<TypeErased>> {
+        pull: SnapshotRangeFetcher,
+    ) -> BoxFuture<'static, io::Result<TypeErasedValue>> {
         async move {
             if offer.len() != 20 {
                 return Err(io::Error::new(io::ErrorKind::InvalidData, "invalid metadata snapshot offer"));
@@ -376,7 +382,7 @@ impl SnapshotExchange for MetadataSnapshotTransfer {
                     "the metadata snapshot has an invalid checksum",
                 ));
             }
-            Ok(TypeErased::new(MetadataSnapshot { index, bytes: bytes.freeze() }))
+            Ok(TypeErasedValue::new(EncodedMetadataSnapshot { index, bytes: bytes.freeze() }))
         }
         .boxed()
     }

@@ -10,18 +10,28 @@ use wire::ids::{BrokerId, RaftGroupId, ReplicaId};
 
 use super::MetadataState;
 use crate::metadata::command::{BrokerRegistration, CommandReply};
-use crate::metadata::error::MetaError;
+use crate::metadata::error::MetadataCommandError;
 use crate::metadata::feature_level;
-use crate::metadata::image::{BrokerEntry, BrokerStartEntry, LEVEL_TAG};
+use crate::metadata::image::{BrokerEntry, LEVEL_TAG, RegisteredBrokerStart};
 use crate::metadata::storage::tagged_fields::TaggedFields;
 
 impl MetadataState {
-    pub(super) fn form_cluster(&mut self, cluster_id: Uuid, name: &str) -> Result<CommandReply, MetaError> {
+    pub(super) fn form_cluster(
+        &mut self,
+        cluster_id: Uuid,
+        name: &str,
+    ) -> Result<CommandReply, MetadataCommandError> {
         if cluster_id.is_nil() {
-            return Err(MetaError::WrongCluster { actual: self.image.cluster_id, given: cluster_id });
+            return Err(MetadataCommandError::WrongCluster {
+                actual: self.image.cluster_id,
+                given: cluster_id,
+            });
         }
         if self.image.is_formed() && self.image.cluster_id != cluster_id {
-            return Err(MetaError::WrongCluster { actual: self.image.cluster_id, given: cluster_id });
+            return Err(MetadataCommandError::WrongCluster {
+                actual: self.image.cluster_id,
+                given: cluster_id,
+            });
         }
         if !self.image.is_formed() {
             assert!(self.image.brokers.is_empty(), "no broker can register before the cluster is formed");
@@ -32,14 +42,14 @@ impl MetadataState {
         Ok(CommandReply::Done)
     }
 
-    pub(super) fn raise_feature_level(&mut self, level: u32) -> Result<CommandReply, MetaError> {
+    pub(super) fn raise_feature_level(&mut self, level: u32) -> Result<CommandReply, MetadataCommandError> {
         // Brokers only register their maximum supported level once the cluster is at a level where every
         // broker performs this check.
         let brokers = self.image.brokers.values();
         let mut supported =
             brokers.filter_map(|broker| Some((broker.id, broker.tagged_fields.get::<u32>(LEVEL_TAG)?)));
         if let Some((broker, supported)) = supported.find(|(_, supported)| *supported < level) {
-            return Err(MetaError::UnsupportedLevel { broker, supported, level });
+            return Err(MetadataCommandError::UnsupportedLevel { broker, supported, level });
         }
         if level > self.image.feature_level {
             self.image.feature_level = level;
@@ -53,15 +63,18 @@ impl MetadataState {
         broker: &BrokerRegistration,
         tagged_fields: &TaggedFields,
         time_ms: i64,
-    ) -> Result<CommandReply, MetaError> {
+    ) -> Result<CommandReply, MetadataCommandError> {
         if self.image.removed_brokers.contains_key(&broker.incarnation) {
-            return Err(MetaError::Removed { broker: broker.id });
+            return Err(MetadataCommandError::Removed { broker: broker.id });
         }
         let existing = self.image.brokers.get(&broker.id);
         let reused = mutant::is_active(Mutant::ReplicaIdReused);
         let same_disk = existing.is_some_and(|existing| existing.incarnation == broker.incarnation || reused);
         if let Some(existing) = existing.filter(|existing| !existing.fenced && !same_disk) {
-            return Err(MetaError::DuplicateBroker { broker: broker.id, peer: existing.peer.clone() });
+            return Err(MetadataCommandError::DuplicateBroker {
+                broker: broker.id,
+                peer: existing.peer.clone(),
+            });
         }
         let lost_below = match existing {
             // When a broker's disk is replaced, all replicas that were placed on the old disk are lost.
@@ -96,20 +109,21 @@ impl MetadataState {
         incarnation: Uuid,
         first: u64,
         tokens: &[u64],
-    ) -> Result<CommandReply, MetaError> {
-        let registered = self.image.brokers.get(&broker).ok_or(MetaError::UnknownBroker { broker })?;
+    ) -> Result<CommandReply, MetadataCommandError> {
+        let registered =
+            self.image.brokers.get(&broker).ok_or(MetadataCommandError::UnknownBroker { broker })?;
         let starts = StartHistory::new(first, tokens.iter().copied()).unwrap_or_default();
         let last = self.image.starts.get(&broker).filter(|last| last.incarnation == incarnation);
         let is_old_copy = last.is_some_and(|last| starts.is_missing(last.start()));
         let Some(newest) = starts.newest().filter(|_| registered.incarnation == incarnation && !is_old_copy)
         else {
-            return Err(MetaError::StaleIncarnation { broker });
+            return Err(MetadataCommandError::StaleIncarnation { broker });
         };
         assert!(
             last.is_none_or(|last| last.number <= newest.number),
             "start numbers of a data directory must not decrease"
         );
-        let entry = BrokerStartEntry { broker, incarnation, number: newest.number, token: newest.token };
+        let entry = RegisteredBrokerStart { broker, incarnation, number: newest.number, token: newest.token };
         if self.image.starts.get(&broker) != Some(&entry) {
             Arc::make_mut(&mut self.image.starts).insert(broker, entry);
         }
@@ -122,10 +136,11 @@ impl MetadataState {
         incarnation: Uuid,
         fenced: bool,
         time_ms: i64,
-    ) -> Result<CommandReply, MetaError> {
-        let entry = self.image.brokers.get_mut(&broker).ok_or(MetaError::UnknownBroker { broker })?;
+    ) -> Result<CommandReply, MetadataCommandError> {
+        let entry =
+            self.image.brokers.get_mut(&broker).ok_or(MetadataCommandError::UnknownBroker { broker })?;
         if entry.incarnation != incarnation {
-            return Err(MetaError::StaleIncarnation { broker });
+            return Err(MetadataCommandError::StaleIncarnation { broker });
         }
         if entry.fenced != fenced {
             let entry = Arc::make_mut(entry);
@@ -143,8 +158,9 @@ impl MetadataState {
         broker: BrokerId,
         draining: bool,
         time_ms: i64,
-    ) -> Result<CommandReply, MetaError> {
-        let entry = self.image.brokers.get_mut(&broker).ok_or(MetaError::UnknownBroker { broker })?;
+    ) -> Result<CommandReply, MetadataCommandError> {
+        let entry =
+            self.image.brokers.get_mut(&broker).ok_or(MetadataCommandError::UnknownBroker { broker })?;
         if entry.draining != draining {
             let entry = Arc::make_mut(entry);
             entry.draining = draining;

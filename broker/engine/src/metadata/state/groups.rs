@@ -10,7 +10,7 @@ use wire::ids::{GroupId, RaftGroupId, TopicId};
 use super::MetadataState;
 use crate::group::{GroupCommand, GroupReply, RebalanceOutcome, RebalanceTiming};
 use crate::metadata::command::{Command, CommandReply};
-use crate::metadata::error::MetaError;
+use crate::metadata::error::MetadataCommandError;
 use crate::metadata::feature_level;
 use crate::metadata::image::GROUP_CREATION_TAG;
 use crate::metadata::storage::tagged_fields::TaggedFields;
@@ -20,9 +20,9 @@ impl MetadataState {
         &mut self,
         id: &GroupId,
         command: &GroupCommand,
-    ) -> Result<CommandReply, MetaError> {
+    ) -> Result<CommandReply, MetadataCommandError> {
         if let Some(queue) = self.image.queues.get(id) {
-            return Err(MetaError::GroupExists {
+            return Err(MetadataCommandError::GroupExists {
                 name: id.clone(),
                 kind: queue.settings.mode.name().to_owned(),
             });
@@ -47,7 +47,7 @@ impl MetadataState {
         let (groups, with_marker) = (self.image.consumer_groups.all().len(), self.image.group_fields.len());
         let tracks_creation = self.image.feature_level >= feature_level::GROUP_CREATION_POINT;
         assert!(!tracks_creation || groups == with_marker, "every group must have a creation marker");
-        let (reply, rebalance) = applied.map_err(MetaError::Group)?;
+        let (reply, rebalance) = applied.map_err(MetadataCommandError::Group)?;
         self.discard_overridden_offsets(id, command, &reply);
         if matches!(command, GroupCommand::DeleteOffsets { .. }) {
             self.prune_losses(id);
@@ -89,7 +89,7 @@ impl MetadataState {
     pub(super) fn run_pending_rebalances(
         &mut self,
         commands: &[Command],
-        replies: &mut [Result<CommandReply, MetaError>],
+        replies: &mut [Result<CommandReply, MetadataCommandError>],
     ) {
         let pending = std::mem::take(&mut self.pending_rebalances);
         if pending.is_empty() {
@@ -217,7 +217,7 @@ mod tests {
             group_command(GroupCommand::Leave { member: member(1), keep_assignment: false, time_ms: 9 });
         let replies = state
             .apply_all(51, &[leave, join(2, "big"), join(3, "other"), group_command(GroupCommand::Delete)]);
-        assert!(matches!(replies[3], Err(MetaError::Group(_))), "the group still has members");
+        assert!(matches!(replies[3], Err(MetadataCommandError::Group(_))), "the group still has members");
         assert_eq!(target_counts(&state), BTreeMap::from([(member(2), 2_000), (member(3), 4)]));
         assert!(state.pending_rebalances.is_empty());
     }

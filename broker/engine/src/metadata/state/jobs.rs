@@ -8,10 +8,10 @@ use wire::ids::{BrokerId, RaftGroupId, TopicId};
 use super::MetadataState;
 use super::topics::check_config;
 use crate::metadata::command::CommandReply;
-use crate::metadata::error::MetaError;
+use crate::metadata::error::MetadataCommandError;
 use crate::metadata::feature_level;
-use crate::metadata::job::{Job, JobEnd, JobOutcome, JobSpec, StartJob};
-use crate::metadata::replica_limit::ReplicaCounts;
+use crate::metadata::job::{Job, JobCompletion, JobOutcome, JobSpec, StartJob};
+use crate::metadata::replica_limit::ReplicaCountsByBroker;
 use crate::metadata::topic::config::REPLICATION_FACTOR_MAX;
 
 /// Maximum number of finished jobs that are kept as history.
@@ -20,14 +20,14 @@ const MAX_FINISHED_JOBS: usize = 100;
 const MAX_RUNNING_JOBS: usize = 10_000;
 
 impl MetadataState {
-    pub(super) fn start_job(&mut self, start: &StartJob) -> Result<CommandReply, MetaError> {
+    pub(super) fn start_job(&mut self, start: &StartJob) -> Result<CommandReply, MetadataCommandError> {
         let is_duplicate =
             |job: &&Arc<Job>| job.start.id == start.id || (job.end.is_none() && job.start.spec == start.spec);
         if let Some(existing) = self.image.jobs.values().find(is_duplicate) {
             return Ok(CommandReply::JobStarted { number: existing.number });
         }
         if self.image.running_jobs().count() >= MAX_RUNNING_JOBS {
-            return Err(MetaError::TooManyJobs { max: MAX_RUNNING_JOBS });
+            return Err(MetadataCommandError::TooManyJobs { max: MAX_RUNNING_JOBS });
         }
         match &start.spec {
             JobSpec::Reassign { group, to } => self.validate_reassignment(*group, to)?,
@@ -44,7 +44,7 @@ impl MetadataState {
             .map(|job| job.number)
             .collect();
         for number in superseded {
-            self.close_job(number, &JobEnd { time_ms: start.time_ms, outcome: JobOutcome::Cancelled });
+            self.close_job(number, &JobCompletion { time_ms: start.time_ms, outcome: JobOutcome::Cancelled });
         }
         let number = self.image.jobs.last_key_value().map_or(1, |(last, _)| last + 1);
         let job = Job { number, start: start.clone(), end: None };
@@ -53,9 +53,13 @@ impl MetadataState {
         Ok(CommandReply::JobStarted { number })
     }
 
-    pub(super) fn end_job(&mut self, number: u64, end: &JobEnd) -> Result<CommandReply, MetaError> {
+    pub(super) fn end_job(
+        &mut self,
+        number: u64,
+        end: &JobCompletion,
+    ) -> Result<CommandReply, MetadataCommandError> {
         let Some(job) = self.image.jobs.get(&number).cloned() else {
-            return Err(MetaError::UnknownJob { number });
+            return Err(MetadataCommandError::UnknownJob { number });
         };
         if job.end.is_some() {
             return Ok(CommandReply::Done);
@@ -84,11 +88,11 @@ impl MetadataState {
 
     /// Cancels the jobs that drain or remove a broker, because the broker is being returned to service.
     pub(super) fn cancel_drain_jobs(&mut self, broker: BrokerId, time_ms: i64) {
-        self.end_drain_jobs(broker, &JobEnd { time_ms, outcome: JobOutcome::Cancelled });
+        self.end_drain_jobs(broker, &JobCompletion { time_ms, outcome: JobOutcome::Cancelled });
     }
 
     /// Ends the jobs that drain or remove a broker.
-    pub(super) fn end_drain_jobs(&mut self, broker: BrokerId, end: &JobEnd) {
+    pub(super) fn end_drain_jobs(&mut self, broker: BrokerId, end: &JobCompletion) {
         let drain_jobs =
             self.image.running_jobs().filter(|job| job.start.spec.drained_broker() == Some(broker));
         for number in drain_jobs.map(|job| job.number).collect::<Vec<_>>() {
@@ -96,7 +100,7 @@ impl MetadataState {
         }
     }
 
-    fn close_job(&mut self, number: u64, end: &JobEnd) {
+    fn close_job(&mut self, number: u64, end: &JobCompletion) {
         let jobs = Arc::make_mut(&mut self.image.jobs);
         if let Some(job) = jobs.get_mut(&number) {
             assert!(job.end.is_none(), "a job must end only once");
@@ -115,14 +119,14 @@ impl MetadataState {
         }
     }
 
-    fn validate_reassignment(&self, group: RaftGroupId, to: &[BrokerId]) -> Result<(), MetaError> {
+    fn validate_reassignment(&self, group: RaftGroupId, to: &[BrokerId]) -> Result<(), MetadataCommandError> {
         let (topic, partition) = self.partition(group)?;
-        let conflict = |reason: String| Err(MetaError::ReplaceConflict { group, rule: reason });
+        let conflict = |reason: String| Err(MetadataCommandError::ReplaceConflict { group, rule: reason });
         if topic.deleted_ms.is_some() {
             return conflict("the partition's topic is deleted".to_owned());
         }
         if let Some(broker) = to.iter().find(|broker| !self.image.brokers.contains_key(broker)) {
-            return Err(MetaError::UnknownBroker { broker: *broker });
+            return Err(MetadataCommandError::UnknownBroker { broker: *broker });
         }
         if to.iter().collect::<BTreeSet<_>>().len() != to.len() {
             return conflict("a broker is listed twice".to_owned());
@@ -136,29 +140,29 @@ impl MetadataState {
             );
             return conflict(reason);
         }
-        let counts = ReplicaCounts::new(&self.image);
+        let counts = ReplicaCountsByBroker::new(&self.image);
         let mut added = to.iter().filter(|broker| partition.replica_on(**broker).is_none());
         added.try_for_each(|broker| counts.check(*broker, 1))
     }
 
-    fn set_replication_factor(&mut self, id: TopicId, factor: u32) -> Result<(), MetaError> {
-        let topic = self.image.topics.get(&id).ok_or(MetaError::UnknownTopic { id })?;
+    fn set_replication_factor(&mut self, id: TopicId, factor: u32) -> Result<(), MetadataCommandError> {
+        let topic = self.image.topics.get(&id).ok_or(MetadataCommandError::UnknownTopic { id })?;
         if !(1..=REPLICATION_FACTOR_MAX).contains(&factor) {
-            return Err(MetaError::InvalidReplicationFactor { factor });
+            return Err(MetadataCommandError::InvalidReplicationFactor { factor });
         }
         if topic.deleted_ms.is_some() {
             let reason = "the topic is deleted".to_owned();
-            return Err(MetaError::TopicState { name: topic.name.clone(), rule: reason });
+            return Err(MetadataCommandError::TopicState { name: topic.name.clone(), rule: reason });
         }
         check_config(&topic.config, factor)?;
         if factor > topic.replication_factor {
             let eligible = self.image.brokers.values().filter(|broker| broker.is_eligible());
             let eligible: Vec<BrokerId> = eligible.map(|broker| broker.id).collect();
             if u32::try_from(eligible.len()).unwrap_or(u32::MAX) < factor {
-                return Err(MetaError::not_enough_brokers(&topic.name, factor, &self.image));
+                return Err(MetadataCommandError::not_enough_brokers(&topic.name, factor, &self.image));
             }
             let partitions = u32::try_from(topic.partitions.len()).unwrap_or(u32::MAX);
-            ReplicaCounts::new(&self.image).check_total(
+            ReplicaCountsByBroker::new(&self.image).check_total(
                 &eligible,
                 partitions,
                 factor - topic.replication_factor,

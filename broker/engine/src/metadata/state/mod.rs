@@ -22,8 +22,8 @@ use disk::mutant::{self, Mutant};
 use wire::ids::{BrokerId, GroupId, ProducerId, RaftGroupId, ReplicaId, TopicId};
 
 use super::command::{ChangeTopic, Command, CommandReply};
-use super::error::MetaError;
-use super::image::{MetadataImage, MetadataMember, Partition, Topic};
+use super::error::MetadataCommandError;
+use super::image::{MetadataGroupMember, MetadataImage, Partition, Topic};
 use super::storage::tagged_fields::TaggedFields;
 use super::topic::attributes::{TopicAttributes, TopicAttributesChange};
 use crate::group::{PendingRebalance, TopicCatalog as _};
@@ -89,7 +89,7 @@ impl MetadataState {
     }
 
     /// Stores the metadata group's Raft membership in the image.
-    pub fn set_membership(&mut self, voters: Vec<MetadataMember>, learners: Vec<MetadataMember>) {
+    pub fn set_membership(&mut self, voters: Vec<MetadataGroupMember>, learners: Vec<MetadataGroupMember>) {
         self.image.metadata_voters = voters;
         self.image.metadata_learners = learners;
     }
@@ -98,14 +98,18 @@ impl MetadataState {
     ///
     /// # Errors
     /// The reason why the command was rejected. Nothing was changed.
-    pub fn apply(&mut self, index: u64, command: &Command) -> Result<CommandReply, MetaError> {
+    pub fn apply(&mut self, index: u64, command: &Command) -> Result<CommandReply, MetadataCommandError> {
         let reply = self.apply_all(index, std::slice::from_ref(command)).pop();
         reply.unwrap_or_else(|| unreachable!("every command has a reply"))
     }
 
     /// Applies the commands of the entry at `index` in order. Returns each command's reply, or the reason why
     /// it was rejected.
-    pub fn apply_all(&mut self, index: u64, commands: &[Command]) -> Vec<Result<CommandReply, MetaError>> {
+    pub fn apply_all(
+        &mut self,
+        index: u64,
+        commands: &[Command],
+    ) -> Vec<Result<CommandReply, MetadataCommandError>> {
         assert!(
             self.pending_rebalances.is_empty(),
             "the previous entry must have completed its pending rebalances"
@@ -116,9 +120,9 @@ impl MetadataState {
         replies
     }
 
-    fn apply_command(&mut self, index: u64, command: &Command) -> Result<CommandReply, MetaError> {
+    fn apply_command(&mut self, index: u64, command: &Command) -> Result<CommandReply, MetadataCommandError> {
         if !self.image.is_formed() && !matches!(command, Command::FormCluster { .. }) {
-            return Err(MetaError::NotFormed);
+            return Err(MetadataCommandError::NotFormed);
         }
         match command {
             Command::FormCluster { cluster_id, name } => self.form_cluster(*cluster_id, name),
@@ -189,7 +193,11 @@ impl MetadataState {
     }
 
     /// Applies a topic command that may change the partitions that consumer groups have to assign.
-    fn apply_topic_command(&mut self, index: u64, command: &Command) -> Result<CommandReply, MetaError> {
+    fn apply_topic_command(
+        &mut self,
+        index: u64,
+        command: &Command,
+    ) -> Result<CommandReply, MetadataCommandError> {
         match command {
             Command::CreateTopic(topic) => {
                 self.change_topic_and_notify(topic.id, Some(topic.time_ms), |state| {
@@ -225,8 +233,8 @@ impl MetadataState {
         &mut self,
         id: TopicId,
         time_ms: Option<i64>,
-        change: impl FnOnce(&mut Self) -> Result<CommandReply, MetaError>,
-    ) -> Result<CommandReply, MetaError> {
+        change: impl FnOnce(&mut Self) -> Result<CommandReply, MetadataCommandError>,
+    ) -> Result<CommandReply, MetadataCommandError> {
         let before = self.image.by_id(id);
         let reply = change(self)?;
         if self.image.by_id(id) != before {
@@ -235,10 +243,10 @@ impl MetadataState {
         Ok(reply)
     }
 
-    fn allocate_producer_ids(&mut self, count: u32) -> Result<CommandReply, MetaError> {
+    fn allocate_producer_ids(&mut self, count: u32) -> Result<CommandReply, MetadataCommandError> {
         if !(1..=MAX_PRODUCER_ID_BLOCK).contains(&count) {
             let what = "the number of producer ids".to_owned();
-            return Err(MetaError::OutOfBounds { what, given: count, max: MAX_PRODUCER_ID_BLOCK });
+            return Err(MetadataCommandError::OutOfBounds { what, given: count, max: MAX_PRODUCER_ID_BLOCK });
         }
         let first = self.image.next_producer;
         if !mutant::is_active(Mutant::ProducerIdsReused) {
@@ -267,9 +275,9 @@ impl MetadataState {
         id
     }
 
-    fn topic_mut(&mut self, id: TopicId) -> Result<&mut Topic, MetaError> {
+    fn topic_mut(&mut self, id: TopicId) -> Result<&mut Topic, MetadataCommandError> {
         let topics = Arc::make_mut(&mut self.image.topics);
-        let topic = topics.get_mut(&id).ok_or(MetaError::UnknownTopic { id })?;
+        let topic = topics.get_mut(&id).ok_or(MetadataCommandError::UnknownTopic { id })?;
         Ok(Arc::make_mut(topic))
     }
 
@@ -279,8 +287,8 @@ impl MetadataState {
         &mut self,
         group: RaftGroupId,
         change: impl FnOnce(&mut Partition) -> T,
-    ) -> Result<T, MetaError> {
-        let unknown = || MetaError::UnknownGroup { group };
+    ) -> Result<T, MetadataCommandError> {
+        let unknown = || MetadataCommandError::UnknownGroup { group };
         let (topic, index) = *self.image.groups.get(&group).ok_or_else(unknown)?;
         let topics = Arc::make_mut(&mut self.image.topics);
         let topic = Arc::make_mut(topics.get_mut(&topic).ok_or_else(unknown)?);
@@ -298,8 +306,8 @@ impl MetadataState {
         Ok(result)
     }
 
-    fn partition(&self, group: RaftGroupId) -> Result<(&Arc<Topic>, &Arc<Partition>), MetaError> {
-        self.image.group(group).ok_or(MetaError::UnknownGroup { group })
+    fn partition(&self, group: RaftGroupId) -> Result<(&Arc<Topic>, &Arc<Partition>), MetadataCommandError> {
+        self.image.group(group).ok_or(MetadataCommandError::UnknownGroup { group })
     }
 }
 

@@ -5,14 +5,17 @@ use std::sync::Arc;
 use wire::ids::GroupId;
 
 use super::MetadataState;
-use crate::metadata::command::{CommandReply, StoredQueue};
-use crate::metadata::error::MetaError;
+use crate::metadata::command::{CommandReply, SerializedQueue};
+use crate::metadata::error::MetadataCommandError;
 use crate::metadata::feature_level;
 use crate::queue::{QUEUES_MAX, QueueId, SETTINGS_BYTES_MAX, find_cycle, has_same_edges};
 
 impl MetadataState {
     /// Creates a queue (version 1), or updates it to its next version.
-    pub(super) fn put_queue(&mut self, stored: &StoredQueue) -> Result<CommandReply, MetaError> {
+    pub(super) fn put_queue(
+        &mut self,
+        stored: &SerializedQueue,
+    ) -> Result<CommandReply, MetadataCommandError> {
         let name = &stored.name;
         let existing = self.image.queues.get(name);
         let already_stored =
@@ -23,21 +26,26 @@ impl MetadataState {
             // This is a retry of a command that was already applied.
             _ if already_stored && (stored.version == 1 || is_same) => return Ok(CommandReply::Done),
             Some(existing) if stored.version == 1 || existing.id != stored.id => {
-                return Err(MetaError::GroupExists {
+                return Err(MetadataCommandError::GroupExists {
                     name: name.clone(),
                     kind: existing.settings.mode.name().to_owned(),
                 });
             }
             Some(existing) if existing.version + 1 != stored.version => {
-                return Err(MetaError::QueueChanged { name: name.clone() });
+                return Err(MetadataCommandError::QueueChanged { name: name.clone() });
             }
-            None if stored.version != 1 => return Err(MetaError::UnknownQueue { name: name.clone() }),
+            None if stored.version != 1 => {
+                return Err(MetadataCommandError::UnknownQueue { name: name.clone() });
+            }
             None if self.image.consumer_groups.get(name).is_some() => {
-                return Err(MetaError::GroupExists { name: name.clone(), kind: "stream".to_owned() });
+                return Err(MetadataCommandError::GroupExists {
+                    name: name.clone(),
+                    kind: "stream".to_owned(),
+                });
             }
             Some(_) | None => {}
         }
-        let out_of_bounds = |what: &str, given: usize, max: usize| MetaError::OutOfBounds {
+        let out_of_bounds = |what: &str, given: usize, max: usize| MetadataCommandError::OutOfBounds {
             what: what.to_owned(),
             given: u32::try_from(given).unwrap_or(u32::MAX),
             max: u32::try_from(max).unwrap_or(u32::MAX),
@@ -52,7 +60,7 @@ impl MetadataState {
                 SETTINGS_BYTES_MAX,
             ));
         }
-        let mut queue = stored.to_queue().map_err(|error| MetaError::InvalidConfig {
+        let mut queue = stored.to_queue().map_err(|error| MetadataCommandError::InvalidConfig {
             key: "settings".to_owned(),
             value: name.0.clone(),
             rule: error.to_string(),
@@ -64,7 +72,7 @@ impl MetadataState {
                 find_cycle(self.image.queues.values().map(Arc::as_ref), &name.0, &queue.settings)
         {
             let reason = format!("records would loop forever through this cycle: {cycle}");
-            return Err(MetaError::InvalidConfig {
+            return Err(MetadataCommandError::InvalidConfig {
                 key: "queue".to_owned(),
                 value: name.0.clone(),
                 rule: reason,

@@ -8,9 +8,9 @@ use wire::ids::{BrokerId, LeaderEpoch, RaftGroupId, ReplicaId};
 
 use super::MetadataState;
 use crate::metadata::command::CommandReply;
-use crate::metadata::error::MetaError;
+use crate::metadata::error::MetadataCommandError;
 use crate::metadata::image::{Partition, Replica};
-use crate::metadata::job::{JobEnd, JobOutcome};
+use crate::metadata::job::{JobCompletion, JobOutcome};
 use crate::metadata::topic::config::REPLICATION_FACTOR_MAX;
 
 impl MetadataState {
@@ -18,9 +18,9 @@ impl MetadataState {
         &mut self,
         group: RaftGroupId,
         to: BrokerId,
-    ) -> Result<CommandReply, MetaError> {
+    ) -> Result<CommandReply, MetadataCommandError> {
         if !self.image.brokers.contains_key(&to) {
-            return Err(MetaError::UnknownBroker { broker: to });
+            return Err(MetadataCommandError::UnknownBroker { broker: to });
         }
         let (_, partition) = self.partition(group)?;
         if let (Some(adding), None) = (partition.adding, partition.removing)
@@ -28,7 +28,7 @@ impl MetadataState {
         {
             return Ok(CommandReply::Replacing { new: adding.id });
         }
-        let conflict = |reason: String| Err(MetaError::ReplaceConflict { group, rule: reason });
+        let conflict = |reason: String| Err(MetadataCommandError::ReplaceConflict { group, rule: reason });
         if partition.is_moving() {
             return conflict("another reassignment is in progress".to_owned());
         }
@@ -51,7 +51,7 @@ impl MetadataState {
         adding: ReplicaId,
         old: ReplicaId,
         to: BrokerId,
-    ) -> Result<CommandReply, MetaError> {
+    ) -> Result<CommandReply, MetadataCommandError> {
         let (_, partition) = self.partition(group)?;
         let existing = partition.replicas.iter().find(|replica| replica.broker == to);
         let reason = match existing {
@@ -64,7 +64,7 @@ impl MetadataState {
                 return Ok(CommandReply::Replacing { new });
             }
         };
-        Err(MetaError::ReplaceConflict { group, rule: reason })
+        Err(MetadataCommandError::ReplaceConflict { group, rule: reason })
     }
 
     /// Cancels the addition of a replica. `epoch` must be the current leader epoch, because only the current
@@ -74,11 +74,11 @@ impl MetadataState {
         group: RaftGroupId,
         new: ReplicaId,
         epoch: LeaderEpoch,
-    ) -> Result<CommandReply, MetaError> {
+    ) -> Result<CommandReply, MetadataCommandError> {
         let (_, partition) = self.partition(group)?;
         if partition.leader_epoch != epoch {
             let reason = format!("leader epoch {epoch} has ended, and replica {new} may already be a voter");
-            return Err(MetaError::ReplaceConflict { group, rule: reason });
+            return Err(MetadataCommandError::ReplaceConflict { group, rule: reason });
         }
         self.cancel_replace(group, new)
     }
@@ -87,17 +87,18 @@ impl MetadataState {
         &mut self,
         group: RaftGroupId,
         replica: ReplicaId,
-    ) -> Result<CommandReply, MetaError> {
+    ) -> Result<CommandReply, MetadataCommandError> {
         let (_, partition) = self.partition(group)?;
         if partition.adding.is_none() && partition.removing == Some(replica) {
             return Ok(CommandReply::Done);
         }
-        let conflict = |reason: &str| Err(MetaError::ReplaceConflict { group, rule: reason.to_owned() });
+        let conflict =
+            |reason: &str| Err(MetadataCommandError::ReplaceConflict { group, rule: reason.to_owned() });
         if partition.is_moving() {
             return conflict("another reassignment is in progress");
         }
         if !partition.replicas.iter().any(|existing| existing.id == replica) {
-            return Err(MetaError::UnknownReplica { group, replica });
+            return Err(MetadataCommandError::UnknownReplica { group, replica });
         }
         if partition.replicas.len() == 1 {
             return conflict("the only replica cannot be removed");
@@ -117,14 +118,14 @@ impl MetadataState {
         &mut self,
         group: RaftGroupId,
         replica: ReplicaId,
-    ) -> Result<CommandReply, MetaError> {
+    ) -> Result<CommandReply, MetadataCommandError> {
         let (_, partition) = self.partition(group)?;
         if partition.replica(replica).is_none() {
             return Ok(CommandReply::Done);
         }
         if partition.adding.is_some() || partition.removing != Some(replica) {
             let reason = "the replica is not being removed".to_owned();
-            return Err(MetaError::ReplaceConflict { group, rule: reason });
+            return Err(MetadataCommandError::ReplaceConflict { group, rule: reason });
         }
         self.update_partition(group, |partition| remove_replica(partition, replica))?;
         Ok(CommandReply::Done)
@@ -134,12 +135,12 @@ impl MetadataState {
         &mut self,
         group: RaftGroupId,
         replica: ReplicaId,
-    ) -> Result<CommandReply, MetaError> {
+    ) -> Result<CommandReply, MetadataCommandError> {
         let (_, partition) = self.partition(group)?;
         if !partition.replicas.iter().any(|existing| existing.id == replica)
             || partition.removing == Some(replica)
         {
-            return Err(MetaError::UnknownReplica { group, replica });
+            return Err(MetadataCommandError::UnknownReplica { group, replica });
         }
         if partition.preferred != replica {
             self.update_partition(group, |partition| partition.preferred = replica)?;
@@ -152,19 +153,20 @@ impl MetadataState {
         broker: BrokerId,
         incarnation: Uuid,
         time_ms: i64,
-    ) -> Result<CommandReply, MetaError> {
+    ) -> Result<CommandReply, MetadataCommandError> {
         if self.image.removed_brokers.contains_key(&incarnation) {
             return Ok(CommandReply::Done);
         }
-        let registered = self.image.brokers.get(&broker).ok_or(MetaError::UnknownBroker { broker })?;
+        let registered =
+            self.image.brokers.get(&broker).ok_or(MetadataCommandError::UnknownBroker { broker })?;
         if registered.incarnation != incarnation {
-            return Err(MetaError::StaleIncarnation { broker });
+            return Err(MetadataCommandError::StaleIncarnation { broker });
         }
         let is_hosted = |partition: &&Arc<Partition>| partition.replica_on(broker).is_some();
         if let Some(partition) = self.image.live_topics().flat_map(|topic| &topic.partitions).find(is_hosted)
         {
             let reason = format!("broker {broker} still hosts a replica of this partition");
-            return Err(MetaError::ReplaceConflict { group: partition.group, rule: reason });
+            return Err(MetadataCommandError::ReplaceConflict { group: partition.group, rule: reason });
         }
         self.remove_from_deleted_topics(broker);
         let removed = self.image.brokers.remove(&broker);
@@ -175,7 +177,7 @@ impl MetadataState {
         Arc::make_mut(&mut self.image.starts).remove(&broker);
         Arc::make_mut(&mut self.image.removed_brokers).insert(incarnation, broker);
         // End the jobs immediately, because a new broker may reuse the same id.
-        self.end_drain_jobs(broker, &JobEnd { time_ms, outcome: JobOutcome::Done });
+        self.end_drain_jobs(broker, &JobCompletion { time_ms, outcome: JobOutcome::Done });
         Ok(CommandReply::Done)
     }
 
@@ -194,7 +196,7 @@ impl MetadataState {
         let index = self.image.version;
         for id in lost {
             // This cannot fail, because the topic exists and is deleted.
-            let _: Result<CommandReply, MetaError> = self.purge_topic(index, id);
+            let _: Result<CommandReply, MetadataCommandError> = self.purge_topic(index, id);
         }
         for group in affected {
             let needs_recovery = self.update_partition(group, |partition| {
@@ -213,7 +215,8 @@ impl MetadataState {
             if let Ok(Some((survivor, replica_ids))) = needs_recovery {
                 // The remaining replicas are not a majority of the group and could never elect a leader. This
                 // cannot fail, because the survivor is one of the replicas that were just read.
-                let _: Result<CommandReply, MetaError> = self.recover_replica(group, survivor, &replica_ids);
+                let _: Result<CommandReply, MetadataCommandError> =
+                    self.recover_replica(group, survivor, &replica_ids);
             }
         }
     }

@@ -6,7 +6,7 @@ use wire::ids::{BrokerId, RaftGroupId, ReplicaId};
 
 use super::MetadataState;
 use crate::metadata::command::{CommandReply, IsrReport, LeaderReport};
-use crate::metadata::error::MetaError;
+use crate::metadata::error::MetadataCommandError;
 use crate::metadata::image::{Partition, Replica};
 use crate::raft::FencedReplicas;
 
@@ -62,9 +62,9 @@ impl MetadataState {
         group: RaftGroupId,
         old: ReplicaId,
         to: BrokerId,
-    ) -> Result<CommandReply, MetaError> {
+    ) -> Result<CommandReply, MetadataCommandError> {
         if !self.image.brokers.contains_key(&to) {
-            return Err(MetaError::UnknownBroker { broker: to });
+            return Err(MetadataCommandError::UnknownBroker { broker: to });
         }
         let (_, partition) = self.partition(group)?;
         // The replica being added may itself be lost or corrupt. In that case a new replica takes its place.
@@ -74,13 +74,13 @@ impl MetadataState {
                 return Ok(CommandReply::Replacing { new: adding.id });
             }
             let reason = format!("replica {removing} is being replaced by {}", adding.id);
-            return Err(MetaError::ReplaceConflict { group, rule: reason });
+            return Err(MetadataCommandError::ReplaceConflict { group, rule: reason });
         }
         match (partition.adding, partition.removing) {
             (Some(adding), None) => return self.retarget_new_replica(group, adding.id, old, to),
             (None, Some(removing)) => {
                 let reason = format!("replica {removing} is being removed");
-                return Err(MetaError::ReplaceConflict { group, rule: reason });
+                return Err(MetadataCommandError::ReplaceConflict { group, rule: reason });
             }
             _ => {}
         }
@@ -89,11 +89,11 @@ impl MetadataState {
             _ => old,
         };
         let leaving = partition.replicas.iter().find(|replica| replica.id == old);
-        let leaving = *leaving.ok_or(MetaError::UnknownReplica { group, replica: old })?;
+        let leaving = *leaving.ok_or(MetadataCommandError::UnknownReplica { group, replica: old })?;
         let is_on_target = |replica: &&Replica| replica.broker == to && replica.id != leaving.id;
         if let Some(other) = partition.replicas.iter().find(is_on_target) {
             let reason = format!("broker {to} already hosts replica {}", other.id);
-            return Err(MetaError::ReplaceConflict { group, rule: reason });
+            return Err(MetadataCommandError::ReplaceConflict { group, rule: reason });
         }
         let new = self.new_replica_id();
         self.update_partition(group, |partition| {
@@ -106,7 +106,7 @@ impl MetadataState {
         &mut self,
         group: RaftGroupId,
         new: ReplicaId,
-    ) -> Result<CommandReply, MetaError> {
+    ) -> Result<CommandReply, MetadataCommandError> {
         let (_, partition) = self.partition(group)?;
         if partition.adding.is_none() && partition.replicas.iter().any(|replica| replica.id == new) {
             return Ok(CommandReply::Done);
@@ -127,7 +127,7 @@ impl MetadataState {
         &mut self,
         group: RaftGroupId,
         new: ReplicaId,
-    ) -> Result<CommandReply, MetaError> {
+    ) -> Result<CommandReply, MetadataCommandError> {
         self.replica_being_added(group, new)?;
         self.update_partition(group, |partition| {
             (partition.adding, partition.removing) = (None, None);
@@ -144,10 +144,10 @@ impl MetadataState {
         &mut self,
         group: RaftGroupId,
         replica: ReplicaId,
-    ) -> Result<CommandReply, MetaError> {
+    ) -> Result<CommandReply, MetadataCommandError> {
         let (_, partition) = self.partition(group)?;
         if !partition.initial_members.iter().any(|member| member.id == replica) {
-            return Err(MetaError::UnknownReplica { group, replica });
+            return Err(MetadataCommandError::UnknownReplica { group, replica });
         }
         if partition.initializer != replica {
             self.update_partition(group, |partition| partition.initializer = replica)?;
@@ -162,18 +162,19 @@ impl MetadataState {
         group: RaftGroupId,
         survivor: ReplicaId,
         expected_replicas: &[ReplicaId],
-    ) -> Result<CommandReply, MetaError> {
+    ) -> Result<CommandReply, MetadataCommandError> {
         let (_, partition) = self.partition(group)?;
         let fenced = self.image.fenced_replicas(group);
         let is_only_replica = partition.replicas.iter().map(|replica| replica.id).eq([survivor]);
         if is_only_replica && partition.adding.is_none() && fenced.except == survivor {
             return Ok(CommandReply::Done);
         }
-        let surviving_replica =
-            partition.replica(survivor).ok_or(MetaError::UnknownReplica { group, replica: survivor })?;
+        let surviving_replica = partition
+            .replica(survivor)
+            .ok_or(MetadataCommandError::UnknownReplica { group, replica: survivor })?;
         if !partition.all_replicas().map(|replica| replica.id).eq(expected_replicas.iter().copied()) {
             let reason = "the partition's replicas were changed concurrently".to_owned();
-            return Err(MetaError::ReplaceConflict { group, rule: reason });
+            return Err(MetadataCommandError::ReplaceConflict { group, rule: reason });
         }
         let fenced = FencedReplicas { below: self.image.next_replica, except: survivor };
         Arc::make_mut(&mut self.image.fenced_replicas).insert(group, fenced);
@@ -189,10 +190,14 @@ impl MetadataState {
     }
 
     /// Returns the replica that is being added, if its id is `new`.
-    fn replica_being_added(&self, group: RaftGroupId, new: ReplicaId) -> Result<Replica, MetaError> {
+    fn replica_being_added(
+        &self,
+        group: RaftGroupId,
+        new: ReplicaId,
+    ) -> Result<Replica, MetadataCommandError> {
         let (_, partition) = self.partition(group)?;
         let adding = partition.adding.filter(|adding| adding.id == new);
-        adding.ok_or(MetaError::UnknownReplica { group, replica: new })
+        adding.ok_or(MetadataCommandError::UnknownReplica { group, replica: new })
     }
 }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::MetadataState;
 use crate::metadata::command::{CommandReply, SecurityEntryWrite, WritePrecondition};
-use crate::metadata::error::MetaError;
+use crate::metadata::error::MetadataCommandError;
 
 /// Maximum number of security entries, and the maximum size of one entry in bytes.
 const MAX_ENTRIES: usize = 100_000;
@@ -16,7 +16,7 @@ impl MetadataState {
     pub(super) fn update_security_entries(
         &mut self,
         changes: &[SecurityEntryWrite],
-    ) -> Result<CommandReply, MetaError> {
+    ) -> Result<CommandReply, MetadataCommandError> {
         for change in changes {
             let current = self.image.security_entries.get(&change.key);
             let precondition_holds = match (&change.expected, current) {
@@ -32,7 +32,7 @@ impl MetadataState {
                 (WritePrecondition::Present, None) => false,
             };
             if !precondition_holds {
-                return Err(MetaError::SecurityPrecondition {
+                return Err(MetadataCommandError::SecurityPrecondition {
                     key: change.key.clone(),
                     exists: current.is_some(),
                 });
@@ -64,8 +64,8 @@ impl MetadataState {
     }
 }
 
-fn out_of_bounds(what: &str, given: usize, max: usize) -> MetaError {
-    MetaError::OutOfBounds {
+fn out_of_bounds(what: &str, given: usize, max: usize) -> MetadataCommandError {
+    MetadataCommandError::OutOfBounds {
         what: what.to_owned(),
         given: u32::try_from(given).unwrap_or(u32::MAX),
         max: u32::try_from(max).unwrap_or(u32::MAX),
@@ -94,7 +94,7 @@ mod tests {
             change("user/a", Some("3"), WritePrecondition::Absent),
         ];
         let error = cluster.apply(Command::UpdateSecurity(other)).unwrap_err();
-        assert!(matches!(error, MetaError::SecurityPrecondition { exists: true, .. }), "{error}");
+        assert!(matches!(error, MetadataCommandError::SecurityPrecondition { exists: true, .. }), "{error}");
         assert_eq!(cluster.state.image().security_entries.len(), 1, "the changes must be atomic");
         cluster.apply_ok(Command::UpdateSecurity(vec![change(
             "user/a",
@@ -127,7 +127,10 @@ mod tests {
             Some("4"),
             WritePrecondition::Present,
         )]));
-        assert!(matches!(missing.unwrap_err(), MetaError::SecurityPrecondition { exists: false, .. }));
+        assert!(matches!(
+            missing.unwrap_err(),
+            MetadataCommandError::SecurityPrecondition { exists: false, .. }
+        ));
         assert!(cluster.state.image().security_entries.is_empty());
     }
 }

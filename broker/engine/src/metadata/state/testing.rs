@@ -9,7 +9,7 @@ use wire::ids::{BrokerId, ReplicaId, TopicId};
 
 use super::MetadataState;
 use crate::metadata::command::{BrokerRegistration, Command, CommandReply, CreateTopic};
-use crate::metadata::error::MetaError;
+use crate::metadata::error::MetadataCommandError;
 use crate::metadata::topic::config::TopicConfig;
 use crate::raft::{GRPC_LISTENER, HTTP_LISTENER};
 
@@ -61,7 +61,7 @@ impl MetadataFixture {
     }
 
     /// Applies the next command.
-    pub fn apply(&mut self, command: Command) -> Result<CommandReply, MetaError> {
+    pub fn apply(&mut self, command: Command) -> Result<CommandReply, MetadataCommandError> {
         self.index += 1;
         let applied = self.state.apply(self.index, &command);
         self.assert_invariants();

@@ -15,7 +15,7 @@ use wire::topic_label::LABELS_MAX;
 use super::MetadataState;
 use crate::group::GroupCommand;
 use crate::metadata::command::{ChangeTopic, Command, CommandReply, IsrReport, LeaderReport};
-use crate::metadata::error::MetaError;
+use crate::metadata::error::MetadataCommandError;
 use crate::metadata::feature_level;
 use crate::metadata::image::{BrokerState, MetadataImage, Partition, Replica};
 use crate::metadata::topic::attributes::{TopicAttributes, TopicAttributesChange};
@@ -25,7 +25,7 @@ pub(crate) use super::testing::{MetadataFixture, new_topic, registration};
 
 impl MetadataFixture {
     /// Applies a command that must be rejected, and checks that only the image version changed.
-    pub(crate) fn apply_err(&mut self, command: Command) -> MetaError {
+    pub(crate) fn apply_err(&mut self, command: Command) -> MetadataCommandError {
         let before = (self.state.image().clone(), self.state.counters());
         let error = self.apply(command).unwrap_err();
         let mut after = self.state.image().clone();
@@ -56,12 +56,12 @@ const STALE: CommandReply = CommandReply::Reported { accepted: 0, stale: 1 };
 #[test]
 fn cluster_must_be_formed_first_and_keeps_its_id() {
     let mut state = MetadataState::default();
-    assert_eq!(state.apply(1, &register(registration(1, 1))), Err(MetaError::NotFormed));
+    assert_eq!(state.apply(1, &register(registration(1, 1))), Err(MetadataCommandError::NotFormed));
     let form = |id| Command::FormCluster { cluster_id: Uuid::from_u128(id), name: "a".into() };
     assert!(state.apply(2, &form(0)).is_err());
     assert_eq!(state.apply(3, &form(1)), Ok(CommandReply::Done));
     assert_eq!(state.apply(4, &form(1)), Ok(CommandReply::Done), "a retry must succeed");
-    assert!(matches!(state.apply(5, &form(2)), Err(MetaError::WrongCluster { .. })));
+    assert!(matches!(state.apply(5, &form(2)), Err(MetadataCommandError::WrongCluster { .. })));
     assert_eq!(state.image().version, 5);
 }
 
@@ -126,7 +126,7 @@ fn create_topic_is_idempotent() {
     assert_eq!(cluster.apply_ok(Command::CreateTopic(new_topic(1, "orders", 2, 3))), first);
     assert_eq!(cluster.state.counters(), counters, "the retry must not allocate new ids");
     let other = cluster.apply_err(Command::CreateTopic(new_topic(2, "orders", 2, 3)));
-    assert_eq!(other, MetaError::TopicExists { name: "orders".into() });
+    assert_eq!(other, MetadataCommandError::TopicExists { name: "orders".into() });
 }
 
 #[test]
@@ -135,20 +135,20 @@ fn invalid_topics_are_rejected_with_specific_errors() {
     let long = "x".repeat(250);
     for name in ["", ".", "..", "a b", "a/b", "ä", "a\0", long.as_str()] {
         let error = cluster.apply_err(Command::CreateTopic(new_topic(1, name, 1, 1)));
-        assert!(matches!(error, MetaError::InvalidTopicName { .. }), "{name:?}: {error}");
+        assert!(matches!(error, MetadataCommandError::InvalidTopicName { .. }), "{name:?}: {error}");
     }
     for partitions in [0, 10_001, u32::MAX] {
         let error = cluster.apply_err(Command::CreateTopic(new_topic(1, "t", partitions, 1)));
-        assert!(matches!(error, MetaError::InvalidPartitionCount { .. }), "{partitions}: {error}");
+        assert!(matches!(error, MetadataCommandError::InvalidPartitionCount { .. }), "{partitions}: {error}");
     }
     for factor in [0, 8, u32::MAX] {
         let error = cluster.apply_err(Command::CreateTopic(new_topic(1, "t", 1, factor)));
-        assert_eq!(error, MetaError::InvalidReplicationFactor { factor });
+        assert_eq!(error, MetadataCommandError::InvalidReplicationFactor { factor });
     }
     let mut strict = new_topic(1, "t", 1, 1);
     strict.config.min_insync_replicas = 2;
     let error = cluster.apply_err(Command::CreateTopic(strict));
-    assert!(matches!(error, MetaError::InvalidConfig { .. }), "{error}");
+    assert!(matches!(error, MetadataCommandError::InvalidConfig { .. }), "{error}");
     assert!(cluster.apply(Command::CreateTopic(new_topic(1, &long[..249], 10_000, 1))).is_ok());
 }
 
@@ -158,7 +158,7 @@ fn not_enough_brokers_error_lists_ineligible_brokers() {
     cluster.apply_ok(fence(2, 2));
     cluster.apply_ok(Command::SetDraining { broker: BrokerId(3), draining: true, time_ms: 8 });
     let error = cluster.apply_err(Command::CreateTopic(new_topic(1, "t", 1, 3)));
-    let MetaError::NotEnoughBrokers { requested: 3, eligible: 1, ineligible, .. } = error else {
+    let MetadataCommandError::NotEnoughBrokers { requested: 3, eligible: 1, ineligible, .. } = error else {
         panic!("{error}");
     };
     let listed: Vec<_> = ineligible.iter().map(|b| (b.broker.0, b.draining, b.since_ms)).collect();
@@ -180,7 +180,10 @@ fn topic_created_while_a_broker_is_down_gets_all_replicas() {
     }
     cluster.apply_ok(fence(3, 3));
     let error = cluster.apply_err(Command::CreateTopic(new_topic(2, "u", 1, 3)));
-    assert!(matches!(error, MetaError::NotEnoughBrokers { eligible: 1, .. }), "no majority: {error}");
+    assert!(
+        matches!(error, MetadataCommandError::NotEnoughBrokers { eligible: 1, .. }),
+        "no majority: {error}"
+    );
 }
 
 #[test]
@@ -189,7 +192,7 @@ fn deleted_topic_keeps_its_data_until_purged_and_frees_its_name() {
     let id = TopicId(Uuid::from_u128(1));
     cluster.apply_ok(Command::CreateTopic(new_topic(1, "orders", 1, 3)));
     let group = cluster.partition(1);
-    assert!(matches!(cluster.apply_err(Command::PurgeTopic { id }), MetaError::TopicState { .. }));
+    assert!(matches!(cluster.apply_err(Command::PurgeTopic { id }), MetadataCommandError::TopicState { .. }));
     cluster.apply_ok(Command::DeleteTopic { id, time_ms: 50 });
     cluster.apply_ok(Command::DeleteTopic { id, time_ms: 60 });
     let image = cluster.state.image();
@@ -199,7 +202,7 @@ fn deleted_topic_keeps_its_data_until_purged_and_frees_its_name() {
     cluster.apply_ok(Command::CreateTopic(new_topic(2, "orders", 1, 3)));
     assert!(matches!(
         cluster.apply_err(Command::AddPartitions { id, total: 9 }),
-        MetaError::TopicState { .. }
+        MetadataCommandError::TopicState { .. }
     ));
     cluster.apply_ok(Command::PurgeTopic { id });
     cluster.apply_ok(Command::PurgeTopic { id });
@@ -214,7 +217,7 @@ fn deleted_topic_keeps_its_data_until_purged_and_frees_its_name() {
     );
     assert_eq!(
         cluster.apply_err(Command::PurgeTopic { id: unknown }),
-        MetaError::UnknownTopic { id: unknown }
+        MetadataCommandError::UnknownTopic { id: unknown }
     );
 }
 
@@ -235,7 +238,7 @@ fn topic_settings_are_set_reset_and_validated() {
     assert_eq!(topic.overridden, BTreeSet::from(["min_insync_replicas".to_owned()]));
     let set = vec![TopicSetting::MinInsyncReplicas(4)];
     let error = cluster.apply_err(Command::AlterTopic { id, set, reset: vec![] });
-    assert!(matches!(error, MetaError::InvalidConfig { .. }));
+    assert!(matches!(error, MetadataCommandError::InvalidConfig { .. }));
 }
 
 #[test]
@@ -250,7 +253,7 @@ fn topics_grow_and_never_shrink() {
     assert_eq!((after.len(), &after[..3]), (7, &before[..]));
     for total in [0, 6, 10_001] {
         let error = cluster.apply_err(Command::AddPartitions { id, total });
-        assert!(matches!(error, MetaError::InvalidPartitionCount { .. }));
+        assert!(matches!(error, MetadataCommandError::InvalidPartitionCount { .. }));
     }
 }
 
@@ -305,14 +308,14 @@ fn fencing_clears_leader_and_shrinks_isr_to_its_last_member() {
     cluster.report_as_leader(1, a.id, 2);
     for replica in [a, b, c] {
         let id = replica.broker.0;
-        assert!(matches!(cluster.apply_err(fence(id, 55)), MetaError::StaleIncarnation { .. }));
+        assert!(matches!(cluster.apply_err(fence(id, 55)), MetadataCommandError::StaleIncarnation { .. }));
         cluster.apply_ok(fence(id, u128::from(id)));
     }
     let partition = cluster.partition(1);
     assert_eq!((partition.leader, partition.leader_epoch), (None, LeaderEpoch(2)));
     assert_eq!(partition.isr, [c.id], "the last replica to be fenced has the data");
     assert_eq!(cluster.state.image().broker(a.broker).unwrap().state(), BrokerState::Fenced);
-    assert!(matches!(cluster.apply_err(fence(9, 9)), MetaError::UnknownBroker { .. }));
+    assert!(matches!(cluster.apply_err(fence(9, 9)), MetadataCommandError::UnknownBroker { .. }));
     let incarnation = Uuid::from_u128(u128::from(a.broker.0));
     cluster.apply_ok(Command::UnfenceBroker { broker: a.broker, incarnation, time_ms: 10 });
     assert_eq!(cluster.state.image().broker(a.broker).unwrap().state(), BrokerState::Alive);
@@ -340,7 +343,7 @@ fn new_disk_is_rejected_for_live_broker_and_loses_replicas_of_fenced_broker() {
     let mut cluster = MetadataFixture::with_brokers(4);
     cluster.apply_ok(Command::CreateTopic(new_topic(1, "t", 4, 3)));
     let error = cluster.apply_err(register(registration(2, 222)));
-    assert_eq!(error, MetaError::DuplicateBroker { broker: BrokerId(2), peer: "b2:7500".into() });
+    assert_eq!(error, MetadataCommandError::DuplicateBroker { broker: BrokerId(2), peer: "b2:7500".into() });
     cluster.apply_ok(fence(2, 2));
     cluster.apply_ok(register(registration(2, 222)));
     let image = cluster.state.image();
@@ -370,18 +373,21 @@ fn replica_is_replaced_in_two_steps_and_its_id_is_not_reused() {
     cluster.report_as_leader(1, old.id, 2);
     let occupied = before.replicas[1].broker;
     let replace = |to| Command::ReplaceReplica { group, old: old.id, to };
-    assert!(matches!(cluster.apply_err(replace(occupied)), MetaError::ReplaceConflict { .. }));
-    assert!(matches!(cluster.apply_err(replace(BrokerId(9))), MetaError::UnknownBroker { .. }));
+    assert!(matches!(cluster.apply_err(replace(occupied)), MetadataCommandError::ReplaceConflict { .. }));
+    assert!(matches!(cluster.apply_err(replace(BrokerId(9))), MetadataCommandError::UnknownBroker { .. }));
     let CommandReply::Replacing { new } = cluster.apply_ok(replace(free)) else { panic!("wrong reply") };
     assert_eq!(
         cluster.apply_ok(replace(free)),
         CommandReply::Replacing { new },
         "a retry must return the same reply"
     );
-    assert!(matches!(cluster.apply_err(replace(old.broker)), MetaError::ReplaceConflict { .. }));
+    assert!(matches!(cluster.apply_err(replace(old.broker)), MetadataCommandError::ReplaceConflict { .. }));
     assert_eq!(cluster.state.image().local_replicas(free).len(), 1);
     let complete = |new| Command::CompleteReplace { group, new };
-    assert!(matches!(cluster.apply_err(complete(ReplicaId(99))), MetaError::UnknownReplica { .. }));
+    assert!(matches!(
+        cluster.apply_err(complete(ReplicaId(99))),
+        MetadataCommandError::UnknownReplica { .. }
+    ));
     cluster.apply_ok(complete(new));
     cluster.apply_ok(complete(new));
     let after = cluster.partition(1);
@@ -407,7 +413,7 @@ fn replica_corrupted_while_being_added_is_replaced() {
         panic!("wrong reply")
     };
     assert!(
-        matches!(cluster.apply_err(replace(first)), MetaError::ReplaceConflict { .. }),
+        matches!(cluster.apply_err(replace(first)), MetadataCommandError::ReplaceConflict { .. }),
         "the replica was already replaced"
     );
     let partition = cluster.partition(1);
@@ -439,7 +445,7 @@ fn initializer_must_be_an_initial_member() {
     cluster.apply_ok(Command::SetInitializer { group, replica: second });
     assert_eq!(cluster.partition(1).initializer, second);
     let non_member = Command::SetInitializer { group, replica: ReplicaId(99) };
-    assert!(matches!(cluster.apply_err(non_member), MetaError::UnknownReplica { .. }));
+    assert!(matches!(cluster.apply_err(non_member), MetadataCommandError::UnknownReplica { .. }));
 }
 
 #[test]
@@ -453,7 +459,7 @@ fn producer_ids_are_not_reused() {
     }
     for count in [0, 10_001] {
         let error = cluster.apply_err(Command::AllocateProducerIds { count });
-        assert!(matches!(error, MetaError::OutOfBounds { .. }));
+        assert!(matches!(error, MetadataCommandError::OutOfBounds { .. }));
     }
 }
 
@@ -477,7 +483,7 @@ fn broker_start_is_registered_only_if_it_follows_the_previous_start() {
         "a repeated registration changes nothing"
     );
     for old in [start(2, 1, &[10, 99]), start(2, 1, &[10, 99, 98, 97]), start(2, 1, &[]), start(7, 1, &[1])] {
-        assert!(matches!(cluster.apply_err(old), MetaError::StaleIncarnation { .. }));
+        assert!(matches!(cluster.apply_err(old), MetadataCommandError::StaleIncarnation { .. }));
     }
     assert_eq!(last(&cluster), BrokerStart { number: 3, token: 12 });
     // Start numbers restart at 1 on an empty disk.
@@ -498,11 +504,17 @@ fn unclean_recovery_keeps_one_replica_and_rejects_a_second_survivor() {
     cluster.report_as_leader(1, ids[0], 4);
     let recover =
         |survivor, known: &[ReplicaId]| Command::RecoverReplica { group, survivor, known: known.to_vec() };
-    assert!(matches!(cluster.apply_err(recover(ReplicaId(99), &ids)), MetaError::UnknownReplica { .. }));
-    assert!(matches!(cluster.apply_err(recover(ids[1], &ids[1..])), MetaError::ReplaceConflict { .. }));
+    assert!(matches!(
+        cluster.apply_err(recover(ReplicaId(99), &ids)),
+        MetadataCommandError::UnknownReplica { .. }
+    ));
+    assert!(matches!(
+        cluster.apply_err(recover(ids[1], &ids[1..])),
+        MetadataCommandError::ReplaceConflict { .. }
+    ));
     cluster.apply_ok(recover(ids[1], &ids));
     cluster.apply_ok(recover(ids[1], &ids));
-    assert!(matches!(cluster.apply_err(recover(ids[2], &ids)), MetaError::UnknownReplica { .. }));
+    assert!(matches!(cluster.apply_err(recover(ids[2], &ids)), MetadataCommandError::UnknownReplica { .. }));
 
     let after = cluster.partition(1);
     assert_eq!(after.replicas, [before.replicas[1]]);
@@ -526,8 +538,10 @@ fn protected_topic_rejects_deletion_and_lower_retention() {
     cluster
         .apply_ok(Command::CreateTopicWithAttributes { topic: new_topic(1, "orders", 2, 1), tagged_fields });
     let id = TopicId(Uuid::from_u128(1));
-    let protected_error =
-        |keeps_less| MetaError::TopicProtected { name: "orders".into(), reduces_retention: keeps_less };
+    let protected_error = |keeps_less| MetadataCommandError::TopicProtected {
+        name: "orders".into(),
+        reduces_retention: keeps_less,
+    };
     assert_eq!(cluster.apply_err(Command::DeleteTopic { id, time_ms: 9 }), protected_error(false));
     let (week, day) = (TopicConfig::default().retention_ms.unwrap(), 24 * 3_600_000);
     for lower_retention in [TopicSetting::RetentionMs(Some(day)), TopicSetting::RetentionBytes(Some(1 << 40))]
@@ -554,7 +568,7 @@ fn protected_topic_rejects_deletion_and_lower_retention() {
     cluster.apply_ok(Command::DeleteTopic { id, time_ms: 9 });
     assert!(matches!(
         cluster.apply_err(Command::ChangeTopic(attributes_change(1, &[], Some(true)))),
-        MetaError::TopicState { .. }
+        MetadataCommandError::TopicState { .. }
     ));
 }
 
@@ -579,7 +593,7 @@ fn labels_are_set_removed_and_limited_in_number() {
     let names: Vec<String> = (0..LABELS_MAX).map(|n| format!("n{n}")).collect();
     let many: Vec<(&str, Option<&str>)> = names.iter().map(|name| (name.as_str(), Some("x"))).collect();
     let error = cluster.apply_err(Command::ChangeTopic(attributes_change(1, &many, None)));
-    assert!(matches!(error, MetaError::InvalidConfig { .. }), "{error}");
+    assert!(matches!(error, MetadataCommandError::InvalidConfig { .. }), "{error}");
     let mut swapped = many;
     swapped.push(("team", None));
     cluster.apply_ok(Command::ChangeTopic(attributes_change(1, &swapped, None)));
@@ -600,13 +614,19 @@ fn undeleted_topic_needs_a_free_name_and_keeps_its_state() {
     cluster.apply_ok(Command::CreateTopic(new_topic(2, "orders", 1, 1)));
 
     let undelete = Command::UndeleteTopic { id: id(1), time_ms: 10 };
-    assert_eq!(cluster.apply_err(undelete.clone()), MetaError::TopicExists { name: "orders".into() });
+    assert_eq!(
+        cluster.apply_err(undelete.clone()),
+        MetadataCommandError::TopicExists { name: "orders".into() }
+    );
     let undelete_as = |name: &str| Command::UndeleteTopicAs { id: id(1), name: name.into(), time_ms: 10 };
-    assert!(matches!(cluster.apply_err(undelete_as("no name")), MetaError::InvalidTopicName { .. }));
+    assert!(matches!(
+        cluster.apply_err(undelete_as("no name")),
+        MetadataCommandError::InvalidTopicName { .. }
+    ));
     cluster.apply_ok(undelete_as("orders-old"));
     cluster.apply_ok(undelete_as("orders-old"));
     assert!(
-        matches!(cluster.apply_err(undelete_as("other")), MetaError::TopicState { .. }),
+        matches!(cluster.apply_err(undelete_as("other")), MetadataCommandError::TopicState { .. }),
         "the topic was already undeleted"
     );
 
@@ -623,14 +643,14 @@ fn undeleted_topic_needs_a_free_name_and_keeps_its_state() {
 
 /// A simple reference model of the topics, indexed by name and by id.
 #[derive(Default)]
-struct Model {
+struct TopicReferenceModel {
     ids_by_name: BTreeMap<String, u128>,
     sizes: BTreeMap<u128, (String, u32)>,
     protected: BTreeSet<u128>,
 }
 
 #[derive(Debug, Clone)]
-enum Step {
+enum TopicTestOperation {
     Create(u128, String, u32),
     Delete(u128),
     Grow(u128, u32),
@@ -639,23 +659,23 @@ enum Step {
     Undelete(u128, Option<String>),
 }
 
-fn step() -> impl Strategy<Value = Step> {
+fn step() -> impl Strategy<Value = TopicTestOperation> {
     let name = prop::sample::select(vec!["a", "b", "c", "bad name"]).prop_map(str::to_owned);
     prop_oneof![
-        (1..6_u128, name.clone(), 0..5_u32).prop_map(|(id, name, n)| Step::Create(id, name, n)),
-        (1..6_u128).prop_map(Step::Delete),
-        (1..6_u128, 0..8_u32).prop_map(|(id, n)| Step::Grow(id, n)),
-        (1..6_u128, name.clone()).prop_map(|(id, text)| Step::Describe(id, text)),
-        (1..6_u128, any::<bool>()).prop_map(|(id, protected)| Step::Protect(id, protected)),
-        (1..6_u128, prop::option::of(name)).prop_map(|(id, name)| Step::Undelete(id, name)),
+        (1..6_u128, name.clone(), 0..5_u32).prop_map(|(id, name, n)| TopicTestOperation::Create(id, name, n)),
+        (1..6_u128).prop_map(TopicTestOperation::Delete),
+        (1..6_u128, 0..8_u32).prop_map(|(id, n)| TopicTestOperation::Grow(id, n)),
+        (1..6_u128, name.clone()).prop_map(|(id, text)| TopicTestOperation::Describe(id, text)),
+        (1..6_u128, any::<bool>()).prop_map(|(id, protected)| TopicTestOperation::Protect(id, protected)),
+        (1..6_u128, prop::option::of(name)).prop_map(|(id, name)| TopicTestOperation::Undelete(id, name)),
     ]
 }
 
-impl Model {
+impl TopicReferenceModel {
     /// Applies a step to the model and returns whether it is accepted.
-    fn apply(&mut self, step: &Step) -> bool {
+    fn apply(&mut self, step: &TopicTestOperation) -> bool {
         match step {
-            Step::Create(id, name, n) => {
+            TopicTestOperation::Create(id, name, n) => {
                 let is_retry = self.ids_by_name.get(name) == Some(id);
                 let free = !self.ids_by_name.contains_key(name) && !self.sizes.contains_key(id);
                 let is_valid = free && *n > 0 && name != "bad name";
@@ -665,7 +685,7 @@ impl Model {
                 }
                 is_valid || is_retry
             }
-            Step::Delete(id) => {
+            TopicTestOperation::Delete(id) => {
                 let Some((name, _)) = self.sizes.get(id) else { return false };
                 if self.ids_by_name.get(name) == Some(id) {
                     if self.protected.contains(id) {
@@ -675,7 +695,7 @@ impl Model {
                 }
                 true
             }
-            Step::Grow(id, n) => {
+            TopicTestOperation::Grow(id, n) => {
                 let live = self.ids_by_name.values().any(|live| live == id);
                 let Some((_, size)) = self.sizes.get_mut(id).filter(|(_, size)| live && n >= size) else {
                     return false;
@@ -683,8 +703,8 @@ impl Model {
                 *size = *n;
                 true
             }
-            Step::Describe(id, _) => self.ids_by_name.values().any(|live| live == id),
-            Step::Protect(id, protected) => {
+            TopicTestOperation::Describe(id, _) => self.ids_by_name.values().any(|live| live == id),
+            TopicTestOperation::Protect(id, protected) => {
                 let live = self.ids_by_name.values().any(|live| live == id);
                 if live && *protected {
                     self.protected.insert(*id);
@@ -693,7 +713,7 @@ impl Model {
                 }
                 live
             }
-            Step::Undelete(id, new_name) => {
+            TopicTestOperation::Undelete(id, new_name) => {
                 let Some((name, _)) = self.sizes.get_mut(id) else { return false };
                 let new_name = new_name.clone().unwrap_or_else(|| name.clone());
                 if self.ids_by_name.get(name) == Some(id) {
@@ -710,19 +730,23 @@ impl Model {
     }
 }
 
-fn command(step: &Step) -> Command {
+fn command(step: &TopicTestOperation) -> Command {
     let id = |n: u128| TopicId(Uuid::from_u128(n));
     match step {
-        Step::Create(n, name, partitions) => Command::CreateTopic(new_topic(*n, name, *partitions, 2)),
-        Step::Delete(n) => Command::DeleteTopic { id: id(*n), time_ms: 3 },
-        Step::Grow(n, total) => Command::AddPartitions { id: id(*n), total: *total },
-        Step::Describe(n, text) => {
+        TopicTestOperation::Create(n, name, partitions) => {
+            Command::CreateTopic(new_topic(*n, name, *partitions, 2))
+        }
+        TopicTestOperation::Delete(n) => Command::DeleteTopic { id: id(*n), time_ms: 3 },
+        TopicTestOperation::Grow(n, total) => Command::AddPartitions { id: id(*n), total: *total },
+        TopicTestOperation::Describe(n, text) => {
             let set = vec![TopicSetting::Description(text.clone())];
             Command::AlterTopic { id: id(*n), set, reset: vec![] }
         }
-        Step::Protect(n, protected) => Command::ChangeTopic(attributes_change(*n, &[], Some(*protected))),
-        Step::Undelete(n, None) => Command::UndeleteTopic { id: id(*n), time_ms: 4 },
-        Step::Undelete(n, Some(name)) => {
+        TopicTestOperation::Protect(n, protected) => {
+            Command::ChangeTopic(attributes_change(*n, &[], Some(*protected)))
+        }
+        TopicTestOperation::Undelete(n, None) => Command::UndeleteTopic { id: id(*n), time_ms: 4 },
+        TopicTestOperation::Undelete(n, Some(name)) => {
             Command::UndeleteTopicAs { id: id(*n), name: name.clone(), time_ms: 4 }
         }
     }
@@ -742,7 +766,7 @@ proptest! {
     #[test]
     fn topics_match_reference_model(steps in prop::collection::vec(step(), 1..40)) {
         let mut cluster = MetadataFixture::with_brokers(3);
-        let mut model = Model::default();
+        let mut model = TopicReferenceModel::default();
         for step in &steps {
             let before = cluster.state.image().clone();
             let accepted = cluster.apply(command(step)).is_ok();

@@ -8,7 +8,7 @@ use wire::topic_label::LABELS_MAX;
 
 use super::MetadataState;
 use crate::metadata::command::{ChangeTopic, CommandReply, CreateTopic};
-use crate::metadata::error::MetaError;
+use crate::metadata::error::MetadataCommandError;
 use crate::metadata::feature_level;
 use crate::metadata::image::{Partition, Replica, Topic};
 use crate::metadata::placement::eligible_brokers::candidate_brokers;
@@ -16,7 +16,7 @@ use crate::metadata::placement::even;
 use crate::metadata::placement::even::PlacementCounts;
 use crate::metadata::placement::hash_ring;
 use crate::metadata::placement::hash_ring::PlacementCandidate;
-use crate::metadata::replica_limit::ReplicaCounts;
+use crate::metadata::replica_limit::ReplicaCountsByBroker;
 use crate::metadata::topic::attributes::TopicAttributes;
 use crate::metadata::topic::cleanup_policy::CleanupPolicy;
 use crate::metadata::topic::config::{REPLICATION_FACTOR_MAX, TopicConfig};
@@ -34,24 +34,27 @@ impl MetadataState {
         &mut self,
         topic: &CreateTopic,
         attributes: TopicAttributes,
-    ) -> Result<CommandReply, MetaError> {
+    ) -> Result<CommandReply, MetadataCommandError> {
         if let Some(existing) = self.image.topics.get(&topic.id) {
             // This is the proposer's retry, and its first attempt was already applied.
             if existing.name == topic.name && existing.deleted_ms.is_none() {
                 return Ok(CommandReply::TopicCreated { id: topic.id, warnings: Vec::new() });
             }
-            return Err(MetaError::TopicExists { name: topic.name.clone() });
+            return Err(MetadataCommandError::TopicExists { name: topic.name.clone() });
         }
         validate_topic_name(&topic.name)?;
         if self.image.names.contains_key(&topic.name) {
-            return Err(MetaError::TopicExists { name: topic.name.clone() });
+            return Err(MetadataCommandError::TopicExists { name: topic.name.clone() });
         }
         if !(1..=PARTITIONS_MAX).contains(&topic.partitions) {
             let reason = format!("must be between 1 and {PARTITIONS_MAX}");
-            return Err(MetaError::InvalidPartitionCount { count: topic.partitions, rule: reason });
+            return Err(MetadataCommandError::InvalidPartitionCount {
+                count: topic.partitions,
+                rule: reason,
+            });
         }
         if !(1..=REPLICATION_FACTOR_MAX).contains(&topic.replication_factor) {
-            return Err(MetaError::InvalidReplicationFactor { factor: topic.replication_factor });
+            return Err(MetadataCommandError::InvalidReplicationFactor { factor: topic.replication_factor });
         }
         check_config(&topic.config, topic.replication_factor)?;
         check_labels(&topic.name, &attributes)?;
@@ -73,7 +76,11 @@ impl MetadataState {
         Ok(CommandReply::TopicCreated { id: topic.id, warnings: Vec::new() })
     }
 
-    pub(super) fn add_partitions(&mut self, id: TopicId, total: u32) -> Result<CommandReply, MetaError> {
+    pub(super) fn add_partitions(
+        &mut self,
+        id: TopicId,
+        total: u32,
+    ) -> Result<CommandReply, MetadataCommandError> {
         let topic = self.live_topic(id)?;
         let current_count = u32::try_from(topic.partitions.len()).unwrap_or(u32::MAX);
         if total == current_count {
@@ -85,7 +92,7 @@ impl MetadataState {
                  {PARTITIONS_MAX}",
                 topic.name
             );
-            return Err(MetaError::InvalidPartitionCount { count: total, rule: reason });
+            return Err(MetadataCommandError::InvalidPartitionCount { count: total, rule: reason });
         }
         let candidates = self.placement_candidates(&topic.name, topic.replication_factor)?;
         let mut entry = Topic::clone(topic);
@@ -94,11 +101,18 @@ impl MetadataState {
         Ok(CommandReply::Done)
     }
 
-    pub(super) fn delete_topic(&mut self, id: TopicId, time_ms: i64) -> Result<CommandReply, MetaError> {
+    pub(super) fn delete_topic(
+        &mut self,
+        id: TopicId,
+        time_ms: i64,
+    ) -> Result<CommandReply, MetadataCommandError> {
         let allows_backdating = self.image.feature_level >= feature_level::SECOND_RELEASE;
-        let topic = self.image.topics.get(&id).ok_or(MetaError::UnknownTopic { id })?;
+        let topic = self.image.topics.get(&id).ok_or(MetadataCommandError::UnknownTopic { id })?;
         if topic.attributes.protected && topic.deleted_ms.is_none() {
-            return Err(MetaError::TopicProtected { name: topic.name.clone(), reduces_retention: false });
+            return Err(MetadataCommandError::TopicProtected {
+                name: topic.name.clone(),
+                reduces_retention: false,
+            });
         }
         let topic = self.topic_mut(id)?;
         if allows_backdating && topic.deleted_ms.is_some_and(|deleted| time_ms < deleted) {
@@ -118,13 +132,13 @@ impl MetadataState {
         &mut self,
         id: TopicId,
         name: Option<&str>,
-    ) -> Result<CommandReply, MetaError> {
-        let topic = self.image.topics.get(&id).ok_or(MetaError::UnknownTopic { id })?;
+    ) -> Result<CommandReply, MetadataCommandError> {
+        let topic = self.image.topics.get(&id).ok_or(MetadataCommandError::UnknownTopic { id })?;
         let name = name.unwrap_or(&topic.name).to_owned();
         if topic.deleted_ms.is_none() {
             // This is the proposer's retry, unless another request restored the topic under a different name.
             let is_retry = topic.name == name;
-            let conflict = || MetaError::TopicState {
+            let conflict = || MetadataCommandError::TopicState {
                 name: topic.name.clone(),
                 rule: "the topic was already undeleted".to_owned(),
             };
@@ -132,7 +146,7 @@ impl MetadataState {
         }
         validate_topic_name(&name)?;
         if self.image.names.contains_key(&name) {
-            return Err(MetaError::TopicExists { name });
+            return Err(MetadataCommandError::TopicExists { name });
         }
         let topic = self.topic_mut(id)?;
         topic.deleted_ms = None;
@@ -141,14 +155,18 @@ impl MetadataState {
         Ok(CommandReply::Done)
     }
 
-    pub(super) fn purge_topic(&mut self, index: u64, id: TopicId) -> Result<CommandReply, MetaError> {
+    pub(super) fn purge_topic(
+        &mut self,
+        index: u64,
+        id: TopicId,
+    ) -> Result<CommandReply, MetadataCommandError> {
         if self.image.purged.contains_key(&id) {
             return Ok(CommandReply::Done);
         }
-        let topic = self.image.topics.get(&id).ok_or(MetaError::UnknownTopic { id })?;
+        let topic = self.image.topics.get(&id).ok_or(MetadataCommandError::UnknownTopic { id })?;
         if topic.deleted_ms.is_none() {
             let reason = "the topic must be deleted before it can be purged".to_owned();
-            return Err(MetaError::TopicState { name: topic.name.clone(), rule: reason });
+            return Err(MetadataCommandError::TopicState { name: topic.name.clone(), rule: reason });
         }
         let groups = Arc::make_mut(&mut self.image.groups);
         for partition in &topic.partitions {
@@ -175,7 +193,7 @@ impl MetadataState {
         assert_eq!(previous, None, "topic names must be unique");
     }
 
-    pub(super) fn alter_topic(&mut self, change: &ChangeTopic) -> Result<CommandReply, MetaError> {
+    pub(super) fn alter_topic(&mut self, change: &ChangeTopic) -> Result<CommandReply, MetadataCommandError> {
         let before = self.live_topic(change.id)?.clone();
         let (config, overridden, attributes) = compute_topic_change(&before, change)?;
         if config != before.config || overridden != before.overridden {
@@ -188,21 +206,25 @@ impl MetadataState {
         Ok(CommandReply::Done)
     }
 
-    fn live_topic(&self, id: TopicId) -> Result<&Arc<Topic>, MetaError> {
-        let topic = self.image.topics.get(&id).ok_or(MetaError::UnknownTopic { id })?;
+    fn live_topic(&self, id: TopicId) -> Result<&Arc<Topic>, MetadataCommandError> {
+        let topic = self.image.topics.get(&id).ok_or(MetadataCommandError::UnknownTopic { id })?;
         if topic.deleted_ms.is_some() {
             let reason = "the topic is deleted".to_owned();
-            return Err(MetaError::TopicState { name: topic.name.clone(), rule: reason });
+            return Err(MetadataCommandError::TopicState { name: topic.name.clone(), rule: reason });
         }
         Ok(topic)
     }
 
     /// Returns the brokers that can host new replicas, with their current load.
-    fn placement_candidates(&self, topic: &str, factor: u32) -> Result<Vec<PlacementCandidate>, MetaError> {
+    fn placement_candidates(
+        &self,
+        topic: &str,
+        factor: u32,
+    ) -> Result<Vec<PlacementCandidate>, MetadataCommandError> {
         let eligible = candidate_brokers(&self.image, factor);
         let count = u32::try_from(eligible.len()).unwrap_or(u32::MAX);
         if count < factor {
-            return Err(MetaError::not_enough_brokers(topic, factor, &self.image));
+            return Err(MetadataCommandError::not_enough_brokers(topic, factor, &self.image));
         }
         let mut replicas: BTreeMap<BrokerId, u64> = BTreeMap::new();
         let mut leaders: BTreeMap<BrokerId, u64> = BTreeMap::new();
@@ -229,9 +251,9 @@ impl MetadataState {
         topic: &mut Topic,
         total: u32,
         candidates: &[PlacementCandidate],
-    ) -> Result<(), MetaError> {
+    ) -> Result<(), MetadataCommandError> {
         let current_count = u32::try_from(topic.partitions.len()).unwrap_or(u32::MAX);
-        let counts = ReplicaCounts::new(&self.image);
+        let counts = ReplicaCountsByBroker::new(&self.image);
         let eligible: Vec<BrokerId> = candidates.iter().map(|candidate| candidate.id).collect();
         counts.check_total(&eligible, total - current_count, topic.replication_factor)?;
         let mut topic_counts: BTreeMap<BrokerId, PlacementCounts> = BTreeMap::new();
@@ -295,8 +317,8 @@ impl MetadataState {
 /// Validates a topic name.
 ///
 /// # Errors
-/// [`MetaError::InvalidTopicName`], with the rule that the name violates.
-pub fn validate_topic_name(name: &str) -> Result<(), MetaError> {
+/// [`MetadataCommandError::InvalidTopicName`], with the rule that the name violates.
+pub fn validate_topic_name(name: &str) -> Result<(), MetadataCommandError> {
     let is_allowed = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-');
     let reason = if name.is_empty() {
         "the name is empty".to_owned()
@@ -309,15 +331,15 @@ pub fn validate_topic_name(name: &str) -> Result<(), MetaError> {
     } else {
         return Ok(());
     };
-    Err(MetaError::InvalidTopicName { name: name.chars().take(60).collect(), rule: reason })
+    Err(MetadataCommandError::InvalidTopicName { name: name.chars().take(60).collect(), rule: reason })
 }
 
 /// Rejects a configuration whose `min_insync_replicas` exceeds the replication factor.
-pub fn check_config(config: &TopicConfig, factor: u32) -> Result<(), MetaError> {
+pub fn check_config(config: &TopicConfig, factor: u32) -> Result<(), MetadataCommandError> {
     if config.min_insync_replicas <= factor {
         return Ok(());
     }
-    Err(MetaError::InvalidConfig {
+    Err(MetadataCommandError::InvalidConfig {
         key: "min_insync_replicas".to_owned(),
         value: config.min_insync_replicas.to_string(),
         rule: format!(
@@ -331,11 +353,11 @@ pub fn check_config(config: &TopicConfig, factor: u32) -> Result<(), MetaError> 
 /// attributes.
 ///
 /// # Errors
-/// [`MetaError::InvalidConfig`], [`MetaError::TopicProtected`].
+/// [`MetadataCommandError::InvalidConfig`], [`MetadataCommandError::TopicProtected`].
 pub fn compute_topic_change(
     topic: &Topic,
     change: &ChangeTopic,
-) -> Result<(TopicConfig, BTreeSet<String>, TopicAttributes), MetaError> {
+) -> Result<(TopicConfig, BTreeSet<String>, TopicAttributes), MetadataCommandError> {
     let (mut config, mut overridden) = (topic.config.clone(), topic.overridden.clone());
     for setting in &change.reset {
         config.set(setting);
@@ -353,7 +375,10 @@ pub fn compute_topic_change(
     let lowers_retention = config.has_lower_retention_than(&topic.config)
         || CleanupPolicy::from_overrides(&overridden).removes_more_than(&topic.cleanup_policy());
     if topic.attributes.protected && attributes.protected && lowers_retention {
-        return Err(MetaError::TopicProtected { name: topic.name.clone(), reduces_retention: true });
+        return Err(MetadataCommandError::TopicProtected {
+            name: topic.name.clone(),
+            reduces_retention: true,
+        });
     }
     Ok((config, overridden, attributes))
 }
@@ -361,12 +386,12 @@ pub fn compute_topic_change(
 /// Checks that a topic does not have too many labels.
 ///
 /// # Errors
-/// [`MetaError::InvalidConfig`].
-pub fn check_labels(topic: &str, attributes: &TopicAttributes) -> Result<(), MetaError> {
+/// [`MetadataCommandError::InvalidConfig`].
+pub fn check_labels(topic: &str, attributes: &TopicAttributes) -> Result<(), MetadataCommandError> {
     if attributes.labels.len() <= LABELS_MAX {
         return Ok(());
     }
-    Err(MetaError::InvalidConfig {
+    Err(MetadataCommandError::InvalidConfig {
         key: "labels".to_owned(),
         value: attributes.labels.len().to_string(),
         rule: format!("topic {topic:?} can have at most {LABELS_MAX} labels"),

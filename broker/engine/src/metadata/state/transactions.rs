@@ -3,9 +3,9 @@
 use wire::ids::{GroupId, ProducerId, TopicIdPartition};
 
 use super::MetadataState;
-use crate::group::{CommitOffset, GroupCommand, GroupError, GroupReply, RejectedOffset};
+use crate::group::{GroupCommand, GroupError, GroupReply, PartitionOffsetCommit, RejectedOffset};
 use crate::metadata::command::CommandReply;
-use crate::metadata::error::MetaError;
+use crate::metadata::error::MetadataCommandError;
 use crate::metadata::feature_level;
 use crate::transaction::{TransactionCommand, TransactionMetadata, TxnState};
 
@@ -14,7 +14,7 @@ impl MetadataState {
         &mut self,
         id: &str,
         command: &TransactionCommand,
-    ) -> Result<CommandReply, MetaError> {
+    ) -> Result<CommandReply, MetadataCommandError> {
         let rejected = self.rejected_offsets(id, command)?;
         let has_commit_stamps = self.image.feature_level >= feature_level::COMMIT_STAMPS;
         let ending = self
@@ -25,7 +25,7 @@ impl MetadataState {
         let decided_ms = ending.filter(|_| has_commit_stamps).map(|transaction| transaction.changed_ms);
         let mut next_producer_id = self.image.next_producer.0;
         let applied = self.image.transactions.apply(id, command, &rejected, &mut next_producer_id);
-        let (reply, offsets) = applied.map_err(MetaError::Transaction)?;
+        let (reply, offsets) = applied.map_err(MetadataCommandError::Transaction)?;
         assert!(next_producer_id >= self.image.next_producer.0, "producer ids must not be reused");
         self.image.next_producer = ProducerId(next_producer_id);
         if let Some((changed_ms, transaction)) = decided_ms.zip(self.image.transactions.get(id)) {
@@ -50,7 +50,7 @@ impl MetadataState {
         &self,
         id: &str,
         command: &TransactionCommand,
-    ) -> Result<Vec<RejectedOffset>, MetaError> {
+    ) -> Result<Vec<RejectedOffset>, MetadataCommandError> {
         let (image, groups) = (&self.image, &self.image.consumer_groups);
         match command {
             TransactionCommand::AddPartitions { partitions, .. } => {
@@ -59,15 +59,17 @@ impl MetadataState {
                     .iter()
                     .find(|partition| image.partition(partition.topic, partition.partition).is_none());
                 missing.map_or(Ok(Vec::new()), |partition| {
-                    Err(MetaError::Group(GroupError::UnknownPartition { topic_partition: *partition }))
+                    Err(MetadataCommandError::Group(GroupError::UnknownPartition {
+                        topic_partition: *partition,
+                    }))
                 })
             }
             TransactionCommand::AddOffsets { group, member, offsets, .. } => {
                 if let Some(queue) = image.queues.get(group) {
                     let kind = queue.settings.mode.name().to_owned();
-                    return Err(MetaError::GroupExists { name: group.clone(), kind });
+                    return Err(MetadataCommandError::GroupExists { name: group.clone(), kind });
                 }
-                groups.check_commit(group, *member, offsets, image).map_err(MetaError::Group)
+                groups.check_commit(group, *member, offsets, image).map_err(MetadataCommandError::Group)
             }
             TransactionCommand::End { .. } => {
                 let existing = image.transactions.get(id);
@@ -75,8 +77,8 @@ impl MetadataState {
                     existing.iter().flat_map(|transaction| transaction.offsets_requiring_ownership(command))
                 {
                     let rejected = groups.check_commit(group, Some(owner), &offsets, image);
-                    if let Some(rejected) = rejected.map_err(MetaError::Group)?.pop() {
-                        return Err(MetaError::Group(rejected.error));
+                    if let Some(rejected) = rejected.map_err(MetadataCommandError::Group)?.pop() {
+                        return Err(MetadataCommandError::Group(rejected.error));
                     }
                 }
                 Ok(Vec::new())
@@ -102,7 +104,7 @@ impl MetadataState {
             return;
         }
         let is_rejected = |position: u32| matches!(reply, GroupReply::Committed { rejected } if rejected.iter().any(|rejection| rejection.index == position));
-        let accepted = |offsets: &[CommitOffset]| -> Vec<TopicIdPartition> {
+        let accepted = |offsets: &[PartitionOffsetCommit]| -> Vec<TopicIdPartition> {
             (0..)
                 .zip(offsets)
                 .filter(|(position, _)| !is_rejected(*position))

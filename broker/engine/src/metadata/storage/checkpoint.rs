@@ -8,12 +8,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use raft_store::{FlushMark, LogPosition};
+use raft_store::{LogPosition, ReplicaFlushPosition};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use wire::ids::RaftGroupId;
 
-use crate::metadata::shared::MetadataCore;
+use crate::metadata::shared::SharedMetadataContext;
 
 /// Number of entries since the last snapshot that triggers a new one immediately.
 const SNAPSHOT_ENTRY_THRESHOLD: u64 = 1_000;
@@ -25,7 +25,7 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Takes snapshots when they are due, until `token` is cancelled.
-pub(crate) async fn run(core: Arc<MetadataCore>, token: CancellationToken) {
+pub(crate) async fn run(core: Arc<SharedMetadataContext>, token: CancellationToken) {
     let mut first_change: Option<(u64, Instant)> = None;
     loop {
         tokio::select! {
@@ -50,13 +50,13 @@ pub(crate) async fn run(core: Arc<MetadataCore>, token: CancellationToken) {
 }
 
 /// Takes a snapshot, writes a checkpoint and purges the log.
-async fn snapshot_and_purge(core: &MetadataCore) -> Result<(), String> {
+async fn snapshot_and_purge(core: &SharedMetadataContext) -> Result<(), String> {
     let previous = core.shared.snapshot_position();
     core.group.trigger().snapshot().await.map_err(|error| error.to_string())?;
     let Some(position) = wait_for_snapshot(core, previous).await else {
         return Err("timed out waiting for the snapshot to be written".to_owned());
     };
-    let mark = FlushMark {
+    let mark = ReplicaFlushPosition {
         group: RaftGroupId::METADATA.0,
         replica: core.replica().0,
         applied: position,
@@ -74,7 +74,10 @@ async fn snapshot_and_purge(core: &MetadataCore) -> Result<(), String> {
 }
 
 /// Waits until a snapshot newer than `previous` is on disk and returns its position, or `None` on timeout.
-async fn wait_for_snapshot(core: &MetadataCore, previous: Option<LogPosition>) -> Option<LogPosition> {
+async fn wait_for_snapshot(
+    core: &SharedMetadataContext,
+    previous: Option<LogPosition>,
+) -> Option<LogPosition> {
     let deadline = Instant::now() + SNAPSHOT_TIMEOUT;
     while Instant::now() < deadline {
         let current = core.shared.snapshot_position();

@@ -52,8 +52,8 @@ pub(crate) fn encode<T: Serialize>(kind: u8, value: &T) -> Result<Vec<u8>, Codec
 /// Returns the kind of the envelope in `bytes`.
 ///
 /// # Errors
-/// [`DecodeError::Codec`] if `bytes` is not a valid envelope.
-pub(crate) fn kind(bytes: &[u8]) -> Result<u8, DecodeError> {
+/// [`MetadataDecodeError::Codec`] if `bytes` is not a valid envelope.
+pub(crate) fn kind(bytes: &[u8]) -> Result<u8, MetadataDecodeError> {
     // No envelope has kind 0, so opening fails with an error that contains the actual kind.
     match codec::open(bytes, 0) {
         Err(CodecError::Kind { found, .. }) => Ok(found),
@@ -64,18 +64,18 @@ pub(crate) fn kind(bytes: &[u8]) -> Result<u8, DecodeError> {
 /// Decodes a value from an envelope of the given kind.
 ///
 /// # Errors
-/// [`DecodeError`] if the bytes are invalid or have a version that this build does not support.
-pub(crate) fn decode<T: DeserializeOwned>(kind: u8, bytes: &[u8]) -> Result<T, DecodeError> {
+/// [`MetadataDecodeError`] if the bytes are invalid or have a version that this build does not support.
+pub(crate) fn decode<T: DeserializeOwned>(kind: u8, bytes: &[u8]) -> Result<T, MetadataDecodeError> {
     let envelope = codec::open(bytes, kind)?;
     if envelope.version != VERSION {
-        return Err(DecodeError::Version { found: envelope.version });
+        return Err(MetadataDecodeError::Version { found: envelope.version });
     }
     Ok(envelope.decode()?)
 }
 
 /// An error from decoding metadata.
 #[derive(Debug, thiserror::Error)]
-pub enum DecodeError {
+pub enum MetadataDecodeError {
     /// The bytes are corrupt or of a different kind.
     #[error(transparent)]
     Codec(#[from] CodecError),
@@ -90,5 +90,5 @@ pub enum DecodeError {
     Inconsistent(&'static str),
     /// The encoded Raft membership is corrupt.
     #[error("the Raft membership is corrupt")]
-    Membership(#[source] raft_store::entry::EntryError),
+    Membership(#[source] raft_store::entry::RaftTypeDecodeError),
 }

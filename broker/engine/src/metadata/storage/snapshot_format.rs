@@ -9,26 +9,26 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 use wire::ids::{BrokerId, GroupId, ReplicaId, TopicId};
 
-use super::codec::{self, DecodeError};
+use super::codec::{self, MetadataDecodeError};
 use super::tagged_fields::TaggedFields;
-use crate::metadata::command::StoredQueue;
+use crate::metadata::command::SerializedQueue;
 use crate::metadata::image::{
-    BrokerEntry, BrokerStartEntry, MetadataImage, MetadataMember, Partition, Topic,
+    BrokerEntry, MetadataGroupMember, MetadataImage, Partition, RegisteredBrokerStart, Topic,
 };
 use crate::metadata::job::Job;
 use crate::metadata::secret_text::SecretText;
 use crate::metadata::state::{IdCounters, MetadataState};
 use crate::metadata::topic::attributes::TopicAttributes;
-use crate::queue::Queue;
+use crate::queue::QueueDefinition;
 use crate::transaction::{TransactionMetadata, TransactionRegistry};
 
 mod groups;
 
-use groups::GroupsDecoder;
+use groups::GroupsSnapshotDecoder;
 
 /// The cluster's identity, id counters and Raft membership, as stored in a snapshot.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-struct StoredCluster {
+struct SnapshotClusterHeader {
     cluster_id: Uuid,
     name: String,
     feature_level: u32,
@@ -41,10 +41,10 @@ struct StoredCluster {
 
 /// The first part of a snapshot: the cluster, brokers, topics and partitions as of one log entry.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-struct StoredSnapshot {
+struct TopologySnapshotPart {
     /// Term and index of the last entry that the snapshot includes.
     last: (u64, u64),
-    cluster: StoredCluster,
+    cluster: SnapshotClusterHeader,
     brokers: Vec<BrokerEntry>,
     /// The topics, each with its partition count.
     topics: Vec<(Topic, u32)>,
@@ -55,18 +55,18 @@ struct StoredSnapshot {
 
 /// The metadata state, together with the Raft membership and the position of the last applied entry.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct AppliedState {
+pub(crate) struct AppliedMetadataState {
     pub(crate) state: MetadataState,
     pub(crate) last: Option<LogPosition>,
     pub(crate) membership: StoredMembership,
 }
 
-impl AppliedState {
+impl AppliedMetadataState {
     /// Sets the Raft membership and copies it into the image.
     pub(crate) fn set_membership(&mut self, membership: StoredMembership) {
         let member = |id: u64| {
             let broker = membership.get_node(&id).map(|node| node.broker).unwrap_or_default();
-            MetadataMember { replica: ReplicaId(id), broker: BrokerId(broker) }
+            MetadataGroupMember { replica: ReplicaId(id), broker: BrokerId(broker) }
         };
         let voters: BTreeSet<u64> = membership.voter_ids().collect();
         let learners = membership.membership().learner_ids().map(member).collect();
@@ -85,7 +85,7 @@ impl AppliedState {
         for (topic, index) in image.groups.values() {
             partitions.extend(image.partition(*topic, *index).map(|p| (*topic, Partition::clone(p))));
         }
-        let snapshot = StoredSnapshot {
+        let snapshot = TopologySnapshotPart {
             last: (last.term, last.index),
             cluster: self.stored_cluster(),
             brokers: image.brokers.values().map(|broker| BrokerEntry::clone(broker)).collect(),
@@ -100,7 +100,7 @@ impl AppliedState {
         let mut bytes = codec::encode(codec::SNAPSHOT, &snapshot)?;
         groups::append(&image.consumer_groups, &mut bytes)?;
         if !image.starts.is_empty() {
-            let starts: Vec<BrokerStartEntry> = image.starts.values().copied().collect();
+            let starts: Vec<RegisteredBrokerStart> = image.starts.values().copied().collect();
             bytes.extend(codec::encode(codec::STARTS, &starts)?);
         }
         let tagged_fields = image.brokers.values().filter(|broker| !broker.tagged_fields.is_empty());
@@ -144,10 +144,10 @@ impl AppliedState {
     /// Decodes a snapshot.
     ///
     /// # Errors
-    /// [`DecodeError`].
-    pub(crate) fn decode_snapshot(bytes: &[u8]) -> Result<Self, DecodeError> {
+    /// [`MetadataDecodeError`].
+    pub(crate) fn decode_snapshot(bytes: &[u8]) -> Result<Self, MetadataDecodeError> {
         let (first, mut rest) = raft_store::codec::split_first(bytes)?;
-        let mut snapshot: StoredSnapshot = codec::decode(codec::SNAPSHOT, first)?;
+        let mut snapshot: TopologySnapshotPart = codec::decode(codec::SNAPSHOT, first)?;
         let last = LogPosition { term: snapshot.last.0, index: snapshot.last.1 };
         let purged = Arc::new(std::mem::take(&mut snapshot.purged));
         let mut decoder = SnapshotDecoder {
@@ -162,11 +162,11 @@ impl AppliedState {
         decoder.assemble(last, snapshot)
     }
 
-    fn stored_cluster(&self) -> StoredCluster {
+    fn stored_cluster(&self) -> SnapshotClusterHeader {
         let image = self.state.image();
         let mut membership = Vec::new();
         entry::encode_membership(self.membership.membership(), &mut membership);
-        StoredCluster {
+        SnapshotClusterHeader {
             cluster_id: image.cluster_id,
             name: image.cluster_name.clone(),
             feature_level: image.feature_level,
@@ -226,9 +226,9 @@ fn group_key(id: &GroupId) -> Vec<u8> {
     [b"g", id.0.as_bytes()].concat()
 }
 
-fn stored_queue(queue: &Queue) -> Result<StoredQueue, CodecError> {
+fn stored_queue(queue: &QueueDefinition) -> Result<SerializedQueue, CodecError> {
     // Settings are plain values, which serde_json can always write.
-    StoredQueue::new(queue).map_err(|_| CodecError::TooLong)
+    SerializedQueue::new(queue).map_err(|_| CodecError::TooLong)
 }
 
 fn partition_count(topic: &Topic) -> u32 {
@@ -239,17 +239,17 @@ fn partition_count(topic: &Topic) -> u32 {
 #[derive(Default)]
 struct SnapshotDecoder {
     image: MetadataImage,
-    consumer_groups: GroupsDecoder,
+    consumer_groups: GroupsSnapshotDecoder,
     /// Tagged fields, by the key of the broker, topic or group that they belong to.
     tagged_fields: BTreeMap<Vec<u8>, TaggedFields>,
 }
 
 impl SnapshotDecoder {
-    fn decode_part(&mut self, part: &[u8]) -> Result<(), DecodeError> {
+    fn decode_part(&mut self, part: &[u8]) -> Result<(), MetadataDecodeError> {
         let image = &mut self.image;
         match codec::kind(part)? {
             codec::STARTS => {
-                let starts: Vec<BrokerStartEntry> = codec::decode(codec::STARTS, part)?;
+                let starts: Vec<RegisteredBrokerStart> = codec::decode(codec::STARTS, part)?;
                 Arc::make_mut(&mut image.starts)
                     .extend(starts.into_iter().map(|start| (start.broker, start)));
             }
@@ -258,9 +258,10 @@ impl SnapshotDecoder {
                     .extend(codec::decode::<Vec<(Vec<u8>, TaggedFields)>>(codec::TAGGED_FIELDS, part)?);
             }
             codec::QUEUE => {
-                let stored: StoredQueue = codec::decode(codec::QUEUE, part)?;
-                let queue =
-                    stored.to_queue().map_err(|_| DecodeError::Inconsistent("invalid queue settings"))?;
+                let stored: SerializedQueue = codec::decode(codec::QUEUE, part)?;
+                let queue = stored
+                    .to_queue()
+                    .map_err(|_| MetadataDecodeError::Inconsistent("invalid queue settings"))?;
                 Arc::make_mut(&mut image.queues).insert(stored.name, Arc::new(queue));
             }
             codec::SECURITY => {
@@ -285,8 +286,12 @@ impl SnapshotDecoder {
         Ok(())
     }
 
-    fn assemble(mut self, last: LogPosition, snapshot: StoredSnapshot) -> Result<AppliedState, DecodeError> {
-        let StoredSnapshot { cluster, brokers, topics, partitions, .. } = snapshot;
+    fn assemble(
+        mut self,
+        last: LogPosition,
+        snapshot: TopologySnapshotPart,
+    ) -> Result<AppliedMetadataState, MetadataDecodeError> {
+        let TopologySnapshotPart { cluster, brokers, topics, partitions, .. } = snapshot;
         let image = &mut self.image;
         for broker in brokers {
             let tagged_fields = self.tagged_fields.remove(&broker_key(broker.id)).unwrap_or_default();
@@ -298,17 +303,17 @@ impl SnapshotDecoder {
             let is_new = groups.insert(partition.group, (topic, partition.index)).is_none();
             let topic_partitions = by_topic.entry(topic).or_default();
             if !is_new || topic_partitions.insert(partition.index.0, Arc::new(partition)).is_some() {
-                return Err(DecodeError::Inconsistent("duplicate partition"));
+                return Err(MetadataDecodeError::Inconsistent("duplicate partition"));
             }
         }
         let names = Arc::make_mut(&mut image.names);
         for (mut topic, count) in topics {
             let partitions = by_topic.remove(&topic.id).unwrap_or_default();
             if !partitions.keys().copied().eq(0..count) {
-                return Err(DecodeError::Inconsistent("a topic is missing partitions"));
+                return Err(MetadataDecodeError::Inconsistent("a topic is missing partitions"));
             }
             if topic.deleted_ms.is_none() && names.insert(topic.name.clone(), topic.id).is_some() {
-                return Err(DecodeError::Inconsistent("duplicate topic name"));
+                return Err(MetadataDecodeError::Inconsistent("duplicate topic name"));
             }
             topic.partitions = partitions.into_values().collect();
             topic.attributes = Arc::new(TopicAttributes::from_fields(
@@ -317,13 +322,13 @@ impl SnapshotDecoder {
             Arc::make_mut(&mut image.topics).insert(topic.id, Arc::new(topic));
         }
         if !by_topic.is_empty() {
-            return Err(DecodeError::Inconsistent("a partition belongs to an unknown topic"));
+            return Err(MetadataDecodeError::Inconsistent("a partition belongs to an unknown topic"));
         }
         image.consumer_groups = self.consumer_groups.assemble()?;
         let fields = |id: &GroupId| Some((id.clone(), self.tagged_fields.remove(&group_key(id))?));
         image.group_fields = Arc::new(image.consumer_groups.all().keys().filter_map(fields).collect());
         if !self.tagged_fields.is_empty() {
-            return Err(DecodeError::Inconsistent(
+            return Err(MetadataDecodeError::Inconsistent(
                 "tagged fields belong to an unknown broker, topic or group",
             ));
         }
@@ -331,15 +336,17 @@ impl SnapshotDecoder {
         (image.version, image.feature_level) = (last.index, cluster.feature_level);
         (image.cluster_id, image.cluster_name) = (cluster.cluster_id, cluster.name);
         let state = MetadataState::from_image(self.image, cluster.counters);
-        let mut applied = AppliedState { state, last: Some(last), membership: StoredMembership::default() };
+        let mut applied =
+            AppliedMetadataState { state, last: Some(last), membership: StoredMembership::default() };
         applied.set_membership(membership);
         Ok(applied)
     }
 }
 
-fn read_membership(cluster: &StoredCluster) -> Result<StoredMembership, DecodeError> {
+fn read_membership(cluster: &SnapshotClusterHeader) -> Result<StoredMembership, MetadataDecodeError> {
     let mut rest = cluster.membership.as_slice();
-    let membership: Membership = entry::decode_membership(&mut rest).map_err(DecodeError::Membership)?;
+    let membership: Membership =
+        entry::decode_membership(&mut rest).map_err(MetadataDecodeError::Membership)?;
     let log_id = cluster.membership_log_id.map(|(term, index)| LogPosition { term, index }.log_id());
     Ok(StoredMembership::new(log_id, membership))
 }

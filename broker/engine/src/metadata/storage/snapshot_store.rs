@@ -9,12 +9,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use disk::frame::{self, FrameError};
-use disk::{Disk, DiskError, Io};
+use disk::frame::{self, FramedFileError};
+use disk::{BlockingIoRunner, Disk, DiskError};
 use raft_store::layout;
 
-use super::codec::DecodeError;
-use super::snapshot_format::AppliedState;
+use super::codec::MetadataDecodeError;
+use super::snapshot_format::AppliedMetadataState;
 
 const MAGIC: [u8; 8] = *b"ALTMETAS";
 const VERSION: u16 = 1;
@@ -27,7 +27,7 @@ const SAVE_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Why the snapshots on disk cannot be used.
 #[derive(Debug, thiserror::Error)]
-pub enum SnapshotError {
+pub enum SnapshotLoadError {
     /// Snapshot files exist, but all of them are corrupt.
     #[error(
         "none of the {count} metadata snapshots in {dir} is valid ({reason}); nothing was deleted: \
@@ -49,7 +49,7 @@ pub enum SnapshotError {
 
 /// An encoded snapshot, in the form in which it is stored and sent to peers.
 #[derive(Debug, Clone)]
-pub struct MetadataSnapshot {
+pub struct EncodedMetadataSnapshot {
     /// Raft index of the last entry that the snapshot includes.
     pub index: u64,
     /// The encoded snapshot.
@@ -60,26 +60,26 @@ pub struct MetadataSnapshot {
 #[derive(Debug, Clone)]
 pub(crate) struct SnapshotStore {
     disk: Arc<dyn Disk>,
-    io: Io,
+    io: BlockingIoRunner,
     dir: PathBuf,
 }
 
 /// The newest valid snapshot on disk, in decoded and encoded form.
 pub(crate) struct LoadedSnapshot {
-    pub(crate) applied: AppliedState,
-    pub(crate) snapshot: MetadataSnapshot,
+    pub(crate) applied: AppliedMetadataState,
+    pub(crate) snapshot: EncodedMetadataSnapshot,
 }
 
 impl SnapshotStore {
-    pub(crate) fn new(disk: Arc<dyn Disk>, io: Io, root: &Path) -> Self {
+    pub(crate) fn new(disk: Arc<dyn Disk>, io: BlockingIoRunner, root: &Path) -> Self {
         Self { disk, io, dir: layout::metadata_dir(root) }
     }
 
     /// Loads the newest valid snapshot. Returns `None` if there are no snapshot files.
     ///
     /// # Errors
-    /// [`SnapshotError::AllCorrupt`] if files exist but none is usable.
-    pub(crate) fn load(&self) -> Result<Option<LoadedSnapshot>, SnapshotError> {
+    /// [`SnapshotLoadError::AllCorrupt`] if files exist but none is usable.
+    pub(crate) fn load(&self) -> Result<Option<LoadedSnapshot>, SnapshotLoadError> {
         if self.disk.exists(&self.dir) {
             // A killed process may have left a directory entry that was never synced. Sync it now, because
             // the log will be purged up to the snapshot that is loaded here.
@@ -99,7 +99,7 @@ impl SnapshotStore {
         match newest_reason {
             None => Ok(None),
             Some(reason) => {
-                Err(SnapshotError::AllCorrupt { count: indexes.len(), dir: self.dir.clone(), reason })
+                Err(SnapshotLoadError::AllCorrupt { count: indexes.len(), dir: self.dir.clone(), reason })
             }
         }
     }
@@ -108,12 +108,12 @@ impl SnapshotStore {
     ///
     /// # Errors
     /// Returns the disk error. Existing snapshot files are kept.
-    pub(crate) async fn save(&self, snapshot: MetadataSnapshot) -> Result<(), SnapshotError> {
+    pub(crate) async fn save(&self, snapshot: EncodedMetadataSnapshot) -> Result<(), SnapshotLoadError> {
         loop {
             let (store, snapshot) = (self.clone(), snapshot.clone());
             match self.io.run(move || store.save_blocking(snapshot.index, &snapshot.bytes)).await {
                 // Retry instead of failing, because openraft treats any error here as fatal for the group.
-                Err(SnapshotError::Disk(error)) if error.is_resource_exhausted() => {
+                Err(SnapshotLoadError::Disk(error)) if error.is_resource_exhausted() => {
                     tracing::warn!(%error, "failed to save metadata snapshot: out of disk space or file descriptors, retrying");
                     tokio::time::sleep(SAVE_RETRY_INTERVAL).await;
                 }
@@ -131,12 +131,12 @@ impl SnapshotStore {
     }
 
     /// Returns the index of the older retained snapshot. The log up to that index is no longer needed.
-    pub(crate) fn fallback_index(&self) -> Result<Option<u64>, SnapshotError> {
+    pub(crate) fn fallback_index(&self) -> Result<Option<u64>, SnapshotLoadError> {
         let indexes = self.list_indexes()?;
         Ok((indexes.len() >= RETAINED_SNAPSHOTS).then(|| indexes.first().copied()).flatten())
     }
 
-    pub(crate) fn save_blocking(&self, index: u64, bytes: &[u8]) -> Result<(), SnapshotError> {
+    pub(crate) fn save_blocking(&self, index: u64, bytes: &[u8]) -> Result<(), SnapshotLoadError> {
         disk::create_dir_durably(self.disk.as_ref(), &self.dir, 1)?;
         frame::write_framed(self.disk.as_ref(), &self.file_path(index), MAGIC, VERSION, bytes)?;
         let indexes = self.list_indexes()?;
@@ -150,7 +150,7 @@ impl SnapshotStore {
         let path = self.file_path(index);
         let (version, payload) =
             frame::read_framed(self.disk.as_ref(), &path, MAGIC).map_err(|error| match error {
-                FrameError::Disk(source) => format!("failed to read {}: {source}", path.display()),
+                FramedFileError::Disk(source) => format!("failed to read {}: {source}", path.display()),
                 other => other.to_string(),
             })?;
         if version != VERSION {
@@ -159,17 +159,17 @@ impl SnapshotStore {
                 path.display()
             ));
         }
-        let applied =
-            AppliedState::decode_snapshot(&payload).map_err(|error: DecodeError| error.to_string())?;
+        let applied = AppliedMetadataState::decode_snapshot(&payload)
+            .map_err(|error: MetadataDecodeError| error.to_string())?;
         if applied.last.map(|last| last.index) != Some(index) {
             return Err(format!("the index stored in {} does not match its file name", path.display()));
         }
-        Ok(LoadedSnapshot { applied, snapshot: MetadataSnapshot { index, bytes: payload.into() } })
+        Ok(LoadedSnapshot { applied, snapshot: EncodedMetadataSnapshot { index, bytes: payload.into() } })
     }
 
     /// Returns the indexes of the existing snapshot files in ascending order. Other files in the directory
     /// are ignored.
-    fn list_indexes(&self) -> Result<Vec<u64>, SnapshotError> {
+    fn list_indexes(&self) -> Result<Vec<u64>, SnapshotLoadError> {
         let entries = match self.disk.list(&self.dir) {
             Ok(entries) => entries,
             Err(DiskError::NotFound { .. }) => return Ok(Vec::new()),
@@ -198,11 +198,14 @@ mod tests {
     use raft_store::LogPosition;
 
     fn store(disk: &FaultyDisk) -> SnapshotStore {
-        SnapshotStore::new(Arc::new(disk.clone()), Io::inline(), Path::new("/data"))
+        SnapshotStore::new(Arc::new(disk.clone()), BlockingIoRunner::inline(), Path::new("/data"))
     }
 
     fn snapshot(index: u64) -> Bytes {
-        let applied = AppliedState { last: Some(LogPosition { term: 1, index }), ..AppliedState::default() };
+        let applied = AppliedMetadataState {
+            last: Some(LogPosition { term: 1, index }),
+            ..AppliedMetadataState::default()
+        };
         applied.encode_snapshot().unwrap().into()
     }
 
@@ -240,7 +243,7 @@ mod tests {
         assert_eq!(loaded_index(&store), Some(5));
         corrupt(&disk, &store.file_path(5));
         let error = store.load().err().unwrap();
-        assert!(matches!(error, SnapshotError::AllCorrupt { count: 2, .. }), "{error}");
+        assert!(matches!(error, SnapshotLoadError::AllCorrupt { count: 2, .. }), "{error}");
         assert_eq!(store.list_indexes().unwrap(), [5, 9], "nothing was deleted");
     }
 
@@ -249,7 +252,7 @@ mod tests {
         let disk = FaultyDisk::new(1);
         let store = store(&disk);
         store.save_blocking(7, &snapshot(6)).unwrap();
-        assert!(matches!(store.load(), Err(SnapshotError::AllCorrupt { .. })));
+        assert!(matches!(store.load(), Err(SnapshotLoadError::AllCorrupt { .. })));
     }
 
     #[test]

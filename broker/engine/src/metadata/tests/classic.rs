@@ -6,8 +6,8 @@ use wire::ids::{GroupId, MemberId};
 
 use super::*;
 use crate::group::classic::{
-    ClassicJoinRequest, ClassicLeaveRequest, ClassicMember, ClassicProtocol, ClassicResponse,
-    ClassicSyncRequest,
+    ClassicJoinRequest, ClassicLeaveRequest, ClassicMember, ClassicResponse, ClassicSyncRequest,
+    SupportedProtocol,
 };
 use crate::metadata::{ClassicMemberKey, ClassicRequest};
 
@@ -29,7 +29,7 @@ fn join(n: u128, has_member_id: bool) -> ClassicRequest {
         details: ClassicMember {
             session_timeout_ms: 30_000,
             rebalance_timeout_ms: 30_000,
-            protocols: vec![ClassicProtocol { name: "range".into(), metadata: Vec::new() }],
+            protocols: vec![SupportedProtocol { name: "range".into(), metadata: Vec::new() }],
             ..ClassicMember::default()
         },
     })

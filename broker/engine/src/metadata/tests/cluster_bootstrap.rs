@@ -37,7 +37,10 @@ async fn more_brokers_than_bootstrap_expect_form_one_cluster() {
     let (_dir, roots) = data_dirs(5);
     let addresses = free_addresses(5).await;
     let starts = roots.iter().zip(&addresses).zip(1..).map(|((root, addr), id)| {
-        start_broker(root, BrokerOptions { addr: addr.clone(), ..BrokerOptions::new(id, &addresses[..3], 3) })
+        start_broker(
+            root,
+            TestBrokerOptions { addr: addr.clone(), ..TestBrokerOptions::new(id, &addresses[..3], 3) },
+        )
     });
     let brokers = futures::future::join_all(starts).await;
     assert_one_cluster(&brokers).await;
@@ -48,7 +51,10 @@ async fn five_initial_brokers_all_vote_and_tolerate_two_failures() {
     let (_dir, roots) = data_dirs(5);
     let addresses = free_addresses(5).await;
     let starts = roots.iter().zip(&addresses).zip(1..).map(|((root, addr), id)| {
-        start_broker(root, BrokerOptions { addr: addr.clone(), ..BrokerOptions::new(id, &addresses, 5) })
+        start_broker(
+            root,
+            TestBrokerOptions { addr: addr.clone(), ..TestBrokerOptions::new(id, &addresses, 5) },
+        )
     });
     let mut brokers = futures::future::join_all(starts).await;
     assert_one_cluster(&brokers).await;
@@ -69,12 +75,14 @@ async fn five_initial_brokers_all_vote_and_tolerate_two_failures() {
 async fn broker_with_bootstrap_expect_1_waits_for_its_seed() {
     let (_dir, roots) = data_dirs(3);
     let seeds = free_addresses(1).await;
-    let two = start_broker(&roots[1], BrokerOptions::new(2, &seeds, 1)).await;
-    let three = start_broker(&roots[2], BrokerOptions::new(3, &seeds, 1)).await;
+    let two = start_broker(&roots[1], TestBrokerOptions::new(2, &seeds, 1)).await;
+    let three = start_broker(&roots[2], TestBrokerOptions::new(3, &seeds, 1)).await;
     assert!(is_still_waiting(&two).await && is_still_waiting(&three).await);
-    let one =
-        start_broker(&roots[0], BrokerOptions { addr: seeds[0].clone(), ..BrokerOptions::new(1, &seeds, 1) })
-            .await;
+    let one = start_broker(
+        &roots[0],
+        TestBrokerOptions { addr: seeds[0].clone(), ..TestBrokerOptions::new(1, &seeds, 1) },
+    )
+    .await;
     assert_one_cluster(&[one, two, three]).await;
 }
 
@@ -84,10 +92,10 @@ async fn broker_with_bootstrap_expect_1_waits_for_its_seed() {
 async fn only_seed_rejoins_its_cluster_with_an_empty_disk() {
     let (_dir, roots) = data_dirs(4);
     let seeds = free_addresses(1).await;
-    let seed = || BrokerOptions { addr: seeds[0].clone(), ..BrokerOptions::new(1, &seeds, 1) };
+    let seed = || TestBrokerOptions { addr: seeds[0].clone(), ..TestBrokerOptions::new(1, &seeds, 1) };
     let one = start_broker(&roots[0], seed()).await;
-    let two = start_broker(&roots[1], BrokerOptions::new(2, &seeds, 1)).await;
-    let three = start_broker(&roots[2], BrokerOptions::new(3, &seeds, 1)).await;
+    let two = start_broker(&roots[1], TestBrokerOptions::new(2, &seeds, 1)).await;
+    let three = start_broker(&roots[2], TestBrokerOptions::new(3, &seeds, 1)).await;
     let brokers = [one, two, three];
     assert_one_cluster(&brokers).await;
     // Until the change of voters is complete, every majority needs the first broker.
@@ -106,9 +114,9 @@ async fn only_seed_rejoins_its_cluster_with_an_empty_disk() {
 async fn bootstrap_completes_after_a_broker_crashes_with_a_paxos_promise() {
     let (_dir, roots) = data_dirs(5);
     let addresses = free_addresses(5).await;
-    let options = |index: usize| BrokerOptions {
+    let options = |index: usize| TestBrokerOptions {
         addr: addresses[index].clone(),
-        ..BrokerOptions::new(u32::try_from(index).unwrap() + 1, &addresses[..3], 5)
+        ..TestBrokerOptions::new(u32::try_from(index).unwrap() + 1, &addresses[..3], 5)
     };
     let mut brokers = Vec::new();
     for (index, root) in roots.iter().enumerate() {
@@ -132,12 +140,14 @@ async fn abandoned_bootstrap_does_not_prevent_joining_another_cluster() {
     // different cluster.
     let mut promises = crate::metadata::bootstrap::paxos::AcceptorState::default();
     let initial_voters = vec![crate::metadata::state::tests::registration(7, 7)];
-    let abandoned =
-        crate::metadata::bootstrap::paxos::BootstrapRecord { cluster_id: Uuid::from_u128(7), initial_voters };
+    let abandoned = crate::metadata::bootstrap::paxos::BootstrapProposal {
+        cluster_id: Uuid::from_u128(7),
+        initial_voters,
+    };
     promises.accept(promises.next_ballot(Uuid::from_u128(7)), abandoned).unwrap();
     promises.save(&OsDisk::new(), &roots[1]).unwrap();
-    let one = start_broker(&roots[0], BrokerOptions::new(1, &[], 1)).await;
-    let two = start_broker(&roots[1], BrokerOptions::new(2, std::slice::from_ref(&one.addr), 2)).await;
+    let one = start_broker(&roots[0], TestBrokerOptions::new(1, &[], 1)).await;
+    let two = start_broker(&roots[1], TestBrokerOptions::new(2, std::slice::from_ref(&one.addr), 2)).await;
     assert_one_cluster(&[one, two]).await;
 }
 
@@ -148,7 +158,7 @@ async fn live_broker_cannot_be_displaced_by_a_duplicate() {
     let image = brokers[0].metadata.image();
     let holder = image.broker(BrokerId(3)).unwrap().clone();
     // The duplicate contacts only the other two brokers, not the real holder of the id.
-    let duplicate = start_broker(&roots[3], BrokerOptions::new(3, &seeds[..2], 3)).await;
+    let duplicate = start_broker(&roots[3], TestBrokerOptions::new(3, &seeds[..2], 3)).await;
     let reason = wait_for_fatal_error(&duplicate).await;
     assert!(reason.contains("node.id 3") && reason.contains(&seeds[2]), "{reason}");
     duplicate.kill().await;
@@ -156,9 +166,11 @@ async fn live_broker_cannot_be_displaced_by_a_duplicate() {
     // Start a copy of the data directory while the original broker is running.
     let addr = brokers.remove(2).kill().await;
     copy_dir(&roots[2], &roots[4]);
-    brokers.push(start_broker(&roots[2], BrokerOptions { addr, ..BrokerOptions::new(3, &seeds, 3) }).await);
+    brokers.push(
+        start_broker(&roots[2], TestBrokerOptions { addr, ..TestBrokerOptions::new(3, &seeds, 3) }).await,
+    );
     brokers[2].wait_joined().await;
-    let copied = start_broker(&roots[4], BrokerOptions::new(3, &seeds[..2], 3)).await;
+    let copied = start_broker(&roots[4], TestBrokerOptions::new(3, &seeds[..2], 3)).await;
     let reason = wait_for_fatal_error(&copied).await;
     // A peer that briefly considers the original dead rejects the copy as an old copy instead.
     let is_id_in_use = reason.contains("node.id 3") && reason.contains(&seeds[2]);
@@ -192,17 +204,17 @@ fn copy_dir(from: &Path, to: &Path) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn wrong_cluster_name_or_advertised_address_is_rejected() {
     let (_dir, roots) = data_dirs(3);
-    let one = start_broker(&roots[0], BrokerOptions::new(1, &[], 1)).await;
+    let one = start_broker(&roots[0], TestBrokerOptions::new(1, &[], 1)).await;
     one.wait_joined().await;
     let seeds = [one.addr.clone()];
     let foreign = start_broker(
         &roots[1],
-        BrokerOptions { cluster_name: "staging", ..BrokerOptions::new(2, &seeds, 2) },
+        TestBrokerOptions { cluster_name: "staging", ..TestBrokerOptions::new(2, &seeds, 2) },
     )
     .await;
     let impostor = start_broker(
         &roots[2],
-        BrokerOptions { advertise: Some(one.addr.clone()), ..BrokerOptions::new(3, &seeds, 2) },
+        TestBrokerOptions { advertise: Some(one.addr.clone()), ..TestBrokerOptions::new(3, &seeds, 2) },
     )
     .await;
     let reason = wait_for_fatal_error(&foreign).await;
@@ -219,11 +231,12 @@ async fn wrong_cluster_name_or_advertised_address_is_rejected() {
 async fn broker_with_data_of_another_cluster_reports_foreign_peers() {
     let (_dir, roots) = data_dirs(4);
     let (mut brokers, _) = start_three_brokers(&roots).await;
-    let other = start_broker(&roots[3], BrokerOptions::new(3, &[], 1)).await;
+    let other = start_broker(&roots[3], TestBrokerOptions::new(3, &[], 1)).await;
     other.wait_joined().await;
     other.kill().await;
     let addr = brokers.remove(2).kill().await;
-    let foreign = start_broker(&roots[3], BrokerOptions { addr, ..BrokerOptions::new(3, &[], 1) }).await;
+    let foreign =
+        start_broker(&roots[3], TestBrokerOptions { addr, ..TestBrokerOptions::new(3, &[], 1) }).await;
     foreign.wait_joined().await;
     let foreign_peers = || foreign.metadata.core.groups.peers().foreign_peers();
     wait_until("both other brokers have tried to connect", || foreign_peers() == [1, 2].map(BrokerId).into())
@@ -233,13 +246,14 @@ async fn broker_with_data_of_another_cluster_reports_foreign_peers() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn broker_stops_when_its_only_peer_belongs_to_another_cluster() {
     let (_dir, roots) = data_dirs(3);
-    let one = start_broker(&roots[0], BrokerOptions::new(1, &[], 1)).await;
-    let two = start_broker(&roots[1], BrokerOptions::new(2, std::slice::from_ref(&one.addr), 2)).await;
+    let one = start_broker(&roots[0], TestBrokerOptions::new(1, &[], 1)).await;
+    let two = start_broker(&roots[1], TestBrokerOptions::new(2, std::slice::from_ref(&one.addr), 2)).await;
     one.wait_joined().await;
     two.wait_joined().await;
     // A broker of another cluster now listens at the address of its only peer.
     let addr = one.kill().await;
-    let foreign = start_broker(&roots[2], BrokerOptions { addr, ..BrokerOptions::new(1, &[], 1) }).await;
+    let foreign =
+        start_broker(&roots[2], TestBrokerOptions { addr, ..TestBrokerOptions::new(1, &[], 1) }).await;
     foreign.wait_joined().await;
     let reason = wait_for_fatal_error(&two).await;
     assert!(reason.contains("wrong cluster"), "{reason}");

@@ -9,12 +9,13 @@ use crate::metadata::feature_level::{FIRST, NEWEST};
 async fn broker_registers_tagged_fields_after_the_feature_level_is_raised() {
     let (_dir, roots) = data_dirs(1);
     let broker =
-        start_broker(&roots[0], BrokerOptions { level: FIRST, ..BrokerOptions::new(1, &[], 1) }).await;
+        start_broker(&roots[0], TestBrokerOptions { level: FIRST, ..TestBrokerOptions::new(1, &[], 1) })
+            .await;
     broker.wait_joined().await;
     broker.create_topic(1, "orders", 1).await.unwrap();
     broker.kill().await;
 
-    let broker = start_broker(&roots[0], BrokerOptions::new(1, &[], 1)).await;
+    let broker = start_broker(&roots[0], TestBrokerOptions::new(1, &[], 1)).await;
     broker.wait_joined().await;
     let has_tagged_fields =
         || broker.metadata.image().broker(BrokerId(1)).is_some_and(|broker| !broker.tagged_fields.is_empty());
@@ -36,11 +37,13 @@ async fn broker_registers_tagged_fields_after_the_feature_level_is_raised() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn broker_below_the_cluster_feature_level_is_rejected_with_a_reason() {
     let (_dir, roots) = data_dirs(2);
-    let seed = start_broker(&roots[0], BrokerOptions::new(1, &[], 1)).await;
+    let seed = start_broker(&roots[0], TestBrokerOptions::new(1, &[], 1)).await;
     seed.wait_joined().await;
     assert_eq!(seed.metadata.image().feature_level, NEWEST, "a new cluster starts at the newest level");
-    let options =
-        BrokerOptions { level: NEWEST - 1, ..BrokerOptions::new(2, std::slice::from_ref(&seed.addr), 2) };
+    let options = TestBrokerOptions {
+        level: NEWEST - 1,
+        ..TestBrokerOptions::new(2, std::slice::from_ref(&seed.addr), 2)
+    };
     let old = start_broker(&roots[1], options).await;
     let reason = tokio::time::timeout(TEST_TIMEOUT, old.fatal.stopped()).await.unwrap();
     assert!(reason.contains("broker 2 supports") && reason.contains("a newer version"), "{reason}");

@@ -5,23 +5,27 @@
 use disk::faulty::{FaultAction, FaultyDisk};
 
 use super::*;
-use crate::metadata::bootstrap::incarnation::{RenewalSchedule, register_or_renew};
+use crate::metadata::bootstrap::incarnation::{IncarnationRenewalSchedule, register_or_renew};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn broker_with_full_disk_keeps_running_and_records_its_start_later() {
     let (_dir, roots) = data_dirs(1);
     let disk = FaultyDisk::without_crashes();
     disk::Disk::create_dir_all(&disk, &roots[0]).unwrap();
-    let plan = BrokerOptions { disk: Arc::new(disk.clone()), ..BrokerOptions::new(1, &[], 1) };
+    let plan = TestBrokerOptions { disk: Arc::new(disk.clone()), ..TestBrokerOptions::new(1, &[], 1) };
     let broker = start_broker(&roots[0], plan).await;
     broker.wait_joined().await;
     wait_until("the broker's start is registered", || !broker.metadata.image().starts.is_empty()).await;
     let core = &broker.metadata.core;
     let renew_start = async || {
         let now = Instant::now();
-        register_or_renew(core, &core.image(), &mut RenewalSchedule { register_at: now, renew_at: now })
-            .await
-            .unwrap();
+        register_or_renew(
+            core,
+            &core.image(),
+            &mut IncarnationRenewalSchedule { register_at: now, renew_at: now },
+        )
+        .await
+        .unwrap();
         broker.identity.borrow().incarnations.newest().unwrap().number
     };
     for fault in [FaultAction::Full, FaultAction::TooManyOpenFiles] {

@@ -135,7 +135,7 @@ pub enum TopicSetting {
 
 /// An error from parsing a topic setting.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum SettingError {
+pub enum TopicSettingParseError {
     /// No setting has this name.
     #[error("unknown topic setting {key:?}")]
     UnknownKey {
@@ -156,7 +156,7 @@ pub enum SettingError {
     },
 }
 
-impl SettingError {
+impl TopicSettingParseError {
     /// Returns a hint on how to correct the setting.
     pub fn hint(&self) -> String {
         match self {
@@ -171,8 +171,8 @@ impl SettingError {
 /// Resolves a setting's name or alias to its canonical name.
 ///
 /// # Errors
-/// [`SettingError::UnknownKey`] with the nearest known name.
-pub fn canonical_key(key: &str) -> Result<&'static str, SettingError> {
+/// [`TopicSettingParseError::UnknownKey`] with the nearest known name.
+pub fn canonical_key(key: &str) -> Result<&'static str, TopicSettingParseError> {
     let normalized = key.trim().to_ascii_lowercase().replace(['-', '.'], "_");
     if let Some(known) = SETTING_KEYS.iter().chain(&[RESTORING]).find(|known| **known == normalized) {
         return Ok(known);
@@ -188,17 +188,18 @@ pub fn canonical_key(key: &str) -> Result<&'static str, SettingError> {
         .copied()
         .max_by(|a, b| strsim::jaro_winkler(&truncated, a).total_cmp(&strsim::jaro_winkler(&truncated, b)))
         .unwrap_or("retention_ms");
-    Err(SettingError::UnknownKey { key: truncate_for_error(key), nearest })
+    Err(TopicSettingParseError::UnknownKey { key: truncate_for_error(key), nearest })
 }
 
 /// Parses one setting. For example, `retention_ms` accepts `604800000`, `7d` or `none`, and sizes can be
 /// written as `64MiB`.
 ///
 /// # Errors
-/// [`SettingError`], which describes the valid values.
-pub fn parse_setting(key: &str, value: &str) -> Result<TopicSetting, SettingError> {
+/// [`TopicSettingParseError`], which describes the valid values.
+pub fn parse_setting(key: &str, value: &str) -> Result<TopicSetting, TopicSettingParseError> {
     let key = canonical_key(key)?;
-    let invalid = |expected| SettingError::BadValue { key, value: truncate_for_error(value), expected };
+    let invalid =
+        |expected| TopicSettingParseError::BadValue { key, value: truncate_for_error(value), expected };
     let text = value.trim();
     Ok(match key {
         "retention_ms" => {
@@ -358,11 +359,11 @@ impl TopicConfig {
     /// settings.
     ///
     /// # Errors
-    /// The [`SettingError`] of the first invalid setting.
+    /// The [`TopicSettingParseError`] of the first invalid setting.
     pub fn with_overrides<'a>(
         mut self,
         settings: impl IntoIterator<Item = (&'a str, &'a str)>,
-    ) -> Result<(Self, BTreeSet<String>), SettingError> {
+    ) -> Result<(Self, BTreeSet<String>), TopicSettingParseError> {
         let mut overridden = BTreeSet::new();
         for (key, value) in settings {
             let setting = parse_setting(key, value)?;
@@ -492,7 +493,7 @@ mod tests {
         for (key, value) in cases {
             let error = parse_setting(key, value).unwrap_err();
             assert!(
-                matches!(&error, SettingError::BadValue { key: k, .. } if *k == key),
+                matches!(&error, TopicSettingParseError::BadValue { key: k, .. } if *k == key),
                 "{key}={value}: {error}"
             );
             assert!(error.to_string().len() < 250);
@@ -509,7 +510,7 @@ mod tests {
             ("max_batch", "max_batch_bytes"),
         ] {
             let error = parse_setting(wrong, "1").unwrap_err();
-            assert_eq!(error, SettingError::UnknownKey { key: wrong.into(), nearest: right });
+            assert_eq!(error, TopicSettingParseError::UnknownKey { key: wrong.into(), nearest: right });
             assert!(error.hint().contains(right));
         }
         let long = parse_setting(&"x".repeat(1 << 20), "1").unwrap_err();

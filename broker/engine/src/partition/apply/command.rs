@@ -34,7 +34,7 @@ const ADOPT_ITEM_LEN: usize = 8 + 2 + 4;
 /// Length of a `Compact` item: two target bounds and the offset that all replicas have compacted.
 const COMPACT_ITEM_LEN: usize = 3 * 8;
 
-/// Header flag of an append that encodes [`IdleProducerPolicy::Keep`].
+/// Header flag of an append that encodes [`IdleProducerAction::Keep`].
 const FLAG_KEEP_IDLE_PRODUCERS: u16 = 1;
 
 /// A decoded Raft entry body of a partition.
@@ -43,7 +43,7 @@ const FLAG_KEEP_IDLE_PRODUCERS: u16 = 1;
 /// |---|---|---|
 /// | 0 | 1 | version = 1 |
 /// | 1 | 1 | kind: 1 append, 2 set log start, 3 expire producers, 4 queues, 5 set initial offset, 6 adopt producer, 7 compact, 8 transactions, 9 expire internal keys |
-/// | 2 | 2 | flags: 1 = [`IdleProducerPolicy::Keep`], appends only |
+/// | 2 | 2 | flags: 1 = [`IdleProducerAction::Keep`], appends only |
 /// | 4 | 8 | time_ms i64: cluster time of the proposal |
 /// | 12 | 4 | item count |
 /// | 16 | … | count × (length u32, bytes) |
@@ -63,7 +63,7 @@ pub enum Command {
         /// Cluster time of the proposal, in Unix milliseconds.
         time_ms: i64,
         /// Whether this append may expire idle producers.
-        idle_policy: IdleProducerPolicy,
+        idle_policy: IdleProducerAction,
         /// One RecordBatch v2 each, validated before the proposal.
         batches: Vec<Bytes>,
     },
@@ -138,7 +138,7 @@ pub enum Command {
 
 /// Whether an append expires idle producers, based on the time in its entry. Only some appends run the check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum IdleProducerPolicy {
+pub enum IdleProducerAction {
     /// Idle producers expire. This is the only behavior at older feature levels.
     Expire,
     /// Idle producers are kept. Entries carry a timestamp even when the leader's clock is unreliable, so that
@@ -153,7 +153,7 @@ pub(crate) fn stored_bytes(body: &Bytes) -> usize {
 
 /// Error from decoding an entry body.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum CommandError {
+pub enum CommandDecodeError {
     /// The format is newer than this build.
     #[error("unsupported entry body version {0}: this build supports version {VERSION}")]
     Version(u8),
@@ -228,19 +228,19 @@ impl Command {
     /// Decodes a body; batches are slices of it.
     ///
     /// # Errors
-    /// [`CommandError`] if the body is invalid. Declared lengths are checked before any allocation.
-    pub fn decode(body: &Bytes) -> Result<Self, CommandError> {
+    /// [`CommandDecodeError`] if the body is invalid. Declared lengths are checked before any allocation.
+    pub fn decode(body: &Bytes) -> Result<Self, CommandDecodeError> {
         let Some((head, _)) = body.split_first_chunk::<HEADER_LEN>() else {
-            return Err(CommandError::Truncated { actual: body.len(), expected: HEADER_LEN });
+            return Err(CommandDecodeError::Truncated { actual: body.len(), expected: HEADER_LEN });
         };
         let [version, kind, f0, f1, t0, t1, t2, t3, t4, t5, t6, t7, c0, c1, c2, c3] = *head;
         if version != VERSION {
-            return Err(CommandError::Version(version));
+            return Err(CommandDecodeError::Version(version));
         }
         let idle_policy = match (u16::from_le_bytes([f0, f1]), kind) {
-            (0, _) => IdleProducerPolicy::Expire,
-            (FLAG_KEEP_IDLE_PRODUCERS, KIND_APPEND) => IdleProducerPolicy::Keep,
-            (flags, _) => return Err(CommandError::Flags(flags)),
+            (0, _) => IdleProducerAction::Expire,
+            (FLAG_KEEP_IDLE_PRODUCERS, KIND_APPEND) => IdleProducerAction::Keep,
+            (flags, _) => return Err(CommandDecodeError::Flags(flags)),
         };
         let time_ms = i64::from_le_bytes([t0, t1, t2, t3, t4, t5, t6, t7]);
         let count = u32::from_le_bytes([c0, c1, c2, c3]);
@@ -281,13 +281,13 @@ impl Command {
             }
             KIND_QUEUES => match batches.as_slice() {
                 [changes] => Ok(Self::Queues { time_ms, changes: changes.clone() }),
-                _ => Err(CommandError::Malformed),
+                _ => Err(CommandDecodeError::Malformed),
             },
             KIND_TRANSACTIONS => match batches.as_slice() {
                 [changes] => Ok(Self::Transactions { time_ms, changes: changes.clone() }),
-                _ => Err(CommandError::Malformed),
+                _ => Err(CommandDecodeError::Malformed),
             },
-            other => Err(CommandError::Kind(other)),
+            other => Err(CommandDecodeError::Kind(other)),
         }
     }
 }
@@ -301,18 +301,18 @@ fn encode_number(kind: u8, time_ms: i64, number: [u8; 8]) -> Bytes {
 }
 
 /// Returns the single fixed-length item of a command.
-fn single_item<const N: usize>(items: &[Bytes]) -> Result<[u8; N], CommandError> {
-    let [item] = items else { return Err(CommandError::Malformed) };
-    item.as_ref().try_into().map_err(|_| CommandError::Malformed)
+fn single_item<const N: usize>(items: &[Bytes]) -> Result<[u8; N], CommandDecodeError> {
+    let [item] = items else { return Err(CommandDecodeError::Malformed) };
+    item.as_ref().try_into().map_err(|_| CommandDecodeError::Malformed)
 }
 
 /// Encodes an append of validated batches without building a [`Command`] first.
-pub(crate) fn encode_append(time_ms: i64, idle_policy: IdleProducerPolicy, batches: &[Bytes]) -> EntryData {
+pub(crate) fn encode_append(time_ms: i64, idle_policy: IdleProducerAction, batches: &[Bytes]) -> EntryData {
     let items_len: usize = batches.iter().map(|batch| ITEM_HEADER_LEN + batch.len()).sum();
     let count = u32::try_from(batches.len()).unwrap_or(u32::MAX);
     let flags = match idle_policy {
-        IdleProducerPolicy::Expire => 0,
-        IdleProducerPolicy::Keep => FLAG_KEEP_IDLE_PRODUCERS,
+        IdleProducerAction::Expire => 0,
+        IdleProducerAction::Keep => FLAG_KEEP_IDLE_PRODUCERS,
     };
     let mut body = encode_header(KIND_APPEND, flags, time_ms, count, items_len);
     let mut crc = crc32c::crc32c(&body);
@@ -341,11 +341,11 @@ fn encode_header(kind: u8, flags: u16, time_ms: i64, count: u32, items_len: usiz
     body
 }
 
-fn split_items(body: &Bytes, count: u32) -> Result<Vec<Bytes>, CommandError> {
+fn split_items(body: &Bytes, count: u32) -> Result<Vec<Bytes>, CommandDecodeError> {
     let count = usize::try_from(count).unwrap_or(usize::MAX);
     let min_len = count.saturating_mul(ITEM_HEADER_LEN).saturating_add(HEADER_LEN);
     if body.len() < min_len {
-        return Err(CommandError::Truncated { actual: body.len(), expected: min_len });
+        return Err(CommandDecodeError::Truncated { actual: body.len(), expected: min_len });
     }
     let mut items = Vec::with_capacity(count);
     let mut position = HEADER_LEN;
@@ -353,7 +353,7 @@ fn split_items(body: &Bytes, count: u32) -> Result<Vec<Bytes>, CommandError> {
         let Some((raw, _)) =
             body.get(position..).and_then(|rest| rest.split_first_chunk::<ITEM_HEADER_LEN>())
         else {
-            return Err(CommandError::Truncated {
+            return Err(CommandDecodeError::Truncated {
                 actual: body.len(),
                 expected: position.saturating_add(ITEM_HEADER_LEN),
             });
@@ -362,12 +362,12 @@ fn split_items(body: &Bytes, count: u32) -> Result<Vec<Bytes>, CommandError> {
         let start = position.saturating_add(ITEM_HEADER_LEN);
         let end = start.saturating_add(length);
         if end > body.len() {
-            return Err(CommandError::Truncated { actual: body.len(), expected: end });
+            return Err(CommandDecodeError::Truncated { actual: body.len(), expected: end });
         }
         items.push(body.slice(start..end));
         position = end;
     }
-    if position == body.len() { Ok(items) } else { Err(CommandError::Malformed) }
+    if position == body.len() { Ok(items) } else { Err(CommandDecodeError::Malformed) }
 }
 
 #[cfg(test)]
@@ -381,7 +381,7 @@ mod tests {
     fn append_matches_golden_bytes() {
         let command = Command::Append {
             time_ms: 0x0102_0304_0506_0708,
-            idle_policy: IdleProducerPolicy::Expire,
+            idle_policy: IdleProducerAction::Expire,
             batches: vec![Bytes::from_static(b"ab"), Bytes::from_static(b"c")],
         };
         let golden =
@@ -393,13 +393,13 @@ mod tests {
     #[test]
     fn keep_idle_producers_flag_is_valid_only_on_append() {
         let command =
-            Command::Append { time_ms: 1, idle_policy: IdleProducerPolicy::Keep, batches: Vec::new() };
+            Command::Append { time_ms: 1, idle_policy: IdleProducerAction::Keep, batches: Vec::new() };
         let golden = [1, 1, 1, 0, 1, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0];
         assert_eq!(command.encode().as_ref(), golden);
         assert_eq!(Command::decode(&Bytes::copy_from_slice(&golden)), Ok(command));
         let mut other = Command::SetLogStart { time_ms: 1, log_start: Offset(1) }.encode().to_vec();
         other[2] = 1;
-        assert_eq!(Command::decode(&Bytes::from(other)), Err(CommandError::Flags(1)));
+        assert_eq!(Command::decode(&Bytes::from(other)), Err(CommandDecodeError::Flags(1)));
     }
 
     #[test]
@@ -411,7 +411,7 @@ mod tests {
         };
         let data = encode_append(
             1_700_000_000_000,
-            IdleProducerPolicy::Keep,
+            IdleProducerAction::Keep,
             &[batch(100), batch(100_000), Bytes::from_static(b"x")],
         );
         assert_eq!(data.crc, Some(crc32c::crc32c(&data.body)));
@@ -496,18 +496,18 @@ mod tests {
     #[test]
     fn oversized_item_count_is_rejected_before_allocation() {
         let mut body =
-            Command::Append { time_ms: 0, idle_policy: IdleProducerPolicy::Expire, batches: Vec::new() }
+            Command::Append { time_ms: 0, idle_policy: IdleProducerAction::Expire, batches: Vec::new() }
                 .encode()
                 .to_vec();
         body[12..16].copy_from_slice(&u32::MAX.to_le_bytes());
-        assert!(matches!(Command::decode(&Bytes::from(body)), Err(CommandError::Truncated { .. })));
+        assert!(matches!(Command::decode(&Bytes::from(body)), Err(CommandDecodeError::Truncated { .. })));
     }
 
     #[test]
     fn newer_version_is_reported_in_error() {
         let mut body = Command::SetLogStart { time_ms: 0, log_start: Offset(1) }.encode().to_vec();
         body[0] = 2;
-        assert_eq!(Command::decode(&Bytes::from(body)), Err(CommandError::Version(2)));
+        assert_eq!(Command::decode(&Bytes::from(body)), Err(CommandDecodeError::Version(2)));
     }
 
     proptest! {
@@ -520,7 +520,7 @@ mod tests {
         fn decoding_corrupt_body_never_panics(at in 0usize..40, value in any::<u8>()) {
             let command = Command::Append {
                 time_ms: 7,
-                idle_policy: IdleProducerPolicy::Expire,
+                idle_policy: IdleProducerAction::Expire,
                 batches: vec![Bytes::from_static(b"0123456789")],
             };
             let mut body = command.encode().to_vec();
@@ -536,7 +536,7 @@ mod tests {
             batches in proptest::collection::vec(proptest::collection::vec(any::<u8>(), 0..64), 0..8),
         ) {
             let batches = batches.into_iter().map(Bytes::from).collect();
-            let command = Command::Append { time_ms, idle_policy: IdleProducerPolicy::Keep, batches };
+            let command = Command::Append { time_ms, idle_policy: IdleProducerAction::Keep, batches };
             prop_assert_eq!(Command::decode(&command.encode()), Ok(command));
         }
     }

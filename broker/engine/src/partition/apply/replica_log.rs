@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use arc_swap::ArcSwap;
 use disk::mutant::{self, Mutant};
 use disk::{Disk, locked};
-use partition_log::{LogError, LogReader, PartitionLog, ReadOutcome, SequenceCheck};
+use partition_log::{LogError, LogReader, PartitionLog, ReadOutcome, SequenceCheckResult};
 use raft_store::{LogId, LogPosition, StoredMembership};
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -18,16 +18,16 @@ use wire::record::{BatchHeader, ProducerStamp};
 use crate::metadata::Metadata;
 use crate::partition::fetch::high_watermark::HighWatermark;
 use crate::partition::produce::batch_result::BatchOutcome;
-use crate::partition::replication::learner_disk_full::LearnerDiskFull;
+use crate::partition::replication::learner_disk_full::LearnerDiskFullTracker;
 use crate::partition::storage::compaction_state::{CompactionState, CompactionStats};
-use crate::partition::storage::manifest::Manifest;
+use crate::partition::storage::manifest::ReplicaStateManifest;
 use crate::partition::transaction::state::{AbortedRange, PartitionTransactions};
 use crate::queue::QueueAckStates;
-use crate::runtime::{Fatal, ProbeEvent, ReplicaProbe};
+use crate::runtime::{FatalShutdown, InternalBrokerEvent, ReplicaEventReporter};
 
 /// The applied state, protected by the lock.
 #[derive(Debug)]
-pub(crate) struct AppliedState {
+pub(crate) struct AppliedReplicaState {
     /// The partition log.
     pub log: PartitionLog,
     /// The last applied entry; always updated together with the log (I7).
@@ -37,7 +37,7 @@ pub(crate) struct AppliedState {
     /// What was applied since the last flush began; `None` if nothing was.
     pub unflushed: Option<UnflushedEntries>,
     /// The entry after `applied`, if resource exhaustion interrupted its application.
-    pub partial: Option<PartialEntry>,
+    pub partial: Option<PartiallyAppliedEntry>,
     /// Ack state of each queue on this partition.
     pub ack_states: QueueAckStates,
     /// Compaction progress.
@@ -51,7 +51,7 @@ pub(crate) struct AppliedState {
 /// The part of an entry that was applied before disk space or file descriptors ran out. Until the rest is
 /// applied, the log is in an intermediate state that must not be persisted.
 #[derive(Debug)]
-pub(crate) struct PartialEntry {
+pub(crate) struct PartiallyAppliedEntry {
     /// Offset of its first record. Records from there on are not readable yet.
     pub from: Offset,
     /// Outcomes of the batches that were already applied.
@@ -67,7 +67,7 @@ pub(crate) struct UnflushedEntries {
     pub bytes: u64,
 }
 
-impl AppliedState {
+impl AppliedReplicaState {
     /// Records that an entry of this size was applied.
     pub(crate) fn record_unflushed(&mut self, bytes: usize) {
         let unflushed =
@@ -86,13 +86,13 @@ impl AppliedState {
             return Some(outcome);
         }
         match self.log.producers().check(stamp) {
-            SequenceCheck::Append => None,
-            SequenceCheck::Duplicate { base_offset } => Some(BatchOutcome::Duplicate { base_offset }),
-            SequenceCheck::OutOfOrder { expected } => {
+            SequenceCheckResult::Append => None,
+            SequenceCheckResult::Duplicate { base_offset } => Some(BatchOutcome::Duplicate { base_offset }),
+            SequenceCheckResult::OutOfOrder { expected } => {
                 Some(BatchOutcome::OutOfOrder { expected, found: stamp.first_sequence })
             }
-            SequenceCheck::Fenced { current } => Some(BatchOutcome::Fenced { current }),
-            SequenceCheck::UnknownProducer => Some(BatchOutcome::UnknownProducer),
+            SequenceCheckResult::Fenced { current } => Some(BatchOutcome::Fenced { current }),
+            SequenceCheckResult::UnknownProducer => Some(BatchOutcome::UnknownProducer),
         }
     }
 
@@ -116,12 +116,12 @@ impl AppliedState {
     }
 
     /// The state as of the last applied entry.
-    pub(crate) fn manifest(&self) -> Manifest {
+    pub(crate) fn manifest(&self) -> ReplicaStateManifest {
         let ack_states = match mutant::is_active(Mutant::AckStateNotInSnapshot) {
             true => QueueAckStates::default(),
             false => self.ack_states.clone(),
         };
-        Manifest {
+        ReplicaStateManifest {
             last_applied: self.applied,
             membership: self.membership.clone(),
             ack_states,
@@ -185,7 +185,7 @@ pub(crate) struct ReplicaLogEnv {
     /// Filesystem access.
     pub disk: Arc<dyn Disk>,
     /// Stops the broker after a fatal error.
-    pub fatal: Fatal,
+    pub fatal: FatalShutdown,
     /// Provides the cluster's feature level.
     pub metadata: Metadata,
     /// Bytes applied since the last flush, for the whole broker.
@@ -195,14 +195,14 @@ pub(crate) struct ReplicaLogEnv {
     /// Notified when a compaction round is requested.
     pub compaction_requested: Arc<Notify>,
     /// Reports this replica's events to an observer, such as a test.
-    pub probe: ReplicaProbe,
+    pub probe: ReplicaEventReporter,
 }
 
 /// The log of one replica, shared by `apply`, readers and the flusher.
 #[derive(Debug)]
 pub(crate) struct ReplicaLog {
     pub env: ReplicaLogEnv,
-    inner: Mutex<AppliedState>,
+    inner: Mutex<AppliedReplicaState>,
     reader: ArcSwap<LogReader>,
     /// Records below this offset are readable and belong to no open transaction (Kafka's last stable offset).
     pub high_watermark: HighWatermark,
@@ -218,9 +218,9 @@ pub(crate) struct ReplicaLog {
     /// Corruption found in the stored records.
     pub corruption: CorruptionTracker,
     /// Disk-full reports from a learner, received while this replica is the leader.
-    pub learner_disk_full: LearnerDiskFull,
+    pub learner_disk_full: LearnerDiskFullTracker,
     /// The newest state on disk.
-    durable: Mutex<Option<Arc<Manifest>>>,
+    durable: Mutex<Option<Arc<ReplicaStateManifest>>>,
     /// Held while the replica's files and checkpoint are updated.
     pub files: Arc<tokio::sync::Mutex<()>>,
     /// The state files that the latest checkpoints reference, oldest first and at most two. Each element is
@@ -231,7 +231,11 @@ pub(crate) struct ReplicaLog {
 impl ReplicaLog {
     /// Creates the log of a replica that was opened with the state `inner`. `durable` is its newest state on
     /// disk.
-    pub(crate) fn new(env: ReplicaLogEnv, inner: AppliedState, durable: Option<Arc<Manifest>>) -> Self {
+    pub(crate) fn new(
+        env: ReplicaLogEnv,
+        inner: AppliedReplicaState,
+        durable: Option<Arc<ReplicaStateManifest>>,
+    ) -> Self {
         let log = Self {
             reader: ArcSwap::from_pointee(inner.log.reader()),
             high_watermark: HighWatermark::new(inner.stable_offset()),
@@ -246,7 +250,7 @@ impl ReplicaLog {
             ),
             durable: Mutex::new(durable),
             corruption: CorruptionTracker::new(env.corruption_found.clone()),
-            learner_disk_full: LearnerDiskFull::default(),
+            learner_disk_full: LearnerDiskFullTracker::default(),
             files: Arc::default(),
             env,
         };
@@ -255,7 +259,7 @@ impl ReplicaLog {
         log
     }
 
-    pub(crate) fn lock(&self) -> MutexGuard<'_, AppliedState> {
+    pub(crate) fn lock(&self) -> MutexGuard<'_, AppliedReplicaState> {
         // A panic under the lock stops the broker (every task panic is fatal), so a poisoned state is used
         // only while stopping.
         locked(&self.inner)
@@ -279,7 +283,7 @@ impl ReplicaLog {
     }
 
     /// Updates the flag that blocks reads until a compaction round has finished.
-    pub(crate) fn update_needs_compaction(&self, inner: &AppliedState) {
+    pub(crate) fn update_needs_compaction(&self, inner: &AppliedReplicaState) {
         self.needs_compaction.store(inner.compaction.is_behind(), Ordering::Release);
     }
 
@@ -311,7 +315,9 @@ impl ReplicaLog {
         assert!(self.applied_index() <= index, "applied index must not decrease");
         self.end.advance(end);
         self.high_watermark.advance(stable);
-        self.env.probe.emit(|of| ProbeEvent::Watermark { replica: of, to: self.high_watermark.get().0 });
+        self.env
+            .probe
+            .emit(|of| InternalBrokerEvent::Watermark { replica: of, to: self.high_watermark.get().0 });
         self.applied_index.store(index, Ordering::Release);
         self.applied_term.store(term, Ordering::Release);
     }
@@ -323,7 +329,7 @@ impl ReplicaLog {
         let inner = self.lock();
         let (applied, end) =
             (inner.applied.as_ref().map(LogPosition::from_log_id), inner.log.next_offset().0);
-        self.env.probe.emit(|of| ProbeEvent::Opened { replica: of, applied, end });
+        self.env.probe.emit(|of| InternalBrokerEvent::Opened { replica: of, applied, end });
         report_stored(&self.env.probe, &inner.log, inner.uncompacted_start(), true);
     }
 
@@ -333,12 +339,12 @@ impl ReplicaLog {
     }
 
     /// The newest state on disk.
-    pub(crate) fn durable(&self) -> Option<Arc<Manifest>> {
+    pub(crate) fn durable(&self) -> Option<Arc<ReplicaStateManifest>> {
         locked(&self.durable).clone()
     }
 
     /// Records that a manifest and all the segments that it references are on disk.
-    pub(crate) fn set_durable(&self, manifest: Arc<Manifest>) {
+    pub(crate) fn set_durable(&self, manifest: Arc<ReplicaStateManifest>) {
         let mut durable = locked(&self.durable);
         let before = durable.as_ref().and_then(|before| before.last_applied);
         assert!(
@@ -361,7 +367,7 @@ impl ReplicaLog {
     }
 
     /// Makes an installed log visible to readers. Readers that still use the old one can finish.
-    pub(crate) fn publish_installed(&self, manifest: Arc<Manifest>) {
+    pub(crate) fn publish_installed(&self, manifest: Arc<ReplicaStateManifest>) {
         self.reader.store(Arc::new(self.lock().log.reader()));
         if let Some(last) = manifest.last_applied {
             self.record_state_file((last.index, 0));
@@ -409,7 +415,7 @@ impl ReplicaLog {
 }
 
 /// Reports the batches from offset `from` onward to the probe, as a consumer would read them.
-pub(crate) fn report_stored(probe: &ReplicaProbe, log: &PartitionLog, from: Offset, read_back: bool) {
+pub(crate) fn report_stored(probe: &ReplicaEventReporter, log: &PartitionLog, from: Offset, read_back: bool) {
     let end = log.next_offset();
     if !probe.is_enabled() || from >= end {
         return;
@@ -420,6 +426,6 @@ pub(crate) fn report_stored(probe: &ReplicaProbe, log: &PartitionLog, from: Offs
         let Ok(header) = BatchHeader::parse(&batch) else { continue };
         let (base, digest) = (header.base_offset, crc32c::crc32c(&batch));
         let next = header.next_offset().0;
-        probe.emit(|of| ProbeEvent::Stored { replica: of, base, next, digest, read_back });
+        probe.emit(|of| InternalBrokerEvent::Stored { replica: of, base, next, digest, read_back });
     }
 }

@@ -9,30 +9,34 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use disk::Io;
+use disk::BlockingIoRunner;
 use disk::mutant::{self, Mutant};
 use futures::{Stream, StreamExt};
 use openraft::storage::{ApplyResponder, EntryResponder, RaftStateMachine, Snapshot};
 use openraft::{EntryPayload, RaftSnapshotBuilder};
 use partition_log::{LogError, WalBatchLocation};
 use raft_store::codec::CodecError;
-use raft_store::{BrokerRef, CommittedLeaderId, EntryLocation, LogId, LogPosition, StoredMembership, Wal};
+use raft_store::{
+    CommittedLeaderId, EntryLocation, LogId, LogPosition, ReplicaHostBroker, StoredMembership, Wal,
+};
 use tokio::time::{Instant, timeout};
 use wire::ids::{LeaderEpoch, Offset};
 use wire::record::BatchHeader;
 
-use super::command::{Command, CommandError, HEADER_LEN, ITEM_HEADER_LEN, IdleProducerPolicy, stored_bytes};
-use super::replica_log::{AppliedState, PartialEntry, ReplicaLog, report_stored};
+use super::command::{
+    Command, CommandDecodeError, HEADER_LEN, ITEM_HEADER_LEN, IdleProducerAction, stored_bytes,
+};
+use super::replica_log::{AppliedReplicaState, PartiallyAppliedEntry, ReplicaLog, report_stored};
 use crate::partition::leader_epoch::leader_epoch;
-use crate::partition::produce::batch_result::{BatchOutcome, PartitionReply};
+use crate::partition::produce::batch_result::{BatchOutcome, EntryApplyReply};
 use crate::partition::replication::snapshot_install::install;
 use crate::partition::storage::disk_guard::ExhaustedResource;
-use crate::partition::storage::disk_wait::DiskWaiter;
-use crate::partition::storage::manifest::Manifest;
+use crate::partition::storage::disk_wait::DiskResourceWaiter;
+use crate::partition::storage::manifest::ReplicaStateManifest;
 use crate::partition::transaction::state::{TransactionChange, decode_transaction_changes};
 use crate::queue::decode_changes;
-use crate::raft::{SnapshotMeta, TypeConfig, TypeErased};
-use crate::runtime::{ProbeEvent, format_error_chain};
+use crate::raft::{SnapshotMeta, TypeConfig, TypeErasedValue};
+use crate::runtime::{InternalBrokerEvent, format_error_chain};
 
 /// Idle time after which a producer expires, measured by entry timestamps. Equal to the default retention, so
 /// that a producer is known for as long as its records exist.
@@ -50,22 +54,27 @@ const LOCAL_WAL_TIMEOUT: Duration = Duration::from_millis(500);
 const DOUBLE_WRITE_PERIOD: Duration = Duration::from_secs(5);
 
 /// An entry's reply, and the channel to its proposer.
-type PendingReply = (ApplyResponder<TypeConfig>, PartitionReply);
+type PendingReply = (ApplyResponder<TypeConfig>, EntryApplyReply);
 
 /// The openraft state machine of a partition.
 #[derive(Debug)]
 pub struct PartitionStateMachine {
     log: Arc<ReplicaLog>,
     wal: Wal,
-    io: Io,
-    disk_wait: DiskWaiter,
+    io: BlockingIoRunner,
+    disk_wait: DiskResourceWaiter,
     /// Set after the local disk was slow. Until this time, `apply` does not wait for the WAL and writes
     /// batches to the segment as well.
     double_write_until: Option<Instant>,
 }
 
 impl PartitionStateMachine {
-    pub(crate) fn new(log: Arc<ReplicaLog>, wal: Wal, io: Io, disk_wait: DiskWaiter) -> Self {
+    pub(crate) fn new(
+        log: Arc<ReplicaLog>,
+        wal: Wal,
+        io: BlockingIoRunner,
+        disk_wait: DiskResourceWaiter,
+    ) -> Self {
         Self { log, wal, io, disk_wait, double_write_until: None }
     }
 
@@ -93,7 +102,7 @@ impl PartitionStateMachine {
         &mut self,
         entry: &raft_store::Entry,
         replies: &mut Vec<PendingReply>,
-    ) -> io::Result<PartitionReply> {
+    ) -> io::Result<EntryApplyReply> {
         let needed_bytes = match &entry.payload {
             EntryPayload::Normal(data) => stored_bytes(&data.body),
             EntryPayload::Blank | EntryPayload::Membership(_) => 0,
@@ -124,7 +133,7 @@ impl PartitionStateMachine {
         &self,
         entry: &raft_store::Entry,
         location: Option<&EntryLocation>,
-    ) -> Result<PartitionReply, ApplyError> {
+    ) -> Result<EntryApplyReply, ApplyError> {
         let mut inner = self.log.lock();
         let (log_id, before) = (entry.log_id, inner.end());
         let next = inner.applied.map_or(0, |applied| applied.index + 1);
@@ -134,10 +143,10 @@ impl PartitionStateMachine {
         );
         let mut bytes = 0;
         let reply = match &entry.payload {
-            EntryPayload::Blank => PartitionReply::default(),
+            EntryPayload::Blank => EntryApplyReply::default(),
             EntryPayload::Membership(membership) => {
                 inner.membership = StoredMembership::new(Some(log_id), membership.clone());
-                PartitionReply::default()
+                EntryApplyReply::default()
             }
             EntryPayload::Normal(data) => {
                 bytes = data.body.len();
@@ -163,10 +172,14 @@ impl PartitionStateMachine {
     }
 
     /// Reports the effect of an entry to the probe.
-    fn report_applied(&self, inner: &AppliedState, log_id: &LogId, before: Offset) {
+    fn report_applied(&self, inner: &AppliedReplicaState, log_id: &LogId, before: Offset) {
         let (probe, position) = (&self.log.env.probe, LogPosition::from_log_id(log_id));
         report_stored(probe, &inner.log, before, false);
-        probe.emit(|of| ProbeEvent::Applied { replica: of, position, end: inner.log.next_offset().0 });
+        probe.emit(|of| InternalBrokerEvent::Applied {
+            replica: of,
+            position,
+            end: inner.log.next_offset().0,
+        });
     }
 
     /// Makes the applied records readable before responding to their producers, so that a producer can read
@@ -174,7 +187,7 @@ impl PartitionStateMachine {
     fn publish(&self, replies: &mut Vec<PendingReply>) {
         self.log.publish();
         for (responder, reply) in replies.drain(..) {
-            responder.send(TypeErased::new(reply));
+            responder.send(TypeErasedValue::new(reply));
         }
     }
 
@@ -191,7 +204,7 @@ impl PartitionStateMachine {
 #[derive(Debug, thiserror::Error)]
 enum ApplyError {
     #[error("failed to decode entry body")]
-    Body(#[from] CommandError),
+    Body(#[from] CommandDecodeError),
     #[error("failed to store records")]
     Log(#[from] LogError),
     #[error("failed to decode queue or transaction changes")]
@@ -209,12 +222,12 @@ impl ApplyError {
 }
 
 fn apply_command(
-    inner: &mut AppliedState,
+    inner: &mut AppliedReplicaState,
     index: u64,
     epoch: LeaderEpoch,
     body: &Bytes,
     location: Option<&EntryLocation>,
-) -> Result<PartitionReply, ApplyError> {
+) -> Result<EntryApplyReply, ApplyError> {
     match Command::decode(body)? {
         Command::Append { time_ms, idle_policy, batches } => {
             if let Some(before_ms) = expiry_cutoff(idle_policy, index, time_ms) {
@@ -238,13 +251,14 @@ fn apply_command(
                 match apply_batch(inner, batch, epoch, time_ms, copy.as_ref()) {
                     Ok(outcome) => outcomes.push(outcome),
                     Err(error) => {
-                        inner.partial = (!outcomes.is_empty()).then_some(PartialEntry { from, outcomes });
+                        inner.partial =
+                            (!outcomes.is_empty()).then_some(PartiallyAppliedEntry { from, outcomes });
                         return Err(error.into());
                     }
                 }
             }
             assert_eq!(position, body.len(), "batches must span the whole entry body");
-            Ok(PartitionReply { outcomes })
+            Ok(EntryApplyReply { outcomes })
         }
         Command::SetLogStart { log_start, .. } => {
             inner.log.set_log_start(log_start)?;
@@ -254,20 +268,20 @@ fn apply_command(
             );
             inner.ack_states.truncate_before(log_start.0);
             inner.transactions.prune_aborted(log_start);
-            Ok(PartitionReply::default())
+            Ok(EntryApplyReply::default())
         }
         Command::ExpireProducers { before_ms, .. } => {
             inner.log.producers_mut().expire(before_ms);
-            Ok(PartitionReply::default())
+            Ok(EntryApplyReply::default())
         }
         Command::ExpireInternalKeys { before_ms, .. } => {
             inner.log.producers_mut().expire_internal(before_ms);
-            Ok(PartitionReply::default())
+            Ok(EntryApplyReply::default())
         }
         Command::AdoptProducer { time_ms, producer, epoch, next_sequence: next } => {
             let end = inner.log.next_offset();
             inner.log.producers_mut().adopt((producer, epoch), next, end, time_ms);
-            Ok(PartitionReply::default())
+            Ok(EntryApplyReply::default())
         }
         Command::SetInitialOffset { offset: at, .. } => apply_initial_offset(inner, at),
         Command::Compact { time_ms, target, completed_by_all } => {
@@ -275,13 +289,13 @@ fn apply_command(
             inner.compaction.apply_request(target, completed_by_all, end, time_ms);
             // All replicas have compacted away the aborted records below this offset.
             inner.transactions.prune_aborted(inner.compaction.completed_by_all);
-            Ok(PartitionReply::default())
+            Ok(EntryApplyReply::default())
         }
         Command::Queues { changes, .. } => {
             for (queue, change) in decode_changes(&changes)? {
                 inner.ack_states.apply(queue, &change);
             }
-            Ok(PartitionReply::default())
+            Ok(EntryApplyReply::default())
         }
         Command::Transactions { time_ms, changes } => {
             apply_transaction_changes(inner, epoch, &changes, time_ms)
@@ -289,37 +303,40 @@ fn apply_command(
     }
 }
 
-fn apply_initial_offset(inner: &mut AppliedState, offset: Offset) -> Result<PartitionReply, ApplyError> {
+fn apply_initial_offset(
+    inner: &mut AppliedReplicaState,
+    offset: Offset,
+) -> Result<EntryApplyReply, ApplyError> {
     let was_set = inner.log.set_initial_offset(offset)?;
     if was_set {
         inner.ack_states.truncate_before(offset.0);
     }
     let outcome = BatchOutcome::Appended { base_offset: offset };
-    Ok(PartitionReply { outcomes: was_set.then_some(outcome).into_iter().collect() })
+    Ok(EntryApplyReply { outcomes: was_set.then_some(outcome).into_iter().collect() })
 }
 
 fn apply_transaction_changes(
-    inner: &mut AppliedState,
+    inner: &mut AppliedReplicaState,
     epoch: LeaderEpoch,
     changes: &[u8],
     time_ms: i64,
-) -> Result<PartitionReply, ApplyError> {
+) -> Result<EntryApplyReply, ApplyError> {
     let from = inner.end();
     let mut outcomes = inner.partial.take().map_or_else(Vec::new, |partial| partial.outcomes);
     for change in decode_transaction_changes(changes)?.iter().skip(outcomes.len()) {
         match apply_transaction_change(inner, change, epoch, time_ms) {
             Ok(outcome) => outcomes.push(outcome),
             Err(error) => {
-                inner.partial = (!outcomes.is_empty()).then_some(PartialEntry { from, outcomes });
+                inner.partial = (!outcomes.is_empty()).then_some(PartiallyAppliedEntry { from, outcomes });
                 return Err(error.into());
             }
         }
     }
-    Ok(PartitionReply { outcomes })
+    Ok(EntryApplyReply { outcomes })
 }
 
 fn apply_transaction_change(
-    inner: &mut AppliedState,
+    inner: &mut AppliedReplicaState,
     change: &TransactionChange,
     epoch: LeaderEpoch,
     time_ms: i64,
@@ -343,8 +360,8 @@ fn apply_transaction_change(
 }
 
 /// Returns the cutoff time for the producers that an append expires, or `None` if it expires none.
-fn expiry_cutoff(idle_policy: IdleProducerPolicy, index: u64, time_ms: i64) -> Option<i64> {
-    let expires = idle_policy == IdleProducerPolicy::Expire && index.is_multiple_of(EXPIRY_CHECK_ENTRIES);
+fn expiry_cutoff(idle_policy: IdleProducerAction, index: u64, time_ms: i64) -> Option<i64> {
+    let expires = idle_policy == IdleProducerAction::Expire && index.is_multiple_of(EXPIRY_CHECK_ENTRIES);
     expires.then(|| time_ms.saturating_sub(PRODUCER_EXPIRY_MS))
 }
 
@@ -354,7 +371,7 @@ fn durable_copy_at(location: &EntryLocation) -> WalBatchLocation {
 }
 
 fn apply_batch(
-    inner: &mut AppliedState,
+    inner: &mut AppliedReplicaState,
     batch: Bytes,
     epoch: LeaderEpoch,
     time_ms: i64,
@@ -385,7 +402,7 @@ fn apply_batch(
 }
 
 impl RaftStateMachine<TypeConfig> for PartitionStateMachine {
-    type SnapshotData = Arc<Manifest>;
+    type SnapshotData = Arc<ReplicaStateManifest>;
     type SnapshotBuilder = DurableSnapshotBuilder;
 
     async fn applied_state(&mut self) -> Result<(Option<LogId>, StoredMembership), io::Error> {
@@ -424,7 +441,7 @@ impl RaftStateMachine<TypeConfig> for PartitionStateMachine {
     async fn install_snapshot(
         &mut self,
         _meta: &SnapshotMeta,
-        snapshot: Arc<Manifest>,
+        snapshot: Arc<ReplicaStateManifest>,
     ) -> Result<(), io::Error> {
         let result = install(&self.log, &self.wal, &self.io, &self.disk_wait, snapshot).await;
         result.map_err(|error| match error.kind() {
@@ -436,7 +453,10 @@ impl RaftStateMachine<TypeConfig> for PartitionStateMachine {
 
     async fn get_current_snapshot(
         &mut self,
-    ) -> Result<Option<Snapshot<CommittedLeaderId, u64, BrokerRef, Arc<Manifest>>>, io::Error> {
+    ) -> Result<
+        Option<Snapshot<CommittedLeaderId, u64, ReplicaHostBroker, Arc<ReplicaStateManifest>>>,
+        io::Error,
+    > {
         Ok(self.log.durable().map(to_snapshot))
     }
 }
@@ -449,11 +469,12 @@ pub struct DurableSnapshotBuilder {
 }
 
 impl RaftSnapshotBuilder<TypeConfig> for DurableSnapshotBuilder {
-    type SnapshotData = Arc<Manifest>;
+    type SnapshotData = Arc<ReplicaStateManifest>;
 
     async fn build_snapshot(
         &mut self,
-    ) -> Result<Snapshot<CommittedLeaderId, u64, BrokerRef, Arc<Manifest>>, io::Error> {
+    ) -> Result<Snapshot<CommittedLeaderId, u64, ReplicaHostBroker, Arc<ReplicaStateManifest>>, io::Error>
+    {
         self.log
             .durable()
             .map(to_snapshot)
@@ -461,7 +482,9 @@ impl RaftSnapshotBuilder<TypeConfig> for DurableSnapshotBuilder {
     }
 }
 
-fn to_snapshot(manifest: Arc<Manifest>) -> Snapshot<CommittedLeaderId, u64, BrokerRef, Arc<Manifest>> {
+fn to_snapshot(
+    manifest: Arc<ReplicaStateManifest>,
+) -> Snapshot<CommittedLeaderId, u64, ReplicaHostBroker, Arc<ReplicaStateManifest>> {
     let meta =
         SnapshotMeta { last_log_id: manifest.last_applied, last_membership: manifest.membership.clone() };
     Snapshot { meta, snapshot: manifest }
@@ -475,10 +498,10 @@ mod tests {
     fn append_expires_producers_only_with_expire_policy() {
         let now_ms = 2 * PRODUCER_EXPIRY_MS;
         assert_eq!(
-            expiry_cutoff(IdleProducerPolicy::Expire, EXPIRY_CHECK_ENTRIES, now_ms),
+            expiry_cutoff(IdleProducerAction::Expire, EXPIRY_CHECK_ENTRIES, now_ms),
             Some(PRODUCER_EXPIRY_MS)
         );
-        assert_eq!(expiry_cutoff(IdleProducerPolicy::Expire, EXPIRY_CHECK_ENTRIES + 1, now_ms), None);
-        assert_eq!(expiry_cutoff(IdleProducerPolicy::Keep, EXPIRY_CHECK_ENTRIES, now_ms), None);
+        assert_eq!(expiry_cutoff(IdleProducerAction::Expire, EXPIRY_CHECK_ENTRIES + 1, now_ms), None);
+        assert_eq!(expiry_cutoff(IdleProducerAction::Keep, EXPIRY_CHECK_ENTRIES, now_ms), None);
     }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use disk::mutant::{self, Mutant};
 use openraft::LinearizerOption;
 use openraft::errors::{LinearizableReadError, RaftError};
-use partition_log::{LogError, LogReader, ReadBatches, ReadOutcome};
+use partition_log::{BufferBackedBatches, LogError, LogReader, ReadOutcome};
 use tokio::time::{Instant, timeout_at};
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
@@ -17,7 +17,7 @@ use super::high_watermark::HighWatermark;
 use super::request::{FetchResult, Isolation, ListedOffset, OffsetSpec};
 use crate::partition::replica::Replica;
 use crate::partition::transaction::state::{AbortedRange, aborted_between};
-use crate::raft::GroupError;
+use crate::raft::RaftGroupError;
 use crate::runtime::format_error_chain;
 
 /// Retry delay suggested to a consumer whose replica has not caught up yet.
@@ -61,7 +61,7 @@ impl Replica {
                 // The offset is beyond the last stable offset. Return no records until the open transactions
                 // end.
                 let (log_start, leader_epoch) = (log.log_start(), self.core().epoch());
-                let (batches, aborted) = (ReadBatches::default(), Vec::new());
+                let (batches, aborted) = (BufferBackedBatches::default(), Vec::new());
                 return Ok(FetchResult {
                     batches,
                     aborted,
@@ -88,7 +88,7 @@ impl Replica {
             .retry_after_ms(RETRY_AFTER_MS));
         }
         let batches = match max_bytes {
-            0 => ReadBatches::default(),
+            0 => BufferBackedBatches::default(),
             _ if isolation == Isolation::Committed => {
                 self.read_committed(&aborted, offset, high_watermark, max_bytes).await?
             }
@@ -125,7 +125,7 @@ impl Replica {
         from: Offset,
         upto: Offset,
         max_bytes: usize,
-    ) -> Result<ReadBatches, ApiError> {
+    ) -> Result<BufferBackedBatches, ApiError> {
         let mut position = from;
         loop {
             let batches = self.read(position, upto, max_bytes).await?;
@@ -254,8 +254,8 @@ impl Replica {
             }
             match core.groups.confirm_leadership(core.group_id(), remaining()).await {
                 Ok(()) => Ok(()),
-                Err(GroupError::NotLeader(_)) => Err(core.not_leader_error(None)),
-                Err(GroupError::NotRunning(_)) => Err(core.stopped_error()),
+                Err(RaftGroupError::NotLeader(_)) => Err(core.not_leader_error(None)),
+                Err(RaftGroupError::NotRunning(_)) => Err(core.stopped_error()),
                 Err(_) => Err(no_quorum_error()),
             }
         };
@@ -353,9 +353,14 @@ impl Replica {
             .reason(format!("{} holds offsets {log_start} to {high_watermark}", self.name()))
     }
 
-    async fn read(&self, from: Offset, upto: Offset, max_bytes: usize) -> Result<ReadBatches, ApiError> {
+    async fn read(
+        &self,
+        from: Offset,
+        upto: Offset,
+        max_bytes: usize,
+    ) -> Result<BufferBackedBatches, ApiError> {
         if from >= upto {
-            return Ok(ReadBatches::default());
+            return Ok(BufferBackedBatches::default());
         }
         let reader = self.core().log.reader();
         let read = match reader.read(from, upto, max_bytes, true) {
@@ -416,11 +421,11 @@ fn read_blocking(
     from: Offset,
     upto: Offset,
     max_bytes: usize,
-) -> Result<ReadBatches, LogError> {
+) -> Result<BufferBackedBatches, LogError> {
     match reader.read(from, upto, max_bytes, false)? {
         ReadOutcome::Data(batches) => Ok(batches),
         // Blocking reads never return this; if one did, an empty result would be correct.
-        ReadOutcome::WouldBlock => Ok(ReadBatches::default()),
+        ReadOutcome::WouldBlock => Ok(BufferBackedBatches::default()),
     }
 }
 

@@ -16,11 +16,11 @@ const AVERAGING_WINDOW: Duration = Duration::from_secs(60);
 
 /// Tracks the clients that fetch from one partition.
 #[derive(Debug, Default)]
-pub struct ReaderTracker(Mutex<Vec<ReaderStats>>);
+pub struct FetchClientTracker(Mutex<Vec<FetchClientStats>>);
 
 /// Fetch statistics of one client, as seen by one replica.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ReaderStats {
+pub struct FetchClientStats {
     /// The client id.
     pub client: Arc<str>,
     /// The client's IP address.
@@ -50,7 +50,7 @@ pub struct FetchSample {
     pub requested_at: Instant,
 }
 
-impl ReaderStats {
+impl FetchClientStats {
     /// Returns the percentage of time that the client spends between fetches.
     #[must_use]
     pub fn busy_percent(&self) -> u64 {
@@ -76,7 +76,7 @@ impl ReaderStats {
     }
 }
 
-impl ReaderTracker {
+impl FetchClientTracker {
     /// Records a completed fetch by a client.
     pub fn record(&self, client: &Arc<str>, host: Option<IpAddr>, sample: FetchSample) {
         let now = Instant::now();
@@ -94,7 +94,7 @@ impl ReaderTracker {
         let (client, requested_at, fetch_time) =
             (client.clone(), sample.requested_at, now.saturating_duration_since(sample.requested_at));
         let (start_offset, restarts, processing_time) = (sample.from, 0, Duration::ZERO);
-        readers.push(ReaderStats {
+        readers.push(FetchClientStats {
             client,
             host,
             next_offset: next,
@@ -109,7 +109,7 @@ impl ReaderTracker {
 
     /// Returns the statistics of the recently active readers.
     #[must_use]
-    pub fn all(&self) -> Vec<ReaderStats> {
+    pub fn all(&self) -> Vec<FetchClientStats> {
         locked(&self.0).clone()
     }
 }
@@ -120,7 +120,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn time_between_fetches_counts_as_busy() {
-        let (readers, client) = (ReaderTracker::default(), Arc::from("worker"));
+        let (readers, client) = (FetchClientTracker::default(), Arc::from("worker"));
         for round in 0..10 {
             let requested_at = Instant::now();
             tokio::time::advance(Duration::from_millis(100)).await;
@@ -135,7 +135,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn repeated_fetches_from_same_offset_count_as_restarts() {
-        let (readers, client) = (ReaderTracker::default(), Arc::from("worker"));
+        let (readers, client) = (FetchClientTracker::default(), Arc::from("worker"));
         let read = |from, next| {
             readers.record(
                 &client,

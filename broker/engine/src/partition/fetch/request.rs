@@ -1,6 +1,6 @@
 //! Request and response types for fetching records and listing offsets on a replica.
 
-use partition_log::ReadBatches;
+use partition_log::BufferBackedBatches;
 use wire::ids::{LeaderEpoch, Offset};
 use wire::record::BatchHeader;
 
@@ -23,7 +23,7 @@ pub enum Isolation {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FetchResult {
     /// Complete batches in offset order, all below the high watermark; empty if there are none yet.
-    pub batches: ReadBatches,
+    pub batches: BufferBackedBatches,
     /// First offset that is not yet readable.
     pub high_watermark: Offset,
     /// Offset after the last record, including records of open transactions.

@@ -14,11 +14,11 @@ use wire::ids::{RaftGroupId, ReplicaId};
 
 use super::retired::retire;
 use crate::metadata::command::Command;
-use crate::metadata::image::{LocalReplica, MetadataImage, Partition};
-use crate::partition::context::{RetiredReplica, SharedContext};
+use crate::metadata::image::{LocalReplicaAssignment, MetadataImage, Partition};
+use crate::partition::context::{PartitionManagerContext, RetiredReplica};
 use crate::partition::replica::Replica;
 use crate::partition::replication::reassignment;
-use crate::runtime::ProbeEvent;
+use crate::runtime::InternalBrokerEvent;
 
 /// Timeout for one proposal to the metadata group.
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -32,7 +32,11 @@ pub(crate) fn has_isr_majority_without(partition: &Partition, excluded: ReplicaI
 }
 
 /// Requests a replacement for a running replica if it has corrupt records.
-pub(crate) async fn replace_if_corrupt(shared: &SharedContext, image: &MetadataImage, replica: &Replica) {
+pub(crate) async fn replace_if_corrupt(
+    shared: &PartitionManagerContext,
+    image: &MetadataImage,
+    replica: &Replica,
+) {
     let Some(reason) = replica.core().log.corruption.reason() else { return };
     let Some((_, partition)) = image.group(replica.group()) else { return };
     if has_isr_majority_without(partition, replica.id()) {
@@ -47,7 +51,11 @@ pub(crate) async fn replace_if_corrupt(shared: &SharedContext, image: &MetadataI
 }
 
 /// Handles a replica that could not be opened because it is corrupt.
-pub(crate) async fn replace_unopened(shared: &SharedContext, local: &LocalReplica, reason: &str) {
+pub(crate) async fn replace_unopened(
+    shared: &PartitionManagerContext,
+    local: &LocalReplicaAssignment,
+    reason: &str,
+) {
     let (partition, id) = (&local.partition, local.replica.id);
     if partition.replicas.len() == 1 {
         let detail = "this is the only replica, so its files are left unchanged; restore them from a backup or \
@@ -67,7 +75,7 @@ pub(crate) async fn replace_unopened(shared: &SharedContext, local: &LocalReplic
 }
 
 /// Requests a replacement. The metadata group gives it a new id (I4).
-async fn request_replacement(shared: &SharedContext, partition: &Partition, old: ReplicaId) {
+async fn request_replacement(shared: &PartitionManagerContext, partition: &Partition, old: ReplicaId) {
     if partition.adding.is_some_and(|adding| adding.id != old) {
         return;
     }
@@ -81,14 +89,19 @@ async fn request_replacement(shared: &SharedContext, partition: &Partition, old:
 }
 
 /// Reports to the probe that a replica is stopping permanently.
-pub(crate) fn report_unfit(shared: &SharedContext, group: RaftGroupId, replica: ReplicaId, reason: &str) {
+pub(crate) fn report_unfit(
+    shared: &PartitionManagerContext,
+    group: RaftGroupId,
+    replica: ReplicaId,
+    reason: &str,
+) {
     let probe = shared.env.probe.for_replica(group.0, replica.0);
-    probe.emit(|of| ProbeEvent::DataLost { replica: of, reason: reason.to_owned() });
+    probe.emit(|of| InternalBrokerEvent::DataLost { replica: of, reason: reason.to_owned() });
 }
 
 /// When two replicas of a group are assigned to this broker, returns true if the older one can be retired so
 /// that the newer one can run.
-pub(crate) fn can_retire(shared: &SharedContext, older: &LocalReplica) -> bool {
+pub(crate) fn can_retire(shared: &PartitionManagerContext, older: &LocalReplicaAssignment) -> bool {
     let (group, id) = (older.partition.group, older.replica.id);
     let recovered =
         locked(&shared.recovered).get(&group.0).is_some_and(|found| found.replica == id.0 && !found.corrupt);
@@ -98,7 +111,7 @@ pub(crate) fn can_retire(shared: &SharedContext, older: &LocalReplica) -> bool {
 
 /// Closes and retires a running replica that a newer one will replace. Transfers leadership first, and does
 /// nothing while no other replica can take over.
-pub(crate) async fn step_down_and_retire(shared: &SharedContext, replica: &Replica) {
+pub(crate) async fn step_down_and_retire(shared: &PartitionManagerContext, replica: &Replica) {
     if replica.is_leader() {
         reassignment::step_down(shared, replica).await;
         if replica.is_leader() {

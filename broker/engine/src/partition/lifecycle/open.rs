@@ -10,31 +10,33 @@ use arc_swap::ArcSwap;
 use disk::{Disk, DiskError, locked};
 use openraft::async_runtime::WatchReceiver;
 use partition_log::{LogConfig, LogError, PartitionLog, RecoveryPoint, discard_incoming};
-use raft_store::{BrokerRef, FlushMark, RecoveredGroup, RollingMinute, StoredMembership, layout};
+use raft_store::{
+    RecoveredGroup, ReplicaFlushPosition, ReplicaHostBroker, RollingMinuteCounters, StoredMembership, layout,
+};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use wire::ids::{Offset, ReplicaId, TopicId};
 
 use super::corruption;
 use super::retired::retire;
-use crate::metadata::image::{LocalReplica, Partition, Topic};
-use crate::partition::apply::replica_log::{AppliedState, ReplicaIdentity, ReplicaLog, ReplicaLogEnv};
+use crate::metadata::image::{LocalReplicaAssignment, Partition, Topic};
+use crate::partition::apply::replica_log::{AppliedReplicaState, ReplicaIdentity, ReplicaLog, ReplicaLogEnv};
 use crate::partition::apply::state_machine::PartitionStateMachine;
-use crate::partition::context::{RetiredReplica, SharedContext};
+use crate::partition::context::{PartitionManagerContext, RetiredReplica};
 use crate::partition::health::HealthMeasurement;
 use crate::partition::produce::proposer::Proposer;
 use crate::partition::produce::request_queue::ProduceQueue;
 use crate::partition::replica::Replica;
-use crate::partition::replica_core::ReplicaCore;
-use crate::partition::replication::snapshot::ReplicaSnapshots;
+use crate::partition::replica_core::SharedReplicaState;
+use crate::partition::replication::snapshot::ReplicaSnapshotTransfer;
 use crate::partition::replication::snapshot_install;
 use crate::partition::storage::compaction_state::CompactionStats;
-use crate::partition::storage::disk_wait::DiskWaiter;
-use crate::partition::storage::manifest::Manifest;
+use crate::partition::storage::disk_wait::DiskResourceWaiter;
+use crate::partition::storage::manifest::ReplicaStateManifest;
 use crate::partition::storage::state_file;
 use crate::partition::storage::state_file::StateFileError;
-use crate::raft::{BoxedStateMachine, GroupProfile, OpenGroupSpec};
-use crate::runtime::{Fatal, format_error_chain};
+use crate::raft::{BoxedStateMachine, OpenGroupSpec, RaftTimingProfile};
+use crate::runtime::{FatalShutdown, format_error_chain};
 
 /// Maximum number of attempts at a new group's first election. The other replicas may open a moment later.
 const MAX_FIRST_ELECTION_ATTEMPTS: u32 = 40;
@@ -45,7 +47,7 @@ const METADATA_REFRESH_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Why a replica was not opened.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum OpenError {
+pub(crate) enum ReplicaOpenError {
     /// The replica lost durable data or votes and must be replaced by one with a new id (I4).
     #[error("{0}")]
     Corrupt(String),
@@ -68,11 +70,11 @@ pub(crate) fn log_config(topic: &Topic, base: LogConfig) -> LogConfig {
 /// Opens a replica and starts its tasks.
 ///
 /// # Errors
-/// [`OpenError`].
+/// [`ReplicaOpenError`].
 pub(crate) async fn open(
-    shared: &Arc<SharedContext>,
-    local: &LocalReplica,
-) -> Result<Arc<Replica>, OpenError> {
+    shared: &Arc<PartitionManagerContext>,
+    local: &LocalReplicaAssignment,
+) -> Result<Arc<Replica>, ReplicaOpenError> {
     let (group, id) = (local.partition.group, local.replica.id);
     let mark = recover_mark(shared, local).await?;
     let identity =
@@ -101,16 +103,16 @@ pub(crate) async fn open(
     let open = OpenGroupSpec {
         group,
         replica: id,
-        profile: GroupProfile::Partition,
+        profile: RaftTimingProfile::Partition,
         topic: local.topic.id.0,
         partition: local.partition.index.0,
         fenced: local.fenced_replicas,
     };
     let (disk_guard, stop) = (shared.disk_guard.clone(), shared.tasks.token().child_token());
-    let disk_wait = DiskWaiter::new(disk_guard.clone(), stop.clone());
+    let disk_wait = DiskResourceWaiter::new(disk_guard.clone(), stop.clone());
     let raft = loop {
         let io = shared.env.io.clone();
-        let snapshots = Arc::new(ReplicaSnapshots::new(
+        let snapshots = Arc::new(ReplicaSnapshotTransfer::new(
             log.clone(),
             io.clone(),
             shared.metadata.clone(),
@@ -122,11 +124,11 @@ pub(crate) async fn open(
             // Committed entries could not be applied for lack of disk space or file descriptors. Retry once,
             // deferring them until the replica is open.
             Err(_) if disk_wait.should_retry_open() => {}
-            opened => break opened.map_err(|error| OpenError::Failed(error.to_string()))?,
+            opened => break opened.map_err(|error| ReplicaOpenError::Failed(error.to_string()))?,
         }
     };
     disk_wait.mark_open();
-    let core = Arc::new(ReplicaCore {
+    let core = Arc::new(SharedReplicaState {
         group: raft,
         groups: shared.groups.clone(),
         metadata: shared.metadata.clone(),
@@ -145,8 +147,8 @@ pub(crate) async fn open(
         in_sync: AtomicUsize::new(1),
         last_health: HealthMeasurement::default(),
         proposed_bytes: AtomicU64::new(0),
-        writes: RollingMinute::default(),
-        cold_reads: RollingMinute::default(),
+        writes: RollingMinuteCounters::default(),
+        cold_reads: RollingMinuteCounters::default(),
         deleted: AtomicBool::new(local.topic.deleted_ms.is_some()),
         restoring: AtomicBool::new(local.topic.is_restoring()),
         leader_since: Mutex::new(None),
@@ -155,7 +157,7 @@ pub(crate) async fn open(
     Ok(start_tasks(shared, core))
 }
 
-fn start_tasks(shared: &Arc<SharedContext>, core: Arc<ReplicaCore>) -> Arc<Replica> {
+fn start_tasks(shared: &Arc<PartitionManagerContext>, core: Arc<SharedReplicaState>) -> Arc<Replica> {
     let (queue, receiver) = ProduceQueue::new(shared.produce_budget.clone(), shared.wal.budget().clone());
     let shard = core.group_id().0;
     let stop = core.stop.clone();
@@ -165,7 +167,11 @@ fn start_tasks(shared: &Arc<SharedContext>, core: Arc<ReplicaCore>) -> Arc<Repli
 }
 
 /// Notifies the leader report task when this replica gains or loses leadership.
-async fn watch_leadership(shared: Arc<SharedContext>, core: Arc<ReplicaCore>, stop: CancellationToken) {
+async fn watch_leadership(
+    shared: Arc<PartitionManagerContext>,
+    core: Arc<SharedReplicaState>,
+    stop: CancellationToken,
+) {
     let mut metrics = core.group.server_metrics();
     loop {
         let is_leader = metrics.borrow_and_update().state.is_leader();
@@ -182,33 +188,36 @@ async fn watch_leadership(shared: Arc<SharedContext>, core: Arc<ReplicaCore>, st
 
 /// Returns the replica's record in the checkpoint, or `None` if it has none yet.
 async fn recover_mark(
-    shared: &Arc<SharedContext>,
-    local: &LocalReplica,
-) -> Result<Option<FlushMark>, OpenError> {
+    shared: &Arc<PartitionManagerContext>,
+    local: &LocalReplicaAssignment,
+) -> Result<Option<ReplicaFlushPosition>, ReplicaOpenError> {
     let (group, id) = (local.partition.group, local.replica.id);
     let recovered = locked(&shared.recovered).get(&group.0).cloned();
     let dir = layout::group_dir(&shared.root, group.0, id.0);
     match recovered {
         Some(recovered) if recovered.replica == id.0 && recovered.corrupt => {
-            Err(OpenError::Corrupt("the WAL lost durable entries of this replica".to_owned()))
+            Err(ReplicaOpenError::Corrupt("the WAL lost durable entries of this replica".to_owned()))
         }
         Some(recovered) if recovered.replica == id.0 && has_log_gap(&recovered) => {
             let reason = "the latest checkpoint is corrupt, and the previous one leaves a gap between the \
                      segments and the Raft log";
-            Err(OpenError::Corrupt(reason.to_owned()))
+            Err(ReplicaOpenError::Corrupt(reason.to_owned()))
         }
         Some(recovered) if recovered.replica == id.0 => {
             resume_install(shared, local, ReplicaIdentity { group, replica: id, dir }, recovered.flush_mark)
                 .await
         }
-        Some(recovered) if recovered.replica > id.0 => Err(OpenError::Failed(format!(
+        Some(recovered) if recovered.replica > id.0 => Err(ReplicaOpenError::Failed(format!(
             "newer replica {} exists on this broker: the local metadata is stale",
             recovered.replica
         ))),
         Some(recovered)
             if !recovered.corrupt && local.partition.removing != Some(ReplicaId(recovered.replica)) =>
         {
-            Err(OpenError::Failed(format!("older replica {} still exists on this broker", recovered.replica)))
+            Err(ReplicaOpenError::Failed(format!(
+                "older replica {} still exists on this broker",
+                recovered.replica
+            )))
         }
         Some(recovered) => {
             // The corrupt replica never runs again. Its files are kept until the image permits their removal.
@@ -216,14 +225,14 @@ async fn recover_mark(
             corruption::report_unfit(shared, group, replica, "replaced by a new replica");
             let removed =
                 retire(shared, RetiredReplica { topic: TopicId(recovered.topic), group, replica }).await;
-            removed.map_err(|error| OpenError::Failed(error.to_string()))?;
+            removed.map_err(|error| ReplicaOpenError::Failed(error.to_string()))?;
             Ok(None)
         }
         None => {
             let disk = shared.env.disk.clone();
             let stale = shared.env.io.run(move || has_state_files(disk.as_ref(), &dir)).await;
-            match stale.map_err(|error| OpenError::Failed(error.to_string()))? {
-                true => Err(OpenError::Corrupt(
+            match stale.map_err(|error| ReplicaOpenError::Failed(error.to_string()))? {
+                true => Err(ReplicaOpenError::Corrupt(
                     "the replica's files exist, but the WAL has no record of it".to_owned(),
                 )),
                 false => verify_new_replica(shared, local).await.map(|()| None),
@@ -234,11 +243,11 @@ async fn recover_mark(
 
 /// Completes an interrupted snapshot installation, if there is one. Returns the mark to open the replica with.
 async fn resume_install(
-    shared: &SharedContext,
-    local: &LocalReplica,
+    shared: &PartitionManagerContext,
+    local: &LocalReplicaAssignment,
     identity: ReplicaIdentity,
-    mark: Option<FlushMark>,
-) -> Result<Option<FlushMark>, OpenError> {
+    mark: Option<ReplicaFlushPosition>,
+) -> Result<Option<ReplicaFlushPosition>, ReplicaOpenError> {
     let (disk, config) = (shared.env.disk.clone(), log_config(&local.topic, shared.base_log_config()));
     let applied = mark.map(|mark| mark.applied);
     let resumed =
@@ -250,7 +259,7 @@ async fn resume_install(
         .wal
         .checkpoint(vec![installed])
         .await
-        .map_err(|error| OpenError::Failed(format_error_chain(&error)))?;
+        .map_err(|error| ReplicaOpenError::Failed(format_error_chain(&error)))?;
     // Opening the log removes the journal, and a later step may still fail and be retried.
     if let Some(recovered) = locked(&shared.recovered).get_mut(&installed.group) {
         recovered.flush_mark = Some(installed);
@@ -261,8 +270,11 @@ async fn resume_install(
 /// Fails unless an up-to-date image confirms that the replica belongs on this broker. After a power failure,
 /// a stale image may list a replica that was already removed, and recreating it would let the same id vote
 /// twice (I4).
-async fn verify_new_replica(shared: &Arc<SharedContext>, local: &LocalReplica) -> Result<(), OpenError> {
-    let stale_error = || OpenError::Failed("the local metadata may be stale".to_owned());
+async fn verify_new_replica(
+    shared: &Arc<PartitionManagerContext>,
+    local: &LocalReplicaAssignment,
+) -> Result<(), ReplicaOpenError> {
+    let stale_error = || ReplicaOpenError::Failed("the local metadata may be stale".to_owned());
     let refreshed = || shared.metadata.refresh(Instant::now() + METADATA_REFRESH_TIMEOUT);
     shared.image_refreshed.get_or_try_init(refreshed).await.map_err(|_| stale_error())?;
     let assigned = shared.metadata.image().local_replicas_of(local.partition.group, shared.broker);
@@ -288,7 +300,11 @@ fn has_state_files(disk: &dyn Disk, dir: &Path) -> Result<bool, DiskError> {
     }
 }
 
-fn open_log(env: ReplicaLogEnv, config: LogConfig, mark: Option<FlushMark>) -> Result<ReplicaLog, OpenError> {
+fn open_log(
+    env: ReplicaLogEnv,
+    config: LogConfig,
+    mark: Option<ReplicaFlushPosition>,
+) -> Result<ReplicaLog, ReplicaOpenError> {
     let (identity, disk) = (&env.identity, &env.disk);
     let failed = |error: LogError| to_open_error(&env.fatal, &error);
     // Syncs the parents up to the data directory, because the shard's directory and `groups` may be new as
@@ -301,7 +317,7 @@ fn open_log(env: ReplicaLogEnv, config: LogConfig, mark: Option<FlushMark>) -> R
         .map(|mark| load_manifest(disk.as_ref(), &identity.dir, &mark))
         .transpose()?;
     let (manifest, cut) = restored.unzip();
-    let state = manifest.as_ref().map(|manifest: &Arc<Manifest>| manifest.state.clone());
+    let state = manifest.as_ref().map(|manifest: &Arc<ReplicaStateManifest>| manifest.state.clone());
     let (log, report) =
         PartitionLog::open(disk.clone(), &identity.dir, config, state, cut).map_err(failed)?;
     let end = manifest.as_ref().map_or(Offset(0), |manifest| manifest.state.next_offset);
@@ -311,7 +327,7 @@ fn open_log(env: ReplicaLogEnv, config: LogConfig, mark: Option<FlushMark>) -> R
         "log must open at the manifest's end offset; later entries are replayed from the WAL"
     );
     tracing::debug!(raft_group = %identity.group, ?report, "opened partition log");
-    let inner = AppliedState {
+    let inner = AppliedReplicaState {
         log,
         applied: manifest.as_ref().and_then(|manifest| manifest.last_applied),
         membership: manifest
@@ -330,34 +346,40 @@ fn open_log(env: ReplicaLogEnv, config: LogConfig, mark: Option<FlushMark>) -> R
 fn load_manifest(
     disk: &dyn Disk,
     dir: &Path,
-    mark: &FlushMark,
-) -> Result<(Arc<Manifest>, RecoveryPoint), OpenError> {
+    mark: &ReplicaFlushPosition,
+) -> Result<(Arc<ReplicaStateManifest>, RecoveryPoint), ReplicaOpenError> {
     // An unreadable state file means that durable data is corrupt. Nothing is truncated or deleted in
     // response (I11).
     let manifest = state_file::read(disk, dir, mark.state_index).map_err(|error: StateFileError| {
         if error.is_resource_exhausted() {
-            OpenError::Failed(format_error_chain(&error))
+            ReplicaOpenError::Failed(format_error_chain(&error))
         } else {
-            OpenError::Corrupt(format_error_chain(&error))
+            ReplicaOpenError::Corrupt(format_error_chain(&error))
         }
     })?;
     let cut = RecoveryPoint { segment_base: Offset(mark.segment_base), synced_len: mark.synced_len };
     Ok((Arc::new(manifest), cut))
 }
 
-fn to_open_error(fatal: &Fatal, error: &LogError) -> OpenError {
+fn to_open_error(fatal: &FatalShutdown, error: &LogError) -> ReplicaOpenError {
     if let LogError::Disk(cause) = error {
         fatal.stop_on_failed_sync(cause);
     }
     match error {
-        LogError::Unrestorable { .. } | LogError::Corrupt { .. } => OpenError::Corrupt(error.to_string()),
-        other => OpenError::Failed(format_error_chain(other)),
+        LogError::Unrestorable { .. } | LogError::Corrupt { .. } => {
+            ReplicaOpenError::Corrupt(error.to_string())
+        }
+        other => ReplicaOpenError::Failed(format_error_chain(other)),
     }
 }
 
 /// Initializes the Raft group if this replica is its designated initializer and the group has never had a
 /// leader. All replicas would use the same members, so concurrent attempts are harmless.
-pub(crate) async fn initialize_group(shared: &Arc<SharedContext>, replica: &Replica, local: &LocalReplica) {
+pub(crate) async fn initialize_group(
+    shared: &Arc<PartitionManagerContext>,
+    replica: &Replica,
+    local: &LocalReplicaAssignment,
+) {
     let (partition, core) = (&local.partition, replica.core());
     if !is_initializer(replica, partition) || core.group.is_initialized().await.unwrap_or(true) {
         return;
@@ -382,12 +404,12 @@ pub(crate) fn is_initializer(replica: &Replica, partition: &Partition) -> bool {
 }
 
 /// Returns the initial membership of the group.
-pub(crate) fn initial_members(partition: &Partition) -> BTreeMap<u64, BrokerRef> {
+pub(crate) fn initial_members(partition: &Partition) -> BTreeMap<u64, ReplicaHostBroker> {
     let members = partition.initial_members.iter();
-    members.map(|member| (member.id.0, BrokerRef { broker: member.broker.0 })).collect()
+    members.map(|member| (member.id.0, ReplicaHostBroker { broker: member.broker.0 })).collect()
 }
 
-async fn run_first_election(core: &ReplicaCore) {
+async fn run_first_election(core: &SharedReplicaState) {
     for _ in 0..MAX_FIRST_ELECTION_ATTEMPTS {
         tokio::time::sleep(FIRST_ELECTION_BACKOFF).await;
         let has_leader = core.group.metrics().borrow_watched().current_leader.is_some();
@@ -412,7 +434,10 @@ mod tests {
             replica: 4,
             topic: Uuid::nil(),
             partition: 0,
-            flush_mark: applied.map(|applied| FlushMark { applied: at(applied), ..FlushMark::default() }),
+            flush_mark: applied.map(|applied| ReplicaFlushPosition {
+                applied: at(applied),
+                ..ReplicaFlushPosition::default()
+            }),
             corrupt: false,
             last: None,
             purged: purged.map(at),

@@ -28,8 +28,8 @@ use tokio_util::sync::CancellationToken;
 use wire::ids::{RaftGroupId, ReplicaId, TopicId};
 
 use super::{corruption, open, retired, unclean_recovery};
-use crate::metadata::image::{LocalReplica, MetadataImage};
-use crate::partition::context::{RetiredReplica, SharedContext};
+use crate::metadata::image::{LocalReplicaAssignment, MetadataImage};
+use crate::partition::context::{PartitionManagerContext, RetiredReplica};
 use crate::partition::replica::Replica;
 
 /// Maximum number of replicas opened and initialized concurrently. They mostly wait for disk I/O.
@@ -43,10 +43,10 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 const FULL_PASS_INTERVAL: Duration = Duration::from_secs(30);
 
 /// For each group, the replica that this broker should run.
-type DesiredReplicas = BTreeMap<RaftGroupId, LocalReplica>;
+type DesiredReplicas = BTreeMap<RaftGroupId, LocalReplicaAssignment>;
 
 /// State kept between reconciliation passes.
-struct Reconciler {
+struct ReplicaReconcilerState {
     /// The last reconciled image; `None` before the first pass.
     image: Option<Arc<MetadataImage>>,
     /// Groups that still have to be reconciled.
@@ -61,13 +61,13 @@ struct Reconciler {
 }
 
 /// Runs until the token is cancelled.
-pub(crate) async fn run(shared: Arc<SharedContext>, stop: CancellationToken) {
+pub(crate) async fn run(shared: Arc<PartitionManagerContext>, stop: CancellationToken) {
     let mut images = shared.metadata.watch_topology();
     // Replicas apply entries as soon as they are opened, so the free disk space must be known first.
     shared.disk_guard.refresh().await;
     shared.detect_hard_links().await;
     retired::find_retired(&shared).await;
-    let mut reconciler = Reconciler::default();
+    let mut reconciler = ReplicaReconcilerState::default();
     loop {
         let image = images.borrow_and_update().clone();
         let mut next = Instant::now() + RETRY_INTERVAL;
@@ -88,7 +88,7 @@ pub(crate) async fn run(shared: Arc<SharedContext>, stop: CancellationToken) {
     }
 }
 
-impl Default for Reconciler {
+impl Default for ReplicaReconcilerState {
     fn default() -> Self {
         let now = Instant::now();
         let (backlog, unfinished) = (BTreeSet::new(), BTreeSet::new());
@@ -96,8 +96,12 @@ impl Default for Reconciler {
     }
 }
 
-impl Reconciler {
-    async fn reconcile_next_batch(&mut self, shared: &Arc<SharedContext>, image: Arc<MetadataImage>) {
+impl ReplicaReconcilerState {
+    async fn reconcile_next_batch(
+        &mut self,
+        shared: &Arc<PartitionManagerContext>,
+        image: Arc<MetadataImage>,
+    ) {
         let changed = match self.image.take().filter(|previous| self.can_use_diff(shared, previous, &image)) {
             Some(previous) => {
                 let mut groups = image.groups_changed_since(&previous);
@@ -142,14 +146,19 @@ impl Reconciler {
     }
 
     /// Returns true if it is enough to reconcile the groups that differ between the two images.
-    fn can_use_diff(&self, shared: &SharedContext, previous: &MetadataImage, image: &MetadataImage) -> bool {
+    fn can_use_diff(
+        &self,
+        shared: &PartitionManagerContext,
+        previous: &MetadataImage,
+        image: &MetadataImage,
+    ) -> bool {
         let lost_below = |image: &MetadataImage| image.broker(shared.broker).map(|broker| broker.lost_below);
         Instant::now() < self.next_full_pass && lost_below(previous) == lost_below(image)
     }
 }
 
 /// Returns every group that has, or should have, a replica or files on this broker.
-fn all_groups(shared: &SharedContext, image: &MetadataImage) -> BTreeSet<RaftGroupId> {
+fn all_groups(shared: &PartitionManagerContext, image: &MetadataImage) -> BTreeSet<RaftGroupId> {
     let mut groups: BTreeSet<RaftGroupId> =
         locked(&shared.recovered).keys().copied().map(RaftGroupId).collect();
     groups.extend(shared.replicas.all_by_group().iter().map(|replica| replica.group()));
@@ -159,7 +168,7 @@ fn all_groups(shared: &SharedContext, image: &MetadataImage) -> BTreeSet<RaftGro
 
 /// Reconciles `groups` with the image. Returns the groups that have unfinished work.
 async fn reconcile_groups(
-    shared: &Arc<SharedContext>,
+    shared: &Arc<PartitionManagerContext>,
     image: &Arc<MetadataImage>,
     groups: BTreeSet<RaftGroupId>,
 ) -> BTreeSet<RaftGroupId> {
@@ -171,7 +180,7 @@ async fn reconcile_groups(
         remove_obsolete(shared, image, *group, desired.get(group)).await;
     }
     retired::remove_files(shared, image).await;
-    let locals: Vec<LocalReplica> = desired.values().cloned().collect();
+    let locals: Vec<LocalReplicaAssignment> = desired.values().cloned().collect();
     let mut running = futures::stream::iter(locals.into_iter().map(|local| reconcile_replica(shared, local)))
         .buffer_unordered(MAX_CONCURRENT_OPENS);
     while running.next().await.is_some() {}
@@ -180,7 +189,11 @@ async fn reconcile_groups(
 
 /// Returns true if a group needs no more work: either no replica is desired and none is open, or the desired
 /// replica is open, is not corrupt, and its partition has had a leader.
-fn is_reconciled(shared: &SharedContext, group: RaftGroupId, desired: Option<&LocalReplica>) -> bool {
+fn is_reconciled(
+    shared: &PartitionManagerContext,
+    group: RaftGroupId,
+    desired: Option<&LocalReplicaAssignment>,
+) -> bool {
     match (shared.replicas.get_by_group(group), desired) {
         (None, None) => true,
         (Some(open), Some(local)) => {
@@ -195,7 +208,7 @@ fn is_reconciled(shared: &SharedContext, group: RaftGroupId, desired: Option<&Lo
 /// Returns the replica to run for each group. If the image lists two on this broker, the newer one replaces
 /// the older one as soon as that is safe.
 fn desired_replicas(
-    shared: &SharedContext,
+    shared: &PartitionManagerContext,
     image: &MetadataImage,
     groups: &BTreeSet<RaftGroupId>,
 ) -> DesiredReplicas {
@@ -215,7 +228,7 @@ fn desired_replicas(
     desired
 }
 
-fn apply_topic_config(replica: &Replica, local: &LocalReplica) {
+fn apply_topic_config(replica: &Replica, local: &LocalReplicaAssignment) {
     let core = replica.core();
     core.restoring.store(local.topic.is_restoring(), Ordering::Relaxed);
     if local.topic.deleted_ms.is_some() {
@@ -243,7 +256,7 @@ fn apply_topic_config(replica: &Replica, local: &LocalReplica) {
 }
 
 /// Opens a desired replica if necessary and applies its configuration from the image.
-async fn reconcile_replica(shared: &Arc<SharedContext>, local: LocalReplica) {
+async fn reconcile_replica(shared: &Arc<PartitionManagerContext>, local: LocalReplicaAssignment) {
     let group = local.partition.group;
     match shared.replicas.get_by_group(group) {
         Some(replica) => apply_topic_config(&replica, &local),
@@ -260,14 +273,16 @@ async fn reconcile_replica(shared: &Arc<SharedContext>, local: LocalReplica) {
     }
 }
 
-async fn open_replica(shared: &Arc<SharedContext>, local: &LocalReplica) {
+async fn open_replica(shared: &Arc<PartitionManagerContext>, local: &LocalReplicaAssignment) {
     let group = local.partition.group;
     match open::open(shared, local).await {
         Ok(replica) => {
             locked(&shared.failures).remove(&group);
             shared.replicas.insert(replica);
         }
-        Err(open::OpenError::Corrupt(reason)) => corruption::replace_unopened(shared, local, &reason).await,
+        Err(open::ReplicaOpenError::Corrupt(reason)) => {
+            corruption::replace_unopened(shared, local, &reason).await
+        }
         Err(error) => shared.record_failure(group, &error.to_string()),
     }
 }
@@ -275,10 +290,10 @@ async fn open_replica(shared: &Arc<SharedContext>, local: &LocalReplica) {
 /// Closes and deletes replicas that the image allows to be removed, whether they are open or were only found
 /// by recovery.
 async fn remove_obsolete(
-    shared: &Arc<SharedContext>,
+    shared: &Arc<PartitionManagerContext>,
     image: &MetadataImage,
     group: RaftGroupId,
-    desired: Option<&LocalReplica>,
+    desired: Option<&LocalReplicaAssignment>,
 ) {
     if let Some(replica) = shared.replicas.get_by_group(group) {
         if desired.is_some_and(|local| local.replica.id == replica.id()) {
@@ -306,7 +321,7 @@ async fn remove_obsolete(
     }
 }
 
-async fn delete_replica(shared: &SharedContext, old: RetiredReplica) {
+async fn delete_replica(shared: &PartitionManagerContext, old: RetiredReplica) {
     if let Err(error) = retired::retire(shared, old).await {
         tracing::warn!(raft_group = %old.group, error = %error, "failed to delete replica from the WAL");
     }
@@ -322,7 +337,7 @@ mod tests {
 
     #[test]
     fn new_topic_does_not_wait_for_large_topic() {
-        let mut reconciler = Reconciler::default();
+        let mut reconciler = ReplicaReconcilerState::default();
         let mut done = reconciler.next_batch(groups(1..2_001));
         assert_eq!(done.len(), 2 * BATCH_SIZE);
         let batch = reconciler.next_batch(groups(2_001..2_002));
@@ -340,7 +355,7 @@ mod tests {
 
     #[test]
     fn stream_of_new_topics_does_not_starve_backlog() {
-        let mut reconciler = Reconciler::default();
+        let mut reconciler = ReplicaReconcilerState::default();
         let mut done = reconciler.next_batch(groups(1..1_001));
         for next in 0..10 {
             done.extend(reconciler.next_batch(groups(2_000 + next * 1_000..3_000 + next * 1_000)));

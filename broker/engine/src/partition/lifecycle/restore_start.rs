@@ -12,7 +12,7 @@ use wire::error_code::ErrorCode;
 use wire::ids::Offset;
 
 use crate::partition::apply::command::Command;
-use crate::partition::produce::batch_result::PartitionReply;
+use crate::partition::produce::batch_result::EntryApplyReply;
 use crate::partition::produce::request_queue::outcome_unknown;
 use crate::partition::replica::Replica;
 
@@ -49,7 +49,7 @@ impl Replica {
         &self,
         body: &Bytes,
         deadline: Instant,
-    ) -> Result<PartitionReply, ApiError> {
+    ) -> Result<EntryApplyReply, ApiError> {
         let core = self.core();
         for _ in 0..MAX_PROPOSE_ATTEMPTS {
             core.renew_lease(LEASE_RENEWAL_TIMEOUT).await;

@@ -13,11 +13,14 @@ use raft_store::layout;
 use wire::ids::{RaftGroupId, ReplicaId, TopicId};
 
 use crate::metadata::image::MetadataImage;
-use crate::partition::context::{RetiredReplica, SharedContext};
-use crate::raft::GroupError;
+use crate::partition::context::{PartitionManagerContext, RetiredReplica};
+use crate::raft::RaftGroupError;
 
 /// Permanently deletes a replica from the WAL. [`remove_files`] deletes its files later.
-pub(crate) async fn retire(shared: &SharedContext, retired: RetiredReplica) -> Result<(), GroupError> {
+pub(crate) async fn retire(
+    shared: &PartitionManagerContext,
+    retired: RetiredReplica,
+) -> Result<(), RaftGroupError> {
     let (disk, root) = (shared.env.disk.clone(), shared.root.clone());
     if let Err(error) = shared.env.io.run(move || write_marker(disk.as_ref(), &root, retired)).await {
         shared.env.fatal.stop_on_failed_sync(&error);
@@ -31,7 +34,7 @@ pub(crate) async fn retire(shared: &SharedContext, retired: RetiredReplica) -> R
 }
 
 /// Removes the files of the retired replicas that the image allows to be removed.
-pub(crate) async fn remove_files(shared: &SharedContext, image: &MetadataImage) {
+pub(crate) async fn remove_files(shared: &PartitionManagerContext, image: &MetadataImage) {
     let is_removable =
         |retired: &RetiredReplica| image.may_remove(retired.topic, retired.group, retired.replica);
     let removable: Vec<RetiredReplica> =
@@ -51,7 +54,7 @@ pub(crate) async fn remove_files(shared: &SharedContext, image: &MetadataImage) 
 }
 
 /// Finds replicas whose files were not removed before the restart.
-pub(crate) async fn find_retired(shared: &SharedContext) {
+pub(crate) async fn find_retired(shared: &PartitionManagerContext) {
     let (disk, root) = (shared.env.disk.clone(), shared.root.clone());
     match shared.env.io.run(move || read_markers(disk.as_ref(), &root)).await {
         Ok(mut marked) => {

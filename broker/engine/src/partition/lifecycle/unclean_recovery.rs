@@ -10,12 +10,12 @@ use std::sync::Arc;
 
 use disk::locked;
 use partition_log::SegmentInstaller;
-use raft_store::{BrokerRef, GroupReplica, LogPosition};
+use raft_store::{GroupReplicaId, LogPosition, ReplicaHostBroker};
 use wire::ids::ReplicaId;
 
 use super::open;
-use crate::metadata::image::LocalReplica;
-use crate::partition::context::SharedContext;
+use crate::metadata::image::LocalReplicaAssignment;
+use crate::partition::context::PartitionManagerContext;
 use crate::partition::replica::Replica;
 use crate::partition::storage::flush;
 use crate::partition::storage::flush::FlushScope;
@@ -24,9 +24,9 @@ use crate::runtime::format_error_chain;
 /// Makes an open replica the only member of its group, if the image requires that and it has not happened
 /// yet. Returns true if the replica was closed and must be reopened.
 pub(crate) async fn force_single_voter(
-    shared: &Arc<SharedContext>,
+    shared: &Arc<PartitionManagerContext>,
     replica: &Arc<Replica>,
-    local: &LocalReplica,
+    local: &LocalReplicaAssignment,
 ) -> bool {
     if local.fenced_replicas.except != replica.id() || !needs_unclean_recovery(replica, local).await {
         return false;
@@ -35,8 +35,8 @@ pub(crate) async fn force_single_voter(
     tracing::warn!(partition = %replica.name(), "unclean recovery: the other replicas are fenced, making this replica the only voter");
     let Some(applied) = close_for_reopen(shared, replica).await else { return false };
     let last_known = LogPosition { term: u64::from(local.partition.leader_epoch.0), index: applied };
-    let group_replica = GroupReplica { group: group.0, replica: id.0 };
-    let broker = BrokerRef { broker: shared.broker.0 };
+    let group_replica = GroupReplicaId { group: group.0, replica: id.0 };
+    let broker = ReplicaHostBroker { broker: shared.broker.0 };
     if let Err(error) = shared.wal.force_single_voter(group_replica, broker, last_known, None).await {
         // The replica reopens unchanged, and the recovery is retried later.
         shared.record_failure(
@@ -50,9 +50,9 @@ pub(crate) async fn force_single_voter(
 /// Initializes the Raft group of a partition that never had a leader, when the original initializer requested
 /// votes and was then lost. Returns true if this replica was closed and must be reopened.
 pub(crate) async fn take_over_initialization(
-    shared: &Arc<SharedContext>,
+    shared: &Arc<PartitionManagerContext>,
     replica: &Arc<Replica>,
-    local: &LocalReplica,
+    local: &LocalReplicaAssignment,
 ) -> bool {
     let has_voted = open::is_initializer(replica, &local.partition)
         && replica.core().group.is_initialized().await.unwrap_or(false)
@@ -61,7 +61,7 @@ pub(crate) async fn take_over_initialization(
         return false;
     }
     tracing::info!(partition = %replica.name(), "initializing Raft group because the original initializer was lost");
-    let group_replica = GroupReplica { group: replica.group().0, replica: replica.id().0 };
+    let group_replica = GroupReplicaId { group: replica.group().0, replica: replica.id().0 };
     if let Err(error) =
         shared.wal.initialize_group(group_replica, open::initial_members(&local.partition)).await
     {
@@ -76,7 +76,7 @@ pub(crate) async fn take_over_initialization(
 /// Flushes and closes a replica so that it reopens at the current end of its files, not at the position
 /// recovered at broker startup. Returns the index of the last entry in those files, or `None` if the Raft log
 /// must not be modified yet.
-async fn close_for_reopen(shared: &Arc<SharedContext>, replica: &Arc<Replica>) -> Option<u64> {
+async fn close_for_reopen(shared: &Arc<PartitionManagerContext>, replica: &Arc<Replica>) -> Option<u64> {
     if let Err(reason) = flush::flush(shared, FlushScope::Dirty).await {
         shared.env.fatal.stop(reason);
         return None;
@@ -96,7 +96,7 @@ async fn close_for_reopen(shared: &Arc<SharedContext>, replica: &Arc<Replica>) -
 }
 
 /// Returns true if the group has a fenced member, or had a leader but has no known membership.
-async fn needs_unclean_recovery(replica: &Replica, local: &LocalReplica) -> bool {
+async fn needs_unclean_recovery(replica: &Replica, local: &LocalReplicaAssignment) -> bool {
     let Some(members) = effective_members(replica).await else { return false };
     // If the partition never had a leader, only this replica can initialize its group. See
     // `open::initialize_group`.

@@ -106,12 +106,12 @@ impl BatchOutcome {
 
 /// Reply of `apply` for one entry: one outcome per batch, in order. Empty for entries without batches.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct PartitionReply {
+pub struct EntryApplyReply {
     /// One outcome per batch.
     pub outcomes: Vec<BatchOutcome>,
 }
 
-impl fmt::Display for PartitionReply {
+impl fmt::Display for EntryApplyReply {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} batches", self.outcomes.len())
     }

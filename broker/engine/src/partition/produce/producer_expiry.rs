@@ -16,7 +16,7 @@ use tokio_util::sync::CancellationToken;
 use crate::metadata::feature_level;
 use crate::partition::apply::command::Command;
 use crate::partition::apply::state_machine::PRODUCER_EXPIRY_MS;
-use crate::partition::context::SharedContext;
+use crate::partition::context::PartitionManagerContext;
 use crate::partition::replica::Replica;
 
 /// Interval between expiry checks.
@@ -34,7 +34,7 @@ const PRODUCER_HARD_LIMIT: usize = 4_000_000;
 const HARD_LIMIT_EXPIRY_MS: i64 = 15 * 60 * 1000;
 
 /// Runs until the token is cancelled.
-pub(crate) async fn run(shared: Arc<SharedContext>, stop: CancellationToken) {
+pub(crate) async fn run(shared: Arc<PartitionManagerContext>, stop: CancellationToken) {
     loop {
         tokio::select! {
             biased;

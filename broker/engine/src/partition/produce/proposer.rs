@@ -20,7 +20,7 @@ use futures::stream::FuturesOrdered;
 use openraft::errors::{ClientWriteError, ForwardReason, ForwardToLeader};
 use openraft::impls::OneshotResponder;
 use openraft::raft::ClientWriteResult;
-use raft_store::{DurableToken, EntryData, LogPosition};
+use raft_store::{EntryData, LocalDurabilityNotifier, LogPosition};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
@@ -28,14 +28,16 @@ use wire::api_error::ApiError;
 use wire::ids::RaftIndex;
 use wire::limits::ENTRY_BYTES_MAX;
 
-use super::batch_result::{BatchOutcome, PartitionReply, request_outcome};
+use super::batch_result::{BatchOutcome, EntryApplyReply, request_outcome};
 use super::batching::fits_in_entry;
 use super::receipt::Acks;
-use super::request_queue::{PendingWrite, REPLICA_ITEMS_MAX, WriteResult, outcome_unknown, timeout_error};
+use super::request_queue::{
+    QueuedProduceChunk, REPLICA_ITEMS_MAX, WrittenBatchPosition, outcome_unknown, timeout_error,
+};
 use crate::metadata::feature_level;
-use crate::partition::apply::command::{ITEM_HEADER_LEN, IdleProducerPolicy, encode_append};
+use crate::partition::apply::command::{ITEM_HEADER_LEN, IdleProducerAction, encode_append};
 use crate::partition::leader_epoch::leader_epoch;
-use crate::partition::replica_core::ReplicaCore;
+use crate::partition::replica_core::SharedReplicaState;
 use crate::raft::TypeConfig;
 
 /// Maximum number of entries in flight. Eight give the same throughput as 256 with far fewer messages,
@@ -48,32 +50,32 @@ const LEASE_RENEWAL_TIMEOUT: Duration = Duration::from_millis(1000);
 /// Interval between checks for expired or abandoned requests while entries are stalled.
 const STALL_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
-type RaftWriteResult = Result<ClientWriteResult<TypeConfig>, GroupStopped>;
+type RaftWriteResult = Result<ClientWriteResult<TypeConfig>, RaftGroupStoppedError>;
 
 /// The Raft group stopped without responding.
 #[derive(Debug)]
-struct GroupStopped;
+struct RaftGroupStoppedError;
 
 /// A Raft entry being proposed, with the requests that it contains.
 struct Proposal {
-    requests: Vec<PendingWrite>,
+    requests: Vec<QueuedProduceChunk>,
     /// The entry body. Cleared once the entry is in the local log, after which it is never proposed again.
     data: EntryData,
     attempts: u32,
-    times: ProposalTimes,
+    times: ProposalTimestamps,
 }
 
 /// Timestamps of a proposal, for latency statistics.
 #[derive(Debug, Clone, Copy)]
-struct ProposalTimes {
+struct ProposalTimestamps {
     enqueued: Instant,
     proposed: Instant,
     /// When the entry reached the local disk, if that happened before Raft responded.
     on_disk: Option<Instant>,
 }
 
-impl ProposalTimes {
-    /// Returns the values to add to [`ReplicaCore::writes`].
+impl ProposalTimestamps {
+    /// Returns the values to add to [`SharedReplicaState::writes`].
     fn to_counters(self, batches: usize) -> [u64; 5] {
         let now = Instant::now();
         let us = |from: Instant, to: Instant| {
@@ -93,10 +95,10 @@ struct CompletedProposal {
 
 /// Proposes the batches of one replica.
 pub(crate) struct Proposer {
-    core: Arc<ReplicaCore>,
-    queue: mpsc::Receiver<PendingWrite>,
+    core: Arc<SharedReplicaState>,
+    queue: mpsc::Receiver<QueuedProduceChunk>,
     /// Requests taken from the queue but not yet added to an entry.
-    buffered: VecDeque<PendingWrite>,
+    buffered: VecDeque<QueuedProduceChunk>,
     in_flight: FuturesOrdered<BoxFuture<'static, CompletedProposal>>,
     /// Entries rejected because the leader lease expired. They are retried in order once nothing is in
     /// flight.
@@ -107,7 +109,7 @@ pub(crate) struct Proposer {
 
 impl Proposer {
     /// Creates a proposer that takes requests from `queue`.
-    pub(crate) fn new(core: Arc<ReplicaCore>, queue: mpsc::Receiver<PendingWrite>) -> Self {
+    pub(crate) fn new(core: Arc<SharedReplicaState>, queue: mpsc::Receiver<QueuedProduceChunk>) -> Self {
         Self {
             core,
             queue,
@@ -158,13 +160,13 @@ impl Proposer {
     }
 
     /// Combines `first` and the requests queued behind it into one entry, and proposes that entry.
-    async fn propose_next(&mut self, first: PendingWrite) {
+    async fn propose_next(&mut self, first: QueuedProduceChunk) {
         let mut requests = self.collect_requests(first);
         if requests.is_empty() {
             return;
         }
         let can_keep_idle = self.core.metadata.image().feature_level >= feature_level::SECOND_RELEASE;
-        let idle_policy = if can_keep_idle { IdleProducerPolicy::Keep } else { IdleProducerPolicy::Expire };
+        let idle_policy = if can_keep_idle { IdleProducerAction::Keep } else { IdleProducerAction::Expire };
         let batches: Vec<Bytes> =
             requests.iter_mut().flat_map(|request| std::mem::take(&mut request.batches)).collect();
         let data = encode_append(self.core.now_ms(), idle_policy, &batches);
@@ -176,7 +178,7 @@ impl Proposer {
             requests,
             data,
             attempts: 0,
-            times: ProposalTimes { enqueued, proposed: now, on_disk: None },
+            times: ProposalTimestamps { enqueued, proposed: now, on_disk: None },
         };
         if self.in_flight.is_empty() {
             self.core.renew_lease(LEASE_RENEWAL_TIMEOUT).await;
@@ -184,7 +186,7 @@ impl Proposer {
         self.propose(entry).await;
     }
 
-    fn collect_requests(&mut self, first: PendingWrite) -> Vec<PendingWrite> {
+    fn collect_requests(&mut self, first: QueuedProduceChunk) -> Vec<QueuedProduceChunk> {
         let mut bytes = 0;
         let mut requests = Vec::new();
         let mut next = Some(first);
@@ -212,7 +214,7 @@ impl Proposer {
             "in-flight limit must not be exceeded, even by retries"
         );
         entry.attempts += 1;
-        let (token, on_disk) = DurableToken::new();
+        let (token, on_disk) = LocalDurabilityNotifier::new();
         let (responder, result) = OneshotResponder::new_pair();
         let data = EntryData { durable_token: Some(token), ..entry.data.clone() };
         assert!(!data.body.is_empty(), "an entry that is already in the log must not be proposed again");
@@ -232,13 +234,13 @@ impl Proposer {
             Ok(Ok(response)) => {
                 self.retry_would_reorder |= !self.retries.is_empty();
                 let position = durable_result(LogPosition::from_log_id(&response.log_id));
-                let reply: PartitionReply = response.data.downcast();
+                let reply: EntryApplyReply = response.data.downcast();
                 self.core.writes.add(entry.times.to_counters(reply.outcomes.len()), 0);
                 respond_applied(&mut entry, position, &reply.outcomes);
             }
             Ok(Err(ClientWriteError::ForwardToLeader(forward))) => self.handle_rejection(entry, &forward),
             Ok(Err(error)) => fail_all(&mut entry, &outcome_unknown(&error.to_string())),
-            Err(GroupStopped) => fail_all(&mut entry, &outcome_unknown("the replica stopped")),
+            Err(RaftGroupStoppedError) => fail_all(&mut entry, &outcome_unknown("the replica stopped")),
         }
         if self.in_flight.is_empty() && !self.retries.is_empty() {
             self.propose_retries().await;
@@ -288,9 +290,9 @@ impl Proposer {
 }
 
 async fn next_request(
-    buffered: &mut VecDeque<PendingWrite>,
-    queue: &mut mpsc::Receiver<PendingWrite>,
-) -> Option<PendingWrite> {
+    buffered: &mut VecDeque<QueuedProduceChunk>,
+    queue: &mut mpsc::Receiver<QueuedProduceChunk>,
+) -> Option<QueuedProduceChunk> {
     match buffered.pop_front() {
         Some(request) => Some(request),
         None => queue.recv().await,
@@ -311,7 +313,7 @@ async fn await_result(
         position = on_disk => position.ok(),
         // A majority may persist the entry before the local disk does.
         result = &mut result, if !needs_local_sync => {
-            return CompletedProposal { entry, result: result.map_err(|_| GroupStopped) };
+            return CompletedProposal { entry, result: result.map_err(|_| RaftGroupStoppedError) };
         }
     };
     if let Some(position) = position {
@@ -321,30 +323,30 @@ async fn await_result(
             request.respond(Ok(durable_result(position)));
         }
         loop {
-            entry.requests.iter_mut().for_each(PendingWrite::release_if_unawaited);
+            entry.requests.iter_mut().for_each(QueuedProduceChunk::release_if_unawaited);
             if let Ok(result) = timeout(STALL_CHECK_INTERVAL, &mut result).await {
-                return CompletedProposal { entry, result: result.map_err(|_| GroupStopped) };
+                return CompletedProposal { entry, result: result.map_err(|_| RaftGroupStoppedError) };
             }
         }
     }
-    let result = result.await.map_err(|_| GroupStopped);
+    let result = result.await.map_err(|_| RaftGroupStoppedError);
     CompletedProposal { entry, result }
 }
 
 /// The result for an entry that is on disk but not applied yet.
-fn durable_result(position: LogPosition) -> WriteResult {
+fn durable_result(position: LogPosition) -> WrittenBatchPosition {
     let (epoch, index) = (leader_epoch(position.term), RaftIndex(position.index));
-    WriteResult { epoch, index, base_offset: None, duplicate: false }
+    WrittenBatchPosition { epoch, index, base_offset: None, duplicate: false }
 }
 
 /// Responds to each request with the outcomes of its own batches.
-fn respond_applied(entry: &mut Proposal, position: WriteResult, mut outcomes: &[BatchOutcome]) {
+fn respond_applied(entry: &mut Proposal, position: WrittenBatchPosition, mut outcomes: &[BatchOutcome]) {
     let count: usize = entry.requests.iter().map(|request| request.count).sum();
     assert_eq!(outcomes.len(), count, "expected one outcome per batch");
     for request in &mut entry.requests {
         let (own, others) = outcomes.split_at(request.count);
         outcomes = others;
-        request.respond(request_outcome(own).map(|(base_offset, duplicate)| WriteResult {
+        request.respond(request_outcome(own).map(|(base_offset, duplicate)| WrittenBatchPosition {
             base_offset,
             duplicate,
             ..position
@@ -366,9 +368,9 @@ mod tests {
 
     #[test]
     fn raft_result_does_not_wait_for_local_disk() {
-        let ((token, on_disk), (raft, receiver)) = (DurableToken::new(), oneshot::channel());
+        let ((token, on_disk), (raft, receiver)) = (LocalDurabilityNotifier::new(), oneshot::channel());
         let (now, data) = (Instant::now(), EntryData::new(Bytes::new()));
-        let times = ProposalTimes { enqueued: now, proposed: now, on_disk: None };
+        let times = ProposalTimestamps { enqueued: now, proposed: now, on_disk: None };
         let entry = Proposal { requests: Vec::new(), data, attempts: 1, times };
         let error = ClientWriteError::ForwardToLeader(ForwardToLeader::empty());
         assert!(raft.send(Err(error)).is_ok());

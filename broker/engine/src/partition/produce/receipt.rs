@@ -31,7 +31,7 @@ impl fmt::Display for Acks {
 
 /// Batches for one partition that are acknowledged together.
 #[derive(Debug, Clone)]
-pub struct ProduceBatches {
+pub struct PartitionProduceRequest {
     /// Validated batches with their parsed headers, in the producer's order. At least one.
     pub batches: Vec<(BatchHeader, Bytes)>,
     /// The acknowledgement level.
@@ -41,7 +41,7 @@ pub struct ProduceBatches {
     pub deadline: Instant,
 }
 
-impl ProduceBatches {
+impl PartitionProduceRequest {
     /// Total size of the batches.
     #[must_use]
     pub fn bytes(&self) -> usize {
@@ -57,7 +57,7 @@ impl ProduceBatches {
 
 /// The result of a successful produce request.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Receipt {
+pub struct ProduceReceipt {
     /// The acknowledgement level that was reached, which is always the requested one.
     pub level: Acks,
     /// Offset of the first record. Only with [`Acks::All`], because offsets are assigned when an entry is

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use disk::mutant::{self, Mutant};
-use raft_store::{BudgetPermit, ByteBudget};
+use raft_store::{WalSpaceBudget, WalSpacePermit};
 use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::time::{Instant, timeout_at};
 use wire::api_error::ApiError;
@@ -33,14 +33,14 @@ const RETRY_AFTER_MS: u32 = 200;
 
 /// State of a request and all its chunks, shared by the caller and the proposer.
 #[derive(Debug, Default)]
-pub(crate) struct RequestTicket(AtomicU8);
+pub(crate) struct SharedProduceStatus(AtomicU8);
 
 const QUEUED: u8 = 0;
 const PROPOSED: u8 = 1;
 const WITHDRAWN: u8 = 2;
 const REJECTED: u8 = 3;
 
-impl RequestTicket {
+impl SharedProduceStatus {
     /// Claims a chunk for proposal. Returns false if the request was withdrawn or another chunk was rejected.
     pub(crate) fn claim(&self) -> bool {
         self.transition(PROPOSED)
@@ -60,7 +60,7 @@ impl RequestTicket {
 
 /// Where the batches of one request were written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct WriteResult {
+pub(crate) struct WrittenBatchPosition {
     /// Epoch of the leader that wrote their entry.
     pub epoch: LeaderEpoch,
     /// Index of the entry in the Raft log.
@@ -73,7 +73,7 @@ pub(crate) struct WriteResult {
 
 /// A chunk of a produce request that is waiting to be proposed. At most one entry in size.
 #[derive(Debug)]
-pub(crate) struct PendingWrite {
+pub(crate) struct QueuedProduceChunk {
     /// The batches, in order. The proposer drops them once the entry has a copy.
     pub batches: Vec<Bytes>,
     /// Number of batches.
@@ -87,26 +87,26 @@ pub(crate) struct PendingWrite {
     /// When the caller stops waiting for the response.
     pub deadline: Instant,
     /// Shared with the caller.
-    pub ticket: Arc<RequestTicket>,
+    pub ticket: Arc<SharedProduceStatus>,
     /// Sends the response. `None` once it has been sent.
-    pub reply: Option<oneshot::Sender<Result<WriteResult, ApiError>>>,
+    pub reply: Option<oneshot::Sender<Result<WrittenBatchPosition, ApiError>>>,
     /// Queue and WAL capacity reserved for the whole request. Released with its last chunk.
-    pub reservation: Option<Arc<WriteReservation>>,
+    pub reservation: Option<Arc<ProduceCapacityPermits>>,
 }
 
 /// Capacity reserved for a request. Held until the request is on disk and no caller is waiting for it.
 #[derive(Debug)]
 #[expect(dead_code, reason = "the permits are held only to be released on drop")]
-pub(crate) struct WriteReservation {
+pub(crate) struct ProduceCapacityPermits {
     replica: OwnedSemaphorePermit,
     broker: OwnedSemaphorePermit,
     /// Once the entry is in the WAL, the WAL itself counts its bytes.
-    wal: BudgetPermit,
+    wal: WalSpacePermit,
 }
 
-impl PendingWrite {
+impl QueuedProduceChunk {
     /// Sends the response, ignoring a caller that has stopped waiting.
-    pub(crate) fn respond(&mut self, response: Result<WriteResult, ApiError>) {
+    pub(crate) fn respond(&mut self, response: Result<WrittenBatchPosition, ApiError>) {
         if let Some(reply) = self.reply.take() {
             drop(reply.send(response));
         }
@@ -128,23 +128,23 @@ impl PendingWrite {
 
 /// The caller's handle to a queued chunk.
 #[derive(Debug)]
-pub(crate) struct WriteHandle {
+pub(crate) struct ProduceChunkHandle {
     /// Shared with the proposer.
-    pub ticket: Arc<RequestTicket>,
+    pub ticket: Arc<SharedProduceStatus>,
     /// Receives the response.
-    pub response: oneshot::Receiver<Result<WriteResult, ApiError>>,
+    pub response: oneshot::Receiver<Result<WrittenBatchPosition, ApiError>>,
 }
 
 /// The sending side of a replica's produce queue.
 #[derive(Debug)]
 pub(crate) struct ProduceQueue {
-    sender: mpsc::Sender<PendingWrite>,
+    sender: mpsc::Sender<QueuedProduceChunk>,
     /// Remaining byte budget of this replica.
     replica_budget: Arc<Semaphore>,
     /// Remaining byte budget of the whole broker.
     broker_budget: Arc<Semaphore>,
     /// Free space in the WAL until files are released.
-    wal_budget: ByteBudget,
+    wal_budget: WalSpaceBudget,
     /// Makes callers wait for capacity in arrival order, so that a producer's batches are never reordered.
     admission_lock: Mutex<()>,
 }
@@ -153,8 +153,8 @@ impl ProduceQueue {
     /// Creates a queue and the receiver for the proposer.
     pub(crate) fn new(
         broker_budget: Arc<Semaphore>,
-        wal_budget: ByteBudget,
-    ) -> (Self, mpsc::Receiver<PendingWrite>) {
+        wal_budget: WalSpaceBudget,
+    ) -> (Self, mpsc::Receiver<QueuedProduceChunk>) {
         let (sender, receiver) = mpsc::channel(REPLICA_ITEMS_MAX);
         let replica_budget = Arc::new(Semaphore::new(REPLICA_BYTES_MAX));
         (Self { sender, replica_budget, broker_budget, wal_budget, admission_lock: Mutex::new(()) }, receiver)
@@ -177,7 +177,7 @@ impl ProduceQueue {
         batches: Vec<Bytes>,
         acks: Acks,
         deadline: Instant,
-    ) -> Result<Vec<WriteHandle>, ApiError> {
+    ) -> Result<Vec<ProduceChunkHandle>, ApiError> {
         let until = deadline.min(Instant::now() + BACKPRESSURE_TIMEOUT);
         let admitted = timeout_at(until, self.admit(batches, acks, deadline)).await;
         admitted.unwrap_or_else(|_| {
@@ -195,23 +195,23 @@ impl ProduceQueue {
         batches: Vec<Bytes>,
         acks: Acks,
         deadline: Instant,
-    ) -> Result<Vec<WriteHandle>, ApiError> {
+    ) -> Result<Vec<ProduceChunkHandle>, ApiError> {
         let bytes: usize = batches.iter().map(Bytes::len).sum();
         let chunks = split_into_chunks(batches);
         let _admission = self.admission_lock.lock().await;
-        let reservation = Some(Arc::new(WriteReservation {
+        let reservation = Some(Arc::new(ProduceCapacityPermits {
             replica: acquire_bytes(&self.replica_budget, bytes).await?,
             broker: acquire_bytes(&self.broker_budget, bytes).await?,
             wal: self.wal_budget.acquire(u64::try_from(bytes).unwrap_or(u64::MAX)).await,
         }));
-        let ticket = Arc::new(RequestTicket::default());
+        let ticket = Arc::new(SharedProduceStatus::default());
         // Reserve a slot for every chunk before queuing any of them.
         let slots = self.sender.reserve_many(chunks.len()).await.map_err(|_| closed_error())?;
         let queued = slots.zip(chunks).map(|(slot, batches)| {
             let (reply, response) = oneshot::channel();
             let (count, bytes) = (batches.len(), batches.iter().map(Bytes::len).sum());
             let (ticket, reservation, reply) = (ticket.clone(), reservation.clone(), Some(reply));
-            slot.send(PendingWrite {
+            slot.send(QueuedProduceChunk {
                 batches,
                 count,
                 bytes,
@@ -222,7 +222,7 @@ impl ProduceQueue {
                 reply,
                 reservation,
             });
-            WriteHandle { ticket, response }
+            ProduceChunkHandle { ticket, response }
         });
         Ok(queued.collect())
     }
@@ -272,16 +272,21 @@ mod tests {
 
     use super::*;
 
-    fn queue() -> (ProduceQueue, mpsc::Receiver<PendingWrite>) {
+    fn queue() -> (ProduceQueue, mpsc::Receiver<QueuedProduceChunk>) {
         queue_on(disk::faulty::FaultyDisk::without_crashes())
     }
 
-    fn queue_on(disk: disk::faulty::FaultyDisk) -> (ProduceQueue, mpsc::Receiver<PendingWrite>) {
+    fn queue_on(disk: disk::faulty::FaultyDisk) -> (ProduceQueue, mpsc::Receiver<QueuedProduceChunk>) {
         let disk = Arc::new(disk);
         let config = raft_store::WalConfig { file_bytes: 64 << 10, pool_files: 0, ..Default::default() };
-        let (wal, ..) =
-            raft_store::Wal::open(disk, disk::Io::inline(), std::path::Path::new("/w"), config, || 1)
-                .expect("WAL should open");
+        let (wal, ..) = raft_store::Wal::open(
+            disk,
+            disk::BlockingIoRunner::inline(),
+            std::path::Path::new("/w"),
+            config,
+            || 1,
+        )
+        .expect("WAL should open");
         ProduceQueue::new(Arc::new(Semaphore::new(256 << 20)), wal.budget().clone())
     }
 
@@ -364,10 +369,10 @@ mod tests {
 
     #[test]
     fn ticket_is_either_claimed_or_withdrawn_for_all_chunks() {
-        let ticket = RequestTicket::default();
+        let ticket = SharedProduceStatus::default();
         assert!(ticket.withdraw() && ticket.withdraw());
         assert!(!ticket.claim());
-        let ticket = RequestTicket::default();
+        let ticket = SharedProduceStatus::default();
         assert!(ticket.claim() && ticket.claim());
         assert!(!ticket.withdraw());
     }

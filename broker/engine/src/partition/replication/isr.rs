@@ -8,7 +8,7 @@ use std::collections::{BTreeSet, VecDeque};
 use disk::mutant::{self, Mutant};
 use wire::ids::ReplicaId;
 
-use crate::config::ReplicaConfig;
+use crate::config::ReplicationConfig;
 
 /// How far behind a voter may be and still count as in sync.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -20,13 +20,13 @@ pub(crate) struct LagLimits {
 }
 
 /// Returns the lag limits from the configuration.
-pub(crate) fn lag_limits(config: &ReplicaConfig) -> LagLimits {
+pub(crate) fn lag_limits(config: &ReplicationConfig) -> LagLimits {
     LagLimits { max_bytes: config.lag_max_bytes, max_ms: config.lag_max_ms }
 }
 
 /// The end of the leader's log at one point in time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct LogSample {
+struct LeaderLogEndSample {
     /// Monotonic time in milliseconds.
     at_ms: u64,
     /// Last index of the leader's log.
@@ -52,15 +52,15 @@ const SAMPLES_MAX: usize = 512;
 
 /// History of a leader's log in one term, from which the followers' lag in bytes and in time is computed.
 #[derive(Debug, Clone)]
-pub(crate) struct LagHistory {
-    samples: VecDeque<LogSample>,
+pub(crate) struct LeaderLogEndHistory {
+    samples: VecDeque<LeaderLogEndSample>,
     /// Voters that were in sync when this leadership began and have been alive since. They get a grace period
     /// of `max_ms` to report their progress.
     initial_isr: BTreeSet<ReplicaId>,
     started_ms: u64,
 }
 
-impl LagHistory {
+impl LeaderLogEndHistory {
     /// Starts the history of a new leader. Members of `initial_isr`, the previous leader's ISR, stay in sync
     /// for a grace period of `max_ms`, because a new leader does not know its followers' progress yet. A
     /// member that was offline in the meantime may have missed entries, and is in sync only once it has
@@ -72,7 +72,7 @@ impl LagHistory {
 
     /// Records the current state of the leader's log: its last index and the bytes proposed so far.
     pub(crate) fn sample(&mut self, now_ms: u64, last_index: u64, bytes: u64) {
-        let sample = LogSample { at_ms: now_ms, last_index, bytes };
+        let sample = LeaderLogEndSample { at_ms: now_ms, last_index, bytes };
         let before = self.samples.back().map_or(0, |last| last.last_index);
         assert!(before <= last_index, "a leader never truncates its own log");
         match self.samples.back_mut() {
@@ -153,7 +153,7 @@ mod tests {
 
     #[test]
     fn caught_up_voter_stays_in_sync_while_log_is_idle() {
-        let mut history = LagHistory::new(0, BTreeSet::new());
+        let mut history = LeaderLogEndHistory::new(0, BTreeSet::new());
         history.sample(0, 5, 100);
         history.sample(900_000, 5, 100);
         assert_eq!(history.in_sync(900_000, LEADER, &voters(Some(5), true), LIMITS), [LEADER, OTHER]);
@@ -161,7 +161,7 @@ mod tests {
 
     #[test]
     fn voter_over_byte_lag_limit_leaves_isr_immediately() {
-        let mut history = LagHistory::new(0, BTreeSet::new());
+        let mut history = LeaderLogEndHistory::new(0, BTreeSet::new());
         history.sample(0, 5, 100);
         history.sample(200, 9, 1101);
         assert_eq!(history.in_sync(200, LEADER, &voters(Some(5), true), LIMITS), [LEADER]);
@@ -170,7 +170,7 @@ mod tests {
 
     #[test]
     fn voter_over_time_lag_limit_leaves_isr() {
-        let mut history = LagHistory::new(0, BTreeSet::new());
+        let mut history = LeaderLogEndHistory::new(0, BTreeSet::new());
         history.sample(0, 5, 100);
         history.sample(1000, 6, 101);
         assert_eq!(history.in_sync(11_000, LEADER, &voters(Some(5), true), LIMITS), [LEADER, OTHER]);
@@ -179,24 +179,24 @@ mod tests {
 
     #[test]
     fn dead_broker_leaves_isr_and_leader_stays() {
-        let mut history = LagHistory::new(0, BTreeSet::from([OTHER]));
+        let mut history = LeaderLogEndHistory::new(0, BTreeSet::from([OTHER]));
         history.sample(0, 5, 100);
         assert_eq!(history.in_sync(1, LEADER, &voters(Some(5), false), LIMITS), [LEADER]);
     }
 
     #[test]
     fn new_leader_gives_previous_isr_a_grace_period() {
-        let mut history = LagHistory::new(0, BTreeSet::from([OTHER]));
+        let mut history = LeaderLogEndHistory::new(0, BTreeSet::from([OTHER]));
         history.sample(0, 5, 100);
         assert_eq!(history.in_sync(10_000, LEADER, &voters(None, true), LIMITS), [LEADER, OTHER]);
         assert_eq!(history.in_sync(10_001, LEADER, &voters(None, true), LIMITS), [LEADER]);
-        let mut without_initial_isr = LagHistory::new(0, BTreeSet::new());
+        let mut without_initial_isr = LeaderLogEndHistory::new(0, BTreeSet::new());
         assert_eq!(without_initial_isr.in_sync(1, LEADER, &voters(None, true), LIMITS), [LEADER]);
     }
 
     #[test]
     fn returning_voter_rejoins_isr_only_after_catching_up() {
-        let mut history = LagHistory::new(0, BTreeSet::from([OTHER]));
+        let mut history = LeaderLogEndHistory::new(0, BTreeSet::from([OTHER]));
         history.sample(0, 5, 100);
         assert_eq!(history.in_sync(200, LEADER, &voters(None, true), LIMITS), [LEADER, OTHER]);
         assert_eq!(history.in_sync(400, LEADER, &voters(None, false), LIMITS), [LEADER]);
@@ -210,11 +210,11 @@ mod tests {
 
     #[test]
     fn new_replica_joins_isr_after_catching_up() {
-        let mut history = LagHistory::new(0, BTreeSet::new());
+        let mut history = LeaderLogEndHistory::new(0, BTreeSet::new());
         history.sample(0, 900, 5_000_000);
         assert_eq!(history.in_sync(1, LEADER, &voters(Some(3), true), LIMITS), [LEADER]);
         assert_eq!(history.in_sync(2, LEADER, &voters(Some(900), true), LIMITS), [LEADER, OTHER]);
-        let mut after_an_election = LagHistory::new(0, BTreeSet::from([OTHER]));
+        let mut after_an_election = LeaderLogEndHistory::new(0, BTreeSet::from([OTHER]));
         after_an_election.sample(0, 900, 5_000_000);
         assert_eq!(after_an_election.in_sync(1, LEADER, &voters(Some(899), true), LIMITS), [LEADER, OTHER]);
     }
@@ -225,7 +225,7 @@ mod tests {
             steps in proptest::collection::vec((0u64..3000, 0u64..20, 0u64..500), 1..50),
             matched in 0u64..400, more in 0u64..100,
         ) {
-            let mut history = LagHistory::new(0, BTreeSet::new());
+            let mut history = LeaderLogEndHistory::new(0, BTreeSet::new());
             let (mut now, mut index, mut bytes) = (0, 0, 0);
             for (pause, entries, size) in steps {
                 now += pause;

@@ -16,14 +16,14 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use wire::ids::{RaftGroupId, ReplicaId};
 
-use super::isr::{LagHistory, VoterProgress};
+use super::isr::{LeaderLogEndHistory, VoterProgress};
 use crate::metadata::command::{Command, IsrReport};
 use crate::metadata::image::{MetadataImage, Replica as MetaReplica};
-use crate::partition::context::SharedContext;
+use crate::partition::context::PartitionManagerContext;
 use crate::partition::health::PartitionHealth;
 use crate::partition::replica::Replica;
-use crate::raft::{GroupStatus, PeerLiveness, Peers, RaftMember, TypeConfig};
-use crate::runtime::ProbeEvent;
+use crate::raft::{PeerLiveness, Peers, RaftGroupStatus, RaftMember, TypeConfig};
+use crate::runtime::InternalBrokerEvent;
 
 /// Interval between measurements.
 const MEASURE_INTERVAL: Duration = Duration::from_millis(200);
@@ -37,7 +37,7 @@ const PROPOSE_TIMEOUT: Duration = Duration::from_secs(3);
 /// Lag tracking for one group that this broker leads, valid for one term.
 struct LagTracker {
     term: u64,
-    history: LagHistory,
+    history: LeaderLogEndHistory,
     /// Signals whether the group's Raft metrics changed since the last measurement.
     metrics: WatchReceiverOf<TypeConfig, RaftMetrics<TypeConfig>>,
     /// True if every voter was caught up and there was nothing to report. This holds until something changes,
@@ -55,13 +55,13 @@ impl LagTracker {
 }
 
 /// The cluster-wide inputs of a measurement: the metadata image and peer liveness.
-pub(crate) struct ClusterView {
+pub(crate) struct LagMeasurementInputs {
     pub(crate) image: Arc<MetadataImage>,
     /// Version counter of the peer liveness states.
     pub(crate) liveness_version: u64,
 }
 
-impl ClusterView {
+impl LagMeasurementInputs {
     /// Returns the groups affected by changes since `before`. `None` means all groups.
     pub(crate) fn changed_since(&self, before: &Self) -> Option<BTreeSet<RaftGroupId>> {
         if self.liveness_version != before.liveness_version || self.image.brokers != before.image.brokers {
@@ -72,7 +72,7 @@ impl ClusterView {
 }
 
 /// Measures lag and reports ISR changes until `stop` is cancelled.
-pub(crate) async fn run(shared: Arc<SharedContext>, stop: CancellationToken) {
+pub(crate) async fn run(shared: Arc<PartitionManagerContext>, stop: CancellationToken) {
     let started = Instant::now();
     let mut trackers: BTreeMap<RaftGroupId, LagTracker> = BTreeMap::new();
     let mut next_report = started;
@@ -82,7 +82,8 @@ pub(crate) async fn run(shared: Arc<SharedContext>, stop: CancellationToken) {
     // be recovered.
     let mut proposal: Option<BoxFuture<'_, ()>> = None;
     let liveness = shared.groups.peers().subscribe();
-    let mut view = ClusterView { image: shared.metadata.image(), liveness_version: *liveness.borrow() };
+    let mut view =
+        LagMeasurementInputs { image: shared.metadata.image(), liveness_version: *liveness.borrow() };
     loop {
         tokio::select! {
             biased;
@@ -95,7 +96,7 @@ pub(crate) async fn run(shared: Arc<SharedContext>, stop: CancellationToken) {
         }
         let now_ms = u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX);
         let current_view =
-            ClusterView { image: shared.metadata.image(), liveness_version: *liveness.borrow() };
+            LagMeasurementInputs { image: shared.metadata.image(), liveness_version: *liveness.borrow() };
         invalidate(&mut trackers, current_view.changed_since(&view));
         view = current_view;
         let replicas = shared.replicas.all_by_group();
@@ -130,7 +131,7 @@ fn invalidate(trackers: &mut BTreeMap<RaftGroupId, LagTracker>, changed: Option<
     }
 }
 
-async fn propose_reports(shared: &SharedContext, reports: Vec<IsrReport>) {
+async fn propose_reports(shared: &PartitionManagerContext, reports: Vec<IsrReport>) {
     if let Err(error) = shared.metadata.propose(Command::ReportIsr(reports), PROPOSE_TIMEOUT).await {
         tracing::debug!(error = %error, "failed to report ISR changes, will retry");
     }
@@ -138,7 +139,7 @@ async fn propose_reports(shared: &SharedContext, reports: Vec<IsrReport>) {
 
 /// Measures the lag of one group. Returns a report if the ISR in the image is out of date.
 fn measure(
-    shared: &SharedContext,
+    shared: &PartitionManagerContext,
     image: &MetadataImage,
     replica: &Replica,
     trackers: &mut BTreeMap<RaftGroupId, LagTracker>,
@@ -147,7 +148,7 @@ fn measure(
     let group = replica.group();
     let core = replica.core();
     let status = if replica.is_leader() { shared.groups.status(group) } else { None };
-    let Some(status) = status.filter(GroupStatus::is_leader) else {
+    let Some(status) = status.filter(RaftGroupStatus::is_leader) else {
         trackers.remove(&group);
         core.in_sync.store(1, Ordering::Relaxed);
         return None;
@@ -155,7 +156,7 @@ fn measure(
     let (_, partition) = image.group(group)?;
     let new_tracker = |term| LagTracker {
         term,
-        history: LagHistory::new(now_ms, partition.isr.iter().copied().collect()),
+        history: LeaderLogEndHistory::new(now_ms, partition.isr.iter().copied().collect()),
         metrics: core.group.metrics(),
         is_idle: false,
     };
@@ -180,7 +181,7 @@ fn measure(
     let min_isr = usize::try_from(core.config.load().min_insync_replicas).unwrap_or(usize::MAX);
     core.last_health
         .set(status.term, PartitionHealth::from_progress(replica.id(), &voters, in_sync.len(), min_isr));
-    core.log.env.probe.emit(|of| ProbeEvent::InSync {
+    core.log.env.probe.emit(|of| InternalBrokerEvent::InSync {
         replica: of,
         term: status.term,
         replicas: in_sync.iter().map(|replica| replica.0).collect(),
@@ -196,7 +197,11 @@ fn measure(
     (leader_reported && image_isr != isr).then_some(IsrReport { group, leader: replica.id(), epoch, isr })
 }
 
-fn voter_progress(shared: &SharedContext, image: &MetadataImage, status: &GroupStatus) -> Vec<VoterProgress> {
+fn voter_progress(
+    shared: &PartitionManagerContext,
+    image: &MetadataImage,
+    status: &RaftGroupStatus,
+) -> Vec<VoterProgress> {
     status
         .members
         .iter()
@@ -229,7 +234,7 @@ mod tests {
     fn new_topic_invalidates_only_its_own_partitions() {
         let mut cluster = MetadataFixture::with_brokers(3);
         cluster.apply_ok(Command::CreateTopic(new_topic(1, "large", 1_000, 3)));
-        let view = |cluster: &MetadataFixture, liveness_version| ClusterView {
+        let view = |cluster: &MetadataFixture, liveness_version| LagMeasurementInputs {
             image: Arc::new(cluster.state.image().clone()),
             liveness_version,
         };

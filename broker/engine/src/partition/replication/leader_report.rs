@@ -8,7 +8,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::metadata::command::{Command, LeaderReport};
 use crate::metadata::image::MetadataImage;
-use crate::partition::context::SharedContext;
+use crate::partition::context::PartitionManagerContext;
 use crate::partition::replica::Replica;
 
 /// How long reports are batched, because elections come in bursts when a broker fails.
@@ -21,7 +21,7 @@ const MAX_REPORTS_PER_PROPOSAL: usize = 2000;
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Reports leadership changes until `stop` is cancelled.
-pub(crate) async fn run(shared: Arc<SharedContext>, stop: CancellationToken) {
+pub(crate) async fn run(shared: Arc<PartitionManagerContext>, stop: CancellationToken) {
     let mut next_scan = Instant::now();
     loop {
         let changed = shared.leadership_changed.notified();

@@ -14,7 +14,7 @@ const DISK_FULL_TIMEOUT: Duration = Duration::from_secs(10);
 /// The learner that most recently reported a full disk. It repeats the report for every snapshot offer, about
 /// once per second.
 #[derive(Debug, Default)]
-pub(crate) struct LearnerDiskFull(Mutex<Option<DiskFullReport>>);
+pub(crate) struct LearnerDiskFullTracker(Mutex<Option<DiskFullReport>>);
 
 #[derive(Debug, Clone, Copy)]
 struct DiskFullReport {
@@ -23,7 +23,7 @@ struct DiskFullReport {
     last_seen: Instant,
 }
 
-impl LearnerDiskFull {
+impl LearnerDiskFullTracker {
     /// Records a disk-full report from `replica`.
     pub(crate) fn record(&self, replica: ReplicaId) {
         let (mut report, last_seen) = (locked(&self.0), Instant::now());
@@ -51,7 +51,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn disk_full_is_persistent_only_after_continuous_reports() {
-        let (disk_full, replica) = (LearnerDiskFull::default(), ReplicaId(4));
+        let (disk_full, replica) = (LearnerDiskFullTracker::default(), ReplicaId(4));
         for _ in 0..2 {
             for _ in 0..10 {
                 disk_full.record(replica);

@@ -17,22 +17,22 @@ use futures::{FutureExt as _, StreamExt as _};
 use openraft::async_runtime::WatchReceiver;
 use openraft::type_config::alias::WatchReceiverOf;
 use openraft::{ChangeMembers, RaftMetrics};
-use raft_store::BrokerRef;
+use raft_store::ReplicaHostBroker;
 use tokio::task::coop::unconstrained;
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 use wire::ids::{BrokerId, RaftGroupId, ReplicaId};
 
-use super::isr_report::ClusterView;
-use super::transfer_backoff::TransferBackoff;
+use super::isr_report::LagMeasurementInputs;
+use super::transfer_backoff::LeaderTransferBackoff;
 use crate::metadata::command::Command;
 use crate::metadata::feature_level;
 use crate::metadata::image::{BrokerEntry, MetadataImage, Partition, Replica as MetaReplica};
 use crate::metadata::job::JobSpec;
-use crate::partition::context::SharedContext;
+use crate::partition::context::PartitionManagerContext;
 use crate::partition::replica::Replica;
-use crate::partition::replica_core::ReplicaCore;
-use crate::raft::{GroupStatus, PeerLiveness, RaftHandle, RaftMember, TypeConfig};
+use crate::partition::replica_core::SharedReplicaState;
+use crate::raft::{PeerLiveness, RaftGroupStatus, RaftHandle, RaftMember, TypeConfig};
 
 /// Interval between checks of the groups that this broker leads.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -65,19 +65,19 @@ const MAX_PROMOTION_LAG: u64 = 64;
 /// Signals changes to a group's Raft metrics.
 type MetricsReceiver = WatchReceiverOf<TypeConfig, RaftMetrics<TypeConfig>>;
 /// Groups that need no changes.
-type IdleGroups = BTreeMap<RaftGroupId, MetricsReceiver>;
+type GroupsNeedingNoChange = BTreeMap<RaftGroupId, MetricsReceiver>;
 
 /// Rate limits the leadership transfers of this broker.
 #[derive(Default)]
-struct TransferLimiter {
-    backoff: TransferBackoff,
+struct LeaderTransferLimiter {
+    backoff: LeaderTransferBackoff,
     /// Earliest time at which the next transfer may start.
     next: Option<Instant>,
     /// Groups waiting for a transfer slot. They are not checked until one is available.
     waiting: BTreeSet<RaftGroupId>,
 }
 
-impl TransferLimiter {
+impl LeaderTransferLimiter {
     /// Takes a transfer slot for `group`. If none is available, queues the group and returns false.
     fn try_acquire(&mut self, group: RaftGroupId) -> bool {
         let now = Instant::now();
@@ -108,13 +108,14 @@ impl TransferLimiter {
 }
 
 /// Drives leadership transfers and reassignments until `stop` is cancelled.
-pub(crate) async fn run(shared: Arc<SharedContext>, stop: CancellationToken) {
+pub(crate) async fn run(shared: Arc<PartitionManagerContext>, stop: CancellationToken) {
     let mut ticks = tokio::time::interval(CHECK_INTERVAL);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let limiter = Mutex::default();
-    let mut idle = IdleGroups::new();
+    let mut idle = GroupsNeedingNoChange::new();
     let liveness = shared.groups.peers().subscribe();
-    let mut view = ClusterView { image: shared.metadata.image(), liveness_version: *liveness.borrow() };
+    let mut view =
+        LagMeasurementInputs { image: shared.metadata.image(), liveness_version: *liveness.borrow() };
     // Track all three values, because the rejection reason describes only one exhausted resource.
     let storage_state =
         || (shared.disk_guard.rejects_produce(), shared.is_wal_full(), shared.rejection_reason());
@@ -140,7 +141,8 @@ pub(crate) async fn run(shared: Arc<SharedContext>, stop: CancellationToken) {
             }
             _ = ticks.tick() => {}
         }
-        let latest = ClusterView { image: shared.metadata.image(), liveness_version: *liveness.borrow() };
+        let latest =
+            LagMeasurementInputs { image: shared.metadata.image(), liveness_version: *liveness.borrow() };
         let storage = storage_state();
         let changed = latest.changed_since(&view).filter(|_| storage == last_storage);
         let has_changed =
@@ -175,10 +177,10 @@ pub(crate) async fn run(shared: Arc<SharedContext>, stop: CancellationToken) {
 /// Makes the changes that a group needs. If it needs none, returns a receiver that signals later changes to
 /// its Raft metrics.
 async fn check_group(
-    shared: &Arc<SharedContext>,
+    shared: &Arc<PartitionManagerContext>,
     image: Arc<MetadataImage>,
     replica: Arc<Replica>,
-    limiter: &Mutex<TransferLimiter>,
+    limiter: &Mutex<LeaderTransferLimiter>,
 ) -> (RaftGroupId, Option<MetricsReceiver>) {
     // Subscribe before the check, so that changes during the check are not missed.
     let mut metrics = replica.core().group.metrics();
@@ -188,7 +190,7 @@ async fn check_group(
 }
 
 /// Returns true if the group needed no changes and its state has not changed since.
-fn is_idle(idle: &mut IdleGroups, replica: &Replica) -> bool {
+fn is_idle(idle: &mut GroupsNeedingNoChange, replica: &Replica) -> bool {
     let Some(metrics) = idle.get_mut(&replica.group()) else { return false };
     // Bypass tokio's cooperative budget. Otherwise, after about a hundred consecutive changes, the poll would
     // wrongly report no change.
@@ -203,13 +205,13 @@ fn is_idle(idle: &mut IdleGroups, replica: &Replica) -> bool {
 /// Makes the changes that a group led by this replica needs. Returns true if none are needed and none will
 /// become due merely because time passes.
 async fn advance_group(
-    shared: &Arc<SharedContext>,
+    shared: &Arc<PartitionManagerContext>,
     image: &MetadataImage,
     replica: &Replica,
-    limiter: &Mutex<TransferLimiter>,
+    limiter: &Mutex<LeaderTransferLimiter>,
 ) -> bool {
     let Some((_, partition)) = image.group(replica.group()) else { return false };
-    let Some(status) = shared.groups.status(replica.group()).filter(GroupStatus::is_leader) else {
+    let Some(status) = shared.groups.status(replica.group()).filter(RaftGroupStatus::is_leader) else {
         return false;
     };
     if partition.adding.is_some()
@@ -261,7 +263,7 @@ enum ReassignmentStep {
 /// Returns the next step toward a membership in which `new` is a voter and no voter satisfies `is_leaving`.
 /// Every step is idempotent, so a new leader continues where its predecessor stopped.
 fn next_step(
-    status: &GroupStatus,
+    status: &RaftGroupStatus,
     new: ReplicaId,
     is_leaving: impl Fn(ReplicaId) -> bool,
 ) -> ReassignmentStep {
@@ -291,13 +293,13 @@ fn is_obsolete(image: &MetadataImage, partition: &Partition, id: ReplicaId) -> b
 }
 
 async fn advance_reassignment(
-    shared: &SharedContext,
+    shared: &PartitionManagerContext,
     image: &MetadataImage,
     replica: &Replica,
     partition: &Partition,
     new: MetaReplica,
-    status: &GroupStatus,
-    limiter: &Mutex<TransferLimiter>,
+    status: &RaftGroupStatus,
+    limiter: &Mutex<LeaderTransferLimiter>,
 ) {
     // The previous leader may have left a change unfinished; it is resumed after a delay.
     if status.membership_changing && replica.time_as_leader().is_none_or(|led| led < RESUME_CHANGE_DELAY) {
@@ -362,10 +364,10 @@ async fn advance_reassignment(
 /// Returns true if an outgoing voter is already unavailable, because its broker is unresponsive or lost its
 /// disk.
 fn replaces_lost_voter(
-    shared: &SharedContext,
+    shared: &PartitionManagerContext,
     image: &MetadataImage,
     partition: &Partition,
-    status: &GroupStatus,
+    status: &RaftGroupStatus,
 ) -> bool {
     let peers = shared.groups.peers();
     let is_lost = |member: &RaftMember| {
@@ -379,18 +381,18 @@ fn replaces_lost_voter(
 
 /// Executes one step of a reassignment.
 async fn execute_step(
-    shared: &SharedContext,
+    shared: &PartitionManagerContext,
     replica: &Replica,
     partition: &Partition,
     new: MetaReplica,
-    status: &GroupStatus,
+    status: &RaftGroupStatus,
     step: &ReassignmentStep,
 ) -> Result<(), String> {
     let core = replica.core();
     match step {
         ReassignmentStep::Wait => Ok(()),
         ReassignmentStep::AddLearner => {
-            let node = BrokerRef { broker: new.broker.0 };
+            let node = ReplicaHostBroker { broker: new.broker.0 };
             let result = with_fresh_lease(core).await.add_learner(new.id.0, node, false).await;
             result.map(drop).map_err(|error| error.to_string())
         }
@@ -419,7 +421,7 @@ async fn execute_step(
 
 /// Returns true if a broker rejects records because it is low on disk space, and not merely because it has
 /// just started.
-fn is_out_of_space(shared: &SharedContext, broker: BrokerId) -> bool {
+fn is_out_of_space(shared: &PartitionManagerContext, broker: BrokerId) -> bool {
     let hello = shared.groups.peers().hello(broker);
     hello.is_some_and(|hello| hello.rejects_writes && hello.low_on_disk)
 }
@@ -428,7 +430,7 @@ fn is_out_of_space(shared: &SharedContext, broker: BrokerId) -> bool {
 /// tied to its target keeps its partial copy and waits instead, because otherwise it would be copied over and
 /// over.
 fn has_alternative_target(
-    shared: &SharedContext,
+    shared: &PartitionManagerContext,
     image: &MetadataImage,
     partition: &Partition,
     new: MetaReplica,
@@ -449,7 +451,7 @@ fn has_alternative_target(
 
 /// Returns true if a new replica can never join, because its broker is removed, draining or offline for too
 /// long, or lost its disk.
-fn cannot_join(shared: &SharedContext, image: &MetadataImage, new: MetaReplica) -> bool {
+fn cannot_join(shared: &PartitionManagerContext, image: &MetadataImage, new: MetaReplica) -> bool {
     let offline_too_long = |since_ms: i64| {
         // `since_ms` is in cluster time, so compare it with cluster time.
         let offline_ms = shared.groups.peers().time().now_ms().saturating_sub(since_ms);
@@ -465,13 +467,13 @@ fn cannot_join(shared: &SharedContext, image: &MetadataImage, new: MetaReplica) 
 
 /// Performs the next step of removing a replica without a replacement.
 async fn advance_removal(
-    shared: &SharedContext,
+    shared: &PartitionManagerContext,
     image: &MetadataImage,
     replica: &Replica,
     partition: &Partition,
     leaver: ReplicaId,
-    status: &GroupStatus,
-    limiter: &Mutex<TransferLimiter>,
+    status: &RaftGroupStatus,
+    limiter: &Mutex<LeaderTransferLimiter>,
 ) {
     if status.membership_changing && replica.time_as_leader().is_none_or(|led| led < RESUME_CHANGE_DELAY) {
         return;
@@ -521,7 +523,7 @@ async fn advance_removal(
 
 /// Renews the leader lease and returns the Raft group. openraft rejects membership changes without a valid
 /// lease, and nothing else renews the lease of an idle partition.
-async fn with_fresh_lease(core: &ReplicaCore) -> &RaftHandle {
+async fn with_fresh_lease(core: &SharedReplicaState) -> &RaftHandle {
     core.renew_lease(LEASE_RENEWAL_TIMEOUT).await;
     &core.group
 }
@@ -532,7 +534,7 @@ async fn remove_stray_members(
     replica: &Replica,
     image: &MetadataImage,
     partition: &Partition,
-    status: &GroupStatus,
+    status: &RaftGroupStatus,
 ) -> bool {
     let stray = |member: &&RaftMember| is_obsolete(image, partition, member.replica);
     // The previous leader's unfinished change is resumed after a delay.
@@ -562,7 +564,7 @@ fn member_ids<'a>(members: impl Iterator<Item = &'a RaftMember>) -> BTreeSet<u64
 }
 
 /// Returns true if this replica should transfer leadership to any other eligible replica.
-fn must_step_down(shared: &SharedContext, image: &MetadataImage, replica: &Replica) -> bool {
+fn must_step_down(shared: &PartitionManagerContext, image: &MetadataImage, replica: &Replica) -> bool {
     let draining = image.broker(shared.broker).is_some_and(|broker| broker.draining);
     // A leader with corrupt records also cannot send them to followers that need them.
     let is_corrupt = replica.core().log.corruption.reason().is_some();
@@ -572,12 +574,12 @@ fn must_step_down(shared: &SharedContext, image: &MetadataImage, replica: &Repli
 /// Returns the replica that should take over leadership, or `None` if this replica should keep it or no other
 /// is eligible.
 fn transfer_target(
-    shared: &SharedContext,
+    shared: &PartitionManagerContext,
     image: &MetadataImage,
     partition: &Partition,
-    status: &GroupStatus,
+    status: &RaftGroupStatus,
     replica: &Replica,
-    limiter: &Mutex<TransferLimiter>,
+    limiter: &Mutex<LeaderTransferLimiter>,
 ) -> Option<ReplicaId> {
     if must_step_down(shared, image, replica) {
         return best_successor(shared, image, partition, status);
@@ -592,10 +594,10 @@ fn transfer_target(
 /// Picks the transfer target for a leader that must step down: the preferred replica if it is eligible,
 /// otherwise the most up-to-date one.
 pub(crate) fn best_successor(
-    shared: &SharedContext,
+    shared: &PartitionManagerContext,
     image: &MetadataImage,
     partition: &Partition,
-    status: &GroupStatus,
+    status: &RaftGroupStatus,
 ) -> Option<ReplicaId> {
     let mut candidates: Vec<ReplicaId> = partition
         .all_replicas()
@@ -612,10 +614,10 @@ pub(crate) fn best_successor(
 /// Returns true if a replica can take over leadership immediately: it is alive, accepts records, is in the
 /// ISR and is caught up. A transfer to a dead replica would block the group.
 fn can_lead(
-    shared: &SharedContext,
+    shared: &PartitionManagerContext,
     image: &MetadataImage,
     partition: &Partition,
-    status: &GroupStatus,
+    status: &RaftGroupStatus,
     id: ReplicaId,
 ) -> bool {
     let Some(target) = partition.replica(id) else { return false };
@@ -638,10 +640,12 @@ fn can_lead(
 }
 
 /// Transfers leadership to the best eligible replica, if there is one.
-pub(crate) async fn step_down(shared: &SharedContext, replica: &Replica) {
+pub(crate) async fn step_down(shared: &PartitionManagerContext, replica: &Replica) {
     let image = shared.metadata.image();
     let Some((_, partition)) = image.group(replica.group()) else { return };
-    let Some(status) = shared.groups.status(replica.group()).filter(GroupStatus::is_leader) else { return };
+    let Some(status) = shared.groups.status(replica.group()).filter(RaftGroupStatus::is_leader) else {
+        return;
+    };
     if let Some(to) = best_successor(shared, &image, partition, &status) {
         transfer_leadership(shared, replica, partition, to).await;
     }
@@ -649,11 +653,11 @@ pub(crate) async fn step_down(shared: &SharedContext, replica: &Replica) {
 
 /// Transfers leadership of one group if the rate limit allows it. Returns false if the group has to wait.
 async fn try_transfer(
-    shared: &SharedContext,
+    shared: &PartitionManagerContext,
     replica: &Replica,
     partition: &Partition,
     to: ReplicaId,
-    limiter: &Mutex<TransferLimiter>,
+    limiter: &Mutex<LeaderTransferLimiter>,
 ) -> bool {
     let acquired = locked(limiter).try_acquire(replica.group());
     if acquired {
@@ -664,7 +668,7 @@ async fn try_transfer(
 
 /// Transfers the leadership of one group.
 async fn transfer_leadership(
-    shared: &SharedContext,
+    shared: &PartitionManagerContext,
     replica: &Replica,
     partition: &Partition,
     to: ReplicaId,
@@ -685,8 +689,8 @@ mod tests {
     use super::*;
     use crate::raft::{RaftMember, RaftRole};
 
-    fn status(members: &[(u64, bool)], matched: &[(u64, u64)], changing: bool) -> GroupStatus {
-        GroupStatus {
+    fn status(members: &[(u64, bool)], matched: &[(u64, u64)], changing: bool) -> RaftGroupStatus {
+        RaftGroupStatus {
             replica: ReplicaId(1),
             role: RaftRole::Leader,
             term: 1,
@@ -718,7 +722,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn limiter_wakes_one_group_per_available_slot() {
-        let mut limiter = TransferLimiter::default();
+        let mut limiter = LeaderTransferLimiter::default();
         let started = (0..100).filter(|id| limiter.try_acquire(RaftGroupId(*id))).count();
         assert_eq!((started, limiter.waiting.len()), (1, 99));
         limiter.wake_waiting();

@@ -15,20 +15,20 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
-use disk::{Disk, DiskError, Io, locked};
+use disk::{BlockingIoRunner, Disk, DiskError, locked};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use partition_log::{IncomingSegmentWriter, LogError, LogReader, SegmentInfo, prune_incoming};
 use tokio::time::Instant;
 use wire::ids::{BrokerId, Offset, ReplicaId};
 
-use super::throttle::CopyThrottle;
+use super::throttle::SegmentCopyThrottle;
 use crate::metadata::{Metadata, feature_level};
 use crate::partition::apply::replica_log::ReplicaLog;
-use crate::partition::storage::disk_guard::CopyReservation;
-use crate::partition::storage::disk_wait::DiskWaiter;
-use crate::partition::storage::manifest::Manifest;
-use crate::raft::{MAX_RANGE_BYTES, RangePuller, SnapshotExchange, SnapshotMeta, TypeErased};
+use crate::partition::storage::disk_guard::SnapshotSpaceReservation;
+use crate::partition::storage::disk_wait::DiskResourceWaiter;
+use crate::partition::storage::manifest::ReplicaStateManifest;
+use crate::raft::{MAX_RANGE_BYTES, SnapshotExchange, SnapshotMeta, SnapshotRangeFetcher, TypeErasedValue};
 
 /// A request for a byte range of one segment.
 ///
@@ -42,7 +42,7 @@ use crate::raft::{MAX_RANGE_BYTES, RangePuller, SnapshotExchange, SnapshotMeta, 
 /// A learner without disk space for the copy sends [`NO_SEGMENT`] as the base offset and its replica id as
 /// the position. Older builds harmlessly reject this as an unknown segment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct RangeRequest {
+struct SegmentRangeRequest {
     base: Offset,
     position: u64,
     length: u32,
@@ -56,7 +56,7 @@ const NO_SEGMENT: Offset = Offset(u64::MAX);
 /// read error may have been transient or the segment may have been rewritten.
 const CORRUPT_SEGMENT_BACKOFF: Duration = Duration::from_secs(60 * 60);
 
-impl RangeRequest {
+impl SegmentRangeRequest {
     fn encode(self) -> Bytes {
         let mut out = BytesMut::with_capacity(24);
         out.put_u64_le(self.base.0);
@@ -87,29 +87,29 @@ impl RangeRequest {
 
 /// Sends and receives snapshots for one replica.
 #[derive(Debug)]
-pub(crate) struct ReplicaSnapshots {
+pub(crate) struct ReplicaSnapshotTransfer {
     log: Arc<ReplicaLog>,
-    io: Io,
+    io: BlockingIoRunner,
     metadata: Metadata,
-    disk_wait: DiskWaiter,
-    throttle: Arc<CopyThrottle>,
+    disk_wait: DiskResourceWaiter,
+    throttle: Arc<SegmentCopyThrottle>,
     /// Local segments that failed their check, by base offset, with the end of their backoff.
     corrupt: Arc<Mutex<BTreeMap<Offset, Instant>>>,
 }
 
-impl ReplicaSnapshots {
+impl ReplicaSnapshotTransfer {
     pub(crate) fn new(
         log: Arc<ReplicaLog>,
-        io: Io,
+        io: BlockingIoRunner,
         metadata: Metadata,
-        disk_wait: DiskWaiter,
-        throttle: Arc<CopyThrottle>,
+        disk_wait: DiskResourceWaiter,
+        throttle: Arc<SegmentCopyThrottle>,
     ) -> Self {
         Self { log, io, metadata, disk_wait, throttle, corrupt: Arc::default() }
     }
 }
 
-impl ReplicaSnapshots {
+impl ReplicaSnapshotTransfer {
     /// Returns true while this replica is still being added to the partition.
     fn is_new_replica(&self) -> bool {
         let image = self.metadata.image();
@@ -118,9 +118,9 @@ impl ReplicaSnapshots {
     }
 }
 
-impl SnapshotExchange for ReplicaSnapshots {
-    fn offer(&self, data: &TypeErased) -> Bytes {
-        let data: &Arc<Manifest> = data.downcast_ref();
+impl SnapshotExchange for ReplicaSnapshotTransfer {
+    fn offer(&self, data: &TypeErasedValue) -> Bytes {
+        let data: &Arc<ReplicaStateManifest> = data.downcast_ref();
         let supports_times = self.metadata.image().feature_level >= feature_level::SECOND_RELEASE;
         Bytes::from(if supports_times {
             data.encode_with_times(&self.log.lock().log.segment_times())
@@ -138,8 +138,8 @@ impl SnapshotExchange for ReplicaSnapshots {
         from: BrokerId,
         meta: SnapshotMeta,
         offer: Bytes,
-        pull: RangePuller,
-    ) -> BoxFuture<'static, io::Result<TypeErased>> {
+        pull: SnapshotRangeFetcher,
+    ) -> BoxFuture<'static, io::Result<TypeErasedValue>> {
         let (log, io, disk_wait) = (self.log.clone(), self.io.clone(), self.disk_wait.clone());
         let (throttle, is_new_replica) = (self.throttle.clone(), self.is_new_replica());
         async move {
@@ -147,7 +147,7 @@ impl SnapshotExchange for ReplicaSnapshots {
             // Waits for an earlier installation that may be waiting for disk space: its files must not be
             // overwritten.
             drop(log.files.lock().await);
-            let manifest = Manifest::decode(&offer).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
+            let manifest = ReplicaStateManifest::decode(&offer).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
             if manifest.last_applied != meta.last_log_id {
                 return Err(io::Error::new(io::ErrorKind::InvalidData, "manifest and snapshot metadata have different last log ids"));
             }
@@ -155,7 +155,7 @@ impl SnapshotExchange for ReplicaSnapshots {
             if is_new_replica && reservation.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::StorageFull) {
                 // Report the full disk so that the leader can reassign the replica. The response is
                 // irrelevant.
-                let report = RangeRequest { base: NO_SEGMENT, position: log.env.identity.replica.0, length: 0, generation: 0 };
+                let report = SegmentRangeRequest { base: NO_SEGMENT, position: log.env.identity.replica.0, length: 0, generation: 0 };
                 drop(pull.pull(report.encode()).await);
             }
             let mut reservation = reservation?;
@@ -163,7 +163,7 @@ impl SnapshotExchange for ReplicaSnapshots {
             for segment in &manifest.state.segments {
                 pull_segment(&log, &io, &pull, &throttle, &disk_wait, &mut reservation, *segment).await?;
             }
-            Ok(TypeErased::new(Arc::new(manifest)))
+            Ok(TypeErasedValue::new(Arc::new(manifest)))
         }
         .boxed()
     }
@@ -171,7 +171,7 @@ impl SnapshotExchange for ReplicaSnapshots {
     fn read_range(&self, request: Bytes) -> BoxFuture<'static, io::Result<Bytes>> {
         let (log, io, corrupt) = (self.log.clone(), self.io.clone(), self.corrupt.clone());
         async move {
-            let range = RangeRequest::decode(&request)?;
+            let range = SegmentRangeRequest::decode(&request)?;
             if range.base == NO_SEGMENT {
                 log.learner_disk_full.record(ReplicaId(range.position));
                 return Ok(Bytes::new());
@@ -209,11 +209,11 @@ impl SnapshotExchange for ReplicaSnapshots {
 /// locally, because entries before the snapshot are no longer sent.
 async fn reserve_space(
     log: &Arc<ReplicaLog>,
-    io: &Io,
-    disk_wait: &DiskWaiter,
+    io: &BlockingIoRunner,
+    disk_wait: &DiskResourceWaiter,
     is_new_replica: bool,
-    manifest: &Manifest,
-) -> io::Result<CopyReservation> {
+    manifest: &ReplicaStateManifest,
+) -> io::Result<SnapshotSpaceReservation> {
     let (disk, dir, reader) = (log.env.disk.clone(), log.env.identity.dir.clone(), log.reader());
     // Discard pulled files for segments that the log already has, because an earlier offer may have had
     // different bytes at the same offsets.
@@ -233,11 +233,11 @@ async fn reserve_space(
 /// Pulls the missing part of one segment and verifies the complete segment.
 async fn pull_segment(
     log: &Arc<ReplicaLog>,
-    io: &Io,
-    pull: &RangePuller,
-    throttle: &CopyThrottle,
-    disk_wait: &DiskWaiter,
-    reservation: &mut CopyReservation,
+    io: &BlockingIoRunner,
+    pull: &SnapshotRangeFetcher,
+    throttle: &SegmentCopyThrottle,
+    disk_wait: &DiskResourceWaiter,
+    reservation: &mut SnapshotSpaceReservation,
     segment: SegmentInfo,
 ) -> io::Result<()> {
     let (disk, dir, reader) = (log.env.disk.clone(), log.env.identity.dir.clone(), log.reader());
@@ -254,7 +254,7 @@ async fn pull_segment(
         throttle.acquire(u64::from(length)).await;
         let bytes = pull
             .pull(
-                RangeRequest { base: segment.base, position, length, generation: segment.generation }
+                SegmentRangeRequest { base: segment.base, position, length, generation: segment.generation }
                     .encode(),
             )
             .await?;
@@ -274,8 +274,10 @@ async fn pull_segment(
         // Ask the peer to verify its copy. It may not know that the copy is corrupt and would keep offering
         // it. The response is irrelevant.
         drop(
-            pull.pull(RangeRequest { base: segment.base, position: 0, length: 0, generation: 0 }.encode())
-                .await,
+            pull.pull(
+                SegmentRangeRequest { base: segment.base, position: 0, length: 0, generation: 0 }.encode(),
+            )
+            .await,
         );
     }
     finished.map_err(|error| handle_store_error(log, error))
@@ -330,13 +332,16 @@ mod tests {
 
     #[test]
     fn range_request_matches_golden_bytes() {
-        let range = RangeRequest { base: Offset(1), position: 258, length: 3, generation: 0 };
+        let range = SegmentRangeRequest { base: Offset(1), position: 258, length: 3, generation: 0 };
         let golden = [1, 0, 0, 0, 0, 0, 0, 0, 2, 1, 0, 0, 0, 0, 0, 0, 3, 0, 0, 0];
         assert_eq!(range.encode().as_ref(), golden);
-        assert_eq!(RangeRequest::decode(&golden).expect("request should decode"), range);
-        let rewritten = RangeRequest { generation: 5, ..range };
+        assert_eq!(SegmentRangeRequest::decode(&golden).expect("request should decode"), range);
+        let rewritten = SegmentRangeRequest { generation: 5, ..range };
         assert_eq!(rewritten.encode().as_ref(), [&golden[..], &[5, 0, 0, 0]].concat());
-        assert_eq!(RangeRequest::decode(&rewritten.encode()).expect("request should decode"), rewritten);
+        assert_eq!(
+            SegmentRangeRequest::decode(&rewritten.encode()).expect("request should decode"),
+            rewritten
+        );
     }
 
     #[test]
@@ -351,7 +356,7 @@ mod tests {
     proptest! {
         #[test]
         fn decoding_random_bytes_never_panics(bytes in proptest::collection::vec(any::<u8>(), 0..40)) {
-            prop_assert_eq!(RangeRequest::decode(&bytes).is_ok(), [20, 24].contains(&bytes.len()));
+            prop_assert_eq!(SegmentRangeRequest::decode(&bytes).is_ok(), [20, 24].contains(&bytes.len()));
         }
     }
 }

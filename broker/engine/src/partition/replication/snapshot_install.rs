@@ -11,19 +11,19 @@ use std::io;
 use std::sync::Arc;
 
 use disk::mutant::{self, Mutant};
-use disk::{Disk, Io};
+use disk::{BlockingIoRunner, Disk};
 use partition_log::{LogConfig, LogError, SegmentInstaller, discard_incoming};
-use raft_store::{FlushMark, LogId, LogPosition, Wal, WalError};
+use raft_store::{LogId, LogPosition, ReplicaFlushPosition, Wal, WalError};
 use wire::ids::Offset;
 
 use crate::metadata::feature_level;
 use crate::partition::apply::replica_log::{ReplicaIdentity, ReplicaLog, report_stored};
 use crate::partition::storage::disk_guard::ExhaustedResource;
-use crate::partition::storage::disk_wait::DiskWaiter;
-use crate::partition::storage::manifest::Manifest;
+use crate::partition::storage::disk_wait::DiskResourceWaiter;
+use crate::partition::storage::manifest::ReplicaStateManifest;
 use crate::partition::storage::state_file;
 use crate::partition::storage::state_file::StateFileError;
-use crate::runtime::{ProbeEvent, format_error_chain};
+use crate::runtime::{InternalBrokerEvent, format_error_chain};
 
 /// Installs a snapshot whose segments have all been pulled. Once the first file has been moved into place the
 /// installation cannot be abandoned, so it waits if the disk is full.
@@ -33,19 +33,19 @@ use crate::runtime::{ProbeEvent, format_error_chain};
 pub(crate) async fn install(
     log: &Arc<ReplicaLog>,
     wal: &Wal,
-    io: &Io,
-    storage_wait: &DiskWaiter,
-    manifest: Arc<Manifest>,
+    io: &BlockingIoRunner,
+    storage_wait: &DiskResourceWaiter,
+    manifest: Arc<ReplicaStateManifest>,
 ) -> io::Result<()> {
     let files = log.files.clone();
     let _files = files.lock().await;
     log.ensure_no_fatal_error()?;
     check_history(log, &manifest)?;
-    let mut local_manifest = Manifest::clone(&manifest);
+    let mut local_manifest = ReplicaStateManifest::clone(&manifest);
     log.reader().assign_local_generations(&mut local_manifest.state);
     let manifest = Arc::new(local_manifest);
     let upto = manifest.position();
-    log.env.probe.emit(|of| ProbeEvent::Installing { replica: of, last_included: upto });
+    log.env.probe.emit(|of| InternalBrokerEvent::Installing { replica: of, last_included: upto });
     let mut stall_guard = None;
     let mut segments = new_installation(log, &manifest);
     if log.env.metadata.image().feature_level >= feature_level::INSTALL_JOURNAL {
@@ -82,7 +82,7 @@ pub(crate) async fn install(
 /// Rejects a snapshot that is newer than the local state but has fewer records. Such a snapshot comes from a
 /// divergent history, because a broker was started from an old copy of its data. The local data is left
 /// unchanged.
-fn check_history(log: &ReplicaLog, manifest: &Manifest) -> io::Result<()> {
+fn check_history(log: &ReplicaLog, manifest: &ReplicaStateManifest) -> io::Result<()> {
     let (committed_end, end) = (log.high_watermark.get(), manifest.state.next_offset);
     if committed_end <= end {
         return Ok(());
@@ -98,8 +98,8 @@ fn check_history(log: &ReplicaLog, manifest: &Manifest) -> io::Result<()> {
 async fn commit_installation(
     log: &Arc<ReplicaLog>,
     wal: &Wal,
-    io: &Io,
-    manifest: &Arc<Manifest>,
+    io: &BlockingIoRunner,
+    manifest: &Arc<ReplicaStateManifest>,
 ) -> io::Result<Option<(ExhaustedResource, String)>> {
     let (task_log, installed) = (log.clone(), manifest.clone());
     let written = io
@@ -133,11 +133,11 @@ pub(crate) fn resume(
     identity: &ReplicaIdentity,
     config: LogConfig,
     applied: Option<LogPosition>,
-) -> Result<Option<FlushMark>, LogError> {
+) -> Result<Option<ReplicaFlushPosition>, LogError> {
     let Some(snapshot) = SegmentInstaller::pending_snapshot(disk.as_ref(), &identity.dir)? else {
         return Ok(None);
     };
-    let manifest = Manifest::decode(&snapshot).map_err(|_| LogError::Unrestorable {
+    let manifest = ReplicaStateManifest::decode(&snapshot).map_err(|_| LogError::Unrestorable {
         segment: Offset(0),
         reason: "failed to decode the snapshot of an interrupted installation",
     })?;
@@ -171,7 +171,7 @@ where
 /// Reports the installed log to the probe.
 fn report_installed(log: &ReplicaLog, upto: Option<LogPosition>) {
     let (probe, inner) = (&log.env.probe, log.lock());
-    probe.emit(|of| ProbeEvent::Installed {
+    probe.emit(|of| InternalBrokerEvent::Installed {
         replica: of,
         last_included: upto,
         end: inner.log.next_offset().0,
@@ -179,14 +179,14 @@ fn report_installed(log: &ReplicaLog, upto: Option<LogPosition>) {
     report_stored(probe, &inner.log, inner.uncompacted_start(), true);
 }
 
-fn new_installation(log: &ReplicaLog, manifest: &Manifest) -> SegmentInstaller {
+fn new_installation(log: &ReplicaLog, manifest: &ReplicaStateManifest) -> SegmentInstaller {
     let config = log.lock().log.config().clone();
     SegmentInstaller::new(log.env.disk.clone(), &log.env.identity.dir, config, manifest.state.clone())
 }
 
 fn install_segments(
     log: &ReplicaLog,
-    manifest: &Manifest,
+    manifest: &ReplicaStateManifest,
     segments: &mut SegmentInstaller,
 ) -> Result<(), LogError> {
     let mut inner = log.lock();
@@ -212,10 +212,13 @@ fn install_segments(
 }
 
 /// Builds the checkpoint record for a replica whose state file and segments are on disk.
-pub(crate) fn checkpoint_mark(identity: &ReplicaIdentity, manifest: &Manifest) -> Option<FlushMark> {
+pub(crate) fn checkpoint_mark(
+    identity: &ReplicaIdentity,
+    manifest: &ReplicaStateManifest,
+) -> Option<ReplicaFlushPosition> {
     let applied = manifest.position()?;
     let synced_end = manifest.state.recovery_point();
-    Some(FlushMark {
+    Some(ReplicaFlushPosition {
         group: identity.group.0,
         replica: identity.replica.0,
         applied,

@@ -9,13 +9,13 @@ use tokio::time::Instant;
 
 /// Rate limiter that reserves a time slot for each copied byte range.
 #[derive(Debug)]
-pub(crate) struct CopyThrottle {
+pub(crate) struct SegmentCopyThrottle {
     bytes_per_second: u64,
     /// End of the last reserved time slot.
     next_free: Mutex<Instant>,
 }
 
-impl CopyThrottle {
+impl SegmentCopyThrottle {
     pub(crate) fn new(bytes_per_second: u64) -> Self {
         Self { bytes_per_second: bytes_per_second.max(1), next_free: Mutex::new(Instant::now()) }
     }
@@ -41,7 +41,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn concurrent_copies_share_rate_limit() {
-        let (throttle, started) = (CopyThrottle::new(1 << 20), Instant::now());
+        let (throttle, started) = (SegmentCopyThrottle::new(1 << 20), Instant::now());
         let copy = async {
             for _ in 0..50 {
                 throttle.acquire(1 << 18).await;

@@ -19,9 +19,9 @@ const RESET_AFTER: Duration = Duration::from_secs(900);
 /// For each group, the time of this broker's last transfer to the preferred replica and the number of
 /// consecutive transfers.
 #[derive(Debug, Default)]
-pub(crate) struct TransferBackoff(BTreeMap<RaftGroupId, (Instant, u32)>);
+pub(crate) struct LeaderTransferBackoff(BTreeMap<RaftGroupId, (Instant, u32)>);
 
-impl TransferBackoff {
+impl LeaderTransferBackoff {
     /// Returns how long this broker must lead a group before it transfers leadership to the preferred
     /// replica.
     pub(crate) fn delay(&self, group: RaftGroupId, now: Instant) -> Duration {
@@ -48,7 +48,8 @@ mod tests {
 
     #[test]
     fn backoff_doubles_per_attempt_and_eventually_resets() {
-        let (mut backoff, group, mut now) = (TransferBackoff::default(), RaftGroupId(7), Instant::now());
+        let (mut backoff, group, mut now) =
+            (LeaderTransferBackoff::default(), RaftGroupId(7), Instant::now());
         let mut delays = Vec::new();
         for _ in 0..10 {
             delays.push(backoff.delay(group, now).as_secs());

@@ -11,7 +11,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use partition_log::{CompactionBounds, CompactionStep, LogError};
+use partition_log::{CompactionBounds, CompactionStepOutcome, LogError};
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 use wire::api_error::ApiError;
@@ -21,9 +21,9 @@ use super::compaction_state::{CompactionState, CompactionStats};
 use super::disk_guard::DiskSpaceState;
 use crate::metadata::topic::cleanup_policy::CleanupPolicy;
 use crate::partition::apply::command::Command;
-use crate::partition::context::SharedContext;
+use crate::partition::context::PartitionManagerContext;
 use crate::partition::replica::Replica;
-use crate::partition::replication::throttle::CopyThrottle;
+use crate::partition::replication::throttle::SegmentCopyThrottle;
 use crate::runtime::format_error_chain;
 
 /// Maximum wait for a notification before checking for work. Also the backoff after a failed round.
@@ -186,8 +186,8 @@ fn first_matching_offset(range: std::ops::Range<Offset>, predicate: impl Fn(Offs
 }
 
 /// Runs the requested compaction rounds, one partition at a time, until `stop` is cancelled.
-pub(crate) async fn run(shared: Arc<SharedContext>, stop: CancellationToken) {
-    let throttle = CopyThrottle::new(shared.replica.copy_bytes_per_second);
+pub(crate) async fn run(shared: Arc<PartitionManagerContext>, stop: CancellationToken) {
+    let throttle = SegmentCopyThrottle::new(shared.replica.copy_bytes_per_second);
     loop {
         tokio::select! {
             biased;
@@ -219,9 +219,9 @@ pub(crate) async fn run(shared: Arc<SharedContext>, stop: CancellationToken) {
 }
 
 async fn run_round(
-    shared: &SharedContext,
+    shared: &PartitionManagerContext,
     replica: &Arc<Replica>,
-    throttle: &CopyThrottle,
+    throttle: &SegmentCopyThrottle,
     stop: &CancellationToken,
 ) -> Result<(), LogError> {
     let log = &replica.core().log;
@@ -258,11 +258,11 @@ async fn run_round(
             .await;
         round = resumed;
         match step {
-            Ok(CompactionStep::More { bytes }) => {
+            Ok(CompactionStepOutcome::More { bytes }) => {
                 drop(files);
                 throttle.acquire(u64::try_from(bytes).unwrap_or(u64::MAX)).await;
             }
-            Ok(CompactionStep::Done { removed, retained: left, freed }) => {
+            Ok(CompactionStepOutcome::Done { removed, retained: left, freed }) => {
                 let mut inner = log.lock();
                 inner.compaction.completed = target;
                 let freed_bytes = inner.compaction_stats.freed_bytes + freed;

@@ -17,9 +17,9 @@ use std::sync::atomic::{AtomicU8, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
-use disk::{Disk, DiskError, FilesystemSpace, FreeSpaceReserve, Io, locked};
+use disk::{BlockingIoRunner, Disk, DiskError, FilesystemSpace, FreeSpaceReserve, locked};
 
-use crate::runtime::{Tasks, open_files_max};
+use crate::runtime::{TaskScope, open_files_max};
 
 /// Interval between queries of the free space. In between, applied bytes are subtracted.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -102,7 +102,7 @@ pub struct WatchedVolume {
     /// Filesystem access.
     pub disk: Arc<dyn Disk>,
     /// Runs blocking `disk` calls for async code.
-    pub io: Io,
+    pub io: BlockingIoRunner,
     /// A path on the filesystem: the data directory.
     pub path: PathBuf,
 }
@@ -151,9 +151,9 @@ impl ExhaustedResource {
 
 /// Counts a replica as stalled on an exhausted resource until it is dropped.
 #[derive(Debug)]
-pub(crate) struct ExhaustionGuard(DiskGuard, ExhaustedResource);
+pub(crate) struct StalledReplicaCountGuard(DiskGuard, ExhaustedResource);
 
-impl Drop for ExhaustionGuard {
+impl Drop for StalledReplicaCountGuard {
     fn drop(&mut self) {
         self.0.waiter_count(self.1).fetch_sub(1, Ordering::Relaxed);
     }
@@ -162,13 +162,13 @@ impl Drop for ExhaustionGuard {
 /// Disk space reserved for the rest of a snapshot transfer, released on drop. Concurrent transfers cannot
 /// reserve more than is available, so none of them stalls halfway because of another.
 #[derive(Debug)]
-pub(crate) struct CopyReservation {
+pub(crate) struct SnapshotSpaceReservation {
     guard: DiskGuard,
     threshold: fn(&DiskWatermarks, u64) -> u64,
     remaining: u64,
 }
 
-impl CopyReservation {
+impl SnapshotSpaceReservation {
     /// Consumes space for the next chunk. Returns false if appended records have used up the space in the
     /// meantime.
     pub(crate) fn consume(&mut self, bytes: u64) -> bool {
@@ -186,7 +186,7 @@ impl CopyReservation {
     }
 }
 
-impl Drop for CopyReservation {
+impl Drop for SnapshotSpaceReservation {
     fn drop(&mut self) {
         self.release(self.remaining);
     }
@@ -267,7 +267,11 @@ impl DiskGuard {
 
     /// Reserves space for a snapshot transfer, or returns `None` if there is not enough. A new replica must
     /// leave the whole reserve free, and an existing replica only the critical threshold.
-    pub(crate) fn reserve_for_copy(&self, bytes: u64, is_new_replica: bool) -> Option<CopyReservation> {
+    pub(crate) fn reserve_for_copy(
+        &self,
+        bytes: u64,
+        is_new_replica: bool,
+    ) -> Option<SnapshotSpaceReservation> {
         let threshold = if is_new_replica {
             DiskWatermarks::new_replica_threshold
         } else {
@@ -277,7 +281,7 @@ impl DiskGuard {
         let fits = self.available_above(threshold, *space).is_none_or(|remaining| remaining >= bytes);
         fits.then(|| {
             self.0.reserved.fetch_add(bytes, Ordering::Relaxed);
-            CopyReservation { guard: self.clone(), threshold, remaining: bytes }
+            SnapshotSpaceReservation { guard: self.clone(), threshold, remaining: bytes }
         })
     }
 
@@ -324,9 +328,9 @@ impl DiskGuard {
     }
 
     /// Counts a replica that cannot store its next entry.
-    pub(crate) fn record_exhaustion(&self, resource: ExhaustedResource) -> ExhaustionGuard {
+    pub(crate) fn record_exhaustion(&self, resource: ExhaustedResource) -> StalledReplicaCountGuard {
         self.waiter_count(resource).fetch_add(1, Ordering::Relaxed);
-        ExhaustionGuard(self.clone(), resource)
+        StalledReplicaCountGuard(self.clone(), resource)
     }
 
     /// Returns true if replicas are waiting for a file descriptor. No partition may open its first segment
@@ -349,7 +353,7 @@ impl DiskGuard {
     }
 
     /// Queries the free space every second until the tasks' scope ends.
-    pub fn spawn_monitor(&self, tasks: &Tasks) {
+    pub fn spawn_monitor(&self, tasks: &TaskScope) {
         let guard = self.clone();
         let stop = tasks.token();
         tasks.spawn("disk-space", 0, async move {
@@ -454,7 +458,8 @@ mod tests {
         let simulated = disk::faulty::FaultyDisk::new(1);
         simulated.set_capacity(1 << 20);
         let guard = DiskGuard::new();
-        let volume = WatchedVolume { disk: Arc::new(simulated), io: Io::inline(), path: "/".into() };
+        let volume =
+            WatchedVolume { disk: Arc::new(simulated), io: BlockingIoRunner::inline(), path: "/".into() };
         guard.set_volume(volume, DiskWatermarks { reject_bytes: 256 << 10, reject_percent: 50 });
         guard.refresh().await;
         let available = guard.space_for_new_replicas().unwrap();
@@ -483,7 +488,8 @@ mod tests {
         simulated.set_capacity(1 << 20);
         let guard = DiskGuard::new();
         assert!(guard.try_allocate(u64::MAX), "everything is allowed until a volume is set");
-        let volume = WatchedVolume { disk: Arc::new(simulated), io: Io::inline(), path: "/".into() };
+        let volume =
+            WatchedVolume { disk: Arc::new(simulated), io: BlockingIoRunner::inline(), path: "/".into() };
         guard.set_volume(volume, DiskWatermarks { reject_bytes: GIB, reject_percent: 50 });
         guard.refresh().await;
         assert_eq!(guard.space_state(), DiskSpaceState::Ample);

@@ -12,21 +12,21 @@ use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 use wire::ids::RaftGroupId;
 
-use super::disk_guard::{CopyReservation, DiskGuard, ExhaustedResource, ExhaustionGuard};
+use super::disk_guard::{DiskGuard, ExhaustedResource, SnapshotSpaceReservation, StalledReplicaCountGuard};
 
 /// Interval between attempts; there is no notification when space becomes available.
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
 /// One replica's handle to the broker's [`DiskGuard`], with the ability to wait for space. Cheap to clone.
 #[derive(Debug, Clone)]
-pub(crate) struct DiskWaiter {
+pub(crate) struct DiskResourceWaiter {
     disk_guard: DiskGuard,
     stop: CancellationToken,
-    state: Arc<DiskWaiterState>,
+    state: Arc<DiskResourceWaiterState>,
 }
 
 #[derive(Debug, Default)]
-struct DiskWaiterState {
+struct DiskResourceWaiterState {
     /// False while the replica is being opened. It must not wait then, because that would delay all other
     /// replicas.
     is_open: AtomicBool,
@@ -37,7 +37,7 @@ struct DiskWaiterState {
     is_stalled: AtomicBool,
 }
 
-impl DiskWaiter {
+impl DiskResourceWaiter {
     pub(crate) fn new(disk_guard: DiskGuard, stop: CancellationToken) -> Self {
         Self { disk_guard, stop, state: Arc::default() }
     }
@@ -75,7 +75,7 @@ impl DiskWaiter {
         &self,
         bytes: u64,
         is_new_replica: bool,
-    ) -> io::Result<CopyReservation> {
+    ) -> io::Result<SnapshotSpaceReservation> {
         self.disk_guard.refresh().await;
         let reason = || format!("not enough disk space for {bytes} bytes of missing segments");
         self.disk_guard
@@ -89,7 +89,7 @@ impl DiskWaiter {
     /// `StorageFull` if appended records have used up the space. The next snapshot offer may be smaller.
     pub(crate) async fn consume_reservation(
         &self,
-        reservation: &mut CopyReservation,
+        reservation: &mut SnapshotSpaceReservation,
         bytes: u64,
     ) -> io::Result<()> {
         if reservation.consume(bytes) {
@@ -127,7 +127,7 @@ impl DiskWaiter {
         group: RaftGroupId,
         resource: ExhaustedResource,
         reason: &str,
-        stall_guard: &mut Option<StallGuard>,
+        stall_guard: &mut Option<ReplicaStallGuard>,
     ) -> io::Result<()> {
         if !self.state.is_open.load(Ordering::Relaxed) {
             self.state.open_failed.store(true, Ordering::Relaxed);
@@ -136,7 +136,7 @@ impl DiskWaiter {
         self.wait_even_if_opening(group, resource, reason, stall_guard).await
     }
 
-    /// Like [`DiskWaiter::wait_for_retry`], but also waits while the replica is being opened. For work that
+    /// Like [`DiskResourceWaiter::wait_for_retry`], but also waits while the replica is being opened. For work that
     /// cannot be restarted.
     ///
     /// # Errors
@@ -146,12 +146,12 @@ impl DiskWaiter {
         group: RaftGroupId,
         resource: ExhaustedResource,
         reason: &str,
-        stall_guard: &mut Option<StallGuard>,
+        stall_guard: &mut Option<ReplicaStallGuard>,
     ) -> io::Result<()> {
         stall_guard.get_or_insert_with(|| {
             tracing::error!(raft_group = %group, reason = reason, "replica is stalled until it can store its next entry");
             self.state.is_stalled.store(true, Ordering::Relaxed);
-            StallGuard { state: self.state.clone(), group, _counted: self.disk_guard.record_exhaustion(resource) }
+            ReplicaStallGuard { state: self.state.clone(), group, _counted: self.disk_guard.record_exhaustion(resource) }
         });
         tokio::select! {
             () = self.stop.cancelled() => Err(storage_full_error(reason)),
@@ -166,13 +166,13 @@ fn storage_full_error(reason: &str) -> io::Error {
 
 /// Marks a replica as stalled until it is dropped.
 #[derive(Debug)]
-pub(crate) struct StallGuard {
-    state: Arc<DiskWaiterState>,
+pub(crate) struct ReplicaStallGuard {
+    state: Arc<DiskResourceWaiterState>,
     group: RaftGroupId,
-    _counted: ExhaustionGuard,
+    _counted: StalledReplicaCountGuard,
 }
 
-impl Drop for StallGuard {
+impl Drop for ReplicaStallGuard {
     fn drop(&mut self) {
         self.state.is_stalled.store(false, Ordering::Relaxed);
         tracing::info!(raft_group = %self.group, "replica is no longer stalled");

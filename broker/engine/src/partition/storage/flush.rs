@@ -18,19 +18,19 @@ use disk::mutant::{self, Mutant};
 use futures::{StreamExt, stream};
 use openraft::async_runtime::WatchReceiver;
 use partition_log::WRITEBACK_BYTES_MIN;
-use raft_store::{FlushMark, Wal};
+use raft_store::{ReplicaFlushPosition, Wal};
 use tokio::sync::OwnedMutexGuard;
 use tokio::time::{Instant, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 use wire::ids::RaftGroupId;
 
 use super::disk_guard::DiskSpaceState;
-use super::manifest::Manifest;
+use super::manifest::ReplicaStateManifest;
 use super::page_cache::PageCacheLimiter;
 use super::state_file;
 use crate::config::StorageConfig;
 use crate::partition::apply::replica_log::{ReplicaLog, UnflushedEntries};
-use crate::partition::context::SharedContext;
+use crate::partition::context::PartitionManagerContext;
 use crate::partition::replica::Replica;
 use crate::partition::replication::snapshot_install::checkpoint_mark;
 use crate::runtime::format_error_chain;
@@ -108,8 +108,8 @@ impl FlushSchedule {
 /// A replica whose state has just been written to disk.
 struct FlushedReplica {
     replica: Arc<Replica>,
-    manifest: Arc<Manifest>,
-    mark: FlushMark,
+    manifest: Arc<ReplicaStateManifest>,
+    mark: ReplicaFlushPosition,
     /// Blocks snapshot installation until the checkpoint is written and old state files are deleted.
     /// Otherwise the checkpoint could go back to an older state, and the snapshot's state file could be
     /// deleted as an old one.
@@ -117,7 +117,7 @@ struct FlushedReplica {
 }
 
 /// Runs the periodic write-back and flush loop until `stop` is cancelled.
-pub(crate) async fn run(shared: Arc<SharedContext>, stop: CancellationToken) {
+pub(crate) async fn run(shared: Arc<PartitionManagerContext>, stop: CancellationToken) {
     let interval = Duration::from_millis(shared.storage.flush_interval_ms);
     let mut write_back = tokio::time::interval(WRITE_BACK_INTERVAL.min(interval));
     let mut next_flush = Instant::now() + interval;
@@ -172,7 +172,7 @@ pub(crate) async fn run(shared: Arc<SharedContext>, stop: CancellationToken) {
 
 /// Advertises the disk state to the cluster. When space is low, this shrinks the WAL to what it needs and
 /// causes deleted topics to be purged early.
-async fn update_disk_pressure(shared: &SharedContext) {
+async fn update_disk_pressure(shared: &PartitionManagerContext) {
     let is_low_on_space =
         shared.disk_guard.space_state() > DiskSpaceState::Ample || shared.wal.pressure().disk_full;
     shared.metadata.report_low_disk(is_low_on_space);
@@ -189,7 +189,7 @@ fn wal_usage_exceeds(wal: &Wal, percent: u64) -> bool {
     pressure.outstanding > pressure.max / 100 * percent
 }
 
-async fn start_write_back(shared: &Arc<SharedContext>, recent: &mut PageCacheLimiter) {
+async fn start_write_back(shared: &Arc<PartitionManagerContext>, recent: &mut PageCacheLimiter) {
     if shared.dirty.load(Ordering::Relaxed) < WRITEBACK_BYTES_MIN {
         return;
     }
@@ -210,7 +210,7 @@ async fn start_write_back(shared: &Arc<SharedContext>, recent: &mut PageCacheLim
 }
 
 /// Returns the replicas to flush for the given scope.
-fn select_replicas(shared: &SharedContext, scope: FlushScope) -> Vec<Arc<Replica>> {
+fn select_replicas(shared: &PartitionManagerContext, scope: FlushScope) -> Vec<Arc<Replica>> {
     let (schedule, now) = (FlushSchedule::from_config(&shared.storage), Instant::now());
     // These groups keep old WAL files alive. Flushing them is cheaper than having the WAL rewrite their
     // entries to free those files.
@@ -231,7 +231,7 @@ fn select_replicas(shared: &SharedContext, scope: FlushScope) -> Vec<Arc<Replica
 }
 
 /// Flushes the replicas selected by `scope` and records all of them in one checkpoint.
-pub(crate) async fn flush(shared: &Arc<SharedContext>, scope: FlushScope) -> Result<(), String> {
+pub(crate) async fn flush(shared: &Arc<PartitionManagerContext>, scope: FlushScope) -> Result<(), String> {
     let under_pressure = scope == FlushScope::Everything;
     shared.dirty.store(0, Ordering::Relaxed);
     let mut flushed = Vec::new();
@@ -270,7 +270,7 @@ pub(crate) async fn flush(shared: &Arc<SharedContext>, scope: FlushScope) -> Res
 
 /// Writes one replica's state to disk. Returns `None` if the replica has nothing new or was skipped.
 async fn flush_replica(
-    shared: &SharedContext,
+    shared: &PartitionManagerContext,
     replica: Arc<Replica>,
 ) -> Result<Option<FlushedReplica>, state_file::StateFileError> {
     let log = replica.core().log.clone();
@@ -293,7 +293,7 @@ async fn flush_replica(
 }
 
 /// Completes a flush after the checkpoint has recorded the replica's new state.
-async fn finish_flush(shared: &SharedContext, flushed: FlushedReplica) -> Arc<Replica> {
+async fn finish_flush(shared: &PartitionManagerContext, flushed: FlushedReplica) -> Arc<Replica> {
     let FlushedReplica { replica, manifest, files_guard, .. } = flushed;
     let log = replica.core().log.clone();
     log.set_durable(manifest.clone());
@@ -307,7 +307,7 @@ async fn finish_flush(shared: &SharedContext, flushed: FlushedReplica) -> Arc<Re
 
 /// Copies segment data out of WAL files that are less than half used, then releases those files. This bounds
 /// disk usage to twice the size of the logs.
-async fn free_sparse_wal_files(shared: &Arc<SharedContext>) -> Result<(), String> {
+async fn free_sparse_wal_files(shared: &Arc<PartitionManagerContext>) -> Result<(), String> {
     // WAL file usage is incomplete until all partitions have been opened.
     if !shared.is_ready() {
         return Ok(());
@@ -326,7 +326,7 @@ async fn free_sparse_wal_files(shared: &Arc<SharedContext>) -> Result<(), String
 }
 
 /// Copies all segment data out of one WAL file. True if a segment released the file.
-async fn free_wal_file(shared: &Arc<SharedContext>, file: u64) -> Result<bool, String> {
+async fn free_wal_file(shared: &Arc<PartitionManagerContext>, file: u64) -> Result<bool, String> {
     let mut any_released = false;
     for replica in shared.replicas.all_by_group() {
         let log = &replica.core().log;
@@ -354,7 +354,7 @@ async fn free_wal_file(shared: &Arc<SharedContext>, file: u64) -> Result<bool, S
 /// Syncs the segments first, then writes the state file that references them.
 fn sync_and_write_state(
     log: &ReplicaLog,
-) -> Result<Option<(Arc<Manifest>, FlushMark)>, state_file::StateFileError> {
+) -> Result<Option<(Arc<ReplicaStateManifest>, ReplicaFlushPosition)>, state_file::StateFileError> {
     let mut inner = log.lock();
     // Never persist a state that contains a partially applied entry.
     if inner.partial.is_some() || inner.unflushed.take().is_none() {

@@ -3,10 +3,10 @@
 //! segments but does not contain their data.
 
 use bytes::BufMut;
-use partition_log::{SegmentTimes, StateSnapshot, decode_times, encode_times};
+use partition_log::{AppendTimesBySegment, LogStateSnapshot, decode_times, encode_times};
 use raft_store::codec::CodecError;
 use raft_store::entry::{
-    EntryError, decode_membership, decode_optional_log_id, encode_membership, encode_optional_log_id,
+    RaftTypeDecodeError, decode_membership, decode_optional_log_id, encode_membership, encode_optional_log_id,
 };
 use raft_store::{LogId, LogPosition, StoredMembership};
 
@@ -44,7 +44,7 @@ const VERSION_TRANSACTIONS: u8 = 5;
 /// | 99 + m + t + q | x | version 5 only: envelopes of [`PartitionTransactions`] |
 /// | … | … | partition log state, in its own layout, to the end |
 #[derive(Debug, Clone)]
-pub struct Manifest {
+pub struct ReplicaStateManifest {
     /// The last applied entry.
     pub last_applied: Option<LogId>,
     /// Raft membership as of the last applied entry.
@@ -56,14 +56,14 @@ pub struct Manifest {
     /// Transaction state as of the last applied entry.
     pub transactions: PartitionTransactions,
     /// Segments, offsets, producers and leader epochs as of the last applied entry.
-    pub state: StateSnapshot,
+    pub state: LogStateSnapshot,
     /// Number of times that compaction had replaced segments when the manifest was captured. Not encoded.
     pub replacements: u64,
 }
 
 /// Why a manifest could not be decoded.
 #[derive(Debug, thiserror::Error)]
-pub enum ManifestError {
+pub enum ManifestDecodeError {
     /// The format is newer than this build.
     #[error("unsupported manifest version {0}: this build supports {VERSION} to {VERSION_TRANSACTIONS}")]
     Version(u8),
@@ -72,7 +72,7 @@ pub enum ManifestError {
     Truncated,
     /// A log id or the membership is invalid.
     #[error("invalid Raft state in manifest")]
-    Raft(#[from] EntryError),
+    Raft(#[from] RaftTypeDecodeError),
     /// The partition log state is invalid.
     #[error("invalid partition log state in manifest: {0}")]
     Log(String),
@@ -81,7 +81,7 @@ pub enum ManifestError {
     Codec(#[from] CodecError),
 }
 
-impl Manifest {
+impl ReplicaStateManifest {
     /// Position of the last applied entry.
     #[must_use]
     pub fn position(&self) -> Option<LogPosition> {
@@ -97,11 +97,11 @@ impl Manifest {
     /// Encodes the manifest for a replica that pulls the segments. `times` gives that replica the real age of
     /// the records.
     #[must_use]
-    pub fn encode_with_times(&self, times: &SegmentTimes) -> Vec<u8> {
+    pub fn encode_with_times(&self, times: &AppendTimesBySegment) -> Vec<u8> {
         self.encode_inner(Some(times), self.ack_states.encode_for_message())
     }
 
-    fn encode_inner(&self, times: Option<&SegmentTimes>, ack_states: Vec<u8>) -> Vec<u8> {
+    fn encode_inner(&self, times: Option<&AppendTimesBySegment>, ack_states: Vec<u8>) -> Vec<u8> {
         let mut members = Vec::new();
         encode_membership(self.membership.membership(), &mut members);
         let mut out = Vec::with_capacity(64 + members.len());
@@ -138,17 +138,17 @@ impl Manifest {
     /// Decodes a manifest.
     ///
     /// # Errors
-    /// [`ManifestError`] if the bytes are invalid. Declared lengths are checked before any allocation.
-    pub fn decode(bytes: &[u8]) -> Result<Self, ManifestError> {
-        let (version, mut rest) = bytes.split_first().ok_or(ManifestError::Truncated)?;
+    /// [`ManifestDecodeError`] if the bytes are invalid. Declared lengths are checked before any allocation.
+    pub fn decode(bytes: &[u8]) -> Result<Self, ManifestDecodeError> {
+        let (version, mut rest) = bytes.split_first().ok_or(ManifestDecodeError::Truncated)?;
         if !(VERSION..=VERSION_TRANSACTIONS).contains(version) {
-            return Err(ManifestError::Version(*version));
+            return Err(ManifestDecodeError::Version(*version));
         }
         let last_applied = decode_optional_log_id(&mut rest)?;
         let membership_log_id = decode_optional_log_id(&mut rest)?;
         let (mut members, mut rest) = split_length_prefixed(rest)?;
         let membership = StoredMembership::new(membership_log_id, decode_membership(&mut members)?);
-        let (mut times, mut ack_states) = (SegmentTimes::new(), QueueAckStates::default());
+        let (mut times, mut ack_states) = (AppendTimesBySegment::new(), QueueAckStates::default());
         if *version >= VERSION_TIMES {
             let (encoded, state) = split_length_prefixed(rest)?;
             (times, rest) = (decode_times(encoded), state);
@@ -159,7 +159,7 @@ impl Manifest {
         }
         let mut compaction = CompactionState::default();
         if *version >= VERSION_COMPACTED {
-            let (encoded, state) = rest.split_first_chunk().ok_or(ManifestError::Truncated)?;
+            let (encoded, state) = rest.split_first_chunk().ok_or(ManifestDecodeError::Truncated)?;
             (compaction, rest) = (CompactionState::decode(encoded), state);
         }
         let mut transactions = PartitionTransactions::default();
@@ -167,7 +167,8 @@ impl Manifest {
             let (encoded, state) = split_length_prefixed(rest)?;
             (transactions, rest) = (PartitionTransactions::decode(encoded)?, state);
         }
-        let mut state = StateSnapshot::decode(rest).map_err(|error| ManifestError::Log(error.to_string()))?;
+        let mut state =
+            LogStateSnapshot::decode(rest).map_err(|error| ManifestDecodeError::Log(error.to_string()))?;
         for segment in &mut state.segments {
             segment.append_times = times.get(&segment.base.0).copied();
         }
@@ -181,15 +182,15 @@ fn put_length_prefixed(part: &[u8], out: &mut Vec<u8>) {
 }
 
 /// Splits off a length-prefixed section. Returns the section and the remaining bytes.
-fn split_length_prefixed(bytes: &[u8]) -> Result<(&[u8], &[u8]), ManifestError> {
-    let (length, rest) = bytes.split_first_chunk::<4>().ok_or(ManifestError::Truncated)?;
+fn split_length_prefixed(bytes: &[u8]) -> Result<(&[u8], &[u8]), ManifestDecodeError> {
+    let (length, rest) = bytes.split_first_chunk::<4>().ok_or(ManifestDecodeError::Truncated)?;
     let length = usize::try_from(u32::from_le_bytes(*length)).unwrap_or(usize::MAX);
-    rest.split_at_checked(length).ok_or(ManifestError::Truncated)
+    rest.split_at_checked(length).ok_or(ManifestDecodeError::Truncated)
 }
 
 #[cfg(test)]
 mod tests {
-    use partition_log::{AppendTimes, SegmentInfo};
+    use partition_log::{AppendTimeRange, SegmentInfo};
     use uuid::Uuid;
     use wire::ids::{Offset, ProducerId};
 
@@ -198,7 +199,7 @@ mod tests {
     use crate::queue::{AckChange, QueueId};
     use crate::transaction::{ProducerIdentity, TxnOutcome};
 
-    fn example() -> Manifest {
+    fn example() -> ReplicaStateManifest {
         let segment = SegmentInfo {
             base: Offset(0),
             next: Offset(1),
@@ -208,13 +209,16 @@ mod tests {
             index_entries: 1,
             index_crc: 7,
             time_index_crc: 8,
-            append_times: Some(AppendTimes { first_ms: 258, last_ms: 3 }),
+            append_times: Some(AppendTimeRange { first_ms: 258, last_ms: 3 }),
             generation: 0,
         };
-        let state =
-            StateSnapshot { next_offset: Offset(1), segments: vec![segment], ..StateSnapshot::default() };
+        let state = LogStateSnapshot {
+            next_offset: Offset(1),
+            segments: vec![segment],
+            ..LogStateSnapshot::default()
+        };
         let (membership, ack_states) = (StoredMembership::default(), QueueAckStates::default());
-        Manifest {
+        ReplicaStateManifest {
             last_applied: None,
             membership,
             ack_states,
@@ -231,17 +235,17 @@ mod tests {
         let without = example.encode();
         let queue = QueueId(Uuid::from_u128(7));
         example.ack_states.apply(queue, &AckChange::Open { metadata_version: 1, start_offset: 5 });
-        let times = SegmentTimes::from([(0, AppendTimes { first_ms: 258, last_ms: 3 })]);
+        let times = AppendTimesBySegment::from([(0, AppendTimeRange { first_ms: 258, last_ms: 3 })]);
         for (bytes, append_times) in
             [(example.encode(), None), (example.encode_with_times(&times), times.get(&0).copied())]
         {
-            let read = Manifest::decode(&bytes).unwrap();
+            let read = ReplicaStateManifest::decode(&bytes).unwrap();
             assert_eq!(
                 (&read.ack_states, read.state.segments[0].append_times),
                 (&example.ack_states, append_times)
             );
             assert_eq!((bytes[0], &bytes[1..39]), (3, &without[1..39]));
-            assert!((0..bytes.len()).all(|len| Manifest::decode(&bytes[..len]).is_err()));
+            assert!((0..bytes.len()).all(|len| ReplicaStateManifest::decode(&bytes[..len]).is_err()));
         }
     }
 
@@ -257,8 +261,8 @@ mod tests {
             (bytes[0], &bytes[1..before], &bytes[before..before + 56]),
             (4, &plain[1..before], &golden[..])
         );
-        assert_eq!(Manifest::decode(&bytes).unwrap().compaction, example.compaction);
-        assert!((0..bytes.len()).all(|len| Manifest::decode(&bytes[..len]).is_err()));
+        assert_eq!(ReplicaStateManifest::decode(&bytes).unwrap().compaction, example.compaction);
+        assert!((0..bytes.len()).all(|len| ReplicaStateManifest::decode(&bytes[..len]).is_err()));
     }
 
     #[test]
@@ -278,14 +282,14 @@ mod tests {
         assert_eq!((bytes[0], &bytes[1..before], &bytes[before..from]), (5, &plain[1..before], &[0; 56][..]));
         let stored = &bytes[from..bytes.len() - example.state.encode().len()];
         assert_eq!((stored.len(), crc32c::crc32c(stored)), (81, 142_665_033));
-        assert_eq!(Manifest::decode(&bytes).unwrap().transactions, example.transactions);
-        assert!((0..bytes.len()).all(|len| Manifest::decode(&bytes[..len]).is_err()));
+        assert_eq!(ReplicaStateManifest::decode(&bytes).unwrap().transactions, example.transactions);
+        assert!((0..bytes.len()).all(|len| ReplicaStateManifest::decode(&bytes[..len]).is_err()));
     }
 
     #[test]
     fn append_times_are_encoded_only_in_snapshot_offers() {
         let (example, times) =
-            (example(), SegmentTimes::from([(0, AppendTimes { first_ms: 258, last_ms: 3 })]));
+            (example(), AppendTimesBySegment::from([(0, AppendTimeRange { first_ms: 258, last_ms: 3 })]));
         let (file, offer) = (example.encode(), example.encode_with_times(&times));
         let before = file.len() - example.state.encode().len();
         assert_eq!((file[0], offer[0], &file[1..before]), (1, 2, &offer[1..before]));
@@ -293,8 +297,8 @@ mod tests {
             [&[24, 0, 0, 0][..], &[0; 8], &[2, 1, 0, 0, 0, 0, 0, 0], &[3, 0, 0, 0, 0, 0, 0, 0]].concat();
         assert_eq!(offer[before..before + 28], golden);
         assert_eq!(offer[before + 28..], file[before..]);
-        assert_eq!(Manifest::decode(&offer).unwrap().state, example.state);
-        assert_eq!(Manifest::decode(&file).unwrap().state.segments[0].append_times, None);
-        assert!((0..offer.len()).all(|len| Manifest::decode(&offer[..len]).is_err()));
+        assert_eq!(ReplicaStateManifest::decode(&offer).unwrap().state, example.state);
+        assert_eq!(ReplicaStateManifest::decode(&file).unwrap().state.segments[0].append_times, None);
+        assert!((0..offer.len()).all(|len| ReplicaStateManifest::decode(&offer[..len]).is_err()));
     }
 }

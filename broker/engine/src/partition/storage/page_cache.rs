@@ -10,7 +10,7 @@
 
 use std::collections::VecDeque;
 
-use disk::Io;
+use disk::BlockingIoRunner;
 use partition_log::WritebackRange;
 
 /// Limits page cache usage. Holds segment ranges in the order in which their write-back started.
@@ -33,7 +33,7 @@ impl PageCacheLimiter {
 
     /// Evicts the oldest ranges above the limit from the page cache. Their write-back has normally finished;
     /// pages that are still dirty stay cached.
-    pub(crate) async fn evict_excess(&mut self, io: &Io) {
+    pub(crate) async fn evict_excess(&mut self, io: &BlockingIoRunner) {
         let excess = self.take_excess();
         if excess.is_empty() {
             return;

@@ -11,9 +11,9 @@ use wire::topic_name::{AUDIT, is_internal};
 
 use super::disk_guard::DiskSpaceState;
 use crate::partition::apply::command::Command;
-use crate::partition::context::SharedContext;
+use crate::partition::context::PartitionManagerContext;
 use crate::partition::replica::Replica;
-use crate::partition::replica_core::ReplicaCore;
+use crate::partition::replica_core::SharedReplicaState;
 use crate::raft::ClusterTime;
 
 /// Interval between retention checks.
@@ -27,7 +27,7 @@ const MIN_SETTLED_RECORDS: u64 = 10_000;
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Enforces retention until `stop` is cancelled.
-pub(crate) async fn run(shared: Arc<SharedContext>, stop: CancellationToken) {
+pub(crate) async fn run(shared: Arc<PartitionManagerContext>, stop: CancellationToken) {
     loop {
         let interval = if shared.disk_guard.space_state() == DiskSpaceState::Ample {
             CHECK_INTERVAL
@@ -44,7 +44,7 @@ pub(crate) async fn run(shared: Arc<SharedContext>, stop: CancellationToken) {
 }
 
 /// Returns the log start offset that retention requires, if it is above the current one.
-fn retention_log_start(core: &ReplicaCore, time: &ClusterTime) -> Option<Offset> {
+fn retention_log_start(core: &SharedReplicaState, time: &ClusterTime) -> Option<Offset> {
     let mut inner = core.log.lock();
     if inner.log.estimate_append_times(time.now_ms(), time.unsynced_range()) {
         // Make the next flush persist the estimated segment times. Otherwise every restart would reset them.

@@ -3,11 +3,11 @@
 
 use std::path::{Path, PathBuf};
 
-use disk::frame::{FrameError, read_framed, write_framed};
+use disk::frame::{FramedFileError, read_framed, write_framed};
 use disk::{Disk, DiskError};
 use partition_log::LogError;
 
-use super::manifest::{Manifest, ManifestError};
+use super::manifest::{ManifestDecodeError, ReplicaStateManifest};
 use crate::partition::apply::replica_log::ReplicaLog;
 
 /// First bytes of a state file.
@@ -31,7 +31,7 @@ pub(crate) enum StateFileError {
         path: PathBuf,
         /// The underlying error.
         #[source]
-        source: FrameError,
+        source: FramedFileError,
     },
     /// The content is intact but could not be decoded.
     #[error("failed to decode state file {path}")]
@@ -40,7 +40,7 @@ pub(crate) enum StateFileError {
         path: PathBuf,
         /// The underlying error.
         #[source]
-        source: ManifestError,
+        source: ManifestDecodeError,
     },
 }
 
@@ -51,7 +51,7 @@ impl StateFileError {
         match self {
             Self::Segments(error) => error.is_resource_exhausted(),
             Self::Write(error) => error.is_resource_exhausted(),
-            Self::Read { source: FrameError::Disk(error), .. } => error.is_resource_exhausted(),
+            Self::Read { source: FramedFileError::Disk(error), .. } => error.is_resource_exhausted(),
             Self::Read { .. } | Self::Decode { .. } => false,
         }
     }
@@ -66,23 +66,23 @@ fn parse_index(name: &str) -> Option<u64> {
 }
 
 /// Writes a manifest to its state file; durable when this returns.
-pub(crate) fn write(disk: &dyn Disk, dir: &Path, manifest: &Manifest) -> Result<(), DiskError> {
+pub(crate) fn write(disk: &dyn Disk, dir: &Path, manifest: &ReplicaStateManifest) -> Result<(), DiskError> {
     let index = manifest.last_applied.map_or(0, |last| last.index);
     write_framed(disk, &state_file_path(dir, index), MAGIC, VERSION, &manifest.encode())
 }
 
 /// Reads the state file named by a checkpoint.
-pub(crate) fn read(disk: &dyn Disk, dir: &Path, index: u64) -> Result<Manifest, StateFileError> {
+pub(crate) fn read(disk: &dyn Disk, dir: &Path, index: u64) -> Result<ReplicaStateManifest, StateFileError> {
     let path = state_file_path(dir, index);
     let (_, payload) = read_framed(disk, &path, MAGIC)
         .map_err(|source| StateFileError::Read { path: path.clone(), source })?;
-    Manifest::decode(&payload).map_err(|source| StateFileError::Decode { path, source })
+    ReplicaStateManifest::decode(&payload).map_err(|source| StateFileError::Decode { path, source })
 }
 
 /// Removes all state files except those that the two retained checkpoints reference, and the compacted-away
 /// segments that neither needs. A state file that cannot be removed wastes a few kilobytes until the next
 /// flush.
-pub(crate) fn remove_old_files(log: &ReplicaLog, newest: &Manifest) {
+pub(crate) fn remove_old_files(log: &ReplicaLog, newest: &ReplicaStateManifest) {
     let kept = log.record_state_file((newest.last_applied.map_or(0, |last| last.index), newest.replacements));
     let indexes: Vec<u64> = kept.iter().map(|(index, _)| *index).collect();
     if let Err(error) = remove_all_except(log.env.disk.as_ref(), &log.env.identity.dir, &indexes) {

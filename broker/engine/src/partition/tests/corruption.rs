@@ -10,7 +10,7 @@ use wire::error_code::ErrorCode;
 use wire::ids::{BrokerId, Offset, PartitionIndex};
 
 use super::harness::{
-    BrokerSpec, TEST_TIMEOUT, TOPIC, TestBroker, batch, cluster_specs, expected_values, produce,
+    TEST_TIMEOUT, TOPIC, TestBroker, TestBrokerSpec, batch, cluster_specs, expected_values, produce,
     produce_to_leader, read_all, start, start_all, values, wait_for_leader, wait_until,
 };
 use super::start_with_topic;
@@ -20,7 +20,7 @@ use crate::partition::replication::snapshot_install::install;
 use crate::partition::{Acks, Replica};
 
 /// Returns specs for three brokers, each with a simulated disk that the test can corrupt.
-async fn specs_with_disks() -> (Vec<BrokerSpec>, Vec<Arc<FaultyDisk>>) {
+async fn specs_with_disks() -> (Vec<TestBrokerSpec>, Vec<Arc<FaultyDisk>>) {
     let mut specs = cluster_specs(|| Arc::new(FaultyDisk::without_crashes())).await;
     let disks: Vec<Arc<FaultyDisk>> = specs.iter().map(|_| Arc::new(FaultyDisk::without_crashes())).collect();
     specs.iter_mut().zip(&disks).for_each(|(spec, disk)| spec.disk = disk.clone());
@@ -28,12 +28,12 @@ async fn specs_with_disks() -> (Vec<BrokerSpec>, Vec<Arc<FaultyDisk>>) {
 }
 
 /// Directory of a replica.
-fn replica_dir(spec: &BrokerSpec, replica: &Replica) -> PathBuf {
+fn replica_dir(spec: &TestBrokerSpec, replica: &Replica) -> PathBuf {
     raft_store::layout::group_dir(&spec.root, replica.group().0, replica.id().0)
 }
 
 /// Files in `dir` whose names end in `suffix`.
-fn files_in(spec: &BrokerSpec, dir: &Path, suffix: &str) -> Vec<PathBuf> {
+fn files_in(spec: &TestBrokerSpec, dir: &Path, suffix: &str) -> Vec<PathBuf> {
     let entries = spec.disk.list(dir).unwrap();
     entries.iter().filter(|entry| entry.name.ends_with(suffix)).map(|entry| dir.join(&entry.name)).collect()
 }

@@ -16,13 +16,15 @@ use wire::api_error::ApiError;
 use wire::ids::{BrokerId, Offset, PartitionIndex, ProducerId, ReplicaId, TopicId};
 use wire::record::{BatchHeader, Compression, OwnedRecord, RecordBatchBuilder, decode_records};
 
-use crate::config::{ReplicaConfig, StorageConfig};
+use crate::config::{ReplicationConfig, StorageConfig};
 use crate::metadata::command::{Command, CreateTopic};
 use crate::metadata::topic::config::TopicConfig;
 use crate::metadata::{Metadata, MetadataConfig, MetadataDeps};
-use crate::partition::{Acks, PartitionManager, PartitionManagerArgs, ProduceBatches, Receipt, Replica};
-use crate::raft::{GRPC_LISTENER, HTTP_LISTENER, LocalIdentity, PeerConfig, RaftGroups};
-use crate::runtime::{Clock, Env, Fatal, Net, Random, Tasks, TcpNet};
+use crate::partition::{
+    Acks, PartitionManager, PartitionManagerArgs, PartitionProduceRequest, ProduceReceipt, Replica,
+};
+use crate::raft::{GRPC_LISTENER, HTTP_LISTENER, LocalIdentity, PeerHeartbeatConfig, RaftGroups};
+use crate::runtime::{Clock, Env, FatalShutdown, Net, Random, TaskScope, TcpNet};
 
 pub(super) const TEST_TIMEOUT: Duration = Duration::from_secs(90);
 pub(super) const TOPIC: TopicId = TopicId(Uuid::from_u128(0x70));
@@ -40,7 +42,7 @@ pub(super) fn test_deadline() -> Instant {
     Instant::now() + TEST_TIMEOUT
 }
 
-pub(super) struct BrokerSpec {
+pub(super) struct TestBrokerSpec {
     pub(super) id: u32,
     pub(super) seeds: Vec<String>,
     pub(super) addr: String,
@@ -55,8 +57,8 @@ pub(super) struct TestBroker {
     pub(super) metadata: Metadata,
     pub(super) partitions: PartitionManager,
     pub(super) groups: RaftGroups,
-    pub(super) fatal: Fatal,
-    tasks: Tasks,
+    pub(super) fatal: FatalShutdown,
+    tasks: TaskScope,
     wal: Option<WalThread>,
 }
 
@@ -101,11 +103,11 @@ fn local_identity(node: &NodeIdentity, addr: String) -> LocalIdentity {
     }
 }
 
-pub(super) async fn start(spec: &BrokerSpec) -> TestBroker {
+pub(super) async fn start(spec: &TestBrokerSpec) -> TestBroker {
     let listener = TcpNet.listen(spec.addr.parse().unwrap()).await.unwrap();
     let addr = listener.local_addr().unwrap().to_string();
-    let fatal = Fatal::new();
-    let tasks = Tasks::root(fatal.clone());
+    let fatal = FatalShutdown::new();
+    let tasks = TaskScope::root(fatal.clone());
     let env = Env {
         disk: spec.disk.clone(),
         io: crate::runtime::disk_io(),
@@ -115,7 +117,7 @@ pub(super) async fn start(spec: &BrokerSpec) -> TestBroker {
         tasks: tasks.clone(),
         fatal: fatal.clone(),
         wal: crate::runtime::WalDriver::Thread,
-        probe: crate::runtime::Probe::default(),
+        probe: crate::runtime::BrokerEventReporter::default(),
     };
     let node = load_node_identity(&env, &spec.root, spec.id);
     let random = env.random.clone();
@@ -127,7 +129,7 @@ pub(super) async fn start(spec: &BrokerSpec) -> TestBroker {
     let thread = drive_in_thread(writer).unwrap();
     let identity = local_identity(&node, addr);
     let (identity_sender, identity) = watch::channel(Arc::new(identity));
-    let groups = RaftGroups::start(&env, wal.clone(), identity, listener, PeerConfig::default());
+    let groups = RaftGroups::start(&env, wal.clone(), identity, listener, PeerHeartbeatConfig::default());
     let config = MetadataConfig {
         cluster_name: "altair".into(),
         seeds: spec.seeds.clone(),
@@ -163,7 +165,7 @@ pub(super) async fn start(spec: &BrokerSpec) -> TestBroker {
         metadata: metadata.clone(),
         broker: BrokerId(spec.id),
         storage,
-        replica: ReplicaConfig::default(),
+        replica: ReplicationConfig::default(),
         tail_cache_bytes: 0,
         root: spec.root.clone(),
     });
@@ -235,11 +237,11 @@ pub(super) async fn free_addresses(n: usize) -> Vec<String> {
 }
 
 /// Settings for a cluster of three brokers, each with a disk from `disk`.
-pub(super) async fn cluster_specs(disk: impl Fn() -> Arc<dyn Disk>) -> Vec<BrokerSpec> {
+pub(super) async fn cluster_specs(disk: impl Fn() -> Arc<dyn Disk>) -> Vec<TestBrokerSpec> {
     let seeds = free_addresses(3).await;
     (1..=3u32)
         .zip(seeds.clone())
-        .map(|(id, addr)| BrokerSpec {
+        .map(|(id, addr)| TestBrokerSpec {
             id,
             seeds: seeds.clone(),
             addr,
@@ -251,7 +253,7 @@ pub(super) async fn cluster_specs(disk: impl Fn() -> Arc<dyn Disk>) -> Vec<Broke
         .collect()
 }
 
-pub(super) async fn start_all(specs: &[BrokerSpec]) -> Vec<TestBroker> {
+pub(super) async fn start_all(specs: &[TestBrokerSpec]) -> Vec<TestBroker> {
     let mut brokers = Vec::new();
     for spec in specs {
         brokers.push(start(spec).await);
@@ -279,17 +281,20 @@ pub(super) async fn produce(
     replica: &Replica,
     batch: (BatchHeader, Bytes),
     acks: Acks,
-) -> Result<Receipt, ApiError> {
-    replica.produce(ProduceBatches { batches: vec![batch], acks, deadline: test_deadline() }).await
+) -> Result<ProduceReceipt, ApiError> {
+    replica.produce(PartitionProduceRequest { batches: vec![batch], acks, deadline: test_deadline() }).await
 }
 
 /// Retries the batch on all brokers until the leader acknowledges it. Use only for batches from idempotent
 /// producers.
-pub(super) async fn produce_to_leader(brokers: &[&TestBroker], batch: (BatchHeader, Bytes)) -> Receipt {
+pub(super) async fn produce_to_leader(
+    brokers: &[&TestBroker],
+    batch: (BatchHeader, Bytes),
+) -> ProduceReceipt {
     let deadline = test_deadline();
     loop {
         for replica in brokers.iter().filter_map(|broker| broker.replica()) {
-            let batches = ProduceBatches {
+            let batches = PartitionProduceRequest {
                 batches: vec![batch.clone()],
                 acks: Acks::All,
                 deadline: Instant::now() + Duration::from_secs(2),

@@ -12,9 +12,9 @@ use super::harness::{
     start, start_all, values, wait_for_leader, wait_until,
 };
 use crate::metadata::command::Command;
-use crate::metadata::image::{MetadataImage, MetadataMember, Partition};
+use crate::metadata::image::{MetadataGroupMember, MetadataImage, Partition};
 use crate::metadata::topic::config::TopicConfig;
-use crate::raft::GroupProfile;
+use crate::raft::RaftTimingProfile;
 
 /// Number of partitions; all records are in the first.
 const PARTITIONS: u32 = 3;
@@ -88,7 +88,7 @@ async fn broker_with_lost_disk_is_rebuilt_with_new_replica_ids() {
     wait_until("the lost metadata voter is replaced", || {
         let image = brokers[0].metadata.image();
         let fresh = image.broker(id).map(|broker| broker.metadata_replica);
-        let is_new_voter = |member: &MetadataMember| Some(member.replica) == fresh;
+        let is_new_voter = |member: &MetadataGroupMember| Some(member.replica) == fresh;
         image.metadata_voters.len() == 3
             && image.metadata_voters.iter().any(is_new_voter)
             && image.metadata_learners.is_empty()
@@ -149,7 +149,7 @@ async fn reassignment_of_idle_partition_completes_after_lease_expiry() {
         .await;
     wait_until("the leader lease has expired", || {
         leader_status().is_some_and(|status| {
-            status.quorum_age_ms.is_some_and(|age| age > GroupProfile::Partition.lease_ms())
+            status.quorum_age_ms.is_some_and(|age| age > RaftTimingProfile::Partition.lease_ms())
         })
     })
     .await;

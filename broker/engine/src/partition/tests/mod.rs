@@ -20,20 +20,20 @@ use std::time::Duration;
 use disk::Disk;
 use disk::faulty::{FaultAction, FaultyDisk, OpKind};
 use harness::{
-    BrokerSpec, TEST_TIMEOUT, TOPIC, TestBroker, batch, cluster_specs, expected_values, produce,
+    TEST_TIMEOUT, TOPIC, TestBroker, TestBrokerSpec, batch, cluster_specs, expected_values, produce,
     produce_to_leader, read_all, start, start_all, test_deadline, values, wait_for_leader, wait_until,
 };
 use tokio::time::Instant;
 use wire::error_code::ErrorCode;
 use wire::ids::{BrokerId, Offset};
 
-use super::{Acks, DiskSpaceState, OffsetSpec, ProduceBatches};
+use super::{Acks, DiskSpaceState, OffsetSpec, PartitionProduceRequest};
 use crate::metadata::command::Command;
 use crate::metadata::topic::config::TopicConfig;
 use crate::runtime::TcpNet;
 
 async fn start_single_broker(disk: &FaultyDisk) -> TestBroker {
-    let spec = BrokerSpec {
+    let spec = TestBrokerSpec {
         id: 1,
         seeds: Vec::new(),
         addr: "127.0.0.1:0".into(),

@@ -21,7 +21,7 @@ pub(super) fn large_batch(n: u8) -> (BatchHeader, bytes::Bytes) {
 }
 
 /// Three brokers, and the disk of each.
-async fn specs_with_disks() -> (Vec<BrokerSpec>, Vec<FaultyDisk>) {
+async fn specs_with_disks() -> (Vec<TestBrokerSpec>, Vec<FaultyDisk>) {
     let disks = std::cell::RefCell::new(Vec::new());
     let specs = cluster_specs(|| {
         let disk = FaultyDisk::without_crashes();
@@ -161,7 +161,7 @@ async fn interrupted_entry_is_applied_exactly_once() {
         });
         let batches = vec![batch(0, 3, None), batch(3, 2, None)];
         let produce_both =
-            replica.produce(ProduceBatches { batches, acks: Acks::All, deadline: test_deadline() });
+            replica.produce(PartitionProduceRequest { batches, acks: Acks::All, deadline: test_deadline() });
         let check_stall = async {
             wait_until("several writes have failed", || attempts.load(Ordering::SeqCst) > 3).await;
             wait_until("the broker reports the problem", || {

@@ -15,14 +15,14 @@ const BATCH_RECORDS: u32 = 500;
 const END: u64 = (BATCHES * BATCH_RECORDS) as u64;
 
 /// A cluster whose third broker is down, with one flushed batch, and needs a snapshot to catch up.
-struct LaggingCluster {
-    specs: Vec<BrokerSpec>,
+struct ClusterWithLaggingBroker {
+    specs: Vec<TestBrokerSpec>,
     disks: Vec<FaultyDisk>,
     running: Vec<TestBroker>,
     lagging: usize,
 }
 
-impl LaggingCluster {
+impl ClusterWithLaggingBroker {
     /// The leader's log starts at `log_start`.
     async fn new(log_start: Offset) -> Self {
         let mut specs = cluster_specs(|| Arc::new(FaultyDisk::without_crashes())).await;
@@ -99,7 +99,7 @@ fn is_pulled_segment(op: &DiskOp<'_>) -> bool {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn replica_resumes_installation_after_power_failure() {
     let log_start = Offset(END - 100);
-    let mut cluster = LaggingCluster::new(log_start).await;
+    let mut cluster = ClusterWithLaggingBroker::new(log_start).await;
     let (spec, disk) = (&cluster.specs[cluster.lagging], &cluster.disks[cluster.lagging]);
     let image = cluster.running[0].metadata.image();
     let replicas = &image.partition(TOPIC, wire::ids::PartitionIndex(0)).unwrap().replicas;
@@ -140,7 +140,7 @@ async fn replica_resumes_installation_after_power_failure() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn corrupt_segment_of_the_only_source_is_transferred_once() {
-    let mut cluster = LaggingCluster::new(Offset(0)).await;
+    let mut cluster = ClusterWithLaggingBroker::new(Offset(0)).await;
     let intact = cluster.running.remove(1);
     let intact_plan = usize::try_from(intact.metadata.broker_id().0 - 1).unwrap();
     intact.kill().await;

@@ -19,15 +19,15 @@ use super::harness::{
 };
 use crate::metadata::topic::config::TopicConfig;
 use crate::partition::Acks;
-use crate::raft::GroupStatus;
+use crate::raft::RaftGroupStatus;
 use crate::runtime::{BoxStream, Listener, Net, TcpNet};
 
 /// One broker's network, which can delay incoming responses and drop outgoing requests.
 #[derive(Clone, Default)]
-struct DelayingNet(Arc<Mutex<NetState>>);
+struct DelayingNet(Arc<Mutex<DelayingNetState>>);
 
 #[derive(Default)]
-struct NetState {
+struct DelayingNetState {
     /// Addresses whose incoming data is currently held back.
     held: BTreeSet<String>,
     /// True if all outgoing data is dropped.
@@ -100,7 +100,7 @@ impl AsyncWrite for DelayedStream {
     }
 }
 
-fn status(broker: &TestBroker) -> GroupStatus {
+fn status(broker: &TestBroker) -> RaftGroupStatus {
     broker.groups.status(broker.replica().unwrap().group()).unwrap()
 }
 

@@ -17,7 +17,7 @@ use super::state::TransactionEnd;
 use crate::metadata::command::Command;
 use crate::metadata::feature_level;
 use crate::metadata::image::MetadataImage;
-use crate::partition::context::SharedContext;
+use crate::partition::context::PartitionManagerContext;
 use crate::partition::replica::Replica;
 use crate::transaction::{ProducerIdentity, TxnOutcome, TxnState};
 
@@ -30,7 +30,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 const ORPHAN_TIMEOUT_MS: i64 = 60_000;
 
 /// Writes transaction markers until `stop` is cancelled.
-pub(crate) async fn run(shared: Arc<SharedContext>, stop: CancellationToken) {
+pub(crate) async fn run(shared: Arc<PartitionManagerContext>, stop: CancellationToken) {
     let mut images = shared.metadata.watch();
     let mut busy: BTreeSet<RaftGroupId> = BTreeSet::new();
     let mut writing = FuturesUnordered::new();
@@ -81,7 +81,7 @@ type PendingMarker = (ProducerIdentity, u64, TxnOutcome, Option<CommitStamp>);
 type MarkersByGroup = BTreeMap<RaftGroupId, (Arc<Replica>, Vec<PendingMarker>)>;
 
 /// Returns the markers that still have to be written to the partitions that this broker leads.
-fn pending_markers(shared: &SharedContext, image: &MetadataImage) -> MarkersByGroup {
+fn pending_markers(shared: &PartitionManagerContext, image: &MetadataImage) -> MarkersByGroup {
     let mut markers = MarkersByGroup::new();
     for (_, txn) in image.transactions.ending() {
         let TxnState::Ending { number, outcome, producer, partitions } = &txn.state else { continue };
@@ -104,7 +104,11 @@ fn pending_markers(shared: &SharedContext, image: &MetadataImage) -> MarkersByGr
 
 /// Adds abort markers for local open transactions that the metadata group does not know. An unclean recovery
 /// of the metadata can lose transactions.
-async fn abort_orphaned(shared: &SharedContext, image: &MetadataImage, markers: &mut MarkersByGroup) {
+async fn abort_orphaned(
+    shared: &PartitionManagerContext,
+    image: &MetadataImage,
+    markers: &mut MarkersByGroup,
+) {
     if image.transactions.is_empty() {
         return;
     }
@@ -133,7 +137,7 @@ async fn abort_orphaned(shared: &SharedContext, image: &MetadataImage, markers: 
 }
 
 async fn write_markers(
-    shared: &SharedContext,
+    shared: &PartitionManagerContext,
     replica: Arc<Replica>,
     markers: Vec<PendingMarker>,
 ) -> (RaftGroupId, Result<(), ApiError>) {

@@ -130,7 +130,7 @@ pub struct PartitionTransactions {
 
 /// One chunk of the transaction state in a state file. Field order is part of the stored format.
 #[derive(Default, Serialize, Deserialize)]
-struct StateChunk {
+struct TransactionStateChunk {
     open: Vec<(u64, OngoingTransaction)>,
     ended: Vec<(u64, EndedTransaction)>,
     aborted: Vec<AbortedRange>,
@@ -261,14 +261,17 @@ impl PartitionTransactions {
     pub fn encode(&self) -> Vec<u8> {
         let open: Vec<(u64, OngoingTransaction)> = self.open.iter().map(|(id, txn)| (*id, *txn)).collect();
         let ended: Vec<(u64, EndedTransaction)> = self.ended.iter().map(|(id, txn)| (*id, *txn)).collect();
-        let chunk = StateChunk::default;
-        let open = open.chunks(MAX_PER_ENVELOPE).map(|open| StateChunk { open: open.to_vec(), ..chunk() });
-        let ended =
-            ended.chunks(MAX_PER_ENVELOPE).map(|ended| StateChunk { ended: ended.to_vec(), ..chunk() });
+        let chunk = TransactionStateChunk::default;
+        let open = open
+            .chunks(MAX_PER_ENVELOPE)
+            .map(|open| TransactionStateChunk { open: open.to_vec(), ..chunk() });
+        let ended = ended
+            .chunks(MAX_PER_ENVELOPE)
+            .map(|ended| TransactionStateChunk { ended: ended.to_vec(), ..chunk() });
         let aborted = self
             .aborted
             .chunks(MAX_PER_ENVELOPE)
-            .map(|aborted| StateChunk { aborted: aborted.to_vec(), ..chunk() });
+            .map(|aborted| TransactionStateChunk { aborted: aborted.to_vec(), ..chunk() });
         let mut out = Vec::new();
         for chunk in open.chain(ended).chain(aborted) {
             let encoded = codec::encode(KIND_STATE, VERSION, &chunk);
@@ -286,7 +289,8 @@ impl PartitionTransactions {
         let (mut state, mut aborted) = (Self::default(), Vec::new());
         while !bytes.is_empty() {
             let (envelope, rest) = codec::split_first(bytes)?;
-            let chunk: StateChunk = codec::open(envelope, KIND_STATE)?.require_version(VERSION)?.decode()?;
+            let chunk: TransactionStateChunk =
+                codec::open(envelope, KIND_STATE)?.require_version(VERSION)?.decode()?;
             state.open.extend(chunk.open);
             chunk.ended.into_iter().for_each(|(id, ended)| state.record_ended(id, ended));
             aborted.extend(chunk.aborted);

@@ -4,7 +4,7 @@
 
 use wire::ids::TopicId;
 
-use super::{Dispatcher, RecordState};
+use super::{Dispatcher, RecordDeliveryState};
 
 /// Due time of a parked record: so far in the future that it never becomes due on its own.
 const PARKED_DUE_MS: i64 = i64::MAX / 1_000_000;
@@ -13,13 +13,13 @@ impl Dispatcher {
     /// Parks a leased record until `topic` is restored or purged. Only for queues that are not keyed.
     pub fn park(&mut self, offset: u64, lease: u64, topic: TopicId) {
         let Some(entry) = self.pending.get_mut(&offset) else { return };
-        let RecordState::Leased { lease: held, until_ms } = entry.state else { return };
+        let RecordDeliveryState::Leased { lease: held, until_ms } = entry.state else { return };
         if held != lease {
             return;
         }
         self.leased.remove(&(until_ms, offset));
         // A failed attempt may still have taken effect, so the entry of a record with failures is kept.
-        entry.state = RecordState::Delayed(PARKED_DUE_MS);
+        entry.state = RecordDeliveryState::Delayed(PARKED_DUE_MS);
         if entry.failures == 0 {
             self.remove_pending(offset);
         }
@@ -35,7 +35,7 @@ impl Dispatcher {
             }
             self.delayed.insert((now_ms, offset));
             if let Some(entry) = self.pending.get_mut(&offset) {
-                entry.state = RecordState::Delayed(now_ms);
+                entry.state = RecordDeliveryState::Delayed(now_ms);
             }
         }
     }

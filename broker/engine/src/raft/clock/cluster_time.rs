@@ -48,7 +48,7 @@ const PEER_CLOCK_TIMEOUT: Duration = Duration::from_secs(5 * 60);
 /// A peer's clock is considered set back once all of its heartbeats have reported a slower time for this
 /// long.
 const SLOW_CLOCK_PERIOD: Duration = Duration::from_secs(30);
-/// A longer gap between heartbeats resets a [`SlowClockStreak`], because the heartbeats that follow may have
+/// A longer gap between heartbeats resets a [`LaggingHeartbeatStreak`], because the heartbeats that follow may have
 /// been sent before the gap.
 const MAX_HEARTBEAT_GAP: Duration = Duration::from_secs(1);
 /// Clock skew is reported only for peers that sent a heartbeat within this window.
@@ -71,18 +71,18 @@ impl TimeSample {
 
 /// The estimate of a peer's clock, built from its heartbeats.
 #[derive(Debug, Clone, Copy)]
-struct PeerClock {
+struct PeerClockEstimate {
     clock: TimeSample,
     status: ClockStatus,
     /// Arrival time of the last heartbeat that was consistent with `clock`.
     last_heartbeat: Instant,
     /// Set while heartbeats report a time behind `clock`.
-    slow_streak: Option<SlowClockStreak>,
+    slow_streak: Option<LaggingHeartbeatStreak>,
 }
 
 /// Consecutive heartbeats that report a time behind the current estimate of the peer's clock.
 #[derive(Debug, Clone, Copy)]
-struct SlowClockStreak {
+struct LaggingHeartbeatStreak {
     first_at: Instant,
     last_at: Instant,
     /// The time reported by the least delayed heartbeat of the streak.
@@ -114,7 +114,7 @@ impl ClockStatus {
     }
 }
 
-impl PeerClock {
+impl PeerClockEstimate {
     fn new(clock: TimeSample, status: ClockStatus) -> Self {
         Self { clock, status, last_heartbeat: clock.at, slow_streak: None }
     }
@@ -129,7 +129,7 @@ impl PeerClock {
         let mut streak = self
             .slow_streak
             .filter(|streak| now - streak.last_at <= MAX_HEARTBEAT_GAP)
-            .unwrap_or(SlowClockStreak { first_at: now, last_at: now, clock: sample });
+            .unwrap_or(LaggingHeartbeatStreak { first_at: now, last_at: now, clock: sample });
         streak.last_at = now;
         if sample.ms > streak.clock.extrapolate(now) {
             streak.clock = sample;
@@ -199,7 +199,7 @@ pub struct ClusterTime {
 
 #[derive(Debug, Default)]
 struct ClockTable {
-    peers: BTreeMap<BrokerId, PeerClock>,
+    peers: BTreeMap<BrokerId, PeerClockEstimate>,
     /// The last trusted time. On a broker without a persisted time, it is `None` until the clocks are first
     /// read.
     trusted: Option<TimeSample>,
@@ -213,13 +213,13 @@ struct ClockTable {
 
 /// The result of reading all clocks at one moment.
 #[derive(Debug, Clone, Copy)]
-struct ClockReading {
+struct ClusterClockReading {
     local_ms: i64,
     median: MedianTime,
     uncertainty: Option<ClockUncertainty>,
 }
 
-impl ClockReading {
+impl ClusterClockReading {
     fn release_ms(self) -> i64 {
         match self.uncertainty {
             // All clocks agree on a jump, as after a long outage. Overdue records must not be delayed for
@@ -312,14 +312,14 @@ impl ClusterTime {
         locked(&self.table).awaits_peer_clocks(peers, self.clock.now_ms(), Instant::now())
     }
 
-    fn reading(&self) -> ClockReading {
+    fn reading(&self) -> ClusterClockReading {
         locked(&self.table).reading(self.clock.now_ms(), Instant::now())
     }
 }
 
 impl ClockTable {
     fn observe(&mut self, broker: BrokerId, sample: TimeSample, status: ClockStatus) {
-        let initial = PeerClock::new(sample, status);
+        let initial = PeerClockEstimate::new(sample, status);
         self.peers.entry(broker).or_insert(initial).observe(sample, status);
     }
 
@@ -331,7 +331,7 @@ impl ClockTable {
         }
     }
 
-    fn reading(&mut self, local_ms: i64, now: Instant) -> ClockReading {
+    fn reading(&mut self, local_ms: i64, now: Instant) -> ClusterClockReading {
         let expected = self.trusted.get_or_insert(TimeSample { ms: local_ms, at: now }).extrapolate(now);
         self.peers.retain(|_, peer| {
             now - peer.last_heartbeat <= PEER_CLOCK_TIMEOUT
@@ -354,7 +354,7 @@ impl ClockTable {
             let skew_ms = local_ms.saturating_sub(median.later);
             let uncertainty =
                 (skew_ms.unsigned_abs() > MAX_SKEW_MS).then_some(ClockUncertainty::LocalSkew(skew_ms));
-            return ClockReading { local_ms, median, uncertainty };
+            return ClusterClockReading { local_ms, median, uncertainty };
         }
         let since = self.unconfirmed.map_or(Duration::ZERO, |unconfirmed| now - unconfirmed.at);
         let uncertainty = if current.is_unambiguous() {
@@ -362,7 +362,7 @@ impl ClockTable {
         } else {
             ClockUncertainty::NoMajority
         };
-        ClockReading { local_ms, median: with_tiebreaker, uncertainty: Some(uncertainty) }
+        ClusterClockReading { local_ms, median: with_tiebreaker, uncertainty: Some(uncertainty) }
     }
 
     /// Detects that the clock was set forward shortly after startup. Timestamps assigned before that are too
@@ -379,7 +379,7 @@ impl ClockTable {
     /// confirms it.
     fn is_trusted(&self, median: MedianTime, expected: i64, now: Instant) -> bool {
         let confirms =
-            |peer: &PeerClock| peer.status == ClockStatus::Correct && peer.agrees_with(median, now);
+            |peer: &PeerClockEstimate| peer.status == ClockStatus::Correct && peer.agrees_with(median, now);
         median.is_unambiguous()
             && (expected.abs_diff(median.later) <= MAX_JUMP_MS || self.peers.values().any(confirms))
     }
@@ -408,13 +408,13 @@ mod tests {
     const DAY_MS: i64 = 24 * 3600 * 1000;
 
     /// One broker's clock table, with a simulated monotonic clock that the test advances.
-    struct TestBroker {
+    struct ClockTableFixture {
         table: ClockTable,
         now: Instant,
         started_at: Instant,
     }
 
-    impl TestBroker {
+    impl ClockTableFixture {
         /// Creates a broker whose last trusted time is `trusted`.
         fn new(trusted: Option<i64>) -> Self {
             let started_at = Instant::now();
@@ -429,7 +429,7 @@ mod tests {
 
         fn set_peer_clock(&mut self, broker: u32, ms: i64, status: ClockStatus) {
             let clock = TimeSample { ms: self.clock(ms), at: self.now };
-            self.table.peers.insert(BrokerId(broker), PeerClock::new(clock, status));
+            self.table.peers.insert(BrokerId(broker), PeerClockEstimate::new(clock, status));
         }
 
         /// Returns the time for timestamps and the time for deletion, both minus the time elapsed in the
@@ -457,14 +457,14 @@ mod tests {
     #[test]
     fn restarted_broker_with_a_clock_jump_awaits_a_peer_clock() {
         let wrong = BASE_MS + 8 * DAY_MS;
-        let mut broker = TestBroker::new(Some(BASE_MS));
+        let mut broker = ClockTableFixture::new(Some(BASE_MS));
         assert!(broker.table.awaits_peer_clocks(2, wrong, broker.now));
         assert!(!broker.table.awaits_peer_clocks(0, wrong, broker.now), "a single broker has no peers");
         broker.set_peer_clock(2, BASE_MS, Correct);
         assert!(!broker.table.awaits_peer_clocks(2, wrong, broker.now));
         assert_eq!(broker.reading(wrong).0, BASE_MS);
 
-        let mut broker = TestBroker::new(Some(BASE_MS));
+        let mut broker = ClockTableFixture::new(Some(BASE_MS));
         assert!(
             !broker.table.awaits_peer_clocks(2, BASE_MS, broker.now),
             "the clock continues the stored time"
@@ -474,11 +474,11 @@ mod tests {
     #[test]
     fn one_wrong_clock_of_three_is_outvoted_and_suspends_local_deletion() {
         for wrong in [BASE_MS + 8 * DAY_MS, BASE_MS - 8 * DAY_MS, i64::MAX, i64::MIN] {
-            let mut correct = TestBroker::new(Some(BASE_MS));
+            let mut correct = ClockTableFixture::new(Some(BASE_MS));
             correct.set_peer_clock(2, BASE_MS, Correct);
             correct.set_peer_clock(3, wrong, Unknown);
             assert_eq!(correct.reading(BASE_MS), (BASE_MS, Ok(BASE_MS)));
-            let mut skewed = TestBroker::new(Some(BASE_MS));
+            let mut skewed = ClockTableFixture::new(Some(BASE_MS));
             skewed.set_peer_clock(1, BASE_MS, Correct);
             skewed.set_peer_clock(2, BASE_MS, Unknown);
             assert_eq!(
@@ -490,10 +490,10 @@ mod tests {
 
     #[test]
     fn clock_that_advanced_steadily_wins_between_two_brokers() {
-        let mut correct = TestBroker::new(Some(BASE_MS));
+        let mut correct = ClockTableFixture::new(Some(BASE_MS));
         correct.set_peer_clock(2, BASE_MS + 8 * DAY_MS, Wrong);
         assert_eq!(correct.reading(BASE_MS), (BASE_MS, Ok(BASE_MS)));
-        let mut wrong = TestBroker::new(Some(BASE_MS));
+        let mut wrong = ClockTableFixture::new(Some(BASE_MS));
         wrong.set_peer_clock(1, BASE_MS, Correct);
         assert_eq!(
             wrong.reading(BASE_MS + 8 * DAY_MS),
@@ -501,7 +501,7 @@ mod tests {
         );
         // The two brokers have always disagreed.
         for local_ms in [BASE_MS, BASE_MS + 8 * DAY_MS] {
-            let mut view = TestBroker::new(None);
+            let mut view = ClockTableFixture::new(None);
             view.set_peer_clock(2, 2 * BASE_MS + 8 * DAY_MS - local_ms, Correct);
             assert_eq!(view.reading(local_ms).1, Err(ClockUncertainty::NoMajority));
         }
@@ -510,22 +510,22 @@ mod tests {
     #[test]
     fn one_fast_clock_releases_no_delayed_record_early() {
         let release_ms =
-            |view: &mut TestBroker, local_ms| view.table.reading(local_ms, view.now).release_ms();
+            |view: &mut ClockTableFixture, local_ms| view.table.reading(local_ms, view.now).release_ms();
         for fast in [BASE_MS + 1_000, BASE_MS + 60_000, BASE_MS + 8 * DAY_MS] {
             // The third broker has been down since this one started.
             for (local_ms, peer) in [(BASE_MS, fast), (fast, BASE_MS)] {
-                let mut view = TestBroker::new(Some(BASE_MS));
+                let mut view = ClockTableFixture::new(Some(BASE_MS));
                 view.set_peer_clock(2, peer, Correct);
                 assert_eq!(release_ms(&mut view, local_ms), BASE_MS, "own clock {local_ms}, peer's {peer}");
             }
         }
-        let mut after_outage = TestBroker::new(Some(BASE_MS - DAY_MS));
+        let mut after_outage = ClockTableFixture::new(Some(BASE_MS - DAY_MS));
         assert_eq!(release_ms(&mut after_outage, BASE_MS), BASE_MS, "overdue records are released at once");
     }
 
     #[test]
     fn delayed_heartbeat_does_not_slow_the_peer_clock_estimate() {
-        let mut view = TestBroker::new(Some(BASE_MS));
+        let mut view = ClockTableFixture::new(Some(BASE_MS));
         for heartbeat in 0..600_i64 {
             // Every tenth heartbeat is on time. The others are up to 4 s late, for all peers at once.
             let delay_ms = if heartbeat % 10 == 0 { 0 } else { heartbeat % 10 * 450 };
@@ -545,9 +545,10 @@ mod tests {
 
     #[test]
     fn clock_set_back_is_accepted_after_the_slow_clock_period() {
-        let mut view = TestBroker::new(Some(BASE_MS));
-        let peer_offset =
-            |view: &TestBroker| view.clock(0) - view.table.peers[&BrokerId(2)].clock.extrapolate(view.now);
+        let mut view = ClockTableFixture::new(Some(BASE_MS));
+        let peer_offset = |view: &ClockTableFixture| {
+            view.clock(0) - view.table.peers[&BrokerId(2)].clock.extrapolate(view.now)
+        };
         for back_ms in [5_000, DAY_MS] {
             let started_at = view.now;
             view.set_peer_clock(2, BASE_MS, Correct);
@@ -563,7 +564,7 @@ mod tests {
 
     #[test]
     fn unconfirmed_jump_is_accepted_after_the_grace_period() {
-        let mut alone = TestBroker::new(Some(BASE_MS));
+        let mut alone = ClockTableFixture::new(Some(BASE_MS));
         assert_eq!(
             alone.reading(BASE_MS + 8 * DAY_MS),
             (BASE_MS + 8 * DAY_MS, Err(ClockUncertainty::UnconfirmedJump(JUMP_GRACE_PERIOD)))
@@ -587,14 +588,14 @@ mod tests {
 
     #[test]
     fn silent_peer_neither_blocks_deletion_nor_validates_a_wrong_clock() {
-        let mut survivor = TestBroker::new(Some(BASE_MS));
+        let mut survivor = ClockTableFixture::new(Some(BASE_MS));
         survivor.set_peer_clock(2, BASE_MS + 8 * DAY_MS, Correct);
         assert_eq!(survivor.reading(BASE_MS).1, Err(ClockUncertainty::NoMajority));
         survivor.advance_minutes(5);
         assert_eq!(survivor.reading(BASE_MS).1, Err(ClockUncertainty::NoMajority));
         survivor.advance_minutes(1);
         assert_eq!(survivor.reading(BASE_MS), (BASE_MS, Ok(BASE_MS)));
-        let mut isolated = TestBroker::new(Some(BASE_MS));
+        let mut isolated = ClockTableFixture::new(Some(BASE_MS));
         isolated.set_peer_clock(2, BASE_MS, Correct);
         isolated.set_peer_clock(3, BASE_MS, Correct);
         for _ in 0..3 {
@@ -608,7 +609,7 @@ mod tests {
 
     #[test]
     fn jump_after_long_shutdown_is_uncertain_until_a_peer_confirms_it() {
-        let mut view = TestBroker::new(Some(BASE_MS - 8 * DAY_MS));
+        let mut view = ClockTableFixture::new(Some(BASE_MS - 8 * DAY_MS));
         view.set_peer_clock(2, BASE_MS, Unknown);
         view.set_peer_clock(3, BASE_MS, Unknown);
         assert_eq!(
@@ -621,21 +622,25 @@ mod tests {
 
     #[test]
     fn clock_behind_the_trusted_time_is_not_used_for_timestamps() {
-        let mut alone = TestBroker::new(Some(BASE_MS));
+        let mut alone = ClockTableFixture::new(Some(BASE_MS));
         assert_eq!(alone.reading(5), (BASE_MS, Err(ClockUncertainty::UnconfirmedJump(JUMP_GRACE_PERIOD))));
-        assert_eq!(TestBroker::new(None).reading(5), (5, Ok(5)), "a broker without data has nothing to lose");
+        assert_eq!(
+            ClockTableFixture::new(None).reading(5),
+            (5, Ok(5)),
+            "a broker without data has nothing to lose"
+        );
     }
 
     #[test]
     fn timestamps_assigned_before_clock_sync_are_tracked() {
-        let mut machine = TestBroker::new(Some(BASE_MS));
+        let mut machine = ClockTableFixture::new(Some(BASE_MS));
         assert_eq!(machine.reading(5).0, BASE_MS);
         machine.advance_minutes(1);
         assert_eq!((machine.reading(5).0, machine.table.unsynced_range.clone()), (BASE_MS, None));
         assert_eq!(machine.reading(BASE_MS + 30 * DAY_MS).0, BASE_MS + 30 * DAY_MS);
         assert_eq!(machine.table.unsynced_range, Some(BASE_MS..=BASE_MS + 60_000));
         // A machine that was suspended is different: the timestamps that it assigned were correct.
-        let mut suspended = TestBroker::new(Some(BASE_MS));
+        let mut suspended = ClockTableFixture::new(Some(BASE_MS));
         assert!(suspended.reading(BASE_MS).1.is_ok());
         suspended.advance_minutes(11);
         assert!(suspended.reading(BASE_MS).1.is_ok());

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use disk::frame::{FrameError, read_framed, write_framed};
+use disk::frame::{FramedFileError, read_framed, write_framed};
 use disk::{Disk, DiskError};
 use raft_store::layout::last_time_file;
 use tokio_util::sync::CancellationToken;
@@ -27,8 +27,8 @@ const WRITE_INTERVAL: Duration = Duration::from_secs(60);
 pub fn read_last_time(disk: &dyn Disk, root: &Path) -> Result<i64, DiskError> {
     match read_framed(disk, &last_time_file(root), MAGIC) {
         Ok((_, payload)) => Ok(payload.first_chunk().map_or(0, |ms| i64::from_le_bytes(*ms))),
-        Err(FrameError::Missing { .. } | FrameError::Corrupt { .. }) => Ok(0),
-        Err(FrameError::Disk(error)) => Err(error),
+        Err(FramedFileError::Missing { .. } | FramedFileError::Corrupt { .. }) => Ok(0),
+        Err(FramedFileError::Disk(error)) => Err(error),
     }
 }
 

@@ -7,8 +7,8 @@ use prometheus_client::metrics::counter::Counter;
 use tokio::sync::Semaphore;
 
 use super::handshake::Hello;
-use super::links::PeerLinks;
-use crate::raft::transport::channel::Channel;
+use super::links::PeerTransportState;
+use crate::raft::transport::channel::OutboundFrameQueue;
 use crate::raft::transport::connection;
 use crate::raft::transport::connection::{FrameReader, HandshakeRejection, PeerAcceptor, TrafficClass};
 use crate::raft::transport::inbound;
@@ -19,7 +19,7 @@ use crate::runtime::{AcceptLoop, BoxStream, Listener};
 const MAX_CONNECTIONS: usize = 1024;
 
 /// Accepts peer connections until the task scope is cancelled.
-pub(crate) async fn listen(links: Arc<PeerLinks>, listener: Box<dyn Listener>) {
+pub(crate) async fn listen(links: Arc<PeerTransportState>, listener: Box<dyn Listener>) {
     let permits = Arc::new(Semaphore::new(MAX_CONNECTIONS));
     let mut accept_loop = AcceptLoop::new(listener, "peer", links.tasks.token(), Counter::default());
     while let Some((stream, remote_addr)) = accept_loop.next().await {
@@ -28,7 +28,7 @@ pub(crate) async fn listen(links: Arc<PeerLinks>, listener: Box<dyn Listener>) {
 }
 
 fn spawn_connection(
-    links: &Arc<PeerLinks>,
+    links: &Arc<PeerTransportState>,
     stream: BoxStream,
     remote_addr: SocketAddr,
     permits: &Arc<Semaphore>,
@@ -45,7 +45,7 @@ fn spawn_connection(
 }
 
 /// Validates the handshakes of inbound connections and starts their sessions.
-struct InboundAcceptor(Arc<PeerLinks>);
+struct InboundAcceptor(Arc<PeerTransportState>);
 
 impl PeerAcceptor for InboundAcceptor {
     fn validate_hello(&self, peer_hello: &Hello) -> Result<Hello, HandshakeRejection> {
@@ -70,7 +70,7 @@ impl PeerAcceptor for InboundAcceptor {
         class: TrafficClass,
         peer_hello: Hello,
         incoming: FrameReader,
-        responses: Arc<Channel>,
+        responses: Arc<OutboundFrameQueue>,
     ) {
         let (peer_hello, links) = (Arc::new(peer_hello), self.0.clone());
         let shard = u64::from(peer_hello.broker_id.0);

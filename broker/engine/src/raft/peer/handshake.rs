@@ -106,7 +106,7 @@ const FIXED_LEN: usize = 59;
 
 /// Why a [`Hello`] could not be decoded.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum HelloError {
+pub enum HelloDecodeError {
     /// The bytes are not a valid handshake message.
     #[error("malformed handshake: {0}")]
     Malformed(&'static str),
@@ -166,19 +166,19 @@ impl Hello {
     /// Decodes the layout documented on [`Hello`]. Trailing bytes come from later versions and are ignored.
     ///
     /// # Errors
-    /// [`HelloError`] if the bytes are malformed or use a different protocol version.
-    pub fn decode(mut bytes: &[u8]) -> Result<Self, HelloError> {
+    /// [`HelloDecodeError`] if the bytes are malformed or use a different protocol version.
+    pub fn decode(mut bytes: &[u8]) -> Result<Self, HelloDecodeError> {
         if bytes.len() < FIXED_LEN {
-            return Err(HelloError::Malformed("too short"));
+            return Err(HelloDecodeError::Malformed("too short"));
         }
         let mut magic = [0; 4];
         bytes.copy_to_slice(&mut magic);
         if magic != MAGIC {
-            return Err(HelloError::Malformed("invalid magic bytes"));
+            return Err(HelloDecodeError::Malformed("invalid magic bytes"));
         }
         let peer_version = bytes.get_u16_le();
         if peer_version != PROTOCOL_VERSION {
-            return Err(HelloError::Version { peer_version });
+            return Err(HelloDecodeError::Version { peer_version });
         }
         let broker_id = BrokerId(bytes.get_u32_le());
         let process_id = bytes.get_u64_le();
@@ -188,7 +188,7 @@ impl Hello {
         let cluster_id = match cluster_known {
             0 => None,
             1 => Some(cluster),
-            _ => return Err(HelloError::Malformed("cluster flag is neither 0 nor 1")),
+            _ => return Err(HelloDecodeError::Malformed("cluster flag is neither 0 nor 1")),
         };
         let metadata_replica = ReplicaId(bytes.get_u64_le());
         let mut identity = LocalIdentity {
@@ -220,15 +220,15 @@ impl Hello {
 fn decode_extended_fields(
     identity: &mut LocalIdentity,
     mut bytes: &[u8],
-) -> Result<Option<RegisteredIncarnation>, HelloError> {
-    let truncated = |_| HelloError::Malformed("truncated message");
+) -> Result<Option<RegisteredIncarnation>, HelloDecodeError> {
+    let truncated = |_| HelloDecodeError::Malformed("truncated message");
     identity.feature_level = bytes.try_get_u32_le().map_err(truncated)?;
     identity.cluster_name = get_string(&mut bytes)?;
     let first = bytes.try_get_u64_le().map_err(truncated)?;
     let count = bytes.try_get_u16_le().map_err(truncated)?;
     let tokens: Result<Vec<u64>, _> = (0..count).map(|_| bytes.try_get_u64_le()).collect();
     identity.incarnations = StartHistory::new(first, tokens.map_err(truncated)?)
-        .ok_or(HelloError::Malformed("invalid incarnation list"))?;
+        .ok_or(HelloDecodeError::Malformed("invalid incarnation list"))?;
     let directory_id = Uuid::from_u128(bytes.try_get_u128().map_err(truncated)?);
     let number = bytes.try_get_u64_le().map_err(truncated)?;
     let start = BrokerStart { number, token: bytes.try_get_u64_le().map_err(truncated)? };
@@ -256,17 +256,17 @@ fn get_uuid(bytes: &mut &[u8]) -> Uuid {
     Uuid::from_bytes(raw)
 }
 
-fn get_string(bytes: &mut &[u8]) -> Result<String, HelloError> {
+fn get_string(bytes: &mut &[u8]) -> Result<String, HelloDecodeError> {
     if bytes.remaining() < 2 {
-        return Err(HelloError::Malformed("missing string length"));
+        return Err(HelloDecodeError::Malformed("missing string length"));
     }
     let len = usize::from(bytes.get_u16_le());
     if len > MAX_STRING_LEN {
-        return Err(HelloError::Malformed("string is longer than 1024 bytes"));
+        return Err(HelloDecodeError::Malformed("string is longer than 1024 bytes"));
     }
-    let (text, rest) = bytes.split_at_checked(len).ok_or(HelloError::Malformed("truncated string"))?;
+    let (text, rest) = bytes.split_at_checked(len).ok_or(HelloDecodeError::Malformed("truncated string"))?;
     *bytes = rest;
-    String::from_utf8(text.to_vec()).map_err(|_| HelloError::Malformed("string is not valid UTF-8"))
+    String::from_utf8(text.to_vec()).map_err(|_| HelloDecodeError::Malformed("string is not valid UTF-8"))
 }
 
 #[cfg(test)]
@@ -274,7 +274,7 @@ pub(crate) mod tests {
     use proptest::prelude::*;
 
     use super::{
-        BrokerId, BrokerStart, Hello, HelloError, LocalIdentity, RecoveryEpoch, RegisteredIncarnation,
+        BrokerId, BrokerStart, Hello, HelloDecodeError, LocalIdentity, RecoveryEpoch, RegisteredIncarnation,
         ReplicaId, StartHistory, Uuid,
     };
 
@@ -325,7 +325,7 @@ pub(crate) mod tests {
     fn version_mismatch_reports_the_peer_version() {
         let mut bytes = hello().encode().to_vec();
         bytes[4] = 7;
-        assert_eq!(Hello::decode(&bytes), Err(HelloError::Version { peer_version: 7 }));
+        assert_eq!(Hello::decode(&bytes), Err(HelloDecodeError::Version { peer_version: 7 }));
     }
 
     #[test]

@@ -22,7 +22,7 @@ use super::handshake::{Hello, LocalIdentity, RegisteredIncarnation};
 /// Why a connection is rejected over outdated data. An outdated broker must reset its state before it can
 /// communicate again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum OutdatedData {
+pub(crate) enum OutdatedDataDirReason {
     /// The broker runs on an old copy of its data directory.
     #[error(
         "broker {0} runs on an old copy of its data directory and has lost the votes and \
@@ -40,7 +40,7 @@ pub(crate) enum OutdatedData {
     UntrustedClaim(BrokerId),
 }
 
-impl OutdatedData {
+impl OutdatedDataDirReason {
     /// Returns true if `broker` is the one whose data is outdated.
     pub(crate) fn applies_to(self, broker: BrokerId) -> bool {
         matches!(self, Self::OldCopy(outdated) | Self::EarlierEpoch(outdated) if outdated == broker)
@@ -51,7 +51,7 @@ impl OutdatedData {
 /// report that its data is outdated. Trust applies only to outbound connections, because any process can
 /// connect to this broker.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct TrustedPeers {
+pub struct TrustedPeerAddresses {
     /// The configured seeds other than this broker.
     pub seeds: BTreeSet<String>,
     /// Addresses of the other brokers in the metadata. Empty if the metadata lists this broker at a different
@@ -59,7 +59,7 @@ pub struct TrustedPeers {
     pub members: BTreeSet<String>,
 }
 
-impl TrustedPeers {
+impl TrustedPeerAddresses {
     /// Returns true if the broker at `dialed_addr` is trusted to report an old copy. Only seeds are trusted,
     /// or members if there are no other seeds.
     fn can_report_old_copy(&self, dialed_addr: Option<&str>) -> bool {
@@ -84,7 +84,7 @@ pub(crate) struct KnownIncarnations {
     registered: Mutex<RegisteredIncarnations>,
     /// Data directories of brokers that were removed from the cluster.
     removed: Mutex<BTreeSet<Uuid>>,
-    trusted_peers: Mutex<TrustedPeers>,
+    trusted_peers: Mutex<TrustedPeerAddresses>,
     /// Incremented whenever peers must be revalidated.
     version: AtomicU64,
     /// A registered incarnation that is missing from this broker's own data directory.
@@ -123,11 +123,11 @@ impl KnownIncarnations {
     }
 
     /// Sets the peers that are trusted to report that this broker's data is outdated.
-    pub(crate) fn set_trusted_peers(&self, trusted_peers: TrustedPeers) {
+    pub(crate) fn set_trusted_peers(&self, trusted_peers: TrustedPeerAddresses) {
         *locked(&self.trusted_peers) = trusted_peers;
     }
 
-    fn is_trusted(&self, predicate: impl Fn(&TrustedPeers) -> bool) -> bool {
+    fn is_trusted(&self, predicate: impl Fn(&TrustedPeerAddresses) -> bool) -> bool {
         predicate(&locked(&self.trusted_peers))
     }
 
@@ -177,7 +177,7 @@ impl KnownIncarnations {
         local: &LocalIdentity,
         remote: &Hello,
         dialed_addr: Option<&str>,
-    ) -> Result<(), OutdatedData> {
+    ) -> Result<(), OutdatedDataDirReason> {
         if local.cluster_id.is_none()
             || local.cluster_id != remote.cluster_id
             || local.recovery_epoch == remote.recovery_epoch
@@ -185,17 +185,17 @@ impl KnownIncarnations {
             return Ok(());
         }
         if local.recovery_epoch > remote.recovery_epoch {
-            return Err(OutdatedData::EarlierEpoch(remote.broker_id));
+            return Err(OutdatedDataDirReason::EarlierEpoch(remote.broker_id));
         }
         if !self.is_trusted(|trusted_peers| trusted_peers.can_report_later_epoch(dialed_addr)) {
-            return Err(OutdatedData::UntrustedClaim(remote.broker_id));
+            return Err(OutdatedDataDirReason::UntrustedClaim(remote.broker_id));
         }
         self.later_epoch.send_if_modified(|known| {
             let is_newer = *known < Some(remote.recovery_epoch);
             *known = (*known).max(Some(remote.recovery_epoch));
             is_newer
         });
-        Err(OutdatedData::EarlierEpoch(local.broker_id))
+        Err(OutdatedDataDirReason::EarlierEpoch(local.broker_id))
     }
 
     /// Checks that neither this broker nor the peer has an outdated data directory. A trusted peer's
@@ -206,21 +206,21 @@ impl KnownIncarnations {
         local: &LocalIdentity,
         remote: &Hello,
         dialed_addr: Option<&str>,
-    ) -> Result<(), OutdatedData> {
+    ) -> Result<(), OutdatedDataDirReason> {
         self.validate_epoch(local, remote, dialed_addr)?;
         let reported = remote.receiver_incarnation.filter(|known| known.directory_id == local.directory_id);
         if let Some(known) = reported.filter(|known| local.incarnations.is_missing(known.start)) {
             if !self.is_trusted(|trusted_peers| trusted_peers.can_report_old_copy(dialed_addr)) {
-                return Err(OutdatedData::UntrustedClaim(remote.broker_id));
+                return Err(OutdatedDataDirReason::UntrustedClaim(remote.broker_id));
             }
             self.mark_old_copy(known.start);
         }
         if self.missing_incarnation.borrow().is_some() {
-            return Err(OutdatedData::OldCopy(local.broker_id));
+            return Err(OutdatedDataDirReason::OldCopy(local.broker_id));
         }
         let last = self.last_incarnation(remote.broker_id, remote.directory_id);
         if last.is_some_and(|last| remote.incarnations.is_missing(last.start)) {
-            return Err(OutdatedData::OldCopy(remote.broker_id));
+            return Err(OutdatedDataDirReason::OldCopy(remote.broker_id));
         }
         Ok(())
     }
@@ -236,9 +236,9 @@ mod tests {
     const SEED: Option<&str> = Some("seed:1");
     const MEMBER: Option<&str> = Some("member:1");
 
-    fn trusted_peers(seeds: &[Option<&str>], members: &[Option<&str>]) -> TrustedPeers {
+    fn trusted_peers(seeds: &[Option<&str>], members: &[Option<&str>]) -> TrustedPeerAddresses {
         let set = |addrs: &[Option<&str>]| addrs.iter().flatten().map(|addr| (*addr).to_owned()).collect();
-        TrustedPeers { seeds: set(seeds), members: set(members) }
+        TrustedPeerAddresses { seeds: set(seeds), members: set(members) }
     }
 
     fn with_seed() -> KnownIncarnations {
@@ -291,7 +291,7 @@ mod tests {
         assert_eq!(incarnations.validate(&local(remote.recovery_epoch.number), &remote, SEED), Ok(()));
         assert_eq!(
             incarnations.validate(&local(3), &remote, SEED),
-            Err(OutdatedData::EarlierEpoch(remote.broker_id))
+            Err(OutdatedDataDirReason::EarlierEpoch(remote.broker_id))
         );
         assert_eq!(*incarnations.subscribe_later_epoch().borrow(), None);
         let fresh = LocalIdentity { cluster_id: None, ..local(0) };
@@ -302,7 +302,7 @@ mod tests {
         );
         assert_eq!(
             incarnations.validate(&local(1), &remote, SEED),
-            Err(OutdatedData::EarlierEpoch(BrokerId(9)))
+            Err(OutdatedDataDirReason::EarlierEpoch(BrokerId(9)))
         );
         assert_eq!(*incarnations.subscribe_later_epoch().borrow(), Some(remote.recovery_epoch));
     }
@@ -342,7 +342,7 @@ mod tests {
         old.receiver_incarnation = Some(RegisteredIncarnation { directory_id: local.directory_id, start });
         let mut recovered = hello();
         recovered.identity.recovery_epoch.number += 1;
-        let untrusted = Err(OutdatedData::UntrustedClaim(old.broker_id));
+        let untrusted = Err(OutdatedDataDirReason::UntrustedClaim(old.broker_id));
         let evaluate = |seeds: &[_], members: &[_], dialed_addr| {
             let incarnations = KnownIncarnations::default();
             incarnations.set_trusted_peers(trusted_peers(seeds, members));

@@ -13,10 +13,10 @@ use tokio::time::Instant;
 use wire::ids::BrokerId;
 
 use super::handshake::{Hello, LocalIdentity};
-use super::state::{PeerAddress, PeerConfig, PeerState};
-use crate::raft::running_group::{GroupTable, RaftGroupSummary};
+use super::state::{PeerAddress, PeerHeartbeatConfig, SharedPeerContext};
+use crate::raft::running_group::{RaftGroupSummary, RunningGroupTable};
 use crate::raft::transport::frame::{HEADER_LEN, MAX_FRAME_BYTES};
-use crate::raft::transport::link::{Link, LinkTarget};
+use crate::raft::transport::link::{LinkTarget, OutboundPeerLink};
 use crate::runtime::Env;
 
 /// Maximum size of an RPC request or response body, in bytes.
@@ -35,19 +35,19 @@ pub(crate) enum ElectionTrigger {
 /// Reserved space in the WAL; released when dropped.
 pub(crate) type WalReservation = Box<dyn std::any::Any + Send>;
 /// Waits until the WAL has space for this many bytes.
-pub(crate) type ReserveWalSpace = Arc<dyn Fn(usize) -> BoxFuture<'static, WalReservation> + Send + Sync>;
+pub(crate) type ReserveWalSpaceFn = Arc<dyn Fn(usize) -> BoxFuture<'static, WalReservation> + Send + Sync>;
 
 /// A service that handles RPCs from peers. There is one implementation per service.
 pub trait PeerService: Send + Sync + 'static {
-    /// Handles one request. An `Err` reaches the caller as [`crate::raft::PeerError::Rejected`].
+    /// Handles one request. An `Err` reaches the caller as [`crate::raft::PeerRpcError::Rejected`].
     fn handle(&self, from: Arc<Hello>, body: Bytes) -> BoxFuture<'static, Result<Bytes, String>>;
 }
 
 /// State shared by the inbound sessions, the Raft groups and the election scheduler.
-pub(crate) struct PeerLinks {
-    state: Arc<PeerState>,
-    pub(crate) groups: GroupTable,
-    pub(crate) reserve_wal: ReserveWalSpace,
+pub(crate) struct PeerTransportState {
+    state: Arc<SharedPeerContext>,
+    pub(crate) groups: RunningGroupTable,
+    pub(crate) reserve_wal: ReserveWalSpaceFn,
     services: Mutex<BTreeMap<u8, Arc<dyn PeerService>>>,
     links: Mutex<LinkTable>,
     /// Groups whose leader died or restarted, with that leader's term. See the `elections` module.
@@ -61,30 +61,30 @@ pub(crate) struct PeerLinks {
 
 #[derive(Default)]
 struct LinkTable {
-    brokers: BTreeMap<BrokerId, Arc<Link>>,
+    brokers: BTreeMap<BrokerId, Arc<OutboundPeerLink>>,
     /// Links to seeds, by address.
-    seeds: BTreeMap<String, Arc<Link>>,
+    seeds: BTreeMap<String, Arc<OutboundPeerLink>>,
 }
 
 /// Gives access to the state shared with the links.
-impl std::ops::Deref for PeerLinks {
-    type Target = PeerState;
-    fn deref(&self) -> &PeerState {
+impl std::ops::Deref for PeerTransportState {
+    type Target = SharedPeerContext;
+    fn deref(&self) -> &SharedPeerContext {
         &self.state
     }
 }
 
-impl PeerLinks {
+impl PeerTransportState {
     pub(crate) fn new(
         env: Env,
         identity: watch::Receiver<Arc<LocalIdentity>>,
-        config: PeerConfig,
-        reserve_wal: ReserveWalSpace,
+        config: PeerHeartbeatConfig,
+        reserve_wal: ReserveWalSpaceFn,
         election_triggers: mpsc::Sender<(u64, ElectionTrigger)>,
     ) -> Arc<Self> {
         Arc::new(Self {
-            state: Arc::new(PeerState::new(env, identity, config)),
-            groups: GroupTable::default(),
+            state: Arc::new(SharedPeerContext::new(env, identity, config)),
+            groups: RunningGroupTable::default(),
             reserve_wal,
             services: Mutex::default(),
             links: Mutex::default(),
@@ -127,12 +127,12 @@ impl PeerLinks {
     }
 
     /// Returns the link to a broker, opening it if necessary.
-    pub(crate) fn link(self: &Arc<Self>, broker: BrokerId) -> Arc<Link> {
+    pub(crate) fn link(self: &Arc<Self>, broker: BrokerId) -> Arc<OutboundPeerLink> {
         let mut links = locked(&self.links);
         if let Some(link) = links.brokers.get(&broker) {
             return link.clone();
         }
-        let link = Arc::new(Link::new(LinkTarget::Broker(broker)));
+        let link = Arc::new(OutboundPeerLink::new(LinkTarget::Broker(broker)));
         links.brokers.insert(broker, link.clone());
         drop(links);
         self.failure_detector.monitor(broker);
@@ -141,13 +141,13 @@ impl PeerLinks {
     }
 
     /// Returns the link to the broker at `addr`, opening it if necessary.
-    pub(crate) fn seed_link(self: &Arc<Self>, addr: &str) -> Arc<Link> {
+    pub(crate) fn seed_link(self: &Arc<Self>, addr: &str) -> Arc<OutboundPeerLink> {
         let mut links = locked(&self.links);
         if let Some(link) = links.seeds.get(addr) {
             link.mark_used();
             return link.clone();
         }
-        let link = Arc::new(Link::new(LinkTarget::Address(addr.to_owned())));
+        let link = Arc::new(OutboundPeerLink::new(LinkTarget::Address(addr.to_owned())));
         links.seeds.insert(addr.to_owned(), link.clone());
         drop(links);
         let (links, addr, task_link) = (self.clone(), addr.to_owned(), link.clone());
@@ -159,7 +159,7 @@ impl PeerLinks {
     }
 
     /// Keeps a link open while it is needed.
-    async fn run_link(self: Arc<Self>, link: Arc<Link>) {
+    async fn run_link(self: Arc<Self>, link: Arc<OutboundPeerLink>) {
         let state = self.state.clone();
         link.run(state, move |hello: &Hello| self.learn_peer(hello)).await;
     }

@@ -20,13 +20,13 @@ use wire::ids::BrokerId;
 
 use super::clock::cluster_time::ClusterTime;
 use super::clock::persisted_time;
-use super::error::PeerError;
+use super::error::PeerRpcError;
 use super::transport::connection::TrafficClass;
 use super::transport::frame::{Frame, FrameKind};
 use failure_detector::{PeerHealth, PeerLiveness};
 use handshake::Hello;
 use incarnation_check::KnownIncarnations;
-use links::{MAX_RPC_BYTES, PeerLinks, PeerService};
+use links::{MAX_RPC_BYTES, PeerService, PeerTransportState};
 use state::PeerAddress;
 
 /// Backoff between attempts to reach a seed.
@@ -34,7 +34,7 @@ const SEED_RETRY_BACKOFF: Duration = Duration::from_millis(50);
 
 /// A handle for communicating with the other brokers. Cheap to clone.
 #[derive(Clone)]
-pub struct Peers(pub(crate) Arc<PeerLinks>);
+pub struct Peers(pub(crate) Arc<PeerTransportState>);
 
 impl Peers {
     /// Sets the addresses of the cluster's brokers, from the metadata image. Closes links to brokers that
@@ -57,14 +57,14 @@ impl Peers {
     /// Sends an RPC to a service on another broker of the cluster. Fails immediately if the link is down.
     ///
     /// # Errors
-    /// Any [`PeerError`]. Only [`PeerError::Timeout`] leaves it unknown whether the request was processed.
+    /// Any [`PeerRpcError`]. Only [`PeerRpcError::Timeout`] leaves it unknown whether the request was processed.
     pub async fn call(
         &self,
         broker: BrokerId,
         service: u8,
         body: Bytes,
         timeout: Duration,
-    ) -> Result<Bytes, PeerError> {
+    ) -> Result<Bytes, PeerRpcError> {
         let frame = call_frame(service, body)?;
         self.0.link(broker).call(TrafficClass::Control, frame, timeout).await
     }
@@ -80,7 +80,7 @@ impl Peers {
         service: u8,
         body: Bytes,
         timeout: Duration,
-    ) -> Result<Bytes, PeerError> {
+    ) -> Result<Bytes, PeerRpcError> {
         let frame = call_frame(service, body)?;
         self.0.link(broker).call(TrafficClass::Bulk, frame, timeout).await
     }
@@ -95,20 +95,20 @@ impl Peers {
         service: u8,
         body: Bytes,
         timeout: Duration,
-    ) -> Result<Bytes, PeerError> {
+    ) -> Result<Bytes, PeerRpcError> {
         let expires_at = Instant::now() + timeout;
         let frame = call_frame(service, body)?;
         loop {
             let remaining = expires_at.saturating_duration_since(Instant::now());
             match self.0.seed_link(addr).call(TrafficClass::Control, frame.clone(), remaining).await {
-                Err(PeerError::Unreachable(_)) if remaining > SEED_RETRY_BACKOFF => {
+                Err(PeerRpcError::Unreachable(_)) if remaining > SEED_RETRY_BACKOFF => {
                     tokio::time::sleep(SEED_RETRY_BACKOFF).await
                 }
-                Err(PeerError::Unreachable(reason)) => {
+                Err(PeerRpcError::Unreachable(reason)) => {
                     // Report a rejected handshake as a rejection, because the caller may have to stop
                     // retrying.
                     let rejection = self.0.seed_link(addr).rejection();
-                    return Err(rejection.map_or(PeerError::Unreachable(reason), PeerError::Rejected));
+                    return Err(rejection.map_or(PeerRpcError::Unreachable(reason), PeerRpcError::Rejected));
                 }
                 result => return result,
             }
@@ -185,9 +185,9 @@ impl Peers {
     }
 }
 
-fn call_frame(service: u8, body: Bytes) -> Result<Frame, PeerError> {
+fn call_frame(service: u8, body: Bytes) -> Result<Frame, PeerRpcError> {
     if body.len() > MAX_RPC_BYTES {
-        return Err(PeerError::Unreachable(format!("request of {} bytes is too large", body.len())));
+        return Err(PeerRpcError::Unreachable(format!("request of {} bytes is too large", body.len())));
     }
     Ok(Frame::new(FrameKind::Call, u64::from(service), vec![body]))
 }

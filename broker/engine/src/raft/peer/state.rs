@@ -16,9 +16,9 @@ use wire::ids::BrokerId;
 
 use super::failure_detector::{BrokerIdInUse, FailureDetector, PeerLiveness};
 use super::handshake::{Hello, LocalIdentity};
-use super::incarnation_check::{KnownIncarnations, OutdatedData};
+use super::incarnation_check::{KnownIncarnations, OutdatedDataDirReason};
 use crate::raft::clock::cluster_time::ClusterTime;
-use crate::runtime::{Env, Tasks};
+use crate::runtime::{Env, TaskScope};
 use rejections::RejectedPeers;
 
 /// Maximum time for which a restarted broker delays partition elections while it waits for current metadata.
@@ -30,14 +30,14 @@ const LOOPBACK_SESSION: u64 = 0;
 
 /// Timing of heartbeats and failure detection between brokers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct PeerConfig {
+pub struct PeerHeartbeatConfig {
     /// Interval between heartbeats (`peer.beat_ms`).
     pub heartbeat_interval: Duration,
     /// A peer that is silent for this long is declared dead (`peer.dead_ms`).
     pub dead_timeout: Duration,
 }
 
-impl Default for PeerConfig {
+impl Default for PeerHeartbeatConfig {
     fn default() -> Self {
         Self { heartbeat_interval: Duration::from_millis(100), dead_timeout: Duration::from_millis(700) }
     }
@@ -72,13 +72,13 @@ pub(crate) struct UnsupportedFeatureLevel {
     "broker {0} was removed from the cluster permanently; it can rejoin as a new broker with an empty \
          data directory"
 )]
-pub(crate) struct BrokerRemoved(pub(crate) BrokerId);
+pub(crate) struct BrokerRemovedError(pub(crate) BrokerId);
 
 /// State shared by the outbound links, the inbound sessions and the election scheduler.
-pub(crate) struct PeerState {
+pub(crate) struct SharedPeerContext {
     pub(crate) env: Env,
-    pub(crate) tasks: Tasks,
-    config: PeerConfig,
+    pub(crate) tasks: TaskScope,
+    config: PeerHeartbeatConfig,
     identity: watch::Receiver<Arc<LocalIdentity>>,
     process_id: u64,
     started_at: Instant,
@@ -101,8 +101,12 @@ struct AddressBook {
     from_handshake: BTreeMap<BrokerId, String>,
 }
 
-impl PeerState {
-    pub(crate) fn new(env: Env, identity: watch::Receiver<Arc<LocalIdentity>>, config: PeerConfig) -> Self {
+impl SharedPeerContext {
+    pub(crate) fn new(
+        env: Env,
+        identity: watch::Receiver<Arc<LocalIdentity>>,
+        config: PeerHeartbeatConfig,
+    ) -> Self {
         Self {
             tasks: env.tasks.child("raft"),
             process_id: env.random.nonzero_u64(),
@@ -169,7 +173,7 @@ impl PeerState {
     pub(crate) fn validate_identity(&self, remote: &Hello, dialed_addr: Option<&str>) -> Result<(), String> {
         let local = self.identity.borrow();
         if self.incarnations.is_removed(remote.directory_id) {
-            return Err(BrokerRemoved(remote.broker_id).to_string());
+            return Err(BrokerRemovedError(remote.broker_id).to_string());
         }
         match (local.cluster_id, remote.cluster_id) {
             (Some(local), Some(remote)) if local != remote => {
@@ -230,7 +234,7 @@ impl PeerState {
         &self,
         remote: &Hello,
         dialed_addr: Option<&str>,
-    ) -> Result<(), OutdatedData> {
+    ) -> Result<(), OutdatedDataDirReason> {
         let local = self.identity.borrow();
         if local.broker_id == remote.broker_id {
             Ok(())
@@ -279,7 +283,7 @@ impl PeerState {
         self.failure_detector.hello(peer).map_or(Ok(()), |hello| self.validate_peer(&hello, None))
     }
 
-    /// Like [`PeerState::revalidate_peer`], but only if the known incarnations have changed since
+    /// Like [`SharedPeerContext::revalidate_peer`], but only if the known incarnations have changed since
     /// `validated_version` was last updated.
     pub(crate) fn revalidate_if_changed(
         &self,

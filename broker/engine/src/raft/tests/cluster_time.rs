@@ -9,7 +9,7 @@ use super::handshake::EchoService;
 use super::harness::{TEST_TIMEOUT, TestBroker, connect_brokers, wait_until};
 use super::wal::TestWal;
 use crate::raft::ClockUncertainty;
-use crate::raft::transport::channel::Channel;
+use crate::raft::transport::channel::OutboundFrameQueue;
 use crate::raft::transport::connection::{TrafficClass, dial};
 use crate::raft::transport::frame::{Frame, FrameKind};
 use crate::runtime::{Clock, Net, TcpNet};
@@ -33,7 +33,7 @@ async fn link_to_self_does_not_count_the_local_clock_twice() {
     // Connect broker 2 to itself and send a heartbeat followed by an RPC. The response shows that the
     // heartbeat was processed.
     let stream = TcpNet.connect(&broker2.addr, TEST_TIMEOUT).await.unwrap();
-    let channel = Arc::new(Channel::new_open());
+    let channel = Arc::new(OutboundFrameQueue::new_open());
     let handshake =
         dial(stream, TrafficClass::Control, &peers.local_hello(), channel.clone(), &broker2.tasks).await;
     let (hello, mut incoming) = handshake.unwrap();

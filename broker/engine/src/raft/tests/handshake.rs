@@ -13,10 +13,11 @@ use uuid::Uuid;
 use wire::ids::BrokerId;
 
 use super::harness::{TestBroker, connect_brokers, identity, start_three_brokers, test_env, wait_until};
-use crate::raft::peer::state::PeerState;
-use crate::raft::transport::link::{Link, LinkTarget};
+use crate::raft::peer::state::SharedPeerContext;
+use crate::raft::transport::link::{LinkTarget, OutboundPeerLink};
 use crate::raft::{
-    Hello, LocalIdentity, PeerAddress, PeerConfig, PeerError, PeerLiveness, PeerService, TrustedPeers,
+    Hello, LocalIdentity, PeerAddress, PeerHeartbeatConfig, PeerLiveness, PeerRpcError, PeerService,
+    TrustedPeerAddresses,
 };
 use crate::runtime::{Clock, Net, Random, TcpNet};
 
@@ -48,10 +49,13 @@ async fn rpc_returns_a_response_a_rejection_or_unreachable() {
     let large = Bytes::from(vec![7; 3 << 20]);
     assert_eq!(peers.call(BrokerId(2), 1, large.clone(), TIMEOUT).await, Ok(large));
     let rejected = peers.call(BrokerId(2), 1, Bytes::new(), TIMEOUT).await;
-    assert_eq!(rejected, Err(PeerError::Rejected("empty request from broker 1".into())));
-    assert!(matches!(peers.call(BrokerId(2), 9, Bytes::new(), TIMEOUT).await, Err(PeerError::Rejected(_))));
+    assert_eq!(rejected, Err(PeerRpcError::Rejected("empty request from broker 1".into())));
+    assert!(matches!(
+        peers.call(BrokerId(2), 9, Bytes::new(), TIMEOUT).await,
+        Err(PeerRpcError::Rejected(_))
+    ));
     let unknown = peers.call(BrokerId(77), 1, Bytes::from_static(b"x"), TIMEOUT).await;
-    assert!(matches!(unknown, Err(PeerError::Unreachable(_))), "{unknown:?}");
+    assert!(matches!(unknown, Err(PeerRpcError::Unreachable(_))), "{unknown:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -81,7 +85,7 @@ async fn foreign_cluster_and_duplicate_broker_id_are_rejected() {
     let short_timeout = Duration::from_millis(500);
     let rejected =
         broker1.groups.peers().call_addr(&broker2.addr, 1, Bytes::from_static(b"hi"), short_timeout).await;
-    assert!(matches!(rejected, Err(PeerError::Rejected(_))), "{rejected:?}");
+    assert!(matches!(rejected, Err(PeerRpcError::Rejected(_))), "{rejected:?}");
     assert_eq!(
         broker1.groups.peers().liveness(BrokerId(2)),
         PeerLiveness::Dead,
@@ -94,7 +98,7 @@ async fn foreign_cluster_and_duplicate_broker_id_are_rejected() {
     duplicate.identity.send_replace(Arc::new(other));
     let rejected =
         duplicate.groups.peers().call_addr(&broker1.addr, 1, Bytes::from_static(b"hi"), short_timeout).await;
-    assert!(matches!(rejected, Err(PeerError::Rejected(_))), "{rejected:?}");
+    assert!(matches!(rejected, Err(PeerRpcError::Rejected(_))), "{rejected:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -110,17 +114,18 @@ async fn old_copy_at_an_unknown_address_is_detected_through_a_seed() {
     let short_timeout = Duration::from_millis(500);
     let peers = broker2.groups.peers();
     let rejected = peers.call_addr(&broker1.addr, 1, Bytes::from_static(b"hi"), short_timeout).await;
-    assert!(matches!(rejected, Err(PeerError::Rejected(_))), "{rejected:?}");
+    assert!(matches!(rejected, Err(PeerRpcError::Rejected(_))), "{rejected:?}");
     assert_eq!(
         *peers.incarnations().subscribe_old_copy().borrow(),
         None,
         "the peer may belong to another copy of the cluster"
     );
-    peers
-        .incarnations()
-        .set_trusted_peers(TrustedPeers { seeds: [broker1.addr.clone()].into(), ..TrustedPeers::default() });
+    peers.incarnations().set_trusted_peers(TrustedPeerAddresses {
+        seeds: [broker1.addr.clone()].into(),
+        ..TrustedPeerAddresses::default()
+    });
     let rejected = peers.call_addr(&broker1.addr, 1, Bytes::from_static(b"hi"), short_timeout).await;
-    assert!(matches!(rejected, Err(PeerError::Rejected(_))), "{rejected:?}");
+    assert!(matches!(rejected, Err(PeerRpcError::Rejected(_))), "{rejected:?}");
     assert_eq!(*peers.incarnations().subscribe_old_copy().borrow(), Some(last));
     assert_eq!(
         broker1.groups.peers().liveness(BrokerId(2)),
@@ -152,7 +157,7 @@ async fn identity_change_during_the_handshake_is_sent_to_the_peer() {
     let local = identity(2, "");
     let (identity_tx, identity_rx) = watch::channel(Arc::new(local.clone()));
     let env = test_env(Arc::new(TcpNet), Clock::system());
-    let broker2 = Arc::new(PeerState::new(env.clone(), identity_rx, PeerConfig::default()));
+    let broker2 = Arc::new(SharedPeerContext::new(env.clone(), identity_rx, PeerHeartbeatConfig::default()));
     let peer = PeerAddress { addr: broker1.addr.clone(), directory_id: Uuid::from_u128(1) };
     broker2.set_addresses([(BrokerId(1), peer)].into());
     // The broker joins another cluster after the handshake, but before its link starts watching for identity
@@ -166,7 +171,7 @@ async fn identity_change_during_the_handshake_is_sent_to_the_peer() {
     env.tasks.spawn(
         "link",
         1,
-        Arc::new(Link::new(LinkTarget::Broker(BrokerId(1)))).run(broker2, join_other_cluster),
+        Arc::new(OutboundPeerLink::new(LinkTarget::Broker(BrokerId(1)))).run(broker2, join_other_cluster),
     );
     let liveness = || broker1.groups.peers().liveness(BrokerId(2));
     wait_until("the handshake completes", || liveness() == PeerLiveness::Alive).await;

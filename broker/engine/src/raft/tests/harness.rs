@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use raft_store::{BrokerRef, EntryData};
+use raft_store::{EntryData, ReplicaHostBroker};
 use tokio::sync::watch;
 use tokio::time::Instant;
 use uuid::Uuid;
@@ -14,10 +14,10 @@ use wire::ids::{BrokerId, RaftGroupId, ReplicaId};
 use super::test_state_machine::TestStateMachine;
 use super::wal::TestWal;
 use crate::raft::{
-    AdvertisedListeners, BoxedStateMachine, FencedReplicas, GroupProfile, LocalIdentity, OpenGroupSpec,
-    PeerAddress, PeerConfig, RaftGroups, RaftHandle,
+    AdvertisedListeners, BoxedStateMachine, FencedReplicas, LocalIdentity, OpenGroupSpec, PeerAddress,
+    PeerHeartbeatConfig, RaftGroups, RaftHandle, RaftTimingProfile,
 };
-use crate::runtime::{Clock, Env, Fatal, Net, Random, Tasks, TcpNet};
+use crate::runtime::{Clock, Env, FatalShutdown, Net, Random, TaskScope, TcpNet};
 
 pub(super) const TEST_TIMEOUT: Duration = Duration::from_secs(90);
 pub(super) const CLUSTER_ID: Uuid = Uuid::from_u128(0xC1);
@@ -34,10 +34,10 @@ pub(super) async fn wait_until(description: &str, mut condition: impl FnMut() ->
 pub(super) struct TestBroker {
     pub(super) id: u32,
     pub(super) addr: String,
-    pub(super) fatal: Fatal,
+    pub(super) fatal: FatalShutdown,
     pub(super) groups: RaftGroups,
     pub(super) wal: TestWal,
-    pub(super) tasks: Tasks,
+    pub(super) tasks: TaskScope,
     pub(super) identity: watch::Sender<Arc<LocalIdentity>>,
     pub(super) machines: BTreeMap<u64, (RaftHandle, TestStateMachine)>,
 }
@@ -63,17 +63,17 @@ pub(super) fn identity(id: u32, peer: &str) -> LocalIdentity {
 
 /// Builds the injected dependencies of a broker with an in-memory disk.
 pub(in crate::raft) fn test_env(net: Arc<dyn Net>, clock: Clock) -> Env {
-    let fatal = Fatal::new();
+    let fatal = FatalShutdown::new();
     Env {
         disk: Arc::new(disk::faulty::FaultyDisk::without_crashes()),
         io: crate::runtime::disk_io(),
         net,
         clock,
         random: Random::from_os().unwrap(),
-        tasks: Tasks::root(fatal.clone()),
+        tasks: TaskScope::root(fatal.clone()),
         fatal,
         wal: crate::runtime::WalDriver::Thread,
-        probe: crate::runtime::Probe::default(),
+        probe: crate::runtime::BrokerEventReporter::default(),
     }
 }
 
@@ -103,11 +103,12 @@ impl TestBroker {
         let env = test_env(net, clock);
         let (fatal, tasks) = (env.fatal.clone(), env.tasks.clone());
         let (identity_tx, identity) = watch::channel(Arc::new(identity(id, &addr)));
-        let groups = RaftGroups::start(&env, wal.wal.clone(), identity, listener, PeerConfig::default());
+        let groups =
+            RaftGroups::start(&env, wal.wal.clone(), identity, listener, PeerHeartbeatConfig::default());
         Self { id, addr, fatal, groups, wal, tasks, identity: identity_tx, machines: BTreeMap::new() }
     }
 
-    pub(super) async fn open(&mut self, group: u64, replica: u64, profile: GroupProfile) {
+    pub(super) async fn open(&mut self, group: u64, replica: u64, profile: RaftTimingProfile) {
         let machine = TestStateMachine::default();
         let spec = OpenGroupSpec {
             fenced: FencedReplicas::default(),
@@ -162,8 +163,11 @@ pub(super) fn replica(group: u64, broker: u32) -> u64 {
     group * 10 + u64::from(broker)
 }
 
-pub(super) fn members(group: u64, brokers: impl IntoIterator<Item = u32>) -> BTreeMap<u64, BrokerRef> {
-    brokers.into_iter().map(|broker| (replica(group, broker), BrokerRef { broker })).collect()
+pub(super) fn members(
+    group: u64,
+    brokers: impl IntoIterator<Item = u32>,
+) -> BTreeMap<u64, ReplicaHostBroker> {
+    brokers.into_iter().map(|broker| (replica(group, broker), ReplicaHostBroker { broker })).collect()
 }
 
 pub(super) fn connect_brokers(brokers: &[&TestBroker]) {
@@ -185,7 +189,7 @@ pub(super) async fn start_three_brokers() -> Vec<TestBroker> {
 }
 
 /// Opens a group on all brokers and initializes it on the first.
-pub(super) async fn create_group(brokers: &mut [TestBroker], group: u64, profile: GroupProfile) {
+pub(super) async fn create_group(brokers: &mut [TestBroker], group: u64, profile: RaftTimingProfile) {
     for broker in brokers.iter_mut() {
         broker.open(group, replica(group, broker.id), profile).await;
     }
@@ -208,7 +212,7 @@ pub(super) async fn write_with_retry(brokers: &[&TestBroker], group: u64, value:
     let started_at = Instant::now();
     loop {
         for broker in brokers.iter().filter(|broker| broker.is_leader(group)) {
-            let lease = broker.groups.ensure_lease(RaftGroupId(group), GroupProfile::Partition).await;
+            let lease = broker.groups.ensure_lease(RaftGroupId(group), RaftTimingProfile::Partition).await;
             if lease.is_ok() && broker.write(group, value.to_owned()).await.is_ok() {
                 return started_at.elapsed();
             }

@@ -24,7 +24,7 @@ use tokio::time::Instant;
 use wire::ids::{BrokerId, RaftGroupId, ReplicaId};
 
 use super::running_group::truncate_conflicting;
-use super::{GroupError, GroupProfile, PeerLiveness};
+use super::{PeerLiveness, RaftGroupError, RaftTimingProfile};
 
 const GROUP: RaftGroupId = RaftGroupId(7);
 
@@ -32,10 +32,10 @@ const GROUP: RaftGroupId = RaftGroupId(7);
 async fn new_group_elects_a_leader_and_replicates_pipelined_entries_in_order() {
     let mut brokers = start_three_brokers().await;
     let started_at = Instant::now();
-    create_group(&mut brokers, 7, GroupProfile::Partition).await;
+    create_group(&mut brokers, 7, RaftTimingProfile::Partition).await;
     let leader = leader(&brokers, 7).await;
     println!("election took {:?}", started_at.elapsed());
-    leader.groups.ensure_lease(GROUP, GroupProfile::Partition).await.unwrap();
+    leader.groups.ensure_lease(GROUP, RaftTimingProfile::Partition).await.unwrap();
     let writes = (0..1000_u32).map(|n| leader.write(7, n.to_string()));
     for written in join_all(writes).await {
         written.unwrap();
@@ -58,7 +58,7 @@ async fn new_group_elects_a_leader_and_replicates_pipelined_entries_in_order() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn only_conflicting_entries_are_truncated_before_snapshot_install() {
     let mut follower = TestBroker::start(1).await;
-    follower.open(7, replica(7, 1), GroupProfile::Partition).await;
+    follower.open(7, replica(7, 1), RaftTimingProfile::Partition).await;
     let log_id = |term, index| LogId::new(CommittedLeaderId { term }, index);
     let vote = |term| Vote::new_committed(term, replica(7, 2));
     let last_index = || follower.groups.status(GROUP).unwrap().last_index;
@@ -91,7 +91,7 @@ async fn all_groups_fail_over_after_their_leader_is_killed() {
     const GROUPS: u64 = 40;
     let mut brokers = start_three_brokers().await;
     for group in 1..=GROUPS {
-        create_group(&mut brokers, group, GroupProfile::Partition).await;
+        create_group(&mut brokers, group, RaftTimingProfile::Partition).await;
     }
     for group in 1..=GROUPS {
         leader(&brokers, group).await;
@@ -121,7 +121,7 @@ async fn all_groups_fail_over_after_their_leader_is_killed() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn metadata_group_fails_over_after_its_leader_is_killed() {
     let mut brokers = start_three_brokers().await;
-    create_group(&mut brokers, 7, GroupProfile::Metadata).await;
+    create_group(&mut brokers, 7, RaftTimingProfile::Metadata).await;
     let leader_id = leader(&brokers, 7).await.id;
     write_with_retry(&brokers.iter().collect::<Vec<_>>(), 7, "before").await;
     brokers.iter().find(|broker| broker.id == leader_id).unwrap().kill();
@@ -133,7 +133,7 @@ async fn metadata_group_fails_over_after_its_leader_is_killed() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn restarted_follower_catches_up_without_a_new_election() {
     let mut brokers = start_three_brokers().await;
-    create_group(&mut brokers, 7, GroupProfile::Partition).await;
+    create_group(&mut brokers, 7, RaftTimingProfile::Partition).await;
     let all_brokers: Vec<_> = brokers.iter().collect();
     write_with_retry(&all_brokers, 7, "one").await;
     let leader_id = leader(&brokers, 7).await.id;
@@ -151,7 +151,7 @@ async fn restarted_follower_catches_up_without_a_new_election() {
     .await;
     let mut restarted_broker = victim.restart().await;
     connect_brokers(&[&brokers[0], &brokers[1], &restarted_broker]);
-    restarted_broker.open(7, replica(7, restarted_broker.id), GroupProfile::Partition).await;
+    restarted_broker.open(7, replica(7, restarted_broker.id), RaftTimingProfile::Partition).await;
     wait_until("the restarted broker has both values", || restarted_broker.values(7).len() == 2).await;
     let status = restarted_broker.groups.status(GROUP).unwrap();
     assert_eq!(
@@ -163,7 +163,7 @@ async fn restarted_follower_catches_up_without_a_new_election() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn idle_leader_repeats_its_heartbeat_to_a_replica_that_opens_late() {
     let mut brokers = start_three_brokers().await;
-    create_group(&mut brokers, 7, GroupProfile::Partition).await;
+    create_group(&mut brokers, 7, RaftTimingProfile::Partition).await;
     write_with_retry(&brokers.iter().collect::<Vec<_>>(), 7, "one").await;
     wait_until("all replicas have the value", || brokers.iter().all(|broker| broker.values(7).len() == 1))
         .await;
@@ -184,7 +184,7 @@ async fn idle_leader_repeats_its_heartbeat_to_a_replica_that_opens_late() {
     let running = leader_broker.groups.running_group(GROUP).unwrap();
     let other = replica(7, brokers.iter().find(|broker| broker.id != leader_id).unwrap().id);
     wait_until("the first heartbeat was sent", || running.acked_within(other, restarted_at.elapsed())).await;
-    restarted_broker.open(7, replica(7, restarted_broker.id), GroupProfile::Partition).await;
+    restarted_broker.open(7, replica(7, restarted_broker.id), RaftTimingProfile::Partition).await;
     wait_until("the late replica responds", || {
         running.acked_within(replica(7, restarted_broker.id), restarted_at.elapsed())
     })
@@ -195,7 +195,7 @@ async fn idle_leader_repeats_its_heartbeat_to_a_replica_that_opens_late() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn full_cluster_restart_preserves_acknowledged_writes() {
     let mut brokers = start_three_brokers().await;
-    create_group(&mut brokers, 7, GroupProfile::Partition).await;
+    create_group(&mut brokers, 7, RaftTimingProfile::Partition).await;
     write_with_retry(&brokers.iter().collect::<Vec<_>>(), 7, "kept").await;
     brokers.iter().for_each(harness::TestBroker::kill);
     let mut restarted = Vec::new();
@@ -204,7 +204,7 @@ async fn full_cluster_restart_preserves_acknowledged_writes() {
     }
     connect_brokers(&restarted.iter().collect::<Vec<_>>());
     for broker in &mut restarted {
-        broker.open(7, replica(7, broker.id), GroupProfile::Partition).await;
+        broker.open(7, replica(7, broker.id), RaftTimingProfile::Partition).await;
     }
     let started_at = Instant::now();
     write_with_retry(&restarted.iter().collect::<Vec<_>>(), 7, "new").await;
@@ -220,7 +220,7 @@ async fn full_cluster_restart_preserves_acknowledged_writes() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leadership_transfer_succeeds_and_rejects_invalid_requests() {
     let mut brokers = start_three_brokers().await;
-    create_group(&mut brokers, 7, GroupProfile::Partition).await;
+    create_group(&mut brokers, 7, RaftTimingProfile::Partition).await;
     let first = leader(&brokers, 7).await;
     write_with_retry(&brokers.iter().collect::<Vec<_>>(), 7, "a").await;
     let second = brokers.iter().find(|broker| broker.id != first.id).unwrap();
@@ -234,16 +234,16 @@ async fn leadership_transfer_succeeds_and_rejects_invalid_requests() {
     first.groups.transfer_leadership(GROUP, replica_of(second), timeout).await.unwrap();
     wait_until("the second broker is the leader", || second.is_leader(7)).await;
     let repeated = first.groups.transfer_leadership(GROUP, replica_of(second), timeout).await;
-    assert!(matches!(repeated, Err(GroupError::NotLeader(GROUP))), "{repeated:?}");
+    assert!(matches!(repeated, Err(RaftGroupError::NotLeader(GROUP))), "{repeated:?}");
     write_with_retry(&brokers.iter().collect::<Vec<_>>(), 7, "b").await;
     let non_member = second.groups.transfer_leadership(GROUP, ReplicaId(999), timeout).await;
-    assert!(matches!(non_member, Err(GroupError::IneligibleTarget { .. })), "{non_member:?}");
+    assert!(matches!(non_member, Err(RaftGroupError::IneligibleTarget { .. })), "{non_member:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn group_accepts_writes_again_after_a_stuck_leadership_transfer() {
     let mut brokers = start_three_brokers().await;
-    create_group(&mut brokers, 7, GroupProfile::Partition).await;
+    create_group(&mut brokers, 7, RaftTimingProfile::Partition).await;
     let first = leader(&brokers, 7).await;
     let all: Vec<_> = brokers.iter().collect();
     write_with_retry(&all, 7, "before").await;
@@ -259,7 +259,7 @@ async fn group_accepts_writes_again_after_a_stuck_leadership_transfer() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn new_replica_catches_up_from_a_snapshot_in_ranges() {
     let mut brokers = start_three_brokers().await;
-    create_group(&mut brokers, 7, GroupProfile::Partition).await;
+    create_group(&mut brokers, 7, RaftTimingProfile::Partition).await;
     let all_brokers: Vec<_> = brokers.iter().collect();
     for n in 0..200_u32 {
         write_with_retry(&all_brokers, 7, &n.to_string()).await;
@@ -279,7 +279,7 @@ async fn new_replica_catches_up_from_a_snapshot_in_ranges() {
     let mut fourth = harness::TestBroker::start(4).await;
     let all: Vec<_> = brokers.iter().chain([&fourth]).collect();
     connect_brokers(&all);
-    fourth.open(7, replica(7, 4), GroupProfile::Partition).await;
+    fourth.open(7, replica(7, 4), RaftTimingProfile::Partition).await;
     let learner = members(7, [4]);
     let change = ChangeMembers::AddNodes(learner);
     brokers
@@ -300,7 +300,7 @@ async fn new_replica_catches_up_from_a_snapshot_in_ranges() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn idle_leader_renews_its_lease_before_a_write() {
     let mut brokers = start_three_brokers().await;
-    create_group(&mut brokers, 7, GroupProfile::Partition).await;
+    create_group(&mut brokers, 7, RaftTimingProfile::Partition).await;
     let leader_broker = leader(&brokers, 7).await;
     write_with_retry(&brokers.iter().collect::<Vec<_>>(), 7, "a").await;
     wait_until("the leader lease has expired", || {
@@ -309,9 +309,9 @@ async fn idle_leader_renews_its_lease_before_a_write() {
             .status(GROUP)
             .unwrap()
             .quorum_age_ms
-            .is_some_and(|age| age > GroupProfile::Partition.lease_ms() + 100)
+            .is_some_and(|age| age > RaftTimingProfile::Partition.lease_ms() + 100)
     })
     .await;
-    leader_broker.groups.ensure_lease(GROUP, GroupProfile::Partition).await.unwrap();
+    leader_broker.groups.ensure_lease(GROUP, RaftTimingProfile::Partition).await.unwrap();
     leader_broker.write(7, "b").await.unwrap();
 }

@@ -14,7 +14,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use super::harness::{TestBroker, connect_brokers, create_group, leader, wait_until, write_with_retry};
 use super::wal::TestWal;
-use crate::raft::GroupProfile;
+use crate::raft::RaftTimingProfile;
 use crate::runtime::{BoxStream, Listener, Net, TcpNet};
 
 /// A network that can drop all incoming data on the connections that a broker has opened so far.
@@ -94,7 +94,7 @@ async fn leader_reconnects_when_it_receives_no_responses() {
             .push(TestBroker::start_with_net(Arc::new(net.clone()), id, "127.0.0.1:0", TestWal::new()).await);
     }
     connect_brokers(&brokers.iter().collect::<Vec<_>>());
-    create_group(&mut brokers, 7, GroupProfile::Partition).await;
+    create_group(&mut brokers, 7, RaftTimingProfile::Partition).await;
     let leader_id = leader(&brokers, 7).await.id;
     let all: Vec<&TestBroker> = brokers.iter().collect();
     write_with_retry(&all, 7, "before").await;

@@ -14,10 +14,10 @@ use super::harness::{
 use crate::raft::transport::connection::TrafficClass;
 use crate::raft::transport::frame::{Frame, FrameKind, PRE_VOTE, RAFT_HEARTBEAT};
 use crate::raft::transport::message::{
-    AppendRequestBody, SnapshotOffer, TransferRequestBody, VoteRequestBody,
+    AppendRequestBody, SnapshotOffer, TransferLeaderRequestBody, VoteRequestBody,
 };
 use crate::raft::types::SnapshotMeta;
-use crate::raft::{GroupProfile, PeerError};
+use crate::raft::{PeerRpcError, RaftTimingProfile};
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -30,7 +30,7 @@ fn requests(group: u64, to: u64) -> Vec<Frame> {
             .encode()
     };
     let offer = SnapshotOffer { vote: leader_vote, meta: SnapshotMeta::default(), manifest: Bytes::new() };
-    let transfer = TransferRequestBody { from: leader_vote, to, last_log_id: None };
+    let transfer = TransferLeaderRequestBody { from: leader_vote, to, last_log_id: None };
     let frame = |kind, body| Frame::to_replica(kind, group, to, body);
     vec![
         frame(FrameKind::Vote, vote_body()),
@@ -48,7 +48,7 @@ async fn request_for_another_replica_is_rejected_without_side_effects() {
     let broker1 = TestBroker::start(1).await;
     let mut broker2 = TestBroker::start(2).await;
     connect_brokers(&[&broker1, &broker2]);
-    broker2.open(7, 72, GroupProfile::Partition).await;
+    broker2.open(7, 72, RaftTimingProfile::Partition).await;
     let link = broker1.groups.peers().0.link(BrokerId(2));
     wait_until("the brokers are connected", || {
         broker1.groups.peers().health().values().any(|health| health.connected)
@@ -58,7 +58,7 @@ async fn request_for_another_replica_is_rejected_without_side_effects() {
         let (kind, flags) = (frame.kind, frame.flags);
         let response = link.call(TrafficClass::Control, frame, TIMEOUT).await;
         let rejection =
-            PeerError::Rejected("this broker hosts replica 72 of raft group 7, not replica 79".into());
+            PeerRpcError::Rejected("this broker hosts replica 72 of raft group 7, not replica 79".into());
         assert_eq!(response, Err(rejection), "{kind:?} with flags {flags}");
     }
     let status = broker2.groups.status(RaftGroupId(7)).unwrap();
@@ -68,7 +68,7 @@ async fn request_for_another_replica_is_rejected_without_side_effects() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn replacement_replica_inherits_neither_the_vote_nor_the_append_stream() {
     let mut brokers = start_three_brokers().await;
-    create_group(&mut brokers, 7, GroupProfile::Partition).await;
+    create_group(&mut brokers, 7, RaftTimingProfile::Partition).await;
     write_with_retry(&brokers.iter().collect::<Vec<_>>(), 7, "before").await;
     let leader_id = leader(&brokers, 7).await.id;
     let others: Vec<usize> = (0..3).filter(|index| brokers[*index].id != leader_id).collect();
@@ -83,7 +83,7 @@ async fn replacement_replica_inherits_neither_the_vote_nor_the_append_stream() {
     let old = ReplicaId(replica(7, brokers[replaced].id));
     brokers[replaced].groups.delete(group, old).await.unwrap();
     let new = replica(8, brokers[replaced].id);
-    brokers[replaced].open(7, new, GroupProfile::Partition).await;
+    brokers[replaced].open(7, new, RaftTimingProfile::Partition).await;
     let status = |index: usize| brokers[index].groups.status(group).unwrap();
     brokers[stopped].groups.close(group).await;
     let index = brokers.iter().position(|broker| broker.id == leader_id).unwrap();
@@ -94,7 +94,7 @@ async fn replacement_replica_inherits_neither_the_vote_nor_the_append_stream() {
     assert_eq!((status(replaced).term, status(replaced).last_index), (0, None));
 
     let stopped_id = replica(7, brokers[stopped].id);
-    brokers[stopped].open(7, stopped_id, GroupProfile::Partition).await;
+    brokers[stopped].open(7, stopped_id, RaftTimingProfile::Partition).await;
     write_with_retry(&brokers.iter().collect::<Vec<_>>(), 7, "again").await;
     let learner = members(8, [brokers[replaced].id]);
     let raft = leader(&brokers, 7).await.raft(7).clone();

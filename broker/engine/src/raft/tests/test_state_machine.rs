@@ -8,10 +8,10 @@ use futures::future::BoxFuture;
 use futures::{FutureExt, Stream, StreamExt};
 use openraft::storage::{EntryResponder, RaftStateMachine, Snapshot};
 use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder};
-use raft_store::{BrokerRef, CommittedLeaderId, LogId, StoredMembership};
+use raft_store::{CommittedLeaderId, LogId, ReplicaHostBroker, StoredMembership};
 use wire::ids::BrokerId;
 
-use crate::raft::{RangePuller, SnapshotExchange, SnapshotMeta, TypeConfig, TypeErased};
+use crate::raft::{SnapshotExchange, SnapshotMeta, SnapshotRangeFetcher, TypeConfig, TypeErasedValue};
 
 #[derive(Debug, Clone, Default)]
 pub(super) struct TestState {
@@ -35,7 +35,7 @@ impl TestStateMachine {
     }
 }
 
-type TestSnapshot = Snapshot<CommittedLeaderId, u64, BrokerRef, TestState>;
+type TestSnapshot = Snapshot<CommittedLeaderId, u64, ReplicaHostBroker, TestState>;
 
 fn to_snapshot(data: TestState) -> TestSnapshot {
     let meta = SnapshotMeta { last_log_id: data.applied, last_membership: data.membership.clone() };
@@ -79,7 +79,7 @@ impl RaftStateMachine<TypeConfig> for TestStateMachine {
                 }
             }
             if let Some(responder) = responder {
-                responder.send(TypeErased::new(entry.log_id.index));
+                responder.send(TypeErasedValue::new(entry.log_id.index));
             }
         }
         Ok(())
@@ -105,7 +105,7 @@ impl RaftStateMachine<TypeConfig> for TestStateMachine {
 const VALUES_PER_RANGE: u64 = 64;
 
 impl SnapshotExchange for TestStateMachine {
-    fn offer(&self, data: &TypeErased) -> Bytes {
+    fn offer(&self, data: &TypeErasedValue) -> Bytes {
         let data: &TestState = data.downcast_ref();
         Bytes::copy_from_slice(&u64::try_from(data.values.len()).unwrap().to_le_bytes())
     }
@@ -115,8 +115,8 @@ impl SnapshotExchange for TestStateMachine {
         _from: BrokerId,
         meta: SnapshotMeta,
         mut manifest: Bytes,
-        puller: RangePuller,
-    ) -> BoxFuture<'static, io::Result<TypeErased>> {
+        puller: SnapshotRangeFetcher,
+    ) -> BoxFuture<'static, io::Result<TypeErasedValue>> {
         async move {
             let count = manifest.get_u64_le();
             let mut values = Vec::new();
@@ -128,7 +128,7 @@ impl SnapshotExchange for TestStateMachine {
                     values.push(range.split_to(len));
                 }
             }
-            Ok(TypeErased::new(TestState {
+            Ok(TypeErasedValue::new(TestState {
                 applied: meta.last_log_id,
                 membership: meta.last_membership,
                 values,

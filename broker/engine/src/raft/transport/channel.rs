@@ -3,7 +3,7 @@
 //!
 //! Votes are sent first, then heartbeats and RPCs, then appends (round-robin between groups), so that data
 //! never delays an election. This module does no I/O; the connection takes its bytes from
-//! [`Channel::poll_next_chunk`].
+//! [`OutboundFrameQueue::poll_next_chunk`].
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Mutex;
@@ -13,8 +13,8 @@ use bytes::{Buf, Bytes};
 use disk::locked;
 use tokio::sync::oneshot;
 
-use super::super::error::PeerError;
-use super::chunk::Chunk;
+use super::super::error::PeerRpcError;
+use super::chunk::OutgoingFrameBatch;
 use super::frame::{Frame, FrameKind, REPLY};
 
 /// Frames are batched up to this size for one system call. The size is small because higher-priority frames
@@ -25,20 +25,20 @@ const CHUNK_TARGET_BYTES: usize = 256 << 10;
 const MAX_QUEUED_FRAMES: usize = 64 << 10;
 
 /// Outcome of a call.
-pub(crate) type Reply = Result<Bytes, PeerError>;
+pub(crate) type PeerCallResult = Result<Bytes, PeerRpcError>;
 
 /// Outgoing frames, and calls that wait for replies.
 #[derive(Default)]
-pub(crate) struct Channel(Mutex<ChannelState>);
+pub(crate) struct OutboundFrameQueue(Mutex<OutboundFrameQueueState>);
 
 #[derive(Default)]
-struct ChannelState {
+struct OutboundFrameQueueState {
     open: bool,
     /// The peer's handshake was accepted, so frames may be sent.
     handshake_done: bool,
     connection_id: u64,
     last_call_id: u64,
-    pending_calls: BTreeMap<u64, oneshot::Sender<Reply>>,
+    pending_calls: BTreeMap<u64, oneshot::Sender<PeerCallResult>>,
     votes: VecDeque<Frame>,
     urgent: VecDeque<Frame>,
     appends: BTreeMap<u64, VecDeque<Frame>>,
@@ -51,7 +51,7 @@ struct ChannelState {
     waker: Option<Waker>,
 }
 
-impl Channel {
+impl OutboundFrameQueue {
     /// Creates a channel that is already open, for the side of a connection that only replies.
     pub(crate) fn new_open() -> Self {
         let channel = Self::default();
@@ -61,7 +61,7 @@ impl Channel {
     }
 
     /// Starts accepting calls and returns the ID of the new connection. The connection passes this ID to
-    /// [`Channel::poll_next_chunk`], so that an older connection that is still closing cannot take a newer
+    /// [`OutboundFrameQueue::poll_next_chunk`], so that an older connection that is still closing cannot take a newer
     /// one's frames.
     pub(crate) fn open(&self) -> u64 {
         let mut state = locked(&self.0);
@@ -71,7 +71,7 @@ impl Channel {
         state.connection_id
     }
 
-    /// Marks the handshake as complete, which allows the frames queued since [`Channel::open`] to be sent.
+    /// Marks the handshake as complete, which allows the frames queued since [`OutboundFrameQueue::open`] to be sent.
     pub(crate) fn complete_handshake(&self) {
         let mut state = locked(&self.0);
         state.handshake_done = true;
@@ -100,16 +100,16 @@ impl Channel {
         for frame in unsent {
             if let Some(caller) = pending_calls.remove(&frame.call_id) {
                 let _ = caller
-                    .send(Err(PeerError::Unreachable("link closed before the request was sent".into())));
+                    .send(Err(PeerRpcError::Unreachable("link closed before the request was sent".into())));
             }
         }
         for caller in pending_calls.into_values() {
-            let _ = caller.send(Err(PeerError::Timeout("link closed before the response arrived".into())));
+            let _ = caller.send(Err(PeerRpcError::Timeout("link closed before the response arrived".into())));
         }
     }
 
     /// Sends a request. The receiver yields its reply, or an error if the connection ends.
-    pub(crate) fn call(&self, mut frame: Frame) -> Result<oneshot::Receiver<Reply>, PeerError> {
+    pub(crate) fn call(&self, mut frame: Frame) -> Result<oneshot::Receiver<PeerCallResult>, PeerRpcError> {
         let (caller, reply) = oneshot::channel();
         let mut state = locked(&self.0);
         state.check_can_enqueue()?;
@@ -123,7 +123,7 @@ impl Channel {
     }
 
     /// Sends a frame that expects no reply, such as a reply.
-    pub(crate) fn send(&self, frame: Frame) -> Result<(), PeerError> {
+    pub(crate) fn send(&self, frame: Frame) -> Result<(), PeerRpcError> {
         let mut state = locked(&self.0);
         state.check_can_enqueue()?;
         let waker = state.push(frame);
@@ -137,7 +137,7 @@ impl Channel {
     /// the number of requests, at the cost of followers exposing a record up to one heartbeat interval later
     /// than the leader. If the link breaks first, followers get the commit index from the Raft heartbeat that
     /// is sent on reconnection.
-    pub(crate) fn defer_commit(&self, commit: Frame) -> Result<(), PeerError> {
+    pub(crate) fn defer_commit(&self, commit: Frame) -> Result<(), PeerRpcError> {
         let mut state = locked(&self.0);
         state.check_can_enqueue()?;
         state.deferred_commits.insert(commit.group, commit);
@@ -145,7 +145,7 @@ impl Channel {
     }
 
     /// Delivers a reply to the waiting caller. Replies to abandoned calls are dropped.
-    pub(crate) fn complete_call(&self, call_id: u64, reply: Reply) {
+    pub(crate) fn complete_call(&self, call_id: u64, reply: PeerCallResult) {
         let caller = locked(&self.0).pending_calls.remove(&call_id);
         if let Some(caller) = caller {
             let _ = caller.send(reply);
@@ -153,11 +153,11 @@ impl Channel {
     }
 
     /// Removes the pending calls for which `is_stale` returns true.
-    pub(crate) fn remove_stale_calls(&self, is_stale: impl Fn(&oneshot::Sender<Reply>) -> bool) {
+    pub(crate) fn remove_stale_calls(&self, is_stale: impl Fn(&oneshot::Sender<PeerCallResult>) -> bool) {
         locked(&self.0).pending_calls.retain(|_, caller| !is_stale(caller));
     }
 
-    /// Returns `Ready` once [`Channel::poll_next_chunk`] would, without taking any frames.
+    /// Returns `Ready` once [`OutboundFrameQueue::poll_next_chunk`] would, without taking any frames.
     pub(crate) fn poll_ready(&self, connection_id: u64, cx: &mut Context<'_>) -> Poll<()> {
         let mut state = locked(&self.0);
         let ended = !state.open || state.connection_id != connection_id;
@@ -179,7 +179,7 @@ impl Channel {
         if !state.open || state.connection_id != connection_id {
             return Poll::Ready(None);
         }
-        let mut chunk = Chunk::default();
+        let mut chunk = OutgoingFrameBatch::default();
         while state.handshake_done
             && let Some(frame) = state.pop(CHUNK_TARGET_BYTES.saturating_sub(chunk.len()), chunk.is_empty())
         {
@@ -193,13 +193,13 @@ impl Channel {
     }
 }
 
-impl ChannelState {
-    fn check_can_enqueue(&self) -> Result<(), PeerError> {
+impl OutboundFrameQueueState {
+    fn check_can_enqueue(&self) -> Result<(), PeerRpcError> {
         if !self.open {
-            return Err(PeerError::Unreachable("not connected".into()));
+            return Err(PeerRpcError::Unreachable("not connected".into()));
         }
         if self.queued_frames >= MAX_QUEUED_FRAMES {
-            return Err(PeerError::Unreachable("send queue is full".into()));
+            return Err(PeerRpcError::Unreachable("send queue is full".into()));
         }
         Ok(())
     }
@@ -287,7 +287,7 @@ mod tests {
         Frame::new(kind, group, vec![])
     }
 
-    fn take_chunk(channel: &Channel) -> Vec<(FrameKind, u64)> {
+    fn take_chunk(channel: &OutboundFrameQueue) -> Vec<(FrameKind, u64)> {
         let Poll::Ready(Some(mut chunk)) =
             channel.poll_next_chunk(1, &mut Context::from_waker(&noop_waker()))
         else {
@@ -299,7 +299,7 @@ mod tests {
 
     #[test]
     fn votes_precede_heartbeats_and_heartbeats_precede_appends() {
-        let channel = Channel::new_open();
+        let channel = OutboundFrameQueue::new_open();
         for kind in [FrameKind::Append, FrameKind::Heartbeat, FrameKind::Vote] {
             channel.send(frame(kind, 1)).unwrap();
         }
@@ -312,7 +312,7 @@ mod tests {
 
     #[test]
     fn one_busy_group_does_not_starve_the_others() {
-        let channel = Channel::new_open();
+        let channel = OutboundFrameQueue::new_open();
         for group in [1, 1, 1, 2, 3] {
             channel.send(frame(FrameKind::Append, group)).unwrap();
         }
@@ -322,7 +322,7 @@ mod tests {
 
     #[test]
     fn large_frame_is_sent_alone_and_later_votes_overtake_queued_frames() {
-        let channel = Channel::new_open();
+        let channel = OutboundFrameQueue::new_open();
         let large = Frame::new(FrameKind::Append, 1, vec![Bytes::from(vec![0; 400 << 10])]);
         channel.send(large.clone()).unwrap();
         channel.send(large).unwrap();
@@ -334,7 +334,7 @@ mod tests {
 
     #[test]
     fn deferred_commit_is_sent_with_the_next_heartbeat_unless_superseded() {
-        let channel = Channel::new_open();
+        let channel = OutboundFrameQueue::new_open();
         channel.defer_commit(frame(FrameKind::Append, 1)).unwrap();
         channel.defer_commit(frame(FrameKind::Append, 2)).unwrap();
         assert!(take_chunk(&channel).is_empty());
@@ -346,14 +346,14 @@ mod tests {
 
     #[test]
     fn close_fails_unsent_calls_as_unreachable_and_sent_calls_as_timeout() {
-        let channel = Channel::new_open();
+        let channel = OutboundFrameQueue::new_open();
         let mut sent = channel.call(frame(FrameKind::Call, 1)).unwrap();
         assert_eq!(take_chunk(&channel).len(), 1);
         let mut unsent = channel.call(frame(FrameKind::Call, 1)).unwrap();
         channel.close();
-        assert!(matches!((&mut sent).now_or_never(), Some(Ok(Err(PeerError::Timeout(_))))));
-        assert!(matches!((&mut unsent).now_or_never(), Some(Ok(Err(PeerError::Unreachable(_))))));
-        assert!(matches!(channel.call(frame(FrameKind::Call, 1)), Err(PeerError::Unreachable(_))));
+        assert!(matches!((&mut sent).now_or_never(), Some(Ok(Err(PeerRpcError::Timeout(_))))));
+        assert!(matches!((&mut unsent).now_or_never(), Some(Ok(Err(PeerRpcError::Unreachable(_))))));
+        assert!(matches!(channel.call(frame(FrameKind::Call, 1)), Err(PeerRpcError::Unreachable(_))));
         assert!(matches!(
             channel.poll_next_chunk(1, &mut Context::from_waker(&noop_waker())),
             Poll::Ready(None)
@@ -362,7 +362,7 @@ mod tests {
 
     #[test]
     fn out_of_order_replies_reach_their_callers() {
-        let channel = Channel::new_open();
+        let channel = OutboundFrameQueue::new_open();
         let mut first = channel.call(frame(FrameKind::Call, 1)).unwrap();
         let mut second = channel.call(frame(FrameKind::Call, 1)).unwrap();
         channel.complete_call(2, Ok(Bytes::from_static(b"two")));
@@ -374,7 +374,7 @@ mod tests {
 
     #[test]
     fn frames_are_not_sent_before_the_handshake_or_on_an_old_connection() {
-        let channel = Channel::default();
+        let channel = OutboundFrameQueue::default();
         let first = channel.open();
         channel.send(frame(FrameKind::Vote, 1)).unwrap();
         assert!(take_chunk(&channel).is_empty());
@@ -393,8 +393,8 @@ mod tests {
 
     #[test]
     fn full_queue_rejects_new_frames() {
-        let channel = Channel::new_open();
+        let channel = OutboundFrameQueue::new_open();
         (0..MAX_QUEUED_FRAMES).for_each(|_| channel.send(frame(FrameKind::Heartbeat, 0)).unwrap());
-        assert!(matches!(channel.send(frame(FrameKind::Heartbeat, 0)), Err(PeerError::Unreachable(_))));
+        assert!(matches!(channel.send(frame(FrameKind::Heartbeat, 0)), Err(PeerRpcError::Unreachable(_))));
     }
 }

@@ -14,14 +14,14 @@ const COPY_THRESHOLD: usize = 4 << 10;
 
 /// A batch of frames to be written in order.
 #[derive(Debug, Default)]
-pub(crate) struct Chunk {
+pub(crate) struct OutgoingFrameBatch {
     buffers: VecDeque<Bytes>,
     /// Copied bytes that have not been moved to `buffers` yet.
     tail: BytesMut,
     len: usize,
 }
 
-impl Chunk {
+impl OutgoingFrameBatch {
     pub(crate) fn is_empty(&self) -> bool {
         self.len == 0
     }
@@ -106,7 +106,7 @@ mod tests {
             bodies in proptest::collection::vec(proptest::collection::vec(0_usize..9_000, 0..4), 0..6),
             steps in proptest::collection::vec(1_usize..7_000, 1..20),
         ) {
-            let (mut chunk, mut expected) = (Chunk::default(), Vec::new());
+            let (mut chunk, mut expected) = (OutgoingFrameBatch::default(), Vec::new());
             for (group, lens) in (0..).zip(&bodies) {
                 let body: Vec<Bytes> = lens.iter().map(|len| Bytes::from(vec![7; *len])).collect();
                 let frame = Frame::new(FrameKind::Append, group, body);

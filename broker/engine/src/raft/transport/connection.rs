@@ -24,10 +24,10 @@ use bytes::{Bytes, BytesMut};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf};
 use tokio_util::sync::CancellationToken;
 
-use super::channel::Channel;
+use super::channel::OutboundFrameQueue;
 use super::frame::{self, FrameError};
 use crate::raft::peer::handshake::Hello;
-use crate::runtime::{BoxStream, Tasks};
+use crate::runtime::{BoxStream, TaskScope};
 
 const MAGIC: [u8; 8] = *b"ALTPEER\x01";
 const HANDSHAKE_ACCEPTED: u8 = 3;
@@ -71,7 +71,7 @@ pub(crate) enum DialError {
 
 /// Why no more frames can be received.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum ReadError {
+pub(crate) enum FrameReadError {
     #[error(transparent)]
     Io(#[from] io::Error),
     #[error(transparent)]
@@ -101,7 +101,7 @@ impl FrameReader {
     ///
     /// # Cancel safety
     /// This method is cancel safe: bytes that were already read are kept for the next call.
-    pub(crate) async fn next(&mut self) -> Result<Option<Bytes>, ReadError> {
+    pub(crate) async fn next(&mut self) -> Result<Option<Bytes>, FrameReadError> {
         loop {
             let (complete_len, partial_len) = frame::scan_frames(&self.buf)?;
             if complete_len > 0 {
@@ -119,11 +119,11 @@ impl FrameReader {
             }
             let read = tokio::select! {
                 biased;
-                () = self.closed.cancelled() => return Err(ReadError::WriterClosed),
+                () = self.closed.cancelled() => return Err(FrameReadError::WriterClosed),
                 read = self.stream.read_buf(&mut self.buf) => read?,
             };
             if read == 0 {
-                return if self.buf.is_empty() { Ok(None) } else { Err(ReadError::Truncated) };
+                return if self.buf.is_empty() { Ok(None) } else { Err(FrameReadError::Truncated) };
             }
         }
     }
@@ -134,8 +134,8 @@ pub(crate) async fn dial(
     mut stream: BoxStream,
     class: TrafficClass,
     hello: &Hello,
-    outgoing: Arc<Channel>,
-    tasks: &Tasks,
+    outgoing: Arc<OutboundFrameQueue>,
+    tasks: &TaskScope,
 ) -> Result<(Hello, FrameReader), DialError> {
     let handshake = async {
         write_handshake(&mut stream, class as u8, &hello.encode()).await?;
@@ -177,12 +177,12 @@ pub(crate) trait PeerAcceptor: Send + Sync + 'static {
         class: TrafficClass,
         peer_hello: Hello,
         incoming: FrameReader,
-        responses: Arc<Channel>,
+        responses: Arc<OutboundFrameQueue>,
     );
 }
 
 /// Serves one inbound connection until it closes or the task scope is cancelled.
-pub(crate) async fn serve(mut stream: BoxStream, acceptor: Arc<dyn PeerAcceptor>, tasks: Tasks) {
+pub(crate) async fn serve(mut stream: BoxStream, acceptor: Arc<dyn PeerAcceptor>, tasks: TaskScope) {
     let stop = tasks.token();
     let result = tokio::select! {
         () = stop.cancelled() => return,
@@ -195,7 +195,7 @@ pub(crate) async fn serve(mut stream: BoxStream, acceptor: Arc<dyn PeerAcceptor>
         Err(_) => return tracing::debug!("inbound handshake timed out"),
     };
     let (incoming, writer) = split_stream(stream);
-    let responses = Arc::new(Channel::new_open());
+    let responses = Arc::new(OutboundFrameQueue::new_open());
     acceptor.accept(class, peer_hello, incoming, responses.clone());
     writer.run(responses.clone(), stop).await;
     // Replies can no longer be sent.
@@ -274,7 +274,7 @@ fn split_stream(stream: BoxStream) -> (FrameReader, FrameWriter) {
 
 impl FrameWriter {
     /// Sends frames from the channel until the channel closes, the connection breaks, or the other half ends.
-    async fn run(mut self, channel: Arc<Channel>, stop: CancellationToken) {
+    async fn run(mut self, channel: Arc<OutboundFrameQueue>, stop: CancellationToken) {
         let closed = self.closed.clone();
         let sent = tokio::select! {
             () = stop.cancelled() => Ok(()),
@@ -287,7 +287,7 @@ impl FrameWriter {
         closed.cancel();
     }
 
-    async fn send(&mut self, channel: &Channel) -> io::Result<()> {
+    async fn send(&mut self, channel: &OutboundFrameQueue) -> io::Result<()> {
         let connection_id = channel.connection_id();
         loop {
             // When one frame is sent, other tasks are often about to send more. Letting them run first allows

@@ -20,18 +20,18 @@ use tokio::sync::{Semaphore, mpsc};
 use tokio::time::Instant;
 use wire::ids::RaftGroupId;
 
-use super::super::running_group::{AppendSession, RaftGroupSummary, RunningGroup};
-use super::super::snapshot::{MAX_RANGE_BYTES, RangePuller};
-use super::channel::Channel;
+use super::super::running_group::{FollowerAppendStream, RaftGroupSummary, RunningGroup};
+use super::super::snapshot::{MAX_RANGE_BYTES, SnapshotRangeFetcher};
+use super::channel::OutboundFrameQueue;
 use super::connection::{FrameReader, TrafficClass};
 use super::frame::{Frame, FrameError, FrameKind, PRE_VOTE, RAFT_HEARTBEAT, REPLY};
 use super::link::{APPEND_WINDOW, WINDOW_UNIT, rejection_frame};
 use super::message::{
-    self, AppendRejection, AppendRequestBody, MessageError, SnapshotOffer, TransferRequestBody,
-    VoteRequestBody, encode_append_reply, encode_vote, take_target_replica,
+    self, AppendRejection, AppendRequestBody, MalformedMessageError, SnapshotOffer,
+    TransferLeaderRequestBody, VoteRequestBody, encode_append_reply, encode_vote, take_target_replica,
 };
 use crate::raft::peer::handshake::Hello;
-use crate::raft::peer::links::{ElectionTrigger, PeerLinks, WalReservation};
+use crate::raft::peer::links::{ElectionTrigger, PeerTransportState, WalReservation};
 
 /// Maximum number of queued appends per peer. This is several times the append window in its smallest units,
 /// because the peer may have abandoned and restarted streams.
@@ -54,7 +54,7 @@ const STREAM_IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Why an inbound session ended.
 #[derive(Debug, thiserror::Error)]
-enum SessionEnd {
+enum SessionCloseReason {
     #[error("connection closed by peer")]
     Closed,
     #[error("{0}")]
@@ -62,7 +62,7 @@ enum SessionEnd {
     #[error(transparent)]
     Frame(#[from] FrameError),
     #[error(transparent)]
-    Message(#[from] MessageError),
+    Message(#[from] MalformedMessageError),
     #[error("{0}")]
     PeerRejected(String),
     #[error("peer exceeded its append window")]
@@ -75,10 +75,10 @@ enum SessionEnd {
 
 /// The state of one inbound connection from a peer.
 pub(crate) struct InboundSession {
-    links: Arc<PeerLinks>,
+    links: Arc<PeerTransportState>,
     peer: Arc<Hello>,
     session_id: u64,
-    responses: Arc<Channel>,
+    responses: Arc<OutboundFrameQueue>,
     permits: Arc<Semaphore>,
     heartbeat_count: AtomicU32,
     /// Version of the known incarnations when the peer was last validated.
@@ -87,11 +87,11 @@ pub(crate) struct InboundSession {
 
 /// Serves an inbound connection until it closes.
 pub(crate) async fn serve(
-    links: Arc<PeerLinks>,
+    links: Arc<PeerTransportState>,
     class: TrafficClass,
     peer: Arc<Hello>,
     incoming: FrameReader,
-    responses: Arc<Channel>,
+    responses: Arc<OutboundFrameQueue>,
 ) {
     let session = match links.record_handshake(&peer, None) {
         Ok(session) => session,
@@ -118,7 +118,7 @@ pub(crate) async fn serve(
     }
     let stop = session.links.tasks.token();
     let end = tokio::select! {
-        () = stop.cancelled() => SessionEnd::Closed,
+        () = stop.cancelled() => SessionCloseReason::Closed,
         end = session.read(incoming, appends) => end,
     };
     session.responses.close();
@@ -130,15 +130,15 @@ impl InboundSession {
         self: &Arc<Self>,
         mut incoming: FrameReader,
         appends: mpsc::Sender<QueuedAppend>,
-    ) -> SessionEnd {
+    ) -> SessionCloseReason {
         loop {
             let mut bytes = match incoming.next().await {
                 Ok(Some(bytes)) => bytes,
-                Ok(None) => return SessionEnd::Closed,
-                Err(error) => return SessionEnd::Connection(error.to_string()),
+                Ok(None) => return SessionCloseReason::Closed,
+                Err(error) => return SessionCloseReason::Connection(error.to_string()),
             };
             if !self.links.record_contact(self.peer.broker_id, self.session_id) {
-                return SessionEnd::Stale;
+                return SessionCloseReason::Stale;
             }
             loop {
                 let end = match Frame::decode(&mut bytes) {
@@ -158,17 +158,17 @@ impl InboundSession {
         self: &Arc<Self>,
         frame: Frame,
         appends: &mpsc::Sender<QueuedAppend>,
-    ) -> Result<(), SessionEnd> {
+    ) -> Result<(), SessionCloseReason> {
         if frame.has_flag(REPLY) {
-            return Err(SessionEnd::UnexpectedReply);
+            return Err(SessionCloseReason::UnexpectedReply);
         }
         self.links
             .revalidate_if_changed(self.peer.broker_id, &self.validated_version)
-            .map_err(SessionEnd::PeerRejected)?;
+            .map_err(SessionCloseReason::PeerRejected)?;
         match frame.kind {
             FrameKind::Heartbeat => {
                 // This broker may have joined a cluster in the meantime.
-                self.links.revalidate_peer(self.peer.broker_id).map_err(SessionEnd::PeerRejected)?;
+                self.links.revalidate_peer(self.peer.broker_id).map_err(SessionCloseReason::PeerRejected)?;
                 self.links.observe_clock(self.peer.broker_id, &frame.into_body());
                 // A peer that this broker has a link to already receives its heartbeats, so the reply is for
                 // peers without such a link yet. Replying to every heartbeat would double an idle broker's
@@ -190,7 +190,7 @@ impl InboundSession {
                 let append = AppendRequestBody::decode(body)?;
                 return appends
                     .try_send(QueuedAppend { group, call_id, target, append })
-                    .map_err(|_| SessionEnd::WindowExceeded);
+                    .map_err(|_| SessionCloseReason::WindowExceeded);
             }
             FrameKind::Vote
             | FrameKind::Append
@@ -214,14 +214,15 @@ impl InboundSession {
         let _ = self.responses.send(frame);
     }
 
-    fn handle_hello_update(&self, body: &Bytes) -> Result<(), SessionEnd> {
-        let hello = Hello::decode(body).map_err(|error| SessionEnd::PeerRejected(error.to_string()))?;
-        self.links.validate_peer(&hello, None).map_err(SessionEnd::PeerRejected)?;
+    fn handle_hello_update(&self, body: &Bytes) -> Result<(), SessionCloseReason> {
+        let hello =
+            Hello::decode(body).map_err(|error| SessionCloseReason::PeerRejected(error.to_string()))?;
+        self.links.validate_peer(&hello, None).map_err(SessionCloseReason::PeerRejected)?;
         if hello.broker_id != self.peer.broker_id {
-            return Err(SessionEnd::PeerRejected("peer changed its broker ID".to_owned()));
+            return Err(SessionCloseReason::PeerRejected("peer changed its broker ID".to_owned()));
         }
         let directory = Some((hello.broker_id, hello.directory_id));
-        self.links.record_handshake(&Arc::new(hello), None).map_err(SessionEnd::PeerRejected)?;
+        self.links.record_handshake(&Arc::new(hello), None).map_err(SessionCloseReason::PeerRejected)?;
         self.send_response(Frame::reply(
             FrameKind::Hello,
             0,
@@ -259,7 +260,7 @@ impl InboundSession {
             .get(group)
             .ok_or_else(|| format!("raft group {group} is not running on this broker"))?;
         let mut body = frame.into_body();
-        let malformed = |error: MessageError| error.to_string();
+        let malformed = |error: MalformedMessageError| error.to_string();
         if kind.has_target_replica() {
             let target = take_target_replica(&mut body).map_err(malformed)?;
             if target != running.replica_id() {
@@ -292,14 +293,14 @@ impl InboundSession {
                 Ok(encode_append_reply(&running.append_once(append).await?))
             }
             FrameKind::Transfer => {
-                let transfer = TransferRequestBody::decode(body).map_err(malformed)?;
+                let transfer = TransferLeaderRequestBody::decode(body).map_err(malformed)?;
                 let accepted = running.handle_transfer(transfer).await?;
                 Ok(Bytes::from_static(if accepted { &[0] } else { &[1] }))
             }
             FrameKind::Snapshot => {
                 let offer = SnapshotOffer::decode(body).map_err(malformed)?;
                 let from = self.peer.broker_id;
-                let puller = RangePuller {
+                let puller = SnapshotRangeFetcher {
                     link: self.links.link(from),
                     from,
                     group,
@@ -478,7 +479,7 @@ impl AppendDispatcher {
     fn open_stream(&mut self, group: u64, running: &RunningGroup) {
         self.last_stream_id += 1;
         let stream_id = self.last_stream_id;
-        let AppendSession { requests, responses } = running.append_session();
+        let FollowerAppendStream { requests, responses } = running.append_session();
         let tagged = responses.map(move |response| (group, stream_id, Some(response)));
         let end = futures::stream::once(async move { (group, stream_id, None) });
         self.responses.push(tagged.chain(end).boxed());
@@ -551,7 +552,7 @@ mod tests {
     use wire::ids::{BrokerId, ReplicaId};
 
     use super::*;
-    use crate::raft::PeerConfig;
+    use crate::raft::PeerHeartbeatConfig;
     use crate::raft::peer::handshake::tests::hello;
     use crate::raft::tests::harness::test_env;
     use crate::runtime::{Clock, TcpNet};
@@ -584,13 +585,18 @@ mod tests {
         };
         let (_identity, identity_rx) = watch::channel(Arc::new(hello().identity));
         let env = test_env(Arc::new(TcpNet), Clock::system());
-        let links =
-            PeerLinks::new(env, identity_rx, PeerConfig::default(), Arc::new(budget), mpsc::channel(1).0);
+        let links = PeerTransportState::new(
+            env,
+            identity_rx,
+            PeerHeartbeatConfig::default(),
+            Arc::new(budget),
+            mpsc::channel(1).0,
+        );
         let mut dispatcher = AppendDispatcher::new(Arc::new(InboundSession {
             links,
             peer: Arc::new(hello()),
             session_id: 0,
-            responses: Arc::new(Channel::new_open()),
+            responses: Arc::new(OutboundFrameQueue::new_open()),
             permits: Arc::new(Semaphore::new(1)),
             heartbeat_count: AtomicU32::new(0),
             validated_version: AtomicU64::new(0),

@@ -11,12 +11,12 @@ use tokio::sync::{Notify, Semaphore, oneshot, watch};
 use tokio::time::Instant;
 use wire::ids::BrokerId;
 
-use super::super::error::PeerError;
-use super::channel::{Channel, Reply};
+use super::super::error::PeerRpcError;
+use super::channel::{OutboundFrameQueue, PeerCallResult};
 use super::connection::{self, DialError, FrameReader, TrafficClass};
 use super::frame::{FAILED, Frame, FrameError, FrameKind, REPLY};
 use crate::raft::peer::handshake::{Hello, LocalIdentity};
-use crate::raft::peer::state::PeerState;
+use crate::raft::peer::state::SharedPeerContext;
 
 /// Maximum total size of in-flight appends to one broker. Larger than the bandwidth-delay product of a fast
 /// network, but small enough for the receiver to hold in memory.
@@ -42,12 +42,12 @@ pub(crate) enum LinkTarget {
 }
 
 /// An outbound link to a peer, consisting of a control connection and a bulk connection.
-pub(crate) struct Link {
+pub(crate) struct OutboundPeerLink {
     target: LinkTarget,
     /// When the link was last used, or `None` once it is no longer needed.
     last_used: Mutex<Option<Instant>>,
-    control: Arc<Channel>,
-    bulk: Arc<Channel>,
+    control: Arc<OutboundFrameQueue>,
+    bulk: Arc<OutboundFrameQueue>,
     received: ReceiveCounters,
     /// Notified when a call on the bulk connection times out and nothing else was received on that connection
     /// in the meantime.
@@ -77,7 +77,7 @@ impl ReceiveCounters {
 
 /// Why a link ended.
 #[derive(Debug, thiserror::Error)]
-enum LinkEnd {
+enum LinkCloseReason {
     #[error("peer address is unknown")]
     NoAddress,
     #[error("failed to connect to {addr}: {source}")]
@@ -106,7 +106,7 @@ enum LinkEnd {
     Silent,
 }
 
-impl Link {
+impl OutboundPeerLink {
     pub(crate) fn new(target: LinkTarget) -> Self {
         Self {
             target,
@@ -140,7 +140,7 @@ impl Link {
         locked(&self.rejection).clone()
     }
 
-    fn channel(&self, class: TrafficClass) -> &Arc<Channel> {
+    fn channel(&self, class: TrafficClass) -> &Arc<OutboundFrameQueue> {
         match class {
             TrafficClass::Control => &self.control,
             TrafficClass::Bulk => &self.bulk,
@@ -152,28 +152,28 @@ impl Link {
         &self,
         class: TrafficClass,
         frame: Frame,
-    ) -> Result<oneshot::Receiver<Reply>, PeerError> {
+    ) -> Result<oneshot::Receiver<PeerCallResult>, PeerRpcError> {
         self.channel(class).call(frame)
     }
 
-    /// Sends a group's commit index to a follower with the next heartbeat. See [`Channel::defer_commit`].
-    pub(crate) fn defer_commit(&self, commit: Frame) -> Result<(), PeerError> {
+    /// Sends a group's commit index to a follower with the next heartbeat. See [`OutboundFrameQueue::defer_commit`].
+    pub(crate) fn defer_commit(&self, commit: Frame) -> Result<(), PeerRpcError> {
         self.control.defer_commit(commit)
     }
 
     /// Sends a request and waits for its reply.
-    pub(crate) async fn call(&self, class: TrafficClass, frame: Frame, timeout: Duration) -> Reply {
+    pub(crate) async fn call(&self, class: TrafficClass, frame: Frame, timeout: Duration) -> PeerCallResult {
         let received = self.received.for_class(class).load(Ordering::Relaxed);
         let receiver = self.start_call(class, frame)?;
         match tokio::time::timeout(timeout, receiver).await {
             Ok(Ok(reply)) => reply,
-            Ok(Err(_)) => Err(PeerError::Timeout("link closed".into())),
+            Ok(Err(_)) => Err(PeerRpcError::Timeout("link closed".into())),
             Err(_) => {
                 self.channel(class).remove_stale_calls(oneshot::Sender::is_closed);
                 if class == TrafficClass::Bulk && self.received.bulk.load(Ordering::Relaxed) == received {
                     self.bulk_silent.notify_waiters();
                 }
-                Err(PeerError::Timeout(format!("no response within {} ms", timeout.as_millis())))
+                Err(PeerRpcError::Timeout(format!("no response within {} ms", timeout.as_millis())))
             }
         }
     }
@@ -182,7 +182,7 @@ impl Link {
     /// `on_handshake` each time the control connection is established.
     pub(crate) async fn run(
         self: Arc<Self>,
-        peers: Arc<PeerState>,
+        peers: Arc<SharedPeerContext>,
         on_handshake: impl Fn(&Hello) + Send + Sync + 'static,
     ) {
         let stop = peers.tasks.token();
@@ -197,9 +197,8 @@ impl Link {
             self.control.close();
             self.bulk.close();
             let rejection = match &end {
-                LinkEnd::PeerRejected(reason) | LinkEnd::Dial { source: DialError::Rejected(reason), .. } => {
-                    Some(reason.clone())
-                }
+                LinkCloseReason::PeerRejected(reason)
+                | LinkCloseReason::Dial { source: DialError::Rejected(reason), .. } => Some(reason.clone()),
                 _ => None,
             };
             *locked(&self.rejection) = rejection;
@@ -234,13 +233,13 @@ impl Link {
 
     async fn connect_and_serve(
         &self,
-        peers: &Arc<PeerState>,
+        peers: &Arc<SharedPeerContext>,
         on_handshake: &(impl Fn(&Hello) + Send + Sync),
         connected: &mut bool,
-    ) -> LinkEnd {
+    ) -> LinkCloseReason {
         let addr = match self.address(peers) {
             Some(addr) => addr,
-            None => return LinkEnd::NoAddress,
+            None => return LinkCloseReason::NoAddress,
         };
         self.control.open();
         // Start watching before the handshake, so that any later identity change is sent to the peer as soon
@@ -250,7 +249,7 @@ impl Link {
         let (peer_hello, incoming) = match self.dial(peers, &addr, TrafficClass::Control).await {
             Ok(opened) => opened,
             Err(end) => {
-                if let (Some(broker), LinkEnd::Connect { source, .. }) = (self.broker(), &end)
+                if let (Some(broker), LinkCloseReason::Connect { source, .. }) = (self.broker(), &end)
                     && source.kind() == io::ErrorKind::ConnectionRefused
                 {
                     peers.failure_detector.on_connection_refused(broker);
@@ -261,7 +260,7 @@ impl Link {
         let peer_hello = Arc::new(peer_hello);
         let session = match peers.record_handshake(&peer_hello, Some(&addr)) {
             Ok(session) => session,
-            Err(reason) => return LinkEnd::PeerRejected(reason),
+            Err(reason) => return LinkCloseReason::PeerRejected(reason),
         };
         *connected = true;
         on_handshake(&peer_hello);
@@ -276,7 +275,7 @@ impl Link {
         end
     }
 
-    fn address(&self, peers: &PeerState) -> Option<String> {
+    fn address(&self, peers: &SharedPeerContext) -> Option<String> {
         match &self.target {
             LinkTarget::Broker(broker) => peers.address(*broker),
             LinkTarget::Address(addr) => Some(addr.clone()),
@@ -285,26 +284,29 @@ impl Link {
 
     async fn dial(
         &self,
-        peers: &Arc<PeerState>,
+        peers: &Arc<SharedPeerContext>,
         addr: &str,
         class: TrafficClass,
-    ) -> Result<(Hello, FrameReader), LinkEnd> {
+    ) -> Result<(Hello, FrameReader), LinkCloseReason> {
         let stream = peers
             .env
             .net
             .connect(addr, CONNECT_TIMEOUT)
             .await
-            .map_err(|source| LinkEnd::Connect { addr: addr.to_owned(), source })?;
+            .map_err(|source| LinkCloseReason::Connect { addr: addr.to_owned(), source })?;
         let local_hello = peers.hello_to(self.broker().and_then(|broker| peers.directory_of(broker)));
         let (peer_hello, incoming) =
             connection::dial(stream, class, &local_hello, self.channel(class).clone(), &peers.tasks)
                 .await
-                .map_err(|source| LinkEnd::Dial { addr: addr.to_owned(), source })?;
-        peers.validate_peer(&peer_hello, Some(addr)).map_err(LinkEnd::PeerRejected)?;
+                .map_err(|source| LinkCloseReason::Dial { addr: addr.to_owned(), source })?;
+        peers.validate_peer(&peer_hello, Some(addr)).map_err(LinkCloseReason::PeerRejected)?;
         match self.target {
-            LinkTarget::Broker(expected) if peer_hello.broker_id != expected => Err(LinkEnd::PeerRejected(
-                format!("found broker {} at {addr}, expected broker {expected}", peer_hello.broker_id),
-            )),
+            LinkTarget::Broker(expected) if peer_hello.broker_id != expected => {
+                Err(LinkCloseReason::PeerRejected(format!(
+                    "found broker {} at {addr}, expected broker {expected}",
+                    peer_hello.broker_id
+                )))
+            }
             _ => {
                 self.channel(class).complete_handshake();
                 Ok((peer_hello, incoming))
@@ -313,13 +315,18 @@ impl Link {
     }
 
     /// Keeps the bulk connection open. It reconnects independently, and the link works without it.
-    async fn run_bulk(&self, peers: &Arc<PeerState>, addr: &str, peer: (BrokerId, u64)) -> LinkEnd {
+    async fn run_bulk(
+        &self,
+        peers: &Arc<SharedPeerContext>,
+        addr: &str,
+        peer: (BrokerId, u64),
+    ) -> LinkCloseReason {
         loop {
             self.bulk.open();
             let end = match self.dial(peers, addr, TrafficClass::Bulk).await {
                 Ok((_, incoming)) => tokio::select! {
                     end = self.read_replies(peers, TrafficClass::Bulk, incoming, peer) => end,
-                    () = self.bulk_silent.notified() => LinkEnd::Silent,
+                    () = self.bulk_silent.notified() => LinkCloseReason::Silent,
                 },
                 Err(end) => end,
             };
@@ -332,24 +339,24 @@ impl Link {
     /// Delivers replies to their callers until the connection closes.
     async fn read_replies(
         &self,
-        peers: &Arc<PeerState>,
+        peers: &Arc<SharedPeerContext>,
         class: TrafficClass,
         mut incoming: FrameReader,
         (broker, session): (BrokerId, u64),
-    ) -> LinkEnd {
+    ) -> LinkCloseReason {
         let channel = self.channel(class);
         let validated_version = AtomicU64::default();
         loop {
             let mut bytes = match incoming.next().await {
                 Ok(Some(bytes)) => bytes,
-                Ok(None) => return LinkEnd::Closed,
-                Err(error) => return LinkEnd::Connection(error.to_string()),
+                Ok(None) => return LinkCloseReason::Closed,
+                Err(error) => return LinkCloseReason::Connection(error.to_string()),
             };
             if !peers.record_contact(broker, session) {
-                return LinkEnd::Dead;
+                return LinkCloseReason::Dead;
             }
             if let Err(reason) = peers.revalidate_if_changed(broker, &validated_version) {
-                return LinkEnd::PeerRejected(reason);
+                return LinkCloseReason::PeerRejected(reason);
             }
             self.received.for_class(class).fetch_add(1, Ordering::Relaxed);
             loop {
@@ -366,7 +373,7 @@ impl Link {
                         channel.complete_call(frame.call_id, into_reply(frame))
                     }
                     Ok(Some(_)) => {
-                        return LinkEnd::Connection(
+                        return LinkCloseReason::Connection(
                             "peer sent a request where a reply was expected".to_owned(),
                         );
                     }
@@ -380,11 +387,11 @@ impl Link {
     /// Sends heartbeats, and a new [`Hello`] whenever this broker's identity changes.
     async fn send_heartbeats(
         &self,
-        peers: &Arc<PeerState>,
+        peers: &Arc<SharedPeerContext>,
         mut identity: watch::Receiver<Arc<LocalIdentity>>,
         broker: BrokerId,
         session: u64,
-    ) -> LinkEnd {
+    ) -> LinkCloseReason {
         let mut timer = peers.heartbeat_timer();
         let (mut received, mut silent_ticks) = (self.received.control.load(Ordering::Relaxed), 0);
         loop {
@@ -394,20 +401,20 @@ impl Link {
                     silent_ticks = if current == received { silent_ticks + 1 } else { 0 };
                     received = current;
                     if silent_ticks >= MAX_SILENT_HEARTBEATS {
-                        return LinkEnd::Silent;
+                        return LinkCloseReason::Silent;
                     }
                     if !peers.is_session_current(broker, session) {
-                        return LinkEnd::Dead;
+                        return LinkCloseReason::Dead;
                     }
                     if !self.is_needed() {
-                        return LinkEnd::Closed;
+                        return LinkCloseReason::Closed;
                     }
                     // A full send queue does not close the link. Only silence from the peer does.
                     let _ = self.control.send(Frame::new(FrameKind::Heartbeat, 0, vec![peers.time.heartbeat_payload()]));
                 }
                 changed = identity.changed() => {
                     if changed.is_err() {
-                        return LinkEnd::Closed;
+                        return LinkCloseReason::Closed;
                     }
                     let hello = peers.hello_to(peers.directory_of(broker)).encode();
                     let _ = self.control.send(Frame::new(FrameKind::Hello, 0, vec![hello]));
@@ -418,17 +425,17 @@ impl Link {
 }
 
 /// Validates and records an updated [`Hello`] from the peer.
-fn handle_hello_update(peers: &Arc<PeerState>, frame: Frame) -> Result<(), LinkEnd> {
-    let hello =
-        Hello::decode(&frame.into_body()).map_err(|error| LinkEnd::PeerRejected(error.to_string()))?;
-    peers.validate_peer(&hello, None).map_err(LinkEnd::PeerRejected)?;
-    peers.record_handshake(&Arc::new(hello), None).map(drop).map_err(LinkEnd::PeerRejected)
+fn handle_hello_update(peers: &Arc<SharedPeerContext>, frame: Frame) -> Result<(), LinkCloseReason> {
+    let hello = Hello::decode(&frame.into_body())
+        .map_err(|error| LinkCloseReason::PeerRejected(error.to_string()))?;
+    peers.validate_peer(&hello, None).map_err(LinkCloseReason::PeerRejected)?;
+    peers.record_handshake(&Arc::new(hello), None).map(drop).map_err(LinkCloseReason::PeerRejected)
 }
 
-fn into_reply(frame: Frame) -> Reply {
+fn into_reply(frame: Frame) -> PeerCallResult {
     let failed = frame.has_flag(FAILED);
     let body = frame.into_body();
-    if failed { Err(PeerError::Rejected(String::from_utf8_lossy(&body).into_owned())) } else { Ok(body) }
+    if failed { Err(PeerRpcError::Rejected(String::from_utf8_lossy(&body).into_owned())) } else { Ok(body) }
 }
 
 /// Returns the number of window units that a frame occupies. A frame larger than the window occupies all of

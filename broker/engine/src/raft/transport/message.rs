@@ -24,7 +24,7 @@
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use openraft::raft::{AppendEntriesResponse, StreamAppendError};
-use raft_store::entry::{self, EntryError};
+use raft_store::entry::{self, RaftTypeDecodeError};
 
 use raft_store::{Entry, LogId, StoredMembership, Vote};
 
@@ -35,9 +35,9 @@ use super::super::types::{SnapshotMeta, TypeConfig};
 /// A frame body is malformed for its frame kind.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("malformed message: {0}")]
-pub(crate) struct MessageError(pub(crate) &'static str);
+pub(crate) struct MalformedMessageError(pub(crate) &'static str);
 
-type Result<T> = std::result::Result<T, MessageError>;
+type Result<T> = std::result::Result<T, MalformedMessageError>;
 
 /// Size of an entry without its payload, in bytes.
 const ENTRY_HEADER_LEN: usize = 21;
@@ -69,7 +69,7 @@ pub(crate) struct AppendRequestBody {
 
 /// A request from the leader for a replica to take over leadership.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct TransferRequestBody {
+pub(crate) struct TransferLeaderRequestBody {
     pub(crate) from: Vote,
     pub(crate) to: u64,
     pub(crate) last_log_id: Option<LogId>,
@@ -84,16 +84,16 @@ pub(crate) struct SnapshotOffer {
 }
 
 fn ensure_remaining(body: &Bytes, len: usize) -> Result<()> {
-    if body.len() < len { Err(MessageError("truncated body")) } else { Ok(()) }
+    if body.len() < len { Err(MalformedMessageError("truncated body")) } else { Ok(()) }
 }
 
 /// Decodes one item with `read` and consumes it from the front of the body.
 fn decode_item<T>(
     body: &mut Bytes,
-    read: impl FnOnce(&mut &[u8]) -> std::result::Result<T, EntryError>,
+    read: impl FnOnce(&mut &[u8]) -> std::result::Result<T, RaftTypeDecodeError>,
 ) -> Result<T> {
     let mut rest = &body[..];
-    let value = read(&mut rest).map_err(|_| MessageError("invalid vote, log ID or membership"))?;
+    let value = read(&mut rest).map_err(|_| MalformedMessageError("invalid vote, log ID or membership"))?;
     let used = body.len() - rest.len();
     body.advance(used);
     Ok(value)
@@ -104,7 +104,7 @@ fn get_flag(body: &mut Bytes) -> Result<bool> {
     match body.get_u8() {
         0 => Ok(false),
         1 => Ok(true),
-        _ => Err(MessageError("a flag is neither 0 nor 1")),
+        _ => Err(MalformedMessageError("a flag is neither 0 nor 1")),
     }
 }
 
@@ -115,13 +115,13 @@ pub(crate) fn take_target_replica(body: &mut Bytes) -> Result<u64> {
 }
 
 fn get_bytes(body: &mut Bytes, len: u32) -> Result<Bytes> {
-    let len = usize::try_from(len).map_err(|_| MessageError("length is too large"))?;
+    let len = usize::try_from(len).map_err(|_| MalformedMessageError("length is too large"))?;
     ensure_remaining(body, len)?;
     Ok(body.split_to(len))
 }
 
 fn finish<T>(body: &Bytes, message: T) -> Result<T> {
-    if body.is_empty() { Ok(message) } else { Err(MessageError("trailing bytes")) }
+    if body.is_empty() { Ok(message) } else { Err(MalformedMessageError("trailing bytes")) }
 }
 
 impl VoteRequestBody {
@@ -196,7 +196,7 @@ impl AppendRequestBody {
         let count = usize::try_from(body.get_u32_le()).unwrap_or(usize::MAX);
         // Check that the body can hold that many entries before allocating for them.
         if count > body.len() / ENTRY_HEADER_LEN {
-            return Err(MessageError("entry count exceeds the body size"));
+            return Err(MalformedMessageError("entry count exceeds the body size"));
         }
         let mut entries = Vec::with_capacity(count);
         let mut previous = prev_log_id;
@@ -204,7 +204,7 @@ impl AppendRequestBody {
             let item = get_entry(&mut body, body_len)?;
             let follows = previous.is_none_or(|b| b.index.checked_add(1) == Some(item.log_id.index));
             if !follows || previous.is_some_and(|b| b.leader_id > item.log_id.leader_id) {
-                return Err(MessageError("entries are not consecutive"));
+                return Err(MalformedMessageError("entries are not consecutive"));
             }
             previous = Some(item.log_id);
             entries.push(item);
@@ -222,7 +222,8 @@ fn get_entry(body: &mut Bytes, body_len: usize) -> Result<Entry> {
     let len = body.get_u32_le();
     let slice = get_bytes(body, len)?;
     let owned = if slice.len() < body_len / 4 { Bytes::copy_from_slice(&slice) } else { slice };
-    let payload = entry::decode_payload(kind, owned).map_err(|_| MessageError("invalid entry payload"))?;
+    let payload =
+        entry::decode_payload(kind, owned).map_err(|_| MalformedMessageError("invalid entry payload"))?;
     Ok(Entry { log_id, payload })
 }
 
@@ -266,7 +267,7 @@ pub(crate) fn decode_append_reply(mut body: Bytes) -> Result<AppendEntriesRespon
         1 => AppendEntriesResponse::PartialSuccess(decode_item(&mut body, entry::decode_optional_log_id)?),
         2 => AppendEntriesResponse::Conflict,
         3 => AppendEntriesResponse::HigherVote(decode_item(&mut body, entry::decode_vote)?),
-        _ => return Err(MessageError("unknown append response kind")),
+        _ => return Err(MalformedMessageError("unknown append response kind")),
     };
     finish(&body, reply)
 }
@@ -276,7 +277,7 @@ pub(crate) fn acknowledges_leader(reply: &Bytes) -> bool {
     matches!(reply.first(), Some(0..=2))
 }
 
-impl TransferRequestBody {
+impl TransferLeaderRequestBody {
     pub(crate) fn encode(&self) -> Bytes {
         let mut out = BytesMut::with_capacity(48);
         entry::encode_vote(&self.from, &mut out);
@@ -334,7 +335,7 @@ mod tests {
 
     use openraft::EntryPayload;
     use proptest::prelude::*;
-    use raft_store::{BrokerRef, EntryData, LogPosition, Membership};
+    use raft_store::{EntryData, LogPosition, Membership, ReplicaHostBroker};
 
     use super::*;
 
@@ -347,7 +348,7 @@ mod tests {
     }
 
     fn append() -> AppendRequestBody {
-        let membership = Membership::from(BTreeMap::from([(8, BrokerRef { broker: 2 })]));
+        let membership = Membership::from(BTreeMap::from([(8, ReplicaHostBroker { broker: 2 })]));
         let entries = vec![
             Entry { log_id: log_id(2, 5), payload: EntryPayload::Blank },
             Entry {
@@ -434,13 +435,14 @@ mod tests {
         let index = bytes.len() - 4;
         bytes[index..].copy_from_slice(&u32::MAX.to_le_bytes());
         let error = AppendRequestBody::decode(Bytes::from(bytes)).unwrap_err();
-        assert_eq!(error, MessageError("entry count exceeds the body size"));
+        assert_eq!(error, MalformedMessageError("entry count exceeds the body size"));
     }
 
     #[test]
     fn transfers_offers_and_replies_encode_correctly() {
-        let transfer = TransferRequestBody { from: Vote::new_committed(3, 8), to: 9, last_log_id: None };
-        assert_eq!(TransferRequestBody::decode(transfer.encode()), Ok(transfer));
+        let transfer =
+            TransferLeaderRequestBody { from: Vote::new_committed(3, 8), to: 9, last_log_id: None };
+        assert_eq!(TransferLeaderRequestBody::decode(transfer.encode()), Ok(transfer));
         let last_membership = StoredMembership::new(Some(log_id(1, 1)), Membership::default());
         let meta = SnapshotMeta { last_log_id: Some(log_id(2, 2)), last_membership };
         let offer = SnapshotOffer { vote: Vote::new(1, 1), meta, manifest: Bytes::from_static(b"manifest") };
@@ -459,7 +461,7 @@ mod tests {
             let _ = AppendRequestBody::decode(bytes.clone());
             let _ = VoteRequestBody::decode(bytes.clone());
             let _ = VoteResponseBody::decode(bytes.clone());
-            let _ = TransferRequestBody::decode(bytes.clone());
+            let _ = TransferLeaderRequestBody::decode(bytes.clone());
             let _ = SnapshotOffer::decode(bytes.clone());
             let _ = decode_vote(bytes);
         }

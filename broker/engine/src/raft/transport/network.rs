@@ -21,24 +21,24 @@ use openraft::raft::{
     TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::storage::Snapshot;
-use raft_store::{BrokerRef, CommittedLeaderId, LogId, Vote};
+use raft_store::{CommittedLeaderId, LogId, ReplicaHostBroker, Vote};
 use tokio::sync::oneshot;
 use tokio_util::sync::PollSemaphore;
 use wire::ids::{BrokerId, RaftGroupId};
 
-use super::super::error::PeerError;
+use super::super::error::PeerRpcError;
 use super::super::snapshot::SnapshotExchange;
-use super::super::type_erased::TypeErased;
+use super::super::type_erased::TypeErasedValue;
 use super::super::types::TypeConfig;
-use super::channel::Reply;
+use super::channel::PeerCallResult;
 use super::connection::TrafficClass;
 use super::frame::{Frame, FrameKind, PRE_VOTE, RAFT_HEARTBEAT};
-use super::link::{Link, window_units};
+use super::link::{OutboundPeerLink, window_units};
 use super::message::{
-    AppendRequestBody, SnapshotOffer, TransferRequestBody, VoteRequestBody, VoteResponseBody,
+    AppendRequestBody, SnapshotOffer, TransferLeaderRequestBody, VoteRequestBody, VoteResponseBody,
     decode_append_reply, decode_vote,
 };
-use crate::raft::peer::links::{ElectionTrigger, PeerLinks};
+use crate::raft::peer::links::{ElectionTrigger, PeerTransportState};
 
 /// Maximum number of in-flight appends from one group to one follower. A higher limit would not increase
 /// throughput, but would cause many more, smaller requests.
@@ -50,17 +50,17 @@ const MAX_IN_FLIGHT_BYTES: usize = 4 << 20;
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 
 /// Creates the clients of one group.
-pub(crate) struct GroupNetwork {
-    pub(crate) links: Arc<PeerLinks>,
+pub(crate) struct GroupNetworkFactory {
+    pub(crate) links: Arc<PeerTransportState>,
     pub(crate) group: u64,
     pub(crate) local_replica: u64,
     pub(crate) snapshots: Arc<dyn SnapshotExchange>,
 }
 
 /// Sends requests to one member of one group.
-pub(crate) struct MemberClient {
-    links: Arc<PeerLinks>,
-    link: Arc<Link>,
+pub(crate) struct RaftMemberRpcClient {
+    links: Arc<PeerTransportState>,
+    link: Arc<OutboundPeerLink>,
     group: u64,
     local_replica: u64,
     target: u64,
@@ -68,9 +68,9 @@ pub(crate) struct MemberClient {
     snapshots: Arc<dyn SnapshotExchange>,
 }
 
-impl GroupNetwork {
-    fn client(&self, target: u64, node: BrokerRef, is_heartbeat: bool) -> MemberClient {
-        MemberClient {
+impl GroupNetworkFactory {
+    fn client(&self, target: u64, node: ReplicaHostBroker, is_heartbeat: bool) -> RaftMemberRpcClient {
+        RaftMemberRpcClient {
             links: self.links.clone(),
             link: self.links.link(BrokerId(node.broker)),
             group: self.group,
@@ -82,33 +82,33 @@ impl GroupNetwork {
     }
 }
 
-impl RaftNetworkFactory<TypeConfig> for GroupNetwork {
-    type Network = MemberClient;
+impl RaftNetworkFactory<TypeConfig> for GroupNetworkFactory {
+    type Network = RaftMemberRpcClient;
 
-    async fn new_client(&mut self, target: u64, node: &BrokerRef) -> Self::Network {
+    async fn new_client(&mut self, target: u64, node: &ReplicaHostBroker) -> Self::Network {
         self.client(target, *node, false)
     }
 
-    async fn new_heartbeat_client(&mut self, target: u64, node: &BrokerRef) -> Self::Network {
+    async fn new_heartbeat_client(&mut self, target: u64, node: &ReplicaHostBroker) -> Self::Network {
         self.client(target, *node, true)
     }
 }
 
-impl MemberClient {
+impl RaftMemberRpcClient {
     /// Builds a frame for this member. Requests include the target replica's ID, because the member's broker
     /// may have lost its disk and now host a new replica of the group.
     fn frame(&self, kind: FrameKind, body: Vec<Bytes>) -> Frame {
         Frame::to_replica(kind, self.group, self.target, body)
     }
 
-    fn to_rpc_error(&self, error: PeerError, action: RPCTypes, timeout: Duration) -> RPCError<TypeConfig> {
+    fn to_rpc_error(&self, error: PeerRpcError, action: RPCTypes, timeout: Duration) -> RPCError<TypeConfig> {
         match error {
-            PeerError::Timeout(_) => {
+            PeerRpcError::Timeout(_) => {
                 RPCError::Timeout(Timeout { action, id: self.local_replica, target: self.target, timeout })
             }
             // The group may not be running on the peer yet. Make openraft back off instead of retrying in a
             // tight loop.
-            PeerError::Unreachable(_) | PeerError::Rejected(_) => {
+            PeerRpcError::Unreachable(_) | PeerRpcError::Rejected(_) => {
                 RPCError::Unreachable(Unreachable::new(&error))
             }
         }
@@ -152,8 +152,8 @@ impl MemberClient {
     }
 }
 
-impl RaftNetworkV2<TypeConfig> for MemberClient {
-    type SnapshotData = TypeErased;
+impl RaftNetworkV2<TypeConfig> for RaftMemberRpcClient {
+    type SnapshotData = TypeErasedValue;
 
     async fn append_entries(
         &mut self,
@@ -217,7 +217,7 @@ impl RaftNetworkV2<TypeConfig> for MemberClient {
     async fn full_snapshot(
         &mut self,
         vote: Vote,
-        snapshot: Snapshot<CommittedLeaderId, u64, BrokerRef, TypeErased>,
+        snapshot: Snapshot<CommittedLeaderId, u64, ReplicaHostBroker, TypeErasedValue>,
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
@@ -239,7 +239,7 @@ impl RaftNetworkV2<TypeConfig> for MemberClient {
         option: RPCOption,
     ) -> Result<TransferLeaderResponse<TypeConfig>, RPCError<TypeConfig>> {
         let from = *request.from_leader();
-        let transfer = TransferRequestBody {
+        let transfer = TransferLeaderRequestBody {
             from,
             to: *request.to_node_id(),
             last_log_id: request.last_log_id().copied(),
@@ -269,7 +269,7 @@ fn is_metadata(group: u64) -> bool {
 
 /// An append that was sent and is waiting for its response.
 struct InFlightAppend {
-    response: oneshot::Receiver<Reply>,
+    response: oneshot::Receiver<PeerCallResult>,
     prev_log_id: Option<LogId>,
     last_log_id: Option<LogId>,
     bytes: usize,
@@ -277,7 +277,7 @@ struct InFlightAppend {
 }
 
 /// An append that is waiting for space in the group's and the link's windows.
-struct StagedAppend {
+struct AppendAwaitingWindow {
     frame: Frame,
     prev_log_id: Option<LogId>,
     last_log_id: Option<LogId>,
@@ -286,16 +286,16 @@ struct StagedAppend {
 /// Pipelines appends to one follower: sends requests while the windows have space and yields the responses in
 /// order. It is driven by polling and has no task of its own.
 struct AppendPipeline<'s, S> {
-    client: &'s MemberClient,
+    client: &'s RaftMemberRpcClient,
     input: Option<S>,
-    staged: Option<StagedAppend>,
+    staged: Option<AppendAwaitingWindow>,
     /// The last entry of the previous request; `None` before the first request.
     last_sent: Option<Option<LogId>>,
     window: PollSemaphore,
     in_flight: VecDeque<InFlightAppend>,
     in_flight_bytes: usize,
     /// The error that stopped sending. It is reported after the in-flight requests have completed.
-    send_error: Option<PeerError>,
+    send_error: Option<PeerRpcError>,
     /// Whether the follower has accepted a request on this stream. Until then only one request is in flight,
     /// because a follower without disk space would reject all of them on each of openraft's retries.
     follower_accepted: bool,
@@ -310,7 +310,7 @@ where
     S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin,
 {
     /// Sends requests until there are none left or a window is full.
-    fn fill_window(&mut self, cx: &mut Context<'_>) -> Result<(), PeerError> {
+    fn fill_window(&mut self, cx: &mut Context<'_>) -> Result<(), PeerRpcError> {
         let window = if self.follower_accepted { MAX_IN_FLIGHT_APPENDS } else { 1 };
         while self.in_flight.len() < window
             && (self.in_flight.is_empty() || self.in_flight_bytes < MAX_IN_FLIGHT_BYTES)
@@ -323,7 +323,7 @@ where
                 Poll::Ready(permit) => permit,
                 Poll::Pending => return Ok(()),
             };
-            let Some(StagedAppend { frame, prev_log_id, last_log_id }) = self.staged.take() else {
+            let Some(AppendAwaitingWindow { frame, prev_log_id, last_log_id }) = self.staged.take() else {
                 return Ok(());
             };
             let response = self.client.link.start_call(TrafficClass::Control, frame)?;
@@ -340,7 +340,7 @@ where
     }
 
     /// Stages the next request from openraft. Returns false if none is available.
-    fn stage_next(&mut self, cx: &mut Context<'_>) -> Result<bool, PeerError> {
+    fn stage_next(&mut self, cx: &mut Context<'_>) -> Result<bool, PeerRpcError> {
         loop {
             let Some(input) = self.input.as_mut() else { return Ok(false) };
             let request = match input.poll_next_unpin(cx) {
@@ -358,7 +358,7 @@ where
             let flags = if self.client.is_heartbeat { RAFT_HEARTBEAT } else { 0 };
             let frame = self.client.frame(FrameKind::Append, append.encode()).with_flags(flags);
             if !is_commit_only {
-                self.staged = Some(StagedAppend { frame, prev_log_id, last_log_id });
+                self.staged = Some(AppendAwaitingWindow { frame, prev_log_id, last_log_id });
                 return Ok(true);
             }
             self.client.link.defer_commit(frame)?;
@@ -389,7 +389,7 @@ where
 
     fn complete_oldest(
         &mut self,
-        reply: Reply,
+        reply: PeerCallResult,
     ) -> Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>> {
         let append = self.in_flight.pop_front();
         let (prev_log_id, last_log_id) = append.map_or((None, None), |append| {
@@ -438,7 +438,7 @@ where
             }
             Poll::Pending => return Poll::Pending,
             Poll::Ready(Ok(reply)) => reply,
-            Poll::Ready(Err(_)) => Err(PeerError::Timeout("link closed".into())),
+            Poll::Ready(Err(_)) => Err(PeerRpcError::Timeout("link closed".into())),
         };
         let item = self.complete_oldest(reply);
         // After a rejection, openraft starts a new stream and the in-flight requests are discarded.

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use api::{
-    DeadLetter, DeadLetterQuery, DeadLetterTopic, DeadLetters, ScheduledRecord, ScheduledRecords,
-    SettleDeadLettersRequest, TraceStep, TracedRecord,
+    DeadLetter, DeadLetterListing, DeadLetterQuery, DeadLetterTopicSummary, RecordHistoryEvent,
+    RecordWithHistory, RedriveOrDropRequest, ScheduledRecord, ScheduledRecordPage,
 };
 use wire::pb;
 
@@ -17,8 +17,9 @@ pub(crate) fn dead_letter_query(request: pb::ListDeadLettersRequest) -> DeadLett
     DeadLetterQuery { topic, reason, key, from_ms, until_ms, limit, after }
 }
 
-pub(crate) fn dead_letters_response(page: DeadLetters) -> pb::ListDeadLettersResponse {
-    let topic = |DeadLetterTopic { topic, letters, queues }| pb::DeadLetterTopic { topic, letters, queues };
+pub(crate) fn dead_letters_response(page: DeadLetterListing) -> pb::ListDeadLettersResponse {
+    let topic =
+        |DeadLetterTopicSummary { topic, letters, queues }| pb::DeadLetterTopic { topic, letters, queues };
     pb::ListDeadLettersResponse {
         topics: page.topics.into_iter().map(topic).collect(),
         letters: page.letters.into_iter().map(dead_letter).collect(),
@@ -33,15 +34,15 @@ fn dead_letter(dead_letter: DeadLetter) -> pb::DeadLetter {
     pb::DeadLetter { id, record, reason, attempts, error, origin, queue, time_ms }
 }
 
-pub(crate) fn settle_dead_letters_request(request: pb::SettleDeadLettersRequest) -> SettleDeadLettersRequest {
+pub(crate) fn settle_dead_letters_request(request: pb::SettleDeadLettersRequest) -> RedriveOrDropRequest {
     let pb::SettleDeadLettersRequest { topic, reason, key, from_ms, until_ms, ids, redrive, dry_run } =
         request;
     let key = key.map(Vec::from);
     let query = DeadLetterQuery { topic, reason, key, from_ms, until_ms, ..DeadLetterQuery::default() };
-    SettleDeadLettersRequest { query, ids, redrive, dry_run }
+    RedriveOrDropRequest { query, ids, redrive, dry_run }
 }
 
-pub(crate) fn scheduled_response(page: ScheduledRecords) -> pb::ListScheduledResponse {
+pub(crate) fn scheduled_response(page: ScheduledRecordPage) -> pb::ListScheduledResponse {
     let to_proto = |ScheduledRecord { id, topic, deliver_at_ms, record, error }| pb::ScheduledRecord {
         id,
         topic,
@@ -53,9 +54,14 @@ pub(crate) fn scheduled_response(page: ScheduledRecords) -> pb::ListScheduledRes
     pb::ListScheduledResponse { records, next: page.next, waiting: page.waiting }
 }
 
-pub(crate) fn trace_response(TracedRecord { record, steps }: TracedRecord) -> pb::TraceRecordResponse {
-    let step =
-        |TraceStep { time_ms, group, description }| pb::TraceStep { time_ms, group, what: description };
+pub(crate) fn trace_response(
+    RecordWithHistory { record, steps }: RecordWithHistory,
+) -> pb::TraceRecordResponse {
+    let step = |RecordHistoryEvent { time_ms, group, description }| pb::TraceStep {
+        time_ms,
+        group,
+        what: description,
+    };
     pb::TraceRecordResponse {
         record: Some(record_to_proto(Arc::unwrap_or_clone(record))),
         steps: steps.into_iter().map(step).collect(),

@@ -1,6 +1,6 @@
 //! Protobuf conversions for queue descriptions and seek results.
 
-use api::{PartitionSeekResult, QueueDescription, QueuePartition, QueuePartitionStatus};
+use api::{PartitionSeekResult, QueueDescription, QueuePartitionDescription, QueuePartitionStatus};
 use wire::pb;
 
 use super::settings::settings_to_proto;
@@ -35,7 +35,9 @@ pub(crate) fn description_to_proto(description: QueueDescription) -> pb::QueueDe
     }
 }
 
-fn partition(QueuePartition { topic, partition, result }: QueuePartition) -> pb::QueuePartition {
+fn partition(
+    QueuePartitionDescription { topic, partition, result }: QueuePartitionDescription,
+) -> pb::QueuePartition {
     let base = pb::QueuePartition { topic, partition: partition.0, ..Default::default() };
     match result {
         Err(error) => pb::QueuePartition { error: Some(error.into()), ..base },
@@ -74,7 +76,7 @@ pub(crate) fn seek_response(partitions: Vec<PartitionSeekResult>) -> pb::SeekQue
 mod tests {
     use std::sync::Arc;
 
-    use api::{PushSettings, Queue, QueueId, QueueSettings, Secret, SigningSecret};
+    use api::{PushSettings, QueueDefinition, QueueId, QueueSettings, Secret, SigningSecret};
     use wire::ids::{GroupId, PartitionIndex};
 
     use super::*;
@@ -84,14 +86,14 @@ mod tests {
         let secret = |text: &str, until_ms| SigningSecret { secret: Secret(text.into()), until_ms };
         let secrets = vec![secret("whsec_new", None), secret("whsec_old", Some(5))];
         let push = PushSettings { secrets, ..PushSettings::default() };
-        let queue = Queue {
+        let queue = QueueDefinition {
             id: QueueId(Default::default()),
             name: GroupId("billing".into()),
             version: 1,
             created_ms: 1,
             settings: QueueSettings { push: Some(push), ..QueueSettings::default() },
         };
-        let partition_with = |open, oldest_ms| QueuePartition {
+        let partition_with = |open, oldest_ms| QueuePartitionDescription {
             topic: "orders".into(),
             partition: PartitionIndex(0),
             result: Ok(QueuePartitionStatus { backlog: open, oldest_ms, ..QueuePartitionStatus::default() }),

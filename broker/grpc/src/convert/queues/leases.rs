@@ -7,7 +7,7 @@ use prost::Message as _;
 use wire::api_error::ApiError;
 use wire::pb;
 
-use super::super::fetch::{RECORD_OVERHEAD_BYTES, ResponseBudget};
+use super::super::fetch::{FetchResponseByteBudget, RECORD_OVERHEAD_BYTES};
 
 /// Response size limit if the client sets none. Most gRPC clients reject messages larger than 4 MiB by
 /// default.
@@ -46,7 +46,7 @@ pub(crate) fn receive_response(
     records: Vec<LeasedRecord>,
     max_bytes: usize,
 ) -> (pb::ReceiveResponse, Vec<Settlement>) {
-    let mut budget = ResponseBudget::new(max_bytes);
+    let mut budget = FetchResponseByteBudget::new(max_bytes);
     let (mut sent, mut released) = (Vec::with_capacity(records.len()), Vec::new());
     for record in records.into_iter().map(pb::LeasedRecord::from) {
         if released.is_empty() && budget.try_reserve(record.encoded_len() + RECORD_OVERHEAD_BYTES) {

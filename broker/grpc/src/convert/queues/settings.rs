@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use api::{
-    PushSettings, PushUpdate, PutQueueRequest, QueueSettings, QueueStart, QueueUpdate, ResetTarget,
-    SeekQueueRequest,
+    PushSettings, PushSettingsUpdate, PutQueueRequest, QueueSettings, QueueSettingsUpdate,
+    QueueStartPosition, ResetTarget, SeekQueueRequest,
 };
 use wire::api_error::ApiError;
 use wire::ids::Offset;
@@ -23,8 +23,8 @@ pub(crate) fn put_request(
     PutQueueRequest { name, update: settings.map(update_from_proto).unwrap_or_default(), dry_run }
 }
 
-fn update_from_proto(settings: pb::QueueSettings) -> QueueUpdate {
-    QueueUpdate {
+fn update_from_proto(settings: pb::QueueSettings) -> QueueSettingsUpdate {
+    QueueSettingsUpdate {
         topics: settings.topics,
         mode: settings.mode,
         start: settings.start,
@@ -39,8 +39,8 @@ fn update_from_proto(settings: pb::QueueSettings) -> QueueUpdate {
     }
 }
 
-fn push_update_from_proto(push: pb::PushSettings) -> PushUpdate {
-    PushUpdate {
+fn push_update_from_proto(push: pb::PushSettings) -> PushSettingsUpdate {
+    PushSettingsUpdate {
         url: push.url,
         // Protobuf cannot distinguish an unset map from an empty one.
         headers: (!push.headers.is_empty() || push.only_these_headers).then_some(push.headers),
@@ -61,8 +61,8 @@ fn duration_from_ms(ms: u32) -> Duration {
 pub(crate) fn settings_to_proto(settings: &QueueSettings) -> pb::QueueSettings {
     let topics = settings.topics.topics.iter().cloned();
     let start = match settings.start {
-        QueueStart::Earliest => "earliest",
-        QueueStart::Latest => "latest",
+        QueueStartPosition::Earliest => "earliest",
+        QueueStartPosition::Latest => "latest",
     };
     pb::QueueSettings {
         topics: topics.chain(settings.topics.patterns.iter().map(ToString::to_string)).collect(),

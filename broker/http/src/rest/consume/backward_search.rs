@@ -15,17 +15,17 @@ use wire::error_code::ErrorCode;
 use wire::ids::{BrokerId, TopicPartition};
 use wire::place::LogPosition;
 
-use super::cursor::Cursor;
+use super::cursor::ResumeCursor;
 use super::read::{DEFAULT_PAGE_SIZE, MAX_PAGE_BYTES};
 use super::read_options::{
     CONTAINS, FILTER, HEADER, KEY, PARTITION, RecordFilter, TEXT, partitions_of, retain_requested_partitions,
 };
-use super::reader::{ReadEvent, Reader, StartPosition, unavailable_partitions};
-use crate::problem::Problem;
+use super::reader::{MultiPartitionReader, ReadEvent, StartPosition, unavailable_partitions};
+use crate::problem::HttpProblem;
 use crate::rest::framework::lookup;
 use crate::rest::framework::operation::{JsonResponse, RestRequest, operations};
-use crate::rest::framework::query::Parameter;
-use crate::rest::record::{Record, RecordDocument, TopicIdPrefix};
+use crate::rest::framework::query::ParameterSpec;
+use crate::rest::record::{RecordDocument, RecordWithTopicPartition, TopicIdPrefix};
 
 /// Approximate time to spend scanning for one page. `REQUEST_TIMEOUT` is the hard limit.
 const PAGE_TIME_BUDGET: Duration = Duration::from_millis(700);
@@ -35,17 +35,17 @@ const WINDOW_GROWTH_FACTOR: u64 = 4;
 /// How long to wait for records when the rest of a range may contain only offsets that readers cannot see.
 const POLL_TIMEOUT: Duration = Duration::from_millis(50);
 
-const PARAMETERS: &[Parameter] = &[
-    Parameter::text(
+const PARAMETERS: &[ParameterSpec] = &[
+    ParameterSpec::text(
         "from",
         "The oldest position to search, in the same syntax as for reading (default: the start of the log)",
     ),
-    Parameter::text(
+    ParameterSpec::text(
         "to",
         "The position to search backwards from, in the same syntax, or the `next` value of the \
              previous response (default: the end of the log)",
     ),
-    Parameter::number("limit", 1, 1_000, "Maximum number of records (default: 100)"),
+    ParameterSpec::number("limit", 1, 1_000, "Maximum number of records (default: 100)"),
     PARTITION,
     KEY,
     HEADER,
@@ -91,25 +91,25 @@ struct UnavailablePartition {
 }
 
 /// The offset ranges that remain to be searched.
-struct RemainingRanges {
+struct UnsearchedOffsetRanges {
     ranges: BTreeMap<TopicPartition, Range<u64>>,
     /// The timestamp of the oldest record scanned in each partition.
     oldest_timestamps: BTreeMap<TopicPartition, i64>,
 }
 
 /// Collects the newest matching records of a scan, up to a limit.
-struct NewestMatches<'a> {
+struct NewestMatchCollector<'a> {
     filter: &'a RecordFilter,
     capacity: usize,
     /// The highest timestamp seen so far in each partition. Sorting by it preserves offset order even if
     /// timestamps are out of order.
     max_timestamps: BTreeMap<u32, i64>,
-    kept: Vec<(i64, Record)>,
+    kept: Vec<(i64, RecordWithTopicPartition)>,
     /// The offset and timestamp of the newest match in each partition that did not fit.
     dropped: BTreeMap<u32, (u64, i64)>,
 }
 
-async fn search(req: RestRequest) -> Result<JsonResponse<SearchPage>, Problem> {
+async fn search(req: RestRequest) -> Result<JsonResponse<SearchPage>, HttpProblem> {
     let context = req.context.with_deadline(Instant::now() + REQUEST_TIMEOUT);
     let filter = RecordFilter::from_query(&req.query)?;
     let limit = req.query.count("limit").unwrap_or(DEFAULT_PAGE_SIZE);
@@ -123,7 +123,7 @@ async fn search(req: RestRequest) -> Result<JsonResponse<SearchPage>, Problem> {
         && bytes < MAX_PAGE_BYTES
         && Instant::now() < scan_deadline
     {
-        let mut newest = NewestMatches::with_capacity(limit - messages.len(), &filter);
+        let mut newest = NewestMatchCollector::with_capacity(limit - messages.len(), &filter);
         remaining.scan(&req, &context, window, &mut newest).await?;
         bytes += newest.kept.iter().map(|(_, record)| record.estimated_size()).sum::<usize>();
         messages.extend(newest.kept.iter().map(|(_, record)| RecordDocument::from(record)));
@@ -144,16 +144,19 @@ async fn search(req: RestRequest) -> Result<JsonResponse<SearchPage>, Problem> {
 async fn plan_search(
     req: &RestRequest,
     context: &RequestContext,
-) -> Result<(RemainingRanges, Cursor, Option<TopicIdPrefix>, Vec<UnavailablePartition>), Problem> {
+) -> Result<
+    (UnsearchedOffsetRanges, ResumeCursor, Option<TopicIdPrefix>, Vec<UnavailablePartition>),
+    HttpProblem,
+> {
     let (api, query) = (&req.api, &req.query);
     let mut topic = lookup::find_topic(api, context, &req.path_param("topic")).await?;
     api.records.authorize_fetch(context, &topic.name)?;
     retain_requested_partitions(&mut topic, query)?;
     let id_prefix = topic.id.map(TopicIdPrefix::from);
-    let (cursor, to): (Cursor, LogPosition) = match query.text("to") {
-        Some(text) if Cursor::is_cursor(text) => (text.parse()?, LogPosition::Latest),
-        Some(text) => (Cursor::default(), lookup::parse_position(text)?),
-        None => (Cursor::default(), LogPosition::Latest),
+    let (cursor, to): (ResumeCursor, LogPosition) = match query.text("to") {
+        Some(text) if ResumeCursor::is_cursor(text) => (text.parse()?, LogPosition::Latest),
+        Some(text) => (ResumeCursor::default(), lookup::parse_position(text)?),
+        None => (ResumeCursor::default(), LogPosition::Latest),
     };
     let from = query.text("from").map_or(Ok(LogPosition::Earliest), lookup::parse_position)?;
     // Skip partitions whose leader is missing or fenced. A request for them would block until a new leader is
@@ -181,7 +184,7 @@ async fn plan_search(
         topic.partitions.iter().filter_map(as_unavailable).collect();
     topic.partitions.retain(|partition| unavailable_reason(partition).is_none());
     let mut partitions = partitions_of(&topic)?;
-    let mut reader = Reader::new(api.clone(), context.clone());
+    let mut reader = MultiPartitionReader::new(api.clone(), context.clone());
     if !partitions.is_empty() && reader.add(&partitions, &StartPosition::At(from), Some(to)).await.is_err() {
         for (tp, error) in unavailable_partitions(api, context, &partitions).await? {
             partitions.retain(|other| *other != tp);
@@ -196,10 +199,15 @@ async fn plan_search(
         range.end =
             cursor.next_offset(tp, id_prefix).map_or(range.end, |end| end.min(range.end)).max(range.start);
     }
-    Ok((RemainingRanges { ranges, oldest_timestamps: BTreeMap::new() }, cursor, id_prefix, unavailable))
+    Ok((
+        UnsearchedOffsetRanges { ranges, oldest_timestamps: BTreeMap::new() },
+        cursor,
+        id_prefix,
+        unavailable,
+    ))
 }
 
-impl RemainingRanges {
+impl UnsearchedOffsetRanges {
     fn size(&self) -> u64 {
         self.ranges.values().map(|range| range.end - range.start).sum()
     }
@@ -211,10 +219,10 @@ impl RemainingRanges {
         req: &RestRequest,
         context: &RequestContext,
         window: u64,
-        newest: &mut NewestMatches<'_>,
+        newest: &mut NewestMatchCollector<'_>,
     ) -> Result<(), ApiError> {
         let (total, capacity) = (self.size().max(1), newest.capacity as u64);
-        let mut reader = Reader::new(req.api.clone(), context.clone());
+        let mut reader = MultiPartitionReader::new(req.api.clone(), context.clone());
         let mut starts = BTreeMap::new();
         for (tp, range) in self.ranges.iter().filter(|(_, range)| !range.is_empty()) {
             let size = range.end - range.start;
@@ -235,7 +243,7 @@ impl RemainingRanges {
                     newest.add(records);
                 }
                 ReadEvent::Done => break,
-                ReadEvent::MissedRange(_) | ReadEvent::CaughtUp | ReadEvent::Idle => {
+                ReadEvent::DeletedUnreadRange(_) | ReadEvent::CaughtUp | ReadEvent::Idle => {
                     if context.deadline <= Instant::now() {
                         return Err(ApiError::new(ErrorCode::Timeout, "search timed out"));
                     }
@@ -257,12 +265,12 @@ impl RemainingRanges {
     }
 }
 
-impl<'a> NewestMatches<'a> {
+impl<'a> NewestMatchCollector<'a> {
     fn with_capacity(capacity: usize, filter: &'a RecordFilter) -> Self {
         Self { filter, capacity, max_timestamps: BTreeMap::new(), kept: Vec::new(), dropped: BTreeMap::new() }
     }
 
-    fn add(&mut self, records: Vec<Record>) {
+    fn add(&mut self, records: Vec<RecordWithTopicPartition>) {
         for record in records {
             let max_timestamp = self.max_timestamps.entry(record.partition).or_insert(i64::MIN);
             *max_timestamp = record.record.timestamp_ms.max(*max_timestamp);
@@ -278,7 +286,7 @@ impl<'a> NewestMatches<'a> {
         self.kept
             .sort_by_key(|(time, record)| (Reverse(*time), record.partition, Reverse(record.record.offset)));
         let mut bytes = 0;
-        let fits = |(index, (_, record)): (usize, &(i64, Record))| {
+        let fits = |(index, (_, record)): (usize, &(i64, RecordWithTopicPartition))| {
             let has_room = index == 0 || index < self.capacity && bytes < MAX_PAGE_BYTES;
             bytes += record.estimated_size();
             has_room
@@ -304,10 +312,10 @@ mod tests {
         let record = |partition, offset, timestamp_ms| {
             let (key, value, headers) = (None, None, Vec::new());
             let record = OwnedRecord { offset: Offset(offset), timestamp_ms, key, value, headers };
-            Record { topic: "t".into(), id_prefix: None, partition, record }
+            RecordWithTopicPartition { topic: "t".into(), id_prefix: None, partition, record }
         };
         let filter = RecordFilter::default();
-        let mut newest = NewestMatches::with_capacity(3, &filter);
+        let mut newest = NewestMatchCollector::with_capacity(3, &filter);
         // The second record of partition 0 has an earlier timestamp than the first.
         newest.add([record(0, 5, 20), record(0, 6, 10), record(1, 1, 15), record(1, 2, 30)].into());
         newest.add([record(0, 7, 25)].into());

@@ -9,9 +9,9 @@ use std::time::Duration;
 use tokio::time::Instant;
 use wire::ids::{PartitionIndex, TopicPartition};
 
-use crate::problem::Problem;
+use crate::problem::HttpProblem;
 use crate::rest::framework::lookup;
-use crate::rest::record::{Record, TopicIdPrefix};
+use crate::rest::record::{RecordWithTopicPartition, TopicIdPrefix};
 
 /// A cursor of up to this many bytes is sent with every record. A longer one, which covers many partitions,
 /// is sent only when it adds at most a tenth to the record bytes, or once per second.
@@ -26,7 +26,7 @@ const TIMESTAMP_BASE: u64 = 1 << 62;
 /// The next offset of each partition, formatted as `orders~1f0c29d7:0-17.1-5`, with commas between topics.
 /// The part after `~` is the [`TopicIdPrefix`], which is optional when parsing.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Cursor(BTreeMap<String, TopicPositions>);
+pub(crate) struct ResumeCursor(BTreeMap<String, TopicPositions>);
 
 /// The read positions in one topic.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -35,9 +35,9 @@ struct TopicPositions {
     next: BTreeMap<PartitionIndex, u64>,
 }
 
-impl Cursor {
+impl ResumeCursor {
     /// Advances the cursor past `record`.
-    pub(crate) fn advance_past(&mut self, record: &Record) {
+    pub(crate) fn advance_past(&mut self, record: &RecordWithTopicPartition) {
         let (topic, partition) = (record.topic.to_string(), PartitionIndex(record.partition));
         self.set(TopicPartition { topic, partition }, record.id_prefix, record.record.offset.0 + 1);
     }
@@ -92,7 +92,7 @@ impl Cursor {
     }
 }
 
-impl fmt::Display for Cursor {
+impl fmt::Display for ResumeCursor {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (index, (topic, offsets)) in self.0.iter().enumerate() {
             f.write_str(if index == 0 { "" } else { "," })?;
@@ -109,10 +109,10 @@ impl fmt::Display for Cursor {
     }
 }
 
-impl FromStr for Cursor {
-    type Err = Problem;
+impl FromStr for ResumeCursor {
+    type Err = HttpProblem;
 
-    fn from_str(text: &str) -> Result<Self, Problem> {
+    fn from_str(text: &str) -> Result<Self, HttpProblem> {
         let try_parse = || {
             let mut cursor = Self::default();
             for part in text.split(',') {
@@ -134,7 +134,7 @@ impl FromStr for Cursor {
         };
         try_parse().ok_or_else(|| {
             let message = "invalid cursor";
-            Problem::invalid(message, "pass the cursor exactly as it appeared in the response or event")
+            HttpProblem::invalid(message, "pass the cursor exactly as it appeared in the response or event")
         })
     }
 }
@@ -142,7 +142,7 @@ impl FromStr for Cursor {
 /// Tracks a client's read position and decides when to send it an updated cursor.
 #[derive(Debug)]
 pub(crate) struct CursorTracker {
-    cursor: Cursor,
+    cursor: ResumeCursor,
     /// Length in bytes of the last cursor sent. `bytes_since_sent` counts the record bytes read since then.
     last_cursor_len: usize,
     bytes_since_sent: usize,
@@ -150,22 +150,22 @@ pub(crate) struct CursorTracker {
 }
 
 impl CursorTracker {
-    pub(crate) fn new(cursor: Cursor) -> Self {
+    pub(crate) fn new(cursor: ResumeCursor) -> Self {
         Self { cursor, last_cursor_len: 0, bytes_since_sent: 0, last_sent_at: Instant::now() }
     }
 
-    pub(crate) fn cursor(&self) -> &Cursor {
+    pub(crate) fn cursor(&self) -> &ResumeCursor {
         &self.cursor
     }
 
     /// Advances the cursor past `record`.
-    pub(crate) fn advance_past(&mut self, record: &Record) {
+    pub(crate) fn advance_past(&mut self, record: &RecordWithTopicPartition) {
         self.cursor.advance_past(record);
         self.bytes_since_sent += record.estimated_size();
     }
 
     /// Moves to `cursor`, which may skip offsets that produced no record.
-    pub(crate) fn advance_to(&mut self, cursor: Cursor) {
+    pub(crate) fn advance_to(&mut self, cursor: ResumeCursor) {
         if self.cursor != cursor {
             self.cursor = cursor;
             self.bytes_since_sent += 1;
@@ -208,33 +208,33 @@ mod tests {
     #[test]
     fn cursor_round_trips_through_string() {
         for text in ["orders:0-17.1-5", "a.b:3-0,a_b:0-1.2-9", "a~00c0ffee:0-1,b~ffffffff:0-1.2-9"] {
-            assert!(Cursor::is_cursor(text));
-            assert_eq!(text.parse::<Cursor>().unwrap().to_string(), text);
+            assert!(ResumeCursor::is_cursor(text));
+            assert_eq!(text.parse::<ResumeCursor>().unwrap().to_string(), text);
         }
         for text in
             ["orders:", "orders:0", "orders:0-x", "orders:-1", ":", "orders:0-1.", "orders:0-1,", "a~x:0-1"]
         {
-            assert!(text.parse::<Cursor>().is_err(), "{text}");
+            assert!(text.parse::<ResumeCursor>().is_err(), "{text}");
         }
         for text in ["@2026-11-20T10:00Z", "2026-11-20T10:00Z", "4711"] {
-            assert!(!Cursor::is_cursor(text), "{text}");
+            assert!(!ResumeCursor::is_cursor(text), "{text}");
         }
     }
 
     #[test]
     fn offsets_of_deleted_topic_are_ignored_after_recreation() {
         let (old_id, new_id) = (Some(TopicIdPrefix(1)), Some(TopicIdPrefix(2)));
-        let mut cursor: Cursor = "t~00000001:0-7.1-9".parse().unwrap();
+        let mut cursor: ResumeCursor = "t~00000001:0-7.1-9".parse().unwrap();
         assert_eq!((cursor.next_offset(&tp(0), old_id), cursor.next_offset(&tp(0), new_id)), (Some(7), None));
         assert_eq!(
-            "t:0-7".parse::<Cursor>().unwrap().next_offset(&tp(0), new_id),
+            "t:0-7".parse::<ResumeCursor>().unwrap().next_offset(&tp(0), new_id),
             Some(7),
             "a cursor without a topic ID matches any topic of that name"
         );
         cursor.set(tp(0), new_id, 1);
         assert_eq!(cursor.to_string(), "t~00000002:0-1");
         cursor.set_timestamp(tp(1), new_id, 1_800_000_000_000);
-        let cursor: Cursor = cursor.to_string().parse().unwrap();
+        let cursor: ResumeCursor = cursor.to_string().parse().unwrap();
         assert_eq!(
             (cursor.next_offset(&tp(1), new_id), cursor.start_timestamp(&tp(1), new_id)),
             (None, Some(1_800_000_000_000))
@@ -249,7 +249,7 @@ mod tests {
     fn long_cursor_is_sent_only_periodically() {
         let now = Instant::now();
         let count_cursors_sent = |partitions: u32| {
-            let mut cursor = Cursor::default();
+            let mut cursor = ResumeCursor::default();
             (0..partitions).for_each(|partition| cursor.set(tp(partition), None, 0));
             let mut tracker = CursorTracker::new(cursor);
             let sent = (0..1_000_u32).filter(|&number| {
@@ -261,7 +261,12 @@ mod tests {
                     headers: Vec::new(),
                 };
                 let partition = number % partitions;
-                tracker.advance_past(&Record { topic: "t".into(), id_prefix: None, partition, record });
+                tracker.advance_past(&RecordWithTopicPartition {
+                    topic: "t".into(),
+                    id_prefix: None,
+                    partition,
+                    record,
+                });
                 tracker.emit_if_due(now).is_some()
             });
             let sent = sent.count();

@@ -8,14 +8,14 @@ use wire::ids::TopicPartition;
 /// Tracks which partitions have no unacknowledged records at the client and can be committed up to the read
 /// position.
 #[derive(Debug, Default)]
-pub(crate) struct FilteredOffsets {
+pub(crate) struct FilteredRecordCommitTracker {
     /// The offset after the last sent record, for partitions where that record is not yet acknowledged.
     unacked: BTreeMap<TopicPartition, u64>,
     /// The offsets already submitted for commit on the client's behalf.
     auto_committed: BTreeMap<TopicPartition, u64>,
 }
 
-impl FilteredOffsets {
+impl FilteredRecordCommitTracker {
     /// Records that a record was sent to the client. `next` is the offset after it.
     pub(crate) fn record_sent(&mut self, tp: TopicPartition, next: u64) {
         self.unacked.insert(tp, next);
@@ -58,8 +58,8 @@ mod tests {
     #[test]
     fn offsets_are_not_committed_past_an_unacknowledged_record() {
         let tp = TopicPartition { topic: "t".into(), partition: PartitionIndex(0) };
-        let mut filtered = FilteredOffsets::default();
-        let committable = |filtered: &mut FilteredOffsets, next| {
+        let mut filtered = FilteredRecordCommitTracker::default();
+        let committable = |filtered: &mut FilteredRecordCommitTracker, next| {
             filtered.take_committable([(tp.clone(), next)].into_iter()).pop().map(|(_, next)| next)
         };
         assert_eq!(

@@ -10,14 +10,14 @@ use wire::ids::{BrokerId, TopicPartition};
 use wire::limits::INFLATED_BYTES_MAX;
 use wire::record::{BatchHeader, decode_records};
 
-use crate::rest::record::{Record, TopicIdPrefix};
+use crate::rest::record::{RecordWithTopicPartition, TopicIdPrefix};
 
 /// The client is notified once a partition has been failing for this long, and again at this interval.
 const ERROR_REPORT_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The remaining offset range of one partition, and its fetch state.
 #[derive(Debug, Clone)]
-pub(crate) struct PartitionRange {
+pub(crate) struct PartitionReadState {
     pub(crate) next: u64,
     /// The exclusive end offset; `None` reads indefinitely.
     pub(crate) end: Option<u64>,
@@ -32,7 +32,7 @@ pub(crate) struct PartitionRange {
     pub(crate) is_contiguous: bool,
 }
 
-impl PartitionRange {
+impl PartitionReadState {
     pub(crate) fn new(next: u64, end: Option<u64>) -> Self {
         Self {
             next,
@@ -69,11 +69,11 @@ impl PartitionRange {
         id_prefix: Option<TopicIdPrefix>,
         fetched: &FetchResult,
         budget: &mut usize,
-    ) -> Result<Vec<Record>, ApiError> {
+    ) -> Result<Vec<RecordWithTopicPartition>, ApiError> {
         self.known_end = self.known_end.max(Some(fetched.high_watermark.0));
         self.is_contiguous = true;
         let topic: Arc<str> = Arc::from(tp.topic.as_str());
-        let mut records: Vec<Record> = Vec::new();
+        let mut records: Vec<RecordWithTopicPartition> = Vec::new();
         for batch in &fetched.batches {
             if *budget == 0 {
                 break;
@@ -95,8 +95,12 @@ impl PartitionRange {
                     continue;
                 }
                 self.next = record.offset.0 + 1;
-                let record =
-                    Record { topic: Arc::clone(&topic), id_prefix, partition: tp.partition.0, record };
+                let record = RecordWithTopicPartition {
+                    topic: Arc::clone(&topic),
+                    id_prefix,
+                    partition: tp.partition.0,
+                    record,
+                };
                 *budget = budget.saturating_sub(record.estimated_size());
                 records.push(record);
             }
@@ -149,7 +153,7 @@ mod tests {
     #[test]
     fn decoding_respects_budget_and_returns_records_before_corrupt_batch() {
         let tp = TopicPartition { topic: "t".into(), partition: PartitionIndex(0) };
-        let mut range = PartitionRange::new(0, None);
+        let mut range = PartitionReadState::new(0, None);
         let mut decode = |batches: Vec<Bytes>, mut budget: usize| {
             let (high_watermark, log_start, leader_epoch) = (Offset(9), Offset(0), LeaderEpoch(1));
             let fetched = FetchResult {

@@ -18,7 +18,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The outcome of one round of offset lookups.
 #[derive(Default)]
-pub(crate) struct ResolvedSeeks {
+pub(crate) struct TimestampLookupOutcome {
     /// The resolved partitions and their start offsets.
     pub(crate) start_offsets: Vec<(TopicPartition, u64)>,
     /// The error for a partition that could not be resolved.
@@ -27,7 +27,7 @@ pub(crate) struct ResolvedSeeks {
 
 /// Partitions that are waiting for a leader to resolve their start timestamp.
 #[derive(Default)]
-pub(crate) struct PendingSeeks {
+pub(crate) struct PendingTimestampLookups {
     /// The start timestamp of each partition, as Unix time in milliseconds.
     timestamps: BTreeMap<TopicPartition, i64>,
     /// The error last reported to the client, for as long as it persists.
@@ -35,7 +35,7 @@ pub(crate) struct PendingSeeks {
     in_flight: Option<BoxFuture<'static, Result<Vec<OffsetQueryResult>, ApiError>>>,
 }
 
-impl PendingSeeks {
+impl PendingTimestampLookups {
     pub(crate) fn insert(&mut self, tp: TopicPartition, from_ms: i64) {
         self.timestamps.insert(tp, from_ms);
     }
@@ -56,14 +56,14 @@ impl PendingSeeks {
     ///
     /// # Cancel safety
     /// Cancel safe: the next call continues the in-flight request.
-    pub(crate) async fn next(&mut self, api: &Api, context: &RequestContext) -> ResolvedSeeks {
+    pub(crate) async fn next(&mut self, api: &Api, context: &RequestContext) -> TimestampLookupOutcome {
         if self.timestamps.is_empty() {
             return std::future::pending().await;
         }
         let response =
             self.in_flight.get_or_insert_with(|| lookup_after_backoff(api, context, &self.timestamps)).await;
         self.in_flight = None;
-        let mut resolved = ResolvedSeeks::default();
+        let mut resolved = TimestampLookupOutcome::default();
         match response {
             Ok(items) => items.into_iter().for_each(|item| self.apply_result(item, &mut resolved)),
             Err(error) => resolved.error = Some(error),
@@ -80,7 +80,7 @@ impl PendingSeeks {
         error.filter(|_| !is_duplicate)
     }
 
-    fn apply_result(&mut self, item: OffsetQueryResult, resolved: &mut ResolvedSeeks) {
+    fn apply_result(&mut self, item: OffsetQueryResult, resolved: &mut TimestampLookupOutcome) {
         let tp = TopicPartition { topic: item.topic, partition: item.partition };
         let is_final = item.result.as_ref().map_or_else(|error| !error.retriable(), |_| true);
         // The partition may have been removed in the meantime.
@@ -126,7 +126,7 @@ mod tests {
 
     #[test]
     fn error_is_reported_again_only_after_it_changes() {
-        let mut seeks = PendingSeeks::default();
+        let mut seeks = PendingTimestampLookups::default();
         let mut report = |text: Option<&str>| {
             let error = text.map(|text| ApiError::new(ErrorCode::NotReady, text));
             seeks.dedup_error(error).map(|error| error.message)

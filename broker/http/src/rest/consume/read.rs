@@ -13,12 +13,12 @@ use super::read_options::{
     CONTAINS, FILTER, HEADER, KEEP_ALIVE_INTERVAL, KEY, PARTITION, ReadOptions, ReadSession, TEXT,
     count_toward_limit,
 };
-use super::reader::{MissedRange, ReadEvent};
+use super::reader::{DeletedUnreadRange, ReadEvent};
 use super::sse::{self, EVENT_STREAM};
-use crate::problem::Problem;
-use crate::response::{BodyStreamError, HttpResponse, full_response, streaming_response};
+use crate::problem::HttpProblem;
+use crate::response::{HttpResponse, ResponseBodyStreamError, full_response, streaming_response};
 use crate::rest::framework::operation::{BodySchema, JSON, RestRequest, operations};
-use crate::rest::framework::query::Parameter;
+use crate::rest::framework::query::ParameterSpec;
 use crate::rest::record::{RecordDocument, append_json_line};
 
 /// Default number of records per page.
@@ -29,28 +29,28 @@ pub(crate) const MAX_PAGE_BYTES: usize = 8 << 20;
 const PAGE_TIME_BUDGET: Duration = Duration::from_secs(10);
 const NDJSON: &str = "application/x-ndjson";
 
-const PARAMETERS: &[Parameter] = &[
-    Parameter::text(
+const PARAMETERS: &[ParameterSpec] = &[
+    ParameterSpec::text(
         "from",
         "Start position: `earliest`, `latest`, an offset, `-100` (the newest 100 records), a time such \
              as `@2026-11-20T10:00Z` or `@-15m`, or the `next` value of a page",
     ),
-    Parameter::text("to", "End position (exclusive), in the same syntax as `from`"),
+    ParameterSpec::text("to", "End position (exclusive), in the same syntax as `from`"),
     PARTITION,
-    Parameter::number("limit", 1, 10_000, "Maximum number of records (default for a page: 100)"),
-    Parameter::text("wait", "How long to wait for a record, for example `5s` (at most 20 seconds)"),
+    ParameterSpec::number("limit", 1, 10_000, "Maximum number of records (default for a page: 100)"),
+    ParameterSpec::text("wait", "How long to wait for a record, for example `5s` (at most 20 seconds)"),
     KEY,
     HEADER,
     CONTAINS,
     TEXT,
     FILTER,
-    Parameter::text(
+    ParameterSpec::text(
         "last_event_id",
         "Same as the Last-Event-ID header: resume after this event. Overrides `from`",
     ),
 ];
-const HEADERS: &[Parameter] =
-    &[Parameter::text("Last-Event-ID", "Resume after this event. Overrides `from`")];
+const HEADERS: &[ParameterSpec] =
+    &[ParameterSpec::text("Last-Event-ID", "Resume after this event. Overrides `from`")];
 
 operations! {
     "GET /api/v1/topics/{topic}/messages" "Read records as a page, as an NDJSON stream or as Server-Sent Events"
@@ -72,10 +72,10 @@ struct RecordPage {
     cursor: String,
     /// Offset ranges that were deleted between the requested position and this page.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    missed: Vec<MissedRange>,
+    missed: Vec<DeletedUnreadRange>,
 }
 
-async fn read(req: RestRequest) -> Result<HttpResponse, Problem> {
+async fn read(req: RestRequest) -> Result<HttpResponse, HttpProblem> {
     let accepted = req.header(header::ACCEPT.as_str()).unwrap_or_default().to_owned();
     let timeouts = &req.http_request.connection.timeouts;
     if accepted.contains(EVENT_STREAM) {
@@ -92,7 +92,7 @@ async fn read(req: RestRequest) -> Result<HttpResponse, Problem> {
     Ok(full_response(StatusCode::OK, JSON, text))
 }
 
-async fn read_page(mut session: ReadSession) -> Result<RecordPage, Problem> {
+async fn read_page(mut session: ReadSession) -> Result<RecordPage, HttpProblem> {
     let (limit, started) = (session.limit.unwrap_or(DEFAULT_PAGE_SIZE), Instant::now());
     let deadline = started + session.wait;
     let (mut messages, mut missed, mut bytes, mut is_waiting) = (Vec::new(), Vec::new(), 0, false);
@@ -100,7 +100,7 @@ async fn read_page(mut session: ReadSession) -> Result<RecordPage, Problem> {
         session.skip_filtered();
         let records = match session.reader.next(deadline).await? {
             ReadEvent::Records(records) => records,
-            ReadEvent::MissedRange(range) => {
+            ReadEvent::DeletedUnreadRange(range) => {
                 missed.push(range);
                 continue;
             }
@@ -142,12 +142,12 @@ fn ndjson_response(session: ReadSession) -> HttpResponse {
         loop {
             let records = match session.next(deadline).await {
                 Ok(ReadEvent::Records(records)) => records,
-                Ok(ReadEvent::MissedRange(_)) => continue,
+                Ok(ReadEvent::DeletedUnreadRange(_)) => continue,
                 Ok(ReadEvent::CaughtUp) if !session.wait.is_zero() => continue,
                 Ok(ReadEvent::CaughtUp | ReadEvent::Idle | ReadEvent::Done) => return None,
                 // Abort the connection so that the client cannot mistake a partial response for a complete
                 // one.
-                Err(error) => return Some((Err(BodyStreamError::from(error)), None)),
+                Err(error) => return Some((Err(ResponseBodyStreamError::from(error)), None)),
             };
             let mut text = String::new();
             for record in records.iter().filter(|record| session.filter.matches(record)) {

@@ -14,13 +14,13 @@ use wire::ids::TopicPartition;
 use wire::place::LogPosition;
 use wire::record::is_null;
 
-use super::cursor::{Cursor, CursorTracker};
-use super::reader::{ReadEvent, Reader, StartPosition};
-use crate::problem::Problem;
+use super::cursor::{CursorTracker, ResumeCursor};
+use super::reader::{MultiPartitionReader, ReadEvent, StartPosition};
+use crate::problem::HttpProblem;
 use crate::rest::framework::lookup;
 use crate::rest::framework::operation::{REQUEST_TIMEOUT, RestRequest};
-use crate::rest::framework::query::{Parameter, Query, quote_input};
-use crate::rest::record::Record;
+use crate::rest::framework::query::{ParameterSpec, ValidatedQueryParams, quote_input};
+use crate::rest::record::RecordWithTopicPartition;
 
 /// Approximate number of record bytes serialized at a time. If the client stops reading, the rest stays in
 /// binary form, which is smaller.
@@ -35,22 +35,22 @@ pub(crate) const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(15);
 /// Backoff before another attempt to open a read session.
 const RETRY_BACKOFF: Duration = Duration::from_secs(1);
 
-pub(crate) const PARTITION: Parameter =
-    Parameter::number("partition", 0, 9_999, "Read only this partition; can be repeated").repeated();
-pub(crate) const KEY: Parameter = Parameter::text("key", "Return only records with this key");
-pub(crate) const HEADER: Parameter = Parameter::text(
+pub(crate) const PARTITION: ParameterSpec =
+    ParameterSpec::number("partition", 0, 9_999, "Read only this partition; can be repeated").repeated();
+pub(crate) const KEY: ParameterSpec = ParameterSpec::text("key", "Return only records with this key");
+pub(crate) const HEADER: ParameterSpec = ParameterSpec::text(
     "header",
     "Return only records with this header, given as `name` or `name:value`. If repeated, all must match",
 )
 .repeated();
-pub(crate) const CONTAINS: Parameter =
-    Parameter::text("contains", "Return only records whose value contains this text");
-pub(crate) const TEXT: Parameter = Parameter::text(
+pub(crate) const CONTAINS: ParameterSpec =
+    ParameterSpec::text("contains", "Return only records whose value contains this text");
+pub(crate) const TEXT: ParameterSpec = ParameterSpec::text(
     "text",
     "Return only records that contain all of these words in their key, value or headers, ignoring \
          case. A number does not match inside a longer number",
 );
-pub(crate) const FILTER: Parameter = Parameter::text(
+pub(crate) const FILTER: ParameterSpec = ParameterSpec::text(
     "filter",
     "Return only records that match this expression. It uses the queue filter syntax and can also \
          refer to JSON fields: `value.order = 4711 and key ~ \"shop-*\"`",
@@ -68,7 +68,7 @@ pub(crate) struct RecordFilter {
 
 impl RecordFilter {
     /// Parses the filter parameters.
-    pub(crate) fn from_query(query: &Query) -> Result<Self, Problem> {
+    pub(crate) fn from_query(query: &ValidatedQueryParams) -> Result<Self, HttpProblem> {
         let header = |text: &str| match text.split_once(':') {
             Some((name, value)) => (name.to_owned(), Some(value.to_owned())),
             None => (text.to_owned(), None),
@@ -84,7 +84,7 @@ impl RecordFilter {
         })
     }
 
-    pub(crate) fn matches(&self, Record { record, .. }: &Record) -> bool {
+    pub(crate) fn matches(&self, RecordWithTopicPartition { record, .. }: &RecordWithTopicPartition) -> bool {
         let equals = |bytes: &Bytes, text: &String| bytes == text.as_bytes() && !is_null(bytes);
         let has_header = |(name, value): &(String, Option<String>)| {
             let header_matches = |found: &&(String, Bytes)| {
@@ -127,7 +127,7 @@ pub(crate) struct ReadOptions {
     api: Api,
     context: RequestContext,
     topic: String,
-    query: Query,
+    query: ValidatedQueryParams,
     start: StartPosition,
     to: Option<LogPosition>,
     wait: Duration,
@@ -137,9 +137,9 @@ pub(crate) struct ReadOptions {
 
 /// A reader together with the client's filter, limit and cursor.
 pub(crate) struct ReadSession {
-    pub(crate) reader: Reader,
+    pub(crate) reader: MultiPartitionReader,
     /// Records that were fetched but not returned yet.
-    records: VecDeque<Record>,
+    records: VecDeque<RecordWithTopicPartition>,
     /// The position after the last record that was returned or filtered out.
     pub(crate) cursor_tracker: CursorTracker,
     pub(crate) filter: RecordFilter,
@@ -156,7 +156,7 @@ impl ReadSession {
         }
     }
 
-    /// Like [`Reader::next`], but returns the records in chunks of about `CHUNK_BYTES`.
+    /// Like [`MultiPartitionReader::next`], but returns the records in chunks of about `CHUNK_BYTES`.
     pub(crate) async fn next(&mut self, deadline: Instant) -> Result<ReadEvent, ApiError> {
         if self.records.is_empty() {
             self.skip_filtered();
@@ -181,10 +181,10 @@ pub(crate) fn parse_start(
     last_event_id: Option<&str>,
     from: Option<&str>,
     default_position: LogPosition,
-) -> Result<StartPosition, Problem> {
+) -> Result<StartPosition, HttpProblem> {
     match last_event_id.or(from) {
         None => Ok(StartPosition::At(default_position)),
-        Some(text) if last_event_id.is_some() || Cursor::is_cursor(text) => {
+        Some(text) if last_event_id.is_some() || ResumeCursor::is_cursor(text) => {
             Ok(StartPosition::After(text.parse()?))
         }
         Some(text) => Ok(StartPosition::At(lookup::parse_position(text)?)),
@@ -194,8 +194,8 @@ pub(crate) fn parse_start(
 /// Removes the partitions of `topic` that the `partition` parameters do not select.
 pub(crate) fn retain_requested_partitions(
     topic: &mut TopicDescription,
-    query: &Query,
-) -> Result<(), Problem> {
+    query: &ValidatedQueryParams,
+) -> Result<(), HttpProblem> {
     let requested: Vec<u32> = query.all("partition").filter_map(|text| text.parse().ok()).collect();
     if let Some(missing) = requested
         .iter()
@@ -209,14 +209,14 @@ pub(crate) fn retain_requested_partitions(
 }
 
 /// Returns the partitions of `topic`, or an error if there are too many for one reader.
-pub(crate) fn partitions_of(topic: &TopicDescription) -> Result<Vec<TopicPartition>, Problem> {
+pub(crate) fn partitions_of(topic: &TopicDescription) -> Result<Vec<TopicPartition>, HttpProblem> {
     if topic.partitions.len() > PARTITIONS_MAX {
         let message = format!(
             "cannot read more than {PARTITIONS_MAX} partitions at once: topic {} has {}",
             topic.name,
             topic.partitions.len()
         );
-        return Err(Problem::invalid(message, "select the partitions to read: partition=0&partition=1"));
+        return Err(HttpProblem::invalid(message, "select the partitions to read: partition=0&partition=1"));
     }
     let to_topic_partition = |index| TopicPartition { topic: topic.name.clone(), partition: index };
     Ok(topic.partitions.iter().map(|partition| to_topic_partition(partition.index)).collect())
@@ -224,7 +224,7 @@ pub(crate) fn partitions_of(topic: &TopicDescription) -> Result<Vec<TopicPartiti
 
 impl ReadOptions {
     /// Parses the options from the request.
-    pub(crate) fn from_request(req: &RestRequest, is_live: bool) -> Result<Self, Problem> {
+    pub(crate) fn from_request(req: &RestRequest, is_live: bool) -> Result<Self, HttpProblem> {
         let query = &req.query;
         let last_event_id = req.header("last-event-id").or(query.text("last_event_id"));
         let default_position = if is_live { LogPosition::Latest } else { LogPosition::Earliest };
@@ -232,7 +232,7 @@ impl ReadOptions {
         let wait = match query.text("wait") {
             None => Duration::ZERO,
             Some(text) => humantime::parse_duration(text).map_err(|_| {
-                Problem::invalid(
+                HttpProblem::invalid(
                     format!("invalid value for wait: {}", quote_input(text)),
                     "use a duration such as 5s",
                 )
@@ -247,7 +247,7 @@ impl ReadOptions {
         if let (StartPosition::At(from), Some(to)) = (&start, to)
             && from.is_behind(to)
         {
-            return Err(Problem::invalid("invalid range: to is before from", "swap from and to"));
+            return Err(HttpProblem::invalid("invalid range: to is before from", "swap from and to"));
         }
         RecordFilter::from_query(query)?;
         // The leaders apply the filter if they can. An expression that refers to values is evaluated here.
@@ -257,13 +257,13 @@ impl ReadOptions {
     }
 
     /// Resolves the start offsets and opens a read session. Can be retried after a failure.
-    pub(crate) async fn open_session(&self) -> Result<ReadSession, Problem> {
+    pub(crate) async fn open_session(&self) -> Result<ReadSession, HttpProblem> {
         let Self { api, query, .. } = self;
         let context = self.context.with_deadline(Instant::now() + REQUEST_TIMEOUT);
         let mut topic = lookup::find_topic(api, &context, &self.topic).await?;
         api.records.authorize_fetch(&context, &topic.name)?;
         retain_requested_partitions(&mut topic, query)?;
-        let mut reader = Reader::new(api.clone(), context);
+        let mut reader = MultiPartitionReader::new(api.clone(), context);
         reader.filter.clone_from(&self.filter);
         let partitions = partitions_of(&topic)?;
         if self.is_live && self.to.is_none() {

@@ -11,8 +11,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api::{
-    Api, DescribeTopicResult, FetchItem, FetchRequest, FetchResult, FetchedItem, Isolation,
-    ListOffsetsRequest, OffsetQuery, OffsetSpec, RequestContext, TopicDescription, TopicWatcher,
+    Api, DescribeTopicResult, FetchRequest, FetchResult, Isolation, ListOffsetsRequest, OffsetQuery,
+    OffsetSpec, PartitionFetchRequest, PartitionFetchResult, RequestContext, TopicDescription, TopicWatcher,
 };
 use engine::queue::Filter;
 use futures::future::BoxFuture;
@@ -26,12 +26,12 @@ use wire::error_code::ErrorCode;
 use wire::ids::{BrokerId, Offset, PartitionIndex, TopicPartition};
 use wire::place::LogPosition;
 
-use super::cursor::Cursor;
-use super::partition_range::{FetchFailure, PartitionRange};
-use super::pending_seeks::{PendingSeeks, ResolvedSeeks, offsets_for_times};
+use super::cursor::ResumeCursor;
+use super::partition_range::{FetchFailure, PartitionReadState};
+use super::pending_seeks::{PendingTimestampLookups, TimestampLookupOutcome, offsets_for_times};
 use crate::rest::framework::lookup;
-use crate::rest::newest_offsets::{RecordStream, find_newest};
-use crate::rest::record::{Record, TopicIdPrefix};
+use crate::rest::newest_offsets::{RecordChunkStream, find_newest};
+use crate::rest::record::{RecordWithTopicPartition, TopicIdPrefix};
 
 /// Byte limit of one fetch across all partitions; `MAX_PARTITION_FETCH_BYTES` is the limit per partition. The
 /// first batch is returned whatever its size.
@@ -51,7 +51,7 @@ const METADATA_REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 /// A range of records that were deleted before they were read.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, JsonSchema)]
 #[schemars(rename = "Missed")]
-pub(crate) struct MissedRange {
+pub(crate) struct DeletedUnreadRange {
     /// The topic name.
     topic: String,
     /// The partition index.
@@ -62,13 +62,13 @@ pub(crate) struct MissedRange {
     to: u64,
 }
 
-/// The result of one call to [`Reader::next`].
+/// The result of one call to [`MultiPartitionReader::next`].
 #[derive(Debug)]
 pub(crate) enum ReadEvent {
     /// Records, in offset order within each partition.
-    Records(Vec<Record>),
+    Records(Vec<RecordWithTopicPartition>),
     /// The next records were deleted. Reading continues after them.
-    MissedRange(MissedRange),
+    DeletedUnreadRange(DeletedUnreadRange),
     /// All existing records have been read. Returned only once.
     CaughtUp,
     /// No records arrived before the deadline.
@@ -78,21 +78,21 @@ pub(crate) enum ReadEvent {
 }
 
 /// Reads records from a set of partitions.
-pub(crate) struct Reader {
+pub(crate) struct MultiPartitionReader {
     api: Api,
     context: RequestContext,
-    partitions: BTreeMap<TopicPartition, PartitionRange>,
+    partitions: BTreeMap<TopicPartition, PartitionReadState>,
     /// The ID prefix of each topic, which identifies the topic that the offsets belong to.
     topic_ids: BTreeMap<String, TopicIdPrefix>,
     long_polls: FuturesUnordered<BoxFuture<'static, FetchOutcome>>,
     /// The in-flight fetch of all partitions. Used until the reader has caught up.
     catch_up_fetch: Option<BoxFuture<'static, FetchOutcome>>,
     /// Partitions whose start offset has not been resolved yet.
-    pending_seeks: PendingSeeks,
+    pending_seeks: PendingTimestampLookups,
     /// Partitions whose next offset is no longer in the log.
     out_of_range: Vec<TopicPartition>,
     /// Missed ranges and errors that have not been returned to the caller yet.
-    missed: Vec<MissedRange>,
+    missed: Vec<DeletedUnreadRange>,
     errors: Vec<ApiError>,
     has_caught_up: bool,
     /// Whether partitions that are added to the topics later are read too.
@@ -106,7 +106,7 @@ pub(crate) struct Reader {
 }
 
 /// The requested partitions with their fetch offsets, and the response.
-type FetchOutcome = (Vec<(TopicPartition, u64)>, Result<Vec<FetchedItem>, ApiError>);
+type FetchOutcome = (Vec<(TopicPartition, u64)>, Result<Vec<PartitionFetchResult>, ApiError>);
 
 /// The position at which a reader starts.
 #[derive(Debug, Clone)]
@@ -115,7 +115,7 @@ pub(crate) enum StartPosition {
     At(LogPosition),
     /// Resume from a cursor. A partition that is not in the cursor, or whose topic has been recreated since,
     /// starts at its first record.
-    After(Cursor),
+    After(ResumeCursor),
 }
 
 /// The current start and end offsets of a partition, and the offsets for the requested timestamps.
@@ -125,7 +125,7 @@ struct PartitionBounds {
     timestamp_offsets: Vec<u64>,
 }
 
-impl Reader {
+impl MultiPartitionReader {
     /// Creates a reader with no partitions.
     pub(crate) fn new(api: Api, context: RequestContext) -> Self {
         let (partitions, long_polls, out_of_range) = (BTreeMap::new(), FuturesUnordered::new(), Vec::new());
@@ -138,7 +138,7 @@ impl Reader {
             topic_ids: BTreeMap::new(),
             long_polls,
             catch_up_fetch: None,
-            pending_seeks: PendingSeeks::default(),
+            pending_seeks: PendingTimestampLookups::default(),
             out_of_range,
             missed: Vec::new(),
             errors: Vec::new(),
@@ -179,18 +179,18 @@ impl Reader {
 
     /// Adds an offset range of a partition to read. The end is exclusive.
     pub(crate) fn add_range(&mut self, tp: TopicPartition, offsets: Range<u64>) {
-        self.partitions.insert(tp, PartitionRange::new(offsets.start, Some(offsets.end)));
+        self.partitions.insert(tp, PartitionReadState::new(offsets.start, Some(offsets.end)));
     }
 
     /// Reads offset ranges to their ends, and skips records that were removed meanwhile.
-    fn into_stream(mut self, ranges: Vec<(TopicPartition, Range<u64>)>) -> RecordStream {
+    fn into_stream(mut self, ranges: Vec<(TopicPartition, Range<u64>)>) -> RecordChunkStream {
         for (tp, offsets) in ranges {
             self.add_range(tp, offsets);
         }
         Box::pin(futures::stream::try_unfold(self, |mut reader| async move {
             Ok(match reader.next(Instant::now()).await? {
                 ReadEvent::Records(records) => Some((records, reader)),
-                ReadEvent::MissedRange(_) => Some((Vec::new(), reader)),
+                ReadEvent::DeletedUnreadRange(_) => Some((Vec::new(), reader)),
                 ReadEvent::CaughtUp | ReadEvent::Idle | ReadEvent::Done => None,
             })
         }))
@@ -199,7 +199,7 @@ impl Reader {
     /// Returns the unread offset range of each partition that has an end offset.
     pub(crate) fn remaining_ranges(&self) -> BTreeMap<TopicPartition, Range<u64>> {
         let to_range =
-            |(tp, state): (&TopicPartition, &PartitionRange)| Some((tp.clone(), state.next..state.end?));
+            |(tp, state): (&TopicPartition, &PartitionReadState)| Some((tp.clone(), state.next..state.end?));
         self.partitions.iter().filter_map(to_range).collect()
     }
 
@@ -227,7 +227,7 @@ impl Reader {
         Ok(StartPosition::After(cursor))
     }
 
-    /// Like [`Reader::add`], but with no end. A partition without a leader does not block the others; it is
+    /// Like [`MultiPartitionReader::add`], but with no end. A partition without a leader does not block the others; it is
     /// read once it has a leader.
     pub(crate) async fn follow(
         &mut self,
@@ -277,7 +277,7 @@ impl Reader {
             }
             StartPosition::At(LogPosition::Earliest) => return self.add_from_offset(tp.clone(), None),
             StartPosition::At(LogPosition::Offset(offset)) => {
-                self.partitions.insert(tp.clone(), PartitionRange::new(*offset, None));
+                self.partitions.insert(tp.clone(), PartitionReadState::new(*offset, None));
                 return;
             }
             StartPosition::At(LogPosition::Time(ms)) => *ms,
@@ -335,7 +335,7 @@ impl Reader {
                 Some(LogPosition::Latest) if next > bounds.end => Some(next.saturating_add(1)),
                 to => to.map(&mut offset),
             };
-            let state = PartitionRange::new(next, end);
+            let state = PartitionReadState::new(next, end);
             self.partitions.insert(tp.clone(), state);
         }
         // The in-flight catch-up fetch does not include the new partitions.
@@ -346,8 +346,10 @@ impl Reader {
 
     /// Adds a partition to read indefinitely, from `next` or else from its first record.
     pub(crate) fn add_from_offset(&mut self, tp: TopicPartition, next: Option<u64>) {
-        let state =
-            PartitionRange { is_contiguous: next.is_some(), ..PartitionRange::new(next.unwrap_or(0), None) };
+        let state = PartitionReadState {
+            is_contiguous: next.is_some(),
+            ..PartitionReadState::new(next.unwrap_or(0), None)
+        };
         self.partitions.insert(tp, state);
         self.catch_up_fetch = None;
         self.refresh_metadata();
@@ -375,8 +377,8 @@ impl Reader {
     }
 
     /// Returns the current read position as a cursor.
-    pub(crate) fn cursor(&self) -> Cursor {
-        let mut cursor = Cursor::default();
+    pub(crate) fn cursor(&self) -> ResumeCursor {
+        let mut cursor = ResumeCursor::default();
         for (tp, state) in &self.partitions {
             cursor.set(tp.clone(), self.topic_ids.get(&tp.topic).copied(), state.next);
         }
@@ -392,8 +394,8 @@ impl Reader {
     }
 
     /// Returns true if records may remain between `cursor` and the end offsets.
-    pub(crate) fn has_more(&self, cursor: &Cursor) -> bool {
-        let is_behind = |(tp, state): (&TopicPartition, &PartitionRange)| {
+    pub(crate) fn has_more(&self, cursor: &ResumeCursor) -> bool {
+        let is_behind = |(tp, state): (&TopicPartition, &PartitionReadState)| {
             let next = cursor.next_offset(tp, self.topic_ids.get(&tp.topic).copied());
             state.end.is_none_or(|end| next.is_some_and(|next| next < end))
         };
@@ -416,7 +418,7 @@ impl Reader {
             return Err(error);
         }
         if let Some(missed) = self.missed.pop() {
-            return Ok(ReadEvent::MissedRange(missed));
+            return Ok(ReadEvent::DeletedUnreadRange(missed));
         }
         if self.partitions.is_empty() {
             // No partition has been added yet, so do not report `CaughtUp`.
@@ -426,13 +428,13 @@ impl Reader {
                 () = self.api.access.stopping() => Ok(ReadEvent::Done),
             };
         }
-        if self.partitions.values().all(PartitionRange::is_done) || self.api.access.is_stopping() {
+        if self.partitions.values().all(PartitionReadState::is_done) || self.api.access.is_stopping() {
             return Ok(ReadEvent::Done);
         }
         if !self.has_caught_up {
             let records = self.catch_up().await?;
             if let Some(missed) = self.missed.pop() {
-                return Ok(ReadEvent::MissedRange(missed));
+                return Ok(ReadEvent::DeletedUnreadRange(missed));
             }
             self.has_caught_up = records.is_none();
             return Ok(records.map_or(ReadEvent::CaughtUp, ReadEvent::Records));
@@ -443,7 +445,7 @@ impl Reader {
             }
             self.reset_out_of_range().await?;
             if let Some(missed) = self.missed.pop() {
-                return Ok(ReadEvent::MissedRange(missed));
+                return Ok(ReadEvent::DeletedUnreadRange(missed));
             }
             self.start_long_polls();
             let (tps, response) = tokio::select! {
@@ -476,9 +478,9 @@ impl Reader {
         }
     }
 
-    /// Like [`Reader::fetch_all`], but returns `None` if no offset advanced. Offsets can advance without any
+    /// Like [`MultiPartitionReader::fetch_all`], but returns `None` if no offset advanced. Offsets can advance without any
     /// records if the filter rejects them all.
-    async fn catch_up(&mut self) -> Result<Option<Vec<Record>>, ApiError> {
+    async fn catch_up(&mut self) -> Result<Option<Vec<RecordWithTopicPartition>>, ApiError> {
         let offset_sum = |reader: &Self| reader.partitions.values().map(|state| state.next).sum::<u64>();
         let before = offset_sum(self);
         let records = self.fetch_all().await?;
@@ -486,10 +488,13 @@ impl Reader {
     }
 
     /// Starts reading the partitions whose offsets were resolved, and returns the lookup error of any other.
-    fn start_resolved(&mut self, resolved: ResolvedSeeks) -> Result<(), ApiError> {
+    fn start_resolved(&mut self, resolved: TimestampLookupOutcome) -> Result<(), ApiError> {
         if !resolved.start_offsets.is_empty() {
             self.partitions.extend(
-                resolved.start_offsets.into_iter().map(|(tp, next)| (tp, PartitionRange::new(next, None))),
+                resolved
+                    .start_offsets
+                    .into_iter()
+                    .map(|(tp, next)| (tp, PartitionReadState::new(next, None))),
             );
             self.refresh_metadata();
         }
@@ -498,7 +503,7 @@ impl Reader {
 
     /// Fetches the available records of all partitions, up to the byte limit. Returns no records if a missed
     /// range must be reported first.
-    async fn fetch_all(&mut self) -> Result<Vec<Record>, ApiError> {
+    async fn fetch_all(&mut self) -> Result<Vec<RecordWithTopicPartition>, ApiError> {
         loop {
             self.reset_out_of_range().await?;
             if !self.missed.is_empty() {
@@ -522,7 +527,7 @@ impl Reader {
     }
 
     /// Returns the in-flight fetch of all partitions, and starts one if necessary. The fetch survives
-    /// cancellation of [`Reader::next`]. Otherwise a client that sends something after every record would
+    /// cancellation of [`MultiPartitionReader::next`]. Otherwise a client that sends something after every record would
     /// make the leaders read everything again each time.
     fn ensure_catch_up_fetch(&mut self) -> Option<&mut BoxFuture<'static, FetchOutcome>> {
         if self.catch_up_fetch.is_none() {
@@ -562,11 +567,12 @@ impl Reader {
     fn process_fetch(
         &mut self,
         tps: Vec<(TopicPartition, u64)>,
-        response: Result<Vec<FetchedItem>, ApiError>,
-    ) -> (Vec<Record>, Option<FetchFailure>) {
+        response: Result<Vec<PartitionFetchResult>, ApiError>,
+    ) -> (Vec<RecordWithTopicPartition>, Option<FetchFailure>) {
         let results: Vec<(Option<TopicIdPrefix>, Result<FetchResult, ApiError>)> = match response {
             Ok(items) => {
-                let id_prefix = |item: &FetchedItem| item.shape.map(|shape| TopicIdPrefix::from(shape.id));
+                let id_prefix =
+                    |item: &PartitionFetchResult| item.shape.map(|shape| TopicIdPrefix::from(shape.id));
                 items.into_iter().map(|item| (id_prefix(&item), item.result)).collect()
             }
             Err(error) => vec![(None, Err(error)); tps.len()],
@@ -656,7 +662,7 @@ impl Reader {
             for partition in topic.partitions {
                 let tp = TopicPartition { topic: topic.name.clone(), partition: partition.index };
                 if self.follows_new_partitions && !self.contains(&tp) {
-                    self.partitions.insert(tp.clone(), PartitionRange::new(0, None));
+                    self.partitions.insert(tp.clone(), PartitionReadState::new(0, None));
                     self.catch_up_fetch = None;
                 }
                 if let Some(state) = self.partitions.get_mut(&tp) {
@@ -691,7 +697,7 @@ impl Reader {
         let known = self.topic_ids.insert(topic.name.clone(), id_prefix);
         if TopicIdPrefix::differ(known, Some(id_prefix)) {
             for (_, state) in self.partitions.iter_mut().filter(|(tp, _)| tp.topic == topic.name) {
-                *state = PartitionRange::new(0, state.end);
+                *state = PartitionReadState::new(0, state.end);
             }
             self.catch_up_fetch = None;
         }
@@ -709,8 +715,9 @@ impl Reader {
 }
 
 /// Returns the missed range if the `next` offset is before the partition's `first` available offset.
-fn missed_range(tp: &TopicPartition, next: u64, first: u64) -> Option<MissedRange> {
-    let missed = || MissedRange { topic: tp.topic.clone(), partition: tp.partition.0, from: next, to: first };
+fn missed_range(tp: &TopicPartition, next: u64, first: u64) -> Option<DeletedUnreadRange> {
+    let missed =
+        || DeletedUnreadRange { topic: tp.topic.clone(), partition: tp.partition.0, from: next, to: first };
     (next < first).then(missed)
 }
 
@@ -757,7 +764,7 @@ fn fetch_request(tps: &[(TopicPartition, u64)], wait: Duration, filter: Option<A
     // Give every partition an equal share. Otherwise the records of a starved partition would arrive long
     // after others with the same timestamp.
     let max_bytes = MAX_PARTITION_FETCH_BYTES.min(MAX_FETCH_BYTES / tps.len().max(1));
-    let items = tps.iter().map(|(tp, next)| FetchItem {
+    let items = tps.iter().map(|(tp, next)| PartitionFetchRequest {
         topic: tp.topic.clone(),
         partition: tp.partition,
         offset: Offset(*next),
@@ -776,8 +783,9 @@ fn fetch_request(tps: &[(TopicPartition, u64)], wait: Duration, filter: Option<A
 
 /// Merges the records of several partitions by timestamp. Each partition stays in offset order even if its
 /// timestamps are out of order.
-fn merge_by_timestamp(per_partition: Vec<Vec<Record>>) -> Vec<Record> {
-    let mut records: Vec<(i64, Record)> = Vec::with_capacity(per_partition.iter().map(Vec::len).sum());
+fn merge_by_timestamp(per_partition: Vec<Vec<RecordWithTopicPartition>>) -> Vec<RecordWithTopicPartition> {
+    let mut records: Vec<(i64, RecordWithTopicPartition)> =
+        Vec::with_capacity(per_partition.iter().map(Vec::len).sum());
     for partition_records in per_partition {
         let mut max_timestamp = i64::MIN;
         records.extend(partition_records.into_iter().map(|record| {

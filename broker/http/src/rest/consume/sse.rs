@@ -13,16 +13,16 @@ use wire::api_error::ApiError;
 
 use super::read_options::{KEEP_ALIVE_INTERVAL, ReadOptions, ReadSession, count_toward_limit};
 use super::reader::ReadEvent;
-use crate::problem::Problem;
+use crate::problem::HttpProblem;
 use crate::response::{HttpResponse, streaming_response};
-use crate::rest::record::{Record, RecordDocument, append_json_line};
+use crate::rest::record::{RecordDocument, RecordWithTopicPartition, append_json_line};
 
 pub(crate) const EVENT_STREAM: &str = "text/event-stream";
 
 /// The state of an event stream.
 enum SseState {
     /// The result of an attempt to open the read session.
-    Attempted(ReadOptions, Result<Box<ReadSession>, Problem>),
+    Attempted(ReadOptions, Result<Box<ReadSession>, HttpProblem>),
     /// Waiting to retry. Holds the error event that was last sent to the client.
     Retrying(ReadOptions, String),
     Streaming(Box<ReadSession>),
@@ -32,7 +32,7 @@ enum SseState {
 ///
 /// # Errors
 /// Only permanent errors. Transient errors are sent as events.
-pub(crate) async fn sse_response(mut options: ReadOptions) -> Result<HttpResponse, Problem> {
+pub(crate) async fn sse_response(mut options: ReadOptions) -> Result<HttpResponse, HttpProblem> {
     let now_ms = options.now_ms();
     let opened = options.open_session().await.map(Box::new);
     if let Err(problem) = &opened {
@@ -90,7 +90,7 @@ fn format_read_event(session: &mut ReadSession, read: Result<ReadEvent, ApiError
     let now = Instant::now();
     let text = match read {
         Ok(ReadEvent::Records(records)) => return Some(format_records(session, &records, now)),
-        Ok(ReadEvent::MissedRange(missed)) => format_event("missed", &missed),
+        Ok(ReadEvent::DeletedUnreadRange(missed)) => format_event("missed", &missed),
         Ok(ReadEvent::CaughtUp) => id_line(session.cursor_tracker.emit_if_changed(now)) + ": caught up\n\n",
         Ok(ReadEvent::Idle) => id_line(session.cursor_tracker.emit_if_changed(now)) + ":\n\n",
         Ok(ReadEvent::Done) => {
@@ -98,14 +98,18 @@ fn format_read_event(session: &mut ReadSession, read: Result<ReadEvent, ApiError
             return Some((id_line(Some(id)) + "\n", false));
         }
         Err(error) => {
-            let problem = Problem::from(error);
+            let problem = HttpProblem::from(error);
             return Some((format_error_event(&problem), problem.is_retriable()));
         }
     };
     Some((text, true))
 }
 
-fn format_records(session: &mut ReadSession, records: &[Record], now: Instant) -> (String, bool) {
+fn format_records(
+    session: &mut ReadSession,
+    records: &[RecordWithTopicPartition],
+    now: Instant,
+) -> (String, bool) {
     let mut text = String::new();
     for record in records {
         session.cursor_tracker.advance_past(record);
@@ -143,6 +147,6 @@ fn format_event(name: &str, document: &impl Serialize) -> String {
     text
 }
 
-fn format_error_event(problem: &Problem) -> String {
+fn format_error_event(problem: &HttpProblem) -> String {
     format_event("error", &problem.to_document())
 }

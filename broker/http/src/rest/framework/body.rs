@@ -8,7 +8,7 @@ use serde::{Deserialize, Deserializer};
 use serde_path_to_error::{Path, Segment};
 
 use super::lookup::closest_match;
-use crate::problem::{BodyLocation, Problem};
+use crate::problem::{BodyErrorLocation, HttpProblem};
 
 /// Limit on how much of the body an error can echo: bytes of the JSON pointer, and characters of the parser's
 /// message.
@@ -18,7 +18,7 @@ const MAX_ECHOED_LEN: usize = 400;
 ///
 /// # Errors
 /// The parse error, with its line, column and JSON pointer.
-pub(crate) fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T, Problem> {
+pub(crate) fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T, HttpProblem> {
     let mut json = serde_json::Deserializer::from_slice(body);
     let value = serde_path_to_error::deserialize(&mut json).map_err(|error| {
         let pointer = json_pointer(error.path());
@@ -72,7 +72,7 @@ fn json_pointer(path: &Path) -> String {
     path.iter().map(format_segment).collect()
 }
 
-fn parse_error(error: &serde_json::Error, pointer: Option<String>) -> Problem {
+fn parse_error(error: &serde_json::Error, pointer: Option<String>) -> HttpProblem {
     let text = error.to_string();
     let location_suffix = format!(" at line {} column {}", error.line(), error.column());
     let text: String =
@@ -87,8 +87,8 @@ fn parse_error(error: &serde_json::Error, pointer: Option<String>) -> Problem {
     });
     let pointer = pointer.filter(|pointer| pointer.len() <= MAX_ECHOED_LEN);
     let position = (error.line() > 0).then(|| (error.line(), error.column()));
-    Problem::invalid(format!("invalid JSON body: {text}"), hint)
-        .with_location(BodyLocation { pointer, position })
+    HttpProblem::invalid(format!("invalid JSON body: {text}"), hint)
+        .with_location(BodyErrorLocation { pointer, position })
 }
 
 /// Builds a hint with the known field name that is closest to an unknown one. serde exposes both only in its

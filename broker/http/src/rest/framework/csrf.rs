@@ -4,7 +4,7 @@
 use http::request::Parts;
 use http::{HeaderMap, Method, StatusCode, header};
 
-use crate::problem::Problem;
+use crate::problem::HttpProblem;
 
 /// The content types that an HTML form can send to any site without a CORS preflight.
 const FORM_CONTENT_TYPES: [&str; 3] =
@@ -15,7 +15,7 @@ const CUSTOM_HEADER_PREFIX: &str = "altair-";
 
 /// Rejects a write or upgrade that may come from a page of another site. Browsers send `Origin` with every
 /// such request; other clients do not send it.
-pub(crate) fn check(head: &Parts) -> Result<(), Problem> {
+pub(crate) fn check(head: &Parts) -> Result<(), HttpProblem> {
     let headers = &head.headers;
     let is_read_only =
         matches!(head.method, Method::GET | Method::HEAD) && !headers.contains_key(header::UPGRADE);
@@ -66,8 +66,8 @@ fn header_str<'a>(headers: &'a HeaderMap, name: &str) -> &'a str {
     headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default()
 }
 
-fn forbidden(message: &str, hint: &str) -> Problem {
-    Problem::invalid(message, hint).with_status(StatusCode::FORBIDDEN)
+fn forbidden(message: &str, hint: &str) -> HttpProblem {
+    HttpProblem::invalid(message, hint).with_status(StatusCode::FORBIDDEN)
 }
 
 #[cfg(test)]

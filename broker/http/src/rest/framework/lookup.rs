@@ -9,7 +9,7 @@ use wire::error_code::ErrorCode;
 use wire::ids::{Offset, PartitionIndex};
 use wire::place::{LogPosition, PlaceError};
 
-use crate::problem::Problem;
+use crate::problem::HttpProblem;
 
 /// Minimum Jaro-Winkler similarity for a name to be suggested.
 const MIN_SIMILARITY: f64 = 0.8;
@@ -27,13 +27,13 @@ pub(crate) fn closest_match<'a>(name: &str, known: &[&'a str]) -> Option<&'a str
 }
 
 /// Parses a log position such as `earliest`, `-100` or `@-15m`.
-pub(crate) fn parse_position(text: &str) -> Result<LogPosition, Problem> {
+pub(crate) fn parse_position(text: &str) -> Result<LogPosition, HttpProblem> {
     text.parse().map_err(|error: PlaceError| {
         let hint = match add_missing_time_prefix(text) {
             Some(time) => format!("prefix a time with @: {time}"),
             None => "use a position such as earliest, -100 or @-15m".to_owned(),
         };
-        Problem::invalid(error.to_string(), hint)
+        HttpProblem::invalid(error.to_string(), hint)
     })
 }
 
@@ -49,7 +49,7 @@ pub(crate) fn timestamp_ago(api: &Api, ms: u64) -> i64 {
 }
 
 /// Parses the target of an offset reset.
-pub(crate) fn parse_reset_target(api: &Api, text: &str) -> Result<ResetTarget, Problem> {
+pub(crate) fn parse_reset_target(api: &Api, text: &str) -> Result<ResetTarget, HttpProblem> {
     Ok(match parse_position(text)? {
         LogPosition::Earliest => ResetTarget::Earliest,
         LogPosition::Latest => ResetTarget::Latest,
@@ -61,11 +61,11 @@ pub(crate) fn parse_reset_target(api: &Api, text: &str) -> Result<ResetTarget, P
 }
 
 /// Parses a time in the position syntax, and returns it as Unix time in milliseconds.
-pub(crate) fn parse_timestamp(api: &Api, text: &str) -> Result<i64, Problem> {
+pub(crate) fn parse_timestamp(api: &Api, text: &str) -> Result<i64, HttpProblem> {
     match parse_position(text)? {
         LogPosition::Time(ms) => Ok(ms),
         LogPosition::Ago(ms) => Ok(timestamp_ago(api, ms)),
-        _ => Err(Problem::invalid("expected a time", "use a time such as @-15m or @2026-11-20T10:00Z")),
+        _ => Err(HttpProblem::invalid("expected a time", "use a time such as @-15m or @2026-11-20T10:00Z")),
     }
 }
 

@@ -10,7 +10,7 @@ use schemars::{SchemaGenerator, generate::Contract};
 use serde_json::{Map, Value, json};
 
 use super::operation::{BodySchema, JSON, OperationSpec, REQUEST_TIMEOUT};
-use super::query::{Parameter, ParameterKind};
+use super::query::{ParameterSpec, ParameterValueType};
 use crate::problem::{PROBLEM_JSON, ProblemDocument};
 use crate::request::SESSION_COOKIE;
 use crate::response::full_response;
@@ -26,12 +26,12 @@ pub(crate) fn route(operations: Vec<OperationSpec>) -> Route {
 }
 
 /// Separate schema generators for request and response bodies.
-struct SchemaGenerators {
+struct BodySchemaGenerators {
     request: SchemaGenerator,
     response: SchemaGenerator,
 }
 
-impl SchemaGenerators {
+impl BodySchemaGenerators {
     fn new() -> Self {
         let generator = |contract: Contract| {
             let settings = SchemaSettings::draft2020_12().with(|settings| {
@@ -46,7 +46,7 @@ impl SchemaGenerators {
 }
 
 fn build_document(operations: &[OperationSpec]) -> Value {
-    let mut schemas = SchemaGenerators::new();
+    let mut schemas = BodySchemaGenerators::new();
     let mut paths: BTreeMap<&str, Map<String, Value>> = BTreeMap::new();
     let mut tags: Vec<Value> = Vec::new();
     for spec in operations {
@@ -82,7 +82,7 @@ fn build_document(operations: &[OperationSpec]) -> Value {
     })
 }
 
-fn operation_object(spec: &OperationSpec, schemas: &mut SchemaGenerators) -> Value {
+fn operation_object(spec: &OperationSpec, schemas: &mut BodySchemaGenerators) -> Value {
     let path_params = spec.path.split('/').filter_map(|part| part.strip_prefix('{')?.strip_suffix('}'));
     let parameters = path_params
         .map(|name| {
@@ -131,13 +131,15 @@ fn content_object(contents: &[BodySchema], generator: &mut SchemaGenerator) -> V
     Value::Object(contents.iter().map(entry).collect())
 }
 
-fn parameter_object(parameter: &Parameter, location: &str) -> Value {
+fn parameter_object(parameter: &ParameterSpec, location: &str) -> Value {
     let item_schema = match parameter.kind {
-        ParameterKind::Text => json!({ "type": "string" }),
+        ParameterValueType::Text => json!({ "type": "string" }),
         // Omit the maximum, because many JSON parsers cannot represent such a large number.
-        ParameterKind::Number { min, max: u64::MAX } => json!({ "type": "integer", "minimum": min }),
-        ParameterKind::Number { min, max } => json!({ "type": "integer", "minimum": min, "maximum": max }),
-        ParameterKind::Flag => json!({ "type": "boolean" }),
+        ParameterValueType::Number { min, max: u64::MAX } => json!({ "type": "integer", "minimum": min }),
+        ParameterValueType::Number { min, max } => {
+            json!({ "type": "integer", "minimum": min, "maximum": max })
+        }
+        ParameterValueType::Flag => json!({ "type": "boolean" }),
     };
     let schema =
         if parameter.is_repeatable { json!({ "type": "array", "items": item_schema }) } else { item_schema };

@@ -5,8 +5,8 @@ use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use api::{
-    Api, DEFAULT_METADATA_TIMEOUT, Principal, RequestContext, RequestGuard, RoutingScope, TRACEPARENT,
-    TRACESTATE,
+    Api, DEFAULT_METADATA_TIMEOUT, InFlightRequestPermit, PartitionRoutingScope, Principal, RequestContext,
+    TRACEPARENT, TRACESTATE,
 };
 use bytes::{Bytes, BytesMut};
 use engine::group::NAME_BYTES_MAX;
@@ -20,9 +20,9 @@ use tokio::time::Instant;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
-use super::query::{Parameter, Query};
+use super::query::{ParameterSpec, ValidatedQueryParams};
 use super::{body, csrf};
-use crate::problem::{Problem, error_response};
+use crate::problem::{HttpProblem, error_response};
 use crate::request::HttpRequest;
 use crate::response::{HttpResponse, full_response, with_connection_close};
 use crate::router::Route;
@@ -42,27 +42,28 @@ pub(crate) const JSON: &str = "application/json";
 static LISTENER: LazyLock<Arc<str>> = LazyLock::new(|| "http".into());
 
 /// Declares the operations of a resource, one per row: the method and path, the summary, the constructor with
-/// its handler ([`Operation::new`], [`Operation::with_json_body`] or [`Operation::raw`]), and optional
+/// its handler ([`RestOperation::new`], [`RestOperation::with_json_body`] or [`RestOperation::raw`]), and optional
 /// builder calls.
 macro_rules! operations {
     ($(
         $place:literal $summary:literal => $kind:ident($serve:expr) $(, $more:ident($($argument:expr),*))*;
     )*) => {
-        pub(crate) fn operations() -> Vec<$crate::rest::framework::operation::Operation> {
-            use $crate::rest::framework::operation::Operation;
-            vec![$(Operation::$kind($place, $summary, $serve)$(.$more($($argument),*))*),*]
+        pub(crate) fn operations() -> Vec<$crate::rest::framework::operation::RestOperation> {
+            use $crate::rest::framework::operation::RestOperation;
+            vec![$(RestOperation::$kind($place, $summary, $serve)$(.$more($($argument),*))*),*]
         }
     };
 }
 
 pub(crate) use operations;
 
-type Handler = Arc<dyn Fn(RestRequest) -> BoxFuture<'static, Result<HttpResponse, Problem>> + Send + Sync>;
+type RestHandlerFn =
+    Arc<dyn Fn(RestRequest) -> BoxFuture<'static, Result<HttpResponse, HttpProblem>> + Send + Sync>;
 
 /// A REST operation: its specification and its handler.
-pub(crate) struct Operation {
+pub(crate) struct RestOperation {
     spec: OperationSpec,
-    handler: Handler,
+    handler: RestHandlerFn,
 }
 
 /// The specification of an operation, as published in the OpenAPI document.
@@ -73,8 +74,8 @@ pub(crate) struct OperationSpec {
     /// The OpenAPI tag, which groups related operations.
     pub(crate) tag: &'static str,
     pub(crate) summary: &'static str,
-    pub(crate) parameters: &'static [Parameter],
-    pub(crate) headers: &'static [Parameter],
+    pub(crate) parameters: &'static [ParameterSpec],
+    pub(crate) headers: &'static [ParameterSpec],
     pub(crate) body: Vec<BodySchema>,
     pub(crate) responses: Vec<(StatusCode, Vec<BodySchema>)>,
     /// Whether the operation gets the full request timeout instead of the shorter metadata timeout.
@@ -102,11 +103,11 @@ impl BodySchema {
 pub(crate) struct RestRequest {
     pub(crate) api: Api,
     pub(crate) context: RequestContext,
-    pub(crate) query: Query,
+    pub(crate) query: ValidatedQueryParams,
     /// The underlying request. Its body has already been read into `body`.
     pub(crate) http_request: HttpRequest,
     pub(crate) body: Bytes,
-    _in_flight_guard: RequestGuard,
+    _in_flight_guard: InFlightRequestPermit,
 }
 
 impl RestRequest {
@@ -142,7 +143,7 @@ impl<T> From<T> for JsonResponse<T> {
 }
 
 impl<T: Serialize> JsonResponse<T> {
-    fn to_response(&self) -> Result<HttpResponse, Problem> {
+    fn to_response(&self) -> Result<HttpResponse, HttpProblem> {
         let mut text = serde_json::to_vec(&self.body).map_err(|error| {
             ApiError::new(ErrorCode::Internal, "failed to serialize the response as JSON")
                 .reason(error.to_string())
@@ -159,7 +160,7 @@ impl<T: Serialize> JsonResponse<T> {
     }
 }
 
-impl Operation {
+impl RestOperation {
     /// Creates an operation that has no request body and returns JSON.
     pub(crate) fn new<T, F>(
         method_and_path: &'static str,
@@ -168,7 +169,7 @@ impl Operation {
     ) -> Self
     where
         T: Serialize + JsonSchema + Send + 'static,
-        F: Future<Output = Result<JsonResponse<T>, Problem>> + Send + 'static,
+        F: Future<Output = Result<JsonResponse<T>, HttpProblem>> + Send + 'static,
     {
         let handler = move |req| serve(req).map(|result| result?.to_response()).boxed();
         Self::from_handler(method_and_path, summary, Arc::new(handler))
@@ -184,7 +185,7 @@ impl Operation {
     where
         B: DeserializeOwned + JsonSchema + Send + 'static,
         T: Serialize + JsonSchema + Send + 'static,
-        F: Future<Output = Result<JsonResponse<T>, Problem>> + Send + 'static,
+        F: Future<Output = Result<JsonResponse<T>, HttpProblem>> + Send + 'static,
     {
         let handler = move |mut req: RestRequest| {
             let parsed = body::parse(&std::mem::take(&mut req.body));
@@ -206,13 +207,13 @@ impl Operation {
         serve: impl Fn(RestRequest) -> F + Send + Sync + 'static,
     ) -> Self
     where
-        F: Future<Output = Result<HttpResponse, Problem>> + Send + 'static,
+        F: Future<Output = Result<HttpResponse, HttpProblem>> + Send + 'static,
     {
         Self::from_handler(method_and_path, summary, Arc::new(move |req| serve(req).boxed()))
     }
 
     /// Creates an operation without body schemas. `method_and_path` has the form `GET /api/v1/topics`.
-    fn from_handler(method_and_path: &'static str, summary: &'static str, handler: Handler) -> Self {
+    fn from_handler(method_and_path: &'static str, summary: &'static str, handler: RestHandlerFn) -> Self {
         let (method, path) = method_and_path.split_once(' ').unwrap_or_default();
         let method = Method::from_bytes(method.as_bytes()).unwrap_or_default();
         let (body, responses) = (Vec::new(), Vec::new());
@@ -238,13 +239,13 @@ impl Operation {
     }
 
     /// Declares the query parameters.
-    pub(crate) fn parameters(mut self, parameters: &'static [Parameter]) -> Self {
+    pub(crate) fn parameters(mut self, parameters: &'static [ParameterSpec]) -> Self {
         self.spec.parameters = parameters;
         self
     }
 
     /// Declares the request headers that the operation uses.
-    pub(crate) fn headers(mut self, headers: &'static [Parameter]) -> Self {
+    pub(crate) fn headers(mut self, headers: &'static [ParameterSpec]) -> Self {
         self.spec.headers = headers;
         self
     }
@@ -297,9 +298,9 @@ impl Operation {
 
 async fn serve(
     api: Api,
-    query_params: &'static [Parameter],
+    query_params: &'static [ParameterSpec],
     timeout: Duration,
-    handler: Handler,
+    handler: RestHandlerFn,
     mut http_request: HttpRequest,
 ) -> HttpResponse {
     // Start the deadline before reading the body, so that no work can outlast the response.
@@ -310,7 +311,7 @@ async fn serve(
     };
     let checked = csrf::check(&http_request.head)
         .and_then(|()| check_encoding(&http_request.head.headers))
-        .and_then(|()| Query::parse(http_request.head.uri.query(), query_params));
+        .and_then(|()| ValidatedQueryParams::parse(http_request.head.uri.query(), query_params));
     let query = match checked {
         Ok(query) => query,
         // Close the connection, because the body has not been read.
@@ -341,13 +342,13 @@ async fn serve(
 
 /// Rejects a compressed body, which would otherwise be mistaken for its decoded content (RFC 9110, section
 /// 8.4).
-fn check_encoding(headers: &HeaderMap) -> Result<(), Problem> {
+fn check_encoding(headers: &HeaderMap) -> Result<(), HttpProblem> {
     let is_identity =
         |value: &HeaderValue| value.is_empty() || value.as_bytes().eq_ignore_ascii_case(b"identity");
     if headers.get_all(header::CONTENT_ENCODING).iter().all(is_identity) {
         return Ok(());
     }
-    let problem = Problem::invalid(
+    let problem = HttpProblem::invalid(
         "compressed request bodies are not supported",
         "send the body uncompressed, without Content-Encoding",
     );
@@ -365,7 +366,7 @@ fn request_context(http_request: &HttpRequest, principal: Principal, deadline: I
         listener: LISTENER.clone(),
         trace: header_str(headers, TRACEPARENT).and_then(|parent| parent.parse().ok()),
         trace_state: trace_state(headers).into(),
-        routing_scope: RoutingScope::Cluster,
+        routing_scope: PartitionRoutingScope::Cluster,
         ..RequestContext::anonymous("", deadline)
     }
 }

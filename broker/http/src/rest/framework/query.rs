@@ -2,45 +2,45 @@
 //! rejected.
 
 use super::lookup::closest_match;
-use crate::problem::Problem;
+use crate::problem::HttpProblem;
 use crate::router::percent_decode;
 
 /// Maximum number of characters of invalid input that an error message echoes.
 const MAX_ECHOED_CHARS: usize = 60;
 
 /// The parameter list of operations that support a dry run.
-pub(crate) const DRY_RUN: &[Parameter] =
-    &[Parameter::flag("dry_run", "Validate the request without changing anything")];
+pub(crate) const DRY_RUN: &[ParameterSpec] =
+    &[ParameterSpec::flag("dry_run", "Validate the request without changing anything")];
 
 /// The declaration of a query parameter or request header.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Parameter {
+pub(crate) struct ParameterSpec {
     pub(crate) name: &'static str,
     pub(crate) description: &'static str,
-    pub(crate) kind: ParameterKind,
+    pub(crate) kind: ParameterValueType,
     /// Whether the parameter can be given more than once.
     pub(crate) is_repeatable: bool,
 }
 
 /// The type of a parameter's value.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum ParameterKind {
+pub(crate) enum ParameterValueType {
     Text,
     Number { min: u64, max: u64 },
     Flag,
 }
 
-impl Parameter {
+impl ParameterSpec {
     pub(crate) const fn text(name: &'static str, description: &'static str) -> Self {
-        Self { name, description, kind: ParameterKind::Text, is_repeatable: false }
+        Self { name, description, kind: ParameterValueType::Text, is_repeatable: false }
     }
 
     pub(crate) const fn number(name: &'static str, min: u64, max: u64, description: &'static str) -> Self {
-        Self { name, description, kind: ParameterKind::Number { min, max }, is_repeatable: false }
+        Self { name, description, kind: ParameterValueType::Number { min, max }, is_repeatable: false }
     }
 
     pub(crate) const fn flag(name: &'static str, description: &'static str) -> Self {
-        Self { name, description, kind: ParameterKind::Flag, is_repeatable: false }
+        Self { name, description, kind: ParameterValueType::Flag, is_repeatable: false }
     }
 
     pub(crate) const fn repeated(mut self) -> Self {
@@ -48,10 +48,10 @@ impl Parameter {
         self
     }
 
-    fn check(&self, value: &str) -> Result<(), Problem> {
+    fn check(&self, value: &str) -> Result<(), HttpProblem> {
         let expected = match self.kind {
-            ParameterKind::Text => return Ok(()),
-            ParameterKind::Number { min, max } => {
+            ParameterValueType::Text => return Ok(()),
+            ParameterValueType::Number { min, max } => {
                 if value.parse().is_ok_and(|number: u64| (min..=max).contains(&number)) {
                     return Ok(());
                 }
@@ -61,10 +61,10 @@ impl Parameter {
                     format!("an integer from {min} to {max}")
                 }
             }
-            ParameterKind::Flag if matches!(value, "" | "true" | "false") => return Ok(()),
-            ParameterKind::Flag => "true or false".to_owned(),
+            ParameterValueType::Flag if matches!(value, "" | "true" | "false") => return Ok(()),
+            ParameterValueType::Flag => "true or false".to_owned(),
         };
-        Err(Problem::invalid(
+        Err(HttpProblem::invalid(
             format!("invalid value for {}: {}", self.name, quote_input(value)),
             format!("expected {expected}"),
         ))
@@ -73,15 +73,15 @@ impl Parameter {
 
 /// The validated query parameters of a request.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Query(Vec<(&'static str, String)>);
+pub(crate) struct ValidatedQueryParams(Vec<(&'static str, String)>);
 
-impl Query {
-    pub(crate) fn parse(text: Option<&str>, accepted: &[Parameter]) -> Result<Self, Problem> {
+impl ValidatedQueryParams {
+    pub(crate) fn parse(text: Option<&str>, accepted: &[ParameterSpec]) -> Result<Self, HttpProblem> {
         let mut values: Vec<(&'static str, String)> = Vec::new();
         for pair in text.unwrap_or_default().split('&').filter(|pair| !pair.is_empty()) {
             let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
             let (Some(name), Some(value)) = (decode_component(name), decode_component(value)) else {
-                return Err(Problem::invalid(
+                return Err(HttpProblem::invalid(
                     "invalid percent-encoding in the query string",
                     "encode a percent sign as %25",
                 ));
@@ -91,7 +91,7 @@ impl Query {
             };
             if !parameter.is_repeatable && values.iter().any(|(key, _)| *key == parameter.name) {
                 let message = format!("duplicate query parameter {name}");
-                return Err(Problem::invalid(message, "specify the parameter only once"));
+                return Err(HttpProblem::invalid(message, "specify the parameter only once"));
             }
             parameter.check(&value)?;
             values.push((parameter.name, value));
@@ -156,37 +156,40 @@ pub(crate) fn quote_input(text: &str) -> String {
     format!("{:?}", text.chars().take(MAX_ECHOED_CHARS).collect::<String>())
 }
 
-fn unknown_parameter(name: &str, accepted: &[Parameter]) -> Problem {
+fn unknown_parameter(name: &str, accepted: &[ParameterSpec]) -> HttpProblem {
     let known: Vec<&str> = accepted.iter().map(|parameter| parameter.name).collect();
     let hint = match (closest_match(name, &known), known.is_empty()) {
         (Some(suggestion), _) => format!("did you mean {suggestion}? Valid parameters: {}", known.join(", ")),
         (None, false) => format!("valid parameters: {}", known.join(", ")),
         (None, true) => "this endpoint has no query parameters".to_owned(),
     };
-    Problem::invalid(format!("unknown query parameter {}", quote_input(name)), hint)
+    HttpProblem::invalid(format!("unknown query parameter {}", quote_input(name)), hint)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    const ACCEPTED: &[Parameter] = &[
-        Parameter::text("name", ""),
-        Parameter::number("limit", 1, 100, ""),
-        Parameter::flag("dry_run", ""),
-        Parameter::number("partition", 0, u64::MAX, "").repeated(),
+    const ACCEPTED: &[ParameterSpec] = &[
+        ParameterSpec::text("name", ""),
+        ParameterSpec::number("limit", 1, 100, ""),
+        ParameterSpec::flag("dry_run", ""),
+        ParameterSpec::number("partition", 0, u64::MAX, "").repeated(),
     ];
 
     #[test]
     fn parameters_are_validated_and_unknown_ones_get_a_suggestion() {
-        let query =
-            Query::parse(Some("name=a+b%26c&limit=7&dry_run&partition=1&partition=2"), ACCEPTED).unwrap();
+        let query = ValidatedQueryParams::parse(
+            Some("name=a+b%26c&limit=7&dry_run&partition=1&partition=2"),
+            ACCEPTED,
+        )
+        .unwrap();
         assert_eq!(
             (query.text("name"), query.number("limit"), query.flag("dry_run")),
             (Some("a b&c"), Some(7), true)
         );
         assert_eq!(query.all("partition").collect::<Vec<_>>(), ["1", "2"]);
-        assert!(!Query::parse(Some("dry_run=false"), ACCEPTED).unwrap().flag("dry_run"));
+        assert!(!ValidatedQueryParams::parse(Some("dry_run=false"), ACCEPTED).unwrap().flag("dry_run"));
         for (text, expected) in [
             ("limti=7", "did you mean limit"),
             ("limit=0", "an integer from 1 to 100"),
@@ -194,9 +197,10 @@ mod tests {
             ("dry_run=yes", "true or false"),
             ("name=%f", "%25"),
         ] {
-            let problem =
-                serde_json::to_string(&Query::parse(Some(text), ACCEPTED).unwrap_err().to_document())
-                    .unwrap();
+            let problem = serde_json::to_string(
+                &ValidatedQueryParams::parse(Some(text), ACCEPTED).unwrap_err().to_document(),
+            )
+            .unwrap();
             assert!(problem.contains(expected), "{text}: {problem}");
         }
     }

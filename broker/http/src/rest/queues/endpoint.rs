@@ -1,13 +1,13 @@
 //! Response types for a subscription's webhook endpoint and its delivery status.
 
-use api::{EndpointReport, PushSettings, WebhookAttempt};
+use api::{PushSettings, WebhookAttempt, WebhookHealthReport};
 use wire::place::time_text;
 
 use crate::response_macro::document;
 
 document! {
     /// The endpoint that receives a subscription's records, and its status.
-    pub(crate) struct Endpoint from (settings, report): (&PushSettings, Option<&EndpointReport>) {
+     #[schemars(rename = "Endpoint")] pub(crate) struct WebhookEndpointDocument from (settings, report): (&PushSettings, Option<&WebhookHealthReport>) {
         /// The endpoint URL.
         url: String = settings.url.clone(),
         /// The names of the custom headers sent with each request. Their values are never returned.
@@ -49,7 +49,7 @@ document! {
         /// none.
         pause_ms: Option<u64> = Some(report.pause_ms).filter(|pause| *pause > 0),
         /// The most recent requests, newest first. Empty in list responses.
-        pub(super) attempts: Vec<AttemptDocument> = report.attempts.into_iter().map(AttemptDocument::from).collect(),
+        pub(super) attempts: Vec<WebhookAttemptDocument> = report.attempts.into_iter().map(WebhookAttemptDocument::from).collect(),
     } where {
         let circuit = report.map(|report| if report.is_circuit_open { "open" } else { "closed" });
         let report = report.cloned().unwrap_or_default();
@@ -59,7 +59,7 @@ document! {
 document! {
     /// One delivery attempt to an endpoint.
     #[schemars(rename = "Attempt")]
-    pub(crate) struct AttemptDocument from attempt: WebhookAttempt {
+    pub(crate) struct WebhookAttemptDocument from attempt: WebhookAttempt {
         /// The request's `webhook-id`, which is the same for every attempt to deliver these records.
         webhook_id: String = attempt.id,
         /// When the request was sent.

@@ -18,11 +18,11 @@ use wire::error_code::ErrorCode;
 
 use super::framework::lookup;
 use super::framework::operation::{BodySchema, JsonResponse, RestRequest, operations};
-use super::framework::query::{DRY_RUN, Parameter};
-use crate::problem::{Problem, ProblemDocument};
+use super::framework::query::{DRY_RUN, ParameterSpec};
+use crate::problem::{HttpProblem, ProblemDocument};
 use crate::response_macro::document;
 
-pub(crate) use endpoint::AttemptDocument;
+pub(crate) use endpoint::WebhookAttemptDocument;
 use settings::{NewQueue, QueueChange};
 pub(crate) use settings::{NewSubscription, SubscriptionChange};
 pub(crate) use status::QueueDocument;
@@ -32,10 +32,10 @@ const DEFAULT_PAGE_SIZE: usize = 100;
 /// Maximum number of queues whose leaders are queried concurrently.
 const MAX_CONCURRENT_DESCRIBES: usize = 16;
 
-pub(crate) const LIST_PARAMETERS: &[Parameter] = &[
-    Parameter::text("name", "Return only names that contain this text"),
-    Parameter::number("limit", 1, 1_000, "Maximum number of results (default: 100)"),
-    Parameter::text("after", "Pagination cursor: the `next` value of the previous response"),
+pub(crate) const LIST_PARAMETERS: &[ParameterSpec] = &[
+    ParameterSpec::text("name", "Return only names that contain this text"),
+    ParameterSpec::number("limit", 1, 1_000, "Maximum number of results (default: 100)"),
+    ParameterSpec::text("after", "Pagination cursor: the `next` value of the previous response"),
 ];
 
 operations! {
@@ -56,7 +56,8 @@ operations! {
 
 /// A page of queues.
 #[derive(Serialize, JsonSchema)]
-struct Queues {
+#[schemars(rename = "Queues")]
+struct QueuePageDocument {
     /// The queues, sorted by name.
     queues: Vec<QueueDocument>,
     /// The `after` value for the next page, or null on the last page.
@@ -109,16 +110,17 @@ document! {
 
 /// The result of deleting a queue.
 #[derive(Serialize, JsonSchema)]
-pub(crate) struct DeletedQueue {
+#[schemars(rename = "DeletedQueue")]
+pub(crate) struct DeleteQueueResultDocument {
     /// The queue name.
     name: String,
     /// False if this was a dry run.
     deleted: bool,
 }
 
-async fn list(req: RestRequest) -> Result<JsonResponse<Queues>, Problem> {
+async fn list(req: RestRequest) -> Result<JsonResponse<QueuePageDocument>, HttpProblem> {
     let (queues, next) = list_page(&req, false).await?;
-    Ok(Queues { queues, next }.into())
+    Ok(QueuePageDocument { queues, next }.into())
 }
 
 /// Returns one page of queues (only webhook subscriptions if `push_only` is set), and the `after` value for
@@ -126,7 +128,7 @@ async fn list(req: RestRequest) -> Result<JsonResponse<Queues>, Problem> {
 pub(crate) async fn list_page(
     req: &RestRequest,
     push_only: bool,
-) -> Result<(Vec<QueueDocument>, Option<String>), Problem> {
+) -> Result<(Vec<QueueDocument>, Option<String>), HttpProblem> {
     let filter = req.query.text("name").unwrap_or_default().to_owned();
     let queues = req.api.queues.list_queues(&req.context, ListQueuesRequest { filter, push_only }).await?;
     let (queues, next) = req.query.paginate(DEFAULT_PAGE_SIZE, queues, |entry| &entry.queue.name.0);
@@ -142,7 +144,7 @@ pub(crate) async fn create(
     req: RestRequest,
     name: String,
     request: PutQueueRequest,
-) -> Result<JsonResponse<QueueDocument>, Problem> {
+) -> Result<JsonResponse<QueueDocument>, HttpProblem> {
     let location =
         format!("{}/{}", req.http_request.head.uri.path().trim_end_matches('/'), encode_path_segment(&name));
     let created = req.api.queues.create_queue(&req.context, PutQueueRequest { name, ..request }).await?;
@@ -157,7 +159,7 @@ fn encode_path_segment(name: &str) -> String {
 
 /// Describes the queue or subscription in the path. A queue without an endpoint is not a subscription, and
 /// must not be modified as one.
-async fn load_queue(req: &RestRequest) -> Result<QueueDescription, Problem> {
+async fn load_queue(req: &RestRequest) -> Result<QueueDescription, HttpProblem> {
     let (queue, subscription) = (req.path_param("queue"), req.path_param("subscription"));
     let description = req.api.queues.describe_queue(&req.context, queue + &subscription).await?;
     if !subscription.is_empty() && description.queue.settings.push.is_none() {
@@ -171,35 +173,35 @@ async fn load_queue(req: &RestRequest) -> Result<QueueDescription, Problem> {
 
 /// Returns the name in the path. A subscription is looked up to verify that it is one; a queue needs no
 /// lookup.
-pub(crate) async fn resolve_name(req: &RestRequest) -> Result<String, Problem> {
+pub(crate) async fn resolve_name(req: &RestRequest) -> Result<String, HttpProblem> {
     match req.path_param("queue") {
         name if name.is_empty() => Ok(load_queue(req).await?.queue.name.0.clone()),
         name => Ok(name),
     }
 }
 
-pub(crate) async fn describe(req: RestRequest) -> Result<JsonResponse<QueueDocument>, Problem> {
+pub(crate) async fn describe(req: RestRequest) -> Result<JsonResponse<QueueDocument>, HttpProblem> {
     Ok(QueueDocument::from(&load_queue(&req).await?).into())
 }
 
 pub(crate) async fn update(
     req: RestRequest,
     request: PutQueueRequest,
-) -> Result<JsonResponse<QueueDocument>, Problem> {
+) -> Result<JsonResponse<QueueDocument>, HttpProblem> {
     let request = PutQueueRequest { name: resolve_name(&req).await?, ..request };
     Ok(QueueDocument::from_change(&req, &req.api.queues.update_queue(&req.context, request).await?)?.into())
 }
 
-pub(crate) async fn delete(req: RestRequest) -> Result<JsonResponse<DeletedQueue>, Problem> {
+pub(crate) async fn delete(req: RestRequest) -> Result<JsonResponse<DeleteQueueResultDocument>, HttpProblem> {
     let (name, dry_run) = (resolve_name(&req).await?, req.query.flag("dry_run"));
     req.api.queues.delete_queue(&req.context, DeleteQueueRequest { name: name.clone(), dry_run }).await?;
-    Ok(DeletedQueue { name, deleted: !dry_run }.into())
+    Ok(DeleteQueueResultDocument { name, deleted: !dry_run }.into())
 }
 
 pub(crate) async fn set_paused(
     req: RestRequest,
     paused: bool,
-) -> Result<JsonResponse<QueueDocument>, Problem> {
+) -> Result<JsonResponse<QueueDocument>, HttpProblem> {
     let request = PauseQueueRequest { name: resolve_name(&req).await?, paused };
     Ok(QueueDocument::from(&req.api.queues.pause_queue(&req.context, request).await?).into())
 }
@@ -211,14 +213,14 @@ pub(crate) async fn seek(
     to: String,
     topic: Option<String>,
     dry_run: Option<bool>,
-) -> Result<JsonResponse<SeekResult>, Problem> {
+) -> Result<JsonResponse<SeekResult>, HttpProblem> {
     let (to, dry_run) = (lookup::parse_reset_target(&req.api, &to)?, dry_run.unwrap_or(false));
     let (name, topic) = (resolve_name(&req).await?, topic.unwrap_or_default());
     let request = SeekQueueRequest { name, topic, to, dry_run };
     let results = req.api.queues.seek_queue(&req.context, request).await?;
     let failed = results.iter().filter_map(|entry| entry.result.as_ref().err()).collect::<Vec<_>>();
     if let Some(first) = failed.first().filter(|_| failed.len() == results.len()) {
-        return Err(Problem::from((*first).clone()));
+        return Err(HttpProblem::from((*first).clone()));
     }
     let status = if failed.is_empty() { StatusCode::OK } else { StatusCode::MULTI_STATUS };
     let offsets = results.into_iter().map(SeekResultDocument::from).collect();

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use api::{PushSettings, PushUpdate, PutQueueRequest, QueueMode, QueueSettings, QueueUpdate};
+use api::{PushSettings, PushSettingsUpdate, PutQueueRequest, QueueMode, QueueSettings, QueueSettingsUpdate};
 use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer};
 
@@ -56,19 +56,19 @@ macro_rules! settings {
 
         impl $name {
             /// Converts the fields that queues and subscriptions have in common.
-            fn common(&mut self) -> QueueUpdate {
+            fn common(&mut self) -> QueueSettingsUpdate {
                 let defaults = QueueSettings::default();
                 let ms = Duration::from_millis;
                 let full = BackoffRange { first: Some(ms(defaults.backoff.first_ms)), max: Some(ms(defaults.backoff.max_ms)) };
                 let backoff = self.backoff.take().map(|range| range.unwrap_or(full));
-                QueueUpdate {
+                QueueSettingsUpdate {
                     max_attempts: self.max_attempts.take().map(|max| max.unwrap_or(defaults.max_attempts)),
                     initial_backoff: backoff.and_then(|range| range.first),
                     max_backoff: backoff.and_then(|range| range.max),
                     ttl: self.ttl.take().map(|ttl| ttl.unwrap_or_default().0),
                     dead_letters: self.dead_letters.take().map(Option::unwrap_or_default),
                     filter: self.filter.take().map(Option::unwrap_or_default),
-                    ..QueueUpdate::default()
+                    ..QueueSettingsUpdate::default()
                 }
             }
         }
@@ -119,7 +119,7 @@ settings! {
         url: String,
         /// With `key`, records with the same key are sent one at a time, in order. This always applies to a
         /// topic destination. Otherwise the order is not guaranteed.
-        order_by: Option<OrderBy>,
+        order_by: Option<DeliveryOrdering>,
         /// The start position: `latest` (default) or `earliest`.
         from: Option<String>,
         /// Custom headers to send with each request. Their values are never returned.
@@ -184,7 +184,8 @@ settings! {
 /// The ordering guarantee for deliveries to an endpoint.
 #[derive(Clone, Copy, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum OrderBy {
+#[schemars(rename = "OrderBy")]
+pub(crate) enum DeliveryOrdering {
     /// Records with the same key are delivered in order.
     Key,
 }
@@ -195,27 +196,27 @@ fn given<'de, D: Deserializer<'de>, T: Deserialize<'de>>(deserializer: D) -> Res
 }
 
 impl NewQueue {
-    fn into_update(mut self) -> QueueUpdate {
+    fn into_update(mut self) -> QueueSettingsUpdate {
         let common = self.common();
         let lease = self.lease.map(|lease| lease.0);
-        QueueUpdate { topics: self.topics, mode: self.mode, start: self.from, lease, ..common }
+        QueueSettingsUpdate { topics: self.topics, mode: self.mode, start: self.from, lease, ..common }
     }
 }
 
 impl QueueChange {
-    fn into_update(mut self) -> QueueUpdate {
+    fn into_update(mut self) -> QueueSettingsUpdate {
         let common = self.common();
         let default_lease = Duration::from_millis(u64::from(QueueSettings::default().lease_ms));
         let lease = self.lease.map(|value| value.map_or(default_lease, |lease| lease.0));
         let mode = self.mode.map(|mode| mode.unwrap_or_else(|| QueueMode::default().name().to_owned()));
-        QueueUpdate { topics: self.topics.unwrap_or_default(), mode, lease, ..common }
+        QueueSettingsUpdate { topics: self.topics.unwrap_or_default(), mode, lease, ..common }
     }
 }
 
 impl NewSubscription {
-    fn into_update(mut self) -> QueueUpdate {
+    fn into_update(mut self) -> QueueSettingsUpdate {
         let common = self.common();
-        let push = PushUpdate {
+        let push = PushSettingsUpdate {
             url: Some(self.url),
             headers: self.headers,
             batch: self.batch,
@@ -225,18 +226,18 @@ impl NewSubscription {
             connect_timeout: self.connect_timeout.map(|timeout| timeout.0),
             probe_every: self.probe_every.map(|interval| interval.0),
         };
-        let mode = self.order_by.map(|OrderBy::Key| QueueMode::KeyedQueue.name().to_owned());
-        QueueUpdate { topics: self.topics, mode, start: self.from, push: Some(push), ..common }
+        let mode = self.order_by.map(|DeliveryOrdering::Key| QueueMode::KeyedQueue.name().to_owned());
+        QueueSettingsUpdate { topics: self.topics, mode, start: self.from, push: Some(push), ..common }
     }
 }
 
 impl SubscriptionChange {
-    fn into_update(mut self) -> QueueUpdate {
+    fn into_update(mut self) -> QueueSettingsUpdate {
         let common = self.common();
         let defaults = PushSettings::default();
         let ms = |ms: u32| Duration::from_millis(u64::from(ms));
         let terms = &defaults.terms;
-        let push = PushUpdate {
+        let push = PushSettingsUpdate {
             url: self.url,
             headers: self.headers.map(Option::unwrap_or_default),
             batch: self.batch.map(|batch| batch.unwrap_or(defaults.batch)),
@@ -250,7 +251,7 @@ impl SubscriptionChange {
                 .probe_every
                 .map(|value| value.map_or(ms(terms.probe_every_ms), |value| value.0)),
         };
-        QueueUpdate { topics: self.topics.unwrap_or_default(), push: Some(push), ..common }
+        QueueSettingsUpdate { topics: self.topics.unwrap_or_default(), push: Some(push), ..common }
     }
 }
 

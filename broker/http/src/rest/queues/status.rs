@@ -1,9 +1,9 @@
 //! The response types that describe a queue: its settings, backlog and per-partition status.
 
-use api::{QueueDescription, QueuePartition, QueueSettings};
+use api::{QueueDescription, QueuePartitionDescription, QueueSettings};
 
-use super::endpoint::Endpoint;
-use crate::problem::{Problem, ProblemDocument};
+use super::endpoint::WebhookEndpointDocument;
+use crate::problem::{HttpProblem, ProblemDocument};
 use crate::response_macro::document;
 use crate::rest::framework::operation::RestRequest;
 
@@ -41,9 +41,9 @@ document! {
         /// Number of dead letters that have not been redriven or dropped.
         dead_letters: u64 = found.dead_letter_count,
         /// The queue's settings.
-        settings: Settings = settings.into(),
+        settings: QueueSettingsDocument = settings.into(),
         /// The endpoint that records are pushed to, or null if workers pull them.
-        pub(crate) endpoint: Option<Endpoint> = push.map(|push| (push, found.endpoint.as_ref()).into()),
+        pub(crate) endpoint: Option<WebhookEndpointDocument> = push.map(|push| (push, found.endpoint.as_ref()).into()),
         /// The status of each partition. Empty in list responses and in responses to changes.
         partitions: Vec<QueuePartitionDocument> = partitions,
         /// The secret that signs requests to the endpoint. It is returned only once, in the response that
@@ -70,7 +70,7 @@ document! {
 document! {
     /// The settings of a queue.
     #[schemars(rename = "QueueSettings")]
-    struct Settings from settings: &QueueSettings {
+    struct QueueSettingsDocument from settings: &QueueSettings {
         /// The lease duration (visibility timeout) for workers that do not request one, in milliseconds.
         lease_ms: u32 = settings.lease_ms,
         /// A record is dead-lettered after this many failed attempts; 0 means unlimited.
@@ -91,7 +91,7 @@ document! {
 document! {
     /// The status of a queue in one partition.
     #[schemars(rename = "QueuePartition")]
-    struct QueuePartitionDocument from partition: &QueuePartition {
+    struct QueuePartitionDocument from partition: &QueuePartitionDescription {
         /// The topic name.
         topic: String = partition.topic.clone(),
         /// The partition index.
@@ -122,7 +122,7 @@ document! {
 impl QueueDocument {
     /// Builds the response to a create or update request. Missing topics produce a warning: they may be
     /// created later, but the name may also be misspelled.
-    pub(crate) fn from_change(req: &RestRequest, queue: &QueueDescription) -> Result<Self, Problem> {
+    pub(crate) fn from_change(req: &RestRequest, queue: &QueueDescription) -> Result<Self, HttpProblem> {
         let topic_names: Vec<String> = queue.queue.settings.topics.topics.iter().cloned().collect();
         let mut document = Self::from(queue);
         if !topic_names.is_empty() {
@@ -153,7 +153,7 @@ impl QueueDocument {
 mod tests {
     use std::sync::Arc;
 
-    use api::{PushSettings, Queue, QueueId, QueuePartitionStatus, Secret, SigningSecret};
+    use api::{PushSettings, QueueDefinition, QueueId, QueuePartitionStatus, Secret, SigningSecret};
     use serde_json::{Value, json};
     use wire::api_error::ApiError;
     use wire::error_code::ErrorCode;
@@ -165,7 +165,7 @@ mod tests {
         let settings = QueueSettings { push, ..QueueSettings::default() };
         let (id, name) = (QueueId(Default::default()), GroupId("billing".into()));
         QueueDescription {
-            queue: Arc::new(Queue { id, name, version: 1, created_ms: 0, settings }),
+            queue: Arc::new(QueueDefinition { id, name, version: 1, created_ms: 0, settings }),
             new_secrets: true,
             partitions: Vec::new(),
             endpoint: None,
@@ -207,8 +207,11 @@ mod tests {
         let status = |open, oldest_ms| {
             Ok(QueuePartitionStatus { backlog: open, oldest_ms, ..QueuePartitionStatus::default() })
         };
-        let partition =
-            |number, result| QueuePartition { topic: "t".into(), partition: PartitionIndex(number), result };
+        let partition = |number, result| QueuePartitionDescription {
+            topic: "t".into(),
+            partition: PartitionIndex(number),
+            result,
+        };
         queue.partitions = vec![partition(0, status(3, 40)), partition(1, status(4, 7))];
         let known = document(&queue);
         assert_eq!((&known["lag_records"], &known["lag_ms"]), (&json!(7), &json!(40)));

@@ -25,9 +25,9 @@ use wire::ids::{PartitionIndex, TopicPartition};
 use wire::limits::{MESSAGE_BYTES_MAX, TOPIC_NAME_LEN_MAX};
 
 use super::producer;
-use crate::problem::{Problem, ProblemDocument};
-use crate::rest::consume::reader::MissedRange;
-use crate::rest::produce::{NewMessage, ProducedRecord};
+use crate::problem::{HttpProblem, ProblemDocument};
+use crate::rest::consume::reader::DeletedUnreadRange;
+use crate::rest::produce::{ProduceRecordBody, ProduceRecordResult};
 use crate::rest::record::RecordDocument;
 
 /// Size of the read buffer and of the write buffer of each socket.
@@ -57,7 +57,7 @@ pub(crate) enum ServerMessage {
     /// Records were deleted before they were read. Delivery continues after them.
     Missed {
         /// The missing offset range.
-        missed: MissedRange,
+        missed: DeletedUnreadRange,
     },
     /// All existing records have been sent.
     CaughtUp {
@@ -70,7 +70,7 @@ pub(crate) enum ServerMessage {
     /// A record from the client was written.
     Produced {
         /// The position of the written record.
-        produced: ProducedRecord,
+        produced: ProduceRecordResult,
         /// The `id` of the client's request.
         id: Value,
     },
@@ -89,7 +89,7 @@ pub(crate) enum ServerMessage {
 #[serde(deny_unknown_fields)]
 pub(crate) struct ClientMessage {
     pub(crate) ack: Option<String>,
-    pub(crate) produce: Option<NewMessage>,
+    pub(crate) produce: Option<ProduceRecordBody>,
     #[serde(default)]
     pub(crate) id: Value,
 }
@@ -103,7 +103,7 @@ pub(crate) struct ClientMessageId {
 }
 
 impl ServerMessage {
-    pub(crate) fn failed(problem: &Problem, id: Value) -> Self {
+    pub(crate) fn failed(problem: &HttpProblem, id: Value) -> Self {
         Self::Failed { error: Box::new(problem.to_document()), id }
     }
 }
@@ -169,7 +169,7 @@ impl ServerSocket {
     }
 
     /// Sends the error in `outcome` to the client, if there is one.
-    pub(crate) async fn report_error(&mut self, outcome: Result<(), Problem>) -> Result<(), SocketError> {
+    pub(crate) async fn report_error(&mut self, outcome: Result<(), HttpProblem>) -> Result<(), SocketError> {
         match outcome {
             Ok(()) => Ok(()),
             Err(problem) => self.send(&ServerMessage::failed(&problem, Value::Null)).await,
@@ -179,7 +179,7 @@ impl ServerSocket {
     /// Sends the results of the client's produce requests.
     pub(crate) async fn send_produce_results(
         &mut self,
-        results: Vec<producer::WriteResult>,
+        results: Vec<producer::ClientRecordWriteResult>,
     ) -> Result<(), SocketError> {
         for (id, written) in results {
             let response = match written {
@@ -225,7 +225,7 @@ fn close_frame(outcome: &Result<(), SocketError>) -> Option<CloseFrame> {
 }
 
 /// Parses an ack token such as `orders/3@4711` into its partition and offset.
-pub(crate) fn parse_ack(text: &str) -> Result<(TopicPartition, u64), Problem> {
+pub(crate) fn parse_ack(text: &str) -> Result<(TopicPartition, u64), HttpProblem> {
     let try_parse = || {
         let (partition, offset) = text.rsplit_once('@')?;
         let (topic, partition) = partition.rsplit_once('/')?;
@@ -237,7 +237,7 @@ pub(crate) fn parse_ack(text: &str) -> Result<(TopicPartition, u64), Problem> {
         Some((tp, offset.parse().ok()?))
     };
     try_parse().ok_or_else(|| {
-        Problem::invalid(
+        HttpProblem::invalid(
             "invalid ack token",
             "send the ack value exactly as delivered, such as orders/3@4711",
         )

@@ -25,26 +25,26 @@ const MAX_QUEUED_COMMIT_ERRORS: usize = 64;
 
 /// The group membership and subscription of one WebSocket client.
 #[derive(Clone)]
-pub(crate) struct Membership {
+pub(crate) struct WebSocketGroupMember {
     pub(crate) api: Api,
     pub(crate) context: RequestContext,
     pub(crate) group: String,
     /// The member ID, which is generated before the first join.
     pub(crate) id: String,
     pub(crate) subscription: RequestedSubscription,
-    pub(crate) acks: Arc<PendingAcks>,
+    pub(crate) acks: Arc<UncommittedAckedOffsets>,
 }
 
 /// Offsets that the client has acknowledged but that are not committed yet.
 #[derive(Debug)]
-pub(crate) struct PendingAcks {
+pub(crate) struct UncommittedAckedOffsets {
     /// The offset to commit for each partition.
     offsets: Mutex<BTreeMap<TopicPartition, u64>>,
     added: Notify,
     commit_errors: mpsc::Sender<ApiError>,
 }
 
-impl PendingAcks {
+impl UncommittedAckedOffsets {
     /// Creates an empty set and the receiver for its commit errors.
     pub(crate) fn new() -> (Arc<Self>, mpsc::Receiver<ApiError>) {
         let (commit_errors, error_rx) = mpsc::channel(MAX_QUEUED_COMMIT_ERRORS);
@@ -96,12 +96,12 @@ impl PendingAcks {
 
 /// The member's current identity and partition assignment.
 #[derive(Debug, Clone)]
-pub(crate) struct MemberState {
+pub(crate) struct MemberIdentityAndAssignment {
     pub(crate) identity: MemberIdentity,
     pub(crate) assignment: MemberAssignment,
 }
 
-impl Membership {
+impl WebSocketGroupMember {
     fn context_with_timeout(&self, timeout: Duration) -> RequestContext {
         self.context.with_deadline(Instant::now() + timeout)
     }
@@ -111,7 +111,7 @@ impl Membership {
     /// committed, so the next owner starts after them.
     ///
     /// Returns only on a non-retriable error.
-    pub(crate) async fn run(&self, state: &watch::Sender<Option<MemberState>>) -> ApiError {
+    pub(crate) async fn run(&self, state: &watch::Sender<Option<MemberIdentityAndAssignment>>) -> ApiError {
         loop {
             let request = JoinGroupRequest {
                 group: self.group.clone(),
@@ -128,7 +128,10 @@ impl Membership {
                 Ok(joined) => {
                     let identity = MemberIdentity { id: joined.member.to_string(), epoch: joined.epoch };
                     let wait = Duration::from_millis(u64::from(joined.heartbeat_interval_ms));
-                    state.send_replace(Some(MemberState { identity, assignment: joined.assignment }));
+                    state.send_replace(Some(MemberIdentityAndAssignment {
+                        identity,
+                        assignment: joined.assignment,
+                    }));
                     let error = self.heartbeat_loop(state, wait).await;
                     // The member has lost its partitions. If it gets them back, they may start at different
                     // offsets.
@@ -147,9 +150,13 @@ impl Membership {
 
     /// Sends heartbeats and commits acknowledgements until the membership ends. Returns the error that ended
     /// it.
-    async fn heartbeat_loop(&self, state: &watch::Sender<Option<MemberState>>, wait: Duration) -> ApiError {
+    async fn heartbeat_loop(
+        &self,
+        state: &watch::Sender<Option<MemberIdentityAndAssignment>>,
+        wait: Duration,
+    ) -> ApiError {
         loop {
-            let Some(MemberState { identity, assignment }) = state.borrow().clone() else {
+            let Some(MemberIdentityAndAssignment { identity, assignment }) = state.borrow().clone() else {
                 return evicted_error();
             };
             let (group, released) = (self.group.clone(), assignment.revoked);
@@ -270,7 +277,7 @@ mod tests {
 
     #[test]
     fn ack_stays_pending_until_committed() {
-        let (acks, _error_rx) = PendingAcks::new();
+        let (acks, _error_rx) = UncommittedAckedOffsets::new();
         for (partition, next) in [(0, 5), (1, 3), (0, 4)] {
             acks.add(tp(partition), next).unwrap();
         }
@@ -294,7 +301,7 @@ mod tests {
             leader_epoch: None,
             is_new_partition: false,
         };
-        let (acks, _error_rx) = PendingAcks::new();
+        let (acks, _error_rx) = UncommittedAckedOffsets::new();
         (0..3).for_each(|partition| acks.add(tp(partition), 5).unwrap());
         let before = [assigned(0, 1), assigned(1, 1), assigned(2, 1)];
         acks.drop_reassigned(&before, &[assigned(0, 1), assigned(1, 2)]);
@@ -303,7 +310,7 @@ mod tests {
 
     #[test]
     fn pending_partitions_are_bounded() {
-        let (acks, _error_rx) = PendingAcks::new();
+        let (acks, _error_rx) = UncommittedAckedOffsets::new();
         (0..10_000).for_each(|partition| acks.add(tp(partition), 1).unwrap());
         assert!(acks.add(tp(10_000), 1).is_err_and(|error| error.retriable()));
         acks.add(tp(0), 2).unwrap();

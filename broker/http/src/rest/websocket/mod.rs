@@ -26,18 +26,18 @@ use wire::ids::{MemberEpoch, TopicPartition};
 use wire::place::LogPosition;
 use wire::topic_pattern::TopicPattern;
 
-use super::consume::cursor::{Cursor, CursorTracker};
-use super::consume::filtered_offsets::FilteredOffsets;
+use super::consume::cursor::{CursorTracker, ResumeCursor};
+use super::consume::filtered_offsets::FilteredRecordCommitTracker;
 use super::consume::read_options;
-use super::consume::reader::{ReadEvent, Reader, StartPosition};
+use super::consume::reader::{MultiPartitionReader, ReadEvent, StartPosition};
 use super::framework::operation::{BodySchema, REQUEST_TIMEOUT, RestRequest, operations};
-use super::framework::query::Parameter;
+use super::framework::query::ParameterSpec;
 use super::framework::{body, lookup};
-use super::record::Record;
-use crate::problem::Problem;
+use super::record::RecordWithTopicPartition;
+use crate::problem::HttpProblem;
 use crate::response::HttpResponse;
 use frames::{ClientMessage, ClientMessageId, ServerMessage, ServerSocket, parse_ack};
-use group_member::{Membership, PendingAcks};
+use group_member::{UncommittedAckedOffsets, WebSocketGroupMember};
 use producer::SocketProducer;
 
 const PROTOCOL: &str = "altair.v1";
@@ -53,30 +53,31 @@ const MAX_CURSOR_BYTES: usize = 40 << 10;
 /// Time allowed for finishing the client's pending writes when the socket closes.
 const WRITE_DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
-const PARAMETERS: &[Parameter] = &[
-    Parameter::text("topic", "A topic to read; can be repeated").repeated(),
-    Parameter::text(
+const PARAMETERS: &[ParameterSpec] = &[
+    ParameterSpec::text("topic", "A topic to read; can be repeated").repeated(),
+    ParameterSpec::text(
         "pattern",
         "Read all topics that match this pattern, including ones created later: `orders.*`, `orders.>`",
     ),
-    Parameter::text(
+    ParameterSpec::text(
         "group",
         "Read as a member of this consumer group, which distributes the partitions and commits \
              acknowledged offsets",
     ),
-    Parameter::text(
+    ParameterSpec::text(
         "from",
         "Start position, in the same syntax as for reading records (default: `latest`). In a group, it \
              applies only to partitions without a committed offset (default: `earliest`)",
     ),
-    Parameter::text(
+    ParameterSpec::text(
         "filter",
         "Deliver only records that match this filter, such as `header.type = created`. In a group, the \
              other records count as acknowledged",
     ),
-    Parameter::text("last_event_id", "Resume after the record with this `id`. Overrides `from`"),
+    ParameterSpec::text("last_event_id", "Resume after the record with this `id`. Overrides `from`"),
 ];
-const HEADERS: &[Parameter] = &[Parameter::text("Last-Event-ID", "Same as the last_event_id parameter")];
+const HEADERS: &[ParameterSpec] =
+    &[ParameterSpec::text("Last-Event-ID", "Same as the last_event_id parameter")];
 
 operations! {
     "GET /ws/v1/consume" "Open a WebSocket to consume, acknowledge and produce records"
@@ -91,8 +92,8 @@ struct SocketSession {
     topics: Vec<String>,
     pattern: Option<TopicPattern>,
     start: StartPosition,
-    membership: Option<Membership>,
-    reader: Reader,
+    membership: Option<WebSocketGroupMember>,
+    reader: MultiPartitionReader,
     changes: TopicWatcher,
     /// Set while a scan for new partitions is due or must be retried.
     needs_partition_scan: bool,
@@ -100,7 +101,7 @@ struct SocketSession {
     cursor_tracker: CursorTracker,
     /// The partitions that the member owns, each with the epoch in which it was assigned.
     owned: BTreeMap<TopicPartition, MemberEpoch>,
-    filtered_offsets: FilteredOffsets,
+    filtered_offsets: FilteredRecordCommitTracker,
     /// Errors from committing the client's acknowledgements.
     commit_errors: mpsc::Receiver<ApiError>,
     producer: SocketProducer,
@@ -109,7 +110,7 @@ struct SocketSession {
 /// The supported WebSocket protocol version (RFC 6455).
 const WEBSOCKET_VERSION: &str = "13";
 
-async fn consume(req: RestRequest) -> Result<HttpResponse, Problem> {
+async fn consume(req: RestRequest) -> Result<HttpResponse, HttpProblem> {
     let session = SocketSession::open(&req).await?;
     let headers = &req.http_request.head.headers;
     let is_supported_version =
@@ -119,7 +120,7 @@ async fn consume(req: RestRequest) -> Result<HttpResponse, Problem> {
     let protocols = req.header(header::SEC_WEBSOCKET_PROTOCOL.as_str()).unwrap_or_default();
     let offers_our_protocol = protocols.split(',').any(|protocol| protocol.trim() == PROTOCOL);
     let Some(accept) = accept.and_then(|accept| HeaderValue::from_str(&accept).ok()) else {
-        let problem = Problem::invalid(
+        let problem = HttpProblem::invalid(
             "this endpoint requires a WebSocket upgrade",
             "connect with a WebSocket client (protocol version 13)",
         );
@@ -163,7 +164,7 @@ async fn run_socket(mut session: SocketSession, stream: BoxStream, stop: Cancell
     let identity = member_rx
         .borrow()
         .as_ref()
-        .map(|member_state: &group_member::MemberState| member_state.identity.clone());
+        .map(|member_state: &group_member::MemberIdentityAndAssignment| member_state.identity.clone());
     // Finish the writes and commits that the client sent before the socket closed.
     let writing = async {
         while let Some(results) = session.producer.next().await {
@@ -182,18 +183,18 @@ async fn run_socket(mut session: SocketSession, stream: BoxStream, stop: Cancell
 }
 
 impl SocketSession {
-    async fn open(req: &RestRequest) -> Result<Self, Problem> {
+    async fn open(req: &RestRequest) -> Result<Self, HttpProblem> {
         let (query, api, context) = (&req.query, req.api.clone(), req.context.clone());
         let topics: Vec<String> = query.all("topic").map(str::to_owned).collect();
         let pattern = query.text("pattern").map(TopicPattern::parse).transpose()?;
         if topics.is_empty() && pattern.is_none() {
-            return Err(Problem::invalid(
+            return Err(HttpProblem::invalid(
                 "no topic or pattern specified",
                 "add ?topic=orders or ?pattern=orders.* to the URL",
             ));
         }
-        let (acks, commit_errors) = PendingAcks::new();
-        let membership = query.text("group").map(|group| Membership {
+        let (acks, commit_errors) = UncommittedAckedOffsets::new();
+        let membership = query.text("group").map(|group| WebSocketGroupMember {
             api: api.clone(),
             context: context.clone(),
             group: group.to_owned(),
@@ -207,7 +208,8 @@ impl SocketSession {
         let default_position = if membership.is_some() { LogPosition::Earliest } else { LogPosition::Latest };
         let last_event_id = req.header("last-event-id").or(query.text("last_event_id"));
         let start = read_options::parse_start(last_event_id, query.text("from"), default_position)?;
-        let (mut reader, changes) = (Reader::new(api.clone(), context.clone()), api.records.watch_topics());
+        let (mut reader, changes) =
+            (MultiPartitionReader::new(api.clone(), context.clone()), api.records.watch_topics());
         reader.filter = parse_filter(query.text("filter").unwrap_or_default())?;
         let producer = SocketProducer::request(api.clone(), context.clone());
         let mut session = Self {
@@ -220,9 +222,9 @@ impl SocketSession {
             reader,
             changes,
             needs_partition_scan: false,
-            cursor_tracker: CursorTracker::new(Cursor::default()),
+            cursor_tracker: CursorTracker::new(ResumeCursor::default()),
             owned: BTreeMap::new(),
-            filtered_offsets: FilteredOffsets::default(),
+            filtered_offsets: FilteredRecordCommitTracker::default(),
             commit_errors,
             producer,
         };
@@ -238,7 +240,7 @@ impl SocketSession {
     }
 
     /// Starts reading the subscribed partitions that are not being read yet.
-    async fn add_new_partitions(&mut self, start: &StartPosition) -> Result<(), Problem> {
+    async fn add_new_partitions(&mut self, start: &StartPosition) -> Result<(), HttpProblem> {
         let context = self.context.with_deadline(Instant::now() + REQUEST_TIMEOUT);
         let topics = match &self.pattern {
             Some(_) => self.api.records.describe_topics(&context, &[])?,
@@ -253,7 +255,7 @@ impl SocketSession {
             topics.into_iter().filter_map(|named| named.result.ok()).filter(is_subscribed).collect();
         if estimate_cursor_bytes(&topics) > MAX_CURSOR_BYTES {
             let message = format!("too many topics ({}) to read without a consumer group", topics.len());
-            return Err(Problem::invalid(
+            return Err(HttpProblem::invalid(
                 message,
                 "subscribe to fewer topics, or open the socket with ?group=…",
             ));
@@ -274,8 +276,8 @@ impl SocketSession {
     /// resolved before.
     async fn refresh_partitions(
         &mut self,
-        member_state: Option<group_member::MemberState>,
-    ) -> Result<(), Problem> {
+        member_state: Option<group_member::MemberIdentityAndAssignment>,
+    ) -> Result<(), HttpProblem> {
         self.skip_filtered()?;
         if self.membership.is_some() {
             return self.apply_assignment(member_state).await;
@@ -292,7 +294,7 @@ impl SocketSession {
     async fn serve(
         &mut self,
         socket: &mut ServerSocket,
-        member_rx: &mut watch::Receiver<Option<group_member::MemberState>>,
+        member_rx: &mut watch::Receiver<Option<group_member::MemberIdentityAndAssignment>>,
     ) -> Result<(), SocketError> {
         let (mut pings, mut last_received) = (tokio::time::interval(PING_INTERVAL), Instant::now());
         pings.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -340,7 +342,7 @@ impl SocketSession {
     }
 
     /// Acknowledges filtered-out records on the client's behalf.
-    fn skip_filtered(&mut self) -> Result<(), Problem> {
+    fn skip_filtered(&mut self) -> Result<(), HttpProblem> {
         if self.reader.filter.is_none() {
             return Ok(());
         }
@@ -384,7 +386,7 @@ impl SocketSession {
                 }
                 socket.flush().await
             }
-            Ok(ReadEvent::MissedRange(missed)) => socket.send(&ServerMessage::Missed { missed }).await,
+            Ok(ReadEvent::DeletedUnreadRange(missed)) => socket.send(&ServerMessage::Missed { missed }).await,
             Ok(ReadEvent::CaughtUp) => {
                 let id = self.membership.is_none().then(|| self.cursor_tracker.emit(Instant::now()));
                 socket.send(&ServerMessage::CaughtUp { caught_up: true, id }).await
@@ -410,7 +412,7 @@ impl SocketSession {
         missing.find(|error| error.code == ErrorCode::UnknownTopic)
     }
 
-    fn delivery(&mut self, record: &Record) -> ServerMessage {
+    fn delivery(&mut self, record: &RecordWithTopicPartition) -> ServerMessage {
         let ack = format!("{}/{}@{}", record.topic, record.partition, record.record.offset);
         let id = if self.membership.is_none() {
             self.cursor_tracker.advance_past(record);
@@ -434,10 +436,10 @@ impl SocketSession {
     }
 
     /// Parses and executes an `ack` or `produce` request.
-    fn handle_request(&mut self, text: &[u8]) -> Result<(), Problem> {
+    fn handle_request(&mut self, text: &[u8]) -> Result<(), HttpProblem> {
         let request: ClientMessage = body::parse(text)?;
         if request.ack.is_none() && request.produce.is_none() {
-            return Err(Problem::invalid(
+            return Err(HttpProblem::invalid(
                 "the message contains neither ack nor produce",
                 r#"send {"ack": "orders/3@4711"} or {"produce": {…}}"#,
             ));
@@ -445,7 +447,7 @@ impl SocketSession {
         if let Some(ack) = &request.ack {
             let (tp, offset) = parse_ack(ack)?;
             let Some(membership) = &self.membership else {
-                return Err(Problem::invalid(
+                return Err(HttpProblem::invalid(
                     "acknowledgements require a consumer group",
                     "open the socket with ?group=…",
                 ));
@@ -455,7 +457,7 @@ impl SocketSession {
                     "cannot acknowledge offset {offset}: it is beyond the end of {}/{}",
                     tp.topic, tp.partition
                 );
-                return Err(Problem::invalid(message, "send the ack value exactly as delivered"));
+                return Err(HttpProblem::invalid(message, "send the ack value exactly as delivered"));
             }
             self.filtered_offsets.record_ack(&tp, offset.saturating_add(1));
             membership.acks.add(tp, offset.saturating_add(1))?;
@@ -469,8 +471,8 @@ impl SocketSession {
     /// Updates the reader so that it reads exactly the partitions that the group assigned.
     async fn apply_assignment(
         &mut self,
-        member_state: Option<group_member::MemberState>,
-    ) -> Result<(), Problem> {
+        member_state: Option<group_member::MemberIdentityAndAssignment>,
+    ) -> Result<(), HttpProblem> {
         let assignment = member_state.map(|member_state| member_state.assignment).unwrap_or_default();
         let assigned = if assignment.paused { Vec::new() } else { assignment.partitions };
         let kept: BTreeMap<&TopicPartition, MemberEpoch> =
@@ -540,7 +542,7 @@ mod tests {
 
     #[test]
     fn largest_cursor_fits_in_a_request_url() {
-        let (mut topics, mut cursor) = (Vec::new(), Cursor::default());
+        let (mut topics, mut cursor) = (Vec::new(), ResumeCursor::default());
         while estimate_cursor_bytes(&topics) < MAX_CURSOR_BYTES {
             let name = format!("orders.of.customer.{}", topics.len());
             for partition in 0..12_u32 {

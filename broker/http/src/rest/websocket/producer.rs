@@ -15,10 +15,10 @@ use tokio::time::Instant;
 use wire::error_code::ErrorCode;
 use wire::limits::BATCH_BYTES_DEFAULT;
 
-use crate::problem::Problem;
+use crate::problem::HttpProblem;
 use crate::rest::framework::operation::REQUEST_TIMEOUT;
 use crate::rest::produce;
-use crate::rest::produce::{NewMessage, OutgoingRecord, ProducedRecord};
+use crate::rest::produce::{ProduceRecordBody, ProduceRecordResult, ValidatedProduceRecord};
 
 /// Limits on the number and approximate size of a client's unacknowledged records. At either limit, no more
 /// are read from the socket.
@@ -29,7 +29,7 @@ const MAX_PENDING_BYTES: usize = 16 << 20;
 const MAX_REQUEST_BYTES: usize = BATCH_BYTES_DEFAULT - (128 << 10);
 
 /// The client's ID for a record, and the result of writing it.
-pub(crate) type WriteResult = (Value, Result<ProducedRecord, Problem>);
+pub(crate) type ClientRecordWriteResult = (Value, Result<ProduceRecordResult, HttpProblem>);
 
 /// The queued and in-flight writes of one WebSocket client.
 pub(crate) struct SocketProducer {
@@ -37,23 +37,23 @@ pub(crate) struct SocketProducer {
     context: RequestContext,
     /// The topics that have a request in flight, each with the records queued behind it.
     topics: BTreeMap<String, Vec<PendingWrite>>,
-    requests: FuturesUnordered<BoxFuture<'static, CompletedRequest>>,
+    requests: FuturesUnordered<BoxFuture<'static, CompletedProduceRequest>>,
     /// Number of records without a result yet. `bytes` is the size of their client messages.
     count: usize,
     bytes: usize,
 }
 
 struct PendingWrite {
-    message: OutgoingRecord,
+    message: ValidatedProduceRecord,
     id: Value,
     bytes: usize,
 }
 
 /// A completed produce request.
-struct CompletedRequest {
+struct CompletedProduceRequest {
     topic: String,
     bytes: usize,
-    results: Vec<WriteResult>,
+    results: Vec<ClientRecordWriteResult>,
 }
 
 impl SocketProducer {
@@ -71,7 +71,12 @@ impl SocketProducer {
     ///
     /// # Errors
     /// The record is invalid.
-    pub(crate) fn push(&mut self, request: NewMessage, id: Value, bytes: usize) -> Result<(), Problem> {
+    pub(crate) fn push(
+        &mut self,
+        request: ProduceRecordBody,
+        id: Value,
+        bytes: usize,
+    ) -> Result<(), HttpProblem> {
         let pending = PendingWrite { message: request.into_outgoing()?, id, bytes };
         self.count += 1;
         self.bytes += bytes;
@@ -86,8 +91,8 @@ impl SocketProducer {
     ///
     /// # Cancel safety
     /// Cancel safe: results that were not returned are returned by the next call.
-    pub(crate) async fn next(&mut self) -> Option<Vec<WriteResult>> {
-        let CompletedRequest { topic, bytes, results } = self.requests.next().await?;
+    pub(crate) async fn next(&mut self) -> Option<Vec<ClientRecordWriteResult>> {
+        let CompletedProduceRequest { topic, bytes, results } = self.requests.next().await?;
         self.count -= results.len();
         self.bytes -= bytes;
         let pending = self.topics.remove(&topic).unwrap_or_default();
@@ -105,7 +110,7 @@ impl SocketProducer {
         let writing = async move {
             let bytes: usize = messages.iter().map(|pending| pending.bytes).sum();
             let results = write_with_split_retry(&api, &context, messages).await;
-            CompletedRequest { topic, bytes, results }
+            CompletedProduceRequest { topic, bytes, results }
         };
         self.requests.push(writing.boxed());
     }
@@ -131,7 +136,7 @@ async fn write_with_split_retry(
     api: &Api,
     context: &RequestContext,
     messages: Vec<PendingWrite>,
-) -> Vec<WriteResult> {
+) -> Vec<ClientRecordWriteResult> {
     let (mut results, mut batches) = (Vec::with_capacity(messages.len()), vec![messages]);
     while let Some(batch) = batches.pop() {
         let Some(PendingWrite { message: first, .. }) = batch.first() else { continue };
@@ -144,7 +149,7 @@ async fn write_with_split_retry(
         for (pending, written) in batch.into_iter().zip(written) {
             match written {
                 Err(error) if is_record_error(error.code) && !is_single => rejected.push(pending),
-                written => results.push((pending.id, written.map_err(Problem::from))),
+                written => results.push((pending.id, written.map_err(HttpProblem::from))),
             }
         }
         let second = rejected.split_off(rejected.len().div_ceil(2));
@@ -160,15 +165,15 @@ fn is_record_error(code: ErrorCode) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use api::{Acks, PlainRecord};
+    use api::{Acks, UnencodedRecord};
     use wire::ids::PartitionIndex;
 
     use super::*;
 
     fn pending(partition: Option<u32>, acks: Acks, bytes: usize) -> PendingWrite {
-        let (partition, record) = (partition.map(PartitionIndex), PlainRecord::default());
+        let (partition, record) = (partition.map(PartitionIndex), UnencodedRecord::default());
         PendingWrite {
-            message: OutgoingRecord { topic: "t".into(), partition, acks, record },
+            message: ValidatedProduceRecord { topic: "t".into(), partition, acks, record },
             id: Value::Null,
             bytes,
         }

@@ -24,11 +24,11 @@ const MAX_BUFFERED_BYTES: usize = 48 << 20;
 const MAX_BUFFERED_CHUNKS: usize = 1 << 16;
 
 /// The link of a connection, and a receiver for the states of all links.
-type LinkWatch = ((LinkEndpoint, LinkEndpoint), watch::Receiver<LinkStates>);
+type LinkStateReceiver = ((LinkEndpoint, LinkEndpoint), watch::Receiver<LinkStates>);
 
 /// An event that the reading half passes to the writing half: a chunk of data, the end of the stream, or a
 /// read error.
-enum StreamEvent {
+enum ProxyReadEvent {
     Bytes { read_at: Instant, bytes: Bytes, _permit: OwnedSemaphorePermit },
     Eof,
     ReadError,
@@ -36,7 +36,7 @@ enum StreamEvent {
 
 /// Error for a stream from which bytes were dropped. TCP cannot have gaps, so the whole connection must be
 /// reset.
-struct StreamGap;
+struct DroppedBytesError;
 
 /// Returns the state of a link. Links without an entry are healthy.
 pub(super) fn link_state(links: &LinkStates, link: (LinkEndpoint, LinkEndpoint)) -> LinkState {
@@ -47,7 +47,7 @@ pub(super) fn link_state(links: &LinkStates, link: (LinkEndpoint, LinkEndpoint))
 pub(super) async fn forward(
     mut downstream: TcpStream,
     mut upstream: TcpStream,
-    link_watch: LinkWatch,
+    link_watch: LinkStateReceiver,
     seed: u64,
 ) {
     // Disable Nagle's algorithm, so that the proxy does not delay small frames.
@@ -79,9 +79,9 @@ pub(super) async fn forward(
 async fn forward_direction(
     from: ReadHalf<'_>,
     to: WriteHalf<'_>,
-    link_watch: LinkWatch,
+    link_watch: LinkStateReceiver,
     seed: u64,
-) -> Result<(), StreamGap> {
+) -> Result<(), DroppedBytesError> {
     let (sender, receiver) = mpsc::channel(MAX_BUFFERED_CHUNKS);
     tokio::select! {
         result = write_loop(receiver, to, link_watch, seed) => result,
@@ -91,18 +91,18 @@ async fn forward_direction(
 }
 
 async fn write_loop(
-    mut receiver: mpsc::Receiver<StreamEvent>,
+    mut receiver: mpsc::Receiver<ProxyReadEvent>,
     mut to: WriteHalf<'_>,
-    (link, mut links): LinkWatch,
+    (link, mut links): LinkStateReceiver,
     seed: u64,
-) -> Result<(), StreamGap> {
+) -> Result<(), DroppedBytesError> {
     let mut rng = StdRng::seed_from_u64(seed);
     // Chunks must stay in order regardless of jitter.
     let (mut has_gap, mut not_before) = (false, Instant::now());
     loop {
         let event = receiver.recv().await;
-        let is_end = !matches!(event, Some(StreamEvent::Bytes { .. }));
-        if let Some(StreamEvent::Bytes { read_at, .. }) = &event {
+        let is_end = !matches!(event, Some(ProxyReadEvent::Bytes { .. }));
+        if let Some(ProxyReadEvent::Bytes { read_at, .. }) = &event {
             let delay = sample_delay(link_state(&links.borrow(), link), &mut rng);
             not_before = not_before.max(*read_at + delay);
             tokio::time::sleep_until(not_before).await;
@@ -119,15 +119,15 @@ async fn write_loop(
             continue;
         }
         if has_gap {
-            return Err(StreamGap);
+            return Err(DroppedBytesError);
         }
         match event {
-            Some(StreamEvent::Bytes { bytes, .. }) if to.write_all(&bytes).await.is_ok() => continue,
+            Some(ProxyReadEvent::Bytes { bytes, .. }) if to.write_all(&bytes).await.is_ok() => continue,
             // The write failed because the receiver is gone, so there is no need to signal the end of the
             // stream.
-            Some(StreamEvent::Bytes { .. }) => {}
-            Some(StreamEvent::Eof) => _ = to.shutdown().await,
-            Some(StreamEvent::ReadError) | None => _ = to.as_ref().set_zero_linger(),
+            Some(ProxyReadEvent::Bytes { .. }) => {}
+            Some(ProxyReadEvent::Eof) => _ = to.shutdown().await,
+            Some(ProxyReadEvent::ReadError) | None => _ = to.as_ref().set_zero_linger(),
         }
         return Ok(());
     }
@@ -141,22 +141,22 @@ fn sample_delay(state: LinkState, rng: &mut StdRng) -> Duration {
 }
 
 /// Reads from the sender until its stream ends, pausing while the buffer is full.
-async fn read_loop(mut from: ReadHalf<'_>, sender: mpsc::Sender<StreamEvent>) {
+async fn read_loop(mut from: ReadHalf<'_>, sender: mpsc::Sender<ProxyReadEvent>) {
     let capacity = Arc::new(Semaphore::new(MAX_BUFFERED_BYTES));
     let mut buffer = BytesMut::new();
     loop {
         buffer.reserve(CHUNK_BYTES);
         let event = match from.read_buf(&mut buffer).await {
-            Ok(0) => StreamEvent::Eof,
-            Err(_) => StreamEvent::ReadError,
+            Ok(0) => ProxyReadEvent::Eof,
+            Err(_) => ProxyReadEvent::ReadError,
             Ok(_) => {
                 let bytes = buffer.split().freeze();
                 let len = u32::try_from(bytes.len()).unwrap_or(u32::MAX);
                 let Ok(permit) = capacity.clone().acquire_many_owned(len).await else { return };
-                StreamEvent::Bytes { read_at: Instant::now(), bytes, _permit: permit }
+                ProxyReadEvent::Bytes { read_at: Instant::now(), bytes, _permit: permit }
             }
         };
-        let is_last = !matches!(event, StreamEvent::Bytes { .. });
+        let is_last = !matches!(event, ProxyReadEvent::Bytes { .. });
         if sender.send(event).await.is_err() || is_last {
             return;
         }

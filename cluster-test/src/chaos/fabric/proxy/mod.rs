@@ -12,7 +12,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
-use local_cluster::supervise::{BrokerAddresses, BrokerSpec, free_addresses};
+use local_cluster::supervise::{BrokerAddresses, LocalBrokerOverrides, free_addresses};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -43,7 +43,7 @@ struct ProxyNetwork {
 pub(super) async fn create_network(
     brokers: u32,
     seed: u64,
-) -> Result<(Box<dyn Network>, BTreeMap<u32, BrokerSpec>)> {
+) -> Result<(Box<dyn Network>, BTreeMap<u32, LocalBrokerOverrides>)> {
     let (links, pids, mut tasks) = (watch::Sender::default(), BrokerPids::default(), JoinSet::new());
     let (mut broker_specs, mut peers, mut grpc) = (BTreeMap::new(), Vec::new(), BTreeMap::new());
     let free = free_addresses(brokers as usize * 4).context("failed to find free ports")?;
@@ -57,7 +57,10 @@ pub(super) async fn create_network(
         let addresses = Some(BrokerAddresses { grpc: grpc_listener, http, kafka, peer: peer_listener });
         let settings = [("peer.advertise", peer_proxy), ("grpc.advertise", client_proxy)]
             .map(|(key, proxy)| (key.to_owned(), format!("\"{proxy}\"")));
-        broker_specs.insert(id, BrokerSpec { addresses, settings: settings.into(), ..BrokerSpec::default() });
+        broker_specs.insert(
+            id,
+            LocalBrokerOverrides { addresses, settings: settings.into(), ..LocalBrokerOverrides::default() },
+        );
         peers.push(format!("\"{peer_proxy}\""));
         grpc.insert(id, client_proxy);
     }

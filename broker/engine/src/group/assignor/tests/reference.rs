@@ -8,7 +8,7 @@ use wire::ids::{MemberId, PartitionIndex, TopicId, TopicIdPartition};
 use super::super::AssignorInput;
 
 pub(super) fn assign(input: &AssignorInput<'_>) -> BTreeMap<TopicIdPartition, MemberId> {
-    let mut state = StickyState::new(input);
+    let mut state = ReferenceStickyState::new(input);
     let mut unassigned = Vec::new();
     for tp in input.partitions() {
         let owner = input.current_owners.get(&tp).and_then(|member| state.member_index(*member));
@@ -31,7 +31,7 @@ pub(super) fn assign(input: &AssignorInput<'_>) -> BTreeMap<TopicIdPartition, Me
 
 /// Members indexed by load. Members with the same subscription form a class, so finding a topic's least
 /// loaded subscriber examines a few classes instead of all members.
-struct StickyState<'a> {
+struct ReferenceStickyState<'a> {
     members: &'a [(MemberId, BTreeSet<TopicId>)],
     member_indexes: BTreeMap<MemberId, usize>,
     assigned: Vec<BTreeMap<TopicId, BTreeSet<PartitionIndex>>>,
@@ -42,7 +42,7 @@ struct StickyState<'a> {
     members_by_load: BTreeSet<(usize, usize)>,
 }
 
-impl<'a> StickyState<'a> {
+impl<'a> ReferenceStickyState<'a> {
     fn new(input: &AssignorInput<'a>) -> Self {
         let mut class_by_topics: BTreeMap<&BTreeSet<TopicId>, usize> = BTreeMap::new();
         let mut state = Self {

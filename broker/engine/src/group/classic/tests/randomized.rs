@@ -20,7 +20,7 @@ enum ClientState {
     /// The client will send `JoinGroup` next.
     Joining,
     /// The client is waiting for the response to this request.
-    Waiting(RequestTicket),
+    Waiting(PendingRequestId),
     /// The client will send `SyncGroup` next.
     Syncing {
         is_leader: bool,
@@ -28,7 +28,7 @@ enum ClientState {
     Consuming,
 }
 
-struct Client {
+struct SimulatedClassicClient {
     member: Option<MemberId>,
     instance: Option<String>,
     generation: i32,
@@ -37,23 +37,23 @@ struct Client {
     partitions: Vec<u8>,
 }
 
-struct Simulation {
+struct ClassicGroupSimulation {
     random: StdRng,
     group: ClassicGroupMachine,
     now: Duration,
     stored: ClassicGroup,
-    pending_writes: VecDeque<ClassicWrite>,
-    clients: Vec<Client>,
-    last_ticket: RequestTicket,
+    pending_writes: VecDeque<GroupPersistRequest>,
+    clients: Vec<SimulatedClassicClient>,
+    last_ticket: PendingRequestId,
     /// Requests that are waiting for a response, each with the index of its client.
-    pending_requests: BTreeMap<RequestTicket, usize>,
+    pending_requests: BTreeMap<PendingRequestId, usize>,
     /// The member that each partition was assigned to, by generation and leader.
     owners: BTreeMap<(i32, MemberId), BTreeMap<u8, MemberId>>,
 }
 
-impl Simulation {
+impl ClassicGroupSimulation {
     fn new(seed: u64) -> Self {
-        let client = |n: usize| Client {
+        let client = |n: usize| SimulatedClassicClient {
             member: None,
             instance: (n < 2).then(|| format!("i{n}")),
             generation: 0,
@@ -134,8 +134,8 @@ impl Simulation {
     fn apply_next_write(&mut self) {
         let Some(write) = self.pending_writes.pop_front() else { return };
         match write.change {
-            StoredChange::Replace(group) => self.stored = group,
-            StoredChange::Remove(members) => drop(self.stored.remove(&members)),
+            StoredGroupChange::Replace(group) => self.stored = group,
+            StoredGroupChange::Remove(members) => drop(self.stored.remove(&members)),
         }
         self.group.on_write_complete(write.sequence, Ok(()));
         self.process_output();
@@ -232,7 +232,7 @@ impl Simulation {
     }
 }
 
-impl Client {
+impl SimulatedClassicClient {
     fn on_error(&mut self, code: ErrorCode) {
         if code == ErrorCode::UnknownMember || code == ErrorCode::FencedInstanceId {
             self.member = None;
@@ -245,10 +245,10 @@ impl Client {
 #[test]
 fn group_converges_after_random_faults() {
     for seed in 0..300 {
-        let mut simulation = Simulation::new(seed);
+        let mut simulation = ClassicGroupSimulation::new(seed);
         (0..600).for_each(|_| simulation.step(true));
         (0..800).for_each(|_| simulation.step(false));
-        let alive: Vec<&Client> =
+        let alive: Vec<&SimulatedClassicClient> =
             simulation.clients.iter().filter(|client| client.state != ClientState::Stopped).collect();
         let generations: BTreeSet<i32> = alive.iter().map(|client| client.generation).collect();
         let mut partitions: Vec<u8> =

@@ -13,7 +13,7 @@ use super::{PlannerInput, broker_removal_commands, finished_job_commands, plan_m
 use crate::metadata::command::{BrokerRegistration, Command, CommandReply, LeaderReport};
 use crate::metadata::controller::broker_load::{ClusterLoad, PartitionLoad};
 use crate::metadata::controller::dry_run::dry_run;
-use crate::metadata::error::MetaError;
+use crate::metadata::error::MetadataCommandError;
 use crate::metadata::feature_level;
 use crate::metadata::image::{MetadataImage, Partition};
 use crate::metadata::job::{JobOutcome, JobSpec, StartJob};
@@ -42,7 +42,7 @@ impl BalancerSim {
         self.elect_leaders();
     }
 
-    fn start_job(&mut self, spec: JobSpec) -> Result<u64, MetaError> {
+    fn start_job(&mut self, spec: JobSpec) -> Result<u64, MetadataCommandError> {
         let id = Uuid::from_u128(u128::from(self.image().version) + 900);
         match self.cluster.apply(Command::StartJob(StartJob {
             id,
@@ -274,7 +274,10 @@ fn balancer_and_reassignments_respect_the_replica_limit() {
     let group = partitions.find(|partition| partition.replica_on(BrokerId(3)).is_some()).unwrap().group;
     drop(partitions);
     let rejected = sim.start_job(JobSpec::Reassign { group, to: vec![BrokerId(2)] });
-    assert!(matches!(rejected, Err(MetaError::ReplicaLimit { hosted: 5, limit: 5, .. })), "{rejected:?}");
+    assert!(
+        matches!(rejected, Err(MetadataCommandError::ReplicaLimit { hosted: 5, limit: 5, .. })),
+        "{rejected:?}"
+    );
 }
 
 #[test]
@@ -372,7 +375,7 @@ fn removed_broker_cannot_rejoin_with_its_old_data_directory() {
     assert_eq!(sim.image().brokers.len(), 3);
     assert!(jobs.iter().all(|job| sim.job_outcome(*job) == Some(JobOutcome::Done)));
     let reregister = Command::RegisterBroker { broker: registration(4, 4), time_ms: 9 };
-    assert_eq!(sim.cluster.apply_err(reregister), MetaError::Removed { broker: BrokerId(4) });
+    assert_eq!(sim.cluster.apply_err(reregister), MetadataCommandError::Removed { broker: BrokerId(4) });
     sim.cluster.apply_ok(Command::RegisterBroker { broker: registration(4, 44), time_ms: 9 });
     sim.run_until_stable();
     assert!(
@@ -434,11 +437,11 @@ fn replication_factor_changes_and_reassignments_complete() {
     );
     assert!(matches!(
         sim.start_job(JobSpec::Reassign { group, to: vec![BrokerId(1)] }),
-        Err(MetaError::ReplaceConflict { .. })
+        Err(MetadataCommandError::ReplaceConflict { .. })
     ));
     assert!(matches!(
         sim.start_job(JobSpec::SetReplication { topic, factor: 7 }),
-        Err(MetaError::NotEnoughBrokers { .. })
+        Err(MetadataCommandError::NotEnoughBrokers { .. })
     ));
 }
 

@@ -7,7 +7,7 @@ use wire::ids::{BrokerId, RaftGroupId, TopicId};
 
 use crate::metadata::controller::broker_load::ClusterLoad;
 use crate::metadata::image::{MetadataImage, Partition};
-use crate::metadata::replica_limit::ReplicaCounts;
+use crate::metadata::replica_limit::ReplicaCountsByBroker;
 
 /// Base weight of a replica. Even an empty partition costs memory and CPU time.
 const BASE_WEIGHT: u64 = 1_000;
@@ -24,7 +24,7 @@ const MIN_MEAN_RATE: u64 = 1 << 20;
 /// Computes partition weights and tracks the resulting load of each broker.
 pub(super) struct LoadModel<'a> {
     loads: &'a ClusterLoad,
-    replica_counts: ReplicaCounts<'a>,
+    replica_counts: ReplicaCountsByBroker<'a>,
     /// Mean partition size and mean partition throughput.
     mean: (u64, u64),
     /// Mean disk size, in bytes.
@@ -46,7 +46,7 @@ impl<'a> LoadModel<'a> {
         let disks = loads.disk_sizes.values().filter(|bytes| **bytes > 0);
         let mut model = Self {
             loads,
-            replica_counts: ReplicaCounts::new(image),
+            replica_counts: ReplicaCountsByBroker::new(image),
             mean: (mean(|load| load.bytes, MIN_MEAN_BYTES), mean(|load| load.rate, MIN_MEAN_RATE)),
             mean_disk_size: disks.clone().sum::<u64>() / (disks.count() as u64).max(1),
             replica_loads: image.brokers.keys().map(|broker| (*broker, 0)).collect(),

@@ -9,7 +9,7 @@ use tokio::sync::{Notify, oneshot};
 use wire::ids::GroupId;
 
 use crate::group::classic::{
-    ClassicGroupMachine, ClassicResponse, ClassicWrite, RequestTicket, StoredChange,
+    ClassicGroupMachine, ClassicResponse, GroupPersistRequest, PendingRequestId, StoredGroupChange,
 };
 use crate::group::{GROUPS_MAX, GroupError, TOTAL_GROUP_BYTES_MAX};
 use crate::metadata::image::MetadataImage;
@@ -20,13 +20,13 @@ pub(crate) struct QueuedGroupWrite {
     pub(crate) group: GroupId,
     /// Sequence numbers of the group's write requests that this change satisfies.
     pub(crate) sequences: Vec<u64>,
-    pub(crate) change: StoredChange,
+    pub(crate) change: StoredGroupChange,
 }
 
 /// The table of classic protocol groups, and the notification that wakes the task that persists their
 /// changes.
 #[derive(Debug, Default)]
-pub(crate) struct ClassicGroups {
+pub(crate) struct SharedClassicGroupTable {
     pub(crate) table: Mutex<ClassicGroupTable>,
     pub(crate) write_queued: Notify,
 }
@@ -38,14 +38,14 @@ pub(crate) struct ClassicGroupTable {
     pub(crate) term: u64,
     pub(crate) now: Duration,
     pub(crate) groups: BTreeMap<GroupId, ClassicGroupMachine>,
-    pub(crate) pending_requests: BTreeMap<RequestTicket, oneshot::Sender<ClassicResponse>>,
+    pub(crate) pending_requests: BTreeMap<PendingRequestId, oneshot::Sender<ClassicResponse>>,
     /// Changes waiting to be persisted. Consecutive snapshots of a group are merged, so the length is bounded
     /// by the number of groups and departed members.
     pub(crate) writes: VecDeque<QueuedGroupWrite>,
     /// Total size of all groups at the last tick, in bytes.
     bytes: usize,
     /// Never reset, because a request from an earlier term may still be finishing.
-    last_ticket: RequestTicket,
+    last_ticket: PendingRequestId,
 }
 
 impl ClassicGroupTable {
@@ -67,7 +67,7 @@ impl ClassicGroupTable {
     }
 
     /// Registers a pending request, and returns its ticket and the receiver for its response.
-    pub(crate) fn register_request(&mut self) -> (RequestTicket, oneshot::Receiver<ClassicResponse>) {
+    pub(crate) fn register_request(&mut self) -> (PendingRequestId, oneshot::Receiver<ClassicResponse>) {
         self.last_ticket += 1;
         let (sender, response) = oneshot::channel();
         self.pending_requests.insert(self.last_ticket, sender);
@@ -100,15 +100,17 @@ impl ClassicGroupTable {
     }
 
     /// Queues a write. A group snapshot replaces the group's last queued write if that is also a snapshot.
-    fn enqueue_write(&mut self, id: &GroupId, write: ClassicWrite) {
+    fn enqueue_write(&mut self, id: &GroupId, write: GroupPersistRequest) {
         let last = self.writes.iter_mut().rev().find(|queued| queued.group == *id);
         match (last, &write.change) {
-            (Some(last), StoredChange::Replace(_)) if matches!(last.change, StoredChange::Replace(_)) => {
+            (Some(last), StoredGroupChange::Replace(_))
+                if matches!(last.change, StoredGroupChange::Replace(_)) =>
+            {
                 last.sequences.push(write.sequence);
                 last.change = write.change;
             }
             _ => {
-                let ClassicWrite { sequence: number, change } = write;
+                let GroupPersistRequest { sequence: number, change } = write;
                 self.writes.push_back(QueuedGroupWrite {
                     group: id.clone(),
                     sequences: vec![number],
@@ -156,11 +158,11 @@ mod tests {
         let keep = |number| {
             let group =
                 ClassicGroup { generation: i32::try_from(number).unwrap(), ..ClassicGroup::default() };
-            ClassicWrite { sequence: number, change: StoredChange::Replace(group) }
+            GroupPersistRequest { sequence: number, change: StoredGroupChange::Replace(group) }
         };
-        let remove = |number| ClassicWrite {
+        let remove = |number| GroupPersistRequest {
             sequence: number,
-            change: StoredChange::Remove(vec![MemberId(Uuid::nil())]),
+            change: StoredGroupChange::Remove(vec![MemberId(Uuid::nil())]),
         };
         let (one, two) = (GroupId("one".into()), GroupId("two".into()));
         for (group, write) in [
@@ -177,6 +179,8 @@ mod tests {
         let expected =
             [("one", vec![1, 2]), ("two", vec![1]), ("one", vec![3]), ("one", vec![4]), ("two", vec![2])];
         assert_eq!(queued.collect::<Vec<_>>(), expected);
-        assert!(matches!(&table.writes[0].change, StoredChange::Replace(group) if group.generation == 2));
+        assert!(
+            matches!(&table.writes[0].change, StoredGroupChange::Replace(group) if group.generation == 2)
+        );
     }
 }

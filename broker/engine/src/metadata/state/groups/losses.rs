@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use wire::ids::{GroupId, Offset, TopicIdPartition};
 
-use crate::group::{PartitionLoss, PartitionLosses};
+use crate::group::{RecordLossByPartition, UnconsumedRecordLoss};
 use crate::metadata::feature_level;
 use crate::metadata::image::MetadataImage;
 use crate::metadata::state::MetadataState;
@@ -18,7 +18,7 @@ const LOSSES_MAX: usize = 4_096;
 
 impl MetadataImage {
     /// The recorded losses of a group. The call decodes them all.
-    pub fn losses(&self, group: &GroupId) -> PartitionLosses {
+    pub fn losses(&self, group: &GroupId) -> RecordLossByPartition {
         self.group_fields.get(group).and_then(|fields| fields.get(GROUP_LOSSES)).unwrap_or_default()
     }
 }
@@ -43,7 +43,7 @@ impl MetadataState {
         }
         losses.insert(
             partition,
-            PartitionLoss {
+            UnconsumedRecordLoss {
                 records: previous.records.saturating_add(newly_lost),
                 counted_to: log_start,
                 time_ms,
@@ -60,14 +60,14 @@ impl MetadataState {
     }
 
     /// The losses of the partitions in which the group still has an offset.
-    fn current_losses(&self, id: &GroupId) -> PartitionLosses {
+    fn current_losses(&self, id: &GroupId) -> RecordLossByPartition {
         let entry = self.image.consumer_groups.get(id);
         let mut losses = self.image.losses(id);
         losses.retain(|partition, _| entry.is_some_and(|entry| entry.committed(*partition).is_some()));
         losses
     }
 
-    fn store_losses(&mut self, id: &GroupId, losses: &PartitionLosses) {
+    fn store_losses(&mut self, id: &GroupId, losses: &RecordLossByPartition) {
         let Some(fields) = Arc::make_mut(&mut self.image.group_fields).get_mut(id) else { return };
         // `LOSSES_MAX` keeps the value far below the size at which encoding fails.
         if let Ok(changed) = fields.clone().with(GROUP_LOSSES, losses) {
@@ -85,7 +85,7 @@ mod tests {
     use crate::group::GroupCommand;
     use crate::metadata::command::Command;
     use crate::metadata::state::testing::{MetadataFixture, new_topic};
-    use crate::metadata::storage::snapshot_format::AppliedState;
+    use crate::metadata::storage::snapshot_format::AppliedMetadataState;
 
     const PARTITION: TopicIdPartition =
         TopicIdPartition { topic: TopicId(Uuid::from_u128(1)), partition: PartitionIndex(0) };
@@ -94,10 +94,11 @@ mod tests {
     fn total_after(cluster: &mut MetadataFixture, command: GroupCommand) -> u64 {
         let id = GroupId("g".into());
         cluster.apply_ok(Command::Group { id: id.clone(), command });
-        let snapshot = AppliedState { state: cluster.state.clone(), ..AppliedState::default() }
-            .encode_snapshot()
-            .unwrap();
-        let restored = AppliedState::decode_snapshot(&snapshot).unwrap();
+        let snapshot =
+            AppliedMetadataState { state: cluster.state.clone(), ..AppliedMetadataState::default() }
+                .encode_snapshot()
+                .unwrap();
+        let restored = AppliedMetadataState::decode_snapshot(&snapshot).unwrap();
         restored.state.image().losses(&id).get(&PARTITION).map_or(0, |loss| loss.records)
     }
 

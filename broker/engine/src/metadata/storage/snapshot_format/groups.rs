@@ -9,9 +9,9 @@ use serde::{Deserialize, Serialize};
 use wire::ids::{GroupId, PartitionIndex, TopicId};
 
 use crate::group::classic::ClassicGroup;
-use crate::group::{ConsumerGroupRegistry, Group, GroupEntry, OffsetAndMetadata, TopicOffsets};
+use crate::group::{ConsumerGroupRegistry, Group, GroupWithOffsets, OffsetAndMetadata, TopicOffsets};
 use crate::metadata::storage::codec;
-use crate::metadata::storage::codec::DecodeError;
+use crate::metadata::storage::codec::MetadataDecodeError;
 
 /// Target size of a snapshot part, in bytes. A part is closed before an item would exceed this size. A larger
 /// item gets its own part.
@@ -22,7 +22,7 @@ const PARTITIONS_PER_BLOCK: u32 = 256;
 
 /// A group's committed offsets for one block of a topic's partitions.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-struct StoredOffsets {
+struct SnapshotOffsetBlock {
     group: GroupId,
     topic: TopicId,
     offsets: Vec<(PartitionIndex, OffsetAndMetadata)>,
@@ -30,9 +30,9 @@ struct StoredOffsets {
 
 /// A snapshot part that holds consumer groups and their offsets.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-struct StoredPart {
+struct GroupsSnapshotPart {
     groups: Vec<(GroupId, Group)>,
-    offsets: Vec<StoredOffsets>,
+    offsets: Vec<SnapshotOffsetBlock>,
 }
 
 /// Appends the consumer groups to a snapshot. Appends nothing if there are no groups.
@@ -40,7 +40,7 @@ struct StoredPart {
 /// # Errors
 /// If a single group exceeds the maximum envelope size.
 pub(super) fn append(groups: &ConsumerGroupRegistry, snapshot: &mut Vec<u8>) -> Result<(), CodecError> {
-    let mut writer = PartWriter { part: StoredPart::default(), bytes: 0, snapshot };
+    let mut writer = GroupsSnapshotWriter { part: GroupsSnapshotPart::default(), bytes: 0, snapshot };
     for (id, entry) in groups.all() {
         writer.reserve(entry.group.bytes())?;
         writer.part.groups.push((id.clone(), Group::clone(&entry.group)));
@@ -55,7 +55,7 @@ pub(super) fn append(groups: &ConsumerGroupRegistry, snapshot: &mut Vec<u8>) -> 
                     .iter()
                     .map(|(index, committed)| (**index, OffsetAndMetadata::clone(committed)))
                     .collect();
-                writer.part.offsets.push(StoredOffsets { group: id.clone(), topic: *topic, offsets });
+                writer.part.offsets.push(SnapshotOffsetBlock { group: id.clone(), topic: *topic, offsets });
             }
         }
     }
@@ -90,13 +90,13 @@ pub(super) fn append_classic(
 }
 
 /// Packs groups and offset blocks into snapshot parts.
-struct PartWriter<'a> {
-    part: StoredPart,
+struct GroupsSnapshotWriter<'a> {
+    part: GroupsSnapshotPart,
     bytes: usize,
     snapshot: &'a mut Vec<u8>,
 }
 
-impl PartWriter<'_> {
+impl GroupsSnapshotWriter<'_> {
     /// Accounts for the next item, and flushes the current part first if the item would not fit.
     fn reserve(&mut self, item_bytes: usize) -> Result<(), CodecError> {
         if self.bytes + item_bytes > MAX_PART_BYTES {
@@ -109,7 +109,7 @@ impl PartWriter<'_> {
     fn flush(&mut self) -> Result<(), CodecError> {
         let part = std::mem::take(&mut self.part);
         self.bytes = 0;
-        if part != StoredPart::default() {
+        if part != GroupsSnapshotPart::default() {
             self.snapshot.extend(codec::encode(codec::GROUPS, &part)?);
         }
         Ok(())
@@ -118,19 +118,19 @@ impl PartWriter<'_> {
 
 /// Accumulates the consumer group parts of a snapshot during decoding.
 #[derive(Default)]
-pub(super) struct GroupsDecoder {
+pub(super) struct GroupsSnapshotDecoder {
     groups: BTreeMap<GroupId, Group>,
     classic: BTreeMap<GroupId, ClassicGroup>,
     offsets: BTreeMap<GroupId, BTreeMap<TopicId, TopicOffsets>>,
 }
 
-impl GroupsDecoder {
+impl GroupsSnapshotDecoder {
     /// Decodes one envelope of groups and offsets.
-    pub(super) fn decode_part(&mut self, envelope: &[u8]) -> Result<(), DecodeError> {
-        let part: StoredPart = codec::decode(codec::GROUPS, envelope)?;
+    pub(super) fn decode_part(&mut self, envelope: &[u8]) -> Result<(), MetadataDecodeError> {
+        let part: GroupsSnapshotPart = codec::decode(codec::GROUPS, envelope)?;
         for (id, group) in part.groups {
             if self.groups.insert(id, group).is_some() {
-                return Err(DecodeError::Inconsistent("duplicate consumer group"));
+                return Err(MetadataDecodeError::Inconsistent("duplicate consumer group"));
             }
         }
         for stored in part.offsets {
@@ -138,7 +138,7 @@ impl GroupsDecoder {
                 self.offsets.entry(stored.group).or_default().entry(stored.topic).or_default();
             for (index, committed) in stored.offsets {
                 if topic_offsets.insert(index, committed).is_some() {
-                    return Err(DecodeError::Inconsistent("duplicate committed offset"));
+                    return Err(MetadataDecodeError::Inconsistent("duplicate committed offset"));
                 }
             }
         }
@@ -146,28 +146,28 @@ impl GroupsDecoder {
     }
 
     /// Decodes one envelope of members that use the classic group protocol.
-    pub(super) fn decode_classic_part(&mut self, envelope: &[u8]) -> Result<(), DecodeError> {
+    pub(super) fn decode_classic_part(&mut self, envelope: &[u8]) -> Result<(), MetadataDecodeError> {
         self.classic.extend(codec::decode::<Vec<(GroupId, ClassicGroup)>>(codec::CLASSIC, envelope)?);
         Ok(())
     }
 
     /// Builds the groups from the decoded parts.
-    pub(super) fn assemble(mut self) -> Result<ConsumerGroupRegistry, DecodeError> {
+    pub(super) fn assemble(mut self) -> Result<ConsumerGroupRegistry, MetadataDecodeError> {
         let mut entries = BTreeMap::new();
         for (id, group) in self.groups {
             let offsets = self.offsets.remove(&id).unwrap_or_default();
             let offsets =
                 offsets.into_iter().map(|(topic, topic_offsets)| (topic, Arc::new(topic_offsets))).collect();
             let classic = self.classic.remove(&id);
-            entries.insert(id, GroupEntry::new(group, offsets).with_classic(classic));
+            entries.insert(id, GroupWithOffsets::new(group, offsets).with_classic(classic));
         }
         if !self.classic.is_empty() {
-            return Err(DecodeError::Inconsistent("members belong to an unknown consumer group"));
+            return Err(MetadataDecodeError::Inconsistent("members belong to an unknown consumer group"));
         }
         if self.offsets.is_empty() {
             Ok(ConsumerGroupRegistry::from_stored(entries))
         } else {
-            Err(DecodeError::Inconsistent("offsets belong to an unknown consumer group"))
+            Err(MetadataDecodeError::Inconsistent("offsets belong to an unknown consumer group"))
         }
     }
 }

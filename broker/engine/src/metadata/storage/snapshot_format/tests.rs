@@ -7,10 +7,10 @@ use wire::ids::{GroupId, LeaderEpoch, RaftGroupId, TopicId};
 use super::*;
 use crate::group::GroupCommand;
 use crate::metadata::command::{
-    ChangeTopic, Command, CommandReply, StoredQueue, decode_commands, encode_commands,
+    ChangeTopic, Command, CommandReply, SerializedQueue, decode_commands, encode_commands,
 };
 use crate::metadata::image::{LEVEL_TAG, LISTENERS_TAG};
-use crate::metadata::job::{JobEnd, JobOutcome, JobSpec, StartJob};
+use crate::metadata::job::{JobCompletion, JobOutcome, JobSpec, StartJob};
 use crate::metadata::secret_text::SecretText;
 use crate::metadata::state::tests::{MetadataFixture, new_topic, registration};
 use crate::metadata::topic::attributes::{TopicAttributes, TopicAttributesChange};
@@ -36,14 +36,14 @@ fn sample_commands() -> Vec<Command> {
     ]
 }
 
-fn sample_state() -> AppliedState {
+fn sample_state() -> AppliedMetadataState {
     let mut cluster = MetadataFixture::with_brokers(3);
     for command in sample_commands() {
         cluster.apply_ok(command);
     }
-    let mut applied = AppliedState { state: cluster.state, ..AppliedState::default() };
+    let mut applied = AppliedMetadataState { state: cluster.state, ..AppliedMetadataState::default() };
     let voters = BTreeSet::from([1000, 2000]);
-    let nodes = [1, 2, 3].map(|n: u32| (u64::from(n) * 1000, raft_store::BrokerRef { broker: n }));
+    let nodes = [1, 2, 3].map(|n: u32| (u64::from(n) * 1000, raft_store::ReplicaHostBroker { broker: n }));
     let membership = Membership::new_with_defaults(vec![voters], []);
     assert_eq!(membership.learner_ids().count(), 0);
     let membership = Membership::new(vec![BTreeSet::from([1000, 2000])], BTreeMap::from(nodes)).unwrap();
@@ -54,7 +54,7 @@ fn sample_state() -> AppliedState {
     applied
 }
 
-fn assert_same_state(a: &AppliedState, b: &AppliedState) {
+fn assert_same_state(a: &AppliedMetadataState, b: &AppliedMetadataState) {
     assert_eq!(a.state.image(), b.state.image());
     assert_eq!(a.state.counters(), b.state.counters());
     assert_eq!((a.last, &a.membership), (b.last, &b.membership));
@@ -65,7 +65,7 @@ fn snapshot_round_trips_and_is_deterministic() {
     let (first, second) = (sample_state(), sample_state());
     let bytes = first.encode_snapshot().unwrap();
     assert_eq!(bytes, second.encode_snapshot().unwrap());
-    assert_same_state(&AppliedState::decode_snapshot(&bytes).unwrap(), &first);
+    assert_same_state(&AppliedMetadataState::decode_snapshot(&bytes).unwrap(), &first);
     let members: Vec<u32> = first.state.image().metadata_voters.iter().map(|m| m.broker.0).collect();
     assert_eq!(members, [1, 2]);
     assert_eq!(first.state.image().metadata_learners.len(), 1);
@@ -74,7 +74,7 @@ fn snapshot_round_trips_and_is_deterministic() {
 #[test]
 fn restored_state_behaves_like_the_original() {
     let mut original = sample_state();
-    let mut restored = AppliedState::decode_snapshot(&original.encode_snapshot().unwrap()).unwrap();
+    let mut restored = AppliedMetadataState::decode_snapshot(&original.encode_snapshot().unwrap()).unwrap();
     for (position, command) in sample_commands().iter().enumerate() {
         let index = 100 + position as u64;
         assert_eq!(original.state.apply(index, command), restored.state.apply(index, command));
@@ -100,7 +100,7 @@ fn command_entry_matches_golden_bytes() {
 fn snapshot_matches_golden_bytes() {
     let bytes = sample_state().encode_snapshot().unwrap();
     assert_eq!((bytes.len(), crc32c::crc32c(&bytes)), GOLDEN_SNAPSHOT);
-    let empty = AppliedState::default().encode_snapshot().unwrap();
+    let empty = AppliedMetadataState::default().encode_snapshot().unwrap();
     assert_eq!(hex(&empty), GOLDEN_EMPTY_SNAPSHOT);
 }
 
@@ -111,7 +111,7 @@ fn command_variant_indexes_are_stable() {
     let (group, old, new) = (RaftGroupId(1), ReplicaId(1), ReplicaId(2));
     let (broker, incarnation) = (BrokerId(1), Uuid::nil());
     let queue_id = QueueId(Uuid::nil());
-    let queue = StoredQueue {
+    let queue = SerializedQueue {
         name: GroupId(String::new()),
         id: queue_id,
         version: 1,
@@ -159,7 +159,7 @@ fn command_variant_indexes_are_stable() {
             started_by: String::new(),
             time_ms: 0,
         }),
-        Command::EndJob { number: 1, end: JobEnd { time_ms: 0, outcome: JobOutcome::Done } },
+        Command::EndJob { number: 1, end: JobCompletion { time_ms: 0, outcome: JobOutcome::Done } },
         Command::RemoveBroker { broker, incarnation, time_ms: 0 },
         Command::SkipIds { count: 1 },
         Command::CreateTopicWithAttributes {
@@ -198,7 +198,7 @@ fn registered_starts_round_trip_in_a_separate_part() {
     // The first part differs only in its last index, which takes two more bytes.
     let part = &bytes[baseline.len() + 2..];
     assert_eq!(hex(&part[12..]), "01021000000000000000000000000000000002080b");
-    assert_same_state(&AppliedState::decode_snapshot(&bytes).unwrap(), &applied);
+    assert_same_state(&AppliedMetadataState::decode_snapshot(&bytes).unwrap(), &applied);
 }
 
 #[test]
@@ -221,7 +221,7 @@ fn fenced_replicas_round_trip_in_a_separate_part() {
     let bytes = applied.encode_snapshot().unwrap();
     let (_, part) = raft_store::codec::split_first(&bytes).unwrap();
     assert_eq!(hex(&part[12..]), format!("0101{:02x}02", next.0));
-    assert_same_state(&AppliedState::decode_snapshot(&bytes).unwrap(), &applied);
+    assert_same_state(&AppliedMetadataState::decode_snapshot(&bytes).unwrap(), &applied);
     // Purging the topic removes its fenced replicas.
     let id = TopicId(Uuid::from_u128(1));
     applied.state.apply(index, &Command::DeleteTopic { id, time_ms: 1 }).unwrap();
@@ -264,7 +264,7 @@ fn broker_tagged_fields_are_stored_separately_and_keep_unknown_tags() {
         codec::decode::<Vec<(Vec<u8>, TaggedFields)>>(codec::TAGGED_FIELDS, part).unwrap(),
         [(b"b\0\0\0\x02".to_vec(), tagged_fields)]
     );
-    let restored = AppliedState::decode_snapshot(&bytes).unwrap();
+    let restored = AppliedMetadataState::decode_snapshot(&bytes).unwrap();
     assert_same_state(&restored, &applied);
     assert_eq!(restored.encode_snapshot().unwrap(), bytes);
 
@@ -305,7 +305,7 @@ fn topic_attributes_are_stored_separately_and_keep_unknown_tags() {
     let newer = Command::CreateTopicWithAttributes { topic: new_topic(9, "newer", 1, 1), tagged_fields };
     applied.state.apply(index, &newer).unwrap();
     let bytes = applied.encode_snapshot().unwrap();
-    let restored = AppliedState::decode_snapshot(&bytes).unwrap();
+    let restored = AppliedMetadataState::decode_snapshot(&bytes).unwrap();
     assert_same_state(&restored, &applied);
     assert_eq!(restored.encode_snapshot().unwrap(), bytes);
 }
@@ -326,7 +326,7 @@ const GOLDEN_SNAPSHOT: (usize, u32) = (605, 2_002_455_485);
 proptest! {
     #[test]
     fn random_bytes_are_rejected_without_panicking(bytes: Vec<u8>) {
-        prop_assert!(AppliedState::decode_snapshot(&bytes).is_err());
+        prop_assert!(AppliedMetadataState::decode_snapshot(&bytes).is_err());
         prop_assert!(decode_commands(&bytes).is_err());
     }
 
@@ -336,9 +336,9 @@ proptest! {
         // envelope kind.
         for kind in [codec::COMMANDS, codec::SNAPSHOT, codec::GROUPS, codec::STARTS, codec::TAGGED_FIELDS, codec::FENCED_REPLICAS] {
             let wrapped = codec::encode(kind, &bytes).unwrap();
-            let _ = AppliedState::decode_snapshot(&wrapped);
-            let appended = [AppliedState::default().encode_snapshot().unwrap(), wrapped.clone()].concat();
-            let _ = AppliedState::decode_snapshot(&appended);
+            let _ = AppliedMetadataState::decode_snapshot(&wrapped);
+            let appended = [AppliedMetadataState::default().encode_snapshot().unwrap(), wrapped.clone()].concat();
+            let _ = AppliedMetadataState::decode_snapshot(&appended);
             let _ = decode_commands(&wrapped);
         }
     }

@@ -23,7 +23,7 @@ const UNSTORED_SETTINGS: [&str; 2] =
 
 /// The values that Kafka accepts for a setting.
 #[derive(Debug, Clone, Copy)]
-enum ValueType {
+enum KafkaSettingType {
     Boolean,
     /// A 32-bit integer with this minimum.
     Int(i32),
@@ -41,36 +41,36 @@ enum ValueType {
 const COMPRESSIONS: [&str; 6] = ["uncompressed", "zstd", "lz4", "snappy", "gzip", "producer"];
 
 /// Settings that Kafka tools send routinely. They are validated as Kafka does, and only [`MAX_COMPACTION_LAG`] has an effect.
-const SETTINGS: [(&str, ValueType); 23] = [
-    ("compression.type", ValueType::OneOf(&COMPRESSIONS)),
-    ("file.delete.delay.ms", ValueType::Long(0)),
-    ("flush.messages", ValueType::Long(1)),
-    ("flush.ms", ValueType::Long(0)),
-    ("follower.replication.throttled.replicas", ValueType::Replicas),
-    ("index.interval.bytes", ValueType::Int(0)),
-    ("leader.replication.throttled.replicas", ValueType::Replicas),
-    ("local.retention.bytes", ValueType::Long(-2)),
-    ("local.retention.ms", ValueType::Long(-2)),
-    (MAX_COMPACTION_LAG, ValueType::Long(1)),
-    ("message.downconversion.enable", ValueType::Boolean),
-    ("message.format.version", ValueType::Version),
-    ("message.timestamp.after.max.ms", ValueType::Long(0)),
-    ("message.timestamp.before.max.ms", ValueType::Long(0)),
-    ("message.timestamp.difference.max.ms", ValueType::Long(0)),
-    ("preallocate", ValueType::Boolean),
-    ("remote.log.copy.disable", ValueType::Boolean),
-    ("remote.log.delete.on.disable", ValueType::Boolean),
-    ("remote.storage.enable", ValueType::False("tiered storage is not supported")),
-    ("segment.index.bytes", ValueType::Int(4)),
-    ("segment.jitter.ms", ValueType::Long(0)),
-    ("segment.ms", ValueType::Long(1)),
+const SETTINGS: [(&str, KafkaSettingType); 23] = [
+    ("compression.type", KafkaSettingType::OneOf(&COMPRESSIONS)),
+    ("file.delete.delay.ms", KafkaSettingType::Long(0)),
+    ("flush.messages", KafkaSettingType::Long(1)),
+    ("flush.ms", KafkaSettingType::Long(0)),
+    ("follower.replication.throttled.replicas", KafkaSettingType::Replicas),
+    ("index.interval.bytes", KafkaSettingType::Int(0)),
+    ("leader.replication.throttled.replicas", KafkaSettingType::Replicas),
+    ("local.retention.bytes", KafkaSettingType::Long(-2)),
+    ("local.retention.ms", KafkaSettingType::Long(-2)),
+    (MAX_COMPACTION_LAG, KafkaSettingType::Long(1)),
+    ("message.downconversion.enable", KafkaSettingType::Boolean),
+    ("message.format.version", KafkaSettingType::Version),
+    ("message.timestamp.after.max.ms", KafkaSettingType::Long(0)),
+    ("message.timestamp.before.max.ms", KafkaSettingType::Long(0)),
+    ("message.timestamp.difference.max.ms", KafkaSettingType::Long(0)),
+    ("preallocate", KafkaSettingType::Boolean),
+    ("remote.log.copy.disable", KafkaSettingType::Boolean),
+    ("remote.log.delete.on.disable", KafkaSettingType::Boolean),
+    ("remote.storage.enable", KafkaSettingType::False("tiered storage is not supported")),
+    ("segment.index.bytes", KafkaSettingType::Int(4)),
+    ("segment.jitter.ms", KafkaSettingType::Long(0)),
+    ("segment.ms", KafkaSettingType::Long(1)),
     (
         "unclean.leader.election.enable",
-        ValueType::False("only a replica with all committed records can become leader"),
+        KafkaSettingType::False("only a replica with all committed records can become leader"),
     ),
 ];
 
-impl ValueType {
+impl KafkaSettingType {
     /// True if Kafka accepts this value.
     fn accepts(self, text: &str) -> bool {
         let text = text.trim();

@@ -6,13 +6,13 @@ use wire::ids::{LeaderEpoch, MemberEpoch, MemberId, Offset, PartitionIndex, Topi
 use wire::topic_pattern::TopicPattern;
 
 use super::*;
-use crate::group::classic::{ClassicGroup, ClassicMember, ClassicProtocol};
+use crate::group::classic::{ClassicGroup, ClassicMember, SupportedProtocol};
 use crate::group::{
-    Assignor, CommitCommand, CommitOffset, Committer, GroupError, GroupReply, JoinCommand, KafkaCommit,
-    RejectedOffset, Subscription, TOTAL_GROUP_BYTES_MAX,
+    Assignor, CommitCommand, CommitterIdentity, GroupError, GroupReply, JoinCommand, KafkaCommitCommand,
+    PartitionOffsetCommit, RejectedOffset, Subscription, TOTAL_GROUP_BYTES_MAX,
 };
 use crate::metadata::command::CommandReplies;
-use crate::metadata::error::MetaError;
+use crate::metadata::error::MetadataCommandError;
 
 fn member(n: u128) -> MemberId {
     MemberId(Uuid::from_u128(n))
@@ -39,9 +39,9 @@ fn join(n: u128) -> JoinCommand {
     }
 }
 
-fn offset(partition: TopicIdPartition, offset: u64, text: &str) -> CommitOffset {
+fn offset(partition: TopicIdPartition, offset: u64, text: &str) -> PartitionOffsetCommit {
     let leader_epoch = offset.is_multiple_of(2).then_some(LeaderEpoch(7));
-    CommitOffset {
+    PartitionOffsetCommit {
         topic_partition: partition,
         offset: Offset(offset),
         leader_epoch,
@@ -49,7 +49,7 @@ fn offset(partition: TopicIdPartition, offset: u64, text: &str) -> CommitOffset 
     }
 }
 
-fn commit(committer: Option<(MemberId, MemberEpoch)>, offsets: Vec<CommitOffset>) -> GroupCommand {
+fn commit(committer: Option<(MemberId, MemberEpoch)>, offsets: Vec<PartitionOffsetCommit>) -> GroupCommand {
     GroupCommand::Commit(CommitCommand { committer, offsets, time_ms: 5 })
 }
 
@@ -72,7 +72,7 @@ fn every_command() -> Vec<GroupCommand> {
         GroupCommand::DeleteIfIdle { idle_since_ms: -1 },
         GroupCommand::StoreClassic { group: classic_group(3, &[1, 2]), time_ms: 9 },
         GroupCommand::RemoveClassic { members: vec![member(1)], time_ms: 9 },
-        kafka_commit(Committer::NonMember, 3),
+        kafka_commit(CommitterIdentity::NonMember, 3),
     ]
 }
 
@@ -80,7 +80,7 @@ fn every_command() -> Vec<GroupCommand> {
 const FIRST_KAFKA_COMMAND: usize = 10;
 
 fn classic_group(generation: i32, members: &[u128]) -> ClassicGroup {
-    let protocol = |name: &str| ClassicProtocol { name: name.into(), metadata: vec![0, 200, 1] };
+    let protocol = |name: &str| SupportedProtocol { name: name.into(), metadata: vec![0, 200, 1] };
     let details = |n: &u128| ClassicMember {
         instance: (*n == 1).then(|| "pod-1".into()),
         client_id: format!("c{n}"),
@@ -101,8 +101,8 @@ fn classic_group(generation: i32, members: &[u128]) -> ClassicGroup {
     }
 }
 
-fn kafka_commit(committer: Committer, to: u64) -> GroupCommand {
-    GroupCommand::CommitAsKafka(KafkaCommit {
+fn kafka_commit(committer: CommitterIdentity, to: u64) -> GroupCommand {
+    GroupCommand::CommitAsKafka(KafkaCommitCommand {
         committer,
         offsets: vec![offset(topic_partition(1, 0), to, "k")],
         time_ms: 6,
@@ -149,13 +149,13 @@ fn history() -> Vec<Command> {
 }
 
 /// Returns the state after applying `history`. Some of its commands are expected to be rejected.
-fn state_after_history() -> AppliedState {
+fn state_after_history() -> AppliedMetadataState {
     let mut cluster = MetadataFixture::with_brokers(1);
     history().into_iter().for_each(|command| drop(cluster.apply(command)));
     let image = cluster.state.image();
     assert_eq!(image.consumer_groups.all().len(), 2);
     let last = Some(LogPosition { term: 1, index: image.version });
-    AppliedState { state: cluster.state, last, ..AppliedState::default() }
+    AppliedMetadataState { state: cluster.state, last, ..AppliedMetadataState::default() }
 }
 
 #[test]
@@ -163,7 +163,7 @@ fn snapshot_with_groups_round_trips_and_behaves_like_the_original() {
     let mut original = state_after_history();
     let bytes = original.encode_snapshot().unwrap();
     assert_eq!(bytes, state_after_history().encode_snapshot().unwrap());
-    let mut restored = AppliedState::decode_snapshot(&bytes).unwrap();
+    let mut restored = AppliedMetadataState::decode_snapshot(&bytes).unwrap();
     assert_same_state(&restored, &original);
     for (position, command) in history().iter().enumerate() {
         let index = 1_000 + position as u64;
@@ -179,12 +179,12 @@ fn snapshot_that_predates_groups_decodes_without_groups() {
             u8::from_str_radix(&GOLDEN_EMPTY_SNAPSHOT[2 * position..2 * position + 2], 16).unwrap()
         })
         .collect();
-    let restored = AppliedState::decode_snapshot(&old).unwrap();
+    let restored = AppliedMetadataState::decode_snapshot(&old).unwrap();
     assert!(restored.state.image().consumer_groups.all().is_empty());
     let groups = state_after_history().encode_snapshot().unwrap();
     let (first, rest) = raft_store::codec::split_first(&groups).unwrap();
     assert!(!rest.is_empty());
-    let restored = AppliedState::decode_snapshot(first).unwrap();
+    let restored = AppliedMetadataState::decode_snapshot(first).unwrap();
     assert_eq!(
         restored.state.image().topics,
         state_after_history().state.image().topics,
@@ -201,11 +201,14 @@ fn group_tagged_fields_are_stored_and_deleted_with_the_group() {
     cluster.apply_ok(group_command(commit(None, vec![offset(topic_partition(1, 0), 3, "")])));
     let applied = |cluster: &MetadataFixture| {
         let last = Some(LogPosition { term: 1, index: cluster.state.image().version });
-        AppliedState { state: cluster.state.clone(), last, ..AppliedState::default() }
+        AppliedMetadataState { state: cluster.state.clone(), last, ..AppliedMetadataState::default() }
     };
     let before = applied(&cluster);
     assert_eq!(before.state.image().group_fields.len(), 1);
-    assert_same_state(&AppliedState::decode_snapshot(&before.encode_snapshot().unwrap()).unwrap(), &before);
+    assert_same_state(
+        &AppliedMetadataState::decode_snapshot(&before.encode_snapshot().unwrap()).unwrap(),
+        &before,
+    );
 
     cluster.apply_ok(group_command(GroupCommand::Delete));
     assert!(cluster.state.image().group_fields.is_empty());
@@ -221,9 +224,9 @@ fn large_groups_span_several_parts_and_inconsistent_parts_are_rejected() {
         cluster.apply_ok(Command::Group { id: GroupId(format!("g{n}")), command: commit(None, offsets) });
     }
     let last = Some(LogPosition { term: 1, index: cluster.state.image().version });
-    let applied = AppliedState { state: cluster.state, last, ..AppliedState::default() };
+    let applied = AppliedMetadataState { state: cluster.state, last, ..AppliedMetadataState::default() };
     let bytes = applied.encode_snapshot().unwrap();
-    assert_same_state(&AppliedState::decode_snapshot(&bytes).unwrap(), &applied);
+    assert_same_state(&AppliedMetadataState::decode_snapshot(&bytes).unwrap(), &applied);
     let (first, mut rest) = raft_store::codec::split_first(&bytes).unwrap();
     let mut parts = Vec::new();
     while !rest.is_empty() {
@@ -235,10 +238,10 @@ fn large_groups_span_several_parts_and_inconsistent_parts_are_rejected() {
     let largest = parts.iter().map(Vec::len).max().unwrap();
     assert!(largest < 6 << 20 && bytes.len() < TOTAL_GROUP_BYTES_MAX, "{largest} of {}", bytes.len());
     let duplicated = [first, &parts[0], &parts[0]].concat();
-    assert!(AppliedState::decode_snapshot(&duplicated).is_err(), "duplicate part");
+    assert!(AppliedMetadataState::decode_snapshot(&duplicated).is_err(), "duplicate part");
     let orphaned_offsets = [first, &parts[parts.len() - 1]].concat();
-    assert!(AppliedState::decode_snapshot(&orphaned_offsets).is_err(), "offsets without their group");
-    assert!(AppliedState::decode_snapshot(&bytes[..bytes.len() - 1]).is_err(), "truncated snapshot");
+    assert!(AppliedMetadataState::decode_snapshot(&orphaned_offsets).is_err(), "offsets without their group");
+    assert!(AppliedMetadataState::decode_snapshot(&bytes[..bytes.len() - 1]).is_err(), "truncated snapshot");
 }
 
 /// The order of the variants is part of the format, so a variant's index must never change.
@@ -275,22 +278,25 @@ fn snapshot_with_groups_matches_golden_bytes() {
 #[test]
 fn classic_group_members_are_stored_and_share_offsets_with_native_members() {
     let group_command = |command| Command::Group { id: GroupId("kafka".into()), command };
-    let classic_member = |n, generation| Committer::Classic { member: member(n), generation };
+    let classic_member = |n, generation| CommitterIdentity::Classic { member: member(n), generation };
     let mut cluster = MetadataFixture::with_brokers(1);
     cluster.apply_ok(Command::CreateTopic(new_topic(1, "orders", 2, 1)));
-    cluster.apply_ok(group_command(kafka_commit(Committer::NonMember, 9)));
+    cluster.apply_ok(group_command(kafka_commit(CommitterIdentity::NonMember, 9)));
     cluster
         .apply_ok(group_command(GroupCommand::StoreClassic { group: classic_group(1, &[1, 2]), time_ms: 9 }));
     let error_code = |cluster: &mut MetadataFixture, command| match cluster.apply(group_command(command)) {
         Ok(_) => None,
-        Err(MetaError::Group(error)) => Some(error.code()),
+        Err(MetadataCommandError::Group(error)) => Some(error.code()),
         Err(other) => panic!("{other}"),
     };
     assert_eq!(error_code(&mut cluster, GroupCommand::Join(join(3))), Some(ErrorCode::OtherGroupProtocol));
     assert_eq!(error_code(&mut cluster, GroupCommand::Delete), Some(ErrorCode::GroupNotEmpty));
     let reset = GroupCommand::Reset { offsets: vec![(topic_partition(1, 0), Offset(4))], time_ms: 9 };
     assert_eq!(error_code(&mut cluster, reset.clone()), Some(ErrorCode::GroupNotEmpty));
-    assert_eq!(error_code(&mut cluster, kafka_commit(Committer::NonMember, 3)), Some(ErrorCode::NotOwner));
+    assert_eq!(
+        error_code(&mut cluster, kafka_commit(CommitterIdentity::NonMember, 3)),
+        Some(ErrorCode::NotOwner)
+    );
     assert_eq!(
         error_code(&mut cluster, kafka_commit(classic_member(3, 1), 3)),
         Some(ErrorCode::UnknownMember)
@@ -312,9 +318,13 @@ fn classic_group_members_are_stored_and_share_offsets_with_native_members() {
     assert_eq!(before.committed(topic_partition(1, 0)).map(|committed| committed.offset), Some(Offset(3)));
 
     let last = LogPosition { term: 1, index: cluster.state.image().version };
-    let applied = AppliedState { state: cluster.state.clone(), last: Some(last), ..AppliedState::default() };
+    let applied = AppliedMetadataState {
+        state: cluster.state.clone(),
+        last: Some(last),
+        ..AppliedMetadataState::default()
+    };
     let bytes = applied.encode_snapshot().unwrap();
-    assert_same_state(&AppliedState::decode_snapshot(&bytes).unwrap(), &applied);
+    assert_same_state(&AppliedMetadataState::decode_snapshot(&bytes).unwrap(), &applied);
     let (_, rest) = raft_store::codec::split_first(&bytes).unwrap();
     assert_eq!((rest.len(), crc32c::crc32c(rest)), GOLDEN_CLASSIC);
 
@@ -337,7 +347,7 @@ fn classic_group_members_are_stored_and_share_offsets_with_native_members() {
 
 #[test]
 fn group_reply_and_error_encoding_is_stable() {
-    let rejected = |error| Err(MetaError::Group(error));
+    let rejected = |error| Err(MetadataCommandError::Group(error));
     let (partition, member) = (topic_partition(1, 2), member(3));
     let limit = GroupError::LimitExceeded { resource: "w".into(), limit: 6 };
     let results = vec![

@@ -4,9 +4,9 @@
 use wire::ids::{MemberId, Offset, PartitionIndex, ProducerId, TopicIdPartition};
 
 use super::*;
-use crate::group::{CommitOffset, Committer, GroupError, RejectedOffset};
+use crate::group::{CommitterIdentity, GroupError, PartitionOffsetCommit, RejectedOffset};
 use crate::metadata::command::CommandReplies;
-use crate::metadata::error::MetaError;
+use crate::metadata::error::MetadataCommandError;
 use crate::transaction::{
     ProducerIdentity, TransactionCommand, TransactionError, TransactionReply, TxnOutcome,
 };
@@ -16,13 +16,13 @@ fn topic_partition(partition: u32) -> TopicIdPartition {
 }
 
 fn add_offsets(producer: ProducerIdentity) -> TransactionCommand {
-    let offset = CommitOffset {
+    let offset = PartitionOffsetCommit {
         topic_partition: topic_partition(2),
         offset: Offset(300),
         leader_epoch: None,
         metadata: "m".to_owned(),
     };
-    let member = Committer::Classic { member: MemberId(Uuid::from_u128(7)), generation: 8 };
+    let member = CommitterIdentity::Classic { member: MemberId(Uuid::from_u128(7)), generation: 8 };
     let (group, offsets) = (GroupId("billing".into()), vec![offset]);
     TransactionCommand::AddOffsets {
         producer,
@@ -68,7 +68,7 @@ fn transaction_command(id: &str, command: TransactionCommand) -> Command {
 
 /// Returns a state with three transactional ids: one with an open transaction that has offsets, one whose
 /// transaction is ending, and one that is idle.
-fn sample_state_with_transactions() -> AppliedState {
+fn sample_state_with_transactions() -> AppliedMetadataState {
     let mut cluster = MetadataFixture::with_brokers(1);
     cluster.apply_ok(Command::RaiseLevel { level: crate::metadata::feature_level::NEWEST });
     cluster.apply_ok(Command::CreateTopic(new_topic(1, "orders", 3, 1)));
@@ -112,7 +112,7 @@ fn sample_state_with_transactions() -> AppliedState {
         image.transactions.ending().next().and_then(|(_, transaction)| transaction.state.number()).unwrap();
     cluster.apply_ok(Command::RecordMarkers(vec![(number, topic_partition(1))]));
     let last = Some(LogPosition { term: 1, index: cluster.state.image().version });
-    AppliedState { state: cluster.state, last, ..AppliedState::default() }
+    AppliedMetadataState { state: cluster.state, last, ..AppliedMetadataState::default() }
 }
 
 #[test]
@@ -121,7 +121,7 @@ fn snapshot_with_transactions_round_trips_and_behaves_like_the_original() {
     let bytes = original.encode_snapshot().unwrap();
     let (_, transactions) = raft_store::codec::split_first(&bytes).unwrap();
     assert_eq!((transactions.len(), crc32c::crc32c(transactions)), GOLDEN_SNAPSHOT);
-    let mut restored = AppliedState::decode_snapshot(&bytes).unwrap();
+    let mut restored = AppliedMetadataState::decode_snapshot(&bytes).unwrap();
     assert_same_state(&restored, &original);
     let image = original.state.image();
     let (open, producer) =
@@ -197,7 +197,7 @@ fn level_12_command_encoding_is_stable() {
 
 #[test]
 fn transaction_reply_and_error_encoding_is_stable() {
-    let rejected = |error| Err(MetaError::Transaction(error));
+    let rejected = |error| Err(MetadataCommandError::Transaction(error));
     let producer = ProducerIdentity { id: ProducerId(258), epoch: 3 };
     let rejections = vec![RejectedOffset {
         index: 1,
