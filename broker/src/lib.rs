@@ -8,6 +8,6 @@ pub mod config;
 pub mod frontends;
 mod http_client;
 mod jwks_refresh;
+pub mod logging;
 pub mod node;
-pub mod telemetry;
-mod traces;
+mod trace_export;

@@ -15,7 +15,7 @@ use futures::future::{BoxFuture, join_all};
 use prometheus_client::registry::Registry;
 use push::{PushDependencies, PushMetrics, PushService};
 use raft_store::{
-    IdentityFileError, NodeIdentity, Wal, WalConfig, WalRecoveryResult, WalThread, WalWriter, layout,
+    IdentityFileError, NodeIdentity, Wal, WalConfig, WalRecoveryResult, WalThread, WalWriter, data_dir_layout,
 };
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -25,7 +25,7 @@ use wire::ids::{BrokerId, ReplicaId};
 use crate::certificates;
 use crate::config::{AdvertisedAddresses, BrokerConfig, StorageMode};
 use crate::frontends::frontends;
-use crate::{jwks_refresh, traces};
+use crate::{jwks_refresh, trace_export};
 use api::{Api, ApiDependencies, ApiMetrics, BoundFrontend, RunningFrontend, UnboundFrontend};
 use engine::metadata::{Metadata, MetadataConfig, MetadataDeps, feature_level};
 use engine::partition::{PartitionManager, PartitionManagerArgs};
@@ -242,7 +242,7 @@ impl Node {
             groups: groups.clone(),
             wal,
             tls: tls.clone(),
-            spans: traces::start(&config.telemetry, config.node.id, &env, &mut registry),
+            spans: trace_export::start(&config.telemetry, config.node.id, &env, &mut registry),
             registry: Arc::new(registry),
             metrics,
         });
@@ -391,7 +391,7 @@ async fn open_storage(config: &BrokerConfig, env: &Env) -> Result<OpenedStorage,
             if let Some(peculiarity) = disk.filesystem_warning(&root) {
                 tracing::warn!(data_dir = %root.display(), peculiarity, "data directory is not on a recommended file system; use ext4 or xfs");
             }
-            let lock = match disk.lock(&layout::lock_file(&root)) {
+            let lock = match disk.lock(&data_dir_layout::lock_file(&root)) {
                 Err(DiskError::Locked { .. }) => {
                     let message = format!(
                         "another broker is running in {}: each broker needs its own storage.data_dir",
@@ -495,7 +495,7 @@ fn log_startup(config: &BrokerConfig, addresses: &ListenAddresses, started_at: I
 
 /// Returns true if the data directory contains any WAL files.
 fn has_wal(disk: &dyn Disk, root: &Path) -> Result<bool, DiskError> {
-    match disk.list(&layout::wal_dir(root)) {
+    match disk.list(&data_dir_layout::wal_dir(root)) {
         Ok(files) => Ok(!files.is_empty()),
         Err(DiskError::NotFound { .. }) => Ok(false),
         Err(error) => Err(error),

@@ -9,6 +9,7 @@ use client::{ClientConfig, ConfigProblems};
 use wire::place::{LogPosition, Range};
 use wire::topic_label::Selector;
 
+use crate::backslash_escapes;
 use crate::command::acl::args::AclCommand;
 use crate::command::audit::args::AuditCommand;
 use crate::command::backup::args::BackupCommand;
@@ -29,9 +30,8 @@ use crate::command::transaction::args::TransactionSubcommand;
 use crate::command::user::args::UserCommand;
 use crate::command::verify::args::VerifyCommand;
 use crate::completion_candidates;
-use crate::convert;
-use crate::escape;
 use crate::output::OutputFormat;
+use crate::value_parsing;
 use crate::watch::WatchArgs;
 
 /// Command-line client for the Altair message broker
@@ -105,7 +105,7 @@ pub(crate) struct GlobalArgs {
     #[arg(short, long, global = true)]
     pub(crate) verbose: bool,
     /// Request timeout; `consume` also uses it as the maximum wait for the next record
-    #[arg(long, global = true, value_parser = convert::parse_duration, value_name = "DURATION", default_value = "10s")]
+    #[arg(long, global = true, value_parser = value_parsing::parse_duration, value_name = "DURATION", default_value = "10s")]
     pub(crate) timeout: Duration,
 }
 
@@ -291,7 +291,7 @@ pub(crate) struct TopicConfigArgs {
     /// Set a topic setting: retention_ms, retention_bytes, segment_bytes, max_batch_bytes,
     /// min_insync_replicas, timestamp_type, cleanup_policy, min_cleanable_dirty_ratio, delete_retention_ms,
     /// min_compaction_lag_ms, max_compaction_lag_ms or description; can be repeated
-    #[arg(long = "config", short = 'c', value_name = "KEY=VALUE", value_parser = convert::parse_topic_setting)]
+    #[arg(long = "config", short = 'c', value_name = "KEY=VALUE", value_parser = value_parsing::parse_topic_setting)]
     pub(crate) config: Vec<(String, String)>,
 }
 
@@ -310,7 +310,7 @@ pub(crate) enum TopicCommand {
         /// List only topics whose name contains this text
         filter: Option<String>,
         /// List only topics that have this label, or this label value; if repeated, all must match
-        #[arg(long = "label", short = 'l', value_name = "KEY[=VALUE]", value_parser = convert::parse_label_selector)]
+        #[arg(long = "label", short = 'l', value_name = "KEY[=VALUE]", value_parser = value_parsing::parse_label_selector)]
         labels: Vec<Selector>,
         /// List deleted topics that can still be undeleted
         #[arg(long)]
@@ -375,7 +375,7 @@ pub(crate) struct TopicCreateArgs {
     #[command(flatten)]
     pub(crate) settings: TopicConfigArgs,
     /// Add a label, which `topic list` can filter by; can be repeated
-    #[arg(long = "label", short = 'l', value_name = "KEY=VALUE", value_parser = convert::parse_label)]
+    #[arg(long = "label", short = 'l', value_name = "KEY=VALUE", value_parser = value_parsing::parse_label)]
     pub(crate) labels: Vec<(String, String)>,
     /// Protect the topic from deletion and from reduced retention, until `topic update --unprotect`
     #[arg(long)]
@@ -429,7 +429,7 @@ pub(crate) struct TopicUpdateArgs {
     #[arg(long, value_name = "KEY", value_delimiter = ',')]
     pub(crate) reset: Vec<String>,
     /// Set a label, or remove it with KEY-; can be repeated
-    #[arg(long = "label", short = 'l', value_name = "KEY=VALUE|KEY-", value_parser = convert::parse_label_change)]
+    #[arg(long = "label", short = 'l', value_name = "KEY=VALUE|KEY-", value_parser = value_parsing::parse_label_change)]
     pub(crate) labels: Vec<(String, Option<String>)>,
     /// Protect the topic from deletion and from reduced retention
     #[arg(long)]
@@ -538,7 +538,7 @@ pub(crate) struct ProduceArgs {
     pub(crate) time: DelayAndTtlArgs,
     /// Record delimiter; supports the escapes \n \t \r \0 \\ \xNN, and '' makes the whole input one record
     /// [default: \n]
-    #[arg(long, short, value_parser = escape::unescape, value_name = "TEXT")]
+    #[arg(long, short, value_parser = backslash_escapes::unescape, value_name = "TEXT")]
     pub(crate) delimiter: Option<std::vec::Vec<u8>>,
     /// Also write empty records, instead of skipping them
     #[arg(long)]
@@ -547,14 +547,14 @@ pub(crate) struct ProduceArgs {
     #[arg(long, short, conflicts_with_all = ["key_separator", "key_field"])]
     pub(crate) key: Option<String>,
     /// Separator between the key and the value in each record, for example :
-    #[arg(long, value_parser = escape::parse_separator, value_name = "TEXT", conflicts_with = "key_field")]
+    #[arg(long, value_parser = backslash_escapes::parse_separator, value_name = "TEXT", conflicts_with = "key_field")]
     pub(crate) key_separator: Option<std::vec::Vec<u8>>,
     /// Take the key from the line of the record that starts with `NAME:`, for example Package; the value is still the
     /// whole record
     #[arg(long, value_name = "NAME")]
     pub(crate) key_field: Option<String>,
     /// Header for all records; can be repeated
-    #[arg(long = "header", short = 'H', value_name = "KEY=VALUE", value_parser = convert::parse_header)]
+    #[arg(long = "header", short = 'H', value_name = "KEY=VALUE", value_parser = value_parsing::parse_header)]
     pub(crate) headers: Vec<(String, String)>,
     /// Write to this partition, instead of choosing one by key
     #[arg(long, short, value_name = "N")]
@@ -570,7 +570,7 @@ pub(crate) struct ProduceArgs {
     #[arg(long, value_name = "N", default_value_t = 0, hide_default_value = true)]
     pub(crate) rate: u32,
     /// Fail a record that is not delivered within this time, including retries
-    #[arg(long, value_name = "DURATION", default_value = "2m", value_parser = convert::parse_duration)]
+    #[arg(long, value_name = "DURATION", default_value = "2m", value_parser = value_parsing::parse_duration)]
     pub(crate) delivery_timeout: Duration,
     /// Write all records or none; consumers see them all at once. The input is limited to 12 MiB, counting 32
     /// bytes of overhead per record
@@ -629,7 +629,7 @@ pub(crate) struct ConsumeArgs {
     #[arg(long, value_name = "FILTER")]
     pub(crate) filter: Option<String>,
     /// Delimiter after each value with -o value; supports the escapes \n \t \r \0 \\ \xNN
-    #[arg(long, short, default_value = "\\n", value_parser = escape::unescape, value_name = "TEXT")]
+    #[arg(long, short, default_value = "\\n", value_parser = backslash_escapes::unescape, value_name = "TEXT")]
     pub(crate) delimiter: std::vec::Vec<u8>,
     /// Read as a member of this consumer group, from its committed offsets; the topic may then be a pattern (orders.*,
     /// orders.>)

@@ -9,8 +9,8 @@ mod cluster;
 mod consume;
 pub(crate) mod debug;
 pub(crate) mod dlq;
-mod error;
 pub(crate) mod explain;
+mod explain_error_code;
 pub(crate) mod group;
 pub(crate) mod job;
 mod log;
@@ -19,7 +19,7 @@ mod partition;
 pub(crate) mod produce;
 pub(crate) mod queue;
 pub(crate) mod quota;
-mod record;
+mod record_format;
 pub(crate) mod schedule;
 pub(crate) mod sub;
 pub(crate) mod token;
@@ -28,13 +28,13 @@ pub(crate) mod transaction;
 mod upgrade;
 pub(crate) mod user;
 pub(crate) mod verify;
-mod version;
+mod version_and_completion;
 mod view;
 
 use crate::args::{Cli, Command};
 use crate::context::CommandContext;
+use crate::error_hints::ErrorHintContext;
 use crate::exit::CommandFailure;
-use crate::hints::ErrorHintContext;
 
 /// Runs a parsed command line.
 #[expect(clippy::cognitive_complexity, reason = "one match arm per command")]
@@ -66,8 +66,8 @@ pub(crate) async fn execute(cli: Cli, hint_context: ErrorHintContext) -> Result<
         Command::Verify(command) => verify::run(&context, command).await,
         Command::Log(command) => log::run(&context, command),
         Command::Explain(command) => explain::run(&context, command).await,
-        Command::Error { code } => error::run(&context, code.as_deref()),
-        Command::Completion { shell } => version::completion(&shell),
-        Command::Version => version::run(&context),
+        Command::Error { code } => explain_error_code::run(&context, code.as_deref()),
+        Command::Completion { shell } => version_and_completion::completion(&shell),
+        Command::Version => version_and_completion::run(&context),
     }
 }

@@ -9,11 +9,11 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
 use crate::args::GlobalArgs;
+use crate::error_hints::ErrorHintContext;
 use crate::exit::{CommandFailure, DENIED, TIMEOUT, UNAVAILABLE, exit_code};
-use crate::hints::ErrorHintContext;
 use crate::interrupt::TerminationSignals;
 use crate::output::{CommandOutput, OutputFormat, OutputPrinter, OutputSchema, Row};
-use crate::terminal;
+use crate::stderr_messages;
 use crate::watch::WatchArgs;
 use crate::wrong_port;
 
@@ -94,7 +94,7 @@ impl CommandContext {
             // Security requests can contain passwords.
             let formatted =
                 if method.starts_with("Security/") { "…".to_owned() } else { format!("{request:?}") };
-            terminal::note(&format!("call altair.v1.{method} {formatted}"));
+            stderr_messages::note(&format!("call altair.v1.{method} {formatted}"));
         }
         request
     }
@@ -116,11 +116,11 @@ impl CommandContext {
                 Err(failure) => failure,
             };
             if let Err(CommandFailure::Api(earlier)) = std::mem::replace(&mut outcome, Err(failure)) {
-                terminal::print_error(&earlier, self.hint_context.command_for(&earlier));
+                stderr_messages::print_error(&earlier, self.hint_context.command_for(&earlier));
             }
             if !matches!(&outcome, Err(CommandFailure::Api(error)) if is_name_specific(error)) {
                 if let Some(rest @ [_, ..]) = names.get(index + 1..) {
-                    terminal::note(&format!("not attempted: {}", rest.join(", ")));
+                    stderr_messages::note(&format!("not attempted: {}", rest.join(", ")));
                 }
                 break;
             }
@@ -152,7 +152,7 @@ impl CommandContext {
         let mut interrupts = TerminationSignals::listen_for_ctrl_c()?;
         loop {
             if self.out.is_human_readable() {
-                terminal::clear_screen();
+                stderr_messages::clear_screen();
             }
             let result = tokio::select! {
                 result = refresh() => result,
@@ -161,14 +161,14 @@ impl CommandContext {
             match result {
                 // Keep watching after a retriable error, because the next refresh may succeed.
                 Err(CommandFailure::Api(error)) if error.retriable() => {
-                    terminal::print_error(&error, self.hint_context.command_for(&error));
+                    stderr_messages::print_error(&error, self.hint_context.command_for(&error));
                 }
                 Err(failure) => return Err(failure),
                 Ok(()) => {}
             }
             tokio::select! {
                 () = interrupts.next() => return Ok(()),
-                () = terminal::stdout_closed() => return Err(CommandFailure::BrokenPipe),
+                () = stderr_messages::stdout_closed() => return Err(CommandFailure::BrokenPipe),
                 () = tokio::time::sleep(interval.max(Duration::from_millis(100))) => {}
             }
         }

@@ -1,14 +1,14 @@
-//! Reads records from a file or a pipe, in one of several formats: [`split`], [`text`], [`csv`], [`json`].
+//! Reads records from a file or a pipe, in one of several formats: [`delimiter_splitter`], [`text`], [`csv`], [`json`].
 //!
 //! Each format is a parser function that reads an [`ParserInputAndSink`] to its end and emits records to it. The
 //! parser runs on a dedicated thread, so it may block on input.
 
 pub(crate) mod columns;
 pub(crate) mod csv;
+pub(crate) mod delimiter_splitter;
 pub(crate) mod input_record;
 pub(crate) mod json;
-pub(crate) mod key;
-pub(crate) mod split;
+pub(crate) mod key_extractor;
 pub(crate) mod text;
 
 use std::io::{self, Read};
@@ -25,7 +25,7 @@ use wire::error_code::ErrorCode;
 
 use self::input_record::{InputError, InputRecord, RecordContent};
 use crate::exit::CommandFailure;
-use crate::terminal;
+use crate::stderr_messages;
 
 /// Size of one read from the file or pipe.
 const READ_BUFFER_BYTES: usize = 256 << 10;
@@ -132,7 +132,7 @@ fn open_file(path: &Path) -> Result<(Box<dyn Read + Send>, Option<u64>), Command
         return Ok((open(path).map_err(open_error)?, metadata.is_file().then_some(metadata.len())));
     }
     if !path.starts_with("/dev") {
-        terminal::note(&format!("{} is a named pipe: waiting for a writer", path.display()));
+        stderr_messages::note(&format!("{} is a named pipe: waiting for a writer", path.display()));
     }
     Ok((Box::new(NamedPipe { path: path.to_owned(), opened: None }), None))
 }
@@ -252,7 +252,7 @@ impl ParserInputAndSink {
 #[cfg(test)]
 pub(crate) mod tests {
     use super::csv::CsvParser;
-    use super::split::DelimiterSplitter;
+    use super::delimiter_splitter::DelimiterSplitter;
     use super::text::CharsetDecodingReader;
     use super::*;
 

@@ -15,7 +15,7 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use crate::terminal;
+use crate::stderr_messages;
 
 /// Signals within this window count as one, because `timeout` signals both the process and its process group.
 const DEBOUNCE_WINDOW: Duration = Duration::from_millis(500);
@@ -82,7 +82,7 @@ impl TerminationSignals {
             () = self.next() => {}
         }
         if !note.is_empty() {
-            terminal::note(note);
+            stderr_messages::note(note);
         }
         stop.cancel();
         tokio::select! {

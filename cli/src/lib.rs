@@ -6,24 +6,24 @@
 //! meaningful to scripts (see [`exit`](mod@exit)).
 
 mod args;
+mod backslash_escapes;
 mod cluster_time;
 mod command;
 mod completion;
 mod completion_candidates;
 mod context;
-mod convert;
-pub mod dev_cluster;
-mod escape;
+pub mod dev_cluster_discovery;
+mod error_hints;
 pub mod exit;
-mod hints;
+mod foreign_command_hints;
 mod input;
 mod interrupt;
 mod output;
 pub mod sanitize;
-mod suggestions;
-mod terminal;
+mod stderr_messages;
 #[cfg(test)]
 mod tests;
+mod value_parsing;
 mod watch;
 mod wrong_port;
 mod yaml;
@@ -35,8 +35,8 @@ use std::process::ExitCode;
 use clap::Parser;
 
 use crate::args::Cli;
+use crate::error_hints::ErrorHintContext;
 use crate::exit::CommandFailure;
-use crate::hints::ErrorHintContext;
 
 /// The program name when the CLI runs as a subcommand of the broker binary.
 const SUBCOMMAND_NAME: &str = "altair cli";
@@ -65,14 +65,18 @@ fn run_command_line(args: Vec<OsString>, broker: Option<SocketAddr>) -> ExitCode
     let is_subcommand = args.first().is_some_and(|program| program == SUBCOMMAND_NAME);
     let mut cli = match Cli::try_parse_from(&args) {
         Ok(cli) => cli,
-        Err(error) => return report_usage(&suggestions::improve_suggestion(error, &args)),
+        Err(error) => return report_usage(&foreign_command_hints::improve_suggestion(error, &args)),
     };
     let program = if is_subcommand { SUBCOMMAND_NAME } else { "altair-cli" };
     let env = |name: &str| std::env::var(name).ok();
-    terminal::set_command_prefix(program, &cli.global.connection_flags(env), &cli.global.admin_flags(env));
+    stderr_messages::set_command_prefix(
+        program,
+        &cli.global.connection_flags(env),
+        &cli.global.admin_flags(env),
+    );
     let hint_context = ErrorHintContext::from_cli(&cli);
     if cli.global.addr.is_empty() {
-        cli.global.addr = dev_cluster::default_addresses(broker.map(|address| address.to_string()));
+        cli.global.addr = dev_cluster_discovery::default_addresses(broker.map(|address| address.to_string()));
     }
     let runtime = match tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build() {
         Ok(runtime) => runtime,
@@ -105,7 +109,7 @@ fn report_usage(error: &clap::Error) -> ExitCode {
 
 fn report_failure(failure: &CommandFailure, hint_context: &ErrorHintContext) -> ExitCode {
     if let CommandFailure::Api(error) = failure {
-        terminal::print_error(error, hint_context.command_for(error));
+        stderr_messages::print_error(error, hint_context.command_for(error));
     }
     ExitCode::from(failure.exit_code())
 }

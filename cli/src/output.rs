@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 pub(crate) use self::row::{CellFormat, Column, OutputSchema, Row, columns, kind, merge_json};
 use crate::exit::CommandFailure;
 use crate::sanitize;
-use crate::terminal;
+use crate::stderr_messages;
 use crate::yaml::to_yaml;
 
 /// Schema version of the `-o json|yaml|ndjson` output. Increment it when a field is removed or changes its
@@ -188,7 +188,7 @@ impl OutputPrinter {
         drop(out);
         if !self.quiet && matches!(self.format, OutputFormat::Table | OutputFormat::Wide) {
             for line in view.notes {
-                terminal::note(&line);
+                stderr_messages::note(&line);
             }
         }
         Ok(())

@@ -18,7 +18,7 @@ use wire::pb;
 use wire::pb::security_client::SecurityClient;
 use wire::scram;
 
-use crate::sync::Mutex;
+use crate::non_poisoning_locks::Mutex;
 
 /// How long before its expiry a session is renewed.
 const SESSION_RENEWAL_MARGIN: Duration = Duration::from_secs(600);

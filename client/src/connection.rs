@@ -27,7 +27,7 @@ use crate::auth::{AuthInterceptor, AuthSession, SessionCache};
 use crate::config::ClientConfig;
 use crate::error::CallFailure;
 use crate::metrics::{ConnectionMetrics, SharedMetrics};
-use crate::sync::Mutex;
+use crate::non_poisoning_locks::Mutex;
 use crate::time::ms;
 
 /// A gRPC channel that attaches the client's credentials to every call.

@@ -6,7 +6,7 @@ use tokio::runtime::Handle;
 
 use crate::config::ClientConfig;
 use crate::connection::ConnectionPool;
-use crate::coordinator::CoordinatorCache;
+use crate::coordinator_cache::CoordinatorCache;
 use crate::error::{ClientError, ConfigProblem, ConfigProblems};
 use crate::metadata::MetadataCache;
 use crate::random::Random;

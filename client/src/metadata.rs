@@ -28,8 +28,8 @@ use crate::config::ClientConfig;
 use crate::connection::{Connection, ConnectionPool};
 use crate::error::{CallFailure, ClientError};
 use crate::hedge::{self, HedgeTiming};
+use crate::non_poisoning_locks::Mutex;
 use crate::random::Random;
-use crate::sync::Mutex;
 use crate::time::ms;
 
 pub use self::view::Broker;

@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use crate::sync::Mutex;
+use crate::non_poisoning_locks::Mutex;
 
 /// Metrics of a [`Producer`](crate::Producer): see [`Producer::metrics`](crate::Producer::metrics).
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]

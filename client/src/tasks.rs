@@ -4,7 +4,7 @@ use tokio::runtime::Handle;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-use crate::sync::Mutex;
+use crate::non_poisoning_locks::Mutex;
 
 /// The background tasks of one client, producer or consumer. Dropping the set cancels its token and aborts
 /// the tasks that are still running.

@@ -1,7 +1,7 @@
 //! WAL checkpoints. A checkpoint records the state of every group at one log sequence number (LSN), so that
 //! older WAL files can be released.
 //!
-//! A checkpoint is a framed file (`disk::frame`, magic `ALTRCKPT`). The two newest checkpoints are kept, and
+//! A checkpoint is a framed file (`disk::framed_file`, magic `ALTRCKPT`). The two newest checkpoints are kept, and
 //! a WAL file is only released once the older of them no longer needs it. If the newest checkpoint is
 //! corrupt, the full state can still be recovered from the older one and the WAL.
 //!
@@ -35,13 +35,13 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use bytes::{Buf, BufMut};
-use disk::frame::{self, FramedFileError};
+use disk::framed_file::{self, FramedFileError};
 use disk::{Disk, DiskError};
 use uuid::Uuid;
 
-use crate::entry;
-use crate::layout;
+use crate::data_dir_layout;
 use crate::observer::{CheckpointedReplica, GroupReplicaId, WalEvent};
+use crate::raft_type_codec;
 use crate::types::{LogPosition, Vote};
 
 /// Magic bytes of a checkpoint file.
@@ -49,7 +49,7 @@ pub(crate) const MAGIC: [u8; 8] = *b"ALTRCKPT";
 /// Format version of the checkpoint payload.
 pub(crate) const VERSION: u16 = 1;
 
-const ENCODED_GROUP_LEN: usize = 8 + 8 + 16 + 4 + 8 + 1 + entry::VOTE_LEN + 16 + 16 + 48;
+const ENCODED_GROUP_LEN: usize = 8 + 8 + 16 + 4 + 8 + 1 + raft_type_codec::VOTE_LEN + 16 + 16 + 48;
 
 /// Records how far a replica's segment and state files have been flushed to disk. After a restart, the
 /// replica resumes from this point.
@@ -146,7 +146,13 @@ impl WalCheckpoint {
 
     /// Writes the checkpoint file and syncs it to disk.
     pub(crate) fn save(&self, disk: &dyn Disk, root: &Path) -> Result<(), DiskError> {
-        frame::write_framed(disk, &layout::checkpoint_file(root, self.id), MAGIC, VERSION, &self.encode())
+        framed_file::write_framed(
+            disk,
+            &data_dir_layout::checkpoint_file(root, self.id),
+            MAGIC,
+            VERSION,
+            &self.encode(),
+        )
     }
 
     /// Reads a checkpoint. Returns `None` if it is corrupt or has a version that this build does not support.
@@ -154,7 +160,7 @@ impl WalCheckpoint {
     /// # Errors
     /// Fails only on resource exhaustion, which does not imply that the checkpoint is corrupt.
     pub(crate) fn load(disk: &dyn Disk, root: &Path, id: u64) -> Result<Option<Self>, DiskError> {
-        match frame::read_framed(disk, &layout::checkpoint_file(root, id), MAGIC) {
+        match framed_file::read_framed(disk, &data_dir_layout::checkpoint_file(root, id), MAGIC) {
             Err(FramedFileError::Disk(error)) if error.is_resource_exhausted() => Err(error),
             Ok((VERSION, payload)) => Ok(Self::decode(&payload).filter(|checkpoint| checkpoint.id == id)),
             Ok(_) | Err(_) => Ok(None),
@@ -178,8 +184,8 @@ impl CheckpointedGroupState {
         ];
         out.put_u8(flags.iter().enumerate().fold(0, |byte, (bit, set)| byte | u8::from(*set) << bit));
         match &self.vote {
-            Some(vote) => entry::encode_vote(vote, out),
-            None => out.put_bytes(0, entry::VOTE_LEN),
+            Some(vote) => raft_type_codec::encode_vote(vote, out),
+            None => out.put_bytes(0, raft_type_codec::VOTE_LEN),
         }
         for position in [self.purged, self.committed] {
             put_position(position.unwrap_or_default(), out);
@@ -200,7 +206,7 @@ impl CheckpointedGroupState {
         let created_lsn = rest.try_get_u64_le().ok()?;
         let flags = rest.try_get_u8().ok()?;
         let has_flag = |bit: u8| flags & (1 << bit) != 0;
-        let vote = entry::decode_vote(rest).ok()?;
+        let vote = raft_type_codec::decode_vote(rest).ok()?;
         let purged = get_position(rest)?;
         let committed = get_position(rest)?;
         let mark = ReplicaFlushPosition {

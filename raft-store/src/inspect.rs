@@ -8,8 +8,8 @@ use std::path::Path;
 use disk::{Disk, OpenOptions};
 
 use crate::checkpoint::{ReplicaFlushPosition, WalCheckpoint};
-use crate::entry;
-use crate::layout;
+use crate::data_dir_layout;
+use crate::raft_type_codec;
 use crate::types::{LogPosition, Vote};
 use crate::wal::WalError;
 use crate::wal::frame::{BLOCK_SIZE, FileHeader, FrameHeader, FrameKind, WriteStartFrameBody};
@@ -103,9 +103,9 @@ pub struct CheckpointFileSummary {
 /// [`WalError::Disk`].
 pub fn wal_files(disk: &dyn Disk, root: &Path) -> Result<Vec<WalFileSummary>, WalError> {
     let mut files = Vec::new();
-    for dir_entry in disk.list(&layout::wal_dir(root))? {
-        let Some(seq) = layout::parse_wal_name(&dir_entry.name) else { continue };
-        let file = disk.open(&layout::wal_file(root, seq), OpenOptions::default())?;
+    for dir_entry in disk.list(&data_dir_layout::wal_dir(root))? {
+        let Some(seq) = data_dir_layout::parse_wal_name(&dir_entry.name) else { continue };
+        let file = disk.open(&data_dir_layout::wal_file(root, seq), OpenOptions::default())?;
         let header = read_file_header(&mut FileScanner::new(file, Vec::new())?, seq)?;
         files.push(WalFileSummary {
             seq,
@@ -122,8 +122,9 @@ pub fn wal_files(disk: &dyn Disk, root: &Path) -> Result<Vec<WalFileSummary>, Wa
 /// # Errors
 /// [`WalError::Disk`].
 pub fn checkpoints(disk: &dyn Disk, root: &Path) -> Result<Vec<CheckpointFileSummary>, WalError> {
-    let dir_entries = disk.list(&layout::checkpoint_dir(root))?;
-    let ids = dir_entries.iter().filter_map(|dir_entry| layout::parse_checkpoint_name(&dir_entry.name));
+    let dir_entries = disk.list(&data_dir_layout::checkpoint_dir(root))?;
+    let ids =
+        dir_entries.iter().filter_map(|dir_entry| data_dir_layout::parse_checkpoint_name(&dir_entry.name));
     ids.map(|id| {
         let checkpoint = WalCheckpoint::load(disk, root, id)?;
         let lsn = checkpoint.as_ref().map(|checkpoint| checkpoint.lsn);
@@ -150,7 +151,7 @@ pub fn visit_frames(
     seq: u64,
     mut visit: impl FnMut(InspectedWalFrame) -> bool,
 ) -> Result<u64, WalError> {
-    let file = disk.open(&layout::wal_file(root, seq), OpenOptions::default())?;
+    let file = disk.open(&data_dir_layout::wal_file(root, seq), OpenOptions::default())?;
     let mut scanner = FileScanner::new(file, Vec::new())?;
     let Some(header) = read_file_header(&mut scanner, seq)? else { return Ok(0) };
     let (mut position, mut lsn) = (BLOCK_SIZE, header.first_lsn);
@@ -185,9 +186,9 @@ fn decode_frame_content(frame: &FrameHeader, body: &[u8]) -> FrameContent {
         FrameKind::Entry => FrameContent::Entry {
             position,
             kind: match frame.payload_kind() {
-                entry::KIND_BLANK => "blank",
-                entry::KIND_NORMAL => "normal",
-                entry::KIND_MEMBERSHIP => "membership",
+                raft_type_codec::KIND_BLANK => "blank",
+                raft_type_codec::KIND_NORMAL => "normal",
+                raft_type_codec::KIND_MEMBERSHIP => "membership",
                 _ => "unknown",
             },
             body: body.to_vec(),
@@ -195,7 +196,7 @@ fn decode_frame_content(frame: &FrameHeader, body: &[u8]) -> FrameContent {
         },
         FrameKind::Vote => {
             let mut rest = body;
-            FrameContent::Vote(entry::decode_vote(&mut rest).ok())
+            FrameContent::Vote(raft_type_codec::decode_vote(&mut rest).ok())
         }
         FrameKind::Truncate => FrameContent::Truncate { from: frame.index },
         FrameKind::Purge => FrameContent::Purge(position),

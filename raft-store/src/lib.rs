@@ -1,19 +1,19 @@
 //! Raft log storage: a single write-ahead log (WAL) that is shared by all Raft groups of a broker.
 
 mod checkpoint;
-pub mod codec;
-pub mod entry;
+pub mod data_dir_layout;
+pub mod envelope_codec;
 pub mod inspect;
-pub mod layout;
 mod log_store;
 mod metrics;
 pub mod node_identity;
 mod observer;
 mod quarantine;
+pub mod raft_type_codec;
+mod record_broker_start;
 mod recovery_epoch;
 mod rolling_window;
 mod start_history;
-mod startup;
 mod types;
 mod unclean_recovery;
 mod wal;

@@ -17,8 +17,8 @@ use futures::Stream;
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use openraft::{OptionalSend, RaftLogReader};
 
-use crate::entry;
 use crate::observer::{GroupReplicaId, WalEvent};
+use crate::raft_type_codec;
 use crate::types::{
     Entry, LocalDurabilityNotifier, LogId, LogPosition, Payload, SupportedRaftTypeConfig, Vote,
 };
@@ -73,7 +73,7 @@ impl PreparedEntry {
             Payload::Membership(membership) => Some(membership.get_joint_config().clone()),
             Payload::Blank | Payload::Normal(_) => None,
         };
-        let digest = entry::digest(self.kind, self.crc);
+        let digest = raft_type_codec::digest(self.kind, self.crc);
         WalEvent::Appended { owner, position: self.position, digest, voters }
     }
 }

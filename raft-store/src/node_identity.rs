@@ -27,7 +27,7 @@ use std::path::Path;
 use disk::{Disk, DiskError, OpenOptions};
 use uuid::Uuid;
 
-use crate::layout;
+use crate::data_dir_layout;
 use crate::recovery_epoch::RecoveryEpoch;
 use crate::start_history::StartHistory;
 
@@ -116,7 +116,7 @@ impl NodeIdentity {
     /// # Errors
     /// [`IdentityFileError`].
     pub fn load(disk: &dyn Disk, root: &Path) -> Result<Option<Self>, IdentityFileError> {
-        let path = layout::meta_properties(root);
+        let path = data_dir_layout::meta_properties(root);
         let file = match disk.open(&path, OpenOptions::default()) {
             Ok(file) => file,
             Err(DiskError::NotFound { .. }) => return Ok(None),
@@ -136,7 +136,7 @@ impl NodeIdentity {
     /// # Errors
     /// [`IdentityFileError::Disk`].
     pub fn save(&self, disk: &dyn Disk, root: &Path) -> Result<(), IdentityFileError> {
-        let path = layout::meta_properties(root);
+        let path = data_dir_layout::meta_properties(root);
         let temp_path = path.with_extension("properties.tmp");
         let text = self.to_text();
         assert!(

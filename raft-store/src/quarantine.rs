@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use disk::{Disk, DiskError};
 
-use crate::layout;
+use crate::data_dir_layout;
 use crate::node_identity::NodeIdentity;
 
 /// Moves the broker's data into a new directory under `lost+quarantine` and returns that directory. The lock
@@ -22,24 +22,24 @@ pub fn quarantine_data_dir(
     identity: &NodeIdentity,
 ) -> Result<PathBuf, DiskError> {
     let start_token = identity.starts.newest().map_or(0, |start_token| start_token.token);
-    let quarantine_root = layout::quarantine_dir(root);
+    let quarantine_root = data_dir_layout::quarantine_dir(root);
     let destination = quarantine_root.join(format!("old-copy-{}-{start_token:016x}", identity.incarnation));
     disk::create_dir_durably(disk, &destination, 2)?;
     let paths_to_move = [
-        layout::wal_dir,
-        layout::checkpoint_dir,
-        layout::groups_dir,
-        layout::metadata_dir,
-        layout::legacy_metadata_dir,
-        layout::bootstrap_file,
-        layout::last_time_file,
+        data_dir_layout::wal_dir,
+        data_dir_layout::checkpoint_dir,
+        data_dir_layout::groups_dir,
+        data_dir_layout::metadata_dir,
+        data_dir_layout::legacy_metadata_dir,
+        data_dir_layout::bootstrap_file,
+        data_dir_layout::last_time_file,
     ];
     for source in paths_to_move.map(|path| path(root)).into_iter().filter(|source| disk.exists(source)) {
         move_into(disk, &source, &destination)?;
     }
     disk.sync_dir(&destination)?;
     disk.sync_dir(root)?;
-    move_into(disk, &layout::meta_properties(root), &destination)?;
+    move_into(disk, &data_dir_layout::meta_properties(root), &destination)?;
     disk.sync_dir(&destination)?;
     disk.sync_dir(root)?;
     Ok(destination)
@@ -52,9 +52,9 @@ pub fn quarantine_data_dir(
 /// # Errors
 /// [`DiskError`] if a disk operation fails.
 pub fn quarantine_metadata(disk: &dyn Disk, root: &Path, replica: u64) -> Result<PathBuf, DiskError> {
-    let destination = layout::quarantine_dir(root).join(format!("metadata-{replica:016x}"));
+    let destination = data_dir_layout::quarantine_dir(root).join(format!("metadata-{replica:016x}"));
     disk::create_dir_durably(disk, &destination, 2)?;
-    for source in [layout::metadata_dir(root), layout::legacy_metadata_dir(root)] {
+    for source in [data_dir_layout::metadata_dir(root), data_dir_layout::legacy_metadata_dir(root)] {
         if disk.exists(&source) {
             move_into(disk, &source, &destination)?;
         }
@@ -82,10 +82,10 @@ mod tests {
         let mut identity = NodeIdentity::create(1, || 7);
         identity.starts.record(5);
         let files = [
-            layout::wal_file(root, 1),
-            layout::group_dir(root, 1, 2).join("x.log"),
-            layout::bootstrap_file(root),
-            layout::last_time_file(root),
+            data_dir_layout::wal_file(root, 1),
+            data_dir_layout::group_dir(root, 1, 2).join("x.log"),
+            data_dir_layout::bootstrap_file(root),
+            data_dir_layout::last_time_file(root),
         ];
         for file in &files {
             disk.create_dir_all(file.parent().unwrap()).unwrap();
@@ -94,8 +94,9 @@ mod tests {
         identity.save(&disk, root).unwrap();
         // Simulate an interrupted move by moving some of the files back.
         let destination = quarantine_data_dir(&disk, root, &identity).unwrap();
-        disk.rename(&layout::meta_properties(&destination), &layout::meta_properties(root)).unwrap();
-        disk.rename(&layout::groups_dir(&destination), &layout::groups_dir(root)).unwrap();
+        disk.rename(&data_dir_layout::meta_properties(&destination), &data_dir_layout::meta_properties(root))
+            .unwrap();
+        disk.rename(&data_dir_layout::groups_dir(&destination), &data_dir_layout::groups_dir(root)).unwrap();
 
         assert_eq!(quarantine_data_dir(&disk, root, &identity).unwrap(), destination);
         assert_eq!(disk.list(root).unwrap().len(), 1, "only lost+quarantine must remain");

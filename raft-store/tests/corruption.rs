@@ -16,7 +16,7 @@ use std::path::Path;
 use disk::faulty::FaultyDisk;
 use disk::{Disk, OpenOptions};
 use raft_store::inspect::{self, FrameContent};
-use raft_store::{WaitMode, WalError, layout};
+use raft_store::{WaitMode, WalError, data_dir_layout};
 use sim::{ExpectedGroupLogState, ROOT, WalHarness};
 
 const GROUP_COUNT: u64 = 4;
@@ -84,7 +84,7 @@ fn bit_flip_corrupts_at_most_the_group_that_owns_the_frame() {
         // Avoid the last write, because nothing can prove that it was durable.
         let offset = random() % last;
         let bit = u8::try_from(random() % 8).unwrap();
-        assert!(disk.flip_bit(&layout::wal_file(Path::new(ROOT), file), offset, bit));
+        assert!(disk.flip_bit(&data_dir_layout::wal_file(Path::new(ROOT), file), offset, bit));
         let hit = extents.iter().find(|(start, len, _)| (*start..start + len).contains(&offset));
         let expected: Option<u64> = hit.and_then(|(_, _, group)| *group);
         let (corrupt, recovered) = reopen(&disk);
@@ -122,7 +122,7 @@ fn lost_sectors_never_cause_silent_data_loss() {
         }
         let offset = random() % sectors * 512;
         let options = OpenOptions { write: true, ..OpenOptions::default() };
-        let handle = disk.open(&layout::wal_file(Path::new(ROOT), file), options).unwrap();
+        let handle = disk.open(&data_dir_layout::wal_file(Path::new(ROOT), file), options).unwrap();
         let len = (512 << (random() % 3)).min(last - offset);
         handle.write_at(&vec![0xee; usize::try_from(len).unwrap()], offset).unwrap();
         handle.sync_data().unwrap();
@@ -178,7 +178,7 @@ fn corrupt_newest_checkpoint_loses_no_data() {
         let (disk, states) = populated_disk(200 + seed);
         let checkpoints = inspect::checkpoints(&disk, Path::new(ROOT)).unwrap();
         let Some(newest) = checkpoints.last() else { continue };
-        assert!(disk.flip_bit(&layout::checkpoint_file(Path::new(ROOT), newest.id), 60, 3));
+        assert!(disk.flip_bit(&data_dir_layout::checkpoint_file(Path::new(ROOT), newest.id), 60, 3));
         let opened = WalHarness::open(&disk, 5);
         if checkpoints.len() < 2 {
             // No file has been released yet, because there was only one checkpoint.
@@ -212,7 +212,7 @@ fn open_fails_if_both_checkpoints_are_lost_after_a_release() {
     drop(sim);
     disk.kill();
     for checkpoint in inspect::checkpoints(&disk, Path::new(ROOT)).unwrap() {
-        disk.flip_bit(&layout::checkpoint_file(Path::new(ROOT), checkpoint.id), 60, 3);
+        disk.flip_bit(&data_dir_layout::checkpoint_file(Path::new(ROOT), checkpoint.id), 60, 3);
     }
     assert!(matches!(WalHarness::open(&disk, 2), Err(WalError::Unrecoverable { .. })));
 }
@@ -229,10 +229,10 @@ fn garbage_files_never_cause_a_panic() {
             "x",
             "recycle-.wal",
         ] {
-            write_garbage(&disk, &layout::wal_dir(Path::new(ROOT)).join(name), &mut random);
+            write_garbage(&disk, &data_dir_layout::wal_dir(Path::new(ROOT)).join(name), &mut random);
         }
         for name in ["0000000000000999.ckpt", "0000000000000001.ckpt.tmp", "nonsense"] {
-            write_garbage(&disk, &layout::checkpoint_dir(Path::new(ROOT)).join(name), &mut random);
+            write_garbage(&disk, &data_dir_layout::checkpoint_dir(Path::new(ROOT)).join(name), &mut random);
         }
         let _ = WalHarness::open(&disk, 1);
         for file in inspect::wal_files(&disk, Path::new(ROOT)).unwrap() {
@@ -248,7 +248,7 @@ fn remove_oldest_needed(disk: &FaultyDisk) {
         .unwrap()
         .last()
         .map_or(1, |newest| newest.oldest_needed_file);
-    disk.remove(&layout::wal_file(Path::new(ROOT), oldest_needed)).unwrap();
+    disk.remove(&data_dir_layout::wal_file(Path::new(ROOT), oldest_needed)).unwrap();
 }
 
 fn write_garbage(disk: &FaultyDisk, path: &Path, random: &mut impl FnMut() -> u64) {

@@ -41,39 +41,39 @@
 
 mod admission;
 mod builder;
-mod checksum;
-mod codec;
 mod compression;
+mod compression_codecs;
+mod crc_combine;
 mod decode;
 mod error;
+mod filter_records;
 mod header;
 mod marker;
 mod null;
-mod retain;
+mod record_iter;
 mod stray_producer_fields;
 mod validate;
 mod varint;
-mod walk;
 
 pub use admission::{admit_batch, admit_batch_within, admit_split};
 pub use builder::RecordBatchBuilder;
-pub use checksum::append_checksum;
-pub use codec::inflate_limit;
 pub use compression::Compression;
+pub use compression_codecs::inflate_limit;
+pub use crc_combine::append_checksum;
 pub use decode::{OwnedRecord, decode_batch, decode_records};
 pub use error::RecordError;
+pub use filter_records::{RecordKeyView, dense, filler, filler_for_skipped, keys, retain_records};
 pub use header::{
     BatchHeader, BatchIter, ProducerStamp, is_outside_transactions, records_in, seal, set_append_time,
     set_producer, set_transaction, settled, split_batches, stamp,
 };
 pub use marker::{CommitStamp, Marker, commit_marker, marker, read_marker};
 pub use null::{is_null, null};
-pub use retain::{RecordKeyView, dense, filler, filler_for_skipped, keys, retain_records};
 pub use stray_producer_fields::clear_stray_producer_fields;
 pub use validate::validate_batch;
 #[expect(deprecated, reason = "existing applications import these names")]
 pub use {
-    retain::{KeyOf, passed_over, thinned},
+    filter_records::{KeyOf, passed_over, thinned},
     stray_producer_fields::without_leftovers,
 };
 

@@ -44,13 +44,13 @@ pub use access::connection_auth::ConnectionAuth;
 pub use access::connection_limits::{
     ConnectionLimiter, ConnectionPermit, InFlightLimiter, InFlightRequestPermit,
 };
-pub use access::context::{
+pub use access::operations::Operation;
+pub use access::quota_usage::ThrottleDelay;
+pub use access::request_context::{
     AuthMethod, AuthenticatedUser, InvalidTraceParent, PartitionRoutingScope, Principal, RequestContext,
     TraceParent,
 };
-pub use access::operations::Operation;
-pub use access::quota_usage::ThrottleDelay;
-pub use access::spans::{
+pub use access::tracing_spans::{
     ActiveSpan, CompletedSpan, SpanAttributes, SpanOperation, SpanRecorder, TRACEPARENT, TRACESTATE,
     header_text, trace_from_headers,
 };
@@ -107,7 +107,7 @@ pub use records::log_queries::EpochEndOffsetQuery;
 pub use records::produce_types::{
     PartitionProduceOutcome, ProduceItem, ProducePayload, ProduceRequest, UnencodedRecord,
 };
-pub use records::producer_access::is_producer_denial;
+pub use records::producer_id_authorization::is_producer_denial;
 pub use records::rpc::receipt_to_proto;
 pub use records::topics::{
     CreateOrUpdateTopicResult, CreateTopicRequest, DeleteTopicRequest, DeletedTopicDescription,
@@ -115,7 +115,7 @@ pub use records::topics::{
     UndeleteTopicRequest, UpdateTopicRequest,
 };
 pub use routing::RoutingLayer;
-pub use routing::brokers::{BrokerDescription, BrokerPartitions, MetadataRole};
+pub use routing::describe_brokers::{BrokerDescription, BrokerPartitions, MetadataRole};
 
 pub use engine::group::{Assignor, CatalogTopic, GroupPhase, Member, OffsetAndMetadata, RebalanceSummary};
 pub use engine::metadata::image::BrokerState;

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use crate::runtime::{CertUserNameField, TlsMode, default_replica_limit, memory_limit, open_files_max};
-use settings::kind::{
+use settings::setting_types::{
     BoolSetting, ByteSizeSetting, DirectorySetting, ListenAddressSetting, MillisSetting, OptionalMillis,
     OptionalNumber, OptionalSize, SettingType, StringListSetting, StringSetting, U32Setting, type_mismatch,
 };
@@ -201,7 +201,7 @@ macro_rules! words {
 
             fn read(raw: &RawConfigValue) -> Result<$value, String> {
                 let word = match raw {
-                    RawConfigValue::StringSetting(word) => word.as_str(),
+                    RawConfigValue::Text(word) => word.as_str(),
                     // YAML parses an unquoted `off` as `false`.
                     RawConfigValue::Bool(false) => "off",
                     RawConfigValue::Null => "none",

@@ -8,7 +8,9 @@ use wire::pb;
 use wire::pb::admin_server::Admin;
 
 use super::context::request_context;
-use super::convert::{brokers, invalid, jobs, non_empty, partitions, stale_ms, topic_partition, topics};
+use super::convert::{
+    brokers, invalid, jobs, non_empty, partition_recovery, stale_ms, topic_partition, topics,
+};
 use super::service::calls;
 use api::{
     DEFAULT_METADATA_TIMEOUT, DeleteTopicRequest, DescribePartitionsRequest, DiagnosisSubject,
@@ -63,7 +65,7 @@ calls! {
         -> pb::RecoverPartitionResponse within QUERY_TIMEOUT {
         let of = topic_partition(topic, partition);
         let request = RecoverPartitionRequest { topic_partition: of, accepts_loss, dry_run, if_needed };
-        partitions::recovery_response(api.recover_partition(&context, request).await?)
+        partition_recovery::recovery_response(api.recover_partition(&context, request).await?)
     }
     recover_cluster(pb::RecoverClusterRequest { gone, accepts_loss, dry_run })
         -> pb::RecoverClusterResponse within QUERY_TIMEOUT {

@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use settings::kind::{ListenAddressSetting, StringSetting};
+use settings::setting_types::{ListenAddressSetting, StringSetting};
 use settings::{AllowedRange, section};
 
 section! {

@@ -6,9 +6,9 @@ use tonic::{Request, Response, Status};
 use wire::pb;
 use wire::pb::groups_server::Groups;
 
+use super::auth_and_limits::BusyConnectionMarker;
 use super::context::request_context;
 use super::convert::{groups, members, partitions_from_proto, stale_ms};
-use super::limits::BusyConnectionMarker;
 use super::service::calls;
 use api::{
     DEFAULT_METADATA_TIMEOUT, DeleteGroupRequest, DeleteOffsetsRequest, DescribeGroupsRequest,

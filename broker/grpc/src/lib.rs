@@ -2,17 +2,17 @@
 //! all requests are handled by `api`.
 
 mod admin;
+mod auth_and_limits;
 mod backup;
-mod broker;
+mod broker_service;
 mod config;
 mod context;
 mod convert;
 mod deadline;
-mod flow_control;
 mod groups;
-mod limits;
 mod produce_stream;
 mod queues;
+mod receive_flow_control;
 mod security;
 mod server;
 mod service;

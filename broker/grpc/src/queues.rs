@@ -12,10 +12,10 @@ use wire::ids::Offset;
 use wire::pb;
 use wire::pb::queues_server::Queues;
 
+use super::auth_and_limits::BusyConnectionMarker;
 use super::context::request_context;
 use super::convert::{queues, topic_partition};
-use super::flow_control::StreamUnsettledRecords;
-use super::limits::BusyConnectionMarker;
+use super::receive_flow_control::StreamUnsettledRecords;
 use super::service::calls;
 use api::{
     Api, DEFAULT_METADATA_TIMEOUT, DeleteQueueRequest, ListQueuesRequest, ListScheduledRecordsQuery,

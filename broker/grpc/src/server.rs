@@ -25,9 +25,9 @@ use wire::pb::queues_server::QueuesServer;
 use wire::pb::security_server::SecurityServer;
 use wire::pb::transactions_server::TransactionsServer;
 
+use super::auth_and_limits::{AuthAndLimitsMiddleware, ConnectionClient};
 use super::config::GrpcConfig;
-use super::flow_control::UnsettledLeaseRegistry;
-use super::limits::{AuthAndLimitsMiddleware, ConnectionClient};
+use super::receive_flow_control::UnsettledLeaseRegistry;
 use super::service::GrpcService;
 use api::{AdmittedClientConnection, Api, ConnectionHandler, FrontendStartError, UnboundFrontend};
 use engine::config::LimitsConfig;

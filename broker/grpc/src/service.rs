@@ -4,7 +4,7 @@
 use api::Api;
 use engine::runtime::TaskScope;
 
-use super::flow_control::UnsettledLeaseRegistry;
+use super::receive_flow_control::UnsettledLeaseRegistry;
 
 /// Implements the RPCs of all services.
 pub(super) struct GrpcService {

@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use settings::kind::{ListenAddressSetting, StringListSetting, StringSetting};
+use settings::setting_types::{ListenAddressSetting, StringListSetting, StringSetting};
 use settings::{AllowedRange, section};
 
 section! {

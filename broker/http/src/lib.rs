@@ -7,18 +7,18 @@
 
 mod allowed_hosts;
 mod config;
-mod connection_io;
-mod console;
+mod document_macro;
 mod health;
 mod metrics;
+mod monitored_stream;
 mod problem;
 mod request;
 mod response;
-mod response_macro;
 mod rest;
 mod router;
 mod server;
 mod timeouts;
+mod web_console;
 
 pub use config::HttpConfig;
 pub use request::{HttpRequest, RequestBody, RequestBodyReadError};

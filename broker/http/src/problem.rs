@@ -5,8 +5,8 @@ use http::{HeaderValue, StatusCode, header};
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
+use super::document_macro::document;
 use super::response::{HttpResponse, full_response};
-use super::response_macro::document;
 
 pub(super) const PROBLEM_JSON: &str = "application/problem+json";
 

@@ -23,7 +23,7 @@ use tokio_util::sync::CancellationToken;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
-use super::connection_io::MonitoredClientStream;
+use super::monitored_stream::MonitoredClientStream;
 use super::problem::http_error_response;
 use super::response::{HttpResponse, ResponseBody, with_connection_close};
 use super::timeouts::ConnectionTimeoutTracker;

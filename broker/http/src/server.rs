@@ -20,12 +20,12 @@ use wire::api_error::ApiError;
 
 use super::allowed_hosts::AllowedHosts;
 use super::config::HttpConfig;
-use super::connection_io::MonitoredClientStream;
+use super::monitored_stream::MonitoredClientStream;
 use super::request::HttpConnection;
 use super::response::{ResponseBody, with_connection_close};
 use super::router::{Route, Router};
 use super::timeouts::{ConnectionTimeoutTracker, TimeoutReason};
-use super::{console, health, problem, rest};
+use super::{health, problem, rest, web_console};
 
 /// Size limit for a request head, and for the response data that is buffered for one client.
 const BUFFER_BYTES_MAX: usize = 64 * 1024;
@@ -42,7 +42,7 @@ pub fn frontend(config: &HttpConfig, limits: &LimitsConfig) -> UnboundFrontend {
     UnboundFrontend::new("http", config.addr, move |api, tasks| {
         api.spawn_traffic_sampler(tasks);
         api.spawn_health_monitor(tasks);
-        let routes = [health::routes(api), rest::routes(api, max_body_bytes), console::routes()];
+        let routes = [health::routes(api), rest::routes(api, max_body_bytes), web_console::routes()];
         let routes = routes.into_iter().flatten().collect();
         let (hosts, allow_cleartext_passwords) =
             (Some(AllowedHosts::new(&hosts, api)), api.access.allows_cleartext_passwords());

@@ -2,7 +2,7 @@
 
 use api::BrokerSetting;
 use settings::RawConfigValue;
-use settings::kind::{ByteSizeSetting, MillisSetting, SettingType as _};
+use settings::setting_types::{ByteSizeSetting, MillisSetting, SettingType as _};
 
 use crate::topic_configs::ConfigType;
 

@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use settings::kind::{BoolSetting, OptionalListenAddress, StringSetting};
+use settings::setting_types::{BoolSetting, OptionalListenAddress, StringSetting};
 use settings::{AllowedRange, section};
 
 section! {

@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 
 use api::TopicDescription;
-use engine::metadata::topic::config::kafka;
-use engine::metadata::topic::config::kafka::LABEL_PREFIX;
+use engine::metadata::topic::config::kafka_only_settings;
+use engine::metadata::topic::config::kafka_only_settings::LABEL_PREFIX;
 use wire::api_error::ApiError;
 
 use crate::topic_configs::translate_config;
@@ -56,7 +56,7 @@ impl TopicConfigChanges {
                 value.filter(|value| *value == DEFAULT_TIMESTAMP_CONFIG.1)
             }
         };
-        if let Some(label) = kafka::label_key(name) {
+        if let Some(label) = kafka_only_settings::label_key(name) {
             self.labels.insert(label, label_value.map(str::to_owned));
         }
         Ok(())
@@ -64,7 +64,7 @@ impl TopicConfigChanges {
 
     /// Removes every config stored in the topic's labels that these changes do not mention.
     pub(crate) fn remove_unlisted_labels(&mut self, topic: &TopicDescription) {
-        for (name, _) in kafka::settings_in_labels(&topic.labels) {
+        for (name, _) in kafka_only_settings::settings_in_labels(&topic.labels) {
             self.labels.entry(format!("{LABEL_PREFIX}{name}")).or_insert(None);
         }
     }

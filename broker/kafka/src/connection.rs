@@ -17,11 +17,11 @@ use tokio::io::{AsyncWriteExt as _, WriteHalf};
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 
-use crate::api_call::{DEFAULT_REQUEST_TIMEOUT, KafkaListenerShared, KafkaRequestContext};
 use crate::apis::{self, ResponseAction, ResponseFuture};
 use crate::codec::{ChunkedBuf, total_len};
 use crate::frames::{FrameReader, MIN_REQUEST_BYTES, RequestFrame};
 use crate::header::{RequestDecodeError, RequestHeader};
+use crate::request_context::{DEFAULT_REQUEST_TIMEOUT, KafkaListenerShared, KafkaRequestContext};
 use crate::session::Session;
 
 /// Maximum number of in-flight requests per connection. Further requests stay in the socket buffer.

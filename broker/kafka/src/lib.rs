@@ -12,26 +12,26 @@
 mod codec;
 
 mod acls;
-mod api_call;
+mod advertised_brokers;
 mod apis;
 mod broker_configs;
-mod brokers;
 mod config;
 mod config_changes;
 mod connection;
-mod epochs;
 mod error;
 mod frames;
 mod header;
-mod log_limiter;
-mod messages;
-mod produce_retry;
+mod leader_epoch_mapping;
 mod quota_entities;
+mod request_context;
 mod response_order;
 mod server;
 mod session;
+mod shared_structs;
 mod topic_configs;
-mod transactional;
+mod transaction_conversions;
+mod unknown_producer_retry;
+mod warning_dedup;
 
 pub use config::KafkaConfig;
 pub use server::frontend;

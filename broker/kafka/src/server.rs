@@ -8,9 +8,9 @@ use engine::config::LimitsConfig;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 
-use crate::api_call::KafkaListenerShared;
 use crate::config::KafkaConfig;
-use crate::log_limiter::WarningDeduplicator;
+use crate::request_context::KafkaListenerShared;
+use crate::warning_dedup::WarningDeduplicator;
 use crate::{apis, connection};
 
 /// Creates a Kafka frontend from a listener name, a bind address and an advertised address.

@@ -2,7 +2,7 @@
 
 use api::TopicDescription;
 use engine::metadata::topic::cleanup_policy::MAX_COMPACTION_LAG_MS;
-use engine::metadata::topic::config::kafka;
+use engine::metadata::topic::config::kafka_only_settings;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
@@ -109,7 +109,7 @@ const TOPIC_CONFIGS: [ConfigDef; 14] = [
         "how long tombstones are retained in a compacted topic",
     ),
     native_config(
-        kafka::MAX_COMPACTION_LAG,
+        kafka_only_settings::MAX_COMPACTION_LAG,
         ConfigType::Long,
         MAX_COMPACTION_LAG_MS,
         "1 or more milliseconds",
@@ -191,7 +191,7 @@ const MAX_QUOTED_NAME_CHARS: usize = 60;
 const MIN_SUGGESTION_SIMILARITY: f64 = 0.7;
 /// Kafka's value for "no limit".
 const UNLIMITED: &str = "-1";
-/// [`kafka::UNLIMITED_LAG_MS`] as a string.
+/// [`kafka_only_settings::UNLIMITED_LAG_MS`] as a string.
 const UNLIMITED_LAG: &str = "9223372036854775807";
 /// Native setting values and their Kafka equivalents.
 const KAFKA_VALUE_NAMES: [(&str, &str); 3] =
@@ -206,8 +206,10 @@ pub(crate) fn translate_config(
     name: &str,
     value: Option<&str>,
 ) -> Result<Option<(String, Option<String>)>, ApiError> {
-    if kafka::canonical_name(name) == Some(name) {
-        return value.map_or(Ok(()), |value| kafka::validate_setting(name, value)).map(|()| None);
+    if kafka_only_settings::canonical_name(name) == Some(name) {
+        return value
+            .map_or(Ok(()), |value| kafka_only_settings::validate_setting(name, value))
+            .map(|()| None);
     }
     match TOPIC_CONFIGS.iter().find(|definition| definition.name == name).map(|definition| definition.mapping)
     {
@@ -273,8 +275,9 @@ pub(crate) fn is_list_config(name: &str) -> bool {
 /// Returns the topic's configs as `DescribeConfigs` reports them.
 pub(crate) fn describe_topic_configs(topic: &TopicDescription) -> Vec<ConfigEntry> {
     let is_listed = |name: &str| TOPIC_CONFIGS.iter().any(|definition| definition.name == name);
-    let ignored =
-        kafka::settings_in_labels(&topic.labels).filter(|(name, _)| !is_listed(name)).map(|(name, value)| {
+    let ignored = kafka_only_settings::settings_in_labels(&topic.labels)
+        .filter(|(name, _)| !is_listed(name))
+        .map(|(name, value)| {
             config_entry(
                 name,
                 ConfigType::String,
@@ -289,7 +292,7 @@ pub(crate) fn describe_topic_configs(topic: &TopicDescription) -> Vec<ConfigEntr
 
 fn effective_config(definition: &ConfigDef, topic: &TopicDescription) -> ConfigEntry {
     let ConfigDef { name, config_type, mapping, documentation } = *definition;
-    let label_value = kafka::settings_in_labels(&topic.labels)
+    let label_value = kafka_only_settings::settings_in_labels(&topic.labels)
         .find(|(label_value, _)| *label_value == name)
         .map(|(_, value)| value);
     let (value, is_overridden, read_only) = match mapping {

@@ -7,7 +7,7 @@
 //! buckets.
 
 use crate::append_times::{AppendTimeRange, AppendTimesBySegment};
-use crate::state::SegmentInfo;
+use crate::state_snapshot::SegmentInfo;
 
 /// A bucket spans at most its age divided by this number.
 const AGE_DIVISOR: i64 = 10;

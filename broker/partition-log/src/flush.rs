@@ -11,7 +11,7 @@ use crate::append_times::AppendTimesBySegment;
 use crate::log_start_floor::raise_floor;
 use crate::segment::Segment;
 use crate::shared::SharedLog;
-use crate::state::RecoveryPoint;
+use crate::state_snapshot::RecoveryPoint;
 
 /// The work of one flush, created by [`crate::PartitionLog::flush_plan`].
 #[derive(Debug)]

@@ -5,7 +5,7 @@ use disk::{Disk, DiskError, OpenOptions};
 use std::path::Path;
 use wire::ids::Offset;
 
-use crate::state::SegmentInfo;
+use crate::state_snapshot::SegmentInfo;
 
 const MAGIC: [u8; 8] = *b"ALTRSEG1";
 

@@ -16,11 +16,11 @@ use disk::{Disk, DiskError, DiskFile, OpenOptions};
 use wire::ids::Offset;
 
 use self::journal::{InstallJournal, JOURNAL_FILE};
-use crate::log_file::SegmentDataFile;
 use crate::paths::{SUFFIXES, extents_dir, incoming_dir, parse_base_offset, segment_dir, segment_file};
 use crate::recovery::{self, LogRecoveryReport, reseal};
 use crate::segment::{LogDirContext, has_complete_file};
-use crate::state::{LogStateSnapshot, SegmentInfo};
+use crate::segment_data_file::SegmentDataFile;
+use crate::state_snapshot::{LogStateSnapshot, SegmentInfo};
 use crate::{LogConfig, LogError, PartitionLog, SegmentCache, WalUsage};
 
 /// Index interval, in bytes, for downloaded segments.

@@ -36,6 +36,7 @@
 
 mod append_time_index;
 mod append_times;
+mod buffer_backed_batches;
 mod compaction;
 mod compaction_keys;
 mod config;
@@ -46,25 +47,25 @@ mod index;
 mod install;
 mod leader_epochs;
 mod log;
-mod log_file;
 mod log_start_floor;
+mod offset_assigned_batch;
 mod paths;
 mod producer_state;
-mod read_batches;
 mod reader;
 mod recovery;
 mod retention;
 mod scan;
 mod segment;
 mod segment_cache;
+mod segment_data_file;
 mod shared;
-mod stamped_batch;
-mod state;
+mod state_snapshot;
 mod tail_cache;
 mod wal_usage;
 mod writeback_ranges;
 
 pub use append_times::{AppendTimeRange, AppendTimesBySegment, decode_times, encode_times};
+pub use buffer_backed_batches::BufferBackedBatches;
 pub use compaction::{CompactionBounds, CompactionRound, CompactionStepOutcome};
 pub use config::LogConfig;
 pub use error::LogError;
@@ -72,15 +73,14 @@ pub use flush::FlushPlan;
 pub use install::{IncomingSegmentWriter, SegmentInstaller, discard_incoming, prune_incoming};
 pub use leader_epochs::{EpochStart, LeaderEpochs};
 pub use log::{AppendedOffsets, PartitionLog};
-pub use log_file::{WalBatchLocation, open_segment};
 pub use producer_state::{
     BatchMetadata, MAX_TRACKED_BATCHES, ProducerEntry, ProducerStateTable, RecentBatches, SequenceCheckResult,
 };
-pub use read_batches::BufferBackedBatches;
 pub use reader::{LogReader, ReadOutcome, WRITEBACK_BYTES_MIN};
 pub use recovery::LogRecoveryReport;
 pub use segment_cache::SegmentCache;
-pub use state::{LogStateSnapshot, RecoveryPoint, SegmentInfo, StateDecodeError};
+pub use segment_data_file::{WalBatchLocation, open_segment};
+pub use state_snapshot::{LogStateSnapshot, RecoveryPoint, SegmentInfo, StateDecodeError};
 pub use tail_cache::TailCacheBudget;
 pub use wal_usage::WalUsage;
 pub use writeback_ranges::WritebackRange;

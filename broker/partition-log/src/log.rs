@@ -14,14 +14,14 @@ use crate::append_time_index::AppendTimeIndex;
 use crate::append_times::{self, AppendTimeRange, AppendTimesBySegment};
 use crate::flush::FlushPlan;
 use crate::leader_epochs::LeaderEpochs;
-use crate::log_file::WalBatchLocation;
+use crate::offset_assigned_batch::OffsetAssignedBatch;
 use crate::producer_state::ProducerStateTable;
 use crate::reader::LogReader;
 use crate::retention;
 use crate::segment::{BatchToAppend, Segment};
+use crate::segment_data_file::WalBatchLocation;
 use crate::shared::SharedLog;
-use crate::stamped_batch::OffsetAssignedBatch;
-use crate::state::{LogStateSnapshot, RecoveryPoint, SegmentInfo};
+use crate::state_snapshot::{LogStateSnapshot, RecoveryPoint, SegmentInfo};
 use crate::writeback_ranges::WritebackRange;
 use crate::{LogConfig, LogError};
 

@@ -4,7 +4,7 @@
 use std::path::Path;
 
 use disk::Disk;
-use disk::frame::{FramedFileError, read_framed, write_framed};
+use disk::framed_file::{FramedFileError, read_framed, write_framed};
 
 use crate::LogError;
 use crate::paths::floor_file;

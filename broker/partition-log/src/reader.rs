@@ -11,13 +11,13 @@ use wire::limits::INFLATED_BYTES_MAX;
 use wire::record::{BatchHeader, decode_records};
 
 use crate::LogError;
+use crate::buffer_backed_batches::BufferBackedBatches;
 use crate::leader_epochs::LeaderEpochs;
-use crate::read_batches::BufferBackedBatches;
+use crate::offset_assigned_batch::concat_batches;
 use crate::scan::{BatchScanner, BlockingIoMode, ScanStepOutcome};
 use crate::segment::Segment;
 use crate::shared::{ReaderVisibleLogState, SharedLog};
-use crate::stamped_batch::concat_batches;
-use crate::state::{LogStateSnapshot, SegmentInfo};
+use crate::state_snapshot::{LogStateSnapshot, SegmentInfo};
 use crate::writeback_ranges::WritebackRange;
 
 /// Write-back of the active segment starts once this many bytes are dirty. A flush then has little left to

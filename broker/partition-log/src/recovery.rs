@@ -11,12 +11,12 @@ use wire::ids::Offset;
 use crate::append_time_index::AppendTimeIndex;
 use crate::append_times;
 use crate::log::PartitionLog;
-use crate::log_file::SegmentDataFile;
 use crate::log_start_floor::read_floor;
 use crate::paths::{COMPACTING_DIR, floor_file, parse_base_offset, parse_generation, segment_file};
 use crate::segment::{LogDirContext, Segment, load_index, rebuild_index};
+use crate::segment_data_file::SegmentDataFile;
 use crate::shared::{ReaderVisibleLogState, SharedLog};
-use crate::state::{LogStateSnapshot, RecoveryPoint, SegmentInfo};
+use crate::state_snapshot::{LogStateSnapshot, RecoveryPoint, SegmentInfo};
 use crate::tail_cache::TailCache;
 use crate::{LogConfig, LogError, footer};
 

@@ -6,7 +6,7 @@ use wire::ids::Offset;
 
 use crate::LogConfig;
 use crate::append_times::AppendTimeRange;
-use crate::state::SegmentInfo;
+use crate::state_snapshot::SegmentInfo;
 
 /// An append time further than this in the future must have come from a wrong clock. This must exceed the
 /// margin that is added to persisted append times.

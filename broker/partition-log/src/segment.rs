@@ -12,12 +12,12 @@ use wire::record::append_checksum;
 
 use crate::append_times::AppendTimeRange;
 use crate::index::{OFFSET_ENTRY_LEN, SegmentIndex, TIME_ENTRY_LEN};
-use crate::log_file::{SegmentDataFile, WalBatchLocation};
+use crate::offset_assigned_batch::OffsetAssignedBatch;
 use crate::paths::{SUFFIXES, extents_dir, segment_dir, segment_file};
 use crate::scan::{BatchScanner, BlockingIoMode, ScanStepOutcome};
 use crate::segment_cache::{OpenSegment, SegmentCache};
-use crate::stamped_batch::OffsetAssignedBatch;
-use crate::state::SegmentInfo;
+use crate::segment_data_file::{SegmentDataFile, WalBatchLocation};
+use crate::state_snapshot::SegmentInfo;
 use crate::wal_usage::{SegmentWalUsage, WalUsage};
 use crate::writeback_ranges::WritebackRange;
 use crate::{LogError, footer};

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use bytes::Bytes;
 
-use crate::stamped_batch::OffsetAssignedBatch;
+use crate::offset_assigned_batch::OffsetAssignedBatch;
 
 /// Batches shorter than this are copied. A slice would keep alive the entire peer receive buffer, which is
 /// four times this size, and an idle partition keeps its batches for days.

@@ -1,6 +1,6 @@
 //! Configuration of webhook delivery.
 
-use settings::kind::{StringListSetting, U32Setting};
+use settings::setting_types::{StringListSetting, U32Setting};
 use settings::{AllowedRange, section};
 
 use super::allow_list::AllowEntry;

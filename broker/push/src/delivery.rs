@@ -13,12 +13,12 @@ use tokio::sync::Semaphore;
 use tokio::time::Instant;
 use wire::ids::BrokerId;
 
+use super::classify_response::DeliveryResult;
 use super::destination::Destination;
 use super::egress::EgressConnector;
 use super::endpoint_tracker::{CompletedWebhookRequest, EndpointTracker};
 use super::metrics::PushMetrics;
 use super::rate_limiter::RateLimiter;
-use super::response_policy::DeliveryResult;
 
 /// Maximum bytes of records in flight to all endpoints. Capped at one sixteenth of the memory limit.
 const MAX_IN_FLIGHT_BYTES: usize = 256 << 20;

@@ -9,8 +9,8 @@ use tokio::time::Instant;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
+use super::classify_response::DeliveryResult;
 use super::egress::EgressConnector;
-use super::response_policy::DeliveryResult;
 use super::sender::WebhookSender;
 
 /// Backoff after a transient failure to write to the destination topic.

@@ -8,12 +8,12 @@ use std::time::Duration;
 use api::{WebhookAttempt, WebhookHealthReport};
 use tokio::time::Instant;
 
-use super::broker_quota::BrokerShareOfPushLimits;
+use super::broker_limit_share::BrokerShareOfPushLimits;
 use super::circuit_breaker::{CircuitBreaker, ENDPOINT_BACKOFF};
+use super::classify_response::DeliveryResult;
 use super::congestion_window::CongestionWindow;
 use super::fault_code::STATUS_PREFIX;
 use super::rate_limiter::RateLimiter;
-use super::response_policy::DeliveryResult;
 
 /// Number of recent attempts kept for status reports. Each uses up to about 2 KiB.
 const MAX_RECENT_ATTEMPTS: usize = 10;

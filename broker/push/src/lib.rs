@@ -17,9 +17,10 @@
 
 mod allow_list;
 mod batch_body;
-mod broker_quota;
+mod broker_limit_share;
 mod cidr;
 mod circuit_breaker;
+mod classify_response;
 mod config;
 mod congestion_window;
 mod connection_pool;
@@ -34,7 +35,6 @@ mod proxy;
 mod rate_limiter;
 mod registry;
 mod request_builder;
-mod response_policy;
 mod retry_after;
 mod sender;
 mod sign;

@@ -8,7 +8,7 @@ use prometheus_client::registry::Registry;
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct DeliveryResultLabel {
-    /// One of the fixed values returned by [`crate::response_policy::DeliveryResult::metric_label`].
+    /// One of the fixed values returned by [`crate::classify_response::DeliveryResult::metric_label`].
     result: &'static str,
 }
 

@@ -9,11 +9,11 @@ use tokio::time::Instant;
 use wire::ids::{Offset, PartitionIndex};
 use wire::record::OwnedRecord;
 
+use super::classify_response::DeliveryResult;
 use super::connection_pool::ConnectionPool;
 use super::egress::EgressConnector;
 use super::fault_code::status_fault_code;
 use super::request_builder::{RequestBuilder, ascii_header_value};
-use super::response_policy::DeliveryResult;
 use super::url::{EndpointUrl, InvalidUrl};
 
 /// Sends records of one queue to its endpoint.

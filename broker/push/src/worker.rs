@@ -24,7 +24,7 @@ use tokio::sync::{OwnedSemaphorePermit, watch};
 use tokio::time::{Instant, sleep_until};
 use wire::api_error::ApiError;
 
-use super::broker_quota::BrokerShareOfPushLimits;
+use super::broker_limit_share::BrokerShareOfPushLimits;
 use super::delivery::{QueueDeliverer, SharedPushWorkerState, estimated_size};
 use super::destination::Destination;
 use super::endpoint_tracker::{EndpointTracker, SendDecision};

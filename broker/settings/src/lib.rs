@@ -4,17 +4,17 @@
 //! Each crate defines its own section with [`section!`], and the `broker` crate combines them.
 
 pub mod address;
-pub mod kind;
 mod secret;
 mod section;
-mod tree;
+pub mod setting_types;
+mod yaml_tree;
 
-pub use kind::AllowedRange;
 pub use secret::{SecretSettingType, SecretText};
 #[doc(hidden)]
 pub use section::join_docs;
 pub use section::{ConfigKeyInfo, ConfigSection};
-pub use tree::{PositionedMapEntry, RawConfigValue, SyntaxError, find_confusable_char, parse};
+pub use setting_types::AllowedRange;
+pub use yaml_tree::{PositionedMapEntry, RawConfigValue, SyntaxError, find_confusable_char, parse};
 
 /// One kibibyte, in bytes.
 pub const KIB: u64 = 1 << 10;

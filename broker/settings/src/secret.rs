@@ -3,7 +3,7 @@
 use std::fmt;
 
 use crate::RawConfigValue;
-use crate::kind::SettingType;
+use crate::setting_types::SettingType;
 
 /// A string whose `Display` and `Debug` output reveal only whether it is set. Empty if the secret is not set.
 #[derive(Clone, Default, PartialEq, Eq)]

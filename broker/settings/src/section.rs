@@ -1,8 +1,8 @@
 //! The `section!` macro, which declares each key's type, default, range and documentation in one place, so
 //! that the struct, parser, formatter and reference documentation cannot diverge.
 
-use crate::kind::{AllowedRange, ByteSizeSetting, MillisSetting, SettingType};
-use crate::tree::RawConfigValue;
+use crate::setting_types::{AllowedRange, ByteSizeSetting, MillisSetting, SettingType};
+use crate::yaml_tree::RawConfigValue;
 
 /// The metadata and current value of one configuration key, used for documentation, tools and validation.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -110,7 +110,7 @@ macro_rules! section {
             fn read(&mut self, field: &str, raw: &$crate::RawConfigValue) -> Option<Result<(), String>> {
                 match field {
                     $( stringify!($field) => {
-                        Some(<$kind as $crate::kind::SettingType>::read(raw).map(|value| self.$field = value))
+                        Some(<$kind as $crate::setting_types::SettingType>::read(raw).map(|value| self.$field = value))
                     } )+
                     _ => None,
                 }

@@ -67,7 +67,7 @@ pub(crate) fn run(args: Args) -> ExitCode {
         Command::Certs(command) => certs::run(&command),
         Command::Health(args) => health::run(&args),
         Command::Dev(args) => {
-            local_cluster::dev::run(args, cli::dev_cluster::discovery_file(), certs::create)
+            local_cluster::dev::run(args, cli::dev_cluster_discovery::discovery_file(), certs::create)
         }
         Command::Demo(args) => local_cluster::demo::run(args),
         Command::Cli { args } => return cli::run_as_subcommand(health::local_broker_address(), args),

@@ -9,8 +9,8 @@ use std::time::Duration;
 use anyhow::Context as _;
 use api::{BrokerSetting, ProcessSettingsAndLog};
 use broker::config::{LoadedConfig, SettingWithOrigin, StorageMode};
+use broker::logging;
 use broker::node::Node;
-use broker::telemetry;
 use clap::Args;
 use disk::Disk;
 use disk::faulty::FaultyDisk;
@@ -61,7 +61,7 @@ pub(crate) fn run(args: &ServeArgs) -> anyhow::Result<ExitCode> {
         set_parent_process_death_signal(Some(rustix::process::Signal::KILL))
             .context("setting the parent death signal")?;
     }
-    telemetry::init(config.telemetry.log_format, &config.telemetry.log_level)?;
+    logging::init(config.telemetry.log_format, &config.telemetry.log_level)?;
     disable_huge_pages();
     set_allocator_purge_delay();
     loaded.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
@@ -158,7 +158,7 @@ fn process_info(loaded: &LoadedConfig) -> ProcessSettingsAndLog {
     };
     ProcessSettingsAndLog {
         settings: loaded.settings.iter().map(setting).collect(),
-        log: Some(Arc::new(telemetry::recent_events)),
+        log: Some(Arc::new(logging::recent_events)),
     }
 }
 

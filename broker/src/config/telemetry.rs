@@ -1,6 +1,6 @@
 //! The `telemetry` configuration section: logging and tracing.
 
-use settings::kind::{SettingType, StringSetting, type_mismatch};
+use settings::setting_types::{SettingType, StringSetting, type_mismatch};
 use settings::{AllowedRange, RawConfigValue, section};
 
 section! {

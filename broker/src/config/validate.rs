@@ -8,7 +8,7 @@ use tracing::level_filters::STATIC_MAX_LEVEL;
 
 use super::BrokerConfig;
 use crate::certificates::is_server_only;
-use crate::{telemetry, traces};
+use crate::{logging, trace_export};
 
 /// Maximum length, in bytes, of a string that a broker announces to its peers.
 const MAX_ANNOUNCED_BYTES: usize = 1024;
@@ -60,7 +60,7 @@ pub(super) fn problems(config: &BrokerConfig) -> Vec<ConfigViolation> {
 pub(super) fn warnings(config: &BrokerConfig) -> Vec<String> {
     let directory = config.storage.data_dir.to_string_lossy();
     let is_peer_port_exposed = !config.peer.addr.ip().is_loopback() && config.tls.mode != TlsMode::Required;
-    let level_warning = telemetry::unavailable_level_warning(&config.telemetry.log_level, STATIC_MAX_LEVEL);
+    let level_warning = logging::unavailable_level_warning(&config.telemetry.log_level, STATIC_MAX_LEVEL);
     let candidates = [
         // This is only a warning, because an existing broker may already have its data in such a directory.
         has_control_char(&directory).then(|| {
@@ -163,12 +163,12 @@ fn check_strings(config: &BrokerConfig, violations: &mut ConfigViolationCollecto
         let hint = "10.1.0.0/16, 127.0.0.1, hooks.internal or *.internal";
         violations.add("push.allow", format!("{entry:?} {message}"), hint);
     }
-    if let Err(message) = telemetry::validate_filter(&config.telemetry.log_level) {
+    if let Err(message) = logging::validate_filter(&config.telemetry.log_level) {
         violations.add("telemetry.log_level", message, "telemetry.log_level: info");
     }
     let collector = config.telemetry.otlp_endpoint.trim();
     violations.add_if(
-        !collector.is_empty() && !traces::is_valid_endpoint(collector),
+        !collector.is_empty() && !trace_export::is_valid_endpoint(collector),
         "telemetry.otlp_endpoint",
         format!("{:?} is not a valid HTTP or HTTPS URL", crate::http_client::redact(collector)),
         "telemetry.otlp_endpoint: http://127.0.0.1:4318",

@@ -1,7 +1,7 @@
 //! Matrix tests: every kind of log content against every feature that reads or copies a log.
 //!
 //! A row is a script that builds a log. A column reads or copies that log and compares the result with
-//! [`log::ScriptedPartition::visible`], the shared model of the records that consumers may see. A feature that changes
+//! [`scripted_log::ScriptedPartition::visible`], the shared model of the records that consumers may see. A feature that changes
 //! what a log can contain adds a row; a feature that reads logs adds a column.
 
 #![expect(
@@ -14,17 +14,17 @@
 #[path = "../support/mod.rs"]
 mod support;
 
-mod deliveries;
-mod log;
-mod reads;
+mod delivery_checks;
+mod read_checks;
+mod scripted_log;
 
 use std::panic::AssertUnwindSafe;
 
 use futures::FutureExt as _;
 use futures::future::{LocalBoxFuture, join_all};
 
-use self::log::LogScriptStep::{Abort, Commit, Compact, DeleteBefore, Expire, Open, Put, Tombstone};
-use self::log::{LogScriptStep, ScriptedPartition};
+use self::scripted_log::LogScriptStep::{Abort, Commit, Compact, DeleteBefore, Expire, Open, Put, Tombstone};
+use self::scripted_log::{LogScriptStep, ScriptedPartition};
 use crate::support::rest::cluster;
 
 type MatrixColumnCheck = for<'a> fn(ScriptedPartition<'a>) -> LocalBoxFuture<'a, ()>;
@@ -36,18 +36,18 @@ macro_rules! columns {
 }
 
 columns![
-    reads::grpc_fetch,
-    reads::kafka_fetch,
-    reads::rest_read,
-    reads::cli_consume,
-    reads::seek_by_time,
-    reads::lag,
-    reads::explain,
-    deliveries::queue,
-    deliveries::dead_letters,
-    deliveries::webhook,
-    deliveries::route,
-    deliveries::backup_and_restore,
+    read_checks::grpc_fetch,
+    read_checks::kafka_fetch,
+    read_checks::rest_read,
+    read_checks::cli_consume,
+    read_checks::seek_by_time,
+    read_checks::lag,
+    read_checks::explain,
+    delivery_checks::queue,
+    delivery_checks::dead_letters,
+    delivery_checks::webhook,
+    delivery_checks::route,
+    delivery_checks::backup_and_restore,
 ];
 
 macro_rules! rows {

@@ -13,13 +13,13 @@ mod support;
 
 mod backups;
 mod cli;
-mod engine;
+mod cli_safeguards;
+mod cli_subscriptions;
 mod grpc;
 mod idempotency;
+mod internal_api;
 mod push;
 mod replica_limit;
 mod rest;
 mod routes;
-mod safeguards;
-mod subscriptions;
-mod traces;
+mod trace_propagation;

@@ -13,12 +13,12 @@ mod support;
 
 mod audit_log;
 mod authentication;
-mod groups;
+mod authorization_matrix;
 mod kafka;
 mod oidc;
-mod operations;
 mod quotas;
 mod sample_requests;
+mod subscription_acls;
 mod tls;
 mod transactions;
 mod unauthenticated;

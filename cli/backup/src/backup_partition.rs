@@ -6,12 +6,12 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::record::{BatchHeader, split_batches, validate_batch};
 
-use crate::exclusions::ExcludedBatches;
+use crate::batch_slicing::fillers;
+use crate::excluded_batches::ExcludedBatches;
 use crate::layout;
 use crate::manifest::{PartitionBackup, RecordFileMetadata};
 use crate::partition_client::PartitionClient;
 use crate::progress::CopyProgress;
-use crate::slice::fillers;
 use crate::store::BackupStore;
 
 /// A record file is closed once it reaches this size. Each partition that is being copied buffers one file in

@@ -11,19 +11,19 @@ use wire::topic_name;
 use wire::topic_pattern::TopicPattern;
 
 use crate::backup_partition::{PartitionBackupParams, backup_partition};
-use crate::cluster::ClusterClients;
-use crate::exclusions::ExcludedBatches;
+use crate::cluster_clients::ClusterClients;
+use crate::excluded_batches::ExcludedBatches;
 use crate::incremental;
 use crate::layout;
 use crate::manifest::{
     CompactionProgress, FORMAT_VERSION, FORMAT_WITHOUT_TRANSACTIONS, PartitionBackup, RecordFileMetadata,
     RunManifest, TopicBackup, is_compacted,
 };
+use crate::offset_snapshot::{self, ConsistentOffsetSnapshot};
 use crate::partition_client::PartitionClient;
 use crate::progress::CopyProgress;
 use crate::prune::prune;
-use crate::runs::{self, ManifestWithPath};
-use crate::snapshot::{self, ConsistentOffsetSnapshot};
+use crate::run_manifests::{self, ManifestWithPath};
 use crate::store::BackupStore;
 
 /// Number of partitions that are copied concurrently. Limits memory use and the extra load on the brokers.
@@ -68,7 +68,7 @@ pub async fn create(
     progress: &CopyProgress,
 ) -> Result<BackupResult, ApiError> {
     let mut previous =
-        runs::latest_run(store, &options.name).await?.map(|stored| stored.run).unwrap_or_default();
+        run_manifests::latest_run(store, &options.name).await?.map(|stored| stored.run).unwrap_or_default();
     let mut attempts = 1..=MAX_ATTEMPTS;
     let run = loop {
         let (mut run, compacted_during_copy) = copy_run(cluster, store, options, progress, &previous).await?;
@@ -91,7 +91,7 @@ pub async fn create(
             pruned_runs: 0,
         });
     }
-    let stored = runs::save_run(store, &options.name, run).await?;
+    let stored = run_manifests::save_run(store, &options.name, run).await?;
     let pruned_runs = match options.retention_ms {
         Some(retention_ms) => prune(store, &options.name, &stored, retention_ms).await?,
         None => 0,
@@ -109,7 +109,7 @@ async fn copy_run(
     previous: &RunManifest,
 ) -> Result<(RunManifest, Vec<String>), ApiError> {
     let topics = resolve_topics(&cluster.client, &options.topics).await?;
-    let snapshot = snapshot::take_snapshot(cluster, &topics).await?;
+    let snapshot = offset_snapshot::take_snapshot(cluster, &topics).await?;
     // The cluster time is read after the end offsets, so every copied record is older than it.
     let status = cluster
         .client
@@ -206,7 +206,7 @@ impl TopicCopier<'_> {
             return Ok((PartitionBackup { start, end, files: chain, ..PartitionBackup::default() }, None));
         }
         let exclusions = match &self.snapshot.transactions {
-            Some(decided) => snapshot::find_exclusions(&mut partition, decided, stable, end).await?,
+            Some(decided) => offset_snapshot::find_exclusions(&mut partition, decided, stable, end).await?,
             None => ExcludedBatches::default(),
         };
         let (topic_dir, topic_id) = (self.topic_dir.as_str(), topic.topic_id.as_str());

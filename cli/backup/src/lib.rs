@@ -17,14 +17,16 @@
 //! Backup and restore use only the public protocol and need no access to the brokers' disks.
 
 mod backup_partition;
-mod cluster;
+mod batch_slicing;
+mod cluster_clients;
 mod create;
-mod exclusions;
-mod groups;
+mod excluded_batches;
+mod group_positions;
 mod incremental;
 mod layout;
 mod location;
 mod manifest;
+mod offset_snapshot;
 mod partition_client;
 mod point_in_time;
 mod progress;
@@ -33,13 +35,11 @@ mod restore;
 mod restore_offsets;
 mod restore_partition;
 mod restore_point;
-mod runs;
-mod slice;
-mod snapshot;
+mod run_manifests;
 mod store;
 mod verify;
 
-pub use cluster::ClusterClients;
+pub use cluster_clients::ClusterClients;
 pub use create::{BackupOptions, BackupResult, create};
 pub use location::BackupLocation;
 pub use manifest::{
@@ -48,6 +48,6 @@ pub use manifest::{
 };
 pub use progress::CopyProgress;
 pub use restore::{RestoreOptions, TopicRestoreResult, restore};
-pub use runs::{BackupSummary, ManifestWithPath, list_backups, list_runs};
+pub use run_manifests::{BackupSummary, ManifestWithPath, list_backups, list_runs};
 pub use store::{BackupStore, FileEntry, StoreError};
 pub use verify::{BadBackupFile, VerifyReport, verify};

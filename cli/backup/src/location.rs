@@ -4,7 +4,7 @@ mod credentials;
 mod http;
 mod local;
 #[cfg(test)]
-mod mock;
+mod mock_http_server;
 mod proxy;
 mod s3;
 mod sigv4;

@@ -11,7 +11,7 @@ use wire::ids::ProducerId;
 use wire::pb;
 use wire::pb::partition_offset_query::At;
 
-use crate::cluster::ClusterClients;
+use crate::cluster_clients::ClusterClients;
 use crate::manifest::CompactionProgress;
 
 /// How long a fetch waits on the broker for records that are not committed yet.

@@ -15,12 +15,12 @@ use wire::api_error::ApiError;
 use wire::place::time_text;
 use wire::record::{BatchHeader, Marker, read_marker, split_batches};
 
-use crate::exclusions::ExcludedBatches;
+use crate::batch_slicing::first_offset_at_timestamp;
+use crate::excluded_batches::ExcludedBatches;
 use crate::layout;
 use crate::manifest::{OffsetBackup, PartitionBackup, RunManifest, TopicBackup, is_compacted};
 use crate::progress::CopyProgress;
 use crate::restore_partition::RecordFileReader;
-use crate::slice::first_offset_at_timestamp;
 use crate::store::BackupStore;
 
 const REASON_COMPACTED: &str = "compaction removed later records before the next backup";

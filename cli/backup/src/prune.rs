@@ -6,7 +6,7 @@ use wire::api_error::ApiError;
 
 use crate::layout;
 use crate::manifest::RunManifest;
-use crate::runs::{self, ManifestWithPath};
+use crate::run_manifests::{self, ManifestWithPath};
 use crate::store::BackupStore;
 
 /// Deletes the runs that are at least `retention_ms` older than `newest`, which is always kept. Returns the
@@ -26,7 +26,7 @@ pub(crate) async fn prune(
     retention_ms: u64,
 ) -> Result<usize, ApiError> {
     let cutoff_ms = newest.run.moment_ms.saturating_sub(i64::try_from(retention_ms).unwrap_or(i64::MAX));
-    let mut names = runs::manifest_names(store, backup).await?;
+    let mut names = run_manifests::manifest_names(store, backup).await?;
     names.retain(|name| {
         !name.is_after(cutoff_ms) && format!("{}/{name}", layout::runs_dir(backup)) != newest.file
     });
@@ -37,7 +37,7 @@ pub(crate) async fn prune(
         store.remove(format!("{}/{name}", layout::runs_dir(backup))).await?;
     }
     let (mut seen_manifests, mut referenced) = (BTreeSet::new(), BTreeSet::new());
-    for stored in runs::list_runs(store, backup).await? {
+    for stored in run_manifests::list_runs(store, backup).await? {
         seen_manifests.insert(stored.file);
         for topic in &stored.run.topics {
             for (index, partition) in (0..).zip(&topic.partitions) {
@@ -61,11 +61,11 @@ pub(crate) async fn prune(
             }
         }
     }
-    for name in runs::manifest_names(store, backup).await? {
+    for name in run_manifests::manifest_names(store, backup).await? {
         if !seen_manifests.contains(&format!("{}/{name}", layout::runs_dir(backup))) {
-            let concurrent_run = runs::read_run(store, backup, name).await;
-            if !runs::is_corrupt(&concurrent_run) {
-                runs::check_files_exist(store, backup, &concurrent_run?.run).await?;
+            let concurrent_run = run_manifests::read_run(store, backup, name).await;
+            if !run_manifests::is_corrupt(&concurrent_run) {
+                run_manifests::check_files_exist(store, backup, &concurrent_run?.run).await?;
             }
         }
     }

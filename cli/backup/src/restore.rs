@@ -16,8 +16,8 @@ use wire::pb;
 use wire::place::time_text;
 use wire::topic_name;
 
-use crate::cluster::ClusterClients;
-use crate::exclusions::ExcludedBatches;
+use crate::cluster_clients::ClusterClients;
+use crate::excluded_batches::ExcludedBatches;
 use crate::layout;
 use crate::manifest::TopicBackup;
 use crate::partition_client::PartitionClient;
@@ -26,7 +26,7 @@ use crate::progress::CopyProgress;
 use crate::restore_offsets::OffsetRestorer;
 use crate::restore_partition::{RecordFileReader, restore_partition};
 use crate::restore_point::select_topics;
-use crate::runs;
+use crate::run_manifests;
 use crate::store::BackupStore;
 
 /// Number of partitions that are restored concurrently. Limits memory use.
@@ -102,11 +102,10 @@ pub async fn restore(
             options.name,
             time_text(selected.time_ms)
         );
-        if let Some(bad_file) = runs::find_bad_file(store, &options.name, &selected.topic).await? {
+        if let Some(bad_file) = run_manifests::find_bad_file(store, &options.name, &selected.topic).await? {
             let file = format!("{}/{bad_file}", layout::topic_dir(&options.name, &selected.topic.id));
-            return Err(
-                runs::corrupt_file_error(&file, "the file is missing or truncated").hint(MISSING_FILE_HINT)
-            );
+            return Err(run_manifests::corrupt_file_error(&file, "the file is missing or truncated")
+                .hint(MISSING_FILE_HINT));
         }
         let topic = TopicRestorer { cluster, store, options, progress, name, restore_description, selected };
         let is_resumed = topic.check_target().await?;

@@ -9,7 +9,7 @@ use client::{Client, ClientError};
 use wire::api_error::ApiError;
 use wire::pb;
 
-use crate::groups::{settings_to_proto, subscribes_to};
+use crate::group_positions::{settings_to_proto, subscribes_to};
 use crate::manifest::{GroupBackup, PartitionBackup, QueueBackup, QueueProgressBackup, RunManifest};
 
 /// Maximum number of settled records above the floor that one request reports.

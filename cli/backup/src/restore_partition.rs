@@ -10,13 +10,13 @@ use wire::error_code::ErrorCode;
 use wire::ids::ProducerId;
 use wire::record::{BatchHeader, settled, split_batches};
 
-use crate::exclusions::ExcludedBatches;
+use crate::batch_slicing::{self, fillers, reassign_producer, slice_batch};
+use crate::excluded_batches::ExcludedBatches;
 use crate::layout;
 use crate::manifest::{PartitionBackup, RecordFileMetadata};
 use crate::partition_client::PartitionClient;
 use crate::progress::CopyProgress;
-use crate::runs::corrupt_file_error;
-use crate::slice::{self, fillers, reassign_producer, slice_batch};
+use crate::run_manifests::corrupt_file_error;
 use crate::store::{BackupStore, StoreError};
 
 /// Maximum size of one append request, unless a single batch is larger.
@@ -107,7 +107,7 @@ fn batches_to_restore(
     header: &BatchHeader,
     offsets: Range<u64>,
     exclusions: &ExcludedBatches,
-) -> Result<slice::ContiguousBatches, ApiError> {
+) -> Result<batch_slicing::ContiguousBatches, ApiError> {
     let (start, end) = (offsets.start.max(header.base_offset), offsets.end.min(header.next_offset().0));
     let (batch, kept_end) = if header.is_control() || exclusions.contains(header) {
         (batch, start)

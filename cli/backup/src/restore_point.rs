@@ -10,7 +10,7 @@ use wire::place::time_text;
 use crate::layout::ManifestName;
 use crate::manifest::{RunManifest, TopicBackup};
 use crate::point_in_time::{AdjacentBackupRuns, TopicRestorePoint};
-use crate::runs;
+use crate::run_manifests;
 use crate::store::BackupStore;
 
 /// Returns the state of `topics` at `until_ms`. If `topics` is empty, returns all topics that existed then.
@@ -24,9 +24,9 @@ pub(crate) async fn select_topics(
     topics: &[String],
     until_ms: Option<i64>,
 ) -> Result<Vec<TopicRestorePoint>, ApiError> {
-    let names = runs::manifest_names(store, backup).await?;
+    let names = run_manifests::manifest_names(store, backup).await?;
     if names.is_empty() {
-        return Err(runs::unknown_backup_error(store, backup));
+        return Err(run_manifests::unknown_backup_error(store, backup));
     }
     let earlier_runs = names.partition_point(|name| until_ms.is_none_or(|until_ms| !name.is_after(until_ms)));
     let search = RestorePointSearch { store, backup, names, earlier_runs, until_ms };
@@ -46,7 +46,7 @@ impl RestorePointSearch<'_> {
     async fn read_run(&self, index: usize) -> Result<Arc<RunManifest>, ApiError> {
         let name =
             self.names.get(index).cloned().ok_or_else(|| self.not_found_error("the run does not exist"))?;
-        Ok(runs::read_run(self.store, self.backup, name).await?.run)
+        Ok(run_manifests::read_run(self.store, self.backup, name).await?.run)
     }
 
     fn not_found_error(&self, reason: &str) -> ApiError {
@@ -193,7 +193,7 @@ mod tests {
             let topic =
                 |name: &str| TopicBackup { name: name.into(), id: name.into(), ..TopicBackup::default() };
             let run = RunManifest { moment_ms, topics: topics.map(topic).to_vec(), ..RunManifest::default() };
-            runs::save_run(&store, "nightly", run).await.unwrap();
+            run_manifests::save_run(&store, "nightly", run).await.unwrap();
         }
         let to_strings = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect::<Vec<_>>();
         for (topics, until_ms, expected, reads) in [

@@ -10,7 +10,7 @@ use crate::layout;
 use crate::manifest::{PartitionBackup, RecordFileMetadata, RunManifest};
 use crate::progress::CopyProgress;
 use crate::restore_partition::RecordFileReader;
-use crate::runs;
+use crate::run_manifests;
 use crate::store::BackupStore;
 
 /// Number of files that are read concurrently. Limits memory use.
@@ -51,14 +51,14 @@ pub async fn verify(
     backup: &str,
     progress: &CopyProgress,
 ) -> Result<VerifyReport, ApiError> {
-    let names = runs::manifest_names(store, backup).await?;
+    let names = run_manifests::manifest_names(store, backup).await?;
     if names.is_empty() {
-        return Err(runs::unknown_backup_error(store, backup));
+        return Err(run_manifests::unknown_backup_error(store, backup));
     }
     let (mut report, mut referenced) = (VerifyReport::default(), ReferencedFiles::new());
     for name in names {
         let file = format!("{}/{name}", layout::runs_dir(backup));
-        match runs::read_run(store, backup, name).await {
+        match run_manifests::read_run(store, backup, name).await {
             Ok(stored) => {
                 report.runs += 1;
                 report.faults.extend(collect_references(backup, &file, &stored.run, &mut referenced));

@@ -10,7 +10,7 @@ use crate::args::BrokerCommand;
 use crate::context::CommandContext;
 use crate::exit::CommandFailure;
 use crate::output::{CommandOutput, kind};
-use crate::terminal;
+use crate::stderr_messages;
 
 kind! {
     pub(super) BROKERS = "brokers" [
@@ -45,7 +45,7 @@ pub(crate) async fn run(context: &CommandContext, command: BrokerCommand) -> Res
         BrokerCommand::Remove { id, yes, manner } => {
             if !manner.dry_run {
                 let question = format!("permanently remove broker {id} from the cluster");
-                terminal::confirm(&question, yes, "use --dry-run to preview the reassignments")?;
+                stderr_messages::confirm(&question, yes, "use --dry-run to preview the reassignments")?;
             }
             job::start(context, Order::RemoveBroker(id), manner).await
         }
@@ -57,9 +57,11 @@ async fn undrain(context: &CommandContext, id: u32, dry_run: bool) -> Result<(),
     let request = context.log_request("Admin/UndrainBroker", pb::UndrainBrokerRequest { id, dry_run });
     admin.undrain_broker(request).await?;
     if dry_run {
-        terminal::note(&format!("broker {id} would return to service"));
+        stderr_messages::note(&format!("broker {id} would return to service"));
     } else {
-        terminal::note("replicas are moving back to the broker; check progress with altair-cli job list");
+        stderr_messages::note(
+            "replicas are moving back to the broker; check progress with altair-cli job list",
+        );
     }
     describe(context, id).await
 }

@@ -16,10 +16,10 @@ use super::job;
 use super::view::{format_partitions, or_dash, partitions_json, warn_if_stale};
 use crate::args::ClusterCommand;
 use crate::context::CommandContext;
-use crate::convert::pluralize;
 use crate::exit::{CommandFailure, UNHEALTHY};
 use crate::output::{CommandOutput, Row, kind};
-use crate::terminal;
+use crate::stderr_messages;
+use crate::value_parsing::pluralize;
 use fetch_status::HEALTH_POLL_INTERVAL;
 pub(super) use fetch_status::fetch_cluster_status;
 
@@ -99,7 +99,7 @@ fn format_status(status: &pb::ClusterStatusResponse) -> String {
         let _ = write!(text, "\n  {reason}");
     }
     if status.feature_level_known > status.feature_level {
-        let command = crate::terminal::with_connection_flags("altair-cli cluster upgrade status");
+        let command = crate::stderr_messages::with_connection_flags("altair-cli cluster upgrade status");
         let _ = write!(
             text,
             "\nall brokers run a newer version: `{command}` shows the features that finalizing enables"
@@ -151,7 +151,7 @@ async fn wait_for_health(context: &CommandContext, brokers: usize) -> Result<(),
     let mut last_notice = (Instant::now(), Vec::new());
     let mut report_waiting = |reasons: &[String]| {
         if last_notice.0.elapsed() >= WAIT_NOTICE_INTERVAL && last_notice.1 != reasons {
-            terminal::note(&format!("waiting: {}", reasons.join("; ")));
+            stderr_messages::note(&format!("waiting: {}", reasons.join("; ")));
             last_notice = (Instant::now(), reasons.to_vec());
         }
     };
@@ -178,7 +178,7 @@ async fn wait_for_health(context: &CommandContext, brokers: usize) -> Result<(),
             if let Some(status) = last {
                 return show_health(context, &status);
             }
-            terminal::note(&format!("timed out waiting for a response from {}", context.addresses()));
+            stderr_messages::note(&format!("timed out waiting for a response from {}", context.addresses()));
             return Err(CommandFailure::Reported(UNHEALTHY));
         }
         tokio::time::sleep(HEALTH_POLL_INTERVAL).await;

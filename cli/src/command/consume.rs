@@ -1,7 +1,7 @@
 //! The `consume` command: reads a range of records from a topic, or follows the topic indefinitely.
 
 mod group;
-mod plan;
+mod offset_ranges;
 mod printer;
 
 use std::collections::BTreeMap;
@@ -14,7 +14,7 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::place::{LogPosition, Range};
 
-use self::plan::{POLL_TIMEOUT, ReadPlan, RemainingOffsetRange};
+use self::offset_ranges::{POLL_TIMEOUT, ReadPlan, RemainingOffsetRange};
 use self::printer::RecordPrinter;
 use crate::args::ConsumeArgs;
 use crate::cluster_time;
@@ -22,7 +22,7 @@ use crate::context::CommandContext;
 use crate::exit::CommandFailure;
 use crate::interrupt::TerminationSignals;
 use crate::output::kind;
-use crate::terminal;
+use crate::stderr_messages;
 
 kind! {
     RECORDS = "records" []
@@ -63,7 +63,7 @@ pub(crate) async fn run(context: &CommandContext, args: &ConsumeArgs) -> Result<
     let recreated = Arc::clone(&is_recreated);
     consumer.on_notice(move |notice| {
         recreated.fetch_or(matches!(notice, Notice::Recreated { .. }), Ordering::Relaxed);
-        terminal::note(&notice.to_string());
+        stderr_messages::note(&notice.to_string());
     });
     let mut reader = TopicReader {
         context,
@@ -84,7 +84,7 @@ pub(crate) async fn run(context: &CommandContext, args: &ConsumeArgs) -> Result<
     let outcome = tokio::select! {
         outcome = work => outcome,
         () = interrupts.next() => Ok(()),
-        () = terminal::stdout_closed() => Err(CommandFailure::BrokenPipe),
+        () = stderr_messages::stdout_closed() => Err(CommandFailure::BrokenPipe),
     };
     reader.printer.finish(context).await?;
     outcome
@@ -111,7 +111,7 @@ impl TopicReader<'_> {
             Some(Range { from: Some(position), .. }) => position,
             _ => LogPosition::Latest,
         };
-        let partitions = plan::selected_partitions(client, self.args).await?;
+        let partitions = offset_ranges::selected_partitions(client, self.args).await?;
         let positions = match from {
             LogPosition::Earliest => with_same_position(partitions, Position::Earliest),
             LogPosition::Latest => with_same_position(partitions, Position::Latest),
@@ -130,7 +130,7 @@ impl TopicReader<'_> {
             let records = match self.consumer.poll(POLL_TIMEOUT).await {
                 Err(error) if error.code() == ErrorCode::UnknownTopic => {
                     let topic = &self.args.topic;
-                    terminal::note(&format!(
+                    stderr_messages::note(&format!(
                         "topic {topic:?} was deleted: waiting for it to be restored or recreated"
                     ));
                     self.wait_for_topic().await?;
@@ -181,7 +181,7 @@ impl TopicReader<'_> {
         loop {
             let plan = ReadPlan::resolve((client, self.context.timeout()), self.args).await?;
             if plan.missing.is_empty() {
-                let partitions = plan::selected_partitions(client, self.args).await?.into_iter();
+                let partitions = offset_ranges::selected_partitions(client, self.args).await?.into_iter();
                 let start_position = |topic_partition: TopicPartition| {
                     let range = plan.ranges.get(&topic_partition.partition.0)?;
                     Some((topic_partition, Position::Offset(range.next)))
@@ -189,9 +189,9 @@ impl TopicReader<'_> {
                 return Ok(partitions.filter_map(start_position).collect());
             }
             if !std::mem::replace(&mut notified, true) {
-                terminal::note(&format!(
+                stderr_messages::note(&format!(
                     "waiting for partitions without a leader: {}",
-                    plan::format_unavailable(&plan.missing)
+                    offset_ranges::format_unavailable(&plan.missing)
                 ));
             }
             tokio::time::sleep(POLL_TIMEOUT).await;
@@ -221,7 +221,7 @@ impl TopicReader<'_> {
                 return Err(self.timeout_error(&ranges));
             }
         }
-        if self.reached_count() { Ok(()) } else { plan::check_all_read(&missing) }
+        if self.reached_count() { Ok(()) } else { offset_ranges::check_all_read(&missing) }
     }
 
     /// Polls once and prints the records received. Returns true if the consumer made progress.

@@ -10,7 +10,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use disk::{Disk, DiskError, DiskLock, OsDisk};
-use raft_store::{NodeIdentity, layout};
+use raft_store::{NodeIdentity, data_dir_layout};
 use serde_json::{Value, json};
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
@@ -21,9 +21,9 @@ use self::segment::{SegmentScanner, segment_base};
 use super::view;
 use crate::args::LogCommand;
 use crate::context::CommandContext;
-use crate::convert::time_text;
 use crate::exit::CommandFailure;
 use crate::output::{CommandOutput, Row, kind};
+use crate::value_parsing::time_text;
 
 kind! {
     FILES = "files" [
@@ -72,8 +72,8 @@ pub(crate) fn run(context: &CommandContext, command: LogCommand) -> Result<(), C
     dump.dump_identity()?;
     dump.dump_wal()?;
     dump.dump_checkpoints()?;
-    dump.dump_opaque_files("metadata", &layout::metadata_dir(&directory), parse_snapshot_number)?;
-    dump.dump_opaque_files("quarantine", &layout::quarantine_dir(&directory), |_| Some(0))?;
+    dump.dump_opaque_files("metadata", &data_dir_layout::metadata_dir(&directory), parse_snapshot_number)?;
+    dump.dump_opaque_files("quarantine", &data_dir_layout::quarantine_dir(&directory), |_| Some(0))?;
     dump.dump_groups()?;
     context.out.show(CommandOutput::list(&FILES, dump.rows))
 }
@@ -82,7 +82,7 @@ pub(crate) fn run(context: &CommandContext, command: LogCommand) -> Result<(), C
 /// use.
 fn lock(disk: &OsDisk, root: &Path) -> Result<Option<Box<dyn DiskLock>>, CommandFailure> {
     let root_display = root.display();
-    if !disk.exists(&layout::meta_properties(root)) {
+    if !disk.exists(&data_dir_layout::meta_properties(root)) {
         let message = format!("{root_display} is not a broker data directory");
         return Err(CommandFailure::Api(
             ApiError::new(ErrorCode::InvalidDataDirectory, message)
@@ -91,7 +91,7 @@ fn lock(disk: &OsDisk, root: &Path) -> Result<Option<Box<dyn DiskLock>>, Command
         ));
     }
     // A copied directory may have no lock file. Do not create one: the dump is read-only.
-    let path = layout::lock_file(root);
+    let path = data_dir_layout::lock_file(root);
     if !disk.exists(&path) {
         return Ok(None);
     }
@@ -168,7 +168,7 @@ impl DataDirDumper<'_> {
             "broker_id": identity.broker_id, "cluster_id": cluster, "incarnation": identity.incarnation.to_string(),
             "metadata_replica": identity.metadata_replica, "format": identity.format,
         });
-        let path = layout::meta_properties(self.root);
+        let path = data_dir_layout::meta_properties(self.root);
         self.push("identity", &path, json!({ "identity": value }), [("NOTE", note)]);
         Ok(())
     }
@@ -203,11 +203,11 @@ impl DataDirDumper<'_> {
     }
 
     fn dump_groups(&mut self) -> Result<(), CommandFailure> {
-        let root = layout::groups_dir(self.root);
+        let root = data_dir_layout::groups_dir(self.root);
         for shard in self.list(&root)? {
             let shard = root.join(shard.name);
             for entry in self.list(&shard)? {
-                let Some((group, replica)) = layout::parse_group_name(&entry.name) else { continue };
+                let Some((group, replica)) = data_dir_layout::parse_group_name(&entry.name) else { continue };
                 if self.group.is_none_or(|selected| selected == group) {
                     self.dump_replica(ReplicaDirectoryId { group, replica }, &shard.join(entry.name))?;
                 }
@@ -316,7 +316,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let disk = OsDisk::new();
         NodeIdentity::create(2, || 7).save(&disk, dir.path()).unwrap();
-        let replica = layout::group_dir(dir.path(), 17, 9);
+        let replica = data_dir_layout::group_dir(dir.path(), 17, 9);
         disk.create_dir_all(&replica).unwrap();
         (dir, replica)
     }
@@ -415,7 +415,7 @@ mod tests {
             Err(CommandFailure::Api(error)) => error.code,
             _ => panic!("expected the lock to be rejected"),
         };
-        let held = disk.lock(&layout::lock_file(dir.path())).unwrap();
+        let held = disk.lock(&data_dir_layout::lock_file(dir.path())).unwrap();
         assert_eq!(lock_error_code(dir.path()), ErrorCode::DirectoryLocked);
         drop(held);
         assert!(lock(&disk, dir.path()).unwrap().is_some());

@@ -12,10 +12,10 @@ use super::job;
 use super::view::{check_item_error, format_brokers, or_dash};
 use crate::args::PartitionCommand;
 use crate::context::CommandContext;
-use crate::convert::{format_duration_ms, parse_partition_name, pluralize};
 use crate::exit::CommandFailure;
 use crate::output::{CommandOutput, Row, kind};
-use crate::terminal;
+use crate::stderr_messages;
+use crate::value_parsing::{format_duration_ms, parse_partition_name, pluralize};
 
 kind! {
     PARTITIONS = "partitions" [
@@ -289,7 +289,7 @@ async fn recover(
             }
             Err(error) => {
                 if let Some(earlier) = last_error.replace(error.into_api()) {
-                    terminal::print_error(&earlier, None);
+                    stderr_messages::print_error(&earlier, None);
                 }
             }
         }

@@ -2,10 +2,10 @@
 
 pub(crate) mod args;
 mod atomic;
-mod format;
-mod record_template;
+mod input_format;
+mod record_factory;
+mod record_size_check;
 mod report;
-mod size;
 mod stall_notice;
 mod stream;
 
@@ -19,13 +19,13 @@ use wire::limits::BATCH_BYTES_DEFAULT;
 use wire::pb;
 
 use self::args::DelayAndTtlArgs;
-use self::record_template::{ProducerRecordFactory, key_rule};
+use self::record_factory::{ProducerRecordFactory, key_rule};
 use self::report::{RECEIPT, SUMMARY, delayed_receipt, delivery_failure, receipt};
 use crate::args::ProduceArgs;
 use crate::context::{CommandContext, millis};
 use crate::exit::CommandFailure;
 use crate::output::CommandOutput;
-use crate::terminal;
+use crate::stderr_messages;
 
 /// Batch size for streaming input. Larger batches add latency for little gain in throughput.
 const STREAM_BATCH_BYTES: u32 = 256 << 10;
@@ -37,7 +37,7 @@ pub(crate) async fn run(context: &CommandContext, args: &ProduceArgs) -> Result<
     let single = args.value.is_some();
     context.out.exit_if_field_help(if single { &RECEIPT } else { &SUMMARY })?;
     // Validate the command line before connecting to the cluster.
-    let framing = if single { None } else { Some(format::build_parser(args)?) };
+    let framing = if single { None } else { Some(input_format::build_parser(args)?) };
     let client = context.client()?;
     let partitions = check_topic(&client, args).await?;
     let template = template(args);
@@ -73,7 +73,7 @@ async fn check_topic(client: &Client, args: &ProduceArgs) -> Result<u32, Command
             let message = format!(
                 "topic {:?} has {}, numbered from 0",
                 args.topic,
-                crate::convert::pluralize(partitions.into(), "partition")
+                crate::value_parsing::pluralize(partitions.into(), "partition")
             );
             Err(CommandFailure::new(ErrorCode::UnknownPartition, message))
         }
@@ -144,7 +144,7 @@ async fn produce_single(
         Ok::<_, CommandFailure>((delivery.await.map_err(delivery_failure)?, schedule_id))
     };
     let (written, schedule_id) =
-        stall_notice::with_stall_notices(producer.clone(), terminal::note, sent).await?;
+        stall_notice::with_stall_notices(producer.clone(), stderr_messages::note, sent).await?;
     if let Some(id) = schedule_id {
         let text = format!("topic {topic}\nscheduled for delayed delivery with ID {id}");
         let next =

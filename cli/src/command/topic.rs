@@ -1,8 +1,8 @@
 //! The `topic` command: create, list, describe, update, compact, delete and undelete.
 
 mod confirm;
-mod deleted;
-mod row;
+mod output_format;
+mod undelete;
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -21,12 +21,12 @@ use super::job::args::StartJobArgs;
 use super::view::{check_item_error, topic_status, warn_if_stale};
 use crate::args::{TopicCommand, TopicConfigArgs, TopicCreateArgs, TopicUpdateArgs};
 use crate::context::CommandContext;
-use crate::convert;
+use crate::error_hints::shell_quote;
 use crate::exit::CommandFailure;
-use crate::hints::shell_quote;
 use crate::output::{CommandOutput, Row, kind};
-use crate::terminal;
-use row::{TOPICS, current_rows, labels_text, matches_filter, partition_json, topic_row};
+use crate::stderr_messages;
+use crate::value_parsing;
+use output_format::{TOPICS, current_rows, labels_text, matches_filter, partition_json, topic_row};
 
 const SECOND_MS: u64 = 1_000;
 
@@ -35,7 +35,7 @@ pub(crate) async fn run(context: &CommandContext, command: TopicCommand) -> Resu
     match command {
         TopicCommand::Create(args) => create(context, &args).await,
         TopicCommand::List { filter, labels, deleted: true, watch } => {
-            context.watch(&watch, || deleted::list(context, filter.as_deref(), &labels)).await
+            context.watch(&watch, || undelete::list(context, filter.as_deref(), &labels)).await
         }
         TopicCommand::List { filter, labels, deleted: false, watch } => {
             context.watch(&watch, || list(context, filter.as_deref(), &labels)).await
@@ -43,7 +43,7 @@ pub(crate) async fn run(context: &CommandContext, command: TopicCommand) -> Resu
         TopicCommand::Describe { names, watch } => context.watch(&watch, || describe(context, &names)).await,
         TopicCommand::Update(args) => update(context, args).await,
         TopicCommand::Compact { names } => compact(context, &names).await,
-        TopicCommand::Undelete(args) => deleted::undelete(context, &args).await,
+        TopicCommand::Undelete(args) => undelete::undelete(context, &args).await,
         TopicCommand::Delete { names, yes, dry_run } => delete(context, &names, yes, dry_run).await,
     }
 }
@@ -59,9 +59,10 @@ fn collect_settings(args: &TopicConfigArgs) -> Result<BTreeMap<String, String>, 
     ];
     for (key, value) in flags {
         let Some(value) = value else { continue };
-        let (key, value) = convert::parse_topic_setting(&format!("{key}={value}")).map_err(|message| {
-            CommandFailure::usage(message, "for example --retention 7d or --retention-bytes 10GiB")
-        })?;
+        let (key, value) =
+            value_parsing::parse_topic_setting(&format!("{key}={value}")).map_err(|message| {
+                CommandFailure::usage(message, "for example --retention 7d or --retention-bytes 10GiB")
+            })?;
         all.insert(key, value);
     }
     all.extend(args.description.clone().map(|text| ("description".to_owned(), text)));
@@ -73,7 +74,7 @@ fn collect_settings(args: &TopicConfigArgs) -> Result<BTreeMap<String, String>, 
 fn warn_unitless_retention(args: &TopicConfigArgs) {
     let unitless_ms = args.retention.as_deref().and_then(|text| text.trim().parse::<u64>().ok());
     if let Some(ms) = unitless_ms.filter(|ms| *ms > 0 && *ms < SECOND_MS) {
-        terminal::note(&format!(
+        stderr_messages::note(&format!(
             "warning: --retention {ms} means {ms} milliseconds; add a unit for a longer retention, for \
                  example {ms}d"
         ));
@@ -100,7 +101,7 @@ async fn create(context: &CommandContext, args: &TopicCreateArgs) -> Result<(), 
             wait_ms: if args.no_wait || args.dry_run { 0 } else { context.timeout_ms() },
         };
         let response = admin.create_topic(context.log_request("Admin/CreateTopic", request)).await?;
-        terminal::warn(&response.warnings);
+        stderr_messages::warn(&response.warnings);
         let topic =
             response.topic.unwrap_or_else(|| pb::TopicInfo { name: name.to_owned(), ..Default::default() });
         let mut row = topic_row(&topic);
@@ -208,7 +209,7 @@ fn format_topic(topic: &pb::TopicInfo, human_readable: bool) -> String {
         topic.name,
         topic_status(topic),
         topic.topic_id,
-        convert::pluralize(topic.partitions.len() as u64, "partition"),
+        value_parsing::pluralize(topic.partitions.len() as u64, "partition"),
         topic.replication_factor
     );
     // Writing to a String cannot fail.
@@ -220,7 +221,8 @@ fn format_topic(topic: &pb::TopicInfo, human_readable: bool) -> String {
     }
     for (key, value) in &topic.config {
         let origin = if topic.overridden.contains(key) { "" } else { " (default)" };
-        let display_value = if human_readable { convert::format_setting(key, value) } else { value.clone() };
+        let display_value =
+            if human_readable { value_parsing::format_setting(key, value) } else { value.clone() };
         let _ = write!(text, "\n  {key}: {display_value}{origin}");
     }
     let rows: Vec<Row> =
@@ -232,7 +234,7 @@ fn format_topic(topic: &pb::TopicInfo, human_readable: bool) -> String {
 async fn update(context: &CommandContext, args: TopicUpdateArgs) -> Result<(), CommandFailure> {
     let set = collect_settings(&args.settings)?;
     warn_unitless_retention(&args.settings);
-    let reset: Vec<String> = args.reset.iter().map(|key| convert::normalize_setting_key(key)).collect();
+    let reset: Vec<String> = args.reset.iter().map(|key| value_parsing::normalize_setting_key(key)).collect();
     let replicas = args
         .replicas
         .map(|replication_factor| pb::SetReplicas { topic: args.name.clone(), replication_factor });
@@ -267,7 +269,7 @@ async fn update(context: &CommandContext, args: TopicUpdateArgs) -> Result<(), C
     let response = admin.update_topic(context.log_request("Admin/UpdateTopic", request.clone())).await?;
     let new_warnings =
         response.warnings.iter().filter(|warning| !(confirmed && confirm::is_data_loss(warning)));
-    terminal::warn(&new_warnings.cloned().collect::<Vec<_>>());
+    stderr_messages::warn(&new_warnings.cloned().collect::<Vec<_>>());
     let topic =
         response.topic.unwrap_or_else(|| pb::TopicInfo { name: request.name.clone(), ..Default::default() });
     let mut row = topic_row(&topic);
@@ -295,7 +297,7 @@ async fn update(context: &CommandContext, args: TopicUpdateArgs) -> Result<(), C
 }
 
 fn format_changed_setting(topic: &pb::TopicInfo, key: &str) -> Option<String> {
-    Some(format!("{key} is now {}", convert::format_setting(key, topic.config.get(key)?)))
+    Some(format!("{key} is now {}", value_parsing::format_setting(key, topic.config.get(key)?)))
 }
 
 /// Starts a job that changes the topic's replication factor.

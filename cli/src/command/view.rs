@@ -4,10 +4,10 @@ use serde_json::{Value, json};
 use wire::api_error::ApiError;
 use wire::pb;
 
-use crate::convert::{format_count, format_duration_ms};
 use crate::exit::CommandFailure;
 use crate::output::{display_limit, join_truncated};
-use crate::terminal;
+use crate::stderr_messages;
+use crate::value_parsing::{format_count, format_duration_ms};
 
 /// Formats a number, or `-` if there is none.
 pub(crate) fn or_dash(number: Option<impl ToString>) -> String {
@@ -82,7 +82,7 @@ pub(crate) fn format_retention(topic: &pb::TopicInfo) -> String {
 pub(crate) fn warn_if_stale(stale_ms: Option<u64>) {
     if let Some(ms) = stale_ms {
         let age = format_duration_ms(ms / 1000 * 1000);
-        terminal::note(&format!("this data is {age} old: the metadata group has no quorum"));
+        stderr_messages::note(&format!("this data is {age} old: the metadata group has no quorum"));
     }
 }
 

@@ -50,7 +50,7 @@ pub(crate) fn parse(mut text: CharsetDecodingReader<'_>, first_line: u64) -> Res
         if character == '{' {
             let (record_fields, warning) = parse_record(position, &read_object(&mut text, position)?)?;
             if let Some(warning) = warning.filter(|_| !warned) {
-                crate::terminal::warn(&[format!("line {}: {warning}", position.line())]);
+                crate::stderr_messages::warn(&[format!("line {}: {warning}", position.line())]);
                 warned = true;
             }
             text.emit(position.line(), RecordContent::Fields(Box::new(record_fields)));
@@ -198,7 +198,7 @@ fn unit_warning(field: &Value) -> Option<String> {
         format!(
             "timestamp {number} was read as milliseconds ({}); convert it to milliseconds or RFC 3339, or name the field timestamp_ms \
             if this is intended",
-            crate::convert::time_text(number)
+            crate::value_parsing::time_text(number)
         )
     })
 }

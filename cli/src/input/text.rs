@@ -4,10 +4,10 @@ use bytes::Bytes;
 use text_encoding::{CharsetDecodeError, CharsetDecoder, TextPosition};
 use wire::limits::BATCH_BYTES_MAX;
 
+use super::delimiter_splitter::DelimiterSplitter;
 use super::input_record::{InputError, RecordContent};
-use super::split::DelimiterSplitter;
 use super::{ParseStopReason, ParserInputAndSink};
-use crate::terminal;
+use crate::stderr_messages;
 
 /// Reads the characters of an input in any supported encoding.
 pub(crate) struct CharsetDecodingReader<'s> {
@@ -153,7 +153,7 @@ pub(crate) fn parse_default_format(
     if !matches!(source.peek()?, [0xff, 0xfe, ..] | [0xfe, 0xff, ..]) {
         return splitter.parse(source);
     }
-    terminal::note(
+    stderr_messages::note(
         "the input is UTF-16, so its lines are converted to UTF-8; use --format lines to write the \
              bytes unchanged",
     );

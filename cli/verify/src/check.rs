@@ -21,19 +21,19 @@
 //! the new event.
 
 mod context;
-mod delays;
+mod delayed_records;
 mod findings;
 mod groups;
 mod loss;
 mod metadata;
 mod monotonic;
-mod offsets;
+mod offset_uniqueness;
 mod order;
+mod phantom_values;
 mod polls;
 mod queues;
 mod realtime;
 mod replicas;
-mod values;
 
 use self::context::CheckContext;
 use crate::history::History;
@@ -46,8 +46,8 @@ type HistoryCheckFn = fn(&CheckContext<'_>);
 
 /// All checks. Their order does not matter because the result sorts findings by anomaly.
 const CHECKS: &[HistoryCheckFn] = &[
-    values::check,
-    offsets::check,
+    phantom_values::check,
+    offset_uniqueness::check,
     loss::check,
     replicas::check,
     order::check,
@@ -56,7 +56,7 @@ const CHECKS: &[HistoryCheckFn] = &[
     metadata::check,
     groups::check,
     queues::check,
-    delays::check,
+    delayed_records::check,
 ];
 
 /// Checks a history for anomalies. Takes O(n log n) time in the number of events and records.

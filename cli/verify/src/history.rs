@@ -42,7 +42,7 @@
 mod event;
 mod files;
 mod group;
-mod merge;
+mod load_and_merge;
 mod parse;
 mod queue;
 mod recorder;
@@ -55,7 +55,9 @@ pub use self::event::{
 };
 pub use self::files::find_history_files;
 pub use self::group::{Assign, Commit, Committed, CommittedOffsetResponse, Drain, PartitionCommit, Release};
-pub use self::merge::{CallOutcome, CallWithOutcome, FaultEvent, History, HistoryError, HistoryPosition};
+pub use self::load_and_merge::{
+    CallOutcome, CallWithOutcome, FaultEvent, History, HistoryError, HistoryPosition,
+};
 pub use self::queue::{
     Arrive, DeadLetter, DeadLettersResponse, Empty, Letters, OpenQueue, Receive, ReceiveResponse,
     ReceivedPartition, ReceivedRecord, Settle, SettleAction,

@@ -13,8 +13,8 @@
 //! The report stays short regardless of the length of the run or the number of violations: it shows the
 //! evidence for a few findings of each anomaly and only counts the rest.
 
+mod availability_gaps;
 mod counts;
-mod gaps;
 mod text;
 
 use std::collections::BTreeMap;
@@ -24,11 +24,13 @@ use serde::Serialize;
 use crate::check::{Anomaly, CheckResult, Finding, check};
 use crate::history::{History, RunAssumptions};
 
+pub use self::availability_gaps::{
+    WINDOW_MIN_MS, WriteAvailabilityGap, WriteAvailabilityGapStats, percentile,
+};
 pub use self::counts::{
     CallCounts, FaultCounts, GroupCounts, HistoryCounts, QueueCounts, ReadCounts, SendCountsByAcks,
     SendOutcomeCounts,
 };
-pub use self::gaps::{WINDOW_MIN_MS, WriteAvailabilityGap, WriteAvailabilityGapStats, percentile};
 
 /// Maximum number of findings per anomaly that a report includes with evidence. The rest are only counted.
 const MAX_FINDINGS_PER_ANOMALY: usize = 5;

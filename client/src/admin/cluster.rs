@@ -5,10 +5,10 @@ use std::time::Duration;
 use wire::pb;
 
 use super::broker::{BrokerDescription, ReplicaDescription};
-use super::calls::calls;
-use super::request::{Request, missing_field_error};
+use super::rpc_macro::calls;
 use super::topic::{DeletedTopic, TopicChange, TopicDescription};
-use crate::any_broker::call_any_broker;
+use super::topic_request_trait::{Request, missing_field_error};
+use crate::any_broker_rpc::call_any_broker;
 use crate::error::ClientError;
 use crate::time::ms;
 

@@ -25,14 +25,14 @@
 //! field. Those methods take and return the message types of the `altair-wire` crate.
 
 mod broker;
-mod calls;
 mod cluster;
 mod groups;
 mod queues;
-mod request;
 mod response_macro;
+mod rpc_macro;
 mod security;
 mod topic;
+mod topic_request_trait;
 mod transactions;
 
 pub use self::broker::{BrokerDescription, BrokerState, ReplicaDescription, ReplicaRole};
@@ -42,9 +42,9 @@ pub use self::groups::{
     MovedOffset,
 };
 pub use self::queues::{NewQueue, QueueAdmin};
-pub use self::request::Request;
 pub use self::security::SecurityAdmin;
 pub use self::topic::{
     DeletedTopic, NewTopic, PartitionDescription, TopicChange, TopicDescription, Undelete,
 };
+pub use self::topic_request_trait::Request;
 pub use self::transactions::TransactionAdmin;

@@ -7,8 +7,8 @@ use futures::{Stream, StreamExt};
 use wire::api_error::ApiError;
 use wire::pb;
 
-use super::calls::calls;
-use crate::any_broker::call_any_broker;
+use super::rpc_macro::calls;
+use crate::any_broker_rpc::call_any_broker;
 use crate::error::ClientError;
 use crate::retry::read_only_error;
 use crate::time::{ms, to_ms};

@@ -2,7 +2,7 @@
 
 use wire::pb;
 
-use super::calls::calls;
+use super::rpc_macro::calls;
 use crate::error::ClientError;
 
 calls! {

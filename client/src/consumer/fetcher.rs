@@ -16,14 +16,14 @@ use wire::error_code::ErrorCode;
 use wire::ids::{Offset, TopicPartition};
 use wire::pb;
 
-use super::chunk::split_fetched_batches;
+use super::chunk_decoder::split_fetched_batches;
 use super::in_flight::InFlightFetches;
 use super::offsets::{self, LeaderOffsets, OffsetQuery, PARTITIONS_MAX};
 use super::partition_state::{
     InFlightFetchRef, NextFetchAction, PartitionFetchState, PositionResetCause, TopicIdComparison,
 };
 use super::record::{Position, topic_partition};
-use super::shared::{ConsumerState, FetchedPartitionBatches, SharedConsumerState};
+use super::shared_state::{ConsumerState, FetchedPartitionBatches, SharedConsumerState};
 use crate::config::{ConsumerConfig, OffsetReset};
 use crate::core::ClientCore;
 use crate::error::{CallFailure, ClientError};

@@ -12,14 +12,14 @@
 //! **Invariant:** a position belongs to a topic ID, not to a topic name. If the name is reused by a new
 //! topic, that topic is read from the start, or an error reports the change; see `TopicIdTracker`.
 
-mod chunk;
+mod chunk_decoder;
 mod fetcher;
 mod in_flight;
 mod notice;
 mod offsets;
 mod partition_state;
 mod record;
-mod shared;
+mod shared_state;
 mod topic_changes;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -32,11 +32,11 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::TopicPartition;
 
-use self::chunk::FetchedChunkDecoder;
+use self::chunk_decoder::FetchedChunkDecoder;
 use self::fetcher::Fetcher;
 use self::notice::NoticeListener;
 use self::offsets::OffsetResults;
-use self::shared::{FetchEvent, WholeTopicAssignment};
+use self::shared_state::{FetchEvent, WholeTopicAssignment};
 use crate::config::ConsumerConfig;
 use crate::core::ClientCore;
 use crate::error::ClientError;
@@ -48,7 +48,7 @@ use crate::time::{deadline_after, ms};
 pub use self::notice::Notice;
 pub(crate) use self::record::topic_partition;
 pub use self::record::{ConsumedRecord, Position};
-pub(crate) use self::shared::SharedConsumerState;
+pub(crate) use self::shared_state::SharedConsumerState;
 
 /// A consumer that reads manually assigned partitions. Dropping it stops all background tasks.
 #[derive(Debug)]

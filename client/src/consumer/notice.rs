@@ -4,7 +4,7 @@ use std::fmt;
 
 use wire::ids::TopicPartition;
 
-use crate::sync::Mutex;
+use crate::non_poisoning_locks::Mutex;
 
 /// A discontinuity in the records of a partition; see [`Consumer::on_notice`](crate::Consumer::on_notice).
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -11,7 +11,7 @@ use wire::ids::TopicPartition;
 use super::fetcher::{Fetcher, FetcherRpcResult, TopicLookupResult};
 use super::partition_state::{AssignmentSource, NextFetchAction, PositionResetCause};
 use super::record::Position;
-use super::shared::ConsumerState;
+use super::shared_state::ConsumerState;
 use crate::config::OffsetReset;
 use crate::error::ClientError;
 use crate::metadata::{CachedTopicMetadata, MISSING_TOPIC_GRACE, unknown_partition};

@@ -24,7 +24,7 @@ use super::membership::SharedMembershipState;
 use super::offset_tracker::{
     MemberIdAndEpoch, OffsetCommit, OffsetTracker, OffsetsWithMemberEpoch, PendingPartitionRelease,
 };
-use crate::any_broker::{CallTimeouts, PreferredBroker};
+use crate::any_broker_rpc::{CallTimeouts, PreferredBroker};
 use crate::connection::Connection;
 use crate::consumer::SharedConsumerState;
 use crate::core::ClientCore;

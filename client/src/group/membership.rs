@@ -10,7 +10,7 @@ use wire::error_code::ErrorCode;
 use wire::ids::TopicPartition;
 use wire::pb;
 
-use crate::sync::Mutex;
+use crate::non_poisoning_locks::Mutex;
 use crate::time::ms;
 
 /// The subscribed topic names and patterns.

@@ -7,7 +7,7 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::TopicPartition;
 
-use crate::sync::Mutex;
+use crate::non_poisoning_locks::Mutex;
 
 /// The member ID and epoch that fence a commit. They are the values under which the application received the
 /// records.

@@ -13,18 +13,18 @@ use wire::error_code::ErrorCode;
 use wire::record::{RecordBatchBuilder, RecordError};
 
 use super::delivery::{BatchOutcome, BatchReceipt, Delivery, RecordOutcomeRef};
-use super::failures::UnreportedFailureTracker;
 use super::flush_tracker::FlushTracker;
 use super::partition_queue::{
     OpenBatch, PartitionBatchQueueState, PartitionQueue, SealedBatch, TopicBatchQueues, TopicLimits,
     UnresolvedBatchResources,
 };
 use super::record::ProducerRecord;
+use super::unreported_failures::UnreportedFailureTracker;
 use crate::config::ProducerConfig;
 use crate::error::{DeliveryError, SendError};
 use crate::metadata::CachedTopicMetadata;
 use crate::metrics::{ProducerMetrics, SharedMetrics};
-use crate::sync::{Mutex, RwLock};
+use crate::non_poisoning_locks::{Mutex, RwLock};
 use crate::time::ms;
 
 /// Maximum encoded size of a record excluding its key, value and headers: lengths, deltas and counts.

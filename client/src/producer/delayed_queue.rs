@@ -9,7 +9,7 @@ use wire::pb;
 
 use super::partition_queue::UnresolvedBatchResources;
 
-use crate::sync::Mutex;
+use crate::non_poisoning_locks::Mutex;
 
 /// Maximum number of concurrent requests: about a third of what brokers accept on one connection.
 const MAX_CONCURRENT_REQUESTS: usize = 32;

@@ -10,7 +10,7 @@ use tokio::sync::oneshot;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
-use super::failures::BatchFailureRef;
+use super::unreported_failures::BatchFailureRef;
 use crate::config::Acks;
 use crate::error::DeliveryError;
 

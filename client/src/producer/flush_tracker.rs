@@ -6,7 +6,7 @@ use std::collections::btree_map::Entry;
 
 use tokio::sync::watch;
 
-use crate::sync::Mutex;
+use crate::non_poisoning_locks::Mutex;
 
 #[derive(Debug, Default)]
 struct UnresolvedBatchTickets {

@@ -11,10 +11,9 @@
 //! ```
 
 mod accumulator;
-mod delayed;
 mod delayed_queue;
+mod delayed_sender;
 pub(crate) mod delivery;
-mod failures;
 mod flush_tracker;
 mod partition_queue;
 pub(crate) mod partitioner;
@@ -29,6 +28,7 @@ mod sender;
 mod stream;
 mod topic_changes;
 pub(crate) mod transaction;
+mod unreported_failures;
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -13,7 +13,7 @@ use wire::record::RecordBatchBuilder;
 
 use super::delivery::{BatchOutcome, SharedBatchOutcome};
 use crate::metadata::CachedTopicMetadata;
-use crate::sync::Mutex;
+use crate::non_poisoning_locks::Mutex;
 
 /// An encoded batch that has no sequence number yet.
 #[derive(Debug)]

@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use wire::murmur2::partition_for_key;
 
+use crate::non_poisoning_locks::Mutex;
 use crate::random::Random;
-use crate::sync::Mutex;
 
 /// A strategy for assigning records to partitions. It is called for every record, so it must be fast.
 // This module provides the built-in strategies, and applications can implement their own.

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::sync::Mutex;
+use crate::non_poisoning_locks::Mutex;
 
 #[derive(Debug)]
 pub(super) struct RateLimiter {

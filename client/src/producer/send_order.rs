@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 
-use crate::sync::Mutex;
+use crate::non_poisoning_locks::Mutex;
 
 /// The calling task's ID (`None` outside of a task) and the topic.
 type TaskAndTopicKey = (Option<tokio::task::Id>, Arc<str>);

@@ -13,7 +13,7 @@ use wire::error_code::ErrorCode;
 use wire::pb;
 
 use super::{Producer, ProducerRecord};
-use crate::any_broker::call_any_broker;
+use crate::any_broker_rpc::call_any_broker;
 use crate::error::{ClientError, SendError};
 use crate::group::GroupConsumer;
 use crate::time::ms;

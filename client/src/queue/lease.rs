@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use tokio::time::Instant;
 
-use crate::sync::Mutex;
+use crate::non_poisoning_locks::Mutex;
 
 /// The lease of one record.
 #[derive(Debug)]

@@ -12,7 +12,7 @@ mod lease;
 mod outcome;
 mod record;
 mod rpc;
-mod settler;
+mod settlement_sender;
 mod worker_pool;
 
 use std::sync::Arc;
@@ -22,13 +22,13 @@ use futures::FutureExt;
 
 use self::record::receive;
 use self::rpc::BATCH_MAX;
-use self::settler::SettlementSender;
+use self::settlement_sender::SettlementSender;
 use self::worker_pool::{RecordHandler, WorkerPool};
 use crate::error::ClientError;
 
 pub use self::outcome::{IntoOutcome, Outcome};
 pub use self::record::{QueueRecord, Settled};
-pub(crate) use self::settler::SettlementSendersByQueue;
+pub(crate) use self::settlement_sender::SettlementSendersByQueue;
 
 /// Default maximum number of records that one call to [`QueueWorker::receive`] returns.
 const DEFAULT_RECEIVE_BATCH: u32 = 10;

@@ -15,7 +15,7 @@ use wire::pb::settlement::Outcome as SettleAction;
 
 use super::lease::Lease;
 use super::outcome::Outcome;
-use super::settler::SettlementSender;
+use super::settlement_sender::SettlementSender;
 use crate::consumer::ConsumedRecord;
 use crate::error::ClientError;
 use crate::time::to_ms;

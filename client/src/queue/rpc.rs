@@ -7,12 +7,12 @@ use tokio::time::Instant;
 use tonic::{Response, Status};
 use wire::pb;
 
-use crate::any_broker::call_any_broker;
+use crate::any_broker_rpc::call_any_broker;
 use crate::connection::Connection;
 use crate::core::ClientCore;
 use crate::error::{CallFailure, ClientError};
+use crate::non_poisoning_locks::Mutex;
 use crate::retry::Backoff;
-use crate::sync::Mutex;
 use crate::time::{ms, to_ms};
 
 /// Maximum number of records that a broker delivers in one response.

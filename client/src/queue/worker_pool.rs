@@ -18,7 +18,7 @@ use super::lease::Lease;
 use super::outcome::Outcome;
 use super::record::{QueueRecord, receive, settle};
 use super::rpc::BATCH_MAX;
-use super::settler::SettlementSender;
+use super::settlement_sender::SettlementSender;
 use crate::error::ClientError;
 use crate::time::to_ms;
 

@@ -3,7 +3,7 @@
 
 #![expect(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
 
-mod admin_calls;
+mod any_broker_rpcs;
 mod changing_topics;
 mod consume;
 mod fake_admin;
@@ -12,5 +12,5 @@ mod fake_groups;
 mod group;
 mod produce;
 mod producer_buffer;
-mod producer_topics;
+mod producer_topic_changes;
 mod random_faults;

@@ -38,5 +38,5 @@ pub mod report;
 pub mod round;
 pub mod sandbox;
 mod system_command;
-mod topic_probe;
+mod topic_layout;
 pub mod workdir;

@@ -14,7 +14,7 @@ use local_cluster::supervise::{
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use wire::pb;
 
-use super::usage::ResourceUsage;
+use super::resource_usage::ResourceUsage;
 use super::util::{altair, eventually};
 
 /// Maximum time for brokers to become ready. It is far longer than they need, so that only a hang exceeds it.

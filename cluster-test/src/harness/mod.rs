@@ -1,14 +1,14 @@
 //! Test harness for clusters of real processes: locating binaries, starting clusters, waiting for conditions,
 //! running consumer group members, verifying acknowledged records, and measuring resource usage.
 
+mod background_group_member;
 mod cluster;
-mod member;
-mod usage;
+mod resource_usage;
 mod util;
 mod write_history;
 
+pub use background_group_member::{BackgroundMember, MemberHistory};
 pub use cluster::TestCluster;
-pub use member::{BackgroundMember, MemberHistory};
-pub use usage::{ResourceUsage, cpu_seconds, rss_bytes};
+pub use resource_usage::{ResourceUsage, cpu_seconds, rss_bytes};
 pub use util::{altair, altair_cli, eventually, git_commit, print, print_err, run};
 pub use write_history::{BackgroundWriter, WriteHistory};

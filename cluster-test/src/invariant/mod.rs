@@ -10,15 +10,14 @@
 //! use `WorkloadPreset` to construct the violations that it must detect. If no existing event has the required
 //! information, add a variant to `InternalBrokerEvent` and emit it in the broker.
 
-mod applied;
-mod committed;
+mod applies_only_committed;
+mod committed_immutable;
 mod durability;
 mod election_safety;
 mod event;
 mod interface;
 mod isr_lag;
 mod leader_completeness;
-mod leases;
 mod log_matching;
 mod log_model;
 mod quorum;
@@ -27,6 +26,7 @@ mod replicas_identical;
 #[cfg(test)]
 #[path = "tests/scenario.rs"]
 mod scenario;
+mod session_leases;
 mod wal_retention;
 mod watermark;
 
@@ -48,16 +48,16 @@ impl Default for InvariantChecker {
             ("election-safety", Box::new(election_safety::ElectionSafety::default())),
             ("log-matching", Box::new(log_matching::LogMatching::default())),
             ("leader-completeness", Box::new(leader_completeness::check)),
-            ("committed-immutable", Box::new(committed::check)),
+            ("committed-immutable", Box::new(committed_immutable::check)),
             ("committed-by-quorum", Box::new(quorum::check)),
-            ("applied-committed", Box::new(applied::ApplyCommittedInvariant::default())),
+            ("applied-committed", Box::new(applies_only_committed::ApplyCommittedInvariant::default())),
             ("watermark-monotonic", Box::new(watermark::MonotonicWatermarkInvariant::default())),
             ("replicas-identical", Box::new(replicas_identical::IdenticalReplicasInvariant::default())),
             ("durable-kept", Box::new(durability::DurabilityInvariant::default())),
             ("wal-covered", Box::new(wal_retention::check)),
             ("replica-identity", Box::new(replica_identity::check)),
             ("in-sync-near", Box::new(isr_lag::IsrLagBoundInvariant::default())),
-            ("leases-kept", Box::new(leases::SessionLeaseInvariant::default())),
+            ("leases-kept", Box::new(session_leases::SessionLeaseInvariant::default())),
         ];
         Self { logs: ClusterRaftLogModel::default(), invariants }
     }

@@ -15,15 +15,15 @@ use wire::pb;
 
 use super::fault::FaultKind;
 use super::initial_offsets::{rotate_leaders, start_mid_batch};
-use super::kafka::KafkaConsumer;
+use super::kafka_client::KafkaConsumer;
 use super::machine::{grpc_address, wall_ms};
 use super::net::SimConnector;
 use super::operator::SimulatedOperator;
 use super::plan::{InitialState, SimPlan};
 use super::reassignments::stabilize_cluster;
-use super::signals::RunPhaseSignals;
+use super::run_signals::RunPhaseSignals;
 use super::trace::{SimClock, Trace};
-use super::workload::{GROUP, REPLICATION_FACTOR, TOPIC};
+use super::workload_plan::{GROUP, REPLICATION_FACTOR, TOPIC};
 
 /// Worker IDs of the client that creates the topic and of the operator. Neither is part of the workload.
 const CREATOR_WORKER: u32 = 0;

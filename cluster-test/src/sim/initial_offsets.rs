@@ -9,10 +9,10 @@ use client::{Client, ProducerConfig, ProducerRecord};
 use verify::history::{AckLevel, HistoryRecorder, Op, Response, Send, SendResponse, value};
 use verify::workload::encode_value;
 
-use super::kafka::{delete_records, fetch_leaders};
+use super::kafka_client::{delete_records, fetch_leaders};
 use super::operator::transfer_leader;
 use super::plan::SimPlan;
-use super::workload::TOPIC;
+use super::workload_plan::TOPIC;
 
 /// Number of records of the first batch that are deleted before any consumer reads them. `RETAINED_RECORDS`
 /// more follow in the same batch.

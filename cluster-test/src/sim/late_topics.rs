@@ -13,7 +13,7 @@ use client::{
 use futures::future::join_all;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use super::workload::REPLICATION_FACTOR;
+use super::workload_plan::REPLICATION_FACTOR;
 
 /// The consumer group. It subscribes to `TOPIC_PATTERN`.
 const GROUP: &str = "later";

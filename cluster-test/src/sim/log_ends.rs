@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use engine::runtime::InternalBrokerEvent;
 use raft_store::{GroupReplicaId, LogPosition, WalEvent};
 
-use super::trigger::FaultTriggerPoint;
+use super::fault_trigger_points::FaultTriggerPoint;
 
 /// The state of the end of one replica's log.
 #[derive(Debug, Default)]

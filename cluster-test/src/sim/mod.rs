@@ -27,11 +27,13 @@
 
 mod broker_logs;
 mod clients;
-mod compacted;
+mod compacted_topic_workload;
+mod config_and_report;
 mod disk_latency;
 mod fault;
+mod fault_trigger_points;
 mod initial_offsets;
-mod kafka;
+mod kafka_client;
 mod late_topics;
 mod log_ends;
 mod machine;
@@ -39,17 +41,15 @@ mod monitor;
 mod nemesis;
 mod net;
 mod operator;
-mod options;
 mod plan;
 mod random;
 mod reassignments;
 mod run;
-mod signals;
+mod run_signals;
 mod trace;
-mod trigger;
-mod workload;
+mod workload_plan;
 mod world;
 
+pub use config_and_report::{SeedReport, SimConfig};
 pub use fault::FaultKind;
-pub use options::{SeedReport, SimConfig};
 pub use run::{SeedReportWithTrace, run_seed};

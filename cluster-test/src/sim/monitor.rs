@@ -10,9 +10,9 @@ use engine::runtime::{BrokerEventReporter, InternalBrokerEvent};
 use raft_store::WalEvent;
 
 use super::fault::FaultKind;
+use super::fault_trigger_points::FaultTriggerPoint;
 use super::log_ends::LogEndTracker;
 use super::trace::{SimClock, Trace};
-use super::trigger::FaultTriggerPoint;
 use crate::invariant::{InvariantChecker, ObservedEvent};
 
 /// The fault applied to the broker that triggers a trap.

@@ -10,12 +10,12 @@ use tokio_util::sync::CancellationToken;
 use verify::history::{FaultOutcome, HistoryRecorder};
 use wire::pb;
 
-use super::compacted::CompactedWorkload;
+use super::compacted_topic_workload::CompactedWorkload;
 use super::fault::FaultKind;
 use super::late_topics::LateTopicsWorkload;
 use super::reassignments::ReassignmentAction;
 use super::trace::Trace;
-use super::workload::TOPIC;
+use super::workload_plan::TOPIC;
 use crate::exactly_once::ExactlyOnceWorkload;
 
 /// Interval at which the operator polls for new tasks, in simulated time.

@@ -10,10 +10,10 @@ use std::time::Duration;
 use broker::config::BrokerConfig;
 use engine::runtime::Random;
 
+use super::config_and_report::SimConfig;
 use super::fault::FaultKind;
-use super::options::SimConfig;
 use super::random::pick;
-use super::workload::WorkloadPlan;
+use super::workload_plan::WorkloadPlan;
 use crate::invariant::MAX_REPLICA_LAG;
 
 /// The state of the partitions when the workload starts.

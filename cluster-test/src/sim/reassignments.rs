@@ -10,7 +10,7 @@ use wire::pb::start_job_request::Order;
 
 use super::plan::SimPlan;
 use super::random::pick;
-use super::workload::{REPLICATION_FACTOR, TOPIC};
+use super::workload_plan::{REPLICATION_FACTOR, TOPIC};
 
 /// Timeout for all reassignments to finish, in simulated time.
 const STABILIZE_TIMEOUT: Duration = Duration::from_secs(120);

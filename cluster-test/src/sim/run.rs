@@ -12,14 +12,14 @@ use wire::error_code::ErrorCode;
 
 use super::broker_logs;
 use super::clients::ClientContext;
+use super::config_and_report::{SeedReport, SimConfig};
 use super::machine::{BrokerPhase, SimBrokerMachine};
 use super::nemesis::Nemesis;
 use super::operator::SimulatedOperator;
-use super::options::{SeedReport, SimConfig};
 use super::plan::{InitialState, SimPlan};
-use super::signals::RunPhaseSignals;
+use super::run_signals::RunPhaseSignals;
 use super::trace::Trace;
-use super::workload::{CLIENT_MACHINES, REPLICATION_FACTOR};
+use super::workload_plan::{CLIENT_MACHINES, REPLICATION_FACTOR};
 use super::world::World;
 use crate::harness::cpu_seconds;
 

@@ -195,7 +195,7 @@ async fn older_data_format_is_upgraded_and_newer_format_is_rejected() -> Result<
     cluster.brokers.wait_ready(1, Duration::from_secs(30)).await?;
     ensure!(load_identity()?.format == DATA_DIR_FORMAT);
     cluster.brokers.stop(1, Duration::from_secs(20)).await?;
-    let path = raft_store::layout::meta_properties(&data);
+    let path = raft_store::data_dir_layout::meta_properties(&data);
     let text = std::fs::read_to_string(&path)?;
     let (body, _) = text.split_once("crc32c=").context("meta.properties has no checksum")?;
     let newer =

@@ -8,32 +8,32 @@
 //! **Invariant:** no other crate uses `std::fs`.
 
 mod aligned;
+mod blocking_io;
 mod durable_dir;
 #[cfg(feature = "faulty")]
 pub mod faulty;
-mod filesystem;
-pub mod frame;
-mod io;
+mod filesystem_detection;
+pub mod framed_file;
+mod free_space_reserve;
 mod kernel_clock;
 mod locked;
 mod memory_len;
 pub mod mutant;
 mod os;
-mod reserve;
 mod writeback;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 pub use aligned::AlignedBuf;
+pub use blocking_io::{BlockingExecutor, BlockingIoRunner};
 pub use durable_dir::create_dir_durably;
-pub use filesystem::supports_hard_links;
-pub use io::{BlockingExecutor, BlockingIoRunner};
+pub use filesystem_detection::supports_hard_links;
+pub use free_space_reserve::FreeSpaceReserve;
 pub use kernel_clock::{KernelClockSyncStatus, kernel_clock};
 pub use locked::locked;
 pub use memory_len::memory_len;
 pub use os::OsDisk;
-pub use reserve::FreeSpaceReserve;
 
 /// Options for opening a file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]

@@ -17,7 +17,7 @@ use rustix::process::{Resource, getrlimit};
 
 use crate::{
     AlignedBuf, DIRECT_ALIGN, DirEntry, Disk, DiskError, DiskFile, DiskLock, FilesystemSpace, OpenOptions,
-    Result, filesystem, writeback,
+    Result, filesystem_detection, writeback,
 };
 
 #[expect(clippy::disallowed_types, reason = "this is the only module that may use std::fs")]
@@ -149,7 +149,7 @@ impl Disk for OsDisk {
         // The field's type differs between targets; magic numbers have 32 bits.
         #[expect(clippy::cast_sign_loss, reason = "a bit pattern")]
         let magic = rustix::fs::statfs(path).ok()?.f_type as u64 & 0xffff_ffff;
-        filesystem::warning_for_type(magic)
+        filesystem_detection::warning_for_type(magic)
     }
 }
 

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use disk::faulty::FaultyDisk;
-use disk::frame::{FramedFileError, read_framed, write_framed};
+use disk::framed_file::{FramedFileError, read_framed, write_framed};
 use disk::{AlignedBuf, DIRECT_ALIGN, Disk, DiskError, DiskFile, OpenOptions, OsDisk};
 
 /// A directory that exists for the duration of a test.

@@ -7,7 +7,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use disk::faulty::{FaultAction, FaultyDisk, OpKind};
-use disk::frame::{read_framed, write_framed};
+use disk::framed_file::{read_framed, write_framed};
 use disk::{AlignedBuf, DIRECT_ALIGN, Disk, DiskError, DiskFile, OpenOptions, create_dir_durably};
 
 const CREATE: OpenOptions =

@@ -9,7 +9,7 @@ use tokio::time::Instant;
 use super::files::{LiveFile, NextWalFileSource, open_file};
 use super::frame::{BLOCK_SIZE, FileHeader};
 use super::shared::WalShared;
-use crate::layout;
+use crate::data_dir_layout;
 
 /// Number of bytes zeroed at the start of a file that was not preallocated. It is no more than a single write
 /// covers.
@@ -38,15 +38,15 @@ pub(super) fn start_file(
 ) -> Result<(ActiveFile, bool), DiskError> {
     let next_file = shared.files.take_next_file(Instant::now());
     let (NextWalFileSource::Spare(number) | NextWalFileSource::OnDemand(number)) = next_file;
-    let path = layout::recycle_file(&shared.root, number);
+    let path = data_dir_layout::recycle_file(&shared.root, number);
     let header = FileHeader { direct, seq, salt, first_lsn, previous_last_lsn: first_lsn - 1 };
     let result = write_header(shared, &path, header, next_file);
     let (file, direct) = result.inspect_err(|_| shared.files.return_to_pool(next_file))?;
-    shared.disk.rename(&path, &layout::wal_file(&shared.root, seq))?;
-    shared.disk.sync_dir(&layout::wal_dir(&shared.root))?;
+    shared.disk.rename(&path, &data_dir_layout::wal_file(&shared.root, seq))?;
+    shared.disk.sync_dir(&data_dir_layout::wal_dir(&shared.root))?;
     let buffered = match direct {
         true => shared.disk.open(
-            &layout::wal_file(&shared.root, seq),
+            &data_dir_layout::wal_file(&shared.root, seq),
             OpenOptions { write: true, ..OpenOptions::default() },
         )?,
         false => Arc::clone(&file),

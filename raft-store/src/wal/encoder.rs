@@ -12,8 +12,8 @@ use super::group_state::WalGroup;
 use super::request_queue::{WalOp, WalRequest};
 use super::shared::WalShared;
 use super::write_buffer::{LARGE_BODY_BYTES, WriteBuffer};
-use crate::entry;
 use crate::observer::WalEvent;
+use crate::raft_type_codec;
 use crate::types::LogPosition;
 
 /// Limits on the group list in a `WriteStartFrameBody` frame: the maximum number of groups, and the divisor that caps
@@ -185,7 +185,7 @@ impl FrameEncoder {
                 self.defer_event(|| WalEvent::EntryDurable {
                     owner: group.owner(),
                     position: LogPosition { term: *term, index: *index },
-                    digest: entry::digest(*kind, *crc),
+                    digest: raft_type_codec::digest(*kind, *crc),
                     // Filled in by `emit_durable_events` once the file is known.
                     file: 0,
                     relocated: *relocated,
@@ -201,11 +201,11 @@ impl FrameEncoder {
             }
             WalOp::Vote { .. } if mutant::is_active(Mutant::VoteNotPersisted) => {}
             WalOp::Vote { group, vote } => {
-                let mut body = Vec::with_capacity(entry::VOTE_LEN);
-                entry::encode_vote(vote, &mut body);
+                let mut body = Vec::with_capacity(raft_type_codec::VOTE_LEN);
+                raft_type_codec::encode_vote(vote, &mut body);
                 assert_eq!(
                     body.len(),
-                    entry::VOTE_LEN,
+                    raft_type_codec::VOTE_LEN,
                     "an encoded vote must have the length that recovery expects"
                 );
                 self.put_frame(UnencodedFrame::new(

@@ -10,7 +10,7 @@ use disk::{Disk, DiskError, DiskFile, FreeSpaceReserve, OpenOptions, locked};
 use tokio::time::Instant;
 
 use super::config::{DirectIoMode, WalConfig};
-use crate::layout;
+use crate::data_dir_layout;
 use crate::observer::{WalEvent, WalEventObserver};
 
 /// Number of spare files that are preallocated. Released files are also recycled as spares, up to the
@@ -190,7 +190,7 @@ impl WalFiles {
         match next_file {
             NextWalFileSource::Spare(number) => drop(self.lock().spare.insert(number)),
             NextWalFileSource::OnDemand(number) => {
-                drop(self.disk.remove(&layout::recycle_file(&self.root, number)))
+                drop(self.disk.remove(&data_dir_layout::recycle_file(&self.root, number)))
             }
         }
     }
@@ -217,7 +217,7 @@ impl WalFiles {
                 table.spare.pop_last()
             };
             if let Some(number) = surplus {
-                self.disk.remove(&layout::recycle_file(&self.root, number))?;
+                self.disk.remove(&data_dir_layout::recycle_file(&self.root, number))?;
             }
         }
     }
@@ -242,7 +242,7 @@ impl WalFiles {
     /// and synced, so that later writes need no filesystem journal updates. If files are filling up too
     /// quickly for that, its space is only preallocated.
     pub(crate) fn create_spare(&self, number: u64) -> Result<(), DiskError> {
-        let path = layout::recycle_file(&self.root, number);
+        let path = data_dir_layout::recycle_file(&self.root, number);
         let (filled_fast, creating) = {
             let table = self.lock();
             (table.filled_fast, table.creating as u64)
@@ -317,7 +317,7 @@ impl WalFiles {
     /// never recycled, so its contents and its other links stay intact.
     pub(crate) fn retire(&self, seq: u64) -> Result<(), DiskError> {
         self.observer.emit(|| WalEvent::FileReleased { file: seq });
-        let path = &layout::wal_file(&self.root, seq);
+        let path = &data_dir_layout::wal_file(&self.root, seq);
         let length = self.disk.open(path, OpenOptions::default())?.len()?;
         let number = {
             let mut table = self.lock();
@@ -329,7 +329,7 @@ impl WalFiles {
             })
         };
         let Some(number) = number else { return self.disk.remove(path) };
-        let spare_path = layout::recycle_file(&self.root, number);
+        let spare_path = data_dir_layout::recycle_file(&self.root, number);
         self.disk.rename(path, &spare_path)?;
         // Hard links are created from the old name, so no link can be added after the rename.
         if self.disk.link_count(&spare_path)? > 1 && !mutant::is_active(Mutant::SharedFileRecycled) {
@@ -341,7 +341,7 @@ impl WalFiles {
 
     /// Reads from a live file. This call blocks.
     pub(crate) fn read(&self, seq: u64, offset: u64, buf: &mut [u8]) -> Result<(), DiskError> {
-        let path = layout::wal_file(&self.root, seq);
+        let path = data_dir_layout::wal_file(&self.root, seq);
         let cached_reader = {
             let table = self.lock();
             let file = table.live.get(&seq).ok_or(DiskError::NotFound { path: path.clone() })?;

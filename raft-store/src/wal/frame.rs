@@ -37,7 +37,7 @@
 //! | type | index and term | body |
 //! |---|---|---|
 //! | 0 WriteStart | – | durable LSN u64, first LSN of the previous write u64, count u32 (`u32::MAX` = not listed), count × group u64 of the previous write |
-//! | 1 Entry | of the entry | payload (see `crate::entry`) |
+//! | 1 Entry | of the entry | payload (see `crate::raft_type_codec`) |
 //! | 2 Vote | term of the vote | vote |
 //! | 3 Truncate | first index removed | – |
 //! | 4 Purge | last entry purged | – |
@@ -179,7 +179,7 @@ impl FrameHeader {
 
 /// Returns the flags byte of an entry frame.
 pub(crate) fn entry_flags(payload_kind: u8, relocated: bool) -> u8 {
-    let internal = if payload_kind == crate::entry::KIND_NORMAL { 0 } else { FLAG_INTERNAL };
+    let internal = if payload_kind == crate::raft_type_codec::KIND_NORMAL { 0 } else { FLAG_INTERNAL };
     let relocated = if relocated { FLAG_RELOCATED } else { 0 };
     (payload_kind << PAYLOAD_KIND_SHIFT) | internal | relocated
 }
@@ -306,7 +306,7 @@ mod tests {
         FrameHeader {
             body_len: 3,
             kind: FrameKind::Entry,
-            flags: entry_flags(crate::entry::KIND_NORMAL, false),
+            flags: entry_flags(crate::raft_type_codec::KIND_NORMAL, false),
             lsn: 5,
             group: 6,
             index: 7,

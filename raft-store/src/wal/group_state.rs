@@ -9,8 +9,8 @@ use disk::{locked, memory_len};
 use uuid::Uuid;
 
 use crate::checkpoint::ReplicaFlushPosition;
-use crate::entry;
 use crate::observer::{GroupReplicaId, RecoveredEntry, WalEvent};
+use crate::raft_type_codec;
 use crate::types::{LogPosition, Payload, Vote};
 
 /// Memory overhead per entry in bytes, in addition to its body. It counts against the tail cache limit.
@@ -99,7 +99,7 @@ impl WalGroup {
         let state = self.lock();
         let to_entry = |(index, slot): (u64, &EntrySlot)| RecoveredEntry {
             position: LogPosition { term: slot.term, index },
-            digest: entry::digest(slot.kind, slot.body_crc),
+            digest: raft_type_codec::digest(slot.kind, slot.body_crc),
             file: slot.location.map_or(0, |location| location.file),
         };
         WalEvent::Recovered {
@@ -261,7 +261,7 @@ fn cached_size(slot: &EntrySlot) -> u64 {
 
 /// Encodes a payload into the kind byte and body that are written to its frame.
 pub(crate) fn encode_body(payload: &Payload) -> (u8, Bytes) {
-    crate::entry::encode_payload(payload)
+    crate::raft_type_codec::encode_payload(payload)
 }
 
 #[cfg(test)]

@@ -16,9 +16,8 @@
 //! - A file is released only when the older of the two retained checkpoints no longer needs it.
 
 mod active_file;
-mod budget;
+mod checkpoint_and_release;
 mod config;
-mod driver;
 mod encoder;
 mod error;
 mod files;
@@ -29,15 +28,16 @@ pub(crate) mod group_state;
 mod read;
 mod recovery;
 mod recovery_result;
-mod release;
 mod relocate;
 mod replay;
 pub(crate) mod request_queue;
 mod retained_checkpoints;
 pub(crate) mod scan;
 mod shared;
+mod space_budget;
 mod write_buffer;
 mod writer;
+mod writer_loop;
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -48,19 +48,19 @@ use disk::{BlockingIoRunner, Disk};
 use tokio::sync::watch;
 use uuid::Uuid;
 
-use crate::layout;
+use crate::data_dir_layout;
 use crate::log_store::RaftGroupLogStore;
 use crate::metrics::WalMetrics;
 use crate::types::SupportedRaftTypeConfig;
 
-pub use budget::{WalSpaceBudget, WalSpacePermit};
+pub use checkpoint_and_release::CheckpointReport;
 pub use config::{DirectIoMode, WalConfig};
-pub use driver::{WalThread, drive_in_task, drive_in_thread};
 pub use error::WalError;
 pub use recovery_result::{RecoveredGroup, RecoveryReport, WalRecoveryResult};
-pub use release::CheckpointReport;
 pub(crate) use shared::WalShared;
+pub use space_budget::{WalSpaceBudget, WalSpacePermit};
 pub use writer::{StepOutcome, WaitMode, WalWriter};
+pub use writer_loop::{WalThread, drive_in_task, drive_in_thread};
 
 use files::WalFiles;
 use group_state::{WalGroup, WalGroupState};
@@ -272,7 +272,7 @@ impl Wal {
         let location = group.lock().slot(index)?.location?;
         Some(EntryLocation {
             file: location.file,
-            path: layout::wal_file(&shared.root, location.file),
+            path: data_dir_layout::wal_file(&shared.root, location.file),
             offset: location.offset + frame::FRAME_HEADER_LEN as u64,
         })
     }

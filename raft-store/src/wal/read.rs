@@ -11,7 +11,7 @@ use super::files::WalFiles;
 use super::frame::FRAME_HEADER_LEN;
 use super::group_state::{EntryLookupResult, EntrySlot, FrameLocation, WalGroup};
 use super::shared::WalShared;
-use crate::entry;
+use crate::raft_type_codec;
 use crate::types::{Entry, LogPosition, Payload};
 
 /// Backoff before retrying a read that failed because file descriptors ran out.
@@ -98,7 +98,7 @@ fn read_slot(
         Ok(()) if crc32c::crc32c(&body) != slot.body_crc => return Ok(None),
         Ok(()) => {}
     }
-    Ok(entry::decode_payload(slot.kind, Bytes::from(body)).ok())
+    Ok(raft_type_codec::decode_payload(slot.kind, Bytes::from(body)).ok())
 }
 
 fn cached_entry(lookup: EntryLookupResult) -> Option<Entry> {

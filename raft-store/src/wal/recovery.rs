@@ -30,7 +30,7 @@ use super::recovery_result::RecoveryReport;
 use super::replay::WalReplayState;
 use super::retained_checkpoints::{RetainedCheckpoints, load_checkpoints, oldest_needed};
 use super::scan::FileScanner;
-use crate::layout;
+use crate::data_dir_layout;
 
 /// The files and sequence numbers with which the writer resumes after recovery.
 #[derive(Debug, Default)]
@@ -58,12 +58,14 @@ pub(super) fn recover(
     config: &WalConfig,
 ) -> Result<RecoveredState, WalError> {
     let mut report = RecoveryReport::default();
-    for directory in [layout::wal_dir(root), layout::checkpoint_dir(root)] {
+    for directory in [data_dir_layout::wal_dir(root), data_dir_layout::checkpoint_dir(root)] {
         disk.create_dir_all(&directory)?;
     }
     // Everything recovered here must survive a power failure. A killed process may have left directory
     // entries that are visible to this process but were never synced.
-    for directory in [layout::wal_dir(root), layout::checkpoint_dir(root), root.to_path_buf()] {
+    for directory in
+        [data_dir_layout::wal_dir(root), data_dir_layout::checkpoint_dir(root), root.to_path_buf()]
+    {
         disk.sync_dir(&directory)?;
     }
     let checkpoints = load_checkpoints(&**disk, root, &mut report)?;
@@ -83,7 +85,7 @@ pub(super) fn recover(
     for (index, (seq, header)) in headers.iter().enumerate() {
         let next_file_lsn =
             headers[index + 1..].iter().find_map(|(_, header)| header.map(|header| header.first_lsn));
-        let file = disk.open(&layout::wal_file(root, *seq), OpenOptions::default())?;
+        let file = disk.open(&data_dir_layout::wal_file(root, *seq), OpenOptions::default())?;
         let mut scanner = FileScanner::new(file, std::mem::take(&mut buffer))?;
         let (first_lsn, bytes) = match header {
             Some(header) => {
@@ -117,7 +119,7 @@ pub(super) fn recover(
 /// The range is overwritten with identical bytes, so this cannot corrupt the log.
 fn rewrite_last_write(disk: &dyn Disk, root: &Path, seq: u64, range: Range<u64>) -> Result<(), DiskError> {
     let options = OpenOptions { write: true, ..OpenOptions::default() };
-    let file = disk.open(&layout::wal_file(root, seq), options)?;
+    let file = disk.open(&data_dir_layout::wal_file(root, seq), options)?;
     let length = memory_len(range.end.saturating_sub(range.start));
     let mut contents = vec![0; length];
     file.read_exact_at(&mut contents, range.start)?;
@@ -127,14 +129,14 @@ fn rewrite_last_write(disk: &dyn Disk, root: &Path, seq: u64, range: Range<u64>)
 
 fn list_files(disk: &dyn Disk, root: &Path, config: &WalConfig) -> Result<WriterResumeState, WalError> {
     let mut resume = WriterResumeState::default();
-    for dir_entry in disk.list(&layout::wal_dir(root))? {
+    for dir_entry in disk.list(&data_dir_layout::wal_dir(root))? {
         if dir_entry.is_dir {
             continue;
         }
-        if let Some(seq) = layout::parse_wal_name(&dir_entry.name) {
+        if let Some(seq) = data_dir_layout::parse_wal_name(&dir_entry.name) {
             resume.files.push((seq, LiveFile::new(0, 0)));
-        } else if let Some(number) = layout::parse_recycle_name(&dir_entry.name) {
-            let path = layout::wal_dir(root).join(&dir_entry.name);
+        } else if let Some(number) = data_dir_layout::parse_recycle_name(&dir_entry.name) {
+            let path = data_dir_layout::wal_dir(root).join(&dir_entry.name);
             let is_reusable = dir_entry.len == config.file_bytes && resume.spare.len() < config.pool_files;
             // A file with a second hard link is part of a segment. The broker stopped while it was releasing
             // that file.
@@ -158,7 +160,7 @@ fn read_headers(
 ) -> Result<Vec<(u64, Option<FileHeader>)>, WalError> {
     let mut headers = Vec::with_capacity(seqs.len());
     for seq in seqs {
-        let file = disk.open(&layout::wal_file(root, *seq), OpenOptions::default())?;
+        let file = disk.open(&data_dir_layout::wal_file(root, *seq), OpenOptions::default())?;
         let mut block = vec![0; BLOCK_SIZE];
         let read = file.read_at(&mut block, 0)?;
         let header = FileHeader::decode(block.get(..read).unwrap_or(&[]));

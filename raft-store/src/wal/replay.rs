@@ -16,7 +16,7 @@ use super::group_state::{EntrySlot, FrameLocation, WalGroup, WalGroupState};
 use super::recovery_result::RecoveryReport;
 use super::scan::{FileScanner, ScannedFrame};
 use crate::checkpoint::{CheckpointedGroupState, WalCheckpoint};
-use crate::entry;
+use crate::raft_type_codec;
 use crate::types::LogPosition;
 
 /// A range of lost LSNs that has not been attributed to any group yet.
@@ -247,7 +247,7 @@ impl WalReplayState {
                 }
             }
             FrameKind::Vote => {
-                let vote = entry::decode_vote(&mut scanner.read_body(position, frame)?);
+                let vote = raft_type_codec::decode_vote(&mut scanner.read_body(position, frame)?);
                 let after_checkpoint = frame.lsn > self.base_lsn;
                 if let (Some(group), Ok(vote)) = (self.live_group(frame), vote) {
                     group.vote_lost = false;
@@ -334,7 +334,7 @@ impl WalReplayState {
         let applied = group.base.flush_mark.map(|mark| mark.applied.index);
         if applied.is_none_or(|applied| frame.index > applied) && slot.memory_size() <= cache_bytes_left {
             let body = Bytes::copy_from_slice(scanner.read_body(position, frame)?);
-            slot.payload = entry::decode_payload(slot.kind, body).ok();
+            slot.payload = raft_type_codec::decode_payload(slot.kind, body).ok();
         }
         let cost = if slot.payload.is_some() { slot.memory_size() } else { 0 };
         group.insert(frame, slot);

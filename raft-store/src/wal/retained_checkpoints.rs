@@ -7,7 +7,7 @@ use disk::Disk;
 use super::error::WalError;
 use super::recovery_result::RecoveryReport;
 use crate::checkpoint::WalCheckpoint;
-use crate::layout;
+use crate::data_dir_layout;
 
 /// The retained checkpoints, oldest first. There are at most two.
 #[derive(Debug, Default)]
@@ -32,8 +32,9 @@ pub(super) fn load_checkpoints(
     report: &mut RecoveryReport,
 ) -> Result<RetainedCheckpoints, WalError> {
     let mut retained = RetainedCheckpoints { checkpoints: Vec::new(), next_id: 1 };
-    for dir_entry in disk.list(&layout::checkpoint_dir(root))? {
-        let Some(id) = layout::parse_checkpoint_name(&dir_entry.name).filter(|_| !dir_entry.is_dir) else {
+    for dir_entry in disk.list(&data_dir_layout::checkpoint_dir(root))? {
+        let Some(id) = data_dir_layout::parse_checkpoint_name(&dir_entry.name).filter(|_| !dir_entry.is_dir)
+        else {
             continue;
         };
         retained.next_id = retained.next_id.max(id.saturating_add(1));
@@ -42,9 +43,12 @@ pub(super) fn load_checkpoints(
             None => {
                 report.corrupt_checkpoints += 1;
                 tracing::error!(checkpoint = id, "checkpoint is corrupt; moving it to quarantine");
-                let quarantine_dir = layout::quarantine_dir(root);
+                let quarantine_dir = data_dir_layout::quarantine_dir(root);
                 disk.create_dir_all(&quarantine_dir)?;
-                disk.rename(&layout::checkpoint_file(root, id), &quarantine_dir.join(&dir_entry.name))?;
+                disk.rename(
+                    &data_dir_layout::checkpoint_file(root, id),
+                    &quarantine_dir.join(&dir_entry.name),
+                )?;
             }
         }
     }
@@ -52,7 +56,7 @@ pub(super) fn load_checkpoints(
     // crashed after writing a checkpoint but before removing the oldest one.
     let surplus = retained.checkpoints.len().saturating_sub(2);
     for old in retained.checkpoints.drain(..surplus) {
-        disk.remove(&layout::checkpoint_file(root, old.id))?;
+        disk.remove(&data_dir_layout::checkpoint_file(root, old.id))?;
     }
     Ok(retained)
 }

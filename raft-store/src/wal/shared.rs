@@ -9,13 +9,13 @@ use disk::{BlockingIoRunner, Disk, DiskError, locked};
 use futures::FutureExt;
 use tokio::sync::{oneshot, watch};
 
-use super::budget::WalSpaceBudget;
 use super::config::WalConfig;
 use super::error::WalError;
 use super::files::{self, WalFiles};
 use super::group_state::WalGroup;
 use super::request_queue::{CompletionNotifier, RequestQueue, WalOp, WalRequest};
 use super::retained_checkpoints::RetainedCheckpoints;
+use super::space_budget::WalSpaceBudget;
 use crate::metrics::WalMetrics;
 use crate::observer::WalEvent;
 

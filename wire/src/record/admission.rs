@@ -3,12 +3,12 @@
 use bytes::Bytes;
 
 use super::BATCH_HEADER_LEN;
-use super::codec::decompress_block;
 use super::compression::Compression;
+use super::compression_codecs::decompress_block;
 use super::error::RecordError;
 use super::header::{BatchHeader, MAX_TIMESTAMP_POS, seal};
+use super::record_iter::for_each_record;
 use super::validate::{check_count_plausible, check_envelope};
-use super::walk::for_each_record;
 use crate::limits::INFLATED_BYTES_MAX;
 
 /// Validates one batch like [`validate_batch`](super::validate_batch), and also decompresses it as a consumer

@@ -2,8 +2,8 @@
 
 use bytes::{BufMut, Bytes};
 
-use super::codec::{compress_block, inflate_limit};
 use super::compression::Compression;
+use super::compression_codecs::{compress_block, inflate_limit};
 use super::error::RecordError;
 use super::header::{BatchHeader, seal};
 use super::null::is_null;

@@ -2,13 +2,13 @@
 
 use bytes::Bytes;
 
-use super::codec::decompress_block;
 use super::compression::Compression;
+use super::compression_codecs::decompress_block;
 use super::error::RecordError;
 use super::header::BatchHeader;
 use super::null::{is_null, null};
+use super::record_iter::{RecordView, for_each_record, next_header};
 use super::validate::{check_count_plausible, check_envelope};
-use super::walk::{RecordView, for_each_record, next_header};
 use super::{BATCH_HEADER_LEN, RECORD_LEN_MIN};
 use crate::ids::Offset;
 

@@ -1,10 +1,10 @@
 //! Record batch validation that does not require decompression.
 
-use super::codec::inflate_limit;
 use super::compression::Compression;
+use super::compression_codecs::inflate_limit;
 use super::error::RecordError;
 use super::header::{ATTRIBUTES_KNOWN, BatchHeader, CRC_START};
-use super::walk::for_each_record;
+use super::record_iter::for_each_record;
 use super::{BATCH_HEADER_LEN, RECORD_LEN_MIN};
 use crate::limits::INFLATED_BYTES_MAX;
 

@@ -11,8 +11,8 @@ use engine::security::{HostPattern, QuotaKind, Quotas};
 use tokio_util::sync::CancellationToken;
 use wire::api_error::ApiError;
 
-use crate::access::context::AuthenticatedUser;
 use crate::access::quota_usage::quota_exceeded;
+use crate::access::request_context::AuthenticatedUser;
 
 /// Retry delay reported to a client that exceeds its connection quota.
 const RETRY_AFTER: std::time::Duration = std::time::Duration::from_secs(1);

@@ -1,16 +1,16 @@
 //! The access layer: authentication, authorization, quotas and auditing, which apply to every request.
 
-pub(crate) mod admit;
 pub(crate) mod audit;
 pub(crate) mod auth;
 pub(crate) mod connection_auth;
 pub(crate) mod connection_limits;
-pub(crate) mod context;
 pub(crate) mod operations;
 pub(crate) mod quota_usage;
 pub(crate) mod quotas;
-pub(crate) mod spans;
+pub(crate) mod request_admission;
+pub(crate) mod request_context;
 pub(crate) mod stale_metadata;
+pub(crate) mod tracing_spans;
 
 use std::ops::Deref;
 use std::sync::Arc;
@@ -36,7 +36,7 @@ use crate::access::auth::credential_cache::BrokerAuthCaches;
 use crate::access::auth::security_cache::ParsedSecurityStateCache;
 use crate::access::connection_limits::ConnectionLimiter;
 use crate::access::quota_usage::QuotaUsageTracker;
-use crate::access::spans::SpanRecorder;
+use crate::access::tracing_spans::SpanRecorder;
 use crate::metrics::ApiMetrics;
 
 /// Timeout for a metadata change if the caller did not specify one.

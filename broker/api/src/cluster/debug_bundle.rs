@@ -7,7 +7,7 @@ use wire::api_error::ApiError;
 use wire::ids::BrokerId;
 
 use crate::access::auth::authorize::CLUSTER_RESOURCE;
-use crate::routing::brokers::unknown_broker;
+use crate::routing::describe_brokers::unknown_broker;
 use crate::{Api, BrokerSetting, Operation, ProcessSettingsAndLog, RequestContext};
 
 /// Diagnostic information about one broker.

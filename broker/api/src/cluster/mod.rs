@@ -1,15 +1,14 @@
 //! Cluster administration and monitoring, and the top-level [`Api`] that combines all layers.
 
+mod api_construction;
 mod broker_status;
-mod compaction;
+mod compaction_rounds;
 mod debug_bundle;
 mod explain;
 mod health;
-mod init;
 mod jobs;
-mod partitions;
-mod process;
-mod recovery;
+mod process_settings_and_log;
+mod replicas_and_leaders;
 mod rpc;
 mod status;
 mod timeseries;
@@ -17,6 +16,7 @@ mod timeseries_sampler;
 mod topic_metrics;
 mod traffic;
 mod traffic_sampler;
+mod unclean_recovery;
 pub(crate) mod upgrade;
 
 use std::fmt;
@@ -40,17 +40,17 @@ pub use health::{ComponentHealth, HealthChange, HealthLevel, HealthReport, check
 pub use jobs::{
     JobAction, JobDescription, JobEstimate, JobState, ReassignmentStep, StartJobRequest, StartedJob,
 };
-pub use partitions::{
+pub use process_settings_and_log::{BrokerSetting, ProcessSettingsAndLog};
+pub use replicas_and_leaders::{
     DescribePartitionsRequest, PartitionLeader, RaftTermAndIndexes, ReplicaDescription, ReplicaRole,
     TransferLeaderRequest, leader_transfer_timeout,
 };
-pub use process::{BrokerSetting, ProcessSettingsAndLog};
-pub use recovery::{PartitionRecoveryOutcome, RecoverClusterRequest, RecoverPartitionRequest};
 pub use rpc::replica_to_proto;
 pub use status::ClusterStatus;
 pub use timeseries::{TimeSeries, TimeSeriesScope, TimelineEvent};
 pub use timeseries_sampler::LastHourTimeSeries;
 pub use traffic::{RecentThroughput, TopicTraffic, TrafficSample};
+pub use unclean_recovery::{PartitionRecoveryOutcome, RecoverClusterRequest, RecoverPartitionRequest};
 
 /// The top layer of the broker's protocol-independent API. Cheap to clone.
 #[derive(Clone)]

@@ -20,7 +20,7 @@ use crate::access::auth::authorize::CLUSTER_RESOURCE;
 use crate::cluster::broker_status::{BrokerSelfReport, BrokerStatusOutcome};
 use crate::cluster::health::not_joined_message;
 use crate::groups::stuck_transaction_findings;
-use crate::routing::brokers;
+use crate::routing::describe_brokers;
 use crate::{Api, BrokerDescription, HealthLevel, Operation, RequestContext, count};
 
 /// Maximum number of partitions in each list of the response. The counts in `reasons` cover all of them.
@@ -212,9 +212,11 @@ impl PartitionProblems {
         let mut problems = Self::default();
         for topic in image.live_topics() {
             for partition in &topic.partitions {
-                let name = || brokers::topic_partition(topic, partition);
+                let name = || describe_brokers::topic_partition(topic, partition);
                 let health = partition_health(partition, statuses);
-                if brokers::is_under_replicated(topic, partition) || health.is_some_and(is_under_replicated) {
+                if describe_brokers::is_under_replicated(topic, partition)
+                    || health.is_some_and(is_under_replicated)
+                {
                     problems.under_replicated.push(name());
                 }
                 match health {

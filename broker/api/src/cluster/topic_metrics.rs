@@ -7,7 +7,7 @@ use engine::partition::CompactionStatus;
 
 use crate::Api;
 use crate::metrics::{TopicCompactionStats, TopicMetrics};
-use crate::routing::brokers;
+use crate::routing::describe_brokers;
 
 impl Api {
     /// Updates the partition gauges from this broker's metadata, and the per-topic gauges from its local
@@ -22,7 +22,7 @@ impl Api {
             let mut compacted = topic.is_compacted().then(TopicCompactionStats::default);
             for partition in &topic.partitions {
                 leaderless += i64::from(partition.leader.is_none());
-                under_replicated += i64::from(brokers::is_under_replicated(topic, partition));
+                under_replicated += i64::from(describe_brokers::is_under_replicated(topic, partition));
                 if let Some(replica) = self.access.deps().partitions.get(topic.id, partition.index) {
                     *size_bytes.get_or_insert(0) += replica.status().size_bytes;
                     compacted = compacted.map(|sum| sum.add_replica(&replica.compaction_status()));

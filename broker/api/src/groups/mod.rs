@@ -6,6 +6,7 @@
 
 mod admin;
 mod assignment;
+mod backup_reads;
 mod change_events;
 mod classic_members;
 mod describe;
@@ -19,7 +20,6 @@ mod open_transactions;
 pub(crate) mod partition_offsets;
 mod reset;
 pub(crate) mod rpc;
-mod snapshot;
 mod subscription;
 mod transactions;
 mod validate;
@@ -42,6 +42,9 @@ use crate::routing::RoutingLayer;
 
 pub use admin::{DeleteGroupRequest, PauseGroupRequest};
 pub use assignment::{AssignedPartition, MemberAssignment};
+pub use backup_reads::{
+    BackupConsistencyPoint, BackupGroupOffsets, BackupPartitionChunk, ReadPartitionRequest,
+};
 pub(crate) use change_events::{commit_progress, member_changes};
 pub use describe::{DescribeGroupResult, DescribeGroupsRequest, GroupDescriptions};
 pub use description::{
@@ -60,7 +63,6 @@ pub(crate) use open_transactions::stuck_transaction_findings;
 pub(crate) use partition_offsets::{OffsetRangeQuery, oldest_unread_age_ms};
 pub(crate) use reset::compute_reset;
 pub use reset::{PartitionResetResult, ResetOffsetsRequest, ResetPartitionSelection, ResetTarget};
-pub use snapshot::{BackupConsistencyPoint, BackupGroupOffsets, BackupPartitionChunk, ReadPartitionRequest};
 pub use subscription::RequestedSubscription;
 pub use transactions::InitTransactionalProducerRequest;
 pub(crate) use transactions::unexpected_reply;

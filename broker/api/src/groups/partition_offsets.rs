@@ -13,7 +13,7 @@ use wire::ids::{BrokerId, Offset, TopicPartition};
 use wire::record::BatchHeader;
 
 use crate::groups::ConsumerGroupLayer;
-use crate::routing::lookup;
+use crate::routing::replica_lookup;
 
 /// A query for the offset range of one partition.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -85,9 +85,9 @@ impl ConsumerGroupLayer {
 }
 
 fn find_leader(image: &MetadataImage, topic_partition: &TopicPartition) -> Result<BrokerId, ApiError> {
-    let topic = lookup::topic(image, &topic_partition.topic)?;
-    let partition = lookup::partition(topic, topic_partition.partition)?;
-    partition.leader_broker().ok_or_else(|| lookup::redirect_to_leader(image, topic, partition))
+    let topic = replica_lookup::topic(image, &topic_partition.topic)?;
+    let partition = replica_lookup::partition(topic, topic_partition.partition)?;
+    partition.leader_broker().ok_or_else(|| replica_lookup::redirect_to_leader(image, topic, partition))
 }
 
 /// Handles the queries for partitions that this broker leads.
@@ -109,7 +109,7 @@ async fn partition_offset_range(
     linearizable: bool,
     deadline: Instant,
 ) -> Result<PartitionOffsetRange, ApiError> {
-    let topic = lookup::topic(image, &query.topic_partition.topic)?;
+    let topic = replica_lookup::topic(image, &query.topic_partition.topic)?;
     let replica = api.routing.replica(image, topic, query.topic_partition.partition)?;
     if !replica.is_leader() {
         return Err(replica.not_leader_error());

@@ -13,7 +13,7 @@ use wire::ids::{GroupId, Offset, PartitionIndex, TopicIdPartition, TopicPartitio
 
 use crate::groups::partition_offsets::{OffsetRangeQuery, PartitionOffsetRange};
 use crate::groups::{ConsumerGroupLayer, assignment, describe, validate};
-use crate::routing::lookup;
+use crate::routing::replica_lookup;
 use crate::{Operation, RequestContext};
 
 /// A request to reset a group's committed offsets.
@@ -139,7 +139,7 @@ fn resolve_scope(
         partitions = describe::group_partitions(image, entry);
     }
     for selection in scope {
-        let topic = lookup::topic(image, &selection.topic)?;
+        let topic = replica_lookup::topic(image, &selection.topic)?;
         if selection.partitions.is_empty() {
             let all = topic.partitions.iter();
             partitions.extend(
@@ -150,7 +150,7 @@ fn resolve_scope(
             );
         }
         for index in &selection.partitions {
-            let partition = lookup::partition(topic, *index)?.index;
+            let partition = replica_lookup::partition(topic, *index)?.index;
             partitions.insert(TopicIdPartition { topic: topic.id, partition });
         }
     }

@@ -21,7 +21,7 @@ use crate::groups::kafka::KafkaCommitRequest;
 use crate::groups::{
     ConsumerGroupLayer, PartitionCommit, RejectedCommit, parse_group_id, resolve_commit, resolve_partition,
 };
-use crate::records::producer_access::producer_owner;
+use crate::records::producer_id_authorization::producer_owner;
 use crate::{Operation, Principal, RequestContext, invalid};
 
 /// How long to wait for a transaction's markers to be written before responding to the producer.

@@ -13,7 +13,7 @@ use wire::ids::{GroupId, MemberId, TopicIdPartition, TopicPartition};
 use wire::topic_name;
 use wire::topic_pattern::TopicPattern;
 
-use crate::routing::lookup;
+use crate::routing::replica_lookup;
 
 /// The allowed range of session timeouts, in milliseconds.
 pub(crate) const SESSION_TIMEOUT_RANGE_MS: std::ops::RangeInclusive<u32> = 1_000..=1_800_000;
@@ -142,8 +142,8 @@ pub(crate) fn resolve_partition(
     image: &MetadataImage,
     requested: &TopicPartition,
 ) -> Result<TopicIdPartition, ApiError> {
-    let topic = lookup::topic(image, &requested.topic)?;
-    let partition = lookup::partition(topic, requested.partition)?.index;
+    let topic = replica_lookup::topic(image, &requested.topic)?;
+    let partition = replica_lookup::partition(topic, requested.partition)?.index;
     Ok(TopicIdPartition { topic: topic.id, partition })
 }
 

@@ -13,10 +13,10 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::PartitionIndex;
 
-use crate::access::spans::{ActiveSpan, SpanAttributes};
+use crate::access::tracing_spans::{ActiveSpan, SpanAttributes};
 use crate::groups::{PartitionCommit, native_committer, parse_group_id, resolve_partition, unexpected_reply};
 use crate::produce::ProduceHandler;
-use crate::produce::keyed_transaction::IdempotencyKeyTransaction;
+use crate::produce::idempotency_key_transaction::IdempotencyKeyTransaction;
 use crate::produce::{add_trace_headers, produce_span_facts};
 use crate::queues::delayed;
 use crate::records::append::ValidatedBatches;

@@ -2,9 +2,9 @@
 //! delayed records.
 
 pub(crate) mod atomic;
+pub(crate) mod idempotency_key_transaction;
 pub(crate) mod internal_txn_ids;
-pub(crate) mod keyed_transaction;
-pub(crate) mod split_limit;
+pub(crate) mod request_splitting;
 
 use std::sync::Arc;
 
@@ -17,10 +17,10 @@ use wire::error_code::ErrorCode;
 use wire::topic_name;
 
 use crate::access::AccessLayer;
-use crate::access::spans::{SpanAttributes, SpanOperation, TRACEPARENT, TRACESTATE, header_text};
+use crate::access::tracing_spans::{SpanAttributes, SpanOperation, TRACEPARENT, TRACESTATE, header_text};
 use crate::groups::ConsumerGroupLayer;
+use crate::produce::idempotency_key_transaction::IdempotencyKeyTransaction;
 use crate::produce::internal_txn_ids::InternalTxnIdPool;
-use crate::produce::keyed_transaction::IdempotencyKeyTransaction;
 use crate::queues::{QueueLayer, delayed};
 use crate::records::RecordsLayer;
 use crate::records::idempotency::{IdempotencyKey, key_reused_error};

@@ -21,7 +21,7 @@ use crate::access::audit::buffer::AdmittedRequestAudit;
 use crate::queues::requests::{
     DeleteQueueRequest, PauseQueueRequest, PutQueueRequest, QueueDescription, RotateSecretRequest,
 };
-use crate::queues::{QueueLayer, WebhookAttempt, topic_sink_check, validate};
+use crate::queues::{QueueLayer, WebhookAttempt, validate, validate_target_topics};
 use crate::{Operation, RequestContext};
 
 /// How long to wait for the partition leaders to initialize a new queue. Leaders that miss this initialize it
@@ -329,7 +329,11 @@ impl QueueLayer {
     ) -> Result<(), ApiError> {
         if settings.target_topic().is_none() {
             // A dead-letter topic can also create a cycle.
-            return topic_sink_check::check_targets(&self.access.deps().metadata.image(), name, settings);
+            return validate_target_topics::check_targets(
+                &self.access.deps().metadata.image(),
+                name,
+                settings,
+            );
         }
         let unsupported = "some brokers do not support topic-to-topic routes yet";
         self.access.require_feature_level(feature_level::ROUTES, unsupported, deadline).await?;
@@ -337,7 +341,7 @@ impl QueueLayer {
         // refresh is ignored, because the change cannot be committed without a quorum anyway.
         let metadata = &self.access.deps().metadata;
         drop(metadata.refresh(deadline.min(Instant::now() + INIT_TIMEOUT)).await);
-        topic_sink_check::check_targets(&metadata.image(), name, settings)
+        validate_target_topics::check_targets(&metadata.image(), name, settings)
     }
 
     /// Generates a signing secret if the queue has a webhook endpoint without one. Returns true if it did.

@@ -21,7 +21,7 @@ use crate::queues::push_endpoint::WebhookHealthReport;
 use crate::queues::requests::{
     ListQueuesRequest, QueueDescription, QueuePartitionDescription, QueuePartitionStatus,
 };
-use crate::routing::lookup;
+use crate::routing::replica_lookup;
 use crate::{Operation, RequestContext};
 
 /// Timeout for counting the dead letters of a queue.
@@ -99,7 +99,7 @@ impl QueueLayer {
                 for topic in image.covered_topics(&queue.settings.topics) {
                     for partition in &topic.partitions {
                         let tp = TopicPartition { topic: topic.name.clone(), partition: partition.index };
-                        let no_report = || lookup::redirect_to_leader(&image, topic, partition);
+                        let no_report = || replica_lookup::redirect_to_leader(&image, topic, partition);
                         let result = statuses.remove(&tp).map(|(status, _)| status).ok_or_else(no_report);
                         description.partitions.push(QueuePartitionDescription {
                             topic: tp.topic,

@@ -9,25 +9,25 @@
 //! leads, and serves waiting workers in FIFO order. Webhook delivery and the release of delayed records act
 //! as ordinary workers.
 
+mod ack_export_import;
 mod actor;
 mod admin;
 mod dead_letters;
 pub(crate) mod delayed;
 mod delayed_admin;
 mod describe;
-mod lease;
+mod lease_token;
 mod metrics;
-mod progress;
 mod push_endpoint;
 mod receive_settle;
+mod record_history;
 mod registry;
 mod requests;
 pub(crate) mod rpc;
 mod seek;
-mod topic_sink;
-mod topic_sink_check;
-mod trace;
+mod topic_routes;
 mod validate;
+mod validate_target_topics;
 
 use std::sync::Arc;
 
@@ -37,14 +37,15 @@ use crate::queues::registry::QueueTaskRegistry;
 use crate::records::RecordsLayer;
 use crate::routing::RoutingLayer;
 
+pub use ack_export_import::{PartitionAckProgress, SetAckProgressRequest};
 pub(crate) use actor::command::DelayedRecordDueEntry;
 pub use dead_letters::{
     DeadLetter, DeadLetterListing, DeadLetterQuery, DeadLetterTopicSummary, RedriveOrDropRequest,
 };
 pub use delayed_admin::{ListScheduledRecordsQuery, ScheduledRecord, ScheduledRecordPage};
 pub(crate) use describe::{LeaderQueueReport, QueueReportOptions};
-pub use progress::{PartitionAckProgress, SetAckProgressRequest};
 pub use push_endpoint::{PushStats, WebhookAttempt, WebhookHealthReport, WebhookPusher};
+pub use record_history::{RecordHistoryEvent, RecordWithHistory};
 pub use requests::{
     DeleteQueueRequest, LeasedRecord, ListQueuesRequest, PauseQueueRequest, PushSettingsUpdate,
     PutQueueRequest, QueueDescription, QueuePartitionDescription, QueuePartitionStatus, QueueSettingsUpdate,
@@ -52,7 +53,6 @@ pub use requests::{
 };
 pub(crate) use seek::AdminAckStateChange;
 pub use seek::{PartitionSeekResult, SeekQueueRequest};
-pub use trace::{RecordHistoryEvent, RecordWithHistory};
 
 pub use engine::queue::{
     Backoff, PauseInfo, PushConnectionOptions, PushSettings, QueueDefinition, QueueId, QueueMode,

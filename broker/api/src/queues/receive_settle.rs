@@ -20,13 +20,13 @@ use wire::ids::BrokerId;
 use wire::record::OwnedRecord;
 
 use crate::access::audit::buffer::AdmittedRequestAudit;
-use crate::access::spans::{SpanAttributes, SpanOperation, trace_from_headers};
+use crate::access::tracing_spans::{SpanAttributes, SpanOperation, trace_from_headers};
 use crate::queues::actor::command::{PendingReceive, QueueCommand};
 use crate::queues::actor::partition::not_leader_error;
-use crate::queues::lease::LeaseToken;
+use crate::queues::lease_token::LeaseToken;
 use crate::queues::requests::{LeasedRecord, ReceiveRequest, SettleOutcome, SettleRequest, Settlement};
 use crate::queues::{QueueLayer, validate};
-use crate::routing::lookup;
+use crate::routing::replica_lookup;
 use crate::{Operation, RequestContext};
 
 /// How long a broker keeps trying to reach a partition leader. A failover takes less than a second.
@@ -451,7 +451,7 @@ fn record_size(record: &OwnedRecord) -> usize {
 fn leaderless_error(image: &MetadataImage, queue: &QueueDefinition) -> Option<ApiError> {
     image.covered_topics(&queue.settings.topics).into_iter().find_map(|topic| {
         let leaderless = topic.partitions.iter().find(|partition| partition.leader_broker().is_none())?;
-        Some(lookup::redirect_to_leader(image, topic, leaderless))
+        Some(replica_lookup::redirect_to_leader(image, topic, leaderless))
     })
 }
 

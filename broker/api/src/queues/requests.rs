@@ -10,7 +10,7 @@ use wire::api_error::ApiError;
 use wire::ids::PartitionIndex;
 use wire::record::OwnedRecord;
 
-use crate::access::spans::SpanAttributes;
+use crate::access::tracing_spans::SpanAttributes;
 use crate::queues::push_endpoint::WebhookHealthReport;
 
 /// Settings to apply to a queue. A field that is `None` keeps its current value, or takes its default in a

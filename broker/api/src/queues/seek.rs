@@ -14,7 +14,7 @@ use crate::groups::{OffsetRangeQuery, compute_reset};
 use crate::queues::QueueLayer;
 use crate::queues::actor::command::QueueCommand;
 use crate::queues::actor::partition::not_leader_error;
-use crate::routing::lookup;
+use crate::routing::replica_lookup;
 use crate::{Operation, PartitionResetResult, RequestContext, ResetTarget};
 
 /// A request to reset a queue to a position. Records from that position on are delivered, even if they were
@@ -144,9 +144,10 @@ impl QueueLayer {
     ) -> Result<(), ApiError> {
         let image = self.access.deps().metadata.image();
         let topic = self.routing.topic(&image, &tp.topic)?;
-        let partition = lookup::partition(topic, tp.partition)?;
-        let leader: BrokerId =
-            partition.leader_broker().ok_or_else(|| lookup::redirect_to_leader(&image, topic, partition))?;
+        let partition = replica_lookup::partition(topic, tp.partition)?;
+        let leader: BrokerId = partition
+            .leader_broker()
+            .ok_or_else(|| replica_lookup::redirect_to_leader(&image, topic, partition))?;
         if leader == self.access.broker_id {
             self.update_acks_local(queue, tp, update).await
         } else {

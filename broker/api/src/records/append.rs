@@ -31,7 +31,7 @@ use crate::records::idempotency::{DedupMode, IdempotencyKey};
 use crate::records::produce_types::WriteOptions;
 use crate::records::restore_checks::reject_if_restoring;
 use crate::records::validate::{validate_batches, validate_encoded_batch};
-use crate::routing::lookup;
+use crate::routing::replica_lookup;
 
 /// Timeout for the metadata refresh that checks whether an unknown producer id was issued recently.
 const PRODUCER_LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
@@ -390,7 +390,7 @@ impl RecordsLayer {
                 "specify the partition, or send plain records and let the broker choose one",
             )),
             (ProducePayload::Batches(bytes), Some(partition)) => {
-                lookup::partition(topic, partition)?;
+                replica_lookup::partition(topic, partition)?;
                 let received_ms = self.access.now_ms();
                 let batches = validate_batches(topic, bytes, decompress_budget)?;
                 check_transactional_batches(image, &batches)?;
@@ -440,7 +440,7 @@ impl RecordsLayer {
             return Err(invalid("the request contains no records", "send at least one record"));
         }
         if let Some(partition) = partition {
-            lookup::partition(topic, partition)?;
+            replica_lookup::partition(topic, partition)?;
         }
         let partition_count = u32::try_from(topic.partitions.len()).unwrap_or(u32::MAX).max(1);
         // All records without a key in one request go to the same partition, because one large batch is

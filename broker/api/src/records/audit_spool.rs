@@ -4,9 +4,9 @@
 
 use std::path::Path;
 
-use disk::frame::{FramedFileError, read_framed, write_framed};
+use disk::framed_file::{FramedFileError, read_framed, write_framed};
 use disk::{Disk, DiskError};
-use raft_store::layout::audit_spool_file;
+use raft_store::data_dir_layout::audit_spool_file;
 use serde::{Deserialize, Serialize};
 
 use crate::access::audit::buffer::EncodedAuditEntry;

@@ -16,7 +16,7 @@ use crate::records::RecordsLayer;
 use crate::records::restore_checks::check_restore_supported;
 use crate::records::topics::{COMPACTION_UNSUPPORTED, reject_internal_topic};
 use crate::records::validate::validate_batches;
-use crate::routing::lookup;
+use crate::routing::replica_lookup;
 use crate::{Operation, RequestContext};
 
 /// The exclusive upper bound of record offsets.
@@ -115,7 +115,7 @@ impl RecordsLayer {
             let image = self.access.deps().metadata.image();
             let topic = self.routing.topic(&image, &topic_partition.topic)?;
             check_restoring(topic)?;
-            lookup::partition(topic, topic_partition.partition)?;
+            replica_lookup::partition(topic, topic_partition.partition)?;
             let batches = validate_batches(topic, batches, &mut { INFLATED_REQUEST_BYTES_MAX })?;
             if batches.iter().any(|(header, _)| header.has_gaps()) {
                 // Older brokers cannot apply batches with offset gaps.

@@ -28,7 +28,7 @@ use crate::records::coalesce_queue::{
 use crate::records::produce_types::{
     PartitionProduceOutcome, ProduceItem, ProducePayload, UnencodedRecord, WriteOptions,
 };
-use crate::routing::lookup;
+use crate::routing::replica_lookup;
 
 /// Maximum size of a record that is coalesced. Larger records gain nothing from batching.
 const MAX_RECORD_BYTES: usize = 16 << 10;
@@ -175,7 +175,7 @@ impl RecordsLayer {
                 PartitionIndex(self.partitioner.window_at(self.access.started.elapsed()) % partition_count)
             }
         };
-        lookup::partition(topic, chosen).ok()?;
+        replica_lookup::partition(topic, chosen).ok()?;
         *partition = Some(chosen);
         Some((
             CoalesceKey { topic: topic.id, partition: chosen, acks: options.acks },

@@ -25,7 +25,7 @@ use wire::limits::INFLATED_BYTES_MAX;
 use wire::murmur2::partition_for_key;
 use wire::record::{OwnedRecord, ProducerStamp, RecordBatchBuilder, decode_records, is_null};
 
-use crate::access::spans::{TRACEPARENT, TRACESTATE};
+use crate::access::tracing_spans::{TRACEPARENT, TRACESTATE};
 use crate::invalid;
 use crate::records::RecordsLayer;
 use crate::records::produce_types::{

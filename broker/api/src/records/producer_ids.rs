@@ -10,7 +10,7 @@ use wire::error_code::ErrorCode;
 use wire::ids::ProducerId;
 
 use crate::records::RecordsLayer;
-use crate::records::producer_access::producer_owner;
+use crate::records::producer_id_authorization::producer_owner;
 use crate::{Operation, RequestContext};
 
 /// The number of ids in a block. Ids that are left when a broker stops are never used, which is harmless with

@@ -14,7 +14,7 @@ use wire::record::split_batches;
 
 use crate::records::RecordsLayer;
 use crate::records::fetch_filter::parse_filter;
-use crate::records::topics::data_loss::{CountExpiredRequest, CountExpiredResponse};
+use crate::records::topics::data_loss_estimate::{CountExpiredRequest, CountExpiredResponse};
 use crate::routing::peer_rpc::{PEER_RPC_TIMEOUT, encode, malformed_response, map_read_error};
 use crate::routing::{FORWARD_PERMIT_BYTES, MAX_FORWARD_BYTES};
 use crate::{

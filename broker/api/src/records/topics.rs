@@ -1,10 +1,10 @@
 //! Topic management: create, delete, update and describe.
 
-mod attributes;
-pub(crate) mod data_loss;
+pub(crate) mod data_loss_estimate;
 mod deleted;
 mod describe;
-mod label_settings;
+mod labels_and_protection;
+mod settings_stored_in_labels;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,12 +17,12 @@ use engine::metadata::image::{MetadataImage, Topic};
 use engine::metadata::placement::eligible_brokers;
 use engine::metadata::replica_limit::ReplicaCountsByBroker;
 use engine::metadata::state::topics::{check_config, compute_topic_change};
-use engine::metadata::topic::attributes::{TopicAttributes, TopicAttributesChange};
 use engine::metadata::topic::cleanup_policy::CleanupPolicy;
 use engine::metadata::topic::config::{
     RESTORING, TIMESTAMP_TYPE, TopicConfig, TopicSetting, TopicSettingParseError, canonical_key,
     override_key, parse_setting,
 };
+use engine::metadata::topic::labels_and_protection::{TopicAttributes, TopicAttributesChange};
 use engine::queue::QueueDefinition;
 use engine::security::ResourceKind;
 use futures::future::BoxFuture;
@@ -159,7 +159,8 @@ impl RecordsLayer {
                     self.wait_for_image(until, |image| has_enough_brokers(image).then_some(())).await;
                 }
                 let image = self.access.deps().metadata.image();
-                let mut warnings = label_settings::convert_create(&mut request.config, &mut request.labels)?;
+                let mut warnings =
+                    settings_stored_in_labels::convert_create(&mut request.config, &mut request.labels)?;
                 let mut create = self.plan_topic(&image, &request)?;
                 let is_compacted = CleanupPolicy::from_overrides(&create.overridden).compacts;
                 let supports_cleanup =
@@ -168,13 +169,16 @@ impl RecordsLayer {
                     create.overridden.retain(|entry| !entry.contains('='));
                 }
                 self.check_topic_name_supported(&request.name, deadline).await?;
-                let attrs =
-                    attributes::for_new_topic(&request.name, request.labels.clone(), request.protected)?;
+                let attrs = labels_and_protection::for_new_topic(
+                    &request.name,
+                    request.labels.clone(),
+                    request.protected,
+                )?;
                 if !attrs.is_empty() {
                     self.access
                         .require_feature_level(
                             feature_level::REPLICA_MOVES,
-                            attributes::UNSUPPORTED_MESSAGE,
+                            labels_and_protection::UNSUPPORTED_MESSAGE,
                             deadline,
                         )
                         .await?;
@@ -186,7 +190,7 @@ impl RecordsLayer {
                 let (partitions, rf, min_isr) =
                     (create.partitions, create.replication_factor, create.config.min_insync_replicas);
                 let offline_warning = offline_brokers_warning(&image, rf);
-                let command = attributes::create_command(create, &attrs)?;
+                let command = labels_and_protection::create_command(create, &attrs)?;
                 self.access.propose_metadata(command, deadline).await?;
                 warnings.extend(replication_warnings(rf, min_isr).chain(offline_warning));
                 warnings.extend((!supports_cleanup).then(|| COMPACTION_IGNORED_WARNING.to_owned()));
@@ -376,7 +380,7 @@ impl RecordsLayer {
                 .hint("finalize the cluster upgrade"));
         }
         check_config(&config, rf)?;
-        label_settings::check_compaction_lags(&overridden, &request.labels)?;
+        settings_stored_in_labels::check_compaction_lags(&overridden, &request.labels)?;
         Ok(CreateTopic {
             id: TopicId(self.access.deps().env.random.uuid()),
             name: request.name.clone(),
@@ -480,7 +484,7 @@ impl RecordsLayer {
                 }
                 let before = self.routing.topic(&self.access.deps().metadata.image(), &request.name)?.clone();
                 let id = before.id;
-                let mut warnings = label_settings::convert_update(
+                let mut warnings = settings_stored_in_labels::convert_update(
                     &mut request.set,
                     &mut request.reset,
                     &mut request.labels,
@@ -507,14 +511,14 @@ impl RecordsLayer {
                         protected: request.protected,
                     },
                 };
-                attributes::validate_change(&change)?;
-                label_settings::check_changed_compaction_lags(&before, &change)?;
+                labels_and_protection::validate_change(&change)?;
+                settings_stored_in_labels::check_changed_compaction_lags(&before, &change)?;
                 reject_dlq_compaction(&self.access.deps().metadata.image(), &before, &change)?;
                 if !change.attributes.is_empty() {
                     self.access
                         .require_feature_level(
                             feature_level::REPLICA_MOVES,
-                            attributes::UNSUPPORTED_MESSAGE,
+                            labels_and_protection::UNSUPPORTED_MESSAGE,
                             deadline,
                         )
                         .await?;
@@ -523,7 +527,7 @@ impl RecordsLayer {
                 let after = Topic { config, overridden, ..Topic::clone(&before) };
                 warnings.extend(self.data_loss_warnings(&before, &after, deadline).await);
                 if !request.dry_run {
-                    if let Some(command) = attributes::update_command(change) {
+                    if let Some(command) = labels_and_protection::update_command(change) {
                         self.access.propose_metadata(command, deadline).await?;
                     }
                     if request.partitions > count {

@@ -1,8 +1,8 @@
 //! The routing layer: locates topics, partitions and their leaders, and forwards requests to other brokers.
 
-pub(crate) mod brokers;
-pub(crate) mod lookup;
+pub(crate) mod describe_brokers;
 pub(crate) mod peer_rpc;
+pub(crate) mod replica_lookup;
 
 use std::sync::Arc;
 

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use super::findings::RuleFindings;
-use super::{outage, writes};
+use super::{outage, slow_requests};
 use crate::facts::{Broker, BrokerLiveness, Disk, Facts, FsyncStats};
 use crate::format::{
     format_duration_ms, format_size, format_time_of_day, percent, pluralize, shell_quote, time_text as time,
@@ -37,7 +37,7 @@ pub(super) fn diagnose(facts: &Facts, id: u32) -> RuleFindings {
     let leads = broker.leaders.map(|leaders| format!(" and leads {}", pluralize(leaders, "partition")));
     let status = if broker.presence == BrokerLiveness::Draining { "is draining" } else { "is up" };
     let line = format!("Broker {id} {status}{}.", leads.unwrap_or_default());
-    let write_findings = writes::diagnose_led_by(facts, id);
+    let write_findings = slow_requests::diagnose_led_by(facts, id);
     RuleFindings { lines: vec![line], ..RuleFindings::default() }.merge(findings).merge(write_findings)
 }
 

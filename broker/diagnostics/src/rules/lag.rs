@@ -1,6 +1,6 @@
 //! Rules that attribute a group's lag in one partition to a single cause.
 
-use super::writes::HOT_KEY_PERCENT;
+use super::slow_requests::HOT_KEY_PERCENT;
 use crate::facts::{ConsumerProgress, Facts, Partition, Reader};
 use crate::format::{format_count, format_rate, percent};
 use crate::{Certainty, Code};

@@ -9,8 +9,8 @@ mod groups;
 mod lag;
 mod outage;
 mod queues;
+mod slow_requests;
 mod transactions;
-mod writes;
 
 use std::collections::BTreeSet;
 
@@ -74,7 +74,7 @@ pub(crate) fn subject_names(facts: &Facts, kind: SubjectKind) -> Vec<String> {
 fn diagnose_cluster(facts: &Facts) -> RuleFindings {
     let mut findings = outage::diagnose_cluster(facts)
         .merge(brokers::diagnose_all(facts))
-        .merge(writes::diagnose_all(facts));
+        .merge(slow_requests::diagnose_all(facts));
     // A cause that stops one group or queue only counts as slowing the cluster.
     let top_cause_of = |subject: String, subject_findings: RuleFindings| {
         // An outage is reported once for the whole cluster.
@@ -126,8 +126,8 @@ fn confine_to_client(cause: Cause) -> Cause {
 
 /// Diagnoses a topic, or some of its partitions.
 fn diagnose_topic(facts: &Facts, name: &str, partitions: &BTreeSet<&str>) -> RuleFindings {
-    let mut findings =
-        outage::diagnose_partitions(facts, partitions).merge(writes::diagnose_partitions(facts, partitions));
+    let mut findings = outage::diagnose_partitions(facts, partitions)
+        .merge(slow_requests::diagnose_partitions(facts, partitions));
     let rejections = clients::for_resources(facts, "topic", &BTreeSet::from([name])).into_iter();
     // The size limit is a setting of the topic, whereas a permission belongs to the client.
     let is_denial = |cause: &Cause| cause.code == Code::MissingRight.name();

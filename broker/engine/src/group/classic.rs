@@ -14,7 +14,7 @@
 mod consumer_protocol;
 mod messages;
 mod state_machine;
-mod stored;
+mod stored_group;
 #[cfg(test)]
 mod tests;
 
@@ -24,4 +24,4 @@ pub use messages::{
     PendingRequestId, StoredGroupChange,
 };
 pub use state_machine::{ClassicGroupMachine, ClassicJoinRequest, ClassicLeaveRequest, ClassicSyncRequest};
-pub use stored::{ClassicGroup, ClassicMember, SupportedProtocol};
+pub use stored_group::{ClassicGroup, ClassicMember, SupportedProtocol};

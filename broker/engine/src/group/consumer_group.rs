@@ -8,11 +8,11 @@ use wire::ids::{Generation, MemberEpoch, MemberId, TopicId, TopicIdPartition};
 
 use super::assignment::{GroupAssignment, PartitionOwner, PartitionOwnership};
 use super::assignor::{Assignor, AssignorInput};
-use super::catalog::TopicCatalog;
 use super::command::{GroupReply, JoinCommand};
 use super::error::GroupError;
 use super::member::{Member, Subscription};
 use super::rebalance_reason::RebalanceReason;
+use super::topic_catalog::TopicCatalog;
 use super::{MEMBERS_MAX, SUBSCRIPTION_BYTES_MAX, SUBSCRIPTIONS_MAX};
 
 /// A summary of a group's last rebalance. Field order is part of the stored format.

@@ -7,7 +7,7 @@ use wire::ids::{MemberEpoch, TopicId};
 use wire::topic_pattern::TopicPattern;
 
 use super::assignor::Assignor;
-use super::catalog::TopicCatalog;
+use super::topic_catalog::TopicCatalog;
 
 /// The topics that a member subscribes to, by name and by pattern. Field order is part of the stored format.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]

@@ -17,34 +17,34 @@
 
 mod assignment;
 mod assignor;
-mod catalog;
 pub mod classic;
 mod command;
 mod consumer_group;
 mod error;
-mod loss;
 mod member;
 mod offsets;
 mod rebalance_reason;
+mod record_loss;
 mod registry;
-mod size;
+mod size_accounting;
 #[cfg(test)]
 mod tests;
+mod topic_catalog;
 
 pub use assignment::{GroupAssignment, PartitionOwner, PartitionOwnership};
 pub use assignor::Assignor;
-pub use catalog::{CatalogTopic, TopicCatalog};
 pub use command::{
     CommitCommand, CommitterIdentity, GroupCommand, GroupReply, JoinCommand, KafkaCommitCommand,
     PartitionOffsetCommit, PendingRebalance, RebalanceOutcome, RebalanceTiming, RejectedOffset,
 };
 pub use consumer_group::{Group, GroupPhase, RebalanceSummary};
 pub use error::GroupError;
-pub use loss::{RecordLossByPartition, UnconsumedRecordLoss};
 pub use member::{Member, Subscription};
 pub use offsets::{OffsetAndMetadata, TopicOffsets};
 pub use rebalance_reason::RebalanceReason;
+pub use record_loss::{RecordLossByPartition, UnconsumedRecordLoss};
 pub use registry::{ConsumerGroupRegistry, GroupWithOffsets};
+pub use topic_catalog::{CatalogTopic, TopicCatalog};
 
 /// Maximum number of groups in a cluster. Every broker keeps all of them in memory.
 pub const GROUPS_MAX: usize = 10_000;

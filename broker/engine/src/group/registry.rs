@@ -8,7 +8,6 @@ use std::sync::Arc;
 
 use wire::ids::{GroupId, MemberId, TopicId, TopicIdPartition};
 
-use super::catalog::TopicCatalog;
 use super::classic::ClassicGroup;
 use super::command::{
     CommitterIdentity, GroupCommand, GroupReply, PartitionOffsetCommit, PendingRebalance, RebalanceOutcome,
@@ -18,7 +17,8 @@ use super::consumer_group::{Group, limit_error};
 use super::error::GroupError;
 use super::offsets::{OffsetAndMetadata, TopicOffsets};
 use super::rebalance_reason::RebalanceReason;
-use super::size::offset_bytes;
+use super::size_accounting::offset_bytes;
+use super::topic_catalog::TopicCatalog;
 use super::{COMMIT_METADATA_BYTES_MAX, GROUP_BYTES_MAX, GROUPS_MAX, TOTAL_GROUP_BYTES_MAX};
 
 /// A consumer group and its committed offsets.

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 
 use bytes::Bytes;
-use raft_store::codec::CodecError;
+use raft_store::envelope_codec::CodecError;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 use wire::ids::{
@@ -20,8 +20,8 @@ use super::secret_text::SecretText;
 use super::storage::codec;
 use super::storage::codec::MetadataDecodeError;
 use super::storage::tagged_fields::TaggedFields;
-use super::topic::attributes::TopicAttributesChange;
 use super::topic::config::{TopicConfig, TopicSetting};
+use super::topic::labels_and_protection::TopicAttributesChange;
 use crate::group::{GroupCommand, GroupReply};
 use crate::queue::{QueueDefinition, QueueId};
 use crate::transaction::{TransactionCommand, TransactionReply};

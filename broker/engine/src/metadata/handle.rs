@@ -8,7 +8,7 @@ use std::time::Duration;
 use disk::locked;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
-use raft_store::{LogPosition, NodeIdentity, Wal, layout};
+use raft_store::{LogPosition, NodeIdentity, Wal, data_dir_layout};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
 use tokio::time::Instant;
 use uuid::Uuid;
@@ -25,18 +25,20 @@ use super::command::{Command, CommandReply};
 use super::controller::broker_load::ClusterLoad;
 use super::coordinator::classic;
 use super::coordinator::classic::table::SharedClassicGroupTable;
-use super::coordinator::heartbeats;
+use super::coordinator::heartbeat_forwarding;
 use super::coordinator::watchers;
 use super::coordinator::watchers::WatchedGroups;
 use super::image::MetadataImage;
-use super::quorum::QuorumReachability;
-use super::replication::pending::{AppliedCommandReply, PendingCommand, PendingHeartbeat, no_quorum};
+use super::quorum_reachability::QuorumReachability;
+use super::replication::pending_requests::{
+    AppliedCommandReply, PendingCommand, PendingHeartbeat, no_quorum,
+};
 use super::replication::proposer;
 use super::replication::proposer::ProposalLimits;
 use super::replication::rpc_service::MetadataRpcService;
 use super::replication::state_machine::{MetadataRaftStateMachine, MetadataSnapshotTransfer};
 use super::shared::{METADATA_SERVICE, MetadataConfig, SharedMetadataContext};
-use super::storage::checkpoint;
+use super::storage::snapshot_and_purge;
 use super::storage::snapshot_store::{SnapshotLoadError, SnapshotStore};
 use super::{bootstrap, controller, coordinator};
 use crate::raft::{
@@ -153,7 +155,7 @@ impl Metadata {
             .await?;
         let (queue, commands) = mpsc::channel(proposer::PROPOSAL_QUEUE_CAPACITY);
         let (commits, commit_rx) = mpsc::channel(proposer::PROPOSAL_QUEUE_CAPACITY);
-        let (heartbeats, heartbeat_rx) = mpsc::channel(heartbeats::QUEUE_CAPACITY);
+        let (heartbeats, heartbeat_rx) = mpsc::channel(heartbeat_forwarding::QUEUE_CAPACITY);
         let core = Arc::new(SharedMetadataContext {
             env,
             wal,
@@ -423,7 +425,7 @@ async fn open_acceptor_state(
 /// Deletes the second copy of the metadata that earlier versions kept for faster startup. Those versions also
 /// work without it.
 async fn remove_legacy_state(env: &Env, root: &Path) {
-    let (disk, dir) = (env.disk.clone(), layout::legacy_metadata_dir(root));
+    let (disk, dir) = (env.disk.clone(), data_dir_layout::legacy_metadata_dir(root));
     if let Err(error) = env.io.run(move || disk.remove_dir_all(&dir)).await {
         tracing::debug!(%error, "failed to delete legacy metadata files, will retry at the next start");
     }
@@ -451,14 +453,14 @@ fn spawn_tasks(core: &Arc<SharedMetadataContext>, receivers: TaskQueueReceivers)
         0,
         proposer::run(core.clone(), ProposalLimits::OFFSET_COMMITS, commits, token.clone()),
     );
-    tasks.spawn("metadata-heartbeats", 0, heartbeats::run(core.clone(), heartbeats, token.clone()));
+    tasks.spawn("metadata-heartbeats", 0, heartbeat_forwarding::run(core.clone(), heartbeats, token.clone()));
     tasks.spawn("metadata-coordinator", 0, coordinator::run(core.clone(), token.clone()));
     tasks.spawn("metadata-classic-groups", 0, classic::run(core.clone(), token.clone()));
     let (watched, images) = (core.watched_groups.clone(), core.shared.groups.subscribe());
     tasks.spawn("metadata-group-changes", 0, watchers::run(watched, images, token.clone()));
     tasks.spawn("metadata-bootstrap", 0, bootstrap::run(core.clone(), token.clone()));
     tasks.spawn("metadata-controller", 0, controller::run(core.clone(), token.clone()));
-    tasks.spawn("metadata-flush", 0, checkpoint::run(core.clone(), token.clone()));
+    tasks.spawn("metadata-flush", 0, snapshot_and_purge::run(core.clone(), token.clone()));
     tasks.spawn("metadata-starts", 0, incarnation::run(core.clone(), token.clone()));
     tasks.spawn("metadata-later-era", 0, recovery_epoch::follow_later_epoch(core.clone(), token.clone()));
     let core = core.clone();

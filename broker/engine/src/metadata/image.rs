@@ -17,10 +17,10 @@ use wire::ids::{
 use super::job::{Job, JobSpec};
 use super::secret_text::SecretText;
 use super::storage::tagged_fields::{TaggedFields, two_addresses};
-use super::topic::attributes::TopicAttributes;
 use super::topic::cleanup_policy;
 use super::topic::cleanup_policy::{CLEANUP_POLICY, CleanupPolicy};
 use super::topic::config::{RESTORING, TIMESTAMP_TYPE, TopicConfig};
+use super::topic::labels_and_protection::TopicAttributes;
 use crate::group::{CatalogTopic, ConsumerGroupRegistry, Subscription, TopicCatalog};
 use crate::queue::QueueDefinition;
 use crate::raft::{AdvertisedListeners, FencedReplicas};

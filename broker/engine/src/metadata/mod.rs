@@ -19,7 +19,7 @@ mod handle;
 pub mod image;
 pub mod job;
 pub mod placement;
-mod quorum;
+mod quorum_reachability;
 pub mod replica_limit;
 pub(crate) mod replication;
 pub mod secret_text;
@@ -35,8 +35,8 @@ pub use bootstrap::recovery_epoch::RecoveryEpochError;
 pub use coordinator::classic::{ClassicMemberKey, ClassicRequest};
 pub use coordinator::watchers::GroupWatcher;
 pub use handle::{Metadata, MetadataDeps, MetadataStartError};
-pub use quorum::QuorumReachability;
-pub use replication::pending::MembershipLeaseGrant;
+pub use quorum_reachability::QuorumReachability;
+pub use replication::pending_requests::MembershipLeaseGrant;
 
 #[cfg(test)]
 mod tests;

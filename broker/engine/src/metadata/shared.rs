@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use disk::locked;
-use raft_store::codec::CodecError;
+use raft_store::envelope_codec::CodecError;
 use raft_store::{IdentityFileError, NodeIdentity, RecoveryEpoch, Wal};
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::time::Instant;
@@ -24,8 +24,8 @@ use super::coordinator::watchers::WatchedGroups;
 use super::feature_level;
 use super::image::MetadataImage;
 use super::image::REPLICA_LIMIT_TAG;
-use super::quorum::QuorumReachability;
-use super::replication::pending::{PendingCommand, PendingHeartbeat};
+use super::quorum_reachability::QuorumReachability;
+use super::replication::pending_requests::{PendingCommand, PendingHeartbeat};
 use super::replication::rpc_message::{
     BrokerPeerAddress, registration, registration_tagged_fields, to_endpoints,
 };

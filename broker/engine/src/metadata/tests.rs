@@ -25,7 +25,7 @@ use crate::runtime::{Clock, Env, FatalShutdown, Net, Random, TaskScope, TcpNet};
 mod classic;
 mod cluster_bootstrap;
 mod feature_levels;
-mod start_renewal;
+mod incarnation_renewal;
 
 const TEST_TIMEOUT: Duration = Duration::from_secs(90);
 

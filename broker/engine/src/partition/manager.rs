@@ -12,8 +12,8 @@ use partition_log::TailCacheBudget;
 use tokio::time::Instant;
 use wire::ids::{PartitionIndex, RaftGroupId, TopicId};
 
-use super::context::{PartitionManagerArgs, PartitionManagerContext};
 use super::lifecycle::reconcile;
+use super::manager_context::{PartitionManagerArgs, PartitionManagerContext};
 use super::produce::producer_expiry;
 use super::replica::Replica;
 use super::replication::{isr_report, leader_report, reassignment};

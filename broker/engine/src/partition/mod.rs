@@ -16,18 +16,18 @@
 //! Used by `api` and `node`. This module is independent of clients, protocols and authorization.
 
 pub(crate) mod apply;
-mod context;
 pub(crate) mod fetch;
 mod health;
 mod leader_epoch;
 pub(crate) mod lifecycle;
-mod lost_records;
 mod manager;
+mod manager_context;
 pub(crate) mod produce;
+mod record_loss_report;
 mod replica;
-mod replica_core;
 mod replica_map;
 pub(crate) mod replication;
+mod shared_replica_state;
 mod status;
 pub(crate) mod storage;
 #[cfg(test)]
@@ -36,14 +36,14 @@ pub(crate) mod transaction;
 
 pub use apply::command::{Command, CommandDecodeError, IdleProducerAction};
 pub use apply::state_machine::{DurableSnapshotBuilder, PartitionStateMachine};
-pub use context::PartitionManagerArgs;
+pub use fetch::client_fetch_stats::{FetchClientStats, FetchClientTracker, FetchSample};
 pub use fetch::high_watermark::HighWatermark;
 pub use fetch::log_queries::ProducerDescription;
-pub use fetch::reader_stats::{FetchClientStats, FetchClientTracker, FetchSample};
 pub use fetch::request::{FetchResult, Isolation, ListedOffset, OffsetSpec};
 pub use health::PartitionHealth;
 pub use leader_epoch::leader_epoch;
 pub use manager::PartitionManager;
+pub use manager_context::PartitionManagerArgs;
 pub use partition_log::{BufferBackedBatches, CompactionBounds};
 pub use produce::batch_result::{BatchOutcome, EntryApplyReply};
 pub use produce::receipt::{Acks, PartitionProduceRequest, ProduceReceipt};

@@ -11,14 +11,14 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::{LeaderEpoch, Offset, RaftGroupId, ReplicaId, TopicIdPartition};
 
-use super::fetch::reader_stats::FetchClientTracker;
+use super::fetch::client_fetch_stats::FetchClientTracker;
 use super::health::PartitionHealth;
 use super::produce::batch_result::BatchOutcome;
 use super::produce::receipt::{Acks, PartitionProduceRequest, ProduceReceipt};
 use super::produce::request_queue::{
     ProduceChunkHandle, ProduceQueue, WrittenBatchPosition, outcome_unknown, timeout_error,
 };
-use super::replica_core::{RETRY_AFTER_MS, SharedReplicaState};
+use super::shared_replica_state::{RETRY_AFTER_MS, SharedReplicaState};
 
 /// Write latency breakdown, summed over all entries, in microseconds.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]

@@ -3,7 +3,7 @@
 //! Variants and fields may only be appended: their order is the storage format, which the tests pin with
 //! golden bytes.
 
-use raft_store::codec::{self, CodecError};
+use raft_store::envelope_codec::{self, CodecError};
 use serde::{Deserialize, Serialize};
 
 use super::settings::QueueId;
@@ -52,7 +52,7 @@ pub enum AckChange {
 /// # Errors
 /// Fails if the encoded changes exceed 16 MiB.
 pub fn encode_changes(changes: &[(QueueId, AckChange)]) -> Result<Vec<u8>, CodecError> {
-    codec::encode(ENVELOPE_KIND, FORMAT_VERSION, &changes)
+    envelope_codec::encode(ENVELOPE_KIND, FORMAT_VERSION, &changes)
 }
 
 /// Decodes the ack changes of one log entry.
@@ -60,5 +60,5 @@ pub fn encode_changes(changes: &[(QueueId, AckChange)]) -> Result<Vec<u8>, Codec
 /// # Errors
 /// Fails if the bytes are corrupt or were written by a newer version.
 pub fn decode_changes(bytes: &[u8]) -> Result<Vec<(QueueId, AckChange)>, CodecError> {
-    codec::open(bytes, ENVELOPE_KIND)?.require_version(FORMAT_VERSION)?.decode()
+    envelope_codec::open(bytes, ENVELOPE_KIND)?.require_version(FORMAT_VERSION)?.decode()
 }

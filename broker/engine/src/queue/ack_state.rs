@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
 use disk::mutant::{self, Mutant};
-use raft_store::codec::{self, CodecError};
+use raft_store::envelope_codec::{self, CodecError};
 use serde::{Deserialize, Serialize};
 
 use super::ack_change::{AckChange, RetryState};
-use super::ranges::OffsetRanges;
+use super::offset_ranges::OffsetRanges;
 use super::settings::QueueId;
 
 /// Envelope kind of an ack state in a replica's state file.
@@ -180,7 +180,7 @@ impl QueueAckStates {
         let mut out = Vec::new();
         for (queue, state) in &self.0 {
             for chunk in state.split_into_chunks() {
-                let chunk = codec::encode(ENVELOPE_KIND, FORMAT_VERSION, &(queue, chunk));
+                let chunk = envelope_codec::encode(ENVELOPE_KIND, FORMAT_VERSION, &(queue, chunk));
                 assert!(chunk.is_ok(), "an ack state chunk must fit into one envelope");
                 out.extend(chunk.unwrap_or_default());
             }
@@ -207,9 +207,9 @@ impl QueueAckStates {
     pub fn decode(mut bytes: &[u8]) -> Result<Self, CodecError> {
         let mut states = BTreeMap::new();
         while !bytes.is_empty() {
-            let (envelope, rest) = codec::split_first(bytes)?;
+            let (envelope, rest) = envelope_codec::split_first(bytes)?;
             let (queue, state): (QueueId, AckState) =
-                codec::open(envelope, ENVELOPE_KIND)?.require_version(FORMAT_VERSION)?.decode()?;
+                envelope_codec::open(envelope, ENVELOPE_KIND)?.require_version(FORMAT_VERSION)?.decode()?;
             match states.entry(queue) {
                 Entry::Vacant(slot) => {
                     slot.insert(state);

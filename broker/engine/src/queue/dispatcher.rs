@@ -21,12 +21,12 @@ use wire::record::OwnedRecord;
 
 use super::ack_change::RetryState;
 use super::ack_state::AckState;
-use super::key_order::RecordQueuesByKey;
-use super::ranges::OffsetRanges;
-use super::types::{
+use super::dispatcher_types::{
     DeadLetterReason, DeliveryPolicy, DispatchedRecord, DispatcherInputRecord, LeaseError,
     LeaseRequestOptions, PendingDeadLetter,
 };
+use super::key_order::RecordQueuesByKey;
+use super::offset_ranges::OffsetRanges;
 
 /// Maximum number of unacknowledged records that one dispatcher tracks. At the limit, the queue stops
 /// reading.

@@ -13,33 +13,33 @@
 
 mod ack_change;
 mod ack_state;
-mod cycle;
 mod dispatcher;
+mod dispatcher_types;
 mod filter;
 mod json_field;
 mod key_hash;
 mod key_order;
-mod ranges;
+mod offset_ranges;
 mod settings;
 #[cfg(test)]
 mod tests;
-mod types;
+mod topic_cycle_detection;
 
 pub use ack_change::{AckChange, RetryState, decode_changes, encode_changes};
 pub use ack_state::{AckState, QueueAckStates};
-pub use cycle::{find_cycle, has_same_edges};
 pub use dispatcher::Dispatcher;
+pub use dispatcher_types::{
+    DeadLetterReason, DeliveryPolicy, DispatchedRecord, DispatcherInputRecord, LeaseError,
+    LeaseRequestOptions, PendingDeadLetter,
+};
 pub use filter::Filter;
 pub use key_hash::key_hash;
-pub use ranges::OffsetRanges;
+pub use offset_ranges::OffsetRanges;
 pub use settings::{
     Backoff, PauseInfo, PushConnectionOptions, PushSettings, QueueDefinition, QueueId, QueueMode,
     QueueSettings, QueueStartPosition, Secret, SigningSecret, TOPIC_URL_PREFIX,
 };
-pub use types::{
-    DeadLetterReason, DeliveryPolicy, DispatchedRecord, DispatcherInputRecord, LeaseError,
-    LeaseRequestOptions, PendingDeadLetter,
-};
+pub use topic_cycle_detection::{find_cycle, has_same_edges};
 
 /// Maximum number of queues in a cluster. Every broker keeps the settings of all of them in memory.
 pub const QUEUES_MAX: usize = 10_000;

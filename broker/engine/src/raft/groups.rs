@@ -14,7 +14,7 @@ use tokio::time::Instant;
 use uuid::Uuid;
 use wire::ids::{RaftGroupId, ReplicaId};
 
-use super::elections::ElectionScheduler;
+use super::election_scheduler::ElectionScheduler;
 use super::error::RaftGroupError;
 use super::fenced_replicas::FencedReplicas;
 use super::peer::Peers;

@@ -1,7 +1,7 @@
 //! Consensus: the Raft groups, the broker-to-broker transport that they share, and peer failure detection.
 
 pub(crate) mod clock;
-mod elections;
+mod election_scheduler;
 mod error;
 mod fenced_replicas;
 mod groups;

@@ -11,7 +11,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 
 use super::dns::DnsResolver;
-use super::monitored_stream::LivenessCheckedStream;
+use super::liveness_checked_stream::LivenessCheckedStream;
 
 /// The DNS resolver. It is shared by all brokers in the process, because they share the system resolver.
 static RESOLVER: LazyLock<DnsResolver> = LazyLock::new(DnsResolver::default);

@@ -8,7 +8,7 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::{GroupId, ProducerId, TopicIdPartition};
 
-use super::owner::ProducerOwnerHash;
+use super::producer_id_owner::ProducerOwnerHash;
 use crate::group::{CommitterIdentity, PartitionOffsetCommit, RejectedOffset};
 
 /// The producer ID and epoch that a producer writes with.

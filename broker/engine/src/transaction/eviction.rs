@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use super::owner::ProducerOwnerHash;
+use super::producer_id_owner::ProducerOwnerHash;
 use super::transaction_metadata::{TransactionMetadata, TxnState};
 
 /// Ids that have been idle for this long are evicted first. Kafka expires them after the same time.

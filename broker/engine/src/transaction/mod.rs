@@ -21,12 +21,12 @@
 
 mod command;
 mod eviction;
-mod owner;
+mod producer_id_owner;
 mod registry;
 mod sharded_map;
 mod transaction_metadata;
 pub use command::{ProducerIdentity, TransactionCommand, TransactionError, TransactionReply, TxnOutcome};
-pub use owner::{ProducerOwnerHash, tag_producer_id, untag_producer_id};
+pub use producer_id_owner::{ProducerOwnerHash, tag_producer_id, untag_producer_id};
 pub use registry::TransactionRegistry;
 pub use transaction_metadata::{PendingOffsets, PendingOffsetsByGroup, TransactionMetadata, TxnState};
 

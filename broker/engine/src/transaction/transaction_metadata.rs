@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use wire::ids::{GroupId, ProducerId, TopicIdPartition};
 
 use super::command::{ProducerIdentity, TransactionCommand, TransactionError, TransactionReply, TxnOutcome};
-use super::owner::{ProducerOwnerHash, tag_producer_id};
+use super::producer_id_owner::{ProducerOwnerHash, tag_producer_id};
 use super::{MAX_PENDING_OFFSET_BYTES, PARTITIONS_MAX, TIMEOUT_MAX_MS};
 use crate::group::{CommitterIdentity, OffsetAndMetadata, PartitionOffsetCommit, RejectedOffset};
 

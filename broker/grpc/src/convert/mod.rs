@@ -4,9 +4,9 @@ pub(crate) mod brokers;
 pub(crate) mod fetch;
 pub(crate) mod groups;
 pub(crate) mod jobs;
+pub(crate) mod list_offsets;
 pub(crate) mod members;
-pub(crate) mod offsets;
-pub(crate) mod partitions;
+pub(crate) mod partition_recovery;
 pub(crate) mod produce;
 pub(crate) mod queues;
 pub(crate) mod topics;
@@ -103,7 +103,7 @@ mod tests {
         assert_eq!(code(too_many), ErrorCode::InvalidRequest);
         assert!(fetch::items_from_proto(Vec::new()).is_err());
         let partitions = vec![pb::PartitionOffsetQuery::default()];
-        assert!(offsets::request(pb::ListOffsetsRequest { partitions, linearizable: false }).is_err());
+        assert!(list_offsets::request(pb::ListOffsetsRequest { partitions, linearizable: false }).is_err());
         assert!(groups::reset_request(pb::ResetOffsetsRequest::default()).is_err());
     }
 }

@@ -7,9 +7,9 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
 use super::framework::operation::{JsonResponse, RestRequest, operations};
-use super::framework::query::{ParameterSpec, quote_input};
+use super::framework::query_params::{ParameterSpec, quote_input};
+use crate::document_macro::document;
 use crate::problem::HttpProblem;
-use crate::response_macro::document;
 
 /// The wildcard that matches any principal, resource name or host.
 const WILDCARD: &str = "*";

@@ -6,10 +6,10 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use wire::ids::{BrokerId, TopicPartition};
 
-use super::framework::lookup::millis;
 use super::framework::operation::{JsonResponse, RestRequest, operations};
+use super::framework::topic_and_position_lookup::millis;
+use crate::document_macro::document;
 use crate::problem::HttpProblem;
-use crate::response_macro::document;
 
 /// Length of one traffic sample, in seconds.
 const SAMPLE_SECONDS: f64 = 5.0;

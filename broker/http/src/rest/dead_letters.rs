@@ -6,11 +6,11 @@ use serde::{Deserialize, Deserializer, Serialize};
 use wire::place::time_text;
 
 use super::framework::operation::{JsonResponse, RestRequest, operations};
-use super::framework::query::{ParameterSpec, quote_input};
-use super::framework::{body, lookup};
+use super::framework::query_params::{ParameterSpec, quote_input};
+use super::framework::{body, topic_and_position_lookup};
 use super::record::RecordContentDocument;
+use crate::document_macro::document;
 use crate::problem::HttpProblem;
-use crate::response_macro::document;
 
 /// Maximum number of dead letter IDs in one request.
 const IDS_MAX: usize = 10_000;
@@ -160,7 +160,9 @@ async fn list_dead_letters(req: RestRequest) -> Result<JsonResponse<DeadLetterPa
 
 /// Builds the query for the selected dead letters in the `{topic}` of the path.
 fn build_query(req: &RestRequest, selection: DeadLetterSelection) -> Result<DeadLetterQuery, HttpProblem> {
-    let time = |text: Option<String>| text.map_or(Ok(0), |text| lookup::parse_timestamp(&req.api, &text));
+    let time = |text: Option<String>| {
+        text.map_or(Ok(0), |text| topic_and_position_lookup::parse_timestamp(&req.api, &text))
+    };
     let reason = selection.reason.unwrap_or_default();
     // Reject unknown reasons, because a typo would silently match nothing.
     if !reason.is_empty() && !REASONS.contains(&reason.as_str()) {

@@ -9,9 +9,9 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::framework::operation::{JsonResponse, RestRequest, operations};
-use super::framework::query::ParameterSpec;
+use super::framework::query_params::ParameterSpec;
+use crate::document_macro::document;
 use crate::problem::HttpProblem;
-use crate::response_macro::document;
 
 const KINDS_HINT: &str = "valid kinds: cluster, broker, topic, partition, group, queue, subscription";
 

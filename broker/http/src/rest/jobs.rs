@@ -7,11 +7,11 @@ use serde::{Deserialize, Serialize};
 use wire::ids::{BrokerId, PartitionIndex, TopicPartition};
 
 use super::cluster::broker_id;
-use super::framework::lookup::millis;
 use super::framework::operation::{JsonResponse, RestRequest, operations};
-use super::framework::query::DRY_RUN;
+use super::framework::query_params::DRY_RUN;
+use super::framework::topic_and_position_lookup::millis;
+use crate::document_macro::document;
 use crate::problem::HttpProblem;
-use crate::response_macro::document;
 
 operations! {
     "GET /api/v1/jobs" "List running and recently finished reassignment jobs" => new(list);

@@ -8,25 +8,25 @@ mod acls;
 mod cluster;
 pub(crate) mod consume;
 mod dead_letters;
-mod errors;
+mod error_code_catalog;
 mod explain;
 pub(crate) mod framework;
 mod groups;
 mod health;
 mod jobs;
-mod newest_offsets;
+mod last_n_records;
+mod login_session;
 mod produce;
 mod queue_receive;
 mod queues;
 mod quotas;
 mod record;
-mod schedules;
-mod session;
-mod subscriptions;
+mod record_history;
+mod scheduled_records;
 mod topics;
-mod trace;
 mod upgrade;
 mod users;
+mod webhook_subscriptions;
 mod websocket;
 
 use api::Api;
@@ -42,20 +42,20 @@ fn operations() -> Vec<RestOperation> {
         (framework::operation::MESSAGES_TAG, consume::read::operations()),
         (framework::operation::MESSAGES_TAG, consume::backward_search::operations()),
         (framework::operation::MESSAGES_TAG, websocket::operations()),
-        (framework::operation::MESSAGES_TAG, trace::operations()),
+        (framework::operation::MESSAGES_TAG, record_history::operations()),
         ("Consumer groups", groups::operations()),
         ("Queues", queues::operations()),
         ("Queues", queue_receive::operations()),
-        ("Subscriptions", subscriptions::operations()),
+        ("Subscriptions", webhook_subscriptions::operations()),
         ("Dead letters", dead_letters::operations()),
-        ("Scheduled messages", schedules::operations()),
+        ("Scheduled messages", scheduled_records::operations()),
         ("Cluster", cluster::operations()),
         ("Cluster", health::operations()),
         ("Why", explain::operations()),
         ("Cluster", jobs::operations()),
         ("Cluster", upgrade::operations()),
-        ("Cluster", errors::operations()),
-        ("Security", session::operations()),
+        ("Cluster", error_code_catalog::operations()),
+        ("Security", login_session::operations()),
         ("Security", users::operations()),
         ("Security", acls::operations()),
         ("Security", quotas::operations()),

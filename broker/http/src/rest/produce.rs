@@ -21,9 +21,9 @@ use wire::limits::BATCH_BYTES_DEFAULT;
 use wire::record::{BatchHeader, null};
 
 use super::framework::operation::{BodySchema, JsonResponse, RestRequest, operations};
-use super::framework::query::ParameterSpec;
+use super::framework::query_params::ParameterSpec;
 use super::framework::time_format::{HumanDuration, UtcTimestamp};
-use super::framework::{body, lookup};
+use super::framework::{body, topic_and_position_lookup};
 use crate::problem::{BodyErrorLocation, HttpProblem, ProblemDocument};
 
 /// Maximum number of records in one request. Each record uses a few hundred bytes of memory, however short it
@@ -499,7 +499,7 @@ async fn write_one(
     let (api, context) = (&req.api, &req.context);
     let written =
         write_records(api, context, (&topic, acks, key), vec![(partition, record)], false).await?.pop();
-    let mut written = written.ok_or_else(lookup::missing_result)??;
+    let mut written = written.ok_or_else(topic_and_position_lookup::missing_result)??;
     if let (true, Some(partition), Some(offset)) = (written.duplicate, written.partition, written.offset) {
         let time = stored_timestamp(api, context, &topic, partition, Offset(offset)).await;
         written.timestamp_ms = time.unwrap_or(written.timestamp_ms);
@@ -533,13 +533,15 @@ pub(crate) async fn write_records(
         });
         (request.items, item_indexes) = split_into_items(topic, by_partition, header_overhead, Some(limit));
     }
-    let mut results: Vec<_> = timestamps.iter().map(|_| Err(lookup::missing_result())).collect();
+    let mut results: Vec<_> =
+        timestamps.iter().map(|_| Err(topic_and_position_lookup::missing_result())).collect();
     let outcomes = match atomic {
         true => api.writes.produce_atomically(context, request, None).await?,
         false => api.writes.produce(context, request).await?,
     };
     for outcome in outcomes {
-        let record_indexes = item_indexes.get(outcome.item_index).ok_or_else(lookup::missing_result)?;
+        let record_indexes =
+            item_indexes.get(outcome.item_index).ok_or_else(topic_and_position_lookup::missing_result)?;
         for (number, position) in (0..).zip(&outcome.record_indexes) {
             let index = record_indexes.get(*position).copied().unwrap_or(usize::MAX);
             if let (Some(result), Some(sent_ms)) = (results.get_mut(index), timestamps.get(index)) {

@@ -13,10 +13,10 @@ use wire::place::time_text;
 use super::consume::read_options::WAIT_MAX;
 use super::framework::operation::{BodySchema, JsonResponse, RestRequest, operations};
 use super::framework::time_format::HumanDuration;
-use super::framework::{body, lookup};
+use super::framework::{body, topic_and_position_lookup};
 use super::record::RecordDocument;
+use crate::document_macro::document;
 use crate::problem::{BodyErrorLocation, HttpProblem, ProblemDocument};
-use crate::response_macro::document;
 
 /// Maximum number of leases per outcome in one request.
 const LEASES_MAX: usize = 10_000;
@@ -212,7 +212,7 @@ async fn settle(req: RestRequest, body: SettleBody) -> Result<JsonResponse<Settl
     let request = SettleRequest { queue: req.path_param("queue"), settlements };
     let results = req.api.queues.settle(&req.context, request).await?;
     if results.len() != leases.len() {
-        return Err(lookup::missing_result().into());
+        return Err(topic_and_position_lookup::missing_result().into());
     }
     if let [Err(error)] = &results[..] {
         return Err(error.clone().into());

@@ -6,8 +6,8 @@ use serde::{Deserialize, Serialize};
 
 use super::acls::parse_variant;
 use super::framework::operation::{JsonResponse, RestRequest, operations};
+use crate::document_macro::document;
 use crate::problem::HttpProblem;
-use crate::response_macro::document;
 
 operations! {
     "GET /api/v1/quotas" "List quotas" => new(list);

@@ -11,7 +11,7 @@ use wire::ids::TopicId;
 use wire::place::time_text;
 use wire::record::{OwnedRecord, is_null};
 
-use crate::response_macro::document;
+use crate::document_macro::document;
 
 /// A record with its topic and partition.
 #[derive(Debug, Clone)]

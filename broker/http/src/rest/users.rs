@@ -6,8 +6,8 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::framework::operation::{JsonResponse, RestRequest, operations};
+use crate::document_macro::document;
 use crate::problem::HttpProblem;
-use crate::response_macro::document;
 
 operations! {
     "GET /api/v1/users" "List users" => new(list);

@@ -1,8 +1,8 @@
 //! `AddOffsetsToTxn`: adds a consumer group's offsets to a producer's transaction.
 
-use crate::api_call::KafkaRequestContext;
 use crate::error::NONE;
-use crate::transactional::{producer_identity, txn_error_code};
+use crate::request_context::KafkaRequestContext;
+use crate::transaction_conversions::{producer_identity, txn_error_code};
 
 messages! {
     struct Request {

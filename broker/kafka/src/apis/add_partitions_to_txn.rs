@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use crate::api_call::{KafkaRequestContext, to_topic_partition};
 use crate::error::{self, NONE};
-use crate::messages::TopicWithPartitions;
-use crate::transactional::{OPERATION_NOT_ATTEMPTED, producer_identity, txn_error_code};
+use crate::request_context::{KafkaRequestContext, to_topic_partition};
+use crate::shared_structs::TopicWithPartitions;
+use crate::transaction_conversions::{OPERATION_NOT_ATTEMPTED, producer_identity, txn_error_code};
 
 messages! {
     struct Request {

@@ -7,9 +7,9 @@ use api::QuotaMetric;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
-use crate::api_call::{KafkaRequestContext, run_concurrently};
 use crate::error::admin_code_and_message;
 use crate::quota_entities::{QUOTA_KEYS, QuotaEntity, parse_quota_entity};
+use crate::request_context::{KafkaRequestContext, run_concurrently};
 
 messages! {
     struct Request {

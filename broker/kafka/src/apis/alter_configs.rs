@@ -8,9 +8,9 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
 use super::describe_configs::{BROKER, TOPIC, unsupported_resource_error};
-use crate::api_call::KafkaRequestContext;
 use crate::config_changes::TopicConfigChanges;
 use crate::error;
+use crate::request_context::KafkaRequestContext;
 use crate::topic_configs::{
     describe_topic_configs, has_kafka_equivalent, is_list_config, translate_config_error,
 };

@@ -7,10 +7,10 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::{BrokerId, TopicPartition};
 
-use crate::api_call::{KafkaRequestContext, duration_from_ms, to_topic_partition};
-use crate::brokers::node_id;
+use crate::advertised_brokers::node_id;
 use crate::error;
-use crate::messages::{PartitionResult, TopicWithPartitions};
+use crate::request_context::{KafkaRequestContext, duration_from_ms, to_topic_partition};
+use crate::shared_structs::{PartitionResult, TopicWithPartitions};
 
 messages! {
     struct Request {

@@ -4,9 +4,9 @@
 use std::collections::BTreeMap;
 
 use super::describe_log_dirs::LOG_DIR_NAME;
-use crate::api_call::KafkaRequestContext;
 use crate::error::{self, NONE, UNKNOWN_TOPIC_OR_PARTITION};
-use crate::messages::TopicWithPartitions;
+use crate::request_context::KafkaRequestContext;
+use crate::shared_structs::TopicWithPartitions;
 
 messages! {
     struct Request {

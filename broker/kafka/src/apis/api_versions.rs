@@ -2,9 +2,9 @@
 
 use std::ops::RangeFrom;
 
-use crate::api_call::KafkaRequestContext;
 use crate::error::{NONE, UNSUPPORTED_VERSION};
 use crate::header::SupportedApi;
+use crate::request_context::KafkaRequestContext;
 
 messages! {
     struct Request {

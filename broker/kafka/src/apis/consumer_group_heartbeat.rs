@@ -5,8 +5,8 @@ use api::{ConsumerHeartbeatRequest, TopicPartitions as Partitions};
 use uuid::Uuid;
 use wire::ids::{PartitionIndex, TopicId};
 
-use crate::api_call::KafkaRequestContext;
 use crate::error;
+use crate::request_context::KafkaRequestContext;
 
 messages! {
     struct Request {

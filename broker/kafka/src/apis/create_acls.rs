@@ -1,8 +1,8 @@
 //! `CreateAcls`: converts each Kafka ACL to an Altair ACL and stores it.
 
 use crate::acls::{KafkaAcl, security_disabled_error};
-use crate::api_call::{KafkaRequestContext, run_concurrently};
 use crate::error::{CodeAndMessage, admin_code_and_message};
+use crate::request_context::{KafkaRequestContext, run_concurrently};
 
 messages! {
     struct Request {

@@ -4,8 +4,8 @@ use api::UpdateTopicRequest;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
-use crate::api_call::{KafkaRequestContext, duration_from_ms};
 use crate::error;
+use crate::request_context::{KafkaRequestContext, duration_from_ms};
 
 messages! {
     struct Request {

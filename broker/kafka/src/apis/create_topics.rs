@@ -10,9 +10,9 @@ use wire::error_code::ErrorCode;
 
 use super::alter_configs::AlterableConfig;
 use super::metadata::topic_uuid;
-use crate::api_call::{KafkaRequestContext, duration_from_ms};
 use crate::config_changes::TopicConfigChanges;
 use crate::error;
+use crate::request_context::{KafkaRequestContext, duration_from_ms};
 use crate::topic_configs::{ConfigEntry, describe_topic_configs, translate_config_error};
 
 messages! {

@@ -4,8 +4,8 @@ use api::AclRule;
 use wire::api_error::ApiError;
 
 use crate::acls::{KafkaAcl, KafkaAclFilter, security_disabled_error};
-use crate::api_call::KafkaRequestContext;
 use crate::error::{CodeAndMessage, NONE, admin_code_and_message};
+use crate::request_context::KafkaRequestContext;
 
 messages! {
     struct Request {

@@ -2,8 +2,8 @@
 
 use api::DeleteGroupRequest;
 
-use crate::api_call::{KafkaRequestContext, run_concurrently};
 use crate::error;
+use crate::request_context::{KafkaRequestContext, run_concurrently};
 
 messages! {
     struct Request {

@@ -2,9 +2,9 @@
 
 use wire::ids::Offset;
 
-use crate::api_call::{KafkaRequestContext, duration_from_ms, map_partitions, to_topic_partition};
 use crate::error;
-use crate::messages::TopicWithPartitions;
+use crate::request_context::{KafkaRequestContext, duration_from_ms, map_partitions, to_topic_partition};
+use crate::shared_structs::TopicWithPartitions;
 
 messages! {
     struct Request {

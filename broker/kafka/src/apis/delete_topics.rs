@@ -5,8 +5,8 @@ use uuid::Uuid;
 use wire::api_error::ApiError;
 use wire::ids::TopicId;
 
-use crate::api_call::{KafkaRequestContext, duration_from_ms};
 use crate::error::{self, UNKNOWN_TOPIC_ID};
+use crate::request_context::{KafkaRequestContext, duration_from_ms};
 
 messages! {
     struct Request {

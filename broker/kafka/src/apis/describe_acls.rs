@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use crate::acls::{KafkaAcl, KafkaAclFilter, security_disabled_error};
-use crate::api_call::KafkaRequestContext;
 use crate::error::{CodeAndMessage, admin_code_and_message};
+use crate::request_context::KafkaRequestContext;
 
 messages! {
     struct Response {

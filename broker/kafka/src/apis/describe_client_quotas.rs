@@ -1,8 +1,8 @@
 //! `DescribeClientQuotas`: lists the user and client quotas that have a Kafka equivalent.
 
-use crate::api_call::KafkaRequestContext;
 use crate::error::{INVALID_REQUEST, admin_code_and_message};
 use crate::quota_entities::{QUOTA_KEYS, QuotaEntity};
+use crate::request_context::KafkaRequestContext;
 
 messages! {
     struct Request {

@@ -2,9 +2,9 @@
 
 use api::BrokerState;
 
-use crate::api_call::KafkaRequestContext;
-use crate::brokers::{BrokerEndpoint, broker_endpoints, cluster_id, controller_id};
+use crate::advertised_brokers::{BrokerEndpoint, broker_endpoints, cluster_id, controller_id};
 use crate::error;
+use crate::request_context::KafkaRequestContext;
 
 messages! {
     struct Request {

@@ -5,8 +5,8 @@ use bytes::Bytes;
 use wire::error_code::ErrorCode;
 use wire::ids::MemberId;
 
-use crate::api_call::{KafkaRequestContext, deduplicate, run_concurrently};
 use crate::error::{self, GROUP_ID_NOT_FOUND};
+use crate::request_context::{KafkaRequestContext, deduplicate, run_concurrently};
 
 messages! {
     struct Request {

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use api::DescribePartitionsRequest;
 
-use crate::api_call::{KafkaRequestContext, unique_partitions};
 use crate::error;
-use crate::messages::TopicWithPartitions;
+use crate::request_context::{KafkaRequestContext, unique_partitions};
+use crate::shared_structs::TopicWithPartitions;
 
 messages! {
     struct Request {

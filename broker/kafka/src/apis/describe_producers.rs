@@ -2,9 +2,9 @@
 
 use api::ProducerDescription;
 
-use crate::api_call::{KafkaRequestContext, to_topic_partition, unique_partitions};
 use crate::error;
-use crate::messages::TopicWithPartitions;
+use crate::request_context::{KafkaRequestContext, to_topic_partition, unique_partitions};
+use crate::shared_structs::TopicWithPartitions;
 
 messages! {
     struct Request {

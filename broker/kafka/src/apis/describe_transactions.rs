@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 
 use api::{TransactionDescription, TransactionState};
 
-use crate::api_call::{KafkaRequestContext, deduplicate};
 use crate::error::NONE;
-use crate::transactional::{state_name, txn_error_code};
+use crate::request_context::{KafkaRequestContext, deduplicate};
+use crate::transaction_conversions::{state_name, txn_error_code};
 
 messages! {
     struct Request {

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use wire::scram::Hash;
 
-use crate::api_call::{KafkaRequestContext, deduplicate};
 use crate::error::{NONE, admin_code_and_message};
+use crate::request_context::{KafkaRequestContext, deduplicate};
 
 messages! {
     struct Request {

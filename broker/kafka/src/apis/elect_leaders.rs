@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use api::{DescribeTopicResult, TransferLeaderRequest};
 use wire::ids::{PartitionIndex, TopicPartition};
 
-use crate::api_call::{KafkaRequestContext, duration_from_ms};
 use crate::error::{self, INVALID_REQUEST, NONE, UNKNOWN_TOPIC_OR_PARTITION};
-use crate::messages::{PartitionResult, TopicWithPartitions};
+use crate::request_context::{KafkaRequestContext, duration_from_ms};
+use crate::shared_structs::{PartitionResult, TopicWithPartitions};
 
 messages! {
     struct Request {

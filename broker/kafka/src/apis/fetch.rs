@@ -8,11 +8,11 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::{Offset, PartitionIndex, TopicId};
 
-use crate::api_call::{DEFAULT_REQUEST_TIMEOUT, KafkaRequestContext, duration_from_ms};
-use crate::brokers::{BrokerEndpoint, LeaderIdAndEpoch, LeaderRedirects};
+use crate::advertised_brokers::{BrokerEndpoint, LeaderIdAndEpoch, LeaderRedirects};
 use crate::codec::FetchedRecordBatches;
-use crate::epochs;
 use crate::error::{self, LEADER_NOT_AVAILABLE, NONE, UNKNOWN_TOPIC_ID, UNKNOWN_TOPIC_OR_PARTITION};
+use crate::leader_epoch_mapping;
+use crate::request_context::{DEFAULT_REQUEST_TIMEOUT, KafkaRequestContext, duration_from_ms};
 
 messages! {
     struct Request {
@@ -171,7 +171,7 @@ fn to_fetch_item(
         partition: PartitionIndex(index),
         offset: Offset(offset),
         max_bytes: to_byte_count(partition.partition_max_bytes),
-        leader_epoch: epochs::from_client(&call.api, topic, partition.current_leader_epoch),
+        leader_epoch: leader_epoch_mapping::from_client(&call.api, topic, partition.current_leader_epoch),
     };
     (NONE, Some(item))
 }

@@ -2,10 +2,10 @@
 
 use wire::error_code::ErrorCode;
 
-use crate::api_call::KafkaRequestContext;
-use crate::brokers::BrokerEndpoint;
+use crate::advertised_brokers::BrokerEndpoint;
 use crate::error::{self, COORDINATOR_NOT_AVAILABLE, INVALID_REQUEST, NONE};
-use crate::transactional::TRANSACTIONAL_ID_AUTHORIZATION_FAILED;
+use crate::request_context::KafkaRequestContext;
+use crate::transaction_conversions::TRANSACTIONAL_ID_AUTHORIZATION_FAILED;
 
 messages! {
     struct Request {

@@ -2,9 +2,9 @@
 
 use api::{InitTransactionalProducerRequest, TIMEOUT_MAX_MS};
 
-use crate::api_call::KafkaRequestContext;
 use crate::error;
-use crate::transactional::{producer_identity, to_kafka_id_and_epoch, txn_error_code};
+use crate::request_context::KafkaRequestContext;
+use crate::transaction_conversions::{producer_identity, to_kafka_id_and_epoch, txn_error_code};
 
 messages! {
     struct Request {

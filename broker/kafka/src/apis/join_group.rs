@@ -3,8 +3,8 @@
 use api::{JoinClassicReply, JoinClassicRequest, JoinResultMember, SupportedProtocol};
 use bytes::Bytes;
 
-use crate::api_call::KafkaRequestContext;
 use crate::error::{self, MEMBER_ID_REQUIRED};
+use crate::request_context::KafkaRequestContext;
 
 messages! {
     struct Request {

@@ -2,8 +2,8 @@
 
 use api::{LeaveClassicRequest, LeavingMember};
 
-use crate::api_call::KafkaRequestContext;
 use crate::error;
+use crate::request_context::KafkaRequestContext;
 
 messages! {
     struct Request {

@@ -3,8 +3,8 @@
 use api::KafkaGroupListing;
 use wire::error_code::ErrorCode;
 
-use crate::api_call::KafkaRequestContext;
 use crate::error;
+use crate::request_context::KafkaRequestContext;
 
 messages! {
     struct Request {

@@ -4,9 +4,9 @@ use api::{Isolation, ListOffsetsRequest, OffsetQuery, OffsetSpec};
 use wire::api_error::ApiError;
 use wire::ids::{LeaderEpoch, Offset, TopicPartition};
 
-use crate::api_call::{KafkaRequestContext, duration_from_ms, map_partitions, to_topic_partition};
 use crate::error::{self, INVALID_REQUEST};
-use crate::messages::TopicWithPartitions;
+use crate::request_context::{KafkaRequestContext, duration_from_ms, map_partitions, to_topic_partition};
+use crate::shared_structs::TopicWithPartitions;
 
 messages! {
     struct Request {

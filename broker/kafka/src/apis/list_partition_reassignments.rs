@@ -6,10 +6,10 @@ use api::JobState;
 use wire::api_error::ApiError;
 use wire::ids::BrokerId;
 
-use crate::api_call::{KafkaRequestContext, duration_from_ms};
-use crate::brokers::node_id;
+use crate::advertised_brokers::node_id;
 use crate::error;
-use crate::messages::TopicWithPartitions;
+use crate::request_context::{KafkaRequestContext, duration_from_ms};
+use crate::shared_structs::TopicWithPartitions;
 
 messages! {
     struct Request {

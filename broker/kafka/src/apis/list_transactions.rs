@@ -2,8 +2,8 @@
 
 use api::{TransactionDescription, TransactionState};
 
-use crate::api_call::KafkaRequestContext;
-use crate::transactional::{STATE_NAMES, state_name, txn_error_code};
+use crate::request_context::KafkaRequestContext;
+use crate::transaction_conversions::{STATE_NAMES, state_name, txn_error_code};
 
 messages! {
     struct Request {

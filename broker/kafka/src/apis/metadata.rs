@@ -8,10 +8,10 @@ use wire::error_code::ErrorCode;
 use wire::ids::{BrokerId, TopicId};
 use wire::topic_name;
 
-use crate::api_call::{KafkaRequestContext, run_concurrently};
-use crate::brokers::{BrokerEndpoint, broker_endpoints, cluster_id, controller_id, node_id};
-use crate::epochs;
+use crate::advertised_brokers::{BrokerEndpoint, broker_endpoints, cluster_id, controller_id, node_id};
 use crate::error::{self, LEADER_NOT_AVAILABLE, NONE, UNKNOWN_TOPIC_ID};
+use crate::leader_epoch_mapping;
+use crate::request_context::{KafkaRequestContext, run_concurrently};
 
 messages! {
     struct Request {
@@ -139,7 +139,7 @@ fn topic_metadata(
     may_create: bool,
 ) -> MetadataResponseTopic {
     let name = Some(named_topic.name.clone());
-    let client_epoch = |epoch| epochs::to_client(&call.api, &named_topic.name, epoch);
+    let client_epoch = |epoch| leader_epoch_mapping::to_client(&call.api, &named_topic.name, epoch);
     match &named_topic.result {
         Ok(topic) => MetadataResponseTopic {
             name,

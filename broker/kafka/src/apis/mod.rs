@@ -45,7 +45,7 @@ mod offset_delete;
 mod offset_fetch;
 mod offset_for_leader_epoch;
 mod produce;
-mod response;
+mod response_encoding;
 mod sasl_authenticate;
 mod sasl_handshake;
 mod sync_group;
@@ -54,12 +54,12 @@ mod txn_offset_commit;
 use bytes::Bytes;
 use futures::future::{BoxFuture, FutureExt as _, ready};
 
-use crate::api_call::KafkaRequestContext;
 use crate::codec::{DecodeError, MessageVersion, Reader, WireField};
+use crate::request_context::KafkaRequestContext;
 
 use crate::header::{API_VERSIONS, RequestDecodeError, RequestHeader, SASL_AUTHENTICATE, SupportedApi};
-use response::EncodeResponse;
-pub(crate) use response::ResponseAction;
+use response_encoding::EncodeResponse;
+pub(crate) use response_encoding::ResponseAction;
 
 /// API key of `Produce`, the only API whose requests are pipelined on a connection.
 pub(crate) const PRODUCE: i16 = 0;

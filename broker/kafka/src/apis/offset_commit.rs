@@ -6,9 +6,9 @@ use api::{ClassicMemberIdentity, KafkaCommitRequest, PartitionCommit};
 use wire::error_code::ErrorCode;
 use wire::ids::{LeaderEpoch, Offset, PartitionIndex, TopicPartition};
 
-use crate::api_call::KafkaRequestContext;
 use crate::error::{self, UNKNOWN_TOPIC_OR_PARTITION};
-use crate::messages::TopicWithPartitions;
+use crate::request_context::KafkaRequestContext;
+use crate::shared_structs::TopicWithPartitions;
 
 messages! {
     struct Request {

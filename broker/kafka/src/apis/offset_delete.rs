@@ -4,9 +4,9 @@ use api::DeleteOffsetsRequest;
 use wire::error_code::ErrorCode;
 
 use super::offset_commit::PartitionErrorCode;
-use crate::api_call::{KafkaRequestContext, to_topic_partition};
 use crate::error::{self, GROUP_SUBSCRIBED_TO_TOPIC, NONE, UNKNOWN_TOPIC_OR_PARTITION};
-use crate::messages::TopicWithPartitions;
+use crate::request_context::{KafkaRequestContext, to_topic_partition};
+use crate::shared_structs::TopicWithPartitions;
 
 messages! {
     struct Request {

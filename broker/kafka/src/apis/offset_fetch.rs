@@ -7,9 +7,9 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::{PartitionIndex, TopicPartition};
 
-use crate::api_call::{KafkaRequestContext, deduplicate, run_concurrently};
 use crate::error::{self, NONE};
-use crate::messages::TopicWithPartitions;
+use crate::request_context::{KafkaRequestContext, deduplicate, run_concurrently};
+use crate::shared_structs::TopicWithPartitions;
 
 messages! {
     struct Request {

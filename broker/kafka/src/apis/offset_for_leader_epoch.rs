@@ -3,9 +3,9 @@
 
 use api::EpochEndOffsetQuery;
 
-use crate::api_call::{KafkaRequestContext, map_partitions, to_topic_partition};
-use crate::messages::TopicWithPartitions;
-use crate::{epochs, error};
+use crate::request_context::{KafkaRequestContext, map_partitions, to_topic_partition};
+use crate::shared_structs::TopicWithPartitions;
+use crate::{error, leader_epoch_mapping};
 
 messages! {
     struct Request {
@@ -45,8 +45,8 @@ async fn epoch_end_offset(
 ) -> EpochEndOffset {
     let partition = to_topic_partition(topic, requested.partition);
     let query = EpochEndOffsetQuery {
-        epoch: epochs::from_record_epoch(&call.api, &partition.topic, requested.leader_epoch),
-        current_leader_epoch: epochs::from_client(
+        epoch: leader_epoch_mapping::from_record_epoch(&call.api, &partition.topic, requested.leader_epoch),
+        current_leader_epoch: leader_epoch_mapping::from_client(
             &call.api,
             &partition.topic,
             requested.current_leader_epoch,

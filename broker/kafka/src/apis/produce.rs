@@ -8,14 +8,14 @@ use wire::ids::PartitionIndex;
 use wire::record::{RecordError, clear_stray_producer_fields, split_batches, validate_batch};
 
 use super::ResponseAction;
-use crate::api_call::{KafkaRequestContext, duration_from_ms};
-use crate::brokers::{BrokerEndpoint, LeaderIdAndEpoch, LeaderRedirects};
+use crate::advertised_brokers::{BrokerEndpoint, LeaderIdAndEpoch, LeaderRedirects};
 use crate::error::{self, INVALID_RECORD, INVALID_REQUIRED_ACKS, NONE, UNKNOWN_TOPIC_OR_PARTITION};
-use crate::messages::TopicWithPartitions;
-use crate::produce_retry;
-use crate::transactional::{
+use crate::request_context::{KafkaRequestContext, duration_from_ms};
+use crate::shared_structs::TopicWithPartitions;
+use crate::transaction_conversions::{
     INVALID_PRODUCER_ID_MAPPING, TRANSACTIONAL_ID_AUTHORIZATION_FAILED, is_unmapped_producer,
 };
+use crate::unknown_producer_retry;
 
 messages! {
     struct Request {
@@ -71,7 +71,7 @@ pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Respo
     let outcomes = if produce_request.items.is_empty() {
         Ok(Vec::new())
     } else {
-        produce_retry::produce_with_retry(&call, &context, transaction, produce_request).await
+        unknown_producer_retry::produce_with_retry(&call, &context, transaction, produce_request).await
     };
     let mut leaders = LeaderRedirects::default();
     match outcomes {

@@ -9,8 +9,8 @@ use wire::error_code::ErrorCode;
 
 use super::ResponseAction;
 use super::sasl_handshake::{OAUTHBEARER, PLAIN};
-use crate::api_call::KafkaRequestContext;
 use crate::error::{self, ILLEGAL_SASL_STATE, SASL_AUTHENTICATION_FAILED};
+use crate::request_context::KafkaRequestContext;
 
 messages! {
     struct Request {

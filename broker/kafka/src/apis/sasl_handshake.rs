@@ -1,7 +1,7 @@
 //! `SaslHandshake`: selects the SASL mechanism.
 
-use crate::api_call::KafkaRequestContext;
 use crate::error::{ILLEGAL_SASL_STATE, NONE, UNSUPPORTED_SASL_MECHANISM};
+use crate::request_context::KafkaRequestContext;
 
 messages! {
     struct Request {

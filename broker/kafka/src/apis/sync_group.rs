@@ -3,8 +3,8 @@
 use api::{ClassicMemberIdentity, SyncClassicRequest};
 use bytes::Bytes;
 
-use crate::api_call::KafkaRequestContext;
 use crate::error;
+use crate::request_context::KafkaRequestContext;
 
 messages! {
     struct Request {

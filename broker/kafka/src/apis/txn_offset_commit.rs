@@ -7,10 +7,10 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
 use super::offset_commit::{OffsetCommitRequestPartition, to_partition_commit};
-use crate::api_call::{KafkaRequestContext, to_topic_partition};
 use crate::error::NONE;
-use crate::messages::TopicWithPartitions;
-use crate::transactional::{producer_identity, txn_commit_error_code};
+use crate::request_context::{KafkaRequestContext, to_topic_partition};
+use crate::shared_structs::TopicWithPartitions;
+use crate::transaction_conversions::{producer_identity, txn_commit_error_code};
 
 messages! {
     struct Request {

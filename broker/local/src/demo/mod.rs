@@ -3,9 +3,9 @@
 //! for every record.
 
 mod acks;
-mod load;
 mod report;
 mod verify;
+mod workload;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -21,8 +21,8 @@ use client::{Client, ClientConfig, ProducerConfig};
 use tokio::time::Instant;
 
 use crate::print::{print_stderr, print_stdout};
-use load::{TOPIC, WorkloadControl};
 use report::DemoReport;
+use workload::{TOPIC, WorkloadControl};
 
 /// Timeout for the brokers to become ready and for the topic's leaders to be elected.
 const START_TIMEOUT: Duration = Duration::from_secs(30);
@@ -149,7 +149,7 @@ async fn run_workload(args: &DemoArgs, cluster: &mut LocalCluster, client: &Clie
     let seconds = Duration::from_secs(u64::from(args.seconds));
 
     let writers =
-        load::spawn_writers(&producer, args.partitions, usize::try_from(args.record_bytes)?, &control);
+        workload::spawn_writers(&producer, args.partitions, usize::try_from(args.record_bytes)?, &control);
     let burst_start = Instant::now();
     tokio::time::sleep(seconds / 4).await;
     let (burst_acked, burst_time) = (count(&control.acked), burst_start.elapsed());
@@ -183,7 +183,7 @@ async fn run_workload(args: &DemoArgs, cluster: &mut LocalCluster, client: &Clie
     cluster.wait_ready(victim, START_TIMEOUT).await?;
     print_stderr(&format!("{} records sent, {} acked; reading back", count(&control.sent), acks.len()));
 
-    let read = load::read_all(client, args.partitions, READ_IDLE_TIMEOUT).await?;
+    let read = workload::read_all(client, args.partitions, READ_IDLE_TIMEOUT).await?;
     let receipts: Vec<_> = acks.iter().map(|ack| (ack.id, ack.position)).collect();
     let (ack_p50_ms, ack_p99_ms) = acks::percentiles(&acks, steady_start, killed_at);
     Ok(DemoReport {

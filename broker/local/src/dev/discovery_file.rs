@@ -5,7 +5,7 @@
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 
-use super::socket;
+use super::control_socket;
 
 /// Owns the discovery file of a running `altair dev` and removes it on drop.
 #[derive(Debug)]
@@ -16,7 +16,7 @@ impl DiscoveryFile {
     /// Errors are ignored because the file is optional.
     pub(super) fn create(file: Option<&Path>, dir: &Path, brokers: &str) -> Self {
         let Some(file) = file.filter(|file| running_cluster_dir(file).is_none()) else { return Self(None) };
-        let text = format!("{}\n{brokers}\n", socket::path(dir).display());
+        let text = format!("{}\n{brokers}\n", control_socket::path(dir).display());
         let parent = file.parent().unwrap_or(file);
         let written = std::fs::create_dir_all(parent).and_then(|()| std::fs::write(file, text));
         Self(written.is_ok().then(|| file.to_owned()))
@@ -51,7 +51,7 @@ mod tests {
         let file = dir.path().join("state/dev");
         let [first, second] = ["one", "other"].map(|name| dir.path().join(name));
         std::fs::create_dir(&first).unwrap();
-        let listener = UnixListener::bind(socket::path(&first)).unwrap();
+        let listener = UnixListener::bind(control_socket::path(&first)).unwrap();
         let discovery = DiscoveryFile::create(Some(&file), &first, "a:1,b:2");
         assert_eq!(running_cluster_dir(&file), Some(first.clone()));
         drop(DiscoveryFile::create(Some(&file), &second, "c:3"));

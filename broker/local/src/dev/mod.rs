@@ -3,11 +3,11 @@
 //! the cluster's directory.
 
 mod commands;
+mod control_socket;
 mod discovery_file;
+mod sample_traffic;
 mod session;
-mod socket;
 mod tls;
-mod traffic;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{BufRead, IsTerminal, Read};
@@ -25,9 +25,9 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use crate::print::{print_stderr, print_stdout};
+use control_socket::CommandRequest;
 use discovery_file::DiscoveryFile;
 use session::{DevSession, LoopControl};
-use socket::CommandRequest;
 use tls::DevCertsAndCredentials;
 pub use tls::{CreateCertificatesFn, write_secret};
 
@@ -88,7 +88,7 @@ async fn run_async(
     }
     std::fs::create_dir_all(&args.dir).with_context(|| format!("creating {}", args.dir.display()))?;
     let dir = args.dir.canonicalize().with_context(|| format!("resolving {}", args.dir.display()))?;
-    let listener = socket::bind(&dir).await?;
+    let listener = control_socket::bind(&dir).await?;
     let mut settings = parse_settings(&args.settings)?;
     let has_kafka = settings.contains_key("kafka.addr");
     let security =
@@ -120,12 +120,12 @@ async fn run_async(
     security.iter().for_each(|security| print_stdout(&security.example_command(&session.bootstrap())));
     let (sender, requests) = mpsc::channel(COMMAND_QUEUE_CAPACITY);
     let mut tasks = JoinSet::new();
-    tasks.spawn(socket::serve(listener, sender.clone()));
+    tasks.spawn(control_socket::serve(listener, sender.clone()));
     let terminate = signal(SignalKind::terminate())?;
     read_stdin(sender)?;
     command_loop(session, requests, terminate).await;
     tasks.abort_all();
-    let _ = std::fs::remove_file(socket::path(&dir));
+    let _ = std::fs::remove_file(control_socket::path(&dir));
     Ok(ExitCode::SUCCESS)
 }
 
@@ -136,7 +136,7 @@ async fn run_one_shot(args: &DevArgs, discovery_path: Option<&Path>) -> Result<E
         return Ok(ExitCode::from(2));
     }
     let running_dir = discovery_path.and_then(discovery_file::running_cluster_dir);
-    Ok(match socket::send_command(&args.dir, &line, running_dir.as_deref()).await? {
+    Ok(match control_socket::send_command(&args.dir, &line, running_dir.as_deref()).await? {
         Ok(text) => {
             print_stdout(&text);
             ExitCode::SUCCESS

@@ -11,8 +11,8 @@ use client::{Client, ClientConfig};
 use tokio::time::Instant;
 
 use super::commands::{DevCommand, HELP, LifecycleAction};
+use super::sample_traffic::{SampleTrafficTask, TrafficCounters};
 use super::tls::DevCertsAndCredentials;
-use super::traffic::{SampleTrafficTask, TrafficCounters};
 
 /// Timeout for a broker to become ready.
 const READY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -148,7 +148,7 @@ impl DevSession {
             }
         }
         let state = if worker.is_running() { "is running" } else { "is stopped" };
-        Ok(format!("{name} {state}, topic {}", super::traffic::TOPIC))
+        Ok(format!("{name} {state}, topic {}", super::sample_traffic::TOPIC))
     }
 
     fn broker_table(&self) -> Result<String> {

@@ -10,8 +10,8 @@ use std::time::Duration;
 use rustix::process::Signal;
 use tokio::time::Instant;
 
+use super::http_probe::http_get;
 use super::ports::{self, BrokerAddresses, PortAllocationMode};
-use super::probe::http_get;
 use super::process::{BrokerProcess, ProcessState};
 
 /// Interval between readiness probes.

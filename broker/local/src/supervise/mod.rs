@@ -3,11 +3,11 @@
 //! processes, ports and files, and never runs inside a simulation.
 
 mod cluster;
+mod http_probe;
 mod ports;
-mod probe;
 mod process;
 
 pub use cluster::{ClusterSpec, LocalBrokerOverrides, LocalCluster, LocalClusterError, allow_local_webhooks};
+pub use http_probe::{ProbeResponse, http_get, http_get_over};
 pub use ports::{BrokerAddresses, PortAllocationMode, free_addresses};
-pub use probe::{ProbeResponse, http_get, http_get_over};
 pub use process::ProcessState;

@@ -15,7 +15,7 @@
 use std::path::{Path, PathBuf};
 
 use bytes::BufMut;
-use disk::frame::{FramedFileError, read_framed, write_framed};
+use disk::framed_file::{FramedFileError, read_framed, write_framed};
 use disk::{Disk, DiskError, memory_len};
 use wire::ids::Offset;
 

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use disk::faulty::FaultyDisk;
-use disk::frame::{FramedFileError, read_framed, write_framed};
+use disk::framed_file::{FramedFileError, read_framed, write_framed};
 use disk::{Disk, DiskError, OpenOptions};
 use partition_log::{
     LogConfig, LogError, LogRecoveryReport, LogStateSnapshot, PartitionLog, ReadOutcome, WalBatchLocation,

@@ -5,11 +5,11 @@ use std::time::Duration;
 use broker::config::BrokerConfig;
 use disk::{KernelClockSyncStatus, kernel_clock};
 use engine::runtime::{memory_limit, required_open_files};
-use raft_store::layout;
+use raft_store::data_dir_layout;
 use rustix::process::{Resource, getrlimit};
 
 use super::finding::{Finding, NamedFinding, format_bytes, ok, problem, warning};
-use super::running::RunningBroker;
+use super::running_broker::RunningBroker;
 
 /// The first kernel version in which a read can test whether its data is in the page cache. On older kernels,
 /// every read needs a blocking thread.
@@ -97,11 +97,11 @@ fn check_open_files(config: &BrokerConfig, running: Option<&RunningBroker>) -> F
 
 /// Counts the replicas in the data directory.
 fn count_replicas(config: &BrokerConfig) -> usize {
-    let shards = std::fs::read_dir(layout::groups_dir(&config.storage.data_dir));
+    let shards = std::fs::read_dir(data_dir_layout::groups_dir(&config.storage.data_dir));
     let replicas =
         shards.into_iter().flatten().flatten().filter_map(|shard| std::fs::read_dir(shard.path()).ok());
     let names = replicas.flatten().flatten().map(|replica| replica.file_name());
-    names.filter(|name| layout::parse_group_name(&name.to_string_lossy()).is_some()).count()
+    names.filter(|name| data_dir_layout::parse_group_name(&name.to_string_lossy()).is_some()).count()
 }
 
 fn check_clock(status: std::io::Result<KernelClockSyncStatus>) -> Finding {

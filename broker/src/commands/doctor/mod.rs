@@ -7,7 +7,7 @@ mod certificates;
 mod finding;
 mod machine;
 mod network;
-mod running;
+mod running_broker;
 mod storage;
 
 use std::fmt::Write as _;
@@ -19,7 +19,7 @@ use clap::Args;
 use disk::OsDisk;
 
 use self::finding::{Finding, NamedFinding, Severity, ok, warning};
-use self::running::RunningBroker;
+use self::running_broker::RunningBroker;
 use super::config_args::{CommandOutputFormat, ConfigArgs};
 
 /// Flags of `doctor`.

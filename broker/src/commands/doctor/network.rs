@@ -11,7 +11,7 @@ use tokio::net::{TcpSocket, TcpStream, lookup_host};
 use tokio::time::timeout;
 
 use super::finding::{Finding, NamedFinding, ok, problem, warning};
-use super::running::RunningBroker;
+use super::running_broker::RunningBroker;
 use crate::commands::health;
 
 /// Timeout for a DNS lookup or a connection attempt.

@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use broker::config::BrokerConfig;
 use disk::{Disk, DiskError, FreeSpaceReserve, OpenOptions};
-use raft_store::{NodeIdentity, layout};
+use raft_store::{NodeIdentity, data_dir_layout};
 use rustix::fs::{Access, access};
 use tokio::time::Instant;
 
 use super::finding::{Finding, NamedFinding, format_bytes, ok, problem, warning};
-use super::running::RunningBroker;
+use super::running_broker::RunningBroker;
 
 const DIRECTORY_CHECK: &str = "data directory";
 /// Warn when free space falls below this percentage of the disk.
@@ -45,7 +45,7 @@ pub(super) fn check(
         )];
     };
     let mut findings = vec![(DIRECTORY_CHECK, check_directory(config, disk, &dir, running))];
-    let quarantine = layout::quarantine_dir(root);
+    let quarantine = data_dir_layout::quarantine_dir(root);
     if is_writable(&dir) && disk.list(&quarantine).is_ok_and(|files| !files.is_empty()) {
         let message = format!("recovery has quarantined files in {}", quarantine.display());
         let advice =
@@ -101,10 +101,12 @@ fn check_directory(
             let process_note = process_note.unwrap_or_default();
             ok(format!("{path} belongs to broker {id}, format {}{user}{process_note}", identity.format))
         }
-        Ok(None) if disk.list(&layout::wal_dir(root)).is_ok_and(|files| !files.is_empty()) => problem(
-            format!("{path} has a write-ahead log but no meta.properties, which identifies the broker"),
-            "restore that file, or empty the directory if other brokers hold replicas of all its data",
-        ),
+        Ok(None) if disk.list(&data_dir_layout::wal_dir(root)).is_ok_and(|files| !files.is_empty()) => {
+            problem(
+                format!("{path} has a write-ahead log but no meta.properties, which identifies the broker"),
+                "restore that file, or empty the directory if other brokers hold replicas of all its data",
+            )
+        }
         Ok(None) => ok(format!("{path} has no data yet")),
         Err(error) => {
             let message = format!("{path}: {}", engine::runtime::format_error_chain(&error));
@@ -275,7 +277,7 @@ mod tests {
         assert_eq!(finding_for(&config).severity, Severity::Problem);
         config.node.id = 2;
         assert_eq!(finding_for(&config).severity, Severity::Ok);
-        std::fs::write(layout::meta_properties(dir.path()), "format=2\n").unwrap();
+        std::fs::write(data_dir_layout::meta_properties(dir.path()), "format=2\n").unwrap();
         assert!(finding_for(&config).message.contains("corrupt"), "{:?}", finding_for(&config));
     }
 

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use settings::kind::StringSetting;
+use settings::setting_types::StringSetting;
 use settings::{AllowedRange, ConfigSection as _, SecretSettingType, SecretText, section};
 
 use super::super::layers::{LayerOriginsAndProblems, LayeredConfigBuilder};

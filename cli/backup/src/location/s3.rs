@@ -384,7 +384,7 @@ impl BackupStore for S3Store {
 mod tests {
     use std::sync::atomic::AtomicUsize;
 
-    use super::super::mock::serve;
+    use super::super::mock_http_server::serve;
     use super::*;
 
     fn open(endpoint: Option<&str>, variables: &[(&str, &str)]) -> Result<S3Store, ApiError> {

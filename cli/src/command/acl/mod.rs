@@ -10,10 +10,10 @@ use wire::pb;
 use self::args::{AclCommand, AclOperationArg, AclResourceType, AclSelectorArgs};
 use super::view::non_empty;
 use crate::context::CommandContext;
-use crate::convert::value_name;
+use crate::error_hints;
 use crate::exit::{CommandFailure, DENIED};
-use crate::hints;
 use crate::output::{CommandOutput, Row, kind};
+use crate::value_parsing::value_name;
 
 kind! {
     RULES = "rules" [
@@ -84,7 +84,7 @@ pub(crate) async fn run(context: &CommandContext, command: AclCommand) -> Result
 /// denial.
 fn check_notes(request: &pb::CheckRightRequest, response: &pb::CheckRightResponse) -> Vec<String> {
     let mut notes = Vec::new();
-    let user = hints::shell_quote(&request.user).unwrap_or_default();
+    let user = error_hints::shell_quote(&request.user).unwrap_or_default();
     if response.unknown_user {
         notes.push(format!(
             "no user {:?} exists: unless the name comes from a client certificate or an OIDC token, \
@@ -97,7 +97,7 @@ fn check_notes(request: &pb::CheckRightRequest, response: &pb::CheckRightRespons
     }
     notes.extend(match &response.rule {
         Some(_) => Some(format!("denied by an ACL; to see its ID: altair-cli acl list --principal {user}")),
-        None => hints::grant_command(&request.user, &request.right, &request.resource, &request.name)
+        None => error_hints::grant_command(&request.user, &request.right, &request.resource, &request.name)
             .map(|command| format!("to allow it: {command}")),
     });
     notes

@@ -18,12 +18,12 @@ use self::args::{AuditCommand, AuditFilter};
 use super::view::non_empty;
 use crate::cluster_time;
 use crate::context::CommandContext;
-use crate::convert::value_name;
 use crate::exit::CommandFailure;
 use crate::interrupt::TerminationSignals;
 use crate::output::{CommandOutput, OutputFormat, Row, display_limit, join_truncated, kind};
 use crate::sanitize;
-use crate::terminal;
+use crate::stderr_messages;
+use crate::value_parsing::value_name;
 
 /// Maximum time that one poll waits for records.
 const POLL_TIMEOUT: Duration = Duration::from_millis(500);
@@ -155,7 +155,7 @@ impl<'a> AuditLogReader<'a> {
             let records = tokio::select! {
                 records = self.consumer.poll(POLL_TIMEOUT) => records?,
                 () = interrupts.next() => return Ok(()),
-                () = terminal::stdout_closed() => return Err(CommandFailure::BrokenPipe),
+                () = stderr_messages::stdout_closed() => return Err(CommandFailure::BrokenPipe),
             };
             records.iter().filter_map(parse_entry).try_for_each(|entry| print(self.context, entry))?;
         }

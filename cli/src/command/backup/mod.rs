@@ -12,11 +12,11 @@ use self::args::{BackupCommand, BackupCreateArgs, BackupRestoreArgs, S3EndpointA
 use self::progress_bar::with_progress_bar;
 use crate::cluster_time;
 use crate::context::CommandContext;
-use crate::convert::{format_size, pluralize};
+use crate::error_hints::shell_quote;
 use crate::exit::{CommandFailure, UNHEALTHY};
-use crate::hints::shell_quote;
 use crate::output::CommandOutput;
-use crate::terminal;
+use crate::stderr_messages;
+use crate::value_parsing::{format_size, pluralize};
 
 const DRY_RUN_NOTE: &str = "nothing was changed; run again without --dry-run to apply";
 
@@ -57,7 +57,7 @@ async fn create(context: &CommandContext, args: BackupCreateArgs) -> Result<(), 
     let run = &created.stored.run;
     let rows = run.topics.iter().map(|topic| view::topic(&topic.name, topic, run.moment_ms)).collect();
     let mut view = CommandOutput::list(&view::TOPICS, rows);
-    terminal::warn(&run.warnings);
+    stderr_messages::warn(&run.warnings);
     if args.dry_run {
         let records = pluralize(progress.total_records(), "record");
         return context.out.show(view.note(format!("{records} would be copied")).note(DRY_RUN_NOTE));
@@ -145,7 +145,7 @@ async fn restore(context: &CommandContext, args: BackupRestoreArgs) -> Result<()
     let rows = restored.iter().map(|topic| view::topic(&topic.name, &topic.source, topic.time_ms)).collect();
     let mut view = CommandOutput::list(&view::TOPICS, rows);
     let warnings: BTreeSet<String> = restored.iter().flat_map(|topic| topic.warnings.clone()).collect();
-    terminal::warn(&Vec::from_iter(warnings));
+    stderr_messages::warn(&Vec::from_iter(warnings));
     for note in restored.iter().flat_map(|topic| &topic.notes) {
         view = view.note(note.clone());
     }

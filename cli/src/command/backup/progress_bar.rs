@@ -9,10 +9,10 @@ use indicatif::{ProgressBar, ProgressStyle};
 use wire::api_error::ApiError;
 
 use crate::context::CommandContext;
-use crate::convert::format_size;
 use crate::exit::{CommandFailure, ERROR};
 use crate::interrupt::TerminationSignals;
-use crate::terminal;
+use crate::stderr_messages;
+use crate::value_parsing::format_size;
 
 const REFRESH_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -48,7 +48,7 @@ pub(super) async fn with_progress_bar<T>(
     match result {
         Some(result) => Ok(result?),
         None => {
-            terminal::note("interrupted: run the same command again to resume");
+            stderr_messages::note("interrupted: run the same command again to resume");
             Err(CommandFailure::Reported(ERROR))
         }
     }

@@ -7,9 +7,9 @@ use super::measure::{BenchRecordStats, ConsumedRecordStats, LatencyHistogram, tr
 use super::resource_usage::ResourceUsage;
 use super::topic::BenchTopic;
 use crate::context::CommandContext;
-use crate::convert::{format_count, format_size};
 use crate::exit::{CommandFailure, ERROR};
 use crate::output::{Column, CommandOutput, OutputSchema, Row};
+use crate::value_parsing::{format_count, format_size};
 
 pub(super) const RESULT: OutputSchema = OutputSchema {
     list_key: "results",

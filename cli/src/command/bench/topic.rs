@@ -12,7 +12,7 @@ use super::args::BenchTopicArgs;
 use crate::context::{CommandContext, millis};
 use crate::exit::{CommandFailure, ERROR};
 use crate::interrupt::TerminationSignals;
-use crate::terminal;
+use crate::stderr_messages;
 
 /// Maximum time for all partitions of a new topic to elect a leader.
 const TOPIC_READY_TIMEOUT: Duration = Duration::from_secs(60);
@@ -43,7 +43,7 @@ pub(super) async fn with_bench_topic<T, F: Future<Output = Result<T, CommandFail
     let outcome = tokio::select! {
         outcome = async { bench(prepare(context, &client, target, &created_topic).await?).await } => outcome,
         () = interrupts.next() => {
-            terminal::note("interrupted: no result");
+            stderr_messages::note("interrupted: no result");
             Err(CommandFailure::Reported(ERROR))
         }
     };
@@ -51,7 +51,7 @@ pub(super) async fn with_bench_topic<T, F: Future<Output = Result<T, CommandFail
         tokio::select! {
             () = delete_topic(context, &client, &name) => {}
             () = interrupts.next() => {
-                terminal::note(&format!("the topic was not deleted\nnext: altair-cli topic delete {name} --yes"));
+                stderr_messages::note(&format!("the topic was not deleted\nnext: altair-cli topic delete {name} --yes"));
             }
         }
     }
@@ -92,7 +92,7 @@ async fn prepare(
         }
     })?;
     for warning in &response.warnings {
-        terminal::note(&format!("warning: {warning}"));
+        stderr_messages::note(&format!("warning: {warning}"));
     }
     Ok(topic)
 }
@@ -103,6 +103,6 @@ async fn delete_topic(context: &CommandContext, client: &Client, name: &str) {
         Ok(_) => {}
         // The benchmark was interrupted before the topic was created.
         Err(error) if error.code() == ErrorCode::UnknownTopic => {}
-        Err(error) => terminal::note(&format!("warning: failed to delete topic {name}: {error}")),
+        Err(error) => stderr_messages::note(&format!("warning: failed to delete topic {name}: {error}")),
     }
 }

@@ -7,10 +7,10 @@ use super::fetch_status::{HEALTH_POLL_INTERVAL, fetch_cluster_status};
 use crate::command::partition::loss_not_accepted;
 use crate::command::view::{format_brokers, format_ids};
 use crate::context::CommandContext;
-use crate::convert::pluralize;
 use crate::exit::CommandFailure;
 use crate::output::{CommandOutput, kind};
-use crate::terminal;
+use crate::stderr_messages;
+use crate::value_parsing::pluralize;
 
 kind! {
     RECOVERIES = "recoveries" [survivor "SURVIVOR" Number] row(recovery: &pb::RecoverClusterResponse, dry_run: bool)
@@ -67,7 +67,7 @@ async fn recover(
             "{} {verb} permanently lost and will be removed from the metadata quorum",
             format_brokers(&plan.gone)
         );
-        terminal::confirm(
+        stderr_messages::confirm(
             &question,
             yes,
             &format!("or list the lost brokers: --gone {}", format_ids(&plan.gone)),
@@ -92,7 +92,7 @@ async fn wait_for_controller(context: &CommandContext) {
         }
         tokio::time::sleep(HEALTH_POLL_INTERVAL).await;
     }
-    terminal::note("the cluster has no controller yet; check again with altair-cli cluster status");
+    stderr_messages::note("the cluster has no controller yet; check again with altair-cli cluster status");
 }
 
 fn show_recovery(

@@ -14,15 +14,15 @@ use wire::error_code::ErrorCode;
 use wire::place::{LogPosition, Range};
 use wire::{pb, topic_name};
 
-use super::plan::{self, POLL_TIMEOUT, UnavailablePartitions};
+use super::offset_ranges::{self, POLL_TIMEOUT, UnavailablePartitions};
 use super::printer::RecordPrinter;
 use crate::args::ConsumeArgs;
 use crate::context::CommandContext;
-use crate::convert::pluralize;
+use crate::error_hints::shell_quote;
 use crate::exit::{CommandFailure, ERROR};
-use crate::hints::shell_quote;
 use crate::interrupt::TerminationSignals;
-use crate::terminal;
+use crate::stderr_messages;
+use crate::value_parsing::pluralize;
 
 /// Time allowed for the group to reassign a dead member's partitions after its session expires.
 const REBALANCE_GRACE_PERIOD: Duration = Duration::from_secs(5);
@@ -42,7 +42,7 @@ pub(super) async fn run(
         if !args.follow {
             return Err(CommandFailure::new(ErrorCode::UnknownTopic, message));
         }
-        terminal::note(&format!("{message} yet: waiting for it to be created"));
+        stderr_messages::note(&format!("{message} yet: waiting for it to be created"));
     }
     let consumer = ConsumerConfig {
         offset_reset: offset_reset_policy(args.from, group)?,
@@ -53,7 +53,7 @@ pub(super) async fn run(
     // From here on the member may have joined the group, so it must leave cleanly on an interrupt.
     let mut interrupts = TerminationSignals::listen()?;
     member.subscribe([&args.topic])?;
-    member.on_notice(|notice| terminal::note(&notice.to_string()));
+    member.on_notice(|notice| stderr_messages::note(&notice.to_string()));
     let stop = CancellationToken::new();
     let work = async {
         let mut printer = RecordPrinter::new(context, args, client);
@@ -61,7 +61,7 @@ pub(super) async fn run(
         let outcome = tokio::select! {
             outcome = reader.read(args, &mut member, &mut printer) => outcome,
             () = stop.cancelled() => Ok(()),
-            () = terminal::stdout_closed() => Err(CommandFailure::BrokenPipe),
+            () = stderr_messages::stdout_closed() => Err(CommandFailure::BrokenPipe),
         };
         leave(context, member, &mut printer, outcome).await
     };
@@ -162,7 +162,7 @@ impl<'a> GroupReader<'a> {
             if self.end_offsets.are_reached(member) {
                 let assigned = member.assignment();
                 self.end_offsets.missing.retain(|partition, _| assigned.contains(partition));
-                return plan::check_all_read(&self.end_offsets.missing);
+                return offset_ranges::check_all_read(&self.end_offsets.missing);
             }
             if self.last_progress.elapsed() > self.idle_timeout && !self.may_receive_partitions(member).await
             {
@@ -231,7 +231,7 @@ impl EndOffsetsAtAssignment {
         if new.is_empty() {
             return Ok(false);
         }
-        for (partition, end) in plan::resolve_offsets(lookup, &new, Position::Latest).await? {
+        for (partition, end) in offset_ranges::resolve_offsets(lookup, &new, Position::Latest).await? {
             match end {
                 Ok(end) => drop(self.known.insert(partition, end)),
                 Err(error) => drop(self.missing.insert(partition, error)),

@@ -12,13 +12,13 @@ use client::{Client, ConsumedRecord};
 use serde_json::Value;
 use tokio::task::JoinHandle;
 
-use super::super::record::{format_bytes, record_json};
+use super::super::record_format::{format_bytes, record_json};
 use crate::args::ConsumeArgs;
 use crate::context::CommandContext;
-use crate::convert::{pluralize, time_text};
 use crate::output::OutputFormat;
 use crate::sanitize;
-use crate::terminal;
+use crate::stderr_messages;
+use crate::value_parsing::{pluralize, time_text};
 use crate::yaml::to_yaml;
 
 /// Maximum time to wait for the final flush when the command ends.
@@ -155,7 +155,7 @@ impl RecordPrinter {
         };
         written?;
         if context.is_verbose() {
-            terminal::note(&format!("read {}", pluralize(self.printed, "record")));
+            stderr_messages::note(&format!("read {}", pluralize(self.printed, "record")));
         }
         Ok(true)
     }

@@ -4,7 +4,7 @@
 pub(crate) mod archive;
 pub(crate) mod args;
 mod collect;
-mod records;
+mod recent_records;
 
 use std::io::Write as _;
 use std::os::unix::fs::OpenOptionsExt as _;
@@ -19,10 +19,10 @@ use self::args::{DebugBundleArgs, DebugCommand};
 use self::collect::BundleContents;
 use crate::command::view::non_empty;
 use crate::context::CommandContext;
-use crate::convert::{format_size, pluralize};
 use crate::exit::CommandFailure;
 use crate::output::{CommandOutput, Row, kind};
-use crate::terminal;
+use crate::stderr_messages;
+use crate::value_parsing::{format_size, pluralize};
 
 kind! {
     BUNDLES = "bundles" [file "FILE", "SIZE", "FILES" Number, "MISSING"]
@@ -50,7 +50,7 @@ async fn bundle(context: &CommandContext, args: &DebugBundleArgs) -> Result<(), 
     }
     let mut collected = collect::collect_all(context).await?;
     if args.records > 0 {
-        records::add(context, args.records, &mut collected).await;
+        recent_records::add(context, args.records, &mut collected).await;
     }
     collected.add_about_file(&stamp.to_string(), args.records);
     let BundleContents { files, missing } = collected;
@@ -76,11 +76,11 @@ async fn bundle(context: &CommandContext, args: &DebugBundleArgs) -> Result<(), 
 fn print_contents_notice(files: &[ArchiveEntry], records: u32) {
     let is_health_file = |file: &&ArchiveEntry| file.name.ends_with("health.json");
     let brokers = pluralize(files.iter().filter(is_health_file).count() as u64, "broker");
-    terminal::note(&format!(
+    stderr_messages::note(&format!(
         "included: state of the cluster, brokers, topics, partitions, groups and subscriptions; \
              health, metrics, settings and logs of {brokers}"
     ));
-    terminal::note(match records {
+    stderr_messages::note(match records {
         0 => {
             "not included: passwords, tokens, keys, signing secrets, records. Names of topics, groups, \
                  hosts and users are included"

@@ -12,11 +12,11 @@ use self::args::{DeadLetterFilter, DlqCommand, DlqRedriveOrDropArgs};
 use self::view::{DEAD_LETTERS, SETTLED, TOPICS, dead_letter_row, format_dead_letter, topic_row};
 use crate::cluster_time;
 use crate::context::CommandContext;
-use crate::convert::{self, format_count, pluralize};
+use crate::error_hints::shell_quote;
 use crate::exit::CommandFailure;
-use crate::hints::shell_quote;
 use crate::output::{CommandOutput, Row};
-use crate::terminal;
+use crate::stderr_messages;
+use crate::value_parsing::{self, format_count, pluralize};
 
 /// Maximum number of dead letters per response. Each one contains its full record.
 const PAGE_SIZE: usize = 100;
@@ -110,7 +110,7 @@ async fn fetch_dead_letters(
         let limit = if filter.ids.is_empty() { (count - found.len()).saturating_add(1) } else { PAGE_SIZE };
         let request = pb::ListDeadLettersRequest {
             topic: topic.to_owned(),
-            reason: filter.reason.map(convert::value_name).unwrap_or_default(),
+            reason: filter.reason.map(value_parsing::value_name).unwrap_or_default(),
             key: filter.key.clone().map(Into::into),
             from_ms,
             until_ms,
@@ -143,7 +143,7 @@ async fn redrive_or_drop(
     let (from_ms, until_ms) = resolve_time_range(context, &args.which).await?;
     let preview = pb::SettleDeadLettersRequest {
         topic: args.topic.clone(),
-        reason: args.which.reason.map(convert::value_name).unwrap_or_default(),
+        reason: args.which.reason.map(value_parsing::value_name).unwrap_or_default(),
         key: args.which.key.clone().map(Into::into),
         from_ms,
         until_ms,
@@ -160,7 +160,7 @@ async fn redrive_or_drop(
         } else {
             format!("drop {selection}")
         };
-        terminal::confirm(&question, args.yes, "use --dry-run to only count them")?;
+        stderr_messages::confirm(&question, args.yes, "use --dry-run to only count them")?;
         let request = pb::SettleDeadLettersRequest { dry_run: false, ..preview };
         let request = context.log_request("Queues/SettleDeadLetters", request);
         dead_letters = queues.settle_dead_letters(request).await?.letters;

@@ -2,11 +2,11 @@
 
 use wire::pb;
 
-use super::super::record::{contents_json, contents_text, format_preview};
+use super::super::record_format::{contents_json, contents_text, format_preview};
 use super::super::view::{non_empty, nonzero_time};
-use crate::convert::{pluralize, time_text};
 use crate::output::kind;
 use crate::sanitize;
+use crate::value_parsing::{pluralize, time_text};
 
 kind! {
     pub(super) TOPICS = "topics" [topic "TOPIC", letters "DEAD LETTERS" Count, "GROUPS" = topic.queues.join(",")]

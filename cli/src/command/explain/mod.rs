@@ -13,9 +13,9 @@ use wire::pb;
 use self::args::ExplainArgs;
 use crate::command::debug::archive::extract_file;
 use crate::context::CommandContext;
-use crate::convert::time_text;
 use crate::exit::{CommandFailure, UNHEALTHY};
 use crate::output::{CommandOutput, kind};
+use crate::value_parsing::time_text;
 
 kind! {
     DIAGNOSES = "answers" [name "NAME", state "STATE"] row(answer: &Diagnosis)

@@ -12,13 +12,13 @@ use super::super::queue::missing_topics_note;
 use super::super::queue::policy_args::DeliveryPolicyArgs;
 use super::super::queue::view as queue;
 use super::args::{GroupCreateArgs, GroupMode};
-use super::modes;
+use super::queue_or_group;
 use super::view::{GROUPS, group_row};
 use crate::context::{CommandContext, millis};
-use crate::convert;
+use crate::error_hints::shell_quote;
 use crate::exit::CommandFailure;
-use crate::hints::shell_quote;
 use crate::output::{CommandOutput, Row};
+use crate::value_parsing;
 
 pub(super) async fn run(context: &CommandContext, args: &GroupCreateArgs) -> Result<(), CommandFailure> {
     let mut row = match args.mode {
@@ -43,8 +43,8 @@ pub(super) async fn run(context: &CommandContext, args: &GroupCreateArgs) -> Res
 async fn create_queue(context: &CommandContext, args: &GroupCreateArgs) -> Result<Row, CommandFailure> {
     let settings = pb::QueueSettings {
         topics: args.topics.clone(),
-        mode: Some(convert::value_name(args.mode)),
-        start: args.from.map(convert::value_name),
+        mode: Some(value_parsing::value_name(args.mode)),
+        start: args.from.map(value_parsing::value_name),
         lease_ms: args.lease.map(millis),
         ..args.rules.settings()
     };
@@ -142,7 +142,7 @@ async fn exists(context: &CommandContext, name: &str) -> Result<bool, CommandFai
     let request = pb::ListGroupsRequest { filter: name.to_owned() };
     let groups_found = groups.list_groups(context.log_request("Groups/ListGroups", request)).await?.groups;
     Ok(groups_found.iter().any(|group| group.group_id == name)
-        || modes::list_queues(context, name).await?.iter().any(|queue| queue.name == name))
+        || queue_or_group::list_queues(context, name).await?.iter().any(|queue| queue.name == name))
 }
 
 #[cfg(test)]

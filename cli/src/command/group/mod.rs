@@ -1,13 +1,13 @@
 //! The `group` command: create, update, list, describe, lag, seek, delete, pause and resume.
 
 pub(crate) mod args;
-mod change;
 mod create;
 mod describe;
 mod lag;
-mod modes;
+mod queue_or_group;
 pub(super) mod queue_seek;
 mod seek;
+mod update_delete_pause;
 mod view;
 
 use wire::pb;
@@ -30,7 +30,7 @@ pub(crate) async fn run(context: &CommandContext, command: GroupSubcommand) -> R
     context.out.exit_if_field_help(kind)?;
     match command {
         GroupSubcommand::Create(args) => create::run(context, &args).await,
-        GroupSubcommand::Update(args) => change::update(context, &args).await,
+        GroupSubcommand::Update(args) => update_delete_pause::update(context, &args).await,
         GroupSubcommand::List { filter, watch } => {
             context.watch(&watch, || list(context, filter.as_deref())).await
         }
@@ -42,10 +42,10 @@ pub(crate) async fn run(context: &CommandContext, command: GroupSubcommand) -> R
         }
         GroupSubcommand::Seek(args) => seek::run(context, &args).await,
         GroupSubcommand::Delete { names, yes, dry_run } => {
-            change::delete(context, &names, yes, dry_run).await
+            update_delete_pause::delete(context, &names, yes, dry_run).await
         }
-        GroupSubcommand::Pause { names } => change::pause(context, &names, true).await,
-        GroupSubcommand::Resume { names } => change::pause(context, &names, false).await,
+        GroupSubcommand::Pause { names } => update_delete_pause::pause(context, &names, true).await,
+        GroupSubcommand::Resume { names } => update_delete_pause::pause(context, &names, false).await,
     }
 }
 
@@ -54,7 +54,7 @@ pub(super) async fn all_rows(context: &CommandContext) -> Result<Vec<Row>, Comma
     let request = context.log_request("Groups/ListGroups", pb::ListGroupsRequest::default());
     let streams = context.client()?.groups().list_groups(request).await?.groups;
     let names = streams.into_iter().map(|group| group.group_id).collect();
-    let queues = modes::list_queues(context, "").await?;
+    let queues = queue_or_group::list_queues(context, "").await?;
     let queues = queues.iter().map(|description| Row::from_json(&GROUPS, queue::summary_json(description)));
     Ok(describe::rows(context, names).await?.into_iter().chain(queues).collect())
 }
@@ -66,7 +66,7 @@ async fn list(context: &CommandContext, filter: Option<&str>) -> Result<(), Comm
     let response = groups.list_groups(context.log_request("Groups/ListGroups", request)).await?;
     warn_if_stale(response.stale_ms);
     let streams = response.groups.iter().map(group_row);
-    let queues = modes::list_queues(context, filter).await?;
+    let queues = queue_or_group::list_queues(context, filter).await?;
     let queues = queues.iter().map(|description| Row::from_json(&GROUPS, queue::summary_json(description)));
     let mut rows: Vec<Row> = streams.chain(queues).collect();
     rows.sort_by(|a, b| a.name.cmp(&b.name));

@@ -10,11 +10,11 @@ use super::super::view::check_item_error;
 use super::view::SEEKS;
 use crate::cluster_time;
 use crate::context::CommandContext;
-use crate::convert::pluralize;
+use crate::error_hints::shell_quote;
 use crate::exit::CommandFailure;
-use crate::hints::shell_quote;
 use crate::output::{CommandOutput, Row};
-use crate::terminal;
+use crate::stderr_messages;
+use crate::value_parsing::pluralize;
 
 pub(crate) async fn run(
     context: &CommandContext,
@@ -30,7 +30,7 @@ pub(crate) async fn run(
         }
         let partitions = pluralize(results.len() as u64, "partition");
         let question = format!("reset the offsets of group {} in {partitions} to {}", seek.name, seek.from);
-        terminal::confirm(&question, seek.yes, "use --dry-run to preview the new offsets")?;
+        stderr_messages::confirm(&question, seek.yes, "use --dry-run to preview the new offsets")?;
         results = seek_partitions(context, seek, to, false).await?;
     }
     let rows = results

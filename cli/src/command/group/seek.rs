@@ -9,15 +9,15 @@ use wire::place::LogPosition;
 
 use super::super::sub::args::SubscriptionReplayArgs;
 use super::args::GroupSeekArgs;
-use super::modes::GroupNamesByMode;
+use super::queue_or_group::GroupNamesByMode;
 use super::queue_seek;
 use super::view::{SEEKS, seek_row};
 use crate::cluster_time;
 use crate::context::CommandContext;
-use crate::convert::parse_partition_name;
 use crate::exit::CommandFailure;
 use crate::output::CommandOutput;
-use crate::terminal;
+use crate::stderr_messages;
+use crate::value_parsing::parse_partition_name;
 
 pub(super) async fn run(context: &CommandContext, args: &GroupSeekArgs) -> Result<(), CommandFailure> {
     if GroupNamesByMode::lookup(context, std::slice::from_ref(&args.name)).await?.is_queue(&args.name) {
@@ -39,7 +39,7 @@ pub(super) async fn run(context: &CommandContext, args: &GroupSeekArgs) -> Resul
         groups.reset_offsets(context.log_request("Groups/ResetOffsets", preview.clone())).await?;
     if !args.dry_run {
         let question = format!("reset {} offsets of group {}", response.partitions.len(), args.name);
-        terminal::confirm(&question, args.yes, "use --dry-run to preview the new offsets")?;
+        stderr_messages::confirm(&question, args.yes, "use --dry-run to preview the new offsets")?;
         let request = pb::ResetOffsetsRequest { dry_run: false, ..preview };
         response = groups.reset_offsets(context.log_request("Groups/ResetOffsets", request)).await?;
     }

@@ -16,11 +16,11 @@ use wire::pb::start_job_request::Order;
 use self::args::{JobCommand, StartJobArgs};
 use super::view::non_empty;
 use crate::context::CommandContext;
-use crate::convert::{format_duration_ms, format_size, pluralize};
 use crate::exit::CommandFailure;
 use crate::interrupt::TerminationSignals;
 use crate::output::{CommandOutput, Row, display_limit, kind};
-use crate::terminal;
+use crate::stderr_messages;
+use crate::value_parsing::{format_duration_ms, format_size, pluralize};
 
 kind! {
     JOBS = "jobs" [
@@ -106,12 +106,12 @@ async fn follow(context: &CommandContext, number: u64) -> Result<(), CommandFail
         }
         if last_progress.is_none_or(|last_progress| last_progress.elapsed() >= PROGRESS_INTERVAL) {
             last_progress = Some(Instant::now());
-            terminal::note(&format_progress(&job));
+            stderr_messages::note(&format_progress(&job));
         }
         tokio::select! {
             () = tokio::time::sleep(POLL_INTERVAL) => {}
             () = interrupts.next() => {
-                terminal::note(&format!("job {number} is still running; to keep watching: altair-cli job watch {number}"));
+                stderr_messages::note(&format!("job {number} is still running; to keep watching: altair-cli job watch {number}"));
                 return Ok(());
             }
         }
@@ -139,7 +139,7 @@ pub(crate) async fn start(
     context.out.exit_if_field_help(&PLANS)?;
     let request = pb::StartJobRequest { order: Some(spec), dry_run: flags.dry_run };
     let plan = context.client()?.admin().start_job(context.log_request("Admin/StartJob", request)).await?;
-    terminal::warn(&plan.warnings);
+    stderr_messages::warn(&plan.warnings);
     let mut view = CommandOutput::single(&PLANS, plan_row(&plan, flags.dry_run))
         .detail(format_plan(&plan, flags.dry_run));
     if let Some(number) = plan.job.filter(|_| !flags.wait) {

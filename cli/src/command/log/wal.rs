@@ -2,14 +2,14 @@
 
 use disk::{Disk, DiskError};
 use raft_store::inspect::{self, CheckpointFileSummary, FrameContent, InspectedWalFrame, WalFileSummary};
-use raft_store::{LogPosition, WalError, layout};
+use raft_store::{LogPosition, WalError, data_dir_layout};
 use serde_json::json;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
 use super::{DataDirDumper, local_io_failure};
-use crate::convert::format_size;
 use crate::exit::CommandFailure;
+use crate::value_parsing::format_size;
 
 /// Frame statistics of one WAL file.
 #[derive(Default)]
@@ -21,7 +21,7 @@ struct WalFileStats {
 
 impl DataDirDumper<'_> {
     pub(super) fn dump_wal(&mut self) -> Result<(), CommandFailure> {
-        if !self.disk.exists(&layout::wal_dir(self.root)) {
+        if !self.disk.exists(&data_dir_layout::wal_dir(self.root)) {
             return Ok(());
         }
         for file in inspect::wal_files(self.disk, self.root).map_err(|error| wal_failure(&error))? {
@@ -44,7 +44,7 @@ impl DataDirDumper<'_> {
             true
         })
         .map_err(|error| wal_failure(&error))?;
-        let path = layout::wal_file(self.root, file.seq);
+        let path = data_dir_layout::wal_file(self.root, file.seq);
         let json = json!({
             "bytes": file.len, "sequence": file.seq, "first_lsn": file.first_lsn, "next_lsn": stats.next_lsn,
             "frames": stats.frames, "entries": stats.entries, "direct": file.direct,
@@ -71,7 +71,7 @@ impl DataDirDumper<'_> {
     }
 
     pub(super) fn dump_checkpoints(&mut self) -> Result<(), CommandFailure> {
-        if !self.disk.exists(&layout::checkpoint_dir(self.root)) {
+        if !self.disk.exists(&data_dir_layout::checkpoint_dir(self.root)) {
             return Ok(());
         }
         for checkpoint in inspect::checkpoints(self.disk, self.root).map_err(|error| wal_failure(&error))? {
@@ -81,7 +81,7 @@ impl DataDirDumper<'_> {
     }
 
     fn dump_checkpoint(&mut self, dump_checkpoint: &CheckpointFileSummary) {
-        let path = layout::checkpoint_file(self.root, dump_checkpoint.id);
+        let path = data_dir_layout::checkpoint_file(self.root, dump_checkpoint.id);
         let note = match dump_checkpoint.lsn {
             None => "corrupt".to_owned(),
             Some(lsn) => format!(

@@ -6,13 +6,13 @@ use serde_json::json;
 use wire::pb;
 
 use self::args::MessageCommand;
-use super::record::{contents_json, contents_text};
+use super::record_format::{contents_json, contents_text};
 use super::view::{non_empty, nonzero_time};
 use crate::context::CommandContext;
-use crate::convert::{parse_record_position, time_text};
 use crate::exit::CommandFailure;
 use crate::output::{CommandOutput, Row, kind, render};
 use crate::sanitize;
+use crate::value_parsing::{parse_record_position, time_text};
 
 kind! {
     TRACES = "traces" [time_ms "TIME" Time, group_id "GROUP", "EVENT"]

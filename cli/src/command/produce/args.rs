@@ -5,8 +5,8 @@ use std::time::Duration;
 use clap::{Args, ValueEnum};
 use wire::place::LogPosition;
 
-use crate::convert;
 use crate::input::columns::ColumnArgs;
+use crate::value_parsing;
 
 #[derive(Debug, Clone, Args)]
 pub(crate) struct InputFormatArgs {
@@ -30,19 +30,19 @@ pub(crate) struct InputFormatArgs {
 #[derive(Debug, Clone, Default, Args)]
 pub(crate) struct DelayAndTtlArgs {
     /// Delay delivery: the records appear in the topic after this duration, for example 10m
-    #[arg(long, value_name = "DURATION", value_parser = convert::parse_duration, conflicts_with = "at")]
+    #[arg(long, value_name = "DURATION", value_parser = value_parsing::parse_duration, conflicts_with = "at")]
     pub(crate) delay: Option<Duration>,
     /// Schedule delivery: the records appear in the topic at this time (UTC), for example 2026-12-24T18:00Z
     #[arg(long, value_name = "TIME", allow_hyphen_values = true, value_parser = parse_absolute_time)]
     pub(crate) at: Option<i64>,
     /// Time to live (TTL): queues and subscriptions dead-letter the records after this duration
-    #[arg(long, value_name = "DURATION", value_parser = convert::parse_duration)]
+    #[arg(long, value_name = "DURATION", value_parser = value_parsing::parse_duration)]
     pub(crate) ttl: Option<Duration>,
 }
 
 /// Parses an absolute time, which may be in the future, into Unix time in milliseconds.
 fn parse_absolute_time(text: &str) -> Result<i64, String> {
-    match convert::parse_time(text)? {
+    match value_parsing::parse_time(text)? {
         LogPosition::Time(ms) => Ok(ms),
         _ => {
             Err("a relative time in the past is not allowed; use --delay for a time relative to now"

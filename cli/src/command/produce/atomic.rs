@@ -4,15 +4,15 @@ use client::{ClientError, DeliveryError, Producer};
 use tokio::time::Instant;
 use wire::api_error::ApiError;
 
-use super::format::InputLocationFormatter;
-use super::record_template::{ProducerRecordFactory, payload_bytes};
+use super::input_format::InputLocationFormatter;
+use super::record_factory::{ProducerRecordFactory, payload_bytes};
 use super::report::{ProduceReport, SUMMARY, delivery_failure};
 use crate::args::ProduceArgs;
 use crate::context::CommandContext;
 use crate::exit::CommandFailure;
 use crate::input::{BackgroundInputReader, InputParser};
 use crate::output::CommandOutput;
-use crate::terminal;
+use crate::stderr_messages;
 
 /// Reads the whole input, splits it into records according to `framing`, and writes them in one transaction.
 pub(super) async fn run(
@@ -49,7 +49,7 @@ pub(super) async fn run(
     while let Err(error) = transaction.commit().await {
         match error {
             ClientError::Unknown(error) if started_at.elapsed() < args.delivery_timeout => {
-                terminal::note(&format!("no response yet, retrying: {error:#}"));
+                stderr_messages::note(&format!("no response yet, retrying: {error:#}"));
             }
             ClientError::Unknown(error) => return Err(delivery_failure(DeliveryError::Unknown(error))),
             error => return Err(error.into()),

@@ -9,10 +9,10 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
 use super::super::view::or_dash;
-use crate::convert::{format_count, pluralize};
 use crate::exit::{CommandFailure, ERROR};
 use crate::output::{Row, display_limit, kind};
-use crate::terminal;
+use crate::stderr_messages;
+use crate::value_parsing::{format_count, pluralize};
 
 /// Maximum number of partitions whose offset ranges are listed in the summary table.
 const MAX_PARTITIONS_SHOWN: usize = 4;
@@ -263,7 +263,7 @@ impl ProduceReport {
             return Err(match &self.rejection {
                 Some(rejection) => CommandFailure::Api(rejection.clone().reason(progress)),
                 None => {
-                    terminal::note(&format!("interrupted: {progress}"));
+                    stderr_messages::note(&format!("interrupted: {progress}"));
                     CommandFailure::Reported(ERROR)
                 }
             });

@@ -14,8 +14,8 @@ use tokio_util::sync::CancellationToken;
 use wire::api_error::ApiError;
 
 use super::args::InputFormat;
-use super::format::{self, InputLocationFormatter};
-use super::record_template::{ProducerRecordFactory, payload_bytes};
+use super::input_format::{self, InputLocationFormatter};
+use super::record_factory::{ProducerRecordFactory, payload_bytes};
 use super::report::{InputPosition, ProduceReport, SUMMARY};
 use super::stall_notice;
 use crate::args::ProduceArgs;
@@ -25,7 +25,7 @@ use crate::input::input_record::InputRecord;
 use crate::input::{BackgroundInputReader, InputParser};
 use crate::interrupt::TerminationSignals;
 use crate::output::CommandOutput;
-use crate::terminal;
+use crate::stderr_messages;
 
 /// Interval between updates of the progress bar.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
@@ -45,7 +45,7 @@ pub(super) async fn run(
     let mut records = BackgroundInputReader::open(args.file.as_deref(), framing)?;
     let input = InputLocationFormatter::new(args);
     if records.total_bytes.is_none() && std::io::stdin().is_terminal() && context.out.is_human_readable() {
-        terminal::note(match format::effective_format(args) {
+        stderr_messages::note(match input_format::effective_format(args) {
             InputFormat::Whole => "everything up to Ctrl-D becomes one record",
             InputFormat::Csv => {
                 "the first line names the columns, and every other line becomes a record; end with Ctrl-D"
@@ -73,8 +73,11 @@ pub(super) async fn run(
     };
     // This producer handle is dropped together with `work`. That matters for `abort`: pending deliveries
     // resolve only when the last handle is gone.
-    let work =
-        stall_notice::with_stall_notices(producer, move |line| bar.suspend(|| terminal::note(line)), work);
+    let work = stall_notice::with_stall_notices(
+        producer,
+        move |line| bar.suspend(|| stderr_messages::note(line)),
+        work,
+    );
     let notice = if args.rate > 0 { RATE_LIMITED_INTERRUPT_NOTICE } else { INTERRUPT_NOTICE };
     let settled = interrupts.run_interruptible(&stop, notice, work).await;
     stream.bar.finish_and_clear();
@@ -257,7 +260,10 @@ impl StreamingProduceRun {
         if self.last_drawn.elapsed() >= PROGRESS_INTERVAL {
             self.last_drawn = Instant::now();
             self.bar.set_position(bytes_read);
-            self.bar.set_message(format!("{} records", crate::convert::format_count(self.report.written())));
+            self.bar.set_message(format!(
+                "{} records",
+                crate::value_parsing::format_count(self.report.written())
+            ));
         }
     }
 }

@@ -7,7 +7,7 @@ use clap_complete::ArgValueCompleter;
 use wire::pb;
 
 use crate::completion_candidates;
-use crate::convert;
+use crate::value_parsing;
 
 /// Flags for retries, dead-lettering, expiry and filtering.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Args)]
@@ -23,7 +23,7 @@ pub(crate) struct DeliveryPolicyArgs {
     #[arg(long, value_name = "FIRST..LONGEST")]
     pub(crate) backoff: Option<BackoffRange>,
     /// Time to live (TTL): dead-letter records older than this, for example 1d, or none
-    #[arg(long, value_name = "DURATION", value_parser = convert::parse_duration_or_none)]
+    #[arg(long, value_name = "DURATION", value_parser = value_parsing::parse_duration_or_none)]
     pub(crate) ttl: Option<Duration>,
     /// Deliver only records that match this key or header filter, for example 'key = 7 and header.type ~
     /// "order-*"'; '' means all
@@ -59,11 +59,12 @@ impl std::str::FromStr for BackoffRange {
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let Some((first, longest)) = text.split_once("..") else {
-            let fixed = Some(convert::parse_duration_ms(text)?);
+            let fixed = Some(value_parsing::parse_duration_ms(text)?);
             return Ok(Self { first_ms: fixed, max_ms: fixed });
         };
-        let parse_bound =
-            |text: &str| if text.is_empty() { Ok(None) } else { convert::parse_duration_ms(text).map(Some) };
+        let parse_bound = |text: &str| {
+            if text.is_empty() { Ok(None) } else { value_parsing::parse_duration_ms(text).map(Some) }
+        };
         let (first_ms, max_ms) = (parse_bound(first)?, parse_bound(longest)?);
         match (first_ms, max_ms) {
             (None, None) => Err("no duration specified; for example 1s..10m or 30s".to_owned()),

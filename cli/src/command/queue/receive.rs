@@ -10,13 +10,13 @@ use wire::limits::FETCH_WAIT_MS_MAX;
 use wire::pb;
 use wire::pb::settlement::Outcome;
 
-use super::super::record::{format_bytes, record_json, to_consumed_record};
+use super::super::record_format::{format_bytes, record_json, to_consumed_record};
 use super::args::ReceiveArgs;
 use crate::context::{CommandContext, millis};
 use crate::exit::CommandFailure;
 use crate::output::{OutputFormat, kind};
 use crate::sanitize;
-use crate::terminal;
+use crate::stderr_messages;
 use crate::yaml::to_yaml;
 
 /// Maximum number of records per `Receive` request.
@@ -67,7 +67,7 @@ pub(super) async fn run(context: &CommandContext, args: &ReceiveArgs) -> Result<
             // The records already printed have active leases, so do not fail the whole command: the caller
             // should still process them.
             Err(error) if received > 0 => {
-                terminal::note(&format!("failed to receive more records: {error}"));
+                stderr_messages::note(&format!("failed to receive more records: {error}"));
                 break;
             }
             Err(error) => return Err(error.into()),
@@ -86,7 +86,7 @@ pub(super) async fn run(context: &CommandContext, args: &ReceiveArgs) -> Result<
         received += records.len() as u64;
     }
     if context.out.is_human_readable() {
-        terminal::note(&if received == 0 {
+        stderr_messages::note(&if received == 0 {
             format!("no records received within {}", humantime::format_duration(args.wait))
         } else {
             format!("next: altair-cli queue ack {} LEASE, or release, fail, reject, extend", args.name)

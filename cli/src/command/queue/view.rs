@@ -7,9 +7,9 @@ use wire::api_error::ApiError;
 use wire::pb;
 
 use super::super::view::{format_record_count, format_time_lag, non_empty, nonzero_time};
-use crate::convert::{format_duration_ms, pluralize, time_text};
 use crate::output::{Row, display_limit, kind, merge_json, render};
 use crate::sanitize;
+use crate::value_parsing::{format_duration_ms, pluralize, time_text};
 
 /// Maximum number of characters of an endpoint's response that are shown in a table.
 const MAX_RESPONSE_CHARS: usize = 60;

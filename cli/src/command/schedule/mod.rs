@@ -6,11 +6,11 @@ use serde_json::json;
 use wire::pb;
 
 use self::args::ScheduleCommand;
-use super::record::{contents_json, format_preview};
+use super::record_format::{contents_json, format_preview};
 use crate::context::CommandContext;
-use crate::convert::pluralize;
 use crate::exit::CommandFailure;
 use crate::output::{CommandOutput, Row, kind};
+use crate::value_parsing::pluralize;
 
 /// Maximum number of records per response. Each one is returned in full.
 const PAGE_SIZE: usize = 100;

@@ -2,14 +2,14 @@
 //! or routes to another topic.
 
 pub(crate) mod args;
-mod change;
-mod headers;
-mod rows;
+mod modify_subscription;
+mod output_format;
+mod webhook_headers;
 
 use wire::pb;
 
 use self::args::SubscriptionCommand;
-use self::rows::{SUBSCRIPTIONS, row};
+use self::output_format::{SUBSCRIPTIONS, row};
 use super::group::queue_seek;
 use super::queue::describe_queues;
 use super::queue::view::{ATTEMPTS, attempt_row, format_queue};
@@ -26,7 +26,7 @@ pub(crate) async fn run(
         context.out.exit_if_field_help(kind)?;
     }
     match command {
-        SubscriptionCommand::Create(args) => change::create(context, &args).await,
+        SubscriptionCommand::Create(args) => modify_subscription::create(context, &args).await,
         SubscriptionCommand::List { filter, watch } => {
             context.watch(&watch, || list(context, filter.as_deref())).await
         }
@@ -34,15 +34,15 @@ pub(crate) async fn run(
             context.watch(&watch, || describe(context, &names)).await
         }
         SubscriptionCommand::Test { name } => test_endpoint(context, name).await,
-        SubscriptionCommand::Pause { names } => change::pause(context, &names, true).await,
-        SubscriptionCommand::Resume { names } => change::pause(context, &names, false).await,
+        SubscriptionCommand::Pause { names } => modify_subscription::pause(context, &names, true).await,
+        SubscriptionCommand::Resume { names } => modify_subscription::pause(context, &names, false).await,
         SubscriptionCommand::Replay(args) => queue_seek::run(context, &args).await,
-        SubscriptionCommand::Update(args) => change::update(context, &args).await,
+        SubscriptionCommand::Update(args) => modify_subscription::update(context, &args).await,
         SubscriptionCommand::Delete { names, yes, dry_run } => {
-            change::delete(context, &names, yes, dry_run).await
+            modify_subscription::delete(context, &names, yes, dry_run).await
         }
         SubscriptionCommand::RotateSecret { name, overlap } => {
-            change::rotate_secret(context, name, overlap).await
+            modify_subscription::rotate_secret(context, name, overlap).await
         }
     }
 }

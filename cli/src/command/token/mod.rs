@@ -12,7 +12,7 @@ use super::view::{non_empty, nonzero_time};
 use crate::context::CommandContext;
 use crate::exit::CommandFailure;
 use crate::output::{CommandOutput, OutputFormat, Row, kind};
-use crate::terminal;
+use crate::stderr_messages;
 
 kind! {
     TOKENS = "tokens" [id "ID", user "USER", created_ms "CREATED" Time, expires_ms "EXPIRES" Time, note "NOTE"]
@@ -51,7 +51,7 @@ pub(crate) async fn run(context: &CommandContext, command: TokenCommand) -> Resu
             context.out.show(CommandOutput::list(&TOKENS, keys.iter().map(row).collect()))
         }
         TokenCommand::Delete { ids, yes } => {
-            terminal::confirm(&format!("delete {}", ids.join(", ")), yes, "")?;
+            stderr_messages::confirm(&format!("delete {}", ids.join(", ")), yes, "")?;
             let delete = async |id: &str| {
                 let request = pb::DeleteKeyRequest { id: id.to_owned() };
                 security.delete_key(context.log_request("Security/DeleteKey", request)).await?;

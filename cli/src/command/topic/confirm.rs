@@ -6,7 +6,7 @@ use wire::pb;
 
 use crate::context::CommandContext;
 use crate::exit::CommandFailure;
-use crate::terminal;
+use crate::stderr_messages;
 
 /// Prefix of the broker's warnings that an update would delete existing records.
 const DATA_LOSS_PREFIX: &str = "data loss: ";
@@ -28,8 +28,12 @@ pub(super) async fn update(
     if warnings.is_empty() {
         return Ok(false);
     }
-    terminal::warn(&warnings);
-    terminal::confirm(&format!("change {} and delete these records permanently", request.name), false, "")?;
+    stderr_messages::warn(&warnings);
+    stderr_messages::confirm(
+        &format!("change {} and delete these records permanently", request.name),
+        false,
+        "",
+    )?;
     Ok(true)
 }
 
@@ -54,12 +58,12 @@ pub(super) async fn delete(
                 break;
             };
             if response.removed_after_ms == 0 {
-                terminal::note(&no_undo_warning(name));
+                stderr_messages::note(&no_undo_warning(name));
             }
         }
     }
     let question = format!("delete {} and all records", names.join(", "));
-    terminal::confirm(&question, yes, "use --dry-run to preview the result")
+    stderr_messages::confirm(&question, yes, "use --dry-run to preview the result")
 }
 
 pub(super) fn no_undo_warning(name: &str) -> String {

@@ -9,10 +9,10 @@ use wire::pb;
 use self::args::UserCommand;
 use super::view::nonzero_time;
 use crate::context::CommandContext;
+use crate::error_hints::shell_quote;
 use crate::exit::CommandFailure;
-use crate::hints::shell_quote;
 use crate::output::{CommandOutput, Row, kind};
-use crate::terminal;
+use crate::stderr_messages;
 
 kind! {
     USERS = "users" [
@@ -42,7 +42,7 @@ pub(crate) async fn run(context: &CommandContext, command: UserCommand) -> Resul
             context.log_request("Security/ChangePassword", &name);
             let request = pb::ChangePasswordRequest { name: name.clone(), password };
             context.client()?.security().change_password(request).await?;
-            terminal::note(&format!(
+            stderr_messages::note(&format!(
                 "changed the password of {name}; sessions that used the old password have ended"
             ));
             Ok(())
@@ -82,7 +82,7 @@ async fn who_am_i(context: &CommandContext) -> Result<(), CommandFailure> {
 
 async fn delete(context: &CommandContext, names: &[String], yes: bool) -> Result<(), CommandFailure> {
     let question = format!("delete {}, revoke their API tokens and end their sessions", names.join(", "));
-    terminal::confirm(&question, yes, "")?;
+    stderr_messages::confirm(&question, yes, "")?;
     let security = context.client()?.security();
     let delete = async |name: &str| {
         let request = pb::DeleteUserRequest { name: name.to_owned() };

@@ -3,10 +3,10 @@
 
 pub(crate) mod args;
 mod history_files;
+mod leader_transfers;
 mod progress;
 mod run;
-mod topic;
-mod transfers;
+mod temporary_topic;
 mod verdict;
 
 use std::path::PathBuf;

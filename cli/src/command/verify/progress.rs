@@ -10,8 +10,8 @@ use tokio_util::sync::CancellationToken;
 use verify::workload::{ProgressHandle, WorkloadProgressSnapshot};
 
 use crate::context::CommandContext;
-use crate::convert::{format_count, format_duration_ms, pluralize};
-use crate::terminal;
+use crate::stderr_messages;
+use crate::value_parsing::{format_count, format_duration_ms, pluralize};
 
 /// Interval between progress samples.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
@@ -52,7 +52,7 @@ pub(super) async fn show(
                 next_line_at += LINE_INTERVAL;
                 let (elapsed_secs, total_text) =
                     (started_at.elapsed().as_secs(), format_duration_ms(millis(total)));
-                terminal::note(&format!(
+                stderr_messages::note(&format!(
                     "{} of {total_text}: {text}",
                     format_duration_ms(elapsed_secs * 1_000)
                 ));

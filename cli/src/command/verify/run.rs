@@ -18,14 +18,14 @@ use wire::error_code::ErrorCode;
 
 use super::args::{VerifyFault, VerifyRunArgs};
 use super::history_files::HistoryFiles;
-use super::topic::{self, delete_command};
+use super::temporary_topic::{self, delete_command};
 use super::verdict::{check_history, exit_status, invalid_history, show};
-use super::{progress, transfers};
+use super::{leader_transfers, progress};
 use crate::context::CommandContext;
-use crate::convert::{format_duration_ms, pluralize};
 use crate::exit::{CommandFailure, ERROR};
 use crate::interrupt::TerminationSignals;
-use crate::terminal;
+use crate::stderr_messages;
+use crate::value_parsing::{format_duration_ms, pluralize};
 
 /// Duration of the workload if neither `--minutes` nor `--duration` is given.
 const DEFAULT_DURATION: Duration = Duration::from_secs(60);
@@ -37,13 +37,13 @@ const INTERRUPT_NOTICE: &str =
 const KEY_COUNT: u32 = 100;
 
 pub(super) async fn run(context: &CommandContext, args: &VerifyRunArgs) -> Result<(), CommandFailure> {
-    let name = topic::unique_name(&args.topic_prefix)?;
+    let name = temporary_topic::unique_name(&args.topic_prefix)?;
     if !args.with.is_empty() {
         let question = format!(
             "repeatedly transfer the partition leaders of {name} on the cluster at {}",
             context.addresses()
         );
-        terminal::confirm(&question, args.yes, "omit --with to run without leader transfers")?;
+        stderr_messages::confirm(&question, args.yes, "omit --with to run without leader transfers")?;
     }
     let client = context.client()?;
     let mut interrupts = TerminationSignals::listen()?;
@@ -55,9 +55,9 @@ pub(super) async fn run(context: &CommandContext, args: &VerifyRunArgs) -> Resul
     };
     if prepared.is_err() && may_exist.get() {
         tokio::select! {
-            _ = topic::remove(context, &client, &name) => {}
+            _ = temporary_topic::remove(context, &client, &name) => {}
             () = interrupts.next() => {
-                terminal::note(&format!("the topic may still exist\nnext: {}", delete_command(&name)));
+                stderr_messages::note(&format!("the topic may still exist\nnext: {}", delete_command(&name)));
             }
         }
     }
@@ -76,8 +76,8 @@ async fn prepare(
     name: &str,
     may_exist: &Cell<bool>,
 ) -> Result<u32, CommandFailure> {
-    let rf = topic::choose_replication_factor(context, client, args.rf).await?;
-    topic::create(context, client, args, name, rf, may_exist).await?;
+    let rf = temporary_topic::choose_replication_factor(context, client, args.rf).await?;
+    temporary_topic::create(context, client, args, name, rf, may_exist).await?;
     Ok(rf)
 }
 
@@ -142,7 +142,7 @@ impl VerifyRunner<'_> {
             if self.args.with.contains(&VerifyFault::Transfers) {
                 tokio::select! {
                     () = self.stop.cancelled() => {}
-                    () = transfers::transfer_leaders(self.context, &self.client, &self.name, &self.recorder) => {}
+                    () = leader_transfers::transfer_leaders(self.context, &self.client, &self.name, &self.recorder) => {}
                 }
             }
         };
@@ -197,7 +197,7 @@ impl VerifyRunner<'_> {
         let (final_reads, interrupted) = end;
         let removed = report.is_clean()
             && !self.args.keep_topic
-            && topic::remove(self.context, &self.client, &self.name).await;
+            && temporary_topic::remove(self.context, &self.client, &self.name).await;
         let keeps_history = self.files.keep_requested() || !report.is_clean();
         if !keeps_history {
             self.files.remove();
@@ -248,7 +248,7 @@ impl VerifyRunner<'_> {
     fn abandon(&self) -> Result<(), CommandFailure> {
         // Close the history cleanly so that it can be checked later.
         let _ = self.recorder.finish();
-        terminal::note(&format!(
+        stderr_messages::note(&format!(
             "stopped without a result; the partial history is in {}\nnext: {}",
             self.files.history.display(),
             delete_command(&self.name)
@@ -258,7 +258,7 @@ impl VerifyRunner<'_> {
 
     fn print_status(&self, line: &str) {
         if self.context.out.is_human_readable() {
-            terminal::note(line);
+            stderr_messages::note(line);
         }
     }
 }

@@ -9,9 +9,9 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
 use crate::context::CommandContext;
-use crate::convert::format_count;
 use crate::exit::{CommandFailure, UNHEALTHY};
 use crate::output::{Column, CommandOutput, OutputSchema, Row};
+use crate::value_parsing::format_count;
 
 pub(super) const VERDICTS: OutputSchema = OutputSchema {
     list_key: "verdicts",

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use super::merge::HistoryError;
+use super::load_and_merge::HistoryError;
 
 /// File extension that identifies history files in a directory.
 const HISTORY_EXTENSION: &str = "jsonl";

@@ -10,7 +10,7 @@ use super::event::{
     CallId, FaultDescription, FaultOutcome, HistoryEvent, HistoryEventPayload, Op, Response, RunAssumptions,
     VERSION,
 };
-use super::merge::{History, HistoryError};
+use super::load_and_merge::{History, HistoryError};
 
 /// Returns the time in nanoseconds since the harness started. All recorders of a run share one clock.
 pub type Clock = Arc<dyn Fn() -> u64 + std::marker::Send + Sync>;

@@ -11,7 +11,7 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::pb;
 
-use super::replica;
+use super::replica_reader;
 use super::spec::WorkloadTopic;
 use super::worker::WorkloadPartition;
 use crate::history::{FinalRead, HistoryRecorder, Op, Response};
@@ -194,7 +194,7 @@ async fn check_partition<'a>(
     let Some(leader) = partition.leader.and_then(pinned) else {
         return unreadable("the partition has no leader");
     };
-    let end = match replica::list_offset(&leader, target, LATEST, true).await {
+    let end = match replica_reader::list_offset(&leader, target, LATEST, true).await {
         Ok(end) => end,
         Err(error) => return unreadable(&format!("the leader failed to confirm the end offset: {error}")),
     };
@@ -205,7 +205,7 @@ async fn check_partition<'a>(
             problems.push(new_problem(target, Some((broker, in_sync)), "the broker's address is unknown"));
             continue;
         };
-        let lag_reason = match replica::list_offset(&pinned, target, LATEST, false).await {
+        let lag_reason = match replica_reader::list_offset(&pinned, target, LATEST, false).await {
             Ok(high_watermark) if high_watermark == end => None,
             Ok(high_watermark) => {
                 Some(format!("the replica's high watermark is {high_watermark}, but the leader's is {end}"))
@@ -232,7 +232,7 @@ async fn read_replica(
     loop {
         let op = FinalRead { topic: target.topic.clone(), part: target.part, replica: broker };
         let call = recorder.invoke(spec.worker, Op::FinalRead(op));
-        let error = match tokio::time::timeout_at(deadline, replica::read_all(&pinned, target)).await {
+        let error = match tokio::time::timeout_at(deadline, replica_reader::read_all(&pinned, target)).await {
             // The replica had reached the end offset a moment ago, so it must have been replaced by a new
             // one, perhaps because this read detected corruption. Retry, and accept its contents if it still
             // lags at the deadline.

@@ -26,17 +26,17 @@
 //! ```
 
 mod final_read;
-mod member;
+mod group_member;
 mod observer;
 mod progress;
 mod queue_lifecycle;
 mod queue_worker;
 mod raw_writer;
 mod reader;
-mod replica;
+mod replica_reader;
 mod rng;
 mod spec;
-mod value;
+mod value_encoding;
 mod worker;
 mod writer;
 
@@ -45,7 +45,7 @@ use std::sync::Arc;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-use self::member::GroupMember;
+use self::group_member::GroupMember;
 use self::observer::OffsetAndLeaderObserver;
 use self::queue_worker::QueueWorker;
 use self::raw_writer::RawProduceRpcWriter;
@@ -56,7 +56,7 @@ use self::writer::Writer;
 use crate::history::HistoryRecorder;
 
 pub use self::final_read::{FinalReadSpec, FinalReadSummary, UnreadableReplica, final_read};
-pub use self::member::{DrainError, drain_group};
+pub use self::group_member::{DrainError, drain_group};
 pub use self::progress::{
     PartitionProgress, ProgressHandle, WorkerProgress, WorkerRole, WorkloadProgressSnapshot,
 };
@@ -66,7 +66,7 @@ pub use self::spec::{
     QueueSpec, QueueWorkerSpec, RawWriterSpec, ReaderSpec, SpecError, WorkloadSpec, WorkloadTopic,
     WriterSpec,
 };
-pub use self::value::{decode as decode_value, encode as encode_value};
+pub use self::value_encoding::{decode as decode_value, encode as encode_value};
 
 /// A workload that is ready to run.
 #[derive(Debug)]

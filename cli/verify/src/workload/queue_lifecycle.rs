@@ -8,10 +8,10 @@ use tokio::time::{Instant, timeout, timeout_at};
 use wire::error_code::ErrorCode;
 use wire::pb;
 
-use super::member::DrainError;
+use super::group_member::DrainError;
 use super::queue_worker::{begin_receive, complete_receive, receive, settle};
 use super::spec::{QueueDrainSpec, QueueSpec, WorkloadTopic};
-use super::value;
+use super::value_encoding;
 use super::worker::CommonWorkerState;
 use crate::history::{
     Arrive, DeadLetter, DeadLettersResponse, Empty, HistoryRecorder, Letters, Op, OpenQueue, Response,
@@ -285,6 +285,6 @@ fn dead_letter(dead_letter: pb::DeadLetter) -> DeadLetter {
     });
     let (topic, part, off) = origin.unwrap_or(("", 0, 0));
     let record = dead_letter.record.and_then(|stored| stored.record).unwrap_or_default();
-    let val = value::decode(record.value.as_deref());
+    let val = value_encoding::decode(record.value.as_deref());
     DeadLetter { topic: topic.into(), part, off, val, reason: dead_letter.reason.as_str().into() }
 }

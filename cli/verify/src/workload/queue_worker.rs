@@ -11,7 +11,7 @@ use wire::pb::settlement::Outcome;
 
 use super::reader::sleep_or_stop;
 use super::spec::QueueWorkerSpec;
-use super::value;
+use super::value_encoding;
 use super::worker::{CommonWorkerState, STOPPED};
 use crate::history::{
     CallId, Op, Receive, ReceiveResponse, ReceivedPartition, ReceivedRecord, Response, Settle, SettleAction,
@@ -199,7 +199,7 @@ impl From<pb::LeasedRecord> for LeasedRecord {
         let stored = leased.record.unwrap_or_default();
         let record = stored.record.unwrap_or_default();
         let key = record.key.map(|key| String::from_utf8_lossy(&key).into());
-        let val = value::decode(record.value.as_deref());
+        let val = value_encoding::decode(record.value.as_deref());
         Self {
             topic: leased.topic.into(),
             part: leased.partition,

@@ -16,7 +16,7 @@ use wire::record::RecordBatchBuilder;
 
 use super::reader::sleep_or_stop;
 use super::spec::RawWriterSpec;
-use super::value;
+use super::value_encoding;
 use super::worker::{CommonWorkerState, WorkloadPartition};
 use crate::history::{AckLevel, CallId, Op, Response, Send, SendResponse, value as value_of};
 
@@ -200,7 +200,7 @@ impl RawProduceRpcWriter {
     ) -> ProduceOutcome {
         let mut builder = RecordBatchBuilder::new(Compression::None);
         let now_ms = self.worker.config.clock.now_ms();
-        builder.push(now_ms, None, Some(&value::encode(batch.value, value::DIGITS)), &[]);
+        builder.push(now_ms, None, Some(&value_encoding::encode(batch.value, value_encoding::DIGITS)), &[]);
         let batches = match builder.producer(producer.id, producer.epoch, batch.sequence).build() {
             Ok(batches) => batches,
             Err(error) => return ProduceOutcome::Rejected(error.to_string()),

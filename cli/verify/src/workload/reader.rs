@@ -10,7 +10,7 @@ use tokio_util::sync::CancellationToken;
 use wire::error_code::ErrorCode;
 
 use super::spec::ReaderSpec;
-use super::value;
+use super::value_encoding;
 use super::worker::{CommonWorkerState, STOPPED, WorkloadPartition};
 use crate::history::{Op, Poll, PollResponse, PolledPartition, Response, Seek, SeekTo};
 
@@ -211,7 +211,7 @@ impl Reader {
 pub(super) fn group_by_partition(records: &[ConsumedRecord]) -> Vec<PolledPartition> {
     let mut parts: Vec<PolledPartition> = Vec::new();
     for record in records {
-        let value = value::decode(record.value.as_deref());
+        let value = value_encoding::decode(record.value.as_deref());
         let is_same_partition =
             |part: &&mut PolledPartition| part.part == record.partition && *part.topic == *record.topic;
         match parts.iter_mut().rev().find(is_same_partition) {

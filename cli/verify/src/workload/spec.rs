@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use client::{ClientConfig, ProducerConfig};
 
-use super::value;
+use super::value_encoding;
 
 /// Returns the client configuration for a worker number. Each worker has its own client and therefore its own
 /// connections.
@@ -352,7 +352,7 @@ impl WorkloadSpec {
                 "a writer's in-flight limit must be between 1 and 10,000 records",
             );
             check(
-                (value::DIGITS..=1 << 20).contains(&writer.value_bytes),
+                (value_encoding::DIGITS..=1 << 20).contains(&writer.value_bytes),
                 "the value size must be between 16 bytes and 1 MiB",
             );
             check(

@@ -12,7 +12,7 @@ use wire::error_code::ErrorCode;
 use wire::murmur2::partition_for_key;
 
 use super::spec::{PartitioningStrategy, WriterSpec};
-use super::value;
+use super::value_encoding;
 use super::worker::{CommonWorkerState, STOPPED, WorkloadPartition};
 use crate::history::{AckLevel, CallId, Delay, Op, Response, Send, SendResponse, value as value_of};
 
@@ -161,8 +161,10 @@ impl Writer {
         let partitions = std::sync::Arc::clone(&self.worker.partitions);
         let round_robin_index = usize::try_from(self.values_sent).unwrap_or(0) % partitions.len().max(1);
         let mut partition = partitions[round_robin_index].clone();
-        let record =
-            ProducerRecord::new(partition.topic.clone(), value::encode(value, self.spec.value_bytes));
+        let record = ProducerRecord::new(
+            partition.topic.clone(),
+            value_encoding::encode(value, self.spec.value_bytes),
+        );
         let record = match self.spec.partitioning {
             PartitioningStrategy::RoundRobin => record.partition(partition.part),
             PartitioningStrategy::Random => {

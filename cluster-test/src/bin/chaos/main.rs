@@ -4,7 +4,7 @@
 mod args;
 mod artifacts;
 mod launcher;
-mod sandboxed;
+mod sandboxed_child;
 
 use std::process::ExitCode;
 
@@ -21,7 +21,7 @@ const EXIT_USAGE: u8 = 2;
 fn main() -> ExitCode {
     let args = Args::parse();
     let outcome = match args.inside.clone() {
-        Some(dir) => sandboxed::run(&args, &dir),
+        Some(dir) => sandboxed_child::run(&args, &dir),
         None => launcher::run(&args),
     };
     outcome.unwrap_or_else(|error| {

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use clap::{Parser, ValueEnum};
 
 use super::benchmark::{Benchmark, RunOptions};
-use super::{brokers, core, costs, groups, queues, scale};
+use super::{core_suite, cpu_cost_breakdown, groups, queues, scale, startup_and_failover};
 
 /// A benchmark suite.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -29,10 +29,10 @@ pub(super) enum Suite {
 impl Suite {
     pub(super) fn benchmarks(self, plan: RunOptions) -> Vec<Benchmark> {
         match self {
-            Self::Core => core::benchmarks(plan),
-            Self::Costs => costs::benchmarks(),
+            Self::Core => core_suite::benchmarks(plan),
+            Self::Costs => cpu_cost_breakdown::benchmarks(),
             Self::Scale => scale::benchmarks(plan),
-            Self::Brokers => brokers::benchmarks(plan),
+            Self::Brokers => startup_and_failover::benchmarks(plan),
             Self::Groups => groups::benchmarks(),
             Self::Queues => queues::benchmarks(),
         }

@@ -7,8 +7,8 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 use futures::future::LocalBoxFuture;
 
-use super::disk_idle;
 use super::output::print_progress;
+use super::wait_for_idle_disks;
 
 /// Name of the default system under test, and its default durability guarantee.
 pub(super) const ALTAIR: &str = "Altair";
@@ -159,7 +159,7 @@ impl Benchmark {
         for run in 1..=run_count {
             for system in &self.systems {
                 print_progress(&format!("{}: {}, run {run} of {run_count}", self.name, system.name));
-                disk_idle::wait_until_idle().await;
+                wait_for_idle_disks::wait_until_idle().await;
                 let measurements = (system.measure)()
                     .await
                     .with_context(|| format!("benchmark {} failed on {}", self.name, system.name))?;

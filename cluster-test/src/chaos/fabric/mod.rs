@@ -8,8 +8,8 @@
 mod addresses;
 mod netns;
 mod network;
+mod packet_shaper;
 mod proxy;
-mod shaper;
 
 use std::collections::BTreeMap;
 use std::io;

@@ -17,7 +17,7 @@ use local_cluster::supervise::{BrokerAddresses, LocalBrokerOverrides};
 
 use super::addresses::{GRPC_PORT, HTTP_PORT, KAFKA_PORT, PEER_PORT, endpoint_ip};
 use super::network::{Capability, LinkEndpoint, LinkState, LinkStates, Network};
-use super::shaper::{NFQUEUE_NUMBER, PacketShaper};
+use super::packet_shaper::{NFQUEUE_NUMBER, PacketShaper};
 use crate::chaos::system_command;
 
 #[derive(Debug)]

@@ -7,13 +7,13 @@ use local_cluster::supervise::{ProcessState, http_get};
 use tokio::time::Instant;
 
 use super::disk_snapshot::DiskSnapshot;
-use super::links::broken_links;
+use super::partition_links::broken_links;
 use super::storage::BitFlipFileScope;
-use super::tracer::{FsyncFault, StraceProcess};
+use super::strace_fsync_faults::{FsyncFault, StraceProcess};
 use super::{FaultSkippedError, Nemesis, UndoAction, storage};
 use crate::chaos::fabric::{ClusterWithFaultNetwork, LinkState};
 use crate::chaos::fault::FaultAction;
-use crate::chaos::topic_probe::LeaderAndReplicaLayout;
+use crate::chaos::topic_layout::LeaderAndReplicaLayout;
 
 /// Maximum time for a broker to exit after a failed sync.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(15);

@@ -7,10 +7,10 @@
 mod actions;
 mod disk_rollback;
 mod disk_snapshot;
-mod links;
+mod partition_links;
 mod restart;
 mod storage;
-mod tracer;
+mod strace_fsync_faults;
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -20,11 +20,11 @@ use engine::runtime::Random;
 use verify::history::{FaultOutcome, HistoryRecorder};
 
 use self::disk_snapshot::DiskSnapshot;
-use self::tracer::StraceProcess;
+use self::strace_fsync_faults::StraceProcess;
 use super::fabric::{ClusterWithFaultNetwork, LinkEndpoint};
 use super::fault::{Fault, FaultAction};
 use super::report::FaultReport;
-use super::topic_probe::LeaderAndReplicaLayout;
+use super::topic_layout::LeaderAndReplicaLayout;
 
 /// The action that reverts a fault.
 #[derive(Debug, Default)]
@@ -112,7 +112,7 @@ impl Nemesis {
         };
         let minority = match (outcome, fault.action, target_id) {
             (FaultOutcome::Installed, FaultAction::Links(partition_kind, _), Ok(Some(id))) => {
-                links::reachable_minority(partition_kind, id, self.brokers)
+                partition_links::reachable_minority(partition_kind, id, self.brokers)
             }
             _ => BTreeSet::new(),
         };

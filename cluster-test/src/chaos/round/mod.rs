@@ -1,6 +1,6 @@
 //! Runs one chaos round, from starting a new cluster to checking the recorded history.
 
-mod isolated;
+mod minority_clients;
 mod workload_spec;
 
 use std::collections::BTreeSet;
@@ -19,13 +19,13 @@ use verify::workload::{
 };
 use wire::pb::CreateTopicRequest;
 
-use self::isolated::{MinoritySideClients, MinorityWriteSelector};
+use self::minority_clients::{MinoritySideClients, MinorityWriteSelector};
 use self::workload_spec::TOPIC;
 use super::fabric::{ChaosClusterSpec, ClusterWithFaultNetwork, NetworkBackendKind};
 use super::nemesis::Nemesis;
 use super::plan::{ADMIN_PASSWORD, FaultStep, RoundPlan};
 use super::report::{FaultReport, RoundReport, unavailability_windows};
-use super::topic_probe::TopicLayoutFetcher;
+use super::topic_layout::TopicLayoutFetcher;
 use crate::exactly_once::ExactlyOnceWorkload;
 
 const NS_PER_MS: u64 = 1_000_000;

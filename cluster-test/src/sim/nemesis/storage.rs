@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use disk::{Disk, OpenOptions};
-use raft_store::layout;
+use raft_store::data_dir_layout;
 
 use super::super::machine::{BrokerPhase, SimBrokerMachine};
 use super::super::world::{CrashKind, World};
@@ -39,7 +39,7 @@ impl Nemesis {
             ));
         }
         let nth = self.random.range(1..20);
-        machine.disk.fail_sync_under(&layout::wal_dir(Path::new(DATA_DIR)), nth);
+        machine.disk.fail_sync_under(&data_dir_layout::wal_dir(Path::new(DATA_DIR)), nth);
         let detail = self.schedule_undo(world, 300..2_000, FaultFollowUpAction::PowerCycle(machine.id));
         Ok(FaultInjectionOutcome::injected(
             &machine.name,
@@ -80,7 +80,7 @@ impl Nemesis {
         let newest =
             world.monitor.newest_wal_file(machine.id).ok_or("the victim has not written anything yet")?;
         self.stop_victim(world, &machine)?;
-        let path = layout::wal_file(Path::new(DATA_DIR), newest);
+        let path = data_dir_layout::wal_file(Path::new(DATA_DIR), newest);
         let Some(written_len) =
             written_len(&machine, &path).filter(|written_len| *written_len > WAL_HEADER_BYTES)
         else {

@@ -1,9 +1,9 @@
 //! Targeted faults: traps that fire on the first broker to reach a chosen trigger point.
 
+use super::super::fault_trigger_points::FaultTriggerPoint;
 use super::super::machine::BrokerPhase;
 use super::super::monitor::{PendingTargetedFault, TargetedFaultAction, TriggeredTargetedFault};
 use super::super::random::pick;
-use super::super::trigger::FaultTriggerPoint;
 use super::super::world::{CrashKind, World};
 use super::network::links_between;
 use super::{FaultFollowUpAction, FaultInjectionOutcome, InjectResult, Nemesis};

@@ -12,9 +12,9 @@
 //!   process cannot write after its successor has started.
 
 mod content;
+mod dir_tree;
 mod fault_plan;
 mod file;
-mod namespace;
 mod rng;
 mod state;
 
@@ -24,10 +24,10 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use content::PAGE_SIZE;
+use dir_tree::{DirEntryTarget, SimulatedDirTree, is_root};
 pub use fault_plan::{DiskOp, DiskStats, FaultAction, OpKind};
 use fault_plan::{FaultPlan, io_error};
 use file::{FaultyFile, FaultyLock};
-use namespace::{DirEntryTarget, SimulatedDirTree, is_root};
 use rng::SplitMix64;
 use state::{DiskState, SharedDisk};
 

@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use super::content::FileContent;
+use super::dir_tree::{DirEntryTarget, SimulatedDirTree};
 use super::fault_plan::{FaultPlan, OpKind, io_error};
-use super::namespace::{DirEntryTarget, SimulatedDirTree};
 use super::rng::SplitMix64;
 use crate::{DiskError, Result, locked};
 

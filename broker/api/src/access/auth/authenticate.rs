@@ -28,7 +28,7 @@ use crate::access::auth::authorize::may_administer;
 use crate::access::auth::credential_cache::login_failed;
 use crate::access::auth::users::{put_entry, remove_entry};
 use crate::access::connection_auth::ConnectionAuth;
-use crate::access::context::{AuthMethod, AuthenticatedUser};
+use crate::access::request_context::{AuthMethod, AuthenticatedUser};
 use crate::{Principal, RequestContext};
 
 /// Maximum size of the `authorization` header. Tokens that list hundreds of groups are about 10 KiB.

@@ -11,7 +11,7 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
 use crate::access::AccessLayer;
-use crate::access::context::{AuthMethod, AuthenticatedUser};
+use crate::access::request_context::{AuthMethod, AuthenticatedUser};
 use crate::{Operation, Principal, RequestContext};
 
 /// The resource name of the cluster in ACL checks.

@@ -12,7 +12,7 @@ use wire::api_error::ApiError;
 use crate::access::AccessLayer;
 use crate::access::auth::credential_cache::login_failed;
 use crate::access::auth::oidc_tokens::{IssuerKeysAndTokenCache, jwks_unavailable};
-use crate::access::context::AuthenticatedUser;
+use crate::access::request_context::AuthenticatedUser;
 
 impl AccessLayer {
     /// Records that a JWKS refresh has started.

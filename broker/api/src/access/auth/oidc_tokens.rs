@@ -14,7 +14,7 @@ use tokio::time::timeout;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
-use crate::access::context::{AuthMethod, AuthenticatedUser};
+use crate::access::request_context::{AuthMethod, AuthenticatedUser};
 
 /// Maximum number of validated tokens to cache. Clients send a token with every request.
 const MAX_CACHED_TOKENS: usize = 10_000;

@@ -8,7 +8,7 @@ use wire::ids::{BrokerId, PartitionIndex, TopicPartition};
 
 use crate::cluster::broker_status::BrokerStatusOutcome;
 use crate::cluster::status::partition_health;
-use crate::routing::brokers;
+use crate::routing::describe_brokers;
 
 /// Maximum number of unhealthy partitions that are listed individually. The counts by status cover all of
 /// them.
@@ -137,7 +137,9 @@ pub(super) fn topic_partitions<'a>(
 ) -> Vec<TopicPartition> {
     let topics = topics.into_iter().filter_map(|name| image.topic(name));
     topics
-        .flat_map(|topic| topic.partitions.iter().map(|partition| brokers::topic_partition(topic, partition)))
+        .flat_map(|topic| {
+            topic.partitions.iter().map(|partition| describe_brokers::topic_partition(topic, partition))
+        })
         .collect()
 }
 

@@ -17,7 +17,7 @@ use wire::ids::{BrokerId, Offset, RaftGroupId, TopicPartition};
 use wire::record::decode_records;
 
 use crate::Api;
-use crate::routing::{brokers, lookup};
+use crate::routing::{describe_brokers, replica_lookup};
 
 /// Number of busiest partitions that are reported in addition to the requested ones.
 const MAX_BUSIEST_PARTITIONS: usize = 50;
@@ -70,7 +70,7 @@ impl Api {
         }
         let deadline = Instant::now() + KEY_SAMPLE_TIMEOUT;
         let led = requested.into_iter().filter_map(|(topic_partition, keys_from)| {
-            let topic = lookup::topic(&image, &topic_partition.topic).ok()?;
+            let topic = replica_lookup::topic(&image, &topic_partition.topic).ok()?;
             let replica = self.routing.replica(&image, topic, topic_partition.partition).ok()?;
             replica.is_leader().then_some((topic_partition, replica, keys_from))
         });
@@ -210,7 +210,7 @@ fn blocking_transaction(image: &MetadataImage, replica: &Replica) -> Option<Tran
 
 fn partition_names(image: &MetadataImage, groups: &[RaftGroupId]) -> Vec<TopicPartition> {
     let partitions = groups.iter().filter_map(|group| image.group(*group));
-    partitions.map(|(topic, partition)| brokers::topic_partition(topic, partition)).collect()
+    partitions.map(|(topic, partition)| describe_brokers::topic_partition(topic, partition)).collect()
 }
 
 fn reader(reader: &FetchClientStats, (now_ms, now): (i64, Instant)) -> diagnostics::Reader {

@@ -3,7 +3,7 @@
 
 mod cause_cache;
 mod cluster_facts;
-mod gather;
+mod fact_gathering;
 mod local_facts;
 
 use std::collections::BTreeSet;
@@ -20,8 +20,8 @@ use wire::error_code::ErrorCode;
 use wire::ids::{BrokerId, GroupId, PartitionIndex};
 
 use crate::access::auth::authorize::CLUSTER_RESOURCE;
-use crate::routing::brokers::unknown_broker;
-use crate::routing::lookup;
+use crate::routing::describe_brokers::unknown_broker;
+use crate::routing::replica_lookup;
 use crate::{Api, Operation, RequestContext};
 
 pub(crate) use cause_cache::{ClusterFactsCache, TopCauseCache};
@@ -139,7 +139,9 @@ impl Api {
             }
             SubjectKind::Topic => {
                 self.access.authorize(context, Operation::DescribeTopics, name)?;
-                lookup::topic(&image, name).map(drop).map_err(|error| self.access.not_ready_if_stale(error))
+                replica_lookup::topic(&image, name)
+                    .map(drop)
+                    .map_err(|error| self.access.not_ready_if_stale(error))
             }
             SubjectKind::Partition => {
                 let parts =
@@ -152,9 +154,9 @@ impl Api {
                     .hint("use the format TOPIC/NUMBER, for example orders/3")
                 })?;
                 self.access.authorize(context, Operation::DescribeTopics, topic)?;
-                let topic =
-                    lookup::topic(&image, topic).map_err(|error| self.access.not_ready_if_stale(error))?;
-                lookup::partition(topic, PartitionIndex(index)).map(drop)
+                let topic = replica_lookup::topic(&image, topic)
+                    .map_err(|error| self.access.not_ready_if_stale(error))?;
+                replica_lookup::partition(topic, PartitionIndex(index)).map(drop)
             }
             SubjectKind::Group | SubjectKind::Queue | SubjectKind::Subscription => {
                 self.access.authorize(context, Operation::DescribeGroups, name)?;

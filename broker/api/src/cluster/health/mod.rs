@@ -3,7 +3,7 @@
 mod certificate;
 mod component;
 mod history;
-mod last_minute;
+mod last_minute_checks;
 mod monitor;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,15 +22,15 @@ use wire::api_error::ApiError;
 use wire::ids::BrokerId;
 
 use crate::access::auth::authorize::CLUSTER_RESOURCE;
-use crate::cluster::health::last_minute::LastMinuteCounterDeltas;
-use crate::routing::brokers::unknown_broker;
+use crate::cluster::health::last_minute_checks::LastMinuteCounterDeltas;
+use crate::routing::describe_brokers::unknown_broker;
 use crate::{Api, ApiDependencies, Operation, RequestContext};
 use component::format_timestamp;
 
 pub use certificate::check_certificate_expiry;
 pub use component::{ComponentHealth, HealthChange, HealthLevel};
 pub(crate) use history::HealthHistory;
-pub(crate) use last_minute::HealthCounterSnapshots;
+pub(crate) use last_minute_checks::HealthCounterSnapshots;
 
 /// Producers are throttled once the write-ahead log exceeds this percentage of its size limit.
 const WAL_BACKPRESSURE_PERCENT: u64 = 90;

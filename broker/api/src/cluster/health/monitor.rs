@@ -5,7 +5,7 @@ use engine::runtime::TaskScope;
 
 use crate::Api;
 use crate::cluster::health::component::ComponentHealth;
-use crate::cluster::health::last_minute::{
+use crate::cluster::health::last_minute_checks::{
     CacheUsage, HealthCounters, LastMinuteCounterDeltas, SNAPSHOT_INTERVAL,
 };
 

@@ -15,7 +15,7 @@ use wire::ids::{BrokerId, RaftGroupId, TopicPartition};
 
 use crate::Api;
 use crate::cluster::jobs::description::{JobDescription, JobEstimate, JobState, ReassignmentStep};
-use crate::routing::brokers::topic_partition;
+use crate::routing::describe_brokers::topic_partition;
 
 /// Estimated time per replica in addition to copying its data: the replica is opened, catches up and is
 /// promoted to voter.

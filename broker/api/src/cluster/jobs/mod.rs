@@ -4,9 +4,9 @@
 //! Jobs are stored in the metadata and carried out by the controller. This module validates them, estimates
 //! their effect and reports their progress.
 
+mod broker_loads;
 mod description;
 mod dry_run;
-mod loads;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -25,7 +25,7 @@ use wire::ids::BrokerId;
 
 use crate::access::auth::authorize::CLUSTER_RESOURCE;
 use crate::cluster::upgrade::LEVEL_REFRESH_TIMEOUT;
-use crate::routing::{brokers, lookup};
+use crate::routing::{describe_brokers, replica_lookup};
 use crate::{Api, Operation, RequestContext, invalid};
 
 pub use description::{JobAction, JobDescription, JobEstimate, JobState, ReassignmentStep};
@@ -171,7 +171,7 @@ impl Api {
             self.access.admit(context, Operation::UndrainBroker, &[CLUSTER_RESOURCE]),
             async move {
                 let image = self.refreshed_image(deadline).await;
-                let entry = image.broker(broker).ok_or_else(|| brokers::unknown_broker(broker))?;
+                let entry = image.broker(broker).ok_or_else(|| describe_brokers::unknown_broker(broker))?;
                 if !entry.draining {
                     return Err(ApiError::new(
                         ErrorCode::Conflict,
@@ -206,14 +206,14 @@ impl Api {
 fn resolve_job_spec(image: &MetadataImage, action: &JobAction) -> Result<JobSpec, ApiError> {
     let check_broker = |broker: BrokerId| match image.broker(broker) {
         Some(_) => Ok(broker),
-        None => Err(brokers::unknown_broker(broker)),
+        None => Err(describe_brokers::unknown_broker(broker)),
     };
     Ok(match action {
         JobAction::Drain(broker) => JobSpec::Drain { broker: check_broker(*broker)? },
         JobAction::Remove(broker) => JobSpec::Remove { broker: check_broker(*broker)? },
         JobAction::Move { topic_partition, to } => {
-            let topic = lookup::topic(image, &topic_partition.topic)?;
-            let group = lookup::partition(topic, topic_partition.partition)?.group;
+            let topic = replica_lookup::topic(image, &topic_partition.topic)?;
+            let group = replica_lookup::partition(topic, topic_partition.partition)?.group;
             to.iter().try_for_each(|broker| check_broker(*broker).map(drop))?;
             if to.iter().collect::<BTreeSet<_>>().len() != to.len() {
                 return Err(invalid(
@@ -239,7 +239,7 @@ fn resolve_job_spec(image: &MetadataImage, action: &JobAction) -> Result<JobSpec
             JobSpec::Reassign { group, to: to.clone() }
         }
         JobAction::Replicas { topic, factor } => {
-            JobSpec::SetReplication { topic: lookup::topic(image, topic)?.id, factor: *factor }
+            JobSpec::SetReplication { topic: replica_lookup::topic(image, topic)?.id, factor: *factor }
         }
         JobAction::Rebalance => JobSpec::Rebalance,
     })

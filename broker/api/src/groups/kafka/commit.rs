@@ -7,8 +7,8 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::{GroupId, MemberEpoch};
 
+use crate::groups::kafka::classic_requests::ClassicMemberIdentity;
 use crate::groups::kafka::consumer_protocol::member_id;
-use crate::groups::kafka::requests::ClassicMemberIdentity;
 use crate::groups::kafka::validate;
 use crate::groups::{
     ConsumerGroupLayer, MAX_REQUEST_PARTITIONS, OffsetCommitProtocol, PartitionCommit, RejectedCommit,

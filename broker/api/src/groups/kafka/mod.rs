@@ -5,21 +5,21 @@
 //! other broker responds with `NotCoordinator`. Calls that are waiting for other members also fail with that
 //! error when the coordinator changes. The new coordinator continues with the same generation.
 
+mod classic_protocol;
+mod classic_requests;
 mod commit;
 mod consumer_protocol;
 mod describe;
-mod members;
 pub(crate) mod regex_subscriptions;
-mod requests;
 mod validate;
 
+pub use classic_requests::{
+    ClassicMemberIdentity, JoinClassicReply, JoinClassicRequest, LeaveClassicRequest, LeavingMember,
+    SyncClassicReply, SyncClassicRequest,
+};
 pub use commit::KafkaCommitRequest;
 pub use consumer_protocol::{ConsumerHeartbeatRequest, ConsumerHeartbeatResponse, TopicPartitions};
 pub use describe::{KafkaGroupDescription, KafkaGroupListing};
 pub use engine::group::classic::{
     ClassicGroup, ClassicMember, ClassicPhase, JoinResult, JoinResultMember, SupportedProtocol,
-};
-pub use requests::{
-    ClassicMemberIdentity, JoinClassicReply, JoinClassicRequest, LeaveClassicRequest, LeavingMember,
-    SyncClassicReply, SyncClassicRequest,
 };

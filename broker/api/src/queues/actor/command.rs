@@ -9,7 +9,7 @@ use tokio::sync::{mpsc, oneshot};
 use wire::ids::{PartitionIndex, TopicId, TopicIdPartition, TopicPartition};
 
 use crate::queues::actor::partition::ItemResultsSender;
-use crate::queues::lease::LeaseToken;
+use crate::queues::lease_token::LeaseToken;
 use crate::queues::requests::{LeasedRecord, QueuePartitionStatus, Settlement};
 
 /// A partition that this broker leads.

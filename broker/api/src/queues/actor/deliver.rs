@@ -16,7 +16,7 @@ use crate::queues::actor::event::{QueueIoCompletion, UndeliveredReason, Undelive
 use crate::queues::actor::partition::{
     QueuePartitionLeaderState, SharedLeadershipCheck, not_leader_error, read_offsets,
 };
-use crate::queues::lease::LeaseToken;
+use crate::queues::lease_token::LeaseToken;
 use crate::queues::requests::LeasedRecord;
 
 /// Leased records from one partition that are about to be sent to a worker.

@@ -43,7 +43,7 @@ use crate::queues::actor::partition::{
     RecordsReadFromLog, RequestResultCollector, not_leader_error,
 };
 use crate::queues::actor::settle::{SettlementWriteStatus, apply_settlement};
-use crate::queues::lease::LeaseToken;
+use crate::queues::lease_token::LeaseToken;
 use crate::queues::requests::{QueuePartitionStatus, SettleOutcome, Settlement};
 use crate::queues::{QueueLayer, delayed};
 

@@ -20,7 +20,7 @@ use wire::error_code::ErrorCode;
 use wire::ids::{LeaderEpoch, Offset, TopicIdPartition, TopicPartition};
 use wire::record::{BatchHeader, OwnedRecord, decode_records};
 
-use crate::queues::lease::LeaseToken;
+use crate::queues::lease_token::LeaseToken;
 use crate::queues::requests::SettleOutcome;
 
 /// Timeout for a quorum to confirm that this replica is still the leader.

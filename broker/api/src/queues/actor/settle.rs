@@ -5,7 +5,7 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
 use crate::queues::actor::partition::{QueuePartitionLeaderState, not_leader_error};
-use crate::queues::lease::LeaseToken;
+use crate::queues::lease_token::LeaseToken;
 use crate::queues::requests::SettleOutcome;
 use crate::queues::validate;
 

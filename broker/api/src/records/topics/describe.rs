@@ -13,7 +13,7 @@ use wire::topic_name;
 
 use crate::access::stale_metadata::qualify_not_found;
 use crate::records::RecordsLayer;
-use crate::routing::lookup::topic;
+use crate::routing::replica_lookup::topic;
 use crate::{Operation, RequestContext};
 
 /// A topic with its settings and partitions.

@@ -9,7 +9,7 @@ use wire::ids::{PartitionIndex, TopicId};
 
 use super::*;
 
-mod reference;
+mod naive_sticky;
 
 fn member(n: u128) -> MemberId {
     MemberId(Uuid::from_u128(n))
@@ -171,7 +171,7 @@ proptest! {
         let topics = (0..).zip(counts).map(|(t, count)| (topic(t), count)).collect();
         let owners = owners.into_iter().map(|(t, n, owner)| (tp(t, n), member(owner))).collect();
         let input = AssignorInput { members: &members, topics: &topics, current_owners: &owners };
-        prop_assert_eq!(sticky::assign(&input), reference::assign(&input));
+        prop_assert_eq!(sticky::assign(&input), naive_sticky::assign(&input));
     }
 }
 

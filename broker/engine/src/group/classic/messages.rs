@@ -5,7 +5,7 @@ use std::time::Duration;
 use wire::api_error::ApiError;
 use wire::ids::MemberId;
 
-use super::stored::{ClassicGroup, ClassicMember};
+use super::stored_group::{ClassicGroup, ClassicMember};
 
 /// Identifies a request that is waiting for its response.
 pub type PendingRequestId = u64;

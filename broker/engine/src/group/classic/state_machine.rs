@@ -10,7 +10,7 @@ use super::messages::{
     ClassicMachineOutput, ClassicPhase, ClassicResponse, GroupPersistRequest, JoinResult, JoinResultMember,
     MemberRuntimeState, PendingRequestId, REJOIN_GRACE_PERIOD, StoredGroupChange,
 };
-use super::stored::{ClassicGroup, ClassicMember};
+use super::stored_group::{ClassicGroup, ClassicMember};
 use crate::group::consumer_group::limit_error;
 use crate::group::error::GroupError;
 use crate::group::{GROUP_BYTES_MAX, MEMBERS_MAX};

@@ -25,7 +25,7 @@ use wire::ids::{RaftGroupId, ReplicaId};
 use crate::metadata::command::{Command, decode_commands};
 use crate::metadata::feature_level;
 use crate::metadata::image::{MetadataImage, RegisteredBrokerStart};
-use crate::metadata::replication::pending::PendingCommand;
+use crate::metadata::replication::pending_requests::PendingCommand;
 use crate::metadata::shared::{SharedMetadataContext, identity_write_error};
 use crate::raft::{LocalIdentity, RegisteredIncarnations, TypeConfig};
 

@@ -26,7 +26,7 @@ use super::command::Command;
 use super::feature_level;
 use discovery::{BootstrapPeers, DiscoveryReply, DiscoveryRound};
 
-use super::replication::pending::PendingCommand;
+use super::replication::pending_requests::PendingCommand;
 use super::replication::proposer::{ProposeOutcome, propose_local};
 use super::replication::rpc_message::{MetaRequest, MetaResponse, to_endpoints};
 use super::shared::{AddressSource, METADATA_SERVICE, SharedMetadataContext};

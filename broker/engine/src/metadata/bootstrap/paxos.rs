@@ -15,10 +15,10 @@
 
 use std::path::{Path, PathBuf};
 
-use disk::frame::{self, FramedFileError};
+use disk::framed_file::{self, FramedFileError};
 use disk::{Disk, DiskError};
-use raft_store::codec::CodecError;
-use raft_store::layout::bootstrap_file;
+use raft_store::data_dir_layout::bootstrap_file;
+use raft_store::envelope_codec::CodecError;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
@@ -126,7 +126,7 @@ impl AcceptorState {
     pub(crate) fn load(disk: &dyn Disk, root: &Path) -> Result<Self, AcceptorStateError> {
         let path = bootstrap_file(root);
         let corrupt = |reason: String| AcceptorStateError::Corrupt { path: path.clone(), reason };
-        let (version, bytes) = match frame::read_framed(disk, &path, MAGIC) {
+        let (version, bytes) = match framed_file::read_framed(disk, &path, MAGIC) {
             Ok(read) => read,
             Err(FramedFileError::Missing { .. }) => return Ok(Self::default()),
             Err(FramedFileError::Disk(error)) => return Err(error.into()),
@@ -141,7 +141,7 @@ impl AcceptorState {
     /// Durably replaces the acceptor state on disk.
     pub(crate) fn save(&self, disk: &dyn Disk, root: &Path) -> Result<(), AcceptorStateError> {
         let bytes = codec::encode(codec::ACCEPTOR_STATE, self)?;
-        Ok(frame::write_framed(disk, &bootstrap_file(root), MAGIC, VERSION, &bytes)?)
+        Ok(framed_file::write_framed(disk, &bootstrap_file(root), MAGIC, VERSION, &bytes)?)
     }
 
     /// Deletes the acceptor state, which is not needed once the broker belongs to a cluster.

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use disk::DiskError;
-use raft_store::codec::CodecError;
+use raft_store::envelope_codec::CodecError;
 use raft_store::{
     EntryData, GroupReplicaId, IdentityFileError, LogPosition, NodeIdentity, RecoveryEpoch,
     ReplicaHostBroker, Wal, quarantine_metadata,

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use wire::ids::BrokerId;
 
-use super::balance::{self, PlannerInput};
 use super::broker_load::ClusterLoad;
+use super::move_planner::{self, PlannerInput};
 use crate::metadata::command::Command;
 use crate::metadata::image::MetadataImage;
 use crate::metadata::shared::SharedMetadataContext;
@@ -50,12 +50,12 @@ impl BalancerState {
         if !Arc::ptr_eq(&self.reported_loads, &inputs.loads) {
             (self.reported_loads, self.loads) = (inputs.loads.clone(), ClusterLoad::clone(&inputs.loads));
         }
-        let mut commands = balance::finished_job_commands(&inputs.image, now_ms);
-        commands.extend(balance::broker_removal_commands(&inputs.image, now_ms));
+        let mut commands = move_planner::finished_job_commands(&inputs.image, now_ms);
+        commands.extend(move_planner::broker_removal_commands(&inputs.image, now_ms));
         // Wait for the first load report. Without it, a new leader would treat every partition as empty and
         // every broker as having enough space.
         if commands.is_empty() && self.loads.is_known() {
-            commands = balance::plan_moves(&PlannerInput {
+            commands = move_planner::plan_moves(&PlannerInput {
                 image: &inputs.image,
                 loads: &self.loads,
                 full_brokers: &inputs.full_brokers,

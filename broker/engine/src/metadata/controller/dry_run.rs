@@ -6,8 +6,8 @@ use std::collections::BTreeSet;
 use uuid::Uuid;
 use wire::ids::{BrokerId, LeaderEpoch, RaftGroupId, ReplicaId};
 
-use super::balance::{self, PlannerInput};
 use super::broker_load::ClusterLoad;
+use super::move_planner::{self, PlannerInput};
 use crate::metadata::command::{Command, CommandReply, IsrReport, LeaderReport};
 use crate::metadata::error::MetadataCommandError;
 use crate::metadata::image::{MetadataImage, Partition};
@@ -75,11 +75,11 @@ pub fn dry_run(
     }
     for _ in 0..MAX_ROUNDS {
         let image = state.image().clone();
-        let mut commands = balance::finished_job_commands(&image, 0);
+        let mut commands = move_planner::finished_job_commands(&image, 0);
         if let Some(JobSpec::Remove { broker }) = spec {
             // The dry run does not model the metadata voters, so the broker is removed without waiting for it
             // to stop voting.
-            commands.extend(balance::broker_removal_command(&image, *broker, 0));
+            commands.extend(move_planner::broker_removal_command(&image, *broker, 0));
         }
         let input = PlannerInput {
             image: &image,
@@ -90,7 +90,7 @@ pub fn dry_run(
             limit_concurrency: false,
             now_ms: 0,
         };
-        commands.extend(balance::plan_moves(&input));
+        commands.extend(move_planner::plan_moves(&input));
         if commands.is_empty() {
             break;
         }

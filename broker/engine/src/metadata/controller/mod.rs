@@ -3,10 +3,10 @@
 //!
 //! All durable state is in the image, so a new leader resumes where the previous one stopped.
 
-pub(crate) mod balance;
 pub(crate) mod balancer;
 pub mod broker_load;
 pub mod dry_run;
+pub(crate) mod move_planner;
 pub(crate) mod reconcile;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -16,7 +16,7 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::MemberId;
 
-use super::heartbeats::no_coordinator;
+use super::heartbeat_forwarding::no_coordinator;
 use super::session_leases;
 use crate::group::GroupCommand;
 use crate::group::classic::{ClassicJoinRequest, ClassicLeaveRequest, ClassicSyncRequest, StoredGroupChange};

@@ -2,7 +2,7 @@
 //! have expired and deletes groups whose offsets have expired.
 
 pub(crate) mod classic;
-pub(crate) mod heartbeats;
+pub(crate) mod heartbeat_forwarding;
 pub(crate) mod session_leases;
 pub(crate) mod sessions;
 pub(crate) mod watchers;

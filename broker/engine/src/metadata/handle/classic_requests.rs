@@ -17,7 +17,7 @@ use crate::group::classic::{
     ClassicGroup, ClassicGroupMachine, ClassicPhase, ClassicResponse, PendingRequestId,
 };
 use crate::metadata::coordinator::classic::{ClassicMemberKey, ClassicRequest, lock_table};
-use crate::metadata::coordinator::heartbeats::no_coordinator;
+use crate::metadata::coordinator::heartbeat_forwarding::no_coordinator;
 use crate::metadata::error::MetadataCommandError;
 use crate::metadata::image::MetadataImage;
 use crate::metadata::shared::SharedMetadataContext;

@@ -15,7 +15,7 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::BrokerId;
 
-use super::pending::{AppliedCommandReply, PendingCommand, outcome_unknown_error};
+use super::pending_requests::{AppliedCommandReply, PendingCommand, outcome_unknown_error};
 use super::rpc_message::{MetaRequest, MetaResponse};
 use crate::metadata::command::{Command, CommandReplies, encode_commands};
 use crate::metadata::coordinator::session_leases;

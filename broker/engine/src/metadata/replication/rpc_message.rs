@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use raft_store::codec::CodecError;
+use raft_store::envelope_codec::CodecError;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 use wire::ids::{BrokerId, GroupId, MemberId};

@@ -1,6 +1,6 @@
 //! Applies consumer group commands, and updates the groups when topics change.
 
-mod losses;
+mod record_loss_tracking;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -196,7 +196,7 @@ mod tests {
 
     use super::*;
     use crate::metadata::command::Command;
-    use crate::metadata::controller::balance;
+    use crate::metadata::controller::move_planner;
     use crate::metadata::state::testing::{MetadataFixture, new_topic};
 
     #[test]
@@ -213,7 +213,7 @@ mod tests {
             let start = StartJob { id: Uuid::from_u128(9), spec, started_by: String::new(), time_ms: 6 };
             cluster.apply_ok(Command::StartJob(start));
             for _ in 0..2 {
-                for command in balance::finished_job_commands(cluster.state.image(), 7) {
+                for command in move_planner::finished_job_commands(cluster.state.image(), 7) {
                     cluster.apply_ok(command);
                 }
             }

@@ -25,7 +25,7 @@ use super::command::{ChangeTopic, Command, CommandReply};
 use super::error::MetadataCommandError;
 use super::image::{MetadataGroupMember, MetadataImage, Partition, Topic};
 use super::storage::tagged_fields::TaggedFields;
-use super::topic::attributes::{TopicAttributes, TopicAttributesChange};
+use super::topic::labels_and_protection::{TopicAttributes, TopicAttributesChange};
 use crate::group::{PendingRebalance, TopicCatalog as _};
 
 /// Maximum number of producer ids that one command can allocate.

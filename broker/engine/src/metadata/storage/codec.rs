@@ -1,7 +1,7 @@
 //! Binary encoding of metadata log entries, snapshots and peer RPCs. Each payload is wrapped in an envelope
 //! that identifies its kind.
 
-use raft_store::codec::{self, CodecError};
+use raft_store::envelope_codec::{self, CodecError};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -46,7 +46,7 @@ pub(crate) const TRANSACTIONS: u8 = 16;
 /// # Errors
 /// [`CodecError::TooLong`] if the encoded value exceeds 16 MiB.
 pub(crate) fn encode<T: Serialize>(kind: u8, value: &T) -> Result<Vec<u8>, CodecError> {
-    codec::encode(kind, VERSION, value)
+    envelope_codec::encode(kind, VERSION, value)
 }
 
 /// Returns the kind of the envelope in `bytes`.
@@ -55,7 +55,7 @@ pub(crate) fn encode<T: Serialize>(kind: u8, value: &T) -> Result<Vec<u8>, Codec
 /// [`MetadataDecodeError::Codec`] if `bytes` is not a valid envelope.
 pub(crate) fn kind(bytes: &[u8]) -> Result<u8, MetadataDecodeError> {
     // No envelope has kind 0, so opening fails with an error that contains the actual kind.
-    match codec::open(bytes, 0) {
+    match envelope_codec::open(bytes, 0) {
         Err(CodecError::Kind { found, .. }) => Ok(found),
         opened => opened.map(|_| 0).map_err(Into::into),
     }
@@ -66,7 +66,7 @@ pub(crate) fn kind(bytes: &[u8]) -> Result<u8, MetadataDecodeError> {
 /// # Errors
 /// [`MetadataDecodeError`] if the bytes are invalid or have a version that this build does not support.
 pub(crate) fn decode<T: DeserializeOwned>(kind: u8, bytes: &[u8]) -> Result<T, MetadataDecodeError> {
-    let envelope = codec::open(bytes, kind)?;
+    let envelope = envelope_codec::open(bytes, kind)?;
     if envelope.version != VERSION {
         return Err(MetadataDecodeError::Version { found: envelope.version });
     }
@@ -90,5 +90,5 @@ pub enum MetadataDecodeError {
     Inconsistent(&'static str),
     /// The encoded Raft membership is corrupt.
     #[error("the Raft membership is corrupt")]
-    Membership(#[source] raft_store::entry::RaftTypeDecodeError),
+    Membership(#[source] raft_store::raft_type_codec::RaftTypeDecodeError),
 }

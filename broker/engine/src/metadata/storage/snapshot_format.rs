@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use raft_store::codec::CodecError;
-use raft_store::{LogPosition, Membership, StoredMembership, entry};
+use raft_store::envelope_codec::CodecError;
+use raft_store::{LogPosition, Membership, StoredMembership, raft_type_codec};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 use wire::ids::{BrokerId, GroupId, ReplicaId, TopicId};
@@ -18,7 +18,7 @@ use crate::metadata::image::{
 use crate::metadata::job::Job;
 use crate::metadata::secret_text::SecretText;
 use crate::metadata::state::{IdCounters, MetadataState};
-use crate::metadata::topic::attributes::TopicAttributes;
+use crate::metadata::topic::labels_and_protection::TopicAttributes;
 use crate::queue::QueueDefinition;
 use crate::transaction::{TransactionMetadata, TransactionRegistry};
 
@@ -146,7 +146,7 @@ impl AppliedMetadataState {
     /// # Errors
     /// [`MetadataDecodeError`].
     pub(crate) fn decode_snapshot(bytes: &[u8]) -> Result<Self, MetadataDecodeError> {
-        let (first, mut rest) = raft_store::codec::split_first(bytes)?;
+        let (first, mut rest) = raft_store::envelope_codec::split_first(bytes)?;
         let mut snapshot: TopologySnapshotPart = codec::decode(codec::SNAPSHOT, first)?;
         let last = LogPosition { term: snapshot.last.0, index: snapshot.last.1 };
         let purged = Arc::new(std::mem::take(&mut snapshot.purged));
@@ -155,7 +155,7 @@ impl AppliedMetadataState {
             ..SnapshotDecoder::default()
         };
         while !rest.is_empty() {
-            let (part, remaining) = raft_store::codec::split_first(rest)?;
+            let (part, remaining) = raft_store::envelope_codec::split_first(rest)?;
             decoder.decode_part(part)?;
             rest = remaining;
         }
@@ -165,7 +165,7 @@ impl AppliedMetadataState {
     fn stored_cluster(&self) -> SnapshotClusterHeader {
         let image = self.state.image();
         let mut membership = Vec::new();
-        entry::encode_membership(self.membership.membership(), &mut membership);
+        raft_type_codec::encode_membership(self.membership.membership(), &mut membership);
         SnapshotClusterHeader {
             cluster_id: image.cluster_id,
             name: image.cluster_name.clone(),
@@ -346,7 +346,7 @@ impl SnapshotDecoder {
 fn read_membership(cluster: &SnapshotClusterHeader) -> Result<StoredMembership, MetadataDecodeError> {
     let mut rest = cluster.membership.as_slice();
     let membership: Membership =
-        entry::decode_membership(&mut rest).map_err(MetadataDecodeError::Membership)?;
+        raft_type_codec::decode_membership(&mut rest).map_err(MetadataDecodeError::Membership)?;
     let log_id = cluster.membership_log_id.map(|(term, index)| LogPosition { term, index }.log_id());
     Ok(StoredMembership::new(log_id, membership))
 }

@@ -9,9 +9,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use disk::frame::{self, FramedFileError};
+use disk::framed_file::{self, FramedFileError};
 use disk::{BlockingIoRunner, Disk, DiskError};
-use raft_store::layout;
+use raft_store::data_dir_layout;
 
 use super::codec::MetadataDecodeError;
 use super::snapshot_format::AppliedMetadataState;
@@ -72,7 +72,7 @@ pub(crate) struct LoadedSnapshot {
 
 impl SnapshotStore {
     pub(crate) fn new(disk: Arc<dyn Disk>, io: BlockingIoRunner, root: &Path) -> Self {
-        Self { disk, io, dir: layout::metadata_dir(root) }
+        Self { disk, io, dir: data_dir_layout::metadata_dir(root) }
     }
 
     /// Loads the newest valid snapshot. Returns `None` if there are no snapshot files.
@@ -138,7 +138,7 @@ impl SnapshotStore {
 
     pub(crate) fn save_blocking(&self, index: u64, bytes: &[u8]) -> Result<(), SnapshotLoadError> {
         disk::create_dir_durably(self.disk.as_ref(), &self.dir, 1)?;
-        frame::write_framed(self.disk.as_ref(), &self.file_path(index), MAGIC, VERSION, bytes)?;
+        framed_file::write_framed(self.disk.as_ref(), &self.file_path(index), MAGIC, VERSION, bytes)?;
         let indexes = self.list_indexes()?;
         for old in indexes.iter().rev().skip(RETAINED_SNAPSHOTS) {
             self.disk.remove(&self.file_path(*old))?;
@@ -149,7 +149,7 @@ impl SnapshotStore {
     fn read(&self, index: u64) -> Result<LoadedSnapshot, String> {
         let path = self.file_path(index);
         let (version, payload) =
-            frame::read_framed(self.disk.as_ref(), &path, MAGIC).map_err(|error| match error {
+            framed_file::read_framed(self.disk.as_ref(), &path, MAGIC).map_err(|error| match error {
                 FramedFileError::Disk(source) => format!("failed to read {}: {source}", path.display()),
                 other => other.to_string(),
             })?;

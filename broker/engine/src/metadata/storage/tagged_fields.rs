@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use raft_store::codec::CodecError;
+use raft_store::envelope_codec::CodecError;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 

@@ -12,7 +12,7 @@ pub const DELETE_RETENTION_MS: &str = "delete_retention_ms";
 /// Key of the setting for the minimum age of a record before it can be compacted.
 pub const COMPACTION_LAG_MS: &str = "min_compaction_lag_ms";
 /// Key of the setting for the record age that triggers compaction regardless of the dirty ratio. It is stored
-/// in a label; see [`super::config::kafka`].
+/// in a label; see [`super::config::kafka_only_settings`].
 pub const MAX_COMPACTION_LAG_MS: &str = "max_compaction_lag_ms";
 /// Value of [`MAX_COMPACTION_LAG_MS`] that sets no deadline.
 pub const NO_MAX_LAG: &str = "none";

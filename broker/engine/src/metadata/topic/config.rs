@@ -1,6 +1,6 @@
 //! Topic configuration: the settings, their names and aliases, and the parsing of their values.
 
-pub mod kafka;
+pub mod kafka_only_settings;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

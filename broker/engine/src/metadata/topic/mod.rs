@@ -1,5 +1,5 @@
 //! Topic configuration and attributes.
 
-pub mod attributes;
 pub mod cleanup_policy;
 pub mod config;
+pub mod labels_and_protection;

@@ -15,7 +15,7 @@ use futures::{Stream, StreamExt};
 use openraft::storage::{ApplyResponder, EntryResponder, RaftStateMachine, Snapshot};
 use openraft::{EntryPayload, RaftSnapshotBuilder};
 use partition_log::{LogError, WalBatchLocation};
-use raft_store::codec::CodecError;
+use raft_store::envelope_codec::CodecError;
 use raft_store::{
     CommittedLeaderId, EntryLocation, LogId, LogPosition, ReplicaHostBroker, StoredMembership, Wal,
 };
@@ -31,8 +31,8 @@ use crate::partition::leader_epoch::leader_epoch;
 use crate::partition::produce::batch_result::{BatchOutcome, EntryApplyReply};
 use crate::partition::replication::snapshot_install::install;
 use crate::partition::storage::disk_guard::ExhaustedResource;
-use crate::partition::storage::disk_wait::DiskResourceWaiter;
 use crate::partition::storage::manifest::ReplicaStateManifest;
+use crate::partition::storage::wait_for_disk_space::DiskResourceWaiter;
 use crate::partition::transaction::state::{TransactionChange, decode_transaction_changes};
 use crate::queue::decode_changes;
 use crate::raft::{SnapshotMeta, TypeConfig, TypeErasedValue};

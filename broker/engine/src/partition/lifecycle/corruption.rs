@@ -12,10 +12,10 @@ use std::time::Duration;
 use disk::locked;
 use wire::ids::{RaftGroupId, ReplicaId};
 
-use super::retired::retire;
+use super::retired_replica_cleanup::retire;
 use crate::metadata::command::Command;
 use crate::metadata::image::{LocalReplicaAssignment, MetadataImage, Partition};
-use crate::partition::context::{PartitionManagerContext, RetiredReplica};
+use crate::partition::manager_context::{PartitionManagerContext, RetiredReplica};
 use crate::partition::replica::Replica;
 use crate::partition::replication::reassignment;
 use crate::runtime::InternalBrokerEvent;

@@ -11,30 +11,31 @@ use disk::{Disk, DiskError, locked};
 use openraft::async_runtime::WatchReceiver;
 use partition_log::{LogConfig, LogError, PartitionLog, RecoveryPoint, discard_incoming};
 use raft_store::{
-    RecoveredGroup, ReplicaFlushPosition, ReplicaHostBroker, RollingMinuteCounters, StoredMembership, layout,
+    RecoveredGroup, ReplicaFlushPosition, ReplicaHostBroker, RollingMinuteCounters, StoredMembership,
+    data_dir_layout,
 };
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use wire::ids::{Offset, ReplicaId, TopicId};
 
 use super::corruption;
-use super::retired::retire;
+use super::retired_replica_cleanup::retire;
 use crate::metadata::image::{LocalReplicaAssignment, Partition, Topic};
 use crate::partition::apply::replica_log::{AppliedReplicaState, ReplicaIdentity, ReplicaLog, ReplicaLogEnv};
 use crate::partition::apply::state_machine::PartitionStateMachine;
-use crate::partition::context::{PartitionManagerContext, RetiredReplica};
 use crate::partition::health::HealthMeasurement;
+use crate::partition::manager_context::{PartitionManagerContext, RetiredReplica};
 use crate::partition::produce::proposer::Proposer;
 use crate::partition::produce::request_queue::ProduceQueue;
 use crate::partition::replica::Replica;
-use crate::partition::replica_core::SharedReplicaState;
 use crate::partition::replication::snapshot::ReplicaSnapshotTransfer;
 use crate::partition::replication::snapshot_install;
+use crate::partition::shared_replica_state::SharedReplicaState;
 use crate::partition::storage::compaction_state::CompactionStats;
-use crate::partition::storage::disk_wait::DiskResourceWaiter;
 use crate::partition::storage::manifest::ReplicaStateManifest;
 use crate::partition::storage::state_file;
 use crate::partition::storage::state_file::StateFileError;
+use crate::partition::storage::wait_for_disk_space::DiskResourceWaiter;
 use crate::raft::{BoxedStateMachine, OpenGroupSpec, RaftTimingProfile};
 use crate::runtime::{FatalShutdown, format_error_chain};
 
@@ -78,7 +79,7 @@ pub(crate) async fn open(
     let (group, id) = (local.partition.group, local.replica.id);
     let mark = recover_mark(shared, local).await?;
     let identity =
-        ReplicaIdentity { group, replica: id, dir: layout::group_dir(&shared.root, group.0, id.0) };
+        ReplicaIdentity { group, replica: id, dir: data_dir_layout::group_dir(&shared.root, group.0, id.0) };
     let base = shared.base_log_config();
     let log = {
         let config = log_config(&local.topic, base.clone());
@@ -193,7 +194,7 @@ async fn recover_mark(
 ) -> Result<Option<ReplicaFlushPosition>, ReplicaOpenError> {
     let (group, id) = (local.partition.group, local.replica.id);
     let recovered = locked(&shared.recovered).get(&group.0).cloned();
-    let dir = layout::group_dir(&shared.root, group.0, id.0);
+    let dir = data_dir_layout::group_dir(&shared.root, group.0, id.0);
     match recovered {
         Some(recovered) if recovered.replica == id.0 && recovered.corrupt => {
             Err(ReplicaOpenError::Corrupt("the WAL lost durable entries of this replica".to_owned()))

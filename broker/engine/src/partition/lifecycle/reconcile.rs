@@ -27,9 +27,9 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use wire::ids::{RaftGroupId, ReplicaId, TopicId};
 
-use super::{corruption, open, retired, unclean_recovery};
+use super::{corruption, open, retired_replica_cleanup, unclean_recovery};
 use crate::metadata::image::{LocalReplicaAssignment, MetadataImage};
-use crate::partition::context::{PartitionManagerContext, RetiredReplica};
+use crate::partition::manager_context::{PartitionManagerContext, RetiredReplica};
 use crate::partition::replica::Replica;
 
 /// Maximum number of replicas opened and initialized concurrently. They mostly wait for disk I/O.
@@ -66,7 +66,7 @@ pub(crate) async fn run(shared: Arc<PartitionManagerContext>, stop: Cancellation
     // Replicas apply entries as soon as they are opened, so the free disk space must be known first.
     shared.disk_guard.refresh().await;
     shared.detect_hard_links().await;
-    retired::find_retired(&shared).await;
+    retired_replica_cleanup::find_retired(&shared).await;
     let mut reconciler = ReplicaReconcilerState::default();
     loop {
         let image = images.borrow_and_update().clone();
@@ -179,7 +179,7 @@ async fn reconcile_groups(
     for group in &groups {
         remove_obsolete(shared, image, *group, desired.get(group)).await;
     }
-    retired::remove_files(shared, image).await;
+    retired_replica_cleanup::remove_files(shared, image).await;
     let locals: Vec<LocalReplicaAssignment> = desired.values().cloned().collect();
     let mut running = futures::stream::iter(locals.into_iter().map(|local| reconcile_replica(shared, local)))
         .buffer_unordered(MAX_CONCURRENT_OPENS);
@@ -322,7 +322,7 @@ async fn remove_obsolete(
 }
 
 async fn delete_replica(shared: &PartitionManagerContext, old: RetiredReplica) {
-    if let Err(error) = retired::retire(shared, old).await {
+    if let Err(error) = retired_replica_cleanup::retire(shared, old).await {
         tracing::warn!(raft_group = %old.group, error = %error, "failed to delete replica from the WAL");
     }
 }

@@ -15,7 +15,7 @@ use wire::ids::ReplicaId;
 
 use super::open;
 use crate::metadata::image::LocalReplicaAssignment;
-use crate::partition::context::PartitionManagerContext;
+use crate::partition::manager_context::PartitionManagerContext;
 use crate::partition::replica::Replica;
 use crate::partition::storage::flush;
 use crate::partition::storage::flush::FlushScope;

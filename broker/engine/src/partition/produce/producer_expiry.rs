@@ -16,7 +16,7 @@ use tokio_util::sync::CancellationToken;
 use crate::metadata::feature_level;
 use crate::partition::apply::command::Command;
 use crate::partition::apply::state_machine::PRODUCER_EXPIRY_MS;
-use crate::partition::context::PartitionManagerContext;
+use crate::partition::manager_context::PartitionManagerContext;
 use crate::partition::replica::Replica;
 
 /// Interval between expiry checks.

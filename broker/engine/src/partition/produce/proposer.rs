@@ -37,7 +37,7 @@ use super::request_queue::{
 use crate::metadata::feature_level;
 use crate::partition::apply::command::{ITEM_HEADER_LEN, IdleProducerAction, encode_append};
 use crate::partition::leader_epoch::leader_epoch;
-use crate::partition::replica_core::SharedReplicaState;
+use crate::partition::shared_replica_state::SharedReplicaState;
 use crate::raft::TypeConfig;
 
 /// Maximum number of entries in flight. Eight give the same throughput as 256 with far fewer messages,

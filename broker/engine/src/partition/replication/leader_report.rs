@@ -8,7 +8,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::metadata::command::{Command, LeaderReport};
 use crate::metadata::image::MetadataImage;
-use crate::partition::context::PartitionManagerContext;
+use crate::partition::manager_context::PartitionManagerContext;
 use crate::partition::replica::Replica;
 
 /// How long reports are batched, because elections come in bursts when a broker fails.

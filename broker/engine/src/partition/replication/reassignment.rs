@@ -24,14 +24,14 @@ use tokio_util::sync::CancellationToken;
 use wire::ids::{BrokerId, RaftGroupId, ReplicaId};
 
 use super::isr_report::LagMeasurementInputs;
-use super::transfer_backoff::LeaderTransferBackoff;
+use super::leader_transfer_backoff::LeaderTransferBackoff;
 use crate::metadata::command::Command;
 use crate::metadata::feature_level;
 use crate::metadata::image::{BrokerEntry, MetadataImage, Partition, Replica as MetaReplica};
 use crate::metadata::job::JobSpec;
-use crate::partition::context::PartitionManagerContext;
+use crate::partition::manager_context::PartitionManagerContext;
 use crate::partition::replica::Replica;
-use crate::partition::replica_core::SharedReplicaState;
+use crate::partition::shared_replica_state::SharedReplicaState;
 use crate::raft::{PeerLiveness, RaftGroupStatus, RaftHandle, RaftMember, TypeConfig};
 
 /// Interval between checks of the groups that this broker leads.

@@ -26,8 +26,8 @@ use super::throttle::SegmentCopyThrottle;
 use crate::metadata::{Metadata, feature_level};
 use crate::partition::apply::replica_log::ReplicaLog;
 use crate::partition::storage::disk_guard::SnapshotSpaceReservation;
-use crate::partition::storage::disk_wait::DiskResourceWaiter;
 use crate::partition::storage::manifest::ReplicaStateManifest;
+use crate::partition::storage::wait_for_disk_space::DiskResourceWaiter;
 use crate::raft::{MAX_RANGE_BYTES, SnapshotExchange, SnapshotMeta, SnapshotRangeFetcher, TypeErasedValue};
 
 /// A request for a byte range of one segment.

@@ -19,10 +19,10 @@ use wire::ids::Offset;
 use crate::metadata::feature_level;
 use crate::partition::apply::replica_log::{ReplicaIdentity, ReplicaLog, report_stored};
 use crate::partition::storage::disk_guard::ExhaustedResource;
-use crate::partition::storage::disk_wait::DiskResourceWaiter;
 use crate::partition::storage::manifest::ReplicaStateManifest;
 use crate::partition::storage::state_file;
 use crate::partition::storage::state_file::StateFileError;
+use crate::partition::storage::wait_for_disk_space::DiskResourceWaiter;
 use crate::runtime::{InternalBrokerEvent, format_error_chain};
 
 /// Installs a snapshot whose segments have all been pulled. Once the first file has been moved into place the

@@ -21,7 +21,7 @@ use super::compaction_state::{CompactionState, CompactionStats};
 use super::disk_guard::DiskSpaceState;
 use crate::metadata::topic::cleanup_policy::CleanupPolicy;
 use crate::partition::apply::command::Command;
-use crate::partition::context::PartitionManagerContext;
+use crate::partition::manager_context::PartitionManagerContext;
 use crate::partition::replica::Replica;
 use crate::partition::replication::throttle::SegmentCopyThrottle;
 use crate::runtime::format_error_chain;

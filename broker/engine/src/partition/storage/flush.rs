@@ -30,7 +30,7 @@ use super::page_cache::PageCacheLimiter;
 use super::state_file;
 use crate::config::StorageConfig;
 use crate::partition::apply::replica_log::{ReplicaLog, UnflushedEntries};
-use crate::partition::context::PartitionManagerContext;
+use crate::partition::manager_context::PartitionManagerContext;
 use crate::partition::replica::Replica;
 use crate::partition::replication::snapshot_install::checkpoint_mark;
 use crate::runtime::format_error_chain;

@@ -4,8 +4,8 @@
 
 use bytes::BufMut;
 use partition_log::{AppendTimesBySegment, LogStateSnapshot, decode_times, encode_times};
-use raft_store::codec::CodecError;
-use raft_store::entry::{
+use raft_store::envelope_codec::CodecError;
+use raft_store::raft_type_codec::{
     RaftTypeDecodeError, decode_membership, decode_optional_log_id, encode_membership, encode_optional_log_id,
 };
 use raft_store::{LogId, LogPosition, StoredMembership};

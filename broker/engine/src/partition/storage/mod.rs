@@ -3,9 +3,9 @@
 pub(crate) mod compaction;
 pub(crate) mod compaction_state;
 pub(crate) mod disk_guard;
-pub(crate) mod disk_wait;
 pub(crate) mod flush;
 pub(crate) mod manifest;
 pub(crate) mod page_cache;
 pub(crate) mod retention;
 pub(crate) mod state_file;
+pub(crate) mod wait_for_disk_space;

@@ -11,9 +11,9 @@ use wire::topic_name::{AUDIT, is_internal};
 
 use super::disk_guard::DiskSpaceState;
 use crate::partition::apply::command::Command;
-use crate::partition::context::PartitionManagerContext;
+use crate::partition::manager_context::PartitionManagerContext;
 use crate::partition::replica::Replica;
-use crate::partition::replica_core::SharedReplicaState;
+use crate::partition::shared_replica_state::SharedReplicaState;
 use crate::raft::ClusterTime;
 
 /// Interval between retention checks.

@@ -3,7 +3,7 @@
 
 use std::path::{Path, PathBuf};
 
-use disk::frame::{FramedFileError, read_framed, write_framed};
+use disk::framed_file::{FramedFileError, read_framed, write_framed};
 use disk::{Disk, DiskError};
 use partition_log::LogError;
 

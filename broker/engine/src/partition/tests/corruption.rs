@@ -29,7 +29,7 @@ async fn specs_with_disks() -> (Vec<TestBrokerSpec>, Vec<Arc<FaultyDisk>>) {
 
 /// Directory of a replica.
 fn replica_dir(spec: &TestBrokerSpec, replica: &Replica) -> PathBuf {
-    raft_store::layout::group_dir(&spec.root, replica.group().0, replica.id().0)
+    raft_store::data_dir_layout::group_dir(&spec.root, replica.group().0, replica.id().0)
 }
 
 /// Files in `dir` whose names end in `suffix`.

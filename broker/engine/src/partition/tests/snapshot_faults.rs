@@ -4,7 +4,7 @@
 use std::sync::atomic::AtomicU64;
 
 use disk::faulty::DiskOp;
-use raft_store::{EntryData, layout};
+use raft_store::{EntryData, data_dir_layout};
 
 use super::*;
 use crate::metadata::feature_level;
@@ -147,7 +147,7 @@ async fn corrupt_segment_of_the_only_source_is_transferred_once() {
     let source = &cluster.running[0];
     let (index, replica) =
         (usize::try_from(source.metadata.broker_id().0 - 1).unwrap(), source.replica().unwrap());
-    let dir = layout::group_dir(&cluster.specs[index].root, replica.group().0, replica.id().0);
+    let dir = data_dir_layout::group_dir(&cluster.specs[index].root, replica.group().0, replica.id().0);
     assert!(cluster.disks[index].flip_bit(&dir.join(format!("{:020}.log", 0)), 30_000, 1));
 
     // Each attempt opens the pulled file. A copy that fails its check is removed.
@@ -187,9 +187,11 @@ async fn failed_sync_while_a_replica_opens_stops_the_broker() {
     let disk = FaultyDisk::new(1);
     let broker = start_single_broker(&disk).await;
     // The first sync of the directory that holds all replicas is that of the first replica's creation.
-    disk.set_hook(|op| match op.kind == OpKind::SyncDir && op.path == layout::groups_dir("/data".as_ref()) {
-        true => FaultAction::Fail,
-        false => FaultAction::Proceed,
+    disk.set_hook(|op| {
+        match op.kind == OpKind::SyncDir && op.path == data_dir_layout::groups_dir("/data".as_ref()) {
+            true => FaultAction::Fail,
+            false => FaultAction::Proceed,
+        }
     });
     broker.create_topic(1, 1, TopicConfig::default()).await;
     wait_until("the broker stops", || {

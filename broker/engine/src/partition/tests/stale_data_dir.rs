@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use disk::{Disk, OsDisk};
-use raft_store::layout;
+use raft_store::data_dir_layout;
 use wire::ids::{BrokerId, Offset};
 
 use super::harness::{
@@ -81,7 +81,7 @@ async fn stale_data_directory_never_votes_and_is_rebuilt() {
         assert_eq!(values(&read_all(&broker.replica().unwrap()).await), expected_values(0..20));
         assert!(broker.fatal.reason().is_none());
     }
-    let quarantined = OsDisk::new().list(&layout::quarantine_dir(&old)).unwrap();
+    let quarantined = OsDisk::new().list(&data_dir_layout::quarantine_dir(&old)).unwrap();
     assert_eq!(quarantined.len(), 1, "the stale data should be quarantined, not deleted");
 }
 

@@ -17,7 +17,7 @@ use super::state::TransactionEnd;
 use crate::metadata::command::Command;
 use crate::metadata::feature_level;
 use crate::metadata::image::MetadataImage;
-use crate::partition::context::PartitionManagerContext;
+use crate::partition::manager_context::PartitionManagerContext;
 use crate::partition::replica::Replica;
 use crate::transaction::{ProducerIdentity, TxnOutcome, TxnState};
 

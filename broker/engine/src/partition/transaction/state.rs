@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use raft_store::codec::{self, CodecError};
+use raft_store::envelope_codec::{self, CodecError};
 use serde::{Deserialize, Serialize};
 use wire::api_error::ApiError;
 use wire::ids::{Offset, ProducerId};
@@ -75,11 +75,11 @@ impl TransactionEnd {
 }
 
 pub(crate) fn encode_changes(changes: &[TransactionChange]) -> Result<Vec<u8>, CodecError> {
-    codec::encode(KIND_CHANGES, VERSION, &changes)
+    envelope_codec::encode(KIND_CHANGES, VERSION, &changes)
 }
 
 pub(crate) fn decode_transaction_changes(bytes: &[u8]) -> Result<Vec<TransactionChange>, CodecError> {
-    codec::open(bytes, KIND_CHANGES)?.require_version(VERSION)?.decode()
+    envelope_codec::open(bytes, KIND_CHANGES)?.require_version(VERSION)?.decode()
 }
 
 /// A transaction that is open in a partition. Field order is part of the stored format.
@@ -274,7 +274,7 @@ impl PartitionTransactions {
             .map(|aborted| TransactionStateChunk { aborted: aborted.to_vec(), ..chunk() });
         let mut out = Vec::new();
         for chunk in open.chain(ended).chain(aborted) {
-            let encoded = codec::encode(KIND_STATE, VERSION, &chunk);
+            let encoded = envelope_codec::encode(KIND_STATE, VERSION, &chunk);
             assert!(encoded.is_ok(), "a chunk must fit into one envelope");
             out.extend(encoded.unwrap_or_default());
         }
@@ -288,9 +288,9 @@ impl PartitionTransactions {
     pub fn decode(mut bytes: &[u8]) -> Result<Self, CodecError> {
         let (mut state, mut aborted) = (Self::default(), Vec::new());
         while !bytes.is_empty() {
-            let (envelope, rest) = codec::split_first(bytes)?;
+            let (envelope, rest) = envelope_codec::split_first(bytes)?;
             let chunk: TransactionStateChunk =
-                codec::open(envelope, KIND_STATE)?.require_version(VERSION)?.decode()?;
+                envelope_codec::open(envelope, KIND_STATE)?.require_version(VERSION)?.decode()?;
             state.open.extend(chunk.open);
             chunk.ended.into_iter().for_each(|(id, ended)| state.record_ended(id, ended));
             aborted.extend(chunk.aborted);

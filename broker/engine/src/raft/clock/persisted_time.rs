@@ -6,9 +6,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use disk::frame::{FramedFileError, read_framed, write_framed};
+use disk::framed_file::{FramedFileError, read_framed, write_framed};
 use disk::{Disk, DiskError};
-use raft_store::layout::last_time_file;
+use raft_store::data_dir_layout::last_time_file;
 use tokio_util::sync::CancellationToken;
 
 use super::cluster_time::ClusterTime;

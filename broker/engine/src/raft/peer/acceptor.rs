@@ -8,10 +8,10 @@ use tokio::sync::Semaphore;
 
 use super::handshake::Hello;
 use super::links::PeerTransportState;
-use crate::raft::transport::channel::OutboundFrameQueue;
 use crate::raft::transport::connection;
 use crate::raft::transport::connection::{FrameReader, HandshakeRejection, PeerAcceptor, TrafficClass};
 use crate::raft::transport::inbound;
+use crate::raft::transport::outbound_queue::OutboundFrameQueue;
 use crate::runtime::{AcceptLoop, BoxStream, Listener};
 
 /// Maximum number of inbound peer connections. Each peer needs two; the rest is headroom for connections that

@@ -7,11 +7,11 @@ use wire::ids::BrokerId;
 
 use super::handshake::EchoService;
 use super::harness::{TEST_TIMEOUT, TestBroker, connect_brokers, wait_until};
-use super::wal::TestWal;
+use super::wal_fixture::TestWal;
 use crate::raft::ClockUncertainty;
-use crate::raft::transport::channel::OutboundFrameQueue;
 use crate::raft::transport::connection::{TrafficClass, dial};
 use crate::raft::transport::frame::{Frame, FrameKind};
+use crate::raft::transport::outbound_queue::OutboundFrameQueue;
 use crate::runtime::{Clock, Net, TcpNet};
 
 const DAY_MS: i64 = 24 * 3600 * 1000;

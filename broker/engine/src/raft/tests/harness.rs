@@ -12,7 +12,7 @@ use uuid::Uuid;
 use wire::ids::{BrokerId, RaftGroupId, ReplicaId};
 
 use super::test_state_machine::TestStateMachine;
-use super::wal::TestWal;
+use super::wal_fixture::TestWal;
 use crate::raft::{
     AdvertisedListeners, BoxedStateMachine, FencedReplicas, LocalIdentity, OpenGroupSpec, PeerAddress,
     PeerHeartbeatConfig, RaftGroups, RaftHandle, RaftTimingProfile,

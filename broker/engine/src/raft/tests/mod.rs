@@ -5,9 +5,9 @@ mod cluster_time;
 mod handshake;
 pub(super) mod harness;
 mod one_way_partition;
-mod target_replica;
+mod replica_addressing;
 mod test_state_machine;
-mod wal;
+mod wal_fixture;
 
 use std::time::Duration;
 

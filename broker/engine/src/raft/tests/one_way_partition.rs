@@ -13,7 +13,7 @@ use futures::future::BoxFuture;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use super::harness::{TestBroker, connect_brokers, create_group, leader, wait_until, write_with_retry};
-use super::wal::TestWal;
+use super::wal_fixture::TestWal;
 use crate::raft::RaftTimingProfile;
 use crate::runtime::{BoxStream, Listener, Net, TcpNet};
 

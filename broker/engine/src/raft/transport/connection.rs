@@ -24,8 +24,8 @@ use bytes::{Bytes, BytesMut};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf};
 use tokio_util::sync::CancellationToken;
 
-use super::channel::OutboundFrameQueue;
 use super::frame::{self, FrameError};
+use super::outbound_queue::OutboundFrameQueue;
 use crate::raft::peer::handshake::Hello;
 use crate::runtime::{BoxStream, TaskScope};
 

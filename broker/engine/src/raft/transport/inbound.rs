@@ -22,7 +22,6 @@ use wire::ids::RaftGroupId;
 
 use super::super::running_group::{FollowerAppendStream, RaftGroupSummary, RunningGroup};
 use super::super::snapshot::{MAX_RANGE_BYTES, SnapshotRangeFetcher};
-use super::channel::OutboundFrameQueue;
 use super::connection::{FrameReader, TrafficClass};
 use super::frame::{Frame, FrameError, FrameKind, PRE_VOTE, RAFT_HEARTBEAT, REPLY};
 use super::link::{APPEND_WINDOW, WINDOW_UNIT, rejection_frame};
@@ -30,6 +29,7 @@ use super::message::{
     self, AppendRejection, AppendRequestBody, MalformedMessageError, SnapshotOffer,
     TransferLeaderRequestBody, VoteRequestBody, encode_append_reply, encode_vote, take_target_replica,
 };
+use super::outbound_queue::OutboundFrameQueue;
 use crate::raft::peer::handshake::Hello;
 use crate::raft::peer::links::{ElectionTrigger, PeerTransportState, WalReservation};
 

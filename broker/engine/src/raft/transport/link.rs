@@ -12,9 +12,9 @@ use tokio::time::Instant;
 use wire::ids::BrokerId;
 
 use super::super::error::PeerRpcError;
-use super::channel::{OutboundFrameQueue, PeerCallResult};
 use super::connection::{self, DialError, FrameReader, TrafficClass};
 use super::frame::{FAILED, Frame, FrameError, FrameKind, REPLY};
+use super::outbound_queue::{OutboundFrameQueue, PeerCallResult};
 use crate::raft::peer::handshake::{Hello, LocalIdentity};
 use crate::raft::peer::state::SharedPeerContext;
 

@@ -20,11 +20,11 @@
 //! range request. See [`super::frame::FrameKind::has_target_replica`].
 //!
 //! Votes, log ids (`?`: optional), payloads and memberships are encoded as in the WAL: see
-//! [`raft_store::entry`].
+//! [`raft_store::raft_type_codec`].
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use openraft::raft::{AppendEntriesResponse, StreamAppendError};
-use raft_store::entry::{self, RaftTypeDecodeError};
+use raft_store::raft_type_codec::{self, RaftTypeDecodeError};
 
 use raft_store::{Entry, LogId, StoredMembership, Vote};
 
@@ -127,15 +127,15 @@ fn finish<T>(body: &Bytes, message: T) -> Result<T> {
 impl VoteRequestBody {
     pub(crate) fn encode(&self) -> Bytes {
         let mut out = BytesMut::with_capacity(40);
-        entry::encode_vote(&self.vote, &mut out);
-        entry::encode_optional_log_id(self.last_log_id.as_ref(), &mut out);
+        raft_type_codec::encode_vote(&self.vote, &mut out);
+        raft_type_codec::encode_optional_log_id(self.last_log_id.as_ref(), &mut out);
         out.put_u8(u8::from(self.leadership_transfer));
         out.freeze()
     }
 
     pub(crate) fn decode(mut body: Bytes) -> Result<Self> {
-        let vote = decode_item(&mut body, entry::decode_vote)?;
-        let last_log_id = decode_item(&mut body, entry::decode_optional_log_id)?;
+        let vote = decode_item(&mut body, raft_type_codec::decode_vote)?;
+        let last_log_id = decode_item(&mut body, raft_type_codec::decode_optional_log_id)?;
         let leadership_transfer = get_flag(&mut body)?;
         finish(&body, Self { vote, last_log_id, leadership_transfer })
     }
@@ -144,15 +144,15 @@ impl VoteRequestBody {
 impl VoteResponseBody {
     pub(crate) fn encode(&self) -> Bytes {
         let mut out = BytesMut::with_capacity(40);
-        entry::encode_vote(&self.vote, &mut out);
-        entry::encode_optional_log_id(self.last_log_id.as_ref(), &mut out);
+        raft_type_codec::encode_vote(&self.vote, &mut out);
+        raft_type_codec::encode_optional_log_id(self.last_log_id.as_ref(), &mut out);
         out.put_u8(u8::from(self.granted));
         out.freeze()
     }
 
     pub(crate) fn decode(mut body: Bytes) -> Result<Self> {
-        let vote = decode_item(&mut body, entry::decode_vote)?;
-        let last_log_id = decode_item(&mut body, entry::decode_optional_log_id)?;
+        let vote = decode_item(&mut body, raft_type_codec::decode_vote)?;
+        let last_log_id = decode_item(&mut body, raft_type_codec::decode_optional_log_id)?;
         let granted = get_flag(&mut body)?;
         finish(&body, Self { vote, last_log_id, granted })
     }
@@ -169,13 +169,13 @@ impl AppendRequestBody {
     pub(crate) fn encode(&self) -> Vec<Bytes> {
         let mut buffers = Vec::with_capacity(1 + 2 * self.entries.len());
         let mut out = BytesMut::with_capacity(64 + self.entries.len() * ENTRY_HEADER_LEN);
-        entry::encode_vote(&self.vote, &mut out);
-        entry::encode_optional_log_id(self.prev_log_id.as_ref(), &mut out);
-        entry::encode_optional_log_id(self.leader_commit.as_ref(), &mut out);
+        raft_type_codec::encode_vote(&self.vote, &mut out);
+        raft_type_codec::encode_optional_log_id(self.prev_log_id.as_ref(), &mut out);
+        raft_type_codec::encode_optional_log_id(self.leader_commit.as_ref(), &mut out);
         out.put_u32_le(u32::try_from(self.entries.len()).unwrap_or(u32::MAX));
         for item in &self.entries {
-            let (kind, payload) = entry::encode_payload(&item.payload);
-            entry::encode_log_id(&item.log_id, &mut out);
+            let (kind, payload) = raft_type_codec::encode_payload(&item.payload);
+            raft_type_codec::encode_log_id(&item.log_id, &mut out);
             out.put_u8(kind);
             out.put_u32_le(u32::try_from(payload.len()).unwrap_or(u32::MAX));
             buffers.push(out.split().freeze());
@@ -189,9 +189,9 @@ impl AppendRequestBody {
 
     pub(crate) fn decode(mut body: Bytes) -> Result<Self> {
         let body_len = body.len();
-        let vote = decode_item(&mut body, entry::decode_vote)?;
-        let prev_log_id = decode_item(&mut body, entry::decode_optional_log_id)?;
-        let leader_commit = decode_item(&mut body, entry::decode_optional_log_id)?;
+        let vote = decode_item(&mut body, raft_type_codec::decode_vote)?;
+        let prev_log_id = decode_item(&mut body, raft_type_codec::decode_optional_log_id)?;
+        let leader_commit = decode_item(&mut body, raft_type_codec::decode_optional_log_id)?;
         ensure_remaining(&body, 4)?;
         let count = usize::try_from(body.get_u32_le()).unwrap_or(usize::MAX);
         // Check that the body can hold that many entries before allocating for them.
@@ -216,14 +216,14 @@ impl AppendRequestBody {
 /// Decodes an entry. A payload that is only a small part of the body is copied, so that it does not keep the
 /// whole message in memory while it is in the log's cache.
 fn get_entry(body: &mut Bytes, body_len: usize) -> Result<Entry> {
-    let log_id = decode_item(body, entry::decode_log_id)?;
+    let log_id = decode_item(body, raft_type_codec::decode_log_id)?;
     ensure_remaining(body, 5)?;
     let kind = body.get_u8();
     let len = body.get_u32_le();
     let slice = get_bytes(body, len)?;
     let owned = if slice.len() < body_len / 4 { Bytes::copy_from_slice(&slice) } else { slice };
-    let payload =
-        entry::decode_payload(kind, owned).map_err(|_| MalformedMessageError("invalid entry payload"))?;
+    let payload = raft_type_codec::decode_payload(kind, owned)
+        .map_err(|_| MalformedMessageError("invalid entry payload"))?;
     Ok(Entry { log_id, payload })
 }
 
@@ -235,7 +235,7 @@ pub(crate) fn encode_append_reply(reply: &std::result::Result<(), AppendRejectio
         Err(AppendRejection::Conflict) => out.put_u8(2),
         Err(AppendRejection::HigherVote(vote)) => {
             out.put_u8(3);
-            entry::encode_vote(vote, &mut out);
+            raft_type_codec::encode_vote(vote, &mut out);
         }
     }
     out.freeze()
@@ -264,9 +264,12 @@ pub(crate) fn decode_append_reply(mut body: Bytes) -> Result<AppendEntriesRespon
     ensure_remaining(&body, 1)?;
     let reply = match body.get_u8() {
         0 => AppendEntriesResponse::Success,
-        1 => AppendEntriesResponse::PartialSuccess(decode_item(&mut body, entry::decode_optional_log_id)?),
+        1 => AppendEntriesResponse::PartialSuccess(decode_item(
+            &mut body,
+            raft_type_codec::decode_optional_log_id,
+        )?),
         2 => AppendEntriesResponse::Conflict,
-        3 => AppendEntriesResponse::HigherVote(decode_item(&mut body, entry::decode_vote)?),
+        3 => AppendEntriesResponse::HigherVote(decode_item(&mut body, raft_type_codec::decode_vote)?),
         _ => return Err(MalformedMessageError("unknown append response kind")),
     };
     finish(&body, reply)
@@ -280,17 +283,17 @@ pub(crate) fn acknowledges_leader(reply: &Bytes) -> bool {
 impl TransferLeaderRequestBody {
     pub(crate) fn encode(&self) -> Bytes {
         let mut out = BytesMut::with_capacity(48);
-        entry::encode_vote(&self.from, &mut out);
+        raft_type_codec::encode_vote(&self.from, &mut out);
         out.put_u64_le(self.to);
-        entry::encode_optional_log_id(self.last_log_id.as_ref(), &mut out);
+        raft_type_codec::encode_optional_log_id(self.last_log_id.as_ref(), &mut out);
         out.freeze()
     }
 
     pub(crate) fn decode(mut body: Bytes) -> Result<Self> {
-        let from = decode_item(&mut body, entry::decode_vote)?;
+        let from = decode_item(&mut body, raft_type_codec::decode_vote)?;
         ensure_remaining(&body, 8)?;
         let to = body.get_u64_le();
-        let last_log_id = decode_item(&mut body, entry::decode_optional_log_id)?;
+        let last_log_id = decode_item(&mut body, raft_type_codec::decode_optional_log_id)?;
         finish(&body, Self { from, to, last_log_id })
     }
 }
@@ -298,18 +301,18 @@ impl TransferLeaderRequestBody {
 impl SnapshotOffer {
     pub(crate) fn encode(&self) -> Vec<Bytes> {
         let mut out = BytesMut::with_capacity(256);
-        entry::encode_vote(&self.vote, &mut out);
-        entry::encode_optional_log_id(self.meta.last_log_id.as_ref(), &mut out);
-        entry::encode_optional_log_id(self.meta.last_membership.log_id().as_ref(), &mut out);
-        entry::encode_membership(self.meta.last_membership.membership(), &mut out);
+        raft_type_codec::encode_vote(&self.vote, &mut out);
+        raft_type_codec::encode_optional_log_id(self.meta.last_log_id.as_ref(), &mut out);
+        raft_type_codec::encode_optional_log_id(self.meta.last_membership.log_id().as_ref(), &mut out);
+        raft_type_codec::encode_membership(self.meta.last_membership.membership(), &mut out);
         vec![out.freeze(), self.manifest.clone()]
     }
 
     pub(crate) fn decode(mut body: Bytes) -> Result<Self> {
-        let vote = decode_item(&mut body, entry::decode_vote)?;
-        let last_log_id = decode_item(&mut body, entry::decode_optional_log_id)?;
-        let membership_log_id = decode_item(&mut body, entry::decode_optional_log_id)?;
-        let membership = decode_item(&mut body, entry::decode_membership)?;
+        let vote = decode_item(&mut body, raft_type_codec::decode_vote)?;
+        let last_log_id = decode_item(&mut body, raft_type_codec::decode_optional_log_id)?;
+        let membership_log_id = decode_item(&mut body, raft_type_codec::decode_optional_log_id)?;
+        let membership = decode_item(&mut body, raft_type_codec::decode_membership)?;
         let meta = SnapshotMeta {
             last_log_id,
             last_membership: StoredMembership::new(membership_log_id, membership),
@@ -320,12 +323,12 @@ impl SnapshotOffer {
 
 pub(crate) fn encode_vote(vote: &Vote) -> Bytes {
     let mut out = BytesMut::with_capacity(17);
-    entry::encode_vote(vote, &mut out);
+    raft_type_codec::encode_vote(vote, &mut out);
     out.freeze()
 }
 
 pub(crate) fn decode_vote(mut body: Bytes) -> Result<Vote> {
-    let vote = decode_item(&mut body, entry::decode_vote)?;
+    let vote = decode_item(&mut body, raft_type_codec::decode_vote)?;
     finish(&body, vote)
 }
 

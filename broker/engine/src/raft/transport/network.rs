@@ -30,7 +30,6 @@ use super::super::error::PeerRpcError;
 use super::super::snapshot::SnapshotExchange;
 use super::super::type_erased::TypeErasedValue;
 use super::super::types::TypeConfig;
-use super::channel::PeerCallResult;
 use super::connection::TrafficClass;
 use super::frame::{Frame, FrameKind, PRE_VOTE, RAFT_HEARTBEAT};
 use super::link::{OutboundPeerLink, window_units};
@@ -38,6 +37,7 @@ use super::message::{
     AppendRequestBody, SnapshotOffer, TransferLeaderRequestBody, VoteRequestBody, VoteResponseBody,
     decode_append_reply, decode_vote,
 };
+use super::outbound_queue::PeerCallResult;
 use crate::raft::peer::links::{ElectionTrigger, PeerTransportState};
 
 /// Maximum number of in-flight appends from one group to one follower. A higher limit would not increase

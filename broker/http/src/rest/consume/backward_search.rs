@@ -22,9 +22,9 @@ use super::read_options::{
 };
 use super::reader::{MultiPartitionReader, ReadEvent, StartPosition, unavailable_partitions};
 use crate::problem::HttpProblem;
-use crate::rest::framework::lookup;
 use crate::rest::framework::operation::{JsonResponse, RestRequest, operations};
-use crate::rest::framework::query::ParameterSpec;
+use crate::rest::framework::query_params::ParameterSpec;
+use crate::rest::framework::topic_and_position_lookup;
 use crate::rest::record::{RecordDocument, RecordWithTopicPartition, TopicIdPrefix};
 
 /// Approximate time to spend scanning for one page. `REQUEST_TIMEOUT` is the hard limit.
@@ -149,16 +149,17 @@ async fn plan_search(
     HttpProblem,
 > {
     let (api, query) = (&req.api, &req.query);
-    let mut topic = lookup::find_topic(api, context, &req.path_param("topic")).await?;
+    let mut topic = topic_and_position_lookup::find_topic(api, context, &req.path_param("topic")).await?;
     api.records.authorize_fetch(context, &topic.name)?;
     retain_requested_partitions(&mut topic, query)?;
     let id_prefix = topic.id.map(TopicIdPrefix::from);
     let (cursor, to): (ResumeCursor, LogPosition) = match query.text("to") {
         Some(text) if ResumeCursor::is_cursor(text) => (text.parse()?, LogPosition::Latest),
-        Some(text) => (ResumeCursor::default(), lookup::parse_position(text)?),
+        Some(text) => (ResumeCursor::default(), topic_and_position_lookup::parse_position(text)?),
         None => (ResumeCursor::default(), LogPosition::Latest),
     };
-    let from = query.text("from").map_or(Ok(LogPosition::Earliest), lookup::parse_position)?;
+    let from =
+        query.text("from").map_or(Ok(LogPosition::Earliest), topic_and_position_lookup::parse_position)?;
     // Skip partitions whose leader is missing or fenced. A request for them would block until a new leader is
     // elected.
     let fenced: Vec<BrokerId> = api.routing.list_brokers(context).map_or_else(

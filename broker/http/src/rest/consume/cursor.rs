@@ -10,7 +10,7 @@ use tokio::time::Instant;
 use wire::ids::{PartitionIndex, TopicPartition};
 
 use crate::problem::HttpProblem;
-use crate::rest::framework::lookup;
+use crate::rest::framework::topic_and_position_lookup;
 use crate::rest::record::{RecordWithTopicPartition, TopicIdPrefix};
 
 /// A cursor of up to this many bytes is sent with every record. A longer one, which covers many partitions,
@@ -88,7 +88,9 @@ impl ResumeCursor {
     /// Returns true if `text` should be parsed as a cursor. The only other positions that contain a colon are
     /// timestamps.
     pub(crate) fn is_cursor(text: &str) -> bool {
-        !text.starts_with('@') && text.contains(':') && lookup::add_missing_time_prefix(text).is_none()
+        !text.starts_with('@')
+            && text.contains(':')
+            && topic_and_position_lookup::add_missing_time_prefix(text).is_none()
     }
 }
 

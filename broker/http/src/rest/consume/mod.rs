@@ -2,9 +2,9 @@
 
 pub(crate) mod backward_search;
 pub(crate) mod cursor;
-pub(crate) mod filtered_offsets;
-pub(crate) mod partition_range;
-pub(crate) mod pending_seeks;
+pub(crate) mod filtered_record_commits;
+pub(crate) mod partition_read_state;
+pub(crate) mod pending_timestamp_lookups;
 pub(crate) mod read;
 pub(crate) mod read_options;
 pub(crate) mod reader;

@@ -18,7 +18,7 @@ use super::sse::{self, EVENT_STREAM};
 use crate::problem::HttpProblem;
 use crate::response::{HttpResponse, ResponseBodyStreamError, full_response, streaming_response};
 use crate::rest::framework::operation::{BodySchema, JSON, RestRequest, operations};
-use crate::rest::framework::query::ParameterSpec;
+use crate::rest::framework::query_params::ParameterSpec;
 use crate::rest::record::{RecordDocument, append_json_line};
 
 /// Default number of records per page.

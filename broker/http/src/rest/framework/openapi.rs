@@ -10,7 +10,7 @@ use schemars::{SchemaGenerator, generate::Contract};
 use serde_json::{Map, Value, json};
 
 use super::operation::{BodySchema, JSON, OperationSpec, REQUEST_TIMEOUT};
-use super::query::{ParameterSpec, ParameterValueType};
+use super::query_params::{ParameterSpec, ParameterValueType};
 use crate::problem::{PROBLEM_JSON, ProblemDocument};
 use crate::request::SESSION_COOKIE;
 use crate::response::full_response;

@@ -20,7 +20,7 @@ use tokio::time::Instant;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
-use super::query::{ParameterSpec, ValidatedQueryParams};
+use super::query_params::{ParameterSpec, ValidatedQueryParams};
 use super::{body, csrf};
 use crate::problem::{HttpProblem, error_response};
 use crate::request::HttpRequest;

@@ -7,7 +7,7 @@ use schemars::JsonSchema;
 use serde::Deserialize;
 use wire::place::LogPosition;
 
-use super::query::quote_input;
+use super::query_params::quote_input;
 
 /// 100 years. A longer duration is a mistake, and sums of such durations could overflow.
 const MAX_DURATION: Duration = Duration::from_secs(100 * 365 * 24 * 60 * 60);

@@ -3,7 +3,7 @@
 use api::{PushSettings, WebhookAttempt, WebhookHealthReport};
 use wire::place::time_text;
 
-use crate::response_macro::document;
+use crate::document_macro::document;
 
 document! {
     /// The endpoint that receives a subscription's records, and its status.

@@ -16,11 +16,11 @@ use serde::{Deserialize, Serialize};
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
-use super::framework::lookup;
 use super::framework::operation::{BodySchema, JsonResponse, RestRequest, operations};
-use super::framework::query::{DRY_RUN, ParameterSpec};
+use super::framework::query_params::{DRY_RUN, ParameterSpec};
+use super::framework::topic_and_position_lookup;
+use crate::document_macro::document;
 use crate::problem::{HttpProblem, ProblemDocument};
-use crate::response_macro::document;
 
 pub(crate) use endpoint::WebhookAttemptDocument;
 use settings::{NewQueue, QueueChange};
@@ -214,7 +214,8 @@ pub(crate) async fn seek(
     topic: Option<String>,
     dry_run: Option<bool>,
 ) -> Result<JsonResponse<SeekResult>, HttpProblem> {
-    let (to, dry_run) = (lookup::parse_reset_target(&req.api, &to)?, dry_run.unwrap_or(false));
+    let (to, dry_run) =
+        (topic_and_position_lookup::parse_reset_target(&req.api, &to)?, dry_run.unwrap_or(false));
     let (name, topic) = (resolve_name(&req).await?, topic.unwrap_or_default());
     let request = SeekQueueRequest { name, topic, to, dry_run };
     let results = req.api.queues.seek_queue(&req.context, request).await?;

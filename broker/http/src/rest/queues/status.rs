@@ -3,8 +3,8 @@
 use api::{QueueDescription, QueuePartitionDescription, QueueSettings};
 
 use super::endpoint::WebhookEndpointDocument;
+use crate::document_macro::document;
 use crate::problem::{HttpProblem, ProblemDocument};
-use crate::response_macro::document;
 use crate::rest::framework::operation::RestRequest;
 
 document! {

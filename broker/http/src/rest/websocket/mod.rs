@@ -27,12 +27,12 @@ use wire::place::LogPosition;
 use wire::topic_pattern::TopicPattern;
 
 use super::consume::cursor::{CursorTracker, ResumeCursor};
-use super::consume::filtered_offsets::FilteredRecordCommitTracker;
+use super::consume::filtered_record_commits::FilteredRecordCommitTracker;
 use super::consume::read_options;
 use super::consume::reader::{MultiPartitionReader, ReadEvent, StartPosition};
 use super::framework::operation::{BodySchema, REQUEST_TIMEOUT, RestRequest, operations};
-use super::framework::query::ParameterSpec;
-use super::framework::{body, lookup};
+use super::framework::query_params::ParameterSpec;
+use super::framework::{body, topic_and_position_lookup};
 use super::record::RecordWithTopicPartition;
 use crate::problem::HttpProblem;
 use crate::response::HttpResponse;
@@ -229,7 +229,7 @@ impl SocketSession {
             producer,
         };
         for topic in &session.topics {
-            lookup::find_topic(&session.api, &session.context, topic).await?;
+            topic_and_position_lookup::find_topic(&session.api, &session.context, topic).await?;
         }
         if session.membership.is_none() {
             let start = session.start.clone();

@@ -4,7 +4,7 @@
 
 #![expect(clippy::disallowed_methods, reason = "benchmarks measure real time")]
 
-mod endpoint;
+mod webhook_sink;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -18,7 +18,7 @@ use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use self::endpoint::WebhookSink;
+use self::webhook_sink::WebhookSink;
 use super::altair::measure_cpu_percent;
 use super::benchmark::{Benchmark, Measurements, MetricRow};
 

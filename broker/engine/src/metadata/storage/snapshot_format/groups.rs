@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use raft_store::codec::CodecError;
+use raft_store::envelope_codec::CodecError;
 use serde::{Deserialize, Serialize};
 use wire::ids::{GroupId, PartitionIndex, TopicId};
 

@@ -13,8 +13,8 @@ use crate::metadata::image::{LEVEL_TAG, LISTENERS_TAG};
 use crate::metadata::job::{JobCompletion, JobOutcome, JobSpec, StartJob};
 use crate::metadata::secret_text::SecretText;
 use crate::metadata::state::tests::{MetadataFixture, new_topic, registration};
-use crate::metadata::topic::attributes::{TopicAttributes, TopicAttributesChange};
 use crate::metadata::topic::config::TopicSetting;
+use crate::metadata::topic::labels_and_protection::{TopicAttributes, TopicAttributesChange};
 use crate::queue::QueueId;
 use crate::raft::{AdvertisedListeners, FencedReplicas, GRPC_LISTENER, HTTP_LISTENER};
 
@@ -219,7 +219,7 @@ fn fenced_replicas_round_trip_in_a_separate_part() {
     );
 
     let bytes = applied.encode_snapshot().unwrap();
-    let (_, part) = raft_store::codec::split_first(&bytes).unwrap();
+    let (_, part) = raft_store::envelope_codec::split_first(&bytes).unwrap();
     assert_eq!(hex(&part[12..]), format!("0101{:02x}02", next.0));
     assert_same_state(&AppliedMetadataState::decode_snapshot(&bytes).unwrap(), &applied);
     // Purging the topic removes its fenced replicas.
@@ -255,10 +255,10 @@ fn broker_tagged_fields_are_stored_separately_and_keep_unknown_tags() {
     );
 
     let bytes = applied.encode_snapshot().unwrap();
-    let (first, part) = raft_store::codec::split_first(&bytes).unwrap();
+    let (first, part) = raft_store::envelope_codec::split_first(&bytes).unwrap();
     assert_eq!(
         first.len(),
-        raft_store::codec::split_first(&baseline).unwrap().0.len() - "b2:7400b2:8080".len() + 6
+        raft_store::envelope_codec::split_first(&baseline).unwrap().0.len() - "b2:7400b2:8080".len() + 6
     );
     assert_eq!(
         codec::decode::<Vec<(Vec<u8>, TaggedFields)>>(codec::TAGGED_FIELDS, part).unwrap(),
@@ -292,7 +292,7 @@ fn topic_attributes_are_stored_separately_and_keep_unknown_tags() {
     assert_eq!(decode_commands(&entry).unwrap(), std::slice::from_ref(&change));
     applied.state.apply(index, &change).unwrap();
     let bytes = applied.encode_snapshot().unwrap();
-    let (first, part) = raft_store::codec::split_first(&bytes).unwrap();
+    let (first, part) = raft_store::envelope_codec::split_first(&bytes).unwrap();
     assert_eq!(first, baseline, "the part that older versions read must not change");
     let key = [b"t", topic_uuid.as_bytes().as_slice()].concat();
     let stored = codec::decode::<Vec<(Vec<u8>, TaggedFields)>>(codec::TAGGED_FIELDS, part).unwrap();

@@ -182,7 +182,7 @@ fn snapshot_that_predates_groups_decodes_without_groups() {
     let restored = AppliedMetadataState::decode_snapshot(&old).unwrap();
     assert!(restored.state.image().consumer_groups.all().is_empty());
     let groups = state_after_history().encode_snapshot().unwrap();
-    let (first, rest) = raft_store::codec::split_first(&groups).unwrap();
+    let (first, rest) = raft_store::envelope_codec::split_first(&groups).unwrap();
     assert!(!rest.is_empty());
     let restored = AppliedMetadataState::decode_snapshot(first).unwrap();
     assert_eq!(
@@ -227,10 +227,10 @@ fn large_groups_span_several_parts_and_inconsistent_parts_are_rejected() {
     let applied = AppliedMetadataState { state: cluster.state, last, ..AppliedMetadataState::default() };
     let bytes = applied.encode_snapshot().unwrap();
     assert_same_state(&AppliedMetadataState::decode_snapshot(&bytes).unwrap(), &applied);
-    let (first, mut rest) = raft_store::codec::split_first(&bytes).unwrap();
+    let (first, mut rest) = raft_store::envelope_codec::split_first(&bytes).unwrap();
     let mut parts = Vec::new();
     while !rest.is_empty() {
-        let (part, remaining) = raft_store::codec::split_first(rest).unwrap();
+        let (part, remaining) = raft_store::envelope_codec::split_first(rest).unwrap();
         parts.push(part.to_vec());
         rest = remaining;
     }
@@ -269,7 +269,7 @@ fn group_command_encoding_is_stable() {
 #[test]
 fn snapshot_with_groups_matches_golden_bytes() {
     let bytes = state_after_history().encode_snapshot().unwrap();
-    let (_, groups) = raft_store::codec::split_first(&bytes).unwrap();
+    let (_, groups) = raft_store::envelope_codec::split_first(&bytes).unwrap();
     assert_eq!((groups.len(), crc32c::crc32c(groups)), GOLDEN_GROUPS);
 }
 
@@ -325,7 +325,7 @@ fn classic_group_members_are_stored_and_share_offsets_with_native_members() {
     };
     let bytes = applied.encode_snapshot().unwrap();
     assert_same_state(&AppliedMetadataState::decode_snapshot(&bytes).unwrap(), &applied);
-    let (_, rest) = raft_store::codec::split_first(&bytes).unwrap();
+    let (_, rest) = raft_store::envelope_codec::split_first(&bytes).unwrap();
     assert_eq!((rest.len(), crc32c::crc32c(rest)), GOLDEN_CLASSIC);
 
     cluster.apply_ok(group_command(GroupCommand::RemoveClassic { members: vec![member(1)], time_ms: 10 }));

@@ -119,7 +119,7 @@ fn sample_state_with_transactions() -> AppliedMetadataState {
 fn snapshot_with_transactions_round_trips_and_behaves_like_the_original() {
     let mut original = sample_state_with_transactions();
     let bytes = original.encode_snapshot().unwrap();
-    let (_, transactions) = raft_store::codec::split_first(&bytes).unwrap();
+    let (_, transactions) = raft_store::envelope_codec::split_first(&bytes).unwrap();
     assert_eq!((transactions.len(), crc32c::crc32c(transactions)), GOLDEN_SNAPSHOT);
     let mut restored = AppliedMetadataState::decode_snapshot(&bytes).unwrap();
     assert_same_state(&restored, &original);

@@ -1,0 +1,150 @@
+//! Exports and imports which records a queue has acknowledged, so that the queue can resume at the same
+//! position in another cluster.
+
+use std::collections::BTreeMap;
+
+use futures::future::BoxFuture;
+use wire::api_error::ApiError;
+use wire::error_code::ErrorCode;
+use wire::ids::TopicPartition;
+
+use crate::queues::{AdminAckStateChange, QueueLayer, QueueReportOptions};
+use crate::routing::replica_lookup;
+use crate::{Operation, RequestContext};
+
+/// Maximum number of offsets that one request can acknowledge.
+const MAX_ACKED_OFFSETS: u64 = 100_000;
+/// Maximum number of offsets in one ack state change.
+const ACK_CHUNK_SIZE: usize = 10_000;
+
+/// The records of one partition that a queue has acknowledged.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PartitionAckProgress {
+    /// The partition.
+    pub topic_partition: TopicPartition,
+    /// The ack floor: all records below this offset are acknowledged.
+    pub floor: u64,
+    /// Acknowledged offset ranges above the floor, as (inclusive start, exclusive end).
+    pub acked: Vec<(u64, u64)>,
+}
+
+/// A request to set a queue's progress in one partition, for example from a backup.
+#[derive(Debug, Clone)]
+pub struct SetAckProgressRequest {
+    /// The queue name.
+    pub name: String,
+    /// The acknowledged records of one partition.
+    pub progress: PartitionAckProgress,
+    /// If true, adds these acknowledgements to the existing ones instead of replacing them.
+    pub add: bool,
+}
+
+impl QueueLayer {
+    /// Returns the acknowledged records of a queue in each partition that it reads.
+    ///
+    /// # Errors
+    /// `UnknownGroup`, `GroupModeDiffers`; `NoLeader` or `NotLeader` if any partition leader does not
+    /// respond. Partial results are never returned.
+    pub fn queue_progress(
+        &self,
+        context: &RequestContext,
+        name: String,
+    ) -> BoxFuture<'_, Result<Vec<PartitionAckProgress>, ApiError>> {
+        let deadline = context.deadline;
+        self.access.run_admitted(self.access.admit(context, Operation::QueueProgress, &[&name]), async move {
+            let queue = self.find_user_queue(&name, deadline).await?;
+            let image = self.access.deps().metadata.image();
+            let query = QueueReportOptions { with_acked: true, ..QueueReportOptions::default() };
+            let reports = self.leader_reports(&image, &queue, &query, deadline).await;
+            let mut statuses: BTreeMap<_, _> =
+                reports.into_iter().flat_map(|report| report.partitions).collect();
+            let mut progress = Vec::new();
+            for topic in image.covered_topics(&queue.settings.topics) {
+                for partition in &topic.partitions {
+                    let tp = TopicPartition { topic: topic.name.clone(), partition: partition.index };
+                    let initialized = statuses.remove(&tp).filter(|(status, _)| status.is_initialized);
+                    let (status, acked) = initialized
+                        .ok_or_else(|| replica_lookup::redirect_to_leader(&image, topic, partition))?;
+                    progress.push(PartitionAckProgress {
+                        topic_partition: tp,
+                        floor: status.floor,
+                        acked: acked.iter().collect(),
+                    });
+                }
+            }
+            Ok(progress)
+        })
+    }
+
+    /// Sets the acknowledged records of a queue in one partition. This invalidates outstanding leases in that
+    /// partition.
+    ///
+    /// # Errors
+    /// `UnknownGroup`, `GroupModeDiffers`, `UnknownTopic`, `UnknownPartition`, `InvalidRequest`; `NotLeader`
+    /// or `NoLeader` until the partition leader serves the queue; `OutcomeUnknown`.
+    ///
+    /// # Cancel safety
+    /// The progress may be partially applied. Repeating the request applies all of it.
+    pub fn set_queue_progress(
+        &self,
+        context: &RequestContext,
+        request: SetAckProgressRequest,
+    ) -> BoxFuture<'_, Result<(), ApiError>> {
+        let deadline = context.deadline;
+        self.access.run_admitted(
+            self.access.admit(context, Operation::SetQueueProgress, &[&request.name]),
+            async move {
+                let SetAckProgressRequest {
+                    name,
+                    progress: PartitionAckProgress { topic_partition: tp, floor, acked },
+                    add,
+                } = request;
+                let queue = self.find_user_queue(&name, deadline).await?;
+                if !queue.settings.topics.covers(&tp.topic) {
+                    let message = format!("queue {name:?} does not read topic {:?}", tp.topic);
+                    return Err(ApiError::new(ErrorCode::InvalidRequest, message));
+                }
+                let offsets = expand_ranges(&acked)?;
+                if !add {
+                    self.update_acks(&name, &tp, AdminAckStateChange::Seek(floor), deadline).await?;
+                }
+                for part in offsets.chunks(ACK_CHUNK_SIZE) {
+                    self.update_acks(&name, &tp, AdminAckStateChange::Ack(part.to_vec()), deadline).await?;
+                }
+                Ok(())
+            },
+        )
+    }
+}
+
+/// Validates the ranges and expands them into individual offsets.
+fn expand_ranges(ranges: &[(u64, u64)]) -> Result<Vec<u64>, ApiError> {
+    let count = ranges.iter().fold(0_u64, |sum, (first, end)| sum.saturating_add(end.saturating_sub(*first)));
+    if count > MAX_ACKED_OFFSETS {
+        let message = format!("a request can acknowledge at most {MAX_ACKED_OFFSETS} records, got {count}");
+        return Err(ApiError::new(ErrorCode::InvalidRequest, message)
+            .hint("split the ranges across several requests"));
+    }
+    if ranges.iter().any(|(first, end)| first >= end) {
+        return Err(ApiError::new(
+            ErrorCode::InvalidRequest,
+            "invalid offset range: the end must be greater than the start",
+        ));
+    }
+    Ok(ranges.iter().flat_map(|(first, end)| *first..*end).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ranges_must_be_ascending_and_within_the_limit() {
+        assert_eq!(expand_ranges(&[(3, 5), (9, 10)]), Ok(vec![3, 4, 9]));
+        assert!(expand_ranges(&[(5, 5)]).is_err() && expand_ranges(&[(6, 5)]).is_err());
+        assert!(
+            expand_ranges(&[(0, MAX_ACKED_OFFSETS + 1)]).is_err()
+                && expand_ranges(&[(0, u64::MAX), (0, u64::MAX)]).is_err()
+        );
+    }
+}

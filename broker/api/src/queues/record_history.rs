@@ -1,0 +1,150 @@
+//! Traces one record: when it was written, and how each consumer group and queue has processed it.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use engine::queue::{OffsetRanges, QueueDefinition};
+use engine::security::ResourceKind;
+use futures::future::BoxFuture;
+use tokio::time::Instant;
+use wire::api_error::ApiError;
+use wire::error_code::ErrorCode;
+use wire::ids::{Offset, TopicIdPartition, TopicPartition};
+use wire::record::OwnedRecord;
+
+use crate::queues::dead_letters::DeadLetterState;
+use crate::queues::describe::{LeaderQueueReport, QueueReportOptions};
+use crate::queues::{QueueLayer, delayed};
+use crate::routing::replica_lookup;
+use crate::{Operation, RequestContext};
+
+/// The trace description of a record that a queue has acknowledged.
+const ACKNOWLEDGED: &str = "acknowledged";
+/// Timeout for finding the dead letter of an acknowledged record.
+const DLQ_LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// A record and its processing history.
+#[derive(Debug, Clone)]
+pub struct RecordWithHistory {
+    /// The record.
+    pub record: Arc<OwnedRecord>,
+    /// The steps in chronological order, as far as that is known.
+    pub steps: Vec<RecordHistoryEvent>,
+}
+
+/// One event in the history of a record.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RecordHistoryEvent {
+    /// When the event happened, in Unix milliseconds; 0 if unknown.
+    pub time_ms: i64,
+    /// The group or queue that the event belongs to; empty for events of the topic itself.
+    pub group: String,
+    /// A one-sentence description of the event.
+    pub description: String,
+}
+
+impl QueueLayer {
+    /// Reads a record and reports its status in every consumer group and queue that the caller may see.
+    ///
+    /// # Errors
+    /// `UnknownTopic`, `UnknownPartition`, `OffsetOutOfRange`.
+    pub fn trace_record(
+        &self,
+        context: &RequestContext,
+        tp: TopicPartition,
+        offset: Offset,
+    ) -> BoxFuture<'_, Result<RecordWithHistory, ApiError>> {
+        let (deadline, context) = (context.deadline, context.clone());
+        self.access.run_admitted(
+            self.access.admit(&context, Operation::TraceRecord, &[&tp.topic]),
+            async move {
+                let image = self.access.deps().metadata.image();
+                let topic = self.routing.topic(&image, &tp.topic)?.clone();
+                replica_lookup::partition(&topic, tp.partition)?;
+                let (records, _) =
+                    self.read_unacked(&tp, offset.0, &OffsetRanges::default(), deadline).await?;
+                let record = records.into_iter().find(|record| record.offset == offset).ok_or_else(|| {
+                    ApiError::new(
+                        ErrorCode::OffsetOutOfRange,
+                        format!("{tp} has no record at offset {offset}"),
+                    )
+                })?;
+                let step = |time_ms, group: &str, description: String| RecordHistoryEvent {
+                    time_ms,
+                    group: group.to_owned(),
+                    description,
+                };
+                let mut steps =
+                    vec![step(record.timestamp_ms, "", format!("written to {tp} at offset {offset}"))];
+                if let Some(due_ms) = delayed::integer_header(&record, delayed::DELIVER_AT_HEADER) {
+                    steps.insert(0, step(due_ms, "", "delayed until this time".to_owned()));
+                }
+                let partition_id = TopicIdPartition { topic: topic.id, partition: tp.partition };
+                let is_visible = |name: &str| self.access.may_describe(&context, ResourceKind::Group, name);
+                for (name, entry) in
+                    image.consumer_groups.all().iter().filter(|(name, _)| is_visible(&name.0))
+                {
+                    if let Some(committed) = entry.committed(partition_id) {
+                        // The time is unknown, because a group stores only its latest commit.
+                        let has_read = committed.offset > offset;
+                        let description =
+                            if has_read { "consumed and committed" } else { "not consumed yet" };
+                        steps.push(step(0, &name.0, description.to_owned()));
+                    }
+                }
+                let query = QueueReportOptions { record: Some((tp.clone(), offset)), with_acked: true };
+                let reads_topic = |queue: &&Arc<QueueDefinition>| {
+                    queue.settings.topics.covers(&topic.name) && is_visible(&queue.name.0)
+                };
+                for queue in image.queues.values().filter(reads_topic) {
+                    let reports = self.leader_reports(&image, queue, &query, deadline).await;
+                    let (time_ms, description) = describe_status(&reports, &tp, offset);
+                    let lookup_deadline = deadline.min(Instant::now() + DLQ_LOOKUP_TIMEOUT);
+                    let letter = if description == ACKNOWLEDGED {
+                        self.find_dead_letter(queue, &tp, offset, lookup_deadline).await
+                    } else {
+                        None
+                    };
+                    let Some((letter, state)) = letter else {
+                        steps.push(step(time_ms, &queue.name.0, description));
+                        continue;
+                    };
+                    let (reason, id) = (&letter.reason, &letter.id);
+                    let dead_lettered = format!("dead-lettered ({reason}) as {id}");
+                    steps.push(step(letter.time_ms, &queue.name.0, dead_lettered));
+                    match state {
+                        DeadLetterState::Pending => {}
+                        DeadLetterState::Redriven(position, time_ms) => {
+                            steps.push(step(time_ms, &queue.name.0, format!("redriven to {position}")));
+                        }
+                        DeadLetterState::Settled => {
+                            steps.push(step(
+                                0,
+                                &queue.name.0,
+                                "its dead letter was dropped or redriven".to_owned(),
+                            ));
+                        }
+                    }
+                }
+                Ok(RecordWithHistory { record: Arc::new(record), steps })
+            },
+        )
+    }
+}
+
+/// The time and description of a record's status in a queue, from the reports of the partition leaders.
+fn describe_status(reports: &[LeaderQueueReport], tp: &TopicPartition, offset: Offset) -> (i64, String) {
+    let Some((status, acked)) = reports.iter().find_map(|report| report.partitions.get(tp)) else {
+        return (0, "unknown: the partition leader is not responding".to_owned());
+    };
+    if offset.0 < status.floor || acked.contains(offset.0) {
+        return (0, ACKNOWLEDGED.to_owned());
+    }
+    match reports.iter().find_map(|report| report.record.as_ref()) {
+        None => (0, "not delivered yet".to_owned()),
+        Some((attempts, state, until_ms)) => {
+            let times = if *attempts == 1 { "once".to_owned() } else { format!("{attempts} times") };
+            (until_ms.unwrap_or_default(), format!("{state}; delivered {times}"))
+        }
+    }
+}

@@ -1,0 +1,123 @@
+//! Converts between topic settings and the labels that store some of them (see [`kafka_only_settings`]), so that every protocol accepts the same settings.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use engine::metadata::command::ChangeTopic;
+use engine::metadata::image::Topic;
+use engine::metadata::state::topics::compute_topic_change;
+use engine::metadata::topic::cleanup_policy;
+use engine::metadata::topic::cleanup_policy::{COMPACTION_LAG_MS, CleanupPolicy, MAX_COMPACTION_LAG_MS};
+use engine::metadata::topic::config::kafka_only_settings;
+use engine::metadata::topic::config::kafka_only_settings::{MAX_COMPACTION_LAG, UNLIMITED_LAG_MS};
+use engine::metadata::topic::config::parse_setting;
+use wire::api_error::ApiError;
+use wire::error_code::ErrorCode;
+
+use super::describe::TopicDescription;
+
+/// Moves settings of a new topic into its labels. Returns warnings.
+pub(super) fn convert_create(
+    config: &mut BTreeMap<String, String>,
+    labels: &mut BTreeMap<String, String>,
+) -> Result<Vec<String>, ApiError> {
+    extract_label_settings(config, |label, value| _ = labels.insert(label, value))
+}
+
+/// Turns changes of settings into changes of labels. Returns warnings.
+pub(super) fn convert_update(
+    set: &mut BTreeMap<String, String>,
+    reset: &mut Vec<String>,
+    labels: &mut BTreeMap<String, Option<String>>,
+    topic: &Topic,
+) -> Result<Vec<String>, ApiError> {
+    reset.retain(|key| {
+        let Some(name) = kafka_only_settings::canonical_name(key) else { return true };
+        if let Some(label) =
+            kafka_only_settings::label_key(name).filter(|label| topic.attributes.labels.contains_key(label))
+        {
+            // A new value in the same request wins, as with other settings.
+            labels.entry(label).or_insert(None);
+        }
+        false
+    });
+    extract_label_settings(set, |label, value| _ = labels.insert(label, Some(value)))
+}
+
+/// Removes the settings that are stored in labels from `settings`, and passes each label with its value to `store`.
+fn extract_label_settings(
+    settings: &mut BTreeMap<String, String>,
+    mut store: impl FnMut(String, String),
+) -> Result<Vec<String>, ApiError> {
+    let mut warnings = Vec::new();
+    for (key, value) in std::mem::take(settings) {
+        let Some(name) = kafka_only_settings::canonical_name(&key) else {
+            settings.insert(key, value);
+            continue;
+        };
+        let value = if name == MAX_COMPACTION_LAG {
+            parse_max_lag_ms(&value)?.to_string()
+        } else {
+            warnings.push(format!("{name} is accepted for compatibility with Kafka and has no effect"));
+            // The CLI sends Kafka's -1 as "none".
+            if value == "none" && kafka_only_settings::validate_setting(name, "-1").is_ok() {
+                "-1".to_owned()
+            } else {
+                value
+            }
+        };
+        kafka_only_settings::validate_setting(name, &value)?;
+        if let Some(label) = kafka_only_settings::label_key(name) {
+            store(label, value);
+        }
+    }
+    Ok(warnings)
+}
+
+fn parse_max_lag_ms(text: &str) -> Result<u64, ApiError> {
+    let mut parsed = BTreeSet::new();
+    parse_setting(MAX_COMPACTION_LAG_MS, text)?.add_override(&mut parsed);
+    let lag_ms =
+        cleanup_policy::override_value(&parsed, MAX_COMPACTION_LAG_MS).and_then(|value| value.parse().ok());
+    Ok(lag_ms.unwrap_or(UNLIMITED_LAG_MS).min(UNLIMITED_LAG_MS))
+}
+
+/// Rejects a minimum compaction lag above the maximum: the deadline could never be met.
+pub(super) fn check_compaction_lags(
+    overridden: &BTreeSet<String>,
+    labels: &BTreeMap<String, String>,
+) -> Result<(), ApiError> {
+    let min_ms = CleanupPolicy::from_overrides(overridden).compaction_lag_ms;
+    let Some(max_ms) = kafka_only_settings::max_compaction_lag_ms(labels).filter(|max_ms| min_ms > *max_ms)
+    else {
+        return Ok(());
+    };
+    let message = format!("{COMPACTION_LAG_MS} ({min_ms}) is above {MAX_COMPACTION_LAG_MS} ({max_ms})");
+    Err(ApiError::new(ErrorCode::InvalidConfig, message).hint("lower the minimum, or raise the maximum"))
+}
+
+/// Like [`check_compaction_lags`], for an update. Older brokers accepted inconsistent lags, so a topic that
+/// has them can still be changed in other ways, and restored from a backup.
+pub(super) fn check_changed_compaction_lags(topic: &Topic, change: &ChangeTopic) -> Result<(), ApiError> {
+    let (_, overridden, attributes) = compute_topic_change(topic, change)?;
+    let is_unchanged = CleanupPolicy::from_overrides(&overridden).compaction_lag_ms
+        == topic.cleanup_policy().compaction_lag_ms
+        && kafka_only_settings::max_compaction_lag_ms(&attributes.labels)
+            == kafka_only_settings::max_compaction_lag_ms(&topic.attributes.labels);
+    if is_unchanged || topic.is_restoring() {
+        Ok(())
+    } else {
+        check_compaction_lags(&overridden, &attributes.labels)
+    }
+}
+
+impl TopicDescription {
+    /// Adds the maximum compaction lag from the labels to the settings.
+    pub(super) fn with_label_settings(mut self) -> Self {
+        if let Some(lag_ms) = kafka_only_settings::max_compaction_lag_ms(&self.labels) {
+            self.config.insert(MAX_COMPACTION_LAG_MS.to_owned(), lag_ms.to_string());
+            self.overridden.push(MAX_COMPACTION_LAG_MS.to_owned());
+            self.overridden.sort();
+        }
+        self
+    }
+}

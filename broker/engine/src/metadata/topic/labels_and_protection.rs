@@ -1,0 +1,117 @@
+//! Topic attributes that operators set: labels and deletion protection.
+
+use std::collections::BTreeMap;
+
+use raft_store::envelope_codec::CodecError;
+use serde::{Deserialize, Serialize};
+
+use crate::metadata::storage::tagged_fields::TaggedFields;
+
+/// Tag of the topic field with the labels, a map of strings.
+const LABELS_TAG: u32 = 1;
+/// Tag of the topic field with the protection flag, a `bool`. If it is absent, the topic is not protected.
+const PROTECTED_TAG: u32 = 2;
+
+/// A topic's labels and protection flag. They are stored as tagged fields because they were added after the
+/// topic format was released.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct TopicAttributes {
+    /// Label values by name.
+    pub labels: BTreeMap<String, String>,
+    /// If true, the topic cannot be deleted and its retention cannot be reduced.
+    pub protected: bool,
+    /// Fields written by a later version, preserved unchanged.
+    unknown_fields: TaggedFields,
+}
+
+/// An update of a topic's attributes. Field order is part of the storage format.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TopicAttributesChange {
+    /// Labels to set. A value of `None` removes the label.
+    pub labels: BTreeMap<String, Option<String>>,
+    /// The new protection flag, or `None` to leave it unchanged.
+    pub protected: Option<bool>,
+}
+
+impl TopicAttributesChange {
+    /// Returns true if this update changes nothing.
+    pub fn is_empty(&self) -> bool {
+        self.labels.is_empty() && self.protected.is_none()
+    }
+}
+
+impl TopicAttributes {
+    /// Creates the attributes of a new topic.
+    pub fn new(labels: BTreeMap<String, String>, protected: bool) -> Self {
+        Self { labels, protected, unknown_fields: TaggedFields::default() }
+    }
+
+    /// Decodes the attributes from their tagged fields.
+    pub(crate) fn from_fields(mut fields: TaggedFields) -> Self {
+        let labels = fields.take(LABELS_TAG).unwrap_or_default();
+        let protected = fields.take(PROTECTED_TAG).unwrap_or_default();
+        Self { labels, protected, unknown_fields: fields }
+    }
+
+    /// Encodes the attributes as tagged fields. Attributes with default values are omitted.
+    ///
+    /// # Errors
+    /// If the labels are too large, which does not happen in practice because their size is limited.
+    pub fn to_fields(&self) -> Result<TaggedFields, CodecError> {
+        let mut fields = self.unknown_fields.clone();
+        if !self.labels.is_empty() {
+            fields = fields.with(LABELS_TAG, &self.labels)?;
+        }
+        if self.protected {
+            fields = fields.with(PROTECTED_TAG, &true)?;
+        }
+        Ok(fields)
+    }
+
+    /// True if there is nothing to store.
+    pub fn is_empty(&self) -> bool {
+        self.labels.is_empty() && !self.protected && self.unknown_fields.is_empty()
+    }
+
+    /// Returns the attributes with `change` applied.
+    pub(crate) fn with_change(&self, change: &TopicAttributesChange) -> Self {
+        let mut changed = self.clone();
+        for (key, value) in &change.labels {
+            match value {
+                Some(value) => _ = changed.labels.insert(key.clone(), value.clone()),
+                None => _ = changed.labels.remove(key),
+            }
+        }
+        changed.protected = change.protected.unwrap_or(self.protected);
+        changed
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn attributes_round_trip_and_preserve_unknown_fields() {
+        let labels = BTreeMap::from([("team".to_owned(), "shop".to_owned())]);
+        let attributes = TopicAttributes::new(labels, true);
+        let fields = attributes.to_fields().unwrap().with(900, &"a later version's").unwrap();
+        let decoded = TopicAttributes::from_fields(fields.clone());
+        assert_eq!(
+            (&decoded.labels, decoded.protected, decoded.to_fields().unwrap()),
+            (&attributes.labels, true, fields)
+        );
+
+        let clear =
+            TopicAttributesChange { labels: [("team".to_owned(), None)].into(), protected: Some(false) };
+        let cleared = decoded.with_change(&clear);
+        assert!(
+            cleared.labels.is_empty() && !cleared.protected && !cleared.is_empty(),
+            "the unknown field is preserved"
+        );
+        assert!(
+            attributes.with_change(&clear).is_empty()
+                && TopicAttributes::default().to_fields().unwrap().is_empty()
+        );
+    }
+}

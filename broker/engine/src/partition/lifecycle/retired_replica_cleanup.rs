@@ -1,0 +1,118 @@
+//! Cleanup of retired replicas, which will never run again but still have files on disk.
+//!
+//! A retired replica is deleted from the WAL immediately. Its files are kept until the metadata image permits
+//! their removal, and the broker may restart before that. A marker file is therefore written next to them
+//! first, so that the next start can identify their owner.
+//!
+//! **Invariant (I11):** nothing is removed unless the image names it. Files without a marker are left alone.
+
+use std::path::Path;
+
+use disk::{Disk, DiskError, OpenOptions, locked};
+use raft_store::data_dir_layout;
+use wire::ids::{RaftGroupId, ReplicaId, TopicId};
+
+use crate::metadata::image::MetadataImage;
+use crate::partition::manager_context::{PartitionManagerContext, RetiredReplica};
+use crate::raft::RaftGroupError;
+
+/// Permanently deletes a replica from the WAL. [`remove_files`] deletes its files later.
+pub(crate) async fn retire(
+    shared: &PartitionManagerContext,
+    retired: RetiredReplica,
+) -> Result<(), RaftGroupError> {
+    let (disk, root) = (shared.env.disk.clone(), shared.root.clone());
+    if let Err(error) = shared.env.io.run(move || write_marker(disk.as_ref(), &root, retired)).await {
+        shared.env.fatal.stop_on_failed_sync(&error);
+        // Continue even if the disk is too full for the marker file, because the deletion frees space.
+        tracing::warn!(raft_group = %retired.group, %error, "failed to write marker for retired replica, a restart would leave its files behind");
+    }
+    shared.groups.delete(retired.group, retired.replica).await?;
+    locked(&shared.recovered).remove(&retired.group.0);
+    locked(&shared.retired).push(retired);
+    Ok(())
+}
+
+/// Removes the files of the retired replicas that the image allows to be removed.
+pub(crate) async fn remove_files(shared: &PartitionManagerContext, image: &MetadataImage) {
+    let is_removable =
+        |retired: &RetiredReplica| image.may_remove(retired.topic, retired.group, retired.replica);
+    let removable: Vec<RetiredReplica> =
+        locked(&shared.retired).extract_if(.., |retired| is_removable(retired)).collect();
+    for retired in removable {
+        let (disk, root) = (shared.env.disk.clone(), shared.root.clone());
+        match shared.env.io.run(move || remove_replica_files(disk.as_ref(), &root, retired)).await {
+            Ok(()) => {
+                tracing::info!(raft_group = %retired.group, replica = %retired.replica, "deleted replica files")
+            }
+            Err(error) => {
+                shared.env.fatal.stop_on_failed_sync(&error);
+                tracing::warn!(raft_group = %retired.group, %error, "failed to delete replica files, will retry after the next restart");
+            }
+        }
+    }
+}
+
+/// Finds replicas whose files were not removed before the restart.
+pub(crate) async fn find_retired(shared: &PartitionManagerContext) {
+    let (disk, root) = (shared.env.disk.clone(), shared.root.clone());
+    match shared.env.io.run(move || read_markers(disk.as_ref(), &root)).await {
+        Ok(mut marked) => {
+            // A replica that is still in the WAL was not actually retired.
+            let recovered = locked(&shared.recovered).clone();
+            marked.retain(|retired| {
+                recovered.get(&retired.group.0).is_none_or(|known| known.replica != retired.replica.0)
+            });
+            locked(&shared.retired).extend(marked);
+        }
+        Err(error) => {
+            tracing::warn!(%error, "failed to scan for retired replicas, their files are kept until the next restart")
+        }
+    }
+}
+
+fn write_marker(disk: &dyn Disk, root: &Path, retired: RetiredReplica) -> Result<(), DiskError> {
+    let marker = data_dir_layout::retired_marker(root, retired.group.0, retired.replica.0, retired.topic.0);
+    let options = OpenOptions { create: true, write: true, ..OpenOptions::default() };
+    match disk.open(&marker, options) {
+        // If there is no directory, there are no files.
+        Err(DiskError::NotFound { .. }) => Ok(()),
+        Err(error) => Err(error),
+        Ok(_) => marker.parent().map_or(Ok(()), |shard| disk.sync_dir(shard)),
+    }
+}
+
+fn remove_replica_files(disk: &dyn Disk, root: &Path, retired: RetiredReplica) -> Result<(), DiskError> {
+    let dir = data_dir_layout::group_dir(root, retired.group.0, retired.replica.0);
+    let Some(shard) = dir.parent().filter(|shard| disk.exists(shard)) else { return Ok(()) };
+    disk.remove_dir_all(&dir)?;
+    disk.sync_dir(shard)?;
+    match disk.remove(&data_dir_layout::retired_marker(
+        root,
+        retired.group.0,
+        retired.replica.0,
+        retired.topic.0,
+    )) {
+        Err(DiskError::NotFound { .. }) => Ok(()),
+        other => other,
+    }
+}
+
+fn read_markers(disk: &dyn Disk, root: &Path) -> Result<Vec<RetiredReplica>, DiskError> {
+    let groups = data_dir_layout::groups_dir(root);
+    let mut retired = Vec::new();
+    if !disk.exists(&groups) {
+        return Ok(retired);
+    }
+    for shard in disk.list(&groups)? {
+        for entry in disk.list(&groups.join(&shard.name))? {
+            let parsed = data_dir_layout::parse_retired_name(&entry.name);
+            retired.extend(parsed.map(|(group, replica, topic)| RetiredReplica {
+                topic: TopicId(topic),
+                group: RaftGroupId(group),
+                replica: ReplicaId(replica),
+            }));
+        }
+    }
+    Ok(retired)
+}

@@ -1,0 +1,241 @@
+//! The `sub` commands that modify subscriptions: create, update, rotate-secret, pause, resume and delete.
+
+use std::io::{self, Write};
+use std::time::Duration;
+
+use serde_json::json;
+use wire::pb;
+
+use super::super::queue::missing_topics_note;
+use super::args::{DeliveryOrderArg, SubscriptionCreateArgs, SubscriptionUpdateArgs, WebhookRequestArgs};
+use super::output_format::{SUBSCRIPTIONS, changed_row};
+use super::webhook_headers;
+use crate::context::{CommandContext, millis};
+use crate::error_hints::shell_quote;
+use crate::exit::CommandFailure;
+use crate::output::{CommandOutput, OutputFormat, Row};
+use crate::stderr_messages;
+use crate::value_parsing;
+
+/// A one-line explanation of how an endpoint verifies the signature of a request.
+const SIGNATURE_HELP: &str = "the webhook-signature header is \"v1,\" followed by the base64-encoded HMAC-SHA256 of \
+     ID.TIMESTAMP.BODY (from the webhook-id and webhook-timestamp headers); the key is the base64-decoded \
+     part of the secret after whsec_";
+
+pub(super) async fn create(
+    context: &CommandContext,
+    args: &SubscriptionCreateArgs,
+) -> Result<(), CommandFailure> {
+    let settings = pb::QueueSettings {
+        topics: args.topics.clone(),
+        mode: args.order_by.map(DeliveryOrderArg::mode),
+        start: args.from.map(value_parsing::value_name),
+        push: Some(push_settings(destination_url(&args.url, &args.to), &args.requests)?),
+        ..args.rules.settings()
+    };
+    let request =
+        pb::CreateQueueRequest { name: args.name.clone(), settings: Some(settings), dry_run: args.dry_run };
+    context.log_request("Queues/CreateQueue", redact_header_values(&request.settings));
+    let subscription = context.client()?.queues().create_queue(request).await?;
+    warn_if_settings_ignored(&args.requests, &subscription);
+    if let Some(missing) = missing_topics_note(context, &args.topics).await {
+        stderr_messages::note(&missing);
+    }
+    if args.dry_run {
+        let mut row = changed_row(&subscription);
+        row.add("dry_run", json!(true));
+        let note = "nothing was created; run again without --dry-run to apply";
+        return context.out.show(CommandOutput::single(&SUBSCRIPTIONS, row).note(note));
+    }
+    show_secrets(context, &subscription)
+}
+
+pub(super) async fn update(
+    context: &CommandContext,
+    args: &SubscriptionUpdateArgs,
+) -> Result<(), CommandFailure> {
+    let push = pb::PushSettings {
+        only_these_headers: args.no_headers,
+        ..push_settings(destination_url(&args.url, &args.to), &args.requests)?
+    };
+    let settings = pb::QueueSettings {
+        topics: args.topics.clone(),
+        push: Some(push).filter(|push| *push != pb::PushSettings::default()),
+        ..args.rules.settings()
+    };
+    if settings == pb::QueueSettings::default() {
+        return Err(CommandFailure::usage(
+            "no changes specified",
+            "for example --url, --to, --rate or --max-attempts",
+        ));
+    }
+    let request =
+        pb::UpdateQueueRequest { name: args.name.clone(), settings: Some(settings), dry_run: args.dry_run };
+    context.log_request("Queues/UpdateQueue", redact_header_values(&request.settings));
+    let subscription = context.client()?.queues().update_queue(request).await?;
+    warn_if_settings_ignored(&args.requests, &subscription);
+    let mut row = changed_row(&subscription);
+    row.add("dry_run", json!(args.dry_run));
+    // Setting a webhook URL for the first time also generates a signing secret.
+    if !subscription.secrets.is_empty() {
+        return show_secrets(context, &subscription);
+    }
+    let next = format!("altair-cli sub test {}", shell_quote(&args.name).unwrap_or_default());
+    context.out.show(CommandOutput::single(&SUBSCRIPTIONS, row).suggest_next("changed", args.dry_run, next))
+}
+
+/// Warns if the broker ignored settings because it is too old to support them.
+fn warn_if_settings_ignored(args: &WebhookRequestArgs, subscription: &pb::QueueDescription) {
+    let uses_newer_flags =
+        args.max_in_flight.is_some() || args.connect_timeout.is_some() || args.probe_every.is_some();
+    let push = subscription.settings.as_ref().and_then(|settings| settings.push.as_ref());
+    if uses_newer_flags && push.is_none_or(|push| push.probe_every_ms.is_none()) {
+        stderr_messages::note(
+            "warning: the broker is too old to support --max-in-flight, --connect-timeout and \
+                 --probe-every",
+        );
+    }
+}
+
+/// Returns the destination URL for the request. A route to a topic is encoded as `topic:<name>`.
+fn destination_url(url: &Option<String>, topic: &Option<String>) -> Option<String> {
+    url.clone().or_else(|| topic.as_ref().map(|topic| format!("topic:{topic}")))
+}
+
+fn push_settings(url: Option<String>, args: &WebhookRequestArgs) -> Result<pb::PushSettings, CommandFailure> {
+    Ok(pb::PushSettings {
+        url,
+        headers: webhook_headers::read(args, |name| std::env::var(name).ok())?,
+        batch: args.batch,
+        rate: args.rate,
+        timeout_ms: args.request_timeout.map(millis),
+        only_these_headers: false,
+        max_in_flight: args.max_in_flight,
+        connect_timeout_ms: args.connect_timeout.map(millis),
+        probe_every_ms: args
+            .probe_every
+            .map(|interval| if interval.is_zero() { 0 } else { millis(interval).max(1) }),
+    })
+}
+
+/// Prints a subscription with the signing secrets from the response. With `-o value`, prints only the
+/// secrets, for scripts.
+fn show_secrets(context: &CommandContext, subscription: &pb::QueueDescription) -> Result<(), CommandFailure> {
+    let name = shell_quote(&subscription.name).unwrap_or_default();
+    if subscription.secrets.is_empty() {
+        // A route to a topic has no signing secret.
+        let next = format!("next: altair-cli sub describe {name}");
+        return context.out.show(CommandOutput::single(&SUBSCRIPTIONS, changed_row(subscription)).note(next));
+    }
+    match context.chosen_format() {
+        Some(OutputFormat::Value) => {
+            let mut out = io::stdout().lock();
+            writeln!(out, "{}", subscription.secrets.join("\n"))?;
+            return Ok(out.flush()?);
+        }
+        Some(OutputFormat::Name) => stderr_messages::note(&format!(
+            "the signing secret is not printed in this format; to generate a new one: altair-cli sub \
+                 rotate-secret {name}"
+        )),
+        _ => {}
+    }
+    let detail =
+        format!("subscription {}\nsigning secret {}", subscription.name, subscription.secrets.join("\n"));
+    context.out.show(
+        CommandOutput::single(&SUBSCRIPTIONS, changed_row(subscription))
+            .detail(detail)
+            .note("store the secret where the endpoint can read it: it is not shown again")
+            .note(format!("to verify a request: {SIGNATURE_HELP}"))
+            .note(format!("next: altair-cli sub test {name}")),
+    )
+}
+
+/// Returns the settings with header values redacted for `-v` output, because the values may be secrets.
+fn redact_header_values(settings: &Option<pb::QueueSettings>) -> Option<pb::QueueSettings> {
+    let mut settings = settings.clone();
+    let push = settings.as_mut().and_then(|settings| settings.push.as_mut());
+    for value in push.into_iter().flat_map(|push| push.headers.values_mut()) {
+        "…".clone_into(value);
+    }
+    settings
+}
+
+pub(super) async fn rotate_secret(
+    context: &CommandContext,
+    name: String,
+    overlap: Duration,
+) -> Result<(), CommandFailure> {
+    if overlap.is_zero() {
+        return Err(CommandFailure::usage(
+            "--overlap must be greater than 0: the endpoint could not verify the signatures of \
+                 in-flight requests",
+            "allow time to update the endpoint, for example --overlap 1m",
+        ));
+    }
+    let request =
+        pb::RotateSecretRequest { name, overlap_ms: u64::try_from(overlap.as_millis()).unwrap_or(u64::MAX) };
+    let queues = context.client()?.queues();
+    let subscription = queues.rotate_secret(context.log_request("Queues/RotateSecret", request)).await?;
+    show_secrets(context, &subscription)
+}
+
+pub(super) async fn pause(
+    context: &CommandContext,
+    names: &[String],
+    paused: bool,
+) -> Result<(), CommandFailure> {
+    let queues = context.client()?.queues();
+    let pause = async |name: &str| {
+        let request = pb::PauseQueueRequest { name: name.to_owned(), paused };
+        Ok(changed_row(&queues.pause_queue(context.log_request("Queues/PauseQueue", request)).await?))
+    };
+    let (rows, outcome) = context.for_each_name(names, pause).await;
+    if !rows.is_empty() {
+        let next = format!("next: altair-cli sub resume {}", names.join(" "));
+        context.out.show(CommandOutput::list(&SUBSCRIPTIONS, rows).note_if(paused, next))?;
+    }
+    outcome
+}
+
+pub(super) async fn delete(
+    context: &CommandContext,
+    names: &[String],
+    yes: bool,
+    dry_run: bool,
+) -> Result<(), CommandFailure> {
+    if !dry_run {
+        let question = format!("delete {} and stop delivery to the endpoint", names.join(", "));
+        stderr_messages::confirm(
+            &question,
+            yes,
+            "use --dry-run to check whether the deletion would succeed",
+        )?;
+    }
+    let queues = context.client()?.queues();
+    let delete = async |name: &str| {
+        let request = pb::DeleteQueueRequest { name: name.to_owned(), dry_run };
+        queues.delete_queue(context.log_request("Queues/DeleteQueue", request)).await?;
+        let state = if dry_run { "could be deleted" } else { "deleted" };
+        let json = json!({ "group_id": name, "state": state, "deleted": !dry_run, "dry_run": dry_run });
+        Ok(Row::from_json(&SUBSCRIPTIONS, json))
+    };
+    context.show_each(&SUBSCRIPTIONS, names, delete).await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn verbose_output_redacts_header_values() {
+        let requests = WebhookRequestArgs {
+            headers: vec!["authorization: planted".into()],
+            ..WebhookRequestArgs::default()
+        };
+        let push = push_settings(None, &requests).unwrap();
+        assert_eq!(push.headers["authorization"], "planted");
+        let settings = Some(pb::QueueSettings { push: Some(push), ..Default::default() });
+        let debug_text = format!("{:?}", redact_header_values(&settings));
+        assert!(debug_text.contains("authorization") && !debug_text.contains("planted"), "{debug_text}");
+    }
+}
