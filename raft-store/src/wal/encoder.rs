@@ -12,6 +12,7 @@ use super::group_state::WalGroup;
 use super::request_queue::{WalOp, WalRequest};
 use super::shared::WalShared;
 use super::write_buffer::{LARGE_BODY_BYTES, WriteBuffer};
+use crate::Vote;
 use crate::observer::WalEvent;
 use crate::raft_type_codec;
 use crate::types::LogPosition;
@@ -200,22 +201,7 @@ impl FrameEncoder {
                 self.track_group(group, groups);
             }
             WalOp::Vote { .. } if mutant::is_active(Mutant::VoteNotPersisted) => {}
-            WalOp::Vote { group, vote } => {
-                let mut body = Vec::with_capacity(raft_type_codec::VOTE_LEN);
-                raft_type_codec::encode_vote(vote, &mut body);
-                assert_eq!(
-                    body.len(),
-                    raft_type_codec::VOTE_LEN,
-                    "an encoded vote must have the length that recovery expects"
-                );
-                self.put_frame(UnencodedFrame::new(
-                    FrameKind::Vote,
-                    [group.group, 0, vote.leader_id.term],
-                    body,
-                ));
-                self.defer_event(|| WalEvent::VoteDurable { owner: group.owner(), vote: *vote });
-                self.track_group(group, groups);
-            }
+            WalOp::Vote { group, vote } => self.put_vote(group, vote, groups),
             WalOp::Truncate { .. } if mutant::is_active(Mutant::TruncateNotPersisted) => {}
             WalOp::Truncate { group, from } => {
                 self.put_frame(UnencodedFrame::new(
@@ -238,6 +224,19 @@ impl FrameEncoder {
             WalOp::Delete { group } => self.put_delete(group, groups),
             WalOp::Barrier | WalOp::CaptureCheckpoint { .. } => {}
         }
+    }
+
+    fn put_vote(&mut self, group: &Arc<WalGroup>, vote: &Vote, groups: &mut BTreeSet<u64>) {
+        let mut body = Vec::with_capacity(raft_type_codec::VOTE_LEN);
+        raft_type_codec::encode_vote(vote, &mut body);
+        assert_eq!(
+            body.len(),
+            raft_type_codec::VOTE_LEN,
+            "an encoded vote must have the length that recovery expects"
+        );
+        self.put_frame(UnencodedFrame::new(FrameKind::Vote, [group.group, 0, vote.leader_id.term], body));
+        self.defer_event(|| WalEvent::VoteDurable { owner: group.owner(), vote: *vote });
+        self.track_group(group, groups);
     }
 
     fn put_create(&mut self, group: &Arc<WalGroup>, groups: &mut BTreeSet<u64>) {
