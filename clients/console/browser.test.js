@@ -301,7 +301,7 @@ test("a record has its own URL, and shows its full key and its delivery history"
   await page.getByText(key).waitFor();
   await page.getByRole("link", { name: "traced/0@0" }).click();
   await page.getByRole("heading", { name: "traced/0 @ 0" }).waitFor();
-  await page.getByRole("listitem").filter({ hasText: "drinkers" }).getByText("read, and committed").waitFor();
+  await page.getByRole("listitem").filter({ hasText: "drinkers" }).getByText("consumed and committed").waitFor();
   await page.keyboard.press("/");
   await page.keyboard.type("traced/0@7");
   await page.keyboard.press("Enter");
@@ -407,7 +407,7 @@ test("a rejected record can be inspected and redriven", testOptions, async () =>
   await page.getByRole("button", { name: "Redrive", exact: true }).click();
   await page.getByText("1 dead letter redriven to tasks.").waitFor();
   await page.goto(`${broker.address}/#/topics/tasks/0/0`);
-  await page.getByText(/^given up/).waitFor();
+  await page.getByText(/^dead-lettered/).waitFor();
   await page.getByRole("link", { name: "tasks/0@1" }).click();
   await page.getByText('"cakes": 1').waitFor();
 });
@@ -623,7 +623,7 @@ test("the API page sends requests, and shows responses and event streams as text
   await main.getByText("201 Created").waitFor();
 
   await page.getByRole("link", { name: "All operations" }).click();
-  await page.getByRole("link", { name: "Write a message", exact: true }).click();
+  await page.getByRole("link", { name: "Produce a record", exact: true }).click();
   await page.getByLabel("topic *").fill("explored");
   await page.getByLabel("value", { exact: true }).fill("<img src=x>");
   await page.getByRole("button", { name: "Send" }).click();

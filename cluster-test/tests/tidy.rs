@@ -132,7 +132,7 @@ const RESTRICTED_CRATES: &[(&str, &[&str])] = &[
             "broker/engine/src/partition/",
             "broker/engine/src/runtime/",
             // Uses the crate name as a log filter target.
-            "broker/src/telemetry.rs",
+            "broker/src/logging.rs",
         ],
     ),
     ("bincode", &["raft-store/src/codec"]),
@@ -170,7 +170,7 @@ const STD_FS_ALLOWED_PATHS: &[&str] = &[
     "broker/local/src/",
     "broker/src/commands/",
     // Reads cgroup information from the kernel, which is not on a broker's disk.
-    "broker/engine/src/runtime/memory.rs",
+    "broker/engine/src/runtime/process_memory_limit.rs",
     // Reads the configuration file before the node is created.
     "broker/src/config/",
     // Certificates are the operator's files, not broker data.
