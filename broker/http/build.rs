@@ -42,7 +42,8 @@ fn main() -> Result<(), Box<dyn Error>> {
         .replace("</head>", &format!("{modules}</head>"))
         .replace("\"console/", &format!("\"console/{asset_dir}/"));
     files.insert(INDEX_PAGE.to_owned(), page.into_bytes());
-    let mut table = format!("const FOLDER: &str = {asset_dir:?};\n\nstatic FILES: &[File] = &[\n");
+    let mut table =
+        format!("const FOLDER: &str = {asset_dir:?};\n\nstatic FILES: &[EmbeddedConsoleAsset] = &[\n");
     for (name, bytes) in &files {
         let (plain, gzipped) = (out.join(name), out.join(format!("{name}.gz")));
         fs::write(&plain, bytes)?;
@@ -52,7 +53,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         let etag = format!("W/\"{}\"", hash(bytes));
         writeln!(
             table,
-            "    File {{ name: {name:?}, tag: {etag:?}, plain: include_bytes!({plain:?}), gzipped: include_bytes!({gzipped:?}) }},"
+            "    EmbeddedConsoleAsset {{ name: {name:?}, tag: {etag:?}, plain: include_bytes!({plain:?}), gzipped: include_bytes!({gzipped:?}) }},"
         )?;
     }
     table.push_str("];\n");

@@ -85,8 +85,15 @@ fn every_request_method_takes_context_and_has_unique_operation() {
 }
 
 /// The types that implement the layers of `api`, lowest layer first.
-const API_LAYERS: &[&str] =
-    &["Access", "Routing", "Records", "ConsumerGroups", "Queues", "ProduceHandler", "Api"];
+const API_LAYERS: &[&str] = &[
+    "AccessLayer",
+    "RoutingLayer",
+    "RecordsLayer",
+    "ConsumerGroupLayer",
+    "QueueLayer",
+    "ProduceHandler",
+    "Api",
+];
 
 /// A public method of one of the `API_LAYERS`.
 struct ApiMethod {

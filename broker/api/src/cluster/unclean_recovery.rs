@@ -212,11 +212,9 @@ fn plan_partition_recovery(
         if let Some(starting) = starting {
             return Err(starting.into());
         }
+        let brokers = format_brokers(replicas.iter().map(|replica| replica.broker));
         return Err(conflict(format!("{name} has no surviving replica"))
-            .reason(format!(
-                "its replicas were on {}",
-                format_brokers(replicas.iter().map(|replica| replica.broker))
-            ))
+            .reason(format!("its replicas were on {brokers}"))
             .hint(
                 "start one of these brokers with its data directory; if all of them are permanently lost, \
                  delete the topic",

@@ -347,6 +347,11 @@ mod tests {
         for (update, code) in rejected {
             assert_eq!(check(update.clone()), Err(code), "{update:?}");
         }
+    }
+
+    #[test]
+    fn push_update_applies_defaults_and_checks_connection_options() {
+        let text = |text: &str| Some(text.to_owned());
         let push = PushSettingsUpdate { url: text("https://example.com"), ..PushSettingsUpdate::default() };
         let settings =
             check(QueueSettingsUpdate { push: Some(push), ..QueueSettingsUpdate::default() }).unwrap();
