@@ -101,12 +101,8 @@ async fn debug_bundle_contains_diagnostics_and_no_secrets() -> Result<()> {
             content.lines().find(|line| secrets.iter().chain(&[RECORD]).any(|secret| line.contains(secret)));
         ensure!(line.is_none(), "{name} leaks a secret or record data: {line:?}");
     }
-    ensure!(
-        file_content(&files, "about.txt")?.contains("of broker 3"),
-        "{}",
-        file_content(&files, "about.txt")?
-    );
     for (name, fragment) in [
+        ("about.txt", "of broker 3"),
         ("cluster.json", "\"verdict\""),
         ("topics.json", "\"orders\""),
         ("partitions.json", "\"high_watermark\""),
@@ -117,11 +113,8 @@ async fn debug_bundle_contains_diagnostics_and_no_secrets() -> Result<()> {
         ("brokers/1/settings.json", "\"security.admin.password\""),
         ("brokers/2/log.txt", "the broker has started"),
     ] {
-        ensure!(
-            file_content(&files, name)?.contains(fragment),
-            "{name} does not contain {fragment}: {}",
-            file_content(&files, name)?
-        );
+        let content = file_content(&files, name)?;
+        ensure!(content.contains(fragment), "{name} does not contain {fragment}: {content}");
     }
     let overwrite = cli(&cluster, "admin", PASSWORD, &bundle_command("a.tar.gz"), "").await?;
     ensure!(
@@ -132,9 +125,7 @@ async fn debug_bundle_contains_diagnostics_and_no_secrets() -> Result<()> {
 
     run_as_admin(&cluster, &format!("{} --records 5", bundle_command("b.tar.gz"))).await?;
     let files = extract_archive(&dir.path().join("b.tar.gz"))?;
-    ensure!(
-        file_content(&files, "records/orders.ndjson")?.contains(RECORD),
-        "--records must add records to the bundle"
-    );
+    let records = file_content(&files, "records/orders.ndjson")?;
+    ensure!(records.contains(RECORD), "--records must add records to the bundle");
     Ok(())
 }
