@@ -16,8 +16,8 @@ use std::time::Duration;
 use api::{
     Acks, Api, CommitOffsetsRequest, FetchOffsetsRequest, FetchRequest, InitTransactionalProducerRequest,
     Isolation, PartitionCommit, PartitionFetchRequest, ProduceItem, ProducePayload, ProduceRequest,
-    ProducerIdentity, PutQueueRequest, QueueSettingsUpdate, ReceiveRequest, RequestContext, SettleOutcome,
-    SettleRequest, Settlement, TransactionOutcome, TransactionState, UnencodedRecord,
+    ProducerIdentity, PutQueueRequest, QueueSettingsUpdate, ReceiveRequest, RequestContext,
+    RequestedSettlement, SettleRequest, Settlement, TransactionOutcome, TransactionState, UnencodedRecord,
 };
 use disk::faulty::FaultyDisk;
 use support::{TEST_TIMEOUT, TestBroker, config, start, start_on};
@@ -234,7 +234,7 @@ async fn queue_skips_aborted_records_and_drains_completely() {
         };
         for leased in api.queues.receive(&context(), request).await.unwrap() {
             values.push(String::from_utf8(leased.record.value.clone().unwrap().to_vec()).unwrap());
-            let settlements = vec![Settlement { lease: leased.lease, outcome: SettleOutcome::Done }];
+            let settlements = vec![Settlement { lease: leased.lease, outcome: RequestedSettlement::Done }];
             let request = SettleRequest { queue: "pack".to_owned(), settlements };
             api.queues.settle(&context(), request).await.unwrap().pop().unwrap().unwrap();
         }

@@ -18,12 +18,12 @@ use crate::command::debug::args::DebugCommand;
 use crate::command::dlq::args::DlqCommand;
 use crate::command::explain::args::ExplainArgs;
 use crate::command::group::args::GroupSubcommand;
-use crate::command::job::args::{JobCommand, StartJobArgs};
+use crate::command::job::args::{CommonJobFlags, JobCommand};
 use crate::command::message::args::MessageCommand;
 use crate::command::produce::args::{DelayAndTtlArgs, InputFormatArgs};
 use crate::command::queue::args::QueueSubcommand;
 use crate::command::quota::args::QuotaCommand;
-use crate::command::schedule::args::ScheduleCommand;
+use crate::command::schedule::args::DelayedRecordsCommand;
 use crate::command::sub::args::SubscriptionCommand;
 use crate::command::token::args::TokenCommand;
 use crate::command::transaction::args::TransactionSubcommand;
@@ -194,7 +194,7 @@ pub(crate) enum Command {
     Dlq(DlqCommand),
     /// List and cancel scheduled (delayed) records
     #[command(subcommand)]
-    Schedule(ScheduleCommand),
+    Schedule(DelayedRecordsCommand),
     /// List, describe and abort producer transactions (exactly-once)
     #[command(subcommand)]
     Transaction(TransactionSubcommand),
@@ -252,7 +252,7 @@ pub(crate) enum Command {
     Debug(DebugCommand),
     /// Inspect the data directory of a stopped broker
     #[command(subcommand)]
-    Log(LogCommand),
+    Log(DataDirDumpCommand),
     /// Explain an error code, or list all of them
     Error {
         /// The error code, for example ALT-2107 or 2107
@@ -495,7 +495,7 @@ pub(crate) enum PartitionCommand {
         #[arg(long, value_name = "BROKER", value_delimiter = ',', required = true)]
         to: Vec<u32>,
         #[command(flatten)]
-        manner: StartJobArgs,
+        manner: CommonJobFlags,
     },
 }
 
@@ -657,7 +657,7 @@ pub(crate) enum BrokerCommand {
         /// Broker ID
         id: u32,
         #[command(flatten)]
-        manner: StartJobArgs,
+        manner: CommonJobFlags,
     },
     /// Return a drained broker to service
     Undrain {
@@ -677,7 +677,7 @@ pub(crate) enum BrokerCommand {
         #[arg(long, short = 'y')]
         yes: bool,
         #[command(flatten)]
-        manner: StartJobArgs,
+        manner: CommonJobFlags,
     },
 }
 
@@ -703,7 +703,7 @@ pub(crate) enum ClusterCommand {
     /// The cluster automatically keeps the imbalance within 10%; this command removes the rest.
     Rebalance {
         #[command(flatten)]
-        manner: StartJobArgs,
+        manner: CommonJobFlags,
     },
     /// Monitor and finalize a rolling upgrade
     #[command(subcommand)]
@@ -752,7 +752,7 @@ pub(crate) enum UpgradeCommand {
 }
 
 #[derive(Debug, Subcommand)]
-pub(crate) enum LogCommand {
+pub(crate) enum DataDirDumpCommand {
     /// List the files of a data directory: write-ahead log, checkpoints and partitions. Read-only
     Dump {
         /// Data directory of the broker (storage.data_dir)

@@ -134,7 +134,7 @@ fn open_file(path: &Path) -> Result<(Box<dyn Read + Send>, Option<u64>), Command
     if !path.starts_with("/dev") {
         stderr_messages::note(&format!("{} is a named pipe: waiting for a writer", path.display()));
     }
-    Ok((Box::new(NamedPipe { path: path.to_owned(), opened: None }), None))
+    Ok((Box::new(LazilyOpenedNamedPipe { path: path.to_owned(), opened: None }), None))
 }
 
 #[expect(
@@ -147,12 +147,12 @@ fn open(path: &Path) -> io::Result<Box<dyn Read + Send>> {
 
 /// A lazily opened named pipe. Opening blocks until there is a writer, so it happens in the first read, on
 /// the reader thread.
-struct NamedPipe {
+struct LazilyOpenedNamedPipe {
     path: PathBuf,
     opened: Option<Box<dyn Read + Send>>,
 }
 
-impl Read for NamedPipe {
+impl Read for LazilyOpenedNamedPipe {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         match &mut self.opened {
             Some(pipe) => pipe.read(buffer),
@@ -318,7 +318,7 @@ pub(crate) mod tests {
     #[tokio::test]
     async fn reader_starts_at_requested_record_and_reports_later_errors() {
         let table = b"value\na,b\n\"b\n\"\nc\n\"d";
-        let csv = CsvParser::new(columns::ColumnArgs::default(), None, false).starting_at(3);
+        let csv = CsvParser::new(columns::CsvColumnArgs::default(), None, false).starting_at(3);
         let parser = Box::new(|source: &mut ParserInputAndSink| {
             csv.parse(CharsetDecodingReader::new(source, text_encoding::CharsetDecoder::new()))
         });

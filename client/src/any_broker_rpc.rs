@@ -8,10 +8,10 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::pb;
 
-use crate::connection::Connection;
+use crate::connection::CheckedOutConnection;
 use crate::core::ClientCore;
 use crate::error::{CallFailure, ClientError};
-use crate::hedge::{self, HedgeTiming};
+use crate::hedge::{self, HedgeDelayAndTimeout};
 use crate::retry::{RetryCondition, retry};
 use crate::time::ms;
 
@@ -19,7 +19,7 @@ use crate::time::ms;
 macro_rules! call_any_broker {
     ($core:expr, $repeat:ident, $service:ident.$call:ident($request:expr) $(, $wait:expr)?) => {{
         let wait = std::time::Duration::ZERO $(+ $wait)?;
-        let call = |connection: crate::connection::Connection, request| async move {
+        let call = |connection: crate::connection::CheckedOutConnection, request| async move {
             connection.$service().$call(request).await
         };
         $core.call_any_broker(crate::retry::RetryCondition::$repeat, wait, call, $request).await
@@ -37,7 +37,7 @@ pub(crate) struct CallTimeouts {
 
 /// The broker to try first for a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum PreferredBroker {
+pub(crate) enum FirstBrokerPreference {
     Any,
     /// The consumer group coordinator, if it is known.
     Coordinator,
@@ -81,13 +81,13 @@ impl ClientCore {
     ) -> Result<T, ClientError>
     where
         Q: Clone,
-        F: Fn(Connection, Q) -> Fut,
+        F: Fn(CheckedOutConnection, Q) -> Fut,
         Fut: Future<Output = Result<Response<T>, Status>>,
     {
         let attempt_timeout = ms(self.config.request_timeout_ms) + wait;
         let timeouts = CallTimeouts { attempt: attempt_timeout, total: attempt_timeout * 3 };
         let call = |connection| call(connection, request.clone());
-        self.call_any_broker_with_timeouts(timeouts, policy, PreferredBroker::Any, call).await
+        self.call_any_broker_with_timeouts(timeouts, policy, FirstBrokerPreference::Any, call).await
     }
 
     /// Like `call_any_broker`, but with explicit timeouts.
@@ -99,11 +99,11 @@ impl ClientCore {
         &self,
         timeouts: CallTimeouts,
         policy: RetryCondition,
-        preferred: PreferredBroker,
+        preferred: FirstBrokerPreference,
         call: F,
     ) -> Result<T, ClientError>
     where
-        F: Fn(Connection) -> Fut,
+        F: Fn(CheckedOutConnection) -> Fut,
         Fut: Future<Output = Result<Response<T>, Status>>,
     {
         let call = &call;
@@ -112,7 +112,7 @@ impl ClientCore {
                 RetryCondition::Always | RetryCondition::Idempotent => {
                     let coordinator = self
                         .coordinator()
-                        .filter(|_| preferred == PreferredBroker::Coordinator && attempt_index == 0);
+                        .filter(|_| preferred == FirstBrokerPreference::Coordinator && attempt_index == 0);
                     self.call_hedged(timeouts.attempt, coordinator, call).await
                 }
                 RetryCondition::Deduplicated | RetryCondition::IfDefinite => {
@@ -134,7 +134,7 @@ impl ClientCore {
         call: &F,
     ) -> Result<T, CallFailure>
     where
-        F: Fn(Connection) -> Fut,
+        F: Fn(CheckedOutConnection) -> Fut,
         Fut: Future<Output = Result<Response<T>, Status>>,
     {
         let mut addresses = self.metadata.addresses();
@@ -142,7 +142,7 @@ impl ClientCore {
             addresses.retain(|address| address != coordinator_address);
             addresses.insert(0, coordinator_address.clone());
         }
-        let timing = HedgeTiming { hedge_delay: HEDGE_DELAY, attempt_timeout };
+        let timing = HedgeDelayAndTimeout { hedge_delay: HEDGE_DELAY, attempt_timeout };
         let result = hedge::first_response(&self.connections, addresses, timing, call).await;
         if let Some((id, coordinator_address)) = coordinator {
             let coordinator_responded = match &result {

@@ -75,7 +75,7 @@ const UNHEALTHY_PERIOD: Duration = Duration::from_secs(60);
 
 /// An open connection, checked out of the pool for one call.
 #[derive(Debug)]
-pub(crate) struct Connection {
+pub(crate) struct CheckedOutConnection {
     address: String,
     generation: u64,
     channel: Channel,
@@ -86,7 +86,7 @@ pub(crate) struct Connection {
 
 macro_rules! clients {
     ($($service:ident: $client:ident;)+) => {
-        impl Connection {
+        impl CheckedOutConnection {
             $(pub(crate) fn $service(&self) -> $client<AuthenticatedChannel> {
                 $client::with_interceptor(self.channel.clone(), self.interceptor.clone())
                     .max_decoding_message_size(self.message_bytes_max)
@@ -125,7 +125,7 @@ impl ConnectionPool {
     ///
     /// # Cancel safety
     /// Cancel safe: the next caller completes an abandoned connection attempt.
-    pub(crate) async fn get(&self, address: &str) -> Result<Connection, CallFailure> {
+    pub(crate) async fn get(&self, address: &str) -> Result<CheckedOutConnection, CallFailure> {
         let (generation, connect_future, permit) = self.acquire(address);
         match connect_future.await {
             // The session is about to expire. Retry on a new connection, which authenticates again.
@@ -133,7 +133,7 @@ impl ConnectionPool {
                 self.remove(address, generation);
                 Box::pin(self.get(address)).await
             }
-            Ok((channel, session)) => Ok(Connection {
+            Ok((channel, session)) => Ok(CheckedOutConnection {
                 address: address.to_owned(),
                 generation,
                 channel,
@@ -172,7 +172,7 @@ impl ConnectionPool {
     }
 
     /// Removes a failed connection from the pool, so that the next call opens a new one.
-    pub(crate) fn evict(&self, connection: &Connection) {
+    pub(crate) fn evict(&self, connection: &CheckedOutConnection) {
         self.evict_up_to(&connection.address, connection.generation);
     }
 
@@ -192,7 +192,7 @@ impl ConnectionPool {
         call: F,
     ) -> Result<T, CallFailure>
     where
-        F: FnOnce(Connection) -> Fut,
+        F: FnOnce(CheckedOutConnection) -> Fut,
         Fut: Future<Output = Result<Response<T>, Status>>,
     {
         let connection = self.get(address).await?;

@@ -9,12 +9,12 @@ use tonic::{Response, Status};
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
-use crate::connection::{Connection, ConnectionPool};
+use crate::connection::{CheckedOutConnection, ConnectionPool};
 use crate::error::CallFailure;
 
 /// Per-broker timing of a hedged request.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct HedgeTiming {
+pub(crate) struct HedgeDelayAndTimeout {
     /// Delay before the request is also sent to the next broker, so that a stalled broker does not delay the
     /// response.
     pub(crate) hedge_delay: Duration,
@@ -31,11 +31,11 @@ pub(crate) struct HedgeTiming {
 pub(crate) async fn first_response<T, F, Fut>(
     connections: &ConnectionPool,
     addresses: Vec<String>,
-    timing: HedgeTiming,
+    timing: HedgeDelayAndTimeout,
     call: F,
 ) -> Result<(String, T), CallFailure>
 where
-    F: Fn(Connection) -> Fut,
+    F: Fn(CheckedOutConnection) -> Fut,
     Fut: Future<Output = Result<Response<T>, Status>>,
 {
     let call = &call;

@@ -6,7 +6,7 @@
 //!
 //! Partition numbers and offsets are only meaningful for a given [`CachedTopicMetadata::id`]. The same name with a
 //! different ID is a different topic, while additional partitions under the same ID are newly added
-//! partitions. [`ClusterView::is_gone`] reports when to stop waiting for a missing topic.
+//! partitions. [`ClusterMetadataSnapshot::is_gone`] reports when to stop waiting for a missing topic.
 
 mod view;
 
@@ -25,15 +25,17 @@ use wire::ids::TopicPartition;
 use wire::pb;
 
 use crate::config::ClientConfig;
-use crate::connection::{Connection, ConnectionPool};
+use crate::connection::{CheckedOutConnection, ConnectionPool};
 use crate::error::{CallFailure, ClientError};
-use crate::hedge::{self, HedgeTiming};
+use crate::hedge::{self, HedgeDelayAndTimeout};
 use crate::non_poisoning_locks::Mutex;
 use crate::random::Random;
 use crate::time::ms;
 
 pub use self::view::Broker;
-pub(crate) use self::view::{CachedTopicMetadata, ClusterView, LeaderLookupResult, MISSING_TOPIC_GRACE};
+pub(crate) use self::view::{
+    CachedTopicMetadata, ClusterMetadataSnapshot, LeaderLookupResult, MISSING_TOPIC_GRACE,
+};
 
 /// Delay before a metadata request is also sent to the next broker.
 const HEDGE_DELAY: Duration = Duration::from_millis(200);
@@ -70,7 +72,7 @@ const NO_TOPIC: &str = ".";
 /// The current metadata view, with the sequence number and error of the last completed fetch.
 #[derive(Debug, Clone, Default)]
 struct MetadataState {
-    view: Arc<ClusterView>,
+    view: Arc<ClusterMetadataSnapshot>,
     fetch_seq: u64,
     failure: Option<CallFailure>,
 }
@@ -118,7 +120,7 @@ impl MetadataCache {
     }
 
     /// Returns the current metadata view.
-    pub(crate) fn view(&self) -> Arc<ClusterView> {
+    pub(crate) fn view(&self) -> Arc<ClusterMetadataSnapshot> {
         Arc::clone(&self.published.borrow().view)
     }
 
@@ -153,7 +155,10 @@ impl MetadataCache {
     }
 
     /// Refreshes the metadata and waits for the result until `deadline`.
-    pub(crate) async fn refresh(&self, deadline: Instant) -> Result<Arc<ClusterView>, ClientError> {
+    pub(crate) async fn refresh(
+        &self,
+        deadline: Instant,
+    ) -> Result<Arc<ClusterMetadataSnapshot>, ClientError> {
         let mut published = self.published.subscribe();
         // An in-flight fetch may have read its topic list before the caller added a topic, so wait for the
         // following fetch. Read the flag first, because a fetch publishes its sequence number before it
@@ -379,12 +384,12 @@ impl MetadataCache {
         &self,
         topics: Vec<String>,
     ) -> Result<(String, pb::GetMetadataResponse), CallFailure> {
-        let timing = HedgeTiming {
+        let timing = HedgeDelayAndTimeout {
             hedge_delay: HEDGE_DELAY,
             attempt_timeout: query_timeout(self.config().request_timeout_ms),
         };
         let request = pb::GetMetadataRequest { topics };
-        let call = |connection: Connection| {
+        let call = |connection: CheckedOutConnection| {
             let request = request.clone();
             async move { require_joined(connection.broker().get_metadata(request).await?) }
         };

@@ -6,7 +6,7 @@ use std::time::Duration;
 use tonic::{Response, Status};
 use wire::pb;
 
-use crate::connection::Connection;
+use crate::connection::CheckedOutConnection;
 use crate::core::ClientCore;
 use crate::error::ClientError;
 use crate::time::ms;
@@ -46,7 +46,7 @@ impl PinnedBroker {
 
     async fn call<T, F, Fut>(&self, wait: Duration, call: F) -> Result<T, ClientError>
     where
-        F: FnOnce(Connection) -> Fut,
+        F: FnOnce(CheckedOutConnection) -> Fut,
         Fut: Future<Output = Result<Response<T>, Status>>,
     {
         let timeout = ms(self.core.config.request_timeout_ms) + wait;
@@ -65,7 +65,7 @@ macro_rules! calls {
                 /// [`ClientError::Unknown`] if it may have taken effect. If the request covers several
                 /// partitions, their errors are reported individually in the response.
                 pub async fn $name(&self, request: pb::$request) -> Result<pb::$answer, ClientError> {
-                    let call = |connection: Connection| async move { connection.$service().$call(request).await };
+                    let call = |connection: CheckedOutConnection| async move { connection.$service().$call(request).await };
                     self.call(Duration::ZERO, call).await
                 }
             )+

@@ -180,7 +180,7 @@ fn read_file_header(scanner: &mut FileScanner, seq: u64) -> Result<Option<FileHe
 fn decode_frame_content(frame: &FrameHeader, body: &[u8]) -> FrameContent {
     let position = LogPosition { term: frame.term, index: frame.index };
     match frame.kind {
-        FrameKind::WriteStartFrameBody => FrameContent::WriteStart {
+        FrameKind::WriteStart => FrameContent::WriteStart {
             durable_lsn: WriteStartFrameBody::decode(body).unwrap_or_default().durable_lsn,
         },
         FrameKind::Entry => FrameContent::Entry {

@@ -32,7 +32,7 @@ pub use types::{
     Payload, ReplicaHostBroker, ReplicaId, StoredMembership, SupportedRaftTypeConfig, Vote,
 };
 pub use wal::{
-    CheckpointReport, DirectIoMode, EntryLocation, GroupLogSpec, RecoveredGroup, RecoveryReport, StepOutcome,
-    WaitMode, Wal, WalConfig, WalError, WalPressure, WalRecoveryResult, WalSpaceBudget, WalSpacePermit,
-    WalThread, WalWriter, drive_in_task, drive_in_thread,
+    CheckpointReport, DirectIoMode, EntryLocation, GroupLogSpec, RecoveredGroup, RecoveryReport, Wal,
+    WalConfig, WalError, WalPressure, WalRecoveryResult, WalSpaceBudget, WalSpacePermit, WalThread,
+    WalWriter, WriterStepOutcome, WriterStepWaitMode, drive_in_task, drive_in_thread,
 };

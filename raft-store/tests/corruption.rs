@@ -16,7 +16,7 @@ use std::path::Path;
 use disk::faulty::FaultyDisk;
 use disk::{Disk, OpenOptions};
 use raft_store::inspect::{self, FrameContent};
-use raft_store::{WaitMode, WalError, data_dir_layout};
+use raft_store::{WalError, WriterStepWaitMode, data_dir_layout};
 use sim::{ExpectedGroupLogState, ROOT, WalHarness};
 
 const GROUP_COUNT: u64 = 4;
@@ -29,8 +29,8 @@ fn populated_disk(seed: u64) -> (FaultyDisk, Vec<ExpectedGroupLogState>) {
     for _ in 0..60 {
         assert!(sim.run_random_op());
     }
-    while sim.step(WaitMode::NonBlocking) != raft_store::StepOutcome::Idle {}
-    sim.step(WaitMode::WriteMarker);
+    while sim.step(WriterStepWaitMode::NonBlocking) != raft_store::WriterStepOutcome::Idle {}
+    sim.step(WriterStepWaitMode::WriteMarker);
     let states = (0..GROUP_COUNT).map(|group| sim.models[&group].current().clone()).collect();
     drop(sim);
     disk.kill();

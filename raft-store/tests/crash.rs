@@ -19,7 +19,7 @@ use disk::faulty::FaultyDisk;
 use futures::FutureExt as _;
 use openraft::storage::{IOFlushed, RaftLogReader as _, RaftLogStorage as _};
 use openraft::type_config::TypeConfigExt as _;
-use raft_store::{Payload, WaitMode, WalConfig};
+use raft_store::{Payload, WalConfig, WriterStepWaitMode};
 use sim::WalHarness;
 
 /// Number of random operations in one workload.
@@ -59,7 +59,7 @@ fn crash_at(seed: u64, nth: u64) {
         sim.run_random_op();
     }
     let mut sim = sim.crash(seed + 2);
-    sim.step(raft_store::WaitMode::WriteMarker);
+    sim.step(raft_store::WriterStepWaitMode::WriteMarker);
     for attempt in 1..4 {
         let models = sim.models.clone();
         drop(sim);
@@ -159,7 +159,7 @@ async fn split_write_is_acknowledged_only_when_complete_and_tears_without_corrup
         for group in [1, 2] {
             let mut create = Box::pin(wal.create_group(group_spec(group)));
             assert!((&mut create).now_or_never().is_none());
-            writer.step(WaitMode::NonBlocking);
+            writer.step(WriterStepWaitMode::NonBlocking);
             create.await.unwrap();
         }
         disk.power_off_at(nth);
@@ -176,7 +176,7 @@ async fn split_write_is_acknowledged_only_when_complete_and_tears_without_corrup
             }
             // Only the first step is checked, because later steps may also start a new file.
             let before = disk.stats().writes;
-            writer.step(WaitMode::NonBlocking);
+            writer.step(WriterStepWaitMode::NonBlocking);
             assert!(
                 nth < 40 || index > 0 || disk.stats().writes == before + 2,
                 "expected one direct write and one buffered write"

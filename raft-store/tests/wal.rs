@@ -23,7 +23,7 @@ use openraft::storage::{IOFlushed, RaftLogStorage};
 use openraft::type_config::TypeConfigExt;
 use raft_store::{
     EntryData, GroupReplicaId, LocalDurabilityNotifier, LogPosition, Payload, ReplicaFlushPosition,
-    ReplicaHostBroker, StepOutcome, Vote, WaitMode, WalConfig, drive_in_task, inspect,
+    ReplicaHostBroker, Vote, WalConfig, WriterStepOutcome, WriterStepWaitMode, drive_in_task, inspect,
 };
 use sim::{ROOT, WalHarness, sim_config};
 
@@ -158,7 +158,7 @@ fn entries_pinning_old_file_are_relocated_and_survive_crash() {
         let (sender, _receiver) = TestTypeConfig::oneshot();
         let appended = log.append(vec![entry(1, index, &vec![9; len])], IOFlushed::signal(sender));
         appended.now_or_never().unwrap().unwrap();
-        while sim.step(WaitMode::NonBlocking) != StepOutcome::Idle {}
+        while sim.step(WriterStepWaitMode::NonBlocking) != WriterStepOutcome::Idle {}
     };
     write(&mut sim, 1, 0, 10);
     for index in 0..20 {
@@ -239,7 +239,7 @@ async fn durable_token_fires_after_fsync_and_is_not_stored() {
     let create = wal.create_group(group_spec(1));
     let mut create = Box::pin(create);
     assert!((&mut create).now_or_never().is_none());
-    writer.step(WaitMode::NonBlocking);
+    writer.step(WriterStepWaitMode::NonBlocking);
     create.now_or_never().unwrap().unwrap();
     let mut log: TestLog = wal.log(1, 101).unwrap();
     let (token, mut fired) = LocalDurabilityNotifier::new();
@@ -252,7 +252,7 @@ async fn durable_token_fires_after_fsync_and_is_not_stored() {
     let Payload::Normal(data) = &read[0].payload else { panic!("expected a normal entry") };
     assert!(data.durable_token.is_none());
     assert!(fired.try_recv().is_err());
-    writer.step(WaitMode::NonBlocking);
+    writer.step(WriterStepWaitMode::NonBlocking);
     assert_eq!(fired.try_recv(), Ok(LogPosition { term: 3, index: 0 }));
     receiver.await.unwrap().unwrap();
 }
@@ -264,10 +264,10 @@ fn idle_wal_writes_exactly_one_durability_marker() {
     let wal = sim.wal.clone();
     sim.drive(async { wal.create_group(group_spec(1)).await }).unwrap();
     assert!(sim.writer.marker_pending());
-    assert!(matches!(sim.step(WaitMode::WriteMarker), StepOutcome::Wrote { .. }));
+    assert!(matches!(sim.step(WriterStepWaitMode::WriteMarker), WriterStepOutcome::Wrote { .. }));
     assert!(!sim.writer.marker_pending());
     let before = disk.stats();
-    assert_eq!(sim.step(WaitMode::WriteMarker), StepOutcome::Idle);
+    assert_eq!(sim.step(WriterStepWaitMode::WriteMarker), WriterStepOutcome::Idle);
     assert_eq!(disk.stats(), before);
 }
 
@@ -331,7 +331,7 @@ fn concurrent_create_group_calls_both_wait_for_durability() {
         if fails {
             disk.fail_sync(1);
         }
-        sim.step(WaitMode::NonBlocking);
+        sim.step(WriterStepWaitMode::NonBlocking);
         assert_eq!(first.now_or_never().unwrap().is_err(), fails);
         assert_eq!(second.now_or_never().unwrap().is_err(), fails);
         assert_eq!(
@@ -349,7 +349,7 @@ async fn concurrent_groups_share_one_fsync() {
     let mut create = Box::pin(create);
     assert!((&mut create).now_or_never().is_none());
     let before = disk.stats().syncs;
-    writer.step(WaitMode::NonBlocking);
+    writer.step(WriterStepWaitMode::NonBlocking);
     assert_eq!(disk.stats().syncs, before + 1);
     assert!(create.await.into_iter().all(|created| created.is_ok()));
 }

@@ -76,7 +76,7 @@ pub use groups::kafka::{
     SupportedProtocol, SyncClassicReply, SyncClassicRequest, TopicPartitions,
 };
 pub use groups::{
-    AssignedPartition, BackupConsistencyPoint, BackupGroupOffsets, BackupPartitionChunk,
+    AssignedPartition, BackupGroupOffsets, BackupPartitionChunk, BackupTxnAndOffsetSnapshot,
     CommitOffsetsRequest, CommittedOffset, ConsumerGroupLayer, ConsumerLag, DeleteGroupRequest,
     DeleteOffsetsRequest, DescribeGroupResult, DescribeGroupsRequest, FetchOffsetsRequest, GroupDescription,
     GroupDescriptions, GroupMember, GroupPartitionDescription, GroupPartitionLag, GroupSummary,
@@ -88,14 +88,14 @@ pub use groups::{
 pub use metrics::ApiMetrics;
 pub use produce::ProduceHandler;
 pub use queues::{
-    Backoff, DeadLetter, DeadLetterListing, DeadLetterQuery, DeadLetterTopicSummary, DeleteQueueRequest,
-    LeasedRecord, ListQueuesRequest, ListScheduledRecordsQuery, PartitionAckProgress, PartitionSeekResult,
-    PauseInfo, PauseQueueRequest, PushConnectionOptions, PushSettings, PushSettingsUpdate, PushStats,
-    PutQueueRequest, QueueDefinition, QueueDescription, QueueId, QueueLayer, QueueMode,
-    QueuePartitionDescription, QueuePartitionStatus, QueueSettings, QueueSettingsUpdate, QueueStartPosition,
-    ReceiveRequest, RecordHistoryEvent, RecordWithHistory, RedriveOrDropRequest, RotateSecretRequest,
-    ScheduledRecord, ScheduledRecordPage, Secret, SeekQueueRequest, SetAckProgressRequest, SettleOutcome,
-    SettleRequest, Settlement, SigningSecret, WebhookAttempt, WebhookHealthReport, WebhookPusher,
+    Backoff, BrokerWebhookStats, DeadLetter, DeadLetterListing, DeadLetterQuery, DeadLetterTopicSummary,
+    DeleteQueueRequest, LeasedRecord, ListQueuesRequest, ListScheduledRecordsQuery, PartitionAckProgress,
+    PartitionSeekResult, PauseInfo, PauseQueueRequest, PushSettings, PushSettingsUpdate, PutQueueRequest,
+    QueueDefinition, QueueDescription, QueueId, QueueLayer, QueueMode, QueuePartitionDescription,
+    QueuePartitionStatus, QueueSettings, QueueSettingsUpdate, QueueStartPosition, ReceiveRequest,
+    RecordHistoryEvent, RecordWithHistory, RedriveOrDropRequest, RequestedSettlement, RotateSecretRequest,
+    ScheduledRecord, ScheduledRecordPage, Secret, SeekQueueRequest, SetAckProgressRequest, SettleRequest,
+    Settlement, SigningSecret, WebhookAttempt, WebhookConnectionOptions, WebhookHealthReport, WebhookPusher,
 };
 pub use records::RecordsLayer;
 pub use records::backup::{RestoreRecordsRequest, SetStartOffsetRequest};
@@ -115,7 +115,7 @@ pub use records::topics::{
     UndeleteTopicRequest, UpdateTopicRequest,
 };
 pub use routing::RoutingLayer;
-pub use routing::describe_brokers::{BrokerDescription, BrokerPartitions, MetadataRole};
+pub use routing::describe_brokers::{BrokerDescription, BrokerWithHostedPartitions, MetadataRole};
 
 pub use engine::group::{Assignor, CatalogTopic, GroupPhase, Member, OffsetAndMetadata, RebalanceSummary};
 pub use engine::metadata::image::BrokerState;

@@ -45,19 +45,19 @@ const CLIENT_STREAMING_RPCS: [&str; 3] = [
 pub(super) struct AuthAndLimitsMiddleware {
     services: Routes,
     in_flight: InFlightLimiter,
-    caller: ConnectionClient,
+    caller: ConnectionAuthContext,
 }
 
 /// The client of a connection, and the `Api` handle used to authenticate it.
 #[derive(Debug, Clone)]
-pub(super) struct ConnectionClient {
+pub(super) struct ConnectionAuthContext {
     pub(super) api: Api,
     pub(super) peer_addr: SocketAddr,
     pub(super) tls: ConnectionTlsInfo,
     pub(super) connection: Arc<ConnectionAuth>,
 }
 
-impl ConnectionClient {
+impl ConnectionAuthContext {
     /// Returns the client's address, honoring `x-forwarded-for` from a trusted proxy.
     fn address(&self, headers: &http::HeaderMap) -> SocketAddr {
         let forwarded = headers.get_all("x-forwarded-for").iter().filter_map(|value| value.to_str().ok());
@@ -88,7 +88,7 @@ impl ConnectionClient {
 pub(super) struct BusyConnectionMarker;
 
 impl AuthAndLimitsMiddleware {
-    pub(super) fn new(services: Routes, in_flight: InFlightLimiter, caller: ConnectionClient) -> Self {
+    pub(super) fn new(services: Routes, in_flight: InFlightLimiter, caller: ConnectionAuthContext) -> Self {
         Self { services, in_flight, caller }
     }
 }

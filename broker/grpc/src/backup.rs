@@ -10,7 +10,7 @@ use wire::pb::backup_server::Backup;
 use super::convert::{invalid, queues, topic_partition};
 use super::service::calls;
 use api::{
-    BackupConsistencyPoint, BackupGroupOffsets, BackupPartitionChunk, DEFAULT_METADATA_TIMEOUT,
+    BackupGroupOffsets, BackupPartitionChunk, BackupTxnAndOffsetSnapshot, DEFAULT_METADATA_TIMEOUT,
     PartitionAckProgress, ReadPartitionRequest, RestoreRecordsRequest, SetAckProgressRequest,
     SetStartOffsetRequest,
 };
@@ -60,7 +60,7 @@ calls! {
 }
 
 /// Converts a snapshot of open transactions and group offsets to its protobuf response.
-fn snapshot_to_proto(snapshot: BackupConsistencyPoint) -> pb::SnapshotTransactionsResponse {
+fn snapshot_to_proto(snapshot: BackupTxnAndOffsetSnapshot) -> pb::SnapshotTransactionsResponse {
     let group = |BackupGroupOffsets { group_id, paused, offsets }| {
         let offsets = offsets.into_iter().map(|(partition, committed)| pb::CommittedOffset {
             topic: partition.topic,
@@ -72,7 +72,7 @@ fn snapshot_to_proto(snapshot: BackupConsistencyPoint) -> pb::SnapshotTransactio
         });
         pb::GroupSnapshot { group_id, paused, offsets: offsets.collect() }
     };
-    let BackupConsistencyPoint { next_number, open, groups } = snapshot;
+    let BackupTxnAndOffsetSnapshot { next_number, open, groups } = snapshot;
     pb::SnapshotTransactionsResponse { next_number, open, groups: groups.into_iter().map(group).collect() }
 }
 

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use api::{SettleOutcome, Settlement};
+use api::{RequestedSettlement, Settlement};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 use wire::api_error::ApiError;
@@ -19,11 +19,11 @@ use wire::pb;
 /// The unsettled records of all streams, keyed by the part of the lease ID that a batch shares, such as
 /// `orders/3:1f000000025e6c1a2b`.
 #[derive(Debug, Clone, Default)]
-pub(super) struct UnsettledLeaseRegistry(Arc<Mutex<BTreeMap<String, LeasedBatch>>>);
+pub(super) struct UnsettledLeaseRegistry(Arc<Mutex<BTreeMap<String, UnsettledLeaseBatch>>>);
 
 /// Records that were leased to one worker together.
 #[derive(Debug)]
-struct LeasedBatch {
+struct UnsettledLeaseBatch {
     /// Lease expiry time by offset.
     expiries: BTreeMap<u64, Instant>,
     counter: Arc<UnsettledRecordCounter>,
@@ -101,12 +101,12 @@ impl UnsettledLeaseRegistry {
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<String, LeasedBatch>> {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<String, UnsettledLeaseBatch>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl LeasedBatch {
+impl UnsettledLeaseBatch {
     fn release(&mut self, first: u64, last: u64) {
         let before = self.expiries.len();
         self.expiries.retain(|offset, _| !(first..=last).contains(offset));
@@ -153,9 +153,10 @@ impl StreamUnsettledRecords {
             let Some((batch, offset, _)) = parse_lease_id(&record.lease) else { continue };
             let remaining_ms = u64::try_from(record.lease_until_ms.saturating_sub(now_ms)).unwrap_or(0);
             let expiry = now + Duration::from_millis(remaining_ms);
-            let leased = batches
-                .entry(batch)
-                .or_insert_with(|| LeasedBatch { expiries: BTreeMap::new(), counter: self.counter.clone() });
+            let leased = batches.entry(batch).or_insert_with(|| UnsettledLeaseBatch {
+                expiries: BTreeMap::new(),
+                counter: self.counter.clone(),
+            });
             if leased.expiries.insert(offset, expiry).is_none() {
                 self.counter.unsettled.fetch_add(1, Ordering::AcqRel);
             }
@@ -204,11 +205,11 @@ impl Drop for StreamUnsettledRecords {
 fn parse_settlement(index: usize, settlement: &Settlement) -> Option<PendingSettlement> {
     let (batch, first, last) = parse_lease_id(&settlement.lease)?;
     let extension = match settlement.outcome {
-        SettleOutcome::Extend(duration) => Some(duration),
-        SettleOutcome::Done
-        | SettleOutcome::Release(_)
-        | SettleOutcome::Failed(_)
-        | SettleOutcome::Rejected(_) => None,
+        RequestedSettlement::Extend(duration) => Some(duration),
+        RequestedSettlement::Done
+        | RequestedSettlement::Release(_)
+        | RequestedSettlement::Failed(_)
+        | RequestedSettlement::Rejected(_) => None,
     };
     Some(PendingSettlement { index, batch, first, last, extension })
 }
@@ -236,7 +237,7 @@ mod tests {
     fn settle(
         tracker: &UnsettledLeaseRegistry,
         lease: &str,
-        outcome: SettleOutcome,
+        outcome: RequestedSettlement,
         result: Result<(), ApiError>,
     ) {
         let pending = tracker.prepare_settlements(&[Settlement { lease: lease.into(), outcome }]);
@@ -251,11 +252,11 @@ mod tests {
         stream.track(&[leased(5, 1_000), leased(6, 1_000), leased(7, 9_000), leased(9, 9_000)], 0);
         assert!(stream.wait_for_capacity().now_or_never().is_none());
 
-        settle(&tracker, "orders/3@5:a", SettleOutcome::Extend(Duration::from_secs(5)), Ok(()));
+        settle(&tracker, "orders/3@5:a", RequestedSettlement::Extend(Duration::from_secs(5)), Ok(()));
         let unknown = ApiError::new(ErrorCode::OutcomeUnknown, "outcome unknown");
-        settle(&tracker, "orders/3@6:a", SettleOutcome::Done, Err(unknown));
+        settle(&tracker, "orders/3@6:a", RequestedSettlement::Done, Err(unknown));
         assert!(stream.wait_for_capacity().now_or_never().is_none());
-        settle(&tracker, "orders/3@7-9:a", SettleOutcome::Done, Ok(()));
+        settle(&tracker, "orders/3@7-9:a", RequestedSettlement::Done, Ok(()));
         assert_eq!(stream.wait_for_capacity().await, 2);
 
         // The lease that was not extended expires after one second, and the extended one four seconds later.

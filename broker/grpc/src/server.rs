@@ -25,7 +25,7 @@ use wire::pb::queues_server::QueuesServer;
 use wire::pb::security_server::SecurityServer;
 use wire::pb::transactions_server::TransactionsServer;
 
-use super::auth_and_limits::{AuthAndLimitsMiddleware, ConnectionClient};
+use super::auth_and_limits::{AuthAndLimitsMiddleware, ConnectionAuthContext};
 use super::config::GrpcConfig;
 use super::receive_flow_control::UnsettledLeaseRegistry;
 use super::service::GrpcService;
@@ -139,8 +139,12 @@ async fn serve_connection(services: Routes, api: Api, client: AdmittedClientConn
     }
     let (read, write) = tokio::io::split(stream);
     let stream = TokioIo::new(tokio::io::join(Cursor::new(preface).chain(read), write));
-    let caller =
-        ConnectionClient { api, peer_addr: from, tls: safety, connection: admission.connection().clone() };
+    let caller = ConnectionAuthContext {
+        api,
+        peer_addr: from,
+        tls: safety,
+        connection: admission.connection().clone(),
+    };
     let service = AuthAndLimitsMiddleware::new(services, admission.in_flight(), caller);
     let connection = http2::Builder::new(HttpExecutor::new(tasks, "grpc-call"))
         .timer(TokioTimer::new())

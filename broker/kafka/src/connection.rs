@@ -21,8 +21,8 @@ use crate::apis::{self, ResponseAction, ResponseFuture};
 use crate::codec::{ChunkedBuf, total_len};
 use crate::frames::{FrameReader, MIN_REQUEST_BYTES, RequestFrame};
 use crate::header::{RequestDecodeError, RequestHeader};
-use crate::request_context::{DEFAULT_REQUEST_TIMEOUT, KafkaListenerShared, KafkaRequestContext};
-use crate::session::Session;
+use crate::request_context::{DEFAULT_REQUEST_TIMEOUT, KafkaListenerState, KafkaRequestContext};
+use crate::session::KafkaConnectionSession;
 
 /// Maximum number of in-flight requests per connection. Further requests stay in the socket buffer.
 const MAX_IN_FLIGHT_REQUESTS: usize = 64;
@@ -42,7 +42,7 @@ const MAX_UNAUTHENTICATED_BYTES: usize = 64 << 10;
 type InFlightResponseFuture = BoxFuture<'static, (ResponseAction, InFlightRequestPermit)>;
 
 /// Serves a client until it disconnects. On shutdown, completes the in-flight requests and then returns.
-pub(crate) async fn serve(api: Api, settings: Arc<KafkaListenerShared>, client: AdmittedClientConnection) {
+pub(crate) async fn serve(api: Api, settings: Arc<KafkaListenerState>, client: AdmittedClientConnection) {
     let AdmittedClientConnection { stream, peer_addr, admission, tasks, tls_info, listener } = client;
     if let Err(error) = api.access.check_joined() {
         // The client treats this like any connection failure and tries its next known broker.
@@ -50,7 +50,8 @@ pub(crate) async fn serve(api: Api, settings: Arc<KafkaListenerShared>, client: 
         return;
     }
     let shutdown = tasks.token();
-    let session = Arc::new(Session::new(listener, peer_addr, tls_info, admission.connection().clone()));
+    let session =
+        Arc::new(KafkaConnectionSession::new(listener, peer_addr, tls_info, admission.connection().clone()));
     let connection = KafkaConnection { api, settings, session };
     let (reader, writer) = tokio::io::split(stream);
     let frames = FrameReader::new(reader, admission.in_flight());
@@ -78,8 +79,8 @@ fn close_ended_session() -> ResponseAction {
 
 struct KafkaConnection {
     api: Api,
-    settings: Arc<KafkaListenerShared>,
-    session: Arc<Session>,
+    settings: Arc<KafkaListenerState>,
+    session: Arc<KafkaConnectionSession>,
 }
 
 impl KafkaConnection {

@@ -12,7 +12,7 @@ use wire::ids::{PartitionIndex, TopicPartition};
 
 use crate::header::SupportedApi;
 use crate::response_order::RequestOrderPosition;
-use crate::session::Session;
+use crate::session::KafkaConnectionSession;
 use crate::shared_structs::TopicWithPartitions;
 use crate::warning_dedup::WarningDeduplicator;
 
@@ -21,7 +21,7 @@ pub(crate) const DEFAULT_REQUEST_TIMEOUT: Duration = Duration::from_secs(25);
 
 /// Configuration and state shared by all connections of a listener.
 #[derive(Debug)]
-pub(crate) struct KafkaListenerShared {
+pub(crate) struct KafkaListenerState {
     /// Maximum size in bytes of a request, and of the records in one response.
     pub(crate) max_message_bytes: usize,
     /// See [`KafkaConfig::auto_create`].
@@ -36,8 +36,8 @@ pub(crate) struct KafkaListenerShared {
 #[derive(Debug, Clone)]
 pub(crate) struct KafkaRequestContext {
     pub(crate) api: Api,
-    pub(crate) settings: Arc<KafkaListenerShared>,
-    pub(crate) session: Arc<Session>,
+    pub(crate) settings: Arc<KafkaListenerState>,
+    pub(crate) session: Arc<KafkaConnectionSession>,
     pub(crate) sequence: RequestOrderPosition,
     /// API version of the request and of its response.
     pub(crate) version: i16,

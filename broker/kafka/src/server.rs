@@ -9,7 +9,7 @@ use futures::FutureExt as _;
 use futures::future::BoxFuture;
 
 use crate::config::KafkaConfig;
-use crate::request_context::KafkaListenerShared;
+use crate::request_context::KafkaListenerState;
 use crate::warning_dedup::WarningDeduplicator;
 use crate::{apis, connection};
 
@@ -20,7 +20,7 @@ pub fn frontend(
     limits: &LimitsConfig,
 ) -> UnboundFrontend {
     let max_message_bytes = usize::try_from(limits.message_bytes).unwrap_or(usize::MAX);
-    let settings = Arc::new(KafkaListenerShared {
+    let settings = Arc::new(KafkaListenerState {
         max_message_bytes,
         auto_create: config.auto_create,
         log_limiter: WarningDeduplicator::default(),
@@ -34,7 +34,7 @@ pub fn frontend(
 
 struct KafkaServer {
     api: Api,
-    settings: Arc<KafkaListenerShared>,
+    settings: Arc<KafkaListenerState>,
 }
 
 impl ConnectionHandler for KafkaServer {

@@ -10,7 +10,7 @@ use crate::response_order::ConnectionOrderState;
 
 /// The authentication state and request order of one connection.
 #[derive(Debug)]
-pub(crate) struct Session {
+pub(crate) struct KafkaConnectionSession {
     /// Name of the listener that the client connected to. Other brokers are advertised with their address on
     /// the listener of the same name.
     pub(crate) listener: &'static str,
@@ -32,7 +32,7 @@ struct SaslSessionState {
     raw_tokens: bool,
 }
 
-impl Session {
+impl KafkaConnectionSession {
     pub(crate) fn new(
         listener: &'static str,
         peer_addr: SocketAddr,

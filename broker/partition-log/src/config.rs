@@ -1,8 +1,8 @@
 //! Configuration of a partition log.
 
-use crate::segment_cache::SegmentCache;
+use crate::segment_cache::OpenSegmentCache;
 use crate::tail_cache::TailCacheBudget;
-use crate::wal_usage::WalUsage;
+use crate::wal_usage::WalBytesReferencedByFile;
 
 /// Configuration of a partition log.
 #[derive(Debug, Clone)]
@@ -26,10 +26,10 @@ pub struct LogConfig {
     pub write_once_bytes: usize,
     /// Tracks how many bytes of each WAL file segments reference. Clones share it, so a broker has one for
     /// all partitions.
-    pub wal_usage: WalUsage,
+    pub wal_usage: WalBytesReferencedByFile,
     /// Cache of open files and indexes of sealed segments. Clones share it, so a broker has one for all
     /// partitions.
-    pub cache: SegmentCache,
+    pub cache: OpenSegmentCache,
 }
 
 impl Default for LogConfig {
@@ -42,8 +42,8 @@ impl Default for LogConfig {
             retention_ms: None,
             retention_bytes: None,
             write_once_bytes: 4 << 10,
-            wal_usage: WalUsage::default(),
-            cache: SegmentCache::default(),
+            wal_usage: WalBytesReferencedByFile::default(),
+            cache: OpenSegmentCache::default(),
         }
     }
 }

@@ -21,7 +21,7 @@ use crate::recovery::{self, LogRecoveryReport, reseal};
 use crate::segment::{LogDirContext, has_complete_file};
 use crate::segment_data_file::SegmentDataFile;
 use crate::state_snapshot::{LogStateSnapshot, SegmentInfo};
-use crate::{LogConfig, LogError, PartitionLog, SegmentCache, WalUsage};
+use crate::{LogConfig, LogError, OpenSegmentCache, PartitionLog, WalBytesReferencedByFile};
 
 /// Index interval, in bytes, for downloaded segments.
 const INDEX_INTERVAL: u32 = 4096;
@@ -49,8 +49,8 @@ impl IncomingSegmentWriter {
             log_dir: LogDirContext {
                 disk,
                 dir,
-                cache: SegmentCache::new(1),
-                wal_usage: WalUsage::default(),
+                cache: OpenSegmentCache::new(1),
+                wal_usage: WalBytesReferencedByFile::default(),
                 generation: 0,
             },
             base,
@@ -131,7 +131,7 @@ pub fn discard_incoming(disk: &dyn Disk, dir: &Path) -> Result<(), LogError> {
 
 /// Replaces a log's segments with those downloaded from a peer.
 #[derive(Debug)]
-pub struct SegmentInstaller {
+pub struct PeerSegmentInstaller {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
     config: LogConfig,
@@ -143,7 +143,7 @@ pub struct SegmentInstaller {
     snapshot: Option<Vec<u8>>,
 }
 
-impl SegmentInstaller {
+impl PeerSegmentInstaller {
     /// Creates an installer for the segments downloaded for the log in `dir`. `state` is the peer's state.
     #[must_use]
     pub fn new(disk: Arc<dyn Disk>, dir: &Path, config: LogConfig, state: LogStateSnapshot) -> Self {
@@ -169,7 +169,7 @@ impl SegmentInstaller {
     /// snapshot](Self::pending_snapshot).
     ///
     /// # Errors
-    /// Same as [`SegmentInstaller::pending_snapshot`] and [`SegmentInstaller::run`].
+    /// Same as [`PeerSegmentInstaller::pending_snapshot`] and [`PeerSegmentInstaller::run`].
     pub fn resume(mut self) -> Result<(PartitionLog, LogRecoveryReport), LogError> {
         if let Some(journal) = InstallJournal::read(&*self.disk, &self.dir)? {
             for segment in &mut self.state.segments {

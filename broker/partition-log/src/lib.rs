@@ -70,17 +70,18 @@ pub use compaction::{CompactionBounds, CompactionRound, CompactionStepOutcome};
 pub use config::LogConfig;
 pub use error::LogError;
 pub use flush::FlushPlan;
-pub use install::{IncomingSegmentWriter, SegmentInstaller, discard_incoming, prune_incoming};
+pub use install::{IncomingSegmentWriter, PeerSegmentInstaller, discard_incoming, prune_incoming};
 pub use leader_epochs::{EpochStart, LeaderEpochs};
 pub use log::{AppendedOffsets, PartitionLog};
 pub use producer_state::{
-    BatchMetadata, MAX_TRACKED_BATCHES, ProducerEntry, ProducerStateTable, RecentBatches, SequenceCheckResult,
+    MAX_TRACKED_BATCHES, ProducerBatchSequenceRange, ProducerEntry, ProducerStateTable, RecentBatches,
+    SequenceCheckResult,
 };
 pub use reader::{LogReader, ReadOutcome, WRITEBACK_BYTES_MIN};
 pub use recovery::LogRecoveryReport;
-pub use segment_cache::SegmentCache;
+pub use segment_cache::OpenSegmentCache;
 pub use segment_data_file::{WalBatchLocation, open_segment};
 pub use state_snapshot::{LogStateSnapshot, RecoveryPoint, SegmentInfo, StateDecodeError};
 pub use tail_cache::TailCacheBudget;
-pub use wal_usage::WalUsage;
+pub use wal_usage::WalBytesReferencedByFile;
 pub use writeback_ranges::WritebackRange;

@@ -55,7 +55,7 @@ pub enum SequenceCheckResult {
 
 /// The sequence range and base offset of a recently appended batch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct BatchMetadata {
+pub struct ProducerBatchSequenceRange {
     /// Sequence number of the first record.
     pub first_sequence: u32,
     /// Sequence number of the last record.
@@ -81,12 +81,12 @@ pub struct RecentBatches(RecentBatchesStorage);
 
 #[derive(Debug, Clone)]
 enum RecentBatchesStorage {
-    One(BatchMetadata),
-    Several(Vec<BatchMetadata>),
+    One(ProducerBatchSequenceRange),
+    Several(Vec<ProducerBatchSequenceRange>),
 }
 
 impl RecentBatches {
-    fn push(&mut self, batch: BatchMetadata) {
+    fn push(&mut self, batch: ProducerBatchSequenceRange) {
         match &mut self.0 {
             RecentBatchesStorage::One(first) => self.0 = RecentBatchesStorage::Several(vec![*first, batch]),
             RecentBatchesStorage::Several(batches) => {
@@ -103,14 +103,14 @@ impl RecentBatches {
     }
 }
 
-impl From<BatchMetadata> for RecentBatches {
-    fn from(batch: BatchMetadata) -> Self {
+impl From<ProducerBatchSequenceRange> for RecentBatches {
+    fn from(batch: ProducerBatchSequenceRange) -> Self {
         Self(RecentBatchesStorage::One(batch))
     }
 }
 
-impl From<Vec<BatchMetadata>> for RecentBatches {
-    fn from(batches: Vec<BatchMetadata>) -> Self {
+impl From<Vec<ProducerBatchSequenceRange>> for RecentBatches {
+    fn from(batches: Vec<ProducerBatchSequenceRange>) -> Self {
         match batches.as_slice() {
             [only] => Self::from(*only),
             _ => Self(RecentBatchesStorage::Several(batches)),
@@ -119,9 +119,9 @@ impl From<Vec<BatchMetadata>> for RecentBatches {
 }
 
 impl Deref for RecentBatches {
-    type Target = [BatchMetadata];
+    type Target = [ProducerBatchSequenceRange];
 
-    fn deref(&self) -> &[BatchMetadata] {
+    fn deref(&self) -> &[ProducerBatchSequenceRange] {
         match &self.0 {
             RecentBatchesStorage::One(batch) => std::slice::from_ref(batch),
             RecentBatchesStorage::Several(batches) => batches,
@@ -167,7 +167,7 @@ impl ProducerStateTable {
         if stamp.epoch > existing.epoch {
             return check_first_of_epoch(stamp);
         }
-        let same_sequences = |batch: &&BatchMetadata| {
+        let same_sequences = |batch: &&ProducerBatchSequenceRange| {
             batch.first_sequence == stamp.first_sequence && batch.last_sequence == stamp.last_sequence
         };
         if let Some(batch) = existing.batches.iter().rev().find(same_sequences) {
@@ -189,7 +189,7 @@ impl ProducerStateTable {
     /// returned [`SequenceCheckResult::Append`].
     pub fn record(&mut self, stamp: &ProducerStamp, base_offset: Offset, time_ms: i64) {
         let (first_sequence, last_sequence) = (stamp.first_sequence, stamp.last_sequence);
-        let batch = BatchMetadata { first_sequence, last_sequence, base_offset };
+        let batch = ProducerBatchSequenceRange { first_sequence, last_sequence, base_offset };
         let new_entry =
             || ProducerEntry { epoch: stamp.epoch, last_append_ms: time_ms, batches: batch.into() };
         let internal = is_internal(stamp.id.0, stamp.epoch);
@@ -348,7 +348,7 @@ fn has_checksum(id: u64, epoch: u16) -> bool {
 /// feature level was raised between them; in that case only their record counts can be compared.
 fn check_idempotency_key(stamp: &ProducerStamp, existing: &ProducerEntry) -> SequenceCheckResult {
     let span = |first: u32, last: u32| last.wrapping_sub(first) & SEQUENCE_MAX;
-    let is_same = |batch: &&BatchMetadata| {
+    let is_same = |batch: &&ProducerBatchSequenceRange| {
         let same_start =
             match (has_checksum(stamp.id.0, stamp.epoch), has_checksum(stamp.id.0, existing.epoch)) {
                 (true, true) => stamp.first_sequence == batch.first_sequence,

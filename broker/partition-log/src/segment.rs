@@ -15,10 +15,10 @@ use crate::index::{OFFSET_ENTRY_LEN, SegmentIndex, TIME_ENTRY_LEN};
 use crate::offset_assigned_batch::OffsetAssignedBatch;
 use crate::paths::{SUFFIXES, extents_dir, segment_dir, segment_file};
 use crate::scan::{BatchScanner, BlockingIoMode, ScanStepOutcome};
-use crate::segment_cache::{OpenSegment, SegmentCache};
+use crate::segment_cache::{OpenSegment, OpenSegmentCache};
 use crate::segment_data_file::{SegmentDataFile, WalBatchLocation};
 use crate::state_snapshot::SegmentInfo;
-use crate::wal_usage::{SegmentWalUsage, WalUsage};
+use crate::wal_usage::{SegmentWalReferences, WalBytesReferencedByFile};
 use crate::writeback_ranges::WritebackRange;
 use crate::{LogError, footer};
 
@@ -27,8 +27,8 @@ use crate::{LogError, footer};
 pub(crate) struct LogDirContext {
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) dir: PathBuf,
-    pub(crate) cache: SegmentCache,
-    pub(crate) wal_usage: WalUsage,
+    pub(crate) cache: OpenSegmentCache,
+    pub(crate) wal_usage: WalBytesReferencedByFile,
     /// See [`SegmentInfo::generation`].
     pub(crate) generation: u32,
 }
@@ -61,7 +61,7 @@ pub(crate) struct Segment {
     base: u64,
     /// Key in the cache of open segments.
     cache_key: u64,
-    usage: SegmentWalUsage,
+    usage: SegmentWalReferences,
     state: Mutex<SegmentState>,
 }
 
@@ -110,7 +110,7 @@ impl Segment {
         let kind =
             SegmentKind::Growing { file, index: SegmentIndex::default(), index_written: 0, writeback_end: 0 };
         let cache_key = log_dir.cache.new_key();
-        let usage = SegmentWalUsage::new(log_dir.wal_usage.clone(), BTreeMap::new());
+        let usage = SegmentWalReferences::new(log_dir.wal_usage.clone(), BTreeMap::new());
         Ok(Self {
             log_dir,
             base,
@@ -127,7 +127,7 @@ impl Segment {
         let (next, len, crc, append_times) = (info.next.0, info.len, info.crc, info.append_times);
         let state =
             Mutex::new(SegmentState { next, len, crc, append_times, kind: SegmentKind::Sealed(info) });
-        let usage = SegmentWalUsage::new(log_dir.wal_usage.clone(), wal_bytes);
+        let usage = SegmentWalReferences::new(log_dir.wal_usage.clone(), wal_bytes);
         Self { log_dir, base: info.base.0, cache_key, usage, state }
     }
 
@@ -152,7 +152,7 @@ impl Segment {
         let (next, len, crc, append_times) = (info.next.0, info.len, info.crc, info.append_times);
         let state = Mutex::new(SegmentState { next, len, crc, append_times, kind });
         let cache_key = log_dir.cache.new_key();
-        let usage = SegmentWalUsage::new(log_dir.wal_usage.clone(), file.wal_bytes());
+        let usage = SegmentWalReferences::new(log_dir.wal_usage.clone(), file.wal_bytes());
         Ok((Self { log_dir, base, cache_key, usage, state }, rebuilt))
     }
 

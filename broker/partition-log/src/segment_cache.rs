@@ -20,7 +20,7 @@ pub(crate) struct OpenSegment {
 
 /// Keeps recently read sealed segments open. Clones share the cache.
 #[derive(Debug, Clone)]
-pub struct SegmentCache {
+pub struct OpenSegmentCache {
     lru: Arc<Mutex<LruState>>,
 }
 
@@ -33,7 +33,7 @@ struct LruState {
     capacity: usize,
 }
 
-impl SegmentCache {
+impl OpenSegmentCache {
     /// Creates a cache that holds at most `capacity` segments (at least one).
     #[must_use]
     pub fn new(capacity: usize) -> Self {
@@ -93,7 +93,7 @@ impl SegmentCache {
     }
 }
 
-impl Default for SegmentCache {
+impl Default for OpenSegmentCache {
     fn default() -> Self {
         Self::new(DEFAULT_CAPACITY)
     }
@@ -126,7 +126,7 @@ mod tests {
         let options = OpenOptions { create: true, ..OpenOptions::default() };
         let file = FaultyDisk::without_crashes().open(Path::new("a"), options).unwrap();
         let segment = Arc::new(OpenSegment { file, index: SegmentIndex::default() });
-        let cache = SegmentCache::new(2);
+        let cache = OpenSegmentCache::new(2);
         let [a, b, c] = [(); 3].map(|()| cache.new_key());
         cache.put(a, segment.clone());
         cache.put(b, segment.clone());

@@ -4,7 +4,9 @@ use wire::ids::{LeaderEpoch, Offset, ProducerId};
 
 use crate::append_times::AppendTimeRange;
 use crate::leader_epochs::{EpochStart, LeaderEpochs};
-use crate::producer_state::{BatchMetadata, MAX_TRACKED_BATCHES, ProducerEntry, ProducerStateTable};
+use crate::producer_state::{
+    MAX_TRACKED_BATCHES, ProducerBatchSequenceRange, ProducerEntry, ProducerStateTable,
+};
 
 /// Format version for logs without compacted segments.
 const VERSION: u8 = 1;
@@ -297,7 +299,11 @@ impl Decoder<'_> {
         let mut batches = Vec::with_capacity(count);
         for _ in 0..count {
             let (first_sequence, last_sequence) = (self.u32()?, self.u32()?);
-            batches.push(BatchMetadata { first_sequence, last_sequence, base_offset: self.offset()? });
+            batches.push(ProducerBatchSequenceRange {
+                first_sequence,
+                last_sequence,
+                base_offset: self.offset()?,
+            });
         }
         Ok((id, ProducerEntry { epoch, last_append_ms: last_ms, batches: batches.into() }))
     }

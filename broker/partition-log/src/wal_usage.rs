@@ -9,11 +9,11 @@ type BytesByFile = BTreeMap<u64, u64>;
 
 /// The number of bytes that segments reference in each WAL file, by file number. Clones share the counts.
 #[derive(Debug, Clone, Default)]
-pub struct WalUsage {
+pub struct WalBytesReferencedByFile {
     bytes: Arc<Mutex<BytesByFile>>,
 }
 
-impl WalUsage {
+impl WalBytesReferencedByFile {
     /// Returns the total referenced bytes in all files.
     #[must_use]
     pub fn total(&self) -> u64 {
@@ -30,13 +30,13 @@ impl WalUsage {
 
 /// The WAL bytes that one segment references. They are subtracted from the totals on drop.
 #[derive(Debug)]
-pub(crate) struct SegmentWalUsage {
-    totals: WalUsage,
+pub(crate) struct SegmentWalReferences {
+    totals: WalBytesReferencedByFile,
     by_file: Mutex<BytesByFile>,
 }
 
-impl SegmentWalUsage {
-    pub(crate) fn new(totals: WalUsage, by_file: BytesByFile) -> Self {
+impl SegmentWalReferences {
+    pub(crate) fn new(totals: WalBytesReferencedByFile, by_file: BytesByFile) -> Self {
         {
             let mut sums = locked(&totals.bytes);
             by_file.iter().for_each(|(file, bytes)| *sums.entry(*file).or_default() += bytes);
@@ -75,7 +75,7 @@ impl SegmentWalUsage {
     }
 }
 
-impl Drop for SegmentWalUsage {
+impl Drop for SegmentWalReferences {
     fn drop(&mut self) {
         let by_file = std::mem::take(&mut *locked(&self.by_file));
         by_file.into_iter().for_each(|(file, bytes)| self.subtract_from_totals(file, bytes));
@@ -88,10 +88,10 @@ mod tests {
 
     #[test]
     fn file_becomes_sparse_when_its_segments_are_dropped() {
-        let wal_usage = WalUsage::default();
+        let wal_usage = WalBytesReferencedByFile::default();
         let (a, b) = (
-            SegmentWalUsage::new(wal_usage.clone(), [(7, 60)].into()),
-            SegmentWalUsage::new(wal_usage.clone(), BytesByFile::new()),
+            SegmentWalReferences::new(wal_usage.clone(), [(7, 60)].into()),
+            SegmentWalReferences::new(wal_usage.clone(), BytesByFile::new()),
         );
         b.add(7, 30);
         b.add(8, 10);

@@ -14,7 +14,7 @@ use disk::Disk;
 use disk::faulty::{FaultAction, FaultyDisk, OpKind};
 use partition_log::{
     IncomingSegmentWriter, LogConfig, LogError, LogRecoveryReport, LogStateSnapshot, PartitionLog,
-    ReadOutcome, SegmentInfo, SegmentInstaller, SequenceCheckResult, discard_incoming, prune_incoming,
+    PeerSegmentInstaller, ReadOutcome, SegmentInfo, SequenceCheckResult, discard_incoming, prune_incoming,
 };
 use wire::ids::{LeaderEpoch, Offset, ProducerId};
 use wire::record::ProducerStamp;
@@ -72,8 +72,8 @@ fn download(
     writer
 }
 
-fn installer(to: &LogTestHarness, state: &LogStateSnapshot) -> SegmentInstaller {
-    SegmentInstaller::new(Arc::new(to.disk.clone()), &to.dir, to.config.clone(), state.clone())
+fn installer(to: &LogTestHarness, state: &LogStateSnapshot) -> PeerSegmentInstaller {
+    PeerSegmentInstaller::new(Arc::new(to.disk.clone()), &to.dir, to.config.clone(), state.clone())
 }
 
 fn install(
@@ -219,7 +219,7 @@ fn journaled_installation_is_atomic_under_power_failure() {
         follower.disk.power_off_at(fail_at);
         let is_complete = installer(&follower, &state).with_journal(state.encode()).run().is_ok();
         follower.disk.crash();
-        let Some(snapshot) = SegmentInstaller::pending_snapshot(&follower.disk, &follower.dir).unwrap()
+        let Some(snapshot) = PeerSegmentInstaller::pending_snapshot(&follower.disk, &follower.dir).unwrap()
         else {
             assert_eq!(
                 read_all(&follower.open().unwrap().0).unwrap(),

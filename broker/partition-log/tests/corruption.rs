@@ -8,13 +8,13 @@ mod common;
 use common::{BatchSpec, LogTestHarness, ReferenceLogModel, append, read_all, small_config};
 use disk::faulty::FaultyDisk;
 use disk::{Disk, OpenOptions};
-use partition_log::{LogConfig, LogError, PartitionLog, ReadOutcome, SegmentCache};
+use partition_log::{LogConfig, LogError, OpenSegmentCache, PartitionLog, ReadOutcome};
 use wire::ids::Offset;
 
 fn populated_log() -> (LogTestHarness, PartitionLog, ReferenceLogModel) {
     // Without a tail cache, every read goes to the disk. With a segment cache of one entry, sealed segments
     // are reopened repeatedly.
-    let config = LogConfig { cache: SegmentCache::new(1), ..small_config(0) };
+    let config = LogConfig { cache: OpenSegmentCache::new(1), ..small_config(0) };
     let host = LogTestHarness::new(FaultyDisk::new(1), config);
     host.prepare().unwrap();
     let (mut log, _) = host.open().unwrap();

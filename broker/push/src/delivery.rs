@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use api::{
-    Api, LeasedRecord, QueueDefinition, SettleOutcome, Settlement, SpanAttributes, SpanOperation,
+    Api, LeasedRecord, QueueDefinition, RequestedSettlement, Settlement, SpanAttributes, SpanOperation,
     trace_from_headers,
 };
 use engine::runtime::{Random, TaskScope, memory_limit};
@@ -16,7 +16,7 @@ use wire::ids::BrokerId;
 use super::classify_response::DeliveryResult;
 use super::destination::Destination;
 use super::egress::EgressConnector;
-use super::endpoint_tracker::{CompletedWebhookRequest, EndpointTracker};
+use super::endpoint_tracker::{CompletedWebhookRequest, EndpointHealthAndLimits};
 use super::metrics::PushMetrics;
 use super::rate_limiter::RateLimiter;
 
@@ -84,16 +84,16 @@ impl InFlightBytes {
 }
 
 /// Delivers records to one destination, using one version of the queue's settings.
-pub(crate) struct QueueDeliverer {
+pub(crate) struct PushDeliverer {
     pub(crate) context: Arc<SharedPushWorkerState>,
     pub(crate) queue: Arc<QueueDefinition>,
-    pub(crate) endpoint: Arc<EndpointTracker>,
+    pub(crate) endpoint: Arc<EndpointHealthAndLimits>,
     pub(crate) destination: Destination,
 }
 
-impl QueueDeliverer {
+impl PushDeliverer {
     /// Sends the records in one request and returns a settlement for each. The caller must have called
-    /// [`EndpointTracker::start_request`].
+    /// [`EndpointHealthAndLimits::start_request`].
     pub(crate) async fn deliver(self: Arc<Self>, records: Vec<LeasedRecord>) -> Vec<Settlement> {
         let (context, sent_at) = (&self.context, Instant::now());
         let spans = context.api.access.spans();
@@ -169,15 +169,15 @@ impl QueueDeliverer {
 
 /// Maps a delivery result to a settlement outcome. `delay` is how long the endpoint will not be sent any
 /// requests.
-fn settlement_outcome(result: &DeliveryResult, delay: Duration) -> SettleOutcome {
+fn settlement_outcome(result: &DeliveryResult, delay: Duration) -> RequestedSettlement {
     match result {
-        DeliveryResult::Delivered => SettleOutcome::Done,
+        DeliveryResult::Delivered => RequestedSettlement::Done,
         // Wait at least as long as the endpoint requested, even if it has accepted other requests in the
         // meantime.
-        DeliveryResult::RetryLater(wait) => SettleOutcome::Release(delay.max(wait.unwrap_or_default())),
-        DeliveryResult::Gone => SettleOutcome::Release(delay),
+        DeliveryResult::RetryLater(wait) => RequestedSettlement::Release(delay.max(wait.unwrap_or_default())),
+        DeliveryResult::Gone => RequestedSettlement::Release(delay),
         DeliveryResult::Rejected(error) | DeliveryResult::Invalid(error) | DeliveryResult::Failed(error) => {
-            SettleOutcome::Failed(error.clone())
+            RequestedSettlement::Failed(error.clone())
         }
     }
 }

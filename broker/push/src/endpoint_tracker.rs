@@ -25,10 +25,10 @@ const UNREACHABLE_THRESHOLD: u32 = 2;
 
 /// This broker's view of one endpoint: congestion window, circuit breaker, rate limit and recent attempts.
 #[derive(Debug, Default)]
-pub(crate) struct EndpointTracker(Mutex<EndpointTrackerState>);
+pub(crate) struct EndpointHealthAndLimits(Mutex<EndpointHealthState>);
 
 #[derive(Debug, Default)]
-struct EndpointTrackerState {
+struct EndpointHealthState {
     window: CongestionWindow,
     circuit: CircuitBreaker,
     rate: RateLimiter,
@@ -82,8 +82,8 @@ pub(crate) struct CompletedWebhookRequest {
     pub(crate) jitter: u64,
 }
 
-impl EndpointTracker {
-    fn state(&self) -> MutexGuard<'_, EndpointTrackerState> {
+impl EndpointHealthAndLimits {
+    fn state(&self) -> MutexGuard<'_, EndpointHealthState> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -245,7 +245,7 @@ impl ProbeFailures {
     }
 }
 
-impl EndpointTrackerState {
+impl EndpointHealthState {
     /// Returns the maximum number of concurrent requests. It is 1 while the circuit is open or the endpoint
     /// is unreachable.
     fn window(&self) -> usize {
@@ -265,7 +265,12 @@ impl EndpointTrackerState {
 mod tests {
     use super::*;
 
-    fn finish(endpoint: &EndpointTracker, id: u32, result: DeliveryResult, sent_at: Instant) -> (bool, bool) {
+    fn finish(
+        endpoint: &EndpointHealthAndLimits,
+        id: u32,
+        result: DeliveryResult,
+        sent_at: Instant,
+    ) -> (bool, bool) {
         let fault = result.error_message();
         let attempt =
             WebhookAttempt { id: id.to_string(), time_ms: i64::from(id), fault, ..WebhookAttempt::default() };
@@ -274,7 +279,7 @@ mod tests {
 
     #[test]
     fn open_circuit_allows_one_trial_request_at_a_time() {
-        let (endpoint, mut now) = (EndpointTracker::default(), Instant::now());
+        let (endpoint, mut now) = (EndpointHealthAndLimits::default(), Instant::now());
         assert_eq!(endpoint.send_decision(now), SendDecision::Now(4));
         for id in 0..5 {
             endpoint.start_request(now);
@@ -305,7 +310,7 @@ mod tests {
 
     #[test]
     fn two_failed_probes_reduce_window_to_one() {
-        let (endpoint, now) = (EndpointTracker::default(), Instant::now());
+        let (endpoint, now) = (EndpointHealthAndLimits::default(), Instant::now());
         endpoint.record_probe("refused", now, 7);
         assert_eq!(
             (endpoint.report(now).unreachable_since_ms, endpoint.send_decision(now)),
@@ -336,7 +341,7 @@ mod tests {
     #[test]
     fn successful_probe_allows_trial_request_unless_failures_were_http_errors() {
         for (fault, expected) in [("refused", Some(SendDecision::Now(1))), ("status_500", None)] {
-            let (endpoint, now) = (EndpointTracker::default(), Instant::now());
+            let (endpoint, now) = (EndpointHealthAndLimits::default(), Instant::now());
             for id in 0..5 {
                 endpoint.start_request(now);
                 finish(&endpoint, id, DeliveryResult::Failed(fault.into()), now);
@@ -351,7 +356,7 @@ mod tests {
 
     #[test]
     fn quota_limits_concurrent_requests() {
-        let (endpoint, now) = (EndpointTracker::default(), Instant::now());
+        let (endpoint, now) = (EndpointHealthAndLimits::default(), Instant::now());
         endpoint
             .set_quota(BrokerShareOfPushLimits { in_flight: Some(2), ..BrokerShareOfPushLimits::default() });
         assert_eq!((endpoint.send_decision(now), endpoint.report(now).window), (SendDecision::Now(2), 2));
@@ -359,7 +364,7 @@ mod tests {
 
     #[test]
     fn retry_after_delay_is_honored() {
-        let (endpoint, now) = (EndpointTracker::default(), Instant::now());
+        let (endpoint, now) = (EndpointHealthAndLimits::default(), Instant::now());
         let wait = Duration::from_secs(120);
         endpoint.start_request(now);
         finish(&endpoint, 1, DeliveryResult::RetryLater(Some(wait)), now);
@@ -376,7 +381,7 @@ mod tests {
 
     #[test]
     fn throttling_without_retry_after_backs_off_exponentially() {
-        let (endpoint, mut now) = (EndpointTracker::default(), Instant::now());
+        let (endpoint, mut now) = (EndpointHealthAndLimits::default(), Instant::now());
         let mut backoffs = Vec::new();
         for _ in 0..7 {
             for id in 0..4 {
@@ -399,7 +404,7 @@ mod tests {
 
     #[test]
     fn rejected_records_do_not_shrink_window() {
-        let (endpoint, now) = (EndpointTracker::default(), Instant::now());
+        let (endpoint, now) = (EndpointHealthAndLimits::default(), Instant::now());
         for id in 0..50 {
             endpoint.start_request(now);
             finish(&endpoint, id % 10, DeliveryResult::Rejected("422".into()), now);
@@ -410,7 +415,7 @@ mod tests {
 
     #[test]
     fn invalid_records_never_open_the_circuit() {
-        let (endpoint, now) = (EndpointTracker::default(), Instant::now());
+        let (endpoint, now) = (EndpointHealthAndLimits::default(), Instant::now());
         for id in 0..100 {
             endpoint.start_request(now);
             assert_eq!(finish(&endpoint, id, DeliveryResult::Invalid("no key".into()), now), (false, false));

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use api::{PushStats, QueueDefinition, QueueId, WebhookAttempt, WebhookHealthReport, WebhookPusher};
+use api::{BrokerWebhookStats, QueueDefinition, QueueId, WebhookAttempt, WebhookHealthReport, WebhookPusher};
 use engine::raft::ClusterTime;
 use engine::runtime::TaskScope;
 use futures::FutureExt as _;
@@ -16,7 +16,7 @@ use wire::error_code::ErrorCode;
 
 use super::delivery::SharedPushWorkerState;
 use super::egress::{ConnectError, EgressConnector};
-use super::endpoint_tracker::EndpointTracker;
+use super::endpoint_tracker::EndpointHealthAndLimits;
 use super::metrics::PushMetrics;
 use super::sender::{WebhookSender, test_record};
 use super::url::EndpointUrl;
@@ -30,11 +30,11 @@ pub(crate) struct EndpointRegistry {
     pub(crate) time: ClusterTime,
     pub(crate) metrics: PushMetrics,
     /// The endpoint tracker of each running worker.
-    pub(crate) endpoints: Mutex<BTreeMap<QueueId, Arc<EndpointTracker>>>,
+    pub(crate) endpoints: Mutex<BTreeMap<QueueId, Arc<EndpointHealthAndLimits>>>,
 }
 
 impl EndpointRegistry {
-    fn endpoints(&self) -> MutexGuard<'_, BTreeMap<QueueId, Arc<EndpointTracker>>> {
+    fn endpoints(&self) -> MutexGuard<'_, BTreeMap<QueueId, Arc<EndpointHealthAndLimits>>> {
         self.endpoints.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -79,11 +79,11 @@ impl WebhookPusher for EndpointRegistry {
         endpoint.map(|endpoint| endpoint.report(Instant::now()))
     }
 
-    fn stats(&self) -> PushStats {
+    fn stats(&self) -> BrokerWebhookStats {
         let endpoints = self.endpoints();
         let count = |number| u64::try_from(number).unwrap_or(u64::MAX);
         let (requests, done) = self.metrics.request_totals();
-        PushStats {
+        BrokerWebhookStats {
             endpoints: count(endpoints.len()),
             failing: count(endpoints.values().filter(|endpoint| endpoint.is_failing()).count()),
             in_flight: u64::try_from(self.metrics.in_flight.get()).unwrap_or_default(),
@@ -110,7 +110,7 @@ pub(crate) async fn supervise(registry: Arc<EndpointRegistry>, context: Arc<Shar
                 continue;
             }
             let (changes, worker_changes) = watch::channel(queue);
-            let endpoint = Arc::new(EndpointTracker::default());
+            let endpoint = Arc::new(EndpointHealthAndLimits::default());
             registry.endpoints().insert(id, endpoint.clone());
             context.tasks.spawn("push", 0, PushWorker::new(context.clone(), endpoint, worker_changes).run());
             workers.insert(id, changes);

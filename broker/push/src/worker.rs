@@ -13,8 +13,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api::{
-    LeasedRecord, QueueDefinition, QueueMode, ReceiveRequest, RequestContext, SettleOutcome, SettleRequest,
-    Settlement, WebhookAttempt,
+    LeasedRecord, QueueDefinition, QueueMode, ReceiveRequest, RequestContext, RequestedSettlement,
+    SettleRequest, Settlement, WebhookAttempt,
 };
 use futures::FutureExt as _;
 use futures::StreamExt as _;
@@ -25,9 +25,9 @@ use tokio::time::{Instant, sleep_until};
 use wire::api_error::ApiError;
 
 use super::broker_limit_share::BrokerShareOfPushLimits;
-use super::delivery::{QueueDeliverer, SharedPushWorkerState, estimated_size};
+use super::delivery::{PushDeliverer, SharedPushWorkerState, estimated_size};
 use super::destination::Destination;
-use super::endpoint_tracker::{EndpointTracker, SendDecision};
+use super::endpoint_tracker::{EndpointHealthAndLimits, SendDecision};
 
 /// Long-poll time of a receive request. An idle worker does nothing but wait for it.
 const RECEIVE_WAIT: Duration = Duration::from_secs(50);
@@ -54,9 +54,9 @@ pub(crate) struct PushWorker {
     context: Arc<SharedPushWorkerState>,
     queue: Arc<QueueDefinition>,
     changes: watch::Receiver<Arc<QueueDefinition>>,
-    endpoint: Arc<EndpointTracker>,
+    endpoint: Arc<EndpointHealthAndLimits>,
     /// `None` if the queue's settings are invalid, so that nothing can be sent.
-    delivery: Option<Arc<QueueDeliverer>>,
+    delivery: Option<Arc<PushDeliverer>>,
     /// `false` once this broker no longer serves the queue.
     is_open: bool,
     receiving: Option<BoxFuture<'static, Result<Vec<LeasedRecord>, ApiError>>>,
@@ -89,7 +89,7 @@ impl PushWorker {
     /// dropped.
     pub(crate) fn new(
         context: Arc<SharedPushWorkerState>,
-        endpoint: Arc<EndpointTracker>,
+        endpoint: Arc<EndpointHealthAndLimits>,
         mut changes: watch::Receiver<Arc<QueueDefinition>>,
     ) -> Self {
         let queue = changes.borrow_and_update().clone();
@@ -295,11 +295,11 @@ impl PushWorker {
         self.ready.extend(split_into_requests(records, self.receive_batch_size));
     }
 
-    fn send(&mut self, delivery: &Arc<QueueDeliverer>, now: Instant, permit: OwnedSemaphorePermit) {
+    fn send(&mut self, delivery: &Arc<PushDeliverer>, now: Instant, permit: OwnedSemaphorePermit) {
         let Some(records) = self.ready.pop_front() else { return };
         if now.saturating_duration_since(self.leased_at) > LEASE_MARGIN / 2 {
             // The records have waited so long that their leases could expire before the response arrives.
-            self.settle_unsent(records, &SettleOutcome::Release(Duration::ZERO));
+            self.settle_unsent(records, &RequestedSettlement::Release(Duration::ZERO));
             return;
         }
         let bytes = records.iter().map(estimated_size).sum();
@@ -329,12 +329,12 @@ impl PushWorker {
     /// Releases the records that were leased but not sent.
     fn release_ready(&mut self, delay: Duration) {
         for records in std::mem::take(&mut self.ready) {
-            self.settle_unsent(records, &SettleOutcome::Release(delay));
+            self.settle_unsent(records, &RequestedSettlement::Release(delay));
         }
     }
 
     /// Queues settlements for records that will not be sent.
-    fn settle_unsent(&mut self, records: Vec<LeasedRecord>, outcome: &SettleOutcome) {
+    fn settle_unsent(&mut self, records: Vec<LeasedRecord>, outcome: &RequestedSettlement) {
         self.release_bytes(records.iter().map(estimated_size).sum());
         let settlement = |record: LeasedRecord| Settlement { lease: record.lease, outcome: outcome.clone() };
         self.pending_settlements.extend(records.into_iter().map(settlement));
@@ -388,10 +388,10 @@ impl PushWorker {
         }
     }
 
-    fn new_delivery(&self) -> Option<Arc<QueueDeliverer>> {
+    fn new_delivery(&self) -> Option<Arc<PushDeliverer>> {
         let (context, queue, endpoint) = (self.context.clone(), self.queue.clone(), self.endpoint.clone());
         match Destination::from_queue(&queue, &context.egress, &context.tasks) {
-            Ok(destination) => Some(Arc::new(QueueDeliverer { context, queue, endpoint, destination })),
+            Ok(destination) => Some(Arc::new(PushDeliverer { context, queue, endpoint, destination })),
             Err(error) => {
                 let time_ms = context.api.access.now_ms();
                 endpoint.record_attempt(WebhookAttempt { time_ms, error, ..WebhookAttempt::default() });

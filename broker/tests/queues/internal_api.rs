@@ -8,7 +8,7 @@ use crate::support::{TEST_TIMEOUT, TestBroker};
 use api::{
     Acks, Api, DeadLetterQuery, DeleteTopicRequest, LeasedRecord, ListScheduledRecordsQuery, ProduceItem,
     ProducePayload, ProduceRequest, PutQueueRequest, QueueSettingsUpdate, ReceiveRequest,
-    RedriveOrDropRequest, RequestContext, ResetTarget, SeekQueueRequest, SettleOutcome, SettleRequest,
+    RedriveOrDropRequest, RequestContext, RequestedSettlement, ResetTarget, SeekQueueRequest, SettleRequest,
     Settlement, UndeleteTopicRequest, UnencodedRecord,
 };
 use tokio::time::Instant;
@@ -60,7 +60,7 @@ async fn settle(
     api: &Api,
     queue: &str,
     leased: &LeasedRecord,
-    outcome: SettleOutcome,
+    outcome: RequestedSettlement,
 ) -> Result<(), ApiError> {
     let settlements = vec![Settlement { lease: leased.lease.clone(), outcome }];
     let request = SettleRequest { queue: queue.to_owned(), settlements };
@@ -97,16 +97,16 @@ async fn record_is_leased_to_one_worker_and_redelivered_until_acknowledged() {
         "all records should already be leased"
     );
     for leased in &received[1..] {
-        settle(api, "billing", leased, SettleOutcome::Done).await.unwrap();
+        settle(api, "billing", leased, RequestedSettlement::Done).await.unwrap();
     }
-    settle(api, "billing", &received[0], SettleOutcome::Release(Duration::ZERO)).await.unwrap();
+    settle(api, "billing", &received[0], RequestedSettlement::Release(Duration::ZERO)).await.unwrap();
     let redelivered = receive(api, "billing", 100, TEST_TIMEOUT).await;
     assert_eq!(redelivered.len(), 1);
     assert_eq!((value(&redelivered[0]), redelivered[0].attempt), (value(&received[0]), 2));
-    let error = settle(api, "billing", &received[0], SettleOutcome::Done).await.unwrap_err();
+    let error = settle(api, "billing", &received[0], RequestedSettlement::Done).await.unwrap_err();
     assert_eq!(error.code, ErrorCode::LeaseLost);
-    settle(api, "billing", &redelivered[0], SettleOutcome::Done).await.unwrap();
-    settle(api, "billing", &redelivered[0], SettleOutcome::Done)
+    settle(api, "billing", &redelivered[0], RequestedSettlement::Done).await.unwrap();
+    settle(api, "billing", &redelivered[0], RequestedSettlement::Done)
         .await
         .expect("a repeated ack should succeed");
     let described = api.queues.describe_queue(&context(), "billing".to_owned()).await.unwrap();
@@ -134,7 +134,7 @@ async fn queue_resumes_at_its_position_after_topic_is_undeleted() {
     produce(api, "orders", (0..5).map(|n| record("k", &n.to_string())).collect()).await;
     let received = receive_all(api, "billing", 5).await;
     for leased in [&received[0], &received[3]] {
-        settle(api, "billing", leased, SettleOutcome::Done).await.unwrap();
+        settle(api, "billing", leased, RequestedSettlement::Done).await.unwrap();
     }
     let delete = || DeleteTopicRequest { name: "orders".into(), dry_run: false };
     let undelete = || UndeleteTopicRequest { name: "orders".into(), ..Default::default() };
@@ -147,7 +147,7 @@ async fn queue_resumes_at_its_position_after_topic_is_undeleted() {
         redelivered.iter().all(|new| received.iter().all(|old| old.lease != new.lease)),
         "{received:?} {redelivered:?}"
     );
-    let stale_ack = settle(api, "billing", &received[1], SettleOutcome::Done).await.unwrap_err();
+    let stale_ack = settle(api, "billing", &received[1], RequestedSettlement::Done).await.unwrap_err();
     assert_eq!(
         stale_ack.code,
         ErrorCode::LeaseLost,
@@ -158,7 +158,7 @@ async fn queue_resumes_at_its_position_after_topic_is_undeleted() {
         ["1", "2", "4", "5"].map(str::to_owned).into()
     );
     for leased in &redelivered[1..] {
-        settle(api, "billing", leased, SettleOutcome::Done).await.unwrap();
+        settle(api, "billing", leased, RequestedSettlement::Done).await.unwrap();
     }
 
     // A different topic temporarily uses the same name.
@@ -189,7 +189,7 @@ async fn keyed_queue_orders_records_per_key_without_blocking_other_keys() {
         receive(api, "billing", 100, Duration::ZERO).await.is_empty(),
         "a2 should be blocked until a1 is settled"
     );
-    settle(api, "billing", &first[0], SettleOutcome::Done).await.unwrap();
+    settle(api, "billing", &first[0], RequestedSettlement::Done).await.unwrap();
     assert_eq!(value(&receive_all(api, "billing", 1).await[0]), "a2");
 
     // A worker that processes records in order receives several records of one key at once.
@@ -205,9 +205,9 @@ async fn keyed_queue_orders_records_per_key_without_blocking_other_keys() {
     assert_eq!(batch.iter().map(value).collect::<Vec<_>>(), ["a1", "a2", "b1"]);
     let mut settlements: Vec<Settlement> = batch
         .iter()
-        .map(|leased| Settlement { lease: leased.lease.clone(), outcome: SettleOutcome::Done })
+        .map(|leased| Settlement { lease: leased.lease.clone(), outcome: RequestedSettlement::Done })
         .collect();
-    settlements[0].outcome = SettleOutcome::Release(Duration::ZERO);
+    settlements[0].outcome = RequestedSettlement::Release(Duration::ZERO);
     // The outcome of a1 also applies to a2, regardless of their order in the request.
     settlements.rotate_left(1);
     let request = SettleRequest { queue: "shipping".into(), settlements };
@@ -230,7 +230,7 @@ async fn keyed_queue_orders_records_per_key_without_blocking_other_keys() {
             .iter()
             .map(|leased| Settlement {
                 lease: leased.lease.clone(),
-                outcome: SettleOutcome::Release(Duration::ZERO),
+                outcome: RequestedSettlement::Release(Duration::ZERO),
             })
             .collect();
         let request = SettleRequest { queue: "shipping".into(), settlements };
@@ -268,7 +268,9 @@ async fn record_age_uses_append_time_and_deleted_records_are_not_delivered() {
     let age_ms = described.partitions[0].result.as_ref().unwrap().oldest_ms;
     assert!(age_ms < 3_600_000, "{age_ms}");
 
-    settle(api, "billing", &received[2], SettleOutcome::Rejected("no such street".into())).await.unwrap();
+    settle(api, "billing", &received[2], RequestedSettlement::Rejected("no such street".into()))
+        .await
+        .unwrap();
     create(api, "letters", for_topic("orders.dlq")).await.unwrap();
     let dead_letter = receive_all(api, "letters", 1).await;
     assert!(
@@ -289,8 +291,8 @@ async fn record_age_uses_append_time_and_deleted_records_are_not_delivered() {
         "only the topic's retention should expire dead letters"
     );
 
-    settle(api, "billing", &received[0], SettleOutcome::Release(Duration::ZERO)).await.unwrap();
-    settle(api, "billing", &received[1], SettleOutcome::Release(Duration::ZERO)).await.unwrap();
+    settle(api, "billing", &received[0], RequestedSettlement::Release(Duration::ZERO)).await.unwrap();
+    settle(api, "billing", &received[1], RequestedSettlement::Release(Duration::ZERO)).await.unwrap();
     let partition = TopicPartition { topic: "orders".into(), partition: PartitionIndex(0) };
     api.records.delete_records(&context(), partition, Some(Offset(1))).await.unwrap();
     assert_eq!(receive_all(api, "billing", 1).await.iter().map(value).collect::<Vec<_>>(), ["1"]);
@@ -316,9 +318,9 @@ async fn record_is_dead_lettered_once_after_max_attempts_and_can_be_redriven() {
     while settled < 3 {
         for leased in receive(api, "billing", 10, TEST_TIMEOUT).await {
             let outcome = if value(&leased) == "fine" {
-                SettleOutcome::Done
+                RequestedSettlement::Done
             } else {
-                SettleOutcome::Failed("no such key".into())
+                RequestedSettlement::Failed("no such key".into())
             };
             settle(api, "billing", &leased, outcome).await.unwrap();
             settled += 1;

@@ -43,7 +43,7 @@ pub use cluster_clients::ClusterClients;
 pub use create::{BackupOptions, BackupResult, create};
 pub use location::BackupLocation;
 pub use manifest::{
-    CompactionProgress, DecidedTransactions, GroupBackup, OffsetBackup, PartitionBackup, QueueBackup,
+    CompactionProgress, DecidedTransactionsSnapshot, GroupBackup, OffsetBackup, PartitionBackup, QueueBackup,
     QueueProgressBackup, QueueSettingsBackup, RecordFileMetadata, RunManifest, TopicBackup, WebhookBackup,
 };
 pub use progress::CopyProgress;

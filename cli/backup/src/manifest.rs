@@ -31,7 +31,7 @@ pub struct RunManifest {
     /// Queues and subscriptions that consume these topics.
     pub queues: Vec<QueueBackup>,
     /// The transactions whose records and offsets are in the run; `None` if the cluster could not report them.
-    pub transactions: Option<DecidedTransactions>,
+    pub transactions: Option<DecidedTransactionsSnapshot>,
     /// Ways in which the run may be incomplete. They are shown when it is created and when it is restored.
     pub warnings: Vec<String>,
 }
@@ -39,14 +39,14 @@ pub struct RunManifest {
 /// The transactions that were decided at one point of the metadata log.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct DecidedTransactions {
+pub struct DecidedTransactionsSnapshot {
     /// Transactions with this number or a higher one had not begun.
     pub next_number: u64,
     /// Numbers of the transactions that were open.
     pub open: BTreeSet<u64>,
 }
 
-impl DecidedTransactions {
+impl DecidedTransactionsSnapshot {
     pub(crate) fn contains(&self, number: u64) -> bool {
         number < self.next_number && !self.open.contains(&number)
     }

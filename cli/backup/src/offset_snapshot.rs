@@ -21,7 +21,7 @@ use crate::backup_partition::FETCH_BYTES;
 use crate::cluster_clients::ClusterClients;
 use crate::excluded_batches::ExcludedBatches;
 use crate::group_positions;
-use crate::manifest::{DecidedTransactions, GroupBackup, QueueBackup};
+use crate::manifest::{DecidedTransactionsSnapshot, GroupBackup, QueueBackup};
 use crate::partition_client::PartitionClient;
 
 /// Number of partitions whose offsets are requested concurrently.
@@ -30,7 +30,7 @@ const CONCURRENT_REQUESTS: usize = 32;
 /// The state of the cluster that a run copies.
 #[derive(Debug)]
 pub(crate) struct ConsistentOffsetSnapshot<'a> {
-    pub(crate) transactions: Option<DecidedTransactions>,
+    pub(crate) transactions: Option<DecidedTransactionsSnapshot>,
     pub(crate) groups: Vec<GroupBackup>,
     pub(crate) queues: Vec<QueueBackup>,
     /// The last stable offset and the log end offset (steps 1 and 3), by topic and partition.
@@ -72,7 +72,7 @@ pub(crate) async fn take_snapshot<'a>(
         offsets: group.offsets.into_iter().filter_map(group_positions::offset_from_proto).collect(),
     });
     Ok(ConsistentOffsetSnapshot {
-        transactions: Some(DecidedTransactions { next_number: response.next_number, open }),
+        transactions: Some(DecidedTransactionsSnapshot { next_number: response.next_number, open }),
         groups: groups.collect(),
         queues,
         ends: ends.collect(),
@@ -97,7 +97,7 @@ async fn query_each_partition<'a, T>(
 /// Finds the batches between `stable` and `end` that were aborted, or whose transactions are not among `decided`.
 pub(crate) async fn find_exclusions(
     partition: &mut PartitionClient,
-    decided: &DecidedTransactions,
+    decided: &DecidedTransactionsSnapshot,
     stable: u64,
     end: u64,
 ) -> Result<ExcludedBatches, ApiError> {

@@ -33,7 +33,7 @@ pub(crate) struct PartitionClient {
 
 /// The state of a partition as its leader reports it.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct LeaderPartitionStatus {
+pub(crate) struct LeaderReportedLogState {
     /// The log end, including open transactions.
     pub(crate) end: u64,
     pub(crate) transactional: bool,
@@ -91,14 +91,14 @@ impl PartitionClient {
     }
 
     /// Fetches the partition's log end, transaction flag and compaction state. Requires feature level 12.
-    pub(crate) async fn state(&mut self) -> Result<LeaderPartitionStatus, ApiError> {
+    pub(crate) async fn state(&mut self) -> Result<LeaderReportedLogState, ApiError> {
         let response = self.read_raw_log(0, 0).await?;
         let compaction = CompactionProgress {
             offset: response.compacted_offset,
             tombstones: response.tombstones_offset,
             running: response.compacting,
         };
-        Ok(LeaderPartitionStatus {
+        Ok(LeaderReportedLogState {
             end: response.end_offset,
             transactional: response.transactional,
             compaction,

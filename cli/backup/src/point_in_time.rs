@@ -45,7 +45,7 @@ pub(crate) struct TopicRestorePoint {
 }
 
 /// The latest time that can be restored, if it is before the requested time, and the reason.
-type LatestRestorableTime = (i64, &'static str);
+type RestorableTimeAndReason = (i64, &'static str);
 
 /// Two consecutive runs, and the requested time between them.
 pub(crate) struct AdjacentBackupRuns<'a> {
@@ -121,7 +121,7 @@ impl<'a> AdjacentBackupRuns<'a> {
         previous: &TopicBackup,
         next: &TopicBackup,
         time_ms: i64,
-    ) -> Result<(TopicRestorePoint, Option<LatestRestorableTime>), ApiError> {
+    ) -> Result<(TopicRestorePoint, Option<RestorableTimeAndReason>), ApiError> {
         let (topic_dir, progress) = (layout::topic_dir(self.backup, &next.id), CopyProgress::default());
         let may_be_compacted = is_compacted(&previous.config) || is_compacted(&next.config);
         let (mut partitions, mut exclusions, mut limits) = (Vec::new(), BTreeMap::new(), Vec::new());
@@ -178,7 +178,7 @@ struct RestoreCutoffScanner<'a> {
     newest_ms: i64,
     /// The values of `end` and `newest_ms` at the first offset whose record compaction may have removed.
     first_gap: Option<(u64, i64)>,
-    limit: Option<LatestRestorableTime>,
+    limit: Option<RestorableTimeAndReason>,
     exclusions: ExcludedBatches,
 }
 
@@ -278,7 +278,7 @@ impl RestoreCutoffScanner<'_> {
         Ok(())
     }
 
-    fn record_limit(&mut self, limit: LatestRestorableTime) {
+    fn record_limit(&mut self, limit: RestorableTimeAndReason) {
         self.limit = Some(self.limit.map_or(limit, |current| current.min(limit)));
     }
 }

@@ -39,7 +39,7 @@ pub struct BadBackupFile {
 }
 
 /// Record files by topic directory and partition index.
-type ReferencedFiles = BTreeMap<(String, u32), BTreeMap<String, RecordFileMetadata>>;
+type RecordFilesByPartition = BTreeMap<(String, u32), BTreeMap<String, RecordFileMetadata>>;
 
 /// Verifies all run manifests of a backup and every record file that they reference.
 ///
@@ -55,7 +55,7 @@ pub async fn verify(
     if names.is_empty() {
         return Err(run_manifests::unknown_backup_error(store, backup));
     }
-    let (mut report, mut referenced) = (VerifyReport::default(), ReferencedFiles::new());
+    let (mut report, mut referenced) = (VerifyReport::default(), RecordFilesByPartition::new());
     for name in names {
         let file = format!("{}/{name}", layout::runs_dir(backup));
         match run_manifests::read_run(store, backup, name).await {
@@ -95,7 +95,7 @@ fn collect_references(
     backup: &str,
     name: &str,
     run: &RunManifest,
-    referenced: &mut ReferencedFiles,
+    referenced: &mut RecordFilesByPartition,
 ) -> Vec<BadBackupFile> {
     let mut faults = BTreeSet::new();
     for topic in &run.topics {

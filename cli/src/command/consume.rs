@@ -14,7 +14,7 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::place::{LogPosition, Range};
 
-use self::offset_ranges::{POLL_TIMEOUT, ReadPlan, RemainingOffsetRange};
+use self::offset_ranges::{POLL_TIMEOUT, RemainingOffsetRange, ResolvedOffsetRanges};
 use self::printer::RecordPrinter;
 use crate::args::ConsumeArgs;
 use crate::cluster_time;
@@ -76,7 +76,7 @@ pub(crate) async fn run(context: &CommandContext, args: &ConsumeArgs) -> Result<
         if args.follow {
             reader.follow(&client).await
         } else {
-            let plan = ReadPlan::resolve((&client, context.timeout()), args).await?;
+            let plan = ResolvedOffsetRanges::resolve((&client, context.timeout()), args).await?;
             reader.read(plan).await
         }
     };
@@ -179,7 +179,7 @@ impl TopicReader<'_> {
     ) -> Result<BTreeMap<TopicPartition, Position>, CommandFailure> {
         let mut notified = false;
         loop {
-            let plan = ReadPlan::resolve((client, self.context.timeout()), self.args).await?;
+            let plan = ResolvedOffsetRanges::resolve((client, self.context.timeout()), self.args).await?;
             if plan.missing.is_empty() {
                 let partitions = offset_ranges::selected_partitions(client, self.args).await?.into_iter();
                 let start_position = |topic_partition: TopicPartition| {
@@ -200,8 +200,8 @@ impl TopicReader<'_> {
 
     /// Reads until every range is exhausted, `-n` is reached, or no progress is made within the timeout.
     /// Leaderless partitions are reported as an error at the end.
-    async fn read(&mut self, plan: ReadPlan) -> Result<(), CommandFailure> {
-        let ReadPlan { mut ranges, missing } = plan;
+    async fn read(&mut self, plan: ResolvedOffsetRanges) -> Result<(), CommandFailure> {
+        let ResolvedOffsetRanges { mut ranges, missing } = plan;
         let topic = self.args.topic.as_str();
         ranges.retain(|_, range| !range.is_exhausted());
         if !ranges.is_empty() {

@@ -19,7 +19,7 @@ use wire::record::BatchHeader;
 
 use self::segment::{SegmentScanner, segment_base};
 use super::view;
-use crate::args::LogCommand;
+use crate::args::DataDirDumpCommand;
 use crate::context::CommandContext;
 use crate::exit::CommandFailure;
 use crate::output::{CommandOutput, Row, kind};
@@ -63,9 +63,9 @@ kind! {
     damage: "string", "segment: description and byte position of the corruption; all earlier data is intact";
 }
 
-pub(crate) fn run(context: &CommandContext, command: LogCommand) -> Result<(), CommandFailure> {
+pub(crate) fn run(context: &CommandContext, command: DataDirDumpCommand) -> Result<(), CommandFailure> {
     context.out.exit_if_field_help(&FILES)?;
-    let LogCommand::Dump { directory, full, group } = command;
+    let DataDirDumpCommand::Dump { directory, full, group } = command;
     let disk = OsDisk::new();
     let _lock = lock(&disk, &directory)?;
     let mut dump = DataDirDumper { disk: &disk, root: &directory, full, group, rows: Vec::new() };

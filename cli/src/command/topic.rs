@@ -17,7 +17,7 @@ use wire::pb::start_job_request::Order;
 use wire::topic_label::Selector;
 
 use super::job;
-use super::job::args::StartJobArgs;
+use super::job::args::CommonJobFlags;
 use super::view::{check_item_error, topic_status, warn_if_stale};
 use crate::args::{TopicCommand, TopicConfigArgs, TopicCreateArgs, TopicUpdateArgs};
 use crate::context::CommandContext;
@@ -238,7 +238,7 @@ async fn update(context: &CommandContext, args: TopicUpdateArgs) -> Result<(), C
     let replicas = args
         .replicas
         .map(|replication_factor| pb::SetReplicas { topic: args.name.clone(), replication_factor });
-    let flags = StartJobArgs { dry_run: args.dry_run, wait: args.wait };
+    let flags = CommonJobFlags { dry_run: args.dry_run, wait: args.wait };
     let protected = args.protect.then_some(true).or_else(|| args.unprotect.then_some(false));
     let (added, removed): (Vec<_>, Vec<_>) = args.labels.into_iter().partition(|(_, value)| value.is_some());
     let labels: BTreeMap<String, String> =
@@ -304,7 +304,7 @@ fn format_changed_setting(topic: &pb::TopicInfo, key: &str) -> Option<String> {
 async fn set_replication_factor(
     context: &CommandContext,
     replicas: pb::SetReplicas,
-    flags: StartJobArgs,
+    flags: CommonJobFlags,
 ) -> Result<(), CommandFailure> {
     let started = job::start(context, Order::Replicas(replicas.clone()), flags).await;
     started.map_err(|failure| match failure {

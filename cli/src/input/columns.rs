@@ -5,11 +5,11 @@ use std::ops::Range;
 use bytes::Bytes;
 use clap::Args;
 
-use super::input_record::RecordFields;
+use super::input_record::StructuredRecordFields;
 
 /// Flags that select the CSV columns for the key, value and headers.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Args)]
-pub(crate) struct ColumnArgs {
+pub(crate) struct CsvColumnArgs {
     /// Name of the CSV column that holds the record key [default: key, if present]
     #[arg(id = "key_column", long = "key-column", value_name = "NAME")]
     pub(crate) key: Option<String>,
@@ -23,17 +23,17 @@ pub(crate) struct ColumnArgs {
 
 /// The indexes of the selected columns in a CSV row.
 #[derive(Debug)]
-pub(super) struct ColumnLayout {
+pub(super) struct CsvColumnIndexes {
     pub(super) column_count: usize,
     key: Option<usize>,
     value: usize,
     headers: Vec<(usize, String)>,
 }
 
-impl ColumnArgs {
+impl CsvColumnArgs {
     /// Finds the selected columns among the header row's `names`. Fails with a message and a hint if one is
     /// missing.
-    pub(super) fn layout(&self, names: &[String]) -> Result<ColumnLayout, (String, &'static str)> {
+    pub(super) fn layout(&self, names: &[String]) -> Result<CsvColumnIndexes, (String, &'static str)> {
         let find_index = |column_name: &str| {
             let matches_ignoring_case =
                 |name: &&String| name.to_lowercase() == column_name.trim().to_lowercase();
@@ -58,7 +58,7 @@ impl ColumnArgs {
             })
         };
         let headers = self.headers.iter().map(|name| column(name).map(|index| (index, name.clone())));
-        Ok(ColumnLayout {
+        Ok(CsvColumnIndexes {
             column_count: names.len(),
             key: self.key.as_ref().map_or_else(|| Ok(find_index("key")), |name| column(name).map(Some))?,
             value: column(self.value.as_ref().unwrap_or(&"value".to_owned()))?,
@@ -67,13 +67,17 @@ impl ColumnArgs {
     }
 }
 
-impl ColumnLayout {
+impl CsvColumnIndexes {
     /// Builds the record for a row whose cells are the given `ranges` of `text`. An empty cell gives an empty
     /// value, but no key and no header.
     ///
     /// # Errors
     /// Fails if the row has too many or too few cells.
-    pub(super) fn to_record(&self, text: &str, ranges: &[Range<usize>]) -> Result<RecordFields, String> {
+    pub(super) fn to_record(
+        &self,
+        text: &str,
+        ranges: &[Range<usize>],
+    ) -> Result<StructuredRecordFields, String> {
         let has_extra_cells = ranges.iter().skip(self.column_count).any(|range| !range.is_empty());
         if has_extra_cells || ranges.len() < self.column_count {
             let (actual, expected) = (ranges.len(), self.column_count);
@@ -85,7 +89,7 @@ impl ColumnLayout {
         let cell =
             |column: usize| ranges.get(column).map(|range| text.slice(range.clone())).unwrap_or_default();
         let non_empty_cell = |column: usize| Some(cell(column)).filter(|cell| !cell.is_empty());
-        Ok(RecordFields {
+        Ok(StructuredRecordFields {
             key: self.key.and_then(non_empty_cell),
             value: Some(cell(self.value)),
             headers: self
@@ -93,7 +97,7 @@ impl ColumnLayout {
                 .iter()
                 .filter_map(|(column, name)| Some((name.clone(), non_empty_cell(*column)?)))
                 .collect(),
-            ..RecordFields::default()
+            ..StructuredRecordFields::default()
         })
     }
 }

@@ -13,7 +13,7 @@ use text_encoding::TextPosition;
 use wire::limits::BATCH_BYTES_MAX;
 
 use super::ParseStopReason;
-use super::columns::{ColumnArgs, ColumnLayout};
+use super::columns::{CsvColumnArgs, CsvColumnIndexes};
 use super::input_record::{InputError, RecordContent};
 use super::text::CharsetDecodingReader;
 
@@ -25,7 +25,7 @@ const MAX_HEADER_BYTES: usize = 1 << 20;
 /// Parses CSV input whose first row contains the column names.
 #[derive(Debug)]
 pub(crate) struct CsvParser {
-    columns: ColumnArgs,
+    columns: CsvColumnArgs,
     keep_empty: bool,
     /// `None` means that the separator is detected from the header row.
     separator: Option<char>,
@@ -44,7 +44,7 @@ struct CsvRow {
 }
 
 impl CsvParser {
-    pub(crate) fn new(columns: ColumnArgs, separator: Option<char>, keep_empty: bool) -> Self {
+    pub(crate) fn new(columns: CsvColumnArgs, separator: Option<char>, keep_empty: bool) -> Self {
         Self { columns, keep_empty, separator, first_line: 1, max_row_bytes: BATCH_BYTES_MAX }
     }
 
@@ -58,7 +58,7 @@ impl CsvParser {
             Some(separator) => separator,
             None => self.find_separator(&mut text)?,
         };
-        let mut layout: Option<ColumnLayout> = None;
+        let mut layout: Option<CsvColumnIndexes> = None;
         while let Some(row) = self.read_row(&mut text, separator)? {
             let (number, is_empty) = (text.record_start_line, row.text.is_empty());
             // Skip empty lines. If there are several columns, also skip lines that contain only whitespace.
@@ -261,8 +261,8 @@ mod tests {
 
     type ParsedRow = (u64, Option<String>, String);
 
-    fn columns(key: Option<&str>, value: Option<&str>) -> ColumnArgs {
-        ColumnArgs { key: key.map(str::to_owned), value: value.map(str::to_owned), headers: Vec::new() }
+    fn columns(key: Option<&str>, value: Option<&str>) -> CsvColumnArgs {
+        CsvColumnArgs { key: key.map(str::to_owned), value: value.map(str::to_owned), headers: Vec::new() }
     }
 
     fn read(bytes: &[u8], step: usize, csv: CsvParser) -> Result<Vec<ParsedRow>, InputError> {
@@ -280,7 +280,7 @@ mod tests {
     }
 
     fn parse_default(text: &str) -> Result<Vec<ParsedRow>, InputError> {
-        read(text.as_bytes(), 1_000, CsvParser::new(ColumnArgs::default(), None, false))
+        read(text.as_bytes(), 1_000, CsvParser::new(CsvColumnArgs::default(), None, false))
     }
 
     fn parsed_row(number: u64, key: &str, value: &str) -> ParsedRow {
@@ -294,7 +294,7 @@ mod tests {
             parse_default(text).unwrap(),
             [parsed_row(2, "a", "1,\r\n\"2\""), parsed_row(6, "b", "5\" pipe")]
         );
-        let all = read(b"key,value\n,\n", 1, CsvParser::new(ColumnArgs::default(), None, true)).unwrap();
+        let all = read(b"key,value\n,\n", 1, CsvParser::new(CsvColumnArgs::default(), None, true)).unwrap();
         assert_eq!(all, [(2, None, String::new())]);
     }
 
@@ -342,14 +342,14 @@ mod tests {
             assert!(error.error.message.contains(expected), "{text:?}: {}", error.error);
         }
         for (text, column) in [(&b"value\na\ngr\xfcn\n"[..], 3), (b"value\na\n\xd6l\n", 1)] {
-            let error = read(text, 4, CsvParser::new(ColumnArgs::default(), None, false)).unwrap_err();
+            let error = read(text, 4, CsvParser::new(CsvColumnArgs::default(), None, false)).unwrap_err();
             assert_eq!((error.number, error.line, error.column), (3, 3, column), "{}", error.error);
         }
-        let mut small = CsvParser::new(ColumnArgs::default(), None, false);
+        let mut small = CsvParser::new(CsvColumnArgs::default(), None, false);
         small.max_row_bytes = 20;
         let error = read(b"value\na\n\"0123456789012345678901234567890\"\n", 4, small).unwrap_err();
         assert_eq!((error.number, error.column), (3, 1), "{}", error.error);
-        let mut small = CsvParser::new(ColumnArgs::default(), None, false);
+        let mut small = CsvParser::new(CsvColumnArgs::default(), None, false);
         small.max_row_bytes = 20;
         let quotes = format!("value\n\"{}", "\"\"".repeat(100));
         assert!(read(quotes.as_bytes(), 7, small).unwrap_err().error.message.contains("within 20 bytes"));
@@ -391,7 +391,7 @@ mod tests {
                     }
                     let utf16: Vec<u8> = text.encode_utf16().flat_map(u16::to_be_bytes).collect();
                     for encoded in [text.as_bytes(), &utf16] {
-                        let found = read(encoded, step, CsvParser::new(ColumnArgs::default(), None, false)).unwrap();
+                        let found = read(encoded, step, CsvParser::new(CsvColumnArgs::default(), None, false)).unwrap();
                         let found: Vec<_> = found.into_iter().map(|(_, key, value)| (key.unwrap(), value)).collect();
                         prop_assert_eq!(&found, &rows, "{:?}", text);
                     }

@@ -19,12 +19,12 @@ pub(crate) enum RecordContent {
     /// The record's bytes as they appear in the input. They may include the key.
     Raw(Bytes),
     /// A record from a structured format (CSV or JSON).
-    Fields(Box<RecordFields>),
+    Fields(Box<StructuredRecordFields>),
 }
 
 /// The fields of a record from a structured format.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct RecordFields {
+pub(crate) struct StructuredRecordFields {
     pub(crate) key: Option<Bytes>,
     pub(crate) value: Option<Bytes>,
     pub(crate) headers: Vec<(String, Bytes)>,

@@ -13,7 +13,7 @@ use wire::limits::BATCH_BYTES_MAX;
 use wire::record::null;
 
 use super::ParseStopReason;
-use super::input_record::{InputError, RecordContent, RecordFields};
+use super::input_record::{InputError, RecordContent, StructuredRecordFields};
 use super::text::CharsetDecodingReader;
 
 /// Maximum size of the JSON text of one record. JSON can encode one byte as six (`\u0000`).
@@ -23,7 +23,7 @@ const FIELDS_HINT: &str =
 
 /// The parser's state between two objects, which determines what may come next.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum ParserState {
+enum JsonBetweenObjectsState {
     /// Outside an array. Expects an object or `[`.
     TopLevel,
     /// After `[`. Expects an object or `]`.
@@ -39,7 +39,8 @@ enum ParserState {
 /// Parses a sequence or an array of JSON objects into records. An object may span several lines. Everything
 /// before line `first_line` is skipped without being parsed.
 pub(crate) fn parse(mut text: CharsetDecodingReader<'_>, first_line: u64) -> Result<(), ParseStopReason> {
-    let mut state = if first_line > 1 { ParserState::Unknown } else { ParserState::TopLevel };
+    let mut state =
+        if first_line > 1 { JsonBetweenObjectsState::Unknown } else { JsonBetweenObjectsState::TopLevel };
     text.skip_to(first_line)?;
     let mut warned = false;
     loop {
@@ -57,7 +58,7 @@ pub(crate) fn parse(mut text: CharsetDecodingReader<'_>, first_line: u64) -> Res
         }
     }
     match state {
-        ParserState::TopLevel | ParserState::Unknown => Ok(()),
+        JsonBetweenObjectsState::TopLevel | JsonBetweenObjectsState::Unknown => Ok(()),
         _ => Err(truncated_input_error("unterminated JSON array", text.position)),
     }
 }
@@ -105,10 +106,10 @@ fn read_object(text: &mut CharsetDecodingReader<'_>, start: TextPosition) -> Res
     Ok(object)
 }
 
-impl ParserState {
+impl JsonBetweenObjectsState {
     /// Returns the next state after a character that is outside any object or that starts one.
     fn transition(self, character: char, position: TextPosition) -> Result<Self, InputError> {
-        use ParserState::{AfterComma, AfterElement, ArrayStart, TopLevel, Unknown};
+        use JsonBetweenObjectsState::{AfterComma, AfterElement, ArrayStart, TopLevel, Unknown};
         Ok(match (character, self) {
             (character, state) if character.is_ascii_whitespace() => state,
             ('{', state @ (TopLevel | Unknown)) => state,
@@ -145,21 +146,26 @@ fn syntax_error(start: TextPosition, error: &serde_json::Error) -> InputError {
 type RawJsonFields = BTreeMap<String, Box<RawValue>>;
 
 /// Parses an object into the fields of a record and an optional warning.
-fn parse_record(start: TextPosition, object: &str) -> Result<(RecordFields, Option<String>), InputError> {
+fn parse_record(
+    start: TextPosition,
+    object: &str,
+) -> Result<(StructuredRecordFields, Option<String>), InputError> {
     let fields: RawJsonFields = serde_json::from_str(object).map_err(|error| syntax_error(start, &error))?;
     to_record_fields(fields).map_err(|(message, hint)| InputError::new(start.line(), message, hint))
 }
 
 /// An invalid field: the error message and a hint.
-type FieldError = (String, &'static str);
+type FieldErrorAndHint = (String, &'static str);
 
 /// An optional, nullable field. The outer `None` means absent, and the inner `None` means `null`.
 type NullableField<T> = Option<Option<T>>;
 
-fn to_record_fields(fields: RawJsonFields) -> Result<(RecordFields, Option<String>), FieldError> {
+fn to_record_fields(
+    fields: RawJsonFields,
+) -> Result<(StructuredRecordFields, Option<String>), FieldErrorAndHint> {
     let (mut key, mut value): (NullableField<Bytes>, NullableField<Bytes>) = (None, None);
     let (mut time, mut time_ms, mut warning) = (None, None, None);
-    let mut record = RecordFields::default();
+    let mut record = StructuredRecordFields::default();
     for (name, raw) in fields {
         let lowercase_name = name.to_ascii_lowercase();
         if lowercase_name == "value" {
@@ -203,7 +209,7 @@ fn unit_warning(field: &Value) -> Option<String> {
     })
 }
 
-fn set_once<T>(field: &mut NullableField<T>, value: Option<T>, name: &str) -> Result<(), FieldError> {
+fn set_once<T>(field: &mut NullableField<T>, value: Option<T>, name: &str) -> Result<(), FieldErrorAndHint> {
     match field.replace(value) {
         None => Ok(()),
         Some(_) => Err((format!("{name} is given twice"), "specify it either as a string or in base64")),
@@ -212,7 +218,7 @@ fn set_once<T>(field: &mut NullableField<T>, value: Option<T>, name: &str) -> Re
 
 /// Converts the `value` field to bytes, as the REST API does: a string becomes its content, and any other
 /// JSON is kept verbatim.
-fn parse_value(raw: &RawValue) -> Result<Option<Bytes>, FieldError> {
+fn parse_value(raw: &RawValue) -> Result<Option<Bytes>, FieldErrorAndHint> {
     match raw.get() {
         "null" => Ok(None),
         text if text.starts_with('"') => serde_json::from_str::<String>(text)
@@ -222,11 +228,11 @@ fn parse_value(raw: &RawValue) -> Result<Option<Bytes>, FieldError> {
     }
 }
 
-fn to_field_error(error: &serde_json::Error) -> FieldError {
+fn to_field_error(error: &serde_json::Error) -> FieldErrorAndHint {
     (error.to_string(), "")
 }
 
-fn parse_string(name: &str, field: Value) -> Result<Option<Bytes>, FieldError> {
+fn parse_string(name: &str, field: Value) -> Result<Option<Bytes>, FieldErrorAndHint> {
     match field {
         Value::Null => Ok(None),
         Value::String(text) => Ok(Some(Bytes::from(text))),
@@ -234,7 +240,7 @@ fn parse_string(name: &str, field: Value) -> Result<Option<Bytes>, FieldError> {
     }
 }
 
-fn parse_base64(name: &str, field: Value) -> Result<Option<Bytes>, FieldError> {
+fn parse_base64(name: &str, field: Value) -> Result<Option<Bytes>, FieldErrorAndHint> {
     let Some(text) = parse_string(name, field)? else { return Ok(None) };
     let decoded = STANDARD.decode(&text).map_err(|_| {
         (format!("{name} is not valid base64"), "use standard base64 (RFC 4648) with = padding")
@@ -242,7 +248,7 @@ fn parse_base64(name: &str, field: Value) -> Result<Option<Bytes>, FieldError> {
     Ok(Some(Bytes::from(decoded)))
 }
 
-fn parse_integer<T: TryFrom<i64>>(name: &str, field: &Value) -> Result<Option<T>, FieldError> {
+fn parse_integer<T: TryFrom<i64>>(name: &str, field: &Value) -> Result<Option<T>, FieldErrorAndHint> {
     if field.is_null() {
         return Ok(None);
     }
@@ -254,7 +260,7 @@ fn parse_integer<T: TryFrom<i64>>(name: &str, field: &Value) -> Result<Option<T>
 
 /// Parses a timestamp as `consume` prints it: RFC 3339, or Unix milliseconds if it is outside the range of
 /// that format.
-fn parse_timestamp(field: &Value) -> Result<Option<i64>, FieldError> {
+fn parse_timestamp(field: &Value) -> Result<Option<i64>, FieldErrorAndHint> {
     let Value::String(text) = field else { return parse_integer("timestamp", field) };
     let since_epoch =
         humantime::parse_rfc3339(text).ok().and_then(|time| time.duration_since(std::time::UNIX_EPOCH).ok());
@@ -276,7 +282,7 @@ fn truncate(text: &str) -> String {
 
 /// Parses headers, given as an array of objects with `key` and `value`, or as one object with a field per
 /// header.
-fn parse_headers(field: Value) -> Result<Vec<(String, Bytes)>, FieldError> {
+fn parse_headers(field: Value) -> Result<Vec<(String, Bytes)>, FieldErrorAndHint> {
     const FORMAT_HINT: &str = "headers are [{\"key\": \"a\", \"value\": \"1\"}] or {\"a\": \"1\"}";
     let invalid = || ("invalid header format".to_owned(), FORMAT_HINT);
     let header = |field: Value| {
@@ -320,7 +326,7 @@ mod tests {
     }
 
     /// Parses all records and returns each with its line number.
-    fn parse_all(text: &str, step: usize) -> Result<Vec<(u64, RecordFields)>, InputError> {
+    fn parse_all(text: &str, step: usize) -> Result<Vec<(u64, StructuredRecordFields)>, InputError> {
         let fields = |record: InputRecord| match record.content {
             RecordContent::Fields(fields) => (record.number, *fields),
             RecordContent::Raw(line) => panic!("expected fields, found raw record {line:?}"),
@@ -328,7 +334,7 @@ mod tests {
         Ok(parse_from_line(1, text, step)?.into_iter().map(fields).collect())
     }
 
-    fn parse_first(text: &str) -> Result<RecordFields, InputError> {
+    fn parse_first(text: &str) -> Result<StructuredRecordFields, InputError> {
         parse_all(text, 1_000).map(|mut all| all.remove(0).1)
     }
 
@@ -383,7 +389,7 @@ mod tests {
     fn consume_output_parses_as_a_record() {
         let line = r#"{"topic":"a","partition":2,"partitions":3,"offset":7,"timestamp":"1970-01-01T00:00:01.500Z","timestamp_ms":1500,
             "key":null,"value_base64":"/wA=","headers":[{"key":"h","value":"1"},{"key":"h","value_base64":"/w=="}]}"#;
-        let expected = RecordFields {
+        let expected = StructuredRecordFields {
             key: None,
             value: Some(Bytes::from_static(b"\xff\0")),
             headers: vec![("h".into(), Bytes::from_static(b"1")), ("h".into(), Bytes::from_static(b"\xff"))],

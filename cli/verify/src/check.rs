@@ -35,14 +35,14 @@ mod queues;
 mod realtime;
 mod replicas;
 
-use self::context::CheckContext;
+use self::context::IndexedHistoryAndFindings;
 use crate::history::History;
 
 pub use self::findings::{Anomaly, CheckResult, Finding};
 pub use crate::history::RunAssumptions;
 
 /// A family of checks. It runs once over the indexed history.
-type HistoryCheckFn = fn(&CheckContext<'_>);
+type HistoryCheckFn = fn(&IndexedHistoryAndFindings<'_>);
 
 /// All checks. Their order does not matter because the result sorts findings by anomaly.
 const CHECKS: &[HistoryCheckFn] = &[
@@ -61,7 +61,7 @@ const CHECKS: &[HistoryCheckFn] = &[
 
 /// Checks a history for anomalies. Takes O(n log n) time in the number of events and records.
 pub fn check(history: &History, expectations: &RunAssumptions) -> CheckResult {
-    let context = CheckContext::new(history, *expectations);
+    let context = IndexedHistoryAndFindings::new(history, *expectations);
     for check in CHECKS {
         check(&context);
     }

@@ -62,7 +62,7 @@ pub use self::queue::{
     Arrive, DeadLetter, DeadLettersResponse, Empty, Letters, OpenQueue, Receive, ReceiveResponse,
     ReceivedPartition, ReceivedRecord, Settle, SettleAction,
 };
-pub use self::recorder::{Clock, HistoryRecorder};
+pub use self::recorder::{HistoryRecorder, RecorderClockFn};
 
 /// Sentinel value for a record that this workload did not write, meaning that its payload is not 16 hex
 /// digits followed by optional padding.

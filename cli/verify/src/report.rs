@@ -28,8 +28,8 @@ pub use self::availability_gaps::{
     WINDOW_MIN_MS, WriteAvailabilityGap, WriteAvailabilityGapStats, percentile,
 };
 pub use self::counts::{
-    CallCounts, FaultCounts, GroupCounts, HistoryCounts, QueueCounts, ReadCounts, SendCountsByAcks,
-    SendOutcomeCounts,
+    CallCounts, FaultCounts, GroupOperationCounts, HistoryCounts, QueueOperationCounts, ReadOperationCounts,
+    SendCountsByAcks, SendOutcomeCounts,
 };
 
 /// Maximum number of findings per anomaly that a report includes with evidence. The rest are only counted.

@@ -35,7 +35,7 @@ macro_rules! calls {
                 /// [`ClientError::Unknown`] if it may have taken effect.
                 pub async fn $name(&self, request: pb::$request) -> Result<pb::$response, ClientError> {
                     let wait = std::time::Duration::ZERO $(+ crate::admin::rpc_macro::wait(&request, $wait))?;
-                    let call = |connection: crate::connection::Connection, request| async move {
+                    let call = |connection: crate::connection::CheckedOutConnection, request| async move {
                         calls!(@call connection, request, $service.$name $(, $other.$call)?).await
                     };
                     self.core.call_any_broker(crate::retry::RetryCondition::$repeat, wait, call, request).await

@@ -20,14 +20,16 @@ use super::chunk_decoder::split_fetched_batches;
 use super::in_flight::InFlightFetches;
 use super::offsets::{self, LeaderOffsets, OffsetQuery, PARTITIONS_MAX};
 use super::partition_state::{
-    InFlightFetchRef, NextFetchAction, PartitionFetchState, PositionResetCause, TopicIdComparison,
+    InFlightFetchRef, NextFetchAction, PartitionFetchState, PositionResetCause, TopicIncarnationMatch,
 };
 use super::record::{Position, topic_partition};
-use super::shared_state::{ConsumerState, FetchedPartitionBatches, SharedConsumerState};
+use super::shared_state::{FetchedPartitionBatches, PositionsAndPrefetchState, SharedConsumerState};
 use crate::config::{ConsumerConfig, OffsetReset};
 use crate::core::ClientCore;
 use crate::error::{CallFailure, ClientError};
-use crate::metadata::{CachedTopicMetadata, ClusterView, LeaderLookupResult, MetadataUpdateReceiver};
+use crate::metadata::{
+    CachedTopicMetadata, ClusterMetadataSnapshot, LeaderLookupResult, MetadataUpdateReceiver,
+};
 use crate::time::{ms, sleep_until};
 
 /// Time allowed for a healthy broker to respond after the long poll has expired.
@@ -36,7 +38,7 @@ const RESPONSE_GRACE_PERIOD: Duration = Duration::from_secs(2);
 pub(super) enum FetcherRpcResult {
     Fetched { call: u64, partitions: Vec<TopicPartition>, response: Result<pb::FetchResponse, CallFailure> },
     OffsetsResolved { call: u64, results: LeaderOffsets },
-    TopicLookupResult(TopicLookupResult),
+    TopicLookup(TopicLookupResult),
 }
 
 /// The result of looking up a topic that a broker did not know or that may have been recreated.
@@ -96,7 +98,7 @@ impl Fetcher {
                 Some(joined) = self.calls.join_next() => match joined {
                     Ok(FetcherRpcResult::Fetched { call, partitions: wanted, response: answer }) => self.on_fetched(call, &wanted, answer),
                     Ok(FetcherRpcResult::OffsetsResolved { call, results }) => self.on_resolved(call, results),
-                    Ok(FetcherRpcResult::TopicLookupResult(lookup)) => self.on_topic_lookup(lookup),
+                    Ok(FetcherRpcResult::TopicLookup(lookup)) => self.on_topic_lookup(lookup),
                     // The request was aborted because it was no longer needed.
                     Err(error) if error.is_cancelled() => {}
                     // The request task panicked. Its result is unknown, so its partitions are not fetched
@@ -185,7 +187,7 @@ impl Fetcher {
 
     /// Detaches partitions from requests to a former leader, which may never respond, and aborts fetches that
     /// no partition needs any more.
-    fn abort_stale_calls(&mut self, state: &mut ConsumerState, view: &ClusterView) {
+    fn abort_stale_calls(&mut self, state: &mut PositionsAndPrefetchState, view: &ClusterMetadataSnapshot) {
         let mut active_calls = BTreeSet::new();
         for (tp, partition_state) in &mut state.partitions {
             let Some(call) = partition_state.call else { continue };
@@ -204,7 +206,12 @@ impl Fetcher {
     /// Called when a partition is blocked by a broker's in-flight limit. Aborts the fetch that has been idle
     /// longest, so that its partitions share the next fetch with the blocked partition. Returns when to check
     /// again.
-    fn merge_idle_fetch(&mut self, state: &mut ConsumerState, broker: u32, now: Instant) -> Instant {
+    fn merge_idle_fetch(
+        &mut self,
+        state: &mut PositionsAndPrefetchState,
+        broker: u32,
+        now: Instant,
+    ) -> Instant {
         let idle_call = match self.in_flight.longest_idle(broker, now) {
             Ok(idle_call) => idle_call,
             Err(retry_at) => return retry_at,
@@ -341,8 +348,8 @@ impl Fetcher {
     /// Handles one partition of a fetch response.
     fn handle_partition_response(
         &self,
-        state: &mut ConsumerState,
-        view: &ClusterView,
+        state: &mut PositionsAndPrefetchState,
+        view: &ClusterMetadataSnapshot,
         tp: &TopicPartition,
         fetched: pb::PartitionFetched,
     ) {
@@ -395,24 +402,24 @@ impl Fetcher {
     /// no topic ID, the ID in `view` is used.
     pub(super) fn check_topic_id(
         &self,
-        state: &mut ConsumerState,
+        state: &mut PositionsAndPrefetchState,
         tp: &TopicPartition,
         id: &str,
-        view: Option<&ClusterView>,
+        view: Option<&ClusterMetadataSnapshot>,
     ) -> bool {
         let Some(partition_state) = state.partitions.get_mut(tp) else { return false };
         let known_id = view.and_then(|view| view.topic(&tp.topic)).map_or("", |topic| &*topic.id);
         let (id, id_from_broker) = if id.is_empty() { (known_id, false) } else { (id, true) };
         partition_state.identity.broker_sends_id |= id_from_broker && view.is_some();
         match partition_state.identity.classify(id, Instant::now()) {
-            TopicIdComparison::Current => true,
+            TopicIncarnationMatch::Current => true,
             // The stale ID came from the client's own metadata, not from the broker.
-            TopicIdComparison::Previous if !id_from_broker => true,
-            TopicIdComparison::Previous => {
+            TopicIncarnationMatch::Previous if !id_from_broker => true,
+            TopicIncarnationMatch::Previous => {
                 self.back_off(partition_state, 0);
                 false
             }
-            TopicIdComparison::Different => {
+            TopicIncarnationMatch::Different => {
                 self.switch_topic(state, tp, id);
                 false
             }
@@ -420,7 +427,12 @@ impl Fetcher {
     }
 
     /// Handles a failed attempt for one partition: retries later, resets the position, or reports the error.
-    pub(super) fn handle_error(&self, state: &mut ConsumerState, tp: &TopicPartition, error: ApiError) {
+    pub(super) fn handle_error(
+        &self,
+        state: &mut PositionsAndPrefetchState,
+        tp: &TopicPartition,
+        error: ApiError,
+    ) {
         state.counters.errors += 1;
         let Some(partition_state) = state.partitions.get_mut(tp) else { return };
         partition_state.call = None;
@@ -461,7 +473,7 @@ impl Fetcher {
 /// Clears the partition's in-flight request and returns its state, or returns `None` if `call` has been
 /// superseded.
 fn complete_call<'s>(
-    state: &'s mut ConsumerState,
+    state: &'s mut PositionsAndPrefetchState,
     tp: &TopicPartition,
     call: u64,
 ) -> Option<&'s mut PartitionFetchState> {

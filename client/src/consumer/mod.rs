@@ -36,7 +36,7 @@ use self::chunk_decoder::FetchedChunkDecoder;
 use self::fetcher::Fetcher;
 use self::notice::NoticeListener;
 use self::offsets::OffsetResults;
-use self::shared_state::{FetchEvent, WholeTopicAssignment};
+use self::shared_state::{PollQueueEntry, WholeTopicAssignment};
 use crate::config::ConsumerConfig;
 use crate::core::ClientCore;
 use crate::error::ClientError;
@@ -297,13 +297,13 @@ impl Consumer {
         while out.len() < limit {
             if self.open_chunk.is_none() {
                 match self.shared.next_event(out.is_empty()) {
-                    Some(FetchEvent::FetchedPartitionBatches(chunk)) => {
+                    Some(PollQueueEntry::Chunk(chunk)) => {
                         self.open_chunk = Some(FetchedChunkDecoder::new(chunk))
                     }
-                    Some(FetchEvent::PositionReset(resume)) => {
+                    Some(PollQueueEntry::PositionReset(resume)) => {
                         resume.notice.into_iter().for_each(|notice| self.listener.notify(notice));
                     }
-                    Some(FetchEvent::Error(_, error)) => return Err(error),
+                    Some(PollQueueEntry::Error(_, error)) => return Err(error),
                     None => break,
                 }
             }

@@ -206,7 +206,7 @@ struct PreviousTopicIncarnation {
 
 /// Which topic a response refers to, based on its topic ID.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum TopicIdComparison {
+pub(super) enum TopicIncarnationMatch {
     /// The topic being read.
     Current,
     /// A different topic with the same name. This includes the previous topic if it was restored.
@@ -219,30 +219,30 @@ impl TopicIdTracker {
     /// Classifies the topic ID of a response. The first ID seen is adopted, and an empty ID (not sent by the
     /// broker) matches. The previous topic counts as restored once all responses have carried its ID for
     /// [`MISSING_TOPIC_GRACE`].
-    pub(super) fn classify(&mut self, id: &str, now: Instant) -> TopicIdComparison {
+    pub(super) fn classify(&mut self, id: &str, now: Instant) -> TopicIncarnationMatch {
         if id.is_empty() {
-            return TopicIdComparison::Current;
+            return TopicIncarnationMatch::Current;
         }
         if let Some(previous) = &mut self.previous {
             if *previous.id == *id && self.current_id.is_none() {
-                return TopicIdComparison::Different;
+                return TopicIncarnationMatch::Different;
             }
             if *previous.id == *id {
                 let since = *previous.seen_since.get_or_insert(now);
                 return if now - since >= MISSING_TOPIC_GRACE {
-                    TopicIdComparison::Different
+                    TopicIncarnationMatch::Different
                 } else {
-                    TopicIdComparison::Previous
+                    TopicIncarnationMatch::Previous
                 };
             }
             previous.seen_since = None;
         }
         match self.current_id.as_deref() {
-            Some(current_id) if current_id != id => TopicIdComparison::Different,
-            Some(_) => TopicIdComparison::Current,
+            Some(current_id) if current_id != id => TopicIncarnationMatch::Different,
+            Some(_) => TopicIncarnationMatch::Current,
             None => {
                 self.current_id = Some(id.into());
-                TopicIdComparison::Current
+                TopicIncarnationMatch::Current
             }
         }
     }
@@ -280,31 +280,31 @@ mod tests {
     fn previous_topic_id_is_accepted_only_after_grace_period() {
         let mut identity = TopicIdTracker::default();
         let now = Instant::now();
-        assert_eq!(identity.classify("", now), TopicIdComparison::Current);
-        assert_eq!(identity.classify("a", now), TopicIdComparison::Current);
-        assert_eq!(identity.classify("b", now), TopicIdComparison::Different);
+        assert_eq!(identity.classify("", now), TopicIncarnationMatch::Current);
+        assert_eq!(identity.classify("a", now), TopicIncarnationMatch::Current);
+        assert_eq!(identity.classify("b", now), TopicIncarnationMatch::Different);
         assert_eq!(identity.replace("b", 7), None);
         assert_eq!(
             [identity.classify("b", now), identity.classify("", now)],
-            [TopicIdComparison::Current; 2]
+            [TopicIncarnationMatch::Current; 2]
         );
-        assert_eq!(identity.classify("a", now), TopicIdComparison::Previous);
-        assert_eq!(identity.classify("c", now), TopicIdComparison::Different);
+        assert_eq!(identity.classify("a", now), TopicIncarnationMatch::Previous);
+        assert_eq!(identity.classify("c", now), TopicIncarnationMatch::Different);
 
         // A response for the current topic restarts the grace period: the other responses came from a stale
         // broker.
-        assert_eq!(identity.classify("a", now), TopicIdComparison::Previous);
-        assert_eq!(identity.classify("b", now), TopicIdComparison::Current);
+        assert_eq!(identity.classify("a", now), TopicIncarnationMatch::Previous);
+        assert_eq!(identity.classify("b", now), TopicIncarnationMatch::Current);
         let later = now + MISSING_TOPIC_GRACE;
-        assert_eq!(identity.classify("a", later), TopicIdComparison::Previous);
-        assert_eq!(identity.classify("a", later + MISSING_TOPIC_GRACE), TopicIdComparison::Different);
+        assert_eq!(identity.classify("a", later), TopicIncarnationMatch::Previous);
+        assert_eq!(identity.classify("a", later + MISSING_TOPIC_GRACE), TopicIncarnationMatch::Different);
         assert_eq!(identity.replace("a", 3), Some(7), "reading resumes at the saved position");
-        assert_eq!(identity.classify("b", later), TopicIdComparison::Previous);
+        assert_eq!(identity.classify("b", later), TopicIncarnationMatch::Previous);
 
         // The topic is deleted, and then either restored or replaced by a new topic.
         let mut deleted = identity.into_deleted(9);
-        assert_eq!(deleted.classify("a", later), TopicIdComparison::Different);
+        assert_eq!(deleted.classify("a", later), TopicIncarnationMatch::Different);
         assert_eq!(deleted.replace("a", 0), Some(9));
-        assert_eq!(deleted.into_deleted(9).classify("c", later), TopicIdComparison::Current);
+        assert_eq!(deleted.into_deleted(9).classify("c", later), TopicIncarnationMatch::Current);
     }
 }

@@ -29,8 +29,8 @@ pub(super) struct FetchedPartitionBatches {
 
 /// An entry in the ordered queue that `poll` consumes.
 #[derive(Debug)]
-pub(super) enum FetchEvent {
-    FetchedPartitionBatches(FetchedPartitionBatches),
+pub(super) enum PollQueueEntry {
+    Chunk(FetchedPartitionBatches),
     /// An error that prevents reading the partition.
     Error(TopicPartition, ClientError),
     /// A position reset, which takes effect after all previously fetched records.
@@ -54,10 +54,10 @@ pub(super) struct WholeTopicAssignment {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct ConsumerState {
+pub(super) struct PositionsAndPrefetchState {
     pub(super) partitions: BTreeMap<TopicPartition, PartitionFetchState>,
     pub(super) topic_assignment: Option<WholeTopicAssignment>,
-    ready: VecDeque<FetchEvent>,
+    ready: VecDeque<PollQueueEntry>,
     /// Total size of the chunks in `ready` and of the chunk currently being returned.
     buffered_bytes: usize,
     last_generation: u64,
@@ -68,7 +68,7 @@ pub(super) struct ConsumerState {
 /// The consumer state behind a lock, with the notifications that signal changes to it.
 #[derive(Debug)]
 pub(crate) struct SharedConsumerState {
-    pub(super) state: Mutex<ConsumerState>,
+    pub(super) state: Mutex<PositionsAndPrefetchState>,
     prefetch_bytes: usize,
     /// Wakes `poll`.
     poll_wakeup: Notify,
@@ -250,41 +250,39 @@ impl SharedConsumerState {
     /// Removes and returns the next event, discarding stale events and skipping paused partitions. Unless
     /// `allow_non_chunk` is set, only chunks are returned, so that the caller delivers the records it holds
     /// before an error or a position reset.
-    pub(super) fn next_event(&self, allow_non_chunk: bool) -> Option<FetchEvent> {
+    pub(super) fn next_event(&self, allow_non_chunk: bool) -> Option<PollQueueEntry> {
         let mut state = self.state.lock();
         loop {
             let next = state.ready.iter().position(|event| !state.is_event_paused(event))?;
-            if !allow_non_chunk
-                && !matches!(state.ready.get(next), Some(FetchEvent::FetchedPartitionBatches(_)))
-            {
+            if !allow_non_chunk && !matches!(state.ready.get(next), Some(PollQueueEntry::Chunk(_))) {
                 return None;
             }
             match state.ready.remove(next)? {
-                FetchEvent::FetchedPartitionBatches(chunk) => {
+                PollQueueEntry::Chunk(chunk) => {
                     let partition_state = state.partitions.get(&chunk.tp);
                     if partition_state
                         .is_some_and(|partition_state| partition_state.generation == chunk.generation)
                     {
-                        return Some(FetchEvent::FetchedPartitionBatches(chunk));
+                        return Some(PollQueueEntry::Chunk(chunk));
                     }
                     state.buffered_bytes = state.buffered_bytes.saturating_sub(chunk.bytes);
                     self.fetcher_wakeup.notify_one();
                 }
-                FetchEvent::PositionReset(resume) => {
+                PollQueueEntry::PositionReset(resume) => {
                     let partition_state = state.partitions.get_mut(&resume.tp);
                     if let Some(partition_state) = partition_state
                         .filter(|partition_state| partition_state.generation == resume.generation)
                     {
                         partition_state.position = Some(resume.to);
                         partition_state.is_reset_pending = partition_state.reset_cause.is_some();
-                        return Some(FetchEvent::PositionReset(resume));
+                        return Some(PollQueueEntry::PositionReset(resume));
                     }
                 }
-                FetchEvent::Error(tp, error) if state.partitions.contains_key(&tp) => {
-                    return Some(FetchEvent::Error(tp, error));
+                PollQueueEntry::Error(tp, error) if state.partitions.contains_key(&tp) => {
+                    return Some(PollQueueEntry::Error(tp, error));
                 }
                 // The partition is no longer assigned, so discard the error.
-                FetchEvent::Error(..) => {}
+                PollQueueEntry::Error(..) => {}
             }
         }
     }
@@ -305,7 +303,7 @@ impl SharedConsumerState {
 
     /// Returns a partially consumed chunk to the front of the queue.
     pub(super) fn requeue(&self, chunk: FetchedPartitionBatches) {
-        self.state.lock().ready.push_front(FetchEvent::FetchedPartitionBatches(chunk));
+        self.state.lock().ready.push_front(PollQueueEntry::Chunk(chunk));
         // Paused chunks do not count against the prefetch limit, so other partitions may be fetchable again.
         self.fetcher_wakeup.notify_one();
     }
@@ -384,13 +382,13 @@ impl SharedConsumerState {
     }
 
     /// Returns true if the prefetch buffer has free space. Records of paused partitions do not count.
-    pub(super) fn has_buffer_capacity(&self, state: &ConsumerState) -> bool {
+    pub(super) fn has_buffer_capacity(&self, state: &PositionsAndPrefetchState) -> bool {
         state.buffered_bytes < self.prefetch_bytes
             || state.buffered_bytes.saturating_sub(state.paused_bytes()) < self.prefetch_bytes
     }
 }
 
-impl ConsumerState {
+impl PositionsAndPrefetchState {
     /// Allocates a new generation, which distinguishes later fetches from earlier ones.
     fn next_generation(&mut self) -> u64 {
         self.last_generation += 1;
@@ -398,11 +396,11 @@ impl ConsumerState {
     }
 
     /// Returns true if the event is a chunk or position reset of a paused partition.
-    fn is_event_paused(&self, event: &FetchEvent) -> bool {
+    fn is_event_paused(&self, event: &PollQueueEntry) -> bool {
         let (tp, generation) = match event {
-            FetchEvent::FetchedPartitionBatches(chunk) => (&chunk.tp, chunk.generation),
-            FetchEvent::PositionReset(resume) => (&resume.tp, resume.generation),
-            FetchEvent::Error(..) => return false,
+            PollQueueEntry::Chunk(chunk) => (&chunk.tp, chunk.generation),
+            PollQueueEntry::PositionReset(resume) => (&resume.tp, resume.generation),
+            PollQueueEntry::Error(..) => return false,
         };
         self.is_paused(tp, generation)
     }
@@ -416,7 +414,7 @@ impl ConsumerState {
     fn paused_bytes(&self) -> usize {
         let paused_events = self.ready.iter().filter(|event| self.is_event_paused(event));
         paused_events
-            .map(|event| if let FetchEvent::FetchedPartitionBatches(chunk) = event { chunk.bytes } else { 0 })
+            .map(|event| if let PollQueueEntry::Chunk(chunk) = event { chunk.bytes } else { 0 })
             .sum()
     }
 
@@ -440,7 +438,7 @@ impl ConsumerState {
         };
         let resume =
             PositionAfterReset { tp: tp.clone(), generation: partition_state.generation, to: offset, notice };
-        self.ready.push_back(FetchEvent::PositionReset(resume));
+        self.ready.push_back(PollQueueEntry::PositionReset(resume));
     }
 
     /// Extends the topic assignment to `partitions` partitions. New partitions are read from their first
@@ -493,14 +491,14 @@ impl ConsumerState {
             partition_state.needs_topic_lookup = true;
             partition_state.schedule_retry();
         }
-        self.ready.extend(newly_deleted.map(|tp| FetchEvent::Error(tp, error)));
+        self.ready.extend(newly_deleted.map(|tp| PollQueueEntry::Error(tp, error)));
     }
 
     pub(super) fn push(&mut self, chunk: FetchedPartitionBatches) {
         self.buffered_bytes += chunk.bytes;
         self.counters.batches += chunk.batches.len() as u64;
         self.counters.bytes += chunk.bytes as u64;
-        self.ready.push_back(FetchEvent::FetchedPartitionBatches(chunk));
+        self.ready.push_back(PollQueueEntry::Chunk(chunk));
     }
 
     /// Queues an error behind the records already fetched and schedules a retry of the partition. The error
@@ -509,9 +507,9 @@ impl ConsumerState {
         let Some(partition_state) = self.partitions.get_mut(tp) else { return };
         partition_state.schedule_retry();
         let text = error.to_string();
-        let is_same = |queued: &FetchEvent| matches!(queued, FetchEvent::Error(_, queued) if queued.to_string() == text);
+        let is_same = |queued: &PollQueueEntry| matches!(queued, PollQueueEntry::Error(_, queued) if queued.to_string() == text);
         if !self.ready.iter().any(is_same) {
-            self.ready.push_back(FetchEvent::Error(tp.clone(), error));
+            self.ready.push_back(PollQueueEntry::Error(tp.clone(), error));
         }
     }
 
@@ -520,7 +518,7 @@ impl ConsumerState {
         if let Some(partition_state) = self.partitions.get_mut(tp) {
             partition_state.next = NextFetchAction::Halted;
             partition_state.call = None;
-            self.ready.push_back(FetchEvent::Error(tp.clone(), error));
+            self.ready.push_back(PollQueueEntry::Error(tp.clone(), error));
         }
     }
 }

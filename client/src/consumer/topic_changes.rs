@@ -11,7 +11,7 @@ use wire::ids::TopicPartition;
 use super::fetcher::{Fetcher, FetcherRpcResult, TopicLookupResult};
 use super::partition_state::{AssignmentSource, NextFetchAction, PositionResetCause};
 use super::record::Position;
-use super::shared_state::ConsumerState;
+use super::shared_state::PositionsAndPrefetchState;
 use crate::config::OffsetReset;
 use crate::error::ClientError;
 use crate::metadata::{CachedTopicMetadata, MISSING_TOPIC_GRACE, unknown_partition};
@@ -36,7 +36,7 @@ impl Fetcher {
             let deadline = Instant::now() + TOPIC_LOOKUP_TIMEOUT;
             let result =
                 core.metadata.wait_for_topic(&topic, deadline, MISSING_TOPIC_GRACE, has_partition).await;
-            FetcherRpcResult::TopicLookupResult(TopicLookupResult { topic, result })
+            FetcherRpcResult::TopicLookup(TopicLookupResult { topic, result })
         });
     }
 
@@ -74,7 +74,7 @@ impl Fetcher {
         self.shared.notify_start_offsets();
     }
 
-    fn back_off_all(&self, state: &mut ConsumerState, partitions: &[TopicPartition]) {
+    fn back_off_all(&self, state: &mut PositionsAndPrefetchState, partitions: &[TopicPartition]) {
         for tp in partitions {
             if let Some(partition_state) = state.partitions.get_mut(tp) {
                 self.back_off(partition_state, 0);
@@ -85,7 +85,7 @@ impl Fetcher {
     /// Updates a partition after a lookup has confirmed that its topic exists.
     fn apply_topic_metadata(
         &self,
-        state: &mut ConsumerState,
+        state: &mut PositionsAndPrefetchState,
         tp: &TopicPartition,
         topic_view: &CachedTopicMetadata,
     ) {
@@ -118,7 +118,7 @@ impl Fetcher {
 
     /// Switches a partition to a different topic with the same name. That topic is read from the start,
     /// unless it was read before and has been restored.
-    pub(super) fn switch_topic(&self, state: &mut ConsumerState, tp: &TopicPartition, id: &str) {
+    pub(super) fn switch_topic(&self, state: &mut PositionsAndPrefetchState, tp: &TopicPartition, id: &str) {
         let Some(partition_state) = state.partitions.get_mut(tp) else { return };
         let old_offset = partition_state.fetch_offset();
         let saved_offset = partition_state.identity.replace(id, old_offset);

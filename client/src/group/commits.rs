@@ -24,8 +24,8 @@ use super::membership::SharedMembershipState;
 use super::offset_tracker::{
     MemberIdAndEpoch, OffsetCommit, OffsetTracker, OffsetsWithMemberEpoch, PendingPartitionRelease,
 };
-use crate::any_broker_rpc::{CallTimeouts, PreferredBroker};
-use crate::connection::Connection;
+use crate::any_broker_rpc::{CallTimeouts, FirstBrokerPreference};
+use crate::connection::CheckedOutConnection;
 use crate::consumer::SharedConsumerState;
 use crate::core::ClientCore;
 use crate::error::ClientError;
@@ -411,14 +411,14 @@ impl CommitTask {
         let request_timeout = ms(self.core.config.request_timeout_ms);
         let timeouts = CallTimeouts { attempt: ATTEMPT_TIMEOUT.min(request_timeout), total: request_timeout };
         // Retrying is safe because committed offsets only move forward.
-        let call = |connection: Connection| {
+        let call = |connection: CheckedOutConnection| {
             let request = request.clone();
             async move { connection.groups().commit_offsets(request).await }
         };
         let pending = self.core.call_any_broker_with_timeouts(
             timeouts,
             RetryCondition::Idempotent,
-            PreferredBroker::Coordinator,
+            FirstBrokerPreference::Coordinator,
             call,
         );
         let response = pending.await?;

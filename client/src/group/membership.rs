@@ -15,7 +15,7 @@ use crate::time::ms;
 
 /// The subscribed topic names and patterns.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub(super) struct Subscription {
+pub(super) struct SubscribedTopicsAndPatterns {
     pub(super) topics: BTreeSet<String>,
     pub(super) patterns: BTreeSet<String>,
 }
@@ -50,14 +50,14 @@ pub(super) enum NextSessionAction {
     Join {
         id: Option<String>,
         subscription_version: u64,
-        subscription: Subscription,
+        subscription: SubscribedTopicsAndPatterns,
     },
     Heartbeat {
         member: ConfirmedMembership,
         released: Vec<TopicPartition>,
         /// The subscription, if it has patterns. It is resent because the patterns may match topics created
         /// later.
-        pattern_subscription: Option<Subscription>,
+        pattern_subscription: Option<SubscribedTopicsAndPatterns>,
     },
     /// Leave the group because the application exceeded the maximum poll interval.
     PollIntervalExceeded {
@@ -71,7 +71,7 @@ pub(super) enum NextSessionAction {
 
 #[derive(Debug, Default)]
 struct MembershipState {
-    subscription: Option<Subscription>,
+    subscription: Option<SubscribedTopicsAndPatterns>,
     /// The version of the latest subscription. `joined_version` is the version that the coordinator knows.
     subscription_version: u64,
     joined_version: u64,
@@ -113,7 +113,7 @@ impl SharedMembershipState {
 
     // --- Called by the consumer
 
-    pub(super) fn subscribe(&self, subscription: Subscription) {
+    pub(super) fn subscribe(&self, subscription: SubscribedTopicsAndPatterns) {
         let mut state = self.state.lock();
         if state.subscription.as_ref() != Some(&subscription) {
             state.subscription = Some(subscription);
@@ -122,7 +122,7 @@ impl SharedMembershipState {
         }
     }
 
-    pub(super) fn subscription(&self) -> Subscription {
+    pub(super) fn subscription(&self) -> SubscribedTopicsAndPatterns {
         self.state.lock().subscription.clone().unwrap_or_default()
     }
 

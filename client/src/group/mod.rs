@@ -40,7 +40,7 @@ use wire::topic_pattern::TopicPattern;
 
 use self::commits::{CommitTask, partition_commit};
 use self::config::{GroupConfig, Guarantee};
-use self::membership::{SharedMembershipState, Subscription};
+use self::membership::{SharedMembershipState, SubscribedTopicsAndPatterns};
 use self::offset_tracker::{OffsetTracker, OffsetsWithMemberEpoch};
 use self::owned_partition::{OwnedPartitionState, RebalanceListener, is_from_partition};
 use self::session::GroupHeartbeatTask;
@@ -166,7 +166,7 @@ impl GroupConsumer {
         &mut self,
         topics: impl IntoIterator<Item = S>,
     ) -> Result<(), ClientError> {
-        let mut subscription = Subscription::default();
+        let mut subscription = SubscribedTopicsAndPatterns::default();
         for text in topics {
             let text = text.as_ref();
             if TopicPattern::is_pattern(text) {
@@ -177,7 +177,7 @@ impl GroupConsumer {
                 subscription.topics.insert(text.to_owned());
             }
         }
-        if subscription == Subscription::default() {
+        if subscription == SubscribedTopicsAndPatterns::default() {
             let error = ApiError::new(
                 ErrorCode::InvalidRequest,
                 "the subscription must contain at least one topic or pattern",
@@ -197,7 +197,7 @@ impl GroupConsumer {
 
     /// The subscribed topics and patterns.
     pub fn subscription(&self) -> Vec<String> {
-        let Subscription { topics, patterns } = self.membership.subscription();
+        let SubscribedTopicsAndPatterns { topics, patterns } = self.membership.subscription();
         topics.into_iter().chain(patterns).collect()
     }
 

@@ -18,9 +18,10 @@ use wire::pb;
 
 use super::config::GroupConfig;
 use super::membership::{
-    ConfirmedMembership, NextSessionAction, SharedMembershipState, Subscription, poll_interval_exceeded_error,
+    ConfirmedMembership, NextSessionAction, SharedMembershipState, SubscribedTopicsAndPatterns,
+    poll_interval_exceeded_error,
 };
-use crate::connection::Connection;
+use crate::connection::CheckedOutConnection;
 use crate::core::ClientCore;
 use crate::hedge::no_address_error;
 use crate::retry::Backoff;
@@ -103,7 +104,12 @@ impl GroupHeartbeatTask {
         }
     }
 
-    async fn join(&mut self, id: Option<String>, subscription_version: u64, subscription: Subscription) {
+    async fn join(
+        &mut self,
+        id: Option<String>,
+        subscription_version: u64,
+        subscription: SubscribedTopicsAndPatterns,
+    ) {
         let random = &self.core.random;
         let id = id.or(self.pending_member_id.take()).unwrap_or_else(|| {
             uuid::Builder::from_random_bytes(Uuid::from_u64_pair(random.next(), random.next()).into_bytes())
@@ -168,7 +174,7 @@ impl GroupHeartbeatTask {
         &mut self,
         member: ConfirmedMembership,
         released: Vec<TopicPartition>,
-        pattern_subscription: Subscription,
+        pattern_subscription: SubscribedTopicsAndPatterns,
     ) {
         // Do not long-poll when releasing partitions, because their next owners are waiting. Also wait at
         // most half of the remaining lease, because the consumer stops reading when the lease expires.
@@ -238,7 +244,9 @@ impl GroupHeartbeatTask {
         let deadline = Instant::now() + timeout;
         loop {
             let request = request.clone();
-            let call = |connection: Connection| async move { connection.groups().leave_group(request).await };
+            let call = |connection: CheckedOutConnection| async move {
+                connection.groups().leave_group(request).await
+            };
             match self.call(ATTEMPT_TIMEOUT, call).await {
                 Ok(_) => return Ok(()),
                 Err(error) if ends_membership(error.code) => return Ok(()),
@@ -251,7 +259,7 @@ impl GroupHeartbeatTask {
     /// Sends an RPC to the coordinator, or to any broker if the coordinator is unknown or recently failed.
     async fn call<T, F, Fut>(&self, timeout: Duration, call: F) -> Result<T, ApiError>
     where
-        F: FnOnce(Connection) -> Fut,
+        F: FnOnce(CheckedOutConnection) -> Fut,
         Fut: Future<Output = Result<Response<T>, Status>>,
     {
         let coordinator = self.core.coordinator();

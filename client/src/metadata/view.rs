@@ -80,7 +80,7 @@ struct MissingTopic {
 
 /// An immutable snapshot of the cluster metadata: all brokers, and the topics that were requested.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct ClusterView {
+pub(crate) struct ClusterMetadataSnapshot {
     pub(crate) cluster_id: String,
     version: u64,
     pub(crate) brokers: BTreeMap<u32, Broker>,
@@ -101,12 +101,12 @@ pub(crate) enum LeaderLookupResult {
     },
     /// The partition currently has no leader, or its broker's address is not known yet.
     NoLeader,
-    /// The topic is not in the metadata. [`ClusterView::is_gone`] tells whether to keep waiting for it.
+    /// The topic is not in the metadata. [`ClusterMetadataSnapshot::is_gone`] tells whether to keep waiting for it.
     UnknownTopic,
     UnknownPartition,
 }
 
-impl ClusterView {
+impl ClusterMetadataSnapshot {
     /// Returns the total number of partitions of all known topics.
     pub(crate) fn partition_count(&self) -> usize {
         self.topics.values().map(|topic| topic.partitions.len()).sum()
@@ -294,11 +294,11 @@ mod tests {
         pb::GetMetadataResponse { topics: vec![info], ..metadata_response(version, None, 0) }
     }
 
-    fn merged(view: &ClusterView, response: pb::GetMetadataResponse) -> ClusterView {
+    fn merged(view: &ClusterMetadataSnapshot, response: pb::GetMetadataResponse) -> ClusterMetadataSnapshot {
         view.merge(response, Instant::now())
     }
 
-    fn leader(view: &ClusterView) -> Option<(u32, u32)> {
+    fn leader(view: &ClusterMetadataSnapshot) -> Option<(u32, u32)> {
         match view.route("t", 0) {
             LeaderLookupResult::Leader { broker, epoch, .. } => Some((broker, epoch)),
             _ => None,
@@ -308,7 +308,7 @@ mod tests {
     #[test]
     fn response_with_older_leader_epoch_is_ignored() {
         let view = merged(
-            &merged(&ClusterView::default(), metadata_response(7, Some(2), 5)),
+            &merged(&ClusterMetadataSnapshot::default(), metadata_response(7, Some(2), 5)),
             metadata_response(8, Some(1), 4),
         );
         assert_eq!(leader(&view), Some((2, 5)));
@@ -317,7 +317,7 @@ mod tests {
 
     #[test]
     fn leader_hint_is_applied_only_if_newer() {
-        let mut view = merged(&ClusterView::default(), metadata_response(1, Some(1), 5));
+        let mut view = merged(&ClusterMetadataSnapshot::default(), metadata_response(1, Some(1), 5));
         let mut hint =
             LeaderHint { broker: BrokerId(3), address: "host3:7400".into(), epoch: LeaderEpoch(5) };
         assert!(!view.apply_leader_hint("t", 0, &hint));
@@ -329,7 +329,7 @@ mod tests {
 
     #[test]
     fn route_reports_unknown_partition_and_unknown_topic() {
-        let view = merged(&ClusterView::default(), metadata_response(1, Some(1), 1));
+        let view = merged(&ClusterMetadataSnapshot::default(), metadata_response(1, Some(1), 1));
         assert_eq!(view.route("t", 1), LeaderLookupResult::UnknownPartition);
         assert_eq!(view.route("u", 0), LeaderLookupResult::UnknownTopic);
     }
@@ -337,7 +337,7 @@ mod tests {
     #[test]
     fn not_ready_response_does_not_remove_topics() {
         let start = Instant::now();
-        let view = merged(&ClusterView::default(), metadata_response(5, Some(1), 1));
+        let view = merged(&ClusterMetadataSnapshot::default(), metadata_response(5, Some(1), 1));
         let error = ApiError::new(ErrorCode::NotReady, "metadata is not available yet");
         let topics = ["t", "u"].map(|name| pb::TopicInfo {
             name: name.into(),
@@ -353,7 +353,7 @@ mod tests {
     #[test]
     fn topic_is_gone_after_being_reported_missing_for_grace_period() {
         let start = Instant::now();
-        let view = merged(&ClusterView::default(), metadata_response(5, Some(1), 1))
+        let view = merged(&ClusterMetadataSnapshot::default(), metadata_response(5, Some(1), 1))
             .merge(missing_topic_response(6, "t"), start);
         assert_eq!(view.route("t", 0), LeaderLookupResult::UnknownTopic);
         assert!(
@@ -372,7 +372,7 @@ mod tests {
     #[test]
     fn unrequested_topic_is_evicted() {
         let view = merged(
-            &merged(&ClusterView::default(), metadata_response(5, Some(1), 1)),
+            &merged(&ClusterMetadataSnapshot::default(), metadata_response(5, Some(1), 1)),
             missing_topic_response(6, "other"),
         );
         assert!(view.topics.is_empty());
@@ -383,7 +383,8 @@ mod tests {
         let mut recreated = metadata_response(6, Some(1), 1);
         recreated.topics[0].topic_id = "another".into();
         recreated.topics[0].partitions.clear();
-        let view = merged(&merged(&ClusterView::default(), metadata_response(5, Some(1), 9)), recreated);
+        let view =
+            merged(&merged(&ClusterMetadataSnapshot::default(), metadata_response(5, Some(1), 9)), recreated);
         let topic = view.topic("t").unwrap();
         assert_eq!((topic.id.as_ref(), topic.partition_count()), ("another", 0));
     }

@@ -15,8 +15,8 @@ use wire::record::{RecordBatchBuilder, RecordError};
 use super::delivery::{BatchOutcome, BatchReceipt, Delivery, RecordOutcomeRef};
 use super::flush_tracker::FlushTracker;
 use super::partition_queue::{
-    OpenBatch, PartitionBatchQueueState, PartitionQueue, SealedBatch, TopicBatchQueues, TopicLimits,
-    UnresolvedBatchResources,
+    OpenBatch, PartitionBatchQueueState, PartitionCountAndBatchLimit, PartitionQueue, SealedBatch,
+    TopicBatchQueues, UnresolvedBatchResources,
 };
 use super::record::ProducerRecord;
 use super::unreported_failures::UnreportedFailureTracker;
@@ -93,7 +93,7 @@ impl Accumulator {
     pub(super) fn select_queue(
         &self,
         topic: &str,
-        choose: impl FnOnce(&TopicLimits) -> Option<u32>,
+        choose: impl FnOnce(&PartitionCountAndBatchLimit) -> Option<u32>,
     ) -> Option<Arc<PartitionQueue>> {
         let topics = self.topics.read();
         let topic_queues = topics.get(topic).filter(|topic| !topic.queues.is_empty())?;

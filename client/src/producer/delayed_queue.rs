@@ -17,11 +17,11 @@ const MAX_CONCURRENT_REQUESTS: usize = 32;
 /// Identifies records that a broker writes to the same partition, and therefore acknowledges with one result:
 /// their topic, their partition and, for delayed records, the schedule partition that holds them until they
 /// are due.
-pub(super) type DelayedGroupKey = (Arc<str>, Option<u32>, Option<u32>);
+pub(super) type DelayedRecordDestination = (Arc<str>, Option<u32>, Option<u32>);
 
 /// A record with a delay, a delivery time or a TTL that has not been sent yet.
 #[derive(Debug)]
-pub(super) struct DelayedRecord {
+pub(super) struct UnsentDelayOrTtlRecord {
     pub(super) record: pb::Record,
     pub(super) handle: UnresolvedBatchResources,
     pub(super) deadline: Instant,
@@ -29,17 +29,17 @@ pub(super) struct DelayedRecord {
 
 /// Unsent records with a delay, a delivery time or a TTL, grouped by destination.
 #[derive(Debug, Default)]
-pub(super) struct DelayedQueue(Mutex<DelayedQueueState>);
+pub(super) struct DelayAndTtlSendQueue(Mutex<DelayAndTtlSendQueueState>);
 
 #[derive(Debug, Default)]
-struct DelayedQueueState {
-    groups: BTreeMap<DelayedGroupKey, Vec<DelayedRecord>>,
+struct DelayAndTtlSendQueueState {
+    groups: BTreeMap<DelayedRecordDestination, Vec<UnsentDelayOrTtlRecord>>,
     active_senders: usize,
 }
 
-impl DelayedQueue {
+impl DelayAndTtlSendQueue {
     /// Adds a record. Returns true if the caller should start another sender task.
-    pub(super) fn add(&self, group: DelayedGroupKey, record: DelayedRecord) -> bool {
+    pub(super) fn add(&self, group: DelayedRecordDestination, record: UnsentDelayOrTtlRecord) -> bool {
         let mut state = self.0.lock();
         state.groups.entry(group).or_default().push(record);
         let start_sender = state.active_senders < MAX_CONCURRENT_REQUESTS;
@@ -51,9 +51,9 @@ impl DelayedQueue {
     /// Returns `None` if the queue is empty, in which case the calling task must exit.
     pub(super) fn take(
         &self,
-        last: Option<&DelayedGroupKey>,
-        request_limits: impl Fn(&DelayedGroupKey) -> (usize, usize),
-    ) -> Option<(DelayedGroupKey, Vec<DelayedRecord>)> {
+        last: Option<&DelayedRecordDestination>,
+        request_limits: impl Fn(&DelayedRecordDestination) -> (usize, usize),
+    ) -> Option<(DelayedRecordDestination, Vec<UnsentDelayOrTtlRecord>)> {
         let mut state = self.0.lock();
         let next = last.and_then(|last| state.groups.keys().find(|group| *group > last));
         let Some(group) = next.or_else(|| state.groups.keys().next()).cloned() else {
@@ -61,7 +61,7 @@ impl DelayedQueue {
             return None;
         };
         let (max_records, mut remaining_bytes) = request_limits(&group);
-        let fits = |record: &&DelayedRecord| {
+        let fits = |record: &&UnsentDelayOrTtlRecord| {
             let size = record.handle.reserved_bytes;
             let fits = size <= remaining_bytes;
             remaining_bytes = remaining_bytes.saturating_sub(size);

@@ -18,14 +18,14 @@ use wire::murmur2::partition_for_key;
 use wire::pb;
 
 use super::accumulator::{Accumulator, max_encoded_bytes};
-use super::delayed_queue::{DelayedGroupKey, DelayedQueue, DelayedRecord};
+use super::delayed_queue::{DelayAndTtlSendQueue, DelayedRecordDestination, UnsentDelayOrTtlRecord};
 use super::delivery::{BatchReceipt, Delivery};
 use super::record::{RecordDelayAndTtl, is_timing_header};
 use super::request::{proto_acks, receipt_from_result, write_timeout_ms};
 use super::sender::halted_error;
 use super::{ProducerInner, ProducerRecord};
-use crate::any_broker_rpc::{CallTimeouts, PreferredBroker};
-use crate::connection::Connection;
+use crate::any_broker_rpc::{CallTimeouts, FirstBrokerPreference};
+use crate::connection::CheckedOutConnection;
 use crate::core::ClientCore;
 use crate::error::{ClientError, DeliveryError, SendError};
 use crate::retry::RetryCondition;
@@ -55,13 +55,13 @@ impl ProducerInner {
         let timestamp_ms = self.timestamp(&record);
         let timeout = ms(self.config.delivery_timeout_ms);
         let group = self.group_key(&record, timing);
-        let delayed = DelayedRecord {
+        let delayed = UnsentDelayOrTtlRecord {
             record: to_proto_record(record, timing, timestamp_ms),
             handle,
             deadline: Instant::now() + timeout,
         };
         if self.delayed.add(group, delayed) {
-            let sender = DelayedSender {
+            let sender = DelayAndTtlSenderTask {
                 core: Arc::clone(&self.core),
                 accumulator: Arc::clone(&self.accumulator),
                 queue: Arc::clone(&self.delayed),
@@ -72,7 +72,7 @@ impl ProducerInner {
         Ok(Delivery::new(outcome, timestamp_ms))
     }
 
-    fn group_key(&self, record: &ProducerRecord, timing: RecordDelayAndTtl) -> DelayedGroupKey {
+    fn group_key(&self, record: &ProducerRecord, timing: RecordDelayAndTtl) -> DelayedRecordDestination {
         // For a record without a key, the broker picks a partition that has a leader when the record is due.
         let partitions = self.accumulator.topic_limits(&record.topic).map_or(1, |(partitions, _)| partitions);
         let partition = record
@@ -104,14 +104,14 @@ fn to_proto_record(record: ProducerRecord, timing: RecordDelayAndTtl, timestamp_
 }
 
 /// A task that sends one request after another until the delayed queue is empty.
-struct DelayedSender {
+struct DelayAndTtlSenderTask {
     core: Arc<ClientCore>,
     accumulator: Arc<Accumulator>,
-    queue: Arc<DelayedQueue>,
+    queue: Arc<DelayAndTtlSendQueue>,
     stop: CancellationToken,
 }
 
-impl DelayedSender {
+impl DelayAndTtlSenderTask {
     async fn run(self) {
         let mut last = None;
         while let Some((group, records)) = self.queue.take(last.as_ref(), |group| self.request_limits(group))
@@ -134,21 +134,21 @@ impl DelayedSender {
     /// Returns the maximum number of records and bytes for one request. Without an idempotency key the limit
     /// is one record, because the broker would acknowledge records that are already due separately from the
     /// others.
-    fn request_limits(&self, (topic, ..): &DelayedGroupKey) -> (usize, usize) {
+    fn request_limits(&self, (topic, ..): &DelayedRecordDestination) -> (usize, usize) {
         let records = if self.accumulator.config.is_idempotent() { MAX_REQUEST_RECORDS } else { 1 };
         let topic_limit =
             self.accumulator.topic_limits(topic).map_or(MAX_REQUEST_BYTES, |(_, bytes)| bytes / 2);
         (records, MAX_REQUEST_BYTES.min(topic_limit))
     }
 
-    fn fail(&self, records: Vec<DelayedRecord>, error: &DeliveryError) {
+    fn fail(&self, records: Vec<UnsentDelayOrTtlRecord>, error: &DeliveryError) {
         records.into_iter().for_each(|delayed| self.accumulator.resolve(delayed.handle, Err(error.clone())));
     }
 
     /// Sends records until their outcome is known or the earliest delivery deadline passes, and reports the
     /// outcome. If one record causes the broker to reject the request, the records are split and resent so
     /// that the others can succeed.
-    async fn deliver(&self, group: &DelayedGroupKey, records: Vec<DelayedRecord>) {
+    async fn deliver(&self, group: &DelayedRecordDestination, records: Vec<UnsentDelayOrTtlRecord>) {
         let mut parts = vec![records];
         while let Some(mut records) = parts.pop() {
             let outcome = tokio::select! {
@@ -196,8 +196,8 @@ impl DelayedSender {
     /// Sends the records in one request. Returns their shared receipt and their schedule IDs.
     async fn send(
         &self,
-        (topic, partition, _): &DelayedGroupKey,
-        records: &[DelayedRecord],
+        (topic, partition, _): &DelayedRecordDestination,
+        records: &[UnsentDelayOrTtlRecord],
     ) -> Result<(BatchReceipt, Vec<String>), DeliveryError> {
         let config = &self.accumulator.config;
         let item = pb::PartitionProduce {
@@ -223,7 +223,7 @@ impl DelayedSender {
         };
         let call = |connection| produce_with_key(connection, request.clone(), key.as_deref());
         let response =
-            self.core.call_any_broker_with_timeouts(timeouts, policy, PreferredBroker::Any, call).await;
+            self.core.call_any_broker_with_timeouts(timeouts, policy, FirstBrokerPreference::Any, call).await;
         let mut result = response.map_err(|error| match error {
             ClientError::Unknown(error) => DeliveryError::Unknown(error),
             definite => DeliveryError::Failed(definite.into_api()),
@@ -245,7 +245,7 @@ fn is_record_level_error(code: ErrorCode) -> bool {
 }
 
 async fn produce_with_key(
-    connection: Connection,
+    connection: CheckedOutConnection,
     request: pb::ProduceRequest,
     key: Option<&str>,
 ) -> Result<tonic::Response<pb::ProduceResult>, Status> {

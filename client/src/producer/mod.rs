@@ -39,9 +39,9 @@ use wire::error_code::ErrorCode;
 use wire::record::{BATCH_HEADER_LEN, Compression};
 
 use self::accumulator::{Accumulator, AppendError, max_encoded_bytes};
-use self::delayed_queue::DelayedQueue;
+use self::delayed_queue::DelayAndTtlSendQueue;
 use self::delivery::Delivery;
-use self::pipeline::PipelineContext;
+use self::pipeline::SharedPipelineContext;
 use self::rate_limiter::RateLimiter;
 use self::record::RecordDelayAndTtl;
 use self::send_order::SendWaitQueues;
@@ -71,7 +71,7 @@ struct ProducerInner {
     send_order: SendWaitQueues,
     rate_limiter: Option<RateLimiter>,
     /// Pending records that have a delay, a delivery time or a TTL.
-    delayed: Arc<DelayedQueue>,
+    delayed: Arc<DelayAndTtlSendQueue>,
     tasks: BackgroundTaskSet,
 }
 
@@ -88,7 +88,7 @@ impl Producer {
         let config = config.clamp_to_limits(&core.config);
         config.partitioner.seed(core.random.next());
         let accumulator = Arc::new(Accumulator::new(config.clone()));
-        let cx = PipelineContext {
+        let cx = SharedPipelineContext {
             config: config.clone(),
             retry: core.config.retry.clone(),
             random: Arc::clone(&core.random),

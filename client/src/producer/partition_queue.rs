@@ -34,7 +34,7 @@ pub(crate) struct UnresolvedBatchResources {
     pub(super) ticket: u64,
     /// When the batch's first record was accepted.
     pub(super) created_at: Instant,
-    pub(super) explicit_partitions: ExplicitPartitionFlags,
+    pub(super) explicit_partitions: ExplicitlyPartitionedRecords,
     pub(super) outcome_tx: oneshot::Sender<BatchOutcome>,
 }
 
@@ -48,7 +48,7 @@ impl UnresolvedBatchResources {
                 record_count: 0,
                 ticket,
                 created_at,
-                explicit_partitions: ExplicitPartitionFlags::default(),
+                explicit_partitions: ExplicitlyPartitionedRecords::default(),
                 outcome_tx,
             },
             outcome.shared(),
@@ -70,9 +70,9 @@ impl UnresolvedBatchResources {
 /// Stored as the indexes at which the flag flips, starting from "not explicit". A uniform batch, which is the
 /// usual case, needs at most one entry.
 #[derive(Debug, Default)]
-pub(super) struct ExplicitPartitionFlags(Vec<u32>);
+pub(super) struct ExplicitlyPartitionedRecords(Vec<u32>);
 
-impl ExplicitPartitionFlags {
+impl ExplicitlyPartitionedRecords {
     /// Appends the flag of the next record, which is at `index` in the batch.
     pub(super) fn push(&mut self, index: u32, is_explicit: bool) {
         if is_explicit == self.0.len().is_multiple_of(2) {
@@ -115,7 +115,7 @@ pub(crate) struct PartitionQueue {
     pub(crate) partition: u32,
     /// The ID of the sender's pipeline for this queue.
     pub(crate) pipeline_id: usize,
-    pub(super) limits: Arc<TopicLimits>,
+    pub(super) limits: Arc<PartitionCountAndBatchLimit>,
     pub(super) state: Mutex<PartitionBatchQueueState>,
     /// The retriable error from the last send attempt, while records are waiting to be retried.
     last_error: Mutex<Option<ApiError>>,
@@ -135,13 +135,13 @@ impl PartitionQueue {
 
 /// The partition count and maximum batch size of a topic, shared by all of its queues.
 #[derive(Debug)]
-pub(super) struct TopicLimits {
+pub(super) struct PartitionCountAndBatchLimit {
     partitions: AtomicU32,
     /// The topic's maximum batch size, in bytes.
     batch_bytes_max: AtomicUsize,
 }
 
-impl TopicLimits {
+impl PartitionCountAndBatchLimit {
     pub(super) fn partitions(&self) -> u32 {
         self.partitions.load(Ordering::Relaxed)
     }
@@ -155,15 +155,17 @@ impl TopicLimits {
 #[derive(Debug)]
 pub(super) struct TopicBatchQueues {
     pub(super) id: Arc<str>,
-    pub(super) limits: Arc<TopicLimits>,
+    pub(super) limits: Arc<PartitionCountAndBatchLimit>,
     /// Indexed by partition number.
     pub(super) queues: Vec<Arc<PartitionQueue>>,
 }
 
 impl TopicBatchQueues {
     pub(super) fn new(topic: &CachedTopicMetadata) -> Self {
-        let limits =
-            TopicLimits { partitions: AtomicU32::new(0), batch_bytes_max: AtomicUsize::new(usize::MAX) };
+        let limits = PartitionCountAndBatchLimit {
+            partitions: AtomicU32::new(0),
+            batch_bytes_max: AtomicUsize::new(usize::MAX),
+        };
         Self { id: Arc::clone(&topic.id), limits: Arc::new(limits), queues: Vec::new() }
     }
 
@@ -205,7 +207,7 @@ mod tests {
         for expected in
             [[false; 5], [true; 5], [false, true, true, false, true], [true, false, false, true, true]]
         {
-            let mut flags = ExplicitPartitionFlags::default();
+            let mut flags = ExplicitlyPartitionedRecords::default();
             (0..).zip(expected).for_each(|(index, is_explicit)| flags.push(index, is_explicit));
             assert_eq!([0, 1, 2, 3, 4].map(|index| flags.contains(index)), expected);
         }

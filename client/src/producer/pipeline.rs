@@ -46,7 +46,7 @@ const BATCH_ID_STRIDE: u64 = 1 << 24;
 
 /// State shared by all partition pipelines of a producer.
 #[derive(Debug)]
-pub(crate) struct PipelineContext {
+pub(crate) struct SharedPipelineContext {
     pub(crate) config: ProducerConfig,
     pub(crate) retry: RetryConfig,
     pub(crate) random: Arc<Random>,
@@ -147,12 +147,12 @@ impl PartitionPipeline {
     }
 
     /// Returns true if the partition has no unresolved records.
-    pub(crate) fn is_idle(&self, cx: &PipelineContext) -> bool {
+    pub(crate) fn is_idle(&self, cx: &SharedPipelineContext) -> bool {
         self.window.is_empty() && self.requeued.is_empty() && cx.accumulator.deadline(&self.queue).is_none()
     }
 
     /// Returns true if a batch is waiting to be retried, or a new batch is ready by `now`.
-    pub(crate) fn has_work(&self, cx: &PipelineContext, now: Instant) -> bool {
+    pub(crate) fn has_work(&self, cx: &SharedPipelineContext, now: Instant) -> bool {
         self.window.iter().any(|batch| batch.sent.is_none())
             || !self.requeued.is_empty()
             || cx.accumulator.ready_at(&self.queue, now).is_some_and(|ready_at| ready_at <= now)
@@ -169,13 +169,13 @@ impl PartitionPipeline {
     }
 
     /// Starts a retry backoff. Used after a failed attempt, and when the partition has no leader to send to.
-    pub(crate) fn back_off(&mut self, cx: &PipelineContext, now: Instant, retry_after_ms: u32) {
+    pub(crate) fn back_off(&mut self, cx: &SharedPipelineContext, now: Instant, retry_after_ms: u32) {
         self.not_before = Some(now + self.backoff.next_delay(&cx.retry, &cx.random, retry_after_ms));
     }
 
     /// Starts a backoff because the topic is unknown. Any leader that later appears for the partition ends
     /// the backoff.
-    pub(crate) fn back_off_for_missing_topic(&mut self, cx: &PipelineContext, now: Instant) {
+    pub(crate) fn back_off_for_missing_topic(&mut self, cx: &SharedPipelineContext, now: Instant) {
         self.back_off(cx, now, 0);
         self.last_epoch = 0;
     }
@@ -189,7 +189,7 @@ impl PartitionPipeline {
 
     /// Returns `Some` if the pipeline needs a new producer ID before it can send. The inner value is the
     /// retired ID that must not be reused, or `None` if the pipeline never had one.
-    pub(crate) fn needs_identity(&mut self, cx: &PipelineContext) -> Option<Option<ProducerIdentity>> {
+    pub(crate) fn needs_identity(&mut self, cx: &SharedPipelineContext) -> Option<Option<ProducerIdentity>> {
         if !cx.config.is_idempotent() {
             return None;
         }
@@ -209,7 +209,7 @@ impl PartitionPipeline {
     }
 
     /// Returns true if a batch is still lingering for more records.
-    pub(crate) fn is_lingering(&self, cx: &PipelineContext, now: Instant) -> bool {
+    pub(crate) fn is_lingering(&self, cx: &SharedPipelineContext, now: Instant) -> bool {
         cx.accumulator.ready_at(&self.queue, now).is_some_and(|ready_at| ready_at > now)
     }
 
@@ -217,7 +217,7 @@ impl PartitionPipeline {
     /// flight to `target`.
     pub(crate) fn take_sendable_batches(
         &mut self,
-        cx: &PipelineContext,
+        cx: &SharedPipelineContext,
         target: AttemptDestinationAndTime,
         ready_by: Instant,
     ) -> Vec<OutgoingBatch> {
@@ -258,7 +258,7 @@ impl PartitionPipeline {
     /// Handles the acknowledgement of a batch.
     pub(crate) fn on_success(
         &mut self,
-        cx: &PipelineContext,
+        cx: &SharedPipelineContext,
         attempt: BatchAttemptId,
         receipt: BatchReceipt,
         now: Instant,
@@ -276,7 +276,7 @@ impl PartitionPipeline {
     /// Handles a failed attempt by retrying, splitting or failing the batch.
     pub(crate) fn on_failure(
         &mut self,
-        cx: &PipelineContext,
+        cx: &SharedPipelineContext,
         attempt: BatchAttemptId,
         failure: CallFailure,
         now: Instant,
@@ -318,7 +318,7 @@ impl PartitionPipeline {
 
     /// Handles a leader change by marking the batches sent to the old leader for retry, without waiting for
     /// its response. This is only safe for an idempotent producer.
-    pub(crate) fn on_leader_changed(&mut self, cx: &PipelineContext, broker: u32, epoch: u32) {
+    pub(crate) fn on_leader_changed(&mut self, cx: &SharedPipelineContext, broker: u32, epoch: u32) {
         if !cx.config.is_idempotent() {
             return;
         }
@@ -331,7 +331,7 @@ impl PartitionPipeline {
     }
 
     /// Fails the batches that have passed their delivery deadline.
-    pub(crate) fn expire(&mut self, cx: &PipelineContext, now: Instant) {
+    pub(crate) fn expire(&mut self, cx: &SharedPipelineContext, now: Instant) {
         while let Some(expired_batch) = self.window.iter().find(|batch| batch.sealed.deadline <= now) {
             let id = expired_batch.id;
             let reason = delivery_timeout_error(
@@ -353,7 +353,7 @@ impl PartitionPipeline {
     /// Returns when this pipeline must be checked again, unless an event occurs first.
     pub(crate) fn next_check_at(
         &self,
-        cx: &PipelineContext,
+        cx: &SharedPipelineContext,
         now: Instant,
         stall_timeout: Duration,
     ) -> Option<Instant> {
@@ -385,7 +385,7 @@ impl PartitionPipeline {
     /// Removes all batches because the topic was deleted or recreated, and returns those that were definitely
     /// not written. No batch may be in flight. Batches that may have been written cannot move to a new topic,
     /// so they fail with an unknown outcome.
-    pub(crate) fn take_all(&mut self, cx: &PipelineContext) -> Vec<UnwrittenBatch> {
+    pub(crate) fn take_all(&mut self, cx: &SharedPipelineContext) -> Vec<UnwrittenBatch> {
         let mut batches: Vec<UnacknowledgedBatch> =
             self.window.drain(..).chain(self.requeued.drain(..)).collect();
         batches.sort_by_key(|batch| batch.id);
@@ -405,7 +405,12 @@ impl PartitionPipeline {
 
     /// Fails all batches that are waiting to be sent. With `include_in_flight`, also fails those that are
     /// awaiting a response.
-    pub(crate) fn fail_pending(&mut self, cx: &PipelineContext, reason: &ApiError, include_in_flight: bool) {
+    pub(crate) fn fail_pending(
+        &mut self,
+        cx: &SharedPipelineContext,
+        reason: &ApiError,
+        include_in_flight: bool,
+    ) {
         let (to_fail, kept): (VecDeque<UnacknowledgedBatch>, VecDeque<UnacknowledgedBatch>) =
             self.window.drain(..).partition(|batch| include_in_flight || batch.sent.is_none());
         self.window = kept;
@@ -415,7 +420,11 @@ impl PartitionPipeline {
         }
     }
 
-    fn next_in_order(&mut self, cx: &PipelineContext, ready_by: Instant) -> Option<UnacknowledgedBatch> {
+    fn next_in_order(
+        &mut self,
+        cx: &SharedPipelineContext,
+        ready_by: Instant,
+    ) -> Option<UnacknowledgedBatch> {
         if let Some(batch) = self.requeued.pop_front() {
             return Some(batch);
         }
@@ -461,7 +470,7 @@ impl PartitionPipeline {
     }
 
     /// Fails a batch with `reason`, or with its last error.
-    fn fail(&mut self, cx: &PipelineContext, id: u64, reason: Option<ApiError>) {
+    fn fail(&mut self, cx: &SharedPipelineContext, id: u64, reason: Option<ApiError>) {
         let Some(batch) = self.remove(id) else { return };
         let is_unknown = batch.maybe_written || batch.sent.is_some();
         let error = reason.or(batch.last_error);
@@ -484,7 +493,7 @@ impl PartitionPipeline {
     }
 
     /// Splits a batch that exceeds the topic's maximum batch size into two halves, which are sent next.
-    fn split_batch(&mut self, cx: &PipelineContext, id: u64) {
+    fn split_batch(&mut self, cx: &SharedPipelineContext, id: u64) {
         let Some(batch) = self.remove(id) else { return };
         self.handle_sequence_gap(batch.sequence, false);
         let id_span = batch.id_span / 2;
@@ -543,7 +552,7 @@ enum FailedBatchAction {
 fn classify_failure(
     error: &ApiError,
     batch: &UnacknowledgedBatch,
-    cx: &PipelineContext,
+    cx: &SharedPipelineContext,
     had_pending_predecessor: bool,
 ) -> FailedBatchAction {
     if error.code == ErrorCode::RecordTooLarge && batch.sealed.handle.record_count > 1 && !batch.maybe_written

@@ -11,7 +11,7 @@ use wire::ids::ProducerId;
 use wire::pb;
 use wire::record::{BATCH_HEADER_LEN, set_producer};
 
-use crate::connection::Connection;
+use crate::connection::CheckedOutConnection;
 use crate::core::ClientCore;
 use crate::error::CallFailure;
 use crate::metadata::query_timeout;
@@ -34,7 +34,7 @@ pub(crate) fn stamp_batch(batch: Bytes, identity: ProducerIdentity, sequence: u3
 
 /// Requests a new producer ID from any broker.
 pub(super) async fn init_producer(core: &ClientCore) -> Result<ProducerIdentity, CallFailure> {
-    let call = |connection: Connection| async move {
+    let call = |connection: CheckedOutConnection| async move {
         let request = pb::InitProducerRequest { client_id: core.config.client_id.clone() };
         connection.broker().init_producer(request).await
     };

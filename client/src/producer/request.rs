@@ -8,7 +8,7 @@ use wire::error_code::ErrorCode;
 use wire::pb;
 
 use super::delivery::{BatchReceipt, RecordMetadata};
-use super::pipeline::{OutgoingBatch, PartitionPipeline, PipelineContext};
+use super::pipeline::{OutgoingBatch, PartitionPipeline, SharedPipelineContext};
 use super::stream::{ProduceStream, RequestBatchRef};
 use crate::config::{Acks, ProducerConfig};
 use crate::time::to_ms;
@@ -28,7 +28,7 @@ pub(super) struct BatchForNextRequest {
 /// Sends batches of different partitions in one request; does nothing if there are none.
 pub(super) fn push_request(
     stream: &mut ProduceStream,
-    cx: &PipelineContext,
+    cx: &SharedPipelineContext,
     correlation_id: &mut u64,
     batches: Vec<BatchForNextRequest>,
     now: Instant,

@@ -13,7 +13,7 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::pb;
 
-use super::pipeline::{AttemptDestinationAndTime, PartitionPipeline, PipelineContext};
+use super::pipeline::{AttemptDestinationAndTime, PartitionPipeline, SharedPipelineContext};
 use super::producer_id::{ProducerIdentity, init_producer};
 use super::request::{
     BatchForNextRequest, batch_receipt, is_result_for, is_routing_error, push_request, stream_closed_error,
@@ -49,7 +49,7 @@ struct SenderLoopIteration {
 
 pub(crate) struct Sender {
     pub(super) core: Arc<ClientCore>,
-    pub(super) cx: PipelineContext,
+    pub(super) cx: SharedPipelineContext,
     stop: CancellationToken,
     metadata: MetadataUpdateReceiver,
     pub(super) pipelines: BTreeMap<usize, PartitionPipeline>,
@@ -76,7 +76,7 @@ pub(crate) struct Sender {
 }
 
 impl Sender {
-    pub(crate) fn new(core: Arc<ClientCore>, cx: PipelineContext, stop: CancellationToken) -> Self {
+    pub(crate) fn new(core: Arc<ClientCore>, cx: SharedPipelineContext, stop: CancellationToken) -> Self {
         let (events_tx, events) = mpsc::channel(EVENT_CHANNEL_CAPACITY);
         Self {
             metadata: core.metadata.changes(),

@@ -14,7 +14,7 @@ use wire::pb;
 
 use super::pipeline::BatchAttemptId;
 use crate::config::DEDUP_WINDOW_BATCHES;
-use crate::connection::{Connection, ConnectionPool, failure_from_status};
+use crate::connection::{CheckedOutConnection, ConnectionPool, failure_from_status};
 
 /// Maximum number of in-flight requests on a stream. It equals the limit on in-flight batches per partition,
 /// because a request carries at most one batch per partition. Batches that become ready while the window is
@@ -164,7 +164,7 @@ pub(crate) async fn run(
 }
 
 async fn exchange<E, Fut: Future<Output = Result<(), E>>>(
-    connection: &Connection,
+    connection: &CheckedOutConnection,
     address: &str,
     requests: mpsc::Receiver<pb::ProduceRequest>,
     emit_response: impl Fn(pb::ProduceResponse) -> Fut,

@@ -10,7 +10,7 @@ use tokio::time::Instant;
 
 use super::pipeline::PartitionPipeline;
 use super::sender::Sender;
-use crate::metadata::{ClusterView, LeaderLookupResult};
+use crate::metadata::{ClusterMetadataSnapshot, LeaderLookupResult};
 
 impl Sender {
     /// Reconciles the topics in use with the latest metadata.
@@ -42,7 +42,7 @@ impl Sender {
     pub(super) fn on_topic_missing(
         &mut self,
         pipeline: &mut PartitionPipeline,
-        view: &ClusterView,
+        view: &ClusterMetadataSnapshot,
         now: Instant,
     ) {
         let topic = &pipeline.queue.topic;

@@ -11,7 +11,7 @@ use crate::non_poisoning_locks::Mutex;
 pub(super) struct Lease {
     /// The lease token as sent by the broker, for example `orders/3@4711:1f000000025e6c1a2b`.
     token: String,
-    layout: Option<ParsedLeaseToken>,
+    layout: Option<LeaseTokenLayout>,
     is_settled: AtomicBool,
     is_lost: AtomicBool,
     expires_at: Mutex<Instant>,
@@ -19,7 +19,7 @@ pub(super) struct Lease {
 
 /// The separator positions and the offset in a lease token. Used to refer to consecutive leases as one range.
 #[derive(Debug, Clone, Copy)]
-struct ParsedLeaseToken {
+struct LeaseTokenLayout {
     at_index: usize,
     colon_index: usize,
     offset: u64,
@@ -30,7 +30,7 @@ impl Lease {
         let layout = || {
             let colon_index = token.rfind(':')?;
             let at_index = token[..colon_index].rfind('@')?;
-            Some(ParsedLeaseToken {
+            Some(LeaseTokenLayout {
                 at_index,
                 colon_index,
                 offset: token[at_index + 1..colon_index].parse().ok()?,
@@ -53,7 +53,7 @@ impl Lease {
     /// Returns the token's prefix and suffix, which are shared by leases from the same response, and its
     /// offset. Returns `None` if the token has an unknown format.
     pub(super) fn split_token(&self) -> Option<((&str, &str), u64)> {
-        let ParsedLeaseToken { at_index, colon_index, offset } = self.layout?;
+        let LeaseTokenLayout { at_index, colon_index, offset } = self.layout?;
         Some(((&self.token[..at_index], &self.token[colon_index..]), offset))
     }
 

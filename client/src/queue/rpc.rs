@@ -8,7 +8,7 @@ use tonic::{Response, Status};
 use wire::pb;
 
 use crate::any_broker_rpc::call_any_broker;
-use crate::connection::Connection;
+use crate::connection::CheckedOutConnection;
 use crate::core::ClientCore;
 use crate::error::{CallFailure, ClientError};
 use crate::non_poisoning_locks::Mutex;
@@ -67,7 +67,8 @@ impl QueueRpcClient {
         };
         let attempt = || async {
             let (started_at, request) = (Instant::now(), request.clone());
-            let call = |connection: Connection| async move { connection.queues().receive(request).await };
+            let call =
+                |connection: CheckedOutConnection| async move { connection.queues().receive(request).await };
             // Report a definite failure even if the outcome is unknown, because any leased records are
             // redelivered.
             let response = self
@@ -89,14 +90,15 @@ impl QueueRpcClient {
         settlements: Vec<pb::Settlement>,
     ) -> Result<pb::SettleResponse, CallFailure> {
         let request = pb::SettleRequest { queue: self.queue.clone(), settlements };
-        let call = |connection: Connection| async move { connection.queues().settle(request).await };
+        let call =
+            |connection: CheckedOutConnection| async move { connection.queues().settle(request).await };
         self.call(Duration::ZERO, call).await
     }
 
     /// Makes one RPC. `wait` is the broker's long-poll duration, which is added to the request timeout.
     async fn call<T, F, Fut>(&self, wait: Duration, call: F) -> Result<T, CallFailure>
     where
-        F: FnOnce(Connection) -> Fut,
+        F: FnOnce(CheckedOutConnection) -> Fut,
         Fut: Future<Output = Result<Response<T>, Status>>,
     {
         let cached = self.broker.lock().clone();

@@ -1,6 +1,6 @@
 //! Definitions of the faults and of the brokers that they target.
 
-use super::fabric::{Capability, LinkShaping, LinkState};
+use super::fabric::{FaultInjectionCapability, LinkShaping, LinkState};
 
 /// The role of the broker that a fault targets. It is resolved to a broker ID when the fault is injected.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -79,16 +79,18 @@ pub enum NetworkPartitionShape {
 
 impl Fault {
     /// Returns the capability that the fabric must have to inject this fault, if any.
-    pub fn required_capability(&self) -> Option<Capability> {
+    pub fn required_capability(&self) -> Option<FaultInjectionCapability> {
         match self.action {
             FaultAction::Links(_, LinkState::Shaped(LinkShaping { loss_permille: 1.., .. })) => {
-                Some(Capability::PacketLoss)
+                Some(FaultInjectionCapability::PacketLoss)
             }
-            FaultAction::Links(_, LinkState::Shaped(_) | LinkState::Held) => Some(Capability::Delay),
-            FaultAction::Unplug => Some(Capability::Unplug),
-            FaultAction::SyncError | FaultAction::SlowSync(_) => Some(Capability::Strace),
-            FaultAction::ClockJump(_) => Some(Capability::Clock),
-            FaultAction::DiskFull(_) | FaultAction::PowerCut => Some(Capability::Disk),
+            FaultAction::Links(_, LinkState::Shaped(_) | LinkState::Held) => {
+                Some(FaultInjectionCapability::Delay)
+            }
+            FaultAction::Unplug => Some(FaultInjectionCapability::Unplug),
+            FaultAction::SyncError | FaultAction::SlowSync(_) => Some(FaultInjectionCapability::Strace),
+            FaultAction::ClockJump(_) => Some(FaultInjectionCapability::Clock),
+            FaultAction::DiskFull(_) | FaultAction::PowerCut => Some(FaultInjectionCapability::Disk),
             _ => None,
         }
     }

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use engine::runtime::Random;
 
-use super::fabric::{Capability, LinkShaping, LinkState};
+use super::fabric::{FaultInjectionCapability, LinkShaping, LinkState};
 use super::fault::{Fault, FaultAction, NetworkPartitionShape, TargetBrokerRole};
 
 /// Time allotted to one fault, including the quiet period before it. With less time, the cluster would not
@@ -141,20 +141,21 @@ impl RunPlan {
         let sampler =
             FaultParameterSampler { random: &random, partitions: 3 + 3 * u32::from(self.brokers > 3) };
         let steps = self.steps(number, &sampler);
-        let capabilities: Vec<Capability> =
+        let capabilities: Vec<FaultInjectionCapability> =
             steps.iter().filter_map(|step| step.fault.required_capability()).collect();
         RoundPlan {
             number,
             seed,
             brokers: self.brokers,
             // If no fault needs a disk image, half of the rounds use the machine's own disk.
-            disk_bytes: (!sampler.one_of(&[true, false]) || capabilities.contains(&Capability::Disk))
-                .then_some(DISK_BYTES),
+            disk_bytes: (!sampler.one_of(&[true, false])
+                || capabilities.contains(&FaultInjectionCapability::Disk))
+            .then_some(DISK_BYTES),
             settings: broker_settings(self.brokers, &sampler)
                 .into_iter()
                 .chain(security_settings(seed))
                 .collect(),
-            adjustable_clocks: capabilities.contains(&Capability::Clock),
+            adjustable_clocks: capabilities.contains(&FaultInjectionCapability::Clock),
             partitions: sampler.partitions,
             replicas: if self.brokers > 3 { sampler.one_of(&[3, 5]) } else { 3 },
             min_in_sync: sampler.one_of(&[1, 2]),

@@ -9,7 +9,7 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use client::{Client, ClientConfig};
 use local_cluster::supervise::{
-    ClusterSpec, LocalBrokerOverrides, LocalCluster, PortAllocationMode, ProcessState,
+    LocalBrokerOverrides, LocalCluster, LocalClusterSpec, PortAllocationMode, ProcessState,
 };
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use wire::pb;
@@ -86,7 +86,7 @@ impl TestCluster {
         let dir = tempfile::Builder::new().prefix("altair-test-").tempdir()?;
         let settings: BTreeMap<String, String> =
             settings.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect();
-        let brokers = LocalCluster::prepare(ClusterSpec {
+        let brokers = LocalCluster::prepare(LocalClusterSpec {
             brokers,
             dir: dir.path().to_owned(),
             binary: altair(),

@@ -160,7 +160,7 @@ impl ReplicaLogModel {
 
 /// The tracked state of one broker's WAL.
 #[derive(Debug, Default)]
-pub(super) struct BrokerWalState {
+pub(super) struct BrokerWalModel {
     /// Approximate number of writes that made data durable. Writes at the same simulated time count as one.
     pub(super) writes: u64,
     last_write_at: Duration,
@@ -190,7 +190,7 @@ pub(super) struct RaftGroupCommittedLog {
 #[derive(Debug, Default)]
 pub(super) struct ClusterRaftLogModel {
     pub(super) replicas: BTreeMap<GroupReplicaId, ReplicaLogModel>,
-    pub(super) brokers: BTreeMap<u32, BrokerWalState>,
+    pub(super) brokers: BTreeMap<u32, BrokerWalModel>,
     pub(super) groups: BTreeMap<u64, RaftGroupCommittedLog>,
 }
 

@@ -19,7 +19,7 @@ use super::kafka_client::KafkaConsumer;
 use super::machine::{grpc_address, wall_ms};
 use super::net::SimConnector;
 use super::operator::SimulatedOperator;
-use super::plan::{InitialState, SimPlan};
+use super::plan::{InitialPartitionState, SimPlan};
 use super::reassignments::stabilize_cluster;
 use super::run_signals::RunPhaseSignals;
 use super::trace::{SimClock, Trace};
@@ -136,15 +136,15 @@ impl ClientContext {
         let (client, partitions) =
             (Client::start(self.client_config(KAFKA_WORKER))?, self.plan.workload.partitions);
         let start_offsets = match self.plan.initial_state {
-            InitialState::New => return Ok(None),
-            InitialState::StartsMidBatch => {
+            InitialPartitionState::New => return Ok(None),
+            InitialPartitionState::StartsMidBatch => {
                 start_mid_batch(&client, &self.recorder, KAFKA_WORKER, partitions).await?
             }
-            InitialState::LeaderChanged => (0..partitions).map(|partition| (partition, 0)).collect(),
+            InitialPartitionState::LeaderChanged => (0..partitions).map(|partition| (partition, 0)).collect(),
         };
         let consumer =
             KafkaConsumer::new(client.clone(), self.recorder.clone(), KAFKA_WORKER, &start_offsets).await;
-        if self.plan.initial_state == InitialState::LeaderChanged {
+        if self.plan.initial_state == InitialPartitionState::LeaderChanged {
             rotate_leaders(&client, &self.plan).await;
         }
         self.trace.record(format_args!(

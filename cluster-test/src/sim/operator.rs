@@ -25,7 +25,7 @@ const MAX_QUEUED_TASKS: usize = 4;
 
 /// An admin operation for the operator to perform.
 #[derive(Debug, Clone)]
-pub(super) enum OperatorTask {
+pub(super) enum SimulatedAdminOperation {
     /// Transfers the leadership of a partition of the workload topic.
     TransferLeader {
         /// The partition index.
@@ -44,7 +44,7 @@ pub(super) enum OperatorTask {
 /// The simulated operator: a queue of admin tasks, and the auxiliary workloads.
 #[derive(Debug, Default)]
 pub(super) struct SimulatedOperator {
-    tasks: Mutex<VecDeque<OperatorTask>>,
+    tasks: Mutex<VecDeque<SimulatedAdminOperation>>,
     /// The workload that consumes the topics that the operator creates.
     pub(super) late_topics: LateTopicsWorkload,
     /// The workload that produces to and consumes the compacted topic.
@@ -58,7 +58,7 @@ pub(super) struct SimulatedOperator {
 impl SimulatedOperator {
     /// Queues a task. Always returns `Err` with a reason, so that the nemesis records the fault as skipped.
     /// The operator records the actual outcome once it is known.
-    pub(super) fn submit<T>(&self, task: OperatorTask) -> Result<T, String> {
+    pub(super) fn submit<T>(&self, task: SimulatedAdminOperation) -> Result<T, String> {
         let mut tasks = self.tasks.lock().unwrap_or_else(PoisonError::into_inner);
         if tasks.len() >= MAX_QUEUED_TASKS {
             return Err("the operator's task queue is full".to_owned());
@@ -67,7 +67,7 @@ impl SimulatedOperator {
         Err("submitted to the operator".to_owned())
     }
 
-    fn next_task(&self) -> Option<OperatorTask> {
+    fn next_task(&self) -> Option<SimulatedAdminOperation> {
         self.tasks.lock().unwrap_or_else(PoisonError::into_inner).pop_front()
     }
 
@@ -87,11 +87,11 @@ impl SimulatedOperator {
                 continue;
             };
             let (kind, target, outcome) = match task {
-                OperatorTask::TransferLeader { partition, to } => {
+                SimulatedAdminOperation::TransferLeader { partition, to } => {
                     let result = transfer_leader(&client, partition, to).await;
                     (FaultKind::Transfer, format!("{TOPIC}/{partition} to broker {to}"), result)
                 }
-                OperatorTask::CreateTopic => {
+                SimulatedAdminOperation::CreateTopic => {
                     topic_count += 1;
                     (
                         FaultKind::CreateTopic,
@@ -99,10 +99,10 @@ impl SimulatedOperator {
                         self.late_topics.create_topic(&client, topic_count).await,
                     )
                 }
-                OperatorTask::Compact => {
+                SimulatedAdminOperation::Compact => {
                     (FaultKind::Compact, String::new(), self.compacted.compact(&client).await)
                 }
-                OperatorTask::Reassign(action) => {
+                SimulatedAdminOperation::Reassign(action) => {
                     (FaultKind::Orders, format!("{action:?}"), action.submit(&client).await)
                 }
             };

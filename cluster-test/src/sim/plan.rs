@@ -18,7 +18,7 @@ use crate::invariant::MAX_REPLICA_LAG;
 
 /// The state of the partitions when the workload starts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum InitialState {
+pub(super) enum InitialPartitionState {
     /// The partitions are newly created and empty.
     New,
     /// Records were deleted so that the log start offset is in the middle of a batch.
@@ -27,7 +27,7 @@ pub(super) enum InitialState {
     LeaderChanged,
 }
 
-impl InitialState {
+impl InitialPartitionState {
     /// Derives the state directly from the seed, without consuming random numbers, so that the seed's other
     /// choices are unaffected.
     pub(super) fn from_seed(seed: u64) -> Self {
@@ -62,7 +62,7 @@ pub(super) struct SimPlan {
     /// How the cluster bootstraps.
     pub(super) bootstrap: BootstrapPlan,
     /// The state of the partitions when the workload starts.
-    pub(super) initial_state: InitialState,
+    pub(super) initial_state: InitialPartitionState,
     /// The client workload.
     pub(super) workload: WorkloadPlan,
     /// True if the exactly-once transfer workload runs.
@@ -257,7 +257,7 @@ impl SimPlan {
             retention: config.duration + MAX_OTHER_PHASES_DURATION,
             replace_after: pick_replace_after(seed),
             bootstrap: BootstrapPlan::generate(seed, nodes, config.random_faults),
-            initial_state: InitialState::from_seed(seed),
+            initial_state: InitialPartitionState::from_seed(seed),
             workload,
             exactly_once: Random::from_seed(seed ^ 0x7AF).range(0..2) == 0,
             faults,

@@ -16,7 +16,7 @@ use super::config_and_report::{SeedReport, SimConfig};
 use super::machine::{BrokerPhase, SimBrokerMachine};
 use super::nemesis::Nemesis;
 use super::operator::SimulatedOperator;
-use super::plan::{InitialState, SimPlan};
+use super::plan::{InitialPartitionState, SimPlan};
 use super::run_signals::RunPhaseSignals;
 use super::trace::Trace;
 use super::workload_plan::{CLIENT_MACHINES, REPLICATION_FACTOR};
@@ -244,7 +244,7 @@ impl SimRun {
         report.violations.extend(invariant_violation.clone());
         // A missing final read is already a liveness failure; the rest of the history is still checked.
         let replicas = if final_reads.is_some() { REPLICATION_FACTOR } else { 0 };
-        let retention = world.plan.initial_state == InitialState::StartsMidBatch;
+        let retention = world.plan.initial_state == InitialPartitionState::StartsMidBatch;
         let expectations = RunAssumptions { replicas, retention, ..RunAssumptions::default() };
         let merged = History::from_events(vec![(format!("seed-{}", report.seed), history.clone())])?;
         // The history of an aborted run is incomplete, so it is not checked.

@@ -4,7 +4,7 @@ use std::sync::atomic::AtomicU32;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use tokio_util::sync::CancellationToken;
-use verify::workload::{FinalReadSummary, ProgressHandle, WorkerProgress, WorkloadProgressSnapshot};
+use verify::workload::{FinalReadSummary, ProgressCountersHandle, WorkerProgress, WorkloadProgressSnapshot};
 
 /// Signals and counters shared between the simulation driver and the simulated clients.
 #[derive(Debug, Default)]
@@ -17,19 +17,19 @@ pub(super) struct RunPhaseSignals {
     pub(super) start_final_read: CancellationToken,
     /// Number of client machines whose workload has finished.
     pub(super) finished_machines: AtomicU32,
-    progress_watches: Mutex<Vec<ProgressHandle>>,
+    progress_watches: Mutex<Vec<ProgressCountersHandle>>,
     final_reads: Mutex<Option<Result<FinalReadSummary, String>>>,
 }
 
 impl RunPhaseSignals {
     /// Registers the progress counters of a workload.
-    pub(super) fn watch(&self, watch: ProgressHandle) {
+    pub(super) fn watch(&self, watch: ProgressCountersHandle) {
         lock(&self.progress_watches).push(watch);
     }
 
     /// Returns a snapshot of the progress of all workloads.
     pub(super) fn progress(&self) -> ProgressSnapshot {
-        ProgressSnapshot(lock(&self.progress_watches).iter().map(ProgressHandle::snapshot).collect())
+        ProgressSnapshot(lock(&self.progress_watches).iter().map(ProgressCountersHandle::snapshot).collect())
     }
 
     /// Sets the result of the final read.

@@ -14,7 +14,7 @@ use tokio_util::sync::CancellationToken;
 use verify::check::check;
 use verify::history::HistoryRecorder;
 use verify::workload::{
-    FinalReadSpec, GroupDrainSpec, GroupMemberSpec, ProgressHandle, RawWriterSpec, Workload,
+    FinalReadSpec, GroupDrainSpec, GroupMemberSpec, ProgressCountersHandle, RawWriterSpec, Workload,
     WorkloadProgressSnapshot, WorkloadSpec, WorkloadTopic, drain_group, final_read,
 };
 use wire::error_code::ErrorCode;
@@ -40,7 +40,7 @@ fn workload_spec(bootstrap: Vec<String>, topics: Vec<WorkloadTopic>) -> Workload
 }
 
 /// Waits until every worker and every partition has made progress.
-async fn wait_for_progress(progress: &ProgressHandle) -> Result<()> {
+async fn wait_for_progress(progress: &ProgressCountersHandle) -> Result<()> {
     let before = progress.snapshot();
     let has_progressed = |current: &WorkloadProgressSnapshot| {
         current.idle_workers(&before).is_empty() && current.idle_partitions(&before).is_empty()
@@ -109,7 +109,7 @@ async fn upgrade_and_roll_back(
     cluster: &mut TestCluster,
     client: &Client,
     old: &Path,
-    progress: &ProgressHandle,
+    progress: &ProgressCountersHandle,
 ) -> Result<()> {
     wait_for_progress(progress).await.context("before the upgrade")?;
     for id in 1..=BROKERS {

@@ -12,8 +12,8 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use verify::history::{AckLevel, CallOutcome, History, HistoryRecorder, Op, Response};
 use verify::workload::{
-    FinalReadSpec, PartitioningStrategy, ProgressHandle, Workload, WorkloadProgressSnapshot, WorkloadSpec,
-    WorkloadTopic, WriterSpec, final_read,
+    FinalReadSpec, PartitioningStrategy, ProgressCountersHandle, Workload, WorkloadProgressSnapshot,
+    WorkloadSpec, WorkloadTopic, WriterSpec, final_read,
 };
 
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -35,7 +35,7 @@ fn workload_spec(bootstrap: Vec<String>, topics: Vec<WorkloadTopic>) -> Workload
     spec
 }
 
-async fn wait_for_progress(progress: &ProgressHandle) -> Result<()> {
+async fn wait_for_progress(progress: &ProgressCountersHandle) -> Result<()> {
     let before = progress.snapshot();
     let has_progressed = |current: &WorkloadProgressSnapshot| {
         current.idle_workers(&before).is_empty() && current.idle_partitions(&before).is_empty()

@@ -149,7 +149,7 @@ impl FrameEncoder {
         };
         let mut body = Vec::new();
         start.encode(&mut body);
-        self.put_frame(UnencodedFrame::new(FrameKind::WriteStartFrameBody, [0; 3], body));
+        self.put_frame(UnencodedFrame::new(FrameKind::WriteStart, [0; 3], body));
     }
 
     fn put_op(&mut self, op: &WalOp, entries: &mut Vec<EncodedEntry>, groups: &mut BTreeSet<u64>) {

@@ -82,7 +82,7 @@ const PAYLOAD_KIND_SHIFT: u8 = 4;
 #[repr(u8)]
 pub(crate) enum FrameKind {
     /// Marks the start of a write.
-    WriteStartFrameBody = 0,
+    WriteStart = 0,
     /// One Raft log entry.
     Entry = 1,
     /// A Raft vote.
@@ -104,7 +104,7 @@ pub(crate) enum FrameKind {
 impl FrameKind {
     fn from_byte(byte: u8) -> Option<Self> {
         Some(match byte {
-            0 => Self::WriteStartFrameBody,
+            0 => Self::WriteStart,
             1 => Self::Entry,
             2 => Self::Vote,
             3 => Self::Truncate,

@@ -59,7 +59,7 @@ pub use error::WalError;
 pub use recovery_result::{RecoveredGroup, RecoveryReport, WalRecoveryResult};
 pub(crate) use shared::WalShared;
 pub use space_budget::{WalSpaceBudget, WalSpacePermit};
-pub use writer::{StepOutcome, WaitMode, WalWriter};
+pub use writer::{WalWriter, WriterStepOutcome, WriterStepWaitMode};
 pub use writer_loop::{WalThread, drive_in_task, drive_in_thread};
 
 use files::WalFiles;

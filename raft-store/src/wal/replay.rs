@@ -229,7 +229,7 @@ impl WalReplayState {
         self.next_lsn = frame.lsn + 1;
         self.report.frames += 1;
         match frame.kind {
-            FrameKind::WriteStartFrameBody => {
+            FrameKind::WriteStart => {
                 self.last_write_offset = position as u64;
                 let start = WriteStartFrameBody::decode(scanner.read_body(position, frame)?);
                 self.attribute_gaps(frame.lsn, start.as_ref());

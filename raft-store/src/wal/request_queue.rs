@@ -159,7 +159,7 @@ pub(crate) struct RequestQueue {
 
 /// The outcome of waiting on the request queue.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum WaitOutcome {
+pub(crate) enum RequestQueueWaitOutcome {
     Ready,
     Timeout,
     Closed,
@@ -221,7 +221,7 @@ impl RequestQueue {
     }
 
     /// Blocks the thread until a request is queued, the queue is closed, or `timeout` elapses.
-    pub(crate) fn wait(&self, timeout: Option<Duration>) -> WaitOutcome {
+    pub(crate) fn wait(&self, timeout: Option<Duration>) -> RequestQueueWaitOutcome {
         let state = self.lock();
         let idle = |state: &mut QueueState| state.requests.is_empty() && !state.closed;
         let state = match timeout {
@@ -252,27 +252,29 @@ impl RequestQueue {
     }
 
     /// Waits asynchronously until a request is queued, the queue is closed, or `timeout` elapses.
-    pub(crate) async fn wait_async(&self, timeout: Option<Duration>) -> WaitOutcome {
+    pub(crate) async fn wait_async(&self, timeout: Option<Duration>) -> RequestQueueWaitOutcome {
         let work = async {
             loop {
                 let outcome = Self::wait_outcome(&self.lock());
-                if outcome != WaitOutcome::Timeout {
+                if outcome != RequestQueueWaitOutcome::Timeout {
                     return outcome;
                 }
                 self.notify.notified().await;
             }
         };
         match timeout {
-            Some(timeout) => tokio::time::timeout(timeout, work).await.unwrap_or(WaitOutcome::Timeout),
+            Some(timeout) => {
+                tokio::time::timeout(timeout, work).await.unwrap_or(RequestQueueWaitOutcome::Timeout)
+            }
             None => work.await,
         }
     }
 
-    fn wait_outcome(state: &QueueState) -> WaitOutcome {
+    fn wait_outcome(state: &QueueState) -> RequestQueueWaitOutcome {
         match (state.requests.is_empty(), state.closed) {
-            (false, _) => WaitOutcome::Ready,
-            (true, true) => WaitOutcome::Closed,
-            (true, false) => WaitOutcome::Timeout,
+            (false, _) => RequestQueueWaitOutcome::Ready,
+            (true, true) => RequestQueueWaitOutcome::Closed,
+            (true, false) => RequestQueueWaitOutcome::Timeout,
         }
     }
 

@@ -128,7 +128,7 @@ impl FileScanner {
         let mut offset = (position + 1).next_multiple_of(BLOCK_SIZE);
         while offset + FRAME_HEADER_LEN <= self.length {
             if let ScannedFrame::Valid(header) = self.read_frame(offset, salt)?
-                && header.kind == FrameKind::WriteStartFrameBody
+                && header.kind == FrameKind::WriteStart
                 && header.lsn > lsn
             {
                 let start = WriteStartFrameBody::decode(self.read_body(offset, &header)?);

@@ -21,7 +21,7 @@ use super::frame::BLOCK_SIZE;
 use super::group_commit::GroupCommitPolicy;
 use super::group_state::FrameLocation;
 use super::recovery::WriterResumeState;
-use super::request_queue::{CompletionNotifier, WaitOutcome, WalOp, WalRequest};
+use super::request_queue::{CompletionNotifier, RequestQueueWaitOutcome, WalOp, WalRequest};
 use super::shared::WalShared;
 use crate::checkpoint::{CheckpointedGroupState, WalCheckpoint};
 
@@ -35,7 +35,7 @@ const EVICTION_STEPS_PER_FILE: u64 = 8;
 
 /// Whether [`WalWriter::step`] may block.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum WaitMode {
+pub enum WriterStepWaitMode {
     /// Block the thread until a request is queued or a durability marker is due.
     Block,
     /// Process the queued requests, if any, and return.
@@ -47,7 +47,7 @@ pub enum WaitMode {
 
 /// The outcome of one [`WalWriter::step`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum StepOutcome {
+pub enum WriterStepOutcome {
     /// There was nothing to write.
     Idle,
     /// One write was sent to the disk.
@@ -131,17 +131,17 @@ impl WalWriter {
     }
 
     /// Takes a batch of queued requests, writes them, makes them durable and completes them.
-    pub fn step(&mut self, wait: WaitMode) -> StepOutcome {
+    pub fn step(&mut self, wait: WriterStepWaitMode) -> WriterStepOutcome {
         if self.failed || self.shared.failed.borrow().is_some() {
             self.failed = true;
-            return StepOutcome::Failed;
+            return WriterStepOutcome::Failed;
         }
         let mut write = match self.stalled_write.take() {
             Some(write) => write,
             None => match self.next_batch(wait) {
                 Ok(requests) if needs_no_write(&requests) => {
                     self.complete(requests);
-                    return StepOutcome::Idle;
+                    return WriterStepOutcome::Idle;
                 }
                 Ok(requests) => {
                     self.encoder.is_direct = self.direct;
@@ -160,7 +160,7 @@ impl WalWriter {
             Err(error) if error.is_resource_exhausted() && !self.shared.queue.is_closed() => {
                 self.shared.set_stalled(Some(&error));
                 self.stalled_write = Some(write);
-                StepOutcome::Stalled
+                WriterStepOutcome::Stalled
             }
             Err(error) => {
                 self.failed = true;
@@ -168,7 +168,7 @@ impl WalWriter {
                 for request in write.requests {
                     request.completion.complete(Err(&failure));
                 }
-                StepOutcome::Failed
+                WriterStepOutcome::Failed
             }
         }
     }
@@ -181,23 +181,29 @@ impl WalWriter {
     }
 
     /// Returns the requests for the next write. An empty batch stands for a durability marker.
-    fn next_batch(&mut self, wait: WaitMode) -> Result<Vec<WalRequest>, StepOutcome> {
+    fn next_batch(&mut self, wait: WriterStepWaitMode) -> Result<Vec<WalRequest>, WriterStepOutcome> {
         let timeout = self.marker_pending.then_some(DURABILITY_MARKER_DELAY);
         let outcome = match wait {
-            WaitMode::Block => self.shared.queue.wait(timeout),
-            WaitMode::NonBlocking | WaitMode::WriteMarker => self.shared.queue.wait(Some(Duration::ZERO)),
+            WriterStepWaitMode::Block => self.shared.queue.wait(timeout),
+            WriterStepWaitMode::NonBlocking | WriterStepWaitMode::WriteMarker => {
+                self.shared.queue.wait(Some(Duration::ZERO))
+            }
         };
         match outcome {
-            WaitOutcome::Ready => {
-                if let (WaitMode::Block, Some(delay)) = (wait, self.group_commit.delay) {
+            RequestQueueWaitOutcome::Ready => {
+                if let (WriterStepWaitMode::Block, Some(delay)) = (wait, self.group_commit.delay) {
                     self.shared.queue.wait_for_batch(delay);
                 }
                 Ok(self.take_batch())
             }
-            WaitOutcome::Closed if self.marker_pending => Ok(Vec::new()),
-            WaitOutcome::Closed => Err(StepOutcome::Closed),
-            WaitOutcome::Timeout if self.marker_pending && wait != WaitMode::NonBlocking => Ok(Vec::new()),
-            WaitOutcome::Timeout => Err(StepOutcome::Idle),
+            RequestQueueWaitOutcome::Closed if self.marker_pending => Ok(Vec::new()),
+            RequestQueueWaitOutcome::Closed => Err(WriterStepOutcome::Closed),
+            RequestQueueWaitOutcome::Timeout
+                if self.marker_pending && wait != WriterStepWaitMode::NonBlocking =>
+            {
+                Ok(Vec::new())
+            }
+            RequestQueueWaitOutcome::Timeout => Err(WriterStepOutcome::Idle),
         }
     }
 
@@ -217,7 +223,7 @@ impl WalWriter {
     }
 
     /// Writes the encoded buffer. After resource exhaustion, it can be called again with the same write.
-    fn write(&mut self, write: &mut EncodedRequestBatch) -> Result<StepOutcome, DiskError> {
+    fn write(&mut self, write: &mut EncodedRequestBatch) -> Result<WriterStepOutcome, DiskError> {
         // All earlier writes are already durable, so it is safe to start the next file now.
         let encoded_salt = self.active.salt;
         let bytes = self.encoder.buf.len() as u64;
@@ -237,7 +243,7 @@ impl WalWriter {
             let frames = u32::try_from(frames).unwrap_or(u32::MAX);
             self.shared.metrics.frames_per_write.observe(f64::from(frames));
         }
-        Ok(StepOutcome::Wrote { frames, bytes })
+        Ok(WriterStepOutcome::Wrote { frames, bytes })
     }
 
     fn write_and_sync(&mut self) -> Result<(), DiskError> {

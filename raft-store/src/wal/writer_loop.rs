@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::error::WalError;
-use super::request_queue::WaitOutcome;
+use super::request_queue::RequestQueueWaitOutcome;
 use super::shared::WalShared;
-use super::writer::{DURABILITY_MARKER_DELAY, StepOutcome, WaitMode, WalWriter};
+use super::writer::{DURABILITY_MARKER_DELAY, WalWriter, WriterStepOutcome, WriterStepWaitMode};
 
 /// Backoff before retrying a write that ran out of disk space or file descriptors. Polling is necessary
 /// because nothing signals when space becomes available.
@@ -21,10 +21,10 @@ pub fn drive_in_thread(mut writer: WalWriter) -> std::io::Result<WalThread> {
     let thread = std::thread::Builder::new().name("wal".into()).spawn(move || {
         let _guard = WriterPanicGuard(Arc::clone(&writer.shared));
         loop {
-            match writer.step(WaitMode::Block) {
-                StepOutcome::Closed | StepOutcome::Failed => return,
-                StepOutcome::Stalled => writer.shared.queue.wait_for_close(STALL_RETRY_BACKOFF),
-                StepOutcome::Idle | StepOutcome::Wrote { .. } => {}
+            match writer.step(WriterStepWaitMode::Block) {
+                WriterStepOutcome::Closed | WriterStepOutcome::Failed => return,
+                WriterStepOutcome::Stalled => writer.shared.queue.wait_for_close(STALL_RETRY_BACKOFF),
+                WriterStepOutcome::Idle | WriterStepOutcome::Wrote { .. } => {}
             }
         }
     })?;
@@ -41,11 +41,13 @@ pub async fn drive_in_task(mut writer: WalWriter) {
         let shared = Arc::clone(&writer.shared);
         let wait = if stalled {
             tokio::time::sleep(STALL_RETRY_BACKOFF).await;
-            WaitMode::NonBlocking
+            WriterStepWaitMode::NonBlocking
         } else {
             match shared.queue.wait_async(timeout).await {
-                WaitOutcome::Timeout => WaitMode::WriteMarker,
-                WaitOutcome::Ready | WaitOutcome::Closed => WaitMode::NonBlocking,
+                RequestQueueWaitOutcome::Timeout => WriterStepWaitMode::WriteMarker,
+                RequestQueueWaitOutcome::Ready | RequestQueueWaitOutcome::Closed => {
+                    WriterStepWaitMode::NonBlocking
+                }
             }
         };
         let (returned, step) = shared
@@ -55,10 +57,10 @@ pub async fn drive_in_task(mut writer: WalWriter) {
                 (writer, step)
             })
             .await;
-        if matches!(step, StepOutcome::Closed | StepOutcome::Failed) {
+        if matches!(step, WriterStepOutcome::Closed | WriterStepOutcome::Failed) {
             return;
         }
-        stalled = step == StepOutcome::Stalled;
+        stalled = step == WriterStepOutcome::Stalled;
         writer = returned;
     }
 }

@@ -21,8 +21,8 @@ use openraft::RaftLogReader;
 use openraft::storage::{IOFlushed, RaftLogStorage};
 use openraft::type_config::TypeConfigExt;
 use raft_store::{
-    GroupLogSpec, LogPosition, Payload, ReplicaFlushPosition, StepOutcome, Vote, WaitMode, Wal, WalConfig,
-    WalError, WalRecoveryResult, WalWriter,
+    GroupLogSpec, LogPosition, Payload, ReplicaFlushPosition, Vote, Wal, WalConfig, WalError,
+    WalRecoveryResult, WalWriter, WriterStepOutcome, WriterStepWaitMode,
 };
 
 use crate::common::{TestLog, TestTypeConfig, entry, leader_entry, open, seeded_rng};
@@ -121,12 +121,12 @@ impl WalHarness {
             if let Poll::Ready(result) = future.as_mut().poll(&mut context) {
                 return result.ok();
             }
-            self.writer.step(WaitMode::NonBlocking);
+            self.writer.step(WriterStepWaitMode::NonBlocking);
         }
         panic!("the WAL request did not complete within 1000 steps");
     }
 
-    pub fn step(&mut self, wait: WaitMode) -> StepOutcome {
+    pub fn step(&mut self, wait: WriterStepWaitMode) -> WriterStepOutcome {
         let step = self.writer.step(wait);
         self.collect_acks();
         step
@@ -167,8 +167,8 @@ impl WalHarness {
             14 => self.checkpoint(),
             15 if self.random_below(4) == 0 => self.delete(group),
             16 => self.commit(group, log),
-            17 => self.step(WaitMode::WriteMarker) != StepOutcome::Failed,
-            _ => self.step(WaitMode::NonBlocking) != StepOutcome::Failed,
+            17 => self.step(WriterStepWaitMode::WriteMarker) != WriterStepOutcome::Failed,
+            _ => self.step(WriterStepWaitMode::NonBlocking) != WriterStepOutcome::Failed,
         }
     }
 

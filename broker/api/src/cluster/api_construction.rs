@@ -10,7 +10,7 @@ use crate::access::{AccessLayer, ApiDependencies};
 use crate::cluster::explain::{ClusterFactsCache, TopCauseCache};
 use crate::cluster::health::{HealthCounterSnapshots, HealthHistory};
 use crate::cluster::timeseries::TimeSeriesStore;
-use crate::cluster::traffic::TrafficRecorder;
+use crate::cluster::traffic::ThroughputHistory;
 use crate::cluster::{Api, ApiState, rpc};
 use crate::groups::ConsumerGroupLayer;
 use crate::produce::ProduceHandler;
@@ -39,7 +39,7 @@ impl Api {
             records,
             groups,
             queues,
-            traffic: TrafficRecorder::default(),
+            traffic: ThroughputHistory::default(),
             time_series: TimeSeriesStore::default(),
             facts_cache: ClusterFactsCache::default(),
             top_causes: TopCauseCache::default(),

@@ -27,7 +27,7 @@ use crate::access::AccessLayer;
 use crate::cluster::explain::{ClusterFactsCache, TopCauseCache};
 use crate::cluster::health::{HealthCounterSnapshots, HealthHistory};
 use crate::cluster::timeseries::TimeSeriesStore;
-use crate::cluster::traffic::TrafficRecorder;
+use crate::cluster::traffic::ThroughputHistory;
 use crate::groups::ConsumerGroupLayer;
 use crate::produce::ProduceHandler;
 use crate::queues::QueueLayer;
@@ -70,7 +70,7 @@ pub struct ApiState {
     pub queues: Arc<QueueLayer>,
     /// Produce requests.
     pub writes: ProduceHandler,
-    traffic: TrafficRecorder,
+    traffic: ThroughputHistory,
     time_series: TimeSeriesStore,
     facts_cache: ClusterFactsCache,
     top_causes: TopCauseCache,

@@ -58,10 +58,10 @@ pub(super) struct TrafficTotals(pub(super) [u64; 4]);
 
 /// Stores this broker's throughput samples and per-partition rates.
 #[derive(Debug, Default)]
-pub(crate) struct TrafficRecorder(Mutex<TrafficState>);
+pub(crate) struct ThroughputHistory(Mutex<ThroughputHistoryState>);
 
 #[derive(Debug, Default)]
-pub(super) struct TrafficState {
+pub(super) struct ThroughputHistoryState {
     pub(super) history: VecDeque<TrafficSample>,
     pub(super) totals: TrafficTotals,
     /// The end offset of each partition that this broker led at the previous sample.
@@ -76,8 +76,8 @@ pub(super) struct TrafficState {
 /// value.
 pub(super) const SMOOTHING_FACTOR: u64 = 12;
 
-impl TrafficRecorder {
-    pub(super) fn lock(&self) -> MutexGuard<'_, TrafficState> {
+impl ThroughputHistory {
+    pub(super) fn lock(&self) -> MutexGuard<'_, ThroughputHistoryState> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

@@ -25,7 +25,7 @@ const READ_BYTES_MAX: u32 = 8 << 20;
 
 /// The transactions that were decided, and the group offsets, at one point of the metadata log.
 #[derive(Debug, Clone)]
-pub struct BackupConsistencyPoint {
+pub struct BackupTxnAndOffsetSnapshot {
     /// Transactions with this number or a higher one had not begun.
     pub next_number: u64,
     /// Numbers of the transactions that were open.
@@ -34,7 +34,7 @@ pub struct BackupConsistencyPoint {
     pub groups: Vec<BackupGroupOffsets>,
 }
 
-/// A consumer group in a [`BackupConsistencyPoint`].
+/// A consumer group in a [`BackupTxnAndOffsetSnapshot`].
 #[derive(Debug, Clone)]
 pub struct BackupGroupOffsets {
     /// The group's id.
@@ -87,7 +87,7 @@ impl ConsumerGroupLayer {
         &self,
         context: &RequestContext,
         topics: Vec<String>,
-    ) -> BoxFuture<'_, Result<BackupConsistencyPoint, ApiError>> {
+    ) -> BoxFuture<'_, Result<BackupTxnAndOffsetSnapshot, ApiError>> {
         let names: Vec<&str> = topics.iter().map(String::as_str).collect();
         let admitted = self.access.admit(context, Operation::SnapshotTransactions, &names);
         let (deadline, context) = (context.deadline, context.clone());
@@ -119,7 +119,7 @@ impl ConsumerGroupLayer {
             let groups =
                 groups.filter(|(id, _)| self.access.is_allowed(&context, Operation::FetchOffsets, &id.0));
             let groups = groups.map(|(id, entry)| group_snapshot(&id.0, entry, &by_id));
-            Ok(BackupConsistencyPoint {
+            Ok(BackupTxnAndOffsetSnapshot {
                 next_number: image.next_producer.0,
                 open: image
                     .transactions

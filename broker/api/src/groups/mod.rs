@@ -43,7 +43,7 @@ use crate::routing::RoutingLayer;
 pub use admin::{DeleteGroupRequest, PauseGroupRequest};
 pub use assignment::{AssignedPartition, MemberAssignment};
 pub use backup_reads::{
-    BackupConsistencyPoint, BackupGroupOffsets, BackupPartitionChunk, ReadPartitionRequest,
+    BackupGroupOffsets, BackupPartitionChunk, BackupTxnAndOffsetSnapshot, ReadPartitionRequest,
 };
 pub(crate) use change_events::{commit_progress, member_changes};
 pub use describe::{DescribeGroupResult, DescribeGroupsRequest, GroupDescriptions};

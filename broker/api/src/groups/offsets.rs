@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use engine::group::{
-    COMMIT_METADATA_BYTES_MAX, CommitCommand, CommitterIdentity, GroupCommand, KafkaCommitCommand,
-    OffsetAndMetadata, PartitionOffsetCommit,
+    COMMIT_METADATA_BYTES_MAX, CommitterIdentity, GroupCommand, KafkaCommitCommand, OffsetAndMetadata,
+    OffsetCommitCommand, PartitionOffsetCommit,
 };
 use engine::metadata::image::MetadataImage;
 use engine::security::{AclOperation, ResourceKind};
@@ -292,7 +292,7 @@ impl ConsumerGroupLayer {
         let time_ms = self.access.now_ms();
         let commit = match origin {
             OffsetCommitProtocol::Native(committer) => {
-                GroupCommand::Commit(CommitCommand { committer, offsets, time_ms })
+                GroupCommand::Commit(OffsetCommitCommand { committer, offsets, time_ms })
             }
             OffsetCommitProtocol::Kafka(committer) => {
                 GroupCommand::CommitAsKafka(KafkaCommitCommand { committer, offsets, time_ms })

@@ -21,7 +21,7 @@ use crate::produce::{add_trace_headers, produce_span_facts};
 use crate::queues::delayed;
 use crate::records::append::ValidatedBatches;
 use crate::records::idempotency::{IdempotencyKey, key_reused_error};
-use crate::records::produce_types::WriteOptions;
+use crate::records::produce_types::ProduceWriteOptions;
 use crate::records::topics::reject_internal_topic;
 use crate::{
     Acks, CommitOffsetsRequest, Operation, PartitionProduceOutcome, PartitionRoutingScope, Principal,
@@ -155,7 +155,8 @@ impl ProduceHandler {
         let keyed = IdempotencyKeyTransaction::new(&image, principal, key, &request.items, commit.as_ref());
         add_trace_headers(context, &mut request);
         if !keyed.is_used {
-            let options = WriteOptions { acks: Acks::All, reach: PartitionRoutingScope::Cluster, deadline };
+            let options =
+                ProduceWriteOptions { acks: Acks::All, reach: PartitionRoutingScope::Cluster, deadline };
             let items: Vec<_> = request.items.iter().cloned().enumerate().collect();
             let already_written = self.records.probe_key(&scoped_key, &items, options).await?;
             if already_written.contains(&true) {
@@ -180,7 +181,8 @@ impl ProduceHandler {
         commit: Option<CommitOffsetsRequest>,
         deadline: Instant,
     ) -> Result<Vec<PartitionProduceOutcome>, ApiError> {
-        let options = WriteOptions { acks: Acks::All, reach: PartitionRoutingScope::Cluster, deadline };
+        let options =
+            ProduceWriteOptions { acks: Acks::All, reach: PartitionRoutingScope::Cluster, deadline };
         let mut parts = self.records.prepare_atomic_items(items, key)?;
         let remaining_ms = deadline.saturating_duration_since(Instant::now()).as_millis();
         let timeout_ms =

@@ -25,7 +25,7 @@ use crate::queues::{QueueLayer, delayed};
 use crate::records::RecordsLayer;
 use crate::records::idempotency::{IdempotencyKey, key_reused_error};
 use crate::records::produce_types::{
-    PartitionProduceOutcome, ProduceItem, ProducePayload, ProduceRequest, WriteOptions,
+    PartitionProduceOutcome, ProduceItem, ProducePayload, ProduceRequest, ProduceWriteOptions,
 };
 use crate::records::topics::reject_internal_topic;
 use crate::{Acks, CreateTopicRequest, Operation, PartitionRoutingScope, Principal, RequestContext};
@@ -84,7 +84,7 @@ impl ProduceHandler {
         // Duplicates are only detected when the records are applied, so an idempotent request must wait for
         // that.
         let acks = if request.idempotency_key.is_some() { Acks::All } else { request.acks };
-        let options = WriteOptions { acks, reach: context.routing_scope, deadline: context.deadline };
+        let options = ProduceWriteOptions { acks, reach: context.routing_scope, deadline: context.deadline };
         let (principal, caller) = (context.principal.clone(), context.clone());
         let admitted = self.access.admit(context, Operation::Produce, &[]);
         let denied =
@@ -181,7 +181,7 @@ impl ProduceHandler {
         &self,
         items: Vec<(usize, ProduceItem)>,
         key: Option<&IdempotencyKey>,
-        options: WriteOptions,
+        options: ProduceWriteOptions,
         now_ms: i64,
     ) -> Vec<PartitionProduceOutcome> {
         if items.iter().any(|(_, item)| delayed::has_delay_or_ttl(std::slice::from_ref(item))) {
@@ -202,7 +202,7 @@ impl ProduceHandler {
         text: &str,
         principal: &Principal,
         items: &[(usize, ProduceItem)],
-        options: WriteOptions,
+        options: ProduceWriteOptions,
         now_ms: i64,
     ) -> Result<IdempotencyKey, ApiError> {
         let key = IdempotencyKey::for_client(text, principal, &self.access.deps().metadata.image())?;

@@ -32,10 +32,10 @@ use wire::topic_name;
 
 use crate::queues::QueueLayer;
 use crate::queues::actor::command::QueueCommand;
-use crate::queues::requests::{LeasedRecord, ReceiveRequest, SettleOutcome, Settlement};
+use crate::queues::requests::{LeasedRecord, ReceiveRequest, RequestedSettlement, Settlement};
 use crate::records::idempotency::IdempotencyKey;
+use crate::records::produce_types::ProduceWriteOptions;
 use crate::records::produce_types::TARGET_TOPIC_ID_HEADER;
-use crate::records::produce_types::WriteOptions;
 use crate::{
     Acks, PartitionProduceOutcome, PartitionRoutingScope, ProduceItem, ProducePayload, UnencodedRecord,
 };
@@ -162,7 +162,7 @@ type DeletedTargetTopic = (TopicId, String);
 /// The outcome of trying to write a due record to its target topic.
 enum DueRecordWriteOutcome {
     /// Settle the record's lease with this outcome.
-    Settle(SettleOutcome),
+    Settle(RequestedSettlement),
     /// Park the record, because its target topic is deleted but can still be restored.
     Park(DeletedTargetTopic),
 }
@@ -185,7 +185,7 @@ impl QueueLayer {
         &self,
         items: Vec<(usize, ProduceItem)>,
         key: Option<&IdempotencyKey>,
-        options: WriteOptions,
+        options: ProduceWriteOptions,
         now_ms: i64,
     ) -> Vec<PartitionProduceOutcome> {
         let mut schedule = None;
@@ -296,11 +296,13 @@ impl QueueLayer {
         &self,
         part: ImmediateOrDelayedRecords,
         key: Option<&IdempotencyKey>,
-        options: WriteOptions,
+        options: ProduceWriteOptions,
     ) -> Vec<PartitionProduceOutcome> {
         let ImmediateOrDelayedRecords { item_index, item, indexes, delayed_to } = part;
         let options = match delayed_to {
-            Some(_) => WriteOptions { acks: Acks::All, reach: PartitionRoutingScope::Cluster, ..options },
+            Some(_) => {
+                ProduceWriteOptions { acks: Acks::All, reach: PartitionRoutingScope::Cluster, ..options }
+            }
             None => options,
         };
         let mut outcomes = self.records.append([(item_index, item)], key, options).await;
@@ -383,23 +385,23 @@ impl QueueLayer {
         let (topic, partition, record) = unwrap_delayed(&image, &leased.record);
         if topic.is_empty() {
             // The record has no target, so it was written to the schedule topic directly.
-            return DueRecordWriteOutcome::Settle(SettleOutcome::Done);
+            return DueRecordWriteOutcome::Settle(RequestedSettlement::Done);
         }
         if let Some(deleted) = deleted_target(&image, &leased.record) {
             return DueRecordWriteOutcome::Park(deleted);
         }
         let key = format!("due:{}@{}", leased.partition, leased.record.offset);
         let Err(error) = self.records.write_internal_record(&topic, partition, record, &key).await else {
-            return DueRecordWriteOutcome::Settle(SettleOutcome::Done);
+            return DueRecordWriteOutcome::Settle(RequestedSettlement::Done);
         };
         let backoff = Duration::from_millis(Backoff::default().delay_ms(leased.attempt, 0));
         if !matches!(error.code, ErrorCode::UnknownTopic | ErrorCode::UnknownPartition) {
             tracing::warn!(%topic, %error, "failed to write due record to its topic, will retry");
             let may_be_written = !error.definite();
             let retry = if may_be_written {
-                SettleOutcome::Failed(error.to_string())
+                RequestedSettlement::Failed(error.to_string())
             } else {
-                SettleOutcome::Release(backoff)
+                RequestedSettlement::Release(backoff)
             };
             return DueRecordWriteOutcome::Settle(retry);
         }
@@ -412,10 +414,10 @@ impl QueueLayer {
         let target_exists = target_topic(&image, &leased.record)
             .is_some_and(|topic| partition.is_none_or(|partition| topic.partition(partition).is_some()));
         if target_exists || !is_current {
-            return DueRecordWriteOutcome::Settle(SettleOutcome::Release(backoff));
+            return DueRecordWriteOutcome::Settle(RequestedSettlement::Release(backoff));
         }
         tracing::warn!(%topic, %error, "dropping due record because its topic or partition no longer exists");
-        DueRecordWriteOutcome::Settle(SettleOutcome::Done)
+        DueRecordWriteOutcome::Settle(RequestedSettlement::Done)
     }
 
     /// Unparks the records whose deleted target topic was restored, purged or replaced. Topics that are still

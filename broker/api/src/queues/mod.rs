@@ -44,19 +44,19 @@ pub use dead_letters::{
 };
 pub use delayed_admin::{ListScheduledRecordsQuery, ScheduledRecord, ScheduledRecordPage};
 pub(crate) use describe::{LeaderQueueReport, QueueReportOptions};
-pub use push_endpoint::{PushStats, WebhookAttempt, WebhookHealthReport, WebhookPusher};
+pub use push_endpoint::{BrokerWebhookStats, WebhookAttempt, WebhookHealthReport, WebhookPusher};
 pub use record_history::{RecordHistoryEvent, RecordWithHistory};
 pub use requests::{
     DeleteQueueRequest, LeasedRecord, ListQueuesRequest, PauseQueueRequest, PushSettingsUpdate,
     PutQueueRequest, QueueDescription, QueuePartitionDescription, QueuePartitionStatus, QueueSettingsUpdate,
-    ReceiveRequest, RotateSecretRequest, SettleOutcome, SettleRequest, Settlement,
+    ReceiveRequest, RequestedSettlement, RotateSecretRequest, SettleRequest, Settlement,
 };
 pub(crate) use seek::AdminAckStateChange;
 pub use seek::{PartitionSeekResult, SeekQueueRequest};
 
 pub use engine::queue::{
-    Backoff, PauseInfo, PushConnectionOptions, PushSettings, QueueDefinition, QueueId, QueueMode,
-    QueueSettings, QueueStartPosition, Secret, SigningSecret,
+    Backoff, PauseInfo, PushSettings, QueueDefinition, QueueId, QueueMode, QueueSettings, QueueStartPosition,
+    Secret, SigningSecret, WebhookConnectionOptions,
 };
 
 /// The API layer for queues and delayed records. Cheap to clone.

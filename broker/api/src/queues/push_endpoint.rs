@@ -54,7 +54,7 @@ pub struct WebhookHealthReport {
 
 /// One broker's delivery statistics across all webhook endpoints.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct PushStats {
+pub struct BrokerWebhookStats {
     /// Number of endpoints whose queues have partitions that this broker leads.
     pub endpoints: u64,
     /// Number of those endpoints that are failing.
@@ -83,5 +83,5 @@ pub trait WebhookPusher: Send + Sync + 'static {
     fn report(&self, queue: &QueueDefinition) -> Option<WebhookHealthReport>;
 
     /// This broker's delivery statistics across all endpoints.
-    fn stats(&self) -> PushStats;
+    fn stats(&self) -> BrokerWebhookStats;
 }

@@ -24,7 +24,7 @@ use crate::access::tracing_spans::{SpanAttributes, SpanOperation, trace_from_hea
 use crate::queues::actor::command::{PendingReceive, QueueCommand};
 use crate::queues::actor::partition::not_leader_error;
 use crate::queues::lease_token::LeaseToken;
-use crate::queues::requests::{LeasedRecord, ReceiveRequest, SettleOutcome, SettleRequest, Settlement};
+use crate::queues::requests::{LeasedRecord, ReceiveRequest, RequestedSettlement, SettleRequest, Settlement};
 use crate::queues::{QueueLayer, validate};
 use crate::routing::replica_lookup;
 use crate::{Operation, RequestContext};
@@ -182,7 +182,7 @@ impl QueueLayer {
     async fn release_undelivered(&self, queue: &QueueDefinition, records: Vec<LeasedRecord>) {
         let release = |record: LeasedRecord| Settlement {
             lease: record.lease,
-            outcome: SettleOutcome::Release(Duration::ZERO),
+            outcome: RequestedSettlement::Release(Duration::ZERO),
         };
         let settlements: Vec<Settlement> = records.into_iter().map(release).collect();
         let indexes: Vec<usize> = (0..settlements.len()).collect();
@@ -293,7 +293,7 @@ impl QueueLayer {
                 let count = request.settlements.len();
                 check_size(&request.settlements)?;
                 for settlement in &request.settlements {
-                    if let SettleOutcome::Extend(duration) = settlement.outcome {
+                    if let RequestedSettlement::Extend(duration) = settlement.outcome {
                         validate::lease_duration(duration)?;
                     }
                 }
@@ -305,7 +305,8 @@ impl QueueLayer {
                     // Only an acknowledgement is safe to repeat, and in a keyed queue only if no other kind of
                     // settlement has an unknown outcome, since that one may be for an earlier record with the
                     // same key.
-                    let is_ack = |index: &usize| request.settlements[*index].outcome == SettleOutcome::Done;
+                    let is_ack =
+                        |index: &usize| request.settlements[*index].outcome == RequestedSettlement::Done;
                     let is_uncertain =
                         |index: &usize| results[*index].as_ref().is_err_and(|error| !error.definite());
                     let may_repeat = queue.settings.mode != QueueMode::KeyedQueue
@@ -510,7 +511,7 @@ mod tests {
 
     #[test]
     fn settle_request_size_is_limited() {
-        let ack = |lease: &str| Settlement { lease: lease.to_owned(), outcome: SettleOutcome::Done };
+        let ack = |lease: &str| Settlement { lease: lease.to_owned(), outcome: RequestedSettlement::Done };
         let ranges = |count: usize| vec![ack("orders/3@0-9999:1f000000025e6c1a2b"); count];
         assert_eq!(check_size(&ranges(10)), Ok(()));
         assert_eq!(check_size(&ranges(11)).unwrap_err().code, ErrorCode::InvalidRequest);

@@ -10,7 +10,7 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use crate::queues::actor::command::{LocalLeaderPartition, QueueTaskHandle};
-use crate::queues::actor::partition::ReadAheadBudget;
+use crate::queues::actor::partition::BrokerReadAheadBudget;
 use crate::queues::push_endpoint::WebhookPusher;
 
 /// Maximum memory for records that queues read ahead, in bytes. The budget is also capped at a sixteenth of
@@ -21,7 +21,7 @@ const MAX_READ_AHEAD_BYTES: usize = 256 << 20;
 pub(crate) struct QueueTaskRegistry {
     pub(crate) queue_tasks: Mutex<BTreeMap<QueueId, QueueTaskEntry>>,
     pub(crate) push_queues: watch::Sender<Arc<Vec<Arc<QueueDefinition>>>>,
-    pub(crate) read_ahead: Arc<ReadAheadBudget>,
+    pub(crate) read_ahead: Arc<BrokerReadAheadBudget>,
     pub(crate) pusher: OnceLock<Arc<dyn WebhookPusher>>,
     pub(crate) tasks: OnceLock<TaskScope>,
     round_robin: AtomicUsize,
@@ -41,7 +41,9 @@ impl Default for QueueTaskRegistry {
         Self {
             queue_tasks: Mutex::default(),
             push_queues: watch::Sender::default(),
-            read_ahead: Arc::new(ReadAheadBudget::new(memory_limit().fraction(16, MAX_READ_AHEAD_BYTES))),
+            read_ahead: Arc::new(BrokerReadAheadBudget::new(
+                memory_limit().fraction(16, MAX_READ_AHEAD_BYTES),
+            )),
             pusher: OnceLock::new(),
             tasks: OnceLock::new(),
             round_robin: AtomicUsize::new(0),

@@ -237,12 +237,12 @@ pub struct Settlement {
     /// The lease, as received with the record.
     pub lease: String,
     /// The outcome to apply to the leased records.
-    pub outcome: SettleOutcome,
+    pub outcome: RequestedSettlement,
 }
 
 /// How a worker settles a leased record.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum SettleOutcome {
+pub enum RequestedSettlement {
     /// Acknowledges the record. It is not delivered again.
     Done,
     /// Releases the record for redelivery after this delay, without counting a failure.

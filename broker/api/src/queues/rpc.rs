@@ -19,7 +19,7 @@ use crate::queues::{
 };
 use crate::routing::peer_rpc::{PEER_RPC_TIMEOUT, encode, malformed_response};
 use crate::{
-    LeasedRecord, QueueDefinition, QueuePartitionStatus, ReceiveRequest, SettleOutcome, Settlement,
+    LeasedRecord, QueueDefinition, QueuePartitionStatus, ReceiveRequest, RequestedSettlement, Settlement,
     WebhookAttempt, WebhookHealthReport,
 };
 
@@ -310,11 +310,11 @@ impl From<Settlement> for pb::Settlement {
     fn from(settlement: Settlement) -> Self {
         use pb::settlement::Outcome as WireOutcome;
         let outcome = match settlement.outcome {
-            SettleOutcome::Done => WireOutcome::Done(true),
-            SettleOutcome::Release(after) => WireOutcome::ReleaseAfterMs(millis(after)),
-            SettleOutcome::Failed(reason) => WireOutcome::Failed(reason),
-            SettleOutcome::Extend(extension) => WireOutcome::ExtendMs(millis_u32(extension)),
-            SettleOutcome::Rejected(reason) => WireOutcome::Rejected(reason),
+            RequestedSettlement::Done => WireOutcome::Done(true),
+            RequestedSettlement::Release(after) => WireOutcome::ReleaseAfterMs(millis(after)),
+            RequestedSettlement::Failed(reason) => WireOutcome::Failed(reason),
+            RequestedSettlement::Extend(extension) => WireOutcome::ExtendMs(millis_u32(extension)),
+            RequestedSettlement::Rejected(reason) => WireOutcome::Rejected(reason),
         };
         Self { lease: settlement.lease, outcome: Some(outcome) }
     }
@@ -326,11 +326,13 @@ impl TryFrom<pb::Settlement> for Settlement {
     fn try_from(settlement: pb::Settlement) -> Result<Self, ApiError> {
         use pb::settlement::Outcome as WireOutcome;
         let outcome = match settlement.outcome {
-            Some(WireOutcome::Done(true)) => SettleOutcome::Done,
-            Some(WireOutcome::ReleaseAfterMs(ms)) => SettleOutcome::Release(Duration::from_millis(ms)),
-            Some(WireOutcome::Failed(reason)) => SettleOutcome::Failed(reason),
-            Some(WireOutcome::ExtendMs(ms)) => SettleOutcome::Extend(Duration::from_millis(u64::from(ms))),
-            Some(WireOutcome::Rejected(reason)) => SettleOutcome::Rejected(reason),
+            Some(WireOutcome::Done(true)) => RequestedSettlement::Done,
+            Some(WireOutcome::ReleaseAfterMs(ms)) => RequestedSettlement::Release(Duration::from_millis(ms)),
+            Some(WireOutcome::Failed(reason)) => RequestedSettlement::Failed(reason),
+            Some(WireOutcome::ExtendMs(ms)) => {
+                RequestedSettlement::Extend(Duration::from_millis(u64::from(ms)))
+            }
+            Some(WireOutcome::Rejected(reason)) => RequestedSettlement::Rejected(reason),
             Some(WireOutcome::Done(false)) | None => {
                 return Err(ApiError::new(ErrorCode::InvalidRequest, "the settlement has no outcome")
                     .hint("set one of done, release_after_ms, failed, extend_ms, rejected"));

@@ -21,7 +21,7 @@ use crate::queues::actor::partition::not_leader_error;
 use crate::queues::requests::LeasedRecord;
 use crate::records::append::ValidatedBatches;
 use crate::records::idempotency::IdempotencyKey;
-use crate::records::produce_types::WriteOptions;
+use crate::records::produce_types::ProduceWriteOptions;
 use crate::{
     Acks, PartitionProduceOutcome, PartitionRoutingScope, ProduceItem, ProducePayload, UnencodedRecord,
 };
@@ -93,7 +93,8 @@ impl QueueLayer {
         batches: Vec<BatchesWithRecordIndexes>,
         deadline: Instant,
     ) -> Vec<(usize, Result<(), ApiError>)> {
-        let options = WriteOptions { acks: Acks::All, reach: PartitionRoutingScope::Cluster, deadline };
+        let options =
+            ProduceWriteOptions { acks: Acks::All, reach: PartitionRoutingScope::Cluster, deadline };
         let (mut results, mut result) = (Vec::new(), Ok(()));
         for (indexes, part) in merge_into_entries(batches) {
             if result.is_ok() {

@@ -149,7 +149,7 @@ pub(crate) fn apply_update(
 /// Parses a queue mode. `current` is the mode of the existing queue, which cannot be changed.
 fn parse_mode(text: &str, current: Option<QueueMode>) -> Result<QueueMode, ApiError> {
     let mode = match text {
-        "queue" => QueueMode::QueueDefinition,
+        "queue" => QueueMode::Queue,
         "keyed-queue" | "keyed_queue" => QueueMode::KeyedQueue,
         other => {
             let truncated: String = other.chars().take(60).collect();

@@ -28,7 +28,7 @@ use crate::invalid;
 use crate::records::RecordsLayer;
 use crate::records::coalesce::CoalesceResult;
 use crate::records::idempotency::{DedupMode, IdempotencyKey};
-use crate::records::produce_types::WriteOptions;
+use crate::records::produce_types::ProduceWriteOptions;
 use crate::records::restore_checks::reject_if_restoring;
 use crate::records::validate::{validate_batches, validate_encoded_batch};
 use crate::routing::replica_lookup;
@@ -124,7 +124,8 @@ impl RecordsLayer {
         let deadline = Instant::now() + INTERNAL_WRITE_TIMEOUT;
         let payload = ProducePayload::Records(vec![record]);
         let item = ProduceItem { topic: topic.to_owned(), partition, payload };
-        let options = WriteOptions { acks: Acks::All, reach: PartitionRoutingScope::Cluster, deadline };
+        let options =
+            ProduceWriteOptions { acks: Acks::All, reach: PartitionRoutingScope::Cluster, deadline };
         let outcome = self.append([(0, item)], Some(&key), options).await.pop();
         outcome.map_or_else(
             || Err(invalid("the request contains no records", "send at least one record")),
@@ -137,7 +138,7 @@ impl RecordsLayer {
         &self,
         items: impl IntoIterator<Item = (usize, ProduceItem)> + Send,
         key: Option<&IdempotencyKey>,
-        options: WriteOptions,
+        options: ProduceWriteOptions,
     ) -> Vec<PartitionProduceOutcome> {
         let image = self.access.deps().metadata.image();
         let mut decompress_budget = INFLATED_REQUEST_BYTES_MAX;
@@ -170,7 +171,7 @@ impl RecordsLayer {
         &self,
         image: &MetadataImage,
         validated: ValidatedBatches,
-        options: WriteOptions,
+        options: ProduceWriteOptions,
     ) -> PartitionProduceOutcome {
         let ValidatedBatches {
             topic,

@@ -16,14 +16,14 @@ const VERSION: u16 = 1;
 
 /// Audit log entries that are written together.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct AuditBatch {
+pub(crate) struct AuditEntryBatch {
     /// The idempotency key, which ensures that retries write the entries only once.
     pub(crate) key: String,
     pub(crate) entries: Vec<EncodedAuditEntry>,
 }
 
 /// Loads the batches spooled by the previous run. Logs an error and returns none if the file is unreadable.
-pub(crate) fn load(disk: &dyn Disk, data_dir: &Path) -> Vec<AuditBatch> {
+pub(crate) fn load(disk: &dyn Disk, data_dir: &Path) -> Vec<AuditEntryBatch> {
     let result = match read_framed(disk, &audit_spool_file(data_dir), MAGIC) {
         Err(FramedFileError::Missing { .. }) => return Vec::new(),
         Err(error) => Err(error.to_string()),
@@ -39,7 +39,7 @@ pub(crate) fn load(disk: &dyn Disk, data_dir: &Path) -> Vec<AuditBatch> {
 ///
 /// # Errors
 /// If a disk operation fails.
-pub(crate) fn save(disk: &dyn Disk, data_dir: &Path, batches: &[AuditBatch]) -> Result<(), DiskError> {
+pub(crate) fn save(disk: &dyn Disk, data_dir: &Path, batches: &[AuditEntryBatch]) -> Result<(), DiskError> {
     let file = audit_spool_file(data_dir);
     if !batches.is_empty() {
         // Serializing strings and integers cannot fail.
@@ -60,7 +60,8 @@ mod tests {
         let (disk, data_dir) = (FaultyDisk::without_crashes(), Path::new("/data"));
         disk.create_dir_all(data_dir).unwrap();
         assert_eq!(load(&disk, data_dir), []);
-        let batches = [AuditBatch { key: "audit-1".into(), entries: vec![(7, r#"{"user":"anna"}"#.into())] }];
+        let batches =
+            [AuditEntryBatch { key: "audit-1".into(), entries: vec![(7, r#"{"user":"anna"}"#.into())] }];
         save(&disk, data_dir, &batches).unwrap();
         assert_eq!(load(&disk, data_dir), batches);
         save(&disk, data_dir, &[]).unwrap();

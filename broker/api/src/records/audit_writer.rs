@@ -19,9 +19,9 @@ use wire::topic_name;
 use crate::PartitionRoutingScope;
 use crate::access::audit::buffer::PendingAuditEntry;
 use crate::records::RecordsLayer;
-use crate::records::audit_spool::{self, AuditBatch};
+use crate::records::audit_spool::{self, AuditEntryBatch};
 use crate::records::idempotency::IdempotencyKey;
-use crate::records::produce_types::{ProduceItem, ProducePayload, UnencodedRecord, WriteOptions};
+use crate::records::produce_types::{ProduceItem, ProducePayload, ProduceWriteOptions, UnencodedRecord};
 
 /// The timeout of one write attempt, and the backoff before the next.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -103,7 +103,7 @@ impl RecordsLayer {
     }
 
     /// Saves unwritten entries to disk for the next start of the broker.
-    async fn spool_audit_batches(&self, batches: Vec<AuditBatch>) {
+    async fn spool_audit_batches(&self, batches: Vec<AuditEntryBatch>) {
         let entries: usize = batches.iter().map(|batch| batch.entries.len()).sum();
         match self.with_data_dir(move |disk, data_dir| audit_spool::save(disk, data_dir, &batches)).await {
             Ok(()) if entries == 0 => {}
@@ -123,13 +123,14 @@ impl RecordsLayer {
         &self,
         entries: Vec<PendingAuditEntry>,
         shutdown_deadline: &ShutdownDeadline,
-    ) -> Option<AuditBatch> {
+    ) -> Option<AuditEntryBatch> {
         let key = format!("audit-{}", self.access.deps().env.random.uuid());
         let (entries, waiters): (Vec<_>, Vec<_>) = entries
             .into_iter()
             .map(|PendingAuditEntry { entry, on_written: written }| (entry, written))
             .unzip();
-        let unwritten_batch = self.write_audit_batch(AuditBatch { key, entries }, shutdown_deadline).await;
+        let unwritten_batch =
+            self.write_audit_batch(AuditEntryBatch { key, entries }, shutdown_deadline).await;
         for written in waiters.into_iter().flatten() {
             // The waiter may have been dropped.
             let _ = written.send(());
@@ -141,9 +142,9 @@ impl RecordsLayer {
     /// it is written.
     async fn write_audit_batch(
         &self,
-        batch: AuditBatch,
+        batch: AuditEntryBatch,
         shutdown_deadline: &ShutdownDeadline,
-    ) -> Option<AuditBatch> {
+    ) -> Option<AuditEntryBatch> {
         loop {
             let result = tokio::select! {
                 biased;
@@ -168,7 +169,7 @@ impl RecordsLayer {
 
     fn append_audit_records<'a>(
         &'a self,
-        AuditBatch { key, entries }: &'a AuditBatch,
+        AuditEntryBatch { key, entries }: &'a AuditEntryBatch,
         deadline: Instant,
     ) -> BoxFuture<'a, Result<(), ApiError>> {
         Box::pin(async move {
@@ -192,7 +193,8 @@ impl RecordsLayer {
                 partition: Some(PartitionIndex(0)),
                 payload: ProducePayload::Records(records.collect()),
             };
-            let options = WriteOptions { acks: Acks::All, reach: PartitionRoutingScope::Cluster, deadline };
+            let options =
+                ProduceWriteOptions { acks: Acks::All, reach: PartitionRoutingScope::Cluster, deadline };
             let outcomes = self.append([(0, item)], Some(&key), options).await;
             outcomes.into_iter().try_for_each(|outcome| outcome.result.map(drop))
         })

@@ -26,7 +26,7 @@ use crate::records::coalesce_queue::{
     CoalesceKey, CoalesceQueue, CoalescedWriteResult, QueuedRecord, max_encoded_size,
 };
 use crate::records::produce_types::{
-    PartitionProduceOutcome, ProduceItem, ProducePayload, UnencodedRecord, WriteOptions,
+    PartitionProduceOutcome, ProduceItem, ProducePayload, ProduceWriteOptions, UnencodedRecord,
 };
 use crate::routing::replica_lookup;
 
@@ -41,9 +41,9 @@ const MIN_TOPIC_BATCH_LIMIT: u32 = 2 * (64 << 10);
 const QUEUE_TIMEOUT: Duration = Duration::from_millis(500);
 /// Held while a single-record write is in flight. Dropping it flushes the records queued behind it, even if
 /// the request was cancelled.
-pub(crate) struct InFlightWriteGuard(RecordsLayer, CoalesceKey);
+pub(crate) struct CoalesceFlushGuard(RecordsLayer, CoalesceKey);
 
-impl Drop for InFlightWriteGuard {
+impl Drop for CoalesceFlushGuard {
     fn drop(&mut self) {
         let Self(records, queue_key) = self;
         if !records.coalescer.remove_if_empty(*queue_key)
@@ -64,7 +64,7 @@ impl Drop for InFlightWriteGuard {
 pub(crate) enum CoalesceResult {
     /// The caller must write the record itself. While it holds the guard, other records queue behind that
     /// write.
-    NotCoalesced(Option<InFlightWriteGuard>),
+    NotCoalesced(Option<CoalesceFlushGuard>),
     /// The record was handled as part of a coalesced batch, with this outcome.
     Coalesced(PartitionProduceOutcome),
 }
@@ -81,7 +81,7 @@ impl RecordsLayer {
         &self,
         image: &MetadataImage,
         items: &mut [(usize, ProduceItem)],
-        options: WriteOptions,
+        options: ProduceWriteOptions,
     ) -> CoalesceResult {
         let Some((queue_key, item_index, topic_name, record)) =
             self.coalescible_record(image, items, options)
@@ -112,7 +112,7 @@ impl RecordsLayer {
             }
         };
         let Some(mut receiver) = receiver else {
-            return CoalesceResult::NotCoalesced(Some(InFlightWriteGuard(self.clone(), queue_key)));
+            return CoalesceResult::NotCoalesced(Some(CoalesceFlushGuard(self.clone(), queue_key)));
         };
         let mut response = timeout(QUEUE_TIMEOUT, &mut receiver).await;
         if response.is_err() {
@@ -148,7 +148,7 @@ impl RecordsLayer {
         &self,
         image: &MetadataImage,
         items: &'a mut [(usize, ProduceItem)],
-        options: WriteOptions,
+        options: ProduceWriteOptions,
     ) -> Option<(CoalesceKey, usize, String, &'a mut UnencodedRecord)> {
         let [(item_index, ProduceItem { topic: name, partition, payload: ProducePayload::Records(records) })] =
             items
@@ -239,7 +239,8 @@ impl RecordsLayer {
             topic.and_then(|topic| self.build_batches(topic, Some(queue_key.partition), records, None));
         let empty_error = || invalid("the request contains no records", "send at least one record");
         let batch = built?.pop().ok_or_else(empty_error)?;
-        let options = WriteOptions { acks: queue_key.acks, reach: PartitionRoutingScope::Cluster, deadline };
+        let options =
+            ProduceWriteOptions { acks: queue_key.acks, reach: PartitionRoutingScope::Cluster, deadline };
         let outcome = self.submit_batches(&image, batch, options).await;
         Ok((outcome.result, outcome.append_ms))
     }

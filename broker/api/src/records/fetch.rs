@@ -8,7 +8,7 @@ use bytes::Bytes;
 use engine::group::{CatalogTopic, TopicCatalog as _};
 use engine::metadata::feature_level;
 use engine::metadata::image::MetadataImage;
-use engine::partition::{BufferBackedBatches, FetchResult, FetchSample, Isolation, Replica};
+use engine::partition::{BufferBackedBatches, CompletedFetchSample, FetchResult, Isolation, Replica};
 use engine::queue::Filter;
 use engine::security::QuotaMetric;
 use futures::StreamExt as _;
@@ -273,7 +273,7 @@ impl RecordsLayer {
             .flat_map(|context| request.items.iter().zip(&reads).map(move |entry| (context, entry)))
         {
             if let (Some(replica), Some(next)) = (&read.replica, read.next_offset()) {
-                let served = FetchSample {
+                let served = CompletedFetchSample {
                     from: item.offset,
                     next: next.filter(|next| *next > item.offset),
                     requested_at: started,

@@ -19,7 +19,7 @@ use wire::ids::{BrokerId, PartitionIndex};
 
 use crate::records::RecordsLayer;
 use crate::records::append::ValidatedBatches;
-use crate::records::produce_types::WriteOptions;
+use crate::records::produce_types::ProduceWriteOptions;
 use crate::routing::replica_lookup;
 use crate::{
     FetchRequest, FetchResult, ListOffsetsRequest, OffsetQuery, OffsetQueryResult, PartitionFetchRequest,
@@ -56,7 +56,7 @@ impl RecordsLayer {
         &self,
         image: &MetadataImage,
         prepared: Vec<Result<ValidatedBatches, PartitionProduceOutcome>>,
-        options: WriteOptions,
+        options: ProduceWriteOptions,
     ) -> Vec<PartitionProduceOutcome> {
         let mut by_partition: BTreeMap<(String, PartitionIndex), Vec<(usize, ValidatedBatches)>> =
             BTreeMap::new();

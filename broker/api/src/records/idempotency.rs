@@ -29,7 +29,7 @@ use crate::access::tracing_spans::{TRACEPARENT, TRACESTATE};
 use crate::invalid;
 use crate::records::RecordsLayer;
 use crate::records::produce_types::{
-    DELIVER_AT_HEADER, EXPIRES_AT_HEADER, TARGET_TOPIC_ID_HEADER, WriteOptions,
+    DELIVER_AT_HEADER, EXPIRES_AT_HEADER, ProduceWriteOptions, TARGET_TOPIC_ID_HEADER,
 };
 use crate::{
     FetchRequest, Isolation, PartitionFetchRequest, Principal, ProduceItem, ProducePayload, ProduceReceipt,
@@ -176,7 +176,7 @@ impl RecordsLayer {
         &self,
         key: &IdempotencyKey,
         items: &[(usize, ProduceItem)],
-        options: WriteOptions,
+        options: ProduceWriteOptions,
     ) -> Result<Vec<bool>, ApiError> {
         let image = self.access.deps().metadata.image();
         let mut probes = Vec::new();

@@ -112,7 +112,7 @@ pub struct PartitionProduceOutcome {
 
 /// The options that apply to all writes of one request.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct WriteOptions {
+pub(crate) struct ProduceWriteOptions {
     pub(crate) acks: Acks,
     pub(crate) reach: PartitionRoutingScope,
     pub(crate) deadline: Instant,

@@ -61,7 +61,7 @@ impl MetadataRole {
 
 /// A broker and the partitions of which it hosts a replica.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct BrokerPartitions {
+pub struct BrokerWithHostedPartitions {
     /// The broker.
     pub broker: BrokerDescription,
     /// The partitions that the broker leads.
@@ -119,7 +119,7 @@ impl RoutingLayer {
         &self,
         context: &RequestContext,
         id: BrokerId,
-    ) -> Result<BrokerPartitions, ApiError> {
+    ) -> Result<BrokerWithHostedPartitions, ApiError> {
         self.access.admit(context, Operation::DescribeBroker, &[CLUSTER_RESOURCE])?;
         let image = self.access.deps().metadata.image();
         let Some(entry) = image.broker(id) else {
@@ -135,7 +135,7 @@ impl RoutingLayer {
                 }
             }
         }
-        Ok(BrokerPartitions {
+        Ok(BrokerWithHostedPartitions {
             broker: self.describe_with_liveness(&image, &BrokerReplicaCounts::from_image(&image), entry),
             leads,
             follows,

@@ -52,7 +52,7 @@ pub struct PartitionOffsetCommit {
 
 /// Commits the offsets of several partitions.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct CommitCommand {
+pub struct OffsetCommitCommand {
     /// The committing member and the latest epoch that it received. `None` for a non-member such as an admin
     /// tool, which may commit only while the group is empty.
     pub committer: Option<(MemberId, MemberEpoch)>,
@@ -126,7 +126,7 @@ pub enum GroupCommand {
         time_ms: i64,
     },
     /// Commits offsets.
-    Commit(CommitCommand),
+    Commit(OffsetCommitCommand),
     /// Resets offsets to arbitrary values, including earlier ones. The partitions' owners resume from the new
     /// offsets.
     Reset {
@@ -215,7 +215,7 @@ pub enum GroupReply {
 pub enum RebalanceTiming {
     /// Rebalance as part of the command.
     Immediate,
-    /// Rebalance once for a batch of changes. [`RebalanceOutcome::Deferred`] carries the pending rebalance.
+    /// Rebalance once for a batch of changes. [`RebalanceStatus::Deferred`] carries the pending rebalance.
     Batched,
 }
 
@@ -230,7 +230,7 @@ pub struct PendingRebalance {
 
 /// Whether applying a command rebalanced the group.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum RebalanceOutcome {
+pub enum RebalanceStatus {
     /// The command did not trigger a rebalance.
     NotNeeded,
     /// The group was rebalanced, which also satisfies any pending rebalance.

@@ -34,8 +34,8 @@ mod topic_catalog;
 pub use assignment::{GroupAssignment, PartitionOwner, PartitionOwnership};
 pub use assignor::Assignor;
 pub use command::{
-    CommitCommand, CommitterIdentity, GroupCommand, GroupReply, JoinCommand, KafkaCommitCommand,
-    PartitionOffsetCommit, PendingRebalance, RebalanceOutcome, RebalanceTiming, RejectedOffset,
+    CommitterIdentity, GroupCommand, GroupReply, JoinCommand, KafkaCommitCommand, OffsetCommitCommand,
+    PartitionOffsetCommit, PendingRebalance, RebalanceStatus, RebalanceTiming, RejectedOffset,
 };
 pub use consumer_group::{Group, GroupPhase, RebalanceSummary};
 pub use error::GroupError;

@@ -10,7 +10,7 @@ use wire::ids::{GroupId, MemberId, TopicId, TopicIdPartition};
 
 use super::classic::ClassicGroup;
 use super::command::{
-    CommitterIdentity, GroupCommand, GroupReply, PartitionOffsetCommit, PendingRebalance, RebalanceOutcome,
+    CommitterIdentity, GroupCommand, GroupReply, PartitionOffsetCommit, PendingRebalance, RebalanceStatus,
     RebalanceTiming, RejectedOffset,
 };
 use super::consumer_group::{Group, limit_error};
@@ -133,7 +133,7 @@ impl ConsumerGroupRegistry {
         command: &GroupCommand,
         catalog: &dyn TopicCatalog,
         timing: RebalanceTiming,
-    ) -> Result<(GroupReply, RebalanceOutcome), GroupError> {
+    ) -> Result<(GroupReply, RebalanceStatus), GroupError> {
         let unknown = || GroupError::UnknownGroup { group: id.clone() };
         let reply = match command {
             GroupCommand::Commit(commit) => {
@@ -165,7 +165,7 @@ impl ConsumerGroupRegistry {
             }
             other => return self.apply_membership_command(id, other, catalog, timing),
         };
-        Ok((reply?, RebalanceOutcome::NotNeeded))
+        Ok((reply?, RebalanceStatus::NotNeeded))
     }
 
     /// Applies a command that changes the group's members or assignment rather than its offsets.
@@ -175,7 +175,7 @@ impl ConsumerGroupRegistry {
         command: &GroupCommand,
         catalog: &dyn TopicCatalog,
         timing: RebalanceTiming,
-    ) -> Result<(GroupReply, RebalanceOutcome), GroupError> {
+    ) -> Result<(GroupReply, RebalanceStatus), GroupError> {
         self.check_no_classic_members(id, command)?;
         let mut group = match (self.get(id), command) {
             (Some(entry), _) => Group::clone(&entry.group),
@@ -205,13 +205,13 @@ impl ConsumerGroupRegistry {
             Some(pending)
                 if timing == RebalanceTiming::Batched && can_defer_rebalance(&group, command, catalog) =>
             {
-                RebalanceOutcome::Deferred(pending)
+                RebalanceStatus::Deferred(pending)
             }
             Some(pending) => {
                 group.rebalance(catalog, pending.reason, Some(pending.time_ms));
-                RebalanceOutcome::Completed
+                RebalanceStatus::Completed
             }
-            None => RebalanceOutcome::NotNeeded,
+            None => RebalanceStatus::NotNeeded,
         };
         let reply = match command {
             GroupCommand::Join(join) => {

@@ -65,7 +65,7 @@ fn commit(committer: Option<(u128, u64)>, offsets: &[(TopicIdPartition, u64)]) -
         metadata: String::new(),
     });
     let committer = committer.map(|(n, epoch)| (member(n), MemberEpoch(epoch)));
-    GroupCommand::Commit(CommitCommand { committer, offsets: offsets.collect(), time_ms: 5 })
+    GroupCommand::Commit(OffsetCommitCommand { committer, offsets: offsets.collect(), time_ms: 5 })
 }
 
 /// A registry with one group under test, and a few topics.
@@ -98,7 +98,7 @@ impl GroupRegistryFixture {
         self.groups.topic_changed(name, id, Some(9), &self.topics);
     }
 
-    fn apply(&mut self, command: &GroupCommand) -> Result<(GroupReply, RebalanceOutcome), GroupError> {
+    fn apply(&mut self, command: &GroupCommand) -> Result<(GroupReply, RebalanceStatus), GroupError> {
         self.groups.apply(&self.id, command, &self.topics, RebalanceTiming::Immediate)
     }
 
@@ -438,7 +438,7 @@ fn size_limits_are_enforced_per_subscription_group_and_cluster() {
             leader_epoch: None,
             metadata: text.clone(),
         });
-        let rejected = fixture.rejected_offsets(&GroupCommand::Commit(CommitCommand {
+        let rejected = fixture.rejected_offsets(&GroupCommand::Commit(OffsetCommitCommand {
             committer: None,
             offsets: offsets.collect(),
             time_ms: 1,

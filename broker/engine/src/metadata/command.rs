@@ -15,7 +15,7 @@ use wire::ids::{
 
 use super::error::MetadataCommandError;
 pub use super::image::BrokerRegistration;
-use super::job::{JobCompletion, StartJob};
+use super::job::{JobEndRecord, StartJob};
 use super::secret_text::SecretText;
 use super::storage::codec;
 use super::storage::codec::MetadataDecodeError;
@@ -339,7 +339,7 @@ pub enum Command {
         /// The job number.
         number: u64,
         /// The job's outcome and end time.
-        end: JobCompletion,
+        end: JobEndRecord,
     },
     /// Removes a broker that hosts no replicas from the cluster. Its data directory can never rejoin.
     RemoveBroker {

@@ -24,7 +24,7 @@
 //! | 11 | ACL operations that only Kafka tools use |
 //! | 11 | producer transactions |
 //! | 12 | producers continue after a transaction timeout; producer ids are tagged with their user |
-//! | 11 | connection options for webhook endpoints: [`crate::queue::PushConnectionOptions`] |
+//! | 11 | connection options for webhook endpoints: [`crate::queue::WebhookConnectionOptions`] |
 //! | 11 | read filters that partition leaders apply |
 //! | 11 | routes (queues that write to a topic) |
 //! | 12 | commit markers identify their transaction, which stores its decision time and uses it for its offset commits |
@@ -97,7 +97,7 @@ pub const TRANSACTIONS: u32 = 11;
 pub const TRANSACTION_EXPIRY: u32 = 12;
 /// From this level on, producer ids are tagged with their user, and transactional ids are evicted by user.
 pub const PRODUCER_OWNERS: u32 = 12;
-/// From this level on, webhook subscriptions may have [`crate::queue::PushConnectionOptions`].
+/// From this level on, webhook subscriptions may have [`crate::queue::WebhookConnectionOptions`].
 pub const PUSH_CONNECTION_OPTIONS: u32 = 11;
 /// From this level on, the partition leader applies a consumer's filter. Older brokers would return all
 /// records.

@@ -319,7 +319,7 @@ pub struct MetadataGroupMember {
 
 /// A replica that this broker should run.
 #[derive(Debug, Clone)]
-pub struct LocalReplicaAssignment {
+pub struct DesiredLocalReplica {
     /// The topic.
     pub topic: Arc<Topic>,
     /// The partition.
@@ -459,7 +459,7 @@ impl MetadataImage {
     /// Returns the replicas that `broker` should run. This includes replicas of deleted topics that have not
     /// been purged, which accept no requests but must be kept. It excludes replicas that were lost with an
     /// earlier disk, which must never vote again.
-    pub fn local_replicas(&self, broker: BrokerId) -> Vec<LocalReplicaAssignment> {
+    pub fn local_replicas(&self, broker: BrokerId) -> Vec<DesiredLocalReplica> {
         let mut found = Vec::new();
         for topic in self.topics.values() {
             for partition in &topic.partitions {
@@ -470,7 +470,7 @@ impl MetadataImage {
     }
 
     /// Like [`Self::local_replicas`], for a single Raft group.
-    pub fn local_replicas_of(&self, group: RaftGroupId, broker: BrokerId) -> Vec<LocalReplicaAssignment> {
+    pub fn local_replicas_of(&self, group: RaftGroupId, broker: BrokerId) -> Vec<DesiredLocalReplica> {
         let found = self.group(group).into_iter();
         found.flat_map(|(topic, partition)| self.partition_replicas_on(broker, topic, partition)).collect()
     }
@@ -480,10 +480,10 @@ impl MetadataImage {
         broker: BrokerId,
         topic: &'a Arc<Topic>,
         partition: &'a Arc<Partition>,
-    ) -> impl Iterator<Item = LocalReplicaAssignment> + 'a {
+    ) -> impl Iterator<Item = DesiredLocalReplica> + 'a {
         let is_local = move |replica: &Replica| replica.broker == broker && !self.is_lost(*replica);
         let fenced_replicas = self.fenced_replicas(partition.group);
-        let to_local_replica = move |replica| LocalReplicaAssignment {
+        let to_local_replica = move |replica| DesiredLocalReplica {
             topic: topic.clone(),
             partition: partition.clone(),
             replica,

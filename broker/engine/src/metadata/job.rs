@@ -69,12 +69,12 @@ pub struct Job {
     /// The request that started the job.
     pub start: StartJob,
     /// How the job ended, or `None` while it is running.
-    pub end: Option<JobCompletion>,
+    pub end: Option<JobEndRecord>,
 }
 
 /// When and how a job ended.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct JobCompletion {
+pub struct JobEndRecord {
     /// Cluster time, as Unix time in milliseconds.
     pub time_ms: i64,
     /// The job's outcome.

@@ -32,8 +32,8 @@ use super::replication::rpc_message::{
 use super::replication::state_machine::StateMachineShared;
 use super::storage::tagged_fields::TaggedFields;
 use crate::raft::{
-    Hello, LocalIdentity, PeerAddress, PeerHealth, PeerLiveness, RaftGroupStatus, RaftGroups, RaftHandle,
-    RaftRole, TrustedPeerAddresses,
+    Hello, LocalIdentity, PeerAddressAndDirectoryId, PeerHealth, PeerLiveness, RaftGroupStatus, RaftGroups,
+    RaftHandle, RaftRole, TrustedPeerAddresses,
 };
 use crate::runtime::Env;
 
@@ -116,7 +116,7 @@ pub(crate) enum AddressSource {
 /// A broker address learned through discovery.
 #[derive(PartialEq)]
 struct DiscoveredAddress {
-    address: PeerAddress,
+    address: PeerAddressAndDirectoryId,
     source: AddressSource,
     /// The broker's address in the image at the time of discovery. Once the image has a different address,
     /// the image is more recent.
@@ -219,7 +219,8 @@ impl SharedMetadataContext {
                 endpoints.into_iter().filter(|endpoint| endpoint.broker != me && !endpoint.peer.is_empty())
             {
                 let image_address = image.broker(endpoint.broker).map(|known| known.peer.clone());
-                let address = PeerAddress { addr: endpoint.peer, directory_id: endpoint.incarnation };
+                let address =
+                    PeerAddressAndDirectoryId { addr: endpoint.peer, directory_id: endpoint.incarnation };
                 let entry = DiscoveredAddress { address, source, image_address };
                 let known = discovered.addresses.get(&endpoint.broker);
                 if known.is_some_and(|known| known.source > source || *known == entry) {
@@ -247,7 +248,8 @@ impl SharedMetadataContext {
             directory.extend(discovered.addresses.iter().map(|(id, entry)| (*id, entry.address.clone())));
         }
         for broker in image.brokers.values() {
-            let address = PeerAddress { addr: broker.peer.clone(), directory_id: broker.incarnation };
+            let address =
+                PeerAddressAndDirectoryId { addr: broker.peer.clone(), directory_id: broker.incarnation };
             directory.entry(broker.id).or_insert(address);
         }
         directory.remove(&self.broker_id());

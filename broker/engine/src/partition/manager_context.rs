@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 
 use disk::locked;
 use futures::StreamExt as _;
-use partition_log::{LogConfig, SegmentCache, TailCacheBudget, WalUsage};
+use partition_log::{LogConfig, OpenSegmentCache, TailCacheBudget, WalBytesReferencedByFile};
 use raft_store::{RecoveredGroup, Wal};
 use tokio::sync::{Notify, OnceCell, Semaphore, watch};
 use tokio::time::Instant;
@@ -18,7 +18,7 @@ use super::replica_map::ReplicaMap;
 use super::replication::isr;
 use super::replication::isr::LagLimits;
 use super::replication::throttle::SegmentCopyThrottle;
-use super::storage::disk_guard::{DiskGuard, DiskWatermarks, WatchedVolume};
+use super::storage::disk_guard::{DiskGuard, FreeSpaceThresholds, WatchedVolume};
 use crate::config::{ReplicationConfig, StorageConfig};
 use crate::metadata::Metadata;
 use crate::raft::RaftGroups;
@@ -71,11 +71,11 @@ pub(crate) struct PartitionManagerContext {
     pub(crate) disk_guard: DiskGuard,
     pub(crate) produce_budget: Arc<Semaphore>,
     pub(crate) copy_throttle: Arc<SegmentCopyThrottle>,
-    pub(crate) cache: SegmentCache,
+    pub(crate) cache: OpenSegmentCache,
     /// Memory budget for caching the newest records of all partitions.
     pub(crate) tail_budget: TailCacheBudget,
     /// Segment data that is stored in WAL files.
-    pub(crate) wal_usage: WalUsage,
+    pub(crate) wal_usage: WalBytesReferencedByFile,
     pub(crate) replicas: ReplicaMap,
     pub(crate) recovered: Mutex<BTreeMap<u64, RecoveredGroup>>,
     /// Replicas that were deleted from the WAL but still have files on disk.
@@ -133,9 +133,9 @@ impl PartitionManagerContext {
             disk_guard: DiskGuard::new(),
             produce_budget: Arc::new(Semaphore::new(broker_bytes)),
             copy_throttle: Arc::new(SegmentCopyThrottle::new(args.replica.copy_bytes_per_second)),
-            cache: SegmentCache::new(segments.max(SEGMENTS_OPEN_MIN).min(max_open_segments())),
+            cache: OpenSegmentCache::new(segments.max(SEGMENTS_OPEN_MIN).min(max_open_segments())),
             tail_budget: TailCacheBudget::new(tail_bytes),
-            wal_usage: WalUsage::default(),
+            wal_usage: WalBytesReferencedByFile::default(),
             replicas: ReplicaMap::new(),
             recovered: Mutex::new(recovered),
             retired: Mutex::default(),
@@ -247,7 +247,7 @@ impl PartitionManagerContext {
 
     pub(crate) fn watch_disk(&self) {
         let storage = &self.storage;
-        let watermarks = DiskWatermarks {
+        let watermarks = FreeSpaceThresholds {
             reject_bytes: storage.reject_free_bytes,
             reject_percent: u64::from(storage.reject_free_percent),
         };

@@ -35,8 +35,8 @@ mod tests;
 pub(crate) mod transaction;
 
 pub use apply::command::{Command, CommandDecodeError, IdleProducerAction};
-pub use apply::state_machine::{DurableSnapshotBuilder, PartitionStateMachine};
-pub use fetch::client_fetch_stats::{FetchClientStats, FetchClientTracker, FetchSample};
+pub use apply::state_machine::{LastFlushedSnapshotProvider, PartitionStateMachine};
+pub use fetch::client_fetch_stats::{CompletedFetchSample, FetchClientStats, FetchClientTracker};
 pub use fetch::high_watermark::HighWatermark;
 pub use fetch::log_queries::ProducerDescription;
 pub use fetch::request::{FetchResult, Isolation, ListedOffset, OffsetSpec};
@@ -51,7 +51,7 @@ pub use replica::{Replica, WriteLatencyTotals};
 pub use status::ReplicaStatus;
 pub use storage::compaction::CompactionStatus;
 pub use storage::compaction_state::{CompactionState, CompactionStats};
-pub use storage::disk_guard::{DiskGuard, DiskSpaceState, DiskWatermarks, WatchedVolume};
+pub use storage::disk_guard::{DiskGuard, DiskSpaceState, FreeSpaceThresholds, WatchedVolume};
 pub use storage::manifest::{ManifestDecodeError, ReplicaStateManifest};
 pub use transaction::state::{
     AbortedRange, OngoingTransaction, PartitionTransactions, TransactionChange, TransactionEnd,

@@ -15,7 +15,7 @@ const FORMAT_VERSION: u8 = 1;
 
 /// Retry state of a record that was delivered but is not acknowledged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub struct RetryState {
+pub struct RecordRetryState {
     /// Number of times the record was delivered.
     pub attempts: u32,
     /// Number of deliveries that failed, because the worker reported a failure or the lease expired.
@@ -39,7 +39,7 @@ pub enum AckChange {
     /// Acknowledges these offset ranges, given as (inclusive start, exclusive end).
     Done(Vec<(u64, u64)>),
     /// Stores the retry state of these delivered but unacknowledged records.
-    Retry(Vec<(u64, RetryState)>),
+    Retry(Vec<(u64, RecordRetryState)>),
     /// Resets the queue to this offset: all earlier records count as acknowledged, and all others as
     /// unacknowledged.
     Seek(u64),

@@ -7,7 +7,7 @@ use disk::mutant::{self, Mutant};
 use raft_store::envelope_codec::{self, CodecError};
 use serde::{Deserialize, Serialize};
 
-use super::ack_change::{AckChange, RetryState};
+use super::ack_change::{AckChange, RecordRetryState};
 use super::offset_ranges::OffsetRanges;
 use super::settings::QueueId;
 
@@ -29,7 +29,7 @@ pub struct AckState {
     /// Acknowledged offsets above the ack floor.
     pub done: OffsetRanges,
     /// Retry state of delivered but unacknowledged records, by offset.
-    pub retries: BTreeMap<u64, RetryState>,
+    pub retries: BTreeMap<u64, RecordRetryState>,
 }
 
 impl AckState {

@@ -19,7 +19,7 @@ use disk::mutant::{self, Mutant};
 use wire::ids::TopicId;
 use wire::record::OwnedRecord;
 
-use super::ack_change::RetryState;
+use super::ack_change::RecordRetryState;
 use super::ack_state::AckState;
 use super::dispatcher_types::{
     DeadLetterReason, DeliveryPolicy, DispatchedRecord, DispatcherInputRecord, LeaseError,
@@ -117,7 +117,7 @@ pub struct Dispatcher {
     /// Acknowledged offsets at or above `next_offset`.
     done: OffsetRanges,
     /// Retry state of records at or above `next_offset` that earlier dispatchers delivered.
-    retries: BTreeMap<u64, RetryState>,
+    retries: BTreeMap<u64, RecordRetryState>,
     /// Unacknowledged records below `next_offset`. Delayed records that await their first delivery are only
     /// in `delayed`.
     pending: BTreeMap<u64, UnackedRecord>,
@@ -221,7 +221,7 @@ impl Dispatcher {
     pub fn pending_dead_letters(&self, end: u64) -> Vec<u64> {
         let max_attempts = self.policy.max_attempts;
         let is_dead =
-            |retry: &RetryState| retry.rejected || (max_attempts > 0 && retry.failures >= max_attempts);
+            |retry: &RecordRetryState| retry.rejected || (max_attempts > 0 && retry.failures >= max_attempts);
         self.retries.range(..end).filter(|(_, retry)| is_dead(retry)).map(|(offset, _)| *offset).collect()
     }
 
@@ -243,7 +243,7 @@ impl Dispatcher {
         self.cached_bytes += record.as_ref().map_or(0, |_| bytes);
         let early_ack =
             if is_acked { BlockedRecordAckState::Received } else { BlockedRecordAckState::NotAcked };
-        let RetryState { attempts, failures, rejected, .. } = retry;
+        let RecordRetryState { attempts, failures, rejected, .. } = retry;
         let entry = UnackedRecord {
             attempts,
             failures,
@@ -309,7 +309,7 @@ impl Dispatcher {
 
     /// Makes due records ready and expires leases. Returns the retry state of the expired records, to be
     /// written to the ack state.
-    pub fn tick(&mut self, now_ms: i64) -> Vec<(u64, RetryState)> {
+    pub fn tick(&mut self, now_ms: i64) -> Vec<(u64, RecordRetryState)> {
         let take_due = |set: &mut BTreeSet<(i64, u64)>| {
             let not_due = set.split_off(&(now_ms.saturating_add(1), 0));
             std::mem::replace(set, not_due)
@@ -576,7 +576,13 @@ impl Dispatcher {
 
     /// Records a failed delivery and schedules a retry at `due_ms`. Returns the retry state to write to the
     /// ack state.
-    pub fn nack(&mut self, offset: u64, due_ms: i64, error: Option<Arc<str>>, now_ms: i64) -> RetryState {
+    pub fn nack(
+        &mut self,
+        offset: u64,
+        due_ms: i64,
+        error: Option<Arc<str>>,
+        now_ms: i64,
+    ) -> RecordRetryState {
         if let Some(entry) = self.pending.get_mut(&offset) {
             entry.error = error.or(entry.error.take());
         }
@@ -586,7 +592,7 @@ impl Dispatcher {
 
     /// Releases a leased record for redelivery at `due_ms` without counting a failure. Returns the retry
     /// state to write to the ack state.
-    pub fn release(&mut self, offset: u64, due_ms: i64, now_ms: i64) -> RetryState {
+    pub fn release(&mut self, offset: u64, due_ms: i64, now_ms: i64) -> RecordRetryState {
         self.remove_from_index(offset);
         self.requeue(offset, due_ms, now_ms)
     }
@@ -615,11 +621,15 @@ impl Dispatcher {
 
     /// Marks a record as permanently rejected by its worker. Returns the retry state to write to the ack
     /// state.
-    pub fn reject(&mut self, offset: u64, error: Option<Arc<str>>) -> RetryState {
+    pub fn reject(&mut self, offset: u64, error: Option<Arc<str>>) -> RecordRetryState {
         let entry = self.pending.entry(offset).or_default();
         entry.rejected = true;
-        let retry =
-            RetryState { attempts: entry.attempts, failures: entry.failures, due_ms: 0, rejected: true };
+        let retry = RecordRetryState {
+            attempts: entry.attempts,
+            failures: entry.failures,
+            due_ms: 0,
+            rejected: true,
+        };
         if let RecordDeliveryState::Blocked(_) = entry.state {
             // The record is dead-lettered when it reaches the head of its key queue.
             entry.error = error;
@@ -717,7 +727,7 @@ impl Dispatcher {
         })
     }
 
-    fn record_failure(&mut self, offset: u64, due_ms: i64, now_ms: i64) -> RetryState {
+    fn record_failure(&mut self, offset: u64, due_ms: i64, now_ms: i64) -> RecordRetryState {
         if let Some(entry) = self.pending.get_mut(&offset) {
             entry.failures = entry.failures.saturating_add(1);
         }
@@ -726,9 +736,9 @@ impl Dispatcher {
 
     /// Schedules the record for redelivery at `due_ms`, or dead-letters it if it was rejected or has no
     /// attempts left.
-    fn requeue(&mut self, offset: u64, due_ms: i64, now_ms: i64) -> RetryState {
+    fn requeue(&mut self, offset: u64, due_ms: i64, now_ms: i64) -> RecordRetryState {
         let Some(entry) = self.pending.get_mut(&offset) else {
-            return RetryState { due_ms, ..RetryState::default() };
+            return RecordRetryState { due_ms, ..RecordRetryState::default() };
         };
         let (attempts, failures, key) = (entry.attempts, entry.failures, entry.key);
         let was_blocked = matches!(entry.state, RecordDeliveryState::Blocked(_));
@@ -743,7 +753,7 @@ impl Dispatcher {
         } else {
             self.schedule(offset, due_ms, now_ms);
         }
-        RetryState { attempts, failures, due_ms, rejected: false }
+        RecordRetryState { attempts, failures, due_ms, rejected: false }
     }
 
     /// Revokes the leases of later records with the same key, so that they are redelivered after the requeued

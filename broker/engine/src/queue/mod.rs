@@ -25,7 +25,7 @@ mod settings;
 mod tests;
 mod topic_cycle_detection;
 
-pub use ack_change::{AckChange, RetryState, decode_changes, encode_changes};
+pub use ack_change::{AckChange, RecordRetryState, decode_changes, encode_changes};
 pub use ack_state::{AckState, QueueAckStates};
 pub use dispatcher::Dispatcher;
 pub use dispatcher_types::{
@@ -36,8 +36,8 @@ pub use filter::Filter;
 pub use key_hash::key_hash;
 pub use offset_ranges::OffsetRanges;
 pub use settings::{
-    Backoff, PauseInfo, PushConnectionOptions, PushSettings, QueueDefinition, QueueId, QueueMode,
-    QueueSettings, QueueStartPosition, Secret, SigningSecret, TOPIC_URL_PREFIX,
+    Backoff, PauseInfo, PushSettings, QueueDefinition, QueueId, QueueMode, QueueSettings, QueueStartPosition,
+    Secret, SigningSecret, TOPIC_URL_PREFIX, WebhookConnectionOptions,
 };
 pub use topic_cycle_detection::{find_cycle, has_same_edges};
 

@@ -48,8 +48,7 @@ pub struct QueueDefinition {
 pub enum QueueMode {
     /// Any worker can receive any record.
     #[default]
-    #[serde(rename = "queue")]
-    QueueDefinition,
+    Queue,
     /// Records with the same key are delivered in FIFO order. Different keys are processed concurrently.
     KeyedQueue,
 }
@@ -59,7 +58,7 @@ impl QueueMode {
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
-            Self::QueueDefinition => "queue",
+            Self::Queue => "queue",
             Self::KeyedQueue => "keyed-queue",
         }
     }
@@ -193,14 +192,14 @@ pub struct PushSettings {
     pub timeout_ms: u32,
     /// Connection options, which brokers below the feature level `PUSH_CONNECTION_OPTIONS` would drop. Not
     /// serialized if all have their defaults.
-    #[serde(skip_serializing_if = "PushConnectionOptions::is_default")]
-    pub terms: PushConnectionOptions,
+    #[serde(skip_serializing_if = "WebhookConnectionOptions::is_default")]
+    pub terms: WebhookConnectionOptions,
 }
 
 /// Options for connections to a webhook endpoint.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct PushConnectionOptions {
+pub struct WebhookConnectionOptions {
     /// Cluster-wide limit on concurrent requests; 0 lets the brokers choose.
     pub max_in_flight: u32,
     /// Timeout for DNS resolution, connecting and the TLS handshake, in milliseconds.
@@ -209,13 +208,13 @@ pub struct PushConnectionOptions {
     pub probe_every_ms: u32,
 }
 
-impl Default for PushConnectionOptions {
+impl Default for WebhookConnectionOptions {
     fn default() -> Self {
         Self { max_in_flight: 0, connect_timeout_ms: 3_000, probe_every_ms: 15_000 }
     }
 }
 
-impl PushConnectionOptions {
+impl WebhookConnectionOptions {
     /// True if all options have their default values.
     #[must_use]
     pub fn is_default(&self) -> bool {
@@ -232,7 +231,7 @@ impl Default for PushSettings {
             batch: 1,
             rate: 0,
             timeout_ms: 15_000,
-            terms: PushConnectionOptions::default(),
+            terms: WebhookConnectionOptions::default(),
         }
     }
 }
@@ -292,7 +291,7 @@ mod tests {
             default_json,
             r#"{"url":"","secrets":[],"headers":{},"batch":1,"rate":0,"timeout_ms":15000}"#
         );
-        let terms = PushConnectionOptions { max_in_flight: 8, ..PushConnectionOptions::default() };
+        let terms = WebhookConnectionOptions { max_in_flight: 8, ..WebhookConnectionOptions::default() };
         let push = PushSettings { terms, ..PushSettings::default() };
         let json = serde_json::to_string(&push).unwrap();
         let terms = r#""terms":{"max_in_flight":8,"connect_timeout_ms":3000,"probe_every_ms":15000}}"#;

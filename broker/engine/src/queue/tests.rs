@@ -292,7 +292,10 @@ fn large_ack_state_is_stored_in_chunks() {
         .apply(QUEUE, &AckChange::Done((0..300_000).map(|index| (2 * index + 1, 2 * index + 2)).collect()));
     ack_states.apply(
         QUEUE,
-        &AckChange::Retry(vec![(4, RetryState { attempts: 1, failures: 1, due_ms: 2, rejected: false })]),
+        &AckChange::Retry(vec![(
+            4,
+            RecordRetryState { attempts: 1, failures: 1, due_ms: 2, rejected: false },
+        )]),
     );
     let bytes = ack_states.encode();
     assert!(bytes.len() < 700_000, "{} bytes for 300,000 records", bytes.len());
@@ -304,7 +307,10 @@ fn ack_changes_match_golden_bytes() {
     let changes = [
         AckChange::Open { metadata_version: 7, start_offset: 300 },
         AckChange::Done(vec![(300, 302)]),
-        AckChange::Retry(vec![(303, RetryState { attempts: 2, failures: 1, due_ms: 5, rejected: true })]),
+        AckChange::Retry(vec![(
+            303,
+            RecordRetryState { attempts: 2, failures: 1, due_ms: 5, rejected: true },
+        )]),
         AckChange::Seek(1),
         AckChange::Close,
     ];
@@ -563,8 +569,8 @@ fn seek_makes_all_later_records_unacknowledged() {
     ack_states.apply(
         QUEUE,
         &AckChange::Retry(vec![
-            (12, RetryState { attempts: 1, due_ms: 1, ..RetryState::default() }),
-            (9, RetryState::default()),
+            (12, RecordRetryState { attempts: 1, due_ms: 1, ..RecordRetryState::default() }),
+            (9, RecordRetryState::default()),
         ]),
     );
     ack_states.apply(QUEUE, &AckChange::Done(vec![(10, 11), (13, 14)]));

@@ -16,7 +16,7 @@ use wire::ids::{BrokerId, RaftGroupId, ReplicaId};
 
 use super::peer::failure_detector::PeerLiveness;
 use super::peer::links::{ElectionTrigger, PeerTransportState};
-use super::running_group::{RaftGroupSummary, RunningGroup};
+use super::running_group::{GroupElectionView, RunningGroup};
 
 /// Interval between sweeps over all groups. A sweep takes well under a microsecond per group.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
@@ -84,7 +84,7 @@ struct ObservedPeer {
 }
 
 /// A newly connected broker whose replicas have not all responded to their local leaders yet.
-struct ReconnectedPeerProgress {
+struct PeerLeaderAnnounceProgress {
     opened_at: Instant,
     /// Number of groups in which the broker has not responded.
     unacked: usize,
@@ -98,7 +98,7 @@ pub(crate) struct ElectionScheduler {
     triggers: mpsc::Receiver<(u64, ElectionTrigger)>,
     pending: BTreeMap<u64, PendingElection>,
     peers: BTreeMap<BrokerId, ObservedPeer>,
-    new_links: BTreeMap<BrokerId, ReconnectedPeerProgress>,
+    new_links: BTreeMap<BrokerId, PeerLeaderAnnounceProgress>,
 }
 
 impl ElectionScheduler {
@@ -162,8 +162,10 @@ impl ElectionScheduler {
             if linked {
                 let opened_at = Instant::now();
                 let unacked = self.announce_leaders(broker, Duration::ZERO).await;
-                self.new_links
-                    .insert(broker, ReconnectedPeerProgress { opened_at, unacked, last_progress: opened_at });
+                self.new_links.insert(
+                    broker,
+                    PeerLeaderAnnounceProgress { opened_at, unacked, last_progress: opened_at },
+                );
             }
         }
         self.elect_due().await;
@@ -228,7 +230,7 @@ impl ElectionScheduler {
             }
             let unacked = self.announce_leaders(broker, link.opened_at.elapsed()).await;
             let last_progress = if unacked < link.unacked { Instant::now() } else { link.last_progress };
-            self.new_links.insert(broker, ReconnectedPeerProgress { unacked, last_progress, ..link });
+            self.new_links.insert(broker, PeerLeaderAnnounceProgress { unacked, last_progress, ..link });
         }
     }
 
@@ -298,7 +300,7 @@ impl ElectionScheduler {
         run_in_batches(stuck, |running| async move { running.step_down().await }).await;
     }
 
-    fn needs_leader(&self, group: u64, summary: &RaftGroupSummary) -> bool {
+    fn needs_leader(&self, group: u64, summary: &GroupElectionView) -> bool {
         if summary.is_leader
             || summary.fatal.is_some()
             || !summary.voters().any(|(replica, _)| replica == summary.replica_id)
@@ -311,7 +313,7 @@ impl ElectionScheduler {
         }
     }
 
-    fn schedule_election(&mut self, group: u64, summary: &RaftGroupSummary) {
+    fn schedule_election(&mut self, group: u64, summary: &GroupElectionView) {
         if self.pending.contains_key(&group) {
             return;
         }
@@ -339,7 +341,7 @@ impl ElectionScheduler {
 
     /// Returns the live voters in rank order. The order starts at the previous leader's ID and wraps around,
     /// so that the groups of a dead broker are spread over the remaining brokers.
-    fn candidates(&self, summary: &RaftGroupSummary, old_leader: Option<ReplicaId>) -> Vec<ReplicaId> {
+    fn candidates(&self, summary: &GroupElectionView, old_leader: Option<ReplicaId>) -> Vec<ReplicaId> {
         let mut ranked: Vec<ReplicaId> = summary
             .voters()
             .filter(|(replica, broker)| *replica == summary.replica_id || self.links.is_alive(*broker))
@@ -350,13 +352,13 @@ impl ElectionScheduler {
     }
 
     /// Position of this replica among the live candidates.
-    fn rank(&self, summary: &RaftGroupSummary, old_leader: Option<ReplicaId>) -> usize {
+    fn rank(&self, summary: &GroupElectionView, old_leader: Option<ReplicaId>) -> usize {
         let ranked = self.candidates(summary, old_leader);
         ranked.iter().position(|replica| *replica == summary.replica_id).unwrap_or(0)
     }
 
     /// Returns how long this replica waits for higher-ranked candidates, in milliseconds.
-    fn rank_delay_ms(&self, summary: &RaftGroupSummary, old_leader: Option<ReplicaId>) -> u64 {
+    fn rank_delay_ms(&self, summary: &GroupElectionView, old_leader: Option<ReplicaId>) -> u64 {
         u64::try_from(self.rank(summary, old_leader)).unwrap_or(0) * RANK_DELAY_MS
     }
 
@@ -426,7 +428,7 @@ impl ElectionScheduler {
         Some((running, pre_vote))
     }
 
-    fn has_quorum(&self, summary: &RaftGroupSummary) -> bool {
+    fn has_quorum(&self, summary: &GroupElectionView) -> bool {
         let total = summary.voters().count();
         let alive = summary
             .voters()

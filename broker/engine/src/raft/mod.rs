@@ -29,7 +29,7 @@ pub use peer::handshake::{Hello, HelloDecodeError, LocalIdentity, PROTOCOL_VERSI
 pub use peer::incarnation_check::{RegisteredIncarnations, TrustedPeerAddresses};
 pub use peer::links::{MAX_RPC_BYTES, PeerService};
 pub(crate) use peer::state::{BrokerRemovedError, UnsupportedFeatureLevel};
-pub use peer::state::{PeerAddress, PeerHeartbeatConfig};
+pub use peer::state::{PeerAddressAndDirectoryId, PeerHeartbeatConfig};
 pub use snapshot::{MAX_RANGE_BYTES, SnapshotExchange, SnapshotRangeFetcher};
 pub use state_machine::{BoxedStateMachine, RaftHandle};
 pub use status::{RaftGroupStatus, RaftMember, RaftRole};

@@ -44,7 +44,7 @@ const STUCK_TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The group state that the election scheduler needs, read from openraft's metrics without blocking.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct RaftGroupSummary {
+pub(crate) struct GroupElectionView {
     pub(crate) replica_id: ReplicaId,
     pub(crate) term: u64,
     pub(crate) leader: Option<(ReplicaId, BrokerId)>,
@@ -57,7 +57,7 @@ pub(crate) struct RaftGroupSummary {
     pub(crate) fatal: Option<String>,
 }
 
-impl RaftGroupSummary {
+impl GroupElectionView {
     pub(crate) fn voters(&self) -> impl Iterator<Item = (ReplicaId, BrokerId)> + '_ {
         self.members
             .iter()
@@ -88,7 +88,7 @@ pub(crate) struct RunningGroup {
     pub(crate) snapshot_lock: tokio::sync::Mutex<()>,
     pub(crate) probe: ReplicaEventReporter,
     /// The most recent leadership transfer.
-    pub(crate) last_transfer: Mutex<Option<LeadershipTransfer>>,
+    pub(crate) last_transfer: Mutex<Option<PendingLeadershipTransfer>>,
     pub(crate) fatal: FatalShutdown,
     /// Replicas whose messages are rejected.
     pub(crate) fenced: FencedReplicas,
@@ -97,7 +97,7 @@ pub(crate) struct RunningGroup {
 /// A leadership transfer in which this leader asked a successor to start an election. From then on, openraft
 /// rejects all writes in this term and sends no heartbeats, even if the successor never starts the election.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct LeadershipTransfer {
+pub(crate) struct PendingLeadershipTransfer {
     term: u64,
     to: ReplicaId,
     started_at: Instant,
@@ -278,11 +278,11 @@ fn first_of_later_term(end: u64, term: u64, term_of: impl Fn(u64) -> Option<u64>
 }
 
 impl RunningGroup {
-    pub(crate) fn summary(&self) -> RaftGroupSummary {
+    pub(crate) fn summary(&self) -> GroupElectionView {
         let last_transfer = *locked(&self.last_transfer);
         self.with_metrics(|metrics| {
             let members = members(metrics);
-            RaftGroupSummary {
+            GroupElectionView {
                 replica_id: ReplicaId(metrics.id),
                 term: metrics.current_term,
                 leader: leader(metrics, &members),
@@ -417,7 +417,8 @@ impl RunningGroup {
     /// Starts a leadership transfer to the replica `to`.
     pub(crate) async fn start_transfer(&self, to: ReplicaId) {
         let term = self.with_metrics(|metrics| metrics.current_term);
-        *locked(&self.last_transfer) = Some(LeadershipTransfer { term, to, started_at: Instant::now() });
+        *locked(&self.last_transfer) =
+            Some(PendingLeadershipTransfer { term, to, started_at: Instant::now() });
         drop(self.raft.trigger().transfer_leader(to.0).await);
     }
 
@@ -425,7 +426,7 @@ impl RunningGroup {
     /// replica step down.
     pub(crate) async fn step_down(&self) {
         let last_transfer = *locked(&self.last_transfer);
-        let Some(LeadershipTransfer { term, to, .. }) = last_transfer else { return };
+        let Some(PendingLeadershipTransfer { term, to, .. }) = last_transfer else { return };
         // Any vote in the next term ends this leadership. If that term has already begun, the vote is
         // rejected and is not needed. The successor was chosen because its log is sufficiently up to date.
         let vote = Vote::new(term + 1, to.0);

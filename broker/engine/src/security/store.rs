@@ -132,7 +132,7 @@ pub enum SecurityEntry {
     Key(ApiKey),
     /// The session signing key, stored at `seal`.
     #[serde(rename = "seal")]
-    SessionSigningKey(SessionSigningKey),
+    SigningKey(SessionSigningKey),
     /// A quota, stored at `quota/KIND/NAME`.
     Quota(Quota),
     /// A revoked session, stored at `ended/ID`.
@@ -313,7 +313,7 @@ impl SecurityState {
                 }
                 Ok(SecurityEntry::Key(key)) => set(&mut state.api_keys, id, key),
                 Ok(SecurityEntry::Revoked(revoked)) => set(&mut state.revoked_sessions, id, revoked),
-                Ok(SecurityEntry::SessionSigningKey(signing_key)) => state.signing_key = Some(signing_key),
+                Ok(SecurityEntry::SigningKey(signing_key)) => state.signing_key = Some(signing_key),
                 Ok(SecurityEntry::PerUserKeysSince(since_ms)) => {
                     state.per_user_keys_since_ms = Some(since_ms)
                 }

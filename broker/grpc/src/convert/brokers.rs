@@ -1,8 +1,8 @@
 //! Protobuf conversions for brokers and cluster status.
 
 use api::{
-    BrokerDebugInfo, BrokerDescription, BrokerPartitions, BrokerSetting, BrokerState, ClusterMetadata,
-    ClusterStatus, QuorumRecoveryReport, RecoveryLossEstimate, UpgradeStatus,
+    BrokerDebugInfo, BrokerDescription, BrokerSetting, BrokerState, BrokerWithHostedPartitions,
+    ClusterMetadata, ClusterStatus, QuorumRecoveryReport, RecoveryLossEstimate, UpgradeStatus,
 };
 use engine::raft::{GRPC_LISTENER, HTTP_LISTENER};
 use wire::pb;
@@ -24,7 +24,7 @@ pub(crate) fn brokers_to_proto(brokers: Vec<BrokerDescription>) -> Vec<pb::Broke
     brokers.into_iter().map(broker).collect()
 }
 
-pub(crate) fn describe_response(description: BrokerPartitions) -> pb::DescribeBrokerResponse {
+pub(crate) fn describe_response(description: BrokerWithHostedPartitions) -> pb::DescribeBrokerResponse {
     pb::DescribeBrokerResponse {
         broker: Some(broker(description.broker)),
         leads: partitions_to_proto(description.leads),

@@ -39,8 +39,7 @@ enum StartJobBody {
         broker: u32,
     },
     /// Reassign the replicas of a partition to the given brokers.
-    #[serde(rename = "move")]
-    ReplicaMoveDocument {
+    Move {
         /// The topic name.
         topic: String,
         /// The partition index.
@@ -64,7 +63,7 @@ impl From<StartJobBody> for JobAction {
         match job {
             StartJobBody::Drain { broker } => Self::Drain(BrokerId(broker)),
             StartJobBody::Remove { broker } => Self::Remove(BrokerId(broker)),
-            StartJobBody::ReplicaMoveDocument { topic, partition, brokers } => Self::Move {
+            StartJobBody::Move { topic, partition, brokers } => Self::Move {
                 topic_partition: TopicPartition { topic, partition: PartitionIndex(partition) },
                 to: brokers.into_iter().map(BrokerId).collect(),
             },
@@ -84,7 +83,7 @@ document! {
         /// True if this was a dry run and nothing was changed.
         dry_run: bool = dry_run,
         /// The replicas to add, remove or move, in execution order.
-        moves: Vec<ReassignmentDocument> = estimate.steps.into_iter().map(ReassignmentDocument::from).collect(),
+        moves: Vec<ReplicaMoveStepDocument> = estimate.steps.into_iter().map(ReplicaMoveStepDocument::from).collect(),
         /// Number of leadership transfers between existing replicas.
         leaders: u64 = estimate.leader_transfers,
         /// Number of bytes to copy.
@@ -101,7 +100,7 @@ document! {
 document! {
     /// A replica that is added, removed or moved.
     #[schemars(rename = "Move")]
-    struct ReassignmentDocument from step: ReassignmentStep {
+    struct ReplicaMoveStepDocument from step: ReassignmentStep {
         /// The partition, for example `orders/3`.
         partition: String = step.topic_partition.to_string(),
         /// The source broker, or null if a replica is added.

@@ -33,12 +33,12 @@ const RESOURCE_PARAMETERS: &[ParameterSpec] = &[
 /// The current user's permissions on a resource.
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "Rights")]
-struct PermissionList {
+struct CallerPermissionList {
     /// A subset of read, write, create, delete, alter and describe.
     rights: Vec<&'static str>,
 }
 
-async fn get_permissions(req: RestRequest) -> Result<JsonResponse<PermissionList>, HttpProblem> {
+async fn get_permissions(req: RestRequest) -> Result<JsonResponse<CallerPermissionList>, HttpProblem> {
     let resource = req.query.text("resource").unwrap_or(ResourceKind::Topic.name());
     let kind = acls::parse_resource_kind(resource)?;
     let permissions = req.api.access.list_own_permissions(
@@ -46,7 +46,7 @@ async fn get_permissions(req: RestRequest) -> Result<JsonResponse<PermissionList
         kind,
         req.query.text("name").unwrap_or_default(),
     )?;
-    Ok(PermissionList { rights: permissions.into_iter().map(AclOperation::name).collect() }.into())
+    Ok(CallerPermissionList { rights: permissions.into_iter().map(AclOperation::name).collect() }.into())
 }
 
 /// Login credentials.

@@ -253,7 +253,7 @@ struct ProduceBatchResult {
 #[schemars(rename = "BatchResult")]
 enum BatchRecordResult {
     /// The record was written.
-    ProduceRecordResult {
+    ProducedRecord {
         /// The partition index, or null for a delayed record.
         partition: Option<u32>,
         /// The record's offset. Null unless `acks` is `all`.
@@ -451,7 +451,7 @@ impl From<Result<ProduceRecordResult, ApiError>> for BatchRecordResult {
     fn from(result: Result<ProduceRecordResult, ApiError>) -> Self {
         match result {
             Ok(ProduceRecordResult { partition, offset, duplicate, schedule_id, .. }) => {
-                Self::ProduceRecordResult { partition, offset, duplicate, schedule_id }
+                Self::ProducedRecord { partition, offset, duplicate, schedule_id }
             }
             Err(error) => Self::Failed { error: Box::new(ProblemDocument::from(error)) },
         }

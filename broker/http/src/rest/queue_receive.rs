@@ -3,7 +3,7 @@
 use std::num::NonZeroU32;
 use std::time::Duration;
 
-use api::{LeasedRecord, ReceiveRequest, SettleOutcome, SettleRequest, Settlement};
+use api::{LeasedRecord, ReceiveRequest, RequestedSettlement, SettleRequest, Settlement};
 use futures::FutureExt as _;
 use http::StatusCode;
 use schemars::JsonSchema;
@@ -164,11 +164,11 @@ impl SettleBody {
         let (after, by) = (after.unwrap_or_default().0, by.unwrap_or_default().0);
         let reason: String = reason.unwrap_or_default().chars().take(MAX_REASON_CHARS).collect();
         let outcomes = [
-            (done, SettleOutcome::Done),
-            (release, SettleOutcome::Release(after)),
-            (failed, SettleOutcome::Failed(reason.clone())),
-            (rejected, SettleOutcome::Rejected(reason)),
-            (extend, SettleOutcome::Extend(by)),
+            (done, RequestedSettlement::Done),
+            (release, RequestedSettlement::Release(after)),
+            (failed, RequestedSettlement::Failed(reason.clone())),
+            (rejected, RequestedSettlement::Rejected(reason)),
+            (extend, RequestedSettlement::Extend(by)),
         ];
         if outcomes.iter().all(|(leases, _)| leases.is_none()) {
             return Err(HttpProblem::invalid(
@@ -176,7 +176,7 @@ impl SettleBody {
                 r#"list at least one lease, such as "done": ["orders/3@4711:1f000000025e6c1a2b"]"#,
             ));
         }
-        let to_settlements = |(leases, outcome): (Option<Vec<String>>, SettleOutcome)| {
+        let to_settlements = |(leases, outcome): (Option<Vec<String>>, RequestedSettlement)| {
             let leases = leases.into_iter().flatten();
             leases.map(move |lease| Settlement { lease, outcome: outcome.clone() })
         };
@@ -240,9 +240,9 @@ mod tests {
             settlements(r#"{"done":["a"],"release":["b"],"after":"10s","failed":["c"],"reason":"no"}"#)
                 .unwrap();
         let expected = [
-            ("a", SettleOutcome::Done),
-            ("b", SettleOutcome::Release(Duration::from_secs(10))),
-            ("c", SettleOutcome::Failed("no".into())),
+            ("a", RequestedSettlement::Done),
+            ("b", RequestedSettlement::Release(Duration::from_secs(10))),
+            ("c", RequestedSettlement::Failed("no".into())),
         ];
         let expected = expected.map(|(lease, outcome)| Settlement { lease: lease.into(), outcome });
         assert_eq!(parsed, expected);

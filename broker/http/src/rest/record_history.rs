@@ -24,13 +24,13 @@ struct RecordHistoryDocument {
     /// The record.
     message: RecordDocument,
     /// The events in the record's history, in chronological order where known.
-    steps: Vec<TraceStepDocument>,
+    steps: Vec<RecordHistoryEventDocument>,
 }
 
 document! {
     /// An event in the history of a record.
     #[schemars(rename = "TraceStep")]
-    struct TraceStepDocument from step: RecordHistoryEvent {
+    struct RecordHistoryEventDocument from step: RecordHistoryEvent {
         /// When the event occurred, or null if unknown.
         time: Option<String> = time_ms.map(time_text),
         /// When the event occurred, as Unix time in milliseconds.
@@ -52,7 +52,7 @@ async fn trace(req: RestRequest) -> Result<JsonResponse<RecordHistoryDocument>, 
     let message = (topic.as_str(), partition.0, &*traced.record).into();
     Ok(RecordHistoryDocument {
         message,
-        steps: traced.steps.into_iter().map(TraceStepDocument::from).collect(),
+        steps: traced.steps.into_iter().map(RecordHistoryEventDocument::from).collect(),
     }
     .into())
 }

@@ -11,8 +11,8 @@ use super::framework::operation::{BodySchema, JsonResponse, RestRequest, operati
 use super::framework::query_params::{DRY_RUN, ParameterSpec};
 use super::framework::time_format::HumanDuration;
 use super::queues::{
-    LIST_PARAMETERS, NewSubscription, QueueDocument, SeekResult, SubscriptionChange, WebhookAttemptDocument,
-    create, delete, describe, list_page, resolve_name, seek, set_paused, update,
+    LIST_PARAMETERS, NewSubscription, QueueDocument, QueueSeekResponse, SubscriptionChange,
+    WebhookAttemptDocument, create, delete, describe, list_page, resolve_name, seek, set_paused, update,
 };
 use crate::problem::HttpProblem;
 
@@ -41,8 +41,8 @@ operations! {
         => new(|req| set_paused(req, false));
     "POST /api/v1/subscriptions/{subscription}/replay"
         "Replay records from a position, skipping everything before it"
-        => with_json_body(|req, ReplayBody { from, topic, dry_run }| seek(req, from, topic, dry_run)),
-        responds_with(StatusCode::MULTI_STATUS, BodySchema::json::<SeekResult>());
+        => with_json_body(|req, SubscriptionReplayBody { from, topic, dry_run }| seek(req, from, topic, dry_run)),
+        responds_with(StatusCode::MULTI_STATUS, BodySchema::json::<QueueSeekResponse>());
     "POST /api/v1/subscriptions/{subscription}/rotate-secret"
         "Rotate the signing secret; the previous one stays valid during an overlap period"
         => new(rotate_secret), parameters(ROTATE_PARAMETERS);
@@ -62,7 +62,7 @@ struct SubscriptionPageDocument {
 #[derive(Deserialize, JsonSchema)]
 #[schemars(rename = "Replay")]
 #[serde(deny_unknown_fields)]
-struct ReplayBody {
+struct SubscriptionReplayBody {
     /// The start position: `earliest`, `latest`, an offset, `-100` (100 records before the end), or a time
     /// such as `@2026-11-20T10:00Z` or `@-15m`.
     from: String,

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use crate::supervise::{ClusterSpec, LocalCluster, PortAllocationMode, allow_local_webhooks};
+use crate::supervise::{LocalCluster, LocalClusterSpec, PortAllocationMode, allow_local_webhooks};
 use anyhow::{Context, Result};
 use clap::{Args, ValueEnum};
 use client::{Client, ClientConfig, ProducerConfig};
@@ -113,7 +113,7 @@ async fn run_and_report(args: DemoArgs) -> Result<ExitCode> {
 }
 
 async fn run_scenario(args: &DemoArgs, dir: &std::path::Path) -> Result<DemoReport> {
-    let mut cluster = LocalCluster::prepare(ClusterSpec {
+    let mut cluster = LocalCluster::prepare(LocalClusterSpec {
         brokers: args.brokers,
         dir: dir.to_owned(),
         binary: std::env::current_exe().context("locating the current executable")?,

@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
-use crate::supervise::{ClusterSpec, LocalCluster, PortAllocationMode, allow_local_webhooks};
+use crate::supervise::{LocalCluster, LocalClusterSpec, PortAllocationMode, allow_local_webhooks};
 use anyhow::{Context, Result};
 use clap::Args;
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -27,7 +27,7 @@ use tokio::time::Instant;
 use crate::print::{print_stderr, print_stdout};
 use control_socket::CommandRequest;
 use discovery_file::DiscoveryFile;
-use session::{DevSession, LoopControl};
+use session::{LoopControl, RunningDevCluster};
 use tls::DevCertsAndCredentials;
 pub use tls::{CreateCertificatesFn, write_secret};
 
@@ -97,7 +97,7 @@ async fn run_async(
     if let Some(security) = &security {
         overrides = (1..=args.brokers).map(|id| (id, security.broker_spec())).collect();
     }
-    let cluster = LocalCluster::prepare(ClusterSpec {
+    let cluster = LocalCluster::prepare(LocalClusterSpec {
         brokers: args.brokers,
         dir: dir.clone(),
         binary: std::env::current_exe().context("locating the current executable")?,
@@ -114,7 +114,7 @@ async fn run_async(
     let started = Instant::now();
     let kafka = if has_kafka { None } else { Some(cluster.addresses(1)?.kafka) };
     let console = format!("{}://{}", if args.tls { "https" } else { "http" }, cluster.addresses(1)?.http);
-    let session = DevSession::start(cluster, security.as_ref()).await?;
+    let session = RunningDevCluster::start(cluster, security.as_ref()).await?;
     let _discovery = DiscoveryFile::create(discovery_path.as_deref(), &dir, &session.bootstrap());
     print_stdout(&startup_banner(&args, &session, console, kafka, started));
     security.iter().for_each(|security| print_stdout(&security.example_command(&session.bootstrap())));
@@ -162,7 +162,7 @@ fn parse_settings(args: &[String]) -> Result<BTreeMap<String, String>> {
 
 fn startup_banner(
     args: &DevArgs,
-    session: &DevSession,
+    session: &RunningDevCluster,
     console: String,
     kafka: Option<SocketAddr>,
     started: Instant,
@@ -224,7 +224,7 @@ fn read_stdin(requests: mpsc::Sender<CommandRequest>) -> Result<()> {
 
 /// Executes commands until `quit` is received or SIGINT or SIGTERM arrives.
 async fn command_loop(
-    mut session: DevSession,
+    mut session: RunningDevCluster,
     mut requests: mpsc::Receiver<CommandRequest>,
     mut terminate: Signal,
 ) {

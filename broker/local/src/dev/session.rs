@@ -29,7 +29,7 @@ pub(super) enum LoopControl {
 }
 
 /// A running development cluster, with its client and its sample producer and consumer.
-pub(super) struct DevSession {
+pub(super) struct RunningDevCluster {
     cluster: LocalCluster,
     client: Client,
     rf: u32,
@@ -38,7 +38,7 @@ pub(super) struct DevSession {
     consumer: SampleTrafficTask,
 }
 
-impl DevSession {
+impl RunningDevCluster {
     /// Starts the brokers and waits until they are ready.
     ///
     /// # Errors

@@ -23,7 +23,7 @@ const LOG_TAIL_LINES: usize = 12;
 
 /// Describes the local cluster to start.
 #[derive(Debug, Clone)]
-pub struct ClusterSpec {
+pub struct LocalClusterSpec {
     /// Number of brokers, at least 1. Broker IDs range from 1 to this number.
     pub brokers: u32,
     /// Directory that holds one directory per broker.
@@ -80,7 +80,7 @@ struct LocalBroker {
 /// A cluster of broker processes on this machine. Dropping it kills all brokers.
 #[derive(Debug)]
 pub struct LocalCluster {
-    spec: ClusterSpec,
+    spec: LocalClusterSpec,
     /// The brokers, keyed by ID. IDs start at 1.
     members: BTreeMap<u32, LocalBroker>,
     uses_fallback_ports: bool,
@@ -91,7 +91,7 @@ impl LocalCluster {
     ///
     /// # Errors
     /// Fails if there are not enough free ports or a file cannot be written.
-    pub fn prepare(spec: ClusterSpec) -> Result<Self, LocalClusterError> {
+    pub fn prepare(spec: LocalClusterSpec) -> Result<Self, LocalClusterError> {
         let (mut addresses, uses_fallback_ports) = ports::allocate(spec.brokers, spec.ports)
             .map_err(|source| LocalClusterError::new("finding free ports".to_owned(), Some(source)))?;
         for (id, picked) in (1..).zip(&mut addresses) {
@@ -348,7 +348,7 @@ fn build_command(binary: &Path, wrapper: &[String]) -> Command {
 
 /// Renders the YAML configuration file of one broker.
 fn render_config(
-    spec: &ClusterSpec,
+    spec: &LocalClusterSpec,
     id: u32,
     own_addresses: &BrokerAddresses,
     all: &[BrokerAddresses],
@@ -396,8 +396,8 @@ fn render_config(
 mod tests {
     use super::*;
 
-    fn spec(dir: &Path, binary: &str) -> ClusterSpec {
-        ClusterSpec {
+    fn spec(dir: &Path, binary: &str) -> LocalClusterSpec {
+        LocalClusterSpec {
             brokers: 3,
             dir: dir.to_owned(),
             binary: PathBuf::from(binary),

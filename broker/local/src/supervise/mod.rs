@@ -7,7 +7,9 @@ mod http_probe;
 mod ports;
 mod process;
 
-pub use cluster::{ClusterSpec, LocalBrokerOverrides, LocalCluster, LocalClusterError, allow_local_webhooks};
+pub use cluster::{
+    LocalBrokerOverrides, LocalCluster, LocalClusterError, LocalClusterSpec, allow_local_webhooks,
+};
 pub use http_probe::{ProbeResponse, http_get, http_get_over};
 pub use ports::{BrokerAddresses, PortAllocationMode, free_addresses};
 pub use process::ProcessState;

@@ -33,7 +33,7 @@ pub(super) const JOURNAL_FILE: &str = "journal";
 pub(super) struct InstallJournal {
     pub(super) downloaded: Vec<Offset>,
     pub(super) times: AppendTimesBySegment,
-    /// The bytes that were passed to [`crate::SegmentInstaller::with_journal`].
+    /// The bytes that were passed to [`crate::PeerSegmentInstaller::with_journal`].
     pub(super) snapshot: Vec<u8>,
 }
 

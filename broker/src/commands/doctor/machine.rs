@@ -9,7 +9,7 @@ use raft_store::data_dir_layout;
 use rustix::process::{Resource, getrlimit};
 
 use super::finding::{Finding, NamedFinding, format_bytes, ok, problem, warning};
-use super::running_broker::RunningBroker;
+use super::running_broker::DataDirLockHolder;
 
 /// The first kernel version in which a read can test whether its data is in the page cache. On older kernels,
 /// every read needs a blocking thread.
@@ -23,7 +23,7 @@ const RECOMMENDED_OPEN_FILES: u64 = 65_536;
 /// which time-based retention stops.
 const MAX_CLOCK_ERROR: Duration = Duration::from_secs(1);
 
-pub(super) fn check(config: &BrokerConfig, running: Option<&RunningBroker>) -> Vec<NamedFinding> {
+pub(super) fn check(config: &BrokerConfig, running: Option<&DataDirLockHolder>) -> Vec<NamedFinding> {
     let release = rustix::system::uname().release().to_string_lossy().into_owned();
     vec![
         ("kernel", check_kernel(&release)),
@@ -69,7 +69,7 @@ fn check_memory() -> Finding {
     )
 }
 
-fn check_open_files(config: &BrokerConfig, running: Option<&RunningBroker>) -> Finding {
+fn check_open_files(config: &BrokerConfig, running: Option<&DataDirLockHolder>) -> Finding {
     let replicas = count_replicas(config);
     // A broker raises its soft limit to the hard limit at startup.
     let (limit, subject) = match running.and_then(|running| running.open_files_max()) {

@@ -19,7 +19,7 @@ use clap::Args;
 use disk::OsDisk;
 
 use self::finding::{Finding, NamedFinding, Severity, ok, warning};
-use self::running_broker::RunningBroker;
+use self::running_broker::DataDirLockHolder;
 use super::config_args::{CommandOutputFormat, ConfigArgs};
 
 /// Flags of `doctor`.
@@ -60,7 +60,7 @@ fn run_checks(loaded: &LoadedConfig) -> Vec<NamedFinding> {
     };
     let mut findings = vec![("configuration", ok(file))];
     findings.extend(loaded.warnings.iter().map(|message| ("configuration", warning(message, ""))));
-    let running = RunningBroker::in_directory(&config.storage.data_dir);
+    let running = DataDirLockHolder::in_directory(&config.storage.data_dir);
     if config.storage.mode == StorageMode::Memory {
         let message = "storage.mode is memory: all data is lost when the broker exits";
         findings.push(("data directory", warning(message, "set storage.mode to disk to persist data")));

@@ -11,13 +11,13 @@ use tokio::net::{TcpSocket, TcpStream, lookup_host};
 use tokio::time::timeout;
 
 use super::finding::{Finding, NamedFinding, ok, problem, warning};
-use super::running_broker::RunningBroker;
+use super::running_broker::DataDirLockHolder;
 use crate::commands::health;
 
 /// Timeout for a DNS lookup or a connection attempt.
 const NETWORK_TIMEOUT: Duration = Duration::from_secs(3);
 
-pub(super) fn check(config: &BrokerConfig, running: Option<&RunningBroker>) -> Vec<NamedFinding> {
+pub(super) fn check(config: &BrokerConfig, running: Option<&DataDirLockHolder>) -> Vec<NamedFinding> {
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => return vec![("port", problem(format!("cannot open sockets: {error}"), ""))],
@@ -33,7 +33,7 @@ pub(super) fn check(config: &BrokerConfig, running: Option<&RunningBroker>) -> V
     findings
 }
 
-async fn check_ports(config: &BrokerConfig, running: Option<&RunningBroker>) -> Vec<Finding> {
+async fn check_ports(config: &BrokerConfig, running: Option<&DataDirLockHolder>) -> Vec<Finding> {
     let attempts: Vec<_> =
         config.listeners().into_iter().map(|listener| (listener, try_bind(listener.address))).collect();
     let is_taken = |error: &io::Error| error.kind() == io::ErrorKind::AddrInUse;
@@ -192,7 +192,7 @@ mod tests {
         let config = config(&taken);
         let states =
             |findings: Vec<Finding>| findings.iter().map(|finding| finding.severity).collect::<Vec<_>>();
-        let running = RunningBroker { pid: 1 };
+        let running = DataDirLockHolder { pid: 1 };
         assert_eq!(states(check_ports(&config, Some(&running)).await), [Severity::Ok; 4]);
         // The listeners never respond to HTTP, so they are not mistaken for a broker.
         assert_eq!(states(check_ports(&config, None).await), [Severity::Problem; 4]);

@@ -8,11 +8,11 @@ use raft_store::data_dir_layout;
 
 /// The process that holds the lock of the data directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct RunningBroker {
+pub(super) struct DataDirLockHolder {
     pub(super) pid: u32,
 }
 
-impl RunningBroker {
+impl DataDirLockHolder {
     /// Finds the broker that holds the lock of `root`. Also returns `None` if the kernel does not show the
     /// holder, for example a broker in another container.
     pub(super) fn in_directory(root: &Path) -> Option<Self> {

@@ -11,7 +11,7 @@ use rustix::fs::{Access, access};
 use tokio::time::Instant;
 
 use super::finding::{Finding, NamedFinding, format_bytes, ok, problem, warning};
-use super::running_broker::RunningBroker;
+use super::running_broker::DataDirLockHolder;
 
 const DIRECTORY_CHECK: &str = "data directory";
 /// Warn when free space falls below this percentage of the disk.
@@ -34,7 +34,7 @@ const MIN_PLAUSIBLE_LATENCY: Duration = Duration::from_micros(5);
 pub(super) fn check(
     config: &BrokerConfig,
     disk: &dyn Disk,
-    running: Option<&RunningBroker>,
+    running: Option<&DataDirLockHolder>,
 ) -> Vec<NamedFinding> {
     let root = &config.storage.data_dir;
     let Some(dir) = nearest_existing_dir(root) else {
@@ -74,7 +74,7 @@ fn check_directory(
     config: &BrokerConfig,
     disk: &dyn Disk,
     dir: &Path,
-    running: Option<&RunningBroker>,
+    running: Option<&DataDirLockHolder>,
 ) -> Finding {
     let (root, id) = (&config.storage.data_dir, config.node.id);
     let path = root.display();

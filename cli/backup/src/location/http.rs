@@ -16,7 +16,7 @@ use tokio_rustls::rustls::{ClientConfig, RootCertStore};
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
-use super::proxy::Proxy;
+use super::proxy::HttpProxyConfig;
 
 /// Maximum size of a response body. It must fit a record file, including the batch that took it over the
 /// target size.
@@ -49,7 +49,7 @@ impl HttpAttemptError {
 #[derive(Clone)]
 pub(super) struct HttpClient {
     direct: HttpsClient<HttpConnector>,
-    proxied: Option<(Proxy, HttpsClient<Tunnel<HttpConnector>>)>,
+    proxied: Option<(HttpProxyConfig, HttpsClient<Tunnel<HttpConnector>>)>,
     /// Limits the wait for a response, and for each chunk of its body.
     pub(super) timeout: Duration,
 }
@@ -59,7 +59,7 @@ type HttpsClient<C> = Client<HttpsConnector<C>, Full<Bytes>>;
 impl HttpClient {
     /// Creates a client that trusts the system's root certificates. Without any, it can still reach plain
     /// HTTP servers.
-    pub(super) fn new(proxy: Option<Proxy>, timeout: Duration) -> Result<Self, ApiError> {
+    pub(super) fn new(proxy: Option<HttpProxyConfig>, timeout: Duration) -> Result<Self, ApiError> {
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
         let config = ClientConfig::builder_with_provider(default_provider().into())

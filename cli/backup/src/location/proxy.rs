@@ -11,7 +11,7 @@ use wire::error_code::ErrorCode;
 
 /// An HTTP proxy that supports `CONNECT`.
 #[derive(Clone)]
-pub(super) struct Proxy {
+pub(super) struct HttpProxyConfig {
     pub(super) uri: Uri,
     /// The value of `proxy-authorization`.
     pub(super) authorization: Option<HeaderValue>,
@@ -19,7 +19,7 @@ pub(super) struct Proxy {
     bypass: Vec<String>,
 }
 
-impl Proxy {
+impl HttpProxyConfig {
     /// Reads the proxy settings through `env_var`. Lower-case names take precedence, as they do for brokers.
     ///
     /// # Errors
@@ -78,8 +78,10 @@ fn network_contains(network: &str, address: IpAddr) -> Option<bool> {
 mod tests {
     use super::*;
 
-    fn proxy(address: &str, bypass: &str) -> Result<Option<Proxy>, ApiError> {
-        Proxy::from_env(&|names| Some(if names.contains(&"NO_PROXY") { bypass } else { address }.to_owned()))
+    fn proxy(address: &str, bypass: &str) -> Result<Option<HttpProxyConfig>, ApiError> {
+        HttpProxyConfig::from_env(&|names| {
+            Some(if names.contains(&"NO_PROXY") { bypass } else { address }.to_owned())
+        })
     }
 
     #[test]

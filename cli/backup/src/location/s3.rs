@@ -22,7 +22,7 @@ use wire::error_code::ErrorCode;
 
 use super::credentials::CredentialProvider;
 use super::http::{HttpAttemptError, HttpClient, parse_error_body, xml_elements, xml_text};
-use super::proxy::Proxy;
+use super::proxy::HttpProxyConfig;
 use super::sigv4::{UnsignedRequest, percent_encode, signed_headers};
 use crate::store::{BackupStore, FileEntry, StoreError};
 
@@ -106,7 +106,7 @@ impl S3Store {
         let key_prefix = if key_prefix.is_empty() { String::new() } else { format!("{key_prefix}/") };
         let (scheme, host, name) = (scheme.clone(), host.to_string(), bucket.to_owned());
         let (responses, accepts_checksums) = (AtomicU64::new(0), OnceLock::new());
-        let http = HttpClient::new(Proxy::from_env(&env_var)?, timeout)?;
+        let http = HttpClient::new(HttpProxyConfig::from_env(&env_var)?, timeout)?;
         Ok(Self {
             name,
             scheme,
@@ -267,11 +267,12 @@ impl S3Store {
             query.push(format!("prefix={}", percent_encode(&prefix, false)));
             let request = S3Request { method: "GET", key: "", query: query.join("&"), body: Bytes::new() };
             let page = self.send_with_retries("list", request).await?.unwrap_or_default();
-            let page =
-                ListPage::parse(&String::from_utf8_lossy(&page)).ok_or_else(|| StoreError::Failed {
+            let page = S3ListObjectsPage::parse(&String::from_utf8_lossy(&page)).ok_or_else(|| {
+                StoreError::Failed {
                     what: format!("cannot list objects at {}", self.location()),
                     reason: "the response is not a valid object listing".to_owned(),
-                })?;
+                }
+            })?;
             let name = |key: &str| key.strip_prefix(&prefix).map(str::to_owned);
             files.extend(
                 page.files.into_iter().filter_map(|file| Some(FileEntry { name: name(&file.name)?, ..file })),
@@ -301,13 +302,13 @@ impl<'a> S3Request<'a> {
 
 /// One page of a `ListObjectsV2` response.
 #[derive(Debug, Default, PartialEq, Eq)]
-struct ListPage {
+struct S3ListObjectsPage {
     files: Vec<FileEntry>,
     dirs: Vec<String>,
     continuation_token: Option<String>,
 }
 
-impl ListPage {
+impl S3ListObjectsPage {
     /// Parses a `ListObjectsV2` response. Relies on the fact that none of the relevant XML elements is nested
     /// in another of the same name.
     fn parse(text: &str) -> Option<Self> {
@@ -418,13 +419,16 @@ mod tests {
             <Contents><Key>a/1&amp;lt;</Key><ETag>&#34;e&#34;</ETag><Size>5</Size></Contents><Contents><Size>0</Size><Key>a/2</Key></Contents>\
             <CommonPrefixes><Prefix>a/b/</Prefix></CommonPrefixes><NextContinuationToken>t&#43;=</NextContinuationToken></ListBucketResult>";
         let file = |name: &str, bytes| FileEntry { name: name.to_owned(), bytes };
-        let page = ListPage::parse(text).unwrap();
+        let page = S3ListObjectsPage::parse(text).unwrap();
         assert_eq!(page.files, [file("a/1&lt;", 5), file("a/2", 0)]);
         assert_eq!((page.dirs, page.continuation_token), (vec!["a/b/".to_owned()], Some("t+=".to_owned())));
-        assert_eq!(ListPage::parse("<ListBucketResult></ListBucketResult>"), Some(ListPage::default()));
+        assert_eq!(
+            S3ListObjectsPage::parse("<ListBucketResult></ListBucketResult>"),
+            Some(S3ListObjectsPage::default())
+        );
         for invalid in ["", "<html>", "<ListBucketResult><IsTruncated>true</IsTruncated></ListBucketResult>"]
         {
-            assert_eq!(ListPage::parse(invalid), None, "{invalid}");
+            assert_eq!(S3ListObjectsPage::parse(invalid), None, "{invalid}");
         }
     }
 

@@ -14,7 +14,7 @@ use super::produce::measure_usage;
 use super::report::BenchCommandResult as BenchResult;
 use super::topic::BenchTopic;
 use super::workload::{
-    ProducerWorkload, SendTimeStamper, StopCondition, WorkloadRunParams, producer_config, send,
+    ProducerWorkload, SendTimeStampCodec, StopCondition, WorkloadRunParams, producer_config, send,
 };
 use crate::context::CommandContext;
 use crate::exit::CommandFailure;
@@ -35,7 +35,7 @@ pub(super) async fn measure(
     let consumer = consumer_at_end(&client, &topic).await?;
     let producer = context.streaming_client()?.producer(producer_config(&producer_args))?;
     let meter = LiveThroughputDisplay::new(context, args.span.no_progress);
-    let stamp = SendTimeStamper::now();
+    let stamp = SendTimeStampCodec::now();
     let load = load.with_stamp(stamp);
     let window = MeasurementWindow::after(args.span.warmup, args.span.duration);
     let run = WorkloadRunParams { window, until: StopCondition::WindowEnds, meter: &meter };
@@ -85,7 +85,7 @@ async fn consumer_at_end(client: &Client, topic: &BenchTopic) -> Result<Consumer
 /// Reads until every acknowledged record of the measurement window has arrived.
 async fn read(
     mut consumer: Consumer,
-    stamp: SendTimeStamper,
+    stamp: SendTimeStampCodec,
     window: MeasurementWindow,
     mut expected: watch::Receiver<Option<u64>>,
 ) -> Result<ConsumedRecordStats, CommandFailure> {

@@ -23,7 +23,7 @@ const TIMER_SLACK: Duration = Duration::from_millis(2);
 const KEY_COUNT: usize = 64;
 /// Record sizes of the realistic scenario: mostly small, some large.
 const MIXED_SIZES: [usize; 8] = [120, 250, 250, 400, 700, 1_024, 2_048, 16_384];
-/// Length of the `SendTimeStamper` at the start of each value in an end-to-end run.
+/// Length of the `SendTimeStampCodec` at the start of each value in an end-to-end run.
 const STAMP_BYTES: usize = 16;
 
 /// The workload of one producer.
@@ -39,17 +39,17 @@ pub(super) struct ProducerWorkload {
     send_interval: Option<Duration>,
     /// Incompressible random bytes from which values are sliced.
     random_bytes: Bytes,
-    stamp: Option<SendTimeStamper>,
+    stamp: Option<SendTimeStampCodec>,
 }
 
 /// Encodes the scheduled send time and a run ID at the start of each value in an end-to-end run.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct SendTimeStamper {
+pub(super) struct SendTimeStampCodec {
     started_at: Instant,
     nonce: u64,
 }
 
-impl SendTimeStamper {
+impl SendTimeStampCodec {
     /// Creates a stamp for a run that starts now.
     pub(super) fn now() -> Self {
         Self { started_at: Instant::now(), nonce: u64::from(std::process::id()) }
@@ -121,7 +121,7 @@ impl ProducerWorkload {
     }
 
     /// Prefixes every value with `stamp`.
-    pub(super) fn with_stamp(self, stamp: SendTimeStamper) -> Self {
+    pub(super) fn with_stamp(self, stamp: SendTimeStampCodec) -> Self {
         Self { stamp: Some(stamp), ..self }
     }
 
@@ -340,11 +340,11 @@ mod tests {
                 Some(100_000)
             );
         }
-        let (stamp, due) = (SendTimeStamper::now(), Instant::now());
+        let (stamp, due) = (SendTimeStampCodec::now(), Instant::now());
         let stamped = load.with_stamp(stamp).record(2, 7, due);
         let value = stamped.value.unwrap_or_default();
         assert_eq!((value.len(), stamp.decode(&value)), (100_000, Some(due)));
-        assert_eq!(SendTimeStamper { nonce: 0, ..stamp }.decode(&value), None);
+        assert_eq!(SendTimeStampCodec { nonce: 0, ..stamp }.decode(&value), None);
         assert_eq!(stamp.decode(&value[..15]), None);
         assert_eq!(stamped.partition, Some(2));
     }

@@ -45,12 +45,12 @@ pub(super) type UnavailablePartitions = BTreeMap<TopicPartition, ApiError>;
 
 /// The offset ranges that `consume` reads, and the partitions whose range could not be resolved.
 #[derive(Debug, Default)]
-pub(super) struct ReadPlan {
+pub(super) struct ResolvedOffsetRanges {
     pub(super) ranges: BTreeMap<u32, RemainingOffsetRange>,
     pub(super) missing: UnavailablePartitions,
 }
 
-impl ReadPlan {
+impl ResolvedOffsetRanges {
     /// Resolves the range from `--from` to `--to`, or to the current end. `lookup` is the client and the
     /// timeout for offset lookups.
     ///
@@ -66,7 +66,7 @@ impl ReadPlan {
             range.from.unwrap_or(LogPosition::Earliest),
             range.to.or(args.to).unwrap_or(LogPosition::Latest),
         );
-        let bounds = PartitionBounds::fetch(lookup, &partitions).await?;
+        let bounds = SelectedPartitionOffsets::fetch(lookup, &partitions).await?;
         let (begin, end) = (bounds.resolve(from).await?, bounds.resolve(to).await?);
         let mut plan = Self::default();
         for (topic_partition, begin) in begin {
@@ -154,13 +154,13 @@ pub(super) async fn resolve_offsets(
 }
 
 /// The current start and end offsets of the selected partitions.
-struct PartitionBounds<'a> {
+struct SelectedPartitionOffsets<'a> {
     lookup: (&'a Client, Duration),
     begin: OffsetLookupResults,
     end: OffsetLookupResults,
 }
 
-impl<'a> PartitionBounds<'a> {
+impl<'a> SelectedPartitionOffsets<'a> {
     async fn fetch(
         lookup: (&'a Client, Duration),
         partitions: &[TopicPartition],

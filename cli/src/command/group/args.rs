@@ -6,7 +6,7 @@ use clap::{Args, Subcommand, ValueEnum};
 use clap_complete::ArgValueCompleter;
 use wire::place::LogPosition;
 
-use super::super::queue::args::StartPosition;
+use super::super::queue::args::NewGroupStartPosition;
 use super::super::queue::policy_args::DeliveryPolicyArgs;
 use crate::completion_candidates;
 use crate::value_parsing;
@@ -23,7 +23,7 @@ pub(crate) enum GroupSubcommand {
     Create(Box<GroupCreateArgs>),
     /// Change the settings of a queue
     #[command(after_help = "Example: altair-cli group update billing --lease 5m --backoff 10s..1h")]
-    Update(Box<GroupUpdateArgs>),
+    Update(Box<QueueUpdateArgs>),
     /// List consumer groups and queues
     List {
         /// Only groups whose ID contains this text
@@ -108,7 +108,7 @@ pub(crate) struct GroupCreateArgs {
     pub(crate) mode: GroupMode,
     /// Initial position [default: earliest]
     #[arg(long, value_enum, value_name = "POSITION")]
-    pub(crate) from: Option<StartPosition>,
+    pub(crate) from: Option<NewGroupStartPosition>,
     /// Default lease (visibility timeout): how long a worker has to process a record; 1s to 12h [default:
     /// 30s]
     #[arg(long, value_name = "DURATION", value_parser = value_parsing::parse_duration)]
@@ -121,7 +121,7 @@ pub(crate) struct GroupCreateArgs {
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct GroupUpdateArgs {
+pub(crate) struct QueueUpdateArgs {
     /// Queue ID
     #[arg(add = ArgValueCompleter::new(completion_candidates::groups))]
     pub(crate) name: String,

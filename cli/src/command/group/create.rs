@@ -7,7 +7,7 @@ use wire::pb;
 use wire::pb::reset_offsets_request::To;
 use wire::topic_pattern::TopicPattern;
 
-use super::super::queue::args::StartPosition;
+use super::super::queue::args::NewGroupStartPosition;
 use super::super::queue::missing_topics_note;
 use super::super::queue::policy_args::DeliveryPolicyArgs;
 use super::super::queue::view as queue;
@@ -71,8 +71,8 @@ async fn create_stream_group(
         ));
     }
     let to = match args.from {
-        Some(StartPosition::Latest) => To::Latest(true),
-        Some(StartPosition::Earliest) | None => To::Earliest(true),
+        Some(NewGroupStartPosition::Latest) => To::Latest(true),
+        Some(NewGroupStartPosition::Earliest) | None => To::Earliest(true),
     };
     let topics = expand_topic_patterns(context, &args.topics).await?;
     let scope = topics.iter().map(|topic| pb::ResetScope { topic: topic.clone(), partitions: Vec::new() });
@@ -157,7 +157,7 @@ mod tests {
             name: "g".into(),
             topics: vec!["orders".into()],
             mode: GroupMode::Stream,
-            from: Some(StartPosition::Latest),
+            from: Some(NewGroupStartPosition::Latest),
             lease,
             rules: DeliveryPolicyArgs::default(),
             dry_run: false,

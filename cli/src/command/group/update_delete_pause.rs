@@ -4,7 +4,7 @@ use serde_json::json;
 use wire::pb;
 
 use super::super::queue::view as queue;
-use super::args::GroupUpdateArgs;
+use super::args::QueueUpdateArgs;
 use super::queue_or_group::GroupNamesByMode;
 use super::view::{GROUPS, group_row};
 use crate::context::{CommandContext, millis};
@@ -13,7 +13,7 @@ use crate::exit::CommandFailure;
 use crate::output::{CommandOutput, Row};
 use crate::stderr_messages;
 
-pub(super) async fn update(context: &CommandContext, args: &GroupUpdateArgs) -> Result<(), CommandFailure> {
+pub(super) async fn update(context: &CommandContext, args: &QueueUpdateArgs) -> Result<(), CommandFailure> {
     let settings = pb::QueueSettings {
         topics: args.topics.clone(),
         lease_ms: args.lease.map(millis),

@@ -32,7 +32,7 @@ pub(crate) enum JobCommand {
 
 /// Flags of every command that starts a job.
 #[derive(Debug, Clone, Copy, Args)]
-pub(crate) struct StartJobArgs {
+pub(crate) struct CommonJobFlags {
     /// Show the planned moves, their size, the estimated duration and any risks, without changing anything
     #[arg(long)]
     pub(crate) dry_run: bool,

@@ -13,7 +13,7 @@ use wire::error_code::ErrorCode;
 use wire::pb;
 use wire::pb::start_job_request::Order;
 
-use self::args::{JobCommand, StartJobArgs};
+use self::args::{CommonJobFlags, JobCommand};
 use super::view::non_empty;
 use crate::context::CommandContext;
 use crate::exit::CommandFailure;
@@ -134,7 +134,7 @@ fn format_progress(job: &pb::Job) -> String {
 pub(crate) async fn start(
     context: &CommandContext,
     spec: Order,
-    flags: StartJobArgs,
+    flags: CommonJobFlags,
 ) -> Result<(), CommandFailure> {
     context.out.exit_if_field_help(&PLANS)?;
     let request = pb::StartJobRequest { order: Some(spec), dry_run: flags.dry_run };

@@ -5,7 +5,7 @@ use std::time::Duration;
 use clap::{Args, ValueEnum};
 use wire::place::LogPosition;
 
-use crate::input::columns::ColumnArgs;
+use crate::input::columns::CsvColumnArgs;
 use crate::value_parsing;
 
 #[derive(Debug, Clone, Args)]
@@ -20,7 +20,7 @@ pub(crate) struct InputFormatArgs {
     #[arg(long, value_name = "CHARACTER")]
     pub(crate) separator: Option<String>,
     #[command(flatten)]
-    pub(crate) columns: ColumnArgs,
+    pub(crate) columns: CsvColumnArgs,
     /// Skip everything before this line of the input. With --delimiter, count records instead of lines
     #[arg(long, value_name = "N", default_value_t = 1, hide_default_value = true, value_parser = clap::value_parser!(u64).range(1..))]
     pub(crate) start_at: u64,

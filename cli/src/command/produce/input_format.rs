@@ -8,7 +8,7 @@ use text_encoding::CharsetDecoder;
 use super::args::{InputFormat, InputFormatArgs};
 use crate::args::ProduceArgs;
 use crate::exit::CommandFailure;
-use crate::input::columns::ColumnArgs;
+use crate::input::columns::CsvColumnArgs;
 use crate::input::csv::CsvParser;
 use crate::input::delimiter_splitter::DelimiterSplitter;
 use crate::input::input_record::InputError;
@@ -65,7 +65,7 @@ pub(super) fn build_parser(args: &ProduceArgs) -> Result<InputParser, CommandFai
 fn validate_flags(args: &ProduceArgs) -> Result<(), CommandFailure> {
     use InputFormat::{Csv, Json, Lines, Text, Whole};
     let input = &args.input;
-    let has_csv_flags = input.separator.is_some() || input.columns != ColumnArgs::default();
+    let has_csv_flags = input.separator.is_some() || input.columns != CsvColumnArgs::default();
     let rules: [(&str, bool, &[InputFormat]); 6] = [
         ("--delimiter", args.delimiter.as_ref().is_some_and(|delimiter| !delimiter.is_empty()), &[Lines]),
         ("--delimiter ''", args.delimiter.as_ref().is_some_and(Vec::is_empty), &[Lines, Whole]),

@@ -10,7 +10,7 @@ use wire::record::Compression;
 
 use super::record_size_check;
 use crate::args::ProduceArgs;
-use crate::input::input_record::{RecordContent, RecordFields};
+use crate::input::input_record::{RecordContent, StructuredRecordFields};
 use crate::input::key_extractor::KeyExtractor;
 
 /// The settings for turning raw input records into producer records.
@@ -50,7 +50,7 @@ impl ProducerRecordFactory {
 
     /// Builds a record from structured input (CSV or JSON). Command-line flags override the record's own key
     /// and partition.
-    fn build_structured(&self, fields: RecordFields) -> Result<ProducerRecord, ApiError> {
+    fn build_structured(&self, fields: StructuredRecordFields) -> Result<ProducerRecord, ApiError> {
         let Self { template, partitions, .. } = self;
         // Keep the original partition only if the source topic had the same partition count. Otherwise new
         // records with the same key could go to a different partition than this one.

@@ -10,7 +10,7 @@ use crate::value_parsing;
 
 /// The initial position of a new group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub(crate) enum StartPosition {
+pub(crate) enum NewGroupStartPosition {
     /// Start at the oldest retained record
     Earliest,
     /// Start after the newest record

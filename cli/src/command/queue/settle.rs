@@ -39,7 +39,7 @@ pub(super) async fn run(
 ) -> Result<(), CommandFailure> {
     context.out.exit_if_field_help(&SETTLED)?;
     let queues = context.client()?.queues();
-    let mut report = SettleReport::default();
+    let mut report = SettledLeaseCounts::default();
     let settler = LeaseSettler { context, queues, queue: &args.name, outcome };
     let from_args: Vec<String> = args.leases.iter().filter(|lease| *lease != STDIN).cloned().collect();
     let mut result = settler.settle_all(from_args, &mut report).await;
@@ -63,7 +63,7 @@ struct LeaseSettler<'a> {
 impl LeaseSettler<'_> {
     /// Settles leases from standard input as they arrive, because they could expire while waiting for more
     /// input.
-    async fn settle_from_stdin(&self, report: &mut SettleReport) -> Result<(), CommandFailure> {
+    async fn settle_from_stdin(&self, report: &mut SettledLeaseCounts) -> Result<(), CommandFailure> {
         let lines = DelimiterSplitter::new(b"\n".to_vec(), false);
         let mut lines = BackgroundInputReader::open(None, Box::new(|source| lines.parse(source)))?;
         while let Some(raw_records) = lines.next().await {
@@ -88,7 +88,11 @@ impl LeaseSettler<'_> {
         Ok(())
     }
 
-    async fn settle_all(&self, leases: Vec<String>, report: &mut SettleReport) -> Result<(), CommandFailure> {
+    async fn settle_all(
+        &self,
+        leases: Vec<String>,
+        report: &mut SettledLeaseCounts,
+    ) -> Result<(), CommandFailure> {
         for chunk in leases.chunks(MAX_LEASES_PER_REQUEST) {
             let settlement =
                 |lease: &String| pb::Settlement { lease: lease.clone(), outcome: Some(self.outcome.clone()) };
@@ -122,14 +126,14 @@ fn parse_lease(raw_record: &InputRecord) -> Result<Option<String>, CommandFailur
 
 /// Counts accepted and rejected leases.
 #[derive(Debug, Default)]
-struct SettleReport {
+struct SettledLeaseCounts {
     accepted: u64,
     rejected: u64,
     /// The first `MAX_LISTED_REJECTIONS` rejected leases, with their errors.
     rejections: Vec<(String, ApiError)>,
 }
 
-impl SettleReport {
+impl SettledLeaseCounts {
     fn add(&mut self, leases: &[String], rejected: Vec<pb::SettleError>) {
         self.accepted += (leases.len() as u64).saturating_sub(rejected.len() as u64);
         self.rejected += rejected.len() as u64;
@@ -215,9 +219,9 @@ mod tests {
                     .into(),
             ),
         };
-        let mut report = SettleReport::default();
+        let mut report = SettledLeaseCounts::default();
         report.add(&leases, Vec::new());
-        assert!(SettleReport::default().outcome().is_ok());
+        assert!(SettledLeaseCounts::default().outcome().is_ok());
         report.add(&leases, vec![rejection(1), rejection(2)]);
         let row = report.row("billing", &Outcome::Done(true));
         assert_eq!(row.cells, ["billing", "done", "4", "2"]);

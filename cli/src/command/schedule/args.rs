@@ -8,7 +8,7 @@ use crate::watch::WatchArgs;
 
 /// Subcommands of `schedule`.
 #[derive(Debug, Subcommand)]
-pub(crate) enum ScheduleCommand {
+pub(crate) enum DelayedRecordsCommand {
     /// List delayed records, earliest delivery time first
     List {
         /// Only records for this topic

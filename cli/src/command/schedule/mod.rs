@@ -5,7 +5,7 @@ pub(crate) mod args;
 use serde_json::json;
 use wire::pb;
 
-use self::args::ScheduleCommand;
+use self::args::DelayedRecordsCommand;
 use super::record_format::{contents_json, format_preview};
 use crate::context::CommandContext;
 use crate::exit::CommandFailure;
@@ -31,13 +31,16 @@ kind! {
     cancelled: "boolean", "cancel: true if the record was cancelled";
 }
 
-pub(crate) async fn run(context: &CommandContext, command: ScheduleCommand) -> Result<(), CommandFailure> {
+pub(crate) async fn run(
+    context: &CommandContext,
+    command: DelayedRecordsCommand,
+) -> Result<(), CommandFailure> {
     context.out.exit_if_field_help(&SCHEDULED)?;
     match command {
-        ScheduleCommand::List { topic, count, watch } => {
+        DelayedRecordsCommand::List { topic, count, watch } => {
             context.watch(&watch, || list(context, topic.as_deref().unwrap_or_default(), count)).await
         }
-        ScheduleCommand::Cancel { ids } => cancel(context, &ids).await,
+        DelayedRecordsCommand::Cancel { ids } => cancel(context, &ids).await,
     }
 }
 

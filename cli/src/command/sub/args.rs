@@ -6,7 +6,7 @@ use clap::{Args, Subcommand, ValueEnum};
 use clap_complete::ArgValueCompleter;
 use wire::place::LogPosition;
 
-use super::super::queue::args::StartPosition;
+use super::super::queue::args::NewGroupStartPosition;
 use super::super::queue::policy_args::DeliveryPolicyArgs;
 use crate::completion_candidates;
 use crate::value_parsing;
@@ -117,7 +117,7 @@ impl DeliveryOrderArg {
 
 /// Flags for the HTTP requests of a webhook subscription.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Args)]
-pub(crate) struct WebhookRequestArgs {
+pub(crate) struct WebhookHttpSettingsArgs {
     /// Send up to this many records per request, as a JSON array [default: 1, the raw record]
     #[arg(long, value_name = "N")]
     pub(crate) batch: Option<u32>,
@@ -165,11 +165,11 @@ pub(crate) struct SubscriptionCreateArgs {
     pub(crate) order_by: Option<DeliveryOrderArg>,
     /// Initial position [default: latest]
     #[arg(long, value_enum, value_name = "POSITION")]
-    pub(crate) from: Option<StartPosition>,
+    pub(crate) from: Option<NewGroupStartPosition>,
     #[command(flatten)]
     pub(crate) rules: DeliveryPolicyArgs,
     #[command(flatten)]
-    pub(crate) requests: WebhookRequestArgs,
+    pub(crate) requests: WebhookHttpSettingsArgs,
     /// Validate the request without creating anything
     #[arg(long)]
     pub(crate) dry_run: bool,
@@ -192,7 +192,7 @@ pub(crate) struct SubscriptionUpdateArgs {
     #[command(flatten)]
     pub(crate) rules: DeliveryPolicyArgs,
     #[command(flatten)]
-    pub(crate) requests: WebhookRequestArgs,
+    pub(crate) requests: WebhookHttpSettingsArgs,
     /// Remove all custom headers
     #[arg(long, conflicts_with_all = ["headers", "header_env"])]
     pub(crate) no_headers: bool,

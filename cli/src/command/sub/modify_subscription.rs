@@ -7,7 +7,9 @@ use serde_json::json;
 use wire::pb;
 
 use super::super::queue::missing_topics_note;
-use super::args::{DeliveryOrderArg, SubscriptionCreateArgs, SubscriptionUpdateArgs, WebhookRequestArgs};
+use super::args::{
+    DeliveryOrderArg, SubscriptionCreateArgs, SubscriptionUpdateArgs, WebhookHttpSettingsArgs,
+};
 use super::output_format::{SUBSCRIPTIONS, changed_row};
 use super::webhook_headers;
 use crate::context::{CommandContext, millis};
@@ -85,7 +87,7 @@ pub(super) async fn update(
 }
 
 /// Warns if the broker ignored settings because it is too old to support them.
-fn warn_if_settings_ignored(args: &WebhookRequestArgs, subscription: &pb::QueueDescription) {
+fn warn_if_settings_ignored(args: &WebhookHttpSettingsArgs, subscription: &pb::QueueDescription) {
     let uses_newer_flags =
         args.max_in_flight.is_some() || args.connect_timeout.is_some() || args.probe_every.is_some();
     let push = subscription.settings.as_ref().and_then(|settings| settings.push.as_ref());
@@ -102,7 +104,10 @@ fn destination_url(url: &Option<String>, topic: &Option<String>) -> Option<Strin
     url.clone().or_else(|| topic.as_ref().map(|topic| format!("topic:{topic}")))
 }
 
-fn push_settings(url: Option<String>, args: &WebhookRequestArgs) -> Result<pb::PushSettings, CommandFailure> {
+fn push_settings(
+    url: Option<String>,
+    args: &WebhookHttpSettingsArgs,
+) -> Result<pb::PushSettings, CommandFailure> {
     Ok(pb::PushSettings {
         url,
         headers: webhook_headers::read(args, |name| std::env::var(name).ok())?,
@@ -228,9 +233,9 @@ mod tests {
 
     #[test]
     fn verbose_output_redacts_header_values() {
-        let requests = WebhookRequestArgs {
+        let requests = WebhookHttpSettingsArgs {
             headers: vec!["authorization: planted".into()],
-            ..WebhookRequestArgs::default()
+            ..WebhookHttpSettingsArgs::default()
         };
         let push = push_settings(None, &requests).unwrap();
         assert_eq!(push.headers["authorization"], "planted");

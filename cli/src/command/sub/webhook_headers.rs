@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 
 use wire::error_code::ErrorCode;
 
-use super::args::WebhookRequestArgs;
+use super::args::WebhookHttpSettingsArgs;
 use crate::exit::CommandFailure;
 
 /// Collects the headers from `--header` and `--header-env`.
 pub(super) fn read(
-    args: &WebhookRequestArgs,
+    args: &WebhookHttpSettingsArgs,
     env_var: impl Fn(&str) -> Option<String>,
 ) -> Result<BTreeMap<String, String>, CommandFailure> {
     let mut headers = BTreeMap::new();
@@ -67,14 +67,14 @@ mod tests {
 
     use super::*;
 
-    fn requests(headers: &[&str], env: &[(&str, &str)]) -> WebhookRequestArgs {
-        WebhookRequestArgs {
+    fn requests(headers: &[&str], env: &[(&str, &str)]) -> WebhookHttpSettingsArgs {
+        WebhookHttpSettingsArgs {
             headers: headers.iter().map(|header| (*header).to_owned()).collect(),
             header_env: env
                 .iter()
                 .map(|(name, env_name)| ((*name).to_owned(), (*env_name).to_owned()))
                 .collect(),
-            ..WebhookRequestArgs::default()
+            ..WebhookHttpSettingsArgs::default()
         }
     }
 

@@ -64,7 +64,7 @@ pub(crate) struct VerifyRunArgs {
     pub(crate) readers: u32,
     /// Faults to inject [default: none]
     #[arg(long = "with", value_name = "FAULT", value_delimiter = ',', value_enum)]
-    pub(crate) with: Vec<VerifyFault>,
+    pub(crate) with: Vec<InjectableFaultArg>,
     /// Save the history and the report in this directory
     #[arg(long, value_name = "DIR")]
     pub(crate) keep: Option<PathBuf>,
@@ -78,7 +78,7 @@ pub(crate) struct VerifyRunArgs {
 
 /// A fault that a run can inject.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub(crate) enum VerifyFault {
+pub(crate) enum InjectableFaultArg {
     /// Repeatedly transfer the leadership of the topic's partitions between brokers
     Transfers,
 }

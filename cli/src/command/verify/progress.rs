@@ -7,7 +7,7 @@ use std::time::Duration;
 use indicatif::{ProgressBar, ProgressStyle};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
-use verify::workload::{ProgressHandle, WorkloadProgressSnapshot};
+use verify::workload::{ProgressCountersHandle, WorkloadProgressSnapshot};
 
 use crate::context::CommandContext;
 use crate::stderr_messages;
@@ -24,7 +24,7 @@ const STALL_THRESHOLD: Duration = Duration::from_secs(3);
 /// and nothing with `-q`.
 pub(super) async fn show(
     context: &CommandContext,
-    progress: &ProgressHandle,
+    progress: &ProgressCountersHandle,
     total: Duration,
     stop: &CancellationToken,
 ) {
@@ -33,7 +33,7 @@ pub(super) async fn show(
     }
     let bar = progress_bar(total);
     let started_at = Instant::now();
-    let mut stall_detector = StallDetector::default();
+    let mut stall_detector = PartitionAckStallTracker::default();
     let mut next_line_at = started_at + LINE_INTERVAL;
     loop {
         tokio::select! {
@@ -79,9 +79,9 @@ fn millis(duration: Duration) -> u64 {
 
 /// Tracks, per partition, the acknowledgement count and the time when it last increased.
 #[derive(Default)]
-struct StallDetector(BTreeMap<(String, u32), (u64, Option<Instant>)>);
+struct PartitionAckStallTracker(BTreeMap<(String, u32), (u64, Option<Instant>)>);
 
-impl StallDetector {
+impl PartitionAckStallTracker {
     /// Updates the counts and returns the partitions that have had no new acknowledgement for
     /// `STALL_THRESHOLD`.
     fn update(&mut self, snapshot: &WorkloadProgressSnapshot, sampled_at: Instant) -> Vec<String> {
@@ -132,7 +132,7 @@ mod tests {
         for part in [0, 1] {
             snapshot.partitions.insert(("t".into(), part), PartitionProgress::default());
         }
-        let mut stall_detector = StallDetector::default();
+        let mut stall_detector = PartitionAckStallTracker::default();
         let started_at = Instant::now();
         assert!(stall_detector.update(&snapshot, started_at).is_empty());
         snapshot.partitions.get_mut(&("t".into(), 0)).unwrap().acked = 1;

@@ -10,13 +10,13 @@ use tokio_util::sync::CancellationToken;
 use verify::history::{HistoryRecorder, RunAssumptions};
 use verify::report::Report;
 use verify::workload::{
-    FinalReadSpec, FinalReadSummary, PartitioningStrategy, ReaderSpec, UnreadableReplica, Workload,
+    FinalReadSpec, FinalReadSummary, LaggingOrUnreadableReplica, PartitioningStrategy, ReaderSpec, Workload,
     WorkloadSpec, WorkloadTopic, WriterSpec, final_read,
 };
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
-use super::args::{VerifyFault, VerifyRunArgs};
+use super::args::{InjectableFaultArg, VerifyRunArgs};
 use super::history_files::HistoryFiles;
 use super::temporary_topic::{self, delete_command};
 use super::verdict::{check_history, exit_status, invalid_history, show};
@@ -139,7 +139,7 @@ impl VerifyRunner<'_> {
             }
         };
         let faults = async {
-            if self.args.with.contains(&VerifyFault::Transfers) {
+            if self.args.with.contains(&InjectableFaultArg::Transfers) {
                 tokio::select! {
                     () = self.stop.cancelled() => {}
                     () = leader_transfers::transfer_leaders(self.context, &self.client, &self.name, &self.recorder) => {}
@@ -289,7 +289,7 @@ fn reader_spec(number: u32) -> ReaderSpec {
 
 /// Builds the result of a final read that could not be started.
 fn failed_final_read(topic: &str, error: ApiError) -> FinalReadSummary {
-    let failure = UnreadableReplica {
+    let failure = LaggingOrUnreadableReplica {
         topic: topic.to_owned(),
         partition: 0,
         broker: None,
@@ -301,13 +301,13 @@ fn failed_final_read(topic: &str, error: ApiError) -> FinalReadSummary {
 
 /// Finds a partition whose end offset could not be confirmed, so the contents of its replicas may not be
 /// final.
-fn find_unconfirmed_end(final_reads: &FinalReadSummary) -> Option<&UnreadableReplica> {
+fn find_unconfirmed_end(final_reads: &FinalReadSummary) -> Option<&LaggingOrUnreadableReplica> {
     final_reads.problems.iter().find(|failure| failure.broker.is_none())
 }
 
 /// Returns the largest number of replicas of any one partition that the cluster knew to be offline. Returns 0
 /// if an in-sync replica could not be read, because that counts as a violation.
-fn max_offline_replicas(failures: &[UnreadableReplica]) -> u32 {
+fn max_offline_replicas(failures: &[LaggingOrUnreadableReplica]) -> u32 {
     if failures.iter().any(|failure| failure.in_sync) {
         return 0;
     }
@@ -322,7 +322,7 @@ mod tests {
 
     #[test]
     fn known_offline_replicas_are_not_expected_in_the_final_read() {
-        let failure = |partition, broker, in_sync| UnreadableReplica {
+        let failure = |partition, broker, in_sync| LaggingOrUnreadableReplica {
             topic: "t".into(),
             partition,
             broker: Some(broker),

@@ -88,7 +88,7 @@ impl PartitionHistory<'_> {
 
 /// The indexed history that the checks read, and the findings that they report.
 #[derive(Debug)]
-pub(super) struct CheckContext<'h> {
+pub(super) struct IndexedHistoryAndFindings<'h> {
     pub(super) history: &'h History,
     pub(super) expectations: RunAssumptions,
     findings: RefCell<FindingCollector>,
@@ -99,7 +99,7 @@ pub(super) struct CheckContext<'h> {
     calls_by_completion: Vec<(HistoryPosition, usize)>,
 }
 
-impl<'h> CheckContext<'h> {
+impl<'h> IndexedHistoryAndFindings<'h> {
     pub(super) fn new(history: &'h History, expectations: RunAssumptions) -> Self {
         let with_completion_time =
             |(index, call): (usize, &CallWithOutcome)| (call.completed.unwrap_or(call.invoked), index);

@@ -1,7 +1,7 @@
 //! Checks that delayed records are delivered to their topic, and not before they are due. The general record
 //! checks already ensure that each appears only once and that rejected ones never appear.
 
-use super::context::{CheckContext, PartitionHistory, TopicPartitionRef, format_value};
+use super::context::{IndexedHistoryAndFindings, PartitionHistory, TopicPartitionRef, format_value};
 use super::findings::Anomaly;
 use crate::history::{CallOutcome, Delay, HistoryPosition, Op};
 
@@ -14,7 +14,7 @@ const MAX_CLOCK_SKEW_WITH_JUMPS_MS: u64 = MAX_CLOCK_SKEW_MS + 2_000;
 /// The fault kind that makes a broker's clock jump.
 const CLOCK_JUMP_FAULT: &str = "clock_jump";
 
-pub(super) fn check(context: &CheckContext<'_>) {
+pub(super) fn check(context: &IndexedHistoryAndFindings<'_>) {
     let calls = context.history.calls.iter();
     let all_delivered =
         calls.filter(|call| matches!((&call.op, &call.outcome), (Op::Arrive(_), CallOutcome::Ok(_))));
@@ -32,7 +32,7 @@ pub(super) fn check(context: &CheckContext<'_>) {
 }
 
 fn check_not_early(
-    context: &CheckContext<'_>,
+    context: &IndexedHistoryAndFindings<'_>,
     partition_id: &TopicPartitionRef<'_>,
     partition: &PartitionHistory<'_>,
     index: usize,
@@ -62,7 +62,7 @@ fn check_not_early(
 /// Checks that an accepted delayed record is in its topic after all delayed records were delivered. This
 /// requires a final read.
 fn check_delivered(
-    context: &CheckContext<'_>,
+    context: &IndexedHistoryAndFindings<'_>,
     partition_id: &TopicPartitionRef<'_>,
     partition: &PartitionHistory<'_>,
     index: usize,

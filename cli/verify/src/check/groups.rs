@@ -3,12 +3,12 @@
 
 use std::collections::BTreeMap;
 
-use super::context::{CheckContext, ObservationSource, TopicPartitionRef};
+use super::context::{IndexedHistoryAndFindings, ObservationSource, TopicPartitionRef};
 use super::findings::Anomaly;
 use crate::history::{Assign, CallOutcome, Commit, HistoryPosition, Op, PolledPartition, Response};
 
 /// A period in which one member owned a partition.
-struct OwnershipPeriod {
+struct PartitionOwnershipPeriod {
     start_offset: Option<u64>,
     /// Index of the `Assign` call that started the ownership.
     call: usize,
@@ -27,7 +27,7 @@ struct CommittedOffset {
 #[derive(Default)]
 struct GroupPartitionHistory {
     /// Ownerships, keyed by assignment epoch and consumer.
-    ownerships: BTreeMap<(u64, u64), OwnershipPeriod>,
+    ownerships: BTreeMap<(u64, u64), PartitionOwnershipPeriod>,
     commits: Vec<CommittedOffset>,
     /// Offsets of the records delivered to members. Sorted after all calls are processed.
     delivered: Vec<u64>,
@@ -45,7 +45,7 @@ struct GroupChecker<'h> {
     assignments: BTreeMap<(u64, TopicPartitionRef<'h>), (u64, bool)>,
 }
 
-pub(super) fn check(context: &CheckContext<'_>) {
+pub(super) fn check(context: &IndexedHistoryAndFindings<'_>) {
     let mut groups = GroupChecker::default();
     for index in context.calls_by_completion() {
         let call = context.call(index);
@@ -86,7 +86,7 @@ pub(super) fn check(context: &CheckContext<'_>) {
 }
 
 impl<'h> GroupChecker<'h> {
-    fn assign(&mut self, context: &CheckContext<'h>, call: usize, assign: &'h Assign) {
+    fn assign(&mut self, context: &IndexedHistoryAndFindings<'h>, call: usize, assign: &'h Assign) {
         let partition_id = TopicPartitionRef { topic: &assign.topic, part: assign.part };
         self.group_by_consumer.insert(assign.consumer, &assign.group);
         self.assignments.insert((assign.consumer, partition_id), (assign.since, false));
@@ -104,12 +104,14 @@ impl<'h> GroupChecker<'h> {
                 )
             });
         }
-        state.ownerships.insert((epoch, consumer), OwnershipPeriod { start_offset: assign.from, call });
+        state
+            .ownerships
+            .insert((epoch, consumer), PartitionOwnershipPeriod { start_offset: assign.from, call });
     }
 
     fn poll(
         &mut self,
-        context: &CheckContext<'h>,
+        context: &IndexedHistoryAndFindings<'h>,
         call: usize,
         group: &'h str,
         consumer: u64,
@@ -142,7 +144,7 @@ impl<'h> GroupChecker<'h> {
         }
     }
 
-    fn commit(&mut self, context: &CheckContext<'h>, call: usize, commit: &'h Commit) {
+    fn commit(&mut self, context: &IndexedHistoryAndFindings<'h>, call: usize, commit: &'h Commit) {
         for part in &commit.parts {
             let partition_id = TopicPartitionRef { topic: &part.topic, part: part.part };
             let epoch = self.assignments.get(&(commit.consumer, partition_id)).map(|(epoch, _)| *epoch);
@@ -166,7 +168,7 @@ impl<'h> GroupChecker<'h> {
     }
 
     /// Checks that every record acknowledged before a group was drained was delivered to one of its members.
-    fn check_drained(&self, context: &CheckContext<'h>) {
+    fn check_drained(&self, context: &IndexedHistoryAndFindings<'h>) {
         for call in &context.history.calls {
             let (Op::Drain(drain), CallOutcome::Ok(_)) = (&call.op, &call.outcome) else { continue };
             for (partition_id, partition) in &context.partitions {
@@ -204,11 +206,11 @@ impl GroupPartitionHistory {
     /// Returns an ownership by another member, in a later epoch, that started before `at`.
     fn find_later_owner(
         &self,
-        context: &CheckContext<'_>,
+        context: &IndexedHistoryAndFindings<'_>,
         consumer: u64,
         epoch: u64,
         at: HistoryPosition,
-    ) -> Option<&OwnershipPeriod> {
+    ) -> Option<&PartitionOwnershipPeriod> {
         let later = self.ownerships.range((epoch.saturating_add(1), 0)..);
         let mut later = later.filter(|((_, other), _)| *other != consumer).map(|(_, ownership)| ownership);
         later.find(|ownership| {
@@ -220,7 +222,7 @@ impl GroupPartitionHistory {
     /// never decrease.
     fn check_commits_monotonic(
         &self,
-        context: &CheckContext<'_>,
+        context: &IndexedHistoryAndFindings<'_>,
         (group, partition_id): &GroupPartitionKey<'_>,
     ) {
         let report = |offset: u64, call: usize, before: &CommittedOffset| {
@@ -276,7 +278,7 @@ impl GroupPartitionHistory {
     /// Checks that every visible record below the committed offset was delivered to a member.
     fn check_no_skipped_records(
         &self,
-        context: &CheckContext<'_>,
+        context: &IndexedHistoryAndFindings<'_>,
         (group, partition_id): &GroupPartitionKey<'_>,
     ) {
         let Some(partition) = context.partitions.get(partition_id) else { return };

@@ -4,13 +4,13 @@
 use std::fmt::Write as _;
 
 use super::context::{
-    CheckContext, LastFinalRead, ObservationSource, PartitionHistory, TopicPartitionRef, ValueObservation,
-    format_value,
+    IndexedHistoryAndFindings, LastFinalRead, ObservationSource, PartitionHistory, TopicPartitionRef,
+    ValueObservation, format_value,
 };
 use super::findings::Anomaly;
 use crate::history::FinalReadRecord;
 
-pub(super) fn check(context: &CheckContext<'_>) {
+pub(super) fn check(context: &IndexedHistoryAndFindings<'_>) {
     let mut unread = 0;
     for (partition_id, partition) in &context.partitions {
         if partition.final_reads.is_empty() {
@@ -30,7 +30,7 @@ pub(super) fn check(context: &CheckContext<'_>) {
 
 /// Checks that every replica of a partition that was written to was read at the end of the run.
 fn check_all_replicas_read(
-    context: &CheckContext<'_>,
+    context: &IndexedHistoryAndFindings<'_>,
     partition_id: TopicPartitionRef<'_>,
     partition: &PartitionHistory<'_>,
 ) {
@@ -46,7 +46,7 @@ fn check_all_replicas_read(
 
 /// What a replica stores at an offset, compared with the expected value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum ReplicaValueComparison {
+enum ExpectedValueMatch {
     Expected,
     Different(u64),
     Missing,
@@ -61,7 +61,7 @@ struct FinalReadCursor<'h> {
     replica: u32,
     read: LastFinalRead<'h>,
     next: usize,
-    content: ReplicaValueComparison,
+    content: ExpectedValueMatch,
 }
 
 impl FinalReadCursor<'_> {
@@ -73,11 +73,11 @@ impl FinalReadCursor<'_> {
         self.next += rest.iter().take_while(|record| record.off < offset).count();
         let current = response.recs.get(self.next).filter(|record| record.off == offset);
         self.content = match current {
-            Some(record) if record.val == value => ReplicaValueComparison::Expected,
-            Some(record) => ReplicaValueComparison::Different(record.val),
-            None if offset < response.start && retention => ReplicaValueComparison::BelowLogStart,
-            None if offset >= response.hw => ReplicaValueComparison::AboveHighWatermark,
-            None => ReplicaValueComparison::Missing,
+            Some(record) if record.val == value => ExpectedValueMatch::Expected,
+            Some(record) => ExpectedValueMatch::Different(record.val),
+            None if offset < response.start && retention => ExpectedValueMatch::BelowLogStart,
+            None if offset >= response.hw => ExpectedValueMatch::AboveHighWatermark,
+            None => ExpectedValueMatch::Missing,
         };
     }
 }
@@ -85,7 +85,7 @@ impl FinalReadCursor<'_> {
 /// Checks that every record that was acknowledged with an offset, or read by a consumer, is in every final
 /// read.
 fn check_records_stored(
-    context: &CheckContext<'_>,
+    context: &IndexedHistoryAndFindings<'_>,
     partition_id: TopicPartitionRef<'_>,
     partition: &PartitionHistory<'_>,
 ) {
@@ -96,7 +96,7 @@ fn check_records_stored(
             replica: *replica,
             read: *read,
             next: 0,
-            content: ReplicaValueComparison::Expected,
+            content: ExpectedValueMatch::Expected,
         })
         .collect();
     for group in partition.observations.chunk_by(|a, b| (a.offset, a.value) == (b.offset, b.value)) {
@@ -110,16 +110,14 @@ fn check_records_stored(
         // counts as data loss only if the record was acknowledged.
         let is_acked = seen.source == ObservationSource::Ack;
         let is_lost = |cursor: &FinalReadCursor<'_>| match cursor.content {
-            ReplicaValueComparison::Missing => true,
-            ReplicaValueComparison::Different(_) => is_acked,
-            ReplicaValueComparison::Expected
-            | ReplicaValueComparison::BelowLogStart
-            | ReplicaValueComparison::AboveHighWatermark => false,
+            ExpectedValueMatch::Missing => true,
+            ExpectedValueMatch::Different(_) => is_acked,
+            ExpectedValueMatch::Expected
+            | ExpectedValueMatch::BelowLogStart
+            | ExpectedValueMatch::AboveHighWatermark => false,
         };
-        let lagging = cursors
-            .iter()
-            .filter(|cursor| cursor.content == ReplicaValueComparison::AboveHighWatermark)
-            .count();
+        let lagging =
+            cursors.iter().filter(|cursor| cursor.content == ExpectedValueMatch::AboveHighWatermark).count();
         if cursors.iter().any(is_lost) || lagging == cursors.len() {
             context.report(Anomaly::LostWrite, &partition_id, || describe_loss(context, seen, &cursors));
         } else if lagging > 0 {
@@ -129,7 +127,7 @@ fn check_records_stored(
 }
 
 fn describe_loss(
-    context: &CheckContext<'_>,
+    context: &IndexedHistoryAndFindings<'_>,
     seen: &ValueObservation,
     cursors: &[FinalReadCursor<'_>],
 ) -> String {
@@ -142,18 +140,18 @@ fn describe_loss(
     for cursor in cursors {
         let response = cursor.read.response;
         let status = match cursor.content {
-            ReplicaValueComparison::Expected => "has the record".to_owned(),
-            ReplicaValueComparison::Different(value) => {
+            ExpectedValueMatch::Expected => "has the record".to_owned(),
+            ExpectedValueMatch::Different(value) => {
                 format!("has value {} at that offset", format_value(value))
             }
-            ReplicaValueComparison::Missing if seen.offset < response.start => {
+            ExpectedValueMatch::Missing if seen.offset < response.start => {
                 format!("has log start offset {}", response.start)
             }
-            ReplicaValueComparison::Missing => "has no record at that offset".to_owned(),
-            ReplicaValueComparison::BelowLogStart => {
+            ExpectedValueMatch::Missing => "has no record at that offset".to_owned(),
+            ExpectedValueMatch::BelowLogStart => {
                 format!("deleted it by retention and has log start offset {}", response.start)
             }
-            ReplicaValueComparison::AboveHighWatermark => format!("has high watermark {}", response.hw),
+            ExpectedValueMatch::AboveHighWatermark => format!("has high watermark {}", response.hw),
         };
         let call = context.history.call_name(context.call(cursor.read.call));
         // Writing to a string cannot fail.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::context::{CheckContext, TopicPartitionRef};
+use super::context::{IndexedHistoryAndFindings, TopicPartitionRef};
 use super::findings::Anomaly;
 use crate::history::{CallOutcome, ObservedTopicMetadata, Op, Response};
 
@@ -20,7 +20,7 @@ struct ObservedMetadata<'h> {
     leaders: BTreeMap<(TopicPartitionRef<'h>, u32), (u32, usize)>,
 }
 
-pub(super) fn check(context: &CheckContext<'_>) {
+pub(super) fn check(context: &IndexedHistoryAndFindings<'_>) {
     let mut observed = ObservedMetadata::default();
     for (index, call) in context.history.calls.iter().enumerate() {
         let (Op::Metadata(request), CallOutcome::Ok(Response::Metadata(response))) =
@@ -41,7 +41,12 @@ pub(super) fn check(context: &CheckContext<'_>) {
 }
 
 impl<'h> ObservedMetadata<'h> {
-    fn check_topic_id(&mut self, context: &CheckContext<'h>, call: usize, view: &'h ObservedTopicMetadata) {
+    fn check_topic_id(
+        &mut self,
+        context: &IndexedHistoryAndFindings<'h>,
+        call: usize,
+        view: &'h ObservedTopicMetadata,
+    ) {
         let topic: &str = &view.topic;
         let (id, earlier_call) = *self.ids.entry(topic).or_insert((&view.id, call));
         if id != view.id {
@@ -71,7 +76,7 @@ impl<'h> ObservedMetadata<'h> {
     /// by any one broker must never decrease.
     fn check_partition_count(
         &mut self,
-        context: &CheckContext<'h>,
+        context: &IndexedHistoryAndFindings<'h>,
         call: usize,
         view: &'h ObservedTopicMetadata,
         broker: u32,
@@ -98,7 +103,12 @@ impl<'h> ObservedMetadata<'h> {
         }
     }
 
-    fn check_leaders(&mut self, context: &CheckContext<'h>, call: usize, view: &'h ObservedTopicMetadata) {
+    fn check_leaders(
+        &mut self,
+        context: &IndexedHistoryAndFindings<'h>,
+        call: usize,
+        view: &'h ObservedTopicMetadata,
+    ) {
         for (part, reported) in (0_u32..).zip(&view.parts) {
             let Some(leader) = reported.leader.filter(|_| reported.epoch > 0) else { continue };
             let partition_id = TopicPartitionRef { topic: &view.topic, part };

@@ -1,10 +1,10 @@
 //! Checks that each offset has only one value and that each value has only one offset.
 
-use super::context::{CheckContext, PartitionHistory, TopicPartitionRef, format_value};
+use super::context::{IndexedHistoryAndFindings, PartitionHistory, TopicPartitionRef, format_value};
 use super::findings::Anomaly;
 use crate::history::{AckLevel, CallOutcome, Response};
 
-pub(super) fn check(context: &CheckContext<'_>) {
+pub(super) fn check(context: &IndexedHistoryAndFindings<'_>) {
     for (partition_id, partition) in &context.partitions {
         check_inconsistent_offsets(context, *partition_id, partition);
         check_duplicates(context, *partition_id, partition);
@@ -13,7 +13,7 @@ pub(super) fn check(context: &CheckContext<'_>) {
 }
 
 fn check_inconsistent_offsets(
-    context: &CheckContext<'_>,
+    context: &IndexedHistoryAndFindings<'_>,
     partition_id: TopicPartitionRef<'_>,
     partition: &PartitionHistory<'_>,
 ) {
@@ -38,7 +38,7 @@ fn check_inconsistent_offsets(
 /// Checks that no record from an idempotent producer is stored twice. Other producers are exempt, because the
 /// client library may write a duplicate when it retries and the history does not show those retries.
 fn check_duplicates(
-    context: &CheckContext<'_>,
+    context: &IndexedHistoryAndFindings<'_>,
     partition_id: TopicPartitionRef<'_>,
     partition: &PartitionHistory<'_>,
 ) {
@@ -68,7 +68,7 @@ fn check_duplicates(
 }
 
 fn check_missing_offsets(
-    context: &CheckContext<'_>,
+    context: &IndexedHistoryAndFindings<'_>,
     partition_id: TopicPartitionRef<'_>,
     partition: &PartitionHistory<'_>,
 ) {

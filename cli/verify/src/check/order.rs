@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use super::context::{CheckContext, PartitionHistory, TopicPartitionRef, format_value};
+use super::context::{IndexedHistoryAndFindings, PartitionHistory, TopicPartitionRef, format_value};
 use super::findings::Anomaly;
 use super::monotonic::{MonotonicityEvent, ObservedOffset, find_regressions};
 use crate::history::{CallOutcome, Op, Response, Send};
 
-pub(super) fn check(context: &CheckContext<'_>) {
+pub(super) fn check(context: &IndexedHistoryAndFindings<'_>) {
     for (partition_id, partition) in &context.partitions {
         check_real_time_order(context, *partition_id, partition);
         check_producer_order(context, *partition_id, partition);
@@ -17,7 +17,7 @@ pub(super) fn check(context: &CheckContext<'_>) {
 /// Checks that a record sent after another one was acknowledged has a higher offset, regardless of the
 /// producer. Offsets are assigned when entries are applied, and the later record did not exist at that time.
 fn check_real_time_order(
-    context: &CheckContext<'_>,
+    context: &IndexedHistoryAndFindings<'_>,
     partition_id: TopicPartitionRef<'_>,
     partition: &PartitionHistory<'_>,
 ) {
@@ -55,7 +55,7 @@ fn lowest_offset(partition: &PartitionHistory<'_>, send: &Send) -> Option<u64> {
 /// abandoned a record with an unknown outcome, which can then be written after its successors, so later
 /// records are compared only with acknowledged ones.
 fn check_producer_order(
-    context: &CheckContext<'_>,
+    context: &IndexedHistoryAndFindings<'_>,
     partition_id: TopicPartitionRef<'_>,
     partition: &PartitionHistory<'_>,
 ) {

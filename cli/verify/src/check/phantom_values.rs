@@ -1,17 +1,19 @@
 //! Checks that every value that was read had been sent, and that its send did not definitely fail.
 
-use super::context::{CheckContext, ObservationSource, PartitionHistory, TopicPartitionRef, format_value};
+use super::context::{
+    IndexedHistoryAndFindings, ObservationSource, PartitionHistory, TopicPartitionRef, format_value,
+};
 use super::findings::Anomaly;
 use crate::history::CallOutcome;
 
-pub(super) fn check(context: &CheckContext<'_>) {
+pub(super) fn check(context: &IndexedHistoryAndFindings<'_>) {
     for (partition_id, partition) in &context.partitions {
         check_partition(context, *partition_id, partition);
     }
 }
 
 fn check_partition(
-    context: &CheckContext<'_>,
+    context: &IndexedHistoryAndFindings<'_>,
     partition_id: TopicPartitionRef<'_>,
     partition: &PartitionHistory<'_>,
 ) {

@@ -2,14 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use super::context::{CheckContext, PartitionHistory, TopicPartitionRef, format_value};
+use super::context::{IndexedHistoryAndFindings, PartitionHistory, TopicPartitionRef, format_value};
 use super::findings::Anomaly;
 use crate::history::{CallOutcome, Op, PolledPartition, Response, SeekTo};
 
 /// The next expected offset for each consumer and partition. If there is no entry, any offset is accepted.
 type ExpectedPollOffsets<'h> = BTreeMap<(u64, TopicPartitionRef<'h>), u64>;
 
-pub(super) fn check(context: &CheckContext<'_>) {
+pub(super) fn check(context: &IndexedHistoryAndFindings<'_>) {
     let mut positions = ExpectedPollOffsets::new();
     for index in context.calls_by_completion() {
         let call = context.call(index);
@@ -53,7 +53,7 @@ pub(super) fn check(context: &CheckContext<'_>) {
 
 /// Checks the records that one poll returned for one partition.
 struct PollChecker<'a, 'h> {
-    context: &'a CheckContext<'h>,
+    context: &'a IndexedHistoryAndFindings<'h>,
     partition_id: TopicPartitionRef<'h>,
     partition: &'a PartitionHistory<'h>,
     call: usize,

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use super::context::{CheckContext, ObservationSource, TopicPartitionRef, format_value};
+use super::context::{IndexedHistoryAndFindings, ObservationSource, TopicPartitionRef, format_value};
 use super::findings::Anomaly;
 use crate::history::{
     CallOutcome, DeadLetter, HistoryPosition, Op, OpenQueue, ReceiveResponse, Response, Settle, SettleAction,
@@ -45,7 +45,7 @@ struct QueueHistory<'h> {
     drain_calls: Vec<usize>,
 }
 
-pub(super) fn check(context: &CheckContext<'_>) {
+pub(super) fn check(context: &IndexedHistoryAndFindings<'_>) {
     for (name, queue) in collect_queues(context) {
         for ((partition_id, offset), history) in &queue.records {
             history.check_no_redelivery_after_settlement(context, name, partition_id, *offset);
@@ -68,7 +68,7 @@ pub(super) fn check(context: &CheckContext<'_>) {
     }
 }
 
-fn collect_queues<'h>(context: &CheckContext<'h>) -> BTreeMap<&'h str, QueueHistory<'h>> {
+fn collect_queues<'h>(context: &IndexedHistoryAndFindings<'h>) -> BTreeMap<&'h str, QueueHistory<'h>> {
     let mut queues: BTreeMap<&str, QueueHistory<'_>> = BTreeMap::new();
     for (index, call) in context.history.calls.iter().enumerate() {
         match (&call.op, &call.outcome) {
@@ -107,7 +107,7 @@ fn collect_queues<'h>(context: &CheckContext<'h>) -> BTreeMap<&'h str, QueueHist
 impl<'h> QueueHistory<'h> {
     fn receive(
         &mut self,
-        context: &CheckContext<'h>,
+        context: &IndexedHistoryAndFindings<'h>,
         index: usize,
         in_order: bool,
         response: &'h ReceiveResponse,
@@ -131,7 +131,7 @@ impl<'h> QueueHistory<'h> {
         }
     }
 
-    fn settle(&mut self, context: &CheckContext<'h>, index: usize, settle: &'h Settle) {
+    fn settle(&mut self, context: &IndexedHistoryAndFindings<'h>, index: usize, settle: &'h Settle) {
         if !settle.action.is_terminal() {
             return;
         }
@@ -159,7 +159,7 @@ impl<'h> QueueHistory<'h> {
 
     /// Checks that a record was delivered only after all earlier records with the same key were settled, or
     /// in the same batch as those records.
-    fn check_key_order(&self, context: &CheckContext<'_>, name: &str) {
+    fn check_key_order(&self, context: &IndexedHistoryAndFindings<'_>, name: &str) {
         // Records deleted by retention are never settled by a client.
         let settlements_known = self.dead_letters_known() && !context.expectations.retention;
         let mut keys: BTreeMap<(TopicPartitionRef<'_>, &str), Vec<(u64, &RecordDeliveryHistory<'_>)>> =
@@ -172,7 +172,7 @@ impl<'h> QueueHistory<'h> {
         for ((partition_id, key), records) in keys {
             // For each record: the latest delivery and the latest settlement among that record and all
             // earlier ones.
-            let mut prefixes: Vec<SameKeyLatestEvents> = Vec::with_capacity(records.len());
+            let mut prefixes: Vec<KeyLastDeliveryAndSettle> = Vec::with_capacity(records.len());
             for (offset, history) in &records {
                 let predecessors = prefixes.last().copied().unwrap_or_default();
                 let head = records.partition_point(|(other, _)| *other < history.key_batch_start);
@@ -202,7 +202,7 @@ impl<'h> QueueHistory<'h> {
 
     /// Checks that every record that existed when the queue was drained was either acknowledged or
     /// dead-lettered.
-    fn check_no_dropped_records(&self, context: &CheckContext<'_>, name: &str) {
+    fn check_no_dropped_records(&self, context: &IndexedHistoryAndFindings<'_>, name: &str) {
         let Some(settings) = self.settings.filter(|_| self.dead_letters_known()) else { return };
         for drain_call in &self.drain_calls {
             let invoked = context.call(*drain_call).invoked;
@@ -245,12 +245,12 @@ impl<'h> QueueHistory<'h> {
 /// The latest delivery and the latest settlement, each with its offset, among a set of earlier records with
 /// the same key.
 #[derive(Clone, Copy, Default)]
-struct SameKeyLatestEvents {
+struct KeyLastDeliveryAndSettle {
     last_delivery: Option<(TimeAndCallIndex, u64)>,
     last_settlement: Option<(Option<TimeAndCallIndex>, u64)>,
 }
 
-impl SameKeyLatestEvents {
+impl KeyLastDeliveryAndSettle {
     /// Returns the set extended by one record.
     fn with_record(
         mut self,
@@ -279,7 +279,7 @@ impl SameKeyLatestEvents {
     fn find_early_delivery(
         &self,
         history: &RecordDeliveryHistory<'_>,
-        context: &CheckContext<'_>,
+        context: &IndexedHistoryAndFindings<'_>,
     ) -> Option<String> {
         let (first, call) = history.first_delivery?;
         let call = || context.describe_call(call);
@@ -310,7 +310,7 @@ impl SameKeyLatestEvents {
     fn find_late_redelivery(
         &self,
         history: &RecordDeliveryHistory<'_>,
-        context: &CheckContext<'_>,
+        context: &IndexedHistoryAndFindings<'_>,
     ) -> Option<String> {
         let ((redelivered, other), earlier) = self.last_delivery?;
         // Compare completion times, because the receive that started first may complete last.
@@ -331,7 +331,7 @@ impl SameKeyLatestEvents {
 impl RecordDeliveryHistory<'_> {
     fn check_no_redelivery_after_settlement(
         &self,
-        context: &CheckContext<'_>,
+        context: &IndexedHistoryAndFindings<'_>,
         name: &str,
         partition_id: &TopicPartitionRef<'_>,
         offset: u64,

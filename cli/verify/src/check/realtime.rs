@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use super::context::{CheckContext, TopicPartitionRef};
+use super::context::{IndexedHistoryAndFindings, TopicPartitionRef};
 use super::findings::Anomaly;
 use super::monotonic::{MonotonicityEvent, ObservedOffset, find_regressions};
 use crate::history::{CallOutcome, CallWithOutcome, HistoryPosition, Op, Response, StartOrEndOffset};
@@ -26,15 +26,15 @@ enum ObservingClientId {
 }
 
 #[derive(Default)]
-struct OffsetTimeline<'h> {
+struct OffsetMonotonicityEvents<'h> {
     /// For each partition: the observed end offsets and all linearizable end offset queries.
     end_offsets: BTreeMap<TopicPartitionRef<'h>, MonotonicityEvents>,
     /// The offsets returned to each client.
     by_client: BTreeMap<ClientOffsetKey<'h>, MonotonicityEvents>,
 }
 
-pub(super) fn check(context: &CheckContext<'_>) {
-    let mut timeline = OffsetTimeline::default();
+pub(super) fn check(context: &IndexedHistoryAndFindings<'_>) {
+    let mut timeline = OffsetMonotonicityEvents::default();
     for (index, call) in context.history.calls.iter().enumerate() {
         let (CallOutcome::Ok(response), Some(at)) = (&call.outcome, call.completed) else { continue };
         timeline.add_call(index, call, response, at);
@@ -68,7 +68,7 @@ pub(super) fn check(context: &CheckContext<'_>) {
     }
 }
 
-impl<'h> OffsetTimeline<'h> {
+impl<'h> OffsetMonotonicityEvents<'h> {
     fn add_call(
         &mut self,
         index: usize,

@@ -1,10 +1,10 @@
 //! Checks that all replicas of a partition are identical and that no log has offset gaps.
 
-use super::context::{CheckContext, LastFinalRead, TopicPartitionRef, format_value};
+use super::context::{IndexedHistoryAndFindings, LastFinalRead, TopicPartitionRef, format_value};
 use super::findings::Anomaly;
 use crate::history::FinalReadRecord;
 
-pub(super) fn check(context: &CheckContext<'_>) {
+pub(super) fn check(context: &IndexedHistoryAndFindings<'_>) {
     for (partition_id, partition) in &context.partitions {
         for (replica, read) in &partition.final_reads {
             check_offsets_increase(context, *partition_id, *replica, *read);
@@ -23,7 +23,7 @@ pub(super) fn check(context: &CheckContext<'_>) {
 }
 
 fn check_offsets_increase(
-    context: &CheckContext<'_>,
+    context: &IndexedHistoryAndFindings<'_>,
     partition_id: TopicPartitionRef<'_>,
     _: u32,
     read: LastFinalRead<'_>,
@@ -45,7 +45,7 @@ fn check_offsets_increase(
 
 /// Checks a replica for offset gaps. Reports the first gap and the total number of missing offsets.
 fn check_no_gaps(
-    context: &CheckContext<'_>,
+    context: &IndexedHistoryAndFindings<'_>,
     partition_id: TopicPartitionRef<'_>,
     replica: u32,
     read: LastFinalRead<'_>,
@@ -76,7 +76,7 @@ fn check_no_gaps(
 
 /// Compares two replicas over the offset range that both have committed.
 fn check_replicas_match(
-    context: &CheckContext<'_>,
+    context: &IndexedHistoryAndFindings<'_>,
     partition_id: TopicPartitionRef<'_>,
     pair: [(u32, LastFinalRead<'_>); 2],
 ) {

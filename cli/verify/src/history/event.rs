@@ -79,8 +79,7 @@ pub enum HistoryEventPayload {
         err: String,
     },
     /// A fault was injected into the cluster.
-    #[serde(rename = "fault")]
-    FaultDescription(FaultDescription),
+    Fault(FaultDescription),
     /// The recording finished cleanly.
     End {
         /// Number of lines before this one.

@@ -320,7 +320,7 @@ impl HistoryFileLoader<'_> {
             HistoryEventPayload::Info { id, err } => {
                 self.complete_call(history, at, id, CallOutcome::Info(err))?
             }
-            HistoryEventPayload::FaultDescription(fault) => history.faults.push(FaultEvent { at, fault }),
+            HistoryEventPayload::Fault(fault) => history.faults.push(FaultEvent { at, fault }),
             HistoryEventPayload::End { events } if events == self.lines => self.ended = true,
             HistoryEventPayload::End { events } => {
                 let problem = format!(

@@ -67,7 +67,7 @@ impl HistoryEvent {
             EventType::Info => {
                 HistoryEventPayload::Info { id: id()?, err: parse_json::<ErrorFields>(line)?.err }
             }
-            EventType::Fault => HistoryEventPayload::FaultDescription(parse_json(line)?),
+            EventType::Fault => HistoryEventPayload::Fault(parse_json(line)?),
             EventType::End => HistoryEventPayload::End { events: parse_json::<EndFields>(line)?.events },
         };
         Ok(Self { t: header.t, w: header.w, kind })

@@ -13,7 +13,7 @@ use super::event::{
 use super::load_and_merge::{History, HistoryError};
 
 /// Returns the time in nanoseconds since the harness started. All recorders of a run share one clock.
-pub type Clock = Arc<dyn Fn() -> u64 + std::marker::Send + Sync>;
+pub type RecorderClockFn = Arc<dyn Fn() -> u64 + std::marker::Send + Sync>;
 
 /// Records the calls of any number of workers. Cloning is cheap, and all clones write to the same sink.
 ///
@@ -22,12 +22,12 @@ pub type Clock = Arc<dyn Fn() -> u64 + std::marker::Send + Sync>;
 /// returned also follows it in the history, regardless of the clock's resolution.
 #[derive(Clone)]
 pub struct HistoryRecorder {
-    clock: Clock,
+    clock: RecorderClockFn,
     state: Arc<Mutex<RecorderState>>,
 }
 
 struct RecorderState {
-    sink: Sink,
+    sink: HistoryEventSink,
     calls: u64,
     /// The worker of each call that has no outcome yet.
     pending: BTreeMap<CallId, u32>,
@@ -37,7 +37,7 @@ struct RecorderState {
     write_error: Option<std::io::Error>,
 }
 
-enum Sink {
+enum HistoryEventSink {
     Memory(Vec<HistoryEvent>),
     Writer(Box<dyn Write + std::marker::Send>),
 }
@@ -50,8 +50,8 @@ impl fmt::Debug for HistoryRecorder {
 
 impl HistoryRecorder {
     /// Creates a recorder that keeps the history in memory. Retrieve it with [`history`](Self::history).
-    pub fn memory(clock: Clock) -> Self {
-        Self::new(clock, Sink::Memory(Vec::new()))
+    pub fn memory(clock: RecorderClockFn) -> Self {
+        Self::new(clock, HistoryEventSink::Memory(Vec::new()))
     }
 
     /// Creates a recorder that writes the history to a new file.
@@ -62,18 +62,18 @@ impl HistoryRecorder {
         clippy::disallowed_types,
         reason = "a history file belongs to the user who runs the check and is not broker data"
     )]
-    pub fn file(clock: Clock, path: &Path) -> Result<Self, HistoryError> {
+    pub fn file(clock: RecorderClockFn, path: &Path) -> Result<Self, HistoryError> {
         let file = std::fs::File::create(path)
             .map_err(|source| HistoryError::Io { path: path.display().to_string(), source })?;
         Ok(Self::writer(clock, Box::new(file)))
     }
 
     /// Creates a recorder that writes the history to `writer` through a buffer.
-    pub fn writer(clock: Clock, writer: Box<dyn Write + std::marker::Send>) -> Self {
-        Self::new(clock, Sink::Writer(Box::new(BufWriter::with_capacity(BUFFER_BYTES, writer))))
+    pub fn writer(clock: RecorderClockFn, writer: Box<dyn Write + std::marker::Send>) -> Self {
+        Self::new(clock, HistoryEventSink::Writer(Box::new(BufWriter::with_capacity(BUFFER_BYTES, writer))))
     }
 
-    fn new(clock: Clock, sink: Sink) -> Self {
+    fn new(clock: RecorderClockFn, sink: HistoryEventSink) -> Self {
         let state = RecorderState {
             sink,
             calls: 0,
@@ -134,7 +134,7 @@ impl HistoryRecorder {
     ) {
         let fault =
             FaultDescription { kind: kind.into(), target: target.into(), outcome, detail: detail.into() };
-        self.write(&mut self.lock(), 0, HistoryEventPayload::FaultDescription(fault));
+        self.write(&mut self.lock(), 0, HistoryEventPayload::Fault(fault));
     }
 
     /// Returns the number of events recorded so far.
@@ -154,7 +154,7 @@ impl HistoryRecorder {
             let events = state.events;
             self.write(&mut state, 0, HistoryEventPayload::End { events });
             state.finished = true;
-            if let Sink::Writer(writer) = &mut state.sink
+            if let HistoryEventSink::Writer(writer) = &mut state.sink
                 && let Err(error) = writer.flush()
             {
                 state.write_error.get_or_insert(error);
@@ -180,8 +180,8 @@ impl HistoryRecorder {
     /// writer.
     pub fn take_events(&self) -> Vec<HistoryEvent> {
         match &mut self.lock().sink {
-            Sink::Memory(events) => std::mem::take(events),
-            Sink::Writer(_) => Vec::new(),
+            HistoryEventSink::Memory(events) => std::mem::take(events),
+            HistoryEventSink::Writer(_) => Vec::new(),
         }
     }
 
@@ -203,8 +203,8 @@ impl HistoryRecorder {
         let event = HistoryEvent { t: state.last_time, w: worker, kind };
         state.events += 1;
         match &mut state.sink {
-            Sink::Memory(events) => events.push(event),
-            Sink::Writer(writer) => {
+            HistoryEventSink::Memory(events) => events.push(event),
+            HistoryEventSink::Writer(writer) => {
                 let written = serde_json::to_writer(&mut *writer, &event)
                     .map_err(std::io::Error::from)
                     .and_then(|()| writer.write_all(b"\n"));

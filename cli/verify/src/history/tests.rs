@@ -7,7 +7,7 @@ use super::*;
 const BEGIN: &str = "{\"t\":0,\"w\":0,\"e\":\"begin\",\"version\":1}\n";
 
 /// Returns a clock that advances by 10 ns each time it is read.
-fn ticking_clock() -> Clock {
+fn ticking_clock() -> RecorderClockFn {
     let now = AtomicU64::new(0);
     Arc::new(move || now.fetch_add(10, Ordering::Relaxed))
 }

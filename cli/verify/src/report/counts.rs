@@ -70,7 +70,7 @@ impl SendCountsByAcks {
 
 /// Counts of read operations.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]
-pub struct ReadCounts {
+pub struct ReadOperationCounts {
     /// Consumer polls.
     pub polls: CallCounts,
     /// Records returned by polls.
@@ -85,7 +85,7 @@ pub struct ReadCounts {
 
 /// Counts of consumer group operations.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]
-pub struct GroupCounts {
+pub struct GroupOperationCounts {
     /// Partition assignments to members.
     pub assigned: u64,
     /// Offset commits.
@@ -96,7 +96,7 @@ pub struct GroupCounts {
 
 /// Counts of queue operations.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]
-pub struct QueueCounts {
+pub struct QueueOperationCounts {
     /// Records delivered to workers, including redeliveries.
     pub received: u64,
     /// Settlements, each covering one record or a range of records.
@@ -109,7 +109,7 @@ pub struct QueueCounts {
     pub delayed: CallCounts,
 }
 
-impl QueueCounts {
+impl QueueOperationCounts {
     /// Returns true if the history has no operations on queues or delayed records.
     #[must_use]
     pub fn is_empty(&self) -> bool {
@@ -149,16 +149,16 @@ pub struct HistoryCounts {
     /// Records passed to producers, by `acks` level.
     pub sends: SendCountsByAcks,
     /// Polls, seeks and final reads.
-    pub reads: ReadCounts,
+    pub reads: ReadOperationCounts,
     /// Queries for offsets.
     pub list_offsets: CallCounts,
     /// Queries for metadata.
     pub metadata: CallCounts,
     /// Consumer group operations.
-    pub groups: GroupCounts,
+    pub groups: GroupOperationCounts,
     /// Queue operations. Omitted from the JSON if there were none.
-    #[serde(skip_serializing_if = "QueueCounts::is_empty")]
-    pub queues: QueueCounts,
+    #[serde(skip_serializing_if = "QueueOperationCounts::is_empty")]
+    pub queues: QueueOperationCounts,
     /// Faults by kind.
     pub faults: BTreeMap<String, FaultCounts>,
     #[serde(skip)]

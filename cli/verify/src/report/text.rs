@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use super::counts::{CallCounts, FaultCounts, QueueCounts, SendOutcomeCounts};
+use super::counts::{CallCounts, FaultCounts, QueueOperationCounts, SendOutcomeCounts};
 use super::{Report, WINDOW_MIN_MS, WriteAvailabilityGap};
 use crate::check::{Anomaly, Finding};
 
@@ -54,7 +54,8 @@ impl fmt::Display for Report {
             writeln!(f, "groups       {assigned} partitions assigned; commits: {commits}")?;
         }
         if !counts.queues.is_empty() {
-            let QueueCounts { received, settled, letters: dead_letters, delayed, .. } = counts.queues;
+            let QueueOperationCounts { received, settled, letters: dead_letters, delayed, .. } =
+                counts.queues;
             let (received, dead_letters) = (format_count(received), format_count(dead_letters));
             writeln!(
                 f,

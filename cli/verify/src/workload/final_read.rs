@@ -53,7 +53,7 @@ impl FinalReadSpec {
 
 /// A replica that did not catch up or could not be read.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct UnreadableReplica {
+pub struct LaggingOrUnreadableReplica {
     /// Topic.
     pub topic: String,
     /// Partition.
@@ -67,7 +67,7 @@ pub struct UnreadableReplica {
     pub reason: String,
 }
 
-impl fmt::Display for UnreadableReplica {
+impl fmt::Display for LaggingOrUnreadableReplica {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}/{}", self.topic, self.partition)?;
         if let Some(broker) = self.broker {
@@ -87,7 +87,7 @@ pub struct FinalReadSummary {
     pub records: u64,
     /// Replicas that were not read, or were not read up to the leader's end offset. Empty if there were no
     /// problems.
-    pub problems: Vec<UnreadableReplica>,
+    pub problems: Vec<LaggingOrUnreadableReplica>,
 }
 
 /// Waits until the replicas of every partition have reached the leader's linearizable (quorum-confirmed) end
@@ -154,7 +154,7 @@ struct ReplicaToRead<'a> {
     end: u64,
 }
 
-type ReplicaStatus<'a> = (Vec<ReplicaToRead<'a>>, Vec<UnreadableReplica>);
+type ReplicaStatus<'a> = (Vec<ReplicaToRead<'a>>, Vec<LaggingOrUnreadableReplica>);
 
 /// Returns the replicas that can be read, and the problems of those that have not reached their leader's end
 /// offset.
@@ -225,7 +225,7 @@ async fn read_replica(
     spec: &FinalReadSpec,
     recorder: &HistoryRecorder,
     replica: ReplicaToRead<'_>,
-) -> Result<u64, UnreadableReplica> {
+) -> Result<u64, LaggingOrUnreadableReplica> {
     let ReplicaToRead { target, broker, in_sync, pinned, end } = replica;
     let to_problem = |reason: String| new_problem(target, Some((broker, in_sync)), &reason);
     let deadline = Instant::now() + spec.read_timeout;
@@ -271,8 +271,12 @@ fn is_transient(error: &ApiError) -> bool {
     error.code.retriable() || error.code == ErrorCode::OffsetOutOfRange
 }
 
-fn new_problem(target: &WorkloadPartition, broker: Option<(u32, bool)>, reason: &str) -> UnreadableReplica {
-    UnreadableReplica {
+fn new_problem(
+    target: &WorkloadPartition,
+    broker: Option<(u32, bool)>,
+    reason: &str,
+) -> LaggingOrUnreadableReplica {
+    LaggingOrUnreadableReplica {
         topic: target.topic.to_string(),
         partition: target.part,
         broker: broker.map(|(broker, _)| broker),

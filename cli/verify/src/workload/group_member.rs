@@ -298,7 +298,7 @@ impl GroupMember {
 /// A consumer group or queue could not be drained.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("failed to drain group {group:?}: {reason}")]
-pub struct DrainError {
+pub struct GroupOrQueueDrainError {
     /// The name of the group or queue.
     pub group: String,
     /// Why it was not drained.
@@ -311,7 +311,10 @@ pub struct DrainError {
 /// # Errors
 /// Fails if a client error occurs, or if the group is not drained before the timeout, which means that the
 /// cluster is not making progress.
-pub async fn drain_group(spec: &GroupDrainSpec, recorder: &HistoryRecorder) -> Result<(), DrainError> {
+pub async fn drain_group(
+    spec: &GroupDrainSpec,
+    recorder: &HistoryRecorder,
+) -> Result<(), GroupOrQueueDrainError> {
     let worker = CommonWorkerState::for_drain(spec.worker, &spec.client, recorder, &spec.topics);
     let mut member =
         GroupMember::new(worker, GroupMemberSpec { group: spec.group.clone(), ..GroupMemberSpec::default() });
@@ -332,5 +335,5 @@ pub async fn drain_group(spec: &GroupDrainSpec, recorder: &HistoryRecorder) -> R
         }
     };
     recorder.info(call, &reason);
-    Err(DrainError { group: spec.group.clone(), reason })
+    Err(GroupOrQueueDrainError { group: spec.group.clone(), reason })
 }

@@ -49,16 +49,16 @@ use self::group_member::GroupMember;
 use self::observer::OffsetAndLeaderObserver;
 use self::queue_worker::QueueWorker;
 use self::raw_writer::RawProduceRpcWriter;
-use self::reader::Reader;
+use self::reader::PollingReaderWorker;
 use self::rng::WorkerRng;
 use self::worker::{CommonWorkerState, WorkloadPartition};
-use self::writer::Writer;
+use self::writer::SdkWriterWorker;
 use crate::history::HistoryRecorder;
 
-pub use self::final_read::{FinalReadSpec, FinalReadSummary, UnreadableReplica, final_read};
-pub use self::group_member::{DrainError, drain_group};
+pub use self::final_read::{FinalReadSpec, FinalReadSummary, LaggingOrUnreadableReplica, final_read};
+pub use self::group_member::{GroupOrQueueDrainError, drain_group};
 pub use self::progress::{
-    PartitionProgress, ProgressHandle, WorkerProgress, WorkerRole, WorkloadProgressSnapshot,
+    PartitionProgress, ProgressCountersHandle, WorkerProgress, WorkerRole, WorkloadProgressSnapshot,
 };
 pub use self::queue_lifecycle::{create_queue, drain_queue};
 pub use self::spec::{
@@ -73,7 +73,7 @@ pub use self::value_encoding::{decode as decode_value, encode as encode_value};
 pub struct Workload {
     spec: WorkloadSpec,
     recorder: HistoryRecorder,
-    progress: ProgressHandle,
+    progress: ProgressCountersHandle,
 }
 
 impl Workload {
@@ -83,12 +83,12 @@ impl Workload {
     /// Returns an error that lists every invalid option.
     pub fn new(spec: WorkloadSpec, recorder: HistoryRecorder) -> Result<Self, SpecError> {
         spec.validate()?;
-        let progress = ProgressHandle::new(&spec);
+        let progress = ProgressCountersHandle::new(&spec);
         Ok(Self { spec, recorder, progress })
     }
 
     /// Returns a handle to the progress counters, which can be read at any time.
-    pub fn progress(&self) -> ProgressHandle {
+    pub fn progress(&self) -> ProgressCountersHandle {
         self.progress.clone()
     }
 
@@ -115,10 +115,12 @@ impl Workload {
         };
         let mut workers = JoinSet::new();
         for writer in &spec.writers {
-            workers.spawn(Writer::new(new_worker(), writer.clone()).run(stop.clone(), spec.shutdown_timeout));
+            workers.spawn(
+                SdkWriterWorker::new(new_worker(), writer.clone()).run(stop.clone(), spec.shutdown_timeout),
+            );
         }
         for reader in &spec.readers {
-            workers.spawn(Reader::new(new_worker(), *reader).run(stop.clone()));
+            workers.spawn(PollingReaderWorker::new(new_worker(), *reader).run(stop.clone()));
         }
         for observer in &spec.observers {
             workers.spawn(OffsetAndLeaderObserver::new(new_worker(), *observer).run(stop.clone()));

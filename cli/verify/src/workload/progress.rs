@@ -102,12 +102,12 @@ impl WorkloadProgressSnapshot {
 
 /// A cheaply cloneable handle to the counters of a running workload.
 #[derive(Debug, Clone, Default)]
-pub struct ProgressHandle {
+pub struct ProgressCountersHandle {
     first_worker: u32,
     current: Arc<Mutex<WorkloadProgressSnapshot>>,
 }
 
-impl ProgressHandle {
+impl ProgressCountersHandle {
     pub(super) fn new(spec: &WorkloadSpec) -> Self {
         let roles = [
             (WorkerRole::Writer, spec.writers.len()),
@@ -172,9 +172,9 @@ mod tests {
 
     use super::*;
 
-    fn new_handle() -> ProgressHandle {
+    fn new_handle() -> ProgressCountersHandle {
         let clients = Arc::new(|_| ClientConfig::default());
-        ProgressHandle::new(&WorkloadSpec {
+        ProgressCountersHandle::new(&WorkloadSpec {
             first_worker: 7,
             ..WorkloadSpec::new(1, clients, vec![WorkloadTopic::new("t", 2)])
         })

@@ -8,7 +8,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 use wire::error_code::ErrorCode;
 use wire::pb;
 
-use super::group_member::DrainError;
+use super::group_member::GroupOrQueueDrainError;
 use super::queue_worker::{begin_receive, complete_receive, receive, settle};
 use super::spec::{QueueDrainSpec, QueueSpec, WorkloadTopic};
 use super::value_encoding;
@@ -110,7 +110,10 @@ where
 /// # Errors
 /// Fails if a step does not finish before the timeout, which means that the queue is not delivering its
 /// records, or if the final check for abandoned receives fails.
-pub async fn drain_queue(spec: &QueueDrainSpec, recorder: &HistoryRecorder) -> Result<(), DrainError> {
+pub async fn drain_queue(
+    spec: &QueueDrainSpec,
+    recorder: &HistoryRecorder,
+) -> Result<(), GroupOrQueueDrainError> {
     let worker = CommonWorkerState::for_drain(spec.worker, &spec.client, recorder, &[]);
     let result = async {
         let client = Client::start(spec.client.clone()).map_err(|error| error.to_string())?;
@@ -124,7 +127,7 @@ pub async fn drain_queue(spec: &QueueDrainSpec, recorder: &HistoryRecorder) -> R
         Ok(())
     };
     let group = spec.queue.as_ref().map_or_else(String::new, |queue| queue.name.clone());
-    result.await.map_err(|reason| DrainError { group, reason })
+    result.await.map_err(|reason| GroupOrQueueDrainError { group, reason })
 }
 
 /// Waits until all delayed records have been delivered to their topics.

@@ -30,7 +30,7 @@ struct ConsumedRange {
     timestamp_ms: i64,
 }
 
-pub(super) struct Reader {
+pub(super) struct PollingReaderWorker {
     worker: CommonWorkerState,
     spec: ReaderSpec,
     /// Number of consumers created so far.
@@ -38,7 +38,7 @@ pub(super) struct Reader {
     read_ranges: BTreeMap<WorkloadPartition, ConsumedRange>,
 }
 
-impl Reader {
+impl PollingReaderWorker {
     pub(super) fn new(worker: CommonWorkerState, spec: ReaderSpec) -> Self {
         Self { worker, spec, consumers_created: 0, read_ranges: BTreeMap::new() }
     }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use client::{ClientConfig, ClientError, TopicPartition};
 
-use super::progress::{ProgressHandle, WorkerProgress};
+use super::progress::{ProgressCountersHandle, WorkerProgress};
 use super::rng::WorkerRng;
 use super::spec::WorkloadTopic;
 use crate::history::{CallId, HistoryRecorder, Op, Response};
@@ -39,7 +39,7 @@ pub(super) struct CommonWorkerState {
     pub(super) number: u32,
     pub(super) config: ClientConfig,
     pub(super) recorder: HistoryRecorder,
-    pub(super) progress: ProgressHandle,
+    pub(super) progress: ProgressCountersHandle,
     pub(super) rng: WorkerRng,
     pub(super) partitions: Arc<[WorkloadPartition]>,
 }
@@ -56,7 +56,7 @@ impl CommonWorkerState {
             number,
             config: config.clone(),
             recorder: recorder.clone(),
-            progress: ProgressHandle::default(),
+            progress: ProgressCountersHandle::default(),
             rng: WorkerRng::new(0, number),
             partitions: WorkloadPartition::all(topics).into(),
         }

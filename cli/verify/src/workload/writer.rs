@@ -34,7 +34,7 @@ struct CompletedSend {
     outcome: Result<RecordMetadata, DeliveryError>,
 }
 
-pub(super) struct Writer {
+pub(super) struct SdkWriterWorker {
     worker: CommonWorkerState,
     spec: WriterSpec,
     /// Number of producers created so far.
@@ -48,7 +48,7 @@ pub(super) struct Writer {
     pending_calls: std::collections::BTreeSet<CallId>,
 }
 
-impl Writer {
+impl SdkWriterWorker {
     pub(super) fn new(worker: CommonWorkerState, spec: WriterSpec) -> Self {
         let (in_flight, pending_calls) = Default::default();
         Self { worker, spec, producers_created: 0, values_sent: 0, seq: 0, in_flight, pending_calls }

@@ -63,7 +63,7 @@ impl PerformanceTarget {
 
 /// One row of the result table: a metric, optionally with a baseline and a target.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct MetricRow {
+pub(super) struct ResultTableRowSpec {
     /// Key of the metric in [`Measurements`]. The next two fields label it in the table.
     pub(super) metric: &'static str,
     pub(super) description: &'static str,
@@ -77,7 +77,7 @@ pub(super) struct MetricRow {
     pub(super) use_worst: bool,
 }
 
-impl MetricRow {
+impl ResultTableRowSpec {
     /// Creates a row that reports Altair's median, without a target.
     pub(super) const fn new(metric: &'static str, unit: &'static str, description: &'static str) -> Self {
         Self { metric, description, unit, system: ALTAIR, baseline: None, target: None, use_worst: false }
@@ -109,7 +109,7 @@ pub(super) struct Benchmark {
     pub(super) name: &'static str,
     pub(super) description: &'static str,
     pub(super) systems: Vec<SystemUnderTest>,
-    pub(super) rows: Vec<MetricRow>,
+    pub(super) rows: Vec<ResultTableRowSpec>,
     /// Number of runs per system. Overrides [`RunOptions::runs`].
     pub(super) runs: Option<u32>,
 }
@@ -121,7 +121,7 @@ pub(super) struct BenchmarkResult {
     pub(super) durability: BTreeMap<&'static str, &'static str>,
     /// The measurements of every run, by system name.
     pub(super) runs: BTreeMap<&'static str, Vec<Measurements>>,
-    pub(super) rows: Vec<MetricRow>,
+    pub(super) rows: Vec<ResultTableRowSpec>,
 }
 
 impl Benchmark {
@@ -129,7 +129,7 @@ impl Benchmark {
         name: &'static str,
         description: &'static str,
         systems: Vec<SystemUnderTest>,
-        rows: Vec<MetricRow>,
+        rows: Vec<ResultTableRowSpec>,
     ) -> Self {
         Self { name, description, systems, rows, runs: None }
     }
@@ -140,7 +140,7 @@ impl Benchmark {
         description: &'static str,
         runs: u32,
         measure: impl Fn() -> F + 'static,
-        rows: Vec<MetricRow>,
+        rows: Vec<ResultTableRowSpec>,
     ) -> Self
     where
         F: Future<Output = Result<Measurements>> + 'static,
@@ -188,7 +188,7 @@ impl BenchmarkResult {
     }
 
     /// Returns the row's metric for one system: the median, or the worst run if the row specifies that.
-    pub(super) fn aggregate(&self, row: &MetricRow, system: &str) -> Option<f64> {
+    pub(super) fn aggregate(&self, row: &ResultTableRowSpec, system: &str) -> Option<f64> {
         if !row.use_worst {
             return self.median(system, row.metric);
         }
@@ -197,7 +197,7 @@ impl BenchmarkResult {
 
     /// Returns the value to compare with the row's target: the ratio to the baseline, or the absolute value
     /// if there is no baseline.
-    pub(super) fn checked_value(&self, row: &MetricRow) -> Option<f64> {
+    pub(super) fn checked_value(&self, row: &ResultTableRowSpec) -> Option<f64> {
         let value = self.aggregate(row, row.system)?;
         match row.baseline {
             None => Some(value),
@@ -207,7 +207,7 @@ impl BenchmarkResult {
 
     /// Returns whether every row meets its target.
     pub(super) fn meets_targets(&self) -> bool {
-        let meets_target = |row: &MetricRow| match row.target {
+        let meets_target = |row: &ResultTableRowSpec| match row.target {
             Some(bound) => self.checked_value(row).is_some_and(|value| bound.is_met_by(value)),
             None => true,
         };
@@ -243,9 +243,9 @@ mod tests {
             benchmark: "c",
             durability: BTreeMap::new(),
             runs: [("we", runs(&[9.0, 1.0, 6.0])), ("they", runs(&[2.0, 3.0, 100.0]))].into(),
-            rows: vec![MetricRow {
+            rows: vec![ResultTableRowSpec {
                 target: Some(target),
-                ..MetricRow::new("rate", "/s", "rate").for_system("we").relative_to("they")
+                ..ResultTableRowSpec::new("rate", "/s", "rate").for_system("we").relative_to("they")
             }],
         }
     }
@@ -262,7 +262,7 @@ mod tests {
     #[test]
     fn worst_run_is_used_when_the_row_requests_it() {
         let mut result = sample_result(PerformanceTarget::AtMost(9.0));
-        result.rows = vec![MetricRow { baseline: None, use_worst: true, ..result.rows[0] }];
+        result.rows = vec![ResultTableRowSpec { baseline: None, use_worst: true, ..result.rows[0] }];
         assert_eq!(result.rows.first().and_then(|row| result.checked_value(row)), Some(9.0));
     }
 

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use super::altair::bench_new_cluster;
-use super::benchmark::{ALTAIR, Benchmark, FSYNC_ALL, MetricRow, RunOptions, SystemUnderTest};
-use super::nats::SyncPolicy;
+use super::benchmark::{ALTAIR, Benchmark, FSYNC_ALL, ResultTableRowSpec, RunOptions, SystemUnderTest};
+use super::nats::NatsFsyncPolicy;
 use super::nats_load::{NatsPublishParams, consume, publish};
 use super::startup_and_failover::failover_benchmark;
 use super::unbatched::{self, Protocol};
@@ -60,10 +60,10 @@ fn altair_system(
 }
 
 /// NATS as a system under test, driven by an equivalent load.
-fn nats_system(sync: SyncPolicy, load: NatsPublishParams, duration: Duration) -> SystemUnderTest {
+fn nats_system(sync: NatsFsyncPolicy, load: NatsPublishParams, duration: Duration) -> SystemUnderTest {
     let (name, durability) = match sync {
-        SyncPolicy::Default => (NATS, "no fsync before the ack"),
-        SyncPolicy::Always => (NATS_SYNC, FSYNC_ALL),
+        NatsFsyncPolicy::Default => (NATS, "no fsync before the ack"),
+        NatsFsyncPolicy::Always => (NATS_SYNC, FSYNC_ALL),
     };
     SystemUnderTest::new(name, durability, move || publish(sync, load, duration))
 }
@@ -79,8 +79,8 @@ fn machine_limits(duration: Duration) -> Benchmark {
         "4 KiB fsync rate and loopback throughput, without a broker",
         vec![system],
         vec![
-            MetricRow::new("records", "/s", "write of 4 KiB and fdatasync").for_system(MACHINE),
-            MetricRow::new("mib", "MiB/s", "one connection over loopback").for_system(MACHINE),
+            ResultTableRowSpec::new("records", "/s", "write of 4 KiB and fdatasync").for_system(MACHINE),
+            ResultTableRowSpec::new("mib", "MiB/s", "one connection over loopback").for_system(MACHINE),
         ],
     )
 }
@@ -89,7 +89,8 @@ fn one_broker(duration: Duration) -> Benchmark {
     let altair =
         altair_system("fsync before the ack", 1, "produce --partitions 1 --rf 1 --warmup 8s", Some(duration));
     let baseline_durability = "one sync per sixteen 64 KiB batches, checksum, segment write";
-    let rate = MetricRow::new("mib", "MiB/s", "produce, one broker RF 1, 1 partition, 64 KiB batches");
+    let rate =
+        ResultTableRowSpec::new("mib", "MiB/s", "produce, one broker RF 1, 1 partition, 64 KiB batches");
     Benchmark::new(
         "one-broker",
         "one broker, one partition, 64 KiB batches, compared with the raw disk write path",
@@ -107,21 +108,24 @@ fn produce_benchmarks(duration: Duration) -> [Benchmark; 3] {
     let altair = |args| altair_system(FSYNC_ALL, 3, args, Some(duration));
     let nats =
         |sync, size| nats_system(sync, NatsPublishParams { size, ..NatsPublishParams::default() }, duration);
-    let rate = MetricRow::new("mib", "MiB/s", "produce, 12 partitions, 1 KiB records, one producer");
-    let small_record_rate =
-        MetricRow::new("records", "records/s", "produce, 12 partitions, 100 B records, one producer");
-    let cpu_cost = |description| MetricRow::new("cpu", "CPU-s/GB", description);
+    let rate = ResultTableRowSpec::new("mib", "MiB/s", "produce, 12 partitions, 1 KiB records, one producer");
+    let small_record_rate = ResultTableRowSpec::new(
+        "records",
+        "records/s",
+        "produce, 12 partitions, 100 B records, one producer",
+    );
+    let cpu_cost = |description| ResultTableRowSpec::new("cpu", "CPU-s/GB", description);
     [
         Benchmark::new(
             "produce-1k",
             "three brokers, RF 3, acks=all, 12 partitions, records of 1 KiB, batches of 64 KiB",
             vec![
                 altair("produce --partitions 12 --rf 3 --record-size 1KiB --warmup 8s"),
-                nats(SyncPolicy::Default, 1 << 10),
-                nats(SyncPolicy::Always, 1 << 10),
+                nats(NatsFsyncPolicy::Default, 1 << 10),
+                nats(NatsFsyncPolicy::Always, 1 << 10),
             ],
             vec![
-                MetricRow::new("records", "records/s", "… in records per second"),
+                ResultTableRowSpec::new("records", "records/s", "… in records per second"),
                 rate.relative_to(NATS).at_least(7.0),
                 rate.relative_to(NATS_SYNC).at_least(4.0),
                 cpu_cost("client and cluster, 1 KiB records, 64 KiB batches").at_most(5.0),
@@ -132,7 +136,7 @@ fn produce_benchmarks(duration: Duration) -> [Benchmark; 3] {
             "three brokers, RF 3, acks=all, 12 partitions, records of 100 bytes",
             vec![
                 altair("produce --partitions 12 --rf 3 --record-size 100 --warmup 8s"),
-                nats(SyncPolicy::Default, 100),
+                nats(NatsFsyncPolicy::Default, 100),
             ],
             vec![small_record_rate.relative_to(NATS).at_least(6.0)],
         ),
@@ -141,7 +145,11 @@ fn produce_benchmarks(duration: Duration) -> [Benchmark; 3] {
             "records of 1 KiB in batches of 1 MiB",
             vec![altair("produce --partitions 12 --rf 3 --record-size 1KiB --batch-size 1MiB --warmup 8s")],
             vec![
-                MetricRow::new("mib", "MiB/s", "produce, 12 partitions, 1 KiB records, 1 MiB batches"),
+                ResultTableRowSpec::new(
+                    "mib",
+                    "MiB/s",
+                    "produce, 12 partitions, 1 KiB records, 1 MiB batches",
+                ),
                 cpu_cost("client and cluster, 1 KiB records, 1 MiB batches").at_most(5.0),
             ],
         ),
@@ -159,8 +167,8 @@ fn one_partition(duration: Duration) -> Benchmark {
     };
     let rows = |system_name, description| {
         [
-            MetricRow::new("mib", "MiB/s", description).for_system(system_name),
-            MetricRow::new("cpu", "CPU-s/GB", "… client and cluster").for_system(system_name),
+            ResultTableRowSpec::new("mib", "MiB/s", description).for_system(system_name),
+            ResultTableRowSpec::new("cpu", "CPU-s/GB", "… client and cluster").for_system(system_name),
         ]
     };
     Benchmark::new(
@@ -198,7 +206,7 @@ fn one_partition(duration: Duration) -> Benchmark {
 fn secured_1k(duration: Duration) -> Benchmark {
     const ARGS: &str = "produce --partitions 12 --rf 3 --record-size 1KiB --warmup 8s";
     let row = |metric, unit, description| {
-        MetricRow::new(metric, unit, description).for_system(ALTAIR_SECURED).relative_to(ALTAIR)
+        ResultTableRowSpec::new(metric, unit, description).for_system(ALTAIR_SECURED).relative_to(ALTAIR)
     };
     Benchmark::new(
         "secured-1k",
@@ -223,16 +231,20 @@ fn login_rate(duration: Duration) -> Benchmark {
              20,000 records/s are produced",
         vec![SystemUnderTest::new(ALTAIR, FSYNC_ALL, move || security_overhead::measure_logins(duration))],
         vec![
-            MetricRow::new("logins", "/s", "logins over new TLS connections, with a cached password hash")
-                .at_least(1_000.0),
-            MetricRow::new("p99_alone", "ms", "… p99 ack latency without logins"),
-            MetricRow::new("p99_beside", "ms", "… p99 ack latency during logins"),
+            ResultTableRowSpec::new(
+                "logins",
+                "/s",
+                "logins over new TLS connections, with a cached password hash",
+            )
+            .at_least(1_000.0),
+            ResultTableRowSpec::new("p99_alone", "ms", "… p99 ack latency without logins"),
+            ResultTableRowSpec::new("p99_beside", "ms", "… p99 ack latency during logins"),
         ],
     )
 }
 
 fn kafka_1k() -> Benchmark {
-    let rate = |metric, description| MetricRow::new(metric, "MiB/s", description).relative_to(KAFKA);
+    let rate = |metric, description| ResultTableRowSpec::new(metric, "MiB/s", description).relative_to(KAFKA);
     Benchmark::new(
         "kafka-1k",
         "Kafka's performance tools against Altair and Kafka: 500,000 records of 1 KiB, 6 partitions, \
@@ -250,7 +262,8 @@ fn kafka_1k() -> Benchmark {
 
 fn consume_1k() -> Benchmark {
     let args = "consume --partitions 12 --rf 3 --record-size 1KiB --preload 256MiB";
-    let rate = MetricRow::new("mib", "MiB/s", "consume from page cache, 1 KiB records, one consumer");
+    let rate =
+        ResultTableRowSpec::new("mib", "MiB/s", "consume from page cache, 1 KiB records, one consumer");
     Benchmark::new(
         "consume-1k",
         "one consumer reads 256 MiB of recently written 1 KiB records from start to end",
@@ -258,7 +271,10 @@ fn consume_1k() -> Benchmark {
             altair_system("page cache", 3, args, None),
             SystemUnderTest::new(NATS, "page cache", || consume(1 << 10)),
         ],
-        vec![rate.relative_to(NATS).at_least(2.0), MetricRow::new("cpu", "CPU-s/GB", "… client and cluster")],
+        vec![
+            rate.relative_to(NATS).at_least(2.0),
+            ResultTableRowSpec::new("cpu", "CPU-s/GB", "… client and cluster"),
+        ],
     )
 }
 
@@ -271,26 +287,27 @@ fn tail_1k(duration: Duration) -> Benchmark {
         vec![
             altair_system(FSYNC_ALL, 3, args, Some(duration)),
             nats_system(
-                SyncPolicy::Default,
+                NatsFsyncPolicy::Default,
                 NatsPublishParams { with_consumer: true, ..NatsPublishParams::default() },
                 duration,
             ),
         ],
-        vec![MetricRow::new("arrived_mib", "MiB/s", description).relative_to(NATS).at_least(2.0)],
+        vec![ResultTableRowSpec::new("arrived_mib", "MiB/s", description).relative_to(NATS).at_least(2.0)],
     )
 }
 
 fn e2e_1k(duration: Duration) -> Benchmark {
     let args = "e2e --partitions 12 --rf 3 --record-size 1KiB --rate 1000 --linger 0ms";
-    let latency_row =
-        |metric, description| MetricRow::new(metric, "ms", description).relative_to(NATS_SYNC).at_most(1.0);
+    let latency_row = |metric, description| {
+        ResultTableRowSpec::new(metric, "ms", description).relative_to(NATS_SYNC).at_most(1.0)
+    };
     Benchmark::new(
         "e2e-1k",
         "latency from producer to consumer at 1,000 records/s, records of 1 KiB",
         vec![
             altair_system(FSYNC_ALL, 3, args, Some(duration)),
             nats_system(
-                SyncPolicy::Always,
+                NatsFsyncPolicy::Always,
                 NatsPublishParams { with_consumer: true, rate: Some(1_000), ..NatsPublishParams::default() },
                 duration,
             ),
@@ -314,22 +331,22 @@ fn acks_leader(duration: Duration) -> Benchmark {
             system(ALTAIR_ACKS_ALL, FSYNC_ALL, "all"),
         ],
         vec![
-            MetricRow::new("p50", "ms", "acks=leader, links with 5 ms of delay, p50")
+            ResultTableRowSpec::new("p50", "ms", "acks=leader, links with 5 ms of delay, p50")
                 .relative_to(ALTAIR_ACKS_ALL)
                 .at_most(0.6),
-            MetricRow::new("p99", "ms", "… p99"),
+            ResultTableRowSpec::new("p99", "ms", "… p99"),
         ],
     )
 }
 
 fn unbatched_benchmarks(duration: Duration) -> [Benchmark; 3] {
-    let benchmark = |name, protocol, description, rate: MetricRow| {
+    let benchmark = |name, protocol, description, rate: ResultTableRowSpec| {
         let rows = vec![
             rate,
-            MetricRow::new("p99", "ms", "… p99 response latency"),
-            MetricRow::new("cpu", "µs", "… CPU time per record, client and cluster"),
-            MetricRow::new("in_entry", "records", "… records per Raft entry"),
-            MetricRow::new("in_sync", "records", "… records per fsync"),
+            ResultTableRowSpec::new("p99", "ms", "… p99 response latency"),
+            ResultTableRowSpec::new("cpu", "µs", "… CPU time per record, client and cluster"),
+            ResultTableRowSpec::new("in_entry", "records", "… records per Raft entry"),
+            ResultTableRowSpec::new("in_sync", "records", "… records per fsync"),
         ];
         Benchmark::new(
             name,
@@ -338,7 +355,7 @@ fn unbatched_benchmarks(duration: Duration) -> [Benchmark; 3] {
             rows,
         )
     };
-    let rate = |description| MetricRow::new("records", "/s", description);
+    let rate = |description| ResultTableRowSpec::new("records", "/s", description);
     [
         benchmark(
             "http-single",
@@ -374,8 +391,8 @@ fn keep_alive(duration: Duration) -> Benchmark {
         "300 idle clients that send keep-alive probes to one broker",
         vec![idle_system(ALTAIR, default_interval_ms), idle_system(ALTAIR_NO_KEEP_ALIVE, 600_000)],
         vec![
-            MetricRow::new("cpu", "% of a core", description),
-            MetricRow::new("cpu", "% of a core", "… without keep-alive probes")
+            ResultTableRowSpec::new("cpu", "% of a core", description),
+            ResultTableRowSpec::new("cpu", "% of a core", "… without keep-alive probes")
                 .for_system(ALTAIR_NO_KEEP_ALIVE),
         ],
     )

@@ -15,7 +15,7 @@ use tokio::io::AsyncReadExt as _;
 use tokio::net::unix::pipe;
 
 use super::altair::bench_cluster;
-use super::benchmark::{Benchmark, Measurements, MetricRow};
+use super::benchmark::{Benchmark, Measurements, ResultTableRowSpec};
 use super::security_overhead::SecuredCluster;
 use super::unbatched::{ClusterAndListener, Protocol};
 use super::{kafka, queues};
@@ -108,7 +108,7 @@ fn cpu_benchmark<F: Future<Output = Result<Measurements>> + 'static>(
     unit: &'static str,
     measure: fn() -> F,
 ) -> Benchmark {
-    let rows = COMPONENT_LABELS.map(|(component, label)| MetricRow::new(component, unit, label));
+    let rows = COMPONENT_LABELS.map(|(component, label)| ResultTableRowSpec::new(component, unit, label));
     Benchmark::altair_only(name, description, 1, measure, rows.into())
 }
 

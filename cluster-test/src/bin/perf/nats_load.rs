@@ -16,7 +16,7 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use super::benchmark::Measurements;
-use super::nats::{NatsCluster, SyncPolicy, stream_config};
+use super::nats::{NatsCluster, NatsFsyncPolicy, stream_config};
 use cluster_test::harness::cpu_seconds;
 
 const PARTITIONS: usize = 12;
@@ -68,7 +68,7 @@ struct MeasurementWindow {
 /// # Errors
 /// Fails if a server fails, or if an ack or a message times out.
 pub(super) async fn publish(
-    sync: SyncPolicy,
+    sync: NatsFsyncPolicy,
     load: NatsPublishParams,
     duration: Duration,
 ) -> Result<Measurements> {
@@ -116,7 +116,7 @@ pub(super) async fn publish(
 /// # Errors
 /// Fails if a server fails or a message times out.
 pub(super) async fn consume(size: usize) -> Result<Measurements> {
-    let servers = NatsCluster::start(SyncPolicy::Default).await?;
+    let servers = NatsCluster::start(NatsFsyncPolicy::Default).await?;
     let context = connect_jetstream(&servers).await?;
     create_streams(&context).await?;
     let (value, count) = (Bytes::from(vec![7; size]), PRELOAD_BYTES / size as u64);

@@ -3,7 +3,7 @@
 use anyhow::Result;
 use serde_json::{Value, json};
 
-use super::benchmark::{BenchmarkResult, MetricRow, PerformanceTarget};
+use super::benchmark::{BenchmarkResult, PerformanceTarget, ResultTableRowSpec};
 
 /// Prints a line of results to standard output.
 #[expect(clippy::print_stdout, reason = "the output of a command-line tool")]
@@ -29,7 +29,7 @@ pub(super) fn format_markdown(results: &[BenchmarkResult]) -> String {
     lines.join("\n")
 }
 
-fn format_row(result: &BenchmarkResult, row: &MetricRow) -> String {
+fn format_row(result: &BenchmarkResult, row: &ResultTableRowSpec) -> String {
     let format_system = |name: &str| {
         let median = result.aggregate(row, name).map_or_else(|| "?".to_owned(), format_number);
         let durability = result.durability.get(name).copied().unwrap_or_default();

@@ -9,7 +9,7 @@ use local_cluster::supervise::http_get;
 use tokio::time::Instant;
 
 use super::altair::bench_cluster;
-use super::benchmark::{Benchmark, Measurements, MetricRow, RunOptions};
+use super::benchmark::{Benchmark, Measurements, ResultTableRowSpec, RunOptions};
 
 const MIB: f64 = 1024.0 * 1024.0;
 const TOPIC: &str = "scale";
@@ -19,30 +19,45 @@ const HTTP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// One cluster configuration to measure: a number of brokers and partitions.
 #[derive(Debug, Clone, Copy)]
-struct ScaleConfig {
+struct BrokerAndPartitionCountCase {
     name: &'static str,
     description: &'static str,
     brokers: u32,
     partitions: u32,
 }
 
-const CONFIGS: [ScaleConfig; 6] = [
-    ScaleConfig {
+const CONFIGS: [BrokerAndPartitionCountCase; 6] = [
+    BrokerAndPartitionCountCase {
         name: "partitions-0",
         description: "three brokers without a topic",
         brokers: 3,
         partitions: 0,
     },
-    ScaleConfig { name: "partitions-10", description: "10 partitions, RF 3", brokers: 3, partitions: 10 },
-    ScaleConfig { name: "partitions-100", description: "100 partitions, RF 3", brokers: 3, partitions: 100 },
-    ScaleConfig { name: "partitions-300", description: "300 partitions, RF 3", brokers: 3, partitions: 300 },
-    ScaleConfig {
+    BrokerAndPartitionCountCase {
+        name: "partitions-10",
+        description: "10 partitions, RF 3",
+        brokers: 3,
+        partitions: 10,
+    },
+    BrokerAndPartitionCountCase {
+        name: "partitions-100",
+        description: "100 partitions, RF 3",
+        brokers: 3,
+        partitions: 100,
+    },
+    BrokerAndPartitionCountCase {
+        name: "partitions-300",
+        description: "300 partitions, RF 3",
+        brokers: 3,
+        partitions: 300,
+    },
+    BrokerAndPartitionCountCase {
         name: "partitions-1000",
         description: "1,000 partitions, RF 3",
         brokers: 3,
         partitions: 1_000,
     },
-    ScaleConfig {
+    BrokerAndPartitionCountCase {
         name: "one-broker-10000",
         description: "10,000 idle partitions on one broker",
         brokers: 1,
@@ -60,39 +75,43 @@ pub(super) fn idle_benchmark(options: RunOptions) -> Benchmark {
     benchmark(CONFIGS[0], options)
 }
 
-fn benchmark(config: ScaleConfig, options: RunOptions) -> Benchmark {
-    let limit =
-        |row: MetricRow, limit: f64| if config.partitions == 1_000 { row.at_most(limit) } else { row };
-    let rss = MetricRow::new("idle_rss", "MiB", "idle: memory of the largest broker");
-    let cpu = MetricRow::new("idle_cpu", "% of a core", "idle: CPU of the busiest broker");
+fn benchmark(config: BrokerAndPartitionCountCase, options: RunOptions) -> Benchmark {
+    let limit = |row: ResultTableRowSpec, limit: f64| {
+        if config.partitions == 1_000 { row.at_most(limit) } else { row }
+    };
+    let rss = ResultTableRowSpec::new("idle_rss", "MiB", "idle: memory of the largest broker");
+    let cpu = ResultTableRowSpec::new("idle_cpu", "% of a core", "idle: CPU of the busiest broker");
     let mut rows = match config.partitions {
         0 => {
-            let total_memory =
-                MetricRow::new("idle_all", "MiB", "idle: memory of all brokers, shared pages counted once");
+            let total_memory = ResultTableRowSpec::new(
+                "idle_all",
+                "MiB",
+                "idle: memory of all brokers, shared pages counted once",
+            );
             vec![rss.at_most(30.0), total_memory.at_most(60.0), cpu.at_most(1.0)]
         }
         _ => vec![
             limit(rss, 300.0),
             limit(cpu, 5.0),
-            limit(MetricRow::new("created", "s", "topic creation time"), 15.0),
+            limit(ResultTableRowSpec::new("created", "s", "topic creation time"), 15.0),
         ],
     };
     if config.has_write_load() {
         let low_rate_label = "1 record/s per partition, 20 ms linger: CPU of all brokers";
-        let appends_per_sync = MetricRow::new("amortised", "", "… appends per fsync");
+        let appends_per_sync = ResultTableRowSpec::new("amortised", "", "… appends per fsync");
         rows.extend([
-            limit(MetricRow::new("trickle_cpu", "% of a core", low_rate_label), 50.0),
-            limit(MetricRow::new("trickle_p99", "ms", "… p99 ack latency"), 50.0),
-            MetricRow::new("trickle_rss", "MiB", "… memory of the largest broker"),
-            MetricRow::new(
+            limit(ResultTableRowSpec::new("trickle_cpu", "% of a core", low_rate_label), 50.0),
+            limit(ResultTableRowSpec::new("trickle_p99", "ms", "… p99 ack latency"), 50.0),
+            ResultTableRowSpec::new("trickle_rss", "MiB", "… memory of the largest broker"),
+            ResultTableRowSpec::new(
                 "prompt_cpu",
                 "% of a core",
                 "1 record/s per partition, no linger: CPU of all brokers",
             ),
-            MetricRow::new("prompt_p99", "ms", "… p99 ack latency"),
-            MetricRow::new("busy", "records/s", "throughput at full speed"),
+            ResultTableRowSpec::new("prompt_p99", "ms", "… p99 ack latency"),
+            ResultTableRowSpec::new("busy", "records/s", "throughput at full speed"),
             if config.partitions == 1_000 { appends_per_sync.at_least(20.0) } else { appends_per_sync },
-            MetricRow::new("busy_rss", "MiB", "… memory of the largest broker"),
+            ResultTableRowSpec::new("busy_rss", "MiB", "… memory of the largest broker"),
         ]);
     }
     Benchmark::altair_only(
@@ -104,14 +123,14 @@ fn benchmark(config: ScaleConfig, options: RunOptions) -> Benchmark {
     )
 }
 
-impl ScaleConfig {
+impl BrokerAndPartitionCountCase {
     fn has_write_load(self) -> bool {
         self.brokers == 3 && self.partitions > 0
     }
 }
 
-async fn measure(config: ScaleConfig, duration: Duration) -> Result<Measurements> {
-    let ScaleConfig { brokers, partitions, .. } = config;
+async fn measure(config: BrokerAndPartitionCountCase, duration: Duration) -> Result<Measurements> {
+    let BrokerAndPartitionCountCase { brokers, partitions, .. } = config;
     let cluster = TestCluster::start(brokers).await?;
     let mut measurements = Measurements::new();
     if partitions > 0 {

@@ -10,7 +10,7 @@ use serde_json::Value;
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::time::Instant;
 
-use super::benchmark::{Benchmark, Measurements, MetricRow, RunOptions};
+use super::benchmark::{Benchmark, Measurements, ResultTableRowSpec, RunOptions};
 use super::scale;
 
 /// Maximum time to wait for brokers to become ready.
@@ -19,8 +19,9 @@ const READY_TIMEOUT: Duration = Duration::from_secs(60);
 pub(super) fn benchmarks(plan: RunOptions) -> Vec<Benchmark> {
     let startup_benchmark = |name, description, brokers, (max_ready_ms, max_write_ms)| {
         let rows = vec![
-            MetricRow::new("ready", "ms", "process start to ready").at_most(max_ready_ms),
-            MetricRow::new("written", "ms", "process start to first acked write").at_most(max_write_ms),
+            ResultTableRowSpec::new("ready", "ms", "process start to ready").at_most(max_ready_ms),
+            ResultTableRowSpec::new("written", "ms", "process start to first acked write")
+                .at_most(max_write_ms),
         ];
         Benchmark::altair_only(name, description, 5, move || measure_startup(brokers), rows)
     };
@@ -33,8 +34,12 @@ pub(super) fn benchmarks(plan: RunOptions) -> Vec<Benchmark> {
             5,
             measure_dev_startup,
             vec![
-                MetricRow::new("greeting", "ms", "altair dev --brokers 3, process start to ready banner")
-                    .at_most(3_000.0),
+                ResultTableRowSpec::new(
+                    "greeting",
+                    "ms",
+                    "altair dev --brokers 3, process start to ready banner",
+                )
+                .at_most(3_000.0),
             ],
         ),
         scale::idle_benchmark(plan),
@@ -44,20 +49,24 @@ pub(super) fn benchmarks(plan: RunOptions) -> Vec<Benchmark> {
             "the release binary of altair, debug info stripped",
             1,
             || std::future::ready(measure_binary_size()),
-            vec![MetricRow::new("mib", "MiB", "binary size").at_most(40.0)],
+            vec![ResultTableRowSpec::new("mib", "MiB", "binary size").at_most(40.0)],
         ),
     ]
 }
 
 /// Failover benchmark: the longest gap between acks when `altair demo` kills a leader under load.
 pub(super) fn failover_benchmark() -> Benchmark {
-    let gap_row = |description| MetricRow::new("gap", "ms", description);
+    let gap_row = |description| ResultTableRowSpec::new("gap", "ms", description);
     let rows = vec![
         gap_row("leader killed: longest gap between acks, median").at_most(200.0),
         gap_row("… worst of ten runs").worst_run().at_most(200.0),
-        MetricRow::new("took", "s", "duration of altair demo with default settings, worst of ten runs")
-            .worst_run()
-            .at_most(30.0),
+        ResultTableRowSpec::new(
+            "took",
+            "s",
+            "duration of altair demo with default settings, worst of ten runs",
+        )
+        .worst_run()
+        .at_most(30.0),
     ];
     Benchmark::altair_only("failover", "leader failover under load", 10, measure_demo, rows)
 }

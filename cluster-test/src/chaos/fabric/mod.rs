@@ -21,11 +21,11 @@ use client::{ByteStream, ClientConfig, Connect, TcpConnect};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use local_cluster::supervise::{
-    ClusterSpec, LocalBrokerOverrides, LocalCluster, PortAllocationMode, ProcessState,
+    LocalBrokerOverrides, LocalCluster, LocalClusterSpec, PortAllocationMode, ProcessState,
 };
 
-pub use self::network::{Capability, LinkEndpoint, LinkShaping, LinkState};
-use self::network::{LinkStates, Network};
+pub use self::network::{FaultInjectionCapability, LinkEndpoint, LinkShaping, LinkState};
+use self::network::{LinkControlBackend, LinkStates};
 use super::clock::{self, AdjustableWallClock};
 use super::power_cut::{self, LoopMountedDisk};
 use super::sandbox;
@@ -78,7 +78,7 @@ pub struct ClusterWithFaultNetwork {
     /// The disk images by broker ID, or the reason why the data is stored in plain directories.
     disks: Result<BTreeMap<u32, LoopMountedDisk>, String>,
     links: LinkStates,
-    network: Box<dyn Network>,
+    network: Box<dyn LinkControlBackend>,
 }
 
 impl ClusterWithFaultNetwork {
@@ -88,18 +88,18 @@ impl ClusterWithFaultNetwork {
     /// # Errors
     /// Fails if the network or the directories cannot be set up on this machine.
     pub async fn prepare(kind: NetworkBackendKind, spec: &ChaosClusterSpec, seed: u64) -> Result<Self> {
-        let (network, mut broker_specs): (Box<dyn Network>, BTreeMap<u32, LocalBrokerOverrides>) = match kind
-        {
-            NetworkBackendKind::Netns => netns::create_network(spec.brokers, seed)?,
-            NetworkBackendKind::Proxy => proxy::create_network(spec.brokers, seed).await?,
-        };
+        let (network, mut broker_specs): (Box<dyn LinkControlBackend>, BTreeMap<u32, LocalBrokerOverrides>) =
+            match kind {
+                NetworkBackendKind::Netns => netns::create_network(spec.brokers, seed)?,
+                NetworkBackendKind::Proxy => proxy::create_network(spec.brokers, seed).await?,
+            };
         let mut clocks = BTreeMap::new();
         for (id, broker) in broker_specs.iter_mut().filter(|_| spec.adjustable_clocks) {
             let clock = AdjustableWallClock::create(&spec.dir, *id)?;
             broker.environment = clock.environment();
             clocks.insert(*id, clock);
         }
-        let cluster = LocalCluster::prepare(ClusterSpec {
+        let cluster = LocalCluster::prepare(LocalClusterSpec {
             brokers: spec.brokers,
             dir: spec.dir.clone(),
             binary: spec.binary.clone(),
@@ -127,14 +127,14 @@ impl ClusterWithFaultNetwork {
     }
 
     /// Checks that this fabric has a capability, and returns the reason if it does not.
-    pub(super) fn check_capability(&self, capability: Capability) -> Result<(), String> {
+    pub(super) fn check_capability(&self, capability: FaultInjectionCapability) -> Result<(), String> {
         match capability {
-            Capability::Delay | Capability::PacketLoss | Capability::Unplug => {
-                self.network.check_capability(capability)
-            }
-            Capability::Strace => system_command::check_installed(&[("strace", "strace")]),
-            Capability::Clock => clock::check_supported(),
-            Capability::Disk => self.disks.as_ref().map(drop).map_err(Clone::clone),
+            FaultInjectionCapability::Delay
+            | FaultInjectionCapability::PacketLoss
+            | FaultInjectionCapability::Unplug => self.network.check_capability(capability),
+            FaultInjectionCapability::Strace => system_command::check_installed(&[("strace", "strace")]),
+            FaultInjectionCapability::Clock => clock::check_supported(),
+            FaultInjectionCapability::Disk => self.disks.as_ref().map(drop).map_err(Clone::clone),
         }
     }
 
@@ -217,7 +217,7 @@ impl ClusterWithFaultNetwork {
         self.network.apply(&self.links)
     }
 
-    /// Brings a broker's network interface up or down. Requires [`Capability::Unplug`].
+    /// Brings a broker's network interface up or down. Requires [`FaultInjectionCapability::Unplug`].
     pub(super) fn set_interface_up(&self, id: u32, up: bool) -> Result<()> {
         self.network.set_interface_up(id, up)
     }

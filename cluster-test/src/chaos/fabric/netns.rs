@@ -16,7 +16,7 @@ use anyhow::{Context, Result};
 use local_cluster::supervise::{BrokerAddresses, LocalBrokerOverrides};
 
 use super::addresses::{GRPC_PORT, HTTP_PORT, KAFKA_PORT, PEER_PORT, endpoint_ip};
-use super::network::{Capability, LinkEndpoint, LinkState, LinkStates, Network};
+use super::network::{FaultInjectionCapability, LinkControlBackend, LinkEndpoint, LinkState, LinkStates};
 use super::packet_shaper::{NFQUEUE_NUMBER, PacketShaper};
 use crate::chaos::system_command;
 
@@ -32,7 +32,7 @@ struct NetnsNetwork {
 pub(super) fn create_network(
     brokers: u32,
     seed: u64,
-) -> Result<(Box<dyn Network>, BTreeMap<u32, LocalBrokerOverrides>)> {
+) -> Result<(Box<dyn LinkControlBackend>, BTreeMap<u32, LocalBrokerOverrides>)> {
     // Clear any rules left by an earlier cluster.
     system_command::run("iptables-restore", &[], &iptables_rules(&LinkStates::new()))
         .context("failed to set up the firewall")?;
@@ -88,10 +88,10 @@ impl Drop for NetnsNetwork {
     }
 }
 
-impl Network for NetnsNetwork {
-    fn check_capability(&self, capability: Capability) -> Result<(), String> {
+impl LinkControlBackend for NetnsNetwork {
+    fn check_capability(&self, capability: FaultInjectionCapability) -> Result<(), String> {
         match capability {
-            Capability::Delay | Capability::PacketLoss => {
+            FaultInjectionCapability::Delay | FaultInjectionCapability::PacketLoss => {
                 self.shaper.as_ref().map(drop).map_err(Clone::clone)
             }
             _ => Ok(()),

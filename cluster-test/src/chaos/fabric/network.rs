@@ -22,7 +22,7 @@ pub struct LinkShaping {
     /// Maximum random deviation from the delay in either direction, in milliseconds. On packet-based fabrics,
     /// jitter larger than the time between packets reorders them.
     pub jitter_ms: u32,
-    /// Number of packets lost per 1,000. Requires [`Capability::PacketLoss`].
+    /// Number of packets lost per 1,000. Requires [`FaultInjectionCapability::PacketLoss`].
     pub loss_permille: u32,
 }
 
@@ -36,9 +36,9 @@ pub enum LinkState {
     BlackHole,
     /// Open connections are reset and new ones are refused.
     Reset,
-    /// Traffic is delayed or lossy. Requires [`Capability::Delay`].
+    /// Traffic is delayed or lossy. Requires [`FaultInjectionCapability::Delay`].
     Shaped(LinkShaping),
-    /// Traffic is buffered, and delivered in order when the link is restored. Requires [`Capability::Delay`].
+    /// Traffic is buffered, and delivered in order when the link is restored. Requires [`FaultInjectionCapability::Delay`].
     Held,
 }
 
@@ -47,7 +47,7 @@ pub(super) type LinkStates = BTreeMap<(LinkEndpoint, LinkEndpoint), LinkState>;
 
 /// A fault injection capability that only some fabrics or machines have.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Capability {
+pub enum FaultInjectionCapability {
     /// Delaying or holding the traffic of a link.
     Delay,
     /// Dropping and reordering individual packets.
@@ -64,10 +64,10 @@ pub enum Capability {
 
 /// A network implementation that controls the links between brokers and clients.
 // Implemented with network namespaces and with TCP proxies.
-pub(super) trait Network: std::fmt::Debug + Send {
+pub(super) trait LinkControlBackend: std::fmt::Debug + Send {
     /// Checks that the network has a capability, and returns the reason if it does not. Only called for
     /// network-related capabilities.
-    fn check_capability(&self, capability: Capability) -> Result<(), String>;
+    fn check_capability(&self, capability: FaultInjectionCapability) -> Result<(), String>;
 
     /// Returns the gRPC address that clients must use for a broker, so that link faults apply to them.
     fn grpc_address(&self, id: u32) -> SocketAddr;

@@ -71,14 +71,14 @@ struct ShaperWorker {
     queue: Queue,
     links: LinkStates,
     /// Queued packets, ordered by release time and then by arrival.
-    pending: BTreeMap<(Instant, u64), (LinkOfPacket, Message)>,
+    pending: BTreeMap<(Instant, u64), (OptionalPacketLink, Message)>,
     packets_received: u64,
     random: StdRng,
 }
 
 /// The link that a packet travels on, or `None` if it is not part of a connection to a broker's gRPC or peer
 /// port.
-type LinkOfPacket = Option<(LinkEndpoint, LinkEndpoint)>;
+type OptionalPacketLink = Option<(LinkEndpoint, LinkEndpoint)>;
 
 impl ShaperWorker {
     fn run(mut self, updates: &Receiver<LinkStates>) {
@@ -135,7 +135,7 @@ impl ShaperWorker {
 }
 
 /// Determines the link of an IPv4 TCP packet from its addresses and ports.
-fn packet_link(packet: &[u8]) -> LinkOfPacket {
+fn packet_link(packet: &[u8]) -> OptionalPacketLink {
     let header_len = usize::from(packet.first()? & 0x0f) * 4;
     let address = |offset: usize| -> Option<Ipv4Addr> {
         let octets: [u8; 4] = packet.get(offset..offset + 4)?.try_into().ok()?;

@@ -22,14 +22,14 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 /// The running clients on the minority side of a network partition.
 #[derive(Debug)]
 pub(super) struct MinoritySideClients {
-    writes: MinorityWriteSelector,
+    writes: MinoritySideWriteFilter,
     stop: CancellationToken,
     task: JoinSet<()>,
 }
 
 /// Identifies the writes that were attempted on the minority side of a network partition.
 #[derive(Debug, Clone)]
-pub(super) struct MinorityWriteSelector {
+pub(super) struct MinoritySideWriteFilter {
     brokers: BTreeSet<u32>,
     /// The topic partitions for which these brokers do not hold a majority of the replicas.
     partitions: BTreeSet<u32>,
@@ -76,7 +76,7 @@ impl MinoritySideClients {
         task.spawn(async move {
             workload.run(stopped).await;
         });
-        let writes = MinorityWriteSelector { brokers, partitions, workers, until_ns: u64::MAX };
+        let writes = MinoritySideWriteFilter { brokers, partitions, workers, until_ns: u64::MAX };
         Ok(Self { writes, stop, task })
     }
 
@@ -86,14 +86,14 @@ impl MinoritySideClients {
     }
 
     /// Stops the clients and returns their writes.
-    pub(super) async fn finish(self) -> MinorityWriteSelector {
+    pub(super) async fn finish(self) -> MinoritySideWriteFilter {
         self.stop.cancel();
         self.task.join_all().await;
         self.writes
     }
 }
 
-impl MinorityWriteSelector {
+impl MinoritySideWriteFilter {
     /// Returns the first worker ID that these clients did not use.
     pub(super) fn next_worker(&self) -> u32 {
         self.workers.end
@@ -156,7 +156,7 @@ mod tests {
 
     #[test]
     fn ack_from_the_minority_side_is_a_finding() {
-        let writes = MinorityWriteSelector {
+        let writes = MinoritySideWriteFilter {
             brokers: [2].into(),
             partitions: [1].into(),
             workers: 100..103,
@@ -169,7 +169,7 @@ mod tests {
 
     #[test]
     fn acks_after_healing_or_for_other_clients_or_partitions_are_not_findings() {
-        let writes = MinorityWriteSelector {
+        let writes = MinoritySideWriteFilter {
             brokers: [2].into(),
             partitions: [1].into(),
             workers: 100..103,

@@ -15,11 +15,11 @@ use tokio_util::sync::CancellationToken;
 use verify::check::{Anomaly, check};
 use verify::history::{FaultOutcome, History, HistoryRecorder, RunAssumptions};
 use verify::workload::{
-    FinalReadSpec, ProgressHandle, Workload, create_queue, drain_group, drain_queue, final_read,
+    FinalReadSpec, ProgressCountersHandle, Workload, create_queue, drain_group, drain_queue, final_read,
 };
 use wire::pb::CreateTopicRequest;
 
-use self::minority_clients::{MinoritySideClients, MinorityWriteSelector};
+use self::minority_clients::{MinoritySideClients, MinoritySideWriteFilter};
 use self::workload_spec::TOPIC;
 use super::fabric::{ChaosClusterSpec, ClusterWithFaultNetwork, NetworkBackendKind};
 use super::nemesis::Nemesis;
@@ -124,7 +124,7 @@ struct RoundRunner<'a> {
     recorder: HistoryRecorder,
     topic_probe: TopicLayoutFetcher,
     nemesis: Nemesis,
-    minority_writes: Vec<MinorityWriteSelector>,
+    minority_writes: Vec<MinoritySideWriteFilter>,
 }
 
 /// Returns a client configuration with the admin credentials. Brokers that do not require authentication
@@ -202,7 +202,11 @@ impl RoundRunner<'_> {
         Ok(self.recorder.finish()?)
     }
 
-    async fn inject_faults(&mut self, progress: &ProgressHandle, report: &mut RoundReport) -> Result<()> {
+    async fn inject_faults(
+        &mut self,
+        progress: &ProgressCountersHandle,
+        report: &mut RoundReport,
+    ) -> Result<()> {
         for step in &self.plan.steps {
             tokio::time::sleep(step.quiet_period).await;
             self.nemesis.detect_unexpected_exits(&self.fabric)?;
@@ -252,7 +256,7 @@ impl RoundRunner<'_> {
     ) -> Result<MinoritySideClients> {
         let client = admin_client_config(&self.fabric, |id| fault.minority.contains(id));
         let first_worker =
-            self.minority_writes.last().map_or(FIRST_MINORITY_WORKER, MinorityWriteSelector::next_worker);
+            self.minority_writes.last().map_or(FIRST_MINORITY_WORKER, MinoritySideWriteFilter::next_worker);
         let sides = (fault.minority.clone(), partitions);
         MinoritySideClients::start(
             client,
@@ -264,7 +268,7 @@ impl RoundRunner<'_> {
     }
 
     /// Waits until every partition accepts writes and every client makes progress.
-    async fn wait_for_recovery(&self, progress: &ProgressHandle, report: &mut RoundReport) {
+    async fn wait_for_recovery(&self, progress: &ProgressCountersHandle, report: &mut RoundReport) {
         let (before, started_at) = (progress.snapshot(), Instant::now());
         loop {
             let now = progress.snapshot();
@@ -298,7 +302,7 @@ impl RoundRunner<'_> {
 /// partitions, and adds the findings to the report.
 fn check_history(
     spec: &RoundSpec,
-    minority_writes: &[MinorityWriteSelector],
+    minority_writes: &[MinoritySideWriteFilter],
     report: &mut RoundReport,
 ) -> Result<()> {
     let history = History::read(&[spec.history_path()]).context("failed to read the history")?;

@@ -23,7 +23,7 @@ use verify::history::{FaultOutcome, HistoryRecorder};
 
 use super::fault::FaultKind;
 use super::machine::{BrokerPhase, ExitReason, SimBrokerMachine};
-use super::operator::{OperatorTask, SimulatedOperator};
+use super::operator::{SimulatedAdminOperation, SimulatedOperator};
 use super::plan::FaultPlan;
 use super::random::pick;
 use super::reassignments::ReassignmentAction;
@@ -261,19 +261,18 @@ impl Nemesis {
                 let to = u32::try_from(self.random.range(1..u64::from(world.plan.nodes) + 1)).unwrap_or(1);
                 let partitions = u64::from(world.plan.workload.partitions);
                 let partition = u32::try_from(self.random.range(0..partitions)).unwrap_or(0);
-                self.operator.submit(OperatorTask::TransferLeader { partition, to })
+                self.operator.submit(SimulatedAdminOperation::TransferLeader { partition, to })
             }
-            FaultKind::CreateTopic => self.operator.submit(OperatorTask::CreateTopic),
-            FaultKind::Compact => self.operator.submit(OperatorTask::Compact),
+            FaultKind::CreateTopic => self.operator.submit(SimulatedAdminOperation::CreateTopic),
+            FaultKind::Compact => self.operator.submit(SimulatedAdminOperation::Compact),
             FaultKind::Orders => {
-                let mut report = self
-                    .operator
-                    .submit(OperatorTask::Reassign(ReassignmentAction::generate(&self.random, &world.plan)));
+                let mut report = self.operator.submit(SimulatedAdminOperation::Reassign(
+                    ReassignmentAction::generate(&self.random, &world.plan),
+                ));
                 for _ in 0..self.random.range(0..4) {
-                    report = self.operator.submit(OperatorTask::Reassign(ReassignmentAction::generate(
-                        &self.random,
-                        &world.plan,
-                    )));
+                    report = self.operator.submit(SimulatedAdminOperation::Reassign(
+                        ReassignmentAction::generate(&self.random, &world.plan),
+                    ));
                 }
                 report
             }

@@ -434,7 +434,7 @@ impl AccessLayer {
         if self.security().signing_key.is_none() {
             let signing_key = put_entry(
                 SIGNING_KEY_PATH.to_owned(),
-                &SecurityEntry::SessionSigningKey(SessionSigningKey::new(self.random_secret())),
+                &SecurityEntry::SigningKey(SessionSigningKey::new(self.random_secret())),
                 WritePrecondition::Absent,
             );
             match self.propose_metadata(Command::UpdateSecurity(vec![signing_key]), deadline).await {

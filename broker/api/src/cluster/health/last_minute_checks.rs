@@ -7,7 +7,7 @@ use std::time::Duration;
 use serde_json::json;
 use tokio::time::Instant;
 
-use crate::PushStats;
+use crate::BrokerWebhookStats;
 use crate::cluster::health::component::{ComponentHealth, HealthLevel};
 
 /// Interval between two snapshots of the counters.
@@ -139,7 +139,7 @@ impl LastMinuteCounterDeltas {
 
     /// Evaluates webhook delivery. A single failing endpoint is not the broker's fault, but if most of them
     /// fail, the broker's own connectivity may be the cause.
-    pub(super) fn evaluate_webhooks(self, current: PushStats) -> ComponentHealth {
+    pub(super) fn evaluate_webhooks(self, current: BrokerWebhookStats) -> ComponentHealth {
         let HealthCounters { push_requests: requests, push_succeeded: succeeded, .. } = self.counts;
         let threshold = (current.endpoints / 2).max(TOLERATED_FAILING_ENDPOINTS);
         let (failing, endpoints) = (current.failing, current.endpoints);
@@ -222,7 +222,7 @@ mod tests {
     #[test]
     fn broker_is_degraded_only_if_most_webhook_endpoints_fail() {
         let health_with = |endpoints, failing| {
-            let status = PushStats { endpoints, failing, ..PushStats::default() };
+            let status = BrokerWebhookStats { endpoints, failing, ..BrokerWebhookStats::default() };
             recent_counts(0, 0).evaluate_webhooks(status).health
         };
         assert_eq!([health_with(1, 1), health_with(2, 2), health_with(9, 4)], [HealthLevel::Healthy; 3]);

@@ -16,7 +16,7 @@ use engine::metadata::command::{Command, CommandReply};
 use engine::metadata::controller::broker_load::ClusterLoad;
 use engine::metadata::feature_level;
 use engine::metadata::image::MetadataImage;
-use engine::metadata::job::{Job, JobCompletion, JobOutcome, JobSpec, StartJob};
+use engine::metadata::job::{Job, JobEndRecord, JobOutcome, JobSpec, StartJob};
 use futures::future::BoxFuture;
 use tokio::time::Instant;
 use wire::api_error::ApiError;
@@ -144,7 +144,7 @@ impl Api {
                     return Ok(dry_run::describe(&image, &ClusterLoad::default(), &BTreeSet::new(), job));
                 }
                 check_cancellable(&image, job)?;
-                let end = JobCompletion { time_ms: self.access.now_ms(), outcome: JobOutcome::Cancelled };
+                let end = JobEndRecord { time_ms: self.access.now_ms(), outcome: JobOutcome::Cancelled };
                 if !dry_run {
                     self.access
                         .propose_metadata(Command::EndJob { number, end: end.clone() }, deadline)

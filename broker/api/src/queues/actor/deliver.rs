@@ -20,7 +20,7 @@ use crate::queues::lease_token::LeaseToken;
 use crate::queues::requests::LeasedRecord;
 
 /// Leased records from one partition that are about to be sent to a worker.
-pub(crate) struct PartitionDelivery {
+pub(crate) struct PendingLeasedDelivery {
     partition_id: TopicIdPartition,
     queue: QueueId,
     /// The topic id that the lease checksums cover, or `None` if they cover the topic name.
@@ -45,7 +45,7 @@ struct DeliveryLoadResult {
     deferred: BTreeSet<u64>,
 }
 
-impl PartitionDelivery {
+impl PendingLeasedDelivery {
     pub(crate) fn new(
         partition: &QueuePartitionLeaderState,
         queue: QueueId,
@@ -146,7 +146,7 @@ impl PartitionDelivery {
 /// Sends leased records to a worker after confirming leadership of each partition. Stops loading once the
 /// response reaches `max_bytes`.
 pub(crate) async fn deliver(
-    deliveries: Vec<PartitionDelivery>,
+    deliveries: Vec<PendingLeasedDelivery>,
     max_bytes: usize,
     reply: oneshot::Sender<Vec<LeasedRecord>>,
 ) -> QueueIoCompletion {

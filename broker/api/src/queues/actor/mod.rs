@@ -34,17 +34,17 @@ use crate::queues::actor::command::{
     DelayedRecordDueEntry, ListDelayedCommand, LocalLeaderPartition, PendingReceive, QueueCommand,
     QueueStatusByPartition, QueueTaskHandle,
 };
-use crate::queues::actor::deliver::{PartitionDelivery, deliver};
+use crate::queues::actor::deliver::{PendingLeasedDelivery, deliver};
 use crate::queues::actor::event::{
     InFlightAckStateWrite, InFlightOps, QueueIoCompletion, UndeliveredReason, UndeliveredRecords,
 };
 use crate::queues::actor::partition::{
-    ItemResultsSender, LoadedAckState, PendingItemResult, QueuePartitionLeaderState, ReadAheadBudget,
+    BrokerReadAheadBudget, ItemResultsSender, LoadedAckState, PendingItemResult, QueuePartitionLeaderState,
     RecordsReadFromLog, RequestResultCollector, not_leader_error,
 };
 use crate::queues::actor::settle::{SettlementWriteStatus, apply_settlement};
 use crate::queues::lease_token::LeaseToken;
-use crate::queues::requests::{QueuePartitionStatus, SettleOutcome, Settlement};
+use crate::queues::requests::{QueuePartitionStatus, RequestedSettlement, Settlement};
 use crate::queues::{QueueLayer, delayed};
 
 /// Capacity of the command channel. When it is full, senders wait (backpressure).
@@ -83,7 +83,7 @@ pub(crate) struct QueueTask {
     cancels: Vec<(TopicPartition, Vec<u64>, PendingItemResult)>,
     commands: mpsc::Receiver<QueueCommand>,
     ops: InFlightOps,
-    read_ahead: Arc<ReadAheadBudget>,
+    read_ahead: Arc<BrokerReadAheadBudget>,
     last_request: Instant,
     /// Number of dead letters that this task has written.
     dead_lettered: u64,
@@ -96,7 +96,7 @@ impl QueueTask {
     pub(crate) fn new(
         api: QueueLayer,
         queue: Arc<QueueDefinition>,
-        read_ahead: Arc<ReadAheadBudget>,
+        read_ahead: Arc<BrokerReadAheadBudget>,
     ) -> (Self, QueueTaskHandle) {
         let (sender, commands) = mpsc::channel(COMMAND_CHANNEL_CAPACITY);
         let mut task = Self {
@@ -604,7 +604,7 @@ impl QueueTask {
         }
     }
 
-    fn lease_records(&mut self, options: LeaseRequestOptions, now_ms: i64) -> Vec<PartitionDelivery> {
+    fn lease_records(&mut self, options: LeaseRequestOptions, now_ms: i64) -> Vec<PendingLeasedDelivery> {
         let LeaseRequestOptions { max_records, max_bytes, .. } = options;
         let level = self.api.access.deps().metadata.image().feature_level;
         let count = self.partitions.len().max(1);
@@ -644,7 +644,7 @@ impl QueueTask {
             }
             records += leased.len();
             total_bytes += leased.iter().map(|record| record.bytes).sum::<usize>();
-            deliveries.push(PartitionDelivery::new(partition, self.queue.id, level, leased));
+            deliveries.push(PendingLeasedDelivery::new(partition, self.queue.id, level, leased));
         }
         deliveries
     }
@@ -726,7 +726,7 @@ fn force_ack(partition: &mut QueuePartitionLeaderState, offsets: Vec<u64>, respo
 fn settle_in_partition(
     partition: &mut QueuePartitionLeaderState,
     queue: &QueueDefinition,
-    (lease, outcome, response): (LeaseToken, SettleOutcome, PendingItemResult),
+    (lease, outcome, response): (LeaseToken, RequestedSettlement, PendingItemResult),
     now: (i64, u64),
 ) {
     match apply_settlement(partition, queue, &lease, outcome, now) {

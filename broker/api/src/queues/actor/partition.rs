@@ -10,7 +10,7 @@ use disk::mutant::{self, Mutant};
 use engine::partition::Replica;
 use engine::queue::{
     AckChange, AckState, Dispatcher, DispatcherInputRecord, OffsetRanges, PendingDeadLetter, QueueId,
-    RetryState,
+    RecordRetryState,
 };
 use tokio::sync::oneshot;
 use tokio::time::Instant;
@@ -21,7 +21,7 @@ use wire::ids::{LeaderEpoch, Offset, TopicIdPartition, TopicPartition};
 use wire::record::{BatchHeader, OwnedRecord, decode_records};
 
 use crate::queues::lease_token::LeaseToken;
-use crate::queues::requests::SettleOutcome;
+use crate::queues::requests::RequestedSettlement;
 
 /// Timeout for a quorum to confirm that this replica is still the leader.
 const LEADER_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
@@ -62,7 +62,7 @@ pub(crate) struct QueuePartitionLeaderState {
     pub(crate) outbox: BufferedAckChanges,
     pub(crate) dead_letters: VecDeque<PendingDeadLetter>,
     /// Settlements that arrived while there was no dispatcher.
-    pub(crate) deferred: Vec<(LeaseToken, SettleOutcome, PendingItemResult)>,
+    pub(crate) deferred: Vec<(LeaseToken, RequestedSettlement, PendingItemResult)>,
     /// True once the queue's ack state is known to exist in this partition.
     pub(crate) has_ack_state: bool,
     /// Bytes of cached records that are currently charged to the broker's read-ahead budget.
@@ -120,7 +120,7 @@ pub(crate) struct PartitionOpsInFlight {
 #[derive(Default)]
 pub(crate) struct BufferedAckChanges {
     pub(crate) acked: OffsetRanges,
-    pub(crate) retries: BTreeMap<u64, RetryState>,
+    pub(crate) retries: BTreeMap<u64, RecordRetryState>,
     pub(crate) seek: Option<u64>,
     /// Responses to complete once these changes are written.
     pub(crate) responses: Vec<PendingItemResult>,
@@ -224,12 +224,12 @@ impl SharedLeadershipCheck {
 
 /// The memory budget for records that are read ahead, shared by all queues of a broker.
 #[derive(Debug)]
-pub(crate) struct ReadAheadBudget {
+pub(crate) struct BrokerReadAheadBudget {
     used: AtomicUsize,
     limit: usize,
 }
 
-impl ReadAheadBudget {
+impl BrokerReadAheadBudget {
     pub(crate) fn new(limit: usize) -> Self {
         Self { used: AtomicUsize::new(0), limit }
     }
@@ -293,7 +293,7 @@ impl QueuePartitionLeaderState {
     }
 
     /// Updates the read-ahead budget with the dispatcher's current cache size.
-    pub(crate) fn update_budget(&mut self, budget: &ReadAheadBudget) {
+    pub(crate) fn update_budget(&mut self, budget: &BrokerReadAheadBudget) {
         let cached = self.dispatcher.as_ref().map_or(0, Dispatcher::cached_bytes);
         budget.used.fetch_add(cached, Ordering::Relaxed);
         budget.used.fetch_sub(std::mem::replace(&mut self.charged_bytes, cached), Ordering::Relaxed);

@@ -19,7 +19,7 @@ use wire::record::OwnedRecord;
 
 use crate::queues::actor::event::{InFlightAckStateWrite, InFlightOps, QueueIoCompletion};
 use crate::queues::actor::partition::{
-    LoadedAckState, QueuePartitionLeaderState, ReadAheadBudget, RecordsReadFromLog, not_leader_error,
+    BrokerReadAheadBudget, LoadedAckState, QueuePartitionLeaderState, RecordsReadFromLog, not_leader_error,
     read_chunk,
 };
 use crate::queues::{QueueLayer, dead_letters, delayed};
@@ -88,7 +88,7 @@ pub(crate) fn add_chunk(
     queue: &QueueDefinition,
     filter: Option<&Filter>,
     now_ms: i64,
-    budget: &ReadAheadBudget,
+    budget: &BrokerReadAheadBudget,
 ) {
     let Some(dispatcher) = &mut partition.dispatcher else { return };
     for record in chunk.records {

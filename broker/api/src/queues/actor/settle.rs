@@ -6,7 +6,7 @@ use wire::error_code::ErrorCode;
 
 use crate::queues::actor::partition::{QueuePartitionLeaderState, not_leader_error};
 use crate::queues::lease_token::LeaseToken;
-use crate::queues::requests::SettleOutcome;
+use crate::queues::requests::RequestedSettlement;
 use crate::queues::validate;
 
 /// Maximum length of a stored failure reason, in characters.
@@ -26,7 +26,7 @@ pub(crate) fn apply_settlement(
     partition: &mut QueuePartitionLeaderState,
     queue: &QueueDefinition,
     lease: &LeaseToken,
-    outcome: SettleOutcome,
+    outcome: RequestedSettlement,
     (now_ms, jitter): (i64, u64),
 ) -> SettlementWriteStatus {
     let Some(dispatcher) = &mut partition.dispatcher else {
@@ -49,7 +49,7 @@ pub(crate) fn apply_settlement(
     let next_offset = dispatcher.next_offset();
     let truncate = |text: String| text.chars().take(MAX_REASON_CHARS).collect::<String>().into();
     match outcome {
-        SettleOutcome::Done => {
+        RequestedSettlement::Done => {
             for offset in offsets {
                 if dispatcher.check_lease(offset, lease.number).is_ok() {
                     dispatcher.acknowledge(offset, lease.number);
@@ -57,7 +57,7 @@ pub(crate) fn apply_settlement(
             }
             partition.outbox.acked.add(lease.first, lease.last + 1);
         }
-        SettleOutcome::Extend(duration) => {
+        RequestedSettlement::Extend(duration) => {
             if let Err(error) = validate::lease_duration(duration) {
                 return SettlementWriteStatus::Finished(Err(error));
             }
@@ -70,7 +70,7 @@ pub(crate) fn apply_settlement(
                 Err(lease_error(lease, LeaseError::Expired))
             });
         }
-        SettleOutcome::Rejected(_) if settings.dead_letters.is_none() => {
+        RequestedSettlement::Rejected(_) if settings.dead_letters.is_none() => {
             return SettlementWriteStatus::Finished(Err(ApiError::new(
                 ErrorCode::NoDeadLetterTopic,
                 "cannot reject the record: the queue has no dead-letter topic",
@@ -79,25 +79,25 @@ pub(crate) fn apply_settlement(
         }
         // The dispatcher has not read the record yet. The worker received it from an earlier leader, and it
         // will be redelivered.
-        SettleOutcome::Rejected(_) if lease.last >= next_offset => {
+        RequestedSettlement::Rejected(_) if lease.last >= next_offset => {
             return SettlementWriteStatus::Finished(Err(lease_error(lease, LeaseError::Expired)));
         }
-        SettleOutcome::Rejected(reason) => {
+        RequestedSettlement::Rejected(reason) => {
             let reason: std::sync::Arc<str> = truncate(reason);
             for offset in offsets {
                 partition.outbox.retries.insert(offset, dispatcher.reject(offset, Some(reason.clone())));
             }
         }
-        SettleOutcome::Release(after) if after > validate::MAX_BACKOFF => {
+        RequestedSettlement::Release(after) if after > validate::MAX_BACKOFF => {
             return SettlementWriteStatus::Finished(Err(validate::backoff_too_long(after)));
         }
-        SettleOutcome::Release(after) => {
+        RequestedSettlement::Release(after) => {
             let due_ms = if after.is_zero() { now_ms } else { from_now(millis(after)) };
             for offset in offsets.filter(|offset| *offset < next_offset) {
                 partition.outbox.retries.insert(offset, dispatcher.release(offset, due_ms, now_ms));
             }
         }
-        SettleOutcome::Failed(reason) => {
+        RequestedSettlement::Failed(reason) => {
             let reason: std::sync::Arc<str> = truncate(reason);
             for offset in offsets.filter(|offset| *offset < next_offset) {
                 let due_ms = from_now(settings.backoff.delay_ms(dispatcher.failures(offset) + 1, jitter));
@@ -118,7 +118,7 @@ fn check_settlement(
     dispatcher: &Dispatcher,
     offset: u64,
     lease: &LeaseToken,
-    outcome: &SettleOutcome,
+    outcome: &RequestedSettlement,
 ) -> Option<LeaseError> {
     let Err(error) = dispatcher.check_lease(offset, lease.number) else {
         // The dispatcher does not know which records an earlier leader delivered; only the lease does.
@@ -127,9 +127,9 @@ fn check_settlement(
     };
     match (error, outcome) {
         // A repeated acknowledgement, because the first response was lost.
-        (LeaseError::AlreadyAcked, SettleOutcome::Done) => None,
+        (LeaseError::AlreadyAcked, RequestedSettlement::Done) => None,
         // The record has already been requeued.
-        (LeaseError::Revoked, SettleOutcome::Release(_) | SettleOutcome::Failed(_)) => None,
+        (LeaseError::Revoked, RequestedSettlement::Release(_) | RequestedSettlement::Failed(_)) => None,
         (error, _) => Some(error),
     }
 }

@@ -17,7 +17,7 @@ use wire::ids::{BrokerId, GroupId, TopicIdPartition};
 
 use crate::queues::actor::QueueTask;
 use crate::queues::actor::command::{LocalLeaderPartition, QueueCommand};
-use crate::queues::push_endpoint::{PushStats, WebhookPusher};
+use crate::queues::push_endpoint::{BrokerWebhookStats, WebhookPusher};
 use crate::queues::registry::QueueTaskEntry;
 use crate::queues::{QueueLayer, dead_letters, delayed};
 
@@ -38,7 +38,7 @@ impl QueueLayer {
     }
 
     /// This broker's webhook delivery statistics.
-    pub(crate) fn push_stats(&self) -> PushStats {
+    pub(crate) fn push_stats(&self) -> BrokerWebhookStats {
         self.registry.pusher().map(|pusher| pusher.stats()).unwrap_or_default()
     }
 

@@ -86,7 +86,7 @@ enum RebalancePhase {
 
 /// A client that has been given a member ID but has not joined with it yet.
 #[derive(Debug, Clone, Copy)]
-struct PendingMember {
+struct UnjoinedMemberId {
     /// The join phase waits for this client until this time.
     awaited_until: Duration,
     /// The member ID can be used to join until this time.
@@ -114,7 +114,7 @@ pub struct ClassicGroupMachine {
     leader: Option<MemberId>,
     members: BTreeMap<MemberId, MemberRuntimeState>,
     /// Member IDs that were given to clients that have not joined with them yet.
-    pending_members: BTreeMap<MemberId, PendingMember>,
+    pending_members: BTreeMap<MemberId, UnjoinedMemberId>,
     /// The sequence number of the most recent write.
     last_write_sequence: u64,
     /// In-flight writes by sequence number, each with the responses to send once it completes.
@@ -237,7 +237,7 @@ impl ClassicGroupMachine {
                     return Err(limit_error("members per group", MEMBERS_MAX));
                 }
                 let session_timeout = Duration::from_millis(u64::from(request.details.session_timeout_ms));
-                let pending = PendingMember {
+                let pending = UnjoinedMemberId {
                     awaited_until: self.now + REJOIN_GRACE_PERIOD,
                     expires_at: self.now + session_timeout,
                 };

@@ -33,7 +33,7 @@ pub(crate) enum DiscoveryReply {
 
 /// The replies of one discovery round, keyed by address.
 #[derive(Debug, Default)]
-pub(crate) struct DiscoveryRound {
+pub(crate) struct DiscoveryRoundReplies {
     replies: BTreeMap<String, DiscoveryReply>,
 }
 
@@ -59,7 +59,7 @@ pub(crate) struct BootstrapPeers {
 pub(crate) async fn discover(
     core: &SharedMetadataContext,
     extra_addresses: BTreeSet<String>,
-) -> Result<DiscoveryRound, String> {
+) -> Result<DiscoveryRoundReplies, String> {
     let fresh = core.is_fresh().await;
     let body = (MetaRequest::Hello { fresh }).encode().map_err(|error| error.to_string())?;
     let me = core.registration();
@@ -83,7 +83,7 @@ pub(crate) async fn discover(
             (addr, DiscoveryReply::from_response(response, me))
         }
     });
-    Ok(DiscoveryRound { replies: join_all(requests).await.into_iter().collect() })
+    Ok(DiscoveryRoundReplies { replies: join_all(requests).await.into_iter().collect() })
 }
 
 impl DiscoveryReply {
@@ -97,7 +97,7 @@ impl DiscoveryReply {
     }
 }
 
-impl DiscoveryRound {
+impl DiscoveryRoundReplies {
     /// Returns the information reported by the other brokers.
     pub(crate) fn peer_infos(&self) -> impl Iterator<Item = &DiscoveryInfo> {
         self.replies.values().filter_map(|reply| match reply {
@@ -229,8 +229,8 @@ mod tests {
         }))
     }
 
-    fn round(replies: Vec<(&str, DiscoveryReply)>) -> DiscoveryRound {
-        DiscoveryRound {
+    fn round(replies: Vec<(&str, DiscoveryReply)>) -> DiscoveryRoundReplies {
+        DiscoveryRoundReplies {
             replies: replies.into_iter().map(|(addr, reply)| (addr.to_owned(), reply)).collect(),
         }
     }

@@ -24,7 +24,7 @@ use uuid::Uuid;
 
 use super::command::Command;
 use super::feature_level;
-use discovery::{BootstrapPeers, DiscoveryReply, DiscoveryRound};
+use discovery::{BootstrapPeers, DiscoveryReply, DiscoveryRoundReplies};
 
 use super::replication::pending_requests::PendingCommand;
 use super::replication::proposer::{ProposeOutcome, propose_local};
@@ -53,7 +53,7 @@ const MEMBERSHIP_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const REGISTER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// This broker's progress in bootstrapping or joining a cluster.
-struct BootstrapState {
+struct BootstrapOrJoinProgress {
     core: Arc<SharedMetadataContext>,
     started_at: Instant,
     last_discovery: Option<Instant>,
@@ -74,7 +74,7 @@ struct BootstrapState {
     /// cannot be a stale one loaded from disk.
     registration_index: Option<u64>,
     /// The results of the last discovery round.
-    discovery: DiscoveryRound,
+    discovery: DiscoveryRoundReplies,
 }
 
 /// Registers this broker with the cluster, and then keeps checking that it is still a member. A permanent
@@ -87,7 +87,7 @@ pub(crate) async fn run(core: Arc<SharedMetadataContext>, token: CancellationTok
         // No image contains the addresses of the initial voters until the cluster is formed.
         core.record_addresses(AddressSource::Indirect, record.initial_voters.iter().map(to_endpoints));
     }
-    let mut state = BootstrapState::new(core, started_at);
+    let mut state = BootstrapOrJoinProgress::new(core, started_at);
     state.core.groups.peers().set_awaiting_metadata(true);
     loop {
         match state.step().await {
@@ -117,7 +117,7 @@ pub(crate) async fn run(core: Arc<SharedMetadataContext>, token: CancellationTok
     }
 }
 
-impl BootstrapState {
+impl BootstrapOrJoinProgress {
     fn new(core: Arc<SharedMetadataContext>, started_at: Instant) -> Self {
         Self {
             core,
@@ -131,7 +131,7 @@ impl BootstrapState {
             is_not_initial_voter: false,
             wait_reason: String::new(),
             registration_index: None,
-            discovery: DiscoveryRound::default(),
+            discovery: DiscoveryRoundReplies::default(),
         }
     }
 

@@ -173,7 +173,7 @@ pub(crate) async fn plan_recovery(core: &SharedMetadataContext) -> Result<Quorum
     let members = core.status().map(|status| status.members).unwrap_or_default();
     let known = image.brokers.keys().copied().chain(members.iter().map(|member| member.broker));
     let others: BTreeSet<BrokerId> = known.filter(|broker| *broker != me).collect();
-    let body = MetaRequest::VoterRecoveryStatus.encode();
+    let body = MetaRequest::VoterStatus.encode();
     let body = &body.map_err(|error| ApiError::new(ErrorCode::Internal, error.to_string()))?;
     let requests = others.into_iter().map(|broker| async move {
         (broker, core.groups.peers().call(broker, METADATA_SERVICE, body.clone(), STATUS_TIMEOUT).await)
@@ -181,7 +181,7 @@ pub(crate) async fn plan_recovery(core: &SharedMetadataContext) -> Result<Quorum
     let mut statuses = BTreeMap::from([(me, local_voter_status(core))]);
     for (broker, response) in join_all(requests).await {
         let reason = match response.map(|response| MetaResponse::decode(&response)) {
-            Ok(Ok(MetaResponse::VoterRecoveryStatus(status))) => {
+            Ok(Ok(MetaResponse::VoterStatus(status))) => {
                 statuses.insert(broker, status);
                 continue;
             }

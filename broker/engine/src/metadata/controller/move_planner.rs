@@ -15,7 +15,7 @@ use wire::ids::BrokerId;
 use crate::metadata::command::Command;
 use crate::metadata::feature_level;
 use crate::metadata::image::{MetadataImage, Partition};
-use crate::metadata::job::{JobCompletion, JobOutcome, JobSpec};
+use crate::metadata::job::{JobEndRecord, JobOutcome, JobSpec};
 pub(crate) use plan_builder::PlannerInput;
 use plan_builder::{MovePlanner, live_partitions, replica_brokers};
 
@@ -82,7 +82,7 @@ pub(crate) fn finished_job_commands(image: &MetadataImage, time_ms: i64) -> Vec<
         JobSpec::Rebalance => None,
     };
     let commands = image.running_jobs().filter_map(|job| {
-        let end = JobCompletion { time_ms, outcome: outcome(&job.start.spec)? };
+        let end = JobEndRecord { time_ms, outcome: outcome(&job.start.spec)? };
         let prefer_command =
             prefer_first_broker(image, &job.start.spec).filter(|_| end.outcome == JobOutcome::Done);
         Some(prefer_command.unwrap_or(Command::EndJob { number: job.number, end }))

@@ -55,8 +55,7 @@ pub(crate) enum MetaRequest {
     /// Asks the receiver to respond once its image has at least this version. Requires feature level 10.
     WaitForVersion(u64),
     /// Requests the receiver's status in the metadata group. Requires feature level 10.
-    #[serde(rename = "VoterStatus")]
-    VoterRecoveryStatus,
+    VoterStatus,
     /// Asks the receiver, which has the most complete metadata, to perform an unclean recovery as the only
     /// voter. An operator has declared the given brokers permanently lost. Requires feature level 10.
     RecoverUnclean(BTreeSet<BrokerId>),
@@ -133,8 +132,7 @@ pub(crate) enum MetaResponse {
     /// The response to `Promise` and `Accept` if the receiver has already promised this higher ballot.
     BallotRejected(Ballot),
     /// The response to `VoterRecoveryStatus`.
-    #[serde(rename = "VoterStatus")]
-    VoterRecoveryStatus(VoterRecoveryStatus),
+    VoterStatus(VoterRecoveryStatus),
 }
 
 impl MetaRequest {
@@ -222,7 +220,7 @@ mod tests {
             MetaRequest::Promise(ballot),
             MetaRequest::Accept(ballot, record.clone()),
             MetaRequest::WaitForVersion(7),
-            MetaRequest::VoterRecoveryStatus,
+            MetaRequest::VoterStatus,
             MetaRequest::RecoverUnclean([BrokerId(2)].into()),
         ];
         for request in requests {
@@ -239,7 +237,7 @@ mod tests {
             MetaResponse::Promised(Some((ballot, record))),
             MetaResponse::Accepted,
             MetaResponse::BallotRejected(ballot),
-            MetaResponse::VoterRecoveryStatus(VoterRecoveryStatus {
+            MetaResponse::VoterStatus(VoterRecoveryStatus {
                 last_entry: (2, 3),
                 ..VoterRecoveryStatus::default()
             }),

@@ -93,9 +93,7 @@ async fn handle_request(core: &SharedMetadataContext, from: &Hello, request: Met
             Some(index) => MetaResponse::ReadIndex(index),
             None => MetaResponse::NotLeader { leader: core.leader() },
         },
-        MetaRequest::VoterRecoveryStatus => {
-            MetaResponse::VoterRecoveryStatus(quorum_recovery::local_voter_status(core))
-        }
+        MetaRequest::VoterStatus => MetaResponse::VoterStatus(quorum_recovery::local_voter_status(core)),
         MetaRequest::RecoverUnclean(gone) => quorum_recovery::handle_recover_request(core, &gone).await,
         MetaRequest::WaitForVersion(version) => {
             let mut images = core.image.clone();

@@ -22,7 +22,7 @@ use crate::metadata::command::{Command, CommandReplies, decode_commands};
 use crate::metadata::image::MetadataImage;
 use crate::metadata::storage::snapshot_format::AppliedMetadataState;
 use crate::metadata::storage::snapshot_store::{
-    EncodedMetadataSnapshot, LoadedSnapshot, SnapshotLoadError, SnapshotStore,
+    EncodedMetadataSnapshot, NewestValidSnapshot, SnapshotLoadError, SnapshotStore,
 };
 use crate::raft::{SnapshotExchange, SnapshotMeta, SnapshotRangeFetcher, TypeConfig, TypeErasedValue};
 use crate::runtime::{FatalShutdown, InternalBrokerEvent, ReplicaEventReporter};
@@ -131,7 +131,7 @@ impl MetadataRaftStateMachine {
         fatal: FatalShutdown,
         probe: ReplicaEventReporter,
     ) -> Result<(Self, Arc<StateMachineShared>), SnapshotLoadError> {
-        let loaded = files.load()?.map(|LoadedSnapshot { applied, snapshot }| {
+        let loaded = files.load()?.map(|NewestValidSnapshot { applied, snapshot }| {
             let current = LatestSnapshot { meta: snapshot_meta(&applied), snapshot };
             (applied, current)
         });

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use wire::ids::{GroupId, RaftGroupId, TopicId};
 
 use super::MetadataState;
-use crate::group::{GroupCommand, GroupReply, RebalanceOutcome, RebalanceTiming};
+use crate::group::{GroupCommand, GroupReply, RebalanceStatus, RebalanceTiming};
 use crate::metadata::command::{Command, CommandReply};
 use crate::metadata::error::MetadataCommandError;
 use crate::metadata::feature_level;
@@ -53,9 +53,9 @@ impl MetadataState {
             self.prune_losses(id);
         }
         match rebalance {
-            RebalanceOutcome::NotNeeded => {}
-            RebalanceOutcome::Completed => _ = self.pending_rebalances.remove(id),
-            RebalanceOutcome::Deferred(pending) => _ = self.pending_rebalances.insert(id.clone(), pending),
+            RebalanceStatus::NotNeeded => {}
+            RebalanceStatus::Completed => _ = self.pending_rebalances.remove(id),
+            RebalanceStatus::Deferred(pending) => _ = self.pending_rebalances.insert(id.clone(), pending),
         }
         Ok(CommandReply::Group(reply))
     }

@@ -10,7 +10,7 @@ use super::topics::check_config;
 use crate::metadata::command::CommandReply;
 use crate::metadata::error::MetadataCommandError;
 use crate::metadata::feature_level;
-use crate::metadata::job::{Job, JobCompletion, JobOutcome, JobSpec, StartJob};
+use crate::metadata::job::{Job, JobEndRecord, JobOutcome, JobSpec, StartJob};
 use crate::metadata::replica_limit::ReplicaCountsByBroker;
 use crate::metadata::topic::config::REPLICATION_FACTOR_MAX;
 
@@ -44,7 +44,7 @@ impl MetadataState {
             .map(|job| job.number)
             .collect();
         for number in superseded {
-            self.close_job(number, &JobCompletion { time_ms: start.time_ms, outcome: JobOutcome::Cancelled });
+            self.close_job(number, &JobEndRecord { time_ms: start.time_ms, outcome: JobOutcome::Cancelled });
         }
         let number = self.image.jobs.last_key_value().map_or(1, |(last, _)| last + 1);
         let job = Job { number, start: start.clone(), end: None };
@@ -56,7 +56,7 @@ impl MetadataState {
     pub(super) fn end_job(
         &mut self,
         number: u64,
-        end: &JobCompletion,
+        end: &JobEndRecord,
     ) -> Result<CommandReply, MetadataCommandError> {
         let Some(job) = self.image.jobs.get(&number).cloned() else {
             return Err(MetadataCommandError::UnknownJob { number });
@@ -88,11 +88,11 @@ impl MetadataState {
 
     /// Cancels the jobs that drain or remove a broker, because the broker is being returned to service.
     pub(super) fn cancel_drain_jobs(&mut self, broker: BrokerId, time_ms: i64) {
-        self.end_drain_jobs(broker, &JobCompletion { time_ms, outcome: JobOutcome::Cancelled });
+        self.end_drain_jobs(broker, &JobEndRecord { time_ms, outcome: JobOutcome::Cancelled });
     }
 
     /// Ends the jobs that drain or remove a broker.
-    pub(super) fn end_drain_jobs(&mut self, broker: BrokerId, end: &JobCompletion) {
+    pub(super) fn end_drain_jobs(&mut self, broker: BrokerId, end: &JobEndRecord) {
         let drain_jobs =
             self.image.running_jobs().filter(|job| job.start.spec.drained_broker() == Some(broker));
         for number in drain_jobs.map(|job| job.number).collect::<Vec<_>>() {
@@ -100,7 +100,7 @@ impl MetadataState {
         }
     }
 
-    fn close_job(&mut self, number: u64, end: &JobCompletion) {
+    fn close_job(&mut self, number: u64, end: &JobEndRecord) {
         let jobs = Arc::make_mut(&mut self.image.jobs);
         if let Some(job) = jobs.get_mut(&number) {
             assert!(job.end.is_none(), "a job must end only once");

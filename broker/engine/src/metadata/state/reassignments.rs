@@ -10,7 +10,7 @@ use super::MetadataState;
 use crate::metadata::command::CommandReply;
 use crate::metadata::error::MetadataCommandError;
 use crate::metadata::image::{Partition, Replica};
-use crate::metadata::job::{JobCompletion, JobOutcome};
+use crate::metadata::job::{JobEndRecord, JobOutcome};
 use crate::metadata::topic::config::REPLICATION_FACTOR_MAX;
 
 impl MetadataState {
@@ -177,7 +177,7 @@ impl MetadataState {
         Arc::make_mut(&mut self.image.starts).remove(&broker);
         Arc::make_mut(&mut self.image.removed_brokers).insert(incarnation, broker);
         // End the jobs immediately, because a new broker may reuse the same id.
-        self.end_drain_jobs(broker, &JobCompletion { time_ms, outcome: JobOutcome::Done });
+        self.end_drain_jobs(broker, &JobEndRecord { time_ms, outcome: JobOutcome::Done });
         Ok(CommandReply::Done)
     }
 

@@ -65,7 +65,7 @@ pub(crate) struct SnapshotStore {
 }
 
 /// The newest valid snapshot on disk, in decoded and encoded form.
-pub(crate) struct LoadedSnapshot {
+pub(crate) struct NewestValidSnapshot {
     pub(crate) applied: AppliedMetadataState,
     pub(crate) snapshot: EncodedMetadataSnapshot,
 }
@@ -79,7 +79,7 @@ impl SnapshotStore {
     ///
     /// # Errors
     /// [`SnapshotLoadError::AllCorrupt`] if files exist but none is usable.
-    pub(crate) fn load(&self) -> Result<Option<LoadedSnapshot>, SnapshotLoadError> {
+    pub(crate) fn load(&self) -> Result<Option<NewestValidSnapshot>, SnapshotLoadError> {
         if self.disk.exists(&self.dir) {
             // A killed process may have left a directory entry that was never synced. Sync it now, because
             // the log will be purged up to the snapshot that is loaded here.
@@ -146,7 +146,7 @@ impl SnapshotStore {
         Ok(())
     }
 
-    fn read(&self, index: u64) -> Result<LoadedSnapshot, String> {
+    fn read(&self, index: u64) -> Result<NewestValidSnapshot, String> {
         let path = self.file_path(index);
         let (version, payload) =
             framed_file::read_framed(self.disk.as_ref(), &path, MAGIC).map_err(|error| match error {
@@ -164,7 +164,10 @@ impl SnapshotStore {
         if applied.last.map(|last| last.index) != Some(index) {
             return Err(format!("the index stored in {} does not match its file name", path.display()));
         }
-        Ok(LoadedSnapshot { applied, snapshot: EncodedMetadataSnapshot { index, bytes: payload.into() } })
+        Ok(NewestValidSnapshot {
+            applied,
+            snapshot: EncodedMetadataSnapshot { index, bytes: payload.into() },
+        })
     }
 
     /// Returns the indexes of the existing snapshot files in ascending order. Other files in the directory

@@ -35,7 +35,7 @@ pub(crate) struct AppliedReplicaState {
     /// Members as of the last applied entry.
     pub membership: StoredMembership,
     /// What was applied since the last flush began; `None` if nothing was.
-    pub unflushed: Option<UnflushedEntries>,
+    pub unflushed: Option<UnflushedBytesAndAge>,
     /// The entry after `applied`, if resource exhaustion interrupted its application.
     pub partial: Option<PartiallyAppliedEntry>,
     /// Ack state of each queue on this partition.
@@ -60,7 +60,7 @@ pub(crate) struct PartiallyAppliedEntry {
 
 /// Applied entries that are not flushed yet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct UnflushedEntries {
+pub(crate) struct UnflushedBytesAndAge {
     /// When the first of them was applied.
     pub since: Instant,
     /// Size of the entries.
@@ -71,7 +71,7 @@ impl AppliedReplicaState {
     /// Records that an entry of this size was applied.
     pub(crate) fn record_unflushed(&mut self, bytes: usize) {
         let unflushed =
-            self.unflushed.get_or_insert_with(|| UnflushedEntries { since: Instant::now(), bytes: 0 });
+            self.unflushed.get_or_insert_with(|| UnflushedBytesAndAge { since: Instant::now(), bytes: 0 });
         unflushed.bytes += u64::try_from(bytes).unwrap_or(u64::MAX);
     }
 
@@ -136,13 +136,13 @@ impl AppliedReplicaState {
 
 /// Records the first corruption found in a replica's stored records.
 #[derive(Debug)]
-pub(crate) struct CorruptionTracker {
+pub(crate) struct FirstCorruptionLatch {
     first_error: Mutex<Option<String>>,
     /// Notified when corruption is first found.
     notify: Arc<Notify>,
 }
 
-impl CorruptionTracker {
+impl FirstCorruptionLatch {
     /// Creates a tracker that signals `notify` when corruption is first found.
     pub(crate) fn new(notify: Arc<Notify>) -> Self {
         Self { first_error: Mutex::default(), notify }
@@ -216,7 +216,7 @@ pub(crate) struct ReplicaLog {
     /// True while another replica may have removed tombstones whose keys this replica has not compacted yet.
     needs_compaction: AtomicBool,
     /// Corruption found in the stored records.
-    pub corruption: CorruptionTracker,
+    pub corruption: FirstCorruptionLatch,
     /// Disk-full reports from a learner, received while this replica is the leader.
     pub learner_disk_full: LearnerDiskFullTracker,
     /// The newest state on disk.
@@ -249,7 +249,7 @@ impl ReplicaLog {
                 durable.iter().filter_map(|manifest| Some((manifest.last_applied?.index, 0))).collect(),
             ),
             durable: Mutex::new(durable),
-            corruption: CorruptionTracker::new(env.corruption_found.clone()),
+            corruption: FirstCorruptionLatch::new(env.corruption_found.clone()),
             learner_disk_full: LearnerDiskFullTracker::default(),
             files: Arc::default(),
             env,

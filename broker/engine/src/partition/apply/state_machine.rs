@@ -403,7 +403,7 @@ fn apply_batch(
 
 impl RaftStateMachine<TypeConfig> for PartitionStateMachine {
     type SnapshotData = Arc<ReplicaStateManifest>;
-    type SnapshotBuilder = DurableSnapshotBuilder;
+    type SnapshotBuilder = LastFlushedSnapshotProvider;
 
     async fn applied_state(&mut self) -> Result<(Option<LogId>, StoredMembership), io::Error> {
         let inner = self.log.lock();
@@ -430,12 +430,12 @@ impl RaftStateMachine<TypeConfig> for PartitionStateMachine {
         Ok(())
     }
 
-    async fn try_create_snapshot_builder(&mut self, force: bool) -> Option<DurableSnapshotBuilder> {
-        (force || self.log.durable().is_some()).then(|| DurableSnapshotBuilder { log: self.log.clone() })
+    async fn try_create_snapshot_builder(&mut self, force: bool) -> Option<LastFlushedSnapshotProvider> {
+        (force || self.log.durable().is_some()).then(|| LastFlushedSnapshotProvider { log: self.log.clone() })
     }
 
-    async fn get_snapshot_builder(&mut self) -> DurableSnapshotBuilder {
-        DurableSnapshotBuilder { log: self.log.clone() }
+    async fn get_snapshot_builder(&mut self) -> LastFlushedSnapshotProvider {
+        LastFlushedSnapshotProvider { log: self.log.clone() }
     }
 
     async fn install_snapshot(
@@ -464,11 +464,11 @@ impl RaftStateMachine<TypeConfig> for PartitionStateMachine {
 /// Returns the newest state on disk as a snapshot. Snapshots are never built separately: the flusher writes
 /// state files, and the newest one is the snapshot, so it may lag behind what is applied.
 #[derive(Debug)]
-pub struct DurableSnapshotBuilder {
+pub struct LastFlushedSnapshotProvider {
     log: Arc<ReplicaLog>,
 }
 
-impl RaftSnapshotBuilder<TypeConfig> for DurableSnapshotBuilder {
+impl RaftSnapshotBuilder<TypeConfig> for LastFlushedSnapshotProvider {
     type SnapshotData = Arc<ReplicaStateManifest>;
 
     async fn build_snapshot(

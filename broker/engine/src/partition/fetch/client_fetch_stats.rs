@@ -41,7 +41,7 @@ pub struct FetchClientStats {
 
 /// One completed fetch, as input to the statistics.
 #[derive(Debug, Clone, Copy)]
-pub struct FetchSample {
+pub struct CompletedFetchSample {
     /// The requested offset.
     pub from: Offset,
     /// Offset after the last returned record; `None` if no records were returned.
@@ -59,7 +59,7 @@ impl FetchClientStats {
         u64::try_from(processing_time * 100 / total.max(1)).unwrap_or(100)
     }
 
-    fn record(&mut self, sample: FetchSample, now: Instant) {
+    fn record(&mut self, sample: CompletedFetchSample, now: Instant) {
         if self.processing_time + self.fetch_time > AVERAGING_WINDOW {
             (self.processing_time, self.fetch_time) = (self.processing_time / 2, self.fetch_time / 2);
         }
@@ -78,7 +78,7 @@ impl FetchClientStats {
 
 impl FetchClientTracker {
     /// Records a completed fetch by a client.
-    pub fn record(&self, client: &Arc<str>, host: Option<IpAddr>, sample: FetchSample) {
+    pub fn record(&self, client: &Arc<str>, host: Option<IpAddr>, sample: CompletedFetchSample) {
         let now = Instant::now();
         let mut readers = locked(&self.0);
         if let Some(known) = readers.iter_mut().find(|reader| reader.host == host && reader.client == *client)
@@ -125,7 +125,7 @@ mod tests {
             let requested_at = Instant::now();
             tokio::time::advance(Duration::from_millis(100)).await;
             let (from, next) = (Offset(round * 5), Some(Offset(round * 5 + 5)));
-            readers.record(&client, None, FetchSample { from, next, requested_at });
+            readers.record(&client, None, CompletedFetchSample { from, next, requested_at });
             tokio::time::advance(Duration::from_millis(900)).await;
         }
         let found = readers.all();
@@ -140,7 +140,11 @@ mod tests {
             readers.record(
                 &client,
                 None,
-                FetchSample { from: Offset(from), next: Some(Offset(next)), requested_at: Instant::now() },
+                CompletedFetchSample {
+                    from: Offset(from),
+                    next: Some(Offset(next)),
+                    requested_at: Instant::now(),
+                },
             );
         };
         read(0, 10);
@@ -153,7 +157,7 @@ mod tests {
             readers.record(
                 &format!("other-{number}").into(),
                 None,
-                FetchSample { from: Offset(0), next: Some(Offset(1)), requested_at: Instant::now() },
+                CompletedFetchSample { from: Offset(0), next: Some(Offset(1)), requested_at: Instant::now() },
             );
         }
         assert_eq!(readers.all().len(), MAX_TRACKED_READERS);

@@ -14,7 +14,7 @@ use wire::ids::{RaftGroupId, ReplicaId};
 
 use super::retired_replica_cleanup::retire;
 use crate::metadata::command::Command;
-use crate::metadata::image::{LocalReplicaAssignment, MetadataImage, Partition};
+use crate::metadata::image::{DesiredLocalReplica, MetadataImage, Partition};
 use crate::partition::manager_context::{PartitionManagerContext, RetiredReplica};
 use crate::partition::replica::Replica;
 use crate::partition::replication::reassignment;
@@ -53,7 +53,7 @@ pub(crate) async fn replace_if_corrupt(
 /// Handles a replica that could not be opened because it is corrupt.
 pub(crate) async fn replace_unopened(
     shared: &PartitionManagerContext,
-    local: &LocalReplicaAssignment,
+    local: &DesiredLocalReplica,
     reason: &str,
 ) {
     let (partition, id) = (&local.partition, local.replica.id);
@@ -101,7 +101,7 @@ pub(crate) fn report_unfit(
 
 /// When two replicas of a group are assigned to this broker, returns true if the older one can be retired so
 /// that the newer one can run.
-pub(crate) fn can_retire(shared: &PartitionManagerContext, older: &LocalReplicaAssignment) -> bool {
+pub(crate) fn can_retire(shared: &PartitionManagerContext, older: &DesiredLocalReplica) -> bool {
     let (group, id) = (older.partition.group, older.replica.id);
     let recovered =
         locked(&shared.recovered).get(&group.0).is_some_and(|found| found.replica == id.0 && !found.corrupt);

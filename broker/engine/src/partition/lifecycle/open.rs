@@ -20,7 +20,7 @@ use wire::ids::{Offset, ReplicaId, TopicId};
 
 use super::corruption;
 use super::retired_replica_cleanup::retire;
-use crate::metadata::image::{LocalReplicaAssignment, Partition, Topic};
+use crate::metadata::image::{DesiredLocalReplica, Partition, Topic};
 use crate::partition::apply::replica_log::{AppliedReplicaState, ReplicaIdentity, ReplicaLog, ReplicaLogEnv};
 use crate::partition::apply::state_machine::PartitionStateMachine;
 use crate::partition::health::HealthMeasurement;
@@ -74,7 +74,7 @@ pub(crate) fn log_config(topic: &Topic, base: LogConfig) -> LogConfig {
 /// [`ReplicaOpenError`].
 pub(crate) async fn open(
     shared: &Arc<PartitionManagerContext>,
-    local: &LocalReplicaAssignment,
+    local: &DesiredLocalReplica,
 ) -> Result<Arc<Replica>, ReplicaOpenError> {
     let (group, id) = (local.partition.group, local.replica.id);
     let mark = recover_mark(shared, local).await?;
@@ -190,7 +190,7 @@ async fn watch_leadership(
 /// Returns the replica's record in the checkpoint, or `None` if it has none yet.
 async fn recover_mark(
     shared: &Arc<PartitionManagerContext>,
-    local: &LocalReplicaAssignment,
+    local: &DesiredLocalReplica,
 ) -> Result<Option<ReplicaFlushPosition>, ReplicaOpenError> {
     let (group, id) = (local.partition.group, local.replica.id);
     let recovered = locked(&shared.recovered).get(&group.0).cloned();
@@ -245,7 +245,7 @@ async fn recover_mark(
 /// Completes an interrupted snapshot installation, if there is one. Returns the mark to open the replica with.
 async fn resume_install(
     shared: &PartitionManagerContext,
-    local: &LocalReplicaAssignment,
+    local: &DesiredLocalReplica,
     identity: ReplicaIdentity,
     mark: Option<ReplicaFlushPosition>,
 ) -> Result<Option<ReplicaFlushPosition>, ReplicaOpenError> {
@@ -273,7 +273,7 @@ async fn resume_install(
 /// twice (I4).
 async fn verify_new_replica(
     shared: &Arc<PartitionManagerContext>,
-    local: &LocalReplicaAssignment,
+    local: &DesiredLocalReplica,
 ) -> Result<(), ReplicaOpenError> {
     let stale_error = || ReplicaOpenError::Failed("the local metadata may be stale".to_owned());
     let refreshed = || shared.metadata.refresh(Instant::now() + METADATA_REFRESH_TIMEOUT);
@@ -379,7 +379,7 @@ fn to_open_error(fatal: &FatalShutdown, error: &LogError) -> ReplicaOpenError {
 pub(crate) async fn initialize_group(
     shared: &Arc<PartitionManagerContext>,
     replica: &Replica,
-    local: &LocalReplicaAssignment,
+    local: &DesiredLocalReplica,
 ) {
     let (partition, core) = (&local.partition, replica.core());
     if !is_initializer(replica, partition) || core.group.is_initialized().await.unwrap_or(true) {

@@ -28,7 +28,7 @@ use tokio_util::sync::CancellationToken;
 use wire::ids::{RaftGroupId, ReplicaId, TopicId};
 
 use super::{corruption, open, retired_replica_cleanup, unclean_recovery};
-use crate::metadata::image::{LocalReplicaAssignment, MetadataImage};
+use crate::metadata::image::{DesiredLocalReplica, MetadataImage};
 use crate::partition::manager_context::{PartitionManagerContext, RetiredReplica};
 use crate::partition::replica::Replica;
 
@@ -43,7 +43,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 const FULL_PASS_INTERVAL: Duration = Duration::from_secs(30);
 
 /// For each group, the replica that this broker should run.
-type DesiredReplicas = BTreeMap<RaftGroupId, LocalReplicaAssignment>;
+type DesiredReplicas = BTreeMap<RaftGroupId, DesiredLocalReplica>;
 
 /// State kept between reconciliation passes.
 struct ReplicaReconcilerState {
@@ -180,7 +180,7 @@ async fn reconcile_groups(
         remove_obsolete(shared, image, *group, desired.get(group)).await;
     }
     retired_replica_cleanup::remove_files(shared, image).await;
-    let locals: Vec<LocalReplicaAssignment> = desired.values().cloned().collect();
+    let locals: Vec<DesiredLocalReplica> = desired.values().cloned().collect();
     let mut running = futures::stream::iter(locals.into_iter().map(|local| reconcile_replica(shared, local)))
         .buffer_unordered(MAX_CONCURRENT_OPENS);
     while running.next().await.is_some() {}
@@ -192,7 +192,7 @@ async fn reconcile_groups(
 fn is_reconciled(
     shared: &PartitionManagerContext,
     group: RaftGroupId,
-    desired: Option<&LocalReplicaAssignment>,
+    desired: Option<&DesiredLocalReplica>,
 ) -> bool {
     match (shared.replicas.get_by_group(group), desired) {
         (None, None) => true,
@@ -228,7 +228,7 @@ fn desired_replicas(
     desired
 }
 
-fn apply_topic_config(replica: &Replica, local: &LocalReplicaAssignment) {
+fn apply_topic_config(replica: &Replica, local: &DesiredLocalReplica) {
     let core = replica.core();
     core.restoring.store(local.topic.is_restoring(), Ordering::Relaxed);
     if local.topic.deleted_ms.is_some() {
@@ -256,7 +256,7 @@ fn apply_topic_config(replica: &Replica, local: &LocalReplicaAssignment) {
 }
 
 /// Opens a desired replica if necessary and applies its configuration from the image.
-async fn reconcile_replica(shared: &Arc<PartitionManagerContext>, local: LocalReplicaAssignment) {
+async fn reconcile_replica(shared: &Arc<PartitionManagerContext>, local: DesiredLocalReplica) {
     let group = local.partition.group;
     match shared.replicas.get_by_group(group) {
         Some(replica) => apply_topic_config(&replica, &local),
@@ -273,7 +273,7 @@ async fn reconcile_replica(shared: &Arc<PartitionManagerContext>, local: LocalRe
     }
 }
 
-async fn open_replica(shared: &Arc<PartitionManagerContext>, local: &LocalReplicaAssignment) {
+async fn open_replica(shared: &Arc<PartitionManagerContext>, local: &DesiredLocalReplica) {
     let group = local.partition.group;
     match open::open(shared, local).await {
         Ok(replica) => {
@@ -293,7 +293,7 @@ async fn remove_obsolete(
     shared: &Arc<PartitionManagerContext>,
     image: &MetadataImage,
     group: RaftGroupId,
-    desired: Option<&LocalReplicaAssignment>,
+    desired: Option<&DesiredLocalReplica>,
 ) {
     if let Some(replica) = shared.replicas.get_by_group(group) {
         if desired.is_some_and(|local| local.replica.id == replica.id()) {

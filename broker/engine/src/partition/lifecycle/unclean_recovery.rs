@@ -9,12 +9,12 @@
 use std::sync::Arc;
 
 use disk::locked;
-use partition_log::SegmentInstaller;
+use partition_log::PeerSegmentInstaller;
 use raft_store::{GroupReplicaId, LogPosition, ReplicaHostBroker};
 use wire::ids::ReplicaId;
 
 use super::open;
-use crate::metadata::image::LocalReplicaAssignment;
+use crate::metadata::image::DesiredLocalReplica;
 use crate::partition::manager_context::PartitionManagerContext;
 use crate::partition::replica::Replica;
 use crate::partition::storage::flush;
@@ -26,7 +26,7 @@ use crate::runtime::format_error_chain;
 pub(crate) async fn force_single_voter(
     shared: &Arc<PartitionManagerContext>,
     replica: &Arc<Replica>,
-    local: &LocalReplicaAssignment,
+    local: &DesiredLocalReplica,
 ) -> bool {
     if local.fenced_replicas.except != replica.id() || !needs_unclean_recovery(replica, local).await {
         return false;
@@ -52,7 +52,7 @@ pub(crate) async fn force_single_voter(
 pub(crate) async fn take_over_initialization(
     shared: &Arc<PartitionManagerContext>,
     replica: &Arc<Replica>,
-    local: &LocalReplicaAssignment,
+    local: &DesiredLocalReplica,
 ) -> bool {
     let has_voted = open::is_initializer(replica, &local.partition)
         && replica.core().group.is_initialized().await.unwrap_or(false)
@@ -91,12 +91,13 @@ async fn close_for_reopen(shared: &Arc<PartitionManagerContext>, replica: &Arc<R
     locked(&shared.recovered).extend(recovered_group.map(|recovered_group| (group, recovered_group)));
     // Closing may have interrupted a snapshot installation. The next open completes it, which moves `applied`.
     let (disk, dir) = (shared.env.disk.clone(), replica.core().log.env.identity.dir.clone());
-    let pending = shared.env.io.run(move || SegmentInstaller::pending_snapshot(disk.as_ref(), &dir)).await;
+    let pending =
+        shared.env.io.run(move || PeerSegmentInstaller::pending_snapshot(disk.as_ref(), &dir)).await;
     matches!(pending, Ok(None)).then_some(applied)
 }
 
 /// Returns true if the group has a fenced member, or had a leader but has no known membership.
-async fn needs_unclean_recovery(replica: &Replica, local: &LocalReplicaAssignment) -> bool {
+async fn needs_unclean_recovery(replica: &Replica, local: &DesiredLocalReplica) -> bool {
     let Some(members) = effective_members(replica).await else { return false };
     // If the partition never had a leader, only this replica can initialize its group. See
     // `open::initialize_group`.

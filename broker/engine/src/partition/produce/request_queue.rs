@@ -33,14 +33,14 @@ const RETRY_AFTER_MS: u32 = 200;
 
 /// State of a request and all its chunks, shared by the caller and the proposer.
 #[derive(Debug, Default)]
-pub(crate) struct SharedProduceStatus(AtomicU8);
+pub(crate) struct ProduceRequestClaimState(AtomicU8);
 
 const QUEUED: u8 = 0;
 const PROPOSED: u8 = 1;
 const WITHDRAWN: u8 = 2;
 const REJECTED: u8 = 3;
 
-impl SharedProduceStatus {
+impl ProduceRequestClaimState {
     /// Claims a chunk for proposal. Returns false if the request was withdrawn or another chunk was rejected.
     pub(crate) fn claim(&self) -> bool {
         self.transition(PROPOSED)
@@ -87,7 +87,7 @@ pub(crate) struct QueuedProduceChunk {
     /// When the caller stops waiting for the response.
     pub deadline: Instant,
     /// Shared with the caller.
-    pub ticket: Arc<SharedProduceStatus>,
+    pub ticket: Arc<ProduceRequestClaimState>,
     /// Sends the response. `None` once it has been sent.
     pub reply: Option<oneshot::Sender<Result<WrittenBatchPosition, ApiError>>>,
     /// Queue and WAL capacity reserved for the whole request. Released with its last chunk.
@@ -130,7 +130,7 @@ impl QueuedProduceChunk {
 #[derive(Debug)]
 pub(crate) struct ProduceChunkHandle {
     /// Shared with the proposer.
-    pub ticket: Arc<SharedProduceStatus>,
+    pub ticket: Arc<ProduceRequestClaimState>,
     /// Receives the response.
     pub response: oneshot::Receiver<Result<WrittenBatchPosition, ApiError>>,
 }
@@ -204,7 +204,7 @@ impl ProduceQueue {
             broker: acquire_bytes(&self.broker_budget, bytes).await?,
             wal: self.wal_budget.acquire(u64::try_from(bytes).unwrap_or(u64::MAX)).await,
         }));
-        let ticket = Arc::new(SharedProduceStatus::default());
+        let ticket = Arc::new(ProduceRequestClaimState::default());
         // Reserve a slot for every chunk before queuing any of them.
         let slots = self.sender.reserve_many(chunks.len()).await.map_err(|_| closed_error())?;
         let queued = slots.zip(chunks).map(|(slot, batches)| {
@@ -369,10 +369,10 @@ mod tests {
 
     #[test]
     fn ticket_is_either_claimed_or_withdrawn_for_all_chunks() {
-        let ticket = SharedProduceStatus::default();
+        let ticket = ProduceRequestClaimState::default();
         assert!(ticket.withdraw() && ticket.withdraw());
         assert!(!ticket.claim());
-        let ticket = SharedProduceStatus::default();
+        let ticket = ProduceRequestClaimState::default();
         assert!(ticket.claim() && ticket.claim());
         assert!(!ticket.withdraw());
     }

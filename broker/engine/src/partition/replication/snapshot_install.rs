@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use disk::mutant::{self, Mutant};
 use disk::{BlockingIoRunner, Disk};
-use partition_log::{LogConfig, LogError, SegmentInstaller, discard_incoming};
+use partition_log::{LogConfig, LogError, PeerSegmentInstaller, discard_incoming};
 use raft_store::{LogId, LogPosition, ReplicaFlushPosition, Wal, WalError};
 use wire::ids::Offset;
 
@@ -134,7 +134,7 @@ pub(crate) fn resume(
     config: LogConfig,
     applied: Option<LogPosition>,
 ) -> Result<Option<ReplicaFlushPosition>, LogError> {
-    let Some(snapshot) = SegmentInstaller::pending_snapshot(disk.as_ref(), &identity.dir)? else {
+    let Some(snapshot) = PeerSegmentInstaller::pending_snapshot(disk.as_ref(), &identity.dir)? else {
         return Ok(None);
     };
     let manifest = ReplicaStateManifest::decode(&snapshot).map_err(|_| LogError::Unrestorable {
@@ -144,7 +144,7 @@ pub(crate) fn resume(
     if manifest.position() <= applied {
         return Ok(None);
     }
-    SegmentInstaller::new(disk.clone(), &identity.dir, config, manifest.state.clone()).resume()?;
+    PeerSegmentInstaller::new(disk.clone(), &identity.dir, config, manifest.state.clone()).resume()?;
     state_file::write(disk.as_ref(), &identity.dir, &manifest)?;
     tracing::info!(raft_group = %identity.group, "completed an interrupted snapshot installation");
     Ok(checkpoint_mark(identity, &manifest))
@@ -179,15 +179,15 @@ fn report_installed(log: &ReplicaLog, upto: Option<LogPosition>) {
     report_stored(probe, &inner.log, inner.uncompacted_start(), true);
 }
 
-fn new_installation(log: &ReplicaLog, manifest: &ReplicaStateManifest) -> SegmentInstaller {
+fn new_installation(log: &ReplicaLog, manifest: &ReplicaStateManifest) -> PeerSegmentInstaller {
     let config = log.lock().log.config().clone();
-    SegmentInstaller::new(log.env.disk.clone(), &log.env.identity.dir, config, manifest.state.clone())
+    PeerSegmentInstaller::new(log.env.disk.clone(), &log.env.identity.dir, config, manifest.state.clone())
 }
 
 fn install_segments(
     log: &ReplicaLog,
     manifest: &ReplicaStateManifest,
-    segments: &mut SegmentInstaller,
+    segments: &mut PeerSegmentInstaller,
 ) -> Result<(), LogError> {
     let mut inner = log.lock();
     // The old log must not be flushed while its files are being replaced.

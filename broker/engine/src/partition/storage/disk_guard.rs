@@ -44,7 +44,7 @@ pub enum DiskSpaceState {
 /// Free space thresholds. Produce requests are rejected below the *smaller* of `reject_bytes` and
 /// `reject_percent` of the disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct DiskWatermarks {
+pub struct FreeSpaceThresholds {
     /// Produce requests are rejected when fewer bytes are free.
     pub reject_bytes: u64,
     /// Produce requests are rejected when less than this percentage (0 to 100) of the filesystem is free.
@@ -54,7 +54,7 @@ pub struct DiskWatermarks {
 /// Upper bound of the critical threshold, below which followers accept no records.
 const MAX_CRITICAL_BYTES: u64 = 256 * 1024 * 1024;
 
-impl DiskWatermarks {
+impl FreeSpaceThresholds {
     fn reject_threshold(&self, total: u64) -> u64 {
         FreeSpaceReserve { bytes: self.reject_bytes, percent: self.reject_percent }.bytes_for(total)
     }
@@ -114,7 +114,7 @@ pub struct DiskGuard(Arc<DiskGuardState>);
 #[derive(Debug, Default)]
 struct DiskGuardState {
     space_state: AtomicU8,
-    watched: OnceLock<(WatchedVolume, DiskWatermarks)>,
+    watched: OnceLock<(WatchedVolume, FreeSpaceThresholds)>,
     /// Free space at the last query, minus what was applied since; `None` before the first query.
     space: Mutex<Option<FilesystemSpace>>,
     /// Bytes reserved for snapshot transfers in progress and not yet written. Modified only while `space` is
@@ -164,7 +164,7 @@ impl Drop for StalledReplicaCountGuard {
 #[derive(Debug)]
 pub(crate) struct SnapshotSpaceReservation {
     guard: DiskGuard,
-    threshold: fn(&DiskWatermarks, u64) -> u64,
+    threshold: fn(&FreeSpaceThresholds, u64) -> u64,
     remaining: u64,
 }
 
@@ -273,9 +273,9 @@ impl DiskGuard {
         is_new_replica: bool,
     ) -> Option<SnapshotSpaceReservation> {
         let threshold = if is_new_replica {
-            DiskWatermarks::new_replica_threshold
+            FreeSpaceThresholds::new_replica_threshold
         } else {
-            DiskWatermarks::critical_threshold
+            FreeSpaceThresholds::critical_threshold
         };
         let space = locked(&self.0.space);
         let fits = self.available_above(threshold, *space).is_none_or(|remaining| remaining >= bytes);
@@ -289,12 +289,12 @@ impl DiskGuard {
     #[must_use]
     pub fn space_for_new_replicas(&self) -> Option<u64> {
         let space = *locked(&self.0.space);
-        self.available_above(DiskWatermarks::new_replica_threshold, space)
+        self.available_above(FreeSpaceThresholds::new_replica_threshold, space)
     }
 
     fn available_above(
         &self,
-        threshold: fn(&DiskWatermarks, u64) -> u64,
+        threshold: fn(&FreeSpaceThresholds, u64) -> u64,
         space: Option<FilesystemSpace>,
     ) -> Option<u64> {
         let ((_, watermarks), space) = (self.0.watched.get()?, space?);
@@ -305,10 +305,10 @@ impl DiskGuard {
 
     /// Accounts for records that are about to be applied. Returns false if they would use the hard reserve.
     pub(crate) fn try_allocate(&self, bytes: u64) -> bool {
-        self.allocate_above(DiskWatermarks::hard_reserve, bytes)
+        self.allocate_above(FreeSpaceThresholds::hard_reserve, bytes)
     }
 
-    fn allocate_above(&self, threshold: fn(&DiskWatermarks, u64) -> u64, bytes: u64) -> bool {
+    fn allocate_above(&self, threshold: fn(&FreeSpaceThresholds, u64) -> u64, bytes: u64) -> bool {
         let Some((_, watermarks)) = self.0.watched.get().filter(|_| bytes > 0) else { return true };
         let remaining = {
             let mut space = locked(&self.0.space);
@@ -347,7 +347,7 @@ impl DiskGuard {
     }
 
     /// Sets the filesystem to watch. Until this is called, all writes are allowed.
-    pub fn set_volume(&self, volume: WatchedVolume, watermarks: DiskWatermarks) {
+    pub fn set_volume(&self, volume: WatchedVolume, watermarks: FreeSpaceThresholds) {
         // The watched volume never changes while the broker runs.
         let _ = self.0.watched.set((volume, watermarks));
     }
@@ -412,7 +412,7 @@ mod tests {
     use super::*;
 
     const GIB: u64 = 1 << 30;
-    const WATERMARKS: DiskWatermarks = DiskWatermarks { reject_bytes: GIB, reject_percent: 5 };
+    const WATERMARKS: FreeSpaceThresholds = FreeSpaceThresholds { reject_bytes: GIB, reject_percent: 5 };
 
     #[test]
     fn smaller_of_byte_and_percent_threshold_applies() {
@@ -460,7 +460,7 @@ mod tests {
         let guard = DiskGuard::new();
         let volume =
             WatchedVolume { disk: Arc::new(simulated), io: BlockingIoRunner::inline(), path: "/".into() };
-        guard.set_volume(volume, DiskWatermarks { reject_bytes: 256 << 10, reject_percent: 50 });
+        guard.set_volume(volume, FreeSpaceThresholds { reject_bytes: 256 << 10, reject_percent: 50 });
         guard.refresh().await;
         let available = guard.space_for_new_replicas().unwrap();
         assert_eq!(available, (1 << 20) - (288 << 10), "new replicas leave the reserve plus one eighth free");
@@ -490,7 +490,7 @@ mod tests {
         assert!(guard.try_allocate(u64::MAX), "everything is allowed until a volume is set");
         let volume =
             WatchedVolume { disk: Arc::new(simulated), io: BlockingIoRunner::inline(), path: "/".into() };
-        guard.set_volume(volume, DiskWatermarks { reject_bytes: GIB, reject_percent: 50 });
+        guard.set_volume(volume, FreeSpaceThresholds { reject_bytes: GIB, reject_percent: 50 });
         guard.refresh().await;
         assert_eq!(guard.space_state(), DiskSpaceState::Ample);
         assert!(

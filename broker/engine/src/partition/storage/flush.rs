@@ -29,7 +29,7 @@ use super::manifest::ReplicaStateManifest;
 use super::page_cache::PageCacheLimiter;
 use super::state_file;
 use crate::config::StorageConfig;
-use crate::partition::apply::replica_log::{ReplicaLog, UnflushedEntries};
+use crate::partition::apply::replica_log::{ReplicaLog, UnflushedBytesAndAge};
 use crate::partition::manager_context::PartitionManagerContext;
 use crate::partition::replica::Replica;
 use crate::partition::replication::snapshot_install::checkpoint_mark;
@@ -82,12 +82,12 @@ pub(crate) enum FlushScope {
 
 /// Decides when a replica is due for a flush.
 #[derive(Debug, Clone, Copy)]
-struct FlushSchedule {
+struct FlushDuePolicy {
     threshold_bytes: u64,
     interval: Duration,
 }
 
-impl FlushSchedule {
+impl FlushDuePolicy {
     fn from_config(storage: &StorageConfig) -> Self {
         Self {
             threshold_bytes: storage.segment_bytes / SEGMENT_SIZE_DIVISOR,
@@ -95,7 +95,13 @@ impl FlushSchedule {
         }
     }
 
-    fn is_due(self, group: RaftGroupId, unflushed: UnflushedEntries, state_bytes: u64, now: Instant) -> bool {
+    fn is_due(
+        self,
+        group: RaftGroupId,
+        unflushed: UnflushedBytesAndAge,
+        state_bytes: u64,
+        now: Instant,
+    ) -> bool {
         let intervals =
             MIN_DELAY_INTERVALS + u32::try_from(group.0 % u64::from(MIN_DELAY_INTERVALS)).unwrap_or(0);
         let delay_factor =
@@ -211,7 +217,7 @@ async fn start_write_back(shared: &Arc<PartitionManagerContext>, recent: &mut Pa
 
 /// Returns the replicas to flush for the given scope.
 fn select_replicas(shared: &PartitionManagerContext, scope: FlushScope) -> Vec<Arc<Replica>> {
-    let (schedule, now) = (FlushSchedule::from_config(&shared.storage), Instant::now());
+    let (schedule, now) = (FlushDuePolicy::from_config(&shared.storage), Instant::now());
     // These groups keep old WAL files alive. Flushing them is cheaper than having the WAL rewrite their
     // entries to free those files.
     let pinning_wal =
@@ -416,11 +422,11 @@ mod tests {
 
     #[test]
     fn small_writes_delay_flush_and_large_writes_do_not() {
-        let schedule = FlushSchedule::from_config(&StorageConfig::default());
+        let schedule = FlushDuePolicy::from_config(&StorageConfig::default());
         let now = Instant::now() + Duration::from_secs(100);
         let is_due = |group, seconds, bytes| {
             let since = now - Duration::from_secs(seconds);
-            schedule.is_due(RaftGroupId(group), UnflushedEntries { since, bytes }, 0, now)
+            schedule.is_due(RaftGroupId(group), UnflushedBytesAndAge { since, bytes }, 0, now)
         };
         assert!(is_due(1, 0, 1 << 20));
         assert!(!is_due(1, 30, 1000));
@@ -431,11 +437,11 @@ mod tests {
 
     #[test]
     fn large_state_raises_flush_threshold_and_delay() {
-        let schedule = FlushSchedule::from_config(&StorageConfig::default());
+        let schedule = FlushDuePolicy::from_config(&StorageConfig::default());
         let now = Instant::now() + Duration::from_secs(10_000);
         let is_due = |seconds, bytes| {
             let since = now - Duration::from_secs(seconds);
-            schedule.is_due(RaftGroupId(0), UnflushedEntries { since, bytes }, 2 << 20, now)
+            schedule.is_due(RaftGroupId(0), UnflushedBytesAndAge { since, bytes }, 2 << 20, now)
         };
         assert!(!is_due(100, 7 << 20) && is_due(0, 8 << 20));
         assert!(!is_due(479, 9) && is_due(480, 9));

@@ -48,7 +48,7 @@ const PEER_CLOCK_TIMEOUT: Duration = Duration::from_secs(5 * 60);
 /// A peer's clock is considered set back once all of its heartbeats have reported a slower time for this
 /// long.
 const SLOW_CLOCK_PERIOD: Duration = Duration::from_secs(30);
-/// A longer gap between heartbeats resets a [`LaggingHeartbeatStreak`], because the heartbeats that follow may have
+/// A longer gap between heartbeats resets a [`SlowPeerClockStreak`], because the heartbeats that follow may have
 /// been sent before the gap.
 const MAX_HEARTBEAT_GAP: Duration = Duration::from_secs(1);
 /// Clock skew is reported only for peers that sent a heartbeat within this window.
@@ -56,12 +56,12 @@ const SKEW_REPORT_WINDOW: Duration = Duration::from_secs(60);
 
 /// A wall-clock time, and the monotonic instant at which it was read.
 #[derive(Debug, Clone, Copy)]
-struct TimeSample {
+struct WallClockSample {
     ms: i64,
     at: Instant,
 }
 
-impl TimeSample {
+impl WallClockSample {
     /// Extrapolates the wall-clock time to `now`, assuming that the clock advanced steadily.
     fn extrapolate(self, now: Instant) -> i64 {
         let elapsed_ms = now.saturating_duration_since(self.at).as_millis();
@@ -72,26 +72,26 @@ impl TimeSample {
 /// The estimate of a peer's clock, built from its heartbeats.
 #[derive(Debug, Clone, Copy)]
 struct PeerClockEstimate {
-    clock: TimeSample,
-    status: ClockStatus,
+    clock: WallClockSample,
+    status: OwnClockAssessment,
     /// Arrival time of the last heartbeat that was consistent with `clock`.
     last_heartbeat: Instant,
     /// Set while heartbeats report a time behind `clock`.
-    slow_streak: Option<LaggingHeartbeatStreak>,
+    slow_streak: Option<SlowPeerClockStreak>,
 }
 
 /// Consecutive heartbeats that report a time behind the current estimate of the peer's clock.
 #[derive(Debug, Clone, Copy)]
-struct LaggingHeartbeatStreak {
+struct SlowPeerClockStreak {
     first_at: Instant,
     last_at: Instant,
     /// The time reported by the least delayed heartbeat of the streak.
-    clock: TimeSample,
+    clock: WallClockSample,
 }
 
 /// A broker's assessment of its own clock. The discriminants are sent in heartbeats.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum ClockStatus {
+enum OwnClockAssessment {
     /// The broker cannot tell whether its clock is correct.
     Unknown = 0,
     /// The clock agrees with the cluster time.
@@ -100,7 +100,7 @@ enum ClockStatus {
     Wrong = 2,
 }
 
-impl ClockStatus {
+impl OwnClockAssessment {
     fn from_uncertainty(uncertainty: Option<ClockUncertainty>) -> Self {
         match uncertainty {
             None => Self::Correct,
@@ -115,12 +115,12 @@ impl ClockStatus {
 }
 
 impl PeerClockEstimate {
-    fn new(clock: TimeSample, status: ClockStatus) -> Self {
+    fn new(clock: WallClockSample, status: OwnClockAssessment) -> Self {
         Self { clock, status, last_heartbeat: clock.at, slow_streak: None }
     }
 
     /// Updates the estimate with the time from a heartbeat that has just arrived.
-    fn observe(&mut self, sample: TimeSample, status: ClockStatus) {
+    fn observe(&mut self, sample: WallClockSample, status: OwnClockAssessment) {
         let (now, estimate_ms) = (sample.at, self.clock.extrapolate(sample.at));
         if sample.ms >= estimate_ms {
             *self = Self::new(sample, status);
@@ -129,7 +129,7 @@ impl PeerClockEstimate {
         let mut streak = self
             .slow_streak
             .filter(|streak| now - streak.last_at <= MAX_HEARTBEAT_GAP)
-            .unwrap_or(LaggingHeartbeatStreak { first_at: now, last_at: now, clock: sample });
+            .unwrap_or(SlowPeerClockStreak { first_at: now, last_at: now, clock: sample });
         streak.last_at = now;
         if sample.ms > streak.clock.extrapolate(now) {
             streak.clock = sample;
@@ -202,11 +202,11 @@ struct ClockTable {
     peers: BTreeMap<BrokerId, PeerClockEstimate>,
     /// The last trusted time. On a broker without a persisted time, it is `None` until the clocks are first
     /// read.
-    trusted: Option<TimeSample>,
+    trusted: Option<WallClockSample>,
     /// The unconfirmed time, sampled when the uncertainty began.
-    unconfirmed: Option<TimeSample>,
+    unconfirmed: Option<WallClockSample>,
     /// The time at broker startup.
-    startup: Option<TimeSample>,
+    startup: Option<WallClockSample>,
     /// Range of timestamps that may have been assigned before the clock was synchronized.
     unsynced_range: Option<RangeInclusive<i64>>,
 }
@@ -237,7 +237,7 @@ impl ClusterTime {
 
     /// Restores the last trusted time that was persisted before a restart.
     pub fn restore(&self, ms: i64) {
-        locked(&self.table).trusted = Some(TimeSample { ms, at: Instant::now() });
+        locked(&self.table).trusted = Some(WallClockSample { ms, at: Instant::now() });
     }
 
     /// Returns the timestamp for an event that happens now, as Unix time in milliseconds.
@@ -289,7 +289,7 @@ impl ClusterTime {
         let reading = self.reading();
         let mut payload = BytesMut::with_capacity(9);
         payload.put_i64_le(reading.local_ms);
-        payload.put_u8(ClockStatus::from_uncertainty(reading.uncertainty) as u8);
+        payload.put_u8(OwnClockAssessment::from_uncertainty(reading.uncertainty) as u8);
         payload.freeze()
     }
 
@@ -297,8 +297,8 @@ impl ClusterTime {
     /// ignored.
     pub(crate) fn observe(&self, broker: BrokerId, payload: &[u8]) {
         let Some((ms, [status, ..])) = payload.split_first_chunk::<8>() else { return };
-        let sample = TimeSample { ms: i64::from_le_bytes(*ms), at: Instant::now() };
-        locked(&self.table).observe(broker, sample, ClockStatus::from_byte(*status));
+        let sample = WallClockSample { ms: i64::from_le_bytes(*ms), at: Instant::now() };
+        locked(&self.table).observe(broker, sample, OwnClockAssessment::from_byte(*status));
     }
 
     /// Discards the clock of a broker that left the cluster.
@@ -318,7 +318,7 @@ impl ClusterTime {
 }
 
 impl ClockTable {
-    fn observe(&mut self, broker: BrokerId, sample: TimeSample, status: ClockStatus) {
+    fn observe(&mut self, broker: BrokerId, sample: WallClockSample, status: OwnClockAssessment) {
         let initial = PeerClockEstimate::new(sample, status);
         self.peers.entry(broker).or_insert(initial).observe(sample, status);
     }
@@ -332,7 +332,7 @@ impl ClockTable {
     }
 
     fn reading(&mut self, local_ms: i64, now: Instant) -> ClusterClockReading {
-        let expected = self.trusted.get_or_insert(TimeSample { ms: local_ms, at: now }).extrapolate(now);
+        let expected = self.trusted.get_or_insert(WallClockSample { ms: local_ms, at: now }).extrapolate(now);
         self.peers.retain(|_, peer| {
             now - peer.last_heartbeat <= PEER_CLOCK_TIMEOUT
                 || peer.clock.extrapolate(now).abs_diff(expected) <= MAX_SKEW_MS
@@ -349,7 +349,7 @@ impl ClockTable {
             .flatten()
             .find(|median| self.is_trusted(*median, expected, now));
         if let Some(median) = accepted.or_else(|| self.accept_after_grace_period(current, now)) {
-            self.trusted = Some(TimeSample { ms: median.later, at: now });
+            self.trusted = Some(WallClockSample { ms: median.later, at: now });
             self.unconfirmed = None;
             let skew_ms = local_ms.saturating_sub(median.later);
             let uncertainty =
@@ -368,7 +368,7 @@ impl ClockTable {
     /// Detects that the clock was set forward shortly after startup. Timestamps assigned before that are too
     /// old by the size of the jump.
     fn detect_startup_sync(&mut self, current: MedianTime, expected: i64, now: Instant) {
-        let startup = *self.startup.get_or_insert(TimeSample { ms: expected, at: now });
+        let startup = *self.startup.get_or_insert(WallClockSample { ms: expected, at: now });
         let jumped = current.earlier.saturating_sub(expected) > MAX_JUMP_MS.cast_signed();
         if jumped && self.unsynced_range.is_none() && now - startup.at <= STARTUP_SYNC_WINDOW {
             self.unsynced_range = Some(startup.ms..=expected);
@@ -378,22 +378,27 @@ impl ClockTable {
     /// Returns true if the time advanced as expected, or if a peer that knows its clock to be correct
     /// confirms it.
     fn is_trusted(&self, median: MedianTime, expected: i64, now: Instant) -> bool {
-        let confirms =
-            |peer: &PeerClockEstimate| peer.status == ClockStatus::Correct && peer.agrees_with(median, now);
+        let confirms = |peer: &PeerClockEstimate| {
+            peer.status == OwnClockAssessment::Correct && peer.agrees_with(median, now)
+        };
         median.is_unambiguous()
             && (expected.abs_diff(median.later) <= MAX_JUMP_MS || self.peers.values().any(confirms))
     }
 
     /// Returns true if every peer either agrees with `median` or knows that its own clock is wrong.
     fn is_undisputed(&self, median: MedianTime, now: Instant) -> bool {
-        self.peers.values().all(|peer| peer.status == ClockStatus::Wrong || peer.agrees_with(median, now))
+        self.peers
+            .values()
+            .all(|peer| peer.status == OwnClockAssessment::Wrong || peer.agrees_with(median, now))
     }
 
     /// Tracks the unconfirmed time, and returns it once it has advanced steadily for [`JUMP_GRACE_PERIOD`].
     fn accept_after_grace_period(&mut self, current: MedianTime, now: Instant) -> Option<MedianTime> {
-        let is_steady =
-            |unconfirmed: &TimeSample| unconfirmed.extrapolate(now).abs_diff(current.later) <= MAX_SKEW_MS;
-        let since = self.unconfirmed.filter(is_steady).unwrap_or(TimeSample { ms: current.later, at: now });
+        let is_steady = |unconfirmed: &WallClockSample| {
+            unconfirmed.extrapolate(now).abs_diff(current.later) <= MAX_SKEW_MS
+        };
+        let since =
+            self.unconfirmed.filter(is_steady).unwrap_or(WallClockSample { ms: current.later, at: now });
         self.unconfirmed = Some(since);
         (current.is_unambiguous() && now - since.at >= JUMP_GRACE_PERIOD).then_some(current)
     }
@@ -401,7 +406,7 @@ impl ClockTable {
 
 #[cfg(test)]
 mod tests {
-    use super::ClockStatus::{Correct, Unknown, Wrong};
+    use super::OwnClockAssessment::{Correct, Unknown, Wrong};
     use super::*;
 
     const BASE_MS: i64 = 1_800_000_000_000;
@@ -418,17 +423,17 @@ mod tests {
         /// Creates a broker whose last trusted time is `trusted`.
         fn new(trusted: Option<i64>) -> Self {
             let started_at = Instant::now();
-            let trusted = trusted.map(|ms| TimeSample { ms, at: started_at });
+            let trusted = trusted.map(|ms| WallClockSample { ms, at: started_at });
             Self { table: ClockTable { trusted, ..ClockTable::default() }, now: started_at, started_at }
         }
 
         /// Returns the current reading of a clock that showed `ms` at the start of the test.
         fn clock(&self, ms: i64) -> i64 {
-            TimeSample { ms, at: self.started_at }.extrapolate(self.now)
+            WallClockSample { ms, at: self.started_at }.extrapolate(self.now)
         }
 
-        fn set_peer_clock(&mut self, broker: u32, ms: i64, status: ClockStatus) {
-            let clock = TimeSample { ms: self.clock(ms), at: self.now };
+        fn set_peer_clock(&mut self, broker: u32, ms: i64, status: OwnClockAssessment) {
+            let clock = WallClockSample { ms: self.clock(ms), at: self.now };
             self.table.peers.insert(BrokerId(broker), PeerClockEstimate::new(clock, status));
         }
 
@@ -445,7 +450,7 @@ mod tests {
 
         /// Delivers a heartbeat that was delayed by `delay_ms`.
         fn observe_delayed(&mut self, broker: u32, ms: i64, delay_ms: i64) {
-            let sample = TimeSample { ms: self.clock(ms) - delay_ms, at: self.now };
+            let sample = WallClockSample { ms: self.clock(ms) - delay_ms, at: self.now };
             self.table.observe(BrokerId(broker), sample, Correct);
         }
 

@@ -13,8 +13,8 @@ use tokio::time::Instant;
 use wire::ids::BrokerId;
 
 use super::handshake::{Hello, LocalIdentity};
-use super::state::{PeerAddress, PeerHeartbeatConfig, SharedPeerContext};
-use crate::raft::running_group::{RaftGroupSummary, RunningGroupTable};
+use super::state::{PeerAddressAndDirectoryId, PeerHeartbeatConfig, SharedPeerContext};
+use crate::raft::running_group::{GroupElectionView, RunningGroupTable};
 use crate::raft::transport::frame::{HEADER_LEN, MAX_FRAME_BYTES};
 use crate::raft::transport::link::{LinkTarget, OutboundPeerLink};
 use crate::runtime::Env;
@@ -109,7 +109,7 @@ impl PeerTransportState {
     }
 
     /// Sets the addresses of the cluster's brokers. Closes links to brokers that left.
-    pub(crate) fn set_brokers(self: &Arc<Self>, brokers: BTreeMap<BrokerId, PeerAddress>) {
+    pub(crate) fn set_brokers(self: &Arc<Self>, brokers: BTreeMap<BrokerId, PeerAddressAndDirectoryId>) {
         let broker_ids: Vec<BrokerId> = brokers.keys().copied().collect();
         for broker in self.set_addresses(brokers) {
             let link = locked(&self.links).brokers.remove(&broker);
@@ -186,7 +186,7 @@ impl PeerTransportState {
 
     /// Returns true if the local voter may ignore its leader's lease, because the local failure detector has
     /// declared the leader's broker dead or the leader of the current term is known to be lost.
-    pub(crate) fn can_ignore_lease(&self, group: u64, summary: &RaftGroupSummary) -> bool {
+    pub(crate) fn can_ignore_lease(&self, group: u64, summary: &GroupElectionView) -> bool {
         if summary.is_leader {
             return false;
         }

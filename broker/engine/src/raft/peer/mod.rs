@@ -27,7 +27,7 @@ use failure_detector::{PeerHealth, PeerLiveness};
 use handshake::Hello;
 use incarnation_check::KnownIncarnations;
 use links::{MAX_RPC_BYTES, PeerService, PeerTransportState};
-use state::PeerAddress;
+use state::PeerAddressAndDirectoryId;
 
 /// Backoff between attempts to reach a seed.
 const SEED_RETRY_BACKOFF: Duration = Duration::from_millis(50);
@@ -39,7 +39,7 @@ pub struct Peers(pub(crate) Arc<PeerTransportState>);
 impl Peers {
     /// Sets the addresses of the cluster's brokers, from the metadata image. Closes links to brokers that
     /// left.
-    pub fn set_brokers(&self, brokers: BTreeMap<BrokerId, PeerAddress>) {
+    pub fn set_brokers(&self, brokers: BTreeMap<BrokerId, PeerAddressAndDirectoryId>) {
         self.0.set_brokers(brokers);
     }
 

@@ -45,7 +45,7 @@ impl Default for PeerHeartbeatConfig {
 
 /// The address of a broker of the cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct PeerAddress {
+pub struct PeerAddressAndDirectoryId {
     /// `host:port` of the broker's peer listener.
     pub addr: String,
     /// ID of the broker's data directory.
@@ -96,7 +96,7 @@ pub(crate) struct SharedPeerContext {
 #[derive(Default)]
 struct AddressBook {
     /// Addresses from the metadata image.
-    from_image: BTreeMap<BrokerId, PeerAddress>,
+    from_image: BTreeMap<BrokerId, PeerAddressAndDirectoryId>,
     /// Addresses from handshakes, used for brokers that are not in the metadata image yet.
     from_handshake: BTreeMap<BrokerId, String>,
 }
@@ -306,7 +306,10 @@ impl SharedPeerContext {
     }
 
     /// Sets the addresses of the cluster's brokers. Returns the brokers that left.
-    pub(crate) fn set_addresses(&self, brokers: BTreeMap<BrokerId, PeerAddress>) -> Vec<BrokerId> {
+    pub(crate) fn set_addresses(
+        &self,
+        brokers: BTreeMap<BrokerId, PeerAddressAndDirectoryId>,
+    ) -> Vec<BrokerId> {
         let mut addresses = locked(&self.addresses);
         let previous = std::mem::replace(&mut addresses.from_image, brokers);
         let removed: Vec<BrokerId> =

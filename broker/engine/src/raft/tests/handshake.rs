@@ -16,8 +16,8 @@ use super::harness::{TestBroker, connect_brokers, identity, start_three_brokers,
 use crate::raft::peer::state::SharedPeerContext;
 use crate::raft::transport::link::{LinkTarget, OutboundPeerLink};
 use crate::raft::{
-    Hello, LocalIdentity, PeerAddress, PeerHeartbeatConfig, PeerLiveness, PeerRpcError, PeerService,
-    TrustedPeerAddresses,
+    Hello, LocalIdentity, PeerAddressAndDirectoryId, PeerHeartbeatConfig, PeerLiveness, PeerRpcError,
+    PeerService, TrustedPeerAddresses,
 };
 use crate::runtime::{Clock, Net, Random, TcpNet};
 
@@ -158,7 +158,7 @@ async fn identity_change_during_the_handshake_is_sent_to_the_peer() {
     let (identity_tx, identity_rx) = watch::channel(Arc::new(local.clone()));
     let env = test_env(Arc::new(TcpNet), Clock::system());
     let broker2 = Arc::new(SharedPeerContext::new(env.clone(), identity_rx, PeerHeartbeatConfig::default()));
-    let peer = PeerAddress { addr: broker1.addr.clone(), directory_id: Uuid::from_u128(1) };
+    let peer = PeerAddressAndDirectoryId { addr: broker1.addr.clone(), directory_id: Uuid::from_u128(1) };
     broker2.set_addresses([(BrokerId(1), peer)].into());
     // The broker joins another cluster after the handshake, but before its link starts watching for identity
     // changes.

@@ -14,8 +14,8 @@ use wire::ids::{BrokerId, RaftGroupId, ReplicaId};
 use super::test_state_machine::TestStateMachine;
 use super::wal_fixture::TestWal;
 use crate::raft::{
-    AdvertisedListeners, BoxedStateMachine, FencedReplicas, LocalIdentity, OpenGroupSpec, PeerAddress,
-    PeerHeartbeatConfig, RaftGroups, RaftHandle, RaftTimingProfile,
+    AdvertisedListeners, BoxedStateMachine, FencedReplicas, LocalIdentity, OpenGroupSpec,
+    PeerAddressAndDirectoryId, PeerHeartbeatConfig, RaftGroups, RaftHandle, RaftTimingProfile,
 };
 use crate::runtime::{Clock, Env, FatalShutdown, Net, Random, TaskScope, TcpNet};
 
@@ -171,11 +171,11 @@ pub(super) fn members(
 }
 
 pub(super) fn connect_brokers(brokers: &[&TestBroker]) {
-    let addresses: BTreeMap<BrokerId, PeerAddress> = brokers
+    let addresses: BTreeMap<BrokerId, PeerAddressAndDirectoryId> = brokers
         .iter()
         .map(|broker| {
             let directory_id = Uuid::from_u128(u128::from(broker.id));
-            (BrokerId(broker.id), PeerAddress { addr: broker.addr.clone(), directory_id })
+            (BrokerId(broker.id), PeerAddressAndDirectoryId { addr: broker.addr.clone(), directory_id })
         })
         .collect();
     brokers.iter().for_each(|broker| broker.groups.peers().set_brokers(addresses.clone()));

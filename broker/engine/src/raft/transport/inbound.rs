@@ -20,7 +20,7 @@ use tokio::sync::{Semaphore, mpsc};
 use tokio::time::Instant;
 use wire::ids::RaftGroupId;
 
-use super::super::running_group::{FollowerAppendStream, RaftGroupSummary, RunningGroup};
+use super::super::running_group::{FollowerAppendStream, GroupElectionView, RunningGroup};
 use super::super::snapshot::{MAX_RANGE_BYTES, SnapshotRangeFetcher};
 use super::connection::{FrameReader, TrafficClass};
 use super::frame::{Frame, FrameError, FrameKind, PRE_VOTE, RAFT_HEARTBEAT, REPLY};
@@ -523,7 +523,7 @@ impl AppendDispatcher {
 /// Returns true if the candidate is the replica that this voter follows. A leader never starts an election,
 /// so that replica has lost its leadership, for example after all brokers lost power. Without this check its
 /// followers would wait for it forever, even if its log is too far behind to win.
-fn is_former_leader(voter: &RaftGroupSummary, candidate: &Vote) -> bool {
+fn is_former_leader(voter: &GroupElectionView, candidate: &Vote) -> bool {
     let follows = voter.leader.is_some_and(|(leader, _)| leader.0 == candidate.leader_id.voted_for);
     !voter.is_leader && follows && candidate.leader_id.term > voter.term
 }
@@ -617,7 +617,7 @@ mod tests {
 
     #[test]
     fn vote_request_from_the_leader_shows_that_it_lost_leadership() {
-        let follower = |leader: Option<u64>| RaftGroupSummary {
+        let follower = |leader: Option<u64>| GroupElectionView {
             replica_id: ReplicaId(1),
             term: 7,
             leader: leader.map(|id| (ReplicaId(id), BrokerId(2))),

@@ -48,7 +48,7 @@ pub(crate) struct OutboundPeerLink {
     last_used: Mutex<Option<Instant>>,
     control: Arc<OutboundFrameQueue>,
     bulk: Arc<OutboundFrameQueue>,
-    received: ReceiveCounters,
+    received: ConnectionReadCounters,
     /// Notified when a call on the bulk connection times out and nothing else was received on that connection
     /// in the meantime.
     bulk_silent: Notify,
@@ -61,12 +61,12 @@ pub(crate) struct OutboundPeerLink {
 /// connection works, because traffic on the peer's own link also counts as contact, and a network failure may
 /// affect only one direction.
 #[derive(Default)]
-struct ReceiveCounters {
+struct ConnectionReadCounters {
     control: AtomicU64,
     bulk: AtomicU64,
 }
 
-impl ReceiveCounters {
+impl ConnectionReadCounters {
     fn for_class(&self, class: TrafficClass) -> &AtomicU64 {
         match class {
             TrafficClass::Control => &self.control,
@@ -113,7 +113,7 @@ impl OutboundPeerLink {
             last_used: Mutex::new(Some(Instant::now())),
             control: Arc::default(),
             bulk: Arc::default(),
-            received: ReceiveCounters::default(),
+            received: ConnectionReadCounters::default(),
             bulk_silent: Notify::new(),
             window: Arc::new(Semaphore::new(APPEND_WINDOW / WINDOW_UNIT)),
             rejection: Mutex::default(),

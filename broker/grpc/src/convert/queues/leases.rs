@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use api::{LeasedRecord, ReceiveRequest, SettleOutcome, SettleRequest, Settlement};
+use api::{LeasedRecord, ReceiveRequest, RequestedSettlement, SettleRequest, Settlement};
 use prost::Message as _;
 use wire::api_error::ApiError;
 use wire::pb;
@@ -52,8 +52,10 @@ pub(crate) fn receive_response(
         if released.is_empty() && budget.try_reserve(record.encoded_len() + RECORD_OVERHEAD_BYTES) {
             sent.push(record);
         } else {
-            released
-                .push(Settlement { lease: record.lease, outcome: SettleOutcome::Release(Duration::ZERO) });
+            released.push(Settlement {
+                lease: record.lease,
+                outcome: RequestedSettlement::Release(Duration::ZERO),
+            });
         }
     }
     (pb::ReceiveResponse { records: sent }, released)
@@ -111,7 +113,9 @@ mod tests {
             );
             assert!(expected_sent == 1 || response.encoded_len() <= bytes);
             assert!(
-                released.iter().all(|released| released.outcome == SettleOutcome::Release(Duration::ZERO))
+                released
+                    .iter()
+                    .all(|released| released.outcome == RequestedSettlement::Release(Duration::ZERO))
             );
         }
     }

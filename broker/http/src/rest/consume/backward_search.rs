@@ -63,7 +63,7 @@ operations! {
 /// One page of search results.
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "Found")]
-struct SearchPage {
+struct RecordSearchPage {
     /// The matching records, newest first. The order is exact within a partition and approximate across
     /// partitions.
     messages: Vec<RecordDocument>,
@@ -109,7 +109,7 @@ struct NewestMatchCollector<'a> {
     dropped: BTreeMap<u32, (u64, i64)>,
 }
 
-async fn search(req: RestRequest) -> Result<JsonResponse<SearchPage>, HttpProblem> {
+async fn search(req: RestRequest) -> Result<JsonResponse<RecordSearchPage>, HttpProblem> {
     let context = req.context.with_deadline(Instant::now() + REQUEST_TIMEOUT);
     let filter = RecordFilter::from_query(&req.query)?;
     let limit = req.query.count("limit").unwrap_or(DEFAULT_PAGE_SIZE);
@@ -136,7 +136,7 @@ async fn search(req: RestRequest) -> Result<JsonResponse<SearchPage>, HttpProble
     let back_to_ms = unfinished.filter_map(|(tp, _)| remaining.oldest_timestamps.get(tp).copied()).max();
     let (searched, remaining) = (total - remaining.size(), remaining.size());
     let next = (remaining > 0).then(|| cursor.to_string());
-    Ok(SearchPage { messages, searched, left: remaining, back_to_ms, next, unread: unavailable }.into())
+    Ok(RecordSearchPage { messages, searched, left: remaining, back_to_ms, next, unread: unavailable }.into())
 }
 
 /// Returns the ranges that remain to be searched, the client's cursor, the topic's ID prefix and the
@@ -244,7 +244,7 @@ impl UnsearchedOffsetRanges {
                     newest.add(records);
                 }
                 ReadEvent::Done => break,
-                ReadEvent::DeletedUnreadRange(_) | ReadEvent::CaughtUp | ReadEvent::Idle => {
+                ReadEvent::MissedRange(_) | ReadEvent::CaughtUp | ReadEvent::Idle => {
                     if context.deadline <= Instant::now() {
                         return Err(ApiError::new(ErrorCode::Timeout, "search timed out"));
                     }

@@ -100,7 +100,7 @@ async fn read_page(mut session: ReadSession) -> Result<RecordPage, HttpProblem> 
         session.skip_filtered();
         let records = match session.reader.next(deadline).await? {
             ReadEvent::Records(records) => records,
-            ReadEvent::DeletedUnreadRange(range) => {
+            ReadEvent::MissedRange(range) => {
                 missed.push(range);
                 continue;
             }
@@ -142,7 +142,7 @@ fn ndjson_response(session: ReadSession) -> HttpResponse {
         loop {
             let records = match session.next(deadline).await {
                 Ok(ReadEvent::Records(records)) => records,
-                Ok(ReadEvent::DeletedUnreadRange(_)) => continue,
+                Ok(ReadEvent::MissedRange(_)) => continue,
                 Ok(ReadEvent::CaughtUp) if !session.wait.is_zero() => continue,
                 Ok(ReadEvent::CaughtUp | ReadEvent::Idle | ReadEvent::Done) => return None,
                 // Abort the connection so that the client cannot mistake a partial response for a complete

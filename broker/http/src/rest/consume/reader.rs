@@ -68,7 +68,7 @@ pub(crate) enum ReadEvent {
     /// Records, in offset order within each partition.
     Records(Vec<RecordWithTopicPartition>),
     /// The next records were deleted. Reading continues after them.
-    DeletedUnreadRange(DeletedUnreadRange),
+    MissedRange(DeletedUnreadRange),
     /// All existing records have been read. Returned only once.
     CaughtUp,
     /// No records arrived before the deadline.
@@ -190,7 +190,7 @@ impl MultiPartitionReader {
         Box::pin(futures::stream::try_unfold(self, |mut reader| async move {
             Ok(match reader.next(Instant::now()).await? {
                 ReadEvent::Records(records) => Some((records, reader)),
-                ReadEvent::DeletedUnreadRange(_) => Some((Vec::new(), reader)),
+                ReadEvent::MissedRange(_) => Some((Vec::new(), reader)),
                 ReadEvent::CaughtUp | ReadEvent::Idle | ReadEvent::Done => None,
             })
         }))
@@ -420,7 +420,7 @@ impl MultiPartitionReader {
             return Err(error);
         }
         if let Some(missed) = self.missed.pop() {
-            return Ok(ReadEvent::DeletedUnreadRange(missed));
+            return Ok(ReadEvent::MissedRange(missed));
         }
         if self.partitions.is_empty() {
             // No partition has been added yet, so do not report `CaughtUp`.
@@ -436,7 +436,7 @@ impl MultiPartitionReader {
         if !self.has_caught_up {
             let records = self.catch_up().await?;
             if let Some(missed) = self.missed.pop() {
-                return Ok(ReadEvent::DeletedUnreadRange(missed));
+                return Ok(ReadEvent::MissedRange(missed));
             }
             self.has_caught_up = records.is_none();
             return Ok(records.map_or(ReadEvent::CaughtUp, ReadEvent::Records));
@@ -447,7 +447,7 @@ impl MultiPartitionReader {
             }
             self.reset_out_of_range().await?;
             if let Some(missed) = self.missed.pop() {
-                return Ok(ReadEvent::DeletedUnreadRange(missed));
+                return Ok(ReadEvent::MissedRange(missed));
             }
             self.start_long_polls();
             let (tps, response) = tokio::select! {

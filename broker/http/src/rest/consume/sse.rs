@@ -90,7 +90,7 @@ fn format_read_event(session: &mut ReadSession, read: Result<ReadEvent, ApiError
     let now = Instant::now();
     let text = match read {
         Ok(ReadEvent::Records(records)) => return Some(format_records(session, &records, now)),
-        Ok(ReadEvent::DeletedUnreadRange(missed)) => format_event("missed", &missed),
+        Ok(ReadEvent::MissedRange(missed)) => format_event("missed", &missed),
         Ok(ReadEvent::CaughtUp) => id_line(session.cursor_tracker.emit_if_changed(now)) + ": caught up\n\n",
         Ok(ReadEvent::Idle) => id_line(session.cursor_tracker.emit_if_changed(now)) + ":\n\n",
         Ok(ReadEvent::Done) => {

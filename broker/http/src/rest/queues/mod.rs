@@ -51,7 +51,7 @@ operations! {
     "POST /api/v1/queues/{queue}/resume" "Resume delivery" => new(|req| set_paused(req, false));
     "POST /api/v1/queues/{queue}/seek" "Reset a queue to deliver from a position, skipping everything before it"
         => with_json_body(|req, SeekBody { to, topic, dry_run }| seek(req, to, topic, dry_run)),
-        responds_with(StatusCode::MULTI_STATUS, BodySchema::json::<SeekResult>());
+        responds_with(StatusCode::MULTI_STATUS, BodySchema::json::<QueueSeekResponse>());
 }
 
 /// A page of queues.
@@ -81,9 +81,9 @@ struct SeekBody {
 /// The result of resetting the offsets of a queue.
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "MovedQueue")]
-pub(crate) struct SeekResult {
+pub(crate) struct QueueSeekResponse {
     /// One entry per partition.
-    offsets: Vec<SeekResultDocument>,
+    offsets: Vec<PartitionSeekDocument>,
     /// True if this was a dry run and nothing was changed.
     dry_run: bool,
 }
@@ -91,7 +91,7 @@ pub(crate) struct SeekResult {
 document! {
     /// The old and new position of a queue in one partition.
     #[schemars(rename = "MovedQueueOffset")]
-    struct SeekResultDocument from sought: PartitionSeekResult {
+    struct PartitionSeekDocument from sought: PartitionSeekResult {
         /// The topic name.
         topic: String = sought.topic,
         /// The partition index.
@@ -213,7 +213,7 @@ pub(crate) async fn seek(
     to: String,
     topic: Option<String>,
     dry_run: Option<bool>,
-) -> Result<JsonResponse<SeekResult>, HttpProblem> {
+) -> Result<JsonResponse<QueueSeekResponse>, HttpProblem> {
     let (to, dry_run) =
         (topic_and_position_lookup::parse_reset_target(&req.api, &to)?, dry_run.unwrap_or(false));
     let (name, topic) = (resolve_name(&req).await?, topic.unwrap_or_default());
@@ -224,8 +224,8 @@ pub(crate) async fn seek(
         return Err(HttpProblem::from((*first).clone()));
     }
     let status = if failed.is_empty() { StatusCode::OK } else { StatusCode::MULTI_STATUS };
-    let offsets = results.into_iter().map(SeekResultDocument::from).collect();
-    Ok(JsonResponse { status, header: None, body: SeekResult { offsets, dry_run } })
+    let offsets = results.into_iter().map(PartitionSeekDocument::from).collect();
+    Ok(JsonResponse { status, header: None, body: QueueSeekResponse { offsets, dry_run } })
 }
 
 #[cfg(test)]

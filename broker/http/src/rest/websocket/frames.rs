@@ -109,13 +109,13 @@ impl ServerMessage {
 }
 
 /// The server side of a WebSocket.
-pub(crate) struct ServerSocket {
+pub(crate) struct ServerWebSocket {
     stream: WebSocketStream<BoxStream>,
     /// A fragmented message is only partly sent, so no other message may follow.
     is_mid_message: bool,
 }
 
-impl ServerSocket {
+impl ServerWebSocket {
     pub(crate) async fn new(stream: BoxStream) -> Self {
         let config = WebSocketConfig::default()
             .read_buffer_size(BUFFER_BYTES)
@@ -139,8 +139,8 @@ impl ServerSocket {
         self.flush().await
     }
 
-    /// Like [`ServerSocket::send`], but the message may stay buffered until the next write or
-    /// [`ServerSocket::flush`].
+    /// Like [`ServerWebSocket::send`], but the message may stay buffered until the next write or
+    /// [`ServerWebSocket::flush`].
     ///
     /// # Cancel safety
     /// If the future is dropped in the middle of a fragmented message, nothing more can be sent.

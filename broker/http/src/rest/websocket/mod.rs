@@ -36,9 +36,9 @@ use super::framework::{body, topic_and_position_lookup};
 use super::record::RecordWithTopicPartition;
 use crate::problem::HttpProblem;
 use crate::response::HttpResponse;
-use frames::{ClientMessage, ClientMessageId, ServerMessage, ServerSocket, parse_ack};
+use frames::{ClientMessage, ClientMessageId, ServerMessage, ServerWebSocket, parse_ack};
 use group_member::{UncommittedAckedOffsets, WebSocketGroupMember};
-use producer::SocketProducer;
+use producer::WebSocketProducer;
 
 const PROTOCOL: &str = "altair.v1";
 /// How often to check for new topics and partitions.
@@ -86,7 +86,7 @@ operations! {
 }
 
 /// The subscription and state of one WebSocket connection.
-struct SocketSession {
+struct WebSocketSession {
     api: Api,
     context: RequestContext,
     topics: Vec<String>,
@@ -104,14 +104,14 @@ struct SocketSession {
     filtered_offsets: FilteredRecordCommitTracker,
     /// Errors from committing the client's acknowledgements.
     commit_errors: mpsc::Receiver<ApiError>,
-    producer: SocketProducer,
+    producer: WebSocketProducer,
 }
 
 /// The supported WebSocket protocol version (RFC 6455).
 const WEBSOCKET_VERSION: &str = "13";
 
 async fn consume(req: RestRequest) -> Result<HttpResponse, HttpProblem> {
-    let session = SocketSession::open(&req).await?;
+    let session = WebSocketSession::open(&req).await?;
     let headers = &req.http_request.head.headers;
     let is_supported_version =
         headers.get(header::SEC_WEBSOCKET_VERSION).is_some_and(|version| version == WEBSOCKET_VERSION);
@@ -143,8 +143,8 @@ async fn consume(req: RestRequest) -> Result<HttpResponse, HttpProblem> {
 }
 
 /// Serves a WebSocket until either side closes it.
-async fn run_socket(mut session: SocketSession, stream: BoxStream, stop: CancellationToken) {
-    let mut socket = ServerSocket::new(stream).await;
+async fn run_socket(mut session: WebSocketSession, stream: BoxStream, stop: CancellationToken) {
+    let mut socket = ServerWebSocket::new(stream).await;
     let (member_tx, mut member_rx) = watch::channel(None);
     let membership = session.membership.clone();
     // Heartbeats continue while the client is slow to read its records.
@@ -182,7 +182,7 @@ async fn run_socket(mut session: SocketSession, stream: BoxStream, stop: Cancell
     socket.close(&outcome).await;
 }
 
-impl SocketSession {
+impl WebSocketSession {
     async fn open(req: &RestRequest) -> Result<Self, HttpProblem> {
         let (query, api, context) = (&req.query, req.api.clone(), req.context.clone());
         let topics: Vec<String> = query.all("topic").map(str::to_owned).collect();
@@ -211,7 +211,7 @@ impl SocketSession {
         let (mut reader, changes) =
             (MultiPartitionReader::new(api.clone(), context.clone()), api.records.watch_topics());
         reader.filter = parse_filter(query.text("filter").unwrap_or_default())?;
-        let producer = SocketProducer::request(api.clone(), context.clone());
+        let producer = WebSocketProducer::request(api.clone(), context.clone());
         let mut session = Self {
             api,
             context,
@@ -293,7 +293,7 @@ impl SocketSession {
 
     async fn serve(
         &mut self,
-        socket: &mut ServerSocket,
+        socket: &mut ServerWebSocket,
         member_rx: &mut watch::Receiver<Option<group_member::MemberIdentityAndAssignment>>,
     ) -> Result<(), SocketError> {
         let (mut pings, mut last_received) = (tokio::time::interval(PING_INTERVAL), Instant::now());
@@ -358,7 +358,7 @@ impl SocketSession {
 
     async fn deliver(
         &mut self,
-        socket: &mut ServerSocket,
+        socket: &mut ServerWebSocket,
         event: Result<ReadEvent, ApiError>,
     ) -> Result<(), SocketError> {
         if let Ok(ReadEvent::Records(records)) = &event {
@@ -376,7 +376,7 @@ impl SocketSession {
 
     async fn send_event(
         &mut self,
-        socket: &mut ServerSocket,
+        socket: &mut ServerWebSocket,
         event: Result<ReadEvent, ApiError>,
     ) -> Result<(), SocketError> {
         match event {
@@ -386,7 +386,7 @@ impl SocketSession {
                 }
                 socket.flush().await
             }
-            Ok(ReadEvent::DeletedUnreadRange(missed)) => socket.send(&ServerMessage::Missed { missed }).await,
+            Ok(ReadEvent::MissedRange(missed)) => socket.send(&ServerMessage::Missed { missed }).await,
             Ok(ReadEvent::CaughtUp) => {
                 let id = self.membership.is_none().then(|| self.cursor_tracker.emit(Instant::now()));
                 socket.send(&ServerMessage::CaughtUp { caught_up: true, id }).await

@@ -32,7 +32,7 @@ const MAX_REQUEST_BYTES: usize = BATCH_BYTES_DEFAULT - (128 << 10);
 pub(crate) type ClientRecordWriteResult = (Value, Result<ProduceRecordResult, HttpProblem>);
 
 /// The queued and in-flight writes of one WebSocket client.
-pub(crate) struct SocketProducer {
+pub(crate) struct WebSocketProducer {
     api: Api,
     context: RequestContext,
     /// The topics that have a request in flight, each with the records queued behind it.
@@ -56,7 +56,7 @@ struct CompletedProduceRequest {
     results: Vec<ClientRecordWriteResult>,
 }
 
-impl SocketProducer {
+impl WebSocketProducer {
     pub(crate) fn request(api: Api, context: RequestContext) -> Self {
         let (topics, requests) = (BTreeMap::new(), FuturesUnordered::new());
         Self { api, context, topics, requests, count: 0, bytes: 0 }

@@ -11,7 +11,7 @@ use tokio::time::{Instant, MissedTickBehavior};
 use wire::pb;
 
 use crate::altair::bench_cluster;
-use crate::benchmark::{Benchmark, Measurements, MetricRow};
+use crate::benchmark::{Benchmark, Measurements, ResultTableRowSpec};
 
 /// Number of partitions in each commit request.
 const PARTITIONS: u32 = 250;
@@ -24,18 +24,22 @@ const PHASE_DURATION: Duration = Duration::from_secs(8);
 
 pub(super) fn benchmark() -> Benchmark {
     let rows = vec![
-        MetricRow::new("commits", "/s", "partition offsets committed per second, no other load")
+        ResultTableRowSpec::new("commits", "/s", "partition offsets committed per second, no other load")
             .at_least(TARGET_RATE),
-        MetricRow::new(
+        ResultTableRowSpec::new(
             "beside",
             "/s",
             "partition offsets committed per second alongside producers, at a target rate of 50,000",
         )
         .at_least(TARGET_RATE * 0.95),
-        MetricRow::new("lost", "%", "producer throughput lost to commits, at 4,000 records/s of 1 KiB")
-            .at_most(20.0),
-        MetricRow::new("p99_alone", "ms", "… p99 ack latency without commits"),
-        MetricRow::new("p99_beside", "ms", "… p99 ack latency during commits"),
+        ResultTableRowSpec::new(
+            "lost",
+            "%",
+            "producer throughput lost to commits, at 4,000 records/s of 1 KiB",
+        )
+        .at_most(20.0),
+        ResultTableRowSpec::new("p99_alone", "ms", "… p99 ack latency without commits"),
+        ResultTableRowSpec::new("p99_beside", "ms", "… p99 ack latency during commits"),
     ];
     Benchmark::altair_only("commits", "eight groups commit offsets at full speed", 1, measure, rows)
 }

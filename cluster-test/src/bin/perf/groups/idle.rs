@@ -10,7 +10,7 @@ use tokio_util::sync::CancellationToken;
 use wire::pb;
 
 use crate::altair::measure_cpu_percent;
-use crate::benchmark::{Benchmark, Measurements, MetricRow};
+use crate::benchmark::{Benchmark, Measurements, ResultTableRowSpec};
 
 const GROUPS: usize = 1_000;
 /// Number of simulated client processes. Each has its own connection to every broker.
@@ -21,8 +21,8 @@ const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 pub(super) fn benchmark() -> Benchmark {
     let description = "1,000 idle groups, heartbeats every 3 s: total CPU of all brokers";
     let rows = vec![
-        MetricRow::new("with", "% of a core", description).at_most(10.0),
-        MetricRow::new("without", "% of a core", "… without any group"),
+        ResultTableRowSpec::new("with", "% of a core", description).at_most(10.0),
+        ResultTableRowSpec::new("without", "% of a core", "… without any group"),
     ];
     Benchmark::altair_only("idle-groups", "1,000 idle consumer groups", 1, measure, rows)
 }

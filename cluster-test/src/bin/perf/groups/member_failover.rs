@@ -8,7 +8,7 @@ use client::GroupConfig;
 use cluster_test::harness::{BackgroundMember, TestCluster, eventually};
 use tokio::time::Instant;
 
-use crate::benchmark::{Benchmark, Measurements, MetricRow};
+use crate::benchmark::{Benchmark, Measurements, ResultTableRowSpec};
 
 const PARTITIONS: u32 = 12;
 const SESSION_TIMEOUT_MS: u32 = 6_000;
@@ -16,14 +16,14 @@ const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(super) fn benchmark() -> Benchmark {
     let rows = vec![
-        MetricRow::new(
+        ResultTableRowSpec::new(
             "died",
             "s",
             "reassignment after a consumer crashes, 6 s session timeout, worst of three runs",
         )
         .worst_run()
         .at_most(f64::from(SESSION_TIMEOUT_MS) / 1e3 + 1.0),
-        MetricRow::new("left", "s", "reassignment after a consumer closes, worst of three runs")
+        ResultTableRowSpec::new("left", "s", "reassignment after a consumer closes, worst of three runs")
             .worst_run()
             .at_most(1.0),
     ];

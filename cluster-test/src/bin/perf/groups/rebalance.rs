@@ -12,7 +12,7 @@ use cluster_test::harness::{BackgroundMember, TestCluster, eventually};
 use tokio::time::{Instant, MissedTickBehavior};
 use wire::pb;
 
-use crate::benchmark::{Benchmark, Measurements, MetricRow};
+use crate::benchmark::{Benchmark, Measurements, ResultTableRowSpec};
 
 const PARTITIONS: u32 = 500;
 const MEMBERS: usize = 50;
@@ -27,17 +27,17 @@ const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 
 pub(super) fn benchmark() -> Benchmark {
     let rows = vec![
-        MetricRow::new("join", "s", "rebalance time when one of 50 members joins, 500 partitions")
+        ResultTableRowSpec::new("join", "s", "rebalance time when one of 50 members joins, 500 partitions")
             .at_most(2.0),
-        MetricRow::new("leave", "s", "rebalance time when one of 50 members leaves, 500 partitions")
+        ResultTableRowSpec::new("leave", "s", "rebalance time when one of 50 members leaves, 500 partitions")
             .at_most(2.0),
-        MetricRow::new(
+        ResultTableRowSpec::new(
             "pause",
             "ms",
             "maximum record latency during the rebalances, on partitions that did not move",
         )
         .at_most(100.0),
-        MetricRow::new("pause_without", "ms", "… over the same duration without a rebalance"),
+        ResultTableRowSpec::new("pause_without", "ms", "… over the same duration without a rebalance"),
     ];
     Benchmark::altair_only("settle", "a member joins a group of 49 and leaves again", 1, measure, rows)
 }

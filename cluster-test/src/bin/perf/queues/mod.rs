@@ -20,7 +20,7 @@ use tokio::time::Instant;
 
 use self::webhook_sink::WebhookSink;
 use super::altair::measure_cpu_percent;
-use super::benchmark::{Benchmark, Measurements, MetricRow};
+use super::benchmark::{Benchmark, Measurements, ResultTableRowSpec};
 
 const PARTITIONS: u32 = 12;
 const WORKERS: u32 = 50;
@@ -40,7 +40,8 @@ const MEASURE_DURATION: Duration = Duration::from_secs(30);
 const WAIT_TIMEOUT: Duration = Duration::from_secs(300);
 
 pub(super) fn benchmarks() -> Vec<Benchmark> {
-    let rate_row = |metric, description, min| MetricRow::new(metric, "/s", description).at_least(min);
+    let rate_row =
+        |metric, description, min| ResultTableRowSpec::new(metric, "/s", description).at_least(min);
     vec![
         Benchmark::altair_only(
             "work",
@@ -65,8 +66,12 @@ pub(super) fn benchmarks() -> Vec<Benchmark> {
             1,
             measure_delay,
             vec![
-                MetricRow::new("p50", "ms", "lateness of delayed records with 1,000,000 others pending, p50"),
-                MetricRow::new("p99", "ms", "… p99").at_most(100.0),
+                ResultTableRowSpec::new(
+                    "p50",
+                    "ms",
+                    "lateness of delayed records with 1,000,000 others pending, p50",
+                ),
+                ResultTableRowSpec::new("p99", "ms", "… p99").at_most(100.0),
             ],
         ),
         Benchmark::altair_only(
@@ -75,13 +80,17 @@ pub(super) fn benchmarks() -> Vec<Benchmark> {
             1,
             measure_idle,
             vec![
-                MetricRow::new(
+                ResultTableRowSpec::new(
                     "more",
                     "% of a core",
                     "1,000 idle subscriptions: additional CPU of all brokers",
                 )
                 .at_most(5.0),
-                MetricRow::new("without", "% of a core", "… CPU of all brokers without subscriptions"),
+                ResultTableRowSpec::new(
+                    "without",
+                    "% of a core",
+                    "… CPU of all brokers without subscriptions",
+                ),
             ],
         ),
     ]
@@ -96,7 +105,7 @@ pub(super) fn keyed_benchmark() -> Benchmark {
         "workers acknowledge records with few distinct keys, in FIFO order per key",
         1,
         measure_keyed_queue,
-        vec![MetricRow::new("records", "/s", description).at_least(5_000.0)],
+        vec![ResultTableRowSpec::new("records", "/s", description).at_least(5_000.0)],
     )
 }
 

@@ -17,7 +17,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-use super::network::{Capability, LinkEndpoint, LinkState, LinkStates, Network};
+use super::network::{FaultInjectionCapability, LinkControlBackend, LinkEndpoint, LinkState, LinkStates};
 
 /// Timeout for connecting to a broker on this machine. Exceeding it means that the broker's accept queue is
 /// full.
@@ -43,7 +43,7 @@ struct ProxyNetwork {
 pub(super) async fn create_network(
     brokers: u32,
     seed: u64,
-) -> Result<(Box<dyn Network>, BTreeMap<u32, LocalBrokerOverrides>)> {
+) -> Result<(Box<dyn LinkControlBackend>, BTreeMap<u32, LocalBrokerOverrides>)> {
     let (links, pids, mut tasks) = (watch::Sender::default(), BrokerPids::default(), JoinSet::new());
     let (mut broker_specs, mut peers, mut grpc) = (BTreeMap::new(), Vec::new(), BTreeMap::new());
     let free = free_addresses(brokers as usize * 4).context("failed to find free ports")?;
@@ -71,13 +71,13 @@ pub(super) async fn create_network(
     Ok((Box::new(ProxyNetwork { links, pids, grpc, _tasks: tasks }), broker_specs))
 }
 
-impl Network for ProxyNetwork {
-    fn check_capability(&self, capability: Capability) -> Result<(), String> {
+impl LinkControlBackend for ProxyNetwork {
+    fn check_capability(&self, capability: FaultInjectionCapability) -> Result<(), String> {
         match capability {
-            Capability::PacketLoss => {
+            FaultInjectionCapability::PacketLoss => {
                 Err("proxies forward byte streams and cannot drop individual packets".to_owned())
             }
-            Capability::Unplug => Err(UNPLUG_UNSUPPORTED.to_owned()),
+            FaultInjectionCapability::Unplug => Err(UNPLUG_UNSUPPORTED.to_owned()),
             _ => Ok(()),
         }
     }

@@ -9,7 +9,7 @@ use super::load_model::LoadModel;
 use crate::metadata::command::Command;
 use crate::metadata::controller::broker_load::ClusterLoad;
 use crate::metadata::image::{MetadataImage, Partition, Replica, Topic};
-use crate::metadata::job::{JobCompletion, JobOutcome, JobSpec};
+use crate::metadata::job::{JobEndRecord, JobOutcome, JobSpec};
 
 /// Maximum number of concurrent replica moves in the cluster, and to a single broker. Each move copies a
 /// whole partition. The destination throttles all of its copies together, so small partitions need not wait
@@ -289,7 +289,7 @@ impl<'a> MovePlanner<'a> {
 
     pub(super) fn end_rebalance(&mut self) {
         let jobs = self.input.image.running_jobs().filter(|job| job.start.spec == JobSpec::Rebalance);
-        let end = JobCompletion { time_ms: self.input.now_ms, outcome: JobOutcome::Done };
+        let end = JobEndRecord { time_ms: self.input.now_ms, outcome: JobOutcome::Done };
         let commands = jobs.map(|job| Command::EndJob { number: job.number, end: end.clone() });
         self.commands.extend(commands);
     }

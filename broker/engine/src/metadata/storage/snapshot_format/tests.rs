@@ -10,7 +10,7 @@ use crate::metadata::command::{
     ChangeTopic, Command, CommandReply, SerializedQueue, decode_commands, encode_commands,
 };
 use crate::metadata::image::{LEVEL_TAG, LISTENERS_TAG};
-use crate::metadata::job::{JobCompletion, JobOutcome, JobSpec, StartJob};
+use crate::metadata::job::{JobEndRecord, JobOutcome, JobSpec, StartJob};
 use crate::metadata::secret_text::SecretText;
 use crate::metadata::state::tests::{MetadataFixture, new_topic, registration};
 use crate::metadata::topic::config::TopicSetting;
@@ -159,7 +159,7 @@ fn command_variant_indexes_are_stable() {
             started_by: String::new(),
             time_ms: 0,
         }),
-        Command::EndJob { number: 1, end: JobCompletion { time_ms: 0, outcome: JobOutcome::Done } },
+        Command::EndJob { number: 1, end: JobEndRecord { time_ms: 0, outcome: JobOutcome::Done } },
         Command::RemoveBroker { broker, incarnation, time_ms: 0 },
         Command::SkipIds { count: 1 },
         Command::CreateTopicWithAttributes {

@@ -8,8 +8,8 @@ use wire::topic_pattern::TopicPattern;
 use super::*;
 use crate::group::classic::{ClassicGroup, ClassicMember, SupportedProtocol};
 use crate::group::{
-    Assignor, CommitCommand, CommitterIdentity, GroupError, GroupReply, JoinCommand, KafkaCommitCommand,
-    PartitionOffsetCommit, RejectedOffset, Subscription, TOTAL_GROUP_BYTES_MAX,
+    Assignor, CommitterIdentity, GroupError, GroupReply, JoinCommand, KafkaCommitCommand,
+    OffsetCommitCommand, PartitionOffsetCommit, RejectedOffset, Subscription, TOTAL_GROUP_BYTES_MAX,
 };
 use crate::metadata::command::CommandReplies;
 use crate::metadata::error::MetadataCommandError;
@@ -50,7 +50,7 @@ fn offset(partition: TopicIdPartition, offset: u64, text: &str) -> PartitionOffs
 }
 
 fn commit(committer: Option<(MemberId, MemberEpoch)>, offsets: Vec<PartitionOffsetCommit>) -> GroupCommand {
-    GroupCommand::Commit(CommitCommand { committer, offsets, time_ms: 5 })
+    GroupCommand::Commit(OffsetCommitCommand { committer, offsets, time_ms: 5 })
 }
 
 /// Returns one command of each variant, in variant order.
