@@ -3,11 +3,11 @@
 //! The broker's logic is in the `engine` crate. Each frontend (gRPC, HTTP, Kafka) is a separate crate built
 //! on the `api` crate.
 
-pub mod certificates;
 pub mod config;
 pub mod frontends;
 mod http_client;
 mod jwks_refresh;
 pub mod logging;
 pub mod node;
+pub mod tls_cert_reloading;
 mod trace_export;

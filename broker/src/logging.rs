@@ -128,7 +128,7 @@ fn expand_moved_targets(level: &str) -> String {
 /// Adds a directive for each module that the filter selects by its released path, but not by its current one.
 fn expand_renamed_modules(level: &str) -> String {
     /// One module per line: its released path and its current path.
-    const RENAMED: &str = include_str!("telemetry/renamed_targets.txt");
+    const RENAMED: &str = include_str!("logging/renamed_targets.txt");
     let selects = |target: &str, module: &str| {
         module.strip_prefix(target).is_some_and(|rest| rest.is_empty() || rest.starts_with("::"))
     };

@@ -22,9 +22,9 @@ use tokio::time::Instant;
 use wire::error_code::ErrorCode;
 use wire::ids::{BrokerId, ReplicaId};
 
-use crate::certificates;
 use crate::config::{AdvertisedAddresses, BrokerConfig, StorageMode};
 use crate::frontends::frontends;
+use crate::tls_cert_reloading;
 use crate::{jwks_refresh, trace_export};
 use api::{Api, ApiDependencies, ApiMetrics, BoundFrontend, RunningFrontend, UnboundFrontend};
 use engine::metadata::{Metadata, MetadataConfig, MetadataDeps, feature_level};
@@ -199,7 +199,7 @@ impl Node {
         let storage = open_storage(&config, &env).await?;
         let tls_error =
             BrokerStartError::wrap(Some(ErrorCode::InvalidConfig), "cannot load the TLS configuration");
-        let tls = certificates::load(&config.tls).map_err(tls_error)?;
+        let tls = tls_cert_reloading::load(&config.tls).map_err(tls_error)?;
         let peer_env = peer_env(&env, tls.as_ref());
         let bound = bind_listeners(frontends, &config, &env, &peer_env).await?;
         let OpenedStorage { lock, identity, wal, thread, recovery, last_time } = storage;
@@ -597,7 +597,7 @@ fn open_frontends(
     tasks: &TaskScope,
 ) -> Result<Vec<RunningFrontend>, BrokerStartError> {
     if let Some(tls) = &tls {
-        certificates::spawn_reloader(&config.tls, tls, api, &tasks.child("certificates"));
+        tls_cert_reloading::spawn_reloader(&config.tls, tls, api, &tasks.child("certificates"));
     }
     let open = |frontend: BoundFrontend| {
         let name = frontend.name();

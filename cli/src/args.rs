@@ -20,7 +20,7 @@ use crate::command::explain::args::ExplainArgs;
 use crate::command::group::args::GroupSubcommand;
 use crate::command::job::args::{CommonJobFlags, JobCommand};
 use crate::command::message::args::MessageCommand;
-use crate::command::produce::args::{DelayAndTtlArgs, InputFormatArgs};
+use crate::command::produce::format_and_delay_args::{DelayAndTtlArgs, InputFormatArgs};
 use crate::command::queue::args::QueueSubcommand;
 use crate::command::quota::args::QuotaCommand;
 use crate::command::schedule::args::DelayedRecordsCommand;
@@ -31,8 +31,8 @@ use crate::command::user::args::UserCommand;
 use crate::command::verify::args::VerifyCommand;
 use crate::completion_candidates;
 use crate::output::OutputFormat;
-use crate::value_parsing;
-use crate::watch::WatchArgs;
+use crate::value_parse_and_format;
+use crate::watch_flag::WatchArgs;
 
 /// Command-line client for the Altair message broker
 #[derive(Debug, Parser)]
@@ -105,7 +105,7 @@ pub(crate) struct GlobalArgs {
     #[arg(short, long, global = true)]
     pub(crate) verbose: bool,
     /// Request timeout; `consume` also uses it as the maximum wait for the next record
-    #[arg(long, global = true, value_parser = value_parsing::parse_duration, value_name = "DURATION", default_value = "10s")]
+    #[arg(long, global = true, value_parser = value_parse_and_format::parse_duration, value_name = "DURATION", default_value = "10s")]
     pub(crate) timeout: Duration,
 }
 
@@ -291,7 +291,7 @@ pub(crate) struct TopicConfigArgs {
     /// Set a topic setting: retention_ms, retention_bytes, segment_bytes, max_batch_bytes,
     /// min_insync_replicas, timestamp_type, cleanup_policy, min_cleanable_dirty_ratio, delete_retention_ms,
     /// min_compaction_lag_ms, max_compaction_lag_ms or description; can be repeated
-    #[arg(long = "config", short = 'c', value_name = "KEY=VALUE", value_parser = value_parsing::parse_topic_setting)]
+    #[arg(long = "config", short = 'c', value_name = "KEY=VALUE", value_parser = value_parse_and_format::parse_topic_setting)]
     pub(crate) config: Vec<(String, String)>,
 }
 
@@ -310,7 +310,7 @@ pub(crate) enum TopicCommand {
         /// List only topics whose name contains this text
         filter: Option<String>,
         /// List only topics that have this label, or this label value; if repeated, all must match
-        #[arg(long = "label", short = 'l', value_name = "KEY[=VALUE]", value_parser = value_parsing::parse_label_selector)]
+        #[arg(long = "label", short = 'l', value_name = "KEY[=VALUE]", value_parser = value_parse_and_format::parse_label_selector)]
         labels: Vec<Selector>,
         /// List deleted topics that can still be undeleted
         #[arg(long)]
@@ -375,7 +375,7 @@ pub(crate) struct TopicCreateArgs {
     #[command(flatten)]
     pub(crate) settings: TopicConfigArgs,
     /// Add a label, which `topic list` can filter by; can be repeated
-    #[arg(long = "label", short = 'l', value_name = "KEY=VALUE", value_parser = value_parsing::parse_label)]
+    #[arg(long = "label", short = 'l', value_name = "KEY=VALUE", value_parser = value_parse_and_format::parse_label)]
     pub(crate) labels: Vec<(String, String)>,
     /// Protect the topic from deletion and from reduced retention, until `topic update --unprotect`
     #[arg(long)]
@@ -429,7 +429,7 @@ pub(crate) struct TopicUpdateArgs {
     #[arg(long, value_name = "KEY", value_delimiter = ',')]
     pub(crate) reset: Vec<String>,
     /// Set a label, or remove it with KEY-; can be repeated
-    #[arg(long = "label", short = 'l', value_name = "KEY=VALUE|KEY-", value_parser = value_parsing::parse_label_change)]
+    #[arg(long = "label", short = 'l', value_name = "KEY=VALUE|KEY-", value_parser = value_parse_and_format::parse_label_change)]
     pub(crate) labels: Vec<(String, Option<String>)>,
     /// Protect the topic from deletion and from reduced retention
     #[arg(long)]
@@ -554,7 +554,7 @@ pub(crate) struct ProduceArgs {
     #[arg(long, value_name = "NAME")]
     pub(crate) key_field: Option<String>,
     /// Header for all records; can be repeated
-    #[arg(long = "header", short = 'H', value_name = "KEY=VALUE", value_parser = value_parsing::parse_header)]
+    #[arg(long = "header", short = 'H', value_name = "KEY=VALUE", value_parser = value_parse_and_format::parse_header)]
     pub(crate) headers: Vec<(String, String)>,
     /// Write to this partition, instead of choosing one by key
     #[arg(long, short, value_name = "N")]
@@ -570,7 +570,7 @@ pub(crate) struct ProduceArgs {
     #[arg(long, value_name = "N", default_value_t = 0, hide_default_value = true)]
     pub(crate) rate: u32,
     /// Fail a record that is not delivered within this time, including retries
-    #[arg(long, value_name = "DURATION", default_value = "2m", value_parser = value_parsing::parse_duration)]
+    #[arg(long, value_name = "DURATION", default_value = "2m", value_parser = value_parse_and_format::parse_duration)]
     pub(crate) delivery_timeout: Duration,
     /// Write all records or none; consumers see them all at once. The input is limited to 12 MiB, counting 32
     /// bytes of overhead per record

@@ -7,13 +7,14 @@ pub(crate) mod bench;
 mod broker;
 mod cluster;
 mod consume;
+mod data_dir_dump;
 pub(crate) mod debug;
 pub(crate) mod dlq;
 pub(crate) mod explain;
 mod explain_error_code;
+mod format_helpers;
 pub(crate) mod group;
 pub(crate) mod job;
-mod log;
 pub(crate) mod message;
 mod partition;
 pub(crate) mod produce;
@@ -29,12 +30,11 @@ mod upgrade;
 pub(crate) mod user;
 pub(crate) mod verify;
 mod version_and_completion;
-mod view;
 
 use crate::args::{Cli, Command};
 use crate::context::CommandContext;
 use crate::error_hints::ErrorHintContext;
-use crate::exit::CommandFailure;
+use crate::exit_codes::CommandFailure;
 
 /// Runs a parsed command line.
 #[expect(clippy::cognitive_complexity, reason = "one match arm per command")]
@@ -64,7 +64,7 @@ pub(crate) async fn execute(cli: Cli, hint_context: ErrorHintContext) -> Result<
         Command::Bench(bench) => Box::pin(bench::run(&context, bench)).await,
         Command::Debug(command) => debug::run(&context, command).await,
         Command::Verify(command) => verify::run(&context, command).await,
-        Command::Log(command) => log::run(&context, command),
+        Command::Log(command) => data_dir_dump::run(&context, command),
         Command::Explain(command) => explain::run(&context, command).await,
         Command::Error { code } => explain_error_code::run(&context, code.as_deref()),
         Command::Completion { shell } => version_and_completion::completion(&shell),

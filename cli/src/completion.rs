@@ -9,7 +9,7 @@ use clap_complete::CompleteEnv;
 use clap_complete::env::Shells;
 
 use crate::args::Cli;
-use crate::exit::CommandFailure;
+use crate::exit_codes::CommandFailure;
 
 /// The environment variable with which a shell requests completion candidates.
 const COMPLETE_ENV_VAR: &str = "COMPLETE";

@@ -8,7 +8,7 @@ use clap_complete::CompletionCandidate;
 use client::{Client, ClientConfig};
 use wire::pb;
 
-use crate::sanitize;
+use crate::terminal_escaping;
 
 /// A longer wait would make the shell feel stuck. After the timeout, no candidates are offered.
 const COMPLETION_TIMEOUT: Duration = Duration::from_millis(300);
@@ -72,6 +72,6 @@ fn fetch_candidates(
     let names = runtime.block_on(async { tokio::time::timeout(COMPLETION_TIMEOUT, request).await });
     let names = names.ok().flatten().unwrap_or_default();
     // Skip names with control characters, which cannot be typed and would affect the terminal.
-    let is_match = |name: &String| name.starts_with(prefix) && *name == sanitize::escape_line(name);
+    let is_match = |name: &String| name.starts_with(prefix) && *name == terminal_escaping::escape_line(name);
     names.into_iter().filter(is_match).map(CompletionCandidate::new).collect()
 }

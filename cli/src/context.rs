@@ -10,12 +10,12 @@ use wire::error_code::ErrorCode;
 
 use crate::args::GlobalArgs;
 use crate::error_hints::ErrorHintContext;
-use crate::exit::{CommandFailure, DENIED, TIMEOUT, UNAVAILABLE, exit_code};
-use crate::interrupt::TerminationSignals;
+use crate::exit_codes::{CommandFailure, DENIED, TIMEOUT, UNAVAILABLE, exit_code};
 use crate::output::{CommandOutput, OutputFormat, OutputPrinter, OutputSchema, Row};
 use crate::stderr_messages;
-use crate::watch::WatchArgs;
-use crate::wrong_port;
+use crate::termination_signals::TerminationSignals;
+use crate::watch_flag::WatchArgs;
+use crate::wrong_port_diagnosis;
 
 /// Maximum retries of a request. With the SDK's backoff, this outlasts a leader election but still reports an
 /// unreachable cluster within seconds.
@@ -77,7 +77,11 @@ impl CommandContext {
     pub(crate) async fn diagnose_connection_error(&self, error: ApiError) -> ApiError {
         // A plaintext probe cannot identify a TLS port.
         let is_encrypted = self.global.tls || self.global.ca.is_some();
-        if is_encrypted { error } else { wrong_port::diagnose(error, &self.global.addresses()).await }
+        if is_encrypted {
+            error
+        } else {
+            wrong_port_diagnosis::diagnose(error, &self.global.addresses()).await
+        }
     }
 
     pub(crate) fn timeout(&self) -> Duration {

@@ -1,15 +1,15 @@
-//! Reads records from a file or a pipe, in one of several formats: [`delimiter_splitter`], [`text`], [`csv`], [`json`].
+//! Reads records from a file or a pipe, in one of several formats: [`delimiter_splitter`], [`charset_and_line_parser`], [`csv`], [`json`].
 //!
 //! Each format is a parser function that reads an [`ParserInputAndSink`] to its end and emits records to it. The
 //! parser runs on a dedicated thread, so it may block on input.
 
-pub(crate) mod columns;
+pub(crate) mod charset_and_line_parser;
 pub(crate) mod csv;
+pub(crate) mod csv_column_mapping;
 pub(crate) mod delimiter_splitter;
 pub(crate) mod input_record;
 pub(crate) mod json;
 pub(crate) mod key_extractor;
-pub(crate) mod text;
 
 use std::io::{self, Read};
 use std::ops::Range;
@@ -24,7 +24,7 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
 use self::input_record::{InputError, InputRecord, RecordContent};
-use crate::exit::CommandFailure;
+use crate::exit_codes::CommandFailure;
 use crate::stderr_messages;
 
 /// Size of one read from the file or pipe.
@@ -251,9 +251,9 @@ impl ParserInputAndSink {
 
 #[cfg(test)]
 pub(crate) mod tests {
+    use super::charset_and_line_parser::CharsetDecodingReader;
     use super::csv::CsvParser;
     use super::delimiter_splitter::DelimiterSplitter;
-    use super::text::CharsetDecodingReader;
     use super::*;
 
     /// A reader that returns at most the given number of bytes per read.
@@ -318,7 +318,7 @@ pub(crate) mod tests {
     #[tokio::test]
     async fn reader_starts_at_requested_record_and_reports_later_errors() {
         let table = b"value\na,b\n\"b\n\"\nc\n\"d";
-        let csv = CsvParser::new(columns::CsvColumnArgs::default(), None, false).starting_at(3);
+        let csv = CsvParser::new(csv_column_mapping::CsvColumnArgs::default(), None, false).starting_at(3);
         let parser = Box::new(|source: &mut ParserInputAndSink| {
             csv.parse(CharsetDecodingReader::new(source, text_encoding::CharsetDecoder::new()))
         });

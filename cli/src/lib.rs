@@ -3,30 +3,30 @@
 //!
 //! Every command follows the same conventions. Data goes to standard output in the format selected by `-o`.
 //! Messages for the user go to standard error. Errors have a code, a reason and a hint. The exit code is
-//! meaningful to scripts (see [`exit`](mod@exit)).
+//! meaningful to scripts (see [`exit_codes`](mod@exit)).
 
 mod args;
 mod backslash_escapes;
-mod cluster_time;
 mod command;
 mod completion;
 mod completion_candidates;
 mod context;
 pub mod dev_cluster_discovery;
 mod error_hints;
-pub mod exit;
-mod foreign_command_hints;
+pub mod exit_codes;
 mod input;
-mod interrupt;
+mod other_broker_cli_hints;
 mod output;
-pub mod sanitize;
+mod relative_time_resolution;
 mod stderr_messages;
+pub mod terminal_escaping;
+mod termination_signals;
 #[cfg(test)]
 mod tests;
-mod value_parsing;
-mod watch;
-mod wrong_port;
-mod yaml;
+mod value_parse_and_format;
+mod watch_flag;
+mod wrong_port_diagnosis;
+mod yaml_output;
 
 use std::ffi::OsString;
 use std::net::SocketAddr;
@@ -36,7 +36,7 @@ use clap::Parser;
 
 use crate::args::Cli;
 use crate::error_hints::ErrorHintContext;
-use crate::exit::CommandFailure;
+use crate::exit_codes::CommandFailure;
 
 /// The program name when the CLI runs as a subcommand of the broker binary.
 const SUBCOMMAND_NAME: &str = "altair cli";
@@ -65,7 +65,7 @@ fn run_command_line(args: Vec<OsString>, broker: Option<SocketAddr>) -> ExitCode
     let is_subcommand = args.first().is_some_and(|program| program == SUBCOMMAND_NAME);
     let mut cli = match Cli::try_parse_from(&args) {
         Ok(cli) => cli,
-        Err(error) => return report_usage(&foreign_command_hints::improve_suggestion(error, &args)),
+        Err(error) => return report_usage(&other_broker_cli_hints::improve_suggestion(error, &args)),
     };
     let program = if is_subcommand { SUBCOMMAND_NAME } else { "altair-cli" };
     let env = |name: &str| std::env::var(name).ok();
@@ -87,7 +87,7 @@ fn run_command_line(args: Vec<OsString>, broker: Option<SocketAddr>) -> ExitCode
         match Box::pin(command::execute(cli, hint_context.clone())).await {
             // A plaintext probe cannot identify a TLS port.
             Err(CommandFailure::Api(error)) if !is_encrypted => {
-                Err(CommandFailure::Api(wrong_port::diagnose(error, &addresses).await))
+                Err(CommandFailure::Api(wrong_port_diagnosis::diagnose(error, &addresses).await))
             }
             outcome => outcome,
         }
@@ -104,7 +104,7 @@ fn run_command_line(args: Vec<OsString>, broker: Option<SocketAddr>) -> ExitCode
 fn report_usage(error: &clap::Error) -> ExitCode {
     // Ignore a broken pipe while printing help.
     let _ = error.print();
-    if error.use_stderr() { ExitCode::from(exit::USAGE) } else { ExitCode::SUCCESS }
+    if error.use_stderr() { ExitCode::from(exit_codes::USAGE) } else { ExitCode::SUCCESS }
 }
 
 fn report_failure(failure: &CommandFailure, hint_context: &ErrorHintContext) -> ExitCode {

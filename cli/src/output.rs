@@ -1,6 +1,6 @@
 //! Output formats (`-o`). A command builds a [`CommandOutput`], and this module prints it in the selected format.
 
-mod row;
+mod schema_and_row;
 
 use std::borrow::Cow;
 use std::fmt::Display;
@@ -10,11 +10,11 @@ use clap::ValueEnum;
 use comfy_table::{CellAlignment, ContentArrangement, Table};
 use serde_json::{Value, json};
 
-pub(crate) use self::row::{CellFormat, Column, OutputSchema, Row, columns, kind, merge_json};
-use crate::exit::CommandFailure;
-use crate::sanitize;
+pub(crate) use self::schema_and_row::{CellFormat, Column, OutputSchema, Row, columns, kind, merge_json};
+use crate::exit_codes::CommandFailure;
 use crate::stderr_messages;
-use crate::yaml::to_yaml;
+use crate::terminal_escaping;
+use crate::yaml_output::to_yaml;
 
 /// Schema version of the `-o json|yaml|ndjson` output. Increment it when a field is removed or changes its
 /// meaning.
@@ -157,24 +157,28 @@ impl OutputPrinter {
                     Some(text) => text,
                     None => render(view.schema, &view.rows, self.format == OutputFormat::Wide),
                 };
-                writeln!(out, "{}", sanitize_for_stdout(&text, sanitize::escape_text))?;
+                writeln!(out, "{}", sanitize_for_stdout(&text, terminal_escaping::escape_text))?;
             }
             OutputFormat::Json => {
                 let document = format!("{:#}", to_document(view.schema, view.rows, view.single));
-                writeln!(out, "{}", sanitize_for_stdout(&document, sanitize::escape_json))?;
+                writeln!(out, "{}", sanitize_for_stdout(&document, terminal_escaping::escape_json))?;
             }
             OutputFormat::Yaml => {
                 let document = to_yaml(&to_document(view.schema, view.rows, view.single));
-                write!(out, "{}", sanitize_for_stdout(&document, sanitize::escape_json))?;
+                write!(out, "{}", sanitize_for_stdout(&document, terminal_escaping::escape_json))?;
             }
             OutputFormat::Ndjson => {
                 for row in view.rows {
-                    writeln!(out, "{}", sanitize_for_stdout(&row.json.to_string(), sanitize::escape_json))?;
+                    writeln!(
+                        out,
+                        "{}",
+                        sanitize_for_stdout(&row.json.to_string(), terminal_escaping::escape_json)
+                    )?;
                 }
             }
             OutputFormat::Name => {
                 for row in view.rows {
-                    writeln!(out, "{}", sanitize_for_stdout(&row.name, sanitize::escape_line))?;
+                    writeln!(out, "{}", sanitize_for_stdout(&row.name, terminal_escaping::escape_line))?;
                 }
             }
             OutputFormat::Value | OutputFormat::Help => {
@@ -241,7 +245,7 @@ pub(crate) fn render(schema: &OutputSchema, rows: &[Row], wide: bool) -> String 
     table.set_header(columns.iter().map(|i| schema.columns[*i].title));
     for row in rows {
         let cells = columns.iter().map(|i| row.cells.get(*i).map_or("", String::as_str));
-        table.add_row(cells.map(|cell| sanitize_for_stdout(cell, sanitize::escape_line)));
+        table.add_row(cells.map(|cell| sanitize_for_stdout(cell, terminal_escaping::escape_line)));
     }
     for (position, i) in columns.iter().enumerate() {
         if schema.columns[*i].is_right_aligned()

@@ -10,8 +10,8 @@ use tokio::io::unix::AsyncFd;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
-use crate::exit::CommandFailure;
-use crate::sanitize;
+use crate::exit_codes::CommandFailure;
+use crate::terminal_escaping;
 
 /// The prefix of suggested commands: the program name and the user's connection flags.
 static COMMAND_PREFIX: OnceLock<String> = OnceLock::new();
@@ -67,7 +67,7 @@ fn prepare_for_stderr(text: &str) -> String {
 }
 
 fn sanitize(text: String) -> String {
-    if io::stderr().is_terminal() { sanitize::escape_text(&text).into_owned() } else { text }
+    if io::stderr().is_terminal() { terminal_escaping::escape_text(&text).into_owned() } else { text }
 }
 
 /// Returns true if standard error is a terminal and `NO_COLOR` is not set (<https://no-color.org>).
@@ -106,7 +106,7 @@ pub(crate) fn confirm(question: &str, yes: bool, alternative: &str) -> Result<()
         return Ok(());
     }
     note("nothing was changed");
-    Err(CommandFailure::Reported(crate::exit::ERROR))
+    Err(CommandFailure::Reported(crate::exit_codes::ERROR))
 }
 
 /// Waits until the reader of standard output closes it (`… | head`), even while nothing is being written.

@@ -8,18 +8,18 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::pb;
 
-use crate::connection::CheckedOutConnection;
-use crate::core::ClientCore;
+use crate::connection_pool::CheckedOutConnection;
 use crate::error::{CallFailure, ClientError};
-use crate::hedge::{self, HedgeDelayAndTimeout};
+use crate::hedged_requests::{self, HedgeDelayAndTimeout};
 use crate::retry::{RetryCondition, retry};
+use crate::shared_client_state::ClientCore;
 use crate::time::ms;
 
 /// Sends an RPC to any available broker. See [`ClientCore::call_any_broker`].
 macro_rules! call_any_broker {
     ($core:expr, $repeat:ident, $service:ident.$call:ident($request:expr) $(, $wait:expr)?) => {{
         let wait = std::time::Duration::ZERO $(+ $wait)?;
-        let call = |connection: crate::connection::CheckedOutConnection, request| async move {
+        let call = |connection: crate::connection_pool::CheckedOutConnection, request| async move {
             connection.$service().$call(request).await
         };
         $core.call_any_broker(crate::retry::RetryCondition::$repeat, wait, call, $request).await
@@ -143,7 +143,7 @@ impl ClientCore {
             addresses.insert(0, coordinator_address.clone());
         }
         let timing = HedgeDelayAndTimeout { hedge_delay: HEDGE_DELAY, attempt_timeout };
-        let result = hedge::first_response(&self.connections, addresses, timing, call).await;
+        let result = hedged_requests::first_response(&self.connections, addresses, timing, call).await;
         if let Some((id, coordinator_address)) = coordinator {
             let coordinator_responded = match &result {
                 Ok((address, _)) => *address == coordinator_address,

@@ -14,10 +14,10 @@ use wire::limits;
 use wire::record::Compression;
 
 use crate::auth::Login;
-use crate::connect::{ByteStream, Connect, TcpConnect};
 use crate::error::{ConfigProblem, ConfigProblems};
 use crate::producer::partitioner::{KeyHashOrSticky, Partitioner};
 use crate::tls::{Tls, TlsConnect};
+use crate::transport::{ByteStream, Connect, TcpConnect};
 
 /// Defines a configuration struct. Each field is declared with its default value and, optionally, the numeric
 /// range that `validate` accepts.

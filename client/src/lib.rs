@@ -30,36 +30,36 @@
 pub mod admin;
 mod any_broker_rpc;
 mod auth;
+mod background_task_set;
 mod config;
-mod connect;
-mod connection;
+mod connection_pool;
 mod consumer;
 mod coordinator_cache;
-mod core;
 mod error;
 mod group;
-mod health;
-mod hedge;
+mod health_check;
+mod hedged_requests;
 mod key_value_settings;
 mod metadata;
 mod metrics;
 mod non_poisoning_locks;
-mod pinned_broker;
 mod producer;
 mod queue;
 mod random;
 mod retry;
-mod tasks;
+mod shared_client_state;
+mod single_broker_client;
 mod time;
 mod tls;
+mod transport;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::core::ClientCore;
 use crate::queue::SettlementSendersByQueue;
+use crate::shared_client_state::ClientCore;
 use crate::time::ms;
 
 pub use crate::admin::{
@@ -69,23 +69,23 @@ pub use crate::auth::Login;
 pub use crate::config::{
     Acks, ClientConfig, Clock, ConsumerConfig, OffsetReset, ProducerConfig, RetryConfig,
 };
-pub use crate::connect::{ByteStream, Connect, TcpConnect};
 pub use crate::consumer::{ConsumedRecord, Consumer, Notice, Position};
 pub use crate::error::{ClientError, ConfigProblem, ConfigProblems, DeliveryError, SendError};
 pub use crate::group::config::{Assignor, GroupConfig, Guarantee};
-pub use crate::group::handler::{AfterError, HandlerError, Problem};
+pub use crate::group::on_message_loop::{AfterError, HandlerError, Problem};
 pub use crate::group::{Committer, GroupConsumer, OffsetCommit, OwnedPartition, PendingCommit, Rebalance};
-pub use crate::health::{BrokerHealth, Health};
+pub use crate::health_check::{BrokerHealth, Health};
 pub use crate::key_value_settings::Settings;
 pub use crate::metadata::Broker;
 pub use crate::metrics::{ConnectionMetrics, ConsumerMetrics, Latency, ProducerMetrics};
-pub use crate::pinned_broker::PinnedBroker;
-pub use crate::producer::delivery::{Delivery, RecordMetadata};
+pub use crate::producer::delivery_future::{Delivery, RecordMetadata};
 pub use crate::producer::partitioner::{KeyHashOrSticky, Partitioner, RoundRobin, Sticky};
 pub use crate::producer::transaction::Transaction;
 pub use crate::producer::{Producer, ProducerRecord};
 pub use crate::queue::{IntoOutcome, Outcome, QueueRecord, QueueWorker, Settled};
+pub use crate::single_broker_client::PinnedBroker;
 pub use crate::tls::Tls;
+pub use crate::transport::{ByteStream, Connect, TcpConnect};
 pub use wire::api_error::ApiError;
 pub use wire::error_code::ErrorCode;
 pub use wire::ids::{PartitionIndex, TopicPartition};
@@ -240,7 +240,7 @@ impl Client {
     /// Probes every known broker and reports whether it responds and with what latency. Intended for
     /// application health checks.
     pub async fn health(&self) -> Health {
-        health::check(&self.core).await
+        health_check::check(&self.core).await
     }
 }
 

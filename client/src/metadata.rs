@@ -8,7 +8,7 @@
 //! different ID is a different topic, while additional partitions under the same ID are newly added
 //! partitions. [`ClusterMetadataSnapshot::is_gone`] reports when to stop waiting for a missing topic.
 
-mod view;
+mod cluster_snapshot;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -25,15 +25,15 @@ use wire::ids::TopicPartition;
 use wire::pb;
 
 use crate::config::ClientConfig;
-use crate::connection::{CheckedOutConnection, ConnectionPool};
+use crate::connection_pool::{CheckedOutConnection, ConnectionPool};
 use crate::error::{CallFailure, ClientError};
-use crate::hedge::{self, HedgeDelayAndTimeout};
+use crate::hedged_requests::{self, HedgeDelayAndTimeout};
 use crate::non_poisoning_locks::Mutex;
 use crate::random::Random;
 use crate::time::ms;
 
-pub use self::view::Broker;
-pub(crate) use self::view::{
+pub use self::cluster_snapshot::Broker;
+pub(crate) use self::cluster_snapshot::{
     CachedTopicMetadata, ClusterMetadataSnapshot, LeaderLookupResult, MISSING_TOPIC_GRACE,
 };
 
@@ -393,7 +393,7 @@ impl MetadataCache {
             let request = request.clone();
             async move { require_joined(connection.broker().get_metadata(request).await?) }
         };
-        hedge::first_response(&self.connections, self.addresses(), timing, call).await
+        hedged_requests::first_response(&self.connections, self.addresses(), timing, call).await
     }
 }
 

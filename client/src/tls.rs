@@ -13,7 +13,7 @@ use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName}
 use tokio_rustls::rustls::{ClientConfig, RootCertStore};
 
 use crate::auth::Login;
-use crate::connect::{ByteStream, Connect};
+use crate::transport::{ByteStream, Connect};
 
 /// TLS configuration: the certificate authorities (CAs) to trust, and an optional client certificate for
 /// mTLS.

@@ -6,7 +6,7 @@
 //! `invariant` contains the invariants that it checks during a run.
 
 pub mod chaos;
-mod exactly_once;
+mod exactly_once_workload;
 pub mod harness;
 pub mod invariant;
 pub mod sim;

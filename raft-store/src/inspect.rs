@@ -7,13 +7,13 @@ use std::path::Path;
 
 use disk::{Disk, OpenOptions};
 
-use crate::checkpoint::{ReplicaFlushPosition, WalCheckpoint};
+use crate::checkpoint_format::{ReplicaFlushPosition, WalCheckpoint};
 use crate::data_dir_layout;
 use crate::raft_type_codec;
 use crate::types::{LogPosition, Vote};
 use crate::wal::WalError;
-use crate::wal::frame::{BLOCK_SIZE, FileHeader, FrameHeader, FrameKind, WriteStartFrameBody};
-use crate::wal::scan::{FileScanner, ScannedFrame};
+use crate::wal::file_format::{BLOCK_SIZE, FileHeader, FrameHeader, FrameKind, WriteStartFrameBody};
+use crate::wal::frame_scanner::{FileScanner, ScannedFrame};
 
 /// Summary of one WAL file.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -1,13 +1,12 @@
 //! Raft log storage: a single write-ahead log (WAL) that is shared by all Raft groups of a broker.
 
-mod checkpoint;
+mod checkpoint_format;
 pub mod data_dir_layout;
 pub mod envelope_codec;
 pub mod inspect;
 mod log_store;
 mod metrics;
 pub mod node_identity;
-mod observer;
 mod quarantine;
 pub mod raft_type_codec;
 mod record_broker_start;
@@ -17,12 +16,12 @@ mod start_history;
 mod types;
 mod unclean_recovery;
 mod wal;
+mod wal_event_observer;
 
-pub use checkpoint::ReplicaFlushPosition;
+pub use checkpoint_format::ReplicaFlushPosition;
 pub use log_store::RaftGroupLogStore;
 pub use metrics::WalMetrics;
 pub use node_identity::{DATA_DIR_FORMAT, IdentityFileError, NodeIdentity};
-pub use observer::{CheckpointedReplica, GroupReplicaId, RecoveredEntry, WalEvent, WalEventObserver};
 pub use quarantine::{quarantine_data_dir, quarantine_metadata};
 pub use recovery_epoch::RecoveryEpoch;
 pub use rolling_window::{RollingMinuteCounters, WindowSums};
@@ -35,4 +34,7 @@ pub use wal::{
     CheckpointReport, DirectIoMode, EntryLocation, GroupLogSpec, RecoveredGroup, RecoveryReport, Wal,
     WalConfig, WalError, WalPressure, WalRecoveryResult, WalSpaceBudget, WalSpacePermit, WalThread,
     WalWriter, WriterStepOutcome, WriterStepWaitMode, drive_in_task, drive_in_thread,
+};
+pub use wal_event_observer::{
+    CheckpointedReplica, GroupReplicaId, RecoveredEntry, WalEvent, WalEventObserver,
 };

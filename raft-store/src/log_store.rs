@@ -17,7 +17,6 @@ use futures::Stream;
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use openraft::{OptionalSend, RaftLogReader};
 
-use crate::observer::{GroupReplicaId, WalEvent};
 use crate::raft_type_codec;
 use crate::types::{
     Entry, LocalDurabilityNotifier, LogId, LogPosition, Payload, SupportedRaftTypeConfig, Vote,
@@ -25,6 +24,7 @@ use crate::types::{
 use crate::wal::group_state::{EntrySlot, WalGroup, encode_body};
 use crate::wal::request_queue::{AppendCallback, CompletionNotifier, WalOp, WalRequest};
 use crate::wal::{WalError, WalShared};
+use crate::wal_event_observer::{GroupReplicaId, WalEvent};
 
 /// Approximate maximum number of bytes that one read for replication or apply returns.
 const READ_BYTES_MAX: u64 = 1 << 20;

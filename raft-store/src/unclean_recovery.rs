@@ -10,9 +10,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use tokio::sync::oneshot;
 
 use crate::log_store::RaftGroupLogStore;
-use crate::observer::GroupReplicaId;
 use crate::types::{Entry, EntryData, LogPosition, Membership, Payload, ReplicaHostBroker, Vote};
 use crate::wal::{Wal, WalError};
+use crate::wal_event_observer::GroupReplicaId;
 
 /// Amount added to the highest known term. The lost replicas may have held elections that no surviving
 /// replica observed.

@@ -39,38 +39,38 @@
 //! | value length, value | varint, bytes | −1 = null |
 //! | header count | varint | then per header: key length, key (UTF-8), value length (−1 = null), value |
 
-mod admission;
+mod batch_header;
 mod builder;
-mod compression;
+mod client_batch_checks;
 mod compression_codecs;
+mod compression_type;
 mod crc_combine;
 mod decode;
 mod error;
 mod filter_records;
-mod header;
 mod marker;
 mod null;
 mod record_iter;
 mod stray_producer_fields;
-mod validate;
+mod validate_without_decompress;
 mod varint;
 
-pub use admission::{admit_batch, admit_batch_within, admit_split};
+pub use batch_header::{
+    BatchHeader, BatchIter, ProducerStamp, is_outside_transactions, records_in, seal, set_append_time,
+    set_producer, set_transaction, settled, split_batches, stamp,
+};
 pub use builder::RecordBatchBuilder;
-pub use compression::Compression;
+pub use client_batch_checks::{admit_batch, admit_batch_within, admit_split};
 pub use compression_codecs::inflate_limit;
+pub use compression_type::Compression;
 pub use crc_combine::append_checksum;
 pub use decode::{OwnedRecord, decode_batch, decode_records};
 pub use error::RecordError;
 pub use filter_records::{RecordKeyView, dense, filler, filler_for_skipped, keys, retain_records};
-pub use header::{
-    BatchHeader, BatchIter, ProducerStamp, is_outside_transactions, records_in, seal, set_append_time,
-    set_producer, set_transaction, settled, split_batches, stamp,
-};
 pub use marker::{CommitStamp, Marker, commit_marker, marker, read_marker};
 pub use null::{is_null, null};
 pub use stray_producer_fields::clear_stray_producer_fields;
-pub use validate::validate_batch;
+pub use validate_without_decompress::validate_batch;
 #[expect(deprecated, reason = "existing applications import these names")]
 pub use {
     filter_records::{KeyOf, passed_over, thinned},

@@ -39,12 +39,12 @@ pub use access::auth::api_keys::{ApiKeyDescription, CreateApiKeyRequest};
 pub use access::auth::authenticate::{
     PasswordLoginRequest, PresentedCredentials, ScramRequest, ScramResponse,
 };
-pub use access::auth::users::{CheckPermissionRequest, PutUserRequest, UserDescription};
+pub use access::auth::user_and_acl_admin::{CheckPermissionRequest, PutUserRequest, UserDescription};
 pub use access::connection_auth::ConnectionAuth;
 pub use access::connection_limits::{
     ConnectionLimiter, ConnectionPermit, InFlightLimiter, InFlightRequestPermit,
 };
-pub use access::operations::Operation;
+pub use access::operation_permissions::Operation;
 pub use access::quota_usage::ThrottleDelay;
 pub use access::request_context::{
     AuthMethod, AuthenticatedUser, InvalidTraceParent, PartitionRoutingScope, Principal, RequestContext,
@@ -98,16 +98,16 @@ pub use queues::{
     Settlement, SigningSecret, WebhookAttempt, WebhookConnectionOptions, WebhookHealthReport, WebhookPusher,
 };
 pub use records::RecordsLayer;
-pub use records::backup::{RestoreRecordsRequest, SetStartOffsetRequest};
-pub use records::cluster_metadata::ClusterMetadata;
 pub use records::fetch::{FetchRequest, PartitionFetchRequest, PartitionFetchResult};
 pub use records::fetch_filter::parse_filter;
 pub use records::list_offsets::{FoundOffset, ListOffsetsRequest, OffsetQuery, OffsetQueryResult};
-pub use records::log_queries::EpochEndOffsetQuery;
+pub use records::log_queries_and_admin::EpochEndOffsetQuery;
+pub use records::metadata_request::ClusterMetadata;
 pub use records::produce_types::{
     PartitionProduceOutcome, ProduceItem, ProducePayload, ProduceRequest, UnencodedRecord,
 };
 pub use records::producer_id_authorization::is_producer_denial;
+pub use records::restore_writes::{RestoreRecordsRequest, SetStartOffsetRequest};
 pub use records::rpc::receipt_to_proto;
 pub use records::topics::{
     CreateOrUpdateTopicResult, CreateTopicRequest, DeleteTopicRequest, DeletedTopicDescription,

@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 
 use serde::{Deserialize, Serialize};
 
-use crate::facts::Facts;
+use crate::cluster_snapshot::Facts;
 use crate::rules::RuleFindings;
 use crate::{Cause, CauseImpact, Code, DiagnosisSubject, SubjectKind};
 

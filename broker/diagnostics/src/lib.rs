@@ -7,19 +7,19 @@
 //! `rules` has one file for each kind of subject, and `diagnosis` ranks their findings.
 
 mod cause;
+mod cluster_snapshot;
 mod diagnosis;
-mod facts;
 pub mod format;
 mod rules;
 mod subject;
 
 pub use cause::{Cause, CauseImpact, Certainty, Code};
-pub use diagnosis::{Diagnosis, SubjectHealth, SubjectSummary};
-pub use facts::{
+pub use cluster_snapshot::{
     Broker, BrokerLiveness, ClientRejection, ConsumerProgress, Disk, Endpoint, Facts, FsyncStats, Group,
     KeyShare, MembershipChange, Partition, Queue, Reader, RejectedRecords, ReplicationStatus, Transaction,
     WriteStats,
 };
+pub use diagnosis::{Diagnosis, SubjectHealth, SubjectSummary};
 pub use subject::{DiagnosisSubject, SubjectKind};
 
 /// Diagnoses a subject: what is wrong with it, why, and what to do next.

@@ -19,8 +19,8 @@ use tower::Service;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
-use super::context::{ClientAddress, LISTENER, client_id};
 use super::deadline::call_timeout;
+use super::request_context::{ClientAddress, LISTENER, client_id};
 use api::{
     Api, ConnectionAuth, ConnectionTlsInfo, InFlightLimiter, InFlightRequestPermit, PresentedCredentials,
     Principal,

@@ -8,7 +8,7 @@ use wire::pb;
 use wire::pb::backup_server::Backup;
 
 use super::convert::{invalid, queues, topic_partition};
-use super::service::calls;
+use super::shared_service_impl::calls;
 use api::{
     BackupGroupOffsets, BackupPartitionChunk, BackupTxnAndOffsetSnapshot, DEFAULT_METADATA_TIMEOUT,
     PartitionAckProgress, ReadPartitionRequest, RestoreRecordsRequest, SetAckProgressRequest,

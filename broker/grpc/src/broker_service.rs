@@ -15,9 +15,9 @@ use wire::pb;
 use wire::pb::broker_server::Broker;
 use wire::record::{BatchHeader, split_batches};
 
-use super::context::{idempotency_key, request_context};
 use super::convert::fetch::FetchResponseByteBudget;
-use super::service::calls;
+use super::request_context::{idempotency_key, request_context};
+use super::shared_service_impl::calls;
 use super::{convert, produce_stream};
 use api::{
     Api, DEFAULT_METADATA_TIMEOUT, FetchRequest, Isolation, PartitionFetchRequest, PartitionFetchResult,
@@ -51,7 +51,7 @@ calls! {
         pb::ListOffsetsResponse { partitions: offsets.into_iter().map(convert::list_offsets::offset_to_proto).collect() }
     }
     get_metadata(pb::GetMetadataRequest { topics }) -> pb::GetMetadataResponse within READ_TIMEOUT {
-        convert::brokers::cluster_map(api.records.metadata(&context, &topics)?)
+        convert::brokers_and_cluster::cluster_map(api.records.metadata(&context, &topics)?)
     }
     --
     async fn produce(

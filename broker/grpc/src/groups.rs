@@ -7,9 +7,9 @@ use wire::pb;
 use wire::pb::groups_server::Groups;
 
 use super::auth_and_limits::BusyConnectionMarker;
-use super::context::request_context;
-use super::convert::{groups, members, partitions_from_proto, stale_ms};
-use super::service::calls;
+use super::convert::{group_admin, membership_and_commits, partitions_from_proto, stale_ms};
+use super::request_context::request_context;
+use super::shared_service_impl::calls;
 use api::{
     DEFAULT_METADATA_TIMEOUT, DeleteGroupRequest, DeleteOffsetsRequest, DescribeGroupsRequest,
     FetchOffsetsRequest, LeaveGroupRequest, PauseGroupRequest, RequestContext,
@@ -27,13 +27,13 @@ calls! {
         pb::LeaveGroupResponse {}
     }
     commit_offsets(pb::CommitOffsetsRequest as request) -> pb::CommitOffsetsResponse within DEFAULT_METADATA_TIMEOUT {
-        members::rejected_commits(api.groups.commit_offsets(&context, members::commit_request(request)).await?)
+        membership_and_commits::rejected_commits(api.groups.commit_offsets(&context, membership_and_commits::commit_request(request)).await?)
     }
     fetch_offsets(pb::FetchOffsetsRequest { group_id: group, partitions, linearizable })
         -> pb::FetchOffsetsResponse within DEFAULT_METADATA_TIMEOUT {
         let partitions = partitions_from_proto(partitions);
         let request = FetchOffsetsRequest { group, partitions, linearizable, ..Default::default() };
-        members::fetch_offsets_response(api.groups.fetch_offsets(&context, request).await?)
+        membership_and_commits::fetch_offsets_response(api.groups.fetch_offsets(&context, request).await?)
     }
     delete_offsets(pb::DeleteOffsetsRequest { group_id: group, partitions })
         -> pb::DeleteOffsetsResponse within DEFAULT_METADATA_TIMEOUT {
@@ -42,15 +42,15 @@ calls! {
         pb::DeleteOffsetsResponse {}
     }
     reset_offsets(pb::ResetOffsetsRequest as request) -> pb::ResetOffsetsResponse within DEFAULT_METADATA_TIMEOUT {
-        groups::reset_response(api.groups.reset_offsets(&context, groups::reset_request(request)?).await?)
+        group_admin::reset_response(api.groups.reset_offsets(&context, group_admin::reset_request(request)?).await?)
     }
     list_groups(pb::ListGroupsRequest { filter }) -> pb::ListGroupsResponse within DEFAULT_METADATA_TIMEOUT {
-        let groups = api.groups.list_groups(&context, &filter)?.into_iter().map(groups::summary_to_proto).collect();
+        let groups = api.groups.list_groups(&context, &filter)?.into_iter().map(group_admin::summary_to_proto).collect();
         pb::ListGroupsResponse { groups, stale_ms: stale_ms(api) }
     }
     describe_groups(pb::DescribeGroupsRequest { group_ids: groups, lag })
         -> pb::DescribeGroupsResponse within DEFAULT_METADATA_TIMEOUT {
-        groups::group_descriptions(api.groups.describe_groups(&context, DescribeGroupsRequest { groups, include_lag: lag }).await?)
+        group_admin::group_descriptions(api.groups.describe_groups(&context, DescribeGroupsRequest { groups, include_lag: lag }).await?)
     }
     delete_group(pb::DeleteGroupRequest { group_id: group, dry_run })
         -> pb::DeleteGroupResponse within DEFAULT_METADATA_TIMEOUT {
@@ -69,8 +69,8 @@ calls! {
     ) -> Result<Response<pb::JoinGroupResponse>, Status> {
         let client_id = request.get_ref().client_id.as_str().into();
         let context = RequestContext { client_id, ..request_context(&request, DEFAULT_METADATA_TIMEOUT) };
-        let response = self.api.groups.join_group(&context, members::join_request(request.into_inner())).await?;
-        Ok(Response::new(members::join_result(response)))
+        let response = self.api.groups.join_group(&context, membership_and_commits::join_request(request.into_inner())).await?;
+        Ok(Response::new(membership_and_commits::join_result(response)))
     }
 
     async fn heartbeat(
@@ -84,7 +84,7 @@ calls! {
         }
         let wait = Duration::from_millis(u64::from(request.get_ref().wait_ms)).min(MAX_HEARTBEAT_WAIT);
         let context = request_context(&request, DEFAULT_METADATA_TIMEOUT + wait);
-        let response = self.api.groups.heartbeat(&context, members::heartbeat_request(request.into_inner())).await?;
-        Ok(Response::new(members::heartbeat_reply(response)))
+        let response = self.api.groups.heartbeat(&context, membership_and_commits::heartbeat_request(request.into_inner())).await?;
+        Ok(Response::new(membership_and_commits::heartbeat_reply(response)))
     }
 }

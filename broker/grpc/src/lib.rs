@@ -6,16 +6,16 @@ mod auth_and_limits;
 mod backup;
 mod broker_service;
 mod config;
-mod context;
 mod convert;
 mod deadline;
 mod groups;
 mod produce_stream;
 mod queues;
 mod receive_flow_control;
+mod request_context;
 mod security;
 mod server;
-mod service;
+mod shared_service_impl;
 mod transactions;
 
 pub use config::GrpcConfig;

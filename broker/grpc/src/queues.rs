@@ -13,10 +13,10 @@ use wire::pb;
 use wire::pb::queues_server::Queues;
 
 use super::auth_and_limits::BusyConnectionMarker;
-use super::context::request_context;
 use super::convert::{queues, topic_partition};
 use super::receive_flow_control::StreamUnsettledRecords;
-use super::service::calls;
+use super::request_context::request_context;
+use super::shared_service_impl::calls;
 use api::{
     Api, DEFAULT_METADATA_TIMEOUT, DeleteQueueRequest, ListQueuesRequest, ListScheduledRecordsQuery,
     PauseQueueRequest, QueuePartitionDescription, ReceiveRequest, RequestContext, RotateSecretRequest,

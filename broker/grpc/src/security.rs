@@ -8,9 +8,9 @@ use wire::error_code::ErrorCode;
 use wire::pb;
 use wire::pb::security_server::Security;
 
-use super::context::ClientAddress;
 use super::convert::non_empty;
-use super::service::calls;
+use super::request_context::ClientAddress;
+use super::shared_service_impl::calls;
 use api::{
     AclOperation, AclRule, ApiKeyDescription, CheckPermissionRequest, CreateApiKeyRequest,
     DEFAULT_METADATA_TIMEOUT, PutUserRequest, Quota, QuotaKind, ResourceKind, ScramRequest, SecretText,

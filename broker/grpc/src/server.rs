@@ -28,7 +28,7 @@ use wire::pb::transactions_server::TransactionsServer;
 use super::auth_and_limits::{AuthAndLimitsMiddleware, ConnectionAuthContext};
 use super::config::GrpcConfig;
 use super::receive_flow_control::UnsettledLeaseRegistry;
-use super::service::GrpcService;
+use super::shared_service_impl::GrpcService;
 use api::{AdmittedClientConnection, Api, ConnectionHandler, FrontendStartError, UnboundFrontend};
 use engine::config::LimitsConfig;
 use engine::runtime::{HttpExecutor, TaskScope};

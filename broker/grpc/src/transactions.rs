@@ -8,8 +8,8 @@ use api::{
 use wire::pb;
 use wire::pb::transactions_server::Transactions;
 
-use super::context::request_context;
-use super::service::calls;
+use super::request_context::request_context;
+use super::shared_service_impl::calls;
 use super::{convert, produce_stream};
 
 calls! {
@@ -41,7 +41,7 @@ calls! {
             }
         };
         let produce = ProduceRequest { acks: Acks::All, items, idempotency_key };
-        let commit = commit.map(convert::members::commit_request);
+        let commit = commit.map(convert::membership_and_commits::commit_request);
         let outcomes = self.api.writes.produce_atomically(&context, produce, commit).await?;
         let results = outcomes.into_iter().map(convert::produce::outcome).collect();
         Ok(tonic::Response::new(pb::ProduceAtomicallyResponse { results }))

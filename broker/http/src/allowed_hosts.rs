@@ -9,7 +9,7 @@ use std::net::IpAddr;
 use api::Api;
 use http::{HeaderMap, StatusCode, header};
 
-use super::problem::HttpProblem;
+use super::problem_json::HttpProblem;
 
 /// Domain suffixes that cannot be registered on the internet, just like names without a dot. They are
 /// reserved by RFC 6761, 6762 and 8375, and `internal` by ICANN.

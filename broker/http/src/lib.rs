@@ -7,17 +7,17 @@
 
 mod allowed_hosts;
 mod config;
-mod document_macro;
-mod health;
-mod metrics;
+mod connection_timeouts;
+mod health_and_metrics_routes;
+mod metrics_format_negotiation;
 mod monitored_stream;
-mod problem;
+mod problem_json;
 mod request;
 mod response;
+mod response_struct_macro;
 mod rest;
 mod router;
 mod server;
-mod timeouts;
 mod web_console;
 
 pub use config::HttpConfig;

@@ -10,7 +10,7 @@ use std::task::{Context, Poll, ready};
 use engine::runtime::BoxStream;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-use super::timeouts::ConnectionTimeoutTracker;
+use super::connection_timeouts::ConnectionTimeoutTracker;
 
 /// Maximum number of bytes of a pipelined request that are buffered until the server reads them.
 const READ_AHEAD_BYTES: usize = 1024;

@@ -23,10 +23,10 @@ use tokio_util::sync::CancellationToken;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
+use super::connection_timeouts::ConnectionTimeoutTracker;
 use super::monitored_stream::MonitoredClientStream;
-use super::problem::http_error_response;
+use super::problem_json::http_error_response;
 use super::response::{HttpResponse, ResponseBody, with_connection_close};
-use super::timeouts::ConnectionTimeoutTracker;
 
 /// The header in which a proxy reports the client's address.
 const FORWARDED_FOR: &str = "x-forwarded-for";

@@ -11,7 +11,7 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
 use super::allowed_hosts::AllowedHosts;
-use super::problem::{HttpProblem, error_response, http_error_response};
+use super::problem_json::{HttpProblem, error_response, http_error_response};
 use super::request::{HttpConnection, HttpRequest, RequestBody, RequestBodyReadError};
 use super::response::{HttpResponse, ResponseBody, with_connection_close};
 

@@ -20,12 +20,12 @@ use wire::api_error::ApiError;
 
 use super::allowed_hosts::AllowedHosts;
 use super::config::HttpConfig;
+use super::connection_timeouts::{ConnectionTimeoutTracker, TimeoutReason};
 use super::monitored_stream::MonitoredClientStream;
 use super::request::HttpConnection;
 use super::response::{ResponseBody, with_connection_close};
 use super::router::{Route, Router};
-use super::timeouts::{ConnectionTimeoutTracker, TimeoutReason};
-use super::{health, problem, rest, web_console};
+use super::{health_and_metrics_routes, problem_json, rest, web_console};
 
 /// Size limit for a request head, and for the response data that is buffered for one client.
 const BUFFER_BYTES_MAX: usize = 64 * 1024;
@@ -42,7 +42,11 @@ pub fn frontend(config: &HttpConfig, limits: &LimitsConfig) -> UnboundFrontend {
     UnboundFrontend::new("http", config.addr, move |api, tasks| {
         api.spawn_traffic_sampler(tasks);
         api.spawn_health_monitor(tasks);
-        let routes = [health::routes(api), rest::routes(api, max_body_bytes), web_console::routes()];
+        let routes = [
+            health_and_metrics_routes::routes(api),
+            rest::routes(api, max_body_bytes),
+            web_console::routes(),
+        ];
         let routes = routes.into_iter().flatten().collect();
         let (hosts, allow_cleartext_passwords) =
             (Some(AllowedHosts::new(&hosts, api)), api.access.allows_cleartext_passwords());
@@ -67,7 +71,7 @@ impl ConnectionHandler for HttpServer {
     }
 
     fn rejection_response(&self, error: &ApiError) -> Bytes {
-        problem::raw_error_response(error)
+        problem_json::raw_error_response(error)
     }
 }
 

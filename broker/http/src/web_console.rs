@@ -5,7 +5,7 @@ use std::time::Duration;
 use futures::FutureExt as _;
 use http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 
-use super::problem::http_error_response;
+use super::problem_json::http_error_response;
 use super::response::{HttpResponse, full_response};
 use super::router::Route;
 

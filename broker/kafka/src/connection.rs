@@ -19,9 +19,9 @@ use tokio_util::sync::CancellationToken;
 
 use crate::apis::{self, ResponseAction, ResponseFuture};
 use crate::codec::{ChunkedBuf, total_len};
-use crate::frames::{FrameReader, MIN_REQUEST_BYTES, RequestFrame};
-use crate::header::{RequestDecodeError, RequestHeader};
 use crate::request_context::{DEFAULT_REQUEST_TIMEOUT, KafkaListenerState, KafkaRequestContext};
+use crate::request_frame_reader::{FrameReader, MIN_REQUEST_BYTES, RequestFrame};
+use crate::request_header::{RequestDecodeError, RequestHeader};
 use crate::session::KafkaConnectionSession;
 
 /// Maximum number of in-flight requests per connection. Further requests stay in the socket buffer.

@@ -11,23 +11,23 @@
 #[macro_use]
 mod codec;
 
-mod acls;
+mod acl_conversion;
 mod advertised_brokers;
 mod apis;
 mod broker_configs;
 mod config;
-mod config_changes;
 mod connection;
-mod error;
-mod frames;
-mod header;
+mod error_code_mapping;
 mod leader_epoch_mapping;
 mod quota_entities;
 mod request_context;
-mod response_order;
+mod request_frame_reader;
+mod request_header;
+mod request_ordering;
 mod server;
 mod session;
 mod shared_structs;
+mod topic_config_changes;
 mod topic_configs;
 mod transaction_conversions;
 mod unknown_producer_retry;

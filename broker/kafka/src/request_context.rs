@@ -10,8 +10,8 @@ use futures::stream::{self, StreamExt as _};
 use tokio::time::Instant;
 use wire::ids::{PartitionIndex, TopicPartition};
 
-use crate::header::SupportedApi;
-use crate::response_order::RequestOrderPosition;
+use crate::request_header::SupportedApi;
+use crate::request_ordering::RequestOrderPosition;
 use crate::session::KafkaConnectionSession;
 use crate::shared_structs::TopicWithPartitions;
 use crate::warning_dedup::WarningDeduplicator;

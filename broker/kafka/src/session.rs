@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use api::{Api, ConnectionAuth, ConnectionTlsInfo, PresentedCredentials, Principal};
 use wire::api_error::ApiError;
 
-use crate::response_order::ConnectionOrderState;
+use crate::request_ordering::ConnectionOrderState;
 
 /// The authentication state and request order of one connection.
 #[derive(Debug)]

@@ -5,7 +5,7 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::ProducerId;
 
-use crate::error;
+use crate::error_code_mapping;
 
 pub(crate) const OPERATION_NOT_ATTEMPTED: i16 = 55;
 const ILLEGAL_GENERATION: i16 = 22;
@@ -55,7 +55,7 @@ pub(crate) fn txn_error_code(error: &ApiError, supports_producer_fenced: bool) -
         ErrorCode::Denied | ErrorCode::LoginRequired => TRANSACTIONAL_ID_AUTHORIZATION_FAILED,
         ErrorCode::NotReady => CONCURRENT_TRANSACTIONS,
         code if code.retriable() => COORDINATOR_LOAD_IN_PROGRESS,
-        _ => error::kafka_code(error),
+        _ => error_code_mapping::kafka_code(error),
     }
 }
 
@@ -72,7 +72,7 @@ pub(crate) fn txn_commit_error_code(error: &ApiError) -> i16 {
         | ErrorCode::StaleGeneration
         | ErrorCode::NotOwner
         | ErrorCode::UnknownGroup => ILLEGAL_GENERATION,
-        _ => error::group_error_code(error),
+        _ => error_code_mapping::group_error_code(error),
     }
 }
 

@@ -6,7 +6,7 @@ pub mod demo;
 pub mod dev;
 mod print;
 pub mod supervise;
-mod topics;
+mod topic_admin_requests;
 
 use std::process::ExitCode;
 

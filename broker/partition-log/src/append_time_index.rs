@@ -6,7 +6,7 @@
 //! every record's age is known to within 10%, and a continuously written log needs no more than a few hundred
 //! buckets.
 
-use crate::append_times::{AppendTimeRange, AppendTimesBySegment};
+use crate::segment_append_times::{AppendTimeRange, AppendTimesBySegment};
 use crate::state_snapshot::SegmentInfo;
 
 /// A bucket spans at most its age divided by this number.

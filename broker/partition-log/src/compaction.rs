@@ -23,12 +23,12 @@ use disk::mutant::{self, Mutant};
 use wire::ids::{LeaderEpoch, Offset, ProducerId};
 use wire::record::{BatchHeader, filler, keys, retain_records};
 
-use crate::append_times::AppendTimeRange;
-use crate::compaction_keys::{KeyHashCollector, RecordBitmap, SupersededRecordFinder};
+use crate::batch_scanner::{BatchScanner, BlockingIoMode, ScanStepOutcome};
 use crate::leader_epochs::LeaderEpochs;
-use crate::scan::{BatchScanner, BlockingIoMode, ScanStepOutcome};
 use crate::segment::Segment;
-use crate::shared::SharedLog;
+use crate::segment_append_times::AppendTimeRange;
+use crate::shared_log_state::SharedLog;
+use crate::superseded_records::{KeyHashCollector, RecordBitmap, SupersededRecordFinder};
 use crate::{LogError, PartitionLog};
 
 /// Number of log bytes that one step reads.

@@ -1,8 +1,8 @@
 //! Configuration of a partition log.
 
-use crate::segment_cache::OpenSegmentCache;
+use crate::open_segment_cache::OpenSegmentCache;
 use crate::tail_cache::TailCacheBudget;
-use crate::wal_usage::WalBytesReferencedByFile;
+use crate::wal_file_references::WalBytesReferencedByFile;
 
 /// Configuration of a partition log.
 #[derive(Debug, Clone)]

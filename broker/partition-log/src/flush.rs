@@ -7,10 +7,10 @@ use std::sync::atomic::Ordering;
 use disk::locked;
 
 use crate::LogError;
-use crate::append_times::AppendTimesBySegment;
-use crate::log_start_floor::raise_floor;
+use crate::log_start_floor_file::raise_floor;
 use crate::segment::Segment;
-use crate::shared::SharedLog;
+use crate::segment_append_times::AppendTimesBySegment;
+use crate::shared_log_state::SharedLog;
 use crate::state_snapshot::RecoveryPoint;
 
 /// The work of one flush, created by [`crate::PartitionLog::flush_plan`].

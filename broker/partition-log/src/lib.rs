@@ -35,36 +35,35 @@
 //!   written by this process and is not validated.
 
 mod append_time_index;
-mod append_times;
+mod batch_scanner;
 mod buffer_backed_batches;
 mod compaction;
-mod compaction_keys;
 mod config;
 mod error;
 mod flush;
-mod footer;
 mod index;
 mod install;
 mod leader_epochs;
 mod log;
-mod log_start_floor;
+mod log_start_floor_file;
 mod offset_assigned_batch;
+mod open_segment_cache;
 mod paths;
 mod producer_state;
 mod reader;
 mod recovery;
-mod retention;
-mod scan;
+mod retention_calculation;
+mod sealed_segment_footer;
 mod segment;
-mod segment_cache;
+mod segment_append_times;
 mod segment_data_file;
-mod shared;
+mod shared_log_state;
 mod state_snapshot;
+mod superseded_records;
 mod tail_cache;
-mod wal_usage;
+mod wal_file_references;
 mod writeback_ranges;
 
-pub use append_times::{AppendTimeRange, AppendTimesBySegment, decode_times, encode_times};
 pub use buffer_backed_batches::BufferBackedBatches;
 pub use compaction::{CompactionBounds, CompactionRound, CompactionStepOutcome};
 pub use config::LogConfig;
@@ -73,15 +72,16 @@ pub use flush::FlushPlan;
 pub use install::{IncomingSegmentWriter, PeerSegmentInstaller, discard_incoming, prune_incoming};
 pub use leader_epochs::{EpochStart, LeaderEpochs};
 pub use log::{AppendedOffsets, PartitionLog};
+pub use open_segment_cache::OpenSegmentCache;
 pub use producer_state::{
     MAX_TRACKED_BATCHES, ProducerBatchSequenceRange, ProducerEntry, ProducerStateTable, RecentBatches,
     SequenceCheckResult,
 };
 pub use reader::{LogReader, ReadOutcome, WRITEBACK_BYTES_MIN};
 pub use recovery::LogRecoveryReport;
-pub use segment_cache::OpenSegmentCache;
+pub use segment_append_times::{AppendTimeRange, AppendTimesBySegment, decode_times, encode_times};
 pub use segment_data_file::{WalBatchLocation, open_segment};
 pub use state_snapshot::{LogStateSnapshot, RecoveryPoint, SegmentInfo, StateDecodeError};
 pub use tail_cache::TailCacheBudget;
-pub use wal_usage::WalBytesReferencedByFile;
+pub use wal_file_references::WalBytesReferencedByFile;
 pub use writeback_ranges::WritebackRange;

@@ -11,16 +11,16 @@ use wire::ids::{LeaderEpoch, Offset};
 use wire::record::{BatchHeader, RecordError};
 
 use crate::append_time_index::AppendTimeIndex;
-use crate::append_times::{self, AppendTimeRange, AppendTimesBySegment};
 use crate::flush::FlushPlan;
 use crate::leader_epochs::LeaderEpochs;
 use crate::offset_assigned_batch::OffsetAssignedBatch;
 use crate::producer_state::ProducerStateTable;
 use crate::reader::LogReader;
-use crate::retention;
+use crate::retention_calculation;
 use crate::segment::{BatchToAppend, Segment};
+use crate::segment_append_times::{self, AppendTimeRange, AppendTimesBySegment};
 use crate::segment_data_file::WalBatchLocation;
-use crate::shared::SharedLog;
+use crate::shared_log_state::SharedLog;
 use crate::state_snapshot::{LogStateSnapshot, RecoveryPoint, SegmentInfo};
 use crate::writeback_ranges::WritebackRange;
 use crate::{LogConfig, LogError};
@@ -297,12 +297,17 @@ impl PartitionLog {
     /// the new times.
     pub fn estimate_append_times(&mut self, now_ms: i64, wrong_range: Option<RangeInclusive<i64>>) -> bool {
         let is_wrong = |append_times: AppendTimeRange| {
-            let is_ahead = append_times.last_ms > now_ms.saturating_add(retention::MAX_FUTURE_SKEW_MS);
+            let is_ahead =
+                append_times.last_ms > now_ms.saturating_add(retention_calculation::MAX_FUTURE_SKEW_MS);
             is_ahead
                 || wrong_range.as_ref().is_some_and(|wrong_range| wrong_range.contains(&append_times.last_ms))
         };
-        let estimates =
-            retention::estimate_append_times(&self.segments(), self.config.retention_ms, now_ms, is_wrong);
+        let estimates = retention_calculation::estimate_append_times(
+            &self.segments(),
+            self.config.retention_ms,
+            now_ms,
+            is_wrong,
+        );
         self.append_time_index.correct_wrong_times(is_wrong, now_ms);
         let view = self.shared.view();
         for (base, append_times) in &estimates {
@@ -318,7 +323,7 @@ impl PartitionLog {
     /// through Raft.
     #[must_use]
     pub fn retention_target(&self, now_ms: Option<i64>) -> Option<Offset> {
-        retention::target_log_start(&self.segments(), &self.config, now_ms)
+        retention_calculation::target_log_start(&self.segments(), &self.config, now_ms)
             .filter(|&target| target > self.log_start())
     }
 
@@ -342,7 +347,7 @@ impl PartitionLog {
         self.unsealed.retain(|segment| !segment.is_sealed());
         self.busy = self.unflushed_bytes >= self.config.segment_bytes / BUSY_SEGMENT_DIVISOR;
         self.unflushed_bytes = 0;
-        let times = append_times::times_to_persist(
+        let times = segment_append_times::times_to_persist(
             &self.shared.persisted_times(),
             &self.segment_times(),
             self.config.retention_ms,

@@ -11,12 +11,12 @@ use wire::limits::INFLATED_BYTES_MAX;
 use wire::record::{BatchHeader, decode_records};
 
 use crate::LogError;
+use crate::batch_scanner::{BatchScanner, BlockingIoMode, ScanStepOutcome};
 use crate::buffer_backed_batches::BufferBackedBatches;
 use crate::leader_epochs::LeaderEpochs;
 use crate::offset_assigned_batch::concat_batches;
-use crate::scan::{BatchScanner, BlockingIoMode, ScanStepOutcome};
 use crate::segment::Segment;
-use crate::shared::{ReaderVisibleLogState, SharedLog};
+use crate::shared_log_state::{ReaderVisibleLogState, SharedLog};
 use crate::state_snapshot::{LogStateSnapshot, SegmentInfo};
 use crate::writeback_ranges::WritebackRange;
 

@@ -9,16 +9,16 @@ use disk::{Disk, DiskError, DiskFile};
 use wire::ids::Offset;
 
 use crate::append_time_index::AppendTimeIndex;
-use crate::append_times;
 use crate::log::PartitionLog;
-use crate::log_start_floor::read_floor;
+use crate::log_start_floor_file::read_floor;
 use crate::paths::{COMPACTING_DIR, floor_file, parse_base_offset, parse_generation, segment_file};
 use crate::segment::{LogDirContext, Segment, load_index, rebuild_index};
+use crate::segment_append_times;
 use crate::segment_data_file::SegmentDataFile;
-use crate::shared::{ReaderVisibleLogState, SharedLog};
+use crate::shared_log_state::{ReaderVisibleLogState, SharedLog};
 use crate::state_snapshot::{LogStateSnapshot, RecoveryPoint, SegmentInfo};
 use crate::tail_cache::TailCache;
-use crate::{LogConfig, LogError, footer};
+use crate::{LogConfig, LogError, sealed_segment_footer};
 
 /// Statistics about the recovery performed when a log was opened.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -73,8 +73,11 @@ pub(crate) fn open(
         return Err(LogError::Unrestorable { segment: recovery_point.segment_base, reason });
     }
     let floor = if fresh { remove_floor(&*disk, dir)? } else { read_floor(&*disk, dir)? };
-    let persisted_times =
-        if fresh { append_times::remove(&*disk, dir)? } else { append_times::read(&*disk, dir)? };
+    let persisted_times = if fresh {
+        segment_append_times::remove(&*disk, dir)?
+    } else {
+        segment_append_times::read(&*disk, dir)?
+    };
     for segment in &mut state.segments {
         // Append times in the state come from the peer that had the segment first, so they take precedence.
         segment.append_times = segment.append_times.or_else(|| persisted_times.get(&segment.base.0).copied());
@@ -206,7 +209,7 @@ fn open_sealed(
 ) -> Result<Segment, LogError> {
     let wal_bytes = open_complete_file(log_dir, info)?.wal_bytes();
     let path = segment_file(&log_dir.dir, info.base.0, "sealed");
-    let footer = footer::read(&*log_dir.disk, &path)?;
+    let footer = sealed_segment_footer::read(&*log_dir.disk, &path)?;
     if let Some(found) = footer.filter(|found| has_same_content(found, info)) {
         let found = SegmentInfo { append_times: info.append_times, generation: info.generation, ..found };
         return Ok(Segment::sealed(log_dir.clone(), found, wal_bytes));
@@ -242,7 +245,7 @@ pub(crate) fn reseal(
         time_index_crc,
         ..*info
     };
-    footer::write(&*log_dir.disk, &segment_file(&log_dir.dir, info.base.0, "sealed"), &info)?;
+    sealed_segment_footer::write(&*log_dir.disk, &segment_file(&log_dir.dir, info.base.0, "sealed"), &info)?;
     log_dir.disk.sync_dir(&log_dir.dir)?;
     debug_assert!(load_index(log_dir, &info)?.is_some());
     Ok(info)

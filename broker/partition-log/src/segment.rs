@@ -10,17 +10,17 @@ use disk::{Disk, DiskError, DiskFile, OpenOptions, locked, memory_len};
 use wire::ids::Offset;
 use wire::record::append_checksum;
 
-use crate::append_times::AppendTimeRange;
+use crate::batch_scanner::{BatchScanner, BlockingIoMode, ScanStepOutcome};
 use crate::index::{OFFSET_ENTRY_LEN, SegmentIndex, TIME_ENTRY_LEN};
 use crate::offset_assigned_batch::OffsetAssignedBatch;
+use crate::open_segment_cache::{OpenSegment, OpenSegmentCache};
 use crate::paths::{SUFFIXES, extents_dir, segment_dir, segment_file};
-use crate::scan::{BatchScanner, BlockingIoMode, ScanStepOutcome};
-use crate::segment_cache::{OpenSegment, OpenSegmentCache};
+use crate::segment_append_times::AppendTimeRange;
 use crate::segment_data_file::{SegmentDataFile, WalBatchLocation};
 use crate::state_snapshot::SegmentInfo;
-use crate::wal_usage::{SegmentWalReferences, WalBytesReferencedByFile};
+use crate::wal_file_references::{SegmentWalReferences, WalBytesReferencedByFile};
 use crate::writeback_ranges::WritebackRange;
-use crate::{LogError, footer};
+use crate::{LogError, sealed_segment_footer};
 
 /// A log's directory, together with the disk and shared caches used to access its files.
 #[derive(Debug, Clone)]
@@ -363,7 +363,11 @@ impl Segment {
             file.set_len(u64::from(info.index_entries) * entry_len as u64)?;
             file.sync_data()?;
         }
-        footer::write(&*self.log_dir.disk, &segment_file(&self.log_dir.dir, self.base, "sealed"), &info)?;
+        sealed_segment_footer::write(
+            &*self.log_dir.disk,
+            &segment_file(&self.log_dir.dir, self.base, "sealed"),
+            &info,
+        )?;
         let mut state = self.lock();
         if let SegmentKind::Growing { file, index, .. } =
             std::mem::replace(&mut state.kind, SegmentKind::Sealed(info))

@@ -22,8 +22,8 @@ use disk::mutant::{self, Mutant};
 use disk::{Disk, DiskError, DiskFile, OpenOptions, locked, memory_len};
 use wire::ids::Offset;
 
+use crate::batch_scanner::BlockingIoMode;
 use crate::paths::{extents_dir, segment_file};
-use crate::scan::BlockingIoMode;
 
 /// Number of leading bytes of an extent that are stored in the table, because they contain the fields that
 /// the log stamps on a batch.

@@ -2,11 +2,11 @@
 
 use wire::ids::{LeaderEpoch, Offset, ProducerId};
 
-use crate::append_times::AppendTimeRange;
 use crate::leader_epochs::{EpochStart, LeaderEpochs};
 use crate::producer_state::{
     MAX_TRACKED_BATCHES, ProducerBatchSequenceRange, ProducerEntry, ProducerStateTable,
 };
+use crate::segment_append_times::AppendTimeRange;
 
 /// Format version for logs without compacted segments.
 const VERSION: u8 = 1;

@@ -16,8 +16,8 @@ use hyper_util::rt::TokioIo;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
-use super::early_response::EarlyResponseStream;
-use super::egress::{ConnectError, EgressConnector};
+use super::early_response_stream::EarlyResponseStream;
+use super::egress_connector::{ConnectError, EgressConnector};
 use super::url::EndpointUrl;
 
 /// Maximum number of response body bytes that are read so that the connection can be reused.

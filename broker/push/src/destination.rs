@@ -10,7 +10,7 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
 use super::classify_response::DeliveryResult;
-use super::egress::EgressConnector;
+use super::egress_connector::EgressConnector;
 use super::sender::WebhookSender;
 
 /// Backoff after a transient failure to write to the destination topic.

@@ -26,14 +26,14 @@ mod congestion_window;
 mod connection_pool;
 mod delivery;
 mod destination;
-mod early_response;
-mod egress;
-mod endpoint_tracker;
+mod early_response_stream;
+mod egress_connector;
+mod endpoint_health_and_limits;
 mod fault_code;
 mod metrics;
 mod proxy;
 mod rate_limiter;
-mod registry;
+mod registry_and_supervisor;
 mod request_builder;
 mod retry_after;
 mod sender;
@@ -60,9 +60,9 @@ pub use retry_after::parse_retry_after;
 
 use allow_list::AllowList;
 use delivery::{InFlightBytes, SharedPushWorkerState};
-use egress::EgressConnector;
+use egress_connector::EgressConnector;
 use rate_limiter::RateLimiter;
-use registry::{EndpointRegistry, supervise};
+use registry_and_supervisor::{EndpointRegistry, supervise};
 use tls::TlsClient;
 
 /// Maximum number of endpoint probes per second. With more endpoints, each one is probed less often.

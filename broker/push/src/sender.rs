@@ -11,7 +11,7 @@ use wire::record::OwnedRecord;
 
 use super::classify_response::DeliveryResult;
 use super::connection_pool::ConnectionPool;
-use super::egress::EgressConnector;
+use super::egress_connector::EgressConnector;
 use super::fault_code::status_fault_code;
 use super::request_builder::{RequestBuilder, ascii_header_value};
 use super::url::{EndpointUrl, InvalidUrl};

@@ -3,16 +3,16 @@
 //!
 //! Each crate defines its own section with [`section!`], and the `broker` crate combines them.
 
-pub mod address;
+pub mod address_validation;
 mod secret;
-mod section;
+mod section_macro;
 pub mod setting_types;
 mod yaml_tree;
 
 pub use secret::{SecretSettingType, SecretText};
 #[doc(hidden)]
-pub use section::join_docs;
-pub use section::{ConfigKeyInfo, ConfigSection};
+pub use section_macro::join_docs;
+pub use section_macro::{ConfigKeyInfo, ConfigSection};
 pub use setting_types::AllowedRange;
 pub use yaml_tree::{PositionedMapEntry, RawConfigValue, SyntaxError, find_confusable_char, parse};
 

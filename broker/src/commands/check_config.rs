@@ -61,7 +61,7 @@ fn format_table(loaded: &LoadedConfig) -> String {
     let mut text = format!("{:key_width$}  {:value_width$}  ORIGIN\n", "KEY", "VALUE");
     for config::SettingWithOrigin { path, value, origin } in &loaded.settings {
         // A newline in a value would break the table.
-        let value = cli::sanitize::escape_line(value);
+        let value = cli::terminal_escaping::escape_line(value);
         text.push_str(&format!("{path:key_width$}  {value:value_width$}  {origin}\n"));
     }
     text

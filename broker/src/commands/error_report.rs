@@ -14,7 +14,8 @@ pub(super) fn print_error(error: &anyhow::Error) {
         None => format!("error: {error:#}"),
     };
     let mut err = std::io::stderr();
-    let text = if err.is_terminal() { cli::sanitize::escape_text(&text) } else { text.as_str().into() };
+    let text =
+        if err.is_terminal() { cli::terminal_escaping::escape_text(&text) } else { text.as_str().into() };
     // Ignore the error: there is nowhere to report it if standard error is closed.
     let _ = writeln!(err, "{text}");
 }

@@ -5,7 +5,7 @@ mod check_config;
 mod config_args;
 mod doctor;
 mod error_report;
-mod health;
+mod health_probe;
 mod serve;
 
 use std::ffi::OsString;
@@ -46,7 +46,7 @@ enum Command {
     /// Run a failover demo: kill a leader under load and verify that no record is lost.
     Demo(local_cluster::demo::DemoArgs),
     /// Check whether a broker is ready, for example as a container health check or readiness probe.
-    Health(health::HealthArgs),
+    Health(health_probe::HealthArgs),
     /// Run the built-in altair-cli: `altair cli topic list` is the same as `altair-cli topic list`.
     #[command(disable_help_flag = true)]
     Cli {
@@ -65,12 +65,12 @@ pub(crate) fn run(args: Args) -> ExitCode {
         Command::CheckConfig(args) => check_config::run(&args),
         Command::Doctor(args) => doctor::run(&args),
         Command::Certs(command) => certs::run(&command),
-        Command::Health(args) => health::run(&args),
+        Command::Health(args) => health_probe::run(&args),
         Command::Dev(args) => {
             local_cluster::dev::run(args, cli::dev_cluster_discovery::discovery_file(), certs::create)
         }
         Command::Demo(args) => local_cluster::demo::run(args),
-        Command::Cli { args } => return cli::run_as_subcommand(health::local_broker_address(), args),
+        Command::Cli { args } => return cli::run_as_subcommand(health_probe::local_broker_address(), args),
     };
     outcome.unwrap_or_else(|error| {
         error_report::print_error(&error);

@@ -8,7 +8,7 @@ use settings::ConfigKeyInfo;
 use text_encoding::TextFileDecodeError;
 
 use super::error::{ConfigError, ConfigOrigin, ConfigProblem};
-use super::layers::{LayerOriginsAndProblems, LayeredConfigBuilder};
+use super::layered_builder::{LayerOriginsAndProblems, LayeredConfigBuilder};
 use super::{BrokerConfig, validate};
 
 /// Maximum size of a configuration file. A larger file is almost certainly the wrong file.

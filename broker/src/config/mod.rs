@@ -5,16 +5,15 @@
 //! files that the settings refer to.
 
 mod advertised;
-mod docs;
 mod error;
-mod layers;
+mod layered_builder;
 mod listeners;
 mod load;
+mod reference_generator;
 mod telemetry;
 mod validate;
 
 pub use advertised::AdvertisedAddresses;
-pub use docs::render_reference;
 pub use engine::config::{
     ClusterConfig, EngineConfig, GroupsConfig, InitialAdminConfig, InterBrokerConfig, LimitsConfig,
     NodeConfig, OidcConfig, ReplicationConfig, SecurityConfig, StorageConfig, StorageMode, TlsConfig,
@@ -27,6 +26,7 @@ pub use kafka_server::KafkaConfig;
 pub use listeners::ListenerSettings;
 pub use load::{ConfigLoadInputs, LoadedConfig, SettingWithOrigin, load};
 pub use push::PushConfig;
+pub use reference_generator::render_reference;
 use settings::{ConfigKeyInfo, ConfigSection};
 pub use telemetry::{LogFormat, TelemetryConfig};
 

@@ -3,11 +3,11 @@
 use api::HostPattern;
 use engine::runtime::TlsMode;
 use settings::ConfigKeyInfo;
-use settings::address::{validate_advertised, validate_host_port};
+use settings::address_validation::{validate_advertised, validate_host_port};
 use tracing::level_filters::STATIC_MAX_LEVEL;
 
 use super::BrokerConfig;
-use crate::certificates::is_server_only;
+use crate::tls_cert_reloading::is_server_only;
 use crate::{logging, trace_export};
 
 /// Maximum length, in bytes, of a string that a broker announces to its peers.

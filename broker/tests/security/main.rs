@@ -16,11 +16,11 @@ mod authentication;
 mod authorization_matrix;
 mod kafka;
 mod oidc;
+mod producer_id_authorization;
 mod quotas;
 mod sample_requests;
 mod subscription_acls;
 mod tls;
-mod transactions;
 mod unauthenticated;
 
 use std::sync::Arc;

@@ -105,7 +105,7 @@ async fn server_only_certificate_works_for_clients_but_not_between_brokers() {
     (config.tls.clients_cert, config.tls.clients_key) =
         (write_file("shown", &public_cert.0), write_file("shown.key", &public_cert.1));
     config.tls.ca = write_file("ca", &test_ca.1);
-    let tls = broker::certificates::load(&config.tls).unwrap().unwrap();
+    let tls = broker::tls_cert_reloading::load(&config.tls).unwrap().unwrap();
     let set = |key: &str, value: &str| (key.to_owned(), value.to_owned(), "--set".to_owned());
     let check_config = |cert: &str| {
         let seeds = "127.0.0.1:7501,127.0.0.1:7502";

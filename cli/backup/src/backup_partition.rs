@@ -6,12 +6,12 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::record::{BatchHeader, split_batches, validate_batch};
 
-use crate::batch_slicing::fillers;
+use crate::batch_slice_and_rewrite::fillers;
 use crate::excluded_batches::ExcludedBatches;
-use crate::layout;
-use crate::manifest::{PartitionBackup, RecordFileMetadata};
+use crate::file_naming;
+use crate::manifest_format::{PartitionBackup, RecordFileMetadata};
 use crate::partition_client::PartitionClient;
-use crate::progress::CopyProgress;
+use crate::progress_counters::CopyProgress;
 use crate::store::BackupStore;
 
 /// A record file is closed once it reaches this size. Each partition that is being copied buffers one file in
@@ -153,7 +153,7 @@ impl RecordFileBuilder {
         let tail =
             if end > target.stable_offset { RecordFileMetadata::PROVISIONAL } else { self.last_batch_crc };
         let file = RecordFileMetadata { first, end, bytes, crc: crc32c::crc32c(&content), tail };
-        let name = format!("{}/{}", target.topic_dir, layout::record_file_name(target.index, &file));
+        let name = format!("{}/{}", target.topic_dir, file_naming::record_file_name(target.index, &file));
         target.store.put(name, content).await?;
         Ok(Some(file))
     }

@@ -13,17 +13,17 @@ use wire::topic_pattern::TopicPattern;
 use crate::backup_partition::{PartitionBackupParams, backup_partition};
 use crate::cluster_clients::ClusterClients;
 use crate::excluded_batches::ExcludedBatches;
-use crate::incremental;
-use crate::layout;
-use crate::manifest::{
+use crate::file_naming;
+use crate::manifest_format::{
     CompactionProgress, FORMAT_VERSION, FORMAT_WITHOUT_TRANSACTIONS, PartitionBackup, RecordFileMetadata,
     RunManifest, TopicBackup, is_compacted,
 };
+use crate::manifest_storage::{self, ManifestWithPath};
 use crate::offset_snapshot::{self, ConsistentOffsetSnapshot};
 use crate::partition_client::PartitionClient;
-use crate::progress::CopyProgress;
+use crate::progress_counters::CopyProgress;
 use crate::prune::prune;
-use crate::run_manifests::{self, ManifestWithPath};
+use crate::reusable_record_files;
 use crate::store::BackupStore;
 
 /// Number of partitions that are copied concurrently. Limits memory use and the extra load on the brokers.
@@ -67,8 +67,10 @@ pub async fn create(
     options: &BackupOptions,
     progress: &CopyProgress,
 ) -> Result<BackupResult, ApiError> {
-    let mut previous =
-        run_manifests::latest_run(store, &options.name).await?.map(|stored| stored.run).unwrap_or_default();
+    let mut previous = manifest_storage::latest_run(store, &options.name)
+        .await?
+        .map(|stored| stored.run)
+        .unwrap_or_default();
     let mut attempts = 1..=MAX_ATTEMPTS;
     let run = loop {
         let (mut run, compacted_during_copy) = copy_run(cluster, store, options, progress, &previous).await?;
@@ -91,7 +93,7 @@ pub async fn create(
             pruned_runs: 0,
         });
     }
-    let stored = run_manifests::save_run(store, &options.name, run).await?;
+    let stored = manifest_storage::save_run(store, &options.name, run).await?;
     let pruned_runs = match options.retention_ms {
         Some(retention_ms) => prune(store, &options.name, &stored, retention_ms).await?,
         None => 0,
@@ -119,13 +121,13 @@ async fn copy_run(
         .map_err(ClientError::into_api)?;
     let (mut topic_backups, mut compacted_during_copy) = (Vec::with_capacity(topics.len()), Vec::new());
     for topic in &topics {
-        let topic_dir = layout::topic_dir(&options.name, &topic.topic_id);
+        let topic_dir = file_naming::topic_dir(&options.name, &topic.topic_id);
         let mut files: BTreeMap<u32, Vec<RecordFileMetadata>> = BTreeMap::new();
         for (index, file) in store
             .list_files(topic_dir.clone())
             .await?
             .iter()
-            .filter_map(|file| layout::parse_record_file_name(&file.name, file.bytes))
+            .filter_map(|file| file_naming::parse_record_file_name(&file.name, file.bytes))
         {
             files.entry(index).or_default().push(file);
         }
@@ -194,7 +196,7 @@ impl TopicCopier<'_> {
             self.snapshot.ends.get(&(topic.name.as_str(), index)).copied().unwrap_or_default();
         let (stable, end) = (stable.max(start), end.max(start));
         let before = if partition.reads_raw_log { Some(partition.state().await?.compaction) } else { None };
-        let chain = incremental::trim_to_partition(
+        let chain = reusable_record_files::trim_to_partition(
             self.reusable_files(index, before, start),
             &mut partition,
             start,
@@ -243,13 +245,15 @@ impl TopicCopier<'_> {
             .previous
             .and_then(|previous| previous.partitions.get(usize::try_from(index).ok()?))
             .unwrap_or(&empty);
-        let chain = incremental::build_chain(
+        let chain = reusable_record_files::build_chain(
             &previous.files,
             self.files.get(&index).map(Vec::as_slice).unwrap_or_default(),
         );
         let was_compacted = self.previous.is_some_and(|previous| is_compacted(&previous.config));
         match compaction {
-            Some(compaction) => incremental::truncate_at_compaction(chain, previous, compaction, start),
+            Some(compaction) => {
+                reusable_record_files::truncate_at_compaction(chain, previous, compaction, start)
+            }
             None if was_compacted || is_compacted(&self.topic.config) => Vec::new(),
             None => chain,
         }

@@ -11,7 +11,7 @@ use wire::pb;
 use wire::topic_name::INTERNAL_PREFIX;
 use wire::topic_pattern::TopicPattern;
 
-use crate::manifest::{
+use crate::manifest_format::{
     GroupBackup, OffsetBackup, QueueBackup, QueueProgressBackup, QueueSettingsBackup, WebhookBackup,
 };
 

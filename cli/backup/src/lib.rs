@@ -17,37 +17,37 @@
 //! Backup and restore use only the public protocol and need no access to the brokers' disks.
 
 mod backup_partition;
-mod batch_slicing;
+mod batch_slice_and_rewrite;
 mod cluster_clients;
 mod create;
 mod excluded_batches;
+mod file_naming;
 mod group_positions;
-mod incremental;
-mod layout;
 mod location;
-mod manifest;
+mod manifest_format;
+mod manifest_storage;
 mod offset_snapshot;
 mod partition_client;
-mod point_in_time;
-mod progress;
+mod point_in_time_restore;
+mod progress_counters;
 mod prune;
 mod restore;
 mod restore_offsets;
 mod restore_partition;
-mod restore_point;
-mod run_manifests;
+mod restore_point_search;
+mod reusable_record_files;
 mod store;
 mod verify;
 
 pub use cluster_clients::ClusterClients;
 pub use create::{BackupOptions, BackupResult, create};
 pub use location::BackupLocation;
-pub use manifest::{
+pub use manifest_format::{
     CompactionProgress, DecidedTransactionsSnapshot, GroupBackup, OffsetBackup, PartitionBackup, QueueBackup,
     QueueProgressBackup, QueueSettingsBackup, RecordFileMetadata, RunManifest, TopicBackup, WebhookBackup,
 };
-pub use progress::CopyProgress;
+pub use manifest_storage::{BackupSummary, ManifestWithPath, list_backups, list_runs};
+pub use progress_counters::CopyProgress;
 pub use restore::{RestoreOptions, TopicRestoreResult, restore};
-pub use run_manifests::{BackupSummary, ManifestWithPath, list_backups, list_runs};
 pub use store::{BackupStore, FileEntry, StoreError};
 pub use verify::{BadBackupFile, VerifyReport, verify};

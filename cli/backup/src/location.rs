@@ -1,8 +1,8 @@
 //! Backup locations: parses a directory or S3 URL from the command line and opens its store.
 
-mod credentials;
-mod http;
-mod local;
+mod aws_credential_provider;
+mod http_client_and_xml;
+mod local_directory_store;
 #[cfg(test)]
 mod mock_http_server;
 mod proxy;
@@ -17,7 +17,7 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
 use crate::store::BackupStore;
-use local::LocalStore;
+use local_directory_store::LocalStore;
 use s3::S3Store;
 
 /// The location of backups, as given on the command line.

@@ -21,7 +21,7 @@ use crate::backup_partition::FETCH_BYTES;
 use crate::cluster_clients::ClusterClients;
 use crate::excluded_batches::ExcludedBatches;
 use crate::group_positions;
-use crate::manifest::{DecidedTransactionsSnapshot, GroupBackup, QueueBackup};
+use crate::manifest_format::{DecidedTransactionsSnapshot, GroupBackup, QueueBackup};
 use crate::partition_client::PartitionClient;
 
 /// Number of partitions whose offsets are requested concurrently.

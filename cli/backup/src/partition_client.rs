@@ -12,7 +12,7 @@ use wire::pb;
 use wire::pb::partition_offset_query::At;
 
 use crate::cluster_clients::ClusterClients;
-use crate::manifest::CompactionProgress;
+use crate::manifest_format::CompactionProgress;
 
 /// How long a fetch waits on the broker for records that are not committed yet.
 const FETCH_MAX_WAIT_MS: u32 = 500;

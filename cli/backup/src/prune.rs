@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use wire::api_error::ApiError;
 
-use crate::layout;
-use crate::manifest::RunManifest;
-use crate::run_manifests::{self, ManifestWithPath};
+use crate::file_naming;
+use crate::manifest_format::RunManifest;
+use crate::manifest_storage::{self, ManifestWithPath};
 use crate::store::BackupStore;
 
 /// Deletes the runs that are at least `retention_ms` older than `newest`, which is always kept. Returns the
@@ -26,31 +26,31 @@ pub(crate) async fn prune(
     retention_ms: u64,
 ) -> Result<usize, ApiError> {
     let cutoff_ms = newest.run.moment_ms.saturating_sub(i64::try_from(retention_ms).unwrap_or(i64::MAX));
-    let mut names = run_manifests::manifest_names(store, backup).await?;
+    let mut names = manifest_storage::manifest_names(store, backup).await?;
     names.retain(|name| {
-        !name.is_after(cutoff_ms) && format!("{}/{name}", layout::runs_dir(backup)) != newest.file
+        !name.is_after(cutoff_ms) && format!("{}/{name}", file_naming::runs_dir(backup)) != newest.file
     });
     if names.is_empty() {
         return Ok(0);
     }
     for name in &names {
-        store.remove(format!("{}/{name}", layout::runs_dir(backup))).await?;
+        store.remove(format!("{}/{name}", file_naming::runs_dir(backup))).await?;
     }
     let (mut seen_manifests, mut referenced) = (BTreeSet::new(), BTreeSet::new());
-    for stored in run_manifests::list_runs(store, backup).await? {
+    for stored in manifest_storage::list_runs(store, backup).await? {
         seen_manifests.insert(stored.file);
         for topic in &stored.run.topics {
             for (index, partition) in (0..).zip(&topic.partitions) {
-                let names = partition.files.iter().map(|file| layout::record_file_name(index, file));
+                let names = partition.files.iter().map(|file| file_naming::record_file_name(index, file));
                 referenced.extend(names.map(|name| (topic.id.clone(), name)));
             }
         }
     }
     let end_offsets = end_offsets(&newest.run);
-    for topic in store.list_dirs(layout::records_dir(backup)).await? {
-        let topic_dir = layout::topic_dir(backup, &topic);
+    for topic in store.list_dirs(file_naming::records_dir(backup)).await? {
+        let topic_dir = file_naming::topic_dir(backup, &topic);
         for file in store.list_files(topic_dir.clone()).await? {
-            let Some((partition, record_file)) = layout::parse_record_file_name(&file.name, file.bytes)
+            let Some((partition, record_file)) = file_naming::parse_record_file_name(&file.name, file.bytes)
             else {
                 continue;
             };
@@ -61,11 +61,11 @@ pub(crate) async fn prune(
             }
         }
     }
-    for name in run_manifests::manifest_names(store, backup).await? {
-        if !seen_manifests.contains(&format!("{}/{name}", layout::runs_dir(backup))) {
-            let concurrent_run = run_manifests::read_run(store, backup, name).await;
-            if !run_manifests::is_corrupt(&concurrent_run) {
-                run_manifests::check_files_exist(store, backup, &concurrent_run?.run).await?;
+    for name in manifest_storage::manifest_names(store, backup).await? {
+        if !seen_manifests.contains(&format!("{}/{name}", file_naming::runs_dir(backup))) {
+            let concurrent_run = manifest_storage::read_run(store, backup, name).await;
+            if !manifest_storage::is_corrupt(&concurrent_run) {
+                manifest_storage::check_files_exist(store, backup, &concurrent_run?.run).await?;
             }
         }
     }

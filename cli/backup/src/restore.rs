@@ -18,15 +18,15 @@ use wire::topic_name;
 
 use crate::cluster_clients::ClusterClients;
 use crate::excluded_batches::ExcludedBatches;
-use crate::layout;
-use crate::manifest::TopicBackup;
+use crate::file_naming;
+use crate::manifest_format::TopicBackup;
+use crate::manifest_storage;
 use crate::partition_client::PartitionClient;
-use crate::point_in_time::TopicRestorePoint;
-use crate::progress::CopyProgress;
+use crate::point_in_time_restore::TopicRestorePoint;
+use crate::progress_counters::CopyProgress;
 use crate::restore_offsets::OffsetRestorer;
 use crate::restore_partition::{RecordFileReader, restore_partition};
-use crate::restore_point::select_topics;
-use crate::run_manifests;
+use crate::restore_point_search::select_topics;
 use crate::store::BackupStore;
 
 /// Number of partitions that are restored concurrently. Limits memory use.
@@ -102,9 +102,10 @@ pub async fn restore(
             options.name,
             time_text(selected.time_ms)
         );
-        if let Some(bad_file) = run_manifests::find_bad_file(store, &options.name, &selected.topic).await? {
-            let file = format!("{}/{bad_file}", layout::topic_dir(&options.name, &selected.topic.id));
-            return Err(run_manifests::corrupt_file_error(&file, "the file is missing or truncated")
+        if let Some(bad_file) = manifest_storage::find_bad_file(store, &options.name, &selected.topic).await?
+        {
+            let file = format!("{}/{bad_file}", file_naming::topic_dir(&options.name, &selected.topic.id));
+            return Err(manifest_storage::corrupt_file_error(&file, "the file is missing or truncated")
                 .hint(MISSING_FILE_HINT));
         }
         let topic = TopicRestorer { cluster, store, options, progress, name, restore_description, selected };
@@ -228,7 +229,7 @@ impl TopicRestorer<'_> {
             ]);
             self.create(temporary_config, false).await?;
         }
-        let topic_dir = layout::topic_dir(&self.options.name, &backup.id);
+        let topic_dir = file_naming::topic_dir(&self.options.name, &backup.id);
         let producer = PartitionClient::new(self.cluster, &self.name, 0).init_producer().await?;
         let none = ExcludedBatches::default();
         let tasks = (0..).zip(&backup.partitions).map(|(index, partition)| {

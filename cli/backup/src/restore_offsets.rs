@@ -10,7 +10,7 @@ use wire::api_error::ApiError;
 use wire::pb;
 
 use crate::group_positions::{settings_to_proto, subscribes_to};
-use crate::manifest::{GroupBackup, PartitionBackup, QueueBackup, QueueProgressBackup, RunManifest};
+use crate::manifest_format::{GroupBackup, PartitionBackup, QueueBackup, QueueProgressBackup, RunManifest};
 
 /// Maximum number of settled records above the floor that one request reports.
 const MAX_SETTLED_PER_REQUEST: u64 = 100_000;

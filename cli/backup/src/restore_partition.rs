@@ -10,13 +10,13 @@ use wire::error_code::ErrorCode;
 use wire::ids::ProducerId;
 use wire::record::{BatchHeader, settled, split_batches};
 
-use crate::batch_slicing::{self, fillers, reassign_producer, slice_batch};
+use crate::batch_slice_and_rewrite::{self, fillers, reassign_producer, slice_batch};
 use crate::excluded_batches::ExcludedBatches;
-use crate::layout;
-use crate::manifest::{PartitionBackup, RecordFileMetadata};
+use crate::file_naming;
+use crate::manifest_format::{PartitionBackup, RecordFileMetadata};
+use crate::manifest_storage::corrupt_file_error;
 use crate::partition_client::PartitionClient;
-use crate::progress::CopyProgress;
-use crate::run_manifests::corrupt_file_error;
+use crate::progress_counters::CopyProgress;
 use crate::store::{BackupStore, StoreError};
 
 /// Maximum size of one append request, unless a single batch is larger.
@@ -39,7 +39,7 @@ impl RecordFileReader<'_> {
     /// # Errors
     /// `DamagedBackup` if the file is missing or corrupt.
     pub(crate) async fn read(&self, file: &RecordFileMetadata) -> Result<Bytes, ApiError> {
-        let name = format!("{}/{}", self.topic_dir, layout::record_file_name(self.index, file));
+        let name = format!("{}/{}", self.topic_dir, file_naming::record_file_name(self.index, file));
         let content = self.store.get(name.clone()).await.map_err(|error| match error {
             StoreError::Missing(_) => corrupt_file_error(&name, "the file does not exist"),
             error => error.into(),
@@ -107,7 +107,7 @@ fn batches_to_restore(
     header: &BatchHeader,
     offsets: Range<u64>,
     exclusions: &ExcludedBatches,
-) -> Result<batch_slicing::ContiguousBatches, ApiError> {
+) -> Result<batch_slice_and_rewrite::ContiguousBatches, ApiError> {
     let (start, end) = (offsets.start.max(header.base_offset), offsets.end.min(header.next_offset().0));
     let (batch, kept_end) = if header.is_control() || exclusions.contains(header) {
         (batch, start)

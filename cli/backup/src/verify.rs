@@ -6,11 +6,11 @@ use futures::{StreamExt as _, TryStreamExt as _, stream};
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
-use crate::layout;
-use crate::manifest::{PartitionBackup, RecordFileMetadata, RunManifest};
-use crate::progress::CopyProgress;
+use crate::file_naming;
+use crate::manifest_format::{PartitionBackup, RecordFileMetadata, RunManifest};
+use crate::manifest_storage;
+use crate::progress_counters::CopyProgress;
 use crate::restore_partition::RecordFileReader;
-use crate::run_manifests;
 use crate::store::BackupStore;
 
 /// Number of files that are read concurrently. Limits memory use.
@@ -51,14 +51,14 @@ pub async fn verify(
     backup: &str,
     progress: &CopyProgress,
 ) -> Result<VerifyReport, ApiError> {
-    let names = run_manifests::manifest_names(store, backup).await?;
+    let names = manifest_storage::manifest_names(store, backup).await?;
     if names.is_empty() {
-        return Err(run_manifests::unknown_backup_error(store, backup));
+        return Err(manifest_storage::unknown_backup_error(store, backup));
     }
     let (mut report, mut referenced) = (VerifyReport::default(), RecordFilesByPartition::new());
     for name in names {
-        let file = format!("{}/{name}", layout::runs_dir(backup));
-        match run_manifests::read_run(store, backup, name).await {
+        let file = format!("{}/{name}", file_naming::runs_dir(backup));
+        match manifest_storage::read_run(store, backup, name).await {
             Ok(stored) => {
                 report.runs += 1;
                 report.faults.extend(collect_references(backup, &file, &stored.run, &mut referenced));
@@ -78,7 +78,7 @@ pub async fn verify(
             match checked {
                 Ok(_) => Ok(None),
                 Err(error) => {
-                    to_fault(&format!("{topic_dir}/{}", layout::record_file_name(*index, file)), error)
+                    to_fault(&format!("{topic_dir}/{}", file_naming::record_file_name(*index, file)), error)
                         .map(Some)
                 }
             }
@@ -99,14 +99,16 @@ fn collect_references(
 ) -> Vec<BadBackupFile> {
     let mut faults = BTreeSet::new();
     for topic in &run.topics {
-        let topic_dir = layout::topic_dir(backup, &topic.id);
+        let topic_dir = file_naming::topic_dir(backup, &topic.id);
         for (index, partition) in (0..).zip(&topic.partitions) {
             if !is_complete(partition) {
                 faults
                     .insert(format!("the manifest does not list all record files of {}/{index}", topic.name));
             }
             let files = referenced.entry((topic_dir.clone(), index)).or_default();
-            files.extend(partition.files.iter().map(|file| (layout::record_file_name(index, file), *file)));
+            files.extend(
+                partition.files.iter().map(|file| (file_naming::record_file_name(index, file), *file)),
+            );
         }
     }
     faults.into_iter().map(|reason| BadBackupFile { file: name.to_owned(), reason }).collect()

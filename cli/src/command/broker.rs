@@ -4,11 +4,11 @@ use wire::error_code::ErrorCode;
 use wire::pb;
 use wire::pb::start_job_request::Order;
 
+use super::format_helpers::{broker_state, format_partitions, partitions_json, warn_if_stale};
 use super::job;
-use super::view::{broker_state, format_partitions, partitions_json, warn_if_stale};
 use crate::args::BrokerCommand;
 use crate::context::CommandContext;
-use crate::exit::CommandFailure;
+use crate::exit_codes::CommandFailure;
 use crate::output::{CommandOutput, kind};
 use crate::stderr_messages;
 

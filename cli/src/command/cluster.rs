@@ -1,7 +1,7 @@
 //! The `cluster` command: status, health, rebalance, upgrade and recover.
 
 mod fetch_status;
-mod recovery;
+mod quorum_recovery;
 
 use std::fmt::Write;
 use std::time::Duration;
@@ -12,14 +12,14 @@ use wire::pb;
 use wire::pb::start_job_request::Order;
 
 use super::broker::{BROKERS, row as broker_row};
+use super::format_helpers::{format_partitions, or_dash, partitions_json, warn_if_stale};
 use super::job;
-use super::view::{format_partitions, or_dash, partitions_json, warn_if_stale};
 use crate::args::ClusterCommand;
 use crate::context::CommandContext;
-use crate::exit::{CommandFailure, UNHEALTHY};
+use crate::exit_codes::{CommandFailure, UNHEALTHY};
 use crate::output::{CommandOutput, Row, kind};
 use crate::stderr_messages;
-use crate::value_parsing::pluralize;
+use crate::value_parse_and_format::pluralize;
 use fetch_status::HEALTH_POLL_INTERVAL;
 pub(super) use fetch_status::fetch_cluster_status;
 
@@ -66,7 +66,7 @@ pub(crate) async fn run(context: &CommandContext, command: ClusterCommand) -> Re
         }
         ClusterCommand::Upgrade(command) => super::upgrade::run(context, command).await,
         ClusterCommand::Recover { accepts_loss, gone, yes, dry_run } => {
-            recovery::run(context, accepts_loss, gone, yes, dry_run).await
+            quorum_recovery::run(context, accepts_loss, gone, yes, dry_run).await
         }
     }
 }

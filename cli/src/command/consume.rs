@@ -17,12 +17,12 @@ use wire::place::{LogPosition, Range};
 use self::offset_ranges::{POLL_TIMEOUT, RemainingOffsetRange, ResolvedOffsetRanges};
 use self::printer::RecordPrinter;
 use crate::args::ConsumeArgs;
-use crate::cluster_time;
 use crate::context::CommandContext;
-use crate::exit::CommandFailure;
-use crate::interrupt::TerminationSignals;
+use crate::exit_codes::CommandFailure;
 use crate::output::kind;
+use crate::relative_time_resolution;
 use crate::stderr_messages;
+use crate::termination_signals::TerminationSignals;
 
 kind! {
     RECORDS = "records" []
@@ -116,9 +116,10 @@ impl TopicReader<'_> {
             LogPosition::Earliest => with_same_position(partitions, Position::Earliest),
             LogPosition::Latest => with_same_position(partitions, Position::Latest),
             LogPosition::Time(ms) => with_same_position(partitions, Position::Timestamp(ms)),
-            LogPosition::Ago(ms) => {
-                with_same_position(partitions, Position::Timestamp(cluster_time::ago(client, ms).await?))
-            }
+            LogPosition::Ago(ms) => with_same_position(
+                partitions,
+                Position::Timestamp(relative_time_resolution::ago(client, ms).await?),
+            ),
             // Only the partition leaders can resolve these positions.
             LogPosition::Offset(_) | LogPosition::Before(_) => self.resolve_start_positions(client).await?,
         };

@@ -3,7 +3,7 @@
 use wire::error_code::ErrorCode;
 
 use crate::context::CommandContext;
-use crate::exit::{CommandFailure, exit_code};
+use crate::exit_codes::{CommandFailure, exit_code};
 use crate::output::{CommandOutput, kind};
 
 kind! {

@@ -8,14 +8,14 @@ use wire::error_code::ErrorCode;
 use wire::pb;
 use wire::pb::start_job_request::Order;
 
+use super::format_helpers::{check_item_error, format_brokers, or_dash};
 use super::job;
-use super::view::{check_item_error, format_brokers, or_dash};
 use crate::args::PartitionCommand;
 use crate::context::CommandContext;
-use crate::exit::CommandFailure;
+use crate::exit_codes::CommandFailure;
 use crate::output::{CommandOutput, Row, kind};
 use crate::stderr_messages;
-use crate::value_parsing::{format_duration_ms, parse_partition_name, pluralize};
+use crate::value_parse_and_format::{format_duration_ms, parse_partition_name, pluralize};
 
 kind! {
     PARTITIONS = "partitions" [

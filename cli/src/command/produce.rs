@@ -1,13 +1,13 @@
 //! The `produce` command: writes a single record, or a stream of records from a file or standard input.
 
-pub(crate) mod args;
 mod atomic;
-mod input_format;
+mod delivery_report;
+pub(crate) mod format_and_delay_args;
+mod parser_selection;
 mod record_factory;
 mod record_size_check;
-mod report;
+mod send_input_records;
 mod stall_notice;
-mod stream;
 
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
@@ -18,12 +18,12 @@ use wire::error_code::ErrorCode;
 use wire::limits::BATCH_BYTES_DEFAULT;
 use wire::pb;
 
-use self::args::DelayAndTtlArgs;
+use self::delivery_report::{RECEIPT, SUMMARY, delayed_receipt, delivery_failure, receipt};
+use self::format_and_delay_args::DelayAndTtlArgs;
 use self::record_factory::{ProducerRecordFactory, key_rule};
-use self::report::{RECEIPT, SUMMARY, delayed_receipt, delivery_failure, receipt};
 use crate::args::ProduceArgs;
 use crate::context::{CommandContext, millis};
-use crate::exit::CommandFailure;
+use crate::exit_codes::CommandFailure;
 use crate::output::CommandOutput;
 use crate::stderr_messages;
 
@@ -37,7 +37,7 @@ pub(crate) async fn run(context: &CommandContext, args: &ProduceArgs) -> Result<
     let single = args.value.is_some();
     context.out.exit_if_field_help(if single { &RECEIPT } else { &SUMMARY })?;
     // Validate the command line before connecting to the cluster.
-    let framing = if single { None } else { Some(input_format::build_parser(args)?) };
+    let framing = if single { None } else { Some(parser_selection::build_parser(args)?) };
     let client = context.client()?;
     let partitions = check_topic(&client, args).await?;
     let template = template(args);
@@ -61,7 +61,7 @@ pub(crate) async fn run(context: &CommandContext, args: &ProduceArgs) -> Result<
     if args.atomic {
         return Box::pin(atomic::run(context, args, target, framing)).await;
     }
-    Box::pin(stream::run(context, args, target, framing)).await
+    Box::pin(send_input_records::run(context, args, target, framing)).await
 }
 
 /// Checks the topic and partition before reading any input, so that a mistyped topic does not consume the
@@ -73,7 +73,7 @@ async fn check_topic(client: &Client, args: &ProduceArgs) -> Result<u32, Command
             let message = format!(
                 "topic {:?} has {}, numbered from 0",
                 args.topic,
-                crate::value_parsing::pluralize(partitions.into(), "partition")
+                crate::value_parse_and_format::pluralize(partitions.into(), "partition")
             );
             Err(CommandFailure::new(ErrorCode::UnknownPartition, message))
         }

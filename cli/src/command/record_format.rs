@@ -8,8 +8,8 @@ use serde_json::{Value, json};
 use wire::pb;
 use wire::record::is_null;
 
-use crate::sanitize;
-use crate::value_parsing::time_text;
+use crate::terminal_escaping;
+use crate::value_parse_and_format::time_text;
 
 /// Converts a stored record from a broker response into a `ConsumedRecord` of the given partition.
 pub(crate) fn to_consumed_record(
@@ -81,7 +81,7 @@ fn put_bytes(json: &mut Value, name: &str, bytes: Option<&Bytes>) {
 pub(crate) fn format_bytes(bytes: Option<&Bytes>) -> String {
     bytes.map_or_else(
         || "-".to_owned(),
-        |bytes| sanitize::escape_line(&String::from_utf8_lossy(bytes)).into_owned(),
+        |bytes| terminal_escaping::escape_line(&String::from_utf8_lossy(bytes)).into_owned(),
     )
 }
 
@@ -98,7 +98,11 @@ pub(crate) fn contents_text(record: &pb::Record) -> String {
     let mut text = format!("  key: {}", format_bytes(record.key.as_ref()));
     for (key, value) in record.clone().take_headers() {
         let value = Some(&value).filter(|value| !is_null(value));
-        text.push_str(&format!("\n  header {}: {}", sanitize::escape_line(&key), format_bytes(value)));
+        text.push_str(&format!(
+            "\n  header {}: {}",
+            terminal_escaping::escape_line(&key),
+            format_bytes(value)
+        ));
     }
     text.push_str(&format!("\n  value: {}", format_bytes(record.value.as_ref())));
     text

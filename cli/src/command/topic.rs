@@ -1,6 +1,6 @@
 //! The `topic` command: create, list, describe, update, compact, delete and undelete.
 
-mod confirm;
+mod data_loss_confirmation;
 mod output_format;
 mod undelete;
 
@@ -16,16 +16,16 @@ use wire::pb;
 use wire::pb::start_job_request::Order;
 use wire::topic_label::Selector;
 
+use super::format_helpers::{check_item_error, topic_status, warn_if_stale};
 use super::job;
 use super::job::args::CommonJobFlags;
-use super::view::{check_item_error, topic_status, warn_if_stale};
 use crate::args::{TopicCommand, TopicConfigArgs, TopicCreateArgs, TopicUpdateArgs};
 use crate::context::CommandContext;
 use crate::error_hints::shell_quote;
-use crate::exit::CommandFailure;
+use crate::exit_codes::CommandFailure;
 use crate::output::{CommandOutput, Row, kind};
 use crate::stderr_messages;
-use crate::value_parsing;
+use crate::value_parse_and_format;
 use output_format::{TOPICS, current_rows, labels_text, matches_filter, partition_json, topic_row};
 
 const SECOND_MS: u64 = 1_000;
@@ -60,7 +60,7 @@ fn collect_settings(args: &TopicConfigArgs) -> Result<BTreeMap<String, String>, 
     for (key, value) in flags {
         let Some(value) = value else { continue };
         let (key, value) =
-            value_parsing::parse_topic_setting(&format!("{key}={value}")).map_err(|message| {
+            value_parse_and_format::parse_topic_setting(&format!("{key}={value}")).map_err(|message| {
                 CommandFailure::usage(message, "for example --retention 7d or --retention-bytes 10GiB")
             })?;
         all.insert(key, value);
@@ -209,7 +209,7 @@ fn format_topic(topic: &pb::TopicInfo, human_readable: bool) -> String {
         topic.name,
         topic_status(topic),
         topic.topic_id,
-        value_parsing::pluralize(topic.partitions.len() as u64, "partition"),
+        value_parse_and_format::pluralize(topic.partitions.len() as u64, "partition"),
         topic.replication_factor
     );
     // Writing to a String cannot fail.
@@ -222,7 +222,7 @@ fn format_topic(topic: &pb::TopicInfo, human_readable: bool) -> String {
     for (key, value) in &topic.config {
         let origin = if topic.overridden.contains(key) { "" } else { " (default)" };
         let display_value =
-            if human_readable { value_parsing::format_setting(key, value) } else { value.clone() };
+            if human_readable { value_parse_and_format::format_setting(key, value) } else { value.clone() };
         let _ = write!(text, "\n  {key}: {display_value}{origin}");
     }
     let rows: Vec<Row> =
@@ -234,7 +234,8 @@ fn format_topic(topic: &pb::TopicInfo, human_readable: bool) -> String {
 async fn update(context: &CommandContext, args: TopicUpdateArgs) -> Result<(), CommandFailure> {
     let set = collect_settings(&args.settings)?;
     warn_unitless_retention(&args.settings);
-    let reset: Vec<String> = args.reset.iter().map(|key| value_parsing::normalize_setting_key(key)).collect();
+    let reset: Vec<String> =
+        args.reset.iter().map(|key| value_parse_and_format::normalize_setting_key(key)).collect();
     let replicas = args
         .replicas
         .map(|replication_factor| pb::SetReplicas { topic: args.name.clone(), replication_factor });
@@ -265,10 +266,12 @@ async fn update(context: &CommandContext, args: TopicUpdateArgs) -> Result<(), C
         remove_labels,
         protected,
     };
-    let confirmed = !args.yes && confirm::update(context, &request).await?;
+    let confirmed = !args.yes && data_loss_confirmation::update(context, &request).await?;
     let response = admin.update_topic(context.log_request("Admin/UpdateTopic", request.clone())).await?;
-    let new_warnings =
-        response.warnings.iter().filter(|warning| !(confirmed && confirm::is_data_loss(warning)));
+    let new_warnings = response
+        .warnings
+        .iter()
+        .filter(|warning| !(confirmed && data_loss_confirmation::is_data_loss(warning)));
     stderr_messages::warn(&new_warnings.cloned().collect::<Vec<_>>());
     let topic =
         response.topic.unwrap_or_else(|| pb::TopicInfo { name: request.name.clone(), ..Default::default() });
@@ -297,7 +300,7 @@ async fn update(context: &CommandContext, args: TopicUpdateArgs) -> Result<(), C
 }
 
 fn format_changed_setting(topic: &pb::TopicInfo, key: &str) -> Option<String> {
-    Some(format!("{key} is now {}", value_parsing::format_setting(key, topic.config.get(key)?)))
+    Some(format!("{key} is now {}", value_parse_and_format::format_setting(key, topic.config.get(key)?)))
 }
 
 /// Starts a job that changes the topic's replication factor.
@@ -330,7 +333,7 @@ async fn delete(
     dry_run: bool,
 ) -> Result<(), CommandFailure> {
     if !dry_run {
-        confirm::delete(context, names, yes).await?;
+        data_loss_confirmation::delete(context, names, yes).await?;
     }
     let admin = context.client()?.admin();
     let delete = async |name: &str| {
@@ -348,7 +351,8 @@ async fn delete(
         return outcome;
     }
     let purged = deleted.iter().filter(|(_, wait)| *wait == 0);
-    let mut notes: Vec<String> = purged.map(|(row, _)| confirm::no_undo_warning(&row.name)).collect();
+    let mut notes: Vec<String> =
+        purged.map(|(row, _)| data_loss_confirmation::no_undo_warning(&row.name)).collect();
     if let Some((row, wait)) = deleted.iter().find(|(_, wait)| *wait > 0 && !dry_run) {
         notes.extend([disk_reclaim_note(*wait), format!("undo: altair-cli topic undelete {}", row.name)]);
     }

@@ -6,10 +6,10 @@ use serde_json::{Value, json};
 use wire::error_code::ErrorCode;
 use wire::pb;
 
-use super::view::warn_if_stale;
+use super::format_helpers::warn_if_stale;
 use crate::args::UpgradeCommand;
 use crate::context::CommandContext;
-use crate::exit::CommandFailure;
+use crate::exit_codes::CommandFailure;
 use crate::output::{CommandOutput, Row, kind, render};
 
 kind! {

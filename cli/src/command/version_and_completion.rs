@@ -6,7 +6,7 @@ use serde_json::json;
 
 use crate::completion;
 use crate::context::CommandContext;
-use crate::exit::CommandFailure;
+use crate::exit_codes::CommandFailure;
 use crate::output::{CommandOutput, Row, kind};
 
 kind! {

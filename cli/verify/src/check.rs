@@ -20,22 +20,22 @@
 //! `history/event.rs` and support in `history/parse.rs`. Increment `VERSION` if older code must not ignore
 //! the new event.
 
-mod context;
+mod data_loss;
 mod delayed_records;
 mod findings;
 mod groups;
-mod loss;
-mod metadata;
-mod monotonic;
+mod indexed_history;
+mod max_offset_tracker;
 mod offset_uniqueness;
-mod order;
 mod phantom_values;
-mod polls;
+mod poll_continuity;
 mod queues;
-mod realtime;
-mod replicas;
+mod replica_equality_and_gaps;
+mod send_order;
+mod stale_or_regressed_offsets;
+mod topic_and_leader_consistency;
 
-use self::context::IndexedHistoryAndFindings;
+use self::indexed_history::IndexedHistoryAndFindings;
 use crate::history::History;
 
 pub use self::findings::{Anomaly, CheckResult, Finding};
@@ -48,12 +48,12 @@ type HistoryCheckFn = fn(&IndexedHistoryAndFindings<'_>);
 const CHECKS: &[HistoryCheckFn] = &[
     phantom_values::check,
     offset_uniqueness::check,
-    loss::check,
-    replicas::check,
-    order::check,
-    polls::check,
-    realtime::check,
-    metadata::check,
+    data_loss::check,
+    replica_equality_and_gaps::check,
+    send_order::check,
+    poll_continuity::check,
+    stale_or_regressed_offsets::check,
+    topic_and_leader_consistency::check,
     groups::check,
     queues::check,
     delayed_records::check,

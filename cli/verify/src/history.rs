@@ -40,11 +40,11 @@
 //! record that this workload did not write is read as [`FOREIGN`].
 
 mod event;
-mod files;
-mod group;
+mod find_files;
+mod group_events;
 mod load_and_merge;
-mod parse;
-mod queue;
+mod parse_line;
+mod queue_events;
 mod recorder;
 
 pub use self::event::{
@@ -53,12 +53,14 @@ pub use self::event::{
     ObservedTopicMetadata, Op, PartitionLeader, Poll, PollResponse, PolledPartition, Response,
     RunAssumptions, Seek, SeekTo, Send, SendResponse, StartOrEndOffset, VERSION,
 };
-pub use self::files::find_history_files;
-pub use self::group::{Assign, Commit, Committed, CommittedOffsetResponse, Drain, PartitionCommit, Release};
+pub use self::find_files::find_history_files;
+pub use self::group_events::{
+    Assign, Commit, Committed, CommittedOffsetResponse, Drain, PartitionCommit, Release,
+};
 pub use self::load_and_merge::{
     CallOutcome, CallWithOutcome, FaultEvent, History, HistoryError, HistoryPosition,
 };
-pub use self::queue::{
+pub use self::queue_events::{
     Arrive, DeadLetter, DeadLettersResponse, Empty, Letters, OpenQueue, Receive, ReceiveResponse,
     ReceivedPartition, ReceivedRecord, Settle, SettleAction,
 };

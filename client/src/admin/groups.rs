@@ -6,7 +6,7 @@ use std::time::Duration;
 use wire::ids::TopicPartition;
 use wire::pb;
 
-use super::response_macro::{convert_all, non_empty, response_types};
+use super::response_conversion::{convert_all, non_empty, response_types};
 use super::rpc_macro::calls;
 use super::topic_request_trait::missing_field_error;
 use crate::consumer::{Position, topic_partition};

@@ -24,27 +24,27 @@
 //! [`Admin`], [`GroupAdmin`] and [`QueueAdmin`] also expose the raw RPCs, for tools that need every protocol
 //! field. Those methods take and return the message types of the `altair-wire` crate.
 
-mod broker;
-mod cluster;
+mod broker_descriptions;
 mod groups;
 mod queues;
-mod response_macro;
+mod response_conversion;
 mod rpc_macro;
 mod security;
-mod topic;
+mod topic_and_broker_operations;
 mod topic_request_trait;
+mod topic_types;
 mod transactions;
 
-pub use self::broker::{BrokerDescription, BrokerState, ReplicaDescription, ReplicaRole};
-pub use self::cluster::Admin;
+pub use self::broker_descriptions::{BrokerDescription, BrokerState, ReplicaDescription, ReplicaRole};
 pub use self::groups::{
     GroupAdmin, GroupDescription, GroupListing, GroupMember, GroupPartition, GroupReset, GroupState,
     MovedOffset,
 };
 pub use self::queues::{NewQueue, QueueAdmin};
 pub use self::security::SecurityAdmin;
-pub use self::topic::{
+pub use self::topic_and_broker_operations::Admin;
+pub use self::topic_request_trait::Request;
+pub use self::topic_types::{
     DeletedTopic, NewTopic, PartitionDescription, TopicChange, TopicDescription, Undelete,
 };
-pub use self::topic_request_trait::Request;
 pub use self::transactions::TransactionAdmin;

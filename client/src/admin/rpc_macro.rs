@@ -18,12 +18,12 @@ macro_rules! calls {
         $(#[$admin_doc])*
         #[derive(Debug, Clone)]
         pub struct $admin {
-            core: std::sync::Arc<crate::core::ClientCore>,
+            core: std::sync::Arc<crate::shared_client_state::ClientCore>,
         }
 
         /// Raw RPCs, for tools that need every field of the protocol messages.
         impl $admin {
-            pub(crate) fn new(core: std::sync::Arc<crate::core::ClientCore>) -> Self {
+            pub(crate) fn new(core: std::sync::Arc<crate::shared_client_state::ClientCore>) -> Self {
                 Self { core }
             }
 
@@ -35,7 +35,7 @@ macro_rules! calls {
                 /// [`ClientError::Unknown`] if it may have taken effect.
                 pub async fn $name(&self, request: pb::$request) -> Result<pb::$response, ClientError> {
                     let wait = std::time::Duration::ZERO $(+ crate::admin::rpc_macro::wait(&request, $wait))?;
-                    let call = |connection: crate::connection::CheckedOutConnection, request| async move {
+                    let call = |connection: crate::connection_pool::CheckedOutConnection, request| async move {
                         calls!(@call connection, request, $service.$name $(, $other.$call)?).await
                     };
                     self.core.call_any_broker(crate::retry::RetryCondition::$repeat, wait, call, request).await

@@ -7,7 +7,7 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::pb;
 
-use super::topic::{NewTopic, TopicDescription, Undelete};
+use super::topic_types::{NewTopic, TopicDescription, Undelete};
 use crate::error::ClientError;
 
 /// An argument for [`Admin::create_topic`](super::Admin::create_topic),

@@ -17,19 +17,19 @@ use wire::ids::{Offset, TopicPartition};
 use wire::pb;
 
 use super::chunk_decoder::split_fetched_batches;
-use super::in_flight::InFlightFetches;
-use super::offsets::{self, LeaderOffsets, OffsetQuery, PARTITIONS_MAX};
+use super::in_flight_fetches::InFlightFetches;
+use super::offset_lookup::{self, LeaderOffsets, OffsetQuery, PARTITIONS_MAX};
 use super::partition_state::{
     InFlightFetchRef, NextFetchAction, PartitionFetchState, PositionResetCause, TopicIncarnationMatch,
 };
-use super::record::{Position, topic_partition};
+use super::record_and_position::{Position, topic_partition};
 use super::shared_state::{FetchedPartitionBatches, PositionsAndPrefetchState, SharedConsumerState};
 use crate::config::{ConsumerConfig, OffsetReset};
-use crate::core::ClientCore;
 use crate::error::{CallFailure, ClientError};
 use crate::metadata::{
     CachedTopicMetadata, ClusterMetadataSnapshot, LeaderLookupResult, MetadataUpdateReceiver,
 };
+use crate::shared_client_state::ClientCore;
 use crate::time::{ms, sleep_until};
 
 /// Time allowed for a healthy broker to respond after the long poll has expired.
@@ -235,7 +235,8 @@ impl Fetcher {
             self.calls.spawn(async move {
                 FetcherRpcResult::OffsetsResolved {
                     call,
-                    results: offsets::query_leader(&core, address, offset_queries, false, timeout).await,
+                    results: offset_lookup::query_leader(&core, address, offset_queries, false, timeout)
+                        .await,
                 }
             });
         }

@@ -14,11 +14,11 @@
 
 mod chunk_decoder;
 mod fetcher;
-mod in_flight;
-mod notice;
-mod offsets;
+mod gap_and_recreation_notices;
+mod in_flight_fetches;
+mod offset_lookup;
 mod partition_state;
-mod record;
+mod record_and_position;
 mod shared_state;
 mod topic_changes;
 
@@ -34,20 +34,20 @@ use wire::ids::TopicPartition;
 
 use self::chunk_decoder::FetchedChunkDecoder;
 use self::fetcher::Fetcher;
-use self::notice::NoticeListener;
-use self::offsets::OffsetResults;
+use self::gap_and_recreation_notices::NoticeListener;
+use self::offset_lookup::OffsetResults;
 use self::shared_state::{PollQueueEntry, WholeTopicAssignment};
+use crate::background_task_set::BackgroundTaskSet;
 use crate::config::ConsumerConfig;
-use crate::core::ClientCore;
 use crate::error::ClientError;
 use crate::metadata::unknown_partition;
 use crate::metrics::ConsumerMetrics;
-use crate::tasks::BackgroundTaskSet;
+use crate::shared_client_state::ClientCore;
 use crate::time::{deadline_after, ms};
 
-pub use self::notice::Notice;
-pub(crate) use self::record::topic_partition;
-pub use self::record::{ConsumedRecord, Position};
+pub use self::gap_and_recreation_notices::Notice;
+pub(crate) use self::record_and_position::topic_partition;
+pub use self::record_and_position::{ConsumedRecord, Position};
 pub(crate) use self::shared_state::SharedConsumerState;
 
 /// A consumer that reads manually assigned partitions. Dropping it stops all background tasks.
@@ -253,7 +253,7 @@ impl Consumer {
             return partitions.iter().map(|tp| (tp.clone(), Ok(offset))).collect();
         }
         let linearizable = position == Position::Latest;
-        offsets::list(&self.core, partitions, position, linearizable, deadline_after(timeout)).await
+        offset_lookup::list(&self.core, partitions, position, linearizable, deadline_after(timeout)).await
     }
 
     /// Stops reading. Dropping the consumer does the same.

@@ -8,9 +8,9 @@ use bytes::Bytes;
 use tokio::sync::Notify;
 use wire::ids::TopicPartition;
 
-use super::notice::Notice;
+use super::gap_and_recreation_notices::Notice;
 use super::partition_state::{AssignmentSource, NextFetchAction, PartitionFetchState, PositionResetCause};
-use super::record::{Position, topic_partition};
+use super::record_and_position::{Position, topic_partition};
 use crate::error::ClientError;
 use crate::metrics::ConsumerMetrics;
 use crate::non_poisoning_locks::Mutex;

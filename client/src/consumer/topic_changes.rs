@@ -10,7 +10,7 @@ use wire::ids::TopicPartition;
 
 use super::fetcher::{Fetcher, FetcherRpcResult, TopicLookupResult};
 use super::partition_state::{AssignmentSource, NextFetchAction, PositionResetCause};
-use super::record::Position;
+use super::record_and_position::Position;
 use super::shared_state::PositionsAndPrefetchState;
 use crate::config::OffsetReset;
 use crate::error::ClientError;

@@ -20,16 +20,16 @@ use wire::error_code::ErrorCode;
 use wire::ids::TopicPartition;
 use wire::pb;
 
-use super::membership::SharedMembershipState;
+use super::membership_state::SharedMembershipState;
 use super::offset_tracker::{
     MemberIdAndEpoch, OffsetCommit, OffsetTracker, OffsetsWithMemberEpoch, PendingPartitionRelease,
 };
 use crate::any_broker_rpc::{CallTimeouts, FirstBrokerPreference};
-use crate::connection::CheckedOutConnection;
+use crate::connection_pool::CheckedOutConnection;
 use crate::consumer::SharedConsumerState;
-use crate::core::ClientCore;
 use crate::error::ClientError;
 use crate::retry::RetryCondition;
+use crate::shared_client_state::ClientCore;
 use crate::time::{ms, sleep_until};
 
 /// Maximum number of queued commits; further commits are rejected. Each commit is bounded by the partitions

@@ -14,15 +14,15 @@
 //! records and the commit of the processed records has succeeded or failed. A commit carries the epoch under
 //! which the application received the records.
 
+mod apply_rebalance;
 mod commits;
 pub(crate) mod config;
-pub(crate) mod handler;
-mod membership;
+mod heartbeat_task;
+mod membership_state;
 mod offset_tracker;
+pub(crate) mod on_message_loop;
 mod owned_partition;
 mod pause_seek;
-mod rebalance;
-mod session;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
@@ -40,15 +40,15 @@ use wire::topic_pattern::TopicPattern;
 
 use self::commits::{CommitTask, partition_commit};
 use self::config::{GroupConfig, Guarantee};
-use self::membership::{SharedMembershipState, SubscribedTopicsAndPatterns};
+use self::heartbeat_task::GroupHeartbeatTask;
+use self::membership_state::{SharedMembershipState, SubscribedTopicsAndPatterns};
 use self::offset_tracker::{OffsetTracker, OffsetsWithMemberEpoch};
 use self::owned_partition::{OwnedPartitionState, RebalanceListener, is_from_partition};
-use self::session::GroupHeartbeatTask;
+use crate::background_task_set::BackgroundTaskSet;
 use crate::consumer::{ConsumedRecord, Consumer, Notice, topic_partition};
-use crate::core::ClientCore;
 use crate::error::ClientError;
 use crate::metrics::ConsumerMetrics;
-use crate::tasks::BackgroundTaskSet;
+use crate::shared_client_state::ClientCore;
 use crate::time::{deadline_after, ms, sleep_until};
 
 pub use self::commits::{Committer, PendingCommit};

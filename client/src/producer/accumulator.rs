@@ -12,7 +12,7 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::record::{RecordBatchBuilder, RecordError};
 
-use super::delivery::{BatchOutcome, BatchReceipt, Delivery, RecordOutcomeRef};
+use super::delivery_future::{BatchOutcome, BatchReceipt, Delivery, RecordOutcomeRef};
 use super::flush_tracker::FlushTracker;
 use super::partition_queue::{
     OpenBatch, PartitionBatchQueueState, PartitionCountAndBatchLimit, PartitionQueue, SealedBatch,

@@ -11,21 +11,21 @@
 //! ```
 
 mod accumulator;
-mod delayed_queue;
-mod delayed_sender;
-pub(crate) mod delivery;
+mod delay_and_ttl_queue;
+mod delay_and_ttl_sender;
+pub(crate) mod delivery_future;
 mod flush_tracker;
+mod partition_pipeline;
 mod partition_queue;
 pub(crate) mod partitioner;
-mod pipeline;
+mod produce_stream;
 mod producer_id;
 mod rate_limiter;
-mod rebatch;
 mod record;
-mod request;
-mod send_order;
+mod request_and_response;
+mod send_wait_queues;
 mod sender;
-mod stream;
+mod split_and_repartition;
 mod topic_changes;
 pub(crate) mod transaction;
 mod unreported_failures;
@@ -39,19 +39,19 @@ use wire::error_code::ErrorCode;
 use wire::record::{BATCH_HEADER_LEN, Compression};
 
 use self::accumulator::{Accumulator, AppendError, max_encoded_bytes};
-use self::delayed_queue::DelayAndTtlSendQueue;
-use self::delivery::Delivery;
-use self::pipeline::SharedPipelineContext;
+use self::delay_and_ttl_queue::DelayAndTtlSendQueue;
+use self::delivery_future::Delivery;
+use self::partition_pipeline::SharedPipelineContext;
 use self::rate_limiter::RateLimiter;
 use self::record::RecordDelayAndTtl;
-use self::send_order::SendWaitQueues;
+use self::send_wait_queues::SendWaitQueues;
 use self::sender::Sender;
+use crate::background_task_set::BackgroundTaskSet;
 use crate::config::ProducerConfig;
-use crate::core::ClientCore;
 use crate::error::{ClientError, SendError};
 use crate::metadata::{CachedTopicMetadata, MISSING_TOPIC_GRACE};
 use crate::metrics::ProducerMetrics;
-use crate::tasks::BackgroundTaskSet;
+use crate::shared_client_state::ClientCore;
 use crate::time::ms;
 
 pub use self::record::ProducerRecord;

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use wire::api_error::ApiError;
 use wire::record::RecordBatchBuilder;
 
-use super::delivery::{BatchOutcome, SharedBatchOutcome};
+use super::delivery_future::{BatchOutcome, SharedBatchOutcome};
 use crate::metadata::CachedTopicMetadata;
 use crate::non_poisoning_locks::Mutex;
 

@@ -11,10 +11,10 @@ use wire::ids::ProducerId;
 use wire::pb;
 use wire::record::{BATCH_HEADER_LEN, set_producer};
 
-use crate::connection::CheckedOutConnection;
-use crate::core::ClientCore;
+use crate::connection_pool::CheckedOutConnection;
 use crate::error::CallFailure;
 use crate::metadata::query_timeout;
+use crate::shared_client_state::ClientCore;
 
 /// The ID and epoch of an idempotent producer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

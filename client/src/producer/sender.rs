@@ -13,19 +13,19 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::pb;
 
-use super::pipeline::{AttemptDestinationAndTime, PartitionPipeline, SharedPipelineContext};
+use super::partition_pipeline::{AttemptDestinationAndTime, PartitionPipeline, SharedPipelineContext};
+use super::produce_stream::{
+    self, MAX_IN_FLIGHT_REQUESTS, ProduceStream, ProduceStreamEvent, ProduceStreamEventKind,
+};
 use super::producer_id::{ProducerIdentity, init_producer};
-use super::request::{
+use super::request_and_response::{
     BatchForNextRequest, batch_receipt, is_result_for, is_routing_error, push_request, stream_closed_error,
     write_timeout_ms,
 };
-use super::stream::{
-    self, MAX_IN_FLIGHT_REQUESTS, ProduceStream, ProduceStreamEvent, ProduceStreamEventKind,
-};
-use crate::core::ClientCore;
 use crate::error::CallFailure;
 use crate::metadata::{LeaderLookupResult, MetadataUpdateReceiver};
 use crate::retry::read_only_error;
+use crate::shared_client_state::ClientCore;
 use crate::time::{ms, sleep_until};
 
 /// How long the client waits for a response before it checks for a new leader. Longer than a healthy write
@@ -332,7 +332,14 @@ impl Sender {
             let stream_id = *next_id;
             *next_id += 1;
             let connections = Arc::clone(&core.connections);
-            let task = stream::run(connections, address.clone(), outgoing, events.clone(), broker, stream_id);
+            let task = produce_stream::run(
+                connections,
+                address.clone(),
+                outgoing,
+                events.clone(),
+                broker,
+                stream_id,
+            );
             ProduceStream::new(stream_id, address, requests, tasks.spawn(task))
         })
     }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use tokio::time::Instant;
 
-use super::pipeline::PartitionPipeline;
+use super::partition_pipeline::PartitionPipeline;
 use super::sender::Sender;
 use crate::metadata::{ClusterMetadataSnapshot, LeaderLookupResult};
 

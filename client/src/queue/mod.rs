@@ -8,9 +8,9 @@
 //!            └── renews leases ─────────────────┘     settlements queued since the last one
 //! ```
 
+mod handler_outcome;
 mod lease;
-mod outcome;
-mod record;
+mod leased_record;
 mod rpc;
 mod settlement_sender;
 mod worker_pool;
@@ -20,14 +20,14 @@ use std::time::Duration;
 
 use futures::FutureExt;
 
-use self::record::receive;
+use self::leased_record::receive;
 use self::rpc::BATCH_MAX;
 use self::settlement_sender::SettlementSender;
 use self::worker_pool::{RecordHandler, WorkerPool};
 use crate::error::ClientError;
 
-pub use self::outcome::{IntoOutcome, Outcome};
-pub use self::record::{QueueRecord, Settled};
+pub use self::handler_outcome::{IntoOutcome, Outcome};
+pub use self::leased_record::{QueueRecord, Settled};
 pub(crate) use self::settlement_sender::SettlementSendersByQueue;
 
 /// Default maximum number of records that one call to [`QueueWorker::receive`] returns.

@@ -8,11 +8,11 @@ use tonic::{Response, Status};
 use wire::pb;
 
 use crate::any_broker_rpc::call_any_broker;
-use crate::connection::CheckedOutConnection;
-use crate::core::ClientCore;
+use crate::connection_pool::CheckedOutConnection;
 use crate::error::{CallFailure, ClientError};
 use crate::non_poisoning_locks::Mutex;
 use crate::retry::Backoff;
+use crate::shared_client_state::ClientCore;
 use crate::time::{ms, to_ms};
 
 /// Maximum number of records that a broker delivers in one response.

@@ -17,10 +17,10 @@ use wire::pb::settlement::Outcome as SettleAction;
 
 use super::lease::Lease;
 use super::rpc::QueueRpcClient;
-use crate::core::ClientCore;
 use crate::error::{CallFailure, ClientError};
 use crate::non_poisoning_locks::Mutex;
 use crate::retry::Backoff;
+use crate::shared_client_state::ClientCore;
 use crate::time::ms;
 
 /// Maximum number of settlements in one RPC.

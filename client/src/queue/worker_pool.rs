@@ -14,9 +14,9 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 use wire::pb::settlement::Outcome as SettleAction;
 
+use super::handler_outcome::Outcome;
 use super::lease::Lease;
-use super::outcome::Outcome;
-use super::record::{QueueRecord, receive, settle};
+use super::leased_record::{QueueRecord, receive, settle};
 use super::rpc::BATCH_MAX;
 use super::settlement_sender::SettlementSender;
 use crate::error::ClientError;

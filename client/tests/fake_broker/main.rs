@@ -4,13 +4,13 @@
 #![expect(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
 
 mod any_broker_rpcs;
-mod changing_topics;
-mod consume;
+mod consumer_tests;
+mod consumer_topic_change_tests;
 mod fake_admin;
 mod fake_cluster;
 mod fake_groups;
-mod group;
-mod produce;
+mod group_consumer_tests;
 mod producer_buffer;
+mod producer_fault_tests;
+mod producer_random_fault_tests;
 mod producer_topic_changes;
-mod random_faults;

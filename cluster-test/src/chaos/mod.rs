@@ -28,15 +28,15 @@
 //! to `FAMILIES` in `plan.rs`, and add a match arm in `nemesis/actions.rs` that injects the fault and records
 //! how to undo it. A fault that only breaks links is a variant of `NetworkPartitionShape` instead.
 
-mod clock;
 pub mod fabric;
 mod fault;
+pub mod namespace_sandbox;
 mod nemesis;
 pub mod plan;
 mod power_cut;
 pub mod report;
 pub mod round;
-pub mod sandbox;
 mod system_command;
 mod topic_layout;
+mod wall_clock_jumps;
 pub mod workdir;

@@ -5,10 +5,10 @@ mod background_group_member;
 mod cluster;
 mod resource_usage;
 mod util;
-mod write_history;
+mod write_and_verify_records;
 
 pub use background_group_member::{BackgroundMember, MemberHistory};
 pub use cluster::TestCluster;
 pub use resource_usage::{ResourceUsage, cpu_seconds, rss_bytes};
 pub use util::{altair, altair_cli, eventually, git_commit, print, print_err, run};
-pub use write_history::{BackgroundWriter, WriteHistory};
+pub use write_and_verify_records::{BackgroundWriter, WriteHistory};

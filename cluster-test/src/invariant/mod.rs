@@ -11,16 +11,17 @@
 //! information, add a variant to `InternalBrokerEvent` and emit it in the broker.
 
 mod applies_only_committed;
+mod commit_requires_quorum;
 mod committed_immutable;
-mod durability;
 mod election_safety;
-mod event;
-mod interface;
+mod invariant_trait;
 mod isr_lag;
 mod leader_completeness;
 mod log_matching;
 mod log_model;
-mod quorum;
+mod monotonic_high_watermark;
+mod observed_event;
+mod recovery_keeps_durable_state;
 mod replica_identity;
 mod replicas_identical;
 #[cfg(test)]
@@ -28,12 +29,11 @@ mod replicas_identical;
 mod scenario;
 mod session_leases;
 mod wal_retention;
-mod watermark;
 
-pub use event::ObservedEvent;
-use interface::Invariant;
+use invariant_trait::Invariant;
 pub use isr_lag::MAX_REPLICA_LAG;
 use log_model::ClusterRaftLogModel;
+pub use observed_event::ObservedEvent;
 
 /// Checks all invariants, and maintains the model of all replicas' logs that they need.
 pub struct InvariantChecker {
@@ -49,11 +49,14 @@ impl Default for InvariantChecker {
             ("log-matching", Box::new(log_matching::LogMatching::default())),
             ("leader-completeness", Box::new(leader_completeness::check)),
             ("committed-immutable", Box::new(committed_immutable::check)),
-            ("committed-by-quorum", Box::new(quorum::check)),
+            ("committed-by-quorum", Box::new(commit_requires_quorum::check)),
             ("applied-committed", Box::new(applies_only_committed::ApplyCommittedInvariant::default())),
-            ("watermark-monotonic", Box::new(watermark::MonotonicWatermarkInvariant::default())),
+            (
+                "watermark-monotonic",
+                Box::new(monotonic_high_watermark::MonotonicWatermarkInvariant::default()),
+            ),
             ("replicas-identical", Box::new(replicas_identical::IdenticalReplicasInvariant::default())),
-            ("durable-kept", Box::new(durability::DurabilityInvariant::default())),
+            ("durable-kept", Box::new(recovery_keeps_durable_state::DurabilityInvariant::default())),
             ("wal-covered", Box::new(wal_retention::check)),
             ("replica-identity", Box::new(replica_identity::check)),
             ("in-sync-near", Box::new(isr_lag::IsrLagBoundInvariant::default())),

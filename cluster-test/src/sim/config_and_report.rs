@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::fault::FaultKind;
+use super::fault_kinds::FaultKind;
 
 /// Options for a simulation run. All seeds of a sweep use the same options.
 #[derive(Debug, Clone)]

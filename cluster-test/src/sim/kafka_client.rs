@@ -16,7 +16,7 @@ use verify::workload::decode_value;
 use wire::limits::INFLATED_BYTES_MAX;
 use wire::record::{decode_records, split_batches};
 
-use super::machine::broker_host_name;
+use super::broker_machine::broker_host_name;
 use super::workload_plan::TOPIC;
 
 const KAFKA_PORT: u16 = 9092;

@@ -25,31 +25,31 @@
 //! **Not covered:** threads and memory ordering, because everything runs in one thread; the kernel, because
 //! disks are simulated by `disk::faulty`; and real sockets, files and processes, which have their own tests.
 
-mod broker_logs;
-mod clients;
+mod broker_logs_to_trace;
+mod broker_machine;
+mod client_machine_tasks;
 mod compacted_topic_workload;
 mod config_and_report;
 mod disk_latency;
-mod fault;
+mod fault_kinds;
 mod fault_trigger_points;
-mod initial_offsets;
+mod initial_partition_states;
 mod kafka_client;
-mod late_topics;
-mod log_ends;
-mod machine;
-mod monitor;
+mod late_topics_workload;
 mod nemesis;
-mod net;
-mod operator;
+mod network_adapters;
 mod plan;
+mod probe_event_monitor;
+mod raft_log_end_tracker;
 mod random;
 mod reassignments;
-mod run;
-mod run_signals;
+mod run_one_seed;
+mod run_phase_signals;
+mod simulated_operator;
 mod trace;
 mod workload_plan;
 mod world;
 
 pub use config_and_report::{SeedReport, SimConfig};
-pub use fault::FaultKind;
-pub use run::{SeedReportWithTrace, run_seed};
+pub use fault_kinds::FaultKind;
+pub use run_one_seed::{SeedReportWithTrace, run_seed};

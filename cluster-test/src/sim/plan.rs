@@ -11,7 +11,7 @@ use broker::config::BrokerConfig;
 use engine::runtime::Random;
 
 use super::config_and_report::SimConfig;
-use super::fault::FaultKind;
+use super::fault_kinds::FaultKind;
 use super::random::pick;
 use super::workload_plan::WorkloadPlan;
 use crate::invariant::MAX_REPLICA_LAG;

@@ -6,9 +6,9 @@ use std::time::{Duration, SystemTime};
 use anyhow::{Result, anyhow};
 use engine::runtime::set_raft_seed;
 
-use super::machine::{BrokerPhase, OriginalOrClonedCluster, SharedMachineContext, SimBrokerMachine};
-use super::monitor::ProbeEventMonitor;
+use super::broker_machine::{BrokerPhase, OriginalOrClonedCluster, SharedMachineContext, SimBrokerMachine};
 use super::plan::SimPlan;
+use super::probe_event_monitor::ProbeEventMonitor;
 use super::trace::{SimClock, Trace};
 
 /// Latency range of a healthy link, in simulated time. The minimum is one millisecond: machines run

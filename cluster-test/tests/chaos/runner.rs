@@ -4,7 +4,7 @@ use std::process::{Child, Command, Output, Stdio};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use anyhow::{Context, Result};
-use cluster_test::chaos::sandbox;
+use cluster_test::chaos::namespace_sandbox;
 
 /// Serializes the chaos runs, because a two-core machine can only run one cluster at a time.
 static RUN_LOCK: Mutex<()> = Mutex::new(());
@@ -65,5 +65,7 @@ pub(crate) fn json_summary(output: &Output) -> Result<serde_json::Value> {
 #[expect(clippy::print_stderr, reason = "a skipped test prints the reason")]
 pub(crate) fn is_fabric_unavailable(fabric: &str) -> bool {
     fabric == "netns"
-        && sandbox::check_netns_support().inspect_err(|reason| eprintln!("skipped: {reason:#}")).is_err()
+        && namespace_sandbox::check_netns_support()
+            .inspect_err(|reason| eprintln!("skipped: {reason:#}"))
+            .is_err()
 }

@@ -13,7 +13,7 @@ use std::process::{Command, Stdio};
 use std::sync::{Mutex, PoisonError};
 
 use anyhow::{Context as _, Result};
-use cluster_test::chaos::sandbox;
+use cluster_test::chaos::namespace_sandbox;
 use cluster_test::harness::{altair, altair_cli};
 
 use super::page::{CodeBlock, ManualPage, workspace_root};
@@ -48,7 +48,7 @@ fn run_page(page: &ManualPage, prelude: &str) -> Result<()> {
 /// Runs the blocks of consecutive pages in a single shell.
 #[expect(clippy::print_stderr, reason = "a skipped test must report that it was skipped")]
 fn run_pages(pages: &[ManualPage], prelude: &str) -> Result<()> {
-    if !sandbox::is_supported() {
+    if !namespace_sandbox::is_supported() {
         eprintln!("skipped: this test needs its own network namespace (requires unshare, ip and root)");
         return Ok(());
     }
@@ -67,7 +67,7 @@ fn run_pages(pages: &[ManualPage], prelude: &str) -> Result<()> {
     let path = std::env::var("PATH").unwrap_or_default();
     let output = Command::new("timeout")
         .args([SCRIPT_TIMEOUT_SECS, "unshare"])
-        .args(sandbox::unshare_args())
+        .args(namespace_sandbox::unshare_args())
         .args(["bash", "-euo", "pipefail", "script"])
         .current_dir(dir.path())
         .env("PATH", format!("{}:{path}", dir.path().display()))

@@ -7,7 +7,7 @@
 //!
 //! **Invariant:** no other crate uses `std::fs`.
 
-mod aligned;
+mod aligned_buffer;
 mod blocking_io;
 mod durable_dir;
 #[cfg(feature = "faulty")]
@@ -19,13 +19,13 @@ mod kernel_clock;
 mod locked;
 mod memory_len;
 pub mod mutant;
-mod os;
+mod os_disk;
 mod writeback;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-pub use aligned::AlignedBuf;
+pub use aligned_buffer::AlignedBuf;
 pub use blocking_io::{BlockingExecutor, BlockingIoRunner};
 pub use durable_dir::create_dir_durably;
 pub use filesystem_detection::supports_hard_links;
@@ -33,7 +33,7 @@ pub use free_space_reserve::FreeSpaceReserve;
 pub use kernel_clock::{KernelClockSyncStatus, kernel_clock};
 pub use locked::locked;
 pub use memory_len::memory_len;
-pub use os::OsDisk;
+pub use os_disk::OsDisk;
 
 /// Options for opening a file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]

@@ -6,9 +6,9 @@ use std::sync::Arc;
 use disk::{AlignedBuf, DiskError, DiskFile, OpenOptions};
 use tokio::time::Instant;
 
-use super::files::{LiveFile, NextWalFileSource, open_file};
-use super::frame::{BLOCK_SIZE, FileHeader};
-use super::shared::WalShared;
+use super::file_format::{BLOCK_SIZE, FileHeader};
+use super::file_manager::{LiveFile, NextWalFileSource, open_file};
+use super::shared_state::WalShared;
 use crate::data_dir_layout;
 
 /// Number of bytes zeroed at the start of a file that was not preallocated. It is no more than a single write

@@ -10,8 +10,8 @@ use super::Wal;
 use super::error::WalError;
 use super::request_queue::{CompletionNotifier, WalOp, WalRequest};
 use super::retained_checkpoints::RetainedCheckpoints;
-use super::shared::WalShared;
-use crate::checkpoint::{ReplicaFlushPosition, WalCheckpoint};
+use super::shared_state::WalShared;
+use crate::checkpoint_format::{ReplicaFlushPosition, WalCheckpoint};
 use crate::data_dir_layout;
 
 /// The result of writing a checkpoint.

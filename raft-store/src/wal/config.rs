@@ -3,8 +3,8 @@
 use disk::FreeSpaceReserve;
 
 use super::error::WalError;
-use super::frame;
-use crate::observer::WalEventObserver;
+use super::file_format;
+use crate::wal_event_observer::WalEventObserver;
 
 /// Minimum size of a WAL file in bytes. A file must hold at least a few blocks.
 const FILE_BYTES_MIN: u64 = 64 << 10;
@@ -70,7 +70,7 @@ impl Default for WalConfig {
 impl WalConfig {
     pub(super) fn validate(&self) -> Result<(), WalError> {
         let problem = if self.file_bytes < FILE_BYTES_MIN
-            || !self.file_bytes.is_multiple_of(frame::BLOCK_SIZE as u64)
+            || !self.file_bytes.is_multiple_of(file_format::BLOCK_SIZE as u64)
         {
             "file_bytes must be a multiple of 4 KiB and at least 64 KiB"
         } else if self.file_bytes > 1 << 32 {

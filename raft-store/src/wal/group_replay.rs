@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use disk::mutant::{self, Mutant};
 
-use super::frame::{FrameHeader, FrameKind};
+use super::file_format::{FrameHeader, FrameKind};
 use super::group_state::{EntrySlot, WalGroup, WalGroupState};
-use crate::checkpoint::CheckpointedGroupState;
+use crate::checkpoint_format::CheckpointedGroupState;
 use crate::types::{LogPosition, Vote};
 
 /// The state of one group while its frames are being replayed.

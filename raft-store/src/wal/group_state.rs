@@ -8,10 +8,10 @@ use bytes::Bytes;
 use disk::{locked, memory_len};
 use uuid::Uuid;
 
-use crate::checkpoint::ReplicaFlushPosition;
-use crate::observer::{GroupReplicaId, RecoveredEntry, WalEvent};
+use crate::checkpoint_format::ReplicaFlushPosition;
 use crate::raft_type_codec;
 use crate::types::{LogPosition, Payload, Vote};
+use crate::wal_event_observer::{GroupReplicaId, RecoveredEntry, WalEvent};
 
 /// Memory overhead per entry in bytes, in addition to its body. It counts against the tail cache limit.
 const SLOT_OVERHEAD_BYTES: u64 = 64;

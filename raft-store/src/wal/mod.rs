@@ -18,22 +18,22 @@
 mod active_file;
 mod checkpoint_and_release;
 mod config;
-mod encoder;
+mod entry_reader;
+mod entry_relocation;
 mod error;
-mod files;
-pub(crate) mod frame;
-mod group_commit;
+pub(crate) mod file_format;
+mod file_manager;
+mod frame_encoder;
+pub(crate) mod frame_scanner;
+mod group_commit_policy;
 mod group_replay;
 pub(crate) mod group_state;
-mod read;
 mod recovery;
 mod recovery_result;
-mod relocate;
 mod replay;
 pub(crate) mod request_queue;
 mod retained_checkpoints;
-pub(crate) mod scan;
-mod shared;
+mod shared_state;
 mod space_budget;
 mod write_buffer;
 mod writer;
@@ -57,12 +57,12 @@ pub use checkpoint_and_release::CheckpointReport;
 pub use config::{DirectIoMode, WalConfig};
 pub use error::WalError;
 pub use recovery_result::{RecoveredGroup, RecoveryReport, WalRecoveryResult};
-pub(crate) use shared::WalShared;
+pub(crate) use shared_state::WalShared;
 pub use space_budget::{WalSpaceBudget, WalSpacePermit};
 pub use writer::{WalWriter, WriterStepOutcome, WriterStepWaitMode};
 pub use writer_loop::{WalThread, drive_in_task, drive_in_thread};
 
-use files::WalFiles;
+use file_manager::WalFiles;
 use group_state::{WalGroup, WalGroupState};
 use request_queue::{RequestQueue, WalOp};
 
@@ -273,7 +273,7 @@ impl Wal {
         Some(EntryLocation {
             file: location.file,
             path: data_dir_layout::wal_file(&shared.root, location.file),
-            offset: location.offset + frame::FRAME_HEADER_LEN as u64,
+            offset: location.offset + file_format::FRAME_HEADER_LEN as u64,
         })
     }
 

@@ -23,13 +23,13 @@ use disk::{Disk, DiskError, OpenOptions, memory_len};
 
 use super::config::WalConfig;
 use super::error::WalError;
-use super::files::LiveFile;
-use super::frame::{BLOCK_SIZE, FileHeader};
+use super::file_format::{BLOCK_SIZE, FileHeader};
+use super::file_manager::LiveFile;
+use super::frame_scanner::FileScanner;
 use super::group_state::WalGroup;
 use super::recovery_result::RecoveryReport;
 use super::replay::WalReplayState;
 use super::retained_checkpoints::{RetainedCheckpoints, load_checkpoints, oldest_needed};
-use super::scan::FileScanner;
 use crate::data_dir_layout;
 
 /// The files and sequence numbers with which the writer resumes after recovery.

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use uuid::Uuid;
 
 use super::group_state::WalGroup;
-use crate::checkpoint::ReplicaFlushPosition;
+use crate::checkpoint_format::ReplicaFlushPosition;
 use crate::types::{LogPosition, Vote};
 
 /// The groups found by WAL recovery, and a report of the recovery.

@@ -10,12 +10,12 @@ use uuid::Uuid;
 
 use super::config::WalConfig;
 use super::error::WalError;
-use super::frame::{BLOCK_SIZE, FileHeader, FrameHeader, FrameKind, WriteStartFrameBody};
+use super::file_format::{BLOCK_SIZE, FileHeader, FrameHeader, FrameKind, WriteStartFrameBody};
+use super::frame_scanner::{FileScanner, ScannedFrame};
 use super::group_replay::GroupReplayState;
 use super::group_state::{EntrySlot, FrameLocation, WalGroup, WalGroupState};
 use super::recovery_result::RecoveryReport;
-use super::scan::{FileScanner, ScannedFrame};
-use crate::checkpoint::{CheckpointedGroupState, WalCheckpoint};
+use crate::checkpoint_format::{CheckpointedGroupState, WalCheckpoint};
 use crate::raft_type_codec;
 use crate::types::LogPosition;
 

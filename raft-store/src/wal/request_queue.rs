@@ -14,9 +14,9 @@ use disk::locked;
 use tokio::sync::{Notify, oneshot};
 
 use super::error::WalError;
-use super::frame::{self, FRAME_HEADER_LEN};
+use super::file_format::{self, FRAME_HEADER_LEN};
 use super::group_state::WalGroup;
-use crate::checkpoint::WalCheckpoint;
+use crate::checkpoint_format::WalCheckpoint;
 use crate::types::{LocalDurabilityNotifier, LogPosition, Vote};
 
 /// An operation for the WAL writer: either a frame to write or an action to perform between writes.
@@ -83,7 +83,7 @@ impl WalOp {
     /// commit hint.
     pub(crate) fn estimated_bytes(&self) -> u64 {
         let body = match self {
-            Self::Entry { body, .. } => frame::frame_len(body.len()) + FRAME_HEADER_LEN,
+            Self::Entry { body, .. } => file_format::frame_len(body.len()) + FRAME_HEADER_LEN,
             Self::Barrier | Self::CaptureCheckpoint { .. } => 0,
             _ => 2 * FRAME_HEADER_LEN,
         };

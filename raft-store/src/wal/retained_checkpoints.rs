@@ -6,7 +6,7 @@ use disk::Disk;
 
 use super::error::WalError;
 use super::recovery_result::RecoveryReport;
-use crate::checkpoint::WalCheckpoint;
+use crate::checkpoint_format::WalCheckpoint;
 use crate::data_dir_layout;
 
 /// The retained checkpoints, oldest first. There are at most two.

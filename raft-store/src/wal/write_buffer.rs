@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use disk::AlignedBuf;
 
-use super::frame::{BLOCK_SIZE, FRAME_HEADER_LEN, FrameHeader};
+use super::file_format::{BLOCK_SIZE, FRAME_HEADER_LEN, FrameHeader};
 
 /// Bodies of at least this size are usually record batches. Consumers usually read them from the leader's WAL
 /// file, so the leader writes them through the page cache, which accepts unaligned memory and needs no copy
@@ -105,7 +105,7 @@ impl WriteBuffer {
 
 #[cfg(test)]
 mod tests {
-    use super::super::frame::FrameKind;
+    use super::super::file_format::FrameKind;
     use super::*;
 
     fn header(body: &[u8], salt: u64) -> [u8; FRAME_HEADER_LEN] {

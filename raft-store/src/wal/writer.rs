@@ -15,15 +15,15 @@ use tokio::time::Instant;
 
 use super::active_file::{ActiveFile, start_file};
 use super::config::DirectIoMode;
-use super::encoder::{EncodedEntry, EncodedRequestBatch, FrameEncoder};
 use super::error::WalError;
-use super::frame::BLOCK_SIZE;
-use super::group_commit::GroupCommitPolicy;
+use super::file_format::BLOCK_SIZE;
+use super::frame_encoder::{EncodedEntry, EncodedRequestBatch, FrameEncoder};
+use super::group_commit_policy::GroupCommitPolicy;
 use super::group_state::FrameLocation;
 use super::recovery::WriterResumeState;
 use super::request_queue::{CompletionNotifier, RequestQueueWaitOutcome, WalOp, WalRequest};
-use super::shared::WalShared;
-use crate::checkpoint::{CheckpointedGroupState, WalCheckpoint};
+use super::shared_state::WalShared;
+use crate::checkpoint_format::{CheckpointedGroupState, WalCheckpoint};
 
 /// Idle time after which a durability marker is written. The marker is an empty write that proves that the
 /// previous write was durable, so that recovery can distinguish later corruption of it from a torn write.

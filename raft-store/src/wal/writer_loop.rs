@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::error::WalError;
 use super::request_queue::RequestQueueWaitOutcome;
-use super::shared::WalShared;
+use super::shared_state::WalShared;
 use super::writer::{DURABILITY_MARKER_DELAY, WalWriter, WriterStepOutcome, WriterStepWaitMode};
 
 /// Backoff before retrying a write that ran out of disk space or file descriptors. Polling is necessary

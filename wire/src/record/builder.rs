@@ -2,10 +2,10 @@
 
 use bytes::{BufMut, Bytes};
 
-use super::compression::Compression;
+use super::batch_header::{BatchHeader, seal};
 use super::compression_codecs::{compress_block, inflate_limit};
+use super::compression_type::Compression;
 use super::error::RecordError;
-use super::header::{BatchHeader, seal};
 use super::null::is_null;
 use super::{BATCH_HEADER_LEN, MAGIC, varint};
 use crate::ids::ProducerId;

@@ -2,7 +2,7 @@
 
 use std::io::{self, Read, Write};
 
-use super::compression::Compression;
+use super::compression_type::Compression;
 use super::error::RecordError;
 use crate::limits::{INFLATE_FLOOR_BYTES, INFLATE_RATIO_MAX};
 

@@ -2,7 +2,7 @@
 //! records are not read again.
 
 use super::BATCH_HEADER_LEN;
-use super::header::{CRC_POS, CRC_START};
+use super::batch_header::{CRC_POS, CRC_START};
 
 /// The CRC-32C polynomial in reflected form: the highest bit is the coefficient of x⁰.
 const POLYNOMIAL: u32 = 0x82f6_3b78;

@@ -2,13 +2,13 @@
 
 use bytes::Bytes;
 
-use super::compression::Compression;
+use super::batch_header::BatchHeader;
 use super::compression_codecs::decompress_block;
+use super::compression_type::Compression;
 use super::error::RecordError;
-use super::header::BatchHeader;
 use super::null::{is_null, null};
 use super::record_iter::{RecordView, for_each_record, next_header};
-use super::validate::{check_count_plausible, check_envelope};
+use super::validate_without_decompress::{check_count_plausible, check_envelope};
 use super::{BATCH_HEADER_LEN, RECORD_LEN_MIN};
 use crate::ids::Offset;
 

@@ -1,6 +1,6 @@
 //! Errors from encoding, validating and decoding record batches.
 
-use super::compression::Compression;
+use super::compression_type::Compression;
 
 /// An error from encoding, validating or decoding a record batch.
 #[derive(Debug, thiserror::Error)]

@@ -6,14 +6,14 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
-use super::builder::RecordBatchBuilder;
-use super::compression::Compression;
-use super::compression_codecs::{compress_block, decompress_block, inflate_limit};
-use super::decode::decode_records;
-use super::error::RecordError;
-use super::header::{
+use super::batch_header::{
     ATTRIBUTE_COMPRESSION, BatchHeader, CRC_START, MAX_TIMESTAMP_POS, RECORD_COUNT_POS, seal, stamp,
 };
+use super::builder::RecordBatchBuilder;
+use super::compression_codecs::{compress_block, decompress_block, inflate_limit};
+use super::compression_type::Compression;
+use super::decode::decode_records;
+use super::error::RecordError;
 use super::record_iter::{for_each_record, next_header};
 use super::varint::Cursor;
 use super::{BATCH_HEADER_LEN, MAGIC};

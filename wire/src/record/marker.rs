@@ -2,11 +2,11 @@
 
 use bytes::Bytes;
 
+use super::batch_header::{ATTRIBUTE_CONTROL, ATTRIBUTE_TRANSACTIONAL, CRC_START, set_producer};
 use super::builder::RecordBatchBuilder;
-use super::compression::Compression;
+use super::compression_type::Compression;
 use super::decode::decode_records;
 use super::error::RecordError;
-use super::header::{ATTRIBUTE_CONTROL, ATTRIBUTE_TRANSACTIONAL, CRC_START, set_producer};
 use crate::ids::ProducerId;
 use crate::limits::INFLATED_BYTES_MAX;
 

@@ -1,8 +1,8 @@
 //! Zero-copy iteration over the records of a decompressed batch.
 
 use super::RECORD_LEN_MIN;
+use super::batch_header::BatchHeader;
 use super::error::RecordError;
-use super::header::BatchHeader;
 use super::null::null_slice;
 use super::varint::Cursor;
 

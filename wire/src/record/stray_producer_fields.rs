@@ -2,7 +2,7 @@
 
 use bytes::{Bytes, BytesMut};
 
-use super::header::{CRC_POS, CRC_START, LENGTH_PREFIX, PRODUCER_ID_POS};
+use super::batch_header::{CRC_POS, CRC_START, LENGTH_PREFIX, PRODUCER_ID_POS};
 use super::{BATCH_HEADER_LEN, seal};
 
 /// The encoded producer ID, epoch and base sequence of a batch without a producer: all −1.

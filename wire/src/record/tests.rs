@@ -68,7 +68,7 @@ fn stamping_keeps_checksum_valid() {
 #[test]
 fn checksum_is_verified_unless_disabled() {
     let mut batch = sample(Compression::None).to_vec();
-    batch[header::CRC_POS] ^= 1;
+    batch[batch_header::CRC_POS] ^= 1;
     assert!(matches!(decode_records(&batch, 1 << 20), Err(RecordError::Crc { .. })));
     let (header, records) = decode_batch(&batch, 1 << 20, false).unwrap();
     assert_eq!((header.record_count, records.len()), (20, 20));

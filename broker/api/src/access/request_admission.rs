@@ -9,7 +9,7 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
 use crate::access::AccessLayer;
-use crate::access::audit::buffer::AdmittedRequestAudit;
+use crate::access::audit::pending_entries::AdmittedRequestAudit;
 use crate::{Operation, Principal, RequestContext};
 
 impl AccessLayer {

@@ -1,21 +1,21 @@
 //! Cluster administration and monitoring, and the top-level [`Api`] that combines all layers.
 
-mod api_construction;
+mod api_setup_and_rpc_dispatch;
 mod broker_status;
-mod compaction_rounds;
+mod compaction_driver;
 mod debug_bundle;
 mod explain;
 mod health;
-mod jobs;
 mod process_settings_and_log;
-mod replicas_and_leaders;
+mod reassignment_jobs;
+mod replica_status_and_transfer;
 mod rpc;
 mod status;
+mod throughput_history;
+mod throughput_sampler;
 mod timeseries;
 mod timeseries_sampler;
 mod topic_metrics;
-mod traffic;
-mod traffic_sampler;
 mod unclean_recovery;
 pub(crate) mod upgrade;
 
@@ -26,8 +26,8 @@ use std::sync::{Arc, OnceLock};
 use crate::access::AccessLayer;
 use crate::cluster::explain::{ClusterFactsCache, TopCauseCache};
 use crate::cluster::health::{HealthCounterSnapshots, HealthHistory};
+use crate::cluster::throughput_history::ThroughputHistory;
 use crate::cluster::timeseries::TimeSeriesStore;
-use crate::cluster::traffic::ThroughputHistory;
 use crate::groups::ConsumerGroupLayer;
 use crate::produce::ProduceHandler;
 use crate::queues::QueueLayer;
@@ -37,19 +37,19 @@ use crate::routing::RoutingLayer;
 pub use debug_bundle::BrokerDebugInfo;
 pub use explain::DiagnosisWithFacts;
 pub use health::{ComponentHealth, HealthChange, HealthLevel, HealthReport, check_certificate_expiry};
-pub use jobs::{
+pub use process_settings_and_log::{BrokerSetting, ProcessSettingsAndLog};
+pub use reassignment_jobs::{
     JobAction, JobDescription, JobEstimate, JobState, ReassignmentStep, StartJobRequest, StartedJob,
 };
-pub use process_settings_and_log::{BrokerSetting, ProcessSettingsAndLog};
-pub use replicas_and_leaders::{
+pub use replica_status_and_transfer::{
     DescribePartitionsRequest, PartitionLeader, RaftTermAndIndexes, ReplicaDescription, ReplicaRole,
     TransferLeaderRequest, leader_transfer_timeout,
 };
 pub use rpc::replica_to_proto;
 pub use status::ClusterStatus;
+pub use throughput_history::{RecentThroughput, TopicTraffic, TrafficSample};
 pub use timeseries::{TimeSeries, TimeSeriesScope, TimelineEvent};
 pub use timeseries_sampler::LastHourTimeSeries;
-pub use traffic::{RecentThroughput, TopicTraffic, TrafficSample};
 pub use unclean_recovery::{PartitionRecoveryOutcome, RecoverClusterRequest, RecoverPartitionRequest};
 
 /// The top layer of the broker's protocol-independent API. Cheap to clone.

@@ -356,7 +356,7 @@ mod tests {
 
     use super::*;
     use engine::metadata::command::{Command, LeaderReport};
-    use engine::metadata::state::testing::{MetadataFixture, new_topic};
+    use engine::metadata::state::test_fixture::{MetadataFixture, new_topic};
 
     /// Creates three brokers and three partitions, led by brokers 1, 2 and 3.
     fn cluster() -> MetadataImage {

@@ -10,8 +10,8 @@ use wire::api_error::ApiError;
 use wire::ids::{BrokerId, RaftGroupId};
 
 use crate::access::auth::authorize::CLUSTER_RESOURCE;
+use crate::cluster::throughput_history::TopicTraffic;
 use crate::cluster::timeseries::{STEP_MS, TimeSeries, TimeSeriesScope, TimelineEvent, sum_series};
-use crate::cluster::traffic::TopicTraffic;
 use crate::groups::{commit_progress, member_changes};
 use crate::{Api, Operation, RequestContext};
 

@@ -317,7 +317,7 @@ mod tests {
     use super::*;
     use crate::{RaftTermAndIndexes, ReplicaRole};
     use engine::metadata::command::LeaderReport;
-    use engine::metadata::state::testing::{MetadataFixture, new_topic};
+    use engine::metadata::state::test_fixture::{MetadataFixture, new_topic};
 
     /// Creates a three-broker cluster with one partition whose replicas have the ids 1, 2 and 3.
     fn cluster() -> MetadataFixture {

@@ -225,7 +225,7 @@ fn without_aborted(fetched: &FetchResult) -> Result<Bytes, ApiError> {
 #[cfg(test)]
 mod tests {
     use engine::metadata::command::{Command, CommandReply};
-    use engine::metadata::state::testing::{MetadataFixture, new_topic};
+    use engine::metadata::state::test_fixture::{MetadataFixture, new_topic};
     use engine::transaction::{TransactionCommand, TransactionReply, TxnOutcome};
     use wire::ids::TopicIdPartition;
 

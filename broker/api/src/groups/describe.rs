@@ -11,9 +11,11 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::{BrokerId, Generation, GroupId, MemberId, TopicId, TopicIdPartition};
 
-use crate::groups::classic_members::ClassicMembers;
-use crate::groups::description::{GroupDescription, GroupMember, GroupPartitionDescription, GroupSummary};
-use crate::groups::{ConsumerGroupLayer, assignment, classic_members, validate};
+use crate::groups::describe_classic_members::ClassicMembers;
+use crate::groups::description_types::{
+    GroupDescription, GroupMember, GroupPartitionDescription, GroupSummary,
+};
+use crate::groups::{ConsumerGroupLayer, describe_classic_members, member_assignment_view, validate};
 use crate::{Operation, RequestContext, count};
 
 /// Maximum number of groups in one describe request.
@@ -143,7 +145,9 @@ pub(super) fn group_topics<'a>(
 ) -> BTreeMap<TopicId, &'a Arc<Topic>> {
     let mut topic_ids: BTreeSet<TopicId> = entry.offsets.keys().copied().collect();
     topic_ids.extend(entry.group.assignment.slots().keys().map(|partition_id| partition_id.topic));
-    topic_ids.extend(classic_members::topics(entry).iter().filter_map(|name| Some(image.topic(name)?.id)));
+    topic_ids.extend(
+        describe_classic_members::topics(entry).iter().filter_map(|name| Some(image.topic(name)?.id)),
+    );
     let current_topic = |id| image.topic_by_id(id).and_then(|topic| image.topic(&topic.name));
     topic_ids.into_iter().filter_map(current_topic).map(|topic| (topic.id, topic)).collect()
 }
@@ -155,11 +159,11 @@ fn summarize_group(image: &MetadataImage, id: &GroupId, entry: &GroupWithOffsets
     names.sort_unstable();
     GroupSummary {
         id: id.clone(),
-        phase: classic_members::phase(entry),
+        phase: describe_classic_members::phase(entry),
         paused: group.paused,
         members: count(entry.member_count()),
         assignor: group.assignor,
-        client_assignor: classic_members::assignor(entry),
+        client_assignor: describe_classic_members::assignor(entry),
         generation: group.generation.max(classic_generation(entry)),
         partitions: count(topics.values().map(|topic| topic.partitions.len()).sum()),
         topics: names,
@@ -214,7 +218,7 @@ fn describe_partition(
     let slot = entry.group.assignment.slots().get(&partition_id).copied().unwrap_or_default();
     let (owner, next_owner) = current_and_next_owner(slot);
     let owner = owner.or_else(|| classic_owners.get(&partition_id).copied());
-    let topic_partition = assignment::to_topic_partition(image, partition_id)?;
+    let topic_partition = member_assignment_view::to_topic_partition(image, partition_id)?;
     let (committed, is_new_partition) =
         (entry.committed(partition_id).cloned(), image.is_newer_than_group(id, partition_id));
     let loss = losses.get(&partition_id).copied().unwrap_or_default();

@@ -5,10 +5,10 @@ use tokio::time::Instant;
 use wire::ids::Offset;
 
 use crate::groups::ConsumerGroupLayer;
-use crate::groups::description::{
+use crate::groups::description_types::{
     ConsumerLag, GroupDescription, GroupPartitionDescription, GroupPartitionLag,
 };
-use crate::groups::partition_offsets::{OffsetRangeQuery, PartitionOffsetRange};
+use crate::groups::leader_offset_ranges::{OffsetRangeQuery, PartitionOffsetRange};
 
 impl ConsumerGroupLayer {
     /// Queries the leaders of all partitions of these groups and fills in the lag per partition and per

@@ -10,8 +10,8 @@ use wire::ids::{Offset, TopicIdPartition};
 
 use crate::groups::ConsumerGroupLayer;
 use crate::groups::describe::group_partitions;
-use crate::groups::description::ConsumerLag;
-use crate::groups::partition_offsets::oldest_unread_age_ms;
+use crate::groups::description_types::ConsumerLag;
+use crate::groups::leader_offset_ranges::oldest_unread_age_ms;
 use crate::metrics::{GroupLabels, GroupMetrics};
 
 /// Maximum number of (group, topic) series that are exported. Those with the highest time lag take priority.
@@ -35,7 +35,10 @@ impl ConsumerGroupLayer {
                 let next = entry.committed(partition_id).map(|committed| committed.offset).or(default_offset);
                 let loss = losses.get(&partition_id).copied().unwrap_or_default();
                 let Some(lag) = self.lag_local(next, partition_id, &loss).await else { continue };
-                let Some(topic) = super::assignment::topic_name(&image, partition_id.topic) else { continue };
+                let Some(topic) = super::member_assignment_view::topic_name(&image, partition_id.topic)
+                else {
+                    continue;
+                };
                 let total = lags.entry(GroupLabels { group: id.0.clone(), topic }).or_default();
                 *total = total.merge(lag);
             }

@@ -4,23 +4,23 @@
 //! Requests carry names and ids exactly as clients sent them. They are validated here, once for all protocol
 //! frontends.
 
-mod admin;
-mod assignment;
 mod backup_reads;
-mod change_events;
-mod classic_members;
+mod committed_offsets;
+mod delete_and_pause;
 mod describe;
-mod description;
+mod describe_classic_members;
+mod describe_transactions;
+mod description_types;
+mod join_heartbeat_leave;
 pub(crate) mod kafka;
 mod lag;
 mod lag_metrics;
-mod members;
-mod offsets;
-mod open_transactions;
-pub(crate) mod partition_offsets;
-mod reset;
-pub(crate) mod rpc;
-mod subscription;
+pub(crate) mod leader_offset_ranges;
+mod member_and_commit_diff;
+mod member_assignment_view;
+pub(crate) mod offset_range_rpc;
+mod offset_reset;
+mod subscription_authorization;
 mod transactions;
 mod validate;
 
@@ -40,30 +40,30 @@ use crate::groups::kafka::regex_subscriptions::RegexSubscriptions;
 use crate::records::RecordsLayer;
 use crate::routing::RoutingLayer;
 
-pub use admin::{DeleteGroupRequest, PauseGroupRequest};
-pub use assignment::{AssignedPartition, MemberAssignment};
 pub use backup_reads::{
     BackupGroupOffsets, BackupPartitionChunk, BackupTxnAndOffsetSnapshot, ReadPartitionRequest,
 };
-pub(crate) use change_events::{commit_progress, member_changes};
-pub use describe::{DescribeGroupResult, DescribeGroupsRequest, GroupDescriptions};
-pub use description::{
-    ConsumerLag, GroupDescription, GroupMember, GroupPartitionDescription, GroupPartitionLag, GroupSummary,
-};
-pub use members::{
-    HeartbeatReply, HeartbeatRequest, JoinGroupReply, JoinGroupRequest, LeaveGroupRequest, MemberIdentity,
-};
-pub use offsets::{
+pub use committed_offsets::{
     CommitOffsetsRequest, CommittedOffset, DeleteOffsetsRequest, FetchOffsetsRequest, PartitionCommit,
     RejectedCommit,
 };
-pub(crate) use offsets::{OffsetCommitProtocol, native_committer, resolve_commit};
-pub use open_transactions::TransactionDescription;
-pub(crate) use open_transactions::stuck_transaction_findings;
-pub(crate) use partition_offsets::{OffsetRangeQuery, oldest_unread_age_ms};
-pub(crate) use reset::compute_reset;
-pub use reset::{PartitionResetResult, ResetOffsetsRequest, ResetPartitionSelection, ResetTarget};
-pub use subscription::RequestedSubscription;
+pub(crate) use committed_offsets::{OffsetCommitProtocol, native_committer, resolve_commit};
+pub use delete_and_pause::{DeleteGroupRequest, PauseGroupRequest};
+pub use describe::{DescribeGroupResult, DescribeGroupsRequest, GroupDescriptions};
+pub use describe_transactions::TransactionDescription;
+pub(crate) use describe_transactions::stuck_transaction_findings;
+pub use description_types::{
+    ConsumerLag, GroupDescription, GroupMember, GroupPartitionDescription, GroupPartitionLag, GroupSummary,
+};
+pub use join_heartbeat_leave::{
+    HeartbeatReply, HeartbeatRequest, JoinGroupReply, JoinGroupRequest, LeaveGroupRequest, MemberIdentity,
+};
+pub(crate) use leader_offset_ranges::{OffsetRangeQuery, oldest_unread_age_ms};
+pub(crate) use member_and_commit_diff::{commit_progress, member_changes};
+pub use member_assignment_view::{AssignedPartition, MemberAssignment};
+pub(crate) use offset_reset::compute_reset;
+pub use offset_reset::{PartitionResetResult, ResetOffsetsRequest, ResetPartitionSelection, ResetTarget};
+pub use subscription_authorization::RequestedSubscription;
 pub use transactions::InitTransactionalProducerRequest;
 pub(crate) use transactions::unexpected_reply;
 pub(crate) use validate::{

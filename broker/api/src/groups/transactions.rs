@@ -16,7 +16,7 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::{GroupId, TopicIdPartition, TopicPartition};
 
-use super::open_transactions::to_topic_partition_including_deleted;
+use super::describe_transactions::to_topic_partition_including_deleted;
 use crate::groups::kafka::KafkaCommitRequest;
 use crate::groups::{
     ConsumerGroupLayer, PartitionCommit, RejectedCommit, parse_group_id, resolve_commit, resolve_partition,

@@ -18,7 +18,7 @@ use crate::groups::{PartitionCommit, native_committer, parse_group_id, resolve_p
 use crate::produce::ProduceHandler;
 use crate::produce::idempotency_key_transaction::IdempotencyKeyTransaction;
 use crate::produce::{add_trace_headers, produce_span_facts};
-use crate::queues::delayed;
+use crate::queues::delayed_record_delivery;
 use crate::records::append::ValidatedBatches;
 use crate::records::idempotency::{IdempotencyKey, key_reused_error};
 use crate::records::produce_types::ProduceWriteOptions;
@@ -76,7 +76,7 @@ impl ProduceHandler {
         });
         let (span, context) = (self.access.spans().begin(|| context.trace), context.clone());
         self.access.run_admitted(admitted, async move {
-            if delayed::has_delay_or_ttl(&request.items) {
+            if delayed_record_delivery::has_delay_or_ttl(&request.items) {
                 return Err(invalid(
                     "records with a delay, delivery time or TTL cannot be part of a transaction",
                     "send such records in a separate, non-atomic request",

@@ -4,7 +4,7 @@
 pub(crate) mod atomic;
 pub(crate) mod idempotency_key_transaction;
 pub(crate) mod internal_txn_ids;
-pub(crate) mod request_splitting;
+pub(crate) mod split_limit;
 
 use std::sync::Arc;
 
@@ -21,7 +21,7 @@ use crate::access::tracing_spans::{SpanAttributes, SpanOperation, TRACEPARENT, T
 use crate::groups::ConsumerGroupLayer;
 use crate::produce::idempotency_key_transaction::IdempotencyKeyTransaction;
 use crate::produce::internal_txn_ids::InternalTxnIdPool;
-use crate::queues::{QueueLayer, delayed};
+use crate::queues::{QueueLayer, delayed_record_delivery};
 use crate::records::RecordsLayer;
 use crate::records::idempotency::{IdempotencyKey, key_reused_error};
 use crate::records::produce_types::{
@@ -97,7 +97,7 @@ impl ProduceHandler {
                     return Err(error);
                 }
                 // No atomic request has delayed records, so this is a different one.
-                if delayed::has_delay_or_ttl(&request.items) {
+                if delayed_record_delivery::has_delay_or_ttl(&request.items) {
                     return Err(key_reused_error());
                 }
                 // Boxed, so that this rare case does not enlarge the future of every produce.
@@ -184,7 +184,8 @@ impl ProduceHandler {
         options: ProduceWriteOptions,
         now_ms: i64,
     ) -> Vec<PartitionProduceOutcome> {
-        if items.iter().any(|(_, item)| delayed::has_delay_or_ttl(std::slice::from_ref(item))) {
+        if items.iter().any(|(_, item)| delayed_record_delivery::has_delay_or_ttl(std::slice::from_ref(item)))
+        {
             self.queues.append_with_delays(items, key, options, now_ms).await
         } else {
             self.records.append(items, key, options).await

@@ -17,11 +17,11 @@ use wire::error_code::ErrorCode;
 use wire::topic_name::INTERNAL_PREFIX;
 use wire::topic_pattern::TopicPattern;
 
-use crate::access::audit::buffer::AdmittedRequestAudit;
-use crate::queues::requests::{
+use crate::access::audit::pending_entries::AdmittedRequestAudit;
+use crate::queues::request_response_types::{
     DeleteQueueRequest, PauseQueueRequest, PutQueueRequest, QueueDescription, RotateSecretRequest,
 };
-use crate::queues::{QueueLayer, WebhookAttempt, validate, validate_target_topics};
+use crate::queues::{QueueLayer, WebhookAttempt, validate_settings, validate_target_topics};
 use crate::{Operation, RequestContext};
 
 /// How long to wait for the partition leaders to initialize a new queue. Leaders that miss this initialize it
@@ -75,7 +75,7 @@ impl QueueLayer {
     ) -> BoxFuture<'_, Result<QueueDescription, ApiError>> {
         let (deadline, context) = (context.deadline, context.clone());
         self.access.run_admitted(admitted, async move {
-            let name = validate::queue_name(&request.name)?;
+            let name = validate_settings::queue_name(&request.name)?;
             if name.0.starts_with(INTERNAL_PREFIX) {
                 let message = format!("invalid group id {:?}", request.name);
                 let reason = "names that start with \"__\" are reserved for internal use";
@@ -87,7 +87,7 @@ impl QueueLayer {
             let filter = request.update.filter.clone();
             let filter = filter.filter(|text| paused.is_some() && engine::queue::Filter::parse(text).is_ok());
             let defaults = QueueSettings { filter, ..QueueSettings::default() };
-            let mut settings = validate::apply_update(&image, defaults, request.update, true)?;
+            let mut settings = validate_settings::apply_update(&image, defaults, request.update, true)?;
             self.authorize_settings(&context, &image, &request.name, &settings)?;
             self.require_push_options(&settings, deadline).await?;
             self.check_route(&request.name, &settings, deadline).await?;
@@ -130,7 +130,7 @@ impl QueueLayer {
                 let current = self.find_user_queue(&request.name, deadline).await?;
                 let image = self.access.deps().metadata.image();
                 let mut settings =
-                    validate::apply_update(&image, current.settings.clone(), request.update, false)?;
+                    validate_settings::apply_update(&image, current.settings.clone(), request.update, false)?;
                 self.authorize_settings(&context, &image, &request.name, &settings)?;
                 self.require_push_options(&settings, deadline).await?;
                 self.check_route(&request.name, &settings, deadline).await?;
@@ -292,7 +292,7 @@ impl QueueLayer {
     ) -> Result<Arc<QueueDefinition>, ApiError> {
         let queue = self.resolve_queue(name, deadline).await?;
         if queue.name.0.starts_with(INTERNAL_PREFIX) {
-            Err(validate::queue_not_found(name))
+            Err(validate_settings::queue_not_found(name))
         } else {
             Ok(queue)
         }

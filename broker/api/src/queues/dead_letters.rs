@@ -22,12 +22,12 @@ use wire::ids::{GroupId, Offset, PartitionIndex, TopicId, TopicPartition};
 use wire::record::{BatchHeader, OwnedRecord, decode_records};
 
 use crate::queues::QueueLayer;
-use crate::queues::actor::partition::{not_leader_error, read_offsets};
+use crate::queues::actor::partition_leader_state::{not_leader_error, read_offsets};
 use crate::queues::describe::QueueReportOptions;
 use crate::records::topics::reject_internal_topic;
 use crate::{FetchRequest, Isolation, Operation, PartitionFetchRequest, RequestContext, UnencodedRecord};
 
-pub(crate) use crate::queues::delayed::{EXPIRES_AT_HEADER, MAX_RESPONSE_BYTES};
+pub(crate) use crate::queues::delayed_record_delivery::{EXPIRES_AT_HEADER, MAX_RESPONSE_BYTES};
 
 const REASON_HEADER: &str = "altair-dlq-reason";
 const ATTEMPTS_HEADER: &str = "altair-dlq-attempts";

@@ -20,7 +20,7 @@ use crate::queues::actor::command::{DelayedRecordDueEntry, ListDelayedCommand, Q
 use crate::queues::admin::INIT_TIMEOUT;
 use crate::{Operation, RequestContext, UnencodedRecord};
 
-pub(crate) use crate::queues::delayed::{
+pub(crate) use crate::queues::delayed_record_delivery::{
     DELIVER_AT_HEADER, MAX_RESPONSE_BYTES, SCHEDULE_PARTITIONS, SCHEDULE_QUEUE_ID, SCHEDULE_TOPIC,
     delayed_not_found, integer_header, schedule_queue, unwrap_delayed,
 };

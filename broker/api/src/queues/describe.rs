@@ -17,10 +17,10 @@ use wire::ids::{BrokerId, Offset, TopicPartition};
 use crate::groups::OffsetRangeQuery;
 use crate::queues::QueueLayer;
 use crate::queues::actor::command::QueueCommand;
-use crate::queues::push_endpoint::WebhookHealthReport;
-use crate::queues::requests::{
+use crate::queues::request_response_types::{
     ListQueuesRequest, QueueDescription, QueuePartitionDescription, QueuePartitionStatus,
 };
+use crate::queues::webhook_pusher_interface::WebhookHealthReport;
 use crate::routing::replica_lookup;
 use crate::{Operation, RequestContext};
 

@@ -8,7 +8,7 @@ use wire::topic_name::INTERNAL_PREFIX;
 
 use crate::groups::oldest_unread_age_ms;
 use crate::metrics::{QueueLabel, QueueMetrics};
-use crate::queues::{LeaderQueueReport, QueueLayer, QueueReportOptions, delayed};
+use crate::queues::{LeaderQueueReport, QueueLayer, QueueReportOptions, delayed_record_delivery};
 
 /// Maximum number of queues that get metric series. Queues with the oldest unacknowledged records take
 /// priority.
@@ -25,7 +25,7 @@ impl QueueLayer {
             let statuses = report.partitions.values().map(|(status, _)| status);
             let (backlog, leased) = statuses
                 .fold((0, 0), |(backlog, leased), status| (backlog + status.backlog, leased + status.leased));
-            if queue.name == GroupId(delayed::SCHEDULE_TOPIC.to_owned()) {
+            if queue.name == GroupId(delayed_record_delivery::SCHEDULE_TOPIC.to_owned()) {
                 metrics.scheduled.set(to_gauge(backlog));
             }
             if !queue.name.0.starts_with(INTERNAL_PREFIX) {

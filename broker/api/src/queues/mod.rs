@@ -13,27 +13,27 @@ mod ack_export_import;
 mod actor;
 mod admin;
 mod dead_letters;
-pub(crate) mod delayed;
 mod delayed_admin;
+pub(crate) mod delayed_record_delivery;
 mod describe;
 mod lease_token;
 mod metrics;
-mod push_endpoint;
 mod receive_settle;
 mod record_history;
-mod registry;
-mod requests;
+mod request_response_types;
 pub(crate) mod rpc;
-mod seek;
+mod seek_and_force_ack;
+mod task_registry;
 mod topic_routes;
-mod validate;
+mod validate_settings;
 mod validate_target_topics;
+mod webhook_pusher_interface;
 
 use std::sync::Arc;
 
 use crate::access::AccessLayer;
 use crate::groups::ConsumerGroupLayer;
-use crate::queues::registry::QueueTaskRegistry;
+use crate::queues::task_registry::QueueTaskRegistry;
 use crate::records::RecordsLayer;
 use crate::routing::RoutingLayer;
 
@@ -44,15 +44,15 @@ pub use dead_letters::{
 };
 pub use delayed_admin::{ListScheduledRecordsQuery, ScheduledRecord, ScheduledRecordPage};
 pub(crate) use describe::{LeaderQueueReport, QueueReportOptions};
-pub use push_endpoint::{BrokerWebhookStats, WebhookAttempt, WebhookHealthReport, WebhookPusher};
 pub use record_history::{RecordHistoryEvent, RecordWithHistory};
-pub use requests::{
+pub use request_response_types::{
     DeleteQueueRequest, LeasedRecord, ListQueuesRequest, PauseQueueRequest, PushSettingsUpdate,
     PutQueueRequest, QueueDescription, QueuePartitionDescription, QueuePartitionStatus, QueueSettingsUpdate,
     ReceiveRequest, RequestedSettlement, RotateSecretRequest, SettleRequest, Settlement,
 };
-pub(crate) use seek::AdminAckStateChange;
-pub use seek::{PartitionSeekResult, SeekQueueRequest};
+pub(crate) use seek_and_force_ack::AdminAckStateChange;
+pub use seek_and_force_ack::{PartitionSeekResult, SeekQueueRequest};
+pub use webhook_pusher_interface::{BrokerWebhookStats, WebhookAttempt, WebhookHealthReport, WebhookPusher};
 
 pub use engine::queue::{
     Backoff, PauseInfo, PushSettings, QueueDefinition, QueueId, QueueMode, QueueSettings, QueueStartPosition,

@@ -19,13 +19,15 @@ use wire::error_code::ErrorCode;
 use wire::ids::BrokerId;
 use wire::record::OwnedRecord;
 
-use crate::access::audit::buffer::AdmittedRequestAudit;
+use crate::access::audit::pending_entries::AdmittedRequestAudit;
 use crate::access::tracing_spans::{SpanAttributes, SpanOperation, trace_from_headers};
 use crate::queues::actor::command::{PendingReceive, QueueCommand};
-use crate::queues::actor::partition::not_leader_error;
+use crate::queues::actor::partition_leader_state::not_leader_error;
 use crate::queues::lease_token::LeaseToken;
-use crate::queues::requests::{LeasedRecord, ReceiveRequest, RequestedSettlement, SettleRequest, Settlement};
-use crate::queues::{QueueLayer, validate};
+use crate::queues::request_response_types::{
+    LeasedRecord, ReceiveRequest, RequestedSettlement, SettleRequest, Settlement,
+};
+use crate::queues::{QueueLayer, validate_settings};
 use crate::routing::replica_lookup;
 use crate::{Operation, RequestContext};
 
@@ -101,7 +103,7 @@ impl QueueLayer {
             loop {
                 let image = images.borrow_and_update().clone();
                 if image.queues.get(&queue.name).is_none_or(|current| current.id != queue.id) {
-                    return Err(validate::queue_not_found(&request.queue));
+                    return Err(validate_settings::queue_not_found(&request.queue));
                 }
                 let mut leaders = self.leaders_of_queue(&image, &queue);
                 // Rotate the leaders, so that a different one is polled first each time.
@@ -294,7 +296,7 @@ impl QueueLayer {
                 check_size(&request.settlements)?;
                 for settlement in &request.settlements {
                     if let RequestedSettlement::Extend(duration) = settlement.outcome {
-                        validate::lease_duration(duration)?;
+                        validate_settings::lease_duration(duration)?;
                     }
                 }
                 let retry_until = deadline.min(Instant::now() + LEADER_TIMEOUT);
@@ -410,14 +412,16 @@ impl QueueLayer {
         if let Some(queue) = self.find_queue(&metadata.image(), name) {
             return Ok(queue);
         }
-        let group = validate::queue_name(name)?;
+        let group = validate_settings::queue_name(name)?;
         let is_current = metadata.refresh(deadline.min(Instant::now() + NO_WAIT_TIMEOUT)).await.is_ok();
         let image = metadata.image();
         match self.find_queue(&image, name) {
             Some(queue) => Ok(queue),
-            None if image.consumer_groups.get(&group).is_some() => Err(validate::not_a_queue(name)),
-            None if is_current => Err(self.access.not_ready_if_stale(validate::queue_not_found(name))),
-            None => Err(self.access.stale_metadata_error(&validate::queue_not_found(name))),
+            None if image.consumer_groups.get(&group).is_some() => Err(validate_settings::not_a_queue(name)),
+            None if is_current => {
+                Err(self.access.not_ready_if_stale(validate_settings::queue_not_found(name)))
+            }
+            None => Err(self.access.stale_metadata_error(&validate_settings::queue_not_found(name))),
         }
     }
 }
@@ -463,7 +467,7 @@ fn validate_receive(request: ReceiveRequest) -> Result<ReceiveRequest, ApiError>
         let message = format!("a worker gets at most {MAX_RECORDS} records at once, not {max_records}");
         return Err(ApiError::new(ErrorCode::InvalidRequest, message));
     }
-    let lease = request.lease.map(validate::lease_duration).transpose()?;
+    let lease = request.lease.map(validate_settings::lease_duration).transpose()?;
     Ok(ReceiveRequest {
         max_records,
         max_bytes: or_default(request.max_bytes, DEFAULT_BYTES).min(MAX_BYTES),

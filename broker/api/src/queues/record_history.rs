@@ -14,7 +14,7 @@ use wire::record::OwnedRecord;
 
 use crate::queues::dead_letters::DeadLetterState;
 use crate::queues::describe::{LeaderQueueReport, QueueReportOptions};
-use crate::queues::{QueueLayer, delayed};
+use crate::queues::{QueueLayer, delayed_record_delivery};
 use crate::routing::replica_lookup;
 use crate::{Operation, RequestContext};
 
@@ -76,7 +76,10 @@ impl QueueLayer {
                 };
                 let mut steps =
                     vec![step(record.timestamp_ms, "", format!("written to {tp} at offset {offset}"))];
-                if let Some(due_ms) = delayed::integer_header(&record, delayed::DELIVER_AT_HEADER) {
+                if let Some(due_ms) = delayed_record_delivery::integer_header(
+                    &record,
+                    delayed_record_delivery::DELIVER_AT_HEADER,
+                ) {
                     steps.insert(0, step(due_ms, "", "delayed until this time".to_owned()));
                 }
                 let partition_id = TopicIdPartition { topic: topic.id, partition: tp.partition };

@@ -17,8 +17,8 @@ use wire::limits::{ENTRY_BYTES_MAX, INFLATED_REQUEST_BYTES_MAX};
 use wire::murmur2::partition_for_key;
 
 use crate::queues::QueueLayer;
-use crate::queues::actor::partition::not_leader_error;
-use crate::queues::requests::LeasedRecord;
+use crate::queues::actor::partition_leader_state::not_leader_error;
+use crate::queues::request_response_types::LeasedRecord;
 use crate::records::append::ValidatedBatches;
 use crate::records::idempotency::IdempotencyKey;
 use crate::records::produce_types::ProduceWriteOptions;

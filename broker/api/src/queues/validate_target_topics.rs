@@ -39,7 +39,7 @@ mod tests {
     use engine::group::Subscription;
     use engine::metadata::command::{Command, SerializedQueue};
     use engine::metadata::feature_level;
-    use engine::metadata::state::testing::{MetadataFixture, new_topic};
+    use engine::metadata::state::test_fixture::{MetadataFixture, new_topic};
     use engine::queue::{PushSettings, QueueDefinition, QueueId};
     use wire::ids::GroupId;
 

@@ -30,7 +30,7 @@ use crate::records::coalesce::CoalesceResult;
 use crate::records::idempotency::{DedupMode, IdempotencyKey};
 use crate::records::produce_types::ProduceWriteOptions;
 use crate::records::restore_checks::reject_if_restoring;
-use crate::records::validate::{validate_batches, validate_encoded_batch};
+use crate::records::validate_batches::{validate_batches, validate_encoded_batch};
 use crate::routing::replica_lookup;
 
 /// Timeout for the metadata refresh that checks whether an unknown producer id was issued recently.

@@ -9,7 +9,7 @@ use disk::{Disk, DiskError};
 use raft_store::data_dir_layout::audit_spool_file;
 use serde::{Deserialize, Serialize};
 
-use crate::access::audit::buffer::EncodedAuditEntry;
+use crate::access::audit::pending_entries::EncodedAuditEntry;
 
 const MAGIC: [u8; 8] = *b"ALTRAUDT";
 const VERSION: u16 = 1;

@@ -17,7 +17,7 @@ use wire::ids::PartitionIndex;
 use wire::topic_name;
 
 use crate::PartitionRoutingScope;
-use crate::access::audit::buffer::PendingAuditEntry;
+use crate::access::audit::pending_entries::PendingAuditEntry;
 use crate::records::RecordsLayer;
 use crate::records::audit_spool::{self, AuditEntryBatch};
 use crate::records::idempotency::IdempotencyKey;

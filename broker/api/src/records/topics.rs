@@ -1,17 +1,17 @@
 //! Topic management: create, delete, update and describe.
 
 pub(crate) mod data_loss_estimate;
-mod deleted;
 mod describe;
 mod labels_and_protection;
 mod settings_stored_in_labels;
+mod undelete;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use engine::metadata::command::{ChangeTopic, Command, CreateTopic};
-use engine::metadata::error::MetadataCommandError;
+use engine::metadata::command_error::MetadataCommandError;
 use engine::metadata::feature_level;
 use engine::metadata::image::{MetadataImage, Topic};
 use engine::metadata::placement::eligible_brokers;
@@ -36,8 +36,8 @@ use crate::records::RecordsLayer;
 use crate::records::restore_checks::check_restore_supported;
 use crate::{Operation, RequestContext};
 
-pub use deleted::{DeletedTopicDescription, UndeleteTopicRequest};
 pub use describe::{DescribeTopicResult, PartitionDescription, TopicDescription, TopicWatcher};
+pub use undelete::{DeletedTopicDescription, UndeleteTopicRequest};
 
 /// A dry run warns if the cluster would have more partitions than this. Each partition costs memory and
 /// heartbeat traffic.

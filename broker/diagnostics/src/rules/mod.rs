@@ -1,20 +1,20 @@
 //! The diagnostic rules, with one file per kind of subject. Each rule finds causes in the facts independently
 //! of the others. Ranking happens later.
 
-mod brokers;
-mod clients;
-mod delayed;
 mod findings;
-mod groups;
-mod lag;
+mod lagging_groups;
 mod outage;
+mod overdue_delayed_records;
+mod partition_lag_causes;
 mod queues;
+mod rejected_clients;
 mod slow_requests;
 mod transactions;
+mod unhealthy_brokers;
 
 use std::collections::BTreeSet;
 
-use crate::facts::{Facts, topic_of};
+use crate::cluster_snapshot::{Facts, topic_of};
 use crate::{Cause, CauseImpact, Code, DiagnosisSubject, SubjectKind};
 
 pub(crate) use findings::RuleFindings;
@@ -30,21 +30,21 @@ pub(crate) fn evaluate(facts: &Facts, subject: &DiagnosisSubject) -> RuleFinding
     match subject.kind {
         SubjectKind::Cluster => diagnose_cluster(facts),
         SubjectKind::Broker => match name.parse() {
-            Ok(id) => brokers::diagnose(facts, id),
+            Ok(id) => unhealthy_brokers::diagnose(facts, id),
             Err(_) => RuleFindings::default(),
         },
         SubjectKind::Topic => {
             let partitions: BTreeSet<&str> =
                 facts.topic_partitions(name).map(|(name, _)| name.as_str()).collect();
             let mut findings = diagnose_topic(facts, name, &partitions);
-            findings.causes.extend(delayed::rejection_cause(facts, name));
+            findings.causes.extend(overdue_delayed_records::rejection_cause(facts, name));
             findings
         }
         SubjectKind::Partition => diagnose_topic(facts, topic_of(name), &BTreeSet::from([name])),
         SubjectKind::Group if !facts.groups.contains_key(name) => {
             queues::diagnose(facts, name, SUBJECT_LAG_THRESHOLD_MS)
         }
-        SubjectKind::Group => groups::diagnose(facts, name, SUBJECT_LAG_THRESHOLD_MS),
+        SubjectKind::Group => lagging_groups::diagnose(facts, name, SUBJECT_LAG_THRESHOLD_MS),
         SubjectKind::Queue | SubjectKind::Subscription => {
             queues::diagnose(facts, name, SUBJECT_LAG_THRESHOLD_MS)
         }
@@ -73,7 +73,7 @@ pub(crate) fn subject_names(facts: &Facts, kind: SubjectKind) -> Vec<String> {
 
 fn diagnose_cluster(facts: &Facts) -> RuleFindings {
     let mut findings = outage::diagnose_cluster(facts)
-        .merge(brokers::diagnose_all(facts))
+        .merge(unhealthy_brokers::diagnose_all(facts))
         .merge(slow_requests::diagnose_all(facts));
     // A cause that stops one group or queue only counts as slowing the cluster.
     let top_cause_of = |subject: String, subject_findings: RuleFindings| {
@@ -90,7 +90,7 @@ fn diagnose_cluster(facts: &Facts) -> RuleFindings {
     };
     let groups = facts.groups.keys();
     let groups = groups.filter_map(|name| {
-        top_cause_of(format!("group {name}"), groups::diagnose(facts, name, CLUSTER_LAG_THRESHOLD_MS))
+        top_cause_of(format!("group {name}"), lagging_groups::diagnose(facts, name, CLUSTER_LAG_THRESHOLD_MS))
     });
     let queues = facts.queues.keys();
     let queues = queues.filter_map(|name| {
@@ -104,11 +104,14 @@ fn diagnose_cluster(facts: &Facts) -> RuleFindings {
         CLUSTER_LAG_THRESHOLD_MS,
         CauseImpact::Slows,
     ));
-    let overdue = facts.rejected_delayed.keys().filter_map(|topic| delayed::rejection_cause(facts, topic));
+    let overdue = facts
+        .rejected_delayed
+        .keys()
+        .filter_map(|topic| overdue_delayed_records::rejection_cause(facts, topic));
     findings.causes.extend(overdue.map(|cause| cause.with_impact(CauseImpact::Slows)));
     let reported: BTreeSet<(String, String)> =
         findings.causes.iter().map(|cause| (cause.code.clone(), cause.text.clone())).collect();
-    let client_causes = clients::all_causes(facts).into_iter().map(confine_to_client);
+    let client_causes = rejected_clients::all_causes(facts).into_iter().map(confine_to_client);
     findings
         .causes
         .extend(client_causes.filter(|cause| !reported.contains(&(cause.code.clone(), cause.text.clone()))));
@@ -128,7 +131,7 @@ fn confine_to_client(cause: Cause) -> Cause {
 fn diagnose_topic(facts: &Facts, name: &str, partitions: &BTreeSet<&str>) -> RuleFindings {
     let mut findings = outage::diagnose_partitions(facts, partitions)
         .merge(slow_requests::diagnose_partitions(facts, partitions));
-    let rejections = clients::for_resources(facts, "topic", &BTreeSet::from([name])).into_iter();
+    let rejections = rejected_clients::for_resources(facts, "topic", &BTreeSet::from([name])).into_iter();
     // The size limit is a setting of the topic, whereas a permission belongs to the client.
     let is_denial = |cause: &Cause| cause.code == Code::MissingRight.name();
     findings
@@ -146,5 +149,5 @@ fn diagnose_topic(facts: &Facts, name: &str, partitions: &BTreeSet<&str>) -> Rul
         .filter_map(|name| facts.partitions.get(*name))
         .flat_map(|partition| partition.replicas.iter().copied().chain(partition.leader))
         .collect();
-    findings.merge(brokers::diagnose_selected(facts, &hosts))
+    findings.merge(unhealthy_brokers::diagnose_selected(facts, &hosts))
 }

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use super::findings::RuleFindings;
-use crate::facts::{BrokerLiveness, Facts, Partition, ReplicationStatus};
+use crate::cluster_snapshot::{BrokerLiveness, Facts, Partition, ReplicationStatus};
 use crate::format::{brokers_are, format_list, format_time_of_day, pluralize};
 use crate::{Cause, CauseImpact, Certainty, Code};
 

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use super::findings::RuleFindings;
-use super::{clients, outage, transactions};
-use crate::facts::{Endpoint, Facts, Queue};
+use super::{outage, rejected_clients, transactions};
+use crate::cluster_snapshot::{Endpoint, Facts, Queue};
 use crate::format::{format_duration_ms, format_time_of_day, percent, pluralize, shell_quote};
 use crate::{Cause, CauseImpact, Certainty, Code};
 
@@ -18,7 +18,7 @@ pub(super) fn diagnose(facts: &Facts, name: &str, lag_threshold_ms: u64) -> Rule
     let mut findings = partition_findings(facts, queue, lag_threshold_ms, is_lagging);
     // Workers cannot settle records of a partition without a majority.
     let is_lagging = is_lagging && !findings.causes.iter().any(|cause| cause.code == Code::NoMajority.name());
-    let rejections = clients::for_resources(facts, "group", &BTreeSet::from([name]));
+    let rejections = rejected_clients::for_resources(facts, "group", &BTreeSet::from([name]));
     let has_expired_leases = rejections.iter().any(|cause| cause.code == Code::LeaseTooShort.name());
     findings.causes.extend(rejections);
     if queue.removed > 0 {

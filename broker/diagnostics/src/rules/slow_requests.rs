@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::findings::RuleFindings;
-use crate::facts::{Facts, Partition, WriteStats, topic_of};
+use crate::cluster_snapshot::{Facts, Partition, WriteStats, topic_of};
 use crate::format::{format_count, format_rate, percent, shell_quote, time_text as time};
 use crate::{Cause, Certainty, Code};
 

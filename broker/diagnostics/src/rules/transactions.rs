@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::facts::{ConsumerProgress, Facts, Transaction};
+use crate::cluster_snapshot::{ConsumerProgress, Facts, Transaction};
 use crate::format::{format_duration_ms, format_list, pluralize, shell_quote};
 use crate::{Cause, CauseImpact, Code};
 

@@ -12,14 +12,14 @@
 //! operators.
 
 mod consumer_protocol;
-mod messages;
+mod outputs_and_member_state;
 mod state_machine;
 mod stored_group;
 #[cfg(test)]
 mod tests;
 
 pub use consumer_protocol::{assigned_partitions, member_topics};
-pub use messages::{
+pub use outputs_and_member_state::{
     ClassicMachineOutput, ClassicPhase, ClassicResponse, GroupPersistRequest, JoinResult, JoinResultMember,
     PendingRequestId, StoredGroupChange,
 };

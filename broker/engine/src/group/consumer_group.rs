@@ -6,11 +6,11 @@ use disk::mutant::{self, Mutant};
 use serde::{Deserialize, Serialize};
 use wire::ids::{Generation, MemberEpoch, MemberId, TopicId, TopicIdPartition};
 
-use super::assignment::{GroupAssignment, PartitionOwner, PartitionOwnership};
 use super::assignor::{Assignor, AssignorInput};
 use super::command::{GroupReply, JoinCommand};
 use super::error::GroupError;
 use super::member::{Member, Subscription};
+use super::partition_ownership::{GroupAssignment, PartitionOwner, PartitionOwnership};
 use super::rebalance_reason::RebalanceReason;
 use super::topic_catalog::TopicCatalog;
 use super::{MEMBERS_MAX, SUBSCRIPTION_BYTES_MAX, SUBSCRIPTIONS_MAX};

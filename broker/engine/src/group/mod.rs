@@ -15,14 +15,14 @@
 //!
 //! **Invariant** (I8): no clock, no randomness, no I/O. A rejected command changes nothing.
 
-mod assignment;
 mod assignor;
 pub mod classic;
 mod command;
+mod committed_offsets;
 mod consumer_group;
 mod error;
 mod member;
-mod offsets;
+mod partition_ownership;
 mod rebalance_reason;
 mod record_loss;
 mod registry;
@@ -31,16 +31,16 @@ mod size_accounting;
 mod tests;
 mod topic_catalog;
 
-pub use assignment::{GroupAssignment, PartitionOwner, PartitionOwnership};
 pub use assignor::Assignor;
 pub use command::{
     CommitterIdentity, GroupCommand, GroupReply, JoinCommand, KafkaCommitCommand, OffsetCommitCommand,
     PartitionOffsetCommit, PendingRebalance, RebalanceStatus, RebalanceTiming, RejectedOffset,
 };
+pub use committed_offsets::{OffsetAndMetadata, TopicOffsets};
 pub use consumer_group::{Group, GroupPhase, RebalanceSummary};
 pub use error::GroupError;
 pub use member::{Member, Subscription};
-pub use offsets::{OffsetAndMetadata, TopicOffsets};
+pub use partition_ownership::{GroupAssignment, PartitionOwner, PartitionOwnership};
 pub use rebalance_reason::RebalanceReason;
 pub use record_loss::{RecordLossByPartition, UnconsumedRecordLoss};
 pub use registry::{ConsumerGroupRegistry, GroupWithOffsets};

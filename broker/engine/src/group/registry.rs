@@ -1,7 +1,7 @@
 //! The registry of all consumer groups in a cluster. It is copy-on-write: clones share every part that has
 //! not changed.
 
-mod classic;
+mod classic_state;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,9 +13,9 @@ use super::command::{
     CommitterIdentity, GroupCommand, GroupReply, PartitionOffsetCommit, PendingRebalance, RebalanceStatus,
     RebalanceTiming, RejectedOffset,
 };
+use super::committed_offsets::{OffsetAndMetadata, TopicOffsets};
 use super::consumer_group::{Group, limit_error};
 use super::error::GroupError;
-use super::offsets::{OffsetAndMetadata, TopicOffsets};
 use super::rebalance_reason::RebalanceReason;
 use super::size_accounting::offset_bytes;
 use super::topic_catalog::TopicCatalog;

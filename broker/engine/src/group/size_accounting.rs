@@ -8,9 +8,9 @@ use std::sync::Arc;
 
 use wire::ids::TopicId;
 
+use super::committed_offsets::{OffsetAndMetadata, TopicOffsets};
 use super::consumer_group::Group;
 use super::member::{Member, Subscription};
-use super::offsets::{OffsetAndMetadata, TopicOffsets};
 
 /// Size of a member excluding its strings, in bytes.
 const MEMBER_BYTES: usize = 128;

@@ -13,7 +13,7 @@ use wire::ids::{
     BrokerId, GroupId, LeaderEpoch, Offset, ProducerId, RaftGroupId, ReplicaId, TopicId, TopicIdPartition,
 };
 
-use super::error::MetadataCommandError;
+use super::command_error::MetadataCommandError;
 pub use super::image::BrokerRegistration;
 use super::job::{JobEndRecord, StartJob};
 use super::secret_text::SecretText;

@@ -242,7 +242,7 @@ pub(crate) fn raise_if_unused(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::metadata::error::MetadataCommandError;
+    use crate::metadata::command_error::MetadataCommandError;
     use crate::metadata::image::LEVEL_TAG;
     use crate::metadata::state::tests::{MetadataFixture, new_topic, registration};
     use crate::metadata::storage::tagged_fields::TaggedFields;

@@ -20,24 +20,24 @@ use super::bootstrap::paxos::{AcceptorState, AcceptorStateError};
 use super::bootstrap::quorum_recovery;
 use super::bootstrap::quorum_recovery::QuorumRecoveryReport;
 use super::bootstrap::recovery_epoch::RecoveryEpochError;
-use super::bootstrap::{incarnation, recovery_epoch};
+use super::bootstrap::{recovery_epoch, stale_data_dir_check};
 use super::command::{Command, CommandReply};
 use super::controller::broker_load::ClusterLoad;
 use super::coordinator::classic;
-use super::coordinator::classic::table::SharedClassicGroupTable;
+use super::coordinator::classic::group_table::SharedClassicGroupTable;
+use super::coordinator::group_change_watchers;
+use super::coordinator::group_change_watchers::WatchedGroups;
 use super::coordinator::heartbeat_forwarding;
-use super::coordinator::watchers;
-use super::coordinator::watchers::WatchedGroups;
 use super::image::MetadataImage;
 use super::quorum_reachability::QuorumReachability;
-use super::replication::pending_requests::{
+use super::replication::pending_leader_requests::{
     AppliedCommandReply, PendingCommand, PendingHeartbeat, no_quorum,
 };
 use super::replication::proposer;
 use super::replication::proposer::ProposalLimits;
 use super::replication::rpc_service::MetadataRpcService;
 use super::replication::state_machine::{MetadataRaftStateMachine, MetadataSnapshotTransfer};
-use super::shared::{METADATA_SERVICE, MetadataConfig, SharedMetadataContext};
+use super::shared_context::{METADATA_SERVICE, MetadataConfig, SharedMetadataContext};
 use super::storage::snapshot_and_purge;
 use super::storage::snapshot_store::{SnapshotLoadError, SnapshotStore};
 use super::{bootstrap, controller, coordinator};
@@ -48,7 +48,7 @@ use crate::raft::{
 use crate::runtime::Env;
 
 mod classic_requests;
-mod groups;
+mod consumer_group_requests;
 
 /// After this long without a metadata quorum, a new leader is not expected soon. This plus
 /// [`QUORUM_CHECK_INTERVAL`] is shorter than the time that a producer waits for one broker.
@@ -148,8 +148,14 @@ impl Metadata {
         };
         // Load the registered starts before the group can vote, because a peer may return with an old copy of
         // its data directory.
-        groups.peers().incarnations().add_registered(incarnation::registered_starts(&image.borrow()));
-        groups.peers().incarnations().add_registered(incarnation::starts_in_log(&wal, open.replica).await);
+        groups
+            .peers()
+            .incarnations()
+            .add_registered(stale_data_dir_check::registered_starts(&image.borrow()));
+        groups
+            .peers()
+            .incarnations()
+            .add_registered(stale_data_dir_check::starts_in_log(&wal, open.replica).await);
         let group = groups
             .open(open, BoxedStateMachine::new(machine), Arc::new(MetadataSnapshotTransfer(shared.clone())))
             .await?;
@@ -457,11 +463,11 @@ fn spawn_tasks(core: &Arc<SharedMetadataContext>, receivers: TaskQueueReceivers)
     tasks.spawn("metadata-coordinator", 0, coordinator::run(core.clone(), token.clone()));
     tasks.spawn("metadata-classic-groups", 0, classic::run(core.clone(), token.clone()));
     let (watched, images) = (core.watched_groups.clone(), core.shared.groups.subscribe());
-    tasks.spawn("metadata-group-changes", 0, watchers::run(watched, images, token.clone()));
+    tasks.spawn("metadata-group-changes", 0, group_change_watchers::run(watched, images, token.clone()));
     tasks.spawn("metadata-bootstrap", 0, bootstrap::run(core.clone(), token.clone()));
     tasks.spawn("metadata-controller", 0, controller::run(core.clone(), token.clone()));
     tasks.spawn("metadata-flush", 0, snapshot_and_purge::run(core.clone(), token.clone()));
-    tasks.spawn("metadata-starts", 0, incarnation::run(core.clone(), token.clone()));
+    tasks.spawn("metadata-starts", 0, stale_data_dir_check::run(core.clone(), token.clone()));
     tasks.spawn("metadata-later-era", 0, recovery_epoch::follow_later_epoch(core.clone(), token.clone()));
     let core = core.clone();
     tasks.spawn("metadata-directory", 0, async move {

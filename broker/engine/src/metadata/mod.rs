@@ -11,9 +11,9 @@
 
 mod bootstrap;
 pub mod command;
+pub mod command_error;
 pub mod controller;
 mod coordinator;
-pub mod error;
 pub mod feature_level;
 mod handle;
 pub mod image;
@@ -23,20 +23,20 @@ mod quorum_reachability;
 pub mod replica_limit;
 pub(crate) mod replication;
 pub mod secret_text;
-mod shared;
+mod shared_context;
 pub mod state;
 pub mod storage;
 pub mod topic;
 
-pub use self::shared::MetadataConfig;
+pub use self::shared_context::MetadataConfig;
 pub use bootstrap::paxos::AcceptorStateError;
 pub use bootstrap::quorum_recovery::{QuorumRecoveryReport, RecoveryLossEstimate};
 pub use bootstrap::recovery_epoch::RecoveryEpochError;
 pub use coordinator::classic::{ClassicMemberKey, ClassicRequest};
-pub use coordinator::watchers::GroupWatcher;
+pub use coordinator::group_change_watchers::GroupWatcher;
 pub use handle::{Metadata, MetadataDeps, MetadataStartError};
 pub use quorum_reachability::QuorumReachability;
-pub use replication::pending_requests::MembershipLeaseGrant;
+pub use replication::pending_leader_requests::MembershipLeaseGrant;
 
 #[cfg(test)]
 mod tests;

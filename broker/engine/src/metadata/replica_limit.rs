@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use wire::ids::BrokerId;
 
-use super::error::MetadataCommandError;
+use super::command_error::MetadataCommandError;
 use super::image::{MetadataImage, REPLICA_LIMIT_TAG};
 
 /// The number of replicas on each broker, to compare with the brokers' limits.
@@ -134,7 +134,7 @@ pub(crate) mod tests {
     use super::*;
     use crate::metadata::command::Command;
     use crate::metadata::feature_level;
-    use crate::metadata::state::testing::{MetadataFixture, new_topic, registration};
+    use crate::metadata::state::test_fixture::{MetadataFixture, new_topic, registration};
     use crate::metadata::storage::tagged_fields::TaggedFields;
 
     pub(in crate::metadata) fn register_with_limit(id: u32, limit: u32) -> Command {

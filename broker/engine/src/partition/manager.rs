@@ -16,12 +16,12 @@ use super::lifecycle::reconcile;
 use super::manager_context::{PartitionManagerArgs, PartitionManagerContext};
 use super::produce::producer_expiry;
 use super::replica::Replica;
-use super::replication::{isr_report, leader_report, reassignment};
-use super::status::ReplicaStatus;
+use super::replica_status::ReplicaStatus;
+use super::replication::{isr_report, leader_report, reassignment_and_leadership};
 use super::storage::disk_guard::DiskGuard;
 use super::storage::flush::FlushScope;
-use super::storage::{compaction, flush, retention};
-use super::transaction::markers;
+use super::storage::{compaction_scheduler, flush, retention};
+use super::transaction::marker_writer;
 
 /// Maximum number of concurrent leadership transfers during shutdown.
 const MAX_CONCURRENT_TRANSFERS: usize = 32;
@@ -42,9 +42,9 @@ impl PartitionManager {
         tasks.spawn("partition-flush", 0, flush::run(shared.clone(), stop.clone()));
         tasks.spawn("leader-report", 0, leader_report::run(shared.clone(), stop.clone()));
         tasks.spawn("isr-report", 0, isr_report::run(shared.clone(), stop.clone()));
-        tasks.spawn("partition-moves", 0, reassignment::run(shared.clone(), stop.clone()));
-        tasks.spawn("partition-compaction", 0, compaction::run(shared.clone(), stop.clone()));
-        tasks.spawn("transaction-ends", 0, markers::run(shared.clone(), stop.clone()));
+        tasks.spawn("partition-moves", 0, reassignment_and_leadership::run(shared.clone(), stop.clone()));
+        tasks.spawn("partition-compaction", 0, compaction_scheduler::run(shared.clone(), stop.clone()));
+        tasks.spawn("transaction-ends", 0, marker_writer::run(shared.clone(), stop.clone()));
         tasks.spawn("partition-retention", 0, retention::run(shared.clone(), stop.clone()));
         tasks.spawn("producer-expiry", 0, producer_expiry::run(shared.clone(), stop));
         Self(shared)
@@ -147,7 +147,7 @@ impl PartitionManager {
         let work = async {
             futures::stream::iter(self.active_leaders())
                 .for_each_concurrent(MAX_CONCURRENT_TRANSFERS, |replica| async move {
-                    reassignment::step_down(shared, &replica).await
+                    reassignment_and_leadership::step_down(shared, &replica).await
                 })
                 .await;
         };

@@ -15,9 +15,9 @@ use wire::ids::{BrokerId, RaftGroupId, ReplicaId, TopicId};
 
 use super::replica::Replica;
 use super::replica_map::ReplicaMap;
-use super::replication::isr;
-use super::replication::isr::LagLimits;
-use super::replication::throttle::SegmentCopyThrottle;
+use super::replication::isr_lag_calculation;
+use super::replication::isr_lag_calculation::LagLimits;
+use super::replication::segment_copy_throttle::SegmentCopyThrottle;
 use super::storage::disk_guard::{DiskGuard, FreeSpaceThresholds, WatchedVolume};
 use crate::config::{ReplicationConfig, StorageConfig};
 use crate::metadata::Metadata;
@@ -181,7 +181,7 @@ impl PartitionManagerContext {
     }
 
     pub(crate) fn lag_limits(&self) -> LagLimits {
-        isr::lag_limits(&self.replica)
+        isr_lag_calculation::lag_limits(&self.replica)
     }
 
     /// Runs `task` concurrently for every local leader replica. Leaders without a majority are skipped,

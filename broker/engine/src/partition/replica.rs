@@ -12,12 +12,12 @@ use wire::error_code::ErrorCode;
 use wire::ids::{LeaderEpoch, Offset, RaftGroupId, ReplicaId, TopicIdPartition};
 
 use super::fetch::client_fetch_stats::FetchClientTracker;
-use super::health::PartitionHealth;
 use super::produce::batch_result::BatchOutcome;
-use super::produce::receipt::{Acks, PartitionProduceRequest, ProduceReceipt};
+use super::produce::request_and_receipt::{Acks, PartitionProduceRequest, ProduceReceipt};
 use super::produce::request_queue::{
     ProduceChunkHandle, ProduceQueue, WrittenBatchPosition, outcome_unknown, timeout_error,
 };
+use super::replication_health::PartitionHealth;
 use super::shared_replica_state::{RETRY_AFTER_MS, SharedReplicaState};
 
 /// Write latency breakdown, summed over all entries, in microseconds.

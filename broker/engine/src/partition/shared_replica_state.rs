@@ -17,8 +17,8 @@ use wire::error_code::ErrorCode;
 use wire::ids::{BrokerId, LeaderEpoch, PartitionIndex, RaftGroupId, RaftIndex, ReplicaId, TopicId};
 
 use super::apply::replica_log::ReplicaLog;
-use super::health::{HealthMeasurement, PartitionHealth};
 use super::leader_epoch::leader_epoch;
+use super::replication_health::{HealthMeasurement, PartitionHealth};
 use super::storage::disk_guard::DiskGuard;
 use super::storage::wait_for_disk_space::DiskResourceWaiter;
 use crate::metadata::Metadata;

@@ -10,7 +10,7 @@
 //!
 //! All times are cluster time, in Unix milliseconds.
 
-mod parked;
+mod parked_records;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;

@@ -15,11 +15,11 @@ mod ack_change;
 mod ack_state;
 mod dispatcher;
 mod dispatcher_types;
-mod filter;
 mod json_field;
 mod key_hash;
 mod key_order;
 mod offset_ranges;
+mod record_filter;
 mod settings;
 #[cfg(test)]
 mod tests;
@@ -32,9 +32,9 @@ pub use dispatcher_types::{
     DeadLetterReason, DeliveryPolicy, DispatchedRecord, DispatcherInputRecord, LeaseError,
     LeaseRequestOptions, PendingDeadLetter,
 };
-pub use filter::Filter;
 pub use key_hash::key_hash;
 pub use offset_ranges::OffsetRanges;
+pub use record_filter::Filter;
 pub use settings::{
     Backoff, PauseInfo, PushSettings, QueueDefinition, QueueId, QueueMode, QueueSettings, QueueStartPosition,
     Secret, SigningSecret, TOPIC_URL_PREFIX, WebhookConnectionOptions,

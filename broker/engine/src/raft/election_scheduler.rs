@@ -15,7 +15,7 @@ use tokio::time::Instant;
 use wire::ids::{BrokerId, RaftGroupId, ReplicaId};
 
 use super::peer::failure_detector::PeerLiveness;
-use super::peer::links::{ElectionTrigger, PeerTransportState};
+use super::peer::links_and_services::{ElectionTrigger, PeerTransportState};
 use super::running_group::{GroupElectionView, RunningGroup};
 
 /// Interval between sweeps over all groups. A sweep takes well under a microsecond per group.

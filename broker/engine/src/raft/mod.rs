@@ -1,40 +1,40 @@
 //! Consensus: the Raft groups, the broker-to-broker transport that they share, and peer failure detection.
 
+mod boxed_state_machine;
 pub(crate) mod clock;
 mod election_scheduler;
 mod error;
 mod fenced_replicas;
-mod groups;
+mod group_manager;
+mod group_status;
 mod leader_claim;
+mod leadership_confirmation;
 mod peer;
-mod read_index;
 mod running_group;
-mod safety_check;
-mod snapshot;
-mod state_machine;
-mod status;
+mod safety_violation_check;
+mod snapshot_transfer;
 mod transport;
-mod type_erased;
-mod types;
+mod type_config_and_timing;
+mod type_erased_value;
 
+pub use boxed_state_machine::{BoxedStateMachine, RaftHandle};
 pub use clock::cluster_time::{ClockUncertainty, ClusterTime, format_skew};
 pub use clock::persisted_time::read_last_time;
 pub use error::{PeerRpcError, RaftGroupError};
 pub use fenced_replicas::FencedReplicas;
-pub use groups::{OpenGroupSpec, RaftGroups};
+pub use group_manager::{OpenGroupSpec, RaftGroups};
+pub use group_status::{RaftGroupStatus, RaftMember, RaftRole};
 pub use peer::Peers;
 pub use peer::advertised_listeners::{AdvertisedListeners, GRPC_LISTENER, HTTP_LISTENER};
 pub use peer::failure_detector::{PeerHealth, PeerLiveness};
 pub use peer::handshake::{Hello, HelloDecodeError, LocalIdentity, PROTOCOL_VERSION};
 pub use peer::incarnation_check::{RegisteredIncarnations, TrustedPeerAddresses};
-pub use peer::links::{MAX_RPC_BYTES, PeerService};
+pub use peer::links_and_services::{MAX_RPC_BYTES, PeerService};
 pub(crate) use peer::state::{BrokerRemovedError, UnsupportedFeatureLevel};
 pub use peer::state::{PeerAddressAndDirectoryId, PeerHeartbeatConfig};
-pub use snapshot::{MAX_RANGE_BYTES, SnapshotExchange, SnapshotRangeFetcher};
-pub use state_machine::{BoxedStateMachine, RaftHandle};
-pub use status::{RaftGroupStatus, RaftMember, RaftRole};
-pub use type_erased::TypeErasedValue;
-pub use types::{Payload, RaftTimingProfile, SnapshotMeta, TypeConfig};
+pub use snapshot_transfer::{MAX_RANGE_BYTES, SnapshotExchange, SnapshotRangeFetcher};
+pub use type_config_and_timing::{Payload, RaftTimingProfile, SnapshotMeta, TypeConfig};
+pub use type_erased_value::TypeErasedValue;
 
 #[cfg(test)]
 pub(crate) use peer::handshake::tests::hello;

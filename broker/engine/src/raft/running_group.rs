@@ -23,17 +23,17 @@ use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 use wire::ids::{BrokerId, RaftGroupId, ReplicaId};
 
+use super::boxed_state_machine::RaftHandle;
 use super::fenced_replicas::FencedReplicas;
+use super::group_status::{RaftGroupStatus, RaftMember, RaftRole};
 use super::leader_claim::LeaderClaim;
-use super::safety_check::{self, CommittedLogIdAndVote};
-use super::snapshot::{SnapshotExchange, SnapshotRangeFetcher};
-use super::state_machine::RaftHandle;
-use super::status::{RaftGroupStatus, RaftMember, RaftRole};
-use super::transport::message::{
+use super::safety_violation_check::{self, CommittedLogIdAndVote};
+use super::snapshot_transfer::{SnapshotExchange, SnapshotRangeFetcher};
+use super::transport::raft_message_codec::{
     AppendRejection, AppendRequestBody, SnapshotOffer, TransferLeaderRequestBody, VoteRequestBody,
     VoteResponseBody,
 };
-use super::types::TypeConfig;
+use super::type_config_and_timing::TypeConfig;
 use crate::runtime::{FatalShutdown, InternalBrokerEvent, ReplicaEventReporter, TaskScope};
 
 /// Timeout for stopping a group.
@@ -138,7 +138,7 @@ impl AppendValidator {
             CommittedLogIdAndVote { committed: current.local_committed, vote: current.vote }
         };
         let Some(reason) = find_violation(state) else { return Ok(()) };
-        self.fatal.stop(safety_check::violation_message(self.group, &reason));
+        self.fatal.stop(safety_violation_check::violation_message(self.group, &reason));
         Err(reason)
     }
 }

@@ -7,41 +7,41 @@
 //! **Invariant:** no other module spawns a task, reads a clock, opens a socket or generates a random number
 //! directly. Sleeps and timeouts use `tokio::time`, which a paused runtime controls.
 
-mod accept;
-mod clock;
+mod accept_loop;
 mod disk_io;
 mod dns;
-mod event_reporter;
-mod fatal;
+mod fatal_shutdown;
 mod fd_limit;
 mod http_executor;
 mod liveness_checked_stream;
 mod net;
+mod openraft_async_runtime;
 mod process_memory_limit;
-mod raft_runtime;
 mod random;
-mod tasks;
+mod simulation_event_reporter;
+mod task_scope;
 mod tls;
+mod wall_clock;
 
 use std::sync::Arc;
 
-pub use accept::AcceptLoop;
-pub use clock::Clock;
+pub use accept_loop::AcceptLoop;
 pub use disk_io::disk_io;
-pub(crate) use event_reporter::ReplicaEventReporter;
-pub use event_reporter::{BrokerEventReporter, InternalBrokerEvent};
-pub use fatal::{FatalShutdown, format_error_chain};
+pub use fatal_shutdown::{FatalShutdown, format_error_chain};
 pub use fd_limit::{check_open_files, open_files_max, required_open_files};
 pub use http_executor::HttpExecutor;
 pub use net::{BoxStream, Duplex, Listener, Net, TcpNet};
+pub use openraft_async_runtime::{RaftRuntime, RaftTaskError, RaftTaskHandle, set_raft_seed};
 pub use process_memory_limit::{MemoryLimit, default_replica_limit, memory_limit, memory_used};
-pub use raft_runtime::{RaftRuntime, RaftTaskError, RaftTaskHandle, set_raft_seed};
 pub use random::Random;
-pub use tasks::TaskScope;
+pub(crate) use simulation_event_reporter::ReplicaEventReporter;
+pub use simulation_event_reporter::{BrokerEventReporter, InternalBrokerEvent};
+pub use task_scope::TaskScope;
 pub use tls::{
     AcceptedConnection, BrokerTlsContext, CertUserNameField, TlsCertLoadError, TlsMode, TlsPeerNetwork,
     TlsPemContents, pem_allows_client_auth,
 };
+pub use wall_clock::Clock;
 
 /// A broker's injected dependencies: disk, network, clock, randomness and tasks. Cheap to clone.
 #[derive(Clone)]

@@ -3,17 +3,17 @@
 
 mod acl;
 mod jws;
-mod oidc;
+mod oidc_token_validation;
 mod quota;
-mod store;
+mod stored_state;
 
 pub use acl::{
     ADMIN_ROLE, AclIndex, AclOperation, AclRule, AuthorizationDecision, AuthorizationRequest, HostPattern,
     InvalidHostPattern, ROLE_PREFIX, ResourceKind, WILDCARD, is_valid_user_name,
 };
-pub use oidc::{OidcIssuer, OidcIssuerConfig, TokenError, TokenIdentity, looks_like_jwt};
+pub use oidc_token_validation::{OidcIssuer, OidcIssuerConfig, TokenError, TokenIdentity, looks_like_jwt};
 pub use quota::{Quota, QuotaKind, QuotaMetric, Quotas, TokenBucket};
-pub use store::{
+pub use stored_state::{
     API_KEY_PREFIX, ApiKey, PER_USER_KEYS_PATH, RevokedSession, SESSION_PREFIX, SESSION_TTL_MS,
     SIGNING_KEY_PATH, SecurityEntry, SecurityState, SessionSigningKey, User, acl_id, acl_path, api_key_path,
     diff_entries, key_digest, quota_path, revocation_cutoff_id, revoked_session_path, session_id, user_path,

@@ -20,11 +20,11 @@
 //! **Invariant** (I8): no clock, no randomness, no I/O. A rejected command changes nothing.
 
 mod command;
-mod eviction;
 mod producer_id_owner;
 mod registry;
 mod sharded_map;
 mod transaction_metadata;
+mod transactional_id_eviction;
 pub use command::{ProducerIdentity, TransactionCommand, TransactionError, TransactionReply, TxnOutcome};
 pub use producer_id_owner::{ProducerOwnerHash, tag_producer_id, untag_producer_id};
 pub use registry::TransactionRegistry;

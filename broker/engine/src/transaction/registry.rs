@@ -7,9 +7,9 @@ use std::sync::Arc;
 use wire::ids::{GroupId, ProducerId, TopicId, TopicIdPartition};
 
 use super::command::{ProducerIdentity, TransactionCommand, TransactionError, TransactionReply};
-use super::eviction::select_victims;
 use super::sharded_map::ShardedMap;
 use super::transaction_metadata::{PendingOffsets, PendingOffsetsByGroup, TransactionMetadata, TxnState};
+use super::transactional_id_eviction::select_victims;
 use super::{INTERNAL_ID_PREFIX, MAX_TRANSACTIONAL_IDS};
 use crate::group::RejectedOffset;
 

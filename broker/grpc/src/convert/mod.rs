@@ -1,11 +1,11 @@
 //! Conversions between `altair.v1` protobuf messages and `api` types, with one module per resource.
 
-pub(crate) mod brokers;
+pub(crate) mod brokers_and_cluster;
 pub(crate) mod fetch;
-pub(crate) mod groups;
+pub(crate) mod group_admin;
 pub(crate) mod jobs;
 pub(crate) mod list_offsets;
-pub(crate) mod members;
+pub(crate) mod membership_and_commits;
 pub(crate) mod partition_recovery;
 pub(crate) mod produce;
 pub(crate) mod queues;
@@ -104,6 +104,6 @@ mod tests {
         assert!(fetch::items_from_proto(Vec::new()).is_err());
         let partitions = vec![pb::PartitionOffsetQuery::default()];
         assert!(list_offsets::request(pb::ListOffsetsRequest { partitions, linearizable: false }).is_err());
-        assert!(groups::reset_request(pb::ResetOffsetsRequest::default()).is_err());
+        assert!(group_admin::reset_request(pb::ResetOffsetsRequest::default()).is_err());
     }
 }

@@ -6,10 +6,10 @@ use serde::{Deserialize, Serialize};
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
-use super::framework::operation::{JsonResponse, RestRequest, operations};
+use super::framework::operation_definition::{JsonResponse, RestRequest, operations};
 use super::framework::query_params::{ParameterSpec, quote_input};
-use crate::document_macro::document;
-use crate::problem::HttpProblem;
+use crate::problem_json::HttpProblem;
+use crate::response_struct_macro::document;
 
 /// The wildcard that matches any principal, resource name or host.
 const WILDCARD: &str = "*";

@@ -6,10 +6,10 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use wire::ids::{BrokerId, TopicPartition};
 
-use super::framework::operation::{JsonResponse, RestRequest, operations};
+use super::framework::operation_definition::{JsonResponse, RestRequest, operations};
 use super::framework::topic_and_position_lookup::millis;
-use crate::document_macro::document;
-use crate::problem::HttpProblem;
+use crate::problem_json::HttpProblem;
+use crate::response_struct_macro::document;
 
 /// Length of one traffic sample, in seconds.
 const SAMPLE_SECONDS: f64 = 5.0;

@@ -5,12 +5,12 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer, Serialize};
 use wire::place::time_text;
 
-use super::framework::operation::{JsonResponse, RestRequest, operations};
+use super::framework::operation_definition::{JsonResponse, RestRequest, operations};
 use super::framework::query_params::{ParameterSpec, quote_input};
-use super::framework::{body, topic_and_position_lookup};
-use super::record::RecordContentDocument;
-use crate::document_macro::document;
-use crate::problem::HttpProblem;
+use super::framework::{json_body_parser, topic_and_position_lookup};
+use super::record_json::RecordContentDocument;
+use crate::problem_json::HttpProblem;
+use crate::response_struct_macro::document;
 
 /// Maximum number of dead letter IDs in one request.
 const IDS_MAX: usize = 10_000;
@@ -128,7 +128,7 @@ struct RedriveOrDropResult {
 }
 
 fn ids<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<String>, D::Error> {
-    body::bounded_list(deserializer, IDS_MAX, "ids")
+    json_body_parser::bounded_list(deserializer, IDS_MAX, "ids")
 }
 
 async fn list_topics(req: RestRequest) -> Result<JsonResponse<DeadLetterTopicList>, HttpProblem> {

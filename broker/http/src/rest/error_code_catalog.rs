@@ -5,10 +5,10 @@ use serde::Serialize;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
-use super::framework::operation::{JsonResponse, RestRequest, operations};
+use super::framework::operation_definition::{JsonResponse, RestRequest, operations};
 use super::framework::query_params::quote_input;
-use crate::document_macro::document;
-use crate::problem::HttpProblem;
+use crate::problem_json::HttpProblem;
+use crate::response_struct_macro::document;
 
 operations! {
     "GET /api/v1/errors" "List all error codes" => new(list);

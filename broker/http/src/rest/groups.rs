@@ -12,11 +12,11 @@ use serde::{Deserialize, Serialize};
 use wire::api_error::ApiError;
 use wire::ids::{BrokerId, MemberId, Offset, PartitionIndex, TopicPartition};
 
-use super::framework::operation::{JsonResponse, RestRequest, operations};
+use super::framework::operation_definition::{JsonResponse, RestRequest, operations};
 use super::framework::query_params::{DRY_RUN, ParameterSpec};
 use super::framework::topic_and_position_lookup;
-use crate::document_macro::document;
-use crate::problem::{HttpProblem, ProblemDocument};
+use crate::problem_json::{HttpProblem, ProblemDocument};
+use crate::response_struct_macro::document;
 
 /// Default page size. All groups on a page are described in one request.
 const DEFAULT_PAGE_SIZE: usize = 1_000;

@@ -13,7 +13,7 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::TopicPartition;
 
-use super::record::RecordWithTopicPartition;
+use super::record_json::RecordWithTopicPartition;
 
 /// Upper bound on N. Finding the newest N records across partitions reads up to N from each, so this limits
 /// both work and memory.

@@ -7,9 +7,9 @@ use serde::{Deserialize, Serialize};
 use wire::api_error::ApiError;
 
 use super::acls;
-use super::framework::operation::{JsonResponse, RestRequest, operations};
+use super::framework::operation_definition::{JsonResponse, RestRequest, operations};
 use super::framework::query_params::ParameterSpec;
-use crate::problem::HttpProblem;
+use crate::problem_json::HttpProblem;
 use crate::request::{HttpRequest, SESSION_COOKIE};
 
 operations! {

@@ -5,23 +5,23 @@
 //! names match the JSON output of the CLI.
 
 mod acls;
+mod broker_health;
 mod cluster;
 pub(crate) mod consume;
 mod dead_letters;
 mod error_code_catalog;
-mod explain;
+mod explain_and_last_hour;
 pub(crate) mod framework;
 mod groups;
-mod health;
-mod jobs;
 mod last_n_records;
 mod login_session;
 mod produce;
-mod queue_receive;
+mod queue_receive_settle;
 mod queues;
 mod quotas;
-mod record;
+mod reassignment_jobs;
 mod record_history;
+mod record_json;
 mod scheduled_records;
 mod topics;
 mod upgrade;
@@ -32,27 +32,27 @@ mod websocket;
 use api::Api;
 
 use crate::router::Route;
-use framework::operation::RestOperation;
+use framework::operation_definition::RestOperation;
 
 /// Returns all REST operations with their OpenAPI tags.
 fn operations() -> Vec<RestOperation> {
     [
         ("Topics", topics::operations()),
-        (framework::operation::MESSAGES_TAG, produce::operations()),
-        (framework::operation::MESSAGES_TAG, consume::read::operations()),
-        (framework::operation::MESSAGES_TAG, consume::backward_search::operations()),
-        (framework::operation::MESSAGES_TAG, websocket::operations()),
-        (framework::operation::MESSAGES_TAG, record_history::operations()),
+        (framework::operation_definition::MESSAGES_TAG, produce::operations()),
+        (framework::operation_definition::MESSAGES_TAG, consume::read_or_stream::operations()),
+        (framework::operation_definition::MESSAGES_TAG, consume::backward_search::operations()),
+        (framework::operation_definition::MESSAGES_TAG, websocket::operations()),
+        (framework::operation_definition::MESSAGES_TAG, record_history::operations()),
         ("Consumer groups", groups::operations()),
         ("Queues", queues::operations()),
-        ("Queues", queue_receive::operations()),
+        ("Queues", queue_receive_settle::operations()),
         ("Subscriptions", webhook_subscriptions::operations()),
         ("Dead letters", dead_letters::operations()),
         ("Scheduled messages", scheduled_records::operations()),
         ("Cluster", cluster::operations()),
-        ("Cluster", health::operations()),
-        ("Why", explain::operations()),
-        ("Cluster", jobs::operations()),
+        ("Cluster", broker_health::operations()),
+        ("Why", explain_and_last_hour::operations()),
+        ("Cluster", reassignment_jobs::operations()),
         ("Cluster", upgrade::operations()),
         ("Cluster", error_code_catalog::operations()),
         ("Security", login_session::operations()),

@@ -20,11 +20,11 @@ use wire::ids::{Offset, PartitionIndex};
 use wire::limits::BATCH_BYTES_DEFAULT;
 use wire::record::{BatchHeader, null};
 
-use super::framework::operation::{BodySchema, JsonResponse, RestRequest, operations};
+use super::framework::operation_definition::{BodySchema, JsonResponse, RestRequest, operations};
 use super::framework::query_params::ParameterSpec;
 use super::framework::time_format::{HumanDuration, UtcTimestamp};
-use super::framework::{body, topic_and_position_lookup};
-use crate::problem::{BodyErrorLocation, HttpProblem, ProblemDocument};
+use super::framework::{json_body_parser, topic_and_position_lookup};
+use crate::problem_json::{BodyErrorLocation, HttpProblem, ProblemDocument};
 
 /// Maximum number of records in one request. Each record uses a few hundred bytes of memory, however short it
 /// is.
@@ -344,7 +344,7 @@ fn nullable_string<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<
 }
 
 fn bounded_messages<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<ProduceBatchRecord>, D::Error> {
-    body::bounded_list(deserializer, MESSAGES_MAX, "messages")
+    json_body_parser::bounded_list(deserializer, MESSAGES_MAX, "messages")
 }
 
 fn from_base64(text: &str) -> Result<Bytes, String> {
@@ -724,7 +724,7 @@ mod tests {
     use super::*;
 
     fn record(json: &str) -> Result<UnencodedRecord, HttpProblem> {
-        body::parse::<ProduceBatchRecord>(json.as_bytes())?.into_record("/messages/3")
+        json_body_parser::parse::<ProduceBatchRecord>(json.as_bytes())?.into_record("/messages/3")
     }
 
     #[test]

@@ -5,9 +5,9 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::acls::parse_variant;
-use super::framework::operation::{JsonResponse, RestRequest, operations};
-use crate::document_macro::document;
-use crate::problem::HttpProblem;
+use super::framework::operation_definition::{JsonResponse, RestRequest, operations};
+use crate::problem_json::HttpProblem;
+use crate::response_struct_macro::document;
 
 operations! {
     "GET /api/v1/quotas" "List quotas" => new(list);

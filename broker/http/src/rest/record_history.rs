@@ -6,10 +6,10 @@ use serde::Serialize;
 use wire::ids::{Offset, PartitionIndex, TopicPartition};
 use wire::place::time_text;
 
-use super::framework::operation::{JsonResponse, RestRequest, operations};
-use super::record::RecordDocument;
-use crate::document_macro::document;
-use crate::problem::HttpProblem;
+use super::framework::operation_definition::{JsonResponse, RestRequest, operations};
+use super::record_json::RecordDocument;
+use crate::problem_json::HttpProblem;
+use crate::response_struct_macro::document;
 
 operations! {
     "GET /api/v1/topics/{topic}/partitions/{partition}/messages/{offset}/trace"

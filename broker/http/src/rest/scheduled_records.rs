@@ -5,11 +5,11 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use wire::place::time_text;
 
-use super::framework::operation::{JsonResponse, RestRequest, operations};
+use super::framework::operation_definition::{JsonResponse, RestRequest, operations};
 use super::framework::query_params::ParameterSpec;
-use super::record::RecordContentDocument;
-use crate::document_macro::document;
-use crate::problem::HttpProblem;
+use super::record_json::RecordContentDocument;
+use crate::problem_json::HttpProblem;
+use crate::response_struct_macro::document;
 
 const LIST_PARAMETERS: &[ParameterSpec] = &[
     ParameterSpec::text("topic", "Return only records for this topic"),

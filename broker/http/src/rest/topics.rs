@@ -16,12 +16,12 @@ use wire::ids::TopicId;
 use wire::topic_label::Selector;
 use wire::topic_pattern::TopicPattern;
 
-use super::framework::operation::{JsonResponse, RestRequest, operations};
+use super::framework::operation_definition::{JsonResponse, RestRequest, operations};
 use super::framework::query_params::{DRY_RUN, ParameterSpec, quote_input};
 use super::framework::topic_and_position_lookup;
 use super::framework::topic_and_position_lookup::millis;
-use crate::document_macro::document;
-use crate::problem::HttpProblem;
+use crate::problem_json::HttpProblem;
+use crate::response_struct_macro::document;
 
 /// How long topic creation waits for the partitions to become writable.
 const READY_TIMEOUT: Duration = Duration::from_secs(10);

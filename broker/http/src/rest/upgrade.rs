@@ -4,11 +4,11 @@ use api::UpgradeStatus;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::framework::operation::{JsonResponse, RestRequest, operations};
+use super::framework::operation_definition::{JsonResponse, RestRequest, operations};
 use super::framework::query_params::DRY_RUN;
 use super::framework::topic_and_position_lookup::millis;
-use crate::document_macro::document;
-use crate::problem::HttpProblem;
+use crate::problem_json::HttpProblem;
+use crate::response_struct_macro::document;
 
 operations! {
     "GET /api/v1/cluster/upgrade" "Get the status of a rolling upgrade and whether rollback is possible"

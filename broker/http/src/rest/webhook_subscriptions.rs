@@ -7,14 +7,14 @@ use http::StatusCode;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::framework::operation::{BodySchema, JsonResponse, RestRequest, operations};
+use super::framework::operation_definition::{BodySchema, JsonResponse, RestRequest, operations};
 use super::framework::query_params::{DRY_RUN, ParameterSpec};
 use super::framework::time_format::HumanDuration;
 use super::queues::{
     LIST_PARAMETERS, NewSubscription, QueueDocument, QueueSeekResponse, SubscriptionChange,
     WebhookAttemptDocument, create, delete, describe, list_page, resolve_name, seek, set_paused, update,
 };
-use crate::problem::HttpProblem;
+use crate::problem_json::HttpProblem;
 
 /// The overlap to use when the old secret should expire immediately. Zero would select the broker's default.
 const MIN_OVERLAP: Duration = Duration::from_millis(1);

@@ -1,6 +1,6 @@
 //! `AddOffsetsToTxn`: adds a consumer group's offsets to a producer's transaction.
 
-use crate::error::NONE;
+use crate::error_code_mapping::NONE;
 use crate::request_context::KafkaRequestContext;
 use crate::transaction_conversions::{producer_identity, txn_error_code};
 

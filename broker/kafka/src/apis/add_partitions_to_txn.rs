@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::error::{self, NONE};
+use crate::error_code_mapping::{self, NONE};
 use crate::request_context::{KafkaRequestContext, to_topic_partition};
 use crate::shared_structs::TopicWithPartitions;
 use crate::transaction_conversions::{OPERATION_NOT_ATTEMPTED, producer_identity, txn_error_code};
@@ -41,7 +41,7 @@ pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Respo
         Ok(rejected) => {
             let rejected = rejected
                 .into_iter()
-                .map(|failure| (failure.topic_partition, error::kafka_code(&failure.error)));
+                .map(|failure| (failure.topic_partition, error_code_mapping::kafka_code(&failure.error)));
             (OPERATION_NOT_ATTEMPTED, rejected.collect())
         }
         Err(error) => (txn_error_code(&error, call.version >= PRODUCER_FENCED_MIN_VERSION), BTreeMap::new()),

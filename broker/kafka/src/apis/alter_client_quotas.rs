@@ -7,7 +7,7 @@ use api::QuotaMetric;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
-use crate::error::admin_code_and_message;
+use crate::error_code_mapping::admin_code_and_message;
 use crate::quota_entities::{QUOTA_KEYS, QuotaEntity, parse_quota_entity};
 use crate::request_context::{KafkaRequestContext, run_concurrently};
 

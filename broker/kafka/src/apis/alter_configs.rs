@@ -8,9 +8,9 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
 use super::describe_configs::{BROKER, TOPIC, unsupported_resource_error};
-use crate::config_changes::TopicConfigChanges;
-use crate::error;
+use crate::error_code_mapping;
 use crate::request_context::KafkaRequestContext;
+use crate::topic_config_changes::TopicConfigChanges;
 use crate::topic_configs::{
     describe_topic_configs, has_kafka_equivalent, is_list_config, translate_config_error,
 };
@@ -95,7 +95,7 @@ async fn alter<C>(
             }
             other => other.map(drop),
         };
-        let (error_code, error_message) = error::code_and_message(&result);
+        let (error_code, error_message) = error_code_mapping::code_and_message(&result);
         let AlterConfigsResource { resource_type, resource_name, .. } = resource;
         responses.push(ResourceResponse { error_code, error_message, resource_type, resource_name });
     }

@@ -8,7 +8,7 @@ use wire::error_code::ErrorCode;
 use wire::ids::{BrokerId, TopicPartition};
 
 use crate::advertised_brokers::node_id;
-use crate::error;
+use crate::error_code_mapping;
 use crate::request_context::{KafkaRequestContext, duration_from_ms, to_topic_partition};
 use crate::shared_structs::{PartitionResult, TopicWithPartitions};
 
@@ -109,12 +109,12 @@ async fn reassign_or_cancel(
 
 fn to_partition_result(partition_index: i32, result: &Result<(), ApiError>) -> PartitionResult {
     let error_code = match result {
-        Ok(()) => error::NONE,
+        Ok(()) => error_code_mapping::NONE,
         Err(error) if error.code == ErrorCode::InvalidRequest => INVALID_REPLICA_ASSIGNMENT,
         Err(error) if error.code == ErrorCode::UnknownJob => NO_REASSIGNMENT_IN_PROGRESS,
-        Err(error) => error::cluster_error_code(error),
+        Err(error) => error_code_mapping::cluster_error_code(error),
     };
-    let error_message = result.as_ref().err().and_then(error::client_message);
+    let error_message = result.as_ref().err().and_then(error_code_mapping::client_message);
     PartitionResult { partition_index, error_code, error_message }
 }
 

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use super::describe_log_dirs::LOG_DIR_NAME;
-use crate::error::{self, NONE, UNKNOWN_TOPIC_OR_PARTITION};
+use crate::error_code_mapping::{self, NONE, UNKNOWN_TOPIC_OR_PARTITION};
 use crate::request_context::KafkaRequestContext;
 use crate::shared_structs::TopicWithPartitions;
 
@@ -63,5 +63,5 @@ fn count_partitions(call: &KafkaRequestContext, topic: &str) -> Result<usize, i1
     let found = described.and_then(|mut topics| topics.pop().map(|entry| entry.result).transpose());
     found
         .map(|topic| topic.map_or(0, |topic| topic.partitions.len()))
-        .map_err(|error| error::kafka_code(&error))
+        .map_err(|error| error_code_mapping::kafka_code(&error))
 }

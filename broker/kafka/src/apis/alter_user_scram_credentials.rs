@@ -8,7 +8,7 @@ use wire::error_code::ErrorCode;
 use wire::scram::{Hash, Verifier};
 
 use super::describe_user_scram_credentials::{MECHANISMS, RESOURCE_NOT_FOUND};
-use crate::error::{CodeAndMessage, UNSUPPORTED_SASL_MECHANISM, admin_code_and_message};
+use crate::error_code_mapping::{CodeAndMessage, UNSUPPORTED_SASL_MECHANISM, admin_code_and_message};
 use crate::request_context::{KafkaRequestContext, run_concurrently};
 
 messages! {

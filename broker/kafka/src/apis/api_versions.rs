@@ -2,9 +2,9 @@
 
 use std::ops::RangeFrom;
 
-use crate::error::{NONE, UNSUPPORTED_VERSION};
-use crate::header::SupportedApi;
+use crate::error_code_mapping::{NONE, UNSUPPORTED_VERSION};
 use crate::request_context::KafkaRequestContext;
+use crate::request_header::SupportedApi;
 
 messages! {
     struct Request {

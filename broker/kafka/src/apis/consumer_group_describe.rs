@@ -10,7 +10,7 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::MemberId;
 
-use crate::error::{self, GROUP_ID_NOT_FOUND};
+use crate::error_code_mapping::{self, GROUP_ID_NOT_FOUND};
 use crate::request_context::{KafkaRequestContext, deduplicate, run_concurrently};
 
 messages! {
@@ -71,9 +71,9 @@ pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Respo
             error_code: match error.code {
                 // The client then falls back to `DescribeGroups` for the classic protocol.
                 ErrorCode::UnknownGroup | ErrorCode::OtherGroupProtocol => GROUP_ID_NOT_FOUND,
-                _ => error::group_error_code(&error),
+                _ => error_code_mapping::group_error_code(&error),
             },
-            error_message: error::client_message(&error),
+            error_message: error_code_mapping::client_message(&error),
             ..Default::default()
         };
         DescribedGroup { group_id, ..described.unwrap_or_else(error_result) }

@@ -5,7 +5,7 @@ use api::{ConsumerHeartbeatRequest, TopicPartitions as Partitions};
 use uuid::Uuid;
 use wire::ids::{PartitionIndex, TopicId};
 
-use crate::error;
+use crate::error_code_mapping;
 use crate::request_context::KafkaRequestContext;
 
 messages! {
@@ -64,8 +64,8 @@ pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Respo
             ..Default::default()
         },
         Err(error) => Response {
-            error_code: error::group_error_code(&error),
-            error_message: error::client_message(&error),
+            error_code: error_code_mapping::group_error_code(&error),
+            error_message: error_code_mapping::client_message(&error),
             ..Default::default()
         },
     }

@@ -1,7 +1,7 @@
 //! `CreateAcls`: converts each Kafka ACL to an Altair ACL and stores it.
 
-use crate::acls::{KafkaAcl, security_disabled_error};
-use crate::error::{CodeAndMessage, admin_code_and_message};
+use crate::acl_conversion::{KafkaAcl, security_disabled_error};
+use crate::error_code_mapping::{CodeAndMessage, admin_code_and_message};
 use crate::request_context::{KafkaRequestContext, run_concurrently};
 
 messages! {

@@ -4,7 +4,7 @@ use api::UpdateTopicRequest;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
-use crate::error;
+use crate::error_code_mapping;
 use crate::request_context::{KafkaRequestContext, duration_from_ms};
 
 messages! {
@@ -41,7 +41,7 @@ pub(super) async fn handle(mut call: KafkaRequestContext, request: Request) -> R
     let mut results = Vec::with_capacity(request.topics.len());
     for topic in request.topics {
         let (error_code, error_message) =
-            error::code_and_message(&add_partitions(&call, &topic, request.validate_only).await);
+            error_code_mapping::code_and_message(&add_partitions(&call, &topic, request.validate_only).await);
         results.push(TopicResult { name: topic.name, error_code, error_message });
     }
     Response { results, ..Default::default() }

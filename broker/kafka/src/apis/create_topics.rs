@@ -10,9 +10,9 @@ use wire::error_code::ErrorCode;
 
 use super::alter_configs::AlterableConfig;
 use super::metadata::topic_uuid;
-use crate::config_changes::TopicConfigChanges;
-use crate::error;
+use crate::error_code_mapping;
 use crate::request_context::{KafkaRequestContext, duration_from_ms};
+use crate::topic_config_changes::TopicConfigChanges;
 use crate::topic_configs::{ConfigEntry, describe_topic_configs, translate_config_error};
 
 messages! {
@@ -83,8 +83,8 @@ pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Respo
             },
             Err(error) => TopicResult {
                 name,
-                error_code: error::kafka_code(&error),
-                error_message: error::client_message(&error),
+                error_code: error_code_mapping::kafka_code(&error),
+                error_message: error_code_mapping::client_message(&error),
                 ..Default::default()
             },
         });

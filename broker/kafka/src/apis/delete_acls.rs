@@ -3,8 +3,8 @@
 use api::AclRule;
 use wire::api_error::ApiError;
 
-use crate::acls::{KafkaAcl, KafkaAclFilter, security_disabled_error};
-use crate::error::{CodeAndMessage, NONE, admin_code_and_message};
+use crate::acl_conversion::{KafkaAcl, KafkaAclFilter, security_disabled_error};
+use crate::error_code_mapping::{CodeAndMessage, NONE, admin_code_and_message};
 use crate::request_context::KafkaRequestContext;
 
 messages! {

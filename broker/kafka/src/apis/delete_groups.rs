@@ -2,7 +2,7 @@
 
 use api::DeleteGroupRequest;
 
-use crate::error;
+use crate::error_code_mapping;
 use crate::request_context::{KafkaRequestContext, run_concurrently};
 
 messages! {
@@ -25,7 +25,7 @@ pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Respo
     let delete = async |group_id: String| {
         let request = DeleteGroupRequest { group: group_id.clone(), dry_run: false };
         let deleted = call.api.groups.delete_group(&call.context, request).await;
-        GroupResult { group_id, error_code: error::group_result_code(&deleted) }
+        GroupResult { group_id, error_code: error_code_mapping::group_result_code(&deleted) }
     };
     let results = run_concurrently(request.groups_names.into_iter().map(delete)).await;
     Response { results, ..Default::default() }

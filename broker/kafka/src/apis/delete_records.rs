@@ -2,7 +2,7 @@
 
 use wire::ids::Offset;
 
-use crate::error;
+use crate::error_code_mapping;
 use crate::request_context::{KafkaRequestContext, duration_from_ms, map_partitions, to_topic_partition};
 use crate::shared_structs::TopicWithPartitions;
 
@@ -59,7 +59,7 @@ async fn delete_from_partition(
         .delete_records(&call.context, to_topic_partition(topic, partition_index), before)
         .await
     {
-        Ok(log_start) => result(i64::try_from(log_start.0).unwrap_or(i64::MAX), error::NONE),
-        Err(error) => result(-1, error::produce_error_code(&error)),
+        Ok(log_start) => result(i64::try_from(log_start.0).unwrap_or(i64::MAX), error_code_mapping::NONE),
+        Err(error) => result(-1, error_code_mapping::produce_error_code(&error)),
     }
 }

@@ -5,7 +5,7 @@ use uuid::Uuid;
 use wire::api_error::ApiError;
 use wire::ids::TopicId;
 
-use crate::error::{self, UNKNOWN_TOPIC_ID};
+use crate::error_code_mapping::{self, UNKNOWN_TOPIC_ID};
 use crate::request_context::{KafkaRequestContext, duration_from_ms};
 
 messages! {
@@ -50,8 +50,8 @@ pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Respo
         };
         let error_result = |error: &ApiError| TopicResult {
             topic_id,
-            error_code: error::kafka_code(error),
-            error_message: error::client_message(error),
+            error_code: error_code_mapping::kafka_code(error),
+            error_message: error_code_mapping::client_message(error),
             ..Default::default()
         };
         responses.push(match by_id.map(|by_id| name.or(by_id.flatten())) {

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use crate::acls::{KafkaAcl, KafkaAclFilter, security_disabled_error};
-use crate::error::{CodeAndMessage, admin_code_and_message};
+use crate::acl_conversion::{KafkaAcl, KafkaAclFilter, security_disabled_error};
+use crate::error_code_mapping::{CodeAndMessage, admin_code_and_message};
 use crate::request_context::KafkaRequestContext;
 
 messages! {

@@ -1,6 +1,6 @@
 //! `DescribeClientQuotas`: lists the user and client quotas that have a Kafka equivalent.
 
-use crate::error::{INVALID_REQUEST, admin_code_and_message};
+use crate::error_code_mapping::{INVALID_REQUEST, admin_code_and_message};
 use crate::quota_entities::{QUOTA_KEYS, QuotaEntity};
 use crate::request_context::KafkaRequestContext;
 

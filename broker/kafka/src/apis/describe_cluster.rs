@@ -3,7 +3,7 @@
 use api::BrokerState;
 
 use crate::advertised_brokers::{BrokerEndpoint, broker_endpoints, cluster_id, controller_id};
-use crate::error;
+use crate::error_code_mapping;
 use crate::request_context::KafkaRequestContext;
 
 messages! {
@@ -49,8 +49,9 @@ pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Resul
         return Err(error_response(MISMATCHED_ENDPOINT_TYPE, Some(message.to_owned())));
     }
     let cluster = call.api.records.metadata(&call.context, &[]);
-    let cluster =
-        cluster.map_err(|error| error_response(error::kafka_code(&error), error::client_message(&error)))?;
+    let cluster = cluster.map_err(|error| {
+        error_response(error_code_mapping::kafka_code(&error), error_code_mapping::client_message(&error))
+    })?;
     let listener = call.session.listener;
     let brokers = cluster.brokers.iter().filter_map(|broker| {
         let BrokerEndpoint { node_id, host, port, rack } = BrokerEndpoint::from_broker(broker, listener)?;

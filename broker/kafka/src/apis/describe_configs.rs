@@ -11,7 +11,7 @@ use crate::request_context::KafkaRequestContext;
 use crate::topic_configs::{
     ConfigEntry, ConfigType, SOURCE_BROKER, SOURCE_DEFAULT, config_entry, describe_topic_configs,
 };
-use crate::{broker_configs, error};
+use crate::{broker_configs, error_code_mapping};
 
 messages! {
     struct Request {
@@ -58,9 +58,9 @@ pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Respo
             other => Err(unsupported_resource_error(other)),
         };
         let (error_code, error_message) = if resource_type == BROKER {
-            error::admin_code_and_message(&result)
+            error_code_mapping::admin_code_and_message(&result)
         } else {
-            error::code_and_message(&result)
+            error_code_mapping::code_and_message(&result)
         };
         let mut configs = result.unwrap_or_default();
         // An empty list selects all settings, like a null one.

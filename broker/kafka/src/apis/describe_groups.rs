@@ -5,7 +5,7 @@ use bytes::Bytes;
 use wire::error_code::ErrorCode;
 use wire::ids::MemberId;
 
-use crate::error::{self, GROUP_ID_NOT_FOUND};
+use crate::error_code_mapping::{self, GROUP_ID_NOT_FOUND};
 use crate::request_context::{KafkaRequestContext, deduplicate, run_concurrently};
 
 messages! {
@@ -57,11 +57,12 @@ async fn describe(call: &KafkaRequestContext, group_id: String) -> DescribedGrou
             let is_unknown = matches!(error.code, ErrorCode::UnknownGroup | ErrorCode::OtherGroupProtocol);
             let error_code = match is_unknown {
                 true if call.version >= NOT_FOUND_MIN_VERSION => GROUP_ID_NOT_FOUND,
-                true => error::NONE,
-                false => error::group_error_code(&error),
+                true => error_code_mapping::NONE,
+                false => error_code_mapping::group_error_code(&error),
             };
             let group_state = if is_unknown { "Dead".to_owned() } else { String::new() };
-            let error_message = error::client_message(&error).filter(|_| error_code != error::NONE);
+            let error_message =
+                error_code_mapping::client_message(&error).filter(|_| error_code != error_code_mapping::NONE);
             return DescribedGroup { error_code, error_message, group_id, group_state, ..Default::default() };
         }
     };

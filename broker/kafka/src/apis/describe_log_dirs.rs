@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use api::DescribePartitionsRequest;
 
-use crate::error;
+use crate::error_code_mapping;
 use crate::request_context::{KafkaRequestContext, unique_partitions};
 use crate::shared_structs::TopicWithPartitions;
 
@@ -40,7 +40,8 @@ pub(super) const LOG_DIR_NAME: &str = "data";
 
 pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Result<Response, Response> {
     let local_request = DescribePartitionsRequest { local_only: true, ..Default::default() };
-    let error_response = |error| Response { error_code: error::kafka_code(&error), ..Default::default() };
+    let error_response =
+        |error| Response { error_code: error_code_mapping::kafka_code(&error), ..Default::default() };
     let replicas =
         call.api.describe_partitions(&call.context, local_request).await.map_err(error_response)?;
     let requested = request.topics.map(unique_partitions);

@@ -2,7 +2,7 @@
 
 use api::ProducerDescription;
 
-use crate::error;
+use crate::error_code_mapping;
 use crate::request_context::{KafkaRequestContext, to_topic_partition, unique_partitions};
 use crate::shared_structs::TopicWithPartitions;
 
@@ -49,7 +49,7 @@ fn describe_partition(call: &KafkaRequestContext, topic: &str, partition_index: 
         Ok(producers) => result.active_producers = producers.into_iter().map(to_producer_state).collect(),
         Err(error) => {
             (result.error_code, result.error_message) =
-                (error::fetch_error_code(&error), error::client_message(&error));
+                (error_code_mapping::fetch_error_code(&error), error_code_mapping::client_message(&error));
         }
     }
     result

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use api::{TransactionDescription, TransactionState};
 
-use crate::error::NONE;
+use crate::error_code_mapping::NONE;
 use crate::request_context::{KafkaRequestContext, deduplicate};
 use crate::transaction_conversions::{state_name, txn_error_code};
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use wire::scram::Hash;
 
-use crate::error::{NONE, admin_code_and_message};
+use crate::error_code_mapping::{NONE, admin_code_and_message};
 use crate::request_context::{KafkaRequestContext, deduplicate};
 
 messages! {

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use api::{DescribeTopicResult, TransferLeaderRequest};
 use wire::ids::{PartitionIndex, TopicPartition};
 
-use crate::error::{self, INVALID_REQUEST, NONE, UNKNOWN_TOPIC_OR_PARTITION};
+use crate::error_code_mapping::{self, INVALID_REQUEST, NONE, UNKNOWN_TOPIC_OR_PARTITION};
 use crate::request_context::{KafkaRequestContext, duration_from_ms};
 use crate::shared_structs::{PartitionResult, TopicWithPartitions};
 
@@ -32,7 +32,7 @@ pub(super) async fn handle(mut call: KafkaRequestContext, request: Request) -> R
         request.topic_partitions.iter().flatten().map(|topic| topic.name.clone()).collect();
     let all_topics = request.topic_partitions.is_none();
     let error_response =
-        |error| Response { error_code: error::cluster_error_code(&error), ..Default::default() };
+        |error| Response { error_code: error_code_mapping::cluster_error_code(&error), ..Default::default() };
     let topics = match names.is_empty() && !all_topics {
         true => Vec::new(),
         false => call.api.records.describe_topics(&call.context, &names).map_err(error_response)?,
@@ -89,6 +89,6 @@ async fn elect_preferred_leader(
     let topic_partition = TopicPartition { topic: topic.to_owned(), partition: current.index };
     match call.api.transfer_leader(&call.context, TransferLeaderRequest { topic_partition, to: None }).await {
         Ok(_) => (NONE, None),
-        Err(error) => (error::kafka_code(&error), error::client_message(&error)),
+        Err(error) => (error_code_mapping::kafka_code(&error), error_code_mapping::client_message(&error)),
     }
 }

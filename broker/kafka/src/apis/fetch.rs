@@ -10,7 +10,9 @@ use wire::ids::{Offset, PartitionIndex, TopicId};
 
 use crate::advertised_brokers::{BrokerEndpoint, LeaderIdAndEpoch, LeaderRedirects};
 use crate::codec::FetchedRecordBatches;
-use crate::error::{self, LEADER_NOT_AVAILABLE, NONE, UNKNOWN_TOPIC_ID, UNKNOWN_TOPIC_OR_PARTITION};
+use crate::error_code_mapping::{
+    self, LEADER_NOT_AVAILABLE, NONE, UNKNOWN_TOPIC_ID, UNKNOWN_TOPIC_OR_PARTITION,
+};
 use crate::leader_epoch_mapping;
 use crate::request_context::{DEFAULT_REQUEST_TIMEOUT, KafkaRequestContext, duration_from_ms};
 
@@ -88,7 +90,8 @@ pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Resul
         // This broker never creates fetch sessions, so the session id must come from another broker.
         return Err(Response { error_code: FETCH_SESSION_ID_NOT_FOUND, ..Default::default() });
     }
-    let error_response = |error| Response { error_code: error::kafka_code(&error), ..Default::default() };
+    let error_response =
+        |error| Response { error_code: error_code_mapping::kafka_code(&error), ..Default::default() };
     let names = resolve_topic_names(&call, &request).map_err(error_response)?;
     let (mut responses, mut items, mut positions) = (Vec::new(), Vec::new(), Vec::new());
     for (topic_pos, (topic, name)) in request.topics.into_iter().zip(names).enumerate() {
@@ -208,10 +211,10 @@ fn fill_partition_data(
         Err(error) => {
             data.error_code = match error.code {
                 ErrorCode::NotReady if call.version >= OFFSET_NOT_AVAILABLE_MIN_VERSION => {
-                    error::kafka_code(&error)
+                    error_code_mapping::kafka_code(&error)
                 }
                 ErrorCode::NotReady => LEADER_NOT_AVAILABLE,
-                _ => error::fetch_error_code(&error),
+                _ => error_code_mapping::fetch_error_code(&error),
             };
             data.current_leader = LeaderIdAndEpoch::from_error(&error, call, topic);
         }

@@ -3,7 +3,7 @@
 use wire::error_code::ErrorCode;
 
 use crate::advertised_brokers::BrokerEndpoint;
-use crate::error::{self, COORDINATOR_NOT_AVAILABLE, INVALID_REQUEST, NONE};
+use crate::error_code_mapping::{self, COORDINATOR_NOT_AVAILABLE, INVALID_REQUEST, NONE};
 use crate::request_context::KafkaRequestContext;
 use crate::transaction_conversions::TRANSACTIONAL_ID_AUTHORIZATION_FAILED;
 
@@ -81,7 +81,7 @@ fn find_coordinator(call: &KafkaRequestContext, key_type: i8, key: String) -> Co
         {
             (TRANSACTIONAL_ID_AUTHORIZATION_FAILED, format!("{error:#}"))
         }
-        Err(error) => (error::coordinator_error_code(&error), format!("{error:#}")),
+        Err(error) => (error_code_mapping::coordinator_error_code(&error), format!("{error:#}")),
     };
     let error_message = Some(message);
     Coordinator { key, node_id: -1, port: -1, error_code, error_message, ..Default::default() }

@@ -2,7 +2,7 @@
 
 use api::ClassicMemberIdentity;
 
-use crate::error;
+use crate::error_code_mapping;
 use crate::request_context::KafkaRequestContext;
 
 messages! {
@@ -26,5 +26,5 @@ pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Respo
         generation: request.generation_id,
     };
     let result = call.api.groups.heartbeat_classic(&call.context, request.group_id, member).await;
-    Response { error_code: error::group_result_code(&result), ..Default::default() }
+    Response { error_code: error_code_mapping::group_result_code(&result), ..Default::default() }
 }

@@ -2,7 +2,7 @@
 
 use api::{InitTransactionalProducerRequest, TIMEOUT_MAX_MS};
 
-use crate::error;
+use crate::error_code_mapping;
 use crate::request_context::KafkaRequestContext;
 use crate::transaction_conversions::{producer_identity, to_kafka_id_and_epoch, txn_error_code};
 
@@ -58,6 +58,6 @@ pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Respo
         Ok(id) => Response { producer_id: i64::try_from(id.0).unwrap_or(i64::MAX), ..Default::default() },
         // Every client retries after this code. Most other codes are fatal for the producer.
         Err(error) if error.retriable() => error_response(COORDINATOR_LOAD_IN_PROGRESS),
-        Err(error) => error_response(error::kafka_code(&error)),
+        Err(error) => error_response(error_code_mapping::kafka_code(&error)),
     }
 }

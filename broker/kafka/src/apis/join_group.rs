@@ -3,7 +3,7 @@
 use api::{JoinClassicReply, JoinClassicRequest, JoinResultMember, SupportedProtocol};
 use bytes::Bytes;
 
-use crate::error::{self, MEMBER_ID_REQUIRED};
+use crate::error_code_mapping::{self, MEMBER_ID_REQUIRED};
 use crate::request_context::KafkaRequestContext;
 
 messages! {
@@ -74,7 +74,7 @@ pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Respo
     let joined = match call.api.groups.join_classic(&call.context, join).await {
         Ok(JoinClassicReply::Joined(joined)) => joined,
         Ok(JoinClassicReply::IdRequired(id)) => return error_response(MEMBER_ID_REQUIRED, id.to_string()),
-        Err(error) => return error_response(error::group_error_code(&error), member_id),
+        Err(error) => return error_response(error_code_mapping::group_error_code(&error), member_id),
     };
     let member = |member: JoinResultMember| JoinGroupResponseMember {
         member_id: member.id.to_string(),

@@ -2,7 +2,7 @@
 
 use api::{LeaveClassicRequest, LeavingMember};
 
-use crate::error;
+use crate::error_code_mapping;
 use crate::request_context::KafkaRequestContext;
 
 messages! {
@@ -47,12 +47,12 @@ pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Resul
     let members = identities.iter().map(leaving).collect();
     let leave = LeaveClassicRequest { group: request.group_id, members };
     let error_response =
-        |error| Response { error_code: error::group_error_code(&error), ..Default::default() };
+        |error| Response { error_code: error_code_mapping::group_error_code(&error), ..Default::default() };
     let results = call.api.groups.leave_classic(&call.context, leave).await.map_err(error_response)?;
     let mut members = identities.into_iter().zip(&results).map(|(member, result)| MemberResponse {
         member_id: member.member_id,
         group_instance_id: member.group_instance_id,
-        error_code: error::group_result_code(result),
+        error_code: error_code_mapping::group_result_code(result),
     });
     if call.version >= BATCH_MIN_VERSION {
         return Ok(Response { members: members.collect(), ..Default::default() });

@@ -3,7 +3,7 @@
 use api::KafkaGroupListing;
 use wire::error_code::ErrorCode;
 
-use crate::error;
+use crate::error_code_mapping;
 use crate::request_context::KafkaRequestContext;
 
 messages! {
@@ -32,7 +32,10 @@ pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Respo
         // Clients query every broker and merge the responses.
         Err(error) if error.code == ErrorCode::NotCoordinator => Vec::new(),
         Err(error) => {
-            return Response { error_code: error::coordinator_error_code(&error), ..Default::default() };
+            return Response {
+                error_code: error_code_mapping::coordinator_error_code(&error),
+                ..Default::default()
+            };
         }
     };
     let matches_filter = |filter: &[String], value: &str| {

@@ -4,7 +4,7 @@ use api::{Isolation, ListOffsetsRequest, OffsetQuery, OffsetSpec};
 use wire::api_error::ApiError;
 use wire::ids::{LeaderEpoch, Offset, TopicPartition};
 
-use crate::error::{self, INVALID_REQUEST};
+use crate::error_code_mapping::{self, INVALID_REQUEST};
 use crate::request_context::{KafkaRequestContext, duration_from_ms, map_partitions, to_topic_partition};
 use crate::shared_structs::TopicWithPartitions;
 
@@ -81,7 +81,7 @@ async fn list_partition_offset(
             response.leader_epoch = epoch.map_or(-1, |epoch| i32::try_from(epoch.0).unwrap_or(i32::MAX));
         }
         Ok(None) => {}
-        Err(error) => response.error_code = error::fetch_error_code(&error),
+        Err(error) => response.error_code = error_code_mapping::fetch_error_code(&error),
     }
     response
 }

@@ -7,7 +7,7 @@ use wire::api_error::ApiError;
 use wire::ids::BrokerId;
 
 use crate::advertised_brokers::node_id;
-use crate::error;
+use crate::error_code_mapping;
 use crate::request_context::{KafkaRequestContext, duration_from_ms};
 use crate::shared_structs::TopicWithPartitions;
 
@@ -37,8 +37,8 @@ pub(super) async fn handle(mut call: KafkaRequestContext, request: Request) -> R
     match list_reassignments(&call, request.topics.as_deref()).await {
         Ok(topics) => Response { topics, ..Default::default() },
         Err(error) => Response {
-            error_code: error::cluster_error_code(&error),
-            error_message: error::client_message(&error),
+            error_code: error_code_mapping::cluster_error_code(&error),
+            error_message: error_code_mapping::client_message(&error),
             ..Default::default()
         },
     }

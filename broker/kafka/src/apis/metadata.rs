@@ -9,7 +9,7 @@ use wire::ids::{BrokerId, TopicId};
 use wire::topic_name;
 
 use crate::advertised_brokers::{BrokerEndpoint, broker_endpoints, cluster_id, controller_id, node_id};
-use crate::error::{self, LEADER_NOT_AVAILABLE, NONE, UNKNOWN_TOPIC_ID};
+use crate::error_code_mapping::{self, LEADER_NOT_AVAILABLE, NONE, UNKNOWN_TOPIC_ID};
 use crate::leader_epoch_mapping;
 use crate::request_context::{KafkaRequestContext, run_concurrently};
 
@@ -69,7 +69,8 @@ pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Resul
     let no_topics_requested = requested.as_ref().is_some_and(Vec::is_empty);
     let by_id = |topic: &RequestTopic| topic.name.is_none().then_some(TopicId(topic.topic_id));
     let ids: Vec<TopicId> = requested.iter().flatten().filter_map(by_id).collect();
-    let error_response = |error| Response { error_code: error::kafka_code(&error), ..Default::default() };
+    let error_response =
+        |error| Response { error_code: error_code_mapping::kafka_code(&error), ..Default::default() };
     let resolved_names = call.api.records.resolve_topic_names(&call.context, &ids).map_err(error_response)?;
     let mut unknown = Vec::new();
     let mut names = Vec::new();
@@ -160,7 +161,7 @@ fn topic_metadata(
             // client stops waiting for it.
             let name_error = topic_name::validate(&named_topic.name).err();
             let name_error = name_error.filter(|_| error.code == ErrorCode::UnknownTopic && may_create);
-            let error_code = error::kafka_code(name_error.as_ref().unwrap_or(error));
+            let error_code = error_code_mapping::kafka_code(name_error.as_ref().unwrap_or(error));
             MetadataResponseTopic { error_code, name, ..Default::default() }
         }
     }

@@ -57,7 +57,9 @@ use futures::future::{BoxFuture, FutureExt as _, ready};
 use crate::codec::{DecodeError, MessageVersion, Reader, WireField};
 use crate::request_context::KafkaRequestContext;
 
-use crate::header::{API_VERSIONS, RequestDecodeError, RequestHeader, SASL_AUTHENTICATE, SupportedApi};
+use crate::request_header::{
+    API_VERSIONS, RequestDecodeError, RequestHeader, SASL_AUTHENTICATE, SupportedApi,
+};
 use response_encoding::EncodeResponse;
 pub(crate) use response_encoding::ResponseAction;
 

@@ -6,7 +6,7 @@ use api::{ClassicMemberIdentity, KafkaCommitRequest, PartitionCommit};
 use wire::error_code::ErrorCode;
 use wire::ids::{LeaderEpoch, Offset, PartitionIndex, TopicPartition};
 
-use crate::error::{self, UNKNOWN_TOPIC_OR_PARTITION};
+use crate::error_code_mapping::{self, UNKNOWN_TOPIC_OR_PARTITION};
 use crate::request_context::KafkaRequestContext;
 use crate::shared_structs::TopicWithPartitions;
 
@@ -52,14 +52,14 @@ pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Respo
     };
     let committed = call.api.groups.commit_kafka_offsets(&call.context, commit).await;
     let mut rejected = BTreeMap::new();
-    let group_error = committed.as_ref().err().map(error::commit_error_code);
+    let group_error = committed.as_ref().err().map(error_code_mapping::commit_error_code);
     for failure in committed.unwrap_or_default() {
         // A partition-level denial concerns the topic, not the group.
         let is_denied = failure.error.code == ErrorCode::Denied;
         let code = if is_denied {
-            error::kafka_code(&failure.error)
+            error_code_mapping::kafka_code(&failure.error)
         } else {
-            error::commit_error_code(&failure.error)
+            error_code_mapping::commit_error_code(&failure.error)
         };
         rejected.insert((failure.topic_partition.topic, failure.topic_partition.partition.0), code);
     }

@@ -4,7 +4,7 @@ use api::DeleteOffsetsRequest;
 use wire::error_code::ErrorCode;
 
 use super::offset_commit::PartitionErrorCode;
-use crate::error::{self, GROUP_SUBSCRIBED_TO_TOPIC, NONE, UNKNOWN_TOPIC_OR_PARTITION};
+use crate::error_code_mapping::{self, GROUP_SUBSCRIBED_TO_TOPIC, NONE, UNKNOWN_TOPIC_OR_PARTITION};
 use crate::request_context::{KafkaRequestContext, to_topic_partition};
 use crate::shared_structs::TopicWithPartitions;
 
@@ -37,7 +37,7 @@ pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Resul
                     // Any other error applies to the whole group.
                     _ => {
                         return Err(Response {
-                            error_code: error::group_error_code(&error),
+                            error_code: error_code_mapping::group_error_code(&error),
                             ..Default::default()
                         });
                     }

@@ -7,7 +7,7 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::{PartitionIndex, TopicPartition};
 
-use crate::error::{self, NONE};
+use crate::error_code_mapping::{self, NONE};
 use crate::request_context::{KafkaRequestContext, deduplicate, run_concurrently};
 use crate::shared_structs::TopicWithPartitions;
 
@@ -93,7 +93,7 @@ async fn fetch_group(
         Ok(offsets) => offsets,
         Err(error) if error.code == ErrorCode::UnknownGroup => Vec::new(),
         Err(error) => {
-            response.error_code = error::group_error_code(&error);
+            response.error_code = error_code_mapping::group_error_code(&error);
             return response;
         }
     };
@@ -196,7 +196,7 @@ fn partition_result(partition_index: i32, offset: Option<CommittedOffset>) -> Of
             ..no_offset
         },
         Some(Err(error)) if matches!(error.code, ErrorCode::Denied | ErrorCode::OffsetUndecided) => {
-            OffsetFetchResponsePartition { error_code: error::kafka_code(&error), ..no_offset }
+            OffsetFetchResponsePartition { error_code: error_code_mapping::kafka_code(&error), ..no_offset }
         }
         _ => no_offset,
     }

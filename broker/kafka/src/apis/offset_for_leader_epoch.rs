@@ -5,7 +5,7 @@ use api::EpochEndOffsetQuery;
 
 use crate::request_context::{KafkaRequestContext, map_partitions, to_topic_partition};
 use crate::shared_structs::TopicWithPartitions;
-use crate::{error, leader_epoch_mapping};
+use crate::{error_code_mapping, leader_epoch_mapping};
 
 messages! {
     struct Request {
@@ -60,7 +60,7 @@ async fn epoch_end_offset(
             result.leader_epoch = i32::try_from(epoch.0).unwrap_or(i32::MAX);
             result.end_offset = i64::try_from(end.0).unwrap_or(i64::MAX);
         }
-        Err(error) => result.error_code = error::fetch_error_code(&error),
+        Err(error) => result.error_code = error_code_mapping::fetch_error_code(&error),
     }
     result
 }

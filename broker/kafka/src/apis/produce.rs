@@ -9,7 +9,9 @@ use wire::record::{RecordError, clear_stray_producer_fields, split_batches, vali
 
 use super::ResponseAction;
 use crate::advertised_brokers::{BrokerEndpoint, LeaderIdAndEpoch, LeaderRedirects};
-use crate::error::{self, INVALID_RECORD, INVALID_REQUIRED_ACKS, NONE, UNKNOWN_TOPIC_OR_PARTITION};
+use crate::error_code_mapping::{
+    self, INVALID_RECORD, INVALID_REQUIRED_ACKS, NONE, UNKNOWN_TOPIC_OR_PARTITION,
+};
 use crate::request_context::{KafkaRequestContext, duration_from_ms};
 use crate::shared_structs::TopicWithPartitions;
 use crate::transaction_conversions::{
@@ -183,9 +185,9 @@ fn set_partition_error(
         ErrorCode::CorruptBatch | ErrorCode::UnsupportedVersion | ErrorCode::InvalidRequest => INVALID_RECORD,
         _ if api::is_producer_denial(error) => TRANSACTIONAL_ID_AUTHORIZATION_FAILED,
         _ if is_unmapped_producer(error) => INVALID_PRODUCER_ID_MAPPING,
-        _ => error::produce_error_code(error),
+        _ => error_code_mapping::produce_error_code(error),
     };
-    partition.error_message = error::client_message(error);
+    partition.error_message = error_code_mapping::client_message(error);
     partition.current_leader = LeaderIdAndEpoch::from_error(error, call, topic);
 }
 

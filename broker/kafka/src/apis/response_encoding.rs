@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use crate::codec::{MessageVersion, WireField, Writer};
-use crate::header::{API_VERSIONS, RequestHeader};
+use crate::request_header::{API_VERSIONS, RequestHeader};
 
 /// The action to take on the connection after a request. `BASE_MS` is the response message or, once encoded,
 /// its bytes.

@@ -9,7 +9,7 @@ use wire::error_code::ErrorCode;
 
 use super::ResponseAction;
 use super::sasl_handshake::{OAUTHBEARER, PLAIN};
-use crate::error::{self, ILLEGAL_SASL_STATE, SASL_AUTHENTICATION_FAILED};
+use crate::error_code_mapping::{self, ILLEGAL_SASL_STATE, SASL_AUTHENTICATION_FAILED};
 use crate::request_context::KafkaRequestContext;
 
 messages! {
@@ -53,7 +53,10 @@ pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Respo
         }),
         Err(error) => {
             call.session.advance_sasl(None);
-            reject_and_close(error::kafka_code(&error), error::client_message(&error))
+            reject_and_close(
+                error_code_mapping::kafka_code(&error),
+                error_code_mapping::client_message(&error),
+            )
         }
     }
 }

@@ -1,6 +1,6 @@
 //! `SaslHandshake`: selects the SASL mechanism.
 
-use crate::error::{ILLEGAL_SASL_STATE, NONE, UNSUPPORTED_SASL_MECHANISM};
+use crate::error_code_mapping::{ILLEGAL_SASL_STATE, NONE, UNSUPPORTED_SASL_MECHANISM};
 use crate::request_context::KafkaRequestContext;
 
 messages! {

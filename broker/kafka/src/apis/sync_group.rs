@@ -3,7 +3,7 @@
 use api::{ClassicMemberIdentity, SyncClassicRequest};
 use bytes::Bytes;
 
-use crate::error;
+use crate::error_code_mapping;
 use crate::request_context::KafkaRequestContext;
 
 messages! {
@@ -52,6 +52,8 @@ pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Respo
             assignment: Bytes::from(synced.assignment),
             ..Default::default()
         },
-        Err(error) => Response { error_code: error::group_error_code(&error), ..Default::default() },
+        Err(error) => {
+            Response { error_code: error_code_mapping::group_error_code(&error), ..Default::default() }
+        }
     }
 }

@@ -5,7 +5,7 @@ use proptest::prelude::*;
 use proptest::sample::select;
 
 use super::{ApiDispatchEntry, TABLE, fuzz_request};
-use crate::header::{RequestDecodeError, RequestHeader};
+use crate::request_header::{RequestDecodeError, RequestHeader};
 
 /// Builds a request frame for `api` with a valid header and the given body.
 fn frame(api: &ApiDispatchEntry, version: i16, body: &[u8]) -> Bytes {

@@ -7,7 +7,7 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
 use super::offset_commit::{OffsetCommitRequestPartition, to_partition_commit};
-use crate::error::NONE;
+use crate::error_code_mapping::NONE;
 use crate::request_context::{KafkaRequestContext, to_topic_partition};
 use crate::shared_structs::TopicWithPartitions;
 use crate::transaction_conversions::{producer_identity, txn_commit_error_code};

@@ -8,12 +8,12 @@
 #[macro_use]
 mod macros;
 
-mod buffers;
+mod chunked_buf;
 mod field;
 mod reader;
 mod writer;
 
-pub(crate) use buffers::ChunkedBuf;
+pub(crate) use chunked_buf::ChunkedBuf;
 pub(crate) use field::{FetchedRecordBatches, Nullable, WireField};
 pub(crate) use reader::{DecodeError, Reader};
 pub(crate) use writer::{Writer, total_len};

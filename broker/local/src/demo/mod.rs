@@ -2,7 +2,7 @@
 //! topic, kills a leader with SIGKILL under load, reads everything back, and prints a report that accounts
 //! for every record.
 
-mod acks;
+mod ack_latency_stats;
 mod report;
 mod verify;
 mod workload;
@@ -127,7 +127,7 @@ async fn run_scenario(args: &DemoArgs, dir: &std::path::Path) -> Result<DemoRepo
     print_stderr(&format!("{} brokers ready in {} ms", args.brokers, started.elapsed().as_millis()));
     let client = Client::connect(ClientConfig::new(cluster.bootstrap())).await?;
     let created = Instant::now();
-    crate::topics::create(&client, TOPIC, args.partitions, args.rf, START_TIMEOUT).await?;
+    crate::topic_admin_requests::create(&client, TOPIC, args.partitions, args.rf, START_TIMEOUT).await?;
     print_stderr(&format!(
         "topic {TOPIC}: {} partitions, rf {}, ready in {} ms",
         args.partitions,
@@ -170,7 +170,7 @@ async fn run_workload(args: &DemoArgs, cluster: &mut LocalCluster, client: &Clie
     }
     let steady_start = Instant::now();
     tokio::time::sleep(seconds * 4 / 10).await;
-    let victim = crate::topics::busiest_leader(client, TOPIC).await?;
+    let victim = crate::topic_admin_requests::busiest_leader(client, TOPIC).await?;
     let killed_at = Instant::now();
     cluster.kill(victim).await?;
     print_stderr(&format!("broker {victim} killed with SIGKILL"));
@@ -185,15 +185,15 @@ async fn run_workload(args: &DemoArgs, cluster: &mut LocalCluster, client: &Clie
 
     let read = workload::read_all(client, args.partitions, READ_IDLE_TIMEOUT).await?;
     let receipts: Vec<_> = acks.iter().map(|ack| (ack.id, ack.position)).collect();
-    let (ack_p50_ms, ack_p99_ms) = acks::percentiles(&acks, steady_start, killed_at);
+    let (ack_p50_ms, ack_p99_ms) = ack_latency_stats::percentiles(&acks, steady_start, killed_at);
     Ok(DemoReport {
         brokers: args.brokers,
         records: count(&control.sent),
         acked: u64::try_from(acks.len())?,
         read: u64::try_from(read.len())?,
         verdict: verify::verify(&receipts, &read),
-        unavailable_ms: u64::try_from(acks::longest_gap(&acks, killed_at).as_millis())?,
-        produce_mib_s: acks::round(mib_s),
+        unavailable_ms: u64::try_from(ack_latency_stats::longest_gap(&acks, killed_at).as_millis())?,
+        produce_mib_s: ack_latency_stats::round(mib_s),
         ack_p50_ms,
         ack_p99_ms,
         killed_broker: victim,

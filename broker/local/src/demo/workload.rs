@@ -10,7 +10,7 @@ use client::{Client, Producer, ProducerRecord, TopicPartition};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use super::acks::AckedRecordTiming;
+use super::ack_latency_stats::AckedRecordTiming;
 use super::verify::{RecordPosition, WriterSequenceId};
 
 /// The topic that the demo writes to.

@@ -2,12 +2,12 @@
 //! work at the prompt and as one-shot commands from another terminal, which connect through a Unix socket in
 //! the cluster's directory.
 
-mod commands;
+mod command_parser;
 mod control_socket;
 mod discovery_file;
+mod running_cluster;
 mod sample_traffic;
-mod session;
-mod tls;
+mod tls_and_admin_setup;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{BufRead, IsTerminal, Read};
@@ -27,9 +27,9 @@ use tokio::time::Instant;
 use crate::print::{print_stderr, print_stdout};
 use control_socket::CommandRequest;
 use discovery_file::DiscoveryFile;
-use session::{LoopControl, RunningDevCluster};
-use tls::DevCertsAndCredentials;
-pub use tls::{CreateCertificatesFn, write_secret};
+use running_cluster::{LoopControl, RunningDevCluster};
+use tls_and_admin_setup::DevCertsAndCredentials;
+pub use tls_and_admin_setup::{CreateCertificatesFn, write_secret};
 
 /// Maximum number of commands that can wait while another one runs. A user normally types one at a time.
 const COMMAND_QUEUE_CAPACITY: usize = 16;
@@ -42,7 +42,7 @@ const EXIT_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// command to the cluster that is already running in the same directory, for example
 /// `altair dev broker kill 2`.
 #[derive(Debug, Clone, Args)]
-#[command(after_help = format!("Commands (at the prompt, or as COMMAND):\n{}", commands::HELP))]
+#[command(after_help = format!("Commands (at the prompt, or as COMMAND):\n{}", command_parser::HELP))]
 pub struct DevArgs {
     /// Number of brokers.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=9))]
@@ -131,7 +131,7 @@ async fn run_async(
 
 async fn run_one_shot(args: &DevArgs, discovery_path: Option<&Path>) -> Result<ExitCode> {
     let line = args.words.join(" ");
-    if let Err(error) = commands::parse(&line) {
+    if let Err(error) = command_parser::parse(&line) {
         print_stderr(&format!("error: {error}"));
         return Ok(ExitCode::from(2));
     }
@@ -233,7 +233,7 @@ async fn command_loop(
         tokio::select! {
             request = requests.recv() => {
                 let Some(request) = request else { break };
-                let outcome = match commands::parse(&request.line) {
+                let outcome = match command_parser::parse(&request.line) {
                     Ok(command) => session.execute(command).await.map_err(|error| format!("{error:#}")),
                     Err(error) => Err(error),
                 };

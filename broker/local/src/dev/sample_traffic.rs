@@ -68,7 +68,7 @@ impl SampleTrafficTask {
         rf: u32,
         counters: &Arc<TrafficCounters>,
     ) -> Result<()> {
-        crate::topics::create(client, TOPIC, PARTITIONS, rf, CREATE_TOPIC_TIMEOUT).await?;
+        crate::topic_admin_requests::create(client, TOPIC, PARTITIONS, rf, CREATE_TOPIC_TIMEOUT).await?;
         let (producer, counters) = (client.producer(ProducerConfig::default())?, counters.clone());
         self.start(|stop| async move {
             let mut outcomes = JoinSet::new();
@@ -116,7 +116,7 @@ impl SampleTrafficTask {
         rf: u32,
         counters: &Arc<TrafficCounters>,
     ) -> Result<()> {
-        crate::topics::create(client, TOPIC, PARTITIONS, rf, CREATE_TOPIC_TIMEOUT).await?;
+        crate::topic_admin_requests::create(client, TOPIC, PARTITIONS, rf, CREATE_TOPIC_TIMEOUT).await?;
         let (mut consumer, counters) = (client.consumer(ConsumerConfig::default())?, counters.clone());
         consumer.assign_topic(TOPIC).await.context("assigning partitions to the sample consumer")?;
         self.start(|stop| async move {

@@ -20,8 +20,8 @@ use disk::{Disk, DiskError, memory_len};
 use wire::ids::Offset;
 
 use crate::LogError;
-use crate::append_times::{AppendTimesBySegment, decode_times, encode_times};
 use crate::paths::incoming_dir;
+use crate::segment_append_times::{AppendTimesBySegment, decode_times, encode_times};
 
 const MAGIC: [u8; 8] = *b"ALTRINST";
 const VERSION: u16 = 1;

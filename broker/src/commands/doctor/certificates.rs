@@ -5,8 +5,8 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::time::Duration;
 
-use broker::certificates;
 use broker::config::TlsConfig;
+use broker::tls_cert_reloading;
 use engine::runtime::{Clock, TlsMode};
 use x509_parser::pem::Pem;
 
@@ -22,7 +22,7 @@ pub(super) fn check(config: &TlsConfig) -> Vec<Finding> {
     if config.mode == TlsMode::Off {
         return Vec::new();
     }
-    if let Err(error) = certificates::load(config) {
+    if let Err(error) = tls_cert_reloading::load(config) {
         return vec![problem(format!("{error:#}"), "create certificates with altair certs create")];
     }
     let now = Clock::system().now_ms() / 1_000;

@@ -47,7 +47,7 @@ pub(crate) fn run(args: &DoctorArgs) -> anyhow::Result<ExitCode> {
         return Ok(ExitCode::FAILURE);
     }
     let is_healthy = worst_severity(&findings) != Severity::Problem;
-    Ok(if is_healthy { ExitCode::SUCCESS } else { ExitCode::from(cli::exit::UNHEALTHY) })
+    Ok(if is_healthy { ExitCode::SUCCESS } else { ExitCode::from(cli::exit_codes::UNHEALTHY) })
 }
 
 fn run_checks(loaded: &LoadedConfig) -> Vec<NamedFinding> {
@@ -83,9 +83,15 @@ fn format_table(findings: &[NamedFinding]) -> String {
     for (check, Finding { severity: state, message, advice }) in findings {
         // Writing to a `String` cannot fail. The text is sanitized because it can contain names from
         // untrusted files.
-        let _ = writeln!(text, "{:7}  {check:width$}  {}", state.name(), cli::sanitize::escape_line(message));
+        let _ = writeln!(
+            text,
+            "{:7}  {check:width$}  {}",
+            state.name(),
+            cli::terminal_escaping::escape_line(message)
+        );
         if !advice.is_empty() {
-            let _ = writeln!(text, "{:7}  {:width$}  -> {}", "", "", cli::sanitize::escape_line(advice));
+            let _ =
+                writeln!(text, "{:7}  {:width$}  -> {}", "", "", cli::terminal_escaping::escape_line(advice));
         }
     }
     let count = |state| findings.iter().filter(|(_, finding)| finding.severity == state).count();

@@ -12,7 +12,7 @@ use tokio::time::timeout;
 
 use super::finding::{Finding, NamedFinding, ok, problem, warning};
 use super::running_broker::DataDirLockHolder;
-use crate::commands::health;
+use crate::commands::health_probe;
 
 /// Timeout for a DNS lookup or a connection attempt.
 const NETWORK_TIMEOUT: Duration = Duration::from_secs(3);
@@ -39,7 +39,7 @@ async fn check_ports(config: &BrokerConfig, running: Option<&DataDirLockHolder>)
     let is_taken = |error: &io::Error| error.kind() == io::ErrorKind::AddrInUse;
     let is_any_taken = attempts.iter().any(|(_, bound)| bound.as_ref().is_err_and(is_taken));
     let is_altair =
-        is_any_taken && running.is_none() && health::is_alive(config.http.addr, NETWORK_TIMEOUT).await;
+        is_any_taken && running.is_none() && health_probe::is_alive(config.http.addr, NETWORK_TIMEOUT).await;
     let to_finding = |(listener, bound): (ListenerSettings<'_>, io::Result<()>)| {
         let (key, address) = (listener.addr_key, listener.address);
         let message = format!("{address} ({key})");

@@ -7,7 +7,7 @@ use std::path::Path;
 use settings::setting_types::StringSetting;
 use settings::{AllowedRange, ConfigSection as _, SecretSettingType, SecretText, section};
 
-use super::super::layers::{LayerOriginsAndProblems, LayeredConfigBuilder};
+use super::super::layered_builder::{LayerOriginsAndProblems, LayeredConfigBuilder};
 
 section! {
     /// The admin user.

@@ -8,12 +8,12 @@ use wire::error_code::ErrorCode;
 use wire::pb;
 
 use self::args::{AclCommand, AclOperationArg, AclResourceType, AclSelectorArgs};
-use super::view::non_empty;
+use super::format_helpers::non_empty;
 use crate::context::CommandContext;
 use crate::error_hints;
-use crate::exit::{CommandFailure, DENIED};
+use crate::exit_codes::{CommandFailure, DENIED};
 use crate::output::{CommandOutput, Row, kind};
-use crate::value_parsing::value_name;
+use crate::value_parse_and_format::value_name;
 
 kind! {
     RULES = "rules" [

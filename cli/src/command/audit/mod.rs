@@ -15,15 +15,15 @@ use wire::ids::PartitionIndex;
 use wire::topic_name::AUDIT;
 
 use self::args::{AuditCommand, AuditFilter};
-use super::view::non_empty;
-use crate::cluster_time;
+use super::format_helpers::non_empty;
 use crate::context::CommandContext;
-use crate::exit::CommandFailure;
-use crate::interrupt::TerminationSignals;
+use crate::exit_codes::CommandFailure;
 use crate::output::{CommandOutput, OutputFormat, Row, display_limit, join_truncated, kind};
-use crate::sanitize;
+use crate::relative_time_resolution;
 use crate::stderr_messages;
-use crate::value_parsing::value_name;
+use crate::terminal_escaping;
+use crate::termination_signals::TerminationSignals;
+use crate::value_parse_and_format::value_name;
 
 /// Maximum time that one poll waits for records.
 const POLL_TIMEOUT: Duration = Duration::from_millis(500);
@@ -66,7 +66,7 @@ pub(crate) async fn run(context: &CommandContext, command: AuditCommand) -> Resu
             reader.follow().await
         }
         AuditCommand::Search { since, wanted: filter, count } => {
-            let since = cluster_time::resolve(&client, since).await?;
+            let since = relative_time_resolution::resolve(&client, since).await?;
             let from = since.map_or(Position::Earliest, Position::Timestamp);
             let (from, end) = (reader.find_offset(from).await?, reader.find_offset(Position::Latest).await?);
             reader.seek(from)?;
@@ -226,7 +226,7 @@ fn print(context: &CommandContext, entry: Value) -> Result<(), CommandFailure> {
     {
         let cells = row(entry).cells;
         let visible_cells = cells.get(..6).unwrap_or(&cells);
-        writeln!(out, "{}", sanitize::escape_line(&visible_cells.join("  ")))?;
+        writeln!(out, "{}", terminal_escaping::escape_line(&visible_cells.join("  ")))?;
     } else {
         writeln!(out, "{entry}")?;
     }

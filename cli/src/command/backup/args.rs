@@ -6,7 +6,7 @@ use clap_complete::ArgValueCompleter;
 use wire::place::LogPosition;
 
 use crate::completion_candidates;
-use crate::value_parsing;
+use crate::value_parse_and_format;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum BackupCommand {
@@ -82,7 +82,7 @@ pub(crate) struct BackupCreateArgs {
     pub(crate) topics: Vec<String>,
     /// After the backup, delete restore points older than this, such as 30d, and the files that only they
     /// need [default: keep all]
-    #[arg(long, value_name = "DURATION", value_parser = value_parsing::parse_duration_ms)]
+    #[arg(long, value_name = "DURATION", value_parser = value_parse_and_format::parse_duration_ms)]
     pub(crate) keep: Option<u64>,
     /// Show what would be backed up without writing anything
     #[arg(long)]
@@ -111,7 +111,7 @@ pub(crate) struct BackupRestoreArgs {
     #[arg(long, requires = "rename")]
     pub(crate) groups: bool,
     /// Restore the topic as it was at this time (2026-11-20T10:00Z, or -2h for two hours ago) [default: the newest backup]
-    #[arg(long, visible_alias = "at", value_name = "TIME", allow_hyphen_values = true, value_parser = value_parsing::parse_time)]
+    #[arg(long, visible_alias = "at", value_name = "TIME", allow_hyphen_values = true, value_parser = value_parse_and_format::parse_time)]
     pub(crate) until: Option<LogPosition>,
     /// Replication factor [default: that of the original topic]
     #[arg(long = "rf", visible_alias = "replication-factor", value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]

@@ -1,8 +1,8 @@
 //! The `backup` command: copies topics to storage outside the cluster and restores them.
 
 pub(crate) mod args;
+mod output_format;
 mod progress_bar;
-mod view;
 
 use std::collections::BTreeSet;
 
@@ -10,22 +10,22 @@ use backup::{BackupOptions, ClusterClients, CopyProgress, RestoreOptions};
 
 use self::args::{BackupCommand, BackupCreateArgs, BackupRestoreArgs, S3EndpointArgs};
 use self::progress_bar::with_progress_bar;
-use crate::cluster_time;
 use crate::context::CommandContext;
 use crate::error_hints::shell_quote;
-use crate::exit::{CommandFailure, UNHEALTHY};
+use crate::exit_codes::{CommandFailure, UNHEALTHY};
 use crate::output::CommandOutput;
+use crate::relative_time_resolution;
 use crate::stderr_messages;
-use crate::value_parsing::{format_size, pluralize};
+use crate::value_parse_and_format::{format_size, pluralize};
 
 const DRY_RUN_NOTE: &str = "nothing was changed; run again without --dry-run to apply";
 
 pub(crate) async fn run(context: &CommandContext, command: BackupCommand) -> Result<(), CommandFailure> {
     let kind = match &command {
-        BackupCommand::Create(_) | BackupCommand::Restore(_) => &view::TOPICS,
-        BackupCommand::List { name: None, .. } => &view::BACKUPS,
-        BackupCommand::List { .. } => &view::RESTORE_POINTS,
-        BackupCommand::Verify { .. } => &view::FAULTS,
+        BackupCommand::Create(_) | BackupCommand::Restore(_) => &output_format::TOPICS,
+        BackupCommand::List { name: None, .. } => &output_format::BACKUPS,
+        BackupCommand::List { .. } => &output_format::RESTORE_POINTS,
+        BackupCommand::Verify { .. } => &output_format::FAULTS,
     };
     context.out.exit_if_field_help(kind)?;
     match command {
@@ -55,8 +55,9 @@ async fn create(context: &CommandContext, args: BackupCreateArgs) -> Result<(), 
     let work = backup::create(&cluster, store.as_ref(), &options, &progress);
     let created = with_progress_bar(context, &progress, !args.no_progress && !args.dry_run, work).await?;
     let run = &created.stored.run;
-    let rows = run.topics.iter().map(|topic| view::topic(&topic.name, topic, run.moment_ms)).collect();
-    let mut view = CommandOutput::list(&view::TOPICS, rows);
+    let rows =
+        run.topics.iter().map(|topic| output_format::topic(&topic.name, topic, run.moment_ms)).collect();
+    let mut view = CommandOutput::list(&output_format::TOPICS, rows);
     stderr_messages::warn(&run.warnings);
     if args.dry_run {
         let records = pluralize(progress.total_records(), "record");
@@ -92,13 +93,14 @@ async fn list(
     let store = from.open(endpoint.endpoint.as_deref(), context.timeout())?;
     let Some(name) = name else {
         let listed = backup::list_backups(store.as_ref()).await?;
-        return context
-            .out
-            .show(CommandOutput::list(&view::BACKUPS, listed.iter().map(view::backup).collect()));
+        return context.out.show(CommandOutput::list(
+            &output_format::BACKUPS,
+            listed.iter().map(output_format::backup).collect(),
+        ));
     };
     let runs = backup::list_runs(store.as_ref(), &name).await?;
-    let rows = runs.iter().map(|stored_run| view::run(&name, &stored_run.run)).collect();
-    context.out.show(CommandOutput::list(&view::RESTORE_POINTS, rows))
+    let rows = runs.iter().map(|stored_run| output_format::run(&name, &stored_run.run)).collect();
+    context.out.show(CommandOutput::list(&output_format::RESTORE_POINTS, rows))
 }
 
 async fn verify(
@@ -118,7 +120,10 @@ async fn verify(
         pluralize(u64::try_from(verified.files).unwrap_or(u64::MAX), "file"),
         format_size(verified.bytes)
     );
-    let view = CommandOutput::list(&view::FAULTS, verified.faults.iter().map(view::fault).collect());
+    let view = CommandOutput::list(
+        &output_format::FAULTS,
+        verified.faults.iter().map(output_format::fault).collect(),
+    );
     if verified.faults.is_empty() {
         return context.out.show(view.detail(format!("backup {name} is intact")).note(summary));
     }
@@ -130,7 +135,7 @@ async fn restore(context: &CommandContext, args: BackupRestoreArgs) -> Result<()
     let (cluster, store) =
         (connect(context)?, args.from.open(args.endpoint.endpoint.as_deref(), context.timeout())?);
     let progress = CopyProgress::default();
-    let until_ms = cluster_time::resolve(&cluster.client, args.until).await?;
+    let until_ms = relative_time_resolution::resolve(&cluster.client, args.until).await?;
     let options = RestoreOptions {
         name: args.name,
         topics: args.topics,
@@ -142,8 +147,11 @@ async fn restore(context: &CommandContext, args: BackupRestoreArgs) -> Result<()
     };
     let work = backup::restore(&cluster, store.as_ref(), &options, &progress);
     let restored = with_progress_bar(context, &progress, !args.no_progress && !args.dry_run, work).await?;
-    let rows = restored.iter().map(|topic| view::topic(&topic.name, &topic.source, topic.time_ms)).collect();
-    let mut view = CommandOutput::list(&view::TOPICS, rows);
+    let rows = restored
+        .iter()
+        .map(|topic| output_format::topic(&topic.name, &topic.source, topic.time_ms))
+        .collect();
+    let mut view = CommandOutput::list(&output_format::TOPICS, rows);
     let warnings: BTreeSet<String> = restored.iter().flat_map(|topic| topic.warnings.clone()).collect();
     stderr_messages::warn(&Vec::from_iter(warnings));
     for note in restored.iter().flat_map(|topic| &topic.notes) {

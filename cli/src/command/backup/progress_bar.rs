@@ -9,10 +9,10 @@ use indicatif::{ProgressBar, ProgressStyle};
 use wire::api_error::ApiError;
 
 use crate::context::CommandContext;
-use crate::exit::{CommandFailure, ERROR};
-use crate::interrupt::TerminationSignals;
+use crate::exit_codes::{CommandFailure, ERROR};
 use crate::stderr_messages;
-use crate::value_parsing::format_size;
+use crate::termination_signals::TerminationSignals;
+use crate::value_parse_and_format::format_size;
 
 const REFRESH_INTERVAL: Duration = Duration::from_millis(200);
 

@@ -8,13 +8,13 @@ use tokio::time::Instant;
 use wire::error_code::ErrorCode;
 
 use super::args::BenchConsumeCommandArgs;
-use super::measure::{BenchRecordStats, LiveThroughputDisplay, MeasurementWindow};
 use super::report::BenchCommandResult as BenchResult;
 use super::resource_usage::CpuSnapshot;
-use super::topic::BenchTopic;
+use super::stats_and_progress::{BenchRecordStats, LiveThroughputDisplay, MeasurementWindow};
+use super::topic_setup::BenchTopic;
 use super::workload::{ProducerWorkload, StopCondition, WorkloadRunParams, producer_config, send};
 use crate::context::CommandContext;
-use crate::exit::CommandFailure;
+use crate::exit_codes::CommandFailure;
 
 /// Maximum time for writing the records that the benchmark then reads.
 const PRELOAD_TIMEOUT: Duration = Duration::from_secs(600);

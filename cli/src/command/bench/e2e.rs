@@ -9,15 +9,17 @@ use tokio::time::Instant;
 use wire::error_code::ErrorCode;
 
 use super::args::BenchE2eCommandArgs;
-use super::measure::{BenchRecordStats, ConsumedRecordStats, LiveThroughputDisplay, MeasurementWindow};
 use super::produce::measure_usage;
 use super::report::BenchCommandResult as BenchResult;
-use super::topic::BenchTopic;
+use super::stats_and_progress::{
+    BenchRecordStats, ConsumedRecordStats, LiveThroughputDisplay, MeasurementWindow,
+};
+use super::topic_setup::BenchTopic;
 use super::workload::{
     ProducerWorkload, SendTimeStampCodec, StopCondition, WorkloadRunParams, producer_config, send,
 };
 use crate::context::CommandContext;
-use crate::exit::CommandFailure;
+use crate::exit_codes::CommandFailure;
 
 /// Maximum time to wait for the last records to arrive.
 const ARRIVAL_TIMEOUT: Duration = Duration::from_secs(30);

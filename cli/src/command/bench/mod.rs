@@ -8,19 +8,19 @@
 pub(crate) mod args;
 mod consume;
 mod e2e;
-mod measure;
 mod produce;
 mod report;
 mod resource_usage;
-mod topic;
+mod stats_and_progress;
+mod topic_setup;
 mod workload;
 
 use args::BenchCommand;
 use report::RESULT;
-use topic::with_bench_topic;
+use topic_setup::with_bench_topic;
 
 use crate::context::CommandContext;
-use crate::exit::CommandFailure;
+use crate::exit_codes::CommandFailure;
 
 /// Runs one benchmark.
 pub(crate) async fn run(context: &CommandContext, bench: BenchCommand) -> Result<(), CommandFailure> {

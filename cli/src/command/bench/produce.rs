@@ -4,13 +4,13 @@ use client::Producer;
 use futures::future::try_join_all;
 
 use super::args::BenchProduceCommandArgs;
-use super::measure::{BenchRecordStats, LiveThroughputDisplay, MeasurementWindow};
 use super::report::BenchCommandResult as BenchResult;
 use super::resource_usage::{CpuSnapshot, ResourceUsage};
-use super::topic::BenchTopic;
+use super::stats_and_progress::{BenchRecordStats, LiveThroughputDisplay, MeasurementWindow};
+use super::topic_setup::BenchTopic;
 use super::workload::{ProducerWorkload, StopCondition, WorkloadRunParams, producer_config, send};
 use crate::context::CommandContext;
-use crate::exit::CommandFailure;
+use crate::exit_codes::CommandFailure;
 
 pub(super) async fn measure(
     context: &CommandContext,

@@ -10,9 +10,9 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use super::args::{ProducerTuningArgs, WorkloadPreset};
-use super::measure::{BenchRecordStats, LiveThroughputDisplay, MeasurementWindow};
+use super::stats_and_progress::{BenchRecordStats, LiveThroughputDisplay, MeasurementWindow};
 use crate::context::millis;
-use crate::exit::CommandFailure;
+use crate::exit_codes::CommandFailure;
 
 /// Maximum number of pending acknowledgements per channel; sending blocks at the limit. This is more than the
 /// number of small records that fit in the SDK's buffer.

@@ -5,7 +5,7 @@ use std::time::Duration;
 use wire::pb;
 
 use crate::context::CommandContext;
-use crate::exit::CommandFailure;
+use crate::exit_codes::CommandFailure;
 
 /// Interval between status requests while waiting for the cluster to become healthy.
 pub(super) const HEALTH_POLL_INTERVAL: Duration = Duration::from_millis(200);

@@ -19,10 +19,10 @@ use super::printer::RecordPrinter;
 use crate::args::ConsumeArgs;
 use crate::context::CommandContext;
 use crate::error_hints::shell_quote;
-use crate::exit::{CommandFailure, ERROR};
-use crate::interrupt::TerminationSignals;
+use crate::exit_codes::{CommandFailure, ERROR};
 use crate::stderr_messages;
-use crate::value_parsing::pluralize;
+use crate::termination_signals::TerminationSignals;
+use crate::value_parse_and_format::pluralize;
 
 /// Time allowed for the group to reassign a dead member's partitions after its session expires.
 const REBALANCE_GRACE_PERIOD: Duration = Duration::from_secs(5);

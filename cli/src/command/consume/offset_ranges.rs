@@ -12,10 +12,10 @@ use wire::ids::PartitionIndex;
 use wire::place::{LogPosition, Range};
 
 use crate::args::ConsumeArgs;
-use crate::cluster_time;
-use crate::exit::{CommandFailure, UNAVAILABLE, exit_code};
+use crate::exit_codes::{CommandFailure, UNAVAILABLE, exit_code};
 use crate::output::join_truncated;
-use crate::value_parsing::pluralize;
+use crate::relative_time_resolution;
+use crate::value_parse_and_format::pluralize;
 
 /// Maximum time that one poll waits for records.
 pub(super) const POLL_TIMEOUT: Duration = Duration::from_millis(500);
@@ -182,7 +182,7 @@ impl<'a> SelectedPartitionOffsets<'a> {
             }
             LogPosition::Before(n) => return self.before_end(n).await,
             LogPosition::Time(ms) => ms,
-            LogPosition::Ago(ms) => cluster_time::ago(self.lookup.0, ms).await?,
+            LogPosition::Ago(ms) => relative_time_resolution::ago(self.lookup.0, ms).await?,
         };
         let partitions: Vec<TopicPartition> = self.begin.keys().cloned().collect();
         resolve_offsets(self.lookup, &partitions, Position::Timestamp(at_time)).await

@@ -16,10 +16,10 @@ use super::super::record_format::{format_bytes, record_json};
 use crate::args::ConsumeArgs;
 use crate::context::CommandContext;
 use crate::output::OutputFormat;
-use crate::sanitize;
 use crate::stderr_messages;
-use crate::value_parsing::{pluralize, time_text};
-use crate::yaml::to_yaml;
+use crate::terminal_escaping;
+use crate::value_parse_and_format::{pluralize, time_text};
+use crate::yaml_output::to_yaml;
 
 /// Maximum time to wait for the final flush when the command ends.
 const FINAL_FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
@@ -78,7 +78,7 @@ impl RecordPrinter {
             OutputFormat::Value | OutputFormat::Help => {
                 let value = record.value.as_deref().unwrap_or_default();
                 if self.on_terminal {
-                    self.put(&sanitize::escape_text(&String::from_utf8_lossy(value)));
+                    self.put(&terminal_escaping::escape_text(&String::from_utf8_lossy(value)));
                 } else {
                     self.buffer.extend_from_slice(value);
                 }
@@ -101,7 +101,11 @@ impl RecordPrinter {
     }
 
     fn put_document(&mut self, document: &str) {
-        if self.on_terminal { self.put(&sanitize::escape_json(document)) } else { self.put(document) }
+        if self.on_terminal {
+            self.put(&terminal_escaping::escape_json(document))
+        } else {
+            self.put(document)
+        }
     }
 
     fn put_row(&mut self, record: &ConsumedRecord) {

@@ -1,10 +1,10 @@
 //! The `debug bundle` command: collects diagnostics for support into one archive. The archive contains no
 //! secrets, and contains records only on request.
 
-pub(crate) mod archive;
 pub(crate) mod args;
-mod collect;
+mod collect_bundle_contents;
 mod recent_records;
+pub(crate) mod tar_gz_archive;
 
 use std::io::Write as _;
 use std::os::unix::fs::OpenOptionsExt as _;
@@ -14,15 +14,15 @@ use serde_json::json;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
-use self::archive::{ArchiveEntry, pack};
 use self::args::{DebugBundleArgs, DebugCommand};
-use self::collect::BundleContents;
-use crate::command::view::non_empty;
+use self::collect_bundle_contents::BundleContents;
+use self::tar_gz_archive::{ArchiveEntry, pack};
+use crate::command::format_helpers::non_empty;
 use crate::context::CommandContext;
-use crate::exit::CommandFailure;
+use crate::exit_codes::CommandFailure;
 use crate::output::{CommandOutput, Row, kind};
 use crate::stderr_messages;
-use crate::value_parsing::{format_size, pluralize};
+use crate::value_parse_and_format::{format_size, pluralize};
 
 kind! {
     BUNDLES = "bundles" [file "FILE", "SIZE", "FILES" Number, "MISSING"]
@@ -48,7 +48,7 @@ async fn bundle(context: &CommandContext, args: &DebugBundleArgs) -> Result<(), 
     if path.exists() {
         return Err(write_failure(&path, "the file already exists"));
     }
-    let mut collected = collect::collect_all(context).await?;
+    let mut collected = collect_bundle_contents::collect_all(context).await?;
     if args.records > 0 {
         recent_records::add(context, args.records, &mut collected).await;
     }

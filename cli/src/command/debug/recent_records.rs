@@ -7,11 +7,11 @@ use client::{ConsumerConfig, Position, TopicPartition};
 use tokio::time::Instant;
 use wire::pb;
 
-use super::archive::ArchiveEntry;
-use super::collect::BundleContents;
+use super::collect_bundle_contents::BundleContents;
+use super::tar_gz_archive::ArchiveEntry;
 use crate::command::record_format::record_json;
 use crate::context::CommandContext;
-use crate::exit::CommandFailure;
+use crate::exit_codes::CommandFailure;
 
 /// Size limit for one topic's records in a bundle. Further records are omitted.
 const MAX_BYTES_PER_TOPIC: usize = 64 << 20;

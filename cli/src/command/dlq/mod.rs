@@ -1,7 +1,7 @@
 //! The `dlq` command: lists, inspects, redrives and drops the records in dead-letter topics.
 
 pub(crate) mod args;
-mod view;
+mod output_format;
 
 use std::collections::BTreeSet;
 
@@ -9,14 +9,14 @@ use serde_json::json;
 use wire::pb;
 
 use self::args::{DeadLetterFilter, DlqCommand, DlqRedriveOrDropArgs};
-use self::view::{DEAD_LETTERS, SETTLED, TOPICS, dead_letter_row, format_dead_letter, topic_row};
-use crate::cluster_time;
+use self::output_format::{DEAD_LETTERS, SETTLED, TOPICS, dead_letter_row, format_dead_letter, topic_row};
 use crate::context::CommandContext;
 use crate::error_hints::shell_quote;
-use crate::exit::CommandFailure;
+use crate::exit_codes::CommandFailure;
 use crate::output::{CommandOutput, Row};
+use crate::relative_time_resolution;
 use crate::stderr_messages;
-use crate::value_parsing::{self, format_count, pluralize};
+use crate::value_parse_and_format::{self, format_count, pluralize};
 
 /// Maximum number of dead letters per response. Each one contains its full record.
 const PAGE_SIZE: usize = 100;
@@ -110,7 +110,7 @@ async fn fetch_dead_letters(
         let limit = if filter.ids.is_empty() { (count - found.len()).saturating_add(1) } else { PAGE_SIZE };
         let request = pb::ListDeadLettersRequest {
             topic: topic.to_owned(),
-            reason: filter.reason.map(value_parsing::value_name).unwrap_or_default(),
+            reason: filter.reason.map(value_parse_and_format::value_name).unwrap_or_default(),
             key: filter.key.clone().map(Into::into),
             from_ms,
             until_ms,
@@ -143,7 +143,7 @@ async fn redrive_or_drop(
     let (from_ms, until_ms) = resolve_time_range(context, &args.which).await?;
     let preview = pb::SettleDeadLettersRequest {
         topic: args.topic.clone(),
-        reason: args.which.reason.map(value_parsing::value_name).unwrap_or_default(),
+        reason: args.which.reason.map(value_parse_and_format::value_name).unwrap_or_default(),
         key: args.which.key.clone().map(Into::into),
         from_ms,
         until_ms,
@@ -187,8 +187,8 @@ async fn resolve_time_range(
     filter: &DeadLetterFilter,
 ) -> Result<(i64, i64), CommandFailure> {
     let client = context.client()?;
-    let from = cluster_time::resolve(&client, filter.from).await?.unwrap_or(0);
-    let until = cluster_time::resolve(&client, filter.until).await?.unwrap_or(0);
+    let from = relative_time_resolution::resolve(&client, filter.from).await?.unwrap_or(0);
+    let until = relative_time_resolution::resolve(&client, filter.until).await?.unwrap_or(0);
     if until != 0 && from >= until {
         return Err(CommandFailure::usage("--until must be later than --from", "swap the two times"));
     }

@@ -11,11 +11,11 @@ use wire::error_code::ErrorCode;
 use wire::pb;
 
 use self::args::ExplainArgs;
-use crate::command::debug::archive::extract_file;
+use crate::command::debug::tar_gz_archive::extract_file;
 use crate::context::CommandContext;
-use crate::exit::{CommandFailure, UNHEALTHY};
+use crate::exit_codes::{CommandFailure, UNHEALTHY};
 use crate::output::{CommandOutput, kind};
-use crate::value_parsing::time_text;
+use crate::value_parse_and_format::time_text;
 
 kind! {
     DIAGNOSES = "answers" [name "NAME", state "STATE"] row(answer: &Diagnosis)

@@ -7,10 +7,10 @@ use clap_complete::ArgValueCompleter;
 use wire::place::LogPosition;
 
 use super::super::queue::args::NewGroupStartPosition;
-use super::super::queue::policy_args::DeliveryPolicyArgs;
+use super::super::queue::delivery_policy_args::DeliveryPolicyArgs;
 use crate::completion_candidates;
-use crate::value_parsing;
-use crate::watch::WatchArgs;
+use crate::value_parse_and_format;
+use crate::watch_flag::WatchArgs;
 
 /// Subcommands of `group`.
 #[derive(Debug, Subcommand)]
@@ -111,7 +111,7 @@ pub(crate) struct GroupCreateArgs {
     pub(crate) from: Option<NewGroupStartPosition>,
     /// Default lease (visibility timeout): how long a worker has to process a record; 1s to 12h [default:
     /// 30s]
-    #[arg(long, value_name = "DURATION", value_parser = value_parsing::parse_duration)]
+    #[arg(long, value_name = "DURATION", value_parser = value_parse_and_format::parse_duration)]
     pub(crate) lease: Option<Duration>,
     #[command(flatten)]
     pub(crate) rules: DeliveryPolicyArgs,
@@ -129,7 +129,7 @@ pub(crate) struct QueueUpdateArgs {
     #[arg(long = "topic", value_name = "TOPIC", value_delimiter = ',', add = ArgValueCompleter::new(completion_candidates::topics))]
     pub(crate) topics: Vec<String>,
     /// Default lease (visibility timeout): how long a worker has to process a record
-    #[arg(long, value_name = "DURATION", value_parser = value_parsing::parse_duration)]
+    #[arg(long, value_name = "DURATION", value_parser = value_parse_and_format::parse_duration)]
     pub(crate) lease: Option<Duration>,
     #[command(flatten)]
     pub(crate) rules: DeliveryPolicyArgs,

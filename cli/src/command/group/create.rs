@@ -8,17 +8,17 @@ use wire::pb::reset_offsets_request::To;
 use wire::topic_pattern::TopicPattern;
 
 use super::super::queue::args::NewGroupStartPosition;
+use super::super::queue::delivery_policy_args::DeliveryPolicyArgs;
 use super::super::queue::missing_topics_note;
-use super::super::queue::policy_args::DeliveryPolicyArgs;
-use super::super::queue::view as queue;
+use super::super::queue::output_format as queue;
 use super::args::{GroupCreateArgs, GroupMode};
-use super::queue_or_group;
-use super::view::{GROUPS, group_row};
+use super::group_kind_lookup;
+use super::output_format::{GROUPS, group_row};
 use crate::context::{CommandContext, millis};
 use crate::error_hints::shell_quote;
-use crate::exit::CommandFailure;
+use crate::exit_codes::CommandFailure;
 use crate::output::{CommandOutput, Row};
-use crate::value_parsing;
+use crate::value_parse_and_format;
 
 pub(super) async fn run(context: &CommandContext, args: &GroupCreateArgs) -> Result<(), CommandFailure> {
     let mut row = match args.mode {
@@ -43,8 +43,8 @@ pub(super) async fn run(context: &CommandContext, args: &GroupCreateArgs) -> Res
 async fn create_queue(context: &CommandContext, args: &GroupCreateArgs) -> Result<Row, CommandFailure> {
     let settings = pb::QueueSettings {
         topics: args.topics.clone(),
-        mode: Some(value_parsing::value_name(args.mode)),
-        start: args.from.map(value_parsing::value_name),
+        mode: Some(value_parse_and_format::value_name(args.mode)),
+        start: args.from.map(value_parse_and_format::value_name),
         lease_ms: args.lease.map(millis),
         ..args.rules.settings()
     };
@@ -142,7 +142,7 @@ async fn exists(context: &CommandContext, name: &str) -> Result<bool, CommandFai
     let request = pb::ListGroupsRequest { filter: name.to_owned() };
     let groups_found = groups.list_groups(context.log_request("Groups/ListGroups", request)).await?.groups;
     Ok(groups_found.iter().any(|group| group.group_id == name)
-        || queue_or_group::list_queues(context, name).await?.iter().any(|queue| queue.name == name))
+        || group_kind_lookup::list_queues(context, name).await?.iter().any(|queue| queue.name == name))
 }
 
 #[cfg(test)]

@@ -5,14 +5,16 @@ use std::fmt::Write;
 use serde_json::{Value, json};
 use wire::pb;
 
-use super::super::queue::{describe_queues, view as queue};
-use super::super::view::{check_item_error, format_record_count, format_time_lag, non_empty, nonzero_time};
-use super::queue_or_group::GroupNamesByMode;
-use super::view::{GROUPS, format_state, group_row, partition_row};
+use super::super::format_helpers::{
+    check_item_error, format_record_count, format_time_lag, non_empty, nonzero_time,
+};
+use super::super::queue::{describe_queues, output_format as queue};
+use super::group_kind_lookup::GroupNamesByMode;
+use super::output_format::{GROUPS, format_state, group_row, partition_row};
 use crate::context::CommandContext;
-use crate::exit::CommandFailure;
+use crate::exit_codes::CommandFailure;
 use crate::output::{CommandOutput, Row, kind, merge_json, render};
-use crate::value_parsing::{pluralize, time_text};
+use crate::value_parse_and_format::{pluralize, time_text};
 
 pub(super) async fn run(context: &CommandContext, names: &[String]) -> Result<(), CommandFailure> {
     let by_mode = GroupNamesByMode::lookup(context, names).await?;

@@ -3,12 +3,12 @@
 use serde_json::json;
 use wire::pb;
 
-use super::super::queue::{describe_queues, view as queue};
+use super::super::queue::{describe_queues, output_format as queue};
 use super::describe::{describe_groups, member_display_name};
-use super::queue_or_group::{self, GroupNamesByMode};
-use super::view::{LAGS, PARTITION_LAGS, lag_row, partition_row};
+use super::group_kind_lookup::{self, GroupNamesByMode};
+use super::output_format::{LAGS, PARTITION_LAGS, lag_row, partition_row};
 use crate::context::CommandContext;
-use crate::exit::CommandFailure;
+use crate::exit_codes::CommandFailure;
 use crate::output::{CommandOutput, Row};
 
 /// Maximum number of groups per `DescribeGroups` request.
@@ -43,7 +43,7 @@ async fn list_all_groups(context: &CommandContext) -> Result<GroupNamesByMode, C
     let groups = context.client()?.groups();
     let request = context.log_request("Groups/ListGroups", pb::ListGroupsRequest::default());
     let streams = groups.list_groups(request).await?.groups;
-    let queues = queue_or_group::list_queues(context, "").await?;
+    let queues = group_kind_lookup::list_queues(context, "").await?;
     Ok(GroupNamesByMode {
         streams: streams.into_iter().map(|group| group.group_id).collect(),
         queues: queues.into_iter().map(|queue| queue.name).collect(),

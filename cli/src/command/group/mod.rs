@@ -3,21 +3,21 @@
 pub(crate) mod args;
 mod create;
 mod describe;
+mod group_kind_lookup;
 mod lag;
-mod queue_or_group;
+mod output_format;
 pub(super) mod queue_seek;
 mod seek;
 mod update_delete_pause;
-mod view;
 
 use wire::pb;
 
 use self::args::GroupSubcommand;
-use self::view::{GROUPS, LAGS, PARTITION_LAGS, SEEKS, group_row};
-use super::queue::view as queue;
-use super::view::warn_if_stale;
+use self::output_format::{GROUPS, LAGS, PARTITION_LAGS, SEEKS, group_row};
+use super::format_helpers::warn_if_stale;
+use super::queue::output_format as queue;
 use crate::context::CommandContext;
-use crate::exit::CommandFailure;
+use crate::exit_codes::CommandFailure;
 use crate::output::{CommandOutput, Row};
 
 pub(crate) async fn run(context: &CommandContext, command: GroupSubcommand) -> Result<(), CommandFailure> {
@@ -54,7 +54,7 @@ pub(super) async fn all_rows(context: &CommandContext) -> Result<Vec<Row>, Comma
     let request = context.log_request("Groups/ListGroups", pb::ListGroupsRequest::default());
     let streams = context.client()?.groups().list_groups(request).await?.groups;
     let names = streams.into_iter().map(|group| group.group_id).collect();
-    let queues = queue_or_group::list_queues(context, "").await?;
+    let queues = group_kind_lookup::list_queues(context, "").await?;
     let queues = queues.iter().map(|description| Row::from_json(&GROUPS, queue::summary_json(description)));
     Ok(describe::rows(context, names).await?.into_iter().chain(queues).collect())
 }
@@ -66,7 +66,7 @@ async fn list(context: &CommandContext, filter: Option<&str>) -> Result<(), Comm
     let response = groups.list_groups(context.log_request("Groups/ListGroups", request)).await?;
     warn_if_stale(response.stale_ms);
     let streams = response.groups.iter().map(group_row);
-    let queues = queue_or_group::list_queues(context, filter).await?;
+    let queues = group_kind_lookup::list_queues(context, filter).await?;
     let queues = queues.iter().map(|description| Row::from_json(&GROUPS, queue::summary_json(description)));
     let mut rows: Vec<Row> = streams.chain(queues).collect();
     rows.sort_by(|a, b| a.name.cmp(&b.name));

@@ -5,16 +5,16 @@ use wire::pb;
 use wire::pb::seek_queue_request::To;
 use wire::place::LogPosition;
 
+use super::super::format_helpers::check_item_error;
 use super::super::sub::args::SubscriptionReplayArgs;
-use super::super::view::check_item_error;
-use super::view::SEEKS;
-use crate::cluster_time;
+use super::output_format::SEEKS;
 use crate::context::CommandContext;
 use crate::error_hints::shell_quote;
-use crate::exit::CommandFailure;
+use crate::exit_codes::CommandFailure;
 use crate::output::{CommandOutput, Row};
+use crate::relative_time_resolution;
 use crate::stderr_messages;
-use crate::value_parsing::pluralize;
+use crate::value_parse_and_format::pluralize;
 
 pub(crate) async fn run(
     context: &CommandContext,
@@ -69,7 +69,7 @@ async fn resolve_target(context: &CommandContext, position: LogPosition) -> Resu
         LogPosition::Offset(offset) => To::Offset(offset),
         LogPosition::Before(count) => To::BeforeEnd(count),
         LogPosition::Time(ms) => To::TimestampMs(ms),
-        LogPosition::Ago(ms) => To::TimestampMs(cluster_time::ago(&context.client()?, ms).await?),
+        LogPosition::Ago(ms) => To::TimestampMs(relative_time_resolution::ago(&context.client()?, ms).await?),
     })
 }
 

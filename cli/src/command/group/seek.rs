@@ -9,15 +9,15 @@ use wire::place::LogPosition;
 
 use super::super::sub::args::SubscriptionReplayArgs;
 use super::args::GroupSeekArgs;
-use super::queue_or_group::GroupNamesByMode;
+use super::group_kind_lookup::GroupNamesByMode;
+use super::output_format::{SEEKS, seek_row};
 use super::queue_seek;
-use super::view::{SEEKS, seek_row};
-use crate::cluster_time;
 use crate::context::CommandContext;
-use crate::exit::CommandFailure;
+use crate::exit_codes::CommandFailure;
 use crate::output::CommandOutput;
+use crate::relative_time_resolution;
 use crate::stderr_messages;
-use crate::value_parsing::parse_partition_name;
+use crate::value_parse_and_format::parse_partition_name;
 
 pub(super) async fn run(context: &CommandContext, args: &GroupSeekArgs) -> Result<(), CommandFailure> {
     if GroupNamesByMode::lookup(context, std::slice::from_ref(&args.name)).await?.is_queue(&args.name) {
@@ -25,7 +25,7 @@ pub(super) async fn run(context: &CommandContext, args: &GroupSeekArgs) -> Resul
     }
     let client = context.client()?;
     let now_ms = match args.to {
-        Some(LogPosition::Ago(_)) => cluster_time::now_ms(&client).await?,
+        Some(LogPosition::Ago(_)) => relative_time_resolution::now_ms(&client).await?,
         _ => 0,
     };
     let groups = client.groups();

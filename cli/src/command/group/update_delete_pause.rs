@@ -3,13 +3,13 @@
 use serde_json::json;
 use wire::pb;
 
-use super::super::queue::view as queue;
+use super::super::queue::output_format as queue;
 use super::args::QueueUpdateArgs;
-use super::queue_or_group::GroupNamesByMode;
-use super::view::{GROUPS, group_row};
+use super::group_kind_lookup::GroupNamesByMode;
+use super::output_format::{GROUPS, group_row};
 use crate::context::{CommandContext, millis};
 use crate::error_hints::shell_quote;
-use crate::exit::CommandFailure;
+use crate::exit_codes::CommandFailure;
 use crate::output::{CommandOutput, Row};
 use crate::stderr_messages;
 

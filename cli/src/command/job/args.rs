@@ -2,7 +2,7 @@
 
 use clap::{Args, Subcommand};
 
-use crate::watch::WatchArgs;
+use crate::watch_flag::WatchArgs;
 
 /// List, watch and cancel replica reassignments.
 #[derive(Debug, Subcommand)]

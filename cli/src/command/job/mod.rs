@@ -14,13 +14,13 @@ use wire::pb;
 use wire::pb::start_job_request::Order;
 
 use self::args::{CommonJobFlags, JobCommand};
-use super::view::non_empty;
+use super::format_helpers::non_empty;
 use crate::context::CommandContext;
-use crate::exit::CommandFailure;
-use crate::interrupt::TerminationSignals;
+use crate::exit_codes::CommandFailure;
 use crate::output::{CommandOutput, Row, display_limit, kind};
 use crate::stderr_messages;
-use crate::value_parsing::{format_duration_ms, format_size, pluralize};
+use crate::termination_signals::TerminationSignals;
+use crate::value_parse_and_format::{format_duration_ms, format_size, pluralize};
 
 kind! {
     JOBS = "jobs" [

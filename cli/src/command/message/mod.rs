@@ -6,13 +6,13 @@ use serde_json::json;
 use wire::pb;
 
 use self::args::MessageCommand;
+use super::format_helpers::{non_empty, nonzero_time};
 use super::record_format::{contents_json, contents_text};
-use super::view::{non_empty, nonzero_time};
 use crate::context::CommandContext;
-use crate::exit::CommandFailure;
+use crate::exit_codes::CommandFailure;
 use crate::output::{CommandOutput, Row, kind, render};
-use crate::sanitize;
-use crate::value_parsing::{parse_record_position, time_text};
+use crate::terminal_escaping;
+use crate::value_parse_and_format::{parse_record_position, time_text};
 
 kind! {
     TRACES = "traces" [time_ms "TIME" Time, group_id "GROUP", "EVENT"]
@@ -52,7 +52,7 @@ fn format_trace(name: &str, record: &pb::Record, steps: &[pb::TraceStep]) -> Str
         Row::from_json_with_cells(
             &TRACES,
             step_json(step),
-            [("EVENT", sanitize::escape_line(&step.what).into_owned())],
+            [("EVENT", terminal_escaping::escape_line(&step.what).into_owned())],
         )
     };
     let rows: Vec<Row> = steps.iter().map(row).collect();

@@ -4,12 +4,12 @@ use client::{ClientError, DeliveryError, Producer};
 use tokio::time::Instant;
 use wire::api_error::ApiError;
 
-use super::input_format::InputLocationFormatter;
+use super::delivery_report::{ProduceReport, SUMMARY, delivery_failure};
+use super::parser_selection::InputLocationFormatter;
 use super::record_factory::{ProducerRecordFactory, payload_bytes};
-use super::report::{ProduceReport, SUMMARY, delivery_failure};
 use crate::args::ProduceArgs;
 use crate::context::CommandContext;
-use crate::exit::CommandFailure;
+use crate::exit_codes::CommandFailure;
 use crate::input::{BackgroundInputReader, InputParser};
 use crate::output::CommandOutput;
 use crate::stderr_messages;

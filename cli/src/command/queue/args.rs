@@ -6,7 +6,7 @@ use clap::{Args, Subcommand, ValueEnum};
 use clap_complete::ArgValueCompleter;
 
 use crate::completion_candidates;
-use crate::value_parsing;
+use crate::value_parse_and_format;
 
 /// The initial position of a new group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -52,7 +52,7 @@ pub(crate) enum QueueSubcommand {
         #[command(flatten)]
         leases: SettleLeasesArgs,
         /// Delay the redelivery by this duration
-        #[arg(long, value_name = "DURATION", default_value = "0s", hide_default_value = true, value_parser = value_parsing::parse_duration)]
+        #[arg(long, value_name = "DURATION", default_value = "0s", hide_default_value = true, value_parser = value_parse_and_format::parse_duration)]
         after: Duration,
     },
     /// Negatively acknowledge (nack) records: retry after the backoff, or dead-letter them after
@@ -86,7 +86,7 @@ pub(crate) enum QueueSubcommand {
         #[command(flatten)]
         leases: SettleLeasesArgs,
         /// New lease duration, measured from now
-        #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = value_parsing::parse_duration)]
+        #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = value_parse_and_format::parse_duration)]
         lease: Duration,
     },
 }
@@ -100,10 +100,10 @@ pub(crate) struct ReceiveArgs {
     #[arg(short = 'n', long = "count", value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..))]
     pub(crate) count: u64,
     /// Lease duration (visibility timeout) [default: the queue's setting]
-    #[arg(long, value_name = "DURATION", value_parser = value_parsing::parse_duration)]
+    #[arg(long, value_name = "DURATION", value_parser = value_parse_and_format::parse_duration)]
     pub(crate) lease: Option<Duration>,
     /// How long to wait if no record is available
-    #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = value_parsing::parse_duration)]
+    #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = value_parse_and_format::parse_duration)]
     pub(crate) wait: Duration,
 }
 

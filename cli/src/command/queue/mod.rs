@@ -2,10 +2,10 @@
 //! with `group`.
 
 pub(crate) mod args;
-pub(crate) mod policy_args;
+pub(crate) mod delivery_policy_args;
+pub(crate) mod output_format;
 mod receive;
 mod settle;
-pub(crate) mod view;
 
 use futures::{StreamExt, TryStreamExt};
 use wire::pb;
@@ -14,7 +14,7 @@ use wire::topic_pattern::TopicPattern;
 
 use self::args::QueueSubcommand;
 use crate::context::{CommandContext, millis};
-use crate::exit::CommandFailure;
+use crate::exit_codes::CommandFailure;
 
 /// Maximum number of concurrent `DescribeQueue` requests. Each one queries the leaders of the queue's
 /// partitions.

@@ -13,11 +13,11 @@ use wire::pb::settlement::Outcome;
 use super::super::record_format::{format_bytes, record_json, to_consumed_record};
 use super::args::ReceiveArgs;
 use crate::context::{CommandContext, millis};
-use crate::exit::CommandFailure;
+use crate::exit_codes::CommandFailure;
 use crate::output::{OutputFormat, kind};
-use crate::sanitize;
 use crate::stderr_messages;
-use crate::yaml::to_yaml;
+use crate::terminal_escaping;
+use crate::yaml_output::to_yaml;
 
 /// Maximum number of records per `Receive` request.
 const MAX_RECORDS_PER_REQUEST: u64 = 10_000;
@@ -124,7 +124,11 @@ fn print(records: &[pb::LeasedRecord], format: OutputFormat, is_first: bool) -> 
         }
         let line = String::from_utf8_lossy(&line);
         let is_document = matches!(format, OutputFormat::Json | OutputFormat::Ndjson | OutputFormat::Yaml);
-        let visible = if is_document { sanitize::escape_json(&line) } else { sanitize::escape_text(&line) };
+        let visible = if is_document {
+            terminal_escaping::escape_json(&line)
+        } else {
+            terminal_escaping::escape_text(&line)
+        };
         out.write_all(visible.as_bytes())?;
     }
     out.flush()

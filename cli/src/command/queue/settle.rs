@@ -9,12 +9,12 @@ use wire::pb::settlement::Outcome;
 
 use super::args::SettleLeasesArgs;
 use crate::context::CommandContext;
-use crate::exit::CommandFailure;
+use crate::exit_codes::CommandFailure;
 use crate::input::BackgroundInputReader;
 use crate::input::delimiter_splitter::DelimiterSplitter;
 use crate::input::input_record::{InputRecord, RecordContent};
 use crate::output::{CommandOutput, Row, kind};
-use crate::value_parsing::{format_count, pluralize};
+use crate::value_parse_and_format::{format_count, pluralize};
 
 /// Maximum number of leases per `Settle` request.
 const MAX_LEASES_PER_REQUEST: usize = 10_000;

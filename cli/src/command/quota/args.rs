@@ -49,7 +49,7 @@ fn parse_byte_limit(text: &str) -> Result<QuotaFlagValue, String> {
     if text == "none" {
         Ok(QuotaFlagValue(None))
     } else {
-        crate::value_parsing::parse_size(text).map(|bytes| QuotaFlagValue(Some(bytes)))
+        crate::value_parse_and_format::parse_size(text).map(|bytes| QuotaFlagValue(Some(bytes)))
     }
 }
 

@@ -7,7 +7,7 @@ use wire::pb;
 
 use self::args::{QuotaCommand, QuotaEntity, QuotaFlagValue};
 use crate::context::CommandContext;
-use crate::exit::CommandFailure;
+use crate::exit_codes::CommandFailure;
 use crate::output::{CommandOutput, Row, kind};
 
 kind! {

@@ -4,7 +4,7 @@ use clap::Subcommand;
 use clap_complete::ArgValueCompleter;
 
 use crate::completion_candidates;
-use crate::watch::WatchArgs;
+use crate::watch_flag::WatchArgs;
 
 /// Subcommands of `schedule`.
 #[derive(Debug, Subcommand)]

@@ -8,9 +8,9 @@ use wire::pb;
 use self::args::DelayedRecordsCommand;
 use super::record_format::{contents_json, format_preview};
 use crate::context::CommandContext;
-use crate::exit::CommandFailure;
+use crate::exit_codes::CommandFailure;
 use crate::output::{CommandOutput, Row, kind};
-use crate::value_parsing::pluralize;
+use crate::value_parse_and_format::pluralize;
 
 /// Maximum number of records per response. Each one is returned in full.
 const PAGE_SIZE: usize = 100;

@@ -7,10 +7,10 @@ use clap_complete::ArgValueCompleter;
 use wire::place::LogPosition;
 
 use super::super::queue::args::NewGroupStartPosition;
-use super::super::queue::policy_args::DeliveryPolicyArgs;
+use super::super::queue::delivery_policy_args::DeliveryPolicyArgs;
 use crate::completion_candidates;
-use crate::value_parsing;
-use crate::watch::WatchArgs;
+use crate::value_parse_and_format;
+use crate::watch_flag::WatchArgs;
 
 /// Subcommands of `sub`.
 #[derive(Debug, Subcommand)]
@@ -90,7 +90,7 @@ pub(crate) enum SubscriptionCommand {
         #[arg(add = ArgValueCompleter::new(completion_candidates::subscriptions))]
         name: String,
         /// How long the old secret stays valid
-        #[arg(long, value_name = "DURATION", default_value = "24h", value_parser = value_parsing::parse_duration)]
+        #[arg(long, value_name = "DURATION", default_value = "24h", value_parser = value_parse_and_format::parse_duration)]
         overlap: Duration,
     },
 }
@@ -125,17 +125,17 @@ pub(crate) struct WebhookHttpSettingsArgs {
     #[arg(long, value_name = "N")]
     pub(crate) rate: Option<u32>,
     /// Timeout for the endpoint's response [default: 15s]
-    #[arg(long, value_name = "DURATION", value_parser = value_parsing::parse_duration)]
+    #[arg(long, value_name = "DURATION", value_parser = value_parse_and_format::parse_duration)]
     pub(crate) request_timeout: Option<Duration>,
     /// Maximum number of concurrent requests across all brokers; 0 lets the brokers adapt to the endpoint's
     /// backpressure [default: 0]
     #[arg(long, value_name = "N")]
     pub(crate) max_in_flight: Option<u32>,
     /// Timeout for connecting to the endpoint, including DNS lookup and TLS handshake [default: 3s]
-    #[arg(long, value_name = "DURATION", value_parser = value_parsing::parse_duration)]
+    #[arg(long, value_name = "DURATION", value_parser = value_parse_and_format::parse_duration)]
     pub(crate) connect_timeout: Option<Duration>,
     /// Interval between connection probes while there is nothing to send, or none [default: 15s]
-    #[arg(long, value_name = "DURATION", value_parser = value_parsing::parse_duration_or_none)]
+    #[arg(long, value_name = "DURATION", value_parser = value_parse_and_format::parse_duration_or_none)]
     pub(crate) probe_every: Option<Duration>,
     /// Header to add to every request, as 'NAME: VALUE', or @FILE with one header per line; can be repeated.
     /// Command lines are visible to other users of this machine, so pass secrets in a file or with
@@ -143,7 +143,7 @@ pub(crate) struct WebhookHttpSettingsArgs {
     #[arg(long = "header", short = 'H', value_name = "NAME: VALUE")]
     pub(crate) headers: Vec<String>,
     /// Header to add to every request, with its value read from an environment variable; can be repeated
-    #[arg(long, value_name = "NAME=VARIABLE", value_parser = value_parsing::parse_header)]
+    #[arg(long, value_name = "NAME=VARIABLE", value_parser = value_parse_and_format::parse_header)]
     pub(crate) header_env: Vec<(String, String)>,
 }
 

@@ -12,9 +12,9 @@ use self::args::SubscriptionCommand;
 use self::output_format::{SUBSCRIPTIONS, row};
 use super::group::queue_seek;
 use super::queue::describe_queues;
-use super::queue::view::{ATTEMPTS, attempt_row, format_queue};
+use super::queue::output_format::{ATTEMPTS, attempt_row, format_queue};
 use crate::context::CommandContext;
-use crate::exit::{CommandFailure, ERROR};
+use crate::exit_codes::{CommandFailure, ERROR};
 use crate::output::{CommandOutput, Row};
 
 pub(crate) async fn run(

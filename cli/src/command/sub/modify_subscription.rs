@@ -14,10 +14,10 @@ use super::output_format::{SUBSCRIPTIONS, changed_row};
 use super::webhook_headers;
 use crate::context::{CommandContext, millis};
 use crate::error_hints::shell_quote;
-use crate::exit::CommandFailure;
+use crate::exit_codes::CommandFailure;
 use crate::output::{CommandOutput, OutputFormat, Row};
 use crate::stderr_messages;
-use crate::value_parsing;
+use crate::value_parse_and_format;
 
 /// A one-line explanation of how an endpoint verifies the signature of a request.
 const SIGNATURE_HELP: &str = "the webhook-signature header is \"v1,\" followed by the base64-encoded HMAC-SHA256 of \
@@ -31,7 +31,7 @@ pub(super) async fn create(
     let settings = pb::QueueSettings {
         topics: args.topics.clone(),
         mode: args.order_by.map(DeliveryOrderArg::mode),
-        start: args.from.map(value_parsing::value_name),
+        start: args.from.map(value_parse_and_format::value_name),
         push: Some(push_settings(destination_url(&args.url, &args.to), &args.requests)?),
         ..args.rules.settings()
     };

@@ -2,7 +2,7 @@
 
 use wire::pb;
 
-use super::super::queue::view::{queue_json, state, summary_json};
+use super::super::queue::output_format::{queue_json, state, summary_json};
 use crate::output::{Row, kind};
 
 kind! {
@@ -65,7 +65,7 @@ fn format_url(subscription: &pb::QueueDescription) -> String {
 mod tests {
     use serde_json::Value;
 
-    use super::super::super::queue::view::tests::sample_queue as example;
+    use super::super::super::queue::output_format::tests::sample_queue as example;
     use super::*;
 
     #[test]

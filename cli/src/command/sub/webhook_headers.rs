@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use wire::error_code::ErrorCode;
 
 use super::args::WebhookHttpSettingsArgs;
-use crate::exit::CommandFailure;
+use crate::exit_codes::CommandFailure;
 
 /// Collects the headers from `--header` and `--header-env`.
 pub(super) fn read(

@@ -8,9 +8,9 @@ use serde_json::json;
 use wire::pb;
 
 use self::args::TokenCommand;
-use super::view::{non_empty, nonzero_time};
+use super::format_helpers::{non_empty, nonzero_time};
 use crate::context::CommandContext;
-use crate::exit::CommandFailure;
+use crate::exit_codes::CommandFailure;
 use crate::output::{CommandOutput, OutputFormat, Row, kind};
 use crate::stderr_messages;
 

@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 use wire::pb;
 use wire::topic_label::Selector;
 
-use crate::command::view::{format_retention, topic_status};
+use crate::command::format_helpers::{format_retention, topic_status};
 use crate::context::CommandContext;
 use crate::output::{Row, kind};
 

@@ -3,7 +3,7 @@
 use clap::Subcommand;
 use clap::builder::NonEmptyStringValueParser;
 
-use crate::watch::WatchArgs;
+use crate::watch_flag::WatchArgs;
 
 /// Inspect and abort the transactions of exactly-once producers.
 #[derive(Debug, Subcommand)]

@@ -8,7 +8,7 @@ use wire::pb;
 
 use self::args::TransactionSubcommand;
 use crate::context::CommandContext;
-use crate::exit::CommandFailure;
+use crate::exit_codes::CommandFailure;
 use crate::output::{CommandOutput, kind, render};
 
 kind! {

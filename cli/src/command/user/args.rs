@@ -2,7 +2,7 @@
 
 use clap::Subcommand;
 
-pub(crate) use super::password::PasswordSourceArgs;
+pub(crate) use super::password_input::PasswordSourceArgs;
 
 /// Subcommands of `user`.
 #[derive(Debug, Subcommand)]

@@ -1,16 +1,16 @@
 //! The `user` command: manages user accounts, roles and passwords.
 
 pub(crate) mod args;
-mod password;
+mod password_input;
 
 use serde_json::json;
 use wire::pb;
 
 use self::args::UserCommand;
-use super::view::nonzero_time;
+use super::format_helpers::nonzero_time;
 use crate::context::CommandContext;
 use crate::error_hints::shell_quote;
-use crate::exit::CommandFailure;
+use crate::exit_codes::CommandFailure;
 use crate::output::{CommandOutput, Row, kind};
 use crate::stderr_messages;
 

@@ -9,7 +9,7 @@ use verify::report::Report;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
-use crate::exit::CommandFailure;
+use crate::exit_codes::CommandFailure;
 
 /// File name of the history in the `--keep` directory.
 const HISTORY_FILE_NAME: &str = "history.jsonl";

@@ -2,21 +2,21 @@
 //! anomalies, or checks a saved history again.
 
 pub(crate) mod args;
+mod check_and_report;
 mod history_files;
 mod leader_transfers;
-mod progress;
+mod progress_display;
 mod run;
 mod temporary_topic;
-mod verdict;
 
 use std::path::PathBuf;
 
 use serde_json::Map;
 
 use self::args::VerifyCommand;
-use self::verdict::{VERDICTS, check_history, exit_status, show};
+use self::check_and_report::{VERDICTS, check_history, exit_status, show};
 use crate::context::CommandContext;
-use crate::exit::CommandFailure;
+use crate::exit_codes::CommandFailure;
 
 pub(crate) async fn run(context: &CommandContext, command: VerifyCommand) -> Result<(), CommandFailure> {
     if context.out.print_field_help(&VERDICTS)? {

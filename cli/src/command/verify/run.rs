@@ -17,15 +17,15 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
 use super::args::{InjectableFaultArg, VerifyRunArgs};
+use super::check_and_report::{check_history, exit_status, invalid_history, show};
 use super::history_files::HistoryFiles;
 use super::temporary_topic::{self, delete_command};
-use super::verdict::{check_history, exit_status, invalid_history, show};
-use super::{leader_transfers, progress};
+use super::{leader_transfers, progress_display};
 use crate::context::CommandContext;
-use crate::exit::{CommandFailure, ERROR};
-use crate::interrupt::TerminationSignals;
+use crate::exit_codes::{CommandFailure, ERROR};
 use crate::stderr_messages;
-use crate::value_parsing::{format_duration_ms, pluralize};
+use crate::termination_signals::TerminationSignals;
+use crate::value_parse_and_format::{format_duration_ms, pluralize};
 
 /// Duration of the workload if neither `--minutes` nor `--duration` is given.
 const DEFAULT_DURATION: Duration = Duration::from_secs(60);
@@ -146,7 +146,7 @@ impl VerifyRunner<'_> {
                 }
             }
         };
-        let display = progress::show(self.context, &progress, duration, &self.stop);
+        let display = progress_display::show(self.context, &progress, duration, &self.stop);
         let (_, interrupted, (), ()) = tokio::join!(workload.run(self.stop.clone()), timer, faults, display);
         Ok(interrupted)
     }

@@ -9,9 +9,9 @@ use wire::pb;
 
 use super::args::VerifyRunArgs;
 use crate::context::CommandContext;
-use crate::exit::CommandFailure;
+use crate::exit_codes::CommandFailure;
 use crate::stderr_messages;
-use crate::value_parsing::{pluralize, time_text};
+use crate::value_parse_and_format::{pluralize, time_text};
 
 /// Replication factor if `--rf` is not given and the cluster has enough brokers.
 const DEFAULT_RF: u32 = 3;
@@ -145,12 +145,14 @@ mod tests {
     #[test]
     fn topic_exists_and_not_enough_brokers_errors_have_hints() {
         let hint_and_exit_code = |code| match create_failure(ApiError::new(code, "x")) {
-            CommandFailure::Api(error) => (error.next_step().to_owned(), crate::exit::exit_code(error.code)),
+            CommandFailure::Api(error) => {
+                (error.next_step().to_owned(), crate::exit_codes::exit_code(error.code))
+            }
             other => panic!("{other:?}"),
         };
         let (next, exit) = hint_and_exit_code(ErrorCode::TopicExists);
-        assert!(next.contains("--topic-prefix") && exit == crate::exit::CONFLICT, "{next}");
+        assert!(next.contains("--topic-prefix") && exit == crate::exit_codes::CONFLICT, "{next}");
         let (next, exit) = hint_and_exit_code(ErrorCode::NotEnoughBrokers);
-        assert!(next.contains("--rf") && exit == crate::exit::CONFLICT, "{next}");
+        assert!(next.contains("--rf") && exit == crate::exit_codes::CONFLICT, "{next}");
     }
 }

@@ -1,8 +1,8 @@
 //! Checks that delayed records are delivered to their topic, and not before they are due. The general record
 //! checks already ensure that each appears only once and that rejected ones never appear.
 
-use super::context::{IndexedHistoryAndFindings, PartitionHistory, TopicPartitionRef, format_value};
 use super::findings::Anomaly;
+use super::indexed_history::{IndexedHistoryAndFindings, PartitionHistory, TopicPartitionRef, format_value};
 use crate::history::{CallOutcome, Delay, HistoryPosition, Op};
 
 /// Maximum clock skew between brokers, in milliseconds.
@@ -47,7 +47,7 @@ fn check_not_early(
         let first =
             partition.observations.partition_point(|seen| (seen.offset, seen.value) < (offset, *value));
         let seen = partition.observations.iter().skip(first).take_while(|seen| seen.offset == offset);
-        let is_early = |seen: &&super::context::ValueObservation| {
+        let is_early = |seen: &&super::indexed_history::ValueObservation| {
             seen.value == *value && context.call(seen.call).completed.is_some_and(|at| at.t < due)
         };
         if let Some(early) = { seen }.find(is_early) {

@@ -3,8 +3,8 @@
 
 use std::collections::BTreeMap;
 
-use super::context::{IndexedHistoryAndFindings, ObservationSource, TopicPartitionRef};
 use super::findings::Anomaly;
+use super::indexed_history::{IndexedHistoryAndFindings, ObservationSource, TopicPartitionRef};
 use crate::history::{Assign, CallOutcome, Commit, HistoryPosition, Op, PolledPartition, Response};
 
 /// A period in which one member owned a partition.

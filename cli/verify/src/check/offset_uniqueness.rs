@@ -1,7 +1,7 @@
 //! Checks that each offset has only one value and that each value has only one offset.
 
-use super::context::{IndexedHistoryAndFindings, PartitionHistory, TopicPartitionRef, format_value};
 use super::findings::Anomaly;
+use super::indexed_history::{IndexedHistoryAndFindings, PartitionHistory, TopicPartitionRef, format_value};
 use crate::history::{AckLevel, CallOutcome, Response};
 
 pub(super) fn check(context: &IndexedHistoryAndFindings<'_>) {
@@ -59,7 +59,7 @@ fn check_duplicates(
                      {first} ({}) and at offset {second} ({})",
                 format_value(value),
                 send.producer,
-                super::context::describe_call(context.history, call),
+                super::indexed_history::describe_call(context.history, call),
                 describe_offset(first),
                 describe_offset(second)
             )

@@ -1,9 +1,9 @@
 //! Checks that every value that was read had been sent, and that its send did not definitely fail.
 
-use super::context::{
+use super::findings::Anomaly;
+use super::indexed_history::{
     IndexedHistoryAndFindings, ObservationSource, PartitionHistory, TopicPartitionRef, format_value,
 };
-use super::findings::Anomaly;
 use crate::history::CallOutcome;
 
 pub(super) fn check(context: &IndexedHistoryAndFindings<'_>) {
@@ -30,7 +30,7 @@ fn check_partition(
             });
             continue;
         };
-        let describe_send = || super::context::describe_call(context.history, call);
+        let describe_send = || super::indexed_history::describe_call(context.history, call);
         if *send.topic != *partition_id.topic || send.part != partition_id.part {
             context.report(Anomaly::Phantom, &partition_id, || {
                 format!(
@@ -48,7 +48,7 @@ fn check_partition(
                 format!("{}, but {} definitely failed ({error})", describe_read(), describe_send())
             });
         }
-        let too_early = |seen: &&super::context::ValueObservation| {
+        let too_early = |seen: &&super::indexed_history::ValueObservation| {
             seen.source != ObservationSource::Ack
                 && context.call(seen.call).completed.is_some_and(|at| at.happens_before(call.invoked))
         };

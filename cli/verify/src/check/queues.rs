@@ -3,8 +3,8 @@
 
 use std::collections::BTreeMap;
 
-use super::context::{IndexedHistoryAndFindings, ObservationSource, TopicPartitionRef, format_value};
 use super::findings::Anomaly;
+use super::indexed_history::{IndexedHistoryAndFindings, ObservationSource, TopicPartitionRef, format_value};
 use crate::history::{
     CallOutcome, DeadLetter, HistoryPosition, Op, OpenQueue, ReceiveResponse, Response, Settle, SettleAction,
 };
@@ -212,7 +212,7 @@ impl<'h> QueueHistory<'h> {
                 }
                 let start = if context.expectations.retention { partition.log_start } else { 0 };
                 for group in partition.observations.chunk_by(|a, b| a.offset == b.offset) {
-                    let is_before = |seen: &&super::context::ValueObservation| {
+                    let is_before = |seen: &&super::indexed_history::ValueObservation| {
                         seen.source != ObservationSource::FinalRead
                             && context.call(seen.call).completed.is_some_and(|at| at.happens_before(invoked))
                     };

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::group::{Assign, Commit, Committed, CommittedOffsetResponse, Drain, Release};
-use super::queue::{
+use super::group_events::{Assign, Commit, Committed, CommittedOffsetResponse, Drain, Release};
+use super::queue_events::{
     Arrive, DeadLettersResponse, Empty, Letters, OpenQueue, Receive, ReceiveResponse, Settle,
 };
 

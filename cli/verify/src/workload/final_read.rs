@@ -11,9 +11,9 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::pb;
 
+use super::common_worker_state::WorkloadPartition;
 use super::replica_reader;
 use super::spec::WorkloadTopic;
-use super::worker::WorkloadPartition;
 use crate::history::{FinalRead, HistoryRecorder, Op, Response};
 
 /// Interval between checks of replicas that have not caught up, and between read attempts.

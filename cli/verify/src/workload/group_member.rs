@@ -12,9 +12,9 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use wire::pb;
 
+use super::common_worker_state::{CommonWorkerState, STOPPED, WorkloadPartition};
 use super::reader::{group_by_partition, sleep_or_stop};
 use super::spec::{GroupDrainSpec, GroupMemberSpec};
-use super::worker::{CommonWorkerState, STOPPED, WorkloadPartition};
 use crate::history::{
     Assign, CallId, Commit, Committed, CommittedOffsetResponse, Drain, HistoryRecorder, Op, PartitionCommit,
     Poll, PollResponse, Release, Response,

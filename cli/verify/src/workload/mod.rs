@@ -25,11 +25,12 @@
 //! # }
 //! ```
 
+mod common_worker_state;
 mod final_read;
 mod group_member;
-mod observer;
-mod progress;
-mod queue_lifecycle;
+mod offset_and_leader_observer;
+mod progress_counters;
+mod queue_create_and_drain;
 mod queue_worker;
 mod raw_writer;
 mod reader;
@@ -37,7 +38,6 @@ mod replica_reader;
 mod rng;
 mod spec;
 mod value_encoding;
-mod worker;
 mod writer;
 
 use std::sync::Arc;
@@ -45,22 +45,22 @@ use std::sync::Arc;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
+use self::common_worker_state::{CommonWorkerState, WorkloadPartition};
 use self::group_member::GroupMember;
-use self::observer::OffsetAndLeaderObserver;
+use self::offset_and_leader_observer::OffsetAndLeaderObserver;
 use self::queue_worker::QueueWorker;
 use self::raw_writer::RawProduceRpcWriter;
 use self::reader::PollingReaderWorker;
 use self::rng::WorkerRng;
-use self::worker::{CommonWorkerState, WorkloadPartition};
 use self::writer::SdkWriterWorker;
 use crate::history::HistoryRecorder;
 
 pub use self::final_read::{FinalReadSpec, FinalReadSummary, LaggingOrUnreadableReplica, final_read};
 pub use self::group_member::{GroupOrQueueDrainError, drain_group};
-pub use self::progress::{
+pub use self::progress_counters::{
     PartitionProgress, ProgressCountersHandle, WorkerProgress, WorkerRole, WorkloadProgressSnapshot,
 };
-pub use self::queue_lifecycle::{create_queue, drain_queue};
+pub use self::queue_create_and_drain::{create_queue, drain_queue};
 pub use self::spec::{
     ClientConfigFactory, GroupDrainSpec, GroupMemberSpec, ObserverSpec, PartitioningStrategy, QueueDrainSpec,
     QueueSpec, QueueWorkerSpec, RawWriterSpec, ReaderSpec, SpecError, WorkloadSpec, WorkloadTopic,

@@ -9,10 +9,10 @@ use tokio_util::sync::CancellationToken;
 use wire::pb;
 use wire::pb::settlement::Outcome;
 
+use super::common_worker_state::{CommonWorkerState, STOPPED};
 use super::reader::sleep_or_stop;
 use super::spec::QueueWorkerSpec;
 use super::value_encoding;
-use super::worker::{CommonWorkerState, STOPPED};
 use crate::history::{
     CallId, Op, Receive, ReceiveResponse, ReceivedPartition, ReceivedRecord, Response, Settle, SettleAction,
 };

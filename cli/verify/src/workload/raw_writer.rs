@@ -14,10 +14,10 @@ use wire::ids::ProducerId;
 use wire::pb;
 use wire::record::RecordBatchBuilder;
 
+use super::common_worker_state::{CommonWorkerState, WorkloadPartition};
 use super::reader::sleep_or_stop;
 use super::spec::RawWriterSpec;
 use super::value_encoding;
-use super::worker::{CommonWorkerState, WorkloadPartition};
 use crate::history::{AckLevel, CallId, Op, Response, Send, SendResponse, value as value_of};
 
 /// Error name recorded for a batch that was never sent.

@@ -9,9 +9,9 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use wire::error_code::ErrorCode;
 
+use super::common_worker_state::{CommonWorkerState, STOPPED, WorkloadPartition};
 use super::spec::ReaderSpec;
 use super::value_encoding;
-use super::worker::{CommonWorkerState, STOPPED, WorkloadPartition};
 use crate::history::{Op, Poll, PollResponse, PolledPartition, Response, Seek, SeekTo};
 
 /// Backoff after a failed poll or assignment, so that a permanent error does not flood the history.

@@ -7,8 +7,8 @@ use wire::limits::INFLATED_BYTES_MAX;
 use wire::pb;
 use wire::record::{decode_records, split_batches, validate_batch};
 
+use super::common_worker_state::WorkloadPartition;
 use super::value_encoding;
-use super::worker::WorkloadPartition;
 use crate::history::{FinalReadRecord, FinalReadResponse};
 
 /// Maximum size of one fetch, in bytes.

@@ -11,9 +11,9 @@ use tokio_util::sync::CancellationToken;
 use wire::error_code::ErrorCode;
 use wire::murmur2::partition_for_key;
 
+use super::common_worker_state::{CommonWorkerState, STOPPED, WorkloadPartition};
 use super::spec::{PartitioningStrategy, WriterSpec};
 use super::value_encoding;
-use super::worker::{CommonWorkerState, STOPPED, WorkloadPartition};
 use crate::history::{AckLevel, CallId, Delay, Op, Response, Send, SendResponse, value as value_of};
 
 /// Backoff after the SDK fails to create a producer, which happens only with an invalid configuration.

@@ -7,7 +7,7 @@ use std::process::{Command, ExitCode, Stdio};
 
 use anyhow::{Context, Result, ensure};
 use cluster_test::chaos::fabric::NetworkBackendKind;
-use cluster_test::chaos::{sandbox, workdir};
+use cluster_test::chaos::{namespace_sandbox, workdir};
 use cluster_test::harness::{self, print_err};
 
 use super::EXIT_FAILED;
@@ -21,10 +21,10 @@ pub(crate) fn run(args: &Args) -> Result<ExitCode> {
         return Ok(ExitCode::SUCCESS);
     }
     let sandboxed = match args.fabric {
-        NetworkBackendKind::Netns => sandbox::check_netns_support().map(|()| true)?,
+        NetworkBackendKind::Netns => namespace_sandbox::check_netns_support().map(|()| true)?,
         // Namespaces are optional for this fabric, but they guarantee cleanup and allow disk images to be
         // mounted.
-        NetworkBackendKind::Proxy => sandbox::is_supported(),
+        NetworkBackendKind::Proxy => namespace_sandbox::is_supported(),
     };
     let binary = resolve_server_binary(args.binary.as_deref())?;
     let seed = match args.seed {
@@ -39,8 +39,11 @@ pub(crate) fn run(args: &Args) -> Result<ExitCode> {
         ("--inside", work_dir.path().into()),
     ];
     let extra_args = extra_args.into_iter().flat_map(|(name, value)| [name.into(), value]);
-    let status =
-        sandbox::run_child(std::env::args_os().skip(1).chain(extra_args), work_dir.path(), sandboxed)?;
+    let status = namespace_sandbox::run_child(
+        std::env::args_os().skip(1).chain(extra_args),
+        work_dir.path(),
+        sandboxed,
+    )?;
     let code = status.code().and_then(|code| u8::try_from(code).ok());
     if code.is_none() {
         print_err(&format!("chaos: the process that runs the rounds was killed ({status})"));

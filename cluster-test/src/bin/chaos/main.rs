@@ -2,9 +2,9 @@
 //! history that the clients recorded.
 
 mod args;
-mod artifacts;
 mod launcher;
 mod sandboxed_child;
+mod save_round_artifacts;
 
 use std::process::ExitCode;
 

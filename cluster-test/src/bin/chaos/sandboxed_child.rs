@@ -5,19 +5,19 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use cluster_test::chaos::namespace_sandbox;
 use cluster_test::chaos::plan::RunPlan;
 use cluster_test::chaos::report::{RoundReport, RunReport};
 use cluster_test::chaos::round::{self, RoundSpec};
-use cluster_test::chaos::sandbox;
 use cluster_test::harness::{self, print};
 
 use super::EXIT_FAILED;
 use super::args::Args;
-use super::artifacts::save_artifacts;
+use super::save_round_artifacts::save_artifacts;
 
 /// Runs the rounds in `work_dir`, a directory that the launcher process owns.
 pub(crate) fn run(args: &Args, work_dir: &Path) -> Result<ExitCode> {
-    sandbox::enter(work_dir)?;
+    namespace_sandbox::enter(work_dir)?;
     if let Ok(level) = std::env::var("RUST_LOG") {
         broker::logging::init(broker::logging::LogFormat::Text, &level)?;
     }

@@ -4,8 +4,8 @@ use std::path::PathBuf;
 
 use clap::{Parser, ValueEnum};
 
-use super::benchmark::{Benchmark, RunOptions};
-use super::{core_suite, cpu_cost_breakdown, groups, queues, scale, startup_and_failover};
+use super::benchmark_framework::{Benchmark, RunOptions};
+use super::{core_suite, cpu_cost_breakdown, groups, partition_scale_suite, queues, startup_and_failover};
 
 /// A benchmark suite.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -31,7 +31,7 @@ impl Suite {
         match self {
             Self::Core => core_suite::benchmarks(plan),
             Self::Costs => cpu_cost_breakdown::benchmarks(),
-            Self::Scale => scale::benchmarks(plan),
+            Self::Scale => partition_scale_suite::benchmarks(plan),
             Self::Brokers => startup_and_failover::benchmarks(plan),
             Self::Groups => groups::benchmarks(),
             Self::Queues => queues::benchmarks(),

@@ -2,15 +2,17 @@
 
 use std::time::Duration;
 
-use super::altair::bench_new_cluster;
-use super::benchmark::{ALTAIR, Benchmark, FSYNC_ALL, ResultTableRowSpec, RunOptions, SystemUnderTest};
-use super::nats::NatsFsyncPolicy;
+use super::altair_bench_runner::bench_new_cluster;
+use super::benchmark_framework::{
+    ALTAIR, Benchmark, FSYNC_ALL, ResultTableRowSpec, RunOptions, SystemUnderTest,
+};
+use super::nats_cluster::NatsFsyncPolicy;
 use super::nats_load::{NatsPublishParams, consume, publish};
 use super::startup_and_failover::failover_benchmark;
-use super::unbatched::{self, Protocol};
+use super::unbatched_clients::{self, Protocol};
 use super::{
-    find_executable, hardware_limits, kafka, keep_alive_cpu_cost, queues, scale, security_overhead,
-    slow_links,
+    find_executable, hardware_limits, kafka_perf_tools, keep_alive_cpu_cost, partition_scale_suite, queues,
+    security_overhead, slow_links,
 };
 
 const ALTAIR_ACKS_ALL: &str = "Altair, acks=all";
@@ -28,7 +30,7 @@ pub(super) fn benchmarks(options: RunOptions) -> Vec<Benchmark> {
     let mut all = vec![machine_limits(duration), one_broker(duration)];
     all.extend(produce_benchmarks(duration));
     all.push(one_partition(duration));
-    all.extend(kafka::is_available().then(kafka_1k));
+    all.extend(kafka_perf_tools::is_available().then(kafka_1k));
     all.extend([consume_1k(), tail_1k(duration), e2e_1k(duration), acks_leader(duration)]);
     all.extend(unbatched_benchmarks(duration));
     all.extend([
@@ -36,7 +38,7 @@ pub(super) fn benchmarks(options: RunOptions) -> Vec<Benchmark> {
         login_rate(duration),
         queues::keyed_benchmark(),
         failover_benchmark(),
-        scale::idle_benchmark(options),
+        partition_scale_suite::idle_benchmark(options),
         keep_alive(duration),
     ]);
     if find_executable("nats-server").is_none() {
@@ -250,8 +252,8 @@ fn kafka_1k() -> Benchmark {
         "Kafka's performance tools against Altair and Kafka: 500,000 records of 1 KiB, 6 partitions, \
              acks=all",
         vec![
-            SystemUnderTest::new(ALTAIR, FSYNC_ALL, || kafka::measure("altair")),
-            SystemUnderTest::new(KAFKA, "no fsync before the ack", || kafka::measure("kafka")),
+            SystemUnderTest::new(ALTAIR, FSYNC_ALL, || kafka_perf_tools::measure("altair")),
+            SystemUnderTest::new(KAFKA, "no fsync before the ack", || kafka_perf_tools::measure("kafka")),
         ],
         vec![
             rate("written", "Kafka Java producer, 1 KiB records").at_least(5.0),
@@ -351,7 +353,9 @@ fn unbatched_benchmarks(duration: Duration) -> [Benchmark; 3] {
         Benchmark::new(
             name,
             description,
-            vec![SystemUnderTest::new(ALTAIR, FSYNC_ALL, move || unbatched::measure(protocol, duration))],
+            vec![SystemUnderTest::new(ALTAIR, FSYNC_ALL, move || {
+                unbatched_clients::measure(protocol, duration)
+            })],
             rows,
         )
     };

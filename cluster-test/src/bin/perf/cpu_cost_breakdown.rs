@@ -14,11 +14,11 @@ use cluster_test::harness::{TestCluster, run};
 use tokio::io::AsyncReadExt as _;
 use tokio::net::unix::pipe;
 
-use super::altair::bench_cluster;
-use super::benchmark::{Benchmark, Measurements, ResultTableRowSpec};
+use super::altair_bench_runner::bench_cluster;
+use super::benchmark_framework::{Benchmark, Measurements, ResultTableRowSpec};
 use super::security_overhead::SecuredCluster;
-use super::unbatched::{ClusterAndListener, Protocol};
-use super::{kafka, queues};
+use super::unbatched_clients::{ClusterAndListener, Protocol};
+use super::{kafka_perf_tools, queues};
 
 /// Number of stack samples per second and CPU.
 const SAMPLE_RATE_HZ: u32 = 199;
@@ -83,7 +83,7 @@ pub(super) fn benchmarks() -> Vec<Benchmark> {
         ),
         cpu_benchmark("push", "records delivered to a webhook endpoint", "µs/record", webhook_delivery),
     ];
-    if kafka::is_available() {
+    if kafka_perf_tools::is_available() {
         all.extend([
             cpu_benchmark(
                 "kafka-write",
@@ -144,20 +144,20 @@ async fn sdk_read() -> Result<Measurements> {
 
 async fn kafka_write() -> Result<Measurements> {
     let cluster = preloaded_kafka_cluster(RECORDS).await?;
-    let ((), cpu_time) = profile(kafka::write(&cluster, 3 * RECORDS)).await?;
+    let ((), cpu_time) = profile(kafka_perf_tools::write(&cluster, 3 * RECORDS)).await?;
     Ok(per_unit(&cpu_time, 3.0 * RECORDS as f64 * KIB / GB))
 }
 
 async fn kafka_read() -> Result<Measurements> {
     let cluster = preloaded_kafka_cluster(3 * RECORDS).await?;
-    let ((), cpu_time) = profile(kafka::read(&cluster, 3 * RECORDS)).await?;
+    let ((), cpu_time) = profile(kafka_perf_tools::read(&cluster, 3 * RECORDS)).await?;
     Ok(per_unit(&cpu_time, 3.0 * RECORDS as f64 * KIB / GB))
 }
 
 async fn preloaded_kafka_cluster(records: u64) -> Result<TestCluster> {
     let cluster = TestCluster::start_with_kafka(3).await?;
     cluster.create_topic(&cluster.client().await?, "speed", 6, 3).await?;
-    kafka::write(&cluster, records).await?;
+    kafka_perf_tools::write(&cluster, records).await?;
     Ok(cluster)
 }
 

@@ -10,7 +10,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::Instant;
 
-use super::benchmark::Measurements;
+use super::benchmark_framework::Measurements;
 use super::nats_load::FULL_SPEED_WARMUP;
 
 /// Size of the ring file, which is zeroed in advance like the files of the write-ahead log.

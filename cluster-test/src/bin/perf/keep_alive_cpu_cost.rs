@@ -7,8 +7,8 @@ use client::{Client, ClientConfig};
 use cluster_test::harness::TestCluster;
 use futures::future::try_join_all;
 
-use super::altair::measure_cpu_percent;
-use super::benchmark::Measurements;
+use super::altair_bench_runner::measure_cpu_percent;
+use super::benchmark_framework::Measurements;
 
 /// Number of connected clients that send no requests.
 const IDLE_CLIENTS: usize = 300;

@@ -5,25 +5,25 @@
 //! itself, one system at a time and in alternating order, so that they are measured under the same
 //! conditions. It cleans up after itself.
 
-mod altair;
+mod altair_bench_runner;
 mod args;
-mod benchmark;
+mod benchmark_framework;
 mod core_suite;
 mod cpu_cost_breakdown;
 mod groups;
 mod hardware_limits;
-mod kafka;
+mod kafka_perf_tools;
 mod keep_alive_cpu_cost;
-mod nats;
+mod nats_cluster;
 mod nats_load;
-mod output;
-mod plot;
+mod partition_scale_plot;
+mod partition_scale_suite;
 mod queues;
-mod scale;
+mod result_formatting;
 mod security_overhead;
 mod slow_links;
 mod startup_and_failover;
-mod unbatched;
+mod unbatched_clients;
 mod wait_for_idle_disks;
 
 use std::path::PathBuf;
@@ -34,7 +34,7 @@ use anyhow::Result;
 use clap::Parser;
 
 use args::{Args, Suite};
-use benchmark::RunOptions;
+use benchmark_framework::RunOptions;
 
 /// Exit code when a performance target was missed.
 const EXIT_TARGET_MISSED: u8 = 1;
@@ -53,7 +53,7 @@ fn main() -> ExitCode {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::from(EXIT_TARGET_MISSED),
         Err(error) => {
-            output::print_progress(&format!("perf: {error:#}"));
+            result_formatting::print_progress(&format!("perf: {error:#}"));
             ExitCode::from(EXIT_USAGE)
         }
     }
@@ -62,10 +62,10 @@ fn main() -> ExitCode {
 fn run(args: &Args) -> Result<bool> {
     anyhow::ensure!(args.plot.is_none() || args.suite == Suite::Scale, "--plot requires --suite scale");
     let plan = RunOptions { runs: args.runs, duration: Duration::from_secs(args.secs) };
-    let benchmarks = benchmark::select_by_name(args.suite.benchmarks(plan), &args.only)?;
+    let benchmarks = benchmark_framework::select_by_name(args.suite.benchmarks(plan), &args.only)?;
     if args.list {
         benchmarks.iter().for_each(|benchmark| {
-            output::print(&format!("{:<16} {}", benchmark.name, benchmark.description))
+            result_formatting::print(&format!("{:<16} {}", benchmark.name, benchmark.description))
         });
         return Ok(true);
     }
@@ -75,13 +75,13 @@ fn run(args: &Args) -> Result<bool> {
         results.push(runtime.block_on(benchmark.run(plan))?);
     }
     let output = if args.output == "json" {
-        output::format_json(&results)?
+        result_formatting::format_json(&results)?
     } else {
-        output::format_markdown(&results)
+        result_formatting::format_markdown(&results)
     };
-    output::print(&output);
+    result_formatting::print(&output);
     if let Some(path) = &args.plot {
-        plot::draw(&results, path)?;
+        partition_scale_plot::draw(&results, path)?;
     }
-    Ok(results.iter().all(benchmark::BenchmarkResult::meets_targets))
+    Ok(results.iter().all(benchmark_framework::BenchmarkResult::meets_targets))
 }

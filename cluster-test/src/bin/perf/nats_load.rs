@@ -15,8 +15,8 @@ use hdrhistogram::Histogram;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
-use super::benchmark::Measurements;
-use super::nats::{NatsCluster, NatsFsyncPolicy, stream_config};
+use super::benchmark_framework::Measurements;
+use super::nats_cluster::{NatsCluster, NatsFsyncPolicy, stream_config};
 use cluster_test::harness::cpu_seconds;
 
 const PARTITIONS: usize = 12;

@@ -10,8 +10,8 @@ use client::{Client, ClientConfig, Login, Tls};
 use cluster_test::harness::{TestCluster, altair, altair_cli, eventually, run};
 use futures::future::try_join_all;
 
-use super::altair::bench_with_options;
-use super::benchmark::Measurements;
+use super::altair_bench_runner::bench_with_options;
+use super::benchmark_framework::Measurements;
 
 const USER: &str = "admin";
 const PASSWORD: &str = "not-a-secret-here";

@@ -10,8 +10,8 @@ use cluster_test::chaos::fabric::{
 };
 use cluster_test::harness::altair;
 
-use super::altair::bench_cluster;
-use super::benchmark::Measurements;
+use super::altair_bench_runner::bench_cluster;
+use super::benchmark_framework::Measurements;
 
 const BROKERS: u32 = 3;
 /// One-way delay in milliseconds.

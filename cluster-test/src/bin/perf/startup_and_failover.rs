@@ -10,8 +10,8 @@ use serde_json::Value;
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::time::Instant;
 
-use super::benchmark::{Benchmark, Measurements, ResultTableRowSpec, RunOptions};
-use super::scale;
+use super::benchmark_framework::{Benchmark, Measurements, ResultTableRowSpec, RunOptions};
+use super::partition_scale_suite;
 
 /// Maximum time to wait for brokers to become ready.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
@@ -42,7 +42,7 @@ pub(super) fn benchmarks(plan: RunOptions) -> Vec<Benchmark> {
                 .at_most(3_000.0),
             ],
         ),
-        scale::idle_benchmark(plan),
+        partition_scale_suite::idle_benchmark(plan),
         failover_benchmark(),
         Benchmark::altair_only(
             "size",

@@ -7,7 +7,7 @@ use clap::Parser;
 use cluster_test::sim::FaultKind;
 use disk::mutant::MutantInfo;
 
-use super::mutants;
+use super::mutation_testing;
 
 /// Error message for a build without the `mutants` feature.
 pub(crate) const MUTANTS_DISABLED_MESSAGE: &str = "this build contains no mutants (deliberate bugs); enable them with\n  cargo run --release -p \
@@ -104,7 +104,7 @@ impl Args {
             return Err(MUTANTS_DISABLED_MESSAGE.to_owned());
         }
         let selected_mutants =
-            (!self.mutants.is_empty()).then(|| mutants::find_by_name(&self.mutants)).transpose()?;
+            (!self.mutants.is_empty()).then(|| mutation_testing::find_by_name(&self.mutants)).transpose()?;
         let modes = [
             selected_mutants.map(SimulatorRunMode::Mutants),
             self.seeds.clone().map(SimulatorRunMode::Sweep),

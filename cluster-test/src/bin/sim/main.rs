@@ -3,8 +3,8 @@
 mod args;
 mod child_process;
 mod determinism;
-mod mutants;
-mod output;
+mod mutation_testing;
+mod print_failed_seeds;
 mod single_seed;
 mod sweep;
 
@@ -38,7 +38,7 @@ fn main() -> ExitCode {
         SimulatorRunMode::Replay(seed) => single_seed::run(&args, seed, true),
         SimulatorRunMode::Determinism(seeds) => determinism::run(&args, seeds),
         SimulatorRunMode::Sweep(seeds) => sweep::run(&args, seeds),
-        SimulatorRunMode::Mutants(named) => mutants::run(&args, &named),
+        SimulatorRunMode::Mutants(named) => mutation_testing::run(&args, &named),
     };
     match passed {
         Ok(true) => ExitCode::SUCCESS,

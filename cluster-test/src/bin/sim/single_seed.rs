@@ -11,7 +11,7 @@ use rustix::process::{Signal, set_parent_process_death_signal};
 use verify::history::HistoryEvent;
 
 use super::args::Args;
-use super::output::print_findings;
+use super::print_failed_seeds::print_findings;
 
 /// Exit code for a seed that timed out, the same as that of the `timeout` command.
 const EXIT_HUNG: i32 = 124;

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 use super::args::Args;
 use super::child_process::{for_each_parallel, run_in_child};
-use super::output::print_findings;
+use super::print_failed_seeds::print_findings;
 
 /// Minimum interval between progress lines.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(15);

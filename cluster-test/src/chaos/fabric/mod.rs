@@ -5,9 +5,9 @@
 //! opposite one intact, so A cannot connect to B, while B can still connect to A and receive responses. This
 //! is the kind of asymmetry that applications can observe over TCP.
 
-mod addresses;
+mod links_and_backend_trait;
 mod netns;
-mod network;
+mod netns_addresses;
 mod packet_shaper;
 mod proxy;
 
@@ -24,12 +24,12 @@ use local_cluster::supervise::{
     LocalBrokerOverrides, LocalCluster, LocalClusterSpec, PortAllocationMode, ProcessState,
 };
 
-pub use self::network::{FaultInjectionCapability, LinkEndpoint, LinkShaping, LinkState};
-use self::network::{LinkControlBackend, LinkStates};
-use super::clock::{self, AdjustableWallClock};
+pub use self::links_and_backend_trait::{FaultInjectionCapability, LinkEndpoint, LinkShaping, LinkState};
+use self::links_and_backend_trait::{LinkControlBackend, LinkStates};
+use super::namespace_sandbox;
 use super::power_cut::{self, LoopMountedDisk};
-use super::sandbox;
 use super::system_command;
+use super::wall_clock_jumps::{self, AdjustableWallClock};
 
 /// Specification of the cluster that a [`ClusterWithFaultNetwork`] runs.
 #[derive(Debug, Clone)]
@@ -109,7 +109,7 @@ impl ClusterWithFaultNetwork {
             overrides: broker_specs,
         })?;
         let disk = |id, bytes| {
-            let image = sandbox::tmpfs_dir()?.join(format!("altair-chaos-{id}.img"));
+            let image = namespace_sandbox::tmpfs_dir()?.join(format!("altair-chaos-{id}.img"));
             Ok((id, LoopMountedDisk::create(&cluster.dir(id)?.join("data"), image, bytes)?))
         };
         let disks = match spec.disk_bytes {
@@ -133,7 +133,7 @@ impl ClusterWithFaultNetwork {
             | FaultInjectionCapability::PacketLoss
             | FaultInjectionCapability::Unplug => self.network.check_capability(capability),
             FaultInjectionCapability::Strace => system_command::check_installed(&[("strace", "strace")]),
-            FaultInjectionCapability::Clock => clock::check_supported(),
+            FaultInjectionCapability::Clock => wall_clock_jumps::check_supported(),
             FaultInjectionCapability::Disk => self.disks.as_ref().map(drop).map_err(Clone::clone),
         }
     }

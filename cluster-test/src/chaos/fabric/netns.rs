@@ -5,7 +5,7 @@
 //! replaced as a whole. Packets on slow, lossy or held links go through a netfilter queue to the
 //! [`PacketShaper`], because minimal kernels, such as those of some virtual machines, lack `netem`.
 //!
-//! Use this fabric only inside the [`sandbox`](crate::chaos::sandbox): it uses fixed names and addresses,
+//! Use this fabric only inside the [`namespace_sandbox`](crate::chaos::sandbox): it uses fixed names and addresses,
 //! which cannot conflict with anything there.
 
 use std::collections::BTreeMap;
@@ -15,8 +15,10 @@ use std::net::SocketAddr;
 use anyhow::{Context, Result};
 use local_cluster::supervise::{BrokerAddresses, LocalBrokerOverrides};
 
-use super::addresses::{GRPC_PORT, HTTP_PORT, KAFKA_PORT, PEER_PORT, endpoint_ip};
-use super::network::{FaultInjectionCapability, LinkControlBackend, LinkEndpoint, LinkState, LinkStates};
+use super::links_and_backend_trait::{
+    FaultInjectionCapability, LinkControlBackend, LinkEndpoint, LinkState, LinkStates,
+};
+use super::netns_addresses::{GRPC_PORT, HTTP_PORT, KAFKA_PORT, PEER_PORT, endpoint_ip};
 use super::packet_shaper::{NFQUEUE_NUMBER, PacketShaper};
 use crate::chaos::system_command;
 
@@ -149,7 +151,7 @@ fn iptables_rules(links: &LinkStates) -> String {
 mod tests {
     use std::net::Ipv4Addr;
 
-    use super::super::addresses::endpoint_for_ip;
+    use super::super::netns_addresses::endpoint_for_ip;
     use super::*;
 
     #[test]

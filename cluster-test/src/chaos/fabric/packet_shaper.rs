@@ -13,8 +13,8 @@ use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use tokio::time::Instant;
 
-use super::addresses::{GRPC_PORT, PEER_PORT, endpoint_for_ip};
-use super::network::{LinkEndpoint, LinkState, LinkStates};
+use super::links_and_backend_trait::{LinkEndpoint, LinkState, LinkStates};
+use super::netns_addresses::{GRPC_PORT, PEER_PORT, endpoint_for_ip};
 
 /// Number of the netfilter queue that the packet shaper reads.
 pub(super) const NFQUEUE_NUMBER: u16 = 1;

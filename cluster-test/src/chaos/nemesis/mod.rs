@@ -4,12 +4,12 @@
 //! Every fault is reported as installed, skipped (with the reason) or indeterminate (with the error). A
 //! broker that exits unexpectedly is a finding, just like an anomaly in the history.
 
-mod actions;
+mod disk_full_and_bit_flips;
 mod disk_rollback;
 mod disk_snapshot;
-mod partition_links;
-mod restart;
-mod storage;
+mod exit_detection_and_restart;
+mod inject_and_revert;
+mod network_partition_links;
 mod strace_fsync_faults;
 
 use std::collections::BTreeSet;
@@ -112,7 +112,7 @@ impl Nemesis {
         };
         let minority = match (outcome, fault.action, target_id) {
             (FaultOutcome::Installed, FaultAction::Links(partition_kind, _), Ok(Some(id))) => {
-                partition_links::reachable_minority(partition_kind, id, self.brokers)
+                network_partition_links::reachable_minority(partition_kind, id, self.brokers)
             }
             _ => BTreeSet::new(),
         };

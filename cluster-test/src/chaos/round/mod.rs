@@ -26,7 +26,7 @@ use super::nemesis::Nemesis;
 use super::plan::{ADMIN_PASSWORD, FaultStep, RoundPlan};
 use super::report::{FaultReport, RoundReport, unavailability_windows};
 use super::topic_layout::TopicLayoutFetcher;
-use crate::exactly_once::ExactlyOnceWorkload;
+use crate::exactly_once_workload::ExactlyOnceWorkload;
 
 const NS_PER_MS: u64 = 1_000_000;
 /// Maximum time for a new cluster to form and to create its topic.

@@ -5,28 +5,28 @@
 //! broker, the plan's victim; other faults may affect any number of brokers. [`Nemesis::heal`] reverts
 //! everything, including added latency and scheduled disk errors, and starts every broker.
 
-mod disk_copies;
-mod disks;
-mod machine;
+mod crash_and_clock_faults;
+mod disk_faults;
+mod disk_helpers;
+mod disk_rollback_and_clone;
 mod network;
-mod storage;
-mod targeted;
+mod trigger_point_faults;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use disks::{DiskCopyState, DiskImage};
+use disk_helpers::{DiskCopyState, DiskImage};
 use engine::runtime::Random;
 use verify::history::{FaultOutcome, HistoryRecorder};
 
-use super::fault::FaultKind;
-use super::machine::{BrokerPhase, ExitReason, SimBrokerMachine};
-use super::operator::{SimulatedAdminOperation, SimulatedOperator};
+use super::broker_machine::{BrokerPhase, ExitReason, SimBrokerMachine};
+use super::fault_kinds::FaultKind;
 use super::plan::FaultPlan;
 use super::random::pick;
 use super::reassignments::ReassignmentAction;
+use super::simulated_operator::{SimulatedAdminOperation, SimulatedOperator};
 use super::world::{CrashKind, LATENCY_MAX, World};
 
 /// The faults injected during cluster bootstrap. Their mean interval is short, because bootstrap takes only
@@ -209,7 +209,7 @@ impl Nemesis {
             self.run_undo(world, action);
         }
         for machine in world.machines.clone() {
-            disks::clear_disk_faults(&machine);
+            disk_helpers::clear_disk_faults(&machine);
             if matches!(machine.phase(), BrokerPhase::Down | BrokerPhase::Exited(_)) {
                 self.run_undo(world, FaultFollowUpAction::StartBroker(machine.id));
             }
@@ -347,7 +347,7 @@ impl Nemesis {
                 self.roll_back_disk(world, &machine);
             }
             FaultFollowUpAction::StartClone => self.start_clone(world),
-            FaultFollowUpAction::FreeDiskSpace(id) => disks::free_disk_space(&world.machine(id)),
+            FaultFollowUpAction::FreeDiskSpace(id) => disk_helpers::free_disk_space(&world.machine(id)),
             FaultFollowUpAction::PowerCycle(id) => {
                 let machine = world.machine(id);
                 if machine.phase() != BrokerPhase::Down {
@@ -378,14 +378,14 @@ impl Nemesis {
         let crash_kind = if self.random.range(0..3) == 0 { CrashKind::PowerLoss } else { CrashKind::Kill };
         world.crash(machine, crash_kind);
         if removed {
-            disks::wipe_disk(world, machine);
+            disk_helpers::wipe_disk(world, machine);
             world.trace.record(format_args!("{} was removed and rejoins as a new broker", machine.name));
         } else if matches!(exit, ExitReason::StartFailed(_))
             && self.victim_corrupted
             && machine.id == self.plan.victim
         {
             // Replace the disk of a broker that cannot start from its files, as an operator would.
-            disks::wipe_disk(world, machine);
+            disk_helpers::wipe_disk(world, machine);
             world.trace.record(format_args!("{} had its disk replaced with an empty one", machine.name));
         }
         if !self.pending_starts.contains(&machine.id) {

@@ -11,25 +11,25 @@
 //! - Handles and locks opened before a crash or a [`FaultyDisk::kill`] are invalid afterwards, so a dead
 //!   process cannot write after its successor has started.
 
-mod content;
 mod dir_tree;
 mod fault_plan;
-mod file;
+mod file_content;
+mod file_handle;
 mod rng;
-mod state;
+mod shared_disk_state;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use content::PAGE_SIZE;
 use dir_tree::{DirEntryTarget, SimulatedDirTree, is_root};
 pub use fault_plan::{DiskOp, DiskStats, FaultAction, OpKind};
 use fault_plan::{FaultPlan, io_error};
-use file::{FaultyFile, FaultyLock};
+use file_content::PAGE_SIZE;
+use file_handle::{FaultyFile, FaultyLock};
 use rng::SplitMix64;
-use state::{DiskState, SharedDisk};
+use shared_disk_state::{DiskState, SharedDisk};
 
 use crate::{DirEntry, Disk, DiskError, DiskFile, DiskLock, FilesystemSpace, OpenOptions, Result, locked};
 

@@ -3,7 +3,7 @@
 //! The response to a change is held until its audit entry is written, for at most [`AUDIT_WRITE_TIMEOUT`].
 //! After that, the entry is written as soon as possible, if necessary after the next broker start.
 
-pub(crate) mod buffer;
+pub(crate) mod pending_entries;
 pub(crate) mod recent_denials;
 
 use std::time::Duration;
@@ -17,7 +17,7 @@ use wire::api_error::ApiError;
 use wire::ids::GroupId;
 
 use crate::access::AccessLayer;
-use crate::access::audit::buffer::{
+use crate::access::audit::pending_entries::{
     AdmittedRequestAudit, AuditActor, AuditEntry, AuditOutcome, ChangeToAudit,
 };
 use crate::{Operation, Principal, RequestContext};

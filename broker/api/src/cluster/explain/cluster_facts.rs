@@ -146,7 +146,7 @@ pub(super) fn topic_partitions<'a>(
 #[cfg(test)]
 mod tests {
     use engine::metadata::command::{Command, LeaderReport};
-    use engine::metadata::state::testing::{MetadataFixture, new_topic};
+    use engine::metadata::state::test_fixture::{MetadataFixture, new_topic};
     use wire::ids::{LeaderEpoch, RaftGroupId};
 
     use super::*;

@@ -16,7 +16,7 @@ use tokio::time::{Instant, timeout_at};
 use wire::ids::{BrokerId, GroupId, PartitionIndex, TopicPartition};
 
 use super::cluster_facts::{self, BrokerStatuses};
-use super::local_facts::FactsPartitionSelection;
+use super::local_broker_facts::FactsPartitionSelection;
 use crate::cluster::broker_status::BrokerStatusOutcome;
 use crate::cluster::timeseries::{TimeSeriesScope, sum_series};
 use crate::{Api, DescribeGroupsRequest, GroupDescription, QueueDescription, RequestContext};

@@ -4,7 +4,7 @@
 mod cause_cache;
 mod cluster_facts;
 mod fact_gathering;
-mod local_facts;
+mod local_broker_facts;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -25,7 +25,7 @@ use crate::routing::replica_lookup;
 use crate::{Api, Operation, RequestContext};
 
 pub(crate) use cause_cache::{ClusterFactsCache, TopCauseCache};
-pub(crate) use local_facts::FactsPartitionSelection;
+pub(crate) use local_broker_facts::FactsPartitionSelection;
 
 /// How long cluster-wide facts are cached and shared between callers. Consoles poll frequently.
 const FACTS_CACHE_TTL: Duration = Duration::from_secs(2);

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Mutex, PoisonError};
 
-use crate::cluster::health::component::{ComponentHealth, HealthChange};
+use crate::cluster::health::component_status::{ComponentHealth, HealthChange};
 
 /// Number of changes retained per component.
 const MAX_CHANGES: usize = 16;

@@ -8,7 +8,7 @@ use serde_json::json;
 use tokio::time::Instant;
 
 use crate::BrokerWebhookStats;
-use crate::cluster::health::component::{ComponentHealth, HealthLevel};
+use crate::cluster::health::component_status::{ComponentHealth, HealthLevel};
 
 /// Interval between two snapshots of the counters.
 pub(super) const SNAPSHOT_INTERVAL: Duration = Duration::from_secs(5);

@@ -1,7 +1,7 @@
 //! The broker's health: the `/health` report, the checks behind the health probes, and the `/metrics` output.
 
-mod certificate;
-mod component;
+mod certificate_expiry;
+mod component_status;
 mod history;
 mod last_minute_checks;
 mod monitor;
@@ -25,10 +25,10 @@ use crate::access::auth::authorize::CLUSTER_RESOURCE;
 use crate::cluster::health::last_minute_checks::LastMinuteCounterDeltas;
 use crate::routing::describe_brokers::unknown_broker;
 use crate::{Api, ApiDependencies, Operation, RequestContext};
-use component::format_timestamp;
+use component_status::format_timestamp;
 
-pub use certificate::check_certificate_expiry;
-pub use component::{ComponentHealth, HealthChange, HealthLevel};
+pub use certificate_expiry::check_certificate_expiry;
+pub use component_status::{ComponentHealth, HealthChange, HealthLevel};
 pub(crate) use history::HealthHistory;
 pub(crate) use last_minute_checks::HealthCounterSnapshots;
 
@@ -166,7 +166,10 @@ impl Api {
         ]);
         let timestamp_ms = parts.env.clock.now_ms();
         if let Some(tls) = &parts.tls {
-            components.insert("certificate", certificate::certificate_health(tls.expires_ms(), timestamp_ms));
+            components.insert(
+                "certificate",
+                certificate_expiry::certificate_health(tls.expires_ms(), timestamp_ms),
+            );
         }
         self.0.health_history.record(timestamp_ms, &mut components);
         HealthReport {

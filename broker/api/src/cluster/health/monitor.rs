@@ -4,7 +4,7 @@
 use engine::runtime::TaskScope;
 
 use crate::Api;
-use crate::cluster::health::component::ComponentHealth;
+use crate::cluster::health::component_status::ComponentHealth;
 use crate::cluster::health::last_minute_checks::{
     CacheUsage, HealthCounters, LastMinuteCounterDeltas, SNAPSHOT_INTERVAL,
 };

@@ -13,7 +13,7 @@ use wire::error_code::ErrorCode;
 use wire::ids::{GroupId, MemberId};
 
 use crate::ClassicMemberIdentity;
-use crate::groups::kafka::classic_requests::{
+use crate::groups::kafka::classic_protocol_types::{
     JoinClassicReply, JoinClassicRequest, LeaveClassicRequest, LeavingMember, SyncClassicReply,
     SyncClassicRequest,
 };

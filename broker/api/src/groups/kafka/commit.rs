@@ -7,7 +7,7 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::{GroupId, MemberEpoch};
 
-use crate::groups::kafka::classic_requests::ClassicMemberIdentity;
+use crate::groups::kafka::classic_protocol_types::ClassicMemberIdentity;
 use crate::groups::kafka::consumer_protocol::member_id;
 use crate::groups::kafka::validate;
 use crate::groups::{

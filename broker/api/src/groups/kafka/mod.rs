@@ -6,20 +6,20 @@
 //! error when the coordinator changes. The new coordinator continues with the same generation.
 
 mod classic_protocol;
-mod classic_requests;
+mod classic_protocol_types;
 mod commit;
 mod consumer_protocol;
-mod describe;
+mod find_coordinator_and_describe;
 pub(crate) mod regex_subscriptions;
 mod validate;
 
-pub use classic_requests::{
+pub use classic_protocol_types::{
     ClassicMemberIdentity, JoinClassicReply, JoinClassicRequest, LeaveClassicRequest, LeavingMember,
     SyncClassicReply, SyncClassicRequest,
 };
 pub use commit::KafkaCommitRequest;
 pub use consumer_protocol::{ConsumerHeartbeatRequest, ConsumerHeartbeatResponse, TopicPartitions};
-pub use describe::{KafkaGroupDescription, KafkaGroupListing};
 pub use engine::group::classic::{
     ClassicGroup, ClassicMember, ClassicPhase, JoinResult, JoinResultMember, SupportedProtocol,
 };
+pub use find_coordinator_and_describe::{KafkaGroupDescription, KafkaGroupListing};

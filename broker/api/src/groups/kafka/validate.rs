@@ -9,7 +9,7 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::MemberId;
 
-use crate::groups::kafka::classic_requests::{ClassicMemberIdentity, JoinClassicRequest};
+use crate::groups::kafka::classic_protocol_types::{ClassicMemberIdentity, JoinClassicRequest};
 use crate::groups::{ConsumerGroupLayer, SESSION_TIMEOUT_RANGE_MS, validate_optional_name};
 
 /// Maximum number of protocols that a member may offer.

@@ -8,9 +8,9 @@ use engine::queue::{OffsetRanges, QueueDefinition};
 use tokio::sync::{mpsc, oneshot};
 use wire::ids::{PartitionIndex, TopicId, TopicIdPartition, TopicPartition};
 
-use crate::queues::actor::partition::ItemResultsSender;
+use crate::queues::actor::partition_leader_state::ItemResultsSender;
 use crate::queues::lease_token::LeaseToken;
-use crate::queues::requests::{LeasedRecord, QueuePartitionStatus, Settlement};
+use crate::queues::request_response_types::{LeasedRecord, QueuePartitionStatus, Settlement};
 
 /// A partition that this broker leads.
 pub(crate) type LocalLeaderPartition = (TopicIdPartition, Arc<str>, Arc<Replica>);

@@ -12,12 +12,12 @@ use wire::api_error::ApiError;
 use wire::ids::{LeaderEpoch, TopicId, TopicIdPartition, TopicPartition};
 use wire::record::OwnedRecord;
 
-use crate::queues::actor::event::{QueueIoCompletion, UndeliveredReason, UndeliveredRecords};
-use crate::queues::actor::partition::{
+use crate::queues::actor::io_completion::{QueueIoCompletion, UndeliveredReason, UndeliveredRecords};
+use crate::queues::actor::partition_leader_state::{
     QueuePartitionLeaderState, SharedLeadershipCheck, not_leader_error, read_offsets,
 };
 use crate::queues::lease_token::LeaseToken;
-use crate::queues::requests::LeasedRecord;
+use crate::queues::request_response_types::LeasedRecord;
 
 /// Leased records from one partition that are about to be sent to a worker.
 pub(crate) struct PendingLeasedDelivery {

@@ -6,9 +6,9 @@
 
 pub(crate) mod command;
 pub(crate) mod deliver;
-pub(crate) mod event;
-pub(crate) mod partition;
+pub(crate) mod io_completion;
 pub(crate) mod partition_io;
+pub(crate) mod partition_leader_state;
 pub(crate) mod settle;
 pub(crate) mod supervisor;
 
@@ -35,17 +35,17 @@ use crate::queues::actor::command::{
     QueueStatusByPartition, QueueTaskHandle,
 };
 use crate::queues::actor::deliver::{PendingLeasedDelivery, deliver};
-use crate::queues::actor::event::{
+use crate::queues::actor::io_completion::{
     InFlightAckStateWrite, InFlightOps, QueueIoCompletion, UndeliveredReason, UndeliveredRecords,
 };
-use crate::queues::actor::partition::{
+use crate::queues::actor::partition_leader_state::{
     BrokerReadAheadBudget, ItemResultsSender, LoadedAckState, PendingItemResult, QueuePartitionLeaderState,
     RecordsReadFromLog, RequestResultCollector, not_leader_error,
 };
 use crate::queues::actor::settle::{SettlementWriteStatus, apply_settlement};
 use crate::queues::lease_token::LeaseToken;
-use crate::queues::requests::{QueuePartitionStatus, RequestedSettlement, Settlement};
-use crate::queues::{QueueLayer, delayed};
+use crate::queues::request_response_types::{QueuePartitionStatus, RequestedSettlement, Settlement};
+use crate::queues::{QueueLayer, delayed_record_delivery};
 
 /// Capacity of the command channel. When it is full, senders wait (backpressure).
 const COMMAND_CHANNEL_CAPACITY: usize = 1_024;
@@ -183,7 +183,7 @@ impl QueueTask {
                     PendingItemResult { collector: RequestResultCollector::new(1, reply), index: 0 };
                 match self.find_partition(&tp) {
                     None => response.complete(Err(not_leader_error())),
-                    Some(_) if *tp.topic == *delayed::SCHEDULE_TOPIC => {
+                    Some(_) if *tp.topic == *delayed_record_delivery::SCHEDULE_TOPIC => {
                         self.cancels.push((tp, offsets, response))
                     }
                     Some(partition) => force_ack(partition, offsets, response),
@@ -230,13 +230,14 @@ impl QueueTask {
             let cancellable = |offset: &u64| partition.dispatcher.as_ref()?.is_cancellable(*offset);
             let cancellable: Option<Vec<bool>> = offsets.iter().map(cancellable).collect();
             match cancellable {
-                _ if !is_unacked => response.complete(Err(delayed::not_cancellable(&tp, &offsets))),
+                _ if !is_unacked => {
+                    response.complete(Err(delayed_record_delivery::not_cancellable(&tp, &offsets)))
+                }
                 Some(all) if all.iter().all(|is_cancellable| *is_cancellable) => {
                     force_ack(partition, offsets, response)
                 }
-                Some(_) => response.complete(Err(
-                    delayed::not_cancellable(&tp, &offsets).reason("the record is already due")
-                )),
+                Some(_) => response.complete(Err(delayed_record_delivery::not_cancellable(&tp, &offsets)
+                    .reason("the record is already due"))),
                 None if partition.init_failed || partition.backoff_until.is_some() => {
                     response.complete(Err(not_leader_error()))
                 }
@@ -653,7 +654,11 @@ impl QueueTask {
     /// so the schedule uses the earlier time if the brokers' clocks disagree.
     fn now_ms(&self) -> i64 {
         let time = self.api.access.deps().groups.peers().time();
-        if self.queue.id == delayed::SCHEDULE_QUEUE_ID { time.for_release() } else { time.now_ms() }
+        if self.queue.id == delayed_record_delivery::SCHEDULE_QUEUE_ID {
+            time.for_release()
+        } else {
+            time.now_ms()
+        }
     }
 
     /// When the task must wake up if no command or event arrives.

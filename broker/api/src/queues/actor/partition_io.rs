@@ -17,12 +17,12 @@ use wire::error_code::ErrorCode;
 use wire::ids::{TopicIdPartition, TopicPartition};
 use wire::record::OwnedRecord;
 
-use crate::queues::actor::event::{InFlightAckStateWrite, InFlightOps, QueueIoCompletion};
-use crate::queues::actor::partition::{
+use crate::queues::actor::io_completion::{InFlightAckStateWrite, InFlightOps, QueueIoCompletion};
+use crate::queues::actor::partition_leader_state::{
     BrokerReadAheadBudget, LoadedAckState, QueuePartitionLeaderState, RecordsReadFromLog, not_leader_error,
     read_chunk,
 };
-use crate::queues::{QueueLayer, dead_letters, delayed};
+use crate::queues::{QueueLayer, dead_letters, delayed_record_delivery};
 use crate::records::produce_types::EXPIRES_AT_HEADER;
 
 /// Timeout for reading or writing the ack state.
@@ -108,7 +108,7 @@ pub(crate) fn add_chunk(
         let incoming = DispatcherInputRecord {
             offset,
             key: key_hash(record.key.as_deref()),
-            due_ms: delayed::due_ms(&record, &partition.topic),
+            due_ms: delayed_record_delivery::due_ms(&record, &partition.topic),
             expires_ms: expires_ms(
                 &record,
                 &partition.topic,
@@ -150,11 +150,11 @@ fn skip_gap(dispatcher: &mut Dispatcher, acked: &mut OffsetRanges, end: u64, now
 /// does not expire before it reaches its target topic. A dead letter's expiry header is ignored, because it
 /// applied to the original record.
 fn expires_ms(record: &OwnedRecord, topic: &str, replica: &Replica, ttl_ms: Option<u64>, now_ms: i64) -> i64 {
-    if topic == delayed::SCHEDULE_TOPIC {
+    if topic == delayed_record_delivery::SCHEDULE_TOPIC {
         return i64::MAX;
     }
-    let from_header =
-        delayed::integer_header(record, EXPIRES_AT_HEADER).filter(|_| !dead_letters::is_dead_letter(record));
+    let from_header = delayed_record_delivery::integer_header(record, EXPIRES_AT_HEADER)
+        .filter(|_| !dead_letters::is_dead_letter(record));
     let ttl = ttl_ms.and_then(|ttl| i64::try_from(ttl).ok());
     let ttl = ttl.map(|ttl| {
         replica.append_time_ms(record.offset, record.timestamp_ms).min(now_ms).saturating_add(ttl)

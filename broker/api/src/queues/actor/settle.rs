@@ -4,10 +4,10 @@ use engine::queue::{Dispatcher, LeaseError, QueueDefinition};
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
-use crate::queues::actor::partition::{QueuePartitionLeaderState, not_leader_error};
+use crate::queues::actor::partition_leader_state::{QueuePartitionLeaderState, not_leader_error};
 use crate::queues::lease_token::LeaseToken;
-use crate::queues::requests::RequestedSettlement;
-use crate::queues::validate;
+use crate::queues::request_response_types::RequestedSettlement;
+use crate::queues::validate_settings;
 
 /// Maximum length of a stored failure reason, in characters.
 const MAX_REASON_CHARS: usize = 300;
@@ -58,7 +58,7 @@ pub(crate) fn apply_settlement(
             partition.outbox.acked.add(lease.first, lease.last + 1);
         }
         RequestedSettlement::Extend(duration) => {
-            if let Err(error) = validate::lease_duration(duration) {
+            if let Err(error) = validate_settings::lease_duration(duration) {
                 return SettlementWriteStatus::Finished(Err(error));
             }
             let until_ms = from_now(millis(duration));
@@ -88,8 +88,8 @@ pub(crate) fn apply_settlement(
                 partition.outbox.retries.insert(offset, dispatcher.reject(offset, Some(reason.clone())));
             }
         }
-        RequestedSettlement::Release(after) if after > validate::MAX_BACKOFF => {
-            return SettlementWriteStatus::Finished(Err(validate::backoff_too_long(after)));
+        RequestedSettlement::Release(after) if after > validate_settings::MAX_BACKOFF => {
+            return SettlementWriteStatus::Finished(Err(validate_settings::backoff_too_long(after)));
         }
         RequestedSettlement::Release(after) => {
             let due_ms = if after.is_zero() { now_ms } else { from_now(millis(after)) };

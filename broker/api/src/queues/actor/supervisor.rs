@@ -17,9 +17,9 @@ use wire::ids::{BrokerId, GroupId, TopicIdPartition};
 
 use crate::queues::actor::QueueTask;
 use crate::queues::actor::command::{LocalLeaderPartition, QueueCommand};
-use crate::queues::push_endpoint::{BrokerWebhookStats, WebhookPusher};
-use crate::queues::registry::QueueTaskEntry;
-use crate::queues::{QueueLayer, dead_letters, delayed};
+use crate::queues::task_registry::QueueTaskEntry;
+use crate::queues::webhook_pusher_interface::{BrokerWebhookStats, WebhookPusher};
+use crate::queues::{QueueLayer, dead_letters, delayed_record_delivery};
 
 /// Timeout for removing the ack state of a deleted queue. The next reconciliation retries.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -74,7 +74,7 @@ impl QueueLayer {
             }
             api.registry.queue_tasks().clear();
         });
-        delayed::spawn_scheduler(self, tasks);
+        delayed_record_delivery::spawn_scheduler(self, tasks);
     }
 
     /// True if a metadata change may affect the partitions or leaders of any queue. Most topics have no
@@ -197,7 +197,7 @@ impl QueueLayer {
     pub(crate) fn find_queue(&self, image: &MetadataImage, name: &str) -> Option<Arc<QueueDefinition>> {
         let current = image.queues.get(&GroupId(name.to_owned())).cloned();
         current
-            .or_else(|| delayed::schedule_queue(image).filter(|queue| queue.name.0 == name))
+            .or_else(|| delayed_record_delivery::schedule_queue(image).filter(|queue| queue.name.0 == name))
             .or_else(|| dead_letters::dlq_queue_by_name(image, name))
     }
 
@@ -241,7 +241,7 @@ fn all_queues(image: &MetadataImage) -> BTreeMap<QueueId, Arc<QueueDefinition>> 
 
 /// The internal queues: the one for delayed records, and one per dead-letter topic.
 fn internal_queues(image: &MetadataImage) -> impl Iterator<Item = Arc<QueueDefinition>> {
-    delayed::schedule_queue(image).into_iter().chain(dead_letters::dlq_queues(image))
+    delayed_record_delivery::schedule_queue(image).into_iter().chain(dead_letters::dlq_queues(image))
 }
 
 /// Removes the ack states of queues that were deleted or no longer read the topic. Absence from the image is

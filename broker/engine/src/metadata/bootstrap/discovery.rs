@@ -12,7 +12,7 @@ use super::paxos::BootstrapProposal;
 use crate::metadata::command::BrokerRegistration;
 use crate::metadata::feature_level;
 use crate::metadata::replication::rpc_message::{DiscoveryInfo, MetaRequest, MetaResponse};
-use crate::metadata::shared::{METADATA_SERVICE, SharedMetadataContext};
+use crate::metadata::shared_context::{METADATA_SERVICE, SharedMetadataContext};
 use crate::raft::{PeerLiveness, PeerRpcError};
 
 /// Timeout for a peer's response to a discovery request.

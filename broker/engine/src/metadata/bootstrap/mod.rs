@@ -7,11 +7,11 @@
 //! not succeed.
 
 pub(crate) mod discovery;
-pub(crate) mod incarnation;
 pub(crate) mod paxos;
 pub(crate) mod paxos_driver;
 pub(crate) mod quorum_recovery;
 pub(crate) mod recovery_epoch;
+pub(crate) mod stale_data_dir_check;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -26,10 +26,10 @@ use super::command::Command;
 use super::feature_level;
 use discovery::{BootstrapPeers, DiscoveryReply, DiscoveryRoundReplies};
 
-use super::replication::pending_requests::PendingCommand;
+use super::replication::pending_leader_requests::PendingCommand;
 use super::replication::proposer::{ProposeOutcome, propose_local};
 use super::replication::rpc_message::{MetaRequest, MetaResponse, to_endpoints};
-use super::shared::{AddressSource, METADATA_SERVICE, SharedMetadataContext};
+use super::shared_context::{AddressSource, METADATA_SERVICE, SharedMetadataContext};
 use crate::raft::{BrokerRemovedError, UnsupportedFeatureLevel};
 
 /// Interval between two steps of the bootstrap loop.

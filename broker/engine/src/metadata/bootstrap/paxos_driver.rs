@@ -13,7 +13,7 @@ use super::discovery::{BootstrapPeer, BootstrapPeers};
 use super::paxos::{AcceptorState, Ballot, BallotRejected, BootstrapProposal};
 use crate::metadata::command::BrokerRegistration;
 use crate::metadata::replication::rpc_message::{MetaRequest, MetaResponse, to_endpoints};
-use crate::metadata::shared::{AddressSource, METADATA_SERVICE, SharedMetadataContext};
+use crate::metadata::shared_context::{AddressSource, METADATA_SERVICE, SharedMetadataContext};
 use crate::raft::Hello;
 
 /// Timeout for a peer to promise or accept. The peer syncs a file before it responds.

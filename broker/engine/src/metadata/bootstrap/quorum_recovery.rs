@@ -29,7 +29,7 @@ use wire::ids::{BrokerId, RaftGroupId};
 
 use super::recovery_epoch::start_recovery_epoch;
 use crate::metadata::replication::rpc_message::{MetaRequest, MetaResponse, VoterRecoveryStatus};
-use crate::metadata::shared::{METADATA_SERVICE, SharedMetadataContext};
+use crate::metadata::shared_context::{METADATA_SERVICE, SharedMetadataContext};
 use crate::raft::{PeerLiveness, PeerRpcError, RaftRole};
 
 /// Timeout for a live broker to report its voter status.

@@ -17,7 +17,7 @@ use wire::error_code::ErrorCode;
 use wire::ids::RaftGroupId;
 
 use crate::metadata::command::{Command, encode_commands};
-use crate::metadata::shared::{SharedMetadataContext, identity_write_error};
+use crate::metadata::shared_context::{SharedMetadataContext, identity_write_error};
 use crate::raft::RaftGroupError;
 use crate::runtime::Env;
 

@@ -3,10 +3,10 @@
 //!
 //! All durable state is in the image, so a new leader resumes where the previous one stopped.
 
-pub(crate) mod balancer;
 pub mod broker_load;
-pub mod dry_run;
+pub mod job_dry_run;
 pub(crate) mod move_planner;
+pub(crate) mod move_planner_driver;
 pub(crate) mod reconcile;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,9 +23,9 @@ use wire::ids::{BrokerId, RaftGroupId};
 use super::command::Command;
 use super::image::MetadataImage;
 use super::replication::proposer::{ProposeOutcome, propose_local};
-use super::shared::SharedMetadataContext;
+use super::shared_context::SharedMetadataContext;
 use crate::raft::{PeerLiveness, RaftGroupStatus};
-use balancer::BalancerState;
+use move_planner_driver::BalancerState;
 use reconcile::{MetadataMembershipChange, ObservedClusterState, reconcile};
 
 /// Maximum interval between two reconciliations. A change of the image or of a peer's liveness triggers one

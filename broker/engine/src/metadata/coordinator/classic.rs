@@ -5,7 +5,7 @@
 //! Requests are never forwarded: clients look up the coordinator and connect to it. A single 100 ms tick
 //! serves all members of all groups.
 
-pub(crate) mod table;
+pub(crate) mod group_table;
 
 use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
@@ -22,9 +22,9 @@ use crate::group::GroupCommand;
 use crate::group::classic::{ClassicJoinRequest, ClassicLeaveRequest, ClassicSyncRequest, StoredGroupChange};
 use crate::metadata::command::Command;
 use crate::metadata::replication::proposer::{ProposeOutcome, propose_local};
-use crate::metadata::shared::SharedMetadataContext;
+use crate::metadata::shared_context::SharedMetadataContext;
 
-use table::{ClassicGroupTable, QueuedGroupWrite};
+use group_table::{ClassicGroupTable, QueuedGroupWrite};
 
 /// Interval between two clock ticks.
 const TICK_INTERVAL: Duration = Duration::from_millis(100);

@@ -14,9 +14,9 @@ use wire::error_code::ErrorCode;
 use wire::ids::{GroupId, MemberId};
 
 use super::session_leases::{self, HeartbeatBatchResponse};
-use crate::metadata::replication::pending_requests::{MembershipLeaseGrant, PendingHeartbeat};
+use crate::metadata::replication::pending_leader_requests::{MembershipLeaseGrant, PendingHeartbeat};
 use crate::metadata::replication::rpc_message::{MetaRequest, MetaResponse};
-use crate::metadata::shared::{METADATA_SERVICE, SharedMetadataContext};
+use crate::metadata::shared_context::{METADATA_SERVICE, SharedMetadataContext};
 
 /// Capacity of the heartbeat queue. Senders wait while it is full. Entries are small, since a group name has
 /// at most 249 bytes.

@@ -2,10 +2,10 @@
 //! have expired and deletes groups whose offsets have expired.
 
 pub(crate) mod classic;
+pub(crate) mod group_change_watchers;
 pub(crate) mod heartbeat_forwarding;
 pub(crate) mod session_leases;
-pub(crate) mod sessions;
-pub(crate) mod watchers;
+pub(crate) mod session_table;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,7 +18,7 @@ use wire::ids::{GroupId, MemberId, RaftGroupId};
 
 use super::command::Command;
 use super::replication::proposer::{ProposeOutcome, propose_local};
-use super::shared::SharedMetadataContext;
+use super::shared_context::SharedMetadataContext;
 use crate::group::{ConsumerGroupRegistry, GroupCommand};
 use session_leases::refresh_sessions;
 

@@ -13,7 +13,7 @@ use wire::ids::{BrokerId, GroupId, MemberId};
 
 use crate::group::GroupCommand;
 use crate::metadata::command::Command;
-use crate::metadata::shared::SharedMetadataContext;
+use crate::metadata::shared_context::SharedMetadataContext;
 use crate::raft::RaftGroupStatus;
 use crate::runtime::InternalBrokerEvent;
 

@@ -16,11 +16,11 @@ use crate::group::GroupError;
 use crate::group::classic::{
     ClassicGroup, ClassicGroupMachine, ClassicPhase, ClassicResponse, PendingRequestId,
 };
+use crate::metadata::command_error::MetadataCommandError;
 use crate::metadata::coordinator::classic::{ClassicMemberKey, ClassicRequest, lock_table};
 use crate::metadata::coordinator::heartbeat_forwarding::no_coordinator;
-use crate::metadata::error::MetadataCommandError;
 use crate::metadata::image::MetadataImage;
-use crate::metadata::shared::SharedMetadataContext;
+use crate::metadata::shared_context::SharedMetadataContext;
 
 /// Maximum time to wait for a new coordinator to finish loading.
 const COORDINATOR_LOAD_TIMEOUT: Duration = Duration::from_secs(5);

@@ -1,6 +1,6 @@
 //! The metadata Raft group: its state machine, proposals and the RPCs that forward them to the leader.
 
-pub(crate) mod pending_requests;
+pub(crate) mod pending_leader_requests;
 pub(crate) mod proposer;
 pub(crate) mod rpc_message;
 pub(crate) mod rpc_service;

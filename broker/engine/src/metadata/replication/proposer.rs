@@ -15,11 +15,11 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::BrokerId;
 
-use super::pending_requests::{AppliedCommandReply, PendingCommand, outcome_unknown_error};
+use super::pending_leader_requests::{AppliedCommandReply, PendingCommand, outcome_unknown_error};
 use super::rpc_message::{MetaRequest, MetaResponse};
 use crate::metadata::command::{Command, CommandReplies, encode_commands};
 use crate::metadata::coordinator::session_leases;
-use crate::metadata::shared::{METADATA_SERVICE, SharedMetadataContext};
+use crate::metadata::shared_context::{METADATA_SERVICE, SharedMetadataContext};
 use crate::raft::PeerRpcError;
 
 /// Capacity of the queue of pending commands. When it is full, a caller waits for space until its deadline. A

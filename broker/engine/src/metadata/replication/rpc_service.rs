@@ -13,11 +13,11 @@ use super::rpc_message::{DiscoveryInfo, MetaRequest, MetaResponse, registration,
 use crate::metadata::bootstrap::paxos_driver;
 use crate::metadata::bootstrap::quorum_recovery;
 use crate::metadata::command::{BrokerRegistration, Command, CommandReplies};
+use crate::metadata::command_error::MetadataCommandError;
 use crate::metadata::coordinator;
 use crate::metadata::coordinator::session_leases;
-use crate::metadata::error::MetadataCommandError;
 use crate::metadata::image::BrokerEntry;
-use crate::metadata::shared::{AddressSource, METADATA_SERVICE, SharedMetadataContext};
+use crate::metadata::shared_context::{AddressSource, METADATA_SERVICE, SharedMetadataContext};
 use crate::raft::{Hello, PeerLiveness, PeerService};
 
 /// Timeout of a forwarded proposal. The forwarding broker waits slightly longer.

@@ -10,7 +10,7 @@ use wire::ids::{GroupId, RaftGroupId, TopicId};
 use super::MetadataState;
 use crate::group::{GroupCommand, GroupReply, RebalanceStatus, RebalanceTiming};
 use crate::metadata::command::{Command, CommandReply};
-use crate::metadata::error::MetadataCommandError;
+use crate::metadata::command_error::MetadataCommandError;
 use crate::metadata::feature_level;
 use crate::metadata::image::GROUP_CREATION_TAG;
 use crate::metadata::storage::tagged_fields::TaggedFields;

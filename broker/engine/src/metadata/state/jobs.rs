@@ -8,7 +8,7 @@ use wire::ids::{BrokerId, RaftGroupId, TopicId};
 use super::MetadataState;
 use super::topics::check_config;
 use crate::metadata::command::CommandReply;
-use crate::metadata::error::MetadataCommandError;
+use crate::metadata::command_error::MetadataCommandError;
 use crate::metadata::feature_level;
 use crate::metadata::job::{Job, JobEndRecord, JobOutcome, JobSpec, StartJob};
 use crate::metadata::replica_limit::ReplicaCountsByBroker;
@@ -197,7 +197,7 @@ mod tests {
     use super::*;
     use crate::metadata::command::Command;
     use crate::metadata::controller::move_planner;
-    use crate::metadata::state::testing::{MetadataFixture, new_topic};
+    use crate::metadata::state::test_fixture::{MetadataFixture, new_topic};
 
     #[test]
     fn reassignment_sets_preferred_leader_and_replica_order_if_supported() {

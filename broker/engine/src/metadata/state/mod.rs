@@ -5,12 +5,12 @@
 //! Invariants are asserted where the state is modified, so that a replica that diverges from the others stops
 //! before it spreads the error.
 
-mod brokers;
+mod cluster_and_brokers;
 mod groups;
 mod jobs;
 mod queues;
 mod reassignments;
-mod replicas;
+mod replica_reports_and_repair;
 mod security;
 pub mod topics;
 mod transactions;
@@ -22,7 +22,7 @@ use disk::mutant::{self, Mutant};
 use wire::ids::{BrokerId, GroupId, ProducerId, RaftGroupId, ReplicaId, TopicId};
 
 use super::command::{ChangeTopic, Command, CommandReply};
-use super::error::MetadataCommandError;
+use super::command_error::MetadataCommandError;
 use super::image::{MetadataGroupMember, MetadataImage, Partition, Topic};
 use super::storage::tagged_fields::TaggedFields;
 use super::topic::labels_and_protection::{TopicAttributes, TopicAttributesChange};
@@ -334,6 +334,6 @@ fn assert_partition_invariants(partition: &Partition) {
 }
 
 #[cfg(any(test, feature = "testing"))]
-pub mod testing;
+pub mod test_fixture;
 #[cfg(test)]
 pub(crate) mod tests;

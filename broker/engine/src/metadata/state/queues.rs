@@ -6,7 +6,7 @@ use wire::ids::GroupId;
 
 use super::MetadataState;
 use crate::metadata::command::{CommandReply, SerializedQueue};
-use crate::metadata::error::MetadataCommandError;
+use crate::metadata::command_error::MetadataCommandError;
 use crate::metadata::feature_level;
 use crate::queue::{QUEUES_MAX, QueueId, SETTINGS_BYTES_MAX, find_cycle, has_same_edges};
 

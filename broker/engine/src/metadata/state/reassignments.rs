@@ -8,7 +8,7 @@ use wire::ids::{BrokerId, LeaderEpoch, RaftGroupId, ReplicaId};
 
 use super::MetadataState;
 use crate::metadata::command::CommandReply;
-use crate::metadata::error::MetadataCommandError;
+use crate::metadata::command_error::MetadataCommandError;
 use crate::metadata::image::{Partition, Replica};
 use crate::metadata::job::{JobEndRecord, JobOutcome};
 use crate::metadata::topic::config::REPLICATION_FACTOR_MAX;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::MetadataState;
 use crate::metadata::command::{CommandReply, SecurityEntryWrite, WritePrecondition};
-use crate::metadata::error::MetadataCommandError;
+use crate::metadata::command_error::MetadataCommandError;
 
 /// Maximum number of security entries, and the maximum size of one entry in bytes.
 const MAX_ENTRIES: usize = 100_000;

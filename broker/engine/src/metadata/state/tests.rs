@@ -15,13 +15,13 @@ use wire::topic_label::LABELS_MAX;
 use super::MetadataState;
 use crate::group::GroupCommand;
 use crate::metadata::command::{ChangeTopic, Command, CommandReply, IsrReport, LeaderReport};
-use crate::metadata::error::MetadataCommandError;
+use crate::metadata::command_error::MetadataCommandError;
 use crate::metadata::feature_level;
 use crate::metadata::image::{BrokerState, MetadataImage, Partition, Replica};
 use crate::metadata::topic::config::{TopicConfig, TopicSetting};
 use crate::metadata::topic::labels_and_protection::{TopicAttributes, TopicAttributesChange};
 
-pub(crate) use super::testing::{MetadataFixture, new_topic, registration};
+pub(crate) use super::test_fixture::{MetadataFixture, new_topic, registration};
 
 impl MetadataFixture {
     /// Applies a command that must be rejected, and checks that only the image version changed.
@@ -44,7 +44,7 @@ impl MetadataFixture {
     }
 }
 
-use super::testing::register;
+use super::test_fixture::register;
 
 fn fence(id: u32, disk: u128) -> Command {
     Command::FenceBroker { broker: BrokerId(id), incarnation: Uuid::from_u128(disk), time_ms: 9 }

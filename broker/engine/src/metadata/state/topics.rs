@@ -8,7 +8,7 @@ use wire::topic_label::LABELS_MAX;
 
 use super::MetadataState;
 use crate::metadata::command::{ChangeTopic, CommandReply, CreateTopic};
-use crate::metadata::error::MetadataCommandError;
+use crate::metadata::command_error::MetadataCommandError;
 use crate::metadata::feature_level;
 use crate::metadata::image::{Partition, Replica, Topic};
 use crate::metadata::placement::eligible_brokers::candidate_brokers;

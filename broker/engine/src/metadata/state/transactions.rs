@@ -5,7 +5,7 @@ use wire::ids::{GroupId, ProducerId, TopicIdPartition};
 use super::MetadataState;
 use crate::group::{GroupCommand, GroupError, GroupReply, PartitionOffsetCommit, RejectedOffset};
 use crate::metadata::command::CommandReply;
-use crate::metadata::error::MetadataCommandError;
+use crate::metadata::command_error::MetadataCommandError;
 use crate::metadata::feature_level;
 use crate::transaction::{TransactionCommand, TransactionMetadata, TxnState};
 

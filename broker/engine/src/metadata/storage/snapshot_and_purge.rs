@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use wire::ids::RaftGroupId;
 
-use crate::metadata::shared::SharedMetadataContext;
+use crate::metadata::shared_context::SharedMetadataContext;
 
 /// Number of entries since the last snapshot that triggers a new one immediately.
 const SNAPSHOT_ENTRY_THRESHOLD: u64 = 1_000;

@@ -5,7 +5,7 @@
 use disk::faulty::{FaultAction, FaultyDisk};
 
 use super::*;
-use crate::metadata::bootstrap::incarnation::{IncarnationRenewalSchedule, register_or_renew};
+use crate::metadata::bootstrap::stale_data_dir_check::{IncarnationRenewalSchedule, register_or_renew};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn broker_with_full_disk_keeps_running_and_records_its_start_later() {

@@ -27,7 +27,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use wire::ids::{RaftGroupId, ReplicaId, TopicId};
 
-use super::{corruption, open, retired_replica_cleanup, unclean_recovery};
+use super::{corrupt_replica_replacement, open_replica, retired_replica_cleanup, unclean_recovery};
 use crate::metadata::image::{DesiredLocalReplica, MetadataImage};
 use crate::partition::manager_context::{PartitionManagerContext, RetiredReplica};
 use crate::partition::replica::Replica;
@@ -173,7 +173,7 @@ async fn reconcile_groups(
     groups: BTreeSet<RaftGroupId>,
 ) -> BTreeSet<RaftGroupId> {
     for replica in groups.iter().filter_map(|group| shared.replicas.get_by_group(*group)) {
-        corruption::replace_if_corrupt(shared, image, &replica).await;
+        corrupt_replica_replacement::replace_if_corrupt(shared, image, &replica).await;
     }
     let desired = desired_replicas(shared, image, &groups);
     for group in &groups {
@@ -219,7 +219,7 @@ fn desired_replicas(
             Some(other) => {
                 let (older, newer) =
                     if other.replica.id < local.replica.id { (other, local) } else { (local, other) };
-                if corruption::can_retire(shared, &older) { newer } else { older }
+                if corrupt_replica_replacement::can_retire(shared, &older) { newer } else { older }
             }
             None => local,
         };
@@ -248,7 +248,7 @@ fn apply_topic_config(replica: &Replica, local: &DesiredLocalReplica) {
     }
     let cleanup = local.topic.cleanup_policy();
     if was_undeleted || **core.config.load() != local.topic.config || **core.cleanup.load() != cleanup {
-        core.log.lock().log.configure(open::log_config(&local.topic, core.base_log_config.clone()));
+        core.log.lock().log.configure(open_replica::log_config(&local.topic, core.base_log_config.clone()));
         core.config.store(Arc::new(local.topic.config.clone()));
         core.cleanup.store(Arc::new(cleanup));
         tracing::info!(partition = %replica.name(), "applied new topic configuration");
@@ -269,19 +269,19 @@ async fn reconcile_replica(shared: &Arc<PartitionManagerContext>, local: Desired
         open_replica(shared, &local).await;
     }
     if let Some(replica) = shared.replicas.get_by_group(group) {
-        open::initialize_group(shared, &replica, &local).await;
+        open_replica::initialize_group(shared, &replica, &local).await;
     }
 }
 
 async fn open_replica(shared: &Arc<PartitionManagerContext>, local: &DesiredLocalReplica) {
     let group = local.partition.group;
-    match open::open(shared, local).await {
+    match open_replica::open(shared, local).await {
         Ok(replica) => {
             locked(&shared.failures).remove(&group);
             shared.replicas.insert(replica);
         }
-        Err(open::ReplicaOpenError::Corrupt(reason)) => {
-            corruption::replace_unopened(shared, local, &reason).await
+        Err(open_replica::ReplicaOpenError::Corrupt(reason)) => {
+            corrupt_replica_replacement::replace_unopened(shared, local, &reason).await
         }
         Err(error) => shared.record_failure(group, &error.to_string()),
     }
@@ -303,12 +303,12 @@ async fn remove_obsolete(
         if image.may_remove(topic, group, replica.id()) {
             // The replica was still being added when it was replaced. Raft may already count it as a voter.
             if let Some(reason) = replica.core().log.corruption.reason() {
-                corruption::report_unfit(shared, group, replica.id(), &reason);
+                corrupt_replica_replacement::report_unfit(shared, group, replica.id(), &reason);
             }
             shared.close(&replica).await;
             delete_replica(shared, RetiredReplica { topic, group, replica: replica.id() }).await;
         } else if desired.is_some() {
-            corruption::step_down_and_retire(shared, &replica).await;
+            corrupt_replica_replacement::step_down_and_retire(shared, &replica).await;
         }
     }
     let found =

@@ -13,7 +13,7 @@ use partition_log::PeerSegmentInstaller;
 use raft_store::{GroupReplicaId, LogPosition, ReplicaHostBroker};
 use wire::ids::ReplicaId;
 
-use super::open;
+use super::open_replica;
 use crate::metadata::image::DesiredLocalReplica;
 use crate::partition::manager_context::PartitionManagerContext;
 use crate::partition::replica::Replica;
@@ -54,7 +54,7 @@ pub(crate) async fn take_over_initialization(
     replica: &Arc<Replica>,
     local: &DesiredLocalReplica,
 ) -> bool {
-    let has_voted = open::is_initializer(replica, &local.partition)
+    let has_voted = open_replica::is_initializer(replica, &local.partition)
         && replica.core().group.is_initialized().await.unwrap_or(false)
         && effective_members(replica).await.is_some_and(|members| members.is_empty());
     if !has_voted || close_for_reopen(shared, replica).await.is_none() {
@@ -63,7 +63,7 @@ pub(crate) async fn take_over_initialization(
     tracing::info!(partition = %replica.name(), "initializing Raft group because the original initializer was lost");
     let group_replica = GroupReplicaId { group: replica.group().0, replica: replica.id().0 };
     if let Err(error) =
-        shared.wal.initialize_group(group_replica, open::initial_members(&local.partition)).await
+        shared.wal.initialize_group(group_replica, open_replica::initial_members(&local.partition)).await
     {
         shared.record_failure(
             replica.group(),
@@ -100,7 +100,7 @@ async fn close_for_reopen(shared: &Arc<PartitionManagerContext>, replica: &Arc<R
 async fn needs_unclean_recovery(replica: &Replica, local: &DesiredLocalReplica) -> bool {
     let Some(members) = effective_members(replica).await else { return false };
     // If the partition never had a leader, only this replica can initialize its group. See
-    // `open::initialize_group`.
+    // `open_replica::initialize_group`.
     let is_unknown = members.is_empty() && local.partition.leader_epoch.0 > 0;
     is_unknown || members.into_iter().any(|member| local.fenced_replicas.contains(member))
 }

@@ -16,12 +16,12 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use wire::ids::{RaftGroupId, ReplicaId};
 
-use super::isr::{LeaderLogEndHistory, VoterProgress};
+use super::isr_lag_calculation::{LeaderLogEndHistory, VoterProgress};
 use crate::metadata::command::{Command, IsrReport};
 use crate::metadata::image::{MetadataImage, Replica as MetaReplica};
-use crate::partition::health::PartitionHealth;
 use crate::partition::manager_context::PartitionManagerContext;
 use crate::partition::replica::Replica;
+use crate::partition::replication_health::PartitionHealth;
 use crate::raft::{PeerLiveness, Peers, RaftGroupStatus, RaftMember, TypeConfig};
 use crate::runtime::InternalBrokerEvent;
 

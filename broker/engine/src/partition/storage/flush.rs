@@ -26,7 +26,7 @@ use wire::ids::RaftGroupId;
 
 use super::disk_guard::DiskSpaceState;
 use super::manifest::ReplicaStateManifest;
-use super::page_cache::PageCacheLimiter;
+use super::page_cache_limiter::PageCacheLimiter;
 use super::state_file;
 use crate::config::StorageConfig;
 use crate::partition::apply::replica_log::{ReplicaLog, UnflushedBytesAndAge};

@@ -1,11 +1,11 @@
 //! Upkeep of the files of a replica: flushing, retention, compaction and disk space limits.
 
-pub(crate) mod compaction;
+pub(crate) mod compaction_scheduler;
 pub(crate) mod compaction_state;
 pub(crate) mod disk_guard;
 pub(crate) mod flush;
 pub(crate) mod manifest;
-pub(crate) mod page_cache;
+pub(crate) mod page_cache_limiter;
 pub(crate) mod retention;
 pub(crate) mod state_file;
 pub(crate) mod wait_for_disk_space;

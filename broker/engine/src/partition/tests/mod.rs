@@ -9,8 +9,8 @@ mod lost_majority;
 mod resource_exhaustion;
 mod snapshot_faults;
 mod stale_data_dir;
-mod stale_responses;
-mod transactions;
+mod stale_read_index_responses;
+mod transaction_model_check;
 
 use std::path::PathBuf;
 use std::sync::Arc;

@@ -7,10 +7,10 @@ use prometheus_client::metrics::counter::Counter;
 use tokio::sync::Semaphore;
 
 use super::handshake::Hello;
-use super::links::PeerTransportState;
+use super::links_and_services::PeerTransportState;
 use crate::raft::transport::connection;
 use crate::raft::transport::connection::{FrameReader, HandshakeRejection, PeerAcceptor, TrafficClass};
-use crate::raft::transport::inbound;
+use crate::raft::transport::inbound_session;
 use crate::raft::transport::outbound_queue::OutboundFrameQueue;
 use crate::runtime::{AcceptLoop, BoxStream, Listener};
 
@@ -75,6 +75,10 @@ impl PeerAcceptor for InboundAcceptor {
         let (peer_hello, links) = (Arc::new(peer_hello), self.0.clone());
         let shard = u64::from(peer_hello.broker_id.0);
         let tasks = links.tasks.clone();
-        tasks.spawn("peer-session", shard, inbound::serve(links, class, peer_hello, incoming, responses));
+        tasks.spawn(
+            "peer-session",
+            shard,
+            inbound_session::serve(links, class, peer_hello, incoming, responses),
+        );
     }
 }

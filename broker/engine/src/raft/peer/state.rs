@@ -1,7 +1,7 @@
 //! Shared peer state: the local identity, the addresses of the peers, and the checks that decide which peers
 //! are accepted.
 
-mod rejections;
+mod rejected_peers;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
@@ -19,7 +19,7 @@ use super::handshake::{Hello, LocalIdentity};
 use super::incarnation_check::{KnownIncarnations, OutdatedDataDirReason};
 use crate::raft::clock::cluster_time::ClusterTime;
 use crate::runtime::{Env, TaskScope};
-use rejections::RejectedPeers;
+use rejected_peers::RejectedPeers;
 
 /// Maximum time for which a restarted broker delays partition elections while it waits for current metadata.
 /// The wait is bounded because no metadata arrives while the metadata group has no quorum.

@@ -14,7 +14,7 @@ use wire::ids::BrokerId;
 
 use super::harness::{TestBroker, connect_brokers, identity, start_three_brokers, test_env, wait_until};
 use crate::raft::peer::state::SharedPeerContext;
-use crate::raft::transport::link::{LinkTarget, OutboundPeerLink};
+use crate::raft::transport::outbound_link::{LinkTarget, OutboundPeerLink};
 use crate::raft::{
     Hello, LocalIdentity, PeerAddressAndDirectoryId, PeerHeartbeatConfig, PeerLiveness, PeerRpcError,
     PeerService, TrustedPeerAddresses,

@@ -13,10 +13,10 @@ use super::harness::{
 };
 use crate::raft::transport::connection::TrafficClass;
 use crate::raft::transport::frame::{Frame, FrameKind, PRE_VOTE, RAFT_HEARTBEAT};
-use crate::raft::transport::message::{
+use crate::raft::transport::raft_message_codec::{
     AppendRequestBody, SnapshotOffer, TransferLeaderRequestBody, VoteRequestBody,
 };
-use crate::raft::types::SnapshotMeta;
+use crate::raft::type_config_and_timing::SnapshotMeta;
 use crate::raft::{PeerRpcError, RaftTimingProfile};
 
 const TIMEOUT: Duration = Duration::from_secs(5);

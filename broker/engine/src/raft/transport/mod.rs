@@ -4,8 +4,8 @@
 pub(crate) mod connection;
 pub(crate) mod frame;
 mod frame_batch;
-pub(crate) mod inbound;
-pub(crate) mod link;
-pub(crate) mod message;
-pub(crate) mod network;
+pub(crate) mod inbound_session;
+pub(crate) mod openraft_network;
+pub(crate) mod outbound_link;
 pub(crate) mod outbound_queue;
+pub(crate) mod raft_message_codec;

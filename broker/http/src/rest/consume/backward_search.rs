@@ -16,16 +16,16 @@ use wire::ids::{BrokerId, TopicPartition};
 use wire::place::LogPosition;
 
 use super::cursor::ResumeCursor;
-use super::read::{DEFAULT_PAGE_SIZE, MAX_PAGE_BYTES};
-use super::read_options::{
+use super::multi_partition_reader::{MultiPartitionReader, ReadEvent, StartPosition, unavailable_partitions};
+use super::read_options_and_session::{
     CONTAINS, FILTER, HEADER, KEY, PARTITION, RecordFilter, TEXT, partitions_of, retain_requested_partitions,
 };
-use super::reader::{MultiPartitionReader, ReadEvent, StartPosition, unavailable_partitions};
-use crate::problem::HttpProblem;
-use crate::rest::framework::operation::{JsonResponse, RestRequest, operations};
+use super::read_or_stream::{DEFAULT_PAGE_SIZE, MAX_PAGE_BYTES};
+use crate::problem_json::HttpProblem;
+use crate::rest::framework::operation_definition::{JsonResponse, RestRequest, operations};
 use crate::rest::framework::query_params::ParameterSpec;
 use crate::rest::framework::topic_and_position_lookup;
-use crate::rest::record::{RecordDocument, RecordWithTopicPartition, TopicIdPrefix};
+use crate::rest::record_json::{RecordDocument, RecordWithTopicPartition, TopicIdPrefix};
 
 /// Approximate time to spend scanning for one page. `REQUEST_TIMEOUT` is the hard limit.
 const PAGE_TIME_BUDGET: Duration = Duration::from_millis(700);

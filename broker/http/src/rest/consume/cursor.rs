@@ -9,9 +9,9 @@ use std::time::Duration;
 use tokio::time::Instant;
 use wire::ids::{PartitionIndex, TopicPartition};
 
-use crate::problem::HttpProblem;
+use crate::problem_json::HttpProblem;
 use crate::rest::framework::topic_and_position_lookup;
-use crate::rest::record::{RecordWithTopicPartition, TopicIdPrefix};
+use crate::rest::record_json::{RecordWithTopicPartition, TopicIdPrefix};
 
 /// A cursor of up to this many bytes is sent with every record. A longer one, which covers many partitions,
 /// is sent only when it adds at most a tenth to the record bytes, or once per second.

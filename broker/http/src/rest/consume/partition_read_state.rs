@@ -10,7 +10,7 @@ use wire::ids::{BrokerId, TopicPartition};
 use wire::limits::INFLATED_BYTES_MAX;
 use wire::record::{BatchHeader, decode_records};
 
-use crate::rest::record::{RecordWithTopicPartition, TopicIdPrefix};
+use crate::rest::record_json::{RecordWithTopicPartition, TopicIdPrefix};
 
 /// The client is notified once a partition has been failing for this long, and again at this interval.
 const ERROR_REPORT_INTERVAL: Duration = Duration::from_secs(5);

@@ -11,11 +11,11 @@ use serde::Serialize;
 use tokio::time::Instant;
 use wire::api_error::ApiError;
 
-use super::read_options::{KEEP_ALIVE_INTERVAL, ReadOptions, ReadSession, count_toward_limit};
-use super::reader::ReadEvent;
-use crate::problem::HttpProblem;
+use super::multi_partition_reader::ReadEvent;
+use super::read_options_and_session::{KEEP_ALIVE_INTERVAL, ReadOptions, ReadSession, count_toward_limit};
+use crate::problem_json::HttpProblem;
 use crate::response::{HttpResponse, streaming_response};
-use crate::rest::record::{RecordDocument, RecordWithTopicPartition, append_json_line};
+use crate::rest::record_json::{RecordDocument, RecordWithTopicPartition, append_json_line};
 
 pub(crate) const EVENT_STREAM: &str = "text/event-stream";
 

@@ -4,7 +4,7 @@
 use http::request::Parts;
 use http::{HeaderMap, Method, StatusCode, header};
 
-use crate::problem::HttpProblem;
+use crate::problem_json::HttpProblem;
 
 /// The content types that an HTML form can send to any site without a CORS preflight.
 const FORM_CONTENT_TYPES: [&str; 3] =

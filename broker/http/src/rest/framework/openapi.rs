@@ -9,9 +9,9 @@ use schemars::generate::SchemaSettings;
 use schemars::{SchemaGenerator, generate::Contract};
 use serde_json::{Map, Value, json};
 
-use super::operation::{BodySchema, JSON, OperationSpec, REQUEST_TIMEOUT};
+use super::operation_definition::{BodySchema, JSON, OperationSpec, REQUEST_TIMEOUT};
 use super::query_params::{ParameterSpec, ParameterValueType};
-use crate::problem::{PROBLEM_JSON, ProblemDocument};
+use crate::problem_json::{PROBLEM_JSON, ProblemDocument};
 use crate::request::SESSION_COOKIE;
 use crate::response::full_response;
 use crate::router::Route;

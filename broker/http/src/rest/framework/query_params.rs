@@ -2,7 +2,7 @@
 //! rejected.
 
 use super::topic_and_position_lookup::closest_match;
-use crate::problem::HttpProblem;
+use crate::problem_json::HttpProblem;
 use crate::router::percent_decode;
 
 /// Maximum number of characters of invalid input that an error message echoes.

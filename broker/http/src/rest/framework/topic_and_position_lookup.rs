@@ -9,7 +9,7 @@ use wire::error_code::ErrorCode;
 use wire::ids::{Offset, PartitionIndex};
 use wire::place::{LogPosition, PlaceError};
 
-use crate::problem::HttpProblem;
+use crate::problem_json::HttpProblem;
 
 /// Minimum Jaro-Winkler similarity for a name to be suggested.
 const MIN_SIMILARITY: f64 = 0.8;

@@ -1,8 +1,8 @@
 //! REST operations for queues: groups that deliver each record to one worker at a time.
 
-mod endpoint;
-mod settings;
-mod status;
+mod create_update_bodies;
+mod queue_documents;
+mod webhook_status_documents;
 
 use api::{
     DeleteQueueRequest, ListQueuesRequest, PartitionSeekResult, PauseQueueRequest, PutQueueRequest,
@@ -16,16 +16,16 @@ use serde::{Deserialize, Serialize};
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
-use super::framework::operation::{BodySchema, JsonResponse, RestRequest, operations};
+use super::framework::operation_definition::{BodySchema, JsonResponse, RestRequest, operations};
 use super::framework::query_params::{DRY_RUN, ParameterSpec};
 use super::framework::topic_and_position_lookup;
-use crate::document_macro::document;
-use crate::problem::{HttpProblem, ProblemDocument};
+use crate::problem_json::{HttpProblem, ProblemDocument};
+use crate::response_struct_macro::document;
 
-pub(crate) use endpoint::WebhookAttemptDocument;
-use settings::{NewQueue, QueueChange};
-pub(crate) use settings::{NewSubscription, SubscriptionChange};
-pub(crate) use status::QueueDocument;
+use create_update_bodies::{NewQueue, QueueChange};
+pub(crate) use create_update_bodies::{NewSubscription, SubscriptionChange};
+pub(crate) use queue_documents::QueueDocument;
+pub(crate) use webhook_status_documents::WebhookAttemptDocument;
 
 /// Default number of queues per page.
 const DEFAULT_PAGE_SIZE: usize = 100;

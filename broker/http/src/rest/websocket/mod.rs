@@ -1,10 +1,10 @@
 //! The WebSocket endpoint: delivers records to the client and accepts its acknowledgements and produced
-//! records. [`frames`](frames) defines the messages.
+//! records. [`messages_and_socket`](frames) defines the messages.
 //!
 //! A client that stops reading slows down only itself: nothing more is fetched for it until it resumes.
 
-pub(crate) mod frames;
 pub(crate) mod group_member;
+pub(crate) mod messages_and_socket;
 pub(crate) mod producer;
 
 use std::collections::BTreeMap;
@@ -28,16 +28,16 @@ use wire::topic_pattern::TopicPattern;
 
 use super::consume::cursor::{CursorTracker, ResumeCursor};
 use super::consume::filtered_record_commits::FilteredRecordCommitTracker;
-use super::consume::read_options;
-use super::consume::reader::{MultiPartitionReader, ReadEvent, StartPosition};
-use super::framework::operation::{BodySchema, REQUEST_TIMEOUT, RestRequest, operations};
+use super::consume::multi_partition_reader::{MultiPartitionReader, ReadEvent, StartPosition};
+use super::consume::read_options_and_session;
+use super::framework::operation_definition::{BodySchema, REQUEST_TIMEOUT, RestRequest, operations};
 use super::framework::query_params::ParameterSpec;
-use super::framework::{body, topic_and_position_lookup};
-use super::record::RecordWithTopicPartition;
-use crate::problem::HttpProblem;
+use super::framework::{json_body_parser, topic_and_position_lookup};
+use super::record_json::RecordWithTopicPartition;
+use crate::problem_json::HttpProblem;
 use crate::response::HttpResponse;
-use frames::{ClientMessage, ClientMessageId, ServerMessage, ServerWebSocket, parse_ack};
 use group_member::{UncommittedAckedOffsets, WebSocketGroupMember};
+use messages_and_socket::{ClientMessage, ClientMessageId, ServerMessage, ServerWebSocket, parse_ack};
 use producer::WebSocketProducer;
 
 const PROTOCOL: &str = "altair.v1";
@@ -207,7 +207,8 @@ impl WebSocketSession {
         });
         let default_position = if membership.is_some() { LogPosition::Earliest } else { LogPosition::Latest };
         let last_event_id = req.header("last-event-id").or(query.text("last_event_id"));
-        let start = read_options::parse_start(last_event_id, query.text("from"), default_position)?;
+        let start =
+            read_options_and_session::parse_start(last_event_id, query.text("from"), default_position)?;
         let (mut reader, changes) =
             (MultiPartitionReader::new(api.clone(), context.clone()), api.records.watch_topics());
         reader.filter = parse_filter(query.text("filter").unwrap_or_default())?;
@@ -263,7 +264,9 @@ impl WebSocketSession {
         let mut new_partitions = Vec::new();
         for topic in &topics {
             new_partitions.extend(
-                read_options::partitions_of(topic)?.into_iter().filter(|tp| !self.reader.contains(tp)),
+                read_options_and_session::partitions_of(topic)?
+                    .into_iter()
+                    .filter(|tp| !self.reader.contains(tp)),
             );
         }
         if !new_partitions.is_empty() {
@@ -437,7 +440,7 @@ impl WebSocketSession {
 
     /// Parses and executes an `ack` or `produce` request.
     fn handle_request(&mut self, text: &[u8]) -> Result<(), HttpProblem> {
-        let request: ClientMessage = body::parse(text)?;
+        let request: ClientMessage = json_body_parser::parse(text)?;
         if request.ack.is_none() && request.produce.is_none() {
             return Err(HttpProblem::invalid(
                 "the message contains neither ack nor produce",
@@ -537,7 +540,7 @@ fn estimate_cursor_bytes(topics: &[TopicDescription]) -> usize {
 mod tests {
     use api::PartitionDescription;
 
-    use super::super::record::TopicIdPrefix;
+    use super::super::record_json::TopicIdPrefix;
     use super::*;
 
     #[test]

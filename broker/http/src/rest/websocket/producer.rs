@@ -15,8 +15,8 @@ use tokio::time::Instant;
 use wire::error_code::ErrorCode;
 use wire::limits::BATCH_BYTES_DEFAULT;
 
-use crate::problem::HttpProblem;
-use crate::rest::framework::operation::REQUEST_TIMEOUT;
+use crate::problem_json::HttpProblem;
+use crate::rest::framework::operation_definition::REQUEST_TIMEOUT;
 use crate::rest::produce;
 use crate::rest::produce::{ProduceRecordBody, ProduceRecordResult, ValidatedProduceRecord};
 

@@ -10,8 +10,8 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior};
 use wire::pb;
 
-use crate::altair::bench_cluster;
-use crate::benchmark::{Benchmark, Measurements, ResultTableRowSpec};
+use crate::altair_bench_runner::bench_cluster;
+use crate::benchmark_framework::{Benchmark, Measurements, ResultTableRowSpec};
 
 /// Number of partitions in each commit request.
 const PARTITIONS: u32 = 250;

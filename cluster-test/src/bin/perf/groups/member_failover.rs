@@ -8,7 +8,7 @@ use client::GroupConfig;
 use cluster_test::harness::{BackgroundMember, TestCluster, eventually};
 use tokio::time::Instant;
 
-use crate::benchmark::{Benchmark, Measurements, ResultTableRowSpec};
+use crate::benchmark_framework::{Benchmark, Measurements, ResultTableRowSpec};
 
 const PARTITIONS: u32 = 12;
 const SESSION_TIMEOUT_MS: u32 = 6_000;

@@ -2,12 +2,17 @@
 //! cost of idle groups.
 
 mod commits;
-mod idle;
+mod idle_groups_cpu;
 mod member_failover;
 mod rebalance;
 
-use super::benchmark::Benchmark;
+use super::benchmark_framework::Benchmark;
 
 pub(super) fn benchmarks() -> Vec<Benchmark> {
-    vec![commits::benchmark(), rebalance::benchmark(), idle::benchmark(), member_failover::benchmark()]
+    vec![
+        commits::benchmark(),
+        rebalance::benchmark(),
+        idle_groups_cpu::benchmark(),
+        member_failover::benchmark(),
+    ]
 }

@@ -12,7 +12,7 @@ use cluster_test::harness::{BackgroundMember, TestCluster, eventually};
 use tokio::time::{Instant, MissedTickBehavior};
 use wire::pb;
 
-use crate::benchmark::{Benchmark, Measurements, ResultTableRowSpec};
+use crate::benchmark_framework::{Benchmark, Measurements, ResultTableRowSpec};
 
 const PARTITIONS: u32 = 500;
 const MEMBERS: usize = 50;

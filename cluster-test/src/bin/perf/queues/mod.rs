@@ -19,8 +19,8 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use self::webhook_sink::WebhookSink;
-use super::altair::measure_cpu_percent;
-use super::benchmark::{Benchmark, Measurements, ResultTableRowSpec};
+use super::altair_bench_runner::measure_cpu_percent;
+use super::benchmark_framework::{Benchmark, Measurements, ResultTableRowSpec};
 
 const PARTITIONS: u32 = 12;
 const WORKERS: u32 = 50;

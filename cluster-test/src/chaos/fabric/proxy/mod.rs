@@ -17,7 +17,9 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-use super::network::{FaultInjectionCapability, LinkControlBackend, LinkEndpoint, LinkState, LinkStates};
+use super::links_and_backend_trait::{
+    FaultInjectionCapability, LinkControlBackend, LinkEndpoint, LinkState, LinkStates,
+};
 
 /// Timeout for connecting to a broker on this machine. Exceeding it means that the broker's accept queue is
 /// full.

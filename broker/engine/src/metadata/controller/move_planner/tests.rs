@@ -11,9 +11,9 @@ use wire::ids::{BrokerId, RaftGroupId, ReplicaId, TopicId};
 
 use super::{PlannerInput, broker_removal_commands, finished_job_commands, plan_moves};
 use crate::metadata::command::{BrokerRegistration, Command, CommandReply, LeaderReport};
+use crate::metadata::command_error::MetadataCommandError;
 use crate::metadata::controller::broker_load::{ClusterLoad, PartitionLoad};
-use crate::metadata::controller::dry_run::dry_run;
-use crate::metadata::error::MetadataCommandError;
+use crate::metadata::controller::job_dry_run::dry_run;
 use crate::metadata::feature_level;
 use crate::metadata::image::{MetadataImage, Partition};
 use crate::metadata::job::{JobOutcome, JobSpec, StartJob};

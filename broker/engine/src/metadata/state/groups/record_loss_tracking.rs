@@ -84,7 +84,7 @@ mod tests {
     use super::*;
     use crate::group::GroupCommand;
     use crate::metadata::command::Command;
-    use crate::metadata::state::testing::{MetadataFixture, new_topic};
+    use crate::metadata::state::test_fixture::{MetadataFixture, new_topic};
     use crate::metadata::storage::snapshot_format::AppliedMetadataState;
 
     const PARTITION: TopicIdPartition =

@@ -12,7 +12,7 @@ use crate::group::{
     OffsetCommitCommand, PartitionOffsetCommit, RejectedOffset, Subscription, TOTAL_GROUP_BYTES_MAX,
 };
 use crate::metadata::command::CommandReplies;
-use crate::metadata::error::MetadataCommandError;
+use crate::metadata::command_error::MetadataCommandError;
 
 fn member(n: u128) -> MemberId {
     MemberId(Uuid::from_u128(n))

@@ -6,7 +6,7 @@ use wire::ids::{MemberId, Offset, PartitionIndex, ProducerId, TopicIdPartition};
 use super::*;
 use crate::group::{CommitterIdentity, GroupError, PartitionOffsetCommit, RejectedOffset};
 use crate::metadata::command::CommandReplies;
-use crate::metadata::error::MetadataCommandError;
+use crate::metadata::command_error::MetadataCommandError;
 use crate::transaction::{
     ProducerIdentity, TransactionCommand, TransactionError, TransactionReply, TxnOutcome,
 };

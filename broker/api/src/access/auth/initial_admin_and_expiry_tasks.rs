@@ -1,0 +1,164 @@
+//! Creates the initial administrator and the `admin` role when security is enabled, and closes connections
+//! with expired credentials.
+
+use std::time::Duration;
+
+use engine::metadata::command::{SecurityEntryWrite, WritePrecondition};
+use engine::runtime::TaskScope;
+use engine::security::{
+    ADMIN_ROLE, AclOperation, AclRule, ApiKey, ROLE_PREFIX, ResourceKind, SecurityEntry, User, WILDCARD,
+    acl_path, api_key_path, user_path,
+};
+use tokio::time::Instant;
+use wire::api_error::ApiError;
+use wire::error_code::ErrorCode;
+use wire::topic_name::INTERNAL_PREFIX;
+
+use crate::SecretText;
+use crate::access::AccessLayer;
+use crate::access::auth::acl_validation::validate_acl;
+use crate::access::auth::authorize::{check_not_revoked, has_administrator};
+use crate::access::auth::user_and_acl_admin::{put_entry, unknown_user};
+
+/// Interval between scans for connections whose credentials are no longer valid.
+const CREDENTIAL_CHECK_INTERVAL: Duration = Duration::from_secs(3);
+/// Backoff between attempts to create the initial administrator.
+const RETRY_BACKOFF: Duration = Duration::from_secs(1);
+/// Time to wait for an empty cluster to raise its feature level automatically to the level that its brokers
+/// support.
+pub(crate) const LEVEL_RAISE_TIMEOUT: Duration = Duration::from_secs(10);
+/// ID of the bootstrap API key, which is used to set the initial administrator's password.
+const BOOTSTRAP_KEY_ID: &str = "first";
+
+/// The ACLs that grant `role` every permission. Internal topics need their own ACL, because `*` does not
+/// match them.
+fn full_access_acls(role: &str) -> impl Iterator<Item = AclRule> {
+    let principal = format!("{ROLE_PREFIX}{role}");
+    let resources = ResourceKind::ALL.into_iter().map(|kind| (kind, WILDCARD));
+    resources.chain([(ResourceKind::Topic, INTERNAL_PREFIX)]).map(move |(kind, name)| AclRule {
+        principal: principal.clone(),
+        kind,
+        name: name.to_owned(),
+        prefix: name != WILDCARD,
+        permission: AclOperation::All,
+        allow: true,
+        host: WILDCARD.to_owned(),
+    })
+}
+
+impl AccessLayer {
+    /// Spawns the tasks that create the initial administrator and that close connections with invalid
+    /// credentials. If no administrator password is configured, a bootstrap API key is logged instead.
+    pub(crate) fn spawn_user_tasks(&self, tasks: &TaskScope) {
+        tasks.spawn("ended-logins", 0, self.clone().close_expired_connections(tasks.clone()));
+        let (api, stop) = (self.clone(), tasks.token());
+        tasks.spawn("first-user", 0, async move {
+            loop {
+                let result = tokio::select! {
+                    biased;
+                    () = stop.cancelled() => return,
+                    result = api.create_initial_admin() => result,
+                };
+                match result {
+                    Ok(()) => return api.warn_about_ineffective_acls(),
+                    Err(error) => {
+                        tracing::debug!(%error, "failed to create the initial administrator; retrying")
+                    }
+                }
+                tokio::select! {
+                    biased;
+                    () = stop.cancelled() => return,
+                    () = tokio::time::sleep(RETRY_BACKOFF) => {}
+                }
+            }
+        });
+    }
+
+    /// Logs a warning for each ACL that has no effect. Older versions accepted such ACLs, and an operator may
+    /// believe that they protect something.
+    fn warn_about_ineffective_acls(&self) {
+        for rule in self.security().acls.values() {
+            if let Err(error) = validate_acl(rule) {
+                tracing::warn!(%rule, why = %format_args!("{error:#}"), "ACL has no effect");
+            }
+        }
+    }
+
+    /// Periodically closes connections whose credentials have expired or were revoked.
+    async fn close_expired_connections(self, tasks: TaskScope) {
+        let stop = tasks.token();
+        loop {
+            tokio::select! {
+                biased;
+                () = stop.cancelled() => return,
+                () = tokio::time::sleep(CREDENTIAL_CHECK_INTERVAL) => {}
+            }
+            let (security, now_ms) = (self.security(), self.now_ms());
+            self.connections
+                .registry()
+                .close_invalid(|login| check_not_revoked(&security, login, now_ms).is_ok());
+        }
+    }
+
+    async fn create_initial_admin(&self) -> Result<(), ApiError> {
+        self.deps().metadata.wait_until_joined().await;
+        let deadline = Instant::now() + LEVEL_RAISE_TIMEOUT;
+        self.deps().metadata.refresh(deadline).await?;
+        self.require_security_support(deadline).await?;
+        let security = self.security();
+        let rules: Vec<AclRule> = full_access_acls(ADMIN_ROLE).collect();
+        let missing =
+            rules.iter().filter(|rule| !security.acls.values().any(|existing| **existing == **rule));
+        let mut changes: Vec<SecurityEntryWrite> = missing
+            .map(|rule| put_entry(acl_path(rule), &SecurityEntry::Rule(rule.clone()), WritePrecondition::Any))
+            .collect();
+        if has_administrator(&self.security_after(&changes)) {
+            return if changes.is_empty() {
+                Ok(())
+            } else {
+                self.commit_security_changes(changes, deadline).await
+            };
+        }
+        let admin = self.deps().config.admin.clone();
+        let name = if admin.name.is_empty() { ADMIN_ROLE.to_owned() } else { admin.name };
+        // The user may already exist without the admin role.
+        let existing = self.deps().metadata.image().security_entries.get(&user_path(&name)).cloned();
+        let expected = existing.map_or(WritePrecondition::Absent, WritePrecondition::Equals);
+        let mut user = security.users.get(&name).map(|user| User::clone(user)).unwrap_or_else(|| User {
+            stamp: 0,
+            verifiers: Vec::new(),
+            roles: Vec::new(),
+            created_ms: self.now_ms(),
+        });
+        user.stamp = self.new_password_stamp();
+        if !user.roles.iter().any(|role| role == ADMIN_ROLE) {
+            user.roles.push(ADMIN_ROLE.to_owned());
+        }
+        if admin.password.is_set() {
+            user.verifiers = self.derive_verifiers(SecretText(admin.password.reveal().to_owned())).await;
+            changes.push(put_entry(user_path(&name), &SecurityEntry::User(user), expected));
+            return match self.commit_security_changes(changes, deadline).await {
+                // Another broker created the user first.
+                Err(error) if error.code == ErrorCode::UserExists => Ok(()),
+                result => result,
+            };
+        }
+        if self.controller() != Some(self.broker_id) {
+            // Only the controller creates and logs the bootstrap key.
+            return if security.users.contains_key(&name) { Ok(()) } else { Err(unknown_user(&name)) };
+        }
+        let (token, key) = self.generate_api_key(BOOTSTRAP_KEY_ID, &name);
+        changes.push(put_entry(user_path(&name), &SecurityEntry::User(user), expected));
+        changes.push(put_entry(
+            api_key_path(BOOTSTRAP_KEY_ID),
+            &SecurityEntry::Key(ApiKey { is_bootstrap: true, ..key }),
+            WritePrecondition::Any,
+        ));
+        self.commit_security_changes(changes, deadline).await?;
+        tracing::warn!(
+            "the cluster has no administrator yet; set a password for user {name:?} with this token: {}",
+            token.0
+        );
+        Ok(())
+    }
+}

@@ -1,0 +1,361 @@
+//! The leader's state for one partition of a queue: its dispatcher and the changes waiting to be written to
+//! its ack state.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use disk::mutant::{self, Mutant};
+use engine::partition::Replica;
+use engine::queue::{
+    AckChange, AckState, Dispatcher, DispatcherInputRecord, OffsetRanges, PendingDeadLetter, QueueId,
+    RecordRetryState,
+};
+use tokio::sync::oneshot;
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+use wire::api_error::ApiError;
+use wire::error_code::ErrorCode;
+use wire::ids::{LeaderEpoch, Offset, TopicIdPartition, TopicPartition};
+use wire::record::{BatchHeader, OwnedRecord, decode_records};
+
+use crate::queues::lease_token::LeaseToken;
+use crate::queues::request_response_types::RequestedSettlement;
+
+/// Timeout for a quorum to confirm that this replica is still the leader.
+const LEADER_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
+/// Maximum number of bytes per read from the log.
+const MAX_READ_BYTES: usize = 512 << 10;
+/// Maximum decompressed size of one batch. Equal to the limit for producers.
+const MAX_DECOMPRESSED_BATCH_BYTES: usize = wire::limits::INFLATED_BYTES_MAX;
+/// A read stops decoding further batches once it has decompressed this many bytes.
+const MAX_DECOMPRESSED_READ_BYTES: usize = 16 << 20;
+
+/// One partition of a queue that this broker leads.
+pub(crate) struct QueuePartitionLeaderState {
+    pub(crate) id: TopicIdPartition,
+    /// Name of the topic.
+    pub(crate) topic: Arc<str>,
+    pub(crate) replica: Arc<Replica>,
+    pub(crate) leader_check: Arc<SharedLeadershipCheck>,
+    /// `None` until the ack state has been loaded, and again after any failure that leaves the ack state
+    /// uncertain.
+    pub(crate) dispatcher: Option<Dispatcher>,
+    /// Generation of the dispatcher. Results of operations that started in an earlier generation are
+    /// discarded.
+    pub(crate) generation: u64,
+    /// Source of generation numbers, shared by all partitions of the queue task.
+    generations: Arc<AtomicU64>,
+    /// The leader epoch in which the dispatcher was created.
+    pub(crate) epoch: LeaderEpoch,
+    /// The seek count of the ack state that the dispatcher was created from.
+    pub(crate) seeks: u32,
+    pub(crate) in_flight: PartitionOpsInFlight,
+    /// True if the last attempt to create the dispatcher failed. Requests then do not wait for this
+    /// partition.
+    pub(crate) init_failed: bool,
+    /// After a failure, no operation is started before this time.
+    pub(crate) backoff_until: Option<Instant>,
+    /// After a failed dead-letter write, none is retried before this time.
+    pub(crate) dlq_backoff_until: Option<Instant>,
+    pub(crate) outbox: BufferedAckChanges,
+    pub(crate) dead_letters: VecDeque<PendingDeadLetter>,
+    /// Settlements that arrived while there was no dispatcher.
+    pub(crate) deferred: Vec<(LeaseToken, RequestedSettlement, PendingItemResult)>,
+    /// True once the queue's ack state is known to exist in this partition.
+    pub(crate) has_ack_state: bool,
+    /// Bytes of cached records that are currently charged to the broker's read-ahead budget.
+    pub(crate) charged_bytes: usize,
+    /// Cancelled when this struct is dropped.
+    pub(crate) dropped: CancellationToken,
+}
+
+impl QueuePartitionLeaderState {
+    /// True if the offset is in the log and is not acknowledged.
+    pub(crate) fn is_unacked(&self, queue: QueueId, offset: u64) -> bool {
+        let is_acked =
+            self.replica.with_ack_state(queue, |ack_state| ack_state.is_acked(offset)).unwrap_or(false);
+        !is_acked && (self.replica.log_start().0..self.replica.high_watermark().0).contains(&offset)
+    }
+
+    /// The status of a record from the dispatcher, or from the ack state if the dispatcher has not read the
+    /// record yet.
+    pub(crate) fn record_status(
+        &self,
+        queue: QueueId,
+        offset: u64,
+    ) -> Option<(u32, &'static str, Option<i64>)> {
+        let status = self.dispatcher.as_ref().and_then(|dispatcher| dispatcher.record_status(offset));
+        let retry = |ack_state: &AckState| ack_state.retries.get(&offset).copied();
+        let stored = || self.replica.with_ack_state(queue, retry).flatten();
+        status.or_else(|| {
+            stored().map(|retry| (retry.attempts, "waiting for its next delivery", Some(retry.due_ms)))
+        })
+    }
+}
+
+impl Drop for QueuePartitionLeaderState {
+    fn drop(&mut self) {
+        self.dropped.cancel();
+    }
+}
+
+/// The ack state and leader epoch that a new dispatcher starts from.
+pub(crate) struct LoadedAckState {
+    pub(crate) ack_state: AckState,
+    pub(crate) epoch: LeaderEpoch,
+}
+
+/// Which operations are in flight for a partition.
+#[derive(Debug, Default, Clone, Copy)]
+pub(crate) struct PartitionOpsInFlight {
+    pub(crate) initializing: bool,
+    pub(crate) reading: bool,
+    pub(crate) watching_log: bool,
+    pub(crate) dead_lettering: bool,
+}
+
+/// Ack state changes that are buffered until the previous write completes.
+#[derive(Default)]
+pub(crate) struct BufferedAckChanges {
+    pub(crate) acked: OffsetRanges,
+    pub(crate) retries: BTreeMap<u64, RecordRetryState>,
+    pub(crate) seek: Option<u64>,
+    /// Responses to complete once these changes are written.
+    pub(crate) responses: Vec<PendingItemResult>,
+}
+
+impl BufferedAckChanges {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.acked.is_empty() && self.retries.is_empty() && self.seek.is_none()
+    }
+
+    /// The buffered changes, ordered so that applying them has the same effect as their original order.
+    pub(crate) fn changes(&self) -> Vec<AckChange> {
+        let mut changes = Vec::with_capacity(2);
+        if !self.retries.is_empty() {
+            let records = self.retries.iter().map(|(offset, retry)| (*offset, *retry));
+            changes.push(match mutant::is_active(Mutant::ReleaseAsAck) {
+                true => AckChange::Done(records.map(|(offset, _)| (offset, offset + 1)).collect()),
+                false => AckChange::Retry(records.collect()),
+            });
+        }
+        if !self.acked.is_empty() {
+            changes.push(AckChange::Done(self.acked.iter().collect()));
+        }
+        changes.extend(self.seek.map(AckChange::Seek));
+        changes
+    }
+
+    /// Discards the buffered changes and fails all pending responses with `error`.
+    pub(crate) fn fail(&mut self, error: &ApiError) {
+        std::mem::take(self).responses.into_iter().for_each(|response| response.complete(Err(error.clone())));
+    }
+}
+
+/// Reply channel that carries one result per item of a request.
+pub(crate) type ItemResultsSender = oneshot::Sender<Vec<Result<(), ApiError>>>;
+
+/// Collects the results of one request, and sends them when the last reference is dropped.
+pub(crate) struct RequestResultCollector {
+    results: Mutex<Vec<Result<(), ApiError>>>,
+    reply: Mutex<Option<ItemResultsSender>>,
+}
+
+impl RequestResultCollector {
+    /// Creates a collector for `count` results, each of which is `OutcomeUnknown` until it is set.
+    pub(crate) fn new(count: usize, reply: ItemResultsSender) -> Arc<Self> {
+        let unknown =
+            ApiError::new(ErrorCode::OutcomeUnknown, "it is unknown whether the queue recorded the change")
+                .reason("the partition leader stopped before it could confirm the write");
+        Arc::new(Self { results: Mutex::new(vec![Err(unknown); count]), reply: Mutex::new(Some(reply)) })
+    }
+}
+
+impl Drop for RequestResultCollector {
+    fn drop(&mut self) {
+        let results = std::mem::take(self.results.get_mut().unwrap_or_else(PoisonError::into_inner));
+        if let Some(reply) = self.reply.get_mut().unwrap_or_else(PoisonError::into_inner).take() {
+            drop(reply.send(results));
+        }
+    }
+}
+
+/// One result of a request that has not been set yet.
+pub(crate) struct PendingItemResult {
+    pub(crate) collector: Arc<RequestResultCollector>,
+    pub(crate) index: usize,
+}
+
+impl PendingItemResult {
+    pub(crate) fn complete(self, result: Result<(), ApiError>) {
+        let mut results = self.collector.results.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(slot) = results.get_mut(self.index) {
+            *slot = result;
+        }
+    }
+}
+
+/// Confirms with a quorum that a replica is still the leader. Callers that arrive during a check share the
+/// next one.
+#[derive(Debug, Default)]
+pub(crate) struct SharedLeadershipCheck {
+    last_ticket: AtomicU64,
+    /// Highest ticket covered by a successful check that started after the ticket was taken.
+    confirmed: tokio::sync::Mutex<u64>,
+}
+
+impl SharedLeadershipCheck {
+    pub(crate) async fn confirm(&self, replica: &Replica) -> Result<(), ApiError> {
+        if mutant::is_active(Mutant::DispatchFromStaleAckState) {
+            return Ok(());
+        }
+        let ticket = self.last_ticket.fetch_add(1, Ordering::AcqRel) + 1;
+        let mut confirmed = self.confirmed.lock().await;
+        if *confirmed < ticket {
+            let latest = self.last_ticket.load(Ordering::Acquire);
+            replica.confirm_leadership(LEADER_CHECK_TIMEOUT).await?;
+            *confirmed = latest;
+        }
+        Ok(())
+    }
+}
+
+/// The memory budget for records that are read ahead, shared by all queues of a broker.
+#[derive(Debug)]
+pub(crate) struct BrokerReadAheadBudget {
+    used: AtomicUsize,
+    limit: usize,
+}
+
+impl BrokerReadAheadBudget {
+    pub(crate) fn new(limit: usize) -> Self {
+        Self { used: AtomicUsize::new(0), limit }
+    }
+
+    pub(crate) fn has_capacity(&self) -> bool {
+        self.used.load(Ordering::Relaxed) < self.limit
+    }
+}
+
+impl QueuePartitionLeaderState {
+    pub(crate) fn new(
+        id: TopicIdPartition,
+        topic: Arc<str>,
+        replica: Arc<Replica>,
+        generations: Arc<AtomicU64>,
+    ) -> Self {
+        Self {
+            id,
+            topic,
+            replica,
+            leader_check: Arc::default(),
+            dispatcher: None,
+            generation: generations.fetch_add(1, Ordering::Relaxed),
+            generations,
+            epoch: LeaderEpoch::default(),
+            seeks: 0,
+            in_flight: PartitionOpsInFlight::default(),
+            init_failed: false,
+            backoff_until: None,
+            dlq_backoff_until: None,
+            outbox: BufferedAckChanges::default(),
+            dead_letters: VecDeque::new(),
+            deferred: Vec::new(),
+            has_ack_state: false,
+            charged_bytes: 0,
+            dropped: CancellationToken::new(),
+        }
+    }
+
+    /// True if this is the given topic partition.
+    pub(crate) fn matches(&self, tp: &TopicPartition) -> bool {
+        self.id.partition == tp.partition && *self.topic == *tp.topic
+    }
+
+    /// Discards the dispatcher because the ack state is uncertain, and fails the buffered changes.
+    pub(crate) fn reset_dispatcher(&mut self, error: &ApiError) {
+        self.dispatcher = None;
+        self.generation = self.generations.fetch_add(1, Ordering::Relaxed);
+        // In-flight operations belong to the old dispatcher, except for the log watch.
+        self.in_flight = PartitionOpsInFlight {
+            watching_log: self.in_flight.watching_log,
+            ..PartitionOpsInFlight::default()
+        };
+        self.dead_letters.clear();
+        self.outbox.fail(error);
+    }
+
+    /// Fails the settlements that were deferred while there was no dispatcher.
+    pub(crate) fn fail_deferred(&mut self, error: &ApiError) {
+        self.deferred.drain(..).for_each(|(_, _, response)| response.complete(Err(error.clone())));
+    }
+
+    /// Updates the read-ahead budget with the dispatcher's current cache size.
+    pub(crate) fn update_budget(&mut self, budget: &BrokerReadAheadBudget) {
+        let cached = self.dispatcher.as_ref().map_or(0, Dispatcher::cached_bytes);
+        budget.used.fetch_add(cached, Ordering::Relaxed);
+        budget.used.fetch_sub(std::mem::replace(&mut self.charged_bytes, cached), Ordering::Relaxed);
+    }
+}
+
+/// The `NotLeader` error for a partition that this broker does not lead.
+pub(crate) fn not_leader_error() -> ApiError {
+    ApiError::new(ErrorCode::NotLeader, "this broker is no longer the leader of the partition")
+        .retry_after_ms(50)
+}
+
+/// Records read from the log, and the offset to read from next.
+pub(crate) struct RecordsReadFromLog {
+    pub(crate) records: Vec<OwnedRecord>,
+    pub(crate) next_offset: u64,
+}
+
+/// Reads committed records starting at `from`, or at the log start offset if retention has removed `from`.
+pub(crate) async fn read_chunk(replica: &Replica, from: u64) -> Result<RecordsReadFromLog, ApiError> {
+    let from = from.max(replica.log_start().0);
+    let fetched = replica.fetch(Offset(from), MAX_READ_BYTES).await?;
+    let (mut records, mut decompressed, mut next_offset) = (Vec::new(), 0, from);
+    for batch in &fetched.batches {
+        if decompressed >= MAX_DECOMPRESSED_READ_BYTES {
+            break;
+        }
+        let decoded = decode_records(batch, MAX_DECOMPRESSED_BATCH_BYTES).map_err(|error| {
+            ApiError::new(ErrorCode::StorageFault, "failed to decode the records of a queue")
+                .reason(error.to_string())
+        })?;
+        decompressed += decoded.iter().map(DispatcherInputRecord::size).sum::<usize>();
+        records.extend(decoded.into_iter().filter(|record| record.offset.0 >= from));
+        next_offset = next_offset.max(BatchHeader::parse(batch)?.next_offset().0);
+    }
+    Ok(RecordsReadFromLog { records, next_offset })
+}
+
+/// Reads the records at the given ascending offsets, skipping those that no longer exist. Stops once it has
+/// read `max_bytes`. Also returns the number of offsets that it processed.
+pub(crate) async fn read_offsets(
+    replica: &Replica,
+    offsets: &[u64],
+    max_bytes: usize,
+) -> Result<(Vec<Arc<OwnedRecord>>, usize), ApiError> {
+    let (mut found, mut bytes, mut scanned) = (Vec::new(), 0, 0);
+    while let Some(first) = offsets.get(scanned).filter(|_| found.is_empty() || bytes < max_bytes) {
+        let chunk = read_chunk(replica, *first).await?;
+        // A chunk of only markers, aborted or compacted batches has no records, but later offsets may still exist.
+        if chunk.next_offset <= *first {
+            scanned = offsets.len();
+            break;
+        }
+        let end_index = offsets.partition_point(|offset| *offset < chunk.next_offset);
+        let in_chunk = &offsets[scanned..end_index];
+        for record in
+            chunk.records.into_iter().filter(|record| in_chunk.binary_search(&record.offset.0).is_ok())
+        {
+            bytes += DispatcherInputRecord::size(&record);
+            found.push(Arc::new(record));
+        }
+        scanned = end_index;
+    }
+    Ok((found, scanned))
+}

@@ -1,0 +1,436 @@
+//! Fetches records and looks up offsets by position or timestamp. Reads stay below the high watermark (I5).
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use disk::mutant::{self, Mutant};
+use openraft::LinearizerOption;
+use openraft::errors::{LinearizableReadError, RaftError};
+use partition_log::{BufferBackedBatches, LogError, LogReader, ReadOutcome};
+use tokio::time::{Instant, timeout_at};
+use wire::api_error::ApiError;
+use wire::error_code::ErrorCode;
+use wire::ids::{LeaderEpoch, Offset};
+use wire::record::{BatchHeader, filler_for_skipped, is_outside_transactions, settled};
+
+use super::high_watermark::HighWatermark;
+use super::request_response_types::{FetchResult, Isolation, ListedOffset, OffsetSpec};
+use crate::partition::replica::Replica;
+use crate::partition::transaction::state::{AbortedRange, aborted_between};
+use crate::raft::RaftGroupError;
+use crate::runtime::format_error_chain;
+
+/// Retry delay suggested to a consumer whose replica has not caught up yet.
+const RETRY_AFTER_MS: u32 = 100;
+/// Timeout for confirming with a quorum that an offset is out of range.
+const READ_INDEX_TIMEOUT: Duration = Duration::from_secs(1);
+
+impl Replica {
+    /// Reads whole batches, starting with the one that contains `offset`: up to `max_bytes`, but at least one
+    /// if there is any. With `max_bytes` 0 it reads none and only returns the offsets of the log.
+    ///
+    /// # Errors
+    /// [`ErrorCode::OffsetOutOfRange`], [`ErrorCode::NotReady`], [`ErrorCode::NotLeader`],
+    /// [`ErrorCode::StorageFault`].
+    ///
+    /// # Cancel safety
+    /// Changes nothing; can be dropped at any time.
+    pub async fn fetch(&self, offset: Offset, max_bytes: usize) -> Result<FetchResult, ApiError> {
+        self.fetch_isolated(offset, max_bytes, Isolation::Committed).await
+    }
+
+    /// Like [`Replica::fetch`], with an explicit isolation level.
+    ///
+    /// # Errors
+    /// As [`Replica::fetch`].
+    ///
+    /// # Cancel safety
+    /// As [`Replica::fetch`].
+    pub async fn fetch_isolated(
+        &self,
+        offset: Offset,
+        max_bytes: usize,
+        isolation: Isolation,
+    ) -> Result<FetchResult, ApiError> {
+        let log = &self.core().log;
+        let mut high_watermark = self.readable_end(isolation);
+        if offset > high_watermark {
+            self.check_beyond_watermark(offset, high_watermark, isolation).await?;
+            high_watermark = self.readable_end(isolation);
+            if offset > high_watermark {
+                // The offset is beyond the last stable offset. Return no records until the open transactions
+                // end.
+                let (log_start, leader_epoch) = (log.log_start(), self.core().epoch());
+                let (batches, aborted) = (BufferBackedBatches::default(), Vec::new());
+                return Ok(FetchResult {
+                    batches,
+                    aborted,
+                    high_watermark,
+                    end: log.end.get(),
+                    log_start,
+                    leader_epoch,
+                });
+            }
+        }
+        assert!(offset <= high_watermark, "offsets beyond the high watermark were handled above");
+        // This snapshot of the aborted transactions is complete up to the high watermark, and concurrent
+        // retention does not affect it.
+        let aborted = log.aborted();
+        self.check_log_start(offset, high_watermark)?;
+        if log.needs_compaction() {
+            return Err(ApiError::new(
+                ErrorCode::NotReady,
+                format!("{} is being compacted on this broker", self.name()),
+            )
+            .reason(
+                "this replica still has records for keys whose tombstones other replicas may have removed",
+            )
+            .retry_after_ms(RETRY_AFTER_MS));
+        }
+        let batches = match max_bytes {
+            0 => BufferBackedBatches::default(),
+            _ if isolation == Isolation::Committed => {
+                self.read_committed(&aborted, offset, high_watermark, max_bytes).await?
+            }
+            _ => self.read(offset, high_watermark, max_bytes).await?,
+        };
+        let aborted = match (isolation, batches.last()) {
+            (Isolation::Stable, Some(last)) => {
+                aborted_between(&aborted, offset, BatchHeader::parse(last)?.next_offset())
+            }
+            _ => Vec::new(),
+        };
+        let (log_start, leader_epoch) = (log.log_start(), self.core().epoch());
+        Ok(FetchResult { batches, aborted, high_watermark, end: log.end.get(), log_start, leader_epoch })
+    }
+
+    /// Returns the first offset that is not yet readable at this isolation level.
+    #[must_use]
+    pub fn readable_end(&self, isolation: Isolation) -> Offset {
+        self.watermark_for(isolation).get()
+    }
+
+    fn watermark_for(&self, isolation: Isolation) -> &HighWatermark {
+        match isolation {
+            Isolation::Uncommitted => &self.core().log.end,
+            Isolation::Committed | Isolation::Stable => &self.core().log.high_watermark,
+        }
+    }
+
+    /// Reads committed records only. If the range ends with aborted records or markers, appends an empty
+    /// filler batch so that consumers advance past them.
+    async fn read_committed(
+        &self,
+        all_aborted: &[AbortedRange],
+        from: Offset,
+        upto: Offset,
+        max_bytes: usize,
+    ) -> Result<BufferBackedBatches, ApiError> {
+        let mut position = from;
+        loop {
+            let batches = self.read(position, upto, max_bytes).await?;
+            if batches.iter().all(|batch| is_outside_transactions(batch)) {
+                return Ok(batches);
+            }
+            let headers =
+                batches.iter().map(|batch| BatchHeader::parse(batch)).collect::<Result<Vec<_>, _>>()?;
+            let (Some(first), Some(last)) = (headers.first(), headers.last()) else { return Ok(batches) };
+            let next = last.next_offset();
+            let aborted = aborted_between(all_aborted, Offset(first.base_offset), next);
+            let is_aborted = |header: &BatchHeader| {
+                if mutant::is_active(Mutant::AbortedSeen) {
+                    return false;
+                }
+                let offset = header.base_offset;
+                let producer = header.producer().map(|stamp| stamp.id);
+                aborted
+                    .iter()
+                    .any(|txn| Some(txn.producer) == producer && (txn.first..txn.last).contains(&offset))
+            };
+            let mut committed = Vec::with_capacity(batches.len());
+            let mut visible_end = position;
+            for (header, batch) in headers.iter().zip(batches) {
+                if header.is_control() || header.is_transactional() && is_aborted(header) {
+                    continue;
+                }
+                visible_end = header.next_offset();
+                committed.push(if header.is_transactional() { settled(&batch) } else { batch });
+            }
+            if committed.is_empty() && next < upto {
+                position = next;
+                continue;
+            }
+            if visible_end < next {
+                let epoch = LeaderEpoch(last.leader_epoch.max(0).cast_unsigned());
+                committed.push(filler_for_skipped(visible_end.0..next.0, epoch));
+            }
+            return Ok(committed.into());
+        }
+    }
+
+    /// Looks up an offset. [`OffsetSpec::Latest`] is confirmed by a quorum.
+    ///
+    /// # Errors
+    /// As [`Replica::read_index`] for the latest offset, otherwise [`ErrorCode::StorageFault`].
+    pub async fn list_offset(&self, spec: OffsetSpec, deadline: Instant) -> Result<ListedOffset, ApiError> {
+        let core = self.core();
+        let listed = |offset, timestamp_ms| ListedOffset { offset, timestamp_ms, leader_epoch: core.epoch() };
+        match spec {
+            OffsetSpec::Earliest => {
+                if core.is_leader() && !core.disk_wait.is_stalled() {
+                    // A new leader may not have applied the latest log start offset yet. If no majority
+                    // responds, the local value is used.
+                    let wait_until = deadline.min(Instant::now() + READ_INDEX_TIMEOUT);
+                    let _ = self.wait_until_applied(wait_until, async || Ok(())).await;
+                }
+                Ok(listed(Some(core.log.log_start()), None))
+            }
+            OffsetSpec::Latest => Ok(listed(Some(self.read_index(deadline).await?), None)),
+            OffsetSpec::End => {
+                self.read_index(deadline).await?;
+                Ok(listed(Some(core.log.end.get()), None))
+            }
+            OffsetSpec::Timestamp(at_ms) | OffsetSpec::UncommittedTimestamp(at_ms) => {
+                let is_committed = matches!(spec, OffsetSpec::Timestamp(_));
+                let isolation = if is_committed { Isolation::Committed } else { Isolation::Uncommitted };
+                let hit = self.find_by_time(Some(at_ms), isolation).await?;
+                Ok(listed(hit.map(|(offset, _)| offset), hit.map(|(_, time_ms)| time_ms)))
+            }
+        }
+    }
+
+    /// Offset and timestamp of the first record at or after `at_ms`, or of the record with the latest timestamp if that is `None`.
+    /// Only records that a consumer with this isolation processes can match.
+    pub(crate) async fn find_by_time(
+        &self,
+        at_ms: Option<i64>,
+        isolation: Isolation,
+    ) -> Result<Option<(Offset, i64)>, ApiError> {
+        let core = self.core();
+        // Read in this order, so that the list of aborted transactions is complete up to `upto`.
+        let (upto, aborted) = (self.readable_end(isolation), core.log.aborted());
+        let reader = core.log.reader();
+        let task_reader = reader.clone();
+        let search = move || {
+            let is_hidden = |header: &BatchHeader| {
+                isolation != Isolation::Uncommitted
+                    && header.is_transactional()
+                    && aborted_between(&aborted, Offset(header.base_offset), header.next_offset())
+                        .iter()
+                        .any(|txn| header.producer().is_some_and(|stamp| stamp.id == txn.producer))
+            };
+            match at_ms {
+                Some(at_ms) => task_reader.offset_for_time(at_ms, upto, &is_hidden),
+                None => task_reader.offset_of_max_timestamp(upto, &is_hidden),
+            }
+        };
+        match core.io.run(search).await {
+            Ok(found) => Ok(found),
+            Err(error) => Err(self.storage_fault(&reader, &error).await),
+        }
+    }
+
+    /// Returns the high watermark after a quorum has confirmed that it is at least as recent as this call
+    /// (I9).
+    ///
+    /// # Errors
+    /// [`ErrorCode::NotLeader`], [`ErrorCode::NotReady`] without a quorum, [`ErrorCode::Timeout`].
+    pub async fn read_index(&self, deadline: Instant) -> Result<Offset, ApiError> {
+        let core = self.core();
+        if mutant::is_active(Mutant::StaleLeaderReads) && core.is_leader() {
+            return Ok(core.log.high_watermark.get());
+        }
+        let remaining = || deadline.saturating_duration_since(Instant::now());
+        let confirm_leader = async || {
+            if core.disk_wait.is_stalled() {
+                // Fail immediately while entries are waiting for disk space. That may take a long time and
+                // must not block other parts of the request.
+                let reason = core.disk_guard.problem().unwrap_or_default();
+                let error = ApiError::new(
+                    ErrorCode::NotReady,
+                    format!("the end offset of {} is temporarily unavailable", self.name()),
+                );
+                return Err(error.reason(reason).retry_after_ms(RETRY_AFTER_MS));
+            }
+            match core.groups.confirm_leadership(core.group_id(), remaining()).await {
+                Ok(()) => Ok(()),
+                Err(RaftGroupError::NotLeader(_)) => Err(core.not_leader_error(None)),
+                Err(RaftGroupError::NotRunning(_)) => Err(core.stopped_error()),
+                Err(_) => Err(no_quorum_error()),
+            }
+        };
+        self.wait_until_applied(deadline, confirm_leader).await?;
+        Ok(core.log.high_watermark.get())
+    }
+
+    /// Waits until this leader has applied everything that was committed before the call. `after_read_index`
+    /// runs once the read index is known.
+    async fn wait_until_applied(
+        &self,
+        deadline: Instant,
+        after_read_index: impl AsyncFnOnce() -> Result<(), ApiError>,
+    ) -> Result<(), ApiError> {
+        let core = self.core();
+        let position = LinearizerOption::new(None, true);
+        let result = timeout_at(deadline, core.group.get_read_linearizer(position)).await;
+        let linearizer = match result.map_err(|_| no_quorum_error())? {
+            Ok(linearizer) => linearizer,
+            Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(forward))) => {
+                return Err(core.not_leader_error(forward.leader_id));
+            }
+            Err(RaftError::APIError(LinearizableReadError::QuorumNotEnough(_))) => {
+                return Err(no_quorum_error());
+            }
+            Err(RaftError::Fatal(_)) => return Err(core.stopped_error()),
+        };
+        after_read_index().await?;
+        let remaining = deadline.saturating_duration_since(Instant::now());
+        match linearizer.try_await_ready(&core.group, Some(remaining)).await {
+            Ok(Ok(_)) => Ok(()),
+            Ok(Err(_)) => Err(no_quorum_error()),
+            Err(_) => Err(core.stopped_error()),
+        }
+    }
+
+    /// Waits until the record at `offset`, or a later one, is readable.
+    ///
+    /// # Cancel safety
+    /// Changes nothing; can be dropped at any time.
+    pub async fn wait_readable(&self, offset: Offset) {
+        self.wait_readable_isolated(offset, Isolation::Committed).await;
+    }
+
+    /// Like [`Replica::wait_readable`], with an explicit isolation level.
+    ///
+    /// # Cancel safety
+    /// As [`Replica::wait_readable`].
+    pub async fn wait_readable_isolated(&self, offset: Offset, isolation: Isolation) {
+        self.watermark_for(isolation).wait_past(offset).await;
+    }
+
+    /// Validates an offset beyond this replica's high watermark. The offset is out of range only if a quorum
+    /// confirms that this replica is the leader, because a partitioned leader or a follower may be unaware of
+    /// newer commits. Succeeds if the log has reached the offset in the meantime.
+    async fn check_beyond_watermark(
+        &self,
+        offset: Offset,
+        high_watermark: Offset,
+        isolation: Isolation,
+    ) -> Result<(), ApiError> {
+        if isolation != Isolation::Uncommitted && offset <= self.core().log.end.get() {
+            return Ok(());
+        }
+        if mutant::is_active(Mutant::LaggingOutOfRange) {
+            return Err(self.out_of_range(offset, high_watermark));
+        }
+        if self.core().is_leader() {
+            self.read_index(Instant::now() + READ_INDEX_TIMEOUT).await?;
+            let confirmed_end = self.core().log.end.get();
+            return if offset <= confirmed_end {
+                Ok(())
+            } else {
+                Err(self.out_of_range(offset, confirmed_end))
+            };
+        }
+        Err(ApiError::new(
+            ErrorCode::NotReady,
+            format!("this replica of {} has not caught up yet", self.name()),
+        )
+        .reason(format!("requested offset {offset}, but the replica is at offset {high_watermark}"))
+        .retry_after_ms(RETRY_AFTER_MS))
+    }
+
+    fn check_log_start(&self, offset: Offset, high_watermark: Offset) -> Result<(), ApiError> {
+        if offset < self.core().log.log_start() {
+            return Err(self.out_of_range(offset, high_watermark));
+        }
+        Ok(())
+    }
+
+    fn out_of_range(&self, offset: Offset, high_watermark: Offset) -> ApiError {
+        let log_start = self.core().log.log_start();
+        ApiError::new(ErrorCode::OffsetOutOfRange, format!("offset {offset} is out of range"))
+            .reason(format!("{} holds offsets {log_start} to {high_watermark}", self.name()))
+    }
+
+    async fn read(
+        &self,
+        from: Offset,
+        upto: Offset,
+        max_bytes: usize,
+    ) -> Result<BufferBackedBatches, ApiError> {
+        if from >= upto {
+            return Ok(BufferBackedBatches::default());
+        }
+        let reader = self.core().log.reader();
+        let read = match reader.read(from, upto, max_bytes, true) {
+            Ok(ReadOutcome::Data(batches)) => Ok(batches),
+            Ok(ReadOutcome::WouldBlock) => {
+                self.core().cold_reads.add([1], 0);
+                let task_reader = reader.clone();
+                self.core().io.run(move || read_blocking(&task_reader, from, upto, max_bytes)).await
+            }
+            Err(error) => Err(error),
+        };
+        match read {
+            // The log skips fillers. A restored partition can end with one, and consumers must still reach its end.
+            Ok(batches) if batches.is_empty() && upto <= reader.next_offset() => {
+                Ok(vec![filler_for_skipped(from.0..upto.0, self.core().epoch())].into())
+            }
+            Ok(batches) => Ok(batches),
+            Err(error) => Err(self.read_error(&reader, &error).await),
+        }
+    }
+
+    async fn read_error(&self, reader: &Arc<LogReader>, error: &LogError) -> ApiError {
+        match error {
+            // The log start moved between the check and the read.
+            LogError::OffsetOutOfRange { .. } => {
+                ApiError::new(ErrorCode::OffsetOutOfRange, error.to_string())
+            }
+            other => self.storage_fault(reader, other).await,
+        }
+    }
+
+    pub(crate) async fn storage_fault(&self, reader: &Arc<LogReader>, error: &LogError) -> ApiError {
+        if self.core().log.is_replaced(reader).await {
+            return ApiError::new(
+                ErrorCode::NotReady,
+                format!("the segments of {} were replaced during the read", self.name()),
+            )
+            .reason("a snapshot was installed on this replica")
+            .retry_after_ms(RETRY_AFTER_MS);
+        }
+        if error.is_resource_exhausted() {
+            return ApiError::new(
+                ErrorCode::Overloaded,
+                format!("{} is temporarily unreadable", self.name()),
+            )
+            .reason(format_error_chain(error))
+            .retry_after_ms(RETRY_AFTER_MS);
+        }
+        tracing::error!(partition = %self.name(), error = format_error_chain(error), "failed to read stored records");
+        self.core().log.corruption.record(error);
+        ApiError::new(ErrorCode::StorageFault, format!("failed to read {} on this broker", self.name()))
+            .reason(format_error_chain(error))
+    }
+}
+
+fn read_blocking(
+    reader: &Arc<LogReader>,
+    from: Offset,
+    upto: Offset,
+    max_bytes: usize,
+) -> Result<BufferBackedBatches, LogError> {
+    match reader.read(from, upto, max_bytes, false)? {
+        ReadOutcome::Data(batches) => Ok(batches),
+        // Blocking reads never return this; if one did, an empty result would be correct.
+        ReadOutcome::WouldBlock => Ok(BufferBackedBatches::default()),
+    }
+}
+
+fn no_quorum_error() -> ApiError {
+    ApiError::new(ErrorCode::NotReady, "timed out confirming leadership with a quorum")
+        .reason("a majority of the partition's replicas did not respond")
+        .retry_after_ms(u32::try_from(Duration::from_millis(200).as_millis()).unwrap_or(200))
+}

@@ -1,0 +1,436 @@
+//! Manages the Raft groups of this broker: opening, closing, status queries and leadership transfer.
+
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use openraft::async_runtime::WatchReceiver;
+use openraft::metrics::RaftServerMetrics;
+use openraft::type_config::alias::WatchReceiverOf;
+use raft_store::{GroupLogSpec, Wal};
+use tokio::sync::{mpsc, watch};
+use tokio::time::Instant;
+use uuid::Uuid;
+use wire::ids::{RaftGroupId, ReplicaId};
+
+use super::boxed_state_machine::{BoxedStateMachine, RaftHandle};
+use super::election_scheduler::ElectionScheduler;
+use super::error::RaftGroupError;
+use super::fenced_replicas::FencedReplicas;
+use super::group_status::RaftGroupStatus;
+use super::peer::Peers;
+use super::peer::acceptor;
+use super::peer::handshake::LocalIdentity;
+use super::peer::links_and_services::{ElectionTrigger, PeerTransportState, WalReservation};
+use super::peer::state::PeerHeartbeatConfig;
+use super::running_group::RunningGroup;
+use super::snapshot_transfer::SnapshotExchange;
+use super::transport::connection::TrafficClass;
+use super::transport::frame::{Frame, FrameKind};
+use super::transport::openraft_network::GroupNetworkFactory;
+use super::type_config_and_timing::{RaftTimingProfile, TypeConfig};
+use crate::runtime::{Env, InternalBrokerEvent, Listener, ReplicaEventReporter};
+
+/// Capacity of the queue of election triggers.
+const TRIGGER_QUEUE_CAPACITY: usize = 16 << 10;
+/// A leadership transfer that takes longer is considered stuck: its target has died, and the old leader would
+/// reject writes forever.
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(1);
+/// Interval between checks for contact from the leader that a replica knew before it was reopened. The leader
+/// is considered lost after `MAX_SILENT_CHECKS` consecutive checks that find it silent while its broker is
+/// alive.
+const LEADER_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+const MAX_SILENT_CHECKS: u32 = 3;
+/// Maximum number of entries by which the target may lag when a leadership transfer starts. It catches up
+/// during the transfer.
+const MAX_TRANSFER_LAG: u64 = 1_000;
+/// Approximate number of bytes that a group reapplies when it opens after an unclean shutdown.
+const REAPPLIED_BYTES: usize = 1 << 20;
+/// Timeout for a quorum to renew the leader lease. Waiting longer does not help.
+const LEASE_RENEWAL_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// Parameters for opening a Raft group.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct OpenGroupSpec {
+    /// The group to open.
+    pub group: RaftGroupId,
+    /// The local replica of the group.
+    pub replica: ReplicaId,
+    /// The group's timing profile.
+    pub profile: RaftTimingProfile,
+    /// Topic id; nil for the metadata group.
+    pub topic: Uuid,
+    /// Partition number.
+    pub partition: u32,
+    /// Replicas whose messages are rejected.
+    pub fenced: FencedReplicas,
+}
+
+/// All Raft groups of a broker, with the WAL, peer links and failure detector that they share. Cheap to
+/// clone.
+#[derive(Clone)]
+pub struct RaftGroups(Arc<RaftGroupsInner>);
+
+struct RaftGroupsInner {
+    links: Arc<PeerTransportState>,
+    wal: Wal,
+}
+
+impl RaftGroups {
+    /// Starts the peer listener, the failure detector and the election scheduler. Groups are opened
+    /// afterwards.
+    #[must_use]
+    pub fn start(
+        env: &Env,
+        wal: Wal,
+        identity: watch::Receiver<Arc<LocalIdentity>>,
+        listener: Box<dyn Listener>,
+        config: PeerHeartbeatConfig,
+    ) -> Self {
+        let budget = wal.budget().clone();
+        let reserve = move |bytes: usize| {
+            let budget = budget.clone();
+            async move {
+                let bytes = u64::try_from(bytes).unwrap_or(u64::MAX);
+                Box::new(budget.acquire(bytes).await) as WalReservation
+            }
+            .boxed()
+        };
+        let (trigger_tx, trigger_rx) = mpsc::channel(TRIGGER_QUEUE_CAPACITY);
+        let links = PeerTransportState::new(env.clone(), identity, config, Arc::new(reserve), trigger_tx);
+        let tasks = &links.tasks;
+        tasks.spawn("peer-listener", 0, acceptor::listen(links.clone(), listener));
+        tasks.spawn("peer-silence", 0, links.run_failure_detector());
+        tasks.spawn("elections", 0, ElectionScheduler::new(links.clone(), trigger_rx).run());
+        tasks.spawn("wal-watch", 0, watch_wal(links.clone(), wal.watch_failure()));
+        Self(Arc::new(RaftGroupsInner { links, wal }))
+    }
+
+    pub(crate) fn links(&self) -> &Arc<PeerTransportState> {
+        &self.0.links
+    }
+
+    /// Returns a handle for communicating with the other brokers.
+    #[must_use]
+    pub fn peers(&self) -> Peers {
+        Peers(self.0.links.clone())
+    }
+
+    /// The WAL that all groups share.
+    #[must_use]
+    pub fn wal(&self) -> &Wal {
+        &self.0.wal
+    }
+
+    /// Opens a group, creating its log in the WAL if necessary. Does not initialize the membership.
+    ///
+    /// # Errors
+    /// [`RaftGroupError::AlreadyOpen`] if the group is already running, [`RaftGroupError::Wal`] if the WAL has no
+    /// usable log for this replica, or [`RaftGroupError::Stopped`] if openraft cannot start from the stored
+    /// state.
+    pub async fn open(
+        &self,
+        spec: OpenGroupSpec,
+        state_machine: BoxedStateMachine,
+        snapshots: Arc<dyn SnapshotExchange>,
+    ) -> Result<RaftHandle, RaftGroupError> {
+        let OpenGroupSpec { group, replica, profile, topic, partition, fenced } = spec;
+        if self.0.links.groups.get(group.0).is_some() {
+            return Err(RaftGroupError::AlreadyOpen(group));
+        }
+        let wal_error = |source| RaftGroupError::Wal { group, source };
+        // Required even if the WAL already lists the log: an earlier attempt to create it may still be in
+        // progress, or may have failed.
+        let spec = GroupLogSpec { group: group.0, replica: replica.0, topic, partition };
+        self.0.wal.create_group(spec).await.map_err(wal_error)?;
+        let mut log = self.0.wal.log(group.0, replica.0).map_err(wal_error)?;
+        if snapshots.check_space(REAPPLIED_BYTES).is_err() {
+            log = log.without_committed();
+        }
+        let stopped = |reason: String| RaftGroupError::Stopped { group, reason };
+        let config = profile.config().map_err(|error| stopped(error.to_string()))?;
+        let links = self.0.links.clone();
+        let network = GroupNetworkFactory {
+            links,
+            group: group.0,
+            local_replica: replica.0,
+            snapshots: snapshots.clone(),
+        };
+        let tasks = self.0.links.tasks.child("group");
+        let raft = tasks
+            .run_in_scope(openraft::Raft::new(replica.0, config, network, log, state_machine))
+            .await
+            .map_err(|fatal| stopped(fatal.to_string()))?;
+        let metrics = raft.metrics();
+        let probe = self.0.links.env.probe.for_replica(group.0, replica.0);
+        if probe.is_enabled() {
+            tasks.spawn("leads", group.0, report_leadership(raft.server_metrics(), probe.clone()));
+        }
+        let running = Arc::new(RunningGroup {
+            group: group.0,
+            raft: raft.clone(),
+            snapshots,
+            metrics,
+            tasks: tasks.clone(),
+            snapshot_lock: tokio::sync::Mutex::default(),
+            probe,
+            last_transfer: Mutex::default(),
+            fatal: self.0.links.env.fatal.clone(),
+            fenced,
+        });
+        if !self.0.links.groups.insert(group.0, running.clone()) {
+            running.stop().await;
+            return Err(RaftGroupError::AlreadyOpen(group));
+        }
+        tasks.spawn("new-group-monitor", group.0, monitor_new_group(group.0, running, self.0.links.clone()));
+        Ok(raft)
+    }
+
+    /// Stops a group and unregisters it, but keeps its log. Does nothing if the group is not running.
+    pub async fn close(&self, group: RaftGroupId) {
+        if let Some(running) = self.0.links.groups.remove(group.0) {
+            self.0.links.clear_election_state(group.0);
+            running.stop().await;
+        }
+    }
+
+    /// Stops a group and deletes its log, durably. The caller removes the replica's directory.
+    ///
+    /// # Errors
+    /// [`RaftGroupError::Wal`], if the WAL holds another replica's log or failed.
+    pub async fn delete(&self, group: RaftGroupId, replica: ReplicaId) -> Result<(), RaftGroupError> {
+        self.close(group).await;
+        let deleted = self.0.wal.delete_group(group.0, replica.0).await;
+        deleted.map_err(|source| RaftGroupError::Wal { group, source })
+    }
+
+    /// Returns the status of a group, or `None` if it is not running on this broker.
+    #[must_use]
+    pub fn status(&self, group: RaftGroupId) -> Option<RaftGroupStatus> {
+        self.0.links.groups.get(group.0).map(|running| running.status())
+    }
+
+    /// Returns the IDs of the groups that are running on this broker.
+    #[must_use]
+    pub fn ids(&self) -> Vec<RaftGroupId> {
+        self.0.links.groups.ids()
+    }
+
+    pub(crate) fn running_group(&self, group: RaftGroupId) -> Result<Arc<RunningGroup>, RaftGroupError> {
+        self.0.links.groups.get(group.0).ok_or(RaftGroupError::NotRunning(group))
+    }
+
+    /// Ensures that the leader lease is valid before a write, because an idle leader does not renew it.
+    /// Returns immediately if a quorum acknowledged the leader recently; otherwise takes one round trip.
+    ///
+    /// # Errors
+    /// [`RaftGroupError::NotRunning`], [`RaftGroupError::NotLeader`], or [`RaftGroupError::Timeout`] if no quorum
+    /// responds.
+    pub async fn ensure_lease(
+        &self,
+        group: RaftGroupId,
+        profile: RaftTimingProfile,
+    ) -> Result<(), RaftGroupError> {
+        let running = self.running_group(group)?;
+        let lease_is_fresh = |running: &Arc<RunningGroup>| {
+            running.quorum_age_ms().is_some_and(|age| age < profile.lease_ms() / 2)
+        };
+        if lease_is_fresh(&running) {
+            return Ok(());
+        }
+        let summary = running.summary();
+        if !summary.is_leader {
+            return Err(RaftGroupError::NotLeader(group));
+        }
+        if summary.voters().count() == 1 {
+            return Ok(());
+        }
+        running.send_heartbeat().await;
+        let renewed = wait_for(&running, LEASE_RENEWAL_TIMEOUT, || lease_is_fresh(&running)).await;
+        if renewed { Ok(()) } else { Err(RaftGroupError::Timeout(group)) }
+    }
+
+    /// Transfers leadership to a live voter that is nearly caught up. If the transfer gets stuck, the other
+    /// live voters are asked to take over instead, because a leader that waits for a dead successor rejects
+    /// writes forever.
+    ///
+    /// # Errors
+    /// [`RaftGroupError::NotRunning`], [`RaftGroupError::NotLeader`], [`RaftGroupError::IneligibleTarget`], or
+    /// [`RaftGroupError::Timeout`] if the target did not become leader in time.
+    pub async fn transfer_leadership(
+        &self,
+        group: RaftGroupId,
+        to: ReplicaId,
+        timeout: Duration,
+    ) -> Result<(), RaftGroupError> {
+        let running = self.running_group(group)?;
+        self.check_transfer_target(group, &running.status(), to)?;
+        let expires_at = Instant::now() + timeout;
+        let probe = self.0.links.env.probe.for_replica(group.0, running.replica_id());
+        probe.emit(|replica| InternalBrokerEvent::TransferStarted { replica, to: to.0 });
+        running.start_transfer(to).await;
+        let stepped_down = || !running.summary().is_leader;
+        if wait_for(&running, TRANSFER_TIMEOUT.min(timeout), stepped_down).await {
+            let target_is_leader = || running.summary().leader.is_some_and(|(leader, _)| leader == to);
+            let remaining = expires_at.saturating_duration_since(Instant::now());
+            return if wait_for(&running, remaining, target_is_leader).await {
+                probe.emit(|replica| InternalBrokerEvent::TransferDone { replica, to: to.0 });
+                Ok(())
+            } else {
+                Err(RaftGroupError::Timeout(group))
+            };
+        }
+        tracing::warn!(group = %group, to = %to, "leadership transfer is stuck; trying the other voters");
+        self.redirect_transfer(group, &running, to).await;
+        Err(RaftGroupError::Timeout(group))
+    }
+
+    fn check_transfer_target(
+        &self,
+        group: RaftGroupId,
+        status: &RaftGroupStatus,
+        to: ReplicaId,
+    ) -> Result<(), RaftGroupError> {
+        if !status.is_leader() {
+            return Err(RaftGroupError::NotLeader(group));
+        }
+        let ineligible =
+            |reason: &str| RaftGroupError::IneligibleTarget { group, to, reason: reason.to_owned() };
+        let member = status.members.iter().find(|member| member.replica == to && member.is_voter);
+        let member = member.ok_or_else(|| ineligible("the replica is not a voter"))?;
+        if to == status.replica {
+            return Err(ineligible("the replica is already the leader"));
+        }
+        if !self.0.links.is_alive(member.broker) {
+            return Err(ineligible("the replica's broker is not alive"));
+        }
+        let matched = status.matched.get(&to).copied().flatten();
+        let lag = status.last_index.unwrap_or(0).saturating_sub(matched.unwrap_or(0));
+        if lag > MAX_TRANSFER_LAG { Err(ineligible("the replica is too far behind")) } else { Ok(()) }
+    }
+
+    /// Recovers from a stuck leadership transfer by asking the other live voters to take over, one at a time,
+    /// until this replica is no longer the leader.
+    async fn redirect_transfer(&self, group: RaftGroupId, running: &Arc<RunningGroup>, failed: ReplicaId) {
+        let status = running.status();
+        let others = status.members.iter().filter(|member| {
+            member.is_voter
+                && member.replica != failed
+                && member.replica != status.replica
+                && self.0.links.is_alive(member.broker)
+        });
+        for member in others {
+            let Some(request) = running.transfer_request(member.replica) else { return };
+            let frame = Frame::to_replica(FrameKind::Transfer, group.0, request.to, vec![request.encode()]);
+            let link = self.0.links.link(member.broker);
+            let response = link.call(TrafficClass::Control, frame, TRANSFER_TIMEOUT).await;
+            if response.is_ok() && wait_for(running, TRANSFER_TIMEOUT, || !running.summary().is_leader).await
+            {
+                return;
+            }
+        }
+    }
+
+    /// Stops all groups, then the links.
+    pub fn shutdown(&self, timeout: Duration) -> BoxFuture<'_, ()> {
+        self.close_all(timeout).boxed()
+    }
+
+    async fn close_all(&self, timeout: Duration) {
+        let stops = self.ids().into_iter().map(|group| self.close(group));
+        let _ = tokio::time::timeout(timeout, futures::future::join_all(stops)).await;
+        self.0.links.tasks.shutdown(timeout).await;
+    }
+}
+
+/// Waits until a condition on a group's metrics holds. Returns false on timeout or if the group stops.
+async fn wait_for(running: &Arc<RunningGroup>, timeout: Duration, condition: impl Fn() -> bool) -> bool {
+    let wait = async {
+        loop {
+            // Subscribe before checking the condition, so that no change is missed.
+            let changed = running.changed();
+            if condition() {
+                return true;
+            }
+            if !changed.await {
+                return false;
+            }
+        }
+    };
+    tokio::time::timeout(timeout, wait).await.unwrap_or_else(|_| condition())
+}
+
+/// Notifies the election scheduler once the group has voters, then monitors the previously known leader. A
+/// new replica has no voters until it is initialized or contacted by its leader.
+async fn monitor_new_group(group: u64, running: Arc<RunningGroup>, links: Arc<PeerTransportState>) {
+    loop {
+        let changed = running.changed();
+        if running.summary().voters().next().is_some() {
+            break;
+        }
+        if !changed.await {
+            return;
+        }
+    }
+    links.trigger_election(group, ElectionTrigger::NoLeader);
+    verify_previous_leader(group, running, links).await;
+}
+
+/// Checks that the leader known from before the group was opened still exists. A leader sends a heartbeat as
+/// soon as its link is up. If it stays silent while its broker is alive, it is no longer the leader, for
+/// example because its disk was wiped while this broker was down. Without this check the group would wait for
+/// it forever.
+async fn verify_previous_leader(group: u64, running: Arc<RunningGroup>, links: Arc<PeerTransportState>) {
+    let (opened_at, initial) = (Instant::now(), running.summary());
+    // There is nothing to wait for if this replica is the leader.
+    let Some((_, broker)) = initial.leader.filter(|_| !initial.is_leader) else { return };
+    let mut silent_checks = 0;
+    while silent_checks < MAX_SILENT_CHECKS {
+        tokio::time::sleep(LEADER_CHECK_INTERVAL).await;
+        let summary = running.summary();
+        if (summary.leader, summary.term) != (initial.leader, initial.term) || summary.fatal.is_some() {
+            return;
+        }
+        if running.leader_silence().await < opened_at.elapsed() {
+            return;
+        }
+        silent_checks = if links.is_alive(broker) { silent_checks + 1 } else { 0 };
+    }
+    tracing::info!(group, broker = %broker, "previous leader is silent; scheduling an election");
+    links.mark_leader_lost(group, initial.term);
+    links.trigger_election(group, ElectionTrigger::NoLeader);
+}
+
+/// Reports a probe event each time this replica becomes leader.
+async fn report_leadership(
+    mut metrics: WatchReceiverOf<TypeConfig, RaftServerMetrics<TypeConfig>>,
+    probe: ReplicaEventReporter,
+) {
+    let mut reported_term = None;
+    loop {
+        let (is_leader, term) = {
+            let current = metrics.borrow_and_update();
+            (current.state.is_leader(), current.vote.leader_id.term)
+        };
+        if is_leader && reported_term != Some(term) {
+            probe.emit(|replica| InternalBrokerEvent::BecameLeader { replica, term });
+        }
+        reported_term = is_leader.then_some(term);
+        if metrics.changed().await.is_err() {
+            return;
+        }
+    }
+}
+
+/// Stops the broker if the WAL fails (I3).
+async fn watch_wal(links: Arc<PeerTransportState>, mut failed: watch::Receiver<Option<String>>) {
+    let stop = links.tasks.token();
+    tokio::select! {
+        () = stop.cancelled() => {}
+        Ok(reason) = failed.wait_for(Option::is_some) => {
+            let reason = reason.clone().unwrap_or_default();
+            links.env.fatal.stop(format!("the write-ahead log failed: {reason}"));
+        }
+    }
+}

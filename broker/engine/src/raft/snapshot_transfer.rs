@@ -1,0 +1,83 @@
+//! Snapshot transfer: the leader offers a manifest, and the follower pulls the missing data over the bulk
+//! connection.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use wire::ids::{BrokerId, RaftGroupId};
+
+use super::transport::connection::TrafficClass;
+use super::transport::frame::{Frame, FrameKind};
+use super::transport::outbound_link::OutboundPeerLink;
+use super::type_config_and_timing::SnapshotMeta;
+use super::type_erased_value::TypeErasedValue;
+
+/// Maximum size of a snapshot range, in bytes.
+pub const MAX_RANGE_BYTES: usize = 1 << 20;
+/// Timeout for pulling one range. After a timeout the transfer restarts, keeping the data already received.
+const RANGE_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Transfers the snapshots of one group from and to its state machine's files.
+pub trait SnapshotExchange: Send + Sync + 'static {
+    /// On the leader: returns the manifest that a follower needs to pull the snapshot. At most 15 MiB.
+    fn offer(&self, data: &TypeErasedValue) -> Bytes;
+
+    /// On the follower: checks that there is disk space for entries with a total size of `bytes`. The leader
+    /// retries rejected entries.
+    ///
+    /// # Errors
+    /// Returns the rejection reason, which the leader logs.
+    fn check_space(&self, bytes: usize) -> Result<(), String> {
+        let _ = bytes;
+        Ok(())
+    }
+
+    /// On the follower: pulls the missing data, makes it durable, and returns the snapshot data for the state
+    /// machine to install.
+    fn receive(
+        &self,
+        from: BrokerId,
+        meta: SnapshotMeta,
+        manifest: Bytes,
+        puller: SnapshotRangeFetcher,
+    ) -> BoxFuture<'static, io::Result<TypeErasedValue>>;
+
+    /// On the leader: reads one range of an offered snapshot, at most [`MAX_RANGE_BYTES`] bytes.
+    fn read_range(&self, request: Bytes) -> BoxFuture<'static, io::Result<Bytes>>;
+}
+
+/// Pulls ranges of one offered snapshot from the broker that offered it; cheap to clone.
+#[derive(Clone)]
+pub struct SnapshotRangeFetcher {
+    pub(crate) link: Arc<OutboundPeerLink>,
+    pub(crate) from: BrokerId,
+    pub(crate) group: u64,
+    /// The replica that offered the snapshot; other replicas may have different segments.
+    pub(crate) replica: u64,
+}
+
+impl SnapshotRangeFetcher {
+    /// Pulls one range. The [`SnapshotExchange`] implementation defines the request format.
+    ///
+    /// # Errors
+    /// `Other`, wrapping the peer error, if the leader did not respond or rejected the request.
+    /// `InvalidData` if the response exceeds the maximum range size.
+    pub async fn pull(&self, request: Bytes) -> io::Result<Bytes> {
+        let frame = Frame::to_replica(FrameKind::Range, self.group, self.replica, vec![request]);
+        let range =
+            self.link.call(TrafficClass::Bulk, frame, RANGE_TIMEOUT).await.map_err(io::Error::other)?;
+        if range.len() > MAX_RANGE_BYTES {
+            return Err(io::Error::new(io::ErrorKind::InvalidData, "snapshot range is too large"));
+        }
+        Ok(range)
+    }
+}
+
+impl std::fmt::Debug for SnapshotRangeFetcher {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "RangePuller({} of {})", RaftGroupId(self.group), self.from)
+    }
+}

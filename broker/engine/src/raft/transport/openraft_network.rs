@@ -1,0 +1,449 @@
+//! Implements openraft's network traits, with one client per group and member. All clients for members on the
+//! same broker share the link to that broker.
+
+use std::collections::VecDeque;
+use std::future::Future;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use bytes::Bytes;
+use disk::mutant::{self, Mutant};
+use futures::future::BoxFuture;
+use futures::stream::BoxStream;
+use futures::{FutureExt, Stream, StreamExt};
+use openraft::OptionalSend;
+use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable};
+use openraft::network::{RPCOption, RPCTypes, RaftNetworkFactory, RaftNetworkV2};
+use openraft::raft::{
+    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult, TransferLeaderError,
+    TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+};
+use openraft::storage::Snapshot;
+use raft_store::{CommittedLeaderId, LogId, ReplicaHostBroker, Vote};
+use tokio::sync::oneshot;
+use tokio_util::sync::PollSemaphore;
+use wire::ids::{BrokerId, RaftGroupId};
+
+use super::super::error::PeerRpcError;
+use super::super::snapshot_transfer::SnapshotExchange;
+use super::super::type_config_and_timing::TypeConfig;
+use super::super::type_erased_value::TypeErasedValue;
+use super::connection::TrafficClass;
+use super::frame::{Frame, FrameKind, PRE_VOTE, RAFT_HEARTBEAT};
+use super::outbound_link::{OutboundPeerLink, window_units};
+use super::outbound_queue::PeerCallResult;
+use super::raft_message_codec::{
+    AppendRequestBody, SnapshotOffer, TransferLeaderRequestBody, VoteRequestBody, VoteResponseBody,
+    decode_append_reply, decode_vote,
+};
+use crate::raft::peer::links_and_services::{ElectionTrigger, PeerTransportState};
+
+/// Maximum number of in-flight appends from one group to one follower. A higher limit would not increase
+/// throughput, but would cause many more, smaller requests.
+const MAX_IN_FLIGHT_APPENDS: usize = 16;
+/// Maximum total size of in-flight appends from one group to one follower. A single request may exceed it.
+const MAX_IN_FLIGHT_BYTES: usize = 4 << 20;
+/// Timeout for a snapshot offer. The follower responds only after it has pulled all ranges, which may take
+/// hours. The wait also ends if the link closes.
+const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
+
+/// Creates the clients of one group.
+pub(crate) struct GroupNetworkFactory {
+    pub(crate) links: Arc<PeerTransportState>,
+    pub(crate) group: u64,
+    pub(crate) local_replica: u64,
+    pub(crate) snapshots: Arc<dyn SnapshotExchange>,
+}
+
+/// Sends requests to one member of one group.
+pub(crate) struct RaftMemberRpcClient {
+    links: Arc<PeerTransportState>,
+    link: Arc<OutboundPeerLink>,
+    group: u64,
+    local_replica: u64,
+    target: u64,
+    is_heartbeat: bool,
+    snapshots: Arc<dyn SnapshotExchange>,
+}
+
+impl GroupNetworkFactory {
+    fn client(&self, target: u64, node: ReplicaHostBroker, is_heartbeat: bool) -> RaftMemberRpcClient {
+        RaftMemberRpcClient {
+            links: self.links.clone(),
+            link: self.links.link(BrokerId(node.broker)),
+            group: self.group,
+            local_replica: self.local_replica,
+            target,
+            is_heartbeat,
+            snapshots: self.snapshots.clone(),
+        }
+    }
+}
+
+impl RaftNetworkFactory<TypeConfig> for GroupNetworkFactory {
+    type Network = RaftMemberRpcClient;
+
+    async fn new_client(&mut self, target: u64, node: &ReplicaHostBroker) -> Self::Network {
+        self.client(target, *node, false)
+    }
+
+    async fn new_heartbeat_client(&mut self, target: u64, node: &ReplicaHostBroker) -> Self::Network {
+        self.client(target, *node, true)
+    }
+}
+
+impl RaftMemberRpcClient {
+    /// Builds a frame for this member. Requests include the target replica's ID, because the member's broker
+    /// may have lost its disk and now host a new replica of the group.
+    fn frame(&self, kind: FrameKind, body: Vec<Bytes>) -> Frame {
+        Frame::to_replica(kind, self.group, self.target, body)
+    }
+
+    fn to_rpc_error(&self, error: PeerRpcError, action: RPCTypes, timeout: Duration) -> RPCError<TypeConfig> {
+        match error {
+            PeerRpcError::Timeout(_) => {
+                RPCError::Timeout(Timeout { action, id: self.local_replica, target: self.target, timeout })
+            }
+            // The group may not be running on the peer yet. Make openraft back off instead of retrying in a
+            // tight loop.
+            PeerRpcError::Unreachable(_) | PeerRpcError::Rejected(_) => {
+                RPCError::Unreachable(Unreachable::new(&error))
+            }
+        }
+    }
+
+    async fn send_request(
+        &self,
+        frame: Frame,
+        action: RPCTypes,
+        option: &RPCOption,
+    ) -> Result<Bytes, RPCError<TypeConfig>> {
+        let timeout = option.soft_ttl();
+        let response = self.link.call(TrafficClass::Control, frame, timeout).await;
+        response.map_err(|error| self.to_rpc_error(error, action, timeout))
+    }
+
+    async fn request_vote(
+        &self,
+        request: VoteRequest<TypeConfig>,
+        flags: u8,
+        option: RPCOption,
+    ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
+        let vote_request = VoteRequestBody {
+            vote: request.vote,
+            last_log_id: request.last_log_id,
+            leadership_transfer: request.leadership_transfer,
+        };
+        let frame = self.frame(FrameKind::Vote, vec![vote_request.encode()]).with_flags(flags);
+        let body = self.send_request(frame, RPCTypes::Vote, &option).await?;
+        let response =
+            VoteResponseBody::decode(body).map_err(|error| RPCError::Network(NetworkError::new(&error)))?;
+        if !response.granted && response.last_log_id > vote_request.last_log_id {
+            self.links.mark_outranked(self.group);
+        } else if !response.granted
+            && flags == 0
+            && response.vote.leader_id.term < vote_request.vote.leader_id.term
+        {
+            self.links.trigger_election(self.group, ElectionTrigger::VoteRejected);
+        }
+        Ok(VoteResponse::new(response.vote, response.last_log_id, response.granted))
+    }
+}
+
+impl RaftNetworkV2<TypeConfig> for RaftMemberRpcClient {
+    type SnapshotData = TypeErasedValue;
+
+    async fn append_entries(
+        &mut self,
+        request: AppendEntriesRequest<TypeConfig>,
+        option: RPCOption,
+    ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
+        let body = to_append_body(request).encode();
+        let flags = if self.is_heartbeat { RAFT_HEARTBEAT } else { 0 };
+        let frame = self.frame(FrameKind::Append, body).with_flags(flags);
+        let body = self.send_request(frame, RPCTypes::AppendEntries, &option).await?;
+        decode_append_reply(body).map_err(|error| RPCError::Network(NetworkError::new(&error)))
+    }
+
+    fn stream_append<'s, S>(
+        &'s mut self,
+        input: S,
+        option: RPCOption,
+    ) -> BoxFuture<
+        's,
+        Result<
+            BoxStream<'s, Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>>,
+            RPCError<TypeConfig>,
+        >,
+    >
+    where
+        S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
+    {
+        let window = PollSemaphore::new(self.link.window.clone());
+        let pipeline = AppendPipeline {
+            client: self,
+            input: Some(input),
+            staged: None,
+            last_sent: None,
+            window,
+            in_flight: VecDeque::new(),
+            in_flight_bytes: 0,
+            send_error: None,
+            follower_accepted: false,
+            ended: false,
+            timeout: option.soft_ttl(),
+        };
+        async move { Ok(pipeline.boxed()) }.boxed()
+    }
+
+    async fn vote(
+        &mut self,
+        request: VoteRequest<TypeConfig>,
+        option: RPCOption,
+    ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
+        self.request_vote(request, 0, option).await
+    }
+
+    async fn pre_vote(
+        &mut self,
+        request: VoteRequest<TypeConfig>,
+        option: RPCOption,
+    ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
+        self.request_vote(request, PRE_VOTE, option).await
+    }
+
+    async fn full_snapshot(
+        &mut self,
+        vote: Vote,
+        snapshot: Snapshot<CommittedLeaderId, u64, ReplicaHostBroker, TypeErasedValue>,
+        cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
+        _option: RPCOption,
+    ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
+        let offer =
+            SnapshotOffer { vote, meta: snapshot.meta, manifest: self.snapshots.offer(&snapshot.snapshot) };
+        let frame = self.frame(FrameKind::Snapshot, offer.encode());
+        let response = tokio::select! {
+            closed = cancel => return Err(StreamingError::Closed(closed)),
+            response = self.link.call(TrafficClass::Bulk, frame, SNAPSHOT_TIMEOUT) => response,
+        };
+        let body = response.map_err(|error| StreamingError::Unreachable(Unreachable::new(&error)))?;
+        let vote = decode_vote(body).map_err(|error| StreamingError::Network(NetworkError::new(&error)))?;
+        Ok(SnapshotResponse::new(vote))
+    }
+
+    async fn transfer_leader(
+        &mut self,
+        request: TransferLeaderRequest<TypeConfig>,
+        option: RPCOption,
+    ) -> Result<TransferLeaderResponse<TypeConfig>, RPCError<TypeConfig>> {
+        let from = *request.from_leader();
+        let transfer = TransferLeaderRequestBody {
+            from,
+            to: *request.to_node_id(),
+            last_log_id: request.last_log_id().copied(),
+        };
+        let frame = self.frame(FrameKind::Transfer, vec![transfer.encode()]);
+        let body = self.send_request(frame, RPCTypes::TransferLeader, &option).await?;
+        if body.as_ref() == [0] {
+            return Ok(Ok(()));
+        }
+        // The leader treats all rejection reasons the same way.
+        Ok(Err(TransferLeaderError::LogNotFlushed { expected: transfer.last_log_id, actual: None }))
+    }
+}
+
+fn to_append_body(request: AppendEntriesRequest<TypeConfig>) -> AppendRequestBody {
+    AppendRequestBody {
+        vote: request.vote,
+        prev_log_id: request.prev_log_id,
+        leader_commit: request.leader_commit,
+        entries: request.entries,
+    }
+}
+
+fn is_metadata(group: u64) -> bool {
+    group == RaftGroupId::METADATA.0
+}
+
+/// An append that was sent and is waiting for its response.
+struct InFlightAppend {
+    response: oneshot::Receiver<PeerCallResult>,
+    prev_log_id: Option<LogId>,
+    last_log_id: Option<LogId>,
+    bytes: usize,
+    _permit: Option<tokio::sync::OwnedSemaphorePermit>,
+}
+
+/// An append that is waiting for space in the group's and the link's windows.
+struct AppendAwaitingWindow {
+    frame: Frame,
+    prev_log_id: Option<LogId>,
+    last_log_id: Option<LogId>,
+}
+
+/// Pipelines appends to one follower: sends requests while the windows have space and yields the responses in
+/// order. It is driven by polling and has no task of its own.
+struct AppendPipeline<'s, S> {
+    client: &'s RaftMemberRpcClient,
+    input: Option<S>,
+    staged: Option<AppendAwaitingWindow>,
+    /// The last entry of the previous request; `None` before the first request.
+    last_sent: Option<Option<LogId>>,
+    window: PollSemaphore,
+    in_flight: VecDeque<InFlightAppend>,
+    in_flight_bytes: usize,
+    /// The error that stopped sending. It is reported after the in-flight requests have completed.
+    send_error: Option<PeerRpcError>,
+    /// Whether the follower has accepted a request on this stream. Until then only one request is in flight,
+    /// because a follower without disk space would reject all of them on each of openraft's retries.
+    follower_accepted: bool,
+    ended: bool,
+    timeout: Duration,
+}
+
+impl<S> Unpin for AppendPipeline<'_, S> {}
+
+impl<S> AppendPipeline<'_, S>
+where
+    S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin,
+{
+    /// Sends requests until there are none left or a window is full.
+    fn fill_window(&mut self, cx: &mut Context<'_>) -> Result<(), PeerRpcError> {
+        let window = if self.follower_accepted { MAX_IN_FLIGHT_APPENDS } else { 1 };
+        while self.in_flight.len() < window
+            && (self.in_flight.is_empty() || self.in_flight_bytes < MAX_IN_FLIGHT_BYTES)
+        {
+            if self.staged.is_none() && !self.stage_next(cx)? {
+                return Ok(());
+            }
+            let Some(bytes) = self.staged.as_ref().map(|staged| staged.frame.len()) else { return Ok(()) };
+            let permit = match self.poll_reserve(cx, bytes) {
+                Poll::Ready(permit) => permit,
+                Poll::Pending => return Ok(()),
+            };
+            let Some(AppendAwaitingWindow { frame, prev_log_id, last_log_id }) = self.staged.take() else {
+                return Ok(());
+            };
+            let response = self.client.link.start_call(TrafficClass::Control, frame)?;
+            self.in_flight_bytes += bytes;
+            self.in_flight.push_back(InFlightAppend {
+                response,
+                prev_log_id,
+                last_log_id,
+                bytes,
+                _permit: permit,
+            });
+        }
+        Ok(())
+    }
+
+    /// Stages the next request from openraft. Returns false if none is available.
+    fn stage_next(&mut self, cx: &mut Context<'_>) -> Result<bool, PeerRpcError> {
+        loop {
+            let Some(input) = self.input.as_mut() else { return Ok(false) };
+            let request = match input.poll_next_unpin(cx) {
+                Poll::Pending => return Ok(false),
+                Poll::Ready(None) => {
+                    self.input = None;
+                    return Ok(false);
+                }
+                Poll::Ready(Some(request)) => request,
+            };
+            let append = to_append_body(request);
+            let (prev_log_id, last_log_id) = (append.prev_log_id, append.last_log_id());
+            let is_commit_only = self.is_commit_only(&append);
+            self.last_sent = Some(last_log_id);
+            let flags = if self.client.is_heartbeat { RAFT_HEARTBEAT } else { 0 };
+            let frame = self.client.frame(FrameKind::Append, append.encode()).with_flags(flags);
+            if !is_commit_only {
+                self.staged = Some(AppendAwaitingWindow { frame, prev_log_id, last_log_id });
+                return Ok(true);
+            }
+            self.client.link.defer_commit(frame)?;
+        }
+    }
+
+    /// Returns true if a request only carries the commit index and can be deferred. Such a request has no
+    /// entries and starts where the previous request ended, so the previous response covers it. Partition
+    /// followers may receive the commit index one heartbeat later, but metadata followers may not, because
+    /// brokers act on committed metadata. openraft counts the previous response for this request too, which
+    /// is why reads confirm leadership separately (see the `read_index` module).
+    fn is_commit_only(&self, append: &AppendRequestBody) -> bool {
+        let follows = self.last_sent == Some(append.prev_log_id);
+        follows && append.entries.is_empty() && !self.client.is_heartbeat && !is_metadata(self.client.group)
+    }
+
+    /// Reserves space in the link's window; heartbeats need none.
+    fn poll_reserve(
+        &mut self,
+        cx: &mut Context<'_>,
+        bytes: usize,
+    ) -> Poll<Option<tokio::sync::OwnedSemaphorePermit>> {
+        if self.client.is_heartbeat {
+            return Poll::Ready(None);
+        }
+        self.window.poll_acquire_many(cx, window_units(bytes))
+    }
+
+    fn complete_oldest(
+        &mut self,
+        reply: PeerCallResult,
+    ) -> Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>> {
+        let append = self.in_flight.pop_front();
+        let (prev_log_id, last_log_id) = append.map_or((None, None), |append| {
+            self.in_flight_bytes = self.in_flight_bytes.saturating_sub(append.bytes);
+            (append.prev_log_id, append.last_log_id)
+        });
+        let body =
+            reply.map_err(|error| self.client.to_rpc_error(error, RPCTypes::AppendEntries, self.timeout))?;
+        let response =
+            decode_append_reply(body).map_err(|error| RPCError::Network(NetworkError::new(&error)))?;
+        if response.is_conflict() && prev_log_id.is_none() {
+            let reason = "follower reported a conflict for an append without a previous log ID";
+            return Err(RPCError::Network(NetworkError::from_string(reason)));
+        }
+        Ok(response.into_stream_result(prev_log_id, last_log_id))
+    }
+}
+
+impl<S> Stream for AppendPipeline<'_, S>
+where
+    S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin,
+{
+    type Item = Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>;
+
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        if self.ended {
+            return Poll::Ready(None);
+        }
+        if self.send_error.is_none() {
+            self.send_error = self.fill_window(cx).err();
+        }
+        let Some(first) = self.in_flight.front_mut() else {
+            return match self.send_error.take() {
+                Some(error) => {
+                    self.ended = true;
+                    let rpc_error = self.client.to_rpc_error(error, RPCTypes::AppendEntries, self.timeout);
+                    Poll::Ready(Some(Err(rpc_error)))
+                }
+                None if self.input.is_none() && self.staged.is_none() => Poll::Ready(None),
+                None => Poll::Pending,
+            };
+        };
+        let reply = match first.response.poll_unpin(cx) {
+            Poll::Pending if mutant::is_active(Mutant::HighWatermarkFromAppend) => {
+                Ok(Bytes::from_static(&[0]))
+            }
+            Poll::Pending => return Poll::Pending,
+            Poll::Ready(Ok(reply)) => reply,
+            Poll::Ready(Err(_)) => Err(PeerRpcError::Timeout("link closed".into())),
+        };
+        let item = self.complete_oldest(reply);
+        // After a rejection, openraft starts a new stream and the in-flight requests are discarded.
+        self.follower_accepted = matches!(item, Ok(Ok(_)));
+        self.ended = !self.follower_accepted;
+        Poll::Ready(Some(item))
+    }
+}

@@ -1,0 +1,91 @@
+//! The `/health` probes and the `/metrics` endpoint.
+
+use std::future::Future;
+use std::time::Duration;
+
+use api::{Api, RequestContext};
+use futures::FutureExt as _;
+use futures::future::BoxFuture;
+use http::{Method, StatusCode};
+use serde_json::json;
+use tokio::time::Instant;
+
+use super::problem_json::error_response;
+use super::request::HttpRequest;
+use super::response::{HttpResponse, full_response};
+use super::router::Route;
+
+/// Route timeout. The health check accesses the disk, but no handler contacts another broker.
+const ROUTE_TIMEOUT: Duration = Duration::from_secs(10);
+
+const JSON: &str = "application/json";
+
+/// Returns the health and metrics routes.
+pub(super) fn routes(api: &Api) -> Vec<Route> {
+    vec![
+        Route::new(Method::GET, "/health", ROUTE_TIMEOUT, with_api(api, health)).allow_any_host(),
+        Route::new(Method::GET, "/health/live", ROUTE_TIMEOUT, with_api(api, liveness)).allow_any_host(),
+        Route::new(Method::GET, "/health/ready", ROUTE_TIMEOUT, with_api(api, readiness)).allow_any_host(),
+        Route::new(Method::GET, "/health/startup", ROUTE_TIMEOUT, with_api(api, startup)).allow_any_host(),
+        Route::new(Method::GET, "/metrics", ROUTE_TIMEOUT, with_api(api, metrics)),
+    ]
+}
+
+/// Turns a function that takes the `Api` into a route handler.
+fn with_api<F: Future<Output = HttpResponse> + Send + 'static>(
+    api: &Api,
+    handler: impl Fn(Api, HttpRequest) -> F + Send + Sync + 'static,
+) -> impl Fn(HttpRequest) -> BoxFuture<'static, HttpResponse> + Send + Sync + 'static {
+    let api = api.clone();
+    move |request| handler(api.clone(), request).boxed()
+}
+
+async fn health(api: Api, _: HttpRequest) -> HttpResponse {
+    let report = api.health().await;
+    let status = if report.is_unhealthy() { StatusCode::SERVICE_UNAVAILABLE } else { StatusCode::OK };
+    full_response(status, JSON, format!("{:#}\n", report.to_json()))
+}
+
+/// The liveness probe. It always succeeds, because restarting the process would not restore a lost quorum.
+async fn liveness(_: Api, _: HttpRequest) -> HttpResponse {
+    full_response(StatusCode::OK, JSON, json!({ "status": "alive" }).to_string())
+}
+
+async fn readiness(api: Api, _: HttpRequest) -> HttpResponse {
+    probe_response(api.readiness(), "ready")
+}
+
+async fn startup(api: Api, _: HttpRequest) -> HttpResponse {
+    probe_response(api.startup(), "started")
+}
+
+async fn metrics(api: Api, request: HttpRequest) -> HttpResponse {
+    let authorized = match request.authenticate(&api).await {
+        Ok(principal) => {
+            let context = RequestContext::anonymous("http", Instant::now() + ROUTE_TIMEOUT);
+            api.access.authorize_metrics(&RequestContext {
+                principal,
+                host: Some(request.client_ip()),
+                ..context
+            })
+        }
+        Err(error) => Err(error),
+    };
+    match authorized {
+        Ok(()) => super::metrics_format_negotiation::metrics_response(
+            &request.head.headers,
+            api.metrics_text().await,
+        ),
+        Err(error) => error_response(&error),
+    }
+}
+
+fn probe_response(result: Result<(), String>, ok_status: &str) -> HttpResponse {
+    match result {
+        Ok(()) => full_response(StatusCode::OK, JSON, json!({ "status": ok_status }).to_string()),
+        Err(reason) => {
+            let body = json!({ "status": format!("not {ok_status}"), "reason": reason });
+            full_response(StatusCode::SERVICE_UNAVAILABLE, JSON, body.to_string())
+        }
+    }
+}

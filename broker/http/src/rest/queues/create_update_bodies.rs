@@ -1,0 +1,293 @@
+//! Request bodies for creating and updating queues and subscriptions.
+//!
+//! An omitted field keeps its current value, or gets its default in a new queue. An explicit null restores
+//! the default.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use api::{PushSettings, PushSettingsUpdate, PutQueueRequest, QueueMode, QueueSettings, QueueSettingsUpdate};
+use schemars::JsonSchema;
+use serde::{Deserialize, Deserializer};
+
+use crate::rest::framework::time_format::{BackoffRange, HumanDuration, RepeatInterval};
+
+/// Declares a request struct with its own fields plus those common to queues and subscriptions.
+/// `#[serde(flatten)]` is not used because it loses error locations.
+macro_rules! settings {
+    ($(#[$about:meta])* $name:ident { $($(#[$meta:meta])* $field:ident: $kind:ty,)* }) => {
+        $(#[$about])*
+        #[derive(Deserialize, JsonSchema)]
+        #[serde(deny_unknown_fields)]
+        pub(crate) struct $name {
+            $($(#[$meta])* pub(in crate::rest) $field: $kind,)*
+            /// A record is dead-lettered after this many failed attempts. The default, 0, means unlimited.
+            #[serde(default, deserialize_with = "given")]
+            #[schemars(with = "Option<u32>")]
+            max_attempts: Option<Option<u32>>,
+            /// The retry backoff range. The delay doubles after each failure, from the initial value to the
+            /// maximum (default: `1s..10m`).
+            #[serde(default, deserialize_with = "given")]
+            #[schemars(with = "Option<String>", extend("examples" = ["1s..10m"]))]
+            backoff: Option<Option<BackoffRange>>,
+            /// Records older than this are dead-lettered, for example `1d` (default: no limit).
+            #[serde(default, deserialize_with = "given")]
+            #[schemars(with = "Option<String>", extend("examples" = ["1d"]))]
+            ttl: Option<Option<HumanDuration>>,
+            /// The dead-letter topic, which must already exist.
+            #[serde(default, deserialize_with = "given")]
+            #[schemars(with = "Option<String>")]
+            dead_letters: Option<Option<String>>,
+            /// Deliver only records that match this filter, such as `key = 7 and header.type ~ "order-*"`.
+            #[serde(default, deserialize_with = "given")]
+            #[schemars(with = "Option<String>")]
+            filter: Option<Option<String>>,
+            /// Validate the request without changing anything.
+            dry_run: Option<bool>,
+        }
+
+        /// Leaves `name` empty; the caller fills it in.
+        impl From<$name> for PutQueueRequest {
+            fn from(body: $name) -> Self {
+                let dry_run = body.dry_run.unwrap_or(false);
+                Self { name: String::new(), update: body.into_update(), dry_run }
+            }
+        }
+
+        impl $name {
+            /// Converts the fields that queues and subscriptions have in common.
+            fn common(&mut self) -> QueueSettingsUpdate {
+                let defaults = QueueSettings::default();
+                let ms = Duration::from_millis;
+                let full = BackoffRange { first: Some(ms(defaults.backoff.first_ms)), max: Some(ms(defaults.backoff.max_ms)) };
+                let backoff = self.backoff.take().map(|range| range.unwrap_or(full));
+                QueueSettingsUpdate {
+                    max_attempts: self.max_attempts.take().map(|max| max.unwrap_or(defaults.max_attempts)),
+                    initial_backoff: backoff.and_then(|range| range.first),
+                    max_backoff: backoff.and_then(|range| range.max),
+                    ttl: self.ttl.take().map(|ttl| ttl.unwrap_or_default().0),
+                    dead_letters: self.dead_letters.take().map(Option::unwrap_or_default),
+                    filter: self.filter.take().map(Option::unwrap_or_default),
+                    ..QueueSettingsUpdate::default()
+                }
+            }
+        }
+    };
+}
+
+settings! {
+    /// A queue to create.
+    NewQueue {
+        /// The queue name, which must be unique among all groups.
+        name: String,
+        /// The topics to read, by name or pattern. `orders.>` matches one or more further name segments.
+        topics: Vec<String>,
+        /// `queue` (default): any worker can receive any record. `keyed-queue`: records with the same key are
+        /// delivered one at a time, in order (FIFO per key).
+        mode: Option<String>,
+        /// The start position: `earliest` (default) or `latest`.
+        from: Option<String>,
+        /// The lease duration (visibility timeout) for workers that do not request one (default: `30s`).
+        lease: Option<HumanDuration>,
+    }
+}
+
+settings! {
+    /// Changes to a queue.
+    QueueChange {
+        /// The topics to read. Replaces the current list.
+        topics: Option<Vec<String>>,
+        /// The delivery mode: `queue` or `keyed-queue`.
+        #[serde(default, deserialize_with = "given")]
+        #[schemars(with = "Option<String>")]
+        mode: Option<Option<String>>,
+        /// The lease duration (visibility timeout) for workers that do not request one.
+        #[serde(default, deserialize_with = "given")]
+        #[schemars(with = "Option<String>", extend("examples" = ["30s"]))]
+        lease: Option<Option<HumanDuration>>,
+    }
+}
+
+settings! {
+    /// A webhook subscription to create.
+    NewSubscription {
+        /// The subscription name, which must be unique among all groups.
+        name: String,
+        /// The topics to send, by name or pattern. `orders.>` matches one or more further name segments.
+        topics: Vec<String>,
+        /// The destination: an HTTP or HTTPS URL, or `topic:orders.eu` to route the records to that topic.
+        url: String,
+        /// With `key`, records with the same key are sent one at a time, in order. This always applies to a
+        /// topic destination. Otherwise the order is not guaranteed.
+        order_by: Option<DeliveryOrdering>,
+        /// The start position: `latest` (default) or `earliest`.
+        from: Option<String>,
+        /// Custom headers to send with each request. Their values are never returned.
+        headers: Option<BTreeMap<String, String>>,
+        /// Maximum number of records per request. With the default, 1, the request body is the plain record
+        /// value.
+        batch: Option<u32>,
+        /// Rate limit in requests per second (default: unlimited).
+        rate: Option<u32>,
+        /// The response timeout (default: `15s`).
+        timeout: Option<HumanDuration>,
+        /// Maximum number of in-flight requests across the cluster (default: chosen by the brokers).
+        max_in_flight: Option<u32>,
+        /// Timeout for the DNS lookup, connection and TLS handshake (default: `3s`).
+        connect_timeout: Option<HumanDuration>,
+        /// Interval at which an idle endpoint is probed by connecting without sending a request (default:
+        /// `15s`). `none` disables the probes.
+        #[schemars(extend("examples" = ["15s", "none"]))]
+        probe_every: Option<RepeatInterval>,
+    }
+}
+
+settings! {
+    /// Changes to a webhook subscription.
+    SubscriptionChange {
+        /// The topics to send. Replaces the current list.
+        topics: Option<Vec<String>>,
+        /// The destination URL.
+        url: Option<String>,
+        /// Custom headers to send with each request. Replaces the current headers.
+        #[serde(default, deserialize_with = "given")]
+        #[schemars(with = "Option<BTreeMap<String, String>>")]
+        headers: Option<Option<BTreeMap<String, String>>>,
+        /// Maximum number of records per request. With 1, the request body is the plain record value.
+        #[serde(default, deserialize_with = "given")]
+        #[schemars(with = "Option<u32>")]
+        batch: Option<Option<u32>>,
+        /// Rate limit in requests per second; null means unlimited.
+        #[serde(default, deserialize_with = "given")]
+        #[schemars(with = "Option<u32>")]
+        rate: Option<Option<u32>>,
+        /// The response timeout.
+        #[serde(default, deserialize_with = "given")]
+        #[schemars(with = "Option<String>", extend("examples" = ["15s"]))]
+        timeout: Option<Option<HumanDuration>>,
+        /// Maximum number of in-flight requests across the cluster; null lets the brokers choose.
+        #[serde(default, deserialize_with = "given")]
+        #[schemars(with = "Option<u32>")]
+        max_in_flight: Option<Option<u32>>,
+        /// Timeout for the DNS lookup, connection and TLS handshake.
+        #[serde(default, deserialize_with = "given")]
+        #[schemars(with = "Option<String>", extend("examples" = ["3s"]))]
+        connect_timeout: Option<Option<HumanDuration>>,
+        /// Interval at which an idle endpoint is probed by connecting without sending a request. `none`
+        /// disables the probes.
+        #[serde(default, deserialize_with = "given")]
+        #[schemars(with = "Option<String>", extend("examples" = ["15s", "none"]))]
+        probe_every: Option<Option<RepeatInterval>>,
+    }
+}
+
+/// The ordering guarantee for deliveries to an endpoint.
+#[derive(Clone, Copy, Deserialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+#[schemars(rename = "OrderBy")]
+pub(crate) enum DeliveryOrdering {
+    /// Records with the same key are delivered in order.
+    Key,
+}
+
+/// Deserializes a field so that an explicit null can be distinguished from a missing field.
+fn given<'de, D: Deserializer<'de>, T: Deserialize<'de>>(deserializer: D) -> Result<Option<T>, D::Error> {
+    T::deserialize(deserializer).map(Some)
+}
+
+impl NewQueue {
+    fn into_update(mut self) -> QueueSettingsUpdate {
+        let common = self.common();
+        let lease = self.lease.map(|lease| lease.0);
+        QueueSettingsUpdate { topics: self.topics, mode: self.mode, start: self.from, lease, ..common }
+    }
+}
+
+impl QueueChange {
+    fn into_update(mut self) -> QueueSettingsUpdate {
+        let common = self.common();
+        let default_lease = Duration::from_millis(u64::from(QueueSettings::default().lease_ms));
+        let lease = self.lease.map(|value| value.map_or(default_lease, |lease| lease.0));
+        let mode = self.mode.map(|mode| mode.unwrap_or_else(|| QueueMode::default().name().to_owned()));
+        QueueSettingsUpdate { topics: self.topics.unwrap_or_default(), mode, lease, ..common }
+    }
+}
+
+impl NewSubscription {
+    fn into_update(mut self) -> QueueSettingsUpdate {
+        let common = self.common();
+        let push = PushSettingsUpdate {
+            url: Some(self.url),
+            headers: self.headers,
+            batch: self.batch,
+            rate: self.rate,
+            timeout: self.timeout.map(|timeout| timeout.0),
+            max_in_flight: self.max_in_flight,
+            connect_timeout: self.connect_timeout.map(|timeout| timeout.0),
+            probe_every: self.probe_every.map(|interval| interval.0),
+        };
+        let mode = self.order_by.map(|DeliveryOrdering::Key| QueueMode::KeyedQueue.name().to_owned());
+        QueueSettingsUpdate { topics: self.topics, mode, start: self.from, push: Some(push), ..common }
+    }
+}
+
+impl SubscriptionChange {
+    fn into_update(mut self) -> QueueSettingsUpdate {
+        let common = self.common();
+        let defaults = PushSettings::default();
+        let ms = |ms: u32| Duration::from_millis(u64::from(ms));
+        let terms = &defaults.terms;
+        let push = PushSettingsUpdate {
+            url: self.url,
+            headers: self.headers.map(Option::unwrap_or_default),
+            batch: self.batch.map(|batch| batch.unwrap_or(defaults.batch)),
+            rate: self.rate.map(|rate| rate.unwrap_or(defaults.rate)),
+            timeout: self.timeout.map(|value| value.map_or(ms(defaults.timeout_ms), |value| value.0)),
+            max_in_flight: self.max_in_flight.map(|max| max.unwrap_or(terms.max_in_flight)),
+            connect_timeout: self
+                .connect_timeout
+                .map(|value| value.map_or(ms(terms.connect_timeout_ms), |value| value.0)),
+            probe_every: self
+                .probe_every
+                .map(|value| value.map_or(ms(terms.probe_every_ms), |value| value.0)),
+        };
+        QueueSettingsUpdate { topics: self.topics.unwrap_or_default(), push: Some(push), ..common }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::rest::framework::json_body_parser;
+
+    #[test]
+    fn omitted_field_is_unchanged_and_null_restores_default() {
+        let parse_update = |json: &str| {
+            json_body_parser::parse::<SubscriptionChange>(json.as_bytes()).unwrap().into_update()
+        };
+        let kept = parse_update("{}");
+        assert!(kept.ttl.is_none() && kept.mode.is_none() && kept.push.unwrap().headers.is_none());
+        let reset = parse_update(r#"{"ttl":null,"backoff":null,"headers":null,"timeout":null}"#);
+        assert_eq!((reset.ttl, reset.max_backoff), (Some(Duration::ZERO), Some(Duration::from_secs(600))));
+        let push = reset.push.unwrap();
+        assert_eq!((push.headers, push.timeout), (Some(BTreeMap::new()), Some(Duration::from_secs(15))));
+        let set = parse_update(r#"{"backoff":"2s..1m","timeout":"3s"}"#);
+        assert_eq!((set.mode, set.initial_backoff), (None, Some(Duration::from_secs(2))));
+        let probe_interval = |json: &str| parse_update(json).push.unwrap().probe_every;
+        assert_eq!(probe_interval(r#"{"probe_every":"none"}"#), Some(Duration::ZERO));
+        assert_eq!(probe_interval(r#"{"probe_every":null}"#), Some(Duration::from_secs(15)));
+    }
+
+    #[test]
+    fn invalid_setting_is_identified_in_the_error() {
+        let error_json = |json: &str| {
+            let problem = json_body_parser::parse::<NewQueue>(json.as_bytes())
+                .err()
+                .expect("the body should be rejected");
+            serde_json::to_string(&problem.to_document()).unwrap()
+        };
+        let error = error_json(r#"{"name":"q","topics":["t"],"backoff":"soon"}"#);
+        assert!(error.contains("invalid duration") && error.contains(r#""pointer":"/backoff""#), "{error}");
+        assert!(error_json(r#"{"name":"q","topics":["t"],"leese":"1s"}"#).contains("did you mean lease?"));
+    }
+}

@@ -1,0 +1,290 @@
+//! Provides AWS credentials for S3. The first of these sources that the environment configures is used:
+//!
+//! | variables | credentials |
+//! |---|---|
+//! | `AWS_ACCESS_KEY_ID`, `AWS_SECRET_ACCESS_KEY`, `AWS_SESSION_TOKEN` | static credentials |
+//! | `AWS_WEB_IDENTITY_TOKEN_FILE`, `AWS_ROLE_ARN` | temporary credentials for the role from STS, as on EKS |
+//! | `AWS_CONTAINER_CREDENTIALS_FULL_URI` or `…_RELATIVE_URI` | from the container credential endpoint (ECS, EKS) |
+//! | `AWS_EC2_METADATA_SERVICE_ENDPOINT` | from the instance metadata service at this address |
+//!
+//! **Invariant:** no endpoint is contacted unless one of these variables is set. Outside AWS, the default
+//! instance metadata address may belong to someone else, or requests to it may hang.
+
+use std::net::IpAddr;
+use std::sync::{Mutex, PoisonError};
+use std::time::{Duration, UNIX_EPOCH};
+
+use bytes::Bytes;
+use client::Clock;
+use http::{Request, StatusCode, Uri};
+use http_body_util::Full;
+use serde::Deserialize;
+use tokio::time::timeout;
+use wire::api_error::ApiError;
+use wire::error_code::ErrorCode;
+
+use super::http_client_and_xml::{HttpAttemptError, HttpClient, parse_error_body, xml_text};
+use super::sigv4::{Credentials, percent_encode};
+
+/// Temporary credentials are refreshed this many milliseconds before they expire.
+const REFRESH_MARGIN_MS: i64 = 300_000;
+/// Timeout for fetching temporary credentials.
+const FETCH_TIMEOUT: Duration = Duration::from_secs(10);
+/// The ECS credential endpoint, against which a relative URI is resolved.
+const ECS_ENDPOINT: &str = "http://169.254.170.2";
+/// Hosts that may be contacted without TLS, in addition to loopback: the ECS and EKS agents, which run on the
+/// same machine.
+const LOCAL_AGENT_HOSTS: [&str; 3] = ["169.254.170.2", "169.254.170.23", "fd00:ec2::23"];
+/// Lifetime of an IMDSv2 session token, in seconds.
+const IMDS_TOKEN_TTL_SECS: u32 = 300;
+
+/// Reads the environment: returns the value of the first given variable that is not empty.
+pub(super) type EnvLookup<'a> = &'a dyn Fn(&[&str]) -> Option<String>;
+
+/// Holds static credentials, or fetches and caches temporary ones.
+pub(super) struct CredentialProvider {
+    source: CredentialSource,
+    cached: Mutex<Option<ExpiringCredentials>>,
+}
+
+#[derive(Clone)]
+struct ExpiringCredentials {
+    credentials: Credentials,
+    expires_at_ms: i64,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+enum CredentialSource {
+    Anonymous,
+    Static,
+    WebIdentity { sts: String, role: String, session: String, token_file: String },
+    Container { uri: String, token: Option<String>, token_file: Option<String> },
+    InstanceMetadata { endpoint: String },
+}
+
+/// The JSON format in which container endpoints and the instance metadata service return credentials.
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct AwsCredentialsResponse {
+    access_key_id: String,
+    secret_access_key: String,
+    token: String,
+    expiration: String,
+}
+
+impl CredentialProvider {
+    /// Selects the credential source from the environment without making a request.
+    ///
+    /// # Errors
+    /// `InvalidRequest` if credentials would be fetched from a remote host without TLS.
+    pub(super) fn new(env_var: EnvLookup<'_>, region: &str) -> Result<Self, ApiError> {
+        let key = env_var(&["AWS_ACCESS_KEY_ID"]).zip(env_var(&["AWS_SECRET_ACCESS_KEY"]));
+        let static_credentials = key.map(|(key, secret)| ExpiringCredentials {
+            credentials: Credentials { key, secret, token: env_var(&["AWS_SESSION_TOKEN"]) },
+            expires_at_ms: i64::MAX,
+        });
+        let source = if static_credentials.is_some() {
+            CredentialSource::Static
+        } else {
+            CredentialSource::from_env(env_var, region)?
+        };
+        Ok(Self { source, cached: Mutex::new(static_credentials) })
+    }
+
+    /// Returns true if no credentials are configured, so requests are sent unsigned.
+    pub(super) fn is_anonymous(&self) -> bool {
+        self.source == CredentialSource::Anonymous
+    }
+
+    /// Returns credentials, refreshing them if they expire soon. Returns `None` if none are configured.
+    pub(super) async fn credentials(
+        &self,
+        http: &HttpClient,
+    ) -> Result<Option<Credentials>, HttpAttemptError> {
+        let now_ms = Clock::system().now_ms();
+        let cached = self.cached.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        if let Some(fetched) = cached.filter(|fetched| fetched.expires_at_ms - REFRESH_MARGIN_MS > now_ms) {
+            return Ok(Some(fetched.credentials));
+        }
+        let fetch = async {
+            match &self.source {
+                CredentialSource::Anonymous | CredentialSource::Static => Ok(None),
+                CredentialSource::WebIdentity { sts, role, session, token_file } => {
+                    assume_role(http, sts, [role, session], token_file).await.map(Some)
+                }
+                CredentialSource::Container { uri, token, token_file } => {
+                    let token = match token_file {
+                        Some(file) => Some(read_token_file(file)?),
+                        None => token.clone(),
+                    };
+                    let headers: Vec<_> =
+                        token.iter().map(|token| ("authorization", token.as_str())).collect();
+                    parse_document(&send_without_body(http, "GET", uri, &headers).await?).map(Some)
+                }
+                CredentialSource::InstanceMetadata { endpoint } => {
+                    fetch_from_imds(http, endpoint).await.map(Some)
+                }
+            }
+        };
+        let result = timeout(FETCH_TIMEOUT, fetch).await;
+        let fetched = result.unwrap_or_else(|_| Err(HttpAttemptError::transient("the request timed out")));
+        let fetched = fetched.map_err(|error| HttpAttemptError {
+            reason: format!("failed to get credentials for the bucket: {}", error.reason),
+            ..error
+        })?;
+        self.cached.lock().unwrap_or_else(PoisonError::into_inner).clone_from(&fetched);
+        Ok(fetched.map(|fetched| fetched.credentials))
+    }
+}
+
+impl CredentialSource {
+    fn from_env(env_var: EnvLookup<'_>, region: &str) -> Result<Self, ApiError> {
+        let role = env_var(&["AWS_WEB_IDENTITY_TOKEN_FILE"]).zip(env_var(&["AWS_ROLE_ARN"]));
+        if let Some((token_file, role)) = role {
+            let sts = env_var(&["AWS_ENDPOINT_URL_STS", "AWS_ENDPOINT_URL"])
+                .unwrap_or_else(|| format!("https://sts.{region}.amazonaws.com"));
+            let session = env_var(&["AWS_ROLE_SESSION_NAME"]).unwrap_or_else(|| "altair-backup".to_owned());
+            return Ok(Self::WebIdentity { sts, role, session, token_file });
+        }
+        let relative =
+            env_var(&["AWS_CONTAINER_CREDENTIALS_RELATIVE_URI"]).map(|path| format!("{ECS_ENDPOINT}{path}"));
+        if let Some(uri) = relative.or_else(|| env_var(&["AWS_CONTAINER_CREDENTIALS_FULL_URI"])) {
+            if !is_secure_uri(&uri) {
+                let message =
+                    format!("refusing to fetch credentials from {uri:?}: the connection is not secure");
+                return Err(ApiError::new(ErrorCode::InvalidRequest, message)
+                    .hint("use an https URL or a loopback address"));
+            }
+            let token = env_var(&["AWS_CONTAINER_AUTHORIZATION_TOKEN"]);
+            let token_file = env_var(&["AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE"]);
+            return Ok(Self::Container { uri, token, token_file });
+        }
+        let is_disabled =
+            env_var(&["AWS_EC2_METADATA_DISABLED"]).is_some_and(|value| value.eq_ignore_ascii_case("true"));
+        let imds_endpoint = env_var(&["AWS_EC2_METADATA_SERVICE_ENDPOINT"]).filter(|_| !is_disabled);
+        Ok(imds_endpoint.map_or(Self::Anonymous, |endpoint| Self::InstanceMetadata { endpoint }))
+    }
+}
+
+/// Returns true if traffic to `uri` cannot be intercepted: it uses TLS or stays on this machine.
+fn is_secure_uri(uri: &str) -> bool {
+    let Ok(uri) = uri.parse::<Uri>() else { return false };
+    let host = uri.host().unwrap_or_default().trim_matches(['[', ']']);
+    match uri.scheme_str() {
+        Some("https") => true,
+        Some("http") => {
+            host == "localhost"
+                || LOCAL_AGENT_HOSTS.contains(&host)
+                || host.parse::<IpAddr>().is_ok_and(|address| address.is_loopback())
+        }
+        _ => false,
+    }
+}
+
+/// Exchanges a web identity token for the credentials of a role, using `AssumeRoleWithWebIdentity` of STS.
+async fn assume_role(
+    http: &HttpClient,
+    sts: &str,
+    [role, session]: [&String; 2],
+    token_file: &str,
+) -> Result<ExpiringCredentials, HttpAttemptError> {
+    // Read the file every time, because the token is rotated while this process runs.
+    let token = read_token_file(token_file)?;
+    let [role, session, token] = [role, session, &token].map(|text| percent_encode(text, false));
+    let form = format!(
+        "Action=AssumeRoleWithWebIdentity&Version=2011-06-15&RoleArn={role}&RoleSessionName={session}&WebIdentityToken={token}"
+    );
+    let request = Request::post(format!("{}/", sts.trim_end_matches('/')))
+        .header("content-type", "application/x-www-form-urlencoded")
+        .body(Full::from(form));
+    let text = send(http, request).await?;
+    let text = String::from_utf8_lossy(&text);
+    let required_element = |name| {
+        xml_text(&text, name).ok_or_else(|| {
+            HttpAttemptError::permanent(format!("the response from {sts} does not contain {name}"))
+        })
+    };
+    from_document(AwsCredentialsResponse {
+        access_key_id: required_element("AccessKeyId")?,
+        secret_access_key: required_element("SecretAccessKey")?,
+        token: required_element("SessionToken")?,
+        expiration: required_element("Expiration")?,
+    })
+}
+
+/// Fetches credentials from the instance metadata service (IMDSv2), which requires a session token.
+async fn fetch_from_imds(http: &HttpClient, endpoint: &str) -> Result<ExpiringCredentials, HttpAttemptError> {
+    let latest = format!("{}/latest", endpoint.trim_end_matches('/'));
+    let seconds = IMDS_TOKEN_TTL_SECS.to_string();
+    let ttl_header = [("x-aws-ec2-metadata-token-ttl-seconds", seconds.as_str())];
+    let token = send_without_body(http, "PUT", &format!("{latest}/api/token"), &ttl_header).await?;
+    let token = String::from_utf8_lossy(&token);
+    let token = [("x-aws-ec2-metadata-token", token.trim())];
+    let roles = format!("{latest}/meta-data/iam/security-credentials/");
+    let role = send_without_body(http, "GET", &roles, &token).await?;
+    let role = String::from_utf8_lossy(&role);
+    let role = role.lines().next().unwrap_or_default();
+    parse_document(&send_without_body(http, "GET", &format!("{roles}{role}"), &token).await?)
+}
+
+async fn send_without_body(
+    http: &HttpClient,
+    method: &str,
+    uri: &str,
+    headers: &[(&str, &str)],
+) -> Result<Bytes, HttpAttemptError> {
+    let request =
+        headers.iter().fold(Request::builder().method(method).uri(uri), |request, (name, value)| {
+            request.header(*name, *value)
+        });
+    send(http, request.body(Full::default())).await
+}
+
+async fn send(
+    http: &HttpClient,
+    request: http::Result<Request<Full<Bytes>>>,
+) -> Result<Bytes, HttpAttemptError> {
+    let request =
+        request.map_err(|_| HttpAttemptError::permanent("a URL or token in the environment is invalid"))?;
+    let host = request.uri().authority().map(ToString::to_string).unwrap_or_default();
+    let response = http.exchange(request).await?;
+    let status = response.status();
+    if status.is_success() {
+        return Ok(response.into_body());
+    }
+    let (code, message) = parse_error_body(response.body());
+    let is_transient = status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS;
+    Err(HttpAttemptError {
+        reason: format!("{host} returned {status} {code} {message}").trim_end().to_owned(),
+        is_transient,
+    })
+}
+
+fn read_token_file(file: &str) -> Result<String, HttpAttemptError> {
+    let text = std::fs::read_to_string(file);
+    text.map(|text| text.trim().to_owned())
+        .map_err(|error| HttpAttemptError::permanent(format!("{file}: {error}")))
+}
+
+fn parse_document(text: &[u8]) -> Result<ExpiringCredentials, HttpAttemptError> {
+    // Discard the parse error, because it could quote a secret.
+    from_document(
+        serde_json::from_slice(text)
+            .map_err(|_| HttpAttemptError::permanent("the response contains no valid credentials"))?,
+    )
+}
+
+fn from_document(document: AwsCredentialsResponse) -> Result<ExpiringCredentials, HttpAttemptError> {
+    let expiration = humantime::parse_rfc3339(document.expiration.trim()).ok();
+    let expiration = expiration.and_then(|expiration| expiration.duration_since(UNIX_EPOCH).ok());
+    let expiration = expiration
+        .ok_or_else(|| HttpAttemptError::permanent("the credentials have no valid expiration time"))?;
+    let AwsCredentialsResponse { access_key_id: key, secret_access_key: secret, token, .. } = document;
+    Ok(ExpiringCredentials {
+        credentials: Credentials { key, secret, token: Some(token) },
+        expires_at_ms: i64::try_from(expiration.as_millis()).unwrap_or(i64::MAX),
+    })
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,107 @@
+//! Delivery policy flags, shared by `group` and `sub`.
+
+use std::time::Duration;
+
+use clap::Args;
+use clap_complete::ArgValueCompleter;
+use wire::pb;
+
+use crate::completion_candidates;
+use crate::value_parse_and_format;
+
+/// Flags for retries, dead-lettering, expiry and filtering.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Args)]
+pub(crate) struct DeliveryPolicyArgs {
+    /// Dead-letter a record to the --dlq topic after this many failed attempts; 0 means unlimited attempts
+    /// [default: 0]
+    #[arg(long, value_name = "N")]
+    pub(crate) max_attempts: Option<u32>,
+    /// Dead-letter topic (DLQ); '' means none
+    #[arg(long, value_name = "TOPIC", add = ArgValueCompleter::new(completion_candidates::topics))]
+    pub(crate) dlq: Option<String>,
+    /// Initial and maximum retry backoff; the delay doubles after each failure [default: 1s..10m]
+    #[arg(long, value_name = "FIRST..LONGEST")]
+    pub(crate) backoff: Option<BackoffRange>,
+    /// Time to live (TTL): dead-letter records older than this, for example 1d, or none
+    #[arg(long, value_name = "DURATION", value_parser = value_parse_and_format::parse_duration_or_none)]
+    pub(crate) ttl: Option<Duration>,
+    /// Deliver only records that match this key or header filter, for example 'key = 7 and header.type ~
+    /// "order-*"'; '' means all
+    #[arg(long, value_name = "FILTER")]
+    pub(crate) filter: Option<String>,
+}
+
+impl DeliveryPolicyArgs {
+    /// Converts the flags to request settings. Omitted flags stay unset, so the broker keeps the current or
+    /// default value.
+    pub(crate) fn settings(&self) -> pb::QueueSettings {
+        pb::QueueSettings {
+            max_attempts: self.max_attempts,
+            dead_letters: self.dlq.clone(),
+            backoff_first_ms: self.backoff.and_then(|backoff| backoff.first_ms),
+            backoff_most_ms: self.backoff.and_then(|backoff| backoff.max_ms),
+            ttl_ms: self.ttl.map(|ttl| u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX)),
+            filter: self.filter.clone(),
+            ..Default::default()
+        }
+    }
+}
+
+/// The initial and maximum retry backoff, in milliseconds. An omitted bound is left unchanged.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct BackoffRange {
+    first_ms: Option<u64>,
+    max_ms: Option<u64>,
+}
+
+impl std::str::FromStr for BackoffRange {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let Some((first, longest)) = text.split_once("..") else {
+            let fixed = Some(value_parse_and_format::parse_duration_ms(text)?);
+            return Ok(Self { first_ms: fixed, max_ms: fixed });
+        };
+        let parse_bound = |text: &str| {
+            if text.is_empty() { Ok(None) } else { value_parse_and_format::parse_duration_ms(text).map(Some) }
+        };
+        let (first_ms, max_ms) = (parse_bound(first)?, parse_bound(longest)?);
+        match (first_ms, max_ms) {
+            (None, None) => Err("no duration specified; for example 1s..10m or 30s".to_owned()),
+            (Some(first), Some(longest)) if first > longest => {
+                Err("the initial backoff must not exceed the maximum; for example 1s..10m".to_owned())
+            }
+            _ => Ok(Self { first_ms, max_ms }),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn backoff_parses_as_range_or_fixed_duration() {
+        let backoff =
+            |text: &str| text.parse::<BackoffRange>().map(|backoff| (backoff.first_ms, backoff.max_ms));
+        assert_eq!(backoff("1s..10m"), Ok((Some(1_000), Some(600_000))));
+        assert_eq!(backoff("30s"), Ok((Some(30_000), Some(30_000))));
+        assert_eq!(backoff("5s.."), Ok((Some(5_000), None)));
+        assert_eq!(backoff("..1h"), Ok((None, Some(3_600_000))));
+        for invalid in ["", "..", "10m..1s", "1s..soon", "1..2..3"] {
+            assert!(backoff(invalid).is_err(), "{invalid}");
+        }
+    }
+
+    #[test]
+    fn omitted_flags_are_unset_in_the_request() {
+        assert_eq!(DeliveryPolicyArgs::default().settings(), pb::QueueSettings::default());
+        let rules = DeliveryPolicyArgs {
+            ttl: Some(Duration::ZERO),
+            dlq: Some(String::new()),
+            ..DeliveryPolicyArgs::default()
+        };
+        let settings = rules.settings();
+        assert_eq!((settings.ttl_ms, settings.dead_letters.as_deref()), (Some(0), Some("")));
+    }
+}

@@ -1,0 +1,197 @@
+//! Leased queue records and the methods that settle them.
+
+use std::fmt;
+use std::ops::Deref;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use futures::FutureExt;
+use tokio::sync::oneshot;
+use tokio::time::Instant;
+use wire::pb;
+use wire::pb::settlement::Outcome as SettleAction;
+
+use super::handler_outcome::Outcome;
+use super::lease::Lease;
+use super::settlement_sender::SettlementSender;
+use crate::consumer::ConsumedRecord;
+use crate::error::ClientError;
+use crate::time::to_ms;
+
+/// Maximum length in characters of a failure reason. Longer reasons are truncated, because brokers do not
+/// store more.
+const MAX_REASON_CHARS: usize = 1_000;
+
+/// A queue record leased to this client. It dereferences to a [`ConsumedRecord`].
+///
+/// A record that is dropped without being settled is redelivered when its lease expires.
+pub struct QueueRecord {
+    record: ConsumedRecord,
+    attempt: u32,
+    pub(super) lease: Arc<Lease>,
+    settler: Arc<SettlementSender>,
+}
+
+impl QueueRecord {
+    fn new(topic: Arc<str>, leased: pb::LeasedRecord, lease: Lease, settler: &Arc<SettlementSender>) -> Self {
+        let stored = leased.record.unwrap_or_default();
+        let mut record = stored.record.unwrap_or_default();
+        let headers = record.take_headers();
+        Self {
+            record: ConsumedRecord {
+                topic,
+                partition: leased.partition,
+                offset: stored.offset,
+                timestamp_ms: record.timestamp_ms,
+                key: record.key,
+                value: record.value,
+                headers,
+            },
+            attempt: leased.attempt,
+            lease: Arc::new(lease),
+            settler: Arc::clone(settler),
+        }
+    }
+
+    /// Returns true if both records have the same non-null key and are in the same partition.
+    pub(super) fn has_same_key(&self, other: &Self) -> bool {
+        let is_same_partition = self.topic == other.topic && self.partition == other.partition;
+        is_same_partition && self.key.is_some() && self.key == other.key
+    }
+
+    /// The number of times the record has been delivered, including this delivery.
+    pub fn attempt(&self) -> u32 {
+        self.attempt
+    }
+
+    /// The lease token. [`QueueAdmin::settle`](crate::QueueAdmin::settle) and `altair-cli queue ack` accept
+    /// it, even in another process.
+    pub fn lease(&self) -> &str {
+        self.lease.token()
+    }
+
+    /// Acknowledges the record as successfully processed.
+    pub fn done(self) -> Settled {
+        self.settle(Outcome::Done)
+    }
+
+    /// Releases the record for immediate redelivery.
+    pub fn release(self) -> Settled {
+        self.release_after(Duration::ZERO)
+    }
+
+    /// Releases the record for redelivery to any worker after `delay`.
+    pub fn release_after(self, delay: Duration) -> Settled {
+        self.settle(Outcome::Release(delay))
+    }
+
+    /// Fails (nacks) the record. It is redelivered after the queue's retry backoff, unless it has reached the
+    /// maximum number of attempts.
+    pub fn fail(self, reason: impl Into<String>) -> Settled {
+        self.settle(Outcome::Failed(reason.into()))
+    }
+
+    /// Rejects the record as unprocessable. It is dead-lettered immediately.
+    pub fn reject(self, reason: impl Into<String>) -> Settled {
+        self.settle(Outcome::Rejected(reason.into()))
+    }
+
+    /// Extends the lease so that it expires `duration` from now (1 s to 12 h).
+    pub fn extend(&self, duration: Duration) -> Settled {
+        Settled(Some(self.settler.submit(Arc::clone(&self.lease), SettleAction::ExtendMs(to_ms(duration)))))
+    }
+
+    /// Returns the record without its lease. This does not settle it.
+    pub fn into_record(self) -> ConsumedRecord {
+        self.record
+    }
+
+    fn settle(self, outcome: Outcome) -> Settled {
+        settle(&self.settler, &self.lease, outcome)
+    }
+}
+
+/// Leases records, returning none if the long poll expires. Retries indefinitely while no broker responds.
+/// With `in_order`, records with the same key are consecutive in the response and must be processed
+/// sequentially.
+///
+/// # Errors
+/// Only non-retriable errors.
+pub(super) async fn receive(
+    settler: &Arc<SettlementSender>,
+    max_records: u32,
+    lease: Option<Duration>,
+    in_order: bool,
+) -> Result<Vec<QueueRecord>, ClientError> {
+    let response = settler.rpc.receive(max_records, lease, in_order).await?;
+    // This expiry is a local estimate and may differ from the broker's. It only bounds how long a settlement
+    // is retried.
+    let expires_at = Instant::now() + lease.unwrap_or_default();
+    let mut topic: Arc<str> = Arc::default();
+    let records = response.records.into_iter().map(|mut leased| {
+        if *topic != *leased.topic {
+            topic = leased.topic.as_str().into();
+        }
+        let lease = Lease::new(std::mem::take(&mut leased.lease), expires_at);
+        QueueRecord::new(Arc::clone(&topic), leased, lease, settler)
+    });
+    Ok(records.collect())
+}
+
+/// Settles a record with `outcome`. Only the first settlement of a lease takes effect.
+pub(super) fn settle(settler: &Arc<SettlementSender>, lease: &Arc<Lease>, outcome: Outcome) -> Settled {
+    if !lease.mark_settled() {
+        return Settled(None);
+    }
+    let truncate = |reason: String| reason.chars().take(MAX_REASON_CHARS).collect();
+    let action = match outcome {
+        Outcome::Done => SettleAction::Done(true),
+        Outcome::Release(delay) => {
+            SettleAction::ReleaseAfterMs(u64::try_from(delay.as_millis()).unwrap_or(u64::MAX))
+        }
+        Outcome::Failed(reason) => SettleAction::Failed(truncate(reason)),
+        Outcome::Rejected(reason) => SettleAction::Rejected(truncate(reason)),
+    };
+    Settled(Some(settler.submit(Arc::clone(lease), action)))
+}
+
+impl Deref for QueueRecord {
+    type Target = ConsumedRecord;
+
+    fn deref(&self) -> &ConsumedRecord {
+        &self.record
+    }
+}
+
+impl fmt::Debug for QueueRecord {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { record, attempt, lease, .. } = self;
+        f.debug_struct("QueueRecord")
+            .field("record", record)
+            .field("attempt", attempt)
+            .field("lease", &lease.token())
+            .finish_non_exhaustive()
+    }
+}
+
+/// A pending settlement or lease extension. Await it for the broker's confirmation. Dropping it does not
+/// cancel the request.
+///
+/// # Errors
+/// `LeaseLost`: the lease expired, and the record has been or will be redelivered. [`ClientError::Unknown`]:
+/// no broker responded in time, so the record may be redelivered.
+#[derive(Debug)]
+pub struct Settled(Option<oneshot::Receiver<Result<(), ClientError>>>);
+
+impl Future for Settled {
+    type Output = Result<(), ClientError>;
+
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
+        let Some(receiver) = &mut self.0 else { return Poll::Ready(Ok(())) };
+        let result = ready!(receiver.poll_unpin(cx)).unwrap_or(Err(ClientError::Closed));
+        self.0 = None;
+        Poll::Ready(result)
+    }
+}

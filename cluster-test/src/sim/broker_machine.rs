@@ -1,0 +1,289 @@
+//! A simulated machine that runs one broker. Its disk and clock survive broker restarts.
+
+use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use broker::config::BrokerConfig;
+use broker::node::Node;
+use disk::faulty::FaultyDisk;
+use engine::runtime::{Clock, Env, FatalShutdown, Random, TaskScope, WalDriver};
+use tokio_util::sync::CancellationToken;
+
+use super::disk_latency;
+use super::network_adapters::SimNet;
+use super::plan::SimPlan;
+use super::probe_event_monitor::ProbeEventMonitor;
+use super::trace::{SimClock, Trace};
+
+/// Wall-clock time of a machine without skew at the start of the simulation, in Unix milliseconds. It is one
+/// year after the origin of the leader epochs shown to Kafka clients, because those are distinguished from
+/// the epochs in records by being much larger.
+const START_TIME_MS: i64 = 1_798_761_600_000;
+/// Listener ports. All brokers use the same ports, because each has its own address.
+const GRPC_PORT: u16 = 7400;
+const HTTP_PORT: u16 = 8080;
+const PEER_PORT: u16 = 7500;
+/// Offset of the boot numbers in a cloned cluster, so that its brokers get different random seeds than the
+/// originals.
+const CLONE_BOOT_OFFSET: u64 = 1_000;
+/// Maximum start delay of a broker in a cloned cluster, in simulated milliseconds.
+const MAX_CLONE_START_DELAY_MS: u64 = 3_000;
+/// Timeout for a graceful shutdown, in simulated time.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The reason why a broker exited without being killed.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum ExitReason {
+    /// The broker triggered [`Fatal`].
+    Fatal(String),
+    /// The broker failed to start.
+    StartFailed(String),
+    /// The broker shut down gracefully on request.
+    Stopped,
+}
+
+/// The lifecycle state of a broker since its last start.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum BrokerPhase {
+    /// The machine is down, or the broker was not started.
+    Down,
+    /// The broker is starting and running recovery.
+    Starting,
+    /// The broker is accepting connections.
+    Running,
+    /// The broker exited without being killed.
+    Exited(ExitReason),
+}
+
+#[derive(Debug)]
+pub(super) struct MachineState {
+    boot_number: u64,
+    /// Set to `Starting` as soon as the broker is started, although its code only runs at the next simulation
+    /// step.
+    pub(super) phase: BrokerPhase,
+    /// True if a disk fault was injected since the broker started. A fatal exit is then expected.
+    pub(super) disk_faulted: bool,
+    /// True while the disk is full. Persists across restarts.
+    disk_full: bool,
+    /// True once the disk has been replaced with an empty one.
+    pub(super) disk_replaced: bool,
+    /// Cancelled to shut the broker down gracefully.
+    pub(super) stop: CancellationToken,
+}
+
+/// The cluster that a machine belongs to.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum OriginalOrClonedCluster {
+    /// The cluster under test.
+    Original,
+    /// A clone that was started from copies of the original's disks, on the same network.
+    Cloned,
+}
+
+impl OriginalOrClonedCluster {
+    fn host_name(self, id: u32) -> String {
+        match self {
+            Self::Original => broker_host_name(id),
+            Self::Cloned => format!("copy-{id}"),
+        }
+    }
+}
+
+/// A simulated broker machine, shared between the `World` and the code that runs on the machine.
+#[derive(Debug)]
+pub(super) struct SimBrokerMachine {
+    /// Broker ID, starting at 1.
+    pub(super) id: u32,
+    /// Host name in the simulated network.
+    pub(super) name: String,
+    /// The machine's disk.
+    pub(super) disk: FaultyDisk,
+    cluster: OriginalOrClonedCluster,
+    skew_ms: Arc<AtomicI64>,
+    state: Mutex<MachineState>,
+    pub(super) context: SharedMachineContext,
+}
+
+/// State shared by all machines of a cluster.
+#[derive(Debug, Clone)]
+pub(super) struct SharedMachineContext {
+    pub(super) plan: Arc<SimPlan>,
+    pub(super) clock: SimClock,
+    pub(super) trace: Trace,
+    pub(super) monitor: ProbeEventMonitor,
+}
+
+/// Returns the host name of a broker in the simulated network.
+pub(super) fn broker_host_name(id: u32) -> String {
+    format!("broker-{id}")
+}
+
+/// Returns the gRPC address at which clients reach a broker.
+pub(super) fn grpc_address(id: u32) -> String {
+    format!("{}:{GRPC_PORT}", broker_host_name(id))
+}
+
+/// Returns the wall-clock time of a machine without skew, in Unix milliseconds.
+pub(super) fn wall_ms(clock: &SimClock) -> i64 {
+    START_TIME_MS + i64::try_from(clock.now_ns() / 1_000_000).unwrap_or(i64::MAX - START_TIME_MS)
+}
+
+impl SimBrokerMachine {
+    pub(super) fn new(cluster: OriginalOrClonedCluster, id: u32, context: SharedMachineContext) -> Arc<Self> {
+        let boot_number = if cluster == OriginalOrClonedCluster::Cloned { CLONE_BOOT_OFFSET } else { 0 };
+        let seed = context.plan.derive_seed(0xD15C, u64::from(id) + boot_number);
+        let state = MachineState {
+            boot_number,
+            phase: BrokerPhase::Down,
+            disk_faulted: false,
+            disk_full: false,
+            disk_replaced: false,
+            stop: CancellationToken::new(),
+        };
+        Arc::new(Self {
+            id,
+            name: cluster.host_name(id),
+            disk: FaultyDisk::new(seed),
+            cluster,
+            skew_ms: Arc::default(),
+            state: Mutex::new(state),
+            context,
+        })
+    }
+
+    pub(super) fn state(&self) -> MutexGuard<'_, MachineState> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns the broker's current lifecycle state.
+    pub(super) fn phase(&self) -> BrokerPhase {
+        self.state().phase.clone()
+    }
+
+    /// Returns true if the disk is full or a disk fault was injected since the broker started.
+    pub(super) fn has_disk_fault(&self) -> bool {
+        let state = self.state();
+        state.disk_faulted || state.disk_full
+    }
+
+    /// Records whether the disk is full. A broker that ran while it was full may still exit with a fatal
+    /// error after space has been freed.
+    pub(super) fn set_disk_full(&self, disk_full: bool) {
+        let mut state = self.state();
+        state.disk_faulted |= state.disk_full;
+        state.disk_full = disk_full;
+    }
+
+    /// Sets the skew of this machine's wall clock.
+    pub(super) fn set_skew(&self, skew_ms: i64) {
+        self.skew_ms.store(skew_ms, Ordering::Relaxed);
+    }
+
+    fn wall_clock(&self) -> Clock {
+        let (clock, skew) = (self.context.clock.clone(), self.skew_ms.clone());
+        Clock::simulated(move || wall_ms(&clock) + skew.load(Ordering::Relaxed))
+    }
+
+    fn config(&self) -> BrokerConfig {
+        let mut config = BrokerConfig::default();
+        config.node.id = self.id;
+        let bootstrap = &self.context.plan.bootstrap;
+        // A cluster's only seed broker must know the other brokers when it restarts with an empty or outdated
+        // disk. Otherwise, while partitioned from them, it could not discover that the cluster exists and
+        // would bootstrap a new one.
+        let seeds_all_brokers = self.state().disk_replaced || self.cluster == OriginalOrClonedCluster::Cloned;
+        let seeds = if seeds_all_brokers { self.context.plan.nodes } else { bootstrap.seed_count };
+        config.cluster.seeds =
+            (1..=seeds).map(|id| format!("{}:{PEER_PORT}", self.cluster.host_name(id))).collect();
+        config.cluster.bootstrap_expect = Some(bootstrap.initial_voters);
+        config.cluster.metadata_voters = self.context.plan.metadata_voters;
+        let replace_after = self.context.plan.replace_after.as_millis();
+        config.cluster.replace_after = u64::try_from(replace_after).unwrap_or(u64::MAX);
+        let listen = |port| SocketAddr::from((Ipv4Addr::UNSPECIFIED, port));
+        config.grpc.addr = listen(GRPC_PORT);
+        config.http.addr = listen(HTTP_PORT);
+        config.peer.addr = listen(PEER_PORT);
+        config.grpc.advertise = format!("{}:{GRPC_PORT}", self.name);
+        config.http.advertise = format!("{}:{HTTP_PORT}", self.name);
+        config.peer.advertise = format!("{}:{PEER_PORT}", self.name);
+        config.storage.data_dir = "/data".into();
+        self.context.plan.settings.apply(&mut config);
+        config
+    }
+
+    /// The main function of the simulated host: runs the broker from startup until it exits.
+    pub(super) async fn run_host(self: Arc<Self>) -> turmoil::Result {
+        let (boot_number, stop) = {
+            let mut state = self.state();
+            state.boot_number += 1;
+            state.phase = BrokerPhase::Starting;
+            state.disk_faulted = false;
+            state.stop = CancellationToken::new();
+            (state.boot_number, state.stop.clone())
+        };
+        if let Some(delay) = self.first_start_delay(boot_number) {
+            tokio::time::sleep(delay).await;
+        }
+        self.context.trace.record(format_args!("{} starting, boot {boot_number}", self.name));
+        let exit = self.run_broker(boot_number, stop).await;
+        self.context.trace.record(format_args!("{} exited: {exit:?}", self.name));
+        self.state().phase = BrokerPhase::Exited(exit);
+        Ok(())
+    }
+
+    /// Returns the delay before the broker's first start, or `None` for any later start.
+    fn first_start_delay(&self, boot_number: u64) -> Option<Duration> {
+        let plan = &self.context.plan;
+        let index = usize::try_from(self.id - 1).unwrap_or(usize::MAX);
+        match boot_number.checked_sub(1) {
+            Some(0) => Some(plan.bootstrap.start_delays.get(index).copied().unwrap_or_default()),
+            Some(CLONE_BOOT_OFFSET) => {
+                let ms = plan.derive_seed(boot_number, u64::from(self.id)) % MAX_CLONE_START_DELAY_MS;
+                Some(Duration::from_millis(ms))
+            }
+            _ => None,
+        }
+    }
+
+    async fn run_broker(&self, boot_number: u64, stop: CancellationToken) -> ExitReason {
+        let fatal = FatalShutdown::new();
+        let seed = self.context.plan.derive_seed(u64::from(self.id), boot_number);
+        let device_tasks = TaskScope::root(fatal.clone());
+        let latency = Random::from_seed(seed ^ 0x10);
+        let env = Env {
+            disk: Arc::new(self.disk.clone()),
+            io: disk_latency::create_io(
+                device_tasks,
+                self.disk.clone(),
+                latency,
+                self.context.plan.max_disk_latency_ms,
+            ),
+            net: Arc::new(SimNet),
+            clock: self.wall_clock(),
+            random: Random::from_seed(seed),
+            tasks: TaskScope::root(fatal.clone()),
+            fatal: fatal.clone(),
+            wal: WalDriver::Task,
+            probe: self.context.monitor.probe(self.id, boot_number, self.disk.clone()),
+        };
+        let node = tokio::select! {
+            biased;
+            reason = fatal.stopped() => return ExitReason::Fatal(reason),
+            started = Node::start(self.config(), env) => match started {
+                Ok(node) => node,
+                Err(error) => return ExitReason::StartFailed(format!("{:#}", anyhow::Error::new(error))),
+            },
+        };
+        self.state().phase = BrokerPhase::Running;
+        self.context.trace.record(format_args!("{} is listening", self.name));
+        tokio::select! {
+            biased;
+            reason = fatal.stopped() => return ExitReason::Fatal(reason),
+            () = stop.cancelled() => {}
+        }
+        node.shutdown(SHUTDOWN_TIMEOUT).await;
+        fatal.reason().map_or(ExitReason::Stopped, ExitReason::Fatal)
+    }
+}

@@ -1,0 +1,89 @@
+//! Process and machine faults: crashes, power failures, graceful restarts and clock jumps.
+
+use std::sync::Arc;
+
+use super::super::broker_machine::{BrokerPhase, SimBrokerMachine};
+use super::super::world::{CrashKind, World};
+use super::{FaultFollowUpAction, FaultInjectionOutcome, InjectResult, Nemesis};
+
+/// Possible wall-clock jumps in milliseconds. The largest is eight days, which exceeds any retention period.
+const CLOCK_JUMPS_MS: [i64; 8] =
+    [-691_200_000, -3_600_000, -60_000, -1_000, 1_000, 60_000, 3_600_000, 691_200_000];
+/// Delayed records use the median of the brokers' clocks, so their timing is only defined while most clocks
+/// are roughly correct. In runs with delayed records, only the victim's clock may jump by more than this many
+/// milliseconds.
+const MAX_SMALL_JUMP_MS: i64 = 1_000;
+/// The largest clock jump that the workload's retention and timeouts absorb on any number of brokers.
+const MAX_TOLERATED_JUMP_MS: i64 = 60_000;
+
+impl Nemesis {
+    pub(super) fn crash_one(&mut self, world: &mut World, crash_kind: CrashKind) -> InjectResult {
+        let machine = self.pick_running_broker(world)?;
+        world.crash(&machine, crash_kind);
+        let detail = self.schedule_undo(world, 50..5_000, FaultFollowUpAction::StartBroker(machine.id));
+        Ok(FaultInjectionOutcome::injected(&machine.name, detail))
+    }
+
+    pub(super) fn kill_many(&mut self, world: &mut World) -> InjectResult {
+        let majority = u64::from(world.plan.nodes / 2 + 1);
+        let count = self.random.range(majority..u64::from(world.plan.nodes) + 1);
+        let mut killed = Vec::new();
+        for _ in 0..count {
+            let Ok(machine) = self.pick_running_broker(world) else { break };
+            world.crash(&machine, CrashKind::Kill);
+            self.schedule_undo(world, 50..3_000, FaultFollowUpAction::StartBroker(machine.id));
+            killed.push(machine.name.clone());
+        }
+        if killed.is_empty() {
+            Err("no broker is running".to_owned())
+        } else {
+            Ok(FaultInjectionOutcome::injected(killed.join(" "), ""))
+        }
+    }
+
+    pub(super) fn power_off_all(&mut self, world: &mut World) -> InjectResult {
+        for machine in world.machines.clone() {
+            if machine.phase() != BrokerPhase::Down {
+                world.crash(&machine, CrashKind::PowerLoss);
+            }
+            if !self.pending_starts.contains(&machine.id) {
+                self.schedule_undo(world, 50..2_000, FaultFollowUpAction::StartBroker(machine.id));
+            }
+        }
+        Ok(FaultInjectionOutcome::injected("all", ""))
+    }
+
+    pub(super) fn power_off_mid_write(&mut self, world: &mut World) -> InjectResult {
+        let machine = self.pick_running_broker(world)?;
+        let operations = self.random.range(1..40);
+        machine.state().disk_faulted = true;
+        machine.disk.power_off_at(operations);
+        self.schedule_undo(world, 20..500, FaultFollowUpAction::PowerCycle(machine.id));
+        Ok(FaultInjectionOutcome::injected(&machine.name, format!("at disk operation {operations}")))
+    }
+
+    pub(super) fn restart(&mut self, world: &mut World) -> InjectResult {
+        let machine = self.pick_running_broker(world)?;
+        machine.state().stop.cancel();
+        Ok(FaultInjectionOutcome::injected(&machine.name, ""))
+    }
+
+    pub(super) fn clock_jump(&mut self, world: &mut World) -> InjectResult {
+        let machine: Arc<SimBrokerMachine> = self.pick_running_broker(world)?;
+        let index = usize::try_from(self.random.range(0..CLOCK_JUMPS_MS.len() as u64)).unwrap_or(0);
+        let (workload, jump_ms) = (&world.plan.workload, CLOCK_JUMPS_MS[index].abs());
+        let is_large = jump_ms > MAX_TOLERATED_JUMP_MS;
+        // Leases and retry backoffs also follow the cluster time, so a queue needs most clocks to be roughly correct.
+        let victim_only = (workload.has_delayed_records && jump_ms > MAX_SMALL_JUMP_MS)
+            || (workload.queue.is_some() && is_large);
+        let machine = if victim_only { world.machine(self.plan.victim) } else { machine };
+        // The victim may lose its disk, and with it the stored cluster time. It then trusts its own clock and
+        // would confirm the same wrong time on another broker, which is more than retention tolerates.
+        let is_victim = machine.id == self.plan.victim;
+        if is_large && *self.large_jumps_hit_victim.get_or_insert(is_victim) != is_victim {
+            return Err("large clock jumps affect either the victim or the other brokers".to_owned());
+        }
+        machine.set_skew(CLOCK_JUMPS_MS[index]);
+        Ok(FaultInjectionOutcome::injected(&machine.name, format!("{} ms", CLOCK_JUMPS_MS[index])))
+    }
+}

@@ -1,0 +1,269 @@
+//! The cluster monitor: receives the probe events of every broker, checks them against the invariants, and
+//! fires the traps of targeted faults.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use disk::faulty::FaultyDisk;
+use engine::runtime::{BrokerEventReporter, InternalBrokerEvent};
+use raft_store::WalEvent;
+
+use super::fault_kinds::FaultKind;
+use super::fault_trigger_points::FaultTriggerPoint;
+use super::raft_log_end_tracker::LogEndTracker;
+use super::trace::{SimClock, Trace};
+use crate::invariant::{InvariantChecker, ObservedEvent};
+
+/// The fault applied to the broker that triggers a trap.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum TargetedFaultAction {
+    /// The broker process is killed.
+    Kill,
+    /// The broker's machine loses power.
+    PowerOff,
+    /// The broker is partitioned from the other brokers. Clients can still reach it.
+    Isolate,
+    /// The broker and all clients are partitioned from the other brokers.
+    IsolateWithClients,
+}
+
+/// A pending targeted fault, which fires when a broker reaches a trigger point.
+#[derive(Debug, Clone)]
+pub(super) struct PendingTargetedFault {
+    pub(super) kind: FaultKind,
+    pub(super) trigger_point: FaultTriggerPoint,
+    /// Number of occurrences of the trigger point to skip before firing.
+    pub(super) skips: u64,
+    pub(super) action: TargetedFaultAction,
+}
+
+/// A trap that was triggered.
+#[derive(Debug, Clone)]
+pub(super) struct TriggeredTargetedFault {
+    pub(super) broker: u32,
+    pub(super) trap: PendingTargetedFault,
+    /// The event that triggered the trap, formatted for display.
+    pub(super) event: String,
+}
+
+/// Observes the probe events of all brokers in a cluster. Cheap to clone.
+#[derive(Debug, Clone)]
+pub(super) struct ProbeEventMonitor(Arc<MonitorInner>);
+
+#[derive(Debug)]
+struct MonitorInner {
+    clock: SimClock,
+    trace: Trace,
+    state: Mutex<MonitorState>,
+}
+
+#[derive(Debug, Default)]
+struct MonitorState {
+    invariants: InvariantChecker,
+    violation: Option<String>,
+    /// Brokers whose durable data has been corrupted.
+    corrupted_brokers: BTreeSet<u32>,
+    /// The WAL file of the newest durable entry, by broker.
+    wal_files: BTreeMap<u32, u64>,
+    /// For each Raft group, the brokers that have led it or applied one of its entries.
+    brokers_by_group: BTreeMap<u64, BTreeSet<u32>>,
+    /// Raft groups that have had a leader.
+    groups_with_leader: BTreeSet<u64>,
+    log_ends: LogEndTracker,
+    traps: Vec<PendingTargetedFault>,
+    triggered: Vec<TriggeredTargetedFault>,
+}
+
+impl ProbeEventMonitor {
+    pub(super) fn new(clock: SimClock, trace: Trace) -> Self {
+        Self(Arc::new(MonitorInner { clock, trace, state: Mutex::default() }))
+    }
+
+    fn state(&self) -> MutexGuard<'_, MonitorState> {
+        self.0.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Creates the probe for one boot of a broker.
+    pub(super) fn probe(&self, broker: u32, boot_number: u64, disk: FaultyDisk) -> BrokerEventReporter {
+        let monitor = self.clone();
+        BrokerEventReporter::new(move |event| monitor.on_event(broker, boot_number, &disk, event))
+    }
+
+    fn on_event(&self, broker: u32, boot_number: u64, disk: &FaultyDisk, event: &InternalBrokerEvent) {
+        let time = Duration::from_nanos(self.0.clock.now_ns());
+        let mut state = self.state();
+        let disk_intact = !state.corrupted_brokers.contains(&broker);
+        let result =
+            state.invariants.observe(&ObservedEvent { broker, boot_number, time, disk_intact, event });
+        if let (Err(message), None) = (result, &state.violation) {
+            state.violation = Some(message);
+        }
+        if let InternalBrokerEvent::Wal(WalEvent::EntryDurable { file, .. }) = event {
+            state.wal_files.insert(broker, *file);
+        }
+        if let InternalBrokerEvent::BecameLeader { replica, .. }
+        | InternalBrokerEvent::Applied { replica, .. } = event
+        {
+            state.brokers_by_group.entry(replica.group).or_default().insert(broker);
+        }
+        if let InternalBrokerEvent::BecameLeader { replica, .. } = event {
+            state.groups_with_leader.insert(replica.group);
+        }
+        if is_traced(event) {
+            self.0.trace.record(format_args!("broker-{broker} {event:?}"));
+        }
+        let Some(triggered) = state.fire_trap(broker, event) else { return };
+        if matches!(triggered.trap.action, TargetedFaultAction::Kill | TargetedFaultAction::PowerOff) {
+            // Power off the disk immediately, so that none of the broker's later writes take effect.
+            disk.power_off();
+        }
+        state.triggered.push(triggered);
+    }
+
+    /// Returns the number of Raft groups that have had a leader.
+    pub(super) fn groups_with_leader_count(&self) -> usize {
+        self.state().groups_with_leader.len()
+    }
+
+    /// Returns the first invariant violation, if any.
+    pub(super) fn violation(&self) -> Option<String> {
+        self.state().violation.clone()
+    }
+
+    /// Arms a trap.
+    pub(super) fn arm(&self, trap: PendingTargetedFault) {
+        self.state().traps.push(trap);
+    }
+
+    /// Returns the number of armed traps.
+    pub(super) fn trap_count(&self) -> usize {
+        self.state().traps.len()
+    }
+
+    /// Removes every trap.
+    pub(super) fn disarm(&self) {
+        self.state().traps.clear();
+    }
+
+    /// Removes and returns the traps triggered since the last call.
+    pub(super) fn take_triggered(&self) -> Vec<TriggeredTargetedFault> {
+        std::mem::take(&mut self.state().triggered)
+    }
+
+    /// Returns the number of the WAL file that contains a broker's newest durable entry.
+    pub(super) fn newest_wal_file(&self, broker: u32) -> Option<u64> {
+        self.state().wal_files.get(&broker).copied()
+    }
+
+    /// Records that a broker's durable data was corrupted.
+    pub(super) fn on_disk_corrupted(&self, broker: u32) {
+        self.state().corrupted_brokers.insert(broker);
+    }
+
+    /// Returns true if some Raft group has state only on this broker.
+    pub(super) fn has_only_replica(&self, broker: u32) -> bool {
+        self.state().brokers_by_group.values().any(|brokers| brokers.len() == 1 && brokers.contains(&broker))
+    }
+
+    /// Records that a broker's disk was wiped. The empty disk counts as intact again.
+    pub(super) fn on_disk_wiped(&self, broker: u32) {
+        let mut state = self.state();
+        state.brokers_by_group.values_mut().for_each(|brokers| _ = brokers.remove(&broker));
+        state.corrupted_brokers.remove(&broker);
+        state.invariants.on_disk_wiped(broker);
+    }
+}
+
+impl MonitorState {
+    fn fire_trap(&mut self, broker: u32, event: &InternalBrokerEvent) -> Option<TriggeredTargetedFault> {
+        let log_end_point = self.log_ends.observe(event);
+        let overwritten = log_end_point
+            .filter(|trigger_point| *trigger_point == FaultTriggerPoint::Shortened)
+            .map(|_| FaultTriggerPoint::Overwritten);
+        let trigger_points = [FaultTriggerPoint::from_event(event), log_end_point, overwritten];
+        // Fire only one trap at a time, because the next trigger point may be a consequence of the first
+        // fault.
+        if !self.triggered.is_empty() {
+            return None;
+        }
+        let mut due_index = None;
+        for (index, trap) in self.traps.iter_mut().enumerate() {
+            if !trigger_points.contains(&Some(trap.trigger_point)) {
+                continue;
+            }
+            match trap.skips.checked_sub(1) {
+                Some(remaining) => trap.skips = remaining,
+                None => due_index = due_index.or(Some(index)),
+            }
+        }
+        let trap = self.traps.remove(due_index?);
+        Some(TriggeredTargetedFault { broker, trap, event: format!("{event:?}") })
+    }
+}
+
+/// Returns true if the event is infrequent enough to be recorded in the trace.
+fn is_traced(event: &InternalBrokerEvent) -> bool {
+    matches!(
+        event,
+        InternalBrokerEvent::BecameLeader { .. }
+            | InternalBrokerEvent::Opened { .. }
+            | InternalBrokerEvent::DataLost { .. }
+            | InternalBrokerEvent::Installing { .. }
+            | InternalBrokerEvent::Installed { .. }
+            | InternalBrokerEvent::TransferStarted { .. }
+            | InternalBrokerEvent::TransferDone { .. }
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use raft_store::GroupReplicaId;
+
+    use super::*;
+
+    #[test]
+    fn trap_skips_configured_occurrences_and_fires_once() {
+        let clock = SimClock::default();
+        let monitor = ProbeEventMonitor::new(clock.clone(), Trace::new(clock, false));
+        let disk = FaultyDisk::without_crashes();
+        monitor.arm(PendingTargetedFault {
+            kind: FaultKind::AtVote,
+            trigger_point: FaultTriggerPoint::Elected,
+            skips: 1,
+            action: TargetedFaultAction::Isolate,
+        });
+        let became_leader = |term| InternalBrokerEvent::BecameLeader {
+            replica: GroupReplicaId { group: 1, replica: 1 },
+            term,
+        };
+        let probe = |term| monitor.on_event(1, 1, &disk, &became_leader(term));
+        probe(1);
+        assert!(monitor.take_triggered().is_empty());
+        probe(2);
+        probe(3);
+        assert_eq!(
+            monitor.take_triggered().iter().map(|triggered| triggered.broker).collect::<Vec<_>>(),
+            [1]
+        );
+        assert_eq!(monitor.trap_count(), 0);
+    }
+
+    #[test]
+    fn first_invariant_violation_is_retained() {
+        let clock = SimClock::default();
+        let monitor = ProbeEventMonitor::new(clock.clone(), Trace::new(clock, false));
+        let disk = FaultyDisk::without_crashes();
+        for replica in [1, 2, 3] {
+            let group_replica = GroupReplicaId { group: 1, replica };
+            monitor.on_event(
+                1,
+                1,
+                &disk,
+                &InternalBrokerEvent::BecameLeader { replica: group_replica, term: 2 },
+            );
+        }
+        let violation = monitor.violation().expect("two leaders in one term should be a violation");
+        assert!(violation.contains("election-safety: broker 1: replicas 1 and 2"), "{violation}");
+    }
+}

@@ -1,0 +1,120 @@
+//! Relocation: rewrites entries that pin old WAL files into the active file, so that the old files can be
+//! released.
+
+use std::sync::Arc;
+
+use super::error::WalError;
+use super::group_state::{self, WalGroup};
+use super::request_queue::{CompletionNotifier, WalOp, WalRequest};
+use super::shared_state::WalShared;
+use crate::types::LogPosition;
+
+/// A group with more live bytes than this is not relocated. Its entries must be applied and purged instead.
+const RELOCATE_BYTES_MAX: u64 = 4 << 20;
+/// Nearly empty groups are relocated once they are this many files behind, so that a busy WAL can recycle its
+/// files early. The two divisors below express the size limits as fractions of a file: one per group, and one
+/// for all such groups together.
+const EARLY_RELOCATION_FILES: u64 = 2;
+const SMALL_GROUP_DIVISOR: u64 = 1024;
+const SMALL_GROUPS_TOTAL_DIVISOR: u64 = 64;
+
+impl WalShared {
+    /// Rewrites the live entries of groups that pin old files into the active file, and returns the number of
+    /// entries. They are durable once the next submitted request is durable.
+    pub(super) async fn relocate_stragglers(self: &Arc<Self>) -> Result<u64, WalError> {
+        let (mut relocated_count, mut pending_bytes) = (0, 0);
+        for straggler in self.find_stragglers() {
+            relocated_count += self.relocate(&straggler.group).await?;
+            pending_bytes += straggler.bytes;
+            if pending_bytes > self.config.max_write_bytes {
+                self.wait_durable().await?;
+                pending_bytes = 0;
+            }
+        }
+        Ok(relocated_count)
+    }
+
+    /// Returns the groups that pin old files and are cheap to relocate. For nearly empty groups, a file
+    /// counts as old when it is two files behind, provided that their combined size is small. If the WAL is
+    /// half full or cannot create more files, every file except the newest counts as old for all groups,
+    /// because a single entry must not block a WAL that has only a few files.
+    fn find_stragglers(&self) -> Vec<GroupPinningOldFiles> {
+        let newest = self.files.newest();
+        let half_full =
+            self.budget.outstanding() > (self.config.max_outstanding_bytes - self.config.reserved_bytes) / 2;
+        let min_files_behind =
+            if half_full || self.files.counts().exhausted { 1 } else { self.config.relocate_after_files };
+        let mut candidates: Vec<GroupPinningOldFiles> = self
+            .lock_groups()
+            .values()
+            .filter_map(|group| GroupPinningOldFiles::from_group(group, newest))
+            .collect();
+        let is_small = |candidate: &GroupPinningOldFiles| {
+            candidate.files_behind >= EARLY_RELOCATION_FILES
+                && candidate.bytes <= self.config.file_bytes / SMALL_GROUP_DIVISOR
+        };
+        let small_groups_bytes: u64 =
+            candidates.iter().filter(|candidate| is_small(candidate)).map(|candidate| candidate.bytes).sum();
+        let relocate_early = small_groups_bytes <= self.config.file_bytes / SMALL_GROUPS_TOTAL_DIVISOR;
+        candidates.retain(|candidate| {
+            (candidate.files_behind >= min_files_behind && candidate.bytes <= RELOCATE_BYTES_MAX)
+                || (relocate_early && is_small(candidate))
+        });
+        candidates
+    }
+
+    /// Resubmits the live entries of a group to the writer. Returns the number of entries.
+    async fn relocate(self: &Arc<Self>, group: &Arc<WalGroup>) -> Result<u64, WalError> {
+        let (start, end) = {
+            let state = group.lock();
+            (state.first_index, state.next_index().unwrap_or(state.first_index))
+        };
+        let mut requests = Vec::new();
+        for entry in self.read(group, start, end, u64::MAX).await? {
+            let position = LogPosition::from_log_id(&entry.log_id);
+            let (kind, body) = group_state::encode_body(&entry.payload);
+            let state = group.lock();
+            let Some(slot) = state.slot(position.index).filter(|slot| slot.term == position.term) else {
+                continue;
+            };
+            requests.push(WalRequest {
+                op: WalOp::Entry {
+                    group: Arc::clone(group),
+                    index: position.index,
+                    term: position.term,
+                    kind,
+                    append_id: slot.append_id,
+                    body,
+                    crc: slot.body_crc,
+                    relocated: true,
+                    proposed_locally: false,
+                },
+                completion: CompletionNotifier::Ignore,
+            });
+        }
+        assert!(
+            requests.len() as u64 <= end.saturating_sub(start),
+            "each entry must be relocated at most once"
+        );
+        let relocated_count = requests.len() as u64;
+        self.queue.push(requests)?;
+        self.metrics.relocated.inc_by(relocated_count);
+        Ok(relocated_count)
+    }
+}
+
+/// A group that still has entries in a file older than the newest one.
+struct GroupPinningOldFiles {
+    group: Arc<WalGroup>,
+    files_behind: u64,
+    /// The total size of the group's live entries.
+    bytes: u64,
+}
+
+impl GroupPinningOldFiles {
+    fn from_group(group: &Arc<WalGroup>, newest: u64) -> Option<Self> {
+        let mut state = group.lock();
+        let files_behind = newest.checked_sub(state.oldest_file()?).filter(|behind| *behind > 0)?;
+        Some(Self { files_behind, bytes: state.live_bytes(), group: Arc::clone(group) })
+    }
+}

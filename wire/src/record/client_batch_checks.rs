@@ -1,0 +1,83 @@
+//! Admission checks for batches from clients. A broker accepts only batches that every consumer can decode.
+
+use bytes::Bytes;
+
+use super::BATCH_HEADER_LEN;
+use super::batch_header::{BatchHeader, MAX_TIMESTAMP_POS, seal};
+use super::compression_codecs::decompress_block;
+use super::compression_type::Compression;
+use super::error::RecordError;
+use super::record_iter::for_each_record;
+use super::validate_without_decompress::{check_count_plausible, check_envelope};
+use crate::limits::INFLATED_BYTES_MAX;
+
+/// Validates one batch like [`validate_batch`](super::validate_batch), and also decompresses it as a consumer
+/// would. [`decode_records`](super::decode_records) with the default limits can decode every batch that
+/// passes.
+///
+/// Some encoders leave the header's max timestamp at 0 or −1. Like Kafka, this function corrects it, which is
+/// the only case in which the batch is copied.
+///
+/// The cost is one pass over the records. A compressed batch is decompressed to at most 16 MiB, and at most
+/// [`inflate_limit`](super::inflate_limit).
+///
+/// # Errors
+/// The first validation failure.
+pub fn admit_batch(batch: Bytes) -> Result<(BatchHeader, Bytes), RecordError> {
+    admit_batch_within(batch, &mut { INFLATED_BYTES_MAX })
+}
+
+/// Like [`admit_batch`], for one of several batches that share a decompression budget. Subtracts the
+/// decompressed size of this batch from `budget`.
+///
+/// # Errors
+/// The first validation failure, including [`RecordError::InflatedTooLarge`] if the budget is exceeded.
+pub fn admit_batch_within(batch: Bytes, budget: &mut usize) -> Result<(BatchHeader, Bytes), RecordError> {
+    admit_split((BatchHeader::parse(&batch)?, batch), budget)
+}
+
+/// Like [`admit_batch_within`], for a batch whose header is already parsed, as returned by
+/// [`split_batches`](super::split_batches).
+///
+/// # Errors
+/// As [`admit_batch_within`].
+pub fn admit_split(
+    (header, batch): (BatchHeader, Bytes),
+    budget: &mut usize,
+) -> Result<(BatchHeader, Bytes), RecordError> {
+    debug_assert_eq!(BatchHeader::parse(&batch).ok(), Some(header), "the header must belong to the batch");
+    check_envelope(&header, &batch, true)?;
+    if header.is_control() || header.is_transactional() && header.producer().is_none() {
+        return Err(RecordError::UnsupportedAttributes(header.attributes));
+    }
+    let block = &batch[BATCH_HEADER_LEN..];
+    let max_timestamp = match header.compression()? {
+        Compression::None => max_record_timestamp(&header, block)?,
+        compression => {
+            check_count_plausible(&header, block.len())?;
+            let records = decompress_block(compression, block, INFLATED_BYTES_MAX.min(*budget))?;
+            assert!(records.len() <= *budget, "the decompressed size must be within the request's budget");
+            *budget -= records.len();
+            max_record_timestamp(&header, &records)?
+        }
+    };
+    // With log append time, the header's timestamp applies to every record, so there is nothing to compare it
+    // with.
+    if header.has_append_time() || max_timestamp == header.max_timestamp {
+        return Ok((header, batch));
+    }
+    let mut corrected = batch.to_vec();
+    corrected[MAX_TIMESTAMP_POS..MAX_TIMESTAMP_POS + 8].copy_from_slice(&max_timestamp.to_be_bytes());
+    seal(&mut corrected);
+    Ok((BatchHeader::parse(&corrected)?, corrected.into()))
+}
+
+/// Validates every record and returns the largest timestamp.
+fn max_record_timestamp(header: &BatchHeader, records: &[u8]) -> Result<i64, RecordError> {
+    let mut max_timestamp = i64::MIN;
+    for_each_record(header, records, |record| {
+        max_timestamp = max_timestamp.max(record.timestamp_ms(header));
+        Ok(())
+    })?;
+    Ok(max_timestamp)
+}
