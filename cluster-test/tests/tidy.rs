@@ -174,7 +174,7 @@ const STD_FS_ALLOWED_PATHS: &[&str] = &[
     // Reads the configuration file before the node is created.
     "broker/src/config/",
     // Certificates are the operator's files, not broker data.
-    "broker/src/certificates.rs",
+    "broker/src/tls_cert_reloading.rs",
     // Reads the files named by `ALTAIR_CA` and similar environment variables.
     "client/src/config.rs",
     // Reads the user's own files.
@@ -182,9 +182,9 @@ const STD_FS_ALLOWED_PATHS: &[&str] = &[
     "client/examples/",
     "cluster-test/",
     // Stores backups in a local directory chosen by the operator.
-    "cli/backup/src/location/local.rs",
+    "cli/backup/src/location/local_directory_store.rs",
     // Reads the token files that cloud providers mount into containers.
-    "cli/backup/src/location/credentials",
+    "cli/backup/src/location/aws_credential_provider",
     // Histories are local files of the user who runs the check.
     "cli/verify/",
     "wire/build.rs",
@@ -252,11 +252,14 @@ fn cli_opens_data_directories_only_in_log_commands() {
     for source in rust_sources().iter().filter(|source| source.path.starts_with("cli/src/")) {
         let uses_storage_crate =
             ["raft_store", "partition_log", "disk"].iter().any(|name| uses_crate(source, name));
-        if uses_storage_crate && !source.path.starts_with("cli/src/command/log") {
+        if uses_storage_crate && !source.path.starts_with("cli/src/command/data_dir_dump") {
             violations.push(source.path.clone());
         }
     }
-    assert!(violations.is_empty(), "only cli/src/command/log.rs may read data directories: {violations:#?}");
+    assert!(
+        violations.is_empty(),
+        "only cli/src/command/data_dir_dump.rs may read data directories: {violations:#?}"
+    );
 }
 
 #[test]

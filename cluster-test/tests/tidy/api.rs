@@ -62,7 +62,7 @@ const NON_REQUEST_METHODS: &[&str] = &[
 
 #[test]
 fn every_request_method_takes_context_and_has_unique_operation() {
-    let table = parse_operations(&read_file("broker/api/src/access/operations.rs"));
+    let table = parse_operations(&read_file("broker/api/src/access/operation_permissions.rs"));
     assert!(table.len() > 20, "failed to parse the table of operations: {table:?}");
     let mut methods_by_operation: BTreeMap<String, Vec<String>> =
         table.into_iter().map(|name| (name, Vec::new())).collect();

@@ -7,7 +7,7 @@
 //! environment variable can enable a mutant.
 //!
 //! To add a mutant, add a variant here, a mutation point, and the faults that are needed to trigger it (in
-//! `cluster-test/src/bin/sim/mutants.rs`). A surviving mutant shows that a fault, an invariant or a check is
+//! `cluster-test/src/bin/sim/mutation_testing.rs`). A surviving mutant shows that a fault, an invariant or a check is
 //! missing. A change that no execution can distinguish from the correct code is not a valid mutant.
 
 /// A deliberate bug.
