@@ -135,7 +135,7 @@ const RESTRICTED_CRATES: &[(&str, &[&str])] = &[
             "broker/src/logging.rs",
         ],
     ),
-    ("bincode", &["raft-store/src/codec"]),
+    ("bincode", &["raft-store/src/envelope_codec"]),
     (
         "hyper",
         &[

@@ -26,6 +26,10 @@ pub(crate) fn scan_repository(program: &str) -> Vec<(PathBuf, Vec<String>)> {
                 let text = std::fs::read_to_string(&path).expect("the file is readable UTF-8");
                 // Skip the unit tests at the end of a file.
                 let text = text.split("\n#[cfg(test)]").next().unwrap_or_default();
+                // Join the lines of wrapped string literals.
+                let mut pieces = text.split(" \\\n");
+                let first = pieces.next().unwrap_or_default().to_owned();
+                let text = &pieces.fold(first, |joined, piece| joined + " " + piece.trim_start());
                 found.extend(scan_text(text, program).into_iter().map(|words| (path.clone(), words)));
             }
         }
