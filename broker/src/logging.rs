@@ -53,7 +53,7 @@ const KNOWN_CRATES: [&str; 27] = [
     "wire",
 ];
 
-/// Checks that `level` is a log level or a filter under which something can be logged.
+/// Checks that `level` is a valid log level or filter.
 ///
 /// # Errors
 /// Returns a message that names the invalid part and lists the allowed values.

@@ -177,6 +177,8 @@ pub(crate) enum Command {
     #[command(subcommand)]
     Partition(PartitionCommand),
     /// Produce records: one from the command line, or many from a file or standard input
+    ///
+    /// With --acks all, the producer uses idempotence, so its retries do not create duplicates.
     Produce(Box<ProduceArgs>),
     /// Consume records from a topic
     Consume(ConsumeArgs),

@@ -20,7 +20,7 @@ use api::{
 
 /// Maximum time that topic creation may wait for partition leaders to be elected.
 const MAX_LEADER_WAIT: Duration = Duration::from_secs(60);
-/// Timeout for admin queries, including those that contact replicas on other brokers.
+/// Timeout for admin queries, compaction requests and unclean recovery, which may contact other brokers.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
 
 calls! {

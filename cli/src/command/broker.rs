@@ -22,7 +22,7 @@ kind! {
     state: "string", "alive, draining, or fenced (unreachable from the other brokers; leads no partitions)"
         = broker_state(broker);
     grpc_address: "string", "gRPC address for clients" = broker.grpc_address;
-    http_address: "string", "HTTP address for health checks and metrics" = broker.http_address;
+    http_address: "string", "HTTP address of the REST API, web console, health checks and metrics" = broker.http_address;
     rack: "string", "configured rack; may be empty" = broker.rack;
     leaders: "number", "number of partitions that the broker leads" = broker.leaders;
     replicas: "number", "number of replicas that the broker hosts" = broker.replicas;

@@ -157,7 +157,7 @@ impl DataDirDumper<'_> {
         let Some(identity) = identity else { return Ok(()) };
         let cluster = identity.cluster_id.map(|id| id.to_string());
         let note = format!(
-            "broker {} of cluster {}, incarnation {}, metadata replica {:016x}, format {}",
+            "broker {} of cluster {}, data directory ID {}, metadata replica ID {:016x}, format {}",
             identity.broker_id,
             cluster.as_deref().unwrap_or("(none yet)"),
             identity.incarnation,

@@ -203,7 +203,7 @@ const MAX_CONCURRENT_RECOVERIES: usize = 32;
 struct PartitionToRecover {
     topic: String,
     partition: u32,
-    /// True if the user named this partition explicitly. It is then reported even if it needs no recovery.
+    /// True if the user named this partition. It is then an error if it needs no recovery; others are skipped.
     explicit: bool,
 }
 

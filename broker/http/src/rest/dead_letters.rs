@@ -63,7 +63,7 @@ document! {
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "DeadLetters")]
 struct DeadLetterPageDocument {
-    /// The dead letters, oldest first.
+    /// The dead letters by partition, oldest first within each partition.
     letters: Vec<DeadLetterDocument>,
     /// The `after` value for the next page, or null on the last page.
     next: Option<String>,

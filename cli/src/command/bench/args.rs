@@ -73,7 +73,7 @@ pub(crate) struct ProducerTuningArgs {
     /// How long a batch waits for more records
     #[arg(long, value_name = "DURATION", default_value = "5ms", value_parser = value_parse_and_format::parse_duration)]
     pub(crate) linger: Duration,
-    /// Maximum number of unacknowledged batches per partition
+    /// Maximum number of batches per partition that a producer sends without an acknowledgement
     #[arg(long, value_name = "N", default_value_t = 16, value_parser = clap::value_parser!(u32).range(1..=16))]
     pub(crate) in_flight: u32,
     /// When a record counts as written: all (on disk on a majority of its replicas), leader (on the leader's disk), or none

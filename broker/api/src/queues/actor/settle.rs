@@ -45,7 +45,8 @@ pub(crate) fn apply_settlement(
     }
     let from_now = |delay_ms: u64| now_ms.saturating_add(i64::try_from(delay_ms).unwrap_or(i64::MAX));
     let millis = |duration: std::time::Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
-    // Records that have not been read since a leader change are redelivered anyway.
+    // Offsets from `next_offset` on were leased by an earlier leader and will be redelivered, so `Release`
+    // and `Failed` skip them.
     let next_offset = dispatcher.next_offset();
     let truncate = |text: String| text.chars().take(MAX_REASON_CHARS).collect::<String>().into();
     match outcome {

@@ -475,10 +475,9 @@ impl RaftSnapshotBuilder<TypeConfig> for LastFlushedSnapshotProvider {
         &mut self,
     ) -> Result<Snapshot<CommittedLeaderId, u64, ReplicaHostBroker, Arc<ReplicaStateManifest>>, io::Error>
     {
-        self.log
-            .durable()
-            .map(to_snapshot)
-            .ok_or_else(|| io::Error::other("replica has no durable state yet"))
+        self.log.durable().map(to_snapshot).ok_or_else(|| {
+            io::Error::other("cannot build a Raft snapshot: the replica has not saved a state file yet")
+        })
     }
 }
 
