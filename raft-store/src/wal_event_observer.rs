@@ -30,7 +30,7 @@ impl fmt::Display for GroupReplicaId {
 pub struct RecoveredEntry {
     /// The term and index of the entry.
     pub position: LogPosition,
-    /// The entry's digest, as computed by [`crate::apply_entry::digest`].
+    /// The entry's digest, as computed by `raft_type_codec::digest`.
     pub digest: u32,
     /// The sequence number of the WAL file that contains the entry.
     pub file: u64,
@@ -106,7 +106,7 @@ pub enum WalEvent {
         owner: GroupReplicaId,
         /// The term and index of the entry.
         position: LogPosition,
-        /// The entry's digest, as computed by [`crate::apply_entry::digest`].
+        /// The entry's digest, as computed by `raft_type_codec::digest`.
         digest: u32,
         /// The voters, if the entry is a membership change: one set, or two sets during joint consensus.
         voters: Option<Vec<BTreeSet<ReplicaId>>>,
@@ -117,7 +117,7 @@ pub enum WalEvent {
         owner: GroupReplicaId,
         /// The term and index of the entry.
         position: LogPosition,
-        /// The entry's digest, as computed by [`crate::apply_entry::digest`].
+        /// The entry's digest, as computed by `raft_type_codec::digest`.
         digest: u32,
         /// The sequence number of the WAL file that contains the entry.
         file: u64,

@@ -61,7 +61,7 @@ impl KafkaConnectionSession {
     /// or with its TLS certificate. The resulting principal applies to all later requests on the connection.
     ///
     /// # Errors
-    /// Same as [`Api::identify`].
+    /// Same as [`AccessLayer::authenticate`].
     pub(crate) async fn authenticate(
         &self,
         api: &Api,

@@ -16,11 +16,11 @@
 //! | file (segment files are named by their base offset, 20 digits) | content |
 //! |---|---|
 //! | `.log` | record batches as consumers receive them, stamped with base offset and leader epoch |
-//! | `.extents/` | the parts of `.log` that are stored in WAL files, see `log_file.rs` |
+//! | `.extents/` | the parts of `.log` that are stored in WAL files, see `segment_data_file.rs` |
 //! | `.index`, `.timeindex` | sparse indexes, see `index.rs`; verified by CRC-32C and rebuilt if invalid |
-//! | `.sealed` | 64 bytes with the length and checksums of a sealed segment, see `footer.rs` |
+//! | `.sealed` | 64 bytes with the length and checksums of a sealed segment, see `sealed_segment_footer.rs` |
 //! | `log-start.floor` | framed; the offset below which a committed command deleted segments |
-//! | `segments.taken` | framed; the append times of each segment, see `append_times.rs` |
+//! | `segments.taken` | framed; the append times of each segment, see `segment_append_times.rs` |
 //! | `compacted-<n>/` | a segment written by compaction, with the files above, see `compaction.rs` |
 //! | `compacting/` | temporary key hashes of a compaction round |
 //! | `incoming/` | segments that a lagging replica is downloading from a peer |

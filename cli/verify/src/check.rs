@@ -17,7 +17,7 @@
 //! names and descriptions to [`Anomaly`], and add a mutator under `tests/` that injects each anomaly into the
 //! generated valid histories. The check must report the injected anomaly under its name, and must report
 //! nothing for 1,000 valid histories. A new request or response needs a variant of `Op` and `Response` in
-//! `history/event.rs` and support in `history/parse.rs`. Increment `VERSION` if older code must not ignore
+//! `history/event.rs` and support in `history/parse_line.rs`. Increment `VERSION` if older code must not ignore
 //! the new event.
 
 mod data_loss;

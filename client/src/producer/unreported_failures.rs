@@ -1,6 +1,6 @@
 //! Counts failed records that have not been reported yet, so that `flush` and `close` can report them.
 //!
-//! A failure counts as reported once its [`Delivery`](super::delivery::Delivery) has returned it, or once a
+//! A failure counts as reported once its [`Delivery`](crate::Delivery) has returned it, or once a
 //! flush that covers it completes. Concurrent flushes each report every failure since the last completed
 //! flush, so that one flush cannot hide a failure from another.
 

@@ -16,7 +16,7 @@
 //!
 //! **Targeted faults** wait for a trigger point in a broker's work, such as a vote or a checkpoint, and hit
 //! the first broker that reaches it. That broker is killed, loses power, or is partitioned from the other
-//! brokers while clients can still reach it. `trigger.rs` lists the trigger points.
+//! brokers while clients can still reach it. `fault_trigger_points.rs` lists the trigger points.
 //!
 //! **To add a fault**, add a kind in `fault.rs` and a function in `nemesis` that injects it, describes what
 //! it did, and schedules its end with `schedule_undo`. `heal` must also revert it. Only the plan's victim

@@ -1,7 +1,7 @@
 //! The queue of requests that are waiting for the WAL writer.
 //!
 //! The queue is unbounded because its inputs are already limited. Data from producers and peers is limited by
-//! the [`WalSpaceBudget`](super::ByteBudget). Everything else is limited by openraft, which waits for each vote
+//! the [`WalSpaceBudget`](super::WalSpaceBudget). Everything else is limited by openraft, which waits for each vote
 //! and has a bounded number of appends in flight per group.
 
 use std::collections::VecDeque;

@@ -82,7 +82,7 @@ impl ConsumerGroupLayer {
     /// transactions have their markers in `topics`.
     ///
     /// # Errors
-    /// `NotSupported` below [`require_kafka_groups::COMMIT_STAMPS`]; `UnknownTopic`; `NotReady` if a marker is not written in time.
+    /// `NotSupported` below [`feature_level::COMMIT_STAMPS`]; `UnknownTopic`; `NotReady` if a marker is not written in time.
     pub fn snapshot_transactions(
         &self,
         context: &RequestContext,

@@ -5,7 +5,7 @@
 //! topic. A new leader does not know its predecessor's leases, and must distinguish them from leases of other
 //! queues or of an earlier topic with the same name.
 //!
-//! From [`engine::metadata::require_kafka_groups::LEASE_OFFSETS`] on, a lease ends with the run of consecutive offsets that were delivered with it, as
+//! From [`engine::metadata::feature_level::LEASE_OFFSETS`] on, a lease ends with the run of consecutive offsets that were delivered with it, as
 //! first offset and count in hex: `orders/3@4711:1f000000025e6c1a2b.1267.50`. The checksum covers the run, so a new leader can tell
 //! which records the lease is for. All leases of a run have the same text after the colon, so clients can merge them into ranges.
 

@@ -93,7 +93,7 @@ impl RecordsLayer {
     ///
     /// # Errors
     /// `Conflict` if the topic is not being restored; otherwise the same as
-    /// [`QueueLayer::produce`](crate::Queues::produce).
+    /// [`QueueLayer::produce`](crate::ProduceHandler::produce).
     ///
     /// # Cancel safety
     /// Batches that were already submitted are written even if the future is dropped.

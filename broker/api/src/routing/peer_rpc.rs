@@ -28,7 +28,7 @@
 //! | 19     | `altair.internal.v1.Facts`: the input for `explain`                        |
 //! | 20     | `altair.internal.v1.Ping`                                                  |
 //! | 21     | `altair.internal.v1.Hour`: time series of the last hour                    |
-//! | 22     | `CountExpired` of `records::topics::data_loss_estimate`                             |
+//! | 22     | `CountExpiredRequest` of `records::topics::data_loss_estimate`                             |
 //!
 //! A response is a status byte followed by a message: 0 for the method's response, or 1 for an `ErrorDetail`.
 //! A broker that is too old to support a method rejects it with the text [`UNKNOWN_METHOD_ERROR`].

@@ -170,7 +170,7 @@ pub enum GroupCommand {
     /// Commits offsets with Kafka semantics. Requires feature level 10.
     CommitAsKafka(KafkaCommitCommand),
     /// A partition's log start offset has advanced: records below it that the group has not committed are
-    /// added to its [`super::Loss`]. The metadata state applies this command itself, because the total is
+    /// added to its `UnconsumedRecordLoss`. The metadata state applies this command itself, because the total is
     /// stored outside the group. Requires feature level 12.
     RecordLoss {
         /// The partition.

@@ -249,7 +249,7 @@ pub enum Command {
         command: GroupCommand,
     },
     /// Raises the feature level. A level at or below the current one has no effect. It is only proposed once
-    /// every broker supports the level; see [`super::level`].
+    /// every broker supports the level; see [`super::feature_level`].
     RaiseLevel {
         /// The new level.
         level: u32,
@@ -360,7 +360,7 @@ pub enum Command {
     CreateTopicWithAttributes {
         /// The topic.
         topic: CreateTopic,
-        /// The topic attributes as tagged fields; see [`super::topic::attributes`].
+        /// The topic attributes as tagged fields; see [`super::topic::labels_and_protection`].
         tagged_fields: TaggedFields,
     },
     /// Like [`Command::AlterTopic`], but can also change topic attributes.

@@ -10,7 +10,7 @@
 //! | 1 | everything that predates feature levels |
 //! | 10 | all commands from [`Command::RaiseLevel`] on and the state that they store; [`super::storage::tagged_fields`] on stored structures |
 //! | 10 | membership changes of a consumer group within one log entry share one rebalance |
-//! | 10 | new partitions are placed by [`super::spread`], on fenced brokers too if necessary |
+//! | 10 | new partitions are placed by [`super::placement::even`], on fenced brokers too if necessary |
 //! | 10 | a topic deletion time that a wrong clock set in the future is corrected |
 //! | 10 | partition entries that expire or adopt producers, retain idle producers, or change the ack state of queues |
 //! | 10 | a partition's snapshot offer includes the append times of its segments |
@@ -84,7 +84,7 @@ pub const LEASE_TOPIC_IDS: u32 = 11;
 /// From this level on, delayed records include their topic id. Older brokers would not strip it from the
 /// record.
 pub const DELAYED_TOPIC_IDS: u32 = 11;
-/// From this level on, ACLs may use the operations in `security::Right::KAFKA_SPECIFIC`. Older brokers cannot
+/// From this level on, ACLs may use the operations in `security::AclOperation::KAFKA_SPECIFIC`. Older brokers cannot
 /// parse them.
 pub const KAFKA_ACL_OPERATIONS: u32 = 11;
 /// From this level on, consumer groups track which partitions were created after them.

@@ -1,8 +1,8 @@
 //! The metadata group: a Raft group that is replicated on every broker and stores the cluster's brokers,
 //! topics and groups.
 //!
-//! [`config`] and [`image`] define the data, and [`command`] defines the changes to it. [`state`] applies
-//! commands as a pure function, [`hash_ring`] assigns replicas to brokers, and [`snapshot_store`] persists
+//! [`topic`] and [`image`] define the data, and [`command`] defines the changes to it. [`state`] applies
+//! commands as a pure function, [`placement`] assigns replicas to brokers, and [`storage`] persists
 //! the state. The other modules implement the runtime: bootstrapping and joining a cluster, proposing
 //! commands, and the controller loop. [`Metadata`] is the entry point.
 //!

@@ -1,5 +1,5 @@
 //! The local wall clock. It is never used directly for decisions: code that records or compares times uses
-//! [`ClusterTime`](crate::raft::AgreedTime), which also takes the other brokers' clocks into account.
+//! [`ClusterTime`](crate::raft::ClusterTime), which also takes the other brokers' clocks into account.
 
 use std::fmt;
 use std::sync::Arc;

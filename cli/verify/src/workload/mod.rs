@@ -6,13 +6,13 @@
 //! `tokio::time`, so a workload behaves the same in a simulation as against real brokers.
 //!
 //! ```no_run
-//! # async fn example(recorder: verify::history::Recorder) -> Result<(), Box<dyn std::error::Error>> {
+//! # async fn example(recorder: verify::history::HistoryRecorder) -> Result<(), Box<dyn std::error::Error>> {
 //! use std::sync::Arc;
 //! use client::ClientConfig;
 //! use tokio_util::sync::CancellationToken;
-//! use verify::workload::{FinalReadSpec, TopicTarget, Workload, WorkloadSpec, final_read};
+//! use verify::workload::{FinalReadSpec, WorkloadTopic, Workload, WorkloadSpec, final_read};
 //!
-//! let topics = vec![TopicTarget::new("orders", 3)];
+//! let topics = vec![WorkloadTopic::new("orders", 3)];
 //! let clients = Arc::new(|_worker| ClientConfig::new(["127.0.0.1:7400"]));
 //! let workload = Workload::new(WorkloadSpec::new(7, clients, topics.clone()), recorder.clone())?;
 //! let (progress, stop) = (workload.progress(), CancellationToken::new());

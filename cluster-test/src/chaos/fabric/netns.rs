@@ -5,7 +5,7 @@
 //! replaced as a whole. Packets on slow, lossy or held links go through a netfilter queue to the
 //! [`PacketShaper`], because minimal kernels, such as those of some virtual machines, lack `netem`.
 //!
-//! Use this fabric only inside the [`namespace_sandbox`](crate::chaos::sandbox): it uses fixed names and addresses,
+//! Use this fabric only inside the [`namespace_sandbox`](crate::chaos::namespace_sandbox): it uses fixed names and addresses,
 //! which cannot conflict with anything there.
 
 use std::collections::BTreeMap;

@@ -15,7 +15,7 @@ use crate::transaction::{TransactionCommand, TxnState};
 
 /// Maximum number of lost replicas that one broker rebuilds concurrently. Each rebuild copies a whole
 /// partition. The limit is per broker, so rebuilds that wait for disk space do not block other brokers.
-/// [`super::balance`] knows the partition sizes and starts further rebuilds that fit.
+/// [`super::move_planner`] knows the partition sizes and starts further rebuilds that fit.
 const MAX_REBUILDS_PER_BROKER: usize = 16;
 /// Maximum number of commands per round. The next round handles the rest.
 const MAX_COMMANDS_PER_ROUND: usize = 200;

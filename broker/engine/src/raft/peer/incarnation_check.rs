@@ -4,7 +4,7 @@
 //! that it acknowledged. No votes, appends or responses are exchanged with it.
 //!
 //! Two copies of one cluster may run side by side, each considering the other outdated. A broker therefore
-//! accepts that its own data is outdated only from a [trusted peer](TrustedPeers). Any other peer that makes
+//! accepts that its own data is outdated only from a [trusted peer](TrustedPeerAddresses). Any other peer that makes
 //! this claim is simply rejected.
 
 use std::collections::{BTreeMap, BTreeSet};

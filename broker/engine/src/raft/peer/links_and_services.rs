@@ -1,5 +1,5 @@
 //! The links to the other brokers, and the Raft groups and RPC services that this broker exposes to them.
-//! Higher layers use this module through [`Peers`](crate::raft::peers::Peers).
+//! Higher layers use this module through [`Peers`](crate::raft::Peers).
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
