@@ -338,8 +338,9 @@ settings! {
         /// immediately, except that the first lookup of a topic waits for one broker response, for at most 1
         /// s. Default: 60_000. Range: 0..=3_600_000.
         max_block_ms: u32 = 60_000, in 0..=3_600_000;
-        /// Maximum time from `send` until a record is acknowledged or fails, including all retries, in
-        /// milliseconds. Default: 120_000. Range: 1..=86_400_000.
+        /// Maximum time in milliseconds from opening a record's batch until it is acknowledged or fails,
+        /// including all retries. It excludes the wait in `send` (`max_block_ms`).
+        /// Default: 120_000. Range: 1..=86_400_000.
         delivery_timeout_ms: u32 = 120_000, in 1..=86_400_000;
         /// Timeout for one produce request, in milliseconds. Values below 1_000 are treated as 1_000, because
         /// a disk sync on a quorum can take that long. Default: 10_000. Range: 1..=600_000.

@@ -11,6 +11,7 @@ const METADATA_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The limits for one broker's requests to an endpoint, chosen so that all brokers together stay within the
 /// queue's limits. A broker's share is proportional to the number of the queue's partitions that it leads.
+/// Each broker may have at least one request in flight, even if the total then exceeds a very low limit.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct BrokerShareOfPushLimits {
     /// Interval between requests. Zero means unlimited.

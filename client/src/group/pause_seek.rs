@@ -1,5 +1,5 @@
-//! Pause, resume and seek for a group consumer. Partitions are paused either by the application or for the
-//! whole group.
+//! Pausing and seeking in a group consumer. A partition is paused while the application has paused it or the
+//! whole group is paused.
 
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use engine::metadata::command::WritePrecondition;
+use engine::metadata::command::SecurityEntryPrecondition;
 use engine::security::{Quota, QuotaKind, QuotaMetric, ResourceKind, SecurityEntry, quota_path};
 use futures::future::{BoxFuture, FutureExt as _, ready};
 use wire::api_error::ApiError;
@@ -117,7 +117,7 @@ impl AccessLayer {
                 ));
             }
             self.commit_security_changes(
-                vec![put_entry(path, &SecurityEntry::Quota(quota), WritePrecondition::Any)],
+                vec![put_entry(path, &SecurityEntry::Quota(quota), SecurityEntryPrecondition::Any)],
                 deadline,
             )
             .await
@@ -170,7 +170,11 @@ impl AccessLayer {
         let path = quota_path(kind, &name);
         let admitted = self.admit(context, Operation::DeleteQuota, &[CLUSTER_RESOURCE]);
         self.run_admitted(admitted.map(|audit| audit.with_resources(self, [path.clone()])), async move {
-            self.commit_security_changes(vec![remove_entry(path, WritePrecondition::Present)], deadline).await
+            self.commit_security_changes(
+                vec![remove_entry(path, SecurityEntryPrecondition::Present)],
+                deadline,
+            )
+            .await
         })
     }
 

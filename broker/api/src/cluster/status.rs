@@ -47,7 +47,7 @@ pub struct ClusterStatus {
     pub brokers: Vec<BrokerDescription>,
     /// Number of topics, excluding internal ones.
     pub topics: u32,
-    /// Number of partitions.
+    /// Number of partitions, including those of internal topics.
     pub partitions: u32,
     /// Partitions without a reachable leader (at most 1,000).
     pub leaderless: Vec<TopicPartition>,

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use engine::metadata::command::{Command, WritePrecondition};
+use engine::metadata::command::{Command, SecurityEntryPrecondition};
 use engine::metadata::feature_level;
 use engine::metadata::image::MetadataImage;
 use engine::security::{PER_USER_KEYS_PATH, SecurityEntry};
@@ -124,7 +124,7 @@ impl AccessLayer {
                     let since = put_entry(
                         PER_USER_KEYS_PATH.to_owned(),
                         &SecurityEntry::PerUserKeysSince(self.now_ms()),
-                        WritePrecondition::Any,
+                        SecurityEntryPrecondition::Any,
                     );
                     self.propose_metadata(Command::UpdateSecurity(vec![since]), deadline).await?;
                 }

@@ -36,7 +36,7 @@ use wire::error_code::ErrorCode;
 use wire::ids::{BrokerId, GroupId, MemberEpoch, MemberId};
 
 use crate::access::AccessLayer;
-use crate::groups::kafka::regex_subscriptions::RegexSubscriptions;
+use crate::groups::kafka::regex_subscriptions::CompiledRegexByMember;
 use crate::records::RecordsLayer;
 use crate::routing::RoutingLayer;
 
@@ -78,7 +78,7 @@ pub struct ConsumerGroupLayer {
     pub(crate) routing: Arc<RoutingLayer>,
     pub(crate) records: Arc<RecordsLayer>,
     /// The regular expressions that members subscribe with, kept while this broker is the coordinator.
-    pub(crate) expressions: Arc<RegexSubscriptions>,
+    pub(crate) expressions: Arc<CompiledRegexByMember>,
 }
 
 impl ConsumerGroupLayer {

@@ -404,12 +404,12 @@ pub struct SecurityEntryWrite {
     /// The new value, or `None` to delete the entry.
     pub text: Option<SecretText>,
     /// The condition that the current entry must meet.
-    pub expected: WritePrecondition,
+    pub expected: SecurityEntryPrecondition,
 }
 
 /// The condition that a security entry must meet for a write to be applied.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum WritePrecondition {
+pub enum SecurityEntryPrecondition {
     /// The write is unconditional.
     Any,
     /// The entry must not exist, or must already have the new value.

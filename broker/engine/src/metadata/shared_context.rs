@@ -59,7 +59,7 @@ pub struct MetadataConfig {
     pub offset_retention: Duration,
     /// `cluster.replace_after`.
     pub replace_after: Duration,
-    /// `cluster.rebalance`.
+    /// Whether replicas and leaders are balanced across brokers automatically (`cluster.rebalance`).
     pub rebalance: bool,
     /// `limits.replicas`, or its default.
     pub replica_limit: u32,

@@ -177,7 +177,7 @@ impl BrokerEventReporter {
         }
     }
 
-    /// A probe that reports events of one replica.
+    /// Returns a reporter that adds this replica's id to each event.
     pub(crate) fn for_replica(&self, group: u64, replica: u64) -> ReplicaEventReporter {
         ReplicaEventReporter { probe: self.clone(), replica: GroupReplicaId { group, replica } }
     }

@@ -40,8 +40,8 @@ const DEFAULT_REGION: &str = "us-east-1";
 /// A backup store under a key prefix of an S3 bucket.
 pub(super) struct S3Store {
     name: String,
-    /// The server's URL scheme. `host` includes the port.
     scheme: Scheme,
+    /// The server's host, including the port.
     host: String,
     /// URL path of the bucket, without a trailing `/`.
     path: String,

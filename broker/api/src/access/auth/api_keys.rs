@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
-use engine::metadata::command::WritePrecondition;
+use engine::metadata::command::SecurityEntryPrecondition;
 use engine::metadata::secret_text::SecretText;
 use engine::security::{API_KEY_PREFIX, ApiKey, SecurityEntry, api_key_path, key_digest};
 use futures::future::BoxFuture;
@@ -98,10 +98,14 @@ impl AccessLayer {
             let ttl = request.ttl.map(|ttl| i64::try_from(ttl.as_millis()).unwrap_or(i64::MAX));
             let expires_ms = ttl.map(|ttl| self.now_ms().saturating_add(ttl));
             let key = ApiKey { expires_ms, note: request.note, ..key };
-            let insertion =
-                put_entry(api_key_path(&id), &SecurityEntry::Key(key.clone()), WritePrecondition::Absent);
-            let removals =
-                expired.into_iter().map(|(id, _)| remove_entry(api_key_path(id), WritePrecondition::Any));
+            let insertion = put_entry(
+                api_key_path(&id),
+                &SecurityEntry::Key(key.clone()),
+                SecurityEntryPrecondition::Absent,
+            );
+            let removals = expired
+                .into_iter()
+                .map(|(id, _)| remove_entry(api_key_path(id), SecurityEntryPrecondition::Any));
             self.commit_security_changes(std::iter::once(insertion).chain(removals).collect(), deadline)
                 .await?;
             Ok((describe_key(&id, &key), secret))
@@ -125,7 +129,7 @@ impl AccessLayer {
         let audited = [api_key_path(&id)];
         self.run_admitted(admitted.map(|audit| audit.with_resources(self, audited)), async move {
             self.commit_security_changes(
-                vec![remove_entry(api_key_path(&id), WritePrecondition::Present)],
+                vec![remove_entry(api_key_path(&id), SecurityEntryPrecondition::Present)],
                 deadline,
             )
             .await

@@ -9,7 +9,7 @@ use std::time::Duration;
 use aws_lc_rs::digest;
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD as BASE64, URL_SAFE_NO_PAD as URL_BASE64};
-use engine::metadata::command::WritePrecondition;
+use engine::metadata::command::SecurityEntryPrecondition;
 use engine::security::{
     API_KEY_PREFIX, RevokedSession, SESSION_PREFIX, SESSION_TTL_MS, SecurityEntry, SecurityState,
     SessionSigningKey, is_valid_user_name, key_digest, looks_like_jwt, revocation_cutoff_id,
@@ -429,10 +429,11 @@ impl AccessLayer {
             let expired = security.revoked_sessions.iter().filter(|(_, session)| session.until_ms <= now_ms);
             let obsolete: BTreeSet<&String> = earlier.into_iter().chain(expired).map(|(id, _)| id).collect();
             let obsolete = obsolete.into_iter().filter(|id| !revoked.contains_key(*id));
-            let obsolete = obsolete.map(|id| remove_entry(revoked_session_path(id), WritePrecondition::Any));
-            let revoked = revoked
-                .iter()
-                .map(|(id, entry)| put_entry(revoked_session_path(id), entry, WritePrecondition::Any));
+            let obsolete =
+                obsolete.map(|id| remove_entry(revoked_session_path(id), SecurityEntryPrecondition::Any));
+            let revoked = revoked.iter().map(|(id, entry)| {
+                put_entry(revoked_session_path(id), entry, SecurityEntryPrecondition::Any)
+            });
             let changes = revoked.chain(obsolete).collect();
             self.commit_security_changes(changes, deadline).await
         }

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use engine::metadata::command::{SecurityEntryWrite, WritePrecondition};
+use engine::metadata::command::{SecurityEntryPrecondition, SecurityEntryWrite};
 use engine::runtime::TaskScope;
 use engine::security::{
     ADMIN_ROLE, AclOperation, AclRule, ApiKey, ROLE_PREFIX, ResourceKind, SecurityEntry, User, WILDCARD,
@@ -110,7 +110,9 @@ impl AccessLayer {
         let missing =
             rules.iter().filter(|rule| !security.acls.values().any(|existing| **existing == **rule));
         let mut changes: Vec<SecurityEntryWrite> = missing
-            .map(|rule| put_entry(acl_path(rule), &SecurityEntry::Rule(rule.clone()), WritePrecondition::Any))
+            .map(|rule| {
+                put_entry(acl_path(rule), &SecurityEntry::Rule(rule.clone()), SecurityEntryPrecondition::Any)
+            })
             .collect();
         if has_administrator(&self.security_after(&changes)) {
             return if changes.is_empty() {
@@ -123,7 +125,7 @@ impl AccessLayer {
         let name = if admin.name.is_empty() { ADMIN_ROLE.to_owned() } else { admin.name };
         // The user may already exist without the admin role.
         let existing = self.deps().metadata.image().security_entries.get(&user_path(&name)).cloned();
-        let expected = existing.map_or(WritePrecondition::Absent, WritePrecondition::Equals);
+        let expected = existing.map_or(SecurityEntryPrecondition::Absent, SecurityEntryPrecondition::Equals);
         let mut user = security.users.get(&name).map(|user| User::clone(user)).unwrap_or_else(|| User {
             stamp: 0,
             verifiers: Vec::new(),
@@ -152,7 +154,7 @@ impl AccessLayer {
         changes.push(put_entry(
             api_key_path(BOOTSTRAP_KEY_ID),
             &SecurityEntry::Key(ApiKey { is_bootstrap: true, ..key }),
-            WritePrecondition::Any,
+            SecurityEntryPrecondition::Any,
         ));
         self.commit_security_changes(changes, deadline).await?;
         tracing::warn!(

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use engine::metadata::command::WritePrecondition;
+use engine::metadata::command::SecurityEntryPrecondition;
 use engine::security::{SecurityEntry, User, api_key_path, user_path};
 use futures::future::BoxFuture;
 use wire::api_error::ApiError;
@@ -45,7 +45,7 @@ impl AccessLayer {
                 let bootstrap_keys =
                     security.api_keys.iter().filter(|(_, key)| key.is_bootstrap && key.user == name);
                 let bootstrap_keys: Vec<_> = bootstrap_keys
-                    .map(|(id, _)| remove_entry(api_key_path(id), WritePrecondition::Any))
+                    .map(|(id, _)| remove_entry(api_key_path(id), SecurityEntryPrecondition::Any))
                     .collect();
                 if !bootstrap_keys.is_empty() {
                     self.commit_security_changes(bootstrap_keys, deadline).await?;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use engine::metadata::command::{Command, SecurityEntryWrite, WritePrecondition};
+use engine::metadata::command::{Command, SecurityEntryPrecondition, SecurityEntryWrite};
 use engine::metadata::feature_level;
 use engine::metadata::secret_text::SecretText;
 use engine::security::{
@@ -84,12 +84,12 @@ fn serialize_entry(entry: &SecurityEntry) -> SecretText {
 pub(crate) fn put_entry(
     path: String,
     entry: &SecurityEntry,
-    expected: WritePrecondition,
+    expected: SecurityEntryPrecondition,
 ) -> SecurityEntryWrite {
     SecurityEntryWrite { key: path, text: Some(serialize_entry(entry)), expected }
 }
 
-pub(crate) fn remove_entry(path: String, expected: WritePrecondition) -> SecurityEntryWrite {
+pub(crate) fn remove_entry(path: String, expected: SecurityEntryPrecondition) -> SecurityEntryWrite {
     SecurityEntryWrite { key: path, text: None, expected }
 }
 
@@ -198,7 +198,8 @@ impl AccessLayer {
             if edited == entry {
                 return Ok(edited);
             }
-            let expected = existing.map_or(WritePrecondition::Absent, WritePrecondition::Equals);
+            let expected =
+                existing.map_or(SecurityEntryPrecondition::Absent, SecurityEntryPrecondition::Equals);
             let text = edited.as_ref().map(serialize_entry);
             match self
                 .commit_security_changes(
@@ -241,10 +242,10 @@ impl AccessLayer {
     pub(crate) fn user_deletion_changes(&self, name: &str) -> Vec<SecurityEntryWrite> {
         let security = self.security();
         let keys = security.api_keys.iter().filter(|(_, key)| key.user == name);
-        let keys = keys.map(|(id, _)| remove_entry(api_key_path(id), WritePrecondition::Any));
+        let keys = keys.map(|(id, _)| remove_entry(api_key_path(id), SecurityEntryPrecondition::Any));
         let rules = security.acls.values().filter(|rule| rule.principal == name);
-        let rules = rules.map(|rule| remove_entry(acl_path(rule), WritePrecondition::Any));
-        let user = remove_entry(user_path(name), WritePrecondition::Present);
+        let rules = rules.map(|rule| remove_entry(acl_path(rule), SecurityEntryPrecondition::Any));
+        let user = remove_entry(user_path(name), SecurityEntryPrecondition::Present);
         std::iter::once(user).chain(keys).chain(rules).collect()
     }
 
@@ -302,7 +303,7 @@ impl AccessLayer {
             let change = |(_, rule): &(String, AclRule)| SecurityEntryWrite {
                 key: acl_path(rule),
                 text: add.then(|| serialize_entry(&SecurityEntry::Rule(rule.clone()))),
-                expected: WritePrecondition::Any,
+                expected: SecurityEntryPrecondition::Any,
             };
             if !changed.is_empty() {
                 self.commit_security_changes(changed.iter().map(change).collect(), deadline).await?;
@@ -435,7 +436,7 @@ impl AccessLayer {
             let signing_key = put_entry(
                 SIGNING_KEY_PATH.to_owned(),
                 &SecurityEntry::SigningKey(SessionSigningKey::new(self.random_secret())),
-                WritePrecondition::Absent,
+                SecurityEntryPrecondition::Absent,
             );
             match self.propose_metadata(Command::UpdateSecurity(vec![signing_key]), deadline).await {
                 // Another broker created the signing key first.

@@ -17,9 +17,9 @@ const MAX_REGEXES: usize = 256;
 /// The compiled subscription regex of each member. Kept only in memory, because clients resend theirs to a
 /// new coordinator.
 #[derive(Debug, Default)]
-pub(crate) struct RegexSubscriptions(Mutex<BTreeMap<(GroupId, MemberId), Arc<Regex>>>);
+pub(crate) struct CompiledRegexByMember(Mutex<BTreeMap<(GroupId, MemberId), Arc<Regex>>>);
 
-impl RegexSubscriptions {
+impl CompiledRegexByMember {
     /// Updates a member's regex and returns the one in effect. A `pattern` of `None` keeps the current regex,
     /// and an empty one removes it.
     pub(crate) fn update(

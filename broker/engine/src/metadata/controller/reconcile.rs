@@ -279,8 +279,8 @@ fn is_current(image: &MetadataImage, member: MetadataGroupMember) -> bool {
     image.broker(member.broker).is_none_or(|broker| broker.metadata_replica == member.replica)
 }
 
-/// Computes the target voter set. It keeps the current voters, replaces those that lost their disk or have
-/// been dead for long, and adds more up to the target odd count.
+/// Computes the target voter set. It replaces voters that lost their disk or have been dead for long,
+/// removes decommissioned ones, and then adds or removes voters to reach the target odd count.
 fn select_voters(view: &ObservedClusterState<'_>, current: &BTreeSet<u64>) -> BTreeSet<u64> {
     let image = view.image;
     let caught_up = |member: &&MetadataGroupMember| {

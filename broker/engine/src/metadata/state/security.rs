@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use super::MetadataState;
-use crate::metadata::command::{CommandReply, SecurityEntryWrite, WritePrecondition};
+use crate::metadata::command::{CommandReply, SecurityEntryPrecondition, SecurityEntryWrite};
 use crate::metadata::command_error::MetadataCommandError;
 
 /// Maximum number of security entries, and the maximum size of one entry in bytes.
@@ -20,16 +20,16 @@ impl MetadataState {
         for change in changes {
             let current = self.image.security_entries.get(&change.key);
             let precondition_holds = match (&change.expected, current) {
-                (WritePrecondition::Any, _)
-                | (WritePrecondition::Absent, None)
-                | (WritePrecondition::Present, Some(_)) => true,
+                (SecurityEntryPrecondition::Any, _)
+                | (SecurityEntryPrecondition::Absent, None)
+                | (SecurityEntryPrecondition::Present, Some(_)) => true,
                 // Accept a retry of a command that was already applied.
-                (WritePrecondition::Absent, current) => current == change.text.as_ref(),
+                (SecurityEntryPrecondition::Absent, current) => current == change.text.as_ref(),
                 // The entry has the expected value, or this is a retry of a command that was already applied.
-                (WritePrecondition::Equals(text), current) => {
+                (SecurityEntryPrecondition::Equals(text), current) => {
                     current == Some(text) || current.is_some() && current == change.text.as_ref()
                 }
-                (WritePrecondition::Present, None) => false,
+                (SecurityEntryPrecondition::Present, None) => false,
             };
             if !precondition_holds {
                 return Err(MetadataCommandError::SecurityPrecondition {
@@ -79,19 +79,20 @@ mod tests {
     use crate::metadata::secret_text::SecretText;
     use crate::metadata::state::tests::MetadataFixture;
 
-    fn change(key: &str, text: Option<&str>, expected: WritePrecondition) -> SecurityEntryWrite {
+    fn change(key: &str, text: Option<&str>, expected: SecurityEntryPrecondition) -> SecurityEntryWrite {
         SecurityEntryWrite { key: key.into(), text: text.map(|text| SecretText(text.into())), expected }
     }
 
     #[test]
     fn security_entries_change_atomically_if_preconditions_hold() {
         let mut cluster = MetadataFixture::with_brokers(1);
-        let first = Command::UpdateSecurity(vec![change("user/a", Some("1"), WritePrecondition::Absent)]);
+        let first =
+            Command::UpdateSecurity(vec![change("user/a", Some("1"), SecurityEntryPrecondition::Absent)]);
         cluster.apply_ok(first.clone());
         cluster.apply_ok(first);
         let other = vec![
-            change("user/b", Some("2"), WritePrecondition::Absent),
-            change("user/a", Some("3"), WritePrecondition::Absent),
+            change("user/b", Some("2"), SecurityEntryPrecondition::Absent),
+            change("user/a", Some("3"), SecurityEntryPrecondition::Absent),
         ];
         let error = cluster.apply(Command::UpdateSecurity(other)).unwrap_err();
         assert!(matches!(error, MetadataCommandError::SecurityPrecondition { exists: true, .. }), "{error}");
@@ -99,15 +100,19 @@ mod tests {
         cluster.apply_ok(Command::UpdateSecurity(vec![change(
             "user/a",
             Some("3"),
-            WritePrecondition::Present,
+            SecurityEntryPrecondition::Present,
         )]));
-        cluster.apply_ok(Command::UpdateSecurity(vec![change("user/a", None, WritePrecondition::Any)]));
+        cluster.apply_ok(Command::UpdateSecurity(vec![change(
+            "user/a",
+            None,
+            SecurityEntryPrecondition::Any,
+        )]));
         cluster.apply_ok(Command::UpdateSecurity(vec![change(
             "user/b",
             Some("1"),
-            WritePrecondition::Absent,
+            SecurityEntryPrecondition::Absent,
         )]));
-        let expect_value = |text: &str| WritePrecondition::Equals(SecretText(text.to_owned()));
+        let expect_value = |text: &str| SecurityEntryPrecondition::Equals(SecretText(text.to_owned()));
         for _ in 0..2 {
             cluster.apply_ok(Command::UpdateSecurity(vec![change("user/b", Some("2"), expect_value("1"))]));
         }
@@ -121,11 +126,15 @@ mod tests {
                 .apply(Command::UpdateSecurity(vec![change("user/c", Some("3"), expect_value("1"))]))
                 .is_err()
         );
-        cluster.apply_ok(Command::UpdateSecurity(vec![change("user/b", None, WritePrecondition::Present)]));
+        cluster.apply_ok(Command::UpdateSecurity(vec![change(
+            "user/b",
+            None,
+            SecurityEntryPrecondition::Present,
+        )]));
         let missing = cluster.apply(Command::UpdateSecurity(vec![change(
             "user/a",
             Some("4"),
-            WritePrecondition::Present,
+            SecurityEntryPrecondition::Present,
         )]));
         assert!(matches!(
             missing.unwrap_err(),

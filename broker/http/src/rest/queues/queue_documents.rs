@@ -106,7 +106,7 @@ document! {
         lag_ms: Option<u64> = standing.map(|standing| standing.oldest_ms),
         /// Number of records that are leased to workers (in flight).
         leased_records: Option<u64> = standing.map(|standing| standing.leased),
-        /// Number of records that are waiting to be redelivered.
+        /// Number of records that are delayed or await a retry.
         waiting_records: Option<u64> = standing.map(|standing| standing.waiting),
         /// Number of records that were deleted before they were acknowledged, counted since the current
         /// leader was elected.
