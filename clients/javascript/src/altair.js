@@ -4,7 +4,7 @@ import { OrderedWriter } from "./ordered-writer.js";
 import { rejectUnknownFields, toJsonStrict, toRestMessage } from "./serialize.js";
 import { Subscription } from "./subscription.js";
 
-/** @typedef {import("./serialize.js").NewMessage} NewMessage */
+/** @typedef {import("./serialize.js").MessageInput} NewMessage */
 /**
  * When the broker acknowledges a write: once it is on disk on a majority of replicas (`all`), once it is on the
  * leader's disk (`leader`), or without waiting for a disk (`none`).

@@ -4,7 +4,7 @@ import { toBase64 } from "./message.js";
 /**
  * A message to produce.
  *
- * @typedef {object} NewMessage
+ * @typedef {object} MessageInput
  * @property {unknown} value A string is written as text, binary data as bytes, null as a null value, and anything else
  *   as JSON.
  * @property {string | Uint8Array | BinaryData | null} [key] Messages with the same key stay in order.
@@ -46,7 +46,7 @@ export function rejectUnknownFields(object, allowed, description) {
 
 /**
  * Validates a message and converts it to the format of the REST API.
- * @param {Record<string, any>} message A `NewMessage`.
+ * @param {Record<string, any>} message A `MessageInput`.
  * @returns {Record<string, any>}
  */
 export function toRestMessage(message) {

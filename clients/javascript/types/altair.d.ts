@@ -1,6 +1,6 @@
 import { AltairError } from "./error.js";
 import { Subscription } from "./subscription.js";
-export type NewMessage = import("./serialize.js").NewMessage;
+export type NewMessage = import("./serialize.js").MessageInput;
 export type Acks = "all" | "leader" | "none";
 export type Receipt = {
     topic: string;

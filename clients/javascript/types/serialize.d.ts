@@ -1,5 +1,5 @@
 export type BinaryData = ArrayBuffer | ArrayBufferView;
-export type NewMessage = {
+export type MessageInput = {
     /**
      * A string is written as text, binary data as bytes, null as a null value, and anything else
      * as JSON.
@@ -38,7 +38,7 @@ export type NewMessage = {
 export declare function rejectUnknownFields(object: object, allowed: string[], description: string): void;
 /**
  * Validates a message and converts it to the format of the REST API.
- * @param {Record<string, any>} message A `NewMessage`.
+ * @param {Record<string, any>} message A `MessageInput`.
  * @returns {Record<string, any>}
  */
 export declare function toRestMessage(message: Record<string, any>): Record<string, any>;
