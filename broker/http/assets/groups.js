@@ -114,7 +114,7 @@ export function groupPage(page) {
   setChildren(page.container, page.title(name), header, diagnosis, charts, body);
   pollDiagnosis(page, "group", name, diagnosis);
   const chartSpecs = [
-    { title: "Records per second", seriesNames: ["written", "committed"], formatValue: formatCompact },
+    { title: "Records per second", seriesNames: ["produced", "committed"], formatValue: formatCompact },
     { title: "Lag (records)", seriesNames: ["lag"], formatValue: formatCompact },
   ];
   pollHistoryCharts(page, { group: name }, chartSpecs, charts);

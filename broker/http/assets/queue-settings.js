@@ -80,7 +80,7 @@ const HTTP_SETTINGS = [
     name: "batch",
     cliOption: "--batch",
     label: "Batch size (records per request)",
-    hint: "With 1, the request body is the record's value. With more, it is a JSON list.",
+    hint: "With 1, the request body is the record's value. With more, it is a JSON array.",
     placeholder: "1",
     cliResetValue: "1",
     currentValue: ({ endpoint }) => endpoint?.batch,
