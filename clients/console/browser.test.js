@@ -484,7 +484,7 @@ test("going back restores the scroll position, and the palette ranks an exact na
 });
 
 test("the Security page manages users, ACLs and quotas, and checks permissions", testOptions, async () => {
-  await page.goto(`${broker.address}/#/people`);
+  await page.goto(`${broker.address}/#/security`);
   await page.getByText(/Authentication is disabled/).waitFor();
   await page.getByRole("button", { name: "Create user…" }).click();
   await page.getByLabel("Name", { exact: true }).fill("ann");
@@ -669,7 +669,7 @@ test("every page fits a phone screen and passes the accessibility checks", testO
     "scheduled",
     "brokers",
     "brokers/1",
-    "people",
+    "security",
     "api",
     "api/post_messages",
     "nowhere",

@@ -44,7 +44,7 @@ const ROUTES = {
     })),
   scheduled: async () => ({ index: (await import("./delayed-records.js")).delayedRecordsPage }),
   brokers: () => import("./brokers.js").then(({ brokerListPage: index, brokerPage: detail }) => ({ index, detail })),
-  people: async () => ({ index: (await import("./security.js")).securityPage }),
+  security: async () => ({ index: (await import("./security.js")).securityPage }),
   api: () =>
     import("./api-explorer.js").then(({ operationListPage: index, operationPage: detail }) => ({ index, detail })),
 };
@@ -59,7 +59,7 @@ const GO_TO_SHORTCUTS = {
   d: "dead-letters",
   s: "scheduled",
   b: "brokers",
-  u: "people",
+  u: "security",
   a: "api",
 };
 /** How long to wait for the second key of a shortcut such as `g t`. */

@@ -38,7 +38,7 @@ const PAGES = [
   ["Dead letters", "dead-letters"],
   ["Delayed records", "scheduled"],
   ["Brokers", "brokers"],
-  ["Security", "people"],
+  ["Security", "security"],
   ["Deleted topics", "deleted-topics"],
   ["API", "api"],
 ];
