@@ -1,4 +1,4 @@
-import { BrokerPool } from "./broker-pool.js";
+import { Brokers } from "./broker-pool.js";
 import { AltairError } from "./error.js";
 import { OrderedWriter } from "./ordered-writer.js";
 import { rejectUnknownFields, toJsonStrict, toRestMessage } from "./serialize.js";
@@ -49,7 +49,7 @@ export class Altair {
    */
   constructor(addresses, settings = {}) {
     rejectUnknownFields(settings, ["timeout", "token", "user", "password"], "the client settings");
-    this.#brokers = new BrokerPool(addresses, settings);
+    this.#brokers = new Brokers(addresses, settings);
     this.#timeout = settings.timeout ?? 30_000;
   }
 

@@ -16,7 +16,7 @@ const LIVENESS_CHECK_MS = 1000;
 /** @typedef {{ url: string, authorization: string | undefined }} BrokerAddress */
 
 /** The broker addresses and their credentials. Requests go to the current broker, and fail over round-robin. */
-export class BrokerPool {
+export class Brokers {
   /** @type {BrokerAddress[]} */
   #addresses;
   /** Incremented on each failover. Modulo the number of addresses, it is the index of the current broker. */

@@ -1,14 +1,14 @@
 import { toBase64 } from "./message.js";
 
-/** @typedef {ArrayBuffer | ArrayBufferView} BinaryData */
+/** @typedef {ArrayBuffer | ArrayBufferView} Buffers */
 /**
  * A message to produce.
  *
  * @typedef {object} MessageInput
  * @property {unknown} value A string is written as text, binary data as bytes, null as a null value, and anything else
  *   as JSON.
- * @property {string | Uint8Array | BinaryData | null} [key] Messages with the same key stay in order.
- * @property {Record<string, string> | Record<string, string | BinaryData | null>} [headers]
+ * @property {string | Uint8Array | Buffers | null} [key] Messages with the same key stay in order.
+ * @property {Record<string, string> | Record<string, string | Buffers | null>} [headers]
  * @property {number} [partition] Overrides the partition that is derived from the key.
  * @property {Date} [timestamp]
  * @property {string | number} [delay] Delays the message by a duration such as `10m`, or by a number of milliseconds.

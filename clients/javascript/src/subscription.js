@@ -1,4 +1,4 @@
-import { BrokerPool } from "./broker-pool.js";
+import { Brokers } from "./broker-pool.js";
 import { AltairError, errorFromResponse } from "./error.js";
 import { Message } from "./message.js";
 import { rejectUnknownFields } from "./serialize.js";
@@ -24,14 +24,14 @@ import { openSocket } from "./socket.js";
 /**
  * A range of deleted offsets, from `from` (inclusive) to `to` (exclusive).
  *
- * @typedef {{ topic: string, partition: number, from: number, to: number }} MissedRange
+ * @typedef {{ topic: string, partition: number, from: number, to: number }} Missed
  */
 /**
  * @typedef {object} Events
  * @property {(message: Message) => unknown} message If the listener returns a promise, the next message is delivered
  *   after it is fulfilled.
  * @property {() => void} caughtUp All existing messages have been received.
- * @property {(gap: MissedRange) => void} missed Messages were deleted before this subscription consumed them.
+ * @property {(gap: Missed) => void} missed Messages were deleted before this subscription consumed them.
  * @property {(error: Error) => void} error The subscription has failed. Without a listener, the error is thrown.
  * @property {() => void} disconnect The connection was lost, and the subscription is reconnecting.
  * @property {() => void} close The subscription has ended.
@@ -84,12 +84,12 @@ export class Subscription {
   #isConsuming = false;
 
   /**
-   * @param {string[] | BrokerPool} brokers
+   * @param {string[] | Brokers} brokers
    * @param {SubscribeOptions} options
    */
   constructor(brokers, options) {
     rejectUnknownFields(options, OPTION_NAMES, "the subscription options");
-    this.#brokers = brokers instanceof BrokerPool ? brokers : new BrokerPool(brokers, {});
+    this.#brokers = brokers instanceof Brokers ? brokers : new Brokers(brokers, {});
     this.#group = options.group ?? options.groupId;
     this.#options = {
       autoCommit: true,
@@ -293,7 +293,7 @@ export class Subscription {
     });
   }
 
-  /** @param {{ message?: import("./message.js").MessageDocument, id?: string, caught_up?: boolean, missed?: MissedRange, error?: import("./error.js").Problem }} event */
+  /** @param {{ message?: import("./message.js").MessageDocument, id?: string, caught_up?: boolean, missed?: Missed, error?: import("./error.js").Problem }} event */
   #handleEvent({ message, id, caught_up: caughtUp, missed, error }) {
     if (this.#closed) return;
     if (id) this.#lastEventId = id;

@@ -30,7 +30,7 @@ export class FakeBroker {
   isUnresponsive = false;
   /**
    * The range of deleted offsets to report to clients that reconnect.
-   * @type {import("../src/subscription.js").MissedRange | undefined}
+   * @type {import("../src/subscription.js").Missed | undefined}
    */
   missed;
   /** Simulates a broker that has not joined its cluster yet. */

@@ -23,7 +23,7 @@ export type BrokerAddress = {
  */
 /** @typedef {{ url: string, authorization: string | undefined }} BrokerAddress */
 /** The broker addresses and their credentials. Requests go to the current broker, and fail over round-robin. */
-export declare class BrokerPool {
+export declare class Brokers {
     #private;
     /**
      * @param {string | string[]} addresses

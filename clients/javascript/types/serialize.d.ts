@@ -1,4 +1,4 @@
-export type BinaryData = ArrayBuffer | ArrayBufferView;
+export type Buffers = ArrayBuffer | ArrayBufferView;
 export type MessageInput = {
     /**
      * A string is written as text, binary data as bytes, null as a null value, and anything else
@@ -8,8 +8,8 @@ export type MessageInput = {
     /**
      * Messages with the same key stay in order.
      */
-    key?: string | Uint8Array | BinaryData | null;
-    headers?: Record<string, string> | Record<string, string | BinaryData | null>;
+    key?: string | Uint8Array | Buffers | null;
+    headers?: Record<string, string> | Record<string, string | Buffers | null>;
     /**
      * Overrides the partition that is derived from the key.
      */

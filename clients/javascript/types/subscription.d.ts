@@ -1,4 +1,4 @@
-import { BrokerPool } from "./broker-pool.js";
+import { Brokers } from "./broker-pool.js";
 import { Message } from "./message.js";
 export type SubscribeOptions = {
     /**
@@ -46,7 +46,7 @@ export type SubscribeOptions = {
      */
     heartbeatInterval?: number;
 };
-export type MissedRange = {
+export type Missed = {
     topic: string;
     partition: number;
     from: number;
@@ -65,7 +65,7 @@ export type Events = {
     /**
      * Messages were deleted before this subscription consumed them.
      */
-    missed: (gap: MissedRange) => void;
+    missed: (gap: Missed) => void;
     /**
      * The subscription has failed. Without a listener, the error is thrown.
      */
@@ -87,10 +87,10 @@ export type Events = {
 export declare class Subscription {
     #private;
     /**
-     * @param {string[] | BrokerPool} brokers
+     * @param {string[] | Brokers} brokers
      * @param {SubscribeOptions} options
      */
-    constructor(brokers: string[] | BrokerPool, options: SubscribeOptions);
+    constructor(brokers: string[] | Brokers, options: SubscribeOptions);
     /**
      * @template {keyof Events} Name
      * @param {Name} name
