@@ -73,14 +73,11 @@ pub(super) fn diagnose(facts: &Facts, name: &str, lag_threshold_ms: u64) -> Rule
         None => {}
     }
     if queue.dead > 0 && findings.causes.is_empty() {
-        let text = format!(
-            "{} failed on every attempt and went to the dead-letter queue",
-            pluralize(queue.dead, "record")
-        );
+        let text = format!("{} went to the dead-letter queue", pluralize(queue.dead, "record"));
         findings.causes.push(
             Cause::new(Code::PoisonRecord, text)
                 .with_certainty(Certainty::Likely)
-                .with_next_command(format!("altair-cli dlq list {}", shell_quote(name))),
+                .with_next_command("altair-cli dlq list".to_owned()),
         );
     }
     findings

@@ -233,8 +233,8 @@ fn reject_comparisons(text: &str) -> Result<(), FilterSyntaxError> {
             '"' | '\'' => drop(read_quoted(c, position, &mut rest)),
             '<' | '>' => {
                 let what = format!(
-                    "the supported operators are =, != and ~ (pattern), and a value that contains < or > must be quoted: \
-                    found \"{c}\""
+                    "unsupported operator \"{c}\": the supported operators are =, != and ~ (pattern); quote a \
+                     value that contains < or >"
                 );
                 return Err(FilterSyntaxError { what, at: position });
             }
