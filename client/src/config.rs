@@ -345,8 +345,8 @@ settings! {
         /// Timeout for one produce request, in milliseconds. Values below 1_000 are treated as 1_000, because
         /// a disk sync on a quorum can take that long. Default: 10_000. Range: 1..=600_000.
         request_timeout_ms: u32 = 10_000, in 1..=600_000;
-        /// Maximum size of a produce request, and therefore of a record, in bytes. Must be below the client's
-        /// `message_bytes_max`. Default: 8 MiB. Range: 1 KiB..=15 MiB.
+        /// Maximum size of a produce request, and therefore of a record, in bytes. Capped at 15/16 of the
+        /// client's `message_bytes_max`. Default: 8 MiB. Range: 1 KiB..=15 MiB.
         max_request_bytes: u32 = 8 << 20, in 1 << 10..=15 << 20;
         /// Maximum number of in-flight batches per partition. Default: 16, the number of batches that brokers
         /// remember for deduplication. Range: 1..=16. Without idempotence the limit is always 1, to preserve
@@ -436,8 +436,8 @@ settings! {
         /// Maximum time that a broker waits for `fetch_min_bytes` of data, in milliseconds. Default: 500.
         /// Range: 0..=60_000.
         fetch_max_wait_ms: u32 = 500, in 0..=limits::FETCH_WAIT_MS_MAX;
-        /// Maximum size of a fetch response from one broker, in bytes. Must be below the client's
-        /// `message_bytes_max`. Default: 8 MiB. Range: 1 KiB..=15 MiB.
+        /// Maximum size of a fetch response from one broker, in bytes. Capped at three quarters of the
+        /// client's `message_bytes_max`. Default: 8 MiB. Range: 1 KiB..=15 MiB.
         fetch_max_bytes: u32 = 8 << 20, in 1 << 10..=15 << 20;
         /// Maximum amount of data per partition in a fetch response, in bytes. A single larger batch is still
         /// returned in full. Default: 1 MiB. Range: 1 KiB..=15 MiB. Alias: `max.partition.fetch.bytes`.

@@ -62,16 +62,18 @@ pub enum SendError {
         /// How long the call waited, in milliseconds.
         waited_ms: u64,
     },
-    /// The record by itself exceeds the maximum request or buffer size.
+    /// The record by itself exceeds the maximum request size, the buffer size or the topic's maximum batch
+    /// size.
     #[error("record size of {bytes} bytes exceeds the limit of {limit} bytes")]
     RecordTooLarge {
-        /// Upper bound on the encoded size of the record, in bytes.
+        /// Estimated encoded size of the record, in bytes.
         bytes: usize,
-        /// The limit that was exceeded (`max_request_bytes` or `buffer_bytes`).
+        /// The limit that was exceeded (`max_request_bytes`, `buffer_bytes` or the topic's
+        /// `max_batch_bytes`).
         limit: usize,
     },
-    /// The record was rejected because its topic or partition does not exist, no broker responded, or it
-    /// could not be encoded.
+    /// The record was rejected, for example because its topic or partition does not exist, no broker
+    /// responded, or it would exceed the size limit of a transaction.
     #[error("{0:#}")]
     Refused(ApiError),
     /// The producer was closed.

@@ -104,8 +104,9 @@ impl Client {
     /// bootstrap brokers.
     ///
     /// # Errors
-    /// Returns [`ClientError::Config`] if the configuration is invalid, and [`ClientError::Failed`] if no
-    /// broker responds within three times `request_timeout_ms`.
+    /// Returns [`ClientError::Config`] if the configuration is invalid. Otherwise fails if a broker rejects
+    /// the client, for example because of invalid credentials, or if no broker responds within three times
+    /// `request_timeout_ms`.
     pub async fn connect(config: ClientConfig) -> Result<Self, ClientError> {
         let timeout = ms(config.request_timeout_ms) * 3;
         let client = Self::start(config)?;

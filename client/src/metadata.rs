@@ -45,10 +45,10 @@ const HEDGE_DELAY: Duration = Duration::from_millis(200);
 const QUERY_TIMEOUT_RANGE_MS: std::ops::RangeInclusive<u32> = 500..=2_000;
 
 /// Lower and upper bound of the delay between two fetches, which keeps failing callers from flooding the
-/// brokers.
+/// brokers. The delay ends early when a new topic is tracked.
 const FETCH_INTERVAL: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(500));
 
-/// Maximum rate, in partitions per millisecond, at which a continuously refreshing client fetches metadata.
+/// The delay between two fetches is 1 ms for this many partitions, within the bounds of `FETCH_INTERVAL`.
 /// Without it, many clients of a large leaderless topic could overload the brokers and delay leader
 /// elections.
 const MAX_PARTITIONS_PER_MS: u64 = 5;
@@ -174,8 +174,8 @@ impl MetadataCache {
                 Some(failure) => Err(failure.clone().into()),
             },
             Ok(Err(_closed)) => Err(ClientError::Closed),
-            // The failure is definite because a metadata request has no side effects. Prefer the error of the
-            // previous fetch, which is more informative than a timeout.
+            // Prefer the error of the previous fetch, which is more informative than a timeout. The timeout
+            // itself is a definite failure, because a metadata request has no side effects.
             Err(_elapsed) => Err(self.published.borrow().failure.clone().map_or_else(
                 || {
                     let message = "timed out waiting for a broker to respond to a metadata request";

@@ -14,8 +14,8 @@ use crate::time::ms;
 /// A handle that sends requests to one specific broker, without leader routing or retries. Intended for tools
 /// that compare replicas. Applications should read with a [`Consumer`](crate::Consumer).
 ///
-/// Each call makes a single attempt, limited by `request_timeout_ms`. All calls except
-/// [`produce`](Self::produce), [`restore_records`](Self::restore_records) and
+/// Each call makes a single attempt, limited by `request_timeout_ms` (plus `max_wait_ms` for a fetch). All
+/// calls except [`produce`](Self::produce), `init_producer`, [`restore_records`](Self::restore_records) and
 /// [`begin_partition`](Self::begin_partition) are read-only.
 #[derive(Debug, Clone)]
 pub struct PinnedBroker {

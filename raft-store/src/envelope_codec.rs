@@ -122,7 +122,7 @@ impl Envelope<'_> {
         }
     }
 
-    /// Decodes the payload as a `BASE_MS`.
+    /// Decodes the payload as a `T`.
     ///
     /// # Errors
     /// [`CodecError::Decode`], including when bytes are left over.

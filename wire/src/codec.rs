@@ -33,7 +33,7 @@ impl<T: Message + 'static, U: Message + Default + 'static> Codec for GrpcCodec<T
     }
 }
 
-/// Encodes gRPC messages of type `BASE_MS`.
+/// Encodes gRPC messages of type `T`.
 #[derive(Debug)]
 pub struct GrpcEncoder<T>(PhantomData<T>);
 

@@ -1,8 +1,8 @@
 //! Record batches in Kafka's message format v2, used both on the wire and on disk.
 //!
-//! A batch is encoded once, by the SDK or a protocol frontend, validated once when it enters the broker
-//! ([`admit_batch`]), and never re-encoded. Only the base offset and the leader epoch are written later
-//! ([`stamp`]); the checksum covers neither.
+//! A batch is encoded once, by the SDK or a protocol frontend, and validated once when it enters the broker
+//! ([`admit_batch`]). Its records are re-encoded only if some are removed, by compaction or a filter. The
+//! base offset and the leader epoch are written after validation ([`stamp`]); the checksum covers neither.
 //!
 //! Producers assign consecutive offset deltas. A compacted log has offset gaps inside batches, and empty
 //! [filler batches](filler) between them.

@@ -83,7 +83,8 @@ impl HttpRequest {
     /// that header in browsers, by the session cookie, or by the client certificate.
     ///
     /// # Errors
-    /// `LoginFailed` or `LoginExpired`.
+    /// `LoginFailed` or `LoginExpired` for explicit credentials; `QuotaExceeded` if the user has too many
+    /// connections.
     pub(super) async fn authenticate(&self, api: &Api) -> Result<Principal, ApiError> {
         let headers = &self.head.headers;
         let header = headers.get(header::AUTHORIZATION).map(|value| value.as_bytes().to_vec());

@@ -23,7 +23,7 @@ calls! {
     /// Returns committed offsets. With `linearizable`, the result includes every commit that was acknowledged
     /// before the call.
     fetch_offsets(FetchOffsetsRequest) -> FetchOffsetsResponse, Always;
-    /// Commits offsets for a group that has no members.
+    /// Commits offsets. Without a member ID, the group must have no members.
     commit_offsets(CommitOffsetsRequest) -> CommitOffsetsResponse, Idempotent;
     /// Resets committed offsets, forwards or backwards. With `dry_run`, returns the new offsets without
     /// applying them.
@@ -182,8 +182,8 @@ pub struct GroupDescription {
     /// Age of the oldest record that the group has not committed, or zero if there is no lag. `None` if a
     /// partition leader did not respond.
     pub lag: Option<Duration>,
-    /// Number of records at the group's committed offsets that were deleted before the group committed them.
-    /// `None` if a partition leader did not respond.
+    /// Total number of records that were deleted before the group committed them: those between the committed
+    /// offsets and the log start offsets. `None` if a partition leader did not respond.
     pub lost_records: Option<u64>,
 }
 
@@ -221,7 +221,8 @@ response_types! {
         lag_records: Option<u64> = partition.lag_records,
         /// Age of the oldest record that the group has not committed, or zero if there is no lag.
         lag: Option<Duration> = partition.lag_ms.map(Duration::from_millis),
-        /// Number of records at the committed offset that were deleted before the group committed them.
+        /// Number of records between the committed offset and the log start offset. They were deleted before
+        /// the group committed them.
         lost_records: Option<u64> = partition.lost_records,
     }
 }

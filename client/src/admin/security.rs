@@ -10,7 +10,7 @@ calls! {
     SecurityAdmin, security:
     /// Returns the user that this client is authenticated as.
     who_am_i(WhoAmIRequest) -> User, Always;
-    /// Creates a user, or changes the roles of an existing user.
+    /// Creates a user, or changes the roles or password of an existing user.
     put_user(PutUserRequest) -> User, IfDefinite;
     /// Changes a user's password.
     change_password(ChangePasswordRequest) -> ChangePasswordResponse, IfDefinite;

@@ -72,8 +72,8 @@ impl Consumer {
     }
 
     /// Replaces the assignment with the given partitions. Partitions that were already assigned keep their
-    /// position. New partitions start according to `offset_reset`; use [`seek`](Self::seek) to start
-    /// elsewhere.
+    /// position. New partitions start according to `offset_reset` (at the oldest record with
+    /// `OffsetReset::Error`); use [`seek`](Self::seek) to start elsewhere.
     ///
     /// # Errors
     /// `UnknownTopic`, `UnknownPartition`, or no broker responded. The assignment is unchanged on error.

@@ -65,7 +65,8 @@ pub(super) struct PartitionFetchState {
     pub(super) next: NextFetchAction,
     /// Offset of the next record to return.
     pub(super) position: Option<u64>,
-    /// The offset at which reading started after the last seek; `None` while it is being resolved.
+    /// The offset at which reading started after the last seek or position reset; `None` while a seek target
+    /// is being resolved.
     pub(super) start: Option<u64>,
     pub(super) identity: TopicIdTracker,
     pub(super) reset_cause: Option<PositionResetCause>,

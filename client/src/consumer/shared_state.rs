@@ -351,7 +351,7 @@ impl SharedConsumerState {
                 partition_state.next = NextFetchAction::Fetch(position);
                 state.report_and_retry(&chunk.tp, error);
             }
-            // The position belongs to a deleted topic, so the records cannot be fetched again.
+            // The position is unknown or is being reset, so the records cannot be fetched again.
             None => state.report_and_halt(&chunk.tp, error),
         }
         drop(state);

@@ -94,8 +94,8 @@ settings! {
         auto_commit_interval_ms: u32 = 1_000, in 10..=3_600_000;
         /// Fetch settings. Their `offset_reset` determines where a partition without a committed offset
         /// starts. `Latest` applies only to partitions that existed when the group started; partitions added
-        /// later start at their first record. With `AtLeastOnce`, the resolved start offset is committed
-        /// immediately, so that the next owner does not skip ahead to a later end offset.
+        /// later start at their first record. With `AtLeastOnce`, the resolved start offset is auto-committed
+        /// even if no record arrives, so that the next owner does not skip ahead to a later end offset.
         consumer: ConsumerConfig = ConsumerConfig::default();
     }
 }

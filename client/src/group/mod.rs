@@ -212,7 +212,7 @@ impl GroupConsumer {
         self.listener = Some(Box::new(move |change| listener(change).boxed()));
     }
 
-    /// Registers a callback for records that were deleted before they were read; see [`Notice`]. It is called
+    /// Registers a callback for gaps in a partition and for recreated topics; see [`Notice`]. It is called
     /// inside [`poll`](Self::poll), before records after the gap are returned. Without a listener, notices
     /// are logged.
     pub fn on_notice(&mut self, listener: impl FnMut(Notice) + Send + 'static) {
@@ -356,7 +356,7 @@ impl GroupConsumer {
     /// With [`Guarantee::AtLeastOnce`], all returned records count as processed. Use
     /// [`abandon`](Self::abandon) if they were not.
     ///
-    /// If no broker responds, this takes 8 s.
+    /// If no broker responds, this takes up to 8 s.
     ///
     /// # Errors
     /// The final commit failed, an earlier commit that was not awaited failed, or the leave request failed.

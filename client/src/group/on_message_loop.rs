@@ -39,7 +39,7 @@ pub enum AfterError {
     /// application saves it.
     Skip,
     /// Stop consuming. The record does not count as processed and is redelivered to the next consumer of the
-    /// partition.
+    /// partition, except with `Guarantee::AtMostOnce`, which has already committed it.
     Stop,
 }
 
@@ -132,7 +132,7 @@ impl GroupConsumer {
     async fn is_still_next(&mut self, (tp, offset): &(TopicPartition, u64)) -> bool {
         // Restart the `max_poll_interval_ms` timer, so that retries do not cost the consumer its membership.
         self.membership.set_busy(true);
-        // If the membership was lost, the next poll reports the error.
+        // The error is discarded. If joining keeps failing, a later poll reports it.
         let _ = self.process_membership_events().await;
         self.ready.front().is_some_and(|record| record.offset == *offset && is_from_partition(record, tp))
     }

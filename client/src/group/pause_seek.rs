@@ -34,8 +34,9 @@ impl GroupConsumer {
         self.owned_partitions.contains_key(&tp)
     }
 
-    /// Moves the position of a partition. The new position is also committed, so earlier records count as
-    /// processed. A seek never moves the committed offset backwards; only an offset reset of the group does.
+    /// Moves the position of a partition. The next commit includes the new position, so earlier records count
+    /// as processed. A seek never moves the committed offset backwards; only an offset reset of the group
+    /// does.
     ///
     /// # Errors
     /// `NotOwner` if the partition is not assigned.

@@ -114,9 +114,10 @@ impl Producer {
     /// Adds a record to the buffer, to be sent in the background. Returns as soon as the record is buffered.
     /// Await the returned [`Delivery`] to get the outcome.
     ///
-    /// Records that one task sends to one partition keep their order. If a task awaits several calls
-    /// concurrently, they are ordered by when they were first polled. A call that was started but is no
-    /// longer polled blocks later calls, which fail after `max_block_ms`.
+    /// Records that one task sends to one partition keep their order, unless they have a delay, a delivery
+    /// time or a TTL. If a task awaits several calls concurrently, they are ordered by when they were first
+    /// polled. A call that was started but is no longer polled blocks the task's later calls for the same
+    /// topic, which fail after `max_block_ms` (at least 1 s).
     ///
     /// # Errors
     /// Returns a [`SendError`] if the record was not accepted. It will not be written.
@@ -192,8 +193,8 @@ impl Producer {
         self.inner.accumulator.buffered_bytes()
     }
 
-    /// Returns the most recent retriable error that is delaying buffered records, such as a broker that is
-    /// out of disk space, or `None` if nothing is delaying them. Such records are retried until their
+    /// Returns a retriable error that is delaying the buffered records of some partition, such as a broker
+    /// that is out of disk space, or `None` if nothing is delaying them. Such records are retried until their
     /// delivery deadline.
     pub fn waits_for(&self) -> Option<ApiError> {
         self.inner.accumulator.last_error()

@@ -104,7 +104,8 @@ pub(crate) struct PartitionPipeline {
     pub(crate) queue: Arc<PartitionQueue>,
     /// Unresolved batches that have been sent at least once, in order.
     window: VecDeque<UnacknowledgedBatch>,
-    /// Batches that were definitely not written and are waiting for a new producer ID, in order.
+    /// Batches that were definitely not written and are waiting for a new sequence number, in order. They
+    /// were requeued for a new producer ID, or are the halves of a split batch.
     requeued: VecDeque<UnacknowledgedBatch>,
     identity: Option<ProducerIdentity>,
     next_sequence: u32,

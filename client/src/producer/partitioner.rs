@@ -16,8 +16,8 @@ pub trait Partitioner: fmt::Debug + Send + Sync + 'static {
     /// Otherwise `send` rejects the record.
     fn partition(&self, topic: &str, key: Option<&[u8]>, partitions: u32) -> u32;
 
-    /// Called when a batch is sealed because it is full or its linger time has elapsed. Sticky strategies use
-    /// this to switch to another partition.
+    /// Called when a batch is sealed, for example because it is full, its linger time has elapsed or it is
+    /// flushed. Sticky strategies use this to switch to another partition.
     fn batch_done(&self, _topic: &str, _partition: u32, _partitions: u32) {}
 
     /// Called with the partitions that currently have no leader, whenever the producer checks the metadata.

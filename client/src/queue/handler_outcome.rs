@@ -14,7 +14,8 @@ pub enum Outcome {
     /// Processing failed for this reason (nack). The record is redelivered after the queue's retry backoff,
     /// unless it has reached the maximum number of attempts.
     Failed(String),
-    /// The record can never be processed, for this reason. It is dead-lettered immediately.
+    /// The record can never be processed, for this reason. It is dead-lettered immediately. If the queue has
+    /// no dead-letter topic, the settlement fails with `NoDeadLetterTopic`.
     Rejected(String),
 }
 

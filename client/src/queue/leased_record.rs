@@ -20,8 +20,8 @@ use crate::consumer::ConsumedRecord;
 use crate::error::ClientError;
 use crate::time::to_ms;
 
-/// Maximum length in characters of a failure reason. Longer reasons are truncated, because brokers do not
-/// store more.
+/// Maximum length in characters of a failure reason. Longer reasons are truncated, because brokers store only
+/// the beginning.
 const MAX_REASON_CHARS: usize = 1_000;
 
 /// A queue record leased to this client. It dereferences to a [`ConsumedRecord`].
@@ -93,7 +93,8 @@ impl QueueRecord {
         self.settle(Outcome::Failed(reason.into()))
     }
 
-    /// Rejects the record as unprocessable. It is dead-lettered immediately.
+    /// Rejects the record as unprocessable. It is dead-lettered immediately. Fails with `NoDeadLetterTopic`
+    /// if the queue has no dead-letter topic.
     pub fn reject(self, reason: impl Into<String>) -> Settled {
         self.settle(Outcome::Rejected(reason.into()))
     }

@@ -119,8 +119,8 @@ impl QueueWorker {
         self.run_until(handler, std::future::pending()).await
     }
 
-    /// Calls `handler` for each record until the `until` future completes. It then waits for running
-    /// handlers, releases the prefetched records, and returns once all settlements have completed.
+    /// Calls `handler` for each record until the `until` future completes. It then releases the prefetched
+    /// records, waits for running handlers, and returns once all settlements have completed.
     ///
     /// The handler's return value settles the record. `Ok(())` acknowledges it. An error or a panic fails it:
     /// the record is redelivered after the queue's retry backoff unless it has reached the maximum number of

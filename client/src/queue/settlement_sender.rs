@@ -1,8 +1,8 @@
 //! Sends settlements (acknowledge, release, fail, reject) and lease extensions to a queue. One RPC is in
 //! flight at a time, and it carries the settlements queued since the previous one.
 //!
-//! A settlement is retried until it is confirmed. Retrying is safe because brokers recognize a lease that was
-//! already settled.
+//! A settlement is retried until it is confirmed, is rejected permanently, or reaches its deadline. Retrying
+//! is safe because brokers recognize a lease that was already settled.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -312,9 +312,9 @@ fn handle_settlement_error(
     let outcome_unknown = entry.outcome_unknown || !definite;
     if error.code == ErrorCode::LeaseLost {
         entry.lease.mark_lost();
-        // After an attempt with an unknown outcome, `LeaseLost` may mean that this attempt already gave up
-        // the lease. That does not apply to an acknowledgement: the broker would have confirmed a repeated
-        // one.
+        // After an earlier attempt with an unknown outcome, `LeaseLost` may mean that the earlier attempt
+        // already gave up the lease. That does not apply to an acknowledgement: the broker would have
+        // confirmed a repeated one.
         let assume_applied = entry.outcome_unknown && !matches!(entry.action, SettleAction::Done(_));
         let result = if assume_applied { Ok(()) } else { Err(ClientError::Failed(error.clone())) };
         entry.complete(result);

@@ -22,14 +22,15 @@ pub enum DirectIoMode {
 /// Configuration of the WAL.
 #[derive(Debug, Clone)]
 pub struct WalConfig {
-    /// Size of each WAL file in bytes. Must be a multiple of 4 KiB and at least 64 KiB. Default: 64 MiB.
+    /// Size of each WAL file in bytes. Must be a multiple of 4 KiB, at least 64 KiB and at most 4 GiB.
+    /// Default: 64 MiB.
     pub file_bytes: u64,
-    /// Maximum number of spare files kept for reuse. Default: 8.
+    /// Maximum number of spare files kept for reuse. Two are kept even if this value is lower. Default: 8.
     pub pool_files: usize,
     /// Maximum total size in bytes of all files that have not been released. Default: 1 GiB.
     pub max_outstanding_bytes: u64,
-    /// The part of `max_outstanding_bytes` that only openraft's internal votes and entries may use. Default:
-    /// 64 MiB.
+    /// The part of `max_outstanding_bytes` that is kept for writes that need no permit, such as votes,
+    /// openraft's internal entries and metadata entries. Default: 64 MiB.
     pub reserved_bytes: u64,
     /// Approximate maximum size of one write in bytes. Default: 4 MiB.
     pub max_write_bytes: u64,

@@ -86,7 +86,8 @@ pub enum WalError {
         /// The constraint that the configuration violates.
         reason: &'static str,
     },
-    /// A disk operation failed while opening or reading the WAL.
+    /// A disk operation failed while opening or reading the WAL or removing spare files, or a checkpoint ran
+    /// out of disk space or file descriptors.
     #[error("failed to access the write-ahead log")]
     Disk(#[from] DiskError),
 }

@@ -17,7 +17,7 @@
 //! | 48 | 24 | reserved, 0 |
 //! | 72 | 4 | CRC-32C of bytes 0..72 |
 //!
-//! The header block is followed by frames. Each write starts on a block boundary with a `WriteStartFrameBody` frame
+//! The header block is followed by frames. Each write starts on a block boundary with a `WriteStart` frame
 //! and is padded to the next boundary with a `Pad` frame. A frame consists of the following header, the body,
 //! and zero padding to a multiple of 8 bytes:
 //!
@@ -47,7 +47,7 @@
 //! | 255 Pad | – | zeros |
 //!
 //! Every frame checksum includes the salt, which invalidates stale frames in a recycled file. The group list
-//! in `WriteStartFrameBody` lets recovery determine which groups had frames in a corrupt write.
+//! in a `WriteStart` frame lets recovery determine which groups had frames in a corrupt write.
 
 use bytes::{Buf, BufMut};
 
@@ -55,7 +55,7 @@ use bytes::{Buf, BufMut};
 pub(crate) const BLOCK_SIZE: usize = disk::DIRECT_ALIGN;
 /// The size of a frame header in bytes.
 pub(crate) const FRAME_HEADER_LEN: usize = 48;
-/// The `count` value of a `WriteStartFrameBody` frame that omits the group list.
+/// The `count` value of a `WriteStart` frame that omits the group list.
 const GROUPS_NOT_LISTED: u32 = u32::MAX;
 const FILE_MAGIC: &[u8; 8] = b"ALTRWAL1";
 const FILE_VERSION: u16 = 1;
@@ -193,7 +193,7 @@ fn header_crc(bytes: &[u8; FRAME_HEADER_LEN], salt: u64) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c(&salt.to_le_bytes()), &bytes[..44])
 }
 
-/// The body of a `WriteStartFrameBody` frame.
+/// The body of a `WriteStart` frame.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct WriteStartFrameBody {
     /// All frames up to this LSN were durable before this write started.

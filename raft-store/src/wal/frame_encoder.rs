@@ -17,7 +17,7 @@ use crate::raft_type_codec;
 use crate::types::LogPosition;
 use crate::wal_event_observer::WalEvent;
 
-/// Limits on the group list in a `WriteStartFrameBody` frame: the maximum number of groups, and the divisor that caps
+/// Limits on the group list in a `WriteStart` frame: the maximum number of groups, and the divisor that caps
 /// the list at a fraction of the file size.
 const MAX_LISTED_GROUPS: u64 = 8192;
 const GROUP_LIST_FILE_DIVISOR: u64 = 64;
@@ -35,7 +35,7 @@ pub(super) struct EncodedEntry {
 pub(super) struct EncodedRequestBatch {
     pub(super) requests: Vec<WalRequest>,
     pub(super) first_lsn: u64,
-    /// Number of frames encoded for Raft groups, excluding the `WriteStartFrameBody` and `Pad` frames.
+    /// Number of frames encoded for Raft groups, excluding the `WriteStart` and `Pad` frames.
     pub(super) frames: usize,
     pub(super) entries: Vec<EncodedEntry>,
     pub(super) groups: BTreeSet<u64>,

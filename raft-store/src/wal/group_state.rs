@@ -119,8 +119,8 @@ impl WalGroup {
 }
 
 impl WalGroupState {
-    /// Returns the index that the next entry must have, or `None` if the log has never had an entry and any
-    /// index is allowed.
+    /// Returns the index that the next entry must have, or `None` if the log is empty and has never been
+    /// purged, in which case any index is allowed.
     pub(crate) fn next_index(&self) -> Option<u64> {
         if self.slots.is_empty() {
             self.purged.map(|purged| purged.index.saturating_add(1))

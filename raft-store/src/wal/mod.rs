@@ -92,7 +92,7 @@ pub struct WalPressure {
     /// Whether new WAL files cannot be created, because only the reserved disk space is left or file
     /// descriptors are exhausted.
     pub disk_full: bool,
-    /// The groups that have entries in the oldest WAL file.
+    /// Up to 16 of the groups that have entries in the oldest WAL file.
     pub oldest_groups: Vec<u64>,
 }
 

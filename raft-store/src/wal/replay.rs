@@ -207,7 +207,7 @@ impl WalReplayState {
             FrameKind::GroupDelete if frame.lsn > self.base_lsn => {
                 self.groups.remove(&frame.group);
             }
-            // A `WriteStartFrameBody` frame only loses its value as proof of durability, a `Pad` frame has no content,
+            // A `WriteStart` frame only loses its value as proof of durability, a `Pad` frame has no content,
             // and the remaining kinds have no body.
             _ => {}
         }
@@ -271,7 +271,7 @@ impl WalReplayState {
         Ok(())
     }
 
-    /// Attributes lost frames to their groups, using the group list in a later `WriteStartFrameBody` frame.
+    /// Attributes lost frames to their groups, using the group list in a later `WriteStart` frame.
     fn attribute_gaps(&mut self, lsn: u64, start: Option<&WriteStartFrameBody>) {
         for gap in std::mem::take(&mut self.gaps) {
             let listed = start

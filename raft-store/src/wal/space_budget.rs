@@ -1,10 +1,11 @@
 //! Limits outstanding WAL bytes: those that are written but not yet released, and those that are about to be
 //! written.
 //!
-//! Proposers and peer links acquire a permit before they submit new data, and hold it until the data is in
-//! the WAL's queue. From then on the WAL accounts for the bytes itself, until the file that contains them is
-//! released. openraft's internal votes and entries need no permit and use the reserve instead, because a
-//! group would be stuck if it had to wait for space in order to vote.
+//! Produce requests and peer links acquire a permit before they submit partition data, and hold it at least
+//! until the data is in the WAL's queue. Once the data is written, the WAL accounts for the bytes itself,
+//! until the file that contains them is released. Votes, openraft's internal entries and metadata entries
+//! need no permit and use the reserve instead, because a group would be stuck if it had to wait for space in
+//! order to vote.
 
 use std::sync::{Arc, Mutex};
 

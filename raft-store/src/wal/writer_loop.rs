@@ -32,8 +32,8 @@ pub fn drive_in_thread(mut writer: WalWriter) -> std::io::Result<WalThread> {
 }
 
 /// Runs the writer in the calling task until the WAL is closed or fails. Each step is executed through the
-/// WAL's `Io`, so a simulation controls the disk latency. Requests accumulate during a step, as they do with
-/// a real disk.
+/// WAL's `BlockingIoRunner`, so a simulation controls the disk latency. Requests accumulate during a step, as
+/// they do with a real disk.
 pub async fn drive_in_task(mut writer: WalWriter) {
     let mut stalled = false;
     loop {

@@ -125,8 +125,7 @@ impl RecordBatchBuilder {
         self.count == 0
     }
 
-    /// The uncompressed size of the batch in bytes. This is an upper bound on the encoded size, except for a
-    /// few bytes of codec framing.
+    /// The uncompressed size of the batch in bytes. This is an upper bound on the encoded size.
     #[must_use]
     pub fn estimated_bytes(&self) -> usize {
         self.batch.len().max(BATCH_HEADER_LEN)
@@ -138,7 +137,8 @@ impl RecordBatchBuilder {
     /// high that a consumer would reject the batch as a decompression bomb ([`inflate_limit`]).
     ///
     /// # Errors
-    /// [`RecordError::Empty`], [`RecordError::TooLarge`], [`RecordError::Deflate`].
+    /// [`RecordError::Empty`], [`RecordError::TooLarge`], [`RecordError::Deflate`]; `RecordError::Malformed`
+    /// if the producer ID, epoch or sequence number is out of range.
     pub fn build(self) -> Result<Bytes, RecordError> {
         let mut batch = self.encode()?;
         seal(&mut batch);

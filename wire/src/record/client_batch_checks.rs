@@ -27,8 +27,8 @@ pub fn admit_batch(batch: Bytes) -> Result<(BatchHeader, Bytes), RecordError> {
     admit_batch_within(batch, &mut { INFLATED_BYTES_MAX })
 }
 
-/// Like [`admit_batch`], for one of several batches that share a decompression budget. Subtracts the
-/// decompressed size of this batch from `budget`.
+/// Like [`admit_batch`], for one of several batches that share a decompression budget. If this batch is
+/// compressed, its decompressed size is subtracted from `budget`.
 ///
 /// # Errors
 /// The first validation failure, including [`RecordError::InflatedTooLarge`] if the budget is exceeded.

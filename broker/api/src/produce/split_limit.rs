@@ -47,7 +47,7 @@ impl ProduceHandler {
 /// True if any of the batches that `item` is packed into can be accepted.
 fn is_partly_writable(item: &ProduceItem, key: &IdempotencyKey, partitions: u32, limit: usize) -> bool {
     let ProducePayload::Records(records) = &item.payload else { return true };
-    // Delayed records are written to an internal topic, which accepts batches of any size.
+    // Delayed records are written to an internal topic, whose batch size limit is the maximum allowed.
     if records.iter().any(|record| record.deliver_at_ms != 0 || !record.delay.is_zero()) {
         return true;
     }

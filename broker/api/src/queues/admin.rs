@@ -37,8 +37,8 @@ const SECRETS_MAX: usize = 5;
 const SIGNING_KEY_BYTES: usize = 32;
 
 impl QueueLayer {
-    /// Creates a queue. Records written after this returns are delivered by the queue, whatever its start
-    /// position.
+    /// Creates a queue and waits briefly for the partition leaders to initialize it. Records written to an
+    /// initialized partition are delivered by the queue, whatever its start position.
     ///
     /// # Errors
     /// `GroupModeDiffers` if a group with this name exists; `NoDeadLetterTopic`, `InvalidFilter`,

@@ -116,7 +116,8 @@ pub struct DeadLetter {
     pub id: String,
     /// The partition that stores the dead letter.
     pub topic_partition: TopicPartition,
-    /// The original record, without the headers that the broker added.
+    /// The dead letter's record, without the `altair-dlq-` headers. Only `altair-dlq-left-out` is kept, which
+    /// marks an omitted value or record.
     pub record: OwnedRecord,
     /// Why the record was dead-lettered: `attempts`, `expired` or `rejected`.
     pub reason: String,
@@ -213,7 +214,8 @@ pub(crate) async fn write_dead_letters(
     results
 }
 
-/// Writes one dead letter. `record` is `None` if compaction or retention has removed it: the letter then has only origin and reason.
+/// Writes one dead letter. `record` is `None` if compaction or retention has removed it: the letter then has
+/// only the dead-letter headers.
 async fn write_one(
     api: &QueueLayer,
     queue: &QueueDefinition,
@@ -333,7 +335,8 @@ impl QueueLayer {
     /// topics.
     ///
     /// # Errors
-    /// `UnknownTopic`; `NoDeadLetterTopic` if no queue uses the topic as its dead-letter topic.
+    /// `UnknownTopic`; `NoDeadLetterTopic` if no queue uses the topic as its dead-letter topic and no
+    /// partition leader reports state from an earlier use.
     pub fn dead_letters(
         &self,
         context: &RequestContext,

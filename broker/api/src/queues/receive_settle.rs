@@ -232,7 +232,8 @@ impl QueueLayer {
     /// known whether any are ready.
     ///
     /// # Errors
-    /// `NotLeader` if this broker leads no partition of the queue.
+    /// `NotLeader` if this broker runs no task for the queue. A task that no longer leads any partition
+    /// returns no records instead.
     pub fn receive_local(
         &self,
         queue: QueueId,
@@ -275,7 +276,7 @@ impl QueueLayer {
     }
 
     /// Settles leased records and returns one result per settlement, in order. An accepted settlement is on
-    /// the disks of a quorum.
+    /// the disks of a quorum, except for a lease extension, which only the leader keeps in memory.
     ///
     /// # Errors
     /// `UnknownGroup`, `GroupModeDiffers`. Errors of individual settlements are reported in their results.

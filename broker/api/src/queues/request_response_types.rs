@@ -181,7 +181,7 @@ pub struct PauseQueueRequest {
 pub struct RotateSecretRequest {
     /// The queue name.
     pub name: String,
-    /// How long the previous secret stays valid.
+    /// How long the previous secret stays valid. Zero means 24 hours.
     pub overlap: Duration,
 }
 
@@ -248,7 +248,7 @@ pub enum RequestedSettlement {
     /// Releases the record for redelivery after this delay, without counting a failure.
     Release(Duration),
     /// Negatively acknowledges (nacks) the record with this reason. It is redelivered after the queue's
-    /// backoff.
+    /// backoff, or dead-lettered if it has no attempts left.
     Failed(String),
     /// Extends the lease so that it expires this long from now.
     Extend(Duration),

@@ -44,9 +44,10 @@ pub struct WebhookHealthReport {
     pub window: u32,
     /// The most recent requests, newest first.
     pub attempts: Vec<WebhookAttempt>,
-    /// Number of successful requests since the broker started.
+    /// Number of successful requests. A broker's count restarts when it begins to lead partitions of the
+    /// queue.
     pub delivered: u64,
-    /// Number of failed requests since the broker started.
+    /// Number of failed requests, over the same period as `delivered`.
     pub failed: u64,
     /// Remaining time of a backoff that the endpoint requested, in milliseconds.
     pub pause_ms: u64,

@@ -144,7 +144,8 @@ pub enum Command {
         /// Cluster time, as Unix time in milliseconds.
         time_ms: i64,
     },
-    /// Fences a broker that is considered dead. It is removed from all ISRs and loses its leaderships.
+    /// Fences a broker that is considered dead. It loses its leaderships and is removed from every ISR in
+    /// which it is not the last member.
     FenceBroker {
         /// The broker.
         broker: BrokerId,
@@ -416,7 +417,7 @@ pub enum SecurityEntryPrecondition {
     Absent,
     /// The entry must exist.
     Present,
-    /// The entry must have exactly this value.
+    /// The entry must have exactly this value, or must exist and already have the new value.
     Equals(SecretText),
 }
 

@@ -213,7 +213,8 @@ pub enum MetadataCommandError {
         /// The queue.
         name: GroupId,
     },
-    /// The precondition on a user, ACL or API key failed: the entry exists but must not, or vice versa.
+    /// The precondition on a user, ACL or API key failed: the entry exists but must not, is missing, or does
+    /// not have the expected value.
     #[error("{} {}", key.replacen('/', " ", 1), if *exists { "already exists" } else { "does not exist" })]
     SecurityPrecondition {
         /// The key of the security entry.

@@ -361,7 +361,8 @@ pub struct MetadataImage {
     pub next_producer: ProducerId,
     /// Consumer groups with their offsets. (`groups` are Raft groups.)
     pub consumer_groups: ConsumerGroupRegistry,
-    /// The tagged fields of consumer groups, unchanged. The only known tag is `GROUP_CREATION_TAG`.
+    /// The tagged fields of consumer groups, including unknown ones. The known tags are `GROUP_CREATION_TAG`
+    /// and `GROUP_LOSSES`.
     pub group_fields: Arc<BTreeMap<GroupId, TaggedFields>>,
     /// The last registered start of each broker. A data directory that does not contain this start is an old
     /// copy.

@@ -74,13 +74,13 @@ impl PartitionManager {
         self.all().iter().map(|replica| replica.status()).collect()
     }
 
-    /// Replicas that could not be opened, and why.
+    /// Replicas that could not be opened or have corrupt records, and why.
     #[must_use]
     pub fn failures(&self) -> BTreeMap<RaftGroupId, String> {
         locked(&self.0.failures).clone()
     }
 
-    /// Why a replica could not be opened.
+    /// Why a replica could not be opened, or why it is considered corrupt.
     pub fn failure(&self, group: RaftGroupId) -> Option<String> {
         locked(&self.0.failures).get(&group).cloned()
     }

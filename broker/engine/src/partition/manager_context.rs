@@ -80,7 +80,7 @@ pub(crate) struct PartitionManagerContext {
     pub(crate) recovered: Mutex<BTreeMap<u64, RecoveredGroup>>,
     /// Replicas that were deleted from the WAL but still have files on disk.
     pub(crate) retired: Mutex<Vec<RetiredReplica>>,
-    /// Why a replica could not be opened, for operators.
+    /// Why a replica could not be opened or is considered corrupt, for operators.
     pub(crate) failures: Mutex<BTreeMap<RaftGroupId, String>>,
     /// Set once the image contains everything that was committed before this broker started.
     pub(crate) image_refreshed: OnceCell<()>,

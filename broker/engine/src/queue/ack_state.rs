@@ -126,7 +126,8 @@ impl QueueAckStates {
         self.0.is_empty()
     }
 
-    /// Applies a change. A duplicate change, or a change for a queue without an ack state, has no effect.
+    /// Applies a change. Repeating a change has no further effect, except that every `Seek` increments the
+    /// seek count. Only `Open` affects a queue that has no ack state.
     pub fn apply(&mut self, queue: QueueId, change: &AckChange) {
         if let AckChange::Open { metadata_version, start_offset } = change {
             let initial = || AckState {

@@ -423,9 +423,10 @@ impl Dispatcher {
 
     /// Checks that this lease still holds for the record.
     ///
-    /// A lease from an earlier dispatcher stays valid while no other worker holds the record, unless it
-    /// covers several records of one key. No dispatcher can know whether another one redelivered the first of
-    /// those records, in which case the others must be processed again after it.
+    /// A lease from an earlier dispatcher stays valid while no other worker holds the record, unless the
+    /// queue has had a seek, the record is blocked, or the lease covers several records of one key. No
+    /// dispatcher can know whether another one redelivered the first of those records, in which case the
+    /// others must be processed again after it.
     ///
     /// # Errors
     /// A [`LeaseError`] that says why the lease does not hold.
@@ -708,7 +709,7 @@ impl Dispatcher {
     }
 
     /// The record's attempt count, state description, and due or lease expiry time. `None` if it is
-    /// acknowledged or has not been read.
+    /// acknowledged, has not been read, or is a delayed record that is tracked only by its due time.
     #[must_use]
     pub fn record_status(&self, offset: u64) -> Option<(u32, &'static str, Option<i64>)> {
         let entry = self.pending.get(&offset)?;

@@ -1,4 +1,5 @@
-//! A replica's claim to be the leader, which a quorum of voters must confirm. See the `read_index` module.
+//! A replica's claim to be the leader, which a quorum of voters must confirm. See the
+//! `leadership_confirmation` module.
 
 use std::collections::BTreeSet;
 

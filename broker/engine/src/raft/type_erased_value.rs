@@ -17,7 +17,7 @@ impl TypeErasedValue {
     /// Downcasts to the concrete type.
     ///
     /// # Panics
-    /// Panics if the value is not a `BASE_MS`, which means that it belongs to another kind of group.
+    /// Panics if the value is not a `T`, which means that it belongs to another kind of group.
     #[must_use]
     pub fn downcast<T: 'static>(self) -> T {
         match self.0.downcast() {

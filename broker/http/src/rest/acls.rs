@@ -44,7 +44,7 @@ document! {
     /// An ACL rule.
     #[schemars(rename = "Rule")]
     struct AclRuleDocument from (id, rule): (String, AclRule) {
-        /// The rule ID, which is used to remove the rule.
+        /// The rule ID, which is used to remove the rule. Empty in the result of an authorization check.
         id: String = id,
         /// A user name, `role:NAME`, or `*` for all users.
         principal: String = rule.principal,
@@ -74,7 +74,8 @@ struct AddAclRuleBody {
     /// True (the default) for an allow rule, false for a deny rule.
     #[serde(default = "default_true")]
     allow: bool,
-    /// The permission: `all`, `read`, `write`, `create`, `delete`, `alter` or `describe`.
+    /// The permission: `all`, `read`, `write`, `create`, `delete`, `alter`, `describe`, or the name of a
+    /// Kafka ACL operation.
     right: String,
     /// The resource type: `cluster`, `topic`, `group`, `subscription` or `transactional-id`.
     resource: String,

@@ -85,9 +85,9 @@ document! {
         controller_id: Option<u32> = status.controller.map(|broker| broker.0),
         /// Increases with every metadata change.
         metadata_version: u64 = status.metadata_version,
-        /// Number of topics.
+        /// Number of topics, excluding internal ones.
         topics: u32 = status.topics,
-        /// Total number of partitions.
+        /// Total number of partitions, including those of internal topics.
         partitions: u32 = status.partitions,
         /// Partitions without a responsive leader (at most 1,000 are listed). They cannot accept writes.
         leaderless: Vec<String> = partition_names(&status.leaderless),

@@ -63,9 +63,9 @@ document! {
         pausable: bool = group.client_assignor.is_none(),
         /// Number of members.
         member_count: u32 = group.members,
-        /// Number of partitions in the subscribed topics.
+        /// Number of partitions in the group's topics.
         partition_count: u32 = group.partitions,
-        /// The subscribed topics.
+        /// The topics that the group consumes or has committed offsets for.
         topics: Vec<String> = group.topics,
         /// The partition assignor: `sticky`, `range`, `round_robin`, or the one that the Kafka clients
         /// negotiated.
@@ -75,7 +75,8 @@ document! {
         /// Since when the group has had no members and no commits, as Unix time in milliseconds. Null if the
         /// group is active.
         idle_since_ms: Option<i64> = group.idle_since_ms,
-        /// The lag in records, or null if a partition leader did not respond.
+        /// The lag in records. Null if the group has no partitions, or if a partition leader was not queried
+        /// or did not respond.
         lag_records: Option<u64> = lag.map(|lag| lag.records),
         /// Age of the oldest uncommitted record, in milliseconds.
         lag_ms: Option<u64> = lag.map(|lag| lag.ms),
@@ -117,7 +118,7 @@ struct LastRebalance {
     reason: String,
     /// When the rebalance happened, as Unix time in milliseconds, or null if unknown.
     time_ms: Option<i64>,
-    /// Number of partitions that were moved away from an existing member.
+    /// Number of partitions that were revoked from members that remain in the group.
     moved: u32,
 }
 
@@ -191,7 +192,7 @@ document! {
 struct GroupLag {
     /// The group ID.
     group_id: String,
-    /// The lag in records, or null if a partition leader did not respond.
+    /// The lag in records. Null if the group has no partitions or a partition leader did not respond.
     lag_records: Option<u64>,
     /// Age of the oldest uncommitted record, in milliseconds.
     lag_ms: Option<u64>,

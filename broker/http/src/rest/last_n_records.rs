@@ -15,8 +15,8 @@ use wire::ids::TopicPartition;
 
 use super::record_json::RecordWithTopicPartition;
 
-/// Upper bound on N. Finding the newest N records across partitions reads up to N from each, so this limits
-/// both work and memory.
+/// Upper bound on N across several partitions. The search reads up to N records from each, so this limits
+/// both work and memory. In a single partition, a larger N counts offsets instead of records.
 const MAX_NEWEST_RECORDS: usize = 10_000;
 
 /// The records of some offset ranges, in chunks.

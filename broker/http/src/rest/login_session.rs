@@ -70,7 +70,7 @@ struct CallerIdentityDocument {
     user: Option<String>,
     /// The user's roles.
     roles: Vec<String>,
-    /// True if the user has all permissions.
+    /// True if the user has the `admin` role or authentication is disabled.
     admin: bool,
 }
 

@@ -224,7 +224,7 @@ pub(crate) struct ProduceRecordResult {
     topic: String,
     /// The partition index, or null for a delayed record.
     partition: Option<u32>,
-    /// The record's offset. Null unless `acks` is `all`.
+    /// The record's offset. Null for a delayed record, or if `acks` is not `all`.
     offset: Option<u64>,
     /// The record timestamp, as Unix time in milliseconds.
     timestamp_ms: i64,
@@ -256,7 +256,8 @@ enum BatchRecordResult {
     ProducedRecord {
         /// The partition index, or null for a delayed record.
         partition: Option<u32>,
-        /// The record's offset. Null unless `acks` is `all`.
+        /// The record's offset. Null for a delayed record, for a duplicate of an atomic batch, or if `acks`
+        /// is not `all`.
         offset: Option<u64>,
         /// True if the record had already been written with the same idempotency key.
         duplicate: bool,

@@ -95,7 +95,8 @@ struct SettleBody {
     #[serde(deserialize_with = "leases", skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Vec<String>")]
     failed: Option<Vec<String>>,
-    /// Leases whose records can never be processed. They are dead-lettered immediately.
+    /// Leases whose records can never be processed. They are dead-lettered immediately. Refused if the queue
+    /// has no dead-letter topic.
     #[serde(deserialize_with = "leases", skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Vec<String>")]
     rejected: Option<Vec<String>>,

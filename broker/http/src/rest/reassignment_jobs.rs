@@ -116,7 +116,7 @@ document! {
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "Jobs")]
 struct JobListDocument {
-    /// The jobs, newest first.
+    /// Work that the cluster started automatically, followed by the other jobs, newest first.
     jobs: Vec<ReassignmentJobDocument>,
 }
 

@@ -86,7 +86,8 @@ document! {
         partition_count: usize = topic.partitions.len(),
         /// Number of replicas per partition.
         replication_factor: u32 = topic.replication_factor,
-        /// `ready`, or the number of partitions that have no leader or are under-replicated.
+        /// `ready`, or the number of partitions that have no leader or are under-replicated. `not changed` in
+        /// a dry run of a creation or update.
         status: String = status,
         /// The effective value of every setting, as a string.
         config: BTreeMap<String, String> = topic.config,

@@ -59,7 +59,8 @@ struct CreateUserBody {
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "UserChange")]
 struct UpdateUserBody {
-    /// The new password. Users can always change their own password.
+    /// The new password. Users need no permission to change their own password, unless they authenticate with
+    /// an API token.
     password: Option<String>,
     /// The new roles, which replace the current ones.
     roles: Option<Vec<String>>,

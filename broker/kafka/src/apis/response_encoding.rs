@@ -5,7 +5,7 @@ use bytes::Bytes;
 use crate::codec::{MessageVersion, WireField, Writer};
 use crate::request_header::{API_VERSIONS, RequestHeader};
 
-/// The action to take on the connection after a request. `BASE_MS` is the response message or, once encoded,
+/// The action to take on the connection after a request. `T` is the response message or, once encoded,
 /// its bytes.
 #[derive(Debug)]
 pub(crate) enum ResponseAction<T = Vec<Bytes>> {

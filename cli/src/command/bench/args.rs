@@ -83,7 +83,7 @@ pub(crate) struct ProducerTuningArgs {
     /// Compression: none, gzip, snappy, lz4 or zstd
     #[arg(long, short = 'z', default_value = "none", value_parser = clap::value_parser!(wire::record::Compression))]
     pub(crate) compression: wire::record::Compression,
-    /// Number of producers, each with its own connections
+    /// Number of producers, each with its own connections; `bench consume` and `bench e2e` always use one
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=256))]
     pub(crate) producers: u32,
 }

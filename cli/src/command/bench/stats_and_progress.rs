@@ -123,7 +123,8 @@ pub(super) struct LiveThroughputDisplay {
 }
 
 impl LiveThroughputDisplay {
-    /// Creates a meter that is drawn on the terminal unless `hidden` is set.
+    /// Creates a meter that is drawn on the terminal, unless `hidden` or `-q` is set or the output format is
+    /// not a table.
     pub(super) fn new(context: &CommandContext, hidden: bool) -> Self {
         let bar = if hidden || !context.out.is_human_readable() {
             ProgressBar::hidden()

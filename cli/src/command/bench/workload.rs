@@ -14,8 +14,7 @@ use super::stats_and_progress::{BenchRecordStats, LiveThroughputDisplay, Measure
 use crate::context::millis;
 use crate::exit_codes::CommandFailure;
 
-/// Maximum number of pending acknowledgements per channel; sending blocks at the limit. This is more than the
-/// number of small records that fit in the SDK's buffer.
+/// Maximum number of pending acknowledgements per channel; sending blocks at the limit.
 const ACK_CHANNEL_CAPACITY: usize = 64 << 10;
 /// Timer delay up to this limit is attributed to the local timer and excluded from the measured latency.
 const TIMER_SLACK: Duration = Duration::from_millis(2);
@@ -30,7 +29,8 @@ const STAMP_BYTES: usize = 16;
 #[derive(Debug, Clone)]
 pub(super) struct ProducerWorkload {
     topic: Arc<str>,
-    /// Number of partitions, which are filled round-robin, one batch at a time. `None` partitions by key.
+    /// Number of partitions, which are filled round-robin: one batch at a time, or one record at a time at a
+    /// fixed rate. `None` partitions by key.
     partitions: Option<u32>,
     sizes: Vec<usize>,
     /// Bytes to send to one partition before moving to the next.

@@ -172,8 +172,9 @@ impl<'a> GroupReader<'a> {
         Ok(())
     }
 
-    /// Returns true if this member has no partitions but may still receive those of a dead member, which stay
-    /// assigned until that member's session expires. Extends the idle timeout to cover that wait.
+    /// If this member has no partitions, extends the idle timeout to cover the other members' session
+    /// timeouts, because a dead member keeps its partitions until its session expires. Returns true if the
+    /// timeout was extended.
     async fn may_receive_partitions(&mut self, member: &GroupConsumer) -> bool {
         if !member.assignment().is_empty() {
             return false;

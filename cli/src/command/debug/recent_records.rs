@@ -42,7 +42,8 @@ async fn list_topics(context: &CommandContext) -> Result<Vec<String>, CommandFai
     Ok(topics.into_iter().map(|topic| topic.name).collect())
 }
 
-/// Reads the last `count` records of each partition of `topic` as NDJSON.
+/// Reads the records in the last `count` offsets of each partition of `topic` as NDJSON. Stops early at
+/// `MAX_BYTES_PER_TOPIC` or the timeout.
 async fn read_last_records(
     context: &CommandContext,
     topic: &str,

@@ -103,7 +103,7 @@ pub(crate) struct GroupCreateArgs {
     /// Topic to read, or a pattern such as 'pay.>'; can be repeated
     #[arg(long = "topic", value_name = "TOPIC", required = true, value_delimiter = ',', add = ArgValueCompleter::new(completion_candidates::topics))]
     pub(crate) topics: Vec<String>,
-    /// How the group distributes records. It cannot be changed to or from stream later
+    /// How the group distributes records. It cannot be changed later
     #[arg(long, value_enum)]
     pub(crate) mode: GroupMode,
     /// Initial position [default: earliest]

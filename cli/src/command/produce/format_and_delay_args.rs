@@ -35,7 +35,8 @@ pub(crate) struct DelayAndTtlArgs {
     /// Schedule delivery: the records appear in the topic at this time (UTC), for example 2026-12-24T18:00Z
     #[arg(long, value_name = "TIME", allow_hyphen_values = true, value_parser = parse_absolute_time)]
     pub(crate) at: Option<i64>,
-    /// Time to live (TTL): queues and subscriptions dead-letter the records after this duration
+    /// Time to live (TTL): after this duration, queues and subscriptions dead-letter the records, or drop
+    /// them if they have no dead-letter topic
     #[arg(long, value_name = "DURATION", value_parser = value_parse_and_format::parse_duration)]
     pub(crate) ttl: Option<Duration>,
 }

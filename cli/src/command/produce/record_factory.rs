@@ -52,8 +52,8 @@ impl ProducerRecordFactory {
     /// and partition.
     fn build_structured(&self, fields: StructuredRecordFields) -> Result<ProducerRecord, ApiError> {
         let Self { template, partitions, .. } = self;
-        // Keep the original partition only if the source topic had the same partition count. Otherwise new
-        // records with the same key could go to a different partition than this one.
+        // Keep the original partition unless the source topic is known to have a different partition count.
+        // In that case, new records with the same key could go to a different partition than this one.
         let same_partition_count = fields.source_partition_count.is_none_or(|count| count == *partitions);
         let partition = template.partition.or(fields.partition.filter(|_| same_partition_count));
         if let Some(partition) = partition.filter(|partition| partition >= partitions) {

@@ -22,7 +22,8 @@ pub(crate) struct DeliveryPolicyArgs {
     /// Initial and maximum retry backoff; the delay doubles after each failure [default: 1s..10m]
     #[arg(long, value_name = "FIRST..LONGEST")]
     pub(crate) backoff: Option<BackoffRange>,
-    /// Time to live (TTL): dead-letter records older than this, for example 1d, or none
+    /// Time to live (TTL), for example 1d, or none: older records are dead-lettered, or dropped if there is
+    /// no dead-letter topic
     #[arg(long, value_name = "DURATION", value_parser = value_parse_and_format::parse_duration_or_none)]
     pub(crate) ttl: Option<Duration>,
     /// Deliver only records that match this key or header filter, for example 'key = 7 and header.type ~

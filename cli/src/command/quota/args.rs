@@ -41,7 +41,7 @@ pub(crate) enum QuotaCommand {
     },
 }
 
-/// The value of a quota flag. `None` means unlimited.
+/// The value of a quota flag. `None` removes the limit, so the default of `*` applies if there is one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct QuotaFlagValue(pub(crate) Option<u64>);
 

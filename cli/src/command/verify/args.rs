@@ -53,7 +53,7 @@ pub(crate) struct VerifyRunArgs {
     /// Number of partitions of the topic
     #[arg(long, short, value_name = "N", default_value_t = 6, value_parser = clap::value_parser!(u32).range(1..=1_000))]
     pub(crate) partitions: u32,
-    /// Replication factor [default: 3, or the number of brokers if there are fewer]
+    /// Replication factor [default: 3, or the number of live brokers if there are fewer]
     #[arg(long = "rf", visible_alias = "replication-factor", value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) rf: Option<u32>,
     /// Number of writers; each has its own connection and sends about 100 records per second

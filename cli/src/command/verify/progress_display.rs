@@ -21,7 +21,7 @@ const LINE_INTERVAL: Duration = Duration::from_secs(10);
 const STALL_THRESHOLD: Duration = Duration::from_secs(3);
 
 /// Shows the workload's progress until `stop` is cancelled: a bar on a terminal, periodic lines otherwise,
-/// and nothing with `-q`.
+/// and nothing with `-q` or an output format other than a table.
 pub(super) async fn show(
     context: &CommandContext,
     progress: &ProgressCountersHandle,

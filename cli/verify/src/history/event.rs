@@ -109,7 +109,7 @@ impl Default for RunAssumptions {
     }
 }
 
-/// Deserializes the fields of `BASE_MS` from a JSON line.
+/// Deserializes the fields of `T` from a JSON line.
 pub(super) fn parse_json<'a, T: Deserialize<'a>>(line: &'a [u8]) -> Result<T, String> {
     serde_json::from_slice(line).map_err(|error| error.to_string())
 }

@@ -217,8 +217,9 @@ impl QueueTask {
         }
     }
 
-    /// Processes pending cancellations of delayed records. A record that is or was leased may already be in
-    /// its target topic and cannot be cancelled.
+    /// Processes pending cancellations of delayed records. A record that is ready, is leased or has had a
+    /// failed attempt cannot be cancelled, because it may be in its target topic already or is about to be
+    /// written.
     fn process_cancels(&mut self) {
         let id = self.queue.id;
         for (tp, offsets, response) in std::mem::take(&mut self.cancels) {

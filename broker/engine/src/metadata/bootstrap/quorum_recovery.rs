@@ -9,7 +9,7 @@
 //! 2. The survivor repeats the query itself, records the new recovery epoch in `meta.properties`, and
 //!    restarts.
 //! 3. Before it opens its metadata group, the survivor makes itself the only member
-//!    ([`super::recovery_epoch::settle`]).
+//!    (`recovery_epoch::complete_recovery`).
 //! 4. Its handshake carries the recovery epoch. A broker with an earlier epoch, whether it kept running or
 //!    returns later, quarantines its metadata, keeps its records, and joins like a new broker
 //!    ([`super::recovery_epoch::follow_later_epoch`]).

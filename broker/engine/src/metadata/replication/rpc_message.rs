@@ -131,7 +131,7 @@ pub(crate) enum MetaResponse {
     Accepted,
     /// The response to `Promise` and `Accept` if the receiver has already promised this higher ballot.
     BallotRejected(Ballot),
-    /// The response to `VoterRecoveryStatus`.
+    /// The response to `VoterStatus`.
     VoterStatus(VoterRecoveryStatus),
 }
 

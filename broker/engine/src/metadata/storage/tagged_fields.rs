@@ -27,12 +27,12 @@ impl TaggedFields {
         Ok(self)
     }
 
-    /// Decodes a field. Returns `None` if it is absent or is not a valid `BASE_MS`.
+    /// Decodes a field. Returns `None` if it is absent or is not a valid `T`.
     pub fn get<T: DeserializeOwned>(&self, tag: u32) -> Option<T> {
         self.0.get(&tag).and_then(|value| codec::decode(codec::FIELD, value).ok())
     }
 
-    /// Removes and decodes a field. Returns `None` if it was absent or was not a valid `BASE_MS`.
+    /// Removes and decodes a field. Returns `None` if it was absent or was not a valid `T`.
     pub(crate) fn take<T: DeserializeOwned>(&mut self, tag: u32) -> Option<T> {
         let value = self.get(tag);
         self.0.remove(&tag);

@@ -62,7 +62,7 @@ impl Replica {
     /// its successor has confirmed.
     ///
     /// # Errors
-    /// `NotLeader`, `NotReady`.
+    /// `NotLeader`, or `NoLeader` if no other leader is known.
     pub async fn confirm_leadership(&self, timeout: Duration) -> Result<(), ApiError> {
         let core = self.core();
         core.groups

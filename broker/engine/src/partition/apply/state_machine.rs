@@ -41,8 +41,8 @@ use crate::runtime::{InternalBrokerEvent, format_error_chain};
 /// Idle time after which a producer expires, measured by entry timestamps. Equal to the default retention, so
 /// that a producer is known for as long as its records exist.
 pub(crate) const PRODUCER_EXPIRY_MS: i64 = 7 * 24 * 3600 * 1000;
-/// Idle producers are expired at every entry whose Raft index is a multiple of this value, which is
-/// deterministic across replicas and restarts.
+/// An append with `IdleProducerAction::Expire` expires idle producers if its Raft index is a multiple of this
+/// value, which is deterministic across replicas and restarts.
 const EXPIRY_CHECK_ENTRIES: u64 = 1024;
 /// Maximum number of entries applied before the high watermark advances and responses are sent. Bounds
 /// latency when many entries are applied in a row.

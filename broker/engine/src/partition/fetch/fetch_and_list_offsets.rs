@@ -168,10 +168,11 @@ impl Replica {
         }
     }
 
-    /// Looks up an offset. [`OffsetSpec::Latest`] is confirmed by a quorum.
+    /// Looks up an offset. `OffsetSpec::Latest` and `OffsetSpec::End` are confirmed by a quorum.
     ///
     /// # Errors
-    /// As [`Replica::read_index`] for the latest offset, otherwise [`ErrorCode::StorageFault`].
+    /// As `Replica::read_index` for `Latest` and `End`. A lookup by timestamp fails if the log cannot be
+    /// read, typically with `ErrorCode::StorageFault`.
     pub async fn list_offset(&self, spec: OffsetSpec, deadline: Instant) -> Result<ListedOffset, ApiError> {
         let core = self.core();
         let listed = |offset, timestamp_ms| ListedOffset { offset, timestamp_ms, leader_epoch: core.epoch() };

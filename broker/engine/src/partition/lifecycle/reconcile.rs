@@ -188,7 +188,7 @@ async fn reconcile_groups(
 }
 
 /// Returns true if a group needs no more work: either no replica is desired and none is open, or the desired
-/// replica is open, is not corrupt, and its partition has had a leader.
+/// replica is open, is not corrupt, and the image shows a leader for its partition.
 fn is_reconciled(
     shared: &PartitionManagerContext,
     group: RaftGroupId,

@@ -104,10 +104,11 @@ impl BatchOutcome {
     }
 }
 
-/// Reply of `apply` for one entry: one outcome per batch, in order. Empty for entries without batches.
+/// Reply of `apply` for one entry: one outcome per batch or transaction change, in order. A
+/// `SetInitialOffset` that took effect has one outcome. Empty for all other entries.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct EntryApplyReply {
-    /// One outcome per batch.
+    /// One outcome per batch or transaction change.
     pub outcomes: Vec<BatchOutcome>,
 }
 

@@ -71,7 +71,8 @@ pub(crate) struct WrittenBatchPosition {
     pub duplicate: bool,
 }
 
-/// A chunk of a produce request that is waiting to be proposed. At most one entry in size.
+/// A chunk of a produce request that is waiting to be proposed. Fits the entry size limit, unless it is a
+/// single larger batch.
 #[derive(Debug)]
 pub(crate) struct QueuedProduceChunk {
     /// The batches, in order. The proposer drops them once the entry has a copy.

@@ -46,8 +46,8 @@ pub(crate) struct VoterProgress {
     pub alive: bool,
 }
 
-/// Maximum number of samples. With one sample per 200 ms they cover the longest useful `replica.lag_max_ms`;
-/// the oldest sample is kept as the base of the comparison.
+/// Maximum number of samples. With one sample per 200 ms they cover about 100 seconds of continuous writes,
+/// ten times the default `replica.lag_max_ms`. Beyond that, the oldest sample is dropped.
 const SAMPLES_MAX: usize = 512;
 
 /// History of a leader's log in one term, from which the followers' lag in bytes and in time is computed.

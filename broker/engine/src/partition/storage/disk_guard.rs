@@ -8,8 +8,8 @@
 //! | less than a quarter of the reserve, at most 256 MiB | followers accept no more records |
 //! | less than an eighth of the reserve | nothing more is written to segments, and entries wait in the WAL |
 //!
-//! The last eighth is kept for checkpoints, state files and votes. They are small, and no space can be freed
-//! without them.
+//! The last eighth, at most 128 MiB, is kept for checkpoints, state files and votes. They are small, and no
+//! space can be freed without them.
 
 use std::error::Error;
 use std::path::PathBuf;
@@ -45,9 +45,10 @@ pub enum DiskSpaceState {
 /// `reject_percent` of the disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FreeSpaceThresholds {
-    /// Produce requests are rejected when fewer bytes are free.
+    /// The reject threshold in bytes. Applies if it is smaller than `reject_percent` of the filesystem.
     pub reject_bytes: u64,
-    /// Produce requests are rejected when less than this percentage (0 to 100) of the filesystem is free.
+    /// The reject threshold as a percentage (0 to 100) of the filesystem. Applies if it is smaller than
+    /// `reject_bytes`.
     pub reject_percent: u64,
 }
 
@@ -266,7 +267,7 @@ impl DiskGuard {
     }
 
     /// Reserves space for a snapshot transfer, or returns `None` if there is not enough. A new replica must
-    /// leave the whole reserve free, and an existing replica only the critical threshold.
+    /// leave the whole reserve plus an eighth free, and an existing replica only the critical threshold.
     pub(crate) fn reserve_for_copy(
         &self,
         bytes: u64,

@@ -336,7 +336,8 @@ async fn free_wal_file(shared: &Arc<PartitionManagerContext>, file: u64) -> Resu
     let mut any_released = false;
     for replica in shared.replicas.all_by_group() {
         let log = &replica.core().log;
-        // If the lock is taken, a snapshot is being installed that replaces these segments.
+        // If the lock is taken, a snapshot installation, a compaction step or another flush is using these
+        // files. A later pass retries.
         let Ok(_files) = log.files.clone().try_lock_owned() else { continue };
         let reader = log.reader();
         if !shared.is_open(&replica) || !reader.uses_wal_file(file) {
@@ -380,7 +381,7 @@ fn sync_and_write_state(
 }
 
 /// Lets Raft purge the entries covered by the flushed state. While the WAL has space, a leader keeps entries
-/// that a lagging voter still needs, because entries are cheaper to send than segments.
+/// that a lagging follower or learner still needs, because entries are cheaper to send than segments.
 async fn purge_raft_log(replica: Arc<Replica>, under_pressure: bool) {
     let core = replica.core();
     let Some(index) = core.log.durable().and_then(|durable| Some(durable.last_applied?.index)) else {

@@ -14,7 +14,8 @@ use super::compaction_state::CompactionState;
 use crate::partition::transaction::state::PartitionTransactions;
 use crate::queue::QueueAckStates;
 
-/// Format version without segment append times. Used for state files and for brokers at feature level 1.
+/// Format version without segment append times. Used for state files and for snapshot offers below feature
+/// level `SECOND_RELEASE`, unless the content requires a later version.
 const VERSION: u8 = 1;
 /// Format version that adds segment append times.
 const VERSION_TIMES: u8 = 2;

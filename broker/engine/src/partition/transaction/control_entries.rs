@@ -35,8 +35,8 @@ impl Replica {
     /// Opens the producer's transaction `number` on this partition, which allows the producer to write to it.
     ///
     /// # Errors
-    /// `TransactionNotOpen` if the transaction has ended. `NotLeader` is definite. After `OutcomeUnknown` the
-    /// transaction may still be opened.
+    /// `TransactionNotOpen` if the transaction has ended or the producer has another one open. `NotLeader` is
+    /// definite. After `OutcomeUnknown` the transaction may still be opened.
     pub async fn open_transaction(
         &self,
         producer: ProducerIdentity,

@@ -256,7 +256,8 @@ impl ClusterTime {
     }
 
     /// The time that decides whether a delayed record is due, as Unix time in milliseconds. Of two candidate
-    /// times it is the earlier one, so that one fast clock among several releases nothing early.
+    /// times it is the earlier one, so that one fast clock among several releases nothing early. During an
+    /// unconfirmed jump it is the later one.
     #[must_use]
     pub fn for_release(&self) -> i64 {
         self.reading().release_ms()

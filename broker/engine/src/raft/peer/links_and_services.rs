@@ -50,7 +50,8 @@ pub(crate) struct PeerTransportState {
     pub(crate) reserve_wal: ReserveWalSpaceFn,
     services: Mutex<BTreeMap<u8, Arc<dyn PeerService>>>,
     links: Mutex<LinkTable>,
-    /// Groups whose leader died or restarted, with that leader's term. See the `elections` module.
+    /// Groups whose leader is known to be lost even if its broker is alive, with that leader's term. See the
+    /// `election_scheduler` module.
     lost_leaders: Mutex<BTreeMap<u64, u64>>,
     /// Groups in which another voter has a longer log and should become leader, with the time at which that
     /// was observed.

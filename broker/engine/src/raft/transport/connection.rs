@@ -11,7 +11,7 @@
 //! |      8 |     1 | request: 1 control, 2 bulk; response: 3 accepted, 4 rejected             |
 //! |      9 |     3 | reserved, 0                                                              |
 //! |     12 |     4 | length of the body                                                       |
-//! |     16 |     … | body: a [`InvalidHello`], or the reason for a rejection as text                 |
+//! |     16 |     … | body: a [`Hello`], or the reason for a rejection as text                 |
 //!
 //! Integers are little-endian. A connection without a valid handshake is closed before any frame is read.
 
@@ -161,14 +161,14 @@ pub(crate) async fn dial(
 pub(crate) enum HandshakeRejection {
     /// The peer receives this reason.
     Reason(String),
-    /// The peer's data is outdated. It receives this broker's [`InvalidHello`] as proof, and then the
-    /// connection is closed. Given only a reason, the peer would keep running on its outdated data.
+    /// The peer's data is outdated. It receives this broker's `Hello` as proof, and then the connection is
+    /// closed. Given only a reason, the peer would keep running on its outdated data.
     Outdated(Box<Hello>),
 }
 
 /// The server side of the handshake: validates peers and takes ownership of accepted connections.
 pub(crate) trait PeerAcceptor: Send + Sync + 'static {
-    /// Validates a peer's handshake. Returns this broker's own [`InvalidHello`], or the rejection to send.
+    /// Validates a peer's handshake. Returns this broker's own `Hello`, or the rejection to send.
     fn validate_hello(&self, peer_hello: &Hello) -> Result<Hello, HandshakeRejection>;
     /// Takes ownership of an accepted connection. Requests arrive on `incoming`, and replies are sent through
     /// `responses`.

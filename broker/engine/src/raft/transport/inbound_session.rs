@@ -43,8 +43,8 @@ const MAX_CONCURRENT_REQUESTS: usize = 16 << 10;
 /// With no replies at all, two brokers with a one-way network partition would repeatedly declare each other
 /// dead.
 const HEARTBEATS_PER_REPLY: u32 = 3;
-/// A follower that has had no contact from its leader for this long accepts a candidate's claim that the
-/// leader is gone.
+/// A follower that rejects a candidate whose log is behind considers its own leader lost if it has had no
+/// contact from that leader for this long.
 const LEADER_SILENCE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Maximum time that an append waits for WAL space. Longer than a flush that frees space takes.
 const WAL_SPACE_TIMEOUT: Duration = Duration::from_secs(3);

@@ -369,7 +369,7 @@ where
     /// entries and starts where the previous request ended, so the previous response covers it. Partition
     /// followers may receive the commit index one heartbeat later, but metadata followers may not, because
     /// brokers act on committed metadata. openraft counts the previous response for this request too, which
-    /// is why reads confirm leadership separately (see the `read_index` module).
+    /// is why reads confirm leadership separately (see the `leadership_confirmation` module).
     fn is_commit_only(&self, append: &AppendRequestBody) -> bool {
         let follows = self.last_sent == Some(append.prev_log_id);
         follows && append.entries.is_empty() && !self.client.is_heartbeat && !is_metadata(self.client.group)

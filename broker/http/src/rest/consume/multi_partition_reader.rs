@@ -357,7 +357,8 @@ impl MultiPartitionReader {
         self.refresh_metadata();
     }
 
-    /// Returns true if the partition is being read and is known not to have reached `offset` yet.
+    /// Returns true if the partition is being read and `offset` is at or beyond its last known high
+    /// watermark.
     pub(crate) fn is_beyond_end(&self, tp: &TopicPartition, offset: u64) -> bool {
         self.partitions.get(tp).and_then(|state| state.known_end).is_some_and(|end| offset >= end)
     }

@@ -27,7 +27,8 @@ use crate::rest::record_json::RecordWithTopicPartition;
 const CHUNK_BYTES: usize = 256 << 10;
 /// Upper bound on the `wait` parameter.
 pub(crate) const WAIT_MAX: Duration = Duration::from_secs(20);
-/// Maximum number of partitions per reader. Limited because a cursor lists all of them.
+/// Maximum number of partitions that a reader reads from one topic. Limited because a cursor lists all of
+/// them.
 const PARTITIONS_MAX: usize = 1_000;
 /// A stream sends a keep-alive after this long without records. The broker detects a disconnected client only
 /// by writing to it.

@@ -285,8 +285,8 @@ impl RestOperation {
     pub(crate) fn into_route(self, api: &Api, max_body_bytes: u64) -> Route {
         let (api, Self { spec, handler }) = (api.clone(), self);
         let (query_params, accepts_body) = (spec.parameters, !spec.body.is_empty());
-        // Other operations use the shorter metadata timeout, so that they fail quickly when there is no
-        // metadata quorum.
+        // Unless an operation handles records or asks for the long timeout, it uses the shorter metadata
+        // timeout, so that it fails quickly when there is no metadata quorum.
         let has_long_timeout = spec.has_long_timeout || spec.tag == MESSAGES_TAG;
         let timeout = if has_long_timeout { REQUEST_TIMEOUT } else { DEFAULT_METADATA_TIMEOUT };
         let route = Route::new(spec.method, spec.path, ROUTE_TIMEOUT, move |http_request| {

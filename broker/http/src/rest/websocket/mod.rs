@@ -1,5 +1,5 @@
 //! The WebSocket endpoint: delivers records to the client and accepts its acknowledgements and produced
-//! records. [`messages_and_socket`](frames) defines the messages.
+//! records. `messages_and_socket` defines the messages.
 //!
 //! A client that stops reading slows down only itself: nothing more is fetched for it until it resumes.
 
@@ -344,7 +344,8 @@ impl WebSocketSession {
         }
     }
 
-    /// Acknowledges filtered-out records on the client's behalf.
+    /// Moves past filtered-out records: acknowledges them on the client's behalf in a group, and advances the
+    /// cursor otherwise.
     fn skip_filtered(&mut self) -> Result<(), HttpProblem> {
         if self.reader.filter.is_none() {
             return Ok(());

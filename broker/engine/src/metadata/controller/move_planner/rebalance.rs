@@ -81,8 +81,8 @@ fn tolerance_margin(brokers: &[(u64, BrokerId)], percent: u64) -> u64 {
     (total / (brokers.len() as u64).max(1)).saturating_mul(percent) / 100
 }
 
-/// Returns the (source, destination) pairs whose loads differ by more than `tolerance_margin`, starting with
-/// the most loaded source and the least loaded destination.
+/// Returns the (source, destination) pairs whose loads differ by more than `margin`, starting with the most
+/// loaded source and the least loaded destination.
 fn imbalanced_pairs(
     brokers: &[(u64, BrokerId)],
     margin: u64,
