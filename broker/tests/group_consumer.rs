@@ -626,6 +626,22 @@ async fn invalid_config_and_subscriptions_return_specific_errors() {
     broker.stop().await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn transaction_rejects_records_with_a_delay_or_ttl() {
+    let broker = start().await;
+    broker.topic("t", 1).await;
+    let client = client(&broker).await;
+    let mut transaction = client.producer(ProducerConfig::default()).unwrap().begin();
+    let (record, hour) = (ProducerRecord::new("t", "a"), Duration::from_secs(3600));
+    for timed in [record.clone().delay(hour), record.clone().ttl(hour)] {
+        let error = transaction.send(timed).unwrap_err();
+        assert!(error.to_string().contains("cannot be part of a transaction"), "{error}");
+    }
+    transaction.send(record).unwrap();
+    transaction.commit().await.unwrap();
+    broker.stop().await;
+}
+
 /// A consumer that has read everything has no lag, although a transaction marker occupies an offset that is
 /// never delivered.
 #[tokio::test(flavor = "multi_thread")]

@@ -12,6 +12,7 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::pb;
 
+use super::record::RecordDelayAndTtl;
 use super::{Producer, ProducerRecord};
 use crate::any_broker_rpc::call_any_broker;
 use crate::error::{ClientError, SendError};
@@ -72,9 +73,13 @@ impl Transaction {
     /// Adds a record to the transaction.
     ///
     /// # Errors
-    /// Returns [`SendError::Refused`] if the record would exceed the transaction's size limit. Previously
-    /// added records remain in the transaction.
+    /// Returns [`SendError::Refused`] if the record would exceed the transaction's size limit, or if it has a
+    /// delay, delivery time or TTL. Previously added records remain in the transaction.
     pub fn send(&mut self, record: ProducerRecord) -> Result<(), SendError> {
+        if RecordDelayAndTtl::from_headers(&record.headers).is_some() {
+            let message = "records with a delay, delivery time or TTL cannot be part of a transaction";
+            return Err(SendError::Refused(ApiError::new(ErrorCode::InvalidRequest, message)));
+        }
         let length = |part: &Option<Bytes>| part.as_ref().map_or(0, Bytes::len);
         let headers: usize =
             record.headers.iter().map(|(name, value)| name.len() + value.len() + ENCODING_OVERHEAD).sum();

@@ -7,7 +7,7 @@
 //! never.
 //!
 //! To add an invariant, create a file for it and add a row to `InvariantChecker::default`. Its tests should
-//! use `WorkloadPreset` to construct the violations that it must detect. If no existing event has the required
+//! use `InvariantFixture` to construct the violations that it must detect. If no existing event has the required
 //! information, add a variant to `InternalBrokerEvent` and emit it in the broker.
 
 mod applies_only_committed;

@@ -36,7 +36,7 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 /// The reason why a broker exited without being killed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum ExitReason {
-    /// The broker triggered [`Fatal`].
+    /// The broker triggered a fatal shutdown.
     Fatal(String),
     /// The broker failed to start.
     StartFailed(String),

@@ -13,7 +13,7 @@
 //! transfer reply    0 u8 accepted | 1 u8 refused
 //! snapshot offer    vote, last log id?, log id? of the membership, membership, offer
 //! snapshot reply    vote
-//! error             code u8, UTF-8 text
+//! error             UTF-8 text
 //! ```
 //!
 //! In a request, the target replica's ID (u64) precedes the body shown above, and also the body of a snapshot
