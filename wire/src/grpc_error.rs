@@ -34,6 +34,17 @@ impl From<ApiError> for pb::ErrorDetail {
     }
 }
 
+/// Lists the rejected settlements by their index in the request.
+impl From<Vec<Result<(), ApiError>>> for pb::SettleResponse {
+    fn from(results: Vec<Result<(), ApiError>>) -> Self {
+        let rejected = (0..).zip(results).filter_map(|(at, result)| {
+            let error = result.err()?;
+            Some(pb::SettleError { at, error: Some(error.into()) })
+        });
+        Self { refused: rejected.collect() }
+    }
+}
+
 impl From<pb::ErrorDetail> for ApiError {
     fn from(detail: pb::ErrorDetail) -> Self {
         Self {

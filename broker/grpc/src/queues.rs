@@ -152,7 +152,7 @@ calls! {
         let pending = self.deliveries.prepare_settlements(&request.settlements);
         let results = self.api.queues.settle(&context, request).await?;
         self.deliveries.apply_results(pending, &results);
-        Ok(Response::new(queues::settle_response(results)))
+        Ok(Response::new(pb::SettleResponse::from(results)))
     }
 }
 

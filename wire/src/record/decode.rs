@@ -28,6 +28,14 @@ pub struct OwnedRecord {
     pub headers: Vec<(String, Bytes)>,
 }
 
+#[cfg(feature = "grpc")]
+impl From<OwnedRecord> for crate::pb::StoredRecord {
+    fn from(OwnedRecord { offset, timestamp_ms, key, value, headers }: OwnedRecord) -> Self {
+        let record = crate::pb::Record { key, value, timestamp_ms, ..Default::default() };
+        Self { offset: offset.0, record: Some(record.with_headers(headers)) }
+    }
+}
+
 /// Validates and decodes exactly one batch.
 ///
 /// # Errors

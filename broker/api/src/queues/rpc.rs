@@ -62,7 +62,7 @@ pub(crate) async fn handle_rpc(api: &QueueLayer, method: u8, body: Bytes) -> Res
                     let settlements = request.settlements.into_iter().map(Settlement::try_from);
                     let settlements =
                         settlements.collect::<Result<Vec<_>, _>>().map_err(|error| error.to_string())?;
-                    Ok(settled_to_proto(api.settle_local(queue.id, settlements).await))
+                    Ok(pb::SettleResponse::from(api.settle_local(queue.id, settlements).await))
                 }
                 Err(error) => Err(error),
             })
@@ -276,12 +276,10 @@ fn receive_from_proto(request: pb::ReceiveRequest) -> ReceiveRequest {
 
 impl From<LeasedRecord> for pb::LeasedRecord {
     fn from(leased: LeasedRecord) -> Self {
-        let OwnedRecord { offset, timestamp_ms, key, value, headers } = Arc::unwrap_or_clone(leased.record);
-        let record = pb::Record { key, value, timestamp_ms, ..pb::Record::default() }.with_headers(headers);
         Self {
             topic: leased.topic,
             partition: leased.partition.0,
-            record: Some(pb::StoredRecord { offset: offset.0, record: Some(record) }),
+            record: Some(pb::StoredRecord::from(Arc::unwrap_or_clone(leased.record))),
             lease: leased.lease,
             attempt: leased.attempt,
             lease_until_ms: leased.lease_until_ms,
@@ -340,14 +338,6 @@ impl TryFrom<pb::Settlement> for Settlement {
         };
         Ok(Self { lease: settlement.lease, outcome })
     }
-}
-
-/// Converts settlement results to a response, which lists only the rejected settlements.
-fn settled_to_proto(results: Vec<Result<(), ApiError>>) -> pb::SettleResponse {
-    let rejected = (0..).zip(results).filter_map(|(index, result)| {
-        result.err().map(|error| pb::SettleError { at: index, error: Some(error.into()) })
-    });
-    pb::SettleResponse { refused: rejected.collect() }
 }
 
 impl From<WebhookHealthReport> for pb::EndpointState {

@@ -8,7 +8,7 @@ use wire::api_error::ApiError;
 use wire::ids::{LeaderEpoch, Offset, PartitionIndex};
 use wire::limits::INFLATED_BYTES_MAX;
 use wire::pb;
-use wire::record::{BatchHeader, OwnedRecord, decode_records, dense};
+use wire::record::{BatchHeader, decode_records, dense};
 
 use super::check_partition_count;
 
@@ -147,7 +147,7 @@ fn plain_records(
                 continue;
             }
             let record_offset = record.offset;
-            let record = record_to_proto(record);
+            let record = pb::StoredRecord::from(record);
             if !budget.try_reserve(record.encoded_len() + RECORD_OVERHEAD_BYTES) {
                 return Ok((records, Some(record_offset)));
             }
@@ -155,15 +155,4 @@ fn plain_records(
         }
     }
     Ok((records, None))
-}
-
-/// Converts a stored record to its protobuf form.
-pub(crate) fn record_to_proto(record: OwnedRecord) -> pb::StoredRecord {
-    let plain = pb::Record {
-        key: record.key,
-        value: record.value,
-        timestamp_ms: record.timestamp_ms,
-        ..Default::default()
-    };
-    pb::StoredRecord { offset: record.offset.0, record: Some(plain.with_headers(record.headers)) }
 }

@@ -8,7 +8,6 @@ use api::{
 };
 use wire::pb;
 
-use super::super::fetch::record_to_proto;
 use super::super::produce::pending_record_to_proto;
 
 pub(crate) fn dead_letter_query(request: pb::ListDeadLettersRequest) -> DeadLetterQuery {
@@ -30,7 +29,7 @@ pub(crate) fn dead_letters_response(page: DeadLetterListing) -> pb::ListDeadLett
 fn dead_letter(dead_letter: DeadLetter) -> pb::DeadLetter {
     let DeadLetter { id, topic_partition: _, record, reason, attempts, error, origin, queue, time_ms } =
         dead_letter;
-    let record = Some(record_to_proto(record));
+    let record = Some(pb::StoredRecord::from(record));
     pb::DeadLetter { id, record, reason, attempts, error, origin, queue, time_ms }
 }
 
@@ -63,7 +62,7 @@ pub(crate) fn trace_response(
         what: description,
     };
     pb::TraceRecordResponse {
-        record: Some(record_to_proto(Arc::unwrap_or_clone(record))),
+        record: Some(pb::StoredRecord::from(Arc::unwrap_or_clone(record))),
         steps: steps.into_iter().map(step).collect(),
     }
 }

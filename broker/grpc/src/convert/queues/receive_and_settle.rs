@@ -66,15 +66,6 @@ pub(crate) fn settle_request(request: pb::SettleRequest) -> Result<SettleRequest
     Ok(SettleRequest { queue: request.queue, settlements: settlements.collect::<Result<_, _>>()? })
 }
 
-/// Builds a settle response, which lists the rejected settlements by index.
-pub(crate) fn settle_response(results: Vec<Result<(), ApiError>>) -> pb::SettleResponse {
-    let rejected = (0..).zip(results).filter_map(|(at, result)| {
-        let error = result.err()?;
-        Some(pb::SettleError { at, error: Some(error.into()) })
-    });
-    pb::SettleResponse { refused: rejected.collect() }
-}
-
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;
@@ -123,7 +114,7 @@ mod tests {
     #[test]
     fn rejected_settlements_are_identified_by_index() {
         let lost = || Err(ApiError::new(ErrorCode::LeaseLost, "the lease expired"));
-        let response = settle_response(vec![Ok(()), lost(), Ok(()), lost()]);
+        let response = pb::SettleResponse::from(vec![Ok(()), lost(), Ok(()), lost()]);
         assert_eq!(response.refused.iter().map(|rejected| rejected.at).collect::<Vec<_>>(), [1, 3]);
     }
 }
