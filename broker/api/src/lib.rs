@@ -24,6 +24,7 @@
 
 mod access;
 mod cluster;
+mod duration;
 mod frontend;
 mod groups;
 mod metrics;

@@ -9,9 +9,10 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::{BrokerId, Generation, MemberEpoch, MemberId, TopicPartition};
 
+use crate::duration::millis_u32;
 use crate::groups::member_assignment_view::MemberAssignment;
 use crate::groups::subscription_authorization::RequestedSubscription;
-use crate::groups::{ConsumerGroupLayer, find_member, member_assignment_view, saturating_millis, validate};
+use crate::groups::{ConsumerGroupLayer, find_member, member_assignment_view, validate};
 use crate::{Operation, RequestContext};
 
 /// A heartbeat long-polls for at most the session timeout divided by this, so that the next heartbeat still
@@ -174,7 +175,7 @@ impl ConsumerGroupLayer {
                 generation: view.group.generation,
                 session_timeout_ms,
                 heartbeat_interval_ms: u32::try_from(interval_ms).unwrap_or(u32::MAX),
-                lease_ms: saturating_millis(lease),
+                lease_ms: millis_u32(lease),
                 assignment: member_assignment_view::member_assignment(&image, &view, epoch),
                 coordinator: self.coordinator(),
             })
@@ -247,7 +248,7 @@ impl ConsumerGroupLayer {
                     return Ok(HeartbeatReply {
                         epoch,
                         generation: view.group.generation,
-                        lease_ms: saturating_millis(lease),
+                        lease_ms: millis_u32(lease),
                         assignment: has_changed.then(|| member_assignment_view::member_assignment(&image, &view, epoch)),
                         coordinator: self.coordinator(),
                     });

@@ -159,7 +159,3 @@ fn find_member<'a>(
     let member = entry.group.members.get(&id).ok_or(GroupError::UnknownMember { member: id })?;
     Ok(BorrowedGroupMember { group_id: group, group: &entry.group, entry, id, member })
 }
-
-fn saturating_millis(duration: Duration) -> u32 {
-    u32::try_from(duration.as_millis()).unwrap_or(u32::MAX)
-}

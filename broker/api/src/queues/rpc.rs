@@ -14,6 +14,7 @@ use wire::ids::{BrokerId, Offset, PartitionIndex, TopicPartition};
 use wire::record::OwnedRecord;
 use wire::{internal, pb};
 
+use crate::duration::{millis, millis_u32};
 use crate::queues::{
     AdminAckStateChange, DelayedRecordDueEntry, LeaderQueueReport, QueueLayer, QueueReportOptions,
 };
@@ -147,7 +148,7 @@ impl QueueLayer {
         until: Instant,
     ) -> Result<(), ApiError> {
         let wait = until.saturating_duration_since(Instant::now());
-        let wait_ms = u32::try_from(wait.as_millis()).unwrap_or(u32::MAX);
+        let wait_ms = millis_u32(wait);
         let rpc_request =
             pb::ReceiveRequest { queue: queue.to_owned(), wait_ms, ..pb::ReceiveRequest::default() };
         let response = self.routing.call_peer_bulk::<pb::ReceiveResponse>(
@@ -241,14 +242,6 @@ impl QueueLayer {
             .await
             .map(drop)
     }
-}
-
-fn millis(duration: Duration) -> u64 {
-    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
-}
-
-fn millis_u32(duration: Duration) -> u32 {
-    u32::try_from(duration.as_millis()).unwrap_or(u32::MAX)
 }
 
 fn receive_to_proto(request: &ReceiveRequest) -> pb::ReceiveRequest {

@@ -13,6 +13,7 @@ use wire::ids::GroupId;
 use wire::topic_name;
 use wire::topic_pattern::TopicPattern;
 
+use crate::duration::{millis, millis_u32};
 use crate::groups;
 use crate::queues::request_response_types::{PushSettingsUpdate, QueueSettingsUpdate};
 use crate::records::fetch_filter::parse_filter;
@@ -61,14 +62,6 @@ pub(crate) fn lease_duration(duration: Duration) -> Result<Duration, ApiError> {
 
 pub(crate) fn backoff_too_long(delay: Duration) -> ApiError {
     invalid(format!("invalid retry backoff {delay:?}: must be at most 7 days"))
-}
-
-fn millis(duration: Duration) -> u64 {
-    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
-}
-
-fn millis_u32(duration: Duration) -> u32 {
-    u32::try_from(duration.as_millis()).unwrap_or(u32::MAX)
 }
 
 /// Applies an update to the settings and validates the result.

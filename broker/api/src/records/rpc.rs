@@ -12,6 +12,7 @@ use wire::ids::{BrokerId, LeaderEpoch, Offset, PartitionIndex, RaftIndex, TopicP
 use wire::pb;
 use wire::record::split_batches;
 
+use crate::duration::millis_u32;
 use crate::records::RecordsLayer;
 use crate::records::fetch_filter::parse_filter;
 use crate::records::topics::data_loss_estimate::{CountExpiredRequest, CountExpiredResponse};
@@ -142,10 +143,6 @@ impl RecordsLayer {
     }
 }
 
-fn saturating_millis(duration: Duration) -> u32 {
-    u32::try_from(duration.as_millis()).unwrap_or(u32::MAX)
-}
-
 fn saturating_u32(bytes: usize) -> u32 {
     u32::try_from(bytes).unwrap_or(u32::MAX)
 }
@@ -170,7 +167,7 @@ pub(crate) fn produce_to_proto(
     pb::ProduceRequest {
         correlation_id: 0,
         acks: acks_to_proto(produce.acks).into(),
-        timeout_ms: saturating_millis(timeout),
+        timeout_ms: millis_u32(timeout),
         partitions: vec![item],
     }
 }
@@ -253,7 +250,7 @@ pub(crate) fn fetch_to_proto(request: &FetchRequest, wait: Duration) -> pb::Fetc
         partitions: partitions.collect(),
         min_bytes: saturating_u32(request.min_bytes),
         max_bytes: saturating_u32(request.max_bytes),
-        max_wait_ms: saturating_millis(wait),
+        max_wait_ms: millis_u32(wait),
         plain: false,
         gaps: true,
         filter: request.filter.as_ref().map(|filter| filter.text().to_owned()).unwrap_or_default(),
