@@ -46,7 +46,8 @@ section! {
         /// Failure domain of this broker (rack, zone or host). The replicas of a partition are spread across
         /// failure domains.
         pub rack: String as StringSetting [AllowedRange::Any] = String::new();
-        /// Number of threads that serve requests. There is no benefit in exceeding the number of CPU cores.
+        /// Number of threads that run requests and background tasks. Blocking I/O uses separate threads.
+        /// There is no benefit in exceeding the number of CPU cores.
         pub worker_threads: u32 as U32Setting [AllowedRange::Between(1, 256)] = 2;
         /// Delay before a graceful shutdown begins. During the delay the broker keeps serving requests while
         /// `/health/ready` reports that it is not ready, so that load balancers stop routing clients to it

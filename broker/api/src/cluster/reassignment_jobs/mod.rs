@@ -184,7 +184,7 @@ impl Api {
                 if !entry.draining {
                     return Err(ApiError::new(
                         ErrorCode::Conflict,
-                        format!("broker {broker} is not drained"),
+                        format!("cannot undrain broker {broker}: it is not draining or drained"),
                     )
                     .reason("the broker is already eligible for replicas"));
                 }
