@@ -3,7 +3,7 @@
 //!
 //! Every command follows the same conventions. Data goes to standard output in the format selected by `-o`.
 //! Messages for the user go to standard error. Errors have a code, a reason and a hint. The exit code is
-//! meaningful to scripts (see [`exit_codes`](mod@exit)).
+//! meaningful to scripts (see [`exit_codes`]).
 
 mod args;
 mod backslash_escapes;

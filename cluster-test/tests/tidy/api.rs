@@ -181,7 +181,8 @@ fn invalid_request_methods_are_detected() {
 /// RPCs between brokers use the same messages.
 const PROTOBUF_FREE_PATHS: &[&str] =
     &["broker/api/src/", "broker/engine/src/", "broker/http/src/", "broker/src/"];
-const PEER_RPC_FILES: &[&str] = &["/rpc.rs", "api/src/routing/peer_rpc.rs"];
+const PEER_RPC_FILES: &[&str] =
+    &["/rpc.rs", "api/src/routing/peer_rpc.rs", "api/src/groups/offset_range_rpc.rs"];
 
 #[test]
 fn protobuf_types_are_confined_to_grpc_frontend_and_peer_rpc() {

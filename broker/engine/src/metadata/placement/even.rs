@@ -1,7 +1,7 @@
 //! Even replica placement. Replicas are balanced within their topic first, and across all topics second.
 //!
 //! Placement is deterministic: the same brokers and topic produce the same assignment on every broker.
-//! Clusters below feature level [`crate::metadata::feature_level::SECOND`] use [`super::hash_ring`] instead.
+//! Clusters below feature level [`crate::metadata::feature_level::SECOND_RELEASE`] use [`super::hash_ring`] instead.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;

@@ -1,4 +1,4 @@
-//! Replica placement for clusters below feature level [`crate::metadata::feature_level::SECOND`]: a rack-aware consistent-hash
+//! Replica placement for clusters below feature level [`crate::metadata::feature_level::SECOND_RELEASE`]: a rack-aware consistent-hash
 //! ring with virtual nodes and bounded load. It balances across all topics, not within each topic.
 //!
 //! Placement is deterministic: the same candidates and topic produce the same assignment on every broker. The
