@@ -2,4 +2,4 @@
 
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|frame: &[u8]| kafka_server::replay(frame));
+libfuzzer_sys::fuzz_target!(|frame: &[u8]| kafka_server::fuzz_request(frame));
