@@ -58,6 +58,10 @@ chaos-report:
 sim-many:
     cargo run --release --locked -p cluster-test --bin sim -- --seeds "$((16#$(git rev-parse --short=6 HEAD) % 1000000))..$((16#$(git rev-parse --short=6 HEAD) % 1000000 + 80))" --secs 30 --nodes 3,5 --jobs 2
 
+# Simulate a cluster of 100 brokers under faults: `just sim-large`, `just sim-large --seeds 3..6`.
+sim-large *ARGS="--seeds 0..2":
+    cargo run --release --locked -p cluster-test --bin sim -- --nodes 100 --secs 15 --patience 3600 {{ARGS}}
+
 # Fuzz the Kafka request parser for SECONDS. Failing inputs are saved in broker/kafka/fuzz/artifacts.
 fuzz SECONDS="60":
     bash broker/kafka/fuzz/run {{SECONDS}}

@@ -19,7 +19,7 @@ use super::initial_partition_states::{rotate_leaders, start_mid_batch};
 use super::kafka_client::KafkaConsumer;
 use super::network_adapters::SimConnector;
 use super::plan::{InitialPartitionState, SimPlan};
-use super::reassignments::stabilize_cluster;
+use super::reassignments::{stabilize_cluster, wait_for_brokers};
 use super::run_phase_signals::RunPhaseSignals;
 use super::simulated_operator::SimulatedOperator;
 use super::trace::{SimClock, Trace};
@@ -181,6 +181,9 @@ impl ClientContext {
             ("min_insync_replicas".to_owned(), workload.min_insync.to_string()),
             ("retention_ms".to_owned(), self.plan.retention.as_millis().to_string()),
         ];
+        if self.plan.is_large_cluster() {
+            wait_for_brokers(&admin, self.plan.nodes).await;
+        }
         loop {
             let request = pb::CreateTopicRequest {
                 name: TOPIC.into(),

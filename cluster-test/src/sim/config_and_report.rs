@@ -11,7 +11,7 @@ use super::fault_kinds::FaultKind;
 pub struct SimConfig {
     /// Duration of the safety (fault injection) phase, in simulated time.
     pub duration: Duration,
-    /// Cluster sizes that a seed can choose from. The supported sizes are 3 and 5.
+    /// Cluster sizes that a seed can choose from. The supported sizes are 3, and 5 to 200.
     pub cluster_sizes: Vec<u32>,
     /// Fault kinds enabled in every seed, in addition to the randomly selected ones.
     pub forced_faults: Vec<FaultKind>,

@@ -45,7 +45,7 @@ impl InitialPartitionState {
 pub(super) struct SimPlan {
     /// The seed from which the plan was generated.
     pub(super) seed: u64,
-    /// Number of brokers: 3 or 5.
+    /// Number of brokers.
     pub(super) nodes: u32,
     /// Number of voters in the metadata Raft group.
     pub(super) metadata_voters: u32,
@@ -125,14 +125,18 @@ const INDEPENDENT_KINDS: [(FaultKind, u64); 4] = [
 /// Upper bound on the total duration of all phases other than fault injection.
 const MAX_OTHER_PHASES_DURATION: Duration = Duration::from_secs(600);
 
+/// A cluster with more brokers than this is a large cluster; see `SimPlan::adapt_to_large_cluster`.
+const MAX_SMALL_CLUSTER_NODES: u32 = 5;
+
 const KIB: u64 = 1 << 10;
 const MIB: u64 = 1 << 20;
+/// Half of a WAL file must fit the largest entry that a broker writes.
+const MIN_WAL_FILE_BYTES: u64 = 2 * MIB + 256 * KIB;
 
 impl StorageSettings {
     fn generate(random: &Random) -> Self {
         Self {
-            // Half of the smallest file size must still fit the largest entry that a broker writes.
-            wal_file_bytes: pick(random, &[2 * MIB + 256 * KIB, 4 * MIB, 8 * MIB]),
+            wal_file_bytes: pick(random, &[MIN_WAL_FILE_BYTES, 4 * MIB, 8 * MIB]),
             wal_pool_files: pick(random, &[1, 4, 8]),
             segment_bytes: pick(random, &[64 * KIB, 256 * KIB, MIB]),
             flush_interval_ms: pick(random, &[50, 200, 1_000]),
@@ -260,7 +264,7 @@ impl SimPlan {
         let settings = StorageSettings::generate(&random);
         let mut workload = WorkloadPlan::generate(&random);
         workload.maybe_add_queue(seed, config.force_queue);
-        Self {
+        let mut plan = Self {
             seed,
             nodes,
             metadata_voters: voters,
@@ -275,7 +279,28 @@ impl SimPlan {
             exactly_once: Random::from_seed(seed ^ 0x7AF).range(0..2) == 0,
             encrypted_brokers,
             faults,
+        };
+        if plan.is_large_cluster() {
+            plan.adapt_to_large_cluster();
         }
+        plan
+    }
+
+    /// Returns true if most brokers are neither metadata voters nor replicas of any given partition.
+    pub(super) fn is_large_cluster(&self) -> bool {
+        self.nodes > MAX_SMALL_CLUSTER_NODES
+    }
+
+    /// Gives every broker work and enough faults, and bounds the cost of the run.
+    fn adapt_to_large_cluster(&mut self) {
+        self.workload.spread_over(self.nodes);
+        self.faults.mean_interval /= 2;
+        // The other states are prepared one partition at a time, which would exceed the bootstrap timeout.
+        self.initial_state = InitialPartitionState::New;
+        // The simulated network visits every link in every tick, and the simulated disks are in memory.
+        self.tick = Duration::from_millis(5);
+        self.settings.wal_file_bytes = MIN_WAL_FILE_BYTES;
+        self.settings.wal_pool_files = 1;
     }
 
     /// Derives the random seed for one component of the simulation.

@@ -70,6 +70,8 @@ struct MonitorState {
     brokers_by_group: BTreeMap<u64, BTreeSet<u32>>,
     /// Raft groups that have had a leader.
     groups_with_leader: BTreeSet<u64>,
+    /// The broker that most recently became the leader of the metadata group.
+    metadata_leader: Option<u32>,
     log_ends: LogEndTracker,
     traps: Vec<PendingTargetedFault>,
     triggered: Vec<TriggeredTargetedFault>,
@@ -109,6 +111,9 @@ impl ProbeEventMonitor {
         }
         if let InternalBrokerEvent::BecameLeader { replica, .. } = event {
             state.groups_with_leader.insert(replica.group);
+            if replica.group == 0 {
+                state.metadata_leader = Some(broker);
+            }
         }
         if is_traced(event) {
             self.0.trace.record(format_args!("broker-{broker} {event:?}"));
@@ -124,6 +129,11 @@ impl ProbeEventMonitor {
     /// Returns the number of Raft groups that have had a leader.
     pub(super) fn groups_with_leader_count(&self) -> usize {
         self.state().groups_with_leader.len()
+    }
+
+    /// Returns the broker that most recently became the leader of the metadata group.
+    pub(super) fn metadata_leader(&self) -> Option<u32> {
+        self.state().metadata_leader
     }
 
     /// Returns the first invariant violation, if any.

@@ -86,6 +86,15 @@ async fn cancel_job(client: &Client, job_number: u64) -> Result<(), ClientError>
     client.admin().cancel_job(pb::CancelJobRequest { number: job_number, dry_run: false }).await.map(drop)
 }
 
+/// Waits until `count` brokers have registered, so that a new topic is spread over all of them.
+pub(super) async fn wait_for_brokers(client: &Client, count: u32) {
+    let admin = client.admin();
+    let is_complete = |response: pb::ListBrokersResponse| response.brokers.len() >= count as usize;
+    while !admin.list_brokers(pb::ListBrokersRequest {}).await.is_ok_and(is_complete) {
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
 /// Reverts all admin actions, restores the topic's replication factor, and waits until no reassignment is
 /// running.
 pub(super) async fn stabilize_cluster(client: &Client, plan: &SimPlan) -> Result<(), String> {

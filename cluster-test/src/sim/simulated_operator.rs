@@ -35,7 +35,7 @@ pub(super) enum SimulatedAdminOperation {
     TransferLeader {
         /// The partition index.
         partition: u32,
-        /// ID of the broker that should become leader.
+        /// ID of the broker that should become leader. If it has no replica, it selects one of the replicas.
         to: u32,
     },
     /// Creates a topic and adds partitions to the previously created one.
@@ -97,6 +97,7 @@ impl SimulatedOperator {
             };
             let (kind, target, outcome) = match task {
                 SimulatedAdminOperation::TransferLeader { partition, to } => {
+                    let to = choose_replica(&client, partition, to).await;
                     let result = transfer_leader(&client, partition, to).await;
                     (FaultKind::Transfer, format!("{TOPIC}/{partition} to broker {to}"), result)
                 }
@@ -133,6 +134,17 @@ impl SimulatedOperator {
         }
         Ok(())
     }
+}
+
+/// Returns `broker` if it has a replica of the partition, and otherwise a broker that has one.
+async fn choose_replica(client: &Client, partition: u32, broker: u32) -> u32 {
+    let topics = client.admin().metadata(vec![TOPIC.to_owned()]).await.map(|metadata| metadata.topics);
+    let mut partitions = topics.unwrap_or_default().into_iter().flat_map(|topic| topic.partitions);
+    let replicas = partitions.find(|info| info.partition == partition).unwrap_or_default().replicas;
+    if replicas.is_empty() || replicas.contains(&broker) {
+        return broker;
+    }
+    replicas[broker as usize % replicas.len()]
 }
 
 pub(super) async fn transfer_leader(client: &Client, partition: u32, to: u32) -> Result<(), ClientError> {

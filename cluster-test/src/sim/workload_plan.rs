@@ -125,6 +125,16 @@ impl WorkloadPlan {
         self.queue = Some(queue);
     }
 
+    /// Creates one partition per broker. The first writer proves that every partition accepts writes, so it
+    /// must visit all of them well within the liveness timeout.
+    pub(super) fn spread_over(&mut self, brokers: u32) {
+        self.partitions = brokers;
+        if let Some(writer) = self.machines.first_mut().and_then(|workers| workers.writers.first_mut()) {
+            writer.interval = Duration::from_millis(10);
+            writer.max_in_flight = writer.max_in_flight.max(brokers);
+        }
+    }
+
     /// Returns the workload topic with its partition count.
     pub(super) fn topics(&self) -> Vec<WorkloadTopic> {
         vec![WorkloadTopic::new(TOPIC, self.partitions)]

@@ -63,7 +63,7 @@ pub(crate) struct Args {
     /// Duration of the fault injection phase, in simulated seconds.
     #[arg(long, default_value_t = 30, value_parser = clap::value_parser!(u64).range(1..=3_600))]
     pub(crate) secs: u64,
-    /// Cluster sizes (number of brokers) that a seed can choose from.
+    /// Cluster sizes (number of brokers) that a seed can choose from: 3, or 5 to 200.
     #[arg(long, default_value = "3,5", value_delimiter = ',', value_parser = parse_cluster_size)]
     pub(crate) nodes: Vec<u32>,
     /// Number of seeds to run in parallel.
@@ -154,10 +154,9 @@ fn parse_seed_range(text: &str) -> Result<Range<u64>, String> {
 }
 
 fn parse_cluster_size(text: &str) -> Result<u32, String> {
-    match text {
-        "3" => Ok(3),
-        "5" => Ok(5),
-        _ => Err("a simulated cluster must have 3 or 5 brokers".to_owned()),
+    match text.parse() {
+        Ok(size @ (3 | 5..=200)) => Ok(size),
+        _ => Err("a simulated cluster must have 3, or 5 to 200 brokers".to_owned()),
     }
 }
 
@@ -186,7 +185,8 @@ mod tests {
             (&["--seeds", "7..3"], "empty seed range"),
             (&["--seeds", "7"], "invalid seed range"),
             (&["--determinism", "a..b"], "invalid seed range"),
-            (&["--seeds", "0..1", "--nodes", "3,4"], "3 or 5 brokers"),
+            (&["--seeds", "0..1", "--nodes", "3,4"], "3, or 5 to 200 brokers"),
+            (&["--seeds", "0..1", "--nodes", "201"], "3, or 5 to 200 brokers"),
             (&["--seeds", "0..1", "--secs", "0"], "0 is not in"),
             (&["--seeds", "0..1", "--jobs", "0"], "0 is not in"),
             (&["--seeds", "0..1", "--replay", "1"], "specify exactly one of"),

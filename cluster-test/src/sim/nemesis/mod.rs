@@ -400,8 +400,16 @@ impl Nemesis {
             && matches!(exit, ExitReason::Fatal(reason) | ExitReason::StartFailed(reason) if reason.contains("was removed from the cluster"))
     }
 
-    /// Picks a random running broker. Fails if none is running.
+    /// Picks a random running broker. Fails if none is running. In a large cluster, a uniform choice would
+    /// almost never hit the metadata leader, so it gets a quarter of the faults.
     fn pick_running_broker(&self, world: &World) -> Result<Arc<SimBrokerMachine>, String> {
+        if world.plan.is_large_cluster()
+            && self.random.range(0..4) == 0
+            && let Some(leader) = world.monitor.metadata_leader().map(|id| world.machine(id))
+            && leader.phase() == BrokerPhase::Running
+        {
+            return Ok(leader);
+        }
         let running: Vec<&Arc<SimBrokerMachine>> =
             world.machines.iter().filter(|machine| machine.phase() == BrokerPhase::Running).collect();
         let index = usize::try_from(self.random.range(0..running.len() as u64)).unwrap_or(0);
