@@ -58,8 +58,9 @@ const ALLOWED_CRATE_DEPS: &[(&str, &str, &[&str])] = &[
     ("api", "broker/api", &["engine", "diagnostics", "schema-formats", "wire", "disk", "raft-store"]),
     ("grpc-server", "broker/grpc", &["api", "engine", "settings", "wire"]),
     ("http-server", "broker/http", &["api", "engine", "schema-formats", "settings", "diagnostics", "wire"]),
-    ("kafka-server", "broker/kafka", &["api", "engine", "settings", "wire"]),
+    ("kafka-server", "broker/kafka", &["api", "engine", "mirror", "settings", "wire"]),
     ("push", "broker/push", &["api", "engine", "settings", "wire"]),
+    ("mirror", "broker/mirror", &["api", "client", "engine", "wire"]),
     ("text-frontend", "broker/examples/text-frontend", &["api", "engine", "wire"]),
     ("local-cluster", "broker/local", &["client", "wire"]),
     (
@@ -75,6 +76,7 @@ const ALLOWED_CRATE_DEPS: &[(&str, &str, &[&str])] = &[
             "cli",
             "text-encoding",
             "push",
+            "mirror",
             "settings",
             "wire",
             "disk",
