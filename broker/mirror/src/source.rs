@@ -143,6 +143,9 @@ pub struct FetchedPartition {
     pub leader_epoch: u64,
     /// Compaction may have removed tombstones below this offset. `None` if the source does not report it.
     pub tombstone_horizon: Option<u64>,
+    /// True if compaction removed records between the requested offset and `next_offset`. Set only by sources
+    /// that report no `tombstone_horizon`.
+    pub has_compacted_gap: bool,
 }
 
 /// The committed offsets of a consumer group in a source cluster.
