@@ -109,13 +109,14 @@ const ALLOWED_ENGINE_IMPORTS: &[(&str, &[&str])] = &[
     ("runtime", &[]),
     ("config", &["runtime"]),
     ("raft", &["runtime", "config"]),
-    ("group", &[]),
+    ("chunked_map", &[]),
+    ("group", &["chunked_map"]),
     ("queue", &["group"]),
     ("transaction", &["group"]),
     ("schema", &[]),
-    ("metadata", &["schema", "transaction", "queue", "group", "raft", "runtime", "config"]),
-    ("partition", &["metadata", "transaction", "queue", "raft", "runtime", "config"]),
-    ("security", &["metadata"]),
+    ("metadata", &["chunked_map", "schema", "transaction", "queue", "group", "raft", "runtime", "config"]),
+    ("partition", &["metadata", "chunked_map", "transaction", "queue", "raft", "runtime", "config"]),
+    ("security", &["metadata", "chunked_map"]),
 ];
 
 /// The top-level modules of `api`, lowest layer first, each with the modules that it may import.

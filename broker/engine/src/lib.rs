@@ -1,8 +1,9 @@
 //! The broker's core: Raft groups, cluster metadata, partitions and consumer groups. Request semantics are
 //! defined in the `api` crate.
 //!
-//! The modules are layered, and each may use only those listed before it: [`runtime`], [`config`], [`raft`],
-//! [`group`], [`queue`], [`transaction`], [`schema`], [`metadata`], [`security`], [`partition`].
+//! The modules are layered, and each may use only those listed before it: [`chunked_map`], [`runtime`],
+//! [`config`], [`raft`], [`group`], [`queue`], [`transaction`], [`schema`], [`metadata`], [`security`],
+//! [`partition`].
 //!
 //! **Design rules** (numbered as in `docs/architecture.md`):
 //!
@@ -12,6 +13,7 @@
 //! 4. State machines are pure.
 //! 5. Data is durable before it is visible.
 
+pub mod chunked_map;
 pub mod config;
 pub mod group;
 pub mod metadata;

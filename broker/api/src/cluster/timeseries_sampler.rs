@@ -158,8 +158,9 @@ fn events_between(
         let text = format!("member {:?} {action}", change.client_id);
         events.push((TimeSeriesScope::Group(change.group), change.client_id, text));
     }
-    for (id, entry) in now.consumer_groups.all() {
-        let was_paused = before.consumer_groups.get(id).is_some_and(|previous| previous.group.paused);
+    for change in now.consumer_groups.changes_since(&before.consumer_groups) {
+        let (id, Some(entry)) = (change.key, change.after) else { continue };
+        let was_paused = change.before.is_some_and(|previous| previous.group.paused);
         if was_paused != entry.group.paused {
             let action = if entry.group.paused { "paused" } else { "resumed" };
             events.push((

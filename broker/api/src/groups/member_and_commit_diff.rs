@@ -1,8 +1,6 @@
 //! Compares two metadata images to find the members that joined or left a group and the progress of committed
 //! offsets.
 
-use std::sync::Arc;
-
 use engine::group::GroupWithOffsets;
 use engine::metadata::image::MetadataImage;
 use wire::ids::{MemberId, TopicIdPartition};
@@ -21,11 +19,8 @@ pub(crate) struct MemberJoinOrLeave {
 /// Returns the members that joined or left between two images.
 pub(crate) fn member_changes(before: &MetadataImage, after: &MetadataImage) -> Vec<MemberJoinOrLeave> {
     let mut changes = Vec::new();
-    for (id, entry) in after.consumer_groups.all() {
-        let previous = before.consumer_groups.get(id);
-        if previous.is_some_and(|previous| Arc::ptr_eq(previous, entry)) {
-            continue;
-        }
+    for change in after.consumer_groups.changes_since(&before.consumer_groups) {
+        let (id, previous, Some(entry)) = (change.key, change.before, change.after) else { continue };
         let (old, new) = (
             previous.map(|previous| member_client_ids(previous)).unwrap_or_default(),
             member_client_ids(entry),

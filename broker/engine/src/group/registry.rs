@@ -20,6 +20,7 @@ use super::rebalance_reason::RebalanceReason;
 use super::size_accounting::offset_bytes;
 use super::topic_catalog::TopicCatalog;
 use super::{COMMIT_METADATA_BYTES_MAX, GROUP_BYTES_MAX, GROUPS_MAX, TOTAL_GROUP_BYTES_MAX};
+use crate::chunked_map::{ChunkedMap, EntryChange};
 
 /// A consumer group and its committed offsets.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -87,7 +88,7 @@ impl GroupWithOffsets {
 /// All consumer groups of a cluster, with their committed offsets.
 #[derive(Debug, Clone, Default)]
 pub struct ConsumerGroupRegistry {
-    groups: Arc<BTreeMap<GroupId, Arc<GroupWithOffsets>>>,
+    groups: Arc<ChunkedMap<GroupId, Arc<GroupWithOffsets>>>,
     /// Size of all groups, in bytes.
     bytes: usize,
 }
@@ -109,8 +110,17 @@ impl ConsumerGroupRegistry {
     }
 
     /// All groups, by id.
-    pub fn all(&self) -> &BTreeMap<GroupId, Arc<GroupWithOffsets>> {
+    pub fn all(&self) -> &ChunkedMap<GroupId, Arc<GroupWithOffsets>> {
         &self.groups
+    }
+
+    /// Returns the groups that were created, changed or deleted since the earlier state `before`, without
+    /// visiting the others.
+    pub fn changes_since<'a>(
+        &'a self,
+        before: &'a Self,
+    ) -> impl Iterator<Item = EntryChange<'a, GroupId, Arc<GroupWithOffsets>>> {
+        self.groups.changes_since(&before.groups, Arc::ptr_eq)
     }
 
     /// Looks up a group by ID.
@@ -451,7 +461,7 @@ impl ConsumerGroupRegistry {
     /// Modifies an entry and updates the total size. The entry is cloned first if it is shared with an older
     /// state.
     fn update<T>(&mut self, id: &GroupId, update: impl FnOnce(&mut GroupWithOffsets) -> T) -> T {
-        let entry = Arc::make_mut(Arc::make_mut(&mut self.groups).entry(id.clone()).or_default());
+        let entry = Arc::make_mut(Arc::make_mut(&mut self.groups).get_or_default(id));
         let before = entry.bytes();
         assert!(before <= self.bytes, "the total size must include this group's size");
         let result = update(entry);

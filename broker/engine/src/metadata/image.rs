@@ -21,6 +21,7 @@ use super::topic::cleanup_policy;
 use super::topic::cleanup_policy::{CLEANUP_POLICY, CleanupPolicy};
 use super::topic::config::{RESTORING, TIMESTAMP_TYPE, TopicConfig};
 use super::topic::labels_and_protection::TopicAttributes;
+use crate::chunked_map::ChunkedMap;
 use crate::group::{CatalogTopic, ConsumerGroupRegistry, Subscription, TopicCatalog};
 use crate::queue::QueueDefinition;
 use crate::raft::{AdvertisedListeners, FencedReplicas};
@@ -350,13 +351,13 @@ pub struct MetadataImage {
     /// All registered brokers.
     pub brokers: BTreeMap<BrokerId, Arc<BrokerEntry>>,
     /// All topics, including deleted ones that have not been purged.
-    pub topics: Arc<BTreeMap<TopicId, Arc<Topic>>>,
+    pub topics: Arc<ChunkedMap<TopicId, Arc<Topic>>>,
     /// Names of topics that are not deleted.
-    pub names: Arc<BTreeMap<String, TopicId>>,
+    pub names: Arc<ChunkedMap<String, TopicId>>,
     /// Maps each Raft group to its partition.
-    pub groups: Arc<BTreeMap<RaftGroupId, (TopicId, PartitionIndex)>>,
+    pub groups: Arc<ChunkedMap<RaftGroupId, (TopicId, PartitionIndex)>>,
     /// Purged topics, whose data may be deleted permanently, with the log index of the purge command.
-    pub purged: Arc<BTreeMap<TopicId, u64>>,
+    pub purged: Arc<ChunkedMap<TopicId, u64>>,
     /// Voters of the metadata group.
     pub metadata_voters: Vec<MetadataGroupMember>,
     /// Learners of the metadata group.
@@ -369,14 +370,14 @@ pub struct MetadataImage {
     pub consumer_groups: ConsumerGroupRegistry,
     /// The tagged fields of consumer groups, including unknown ones. The known tags are `GROUP_CREATION_TAG`
     /// and `GROUP_LOSSES`.
-    pub group_fields: Arc<BTreeMap<GroupId, TaggedFields>>,
+    pub group_fields: Arc<ChunkedMap<GroupId, TaggedFields>>,
     /// The last registered start of each broker. A data directory that does not contain this start is an old
     /// copy.
     pub starts: Arc<BTreeMap<BrokerId, RegisteredBrokerStart>>,
     /// Queues, which are groups that distribute individual records instead of partitions.
     pub queues: Arc<BTreeMap<GroupId, Arc<QueueDefinition>>>,
     /// Users, ACLs and API keys, in the text form that [`crate::security`] parses.
-    pub security_entries: Arc<BTreeMap<String, SecretText>>,
+    pub security_entries: Arc<ChunkedMap<String, SecretText>>,
     /// The replicas that were fenced when their partition was recovered without its quorum.
     pub fenced_replicas: Arc<BTreeMap<RaftGroupId, FencedReplicas>>,
     /// Operator jobs by number, including recently ended ones.
@@ -509,26 +510,19 @@ impl MetadataImage {
     /// Returns the Raft groups of the partitions that differ from the image `before`, or whose topic was
     /// reconfigured or deleted.
     ///
-    /// Unchanged topics are shared by both images. If any topic changed, this costs one pointer comparison
-    /// per topic, and more only for the topics that differ.
+    /// Unchanged topics are shared by both images and are skipped.
     pub fn groups_changed_since(&self, before: &Self) -> BTreeSet<RaftGroupId> {
         let mut changed = BTreeSet::new();
         if Arc::ptr_eq(&self.topics, &before.topics) {
             return changed;
         }
-        let mut old_topics = before.topics.iter().peekable();
-        for (id, topic) in &*self.topics {
-            while let Some((_, removed)) = old_topics.next_if(|(old_id, _)| *old_id < id) {
-                changed.extend(removed.partitions.iter().map(|partition| partition.group));
-            }
-            match old_topics.next_if(|(old_id, _)| *old_id == id) {
-                Some((_, same)) if Arc::ptr_eq(same, topic) => {}
-                Some((_, old)) => topic.collect_changed_groups(old, &mut changed),
-                None => changed.extend(topic.partitions.iter().map(|partition| partition.group)),
+        for change in self.topics.changes_since(&before.topics, Arc::ptr_eq) {
+            if let Some((old, topic)) = change.before.zip(change.after) {
+                topic.collect_changed_groups(old, &mut changed);
+            } else if let Some(topic) = change.before.or(change.after) {
+                changed.extend(topic.partitions.iter().map(|partition| partition.group));
             }
         }
-        changed
-            .extend(old_topics.flat_map(|(_, removed)| &removed.partitions).map(|partition| partition.group));
         changed
     }
 

@@ -10,6 +10,7 @@ use wire::ids::BrokerId;
 
 use super::command_error::MetadataCommandError;
 use super::image::{MetadataImage, REPLICA_LIMIT_TAG};
+use super::placement::hash_ring::PlacementCandidate;
 
 /// The number of replicas on each broker, to compare with the brokers' limits.
 #[derive(Debug, Clone)]
@@ -26,6 +27,13 @@ impl<'a> ReplicaCountsByBroker<'a> {
             partition.all_replicas().for_each(|replica| counts.add(replica.broker));
         }
         counts
+    }
+
+    /// Uses the counts of placement candidates. The result is valid only for those brokers.
+    pub(crate) fn from_candidates(image: &'a MetadataImage, candidates: &[PlacementCandidate]) -> Self {
+        let count =
+            |broker: &PlacementCandidate| (broker.id, u32::try_from(broker.replicas).unwrap_or(u32::MAX));
+        Self { image, hosted: candidates.iter().map(count).collect() }
     }
 
     /// Counts one more replica on a broker.

@@ -1,7 +1,6 @@
 //! Goal: brokers can bootstrap, join and rejoin a cluster, and any broker accepts metadata changes. Method:
 //! several brokers run in one process with real sockets and files, each with its own WAL.
 
-use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,7 +12,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use uuid::Uuid;
 use wire::error_code::ErrorCode;
-use wire::ids::{BrokerId, ReplicaId, TopicId};
+use wire::ids::{BrokerId, ReplicaId};
 
 use super::command::{Command, CommandReply, CreateTopic};
 use super::image::BrokerState;
@@ -469,9 +468,7 @@ async fn broker_takes_snapshots_and_restarts_from_one() {
     let broker = start_broker(&data_dirs[0], TestBrokerOptions::new(1, &[], 1)).await;
     broker.wait_joined().await;
     let after = broker.metadata.image();
-    let topics =
-        |image: &super::image::MetadataImage| -> BTreeMap<String, TopicId> { (*image.names).clone() };
-    assert_eq!(topics(&after), topics(&before));
+    assert_eq!(after.names, before.names);
     assert_eq!(after.next_replica, before.next_replica);
     let _: Uuid = after.cluster_id;
 }

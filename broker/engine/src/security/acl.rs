@@ -3,14 +3,15 @@
 //! Access is denied unless an ACL allows it, and a deny ACL overrides all allow ACLs. This module performs no
 //! I/O.
 
-use std::borrow::Cow;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fmt;
 use std::net::IpAddr;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use wire::topic_name;
+
+use crate::chunked_map::ChunkedMap;
 
 /// The wildcard that matches any principal, resource or host.
 pub const WILDCARD: &str = "*";
@@ -260,21 +261,22 @@ pub struct AuthorizationDecision {
     pub rule: Option<Arc<AclRule>>,
 }
 
-type AclsByName = BTreeMap<Cow<'static, str>, Vec<(HostPattern, Arc<AclRule>)>>;
+/// The ACLs for one name are sorted, so that every broker reports the same one for a decision.
+type AclsByName = ChunkedMap<String, Vec<(HostPattern, Arc<AclRule>)>>;
 
 /// The ACLs of one principal (a user, a role or `*`) for one resource kind.
 #[derive(Debug, Clone, Default)]
 struct PrincipalAcls {
     literal: AclsByName,
     prefixes: AclsByName,
-    /// The distinct lengths of the keys in `prefixes`.
-    prefix_lengths: BTreeSet<usize>,
+    /// The distinct lengths of the keys in `prefixes`, each with its number of ACLs.
+    prefix_lengths: BTreeMap<usize, usize>,
 }
 
 /// All ACLs, indexed by principal and resource so that authorization only examines the relevant ones.
 #[derive(Debug, Clone, Default)]
 pub struct AclIndex {
-    by_principal: BTreeMap<String, Arc<BTreeMap<ResourceKind, PrincipalAcls>>>,
+    by_principal: ChunkedMap<String, Arc<BTreeMap<ResourceKind, PrincipalAcls>>>,
 }
 
 impl FromIterator<AclRule> for AclIndex {
@@ -289,34 +291,49 @@ impl PrincipalAcls {
     /// The ACLs whose resource pattern matches `name`.
     fn matching<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a (HostPattern, Arc<AclRule>)> {
         let literal = [name, WILDCARD].into_iter().filter_map(|name| self.literal.get(name));
-        let candidates = self.prefix_lengths.iter().filter_map(move |length| name.get(..*length));
+        let candidates = self.prefix_lengths.keys().filter_map(move |length| name.get(..*length));
         literal.chain(candidates.filter_map(|prefix| self.prefixes.get(prefix))).flatten()
     }
 }
 
 impl AclIndex {
-    /// Rebuilds the index for `principals` from the full set of ACLs.
-    pub fn reindex<'r>(
-        &mut self,
-        principals: &BTreeSet<String>,
-        all: impl Iterator<Item = &'r Arc<AclRule>>,
-    ) {
-        principals.iter().for_each(|name| _ = self.by_principal.remove(name));
-        all.filter(|rule| principals.contains(&rule.principal)).for_each(|rule| self.add(rule.clone()));
-    }
-
-    fn add(&mut self, rule: Arc<AclRule>) {
+    /// Adds an ACL.
+    pub(super) fn add(&mut self, rule: Arc<AclRule>) {
         // Fail closed: with an unparsable host, an allow ACL is ignored and a deny ACL applies to every host.
         let hosts = HostPattern::parse(&rule.host);
         let Some(hosts) = hosts.ok().or((!rule.allow).then_some(HostPattern::Any)) else { return };
-        let by_kind = Arc::make_mut(self.by_principal.entry(rule.principal.clone()).or_default());
+        let by_kind = Arc::make_mut(self.by_principal.get_or_default(&rule.principal));
         let acls = by_kind.entry(rule.kind).or_default();
         let is_prefix = rule.prefix && rule.name != WILDCARD;
         if is_prefix {
-            acls.prefix_lengths.insert(rule.name.len());
+            *acls.prefix_lengths.entry(rule.name.len()).or_default() += 1;
         }
         let by_name = if is_prefix { &mut acls.prefixes } else { &mut acls.literal };
-        by_name.entry(Cow::Owned(rule.name.clone())).or_default().push((hosts, rule));
+        let rules = by_name.get_or_default(&rule.name);
+        let position = rules.partition_point(|(_, other)| *other < rule);
+        rules.insert(position, (hosts, rule));
+    }
+
+    /// Removes an ACL that was passed to [`Self::add`].
+    pub(super) fn remove(&mut self, rule: &Arc<AclRule>) {
+        let Some(by_kind) = self.by_principal.get_mut(&rule.principal).map(Arc::make_mut) else { return };
+        let Some(acls) = by_kind.get_mut(&rule.kind) else { return };
+        let is_prefix = rule.prefix && rule.name != WILDCARD;
+        let by_name = if is_prefix { &mut acls.prefixes } else { &mut acls.literal };
+        let Some(rules) = by_name.get_mut(&rule.name) else { return };
+        let Some(position) = rules.iter().position(|(_, other)| Arc::ptr_eq(other, rule)) else { return };
+        rules.remove(position);
+        if rules.is_empty() {
+            by_name.remove(&rule.name);
+        }
+        if is_prefix {
+            acls.prefix_lengths.entry(rule.name.len()).and_modify(|count| *count -= 1);
+            acls.prefix_lengths.retain(|_, count| *count > 0);
+        }
+        by_kind.retain(|_, acls| !acls.literal.is_empty() || !acls.prefixes.is_empty());
+        if by_kind.is_empty() {
+            self.by_principal.remove(&rule.principal);
+        }
     }
 
     /// True if a deny ACL applies to any resource whose name starts with the name in `request`.

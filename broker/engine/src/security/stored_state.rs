@@ -4,7 +4,6 @@
 //! The metadata group treats the entries as opaque text, so that brokers of different versions agree on them.
 //! A broker ignores entries that it does not understand.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 
@@ -17,6 +16,7 @@ use wire::scram::Verifier;
 
 use super::acl::{AclIndex, AclRule, ROLE_PREFIX};
 use super::quota::{Quota, QuotaKind, Quotas};
+use crate::chunked_map::ChunkedMap;
 use crate::metadata::secret_text::SecretText;
 
 /// The prefix of every API key, so that people and secret scanners can recognize one.
@@ -212,7 +212,7 @@ pub fn key_digest(key: &str) -> String {
 }
 
 /// A copy-on-write map by name. Unchanged values are shared between copies.
-type CopyOnWriteNameMap<T> = Arc<BTreeMap<String, Arc<T>>>;
+type CopyOnWriteNameMap<T> = Arc<ChunkedMap<String, Arc<T>>>;
 
 /// The parsed security state of the cluster.
 #[derive(Debug, Clone, Default)]
@@ -242,20 +242,10 @@ pub struct SecurityState {
 /// removed.
 #[must_use]
 pub fn diff_entries<'t>(
-    before: &'t BTreeMap<String, SecretText>,
-    after: &'t BTreeMap<String, SecretText>,
+    before: &'t ChunkedMap<String, SecretText>,
+    after: &'t ChunkedMap<String, SecretText>,
 ) -> Vec<(&'t str, Option<&'t SecretText>)> {
-    let (mut old, mut changes) = (before.iter().peekable(), Vec::new());
-    for (path, text) in after {
-        while let Some((removed, _)) = old.next_if(|(previous, _)| *previous < path) {
-            changes.push((removed.as_str(), None));
-        }
-        if old.next_if(|(previous, _)| *previous == path).is_none_or(|(_, previous)| previous != text) {
-            changes.push((path.as_str(), Some(text)));
-        }
-    }
-    changes.extend(old.map(|(removed, _)| (removed.as_str(), None)));
-    changes
+    after.changes_since(before, |a, b| a == b).map(|change| (change.key.as_str(), change.after)).collect()
 }
 
 fn set<T>(all: &mut CopyOnWriteNameMap<T>, id: &str, value: T) {
@@ -295,10 +285,10 @@ impl SecurityState {
         changes: impl IntoIterator<Item = (&'t str, Option<&'t SecretText>)>,
     ) -> Self {
         let mut state = self.clone();
-        // The principals whose ACLs have changed.
-        let mut changed_principals = BTreeSet::new();
         for (path, text) in changes {
-            changed_principals.extend(state.remove_entry(path).map(|rule| rule.principal.clone()));
+            if let Some(rule) = state.remove_entry(path) {
+                state.acl_index.remove(&rule);
+            }
             let Some(text) = text else { continue };
             let id = path.split_once('/').map_or("", |(_, id)| id);
             match serde_json::from_str(&text.0) {
@@ -308,8 +298,11 @@ impl SecurityState {
                     set(&mut state.users, id, user);
                 }
                 Ok(SecurityEntry::Rule(rule)) => {
-                    changed_principals.insert(rule.principal.clone());
-                    set(&mut state.acls, id, rule);
+                    let rule = Arc::new(rule);
+                    state.acl_index.add(rule.clone());
+                    if let Some(replaced) = Arc::make_mut(&mut state.acls).insert(id.to_owned(), rule) {
+                        state.acl_index.remove(&replaced);
+                    }
                 }
                 Ok(SecurityEntry::Key(key)) => set(&mut state.api_keys, id, key),
                 Ok(SecurityEntry::Revoked(revoked)) => set(&mut state.revoked_sessions, id, revoked),
@@ -321,9 +314,6 @@ impl SecurityState {
                 // The entry was written by a newer broker.
                 Err(_) => tracing::debug!(at = %path, "ignoring unrecognized security entry"),
             }
-        }
-        if !changed_principals.is_empty() {
-            state.acl_index.reindex(&changed_principals, state.acls.values());
         }
         state
     }
@@ -446,12 +436,12 @@ mod tests {
             before in prop::collection::vec((0..40_u8, any::<u8>()), 0..30),
             after in prop::collection::vec((0..40_u8, any::<u8>()), 0..30),
         ) {
-            let texts = |all: Vec<(u8, u8)>| -> BTreeMap<_, _> {
+            let texts = |all: Vec<(u8, u8)>| -> ChunkedMap<_, _> {
                 all.into_iter().map(|(at, value)| entry(at, value)).collect()
             };
-            let (before, after, empty) = (texts(before), texts(after), BTreeMap::new());
+            let (before, after, empty) = (texts(before), texts(after), ChunkedMap::default());
             let changed = diff_entries(&before, &after);
-            let same = after.iter().filter(|(at, text)| before.get(*at) == Some(*text)).count();
+            let same = after.iter().filter(|(at, text)| before.get(at.as_str()) == Some(*text)).count();
             prop_assert!(changed.iter().filter(|(_, text)| text.is_some()).count() == after.len() - same);
             let incremental = SecurityState::default().with_changes(diff_entries(&empty, &before)).with_changes(changed);
             let full = SecurityState::default().with_changes(diff_entries(&empty, &after));

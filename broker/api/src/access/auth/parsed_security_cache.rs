@@ -1,13 +1,13 @@
 //! A cache of the parsed users, ACLs and API keys, updated incrementally from the metadata image.
 
-use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use arc_swap::ArcSwap;
+use engine::chunked_map::ChunkedMap;
 use engine::metadata::secret_text::SecretText;
 use engine::security::{SecurityState, diff_entries};
 
-type UnparsedSecurityEntries = Arc<BTreeMap<String, SecretText>>;
+type UnparsedSecurityEntries = Arc<ChunkedMap<String, SecretText>>;
 
 /// The most recently parsed security state, together with the raw entries that it was parsed from.
 pub(crate) struct ParsedSecurityStateCache {

@@ -3,3 +3,4 @@
 pub mod eligible_brokers;
 pub mod even;
 pub mod hash_ring;
+pub(crate) mod hosted_counts;

@@ -25,6 +25,7 @@ use super::command::{ChangeTopic, Command, CommandReply};
 use super::command_error::MetadataCommandError;
 use super::feature_level;
 use super::image::{MetadataGroupMember, MetadataImage, Partition, Topic};
+use super::placement::hosted_counts::HostedCountsCache;
 use super::storage::tagged_fields::TaggedFields;
 use super::topic::labels_and_protection::{TopicAttributes, TopicAttributesChange};
 use crate::group::{PendingRebalance, TopicCatalog as _};
@@ -52,13 +53,19 @@ pub struct MetadataState {
     /// Consumer groups that need a rebalance because their membership changed in the entry being applied.
     /// Empty between entries.
     pending_rebalances: BTreeMap<GroupId, PendingRebalance>,
+    hosted_counts: HostedCountsCache,
 }
 
 impl Default for MetadataState {
     fn default() -> Self {
         let (next_replica, next_producer) = (ReplicaId(1), ProducerId(1));
         let image = MetadataImage { next_replica, next_producer, ..MetadataImage::default() };
-        Self { image, next_group: 1, pending_rebalances: BTreeMap::new() }
+        Self {
+            image,
+            next_group: 1,
+            pending_rebalances: BTreeMap::new(),
+            hosted_counts: HostedCountsCache::default(),
+        }
     }
 }
 

@@ -87,7 +87,7 @@ impl MetadataFixture {
         let live = image.topics.values().filter(|topic| topic.deleted_ms.is_none());
         let ids_by_name: BTreeMap<String, TopicId> =
             live.map(|topic| (topic.name.clone(), topic.id)).collect();
-        assert_eq!(ids_by_name, *image.names, "every live topic must have a unique name");
+        assert!(image.names.iter().eq(&ids_by_name), "every live topic must have a unique name");
     }
 
     /// Applies a command, and panics if it is rejected.

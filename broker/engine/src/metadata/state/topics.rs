@@ -96,8 +96,8 @@ impl MetadataState {
             return Err(MetadataCommandError::InvalidPartitionCount { count: total, rule: reason });
         }
         check_partition_growth(topic, total)?;
-        let candidates = self.placement_candidates(&topic.name, topic.replication_factor)?;
         let mut entry = Topic::clone(topic);
+        let candidates = self.placement_candidates(&entry.name, entry.replication_factor)?;
         self.place_partitions(&mut entry, total, &candidates)?;
         Arc::make_mut(&mut self.image.topics).insert(id, Arc::new(entry));
         Ok(CommandReply::Done)
@@ -219,30 +219,21 @@ impl MetadataState {
 
     /// Returns the brokers that can host new replicas, with their current load.
     fn placement_candidates(
-        &self,
+        &mut self,
         topic: &str,
         factor: u32,
     ) -> Result<Vec<PlacementCandidate>, MetadataCommandError> {
+        self.hosted_counts.refresh(&self.image.topics);
         let eligible = candidate_brokers(&self.image, factor);
         let count = u32::try_from(eligible.len()).unwrap_or(u32::MAX);
         if count < factor {
             return Err(MetadataCommandError::not_enough_brokers(topic, factor, &self.image));
         }
-        let mut replicas: BTreeMap<BrokerId, u64> = BTreeMap::new();
-        let mut leaders: BTreeMap<BrokerId, u64> = BTreeMap::new();
-        for partition in self.image.topics.values().flat_map(|topic| &topic.partitions) {
-            for replica in partition.all_replicas() {
-                *replicas.entry(replica.broker).or_default() += 1;
-            }
-            if let Some(preferred) = partition.replica(partition.preferred) {
-                *leaders.entry(preferred.broker).or_default() += 1;
-            }
-        }
         let candidate = |b: &Arc<crate::metadata::image::BrokerEntry>| PlacementCandidate {
             id: b.id,
             rack: b.rack.clone(),
-            replicas: replicas.get(&b.id).copied().unwrap_or(0),
-            leaders: leaders.get(&b.id).copied().unwrap_or(0),
+            replicas: self.hosted_counts.get(b.id).replicas,
+            leaders: self.hosted_counts.get(b.id).leaders,
         };
         Ok(eligible.into_iter().map(candidate).collect())
     }
@@ -255,7 +246,7 @@ impl MetadataState {
         candidates: &[PlacementCandidate],
     ) -> Result<(), MetadataCommandError> {
         let current_count = u32::try_from(topic.partitions.len()).unwrap_or(u32::MAX);
-        let counts = ReplicaCountsByBroker::new(&self.image);
+        let counts = ReplicaCountsByBroker::from_candidates(&self.image, candidates);
         let eligible: Vec<BrokerId> = candidates.iter().map(|candidate| candidate.id).collect();
         counts.check_total(&eligible, total - current_count, topic.replication_factor)?;
         let mut topic_counts: BTreeMap<BrokerId, PlacementCounts> = BTreeMap::new();

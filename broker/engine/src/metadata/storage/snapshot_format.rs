@@ -95,7 +95,7 @@ impl AppliedMetadataState {
                 .map(|topic| (Topic::clone(topic), partition_count(topic)))
                 .collect(),
             partitions,
-            purged: BTreeMap::clone(&image.purged),
+            purged: image.purged.iter().map(|(id, index)| (*id, *index)).collect(),
         };
         let mut bytes = codec::encode(codec::SNAPSHOT, &snapshot)?;
         groups::append(&image.consumer_groups, &mut bytes)?;
@@ -152,7 +152,7 @@ impl AppliedMetadataState {
         let (first, mut rest) = raft_store::envelope_codec::split_first(bytes)?;
         let mut snapshot: TopologySnapshotPart = codec::decode(codec::SNAPSHOT, first)?;
         let last = LogPosition { term: snapshot.last.0, index: snapshot.last.1 };
-        let purged = Arc::new(std::mem::take(&mut snapshot.purged));
+        let purged = Arc::new(std::mem::take(&mut snapshot.purged).into_iter().collect());
         let mut decoder = SnapshotDecoder {
             image: MetadataImage { purged, ..MetadataImage::default() },
             ..SnapshotDecoder::default()
