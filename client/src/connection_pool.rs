@@ -19,6 +19,7 @@ use wire::pb::admin_client::AdminClient;
 use wire::pb::backup_client::BackupClient;
 use wire::pb::broker_client::BrokerClient;
 use wire::pb::groups_client::GroupsClient;
+use wire::pb::mirrors_client::MirrorsClient;
 use wire::pb::queues_client::QueuesClient;
 use wire::pb::schemas_client::SchemasClient;
 use wire::pb::security_client::SecurityClient;
@@ -100,6 +101,7 @@ macro_rules! clients {
 clients! {
     broker: BrokerClient;
     groups: GroupsClient;
+    mirrors: MirrorsClient;
     queues: QueuesClient;
     schemas: SchemasClient;
     backup: BackupClient;

@@ -66,7 +66,7 @@ use crate::shared_client_state::ClientCore;
 use crate::time::ms;
 
 pub use crate::admin::{
-    Admin, GroupAdmin, NewQueue, NewTopic, QueueAdmin, SchemaRegistry, SecurityAdmin, TopicChange,
+    Admin, GroupAdmin, MirrorAdmin, NewQueue, NewTopic, QueueAdmin, SchemaRegistry, SecurityAdmin, TopicChange,
     TransactionAdmin,
 };
 pub use crate::auth::Login;
@@ -177,6 +177,11 @@ impl Client {
     /// Returns a handle for managing queues and webhook subscriptions.
     pub fn queues(&self) -> QueueAdmin {
         QueueAdmin::new(Arc::clone(&self.core))
+    }
+
+    /// Returns a handle for managing mirrors, which copy topics from another cluster.
+    pub fn mirrors(&self) -> MirrorAdmin {
+        MirrorAdmin::new(Arc::clone(&self.core))
     }
 
     /// Returns a handle for managing users, API tokens and ACLs.

@@ -26,6 +26,7 @@
 
 mod broker_descriptions;
 mod groups;
+mod mirrors;
 mod queues;
 mod response_conversion;
 mod rpc_macro;
@@ -41,6 +42,7 @@ pub use self::groups::{
     GroupAdmin, GroupDescription, GroupListing, GroupMember, GroupPartition, GroupReset, GroupState,
     MovedOffset,
 };
+pub use self::mirrors::MirrorAdmin;
 pub use self::queues::{NewQueue, QueueAdmin};
 pub use self::schemas::SchemaRegistry;
 pub use self::security::SecurityAdmin;

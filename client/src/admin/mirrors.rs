@@ -1,0 +1,42 @@
+//! Admin operations on mirrors, which copy topics from another cluster with the same offsets.
+
+use std::time::Duration;
+
+use wire::pb;
+
+use super::rpc_macro::calls;
+use crate::error::ClientError;
+
+/// Additional time for requests in which the broker contacts the source cluster or changes many partitions.
+const SOURCE_TIMEOUT: Duration = Duration::from_secs(30);
+
+calls! {
+    /// Manages mirrors. Send these requests to the target cluster, except for [`Self::unseal_topic`].
+    MirrorAdmin, mirrors:
+    /// Checks the connection to the source and creates a mirror.
+    create_mirror(CreateMirrorRequest) -> Mirror, IfDefinite, |_| SOURCE_TIMEOUT;
+    /// Lists all mirrors.
+    list_mirrors(ListMirrorsRequest) -> ListMirrorsResponse, Always;
+    /// Returns a mirror with the state and lag of its topics.
+    describe_mirror(MirrorRequest) -> Mirror, Always;
+    /// Changes the source addresses, the topic list or the security settings of a mirror.
+    update_mirror(UpdateMirrorRequest) -> Mirror, Deduplicated, |_| SOURCE_TIMEOUT;
+    /// Stops copying until the mirror is resumed.
+    pause_mirror(MirrorRequest) -> Mirror, Deduplicated;
+    /// Resumes a paused mirror.
+    resume_mirror(MirrorRequest) -> Mirror, Deduplicated;
+    /// Starts a switchover, which loses no records. It is complete when the mirror's state is `promoted`.
+    start_switchover(StartSwitchoverRequest) -> Mirror, IfDefinite, |_| SOURCE_TIMEOUT;
+    /// Cancels a switchover that has not promoted the copies.
+    cancel_switchover(MirrorRequest) -> Mirror, IfDefinite;
+    /// Promotes the copies without contacting the source.
+    failover_mirror(MirrorRequest) -> Mirror, IfDefinite, |_| SOURCE_TIMEOUT;
+    /// Renames the copy of a stopped topic and copies the topic again.
+    resync_mirror(ResyncMirrorRequest) -> Mirror, IfDefinite, |_| SOURCE_TIMEOUT;
+    /// Deletes a mirror.
+    delete_mirror(DeleteMirrorRequest) -> DeleteMirrorResponse, IfDefinite;
+    /// Lists the mirrored and sealed topics.
+    list_read_only_topics(ListReadOnlyTopicsRequest) -> ListReadOnlyTopicsResponse, Always;
+    /// Makes a topic writable again that a switchover sealed. Use it only if the target is permanently lost.
+    unseal_topic(UnsealTopicRequest) -> UnsealTopicResponse, IfDefinite, |_| SOURCE_TIMEOUT;
+}
