@@ -22,6 +22,7 @@ use crate::command::get::args::GetArgs;
 use crate::command::group::args::GroupSubcommand;
 use crate::command::job::args::{CommonJobFlags, JobCommand};
 use crate::command::message::args::MessageCommand;
+use crate::command::mirror::args::MirrorCommand;
 use crate::command::produce::format_and_delay_args::{DelayAndTtlArgs, InputFormatArgs};
 use crate::command::queue::args::QueueSubcommand;
 use crate::command::quota::args::QuotaCommand;
@@ -229,6 +230,9 @@ pub(crate) enum Command {
     /// Back up topics to a directory or S3 bucket and restore them (disaster recovery)
     #[command(subcommand)]
     Backup(BackupCommand),
+    /// Mirror topics from another cluster or from Kafka with the same offsets, and fail over to the copies
+    #[command(subcommand)]
+    Mirror(MirrorCommand),
     /// List, watch and cancel replica reassignments
     #[command(subcommand)]
     Job(JobCommand),

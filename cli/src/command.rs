@@ -18,6 +18,7 @@ pub(crate) mod get;
 pub(crate) mod group;
 pub(crate) mod job;
 pub(crate) mod message;
+pub(crate) mod mirror;
 mod partition;
 pub(crate) mod produce;
 pub(crate) mod queue;
@@ -61,6 +62,7 @@ pub(crate) async fn execute(cli: Cli, hint_context: ErrorHintContext) -> Result<
         Command::Broker(command) => broker::run(&context, command).await,
         Command::Cluster(command) => cluster::run(&context, command).await,
         Command::Backup(command) => Box::pin(backup::run(&context, command)).await,
+        Command::Mirror(command) => Box::pin(mirror::run(&context, command)).await,
         Command::Job(command) => job::run(&context, command).await,
         Command::User(command) => user::run(&context, command).await,
         Command::Acl(command) => acl::run(&context, command).await,

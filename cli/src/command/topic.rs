@@ -26,7 +26,9 @@ use crate::exit_codes::CommandFailure;
 use crate::output::{CommandOutput, Row, kind};
 use crate::stderr_messages;
 use crate::value_parse_and_format;
-use output_format::{TOPICS, current_rows, labels_text, matches_filter, partition_json, topic_row};
+use output_format::{
+    TOPICS, current_rows, labels_text, mark_read_only, matches_filter, partition_json, topic_row,
+};
 
 const SECOND_MS: u64 = 1_000;
 
@@ -158,14 +160,15 @@ async fn list(
     filter: Option<&str>,
     labels: &[Selector],
 ) -> Result<(), CommandFailure> {
-    let admin = context.client()?.admin();
+    let client = context.client()?;
     let request = context.log_request("Admin/DescribeTopics", pb::DescribeTopicsRequest::default());
-    let response = admin.describe_topics(request).await?;
+    let response = client.admin().describe_topics(request).await?;
     warn_if_stale(response.stale_ms);
     let mut topics = response.topics;
     topics.retain(|topic| matches_filter(topic, filter, labels));
     topics.sort_by(|a, b| a.name.cmp(&b.name));
-    let rows = current_rows(context, &topics, response.stale_ms.is_some()).await;
+    let mut rows = current_rows(context, &topics, response.stale_ms.is_some()).await;
+    mark_read_only(context, &client, &mut rows).await;
     context.out.show(CommandOutput::list(&TOPICS, rows).note_if_empty(if labels.is_empty() {
         "no topics; next: altair-cli topic create orders --rf 3"
     } else {
@@ -174,9 +177,10 @@ async fn list(
 }
 
 async fn describe(context: &CommandContext, names: &[String]) -> Result<(), CommandFailure> {
-    let admin = context.client()?.admin();
+    let client = context.client()?;
     let request = pb::DescribeTopicsRequest { names: names.to_vec() };
-    let topics = admin.describe_topics(context.log_request("Admin/DescribeTopics", request)).await?.topics;
+    let topics =
+        client.admin().describe_topics(context.log_request("Admin/DescribeTopics", request)).await?.topics;
     for topic in &topics {
         check_item_error(topic.error.clone())?;
     }
@@ -187,11 +191,13 @@ async fn describe(context: &CommandContext, names: &[String]) -> Result<(), Comm
         ));
     }
     let human_readable = io::stdout().is_terminal();
-    let text =
-        topics.iter().map(|topic| format_topic(topic, human_readable)).collect::<Vec<_>>().join("\n\n");
-    context
-        .out
-        .show(CommandOutput::single_or_list(&TOPICS, topics.iter().map(topic_row).collect()).detail(text))
+    let mut rows: Vec<Row> = topics.iter().map(topic_row).collect();
+    let read_only = mark_read_only(context, &client, &mut rows).await;
+    let format = |topic: &pb::TopicInfo| {
+        format_topic(topic, read_only.iter().find(|entry| entry.topic == topic.name), human_readable)
+    };
+    let text = topics.iter().map(format).collect::<Vec<_>>().join("\n\n");
+    context.out.show(CommandOutput::single_or_list(&TOPICS, rows).detail(text))
 }
 
 kind! {
@@ -203,7 +209,11 @@ kind! {
 
 /// Formats the output of `topic describe`. Settings are shown with units if `human_readable` is set, and as
 /// the broker's raw values for scripts otherwise.
-fn format_topic(topic: &pb::TopicInfo, human_readable: bool) -> String {
+fn format_topic(
+    topic: &pb::TopicInfo,
+    read_only: Option<&pb::ReadOnlyTopic>,
+    human_readable: bool,
+) -> String {
     let mut text = format!(
         "topic {}   {}\nid {}   {}   replication factor {}",
         topic.name,
@@ -213,6 +223,11 @@ fn format_topic(topic: &pb::TopicInfo, human_readable: bool) -> String {
         topic.replication_factor
     );
     // Writing to a String cannot fail.
+    let _ = match read_only.map(|entry| entry.mirror.as_str()) {
+        None => Ok(()),
+        Some("") => write!(text, "\nread-only: sealed by a switchover to another cluster"),
+        Some(mirror) => write!(text, "\nread-only: copied by mirror {mirror}"),
+    };
     if topic.protected {
         let _ = write!(text, "\nprotected: cannot be deleted or have its retention reduced");
     }
@@ -410,8 +425,8 @@ mod tests {
             ..Default::default()
         };
         assert_eq!(topic_row(&topic).cells.len(), TOPICS.columns.len());
-        assert!(format_topic(&topic, false).contains("retention_ms: 1000 (default)"));
-        let text = format_topic(&topic, true);
+        assert!(format_topic(&topic, None, false).contains("retention_ms: 1000 (default)"));
+        let text = format_topic(&topic, None, true);
         assert!(text.contains("\nprotected") && text.contains("\nlabels: env=a b, team=shop\n"), "{text}");
         assert!(text.starts_with("topic orders   1 without leader\n"), "{text}");
         assert!(text.contains("retention_ms: 1s (default)"), "{text}");

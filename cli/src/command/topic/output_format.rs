@@ -1,10 +1,11 @@
 //! Table and JSON output for topics.
 
+use client::Client;
 use serde_json::{Value, json};
 use wire::pb;
 use wire::topic_label::Selector;
 
-use crate::command::format_helpers::{format_retention, topic_status};
+use crate::command::format_helpers::{format_retention, non_empty, topic_status};
 use crate::context::CommandContext;
 use crate::output::{Row, kind};
 
@@ -27,6 +28,8 @@ kind! {
     partitions: "array of object",
         "partition, leader (or null), leader_epoch, preferred_leader, replicas, isr, raft_group"
         = topic.partitions.iter().map(partition_json).collect::<Vec<_>>();
+    read_only: "boolean", "list and describe: true if the topic is mirrored, or sealed by a switchover";
+    mirror: "string or null", "list and describe: the mirror that writes the topic";
     ready_ms: "number", "create: time until every partition had a leader";
     dry_run: "boolean", "true if nothing was changed";
     warnings: "array of string", "warnings returned by the broker";
@@ -38,14 +41,37 @@ kind! {
     removed_after_ms: "number", "delete: maximum time until the disk space is reclaimed";
 }
 
+/// The position of `STATUS` in [`TOPICS`].
+const STATUS_COLUMN: usize = 4;
+
 impl Row {
     /// Overrides the topic status that was derived from the partitions.
     pub(super) fn set_status(&mut self, status: String) {
         self.add("status", json!(status));
-        if let Some(cell) = self.cells.get_mut(4) {
+        if let Some(cell) = self.cells.get_mut(STATUS_COLUMN) {
             *cell = status;
         }
     }
+}
+
+/// Marks the rows of mirrored and sealed topics, and returns those topics. If the request fails, for example on an
+/// older broker, the rows stay unchanged.
+pub(super) async fn mark_read_only(
+    context: &CommandContext,
+    client: &Client,
+    rows: &mut [Row],
+) -> Vec<pb::ReadOnlyTopic> {
+    let request = context.log_request("Mirrors/ListReadOnlyTopics", pb::ListReadOnlyTopicsRequest {});
+    let Ok(response) = client.mirrors().list_read_only_topics(request).await else { return Vec::new() };
+    for row in rows {
+        let found = response.topics.iter().find(|topic| topic.topic == row.name);
+        row.add("read_only", json!(found.is_some()));
+        row.add("mirror", json!(found.and_then(|topic| non_empty(&topic.mirror))));
+        if let Some((topic, status)) = found.zip(row.cells.get_mut(STATUS_COLUMN)) {
+            status.push_str(if topic.mirror.is_empty() { ", sealed" } else { ", mirrored" });
+        }
+    }
+    response.topics
 }
 
 /// The rows of `topic list`. Stale metadata still names the leaders from before the outage, so the status then comes from the

@@ -1,0 +1,192 @@
+//! Command-line arguments of `mirror`.
+
+use std::path::{Path, PathBuf};
+
+use clap::{Args, Subcommand};
+use wire::pb;
+
+use crate::exit_codes::CommandFailure;
+use crate::watch_flag::WatchArgs;
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum MirrorCommand {
+    /// Start copying topics from another Altair cluster or from Kafka to this cluster
+    #[command(after_help = "Examples:\n  \
+        altair-cli mirror create eu --from eu1:7400,eu2:7400 --topic orders --topic 'shop.*' --schemas\n  \
+        altair-cli mirror create old --from kafka://k1:9092,k2:9092 --topic orders")]
+    Create(CreateArgs),
+    /// List mirrors
+    List {
+        #[command(flatten)]
+        watch: WatchArgs,
+    },
+    /// Show the state, lag and lost records of each topic of a mirror
+    #[command(visible_alias = "describe")]
+    Status {
+        /// Mirror name
+        name: String,
+        #[command(flatten)]
+        watch: WatchArgs,
+    },
+    /// Change the addresses, topics or credentials of a mirror
+    ///
+    /// The --source-* flags replace all earlier ones, so repeat those that stay the same.
+    Update {
+        /// Mirror name
+        name: String,
+        /// Replace the source's bootstrap addresses
+        #[arg(long, value_delimiter = ',', value_name = "HOST:PORT")]
+        from: Vec<String>,
+        /// Replace the topic names and patterns; can be repeated
+        #[arg(long = "topic", value_name = "TOPIC")]
+        topics: Vec<String>,
+        #[command(flatten)]
+        security: SourceSecurityArgs,
+    },
+    /// Stop copying; the copies stay read-only
+    Pause {
+        /// Mirror name
+        name: String,
+    },
+    /// Resume a paused mirror
+    Resume {
+        /// Mirror name
+        name: String,
+    },
+    /// Make the source's topics read-only, copy the remaining records, and make the copies writable
+    Switchover(SwitchoverArgs),
+    /// Make the copies writable at once, because the source is lost. Records that were not copied are missing
+    Failover {
+        /// Mirror name
+        name: String,
+        /// Do not ask for confirmation
+        #[arg(short, long)]
+        yes: bool,
+    },
+    /// Copy a stopped topic again. The existing copy is renamed and stays readable
+    Resync {
+        /// Mirror name
+        name: String,
+        /// The stopped topic
+        #[arg(long)]
+        topic: String,
+        /// Do not ask for confirmation
+        #[arg(short, long)]
+        yes: bool,
+    },
+    /// Delete a mirror. Promoted topics are kept
+    Delete {
+        /// Mirror name
+        name: String,
+        /// Delete a mirror that is not promoted, together with its copies
+        #[arg(long)]
+        delete_topics: bool,
+        /// Do not ask for confirmation
+        #[arg(short, long)]
+        yes: bool,
+    },
+    /// On the source: make topics writable again that a switchover sealed, if the target is permanently lost
+    Unseal {
+        /// A sealed topic; can be repeated
+        #[arg(long = "topic", value_name = "TOPIC", required = true)]
+        topics: Vec<String>,
+        /// Do not ask for confirmation
+        #[arg(short, long)]
+        yes: bool,
+    },
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct CreateArgs {
+    /// Mirror name, for example the name of the source's region
+    pub(super) name: String,
+    /// Comma-separated bootstrap addresses of the source, as the brokers of this cluster reach it; start
+    /// with kafka:// for Kafka
+    #[arg(long, value_delimiter = ',', value_name = "HOST:PORT", required = true)]
+    pub(super) from: Vec<String>,
+    /// A topic name or pattern, such as 'shop.*'; can be repeated
+    #[arg(long = "topic", value_name = "TOPIC", required = true)]
+    pub(super) topics: Vec<String>,
+    /// Also copy the schema registry with its IDs; this cluster's registry becomes read-only
+    #[arg(long)]
+    pub(super) schemas: bool,
+    /// Replication factor of the copies [default: the cluster's default]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+    pub(super) rf: Option<u32>,
+    /// Mirror topics back that the source took over from this cluster. A topic with records that the source
+    /// lacks is renamed and copied again
+    #[arg(long)]
+    pub(super) failback: bool,
+    #[command(flatten)]
+    pub(super) security: SourceSecurityArgs,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct SwitchoverArgs {
+    /// Mirror name
+    pub(super) name: String,
+    /// Switch over although the source has delayed records for these topics, which are not copied
+    #[arg(long)]
+    pub(super) force: bool,
+    /// Return once the switchover has started
+    #[arg(long)]
+    pub(super) no_wait: bool,
+    /// Cancel an unfinished switchover and make the source's topics writable again
+    #[arg(long, conflicts_with_all = ["force", "no_wait"])]
+    pub(super) cancel: bool,
+    /// Do not ask for confirmation
+    #[arg(short, long)]
+    pub(super) yes: bool,
+}
+
+/// The credentials and TLS settings for connections to the source.
+#[derive(Debug, Args)]
+pub(crate) struct SourceSecurityArgs {
+    /// User name at the source
+    #[arg(long, value_name = "NAME", requires = "source_password_file")]
+    source_user: Option<String>,
+    /// File that contains the password of --source-user
+    #[arg(long, value_name = "FILE", requires = "source_user")]
+    source_password_file: Option<PathBuf>,
+    /// File that contains an API token of an Altair source
+    #[arg(long, value_name = "FILE", conflicts_with = "source_user")]
+    source_token_file: Option<PathBuf>,
+    /// SASL mechanism for a Kafka source [default: SCRAM-SHA-256]
+    #[arg(long, value_name = "MECHANISM", requires = "source_user", value_parser = ["SCRAM-SHA-256", "SCRAM-SHA-512", "PLAIN"])]
+    source_mechanism: Option<String>,
+    /// Connect to the source with TLS, and trust the system's certificate authorities
+    #[arg(long)]
+    source_tls: bool,
+    /// Connect to the source with TLS, and trust the certificate authorities in this file
+    #[arg(long, value_name = "FILE")]
+    source_ca: Option<PathBuf>,
+}
+
+impl SourceSecurityArgs {
+    /// Reads the files that the flags refer to. Returns `None` if no flag is set.
+    pub(super) fn read(self) -> Result<Option<pb::SourceSecurity>, CommandFailure> {
+        let security = pb::SourceSecurity {
+            user: self.source_user.unwrap_or_default(),
+            password: read_file("--source-password-file", self.source_password_file.as_deref())?,
+            token: read_file("--source-token-file", self.source_token_file.as_deref())?,
+            mechanism: self.source_mechanism.unwrap_or_default(),
+            tls: self.source_tls,
+            ca: read_file("--source-ca", self.source_ca.as_deref())?,
+        };
+        Ok(Some(security).filter(|security| *security != pb::SourceSecurity::default()))
+    }
+}
+
+/// Returns the text of a file without its final line break, or an empty string if there is no path.
+fn read_file(flag: &str, path: Option<&Path>) -> Result<String, CommandFailure> {
+    let Some(path) = path else { return Ok(String::new()) };
+    let unusable = |reason: String| {
+        let message = format!("cannot use {}: {reason}", path.display());
+        CommandFailure::usage(message, format!("pass the path of a text file to {flag}"))
+    };
+    let text = std::fs::read_to_string(path).map_err(|error| unusable(error.to_string()))?;
+    match text.trim_end_matches(['\n', '\r']) {
+        "" => Err(unusable("the file is empty".to_owned())),
+        text => Ok(text.to_owned()),
+    }
+}

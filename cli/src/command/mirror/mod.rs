@@ -1,0 +1,198 @@
+//! The `mirror` command: copies topics from another cluster, and promotes the copies.
+
+pub(crate) mod args;
+mod output_format;
+
+use std::time::Duration;
+
+use client::MirrorAdmin;
+use serde_json::json;
+use wire::api_error::ApiError;
+use wire::error_code::ErrorCode;
+use wire::pb;
+
+use self::args::{CreateArgs, MirrorCommand, SwitchoverArgs};
+use self::output_format::{MIRRORS, UNSEALED_TOPICS, mirror_row, status, unsealed_row};
+use super::format_helpers::{format_record_count, format_time_lag};
+use crate::context::CommandContext;
+use crate::exit_codes::{CommandFailure, TIMEOUT};
+use crate::output::{CommandOutput, Row};
+use crate::stderr_messages::{self, confirm};
+use crate::termination_signals::TerminationSignals;
+
+/// Interval between status requests during a switchover. Writes are blocked until the command returns.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+const AFTER_PROMOTION: &str = "the topics are writable; point the clients at this cluster and restart them";
+
+pub(crate) async fn run(context: &CommandContext, command: MirrorCommand) -> Result<(), CommandFailure> {
+    let is_unseal = matches!(command, MirrorCommand::Unseal { .. });
+    context.out.exit_if_field_help(if is_unseal { &UNSEALED_TOPICS } else { &MIRRORS })?;
+    let admin = &context.client()?.mirrors();
+    let request = |method, name| context.log_request(method, pb::MirrorRequest { name });
+    let output = match command {
+        MirrorCommand::Create(args) => create(context, admin, args).await?,
+        MirrorCommand::List { watch } => return context.watch(&watch, || list(context, admin)).await,
+        MirrorCommand::Status { name, watch } => {
+            let show = || async { context.out.show(status(&describe(context, admin, &name).await?)) };
+            return context.watch(&watch, show).await;
+        }
+        MirrorCommand::Update { name, from, topics, security } => {
+            let security = security.read()?;
+            if from.is_empty() && topics.is_empty() && security.is_none() {
+                return Err(CommandFailure::usage(
+                    "no changes specified",
+                    "use --from, --topic or --source-*",
+                ));
+            }
+            let update = pb::UpdateMirrorRequest { name, from, topics, security: None };
+            // The request is logged before the credentials are added.
+            let update =
+                pb::UpdateMirrorRequest { security, ..context.log_request("Mirrors/UpdateMirror", update) };
+            status(&admin.update_mirror(update).await?)
+        }
+        MirrorCommand::Pause { name } => {
+            status(&admin.pause_mirror(request("Mirrors/PauseMirror", name)).await?)
+        }
+        MirrorCommand::Resume { name } => {
+            status(&admin.resume_mirror(request("Mirrors/ResumeMirror", name)).await?)
+        }
+        MirrorCommand::Switchover(SwitchoverArgs { name, cancel: true, .. }) => {
+            status(&admin.cancel_switchover(request("Mirrors/CancelSwitchover", name)).await?)
+        }
+        MirrorCommand::Switchover(args) => switchover(context, admin, args).await?,
+        MirrorCommand::Failover { name, yes } => failover(context, admin, name, yes).await?,
+        MirrorCommand::Resync { name, topic, yes } => {
+            confirm(&format!("rename the copy of {topic} and copy the topic again"), yes, "")?;
+            let resync = context.log_request("Mirrors/ResyncMirror", pb::ResyncMirrorRequest { name, topic });
+            status(&admin.resync_mirror(resync).await?)
+        }
+        MirrorCommand::Delete { name, delete_topics, yes } => {
+            let copies = if delete_topics { " and its copies of the topics" } else { "" };
+            confirm(&format!("delete mirror {name}{copies}"), yes, "")?;
+            let delete = pb::DeleteMirrorRequest { name: name.clone(), delete_topics };
+            admin.delete_mirror(context.log_request("Mirrors/DeleteMirror", delete)).await?;
+            let row = Row::without_cells(&name, json!({ "name": name, "deleted": true }));
+            CommandOutput::single(&MIRRORS, row).detail(format!("deleted mirror {name}"))
+        }
+        MirrorCommand::Unseal { topics, yes } => return unseal(context, admin, &topics, yes).await,
+    };
+    context.out.show(output)
+}
+
+async fn create(
+    context: &CommandContext,
+    admin: &MirrorAdmin,
+    args: CreateArgs,
+) -> Result<CommandOutput, CommandFailure> {
+    let CreateArgs { name, from, topics, schemas, rf: replication_factor, failback, security } = args;
+    let request =
+        pb::CreateMirrorRequest { name, from, topics, schemas, replication_factor, failback, security: None };
+    // The request is logged before the credentials are added.
+    let request = context.log_request("Mirrors/CreateMirror", request);
+    let mirror =
+        admin.create_mirror(pb::CreateMirrorRequest { security: security.read()?, ..request }).await?;
+    Ok(status(&mirror).note(format!("next: altair-cli mirror status {}", mirror.name)))
+}
+
+async fn list(context: &CommandContext, admin: &MirrorAdmin) -> Result<(), CommandFailure> {
+    let request = context.log_request("Mirrors/ListMirrors", pb::ListMirrorsRequest {});
+    let rows = admin.list_mirrors(request).await?.mirrors.iter().map(mirror_row).collect();
+    context.out.show(CommandOutput::list(&MIRRORS, rows).note_if_empty("no mirrors"))
+}
+
+async fn describe(
+    context: &CommandContext,
+    admin: &MirrorAdmin,
+    name: &str,
+) -> Result<pb::Mirror, CommandFailure> {
+    let request = context.log_request("Mirrors/DescribeMirror", pb::MirrorRequest { name: name.to_owned() });
+    Ok(admin.describe_mirror(request).await?)
+}
+
+/// Starts a switchover unless one is in progress, and waits until it ends.
+async fn switchover(
+    context: &CommandContext,
+    admin: &MirrorAdmin,
+    args: SwitchoverArgs,
+) -> Result<CommandOutput, CommandFailure> {
+    let SwitchoverArgs { name, force, no_wait, yes, .. } = args;
+    let mut mirror = describe(context, admin, &name).await?;
+    if mirror.state != "switching" {
+        confirm(
+            &format!("move the topics of mirror {name} from {} to this cluster", mirror.from.join(",")),
+            yes,
+            "",
+        )?;
+        let request = pb::StartSwitchoverRequest { name: name.clone(), force };
+        mirror = admin.start_switchover(context.log_request("Mirrors/StartSwitchover", request)).await?;
+    }
+    let cancel =
+        format!("the switchover continues; to cancel it: altair-cli mirror switchover {name} --cancel");
+    if no_wait {
+        return Ok(status(&mirror).note(cancel));
+    }
+    let mut interrupts = TerminationSignals::listen_for_ctrl_c()?;
+    let mut last_reason = String::new();
+    while mirror.state == "switching" {
+        if !mirror.reason.is_empty() && mirror.reason != last_reason {
+            stderr_messages::note(&format!("switching: {}", mirror.reason));
+            last_reason.clone_from(&mirror.reason);
+        }
+        let poll = async {
+            tokio::time::sleep(POLL_INTERVAL).await;
+            describe(context, admin, &name).await
+        };
+        tokio::select! {
+            polled = poll => match polled {
+                // The switchover outlives a broker failure, so keep waiting.
+                Err(CommandFailure::Api(error)) if error.retriable() => mirror.reason = error.message,
+                polled => mirror = polled?,
+            },
+            () = interrupts.next() => {
+                stderr_messages::note(&cancel);
+                return Err(CommandFailure::Reported(TIMEOUT));
+            }
+        }
+    }
+    if mirror.state != "promoted" {
+        let message = format!("the switchover was cancelled, and mirror {name} is {}", mirror.state);
+        return Err(ApiError::new(ErrorCode::Conflict, message).reason(mirror.reason).into());
+    }
+    Ok(status(&mirror).note(AFTER_PROMOTION))
+}
+
+async fn failover(
+    context: &CommandContext,
+    admin: &MirrorAdmin,
+    name: String,
+    yes: bool,
+) -> Result<CommandOutput, CommandFailure> {
+    for topic in describe(context, admin, &name).await?.topics {
+        let (records, time) = (format_record_count(topic.lag_records), format_time_lag(topic.lag_ms));
+        stderr_messages::note(&format!("{}: last known lag {records}, lag time {time}", topic.topic));
+    }
+    let question = format!("promote mirror {name} without the records that were not copied");
+    confirm(&question, yes, "if the source is reachable, use `altair-cli mirror switchover`")?;
+    let mirror = admin
+        .failover_mirror(context.log_request("Mirrors/FailoverMirror", pb::MirrorRequest { name }))
+        .await?;
+    Ok(status(&mirror)
+        .note(AFTER_PROMOTION)
+        .note("keep clients away from the old cluster: it may still accept writes"))
+}
+
+async fn unseal(
+    context: &CommandContext,
+    admin: &MirrorAdmin,
+    topics: &[String],
+    yes: bool,
+) -> Result<(), CommandFailure> {
+    let question = format!("make {} writable, although the target may accept writes too", topics.join(", "));
+    confirm(&question, yes, "if the target is reachable, cancel the switchover there")?;
+    let unseal = async |topic: &str| {
+        let request = pb::UnsealTopicRequest { topic: topic.to_owned() };
+        admin.unseal_topic(context.log_request("Mirrors/UnsealTopic", request)).await?;
+        Ok(unsealed_row(topic))
+    };
+    context.show_each(&UNSEALED_TOPICS, topics, unseal).await
+}
