@@ -223,11 +223,13 @@ fn format_topic(
         topic.replication_factor
     );
     // Writing to a String cannot fail.
-    let _ = match read_only.map(|entry| entry.mirror.as_str()) {
-        None => Ok(()),
-        Some("") => write!(text, "\nread-only: sealed by a switchover to another cluster"),
-        Some(mirror) => write!(text, "\nread-only: copied by mirror {mirror}"),
-    };
+    if let Some(pb::ReadOnlyTopic { state, mirror, .. }) = read_only {
+        let _ = write!(
+            text,
+            "\nread-only: {state}{}{mirror}",
+            if mirror.is_empty() { "" } else { " by mirror " }
+        );
+    }
     if topic.protected {
         let _ = write!(text, "\nprotected: cannot be deleted or have its retention reduced");
     }

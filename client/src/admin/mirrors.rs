@@ -11,7 +11,7 @@ use crate::error::ClientError;
 const SOURCE_TIMEOUT: Duration = Duration::from_secs(30);
 
 calls! {
-    /// Manages mirrors. Send these requests to the target cluster, except for [`Self::unseal_topic`].
+    /// Manages mirrors. Send these requests to the target cluster, except for [`Self::unseal_topics`].
     MirrorAdmin, mirrors:
     /// Checks the connection to the source and creates a mirror.
     create_mirror(CreateMirrorRequest) -> Mirror, IfDefinite, |_| SOURCE_TIMEOUT;
@@ -25,18 +25,18 @@ calls! {
     pause_mirror(MirrorRequest) -> Mirror, Deduplicated;
     /// Resumes a paused mirror.
     resume_mirror(MirrorRequest) -> Mirror, Deduplicated;
-    /// Starts a switchover, which loses no records. It is complete when the mirror's state is `promoted`.
+    /// Starts or joins a switchover, which loses no records. It is complete when the mirror's state is `promoted`.
     start_switchover(StartSwitchoverRequest) -> Mirror, IfDefinite, |_| SOURCE_TIMEOUT;
     /// Cancels a switchover that has not promoted the copies.
     cancel_switchover(MirrorRequest) -> Mirror, IfDefinite;
     /// Promotes the copies without contacting the source.
     failover_mirror(MirrorRequest) -> Mirror, IfDefinite, |_| SOURCE_TIMEOUT;
-    /// Renames the copy of a stopped topic and copies the topic again.
+    /// Renames the copies of stopped topics and copies the topics again.
     resync_mirror(ResyncMirrorRequest) -> Mirror, IfDefinite, |_| SOURCE_TIMEOUT;
     /// Deletes a mirror.
     delete_mirror(DeleteMirrorRequest) -> DeleteMirrorResponse, IfDefinite;
-    /// Lists the mirrored and sealed topics.
+    /// Lists the mirrored, sealed and detached topics.
     list_read_only_topics(ListReadOnlyTopicsRequest) -> ListReadOnlyTopicsResponse, Always;
-    /// Makes a topic writable again that a switchover sealed. Use it only if the target is permanently lost.
-    unseal_topic(UnsealTopicRequest) -> UnsealTopicResponse, IfDefinite, |_| SOURCE_TIMEOUT;
+    /// Makes sealed or detached topics writable. Use it on a source only if the target is permanently lost.
+    unseal_topics(UnsealTopicsRequest) -> UnsealTopicsResponse, IfDefinite;
 }

@@ -1,6 +1,6 @@
 //! Command-line arguments of `mirror`.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 use wire::pb;
@@ -29,8 +29,6 @@ pub(crate) enum MirrorCommand {
         watch: WatchArgs,
     },
     /// Change the addresses, topics or credentials of a mirror
-    ///
-    /// The --source-* flags replace all earlier ones, so repeat those that stay the same.
     Update {
         /// Mirror name
         name: String,
@@ -63,13 +61,13 @@ pub(crate) enum MirrorCommand {
         #[arg(short, long)]
         yes: bool,
     },
-    /// Copy a stopped topic again. The existing copy is renamed and stays readable
+    /// Copy stopped topics again. The existing copies are renamed and stay readable
     Resync {
         /// Mirror name
         name: String,
-        /// The stopped topic
-        #[arg(long)]
-        topic: String,
+        /// A stopped topic; can be repeated [default: all stopped topics]
+        #[arg(long = "topic", value_name = "TOPIC")]
+        topics: Vec<String>,
         /// Do not ask for confirmation
         #[arg(short, long)]
         yes: bool,
@@ -85,9 +83,9 @@ pub(crate) enum MirrorCommand {
         #[arg(short, long)]
         yes: bool,
     },
-    /// On the source: make topics writable again that a switchover sealed, if the target is permanently lost
+    /// Make read-only topics writable: sealed topics of a source whose target is lost, or detached copies
     Unseal {
-        /// A sealed topic; can be repeated
+        /// A sealed or detached topic; can be repeated
         #[arg(long = "topic", value_name = "TOPIC", required = true)]
         topics: Vec<String>,
         /// Do not ask for confirmation
@@ -155,8 +153,8 @@ pub(crate) struct SourceSecurityArgs {
     #[arg(long, value_name = "MECHANISM", requires = "source_user", value_parser = ["SCRAM-SHA-256", "SCRAM-SHA-512", "PLAIN"])]
     source_mechanism: Option<String>,
     /// Connect to the source with TLS, and trust the system's certificate authorities
-    #[arg(long)]
-    source_tls: bool,
+    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "BOOL")]
+    source_tls: Option<bool>,
     /// Connect to the source with TLS, and trust the certificate authorities in this file
     #[arg(long, value_name = "FILE")]
     source_ca: Option<PathBuf>,
@@ -167,26 +165,26 @@ impl SourceSecurityArgs {
     pub(super) fn read(self) -> Result<Option<pb::SourceSecurity>, CommandFailure> {
         let security = pb::SourceSecurity {
             user: self.source_user.unwrap_or_default(),
-            password: read_file("--source-password-file", self.source_password_file.as_deref())?,
-            token: read_file("--source-token-file", self.source_token_file.as_deref())?,
+            password: read_file("--source-password-file", self.source_password_file)?.unwrap_or_default(),
+            token: read_file("--source-token-file", self.source_token_file)?.unwrap_or_default(),
             mechanism: self.source_mechanism.unwrap_or_default(),
             tls: self.source_tls,
-            ca: read_file("--source-ca", self.source_ca.as_deref())?,
+            ca: read_file("--source-ca", self.source_ca)?,
         };
         Ok(Some(security).filter(|security| *security != pb::SourceSecurity::default()))
     }
 }
 
-/// Returns the text of a file without its final line break, or an empty string if there is no path.
-fn read_file(flag: &str, path: Option<&Path>) -> Result<String, CommandFailure> {
-    let Some(path) = path else { return Ok(String::new()) };
+/// Returns the text of a file without its final line break, or `None` if there is no path.
+fn read_file(flag: &str, path: Option<PathBuf>) -> Result<Option<String>, CommandFailure> {
+    let Some(path) = path else { return Ok(None) };
     let unusable = |reason: String| {
         let message = format!("cannot use {}: {reason}", path.display());
         CommandFailure::usage(message, format!("pass the path of a text file to {flag}"))
     };
-    let text = std::fs::read_to_string(path).map_err(|error| unusable(error.to_string()))?;
+    let text = std::fs::read_to_string(&path).map_err(|error| unusable(error.to_string()))?;
     match text.trim_end_matches(['\n', '\r']) {
         "" => Err(unusable("the file is empty".to_owned())),
-        text => Ok(text.to_owned()),
+        text => Ok(Some(text.to_owned())),
     }
 }

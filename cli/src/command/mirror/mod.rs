@@ -3,6 +3,7 @@
 pub(crate) mod args;
 mod output_format;
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use client::MirrorAdmin;
@@ -13,12 +14,12 @@ use wire::pb;
 
 use self::args::{CreateArgs, MirrorCommand, SwitchoverArgs};
 use self::output_format::{MIRRORS, UNSEALED_TOPICS, mirror_row, status, unsealed_row};
-use super::format_helpers::{format_record_count, format_time_lag};
 use crate::context::CommandContext;
 use crate::exit_codes::{CommandFailure, TIMEOUT};
 use crate::output::{CommandOutput, Row};
 use crate::stderr_messages::{self, confirm};
 use crate::termination_signals::TerminationSignals;
+use crate::value_parse_and_format::{format_duration_ms, pluralize};
 
 /// Interval between status requests during a switchover. Writes are blocked until the command returns.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -61,9 +62,10 @@ pub(crate) async fn run(context: &CommandContext, command: MirrorCommand) -> Res
         }
         MirrorCommand::Switchover(args) => switchover(context, admin, args).await?,
         MirrorCommand::Failover { name, yes } => failover(context, admin, name, yes).await?,
-        MirrorCommand::Resync { name, topic, yes } => {
-            confirm(&format!("rename the copy of {topic} and copy the topic again"), yes, "")?;
-            let resync = context.log_request("Mirrors/ResyncMirror", pb::ResyncMirrorRequest { name, topic });
+        MirrorCommand::Resync { name, topics, yes } => {
+            confirm(&format!("rename stopped copies of mirror {name} and copy their topics again"), yes, "")?;
+            let resync =
+                context.log_request("Mirrors/ResyncMirror", pb::ResyncMirrorRequest { name, topics });
             status(&admin.resync_mirror(resync).await?)
         }
         MirrorCommand::Delete { name, delete_topics, yes } => {
@@ -74,7 +76,7 @@ pub(crate) async fn run(context: &CommandContext, command: MirrorCommand) -> Res
             let row = Row::without_cells(&name, json!({ "name": name, "deleted": true }));
             CommandOutput::single(&MIRRORS, row).detail(format!("deleted mirror {name}"))
         }
-        MirrorCommand::Unseal { topics, yes } => return unseal(context, admin, &topics, yes).await,
+        MirrorCommand::Unseal { topics, yes } => unseal(context, admin, topics, yes).await?,
     };
     context.out.show(output)
 }
@@ -132,12 +134,10 @@ async fn switchover(
         return Ok(status(&mirror).note(cancel));
     }
     let mut interrupts = TerminationSignals::listen_for_ctrl_c()?;
-    let mut last_reason = String::new();
+    let mut printed = BTreeSet::new();
     while mirror.state == "switching" {
-        if !mirror.reason.is_empty() && mirror.reason != last_reason {
-            stderr_messages::note(&format!("switching: {}", mirror.reason));
-            last_reason.clone_from(&mirror.reason);
-        }
+        mirror.warnings.retain(|warning| printed.insert(warning.clone()));
+        stderr_messages::warn(&mirror.warnings);
         let poll = async {
             tokio::time::sleep(POLL_INTERVAL).await;
             describe(context, admin, &name).await
@@ -145,7 +145,7 @@ async fn switchover(
         tokio::select! {
             polled = poll => match polled {
                 // The switchover outlives a broker failure, so keep waiting.
-                Err(CommandFailure::Api(error)) if error.retriable() => mirror.reason = error.message,
+                Err(CommandFailure::Api(error)) if error.retriable() => mirror.warnings.push(error.message),
                 polled => mirror = polled?,
             },
             () = interrupts.next() => {
@@ -156,7 +156,7 @@ async fn switchover(
     }
     if mirror.state != "promoted" {
         let message = format!("the switchover was cancelled, and mirror {name} is {}", mirror.state);
-        return Err(ApiError::new(ErrorCode::Conflict, message).reason(mirror.reason).into());
+        return Err(ApiError::new(ErrorCode::Conflict, message).reason(mirror.warnings.join("; ")).into());
     }
     Ok(status(&mirror).note(AFTER_PROMOTION))
 }
@@ -168,8 +168,8 @@ async fn failover(
     yes: bool,
 ) -> Result<CommandOutput, CommandFailure> {
     for topic in describe(context, admin, &name).await?.topics {
-        let (records, time) = (format_record_count(topic.lag_records), format_time_lag(topic.lag_ms));
-        stderr_messages::note(&format!("{}: last known lag {records}, lag time {time}", topic.topic));
+        let (records, time) = (pluralize(topic.lag_records, "record"), format_duration_ms(topic.lag_ms));
+        stderr_messages::note(&format!("{}: the last known lag is {records} and {time}", topic.topic));
     }
     let question = format!("promote mirror {name} without the records that were not copied");
     confirm(&question, yes, "if the source is reachable, use `altair-cli mirror switchover`")?;
@@ -184,15 +184,15 @@ async fn failover(
 async fn unseal(
     context: &CommandContext,
     admin: &MirrorAdmin,
-    topics: &[String],
+    topics: Vec<String>,
     yes: bool,
-) -> Result<(), CommandFailure> {
-    let question = format!("make {} writable, although the target may accept writes too", topics.join(", "));
+) -> Result<CommandOutput, CommandFailure> {
+    let question =
+        format!("make {} writable, although another cluster may accept writes too", topics.join(", "));
     confirm(&question, yes, "if the target is reachable, cancel the switchover there")?;
-    let unseal = async |topic: &str| {
-        let request = pb::UnsealTopicRequest { topic: topic.to_owned() };
-        admin.unseal_topic(context.log_request("Mirrors/UnsealTopic", request)).await?;
-        Ok(unsealed_row(topic))
-    };
-    context.show_each(&UNSEALED_TOPICS, topics, unseal).await
+    let rows = topics.iter().map(|topic| unsealed_row(topic)).collect();
+    admin
+        .unseal_topics(context.log_request("Mirrors/UnsealTopics", pb::UnsealTopicsRequest { topics }))
+        .await?;
+    Ok(CommandOutput::list(&UNSEALED_TOPICS, rows))
 }

@@ -28,7 +28,7 @@ kind! {
     partitions: "array of object",
         "partition, leader (or null), leader_epoch, preferred_leader, replicas, isr, raft_group"
         = topic.partitions.iter().map(partition_json).collect::<Vec<_>>();
-    read_only: "boolean", "list and describe: true if the topic is mirrored, or sealed by a switchover";
+    read_only: "string or null", "list and describe: mirrored, sealed or detached; null if the topic is writable";
     mirror: "string or null", "list and describe: the mirror that writes the topic";
     ready_ms: "number", "create: time until every partition had a leader";
     dry_run: "boolean", "true if nothing was changed";
@@ -54,7 +54,7 @@ impl Row {
     }
 }
 
-/// Marks the rows of mirrored and sealed topics, and returns those topics. If the request fails, for example on an
+/// Marks the rows of read-only topics, and returns those topics. If the request fails, for example on an
 /// older broker, the rows stay unchanged.
 pub(super) async fn mark_read_only(
     context: &CommandContext,
@@ -65,10 +65,10 @@ pub(super) async fn mark_read_only(
     let Ok(response) = client.mirrors().list_read_only_topics(request).await else { return Vec::new() };
     for row in rows {
         let found = response.topics.iter().find(|topic| topic.topic == row.name);
-        row.add("read_only", json!(found.is_some()));
+        row.add("read_only", json!(found.map(|topic| &topic.state)));
         row.add("mirror", json!(found.and_then(|topic| non_empty(&topic.mirror))));
         if let Some((topic, status)) = found.zip(row.cells.get_mut(STATUS_COLUMN)) {
-            status.push_str(if topic.mirror.is_empty() { ", sealed" } else { ", mirrored" });
+            *status = format!("{status}, {}", topic.state);
         }
     }
     response.topics
