@@ -62,7 +62,7 @@ sim-many:
 sim-large *ARGS="--seeds 0..2":
     cargo run --release --locked -p cluster-test --bin sim -- --nodes 100 --secs 15 --patience 3600 {{ARGS}}
 
-# Fuzz the Kafka request parser for SECONDS. Failing inputs are saved in broker/kafka/fuzz/artifacts.
+# Fuzz the Kafka request and response parsers for SECONDS. Failing inputs are saved in broker/kafka/fuzz/artifacts.
 fuzz SECONDS="60":
     bash broker/kafka/fuzz/run {{SECONDS}}
 

@@ -1,5 +1,8 @@
-//! Fuzz target that decodes arbitrary bytes as a Kafka request.
+//! Fuzz target that decodes arbitrary bytes as a Kafka request, and as the responses that a mirror receives.
 
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|frame: &[u8]| kafka_server::fuzz_request(frame));
+libfuzzer_sys::fuzz_target!(|frame: &[u8]| {
+    kafka_server::fuzz_request(frame);
+    kafka_server::fuzz_response(frame);
+});

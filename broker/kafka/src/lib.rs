@@ -7,6 +7,8 @@
 //!
 //! The table in `apis` defines the APIs and versions that the broker advertises to clients. Record batches
 //! pass through unchanged, because they are stored in Kafka's format.
+//!
+//! The module `source` is the opposite direction: the client with which a mirror reads a Kafka cluster.
 
 #[macro_use]
 mod codec;
@@ -27,6 +29,7 @@ mod request_ordering;
 mod server;
 mod session;
 mod shared_structs;
+mod source;
 mod topic_config_changes;
 mod topic_configs;
 mod transaction_conversions;
@@ -35,9 +38,16 @@ mod warning_dedup;
 
 pub use config::KafkaConfig;
 pub use server::frontend;
+pub use source::open_source;
 
 /// Entry point of the fuzz target: decodes `frame` as a request without executing it.
 #[cfg(feature = "fuzzing")]
 pub fn fuzz_request(frame: &[u8]) {
     apis::fuzz_request(&bytes::Bytes::copy_from_slice(frame));
+}
+
+/// Entry point of the fuzz target: interprets `input` as the responses that a mirror receives from Kafka.
+#[cfg(feature = "fuzzing")]
+pub fn fuzz_response(input: &[u8]) {
+    source::fuzz_response(input);
 }

@@ -15,6 +15,7 @@ mod audit_log;
 mod authentication;
 mod authorization_matrix;
 mod kafka;
+mod kafka_source;
 mod oidc;
 mod producer_id_authorization;
 mod quotas;

@@ -40,7 +40,7 @@ messages! {
     }
 }
 
-pub(super) const TOPIC: i8 = 2;
+pub(crate) const TOPIC: i8 = 2;
 pub(super) const BROKER: i8 = 4;
 
 pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Response {

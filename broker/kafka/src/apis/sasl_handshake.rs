@@ -14,8 +14,8 @@ messages! {
     }
 }
 
-pub(super) const PLAIN: &str = "PLAIN";
-pub(super) const OAUTHBEARER: &str = "OAUTHBEARER";
+pub(crate) const PLAIN: &str = "PLAIN";
+pub(crate) const OAUTHBEARER: &str = "OAUTHBEARER";
 /// The names of all supported SASL mechanisms.
 pub(super) const MECHANISMS: [&str; 4] = [PLAIN, "SCRAM-SHA-256", "SCRAM-SHA-512", OAUTHBEARER];
 

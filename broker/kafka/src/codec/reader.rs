@@ -42,6 +42,11 @@ impl Reader {
         Self { bytes, version, element_budget: ELEMENTS_MAX }
     }
 
+    /// Replaces the limit of [`ELEMENTS_MAX`] array elements.
+    pub(crate) fn with_element_budget(self, element_budget: usize) -> Self {
+        Self { element_budget, ..self }
+    }
+
     pub(crate) fn version(&self) -> i16 {
         self.version.number
     }

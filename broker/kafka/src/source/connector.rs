@@ -1,0 +1,111 @@
+//! Opens connections to Kafka brokers: TCP, TLS, version negotiation and authentication.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use engine::runtime::{BoxStream, Env};
+use mirror::SourceConfig;
+use tokio::sync::OnceCell;
+use tokio::time::timeout;
+use tokio_rustls::TlsConnector;
+use tokio_rustls::rustls::crypto::aws_lc_rs::default_provider;
+use tokio_rustls::rustls::pki_types::pem::PemObject as _;
+use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName};
+use tokio_rustls::rustls::{ClientConfig, RootCertStore};
+use wire::api_error::ApiError;
+use wire::error_code::ErrorCode;
+
+use super::connection::Connection;
+use super::sasl::SaslLogin;
+
+/// Timeout of the TCP handshake.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// Timeout of all steps together.
+const SETUP_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// Opens connections with the security settings of one source.
+pub(super) struct Connector {
+    env: Env,
+    /// `None` without TLS. The cell is empty until the system's root certificates have been loaded.
+    tls: Option<OnceCell<TlsConnector>>,
+    login: Option<SaslLogin>,
+}
+
+impl Connector {
+    /// Fails if the CA certificates or the SASL mechanism are invalid.
+    pub(super) fn new(config: &SourceConfig, env: &Env) -> Result<Self, ApiError> {
+        let tls = match &config.ca_pem {
+            Some(pem) => {
+                let roots = CertificateDer::pem_slice_iter(pem.as_bytes()).flatten().collect();
+                Some(OnceCell::from(build_tls_connector(roots, "the source CA file")?))
+            }
+            None => config.tls.then(OnceCell::new),
+        };
+        Ok(Self {
+            env: env.clone(),
+            tls,
+            login: config.credentials.as_ref().map(SaslLogin::new).transpose()?,
+        })
+    }
+
+    pub(super) fn has_credentials(&self) -> bool {
+        self.login.is_some()
+    }
+
+    /// Returns an authenticated connection to `address`.
+    pub(super) async fn connect(&self, address: &str) -> Result<Connection, ApiError> {
+        let setup = async {
+            let stream = self.env.net.connect(address, CONNECT_TIMEOUT).await;
+            let stream = stream.map_err(|error| connect_error(address, &error))?;
+            let mut connection = Connection::negotiate(self.secure(address, stream).await?, address).await?;
+            if let Some(login) = &self.login {
+                login.authenticate(&mut connection, &self.env).await?;
+            }
+            Ok(connection)
+        };
+        let result = timeout(SETUP_TIMEOUT, Box::pin(setup)).await;
+        result.unwrap_or_else(|_| Err(connect_error(address, &"the handshake timed out")))
+    }
+
+    async fn secure(&self, address: &str, stream: BoxStream) -> Result<BoxStream, ApiError> {
+        let Some(tls) = &self.tls else { return Ok(stream) };
+        let load_system_roots = || async {
+            let loaded = self.env.io.run(rustls_native_certs::load_native_certs).await;
+            build_tls_connector(loaded.certs, "the broker's system trust store")
+        };
+        let connector = tls.get_or_try_init(load_system_roots).await?;
+        let host = address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']']);
+        let name = ServerName::try_from(host.to_owned()).map_err(|error| connect_error(address, &error))?;
+        match connector.connect(name, stream).await {
+            Ok(stream) => Ok(Box::new(stream)),
+            Err(error) => Err(connect_error(address, &format!("the TLS handshake failed: {error}"))
+                .hint("check that the listener uses TLS, and that the source CA issued its certificate for this host")),
+        }
+    }
+}
+
+fn build_tls_connector(
+    certificates: Vec<CertificateDer<'static>>,
+    origin: &str,
+) -> Result<TlsConnector, ApiError> {
+    let mut roots = RootCertStore::empty();
+    if roots.add_parsable_certificates(certificates).0 == 0 {
+        return Err(ApiError::new(
+            ErrorCode::InvalidRequest,
+            format!("{origin} contains no valid certificate"),
+        )
+        .hint("provide the certificate of the source's CA in PEM format"));
+    }
+    let builder = ClientConfig::builder_with_provider(Arc::new(default_provider()))
+        .with_safe_default_protocol_versions()
+        .map_err(|error| ApiError::new(ErrorCode::Internal, format!("failed to configure TLS: {error}")))?;
+    Ok(TlsConnector::from(Arc::new(builder.with_root_certificates(roots).with_no_client_auth())))
+}
+
+fn connect_error(address: &str, cause: &dyn std::fmt::Display) -> ApiError {
+    ApiError::new(
+        ErrorCode::ConnectionFailed,
+        format!("cannot connect to the Kafka broker at {address}: {cause}"),
+    )
+    .hint("check that every broker of this cluster can reach Kafka's advertised listeners")
+}

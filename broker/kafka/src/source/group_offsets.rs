@@ -1,0 +1,135 @@
+//! Reads the committed offsets of Kafka's consumer groups.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use futures::future::try_join_all;
+use mirror::{SourceGroup, SourceGroupOffset};
+use wire::api_error::ApiError;
+use wire::error_code::ErrorCode;
+
+use super::cluster_metadata::{broker_addresses, format_address};
+use super::connection_pool::ConnectionPool;
+use super::requests::{check_error_code, quote};
+use crate::apis::offset_fetch::{self, BATCH_MIN_VERSION, GroupResponse, OffsetFetchRequestGroup};
+use crate::apis::{find_coordinator, list_groups, metadata};
+use crate::error_code_mapping::{GROUP_ID_NOT_FOUND, NOT_COORDINATOR};
+use crate::request_context::to_topic_partition;
+
+/// The topic in which Kafka stores groups. The leaders of its partitions are the group coordinators.
+pub(super) const OFFSETS_TOPIC: &str = "__consumer_offsets";
+const GROUPS_PER_REQUEST: usize = 100;
+/// The protocol type of share groups, which have no committed offsets.
+const SHARE_PROTOCOL_TYPE: &str = "share";
+
+/// Returns the groups that have offsets in `topics`. `cluster` is the metadata of [`OFFSETS_TOPIC`].
+pub(super) async fn read_group_offsets(
+    pool: &ConnectionPool,
+    cluster: &metadata::Response,
+    topics: &[String],
+) -> Result<Vec<SourceGroup>, ApiError> {
+    let brokers = broker_addresses(cluster);
+    if cluster
+        .topics
+        .iter()
+        .flat_map(|topic| &topic.partitions)
+        .any(|partition| !brokers.contains_key(&partition.leader_id))
+    {
+        // No broker would list the groups of that partition.
+        let message =
+            format!("failed to list the groups in Kafka: a partition of {OFFSETS_TOPIC} has no leader");
+        return Err(ApiError::new(ErrorCode::Unavailable, message));
+    }
+    let topics: BTreeSet<&str> = topics.iter().map(String::as_str).collect();
+    let reads: Vec<_> = brokers.values().map(|broker| read_broker_groups(pool, broker, &topics)).collect();
+    // Two brokers can list a group while its coordinator changes.
+    let groups =
+        try_join_all(reads).await?.into_iter().flatten().map(|group| (group.group_id.clone(), group));
+    Ok(groups.collect::<BTreeMap<_, _>>().into_values().collect())
+}
+
+/// Reads the groups that one broker lists, which are normally those that it coordinates.
+async fn read_broker_groups(
+    pool: &ConnectionPool,
+    broker: &str,
+    topics: &BTreeSet<&str>,
+) -> Result<Vec<SourceGroup>, ApiError> {
+    let listing = pool.call(broker, &list_groups::Request::default()).await?;
+    check_error_code(listing.error_code, || "list the groups".to_owned())?;
+    let listed = listing.groups.into_iter().filter(|group| group.protocol_type != SHARE_PROTOCOL_TYPE);
+    let group_ids: Vec<String> = listed.map(|group| group.group_id).collect();
+    let can_batch = pool.version::<offset_fetch::Request>(broker).await? >= BATCH_MIN_VERSION;
+    let mut groups = Vec::new();
+    for chunk in group_ids.chunks(if can_batch { GROUPS_PER_REQUEST } else { 1 }) {
+        let mut responses = fetch_offsets(pool, broker, chunk).await?;
+        for group_id in chunk {
+            let mut response = responses.remove(group_id);
+            if response.as_ref().is_none_or(|response| response.error_code == NOT_COORDINATOR) {
+                let coordinator = locate_coordinator(pool, broker, group_id).await?;
+                response =
+                    fetch_offsets(pool, &coordinator, std::slice::from_ref(group_id)).await?.remove(group_id);
+            }
+            let response =
+                response.unwrap_or(GroupResponse { error_code: NOT_COORDINATOR, ..Default::default() });
+            let offsets = convert_offsets(group_id, response, topics)?;
+            if !offsets.is_empty() {
+                groups.push(SourceGroup { group_id: group_id.clone(), offsets });
+            }
+        }
+    }
+    Ok(groups)
+}
+
+/// Requests all offsets of the groups. Versions before [`BATCH_MIN_VERSION`] cover only the first group.
+async fn fetch_offsets(
+    pool: &ConnectionPool,
+    broker: &str,
+    group_ids: &[String],
+) -> Result<BTreeMap<String, GroupResponse>, ApiError> {
+    let to_group =
+        |group_id: &String| OffsetFetchRequestGroup { group_id: group_id.clone(), ..Default::default() };
+    let request = offset_fetch::Request {
+        group_id: group_ids.first().cloned().unwrap_or_default(),
+        groups: group_ids.iter().map(to_group).collect(),
+        ..Default::default()
+    };
+    let offset_fetch::Response { mut groups, topics, error_code, .. } = pool.call(broker, &request).await?;
+    if groups.is_empty() {
+        groups.push(GroupResponse { group_id: request.group_id, topics, error_code });
+    }
+    Ok(groups.into_iter().map(|group| (group.group_id.clone(), group)).collect())
+}
+
+async fn locate_coordinator(pool: &ConnectionPool, broker: &str, group_id: &str) -> Result<String, ApiError> {
+    let request = find_coordinator::Request { key: group_id.to_owned(), ..Default::default() };
+    let response = pool.call(broker, &request).await?;
+    check_error_code(response.error_code, || format!("find the coordinator of group {}", quote(group_id)))?;
+    Ok(format_address(&response.host, response.port))
+}
+
+fn convert_offsets(
+    group_id: &str,
+    response: GroupResponse,
+    topics: &BTreeSet<&str>,
+) -> Result<Vec<SourceGroupOffset>, ApiError> {
+    let action = || format!("read the offsets of group {}", quote(group_id));
+    if response.error_code == GROUP_ID_NOT_FOUND {
+        return Ok(Vec::new());
+    }
+    check_error_code(response.error_code, action)?;
+    let mut offsets = Vec::new();
+    for topic in response.topics.into_iter().filter(|topic| topics.contains(topic.name.as_str())) {
+        for committed in topic.partitions {
+            check_error_code(committed.error_code, action)?;
+            if let (Ok(offset), 0..) = (u64::try_from(committed.committed_offset), committed.partition_index)
+            {
+                let partition = to_topic_partition(&topic.name, committed.partition_index);
+                offsets.push(SourceGroupOffset {
+                    partition,
+                    offset,
+                    metadata: committed.metadata.unwrap_or_default(),
+                });
+            }
+        }
+    }
+    Ok(offsets)
+}

@@ -1,0 +1,59 @@
+//! Translates the configs of a Kafka topic to the settings of its copy.
+
+use engine::metadata::topic::config::{kafka_only_settings, parse_setting};
+use mirror::SourceTopicSettings;
+
+use crate::topic_configs::{ConfigEntry, SOURCE_DEFAULT, SOURCE_TOPIC, translate_config};
+
+const CLEANUP_POLICY: &str = "cleanup.policy";
+/// The configs that decide which records a topic accepts and keeps. They are copied even if they have Kafka's
+/// default value, because the target's default may differ.
+const ALWAYS_COPIED: [&str; 6] = [
+    CLEANUP_POLICY,
+    "delete.retention.ms",
+    "max.message.bytes",
+    "message.timestamp.type",
+    "retention.bytes",
+    "retention.ms",
+];
+/// Maximum number of unsupported configs that are reported for a topic.
+const UNSUPPORTED_MAX: usize = 50;
+
+/// Converts the effective configs of a topic, including those that it inherits from the broker.
+pub(super) fn convert_configs(configs: &[ConfigEntry]) -> SourceTopicSettings {
+    let mut converted = SourceTopicSettings::default();
+    let mut keeps_everything = false;
+    for ConfigEntry { name, value, config_source, .. } in configs {
+        let is_always_copied = ALWAYS_COPIED.contains(&name.as_str());
+        let Some(value) = value.as_deref().filter(|_| *config_source != SOURCE_DEFAULT || is_always_copied)
+        else {
+            continue;
+        };
+        match translate_config(name, Some(value)) {
+            _ if name == CLEANUP_POLICY && value.trim().is_empty() => keeps_everything = true,
+            Ok(Some((key, Some(value)))) if parse_setting(&key, &value).is_ok() => {
+                converted.settings.insert(key, value);
+            }
+            // These configs are stored in labels. Only the compaction lag has an effect.
+            Ok(None) if *config_source == SOURCE_TOPIC || name == kafka_only_settings::MAX_COMPACTION_LAG => {
+                converted
+                    .labels
+                    .extend(kafka_only_settings::label_key(name).map(|key| (key, value.to_owned())));
+            }
+            _ if (*config_source == SOURCE_TOPIC || is_always_copied)
+                && converted.unsupported.len() < UNSUPPORTED_MAX =>
+            {
+                converted.unsupported.push(name.chars().filter(char::is_ascii_graphic).take(100).collect());
+            }
+            _ => {}
+        }
+    }
+    if keeps_everything {
+        // With an empty cleanup policy, Kafka ignores the retention limits.
+        converted
+            .settings
+            .extend(["retention_ms", "retention_bytes"].map(|key| (key.to_owned(), "none".to_owned())));
+    }
+    converted.unsupported.sort();
+    converted
+}
