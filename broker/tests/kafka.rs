@@ -8,6 +8,8 @@
     reason = "test helpers panic on unexpected results"
 )]
 
+#[path = "kafka/follower_fetch.rs"]
+mod follower_fetch;
 mod support;
 
 use api::{DeleteTopicRequest, FetchRequest, Isolation, PartitionFetchRequest, RequestContext};

@@ -109,6 +109,7 @@ pub use records::key_types::{GetKeyRequest, KeyRecord, PutKeyRequest, PutKeyResu
 pub use records::list_offsets::{FoundOffset, ListOffsetsRequest, OffsetQuery, OffsetQueryResult};
 pub use records::log_queries_and_admin::EpochEndOffsetQuery;
 pub use records::metadata_request::ClusterMetadata;
+pub use records::read_replica::ReadReplicaSelection;
 pub use records::produce_types::{
     PartitionProduceOutcome, ProduceItem, ProducePayload, ProduceRequest, UnencodedRecord,
 };

@@ -13,6 +13,11 @@ use super::{TEST_TIMEOUT, TestBroker, config, start_on};
 
 /// Starts a cluster of `count` brokers with in-memory disks. Webhooks to loopback endpoints are allowed.
 pub async fn cluster(count: u32) -> Vec<TestBroker> {
+    cluster_with(count, |_| {}).await
+}
+
+/// Like [`cluster`], but `configure` can change each broker's configuration.
+pub async fn cluster_with(count: u32, configure: impl Fn(&mut broker::config::BrokerConfig)) -> Vec<TestBroker> {
     let peers = local_cluster::supervise::free_addresses(count as usize).unwrap();
     let seeds: Vec<String> = peers.iter().map(ToString::to_string).collect();
     let started = (1..).zip(&peers).map(|(id, peer)| {
@@ -20,6 +25,7 @@ pub async fn cluster(count: u32) -> Vec<TestBroker> {
         (config.node.id, config.peer.addr) = (id, *peer);
         (config.cluster.seeds, config.cluster.bootstrap_expect) = (seeds.clone(), Some(count));
         config.push.allow = vec!["127.0.0.1/32".to_owned(), "localhost".to_owned()];
+        configure(&mut config);
         start_on(config, Arc::new(disk::faulty::FaultyDisk::without_crashes()))
     });
     join_all(started).await.into_iter().map(|broker| broker.expect("failed to start the broker")).collect()

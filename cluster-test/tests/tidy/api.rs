@@ -48,6 +48,7 @@ const NON_REQUEST_METHODS: &[&str] = &[
     "is_security_enabled",
     "is_in_memory",
     "may_read",
+    "select_read_replica",
     "start_security_tasks",
     "spawn_load_collector",
     "enable_write_coalescing",

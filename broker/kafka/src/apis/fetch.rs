@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use api::{FetchRequest, FetchResult, Isolation, PartitionFetchRequest};
+use api::{FetchRequest, FetchResult, Isolation, PartitionFetchRequest, ReadReplicaSelection};
 use uuid::Uuid;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::{Offset, PartitionIndex, TopicId};
 
-use crate::advertised_brokers::{BrokerEndpoint, LeaderIdAndEpoch, LeaderRedirects};
+use crate::advertised_brokers::{BrokerEndpoint, LeaderIdAndEpoch, LeaderRedirects, node_id};
 use crate::codec::FetchedRecordBatches;
 use crate::error_code_mapping::{
     self, LEADER_NOT_AVAILABLE, NONE, UNKNOWN_TOPIC_ID, UNKNOWN_TOPIC_OR_PARTITION,
@@ -101,18 +101,18 @@ pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Resul
                 None => (UNKNOWN_TOPIC_ID, None),
                 Some(name) => to_fetch_item(&call, name, &partition),
             };
-            partitions.push(empty_partition_data(partition.partition, error_code));
-            if let Some(item) = item {
+            let mut data = empty_partition_data(partition.partition, error_code);
+            if let Some(item) = item.filter(|item| !redirect_by_rack(&call, &request.rack_id, item, &mut data)) {
                 positions.push((topic_pos, partition_pos));
                 items.push(item);
             }
+            partitions.push(data);
         }
         responses.push(FetchRequestTopic { topic: topic.topic, topic_id: topic.topic_id, partitions });
     }
-    // If any partition has already failed, respond without waiting for `min_bytes`.
-    let has_error =
-        responses.iter().flat_map(|topic| &topic.partitions).any(|partition| partition.error_code != NONE);
-    let wait = if has_error || request.min_bytes <= 0 {
+    // If any partition has already failed or was redirected, respond without waiting for `min_bytes`.
+    let partition_count: usize = responses.iter().map(|topic| topic.partitions.len()).sum();
+    let wait = if items.len() < partition_count || request.min_bytes <= 0 {
         Duration::ZERO
     } else {
         duration_from_ms(request.max_wait_ms)
@@ -177,6 +177,22 @@ fn to_fetch_item(
         leader_epoch: leader_epoch_mapping::from_client(&call.api, topic, partition.current_leader_epoch),
     };
     (NONE, Some(item))
+}
+
+/// Sends the consumer to the replica in its rack, or from a stale follower back to the leader (KIP-392). Returns
+/// false if this broker serves the partition.
+fn redirect_by_rack(
+    call: &KafkaRequestContext,
+    rack: &str,
+    item: &PartitionFetchRequest,
+    data: &mut PartitionData,
+) -> bool {
+    match call.api.records.select_read_replica(&call.context, item, rack, call.session.listener) {
+        ReadReplicaSelection::Local => return false,
+        ReadReplicaSelection::Follower(broker) => data.preferred_read_replica = node_id(broker),
+        ReadReplicaSelection::Leader(error) => data.error_code = error_code_mapping::fetch_error_code(&error),
+    }
+    true
 }
 
 fn empty_partition_data(partition_index: i32, error_code: i16) -> PartitionData {
