@@ -8,6 +8,8 @@
     reason = "test helpers panic on unexpected results"
 )]
 
+#[path = "rest/partition_growth.rs"]
+mod partition_growth;
 mod support;
 
 use std::net::SocketAddr;

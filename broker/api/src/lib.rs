@@ -109,11 +109,11 @@ pub use records::key_types::{GetKeyRequest, KeyRecord, PutKeyRequest, PutKeyResu
 pub use records::list_offsets::{FoundOffset, ListOffsetsRequest, OffsetQuery, OffsetQueryResult};
 pub use records::log_queries_and_admin::EpochEndOffsetQuery;
 pub use records::metadata_request::ClusterMetadata;
-pub use records::read_replica::ReadReplicaSelection;
 pub use records::produce_types::{
     PartitionProduceOutcome, ProduceItem, ProducePayload, ProduceRequest, UnencodedRecord,
 };
 pub use records::producer_id_authorization::is_producer_denial;
+pub use records::read_replica::ReadReplicaSelection;
 pub use records::restore_writes::{RestoreRecordsRequest, SetStartOffsetRequest};
 pub use records::rpc::{key_condition_from_proto, receipt_to_proto};
 pub use records::topics::{

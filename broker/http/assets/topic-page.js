@@ -150,6 +150,21 @@ const TOPIC_SETTINGS = {
     hint: "none: accept any value. id: require the ID of a schema in the subject TOPIC-value. full: also validate the value against it.",
     ...textCodec,
   },
+  auto_partitions_max: {
+    label: "Maximum partitions for automatic growth",
+    hint: "Under sustained load, the topic gains partitions up to this number, and keys move to other partitions. Enter 0 to disable growth.",
+    ...textCodec,
+  },
+  auto_partitions_bytes_per_second: {
+    label: "Growth threshold per partition",
+    hint: "The bytes written per second and partition above which the topic grows, such as 10MiB.",
+    ...sizeCodec,
+  },
+  auto_partitions_window_ms: {
+    label: "Growth window",
+    hint: "How long the throughput must stay above the threshold before the topic grows, such as 5m.",
+    ...durationCodec,
+  },
   max_batch_bytes: {
     label: "Maximum batch size",
     hint: "The largest record batch that a producer can send, such as 1MiB.",

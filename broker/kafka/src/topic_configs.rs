@@ -1,6 +1,9 @@
 //! Mapping between Kafka topic configs and Altair's native topic settings.
 
 use api::TopicDescription;
+use engine::metadata::topic::auto_partitions::{
+    AUTO_PARTITIONS_BYTES_PER_SECOND, AUTO_PARTITIONS_MAX, AUTO_PARTITIONS_WINDOW_MS,
+};
 use engine::metadata::topic::cleanup_policy::{KEY_INDEX, MAX_COMPACTION_LAG_MS};
 use engine::metadata::topic::config::kafka_only_settings;
 use engine::metadata::topic::schema_validation::{KEY_SCHEMA_VALIDATION, VALUE_SCHEMA_VALIDATION};
@@ -88,7 +91,28 @@ const fn fixed_config(
 }
 
 /// The configs that are reported for every topic.
-const TOPIC_CONFIGS: [ConfigDef; 17] = [
+const TOPIC_CONFIGS: [ConfigDef; 20] = [
+    native_config(
+        AUTO_PARTITIONS_BYTES_PER_SECOND,
+        ConfigType::Long,
+        AUTO_PARTITIONS_BYTES_PER_SECOND,
+        "1 or more bytes per second",
+        "write throughput per partition above which the topic gains partitions",
+    ),
+    native_config(
+        AUTO_PARTITIONS_MAX,
+        ConfigType::Int,
+        AUTO_PARTITIONS_MAX,
+        "a number up to 10000, or 0 to disable growth",
+        "partition count up to which the topic grows under sustained load",
+    ),
+    native_config(
+        AUTO_PARTITIONS_WINDOW_MS,
+        ConfigType::Long,
+        AUTO_PARTITIONS_WINDOW_MS,
+        "5000 or more milliseconds",
+        "how long the throughput must stay above the threshold before the topic gains partitions",
+    ),
     native_config(
         "cleanup.policy",
         ConfigType::List,

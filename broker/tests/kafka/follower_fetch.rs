@@ -53,7 +53,8 @@ async fn consumer_reads_from_the_in_sync_replica_in_its_rack() {
     brokers.rotate_left(leader_id - 1);
     let [leader, follower, other] = <[TestBroker; 3]>::try_from(brokers).ok().unwrap();
     let follower_id = i32::try_from(leader_id % 3 + 1).unwrap();
-    let (follower_rack, other_rack) = (format!("zone-{follower_id}"), format!("zone-{}", follower_id % 3 + 1));
+    let (follower_rack, other_rack) =
+        (format!("zone-{follower_id}"), format!("zone-{}", follower_id % 3 + 1));
     let record = batch(&["a"], Compression::None);
     assert_eq!(RawKafkaClient::connect(&leader).await.produce("orders", 0, -1, &record).await, (0, 0));
 

@@ -17,7 +17,10 @@ pub async fn cluster(count: u32) -> Vec<TestBroker> {
 }
 
 /// Like [`cluster`], but `configure` can change each broker's configuration.
-pub async fn cluster_with(count: u32, configure: impl Fn(&mut broker::config::BrokerConfig)) -> Vec<TestBroker> {
+pub async fn cluster_with(
+    count: u32,
+    configure: impl Fn(&mut broker::config::BrokerConfig),
+) -> Vec<TestBroker> {
     let peers = local_cluster::supervise::free_addresses(count as usize).unwrap();
     let seeds: Vec<String> = peers.iter().map(ToString::to_string).collect();
     let started = (1..).zip(&peers).map(|(id, peer)| {

@@ -106,7 +106,7 @@ fn metrics_mentioned_on_other_pages_are_in_metrics_table() {
 fn numeric_value(setting: &TopicSetting) -> Option<u64> {
     match setting {
         TopicSetting::RetentionMs(value) | TopicSetting::RetentionBytes(value) => *value,
-        TopicSetting::SegmentBytes(value) => Some(*value),
+        TopicSetting::SegmentBytes(value) | TopicSetting::AutoPartitions(_, value) => Some(*value),
         TopicSetting::MaxBatchBytes(value) | TopicSetting::MinInsyncReplicas(value) => {
             Some(u64::from(*value))
         }

@@ -7,6 +7,7 @@ mod debug_bundle;
 mod encryption;
 mod explain;
 mod health;
+mod partition_growth;
 mod process_settings_and_log;
 mod reassignment_jobs;
 mod replica_status_and_transfer;

@@ -12,6 +12,7 @@ use wire::api_error::ApiError;
 use wire::ids::{BrokerId, RaftGroupId};
 
 use crate::access::auth::authorize::CLUSTER_RESOURCE;
+use crate::cluster::partition_growth::growth_policy;
 use crate::cluster::throughput_history::{
     MAX_SAMPLES, RecentThroughput, SAMPLE_INTERVAL_MS, SMOOTHING_FACTOR, TopicTraffic, TrafficSample,
     TrafficTotals, busiest_topics, merge_traffic,
@@ -22,8 +23,13 @@ use crate::{Api, Operation, RequestContext};
 type AppendedByPartition = BTreeMap<RaftGroupId, (u64, u64)>;
 
 impl Api {
-    /// Spawns the task that samples this broker's throughput until `tasks` shuts down.
+    /// Spawns the tasks that sample this broker's throughput and add partitions to topics under sustained load,
+    /// until `tasks` shuts down.
     pub fn spawn_traffic_sampler(&self, tasks: &TaskScope) {
+        let (api, stop) = (self.clone(), tasks.token());
+        tasks.spawn("partition-growth", 0, async move {
+            stop.run_until_cancelled(Box::pin(api.grow_partitions())).await;
+        });
         let (api, stop) = (self.clone(), tasks.token());
         tasks.spawn("traffic", 0, async move {
             loop {
@@ -50,7 +56,7 @@ impl Api {
         )
     }
 
-    async fn collect_traffic(&self, deadline: Instant) -> Vec<RecentThroughput> {
+    pub(super) async fn collect_traffic(&self, deadline: Instant) -> Vec<RecentThroughput> {
         let image = self.access.deps().metadata.image();
         let alive = image.brokers.values().filter(|broker| broker.state() != BrokerState::Fenced);
         let others: Vec<BrokerId> =
@@ -81,6 +87,7 @@ impl Api {
             * SAMPLE_INTERVAL_MS;
         let previous_ends = self.0.traffic.lock().end_offsets.clone();
         let (ends, appended, topics) = self.sample_topics(&previous_ends);
+        let reported = self.topics_to_report(&topics);
         let mut state = self.0.traffic.lock();
         let smoothed = |(group, (records, bytes)): (RaftGroupId, (u64, u64))| {
             let previous = state.rates.get(&group).copied().unwrap_or_default();
@@ -104,10 +111,21 @@ impl Api {
         if state.history.len() > MAX_SAMPLES {
             state.history.pop_front();
         }
-        (state.totals, state.end_offsets, state.topics) =
-            (totals, ends.clone(), busiest_topics(topics.clone()));
+        (state.totals, state.end_offsets, state.topics) = (totals, ends.clone(), reported);
         drop(state);
         self.record_time_series_sample(time_ms, counts, &topics, &previous_ends, &ends);
+    }
+
+    /// Returns the busiest topics, followed by the other topics whose throughput decides whether they grow.
+    fn topics_to_report(&self, topics: &[TopicTraffic]) -> Vec<TopicTraffic> {
+        let image = self.access.deps().metadata.image();
+        let busiest = busiest_topics(topics.to_vec());
+        let growing = topics.iter().filter(|counts| {
+            counts.bytes_in > 0
+                && image.topic(&counts.name).is_some_and(|topic| growth_policy(topic).is_some())
+                && !busiest.iter().any(|busy| busy.name == counts.name)
+        });
+        busiest.iter().chain(growing).cloned().collect()
     }
 
     fn sample_topics(

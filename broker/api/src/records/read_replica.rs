@@ -36,13 +36,17 @@ impl RecordsLayer {
         }
         let image = self.access.deps().metadata.image();
         let located = image.topic(&item.topic).and_then(|topic| {
-            Some((topic.partition(item.partition)?, self.access.deps().partitions.get(topic.id, item.partition)?))
+            Some((
+                topic.partition(item.partition)?,
+                self.access.deps().partitions.get(topic.id, item.partition)?,
+            ))
         });
         let Some((partition, replica)) = located else { return ReadReplicaSelection::Local };
         if !replica.is_leader() {
             // A consumer keeps its replica for minutes, so a follower that stops receiving records must
             // reject it.
-            let has_leader = self.routing.leader_of(partition).is_some_and(|leader| self.is_peer_alive(leader));
+            let has_leader =
+                self.routing.leader_of(partition).is_some_and(|leader| self.is_peer_alive(leader));
             return if has_leader && partition.isr.contains(&replica.id()) {
                 ReadReplicaSelection::Local
             } else {

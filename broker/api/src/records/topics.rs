@@ -17,8 +17,9 @@ use engine::metadata::image::{MetadataImage, Topic};
 use engine::metadata::placement::eligible_brokers;
 use engine::metadata::replica_limit::ReplicaCountsByBroker;
 use engine::metadata::state::topics::{
-    check_config, check_key_index, check_partition_growth, compute_topic_change,
+    check_cleanup_policy, check_config, check_partition_growth, compute_topic_change,
 };
+use engine::metadata::topic::auto_partitions;
 use engine::metadata::topic::cleanup_policy::{CleanupPolicy, KEY_INDEX, override_value};
 use engine::metadata::topic::config::{
     RESTORING, TIMESTAMP_TYPE, TopicConfig, TopicSetting, TopicSettingParseError, canonical_key,
@@ -246,6 +247,10 @@ impl RecordsLayer {
         if !settings.iter().any(|entry| entry.contains('=')) {
             return Ok(true);
         }
+        if settings.iter().any(|entry| auto_partitions::is_setting(override_key(entry))) {
+            let message = "the cluster does not support automatic partition growth yet";
+            self.access.require_feature_level(feature_level::AUTO_PARTITIONS, message, deadline).await?;
+        }
         if override_value(settings, KEY_INDEX).is_some() {
             let message = "the cluster does not support the key_index setting yet";
             self.access.require_feature_level(feature_level::KEY_INDEX, message, deadline).await?;
@@ -307,9 +312,11 @@ impl RecordsLayer {
         let (defaults, mut reset) = (self.topic_defaults(), Vec::new());
         for name in names {
             let key = canonical_key(name).map_err(invalid_setting_error)?;
-            // Skip cleanup settings that the topic does not override, so that older brokers never see them.
+            // Skip cleanup and growth settings that the topic does not override, so that older brokers never see them.
             let is_set = topic.overridden.iter().any(|entry| override_key(entry) == key);
-            let is_needed = |setting: &TopicSetting| is_set || !matches!(setting, TopicSetting::Cleanup(..));
+            let is_needed = |setting: &TopicSetting| {
+                is_set || !matches!(setting, TopicSetting::Cleanup(..) | TopicSetting::AutoPartitions(..))
+            };
             reset.extend(defaults.get(key).filter(is_needed));
         }
         Ok(reset)
@@ -416,7 +423,7 @@ impl RecordsLayer {
                 .hint("finalize the cluster upgrade"));
         }
         check_config(&config, rf)?;
-        check_key_index(&overridden)?;
+        check_cleanup_policy(&overridden)?;
         settings_stored_in_labels::check_compaction_lags(&overridden, &request.labels)?;
         Ok(CreateTopic {
             id: TopicId(self.access.deps().env.random.uuid()),

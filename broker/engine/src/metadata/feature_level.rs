@@ -30,6 +30,7 @@
 //! | 12 | commit markers identify their transaction, which stores its decision time and uses it for its offset commits |
 //! | 12 | brokers register a replica limit, which the state machine enforces |
 //! | 12 | the topic setting `key_index`, and partition entries that append only at a given offset |
+//! | 12 | the topic settings that add partitions automatically |
 //! | 12 | a completed reassignment stores the requested order of the replicas |
 //! | 12 | ACLs for the settings of the cluster and of groups |
 //! | 12 | the schema registry, ACLs on subjects, and the topic settings that validate records |
@@ -113,6 +114,8 @@ pub const COMMIT_STAMPS: u32 = 12;
 pub(crate) const REPLICA_LIMITS: u32 = 12;
 /// From this level on topics may have a key index, and leaders may propose `partition::Command::AppendAt`.
 pub const KEY_INDEX: u32 = 12;
+/// From this level on topics may have the settings that add partitions automatically.
+pub const AUTO_PARTITIONS: u32 = 12;
 /// From this level on a completed reassignment stores the replicas in the requested order.
 pub(crate) const REPLICA_ORDER: u32 = 12;
 /// From this level on `DescribeConfigs` and `AlterConfigs` can be granted on the cluster and on groups. Older brokers would treat them as
@@ -156,6 +159,7 @@ const FEATURES: &[(u32, &str)] = &[
     (12, "backups that contain each transaction completely or not at all"),
     (12, "partitions that exceed a broker's replica limit are rejected"),
     (KEY_INDEX, "key lookups and conditional writes on compacted topics"),
+    (AUTO_PARTITIONS, "topics that gain partitions automatically under sustained load"),
     (12, "reassignments keep the requested order of the replicas"),
     (12, "Kafka ACLs that allow reading the settings of brokers"),
     (SCHEMAS, "the schema registry, and topics that validate their records against it"),

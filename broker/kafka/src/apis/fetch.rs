@@ -102,7 +102,9 @@ pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Resul
                 Some(name) => to_fetch_item(&call, name, &partition),
             };
             let mut data = empty_partition_data(partition.partition, error_code);
-            if let Some(item) = item.filter(|item| !redirect_by_rack(&call, &request.rack_id, item, &mut data)) {
+            if let Some(item) =
+                item.filter(|item| !redirect_by_rack(&call, &request.rack_id, item, &mut data))
+            {
                 positions.push((topic_pos, partition_pos));
                 items.push(item);
             }

@@ -17,6 +17,7 @@ use crate::metadata::placement::even::PlacementCounts;
 use crate::metadata::placement::hash_ring;
 use crate::metadata::placement::hash_ring::PlacementCandidate;
 use crate::metadata::replica_limit::ReplicaCountsByBroker;
+use crate::metadata::topic::auto_partitions::{AUTO_PARTITIONS_MAX, AutoPartitionPolicy};
 use crate::metadata::topic::cleanup_policy::{CleanupPolicy, KEY_INDEX};
 use crate::metadata::topic::config::{REPLICATION_FACTOR_MAX, TopicConfig};
 use crate::metadata::topic::labels_and_protection::TopicAttributes;
@@ -57,7 +58,7 @@ impl MetadataState {
             return Err(MetadataCommandError::InvalidReplicationFactor { factor: topic.replication_factor });
         }
         check_config(&topic.config, topic.replication_factor)?;
-        check_key_index(&topic.overridden)?;
+        check_cleanup_policy(&topic.overridden)?;
         check_labels(&topic.name, &attributes)?;
         let candidates = self.placement_candidates(&topic.name, topic.replication_factor)?;
         let mut entry = Topic {
@@ -342,9 +343,19 @@ pub fn check_config(config: &TopicConfig, factor: u32) -> Result<(), MetadataCom
     })
 }
 
-/// Rejects a key index on a topic that is not compacted.
-pub fn check_key_index(overridden: &BTreeSet<String>) -> Result<(), MetadataCommandError> {
+/// Rejects a key index on a topic that is not compacted, and automatic partition growth on a topic that is.
+pub fn check_cleanup_policy(overridden: &BTreeSet<String>) -> Result<(), MetadataCommandError> {
     let policy = CleanupPolicy::from_overrides(overridden);
+    if let Some(growth) = AutoPartitionPolicy::from_overrides(overridden).filter(|_| policy.compacts) {
+        return Err(MetadataCommandError::InvalidConfig {
+            key: AUTO_PARTITIONS_MAX.to_owned(),
+            value: growth.max_partitions.to_string(),
+            rule:
+                "a compacted topic cannot grow automatically, because a key that moves to another partition \
+                   would keep its old value in the previous one"
+                    .to_owned(),
+        });
+    }
     if policy.compacts || !policy.has_key_index {
         return Ok(());
     }
@@ -386,7 +397,7 @@ pub fn compute_topic_change(
         setting.add_override(&mut overridden);
     }
     check_config(&config, topic.replication_factor)?;
-    check_key_index(&overridden)?;
+    check_cleanup_policy(&overridden)?;
     let attributes = topic.attributes.with_change(&change.attributes);
     check_labels(&topic.name, &attributes)?;
     // Records removed by retention cannot be restored, whereas a deleted topic can be for a while. Lowering

@@ -7,6 +7,9 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use super::auto_partitions::{
+    self, AUTO_PARTITIONS_BYTES_PER_SECOND, AUTO_PARTITIONS_MAX, AUTO_PARTITIONS_WINDOW_MS,
+};
 use super::cleanup_policy::{
     self, CLEANUP_POLICY, COMPACTION_LAG_MS, DELETE_RETENTION_MS, DIRTY_RATIO, KEY_INDEX,
     MAX_COMPACTION_LAG_MS,
@@ -60,7 +63,7 @@ impl Default for TopicConfig {
 }
 
 /// Canonical names of the settings, in display order.
-pub const SETTING_KEYS: [&str; 15] = [
+pub const SETTING_KEYS: [&str; 18] = [
     "retention_ms",
     "retention_bytes",
     "segment_bytes",
@@ -75,6 +78,9 @@ pub const SETTING_KEYS: [&str; 15] = [
     COMPACTION_LAG_MS,
     MAX_COMPACTION_LAG_MS,
     KEY_INDEX,
+    AUTO_PARTITIONS_MAX,
+    AUTO_PARTITIONS_BYTES_PER_SECOND,
+    AUTO_PARTITIONS_WINDOW_MS,
     "description",
 ];
 
@@ -142,6 +148,9 @@ pub enum TopicSetting {
     Cleanup(String, String),
     /// The validation of record keys or values. Only used once the cluster's feature level supports it.
     SchemaValidation(RecordPart, SchemaValidation),
+    /// The key and value of an [`auto_partitions`] setting. Only used once the cluster's feature level supports
+    /// it.
+    AutoPartitions(String, u64),
 }
 
 /// An error from parsing a topic setting.
@@ -216,6 +225,10 @@ pub fn parse_setting(key: &str, value: &str) -> Result<TopicSetting, TopicSettin
         let mode = SchemaValidation::parse(text).ok_or_else(|| invalid("none, id or full"))?;
         return Ok(TopicSetting::SchemaValidation(part, mode));
     }
+    if auto_partitions::is_setting(key) {
+        let value = parse_auto_partitions_value(key, text).map_err(invalid)?;
+        return Ok(TopicSetting::AutoPartitions(key.to_owned(), value));
+    }
     Ok(match key {
         "retention_ms" => {
             let expected = "milliseconds, a duration such as 7d or 12h, or none";
@@ -270,6 +283,21 @@ pub fn parse_setting(key: &str, value: &str) -> Result<TopicSetting, TopicSettin
     })
 }
 
+/// Parses the value of an [`auto_partitions`] setting. The error describes the valid values.
+fn parse_auto_partitions_value(key: &str, text: &str) -> Result<u64, &'static str> {
+    match key {
+        AUTO_PARTITIONS_MAX => {
+            let count = text.parse().ok().filter(|count| *count <= u64::from(wire::limits::PARTITIONS_MAX));
+            count.ok_or("a number of partitions up to 10000, or 0 to disable growth")
+        }
+        AUTO_PARTITIONS_WINDOW_MS => {
+            let window_ms = parse_duration_ms(text).filter(|ms| *ms >= auto_partitions::WINDOW_MS_MIN);
+            window_ms.ok_or("a duration of at least 5s")
+        }
+        _ => parse_size_bytes(text).filter(|bytes| *bytes > 0).ok_or("a size above 0, such as 10MiB"),
+    }
+}
+
 impl TopicSetting {
     /// Records this setting in a topic's set of overridden settings.
     pub fn add_override(&self, overridden: &mut BTreeSet<String>) {
@@ -280,6 +308,7 @@ impl TopicSetting {
                 _ = overridden.insert(format!("{}={}", self.key(), mode.name()))
             }
             Self::Cleanup(key, value) => _ = overridden.insert(format!("{key}={value}")),
+            Self::AutoPartitions(key, value) => _ = overridden.insert(format!("{key}={value}")),
             other => _ = overridden.insert(other.key().to_owned()),
         }
     }
@@ -301,7 +330,7 @@ impl TopicSetting {
             Self::SchemaValidation(part, _) => part.setting_key(),
             Self::Restoring => RESTORING,
             Self::TimestampType(_) => TIMESTAMP_TYPE,
-            Self::Cleanup(key, _) => key,
+            Self::Cleanup(key, _) | Self::AutoPartitions(key, _) => key,
         }
     }
 }
@@ -322,7 +351,7 @@ impl TopicConfig {
             TopicSetting::MaxBatchBytes(value) => self.max_batch_bytes = *value,
             TopicSetting::MinInsyncReplicas(value) => self.min_insync_replicas = *value,
             TopicSetting::Description(value) => self.description.clone_from(value),
-            TopicSetting::SchemaValidation(..) => {}
+            TopicSetting::SchemaValidation(..) | TopicSetting::AutoPartitions(..) => {}
             TopicSetting::Restoring | TopicSetting::TimestampType(_) | TopicSetting::Cleanup(..) => {}
         }
     }
@@ -332,6 +361,9 @@ impl TopicConfig {
     pub fn get(&self, key: &str) -> Option<TopicSetting> {
         if let Some(part) = RecordPart::from_setting_key(key) {
             return Some(TopicSetting::SchemaValidation(part, SchemaValidation::None));
+        }
+        if let Some((key, default)) = auto_partitions::DEFAULTS.into_iter().find(|(known, _)| *known == key) {
+            return parse_setting(key, default).ok();
         }
         Some(match key {
             "retention_ms" => TopicSetting::RetentionMs(self.retention_ms),
@@ -375,11 +407,12 @@ impl TopicConfig {
     pub fn all_entries(&self, overridden: &BTreeSet<String>) -> BTreeMap<String, String> {
         let timestamp_type = if overridden.contains(TIMESTAMP_TYPE) { APPEND_TIME } else { CREATE_TIME };
         let extra = cleanup_policy::DEFAULTS
+            .into_iter()
+            .chain(auto_partitions::DEFAULTS)
             .map(|(key, default)| (key, cleanup_policy::override_value(overridden, key).unwrap_or(default)));
         let validation = RecordPart::ALL
             .map(|part| (part.setting_key(), SchemaValidation::from_overrides(overridden, part).name()));
         let extra = extra
-            .into_iter()
             .chain(validation)
             .chain([(TIMESTAMP_TYPE, timestamp_type)])
             .map(|(key, value)| (key, value.to_owned()));
@@ -438,6 +471,13 @@ fn truncate_for_error(value: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn auto_partitions_setting_has_stable_bytes() {
+        let setting = TopicSetting::AutoPartitions("k".to_owned(), 8);
+        let bytes = bincode::serde::encode_to_vec(&setting, bincode::config::standard()).unwrap();
+        assert_eq!(bytes, [10, 1, b'k', 8]);
+    }
 
     #[test]
     fn aliases_resolve_and_displayed_values_round_trip() {
