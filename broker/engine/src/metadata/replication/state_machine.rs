@@ -51,6 +51,8 @@ pub(crate) struct StateMachineShared {
     pub(crate) groups: watch::Sender<Arc<MetadataImage>>,
     /// The term of the last entry that the published images include.
     applied_term: AtomicU64,
+    /// Total size of the commands that were applied since the broker started, in bytes.
+    applied_bytes: AtomicU64,
     fatal: FatalShutdown,
 }
 
@@ -98,6 +100,16 @@ impl StateMachineShared {
     /// Returns the image as of the last change to consumer groups, ignoring offset commits.
     pub(crate) fn groups_image(&self) -> Arc<MetadataImage> {
         self.groups.borrow().clone()
+    }
+
+    /// Returns the total size of the commands that were applied since the broker started, in bytes.
+    pub(crate) fn applied_bytes(&self) -> u64 {
+        self.applied_bytes.load(Ordering::Relaxed)
+    }
+
+    /// Returns the size of the newest snapshot, in bytes.
+    pub(crate) fn snapshot_bytes(&self) -> u64 {
+        locked(&self.current).as_ref().map_or(0, |current| current.snapshot.bytes.len() as u64)
     }
 
     /// Position of the newest snapshot.
@@ -149,6 +161,7 @@ impl MetadataRaftStateMachine {
             topology: watch::Sender::new(initial_image.clone()),
             groups: watch::Sender::new(initial_image),
             applied_term: AtomicU64::new(applied.last.map_or(0, |last| last.term)),
+            applied_bytes: AtomicU64::new(0),
             fatal,
         });
         Ok((
@@ -169,6 +182,7 @@ impl MetadataRaftStateMachine {
         match entry.payload {
             Payload::Blank => self.changed.topology = true,
             Payload::Normal(data) => {
+                self.shared.applied_bytes.fetch_add(data.body.len() as u64, Ordering::Relaxed);
                 let commands = decode_commands(&data.body).map_err(|error| {
                     // Skipping the entry would make this replica diverge from the others.
                     let reason = format!("failed to decode entry {index} of the metadata log: {error}");

@@ -8,25 +8,52 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use raft_store::{LogPosition, ReplicaFlushPosition};
+use raft_store::{LogPosition, ReplicaFlushPosition, Wal};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use wire::ids::RaftGroupId;
 
 use crate::metadata::shared_context::SharedMetadataContext;
 
-/// Number of entries since the last snapshot that triggers a new one immediately.
-const SNAPSHOT_ENTRY_THRESHOLD: u64 = 1_000;
-/// Maximum time before a change triggers a snapshot.
-const MAX_SNAPSHOT_DELAY: Duration = Duration::from_secs(5);
+/// Minimum number of entries for a snapshot that is triggered by the size of the log.
+const MIN_LOG_ENTRIES: u64 = 1_000;
+/// Number of entries that triggers a snapshot of any size. It limits the time that a restart takes.
+const MAX_LOG_ENTRIES: u64 = 50_000;
+/// A change triggers a snapshot after `MIN_SNAPSHOT_DELAY` for every `BYTES_PER_DELAY` of the last snapshot, and
+/// at the latest after `MAX_SNAPSHOT_DELAY`.
+const MIN_SNAPSHOT_DELAY: Duration = Duration::from_secs(5);
+const MAX_SNAPSHOT_DELAY: Duration = Duration::from_secs(30 * 60);
+const BYTES_PER_DELAY: u64 = 16 << 10;
 /// Interval between two checks of whether a snapshot is due.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// Timeout for building a snapshot.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// The part of the log that the newest snapshot does not cover.
+#[derive(Debug, Clone, Copy)]
+struct LogSinceSnapshot {
+    entries: u64,
+    bytes: u64,
+    /// Time since the first entry was applied.
+    age: Duration,
+}
+
+impl LogSinceSnapshot {
+    /// Decides whether to take a snapshot. A snapshot rewrites the whole state, so a larger state waits for more
+    /// changes. The bytes written per change then do not depend on the size of the state.
+    fn needs_snapshot(self, snapshot_bytes: u64, wal_needs_space: impl FnOnce() -> bool) -> bool {
+        let factor = u32::try_from(snapshot_bytes / BYTES_PER_DELAY).unwrap_or(u32::MAX).max(1);
+        self.entries >= MAX_LOG_ENTRIES
+            || self.entries >= MIN_LOG_ENTRIES && self.bytes >= snapshot_bytes
+            || self.age >= MIN_SNAPSHOT_DELAY.saturating_mul(factor).min(MAX_SNAPSHOT_DELAY)
+            || self.age >= MIN_SNAPSHOT_DELAY && (self.bytes >= snapshot_bytes || wal_needs_space())
+    }
+}
+
 /// Takes snapshots when they are due, until `token` is cancelled.
 pub(crate) async fn run(core: Arc<SharedMetadataContext>, token: CancellationToken) {
-    let mut first_change: Option<(u64, Instant)> = None;
+    let mut first_change: Option<Instant> = None;
+    let mut covered_bytes = 0;
     loop {
         tokio::select! {
             biased;
@@ -34,19 +61,31 @@ pub(crate) async fn run(core: Arc<SharedMetadataContext>, token: CancellationTok
             () = tokio::time::sleep(CHECK_INTERVAL) => {}
         }
         let snapshot_index = core.shared.snapshot_position().map_or(0, |position| position.index);
-        let version = core.image.borrow().version;
+        let (version, applied_bytes) = (core.image.borrow().version, core.shared.applied_bytes());
         if version <= snapshot_index {
-            first_change = None;
+            (first_change, covered_bytes) = (None, applied_bytes);
             continue;
         }
-        let (_, since) = *first_change.get_or_insert((version, Instant::now()));
-        if version - snapshot_index >= SNAPSHOT_ENTRY_THRESHOLD || since.elapsed() >= MAX_SNAPSHOT_DELAY {
+        let log = LogSinceSnapshot {
+            entries: version - snapshot_index,
+            bytes: applied_bytes - covered_bytes,
+            age: first_change.get_or_insert_with(Instant::now).elapsed(),
+        };
+        if log.needs_snapshot(core.shared.snapshot_bytes(), || wal_needs_space(&core.wal)) {
             first_change = None;
-            if let Err(reason) = snapshot_and_purge(&core).await {
-                tracing::warn!(reason, "failed to take a metadata snapshot, will retry");
+            match snapshot_and_purge(&core).await {
+                Ok(()) => covered_bytes = applied_bytes,
+                Err(reason) => tracing::warn!(reason, "failed to take a metadata snapshot, will retry"),
             }
         }
     }
+}
+
+/// Returns true if the WAL is half full or cannot grow. Old files alone are no reason for a snapshot, because
+/// the WAL frees them by copying the few metadata entries that they hold.
+fn wal_needs_space(wal: &Wal) -> bool {
+    let pressure = wal.pressure();
+    pressure.disk_full || pressure.outstanding > pressure.max / 2
 }
 
 /// Takes a snapshot, writes a checkpoint and purges the log.
@@ -87,4 +126,32 @@ async fn wait_for_snapshot(
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
     None
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Counts the snapshots in an hour with `rate` commits of 100 bytes per second.
+    fn count_snapshots(snapshot_bytes: u64, rate: u64, wal_needs_space: bool) -> u64 {
+        let (mut seconds, mut snapshots) = (0, 0);
+        for _ in 0..3_600 {
+            seconds += 1;
+            let (entries, age) = (seconds * rate, Duration::from_secs(seconds));
+            let log = LogSinceSnapshot { entries, bytes: entries * 100, age };
+            if log.needs_snapshot(snapshot_bytes, || wal_needs_space) {
+                (seconds, snapshots) = (0, snapshots + 1);
+            }
+        }
+        snapshots
+    }
+
+    #[test]
+    fn larger_state_is_rewritten_less_often() {
+        let snapshots = [10 << 10, 1 << 20, 14 << 20].map(|bytes| count_snapshots(bytes, 1, false));
+        assert_eq!(snapshots, [720, 11, 2]);
+        assert_eq!(count_snapshots(1 << 20, 1_000, false), 327, "the log reaches the size of the snapshot");
+        assert_eq!(count_snapshots(14 << 20, 1_000, false), 72, "the number of entries is limited");
+        assert_eq!(count_snapshots(14 << 20, 1, true), 720, "the WAL needs the space");
+    }
 }
