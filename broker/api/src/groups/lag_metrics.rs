@@ -2,20 +2,37 @@
 //! all brokers together cover the cluster and no RPC is needed.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
 
-use engine::group::UnconsumedRecordLoss;
-use engine::metadata::image::MetadataImage;
-use engine::partition::Isolation;
+use engine::metadata::image::{MetadataImage, Topic};
+use engine::partition::{Isolation, Replica};
+use tokio::time::Instant;
 use wire::ids::{Offset, TopicIdPartition};
 
 use crate::groups::ConsumerGroupLayer;
-use crate::groups::describe::group_partitions;
+use crate::groups::describe::group_topics;
 use crate::groups::description_types::ConsumerLag;
 use crate::groups::leader_offset_ranges::oldest_unread_age_ms;
 use crate::metrics::{GroupLabels, GroupMetrics};
 
 /// Maximum number of (group, topic) series that are exported. Those with the highest time lag take priority.
 const SERIES_MAX: usize = 1_000;
+
+/// The lag gauges are reused for one second for every this many (group, partition) pairs that they cover, so
+/// that frequent scrapes of a large cluster cost a bounded share of the CPU.
+const PAIRS_PER_REUSE_SECOND: u64 = 10_000;
+const MAX_REUSE_SECONDS: u64 = 30;
+
+/// A partition that this broker leads, as of one scrape.
+struct LedPartition {
+    id: TopicIdPartition,
+    replica: Arc<Replica>,
+    start: Offset,
+    end: Offset,
+    /// The age of the oldest unread record by committed offset. Finding it reads the log.
+    ages_ms: BTreeMap<Offset, Option<u64>>,
+}
 
 impl ConsumerGroupLayer {
     /// Updates the group and transaction gauges, including the lag of every group in the partitions that this
@@ -27,44 +44,76 @@ impl ConsumerGroupLayer {
         metrics.groups.set(to_gauge(groups.len()));
         metrics.members.set(to_gauge(groups.values().map(|entry| entry.member_count()).sum()));
         set_transaction_gauges(metrics, &image, self.access.now_ms());
-        let mut lags: BTreeMap<GroupLabels, ConsumerLag> = BTreeMap::new();
-        for (id, entry) in groups {
-            let losses = image.losses(id);
-            for partition_id in group_partitions(&image, entry) {
-                let default_offset = image.is_newer_than_group(id, partition_id).then_some(Offset(0));
-                let next = entry.committed(partition_id).map(|committed| committed.offset).or(default_offset);
-                let loss = losses.get(&partition_id).copied().unwrap_or_default();
-                let Some(lag) = self.lag_local(next, partition_id, &loss).await else { continue };
-                let Some(topic) = super::member_assignment_view::topic_name(&image, partition_id.topic)
-                else {
-                    continue;
-                };
-                let total = lags.entry(GroupLabels { group: id.0.clone(), topic }).or_default();
-                *total = total.merge(lag);
-            }
+        // Concurrent scrapes wait here and then share the result.
+        let mut reuse_until = metrics.reuse_lag_until.lock().await;
+        if reuse_until.is_some_and(|until| Instant::now() < until) {
+            return;
         }
+        let (lags, pairs) = self.lags_local(&image).await;
         set_lag_gauges(metrics, lags);
+        *reuse_until = Some(Instant::now() + reuse_period(pairs));
     }
 
-    /// The lag in one partition where `next` is the next offset to consume. Returns `None` unless this broker
-    /// leads the partition.
-    async fn lag_local(
-        &self,
-        next: Option<Offset>,
-        partition_id: TopicIdPartition,
-        loss: &UnconsumedRecordLoss,
-    ) -> Option<ConsumerLag> {
-        let replica = self
-            .access
-            .deps()
-            .partitions
-            .get(partition_id.topic, partition_id.partition)
-            .filter(|replica| replica.is_leader())?;
-        let (start, end) = (replica.log_start(), replica.readable_end(Isolation::Uncommitted));
-        let next = next.unwrap_or(start);
-        let age_ms = oldest_unread_age_ms(self, &replica, next.max(start), end).await.ok().flatten();
-        Some(ConsumerLag::from_offsets(next.0, start.0, end.0, age_ms).with_loss(loss, next, start))
+    /// Returns the lag of every group in the partitions that this broker leads, and the number of (group,
+    /// partition) pairs that it covers. Each partition is looked up once.
+    async fn lags_local(&self, image: &MetadataImage) -> (BTreeMap<GroupLabels, ConsumerLag>, u64) {
+        let (mut lags, mut pairs, mut led_by_topic) = (BTreeMap::new(), 0, BTreeMap::new());
+        for (id, entry) in image.consumer_groups.all() {
+            let losses = image.losses(id);
+            for (topic_id, topic) in group_topics(image, entry) {
+                let led = led_by_topic.entry(topic_id).or_insert_with(|| self.led_partitions(topic));
+                if led.is_empty() {
+                    continue;
+                }
+                let mut total = ConsumerLag::default();
+                for partition in led {
+                    let default_offset = || image.is_newer_than_group(id, partition.id).then_some(Offset(0));
+                    let committed = entry.committed(partition.id).map(|committed| committed.offset);
+                    let (start, end) = (partition.start, partition.end);
+                    let next = committed.or_else(default_offset).unwrap_or(start);
+                    let age_ms = partition.unread_age_ms(self, next.max(start)).await;
+                    let loss = losses.get(&partition.id).copied().unwrap_or_default();
+                    let lag = ConsumerLag::from_offsets(next.0, start.0, end.0, age_ms);
+                    total = total.merge(lag.with_loss(&loss, next, start));
+                    pairs += 1;
+                }
+                if let Some(topic) = super::member_assignment_view::topic_name(image, topic_id) {
+                    lags.insert(GroupLabels { group: id.0.clone(), topic }, total);
+                }
+            }
+        }
+        (lags, pairs)
     }
+
+    fn led_partitions(&self, topic: &Topic) -> Vec<LedPartition> {
+        let mut led = Vec::new();
+        for partition in &topic.partitions {
+            let replica = self.access.deps().partitions.get(topic.id, partition.index);
+            led.extend(replica.filter(|replica| replica.is_leader()).map(|replica| LedPartition {
+                id: TopicIdPartition { topic: topic.id, partition: partition.index },
+                start: replica.log_start(),
+                end: replica.readable_end(Isolation::Uncommitted),
+                replica,
+                ages_ms: BTreeMap::new(),
+            }));
+        }
+        led
+    }
+}
+
+impl LedPartition {
+    async fn unread_age_ms(&mut self, api: &ConsumerGroupLayer, next: Offset) -> Option<u64> {
+        if let Some(age_ms) = self.ages_ms.get(&next) {
+            return *age_ms;
+        }
+        let age_ms = oldest_unread_age_ms(api, &self.replica, next, self.end).await.ok().flatten();
+        self.ages_ms.insert(next, age_ms);
+        age_ms
+    }
+}
+
+fn reuse_period(pairs: u64) -> Duration {
+    Duration::from_secs((pairs / PAIRS_PER_REUSE_SECOND).min(MAX_REUSE_SECONDS))
 }
 
 fn set_transaction_gauges(metrics: &GroupMetrics, image: &MetadataImage, now_ms: i64) {
@@ -91,5 +140,16 @@ fn set_lag_gauges(metrics: &GroupMetrics, lags: BTreeMap<GroupLabels, ConsumerLa
         metrics.lag_seconds.get_or_create(&labels).set(ms_to_seconds(lag.ms));
         metrics.lag_messages.get_or_create(&labels).set(to_gauge(lag.records));
         metrics.lost_messages.get_or_create(&labels).set(to_gauge(lag.lost));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn small_results_are_always_fresh_and_large_ones_are_reused() {
+        let seconds = [0, 9_999, 50_000, 1_000_000].map(|pairs| reuse_period(pairs).as_secs());
+        assert_eq!(seconds, [0, 0, 5, 30]);
     }
 }

@@ -25,6 +25,8 @@ pub(crate) struct GroupMetrics {
     pub(crate) lag_messages: Family<GroupLabels, Gauge>,
     pub(crate) lag_seconds: Family<GroupLabels, FloatGauge>,
     pub(crate) lost_messages: Family<GroupLabels, Gauge>,
+    /// Until this time, scrapes do not update the lag gauges.
+    pub(crate) reuse_lag_until: std::sync::Arc<tokio::sync::Mutex<Option<tokio::time::Instant>>>,
     pub(crate) open_transactions: Gauge,
     pub(crate) transaction_seconds: FloatGauge,
 }
