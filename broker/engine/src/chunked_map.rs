@@ -45,6 +45,18 @@ impl<K, V> ChunkedMap<K, V> {
         Iter { chunks: self.chunks.iter(), entries: [].iter() }
     }
 
+    /// Iterates over the values whose key is `first` or greater, in key order.
+    pub fn values_from(&self, first: &K) -> Values<'_, K, V>
+    where
+        K: Ord,
+    {
+        let (index, position) = self.search::<K>(first);
+        let position = position.unwrap_or_else(|position| position);
+        let mut chunks = self.chunks[index..].iter();
+        let entries = chunks.next().map_or(&[][..], |chunk| &chunk[position..]).iter();
+        Values(Iter { chunks, entries })
+    }
+
     /// Iterates over the keys in order.
     pub fn keys(&self) -> Keys<'_, K, V> {
         Keys(self.iter())
@@ -145,6 +157,7 @@ impl<K: Ord + Clone, V: Clone> ChunkedMap<K, V> {
         if self.chunks.is_empty() {
             self.chunks.push(Arc::default());
         }
+        let is_last = index + 1 == self.chunks.len();
         let chunk = Arc::make_mut(&mut self.chunks[index]);
         match position {
             Ok(position) => return Some(std::mem::replace(&mut chunk[position].1, value)),
@@ -152,9 +165,11 @@ impl<K: Ord + Clone, V: Clone> ChunkedMap<K, V> {
         }
         self.len += 1;
         if chunk.len() > CHUNK_LEN_MAX {
-            let upper_half = chunk.split_off(CHUNK_LEN_MAX / 2);
+            // Ascending keys leave full chunks behind.
+            let split = if position == Err(CHUNK_LEN_MAX) && is_last { CHUNK_LEN_MAX } else { CHUNK_LEN_MAX / 2 };
+            let rest = chunk.split_off(split);
             chunk.shrink_to_fit();
-            self.chunks.insert(index + 1, Arc::new(upper_half));
+            self.chunks.insert(index + 1, Arc::new(rest));
         }
         None
     }
@@ -329,6 +344,7 @@ mod tests {
                 prop_assert!(map.iter().eq(&model) && old_map.iter().eq(&old_model));
                 prop_assert_eq!(map.len(), model.len());
                 prop_assert!((0..600_u16).all(|key| map.get(&key) == model.get(&key)));
+                prop_assert!(map.values_from(&first).eq(model.range(first..).map(|(_, value)| value)));
                 let changes = map.changes_since(&old_map, |a, b| a == b);
                 let found: BTreeSet<_> = changes.map(|change| (*change.key, change.before, change.after)).collect();
                 let all = (0..600_u16).map(|key| (key, old_model.get(&key), model.get(&key)));

@@ -21,7 +21,7 @@ use crate::partition::produce::batch_result::BatchOutcome;
 use crate::partition::replication::learner_disk_full::LearnerDiskFullTracker;
 use crate::partition::storage::compaction_state::{CompactionState, CompactionStats};
 use crate::partition::storage::manifest::ReplicaStateManifest;
-use crate::partition::transaction::state::{AbortedRange, PartitionTransactions};
+use crate::partition::transaction::state::{AbortedRanges, PartitionTransactions};
 use crate::queue::QueueAckStates;
 use crate::runtime::{FatalShutdown, InternalBrokerEvent, ReplicaEventReporter};
 
@@ -214,7 +214,7 @@ pub(crate) struct ReplicaLog {
     pub high_watermark: HighWatermark,
     /// The end of the applied records. Differs from `high_watermark` only while a transaction is open.
     pub end: HighWatermark,
-    aborted: ArcSwap<Vec<AbortedRange>>,
+    aborted: ArcSwap<AbortedRanges>,
     /// Term of the last applied entry. A leader knows the true high watermark once an entry of its own term
     /// is applied.
     applied_term: AtomicU64,
@@ -284,7 +284,7 @@ impl ReplicaLog {
     }
 
     /// Returns the aborted transactions. The list is complete up to any high watermark read before this call.
-    pub(crate) fn aborted(&self) -> Arc<Vec<AbortedRange>> {
+    pub(crate) fn aborted(&self) -> Arc<AbortedRanges> {
         self.aborted.load_full()
     }
 

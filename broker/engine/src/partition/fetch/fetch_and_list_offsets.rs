@@ -16,7 +16,7 @@ use wire::record::{BatchHeader, filler_for_skipped, is_outside_transactions, set
 use super::high_watermark::HighWatermark;
 use super::request_response_types::{FetchResult, Isolation, ListedOffset, OffsetSpec};
 use crate::partition::replica::Replica;
-use crate::partition::transaction::state::{AbortedRange, aborted_between};
+use crate::partition::transaction::state::{AbortedRanges, aborted_between};
 use crate::raft::RaftGroupError;
 use crate::runtime::format_error_chain;
 
@@ -122,7 +122,7 @@ impl Replica {
     /// filler batch so that consumers advance past them.
     async fn read_committed(
         &self,
-        all_aborted: &[AbortedRange],
+        all_aborted: &AbortedRanges,
         from: Offset,
         upto: Offset,
         max_bytes: usize,

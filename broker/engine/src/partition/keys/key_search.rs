@@ -13,7 +13,7 @@ use wire::record::{BatchHeader, OwnedRecord, decode_records, keys};
 use super::index_state::IndexedPrefix;
 use super::log_scan::{KeySearchError, read_batches, scan_batches};
 use crate::partition::shared_replica_state::SharedReplicaState;
-use crate::partition::transaction::state::{AbortedRange, OngoingTransaction, aborted_between};
+use crate::partition::transaction::state::{AbortedRanges, OngoingTransaction, aborted_between};
 
 /// The state of a replica as of one applied entry.
 pub(super) struct KeySearch {
@@ -29,7 +29,7 @@ pub(super) struct KeySearch {
     /// afterwards: otherwise the key's record may have been removed after a write beyond `end` replaced it.
     pub removal_bounds: (Offset, CompactionBounds),
     open: Vec<(ProducerId, OngoingTransaction)>,
-    aborted: Arc<Vec<AbortedRange>>,
+    aborted: Arc<AbortedRanges>,
 }
 
 /// The state of a key.

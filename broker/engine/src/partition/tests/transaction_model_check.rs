@@ -311,7 +311,7 @@ impl ModelState {
         let local = &self.partitions[partition];
         let end = local.transactions.stable_offset(Offset(local.log.len() as u64)).0;
         let is_aborted = |offset: u64, id: ProducerId| {
-            let aborted = local.transactions.aborted().iter();
+            let aborted = local.transactions.aborted().values();
             aborted.clone().any(|txn| txn.producer == id && (txn.first..txn.last).contains(&offset))
         };
         let visible = (0..end).zip(&local.log).filter_map(|(offset, record)| Some((offset, (*record)?)));

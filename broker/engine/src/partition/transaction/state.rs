@@ -14,6 +14,7 @@ use wire::api_error::ApiError;
 use wire::ids::{Offset, ProducerId};
 use wire::record::{ProducerStamp, marker};
 
+use crate::chunked_map::ChunkedMap;
 use crate::partition::produce::batch_result::BatchOutcome;
 use crate::transaction::{ProducerIdentity, TxnOutcome};
 
@@ -25,6 +26,8 @@ const KIND_STATE: u8 = 23;
 const VERSION: u8 = 1;
 /// Maximum number of transactions in one envelope.
 const MAX_PER_ENVELOPE: usize = 100_000;
+/// Typical encoded size of one open, ended or aborted transaction.
+const TYPICAL_ENTRY_BYTES: u64 = 16;
 /// How long an ended transaction is remembered. Longer than any request that refers to it can be in flight.
 const ENDED_RETENTION_MS: i64 = 2 * 3_600_000;
 /// Maximum number of ended transactions that are remembered.
@@ -115,6 +118,10 @@ pub struct AbortedRange {
     pub stable: u64,
 }
 
+/// Aborted transactions by the offset of their marker. Readers share the list with the state machine, so an
+/// abort must not copy it.
+pub type AbortedRanges = ChunkedMap<u64, AbortedRange>;
+
 /// Transaction state of one partition.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct PartitionTransactions {
@@ -125,7 +132,7 @@ pub struct PartitionTransactions {
     /// Index of `ended` by end time, for expiry.
     ended_by_time: BTreeSet<(i64, u64)>,
     /// Aborted transactions, ordered by marker offset.
-    aborted: Arc<Vec<AbortedRange>>,
+    aborted: Arc<AbortedRanges>,
 }
 
 /// One chunk of the transaction state in a state file. Field order is part of the stored format.
@@ -164,7 +171,7 @@ impl PartitionTransactions {
 
     /// Returns the aborted transactions, ordered by marker offset.
     #[must_use]
-    pub fn aborted(&self) -> &Arc<Vec<AbortedRange>> {
+    pub fn aborted(&self) -> &Arc<AbortedRanges> {
         &self.aborted
     }
 
@@ -225,7 +232,7 @@ impl PartitionTransactions {
         if let (Some(first), Some(marker), TxnOutcome::Abort) = (first, marker, end.outcome) {
             let stable = self.stable_offset(Offset(marker.0 + 1)).0;
             let txn = AbortedRange { producer: end.producer.id, first: first.0, last: marker.0, stable };
-            Arc::make_mut(&mut self.aborted).push(txn);
+            Arc::make_mut(&mut self.aborted).insert(txn.last, txn);
         }
         let previous = self.ended.get(&id).copied();
         if previous.is_none_or(|previous| previous.number < number) {
@@ -251,9 +258,15 @@ impl PartitionTransactions {
 
     /// Removes the aborted transactions that ended below `log_start`.
     pub fn prune_aborted(&mut self, log_start: Offset) {
-        if self.aborted.first().is_some_and(|txn| txn.last < log_start.0) {
-            Arc::make_mut(&mut self.aborted).retain(|txn| txn.last >= log_start.0);
+        while let Some(last) = self.aborted.keys().next().copied().filter(|last| *last < log_start.0) {
+            Arc::make_mut(&mut self.aborted).remove(&last);
         }
+    }
+
+    /// Estimates the size of the encoded state, in bytes.
+    #[must_use]
+    pub fn estimated_bytes(&self) -> u64 {
+        (self.open.len() + self.ended.len() + self.aborted.len()) as u64 * TYPICAL_ENTRY_BYTES
     }
 
     /// Encodes the state for a state file.
@@ -268,8 +281,8 @@ impl PartitionTransactions {
         let ended = ended
             .chunks(MAX_PER_ENVELOPE)
             .map(|ended| TransactionStateChunk { ended: ended.to_vec(), ..chunk() });
-        let aborted = self
-            .aborted
+        let aborted: Vec<AbortedRange> = self.aborted.values().copied().collect();
+        let aborted = aborted
             .chunks(MAX_PER_ENVELOPE)
             .map(|aborted| TransactionStateChunk { aborted: aborted.to_vec(), ..chunk() });
         let mut out = Vec::new();
@@ -286,14 +299,14 @@ impl PartitionTransactions {
     /// # Errors
     /// Fails if the data is corrupt or was written by a newer version.
     pub fn decode(mut bytes: &[u8]) -> Result<Self, CodecError> {
-        let (mut state, mut aborted) = (Self::default(), Vec::new());
+        let (mut state, mut aborted) = (Self::default(), AbortedRanges::default());
         while !bytes.is_empty() {
             let (envelope, rest) = envelope_codec::split_first(bytes)?;
             let chunk: TransactionStateChunk =
                 envelope_codec::open(envelope, KIND_STATE)?.require_version(VERSION)?.decode()?;
             state.open.extend(chunk.open);
             chunk.ended.into_iter().for_each(|(id, ended)| state.record_ended(id, ended));
-            aborted.extend(chunk.aborted);
+            aborted.extend(chunk.aborted.into_iter().map(|txn| (txn.last, txn)));
             bytes = rest;
         }
         state.aborted = Arc::new(aborted);
@@ -302,10 +315,9 @@ impl PartitionTransactions {
 }
 
 /// The aborted transactions with records between two offsets.
-pub(crate) fn aborted_between(aborted: &[AbortedRange], from: Offset, upto: Offset) -> Vec<AbortedRange> {
-    let start = aborted.partition_point(|txn| txn.last < from.0);
+pub(crate) fn aborted_between(aborted: &AbortedRanges, from: Offset, upto: Offset) -> Vec<AbortedRange> {
     let mut overlapping = Vec::new();
-    for txn in &aborted[start..] {
+    for txn in aborted.values_from(&from.0) {
         if txn.first < upto.0 {
             overlapping.push(*txn);
         }
@@ -331,6 +343,27 @@ mod tests {
         let bytes = encode_changes(&changes).unwrap();
         assert_eq!((bytes.len(), crc32c::crc32c(&bytes)), (109, 423_682_016));
         assert_eq!(decode_transaction_changes(&bytes).unwrap(), changes);
+    }
+
+    #[test]
+    fn abort_shares_the_earlier_aborts_with_readers() {
+        let mut state = PartitionTransactions::default();
+        let producer = ProducerIdentity { id: ProducerId(1), epoch: 0 };
+        let mut end = TransactionEnd::new(producer, 0, TxnOutcome::Abort, 0).unwrap();
+        let mut published = state.aborted().clone();
+        for number in 0..1_000 {
+            published = state.aborted().clone();
+            end.number = number;
+            assert!(state.begin(producer, number, 0));
+            state.record_batch(producer.id, Offset(2 * number));
+            state.end(&end, Some(Offset(2 * number + 1)), 0);
+        }
+        let pairs = state.aborted().values().zip(published.values());
+        assert!(pairs.filter(|(new, old)| !std::ptr::eq(*new, *old)).count() <= 64, "at most one chunk is copied");
+        assert_eq!(aborted_between(state.aborted(), Offset(127), Offset(131)).len(), 3);
+        state.prune_aborted(Offset(1_000));
+        assert_eq!(state.aborted().len(), 500);
+        assert_eq!(PartitionTransactions::decode(&state.encode()).unwrap(), state);
     }
 
     proptest! {
