@@ -166,7 +166,8 @@ impl<K: Ord + Clone, V: Clone> ChunkedMap<K, V> {
         self.len += 1;
         if chunk.len() > CHUNK_LEN_MAX {
             // Ascending keys leave full chunks behind.
-            let split = if position == Err(CHUNK_LEN_MAX) && is_last { CHUNK_LEN_MAX } else { CHUNK_LEN_MAX / 2 };
+            let split =
+                if position == Err(CHUNK_LEN_MAX) && is_last { CHUNK_LEN_MAX } else { CHUNK_LEN_MAX / 2 };
             let rest = chunk.split_off(split);
             chunk.shrink_to_fit();
             self.chunks.insert(index + 1, Arc::new(rest));

@@ -125,6 +125,8 @@ pub const CONFIG_ACLS: u32 = 12;
 pub const SCHEMAS: u32 = 12;
 /// From this level on leaders propose [`crate::group::GroupCommand::RecordLoss`], and groups store the total.
 pub const GROUP_LOSSES: u32 = 12;
+/// From this level on brokers that do not depend on each other exchange fewer heartbeats.
+pub const SLOW_HEARTBEATS: u32 = crate::raft::SLOW_HEARTBEATS_LEVEL;
 /// From this level on a replica journals a snapshot installation, so that the next start can complete it.
 pub(crate) const INSTALL_JOURNAL: u32 = 12;
 

@@ -30,8 +30,9 @@ use super::coordinator::group_change_watchers::WatchedGroups;
 use super::coordinator::heartbeat_forwarding;
 use super::image::MetadataImage;
 use super::quorum_reachability::QuorumReachability;
+use super::replication::forwarded_batches;
 use super::replication::pending_leader_requests::{
-    AppliedCommandReply, PendingCommand, PendingHeartbeat, no_quorum,
+    AppliedCommandReply, ForwardedBatch, PendingCommand, PendingHeartbeat, no_quorum,
 };
 use super::replication::proposer;
 use super::replication::proposer::ProposalLimits;
@@ -162,6 +163,7 @@ impl Metadata {
         let (queue, commands) = mpsc::channel(proposer::PROPOSAL_QUEUE_CAPACITY);
         let (commits, commit_rx) = mpsc::channel(proposer::PROPOSAL_QUEUE_CAPACITY);
         let (heartbeats, heartbeat_rx) = mpsc::channel(heartbeat_forwarding::QUEUE_CAPACITY);
+        let (forwarded, forwarded_rx) = mpsc::channel(forwarded_batches::QUEUE_CAPACITY);
         let core = Arc::new(SharedMetadataContext {
             env,
             wal,
@@ -172,6 +174,7 @@ impl Metadata {
             config,
             queue,
             commits,
+            forwarded,
             commit_budget: Arc::new(Semaphore::new(MAX_PENDING_COMMIT_BYTES)),
             heartbeats,
             watched_groups: Arc::new(WatchedGroups::default()),
@@ -188,8 +191,21 @@ impl Metadata {
         });
         core.publish_directory();
         core.groups.peers().register_service(METADATA_SERVICE, Arc::new(MetadataRpcService(core.clone())));
-        spawn_tasks(&core, TaskQueueReceivers { commands, commits: commit_rx, heartbeats: heartbeat_rx });
+        spawn_tasks(
+            &core,
+            TaskQueueReceivers {
+                commands,
+                commits: commit_rx,
+                forwarded: forwarded_rx,
+                heartbeats: heartbeat_rx,
+            },
+        );
         Ok(Self { core })
+    }
+
+    #[cfg(test)]
+    pub(crate) fn core(&self) -> &SharedMetadataContext {
+        &self.core
     }
 
     /// Returns the current metadata image.
@@ -441,6 +457,7 @@ async fn remove_legacy_state(env: &Env, root: &Path) {
 struct TaskQueueReceivers {
     commands: mpsc::Receiver<PendingCommand>,
     commits: mpsc::Receiver<PendingCommand>,
+    forwarded: mpsc::Receiver<ForwardedBatch>,
     heartbeats: mpsc::Receiver<PendingHeartbeat>,
 }
 
@@ -448,7 +465,7 @@ struct TaskQueueReceivers {
 fn spawn_tasks(core: &Arc<SharedMetadataContext>, receivers: TaskQueueReceivers) {
     let tasks = core.env.tasks.child("metadata");
     let token = tasks.token();
-    let TaskQueueReceivers { commands, commits, heartbeats } = receivers;
+    let TaskQueueReceivers { commands, commits, forwarded, heartbeats } = receivers;
     tasks.spawn(
         "metadata-proposer",
         0,
@@ -459,6 +476,7 @@ fn spawn_tasks(core: &Arc<SharedMetadataContext>, receivers: TaskQueueReceivers)
         0,
         proposer::run(core.clone(), ProposalLimits::OFFSET_COMMITS, commits, token.clone()),
     );
+    tasks.spawn("metadata-forwarded", 0, forwarded_batches::run(core.clone(), forwarded, token.clone()));
     tasks.spawn("metadata-heartbeats", 0, heartbeat_forwarding::run(core.clone(), heartbeats, token.clone()));
     tasks.spawn("metadata-coordinator", 0, coordinator::run(core.clone(), token.clone()));
     tasks.spawn("metadata-classic-groups", 0, classic::run(core.clone(), token.clone()));

@@ -25,7 +25,7 @@ use super::feature_level;
 use super::image::MetadataImage;
 use super::image::REPLICA_LIMIT_TAG;
 use super::quorum_reachability::QuorumReachability;
-use super::replication::pending_leader_requests::{PendingCommand, PendingHeartbeat};
+use super::replication::pending_leader_requests::{ForwardedBatch, PendingCommand, PendingHeartbeat};
 use super::replication::rpc_message::{
     BrokerPeerAddress, registration, registration_tagged_fields, to_endpoints,
 };
@@ -76,6 +76,7 @@ pub(crate) struct SharedMetadataContext {
     pub(crate) config: MetadataConfig,
     pub(crate) queue: mpsc::Sender<PendingCommand>,
     pub(crate) commits: mpsc::Sender<PendingCommand>,
+    pub(crate) forwarded: mpsc::Sender<ForwardedBatch>,
     /// Limits the total size of pending offset commits. One permit is one byte.
     pub(crate) commit_budget: Arc<Semaphore>,
     pub(crate) heartbeats: mpsc::Sender<PendingHeartbeat>,
@@ -257,6 +258,10 @@ impl SharedMetadataContext {
         self.groups.peers().incarnations().add_removed(image.removed_brokers.keys().copied());
         self.groups.peers().set_brokers(directory);
         self.groups.peers().set_feature_level(image.feature_level);
+        // The leader notices a failure first. The other brokers then confirm it with the short timeout.
+        for broker in image.brokers.values().filter(|broker| broker.fenced) {
+            self.groups.peers().monitor_closely(broker.id);
+        }
     }
 
     /// Returns the addresses of the peers that are trusted to judge whether this broker's data directory is

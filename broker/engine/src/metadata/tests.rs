@@ -24,6 +24,7 @@ use crate::runtime::{Clock, Env, FatalShutdown, Net, Random, TaskScope, TcpNet};
 mod classic;
 mod cluster_bootstrap;
 mod feature_levels;
+mod forwarded_batches;
 mod incarnation_renewal;
 
 const TEST_TIMEOUT: Duration = Duration::from_secs(90);

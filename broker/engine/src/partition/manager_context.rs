@@ -22,7 +22,7 @@ use super::replication::segment_copy_throttle::SegmentCopyThrottle;
 use super::storage::disk_guard::{DiskGuard, FreeSpaceThresholds, WatchedVolume};
 use crate::config::{ReplicationConfig, StorageConfig};
 use crate::metadata::Metadata;
-use crate::raft::RaftGroups;
+use crate::raft::{ActiveGroups, RaftGroups};
 use crate::runtime::{Env, TaskScope, memory_limit, open_files_max};
 
 /// Upper and lower bound for the total size of pending produce requests on this broker. The lower bound fits
@@ -196,6 +196,12 @@ impl PartitionManagerContext {
         let can_write = |replica: &Arc<Replica>| replica.is_leader() && !replica.core().lacks_majority();
         let leaders = self.replicas.all_by_group().into_iter().filter(can_write);
         futures::stream::iter(leaders).for_each_concurrent(MAX_CONCURRENT_LEADER_TASKS, task).await;
+    }
+
+    /// Takes the active groups and returns each with its replica, or with `None` if it has no open replica.
+    pub(crate) fn take_active(&self, active: &mut ActiveGroups) -> Vec<(RaftGroupId, Option<Arc<Replica>>)> {
+        let groups = active.take().into_iter().filter(|group| *group != RaftGroupId::METADATA);
+        groups.map(|group| (group, self.replicas.get_by_group(group))).collect()
     }
 
     /// Reports that the leadership of a replica may have changed.

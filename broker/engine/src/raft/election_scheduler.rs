@@ -3,9 +3,10 @@
 //!
 //! Partition groups have no election timers, so all their elections start here. There are three triggers: the
 //! leader's broker is declared dead, a group opens without a leader, or the periodic sweep finds a group that
-//! the other two triggers missed.
+//! the other two triggers missed. The sweep also tells the failure detector which peers the groups depend
+//! on.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,11 +15,13 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 use wire::ids::{BrokerId, RaftGroupId, ReplicaId};
 
+use super::active_groups::ActiveGroups;
 use super::peer::failure_detector::PeerLiveness;
 use super::peer::links_and_services::{ElectionTrigger, PeerTransportState};
+use super::peer::partner_table::{PartnerTable, group_partners};
 use super::running_group::{GroupElectionView, RunningGroup};
 
-/// Interval between sweeps over all groups. A sweep takes well under a microsecond per group.
+/// Interval between sweeps over the active groups.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a group that opens without a leader waits for one before it starts an election. An existing
 /// leader sends a heartbeat as soon as its link is up.
@@ -99,6 +102,8 @@ pub(crate) struct ElectionScheduler {
     pending: BTreeMap<u64, PendingElection>,
     peers: BTreeMap<BrokerId, ObservedPeer>,
     new_links: BTreeMap<BrokerId, PeerLeaderAnnounceProgress>,
+    active: ActiveGroups,
+    partners: PartnerTable,
 }
 
 impl ElectionScheduler {
@@ -107,7 +112,15 @@ impl ElectionScheduler {
         links: Arc<PeerTransportState>,
         triggers: mpsc::Receiver<(u64, ElectionTrigger)>,
     ) -> Self {
-        Self { links, triggers, pending: BTreeMap::new(), peers: BTreeMap::new(), new_links: BTreeMap::new() }
+        Self {
+            active: ActiveGroups::new(links.clone()),
+            partners: PartnerTable::default(),
+            links,
+            triggers,
+            pending: BTreeMap::new(),
+            peers: BTreeMap::new(),
+            new_links: BTreeMap::new(),
+        }
     }
 
     /// Runs until the task scope is cancelled.
@@ -157,6 +170,7 @@ impl ElectionScheduler {
                 previous.is_some_and(|b| b.process_count > 0 && current.process_count > b.process_count);
             let linked = previous.is_none_or(|b| current.link_count > b.link_count) && current.link_count > 0;
             if died || restarted {
+                self.active.activate_all();
                 self.on_broker_lost(broker, restarted);
             }
             if linked {
@@ -168,7 +182,19 @@ impl ElectionScheduler {
                 );
             }
         }
+        if let Some(metadata) = self.links.groups.get(RaftGroupId::METADATA.0) {
+            self.update_partners(RaftGroupId::METADATA, &metadata.summary());
+            self.publish_partners();
+        }
         self.elect_due().await;
+    }
+
+    fn update_partners(&mut self, group: RaftGroupId, summary: &GroupElectionView) {
+        self.partners.set(group, group_partners(group, summary, |broker| self.links.is_alive(broker)));
+    }
+
+    fn publish_partners(&self) {
+        self.links.failure_detector.set_partners(|broker| self.partners.contains(broker));
     }
 
     /// Schedules elections for the groups that were led by a broker that died or restarted.
@@ -195,7 +221,7 @@ impl ElectionScheduler {
 
     /// Sends a heartbeat and resumes replication in each locally led group whose replica on `broker` has not
     /// responded within `window`. Returns the number of such groups.
-    async fn announce_leaders(&self, broker: BrokerId, window: Duration) -> usize {
+    async fn announce_leaders(&mut self, broker: BrokerId, window: Duration) -> usize {
         let mut led: Vec<(Arc<RunningGroup>, Vec<u64>)> = Vec::new();
         for (_, running) in self.links.groups.all() {
             let summary = running.summary();
@@ -255,6 +281,9 @@ impl ElectionScheduler {
     fn on_no_leader(&mut self, group: u64) {
         let Some(running) = self.links.groups.get(group) else { return };
         let summary = running.summary();
+        // A group that was just opened gets fast failure detection without waiting for the next sweep.
+        self.update_partners(RaftGroupId(group), &summary);
+        self.publish_partners();
         if !self.needs_leader(group, &summary) {
             return;
         }
@@ -283,8 +312,16 @@ impl ElectionScheduler {
     /// reported.
     async fn sweep(&mut self) {
         let mut stuck = Vec::new();
-        for (group, running) in self.links.groups.all() {
+        for RaftGroupId(group) in self.active.take() {
+            let Some(running) = self.links.groups.get(group) else {
+                self.partners.set(RaftGroupId(group), BTreeSet::new());
+                continue;
+            };
             let summary = running.summary();
+            self.update_partners(RaftGroupId(group), &summary);
+            if running.is_transferring() || self.needs_leader(group, &summary) {
+                self.active.activate(RaftGroupId(group));
+            }
             if let Some(reason) = &summary.fatal {
                 let stopped = format!("raft group {} stopped: {reason}", RaftGroupId(group));
                 self.links.env.fatal.stop(stopped);
@@ -297,6 +334,7 @@ impl ElectionScheduler {
                 self.schedule_election(group, &summary);
             }
         }
+        self.publish_partners();
         run_in_batches(stuck, |running| async move { running.step_down().await }).await;
     }
 

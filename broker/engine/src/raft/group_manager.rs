@@ -14,6 +14,7 @@ use tokio::time::Instant;
 use uuid::Uuid;
 use wire::ids::{RaftGroupId, ReplicaId};
 
+use super::active_groups::ActiveGroups;
 use super::boxed_state_machine::{BoxedStateMachine, RaftHandle};
 use super::election_scheduler::ElectionScheduler;
 use super::error::RaftGroupError;
@@ -217,6 +218,16 @@ impl RaftGroups {
         self.0.links.groups.ids()
     }
 
+    /// Creates the set of groups to visit for one periodic task.
+    pub(crate) fn active_groups(&self) -> ActiveGroups {
+        ActiveGroups::new(self.0.links.clone())
+    }
+
+    /// Makes every periodic task visit a group, after a change that its Raft metrics do not show.
+    pub(crate) fn activate(&self, group: RaftGroupId) {
+        self.0.links.groups.activate(group.0);
+    }
+
     pub(crate) fn running_group(&self, group: RaftGroupId) -> Result<Arc<RunningGroup>, RaftGroupError> {
         self.0.links.groups.get(group.0).ok_or(RaftGroupError::NotRunning(group))
     }
@@ -270,6 +281,7 @@ impl RaftGroups {
         let probe = self.0.links.env.probe.for_replica(group.0, running.replica_id());
         probe.emit(|replica| InternalBrokerEvent::TransferStarted { replica, to: to.0 });
         running.start_transfer(to).await;
+        self.activate(group);
         let stepped_down = || !running.summary().is_leader;
         if wait_for(&running, TRANSFER_TIMEOUT.min(timeout), stepped_down).await {
             let target_is_leader = || running.summary().leader.is_some_and(|(leader, _)| leader == to);

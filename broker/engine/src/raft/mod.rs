@@ -1,5 +1,6 @@
 //! Consensus: the Raft groups, the broker-to-broker transport that they share, and peer failure detection.
 
+mod active_groups;
 mod boxed_state_machine;
 pub(crate) mod clock;
 mod election_scheduler;
@@ -17,6 +18,7 @@ mod transport;
 mod type_config_and_timing;
 mod type_erased_value;
 
+pub(crate) use active_groups::ActiveGroups;
 pub use boxed_state_machine::{BoxedStateMachine, RaftHandle};
 pub use clock::cluster_time::{ClockUncertainty, ClusterTime, format_skew};
 pub use clock::persisted_time::read_last_time;
@@ -30,7 +32,7 @@ pub use peer::failure_detector::{PeerHealth, PeerLiveness};
 pub use peer::handshake::{Hello, HelloDecodeError, LocalIdentity, PROTOCOL_VERSION};
 pub use peer::incarnation_check::{RegisteredIncarnations, TrustedPeerAddresses};
 pub use peer::links_and_services::{MAX_RPC_BYTES, PeerService};
-pub(crate) use peer::state::{BrokerRemovedError, UnsupportedFeatureLevel};
+pub(crate) use peer::state::{BrokerRemovedError, SLOW_HEARTBEATS_LEVEL, UnsupportedFeatureLevel};
 pub use peer::state::{PeerAddressAndDirectoryId, PeerHeartbeatConfig};
 pub use snapshot_transfer::{MAX_RANGE_BYTES, SnapshotExchange, SnapshotRangeFetcher};
 pub use type_config_and_timing::{Payload, RaftTimingProfile, SnapshotMeta, TypeConfig};

@@ -1,9 +1,9 @@
 //! A running Raft group as seen by the transport and the election scheduler, independent of its state machine
 //! type.
 
-use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, PoisonError, RwLock, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -301,6 +301,25 @@ impl RunningGroup {
         })
     }
 
+    /// Returns true if this replica has started a leadership transfer in the current term.
+    pub(crate) fn is_transferring(&self) -> bool {
+        let last_transfer = *locked(&self.last_transfer);
+        last_transfer
+            .is_some_and(|transfer| self.with_metrics(|metrics| metrics.current_term == transfer.term))
+    }
+
+    /// Returns true if the member is a voter in the effective membership.
+    pub(crate) fn is_voter(&self, member: u64) -> bool {
+        self.with_metrics(|metrics| {
+            metrics
+                .membership_config
+                .membership()
+                .get_joint_config()
+                .iter()
+                .any(|voters| voters.contains(&member))
+        })
+    }
+
     /// Returns the ID of the local replica.
     pub(crate) fn replica_id(&self) -> u64 {
         *self.raft.node_id()
@@ -500,36 +519,55 @@ impl RunningGroup {
     }
 }
 
+/// The groups that one periodic task has to visit.
+pub(crate) type ActivatedGroups = Mutex<BTreeSet<RaftGroupId>>;
+
 /// The Raft groups that are running on this broker, by group ID.
 #[derive(Default)]
-pub(crate) struct RunningGroupTable(RwLock<BTreeMap<u64, Arc<RunningGroup>>>);
+pub(crate) struct RunningGroupTable {
+    groups: RwLock<BTreeMap<u64, Arc<RunningGroup>>>,
+    subscribers: Mutex<Vec<Weak<ActivatedGroups>>>,
+}
 
 impl RunningGroupTable {
     pub(crate) fn get(&self, group: u64) -> Option<Arc<RunningGroup>> {
-        self.0.read().unwrap_or_else(PoisonError::into_inner).get(&group).cloned()
+        self.groups.read().unwrap_or_else(PoisonError::into_inner).get(&group).cloned()
     }
 
     /// Adds a group. Returns false if a group with this ID already exists.
     pub(crate) fn insert(&self, group: u64, running: Arc<RunningGroup>) -> bool {
-        match self.0.write().unwrap_or_else(PoisonError::into_inner).entry(group) {
-            Entry::Occupied(_) => false,
-            Entry::Vacant(entry) => {
-                entry.insert(running);
-                true
-            }
+        match self.groups.write().unwrap_or_else(PoisonError::into_inner).entry(group) {
+            Entry::Occupied(_) => return false,
+            Entry::Vacant(entry) => _ = entry.insert(running),
         }
+        self.activate(group);
+        true
     }
 
     pub(crate) fn remove(&self, group: u64) -> Option<Arc<RunningGroup>> {
-        self.0.write().unwrap_or_else(PoisonError::into_inner).remove(&group)
+        let removed = self.groups.write().unwrap_or_else(PoisonError::into_inner).remove(&group);
+        self.activate(group);
+        removed
+    }
+
+    /// Adds every group that is opened, closed or activated from now on to `activated`.
+    pub(crate) fn subscribe(&self, activated: &Arc<ActivatedGroups>) {
+        locked(&self.subscribers).push(Arc::downgrade(activated));
+    }
+
+    /// Makes every periodic task visit a group.
+    pub(crate) fn activate(&self, group: u64) {
+        for activated in locked(&self.subscribers).iter().filter_map(Weak::upgrade) {
+            locked(&activated).insert(RaftGroupId(group));
+        }
     }
 
     pub(crate) fn all(&self) -> Vec<(u64, Arc<RunningGroup>)> {
-        let groups = self.0.read().unwrap_or_else(PoisonError::into_inner);
+        let groups = self.groups.read().unwrap_or_else(PoisonError::into_inner);
         groups.iter().map(|(group, running)| (*group, running.clone())).collect()
     }
 
     pub(crate) fn ids(&self) -> Vec<RaftGroupId> {
-        self.0.read().unwrap_or_else(PoisonError::into_inner).keys().map(|id| RaftGroupId(*id)).collect()
+        self.groups.read().unwrap_or_else(PoisonError::into_inner).keys().map(|id| RaftGroupId(*id)).collect()
     }
 }

@@ -455,7 +455,10 @@ impl Api {
         let suspect = health.values().filter(|peer| peer.liveness == PeerLiveness::Suspect).count();
         let joining = self.access.deps().metadata.joining_brokers();
         let ids: Vec<u32> = joining.iter().map(|broker| broker.0).collect();
-        let silent_ms = health.values().map(|peer| peer.silence.as_millis()).max().unwrap_or_default();
+        let timed = health
+            .iter()
+            .filter(|(id, peer)| peer.liveness != PeerLiveness::Alive || !peers.has_long_timeout(**id));
+        let silent_ms = timed.map(|(_, peer)| peer.silence.as_millis()).max().unwrap_or_default();
         let details = json!({
             "known": health.len(),
             "suspect": suspect,

@@ -27,7 +27,8 @@ use super::feature_level;
 use discovery::{BootstrapPeers, DiscoveryReply, DiscoveryRoundReplies};
 
 use super::replication::pending_leader_requests::PendingCommand;
-use super::replication::proposer::{ProposeOutcome, propose_local};
+use super::replication::pending_leader_requests::ProposeOutcome;
+use super::replication::proposer::propose_local;
 use super::replication::rpc_message::{MetaRequest, MetaResponse, to_endpoints};
 use super::shared_context::{AddressSource, METADATA_SERVICE, SharedMetadataContext};
 use crate::raft::{BrokerRemovedError, UnsupportedFeatureLevel};

@@ -22,7 +22,8 @@ use wire::ids::{BrokerId, RaftGroupId};
 
 use super::command::Command;
 use super::image::MetadataImage;
-use super::replication::proposer::{ProposeOutcome, propose_local};
+use super::replication::pending_leader_requests::ProposeOutcome;
+use super::replication::proposer::propose_local;
 use super::shared_context::SharedMetadataContext;
 use crate::raft::{PeerLiveness, RaftGroupStatus};
 use move_planner_driver::BalancerState;

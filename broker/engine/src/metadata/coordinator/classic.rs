@@ -21,7 +21,8 @@ use super::session_leases;
 use crate::group::GroupCommand;
 use crate::group::classic::{ClassicJoinRequest, ClassicLeaveRequest, ClassicSyncRequest, StoredGroupChange};
 use crate::metadata::command::Command;
-use crate::metadata::replication::proposer::{ProposeOutcome, propose_local};
+use crate::metadata::replication::pending_leader_requests::ProposeOutcome;
+use crate::metadata::replication::proposer::propose_local;
 use crate::metadata::shared_context::SharedMetadataContext;
 
 use group_table::{ClassicGroupTable, QueuedGroupWrite};

@@ -17,7 +17,8 @@ use tokio_util::sync::CancellationToken;
 use wire::ids::{GroupId, MemberId, RaftGroupId};
 
 use super::command::Command;
-use super::replication::proposer::{ProposeOutcome, propose_local};
+use super::replication::pending_leader_requests::ProposeOutcome;
+use super::replication::proposer::propose_local;
 use super::shared_context::SharedMetadataContext;
 use crate::group::{ConsumerGroupRegistry, GroupCommand};
 use session_leases::refresh_sessions;

@@ -9,7 +9,7 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::{GroupId, MemberId};
 
-use crate::metadata::command::{Command, CommandReply};
+use crate::metadata::command::{Command, CommandReplies, CommandReply};
 
 /// A command that is queued or in flight.
 pub(crate) struct PendingCommand {
@@ -57,6 +57,26 @@ impl PendingCommand {
         };
         self.respond(Err(error));
     }
+}
+
+/// The outcome of one attempt to propose a batch.
+#[derive(Debug)]
+pub(crate) enum ProposeOutcome {
+    /// The commands were committed and applied.
+    Applied(CommandReplies),
+    /// Nothing was proposed, because the leader is another broker or there is no leader.
+    NotLeader,
+    /// Nothing was proposed, and a retry would fail too.
+    Rejected(ApiError),
+    /// The commands may or may not have been committed.
+    Unknown(String),
+}
+
+/// Commands that another broker forwarded to this leader.
+pub(crate) struct ForwardedBatch {
+    pub(crate) commands: Vec<Command>,
+    pub(crate) deadline: Instant,
+    pub(crate) reply: oneshot::Sender<ProposeOutcome>,
 }
 
 /// A group member's heartbeat that is waiting to be sent to the coordinator.

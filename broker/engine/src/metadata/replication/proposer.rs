@@ -15,7 +15,9 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::BrokerId;
 
-use super::pending_leader_requests::{AppliedCommandReply, PendingCommand, outcome_unknown_error};
+use super::pending_leader_requests::{
+    AppliedCommandReply, PendingCommand, ProposeOutcome, outcome_unknown_error,
+};
 use super::rpc_message::{MetaRequest, MetaResponse};
 use crate::metadata::command::{Command, CommandReplies, encode_commands};
 use crate::metadata::coordinator::session_leases;
@@ -50,19 +52,6 @@ impl ProposalLimits {
     /// Limits for offset commits. Commits accumulate into one large entry while the previous one is written,
     /// so a high commit rate costs few entries.
     pub(crate) const OFFSET_COMMITS: Self = Self { max_batch: PROPOSAL_QUEUE_CAPACITY, max_in_flight: 2 };
-}
-
-/// The outcome of one attempt to propose a batch.
-#[derive(Debug)]
-pub(crate) enum ProposeOutcome {
-    /// The commands were committed and applied.
-    Applied(CommandReplies),
-    /// Nothing was proposed, because the leader is another broker or there is no leader.
-    NotLeader,
-    /// Nothing was proposed, and a retry would fail too.
-    Rejected(ApiError),
-    /// The commands may or may not have been committed.
-    Unknown(String),
 }
 
 /// Collects queued commands into batches and proposes each batch until it completes. Runs until `token` is
@@ -192,8 +181,19 @@ pub(crate) async fn propose_local(
                 continue;
             }
         };
+        // Brokers act on every change except offset commits, so learners must receive it without delay.
+        let is_urgent = !chunk
+            .iter()
+            .all(|command| matches!(command, Command::Group { command, .. } if command.is_commit()));
+        let expedite = || {
+            if is_urgent {
+                core.groups.peers().expedite_metadata(None);
+            }
+        };
+        expedite();
         let written =
             tokio::time::timeout(attempt_timeout, core.group.client_write(EntryData::new(body))).await;
+        expedite();
         let partly_applied = !combined.results.is_empty();
         match written {
             Ok(Ok(response)) => {

@@ -8,7 +8,9 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use tokio::time::timeout;
 
-use super::proposer::{ProposeOutcome, propose_local};
+use super::forwarded_batches;
+use super::pending_leader_requests::ProposeOutcome;
+use super::proposer::propose_local;
 use super::rpc_message::{DiscoveryInfo, MetaRequest, MetaResponse, registration, to_endpoints};
 use crate::metadata::bootstrap::paxos_driver;
 use crate::metadata::bootstrap::quorum_recovery;
@@ -36,14 +38,31 @@ impl PeerService for MetadataRpcService {
         let core = self.0.clone();
         async move {
             let request = MetaRequest::decode(&body).map_err(|error| error.to_string())?;
-            let response = handle_request(&core, &from, request).await;
+            let is_awaited = matches!(
+                request,
+                MetaRequest::Propose(_) | MetaRequest::Heartbeats(_) | MetaRequest::ReadIndex
+            );
+            // The other broker waits until its image has the index in the response.
+            let expedite = || {
+                if is_awaited {
+                    core.groups.peers().expedite_metadata(Some(from.broker_id));
+                }
+            };
+            expedite();
+            let response = handle_request(&core, &from, request, body.len()).await;
+            expedite();
             response.encode().map_err(|error| error.to_string())
         }
         .boxed()
     }
 }
 
-async fn handle_request(core: &SharedMetadataContext, from: &Hello, request: MetaRequest) -> MetaResponse {
+async fn handle_request(
+    core: &SharedMetadataContext,
+    from: &Hello,
+    request: MetaRequest,
+    bytes: usize,
+) -> MetaResponse {
     match request {
         MetaRequest::Hello { fresh } => {
             let requester = registration(&from.identity);
@@ -72,7 +91,7 @@ async fn handle_request(core: &SharedMetadataContext, from: &Hello, request: Met
             if !core.is_leader() {
                 return MetaResponse::NotLeader { leader: core.leader() };
             }
-            match propose_local(core, commands, PROPOSAL_TIMEOUT).await {
+            match forwarded_batches::propose(core, commands, bytes, PROPOSAL_TIMEOUT).await {
                 ProposeOutcome::Applied(replies) => MetaResponse::Proposed(replies),
                 ProposeOutcome::NotLeader => MetaResponse::NotLeader { leader: core.leader() },
                 ProposeOutcome::Rejected(error) => {

@@ -82,7 +82,11 @@ pub(crate) async fn run(shared: Arc<PartitionManagerContext>, stop: Cancellation
             biased;
             () = stop.cancelled() => return,
             changed = images.changed() => if changed.is_err() { return },
-            () = shared.corruption_found.notified() => reconciler.next_full_pass = Instant::now(),
+            () = shared.corruption_found.notified() => {
+                reconciler.next_full_pass = Instant::now();
+                // A leader with corrupt records must step down.
+                shared.groups.ids().into_iter().for_each(|group| shared.groups.activate(group));
+            }
             () = tokio::time::sleep_until(next) => {}
         }
     }
@@ -288,6 +292,7 @@ async fn open_replica(shared: &Arc<PartitionManagerContext>, local: &DesiredLoca
         Ok(replica) => {
             locked(&shared.failures).remove(&group);
             shared.replicas.insert(replica);
+            shared.groups.activate(group);
             open_replica::save_partition_name(shared, local).await;
         }
         Err(open_replica::ReplicaOpenError::Corrupt(reason)) => {

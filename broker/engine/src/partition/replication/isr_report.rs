@@ -8,10 +8,6 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::{BoxFuture, OptionFuture};
-use openraft::RaftMetrics;
-use openraft::async_runtime::WatchReceiver;
-use openraft::type_config::alias::WatchReceiverOf;
-use tokio::task::coop::unconstrained;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use wire::ids::{RaftGroupId, ReplicaId};
@@ -22,7 +18,7 @@ use crate::metadata::image::{MetadataImage, Replica as MetaReplica};
 use crate::partition::manager_context::PartitionManagerContext;
 use crate::partition::replica::Replica;
 use crate::partition::replication_health::PartitionHealth;
-use crate::raft::{PeerLiveness, Peers, RaftGroupStatus, RaftMember, TypeConfig};
+use crate::raft::{ActiveGroups, PeerLiveness, Peers, RaftGroupStatus, RaftMember};
 use crate::runtime::InternalBrokerEvent;
 
 /// Interval between measurements.
@@ -38,20 +34,9 @@ const PROPOSE_TIMEOUT: Duration = Duration::from_secs(3);
 struct LagTracker {
     term: u64,
     history: LeaderLogEndHistory,
-    /// Signals whether the group's Raft metrics changed since the last measurement.
-    metrics: WatchReceiverOf<TypeConfig, RaftMetrics<TypeConfig>>,
     /// True if every voter was caught up and there was nothing to report. This holds until something changes,
     /// so idle partitions do not have to be measured five times per second.
     is_idle: bool,
-}
-
-impl LagTracker {
-    fn is_idle(&mut self) -> bool {
-        // Bypass tokio's cooperative budget. Otherwise, after about a hundred consecutive changes, the poll
-        // would wrongly report no change.
-        let has_changed = unconstrained(self.metrics.changed()).now_or_never().is_some();
-        !has_changed && self.is_idle
-    }
 }
 
 /// The cluster-wide inputs of a measurement: the metadata image and peer liveness.
@@ -75,6 +60,7 @@ impl LagMeasurementInputs {
 pub(crate) async fn run(shared: Arc<PartitionManagerContext>, stop: CancellationToken) {
     let started = Instant::now();
     let mut trackers: BTreeMap<RaftGroupId, LagTracker> = BTreeMap::new();
+    let mut active = shared.groups.active_groups();
     let mut next_report = started;
     let mut ticks = tokio::time::interval(MEASURE_INTERVAL);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -97,17 +83,20 @@ pub(crate) async fn run(shared: Arc<PartitionManagerContext>, stop: Cancellation
         let now_ms = u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX);
         let current_view =
             LagMeasurementInputs { image: shared.metadata.image(), liveness_version: *liveness.borrow() };
-        invalidate(&mut trackers, current_view.changed_since(&view));
+        activate_changed(&mut active, current_view.changed_since(&view).as_ref());
         view = current_view;
-        let replicas = shared.replicas.all_by_group();
         let mut reports = Vec::new();
-        for replica in &replicas {
-            if !trackers.get_mut(&replica.group()).is_some_and(LagTracker::is_idle) {
-                reports.extend(measure(&shared, &view.image, replica, &mut trackers, now_ms));
+        for (group, replica) in shared.take_active(&mut active) {
+            match replica {
+                Some(replica) => {
+                    reports.extend(measure(&shared, &view.image, &replica, &mut trackers, now_ms))
+                }
+                None => _ = trackers.remove(&group),
+            }
+            if trackers.get(&group).is_some_and(|tracker| !tracker.is_idle) {
+                active.activate(group);
             }
         }
-        let open: BTreeSet<RaftGroupId> = replicas.iter().map(|replica| replica.group()).collect();
-        trackers.retain(|group, _| open.contains(group));
         if reports.is_empty() || Instant::now() < next_report || proposal.is_some() {
             continue;
         }
@@ -117,17 +106,11 @@ pub(crate) async fn run(shared: Arc<PartitionManagerContext>, stop: Cancellation
     }
 }
 
-/// Marks the `changed` groups for another measurement. `None` means all groups.
-fn invalidate(trackers: &mut BTreeMap<RaftGroupId, LagTracker>, changed: Option<BTreeSet<RaftGroupId>>) {
+/// Activates the `changed` groups. `None` means all groups.
+pub(super) fn activate_changed(active: &mut ActiveGroups, changed: Option<&BTreeSet<RaftGroupId>>) {
     match changed {
-        Some(changed) => {
-            for group in changed {
-                if let Some(tracker) = trackers.get_mut(&group) {
-                    tracker.is_idle = false;
-                }
-            }
-        }
-        None => trackers.values_mut().for_each(|tracker| tracker.is_idle = false),
+        Some(changed) => changed.iter().for_each(|group| active.activate(*group)),
+        None => active.activate_all(),
     }
 }
 
@@ -157,11 +140,9 @@ fn measure(
     let new_tracker = |term| LagTracker {
         term,
         history: LeaderLogEndHistory::new(now_ms, partition.isr.iter().copied().collect()),
-        metrics: core.group.metrics(),
         is_idle: false,
     };
-    // The status of a newly tracked group may predate its metrics receiver, so the group is always measured a
-    // second time.
+    // A newly tracked group starts from the ISR in the image, so it is always measured a second time.
     let is_known = trackers.get(&group).is_some_and(|tracker| tracker.term == status.term);
     if !is_known {
         trackers.insert(group, new_tracker(status.term));

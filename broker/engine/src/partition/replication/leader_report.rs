@@ -13,8 +13,8 @@ use crate::partition::replica::Replica;
 
 /// How long reports are batched, because elections come in bursts when a broker fails.
 const BATCH_DELAY: Duration = Duration::from_millis(5);
-/// Interval between checks of all replicas, in case a notification was missed.
-const FULL_SCAN_INTERVAL: Duration = Duration::from_millis(500);
+/// Interval between checks of the active replicas, which find failed reports and changes to the image.
+const SCAN_INTERVAL: Duration = Duration::from_millis(500);
 /// Maximum number of reports in one proposal.
 const MAX_REPORTS_PER_PROPOSAL: usize = 2000;
 /// Timeout for one proposal, after which it is retried.
@@ -23,6 +23,7 @@ const PROPOSE_TIMEOUT: Duration = Duration::from_secs(3);
 /// Reports leadership changes until `stop` is cancelled.
 pub(crate) async fn run(shared: Arc<PartitionManagerContext>, stop: CancellationToken) {
     let mut next_scan = Instant::now();
+    let (mut active, mut scanned_image) = (shared.groups.active_groups(), shared.metadata.image());
     loop {
         let changed = shared.leadership_changed.notified();
         tokio::select! {
@@ -31,19 +32,19 @@ pub(crate) async fn run(shared: Arc<PartitionManagerContext>, stop: Cancellation
             () = changed => tokio::time::sleep(BATCH_DELAY).await,
             () = tokio::time::sleep_until(next_scan) => {}
         }
-        let changed_groups = shared.take_changed_leaders();
-        let replicas = if Instant::now() >= next_scan {
-            next_scan = Instant::now() + FULL_SCAN_INTERVAL;
-            shared.replicas.all_by_group()
-        } else {
-            changed_groups.into_iter().filter_map(|group| shared.replicas.get_by_group(group)).collect()
-        };
-        let image = shared.metadata.image();
-        let reports: Vec<LeaderReport> = replicas
-            .iter()
-            .filter_map(|replica| pending_report(replica, &image))
-            .take(MAX_REPORTS_PER_PROPOSAL)
-            .collect();
+        let (mut groups, image) = (shared.take_changed_leaders(), shared.metadata.image());
+        if Instant::now() >= next_scan {
+            next_scan = Instant::now() + SCAN_INTERVAL;
+            groups.extend(active.take());
+            groups.extend(image.groups_changed_since(&scanned_image));
+            scanned_image = image.clone();
+        }
+        let replicas = groups.into_iter().filter_map(|group| shared.replicas.get_by_group(group));
+        let mut reports: Vec<LeaderReport> =
+            replicas.filter_map(|replica| pending_report(&replica, &image)).collect();
+        // A group stays active until the image shows its leader.
+        reports.iter().for_each(|report| active.activate(report.group));
+        reports.truncate(MAX_REPORTS_PER_PROPOSAL);
         if reports.is_empty() {
             continue;
         }

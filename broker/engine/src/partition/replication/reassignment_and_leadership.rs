@@ -7,23 +7,20 @@
 //! A group that is led by its preferred replica and needs no changes is skipped until its Raft state or the
 //! cluster state changes, so idle partitions cost almost nothing.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use disk::locked;
+use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
-use futures::{FutureExt as _, StreamExt as _};
-use openraft::async_runtime::WatchReceiver;
-use openraft::type_config::alias::WatchReceiverOf;
-use openraft::{ChangeMembers, RaftMetrics};
+use openraft::ChangeMembers;
 use raft_store::ReplicaHostBroker;
-use tokio::task::coop::unconstrained;
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 use wire::ids::{BrokerId, RaftGroupId, ReplicaId};
 
-use super::isr_report::LagMeasurementInputs;
+use super::isr_report::{LagMeasurementInputs, activate_changed};
 use super::leader_transfer_backoff::LeaderTransferBackoff;
 use crate::metadata::command::Command;
 use crate::metadata::feature_level;
@@ -32,7 +29,7 @@ use crate::metadata::job::JobSpec;
 use crate::partition::manager_context::PartitionManagerContext;
 use crate::partition::replica::Replica;
 use crate::partition::shared_replica_state::SharedReplicaState;
-use crate::raft::{PeerLiveness, RaftGroupStatus, RaftHandle, RaftMember, TypeConfig};
+use crate::raft::{PeerLiveness, RaftGroupStatus, RaftHandle, RaftMember};
 
 /// Interval between checks of the groups that this broker leads.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -61,11 +58,6 @@ const TARGET_OFFLINE_TIMEOUT: Duration = Duration::from_secs(30);
 const LEASE_RENEWAL_TIMEOUT: Duration = Duration::from_secs(1);
 /// A learner that lags by at most this many entries may be promoted to voter.
 const MAX_PROMOTION_LAG: u64 = 64;
-
-/// Signals changes to a group's Raft metrics.
-type MetricsReceiver = WatchReceiverOf<TypeConfig, RaftMetrics<TypeConfig>>;
-/// Groups that need no changes.
-type GroupsNeedingNoChange = BTreeMap<RaftGroupId, MetricsReceiver>;
 
 /// Rate limits the leadership transfers of this broker.
 #[derive(Default)]
@@ -112,7 +104,7 @@ pub(crate) async fn run(shared: Arc<PartitionManagerContext>, stop: Cancellation
     let mut ticks = tokio::time::interval(CHECK_INTERVAL);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let limiter = Mutex::default();
-    let mut idle = GroupsNeedingNoChange::new();
+    let mut active = shared.groups.active_groups();
     let liveness = shared.groups.peers().subscribe();
     let mut view =
         LagMeasurementInputs { image: shared.metadata.image(), liveness_version: *liveness.borrow() };
@@ -121,22 +113,23 @@ pub(crate) async fn run(shared: Arc<PartitionManagerContext>, stop: Cancellation
         || (shared.disk_guard.rejects_produce(), shared.is_wal_full(), shared.rejection_reason());
     let mut last_storage = storage_state();
     let (mut due, mut checks) = (VecDeque::<Arc<Replica>>::new(), FuturesUnordered::new());
-    // Groups being checked, each with a flag that stays true while the cluster state relevant to it is
-    // unchanged.
-    let mut busy: BTreeMap<RaftGroupId, bool> = BTreeMap::new();
+    // Groups that are being checked.
+    let mut busy = BTreeSet::new();
     loop {
         while checks.len() < MAX_CONCURRENT_CHANGES
             && let Some(replica) = due.pop_front()
         {
-            busy.insert(replica.group(), true);
+            busy.insert(replica.group());
             checks.push(check_group(&shared, view.image.clone(), replica, &limiter));
         }
         tokio::select! {
             biased;
             () = stop.cancelled() => return,
-            Some((group, idle_metrics)) = checks.next() => {
-                let is_current = busy.remove(&group).unwrap_or_default();
-                idle.extend(idle_metrics.filter(|_| is_current).map(|metrics| (group, metrics)));
+            Some((group, is_settled)) = checks.next() => {
+                busy.remove(&group);
+                if !is_settled {
+                    active.activate(group);
+                }
                 continue;
             }
             _ = ticks.tick() => {}
@@ -147,19 +140,25 @@ pub(crate) async fn run(shared: Arc<PartitionManagerContext>, stop: Cancellation
         let changed = latest.changed_since(&view).filter(|_| storage == last_storage);
         let has_changed =
             |group: &RaftGroupId| changed.as_ref().is_none_or(|changed| changed.contains(group));
-        idle.retain(|group, _| !has_changed(group));
-        busy.iter_mut().for_each(|(group, is_current)| *is_current &= !has_changed(group));
+        activate_changed(&mut active, changed.as_ref());
+        // A group that is not checked in this round stays active.
+        busy.iter()
+            .copied()
+            .chain(due.iter().map(|replica| replica.group()))
+            .for_each(|group| active.activate(group));
         (view, last_storage) = (latest, storage);
-        let mut open = shared.replicas.all_by_group();
+        let mut open: Vec<Arc<Replica>> =
+            shared.take_active(&mut active).into_iter().filter_map(|(_, replica)| replica).collect();
         let has_waiting = {
             let mut limiter = locked(&limiter);
             let has_waiting = !limiter.waiting.is_empty();
             limiter.waiting.retain(|group| !has_changed(group));
             limiter.wake_waiting();
+            limiter.waiting.iter().for_each(|group| active.activate(*group));
             open.retain(|replica| !limiter.waiting.contains(&replica.group()));
             has_waiting
         };
-        open.retain(|replica| replica.is_leader() && !is_idle(&mut idle, replica));
+        open.retain(|replica| replica.is_leader());
         let is_moving = |replica: &Arc<Replica>| {
             // Without a majority no progress is possible, and faster checks would only repeat the same
             // warning.
@@ -169,37 +168,22 @@ pub(crate) async fn run(shared: Arc<PartitionManagerContext>, stop: Cancellation
         if has_waiting || open.iter().any(is_moving) {
             ticks.reset_after(ACTIVE_CHECK_INTERVAL);
         }
-        open.retain(|replica| !busy.contains_key(&replica.group()));
-        due = open.into();
+        let (running, next): (Vec<_>, Vec<_>) =
+            open.into_iter().partition(|replica| busy.contains(&replica.group()));
+        // The running check may have read the state before it changed.
+        running.iter().for_each(|replica| active.activate(replica.group()));
+        due = next.into();
     }
 }
 
-/// Makes the changes that a group needs. If it needs none, returns a receiver that signals later changes to
-/// its Raft metrics.
+/// Makes the changes that a group needs. Returns the group and the result of [`advance_group`].
 async fn check_group(
     shared: &Arc<PartitionManagerContext>,
     image: Arc<MetadataImage>,
     replica: Arc<Replica>,
     limiter: &Mutex<LeaderTransferLimiter>,
-) -> (RaftGroupId, Option<MetricsReceiver>) {
-    // Subscribe before the check, so that changes during the check are not missed.
-    let mut metrics = replica.core().group.metrics();
-    drop(metrics.borrow_and_update());
-    let is_settled = advance_group(shared, &image, &replica, limiter).await;
-    (replica.group(), is_settled.then_some(metrics))
-}
-
-/// Returns true if the group needed no changes and its state has not changed since.
-fn is_idle(idle: &mut GroupsNeedingNoChange, replica: &Replica) -> bool {
-    let Some(metrics) = idle.get_mut(&replica.group()) else { return false };
-    // Bypass tokio's cooperative budget. Otherwise, after about a hundred consecutive changes, the poll would
-    // wrongly report no change.
-    let has_changed = unconstrained(metrics.changed()).now_or_never().is_some();
-    if has_changed || replica.core().log.corruption.reason().is_some() {
-        idle.remove(&replica.group());
-        return false;
-    }
-    true
+) -> (RaftGroupId, bool) {
+    (replica.group(), advance_group(shared, &image, &replica, limiter).await)
 }
 
 /// Makes the changes that a group led by this replica needs. Returns true if none are needed and none will

@@ -230,7 +230,7 @@ async fn run_round(
         let mut inner = log.lock();
         let target = inner.compaction.target;
         let aborted = inner.transactions.aborted().clone();
-        let aborted = aborted.iter().map(|txn| (txn.producer, txn.first..txn.last));
+        let aborted = aborted.values().map(|txn| (txn.producer, txn.first..txn.last));
         (target, inner.log.start_compaction(target, aborted)?)
     };
     let started = Instant::now();
@@ -239,6 +239,7 @@ async fn run_round(
             // Schedule a flush: segments that were already replaced can be deleted only once this round has
             // released them.
             log.lock().record_unflushed(0);
+            shared.groups.activate(replica.group());
             return Ok(());
         }
         // Hold the lock during each step, so that no flush or snapshot installation sees the files change and
@@ -273,6 +274,7 @@ async fn run_round(
                 };
                 // The leader waits until this progress is durable, so force a flush.
                 inner.record_unflushed(FORCE_FLUSH_BYTES);
+                shared.groups.activate(replica.group());
                 log.update_needs_compaction(&inner);
                 drop(inner);
                 tracing::info!(

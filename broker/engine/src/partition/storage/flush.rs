@@ -33,6 +33,7 @@ use crate::partition::apply::replica_log::{ReplicaLog, UnflushedBytesAndAge};
 use crate::partition::manager_context::PartitionManagerContext;
 use crate::partition::replica::Replica;
 use crate::partition::replication::snapshot_install::checkpoint_mark;
+use crate::raft::ActiveGroups;
 use crate::runtime::format_error_chain;
 
 /// Interval for starting write-back of dirty segments, so that an fsync later has little to do.
@@ -51,8 +52,8 @@ const DIRTY_BYTES_MAX: u64 = 256 << 20;
 const SEGMENT_SIZE_DIVISOR: u64 = 1024;
 /// Replicas with less unflushed data are flushed after 30 to 59 flush intervals, staggered by group id.
 const MIN_DELAY_INTERVALS: u32 = 30;
-/// State files are rewritten in full on every flush and consist mostly of producer state. A replica is
-/// therefore due by size only when its unflushed data is this many times the size of its state.
+/// State files are rewritten in full on every flush and consist mostly of producer and transaction state. A
+/// replica is therefore due by size only when its unflushed data is this many times the size of its state.
 const STATE_SIZE_FACTOR: u64 = 4;
 /// The maximum flush delay is multiplied by the state size in units of `STATE_UNIT_BYTES`, up to
 /// `MAX_DELAY_FACTOR`. The factor is capped because a restart replays everything that was not flushed.
@@ -128,6 +129,7 @@ pub(crate) async fn run(shared: Arc<PartitionManagerContext>, stop: Cancellation
     let mut write_back = tokio::time::interval(WRITE_BACK_INTERVAL.min(interval));
     let mut next_flush = Instant::now() + interval;
     let mut next_warning = Instant::now();
+    let mut active = shared.groups.active_groups();
     let mut recent = PageCacheLimiter::new(shared.storage.page_cache_bytes);
     // Until its free space is known, the broker advertises that it accepts no records, so that no replicas
     // are sent to it.
@@ -164,7 +166,12 @@ pub(crate) async fn run(shared: Arc<PartitionManagerContext>, stop: Cancellation
             // Space is needed urgently, and a flush deletes expired segments.
             DiskSpaceState::Low | DiskSpaceState::Refusing | DiskSpaceState::Critical => FlushScope::Dirty,
         };
-        let result = match flush(&shared, scope).await {
+        let replicas = if scope == FlushScope::Due {
+            take_unflushed(&shared, &mut active)
+        } else {
+            shared.replicas.all_by_group()
+        };
+        let result = match flush_replicas(&shared, replicas, scope).await {
             Ok(()) => free_sparse_wal_files(&shared).await,
             failed => failed,
         };
@@ -215,19 +222,34 @@ async fn start_write_back(shared: &Arc<PartitionManagerContext>, recent: &mut Pa
     recent.evict_excess(&shared.env.io).await;
 }
 
-/// Returns the replicas to flush for the given scope.
-fn select_replicas(shared: &PartitionManagerContext, scope: FlushScope) -> Vec<Arc<Replica>> {
+/// Returns the replicas with unflushed data. They stay active until a later call finds them flushed.
+fn take_unflushed(shared: &PartitionManagerContext, active: &mut ActiveGroups) -> Vec<Arc<Replica>> {
+    let mut replicas: Vec<Arc<Replica>> =
+        shared.take_active(active).into_iter().filter_map(|(_, replica)| replica).collect();
+    replicas.retain(|replica| replica.core().log.lock().unflushed.is_some());
+    replicas.iter().for_each(|replica| active.activate(replica.group()));
+    replicas
+}
+
+/// Returns those of `replicas` that are flushed in the given scope.
+fn select_replicas(
+    shared: &PartitionManagerContext,
+    mut replicas: Vec<Arc<Replica>>,
+    scope: FlushScope,
+) -> Vec<Arc<Replica>> {
+    if replicas.is_empty() {
+        return replicas;
+    }
     let (schedule, now) = (FlushDuePolicy::from_config(&shared.storage), Instant::now());
     // These groups keep old WAL files alive. Flushing them is cheaper than having the WAL rewrite their
     // entries to free those files.
     let pinning_wal =
         if scope == FlushScope::Due { shared.wal.groups_pinning_old_files() } else { BTreeSet::new() };
-    let mut replicas = shared.replicas.all_by_group();
     replicas.retain(|replica| {
         let group = replica.group();
         let (unflushed, state_bytes) = {
             let inner = replica.core().log.lock();
-            (inner.unflushed, inner.log.producers().encoded_bytes())
+            (inner.unflushed, inner.log.producers().encoded_bytes() + inner.transactions.estimated_bytes())
         };
         let is_due =
             |unflushed| schedule.is_due(group, unflushed, state_bytes, now) || pinning_wal.contains(&group.0);
@@ -238,10 +260,18 @@ fn select_replicas(shared: &PartitionManagerContext, scope: FlushScope) -> Vec<A
 
 /// Flushes the replicas selected by `scope` and records all of them in one checkpoint.
 pub(crate) async fn flush(shared: &Arc<PartitionManagerContext>, scope: FlushScope) -> Result<(), String> {
+    flush_replicas(shared, shared.replicas.all_by_group(), scope).await
+}
+
+async fn flush_replicas(
+    shared: &Arc<PartitionManagerContext>,
+    replicas: Vec<Arc<Replica>>,
+    scope: FlushScope,
+) -> Result<(), String> {
     let under_pressure = scope == FlushScope::Everything;
     shared.dirty.store(0, Ordering::Relaxed);
     let mut flushed = Vec::new();
-    let mut flushes = stream::iter(select_replicas(shared, scope))
+    let mut flushes = stream::iter(select_replicas(shared, replicas, scope))
         .map(|replica| flush_replica(shared, replica))
         .buffered(MAX_CONCURRENT_FLUSHES);
     while let Some(result) = flushes.next().await {

@@ -49,6 +49,7 @@ fn retention_log_start(core: &SharedReplicaState, time: &ClusterTime) -> Option<
     if inner.log.estimate_append_times(time.now_ms(), time.unsynced_range()) {
         // Make the next flush persist the estimated segment times. Otherwise every restart would reset them.
         inner.record_unflushed(0);
+        core.groups.activate(core.group_id());
     }
     let name = core.topic_name.load();
     if is_internal(&name) && **name != AUDIT {

@@ -359,7 +359,10 @@ mod tests {
             state.end(&end, Some(Offset(2 * number + 1)), 0);
         }
         let pairs = state.aborted().values().zip(published.values());
-        assert!(pairs.filter(|(new, old)| !std::ptr::eq(*new, *old)).count() <= 64, "at most one chunk is copied");
+        assert!(
+            pairs.filter(|(new, old)| !std::ptr::eq(*new, *old)).count() <= 64,
+            "at most one chunk is copied"
+        );
         assert_eq!(aborted_between(state.aborted(), Offset(127), Offset(131)).len(), 3);
         state.prune_aborted(Offset(1_000));
         assert_eq!(state.aborted().len(), 500);

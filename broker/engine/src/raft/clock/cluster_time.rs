@@ -49,8 +49,10 @@ const PEER_CLOCK_TIMEOUT: Duration = Duration::from_secs(5 * 60);
 /// long.
 const SLOW_CLOCK_PERIOD: Duration = Duration::from_secs(30);
 /// A longer gap between heartbeats resets a [`SlowPeerClockStreak`], because the heartbeats that follow may have
-/// been sent before the gap.
-const MAX_HEARTBEAT_GAP: Duration = Duration::from_secs(1);
+/// been sent before the gap. Twice the default interval of slow heartbeats.
+const MAX_HEARTBEAT_GAP: Duration = Duration::from_secs(2);
+/// Size of the clock at the start of a heartbeat.
+pub(crate) const CLOCK_PAYLOAD_BYTES: usize = 9;
 /// Clock skew is reported only for peers that sent a heartbeat within this window.
 const SKEW_REPORT_WINDOW: Duration = Duration::from_secs(60);
 
@@ -288,7 +290,7 @@ impl ClusterTime {
     /// otherwise 0).
     pub(crate) fn heartbeat_payload(&self) -> Bytes {
         let reading = self.reading();
-        let mut payload = BytesMut::with_capacity(9);
+        let mut payload = BytesMut::with_capacity(CLOCK_PAYLOAD_BYTES);
         payload.put_i64_le(reading.local_ms);
         payload.put_u8(OwnClockAssessment::from_uncertainty(reading.uncertainty) as u8);
         payload.freeze()

@@ -7,6 +7,12 @@
 //! False positives close connections and start elections, which adds load and causes more false positives.
 //! Two rules break that loop: time during which this broker was stalled does not count as peer silence, and a
 //! peer that was wrongly declared dead temporarily gets a longer timeout.
+//!
+//! Two brokers that do not depend on each other send heartbeats [`SLOW_HEARTBEAT_FACTOR`] times less often.
+//! Each heartbeat states whether its sender accepts that.
+//!
+//! **Invariant:** a broker sends slow heartbeats only to a peer that has accepted them, and it uses the long
+//! timeout for every peer whose slow heartbeats it accepts.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -23,6 +29,22 @@ use super::handshake::Hello;
 const MAX_TIMEOUT_FACTOR: u32 = 4;
 /// A peer's timeout returns to the configured value this long after the last false positive.
 const EXTENDED_TIMEOUT_PERIOD: Duration = Duration::from_secs(60);
+
+/// Slow heartbeats multiply the configured interval and timeout by this factor.
+pub(crate) const SLOW_HEARTBEAT_FACTOR: u32 = 10;
+/// How long a peer that is not a partner is monitored closely after a request to it.
+const CLOSE_MONITORING_PERIOD: Duration = Duration::from_secs(5);
+
+/// How often this broker and one peer send heartbeats to each other.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct HeartbeatPace {
+    /// This broker needs fast heartbeats from the peer.
+    pub(crate) needs_fast: bool,
+    /// Neither broker needs fast heartbeats, so this broker sends slow ones.
+    pub(crate) is_slow: bool,
+    /// The peer may be sending slow heartbeats.
+    pub(crate) has_long_timeout: bool,
+}
 
 /// The state of a peer according to the local failure detector.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -65,8 +87,9 @@ pub(crate) struct BrokerIdInUse {
 
 struct TrackedPeer {
     last_contact: Instant,
-    /// The part of the time since `last_contact` during which this broker itself was stalled.
-    local_stall: Duration,
+    /// The part of the time since `last_contact` during which this broker itself was stalled, or accepted slow
+    /// heartbeats that it no longer accepts.
+    excused_silence: Duration,
     /// Multiple of the configured timeout that applies to this peer, and when it was last raised.
     extended_timeout: Option<(u32, Instant)>,
     liveness: PeerLiveness,
@@ -78,6 +101,14 @@ struct TrackedPeer {
     /// Incremented whenever the peer is declared dead or restarts. Traffic from older sessions does not count
     /// as contact.
     session: u64,
+    /// A local Raft group depends on the peer.
+    is_partner: bool,
+    closely_monitored_until: Option<Instant>,
+    /// Whether the peer accepts slow heartbeats. `None` if it does not support them, and so never sends them.
+    accepts_slow: Option<bool>,
+    pace: watch::Sender<HeartbeatPace>,
+    #[cfg(test)]
+    heartbeat_count: u64,
 }
 
 /// Tracks the liveness of all peers.
@@ -115,6 +146,45 @@ impl FailureDetector {
         locked(&self.peers).entry(broker).or_insert_with(TrackedPeer::new);
     }
 
+    /// Sets the peers that local Raft groups depend on.
+    pub(crate) fn set_partners(&self, is_partner: impl Fn(BrokerId) -> bool) {
+        let now = Instant::now();
+        for (broker, peer) in locked(&self.peers).iter_mut() {
+            peer.is_partner = is_partner(*broker);
+            peer.update_pace(now);
+        }
+    }
+
+    /// Treats a broker as a partner for [`CLOSE_MONITORING_PERIOD`].
+    pub(crate) fn monitor_closely(&self, broker: BrokerId) {
+        if let Some(peer) = locked(&self.peers).get_mut(&broker) {
+            peer.monitor_closely();
+        }
+    }
+
+    /// Records whether a peer's heartbeat accepts slow heartbeats in return.
+    pub(crate) fn record_heartbeat(&self, broker: BrokerId, accepts_slow: Option<bool>) {
+        if let Some(peer) = locked(&self.peers).get_mut(&broker) {
+            peer.accepts_slow = accepts_slow;
+            peer.update_pace(Instant::now());
+            #[cfg(test)]
+            {
+                peer.heartbeat_count += 1;
+            }
+        }
+    }
+
+    #[cfg(test)]
+    pub(crate) fn heartbeat_count(&self, broker: BrokerId) -> u64 {
+        locked(&self.peers).get(&broker).map_or(0, |peer| peer.heartbeat_count)
+    }
+
+    /// Subscribes to the heartbeat pace for a broker. For an unknown broker, the pace is fast and never changes.
+    pub(crate) fn subscribe_pace(&self, broker: BrokerId) -> watch::Receiver<HeartbeatPace> {
+        let known = locked(&self.peers).get(&broker).map(|peer| peer.pace.subscribe());
+        known.unwrap_or_else(|| watch::channel(HeartbeatPace::default()).1)
+    }
+
     /// Stops monitoring a broker that left the cluster.
     pub(crate) fn remove_peer(&self, broker: BrokerId) {
         if locked(&self.peers).remove(&broker).is_some() {
@@ -131,7 +201,7 @@ impl FailureDetector {
         dialed_addr: Option<&str>,
     ) -> Result<(), BrokerIdInUse> {
         locked(&self.peers)
-            .get(&hello.broker_id)
+            .get_mut(&hello.broker_id)
             .map_or(Ok(()), |peer| peer.check_broker_id(hello, dialed_addr))
     }
 
@@ -153,6 +223,8 @@ impl FailureDetector {
         let changed = restarted || peer.liveness != PeerLiveness::Alive || peer.hello.as_ref() != Some(hello);
         if restarted {
             peer.extended_timeout = None;
+            peer.accepts_slow = None;
+            peer.update_pace(Instant::now());
         } else if peer.liveness == PeerLiveness::Dead {
             peer.extend_timeout_if_only_slow(self.dead_timeout);
         }
@@ -237,10 +309,13 @@ impl FailureDetector {
         let mut died = Vec::new();
         let mut changed = false;
         for (broker, peer) in locked(&self.peers).iter_mut() {
+            peer.update_pace(now);
             let elapsed = now.saturating_duration_since(peer.last_contact);
-            peer.local_stall = (peer.local_stall + stall).min(elapsed);
-            let silence = elapsed.saturating_sub(peer.local_stall);
-            let timeout = self.dead_timeout * peer.timeout_factor(now);
+            peer.excused_silence = (peer.excused_silence + stall).min(elapsed);
+            let silence = elapsed.saturating_sub(peer.excused_silence);
+            let is_long = peer.pace.borrow().has_long_timeout;
+            let factor = if is_long { SLOW_HEARTBEAT_FACTOR } else { peer.timeout_factor(now) };
+            let timeout = self.dead_timeout * factor;
             if silence >= timeout && peer.liveness != PeerLiveness::Dead {
                 peer.mark_dead();
                 died.push((*broker, silence));
@@ -277,7 +352,7 @@ impl TrackedPeer {
     fn new() -> Self {
         Self {
             last_contact: Instant::now(),
-            local_stall: Duration::ZERO,
+            excused_silence: Duration::ZERO,
             extended_timeout: None,
             liveness: PeerLiveness::Suspect,
             hello: None,
@@ -285,17 +360,49 @@ impl TrackedPeer {
             process_count: 0,
             link_count: 0,
             session: 0,
+            is_partner: false,
+            closely_monitored_until: None,
+            accepts_slow: None,
+            pace: watch::Sender::default(),
+            #[cfg(test)]
+            heartbeat_count: 0,
         }
     }
 
-    fn check_broker_id(&self, hello: &Hello, dialed_addr: Option<&str>) -> Result<(), BrokerIdInUse> {
+    fn monitor_closely(&mut self) {
+        let now = Instant::now();
+        self.closely_monitored_until = Some(now + CLOSE_MONITORING_PERIOD);
+        self.update_pace(now);
+    }
+
+    fn update_pace(&mut self, now: Instant) {
+        let needs_fast = self.is_partner || self.closely_monitored_until.is_some_and(|until| now < until);
+        let pace = HeartbeatPace {
+            needs_fast,
+            is_slow: !needs_fast && self.accepts_slow == Some(true),
+            has_long_timeout: !needs_fast && self.accepts_slow.is_some(),
+        };
+        let previous = *self.pace.borrow();
+        if previous.has_long_timeout && !pace.has_long_timeout {
+            // The peer was allowed to be silent until now.
+            self.excused_silence = now.saturating_duration_since(self.last_contact);
+        }
+        if pace != previous {
+            self.pace.send_replace(pace);
+        }
+    }
+
+    fn check_broker_id(&mut self, hello: &Hello, dialed_addr: Option<&str>) -> Result<(), BrokerIdInUse> {
         match &self.hello {
             Some(holder)
                 if self.liveness != PeerLiveness::Dead
                     && holder.process_id != hello.process_id
                     && dialed_addr != Some(holder.peer_addr.as_str()) =>
             {
-                Err(BrokerIdInUse { broker: hello.broker_id, peer_addr: holder.peer_addr.clone() })
+                let error = BrokerIdInUse { broker: hello.broker_id, peer_addr: holder.peer_addr.clone() };
+                // The holder may have died, and its successor is waiting for this broker to notice.
+                self.monitor_closely();
+                Err(error)
             }
             _ => Ok(()),
         }
@@ -303,7 +410,7 @@ impl TrackedPeer {
 
     fn record_contact(&mut self) {
         self.last_contact = Instant::now();
-        self.local_stall = Duration::ZERO;
+        self.excused_silence = Duration::ZERO;
     }
 
     fn timeout_factor(&self, now: Instant) -> u32 {
@@ -316,7 +423,7 @@ impl TrackedPeer {
     /// outage and changes nothing.
     fn extend_timeout_if_only_slow(&mut self, dead_timeout: Duration) {
         let now = Instant::now();
-        let silence = now.saturating_duration_since(self.last_contact).saturating_sub(self.local_stall);
+        let silence = now.saturating_duration_since(self.last_contact).saturating_sub(self.excused_silence);
         if silence <= dead_timeout * MAX_TIMEOUT_FACTOR {
             self.extended_timeout = Some(((self.timeout_factor(now) * 2).min(MAX_TIMEOUT_FACTOR), now));
         }
@@ -421,6 +528,36 @@ mod tests {
             sweeps_until_dead(&detector, INTERVAL).await;
         }
         detector.record_handshake(&hello(2), None).unwrap();
+        assert_eq!(sweeps_until_dead(&detector, INTERVAL).await, 7);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn timeout_is_long_only_for_a_peer_that_may_send_slow_heartbeats() {
+        for (accepts_slow, is_partner, is_slow, sweeps) in [
+            (None, false, false, 7),
+            (Some(true), true, false, 7),
+            (Some(false), false, false, 70),
+            (Some(true), false, true, 70),
+        ] {
+            let detector = FailureDetector::new(TIMEOUT, INTERVAL);
+            detector.record_handshake(&hello(1), None).unwrap();
+            detector.set_partners(|_| is_partner);
+            detector.record_heartbeat(PEER, accepts_slow);
+            assert_eq!(detector.subscribe_pace(PEER).borrow().is_slow, is_slow);
+            assert_eq!(sweeps_until_dead(&detector, INTERVAL).await, sweeps, "{accepts_slow:?} {is_partner}");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn request_to_a_slow_peer_starts_a_full_short_timeout() {
+        let detector = FailureDetector::new(TIMEOUT, INTERVAL);
+        detector.record_handshake(&hello(1), None).unwrap();
+        detector.record_heartbeat(PEER, Some(true));
+        for _ in 0..9 {
+            tokio::time::advance(INTERVAL).await;
+            detector.sweep();
+        }
+        detector.monitor_closely(PEER);
         assert_eq!(sweeps_until_dead(&detector, INTERVAL).await, 7);
     }
 

@@ -141,6 +141,13 @@ impl PeerTransportState {
         link
     }
 
+    /// Expedites the metadata appends to one broker, or to all brokers.
+    pub(crate) fn expedite_metadata(&self, broker: Option<BrokerId>) {
+        let links = locked(&self.links);
+        let selected = links.brokers.iter().filter(|(id, _)| broker.is_none_or(|broker| broker == **id));
+        selected.for_each(|(_, link)| link.learner_pacer.expedite());
+    }
+
     /// Returns the link to the broker at `addr`, opening it if necessary.
     pub(crate) fn seed_link(self: &Arc<Self>, addr: &str) -> Arc<OutboundPeerLink> {
         let mut links = locked(&self.links);
@@ -201,6 +208,7 @@ impl PeerTransportState {
 
     pub(crate) fn mark_leader_lost(&self, group: u64, term: u64) {
         locked(&self.lost_leaders).insert(group, term);
+        self.groups.activate(group);
     }
 
     pub(crate) fn clear_election_state(&self, group: u64) {
@@ -221,6 +229,8 @@ impl PeerTransportState {
     /// Asks the election scheduler to check a group now. If the queue is full, the next sweep finds the
     /// group.
     pub(crate) fn trigger_election(&self, group: u64, trigger: ElectionTrigger) {
-        let _ = self.election_triggers.try_send((group, trigger));
+        if self.election_triggers.try_send((group, trigger)).is_err() {
+            self.groups.activate(group);
+        }
     }
 }

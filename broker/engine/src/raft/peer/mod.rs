@@ -6,6 +6,7 @@ pub(crate) mod failure_detector;
 pub(crate) mod handshake;
 pub(crate) mod incarnation_check;
 pub(crate) mod links_and_services;
+pub(crate) mod partner_table;
 pub(crate) mod state;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -66,6 +67,7 @@ impl Peers {
         timeout: Duration,
     ) -> Result<Bytes, PeerRpcError> {
         let frame = call_frame(service, body)?;
+        self.monitor_closely(broker);
         self.0.link(broker).call(TrafficClass::Control, frame, timeout).await
     }
 
@@ -82,6 +84,7 @@ impl Peers {
         timeout: Duration,
     ) -> Result<Bytes, PeerRpcError> {
         let frame = call_frame(service, body)?;
+        self.monitor_closely(broker);
         self.0.link(broker).call(TrafficClass::Bulk, frame, timeout).await
     }
 
@@ -115,6 +118,17 @@ impl Peers {
         }
     }
 
+    /// Detects a failure of the broker as quickly as that of a partner, for the next few seconds.
+    pub(crate) fn monitor_closely(&self, broker: BrokerId) {
+        self.0.failure_detector.monitor_closely(broker);
+    }
+
+    /// On the metadata leader, sends new entries without delay to a learner on which a request waits for them.
+    /// `None` means all learners.
+    pub(crate) fn expedite_metadata(&self, broker: Option<BrokerId>) {
+        self.0.expedite_metadata(broker);
+    }
+
     /// Registers the handler for a service number, replacing any previous handler.
     pub fn register_service(&self, service: u8, handler: Arc<dyn PeerService>) {
         self.0.register_service(service, handler);
@@ -141,6 +155,12 @@ impl Peers {
     #[must_use]
     pub fn health(&self) -> BTreeMap<BrokerId, PeerHealth> {
         self.0.failure_detector.health()
+    }
+
+    /// Returns true if the broker may send slow heartbeats, so that `peer.dead_ms` does not apply to it.
+    #[must_use]
+    pub fn has_long_timeout(&self, broker: BrokerId) -> bool {
+        self.0.failure_detector.subscribe_pace(broker).borrow().has_long_timeout
     }
 
     /// Returns the cluster time.

@@ -8,22 +8,26 @@ use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use bytes::Bytes;
 use disk::locked;
 use tokio::sync::watch;
 use tokio::time::{Instant, Interval, MissedTickBehavior};
 use uuid::Uuid;
 use wire::ids::BrokerId;
 
-use super::failure_detector::{BrokerIdInUse, FailureDetector, PeerLiveness};
+use super::failure_detector::{BrokerIdInUse, FailureDetector, PeerLiveness, SLOW_HEARTBEAT_FACTOR};
 use super::handshake::{Hello, LocalIdentity};
 use super::incarnation_check::{KnownIncarnations, OutdatedDataDirReason};
-use crate::raft::clock::cluster_time::ClusterTime;
+use crate::raft::clock::cluster_time::{CLOCK_PAYLOAD_BYTES, ClusterTime};
 use crate::runtime::{Env, TaskScope};
 use rejected_peers::RejectedPeers;
 
 /// Maximum time for which a restarted broker delays partition elections while it waits for current metadata.
 /// The wait is bounded because no metadata arrives while the metadata group has no quorum.
 const METADATA_WAIT_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The feature level from which heartbeats state whether their sender accepts slow heartbeats.
+pub(crate) const SLOW_HEARTBEATS_LEVEL: u32 = 12;
 
 /// Session number of a broker's link to itself, which the failure detector never ends.
 const LOOPBACK_SESSION: u64 = 0;
@@ -265,11 +269,33 @@ impl SharedPeerContext {
         broker == self.local_id() || self.failure_detector.record_contact(broker, session)
     }
 
-    /// Records a peer's clock. Ignores this broker's own clock on a link to itself, which would otherwise
-    /// count twice.
-    pub(crate) fn observe_clock(&self, broker: BrokerId, payload: &[u8]) {
+    /// Builds the body of a heartbeat to a broker:
+    ///
+    /// | offset | bytes | field |
+    /// |---|---|---|
+    /// | 0 | 9 | the sender's clock, see [`ClusterTime::heartbeat_payload`] |
+    /// | 9 | 1 | 1 if the sender accepts slow heartbeats, otherwise 0; absent below [`SLOW_HEARTBEATS_LEVEL`] |
+    pub(crate) fn heartbeat_body(&self, broker: BrokerId) -> Vec<Bytes> {
+        let mut body = vec![self.time.heartbeat_payload()];
+        if self.supports_slow_heartbeats() {
+            let needs_fast = self.failure_detector.subscribe_pace(broker).borrow().needs_fast;
+            body.push(Bytes::from_static(if needs_fast { &[0] } else { &[1] }));
+        }
+        body
+    }
+
+    fn supports_slow_heartbeats(&self) -> bool {
+        self.feature_level.load(Ordering::Relaxed) >= SLOW_HEARTBEATS_LEVEL
+    }
+
+    /// Records a peer's heartbeat. Ignores this broker's own heartbeat on a link to itself, whose clock would
+    /// otherwise count twice.
+    pub(crate) fn observe_heartbeat(&self, broker: BrokerId, payload: &[u8]) {
         if broker != self.local_id() {
             self.time.observe(broker, payload);
+            // Until this broker announces its own support, the peer expects fast heartbeats.
+            let accepts_slow = payload.get(CLOCK_PAYLOAD_BYTES).filter(|_| self.supports_slow_heartbeats());
+            self.failure_detector.record_heartbeat(broker, accepts_slow.map(|byte| *byte == 1));
         }
     }
 
@@ -336,8 +362,8 @@ impl SharedPeerContext {
 
     /// Returns the heartbeat timer, whose first tick comes within one interval. All links of a broker tick
     /// together, so that an idle broker wakes up once per interval rather than once per link.
-    pub(crate) fn heartbeat_timer(&self) -> Interval {
-        let period = self.config.heartbeat_interval;
+    pub(crate) fn heartbeat_timer(&self, is_slow: bool) -> Interval {
+        let period = self.config.heartbeat_interval * if is_slow { SLOW_HEARTBEAT_FACTOR } else { 1 };
         let phase = self.started_at.elapsed().as_nanos().checked_rem(period.as_nanos()).unwrap_or_default();
         let remaining = period.saturating_sub(Duration::from_nanos(u64::try_from(phase).unwrap_or_default()));
         let mut timer = tokio::time::interval_at(Instant::now() + remaining, period);
@@ -349,7 +375,7 @@ impl SharedPeerContext {
     /// Runs the failure detector until the task scope is cancelled.
     pub(crate) async fn run_failure_detector(self: Arc<Self>) {
         let stop = self.tasks.token();
-        let mut timer = self.heartbeat_timer();
+        let mut timer = self.heartbeat_timer(false);
         loop {
             tokio::select! {
                 () = stop.cancelled() => return,

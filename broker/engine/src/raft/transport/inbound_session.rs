@@ -169,7 +169,7 @@ impl InboundSession {
             FrameKind::Heartbeat => {
                 // This broker may have joined a cluster in the meantime.
                 self.links.revalidate_peer(self.peer.broker_id).map_err(SessionCloseReason::PeerRejected)?;
-                self.links.observe_clock(self.peer.broker_id, &frame.into_body());
+                self.links.observe_heartbeat(self.peer.broker_id, &frame.into_body());
                 // A peer that this broker has a link to already receives its heartbeats, so the reply is for
                 // peers without such a link yet. Replying to every heartbeat would double an idle broker's
                 // overhead.
@@ -178,7 +178,7 @@ impl InboundSession {
                         FrameKind::Heartbeat,
                         0,
                         0,
-                        vec![self.links.time.heartbeat_payload()],
+                        self.links.heartbeat_body(self.peer.broker_id),
                     ));
                 }
             }

@@ -5,6 +5,7 @@ pub(crate) mod connection;
 pub(crate) mod frame;
 mod frame_batch;
 pub(crate) mod inbound_session;
+mod learner_pacer;
 pub(crate) mod openraft_network;
 pub(crate) mod outbound_link;
 pub(crate) mod outbound_queue;

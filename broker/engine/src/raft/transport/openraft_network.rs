@@ -101,6 +101,13 @@ impl RaftMemberRpcClient {
         Frame::to_replica(kind, self.group, self.target, body)
     }
 
+    /// Returns true if this client replicates the metadata log to a learner.
+    fn is_metadata_learner(&self) -> bool {
+        is_metadata(self.group)
+            && !self.is_heartbeat
+            && self.links.groups.get(self.group).is_some_and(|running| !running.is_voter(self.target))
+    }
+
     fn to_rpc_error(&self, error: PeerRpcError, action: RPCTypes, timeout: Duration) -> RPCError<TypeConfig> {
         match error {
             PeerRpcError::Timeout(_) => {
@@ -186,6 +193,7 @@ impl RaftNetworkV2<TypeConfig> for RaftMemberRpcClient {
             client: self,
             input: Some(input),
             staged: None,
+            learner_delay: None,
             last_sent: None,
             window,
             in_flight: VecDeque::new(),
@@ -289,6 +297,8 @@ struct AppendPipeline<'s, S> {
     client: &'s RaftMemberRpcClient,
     input: Option<S>,
     staged: Option<AppendAwaitingWindow>,
+    /// Delays the next request to a metadata learner. openraft collects new entries in the meantime.
+    learner_delay: Option<BoxFuture<'static, ()>>,
     /// The last entry of the previous request; `None` before the first request.
     last_sent: Option<Option<LogId>>,
     window: PollSemaphore,
@@ -341,6 +351,10 @@ where
 
     /// Stages the next request from openraft. Returns false if none is available.
     fn stage_next(&mut self, cx: &mut Context<'_>) -> Result<bool, PeerRpcError> {
+        if self.learner_delay.as_mut().is_some_and(|delay| delay.poll_unpin(cx).is_pending()) {
+            return Ok(false);
+        }
+        self.learner_delay = None;
         loop {
             let Some(input) = self.input.as_mut() else { return Ok(false) };
             let request = match input.poll_next_unpin(cx) {
@@ -358,6 +372,8 @@ where
             let flags = if self.client.is_heartbeat { RAFT_HEARTBEAT } else { 0 };
             let frame = self.client.frame(FrameKind::Append, append.encode()).with_flags(flags);
             if !is_commit_only {
+                self.learner_delay =
+                    self.client.is_metadata_learner().then(|| self.client.link.learner_pacer.delay());
                 self.staged = Some(AppendAwaitingWindow { frame, prev_log_id, last_log_id });
                 return Ok(true);
             }

@@ -14,6 +14,7 @@ use wire::ids::BrokerId;
 use super::super::error::PeerRpcError;
 use super::connection::{self, DialError, FrameReader, TrafficClass};
 use super::frame::{FAILED, Frame, FrameError, FrameKind, REPLY};
+use super::learner_pacer::LearnerPacer;
 use super::outbound_queue::{OutboundFrameQueue, PeerCallResult};
 use crate::raft::peer::handshake::{Hello, LocalIdentity};
 use crate::raft::peer::state::SharedPeerContext;
@@ -52,6 +53,9 @@ pub(crate) struct OutboundPeerLink {
     /// Notified when a call on the bulk connection times out and nothing else was received on that connection
     /// in the meantime.
     bulk_silent: Notify,
+    /// Notified when a call is queued for the bulk connection.
+    bulk_used: Notify,
+    pub(crate) learner_pacer: LearnerPacer,
     pub(crate) window: Arc<Semaphore>,
     /// Why the last handshake was rejected, by this broker or by the peer.
     rejection: Mutex<Option<String>>,
@@ -115,6 +119,8 @@ impl OutboundPeerLink {
             bulk: Arc::default(),
             received: ConnectionReadCounters::default(),
             bulk_silent: Notify::new(),
+            bulk_used: Notify::new(),
+            learner_pacer: LearnerPacer::new(),
             window: Arc::new(Semaphore::new(APPEND_WINDOW / WINDOW_UNIT)),
             rejection: Mutex::default(),
         }
@@ -153,6 +159,9 @@ impl OutboundPeerLink {
         class: TrafficClass,
         frame: Frame,
     ) -> Result<oneshot::Receiver<PeerCallResult>, PeerRpcError> {
+        if class == TrafficClass::Bulk {
+            self.bulk_used.notify_one();
+        }
         self.channel(class).call(frame)
     }
 
@@ -314,15 +323,22 @@ impl OutboundPeerLink {
         }
     }
 
-    /// Keeps the bulk connection open. It reconnects independently, and the link works without it.
+    /// Opens the bulk connection once this broker depends on the peer or has a call for it, and keeps it open.
+    /// It reconnects independently, and the link works without it.
     async fn run_bulk(
         &self,
         peers: &Arc<SharedPeerContext>,
         addr: &str,
         peer: (BrokerId, u64),
     ) -> LinkCloseReason {
+        self.bulk.open();
+        let mut pace = peers.failure_detector.subscribe_pace(peer.0);
+        tokio::select! {
+            biased;
+            () = self.bulk_used.notified() => {}
+            true = async { pace.wait_for(|pace| pace.needs_fast).await.is_ok() } => {}
+        }
         loop {
-            self.bulk.open();
             let end = match self.dial(peers, addr, TrafficClass::Bulk).await {
                 Ok((_, incoming)) => tokio::select! {
                     end = self.read_replies(peers, TrafficClass::Bulk, incoming, peer) => end,
@@ -333,6 +349,7 @@ impl OutboundPeerLink {
             self.bulk.close();
             tracing::debug!(broker = %peer.0, reason = %end, "bulk connection to peer is down");
             tokio::time::sleep(MIN_RECONNECT_BACKOFF * 10).await;
+            self.bulk.open();
         }
     }
 
@@ -362,7 +379,7 @@ impl OutboundPeerLink {
             loop {
                 match Frame::decode(&mut bytes) {
                     Ok(Some(frame)) if frame.kind == FrameKind::Heartbeat => {
-                        peers.observe_clock(broker, &frame.into_body());
+                        peers.observe_heartbeat(broker, &frame.into_body());
                     }
                     Ok(Some(frame)) if frame.kind == FrameKind::Hello => {
                         if let Err(end) = handle_hello_update(peers, frame) {
@@ -392,7 +409,14 @@ impl OutboundPeerLink {
         broker: BrokerId,
         session: u64,
     ) -> LinkCloseReason {
-        let mut timer = peers.heartbeat_timer();
+        let mut pace = peers.failure_detector.subscribe_pace(broker);
+        let mut timer = peers.heartbeat_timer(pace.borrow_and_update().is_slow);
+        // A full send queue does not close the link. Only silence from the peer does.
+        let send =
+            || drop(self.control.send(Frame::new(FrameKind::Heartbeat, 0, peers.heartbeat_body(broker))));
+        if pace.borrow().is_slow {
+            send();
+        }
         let (mut received, mut silent_ticks) = (self.received.control.load(Ordering::Relaxed), 0);
         loop {
             tokio::select! {
@@ -409,8 +433,12 @@ impl OutboundPeerLink {
                     if !self.is_needed() {
                         return LinkCloseReason::Closed;
                     }
-                    // A full send queue does not close the link. Only silence from the peer does.
-                    let _ = self.control.send(Frame::new(FrameKind::Heartbeat, 0, vec![peers.time.heartbeat_payload()]));
+                    send();
+                }
+                Ok(()) = pace.changed() => {
+                    timer = peers.heartbeat_timer(pace.borrow_and_update().is_slow);
+                    // The peer must learn of the new pace before a timeout expires.
+                    send();
                 }
                 changed = identity.changed() => {
                     if changed.is_err() {
