@@ -65,6 +65,10 @@ causes! {
     OpenTransaction: "open-transaction", Stops, "Consumers cannot read past the first record of an open transaction.";
     PoisonRecord: "poison-record", Stops, "Consumers fail repeatedly on the same record.";
     KeyIndexBehind: "key-index-behind", Stops, "A leader's key index is too far behind the log, so lookups and conditional writes can fail.";
+    MirrorStopped: "mirror-stopped", Stops, "A mirror has stopped copying a topic, because the copy may differ from the source.";
+    MirrorUnreachable: "mirror-unreachable", Stops, "A mirror cannot read a topic from its source.";
+    MirrorLostRecords: "mirror-lost-records", Stops, "The source's retention deleted records before the mirror copied them.";
+    TopicSealed: "topic-sealed", Stops, "The topic is read-only because it is being moved, or was moved, to another cluster.";
     NeverCommits: "never-commits", Slows, "A consumer reads records but does not commit offsets.";
     LeaseTooShort: "lease-too-short", Slows, "Processing takes longer than the lease (visibility timeout), so records are redelivered.";
     FlappingMember: "flapping-member", Slows, "A member repeatedly leaves and rejoins, causing rebalances.";
@@ -78,6 +82,7 @@ causes! {
     SmallBatches: "small-batches", Slows, "Producers send records without batching.";
     ColdReads: "cold-reads", Slows, "Old records are read from disk because they are no longer cached.";
     BusyBroker: "busy-broker", Slows, "One broker handles almost all of the load.";
+    MirrorLagging: "mirror-lagging", Slows, "A mirror is paused or copies more slowly than the source is written.";
     BrokerDown: "broker-down", Threatens, "A broker is down, and other brokers have taken over its work.";
     LagUnknown: "lag-unknown", Threatens, "The leader of a partition did not report the lag of a group or queue.";
     WrongClock: "wrong-clock", Threatens, "A broker's clock is wrong, so the broker suspends time-based retention.";

@@ -54,8 +54,30 @@ facts! {
         troubles: Vec<ClientRejection>,
         /// Overdue delayed records that their topic rejects, by topic.
         rejected_delayed: BTreeMap<String, RejectedRecords>,
+        /// The topics that mirrors copy to this cluster, by name.
+        mirrored_topics: BTreeMap<String, MirroredTopic>,
+        /// The topics that a switchover or failback has made read-only.
+        sealed_topics: BTreeSet<String>,
         /// Descriptions of the facts that could not be gathered.
         unknown: Vec<String>,
+    }
+
+    /// Facts about a topic that a mirror copies.
+    MirroredTopic {
+        /// The name of the mirror.
+        mirror: String,
+        /// Whether the mirror is paused.
+        paused: bool,
+        /// Why copying has stopped until the topic is resynced, if it has.
+        stopped: Option<String>,
+        /// Why the source cannot be read, if it cannot.
+        unreachable: Option<String>,
+        /// Number of offsets that remain to be copied.
+        lag: u64,
+        /// How far the copy is behind the source, in milliseconds.
+        lag_ms: u64,
+        /// Total number of offsets that the source deleted before they were copied.
+        lost: u64,
     }
 
     /// A sample of the delayed records that a topic rejects.

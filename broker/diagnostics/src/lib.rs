@@ -16,7 +16,7 @@ mod subject;
 pub use cause::{Cause, CauseImpact, Certainty, Code};
 pub use cluster_snapshot::{
     Broker, BrokerLiveness, ClientRejection, ConsumerProgress, Disk, Endpoint, Facts, FsyncStats, Group,
-    KeyShare, MembershipChange, Partition, Queue, Reader, RejectedRecords, ReplicationStatus, Transaction,
+    KeyShare, MembershipChange, MirroredTopic, Partition, Queue, Reader, RejectedRecords, ReplicationStatus, Transaction,
     WriteStats,
 };
 pub use diagnosis::{Diagnosis, SubjectHealth, SubjectSummary};

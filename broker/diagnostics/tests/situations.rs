@@ -126,3 +126,12 @@ fn previous_top_cause_stays_first_while_present() {
     diagnosis.keep_first("burst");
     assert_eq!(codes(&diagnosis)[0], "wrong-clock");
 }
+
+#[test]
+fn cluster_diagnosis_distinguishes_subscriptions_from_queues() {
+    let facts = r#"{"facts": 1, "queues": {"hook": {"paused": true, "open": 5, "oldest_ms": 900000, "endpoint": {}},
+        "mail": {"paused": true, "open": 5, "oldest_ms": 900000}}}"#;
+    let diagnosis = explain(&Facts::from_json(facts).unwrap(), &parse_subject("cluster"));
+    let subjects: Vec<_> = diagnosis.causes.iter().filter_map(|cause| cause.about.as_deref()).collect();
+    assert_eq!(subjects, ["subscription hook", "queue mail"]);
+}

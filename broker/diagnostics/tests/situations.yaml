@@ -467,3 +467,61 @@
   expect: delayed-record-rejected
   state: slowed
   facts: *overdue
+
+- explain: topic orders
+  expect: mirror-stopped
+  state: stopped
+  says: ["copying of orders has stopped: the source topic was recreated"]
+  next: altair-cli mirror status eu
+  facts:
+    mirrored_topics: { orders: { mirror: eu, stopped: the source topic was recreated } }
+
+- explain: cluster
+  expect: mirror-unreachable
+  state: slowed
+  also: []
+  facts:
+    mirrored_topics:
+      orders: { mirror: eu, unreachable: connection refused, lag_ms: 90000 }
+      prices: { mirror: eu, unreachable: connection refused, lag_ms: 90000 }
+
+- explain: topic orders
+  expect: mirror-lagging
+  says: ["orders is 1,204 records and 41s behind its source"]
+  facts: &lagging_mirror
+    mirrored_topics: { orders: { mirror: eu, lag: 1204, lag_ms: 41300 } }
+
+- explain: cluster
+  expect: nothing
+  facts: *lagging_mirror
+
+- explain: topic prices
+  expect: nothing
+  facts: *lagging_mirror
+
+- explain: cluster
+  expect: mirror-lagging
+  next: altair-cli mirror resume eu
+  facts:
+    mirrored_topics: { orders: { mirror: eu, paused: true } }
+
+- explain: topic orders
+  expect: mirror-lost-records
+  also: [mirror-lagging]
+  facts:
+    mirrored_topics: { orders: { mirror: eu, lag: 9000, lag_ms: 600000, lost: 500 } }
+
+- explain: topic orders
+  expect: nothing
+  says: [500 records expired at the source before being mirrored.]
+  facts:
+    mirrored_topics: { orders: { mirror: eu, lost: 500 } }
+
+- explain: topic orders
+  expect: topic-sealed
+  facts: &sealed
+    sealed_topics: [orders]
+
+- explain: cluster
+  expect: nothing
+  facts: *sealed

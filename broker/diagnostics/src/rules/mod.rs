@@ -4,6 +4,7 @@
 mod findings;
 mod key_index;
 mod lagging_groups;
+mod mirrors;
 mod outage;
 mod overdue_delayed_records;
 mod partition_lag_causes;
@@ -60,6 +61,7 @@ pub(crate) fn subject_names(facts: &Facts, kind: SubjectKind) -> Vec<String> {
         SubjectKind::Topic => {
             let mut topics: BTreeSet<&str> = facts.partitions.keys().map(|name| topic_of(name)).collect();
             topics.extend(facts.rejected_delayed.keys().map(String::as_str));
+            topics.extend(facts.mirrored_topics.keys().map(String::as_str));
             topics.into_iter().map(str::to_owned).collect()
         }
         SubjectKind::Partition => facts.partitions.keys().cloned().collect(),
@@ -93,9 +95,9 @@ fn diagnose_cluster(facts: &Facts) -> RuleFindings {
     let groups = groups.filter_map(|name| {
         top_cause_of(format!("group {name}"), lagging_groups::diagnose(facts, name, CLUSTER_LAG_THRESHOLD_MS))
     });
-    let queues = facts.queues.keys();
-    let queues = queues.filter_map(|name| {
-        top_cause_of(format!("queue {name}"), queues::diagnose(facts, name, CLUSTER_LAG_THRESHOLD_MS))
+    let queues = facts.queues.iter().filter_map(|(name, queue)| {
+        let kind = if queue.endpoint.is_some() { SubjectKind::Subscription } else { SubjectKind::Queue };
+        top_cause_of(format!("{} {name}", kind.name()), queues::diagnose(facts, name, CLUSTER_LAG_THRESHOLD_MS))
     });
     findings.causes.extend(groups.chain(queues));
     let partitions = facts.partitions.keys().map(String::as_str);
@@ -110,6 +112,9 @@ fn diagnose_cluster(facts: &Facts) -> RuleFindings {
         .keys()
         .filter_map(|topic| overdue_delayed_records::rejection_cause(facts, topic));
     findings.causes.extend(overdue.map(|cause| cause.with_impact(CauseImpact::Slows)));
+    let mirrors = mirrors::diagnose(facts, None, CLUSTER_LAG_THRESHOLD_MS);
+    findings.lines.extend(mirrors.lines);
+    findings.causes.extend(mirrors.causes.into_iter().map(|cause| cause.with_impact(CauseImpact::Slows)));
     let reported: BTreeSet<(String, String)> =
         findings.causes.iter().map(|cause| (cause.code.clone(), cause.text.clone())).collect();
     let client_causes = rejected_clients::all_causes(facts).into_iter().map(confine_to_client);
@@ -131,7 +136,9 @@ fn confine_to_client(cause: Cause) -> Cause {
 /// Diagnoses a topic, or some of its partitions.
 fn diagnose_topic(facts: &Facts, name: &str, partitions: &BTreeSet<&str>) -> RuleFindings {
     let mut findings = outage::diagnose_partitions(facts, partitions)
-        .merge(slow_requests::diagnose_partitions(facts, partitions));
+        .merge(slow_requests::diagnose_partitions(facts, partitions))
+        .merge(mirrors::diagnose(facts, Some(name), SUBJECT_LAG_THRESHOLD_MS));
+    findings.causes.extend(mirrors::sealed_cause(facts, name));
     let rejections = rejected_clients::for_resources(facts, "topic", &BTreeSet::from([name])).into_iter();
     // The size limit is a setting of the topic, whereas a permission belongs to the client.
     let is_denial = |cause: &Cause| cause.code == Code::MissingRight.name();

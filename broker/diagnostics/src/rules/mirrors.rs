@@ -1,0 +1,60 @@
+//! Rules for mirrored topics, and for topics that a switchover has sealed.
+
+use std::collections::BTreeMap;
+
+use super::RuleFindings;
+use crate::cluster_snapshot::{Facts, MirroredTopic};
+use crate::format::{format_duration_ms, pluralize, shell_quote};
+use crate::{Cause, Code};
+
+/// Diagnoses one mirrored topic, or all of them. Topics of a mirror that have the same problem share one cause.
+pub(super) fn diagnose(facts: &Facts, topic: Option<&str>, lag_threshold_ms: u64) -> RuleFindings {
+    let mut causes: BTreeMap<(&str, Code), (Cause, u64)> = BTreeMap::new();
+    let mut lost_earlier = 0_u64;
+    for (name, copy) in facts.mirrored_topics.iter().filter(|(name, _)| topic.is_none_or(|topic| topic == *name)) {
+        let mut problems = Vec::from_iter(copy_problem(name, copy, lag_threshold_ms));
+        // The count is cumulative, so it is a problem only while the mirror is behind and may lose more.
+        if problems.is_empty() {
+            lost_earlier = lost_earlier.saturating_add(copy.lost);
+        } else if copy.lost > 0 {
+            let text = format!("the source deleted {} of {name} before the mirror copied them", pluralize(copy.lost, "record"));
+            problems.push((Code::MirrorLostRecords, text, "status"));
+        }
+        for (code, text, command) in problems {
+            let next = format!("altair-cli mirror {command} {}", shell_quote(&copy.mirror));
+            let cause = Cause::new(code, text).with_next_command(next);
+            causes.entry((&copy.mirror, code)).and_modify(|(_, others)| *others += 1).or_insert((cause, 0));
+        }
+    }
+    let causes = causes.into_iter().map(|((mirror, _), (cause, others))| {
+        let others = (others > 0).then(|| format!("the same applies to {}", pluralize(others, "other topic")));
+        let cause = cause.effects(others.into_iter().collect());
+        if topic.is_some() { cause } else { cause.with_subject(format!("mirror {mirror}")) }
+    });
+    let lost = (lost_earlier > 0)
+        .then(|| format!("{} expired at the source before being mirrored.", pluralize(lost_earlier, "record")));
+    RuleFindings { lines: lost.into_iter().collect(), causes: causes.collect(), ruled_out: Vec::new() }
+}
+
+/// Returns the code, the description and the next `mirror` subcommand for a copy that is behind its source.
+fn copy_problem(name: &str, copy: &MirroredTopic, lag_threshold_ms: u64) -> Option<(Code, String, &'static str)> {
+    if let Some(reason) = &copy.stopped {
+        return Some((Code::MirrorStopped, format!("copying of {name} has stopped: {reason}"), "status"));
+    }
+    if copy.paused {
+        return Some((Code::MirrorLagging, format!("{name} is not copied, because its mirror is paused"), "resume"));
+    }
+    if let Some(reason) = &copy.unreachable {
+        return Some((Code::MirrorUnreachable, format!("{name} cannot be copied: {reason}"), "status"));
+    }
+    let (records, time) = (pluralize(copy.lag, "record"), format_duration_ms(copy.lag_ms / 1_000 * 1_000));
+    let text = format!("{name} is {records} and {time} behind its source");
+    (copy.lag_ms >= lag_threshold_ms).then_some((Code::MirrorLagging, text, "status"))
+}
+
+/// Returns the cause for a sealed topic.
+pub(super) fn sealed_cause(facts: &Facts, topic: &str) -> Option<Cause> {
+    let text = format!("{topic} rejects writes, because it was sealed for a move to another cluster");
+    let effect = "producers must connect to the cluster that took the topic over".to_owned();
+    facts.sealed_topics.contains(topic).then(|| Cause::new(Code::TopicSealed, text).effects(vec![effect]))
+}
