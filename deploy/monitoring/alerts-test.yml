@@ -29,6 +29,9 @@ tests:
       - { series: 'altair_queue_oldest_seconds{cluster="shop", instance="a", group="packing"}', values: "60x30 7200x120" }
       - { series: 'altair_queue_dead{cluster="shop", instance="a", group="packing"}', values: "5x30 6+1x120" }
       - { series: 'altair_push_circuits_open{cluster="shop", instance="a"}', values: "0x30 1x120" }
+      - { series: 'altair_mirror_lag_seconds{cluster="shop", instance="a", mirror="eu", topic="orders"}', values: "1x30 600x120" }
+      - { series: 'altair_mirror_topic_stopped{cluster="shop", instance="a", mirror="eu", topic="orders"}', values: "0x30 1x120" }
+      - { series: 'altair_mirror_lost_records_total{cluster="shop", instance="a", mirror="eu", topic="orders"}', values: "5x30 6+1x120" }
     alert_rule_test:
       - { eval_time: 30m, alertname: AltairPartitionsLeaderless }
       - eval_time: 2h
@@ -183,6 +186,33 @@ tests:
               summary: 'Failing webhook endpoints (circuit breaker open): 1'
               runbook: docs/troubleshooting.md#a-queue-or-subscription-is-stuck
               explain: altair-cli explain
+      - { eval_time: 30m, alertname: AltairMirrorLagging }
+      - eval_time: 2h
+        alertname: AltairMirrorLagging
+        exp_alerts:
+          - exp_labels: { cluster: shop, mirror: eu, topic: orders, severity: warning }
+            exp_annotations:
+              summary: Mirror eu is 10m 0s behind on topic orders
+              runbook: docs/troubleshooting.md#other-alerts
+              explain: altair-cli explain topic orders
+      - { eval_time: 30m, alertname: AltairMirrorStopped }
+      - eval_time: 2h
+        alertname: AltairMirrorStopped
+        exp_alerts:
+          - exp_labels: { cluster: shop, mirror: eu, topic: orders, severity: critical }
+            exp_annotations:
+              summary: Mirror eu has stopped copying topic orders
+              runbook: docs/troubleshooting.md#other-alerts
+              explain: altair-cli explain topic orders
+      - { eval_time: 30m, alertname: AltairMirrorLostRecords }
+      - eval_time: 2h
+        alertname: AltairMirrorLostRecords
+        exp_alerts:
+          - exp_labels: { cluster: shop, mirror: eu, topic: orders, severity: critical }
+            exp_annotations:
+              summary: Records of topic orders expired before mirror eu copied them
+              runbook: docs/troubleshooting.md#other-alerts
+              explain: altair-cli explain topic orders
   - interval: 1m
     input_series:
       - { series: 'up{job="altair", cluster="shop", instance="a"}', values: "1x10" }

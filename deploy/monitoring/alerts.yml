@@ -149,3 +149,26 @@ groups:
           summary: 'Failing webhook endpoints (circuit breaker open): {{ $value }}'
           runbook: docs/troubleshooting.md#a-queue-or-subscription-is-stuck
           explain: altair-cli explain
+      - alert: AltairMirrorLagging
+        expr: max by (cluster, mirror, topic) (altair_mirror_lag_seconds) > 60
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: 'Mirror {{ $labels.mirror }} is {{ $value | humanizeDuration }} behind on topic {{ $labels.topic }}'
+          runbook: docs/troubleshooting.md#other-alerts
+          explain: altair-cli explain topic {{ $labels.topic }}
+      - alert: AltairMirrorStopped
+        expr: max by (cluster, mirror, topic) (altair_mirror_topic_stopped) > 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: 'Mirror {{ $labels.mirror }} has stopped copying topic {{ $labels.topic }}'
+          runbook: docs/troubleshooting.md#other-alerts
+          explain: altair-cli explain topic {{ $labels.topic }}
+      - alert: AltairMirrorLostRecords
+        expr: sum by (cluster, mirror, topic) (increase(altair_mirror_lost_records_total[15m])) > 0
+        labels: { severity: critical }
+        annotations:
+          summary: 'Records of topic {{ $labels.topic }} expired before mirror {{ $labels.mirror }} copied them'
+          runbook: docs/troubleshooting.md#other-alerts
+          explain: altair-cli explain topic {{ $labels.topic }}

@@ -179,6 +179,21 @@ TOPICS = Dashboard(
             {"mean": f"{rate('altair_batch_size_sum')} / {rate('altair_batch_size_count')}"},
             "Average across all topics. Producers that send one record per batch have low throughput.",
         ),
+        Panel(
+            "Mirror lag (time)",
+            "s",
+            {"{{topic}}": f"max by (topic) (altair_mirror_lag_seconds{{{BY_TOPIC}}})"},
+            "A failover now would lose the writes of about this period.",
+        ),
+        Panel(
+            "Mirror lag (records)",
+            "none",
+            {
+                "{{topic}}": f"sum by (topic) (altair_mirror_lag_records{{{BY_TOPIC}}})",
+                "{{topic}}: lost": f"sum by (topic) (altair_mirror_lost_records_total{{{BY_TOPIC}}})",
+            },
+            "Lost records expired at the source before they were copied.",
+        ),
     ],
 )
 
