@@ -10,7 +10,7 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { fileURLToPath } from "node:url";
 
-/** @typedef {{ address: string, stop: () => Promise<void> }} RealBroker */
+/** @typedef {{ address: string, grpcAddress: string, stop: () => Promise<void> }} RealBroker */
 
 const STARTUP_TIMEOUT_MS = 60_000;
 
@@ -42,7 +42,7 @@ export async function startBroker() {
     }
     await new Promise((resolve) => setTimeout(resolve, 100));
   }
-  return { address, stop };
+  return { address, grpcAddress: `127.0.0.1:${grpc}`, stop };
 }
 
 /** @param {string} address */

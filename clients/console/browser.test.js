@@ -587,6 +587,7 @@ test("every page fits a phone screen and passes the accessibility checks", testO
     "topics/phone",
     "topics/phone/0/0",
     "deleted-topics",
+    "mirrors",
     "messages",
     "messages?topic=phone&open=0@0",
     "messages?topic=phone&find=nothing",

@@ -16,8 +16,8 @@ mod subject;
 pub use cause::{Cause, CauseImpact, Certainty, Code};
 pub use cluster_snapshot::{
     Broker, BrokerLiveness, ClientRejection, ConsumerProgress, Disk, Endpoint, Facts, FsyncStats, Group,
-    KeyShare, MembershipChange, MirroredTopic, Partition, Queue, Reader, RejectedRecords, ReplicationStatus, Transaction,
-    WriteStats,
+    KeyShare, MembershipChange, MirroredTopic, Partition, Queue, Reader, RejectedRecords, ReplicationStatus,
+    Transaction, WriteStats,
 };
 pub use diagnosis::{Diagnosis, SubjectHealth, SubjectSummary};
 pub use subject::{DiagnosisSubject, SubjectKind};

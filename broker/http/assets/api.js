@@ -24,7 +24,30 @@ import { parseJsonExactly } from "./json-fields.js";
  * @property {string[]} overridden configuration keys that are set on the topic instead of using the default
  * @property {Record<string, string>} labels
  * @property {boolean} protected if true, the topic cannot be deleted and its retention cannot be reduced
+ * @property {"mirrored" | "sealed" | "detached"} [read_only] why the topic rejects writes, if it does
+ * @property {string} [mirror] the mirror that writes the topic
  * @property {Partition[]} partitions
+ */
+/**
+ * @typedef {object} Mirror
+ * @property {string} name
+ * @property {string} state
+ * @property {string[]} from
+ * @property {string[]} patterns
+ * @property {boolean} schemas
+ * @property {number} lag_records
+ * @property {string[]} warnings
+ * @property {MirroredTopic[]} topics
+ */
+/**
+ * @typedef {object} MirroredTopic
+ * @property {string} topic
+ * @property {number} partitions
+ * @property {string} state
+ * @property {string | null} reason
+ * @property {number} lag_records
+ * @property {number} lag_ms
+ * @property {number} lost_records
  */
 /** @typedef {{ name: string, topic_id: string, deleted_ms: number, left_ms: number }} DeletedTopic */
 /** @typedef {import("./record-form.js").Header} Header */

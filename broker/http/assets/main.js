@@ -32,6 +32,7 @@ const ROUTES = {
     record: (await import("./record-page.js")).recordPage,
   }),
   "deleted-topics": async () => ({ index: (await import("./deleted-topics.js")).deletedTopicsPage }),
+  mirrors: () => import("./mirrors.js").then(({ mirrorsPage }) => ({ index: mirrorsPage, detail: mirrorsPage })),
   messages: async () => ({ index: (await import("./record-browser.js")).recordBrowserPage }),
   groups: () => import("./groups.js").then(({ groupListPage: index, groupPage: detail }) => ({ index, detail })),
   queues: () => import("./queues.js").then(({ queueListPage: index, queuePage: detail }) => ({ index, detail })),

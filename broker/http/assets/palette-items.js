@@ -41,6 +41,7 @@ const PAGES = [
   ["Brokers", "brokers"],
   ["Security", "security"],
   ["Deleted topics", "deleted-topics"],
+  ["Mirrors", "mirrors"],
   ["API", "api"],
 ];
 

@@ -19,7 +19,7 @@ const QUEUE_PAGES = {
  * @param {string} route
  */
 export function mainNavRoute(route) {
-  if (route === "deleted-topics") return "topics";
+  if (route === "deleted-topics" || route === "mirrors") return "topics";
   return Object.hasOwn(QUEUE_PAGES, route) ? "queues" : route;
 }
 

@@ -24,7 +24,8 @@ export function topicStatus(topic, cluster) {
   const { offline, underReplicated } = countUnhealthyPartitions(topic, cluster);
   const total = topic.partitions.length;
   if (offline > 0) return ["bad", offline === total ? "Offline" : `${offline} of ${total} partitions offline`];
-  return underReplicated > 0 ? ["warn", `${underReplicated} under-replicated`] : ["good", "Ready"];
+  if (underReplicated > 0) return ["warn", `${underReplicated} under-replicated`];
+  return ["good", topic.read_only ? "Read-only" : "Ready"];
 }
 
 /**

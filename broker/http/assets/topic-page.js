@@ -325,7 +325,16 @@ function topicProperties(topic, stats, cluster) {
     .../** @type {[string, import("./dom.js").Child][]} */ (
       Object.keys(topic.labels).length > 0 ? [["Labels", topicLabelLinks(topic)]] : []
     ),
+    .../** @type {[string, import("./dom.js").Child][]} */ (
+      topic.read_only ? [["Read-only", readOnlyReason(topic)]] : []
+    ),
   ].map(([label, value]) => h("div", null, h("dt", null, label), h("dd", null, value)));
+}
+
+/** @param {Topic} topic */
+function readOnlyReason({ read_only: state, mirror }) {
+  if (state === "mirrored") return h("a", { href: pageUrl(["mirrors"]) }, `Mirrored by ${mirror}`);
+  return state === "sealed" ? "Sealed for a move to another cluster" : "Detached from its mirror";
 }
 
 /**

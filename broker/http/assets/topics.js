@@ -71,6 +71,8 @@ export function topicListPage(page) {
         " · ",
       ],
       h("a", { href: pageUrl(["deleted-topics"]) }, "Deleted topics"),
+      " · ",
+      h("a", { href: pageUrl(["mirrors"]) }, "Mirrors"),
     ),
     intervalMs: POLL_INTERVAL_MS,
     load: async (query, signal) => {

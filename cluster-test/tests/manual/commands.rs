@@ -34,6 +34,24 @@ sleep() {
   # It waits for the thousand instead.
   [ "$1" = 20 ] || command sleep "$@"
 }"#;
+/// Checks that run after the last block of the mirroring page. The group has read the first four records once.
+const MIRRORING_CHECKS: &str = r#"
+check_clusters() {
+  [ "$(eu consume orders | xargs)" = 'tea coffee cake juice bread' ] &&
+    [ "$(us consume orders | xargs)" = 'tea coffee cake juice bread' ] &&
+    [ "$(us consume "$diverged" | xargs)" = 'tea coffee cake juice soup' ] &&
+    [ "$(us produce orders late 2>&1 | grep -c ALT-3015)" != 0 ] &&
+    [ "$(cat billing | xargs)" = 'tea coffee cake juice' ]
+}
+trap '[ $? = 0 ] && check_clusters || false; on_exit' EXIT
+altair-cli() {
+  case $* in
+    *'--group billing'*) command altair-cli "$@" | tee -a billing ;;
+    *) command altair-cli "$@" ;;
+  esac
+}
+# The page's `--follow` commands end by themselves.
+run_in_background() { "$@"; }"#;
 /// Timeout for a script in seconds, far longer than any page needs.
 const SCRIPT_TIMEOUT_SECS: &str = "900";
 
@@ -181,6 +199,12 @@ fn install_operations_and_recovery_commands_succeed() -> Result<()> {
 fn webhook_and_queue_commands_deliver_every_record_once() -> Result<()> {
     let pages = ["docs/webhooks.md", "docs/queues.md", "docs/filters-and-routing.md"];
     run_pages(&pages.map(ManualPage::read), WEBHOOK_COUNT_OVERRIDES)
+}
+
+/// Checks the state in which the guide leaves both clusters.
+#[test]
+fn mirroring_guide_loses_only_the_record_that_was_never_copied() -> Result<()> {
+    run_page(&ManualPage::read("docs/mirroring.md"), MIRRORING_CHECKS)
 }
 
 #[test]

@@ -11,13 +11,18 @@ use crate::{Cause, Code};
 pub(super) fn diagnose(facts: &Facts, topic: Option<&str>, lag_threshold_ms: u64) -> RuleFindings {
     let mut causes: BTreeMap<(&str, Code), (Cause, u64)> = BTreeMap::new();
     let mut lost_earlier = 0_u64;
-    for (name, copy) in facts.mirrored_topics.iter().filter(|(name, _)| topic.is_none_or(|topic| topic == *name)) {
+    for (name, copy) in
+        facts.mirrored_topics.iter().filter(|(name, _)| topic.is_none_or(|topic| topic == *name))
+    {
         let mut problems = Vec::from_iter(copy_problem(name, copy, lag_threshold_ms));
         // The count is cumulative, so it is a problem only while the mirror is behind and may lose more.
         if problems.is_empty() {
             lost_earlier = lost_earlier.saturating_add(copy.lost);
         } else if copy.lost > 0 {
-            let text = format!("the source deleted {} of {name} before the mirror copied them", pluralize(copy.lost, "record"));
+            let text = format!(
+                "the source deleted {} of {name} before the mirror copied them",
+                pluralize(copy.lost, "record")
+            );
             problems.push((Code::MirrorLostRecords, text, "status"));
         }
         for (code, text, command) in problems {
@@ -27,22 +32,32 @@ pub(super) fn diagnose(facts: &Facts, topic: Option<&str>, lag_threshold_ms: u64
         }
     }
     let causes = causes.into_iter().map(|((mirror, _), (cause, others))| {
-        let others = (others > 0).then(|| format!("the same applies to {}", pluralize(others, "other topic")));
+        let others =
+            (others > 0).then(|| format!("the same applies to {}", pluralize(others, "other topic")));
         let cause = cause.effects(others.into_iter().collect());
         if topic.is_some() { cause } else { cause.with_subject(format!("mirror {mirror}")) }
     });
-    let lost = (lost_earlier > 0)
-        .then(|| format!("{} expired at the source before being mirrored.", pluralize(lost_earlier, "record")));
+    let lost = (lost_earlier > 0).then(|| {
+        format!("{} expired at the source before being mirrored.", pluralize(lost_earlier, "record"))
+    });
     RuleFindings { lines: lost.into_iter().collect(), causes: causes.collect(), ruled_out: Vec::new() }
 }
 
 /// Returns the code, the description and the next `mirror` subcommand for a copy that is behind its source.
-fn copy_problem(name: &str, copy: &MirroredTopic, lag_threshold_ms: u64) -> Option<(Code, String, &'static str)> {
+fn copy_problem(
+    name: &str,
+    copy: &MirroredTopic,
+    lag_threshold_ms: u64,
+) -> Option<(Code, String, &'static str)> {
     if let Some(reason) = &copy.stopped {
         return Some((Code::MirrorStopped, format!("copying of {name} has stopped: {reason}"), "status"));
     }
     if copy.paused {
-        return Some((Code::MirrorLagging, format!("{name} is not copied, because its mirror is paused"), "resume"));
+        return Some((
+            Code::MirrorLagging,
+            format!("{name} is not copied, because its mirror is paused"),
+            "resume",
+        ));
     }
     if let Some(reason) = &copy.unreachable {
         return Some((Code::MirrorUnreachable, format!("{name} cannot be copied: {reason}"), "status"));

@@ -97,7 +97,10 @@ fn diagnose_cluster(facts: &Facts) -> RuleFindings {
     });
     let queues = facts.queues.iter().filter_map(|(name, queue)| {
         let kind = if queue.endpoint.is_some() { SubjectKind::Subscription } else { SubjectKind::Queue };
-        top_cause_of(format!("{} {name}", kind.name()), queues::diagnose(facts, name, CLUSTER_LAG_THRESHOLD_MS))
+        top_cause_of(
+            format!("{} {name}", kind.name()),
+            queues::diagnose(facts, name, CLUSTER_LAG_THRESHOLD_MS),
+        )
     });
     findings.causes.extend(groups.chain(queues));
     let partitions = facts.partitions.keys().map(String::as_str);

@@ -1,0 +1,49 @@
+// End-to-end test of the console's mirror page, with a second broker as the source.
+
+import assert from "node:assert/strict";
+import { test } from "node:test";
+
+import { startBroker } from "../real-broker.js";
+import { broker, page, post, testOptions } from "./browser-harness.js";
+
+/** @param {string} label the label of the button on the page and in its dialog */
+async function confirmAction(label) {
+  await page.getByRole("button", { name: `${label}…` }).click();
+  await page.getByRole("dialog").getByRole("button", { name: label, exact: true }).click();
+}
+
+test("a mirror can be paused, resumed and failed over after its source is lost", testOptions, async (context) => {
+  const source = await startBroker();
+  context.after(source.stop);
+  const headers = { "content-type": "application/json" };
+  await fetch(`${source.address}/api/v1/topics`, { method: "POST", headers, body: '{"name":"orders"}' });
+  await fetch(`${source.address}/api/v1/messages`, {
+    method: "POST",
+    headers,
+    body: '{"topic":"orders","value":"tea"}',
+  });
+
+  await page.goto(`${broker.address}/#/topics`);
+  await page.getByRole("link", { name: "Mirrors" }).click();
+  await page.getByText("No mirrors").waitFor();
+  await post("/mirrors", { name: "eu", from: [source.grpcAddress], topics: ["orders"] });
+  await page.getByRole("row", { name: /^orders \d+ Mirroring/ }).waitFor();
+
+  await page.getByRole("link", { name: "orders" }).click();
+  await page.getByRole("button", { name: /tea/ }).waitFor();
+  await page.getByRole("link", { name: "Mirrored by eu" }).click();
+
+  const mirror = page.getByRole("region", { name: "Mirror eu" });
+  await confirmAction("Pause");
+  await mirror.getByText("Paused", { exact: true }).waitFor();
+  await confirmAction("Resume");
+  await mirror.getByText("Active", { exact: true }).waitFor();
+
+  await source.stop();
+  await page.getByRole("row", { name: /^orders \d+ Unreachable/ }).waitFor();
+  await page.setViewportSize({ width: 360, height: 800 });
+  assert.equal(await page.evaluate(() => document.documentElement.scrollWidth), 360);
+  await confirmAction("Fail over");
+  await page.getByRole("row", { name: /^orders Promoted/ }).waitFor();
+  await post("/messages", { topic: "orders", value: "coffee" });
+});
