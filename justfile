@@ -120,6 +120,11 @@ serializer-test:
     cargo build --locked --bin altair
     bash .ci/kafka "${CARGO_TARGET_DIR:-target}/kafka" "${CARGO_TARGET_DIR:-target}/debug/altair" serializers.coordinator serializers.leader
 
+# Migrate from Apache Kafka under load. `all` uses three brokers on each side, with kills; CI runs `quick`.
+kafka-migration SIZE="all":
+    cargo build --locked --bins
+    bash .ci/kafka-migration "${CARGO_TARGET_DIR:-target}/kafka" "${CARGO_TARGET_DIR:-target}/debug" {{SIZE}}
+
 # Run all Kafka client tests, and the librdkafka and franz-go test suites (about an hour).
 kafka-suites:
     cargo build --release --locked --bin altair

@@ -1,0 +1,168 @@
+"""The two clusters of the migration test, and the guide whose commands the test runs."""
+
+import json
+import os
+import re
+import shutil
+import subprocess
+import time
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+HERE = Path(__file__).resolve().parent
+TIMEOUT_S = 180
+KAFKA = "127.0.0.1:19092"
+"""Kafka's listener without authentication, which the test's own clients use."""
+SECURE_KAFKA = "localhost:19292"
+"""Kafka's SASL_SSL listener."""
+ALTAIR = "127.0.0.1:9092"
+PASSWORD = "correct-horse"
+
+
+def wait_until(description: str, condition: Callable[[], object]) -> None:
+    """Poll a condition until it is true."""
+    deadline = time.monotonic() + TIMEOUT_S
+    while not condition():
+        if time.monotonic() > deadline:
+            raise AssertionError(f"timed out waiting until {description}")
+        time.sleep(0.3)
+
+
+class KafkaCluster:
+    """Apache Kafka with a second listener that requires TLS and SASL."""
+
+    def __init__(self, installation: Path, directory: Path, brokers: int) -> None:
+        """Write the configuration, and the files that the guide's commands expect in `directory`."""
+        self.directory, self.brokers = directory / "kafka", brokers
+        self.directory.mkdir()
+        for name in ("libraries", "installed"):
+            (self.directory / name).symlink_to(installation / name)
+        certs = directory / "certs"
+        for authority in (certs, directory / "other-ca"):
+            command = ["altair", "certs", "create", "--out", str(authority), "--host", "localhost"]
+            subprocess.run(command, check=True, capture_output=True)
+        keystore = certs / "keystore.pem"
+        keystore.write_text((certs / "broker.key").read_text() + (certs / "broker.crt").read_text())
+        shutil.copy(certs / "ca.crt", directory / "kafka-ca.crt")
+        (directory / "password.txt").write_text(f"{PASSWORD}\n")
+        plain = "org.apache.kafka.common.security.plain.PlainLoginModule required"
+        scram = "org.apache.kafka.common.security.scram.ScramLoginModule required;"
+        (directory / "admin.properties").write_text(
+            "security.protocol=SASL_SSL\nsasl.mechanism=PLAIN\n"
+            f'sasl.jaas.config={plain} username="admin" password="{PASSWORD}";\n'
+            "ssl.truststore.type=PEM\nssl.truststore.location=kafka-ca.crt\n"
+        )
+        for index in range(brokers):
+            listeners = f"PLAINTEXT://127.0.0.1:{19092 + index},SASL_SSL://localhost:{19292 + index}"
+            users = f'user_admin="{PASSWORD}" user_mirror="{PASSWORD}"'
+            settings = {
+                "listeners": f"{listeners},CONTROLLER://127.0.0.1:{19192 + index}",
+                "advertised.listeners": listeners,
+                "sasl.enabled.mechanisms": "PLAIN,SCRAM-SHA-256,SCRAM-SHA-512",
+                "listener.name.sasl_ssl.plain.sasl.jaas.config": f"{plain} {users};",
+                "listener.name.sasl_ssl.scram-sha-256.sasl.jaas.config": scram,
+                "listener.name.sasl_ssl.scram-sha-512.sasl.jaas.config": scram,
+                "ssl.keystore.type": "PEM",
+                "ssl.keystore.location": keystore,
+                "super.users": "User:ANONYMOUS;User:admin",
+                # Sessions expire several times during a migration.
+                "connections.max.reauth.ms": 10_000,
+                "auto.create.topics.enable": "false",
+                "group.initial.rebalance.delay.ms": 0,
+                "log.cleaner.backoff.ms": 200,
+                "log.cleaner.dedupe.buffer.size": 4 << 20,
+                "log.retention.hours": 1000,
+            }
+            text = "".join(f"{key}={value}\n" for key, value in settings.items())
+            (self.directory / f"{index + 1}.overrides").write_text(text)
+
+    def control(self, *arguments: str) -> None:
+        """Run a command of the `oracle` script, such as `start` or `kill 2`."""
+        environment = {**os.environ, "BROKERS": str(self.brokers), "PORT": "19092"}
+        subprocess.run([HERE.parent / "oracle", self.directory, *arguments], env=environment, check=True)
+
+
+class AltairCluster:
+    """Altair brokers whose Kafka listeners start at port 9092."""
+
+    def __init__(self, directory: Path, brokers: int) -> None:
+        """Start the brokers."""
+        self.directory, self.brokers = directory, brokers
+        self.processes: dict[int, subprocess.Popen[bytes]] = {}
+        os.environ["ALTAIR_ADDR"] = ",".join(f"127.0.0.1:{7401 + index}" for index in range(brokers))
+        for broker in range(1, brokers + 1):
+            self.start(broker)
+
+    def start(self, broker: int) -> None:
+        """Start or restart a broker."""
+        seeds = ",".join(f"127.0.0.1:{7501 + index}" for index in range(self.brokers))
+        command = (
+            f"altair serve --id {broker} --data-dir altair-{broker} --seeds {seeds}"
+            f" --bootstrap-expect {self.brokers} --grpc-addr 127.0.0.1:{7400 + broker}"
+            f" --http-addr 127.0.0.1:{8080 + broker} --peer-addr 127.0.0.1:{7500 + broker}"
+            f" --set kafka.addr=127.0.0.1:{9091 + broker}"
+        )
+        with (self.directory / f"altair-{broker}.log").open("ab") as log:
+            self.processes[broker] = subprocess.Popen(
+                command.split(), cwd=self.directory, stdout=log, stderr=log
+            )
+
+    def kill(self, broker: int) -> None:
+        """Kill a broker with SIGKILL."""
+        self.processes[broker].kill()
+        self.processes[broker].wait()
+
+    def try_cli(self, arguments: str) -> subprocess.CompletedProcess[str]:
+        """Run `altair-cli`, which may fail."""
+        command = ["altair-cli", *arguments.split()]
+        return subprocess.run(command, cwd=self.directory, capture_output=True, text=True, check=False)
+
+    def cli(self, arguments: str) -> str:
+        """Run `altair-cli` and return its output."""
+        result = self.try_cli(arguments)
+        if result.returncode != 0:
+            raise AssertionError(f"altair-cli {arguments}: {result.stderr}")
+        return result.stdout
+
+    def wait_for_topics(
+        self, mirror: str, topics: list[str], condition: Callable[[dict[str, Any]], object]
+    ) -> None:
+        """Wait until the status of each of a mirror's topics meets a condition."""
+
+        def is_met() -> bool:
+            result = self.try_cli(f"mirror status {mirror} -o json")
+            statuses = json.loads(result.stdout)["topics"] if result.returncode == 0 else []
+            return set(topics) <= {status["topic"] for status in statuses if condition(status)}
+
+        try:
+            wait_until(f"{topics} have the expected status", is_met)
+        except AssertionError:
+            print(self.cli(f"mirror status {mirror}"))
+            raise
+
+
+class Guide:
+    """The shell commands of the migration guide, by section."""
+
+    def __init__(self, directory: Path) -> None:
+        """Read the guide. Its commands run in `directory`."""
+        self.directory = directory
+        self.remaining: dict[str, str] = {}
+        for section in (HERE.parents[2] / "docs/migrating-from-kafka.md").read_text().split("\n## "):
+            if blocks := re.findall(r"```sh\n(.*?)```", section, re.DOTALL):
+                self.remaining[section.partition("\n")[0]] = "".join(blocks)
+
+    def run(self, heading: str) -> str:
+        """Run the commands of a section as written, except for Kafka's address, and return their output."""
+        script = self.remaining.pop(heading).replace("kafka-1:9093", SECURE_KAFKA)
+        result = subprocess.run(
+            ["bash", "-euc", script],
+            cwd=self.directory,
+            stdout=subprocess.PIPE,
+            text=True,
+            timeout=TIMEOUT_S,
+            check=True,
+        )
+        print(f"== {heading}\n{result.stdout}", flush=True)
+        return result.stdout

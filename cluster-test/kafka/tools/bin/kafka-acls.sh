@@ -1,0 +1,3 @@
+#!/bin/sh
+# The migration guide calls this script.
+exec "$(dirname "$0")/kafka-run-class.sh" org.apache.kafka.tools.AclCommand "$@"
