@@ -8,6 +8,10 @@ use crate::limits::TOPIC_NAME_LEN_MAX;
 /// call [`is_internal`] to identify an internal topic.
 pub const INTERNAL_PREFIX: &str = "__";
 
+/// The value of `QueueSettings.dead_letters` in the gRPC API that makes a queue discard the records that it
+/// would otherwise dead-letter. It is not a valid topic name.
+pub const DISCARD_DEAD_LETTERS: &str = ":discard";
+
 /// The internal topic that stores the audit log.
 pub const AUDIT: &str = "__audit";
 /// The internal topic that stores delayed records.

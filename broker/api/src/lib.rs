@@ -93,6 +93,10 @@ pub use groups::{
 pub use metrics::ApiMetrics;
 pub use produce::ProduceHandler;
 pub use queues::{
+    AcknowledgeType, AcknowledgedRange, AcquiredBatch, AssignedTopic, QueueMember, ShareFetchRequest,
+    ShareGroupMember, ShareHeartbeatRequest, ShareResponse, ShareSessionLeases,
+};
+pub use queues::{
     Backoff, BrokerWebhookStats, DeadLetter, DeadLetterListing, DeadLetterQuery, DeadLetterTopicSummary,
     DeleteQueueRequest, LeasedRecord, ListQueuesRequest, ListScheduledRecordsQuery, PartitionAckProgress,
     PartitionSeekResult, PauseInfo, PauseQueueRequest, PushSettings, PushSettingsUpdate, PutQueueRequest,

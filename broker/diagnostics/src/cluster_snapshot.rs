@@ -292,6 +292,8 @@ facts! {
         topics: Vec<String>,
         /// The destination to which records are pushed; `None` if workers pull them.
         endpoint: Option<Endpoint>,
+        /// Number of Kafka share consumers.
+        members: u64,
         /// The backlog: the number of unacknowledged records.
         open: u64,
         /// Number of backlog records that are leased to a worker (in flight).

@@ -67,6 +67,10 @@ calls! {
     describe_queue(pb::DescribeQueueRequest { name }) -> pb::QueueDescription within LEADER_TIMEOUT {
         queues::description_to_proto(api.queues.describe_queue(&context, name).await?)
     }
+    list_queue_members(pb::ListQueueMembersRequest { name }) -> pb::ListQueueMembersResponse within LEADER_TIMEOUT {
+        let members = api.queues.list_queue_members(&context, name).await?;
+        pb::ListQueueMembersResponse { members: members.into_iter().map(|entry| entry.member.into()).collect() }
+    }
     pause_queue(pb::PauseQueueRequest { name, paused }) -> pb::QueueDescription within DEFAULT_METADATA_TIMEOUT {
         queues::description_to_proto(api.queues.pause_queue(&context, PauseQueueRequest { name, paused }).await?)
     }

@@ -84,6 +84,26 @@ pub(crate) fn coordinator_error_code(error: &ApiError) -> i16 {
     }
 }
 
+/// Returns the error code and message for a share group request. As in Kafka, a group of another type is not
+/// found.
+pub(crate) fn share_group_error(error: &ApiError) -> CodeAndMessage {
+    let code =
+        if error.code == ErrorCode::GroupModeDiffers { GROUP_ID_NOT_FOUND } else { group_error_code(error) };
+    (code, client_message(error))
+}
+
+/// Returns the error code and message for a request on a group's configs.
+pub(crate) fn group_config_code_and_message<T>(result: &Result<T, ApiError>) -> CodeAndMessage {
+    let Err(error) = result else { return (NONE, None) };
+    let code = match error.code {
+        ErrorCode::Denied | ErrorCode::LoginRequired => GROUP_AUTHORIZATION_FAILED,
+        ErrorCode::GroupModeDiffers => GROUP_ID_NOT_FOUND,
+        ErrorCode::InvalidRequest | ErrorCode::NoDeadLetterTopic => ErrorCode::InvalidConfig.kafka_number(),
+        _ => kafka_code(error),
+    };
+    (code, client_message(error))
+}
+
 /// Returns the error code for an offset commit. `STALE_MEMBER_EPOCH` makes a member with an outdated
 /// assignment retry with its current epoch.
 pub(crate) fn commit_error_code(error: &ApiError) -> i16 {

@@ -20,6 +20,7 @@ mod broker_configs;
 mod config;
 mod connection;
 mod error_code_mapping;
+mod group_configs;
 mod leader_epoch_mapping;
 mod quota_entities;
 mod request_context;
@@ -28,6 +29,8 @@ mod request_header;
 mod request_ordering;
 mod server;
 mod session;
+mod share_acknowledgements;
+mod share_sessions;
 mod shared_structs;
 mod source;
 mod topic_config_changes;
@@ -43,7 +46,9 @@ pub use source::open_source;
 /// Entry point of the fuzz target: decodes `frame` as a request without executing it.
 #[cfg(feature = "fuzzing")]
 pub fn fuzz_request(frame: &[u8]) {
-    apis::fuzz_request(&bytes::Bytes::copy_from_slice(frame));
+    let frame = bytes::Bytes::copy_from_slice(frame);
+    apis::fuzz_request(&frame);
+    share_acknowledgements::fuzz_acknowledgements(&frame);
 }
 
 /// Entry point of the fuzz target: interprets `input` as the responses that a mirror receives from Kafka.

@@ -13,6 +13,7 @@ use wire::ids::{PartitionIndex, TopicPartition};
 use crate::request_header::SupportedApi;
 use crate::request_ordering::RequestOrderPosition;
 use crate::session::KafkaConnectionSession;
+use crate::share_sessions::ShareSessionCache;
 use crate::shared_structs::TopicWithPartitions;
 use crate::warning_dedup::WarningDeduplicator;
 
@@ -30,6 +31,7 @@ pub(crate) struct KafkaListenerState {
     pub(crate) log_limiter: WarningDeduplicator,
     /// The APIs and versions advertised to clients.
     pub(crate) apis: Vec<SupportedApi>,
+    pub(crate) share_sessions: Arc<ShareSessionCache>,
 }
 
 /// Everything that a handler needs besides the request body.

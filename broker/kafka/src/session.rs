@@ -1,12 +1,13 @@
 //! Per-connection session state: the client's identity and the progress of its SASL exchange.
 
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use api::{Api, ConnectionAuth, ConnectionTlsInfo, PresentedCredentials, Principal};
 use wire::api_error::ApiError;
 
 use crate::request_ordering::ConnectionOrderState;
+use crate::share_sessions::ShareSessionOwner;
 
 /// The authentication state and request order of one connection.
 #[derive(Debug)]
@@ -19,6 +20,8 @@ pub(crate) struct KafkaConnectionSession {
     connection: Arc<ConnectionAuth>,
     state: Mutex<SaslSessionState>,
     pub(crate) order: ConnectionOrderState,
+    /// Closes the share sessions of this connection when it ends.
+    pub(crate) share_owner: OnceLock<ShareSessionOwner>,
 }
 
 #[derive(Debug, Default)]
@@ -46,6 +49,7 @@ impl KafkaConnectionSession {
             connection,
             state: Mutex::default(),
             order: ConnectionOrderState::default(),
+            share_owner: OnceLock::new(),
         }
     }
 

@@ -25,6 +25,7 @@ const FILTERED_OPERATIONS: &[Operation] = &[
     Operation::ListDeletedTopics,
     Operation::NameTopics,
     Operation::ListKafkaGroups,
+    Operation::ListShareGroups,
     Operation::ListSubjects,
     Operation::ListSchemas,
     Operation::ExplainAll,

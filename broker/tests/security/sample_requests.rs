@@ -127,6 +127,16 @@ pub async fn call_operation(
         | Operation::QueueProgress
         | Operation::CreatePausedQueue
         | Operation::SetQueueProgress => call_queue_operation(api, context, operation).await,
+        Operation::HeartbeatShareGroup
+        | Operation::OpenShareSession
+        | Operation::ShareFetch
+        | Operation::ShareAcknowledge
+        | Operation::ListShareGroups
+        | Operation::ListQueueMembers
+        | Operation::DescribeShareGroupConfig
+        | Operation::AlterShareGroupConfig
+        | Operation::AlterShareGroupOffsets
+        | Operation::DeleteShareGroupOffsets => call_share_group_operation(api, context, operation).await,
         Operation::RegisterSchema
         | Operation::ImportSchemas
         | Operation::LookupSchema
@@ -415,6 +425,39 @@ async fn call_group_operation(
 }
 
 #[expect(clippy::cognitive_complexity, reason = "one match arm per operation")]
+async fn call_share_group_operation(
+    api: &Api,
+    context: &RequestContext,
+    operation: Operation,
+) -> Result<(), ApiError> {
+    let (queues, group) = (&api.queues, GROUP.to_owned());
+    let broker = RequestContext::internal("test", context.deadline);
+    let session = std::sync::Arc::new(queues.open_share_session(&broker, GROUP)?);
+    match operation {
+        Operation::HeartbeatShareGroup => {
+            let leave =
+                api::ShareHeartbeatRequest { group, member: "m".into(), epoch: -1, ..Default::default() };
+            queues.share_group_heartbeat(context, leave).await.map(drop)
+        }
+        Operation::OpenShareSession => queues.open_share_session(context, GROUP).map(drop),
+        Operation::ShareFetch => queues.share_fetch(context, session, Default::default()).await.map(drop),
+        Operation::ShareAcknowledge => queues.share_acknowledge(context, session, Vec::new()).await.map(drop),
+        Operation::ListShareGroups => queues.list_share_groups(context).map(drop),
+        Operation::ListQueueMembers => queues.list_queue_members(context, group).await.map(drop),
+        Operation::DescribeShareGroupConfig => {
+            queues.describe_share_group_config(context, group).await.map(drop)
+        }
+        Operation::AlterShareGroupConfig => queues.alter_share_group_config(context, queue_request()).await,
+        Operation::AlterShareGroupOffsets => {
+            let altered = queues.alter_share_group_offsets(context, group.clone(), Vec::new()).await;
+            // The request creates the queue, which the other samples do not expect.
+            drop(queues.delete_queue(&broker, DeleteQueueRequest { name: group, dry_run: false }).await);
+            altered.map(drop)
+        }
+        _ => queues.delete_share_group_offsets(context, group, Vec::new()).await.map(drop),
+    }
+}
+
 async fn call_queue_operation(
     api: &Api,
     context: &RequestContext,

@@ -37,6 +37,8 @@ calls! {
     list_queues(ListQueuesRequest) -> ListQueuesResponse, Always;
     /// Describes one queue, including its partitions and the most recent requests to its webhook endpoint.
     describe_queue(DescribeQueueRequest) -> QueueDescription, Always;
+    /// Lists the Kafka share consumers of a queue. Other workers are not members.
+    list_queue_members(ListQueueMembersRequest) -> ListQueueMembersResponse, Always;
     /// Pauses or resumes delivery.
     pause_queue(PauseQueueRequest) -> QueueDescription, IfDefinite;
     /// Resets the position of a queue. Every record from the new position onwards is delivered again, and
@@ -158,6 +160,12 @@ impl NewQueue {
         self.settings.max_attempts = Some(max_attempts);
         self.settings.dead_letters = Some(topic.into());
         self
+    }
+
+    /// Discards a record after `max_attempts` delivery attempts (0 means unlimited), instead of moving it to a
+    /// dead-letter topic. This also allows workers to reject records.
+    pub fn discard(self, max_attempts: u32) -> Self {
+        self.dead_letters(max_attempts, wire::topic_name::DISCARD_DEAD_LETTERS)
     }
 
     /// Sets the retry backoff. The start of the range is the delay after a record's first failure. The delay

@@ -33,6 +33,8 @@ const NON_REQUEST_METHODS: &[&str] = &[
     "watch_push_queues",
     "leads_first_partition",
     "serve_queues",
+    "is_share_group",
+    "supports_share_groups",
     "receive_local",
     "settle_local",
     "pause_push_queue",

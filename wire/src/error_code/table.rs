@@ -621,7 +621,7 @@ errors! {
          queue, whose workers receive and acknowledge individual records. The mode cannot be changed after \
          the group is created.",
         "use a different group name, or delete the existing group first", run "altair-cli group describe <group>";
-    LeaseLost: "ALT-8102", "lease_lost", ABORTED, http 409, kafka 35, retriable false, definite true,
+    LeaseLost: "ALT-8102", "lease_lost", ABORTED, http 409, kafka 121, retriable false, definite true,
         "record lease lost",
         "The record's lease (visibility timeout) expired, or was ended early by a leader change or an \
              offset reset of the queue. The record is redelivered to another worker.",

@@ -201,6 +201,26 @@ operations! {
     Receive: Read Group,
     /// Settle leased records, for example by acknowledging them.
     Settle: Read Group,
+    /// Join, stay in or leave a Kafka share group (KIP-932).
+    HeartbeatShareGroup: Read Group,
+    /// Open a share session.
+    OpenShareSession: Read Group,
+    /// Acquire records in a share session.
+    ShareFetch: Read Group,
+    /// Acknowledge records in a share session.
+    ShareAcknowledge: Read Group,
+    /// List all share groups.
+    ListShareGroups: Describe Group,
+    /// List the share consumers of a queue.
+    ListQueueMembers: Describe Group,
+    /// Read the settings of a share group.
+    DescribeShareGroupConfig: DescribeConfigs Group,
+    /// Change the settings of a share group.
+    AlterShareGroupConfig: AlterConfigs Group,
+    /// Set the start offsets of a share group.
+    AlterShareGroupOffsets: Read Group,
+    /// Remove topics from a share group.
+    DeleteShareGroupOffsets: Delete Group,
     /// List dead letters.
     ListDeadLetters: Read Topic,
     /// Redrive or discard dead letters.
@@ -301,7 +321,15 @@ impl Operation {
     pub(crate) fn is_audited(self) -> bool {
         let modifies =
             matches!(self.permission(), AclOperation::Create | AclOperation::Delete | AclOperation::Alter);
-        modifies || matches!(self, Self::ResetOffsets | Self::CancelScheduled | Self::RegisterSchema)
+        modifies
+            || matches!(
+                self,
+                Self::ResetOffsets
+                    | Self::AlterShareGroupConfig
+                    | Self::AlterShareGroupOffsets
+                    | Self::CancelScheduled
+                    | Self::RegisterSchema
+            )
     }
 
     /// True if the audit entry captures all state that the operation changes, so that equal states before and
@@ -333,9 +361,18 @@ impl Operation {
                 | Self::SyncClassic
                 | Self::LeaveClassic
                 | Self::Settle
+                | Self::HeartbeatShareGroup
+                | Self::ShareAcknowledge
         );
         // Frontends call this while preparing another request, which is the one that is counted.
-        let is_part_of_another = matches!(self, Self::NameTopics | Self::DecodeRecord | Self::EncodeRecord);
+        let is_part_of_another = matches!(
+            self,
+            Self::NameTopics
+                | Self::OpenShareSession
+                | Self::ListShareGroups
+                | Self::DecodeRecord
+                | Self::EncodeRecord
+        );
         keeps_membership
             || is_part_of_another
             || self.is_self_query()

@@ -76,7 +76,7 @@ async fn dispatch_rpc(api: &Api, mut body: Bytes) -> Result<Bytes, String> {
         groups::offset_range_rpc::OFFSET_RANGES_RPC => {
             return groups::offset_range_rpc::handle_rpc(&api.groups, body).await;
         }
-        queues::rpc::RECEIVE..=queues::rpc::UPDATE_ACKS => {
+        queues::rpc::RECEIVE..=queues::rpc::UPDATE_ACKS | queues::rpc::LIST_MEMBERS => {
             return queues::rpc::handle_rpc(&api.queues, kind, body).await;
         }
         encryption::rpc::STATUS | encryption::rpc::ROTATE => {

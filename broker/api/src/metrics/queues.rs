@@ -1,6 +1,7 @@
 //! Queue and delayed record metrics.
 
 use prometheus_client::encoding::EncodeLabelSet;
+use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
@@ -20,6 +21,8 @@ pub(crate) struct QueueMetrics {
     pub(crate) leased: Family<QueueLabel, Gauge>,
     pub(crate) oldest_age_seconds: Family<QueueLabel, FloatGauge>,
     pub(crate) dead_lettered: Family<QueueLabel, Gauge>,
+    pub(crate) discarded: Family<QueueLabel, Counter>,
+    pub(crate) members: Family<QueueLabel, Gauge>,
     pub(crate) scheduled: Gauge,
 }
 
@@ -45,6 +48,16 @@ impl QueueMetrics {
             "altair_queue_dead",
             "Records dead-lettered since this broker became the leader of their partitions",
             self.dead_lettered.clone(),
+        );
+        registry.register(
+            "altair_queue_discarded",
+            "Records that this broker discarded because their queue has no dead-letter topic",
+            self.discarded.clone(),
+        );
+        registry.register(
+            "altair_queue_members",
+            "Kafka share consumers of a queue, reported by the group coordinator",
+            self.members.clone(),
         );
         registry.register(
             "altair_schedule_waiting",

@@ -75,12 +75,7 @@ impl QueueLayer {
     ) -> BoxFuture<'_, Result<QueueDescription, ApiError>> {
         let (deadline, context) = (context.deadline, context.clone());
         self.access.run_admitted(admitted, async move {
-            let name = validate_settings::queue_name(&request.name)?;
-            if name.0.starts_with(INTERNAL_PREFIX) {
-                let message = format!("invalid group id {:?}", request.name);
-                let reason = "names that start with \"__\" are reserved for internal use";
-                return Err(ApiError::new(ErrorCode::InvalidGroupId, message).reason(reason));
-            }
+            let name = validate_settings::new_queue_name(&request.name)?;
             self.require_queue_support(deadline).await?;
             let image = self.access.deps().metadata.image();
             // A queue that is restored from a backup keeps its stored filter.
@@ -89,7 +84,7 @@ impl QueueLayer {
             let defaults = QueueSettings { filter, ..QueueSettings::default() };
             let mut settings = validate_settings::apply_update(&image, defaults, request.update, true)?;
             self.authorize_settings(&context, &image, &request.name, &settings)?;
-            self.require_push_options(&settings, deadline).await?;
+            self.require_settings_support(&settings, deadline).await?;
             self.check_route(&request.name, &settings, deadline).await?;
             let new_secrets = self.ensure_secret(&mut settings);
             settings.paused = paused.map(|reason| PauseInfo { reason, since_ms: self.access.now_ms() });
@@ -132,7 +127,7 @@ impl QueueLayer {
                 let mut settings =
                     validate_settings::apply_update(&image, current.settings.clone(), request.update, false)?;
                 self.authorize_settings(&context, &image, &request.name, &settings)?;
-                self.require_push_options(&settings, deadline).await?;
+                self.require_settings_support(&settings, deadline).await?;
                 self.check_route(&request.name, &settings, deadline).await?;
                 let new_secrets = self.ensure_secret(&mut settings);
                 let queue = QueueDefinition { version: current.version + 1, settings, ..(*current).clone() };
@@ -148,7 +143,8 @@ impl QueueLayer {
     /// Deletes a queue and its acknowledgement state. The records remain in their topics.
     ///
     /// # Errors
-    /// `UnknownGroup`; `OutcomeUnknown`.
+    /// `UnknownGroup`; `GroupNotEmpty` if it has share consumers, which would create it again;
+    /// `OutcomeUnknown`.
     pub fn delete_queue(
         &self,
         context: &RequestContext,
@@ -159,6 +155,7 @@ impl QueueLayer {
             self.access.admit(context, Operation::DeleteQueue, &[&request.name]),
             async move {
                 let queue = self.find_user_queue(&request.name, deadline).await?;
+                self.require_no_members(&queue, deadline).await?;
                 if !request.dry_run {
                     self.access
                         .propose_metadata(
@@ -299,7 +296,7 @@ impl QueueLayer {
     }
 
     /// Stores a queue in the metadata. The local metadata image includes it when this returns.
-    async fn put_queue(
+    pub(super) async fn put_queue(
         &self,
         queue: QueueDefinition,
         deadline: Instant,
@@ -370,13 +367,16 @@ impl QueueLayer {
             .await
     }
 
-    /// Fails if the settings have non-default connection options that some brokers do not support yet and
-    /// would drop.
-    async fn require_push_options(
+    /// Fails if some brokers do not support one of the settings yet and would drop it.
+    async fn require_settings_support(
         &self,
         settings: &QueueSettings,
         deadline: Instant,
     ) -> Result<(), ApiError> {
+        if settings.discard {
+            let unsupported = "the cluster does not support queues that discard records yet";
+            self.access.require_feature_level(feature_level::SHARE_GROUPS, unsupported, deadline).await?;
+        }
         if settings.push.as_ref().is_none_or(|push| push.terms.is_default()) {
             return Ok(());
         }
@@ -388,24 +388,14 @@ impl QueueLayer {
     /// Authorizes the settings of a queue. A queue exposes its topics to its workers, so the caller needs
     /// permission to read them, to write to the dead-letter and target topics, and to manage the subscription
     /// if there is one.
-    fn authorize_settings(
+    pub(super) fn authorize_settings(
         &self,
         context: &RequestContext,
         image: &MetadataImage,
         name: &str,
         settings: &QueueSettings,
     ) -> Result<(), ApiError> {
-        if !self.access.is_security_enabled() {
-            return Ok(());
-        }
-        let covered = image.covered_topics(&settings.topics);
-        let topics = covered.into_iter().map(|topic| topic.name.as_str());
-        let topics = topics.chain(settings.topics.topics.iter().map(String::as_str));
-        self.access.authorize_topics_and_patterns(
-            context,
-            topics,
-            settings.topics.patterns.iter().map(TopicPattern::as_str),
-        )?;
+        self.authorize_topics(context, image, settings)?;
         if let Some(dlq_topic) = &settings.dead_letters {
             self.access.check_permission(
                 context,
@@ -424,6 +414,26 @@ impl QueueLayer {
             ),
             None => Ok(()),
         }
+    }
+
+    /// Fails unless the caller may read all topics of a queue.
+    pub(super) fn authorize_topics(
+        &self,
+        context: &RequestContext,
+        image: &MetadataImage,
+        settings: &QueueSettings,
+    ) -> Result<(), ApiError> {
+        if !self.access.is_security_enabled() {
+            return Ok(());
+        }
+        let covered = image.covered_topics(&settings.topics);
+        let topics = covered.into_iter().map(|topic| topic.name.as_str());
+        let topics = topics.chain(settings.topics.topics.iter().map(String::as_str));
+        self.access.authorize_topics_and_patterns(
+            context,
+            topics,
+            settings.topics.patterns.iter().map(TopicPattern::as_str),
+        )
     }
 
     /// Waits until all partition leaders have initialized the queue, or until the deadline.
@@ -450,6 +460,13 @@ fn no_endpoint_error(name: &str) -> ApiError {
 impl QueueDescription {
     /// Creates a description that contains only the queue's settings, without status.
     pub(crate) fn from_queue(queue: Arc<QueueDefinition>, new_secrets: bool) -> Self {
-        Self { queue, new_secrets, partitions: Vec::new(), endpoint: None, dead_letter_count: 0 }
+        Self {
+            queue,
+            new_secrets,
+            partitions: Vec::new(),
+            endpoint: None,
+            dead_letter_count: 0,
+            members: Vec::new(),
+        }
     }
 }

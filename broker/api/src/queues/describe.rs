@@ -8,7 +8,7 @@ use engine::metadata::image::MetadataImage;
 use engine::queue::OffsetRanges;
 use engine::queue::{PushSettings, QueueDefinition, QueueSettings};
 use engine::security::ResourceKind;
-use futures::future::{BoxFuture, join_all};
+use futures::future::{BoxFuture, join, join_all};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 use wire::api_error::ApiError;
@@ -35,6 +35,8 @@ pub(crate) struct LeaderQueueReport {
     pub(crate) partitions: BTreeMap<TopicPartition, (QueuePartitionStatus, OffsetRanges)>,
     pub(crate) endpoint: Option<WebhookHealthReport>,
     pub(crate) dead_lettered: u64,
+    /// Number of discarded records. Set only in a local report.
+    pub(crate) discarded: u64,
     /// Status of the requested record: attempt count, state description, and due or lease expiry time.
     pub(crate) record: Option<(u32, String, Option<i64>)>,
 }
@@ -87,9 +89,14 @@ impl QueueLayer {
             async move {
                 let queue = self.find_user_queue(&name, deadline).await?;
                 let image = self.access.deps().metadata.image();
-                let reports =
-                    self.leader_reports(&image, &queue, &QueueReportOptions::default(), deadline).await;
+                let options = QueueReportOptions::default();
+                let (reports, members) = join(
+                    self.leader_reports(&image, &queue, &options, deadline),
+                    self.queue_members(&queue, deadline),
+                )
+                .await;
                 let mut description = QueueDescription::from_queue(queue.clone(), false);
+                description.members = members.unwrap_or_default();
                 let mut statuses = BTreeMap::new();
                 for report in reports {
                     description.dead_letter_count += report.dead_lettered;
@@ -213,9 +220,9 @@ impl QueueLayer {
         let Some(task) = self.registry.task_handle(queue.id) else { return report };
         let (reply, response) = oneshot::channel();
         if task.send(QueueCommand::GetStatus(query.with_acked, reply)).await
-            && let Ok((partitions, dead)) = response.await
+            && let Ok((partitions, dead, discarded)) = response.await
         {
-            (report.partitions, report.dead_lettered) = (partitions, dead);
+            (report.partitions, report.dead_lettered, report.discarded) = (partitions, dead, discarded);
         }
         if let Some((tp, offset)) = &query.record {
             let (reply, response) = oneshot::channel();

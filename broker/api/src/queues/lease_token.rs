@@ -56,6 +56,11 @@ impl LeaseToken {
         Self { topic_partition: tp, first: offset, last: offset, number, delivered, checksum }
     }
 
+    /// The same lease for the offsets from `first` to `last`.
+    pub(crate) fn with_range(&self, first: u64, last: u64) -> Self {
+        Self { first, last, ..self.clone() }
+    }
+
     /// False if the lease shows that this record was not delivered with it.
     pub(crate) fn covers(&self, offset: u64) -> bool {
         self.delivered.is_none_or(|(first, count)| offset >= first && offset - first < count)

@@ -1,6 +1,7 @@
 //! Queue metrics for `/metrics`. Each broker reports on the partitions that it leads.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
 
 use engine::metadata::image::MetadataImage;
 use wire::ids::{GroupId, Offset, TopicPartition};
@@ -30,7 +31,14 @@ impl QueueLayer {
             }
             if !queue.name.0.starts_with(INTERNAL_PREFIX) {
                 let oldest_ms = self.oldest_age_ms(&report, &mut ages).await;
-                samples.push((oldest_ms, queue.name.0.clone(), backlog, leased, report.dead_lettered));
+                samples.push((
+                    oldest_ms,
+                    queue.name.0.clone(),
+                    backlog,
+                    leased,
+                    report.dead_lettered,
+                    report.discarded,
+                ));
             }
         }
         samples.sort_by_key(|(oldest_ms, ..)| std::cmp::Reverse(*oldest_ms));
@@ -38,7 +46,17 @@ impl QueueLayer {
         metrics.leased.clear();
         metrics.oldest_age_seconds.clear();
         metrics.dead_lettered.clear();
-        for (oldest_ms, group, backlog, leased, dead) in samples.into_iter().take(SERIES_MAX) {
+        metrics.discarded.clear();
+        metrics.members.clear();
+        if self.groups.coordinator() == Some(self.access.broker_id) {
+            for (group, size) in self.registry.share_members().group_sizes().take(SERIES_MAX) {
+                metrics
+                    .members
+                    .get_or_create(&QueueLabel { group: group.clone() })
+                    .set(to_gauge(size as u64));
+            }
+        }
+        for (oldest_ms, group, backlog, leased, dead, discarded) in samples.into_iter().take(SERIES_MAX) {
             let label = QueueLabel { group };
             #[expect(clippy::cast_precision_loss, reason = "52 bits of precision are enough for a metric")]
             let seconds = oldest_ms as f64 / 1_000.0;
@@ -46,6 +64,7 @@ impl QueueLayer {
             metrics.backlog.get_or_create(&label).set(to_gauge(backlog));
             metrics.leased.get_or_create(&label).set(to_gauge(leased));
             metrics.dead_lettered.get_or_create(&label).set(to_gauge(dead));
+            metrics.discarded.get_or_create(&label).inner().store(discarded, Ordering::Relaxed);
         }
     }
 

@@ -24,6 +24,7 @@ mod rejected_parts;
 mod request_response_types;
 pub(crate) mod rpc;
 mod seek_and_force_ack;
+mod share;
 mod task_registry;
 mod topic_routes;
 mod validate_settings;
@@ -53,6 +54,10 @@ pub use request_response_types::{
 };
 pub(crate) use seek_and_force_ack::AdminAckStateChange;
 pub use seek_and_force_ack::{PartitionSeekResult, SeekQueueRequest};
+pub use share::{
+    AcknowledgeType, AcknowledgedRange, AcquiredBatch, AssignedTopic, QueueMember, ShareFetchRequest,
+    ShareGroupMember, ShareHeartbeatRequest, ShareResponse, ShareSessionLeases,
+};
 pub use webhook_pusher_interface::{BrokerWebhookStats, WebhookAttempt, WebhookHealthReport, WebhookPusher};
 
 pub use engine::queue::{

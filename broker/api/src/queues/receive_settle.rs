@@ -16,12 +16,13 @@ use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, timeout_at};
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
-use wire::ids::BrokerId;
+use wire::ids::{BrokerId, PartitionIndex};
 use wire::record::OwnedRecord;
 
 use crate::access::audit::pending_entries::AdmittedRequestAudit;
 use crate::access::tracing_spans::{SpanAttributes, SpanOperation, trace_from_headers};
 use crate::queues::actor::command::{PendingReceive, QueueCommand};
+use crate::queues::actor::deliver::PartitionDelivery;
 use crate::queues::actor::partition_leader_state::not_leader_error;
 use crate::queues::lease_token::LeaseToken;
 use crate::queues::request_response_types::{
@@ -37,17 +38,17 @@ const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_BACKOFF: Duration = Duration::from_millis(50);
 /// Default and maximum number of records and bytes in a receive response.
 const DEFAULT_RECORDS: usize = 1;
-const MAX_RECORDS: usize = 10_000;
+pub(super) const MAX_RECORDS: usize = 10_000;
 const DEFAULT_BYTES: usize = 4 << 20;
-const MAX_BYTES: usize = 8 << 20;
+pub(super) const MAX_BYTES: usize = 8 << 20;
 /// Maximum number of settlements in one request, and of records that they cover in total.
 const MAX_SETTLEMENTS: usize = 10_000;
 const MAX_SETTLED_RECORDS: u64 = 100_000;
 /// Maximum long-poll time of a receive request.
-const MAX_WAIT: Duration = Duration::from_secs(60);
+pub(super) const MAX_WAIT: Duration = Duration::from_secs(60);
 /// Timeout for requests that should return without waiting: a receive without long polling, or a metadata
 /// refresh.
-const NO_WAIT_TIMEOUT: Duration = Duration::from_secs(3);
+pub(super) const NO_WAIT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Duration of one readiness poll on a remote leader. It is short because that leader cannot detect that the
 /// worker has disconnected.
 const READY_POLL_TIMEOUT: Duration = Duration::from_secs(1);
@@ -102,8 +103,11 @@ impl QueueLayer {
             let mut images = self.access.deps().metadata.watch();
             loop {
                 let image = images.borrow_and_update().clone();
-                if image.queues.get(&queue.name).is_none_or(|current| current.id != queue.id) {
-                    return Err(validate_settings::queue_not_found(&request.queue));
+                let current = image.queues.get(&queue.name).filter(|current| current.id == queue.id);
+                let current = current.ok_or_else(|| validate_settings::queue_not_found(&request.queue))?;
+                // No operator chose to expose the topics of an automatically created queue to its workers.
+                if current.settings.auto_created {
+                    self.authorize_topics(&context, &image, &current.settings)?;
                 }
                 let mut leaders = self.leaders_of_queue(&image, &queue);
                 // Rotate the leaders, so that a different one is polled first each time.
@@ -117,7 +121,12 @@ impl QueueLayer {
                         Ok(records) if records.is_empty() => {}
                         Ok(records) => {
                             for leased in &records {
-                                self.trace_delivery(&queue, leased);
+                                self.trace_delivery(
+                                    &queue.name.0,
+                                    &leased.topic,
+                                    leased.partition,
+                                    &leased.record,
+                                );
                                 self.access.charge_quota_after_read(
                                     &context,
                                     QuotaMetric::Fetched,
@@ -145,11 +154,21 @@ impl QueueLayer {
     }
 
     /// Records a span for the delivery in the record's trace.
-    fn trace_delivery(&self, queue: &QueueDefinition, leased: &LeasedRecord) {
-        if let Some(span) = self.access.spans().begin(|| trace_from_headers(&leased.record.headers)) {
+    pub(super) fn trace_delivery(
+        &self,
+        queue: &str,
+        topic: &str,
+        partition: PartitionIndex,
+        record: &OwnedRecord,
+    ) {
+        if let Some(span) = self.access.spans().begin(|| trace_from_headers(&record.headers)) {
             let facts = SpanAttributes {
                 operation: SpanOperation::Deliver,
-                ..SpanAttributes::from_leased(leased, &queue.name.0)
+                topic: topic.to_owned(),
+                position: Some((partition.0, Some(record.offset.0))),
+                records: 1,
+                queue: queue.to_owned(),
+                ..SpanAttributes::default()
             };
             self.access.spans().end(span, facts);
         }
@@ -250,17 +269,15 @@ impl QueueLayer {
                 lease_ms: request.lease.map(|lease| u32::try_from(lease.as_millis()).unwrap_or(u32::MAX)),
                 in_order: request.in_order,
                 no_wait,
+                share_partitions: None,
                 reply,
             };
             if !task.send(QueueCommand::Receive(waiter)).await {
                 return Err(not_leader_error());
             }
             let wait = if no_wait { NO_WAIT_TIMEOUT } else { request.wait };
-            Ok(timeout_at(Instant::now() + wait, response)
-                .await
-                .ok()
-                .and_then(Result::ok)
-                .unwrap_or_default())
+            let delivered = timeout_at(Instant::now() + wait, response).await.ok().and_then(Result::ok);
+            Ok(delivered.iter().flatten().flat_map(PartitionDelivery::leased_records).collect())
         })
     }
 
@@ -383,23 +400,32 @@ impl QueueLayer {
             for (index, settlement) in settlements.into_iter().enumerate() {
                 match settlement.lease.parse::<LeaseToken>() {
                     Ok(lease) => {
-                        parsed.push((lease, settlement));
+                        parsed.push((lease, settlement.outcome));
                         indexes.push(index);
                     }
                     Err(error) => results[index] = Err(error),
                 }
             }
-            let Some(task) = self.registry.task_handle(queue).filter(|_| !parsed.is_empty()) else {
-                return results;
-            };
-            let (reply, response) = oneshot::channel();
-            if task.send(QueueCommand::Settle(parsed, reply)).await
-                && let Ok(replies) = response.await
-            {
-                indexes.into_iter().zip(replies).for_each(|(index, result)| results[index] = result);
-            }
+            let replies = self.settle_leases(queue, parsed).await;
+            indexes.into_iter().zip(replies).for_each(|(index, result)| results[index] = result);
             results
         })
+    }
+
+    /// Like [`QueueLayer::settle_local`], for parsed leases.
+    pub(super) async fn settle_leases(
+        &self,
+        queue: QueueId,
+        settlements: Vec<(LeaseToken, RequestedSettlement)>,
+    ) -> Vec<Result<(), ApiError>> {
+        let (count, (reply, response)) = (settlements.len(), oneshot::channel());
+        if let Some(task) = self.registry.task_handle(queue).filter(|_| count > 0)
+            && task.send(QueueCommand::Settle(settlements, reply)).await
+            && let Ok(replies) = response.await
+        {
+            return replies;
+        }
+        vec![Err(not_leader_error()); count]
     }
 
     /// Looks up a queue by name. Refreshes the metadata on a miss, because another broker may have just
@@ -450,7 +476,7 @@ fn check_size(settlements: &[Settlement]) -> Result<(), ApiError> {
 }
 
 /// Total size of a record's key, value and headers, in bytes.
-fn record_size(record: &OwnedRecord) -> usize {
+pub(super) fn record_size(record: &OwnedRecord) -> usize {
     let length = |part: &Option<Bytes>| part.as_ref().map_or(0, Bytes::len);
     let headers = record.headers.iter().map(|(name, value)| name.len() + value.len()).sum::<usize>();
     length(&record.key) + length(&record.value) + headers

@@ -11,6 +11,7 @@ use wire::ids::PartitionIndex;
 use wire::record::OwnedRecord;
 
 use crate::access::tracing_spans::SpanAttributes;
+use crate::queues::share::QueueMember;
 use crate::queues::webhook_pusher_interface::WebhookHealthReport;
 
 /// Settings to apply to a queue. A field that is `None` keeps its current value, or takes its default in a
@@ -35,6 +36,9 @@ pub struct QueueSettingsUpdate {
     pub ttl: Option<Duration>,
     /// The dead-letter topic. An empty string removes it.
     pub dead_letters: Option<String>,
+    /// True discards the records that would otherwise be dead-lettered. This and `dead_letters` replace each
+    /// other.
+    pub discard: Option<bool>,
     /// Filter expression that records must match to be delivered. An empty string removes it.
     pub filter: Option<String>,
     /// Settings for pushing the records to a webhook endpoint or another topic.
@@ -131,6 +135,8 @@ pub struct QueueDescription {
     pub endpoint: Option<WebhookHealthReport>,
     /// Number of dead letters that have been neither redriven nor dropped.
     pub dead_letter_count: u64,
+    /// The Kafka share consumers. Empty in list responses, and if the group coordinator did not respond.
+    pub members: Vec<QueueMember>,
 }
 
 /// One partition of a queue.

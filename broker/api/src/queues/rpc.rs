@@ -16,7 +16,8 @@ use wire::{internal, pb};
 
 use crate::duration::{millis, millis_u32};
 use crate::queues::{
-    AdminAckStateChange, DelayedRecordDueEntry, LeaderQueueReport, QueueLayer, QueueReportOptions,
+    AdminAckStateChange, DelayedRecordDueEntry, LeaderQueueReport, QueueLayer, QueueMember,
+    QueueReportOptions,
 };
 use crate::routing::peer_rpc::{PEER_RPC_TIMEOUT, encode, malformed_response};
 use crate::{
@@ -30,6 +31,7 @@ pub(crate) const SETTLE: u8 = 12;
 pub(crate) const STATUS: u8 = 13;
 pub(crate) const LIST_DELAYED: u8 = 14;
 pub(crate) const UPDATE_ACKS: u8 = 15;
+pub(crate) const LIST_MEMBERS: u8 = 76;
 
 /// Handles a queue RPC from another broker.
 pub(crate) async fn handle_rpc(api: &QueueLayer, method: u8, body: Bytes) -> Result<Bytes, String> {
@@ -77,6 +79,12 @@ pub(crate) async fn handle_rpc(api: &QueueLayer, method: u8, body: Bytes) -> Res
                 Ok(queue) => Ok(report_to_proto(api.local_queue_report(&queue, &query).await)),
                 Err(error) => Err(error),
             })
+        }
+        LIST_MEMBERS => {
+            let request = pb::ListQueueMembersRequest::decode(body).map_err(decode_error)?;
+            let members =
+                api.queue_members_local(&request.name).into_iter().map(pb::QueueMember::from).collect();
+            encode(Ok(pb::ListQueueMembersResponse { members }))
         }
         LIST_DELAYED => {
             let request = internal::QueueSoonRequest::decode(body).map_err(decode_error)?;
@@ -204,6 +212,21 @@ impl QueueLayer {
         self.routing.call_peer(broker, STATUS, &rpc_request, deadline).await.map(report_from_proto)
     }
 
+    pub(crate) async fn queue_members_remote(
+        &self,
+        broker: BrokerId,
+        queue: &str,
+        deadline: Instant,
+    ) -> Result<Vec<QueueMember>, ApiError> {
+        let request = pb::ListQueueMembersRequest { name: queue.to_owned() };
+        let response: pb::ListQueueMembersResponse =
+            self.routing.call_peer(broker, LIST_MEMBERS, &request, deadline).await?;
+        let from_proto = |pb::QueueMember { member_id: id, client_id, host, rack, epoch, topics }| {
+            QueueMember { id, client_id, host, rack, epoch, topics }
+        };
+        Ok(response.members.into_iter().map(from_proto).collect())
+    }
+
     pub(crate) async fn list_delayed_remote(
         &self,
         broker: BrokerId,
@@ -264,6 +287,12 @@ fn receive_from_proto(request: pb::ReceiveRequest) -> ReceiveRequest {
         lease: (request.lease_ms > 0).then(|| duration(request.lease_ms)),
         wait: duration(request.wait_ms),
         in_order: request.in_order,
+    }
+}
+
+impl From<QueueMember> for pb::QueueMember {
+    fn from(QueueMember { id: member_id, client_id, host, rack, epoch, topics }: QueueMember) -> Self {
+        Self { member_id, client_id, host, rack, epoch, topics }
     }
 }
 
@@ -439,6 +468,7 @@ fn report_from_proto(response: internal::QueueStandingResponse) -> LeaderQueueRe
         partitions: response.partitions.into_iter().map(partition).collect::<BTreeMap<_, _>>(),
         endpoint: endpoint.map(endpoint_from_proto),
         dead_lettered: response.dead,
+        discarded: 0,
         record: (!response.word.is_empty()).then_some((response.attempts, response.word, until_ms)),
     }
 }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use engine::metadata::image::Topic;
+use engine::queue::QueueDefinition;
 use futures::future::BoxFuture;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
@@ -83,44 +84,42 @@ impl QueueLayer {
                     let tp = |partition| TopicPartition { topic: topic.name.clone(), partition };
                     topic.partitions.iter().map(move |partition| tp(partition.index))
                 });
-                let partitions: Vec<TopicPartition> = partitions.collect();
-                let timestamp_ms =
-                    if let ResetTarget::TimestampMs(ms) = request.to { Some(ms) } else { None };
-                let query = |tp: &TopicPartition| OffsetRangeQuery {
-                    topic_partition: tp.clone(),
-                    age_at_offset: None,
-                    timestamp_ms,
-                };
-                let queries: Vec<OffsetRangeQuery> = partitions.iter().map(query).collect();
-                let bounds = self.groups.offset_ranges(&image, &queries, true, deadline).await;
-                let status = self.partition_statuses(&queue, deadline).await;
-                let mut results = Vec::with_capacity(partitions.len());
-                for (tp, bounds) in partitions.into_iter().zip(bounds) {
-                    let before = status.get(&tp).map(|status| Offset(status.floor));
-                    let result = match bounds {
-                        Err(error) => Err(error),
-                        Ok(bounds) => {
-                            let reset = compute_reset(tp.clone(), before, request.to, bounds);
-                            let applied = match request.dry_run {
-                                true => Ok(()),
-                                false => {
-                                    self.update_acks(
-                                        &request.name,
-                                        &tp,
-                                        AdminAckStateChange::Seek(reset.after.0),
-                                        deadline,
-                                    )
-                                    .await
-                                }
-                            };
-                            applied.map(|()| reset)
-                        }
-                    };
-                    results.push(PartitionSeekResult { topic: tp.topic, partition: tp.partition, result });
-                }
-                Ok(results)
+                let targets = partitions.map(|tp| (tp, request.to)).collect();
+                Ok(self.seek_partitions(&queue, targets, request.dry_run, deadline).await)
             },
         )
+    }
+
+    /// Resets each partition to its target, and returns the results in order.
+    pub(super) async fn seek_partitions(
+        &self,
+        queue: &QueueDefinition,
+        targets: Vec<(TopicPartition, ResetTarget)>,
+        dry_run: bool,
+        deadline: Instant,
+    ) -> Vec<PartitionSeekResult> {
+        let image = self.access.deps().metadata.image();
+        let query = |(tp, to): &(TopicPartition, ResetTarget)| OffsetRangeQuery {
+            topic_partition: tp.clone(),
+            age_at_offset: None,
+            timestamp_ms: if let ResetTarget::TimestampMs(ms) = to { Some(*ms) } else { None },
+        };
+        let queries: Vec<OffsetRangeQuery> = targets.iter().map(query).collect();
+        let bounds = self.groups.offset_ranges(&image, &queries, true, deadline).await;
+        let status = self.partition_statuses(queue, deadline).await;
+        let mut results = Vec::with_capacity(targets.len());
+        for ((tp, to), bounds) in targets.into_iter().zip(bounds) {
+            let before = status.get(&tp).map(|status| Offset(status.floor));
+            let result = match bounds.map(|bounds| compute_reset(tp.clone(), before, to, bounds)) {
+                Ok(reset) if !dry_run => {
+                    let seek = AdminAckStateChange::Seek(reset.after.0);
+                    self.update_acks(&queue.name.0, &tp, seek, deadline).await.map(|()| reset)
+                }
+                result => result,
+            };
+            results.push(PartitionSeekResult { topic: tp.topic, partition: tp.partition, result });
+        }
+        results
     }
 
     /// Acknowledges records without a lease, even if a worker holds them.

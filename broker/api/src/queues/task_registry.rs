@@ -11,6 +11,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::queues::actor::command::{LocalLeaderPartition, QueueTaskHandle};
 use crate::queues::actor::partition_leader_state::BrokerReadAheadBudget;
+use crate::queues::share::ShareMemberTable;
 use crate::queues::webhook_pusher_interface::WebhookPusher;
 
 /// Maximum memory for records that queues read ahead, in bytes. The budget is also capped at a sixteenth of
@@ -25,6 +26,7 @@ pub(crate) struct QueueTaskRegistry {
     pub(crate) pusher: OnceLock<Arc<dyn WebhookPusher>>,
     pub(crate) tasks: OnceLock<TaskScope>,
     round_robin: AtomicUsize,
+    share_members: Mutex<ShareMemberTable>,
 }
 
 /// A running queue task, with the settings and partitions that were last sent to it.
@@ -47,6 +49,7 @@ impl Default for QueueTaskRegistry {
             pusher: OnceLock::new(),
             tasks: OnceLock::new(),
             round_robin: AtomicUsize::new(0),
+            share_members: Mutex::default(),
         }
     }
 }
@@ -54,6 +57,13 @@ impl Default for QueueTaskRegistry {
 impl QueueTaskRegistry {
     pub(crate) fn queue_tasks(&self) -> MutexGuard<'_, BTreeMap<QueueId, QueueTaskEntry>> {
         self.queue_tasks.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The share group members whose sessions have not timed out.
+    pub(crate) fn share_members(&self) -> MutexGuard<'_, ShareMemberTable> {
+        let mut members = self.share_members.lock().unwrap_or_else(PoisonError::into_inner);
+        members.expire(tokio::time::Instant::now());
+        members
     }
 
     /// The handle of a queue's task, or `None` if this broker runs no task for the queue.

@@ -42,6 +42,18 @@ pub(crate) fn queue_name(text: &str) -> Result<GroupId, ApiError> {
     groups::parse_group_id(text)
 }
 
+/// Validates the name of a queue that is being created.
+pub(crate) fn new_queue_name(text: &str) -> Result<GroupId, ApiError> {
+    let name = queue_name(text)?;
+    if name.0.starts_with(topic_name::INTERNAL_PREFIX) {
+        let reason = "names that start with \"__\" are reserved for internal use";
+        return Err(
+            ApiError::new(ErrorCode::InvalidGroupId, format!("invalid group id {text:?}")).reason(reason)
+        );
+    }
+    Ok(name)
+}
+
 pub(crate) fn queue_not_found(name: &str) -> ApiError {
     let truncated: String = name.chars().take(60).collect();
     ApiError::new(ErrorCode::UnknownGroup, format!("queue {truncated:?} does not exist"))
@@ -74,22 +86,13 @@ pub(crate) fn apply_update(
     if !update.topics.is_empty() {
         settings.topics = parse_subscription(update.topics)?;
     }
-    if settings.topics.is_empty() {
-        return Err(invalid("the queue has no topics")
-            .hint("specify at least one topic, or a pattern such as orders.>"));
-    }
+    check_has_topics(&settings)?;
     let has_mode = update.mode.is_some();
     if let Some(text) = update.mode {
         settings.mode = parse_mode(&text, (!is_new).then_some(settings.mode))?;
     }
     settings.start = match (update.start.as_deref(), is_new) {
-        (Some("earliest"), true) => QueueStartPosition::Earliest,
-        (Some("latest"), true) => QueueStartPosition::Latest,
-        (Some(other), true) => {
-            let truncated: String = other.chars().take(60).collect();
-            return Err(invalid(format!("invalid start position {truncated:?}: must be earliest or latest"))
-                .hint("create the queue, then seek to the desired position"));
-        }
+        (Some(text), true) => start_position(text)?,
         (Some(_), false) => {
             return Err(invalid("the start position of an existing queue cannot be changed")
                 .hint("seek to the desired position instead"));
@@ -118,9 +121,7 @@ pub(crate) fn apply_update(
     if let Some(ttl) = update.ttl {
         settings.ttl_ms = (!ttl.is_zero()).then(|| millis(ttl));
     }
-    if let Some(topic) = update.dead_letters {
-        settings.dead_letters = (!topic.is_empty()).then_some(topic);
-    }
+    apply_dead_letter_update(&mut settings, update.dead_letters, update.discard)?;
     if let Some(text) = update.filter {
         // A stored filter stays valid even if it would be rejected as new input.
         if settings.filter.as_ref() != Some(&text) {
@@ -137,6 +138,42 @@ pub(crate) fn apply_update(
     }
     check_dlq_topic(image, &settings)?;
     Ok(settings)
+}
+
+pub(crate) fn check_has_topics(settings: &QueueSettings) -> Result<(), ApiError> {
+    if settings.topics.is_empty() && !settings.auto_created {
+        return Err(invalid("the queue has no topics")
+            .hint("specify at least one topic, or a pattern such as orders.>"));
+    }
+    Ok(())
+}
+
+pub(crate) fn start_position(text: &str) -> Result<QueueStartPosition, ApiError> {
+    match text {
+        "earliest" => Ok(QueueStartPosition::Earliest),
+        "latest" => Ok(QueueStartPosition::Latest),
+        other => {
+            let truncated: String = other.chars().take(60).collect();
+            Err(invalid(format!("invalid start position {truncated:?}: must be earliest or latest"))
+                .hint("create the queue, then seek to the desired position"))
+        }
+    }
+}
+
+/// Sets the dead-letter topic or `discard`. Each replaces the other.
+fn apply_dead_letter_update(
+    settings: &mut QueueSettings,
+    topic: Option<String>,
+    discard: Option<bool>,
+) -> Result<(), ApiError> {
+    if discard == Some(true) && topic.as_ref().is_some_and(|topic| !topic.is_empty()) {
+        return Err(invalid("a queue cannot both discard records and have a dead-letter topic"));
+    }
+    settings.discard = discard.unwrap_or(settings.discard && topic.is_none());
+    if topic.is_some() || settings.discard {
+        settings.dead_letters = topic.filter(|topic| !topic.is_empty());
+    }
+    Ok(())
 }
 
 /// Parses a queue mode. `current` is the mode of the existing queue, which cannot be changed.
@@ -173,11 +210,11 @@ fn parse_subscription(names: Vec<String>) -> Result<Subscription, ApiError> {
     Ok(Subscription { topics: topics.into_iter().collect(), patterns })
 }
 
-/// Validates the dead-letter topic. It is required if `max_attempts` is set, and it must exist, not be
-/// compacted, and not be read by the queue itself.
-fn check_dlq_topic(image: &MetadataImage, settings: &QueueSettings) -> Result<(), ApiError> {
+/// Validates the dead-letter topic. It is required if `max_attempts` is set without `discard`, and it must
+/// exist, not be compacted, and not be read by the queue itself.
+pub(crate) fn check_dlq_topic(image: &MetadataImage, settings: &QueueSettings) -> Result<(), ApiError> {
     let Some(topic) = &settings.dead_letters else {
-        if settings.max_attempts == 0 {
+        if settings.max_attempts == 0 || settings.discard {
             return Ok(());
         }
         return Err(ApiError::new(
@@ -185,7 +222,7 @@ fn check_dlq_topic(image: &MetadataImage, settings: &QueueSettings) -> Result<()
             "max_attempts requires a dead-letter topic: without one, records that run out of attempts \
              would be lost",
         )
-        .hint("set a dead-letter topic, or allow unlimited attempts"));
+        .hint("set a dead-letter topic, set discard, or allow unlimited attempts"));
     };
     topic_name::validate(topic)?;
     if settings.topics.covers(topic) {

@@ -93,6 +93,9 @@ fn partition_findings(facts: &Facts, queue: &Queue, lag_threshold_ms: u64, is_la
     lines.extend(
         blockers.first().map(|blocker| format!("Not included in the backlog: {}.", blocker.describe())),
     );
+    if queue.members > 0 {
+        lines.push(format!("The queue has {}.", pluralize(queue.members, "Kafka share consumer")));
+    }
     // If the backlog is old, the workers have not reached the transaction yet, so it is only a risk.
     let impact = if is_lagging { CauseImpact::Threatens } else { CauseImpact::Stops };
     let mut causes = transactions::causes(facts, partitions.iter().copied(), lag_threshold_ms, impact);

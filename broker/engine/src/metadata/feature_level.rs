@@ -123,6 +123,9 @@ pub(crate) const REPLICA_ORDER: u32 = 12;
 pub const CONFIG_ACLS: u32 = 12;
 /// The level that introduces the schema registry, ACLs on subjects and schema validation.
 pub const SCHEMAS: u32 = 12;
+/// The level that introduces Kafka share groups and queues that discard records. Older brokers would drop
+/// both settings when they update a queue.
+pub const SHARE_GROUPS: u32 = 12;
 /// From this level on leaders propose [`crate::group::GroupCommand::RecordLoss`], and groups store the total.
 pub const GROUP_LOSSES: u32 = 12;
 /// From this level on brokers that do not depend on each other exchange fewer heartbeats.
@@ -164,6 +167,7 @@ const FEATURES: &[(u32, &str)] = &[
     (AUTO_PARTITIONS, "topics that gain partitions automatically under sustained load"),
     (12, "reassignments keep the requested order of the replicas"),
     (12, "Kafka ACLs that allow reading the settings of brokers"),
+    (SHARE_GROUPS, "Kafka share groups, and queues that discard records instead of dead-lettering them"),
     (SCHEMAS, "the schema registry, and topics that validate their records against it"),
     (12, "idempotency keys are not affected by compaction, recreated topics or the brokers' own writes"),
     (12, "a queue lease applies only to the records that were delivered with it, even after a leader change"),

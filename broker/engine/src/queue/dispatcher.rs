@@ -10,6 +10,7 @@
 //!
 //! All times are cluster time, in Unix milliseconds.
 
+mod last_attempt;
 mod parked_records;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};

@@ -143,9 +143,30 @@ pub struct QueueSettings {
     pub paused: Option<PauseInfo>,
     /// If set, the broker acts as the worker and pushes records to a webhook endpoint or another topic.
     pub push: Option<PushSettings>,
+    /// True if records that are rejected or have no attempts left are discarded. Excludes `dead_letters`.
+    /// Requires the feature level `SHARE_GROUPS`.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub discard: bool,
+    /// True if a Kafka share group request created the queue. Such a queue gains the topics that its members
+    /// subscribe to, and may have none. Requires the feature level `SHARE_GROUPS`.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub auto_created: bool,
 }
 
 impl QueueSettings {
+    /// The settings of an automatically created queue, which match the defaults of a Kafka share group.
+    #[must_use]
+    pub fn share_group_defaults() -> Self {
+        Self {
+            start: QueueStartPosition::Latest,
+            max_attempts: 5,
+            backoff: Backoff { first_ms: 0, max_ms: 0 },
+            discard: true,
+            auto_created: true,
+            ..Self::default()
+        }
+    }
+
     /// The topic that this queue routes its records to, or `None` if they go to a webhook endpoint or to
     /// workers.
     #[must_use]
@@ -169,6 +190,8 @@ impl Default for QueueSettings {
             filter: None,
             paused: None,
             push: None,
+            discard: false,
+            auto_created: false,
         }
     }
 }
@@ -282,6 +305,20 @@ mod tests {
             serde_json::from_str::<PushSettings>(&serde_json::to_string(&push).unwrap()).unwrap(),
             push
         );
+    }
+
+    #[test]
+    fn share_group_fields_are_stored_only_if_set() {
+        let json = serde_json::to_string(&QueueSettings::default()).unwrap();
+        assert!(json.ends_with(r#""paused":null,"push":null}"#), "{json}");
+        let golden = concat!(
+            r#"{"topics":{"topics":[],"patterns":[]},"mode":"queue","start":"latest","next_group":0,"#,
+            r#""lease_ms":30000,"max_attempts":5,"backoff":{"first_ms":0,"most_ms":0},"ttl_ms":null,"#,
+            r#""dead_letters":null,"filter":null,"paused":null,"push":null,"discard":true,"auto_created":true}"#
+        );
+        let settings = QueueSettings::share_group_defaults();
+        assert_eq!(serde_json::to_string(&settings).unwrap(), golden);
+        assert_eq!(serde_json::from_str::<QueueSettings>(golden).unwrap(), settings);
     }
 
     #[test]

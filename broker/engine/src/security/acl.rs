@@ -111,6 +111,7 @@ impl AclOperation {
             | (Self::Alter | Self::AlterConfigs, Self::DescribeConfigs) => true,
             (Self::DescribeConfigs | Self::AlterConfigs, Self::Describe)
             | (Self::AlterConfigs, Self::Alter) => is_topic,
+            (Self::Alter, Self::AlterConfigs) => kind == ResourceKind::Group,
             // A serializer looks up the schemas that it writes with.
             (Self::Write, Self::Read) => kind == ResourceKind::Subject,
             _ => false,

@@ -1,4 +1,4 @@
-//! `AlterConfigs`, which replaces all configs of a topic, and `IncrementalAlterConfigs`, which changes
+//! `AlterConfigs`, which replaces all configs of a topic or group, and `IncrementalAlterConfigs`, which changes
 //! individual configs.
 
 use std::collections::BTreeMap;
@@ -7,8 +7,9 @@ use api::UpdateTopicRequest;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
-use super::describe_configs::{BROKER, TOPIC, unsupported_resource_error};
+use super::describe_configs::{BROKER, GROUP, TOPIC, unsupported_resource_error};
 use crate::error_code_mapping;
+use crate::group_configs::{GROUP_CONFIGS, alter_group_configs};
 use crate::request_context::KafkaRequestContext;
 use crate::topic_config_changes::TopicConfigChanges;
 use crate::topic_configs::{
@@ -67,14 +68,14 @@ const THROTTLE_RATES: [&str; 3] = [
 /// Handles `AlterConfigs`. Every setting that has a Kafka equivalent and is not in the request is reset to
 /// its default.
 pub(super) async fn handle_replace(call: KafkaRequestContext, request: Request<AlterableConfig>) -> Response {
-    alter(call, request, replacement_changes).await
+    alter(call, request, replacement_changes, replacement_group_configs).await
 }
 
 pub(super) async fn handle_incremental(
     call: KafkaRequestContext,
     request: Request<IncrementalConfigEntry>,
 ) -> Response {
-    alter(call, request, incremental_changes).await
+    alter(call, request, incremental_changes, incremental_group_configs).await
 }
 
 /// Applies the changes that `compute_changes` returns for each resource. `None` means that there is nothing
@@ -86,20 +87,48 @@ async fn alter<C>(
         &KafkaRequestContext,
         &AlterConfigsResource<C>,
     ) -> Result<Option<TopicConfigChanges>, ApiError>,
+    group_configs: fn(&[C]) -> GroupConfigChanges<'_>,
 ) -> Response {
     let mut responses = Vec::with_capacity(request.resources.len());
     for resource in request.resources {
-        let result = match compute_changes(&call, &resource) {
-            Ok(Some(changes)) => {
-                update_topic(&call, resource.resource_name.clone(), changes, request.validate_only).await
-            }
-            other => other.map(drop),
+        let (error_code, error_message) = if resource.resource_type == GROUP {
+            let result = match group_configs(&resource.configs) {
+                Ok(configs) => {
+                    alter_group_configs(&call, &resource.resource_name, configs, request.validate_only).await
+                }
+                Err(error) => Err(error),
+            };
+            error_code_mapping::group_config_code_and_message(&result)
+        } else {
+            let result = match compute_changes(&call, &resource) {
+                Ok(Some(changes)) => {
+                    update_topic(&call, resource.resource_name.clone(), changes, request.validate_only).await
+                }
+                other => other.map(drop),
+            };
+            error_code_mapping::code_and_message(&result)
         };
-        let (error_code, error_message) = error_code_mapping::code_and_message(&result);
         let AlterConfigsResource { resource_type, resource_name, .. } = resource;
         responses.push(ResourceResponse { error_code, error_message, resource_type, resource_name });
     }
     Response { responses, ..Default::default() }
+}
+
+/// The names and new values of a group's configs. `None` resets a config.
+type GroupConfigChanges<'a> = Result<Vec<(&'a str, Option<&'a str>)>, ApiError>;
+
+fn replacement_group_configs(configs: &[AlterableConfig]) -> GroupConfigChanges<'_> {
+    let listed = configs.iter().map(|config| (config.name.as_str(), config.value.as_deref()));
+    Ok(GROUP_CONFIGS.into_iter().map(|name| (name, None)).chain(listed).collect())
+}
+
+fn incremental_group_configs(configs: &[IncrementalConfigEntry]) -> GroupConfigChanges<'_> {
+    let changes = configs.iter().map(|config| match config.config_operation {
+        SET => Ok((config.name.as_str(), config.value.as_deref())),
+        DELETE => Ok((config.name.as_str(), None)),
+        _ => Err(ApiError::new(ErrorCode::InvalidConfig, "a group config can only be set or deleted")),
+    });
+    changes.collect()
 }
 
 /// Rejects every resource type other than a topic.

@@ -50,26 +50,29 @@ const PRODUCE_API_KEY: i16 = 0;
 const SUPPORTED_FEATURES_VERSIONS: RangeFrom<i16> = 4..;
 /// The `transaction.version` in which every transaction has its own producer epoch (KIP-890).
 const TRANSACTION_VERSION: i16 = 2;
+/// The `share.version` that enables share groups (KIP-932).
+const SHARE_VERSION: i16 = 1;
 
 pub(super) async fn handle(call: KafkaRequestContext, _: Request) -> Response {
     let api_keys = call.settings.apis.iter().map(to_api_version).collect();
     let response = Response { error_code: NONE, api_keys, ..Default::default() };
     let Some(level) = call.api.groups.level_with_transactions() else { return response };
-    let (name, version) = ("transaction.version".to_owned(), TRANSACTION_VERSION);
-    Response {
-        supported_features: vec![SupportedFeature {
-            name: name.clone(),
-            min_version: 0,
-            max_version: version,
-        }],
-        finalized_features_epoch: level.into(),
-        finalized_features: vec![FinalizedFeature {
-            name,
-            max_version_level: version,
-            min_version_level: version,
-        }],
-        ..response
-    }
+    let share = call.api.queues.supports_share_groups().then_some(("share.version", SHARE_VERSION));
+    let features = [("transaction.version", TRANSACTION_VERSION)].into_iter().chain(share);
+    let (supported_features, finalized_features) = features
+        .map(|(name, version)| {
+            let supported = SupportedFeature { name: name.to_owned(), min_version: 0, max_version: version };
+            (
+                supported,
+                FinalizedFeature {
+                    name: name.to_owned(),
+                    max_version_level: version,
+                    min_version_level: version,
+                },
+            )
+        })
+        .unzip();
+    Response { supported_features, finalized_features_epoch: level.into(), finalized_features, ..response }
 }
 
 /// Builds the response to an unsupported version of `ApiVersions`. It is encoded as version 0, and the client

@@ -1,6 +1,6 @@
-//! `DeleteGroups`: deletes empty groups and their committed offsets.
+//! `DeleteGroups`: deletes empty consumer groups and share groups, and their committed offsets.
 
-use api::DeleteGroupRequest;
+use api::{DeleteGroupRequest, DeleteQueueRequest};
 
 use crate::error_code_mapping;
 use crate::request_context::{KafkaRequestContext, run_concurrently};
@@ -23,8 +23,15 @@ messages! {
 
 pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Response {
     let delete = async |group_id: String| {
-        let request = DeleteGroupRequest { group: group_id.clone(), dry_run: false };
-        let deleted = call.api.groups.delete_group(&call.context, request).await;
+        let (queues, name) = (&call.api.queues, group_id.clone());
+        let deleted = if queues.is_share_group(&name) {
+            queues.delete_queue(&call.context, DeleteQueueRequest { name, dry_run: false }).await
+        } else {
+            call.api
+                .groups
+                .delete_group(&call.context, DeleteGroupRequest { group: name, dry_run: false })
+                .await
+        };
         GroupResult { group_id, error_code: error_code_mapping::group_result_code(&deleted) }
     };
     let results = run_concurrently(request.groups_names.into_iter().map(delete)).await;

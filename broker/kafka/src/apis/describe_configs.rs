@@ -1,4 +1,4 @@
-//! `DescribeConfigs`: returns topic and broker configs with the source of each value.
+//! `DescribeConfigs`: returns topic, broker and group configs with the source of each value.
 
 use std::collections::BTreeSet;
 
@@ -11,7 +11,7 @@ use crate::request_context::KafkaRequestContext;
 use crate::topic_configs::{
     ConfigEntry, ConfigType, SOURCE_BROKER, SOURCE_DEFAULT, config_entry, describe_topic_configs,
 };
-use crate::{broker_configs, error_code_mapping};
+use crate::{broker_configs, error_code_mapping, group_configs};
 
 messages! {
     struct Request {
@@ -42,6 +42,7 @@ messages! {
 
 pub(crate) const TOPIC: i8 = 2;
 pub(super) const BROKER: i8 = 4;
+pub(super) const GROUP: i8 = 32;
 
 pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Response {
     let mut results = Vec::with_capacity(request.resources.len());
@@ -55,12 +56,13 @@ pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Respo
         let result = match resource_type {
             TOPIC => describe_topic(&call, &resource_name),
             BROKER => describe_broker(&call, &resource_name).await,
+            GROUP => group_configs::describe_group_configs(&call, &resource_name).await,
             other => Err(unsupported_resource_error(other)),
         };
-        let (error_code, error_message) = if resource_type == BROKER {
-            error_code_mapping::admin_code_and_message(&result)
-        } else {
-            error_code_mapping::code_and_message(&result)
+        let (error_code, error_message) = match resource_type {
+            BROKER => error_code_mapping::admin_code_and_message(&result),
+            GROUP => error_code_mapping::group_config_code_and_message(&result),
+            _ => error_code_mapping::code_and_message(&result),
         };
         let mut configs = result.unwrap_or_default();
         // An empty list selects all settings, like a null one.
@@ -82,7 +84,7 @@ pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Respo
 /// Returns the error for a resource type that has no configs.
 pub(super) fn unsupported_resource_error(resource_type: i8) -> ApiError {
     let message = format!("configs are not supported for resource type {resource_type}");
-    ApiError::new(ErrorCode::InvalidRequest, message).hint("use TOPIC (2) or BROKER (4)")
+    ApiError::new(ErrorCode::InvalidRequest, message).hint("use TOPIC (2), BROKER (4) or GROUP (32)")
 }
 
 fn describe_topic(call: &KafkaRequestContext, name: &str) -> Result<Vec<ConfigEntry>, ApiError> {

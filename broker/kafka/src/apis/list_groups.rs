@@ -3,6 +3,7 @@
 use api::KafkaGroupListing;
 use wire::error_code::ErrorCode;
 
+use super::share_group_describe::group_state;
 use crate::error_code_mapping;
 use crate::request_context::KafkaRequestContext;
 
@@ -41,17 +42,24 @@ pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Respo
     let matches_filter = |filter: &[String], value: &str| {
         filter.is_empty() || filter.iter().any(|expected| expected.eq_ignore_ascii_case(value))
     };
-    let matching = groups.into_iter().filter(|group| {
-        matches_filter(&request.states_filter, group.state)
-            && matches_filter(&request.types_filter, group_type_name(group))
-    });
-    let listed = matching.map(|group| ListedGroup {
+    let consumer_groups = groups.into_iter().map(|group| ListedGroup {
         group_state: group.state.to_owned(),
         group_type: group_type_name(&group).to_owned(),
         protocol_type: group.protocol_type,
         group_id: group.id.0,
     });
-    Response { groups: listed.collect(), ..Default::default() }
+    let share_groups = call.api.queues.list_share_groups(&call.context).unwrap_or_default();
+    let share_groups = share_groups.into_iter().map(|(id, members)| ListedGroup {
+        group_id: id.0,
+        protocol_type: "share".to_owned(),
+        group_state: group_state(members).to_owned(),
+        group_type: "share".to_owned(),
+    });
+    let matching = consumer_groups.chain(share_groups).filter(|group| {
+        matches_filter(&request.states_filter, &group.group_state)
+            && matches_filter(&request.types_filter, &group.group_type)
+    });
+    Response { groups: matching.collect(), ..Default::default() }
 }
 
 fn group_type_name(group: &KafkaGroupListing) -> &'static str {

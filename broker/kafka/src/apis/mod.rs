@@ -48,6 +48,11 @@ mod produce;
 mod response_encoding;
 pub(crate) mod sasl_authenticate;
 pub(crate) mod sasl_handshake;
+mod share_acknowledge;
+mod share_fetch;
+mod share_group_describe;
+mod share_group_heartbeat;
+mod share_group_offsets;
 mod sync_group;
 mod txn_offset_commit;
 
@@ -147,6 +152,13 @@ table! {
     "ListTransactions" 66, 0..=1, flexible 0 => list_transactions::handle;
     "ConsumerGroupHeartbeat" 68, 0..=1, flexible 0 => consumer_group_heartbeat::handle;
     "ConsumerGroupDescribe" 69, 0..=1, flexible 0 => consumer_group_describe::handle;
+    "ShareGroupHeartbeat" 76, 1..=1, flexible 0 => share_group_heartbeat::handle;
+    "ShareGroupDescribe" 77, 1..=1, flexible 0 => share_group_describe::handle;
+    "ShareFetch" 78, 1..=2, flexible 0 => share_fetch::handle;
+    "ShareAcknowledge" 79, 1..=2, flexible 0 => share_acknowledge::handle;
+    "DescribeShareGroupOffsets" 90, 0..=1, flexible 0 => share_group_offsets::handle_describe;
+    "AlterShareGroupOffsets" 91, 0..=0, flexible 0 => share_group_offsets::handle_alter;
+    "DeleteShareGroupOffsets" 92, 0..=0, flexible 0 => share_group_offsets::handle_delete;
 }
 
 impl RequestHeader {

@@ -16,17 +16,47 @@ use crate::exit_codes::CommandFailure;
 use crate::output::{CommandOutput, Row, kind, merge_json, render};
 use crate::value_parse_and_format::{pluralize, time_text};
 
+/// Timeout for listing the members of a queue.
+const QUEUE_MEMBERS_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(3);
+
 pub(super) async fn run(context: &CommandContext, names: &[String]) -> Result<(), CommandFailure> {
     let by_mode = GroupNamesByMode::lookup(context, names).await?;
     let streams = describe_groups(context, by_mode.streams).await?;
     let queues = describe_queues(context, &by_mode.queues).await?;
-    let sections = streams.iter().map(format_group).chain(queues.iter().map(queue::format_queue));
-    let details = sections.collect::<Vec<_>>().join("\n\n");
-    let queues = queues.iter().map(|description| Row::from_json(&GROUPS, queue::queue_json(description)));
+    let mut sections: Vec<String> = streams.iter().map(format_group).collect();
+    let mut rows = Vec::with_capacity(queues.len());
+    for description in &queues {
+        let members = queue_members(context, &description.name).await?;
+        sections.push(queue::format_queue(description));
+        if !members.is_empty() {
+            let to_row = |member: &Value| Row::from_json(&QUEUE_MEMBERS, member.clone());
+            let table = render(&QUEUE_MEMBERS, &members.iter().map(to_row).collect::<Vec<_>>(), false);
+            sections.push(format!("Kafka share consumers:\n{table}"));
+        }
+        let mut json = queue::queue_json(description);
+        merge_json(&mut json, json!({ "member_count": members.len(), "members": members }));
+        rows.push(Row::from_json(&GROUPS, json));
+    }
+    let (details, queues) = (sections.join("\n\n"), rows);
     context.out.show(
         CommandOutput::single_or_list(&GROUPS, streams.iter().map(row).chain(queues).collect())
             .detail(details),
     )
+}
+
+/// Returns the Kafka share consumers of a queue. The rest of a description does not need the group
+/// coordinator or a broker that supports share groups, so a failed request yields no members.
+async fn queue_members(context: &CommandContext, name: &str) -> Result<Vec<Value>, CommandFailure> {
+    let request =
+        context.log_request("Queues/ListQueueMembers", pb::ListQueueMembersRequest { name: name.to_owned() });
+    let admin = context.client()?.queues();
+    let listed = tokio::time::timeout(QUEUE_MEMBERS_TIMEOUT, admin.list_queue_members(request)).await;
+    let to_json = |member: pb::QueueMember| json!({ "member_id": member.member_id, "client_id": member.client_id, "host": member.host, "topics": member.topics });
+    Ok(listed.into_iter().flatten().flat_map(|response| response.members).map(to_json).collect())
+}
+
+kind! {
+    QUEUE_MEMBERS = "members" [member_id "MEMBER", client_id "CLIENT", host "HOST", topics "TOPICS"]
 }
 
 /// Returns one row per named consumer group. Fails if any of them does not exist.

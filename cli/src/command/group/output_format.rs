@@ -18,7 +18,7 @@ kind! {
         = "stream";
     state: "string", "empty, rebalancing or stable; for a queue: active or paused" = group.state;
     paused: "boolean", "true if consumption is paused; see group pause" = group.paused;
-    member_count: "number", "number of members; queues have none" = group.members;
+    member_count: "number", "number of members; for a queue, describe counts its Kafka share consumers" = group.members;
     partition_count: "number", "number of partitions that are assigned or have a committed offset" = group.partitions;
     topics: "array of string", "subscribed topics; for a queue also patterns" = group.topics;
     assignor: "string", "partition assignment strategy: sticky, range or round_robin" = group.assignor;
@@ -33,7 +33,8 @@ kind! {
         "describe: records that were deleted before the group consumed them; omitted for queues";
     last_rebalance: "object or null", "describe: reason, time_ms (or null), moved";
     members: "array of object",
-        "describe: member_id, instance_id, client_id, host, topics, patterns, assignor, session_timeout_ms, joined_ms, away, partitions";
+        "describe: member_id, instance_id, client_id, host, topics, patterns, assignor, session_timeout_ms, joined_ms, away, partitions; \
+             for a queue, its Kafka share consumers: member_id, client_id, host, topics";
     partitions: "array of object",
         "describe: topic, partition, member_id, next_member_id, committed_offset, metadata, \
              committed_ms, log_start_offset, high_watermark, lag_records, lag_ms, lost_records; for a queue \
@@ -46,7 +47,7 @@ kind! {
     dead_letters: "number or null", "queue: dead letters that have not been redriven or dropped";
     settings: "object",
         "queue: start, lease_ms, max_attempts, backoff_first_ms, backoff_most_ms, ttl_ms, \
-             dead_letter_topic, filter";
+             dead_letter_topic, discard, filter";
     endpoint: "object or null", "queue: the webhook endpoint, as in sub describe";
     deleted: "boolean", "delete: true if the group was deleted";
     dry_run: "boolean", "true if nothing was changed";

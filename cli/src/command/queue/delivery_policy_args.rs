@@ -5,6 +5,7 @@ use std::time::Duration;
 use clap::Args;
 use clap_complete::ArgValueCompleter;
 use wire::pb;
+use wire::topic_name::DISCARD_DEAD_LETTERS;
 
 use crate::completion_candidates;
 use crate::value_parse_and_format;
@@ -19,6 +20,10 @@ pub(crate) struct DeliveryPolicyArgs {
     /// Dead-letter topic (DLQ); '' means none
     #[arg(long, value_name = "TOPIC", add = ArgValueCompleter::new(completion_candidates::topics))]
     pub(crate) dlq: Option<String>,
+    /// Discard records that are rejected or reach --max-attempts, instead of dead-lettering them; --dlq
+    /// turns this off again
+    #[arg(long, conflicts_with = "dlq")]
+    pub(crate) discard: bool,
     /// Initial and maximum retry backoff; the delay doubles after each failure [default: 1s..10m]
     #[arg(long, value_name = "FIRST..LONGEST")]
     pub(crate) backoff: Option<BackoffRange>,
@@ -38,7 +43,7 @@ impl DeliveryPolicyArgs {
     pub(crate) fn settings(&self) -> pb::QueueSettings {
         pb::QueueSettings {
             max_attempts: self.max_attempts,
-            dead_letters: self.dlq.clone(),
+            dead_letters: self.discard.then(|| DISCARD_DEAD_LETTERS.to_owned()).or_else(|| self.dlq.clone()),
             backoff_first_ms: self.backoff.and_then(|backoff| backoff.first_ms),
             backoff_most_ms: self.backoff.and_then(|backoff| backoff.max_ms),
             ttl_ms: self.ttl.map(|ttl| u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX)),

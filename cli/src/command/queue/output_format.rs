@@ -5,6 +5,7 @@ use std::fmt::Write;
 use serde_json::{Value, json};
 use wire::api_error::ApiError;
 use wire::pb;
+use wire::topic_name::DISCARD_DEAD_LETTERS;
 
 use super::super::format_helpers::{format_record_count, format_time_lag, non_empty, nonzero_time};
 use crate::output::{Row, display_limit, kind, merge_json, render};
@@ -74,8 +75,17 @@ fn settings_json(settings: &pb::QueueSettings) -> Value {
     json!({
         "start": settings.start, "lease_ms": settings.lease_ms, "max_attempts": settings.max_attempts,
         "backoff_first_ms": settings.backoff_first_ms, "backoff_most_ms": settings.backoff_most_ms,
-        "ttl_ms": settings.ttl_ms, "dead_letter_topic": settings.dead_letters, "filter": settings.filter,
+        "ttl_ms": settings.ttl_ms, "dead_letter_topic": dead_letter_topic(settings), "filter": settings.filter,
+        "discard": discards(settings),
     })
+}
+
+fn discards(settings: &pb::QueueSettings) -> bool {
+    settings.dead_letters.as_deref() == Some(DISCARD_DEAD_LETTERS)
+}
+
+fn dead_letter_topic(settings: &pb::QueueSettings) -> Option<String> {
+    if discards(settings) { Some(String::new()) } else { settings.dead_letters.clone() }
 }
 
 fn endpoint_json(push: &pb::PushSettings, state: Option<&pb::EndpointState>) -> Value {
@@ -203,7 +213,8 @@ fn write_settings(output: &mut String, settings: &pb::QueueSettings) {
         ),
         ("retry backoff", backoff),
         ("time to live", format_duration(settings.ttl_ms)),
-        ("dead-letter topic", configured(&settings.dead_letters)),
+        ("dead-letter topic", configured(&dead_letter_topic(settings))),
+        ("dead letters", discards(settings).then(|| "discarded".to_owned())),
         ("filter", configured(&settings.filter)),
     ];
     for (name, value) in lines {

@@ -381,6 +381,7 @@ fn queue_to_facts(described: QueueDescription, now_ms: i64) -> Queue {
         waiting: statuses.iter().map(|status| status.waiting).sum(),
         oldest_ms: statuses.iter().map(|status| status.oldest_ms).max().unwrap_or(0),
         dead: described.dead_letter_count,
+        members: described.members.len() as u64,
         removed: statuses
             .iter()
             .filter(|status| now_ms - status.lost_ms < RECENT_LOSS_WINDOW_MS)

@@ -1,6 +1,6 @@
 //! Commands for a queue task, and the handle that sends them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use engine::partition::Replica;
@@ -8,9 +8,10 @@ use engine::queue::{OffsetRanges, QueueDefinition};
 use tokio::sync::{mpsc, oneshot};
 use wire::ids::{PartitionIndex, TopicId, TopicIdPartition, TopicPartition};
 
+use crate::queues::actor::deliver::PartitionDelivery;
 use crate::queues::actor::partition_leader_state::ItemResultsSender;
 use crate::queues::lease_token::LeaseToken;
-use crate::queues::request_response_types::{LeasedRecord, QueuePartitionStatus, Settlement};
+use crate::queues::request_response_types::{QueuePartitionStatus, RequestedSettlement};
 
 /// A partition that this broker leads.
 pub(crate) type LocalLeaderPartition = (TopicIdPartition, Arc<str>, Arc<Replica>);
@@ -22,10 +23,10 @@ pub(crate) enum QueueCommand {
     /// Notifies the sender when records are ready for delivery.
     NotifyReady(oneshot::Sender<()>),
     /// Applies settlements (acknowledge, release, nack, extend or reject) from workers.
-    Settle(Vec<(LeaseToken, Settlement)>, ItemResultsSender),
+    Settle(Vec<(LeaseToken, RequestedSettlement)>, ItemResultsSender),
     /// Returns the status of the local partitions, with their acknowledged ranges if the flag is set, and the
-    /// dead-letter count.
-    GetStatus(bool, oneshot::Sender<(QueueStatusByPartition, u64)>),
+    /// numbers of dead-lettered and of discarded records.
+    GetStatus(bool, oneshot::Sender<(QueueStatusByPartition, u64, u64)>),
     /// Resets the queue to an offset in one partition.
     Seek(TopicPartition, u64, ItemResultsSender),
     /// Acknowledges these offsets without a lease, even if a worker holds them.
@@ -68,7 +69,17 @@ pub(crate) struct PendingReceive {
     pub(crate) in_order: bool,
     /// True if the request returns immediately instead of waiting for new records.
     pub(crate) no_wait: bool,
-    pub(crate) reply: oneshot::Sender<Vec<LeasedRecord>>,
+    /// The partitions of a share consumer, which also receives a record on its last attempt alone. `None` for
+    /// other workers, which receive from all partitions.
+    pub(crate) share_partitions: Option<BTreeSet<TopicIdPartition>>,
+    pub(crate) reply: oneshot::Sender<Vec<PartitionDelivery>>,
+}
+
+impl PendingReceive {
+    /// True if the worker accepts records from this partition.
+    pub(crate) fn reads(&self, partition: &TopicIdPartition) -> bool {
+        self.share_partitions.as_ref().is_none_or(|partitions| partitions.contains(partition))
+    }
 }
 
 /// Sends commands to a queue task.

@@ -16,7 +16,7 @@ use crate::queues::actor::io_completion::{QueueIoCompletion, UndeliveredReason, 
 use crate::queues::actor::partition_leader_state::{
     QueuePartitionLeaderState, SharedLeadershipCheck, not_leader_error, read_offsets,
 };
-use crate::queues::lease_token::LeaseToken;
+use crate::queues::lease_token::{LeaseToken, OffsetRun};
 use crate::queues::request_response_types::LeasedRecord;
 
 /// Leased records from one partition that are about to be sent to a worker.
@@ -35,9 +35,62 @@ pub(crate) struct PendingLeasedDelivery {
     records: Vec<DispatchedRecord>,
 }
 
+/// The records that a worker receives from one partition. The receiver builds their leases, which keeps that
+/// work out of the queue task.
+pub(crate) struct PartitionDelivery {
+    pub(crate) partition_id: TopicIdPartition,
+    pub(crate) topic: Arc<str>,
+    pub(crate) epoch: LeaderEpoch,
+    pub(crate) records: Vec<DeliveredRecord>,
+    queue: QueueId,
+    checksum_topic: Option<TopicId>,
+    includes_offsets: bool,
+}
+
+/// A loaded record. See [`DispatchedRecord`] for the other fields.
+pub(crate) struct DeliveredRecord {
+    pub(crate) record: Arc<OwnedRecord>,
+    pub(crate) attempt: u32,
+    pub(crate) until_ms: i64,
+    failures: u32,
+    lease: u64,
+}
+
+impl PartitionDelivery {
+    /// The lease of one record, which is part of this run of delivered offsets.
+    pub(crate) fn lease_token(&self, delivered: &DeliveredRecord, run: OffsetRun) -> LeaseToken {
+        let tp = TopicPartition { topic: self.topic.to_string(), partition: self.partition_id.partition };
+        let run = self.includes_offsets.then_some(run);
+        LeaseToken::new(self.queue, self.checksum_topic, tp, delivered.record.offset.0, delivered.lease, run)
+    }
+
+    /// The records with their leases in text form.
+    pub(crate) fn leased_records(&self) -> impl Iterator<Item = LeasedRecord> {
+        let mut offsets = OffsetRanges::default();
+        for DeliveredRecord { record, .. } in &self.records {
+            offsets.add(record.offset.0, record.offset.0 + 1);
+        }
+        let runs: BTreeMap<u64, u64> = offsets.iter().collect();
+        self.records.iter().map(move |delivered| {
+            let offset = delivered.record.offset.0;
+            let run =
+                runs.range(..=offset).next_back().map_or((offset, 1), |(first, end)| (*first, end - first));
+            LeasedRecord {
+                topic: self.topic.to_string(),
+                partition: self.partition_id.partition,
+                record: delivered.record.clone(),
+                lease: self.lease_token(delivered, run).to_string(),
+                attempt: delivered.attempt,
+                failures: delivered.failures,
+                lease_until_ms: delivered.until_ms,
+            }
+        })
+    }
+}
+
 /// The records that can be sent to the worker, and the offsets of those that cannot.
 struct DeliveryLoadResult {
-    ready: Vec<LeasedRecord>,
+    ready: PartitionDelivery,
     bytes: usize,
     /// Offsets that were removed from the log after they were leased.
     removed: BTreeSet<u64>,
@@ -94,32 +147,23 @@ impl PendingLeasedDelivery {
         let (scanned, deferred) = missing.split_at(scanned);
         // A record after a deferred one may have the same key and must not overtake it.
         let cutoff = deferred.first().copied().unwrap_or(u64::MAX);
-        let sent: Vec<(&DispatchedRecord, Arc<OwnedRecord>)> =
-            (self.records.iter().filter(|leased| leased.offset < cutoff))
-                .filter_map(|leased| {
-                    Some((leased, leased.record.as_ref().or_else(|| loaded.get(&leased.offset))?.clone()))
-                })
-                .collect();
-        let mut offsets = OffsetRanges::default();
-        sent.iter().for_each(|(leased, _)| offsets.add(leased.offset, leased.offset + 1));
-        let runs: BTreeMap<u64, u64> = offsets.iter().collect();
-        let ready = sent.into_iter().map(|(leased, record)| {
-            let run = runs.range(..=leased.offset).next_back().filter(|_| self.includes_offsets);
-            let run = run.map(|(first, end)| (*first, end - first));
-            let tp = TopicPartition { topic: self.topic.to_string(), partition: self.partition_id.partition };
-            LeasedRecord {
-                topic: self.topic.to_string(),
-                partition: self.partition_id.partition,
-                record,
-                lease: LeaseToken::new(self.queue, self.checksum_topic, tp, leased.offset, leased.lease, run)
-                    .to_string(),
-                attempt: leased.attempt,
-                failures: leased.failures,
-                lease_until_ms: leased.until_ms,
-            }
+        let sent = self.records.iter().filter(|leased| leased.offset < cutoff).filter_map(|leased| {
+            let record = leased.record.as_ref().or_else(|| loaded.get(&leased.offset))?.clone();
+            let DispatchedRecord { attempt, until_ms, failures, lease, .. } = *leased;
+            Some(DeliveredRecord { record, attempt, until_ms, failures, lease })
         });
+        let Self { partition_id, queue, checksum_topic, includes_offsets, epoch, .. } = *self;
+        let (topic, records) = (self.topic.clone(), sent.collect());
         Ok(DeliveryLoadResult {
-            ready: ready.collect(),
+            ready: PartitionDelivery {
+                partition_id,
+                topic,
+                epoch,
+                records,
+                queue,
+                checksum_topic,
+                includes_offsets,
+            },
             bytes: cached_bytes + read_bytes,
             removed: scanned.iter().copied().filter(|offset| !loaded.contains_key(offset)).collect(),
             deferred: self
@@ -148,7 +192,7 @@ impl PendingLeasedDelivery {
 pub(crate) async fn deliver(
     deliveries: Vec<PendingLeasedDelivery>,
     max_bytes: usize,
-    reply: oneshot::Sender<Vec<LeasedRecord>>,
+    reply: oneshot::Sender<Vec<PartitionDelivery>>,
 ) -> QueueIoCompletion {
     let confirmed = join_all(deliveries.into_iter().map(|delivery| async {
         let confirmed = delivery.confirm_leadership().await;
@@ -167,7 +211,7 @@ pub(crate) async fn deliver(
         };
         match loaded {
             Ok(DeliveryLoadResult { ready, bytes, removed, deferred }) => {
-                records.extend(ready);
+                records.push(ready);
                 budget = budget.saturating_sub(bytes);
                 let is_sent = |offset| !removed.contains(&offset) && !deferred.contains(&offset);
                 sent.push(delivery.undelivered(is_sent, UndeliveredReason::NotSent));

@@ -44,7 +44,7 @@ use crate::queues::actor::partition_leader_state::{
 };
 use crate::queues::actor::settle::{SettlementWriteStatus, apply_settlement};
 use crate::queues::lease_token::LeaseToken;
-use crate::queues::request_response_types::{QueuePartitionStatus, RequestedSettlement, Settlement};
+use crate::queues::request_response_types::{QueuePartitionStatus, RequestedSettlement};
 use crate::queues::{QueueLayer, delayed_record_delivery};
 
 /// Capacity of the command channel. When it is full, senders wait (backpressure).
@@ -87,6 +87,8 @@ pub(crate) struct QueueTask {
     last_request: Instant,
     /// Number of dead letters that this task has written.
     dead_lettered: u64,
+    /// Number of records that this task has discarded because the queue has no dead-letter topic.
+    discarded: u64,
     /// Pseudo-random state for backoff jitter, advanced on each use.
     jitter: u64,
 }
@@ -116,6 +118,7 @@ impl QueueTask {
             read_ahead,
             last_request: Instant::now(),
             dead_lettered: 0,
+            discarded: 0,
             jitter: u64::from(queue.id.0.as_fields().0),
             queue: queue.clone(),
         };
@@ -167,7 +170,7 @@ impl QueueTask {
             }
             QueueCommand::Settle(settlements, reply) => self.settle(settlements, reply),
             QueueCommand::GetStatus(with_acked, reply) => {
-                drop(reply.send((self.statuses(with_acked), self.dead_lettered)))
+                drop(reply.send((self.statuses(with_acked), self.dead_lettered, self.discarded)))
             }
             QueueCommand::Seek(tp, offset, reply) => {
                 let response =
@@ -285,25 +288,25 @@ impl QueueTask {
         }
     }
 
-    fn settle(&mut self, settlements: Vec<(LeaseToken, Settlement)>, reply: ItemResultsSender) {
+    fn settle(&mut self, settlements: Vec<(LeaseToken, RequestedSettlement)>, reply: ItemResultsSender) {
         let collector = RequestResultCollector::new(settlements.len(), reply);
         let now_ms = self.now_ms();
         let mut settlements: Vec<_> = settlements.into_iter().enumerate().collect();
         // Settle in offset order, because the outcome of a record affects later records with the same key.
         settlements.sort_by_key(|(_, (lease, _))| lease.first);
-        for (index, (lease, settlement)) in settlements {
+        for (index, (lease, outcome)) in settlements {
             let response = PendingItemResult { collector: collector.clone(), index };
             match self.partitions.values_mut().find(|partition| partition.matches(&lease.topic_partition)) {
                 None => response.complete(Err(not_leader_error())),
                 Some(partition) if partition.dispatcher.is_none() => {
-                    partition.deferred.push((lease, settlement.outcome, response))
+                    partition.deferred.push((lease, outcome, response))
                 }
                 Some(partition) => {
                     self.jitter = next_jitter(self.jitter);
                     settle_in_partition(
                         partition,
                         &self.queue,
-                        (lease, settlement.outcome, response),
+                        (lease, outcome, response),
                         (now_ms, self.jitter),
                     );
                 }
@@ -529,10 +532,15 @@ impl QueueTask {
         if !is_paused {
             self.serve_waiters(now_ms);
         }
-        if !self.waiters.is_empty() && (is_paused || self.partitions.values().all(is_exhausted)) {
-            let (no_wait, waiters) = self.waiters.drain(..).partition(|waiter| waiter.no_wait);
+        if self.waiters.iter().any(|waiter| waiter.no_wait) {
+            let busy: Vec<_> =
+                self.partitions.values().filter(|partition| !is_exhausted(partition)).collect();
+            let is_finished = |waiter: &PendingReceive| {
+                waiter.no_wait && (is_paused || !busy.iter().any(|partition| waiter.reads(&partition.id)))
+            };
+            let (finished, waiters) = self.waiters.drain(..).partition(is_finished);
             self.waiters = waiters;
-            Vec::from(no_wait)
+            Vec::from(finished)
                 .into_iter()
                 .for_each(|waiter: PendingReceive| drop(waiter.reply.send(Vec::new())));
         }
@@ -570,6 +578,9 @@ impl QueueTask {
                     partition_io::start_init(partition, &self.queue, version, ops);
                 }
             }
+            if self.queue.settings.dead_letters.is_none() {
+                self.discarded += partition_io::discard_dead_letters(partition);
+            }
             partition_io::write_dead_letters(partition, &self.queue, &self.api, ops);
             partition_io::flush_outbox(partition, id, &mut self.writing, ops);
             if !is_idle && self.queue.settings.paused.is_none() && !partition.replica.is_restoring() {
@@ -580,34 +591,38 @@ impl QueueTask {
 
     /// Delivers ready records to the waiting workers in FIFO order.
     fn serve_waiters(&mut self, now_ms: i64) {
-        while let Some(waiter) = self.waiters.front() {
-            if waiter.reply.is_closed() {
-                self.waiters.pop_front();
-                continue;
-            }
-            let lease_ms = waiter.lease_ms.unwrap_or(self.queue.settings.lease_ms);
-            let PendingReceive { max_records, max_bytes, in_order, .. } = *waiter;
-            let deliveries = self
-                .lease_records(LeaseRequestOptions { max_records, max_bytes, lease_ms, in_order }, now_ms);
-            if deliveries.is_empty() {
-                break;
-            }
-            if let Some(waiter) = self.waiters.pop_front() {
-                self.ops.push(Box::pin(deliver(deliveries, waiter.max_bytes, waiter.reply)));
-            }
-        }
         let is_ready = |partition: &QueuePartitionLeaderState| {
             !partition.replica.is_restoring()
                 && partition.dispatcher.as_ref().is_some_and(Dispatcher::is_ready)
         };
+        // Share consumers that do not read the ready partitions keep their place in the order.
+        let mut skipped = Vec::new();
+        while self.partitions.values().any(is_ready)
+            && let Some(waiter) = self.waiters.pop_front()
+        {
+            if waiter.reply.is_closed() {
+                continue;
+            }
+            let deliveries = self.lease_records(&waiter, now_ms);
+            if deliveries.is_empty() {
+                skipped.push(waiter);
+            } else {
+                self.ops.push(Box::pin(deliver(deliveries, waiter.max_bytes, waiter.reply)));
+            }
+        }
+        skipped.into_iter().rev().for_each(|waiter| self.waiters.push_front(waiter));
+        while self.waiters.front().is_some_and(|waiter| waiter.reply.is_closed()) {
+            self.waiters.pop_front();
+        }
         if !self.ready_watchers.is_empty() && self.partitions.values().any(is_ready) {
             // A send fails only if the watcher has disconnected, which is harmless.
             self.ready_watchers.drain(..).for_each(|watcher| _ = watcher.send(()));
         }
     }
 
-    fn lease_records(&mut self, options: LeaseRequestOptions, now_ms: i64) -> Vec<PendingLeasedDelivery> {
-        let LeaseRequestOptions { max_records, max_bytes, .. } = options;
+    fn lease_records(&mut self, waiter: &PendingReceive, now_ms: i64) -> Vec<PendingLeasedDelivery> {
+        let PendingReceive { mut max_records, max_bytes, in_order, .. } = *waiter;
+        let lease_ms = waiter.lease_ms.unwrap_or(self.queue.settings.lease_ms);
         let level = self.api.access.deps().metadata.image().feature_level;
         let count = self.partitions.len().max(1);
         self.rotation = (self.rotation + 1) % count;
@@ -619,6 +634,7 @@ impl QueueTask {
             .skip(rotation)
             .chain(self.partitions.keys().take(rotation))
             .copied()
+            .filter(|id| waiter.reads(id))
             .collect();
         for id in order {
             if records >= max_records || total_bytes >= max_bytes {
@@ -633,16 +649,28 @@ impl QueueTask {
             else {
                 continue;
             };
+            let mut limit = max_records - records;
+            if waiter.share_partitions.is_some() {
+                limit = dispatcher.ready_before_last_attempt(limit, now_ms);
+            }
+            let is_alone = limit == 0;
+            if is_alone && records > 0 {
+                continue;
+            }
             let remaining = LeaseRequestOptions {
-                max_records: max_records - records,
+                max_records: limit.max(1),
                 max_bytes: max_bytes - total_bytes,
-                ..options
+                lease_ms,
+                in_order,
             };
             let leased = dispatcher.lease_records(remaining, now_ms);
             partition.replica.last_lease.fetch_max(dispatcher.last_lease(), Ordering::Relaxed);
             partition.dead_letters.extend(dispatcher.take_dead_letters());
             if leased.is_empty() {
                 continue;
+            }
+            if is_alone {
+                max_records = 1;
             }
             records += leased.len();
             total_bytes += leased.iter().map(|record| record.bytes).sum::<usize>();

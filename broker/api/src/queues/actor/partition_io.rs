@@ -214,8 +214,16 @@ pub(crate) fn flush_outbox(
     }));
 }
 
-/// Starts writing pending dead letters. If the queue has no dead-letter topic, the records are acknowledged
-/// instead.
+/// Acknowledges the pending dead letters of a queue that has no dead-letter topic. Returns their number.
+pub(crate) fn discard_dead_letters(partition: &mut QueuePartitionLeaderState) -> u64 {
+    let count = partition.dead_letters.len() as u64;
+    for dead in partition.dead_letters.drain(..) {
+        partition.outbox.acked.add(dead.offset, dead.offset + 1);
+    }
+    count
+}
+
+/// Starts writing pending dead letters.
 pub(crate) fn write_dead_letters(
     partition: &mut QueuePartitionLeaderState,
     queue: &Arc<QueueDefinition>,
@@ -227,11 +235,6 @@ pub(crate) fn write_dead_letters(
         return;
     }
     partition.dlq_backoff_until = None;
-    if queue.settings.dead_letters.is_none() {
-        for dead in partition.dead_letters.drain(..) {
-            partition.outbox.acked.add(dead.offset, dead.offset + 1);
-        }
-    }
     if partition.in_flight.dead_lettering || partition.dead_letters.is_empty() {
         return;
     }

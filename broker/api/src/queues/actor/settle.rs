@@ -71,12 +71,12 @@ pub(crate) fn apply_settlement(
                 Err(lease_error(lease, LeaseError::Expired))
             });
         }
-        RequestedSettlement::Rejected(_) if settings.dead_letters.is_none() => {
+        RequestedSettlement::Rejected(_) if settings.dead_letters.is_none() && !settings.discard => {
             return SettlementWriteStatus::Finished(Err(ApiError::new(
                 ErrorCode::NoDeadLetterTopic,
                 "cannot reject the record: the queue has no dead-letter topic",
             )
-            .hint("acknowledge the record instead, or set a dead-letter topic for the queue")));
+            .hint("acknowledge the record instead, or set a dead-letter topic or discard for the queue")));
         }
         // The dispatcher has not read the record yet. The worker received it from an earlier leader, and it
         // will be redelivered.

@@ -8,7 +8,8 @@ use super::settings_and_seek::settings_to_proto;
 /// Converts a queue description. Signing secrets are included only in the response to the request that
 /// created them.
 pub(crate) fn description_to_proto(description: QueueDescription) -> pb::QueueDescription {
-    let QueueDescription { queue, new_secrets, partitions, endpoint, dead_letter_count: dead } = description;
+    let QueueDescription { queue, new_secrets, partitions, endpoint, dead_letter_count: dead, .. } =
+        description;
     let settings = &queue.settings;
     let paused = settings.paused.as_ref();
     let statuses: Vec<QueuePartitionStatus> =
@@ -104,6 +105,7 @@ mod tests {
             partitions: vec![partition_with(2, 70), partition_with(3, 50)],
             endpoint: None,
             dead_letter_count: 0,
+            members: Vec::new(),
         };
         let response = description_to_proto(description(true));
         assert_eq!(response.secrets, ["whsec_new"]);

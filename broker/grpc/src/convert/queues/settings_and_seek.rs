@@ -11,6 +11,7 @@ use wire::api_error::ApiError;
 use wire::ids::Offset;
 use wire::pb;
 use wire::pb::seek_queue_request::To;
+use wire::topic_name::DISCARD_DEAD_LETTERS;
 
 use super::super::invalid;
 
@@ -24,6 +25,7 @@ pub(crate) fn put_request(
 }
 
 fn update_from_proto(settings: pb::QueueSettings) -> QueueSettingsUpdate {
+    let discards = settings.dead_letters.as_deref() == Some(DISCARD_DEAD_LETTERS);
     QueueSettingsUpdate {
         topics: settings.topics,
         mode: settings.mode,
@@ -33,7 +35,8 @@ fn update_from_proto(settings: pb::QueueSettings) -> QueueSettingsUpdate {
         initial_backoff: settings.backoff_first_ms.map(Duration::from_millis),
         max_backoff: settings.backoff_most_ms.map(Duration::from_millis),
         ttl: settings.ttl_ms.map(Duration::from_millis),
-        dead_letters: settings.dead_letters,
+        dead_letters: settings.dead_letters.filter(|_| !discards),
+        discard: discards.then_some(true),
         filter: settings.filter,
         push: settings.push.map(push_update_from_proto),
     }
@@ -64,6 +67,7 @@ pub(crate) fn settings_to_proto(settings: &QueueSettings) -> pb::QueueSettings {
         QueueStartPosition::Earliest => "earliest",
         QueueStartPosition::Latest => "latest",
     };
+    let without_topic = if settings.discard { DISCARD_DEAD_LETTERS } else { "" };
     pb::QueueSettings {
         topics: topics.chain(settings.topics.patterns.iter().map(ToString::to_string)).collect(),
         mode: Some(settings.mode.name().to_owned()),
@@ -73,7 +77,7 @@ pub(crate) fn settings_to_proto(settings: &QueueSettings) -> pb::QueueSettings {
         backoff_first_ms: Some(settings.backoff.first_ms),
         backoff_most_ms: Some(settings.backoff.max_ms),
         ttl_ms: Some(settings.ttl_ms.unwrap_or(0)),
-        dead_letters: Some(settings.dead_letters.clone().unwrap_or_default()),
+        dead_letters: Some(settings.dead_letters.as_deref().unwrap_or(without_topic).to_owned()),
         filter: Some(settings.filter.clone().unwrap_or_default()),
         push: settings.push.as_ref().map(push_to_proto),
     }

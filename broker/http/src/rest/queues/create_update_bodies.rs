@@ -38,6 +38,11 @@ macro_rules! settings {
             #[serde(default, deserialize_with = "given")]
             #[schemars(with = "Option<String>")]
             dead_letters: Option<Option<String>>,
+            /// Discard the records that would otherwise be dead-lettered (default: false). This and
+            /// `dead_letters` replace each other.
+            #[serde(default, deserialize_with = "given")]
+            #[schemars(with = "Option<bool>")]
+            discard: Option<Option<bool>>,
             /// Deliver only records that match this filter, such as `key = 7 and header.type ~ "order-*"`.
             #[serde(default, deserialize_with = "given")]
             #[schemars(with = "Option<String>")]
@@ -67,6 +72,7 @@ macro_rules! settings {
                     max_backoff: backoff.and_then(|range| range.max),
                     ttl: self.ttl.take().map(|ttl| ttl.unwrap_or_default().0),
                     dead_letters: self.dead_letters.take().map(Option::unwrap_or_default),
+                    discard: self.discard.take().map(Option::unwrap_or_default),
                     filter: self.filter.take().map(Option::unwrap_or_default),
                     ..QueueSettingsUpdate::default()
                 }

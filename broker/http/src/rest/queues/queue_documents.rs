@@ -1,6 +1,6 @@
 //! The response types that describe a queue: its settings, backlog and per-partition status.
 
-use api::{QueueDescription, QueuePartitionDescription, QueueSettings};
+use api::{QueueDescription, QueueMember, QueuePartitionDescription, QueueSettings};
 
 use super::webhook_status_documents::WebhookEndpointDocument;
 use crate::problem_json::{HttpProblem, ProblemDocument};
@@ -46,6 +46,9 @@ document! {
         pub(crate) endpoint: Option<WebhookEndpointDocument> = push.map(|push| (push, found.endpoint.as_ref()).into()),
         /// The status of each partition. Empty in list responses and in responses to changes.
         partitions: Vec<QueuePartitionDocument> = partitions,
+        /// The Kafka share consumers of the queue. Other workers are not members. Empty in responses to
+        /// changes.
+        members: Vec<QueueMemberDocument> = found.members.iter().map(QueueMemberDocument::from).collect(),
         /// The secret that signs requests to the endpoint. It is returned only once, in the response that
         /// creates it.
         #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -83,8 +86,25 @@ document! {
         ttl_ms: Option<u64> = settings.ttl_ms,
         /// The dead-letter topic.
         dead_letter_topic: Option<String> = settings.dead_letters.clone(),
+        /// True if records are discarded instead of being dead-lettered.
+        discard: bool = settings.discard,
         /// Only records that match this filter are delivered.
         filter: Option<String> = settings.filter.clone(),
+    }
+}
+
+document! {
+    /// A Kafka share consumer.
+    #[schemars(rename = "QueueMember")]
+    struct QueueMemberDocument from member: &QueueMember {
+        /// The member ID.
+        member_id: String = member.id.clone(),
+        /// The client ID.
+        client_id: String = member.client_id.clone(),
+        /// The IP address that the member connects from.
+        host: String = member.host.clone(),
+        /// The topics that the member subscribes to.
+        topics: Vec<String> = member.topics.clone(),
     }
 }
 
@@ -170,6 +190,7 @@ mod tests {
             partitions: Vec::new(),
             endpoint: None,
             dead_letter_count: 0,
+            members: Vec::new(),
         }
     }
 

@@ -1,0 +1,282 @@
+//! Creates and changes the queue of a share group: its topics, settings and start offsets.
+
+use std::sync::Arc;
+
+use engine::group::{GroupError, SUBSCRIPTIONS_MAX};
+use engine::metadata::feature_level;
+use engine::metadata::image::MetadataImage;
+use engine::queue::{QueueDefinition, QueueId, QueueSettings};
+use engine::security::{AclOperation, ResourceKind};
+use futures::future::BoxFuture;
+use tokio::time::Instant;
+use wire::api_error::ApiError;
+use wire::error_code::ErrorCode;
+use wire::ids::{Offset, TopicPartition};
+
+use crate::groups::resolve_partition;
+use crate::queues::admin::INIT_TIMEOUT;
+use crate::queues::request_response_types::PutQueueRequest;
+use crate::queues::{QueueLayer, validate_settings, validate_target_topics};
+use crate::{Operation, RequestContext, ResetTarget, count};
+
+/// Number of attempts to change a queue that other requests change at the same time.
+const MAX_CHANGE_ATTEMPTS: usize = 5;
+
+/// Edits the settings of a queue. Called again for each attempt.
+type SettingsEdit<'a> = dyn Fn(&MetadataImage, &mut QueueSettings) -> Result<(), ApiError> + Sync + 'a;
+
+impl QueueLayer {
+    /// Returns the settings of a share group, or the defaults if there is no such share group.
+    ///
+    /// # Errors
+    /// `InvalidGroupId`, `NotSupported`.
+    pub fn describe_share_group_config(
+        &self,
+        context: &RequestContext,
+        group: String,
+    ) -> BoxFuture<'_, Result<QueueSettings, ApiError>> {
+        let admitted = self.access.admit(context, Operation::DescribeShareGroupConfig, &[&group]);
+        let deadline = context.deadline;
+        self.access.run_admitted(admitted, async move {
+            match self.find_share_queue(&group, deadline).await {
+                Err(error) if matches!(error.code, ErrorCode::UnknownGroup | ErrorCode::GroupModeDiffers) => {
+                    Ok(QueueSettings::share_group_defaults())
+                }
+                found => found.map(|queue| queue.settings.clone()),
+            }
+        })
+    }
+
+    /// Changes the settings of a share group, and creates its queue if necessary. A new start position
+    /// applies only to the topics that the queue gains later.
+    ///
+    /// # Errors
+    /// Same as [`QueueLayer::update_queue`].
+    pub fn alter_share_group_config(
+        &self,
+        context: &RequestContext,
+        request: PutQueueRequest,
+    ) -> BoxFuture<'_, Result<(), ApiError>> {
+        let admitted = self.access.admit(context, Operation::AlterShareGroupConfig, &[&request.name]);
+        let context = context.clone();
+        self.access.run_admitted(admitted, async move {
+            let PutQueueRequest { name, mut update, dry_run } = request;
+            let start =
+                update.start.take().map(|text| validate_settings::start_position(&text)).transpose()?;
+            let edit = |image: &MetadataImage, settings: &mut QueueSettings| {
+                let previous_dlq = settings.dead_letters.clone();
+                *settings = validate_settings::apply_update(image, settings.clone(), update.clone(), false)?;
+                settings.start = start.unwrap_or(settings.start);
+                // A new dead-letter topic exposes the records to the readers of that topic.
+                if settings.dead_letters.is_some() && settings.dead_letters != previous_dlq {
+                    self.authorize_settings(&context, image, &name, settings)?;
+                }
+                Ok(())
+            };
+            self.change_share_queue(&name, dry_run, context.deadline, &edit).await.map(drop)
+        })
+    }
+
+    /// Sets the start offsets of a share group without members, and creates its queue if necessary. Returns
+    /// one result per partition, in order.
+    ///
+    /// # Errors
+    /// `GroupNotEmpty`, `GroupModeDiffers`.
+    pub fn alter_share_group_offsets(
+        &self,
+        context: &RequestContext,
+        group: String,
+        offsets: Vec<(TopicPartition, Offset)>,
+    ) -> BoxFuture<'_, Result<Vec<Result<(), ApiError>>, ApiError>> {
+        let admitted = self.access.admit(context, Operation::AlterShareGroupOffsets, &[&group]);
+        let (deadline, context) = (context.deadline, context.clone());
+        self.access.run_admitted(admitted, async move {
+            match self.find_share_queue(&group, deadline).await {
+                Ok(queue) => {
+                    // Workers cannot seek a queue that an operator created.
+                    if !queue.settings.auto_created {
+                        let alter = (AclOperation::Alter, ResourceKind::Group);
+                        self.access.check_permission(&context, alter, &[&group])?;
+                    }
+                    self.require_no_members(&queue, deadline).await?;
+                }
+                Err(error) if error.code == ErrorCode::UnknownGroup => {}
+                Err(error) => return Err(error),
+            }
+            let image = self.access.deps().metadata.image();
+            let (mut results, mut topics) = (Vec::new(), Vec::new());
+            for (tp, _) in &offsets {
+                let authorized = self.access.authorize(&context, Operation::Fetch, &tp.topic);
+                let checked = authorized.and_then(|()| resolve_partition(&image, tp).map(drop));
+                topics.extend(checked.is_ok().then(|| tp.topic.clone()));
+                results.push(checked);
+            }
+            let queue = self
+                .change_share_queue(&group, false, deadline, &|image, settings| {
+                    add_topics(image, settings, &topics)
+                })
+                .await?;
+            let mut targets = Vec::new();
+            for ((tp, offset), result) in offsets.into_iter().zip(&mut results) {
+                if result.is_ok() && queue.settings.topics.covers(&tp.topic) {
+                    targets.push((tp, ResetTarget::Offset(offset)));
+                } else if result.is_ok() {
+                    *result = Err(topic_not_read(&group, &tp.topic));
+                }
+            }
+            let seeks = self.seek_partitions(&queue, targets, false, deadline).await;
+            for (result, seek) in results.iter_mut().filter(|result| result.is_ok()).zip(seeks) {
+                *result = seek.result.map(drop);
+            }
+            Ok(results)
+        })
+    }
+
+    /// Removes topics from a share group without members, which deletes its acknowledgement state in them.
+    /// Returns one result per topic, in order.
+    ///
+    /// # Errors
+    /// `UnknownGroup`, `GroupNotEmpty`; `InvalidRequest` if an operator's queue would have no topics left.
+    pub fn delete_share_group_offsets(
+        &self,
+        context: &RequestContext,
+        group: String,
+        topics: Vec<String>,
+    ) -> BoxFuture<'_, Result<Vec<Result<(), ApiError>>, ApiError>> {
+        let admitted = self.access.admit(context, Operation::DeleteShareGroupOffsets, &[&group]);
+        let (deadline, context) = (context.deadline, context.clone());
+        self.access.run_admitted(admitted, async move {
+            let queue = self.find_share_queue(&group, deadline).await?;
+            self.require_no_members(&queue, deadline).await?;
+            let check = |topic: &String| {
+                self.access.authorize(&context, Operation::Fetch, topic)?;
+                if queue.settings.topics.patterns.iter().any(|pattern| pattern.matches(topic)) {
+                    let message = format!("queue {group:?} reads topic {topic:?} through a pattern");
+                    return Err(
+                        ApiError::new(ErrorCode::InvalidRequest, message).hint("change the queue's topics")
+                    );
+                }
+                if queue.settings.topics.covers(topic) { Ok(()) } else { Err(topic_not_read(&group, topic)) }
+            };
+            let results: Vec<Result<(), ApiError>> = topics.iter().map(check).collect();
+            let edit = |_: &MetadataImage, settings: &mut QueueSettings| {
+                for (topic, _) in topics.iter().zip(&results).filter(|(_, result)| result.is_ok()) {
+                    settings.topics.topics.remove(topic);
+                }
+                validate_settings::check_has_topics(settings)
+            };
+            self.change_share_queue(&group, false, deadline, &edit).await?;
+            Ok(results)
+        })
+    }
+
+    /// Fails if the queue has share consumers.
+    pub(crate) async fn require_no_members(
+        &self,
+        queue: &QueueDefinition,
+        deadline: Instant,
+    ) -> Result<(), ApiError> {
+        match count(self.queue_members(queue, deadline).await?.len()) {
+            0 => Ok(()),
+            members => Err(GroupError::NotEmpty { members }.into()),
+        }
+    }
+
+    pub(super) async fn require_share_groups(&self, deadline: Instant) -> Result<(), ApiError> {
+        let unsupported = "the cluster does not support Kafka share groups yet";
+        self.access.require_feature_level(feature_level::SHARE_GROUPS, unsupported, deadline).await
+    }
+
+    /// Looks up the queue of a share group. A push subscription is not a share group.
+    pub(super) async fn find_share_queue(
+        &self,
+        name: &str,
+        deadline: Instant,
+    ) -> Result<Arc<QueueDefinition>, ApiError> {
+        self.require_share_groups(deadline).await?;
+        let queue = self.find_user_queue(name, deadline).await?;
+        if queue.settings.push.is_some() {
+            let message = format!("group {name:?} is a subscription, not a share group");
+            return Err(ApiError::new(ErrorCode::GroupModeDiffers, message));
+        }
+        Ok(queue)
+    }
+
+    /// Applies `edit` to the queue of a share group, or to the defaults if the queue does not exist yet.
+    /// Proposes nothing if the settings stay the same.
+    pub(super) async fn change_share_queue(
+        &self,
+        name: &str,
+        dry_run: bool,
+        deadline: Instant,
+        edit: &SettingsEdit<'_>,
+    ) -> Result<Arc<QueueDefinition>, ApiError> {
+        let mut attempts = 0;
+        loop {
+            let mut queue = match self.find_share_queue(name, deadline).await {
+                Ok(current) => QueueDefinition::clone(&current),
+                Err(error) if error.code == ErrorCode::UnknownGroup => QueueDefinition {
+                    id: QueueId(self.access.deps().env.random.uuid()),
+                    name: validate_settings::new_queue_name(name)?,
+                    version: 0,
+                    created_ms: self.access.now_ms(),
+                    settings: QueueSettings::share_group_defaults(),
+                },
+                Err(error) => return Err(error),
+            };
+            let (image, previous) = (self.access.deps().metadata.image(), queue.settings.clone());
+            edit(&image, &mut queue.settings)?;
+            if queue.version > 0 && queue.settings == previous {
+                return Ok(Arc::new(queue));
+            }
+            validate_target_topics::check_targets(&image, name, &queue.settings)?;
+            if dry_run {
+                return Ok(Arc::new(queue));
+            }
+            queue.version += 1;
+            attempts += 1;
+            let is_race =
+                |error: &ApiError| matches!(error.code, ErrorCode::Conflict | ErrorCode::GroupModeDiffers);
+            match self.put_queue(queue, deadline).await {
+                Ok(queue) => {
+                    self.wait_until_initialized(&queue, deadline.min(Instant::now() + INIT_TIMEOUT)).await;
+                    return Ok(queue);
+                }
+                Err(error) if is_race(&error) && attempts < MAX_CHANGE_ATTEMPTS => {
+                    // If the refresh fails, the next attempt reports the error.
+                    drop(self.access.deps().metadata.refresh(deadline).await);
+                }
+                Err(error) => return Err(error),
+            }
+        }
+    }
+}
+
+/// Adds topics to an automatically created queue. Any other queue keeps the topics that its operator chose.
+pub(super) fn add_topics(
+    image: &MetadataImage,
+    settings: &mut QueueSettings,
+    topics: &[String],
+) -> Result<(), ApiError> {
+    if !settings.auto_created || topics.iter().all(|name| settings.topics.covers(name)) {
+        return Ok(());
+    }
+    for name in topics {
+        if !settings.topics.covers(name) {
+            settings.topics.topics.insert(name.clone());
+            // The start position applies to the existing partitions, even if they are newer than the queue.
+            let partitions = image.topic(name).into_iter().flat_map(|topic| &topic.partitions);
+            settings.next_group =
+                partitions.map(|partition| partition.group.0 + 1).fold(settings.next_group, u64::max);
+        }
+    }
+    if settings.topics.len() > SUBSCRIPTIONS_MAX {
+        let message = format!("a share group can read at most {SUBSCRIPTIONS_MAX} topics");
+        return Err(ApiError::new(ErrorCode::GroupLimit, message));
+    }
+    validate_settings::check_dlq_topic(image, settings)
+}
+
+fn topic_not_read(group: &str, topic: &str) -> ApiError {
+    ApiError::new(ErrorCode::UnknownTopic, format!("queue {group:?} does not read topic {topic:?}"))
+}

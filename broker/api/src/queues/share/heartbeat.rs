@@ -1,0 +1,215 @@
+//! Share group membership: heartbeats, and listing the members and the groups.
+
+use engine::group::SUBSCRIPTIONS_MAX;
+use engine::metadata::feature_level;
+use engine::metadata::image::MetadataImage;
+use engine::queue::QueueDefinition;
+use engine::security::ResourceKind;
+use futures::future::BoxFuture;
+use tokio::time::Instant;
+use wire::api_error::ApiError;
+use wire::error_code::ErrorCode;
+use wire::ids::GroupId;
+use wire::topic_name;
+
+use crate::groups::validate_name;
+use crate::queues::QueueLayer;
+use crate::queues::share::admin::add_topics;
+use crate::queues::share::member_table::{AssignedTopic, QueueMember};
+use crate::{Operation, RequestContext};
+
+/// The member epoch that signals leaving the group.
+const LEAVE_EPOCH: i32 = -1;
+
+/// A `ShareGroupHeartbeat` request. Fields that are `None` are unchanged since the previous heartbeat.
+#[derive(Debug, Clone, Default)]
+pub struct ShareHeartbeatRequest {
+    /// The group ID.
+    pub group: String,
+    /// The member ID chosen by the client.
+    pub member: String,
+    /// The member's current epoch. 0 joins the group and −1 leaves it.
+    pub epoch: i32,
+    /// The member's rack.
+    pub rack: Option<String>,
+    /// The names of the subscribed topics.
+    pub topics: Option<Vec<String>>,
+}
+
+/// A member of a share group, with its assignment.
+#[derive(Debug, Clone, Default)]
+pub struct ShareGroupMember {
+    /// The member.
+    pub member: QueueMember,
+    /// The subscribed topics that exist and that the queue reads.
+    pub assignment: Vec<AssignedTopic>,
+}
+
+impl QueueLayer {
+    /// Adds, keeps or removes a member of a share group, and creates the group's queue if necessary.
+    ///
+    /// # Errors
+    /// `UnknownMember` or `FencedMemberEpoch`, after which the member must rejoin; `GroupModeDiffers`,
+    /// `GroupLimit`, `InvalidRequest`; `NotCoordinator`.
+    pub fn share_group_heartbeat(
+        &self,
+        context: &RequestContext,
+        request: ShareHeartbeatRequest,
+    ) -> BoxFuture<'_, Result<ShareGroupMember, ApiError>> {
+        let admitted = self.access.admit(context, Operation::HeartbeatShareGroup, &[&request.group]);
+        let context = context.clone();
+        self.access.run_admitted(admitted, async move {
+            self.require_share_groups(context.deadline).await?;
+            if self.groups.coordinator() != Some(self.access.broker_id) {
+                let message = "this broker is not the group coordinator";
+                return Err(ApiError::new(ErrorCode::NotCoordinator, message));
+            }
+            let group = request.group.clone();
+            if request.epoch == LEAVE_EPOCH {
+                self.registry.share_members().remove(&group, &request.member);
+                let member = QueueMember { id: request.member, epoch: LEAVE_EPOCH, ..QueueMember::default() };
+                return Ok(ShareGroupMember { member, assignment: Vec::new() });
+            }
+            let known = self.registry.share_members().member(&group, &request.member).cloned();
+            let member = requested_member(&context, request, known)?;
+            self.access.authorize_topics_and_patterns(
+                &context,
+                member.topics.iter().map(String::as_str),
+                [],
+            )?;
+            let queue = self
+                .change_share_queue(&group, false, context.deadline, &|image, settings| {
+                    add_topics(image, settings, &member.topics)
+                })
+                .await?;
+            let assignment = assign(&self.access.deps().metadata.image(), &queue, &member);
+            let epoch =
+                self.registry.share_members().renew(&group, member.clone(), &assignment, Instant::now())?;
+            Ok(ShareGroupMember { member: QueueMember { epoch, ..member }, assignment })
+        })
+    }
+
+    /// Lists the members of a share group. Any broker can serve this request.
+    ///
+    /// # Errors
+    /// `UnknownGroup`, `GroupModeDiffers`; `NoCoordinator`.
+    pub fn list_queue_members(
+        &self,
+        context: &RequestContext,
+        name: String,
+    ) -> BoxFuture<'_, Result<Vec<ShareGroupMember>, ApiError>> {
+        let deadline = context.deadline;
+        self.access.run_admitted(
+            self.access.admit(context, Operation::ListQueueMembers, &[&name]),
+            async move {
+                let queue = self.find_share_queue(&name, deadline).await?;
+                let members = self.queue_members(&queue, deadline).await?;
+                let image = self.access.deps().metadata.image();
+                let with_assignment = |member: QueueMember| ShareGroupMember {
+                    assignment: assign(&image, &queue, &member),
+                    member,
+                };
+                Ok(members.into_iter().map(with_assignment).collect())
+            },
+        )
+    }
+
+    /// Lists the share groups that the caller may describe, each with its number of members. Only the group
+    /// coordinator returns any.
+    ///
+    /// # Errors
+    /// Only the errors common to all requests.
+    pub fn list_share_groups(&self, context: &RequestContext) -> Result<Vec<(GroupId, usize)>, ApiError> {
+        self.access.admit(context, Operation::ListShareGroups, &[])?;
+        if !self.supports_share_groups() || self.groups.coordinator() != Some(self.access.broker_id) {
+            return Ok(Vec::new());
+        }
+        let image = self.access.deps().metadata.image();
+        let listed = image.queues.values().filter(|queue| {
+            queue.settings.push.is_none()
+                && self.access.may_describe(context, ResourceKind::Group, &queue.name.0)
+        });
+        let size = |name: &GroupId| self.registry.share_members().members(&name.0).count();
+        Ok(listed.map(|queue| (queue.name.clone(), size(&queue.name))).collect())
+    }
+
+    /// True if the cluster's feature level supports share groups.
+    #[must_use]
+    pub fn supports_share_groups(&self) -> bool {
+        self.access.deps().metadata.image().feature_level >= feature_level::SHARE_GROUPS
+    }
+
+    /// True if the local metadata has a share group with this name.
+    #[must_use]
+    pub fn is_share_group(&self, name: &str) -> bool {
+        let image = self.access.deps().metadata.image();
+        let queue = image.queues.get(&GroupId(name.to_owned()));
+        self.supports_share_groups() && queue.is_some_and(|queue| queue.settings.push.is_none())
+    }
+
+    /// The members of a queue, according to the group coordinator.
+    pub(crate) async fn queue_members(
+        &self,
+        queue: &QueueDefinition,
+        deadline: Instant,
+    ) -> Result<Vec<QueueMember>, ApiError> {
+        if queue.settings.push.is_some() || !self.supports_share_groups() {
+            return Ok(Vec::new());
+        }
+        match self.access.controller() {
+            None => {
+                Err(ApiError::new(ErrorCode::NoCoordinator, "no group coordinator is currently available"))
+            }
+            Some(broker) if broker == self.access.broker_id => Ok(self.queue_members_local(&queue.name.0)),
+            Some(broker) => self.queue_members_remote(broker, &queue.name.0, deadline).await,
+        }
+    }
+
+    pub(crate) fn queue_members_local(&self, name: &str) -> Vec<QueueMember> {
+        self.registry.share_members().members(name).cloned().collect()
+    }
+}
+
+/// Validates a heartbeat, and fills in the fields that it omits from the `known` member.
+fn requested_member(
+    context: &RequestContext,
+    request: ShareHeartbeatRequest,
+    known: Option<QueueMember>,
+) -> Result<QueueMember, ApiError> {
+    let invalid = |message: &str| Err(ApiError::new(ErrorCode::InvalidRequest, message));
+    if request.member.is_empty() || request.epoch < 0 {
+        return invalid("a heartbeat needs a member ID and a member epoch of at least -1");
+    }
+    if request.epoch == 0 && request.topics.as_ref().is_none_or(Vec::is_empty) {
+        return invalid("the first heartbeat of a member must list its topics");
+    }
+    let (known_topics, known_rack) = known.map(|known| (known.topics, known.rack)).unzip();
+    let unknown = || ApiError::new(ErrorCode::UnknownMember, "the group has no member with this ID");
+    let mut topics = request.topics.or(known_topics).ok_or_else(unknown)?;
+    topics.sort_unstable();
+    topics.dedup();
+    if topics.len() > SUBSCRIPTIONS_MAX {
+        return invalid(&format!("a member can subscribe to at most {SUBSCRIPTIONS_MAX} topics"));
+    }
+    topics.iter().try_for_each(|name| topic_name::validate(name))?;
+    Ok(QueueMember {
+        id: validate_name("member ID", request.member)?,
+        client_id: context.client_id.to_string(),
+        host: context.host.map(|host| host.to_string()).unwrap_or_default(),
+        rack: validate_name("rack", request.rack.or(known_rack).unwrap_or_default())?,
+        epoch: request.epoch,
+        topics,
+    })
+}
+
+fn assign(image: &MetadataImage, queue: &QueueDefinition, member: &QueueMember) -> Vec<AssignedTopic> {
+    let names = member.topics.iter().filter(|name| queue.settings.topics.covers(name));
+    let topics = names.filter_map(|name| image.topic(name));
+    topics
+        .map(|topic| AssignedTopic {
+            id: topic.id,
+            name: topic.name.clone(),
+            partitions: topic.partitions.len(),
+        })
+        .collect()
+}

@@ -1,0 +1,97 @@
+//! `ShareGroupDescribe`: describes the members of share groups.
+
+use api::{AssignedTopic, ShareGroupMember};
+use uuid::Uuid;
+
+use crate::error_code_mapping;
+use crate::request_context::{KafkaRequestContext, deduplicate, run_concurrently};
+
+messages! {
+    struct Request {
+        group_ids: Vec<String> = ..;
+        include_authorized_operations: bool = ..;
+    }
+
+    struct Response {
+        throttle_time_ms: i32 = ..;
+        groups: Vec<DescribedGroup> = ..;
+    }
+
+    struct DescribedGroup {
+        error_code: i16 = ..;
+        error_message: Option<String> = ..;
+        group_id: String = ..;
+        group_state: String = ..;
+        group_epoch: i32 = ..;
+        assignment_epoch: i32 = ..;
+        assignor_name: String = ..;
+        members: Vec<Member> = ..;
+        authorized_operations: i32 = .. => i32::MIN;
+    }
+
+    struct Member {
+        member_id: String = ..;
+        rack_id: Option<String> = ..;
+        member_epoch: i32 = ..;
+        client_id: String = ..;
+        client_host: String = ..;
+        subscribed_topic_names: Vec<String> = ..;
+        assignment: Assignment = ..;
+    }
+
+    struct Assignment {
+        topic_partitions: Vec<TopicPartitions> = ..;
+    }
+
+    struct TopicPartitions {
+        topic_id: Uuid = ..;
+        topic_name: String = ..;
+        partitions: Vec<i32> = ..;
+    }
+}
+
+pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Response {
+    let groups = deduplicate(request.group_ids).into_iter().map(async |group_id: String| {
+        match call.api.queues.list_queue_members(&call.context, group_id.clone()).await {
+            Ok(members) => {
+                let epoch = members.iter().map(|entry| entry.member.epoch).max().unwrap_or_default();
+                DescribedGroup {
+                    group_id,
+                    group_state: group_state(members.len()).to_owned(),
+                    group_epoch: epoch,
+                    assignment_epoch: epoch,
+                    assignor_name: "simple".to_owned(),
+                    members: members.into_iter().map(describe_member).collect(),
+                    ..Default::default()
+                }
+            }
+            Err(error) => {
+                let (error_code, error_message) = error_code_mapping::share_group_error(&error);
+                DescribedGroup { group_id, error_code, error_message, ..Default::default() }
+            }
+        }
+    });
+    Response { groups: run_concurrently(groups).await, ..Default::default() }
+}
+
+/// The state of a share group with this many members. Share groups never rebalance.
+pub(super) fn group_state(members: usize) -> &'static str {
+    if members == 0 { "Empty" } else { "Stable" }
+}
+
+fn describe_member(ShareGroupMember { member, assignment }: ShareGroupMember) -> Member {
+    let to_partitions = |topic: AssignedTopic| TopicPartitions {
+        topic_id: topic.id.0,
+        topic_name: topic.name,
+        partitions: (0..).take(topic.partitions).collect(),
+    };
+    Member {
+        member_id: member.id,
+        rack_id: Some(member.rack).filter(|rack| !rack.is_empty()),
+        member_epoch: member.epoch,
+        client_id: member.client_id,
+        client_host: format!("/{}", member.host),
+        subscribed_topic_names: member.topics,
+        assignment: Assignment { topic_partitions: assignment.into_iter().map(to_partitions).collect() },
+    }
+}
