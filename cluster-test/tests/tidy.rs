@@ -128,8 +128,12 @@ const ALLOWED_API_IMPORTS: &[(&str, &[&str])] = &[
     ("records", &["schemas", "routing", "access", "metrics"]),
     ("groups", &["records", "schemas", "routing", "access", "metrics"]),
     ("queues", &["groups", "records", "schemas", "routing", "access", "metrics"]),
+    ("mirrors", &["queues", "records", "routing", "access"]),
     ("produce", &["queues", "groups", "records", "schemas", "routing", "access", "metrics"]),
-    ("cluster", &["produce", "queues", "groups", "records", "schemas", "routing", "access", "metrics"]),
+    (
+        "cluster",
+        &["mirrors", "produce", "queues", "groups", "records", "schemas", "routing", "access", "metrics"],
+    ),
 ];
 
 /// Third-party crates that may only be used in certain places, as (crate name, allowed path prefixes).

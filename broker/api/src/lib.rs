@@ -19,8 +19,8 @@
 //!
 //! # Layers
 //! Each layer holds the layers below it in named fields: [`AccessLayer`], [`RoutingLayer`], [`SchemaLayer`],
-//! [`RecordsLayer`], [`ConsumerGroupLayer`], [`QueueLayer`], [`ProduceHandler`] and [`Api`]. A call therefore shows
-//! which layer owns the method, as in `self.access.authorize(..)` or `api.queues.receive(..)`.
+//! [`RecordsLayer`], [`ConsumerGroupLayer`], [`QueueLayer`], [`MirrorLayer`], [`ProduceHandler`] and [`Api`]. A
+//! call therefore shows which layer owns the method, as in `self.access.authorize(..)` or `api.queues.receive(..)`.
 
 mod access;
 mod cluster;
@@ -28,6 +28,7 @@ mod duration;
 mod frontend;
 mod groups;
 mod metrics;
+mod mirrors;
 mod produce;
 mod queues;
 mod records;
@@ -91,6 +92,14 @@ pub use groups::{
     ResetPartitionSelection, ResetTarget, TransactionDescription,
 };
 pub use metrics::ApiMetrics;
+pub use mirrors::{
+    CopiedChunk, CopyCheckpoint, CreateMirrorRequest, Mirror, MirrorChange, MirrorId, MirrorLayer,
+    MirrorProgress, MirrorRegistry, MirrorRunner, MirrorSource, MirrorSpec, MirrorState, MirrorStatus,
+    MirrorTopic, MirrorTopicHealth, MirrorTopicState, MirrorTopicStatus, PartitionCopyState,
+    PartitionProgress, SEALED_PAUSE_REASON, SaslMechanism, SealToken, SealTopicsRequest, SourceCheck,
+    SourceCredentials, SourceDescription, SourceKind, SourceTopic, TopicMirrorState, TopicOrigin, TopicRole,
+    UpdateMirrorRequest, parse_source_addresses,
+};
 pub use produce::ProduceHandler;
 pub use queues::{
     AcknowledgeType, AcknowledgedRange, AcquiredBatch, AssignedTopic, QueueMember, ShareFetchRequest,

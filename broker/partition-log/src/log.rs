@@ -245,6 +245,16 @@ impl PartitionLog {
         Ok(true)
     }
 
+    /// Moves the start and the end of the log to `offset`, which must be beyond the end, as if records up to it
+    /// had been appended and deleted.
+    ///
+    /// # Errors
+    /// [`LogError::Failed`].
+    pub fn skip_to(&mut self, offset: Offset) -> Result<(), LogError> {
+        assert!(offset > self.next_offset(), "a log must not be truncated");
+        self.advance_start(offset, true)
+    }
+
     /// Advances the log start offset to `offset`, at most to the log end offset. A lower offset has no
     /// effect. New readers do not see segments that are entirely below it. Their files are deleted by a later
     /// flush, once no reader references them.

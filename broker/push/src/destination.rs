@@ -109,6 +109,8 @@ fn classify_write(write_result: &Result<(), ApiError>) -> DeliveryResult {
         }
         // A transient error, such as an unavailable leader, does not count against the record.
         _ if error.retriable() || !error.definite() => DeliveryResult::RetryLater(Some(TOPIC_RETRY_BACKOFF)),
+        // A read-only topic becomes writable when its mirror is promoted or its switchover is cancelled.
+        ErrorCode::TopicReadOnly => DeliveryResult::RetryLater(Some(TOPIC_RETRY_BACKOFF)),
         _ => DeliveryResult::Failed(format!("{error:#}")),
     }
 }

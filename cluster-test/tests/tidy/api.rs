@@ -62,6 +62,15 @@ const NON_REQUEST_METHODS: &[&str] = &[
     "check_credentials",
     "authorize_transactional_id",
     "level_with_transactions",
+    "set_runner",
+    "watch",
+    "is_controller",
+    "apply",
+    "create_copy",
+    "append_copy",
+    "local_partition",
+    "partition_states",
+    "last_schema_id",
 ];
 
 #[test]
@@ -96,6 +105,7 @@ const API_LAYERS: &[&str] = &[
     "RecordsLayer",
     "ConsumerGroupLayer",
     "QueueLayer",
+    "MirrorLayer",
     "ProduceHandler",
     "Api",
 ];

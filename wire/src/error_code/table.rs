@@ -254,6 +254,16 @@ errors! {
              another schema references the version, the version is not soft-deleted yet, or the registry is full.",
         "resolve the conflict that the message names, then retry";
 
+    UnknownMirror: "ALT-2301", "unknown_mirror", NOT_FOUND, http 404, kafka 42, retriable false, definite true,
+        "unknown mirror",
+        "The cluster has no mirror with this name. A mirror is defined in its target cluster.",
+        "check the name, and send the request to the target cluster", run "altair-cli mirror list";
+    MirrorSource: "ALT-2302", "mirror_source", FAILED_PRECONDITION, http 400, kafka 42, retriable false, definite true,
+        "the source of the mirror cannot be used",
+        "The source cluster is unreachable, rejects the credentials, is not the expected cluster, or is itself \
+             a mirror of this cluster.",
+        "check the addresses, credentials and TLS settings of the source";
+
     CorruptBatch: "ALT-3001", "corrupt_batch", DATA_LOSS, http 422, kafka 2, retriable false, definite true,
         "corrupt record batch",
         "The batch was corrupted in transit or encoded incorrectly: its checksum, record count or \
@@ -331,6 +341,11 @@ errors! {
         "The topic validates records against the schema registry, and a key or value does not carry the id of a \
              live version of the topic's subject, or does not conform to that schema. Its whole batch is rejected.",
         "serialize the record with a schema that is registered under the topic's subject", run "altair-cli topic describe <topic>";
+    TopicReadOnly: "ALT-3015", "topic_read_only", FAILED_PRECONDITION, http 409, kafka 44, retriable false, definite true,
+        "topic is read-only",
+        "The topic is a mirror of a topic in another cluster, was sealed for a switchover, or has diverged from \
+             its source. It can be read, but not written or changed.",
+        "use the cluster in which the topic is writable", run "altair-cli mirror list";
     ConditionFailed: "ALT-3016", "condition_failed", FAILED_PRECONDITION, http 412, kafka 42, retriable false, definite true,
         "write condition not met",
         "The write was conditional on the offset or the absence of its key, and the key is in a different \

@@ -309,6 +309,36 @@ operations! {
     CreatePausedQueue: Create Group,
     /// Set the records that a queue has acknowledged.
     SetQueueProgress: Alter Group,
+    /// Create a mirror of another cluster.
+    CreateMirror: Alter Cluster,
+    /// List all mirrors.
+    ListMirrors: Describe Cluster,
+    /// Get the status of a mirror.
+    MirrorStatus: Describe Cluster,
+    /// Change the topics, addresses or credentials of a mirror.
+    UpdateMirror: Alter Cluster,
+    /// Pause a mirror.
+    PauseMirror: Alter Cluster,
+    /// Resume a mirror.
+    ResumeMirror: Alter Cluster,
+    /// Copy stopped topics of a mirror again.
+    ResyncMirror: Alter Cluster,
+    /// Delete a mirror.
+    DeleteMirror: Alter Cluster,
+    /// Seal the source of a mirror, copy the rest and promote the mirror.
+    SwitchoverMirror: Alter Cluster,
+    /// Cancel a switchover.
+    CancelSwitchover: Alter Cluster,
+    /// Promote a mirror without its source.
+    FailoverMirror: Alter Cluster,
+    /// Describe topics for a mirror in another cluster.
+    DescribeMirrorSource: Read Topic,
+    /// Make topics read-only for a switchover.
+    SealTopics: Alter Topic,
+    /// Release the seal of a cancelled switchover.
+    UnsealTopics: Alter Topic,
+    /// Make sealed or detached topics writable.
+    ReleaseTopics: Alter Cluster,
     /// Get the caller's identity.
     WhoAmI: Describe Cluster,
     /// List the caller's permissions.

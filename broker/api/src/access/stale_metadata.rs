@@ -88,6 +88,7 @@ impl AccessLayer {
             ErrorCode::UnknownTopic
                 | ErrorCode::UnknownPartition
                 | ErrorCode::UnknownBroker
+                | ErrorCode::UnknownMirror
                 | ErrorCode::UnknownGroup
         );
         if is_not_found { qualify_not_found(error, self.stale_metadata().as_ref()) } else { error }

@@ -13,12 +13,13 @@ use crate::cluster::throughput_history::ThroughputHistory;
 use crate::cluster::timeseries::TimeSeriesStore;
 use crate::cluster::{Api, ApiState, DiskEncryption, encryption, rpc};
 use crate::groups::ConsumerGroupLayer;
+use crate::mirrors::MirrorLayer;
 use crate::produce::ProduceHandler;
 use crate::queues::QueueLayer;
 use crate::records::RecordsLayer;
 use crate::routing::RoutingLayer;
 use crate::routing::peer_rpc::{PEER_SERVICE_ID, UNKNOWN_METHOD_ERROR};
-use crate::{groups, queues, records};
+use crate::{groups, mirrors, queues, records};
 
 /// Handles RPCs from other brokers. Holds a weak reference, because the `Api` owns the peer service that owns
 /// this handler.
@@ -34,6 +35,7 @@ impl Api {
         let groups = Arc::new(ConsumerGroupLayer::new(records.clone()));
         let queues = Arc::new(QueueLayer::new(groups.clone()));
         let api = Self(Arc::new(ApiState {
+            mirrors: Arc::new(MirrorLayer::new(queues.clone())),
             writes: ProduceHandler::new(queues.clone()),
             access,
             routing,
@@ -79,6 +81,7 @@ async fn dispatch_rpc(api: &Api, mut body: Bytes) -> Result<Bytes, String> {
         queues::rpc::RECEIVE..=queues::rpc::UPDATE_ACKS | queues::rpc::LIST_MEMBERS => {
             return queues::rpc::handle_rpc(&api.queues, kind, body).await;
         }
+        mirrors::rpc::REPORT => return mirrors::rpc::handle_rpc(&api.mirrors, body),
         encryption::rpc::STATUS | encryption::rpc::ROTATE => {
             return Ok(encryption::rpc::handle_rpc(api, kind).await);
         }

@@ -31,6 +31,7 @@ use crate::cluster::health::{HealthCounterSnapshots, HealthHistory};
 use crate::cluster::throughput_history::ThroughputHistory;
 use crate::cluster::timeseries::TimeSeriesStore;
 use crate::groups::ConsumerGroupLayer;
+use crate::mirrors::MirrorLayer;
 use crate::produce::ProduceHandler;
 use crate::queues::QueueLayer;
 use crate::records::RecordsLayer;
@@ -76,6 +77,8 @@ pub struct ApiState {
     pub groups: Arc<ConsumerGroupLayer>,
     /// Queues, subscriptions and delayed records.
     pub queues: Arc<QueueLayer>,
+    /// Mirrors of other clusters, and the requests of their mirrors of this one.
+    pub mirrors: Arc<MirrorLayer>,
     /// Produce requests.
     pub writes: ProduceHandler,
     traffic: ThroughputHistory,

@@ -61,7 +61,10 @@ impl QueueLayer {
         context: &RequestContext,
         request: PutQueueRequest,
     ) -> BoxFuture<'_, Result<QueueDescription, ApiError>> {
-        let reason = "it came out of a backup".to_owned();
+        let reason = match context.principal {
+            crate::Principal::Broker => "its topics are being mirrored".to_owned(),
+            _ => "it came out of a backup".to_owned(),
+        };
         let admitted = self.access.admit(context, Operation::CreatePausedQueue, &[&request.name]);
         self.create_queue_inner(context, admitted, Some(reason), request)
     }

@@ -36,6 +36,7 @@ use crate::queues::request_response_types::{LeasedRecord, ReceiveRequest, Reques
 use crate::records::idempotency::IdempotencyKey;
 use crate::records::produce_types::ProduceWriteOptions;
 use crate::records::produce_types::TARGET_TOPIC_ID_HEADER;
+use crate::records::read_only_checks::reject_if_read_only;
 use crate::{
     Acks, PartitionProduceOutcome, PartitionRoutingScope, ProduceItem, ProducePayload, UnencodedRecord,
 };
@@ -254,6 +255,7 @@ impl QueueLayer {
             let mut record = with_expiry(record, time.unwrap_or(now_ms));
             if let Some(at_ms) = time {
                 let target = self.routing.topic(&image, &topic)?;
+                reject_if_read_only(&image, target)?;
                 let id = Some(target.id).filter(|_| image.feature_level >= feature_level::DELAYED_TOPIC_IDS);
                 record = with_schedule_headers(record, &topic, id, partition, at_ms);
                 self.records.validate_record(target, partition, &record)?;

@@ -323,6 +323,12 @@ impl RecordsLayer {
         produce: &PartitionProduceRequest,
     ) -> Result<(), ApiError> {
         let producers = produce.batches.iter().filter_map(|(header, _)| header.producer());
+        if let Some(stamp) =
+            producers.clone().find(|stamp| image.mirrors.is_foreign_producer(untag_producer_id(stamp.id)))
+        {
+            let message = format!("producer id {} was issued by another cluster", stamp.id);
+            return Err(ApiError::new(ErrorCode::UnknownProducer, message).hint("restart the producer"));
+        }
         match producers.map(|producer| producer.id).max_by_key(|id| untag_producer_id(*id)) {
             Some(id) => self.check_producer_id_issued(image, id, produce.deadline).await,
             None => Ok(()),

@@ -12,6 +12,7 @@ use wire::record::ProducerStamp;
 
 use crate::records::RecordsLayer;
 use crate::records::fetch::check_leader_epoch;
+use crate::records::read_only_checks::reject_if_read_only;
 use crate::records::topics::reject_internal_topic;
 use crate::{Operation, RequestContext};
 
@@ -179,6 +180,7 @@ impl RecordsLayer {
                 reject_internal_topic(&topic_partition.topic)?;
                 let image = self.access.deps().metadata.image();
                 let topic = self.routing.topic(&image, &topic_partition.topic)?;
+                reject_if_read_only(&image, topic)?;
                 if topic.attributes.protected {
                     return Err(MetadataCommandError::TopicProtected {
                         name: topic_partition.topic,

@@ -452,6 +452,7 @@ pub(crate) fn fetched_from_proto(response: pb::PartitionFetched) -> Result<Fetch
         end: Offset(response.high_watermark),
         log_start: Offset(response.log_start_offset),
         leader_epoch: LeaderEpoch(response.leader_epoch),
+        tombstone_end: Offset(0),
     })
 }
 
@@ -583,6 +584,7 @@ mod tests {
             aborted: Vec::new(),
             high_watermark: Offset(9),
             end: Offset(9),
+            tombstone_end: Offset(0),
             log_start: Offset(2),
             leader_epoch: LeaderEpoch(4),
         };

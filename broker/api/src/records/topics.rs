@@ -37,8 +37,9 @@ use wire::ids::{PartitionIndex, TopicId};
 use wire::{limits, topic_name};
 
 use crate::records::RecordsLayer;
+use crate::records::read_only_checks::check_update_allowed;
 use crate::records::restore_checks::check_restore_supported;
-use crate::{Operation, RequestContext};
+use crate::{Operation, Principal, RequestContext};
 
 pub use describe::{DescribeTopicResult, PartitionDescription, TopicDescription, TopicWatcher};
 pub use undelete::{DeletedTopicDescription, UndeleteTopicRequest};
@@ -519,7 +520,7 @@ impl RecordsLayer {
         context: &RequestContext,
         mut request: UpdateTopicRequest,
     ) -> BoxFuture<'_, Result<CreateOrUpdateTopicResult, ApiError>> {
-        let deadline = context.deadline;
+        let (deadline, is_broker) = (context.deadline, context.principal == Principal::Broker);
         self.access.run_admitted(
             self.access.admit(context, Operation::UpdateTopic, &[&request.name]),
             async move {
@@ -557,6 +558,14 @@ impl RecordsLayer {
                     },
                 };
                 labels_and_protection::validate_change(&change)?;
+                if !is_broker {
+                    check_update_allowed(
+                        &self.access.deps().metadata.image(),
+                        &before,
+                        &change,
+                        request.partitions,
+                    )?;
+                }
                 settings_stored_in_labels::check_changed_compaction_lags(&before, &change)?;
                 reject_dlq_compaction(&self.access.deps().metadata.image(), &before, &change)?;
                 if !change.attributes.is_empty() {

@@ -33,6 +33,7 @@
 //! | 31     | `ForwardedPutKey` of `records::rpc`                                        |
 //! | 40     | `EncryptionStatus` of `altair.v1.Admin`; responds with `BrokerEncryption`  |
 //! | 41     | `RotateEncryptionKeys` of `altair.v1.Admin`; responds likewise             |
+//! | 50     | `ReportRequest` of `mirrors::rpc`                                          |
 //!
 //! A response is a status byte followed by a message: 0 for the method's response, or 1 for an `ErrorDetail`.
 //! A broker that is too old to support a method rejects it with the text [`UNKNOWN_METHOD_ERROR`].

@@ -8,7 +8,7 @@ use wire::api_error::ApiError;
 
 use crate::schemas::types::{ScopeSettings, validate_subject};
 use crate::schemas::{SchemaLayer, unexpected_reply};
-use crate::{Operation, RequestContext};
+use crate::{Operation, Principal, RequestContext};
 
 impl SchemaLayer {
     /// Deletes a subject or one of its versions, and returns the affected version numbers.
@@ -21,8 +21,9 @@ impl SchemaLayer {
         request: DeleteVersions,
     ) -> BoxFuture<'_, Result<Vec<u32>, ApiError>> {
         let admitted = self.access.admit(context, Operation::DeleteSubject, &[&request.subject]);
-        let deadline = context.deadline;
+        let (deadline, writable) = (context.deadline, self.check_not_mirrored(context));
         self.access.run_admitted(admitted, async move {
+            writable?;
             validate_subject(&request.subject)?;
             match self.change(SchemaCommand::Delete(request), deadline).await? {
                 SchemaReply::Deleted(versions) => Ok(versions),
@@ -78,13 +79,22 @@ impl SchemaLayer {
             }
             Ok(audit)
         });
-        let deadline = context.deadline;
+        let (deadline, writable) = (context.deadline, self.check_not_mirrored(context));
         self.access.run_admitted(admitted, async move {
+            writable?;
             let subject = change.subject.clone();
             subject.as_deref().map(validate_subject).transpose()?;
             self.change(SchemaCommand::Configure(change), deadline).await?;
             Ok(ScopeSettings::new(&self.image().schemas, subject.as_deref()))
         })
+    }
+
+    /// Fails while a mirror copies the registry, unless the caller is the broker, which does the copying.
+    pub(super) fn check_not_mirrored(&self, context: &RequestContext) -> Result<(), ApiError> {
+        if context.principal == Principal::Broker {
+            return Ok(());
+        }
+        Ok(self.image().mirrors.check_schemas_writable()?)
     }
 
     async fn change(&self, command: SchemaCommand, deadline: Instant) -> Result<SchemaReply, ApiError> {

@@ -79,10 +79,11 @@ impl SchemaLayer {
         subjects.sort_unstable();
         subjects.dedup();
         subjects.retain(|subject| validate_subject(subject).is_ok());
-        let deadline = context.deadline;
+        let (deadline, writable) = (context.deadline, self.check_not_mirrored(context));
         self.access.run_admitted(
             admitted.map(|audit| audit.with_resources(&self.access, subjects)),
             async move {
+                writable?;
                 if last_id > 0 {
                     self.refresh(deadline).await?;
                     self.propose(SchemaCommand::ReserveIds(last_id), deadline).await?;

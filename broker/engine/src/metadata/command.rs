@@ -16,6 +16,7 @@ use wire::ids::{
 use super::command_error::MetadataCommandError;
 pub use super::image::BrokerRegistration;
 use super::job::{JobEndRecord, StartJob};
+use super::mirror::MirrorCommand;
 use super::secret_text::SecretText;
 use super::storage::codec;
 use super::storage::codec::MetadataDecodeError;
@@ -398,6 +399,13 @@ pub enum Command {
     RecordMarkers(Vec<(u64, TopicIdPartition)>),
     /// Changes the schema registry. Requires feature level 12.
     Schema(SchemaCommand),
+    /// Changes a mirror or the roles of topics. Requires feature level 12.
+    Mirror {
+        /// The change.
+        command: MirrorCommand,
+        /// Cluster time, as Unix time in milliseconds.
+        time_ms: i64,
+    },
 }
 
 /// A conditional write of one security entry.
@@ -524,6 +532,7 @@ impl Command {
         match self {
             Self::AlterTopic { .. } | Self::ChangeTopic(_) | Self::SetDraining { .. } => false,
             Self::Group { command, .. } => command.is_retry_safe(),
+            Self::Mirror { command, .. } => command.is_retry_safe(),
             Self::Schema(command) => {
                 matches!(command, SchemaCommand::Register(_) | SchemaCommand::ReserveIds(_))
             }

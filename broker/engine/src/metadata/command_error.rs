@@ -10,6 +10,7 @@ use wire::error_code::ErrorCode;
 use wire::ids::{BrokerId, GroupId, RaftGroupId, ReplicaId, TopicId};
 
 use super::image::{BrokerEntry, MetadataImage};
+use super::mirror::MirrorError;
 use super::topic::config::TopicSettingParseError;
 use crate::group::GroupError;
 use crate::schema::SchemaError;
@@ -272,6 +273,9 @@ pub enum MetadataCommandError {
     /// A schema registry command was rejected.
     #[error(transparent)]
     Schema(SchemaError),
+    /// A mirror command, or a change to a read-only topic, was rejected.
+    #[error(transparent)]
+    Mirror(MirrorError),
 }
 
 impl From<MetadataCommandError> for ApiError {
@@ -324,6 +328,7 @@ impl From<MetadataCommandError> for ApiError {
             MetadataCommandError::OutOfBounds { .. } => with_code(ErrorCode::InvalidRequest),
             MetadataCommandError::Group(error) => error.into(),
             MetadataCommandError::Schema(error) => error.into(),
+            MetadataCommandError::Mirror(error) => error.into(),
             MetadataCommandError::Transaction(error) => error.into(),
         }
     }

@@ -39,6 +39,7 @@
 //! | 12 | the state machine rejects queues whose routes and dead-letter topics form a cycle |
 //! | 12 | consumer groups keep a total of the records that were removed before they committed them |
 //! | 12 | a replica writes a journal before it installs a snapshot |
+//! | 12 | mirrors, topic roles, and partition entries that set a write mode or append copied batches |
 //!
 //! No distributed build uses the levels between 1 and 10.
 
@@ -132,6 +133,8 @@ pub const GROUP_LOSSES: u32 = 12;
 pub const SLOW_HEARTBEATS: u32 = crate::raft::SLOW_HEARTBEATS_LEVEL;
 /// From this level on a replica journals a snapshot installation, so that the next start can complete it.
 pub(crate) const INSTALL_JOURNAL: u32 = 12;
+/// The level that introduces mirrors, in the target cluster and in an Altair source.
+pub const MIRRORS: u32 = 12;
 
 /// User-facing descriptions of the features that each level enables.
 const FEATURES: &[(u32, &str)] = &[
@@ -169,6 +172,7 @@ const FEATURES: &[(u32, &str)] = &[
     (12, "Kafka ACLs that allow reading the settings of brokers"),
     (SHARE_GROUPS, "Kafka share groups, and queues that discard records instead of dead-lettering them"),
     (SCHEMAS, "the schema registry, and topics that validate their records against it"),
+    (MIRRORS, "mirrors of other clusters, with switchover and failover"),
     (12, "idempotency keys are not affected by compaction, recreated topics or the brokers' own writes"),
     (12, "a queue lease applies only to the records that were delivered with it, even after a leader change"),
     (12, "topic-to-topic routes cannot form a cycle, even if they are created at the same time"),

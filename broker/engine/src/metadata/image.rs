@@ -15,6 +15,7 @@ use wire::ids::{
 };
 
 use super::job::{Job, JobSpec};
+use super::mirror::MirrorRegistry;
 use super::secret_text::SecretText;
 use super::storage::tagged_fields::{TaggedFields, two_addresses};
 use super::topic::cleanup_policy;
@@ -305,7 +306,7 @@ impl Topic {
 
     fn collect_changed_groups(&self, old: &Self, changed: &mut BTreeSet<RaftGroupId>) {
         let is_same_state = self.deleted_ms == old.deleted_ms && self.overridden == old.overridden;
-        let is_unchanged = is_same_state && self.config == old.config;
+        let is_unchanged = is_same_state && self.config == old.config && self.name == old.name;
         for (index, partition) in self.partitions.iter().enumerate() {
             let same = old.partitions.get(index).is_some_and(|old| Arc::ptr_eq(old, partition));
             if !is_unchanged || !same {
@@ -388,6 +389,8 @@ pub struct MetadataImage {
     pub transactions: TransactionRegistry,
     /// The schema registry.
     pub schemas: SchemaRegistry,
+    /// Mirrors, and the roles of the topics that take part in one.
+    pub mirrors: MirrorRegistry,
 }
 
 impl TopicCatalog for MetadataImage {
@@ -421,6 +424,15 @@ impl MetadataImage {
             return topics.topics.iter().filter_map(|name| self.topic(name)).collect();
         }
         self.live_topics().filter(|topic| topics.covers(&topic.name)).collect()
+    }
+
+    /// Returns the queues that read at least one of `topics`.
+    pub fn queues_reading(&self, topics: &[TopicId]) -> Vec<Arc<QueueDefinition>> {
+        let topics: Vec<&Arc<Topic>> = topics.iter().filter_map(|id| self.topic_by_id(*id)).collect();
+        let reads_any = |queue: &&Arc<QueueDefinition>| {
+            topics.iter().any(|topic| queue.settings.topics.covers(&topic.name))
+        };
+        self.queues.values().filter(reads_any).cloned().collect()
     }
 
     /// Looks up a topic by id, including deleted topics.

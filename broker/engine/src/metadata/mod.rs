@@ -18,6 +18,7 @@ pub mod feature_level;
 mod handle;
 pub mod image;
 pub mod job;
+pub mod mirror;
 pub mod placement;
 mod quorum_reachability;
 pub mod replica_limit;

@@ -16,6 +16,7 @@ use super::keys::index_state::KeyIndexStats;
 use super::keys::indexer;
 use super::lifecycle::reconcile;
 use super::manager_context::{PartitionManagerArgs, PartitionManagerContext};
+use super::mirror::write_mode_sync;
 use super::produce::producer_expiry;
 use super::replica::Replica;
 use super::replica_status::ReplicaStatus;
@@ -48,6 +49,7 @@ impl PartitionManager {
         tasks.spawn("partition-compaction", 0, compaction_scheduler::run(shared.clone(), stop.clone()));
         tasks.spawn("key-indexer", 0, indexer::run(shared.clone(), stop.clone()));
         tasks.spawn("transaction-ends", 0, marker_writer::run(shared.clone(), stop.clone()));
+        tasks.spawn("write-mode-sync", 0, write_mode_sync::run(shared.clone(), stop.clone()));
         tasks.spawn("partition-retention", 0, retention::run(shared.clone(), stop.clone()));
         tasks.spawn("producer-expiry", 0, producer_expiry::run(shared.clone(), stop));
         Self(shared)

@@ -22,6 +22,7 @@ mod leader_epoch;
 pub(crate) mod lifecycle;
 mod manager;
 mod manager_context;
+pub(crate) mod mirror;
 pub(crate) mod produce;
 mod record_loss_report;
 mod replica;
@@ -45,6 +46,8 @@ pub use keys::index_state::KeyIndexStats;
 pub use leader_epoch::leader_epoch;
 pub use manager::PartitionManager;
 pub use manager_context::PartitionManagerArgs;
+pub use mirror::append_copy::WriteModeStatus;
+pub use mirror::write_mode::{WriteMode, WriteModeState};
 pub use partition_log::{BufferBackedBatches, CompactionBounds};
 pub use produce::batch_result::{BatchOutcome, EntryApplyReply};
 pub use produce::request_and_receipt::{

@@ -19,6 +19,7 @@ use super::produce::request_queue::{
 };
 use super::replication_health::PartitionHealth;
 use super::shared_replica_state::{RETRY_AFTER_MS, SharedReplicaState};
+use crate::metadata::mirror::TopicRole;
 
 /// Write latency breakdown, summed over all entries, in microseconds.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -175,6 +176,7 @@ impl Replica {
         guard: Option<KeyGuard>,
     ) -> Result<ProduceReceipt, ApiError> {
         self.check_writable(produce.acks)?;
+        self.check_role(&produce)?;
         let record_count = produce.records();
         let PartitionProduceRequest { batches, acks, deadline, .. } = produce;
         let batches: Vec<Bytes> = batches.into_iter().map(|(_, batch)| batch).collect();
@@ -211,8 +213,30 @@ impl Replica {
         Ok(receipt)
     }
 
+    /// Rejects a write to a read-only topic early. The write mode that `apply` checks is authoritative.
+    fn check_role(&self, produce: &PartitionProduceRequest) -> Result<(), ApiError> {
+        let core = &self.core;
+        let Some(topic) =
+            core.metadata.image().mirrors.topic(core.topic).map(|topic| (topic.role, topic.generation))
+        else {
+            return Ok(());
+        };
+        let applied = core.log.lock().write_mode;
+        let role = if applied.generation > topic.1 { applied.mode.to_role() } else { topic.0 };
+        let may_be_retry = || produce.batches.iter().all(|(header, _)| header.producer().is_some());
+        match role {
+            TopicRole::Writable if applied.mode.to_role() != role => {
+                let message = format!("partition {} is about to become writable", self.name());
+                Err(ApiError::new(ErrorCode::NotReady, message).retry_after_ms(RETRY_AFTER_MS))
+            }
+            // Only `apply` can tell whether an earlier attempt stored the batches.
+            TopicRole::Sealed if produce.acks == Acks::All && may_be_retry() => Ok(()),
+            role => Ok(role.check_writable(&core.topic_name.load())?),
+        }
+    }
+
     /// Rejects a request that is certain to fail. This runs before the append, so every error is definite.
-    fn check_writable(&self, acks: Acks) -> Result<(), ApiError> {
+    pub(crate) fn check_writable(&self, acks: Acks) -> Result<(), ApiError> {
         let core = &self.core;
         // Right after a topic is undeleted, the replica's `deleted` flag may be stale, so check the image
         // too.

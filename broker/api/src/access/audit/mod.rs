@@ -182,7 +182,11 @@ impl AccessLayer {
             }
             ResourceKind::Cluster => {
                 let security = self.security();
-                names.iter().map(|path| security.redacted_entry(path)).collect()
+                let state = |path: &String| match path.strip_prefix("mirror/") {
+                    Some(name) => self.mirror_state(name),
+                    None => security.redacted_entry(path),
+                };
+                names.iter().map(state).collect()
             }
             ResourceKind::TransactionalId => Vec::new(),
         };
@@ -227,6 +231,17 @@ impl AccessLayer {
         state["latest_version"] = json!(latest.map(|(number, _)| number));
         state["latest_id"] = json!(latest.map(|(_, version)| version.id));
         state
+    }
+
+    /// The settings of a mirror, without its credentials.
+    fn mirror_state(&self, name: &str) -> Value {
+        let image = self.deps().metadata.image();
+        let Some(mirror) = image.mirrors.get(name) else { return Value::Null };
+        let spec = &mirror.spec;
+        json!({
+            "state": mirror.state.name(), "from": spec.source.addresses, "tls": spec.source.tls,
+            "topics": spec.topics, "schemas": spec.schemas,
+        })
     }
 
     fn queue_state(&self, name: &str) -> Value {

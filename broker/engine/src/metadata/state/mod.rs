@@ -8,10 +8,12 @@
 mod cluster_and_brokers;
 mod groups;
 mod jobs;
+mod mirrors;
 mod queues;
 mod reassignments;
 mod replica_reports_and_repair;
 mod security;
+mod topic_roles;
 pub mod topics;
 mod transactions;
 
@@ -29,7 +31,7 @@ use super::placement::hosted_counts::HostedCountsCache;
 use super::storage::tagged_fields::TaggedFields;
 use super::topic::labels_and_protection::{TopicAttributes, TopicAttributesChange};
 use crate::group::{PendingRebalance, TopicCatalog as _};
-use crate::schema::SchemaCommand;
+use crate::schema::{SchemaCommand, VersionOrigin};
 
 /// Maximum number of producer ids that one command can allocate.
 pub const MAX_PRODUCER_ID_BLOCK: u32 = 10_000;
@@ -198,6 +200,7 @@ impl MetadataState {
             Command::SkipIds { count } => Ok(self.skip_ids(*count)),
             Command::Transaction { id, command } => self.apply_transaction_command(id, command),
             Command::Schema(command) => self.apply_schema_command(index, command),
+            Command::Mirror { command, time_ms } => self.apply_mirror_command(command, *time_ms),
             Command::RecordMarkers(written_markers) => Ok(self.record_written_markers(written_markers)),
         }
     }
@@ -258,6 +261,12 @@ impl MetadataState {
         index: u64,
         command: &SchemaCommand,
     ) -> Result<CommandReply, MetadataCommandError> {
+        if let SchemaCommand::Register(register) = command
+            && matches!(register.origin, VersionOrigin::Client { .. })
+            && self.image.schemas.already_registered(register).is_none()
+        {
+            self.image.mirrors.check_schemas_writable().map_err(MetadataCommandError::Schema)?;
+        }
         self.image
             .schemas
             .apply(index, command)

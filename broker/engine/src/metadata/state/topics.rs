@@ -11,6 +11,7 @@ use crate::metadata::command::{ChangeTopic, CommandReply, CreateTopic};
 use crate::metadata::command_error::MetadataCommandError;
 use crate::metadata::feature_level;
 use crate::metadata::image::{Partition, Replica, Topic};
+use crate::metadata::mirror::TopicRole;
 use crate::metadata::placement::eligible_brokers::candidate_brokers;
 use crate::metadata::placement::even;
 use crate::metadata::placement::even::PlacementCounts;
@@ -96,6 +97,7 @@ impl MetadataState {
             );
             return Err(MetadataCommandError::InvalidPartitionCount { count: total, rule: reason });
         }
+        self.check_role(id, &[TopicRole::Sealed, TopicRole::Detached])?;
         check_partition_growth(topic, total)?;
         let mut entry = Topic::clone(topic);
         let candidates = self.placement_candidates(&entry.name, entry.replication_factor)?;
@@ -109,6 +111,7 @@ impl MetadataState {
         id: TopicId,
         time_ms: i64,
     ) -> Result<CommandReply, MetadataCommandError> {
+        self.check_role(id, &[TopicRole::Sealed, TopicRole::Copy])?;
         let allows_backdating = self.image.feature_level >= feature_level::SECOND_RELEASE;
         let topic = self.image.topics.get(&id).ok_or(MetadataCommandError::UnknownTopic { id })?;
         if topic.attributes.protected && topic.deleted_ms.is_none() {
@@ -188,6 +191,7 @@ impl MetadataState {
         }
         self.image.consumer_groups.topic_purged(id);
         self.image.transactions.topic_purged(id);
+        self.image.mirrors.topic_purged(id);
         Ok(CommandReply::Done)
     }
 
@@ -209,7 +213,7 @@ impl MetadataState {
         Ok(CommandReply::Done)
     }
 
-    fn live_topic(&self, id: TopicId) -> Result<&Arc<Topic>, MetadataCommandError> {
+    pub(super) fn live_topic(&self, id: TopicId) -> Result<&Arc<Topic>, MetadataCommandError> {
         let topic = self.image.topics.get(&id).ok_or(MetadataCommandError::UnknownTopic { id })?;
         if topic.deleted_ms.is_some() {
             let reason = "the topic is deleted".to_owned();

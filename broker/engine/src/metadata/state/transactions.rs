@@ -7,6 +7,7 @@ use crate::group::{GroupCommand, GroupError, GroupReply, PartitionOffsetCommit, 
 use crate::metadata::command::CommandReply;
 use crate::metadata::command_error::MetadataCommandError;
 use crate::metadata::feature_level;
+use crate::metadata::mirror::TopicRole;
 use crate::transaction::{TransactionCommand, TransactionMetadata, TxnState};
 
 impl MetadataState {
@@ -54,6 +55,12 @@ impl MetadataState {
         let (image, groups) = (&self.image, &self.image.consumer_groups);
         match command {
             TransactionCommand::AddPartitions { partitions, .. } => {
+                for partition in partitions {
+                    self.check_role(
+                        partition.topic,
+                        &[TopicRole::Sealed, TopicRole::Copy, TopicRole::Detached],
+                    )?;
+                }
                 // A transaction marker could never be written to a partition that no longer exists.
                 let missing = partitions
                     .iter()

@@ -42,6 +42,8 @@ pub(crate) const CLASSIC: u8 = 15;
 pub(crate) const TRANSACTIONS: u8 = 16;
 /// Envelope kind of a snapshot section of the schema registry.
 pub(crate) const SCHEMAS: u8 = 17;
+/// Envelope kind of a snapshot section with mirrors or topic roles.
+pub(crate) const MIRRORS: u8 = 18;
 
 /// Encodes `value` in an envelope of the given kind.
 ///

@@ -141,6 +141,9 @@ impl AppliedMetadataState {
         for part in image.schemas.to_parts() {
             bytes.extend(codec::encode(codec::SCHEMAS, &part)?);
         }
+        for part in image.mirrors.to_parts() {
+            bytes.extend(codec::encode(codec::MIRRORS, &part)?);
+        }
         Ok(bytes)
     }
 
@@ -284,6 +287,7 @@ impl SnapshotDecoder {
                     return Err(MetadataDecodeError::Inconsistent("a schema is duplicated or missing"));
                 }
             }
+            codec::MIRRORS => image.mirrors.add_part(codec::decode(codec::MIRRORS, part)?),
             codec::CLASSIC => self.consumer_groups.decode_classic_part(part)?,
             codec::TRANSACTIONS => {
                 let stored: Vec<(String, TransactionMetadata)> = codec::decode(codec::TRANSACTIONS, part)?;

@@ -10,6 +10,8 @@ use raft_store::EntryData;
 use wire::ids::{Offset, ProducerId};
 use wire::record::append_checksum;
 
+use crate::partition::mirror::write_mode::WriteMode;
+
 /// Format version that this build writes.
 const VERSION: u8 = 1;
 /// Length of the header before the first item.
@@ -30,6 +32,12 @@ const KIND_COMPACT: u8 = 7;
 const KIND_TRANSACTIONS: u8 = 8;
 const KIND_EXPIRE_INTERNAL_KEYS: u8 = 9;
 const KIND_APPEND_AT: u8 = 10;
+const KIND_SET_WRITE_MODE: u8 = 11;
+const KIND_COPY: u8 = 12;
+/// Length of the first item of a `Copy`: generation, offset and log start offset.
+const COPY_ITEM_LEN: usize = 3 * 8;
+/// Position of the first batch item of a `Copy`.
+pub(crate) const COPY_HEADER_LEN: usize = HEADER_LEN + ITEM_HEADER_LEN + COPY_ITEM_LEN;
 /// Position of the first batch item of an `AppendAt`, which follows the item with the offset.
 pub(crate) const APPEND_AT_HEADER_LEN: usize = NUMBER_COMMAND_LEN;
 /// Length of an `AdoptProducer` item: producer id, epoch and next sequence number.
@@ -45,15 +53,17 @@ const FLAG_KEEP_IDLE_PRODUCERS: u16 = 1;
 /// | offset | size | field, little endian |
 /// |---|---|---|
 /// | 0 | 1 | version = 1 |
-/// | 1 | 1 | kind: 1 append, 2 set log start, 3 expire producers, 4 queues, 5 set initial offset, 6 adopt producer, 7 compact, 8 transactions, 9 expire internal keys, 10 append at |
+/// | 1 | 1 | kind: 1 append, 2 set log start, 3 expire producers, 4 queues, 5 set initial offset, 6 adopt producer, 7 compact, 8 transactions, 9 expire internal keys, 10 append at, 11 set write mode, 12 copy |
 /// | 2 | 2 | flags: 1 = [`IdleProducerAction::Keep`], appends only |
 /// | 4 | 8 | time_ms i64: cluster time of the proposal |
 /// | 12 | 4 | item count |
 /// | 16 | … | count × (length u32, bytes) |
 ///
 /// An append has one RecordBatch v2 per item. An append at an offset has that offset (u64) as its first item,
-/// followed by the batches. Every other command has exactly one item:
+/// followed by the batches. The first item of a copy has the generation, the offset and the log start offset
+/// (u64 each). Every other command has exactly one item:
 ///
+/// - set write mode: the mode (u8) and the generation (u64)
 /// - set log start, set initial offset: the offset (u64)
 /// - adopt producer: producer id (u64), epoch (u16) and next sequence number (u32)
 /// - compact: three offsets (u64)
@@ -148,6 +158,29 @@ pub enum Command {
         /// The encoded transaction changes, in an envelope.
         changes: Bytes,
     },
+    /// Sets the write mode, unless the partition has reached the generation. Requires feature level 12.
+    SetWriteMode {
+        /// Cluster time of the proposal, in Unix milliseconds.
+        time_ms: i64,
+        /// The new mode.
+        mode: WriteMode,
+        /// The generation of the topic role.
+        generation: u64,
+    },
+    /// Appends batches that a mirror has copied, only if the partition is mirroring under `generation` and its
+    /// log ends exactly at `offset`. Requires feature level 12.
+    Copy {
+        /// Cluster time of the proposal, in Unix milliseconds.
+        time_ms: i64,
+        /// The required generation.
+        generation: u64,
+        /// The required log end offset.
+        offset: Offset,
+        /// The new log start offset. It can exceed the log end, and then moves it, only if there are no batches.
+        log_start: Offset,
+        /// One RecordBatch v2 each, validated before the proposal.
+        batches: Vec<Bytes>,
+    },
 }
 
 /// Whether an append expires idle producers, based on the time in its entry. Only some appends run the check.
@@ -162,7 +195,7 @@ pub enum IdleProducerAction {
 
 /// Returns how many bytes of an entry body will be stored in segments. Zero for all commands except appends.
 pub(crate) fn stored_bytes(body: &Bytes) -> usize {
-    if matches!(body.get(1), Some(&(KIND_APPEND | KIND_APPEND_AT))) { body.len() } else { 0 }
+    if matches!(body.get(1), Some(&(KIND_APPEND | KIND_APPEND_AT | KIND_COPY))) { body.len() } else { 0 }
 }
 
 /// Error from decoding an entry body.
@@ -199,6 +232,15 @@ impl Command {
                 encode_append(*time_ms, *idle_policy, batches).body
             }
             Self::AppendAt { time_ms, offset, batches } => encode_append_at(*time_ms, *offset, batches).body,
+            Self::SetWriteMode { time_ms, mode, generation } => {
+                let item = [&[*mode as u8][..], &generation.to_le_bytes()].concat();
+                encode_batch_items(KIND_SET_WRITE_MODE, 0, *time_ms, &[item.into()]).body
+            }
+            Self::Copy { time_ms, generation, offset, log_start, batches } => {
+                let first = [*generation, offset.0, log_start.0].map(u64::to_le_bytes).concat();
+                let items = [&[Bytes::from(first)], batches.as_slice()].concat();
+                encode_batch_items(KIND_COPY, 0, *time_ms, &items).body
+            }
             Self::SetLogStart { time_ms, log_start } => {
                 encode_number(KIND_SET_LOG_START, *time_ms, log_start.0.to_le_bytes())
             }
@@ -307,9 +349,23 @@ impl Command {
                 [changes] => Ok(Self::Transactions { time_ms, changes: changes.clone() }),
                 _ => Err(CommandDecodeError::Malformed),
             },
+            KIND_SET_WRITE_MODE => {
+                let [mode, generation @ ..]: [u8; 9] = single_item(&batches)?;
+                let mode = WriteMode::from_code(mode).ok_or(CommandDecodeError::Malformed)?;
+                Ok(Self::SetWriteMode { time_ms, mode, generation: u64::from_le_bytes(generation) })
+            }
+            KIND_COPY => decode_copy(time_ms, &batches),
             other => Err(CommandDecodeError::Kind(other)),
         }
     }
+}
+
+fn decode_copy(time_ms: i64, items: &[Bytes]) -> Result<Command, CommandDecodeError> {
+    let (first, batches) = items.split_at_checked(1).ok_or(CommandDecodeError::Malformed)?;
+    let first: [u8; COPY_ITEM_LEN] = single_item(first)?;
+    let number = |at: usize| u64::from_le_bytes(first[at..].first_chunk().copied().unwrap_or_default());
+    let (generation, offset, log_start) = (number(0), Offset(number(8)), Offset(number(16)));
+    Ok(Command::Copy { time_ms, generation, offset, log_start, batches: batches.to_vec() })
 }
 
 fn encode_number(kind: u8, time_ms: i64, number: [u8; 8]) -> Bytes {

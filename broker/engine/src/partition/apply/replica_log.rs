@@ -17,6 +17,7 @@ use wire::record::{BatchHeader, ProducerStamp};
 
 use crate::metadata::Metadata;
 use crate::partition::fetch::high_watermark::HighWatermark;
+use crate::partition::mirror::write_mode::WriteModeState;
 use crate::partition::produce::batch_result::BatchOutcome;
 use crate::partition::replication::learner_disk_full::LearnerDiskFullTracker;
 use crate::partition::storage::compaction_state::{CompactionState, CompactionStats};
@@ -46,6 +47,8 @@ pub(crate) struct AppliedReplicaState {
     pub compaction_stats: CompactionStats,
     /// The open and aborted transactions.
     pub transactions: PartitionTransactions,
+    /// The write mode.
+    pub write_mode: WriteModeState,
 }
 
 /// The part of an entry that was applied before disk space or file descriptors ran out. Until the rest is
@@ -133,6 +136,7 @@ impl AppliedReplicaState {
             ack_states,
             compaction: self.compaction,
             transactions: self.transactions.clone(),
+            write_mode: self.write_mode,
             // Read this first, so that a concurrent segment replacement is counted in the next manifest.
             replacements: self.log.replacement_count(),
             state: self.log.state(),
@@ -221,6 +225,8 @@ pub(crate) struct ReplicaLog {
     applied_index: AtomicU64,
     /// True while another replica may have removed tombstones whose keys this replica has not compacted yet.
     needs_compaction: AtomicBool,
+    /// Compaction may have removed tombstones below this offset.
+    tombstone_end: AtomicU64,
     /// Corruption found in the stored records.
     pub corruption: FirstCorruptionLatch,
     /// Disk-full reports from a learner, received while this replica is the leader.
@@ -250,6 +256,7 @@ impl ReplicaLog {
             applied_term: AtomicU64::new(0),
             applied_index: AtomicU64::new(0),
             needs_compaction: AtomicBool::new(false),
+            tombstone_end: AtomicU64::new(0),
             inner: Mutex::new(inner),
             state_files: Mutex::new(
                 durable.iter().filter_map(|manifest| Some((manifest.last_applied?.index, 0))).collect(),
@@ -293,6 +300,16 @@ impl ReplicaLog {
         self.needs_compaction.store(inner.compaction.is_behind(), Ordering::Release);
     }
 
+    /// Publishes the offset below which compaction may remove tombstones. Must be called under the lock that
+    /// changed it, so that a reader never misses a tombstone without seeing the new offset.
+    pub(crate) fn update_tombstone_end(&self, inner: &AppliedReplicaState) {
+        self.tombstone_end.store(inner.compaction.target.tombstone_end.0, Ordering::Release);
+    }
+
+    pub(crate) fn tombstone_end(&self) -> Offset {
+        Offset(self.tombstone_end.load(Ordering::Acquire))
+    }
+
     pub(crate) fn needs_compaction(&self) -> bool {
         self.needs_compaction.load(Ordering::Acquire)
     }
@@ -315,6 +332,7 @@ impl ReplicaLog {
         }
         let (term, index) = inner.applied.map_or((0, 0), |applied| (applied.leader_id.term, applied.index));
         self.update_needs_compaction(&inner);
+        self.update_tombstone_end(&inner);
         drop(inner);
         assert!(self.end.get() <= end, "published end offset must not exceed the log end");
         assert!(self.high_watermark.get() <= stable, "high watermark must not decrease");
@@ -374,6 +392,7 @@ impl ReplicaLog {
 
     /// Makes an installed log visible to readers. Readers that still use the old one can finish.
     pub(crate) fn publish_installed(&self, manifest: Arc<ReplicaStateManifest>) {
+        self.update_tombstone_end(&self.lock());
         self.reader.store(Arc::new(self.lock().log.reader()));
         if let Some(last) = manifest.last_applied {
             self.record_state_file((last.index, 0));

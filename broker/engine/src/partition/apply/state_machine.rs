@@ -22,14 +22,15 @@ use raft_store::{
 };
 use tokio::time::{Instant, timeout};
 use wire::ids::{LeaderEpoch, Offset};
-use wire::record::BatchHeader;
+use wire::record::{BatchHeader, ProducerStamp};
 
 use super::command::{
-    APPEND_AT_HEADER_LEN, Command, CommandDecodeError, HEADER_LEN, ITEM_HEADER_LEN, IdleProducerAction,
-    stored_bytes,
+    APPEND_AT_HEADER_LEN, COPY_HEADER_LEN, Command, CommandDecodeError, HEADER_LEN, ITEM_HEADER_LEN,
+    IdleProducerAction, stored_bytes,
 };
 use super::replica_log::{AppliedReplicaState, PartiallyAppliedEntry, ReplicaLog, report_stored};
 use crate::partition::leader_epoch::leader_epoch;
+use crate::partition::mirror::write_mode::WriteMode;
 use crate::partition::produce::batch_result::{BatchOutcome, EntryApplyReply};
 use crate::partition::replication::snapshot_install::install;
 use crate::partition::storage::disk_guard::ExhaustedResource;
@@ -170,6 +171,7 @@ impl PartitionStateMachine {
         }
         inner.record_unflushed(bytes);
         if inner.compaction.target != inner.compaction.completed {
+            self.log.update_tombstone_end(&inner);
             self.log.env.compaction_requested.notify_one();
         }
         self.report_applied(&inner, &log_id, before);
@@ -238,7 +240,7 @@ fn apply_command(
             if let Some(before_ms) = expiry_cutoff(idle_policy, index, time_ms) {
                 inner.log.producers_mut().expire(before_ms);
             }
-            apply_batches(inner, batches, HEADER_LEN..body.len(), epoch, time_ms, location)
+            apply_batches(inner, batches, HEADER_LEN..body.len(), epoch, time_ms, location, apply_batch)
         }
         Command::AppendAt { time_ms, offset, batches } => {
             // If an earlier attempt applied a part of this entry, `end` is still the offset before the entry.
@@ -248,18 +250,33 @@ fn apply_command(
                     outcomes: vec![BatchOutcome::LogEndMismatch { end }; batches.len()],
                 });
             }
-            apply_batches(inner, batches, APPEND_AT_HEADER_LEN..body.len(), epoch, time_ms, location)
+            apply_batches(
+                inner,
+                batches,
+                APPEND_AT_HEADER_LEN..body.len(),
+                epoch,
+                time_ms,
+                location,
+                apply_batch,
+            )
         }
-        Command::SetLogStart { log_start, .. } => {
-            inner.log.set_log_start(log_start)?;
-            assert!(
-                inner.log.log_start() <= inner.log.next_offset(),
-                "log start offset must not exceed the log end offset"
-            );
-            inner.ack_states.truncate_before(log_start.0);
-            inner.transactions.prune_aborted(log_start);
+        Command::Copy { time_ms, generation, offset, log_start, batches } => {
+            if let Some(rejection) = check_copy(inner, generation, offset) {
+                return Ok(EntryApplyReply { outcomes: vec![rejection] });
+            }
+            if batches.is_empty() {
+                skip_removed_records(inner, log_start)?;
+            }
+            let items = COPY_HEADER_LEN..body.len();
+            let reply = apply_batches(inner, batches, items, epoch, time_ms, location, apply_copied_batch)?;
+            inner.write_mode.has_copied = true;
+            apply_log_start(inner, log_start.min(inner.end())).map(|_| reply)
+        }
+        Command::SetWriteMode { mode, generation, .. } => {
+            inner.write_mode.set_mode(mode, generation, inner.log.next_offset());
             Ok(EntryApplyReply::default())
         }
+        Command::SetLogStart { log_start, .. } => apply_log_start(inner, log_start),
         Command::ExpireProducers { before_ms, .. } => {
             inner.log.producers_mut().expire(before_ms);
             Ok(EntryApplyReply::default())
@@ -293,6 +310,50 @@ fn apply_command(
     }
 }
 
+fn apply_log_start(
+    inner: &mut AppliedReplicaState,
+    log_start: Offset,
+) -> Result<EntryApplyReply, ApplyError> {
+    inner.log.set_log_start(log_start)?;
+    assert!(
+        inner.log.log_start() <= inner.log.next_offset(),
+        "log start offset must not exceed the log end offset"
+    );
+    inner.ack_states.truncate_before(log_start.0);
+    inner.transactions.prune_aborted(log_start);
+    Ok(EntryApplyReply::default())
+}
+
+/// Returns the rejection of a copy, or `None` if it may be applied.
+fn check_copy(inner: &AppliedReplicaState, generation: u64, offset: Offset) -> Option<BatchOutcome> {
+    let (state, end) = (inner.write_mode, inner.end());
+    if state.mode != WriteMode::Mirroring || state.generation != generation {
+        return Some(BatchOutcome::ReadOnly { mode: state.mode });
+    }
+    (end != offset).then_some(BatchOutcome::LogEndMismatch { end })
+}
+
+/// Moves the log to the source's log start offset if that is beyond the end, and counts the skipped offsets.
+fn skip_removed_records(inner: &mut AppliedReplicaState, log_start: Offset) -> Result<(), LogError> {
+    let end = inner.end();
+    if log_start > end {
+        inner.log.skip_to(log_start)?;
+        if inner.write_mode.has_copied || end > Offset(0) {
+            inner.write_mode.lost_records += log_start.0 - end.0;
+        }
+    }
+    Ok(())
+}
+
+/// Applies one batch, given the leader epoch, the time of its entry and its location in the WAL.
+type ApplyBatch = fn(
+    &mut AppliedReplicaState,
+    Bytes,
+    LeaderEpoch,
+    i64,
+    Option<&WalBatchLocation>,
+) -> Result<BatchOutcome, LogError>;
+
 /// Appends the batches of an entry. `items` is the range of the entry body that holds them.
 fn apply_batches(
     inner: &mut AppliedReplicaState,
@@ -301,6 +362,7 @@ fn apply_batches(
     epoch: LeaderEpoch,
     time_ms: i64,
     location: Option<&EntryLocation>,
+    apply: ApplyBatch,
 ) -> Result<EntryApplyReply, ApplyError> {
     let from = inner.end();
     let mut outcomes = inner.partial.take().map_or_else(Vec::new, |partial| partial.outcomes);
@@ -317,7 +379,7 @@ fn apply_batches(
         if batch_index < already_applied {
             continue;
         }
-        match apply_batch(inner, batch, epoch, time_ms, copy.as_ref()) {
+        match apply(inner, batch, epoch, time_ms, copy.as_ref()) {
             Ok(outcome) => outcomes.push(outcome),
             Err(error) => {
                 inner.partial = (!outcomes.is_empty()).then_some(PartiallyAppliedEntry { from, outcomes });
@@ -333,7 +395,7 @@ fn apply_initial_offset(
     inner: &mut AppliedReplicaState,
     offset: Offset,
 ) -> Result<EntryApplyReply, ApplyError> {
-    let was_set = inner.log.set_initial_offset(offset)?;
+    let was_set = inner.write_mode.mode == WriteMode::Writable && inner.log.set_initial_offset(offset)?;
     if was_set {
         inner.ack_states.truncate_before(offset.0);
     }
@@ -370,6 +432,9 @@ fn apply_transaction_change(
     let base_offset = inner.log.next_offset();
     match change {
         TransactionChange::Open { producer, number } => {
+            if inner.write_mode.mode != WriteMode::Writable {
+                return Ok(BatchOutcome::ReadOnly { mode: inner.write_mode.mode });
+            }
             if !inner.transactions.begin(*producer, *number, time_ms) {
                 return Ok(BatchOutcome::NotInTransaction);
             }
@@ -405,6 +470,13 @@ fn apply_batch(
 ) -> Result<BatchOutcome, LogError> {
     let Ok(header) = BatchHeader::parse(&batch) else { return Ok(BatchOutcome::Corrupt) };
     let stamp = header.producer();
+    if inner.write_mode.mode != WriteMode::Writable {
+        // A producer that retries a stored batch must learn that it is stored. It would otherwise write the
+        // batch again to the cluster that takes over.
+        let earlier = stamp.and_then(|stamp| inner.check_producer(&stamp, header.is_transactional()));
+        let duplicate = earlier.filter(|outcome| matches!(outcome, BatchOutcome::Duplicate { .. }));
+        return Ok(duplicate.unwrap_or(BatchOutcome::ReadOnly { mode: inner.write_mode.mode }));
+    }
     let unchecked =
         mutant::is_active(Mutant::DuplicatesAfterFailover) && inner.log.epochs().latest() != Some(epoch);
     if let Some(stamp) = &stamp
@@ -425,6 +497,30 @@ fn apply_batch(
         }
     }
     Ok(BatchOutcome::Appended { base_offset: appended.base_offset })
+}
+
+/// Appends a copied batch. Its producer id belongs to the source cluster and is not recorded, unless it is
+/// derived from a client's idempotency key, which has the same id in every cluster.
+fn apply_copied_batch(
+    inner: &mut AppliedReplicaState,
+    batch: Bytes,
+    epoch: LeaderEpoch,
+    time_ms: i64,
+    copy: Option<&WalBatchLocation>,
+) -> Result<BatchOutcome, LogError> {
+    let Ok(header) = BatchHeader::parse(&batch) else { return Ok(BatchOutcome::Corrupt) };
+    let end = inner.log.next_offset();
+    if header.base_offset != end.0 {
+        return Ok(BatchOutcome::LogEndMismatch { end });
+    }
+    inner.log.append_parsed(header, batch, epoch, time_ms, copy)?;
+    if let Some(stamp) = header.producer()
+        && stamp.id.0 >= ProducerStamp::FIRST_KEY_ID
+        && stamp.epoch != ProducerStamp::INTERNAL_KEY_EPOCH
+    {
+        inner.log.producers_mut().record(&stamp, end, time_ms);
+    }
+    Ok(BatchOutcome::Appended { base_offset: end })
 }
 
 impl RaftStateMachine<TypeConfig> for PartitionStateMachine {

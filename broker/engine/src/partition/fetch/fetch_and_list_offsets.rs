@@ -67,6 +67,7 @@ impl Replica {
                     aborted,
                     high_watermark,
                     end: log.end.get(),
+                    tombstone_end: log.tombstone_end(),
                     log_start,
                     leader_epoch,
                 });
@@ -102,7 +103,15 @@ impl Replica {
             _ => Vec::new(),
         };
         let (log_start, leader_epoch) = (log.log_start(), self.core().epoch());
-        Ok(FetchResult { batches, aborted, high_watermark, end: log.end.get(), log_start, leader_epoch })
+        Ok(FetchResult {
+            batches,
+            aborted,
+            high_watermark,
+            end: log.end.get(),
+            log_start,
+            tombstone_end: log.tombstone_end(),
+            leader_epoch,
+        })
     }
 
     /// Returns the first offset that is not yet readable at this isolation level.

@@ -32,6 +32,8 @@ pub struct FetchResult {
     pub aborted: Vec<AbortedRange>,
     /// First offset that is still stored.
     pub log_start: Offset,
+    /// Compaction may have removed tombstones below this offset. 0 if another broker served the read.
+    pub tombstone_end: Offset,
     /// The current leader epoch as known to the replica.
     pub leader_epoch: LeaderEpoch,
 }

@@ -347,6 +347,7 @@ fn open_log(
         ack_states: manifest.as_ref().map(|manifest| manifest.ack_states.clone()).unwrap_or_default(),
         compaction: manifest.as_ref().map(|manifest| manifest.compaction).unwrap_or_default(),
         compaction_stats: CompactionStats::default(),
+        write_mode: manifest.as_ref().map(|manifest| manifest.write_mode).unwrap_or_default(),
         transactions: manifest.as_ref().map(|manifest| manifest.transactions.clone()).unwrap_or_default(),
     };
     Ok(ReplicaLog::new(env, inner, manifest))

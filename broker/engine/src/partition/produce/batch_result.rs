@@ -6,6 +6,9 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::Offset;
 
+use crate::metadata::mirror::MirrorError;
+use crate::partition::mirror::write_mode::WriteMode;
+
 /// The outcome of one batch in a committed entry. The same on every replica (I8).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum BatchOutcome {
@@ -43,6 +46,11 @@ pub enum BatchOutcome {
         /// The actual log end offset.
         end: Offset,
     },
+    /// Not stored: the write mode of the partition does not allow it.
+    ReadOnly {
+        /// The write mode.
+        mode: WriteMode,
+    },
 }
 
 impl BatchOutcome {
@@ -56,11 +64,12 @@ impl BatchOutcome {
             | Self::UnknownProducer
             | Self::Corrupt
             | Self::NotInTransaction
+            | Self::ReadOnly { .. }
             | Self::LogEndMismatch { .. } => None,
         }
     }
 
-    /// Returns true if [`BatchOutcome::error`] can produce this error code.
+    /// Returns true if [`BatchOutcome::error`] can produce this error code for a problem of the batch itself.
     #[must_use]
     pub fn is_rejection(code: ErrorCode) -> bool {
         use ErrorCode::{
@@ -107,6 +116,11 @@ impl BatchOutcome {
                 ErrorCode::Conflict,
                 format!("the partition was written concurrently and now ends at offset {end}"),
             )),
+            Self::ReadOnly { mode } => {
+                let error =
+                    ApiError::from(MirrorError::ReadOnly { topic: String::new(), role: mode.to_role() });
+                Some(ApiError { message: "the topic is read-only".to_owned(), ..error })
+            }
             Self::Corrupt => Some(ApiError::new(ErrorCode::CorruptBatch, "record batch is corrupt")),
             Self::NotInTransaction => Some(
                 ApiError::new(

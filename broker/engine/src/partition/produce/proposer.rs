@@ -40,11 +40,13 @@ use super::request_queue::{
     QueuedProduceChunk, REPLICA_ITEMS_MAX, WrittenBatchPosition, outcome_unknown, timeout_error,
 };
 use crate::metadata::feature_level;
+use crate::metadata::mirror::TopicRole;
 use crate::partition::apply::command::{
     ITEM_HEADER_LEN, IdleProducerAction, encode_append, encode_append_at,
 };
 use crate::partition::keys::guard_check::reject_outdated;
 use crate::partition::leader_epoch::leader_epoch;
+use crate::partition::mirror::write_mode::WriteMode;
 use crate::partition::shared_replica_state::SharedReplicaState;
 use crate::raft::TypeConfig;
 
@@ -262,7 +264,12 @@ impl Proposer {
             }
             return;
         }
-        self.in_flight.push_back(Box::pin(await_result(entry, result, on_disk)));
+        let core = self.core.clone();
+        let is_writable = move || {
+            core.metadata.image().mirrors.role(core.topic) == TopicRole::Writable
+                && core.log.lock().write_mode.mode == WriteMode::Writable
+        };
+        self.in_flight.push_back(Box::pin(await_result(entry, result, on_disk, is_writable)));
     }
 
     async fn handle_result(&mut self, finished: CompletedProposal) {
@@ -353,10 +360,13 @@ async fn next_request(
 
 /// Waits for Raft's result. Responds to `acks=leader` requests earlier, as soon as the entry is on the
 /// leader's disk. From then on, only requests whose callers are still waiting hold buffer space.
+///
+/// There is no early response unless the topic is still writable, because a seal may precede the entry.
 async fn await_result(
     mut entry: Proposal,
     mut result: oneshot::Receiver<ClientWriteResult<TypeConfig>>,
     on_disk: oneshot::Receiver<LogPosition>,
+    is_writable: impl Fn() -> bool,
 ) -> CompletedProposal {
     let needs_local_sync = entry.requests.iter().any(|request| request.acks == Acks::Leader);
     // If `on_disk` fails, the entry was not appended, and Raft's result gives the reason.
@@ -371,8 +381,10 @@ async fn await_result(
     if let Some(position) = position {
         entry.times.on_disk = Some(Instant::now());
         entry.data = EntryData::new(Bytes::new());
-        for request in entry.requests.iter_mut().filter(|request| request.acks == Acks::Leader) {
-            request.respond(Ok(durable_result(position)));
+        if needs_local_sync && is_writable() {
+            for request in entry.requests.iter_mut().filter(|request| request.acks == Acks::Leader) {
+                request.respond(Ok(durable_result(position)));
+            }
         }
         loop {
             entry.requests.iter_mut().for_each(QueuedProduceChunk::release_if_unawaited);
@@ -453,7 +465,7 @@ mod tests {
         let entry = Proposal { requests: Vec::new(), data, attempts: 1, times };
         let error = ClientWriteError::ForwardToLeader(ForwardToLeader::empty());
         assert!(raft.send(Err(error)).is_ok());
-        assert!(await_result(entry, receiver, on_disk).now_or_never().is_some());
+        assert!(await_result(entry, receiver, on_disk, || true).now_or_never().is_some());
         drop(token);
     }
 }

@@ -206,6 +206,7 @@ fn install_segments(
     inner.ack_states = manifest.ack_states.clone();
     inner.compaction = manifest.compaction;
     inner.transactions = manifest.transactions.clone();
+    inner.write_mode = manifest.write_mode;
     // The snapshot covers any partially applied entry.
     inner.partial = None;
     Ok(())

@@ -11,6 +11,7 @@ use raft_store::raft_type_codec::{
 use raft_store::{LogId, LogPosition, StoredMembership};
 
 use super::compaction_state::CompactionState;
+use crate::partition::mirror::write_mode::WriteModeState;
 use crate::partition::transaction::state::PartitionTransactions;
 use crate::queue::QueueAckStates;
 
@@ -26,12 +27,14 @@ const VERSION_ACK_STATES: u8 = 3;
 const VERSION_COMPACTED: u8 = 4;
 /// Format version that adds the transaction state. Used if the partition has any.
 const VERSION_TRANSACTIONS: u8 = 5;
+/// Format version that adds the write mode. Used if the partition has ever taken part in a mirror.
+const VERSION_WRITE_MODE: u8 = 6;
 
 /// State of a replica as of one applied entry.
 ///
 /// | offset | size | field, little endian |
 /// |---|---|---|
-/// | 0 | 1 | version: 1; 2 adds append times, 3 ack states, 4 compaction state, 5 transactions |
+/// | 0 | 1 | version: 1; 2 adds append times, 3 ack states, 4 compaction state, 5 transactions, 6 write mode |
 /// | 1 | 17 | log id of the last applied entry, optional |
 /// | 18 | 17 | log id of the entry that set the membership, optional |
 /// | 35 | 4 | length m of the membership |
@@ -41,8 +44,9 @@ const VERSION_TRANSACTIONS: u8 = 5;
 /// | 43 + m + t | 4 | since version 3: length q of the ack states |
 /// | 47 + m + t | q | since version 3: ack state of each queue, in envelopes of [`crate::queue`] |
 /// | 47 + m + t + q | 48 | since version 4: [`CompactionState`] |
-/// | 95 + m + t + q | 4 | version 5 only: length x of the transaction state |
-/// | 99 + m + t + q | x | version 5 only: envelopes of [`PartitionTransactions`] |
+/// | 95 + m + t + q | 4 | since version 5: length x of the transaction state |
+/// | 99 + m + t + q | x | since version 5: envelopes of [`PartitionTransactions`] |
+/// | 99 + m + t + q + x | 26 | since version 6: [`WriteModeState`] |
 /// | … | … | partition log state, in its own layout, to the end |
 #[derive(Debug, Clone)]
 pub struct ReplicaStateManifest {
@@ -56,6 +60,8 @@ pub struct ReplicaStateManifest {
     pub compaction: CompactionState,
     /// Transaction state as of the last applied entry.
     pub transactions: PartitionTransactions,
+    /// The write mode as of the last applied entry.
+    pub write_mode: WriteModeState,
     /// Segments, offsets, producers and leader epochs as of the last applied entry.
     pub state: LogStateSnapshot,
     /// Number of times that compaction had replaced segments when the manifest was captured. Not encoded.
@@ -66,11 +72,14 @@ pub struct ReplicaStateManifest {
 #[derive(Debug, thiserror::Error)]
 pub enum ManifestDecodeError {
     /// The format is newer than this build.
-    #[error("unsupported manifest version {0}: this build supports {VERSION} to {VERSION_TRANSACTIONS}")]
+    #[error("unsupported manifest version {0}: this build supports {VERSION} to {VERSION_WRITE_MODE}")]
     Version(u8),
     /// The manifest is truncated.
     #[error("manifest is truncated")]
     Truncated,
+    /// The write mode is unknown.
+    #[error("unknown write mode in manifest")]
+    WriteMode,
     /// A log id or the membership is invalid.
     #[error("invalid Raft state in manifest")]
     Raft(#[from] RaftTypeDecodeError),
@@ -106,10 +115,12 @@ impl ReplicaStateManifest {
         let mut members = Vec::new();
         encode_membership(self.membership.membership(), &mut members);
         let mut out = Vec::with_capacity(64 + members.len());
-        let has_transactions = !self.transactions.is_empty();
+        let has_write_mode = self.write_mode != WriteModeState::default();
+        let has_transactions = has_write_mode || !self.transactions.is_empty();
         let is_compacted = has_transactions || self.compaction != CompactionState::default();
         let has_ack_states = is_compacted || !self.ack_states.is_empty();
         out.put_u8(match (is_compacted, has_ack_states, times) {
+            _ if has_write_mode => VERSION_WRITE_MODE,
             _ if has_transactions => VERSION_TRANSACTIONS,
             (true, ..) => VERSION_COMPACTED,
             (false, true, _) => VERSION_ACK_STATES,
@@ -132,6 +143,9 @@ impl ReplicaStateManifest {
         if has_transactions {
             put_length_prefixed(&self.transactions.encode(), &mut out);
         }
+        if has_write_mode {
+            out.extend_from_slice(&self.write_mode.encode());
+        }
         out.extend_from_slice(&self.state.encode());
         out
     }
@@ -142,7 +156,7 @@ impl ReplicaStateManifest {
     /// [`ManifestDecodeError`] if the bytes are invalid. Declared lengths are checked before any allocation.
     pub fn decode(bytes: &[u8]) -> Result<Self, ManifestDecodeError> {
         let (version, mut rest) = bytes.split_first().ok_or(ManifestDecodeError::Truncated)?;
-        if !(VERSION..=VERSION_TRANSACTIONS).contains(version) {
+        if !(VERSION..=VERSION_WRITE_MODE).contains(version) {
             return Err(ManifestDecodeError::Version(*version));
         }
         let last_applied = decode_optional_log_id(&mut rest)?;
@@ -164,16 +178,31 @@ impl ReplicaStateManifest {
             (compaction, rest) = (CompactionState::decode(encoded), state);
         }
         let mut transactions = PartitionTransactions::default();
-        if *version == VERSION_TRANSACTIONS {
+        if *version >= VERSION_TRANSACTIONS {
             let (encoded, state) = split_length_prefixed(rest)?;
             (transactions, rest) = (PartitionTransactions::decode(encoded)?, state);
+        }
+        let mut write_mode = WriteModeState::default();
+        if *version >= VERSION_WRITE_MODE {
+            let (encoded, state) = rest.split_first_chunk().ok_or(ManifestDecodeError::Truncated)?;
+            (write_mode, rest) =
+                (WriteModeState::decode(encoded).ok_or(ManifestDecodeError::WriteMode)?, state);
         }
         let mut state =
             LogStateSnapshot::decode(rest).map_err(|error| ManifestDecodeError::Log(error.to_string()))?;
         for segment in &mut state.segments {
             segment.append_times = times.get(&segment.base.0).copied();
         }
-        Ok(Self { last_applied, membership, ack_states, compaction, transactions, state, replacements: 0 })
+        Ok(Self {
+            last_applied,
+            membership,
+            ack_states,
+            compaction,
+            transactions,
+            write_mode,
+            state,
+            replacements: 0,
+        })
     }
 }
 
@@ -225,6 +254,7 @@ mod tests {
             ack_states,
             compaction: CompactionState::default(),
             transactions: PartitionTransactions::default(),
+            write_mode: WriteModeState::default(),
             state,
             replacements: 0,
         }

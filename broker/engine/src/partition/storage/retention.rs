@@ -10,6 +10,7 @@ use wire::ids::Offset;
 use wire::topic_name::{AUDIT, is_internal};
 
 use super::disk_guard::DiskSpaceState;
+use crate::metadata::mirror::TopicRole;
 use crate::partition::apply::command::Command;
 use crate::partition::manager_context::PartitionManagerContext;
 use crate::partition::replica::Replica;
@@ -50,6 +51,10 @@ fn retention_log_start(core: &SharedReplicaState, time: &ClusterTime) -> Option<
         // Make the next flush persist the estimated segment times. Otherwise every restart would reset them.
         inner.record_unflushed(0);
         core.groups.activate(core.group_id());
+    }
+    // A copy follows the log start of its source, and a detached topic may hold the only copy of its records.
+    if matches!(core.metadata.image().mirrors.role(core.topic), TopicRole::Copy | TopicRole::Detached) {
+        return None;
     }
     let name = core.topic_name.load();
     if is_internal(&name) && **name != AUDIT {

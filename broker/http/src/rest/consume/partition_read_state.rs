@@ -162,6 +162,7 @@ mod tests {
                 aborted: Vec::new(),
                 high_watermark,
                 end: high_watermark,
+                tombstone_end: Offset(0),
                 log_start,
                 leader_epoch,
             };

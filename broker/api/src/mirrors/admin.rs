@@ -1,0 +1,391 @@
+//! The requests that create, describe, change and delete mirrors.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use engine::metadata::command_error::MetadataCommandError;
+use engine::metadata::image::MetadataImage;
+use engine::metadata::mirror::{
+    Mirror, MirrorChange, MirrorCommand, MirrorId, MirrorSpec, MirrorState, MirrorTopicState,
+    SourceCredentials, SourceKind,
+};
+use engine::metadata::placement::eligible_brokers::max_replication_factor;
+use engine::security::CLUSTER_RESOURCE;
+use futures::future::{BoxFuture, join_all};
+use tokio::time::Instant;
+use wire::api_error::ApiError;
+use wire::error_code::ErrorCode;
+use wire::ids::TopicId;
+
+use super::MirrorLayer;
+use super::runner_interface::SourceCheck;
+use super::status::MirrorStatus;
+use super::validate::{check_name, normalize_spec, truncate_name};
+use crate::access::audit::pending_entries::AdmittedRequestAudit;
+use crate::{Operation, RequestContext, invalid};
+
+/// How long a request waits for the controller to create the copies, and for their partitions to elect leaders.
+const COPY_CREATION_TIMEOUT: Duration = Duration::from_secs(5);
+/// Time that is reserved before a request's deadline for collecting the status and responding.
+const RESPONSE_MARGIN: Duration = Duration::from_millis(1_500);
+/// Timeout for the metadata refresh of a status request, which must work without a quorum.
+const STATUS_REFRESH_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// A request to create a mirror.
+#[derive(Debug, Clone, Default)]
+pub struct CreateMirrorRequest {
+    /// The name.
+    pub name: String,
+    /// The settings.
+    pub spec: MirrorSpec,
+    /// If true, the mirror takes over existing topics of the same names instead of failing.
+    pub failback: bool,
+}
+
+/// A request to change a mirror. `None` leaves a setting unchanged.
+#[derive(Debug, Clone, Default)]
+pub struct UpdateMirrorRequest {
+    /// The name.
+    pub name: String,
+    /// Replaces the topic names and patterns. Copies that no longer match are detached.
+    pub topics: Option<Vec<String>>,
+    /// The addresses of the source, as `host:port`.
+    pub addresses: Option<Vec<String>>,
+    /// The credentials.
+    pub credentials: Option<SourceCredentials>,
+    /// Whether connections use TLS.
+    pub tls: Option<bool>,
+    /// The CA certificates. The empty string removes them.
+    pub ca_pem: Option<String>,
+}
+
+/// The time until which a request may wait and still respond before its `deadline`.
+pub(super) fn wait_deadline(deadline: Instant) -> Instant {
+    deadline - RESPONSE_MARGIN.min(deadline.saturating_duration_since(Instant::now()) / 4)
+}
+
+impl MirrorLayer {
+    /// Creates a mirror after checking its source, and waits briefly for its topics.
+    ///
+    /// # Errors
+    /// `MirrorSource`; `TopicExists` if a matching topic exists in this cluster; `Conflict` if the name is taken;
+    /// `InvalidRequest`; or any error of a metadata change.
+    pub fn create_mirror(
+        &self,
+        context: &RequestContext,
+        request: CreateMirrorRequest,
+    ) -> BoxFuture<'_, Result<MirrorStatus, ApiError>> {
+        let admitted = self.access.admit(context, Operation::CreateMirror, &[CLUSTER_RESOURCE]);
+        let deadline = context.deadline;
+        self.access.run_admitted(self.audited(admitted, &request.name), async move {
+            let CreateMirrorRequest { name, mut spec, failback } = request;
+            check_name(&name)?;
+            normalize_spec(&mut spec)?;
+            if failback && spec.source.kind == SourceKind::Kafka {
+                return Err(invalid(
+                    "a failback needs an Altair cluster as its source",
+                    "create a plain mirror",
+                ));
+            }
+            self.require_support(deadline).await?;
+            self.access.deps().metadata.refresh(deadline).await?;
+            let (image, rf) = (self.image(), spec.replication_factor);
+            if image.mirrors.get(&name).is_some() {
+                let message = format!("mirror {name:?} already exists");
+                return Err(ApiError::new(ErrorCode::Conflict, message).hint("choose another name"));
+            }
+            let SourceCheck { cluster_id, topics } = self.check_source(&spec, None, deadline).await?;
+            if rf > 0 && max_replication_factor(&image, rf) < rf {
+                let topic = spec.topics.first().map_or("", String::as_str);
+                return Err(MetadataCommandError::not_enough_brokers(topic, rf, &image).into());
+            }
+            let id = MirrorId(self.access.deps().env.random.uuid());
+            let mirror = Box::new(Mirror::new(id, name, spec, cluster_id, self.access.now_ms()));
+            let failback = existing_topics(&self.image(), &mirror, &topics, failback)?;
+            self.propose(MirrorCommand::Create { mirror, failback }, deadline).await?;
+            self.wait_for_copies(id, &topics, deadline).await
+        })
+    }
+
+    /// Returns the status of all mirrors, ordered by name.
+    ///
+    /// # Errors
+    /// Only the errors common to all requests.
+    pub fn list_mirrors(
+        &self,
+        context: &RequestContext,
+    ) -> BoxFuture<'_, Result<Vec<MirrorStatus>, ApiError>> {
+        let deadline = context.deadline;
+        self.access.run_admitted(
+            self.access.admit(context, Operation::ListMirrors, &[CLUSTER_RESOURCE]),
+            async move {
+                self.try_refresh(deadline).await;
+                let image = self.image();
+                let mut statuses = Vec::new();
+                for mirror in image.mirrors.all() {
+                    statuses.push(self.describe(mirror, deadline));
+                }
+                Ok(join_all(statuses).await)
+            },
+        )
+    }
+
+    /// Returns the status of a mirror.
+    ///
+    /// # Errors
+    /// `UnknownMirror`.
+    pub fn mirror_status(
+        &self,
+        context: &RequestContext,
+        name: String,
+    ) -> BoxFuture<'_, Result<MirrorStatus, ApiError>> {
+        let deadline = context.deadline;
+        self.access.run_admitted(
+            self.access.admit(context, Operation::MirrorStatus, &[CLUSTER_RESOURCE]),
+            async move {
+                self.try_refresh(deadline).await;
+                let mirror = self.find_local(&name).map_err(|error| self.access.not_ready_if_stale(error))?;
+                Ok(self.describe(&mirror, deadline).await)
+            },
+        )
+    }
+
+    /// Changes the topics, addresses or credentials of a mirror, after checking the source with them.
+    ///
+    /// # Errors
+    /// `UnknownMirror`; `Conflict` during a switchover and after promotion; otherwise as
+    /// [`MirrorLayer::create_mirror`].
+    pub fn update_mirror(
+        &self,
+        context: &RequestContext,
+        request: UpdateMirrorRequest,
+    ) -> BoxFuture<'_, Result<MirrorStatus, ApiError>> {
+        let admitted = self.access.admit(context, Operation::UpdateMirror, &[CLUSTER_RESOURCE]);
+        let deadline = context.deadline;
+        self.access.run_admitted(self.audited(admitted, &request.name), async move {
+            let mirror = self.find(&request.name, deadline).await?;
+            let mut spec = updated_spec(&mirror.spec, request);
+            normalize_spec(&mut spec)?;
+            let mut added = Vec::new();
+            // In the other states, the state machine rejects the change with a better error than the source would.
+            if matches!(mirror.state, MirrorState::Active | MirrorState::Paused) {
+                added = self.check_source(&spec, Some(&mirror), deadline).await?.topics;
+                added.retain(|name| !mirror.spec.covers(name));
+                existing_topics(&self.image(), &mirror, &added, false)?;
+            }
+            self.apply(mirror.id, MirrorChange::Update(Box::new(spec)), deadline).await?;
+            self.wait_for_copies(mirror.id, &added, deadline).await
+        })
+    }
+
+    /// Stops copying until the mirror is resumed.
+    ///
+    /// # Errors
+    /// `UnknownMirror`; `Conflict` during a switchover and after promotion.
+    pub fn pause_mirror(
+        &self,
+        context: &RequestContext,
+        name: String,
+    ) -> BoxFuture<'_, Result<MirrorStatus, ApiError>> {
+        let admitted = self.access.admit(context, Operation::PauseMirror, &[CLUSTER_RESOURCE]);
+        self.access.run_admitted(self.audited(admitted, &name), self.set_paused(name, true, context.deadline))
+    }
+
+    /// Resumes a paused mirror.
+    ///
+    /// # Errors
+    /// As [`MirrorLayer::pause_mirror`].
+    pub fn resume_mirror(
+        &self,
+        context: &RequestContext,
+        name: String,
+    ) -> BoxFuture<'_, Result<MirrorStatus, ApiError>> {
+        let admitted = self.access.admit(context, Operation::ResumeMirror, &[CLUSTER_RESOURCE]);
+        self.access
+            .run_admitted(self.audited(admitted, &name), self.set_paused(name, false, context.deadline))
+    }
+
+    async fn set_paused(
+        &self,
+        name: String,
+        paused: bool,
+        deadline: Instant,
+    ) -> Result<MirrorStatus, ApiError> {
+        let id = self.find(&name, deadline).await?.id;
+        self.apply(id, MirrorChange::SetPaused(paused), deadline).await?;
+        self.describe_latest(id, deadline).await
+    }
+
+    /// Renames stopped topics and copies them again. Without `topics`, this applies to all stopped topics.
+    ///
+    /// # Errors
+    /// `UnknownMirror`; `Conflict` if a topic is not stopped.
+    pub fn resync_mirror(
+        &self,
+        context: &RequestContext,
+        name: String,
+        mut topics: Vec<String>,
+    ) -> BoxFuture<'_, Result<MirrorStatus, ApiError>> {
+        let admitted = self.access.admit(context, Operation::ResyncMirror, &[CLUSTER_RESOURCE]);
+        let deadline = context.deadline;
+        self.access.run_admitted(self.audited(admitted, &name), async move {
+            let mirror = self.find(&name, deadline).await?;
+            topics.iter().try_for_each(|topic| wire::topic_name::validate(topic))?;
+            if topics.is_empty() {
+                let stopped = mirror
+                    .topics
+                    .iter()
+                    .filter(|(_, topic)| matches!(topic.state, MirrorTopicState::Stopped(_)));
+                topics.extend(stopped.map(|(name, _)| name.clone()));
+            }
+            if topics.is_empty() {
+                let message = format!("mirror {name:?} has no stopped topic");
+                return Err(
+                    ApiError::new(ErrorCode::Conflict, message).hint("check the status of the mirror")
+                );
+            }
+            self.apply(mirror.id, MirrorChange::Resync(topics.clone()), deadline).await?;
+            self.wait_for_copies(mirror.id, &topics, deadline).await
+        })
+    }
+
+    /// Deletes a promoted mirror, or another mirror together with its copies.
+    ///
+    /// # Errors
+    /// `UnknownMirror`; `Conflict` if `delete_topics` does not fit the state, and during a switchover.
+    pub fn delete_mirror(
+        &self,
+        context: &RequestContext,
+        name: String,
+        delete_topics: bool,
+    ) -> BoxFuture<'_, Result<(), ApiError>> {
+        let admitted = self.access.admit(context, Operation::DeleteMirror, &[CLUSTER_RESOURCE]);
+        let deadline = context.deadline;
+        self.access.run_admitted(self.audited(admitted, &name), async move {
+            let id = self.find(&name, deadline).await?.id;
+            self.apply(id, MirrorChange::Delete { delete_topics }, deadline).await
+        })
+    }
+
+    /// Names the mirror in the audit entry of a request that was authorized on the cluster.
+    pub(super) fn audited(
+        &self,
+        admitted: Result<AdmittedRequestAudit, ApiError>,
+        name: &str,
+    ) -> Result<AdmittedRequestAudit, ApiError> {
+        admitted.map(|audit| audit.with_resources(&self.access, [format!("mirror/{}", truncate_name(name))]))
+    }
+
+    async fn try_refresh(&self, deadline: Instant) {
+        drop(
+            self.access.deps().metadata.refresh(deadline.min(Instant::now() + STATUS_REFRESH_TIMEOUT)).await,
+        );
+    }
+
+    /// Looks up a mirror in the latest metadata.
+    pub(super) async fn find(&self, name: &str, deadline: Instant) -> Result<Arc<Mirror>, ApiError> {
+        self.access.deps().metadata.refresh(deadline).await?;
+        self.find_local(name)
+    }
+
+    fn find_local(&self, name: &str) -> Result<Arc<Mirror>, ApiError> {
+        self.image().mirrors.get(name).cloned().ok_or_else(|| {
+            ApiError::new(
+                ErrorCode::UnknownMirror,
+                format!("mirror {:?} does not exist", truncate_name(name)),
+            )
+        })
+    }
+
+    pub(super) fn latest(&self, id: MirrorId) -> Result<Arc<Mirror>, ApiError> {
+        let mirror = self.image().mirrors.by_id(id).cloned();
+        mirror.ok_or_else(|| ApiError::new(ErrorCode::UnknownMirror, "the mirror was deleted"))
+    }
+
+    pub(super) async fn describe_latest(
+        &self,
+        id: MirrorId,
+        deadline: Instant,
+    ) -> Result<MirrorStatus, ApiError> {
+        let mirror = self.latest(id)?;
+        Ok(self.describe(&mirror, deadline).await)
+    }
+
+    async fn check_source(
+        &self,
+        spec: &MirrorSpec,
+        existing: Option<&Mirror>,
+        deadline: Instant,
+    ) -> Result<SourceCheck, ApiError> {
+        let mut source = self.runner()?.check(spec.clone(), wait_deadline(deadline)).await?;
+        source.topics.retain(|name| spec.covers(name));
+        let message = if source.cluster_id == self.image().cluster_id.to_string() {
+            "a cluster cannot mirror itself".to_owned()
+        } else if let Some(mirror) = existing.filter(|mirror| mirror.source_cluster != source.cluster_id) {
+            format!(
+                "the addresses lead to cluster {:?}, not to {:?}",
+                source.cluster_id, mirror.source_cluster
+            )
+        } else {
+            return Ok(source);
+        };
+        Err(ApiError::new(ErrorCode::MirrorSource, message).hint("check the addresses of the source"))
+    }
+
+    /// Waits briefly until `names` are stopped or have copies with leaders, and returns the status.
+    async fn wait_for_copies(
+        &self,
+        id: MirrorId,
+        names: &[String],
+        deadline: Instant,
+    ) -> Result<MirrorStatus, ApiError> {
+        let is_settled = |image: &MetadataImage| {
+            let Some(mirror) = image.mirrors.by_id(id).filter(|mirror| mirror.state.is_copying()) else {
+                return Some(());
+            };
+            let has_copy = |name: &String| match mirror.topics.get(name).map(|entry| &entry.state) {
+                Some(MirrorTopicState::Copying) => image
+                    .topic(name)
+                    .is_some_and(|topic| topic.partitions.iter().all(|partition| partition.leader.is_some())),
+                state => matches!(state, Some(MirrorTopicState::Stopped(_))),
+            };
+            names.iter().all(has_copy).then_some(())
+        };
+        let until = wait_deadline(deadline).min(Instant::now() + COPY_CREATION_TIMEOUT);
+        self.records.wait_for_image(until, is_settled).await;
+        self.describe_latest(id, deadline).await
+    }
+}
+
+/// The local topics that have one of `names` and do not belong to `mirror`. Fails if there is one, unless they
+/// are `allowed`.
+fn existing_topics(
+    image: &MetadataImage,
+    mirror: &Mirror,
+    names: &[String],
+    allowed: bool,
+) -> Result<Vec<TopicId>, ApiError> {
+    let new_names = names.iter().filter(|name| !mirror.topics.contains_key(*name));
+    let existing: Vec<_> = new_names.filter_map(|name| image.topic(name)).collect();
+    match existing.first().filter(|_| !allowed) {
+        Some(topic) => {
+            let message = format!("topic {:?} already exists in this cluster", topic.name);
+            Err(ApiError::new(ErrorCode::TopicExists, message).hint(
+                "delete the topic or leave it out; if this cluster was its source, create a failback mirror",
+            ))
+        }
+        None => Ok(existing.iter().map(|topic| topic.id).collect()),
+    }
+}
+
+fn updated_spec(old: &MirrorSpec, request: UpdateMirrorRequest) -> MirrorSpec {
+    let UpdateMirrorRequest { topics, addresses, credentials, tls, ca_pem, .. } = request;
+    let mut spec = old.clone();
+    spec.topics = topics.unwrap_or(spec.topics);
+    spec.source.addresses = addresses.unwrap_or(spec.source.addresses);
+    spec.source.credentials = credentials.unwrap_or(spec.source.credentials);
+    spec.source.tls = tls.unwrap_or(spec.source.tls);
+    // A stored CA certificate would turn TLS back on.
+    spec.source.ca_pem = ca_pem.or(spec.source.ca_pem.filter(|_| tls != Some(false)));
+    spec
+}

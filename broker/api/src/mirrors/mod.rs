@@ -1,0 +1,54 @@
+//! Cluster mirroring: administration of mirrors, the interface of the tasks that copy a source into this
+//! cluster, and the requests that this cluster serves as a source.
+
+mod admin;
+mod copy;
+mod partition_states;
+pub(crate) mod rpc;
+mod runner_interface;
+mod source;
+mod status;
+mod switchover;
+mod validate;
+
+use std::sync::{Arc, OnceLock, Weak};
+
+use crate::access::AccessLayer;
+use crate::queues::QueueLayer;
+use crate::records::RecordsLayer;
+use crate::routing::RoutingLayer;
+
+pub use admin::{CreateMirrorRequest, UpdateMirrorRequest};
+pub use copy::CopiedChunk;
+pub use partition_states::PartitionCopyState;
+pub use runner_interface::{MirrorProgress, MirrorRunner, PartitionProgress, SourceCheck};
+pub use source::{SealTopicsRequest, SourceDescription, SourceTopic};
+pub use status::{MirrorStatus, MirrorTopicHealth, MirrorTopicStatus};
+pub use validate::parse_source_addresses;
+
+pub use engine::metadata::mirror::{
+    CopyCheckpoint, Mirror, MirrorChange, MirrorId, MirrorRegistry, MirrorSource, MirrorSpec, MirrorState,
+    MirrorTopic, MirrorTopicState, SEALED_PAUSE_REASON, SaslMechanism, SealToken, SourceCredentials,
+    SourceKind, TopicMirrorState, TopicOrigin, TopicRole,
+};
+
+/// The API layer for mirrors.
+pub struct MirrorLayer {
+    access: AccessLayer,
+    routing: Arc<RoutingLayer>,
+    records: Arc<RecordsLayer>,
+    queues: Arc<QueueLayer>,
+    runner: OnceLock<Weak<dyn MirrorRunner>>,
+}
+
+impl MirrorLayer {
+    pub(crate) fn new(queues: Arc<QueueLayer>) -> Self {
+        Self {
+            access: queues.access.clone(),
+            routing: queues.routing.clone(),
+            records: queues.records.clone(),
+            queues,
+            runner: OnceLock::new(),
+        }
+    }
+}

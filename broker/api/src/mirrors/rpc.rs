@@ -1,0 +1,57 @@
+//! The inter-broker RPC that reports the partitions of mirrored topics. Both messages are JSON in a protobuf
+//! `BytesValue`, and are sent only from feature level 12 on.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use prost::Message as _;
+use wire::ids::BrokerId;
+
+use super::MirrorLayer;
+use super::partition_states::{BrokerReport, ReportRequest};
+use crate::routing::RoutingLayer;
+use crate::routing::peer_rpc::encode;
+
+pub(crate) const REPORT: u8 = 50;
+
+pub(crate) fn handle_rpc(mirrors: &MirrorLayer, body: Bytes) -> Result<Bytes, String> {
+    let json = Vec::<u8>::decode(body).map_err(|error| error.to_string())?;
+    let request: ReportRequest = serde_json::from_slice(&json).map_err(|error| error.to_string())?;
+    let report = serde_json::to_vec(&mirrors.report_local(&request)).map_err(|error| error.to_string())?;
+    Ok(encode(Ok(report)))
+}
+
+/// Returns `None` if the broker does not respond.
+pub(super) async fn call(
+    routing: &RoutingLayer,
+    broker: BrokerId,
+    request: &ReportRequest,
+    timeout: Duration,
+) -> Option<BrokerReport> {
+    let request = serde_json::to_vec(request).ok()?;
+    let report: Vec<u8> = routing.call_peer_bulk(broker, REPORT, &request, timeout).await.ok()?;
+    serde_json::from_slice(&report).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn messages_match_golden_text() {
+        let id = r#""00000000-0000-0000-0000-000000000007""#;
+        let request = format!(r#"{{"topics":[{id}],"mirror":{id}}}"#);
+        let decoded: ReportRequest = serde_json::from_str(&request).unwrap();
+        assert_eq!(serde_json::to_string(&decoded).unwrap(), request);
+        let partition = format!(r#""partition":{{"topic":{id},"partition":1}}"#);
+        let state =
+            r#""leader_epoch":2,"generation":3,"log_start":4,"end":5,"awaits_marker":true,"copied_end":6"#;
+        let progress =
+            format!(r#"[{{{partition},"lag_records":8,"lag_ms":9,"error":null}}],"warnings":["w"]"#);
+        let report = format!(
+            r#"{{"partitions":[{{{partition},{state},"lost_records":7}}],"progress":{{"partitions":{progress}}}}}"#
+        );
+        let decoded: BrokerReport = serde_json::from_str(&report).unwrap();
+        assert_eq!(serde_json::to_string(&decoded).unwrap(), report);
+    }
+}

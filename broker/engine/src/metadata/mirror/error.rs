@@ -1,0 +1,57 @@
+//! The reasons for which a mirror command, or a write to a read-only topic, is rejected.
+
+use serde::{Deserialize, Serialize};
+use wire::api_error::ApiError;
+use wire::error_code::ErrorCode;
+
+use super::registry::TopicRole;
+
+/// A rejection that concerns mirroring.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+pub enum MirrorError {
+    /// The mirror was deleted.
+    #[error("the mirror does not exist")]
+    Unknown,
+    /// The state of the mirror or of a topic does not allow the change.
+    #[error("{message}")]
+    Conflict {
+        /// What is wrong.
+        message: String,
+        /// How to resolve it.
+        hint: String,
+    },
+    /// The role of the topic does not allow the change.
+    #[error("topic {topic:?} is read-only")]
+    ReadOnly {
+        /// The topic name.
+        topic: String,
+        /// The role of the topic.
+        role: TopicRole,
+    },
+}
+
+impl From<MirrorError> for ApiError {
+    fn from(error: MirrorError) -> Self {
+        let message = error.to_string();
+        let role = match error {
+            MirrorError::Unknown => return Self::new(ErrorCode::UnknownMirror, message),
+            MirrorError::Conflict { hint, .. } => return Self::new(ErrorCode::Conflict, message).hint(hint),
+            MirrorError::ReadOnly { role, .. } => role,
+        };
+        let (reason, hint) = match role {
+            TopicRole::Copy => (
+                "it is a mirror of a topic in another cluster",
+                "use the source cluster, or promote the mirror with a switchover or a failover",
+            ),
+            TopicRole::Detached => (
+                "it diverged from its source or was removed from its mirror",
+                "delete the topic, or unseal it to make it writable",
+            ),
+            TopicRole::Sealed | TopicRole::Writable => (
+                "it was sealed for a switchover to another cluster",
+                "use the other cluster; unseal the topic only if that cluster will never accept its writes",
+            ),
+        };
+        Self::new(ErrorCode::TopicReadOnly, message).reason(reason).hint(hint)
+    }
+}

@@ -1,0 +1,24 @@
+//! The replicated state of cluster mirroring: the mirrors of this cluster, and the role of each topic that
+//! takes part in one, as a copy or as a source.
+//!
+//! Variants and fields may only be appended. Their order is the storage format.
+
+mod command;
+mod definition;
+mod error;
+mod registry;
+
+pub use command::{MirrorChange, MirrorCommand, NewCopy};
+pub use definition::{
+    CopyCheckpoint, Mirror, MirrorId, MirrorSource, MirrorSpec, MirrorState, MirrorTopic, MirrorTopicState,
+    SaslMechanism, SourceCredentials, SourceKind,
+};
+pub use error::MirrorError;
+pub use registry::{MirrorRegistry, SealToken, TopicMirrorState, TopicOrigin, TopicRole};
+
+/// Maximum number of mirrors in a cluster.
+pub const MIRRORS_MAX: usize = 64;
+/// Maximum number of topics in a mirror, which must fit into one snapshot part.
+pub const MIRROR_TOPICS_MAX: usize = 10_000;
+/// The pause reason of a queue that was paused because one of its topics was sealed.
+pub const SEALED_PAUSE_REASON: &str = "its topic is sealed for a mirror switchover";
