@@ -90,6 +90,7 @@ pub struct UnboundFrontend {
     address: SocketAddr,
     advertise: String,
     is_optional: bool,
+    has_quick_acks: bool,
     build: ConnectionHandlerFactory,
 }
 
@@ -103,7 +104,14 @@ impl UnboundFrontend {
         + Send
         + 'static,
     ) -> Self {
-        Self { name, address, advertise: String::new(), is_optional: false, build: Box::new(build) }
+        Self {
+            name,
+            address,
+            advertise: String::new(),
+            is_optional: false,
+            has_quick_acks: false,
+            build: Box::new(build),
+        }
     }
 
     /// Sets the `host:port` advertised to clients, if it differs from the listen address.
@@ -117,6 +125,13 @@ impl UnboundFrontend {
     #[must_use]
     pub fn optional(mut self, is_optional: bool) -> Self {
         self.is_optional = is_optional;
+        self
+    }
+
+    /// Binds with [`Net::listen_with_quick_acks`].
+    #[must_use]
+    pub fn with_quick_acks(mut self) -> Self {
+        self.has_quick_acks = true;
         self
     }
 
@@ -141,7 +156,10 @@ impl UnboundFrontend {
     /// Returns the operating system's error, for example if the port is in use.
     pub fn bind(self, net: &dyn Net) -> BoxFuture<'_, io::Result<BoundFrontend>> {
         async move {
-            let listener = net.listen(self.address).await?;
+            let listener = match self.has_quick_acks {
+                true => net.listen_with_quick_acks(self.address).await?,
+                false => net.listen(self.address).await?,
+            };
             let address = listener.local_addr()?;
             Ok(BoundFrontend {
                 name: self.name,

@@ -31,6 +31,7 @@ pub fn frontend(
         Ok(Arc::new(KafkaServer { api: api.clone(), settings }))
     })
     .advertise(advertise)
+    .with_quick_acks()
 }
 
 struct KafkaServer {

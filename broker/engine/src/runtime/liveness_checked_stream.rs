@@ -26,6 +26,10 @@ const KEEPALIVE_IDLE: Duration = Duration::from_secs(15);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
 const KEEPALIVE_PROBES: u32 = 3;
 
+/// With quick ACKs, this many received bytes are acknowledged without delay. Smaller requests are left to the
+/// sender's Nagle algorithm, which combines them.
+const QUICK_ACK_MIN_BYTES: usize = 4 << 10;
+
 /// How often to check on unacknowledged data, and how long the client may be unresponsive before the
 /// connection fails.
 #[derive(Debug, Clone, Copy)]
@@ -56,6 +60,8 @@ pub(super) struct LivenessCheckedStream {
     waiting_since: Option<Instant>,
     check_timer: Pin<Box<Sleep>>,
     liveness: TcpLivenessConfig,
+    /// Bytes read since the last write or quick ACK. `None` if quick ACKs are disabled.
+    unacknowledged_bytes: Option<usize>,
 }
 
 impl LivenessCheckedStream {
@@ -72,7 +78,22 @@ impl LivenessCheckedStream {
 
     fn with_liveness(stream: TcpStream, liveness: TcpLivenessConfig) -> Self {
         let check_timer = Box::pin(tokio::time::sleep(liveness.check_interval));
-        Self { stream, waiting_since: None, check_timer, liveness }
+        Self { stream, waiting_since: None, check_timer, liveness, unacknowledged_bytes: None }
+    }
+
+    /// Enables quick ACKs: see [`super::Net::listen_with_quick_acks`].
+    pub(super) fn with_quick_acks(self) -> Self {
+        Self { unacknowledged_bytes: Some(0), ..self }
+    }
+
+    /// Sends the TCP acknowledgement that the kernel is delaying. Called when there is nothing more to read.
+    fn send_quick_ack(&mut self) {
+        if self.unacknowledged_bytes >= Some(QUICK_ACK_MIN_BYTES) {
+            self.unacknowledged_bytes = Some(0);
+            // The option is not permanent: the kernel resumes delaying after the next response. If
+            // the call fails, the acknowledgement is only late.
+            let _ = sockopt::set_tcp_quickack(&self.stream, true);
+        }
     }
 
     /// Fails if the client's host is unreachable. Schedules the task to be woken for the next check.
@@ -98,6 +119,8 @@ impl LivenessCheckedStream {
 
     /// Starts monitoring after data was written to the client.
     fn on_write(&mut self, written: &Poll<io::Result<usize>>) {
+        // The data carries the acknowledgement.
+        self.unacknowledged_bytes = self.unacknowledged_bytes.map(|_| 0);
         if self.waiting_since.is_none() && matches!(written, Poll::Ready(Ok(_))) {
             let now = Instant::now();
             self.waiting_since = Some(now);
@@ -114,9 +137,12 @@ impl AsyncRead for LivenessCheckedStream {
         let before = buf.filled().len();
         let polled = Pin::new(&mut this.stream).poll_read(cx, buf);
         if polled.is_pending() {
+            this.send_quick_ack();
             this.check_liveness(cx)?;
         } else if buf.filled().len() > before {
             this.waiting_since = None;
+            let read = buf.filled().len() - before;
+            this.unacknowledged_bytes = this.unacknowledged_bytes.map(|bytes| bytes.saturating_add(read));
         }
         polled
     }
@@ -222,6 +248,7 @@ fn query_tcp_timer(local: SocketAddr, peer: SocketAddr) -> io::Result<(u8, u8)> 
 mod tests {
     use std::process::{Command, Stdio};
 
+    use futures::FutureExt as _;
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
     use tokio::net::TcpListener;
 
@@ -286,6 +313,23 @@ sys.stdin.read()
             drop(process.stdin.take());
             process.wait().unwrap();
         }
+    }
+
+    #[tokio::test]
+    async fn large_request_is_acknowledged_before_its_response() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let mut client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        let mut server =
+            LivenessCheckedStream::new(listener.accept().await.unwrap().0).unwrap().with_quick_acks();
+        for (length, unacknowledged) in [(100, 100), (QUICK_ACK_MIN_BYTES, 0)] {
+            let mut request = vec![0; length];
+            client.write_all(&request).await.unwrap();
+            server.read_exact(&mut request).await.unwrap();
+            sockopt::set_tcp_quickack(&server.stream, false).unwrap();
+            assert!(server.read_u8().now_or_never().is_none());
+            assert_eq!(server.unacknowledged_bytes, Some(unacknowledged));
+        }
+        assert!(sockopt::tcp_quickack(&server.stream).unwrap());
     }
 
     #[tokio::test]

@@ -46,6 +46,16 @@ pub trait Net: Send + Sync {
     /// Returns the operating system's error, for example if the port is in use.
     fn listen(&self, addr: SocketAddr) -> BoxFuture<'_, io::Result<Box<dyn Listener>>>;
 
+    /// Like [`Net::listen`], for a protocol whose clients pipeline requests. The connections acknowledge a
+    /// large request as soon as it has been read. By default, TCP delays the acknowledgement until the
+    /// response, and a client that uses Nagle's algorithm holds back its next requests for that long.
+    ///
+    /// # Errors
+    /// As [`Net::listen`].
+    fn listen_with_quick_acks(&self, addr: SocketAddr) -> BoxFuture<'_, io::Result<Box<dyn Listener>>> {
+        self.listen(addr)
+    }
+
     /// Connects to `host:port` within a deadline.
     ///
     /// # Errors
@@ -78,6 +88,11 @@ impl Net for TcpNet {
         async move { Ok(Box::new(TcpListener::bind(addr).await?) as Box<dyn Listener>) }.boxed()
     }
 
+    fn listen_with_quick_acks(&self, addr: SocketAddr) -> BoxFuture<'_, io::Result<Box<dyn Listener>>> {
+        async move { Ok(Box::new(QuickAckListener(TcpListener::bind(addr).await?)) as Box<dyn Listener>) }
+            .boxed()
+    }
+
     fn connect<'a>(&'a self, addr: &'a str, deadline: Duration) -> BoxFuture<'a, io::Result<BoxStream>> {
         async move {
             let connecting = async { TcpStream::connect(&*RESOLVER.addresses(addr).await?).await };
@@ -106,6 +121,23 @@ impl Listener for TcpListener {
 
     fn local_addr(&self) -> io::Result<SocketAddr> {
         TcpListener::local_addr(self)
+    }
+}
+
+/// The listener of [`Net::listen_with_quick_acks`].
+struct QuickAckListener(TcpListener);
+
+impl Listener for QuickAckListener {
+    fn accept(&self) -> BoxFuture<'_, io::Result<(BoxStream, SocketAddr)>> {
+        async move {
+            let (stream, peer_addr) = TcpListener::accept(&self.0).await?;
+            Ok((Box::new(LivenessCheckedStream::new(stream)?.with_quick_acks()) as BoxStream, peer_addr))
+        }
+        .boxed()
+    }
+
+    fn local_addr(&self) -> io::Result<SocketAddr> {
+        TcpListener::local_addr(&self.0)
     }
 }
 
