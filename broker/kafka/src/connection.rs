@@ -8,12 +8,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api::{AdmittedClientConnection, Api, InFlightRequestPermit, Principal, RequestContext};
-use bytes::{BufMut as _, Bytes, BytesMut};
+use bytes::Bytes;
 use engine::group::NAME_BYTES_MAX;
 use engine::runtime::BoxStream;
 use futures::future::{BoxFuture, FutureExt as _, ready};
 use futures::stream::{FuturesOrdered, StreamExt as _};
-use tokio::io::{AsyncWriteExt as _, WriteHalf};
+use tokio::io::{AsyncWrite, AsyncWriteExt as _, WriteHalf};
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 
@@ -128,20 +128,22 @@ impl KafkaConnection {
                 if self.session.expects_raw_token() { 1 } else { MIN_REQUEST_BYTES }..=max_length,
             );
             let has_in_flight = !in_flight.is_empty();
+            let mut completed = (&mut in_flight).ready_chunks(MAX_IN_FLIGHT_REQUESTS);
             tokio::select! {
                 biased;
                 () = shutdown.cancelled(), if !has_in_flight => return Ok(()),
-                Some((response, guard)) = in_flight.next(), if has_in_flight => {
-                    self.session.order.complete_request();
-                    self.send_response(response, &mut writer).await?;
-                    drop(guard);
+                Some(finished) = completed.next(), if has_in_flight => {
+                    let (responses, guards): (Vec<_>, Vec<_>) = finished.into_iter().unzip();
+                    responses.iter().for_each(|_| self.session.order.complete_request());
+                    send_responses(responses, &mut writer).await?;
+                    drop(guards);
                     frames.on_response_sent();
                 }
                 frame = frames.next(has_in_flight), if can_read => match frame? {
                     Some(frame) => next_frame = Some(frame),
                     // The client disconnected. Finish its produce requests, but drop any other request
                     // because the response cannot be delivered.
-                    None if is_producing && !in_flight.is_empty() => disconnected = true,
+                    None if is_producing && has_in_flight => disconnected = true,
                     None => return Ok(()),
                 },
                 () = tokio::time::sleep_until(auth_deadline), if self.needs_authentication() => {
@@ -221,37 +223,67 @@ impl KafkaConnection {
             ..RequestContext::anonymous(self.session.listener, Instant::now() + DEFAULT_REQUEST_TIMEOUT)
         }
     }
+}
 
-    async fn send_response(
-        &self,
-        response: ResponseAction,
-        writer: &mut WriteHalf<BoxStream>,
-    ) -> io::Result<()> {
-        let chunks = match response {
-            ResponseAction::NoResponse => return Ok(()),
+/// Sends responses in order, with one write. If one of them closes the connection, those before it are still
+/// sent.
+async fn send_responses(
+    responses: Vec<ResponseAction>,
+    writer: &mut (impl AsyncWrite + Unpin),
+) -> io::Result<()> {
+    let mut frames = Vec::new();
+    for response in responses {
+        match response {
+            ResponseAction::NoResponse => {}
+            ResponseAction::Send(chunks) => push_frame(&mut frames, chunks)?,
             ResponseAction::Close(reason) => {
+                write_frames(frames, writer).await?;
                 return Err(io::Error::new(io::ErrorKind::ConnectionAborted, reason));
             }
             ResponseAction::SendAndClose(chunks) => {
-                self.write_frame(chunks, writer).await?;
+                push_frame(&mut frames, chunks)?;
+                write_frames(frames, writer).await?;
                 writer.shutdown().await?;
                 return Err(io::Error::new(io::ErrorKind::PermissionDenied, "authentication failed"));
             }
-            ResponseAction::Send(chunks) => chunks,
-        };
-        self.write_frame(chunks, writer).await
+        }
     }
+    write_frames(frames, writer).await
+}
 
-    async fn write_frame(&self, chunks: Vec<Bytes>, writer: &mut WriteHalf<BoxStream>) -> io::Result<()> {
-        let length = total_len(&chunks);
-        let mut length_prefix = BytesMut::with_capacity(4);
-        length_prefix.put_i32(i32::try_from(length).map_err(io::Error::other)?);
-        let mut message = ChunkedBuf::new(std::iter::once(length_prefix.freeze()).chain(chunks));
-        timeout(WRITE_TIMEOUT, async {
-            writer.write_all_buf(&mut message).await?;
-            writer.flush().await
-        })
-        .await
-        .unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
+/// Appends the length prefix and the chunks of one response.
+fn push_frame(frames: &mut Vec<Bytes>, chunks: Vec<Bytes>) -> io::Result<()> {
+    let length = i32::try_from(total_len(&chunks)).map_err(io::Error::other)?;
+    frames.push(Bytes::copy_from_slice(&length.to_be_bytes()));
+    frames.extend(chunks);
+    Ok(())
+}
+
+async fn write_frames(frames: Vec<Bytes>, writer: &mut (impl AsyncWrite + Unpin)) -> io::Result<()> {
+    if frames.is_empty() {
+        return Ok(());
+    }
+    let mut message = ChunkedBuf::new(frames);
+    timeout(WRITE_TIMEOUT, async {
+        writer.write_all_buf(&mut message).await?;
+        writer.flush().await
+    })
+    .await
+    .unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn responses_before_a_close_are_sent_in_order_and_later_ones_are_not() {
+        let send = |text: &'static str| ResponseAction::Send(vec![Bytes::from(text)]);
+        let close = close_ended_session();
+        let responses = vec![send("a"), ResponseAction::NoResponse, send("bc"), close, send("d")];
+        let mut written: Vec<u8> = Vec::new();
+        let error = send_responses(responses, &mut written).await.unwrap_err();
+        assert_eq!(error.kind(), io::ErrorKind::ConnectionAborted);
+        assert_eq!(written, b"\0\0\0\x01a\0\0\0\x02bc");
     }
 }
