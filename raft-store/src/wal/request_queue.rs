@@ -278,6 +278,10 @@ impl RequestQueue {
         }
     }
 
+    pub(crate) fn is_empty(&self) -> bool {
+        self.lock().requests.is_empty()
+    }
+
     pub(crate) fn is_closed(&self) -> bool {
         self.lock().closed
     }

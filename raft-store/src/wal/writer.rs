@@ -18,7 +18,7 @@ use super::config::DirectIoMode;
 use super::error::WalError;
 use super::file_format::BLOCK_SIZE;
 use super::frame_encoder::{EncodedEntry, EncodedRequestBatch, FrameEncoder};
-use super::group_commit_policy::GroupCommitPolicy;
+use super::group_commit_policy::{GroupCommitPolicy, WriteSample};
 use super::group_state::FrameLocation;
 use super::recovery::WriterResumeState;
 use super::request_queue::{CompletionNotifier, RequestQueueWaitOutcome, WalOp, WalRequest};
@@ -183,6 +183,7 @@ impl WalWriter {
     /// Returns the requests for the next write. An empty batch stands for a durability marker.
     fn next_batch(&mut self, wait: WriterStepWaitMode) -> Result<Vec<WalRequest>, WriterStepOutcome> {
         let timeout = self.marker_pending.then_some(DURABILITY_MARKER_DELAY);
+        let was_idle = self.shared.queue.is_empty();
         let outcome = match wait {
             WriterStepWaitMode::Block => self.shared.queue.wait(timeout),
             WriterStepWaitMode::NonBlocking | WriterStepWaitMode::WriteMarker => {
@@ -191,7 +192,7 @@ impl WalWriter {
         };
         match outcome {
             RequestQueueWaitOutcome::Ready => {
-                if let (WriterStepWaitMode::Block, Some(delay)) = (wait, self.group_commit.delay) {
+                if let (WriterStepWaitMode::Block, Some(delay)) = (wait, self.group_commit.delay(was_idle)) {
                     self.shared.queue.wait_for_batch(delay);
                 }
                 Ok(self.take_batch())
@@ -231,12 +232,19 @@ impl WalWriter {
             self.rotate(write.first_lsn)?;
             self.encoder.buf.update_salt(encoded_salt, self.active.salt);
         }
+        let started_at = Instant::now();
         self.write_and_sync()?;
+        let duration = started_at.elapsed();
         self.encoder.emit_durable_events(self.active.seq);
         self.record_locations(self.active.position - bytes, std::mem::take(&mut write.entries));
         self.evict();
         let (frames, requests) = (write.frames, write.requests.len());
-        self.group_commit.record_write(&write.groups, requests, Instant::now());
+        let frame_bytes = write.requests.iter().map(|request| request.op.estimated_bytes()).sum();
+        self.group_commit.record_write(
+            &write.groups,
+            WriteSample { requests, frame_bytes, duration },
+            Instant::now(),
+        );
         self.encoder.finish_write(write.first_lsn, std::mem::take(&mut write.groups));
         self.marker_pending = requests > 0 && self.shared.config.fsync;
         if requests > 0 {
