@@ -19,6 +19,7 @@ use wire::pb::admin_client::AdminClient;
 use wire::pb::backup_client::BackupClient;
 use wire::pb::broker_client::BrokerClient;
 use wire::pb::groups_client::GroupsClient;
+use wire::pb::mirror_replication_client::MirrorReplicationClient;
 use wire::pb::mirrors_client::MirrorsClient;
 use wire::pb::queues_client::QueuesClient;
 use wire::pb::schemas_client::SchemasClient;
@@ -102,6 +103,7 @@ clients! {
     broker: BrokerClient;
     groups: GroupsClient;
     mirrors: MirrorsClient;
+    mirror_replication: MirrorReplicationClient;
     queues: QueuesClient;
     schemas: SchemasClient;
     backup: BackupClient;

@@ -89,6 +89,8 @@ calls! {
     /// Reads a partition for a backup, including transaction markers and open transactions. The broker must
     /// be the partition leader.
     read_partition(ReadPartitionRequest) -> ReadPartitionResponse, backup.read_partition;
+    /// Fetches records for a mirror. `max_wait_ms` must be well below `request_timeout_ms`.
+    fetch_for_mirror(FetchRequest) -> MirrorFetchResponse, mirror_replication.fetch_for_mirror;
     /// Returns offsets as known to this broker. With `linearizable`, the broker must be the partition leader.
     list_offsets(ListOffsetsRequest) -> ListOffsetsResponse, broker.list_offsets;
     /// Returns this broker's view of the brokers, topics, partitions and leaders.

@@ -39,4 +39,10 @@ calls! {
     list_read_only_topics(ListReadOnlyTopicsRequest) -> ListReadOnlyTopicsResponse, Always;
     /// Makes sealed or detached topics writable. Use it on a source only if the target is permanently lost.
     unseal_topics(UnsealTopicsRequest) -> UnsealTopicsResponse, IfDefinite;
+    /// Lists the topics that a mirror can copy from this cluster. Used by the brokers of the target cluster.
+    describe_source(DescribeSourceRequest) -> DescribeSourceResponse, Always, as mirror_replication.describe_source;
+    /// Makes topics read-only for a switchover. Used by the brokers of the target cluster.
+    seal_for_switchover(SwitchoverSealRequest) -> SwitchoverSealResponse, Idempotent, as mirror_replication.seal_for_switchover;
+    /// Reverts the seal of a cancelled switchover. Used by the brokers of the target cluster.
+    cancel_seal(SwitchoverSealRequest) -> CancelSealResponse, Idempotent, as mirror_replication.cancel_seal;
 }

@@ -44,7 +44,7 @@ pub use self::groups::{
 };
 pub use self::mirrors::MirrorAdmin;
 pub use self::queues::{NewQueue, QueueAdmin};
-pub use self::schemas::SchemaRegistry;
+pub use self::schemas::{SchemaRegistry, references_first};
 pub use self::security::SecurityAdmin;
 pub use self::topic_and_broker_operations::Admin;
 pub use self::topic_request_trait::Request;

@@ -88,7 +88,7 @@ impl SchemaRegistry {
 
 /// Orders versions by schema ID, except that each follows the versions that it references. A cycle or a missing
 /// reference is left for the broker to report.
-fn references_first(versions: &[pb::SchemaVersion]) -> Vec<&pb::SchemaVersion> {
+pub fn references_first(versions: &[pb::SchemaVersion]) -> Vec<&pb::SchemaVersion> {
     let by_name: BTreeMap<(&str, u32), &pb::SchemaVersion> =
         versions.iter().map(|version| ((version.subject.as_str(), version.version), version)).collect();
     // The flag is set once the references of the version are on the stack above it.
