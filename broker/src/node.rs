@@ -14,6 +14,7 @@ use disk::{Disk, DiskError, DiskLock, FreeSpaceReserve};
 use encryption::{EncryptionError, KeySource, unlock_data_dir};
 use futures::FutureExt;
 use futures::future::{BoxFuture, join_all};
+use mirror::{MirrorMetrics, MirrorService};
 use prometheus_client::registry::Registry;
 use push::{PushDependencies, PushMetrics, PushService};
 use raft_store::{
@@ -136,6 +137,7 @@ pub struct Node {
     /// The security tasks, which include the audit log writer.
     security_tasks: TaskScope,
     push: PushService,
+    mirrors: MirrorService,
     partitions: PartitionManager,
     metadata: Metadata,
     groups: RaftGroups,
@@ -258,6 +260,7 @@ impl Node {
         });
         let mut registry = Registry::default();
         let (metrics, push_metrics) = (ApiMetrics::new(&mut registry), PushMetrics::new(&mut registry));
+        let mirror_metrics = MirrorMetrics::new(&mut registry);
         ApiMetrics::register_wal(&wal.metrics(), &mut registry);
         disk_encryption::register_metric(&mut registry, encryption.is_some());
         let dependencies = ApiDependencies {
@@ -275,6 +278,7 @@ impl Node {
         let api = Api::new(dependencies, encryption.map(|encryption| encryption as _));
         let security_tasks = start_background_tasks(&api, &config, &env.tasks);
         let push = start_push(&api, &env, &config, groups.peers().time(), push_metrics);
+        let mirrors = MirrorService::start(api.clone(), env.clone(), kafka_server::open_source, &mirror_metrics);
         let frontends = open_frontends(frontends, &api, &config, tls, &env.tasks)?;
         log_startup(&config, &addresses, started_at);
         Ok(Self {
@@ -284,6 +288,7 @@ impl Node {
             frontends,
             security_tasks,
             push,
+            mirrors,
             partitions,
             metadata,
             groups,
@@ -361,6 +366,7 @@ impl Node {
         let deadline = Instant::now() + timeout;
         let remaining = || deadline.saturating_duration_since(Instant::now());
         self.api.access.begin_shutdown();
+        self.mirrors.shutdown(timeout / PUSH_DRAIN_DIVISOR).await;
         self.push.shutdown(PUSH_DRAIN_TIMEOUT.min(timeout / PUSH_DRAIN_DIVISOR)).await;
         self.transfer_leaderships(TRANSFER_TIMEOUT.min(timeout / TRANSFER_TIMEOUT_DIVISOR)).await;
         self.close_frontends(DRAIN_TIMEOUT.min(remaining() / 2)).await;

@@ -9,6 +9,7 @@ mod config;
 mod convert;
 mod deadline;
 mod groups;
+mod mirror_replication;
 mod produce_stream;
 mod queues;
 mod receive_flow_control;

@@ -21,6 +21,7 @@ use wire::pb::admin_server::AdminServer;
 use wire::pb::backup_server::BackupServer;
 use wire::pb::broker_server::BrokerServer;
 use wire::pb::groups_server::GroupsServer;
+use wire::pb::mirror_replication_server::MirrorReplicationServer;
 use wire::pb::queues_server::QueuesServer;
 use wire::pb::schemas_server::SchemasServer;
 use wire::pb::security_server::SecurityServer;
@@ -99,6 +100,7 @@ fn build_services(
         .add_service(SecurityServer::from_arc(service.clone()).max_decoding_message_size(max_message_bytes))
         .add_service(serve!(SchemasServer))
         .add_service(serve!(BackupServer))
+        .add_service(serve!(MirrorReplicationServer))
         .add_service(serve!(TransactionsServer))
         .add_service(health)
         .add_service(reflection().build_v1()?)

@@ -1,7 +1,36 @@
 //! Copies topics from a source cluster into this cluster, at identical offsets.
+//!
+//! All durable state is in the metadata and in the partitions, so any broker can resume where another one
+//! stopped. For each mirror, every broker runs:
+//!
+//! ```text
+//! copier ─► PartitionCopier (one per partition that this broker leads) ─► api.mirrors.append_copy
+//!              └► Fetcher (groups the requests by source broker) ─► Source (Altair or Kafka)
+//! controller (only on the metadata leader) ─► topics, group offsets, queues, schemas, switchover
+//! ```
+//!
+//! **Invariant:** an offset holds the same record in both clusters, or no record in the copy. A topic for which
+//! the mirror cannot guarantee this is stopped and keeps its data.
 
+mod altair_source;
+mod context;
+mod controller;
+mod copier;
+mod fetch_queue;
+mod fetcher;
+mod group_offsets;
+mod metrics;
+mod progress;
+mod queues;
+mod schemas;
+mod service;
 mod source;
+mod switchover;
+mod tail_check;
+mod topics;
 
+pub use metrics::MirrorMetrics;
+pub use service::MirrorService;
 pub use source::{
     FetchPosition, FetchedPartition, OpenSource, Source, SourceConfig, SourceCredentials, SourceFetch,
     SourceGroup, SourceGroupOffset, SourceMetadata, SourceResult, SourceTopic, SourceTopicSettings,

@@ -1,0 +1,202 @@
+//! [`AltairSource`], which reads another Altair cluster through the SDK.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::Duration;
+use std::{fmt, io};
+
+use client::{ByteStream, Client, ClientConfig, ClientError, Connect, Login, PinnedBroker, RetryConfig, Tls};
+use engine::runtime::{Env, Net};
+use futures::FutureExt as _;
+use futures::future::{BoxFuture, join_all, try_join};
+use wire::api_error::ApiError;
+use wire::error_code::ErrorCode;
+use wire::ids::{PartitionIndex, TopicPartition};
+use wire::pb;
+use wire::pb::partition_offset_query::At;
+
+use crate::source::{
+    FetchPosition, FetchedPartition, Source, SourceConfig, SourceCredentials, SourceFetch, SourceGroup,
+    SourceGroupOffset, SourceMetadata, SourceResult, SourceTopic, SourceTopicSettings,
+};
+
+/// Long enough for a TLS handshake between continents.
+const CONNECT_TIMEOUT_MS: u32 = 3_000;
+
+/// An Altair cluster as the source of one mirror.
+pub(crate) struct AltairSource {
+    pub(crate) client: Client,
+    patterns: Vec<String>,
+    /// The highest schema ID that a fetch response has reported.
+    last_schema_id: AtomicU32,
+}
+
+impl AltairSource {
+    /// Creates a client for the topics that match `patterns`, without connecting.
+    pub(crate) fn open(config: &SourceConfig, patterns: Vec<String>, env: &Env) -> Result<Self, ApiError> {
+        let clock = env.clock.clone();
+        let mut client = ClientConfig {
+            client_id: "altair-mirror".to_owned(),
+            connect_timeout_ms: CONNECT_TIMEOUT_MS,
+            // The mirror retries by itself, and reports the error in the meantime.
+            retry: RetryConfig { retries: 2, ..RetryConfig::default() },
+            random_seed: Some(env.random.u64()),
+            connect: Arc::new(InjectedNetwork(env.net.clone())),
+            clock: client::Clock::from_fn(move || clock.now_ms()),
+            ..ClientConfig::new(config.addresses.clone())
+        };
+        if config.tls {
+            client = client.tls(config.ca_pem.clone().map_or_else(Tls::from_system_roots, Tls::from_ca_pem));
+        }
+        let client = match &config.credentials {
+            Some(SourceCredentials::Password { user, password, .. }) => client.login(Login::password(user, password)),
+            Some(SourceCredentials::Token(token)) => client.login(Login::token(token)),
+            None => client,
+        };
+        let client = Client::start(client).map_err(ClientError::into_api)?;
+        Ok(Self { client, patterns, last_schema_id: AtomicU32::new(0) })
+    }
+
+    /// Lists the mirror's topics with their origins.
+    pub(crate) async fn describe(&self, with_copied_ends: bool) -> Result<pb::DescribeSourceResponse, ApiError> {
+        let request = pb::DescribeSourceRequest { patterns: self.patterns.clone(), with_copied_ends };
+        self.client.mirrors().describe_source(request).boxed().await.map_err(ClientError::into_api)
+    }
+
+    /// No record that was fetched so far has a higher schema ID than this one.
+    pub(crate) fn last_schema_id(&self) -> u32 {
+        self.last_schema_id.load(Ordering::Acquire)
+    }
+}
+
+impl Source for AltairSource {
+    fn metadata(&self) -> SourceResult<'_, SourceMetadata> {
+        Box::pin(async move {
+            let pb::DescribeSourceResponse { cluster_id, brokers, topics } = self.describe(false).await?;
+            let addresses: BTreeMap<u32, String> =
+                brokers.into_iter().map(|broker| (broker.id, broker.grpc_address)).collect();
+            let topics = topics.into_iter().filter_map(|listed| listed.topic).map(|topic| {
+                let leaders = topic.partitions.iter().map(|partition| addresses.get(&partition.leader?).cloned());
+                (topic.name, SourceTopic { id: topic.topic_id, leaders: leaders.collect() })
+            });
+            Ok(SourceMetadata { cluster_id, topics: topics.collect() })
+        })
+    }
+
+    fn topic_settings<'a>(&'a self, topics: &'a [String]) -> SourceResult<'a, Vec<SourceTopicSettings>> {
+        Box::pin(async move {
+            let described = self.client.admin().metadata(topics.to_vec()).await.map_err(ClientError::into_api)?;
+            let settings = described.topics.into_iter().map(|topic| match topic.error {
+                Some(error) => Err(error.into()),
+                None => Ok(SourceTopicSettings { settings: topic.config, labels: topic.labels, unsupported: Vec::new() }),
+            });
+            settings.collect()
+        })
+    }
+
+    fn fetch<'a>(
+        &'a self,
+        broker: &'a str,
+        request: SourceFetch,
+    ) -> SourceResult<'a, Vec<Result<FetchedPartition, ApiError>>> {
+        Box::pin(async move {
+            let partitions = request.partitions.iter().map(|position| pb::PartitionFetch {
+                topic: position.partition.topic.clone(),
+                partition: position.partition.partition.0,
+                offset: position.offset,
+                max_bytes: request.partition_max_bytes,
+                leader_epoch: 0,
+            });
+            let fetch = pb::FetchRequest {
+                partitions: partitions.collect(),
+                max_bytes: request.max_bytes,
+                max_wait_ms: u32::try_from(request.max_wait.as_millis()).unwrap_or(u32::MAX),
+                ..Default::default()
+            };
+            let broker = self.client.pinned(broker);
+            let response = broker.fetch_for_mirror(fetch).await.map_err(ClientError::into_api)?;
+            self.last_schema_id.fetch_max(response.last_schema_id, Ordering::AcqRel);
+            let mut results = Vec::new();
+            for (position, fetched) in request.partitions.iter().zip(response.partitions) {
+                results.push(partition_from_proto(&broker, position, fetched));
+            }
+            Ok(join_all(results).await)
+        })
+    }
+
+    fn group_offsets<'a>(&'a self, topics: &'a [String]) -> SourceResult<'a, Vec<SourceGroup>> {
+        Box::pin(async move {
+            let request = pb::SnapshotTransactionsRequest { topics: topics.to_vec() };
+            let snapshot = self.client.transactions().snapshot(request).await.map_err(ClientError::into_api)?;
+            Ok(snapshot.groups.into_iter().map(group_from_proto).collect())
+        })
+    }
+}
+
+async fn partition_from_proto(
+    broker: &PinnedBroker,
+    position: &FetchPosition,
+    response: pb::MirrorFetchedPartition,
+) -> Result<FetchedPartition, ApiError> {
+    let fetched = response.fetched.unwrap_or_default();
+    let error = fetched.error.map(ApiError::from);
+    if let Some(error) = error.clone().filter(|error| error.code != ErrorCode::OffsetOutOfRange) {
+        return Err(error);
+    }
+    if fetched.topic_id != position.topic_id {
+        let message = format!("topic {:?} of the source has another ID", position.partition.topic);
+        return Err(ApiError::new(ErrorCode::UnknownTopic, message));
+    }
+    if error.is_some() {
+        let list = |at| list_offset(broker, &position.partition, at).boxed();
+        let (log_start, end_offset) = try_join(list(At::Earliest(true)), list(At::Latest(true))).await?;
+        return Ok(FetchedPartition { next_offset: position.offset, log_start, end_offset, ..Default::default() });
+    }
+    Ok(FetchedPartition {
+        batches: fetched.batches,
+        next_offset: fetched.next_offset.unwrap_or(position.offset),
+        log_start: fetched.log_start_offset,
+        // A former leader can lag behind. Only an out-of-range error proves that the log is shorter.
+        end_offset: response.end_offset.max(position.offset),
+        leader_epoch: fetched.leader_epoch.into(),
+        tombstone_horizon: Some(response.tombstones_offset),
+        has_compacted_gap: false,
+    })
+}
+
+async fn list_offset(broker: &PinnedBroker, partition: &TopicPartition, at: At) -> Result<u64, ApiError> {
+    let query =
+        pb::PartitionOffsetQuery { topic: partition.topic.clone(), partition: partition.partition.0, at: Some(at) };
+    let request = pb::ListOffsetsRequest { partitions: vec![query], linearizable: true };
+    let found = broker.list_offsets(request).await.map_err(ClientError::into_api)?.partitions.pop();
+    let found = found.ok_or_else(|| ApiError::new(ErrorCode::Internal, "the source omitted the partition"))?;
+    found.error.map_or(Ok(found.offset), |error| Err(error.into()))
+}
+
+fn group_from_proto(group: pb::GroupSnapshot) -> SourceGroup {
+    let offsets = group.offsets.into_iter().filter_map(|committed| {
+        let partition = TopicPartition { topic: committed.topic, partition: PartitionIndex(committed.partition) };
+        Some(SourceGroupOffset { partition, offset: committed.offset?, metadata: committed.metadata })
+    });
+    SourceGroup { group_id: group.group_id, offsets: offsets.collect() }
+}
+
+/// Lets the SDK connect through the broker's injected network.
+struct InjectedNetwork(Arc<dyn Net>);
+
+impl fmt::Debug for InjectedNetwork {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("InjectedNetwork")
+    }
+}
+
+impl Connect for InjectedNetwork {
+    fn connect(&self, address: &str) -> BoxFuture<'static, io::Result<Box<dyn ByteStream>>> {
+        let (net, address) = (self.0.clone(), address.to_owned());
+        Box::pin(async move {
+            let stream = net.connect(&address, Duration::from_millis(CONNECT_TIMEOUT_MS.into())).await?;
+            Ok(Box::new(stream) as Box<dyn ByteStream>)
+        })
+    }
+}

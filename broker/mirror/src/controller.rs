@@ -1,0 +1,120 @@
+//! The controller of a mirror. On the metadata leader, it copies everything except records and drives a
+//! switchover.
+
+use std::time::Duration;
+
+use api::{MirrorChange, MirrorState, MirrorTopicState};
+use futures::FutureExt as _;
+use futures::future::join;
+use tokio::time::{Instant, sleep};
+use wire::api_error::ApiError;
+
+use crate::context::{MirrorContext, POLL_INTERVAL};
+use crate::group_offsets::{self, CopiedOffsets};
+use crate::queues::{self, CopiedSettings};
+use crate::{schemas, switchover, topics};
+
+const SYNC_INTERVAL: Duration = Duration::from_secs(5);
+/// Interval between complete copies of the schema registry. New schema IDs are copied with the records.
+const SCHEMA_SYNC_INTERVAL: Duration = Duration::from_secs(30);
+const RETRY_BACKOFF: Duration = Duration::from_millis(500);
+
+/// Runs the controller whenever this broker is the metadata leader, until the future is dropped.
+pub(crate) async fn run(context: &MirrorContext) {
+    let role = || {
+        let mirror = context.mirror().ok().filter(|_| context.api.mirrors.is_controller())?;
+        Some((mirror.state, mirror.pending_unseal))
+    };
+    loop {
+        let current = role();
+        let changed = async {
+            while role() == current {
+                sleep(POLL_INTERVAL).await;
+            }
+        };
+        let work = async {
+            match current {
+                Some((state, Some(attempt))) if state != MirrorState::Promoted => unseal(context, attempt).await,
+                Some((MirrorState::Active, _)) => keep_in_sync(context).boxed().await,
+                Some((MirrorState::Switching { attempt, force }, _)) => switchover::run(context, attempt, force).boxed().await,
+                _ => {}
+            }
+            std::future::pending::<()>().await;
+        };
+        tokio::select! {
+            biased;
+            () = changed => context.progress.set_warnings(Vec::new()),
+            () = work => {}
+        }
+    }
+}
+
+/// Makes the source writable again after a cancelled switchover.
+async fn unseal(context: &MirrorContext, attempt: u64) {
+    let unseal = || async {
+        switchover::cancel_seal(context, attempt).await?;
+        context.apply(MirrorChange::FinishUnseal { attempt }).await
+    };
+    while let Err(error) = unseal().await {
+        context.progress.set_warnings(vec![format!("cannot make the source writable again: {error:#}")]);
+        sleep(RETRY_BACKOFF).await;
+    }
+}
+
+async fn keep_in_sync(context: &MirrorContext) {
+    let mut state = SyncState::default();
+    loop {
+        let mut warnings = Vec::new();
+        if let Err(error) = state.sync(context, &mut warnings).await {
+            warnings.push(format!("{error:#}"));
+        }
+        context.progress.set_warnings(warnings);
+        let next = Instant::now() + SYNC_INTERVAL;
+        sleep(RETRY_BACKOFF).await;
+        while Instant::now() < next && !has_pending_topics(context) {
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+}
+
+fn has_pending_topics(context: &MirrorContext) -> bool {
+    context.mirror().is_ok_and(|mirror| {
+        mirror.topics.values().any(|topic| matches!(topic.state, MirrorTopicState::Resync | MirrorTopicState::Failback))
+    })
+}
+
+/// Remembers what was copied, to skip what has not changed. Losing it only causes redundant writes.
+#[derive(Default)]
+struct SyncState {
+    offsets: CopiedOffsets,
+    queues: CopiedSettings,
+    schemas_copied_at: Option<Instant>,
+}
+
+impl SyncState {
+    /// Copies each kind of state once. The failure of one kind does not hold up the others.
+    async fn sync(&mut self, context: &MirrorContext, warnings: &mut Vec<String>) -> Result<(), ApiError> {
+        let metadata = context.source_metadata().await?;
+        let mut results = vec![topics::sync(context, &metadata, warnings).await];
+        let mut copied = context.copied_topics();
+        // The offsets of a recreated source topic do not apply to the copy.
+        copied.retain(|topic| {
+            let source = metadata.topics.get(&topic.local.name);
+            source.is_some_and(|source| topic.source_id.is_empty() || source.id == topic.source_id)
+        });
+        if !copied.is_empty() {
+            let names: Vec<String> = copied.iter().map(|topic| topic.local.name.clone()).collect();
+            let states = context.partition_states(&copied).await;
+            let offsets = group_offsets::sync(context, &names, &states, &mut self.offsets);
+            let (offsets, queues) = join(offsets, queues::sync(context, &names, &states, &mut self.queues)).await;
+            results.extend([offsets, queues]);
+        }
+        if self.schemas_copied_at.is_none_or(|time| time.elapsed() >= SCHEMA_SYNC_INTERVAL) {
+            let result = schemas::sync(context).await;
+            self.schemas_copied_at = result.is_ok().then(Instant::now);
+            results.push(result);
+        }
+        warnings.extend(results.into_iter().filter_map(Result::err).map(|error| format!("{error:#}")));
+        Ok(())
+    }
+}

@@ -1,0 +1,157 @@
+//! The fetcher, which combines the fetches of a mirror's partitions into requests to the source's brokers.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::{BoxFuture, Fuse, FusedFuture as _};
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt as _, StreamExt as _};
+use tokio::sync::{Semaphore, mpsc};
+use tokio::time::{Instant, sleep_until};
+use wire::api_error::ApiError;
+
+use crate::context::{MirrorContext, call_source, not_ready};
+use crate::fetch_queue::{FetchKind, QueuedFetch};
+use crate::schemas;
+use crate::source::{FetchPosition, SourceFetch, SourceMetadata};
+
+/// Size limit of a response. One request per round trip of 100 ms then carries 80 MiB/s.
+const MAX_FETCH_BYTES: u32 = 8 << 20;
+/// Each failed request halves the size limit, down to this value, so that a slow link still makes progress.
+const MIN_FETCH_BYTES: u32 = 256 << 10;
+/// Limit on the fetched bytes that wait to be appended, per mirror and broker.
+const MAX_BUFFERED_BYTES: u32 = 64 << 20;
+/// Concurrent requests per source broker and [`FetchKind`]. With several, a partition whose append has just
+/// finished does not wait for a long poll of idle partitions.
+const MAX_IN_FLIGHT: usize = 3;
+const MAX_PARTITIONS_PER_REQUEST: usize = 2_000;
+const LONG_POLL: Duration = Duration::from_millis(250);
+/// Age at which the source's metadata is refreshed although no request has failed.
+const METADATA_MAX_AGE: Duration = Duration::from_secs(5);
+const METADATA_RETRY_BACKOFF: Duration = Duration::from_millis(200);
+
+/// The address of a source broker, and the kind of the fetches that are sent to it.
+type Route = (String, FetchKind);
+
+#[derive(Default)]
+struct RouteState {
+    waiting: Vec<QueuedFetch>,
+    in_flight: usize,
+    /// How often the size limit is halved.
+    size_shift: u32,
+}
+
+/// Serves the fetches in `queue` until the future is dropped.
+pub(crate) async fn run(context: &MirrorContext, mut queue: mpsc::Receiver<QueuedFetch>) {
+    let budget = Arc::new(Semaphore::new(MAX_BUFFERED_BYTES as usize));
+    let mut routes: BTreeMap<Route, RouteState> = BTreeMap::new();
+    let mut requests: FuturesUnordered<BoxFuture<'_, (Route, RequestOutcome)>> = FuturesUnordered::new();
+    let mut refresh: Fuse<BoxFuture<'_, Result<SourceMetadata, ApiError>>> = Fuse::terminated();
+    let (mut metadata, mut refreshed_at, mut is_stale) = (SourceMetadata::default(), Instant::now(), true);
+    // The fetches whose leader is unknown. They get one more chance after the next refresh.
+    let mut unrouted: Vec<QueuedFetch> = Vec::new();
+    loop {
+        let mut received: Vec<QueuedFetch> = Vec::new();
+        tokio::select! {
+            biased;
+            refreshed = &mut refresh, if !refresh.is_terminated() => {
+                (refreshed_at, is_stale) = (Instant::now(), false);
+                let error = refreshed.map(|refreshed| metadata = refreshed).err();
+                for fetch in std::mem::take(&mut unrouted) {
+                    if leader(&metadata, &fetch.position).is_some() {
+                        received.push(fetch);
+                    } else {
+                        let missing = not_ready(format!("the source lists no leader for {}", fetch.position.partition));
+                        let _ = fetch.response.send(Err(error.clone().unwrap_or(missing)));
+                    }
+                }
+            }
+            Some((route, outcome)) = requests.next() => {
+                let state = routes.entry(route).or_default();
+                state.in_flight -= 1;
+                state.size_shift = match outcome {
+                    RequestOutcome::Failed => (state.size_shift + 1).min((MAX_FETCH_BYTES / MIN_FETCH_BYTES).ilog2()),
+                    _ => state.size_shift.saturating_sub(1),
+                };
+                is_stale |= outcome != RequestOutcome::Succeeded;
+            }
+            count = queue.recv_many(&mut received, MAX_PARTITIONS_PER_REQUEST) => if count == 0 { return },
+        }
+        for fetch in received {
+            match leader(&metadata, &fetch.position) {
+                Some(address) => routes.entry((address, fetch.kind)).or_default().waiting.push(fetch),
+                None => unrouted.push(fetch),
+            }
+        }
+        for (route, state) in &mut routes {
+            while state.in_flight < MAX_IN_FLIGHT && !state.waiting.is_empty() {
+                let count = state.waiting.len().min(MAX_PARTITIONS_PER_REQUEST);
+                let (fetches, max_bytes) = (state.waiting.drain(..count).collect(), MAX_FETCH_BYTES >> state.size_shift);
+                requests.push(send_request(context, route.clone(), fetches, max_bytes, budget.clone()).boxed());
+                state.in_flight += 1;
+            }
+        }
+        if refresh.is_terminated() && (is_stale || !unrouted.is_empty() || refreshed_at.elapsed() >= METADATA_MAX_AGE) {
+            let not_before = if metadata.topics.is_empty() { refreshed_at } else { refreshed_at + METADATA_RETRY_BACKOFF };
+            refresh = sleep_until(not_before).then(|()| context.source_metadata()).boxed().fuse();
+        }
+    }
+}
+
+fn leader(metadata: &SourceMetadata, position: &FetchPosition) -> Option<String> {
+    let topic = metadata.topics.get(&position.partition.topic)?;
+    topic.leaders.get(position.partition.partition.0 as usize)?.clone()
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum RequestOutcome {
+    Succeeded,
+    PartitionFailed,
+    Failed,
+}
+
+async fn send_request(
+    context: &MirrorContext,
+    (address, kind): Route,
+    mut fetches: Vec<QueuedFetch>,
+    max_bytes: u32,
+    budget: Arc<Semaphore>,
+) -> (Route, RequestOutcome) {
+    // The first partitions can fill the response, so each must get its turn.
+    let first = context.random.range(0..fetches.len() as u64);
+    fetches.rotate_left(usize::try_from(first).unwrap_or_default());
+    let (max_bytes, partition_max_bytes, max_wait) = match kind {
+        FetchKind::Records => (max_bytes, max_bytes, LONG_POLL),
+        // Altair exceeds the limit of any partition to return one batch. Kafka does so only for the first.
+        FetchKind::Tail => (max_bytes, if context.source.altair.is_some() { 16 << 10 } else { 1 << 20 }, Duration::ZERO),
+        FetchKind::Bounds => (1, 1, Duration::ZERO),
+    };
+    let partitions = fetches.iter().map(|fetch| fetch.position.clone()).collect();
+    let request = SourceFetch { partitions, max_bytes, partition_max_bytes, max_wait };
+    let mut response = call_source(context.source.reader.fetch(&address, request)).await;
+    if kind == FetchKind::Records && response.is_ok() {
+        // Consumers must be able to decode a record as soon as it is appended.
+        response = schemas::catch_up(context).await.and(response);
+    }
+    let results = match response {
+        Ok(results) => results,
+        Err(error) => {
+            // Only an error of a single partition can stop a topic, so this one is reported as transient.
+            let error = not_ready(error.message).reason(error.reason);
+            for fetch in fetches {
+                let _ = fetch.response.send(Err(error.clone()));
+            }
+            return ((address, kind), RequestOutcome::Failed);
+        }
+    };
+    let outcome = if results.iter().all(Result::is_ok) { RequestOutcome::Succeeded } else { RequestOutcome::PartitionFailed };
+    for (fetch, result) in fetches.into_iter().zip(results) {
+        let bytes = result.as_ref().map_or(0, |fetched| fetched.batches.len());
+        let bytes = u32::try_from(bytes).unwrap_or(u32::MAX).min(MAX_BUFFERED_BYTES);
+        // Waiting here keeps the request in flight, which stops further fetches from this broker.
+        let permit = if bytes == 0 { None } else { budget.clone().acquire_many_owned(bytes).await.ok() };
+        let _ = fetch.response.send(result.map(|fetched| (fetched, permit)));
+    }
+    ((address, kind), outcome)
+}

@@ -1,0 +1,81 @@
+//! Prometheus metrics for mirrors, computed when they are scraped.
+
+use std::fmt;
+use std::sync::{Arc, OnceLock};
+
+use prometheus_client::collector::Collector;
+use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric as _};
+use prometheus_client::metrics::MetricType;
+use prometheus_client::metrics::counter::ConstCounter;
+use prometheus_client::metrics::gauge::ConstGauge;
+use prometheus_client::registry::Registry;
+
+/// The state of the partitions of one mirrored topic that this broker leads.
+#[derive(Default)]
+pub(crate) struct TopicSample {
+    pub(crate) mirror: String,
+    pub(crate) topic: String,
+    pub(crate) lag_records: u64,
+    pub(crate) lag_ms: u64,
+    pub(crate) lost_records: u64,
+    pub(crate) is_stopped: bool,
+    pub(crate) is_unreachable: bool,
+}
+
+type Sampler = Box<dyn Fn() -> Vec<TopicSample> + Send + Sync>;
+type GaugeValue = fn(&TopicSample) -> f64;
+
+const GAUGES: [(&str, &str, GaugeValue); 4] = [
+    ("altair_mirror_lag_records", "Offsets that the source has and the copy lacks.", |topic| topic.lag_records as f64),
+    ("altair_mirror_lag_seconds", "Time since the copy last reached an end offset of the source.", |topic| {
+        topic.lag_ms as f64 / 1_000.0
+    }),
+    ("altair_mirror_topic_stopped", "1 if the topic is no longer copied and needs a resync.", |topic| {
+        u8::from(topic.is_stopped).into()
+    }),
+    ("altair_mirror_unreachable", "1 if the last attempt to copy a partition failed.", |topic| {
+        u8::from(topic.is_unreachable).into()
+    }),
+];
+
+/// All metrics of this crate. Cheap to clone.
+#[derive(Clone, Default)]
+pub struct MirrorMetrics(Arc<OnceLock<Sampler>>);
+
+impl MirrorMetrics {
+    /// Creates the metrics and registers them with `registry`.
+    pub fn new(registry: &mut Registry) -> Self {
+        let metrics = Self::default();
+        registry.register_collector(Box::new(metrics.clone()));
+        metrics
+    }
+
+    pub(crate) fn set_sampler(&self, sampler: impl Fn() -> Vec<TopicSample> + Send + Sync + 'static) {
+        self.0.get_or_init(|| Box::new(sampler));
+    }
+}
+
+impl fmt::Debug for MirrorMetrics {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("MirrorMetrics")
+    }
+}
+
+impl Collector for MirrorMetrics {
+    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
+        let topics = self.0.get().map(|sample| sample()).unwrap_or_default();
+        let labels = |topic: &TopicSample| [("mirror", topic.mirror.clone()), ("topic", topic.topic.clone())];
+        for (name, help, value) in GAUGES {
+            let mut family = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
+            for topic in &topics {
+                ConstGauge::new(value(topic)).encode(family.encode_family(&labels(topic))?)?;
+            }
+        }
+        let help = "Offsets that the source deleted before they were copied.";
+        let mut family = encoder.encode_descriptor("altair_mirror_lost_records", help, None, MetricType::Counter)?;
+        for topic in &topics {
+            ConstCounter::new(topic.lost_records).encode(family.encode_family(&labels(topic))?)?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,211 @@
+//! Copies the queues and subscriptions of the mirrored topics, with their progress. The copies stay paused
+//! until the promotion.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use api::{
+    MirrorChange, PartitionAckProgress, PauseQueueRequest, PushSettingsUpdate, PutQueueRequest, QueueDefinition,
+    QueueSettingsUpdate, SEALED_PAUSE_REASON, SetAckProgressRequest,
+};
+use client::{Client, ClientError};
+use futures::TryFutureExt as _;
+use wire::api_error::ApiError;
+use wire::error_code::ErrorCode;
+use wire::ids::{GroupId, PartitionIndex, TopicPartition};
+use wire::pb;
+use wire::topic_name::INTERNAL_PREFIX;
+use wire::topic_pattern::TopicPattern;
+
+use crate::context::{MirrorContext, PartitionStates, call_source, prefix_error, run_all};
+
+/// Maximum number of acknowledged offsets in one request.
+const MAX_ACKS_PER_REQUEST: u64 = 100_000;
+
+/// The settings that were last copied, by queue.
+pub(crate) type CopiedSettings = BTreeMap<String, Option<pb::QueueSettings>>;
+
+/// Copies the queues that read one of `topics`. Fails if any of them could not be copied.
+pub(crate) async fn sync(
+    context: &MirrorContext,
+    topics: &[String],
+    states: &PartitionStates,
+    copied: &mut CopiedSettings,
+) -> Result<(), ApiError> {
+    let Some(client) = context.source.altair.as_ref().map(|altair| &altair.client) else { return Ok(()) };
+    let admin = client.queues();
+    let listed = admin.list_queues(pb::ListQueuesRequest::default()).map_err(ClientError::into_api);
+    let mut queues = call_source(listed).await?.queues;
+    queues.retain(|queue| !queue.name.starts_with(INTERNAL_PREFIX) && reads_any(queue, topics));
+    let (image, mirror) = (context.image(), context.mirror()?);
+    let (mut owned, mut conflict) = (BTreeMap::<String, bool>::new(), Ok(()));
+    for queue in &queues {
+        let local = image.queues.get(&GroupId(queue.name.clone()));
+        if let Some(local) = local.filter(|_| !mirror.queues.contains_key(&queue.name))
+            && let Err(error) = adopt(context, local, topics).await
+        {
+            conflict = Err(prefix_error(&format!("queue {:?}", queue.name), error));
+            continue;
+        }
+        // A subscription has new secrets and lacks its headers, so only the operator resumes it.
+        let is_push = queue.settings.as_ref().is_some_and(|settings| settings.push.is_some());
+        let is_running = queue.paused.is_empty() || queue.paused == SEALED_PAUSE_REASON;
+        owned.insert(queue.name.clone(), is_running && !is_push);
+    }
+    queues.retain(|queue| owned.contains_key(&queue.name));
+    queues.sort_by(|a, b| a.name.cmp(&b.name));
+    *copied = owned.keys().map(|name| (name.clone(), copied.remove(name).flatten())).collect();
+    // A queue whose topics are all stopped is no longer copied, but a failover must still resume it.
+    for (name, resumes) in &mirror.queues {
+        let local = image.queues.get(&GroupId(name.clone()));
+        if local.is_some_and(|local| !topics.iter().any(|topic| local.settings.topics.covers(topic))) {
+            owned.entry(name.clone()).or_insert(*resumes);
+        }
+    }
+    if owned != mirror.queues {
+        context.apply(MirrorChange::SetQueues(owned)).await?;
+    }
+    let mut requests = Vec::new();
+    for (queue, copied) in queues.iter().zip(copied.values_mut()) {
+        requests.push(async move {
+            let copy = async {
+                copy_settings(context, queue, copied).await?;
+                copy_progress(context, client, &queue.name, states).await
+            };
+            copy.await.map_err(|error| prefix_error(&format!("queue {:?}", queue.name), error))
+        });
+    }
+    run_all(requests).await.and(conflict)
+}
+
+fn reads_any(queue: &pb::QueueDescription, topics: &[String]) -> bool {
+    let mut subscribed = queue.settings.iter().flat_map(|settings| &settings.topics);
+    subscribed.any(|text| match TopicPattern::is_pattern(text) {
+        true => TopicPattern::parse(text).is_ok_and(|pattern| topics.iter().any(|topic| pattern.matches(topic))),
+        false => topics.contains(text),
+    })
+}
+
+/// Pauses a queue that this cluster already has, as after a failback, so that the mirror can take it over.
+async fn adopt(context: &MirrorContext, local: &QueueDefinition, topics: &[String]) -> Result<(), ApiError> {
+    if !topics.iter().any(|topic| local.settings.topics.covers(topic)) {
+        let message = "this cluster has a queue with the same name that reads other topics";
+        return Err(ApiError::new(ErrorCode::InvalidRequest, message));
+    }
+    let request = PauseQueueRequest { name: local.name.0.clone(), paused: true };
+    context.api.queues.pause_queue(&context.local_request()?, request).await.map(drop)
+}
+
+async fn copy_settings(
+    context: &MirrorContext,
+    queue: &pb::QueueDescription,
+    copied: &mut Option<pb::QueueSettings>,
+) -> Result<(), ApiError> {
+    let local = context.image().queues.get(&GroupId(queue.name.clone())).cloned();
+    let update = settings_from_proto(queue.settings.clone().unwrap_or_default());
+    let request = PutQueueRequest { name: queue.name.clone(), update, dry_run: false };
+    match local {
+        None => drop(context.api.queues.create_paused_queue(&context.local_request()?, request).await?),
+        Some(local) if local.settings.paused.is_none() => {
+            return Err(ApiError::new(ErrorCode::InvalidRequest, "it was resumed in this cluster; pause it"));
+        }
+        Some(_) if *copied == queue.settings => {}
+        Some(_) => drop(context.api.queues.update_queue(&context.local_request()?, request).await?),
+    }
+    copied.clone_from(&queue.settings);
+    Ok(())
+}
+
+fn settings_from_proto(settings: pb::QueueSettings) -> QueueSettingsUpdate {
+    let duration = |ms: u32| Duration::from_millis(ms.into());
+    let push = settings.push.map(|push| PushSettingsUpdate {
+        url: push.url,
+        // The source does not reveal header values.
+        headers: None,
+        batch: push.batch,
+        rate: push.rate,
+        timeout: push.timeout_ms.map(duration),
+        max_in_flight: push.max_in_flight,
+        connect_timeout: push.connect_timeout_ms.map(duration),
+        probe_every: push.probe_every_ms.map(duration),
+    });
+    QueueSettingsUpdate {
+        topics: settings.topics,
+        mode: settings.mode,
+        start: None,
+        lease: settings.lease_ms.map(duration),
+        max_attempts: settings.max_attempts,
+        initial_backoff: settings.backoff_first_ms.map(Duration::from_millis),
+        max_backoff: settings.backoff_most_ms.map(Duration::from_millis),
+        ttl: settings.ttl_ms.map(Duration::from_millis),
+        dead_letters: settings.dead_letters,
+        filter: settings.filter,
+        push,
+    }
+}
+
+async fn copy_progress(
+    context: &MirrorContext,
+    client: &Client,
+    name: &str,
+    states: &PartitionStates,
+) -> Result<(), ApiError> {
+    let (admin, request) = (client.queues(), pb::QueueProgressRequest { name: name.to_owned() });
+    let source = call_source(admin.progress(request).map_err(ClientError::into_api)).await?;
+    let local = context.api.queues.queue_progress(&context.local_request()?, name.to_owned()).await;
+    let local: BTreeMap<_, _> =
+        local.into_iter().flatten().map(|progress| (progress.topic_partition.clone(), progress)).collect();
+    let mut requests = Vec::new();
+    for pb::PartitionProgress { topic, partition, floor, done } in source.partitions {
+        let topic_partition = TopicPartition { topic, partition: PartitionIndex(partition) };
+        if !states.0.contains_key(&topic_partition) {
+            continue;
+        }
+        let local = local.get(&topic_partition);
+        requests.push(async move {
+            let state = states.get(&topic_partition)?;
+            let floor = floor.max(state.log_start.0).min(state.end.0);
+            let ranges = done.as_chunks::<2>().0.iter().map(|[first, end]| (floor.max(*first), state.end.0.min(*end)));
+            let acked: Vec<_> = ranges.filter(|(first, end)| first < end).collect();
+            if local.is_some_and(|local| local.floor == floor && local.acked == acked) {
+                return Ok(());
+            }
+            for (index, acked) in split_ranges(&acked).into_iter().enumerate() {
+                let progress = PartitionAckProgress { topic_partition: topic_partition.clone(), floor, acked };
+                let request = SetAckProgressRequest { name: name.to_owned(), progress, add: index > 0 };
+                context.api.queues.set_queue_progress(&context.local_request()?, request).await?;
+            }
+            Ok(())
+        });
+    }
+    run_all(requests).await
+}
+
+/// Splits offset ranges into at least one list, each with at most [`MAX_ACKS_PER_REQUEST`] offsets.
+fn split_ranges(ranges: &[(u64, u64)]) -> Vec<Vec<(u64, u64)>> {
+    let (mut lists, mut current, mut remaining) = (Vec::new(), Vec::new(), MAX_ACKS_PER_REQUEST);
+    for &(mut first, end) in ranges {
+        while first < end {
+            if remaining == 0 {
+                lists.push(std::mem::take(&mut current));
+                remaining = MAX_ACKS_PER_REQUEST;
+            }
+            let count = remaining.min(end - first);
+            current.push((first, first + count));
+            (first, remaining) = (first + count, remaining - count);
+        }
+    }
+    lists.push(current);
+    lists
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn acknowledged_ranges_are_split_to_fit_requests() {
+        assert_eq!(split_ranges(&[]), [vec![]]);
+        assert_eq!(split_ranges(&[(1, 5), (10, 150_000)]), [vec![(1, 5), (10, 100_006)], vec![(100_006, 150_000)]]);
+    }
+}

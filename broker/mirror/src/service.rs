@@ -1,0 +1,186 @@
+//! [`MirrorService`], which runs the tasks of each mirror and serves the API layer's queries.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use api::{Api, Mirror, MirrorId, MirrorProgress, MirrorRunner, MirrorSpec, MirrorState, SourceCheck};
+use engine::runtime::{Env, TaskScope};
+use futures::FutureExt as _;
+use futures::future::{AbortHandle, BoxFuture, abortable, join4};
+use tokio::time::{Instant, timeout_at};
+use wire::api_error::ApiError;
+use wire::error_code::ErrorCode;
+
+use crate::context::{MirrorContext, SourceClient, call_source};
+use crate::fetch_queue::FetchQueue;
+use crate::metrics::{MirrorMetrics, TopicSample};
+use crate::progress::ProgressTable;
+use crate::source::OpenSource;
+use crate::{controller, copier, fetcher, schemas};
+
+/// Handle to the running mirror service, which owns all of its tasks.
+#[derive(Debug)]
+pub struct MirrorService(TaskScope);
+
+impl MirrorService {
+    /// Starts running the mirrors of this cluster. `open_kafka` creates the client for a Kafka source.
+    pub fn start(api: Api, env: Env, open_kafka: OpenSource, metrics: &MirrorMetrics) -> Self {
+        let tasks = env.tasks.child("mirror");
+        let supervisor = Arc::new(Supervisor { api, env, tasks: tasks.clone(), open_kafka, running: Mutex::default() });
+        let weak = Arc::downgrade(&supervisor);
+        supervisor.api.mirrors.set_runner(weak.clone());
+        metrics.set_sampler(move || weak.upgrade().map(|supervisor| supervisor.sample_topics()).unwrap_or_default());
+        tasks.spawn("mirrors", 0, supervisor.run());
+        Self(tasks)
+    }
+
+    /// Stops all mirror tasks. Other brokers continue from the replicated state.
+    pub fn shutdown(&self, timeout: Duration) -> BoxFuture<'_, bool> {
+        self.0.shutdown(timeout).boxed()
+    }
+}
+
+struct Supervisor {
+    api: Api,
+    env: Env,
+    tasks: TaskScope,
+    open_kafka: OpenSource,
+    running: Mutex<BTreeMap<MirrorId, RunningMirror>>,
+}
+
+/// The task of one mirror. Dropping it stops the task.
+struct RunningMirror {
+    /// The mirror as it was when the task started.
+    mirror: Arc<Mirror>,
+    progress: Arc<ProgressTable>,
+    task: AbortHandle,
+}
+
+impl Drop for RunningMirror {
+    fn drop(&mut self) {
+        self.task.abort();
+    }
+}
+
+impl Supervisor {
+    fn running(&self) -> MutexGuard<'_, BTreeMap<MirrorId, RunningMirror>> {
+        self.running.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    async fn run(self: Arc<Self>) {
+        let (stop, mut images) = (self.tasks.token(), self.api.mirrors.watch());
+        loop {
+            let image = images.borrow_and_update().clone();
+            self.reconcile(image.mirrors.all().filter(|mirror| mirror.state != MirrorState::Promoted));
+            drop(image);
+            tokio::select! {
+                biased;
+                () = stop.cancelled() => break,
+                changed = images.changed() => if changed.is_err() { break },
+            }
+        }
+        self.running().clear();
+    }
+
+    /// Runs a task for each of `mirrors`, and restarts it when the mirror is updated, paused or resumed.
+    fn reconcile<'a>(&self, mirrors: impl Iterator<Item = &'a Arc<Mirror>>) {
+        let mut running = self.running();
+        let mut previous = std::mem::take(&mut *running);
+        for mirror in mirrors {
+            let current = match previous.remove(&mirror.id) {
+                Some(old) if old.mirror.spec == mirror.spec && old.mirror.state.is_copying() == mirror.state.is_copying() => old,
+                old => self.spawn(mirror, old.map(|old| old.progress.clone()).unwrap_or_default()),
+            };
+            running.insert(mirror.id, current);
+        }
+    }
+
+    fn spawn(&self, mirror: &Arc<Mirror>, progress: Arc<ProgressTable>) -> RunningMirror {
+        let (fetches, queue) = FetchQueue::new();
+        let context = SourceClient::open(&mirror.spec, &self.env, self.open_kafka).map(|source| MirrorContext {
+            api: self.api.clone(),
+            random: self.env.random.clone(),
+            images: self.api.mirrors.watch(),
+            id: mirror.id,
+            spec: mirror.spec.clone(),
+            source_cluster: mirror.source_cluster.clone(),
+            source,
+            progress: progress.clone(),
+            fetches,
+            copied_schema_id: tokio::sync::Mutex::new(0),
+        });
+        progress.set_warnings(context.as_ref().err().map(|error| format!("{error:#}")).into_iter().collect());
+        let (task, handle) = abortable(async move {
+            let Ok(context) = &context else { return };
+            // The copier is polled before the fetcher, so that its fetches are combined.
+            let (copier, checkpoints) = (copier::run(context).boxed(), copier::store_checkpoints(context).boxed());
+            join4(copier, checkpoints, controller::run(context).boxed(), fetcher::run(context, queue).boxed()).await;
+        });
+        self.tasks.spawn("mirror", 0, task.map(drop));
+        RunningMirror { mirror: mirror.clone(), progress, task: handle }
+    }
+
+    async fn check_source(&self, spec: &MirrorSpec) -> Result<SourceCheck, ApiError> {
+        let source = SourceClient::open(spec, &self.env, self.open_kafka)?;
+        let metadata = call_source(source.reader.metadata()).await?;
+        let image = self.api.mirrors.watch().borrow().clone();
+        if let Some(altair) = &source.altair {
+            let cluster = image.cluster_id.to_string();
+            let topics = call_source(altair.describe(false)).await?.topics;
+            if let Some(info) = topics.into_iter().find(|info| info.upstream_clusters.contains(&cluster)) {
+                let name = info.topic.unwrap_or_default().name;
+                let message = format!("the mirror would close a ring: the source copies topic {name:?} from this cluster");
+                return Err(ApiError::new(ErrorCode::MirrorSource, message)
+                    .hint("promote the source's copy first, or exclude the topic"));
+            }
+            if spec.schemas {
+                schemas::check_conflicts(&altair.client, &image.schemas).await?;
+            }
+        }
+        let topics = metadata.topics.into_keys().filter(|name| spec.covers(name)).collect();
+        Ok(SourceCheck { cluster_id: metadata.cluster_id, topics })
+    }
+
+    /// Returns the metrics of the partitions that this broker leads, summed by topic.
+    fn sample_topics(&self) -> Vec<TopicSample> {
+        let (image, mut samples) = (self.api.mirrors.watch().borrow().clone(), Vec::new());
+        for mirror in image.mirrors.all().filter(|mirror| mirror.state != MirrorState::Promoted) {
+            let partitions = self.progress(mirror.id).partitions;
+            for (name, topic) in &mirror.topics {
+                let mut sample = TopicSample { mirror: mirror.name.clone(), topic: name.clone(), ..Default::default() };
+                sample.is_stopped = matches!(topic.state, api::MirrorTopicState::Stopped(_));
+                for progress in partitions.iter().filter(|progress| Some(progress.partition.topic) == topic.local) {
+                    let state = self.api.mirrors.local_partition(progress.partition).unwrap_or_default();
+                    sample.lag_records += progress.lag_records;
+                    sample.lag_ms = sample.lag_ms.max(progress.lag_ms);
+                    sample.lost_records += state.lost_records;
+                    sample.is_unreachable |= progress.error.is_some();
+                }
+                samples.push(sample);
+            }
+        }
+        samples
+    }
+}
+
+impl MirrorRunner for Supervisor {
+    fn check(&self, spec: MirrorSpec, deadline: Instant) -> BoxFuture<'_, Result<SourceCheck, ApiError>> {
+        Box::pin(async move {
+            let reason = match timeout_at(deadline, self.check_source(&spec).boxed()).await {
+                Ok(Ok(check)) => return Ok(check),
+                Ok(Err(error)) if error.code == ErrorCode::MirrorSource => return Err(error),
+                // The source's own code would tell the client that its request to this cluster had that error.
+                Ok(Err(error)) => format!("{error:#}"),
+                Err(_) => "the source did not respond in time".to_owned(),
+            };
+            let message = format!("cannot read the source at {}", spec.source.addresses.join(","));
+            Err(ApiError::new(ErrorCode::MirrorSource, message).reason(reason))
+        })
+    }
+
+    fn progress(&self, mirror: MirrorId) -> MirrorProgress {
+        let progress = self.running().get(&mirror).map(|running| running.progress.clone());
+        progress.map(|progress| progress.report(self.api.access.now_ms())).unwrap_or_default()
+    }
+}

@@ -1,0 +1,136 @@
+//! Detects a source that lost the end of its log, by comparing the last record of the copy with the source.
+
+use std::ops::Range;
+use std::time::Duration;
+
+use api::{FetchRequest, Isolation, PartitionFetchRequest};
+use bytes::Bytes;
+use engine::metadata::topic::cleanup_policy::CLEANUP_POLICY;
+use tokio::time::{Instant, sleep};
+use wire::api_error::ApiError;
+use wire::ids::{Offset, PartitionIndex};
+use wire::limits::INFLATED_BYTES_MAX;
+use wire::record::{BatchHeader, OwnedRecord, decode_records, split_batches};
+
+use crate::context::{CopiedTopic, CopyError, MirrorContext, call_source, local_deadline, not_ready};
+use crate::fetch_queue::FetchKind;
+use crate::source::{FetchPosition, FetchedPartition};
+
+/// How many offsets before the end of the copy are searched for a record, in successive attempts. The last
+/// offsets hold no record if the source has transaction markers or aborted records there.
+const SEARCH_WINDOWS: [u64; 4] = [2, 32, 1_024, 65_536];
+const LOCAL_READ_BYTES: usize = 1 << 20;
+const RETRY_BACKOFF: Duration = Duration::from_millis(20);
+
+/// Checks that the source continues the copy, which holds the offsets in `log`. Returns the source's leader
+/// epoch at the time of the check, or `None` if there was no record to compare.
+pub(crate) async fn compare_tail(
+    context: &MirrorContext,
+    topic: &CopiedTopic,
+    partition: PartitionIndex,
+    log: Range<u64>,
+) -> Result<Option<u64>, CopyError> {
+    let Some(last) = last_local_record(context, topic, partition, &log).await? else { return Ok(None) };
+    let (mut position, mut is_found) = (topic.position(partition, last.offset.0), false);
+    let (deadline, mut epoch) = (local_deadline(), None);
+    while position.offset < log.end {
+        let (fetched, _) = context.fetches.fetch(FetchKind::Tail, position.clone()).await?;
+        check_source_end(&fetched, &position, log.end)?;
+        if fetched.log_start > position.offset {
+            return Ok(None);
+        }
+        for batch in split_batches(fetched.batches) {
+            let (header, batch) = batch.map_err(ApiError::from)?;
+            for record in records_in(&header, &batch, position.offset..log.end)? {
+                if record != last {
+                    return Err(diverged(&position, record.offset));
+                }
+                is_found = true;
+            }
+        }
+        if fetched.next_offset <= position.offset {
+            if Instant::now() >= deadline {
+                return Err(not_ready(format!("the source cannot serve the end of {}", position.partition)).into());
+            }
+            sleep(RETRY_BACKOFF).await;
+        }
+        position.offset = position.offset.max(fetched.next_offset);
+        epoch = epoch.or(Some(fetched.leader_epoch));
+    }
+    if is_found || is_compacted(context, topic).await? { Ok(epoch) } else { Err(diverged(&position, last.offset)) }
+}
+
+/// Fails if the source's log ends before `end`, the end of the copy.
+pub(crate) fn check_source_end(fetched: &FetchedPartition, position: &FetchPosition, end: u64) -> Result<(), CopyError> {
+    if fetched.end_offset >= end {
+        return Ok(());
+    }
+    Err(CopyError::Stop(format!(
+        "the source has lost records: {} ends at offset {} in the source, but at {end} in this cluster",
+        position.partition, fetched.end_offset
+    )))
+}
+
+fn diverged(position: &FetchPosition, offset: Offset) -> CopyError {
+    CopyError::Stop(format!("the source has diverged: offset {offset} of {} differs from the copy", position.partition))
+}
+
+/// Asks the source, because it can compact a topic before the copy has received the setting.
+async fn is_compacted(context: &MirrorContext, topic: &CopiedTopic) -> Result<bool, ApiError> {
+    let names = [topic.local.name.clone()];
+    let settings = call_source(context.source.reader.topic_settings(&names)).await?;
+    let policy = settings.first().and_then(|topic| topic.settings.get(CLEANUP_POLICY));
+    Ok(topic.local.is_compacted() || policy.is_some_and(|policy| policy.contains("compact")))
+}
+
+async fn last_local_record(
+    context: &MirrorContext,
+    topic: &CopiedTopic,
+    partition: PartitionIndex,
+    log: &Range<u64>,
+) -> Result<Option<OwnedRecord>, ApiError> {
+    let mut searched_from = log.end;
+    for window in SEARCH_WINDOWS {
+        let from = log.end.saturating_sub(window).max(log.start);
+        let (mut next, mut last) = (from, None);
+        while next < searched_from {
+            for batch in read_local(context, topic, partition, next).await? {
+                let header = BatchHeader::parse(&batch)?;
+                if header.record_count > 0 && header.base_offset < searched_from {
+                    last = Some((header, batch));
+                }
+                next = header.next_offset().0;
+            }
+        }
+        if let Some((header, batch)) = last {
+            return Ok(records_in(&header, &batch, log.clone())?.pop());
+        }
+        searched_from = from;
+    }
+    Ok(None)
+}
+
+/// Reads at least one batch of the copy.
+async fn read_local(
+    context: &MirrorContext,
+    topic: &CopiedTopic,
+    partition: PartitionIndex,
+    offset: u64,
+) -> Result<Vec<Bytes>, ApiError> {
+    let (topic, offset, max_bytes) = (topic.local.name.clone(), Offset(offset), LOCAL_READ_BYTES);
+    let items = vec![PartitionFetchRequest { topic, partition, offset, max_bytes, leader_epoch: None }];
+    let (wait, isolation) = (Duration::ZERO, Isolation::Committed);
+    let request = FetchRequest { items, min_bytes: 1, max_bytes, wait, isolation, filter: None };
+    let fetched = context.api.records.fetch(&context.local_request()?, request).await?.pop();
+    let batches = fetched.map(|fetched| fetched.result).transpose()?.map(|fetched| Vec::from(fetched.batches));
+    batches.filter(|batches| !batches.is_empty()).ok_or_else(|| not_ready("the end of the copy is not readable yet"))
+}
+
+fn records_in(header: &BatchHeader, batch: &[u8], offsets: Range<u64>) -> Result<Vec<OwnedRecord>, ApiError> {
+    if header.record_count == 0 || header.base_offset >= offsets.end {
+        return Ok(Vec::new());
+    }
+    let mut records = decode_records(batch, INFLATED_BYTES_MAX)?;
+    records.retain(|record| offsets.contains(&record.offset.0));
+    Ok(records)
+}
