@@ -16,7 +16,7 @@ use wire::error_code::ErrorCode;
 use wire::ids::{Offset, TopicIdPartition};
 use wire::record::{RecordError, dense, records_in, retain_records, split_batches};
 
-use crate::context::{CopiedTopic, CopyError, MirrorContext, POLL_INTERVAL, local_deadline, not_ready};
+use crate::context::{CopiedTopic, CopyError, MirrorContext, POLL_INTERVAL, not_ready};
 use crate::fetch_queue::FetchKind;
 use crate::progress::LagTracker;
 use crate::source::{FetchPosition, FetchedPartition};
@@ -170,8 +170,8 @@ impl<'a> PartitionCopier<'a> {
 
     async fn append(&self, pending: Option<(CopiedChunk, Option<OwnedSemaphorePermit>)>) -> Result<(), CopyError> {
         let Some((chunk, _permit)) = pending else { return Ok(()) };
-        let offset = chunk.offset.0;
-        let appended = self.context.api.mirrors.append_copy(self.id, chunk, local_deadline()).await;
+        let (offset, deadline) = (chunk.offset.0, self.context.local_request()?.deadline);
+        let appended = self.context.api.mirrors.append_copy(self.id, chunk, deadline).await;
         let end = appended.map_err(|error| stop_if_unusable(&self.topic.position(self.id.partition, offset), error))?;
         self.context.progress.update(self.id, |tracker| tracker.record_local_end(end.0));
         Ok(())

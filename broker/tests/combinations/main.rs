@@ -15,6 +15,8 @@
 mod support;
 
 mod delivery_checks;
+mod mirror_checks;
+mod mirror_cluster;
 mod read_checks;
 mod scripted_log;
 
@@ -49,6 +51,7 @@ columns![
     delivery_checks::webhook,
     delivery_checks::route,
     delivery_checks::backup_and_restore,
+    mirror_checks::mirror,
 ];
 
 macro_rules! rows {
