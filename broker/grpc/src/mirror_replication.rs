@@ -81,11 +81,18 @@ async fn fetch(
         let fetched = Some(partition_to_proto(item, offset, false, true, &mut budget));
         pb::MirrorFetchedPartition { fetched, end_offset, tombstones_offset }
     });
-    Ok(pb::MirrorFetchResponse { partitions: partitions.collect(), last_schema_id: api.mirrors.last_schema_id() })
+    Ok(pb::MirrorFetchResponse {
+        partitions: partitions.collect(),
+        last_schema_id: api.mirrors.last_schema_id(),
+    })
 }
 
 fn seal_from_proto(request: &pb::SwitchoverSealRequest) -> Result<SealTopicsRequest, ApiError> {
     let mirror = MirrorId(request.mirror_id.parse().map_err(|_| invalid("mirror_id is not a UUID"))?);
     let topics = request.topic_ids.iter().map(|id| topics::parse_id(id)).collect::<Result<_, _>>()?;
-    Ok(SealTopicsRequest { token: SealToken { mirror, attempt: request.attempt }, topics, force: request.force })
+    Ok(SealTopicsRequest {
+        token: SealToken { mirror, attempt: request.attempt },
+        topics,
+        force: request.force,
+    })
 }

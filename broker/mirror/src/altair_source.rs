@@ -50,7 +50,9 @@ impl AltairSource {
             client = client.tls(config.ca_pem.clone().map_or_else(Tls::from_system_roots, Tls::from_ca_pem));
         }
         let client = match &config.credentials {
-            Some(SourceCredentials::Password { user, password, .. }) => client.login(Login::password(user, password)),
+            Some(SourceCredentials::Password { user, password, .. }) => {
+                client.login(Login::password(user, password))
+            }
             Some(SourceCredentials::Token(token)) => client.login(Login::token(token)),
             None => client,
         };
@@ -59,7 +61,10 @@ impl AltairSource {
     }
 
     /// Lists the mirror's topics with their origins.
-    pub(crate) async fn describe(&self, with_copied_ends: bool) -> Result<pb::DescribeSourceResponse, ApiError> {
+    pub(crate) async fn describe(
+        &self,
+        with_copied_ends: bool,
+    ) -> Result<pb::DescribeSourceResponse, ApiError> {
         let request = pb::DescribeSourceRequest { patterns: self.patterns.clone(), with_copied_ends };
         self.client.mirrors().describe_source(request).boxed().await.map_err(ClientError::into_api)
     }
@@ -77,7 +82,8 @@ impl Source for AltairSource {
             let addresses: BTreeMap<u32, String> =
                 brokers.into_iter().map(|broker| (broker.id, broker.grpc_address)).collect();
             let topics = topics.into_iter().filter_map(|listed| listed.topic).map(|topic| {
-                let leaders = topic.partitions.iter().map(|partition| addresses.get(&partition.leader?).cloned());
+                let leaders =
+                    topic.partitions.iter().map(|partition| addresses.get(&partition.leader?).cloned());
                 (topic.name, SourceTopic { id: topic.topic_id, leaders: leaders.collect() })
             });
             Ok(SourceMetadata { cluster_id, topics: topics.collect() })
@@ -86,10 +92,15 @@ impl Source for AltairSource {
 
     fn topic_settings<'a>(&'a self, topics: &'a [String]) -> SourceResult<'a, Vec<SourceTopicSettings>> {
         Box::pin(async move {
-            let described = self.client.admin().metadata(topics.to_vec()).await.map_err(ClientError::into_api)?;
+            let described =
+                self.client.admin().metadata(topics.to_vec()).await.map_err(ClientError::into_api)?;
             let settings = described.topics.into_iter().map(|topic| match topic.error {
                 Some(error) => Err(error.into()),
-                None => Ok(SourceTopicSettings { settings: topic.config, labels: topic.labels, unsupported: Vec::new() }),
+                None => Ok(SourceTopicSettings {
+                    settings: topic.config,
+                    labels: topic.labels,
+                    unsupported: Vec::new(),
+                }),
             });
             settings.collect()
         })
@@ -128,7 +139,8 @@ impl Source for AltairSource {
     fn group_offsets<'a>(&'a self, topics: &'a [String]) -> SourceResult<'a, Vec<SourceGroup>> {
         Box::pin(async move {
             let request = pb::SnapshotTransactionsRequest { topics: topics.to_vec() };
-            let snapshot = self.client.transactions().snapshot(request).await.map_err(ClientError::into_api)?;
+            let snapshot =
+                self.client.transactions().snapshot(request).await.map_err(ClientError::into_api)?;
             Ok(snapshot.groups.into_iter().map(group_from_proto).collect())
         })
     }
@@ -151,7 +163,12 @@ async fn partition_from_proto(
     if error.is_some() {
         let list = |at| list_offset(broker, &position.partition, at).boxed();
         let (log_start, end_offset) = try_join(list(At::Earliest(true)), list(At::Latest(true))).await?;
-        return Ok(FetchedPartition { next_offset: position.offset, log_start, end_offset, ..Default::default() });
+        return Ok(FetchedPartition {
+            next_offset: position.offset,
+            log_start,
+            end_offset,
+            ..Default::default()
+        });
     }
     Ok(FetchedPartition {
         batches: fetched.batches,
@@ -166,17 +183,22 @@ async fn partition_from_proto(
 }
 
 async fn list_offset(broker: &PinnedBroker, partition: &TopicPartition, at: At) -> Result<u64, ApiError> {
-    let query =
-        pb::PartitionOffsetQuery { topic: partition.topic.clone(), partition: partition.partition.0, at: Some(at) };
+    let query = pb::PartitionOffsetQuery {
+        topic: partition.topic.clone(),
+        partition: partition.partition.0,
+        at: Some(at),
+    };
     let request = pb::ListOffsetsRequest { partitions: vec![query], linearizable: true };
     let found = broker.list_offsets(request).await.map_err(ClientError::into_api)?.partitions.pop();
-    let found = found.ok_or_else(|| ApiError::new(ErrorCode::Internal, "the source omitted the partition"))?;
+    let found =
+        found.ok_or_else(|| ApiError::new(ErrorCode::Internal, "the source omitted the partition"))?;
     found.error.map_or(Ok(found.offset), |error| Err(error.into()))
 }
 
 fn group_from_proto(group: pb::GroupSnapshot) -> SourceGroup {
     let offsets = group.offsets.into_iter().filter_map(|committed| {
-        let partition = TopicPartition { topic: committed.topic, partition: PartitionIndex(committed.partition) };
+        let partition =
+            TopicPartition { topic: committed.topic, partition: PartitionIndex(committed.partition) };
         Some(SourceGroupOffset { partition, offset: committed.offset?, metadata: committed.metadata })
     });
     SourceGroup { group_id: group.group_id, offsets: offsets.collect() }

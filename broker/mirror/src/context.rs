@@ -21,9 +21,7 @@ use wire::ids::{PartitionIndex, TopicId, TopicIdPartition, TopicPartition};
 use crate::altair_source::AltairSource;
 use crate::fetch_queue::FetchQueue;
 use crate::progress::ProgressTable;
-use crate::source::{
-    FetchPosition, OpenSource, Source, SourceConfig, SourceCredentials, SourceMetadata,
-};
+use crate::source::{FetchPosition, OpenSource, Source, SourceConfig, SourceCredentials, SourceMetadata};
 
 /// Timeout for every call to the source.
 const SOURCE_TIMEOUT: Duration = Duration::from_secs(15);
@@ -45,11 +43,13 @@ impl SourceClient {
         let credentials = match &source.credentials {
             api::SourceCredentials::None => None,
             api::SourceCredentials::Token(token) => Some(SourceCredentials::Token(token.0.clone())),
-            api::SourceCredentials::Password { user, password, mechanism } => Some(SourceCredentials::Password {
-                user: user.clone(),
-                password: password.0.clone(),
-                mechanism: Some(mechanism.name().to_owned()),
-            }),
+            api::SourceCredentials::Password { user, password, mechanism } => {
+                Some(SourceCredentials::Password {
+                    user: user.clone(),
+                    password: password.0.clone(),
+                    mechanism: Some(mechanism.name().to_owned()),
+                })
+            }
         };
         let (tls, ca_pem) = (source.tls || source.ca_pem.is_some(), source.ca_pem.clone());
         let config = SourceConfig { addresses: source.addresses.clone(), credentials, tls, ca_pem };
@@ -87,7 +87,11 @@ pub(crate) struct CopiedTopic {
 impl CopiedTopic {
     pub(crate) fn partitions(&self) -> Vec<TopicIdPartition> {
         let topic = self.local.id;
-        self.local.partitions.iter().map(|partition| TopicIdPartition { topic, partition: partition.index }).collect()
+        self.local
+            .partitions
+            .iter()
+            .map(|partition| TopicIdPartition { topic, partition: partition.index })
+            .collect()
     }
 
     pub(crate) fn position(&self, partition: PartitionIndex, offset: u64) -> FetchPosition {
@@ -127,7 +131,10 @@ impl MirrorContext {
         let topics = copying.filter_map(|entry| {
             let local = image.topic_by_id(entry.local?)?.clone();
             let origin = image.mirrors.topic(local.id)?.origin.as_ref()?.topic;
-            Some(CopiedTopic { local, source_id: if origin.is_nil() { String::new() } else { origin.to_string() } })
+            Some(CopiedTopic {
+                local,
+                source_id: if origin.is_nil() { String::new() } else { origin.to_string() },
+            })
         });
         topics.collect()
     }
@@ -146,7 +153,12 @@ impl MirrorContext {
         self.api.mirrors.apply(self.id, change, local_deadline()).await
     }
 
-    pub(crate) async fn stop_topic(&self, name: &str, local: Option<TopicId>, reason: String) -> Result<(), ApiError> {
+    pub(crate) async fn stop_topic(
+        &self,
+        name: &str,
+        local: Option<TopicId>,
+        reason: String,
+    ) -> Result<(), ApiError> {
         tracing::error!(topic = name, reason, "stopping a mirrored topic");
         self.apply(MirrorChange::StopTopic { name: name.to_owned(), local, reason }).await
     }

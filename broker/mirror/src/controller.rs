@@ -34,10 +34,14 @@ pub(crate) async fn run(context: &MirrorContext) {
         };
         let work = async {
             match current {
-                Some((state, Some(attempt))) if state != MirrorState::Promoted => unseal(context, attempt).await,
-                Some((MirrorState::Active, _)) => keep_in_sync(context).boxed().await,
-                Some((MirrorState::Switching { attempt, force }, _)) => switchover::run(context, attempt, force).boxed().await,
-                _ => {}
+                Some((MirrorState::Active, attempt)) => {
+                    join(unseal(context, attempt).boxed(), keep_in_sync(context).boxed()).await;
+                }
+                Some((MirrorState::Paused, attempt)) => unseal(context, attempt).boxed().await,
+                Some((MirrorState::Switching { attempt, force }, _)) => {
+                    switchover::run(context, attempt, force).boxed().await
+                }
+                Some((MirrorState::Promoted, _)) | None => {}
             }
             std::future::pending::<()>().await;
         };
@@ -50,7 +54,8 @@ pub(crate) async fn run(context: &MirrorContext) {
 }
 
 /// Makes the source writable again after a cancelled switchover.
-async fn unseal(context: &MirrorContext, attempt: u64) {
+async fn unseal(context: &MirrorContext, cancelled_attempt: Option<u64>) {
+    let Some(attempt) = cancelled_attempt else { return };
     let unseal = || async {
         switchover::cancel_seal(context, attempt).await?;
         context.apply(MirrorChange::FinishUnseal { attempt }).await
@@ -79,7 +84,10 @@ async fn keep_in_sync(context: &MirrorContext) {
 
 fn has_pending_topics(context: &MirrorContext) -> bool {
     context.mirror().is_ok_and(|mirror| {
-        mirror.topics.values().any(|topic| matches!(topic.state, MirrorTopicState::Resync | MirrorTopicState::Failback))
+        mirror
+            .topics
+            .values()
+            .any(|topic| matches!(topic.state, MirrorTopicState::Resync | MirrorTopicState::Failback))
     })
 }
 
@@ -106,7 +114,8 @@ impl SyncState {
             let names: Vec<String> = copied.iter().map(|topic| topic.local.name.clone()).collect();
             let states = context.partition_states(&copied).await;
             let offsets = group_offsets::sync(context, &names, &states, &mut self.offsets);
-            let (offsets, queues) = join(offsets, queues::sync(context, &names, &states, &mut self.queues)).await;
+            let (offsets, queues) =
+                join(offsets, queues::sync(context, &names, &states, &mut self.queues)).await;
             results.extend([offsets, queues]);
         }
         if self.schemas_copied_at.is_none_or(|time| time.elapsed() >= SCHEMA_SYNC_INTERVAL) {

@@ -46,7 +46,8 @@ pub(crate) async fn run(context: &MirrorContext) {
                     continue;
                 }
                 let handle = previous.remove(&id).unwrap_or_else(|| {
-                    let (copier, handle) = abortable(PartitionCopier::new(context, topic.clone(), id).run().boxed());
+                    let (copier, handle) =
+                        abortable(PartitionCopier::new(context, topic.clone(), id).run().boxed());
                     copiers.push(copier);
                     handle
                 });
@@ -80,9 +81,10 @@ struct PartitionCopier<'a> {
 
 impl<'a> PartitionCopier<'a> {
     fn new(context: &'a MirrorContext, topic: CopiedTopic, id: TopicIdPartition) -> Self {
-        let stored = context.mirror().ok().and_then(|mirror| {
-            mirror.topics.get(&topic.local.name)?.checkpoints.get(&id.partition).copied()
-        });
+        let stored = context
+            .mirror()
+            .ok()
+            .and_then(|mirror| mirror.topics.get(&topic.local.name)?.checkpoints.get(&id.partition).copied());
         let initial = CopyCheckpoint { caught_up_ms: context.api.access.now_ms(), tombstone_end: 0 };
         context.progress.partitions().entry(id).or_insert_with(|| LagTracker::new(stored.unwrap_or(initial)));
         Self { context, topic, id }
@@ -96,7 +98,8 @@ impl<'a> PartitionCopier<'a> {
                 CopyError::Transient(error) => format!("{error:#}"),
                 CopyError::Stop(reason) => reason.clone(),
             };
-            if self.context.progress.update(self.id, |tracker| tracker.error.replace(text.clone())).is_none() {
+            if self.context.progress.update(self.id, |tracker| tracker.error.replace(text.clone())).is_none()
+            {
                 tracing::debug!(topic = self.topic.local.name, partition = %self.id.partition, error = text, "mirroring failed");
             }
             if let CopyError::Stop(reason) = error {
@@ -116,7 +119,9 @@ impl<'a> PartitionCopier<'a> {
 
     fn record_source_end(&self, fetched: &FetchedPartition) {
         let now_ms = self.context.api.access.now_ms();
-        self.context.progress.update(self.id, |tracker| tracker.record_source_end(fetched.end_offset, now_ms));
+        self.context
+            .progress
+            .update(self.id, |tracker| tracker.record_source_end(fetched.end_offset, now_ms));
     }
 
     async fn watch_lag(&self) -> Result<Infallible, CopyError> {
@@ -155,7 +160,8 @@ impl<'a> PartitionCopier<'a> {
             log.start = log.start.max(fetched.log_start);
             self.check_tombstones(&position, &fetched, &batches, log.start >= log.end).await?;
             let (next_offset, log_start) = (Offset(fetched.next_offset), Offset(fetched.log_start));
-            pending = Some((CopiedChunk { offset: Offset(log.end), batches, next_offset, log_start }, permit));
+            pending =
+                Some((CopiedChunk { offset: Offset(log.end), batches, next_offset, log_start }, permit));
             (log.end, position.offset) = (fetched.next_offset, fetched.next_offset);
         }
     }
@@ -168,11 +174,15 @@ impl<'a> PartitionCopier<'a> {
         Ok((log, epoch))
     }
 
-    async fn append(&self, pending: Option<(CopiedChunk, Option<OwnedSemaphorePermit>)>) -> Result<(), CopyError> {
+    async fn append(
+        &self,
+        pending: Option<(CopiedChunk, Option<OwnedSemaphorePermit>)>,
+    ) -> Result<(), CopyError> {
         let Some((chunk, _permit)) = pending else { return Ok(()) };
         let (offset, deadline) = (chunk.offset.0, self.context.local_request()?.deadline);
         let appended = self.context.api.mirrors.append_copy(self.id, chunk, deadline).await;
-        let end = appended.map_err(|error| stop_if_unusable(&self.topic.position(self.id.partition, offset), error))?;
+        let end = appended
+            .map_err(|error| stop_if_unusable(&self.topic.position(self.id.partition, offset), error))?;
         self.context.progress.update(self.id, |tracker| tracker.record_local_end(end.0));
         Ok(())
     }
@@ -209,7 +219,8 @@ impl<'a> PartitionCopier<'a> {
                 has_gap && horizon > position.offset.max(checkpoint.tombstone_end)
             }
             None => {
-                let lag_ms = u64::try_from(now_ms.saturating_sub(checkpoint.caught_up_ms)).unwrap_or_default();
+                let lag_ms =
+                    u64::try_from(now_ms.saturating_sub(checkpoint.caught_up_ms)).unwrap_or_default();
                 fetched.has_compacted_gap && lag_ms > policy.delete_retention_ms
             }
         };
@@ -226,10 +237,15 @@ impl<'a> PartitionCopier<'a> {
 
 /// Stops the topic for batches that no retry can copy.
 fn stop_if_unusable(position: &FetchPosition, error: ApiError) -> CopyError {
-    use ErrorCode::{CorruptBatch, InvalidRecord, InvalidRequest, UnsupportedCompression, UnsupportedVersion};
+    use ErrorCode::{
+        CorruptBatch, InvalidRecord, InvalidRequest, UnsupportedCompression, UnsupportedVersion,
+    };
     match error.code {
         CorruptBatch | InvalidRecord | InvalidRequest | UnsupportedCompression | UnsupportedVersion => {
-            CopyError::Stop(format!("cannot copy {} from offset {}: {error:#}", position.partition, position.offset))
+            CopyError::Stop(format!(
+                "cannot copy {} from offset {}: {error:#}",
+                position.partition, position.offset
+            ))
         }
         _ => CopyError::Transient(error),
     }

@@ -87,13 +87,18 @@ pub(crate) async fn run(context: &MirrorContext, mut queue: mpsc::Receiver<Queue
         for (route, state) in &mut routes {
             while state.in_flight < MAX_IN_FLIGHT && !state.waiting.is_empty() {
                 let count = state.waiting.len().min(MAX_PARTITIONS_PER_REQUEST);
-                let (fetches, max_bytes) = (state.waiting.drain(..count).collect(), MAX_FETCH_BYTES >> state.size_shift);
-                requests.push(send_request(context, route.clone(), fetches, max_bytes, budget.clone()).boxed());
+                let (fetches, max_bytes) =
+                    (state.waiting.drain(..count).collect(), MAX_FETCH_BYTES >> state.size_shift);
+                requests
+                    .push(send_request(context, route.clone(), fetches, max_bytes, budget.clone()).boxed());
                 state.in_flight += 1;
             }
         }
-        if refresh.is_terminated() && (is_stale || !unrouted.is_empty() || refreshed_at.elapsed() >= METADATA_MAX_AGE) {
-            let not_before = if metadata.topics.is_empty() { refreshed_at } else { refreshed_at + METADATA_RETRY_BACKOFF };
+        if refresh.is_terminated()
+            && (is_stale || !unrouted.is_empty() || refreshed_at.elapsed() >= METADATA_MAX_AGE)
+        {
+            let not_before =
+                if metadata.topics.is_empty() { refreshed_at } else { refreshed_at + METADATA_RETRY_BACKOFF };
             refresh = sleep_until(not_before).then(|()| context.source_metadata()).boxed().fuse();
         }
     }
@@ -124,7 +129,9 @@ async fn send_request(
     let (max_bytes, partition_max_bytes, max_wait) = match kind {
         FetchKind::Records => (max_bytes, max_bytes, LONG_POLL),
         // Altair exceeds the limit of any partition to return one batch. Kafka does so only for the first.
-        FetchKind::Tail => (max_bytes, if context.source.altair.is_some() { 16 << 10 } else { 1 << 20 }, Duration::ZERO),
+        FetchKind::Tail => {
+            (max_bytes, if context.source.altair.is_some() { 16 << 10 } else { 1 << 20 }, Duration::ZERO)
+        }
         FetchKind::Bounds => (1, 1, Duration::ZERO),
     };
     let partitions = fetches.iter().map(|fetch| fetch.position.clone()).collect();
@@ -145,7 +152,11 @@ async fn send_request(
             return ((address, kind), RequestOutcome::Failed);
         }
     };
-    let outcome = if results.iter().all(Result::is_ok) { RequestOutcome::Succeeded } else { RequestOutcome::PartitionFailed };
+    let outcome = if results.iter().all(Result::is_ok) {
+        RequestOutcome::Succeeded
+    } else {
+        RequestOutcome::PartitionFailed
+    };
     for (fetch, result) in fetches.into_iter().zip(results) {
         let bytes = result.as_ref().map_or(0, |fetched| fetched.batches.len());
         let bytes = u32::try_from(bytes).unwrap_or(u32::MAX).min(MAX_BUFFERED_BYTES);

@@ -24,8 +24,13 @@ pub(crate) async fn sync(
 ) -> Result<(), ApiError> {
     let groups = call_source(context.source.reader.group_offsets(topics)).await?;
     let mut previous = std::mem::take(copied);
-    copied.extend(groups.iter().map(|group| (group.group_id.clone(), previous.remove(&group.group_id).unwrap_or_default())));
-    let by_id: BTreeMap<&String, &SourceGroup> = groups.iter().map(|group| (&group.group_id, group)).collect();
+    copied.extend(
+        groups
+            .iter()
+            .map(|group| (group.group_id.clone(), previous.remove(&group.group_id).unwrap_or_default())),
+    );
+    let by_id: BTreeMap<&String, &SourceGroup> =
+        groups.iter().map(|group| (&group.group_id, group)).collect();
     let mut requests = Vec::new();
     for (copied, group) in copied.values_mut().zip(by_id.into_values()) {
         requests.push(async move {
@@ -54,8 +59,12 @@ async fn copy_group(
         };
         current.insert(partition.clone(), offset);
         // The source's leader epochs have no meaning in this cluster.
-        let commit =
-            PartitionCommit { topic_partition: partition.clone(), offset, leader_epoch: None, metadata: metadata.clone() };
+        let commit = PartitionCommit {
+            topic_partition: partition.clone(),
+            offset,
+            leader_epoch: None,
+            metadata: metadata.clone(),
+        };
         if is_due(&image, &id, &commit, copied) {
             offsets.push(commit);
         }

@@ -26,7 +26,9 @@ type Sampler = Box<dyn Fn() -> Vec<TopicSample> + Send + Sync>;
 type GaugeValue = fn(&TopicSample) -> f64;
 
 const GAUGES: [(&str, &str, GaugeValue); 4] = [
-    ("altair_mirror_lag_records", "Offsets that the source has and the copy lacks.", |topic| topic.lag_records as f64),
+    ("altair_mirror_lag_records", "Offsets that the source has and the copy lacks.", |topic| {
+        topic.lag_records as f64
+    }),
     ("altair_mirror_lag_seconds", "Time since the copy last reached an end offset of the source.", |topic| {
         topic.lag_ms as f64 / 1_000.0
     }),
@@ -72,7 +74,8 @@ impl Collector for MirrorMetrics {
             }
         }
         let help = "Offsets that the source deleted before they were copied.";
-        let mut family = encoder.encode_descriptor("altair_mirror_lost_records", help, None, MetricType::Counter)?;
+        let mut family =
+            encoder.encode_descriptor("altair_mirror_lost_records", help, None, MetricType::Counter)?;
         for topic in &topics {
             ConstCounter::new(topic.lost_records).encode(family.encode_family(&labels(topic))?)?;
         }

@@ -66,7 +66,11 @@ impl ProgressTable {
         self.partitions.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(crate) fn update<T>(&self, partition: TopicIdPartition, update: impl FnOnce(&mut LagTracker) -> T) -> T {
+    pub(crate) fn update<T>(
+        &self,
+        partition: TopicIdPartition,
+        update: impl FnOnce(&mut LagTracker) -> T,
+    ) -> T {
         update(self.partitions().entry(partition).or_default())
     }
 

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use api::{
-    MirrorChange, PartitionAckProgress, PauseQueueRequest, PushSettingsUpdate, PutQueueRequest, QueueDefinition,
-    QueueSettingsUpdate, SEALED_PAUSE_REASON, SetAckProgressRequest,
+    MirrorChange, PartitionAckProgress, PauseQueueRequest, PushSettingsUpdate, PutQueueRequest,
+    QueueDefinition, QueueSettingsUpdate, SEALED_PAUSE_REASON, SetAckProgressRequest,
 };
 use client::{Client, ClientError};
 use futures::TryFutureExt as _;
@@ -81,7 +81,9 @@ pub(crate) async fn sync(
 fn reads_any(queue: &pb::QueueDescription, topics: &[String]) -> bool {
     let mut subscribed = queue.settings.iter().flat_map(|settings| &settings.topics);
     subscribed.any(|text| match TopicPattern::is_pattern(text) {
-        true => TopicPattern::parse(text).is_ok_and(|pattern| topics.iter().any(|topic| pattern.matches(topic))),
+        true => {
+            TopicPattern::parse(text).is_ok_and(|pattern| topics.iter().any(|topic| pattern.matches(topic)))
+        }
         false => topics.contains(text),
     })
 }
@@ -165,13 +167,15 @@ async fn copy_progress(
         requests.push(async move {
             let state = states.get(&topic_partition)?;
             let floor = floor.max(state.log_start.0).min(state.end.0);
-            let ranges = done.as_chunks::<2>().0.iter().map(|[first, end]| (floor.max(*first), state.end.0.min(*end)));
+            let ranges =
+                done.as_chunks::<2>().0.iter().map(|[first, end]| (floor.max(*first), state.end.0.min(*end)));
             let acked: Vec<_> = ranges.filter(|(first, end)| first < end).collect();
             if local.is_some_and(|local| local.floor == floor && local.acked == acked) {
                 return Ok(());
             }
             for (index, acked) in split_ranges(&acked).into_iter().enumerate() {
-                let progress = PartitionAckProgress { topic_partition: topic_partition.clone(), floor, acked };
+                let progress =
+                    PartitionAckProgress { topic_partition: topic_partition.clone(), floor, acked };
                 let request = SetAckProgressRequest { name: name.to_owned(), progress, add: index > 0 };
                 context.api.queues.set_queue_progress(&context.local_request()?, request).await?;
             }
@@ -206,6 +210,9 @@ mod tests {
     #[test]
     fn acknowledged_ranges_are_split_to_fit_requests() {
         assert_eq!(split_ranges(&[]), [vec![]]);
-        assert_eq!(split_ranges(&[(1, 5), (10, 150_000)]), [vec![(1, 5), (10, 100_006)], vec![(100_006, 150_000)]]);
+        assert_eq!(
+            split_ranges(&[(1, 5), (10, 150_000)]),
+            [vec![(1, 5), (10, 100_006)], vec![(100_006, 150_000)]]
+        );
     }
 }

@@ -38,7 +38,9 @@ pub(crate) async fn sync(context: &MirrorContext) -> Result<(), ApiError> {
     source.import_versions(context).await.map_err(|error| prefix_error("the schemas", error))?;
     // A version can only be deleted after the versions that reference it.
     for version in references_first(&source.versions).into_iter().rev() {
-        if version.deleted && local_version(&context.image().schemas, version).is_some_and(|local| !local.deleted) {
+        if version.deleted
+            && local_version(&context.image().schemas, version).is_some_and(|local| !local.deleted)
+        {
             let (subject, selector) = (version.subject.clone(), VersionSelector::Number(version.version));
             let request = DeleteVersions { subject, version: Some(selector), permanent: false };
             context.api.schemas.delete_subject(&context.local_request()?, request).await?;
@@ -64,7 +66,8 @@ pub(crate) async fn sync(context: &MirrorContext) -> Result<(), ApiError> {
 pub(crate) async fn check_conflicts(client: &Client, local: &SchemaRegistry) -> Result<(), ApiError> {
     for version in SourceRegistry::read(client).await?.versions {
         let Some(schema) = &version.schema else { continue };
-        let conflict = if local.schema(schema.id).is_some_and(|stored| stored.guid.to_string() != schema.guid) {
+        let conflict = if local.schema(schema.id).is_some_and(|stored| stored.guid.to_string() != schema.guid)
+        {
             format!("schema ID {}", schema.id)
         } else if local_version(local, &version).is_some_and(|stored| stored.id != schema.id) {
             format!("version {} of subject {:?}", version.version, version.subject)
@@ -95,7 +98,8 @@ impl SourceRegistry {
         );
         let (versions, listed, global) = call_source(read.map_err(ClientError::into_api)).await?;
         let subjects = listed.subjects.into_iter().map(|subject| (Some(subject.name), subject.config));
-        let configs = subjects.chain([(None, global.config)]).map(|(name, config)| (name, config.unwrap_or_default()));
+        let configs =
+            subjects.chain([(None, global.config)]).map(|(name, config)| (name, config.unwrap_or_default()));
         Ok(Self { versions, configs: configs.collect(), last_id: global.last_id })
     }
 
@@ -128,7 +132,8 @@ fn non_empty(text: &str) -> Option<&str> {
 fn version_from_proto(version: pb::SchemaVersion) -> Result<ImportedVersion, ApiError> {
     let pb::SchemaVersion { subject, version, deleted, schema } = version;
     let pb::Schema { id, guid, schema_type, text, references } = schema.unwrap_or_default();
-    let reference = |pb::SchemaReference { name, subject, version }| SchemaReference { name, subject, version };
+    let reference =
+        |pb::SchemaReference { name, subject, version }| SchemaReference { name, subject, version };
     let references = references.into_iter().map(reference).collect();
     let definition = SchemaDefinition { format: schema_type.parse()?, text, references };
     Ok(ImportedVersion { subject, version, deleted, id, guid: Some(parse_guid(&guid)?), definition })

@@ -27,10 +27,13 @@ impl MirrorService {
     /// Starts running the mirrors of this cluster. `open_kafka` creates the client for a Kafka source.
     pub fn start(api: Api, env: Env, open_kafka: OpenSource, metrics: &MirrorMetrics) -> Self {
         let tasks = env.tasks.child("mirror");
-        let supervisor = Arc::new(Supervisor { api, env, tasks: tasks.clone(), open_kafka, running: Mutex::default() });
+        let supervisor =
+            Arc::new(Supervisor { api, env, tasks: tasks.clone(), open_kafka, running: Mutex::default() });
         let weak = Arc::downgrade(&supervisor);
         supervisor.api.mirrors.set_runner(weak.clone());
-        metrics.set_sampler(move || weak.upgrade().map(|supervisor| supervisor.sample_topics()).unwrap_or_default());
+        metrics.set_sampler(move || {
+            weak.upgrade().map(|supervisor| supervisor.sample_topics()).unwrap_or_default()
+        });
         tasks.spawn("mirrors", 0, supervisor.run());
         Self(tasks)
     }
@@ -89,7 +92,12 @@ impl Supervisor {
         let mut previous = std::mem::take(&mut *running);
         for mirror in mirrors {
             let current = match previous.remove(&mirror.id) {
-                Some(old) if old.mirror.spec == mirror.spec && old.mirror.state.is_copying() == mirror.state.is_copying() => old,
+                Some(old)
+                    if old.mirror.spec == mirror.spec
+                        && old.mirror.state.is_copying() == mirror.state.is_copying() =>
+                {
+                    old
+                }
                 old => self.spawn(mirror, old.map(|old| old.progress.clone()).unwrap_or_default()),
             };
             running.insert(mirror.id, current);
@@ -98,24 +106,32 @@ impl Supervisor {
 
     fn spawn(&self, mirror: &Arc<Mirror>, progress: Arc<ProgressTable>) -> RunningMirror {
         let (fetches, queue) = FetchQueue::new();
-        let context = SourceClient::open(&mirror.spec, &self.env, self.open_kafka).map(|source| MirrorContext {
-            api: self.api.clone(),
-            random: self.env.random.clone(),
-            images: self.api.mirrors.watch(),
-            id: mirror.id,
-            spec: mirror.spec.clone(),
-            source_cluster: mirror.source_cluster.clone(),
-            source,
-            progress: progress.clone(),
-            fetches,
-            copied_schema_id: tokio::sync::Mutex::new(0),
-        });
+        let context =
+            SourceClient::open(&mirror.spec, &self.env, self.open_kafka).map(|source| MirrorContext {
+                api: self.api.clone(),
+                random: self.env.random.clone(),
+                images: self.api.mirrors.watch(),
+                id: mirror.id,
+                spec: mirror.spec.clone(),
+                source_cluster: mirror.source_cluster.clone(),
+                source,
+                progress: progress.clone(),
+                fetches,
+                copied_schema_id: tokio::sync::Mutex::new(0),
+            });
         progress.set_warnings(context.as_ref().err().map(|error| format!("{error:#}")).into_iter().collect());
         let (task, handle) = abortable(async move {
             let Ok(context) = &context else { return };
             // The copier is polled before the fetcher, so that its fetches are combined.
-            let (copier, checkpoints) = (copier::run(context).boxed(), copier::store_checkpoints(context).boxed());
-            join4(copier, checkpoints, controller::run(context).boxed(), fetcher::run(context, queue).boxed()).await;
+            let (copier, checkpoints) =
+                (copier::run(context).boxed(), copier::store_checkpoints(context).boxed());
+            join4(
+                copier,
+                checkpoints,
+                controller::run(context).boxed(),
+                fetcher::run(context, queue).boxed(),
+            )
+            .await;
         });
         self.tasks.spawn("mirror", 0, task.map(drop));
         RunningMirror { mirror: mirror.clone(), progress, task: handle }
@@ -130,7 +146,9 @@ impl Supervisor {
             let topics = call_source(altair.describe(false)).await?.topics;
             if let Some(info) = topics.into_iter().find(|info| info.upstream_clusters.contains(&cluster)) {
                 let name = info.topic.unwrap_or_default().name;
-                let message = format!("the mirror would close a ring: the source copies topic {name:?} from this cluster");
+                let message = format!(
+                    "the mirror would close a ring: the source copies topic {name:?} from this cluster"
+                );
                 return Err(ApiError::new(ErrorCode::MirrorSource, message)
                     .hint("promote the source's copy first, or exclude the topic"));
             }
@@ -148,9 +166,12 @@ impl Supervisor {
         for mirror in image.mirrors.all().filter(|mirror| mirror.state != MirrorState::Promoted) {
             let partitions = self.progress(mirror.id).partitions;
             for (name, topic) in &mirror.topics {
-                let mut sample = TopicSample { mirror: mirror.name.clone(), topic: name.clone(), ..Default::default() };
+                let mut sample =
+                    TopicSample { mirror: mirror.name.clone(), topic: name.clone(), ..Default::default() };
                 sample.is_stopped = matches!(topic.state, api::MirrorTopicState::Stopped(_));
-                for progress in partitions.iter().filter(|progress| Some(progress.partition.topic) == topic.local) {
+                for progress in
+                    partitions.iter().filter(|progress| Some(progress.partition.topic) == topic.local)
+                {
                     let state = self.api.mirrors.local_partition(progress.partition).unwrap_or_default();
                     sample.lag_records += progress.lag_records;
                     sample.lag_ms = sample.lag_ms.max(progress.lag_ms);

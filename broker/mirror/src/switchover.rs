@@ -35,12 +35,14 @@ type EndOffsets = BTreeMap<TopicPartition, u64>;
 
 /// Repeats the steps until the copies are promoted, or cancels the switchover after a permanent error.
 pub(crate) async fn run(context: &MirrorContext, attempt: u64, force: bool) {
-    let mut switchover = Switchover { context, attempt, force, queues: CopiedSettings::new(), last_error: None };
+    let mut switchover =
+        Switchover { context, attempt, force, queues: CopiedSettings::new(), last_error: None };
     while let Err(error) = switchover.run_steps().await {
         let reason = format!("{error:#}");
         if !error.retriable() && error.definite() {
             tracing::warn!(reason, "cancelling a switchover");
-            if context.apply(MirrorChange::CancelSwitchover { attempt, reason: reason.clone() }).await.is_ok() {
+            if context.apply(MirrorChange::CancelSwitchover { attempt, reason: reason.clone() }).await.is_ok()
+            {
                 return;
             }
         }
@@ -56,11 +58,20 @@ pub(crate) async fn cancel_seal(context: &MirrorContext, attempt: u64) -> Result
     // Another cluster would ignore the request and report success.
     context.source_metadata().await?;
     let (image, mirror) = (context.image(), context.mirror()?);
-    let origins = mirror.topics.values().filter_map(|topic| image.mirrors.topic(topic.local?)?.origin.as_ref());
+    let origins =
+        mirror.topics.values().filter_map(|topic| image.mirrors.topic(topic.local?)?.origin.as_ref());
     let topic_ids = origins.map(|origin| origin.topic.to_string()).collect();
-    let request = pb::SwitchoverSealRequest { mirror_id: context.id.0.to_string(), attempt, topic_ids, force: false };
+    let request =
+        pb::SwitchoverSealRequest { mirror_id: context.id.0.to_string(), attempt, topic_ids, force: false };
     let admin = altair.client.mirrors();
-    call_source(admin.cancel_seal(request).map_err(ClientError::into_api)).await.map(drop)
+    let send = |request| call_source(admin.cancel_seal(request).map_err(ClientError::into_api));
+    match send(request.clone()).await {
+        // The seal was probably denied too. Without topics, only those that are sealed need the permission.
+        Err(error) if error.code == ErrorCode::Denied => {
+            send(pb::SwitchoverSealRequest { topic_ids: Vec::new(), ..request }).await.map(drop)
+        }
+        result => result.map(drop),
+    }
 }
 
 struct Switchover<'a> {
@@ -98,7 +109,8 @@ impl Switchover<'_> {
         for partition in states.0.keys() {
             local_ends.insert(partition.clone(), states.get(partition)?.end.0);
         }
-        let ends = if self.context.source.altair.is_some() { ends } else { self.read_source_ends(&topics).await? };
+        let ends =
+            if self.context.source.altair.is_some() { ends } else { self.read_source_ends(&topics).await? };
         if local_ends != ends {
             return Err(not_ready("the source changed during the switchover"));
         }
@@ -109,7 +121,9 @@ impl Switchover<'_> {
 
     fn report(&self, step: &str) {
         let error = self.last_error.iter().map(|error| format!("last error of the switchover: {error}"));
-        self.context.progress.set_warnings(std::iter::once(format!("switchover: {step}")).chain(error).collect());
+        self.context
+            .progress
+            .set_warnings(std::iter::once(format!("switchover: {step}")).chain(error).collect());
     }
 
     /// Returns the mirror's topics, which are all being copied.
@@ -120,7 +134,10 @@ impl Switchover<'_> {
             match &topic.state {
                 MirrorTopicState::Copying => {}
                 MirrorTopicState::Stopped(reason) => {
-                    return Err(ApiError::new(ErrorCode::InvalidRequest, format!("topic {name:?} is stopped: {reason}")));
+                    return Err(ApiError::new(
+                        ErrorCode::InvalidRequest,
+                        format!("topic {name:?} is stopped: {reason}"),
+                    ));
                 }
                 _ => return Err(not_ready(format!("topic {name:?} is not being copied yet"))),
             }
@@ -129,7 +146,11 @@ impl Switchover<'_> {
     }
 
     /// Copies all group offsets, queues and schemas. Returns the partition states to which they were clamped.
-    async fn copy_state(&mut self, topics: &[CopiedTopic], compare_tails: bool) -> Result<PartitionStates, ApiError> {
+    async fn copy_state(
+        &mut self,
+        topics: &[CopiedTopic],
+        compare_tails: bool,
+    ) -> Result<PartitionStates, ApiError> {
         let context = self.context;
         let states = context.partition_states(topics).await;
         if topics.is_empty() {
@@ -139,7 +160,9 @@ impl Switchover<'_> {
         let mut comparisons = Vec::new();
         for topic in topics {
             for id in topic.partitions() {
-                comparisons.extend(compare_tails.then(|| verify_partition(context, topic, id.partition, &states).boxed()));
+                comparisons.extend(
+                    compare_tails.then(|| verify_partition(context, topic, id.partition, &states).boxed()),
+                );
             }
         }
         try_join4(
@@ -169,7 +192,11 @@ impl Switchover<'_> {
         let mut ends = EndOffsets::new();
         for topic in topics {
             let offsets = sealed.topics.remove(&topic.source_id).unwrap_or_default().offsets;
-            ends.extend((0..).zip(offsets).map(|(index, end)| (topic.position(PartitionIndex(index), 0).partition, end)));
+            ends.extend(
+                (0..)
+                    .zip(offsets)
+                    .map(|(index, end)| (topic.position(PartitionIndex(index), 0).partition, end)),
+            );
         }
         Ok(ends)
     }
@@ -202,7 +229,11 @@ impl Switchover<'_> {
     }
 
     /// Waits while the copies advance towards `ends`. Returns a partition that has stalled before its end.
-    async fn wait_for_copies(&self, topics: &[CopiedTopic], ends: &EndOffsets) -> Result<Option<TopicPartition>, ApiError> {
+    async fn wait_for_copies(
+        &self,
+        topics: &[CopiedTopic],
+        ends: &EndOffsets,
+    ) -> Result<Option<TopicPartition>, ApiError> {
         let (mut least_missing, mut advanced_at) = (u64::MAX, Instant::now());
         loop {
             let states = self.context.partition_states(topics).await;

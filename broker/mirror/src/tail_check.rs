@@ -50,18 +50,28 @@ pub(crate) async fn compare_tail(
         }
         if fetched.next_offset <= position.offset {
             if Instant::now() >= deadline {
-                return Err(not_ready(format!("the source cannot serve the end of {}", position.partition)).into());
+                return Err(
+                    not_ready(format!("the source cannot serve the end of {}", position.partition)).into()
+                );
             }
             sleep(RETRY_BACKOFF).await;
         }
         position.offset = position.offset.max(fetched.next_offset);
         epoch = epoch.or(Some(fetched.leader_epoch));
     }
-    if is_found || is_compacted(context, topic).await? { Ok(epoch) } else { Err(diverged(&position, last.offset)) }
+    if is_found || is_compacted(context, topic).await? {
+        Ok(epoch)
+    } else {
+        Err(diverged(&position, last.offset))
+    }
 }
 
 /// Fails if the source's log ends before `end`, the end of the copy.
-pub(crate) fn check_source_end(fetched: &FetchedPartition, position: &FetchPosition, end: u64) -> Result<(), CopyError> {
+pub(crate) fn check_source_end(
+    fetched: &FetchedPartition,
+    position: &FetchPosition,
+    end: u64,
+) -> Result<(), CopyError> {
     if fetched.end_offset >= end {
         return Ok(());
     }
@@ -72,7 +82,10 @@ pub(crate) fn check_source_end(fetched: &FetchedPartition, position: &FetchPosit
 }
 
 fn diverged(position: &FetchPosition, offset: Offset) -> CopyError {
-    CopyError::Stop(format!("the source has diverged: offset {offset} of {} differs from the copy", position.partition))
+    CopyError::Stop(format!(
+        "the source has diverged: offset {offset} of {} differs from the copy",
+        position.partition
+    ))
 }
 
 /// Asks the source, because it can compact a topic before the copy has received the setting.
@@ -122,8 +135,11 @@ async fn read_local(
     let (wait, isolation) = (Duration::ZERO, Isolation::Committed);
     let request = FetchRequest { items, min_bytes: 1, max_bytes, wait, isolation, filter: None };
     let fetched = context.api.records.fetch(&context.local_request()?, request).await?.pop();
-    let batches = fetched.map(|fetched| fetched.result).transpose()?.map(|fetched| Vec::from(fetched.batches));
-    batches.filter(|batches| !batches.is_empty()).ok_or_else(|| not_ready("the end of the copy is not readable yet"))
+    let batches =
+        fetched.map(|fetched| fetched.result).transpose()?.map(|fetched| Vec::from(fetched.batches));
+    batches
+        .filter(|batches| !batches.is_empty())
+        .ok_or_else(|| not_ready("the end of the copy is not readable yet"))
 }
 
 fn records_in(header: &BatchHeader, batch: &[u8], offsets: Range<u64>) -> Result<Vec<OwnedRecord>, ApiError> {

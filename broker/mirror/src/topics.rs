@@ -58,13 +58,20 @@ pub(crate) async fn sync(
         let Some(source) = metadata.topics.get(name) else { continue };
         let topic = ListedTopic { context, name, source, settings, info: origins.get(name) };
         let request = topic.sync(mirror.topics.get(name));
-        requests.push(async move { request.await.map_err(|error| prefix_error(&format!("topic {name:?}"), error)) }.boxed());
+        requests.push(
+            async move { request.await.map_err(|error| prefix_error(&format!("topic {name:?}"), error)) }
+                .boxed(),
+        );
     }
     run_all(requests).await
 }
 
 /// Stops a topic that the source does not list, unless the source user has only lost the permission to read it.
-async fn stop_if_deleted(context: &MirrorContext, name: &str, local: Option<TopicId>) -> Result<(), ApiError> {
+async fn stop_if_deleted(
+    context: &MirrorContext,
+    name: &str,
+    local: Option<TopicId>,
+) -> Result<(), ApiError> {
     let names = [name.to_owned()];
     let error = match call_source(context.source.reader.topic_settings(&names)).await {
         Err(error) if error.code == ErrorCode::UnknownTopic => {
@@ -84,9 +91,15 @@ async fn list_origins(
 ) -> Result<BTreeMap<String, pb::SourceTopicInfo>, ApiError> {
     let states: Vec<_> = names.iter().map(|name| mirror.topics.get(name).map(|entry| &entry.state)).collect();
     let is_needed = states.iter().any(|state| *state != Some(&MirrorTopicState::Copying));
-    let Some(altair) = context.source.altair.as_ref().filter(|_| is_needed) else { return Ok(BTreeMap::new()) };
+    let Some(altair) = context.source.altair.as_ref().filter(|_| is_needed) else {
+        return Ok(BTreeMap::new());
+    };
     let described = call_source(altair.describe(states.contains(&Some(&MirrorTopicState::Failback)))).await?;
-    Ok(described.topics.into_iter().filter_map(|info| Some((info.topic.as_ref()?.name.clone(), info))).collect())
+    Ok(described
+        .topics
+        .into_iter()
+        .filter_map(|info| Some((info.topic.as_ref()?.name.clone(), info)))
+        .collect())
 }
 
 /// A topic that the source lists and the mirror covers.
@@ -124,7 +137,12 @@ impl ListedTopic<'_> {
             return context.apply(MirrorChange::AdoptTopic { name: self.name.to_owned(), origin }).await;
         }
         let request = self.create_request();
-        match context.api.mirrors.create_copy(context.id, request, origin, entry.is_some(), local_deadline()).await {
+        match context
+            .api
+            .mirrors
+            .create_copy(context.id, request, origin, entry.is_some(), local_deadline())
+            .await
+        {
             Err(error) if error.code == ErrorCode::TopicExists && entry.is_none() => {
                 let reason = "a topic with this name already exists in this cluster";
                 context.stop_topic(self.name, None, reason.to_owned()).await
@@ -148,14 +166,18 @@ impl ListedTopic<'_> {
 
     /// Returns true if the source's topic is a promoted copy of `local` that had received all of its records.
     async fn continues(&self, local: TopicId) -> Result<bool, ApiError> {
-        let Some(info) = self.info.filter(|info| info.origin_topic_id == local.to_string()) else { return Ok(false) };
+        let Some(info) = self.info.filter(|info| info.origin_topic_id == local.to_string()) else {
+            return Ok(false);
+        };
         let count = self.context.image().topic_by_id(local).map_or(0, |topic| topic.partitions.len());
         if count > self.source.leaders.len() {
             return Ok(false);
         }
         let states = self.context.api.mirrors.partition_states(vec![local], local_deadline()).await;
         let is_known = states.len() == count
-            && states.iter().all(|(id, state)| state.is_final && info.copied_ends.contains_key(&id.partition.0));
+            && states
+                .iter()
+                .all(|(id, state)| state.is_final && info.copied_ends.contains_key(&id.partition.0));
         if !is_known {
             return Err(not_ready("the end offsets of its partitions are not known yet"));
         }
@@ -178,12 +200,18 @@ impl ListedTopic<'_> {
         }
         request.set = self.settings.settings.clone();
         request.set.retain(|key, value| {
-            local.config.get(key).is_some_and(|current| parse_setting(key, current) != parse_setting(key, value))
+            local
+                .config
+                .get(key)
+                .is_some_and(|current| parse_setting(key, current) != parse_setting(key, value))
         });
         // Kafka has no labels, and some of its settings are stored in the labels of the copy.
         if context.source.altair.is_some() {
             let labels = &self.settings.labels;
-            let changed = labels.keys().chain(local.labels.keys()).filter(|key| labels.get(*key) != local.labels.get(*key));
+            let changed = labels
+                .keys()
+                .chain(local.labels.keys())
+                .filter(|key| labels.get(*key) != local.labels.get(*key));
             request.labels = changed.map(|key| (key.clone(), labels.get(key).cloned())).collect();
         }
         if request.partitions == 0 && request.set.is_empty() && request.labels.is_empty() {

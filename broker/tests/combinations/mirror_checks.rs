@@ -54,7 +54,8 @@ fn describe(cluster: &TestCluster, topic: &str) -> Option<TopicDescription> {
 
 fn committed_offset(cluster: &TestCluster, group: &str, topic: &str) -> Option<u64> {
     let image = cluster.api().mirrors.watch().borrow().clone();
-    let offsets = image.consumer_groups.get(&GroupId(group.to_owned()))?.offsets.get(&image.topic(topic)?.id)?;
+    let offsets =
+        image.consumer_groups.get(&GroupId(group.to_owned()))?.offsets.get(&image.topic(topic)?.id)?;
     Some(offsets.get(&PartitionIndex(0))?.offset.0)
 }
 
@@ -64,7 +65,8 @@ async fn commit(cluster: &TestCluster, group: &str, topic: &str, offset: u64) {
 }
 
 async fn receive(cluster: &TestCluster, queue: &str) -> Vec<Value> {
-    let response = cluster.send(&format!("POST queues/{queue}/receive"), json!({ "max": 10, "wait": "10s" })).await;
+    let response =
+        cluster.send(&format!("POST queues/{queue}/receive"), json!({ "max": 10, "wait": "10s" })).await;
     response["messages"].as_array().unwrap().clone()
 }
 
@@ -85,7 +87,8 @@ async fn mirror_follows_settings_partitions_and_new_topics() {
     target.mirror(&source, &["shop.*"]).await;
     target.expect_values("shop.orders", 0, "abc").await;
     assert_eq!(target.records("shop.orders", 0, 0).await, source.records("shop.orders", 0, 0).await);
-    poll_until(async || committed_offset(&target, "billing", "shop.orders"), |offset| *offset == Some(2)).await;
+    poll_until(async || committed_offset(&target, "billing", "shop.orders"), |offset| *offset == Some(2))
+        .await;
     assert_eq!(target.try_write("shop.orders", "x", Some("x")).await.0, 409);
 
     target.pause(&source, "shop.orders").await;
@@ -105,7 +108,8 @@ async fn mirror_follows_settings_partitions_and_new_topics() {
     target.expect_values("shop.carts", 0, "s").await;
     let expected = source.records("shop.orders", 2, 0).await;
     poll_until(async || target.records("shop.orders", 2, 0).await, |records| *records == expected).await;
-    let (copy, original) = (describe(&target, "shop.orders").unwrap(), describe(&source, "shop.orders").unwrap());
+    let (copy, original) =
+        (describe(&target, "shop.orders").unwrap(), describe(&source, "shop.orders").unwrap());
     assert_eq!((copy.config, copy.labels), (original.config, original.labels));
     assert_eq!(describe(&target, "other"), None);
     target.expect_stopped("shop.taken", "already exists").await;
@@ -119,7 +123,8 @@ async fn mirror_switchover_under_load_loses_and_duplicates_nothing() {
     let (source, target) = join(TestCluster::start(3), TestCluster::start(3)).await;
     source.send("POST topics", json!({ "name": "orders", "partitions": PARTITIONS })).await;
     target.mirror(&source, &["orders"]).await;
-    let client = Client::connect(ClientConfig::new([source.0[0].node.addresses().grpc.to_string()])).await.unwrap();
+    let client =
+        Client::connect(ClientConfig::new([source.0[0].node.addresses().grpc.to_string()])).await.unwrap();
     let producer = client.producer(ProducerConfig::default()).unwrap();
     let writers = (0..PARTITIONS).map(async |partition| {
         let mut acknowledged = Vec::new();
@@ -136,14 +141,16 @@ async fn mirror_switchover_under_load_loses_and_duplicates_nothing() {
         }
     });
     let switchover = async {
-        let has_records = |records: &Option<Vec<_>>| records.as_ref().is_some_and(|records| records.len() >= 5);
+        let has_records =
+            |records: &Option<Vec<_>>| records.as_ref().is_some_and(|records| records.len() >= 5);
         poll_until(async || target.records("orders", 0, 0).await, has_records).await;
         target.switchover().await;
     };
     let (written, ()) = join(futures::future::join_all(writers), switchover).await;
     for (partition, acknowledged) in (0..).zip(written) {
         let copied = target.records("orders", partition, 0).await.unwrap().into_iter();
-        let copied = copied.map(|record| (record.offset.0, String::from_utf8(record.value.unwrap().into()).unwrap()));
+        let copied =
+            copied.map(|record| (record.offset.0, String::from_utf8(record.value.unwrap().into()).unwrap()));
         assert_eq!(copied.collect::<Vec<_>>(), acknowledged);
     }
     target.write("orders", "z").await;
@@ -297,7 +304,9 @@ fn copy_directory(from: &dyn Disk, to: &dyn Disk, directory: &Path) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn mirror_stops_topics_whose_source_was_restored_from_an_old_directory() {
     let topics = ["rewritten", "shorter", "intact"];
-    let start = async |disk: Arc<dyn Disk>| TestCluster(vec![support::start_on(support::config(), disk).await.unwrap()]);
+    let start = async |disk: Arc<dyn Disk>| {
+        TestCluster(vec![support::start_on(support::config(), disk).await.unwrap()])
+    };
     let (disk, old_disk): (Arc<dyn Disk>, Arc<dyn Disk>) =
         (Arc::new(FaultyDisk::without_crashes()), Arc::new(FaultyDisk::without_crashes()));
     let (source, target) = join(start(disk.clone()), TestCluster::start(1)).await;
@@ -332,10 +341,11 @@ async fn mirror_stops_topics_whose_source_was_restored_from_an_old_directory() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn mirror_rejects_itself_rings_existing_topics_and_conflicting_schemas() {
     let ((first, second), third) = join(two_clusters(&["orders", "taken"]), TestCluster::start(1)).await;
-    let expect_error = async |cluster: &TestCluster, request: CreateMirrorRequest, code: ErrorCode, text: &str| {
-        let error = cluster.create_mirror(request).await.unwrap_err();
-        assert!(error.code == code && error.to_string().contains(text), "{error}");
-    };
+    let expect_error =
+        async |cluster: &TestCluster, request: CreateMirrorRequest, code: ErrorCode, text: &str| {
+            let error = cluster.create_mirror(request).await.unwrap_err();
+            assert!(error.code == code && error.to_string().contains(text), "{error}");
+        };
     expect_error(&first, mirror_request(&first.0[0], &["orders"]), ErrorCode::MirrorSource, "itself").await;
     second.0[0].topic("taken", 1).await;
     expect_error(&second, mirror_request(&first.0[0], &["taken"]), ErrorCode::TopicExists, "taken").await;
@@ -365,7 +375,11 @@ async fn mirror_needs_valid_credentials_and_a_switchover_needs_more_permissions(
     let (source, target) = join(support::start_with(config), TestCluster::start(1)).await;
     let api = source.node.api();
     let password = |text: &str| SecretText(text.to_owned());
-    let user = PutUserRequest { name: "mirror".to_owned(), password: Some(password("correct horse")), ..Default::default() };
+    let user = PutUserRequest {
+        name: "mirror".to_owned(),
+        password: Some(password("correct horse")),
+        ..Default::default()
+    };
     api.access.put_user(&context(), user).await.unwrap();
     let topic = api::CreateTopicRequest { name: "orders".to_owned(), partitions: 1, ..Default::default() };
     api.records.create_topic(&context(), topic).await.unwrap();
@@ -373,12 +387,16 @@ async fn mirror_needs_valid_credentials_and_a_switchover_needs_more_permissions(
         let (principal, name, host) = ("mirror".to_owned(), "*".to_owned(), "*".to_owned());
         AclRule { principal, kind, name, prefix: false, permission, allow: true, host }
     };
-    let acls = vec![allow(AclOperation::Read, ResourceKind::Topic), allow(AclOperation::Describe, ResourceKind::Group)];
+    let acls = vec![
+        allow(AclOperation::Read, ResourceKind::Topic),
+        allow(AclOperation::Describe, ResourceKind::Group),
+    ];
     api.access.alter_acls(&context(), acls, true).await.unwrap();
     let request = |text: &str| {
         let mut request = mirror_request(&source, &["orders"]);
         let (user, mechanism) = ("mirror".to_owned(), SaslMechanism::default());
-        request.spec.source.credentials = SourceCredentials::Password { user, password: password(text), mechanism };
+        request.spec.source.credentials =
+            SourceCredentials::Password { user, password: password(text), mechanism };
         request
     };
     for request in [mirror_request(&source, &["orders"]), request("wrong horse")] {
@@ -389,7 +407,10 @@ async fn mirror_needs_valid_credentials_and_a_switchover_needs_more_permissions(
     target.wait_for_topic("orders", |topic| topic.state == MirrorTopicHealth::Mirroring).await;
     let error = target.try_switchover(false).await.unwrap_err();
     assert!(error.to_string().contains("alter"), "{error}");
-    api.access.alter_acls(&context(), vec![allow(AclOperation::Alter, ResourceKind::Topic)], true).await.unwrap();
+    api.access
+        .alter_acls(&context(), vec![allow(AclOperation::Alter, ResourceKind::Topic)], true)
+        .await
+        .unwrap();
     target.switchover().await;
     join(target.stop(), source.stop()).await;
 }

@@ -29,9 +29,14 @@ pub fn context() -> RequestContext {
 
 /// Returns a request for a mirror of `topics` from the cluster of `source`.
 pub fn mirror_request(source: &TestBroker, topics: &[&str]) -> CreateMirrorRequest {
-    let source = MirrorSource { addresses: vec![source.node.addresses().grpc.to_string()], ..Default::default() };
+    let source =
+        MirrorSource { addresses: vec![source.node.addresses().grpc.to_string()], ..Default::default() };
     let topics = topics.iter().map(ToString::to_string).collect();
-    CreateMirrorRequest { name: MIRROR.to_owned(), spec: MirrorSpec { source, topics, ..Default::default() }, failback: false }
+    CreateMirrorRequest {
+        name: MIRROR.to_owned(),
+        spec: MirrorSpec { source, topics, ..Default::default() },
+        failback: false,
+    }
 }
 
 impl TestCluster {
@@ -59,7 +64,8 @@ impl TestCluster {
     }
 
     pub async fn try_write(&self, topic: &str, key: &str, value: Option<&str>) -> (u16, Value) {
-        self.try_send("POST messages", json!({ "topic": topic, "partition": 0, "key": key, "value": value })).await
+        self.try_send("POST messages", json!({ "topic": topic, "partition": 0, "key": key, "value": value }))
+            .await
     }
 
     /// Writes one record to partition 0 for each character of `values`, which is also its key.
@@ -75,10 +81,18 @@ impl TestCluster {
         let mut records = Vec::new();
         loop {
             let (topic, partition, max_bytes) = (topic.to_owned(), PartitionIndex(partition), 1 << 20);
-            let items = vec![PartitionFetchRequest { topic, partition, offset: Offset(offset), max_bytes, leader_epoch: None }];
+            let items = vec![PartitionFetchRequest {
+                topic,
+                partition,
+                offset: Offset(offset),
+                max_bytes,
+                leader_epoch: None,
+            }];
             let (wait, isolation) = (Duration::ZERO, Isolation::Committed);
             let request = FetchRequest { items, min_bytes: 1, max_bytes, wait, isolation, filter: None };
-            let batches = Vec::from(self.api().records.fetch(&context(), request).await.ok()?.pop()?.result.ok()?.batches);
+            let batches = Vec::from(
+                self.api().records.fetch(&context(), request).await.ok()?.pop()?.result.ok()?.batches,
+            );
             if batches.is_empty() {
                 return Some(records);
             }
@@ -114,8 +128,14 @@ impl TestCluster {
         self.api().mirrors.mirror_status(&context(), MIRROR.to_owned()).await.unwrap()
     }
 
-    pub async fn wait_for_topic(&self, topic: &str, done: impl Fn(&MirrorTopicStatus) -> bool) -> MirrorTopicStatus {
-        let find = |status: &MirrorStatus| status.topics.iter().find(|found| found.topic == topic && done(found)).cloned();
+    pub async fn wait_for_topic(
+        &self,
+        topic: &str,
+        done: impl Fn(&MirrorTopicStatus) -> bool,
+    ) -> MirrorTopicStatus {
+        let find = |status: &MirrorStatus| {
+            status.topics.iter().find(|found| found.topic == topic && done(found)).cloned()
+        };
         find(&poll_until(async || self.status().await, |status| find(status).is_some()).await).unwrap()
     }
 
