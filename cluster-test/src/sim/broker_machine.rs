@@ -3,9 +3,10 @@
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
 use std::sync::atomic::{AtomicI64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
+use api::MirrorLayer;
 use broker::config::BrokerConfig;
 use broker::node::Node;
 use disk::Disk as _;
@@ -18,6 +19,7 @@ use tokio_util::sync::CancellationToken;
 use super::network_adapters::SimNet;
 use super::plan::SimPlan;
 use super::probe_event_monitor::ProbeEventMonitor;
+use super::sim_cluster::{GRPC_PORT, SimCluster};
 use super::trace::{SimClock, Trace};
 use super::{disk_latency, encrypted_brokers};
 
@@ -26,7 +28,6 @@ use super::{disk_latency, encrypted_brokers};
 /// the epochs in records by being much larger.
 const START_TIME_MS: i64 = 1_798_761_600_000;
 /// Listener ports. All brokers use the same ports, because each has its own address.
-const GRPC_PORT: u16 = 7400;
 const HTTP_PORT: u16 = 8080;
 const PEER_PORT: u16 = 7500;
 /// The data directory of every broker.
@@ -34,6 +35,8 @@ pub(super) const DATA_DIR: &str = "/data";
 /// Offset of the boot numbers in a cloned cluster, so that its brokers get different random seeds than the
 /// originals.
 const CLONE_BOOT_OFFSET: u64 = 1_000;
+/// The same for the standby cluster.
+const STANDBY_BOOT_OFFSET: u64 = 2_000;
 /// Maximum start delay of a broker in a cloned cluster, in simulated milliseconds.
 const MAX_CLONE_START_DELAY_MS: u64 = 3_000;
 /// Timeout for a graceful shutdown, in simulated time.
@@ -77,24 +80,8 @@ pub(super) struct MachineState {
     pub(super) disk_replaced: bool,
     /// Cancelled to shut the broker down gracefully.
     pub(super) stop: CancellationToken,
-}
-
-/// The cluster that a machine belongs to.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum OriginalOrClonedCluster {
-    /// The cluster under test.
-    Original,
-    /// A clone that was started from copies of the original's disks, on the same network.
-    Cloned,
-}
-
-impl OriginalOrClonedCluster {
-    fn host_name(self, id: u32) -> String {
-        match self {
-            Self::Original => broker_host_name(id),
-            Self::Cloned => format!("copy-{id}"),
-        }
-    }
+    /// The mirror layer of the most recently started broker.
+    mirrors: Weak<MirrorLayer>,
 }
 
 /// A simulated broker machine, shared between the `World` and the code that runs on the machine.
@@ -106,7 +93,8 @@ pub(super) struct SimBrokerMachine {
     pub(super) name: String,
     /// The machine's disk.
     pub(super) disk: FaultyDisk,
-    cluster: OriginalOrClonedCluster,
+    /// The cluster that the machine belongs to.
+    pub(super) cluster: SimCluster,
     skew_ms: Arc<AtomicI64>,
     state: Mutex<MachineState>,
     pub(super) context: SharedMachineContext,
@@ -121,24 +109,18 @@ pub(super) struct SharedMachineContext {
     pub(super) monitor: ProbeEventMonitor,
 }
 
-/// Returns the host name of a broker in the simulated network.
-pub(super) fn broker_host_name(id: u32) -> String {
-    format!("broker-{id}")
-}
-
-/// Returns the gRPC address at which clients reach a broker.
-pub(super) fn grpc_address(id: u32) -> String {
-    format!("{}:{GRPC_PORT}", broker_host_name(id))
-}
-
 /// Returns the wall-clock time of a machine without skew, in Unix milliseconds.
 pub(super) fn wall_ms(clock: &SimClock) -> i64 {
     START_TIME_MS + i64::try_from(clock.now_ns() / 1_000_000).unwrap_or(i64::MAX - START_TIME_MS)
 }
 
 impl SimBrokerMachine {
-    pub(super) fn new(cluster: OriginalOrClonedCluster, id: u32, context: SharedMachineContext) -> Arc<Self> {
-        let boot_number = if cluster == OriginalOrClonedCluster::Cloned { CLONE_BOOT_OFFSET } else { 0 };
+    pub(super) fn new(cluster: SimCluster, id: u32, context: SharedMachineContext) -> Arc<Self> {
+        let boot_number = match cluster {
+            SimCluster::Original => 0,
+            SimCluster::Cloned => CLONE_BOOT_OFFSET,
+            SimCluster::Standby => STANDBY_BOOT_OFFSET,
+        };
         let seed = context.plan.derive_seed(0xD15C, u64::from(id) + boot_number);
         let state = MachineState {
             boot_number,
@@ -147,6 +129,7 @@ impl SimBrokerMachine {
             disk_full: false,
             disk_replaced: false,
             stop: CancellationToken::new(),
+            mirrors: Weak::new(),
         };
         let disk = FaultyDisk::new(seed);
         if context.plan.encrypted_brokers.contains(&id) {
@@ -170,6 +153,12 @@ impl SimBrokerMachine {
     /// Returns the broker's current lifecycle state.
     pub(super) fn phase(&self) -> BrokerPhase {
         self.state().phase.clone()
+    }
+
+    /// Returns the mirror layer of the broker, if it is running. Do not keep it across a step.
+    pub(super) fn mirror_layer(&self) -> Option<Arc<MirrorLayer>> {
+        let state = self.state();
+        (state.phase == BrokerPhase::Running).then(|| state.mirrors.upgrade()).flatten()
     }
 
     /// Returns true if the disk is full or a disk fault was injected since the broker started.
@@ -208,7 +197,7 @@ impl SimBrokerMachine {
         // A cluster's only seed broker must know the other brokers when it restarts with an empty or outdated
         // disk. Otherwise, while partitioned from them, it could not discover that the cluster exists and
         // would bootstrap a new one.
-        let seeds_all_brokers = self.state().disk_replaced || self.cluster == OriginalOrClonedCluster::Cloned;
+        let seeds_all_brokers = self.state().disk_replaced || self.cluster == SimCluster::Cloned;
         let seeds = if seeds_all_brokers { self.context.plan.nodes } else { bootstrap.seed_count };
         config.cluster.seeds =
             (1..=seeds).map(|id| format!("{}:{PEER_PORT}", self.cluster.host_name(id))).collect();
@@ -309,6 +298,7 @@ impl SimBrokerMachine {
                 Err(error) => return ExitReason::StartFailed(format!("{:#}", anyhow::Error::new(error))),
             },
         };
+        self.state().mirrors = Arc::downgrade(&node.api().mirrors);
         self.state().phase = BrokerPhase::Running;
         self.context.trace.record(format_args!("{} is listening", self.name));
         tokio::select! {

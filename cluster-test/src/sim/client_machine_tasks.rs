@@ -13,7 +13,7 @@ use verify::workload::{
 };
 use wire::pb;
 
-use super::broker_machine::{grpc_address, wall_ms};
+use super::broker_machine::wall_ms;
 use super::fault_kinds::FaultKind;
 use super::initial_partition_states::{rotate_leaders, start_mid_batch};
 use super::kafka_client::KafkaConsumer;
@@ -21,6 +21,7 @@ use super::network_adapters::SimConnector;
 use super::plan::{InitialPartitionState, SimPlan};
 use super::reassignments::{stabilize_cluster, wait_for_brokers};
 use super::run_phase_signals::RunPhaseSignals;
+use super::sim_cluster::SimCluster;
 use super::simulated_operator::SimulatedOperator;
 use super::trace::{SimClock, Trace};
 use super::workload_plan::{GROUP, REPLICATION_FACTOR, TOPIC};
@@ -56,17 +57,22 @@ pub(super) struct ClientContext {
     pub(super) recorder: HistoryRecorder,
 }
 
+/// Returns the configuration with which a worker connects to a cluster.
+pub(super) fn client_config(plan: &SimPlan, clock: &SimClock, cluster: SimCluster, worker: u32) -> ClientConfig {
+    let clock = clock.clone();
+    ClientConfig {
+        connect: Arc::new(SimConnector),
+        random_seed: Some(plan.derive_seed(0xC11E, u64::from(worker))),
+        clock: Clock::from_fn(move || wall_ms(&clock)),
+        request_timeout_ms: 2_000,
+        keep_alive_ms: 1_000,
+        ..ClientConfig::new((1..=plan.nodes).map(|id| cluster.grpc_address(id)))
+    }
+}
+
 impl ClientContext {
     fn client_config(&self, worker: u32) -> ClientConfig {
-        let clock = self.clock.clone();
-        ClientConfig {
-            connect: Arc::new(SimConnector),
-            random_seed: Some(self.plan.derive_seed(0xC11E, u64::from(worker))),
-            clock: Clock::from_fn(move || wall_ms(&clock)),
-            request_timeout_ms: 2_000,
-            keep_alive_ms: 1_000,
-            ..ClientConfig::new((1..=self.plan.nodes).map(grpc_address))
-        }
+        client_config(&self.plan, &self.clock, SimCluster::Original, worker)
     }
 
     /// The main function of a client machine. Machine 0 also creates the topic, runs the operator and

@@ -16,7 +16,7 @@ use verify::workload::decode_value;
 use wire::limits::INFLATED_BYTES_MAX;
 use wire::record::{decode_records, split_batches};
 
-use super::broker_machine::broker_host_name;
+use super::sim_cluster::SimCluster;
 use super::workload_plan::TOPIC;
 
 const KAFKA_PORT: u16 = 9092;
@@ -45,7 +45,7 @@ async fn send_request(
     let name_len = i16::try_from(TOPIC.len()).map_err(io::Error::other)?.to_be_bytes();
     let topics = [&1_i32.to_be_bytes()[..], &name_len, TOPIC.as_bytes(), &1_i32.to_be_bytes()].concat();
     let body = [prefix, &topics, &partition.to_be_bytes(), partition_fields, suffix].concat();
-    let response = exchange(broker, api, &body).await?;
+    let response = exchange(&SimCluster::Original.host_name(broker), api, &body).await?;
     // Skip the throttle time, topic count, topic name and partition count.
     let header_len = 4 + topics.len();
     if response.len() < header_len {
@@ -55,7 +55,7 @@ async fn send_request(
 }
 
 /// Sends a request on a new connection. Returns the response without its correlation ID.
-pub(super) async fn exchange(broker: u32, (key, version): (i16, i16), body: &[u8]) -> io::Result<Bytes> {
+pub(super) async fn exchange(host: &str, (key, version): (i16, i16), body: &[u8]) -> io::Result<Bytes> {
     let mut frame = BytesMut::new();
     frame.put_i16(key);
     frame.put_i16(version);
@@ -64,7 +64,7 @@ pub(super) async fn exchange(broker: u32, (key, version): (i16, i16), body: &[u8
     frame.put_i16(-1);
     frame.put_slice(body);
     let round_trip = async {
-        let mut stream = TcpStream::connect(format!("{}:{KAFKA_PORT}", broker_host_name(broker))).await?;
+        let mut stream = TcpStream::connect(format!("{host}:{KAFKA_PORT}")).await?;
         stream.write_u32(u32::try_from(frame.len()).map_err(io::Error::other)?).await?;
         stream.write_all(&frame).await?;
         let length = stream.read_u32().await?;

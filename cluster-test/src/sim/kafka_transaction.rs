@@ -8,6 +8,7 @@ use wire::ids::ProducerId;
 use wire::record::{Compression, RecordBatchBuilder, set_transaction};
 
 use super::kafka_client::exchange;
+use super::sim_cluster::SimCluster;
 
 /// API key and version of each request.
 const PRODUCE: (i16, i16) = (0, 3);
@@ -24,7 +25,8 @@ const THROTTLE_LEN: usize = 4;
 
 /// An open transaction.
 pub(super) struct KafkaTransaction {
-    coordinator: u32,
+    /// The host name of the coordinator.
+    coordinator: String,
     /// The encoded transactional ID, producer ID and producer epoch.
     producer: Vec<u8>,
 }
@@ -33,46 +35,48 @@ impl KafkaTransaction {
     /// Aborts any earlier transaction with this ID, opens a new one, and writes a record to partition 0.
     pub(super) async fn write(
         client: &Client,
+        cluster: SimCluster,
         id: &str,
         topic: &str,
-        key: &str,
-        value: &str,
+        key: &[u8],
+        value: &[u8],
     ) -> Result<Self> {
         let topics = client.admin().metadata(vec![topic.to_owned()]).await?.topics;
         let leader =
             topics.first().and_then(|topic| topic.partitions.first()?.leader).context("no leader")?;
+        let leader = cluster.host_name(leader);
         let (id, timeout) = (encode_string(id)?, TIMEOUT_MS.to_be_bytes());
-        let mut found = call(leader, FIND_COORDINATOR, &[&id, &[KEY_TYPE_TRANSACTION]], THROTTLE_LEN).await?;
+        let mut found = call(&leader, FIND_COORDINATOR, &[&id, &[KEY_TYPE_TRANSACTION]], THROTTLE_LEN).await?;
         let message_len = usize::try_from(found.try_get_i16()?).unwrap_or(0);
-        let coordinator = found.split_off(message_len.min(found.len())).try_get_u32()?;
-        let mut initialized = call(coordinator, INIT_PRODUCER_ID, &[&id, &timeout], THROTTLE_LEN).await?;
+        let coordinator = cluster.host_name(found.split_off(message_len.min(found.len())).try_get_u32()?);
+        let mut initialized = call(&coordinator, INIT_PRODUCER_ID, &[&id, &timeout], THROTTLE_LEN).await?;
         let producer = [&id, &initialized[..]].concat();
         let mut builder = RecordBatchBuilder::new(Compression::None);
-        builder.push(1, Some(key.as_bytes()), Some(value.as_bytes()), &[]);
+        builder.push(1, Some(key), Some(value), &[]);
         let mut batch = Vec::from(builder.build()?);
         set_transaction(&mut batch, ProducerId(initialized.try_get_u64()?), initialized.try_get_u16()?, 0);
         // A list of one topic with a list of one partition. Responses repeat it before the error code.
         let partition =
             [&1_i32.to_be_bytes()[..], &encode_string(topic)?, &1_i32.to_be_bytes(), &[0; 4]].concat();
-        call(coordinator, ADD_PARTITIONS_TO_TXN, &[&producer, &partition], THROTTLE_LEN + partition.len())
+        call(&coordinator, ADD_PARTITIONS_TO_TXN, &[&producer, &partition], THROTTLE_LEN + partition.len())
             .await?;
         let batch_len = i32::try_from(batch.len())?.to_be_bytes();
         let fields: [&[u8]; 6] = [&id, &ACKS_ALL.to_be_bytes(), &timeout, &partition, &batch_len, &batch];
-        call(leader, PRODUCE, &fields, partition.len()).await?;
+        call(&leader, PRODUCE, &fields, partition.len()).await?;
         Ok(Self { coordinator, producer })
     }
 
     /// Commits or aborts the transaction. After an error its outcome is unknown.
     pub(super) async fn end(self, should_commit: bool) -> Result<()> {
-        call(self.coordinator, END_TXN, &[&self.producer, &[should_commit.into()]], THROTTLE_LEN)
+        call(&self.coordinator, END_TXN, &[&self.producer, &[should_commit.into()]], THROTTLE_LEN)
             .await
             .map(drop)
     }
 }
 
 /// Sends a request, checks the error code at `error_position` of the response, and returns what follows it.
-async fn call(broker: u32, api: (i16, i16), fields: &[&[u8]], error_position: usize) -> Result<Bytes> {
-    let mut response = exchange(broker, api, &fields.concat()).await?;
+async fn call(host: &str, api: (i16, i16), fields: &[&[u8]], error_position: usize) -> Result<Bytes> {
+    let mut response = exchange(host, api, &fields.concat()).await?;
     response.advance(error_position.min(response.len()));
     let error_code = response.try_get_i16()?;
     ensure!(error_code == 0, "request {api:?} failed with error code {error_code}");

@@ -22,6 +22,8 @@
 //! it did, and schedules its end with `schedule_undo`. `heal` must also revert it. Only the plan's victim
 //! broker may lose durable data.
 //!
+//! [`run_mirror_seed`] runs two clusters with a mirror between them, and has its own faults and checks.
+//!
 //! **Not covered:** threads and memory ordering, because everything runs in one thread; the kernel, because
 //! disks are simulated by `disk::faulty`; and real sockets, files and processes, which have their own tests.
 
@@ -38,6 +40,7 @@ mod initial_partition_states;
 mod kafka_client;
 mod kafka_transaction;
 mod late_topics_workload;
+mod mirror;
 mod nemesis;
 mod network_adapters;
 mod plan;
@@ -49,6 +52,7 @@ mod register_checker;
 mod register_workload;
 mod run_one_seed;
 mod run_phase_signals;
+mod sim_cluster;
 mod simulated_operator;
 mod trace;
 mod workload_plan;
@@ -56,4 +60,5 @@ mod world;
 
 pub use config_and_report::{SeedReport, SimConfig};
 pub use fault_kinds::FaultKind;
+pub use mirror::run_mirror_seed;
 pub use run_one_seed::{SeedReportWithTrace, run_seed};

@@ -12,6 +12,7 @@ use raft_store::WalEvent;
 use super::fault_kinds::FaultKind;
 use super::fault_trigger_points::FaultTriggerPoint;
 use super::raft_log_end_tracker::LogEndTracker;
+use super::sim_cluster::SimCluster;
 use super::trace::{SimClock, Trace};
 use crate::invariant::{InvariantChecker, ObservedEvent};
 
@@ -53,6 +54,7 @@ pub(super) struct ProbeEventMonitor(Arc<MonitorInner>);
 
 #[derive(Debug)]
 struct MonitorInner {
+    cluster: SimCluster,
     clock: SimClock,
     trace: Trace,
     state: Mutex<MonitorState>,
@@ -78,8 +80,8 @@ struct MonitorState {
 }
 
 impl ProbeEventMonitor {
-    pub(super) fn new(clock: SimClock, trace: Trace) -> Self {
-        Self(Arc::new(MonitorInner { clock, trace, state: Mutex::default() }))
+    pub(super) fn new(cluster: SimCluster, clock: SimClock, trace: Trace) -> Self {
+        Self(Arc::new(MonitorInner { cluster, clock, trace, state: Mutex::default() }))
     }
 
     fn state(&self) -> MutexGuard<'_, MonitorState> {
@@ -116,7 +118,7 @@ impl ProbeEventMonitor {
             }
         }
         if is_traced(event) {
-            self.0.trace.record(format_args!("broker-{broker} {event:?}"));
+            self.0.trace.record(format_args!("{} {event:?}", self.0.cluster.host_name(broker)));
         }
         let Some(triggered) = state.fire_trap(broker, event) else { return };
         if matches!(triggered.trap.action, TargetedFaultAction::Kill | TargetedFaultAction::PowerOff) {
@@ -235,7 +237,7 @@ mod tests {
     #[test]
     fn trap_skips_configured_occurrences_and_fires_once() {
         let clock = SimClock::default();
-        let monitor = ProbeEventMonitor::new(clock.clone(), Trace::new(clock, false));
+        let monitor = ProbeEventMonitor::new(SimCluster::Original, clock.clone(), Trace::new(clock, false));
         let disk = FaultyDisk::without_crashes();
         monitor.arm(PendingTargetedFault {
             kind: FaultKind::AtVote,
@@ -262,7 +264,7 @@ mod tests {
     #[test]
     fn first_invariant_violation_is_retained() {
         let clock = SimClock::default();
-        let monitor = ProbeEventMonitor::new(clock.clone(), Trace::new(clock, false));
+        let monitor = ProbeEventMonitor::new(SimCluster::Original, clock.clone(), Trace::new(clock, false));
         let disk = FaultyDisk::without_crashes();
         for replica in [1, 2, 3] {
             let group_replica = GroupReplicaId { group: 1, replica };

@@ -15,6 +15,7 @@ use wire::pb::CompactTopicRequest;
 
 use super::kafka_transaction::KafkaTransaction;
 use super::register_checker::{RegisterEffect, RegisterOperation, RegisterValue, check_linearizable};
+use super::sim_cluster::SimCluster;
 use super::workload_plan::REPLICATION_FACTOR;
 
 const TOPIC: &str = "registers";
@@ -179,7 +180,8 @@ impl RegisterWorkload {
             delay().await;
             let (key, invoked) = (super::random::pick(random, &KEYS), self.lock().tick());
             let (id, value) = (format!("{TOPIC}-{machine}"), invoked.to_string());
-            let Ok(transaction) = KafkaTransaction::write(client, &id, TOPIC, key, &value).await else {
+            let write = KafkaTransaction::write(client, SimCluster::Original, &id, TOPIC, key.as_bytes(), value.as_bytes());
+            let Ok(transaction) = write.await else {
                 continue;
             };
             delay().await;

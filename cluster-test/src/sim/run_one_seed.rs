@@ -258,21 +258,27 @@ impl SimRun {
             // If records were deleted, consumers may legitimately request offsets below the log start offset.
             report.violations.extend(find_false_out_of_range(&history).filter(|_| !retention));
         }
-        for violation in &report.violations {
-            world.trace.record(format_args!("violation: {violation}"));
-        }
         report.acked = signals.progress().acked();
         report.faults = nemesis.injected_count();
-        report.hash = format!("{:016x}", world.trace.hash());
-        report.events = world.trace.events();
-        report.sim_ms = u64::try_from(world.elapsed().as_millis()).unwrap_or(u64::MAX);
-        report.cpu_ms = u64::try_from(Duration::from_secs_f64(cpu_seconds("self")?).as_millis())?;
+        complete_report(&world, &mut report)?;
         Ok(SeedReportWithTrace { report, trace: world.trace, history })
     }
 }
 
+/// Adds the violations to the trace, and the hash of the trace and the durations to the report.
+pub(super) fn complete_report(world: &World, report: &mut SeedReport) -> Result<()> {
+    for violation in &report.violations {
+        world.trace.record(format_args!("violation: {violation}"));
+    }
+    report.hash = format!("{:016x}", world.trace.hash());
+    report.events = world.trace.events();
+    report.sim_ms = u64::try_from(world.elapsed().as_millis()).unwrap_or(u64::MAX);
+    report.cpu_ms = u64::try_from(Duration::from_secs_f64(cpu_seconds("self")?).as_millis())?;
+    Ok(())
+}
+
 /// Formats the first few findings of each anomaly type, followed by a count of the remaining ones.
-fn format_findings(verdict: &CheckResult) -> Vec<String> {
+pub(super) fn format_findings(verdict: &CheckResult) -> Vec<String> {
     let mut lines = Vec::new();
     for (anomaly, count) in &verdict.counts {
         let findings = verdict.findings.iter().filter(|finding| finding.anomaly == *anomaly);

@@ -6,9 +6,10 @@ use std::time::{Duration, SystemTime};
 use anyhow::{Result, anyhow};
 use engine::runtime::set_raft_seed;
 
-use super::broker_machine::{BrokerPhase, OriginalOrClonedCluster, SharedMachineContext, SimBrokerMachine};
+use super::broker_machine::{BrokerPhase, SharedMachineContext, SimBrokerMachine};
 use super::plan::SimPlan;
 use super::probe_event_monitor::ProbeEventMonitor;
+use super::sim_cluster::SimCluster;
 use super::trace::{SimClock, Trace};
 
 /// Latency range of a healthy link, in simulated time. The minimum is one millisecond: machines run
@@ -37,6 +38,8 @@ pub(super) struct World {
     pub(super) machines: Vec<Arc<SimBrokerMachine>>,
     /// The machines of the cloned cluster, if there is one.
     pub(super) clones: Vec<Arc<SimBrokerMachine>>,
+    /// The machines of the standby cluster, if there is one.
+    pub(super) standbys: Vec<Arc<SimBrokerMachine>>,
     /// Host names of the client machines.
     pub(super) clients: Vec<String>,
     /// The plan generated from the seed.
@@ -66,7 +69,7 @@ impl World {
             .build();
         let clock = SimClock::default();
         let trace = Trace::new(clock.clone(), keep_trace);
-        let monitor = ProbeEventMonitor::new(clock.clone(), trace.clone());
+        let monitor = ProbeEventMonitor::new(SimCluster::Original, clock.clone(), trace.clone());
         let context = SharedMachineContext {
             plan: plan.clone(),
             clock: clock.clone(),
@@ -74,10 +77,10 @@ impl World {
             monitor: monitor.clone(),
         };
         let machines: Vec<_> = (1..=plan.nodes)
-            .map(|id| SimBrokerMachine::new(OriginalOrClonedCluster::Original, id, context.clone()))
+            .map(|id| SimBrokerMachine::new(SimCluster::Original, id, context.clone()))
             .collect();
         let mut world =
-            Self { sim, machines, clones: Vec::new(), clients: Vec::new(), plan, clock, trace, monitor };
+            Self { sim, machines, clones: Vec::new(), standbys: Vec::new(), clients: Vec::new(), plan, clock, trace, monitor };
         for machine in world.machines.clone() {
             world.add_machine(machine);
         }
@@ -94,13 +97,35 @@ impl World {
     pub(super) fn add_cloned_cluster(&mut self, mut populate_disk: impl FnMut(&SimBrokerMachine)) {
         let (plan, clock, trace) = (self.plan.clone(), self.clock.clone(), self.trace.clone());
         // The invariants apply to a single cluster, so the clone gets its own monitor.
-        let monitor = ProbeEventMonitor::new(clock.clone(), Trace::new(clock.clone(), false));
+        let monitor = ProbeEventMonitor::new(SimCluster::Cloned, clock.clone(), Trace::new(clock.clone(), false));
         let context = SharedMachineContext { plan, clock, trace, monitor };
         for id in 1..=self.plan.nodes {
-            let machine = SimBrokerMachine::new(OriginalOrClonedCluster::Cloned, id, context.clone());
+            let machine = SimBrokerMachine::new(SimCluster::Cloned, id, context.clone());
             populate_disk(&machine);
             self.clones.push(machine.clone());
             self.add_machine(machine);
+        }
+    }
+
+    /// Adds the machines of an independent cluster with the same settings, and returns its monitor.
+    pub(super) fn add_standby_cluster(&mut self) -> ProbeEventMonitor {
+        let (plan, clock, trace) = (self.plan.clone(), self.clock.clone(), self.trace.clone());
+        let monitor = ProbeEventMonitor::new(SimCluster::Standby, clock.clone(), trace.clone());
+        let context = SharedMachineContext { plan, clock, trace, monitor };
+        for id in 1..=self.plan.nodes {
+            let machine = SimBrokerMachine::new(SimCluster::Standby, id, context.clone());
+            self.standbys.push(machine.clone());
+            self.add_machine(machine);
+        }
+        context.monitor
+    }
+
+    /// Returns the machines of a cluster.
+    pub(super) fn cluster(&self, cluster: SimCluster) -> &[Arc<SimBrokerMachine>] {
+        match cluster {
+            SimCluster::Original => &self.machines,
+            SimCluster::Cloned => &self.clones,
+            SimCluster::Standby => &self.standbys,
         }
     }
 
