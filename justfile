@@ -62,6 +62,10 @@ sim-many:
 sim-large *ARGS="--seeds 0..2":
     cargo run --release --locked -p cluster-test --bin sim -- --nodes 100 --secs 15 --patience 3600 {{ARGS}}
 
+# Simulate two clusters with a mirror. 80 seeds inject every fault at every step of a switchover.
+sim-mirror *ARGS="--seeds 0..80":
+    cargo run --release --locked -p cluster-test --bin sim -- --mirror --secs 10 {{ARGS}}
+
 # Fuzz the Kafka request and response parsers for SECONDS. Failing inputs are saved in broker/kafka/fuzz/artifacts.
 fuzz SECONDS="60":
     bash broker/kafka/fuzz/run {{SECONDS}}

@@ -58,7 +58,12 @@ pub(super) struct ClientContext {
 }
 
 /// Returns the configuration with which a worker connects to a cluster.
-pub(super) fn client_config(plan: &SimPlan, clock: &SimClock, cluster: SimCluster, worker: u32) -> ClientConfig {
+pub(super) fn client_config(
+    plan: &SimPlan,
+    clock: &SimClock,
+    cluster: SimCluster,
+    worker: u32,
+) -> ClientConfig {
     let clock = clock.clone();
     ClientConfig {
         connect: Arc::new(SimConnector),

@@ -46,7 +46,8 @@ impl KafkaTransaction {
             topics.first().and_then(|topic| topic.partitions.first()?.leader).context("no leader")?;
         let leader = cluster.host_name(leader);
         let (id, timeout) = (encode_string(id)?, TIMEOUT_MS.to_be_bytes());
-        let mut found = call(&leader, FIND_COORDINATOR, &[&id, &[KEY_TYPE_TRANSACTION]], THROTTLE_LEN).await?;
+        let mut found =
+            call(&leader, FIND_COORDINATOR, &[&id, &[KEY_TYPE_TRANSACTION]], THROTTLE_LEN).await?;
         let message_len = usize::try_from(found.try_get_i16()?).unwrap_or(0);
         let coordinator = cluster.host_name(found.split_off(message_len.min(found.len())).try_get_u32()?);
         let mut initialized = call(&coordinator, INIT_PRODUCER_ID, &[&id, &timeout], THROTTLE_LEN).await?;

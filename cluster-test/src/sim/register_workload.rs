@@ -180,7 +180,14 @@ impl RegisterWorkload {
             delay().await;
             let (key, invoked) = (super::random::pick(random, &KEYS), self.lock().tick());
             let (id, value) = (format!("{TOPIC}-{machine}"), invoked.to_string());
-            let write = KafkaTransaction::write(client, SimCluster::Original, &id, TOPIC, key.as_bytes(), value.as_bytes());
+            let write = KafkaTransaction::write(
+                client,
+                SimCluster::Original,
+                &id,
+                TOPIC,
+                key.as_bytes(),
+                value.as_bytes(),
+            );
             let Ok(transaction) = write.await else {
                 continue;
             };

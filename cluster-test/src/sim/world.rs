@@ -79,8 +79,17 @@ impl World {
         let machines: Vec<_> = (1..=plan.nodes)
             .map(|id| SimBrokerMachine::new(SimCluster::Original, id, context.clone()))
             .collect();
-        let mut world =
-            Self { sim, machines, clones: Vec::new(), standbys: Vec::new(), clients: Vec::new(), plan, clock, trace, monitor };
+        let mut world = Self {
+            sim,
+            machines,
+            clones: Vec::new(),
+            standbys: Vec::new(),
+            clients: Vec::new(),
+            plan,
+            clock,
+            trace,
+            monitor,
+        };
         for machine in world.machines.clone() {
             world.add_machine(machine);
         }
@@ -97,7 +106,8 @@ impl World {
     pub(super) fn add_cloned_cluster(&mut self, mut populate_disk: impl FnMut(&SimBrokerMachine)) {
         let (plan, clock, trace) = (self.plan.clone(), self.clock.clone(), self.trace.clone());
         // The invariants apply to a single cluster, so the clone gets its own monitor.
-        let monitor = ProbeEventMonitor::new(SimCluster::Cloned, clock.clone(), Trace::new(clock.clone(), false));
+        let monitor =
+            ProbeEventMonitor::new(SimCluster::Cloned, clock.clone(), Trace::new(clock.clone(), false));
         let context = SharedMachineContext { plan, clock, trace, monitor };
         for id in 1..=self.plan.nodes {
             let machine = SimBrokerMachine::new(SimCluster::Cloned, id, context.clone());

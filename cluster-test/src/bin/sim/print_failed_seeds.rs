@@ -28,10 +28,10 @@ pub(crate) fn print_findings(args: &Args, report: &SeedReport) {
         feature_flag = " --features mutants";
         extra_args.push_str(&format!(" --mutant {mutant}"));
     }
-    let clusters = if args.mirror { "--mirror".to_owned() } else { format!("--nodes {}", args.format_nodes()) };
+    let clusters =
+        if args.mirror { "--mirror".to_owned() } else { format!("--nodes {}", args.format_nodes()) };
     print_err(&format!(
         "replay: cargo run --release -p cluster-test{feature_flag} --bin sim -- --replay {} --secs {} {clusters}{extra_args}",
-        report.seed,
-        args.secs
+        report.seed, args.secs
     ));
 }

@@ -25,7 +25,9 @@ pub(super) fn check_logs(ledger: &WriteLedger, logs: &[FinalLog]) -> Vec<String>
 /// at its own pace, so it may lack a record that a later one with the same key has replaced.
 fn check_same_records(logs: &[FinalLog]) -> Result<(), String> {
     for log in logs {
-        for other in logs.iter().filter(|other| (&other.topic, other.partition) == (&log.topic, log.partition)) {
+        for other in
+            logs.iter().filter(|other| (&other.topic, other.partition) == (&log.topic, log.partition))
+        {
             if let Some((offset, content)) =
                 log.records.iter().find(|(offset, content)| !retains(other, **offset, **content))
             {
@@ -52,7 +54,9 @@ fn check_only_committed(ledger: &WriteLedger, logs: &[FinalLog]) -> Result<(), S
     for log in logs {
         for (offset, id) in values(log) {
             let write = ledger.writes.get(&id);
-            if write.is_none_or(|write| write.outcome == WriteOutcome::NotCommitted || !is_destination(log, write)) {
+            if write.is_none_or(|write| {
+                write.outcome == WriteOutcome::NotCommitted || !is_destination(log, write)
+            }) {
                 return Err(format!("{log} has value {id} at offset {offset}, but its write is {write:?}"));
             }
         }
@@ -102,7 +106,8 @@ fn check_acknowledged_kept(ledger: &WriteLedger, logs: &[FinalLog]) -> Result<()
 fn check_atomicity(ledger: &WriteLedger, logs: &[FinalLog]) -> Result<(), String> {
     let failover = ledger.periods.iter().find(|period| period.cluster.is_none());
     for write in ledger.writes.values().filter(|write| write.partitions.len() > 1) {
-        if write.cluster == SimCluster::Original && failover.is_some_and(|at| write.invoked_ns <= at.start_ns) {
+        if write.cluster == SimCluster::Original && failover.is_some_and(|at| write.invoked_ns <= at.start_ns)
+        {
             continue;
         }
         let destinations = logs.iter().filter(|log| !log.is_diverged() && is_destination(log, write));
@@ -124,7 +129,9 @@ fn check_single_writer(ledger: &WriteLedger) -> Result<(), String> {
         });
         let by_new_cluster = acknowledged.clone().filter(|write| write.cluster == cluster);
         let Some(first_ns) = by_new_cluster.filter_map(LedgerWrite::acknowledged_ns).min() else { continue };
-        if let Some(write) = acknowledged.find(|write| write.cluster != cluster && write.invoked_ns > first_ns) {
+        if let Some(write) =
+            acknowledged.find(|write| write.cluster != cluster && write.invoked_ns > first_ns)
+        {
             return Err(format!("{cluster:?} accepted writes from {first_ns} ns, but so did {write:?}"));
         }
     }
@@ -158,7 +165,8 @@ mod tests {
         for (id, cluster) in (0..).zip(CLUSTERS) {
             let outcome = WriteOutcome::Acknowledged { at_ns: id * 10 + 2, offset: Some(id) };
             let (invoked_ns, partitions) = (id * 10 + 1, vec![0]);
-            let write = LedgerWrite { cluster, topic: "t", partitions, content: content(id), invoked_ns, outcome };
+            let write =
+                LedgerWrite { cluster, topic: "t", partitions, content: content(id), invoked_ns, outcome };
             ledger.writes.insert(id, write);
             ledger.periods.push(WriterPeriod { start_ns: id * 10, cluster: Some(cluster) });
         }
@@ -193,7 +201,8 @@ mod tests {
         });
         assert_eq!(torn, ["atomic"]);
         let late = violated(|write, _| {
-            (write.invoked_ns, write.outcome) = (13, WriteOutcome::Acknowledged { at_ns: 14, offset: Some(0) });
+            (write.invoked_ns, write.outcome) =
+                (13, WriteOutcome::Acknowledged { at_ns: 14, offset: Some(0) });
         });
         assert_eq!(late, ["single-writer"]);
     }

@@ -77,7 +77,9 @@ impl MirrorNemesis {
             world.trace.record(format_args!("switchover step {step:?}"));
             let fault = match required_fault {
                 Some((required_step, fault)) if required_step == step => fault,
-                Some(_) if self.random.range(0..STEP_FAULT_ONE_IN) == 0 => pick(&self.random, &MirrorFault::ALL),
+                Some(_) if self.random.range(0..STEP_FAULT_ONE_IN) == 0 => {
+                    pick(&self.random, &MirrorFault::ALL)
+                }
                 _ => continue,
             };
             self.inject(world, fault, format!("at {step:?}"));
@@ -133,8 +135,10 @@ impl MirrorNemesis {
 
     fn select_machines(&self, world: &World, fault: MirrorFault) -> Vec<Arc<SimBrokerMachine>> {
         let target = self.context.state().target;
-        let machines = |side| world.cluster(if side == MirrorSide::Target { target } else { target.other() });
-        let with_id = |side, id: Option<u32>| -> Vec<Arc<SimBrokerMachine>> {
+        let machines = |side: MirrorSide| {
+            world.cluster(if side == MirrorSide::Target { target } else { target.other() })
+        };
+        let with_id = |side: MirrorSide, id: Option<u32>| -> Vec<Arc<SimBrokerMachine>> {
             machines(side).iter().filter(|machine| Some(machine.id) == id).cloned().collect()
         };
         match fault {
@@ -143,9 +147,10 @@ impl MirrorNemesis {
             MirrorFault::CrashBroker(side) => {
                 with_id(side, u32::try_from(self.random.range(1..u64::from(BROKERS) + 1)).ok())
             }
-            MirrorFault::CrashController(side) | MirrorFault::IsolateController(side) => {
-                with_id(side, machines(side).first().and_then(|machine| machine.context.monitor.metadata_leader()))
-            }
+            MirrorFault::CrashController(side) | MirrorFault::IsolateController(side) => with_id(
+                side,
+                machines(side).first().and_then(|machine| machine.context.monitor.metadata_leader()),
+            ),
         }
     }
 

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use client::{NewTopic, Position, TopicChange};
+use futures::FutureExt as _;
 use tokio::time::{sleep, timeout};
 use wire::error_code::ErrorCode;
 use wire::pb;
@@ -45,11 +46,11 @@ impl MirrorOperator {
             operator.begin_period(Some(SimCluster::Original));
             operator.wait_for_writes(original).await?;
             operator.create_mirror(standby, false).await?;
-            let load = async { anyhow::Ok(Box::pin(standby.run(standby_workload)).await) };
+            let load = Box::pin(standby.run(standby_workload)).map(anyhow::Ok);
             tokio::try_join!(biased; Box::pin(operator.run_scenario()), load)
         };
-        let load = async { anyhow::Ok(Box::pin(original.run(original_workload)).await) };
-        tokio::try_join!(biased; with_standby_load, load)?;
+        let load = Box::pin(original.run(original_workload)).map(anyhow::Ok);
+        tokio::try_join!(biased; Box::pin(with_standby_load), load)?;
         Box::pin(operator.read_final_logs()).await
     }
 
@@ -143,7 +144,8 @@ impl MirrorOperator {
         self.retry("commit offsets", async || source.commit(RESUMING_GROUP, &offsets).await).await?;
         let committed_offset = offsets.first().copied().unwrap_or_default();
         let observe_steps = || {
-            self.context.state().switchover = Some(SwitchoverProgress { committed_offset, reached: BTreeSet::new() });
+            self.context.state().switchover =
+                Some(SwitchoverProgress { committed_offset, reached: BTreeSet::new() });
         };
         self.begin_period(Some(target.cluster));
         observe_steps();
@@ -161,12 +163,15 @@ impl MirrorOperator {
         self.wait_for_writes(target).await?;
         let observed = self.context.state().switchover.take().map(|progress| progress.reached);
         ensure!(
-            observed.is_some_and(|steps| SwitchoverStep::TO_PROMOTION.iter().all(|step| steps.contains(step))),
+            observed
+                .is_some_and(|steps| SwitchoverStep::TO_PROMOTION.iter().all(|step| steps.contains(step))),
             "the simulator did not observe all steps of the switchover"
         );
-        let copied = self.retry("fetch offsets", async || target.committed_offsets(RESUMING_GROUP).await).await?;
+        let copied =
+            self.retry("fetch offsets", async || target.committed_offsets(RESUMING_GROUP).await).await?;
         if !copied.values().eq(&offsets) {
-            self.context.report_violation(format!("offsets-copied: committed {offsets:?}, but copied {copied:?}"));
+            self.context
+                .report_violation(format!("offsets-copied: committed {offsets:?}, but copied {copied:?}"));
         }
         Ok(())
     }
@@ -235,8 +240,10 @@ impl MirrorOperator {
         };
         let set_retention = async |retention_ms: u64| {
             let change = TopicChange::new(EXPIRING_TOPIC).config("retention_ms", retention_ms);
-            self.retry("set the retention", async || Ok(source.client.admin().alter_topic(change.clone()).await?))
-                .await
+            self.retry("set the retention", async || {
+                Ok(source.client.admin().alter_topic(change.clone()).await?)
+            })
+            .await
         };
         self.retry("wait for a copied record", async || {
             ensure!(offset(target, Position::Latest).await? > 0, "the copy is empty");
@@ -249,7 +256,10 @@ impl MirrorOperator {
             .retry("wait for retention", async || {
                 let start = offset(source, Position::Earliest).await?;
                 let copied_end = offset(target, Position::Latest).await?;
-                ensure!(start > copied_end, "the source starts at {start}, and the copy ends at {copied_end}");
+                ensure!(
+                    start > copied_end,
+                    "the source starts at {start}, and the copy ends at {copied_end}"
+                );
                 Ok((copied_end, start))
             })
             .await?;
@@ -260,7 +270,10 @@ impl MirrorOperator {
             let lost: u64 = mirror.topics.iter().map(|topic| topic.lost_records).sum();
             let max_start = offset(source, Position::Earliest).await?;
             let expected = min_start - copied_end..=max_start.saturating_sub(copied_end);
-            ensure!(expected.contains(&lost), "{expected:?} records are lost, but the mirror reports {mirror:?}");
+            ensure!(
+                expected.contains(&lost),
+                "{expected:?} records are lost, but the mirror reports {mirror:?}"
+            );
             Ok(())
         })
         .await
@@ -280,25 +293,35 @@ impl MirrorOperator {
             })
             .await?;
         }
-        let (mut logs, mut ends) = (Vec::new(), BTreeMap::new());
+        let (mut logs, mut ends) = (Vec::new(), BTreeMap::<String, Vec<u64>>::new());
         for clients in [original, &self.standby] {
             let list = async || anyhow::Ok(clients.client.admin().metadata(Vec::new()).await?.topics);
             for topic in self.retry("list the topics", list).await? {
                 if !ends.contains_key(&topic.name) {
-                    ends.insert(topic.name.clone(), self.offsets(clients, &topic.name, Position::Latest).await?);
+                    ends.insert(
+                        topic.name.clone(),
+                        self.offsets(clients, &topic.name, Position::Latest).await?,
+                    );
                 }
                 let partitions = (0..).zip(ends.get(&topic.name).into_iter().flatten());
-                for ((partition, end), broker) in partitions.flat_map(|at| (1..=BROKERS).map(move |id| (at, id))) {
+                for ((partition, end), broker) in
+                    partitions.flat_map(|at| (1..=BROKERS).map(move |id| (at, id)))
+                {
                     let (cluster, topic, records) = (clients.cluster, topic.name.clone(), BTreeMap::new());
                     let log = FinalLog { cluster, broker, topic, partition, start: 0, end: *end, records };
-                    logs.push(self.retry("read a replica", async || log.clone().read(&clients.client).await).await?);
+                    logs.push(
+                        self.retry("read a replica", async || log.clone().read(&clients.client).await)
+                            .await?,
+                    );
                 }
             }
         }
         self.retry("describe the last mirror", async || self.describe(&self.standby).await).await?;
         let diverged: Vec<_> = ends.keys().filter(|name| name.contains(DIVERGED_SEPARATOR)).collect();
         if diverged.is_empty() == (self.context.plan.scenario == MirrorScenario::Failover) {
-            self.context.report_violation(format!("diverged-only-after-failover: the diverged topics are {diverged:?}"));
+            self.context.report_violation(format!(
+                "diverged-only-after-failover: the diverged topics are {diverged:?}"
+            ));
         }
         Ok(logs)
     }
@@ -308,7 +331,8 @@ impl MirrorOperator {
         let mirror = target.client.mirrors().describe_mirror(mirror_request()).await?;
         for topic in &mirror.topics {
             if topic.state == "stopped" || (topic.lost_records > 0 && topic.topic != EXPIRING_TOPIC) {
-                self.context.report_violation(format!("mirror-healthy: {:?} reports {topic:?}", target.cluster));
+                self.context
+                    .report_violation(format!("mirror-healthy: {:?} reports {topic:?}", target.cluster));
             }
         }
         Ok(mirror)
@@ -331,10 +355,13 @@ impl MirrorOperator {
     fn has_written_since(&self, clients: &ClusterClients, since_ns: u64) -> bool {
         let state = self.context.state();
         let recent = state.ledger.writes.values().rev().take_while(|write| write.invoked_ns > since_ns);
-        let acknowledged = recent.filter(|write| write.cluster == clients.cluster && write.acknowledged_ns().is_some());
+        let acknowledged =
+            recent.filter(|write| write.cluster == clients.cluster && write.acknowledged_ns().is_some());
         let mut topics = self.context.plan.topics.iter().filter(|(name, _)| *name != HISTORY_TOPIC);
         topics.all(|(name, partitions)| {
-            acknowledged.clone().any(|write| write.topic == *name && write.partitions.len() == *partitions as usize)
+            acknowledged
+                .clone()
+                .any(|write| write.topic == *name && write.partitions.len() == *partitions as usize)
         })
     }
 

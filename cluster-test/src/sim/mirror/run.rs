@@ -31,7 +31,8 @@ pub fn run_mirror_seed(seed: u64, config: &SimConfig) -> Result<SeedReportWithTr
     let monitors = [world.monitor.clone(), world.add_standby_cluster()];
     let plan = MirrorPlan::generate(seed, &config);
     world.trace.record(format_args!("{plan:?}"));
-    let context = Arc::new(MirrorRunContext::new(world.plan.clone(), plan, world.clock.clone(), world.trace.clone()));
+    let context =
+        Arc::new(MirrorRunContext::new(world.plan.clone(), plan, world.clock.clone(), world.trace.clone()));
     let operator_context = context.clone();
     world.add_client_machine("clients", move || {
         let context = operator_context.clone();
@@ -52,11 +53,16 @@ pub fn run_mirror_seed(seed: u64, config: &SimConfig) -> Result<SeedReportWithTr
             break;
         }
     }
-    let report = SeedReport { seed, nodes: 2 * BROKERS, faults: nemesis.injected_count, ..SeedReport::default() };
+    let report =
+        SeedReport { seed, nodes: 2 * BROKERS, faults: nemesis.injected_count, ..SeedReport::default() };
     check_run(world, &context, report)
 }
 
-fn check_run(world: World, context: &MirrorRunContext, mut report: SeedReport) -> Result<SeedReportWithTrace> {
+fn check_run(
+    world: World,
+    context: &MirrorRunContext,
+    mut report: SeedReport,
+) -> Result<SeedReportWithTrace> {
     let (result, mut ledger) = {
         let mut state = context.state();
         report.violations = std::mem::take(&mut state.violations);
@@ -66,7 +72,10 @@ fn check_run(world: World, context: &MirrorRunContext, mut report: SeedReport) -
         report.liveness_failures.push(failure);
         None
     });
-    logs.iter().flatten().filter(|log| log.topic == HISTORY_TOPIC).for_each(|log| log.record(&context.recorder));
+    logs.iter()
+        .flatten()
+        .filter(|log| log.topic == HISTORY_TOPIC)
+        .for_each(|log| log.record(&context.recorder));
     context.recorder.finish()?;
     let events = context.recorder.take_events();
     for event in &events {

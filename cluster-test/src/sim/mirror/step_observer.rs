@@ -29,8 +29,10 @@ impl ClusterView {
             for (name, partitions) in &plan.topics {
                 let Some(topic) = image.topic(name).map(|topic| topic.id) else { continue };
                 for index in 0..*partitions {
-                    let state = mirrors.local_partition(TopicIdPartition { topic, partition: PartitionIndex(index) });
-                    view.partitions.extend(state.map(|state| ((*name, index), (image.mirrors.role(topic), state))));
+                    let state =
+                        mirrors.local_partition(TopicIdPartition { topic, partition: PartitionIndex(index) });
+                    view.partitions
+                        .extend(state.map(|state| ((*name, index), (image.mirrors.role(topic), state))));
                 }
             }
             if view.image.as_ref().is_none_or(|newest| newest.version < image.version) {
@@ -47,7 +49,8 @@ impl ClusterView {
 
     fn committed_offset(&self) -> Option<u64> {
         let image = self.image.as_ref()?;
-        let partition = TopicIdPartition { topic: image.topic(HISTORY_TOPIC)?.id, partition: PartitionIndex(0) };
+        let partition =
+            TopicIdPartition { topic: image.topic(HISTORY_TOPIC)?.id, partition: PartitionIndex(0) };
         let group = image.consumer_groups.get(&GroupId(RESUMING_GROUP.to_owned()))?;
         Some(group.committed(partition)?.offset.0)
     }
@@ -62,7 +65,8 @@ pub(super) fn observe_steps(
     let Some(mirror) = target.image.as_ref().and_then(|image| image.mirrors.get(MIRROR_NAME)) else {
         return Vec::new();
     };
-    let is_writable = |(role, state): &(TopicRole, PartitionCopyState)| *role == TopicRole::Writable && state.is_current;
+    let is_writable =
+        |(role, state): &(TopicRole, PartitionCopyState)| *role == TopicRole::Writable && state.is_current;
     let up_to = |last: SwitchoverStep| SwitchoverStep::TO_PROMOTION[..=last as usize].to_vec();
     let mut steps = match mirror.state {
         MirrorState::Switching { .. } => up_to(step_while_switching(progress, &source, &target, plan)),
@@ -71,7 +75,9 @@ pub(super) fn observe_steps(
         }
         MirrorState::Promoted => up_to(SwitchoverStep::Promoted),
         _ if mirror.pending_unseal.is_none() => Vec::new(),
-        _ if source.role() == Some(TopicRole::Writable) => vec![SwitchoverStep::Cancelled, SwitchoverStep::Unsealed],
+        _ if source.role() == Some(TopicRole::Writable) => {
+            vec![SwitchoverStep::Cancelled, SwitchoverStep::Unsealed]
+        }
         _ => vec![SwitchoverStep::Cancelled],
     };
     steps.retain(|step| progress.reached.insert(*step));

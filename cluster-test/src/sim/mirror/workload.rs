@@ -18,6 +18,7 @@ use wire::ids::{PartitionIndex, TopicPartition};
 use wire::pb;
 use wire::record::Compression;
 
+use super::final_logs::DIVERGED_SEPARATOR;
 use super::plan::{COMPACTED_TOPIC, EXPIRING_TOPIC, HISTORY_TOPIC, TRANSACTIONAL_TOPIC};
 use super::run_context::MirrorRunContext;
 use super::write_ledger::{LedgerWrite, RecordContent, WriteOutcome};
@@ -102,7 +103,8 @@ impl ClusterClients {
             self.write(EXPIRING_TOPIC, 0, DEFAULT_KEY, false).await.map(drop)
         };
         let compact = async || {
-            let request = pb::CompactTopicRequest { name: COMPACTED_TOPIC.to_owned(), partitions: Vec::new() };
+            let request =
+                pb::CompactTopicRequest { name: COMPACTED_TOPIC.to_owned(), partitions: Vec::new() };
             anyhow::Ok(self.client.admin().compact_topic(request).await.map(drop)?)
         };
         tokio::join!(
@@ -155,9 +157,15 @@ impl ClusterClients {
     async fn run_kafka_transaction(&self) -> Result<()> {
         let (id, _) = self.begin_write(TRANSACTIONAL_TOPIC, vec![0], DEFAULT_KEY, false);
         let record = ([DEFAULT_KEY], encode_value(id, 0));
-        let transaction =
-            KafkaTransaction::write(&self.client, self.cluster, "writer", TRANSACTIONAL_TOPIC, &record.0, &record.1)
-                .await?;
+        let transaction = KafkaTransaction::write(
+            &self.client,
+            self.cluster,
+            "writer",
+            TRANSACTIONAL_TOPIC,
+            &record.0,
+            &record.1,
+        )
+        .await?;
         sleep(Duration::from_millis(self.random.range(0..600))).await;
         match self.random.range(0..6) {
             0 => {}
@@ -174,7 +182,8 @@ impl ClusterClients {
     /// Writes one record atomically to all partitions of the transactional topic.
     async fn run_sdk_transaction(&self) -> Result<()> {
         let partitions = 0..self.context.plan.partition_count(TRANSACTIONAL_TOPIC);
-        let (id, record) = self.begin_write(TRANSACTIONAL_TOPIC, partitions.clone().collect(), DEFAULT_KEY, false);
+        let (id, record) =
+            self.begin_write(TRANSACTIONAL_TOPIC, partitions.clone().collect(), DEFAULT_KEY, false);
         let mut transaction = self.producer.begin();
         for partition in partitions {
             transaction.send(record.clone().partition(partition))?;
@@ -199,8 +208,12 @@ impl ClusterClients {
         let mut state = self.context.state();
         let id = state.ledger.next_id();
         let content = RecordContent { key: Some(key), value: (!is_tombstone).then_some(id) };
-        let (cluster, invoked_ns, outcome) = (self.cluster, self.context.clock.now_ns(), WriteOutcome::NotCommitted);
-        state.ledger.writes.insert(id, LedgerWrite { cluster, topic, partitions, content, invoked_ns, outcome });
+        let (cluster, invoked_ns, outcome) =
+            (self.cluster, self.context.clock.now_ns(), WriteOutcome::NotCommitted);
+        state
+            .ledger
+            .writes
+            .insert(id, LedgerWrite { cluster, topic, partitions, content, invoked_ns, outcome });
         let size = if topic == EXPIRING_TOPIC { EXPIRING_VALUE_BYTES } else { 0 };
         let value = content.value.map(|id| encode_value(id, size));
         (id, ProducerRecord { value, ..ProducerRecord::tombstone(topic, Bytes::copy_from_slice(&[key])) })
@@ -225,7 +238,10 @@ impl ClusterClients {
     async fn check_copied_offsets(&self) -> Result<()> {
         let copied = self.committed_offsets(&format!("{:?}", self.cluster.other())).await?;
         let ends = self.offsets(HISTORY_TOPIC, Position::Latest).await?;
-        if (0..).zip(&ends).any(|(partition, end)| copied.get(&partition).is_some_and(|offset| offset > end)) {
+        if (0_u32..)
+            .zip(&ends)
+            .any(|(partition, end)| copied.get(&partition).is_some_and(|offset| offset > end))
+        {
             self.context.report_violation(format!(
                 "offset-within-log: {:?} has copied offsets {copied:?}, but its logs end at {ends:?}",
                 self.cluster
@@ -236,7 +252,7 @@ impl ClusterClients {
 
     /// Returns the start offset or the linearizable end offset of each partition of a topic.
     pub(super) async fn offsets(&self, topic: &str, position: Position) -> Result<Vec<u64>> {
-        let name = topic.split(super::final_logs::DIVERGED_SEPARATOR).next().unwrap_or_default();
+        let name = topic.split(DIVERGED_SEPARATOR).next().unwrap_or_default();
         let partitions: Vec<_> = (0..self.context.plan.partition_count(name))
             .map(|index| TopicPartition { topic: topic.to_owned(), partition: PartitionIndex(index) })
             .collect();

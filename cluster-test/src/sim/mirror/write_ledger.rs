@@ -25,7 +25,10 @@ pub(super) enum WriteOutcome {
     NotCommitted,
     Unknown,
     /// Transactions are acknowledged without an offset.
-    Acknowledged { at_ns: u64, offset: Option<u64> },
+    Acknowledged {
+        at_ns: u64,
+        offset: Option<u64>,
+    },
 }
 
 /// A write of one record to one partition, or atomically to several partitions.
