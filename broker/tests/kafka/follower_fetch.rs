@@ -67,7 +67,7 @@ async fn consumer_reads_from_the_in_sync_replica_in_its_rack() {
 
     other.stop().await;
     wait_for_outcome(&leader, &other_rack, (0, -1, true)).await;
-    leader.stop().await;
+    leader.node.kill();
     wait_for_outcome(&follower, &follower_rack, (NOT_LEADER_OR_FOLLOWER, -1, false)).await;
     follower.stop().await;
 }
