@@ -45,8 +45,10 @@ impl RecordsLayer {
         if !replica.is_leader() {
             // A consumer keeps its replica for minutes, so a follower that stops receiving records must
             // reject it.
-            let has_leader =
-                self.routing.leader_of(partition).is_some_and(|leader| leader != self.access.broker_id && self.is_peer_alive(leader));
+            let has_leader = self
+                .routing
+                .leader_of(partition)
+                .is_some_and(|leader| leader != self.access.broker_id && self.is_peer_alive(leader));
             return if has_leader && partition.isr.contains(&replica.id()) {
                 ReadReplicaSelection::Local
             } else {
