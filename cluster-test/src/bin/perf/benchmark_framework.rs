@@ -180,11 +180,7 @@ impl Benchmark {
 impl BenchmarkResult {
     /// Returns the median of a metric over all runs of a system.
     pub(super) fn median(&self, system: &str, metric: &str) -> Option<f64> {
-        let mut values: Vec<f64> =
-            self.runs.get(system)?.iter().filter_map(|run| run.get(metric).copied()).collect();
-        values.sort_by(f64::total_cmp);
-        let (low, high) = (values.get(values.len().checked_sub(1)? / 2)?, values.get(values.len() / 2)?);
-        Some(f64::midpoint(*low, *high))
+        median(self.runs.get(system)?, metric)
     }
 
     /// Returns the row's metric for one system: the median, or the worst run if the row specifies that.
@@ -213,6 +209,14 @@ impl BenchmarkResult {
         };
         self.rows.iter().all(meets_target)
     }
+}
+
+/// Returns the median of a metric over `runs`.
+pub(super) fn median(runs: &[Measurements], metric: &str) -> Option<f64> {
+    let mut values: Vec<f64> = runs.iter().filter_map(|run| run.get(metric).copied()).collect();
+    values.sort_by(f64::total_cmp);
+    let (low, high) = (values.get(values.len().checked_sub(1)? / 2)?, values.get(values.len() / 2)?);
+    Some(f64::midpoint(*low, *high))
 }
 
 /// Selects the benchmarks with the given names, or all of them if `names` is empty.

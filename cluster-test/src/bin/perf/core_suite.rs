@@ -11,8 +11,8 @@ use super::nats_load::{NatsPublishParams, consume, publish};
 use super::startup_and_failover::failover_benchmark;
 use super::unbatched_clients::{self, Protocol};
 use super::{
-    find_executable, hardware_limits, kafka_perf_tools, keep_alive_cpu_cost, partition_scale_suite, queues,
-    record_size, security_overhead, slow_links,
+    find_executable, hardware_limits, kafka_comparison, kafka_perf_tools, keep_alive_cpu_cost,
+    partition_scale_suite, queues, record_size, security_overhead, slow_links,
 };
 
 const ALTAIR_ACKS_ALL: &str = "Altair, acks=all";
@@ -20,7 +20,6 @@ const ALTAIR_NO_KEEP_ALIVE: &str = "Altair, never probed";
 const ALTAIR_SECURED: &str = "Altair, secured";
 const NATS: &str = "NATS";
 const NATS_SYNC: &str = "NATS, sync always";
-const KAFKA: &str = "Kafka";
 const MACHINE: &str = "this machine";
 
 /// Returns all benchmarks of the suite. Benchmarks that write at full speed start measuring after a warm-up
@@ -30,7 +29,9 @@ pub(super) fn benchmarks(options: RunOptions) -> Vec<Benchmark> {
     let mut all = vec![machine_limits(duration), one_broker(duration)];
     all.extend(produce_benchmarks(duration));
     all.push(one_partition(duration));
-    all.extend(kafka_perf_tools::is_available().then(kafka_1k));
+    if kafka_perf_tools::is_available() && find_executable("kcat").is_some() {
+        all.push(kafka_comparison::benchmark(options));
+    }
     all.extend([consume_1k(), tail_1k(duration), e2e_1k(duration), acks_leader(duration)]);
     all.extend(unbatched_benchmarks(duration));
     all.extend([
@@ -242,23 +243,6 @@ fn login_rate(duration: Duration) -> Benchmark {
             .at_least(1_000.0),
             ResultTableRowSpec::new("p99_alone", "ms", "… p99 ack latency without logins"),
             ResultTableRowSpec::new("p99_beside", "ms", "… p99 ack latency during logins"),
-        ],
-    )
-}
-
-fn kafka_1k() -> Benchmark {
-    let rate = |metric, description| ResultTableRowSpec::new(metric, "MiB/s", description).relative_to(KAFKA);
-    Benchmark::new(
-        "kafka-1k",
-        "Kafka's performance tools against Altair and Kafka: 500,000 records of 1 KiB, 6 partitions, \
-             acks=all",
-        vec![
-            SystemUnderTest::new(ALTAIR, FSYNC_ALL, || kafka_perf_tools::measure("altair")),
-            SystemUnderTest::new(KAFKA, "no fsync before the ack", || kafka_perf_tools::measure("kafka")),
-        ],
-        vec![
-            rate("written", "Kafka Java producer, 1 KiB records").at_least(5.0),
-            rate("read", "Kafka Java consumer, 1 KiB records").at_least(3.0),
         ],
     )
 }

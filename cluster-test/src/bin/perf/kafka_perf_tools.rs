@@ -1,45 +1,46 @@
-//! Runs Kafka's performance tools against Altair and against Apache Kafka, using the script
-//! `cluster-test/kafka/speed`.
+//! Runs Apache Kafka's broker and tools through the script `cluster-test/kafka/oracle`.
 
-use std::ffi::OsString;
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, ensure};
-use cluster_test::harness::{TestCluster, altair, run};
+use cluster_test::harness::{TestCluster, altair};
 
-use super::benchmark_framework::Measurements;
 use super::find_executable;
 
-/// Directory that holds Kafka and its tools, relative to the directory of the binaries.
-const KAFKA_DIR: &str = "../kafka";
-/// JVM options that enable the optimizing JIT compiler, as the `speed` script does.
-const JAVA_OPTIONS: &str = "JAVA_OPTIONS=-Xms1G -Xmx1G -XX:+UseG1GC";
+/// Environment variable that names a directory with Kafka's jars, which are otherwise downloaded with Maven.
+const LIBRARIES_ENV: &str = "KAFKA_LIBRARIES";
+/// Directory into which Kafka is downloaded, relative to the directory of the binaries.
+const KAFKA_DIR: &str = "../kafka/oracle";
+/// The heap and performance options of Kafka's own start scripts.
+const JAVA_OPTIONS: &str = "-Xms1G -Xmx1G -server -XX:+UseG1GC -XX:MaxGCPauseMillis=20 \
+                            -XX:InitiatingHeapOccupancyPercent=35 -XX:+ExplicitGCInvokesConcurrent \
+                            -XX:MaxInlineLevel=15";
 
-/// Returns whether Java and Maven, which are needed to run Kafka, are installed.
+/// Returns whether Kafka can be run, which needs Java and either Maven or the jars.
 pub(super) fn is_available() -> bool {
-    find_executable("java").is_some() && find_executable("mvn").is_some()
+    find_executable("java").is_some()
+        && (find_executable("mvn").is_some() || std::env::var_os(LIBRARIES_ENV).is_some())
 }
 
-/// Measures the throughput of Kafka's producer and consumer against `system`, in MiB/s.
+/// Returns the command for the `oracle` script with this working directory. The caller adds the action.
 ///
 /// # Errors
-/// Fails if the producer or the consumer fails.
-pub(super) async fn measure(system: &'static str) -> Result<Measurements> {
-    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("kafka/speed");
-    let altair = altair();
-    let kafka_dir = altair.parent().context("the altair binary has no parent directory")?.join(KAFKA_DIR);
-    let args = [kafka_dir.into_os_string(), system.into(), altair.into_os_string()];
-    let output = run(script, args, None).await?;
-    let text = String::from_utf8_lossy(&output.stdout);
-    ensure!(output.status.success(), "{text}{}", String::from_utf8_lossy(&output.stderr));
-    let mut values = text.lines().map(|line| line.trim().parse::<f64>());
-    let mut next = || {
-        values
-            .next()
-            .context("missing result in the output of Kafka's tools")?
-            .context("invalid number in the output of Kafka's tools")
+/// Fails if Kafka cannot be downloaded.
+pub(super) fn oracle_command(work_dir: &Path) -> Result<Command> {
+    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("kafka/oracle");
+    let libraries = match std::env::var_os(LIBRARIES_ENV) {
+        Some(libraries) => PathBuf::from(libraries),
+        None => {
+            let dir = altair().parent().context("the altair binary has no parent directory")?.join(KAFKA_DIR);
+            let status = Command::new(&script).arg(&dir).arg("install").stdout(std::io::stderr()).status()?;
+            ensure!(status.success(), "failed to download Kafka");
+            dir.join("libraries")
+        }
     };
-    Ok(Measurements::from([("written", next()?), ("read", next()?)]))
+    let mut command = Command::new(script);
+    command.arg(work_dir).env(LIBRARIES_ENV, libraries).env("JAVA_OPTIONS", JAVA_OPTIONS);
+    Ok(command)
 }
 
 /// Writes the given number of 1 KiB records to the topic `speed` with Kafka's `ProducerPerformance` tool.
@@ -64,19 +65,12 @@ pub(super) async fn read(cluster: &TestCluster, records: u64) -> Result<()> {
 }
 
 async fn kafka_tool(cluster: &TestCluster, records: u64, kafka_tool: &[&str]) -> Result<()> {
-    let kafka_dir = altair()
-        .parent()
-        .context("the altair binary has no parent directory")?
-        .join(KAFKA_DIR)
-        .join("oracle-speed");
-    let oracle = Path::new(env!("CARGO_MANIFEST_DIR")).join("kafka/oracle");
     let first_broker = cluster.brokers.ids().next().context("the cluster has no brokers")?;
     let (address, count) = (cluster.brokers.addresses(first_broker)?.kafka.to_string(), records.to_string());
     let common_args = ["--topic", "speed", "--bootstrap-server", &address, "--num-records", &count];
-    let mut args =
-        vec![JAVA_OPTIONS.into(), oracle.into_os_string(), kafka_dir.into_os_string(), "run".into()];
-    args.extend(kafka_tool.iter().chain(&common_args).map(OsString::from));
-    let output = run("env".into(), args, None).await?;
+    let mut command = oracle_command(&cluster.dir().join("kafka-tools"))?;
+    command.arg("run").args(kafka_tool).args(common_args).stdin(Stdio::null());
+    let output = tokio::task::spawn_blocking(move || command.output()).await??;
     ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     Ok(())
 }

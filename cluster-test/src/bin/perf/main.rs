@@ -13,6 +13,7 @@ mod cpu_cost_breakdown;
 mod encryption_overhead;
 mod groups;
 mod hardware_limits;
+mod kafka_comparison;
 mod kafka_perf_tools;
 mod keep_alive_cpu_cost;
 mod keys;
@@ -69,15 +70,20 @@ fn run(args: &Args) -> Result<bool> {
     }
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
     let mut results = Vec::new();
-    for benchmark in benchmarks {
-        results.push(runtime.block_on(benchmark.run(plan))?);
+    let is_json = args.output == "json";
+    if !is_json {
+        result_formatting::print(result_formatting::MARKDOWN_HEADER);
     }
-    let output = if args.output == "json" {
-        result_formatting::format_json(&results)?
-    } else {
-        result_formatting::format_markdown(&results)
-    };
-    result_formatting::print(&output);
+    for benchmark in benchmarks {
+        let result = runtime.block_on(benchmark.run(plan))?;
+        if !is_json {
+            result_formatting::print_markdown_rows(&result);
+        }
+        results.push(result);
+    }
+    if is_json {
+        result_formatting::print(&result_formatting::format_json(&results)?);
+    }
     if let Some(path) = &args.plot {
         partition_scale_plot::draw(&results, path)?;
     }

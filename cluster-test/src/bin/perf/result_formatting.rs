@@ -17,16 +17,13 @@ pub(super) fn print_progress(text: &str) {
     eprintln!("{text}");
 }
 
-/// Formats the results as a Markdown table for the documentation.
-pub(super) fn format_markdown(results: &[BenchmarkResult]) -> String {
-    let mut lines = vec![
-        "| benchmark | metric | measured | baseline | ratio | target | |".to_owned(),
-        "|---|---|---|---|---|---|---|".to_owned(),
-    ];
-    for result in results {
-        lines.extend(result.rows.iter().map(|row| format_row(result, row)));
-    }
-    lines.join("\n")
+/// The head of the Markdown table of results.
+pub(super) const MARKDOWN_HEADER: &str =
+    "| benchmark | metric | measured | baseline | ratio | target | |\n|---|---|---|---|---|---|---|";
+
+/// Prints the table rows of one benchmark.
+pub(super) fn print_markdown_rows(result: &BenchmarkResult) {
+    result.rows.iter().for_each(|row| print(&format_row(result, row)));
 }
 
 fn format_row(result: &BenchmarkResult, row: &ResultTableRowSpec) -> String {
