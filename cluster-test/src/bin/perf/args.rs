@@ -41,7 +41,7 @@ impl Suite {
             Self::Core => core_suite::benchmarks(plan),
             Self::Costs => cpu_cost_breakdown::benchmarks(),
             Self::Scale => partition_scale_suite::benchmarks(plan),
-            Self::Brokers => startup_and_failover::benchmarks(plan),
+            Self::Brokers => startup_and_failover::benchmarks(plan, args.brokers),
             Self::Encryption => encryption_overhead::benchmarks(plan),
             Self::Schemas => schema_suite::benchmarks(plan, args.schemas),
             Self::Groups => groups::benchmarks(),
@@ -89,6 +89,9 @@ pub(super) struct Args {
     /// Number of schemas that the `schemas` suite registers
     #[arg(long, value_name = "N", default_value_t = 10_000, value_parser = clap::value_parser!(u32).range(1..=20_000))]
     pub(super) schemas: u32,
+    /// Number of brokers in the large cluster of the `cluster-size` benchmark
+    #[arg(long, value_name = "N", default_value_t = 30, value_parser = clap::value_parser!(u32).range(4..=100))]
+    pub(super) brokers: u32,
     /// Output format: a Markdown table or a JSON document
     #[arg(long, value_parser = ["table", "json"], default_value = "table")]
     pub(super) output: String,

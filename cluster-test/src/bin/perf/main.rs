@@ -8,6 +8,7 @@
 mod altair_bench_runner;
 mod args;
 mod benchmark_framework;
+mod cluster_size;
 mod core_suite;
 mod cpu_cost_breakdown;
 mod encryption_overhead;

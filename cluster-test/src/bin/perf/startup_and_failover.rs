@@ -11,12 +11,12 @@ use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::time::Instant;
 
 use super::benchmark_framework::{Benchmark, Measurements, ResultTableRowSpec, RunOptions};
-use super::partition_scale_suite;
+use super::{cluster_size, partition_scale_suite};
 
 /// Maximum time to wait for brokers to become ready.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
 
-pub(super) fn benchmarks(plan: RunOptions) -> Vec<Benchmark> {
+pub(super) fn benchmarks(plan: RunOptions, large_cluster: u32) -> Vec<Benchmark> {
     let startup_benchmark = |name, description, brokers, (max_ready_ms, max_write_ms)| {
         let rows = vec![
             ResultTableRowSpec::new("ready", "ms", "process start to ready").at_most(max_ready_ms),
@@ -44,6 +44,7 @@ pub(super) fn benchmarks(plan: RunOptions) -> Vec<Benchmark> {
         ),
         partition_scale_suite::idle_benchmark(plan),
         failover_benchmark(),
+        cluster_size::benchmark(plan, large_cluster),
         Benchmark::altair_only(
             "size",
             "the release binary of altair, debug info stripped",
