@@ -92,7 +92,8 @@ section! {
         /// Address (`host:port`) that other brokers use to connect to this broker. If empty, the listen
         /// address is used.
         pub advertise: String as StringSetting [AllowedRange::Any] = String::new();
-        /// Interval between heartbeats to each of the other brokers.
+        /// Interval between heartbeats to each of the other brokers. Between brokers that do not depend on each
+        /// other, this interval and `peer.dead_ms` are ten times as long.
         pub beat_ms: u64 as MillisSetting [AllowedRange::Between(10, 10 * SECOND)] = 100;
         /// Time without a heartbeat after which another broker is declared dead and its partitions elect new
         /// leaders. Must be at least three heartbeat intervals. Time during which this broker was stalled

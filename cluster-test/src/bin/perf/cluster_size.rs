@@ -47,14 +47,18 @@ async fn measure(duration: Duration, brokers: u32) -> Result<Measurements> {
     let idle_small = measure_idle_cpu(&cluster, 3, duration * 3).await?;
     let commit_few = measure_commit_cpu(&cluster, &client, 100, operations).await?;
     let commit_many = measure_commit_cpu(&cluster, &client, 10_000, operations).await?;
-    print_progress(&format!("3 brokers: {idle_small:.2}% idle, {commit_few:.2} and {commit_many:.2} ms per commit"));
+    print_progress(&format!(
+        "3 brokers: {idle_small:.2}% idle, {commit_few:.2} and {commit_many:.2} ms per commit"
+    ));
     drop((client, cluster));
 
     let (mut cluster, client) = start_with_topic(brokers).await?;
     let idle_large = measure_idle_cpu(&cluster, brokers, duration * 2).await?;
     cluster.create_topic(&client, "dense", brokers * DENSE_PARTITIONS_PER_BROKER, 3).await?;
     let idle_dense = measure_idle_cpu(&cluster, brokers, duration).await?;
-    print_progress(&format!("{brokers} brokers: {idle_large:.2}% idle, {idle_dense:.2}% with more partitions"));
+    print_progress(&format!(
+        "{brokers} brokers: {idle_large:.2}% idle, {idle_dense:.2}% with more partitions"
+    ));
     let (acked, gap) = write_through_kill(&mut cluster, &client, brokers).await?;
     drop((client, cluster));
 
@@ -88,7 +92,12 @@ async fn measure_idle_cpu(cluster: &TestCluster, brokers: u32, duration: Duratio
 }
 
 /// Creates `groups` groups, and returns the CPU time of all brokers for one commit, in milliseconds.
-async fn measure_commit_cpu(cluster: &TestCluster, client: &Client, groups: u32, commits: u64) -> Result<f64> {
+async fn measure_commit_cpu(
+    cluster: &TestCluster,
+    client: &Client,
+    groups: u32,
+    commits: u64,
+) -> Result<f64> {
     let created = stream::iter(0..groups).map(|group| commit(client, group)).buffer_unordered(64);
     created.try_collect::<()>().await?;
     let before = cluster.usage()?.cpu_seconds;
@@ -110,7 +119,11 @@ async fn commit(client: &Client, group: u32) -> Result<()> {
 
 /// Kills a partition leader during writes, and fails if an acknowledged record is lost. Returns the number of
 /// acknowledged records and the longest gap between acks.
-async fn write_through_kill(cluster: &mut TestCluster, client: &Client, partitions: u32) -> Result<(usize, Duration)> {
+async fn write_through_kill(
+    cluster: &mut TestCluster,
+    client: &Client,
+    partitions: u32,
+) -> Result<(usize, Duration)> {
     let writer = BackgroundWriter::start(client, "orders", partitions)?;
     let leader = cluster.wait_for_leader(client, "orders", 0, None).await?;
     sleep(Duration::from_secs(2)).await;
@@ -125,13 +138,19 @@ async fn write_through_kill(cluster: &mut TestCluster, client: &Client, partitio
 
 /// Returns the memory that one replica adds to a broker after `entries` Raft entries, in MiB.
 async fn measure_replica_memory(entries: u64) -> Result<f64> {
-    let settings = [("limits.tail_cache_bytes", "1MiB"), ("storage.fsync", "false"), ("storage.flush_interval_ms", "100ms")];
+    let settings = [
+        ("limits.tail_cache_bytes", "1MiB"),
+        ("storage.fsync", "false"),
+        ("storage.flush_interval_ms", "100ms"),
+    ];
     let cluster = TestCluster::start_with(1, &settings).await?;
     let client = cluster.client().await?;
     let producer = client.producer(ProducerConfig { linger_ms: 0, ..ProducerConfig::default() })?;
     let mut rss_bytes = [0.0; 2];
     // The first topic fills the buffers that all replicas share.
-    for ((topic, partitions), rss) in [("first", 5), ("second", USED_REPLICAS)].into_iter().zip(&mut rss_bytes) {
+    for ((topic, partitions), rss) in
+        [("first", 5), ("second", USED_REPLICAS)].into_iter().zip(&mut rss_bytes)
+    {
         cluster.create_topic(&client, topic, partitions, 1).await?;
         for _ in 0..entries {
             let mut deliveries = Vec::new();
