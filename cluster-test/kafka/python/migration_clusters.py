@@ -59,6 +59,7 @@ class KafkaCluster:
             settings = {
                 "listeners": f"{listeners},CONTROLLER://127.0.0.1:{19192 + index}",
                 "advertised.listeners": listeners,
+                "listener.security.protocol.map": "PLAINTEXT:PLAINTEXT,SASL_SSL:SASL_SSL,CONTROLLER:PLAINTEXT",
                 "sasl.enabled.mechanisms": "PLAIN,SCRAM-SHA-256,SCRAM-SHA-512",
                 "listener.name.sasl_ssl.plain.sasl.jaas.config": f"{plain} {users};",
                 "listener.name.sasl_ssl.scram-sha-256.sasl.jaas.config": scram,

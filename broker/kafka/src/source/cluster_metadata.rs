@@ -45,7 +45,8 @@ pub(super) fn convert_metadata(response: metadata::Response) -> (SourceMetadata,
     let addresses = broker_addresses(&response);
     let (mut topics, mut epochs) = (BTreeMap::new(), BTreeMap::new());
     for topic in response.topics.into_iter().filter(|topic| !topic.is_internal) {
-        let Some(name) = topic.name else { continue };
+        // A topic that is being created has no partitions yet.
+        let Some(name) = topic.name.filter(|_| !topic.partitions.is_empty()) else { continue };
         let count = topic.partitions.len();
         let (mut leaders, mut leader_epochs) = (vec![None; count], vec![-1; count]);
         for partition in &topic.partitions {

@@ -2,17 +2,21 @@
 
 use engine::metadata::topic::config::{kafka_only_settings, parse_setting};
 use mirror::SourceTopicSettings;
+use wire::limits::BATCH_BYTES_MAX;
 
 use crate::topic_configs::{ConfigEntry, SOURCE_DEFAULT, SOURCE_TOPIC, translate_config};
 
 const CLEANUP_POLICY: &str = "cleanup.policy";
+const MAX_MESSAGE_BYTES: &str = "max.message.bytes";
 /// The configs that decide which records a topic accepts and keeps. They are copied even if they have Kafka's
 /// default value, because the target's default may differ.
-const ALWAYS_COPIED: [&str; 6] = [
+const ALWAYS_COPIED: [&str; 8] = [
     CLEANUP_POLICY,
     "delete.retention.ms",
-    "max.message.bytes",
+    MAX_MESSAGE_BYTES,
     "message.timestamp.type",
+    "min.cleanable.dirty.ratio",
+    "min.compaction.lag.ms",
     "retention.bytes",
     "retention.ms",
 ];
@@ -29,6 +33,10 @@ pub(super) fn convert_configs(configs: &[ConfigEntry]) -> SourceTopicSettings {
         else {
             continue;
         };
+        if name == MAX_MESSAGE_BYTES && value.parse().is_ok_and(|bytes: usize| bytes > BATCH_BYTES_MAX) {
+            // The config is still reported as unsupported, but the largest limit is closer than the default.
+            converted.settings.insert("max_batch_bytes".to_owned(), BATCH_BYTES_MAX.to_string());
+        }
         match translate_config(name, Some(value)) {
             _ if name == CLEANUP_POLICY && value.trim().is_empty() => keeps_everything = true,
             Ok(Some((key, Some(value)))) if parse_setting(&key, &value).is_ok() => {
