@@ -83,10 +83,10 @@ async fn source_authenticates_with_each_mechanism_and_explains_failures() {
         assert!(error.code == ErrorCode::LoginFailed && !error.to_string().contains("a guess"), "{error}");
     }
     let anonymous = open(&address, None).metadata().await.unwrap_err();
-    assert!(anonymous.hint.contains("SASL"), "{anonymous}");
+    assert!(anonymous.reason.contains("SASL"), "{anonymous}");
     let http = broker.node.addresses().http;
     let wrong_port = open(&[http], None).metadata().await.unwrap_err();
-    assert!(wrong_port.hint.contains("Kafka listener"), "{wrong_port}");
+    assert!(wrong_port.reason.contains("Kafka listener"), "{wrong_port}");
     open(&[http, address[0]], Some(("PLAIN", PASSWORD))).metadata().await.unwrap();
 }
 

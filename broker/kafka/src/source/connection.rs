@@ -30,7 +30,7 @@ impl Connection {
         let mut connection =
             Self { stream, address: address.to_owned(), broker_versions: Vec::new(), correlation_id: 0 };
         let response = connection.exchange(&api_versions::Request::default(), 0).await.map_err(|error| {
-            error.hint("check that the address is a Kafka listener, and whether that listener requires TLS")
+            error.reason("check that the address is a Kafka listener, and whether that listener requires TLS")
         })?;
         check_error_code(response.error_code, || "negotiate API versions".to_owned())?;
         connection.broker_versions = response.api_keys;
@@ -48,7 +48,7 @@ impl Connection {
             let message =
                 format!("the Kafka broker at {address} does not support {name} versions {versions:?}");
             ApiError::new(ErrorCode::UnsupportedVersion, message)
-                .hint("upgrade the source to Kafka 1.1 or later")
+                .reason("upgrade the source to Kafka 1.1 or later")
         })
     }
 

@@ -67,7 +67,7 @@ impl ConnectionPool {
         self.exchange(address, connection, request, max_version).await.map_err(|error| match error.code {
             // A SASL listener closes the connection of an unauthenticated client without a response.
             ErrorCode::ConnectionLost if !self.connector.has_credentials() => {
-                error.hint("if the listener requires SASL, set the source user and password")
+                error.reason("if the listener requires SASL, set the source user and password")
             }
             _ => error,
         })

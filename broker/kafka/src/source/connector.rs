@@ -79,7 +79,7 @@ impl Connector {
         match connector.connect(name, stream).await {
             Ok(stream) => Ok(Box::new(stream)),
             Err(error) => Err(connect_error(address, &format!("the TLS handshake failed: {error}"))
-                .hint("check that the listener uses TLS, and that the source CA issued its certificate for this host")),
+                .reason("check that the listener uses TLS, and that the source CA issued its certificate for this host")),
         }
     }
 }
@@ -94,7 +94,7 @@ fn build_tls_connector(
             ErrorCode::InvalidRequest,
             format!("{origin} contains no valid certificate"),
         )
-        .hint("provide the certificate of the source's CA in PEM format"));
+        .reason("provide the certificate of the source's CA in PEM format"));
     }
     let builder = ClientConfig::builder_with_provider(Arc::new(default_provider()))
         .with_safe_default_protocol_versions()
@@ -107,5 +107,5 @@ fn connect_error(address: &str, cause: &dyn std::fmt::Display) -> ApiError {
         ErrorCode::ConnectionFailed,
         format!("cannot connect to the Kafka broker at {address}: {cause}"),
     )
-    .hint("check that every broker of this cluster can reach Kafka's advertised listeners")
+    .reason("check that every broker of this cluster can reach Kafka's advertised listeners")
 }

@@ -3,6 +3,8 @@
 //!
 //! **Invariant** (I14): responses are untrusted. Their size and their number of elements are bounded, every
 //! request has a deadline, and text from the source is escaped before it appears in a message.
+//!
+//! A mirror's status shows the message and the reason of an error, but no hint, so advice goes in the reason.
 
 mod cluster_metadata;
 mod committed_batches;

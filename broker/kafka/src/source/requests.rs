@@ -105,7 +105,7 @@ pub(super) fn decode_response<Q: ClientRequest>(
 /// Converts the error code in a response. `action` completes the phrase "failed to". A code without a
 /// specific meaning for a mirror becomes a retriable error.
 pub(super) fn check_error_code(code: i16, action: impl FnOnce() -> String) -> Result<(), ApiError> {
-    let (error_code, cause, hint) = match code {
+    let (error_code, cause, advice) = match code {
         NONE => return Ok(()),
         TOPIC_AUTHORIZATION_FAILED => (
             ErrorCode::Denied,
@@ -123,7 +123,7 @@ pub(super) fn check_error_code(code: i16, action: impl FnOnce() -> String) -> Re
         _ => (ErrorCode::Unavailable, "the broker reported an error", "check the logs of the Kafka brokers"),
     };
     let message = format!("failed to {} in Kafka: {cause} (Kafka error {code})", action());
-    Err(ApiError::new(error_code, message).hint(hint))
+    Err(ApiError::new(error_code, message).reason(advice))
 }
 
 /// Shortens and escapes a text from Kafka, so that it is safe in a message.

@@ -46,7 +46,7 @@ impl SaslLogin {
             None => {
                 let message = format!("the SASL mechanism {} is not supported", quote(&mechanism));
                 Err(ApiError::new(ErrorCode::InvalidRequest, message)
-                    .hint("SCRAM-SHA-256, SCRAM-SHA-512 or PLAIN"))
+                    .reason("use SCRAM-SHA-256, SCRAM-SHA-512 or PLAIN"))
             }
         }
     }
@@ -83,9 +83,12 @@ async fn select_mechanism(connection: &mut Connection, mechanism: &str) -> Resul
     match response.error_code {
         NONE => Ok(()),
         UNSUPPORTED_SASL_MECHANISM => Err(login_error(&format!("the listener does not accept {mechanism}"))
-            .hint(format!("select one of its SASL mechanisms: {}", quote(&response.mechanisms.join(", "))))),
+            .reason(format!(
+                "select one of its SASL mechanisms: {}",
+                quote(&response.mechanisms.join(", "))
+            ))),
         _ => Err(login_error("the listener does not use SASL")
-            .hint("omit the source credentials, or use the address of a SASL listener")),
+            .reason("omit the source credentials, or use the address of a SASL listener")),
     }
 }
 
@@ -100,5 +103,5 @@ async fn send_message(connection: &mut Connection, message: String) -> Result<St
 
 fn login_error(cause: &str) -> ApiError {
     ApiError::new(ErrorCode::LoginFailed, format!("failed to authenticate to Kafka: {cause}"))
-        .hint("check the source user, password and SASL mechanism")
+        .reason("check the source user, password and SASL mechanism")
 }

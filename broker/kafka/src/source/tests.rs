@@ -219,7 +219,10 @@ fn effective_configs_are_copied_and_unsupported_ones_are_listed() {
         config("unclean.leader.election.enable", "true", SOURCE_TOPIC),
         config("vendor.\u{1b}option", "1", SOURCE_TOPIC),
     ]);
-    assert_eq!(pairs(&converted.settings), [("delete_retention_ms", "86400000"), ("max_batch_bytes", "8388608"), ("retention_ms", "none")]);
+    assert_eq!(
+        pairs(&converted.settings),
+        [("delete_retention_ms", "86400000"), ("max_batch_bytes", "8388608"), ("retention_ms", "none")]
+    );
     assert_eq!(pairs(&converted.labels), [("kafka/segment.ms", "1000")]);
     assert_eq!(
         converted.unsupported,
