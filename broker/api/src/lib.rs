@@ -97,8 +97,8 @@ pub use mirrors::{
     MirrorProgress, MirrorRegistry, MirrorRunner, MirrorSource, MirrorSpec, MirrorState, MirrorStatus,
     MirrorTopic, MirrorTopicHealth, MirrorTopicState, MirrorTopicStatus, PartitionCopyState,
     PartitionProgress, SEALED_PAUSE_REASON, SaslMechanism, SealToken, SealTopicsRequest, SourceCheck,
-    SourceCredentials, SourceDescription, SourceKind, SourceTopic, TopicMirrorState, TopicOrigin, TopicRole,
-    UpdateMirrorRequest, parse_source_addresses,
+    SourceCredentials, SourceDescription, SourceKind, SourceSecurity, SourceTopic, TopicMirrorState,
+    TopicOrigin, TopicRole, UpdateMirrorRequest, parse_source_addresses,
 };
 pub use produce::ProduceHandler;
 pub use queues::{

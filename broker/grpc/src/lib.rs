@@ -10,6 +10,7 @@ mod convert;
 mod deadline;
 mod groups;
 mod mirror_replication;
+mod mirrors;
 mod produce_stream;
 mod queues;
 mod receive_flow_control;

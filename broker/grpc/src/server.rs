@@ -22,6 +22,7 @@ use wire::pb::backup_server::BackupServer;
 use wire::pb::broker_server::BrokerServer;
 use wire::pb::groups_server::GroupsServer;
 use wire::pb::mirror_replication_server::MirrorReplicationServer;
+use wire::pb::mirrors_server::MirrorsServer;
 use wire::pb::queues_server::QueuesServer;
 use wire::pb::schemas_server::SchemasServer;
 use wire::pb::security_server::SecurityServer;
@@ -95,6 +96,7 @@ fn build_services(
     Ok(Routes::new(serve!(BrokerServer))
         .add_service(serve!(AdminServer))
         .add_service(serve!(GroupsServer))
+        .add_service(serve!(MirrorsServer))
         .add_service(serve!(QueuesServer))
         // ACL listings are not paginated, so this service has no response size limit.
         .add_service(SecurityServer::from_arc(service.clone()).max_decoding_message_size(max_message_bytes))
@@ -182,6 +184,7 @@ async fn report_health(reporter: HealthReporter, api: Api, tasks: TaskScope) {
         "altair.v1.Broker",
         "altair.v1.Admin",
         "altair.v1.Groups",
+        "altair.v1.Mirrors",
         "altair.v1.Queues",
         "altair.v1.Schemas",
         "altair.v1.Security",

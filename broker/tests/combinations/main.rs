@@ -15,6 +15,7 @@
 mod support;
 
 mod delivery_checks;
+mod mirror_admin;
 mod mirror_checks;
 mod mirror_cluster;
 mod read_checks;

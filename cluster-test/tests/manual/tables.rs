@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, ensure};
-use cluster_test::harness::{TestCluster, altair_cli, run};
+use anyhow::{Result, ensure};
+use cluster_test::harness::{TestCluster, altair_cli, eventually, run};
 use engine::metadata::topic::config::{SETTING_KEYS, TopicConfig, TopicSetting, parse_setting};
 use local_cluster::supervise::http_get;
 
@@ -61,7 +61,12 @@ fn read_documented_metrics() -> BTreeMap<String, MetricSchema> {
 async fn metrics_table_matches_exposed_metrics() -> Result<()> {
     let cluster = TestCluster::start(1).await?;
     let addr = cluster.brokers.bootstrap().join(",");
+    let source = TestCluster::start(1).await?;
+    let source_addr = source.brokers.bootstrap().join(",");
+    run(altair_cli(), ["--addr", &source_addr, "topic", "create", "copied"], None).await?;
+    let create_mirror = format!("mirror create eu --from {source_addr} --topic copied");
     for command in [
+        create_mirror.as_str(),
         "topic create orders",
         "produce orders coffee",
         "produce orders cake",
@@ -75,7 +80,11 @@ async fn metrics_table_matches_exposed_metrics() -> Result<()> {
         ensure!(output.status.success(), "{command}: {}", String::from_utf8_lossy(&output.stderr));
     }
     let http = cluster.brokers.addresses(1)?.http;
-    let response = http_get(http, "/metrics", REQUEST_TIMEOUT).await.context("failed to fetch metrics")?;
+    let response = eventually("the mirror's metrics", REQUEST_TIMEOUT, || async {
+        let response = http_get(http, "/metrics", REQUEST_TIMEOUT).await.ok()?;
+        response.body.contains("altair_mirror_lag_records{").then_some(response)
+    })
+    .await?;
     assert_eq!(
         parse_exposed_metrics(&response.body),
         read_documented_metrics(),

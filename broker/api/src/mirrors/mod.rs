@@ -7,6 +7,7 @@ mod partition_states;
 pub(crate) mod rpc;
 mod runner_interface;
 mod source;
+mod source_security;
 mod status;
 mod switchover;
 mod validate;
@@ -23,6 +24,7 @@ pub use copy::CopiedChunk;
 pub use partition_states::PartitionCopyState;
 pub use runner_interface::{MirrorProgress, MirrorRunner, PartitionProgress, SourceCheck};
 pub use source::{SealTopicsRequest, SourceDescription, SourceTopic};
+pub use source_security::SourceSecurity;
 pub use status::{MirrorStatus, MirrorTopicHealth, MirrorTopicStatus};
 pub use validate::parse_source_addresses;
 

@@ -683,6 +683,7 @@ fn dry_run_result(
         overridden: create.overridden.iter().map(|entry| override_key(entry).to_owned()).collect(),
         labels: attrs.labels,
         protected: attrs.protected,
+        ..TopicDescription::default()
     }
     .with_label_settings();
     warnings.extend(replication_warnings(create.replication_factor, create.config.min_insync_replicas));

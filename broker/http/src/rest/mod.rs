@@ -17,6 +17,7 @@ mod groups;
 mod keys;
 mod last_n_records;
 mod login_session;
+mod mirrors;
 mod produce;
 mod queue_receive_settle;
 mod queues;
@@ -54,6 +55,7 @@ fn operations() -> Vec<RestOperation> {
         ("Subscriptions", webhook_subscriptions::operations()),
         ("Dead letters", dead_letters::operations()),
         ("Scheduled messages", scheduled_records::operations()),
+        ("Mirrors", mirrors::operations()),
         ("Cluster", cluster::operations()),
         ("Cluster", broker_health::operations()),
         ("Why", explain_and_last_hour::operations()),

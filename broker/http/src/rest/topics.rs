@@ -97,6 +97,12 @@ document! {
         labels: BTreeMap<String, String> = topic.labels,
         /// True if the topic is protected: it cannot be deleted, and its retention cannot be reduced.
         protected: bool = topic.protected,
+        /// `mirrored`, `sealed` or `detached` if the topic rejects writes because of a mirror.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        read_only: Option<&'static str> = topic.read_only,
+        /// The mirror that writes the topic, if there is one.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        mirror: Option<String> = topic.mirror,
         /// The partitions, sorted by index.
         partitions: Vec<PartitionDocument> = topic.partitions.into_iter().map(PartitionDocument::from).collect(),
         /// Warnings from the broker.

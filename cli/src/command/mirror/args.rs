@@ -126,7 +126,7 @@ pub(crate) struct SwitchoverArgs {
     /// Switch over although the source has delayed records for these topics, which are not copied
     #[arg(long)]
     pub(super) force: bool,
-    /// Return once the switchover has started
+    /// Return after about ten seconds even if the switchover is unfinished
     #[arg(long)]
     pub(super) no_wait: bool,
     /// Cancel an unfinished switchover and make the source's topics writable again

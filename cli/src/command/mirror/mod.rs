@@ -118,19 +118,22 @@ async fn switchover(
     args: SwitchoverArgs,
 ) -> Result<CommandOutput, CommandFailure> {
     let SwitchoverArgs { name, force, no_wait, yes, .. } = args;
-    let mut mirror = describe(context, admin, &name).await?;
+    let mirror = describe(context, admin, &name).await?;
     if mirror.state != "switching" {
         confirm(
             &format!("move the topics of mirror {name} from {} to this cluster", mirror.from.join(",")),
             yes,
             "",
         )?;
-        let request = pb::StartSwitchoverRequest { name: name.clone(), force };
-        mirror = admin.start_switchover(context.log_request("Mirrors/StartSwitchover", request)).await?;
     }
+    let request = context
+        .log_request("Mirrors/StartSwitchover", pb::StartSwitchoverRequest { name: name.clone(), force });
+    let mut mirror = admin.start_switchover(request.clone()).await?;
     let cancel =
         format!("the switchover continues; to cancel it: altair-cli mirror switchover {name} --cancel");
-    if no_wait {
+    if mirror.state == "promoted" {
+        return Ok(status(&mirror).note(AFTER_PROMOTION));
+    } else if no_wait {
         return Ok(status(&mirror).note(cancel));
     }
     let mut interrupts = TerminationSignals::listen_for_ctrl_c()?;
@@ -158,7 +161,8 @@ async fn switchover(
         let message = format!("the switchover was cancelled, and mirror {name} is {}", mirror.state);
         return Err(ApiError::new(ErrorCode::Conflict, message).reason(mirror.warnings.join("; ")).into());
     }
-    Ok(status(&mirror).note(AFTER_PROMOTION))
+    // For a promoted mirror, the call only waits until the partitions are writable.
+    Ok(status(&admin.start_switchover(request).await?).note(AFTER_PROMOTION))
 }
 
 async fn failover(

@@ -17,6 +17,7 @@ use wire::ids::{BrokerId, GroupId, PartitionIndex, TopicPartition};
 
 use super::cluster_facts::{self, BrokerStatuses};
 use super::local_broker_facts::FactsPartitionSelection;
+use super::mirror_facts::sealed_topics;
 use crate::cluster::broker_status::BrokerStatusOutcome;
 use crate::cluster::timeseries::{TimeSeriesScope, sum_series};
 use crate::{Api, DescribeGroupsRequest, GroupDescription, QueueDescription, RequestContext};
@@ -44,10 +45,11 @@ impl Api {
         let statuses = self
             .collect_broker_statuses(&image, if is_confirmed { image.version } else { 0 }, round_deadline())
             .await;
-        let (groups, queues, rejected_delayed) = tokio::join!(
+        let (groups, queues, rejected_delayed, mirrored_topics) = tokio::join!(
             self.group_facts(&image, subject, round_deadline()),
             self.queue_facts(&image, subject, round_deadline()),
-            self.rejected_delayed_facts(subject, round_deadline())
+            self.rejected_delayed_facts(subject, round_deadline()),
+            self.mirrored_topic_facts(&image, subject, round_deadline())
         );
         let mut requested = subject_partitions(&image, subject);
         requested.extend(partitions_in_transactions(&image, subject, &queues, self.access.now_ms()));
@@ -68,6 +70,7 @@ impl Api {
         facts.unknown = unreachable_broker_notes(&statuses);
         let query = build_facts_query(&groups, requested, subject.kind == SubjectKind::Cluster);
         (facts.groups, facts.queues, facts.rejected_delayed) = (groups, queues, rejected_delayed);
+        (facts.mirrored_topics, facts.sealed_topics) = (mirrored_topics, sealed_topics(&image));
         if subject.kind == SubjectKind::Group && !facts.covers(subject) {
             facts.unknown.push(format!("failed to describe {subject}"));
         }

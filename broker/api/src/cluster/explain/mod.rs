@@ -5,6 +5,7 @@ mod cause_cache;
 mod cluster_facts;
 mod fact_gathering;
 mod local_broker_facts;
+mod mirror_facts;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -187,6 +188,15 @@ impl Api {
         facts
             .rejected_delayed
             .retain(|topic, _| self.access.is_allowed(context, Operation::ListScheduled, topic));
+        facts.sealed_topics.retain(|topic| can_see(ResourceKind::Topic, topic));
+        // The reasons describe the source cluster, so they need the same permission as a mirror's status.
+        let can_see_mirrors = self.access.is_allowed(context, Operation::MirrorStatus, CLUSTER_RESOURCE);
+        facts.mirrored_topics.retain(|topic, _| can_see(ResourceKind::Topic, topic));
+        for copy in facts.mirrored_topics.values_mut().filter(|_| !can_see_mirrors) {
+            for reason in copy.stopped.iter_mut().chain(&mut copy.unreachable) {
+                "the status of the mirror shows why".clone_into(reason);
+            }
+        }
         facts.groups.retain(|name, _| can_see(ResourceKind::Group, name));
         for group in facts.groups.values_mut() {
             group.partitions.retain(|name, _| can_see(ResourceKind::Topic, &topic_of(name)));

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use engine::metadata::image::{MetadataImage, Partition, Topic};
+use engine::metadata::mirror::TopicRole;
 use engine::metadata::topic::config::override_key;
 use engine::security::ResourceKind;
 use tokio::sync::watch;
@@ -36,6 +37,10 @@ pub struct TopicDescription {
     pub labels: BTreeMap<String, String>,
     /// True if the topic cannot be deleted and its retention cannot be reduced.
     pub protected: bool,
+    /// `mirrored`, `sealed` or `detached` if the topic rejects writes. Set only when topics are described.
+    pub read_only: Option<&'static str>,
+    /// The mirror that writes the topic. Set only when topics are described.
+    pub mirror: Option<String>,
 }
 
 /// A partition with its leader and replicas.
@@ -95,6 +100,7 @@ impl From<&Topic> for TopicDescription {
             overridden: topic.overridden.iter().map(|entry| override_key(entry).to_owned()).collect(),
             labels: topic.attributes.labels.clone(),
             protected: topic.attributes.protected,
+            ..Self::default()
         }
         .with_label_settings()
     }
@@ -171,16 +177,30 @@ impl RecordsLayer {
             // Internal topics are returned only when they are requested by name.
             let all = image.live_topics().filter(|topic| !topic_name::is_internal(&topic.name));
             return all
-                .map(|topic| DescribeTopicResult { name: topic.name.clone(), result: Ok((&**topic).into()) })
+                .map(|topic| DescribeTopicResult {
+                    name: topic.name.clone(),
+                    result: Ok(describe_with_role(image, topic)),
+                })
                 .collect();
         }
         // Check for stale metadata only once, because a request may name many topics that do not exist.
         let staleness = self.access.stale_metadata();
         let describe = |name: &String| {
             let result = topic(image, name).map_err(|error| qualify_not_found(error, staleness.as_ref()));
-            let result = result.map(|topic| (&**topic).into());
+            let result = result.map(|topic| describe_with_role(image, topic));
             DescribeTopicResult { name: name.clone(), result }
         };
         names.iter().map(describe).collect()
     }
+}
+
+fn describe_with_role(image: &MetadataImage, topic: &Topic) -> TopicDescription {
+    let (read_only, mirror) = match image.mirrors.role(topic.id) {
+        TopicRole::Writable => (None, None),
+        TopicRole::Copy => {
+            (Some("mirrored"), image.mirrors.owner(topic.id).map(|mirror| mirror.name.clone()))
+        }
+        role => (Some(role.name()), None),
+    };
+    TopicDescription { read_only, mirror, ..topic.into() }
 }

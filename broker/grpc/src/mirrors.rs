@@ -1,0 +1,102 @@
+//! The `altair.v1.Mirrors` service: administration of the mirrors that copy topics to this cluster.
+
+use std::time::Duration;
+
+use api::{CreateMirrorRequest, DEFAULT_METADATA_TIMEOUT, MirrorSpec, MirrorStatus, SourceSecurity};
+use wire::pb;
+use wire::pb::mirrors_server::Mirrors;
+
+use super::shared_service_impl::calls;
+
+/// Timeout for requests that connect to the source.
+const SOURCE_TIMEOUT: Duration = Duration::from_secs(30);
+
+calls! {
+    Mirrors, |api, context|
+
+    create_mirror(pb::CreateMirrorRequest { name, from, topics, schemas, replication_factor, failback, security })
+        -> pb::Mirror within SOURCE_TIMEOUT {
+        let source = security_from_proto(security).into_source(&from)?;
+        let spec = MirrorSpec { source, topics, schemas, replication_factor: replication_factor.unwrap_or(0) };
+        mirror_to_proto(api.mirrors.create_mirror(&context, CreateMirrorRequest { name, spec, failback }).await?)
+    }
+    list_mirrors(pb::ListMirrorsRequest {}) -> pb::ListMirrorsResponse within DEFAULT_METADATA_TIMEOUT {
+        let mirrors = api.mirrors.list_mirrors(&context).await?;
+        pb::ListMirrorsResponse { mirrors: mirrors.into_iter().map(mirror_to_proto).collect() }
+    }
+    describe_mirror(pb::MirrorRequest { name }) -> pb::Mirror within DEFAULT_METADATA_TIMEOUT {
+        mirror_to_proto(api.mirrors.mirror_status(&context, name).await?)
+    }
+    update_mirror(pb::UpdateMirrorRequest { name, from, topics, security }) -> pb::Mirror within SOURCE_TIMEOUT {
+        let [from, topics] = [from, topics].map(|list| Some(list).filter(|list| !list.is_empty()));
+        let update = security_from_proto(security).into_update(name, from, topics)?;
+        mirror_to_proto(api.mirrors.update_mirror(&context, update).await?)
+    }
+    pause_mirror(pb::MirrorRequest { name }) -> pb::Mirror within DEFAULT_METADATA_TIMEOUT {
+        mirror_to_proto(api.mirrors.pause_mirror(&context, name).await?)
+    }
+    resume_mirror(pb::MirrorRequest { name }) -> pb::Mirror within DEFAULT_METADATA_TIMEOUT {
+        mirror_to_proto(api.mirrors.resume_mirror(&context, name).await?)
+    }
+    start_switchover(pb::StartSwitchoverRequest { name, force }) -> pb::Mirror within DEFAULT_METADATA_TIMEOUT {
+        mirror_to_proto(api.mirrors.switchover_mirror(&context, name, force).await?)
+    }
+    cancel_switchover(pb::MirrorRequest { name }) -> pb::Mirror within DEFAULT_METADATA_TIMEOUT {
+        mirror_to_proto(api.mirrors.cancel_switchover(&context, name).await?)
+    }
+    failover_mirror(pb::MirrorRequest { name }) -> pb::Mirror within DEFAULT_METADATA_TIMEOUT {
+        mirror_to_proto(api.mirrors.failover_mirror(&context, name).await?)
+    }
+    resync_mirror(pb::ResyncMirrorRequest { name, topics }) -> pb::Mirror within DEFAULT_METADATA_TIMEOUT {
+        mirror_to_proto(api.mirrors.resync_mirror(&context, name, topics).await?)
+    }
+    delete_mirror(pb::DeleteMirrorRequest { name, delete_topics })
+        -> pb::DeleteMirrorResponse within DEFAULT_METADATA_TIMEOUT {
+        api.mirrors.delete_mirror(&context, name, delete_topics).await?;
+        pb::DeleteMirrorResponse {}
+    }
+    list_read_only_topics(pb::ListReadOnlyTopicsRequest {})
+        -> pb::ListReadOnlyTopicsResponse within DEFAULT_METADATA_TIMEOUT {
+        let topics = api.records.describe_topics(&context, &[])?.into_iter().filter_map(|named| {
+            let topic = named.result.ok()?;
+            let state = topic.read_only?.to_owned();
+            Some(pb::ReadOnlyTopic { topic: topic.name, state, mirror: topic.mirror.unwrap_or_default() })
+        });
+        pb::ListReadOnlyTopicsResponse { topics: topics.collect() }
+    }
+    unseal_topics(pb::UnsealTopicsRequest { topics }) -> pb::UnsealTopicsResponse within DEFAULT_METADATA_TIMEOUT {
+        api.mirrors.release_topics(&context, topics).await?;
+        pb::UnsealTopicsResponse {}
+    }
+}
+
+fn security_from_proto(security: Option<pb::SourceSecurity>) -> SourceSecurity {
+    let pb::SourceSecurity { user, password, token, mechanism, tls, ca } = security.unwrap_or_default();
+    SourceSecurity { user, password, token, mechanism, tls, ca }
+}
+
+fn mirror_to_proto(mirror: MirrorStatus) -> pb::Mirror {
+    let topics = mirror.topics.into_iter().map(|topic| pb::MirroredTopic {
+        topic: topic.topic,
+        partitions: topic.partitions,
+        state: topic.state.name().to_owned(),
+        reason: topic.reason,
+        lag_records: topic.lag_records,
+        lag_ms: topic.lag_ms,
+        lost_records: topic.lost_records,
+    });
+    pb::Mirror {
+        topics: topics.collect(),
+        name: mirror.name,
+        from: mirror.from,
+        patterns: mirror.patterns,
+        state: mirror.state.name().to_owned(),
+        warnings: mirror.warnings,
+        schemas: mirror.schemas,
+        replication_factor: Some(mirror.replication_factor).filter(|factor| *factor > 0),
+        source_user: mirror.source_user.unwrap_or_default(),
+        source_tls: mirror.tls,
+        source_cluster: mirror.source_cluster,
+        created_ms: mirror.created_ms,
+    }
+}
