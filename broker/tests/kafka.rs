@@ -10,6 +10,10 @@
 
 #[path = "kafka/follower_fetch.rs"]
 mod follower_fetch;
+#[path = "kafka/share_consumer.rs"]
+mod share_consumer;
+#[path = "kafka/share_groups.rs"]
+mod share_groups;
 mod support;
 
 use api::{DeleteTopicRequest, FetchRequest, Isolation, PartitionFetchRequest, RequestContext};

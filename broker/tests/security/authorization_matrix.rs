@@ -72,7 +72,7 @@ async fn every_operation_requires_authentication_and_permission() {
     assert!(metadata.topics.is_empty(), "unauthorized topics must not be listed");
 }
 
-async fn create_topic(api: &api::Api) {
+pub async fn create_topic(api: &api::Api) {
     let wait = Some(TEST_TIMEOUT);
     let request = api::CreateTopicRequest { name: TOPIC.into(), partitions: 1, wait, ..Default::default() };
     api.records.create_topic(&broker_context(), request).await.unwrap();

@@ -22,6 +22,7 @@ mod quotas;
 mod sample_requests;
 mod schema_acls;
 mod schema_conversion;
+mod share_groups;
 mod subscription_acls;
 mod tls;
 mod unauthenticated;

@@ -268,6 +268,8 @@ impl QueueLayer {
         session: &ShareSessionLeases,
         mut delivery: PartitionDelivery,
     ) -> Result<Vec<AcquiredBatch>, ApiError> {
+        // The permission may have been revoked during the long poll.
+        self.access.authorize(context, Operation::Fetch, &delivery.topic)?;
         let id = delivery.partition_id;
         let has_append_time = image.topic_by_id(id.topic).is_some_and(|topic| topic.has_append_time());
         delivery.records.sort_by_key(|delivered| delivered.record.offset.0);

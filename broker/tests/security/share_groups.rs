@@ -1,0 +1,54 @@
+//! Tests the ACLs and quotas of Kafka share groups.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use api::{AclOperation, Quota, QuotaKind, ReceiveRequest, RequestContext, ResourceKind, ShareFetchRequest, ShareHeartbeatRequest};
+use wire::error_code::ErrorCode;
+use wire::ids::{PartitionIndex, TopicIdPartition};
+
+use super::authorization_matrix::create_topic;
+use super::sample_requests::{GROUP, TOPIC, call_operation, generous_quota};
+use super::support::TEST_TIMEOUT;
+use super::{allow_acl, broker_context, cert_principal, context_for, start};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn share_consumers_need_read_on_the_topic_and_are_throttled_before_they_acquire() {
+    let broker = start().await;
+    let api = broker.node.api();
+    create_topic(api).await;
+    let acls = vec![
+        allow_acl("carol", AclOperation::Read, ResourceKind::Group, GROUP),
+        allow_acl("carol", AclOperation::Read, ResourceKind::Topic, TOPIC),
+        allow_acl("eve", AclOperation::Read, ResourceKind::Group, GROUP),
+    ];
+    api.access.alter_acls(&broker_context(), acls, true).await.unwrap();
+    let carol = RequestContext { throttle_delay: Some(Arc::default()), ..context_for(cert_principal("carol")) };
+    let eve = context_for(cert_principal("eve"));
+    let topics = Some(vec![TOPIC.to_owned()]);
+    let join = ShareHeartbeatRequest { group: GROUP.into(), member: "m".into(), topics, ..Default::default() };
+    assert_eq!(api.queues.share_group_heartbeat(&eve, join.clone()).await.unwrap_err().code, ErrorCode::Denied);
+    let topic = api.queues.share_group_heartbeat(&carol, join).await.unwrap().assignment[0].id;
+    for _ in 0..2 {
+        call_operation(api, &broker_context(), api::Operation::Produce).await.unwrap();
+    }
+
+    let partition = TopicIdPartition { topic, partition: PartitionIndex(0) };
+    let fetch = async |context: &RequestContext, wait| {
+        let session = Arc::new(api.queues.open_share_session(context, GROUP).unwrap());
+        let request = ShareFetchRequest { partitions: vec![partition], max_records: 1, max_bytes: 1, wait };
+        let mut fetched = api.queues.share_fetch(context, session, request).await.unwrap();
+        fetched.partitions.remove(&partition).map(|result| result.map(|batches| batches.len()).map_err(|error| error.code))
+    };
+    assert_eq!(fetch(&eve, Duration::ZERO).await, Some(Err(ErrorCode::Denied)));
+    let (queue, wait) = (GROUP.to_owned(), Duration::ZERO);
+    let receive = ReceiveRequest { queue, max_records: 1, max_bytes: 0, lease: None, wait, in_order: false };
+    assert_eq!(api.queues.receive(&eve, receive).await.unwrap_err().code, ErrorCode::Denied);
+
+    let quota = Quota { fetched: Some(1), ..generous_quota(QuotaKind::User, "carol") };
+    api.access.set_quota(&broker_context(), quota).await.unwrap();
+    assert_eq!(fetch(&carol, TEST_TIMEOUT).await, Some(Ok(1)));
+    assert_eq!(carol.throttle_delay.as_ref().unwrap().take(), Duration::ZERO, "acquired records are not delayed");
+    assert_eq!(fetch(&carol, Duration::ZERO).await, None);
+    assert_eq!(fetch(&broker_context(), TEST_TIMEOUT).await, Some(Ok(1)));
+}
