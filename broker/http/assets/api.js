@@ -163,6 +163,7 @@ import { parseJsonExactly } from "./json-fields.js";
  * @property {number} backoff_most_ms
  * @property {number | null} ttl_ms
  * @property {string | null} dead_letter_topic
+ * @property {boolean} discard
  * @property {string | null} filter
  */
 /**
@@ -211,6 +212,7 @@ import { parseJsonExactly } from "./json-fields.js";
  * @property {QueueSettings} settings
  * @property {Endpoint | null} endpoint
  * @property {QueuePartition[]} partitions
+ * @property {{ member_id: string, client_id: string, host: string, topics: string[] }[]} members Kafka share consumers
  * @property {string[]} [secrets] signing secrets, returned only by the request that created or rotated them
  */
 /** @typedef {Omit<TopicRecord, "topic" | "partition" | "offset" | "timestamp_ms">} RecordContent */

@@ -33,7 +33,7 @@ const DELIVERY_SETTINGS = [
     name: "max_attempts",
     cliOption: "--max-attempts",
     label: "Max attempts",
-    hint: "A record is dead-lettered after this many failed attempts. Requires a dead-letter topic.",
+    hint: "A record is dead-lettered after this many failed attempts. Requires a dead-letter topic, unless the queue discards records.",
     placeholder: "unlimited",
     cliResetValue: "0",
     currentValue: ({ settings }) => settings.max_attempts || null,

@@ -201,6 +201,7 @@ function queueSections(queue, refresh) {
       ),
     ),
     queueSettingsList(queue),
+    queue.members.length > 0 && shareConsumersSection(queue),
     queuePartitionsSection(queue),
     h(
       "section",
@@ -248,6 +249,7 @@ export function queueSettingsList({ mode, topics, endpoint, settings }) {
       settings.dead_letter_topic &&
         h("a", { href: pageUrl(["dead-letters", settings.dead_letter_topic]) }, settings.dead_letter_topic),
     ],
+    ["Dead letters", settings.discard && "discarded"],
     ["Filter", settings.filter && h("code", null, settings.filter)],
   ]);
   return h(
@@ -256,6 +258,28 @@ export function queueSettingsList({ mode, topics, endpoint, settings }) {
     properties
       .filter(([, value]) => value)
       .map(([label, value]) => h("div", null, h("dt", null, label), h("dd", null, value))),
+  );
+}
+
+/** @param {Queue} queue */
+function shareConsumersSection({ members }) {
+  return h(
+    "section",
+    null,
+    h("h2", null, "Kafka share consumers"),
+    dataTable(
+      "Kafka share consumers",
+      [
+        { title: "Member", className: "wrap" },
+        { title: "Client", className: "wrap" },
+        { title: "Host", className: "desktop-only" },
+        { title: "Topics", className: "wrap desktop-only" },
+      ],
+      members.map((member) => ({
+        key: member.member_id,
+        cells: [member.member_id, member.client_id, member.host, member.topics.join(", ")],
+      })),
+    ),
   );
 }
 

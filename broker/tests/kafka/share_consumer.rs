@@ -135,7 +135,8 @@ impl ShareConsumer {
             return fetched;
         }
         response.advance(16 + 1 + 4);
-        (fetched.partition_error, fetched.acknowledge_error) = (get_error(&mut response), get_error(&mut response));
+        (fetched.partition_error, fetched.acknowledge_error) =
+            (get_error(&mut response), get_error(&mut response));
         response.advance(9);
         let mut records = split_batches(get_bytes(&mut response))
             .flat_map(|batch| decode_records(&batch.unwrap().1, 1 << 20).unwrap());
@@ -145,7 +146,11 @@ impl ShareConsumer {
             for offset in first..=last {
                 let record = records.next().expect("every acquired offset should have a record");
                 assert_eq!(record.offset.0.cast_signed(), offset);
-                fetched.records.push((offset, String::from_utf8(record.value.unwrap().to_vec()).unwrap(), count));
+                fetched.records.push((
+                    offset,
+                    String::from_utf8(record.value.unwrap().to_vec()).unwrap(),
+                    count,
+                ));
             }
         }
         assert_eq!(records.next(), None, "every record should be acquired");

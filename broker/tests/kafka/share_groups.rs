@@ -40,7 +40,8 @@ async fn post(broker: &TestBroker, path: &str, body: Value) -> Value {
 
 /// Writes one batch to topic `t`. The key of each record is the first character of its value.
 async fn produce(broker: &TestBroker, values: &[&str]) {
-    let messages: Vec<Value> = values.iter().map(|value| json!({"value": value, "key": value[..1]})).collect();
+    let messages: Vec<Value> =
+        values.iter().map(|value| json!({"value": value, "key": value[..1]})).collect();
     post(broker, "messages/batch", json!({"topic": "t", "messages": messages})).await;
 }
 
@@ -100,14 +101,20 @@ async fn first_member_creates_a_queue_with_the_defaults_of_kafka() {
     }
     assert_eq!(fetched.records, []);
     let queue = wait_for_queue(&broker, |queue| queue["lag_records"] == 0).await;
-    assert_eq!((&queue["members"][0]["member_id"], &queue["settings"]["discard"]), (&json!("anna"), &json!(true)));
+    assert_eq!(
+        (&queue["members"][0]["member_id"], &queue["settings"]["discard"]),
+        (&json!("anna"), &json!(true))
+    );
     let (_, metrics) = broker.get("/metrics").await;
     for line in ["altair_queue_discarded_total{group=\"g\"} 2\n", "altair_queue_members{group=\"g\"} 1\n"] {
         assert!(metrics.contains(line), "{line}");
     }
     let described: Value = serde_json::from_str(&cli(&broker, "group describe g -o json").await).unwrap();
     assert_eq!(described["members"][0]["member_id"], "anna", "{described}");
-    assert_eq!((&described["settings"]["discard"], &described["settings"]["dead_letter_topic"]), (&json!(true), &json!("")));
+    assert_eq!(
+        (&described["settings"]["discard"], &described["settings"]["dead_letter_topic"]),
+        (&json!(true), &json!(""))
+    );
 
     assert_eq!(delete_group(&mut consumer).await, NON_EMPTY_GROUP);
     assert_eq!(consumer.heartbeat(-1, None).await, 0);
@@ -119,7 +126,11 @@ async fn first_member_creates_a_queue_with_the_defaults_of_kafka() {
 async fn invalid_acknowledgements_and_epochs_change_nothing() {
     let broker = start_with_topic().await;
     let mut consumer = ShareConsumer::join(&broker, "g", "anna").await;
-    assert_eq!(consumer.fetch(0, &[(0, 0, &[ACCEPT])]).await.error, INVALID_REQUEST, "acknowledges at epoch 0");
+    assert_eq!(
+        consumer.fetch(0, &[(0, 0, &[ACCEPT])]).await.error,
+        INVALID_REQUEST,
+        "acknowledges at epoch 0"
+    );
     assert_eq!(consumer.fetch(0, &[]).await.error, SHARE_SESSION_NOT_FOUND);
     consumer.epoch = 0;
     produce(&broker, &["a", "b", "c"]).await;
@@ -138,7 +149,11 @@ async fn invalid_acknowledgements_and_epochs_change_nothing() {
     ];
     for (acknowledgements, error) in cases {
         assert_eq!(consumer.acknowledge(acknowledgements).await, error, "{acknowledgements:?}");
-        assert_eq!(consumer.fetch(0, acknowledgements).await.acknowledge_error, error, "{acknowledgements:?}");
+        assert_eq!(
+            consumer.fetch(0, acknowledgements).await.acknowledge_error,
+            error,
+            "{acknowledgements:?}"
+        );
     }
     let next_epoch = consumer.epoch;
     for epoch in [0, next_epoch - 1, next_epoch + 1, -2] {
@@ -161,7 +176,9 @@ async fn invalid_acknowledgements_and_epochs_change_nothing() {
 async fn invalid_heartbeats_and_configs_create_no_queue() {
     let broker = start_with_topic().await;
     let mut consumer = ShareConsumer::connect(&broker, "g", "anna").await;
-    for (epoch, topic, error) in [(0, None, INVALID_REQUEST), (-2, Some("t"), INVALID_REQUEST), (3, None, 25), (0, Some("t.*"), 17)] {
+    for (epoch, topic, error) in
+        [(0, None, INVALID_REQUEST), (-2, Some("t"), INVALID_REQUEST), (3, None, 25), (0, Some("t.*"), 17)]
+    {
         assert_eq!(consumer.heartbeat(epoch, topic).await, error, "{epoch} {topic:?}");
     }
     for (name, value, error) in [
@@ -199,7 +216,10 @@ async fn only_the_record_that_crashes_its_consumer_is_dead_lettered() {
         let mut consumer = ShareConsumer::join(&broker, "g", "anna").await;
         let records = consumer.poll().await;
         if records.iter().all(|(_, value, _)| value != "poison") {
-            assert_eq!(consumer.acknowledge(&[(records[0].0, records[records.len() - 1].0, &[ACCEPT])]).await, 0);
+            assert_eq!(
+                consumer.acknowledge(&[(records[0].0, records[records.len() - 1].0, &[ACCEPT])]).await,
+                0
+            );
             accepted.extend(records);
         }
         drop(consumer);
@@ -255,7 +275,10 @@ async fn keyed_queue_keeps_its_order_across_kafka_and_rest_workers() {
     produce(&broker, &["a1", "a2", "b1", "a3"]).await;
     let mut consumer = ShareConsumer::join(&broker, "g", "anna").await;
     assert_eq!(consumer.poll().await, deliveries(&[(0, "a1", 1), (2, "b1", 1)]));
-    assert_eq!(post(&broker, "queues/g/receive", json!({"max": 9, "wait": "0s"})).await["messages"], json!([]));
+    assert_eq!(
+        post(&broker, "queues/g/receive", json!({"max": 9, "wait": "0s"})).await["messages"],
+        json!([])
+    );
     assert_eq!(consumer.acknowledge(&[(0, 0, &[ACCEPT]), (2, 2, &[ACCEPT])]).await, 0);
     let received = post(&broker, "queues/g/receive", json!({"max": 9, "wait": "20s"})).await;
     let received = received["messages"].as_array().unwrap();
@@ -290,7 +313,9 @@ async fn compacted_and_aborted_records_are_never_acquired() {
     produce(&broker, &["a1", "b1", "a2"]).await;
     cli(&broker, "topic compact t").await;
     let compacted = async {
-        while get(http(&broker), "/api/v1/topics/t/messages?from=earliest").await.1["messages"][0]["value"] != "b1" {
+        while get(http(&broker), "/api/v1/topics/t/messages?from=earliest").await.1["messages"][0]["value"]
+            != "b1"
+        {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
@@ -337,16 +362,20 @@ async fn offsets_can_be_changed_only_without_members() {
     produce(&broker, &["a", "b"]).await;
     let queues = &broker.node.api().queues;
     let alter = async || {
-        let offsets = [0, 5].map(|index| (TopicPartition { topic: "t".into(), partition: PartitionIndex(index) }, Offset(1)));
+        let offsets = [0, 5]
+            .map(|index| (TopicPartition { topic: "t".into(), partition: PartitionIndex(index) }, Offset(1)));
         let results = queues.alter_share_group_offsets(&context(), "g".into(), offsets.into()).await;
-        results.map(|results| results.iter().map(Result::is_ok).collect::<Vec<_>>()).map_err(|error| error.code.kafka_number())
+        results
+            .map(|results| results.iter().map(Result::is_ok).collect::<Vec<_>>())
+            .map_err(|error| error.code.kafka_number())
     };
     assert_eq!(alter().await, Ok(vec![true, false]));
     let mut consumer = ShareConsumer::join(&broker, "g", "anna").await;
     assert_eq!(consumer.poll().await, deliveries(&[(1, "b", 1)]));
     assert_eq!(alter().await, Err(NON_EMPTY_GROUP));
     assert_eq!(consumer.heartbeat(-1, None).await, 0);
-    let deleted = queues.delete_share_group_offsets(&context(), "g".into(), vec!["t".into(), "u".into()]).await;
+    let deleted =
+        queues.delete_share_group_offsets(&context(), "g".into(), vec!["t".into(), "u".into()]).await;
     assert_eq!(deleted.unwrap().iter().map(Result::is_ok).collect::<Vec<_>>(), [true, false]);
     assert_eq!(wait_for_queue(&broker, |_| true).await["topics"], json!([]));
 }

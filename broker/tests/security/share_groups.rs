@@ -3,7 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::{AclOperation, Quota, QuotaKind, ReceiveRequest, RequestContext, ResourceKind, ShareFetchRequest, ShareHeartbeatRequest};
+use api::{
+    AclOperation, Quota, QuotaKind, ReceiveRequest, RequestContext, ResourceKind, ShareFetchRequest,
+    ShareHeartbeatRequest,
+};
 use wire::error_code::ErrorCode;
 use wire::ids::{PartitionIndex, TopicIdPartition};
 
@@ -23,11 +26,16 @@ async fn share_consumers_need_read_on_the_topic_and_are_throttled_before_they_ac
         allow_acl("eve", AclOperation::Read, ResourceKind::Group, GROUP),
     ];
     api.access.alter_acls(&broker_context(), acls, true).await.unwrap();
-    let carol = RequestContext { throttle_delay: Some(Arc::default()), ..context_for(cert_principal("carol")) };
+    let carol =
+        RequestContext { throttle_delay: Some(Arc::default()), ..context_for(cert_principal("carol")) };
     let eve = context_for(cert_principal("eve"));
     let topics = Some(vec![TOPIC.to_owned()]);
-    let join = ShareHeartbeatRequest { group: GROUP.into(), member: "m".into(), topics, ..Default::default() };
-    assert_eq!(api.queues.share_group_heartbeat(&eve, join.clone()).await.unwrap_err().code, ErrorCode::Denied);
+    let join =
+        ShareHeartbeatRequest { group: GROUP.into(), member: "m".into(), topics, ..Default::default() };
+    assert_eq!(
+        api.queues.share_group_heartbeat(&eve, join.clone()).await.unwrap_err().code,
+        ErrorCode::Denied
+    );
     let topic = api.queues.share_group_heartbeat(&carol, join).await.unwrap().assignment[0].id;
     for _ in 0..2 {
         call_operation(api, &broker_context(), api::Operation::Produce).await.unwrap();
@@ -38,7 +46,10 @@ async fn share_consumers_need_read_on_the_topic_and_are_throttled_before_they_ac
         let session = Arc::new(api.queues.open_share_session(context, GROUP).unwrap());
         let request = ShareFetchRequest { partitions: vec![partition], max_records: 1, max_bytes: 1, wait };
         let mut fetched = api.queues.share_fetch(context, session, request).await.unwrap();
-        fetched.partitions.remove(&partition).map(|result| result.map(|batches| batches.len()).map_err(|error| error.code))
+        fetched
+            .partitions
+            .remove(&partition)
+            .map(|result| result.map(|batches| batches.len()).map_err(|error| error.code))
     };
     assert_eq!(fetch(&eve, Duration::ZERO).await, Some(Err(ErrorCode::Denied)));
     let (queue, wait) = (GROUP.to_owned(), Duration::ZERO);
@@ -48,7 +59,11 @@ async fn share_consumers_need_read_on_the_topic_and_are_throttled_before_they_ac
     let quota = Quota { fetched: Some(1), ..generous_quota(QuotaKind::User, "carol") };
     api.access.set_quota(&broker_context(), quota).await.unwrap();
     assert_eq!(fetch(&carol, TEST_TIMEOUT).await, Some(Ok(1)));
-    assert_eq!(carol.throttle_delay.as_ref().unwrap().take(), Duration::ZERO, "acquired records are not delayed");
+    assert_eq!(
+        carol.throttle_delay.as_ref().unwrap().take(),
+        Duration::ZERO,
+        "acquired records are not delayed"
+    );
     assert_eq!(fetch(&carol, Duration::ZERO).await, None);
     assert_eq!(fetch(&broker_context(), TEST_TIMEOUT).await, Some(Ok(1)));
 }
