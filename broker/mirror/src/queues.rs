@@ -14,7 +14,7 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::{GroupId, PartitionIndex, TopicPartition};
 use wire::pb;
-use wire::topic_name::INTERNAL_PREFIX;
+use wire::topic_name::{DISCARD_DEAD_LETTERS, INTERNAL_PREFIX};
 use wire::topic_pattern::TopicPattern;
 
 use crate::context::{MirrorContext, PartitionStates, call_source, prefix_error, run_all};
@@ -131,6 +131,7 @@ fn settings_from_proto(settings: pb::QueueSettings) -> QueueSettingsUpdate {
         connect_timeout: push.connect_timeout_ms.map(duration),
         probe_every: push.probe_every_ms.map(duration),
     });
+    let discards = settings.dead_letters.as_deref() == Some(DISCARD_DEAD_LETTERS);
     QueueSettingsUpdate {
         topics: settings.topics,
         mode: settings.mode,
@@ -140,7 +141,8 @@ fn settings_from_proto(settings: pb::QueueSettings) -> QueueSettingsUpdate {
         initial_backoff: settings.backoff_first_ms.map(Duration::from_millis),
         max_backoff: settings.backoff_most_ms.map(Duration::from_millis),
         ttl: settings.ttl_ms.map(Duration::from_millis),
-        dead_letters: settings.dead_letters,
+        dead_letters: settings.dead_letters.filter(|_| !discards),
+        discard: discards.then_some(true),
         filter: settings.filter,
         push,
     }

@@ -19,13 +19,15 @@ use wire::ids::TopicId;
 
 use super::MirrorLayer;
 use super::runner_interface::SourceCheck;
-use super::status::MirrorStatus;
+use super::status::{MirrorStatus, MirrorTopicHealth};
 use super::validate::{check_name, normalize_spec, truncate_name};
 use crate::access::audit::pending_entries::AdmittedRequestAudit;
 use crate::{Operation, RequestContext, invalid};
 
 /// How long a request waits for the controller to create the copies, and for their partitions to elect leaders.
 const COPY_CREATION_TIMEOUT: Duration = Duration::from_secs(5);
+/// Interval at which that request checks whether every new copy has had a response from the source.
+const FIRST_FETCH_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Time that is reserved before a request's deadline for collecting the status and responding.
 const RESPONSE_MARGIN: Duration = Duration::from_millis(1_500);
 /// Timeout for the metadata refresh of a status request, which must work without a quorum.
@@ -353,7 +355,14 @@ impl MirrorLayer {
         };
         let until = wait_deadline(deadline).min(Instant::now() + COPY_CREATION_TIMEOUT);
         self.records.wait_for_image(until, is_settled).await;
-        self.describe_latest(id, deadline).await
+        loop {
+            let status = self.describe_latest(id, deadline).await?;
+            let is_known = status.topics.iter().all(|topic| topic.state != MirrorTopicHealth::Unreachable);
+            if is_known || !status.state.is_copying() || Instant::now() >= until {
+                return Ok(status);
+            }
+            tokio::time::sleep(FIRST_FETCH_POLL_INTERVAL).await;
+        }
     }
 }
 

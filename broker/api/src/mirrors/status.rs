@@ -144,9 +144,11 @@ fn topic_status(
     progress: &BTreeMap<TopicIdPartition, &PartitionProgress>,
 ) -> MirrorTopicStatus {
     let problem = partitions.iter().find_map(|id| {
-        let error = match states.contains_key(id) {
-            true => progress.get(id)?.error.as_deref()?,
-            false => "its leader in this cluster does not respond",
+        let error = match (states.contains_key(id), progress.get(id)) {
+            (true, Some(progress)) => progress.error.as_deref()?,
+            // A lag of 0 would suggest that a failover loses nothing.
+            (true, None) => "the source has not responded yet",
+            (false, _) => "its leader in this cluster does not respond",
         };
         Some(format!("partition {}: {error}", id.partition))
     });
