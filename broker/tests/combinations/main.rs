@@ -18,6 +18,7 @@ mod delivery_checks;
 mod mirror_admin;
 mod mirror_checks;
 mod mirror_cluster;
+mod mirror_read_only;
 mod read_checks;
 mod scripted_log;
 

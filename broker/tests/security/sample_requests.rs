@@ -262,6 +262,21 @@ pub async fn call_operation(
         Operation::ClusterTraffic => api.traffic(context).await.map(drop),
         Operation::UpgradeStatus => api.access.upgrade_status(context).map(drop),
         Operation::FinalizeUpgrade => api.access.finalize_upgrade(context, true).await.map(drop),
+        Operation::CreateMirror
+        | Operation::ListMirrors
+        | Operation::MirrorStatus
+        | Operation::UpdateMirror
+        | Operation::PauseMirror
+        | Operation::ResumeMirror
+        | Operation::ResyncMirror
+        | Operation::DeleteMirror
+        | Operation::SwitchoverMirror
+        | Operation::CancelSwitchover
+        | Operation::FailoverMirror
+        | Operation::DescribeMirrorSource
+        | Operation::SealTopics
+        | Operation::UnsealTopics
+        | Operation::ReleaseTopics => call_mirror_operation(api, context, operation).await,
         Operation::EncryptionStatus => api.encryption_status(context).await.map(drop),
         Operation::RotateEncryptionKeys => api.rotate_encryption_keys(context, None).await.map(drop),
         Operation::StartJob => {
@@ -616,6 +631,35 @@ async fn call_security_operation(
             api.access.list_own_permissions(context, ResourceKind::Topic, TOPIC).map(drop)
         }
         _ => api.access.who_am_i(context).map(drop),
+    }
+}
+
+async fn call_mirror_operation(
+    api: &Api,
+    context: &RequestContext,
+    operation: Operation,
+) -> Result<(), ApiError> {
+    let (mirrors, name, topics) = (&api.mirrors, "eu".to_owned(), vec![TOPIC.to_owned()]);
+    let token = api::SealToken { mirror: api::MirrorId(Default::default()), attempt: 1 };
+    match operation {
+        Operation::CreateMirror => mirrors.create_mirror(context, Default::default()).await.map(drop),
+        Operation::ListMirrors => mirrors.list_mirrors(context).await.map(drop),
+        Operation::MirrorStatus => mirrors.mirror_status(context, name).await.map(drop),
+        Operation::UpdateMirror => mirrors.update_mirror(context, Default::default()).await.map(drop),
+        Operation::PauseMirror => mirrors.pause_mirror(context, name).await.map(drop),
+        Operation::ResumeMirror => mirrors.resume_mirror(context, name).await.map(drop),
+        Operation::ResyncMirror => mirrors.resync_mirror(context, name, topics).await.map(drop),
+        Operation::DeleteMirror => mirrors.delete_mirror(context, name, false).await,
+        Operation::SwitchoverMirror => mirrors.switchover_mirror(context, name, false).await.map(drop),
+        Operation::CancelSwitchover => mirrors.cancel_switchover(context, name).await.map(drop),
+        Operation::FailoverMirror => mirrors.failover_mirror(context, name).await.map(drop),
+        Operation::DescribeMirrorSource => mirrors.describe_source(context, topics, true).await.map(drop),
+        Operation::SealTopics => {
+            let request = api::SealTopicsRequest { token, topics: Vec::new(), force: false };
+            mirrors.seal_topics(context, request).await.map(drop)
+        }
+        Operation::UnsealTopics => mirrors.unseal_topics(context, token, Vec::new()).await,
+        _ => mirrors.release_topics(context, topics).await,
     }
 }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use engine::metadata::image::{MetadataImage, Topic};
 use engine::metadata::mirror::{MirrorCommand, MirrorSpec, SealToken, TopicOrigin, TopicRole};
-use engine::security::CLUSTER_RESOURCE;
+use engine::security::{CLUSTER_RESOURCE, WILDCARD};
 use futures::future::BoxFuture;
 use tokio::time::Instant;
 use uuid::Uuid;
@@ -19,6 +19,7 @@ use super::MirrorLayer;
 use super::admin::wait_deadline;
 use super::partition_states::{PartitionCopyState, partitions_of};
 use super::validate::check_patterns;
+use crate::access::auth::authorize::is_allowed_on_any;
 use crate::records::topics::reject_internal_topic;
 use crate::routing::replica_lookup::unknown_topic;
 use crate::{ListScheduledRecordsQuery, Operation, RequestContext, invalid};
@@ -130,6 +131,8 @@ impl MirrorLayer {
         request: SealTopicsRequest,
     ) -> BoxFuture<'_, Result<BTreeMap<TopicId, Vec<Offset>>, ApiError>> {
         let admitted = self.access.admit(context, Operation::SealTopics, &[]);
+        let admitted =
+            admitted.and_then(|audit| self.authorize_any(context, Operation::SealTopics).map(|()| audit));
         let admitted = admitted
             .map(|audit| audit.with_resources(&self.access, topic_names(&self.image(), &request.topics)));
         let context = context.clone();
@@ -189,6 +192,8 @@ impl MirrorLayer {
         mut topics: Vec<TopicId>,
     ) -> BoxFuture<'_, Result<(), ApiError>> {
         let admitted = self.access.admit(context, Operation::UnsealTopics, &[]);
+        let admitted =
+            admitted.and_then(|audit| self.authorize_any(context, Operation::UnsealTopics).map(|()| audit));
         let admitted =
             admitted.map(|audit| audit.with_resources(&self.access, topic_names(&self.image(), &topics)));
         let context = context.clone();
@@ -251,6 +256,15 @@ impl MirrorLayer {
         let until = wait_deadline(deadline).min(Instant::now() + UNSEAL_TIMEOUT);
         drop(self.wait_for_partitions(&self.image(), topics, |state| state.is_current, until).await);
         Ok(())
+    }
+
+    /// Rejects a caller who may not use the operation on any topic, before the request reveals which ids exist.
+    fn authorize_any(&self, context: &RequestContext, operation: Operation) -> Result<(), ApiError> {
+        if is_allowed_on_any(&self.access.security(), context, (operation.permission(), operation.resource()))
+        {
+            return Ok(());
+        }
+        self.access.authorize(context, operation, WILDCARD)
     }
 
     /// Authorizes an operation on topics that the request identifies by id, and returns their names.

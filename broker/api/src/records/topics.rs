@@ -548,26 +548,16 @@ impl RecordsLayer {
                 if self.drop_unsupported_settings(&mut set, deadline).await? {
                     warnings.push(COMPACTION_IGNORED_WARNING.to_owned());
                 }
-                let change = ChangeTopic {
-                    id,
-                    set,
-                    reset,
-                    attributes: TopicAttributesChange {
-                        labels: request.labels,
-                        protected: request.protected,
-                    },
-                };
+                let attributes =
+                    TopicAttributesChange { labels: request.labels, protected: request.protected };
+                let change = ChangeTopic { id, set, reset, attributes };
                 labels_and_protection::validate_change(&change)?;
+                let image = self.access.deps().metadata.image();
                 if !is_broker {
-                    check_update_allowed(
-                        &self.access.deps().metadata.image(),
-                        &before,
-                        &change,
-                        request.partitions,
-                    )?;
+                    check_update_allowed(&image, &before, &change, request.partitions)?;
                 }
                 settings_stored_in_labels::check_changed_compaction_lags(&before, &change)?;
-                reject_dlq_compaction(&self.access.deps().metadata.image(), &before, &change)?;
+                reject_dlq_compaction(&image, &before, &change)?;
                 if !change.attributes.is_empty() {
                     self.access
                         .require_feature_level(

@@ -367,6 +367,8 @@ fn assert_partition_invariants(partition: &Partition) {
     );
 }
 
+#[cfg(test)]
+mod mirror_tests;
 #[cfg(any(test, feature = "testing"))]
 pub mod test_fixture;
 #[cfg(test)]

@@ -489,6 +489,26 @@ mod tests {
     }
 
     #[test]
+    fn mirror_commands_match_golden_bytes() {
+        let command = Command::SetWriteMode { time_ms: 1, mode: WriteMode::Mirroring, generation: 258 };
+        let mut golden = vec![1, 11, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0];
+        golden.extend([9, 0, 0, 0, 2, 2, 1, 0, 0, 0, 0, 0, 0]);
+        assert_eq!(command.encode().as_ref(), golden);
+        assert_eq!(Command::decode(&Bytes::from(golden.clone())), Ok(command));
+        golden[20] = 3;
+        assert_eq!(Command::decode(&Bytes::from(golden)), Err(CommandDecodeError::Malformed));
+
+        let (offset, log_start, batches) = (Offset(4), Offset(5), vec![Bytes::from_static(b"ab")]);
+        let command = Command::Copy { time_ms: 1, generation: 3, offset, log_start, batches };
+        let mut golden = vec![1, 12, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0, 2, 0, 0, 0, 24, 0, 0, 0];
+        golden.extend([3, 0, 0, 0, 0, 0, 0, 0, 4, 0, 0, 0, 0, 0, 0, 0, 5, 0, 0, 0, 0, 0, 0, 0]);
+        assert_eq!(golden.len(), COPY_HEADER_LEN);
+        golden.extend([2, 0, 0, 0, b'a', b'b']);
+        assert_eq!(command.encode().as_ref(), golden);
+        assert_eq!(Command::decode(&Bytes::from(golden)), Ok(command));
+    }
+
+    #[test]
     fn keep_idle_producers_flag_is_valid_only_on_append() {
         let command =
             Command::Append { time_ms: 1, idle_policy: IdleProducerAction::Keep, batches: Vec::new() };

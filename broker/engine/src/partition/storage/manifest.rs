@@ -318,6 +318,26 @@ mod tests {
     }
 
     #[test]
+    fn write_mode_is_encoded_before_log_state() {
+        let (mut example, plain) = (example(), example().encode());
+        example.write_mode = WriteModeState {
+            mode: crate::partition::WriteMode::Sealed,
+            has_copied: true,
+            generation: 2,
+            copied_end: Offset(3),
+            lost_records: 4,
+        };
+        let bytes = example.encode();
+        let before = plain.len() - example.state.encode().len();
+        // The append times, ack states, compaction state and transaction state are all empty.
+        let golden =
+            [&[0; 60][..], &[1, 1], &[2, 0, 0, 0, 0, 0, 0, 0, 3, 0, 0, 0, 0, 0, 0, 0, 4], &[0; 7]].concat();
+        assert_eq!((bytes[0], &bytes[before..before + golden.len()]), (6, &golden[..]));
+        assert_eq!(ReplicaStateManifest::decode(&bytes).unwrap().write_mode, example.write_mode);
+        assert!((0..bytes.len()).all(|len| ReplicaStateManifest::decode(&bytes[..len]).is_err()));
+    }
+
+    #[test]
     fn append_times_are_encoded_only_in_snapshot_offers() {
         let (example, times) =
             (example(), AppendTimesBySegment::from([(0, AppendTimeRange { first_ms: 258, last_ms: 3 })]));

@@ -11,6 +11,7 @@ mod snapshot_faults;
 mod stale_data_dir;
 mod stale_read_index_responses;
 mod transaction_model_check;
+mod write_mode;
 
 use std::path::PathBuf;
 use std::sync::Arc;

@@ -1,0 +1,155 @@
+//! Goal: the two sides of a switchover are never both writable, and no mirror command discards data.
+
+use uuid::Uuid;
+use wire::ids::{GroupId, ProducerId, TopicId};
+
+use super::test_fixture::{MetadataFixture, new_topic};
+use crate::group::Subscription;
+use crate::metadata::command::{Command, SerializedQueue};
+use crate::metadata::mirror::{
+    Mirror, MirrorChange, MirrorCommand, MirrorId, MirrorSpec, MirrorState, NewCopy, SealToken, TopicOrigin,
+    TopicRole,
+};
+use crate::queue::{QueueDefinition, QueueId, QueueSettings};
+
+const MIRROR: MirrorId = MirrorId(Uuid::from_u128(9));
+const ORDERS: TopicId = TopicId(Uuid::from_u128(1));
+
+fn command(command: MirrorCommand) -> Command {
+    Command::Mirror { command, time_ms: 5 }
+}
+
+fn change(change: MirrorChange) -> Command {
+    command(MirrorCommand::Change(MIRROR, change))
+}
+
+fn add_copy(id: u128, factor: u32, replace: bool) -> Command {
+    let (topic, origin) = (new_topic(id, "orders", 1, factor), TopicOrigin::default());
+    change(MirrorChange::AddTopic(Box::new(NewCopy {
+        topic,
+        tagged_fields: Default::default(),
+        origin,
+        replace,
+    })))
+}
+
+fn stop() -> Command {
+    change(MirrorChange::StopTopic { name: "orders".into(), local: Some(ORDERS), reason: "diverged".into() })
+}
+
+fn target() -> MetadataFixture {
+    let mut cluster = MetadataFixture::with_brokers(1);
+    let spec = MirrorSpec { topics: vec!["orders".into()], schemas: true, ..MirrorSpec::default() };
+    let mirror = Box::new(Mirror::new(MIRROR, "m".into(), spec, "source".into(), 0));
+    cluster.apply_ok(command(MirrorCommand::Create { mirror, failback: Vec::new() }));
+    cluster.apply_ok(add_copy(1, 1, false));
+    cluster
+}
+
+fn role(cluster: &MetadataFixture) -> TopicRole {
+    cluster.state.image().mirrors.role(ORDERS)
+}
+
+fn begin_switchover(cluster: &mut MetadataFixture) -> u64 {
+    cluster.apply_ok(change(MirrorChange::BeginSwitchover { force: false }));
+    let state = cluster.state.image().mirrors.by_id(MIRROR).unwrap().state;
+    let MirrorState::Switching { attempt, .. } = state else { panic!("{state:?}") };
+    attempt
+}
+
+#[test]
+fn switchover_attempt_is_either_cancelled_or_promoted() {
+    let mut cluster = target();
+    let cancel = |attempt| change(MirrorChange::CancelSwitchover { attempt, reason: String::new() });
+    let promote =
+        |attempt, topics: &[TopicId]| change(MirrorChange::Promote { attempt, topics: topics.to_vec() });
+    let first = begin_switchover(&mut cluster);
+    cluster.apply_ok(cancel(first));
+    assert_eq!(cluster.state.image().mirrors.by_id(MIRROR).unwrap().pending_unseal, Some(first));
+    cluster.apply_err(promote(first, &[ORDERS]));
+    let second = begin_switchover(&mut cluster);
+    cluster.apply_ok(cancel(first));
+    cluster.apply_err(promote(first, &[ORDERS]));
+    cluster.apply_err(promote(second, &[]));
+    cluster.apply_err(change(MirrorChange::Delete { delete_topics: true }));
+    assert_eq!(role(&cluster), TopicRole::Copy);
+    cluster.apply_ok(promote(second, &[ORDERS]));
+    cluster.apply_err(cancel(second));
+    assert_eq!(role(&cluster), TopicRole::Writable);
+    assert_eq!(cluster.state.image().mirrors.by_id(MIRROR).unwrap().pending_unseal, None);
+}
+
+#[test]
+fn delayed_seal_and_unseal_requests_have_no_effect() {
+    let mut cluster = MetadataFixture::with_brokers(1);
+    cluster.apply_ok(Command::CreateTopic(new_topic(1, "orders", 1, 1)));
+    let (id, name) = (QueueId(Uuid::nil()), GroupId("work".into()));
+    let topics = Subscription { topics: ["orders".to_owned()].into(), ..Subscription::default() };
+    let settings = QueueSettings { topics, ..QueueSettings::default() };
+    let queue = QueueDefinition { id, name: name.clone(), version: 1, created_ms: 0, settings };
+    cluster.apply_ok(Command::PutQueue(SerializedQueue::new(&queue).unwrap()));
+    let state = |cluster: &MetadataFixture| {
+        (role(cluster), cluster.state.image().queues.get(&name).unwrap().settings.paused.is_some())
+    };
+    let seal = |mirror, attempt| command(MirrorCommand::Seal(SealToken { mirror, attempt }, vec![ORDERS]));
+    let unseal =
+        |mirror, attempt| command(MirrorCommand::Unseal(SealToken { mirror, attempt }, vec![ORDERS]));
+    let other = MirrorId(Uuid::nil());
+
+    cluster.apply_ok(unseal(MIRROR, 1));
+    cluster.apply_err(seal(MIRROR, 1));
+    cluster.apply_ok(seal(MIRROR, 2));
+    cluster.apply_ok(unseal(MIRROR, 1));
+    cluster.apply_ok(unseal(other, 7));
+    cluster.apply_err(seal(other, 8));
+    cluster.apply_err(Command::DeleteTopic { id: ORDERS, time_ms: 6 });
+    cluster.apply_err(Command::AddPartitions { id: ORDERS, total: 2 });
+    assert_eq!(state(&cluster), (TopicRole::Sealed, true));
+    cluster.apply_ok(unseal(MIRROR, 3));
+    assert_eq!(state(&cluster), (TopicRole::Writable, false));
+}
+
+#[test]
+fn resync_renames_the_old_copy_or_changes_nothing() {
+    let mut cluster = target();
+    cluster.apply_err(add_copy(2, 1, true));
+    begin_switchover(&mut cluster);
+    cluster.apply_ok(stop());
+    cluster.apply_err(change(MirrorChange::BeginSwitchover { force: true }));
+    cluster.apply_ok(change(MirrorChange::Resync(vec!["orders".into()])));
+    cluster.apply_err(add_copy(2, 3, true));
+    cluster.apply_ok(add_copy(2, 1, true));
+    cluster.apply_ok(add_copy(2, 1, true));
+    cluster.apply_ok(stop());
+    begin_switchover(&mut cluster);
+    let image = cluster.state.image();
+    assert_eq!(image.topic("orders.diverged-19700101T0000").unwrap().id, ORDERS);
+    assert_eq!(role(&cluster), TopicRole::Detached);
+    assert_eq!(image.mirrors.role(image.topic("orders").unwrap().id), TopicRole::Copy);
+}
+
+#[test]
+fn topic_that_leaves_its_mirror_stays_read_only_until_it_is_released() {
+    let mut cluster = target();
+    let release = || command(MirrorCommand::Release(vec![ORDERS]));
+    cluster.apply_err(release());
+    cluster.apply_err(change(MirrorChange::Delete { delete_topics: false }));
+    cluster.apply_ok(change(MirrorChange::Update(Box::default())));
+    cluster.apply_ok(change(MirrorChange::Delete { delete_topics: true }));
+    assert!(cluster.state.image().topic("orders").is_some());
+    assert_eq!(role(&cluster), TopicRole::Detached);
+    cluster.apply_ok(release());
+    assert_eq!(role(&cluster), TopicRole::Writable);
+}
+
+#[test]
+fn failover_leaves_room_for_the_ids_of_the_source() {
+    let mut cluster = target();
+    assert!(cluster.state.image().mirrors.check_schemas_writable().is_err());
+    cluster.apply_ok(change(MirrorChange::Failover));
+    cluster.apply_ok(change(MirrorChange::Failover));
+    let image = cluster.state.image();
+    assert_eq!((image.schemas.last_id(), image.mirrors.check_schemas_writable()), (10_000, Ok(())));
+    assert!(image.mirrors.is_foreign_producer(ProducerId(1)));
+    assert!(!image.mirrors.is_foreign_producer(image.next_producer));
+}
