@@ -258,6 +258,12 @@ async fn mirror_reports_lost_records_and_stops_topics_that_it_cannot_continue() 
     source.write("expired", "cde").await;
     let partition = TopicPartition { topic: "expired".to_owned(), partition: PartitionIndex(0) };
     source.api().records.delete_records(&context(), partition, Some(Offset(5))).await.unwrap();
+    // The mirror has never seen the partition that loses this record.
+    let grow = api::UpdateTopicRequest { name: "expired".to_owned(), partitions: 2, ..Default::default() };
+    source.api().records.update_topic(&context(), grow).await.unwrap();
+    source.send("POST messages", json!({ "topic": "expired", "partition": 1, "value": "f" })).await;
+    let added = TopicPartition { topic: "expired".to_owned(), partition: PartitionIndex(1) };
+    source.api().records.delete_records(&context(), added, None).await.unwrap();
     for topic in ["deleted", "recreated"] {
         source.send(&format!("DELETE topics/{topic}"), json!({})).await;
     }
@@ -273,7 +279,7 @@ async fn mirror_reports_lost_records_and_stops_topics_that_it_cannot_continue() 
     target.resume().await;
 
     target.expect_values("expired", 5, "e").await;
-    target.wait_for_topic("expired", |topic| topic.lost_records == 3).await;
+    target.wait_for_topic("expired", |topic| topic.lost_records == 4).await;
     for (topic, reason) in [("deleted", "deleted"), ("recreated", "recreated"), ("table", "tombstones")] {
         target.expect_stopped(topic, reason).await;
         target.expect_values(topic, 0, "ab").await;

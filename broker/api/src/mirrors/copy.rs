@@ -56,6 +56,11 @@ impl MirrorLayer {
             let local = replica.write_mode_status();
             let mut end = chunk.offset;
             if start > end {
+                let initial = image.mirrors.topic(topic.id).map_or(0, |state| state.initial_partitions);
+                if !local.state.has_copied && partition.partition.0 >= initial {
+                    // After an empty copy, the partition counts the skipped offsets as lost.
+                    replica.append_copy(end, Vec::new(), end, deadline).await?;
+                }
                 end = replica.append_copy(end, Vec::new(), start, deadline).await?;
             }
             // Without batches, a log start offset beyond the end would skip offsets.

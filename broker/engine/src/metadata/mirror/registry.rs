@@ -36,6 +36,9 @@ pub struct TopicMirrorState {
     pub origin: Option<TopicOrigin>,
     /// The switchover that holds the seal or, if the topic is writable, that was released last.
     pub seal: Option<SealToken>,
+    /// The partition count with which the copy was created. Records that these partitions lost before their first
+    /// fetch may predate the mirror. In all other partitions, they count as lost.
+    pub initial_partitions: u32,
 }
 
 /// Determines who may write to a topic.

@@ -177,7 +177,8 @@ impl MetadataState {
             state.create_topic(topic, TopicAttributes::from_fields(tagged_fields.clone()))
         })?;
         self.set_role(topic.id, TopicRole::Copy);
-        self.image.mirrors.topic_mut(topic.id).origin = Some(origin.clone());
+        let state = self.image.mirrors.topic_mut(topic.id);
+        (state.origin, state.initial_partitions) = (Some(origin.clone()), topic.partitions);
         put_topic(mirror, &topic.name, Some(topic.id), MirrorTopicState::Copying)
     }
 
