@@ -91,9 +91,11 @@ impl KafkaClients {
             return self.call_java(&format!("read {topic} {per_partition}"));
         }
         // The format prints one byte per record. kcat waits for its last long poll before it exits, so the
-        // poll is kept short.
+        // poll is kept short. librdkafka stops fetching for a second when its queue is full, so the
+        // queue is made large enough for the whole read.
         let options = format!(
-            "-C -q -o -{per_partition} -c {} -f . -X fetch.wait.max.ms=10",
+            "-C -q -o -{per_partition} -c {} -f . -X fetch.wait.max.ms=10 \
+             -X queued.min.messages=1000000 -X queued.max.messages.kbytes=1000000",
             per_partition * PARTITIONS
         );
         Ok(self.run_kcat(topic, &options, None)?.len() as u64)

@@ -28,8 +28,11 @@ const MAX_WARMUP_ROUNDS: usize = 6;
 /// Records per write for each second of `--secs`.
 const LARGE_WRITE_RECORDS: u64 = 60_000;
 const SMALL_WRITE_RECORDS: u64 = 10_000;
-/// Reading is much faster than writing, so the same records are read this many times.
-const READ_PASSES: u64 = 3;
+/// The same records are read this many times, and the median counts. A read is short, and librdkafka
+/// sometimes pauses for up to a second before it connects or fetches.
+const READ_PASSES: usize = 3;
+/// Limits a read to data that both systems still have in the page cache.
+const MAX_READ_RECORDS_PER_PARTITION: u64 = 30_000;
 /// The default `batch.size` of librdkafka and of the Java client.
 const LARGE_BATCH_BYTES: u32 = 1_000_000;
 const SMALL_BATCH_BYTES: u32 = 16 << 10;
@@ -217,15 +220,18 @@ impl Testbed {
     fn read(&mut self, client: KafkaClient) -> Result<[f64; 2]> {
         // Keys do not spread exactly evenly, but every partition has received 90% of its share.
         let written = 2 * LARGE_WRITE_RECORDS * self.options.duration.as_secs();
-        let (topic, per_partition) = (self.topic("large"), written / PARTITIONS * 9 / 10);
-        let expected = per_partition * PARTITIONS;
-        self.time(READ_PASSES * expected, |clients| {
-            for _ in 0..READ_PASSES {
+        let per_partition = (written / PARTITIONS * 9 / 10).min(MAX_READ_RECORDS_PER_PARTITION);
+        let (topic, expected) = (self.topic("large"), per_partition * PARTITIONS);
+        let mut passes = [[0.0; 2]; READ_PASSES];
+        for pass in &mut passes {
+            *pass = self.time(expected, |clients| {
                 let received = clients.read(client, &topic, per_partition)?;
                 ensure!(received == expected, "read {received} records instead of {expected}");
-            }
-            Ok(())
-        })
+                Ok(())
+            })?;
+        }
+        passes.sort_by(|[left, _], [right, _]| f64::total_cmp(left, right));
+        Ok(passes[READ_PASSES / 2])
     }
 
     /// Returns the throughput of `transfer` in MB/s, and the brokers' CPU seconds per GB.
