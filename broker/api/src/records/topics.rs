@@ -631,7 +631,9 @@ impl RecordsLayer {
     ) -> Option<T> {
         let mut images = self.access.deps().metadata.watch_topology();
         loop {
-            let found = check(&images.borrow_and_update());
+            images.mark_unchanged();
+            // The main image is published first, so only it is sure to include the caller's own proposal.
+            let found = check(&self.access.deps().metadata.image());
             if found.is_some() {
                 return found;
             }
