@@ -10,7 +10,7 @@ use futures::future::{AbortHandle, abortable, join};
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _};
 use tokio::sync::OwnedSemaphorePermit;
-use tokio::time::{MissedTickBehavior, interval, sleep};
+use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::{Offset, TopicIdPartition};
@@ -22,7 +22,8 @@ use crate::progress::LagTracker;
 use crate::source::{FetchPosition, FetchedPartition};
 use crate::tail_check::{check_source_end, compare_tail};
 
-const RETRY_BACKOFF: Duration = Duration::from_millis(250);
+const MIN_RETRY_BACKOFF: Duration = Duration::from_millis(100);
+const MAX_RETRY_BACKOFF: Duration = Duration::from_secs(2);
 /// Interval at which a paused mirror reads the source's end offsets, to keep its lag current.
 const PAUSED_POLL_INTERVAL: Duration = Duration::from_secs(1);
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(60);
@@ -91,7 +92,9 @@ impl<'a> PartitionCopier<'a> {
     }
 
     async fn run(self) {
+        let mut backoff = MIN_RETRY_BACKOFF;
         loop {
+            let started = Instant::now();
             let is_paused = self.context.mirror().is_ok_and(|mirror| mirror.state == MirrorState::Paused);
             let Err(error) = if is_paused { self.watch_lag().await } else { self.copy().await };
             let text = match &error {
@@ -106,7 +109,11 @@ impl<'a> PartitionCopier<'a> {
                 // If the stop is not stored, the next attempt detects the problem again.
                 let _ = self.context.stop_topic(&self.topic.local.name, Some(self.id.topic), reason).await;
             }
-            sleep(RETRY_BACKOFF).await;
+            if started.elapsed() > MAX_RETRY_BACKOFF {
+                backoff = MIN_RETRY_BACKOFF;
+            }
+            sleep(backoff).await;
+            backoff = MAX_RETRY_BACKOFF.min(backoff * 2);
         }
     }
 

@@ -1,6 +1,9 @@
 //! [`FetchQueue`], through which partitions submit their fetches to the fetcher.
 
+use std::time::Duration;
+
 use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
+use tokio::time::sleep;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
@@ -36,12 +39,20 @@ impl FetchQueue {
         (Self(sender), receiver)
     }
 
-    /// Fetches one partition from its leader in the source. Makes a single attempt.
+    /// Fetches one partition from its leader in the source. Retries only if the source throttles the mirror.
     pub(crate) async fn fetch(&self, kind: FetchKind, position: FetchPosition) -> FetchResponse {
-        let (response, receiver) = oneshot::channel();
-        // If the fetcher has stopped, the request is dropped and the receiver fails.
-        let _ = self.0.send(QueuedFetch { kind, position, response }).await;
-        let unanswered = || ApiError::new(ErrorCode::Unavailable, "the source omitted the partition");
-        receiver.await.unwrap_or_else(|_| Err(unanswered()))
+        loop {
+            let (response, receiver) = oneshot::channel();
+            // If the fetcher has stopped, the request is dropped and the receiver fails.
+            let _ = self.0.send(QueuedFetch { kind, position: position.clone(), response }).await;
+            let unanswered = || ApiError::new(ErrorCode::Unavailable, "the source omitted the partition");
+            let backoff_ms = match receiver.await.unwrap_or_else(|_| Err(unanswered())) {
+                Err(error) if error.code == ErrorCode::QuotaExceeded => {
+                    error.retry_after_ms.clamp(10, 10_000)
+                }
+                response => return response,
+            };
+            sleep(Duration::from_millis(backoff_ms.into())).await;
+        }
     }
 }

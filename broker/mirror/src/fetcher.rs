@@ -145,7 +145,7 @@ async fn send_request(
         Ok(results) => results,
         Err(error) => {
             // Only an error of a single partition can stop a topic, so this one is reported as transient.
-            let error = not_ready(error.message).reason(error.reason);
+            let error = if error.retriable() { error } else { not_ready(error.message).reason(error.reason) };
             for fetch in fetches {
                 let _ = fetch.response.send(Err(error.clone()));
             }

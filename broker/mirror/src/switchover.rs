@@ -109,9 +109,9 @@ impl Switchover<'_> {
         for partition in states.0.keys() {
             local_ends.insert(partition.clone(), states.get(partition)?.end.0);
         }
-        let ends =
-            if self.context.source.altair.is_some() { ends } else { self.read_source_ends(&topics).await? };
-        if local_ends != ends {
+        let is_source_unchanged =
+            self.context.source.altair.is_some() || self.read_source_ends(&topics).await? == ends;
+        if local_ends != ends || !is_source_unchanged {
             return Err(not_ready("the source changed during the switchover"));
         }
         self.report("promoting the copies");

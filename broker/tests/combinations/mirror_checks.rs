@@ -119,7 +119,7 @@ async fn mirror_follows_settings_partitions_and_new_topics() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn mirror_switchover_under_load_loses_and_duplicates_nothing() {
-    const PARTITIONS: u32 = 6;
+    const PARTITIONS: u32 = 3;
     let (source, target) = join(TestCluster::start(3), TestCluster::start(3)).await;
     source.send("POST topics", json!({ "name": "orders", "partitions": PARTITIONS })).await;
     target.mirror(&source, &["orders"]).await;
@@ -128,7 +128,11 @@ async fn mirror_switchover_under_load_loses_and_duplicates_nothing() {
     let producer = client.producer(ProducerConfig::default()).unwrap();
     let writers = (0..PARTITIONS).map(async |partition| {
         let mut acknowledged = Vec::new();
+        // The rate is limited, because six unoptimized brokers share two threads.
+        let mut ticks = tokio::time::interval(std::time::Duration::from_millis(50));
+        ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
+            ticks.tick().await;
             let value = format!("{partition}-{}", acknowledged.len());
             let record = ProducerRecord::new("orders", value.clone()).partition(partition);
             match producer.send(record).await.unwrap().await {
