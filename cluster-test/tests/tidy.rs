@@ -60,7 +60,7 @@ const ALLOWED_CRATE_DEPS: &[(&str, &str, &[&str])] = &[
     ("http-server", "broker/http", &["api", "engine", "schema-formats", "settings", "diagnostics", "wire"]),
     ("kafka-server", "broker/kafka", &["api", "engine", "mirror", "settings", "wire"]),
     ("push", "broker/push", &["api", "engine", "settings", "wire"]),
-    ("mirror", "broker/mirror", &["api", "client", "engine", "wire"]),
+    ("mirror", "broker/mirror", &["api", "client", "disk", "engine", "wire"]),
     ("text-frontend", "broker/examples/text-frontend", &["api", "engine", "wire"]),
     ("local-cluster", "broker/local", &["client", "wire"]),
     (

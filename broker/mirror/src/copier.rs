@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use api::{CopiedChunk, CopyCheckpoint, MirrorChange, MirrorState, PartitionCopyState};
 use bytes::Bytes;
+use disk::mutant::{self, Mutant};
 use futures::future::{AbortHandle, abortable, join};
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _};
@@ -271,6 +272,9 @@ fn batches_from(batches: Bytes, offset: u64) -> Result<Vec<Bytes>, RecordError> 
         } else if let Some(rest) = retain_records(&batch, |record| record.0 >= offset)? {
             kept.extend(dense(&rest)?);
         }
+    }
+    if mutant::is_active(Mutant::CopiedBatchDropped) && kept.len() > 1 {
+        kept.remove(0);
     }
     Ok(kept)
 }

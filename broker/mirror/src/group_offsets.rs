@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use api::{KafkaCommitRequest, PartitionCommit};
+use disk::mutant::{self, Mutant};
 use engine::metadata::image::MetadataImage;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
@@ -51,6 +52,7 @@ async fn copy_group(
     let (mut offsets, mut current, mut unavailable) = (Vec::new(), BTreeMap::new(), Ok(()));
     for SourceGroupOffset { partition, offset, metadata } in &group.offsets {
         let offset = match states.get(partition) {
+            Ok(_) if mutant::is_active(Mutant::CopiedOffsetUnclamped) => Offset(*offset),
             Ok(state) => state.end.min(Offset(*offset)),
             Err(error) => {
                 unavailable = Err(error);

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use api::{MirrorChange, MirrorTopicState};
 use client::ClientError;
+use disk::mutant::{self, Mutant};
 use futures::future::{try_join_all, try_join4};
 use futures::{FutureExt as _, TryFutureExt as _};
 use tokio::time::{Instant, sleep};
@@ -115,6 +116,9 @@ impl Switchover<'_> {
             return Err(not_ready("the source changed during the switchover"));
         }
         self.report("promoting the copies");
+        if mutant::is_active(Mutant::UnsealedAtPromotion) {
+            cancel_seal(self.context, self.attempt).boxed().await?;
+        }
         let topics = topics.iter().map(|topic| topic.local.id).collect();
         self.context.apply(MirrorChange::Promote { attempt: self.attempt, topics }).await
     }
@@ -153,7 +157,7 @@ impl Switchover<'_> {
     ) -> Result<PartitionStates, ApiError> {
         let context = self.context;
         let states = context.partition_states(topics).await;
-        if topics.is_empty() {
+        if topics.is_empty() || mutant::is_active(Mutant::LastOffsetsNotCopied) {
             return schemas::sync(context).boxed().await.map(|()| states);
         }
         let names: Vec<String> = topics.iter().map(|topic| topic.local.name.clone()).collect();

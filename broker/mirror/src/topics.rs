@@ -7,6 +7,7 @@ use api::{
     CreateTopicRequest, Mirror, MirrorChange, MirrorTopic, MirrorTopicState, TopicDescription, TopicOrigin,
     UpdateTopicRequest,
 };
+use disk::mutant::{self, Mutant};
 use engine::metadata::topic::config::{RESTORING, TopicConfig, parse_setting};
 use futures::FutureExt as _;
 use wire::api_error::ApiError;
@@ -180,6 +181,9 @@ impl ListedTopic<'_> {
                 .all(|(id, state)| state.is_final && info.copied_ends.contains_key(&id.partition.0));
         if !is_known {
             return Err(not_ready("the end offsets of its partitions are not known yet"));
+        }
+        if mutant::is_active(Mutant::DivergedTopicAdopted) {
+            return Ok(true);
         }
         Ok(states.iter().all(|(id, state)| info.copied_ends.get(&id.partition.0) == Some(&state.end.0)))
     }

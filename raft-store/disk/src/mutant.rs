@@ -127,6 +127,18 @@ pub enum Mutant {
     AppendAtUnconditional,
     /// The retry of a conditional write that was applied is evaluated against its own record.
     RetryFailsCondition,
+    /// A mirror replaces one of several fetched batches with a gap.
+    CopiedBatchDropped,
+    /// A mirror copies a group offset that is beyond the end of the copy.
+    CopiedOffsetUnclamped,
+    /// A switchover does not copy the group offsets.
+    LastOffsetsNotCopied,
+    /// A switchover releases the seal of the source although it promotes the copies.
+    UnsealedAtPromotion,
+    /// A failback continues a topic in place although it has records that the source lacks.
+    DivergedTopicAdopted,
+    /// Records that retention removed before a mirror copied them are not counted.
+    LostRecordsUncounted,
     /// Consumers receive records of aborted transactions.
     AbortedSeen,
     /// Consumers receive records of transactions that are still open.
@@ -497,6 +509,42 @@ pub const ALL: &[MutantInfo] = &[
         "retry-fails-condition",
         "the retry of an applied conditional write is reported as a failed condition",
         "C16 unknown outcome reported as definite",
+    ),
+    mutant_info(
+        Mutant::CopiedBatchDropped,
+        "copied-batch-dropped",
+        "a mirror replaces one of several fetched batches with a gap",
+        "mirrors: an offset holds the same record in both clusters",
+    ),
+    mutant_info(
+        Mutant::CopiedOffsetUnclamped,
+        "copied-offset-unclamped",
+        "a mirror copies a group offset that is beyond the end of the copy",
+        "mirrors: no group offset exceeds the log end",
+    ),
+    mutant_info(
+        Mutant::LastOffsetsNotCopied,
+        "last-offsets-not-copied",
+        "a switchover does not copy the group offsets",
+        "mirrors: consumers resume at their last commit",
+    ),
+    mutant_info(
+        Mutant::UnsealedAtPromotion,
+        "unsealed-at-promotion",
+        "a switchover releases the seal of the source although it promotes the copies",
+        "mirrors: at most one cluster accepts writes",
+    ),
+    mutant_info(
+        Mutant::DivergedTopicAdopted,
+        "diverged-topic-adopted",
+        "a failback continues a topic in place although it has records that the source lacks",
+        "mirrors: an offset holds the same record in both clusters",
+    ),
+    mutant_info(
+        Mutant::LostRecordsUncounted,
+        "lost-records-uncounted",
+        "records that retention removed before a mirror copied them are not counted",
+        "mirrors: no silent gap",
     ),
     mutant_info(
         Mutant::AbortedSeen,

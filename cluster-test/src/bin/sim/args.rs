@@ -58,7 +58,7 @@ pub(crate) struct Args {
     #[arg(long)]
     pub(crate) encryption: bool,
     /// Runs two clusters of three brokers with a mirror between them, and switches over and back. `--secs` is the
-    /// time in which the mirror runs under random faults.
+    /// time in which the mirror runs under random faults. Below 10, the clients send a fifth of the load.
     #[arg(long, conflicts_with_all = ["with", "queues", "nodes"])]
     pub(crate) mirror: bool,
     /// Runs one seed in this process and prints its report; used for child processes.

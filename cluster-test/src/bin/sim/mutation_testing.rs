@@ -109,6 +109,19 @@ const fn requires_encryption(mutant: Mutant) -> bool {
     matches!(mutant, Mutant::LastBlockPlain | Mutant::KeyUsedBeforeSync | Mutant::WalBeforeKeyCheck)
 }
 
+/// Returns true for mutants that only a run with a mirror can expose.
+const fn requires_mirror(mutant: Mutant) -> bool {
+    matches!(
+        mutant,
+        Mutant::CopiedBatchDropped
+            | Mutant::CopiedOffsetUnclamped
+            | Mutant::LastOffsetsNotCopied
+            | Mutant::UnsealedAtPromotion
+            | Mutant::DivergedTopicAdopted
+            | Mutant::LostRecordsUncounted
+    )
+}
+
 /// Tests the given mutants and prints a result table. Returns true if all of them were detected.
 pub(crate) fn run(args: &Args, mutants: &[&'static MutantInfo]) -> Result<bool> {
     let results = Mutex::new(Vec::new());
@@ -139,6 +152,9 @@ fn test_mutant(args: &Args, mutant: &'static MutantInfo) -> MutantResult {
     let mut baseline_args = vec!["--with".to_owned(), format_fault_kinds(&required_faults(mutant.mutant))];
     baseline_args.extend(requires_queue(mutant.mutant).then(|| "--queues".to_owned()));
     baseline_args.extend(requires_encryption(mutant.mutant).then(|| "--encryption".to_owned()));
+    if args.mirror || requires_mirror(mutant.mutant) {
+        baseline_args = vec!["--mirror".to_owned()];
+    }
     let mutant_args = [&baseline_args[..], &["--mutant".to_owned(), mutant.name.to_owned()]].concat();
     let mut seeds_tried = 0;
     for seed in 0..args.max_seeds {

@@ -18,6 +18,9 @@ pub(super) const EXPIRING_TOPIC: &str = "expiring";
 /// The consumer group that must resume exactly at its last commit after a switchover.
 pub(super) const RESUMING_GROUP: &str = "resuming";
 
+/// Shorter runs have a fifth of the load, so that an unoptimized build can run them.
+const FULL_LOAD_DURATION: Duration = Duration::from_secs(10);
+
 /// The events that lead to the promotion of the standby cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum MirrorScenario {
@@ -121,6 +124,8 @@ pub(super) struct MirrorPlan {
     pub(super) link_delay: Duration,
     /// Duration of each of the two periods in which the mirror runs under random faults.
     pub(super) mirroring_duration: Duration,
+    /// Multiplies the intervals between the requests of each client.
+    pub(super) interval_factor: u64,
     /// The mirrored topics with their partition counts.
     pub(super) topics: Vec<(&'static str, u32)>,
 }
@@ -147,6 +152,7 @@ impl MirrorPlan {
             required_fault: config.random_faults.then_some((steps[step], fault)),
             link_delay: Duration::from_millis(pick(&random, &[1, 10, 50, 150])),
             mirroring_duration: config.duration / 2,
+            interval_factor: if config.duration < FULL_LOAD_DURATION { 5 } else { 1 },
             topics,
         }
     }

@@ -35,7 +35,7 @@ const DELIVERY_TIMEOUT_MS: u32 = 4_000;
 const COMPACTED_KEYS: [u8; 5] = *b"abcde";
 const DEFAULT_KEY: u8 = b'k';
 /// Value size in the expiring topic. Retention deletes only full segments.
-const EXPIRING_VALUE_BYTES: u32 = 4_000;
+const EXPIRING_VALUE_BYTES: u32 = 10_000;
 
 /// Returns the cluster that a worker of the history writes to.
 pub(super) fn cluster_of_worker(worker: u32) -> SimCluster {
@@ -71,7 +71,7 @@ impl ClusterClients {
                 compression: pick(&random, &[Compression::None, Compression::Lz4]),
                 ..producer_config.clone()
             },
-            interval: Duration::from_millis(pick(&random, &[20, 50])),
+            interval: Duration::from_millis(pick(&random, &[20, 50]) * context.plan.interval_factor),
             value_bytes: pick(&random, &[16, 400, 2_000]),
             restart_after,
             ..WriterSpec::default()
@@ -112,9 +112,9 @@ impl ClusterClients {
             workload.run(self.context.stop.clone()),
             self.repeat(100, write_compacted),
             self.repeat(60, write_expiring),
-            self.repeat(4_000, compact),
-            self.repeat(400, async || self.run_kafka_transaction().await),
-            self.repeat(400, async || self.run_sdk_transaction().await),
+            self.repeat(2_000, compact),
+            self.repeat(200, async || self.run_kafka_transaction().await),
+            self.repeat(200, async || self.run_sdk_transaction().await),
             self.repeat(1_000, async || self.commit_ahead().await),
             self.repeat(400, async || self.check_copied_offsets().await),
         );
@@ -122,6 +122,7 @@ impl ClusterClients {
 
     /// Repeats an operation after random delays. Errors are expected, because of faults and read-only topics.
     async fn repeat(&self, max_delay_ms: u64, operation: impl AsyncFn() -> Result<()>) {
+        let max_delay_ms = max_delay_ms * self.context.plan.interval_factor;
         let run = async {
             loop {
                 sleep(Duration::from_millis(self.random.range(1..max_delay_ms))).await;

@@ -338,7 +338,9 @@ fn skip_removed_records(inner: &mut AppliedReplicaState, log_start: Offset) -> R
     let end = inner.end();
     if log_start > end {
         inner.log.skip_to(log_start)?;
-        if inner.write_mode.has_copied || end > Offset(0) {
+        if (inner.write_mode.has_copied || end > Offset(0))
+            && !mutant::is_active(Mutant::LostRecordsUncounted)
+        {
             inner.write_mode.lost_records += log_start.0 - end.0;
         }
     }
