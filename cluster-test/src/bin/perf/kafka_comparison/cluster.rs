@@ -49,7 +49,7 @@ impl BenchmarkCluster {
         match self {
             Self::Altair(cluster) => Ok(cluster.usage()?.cpu_seconds),
             Self::Kafka(cluster) => {
-                (1..=BROKERS).map(|id| cpu_seconds(cluster.read(&format!("{id}.pid"))?.trim())).sum()
+                (1..=BROKERS).map(|id| cpu_seconds(cluster.read(format!("{id}.pid"))?.trim())).sum()
             }
         }
     }
