@@ -20,6 +20,7 @@ async fn mirror_is_managed_and_diagnosed_over_rest() {
     let (source, target) = join(TestCluster::start(1), TestCluster::start(1)).await;
     source.0[0].topic("orders", 1).await;
     source.write("orders", "ab").await;
+    source.send("POST queues", json!({ "name": "packing", "topics": ["orders"] })).await;
     let from = source.0[0].node.addresses().grpc.to_string();
     let body =
         |security: Value| json!({ "name": "eu", "from": [from], "topics": ["orders"], "security": security });
@@ -38,6 +39,9 @@ async fn mirror_is_managed_and_diagnosed_over_rest() {
     assert!(!get(&target, "mirrors").await.to_string().contains("planted"));
     let topic = get(&target, "topics/orders").await;
     assert_eq!((&topic["read_only"], &topic["mirror"]), (&json!("mirrored"), &json!("eu")));
+    poll_until(async || get(&target, "queues/packing").await, |queue| queue["lag_records"] == 2).await;
+    let causes = get(&target, "explain/cluster").await["causes"].to_string();
+    assert!(!causes.contains("packing"), "a copied queue is paused on purpose: {causes}");
 
     let updated = target.send("PATCH mirrors/eu", json!({ "topics": ["orders", "shop.*"] })).await;
     assert_eq!((&updated["patterns"][1], &updated["source_user"]), (&json!("shop.*"), &json!("ann")));

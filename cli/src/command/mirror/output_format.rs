@@ -65,7 +65,12 @@ pub(super) fn status(mirror: &pb::Mirror) -> CommandOutput {
     let output = CommandOutput::single(&MIRRORS, mirror_row(mirror)).detail(lines.join("\n"));
     let stopped = mirror.topics.iter().filter(|topic| topic.state == "stopped");
     stopped
-        .map(|topic| format!("next: altair-cli mirror resync {} --topic {}", mirror.name, topic.topic))
+        .map(|topic| {
+            format!(
+                "if the source still has the topic: altair-cli mirror resync {} --topic {}",
+                mirror.name, topic.topic
+            )
+        })
         .fold(output.note_if(rows.is_empty(), no_topics), CommandOutput::note)
 }
 

@@ -17,7 +17,7 @@ use wire::ids::{BrokerId, GroupId, PartitionIndex, TopicPartition};
 
 use super::cluster_facts::{self, BrokerStatuses};
 use super::local_broker_facts::FactsPartitionSelection;
-use super::mirror_facts::sealed_topics;
+use super::mirror_facts::{is_standby_queue, sealed_topics};
 use crate::cluster::broker_status::BrokerStatusOutcome;
 use crate::cluster::timeseries::{TimeSeriesScope, sum_series};
 use crate::{Api, DescribeGroupsRequest, GroupDescription, QueueDescription, RequestContext};
@@ -199,7 +199,7 @@ impl Api {
         deadline: Instant,
     ) -> BTreeMap<String, Queue> {
         let is_selected = |queue: &&Arc<engine::queue::QueueDefinition>| match subject.kind {
-            SubjectKind::Cluster => true,
+            SubjectKind::Cluster => !is_standby_queue(image, queue),
             SubjectKind::Queue | SubjectKind::Subscription | SubjectKind::Group => {
                 queue.name == GroupId(subject.name.clone())
             }

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use diagnostics::{DiagnosisSubject, MirroredTopic, SubjectKind};
 use engine::metadata::image::MetadataImage;
+use engine::queue::QueueDefinition;
 use futures::future::join_all;
 use tokio::time::Instant;
 
@@ -50,4 +51,10 @@ impl Api {
 pub(super) fn sealed_topics(image: &MetadataImage) -> BTreeSet<String> {
     let sealed = image.live_topics().filter(|topic| image.mirrors.role(topic.id) == TopicRole::Sealed);
     sealed.map(|topic| topic.name.clone()).collect()
+}
+
+/// Returns true if a queue is paused because another cluster processes its topics, which is not a problem.
+pub(super) fn is_standby_queue(image: &MetadataImage, queue: &QueueDefinition) -> bool {
+    let mut topics = image.covered_topics(&queue.settings.topics).into_iter();
+    queue.settings.paused.is_some() && topics.any(|topic| image.mirrors.role(topic.id) != TopicRole::Writable)
 }
