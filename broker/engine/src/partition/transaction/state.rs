@@ -120,7 +120,7 @@ pub struct AbortedRange {
 
 /// Aborted transactions by the offset of their marker. Readers share the list with the state machine, so an
 /// abort must not copy it.
-pub type AbortedRanges = ChunkedMap<u64, AbortedRange>;
+pub(crate) type AbortedRanges = ChunkedMap<u64, AbortedRange>;
 
 /// Transaction state of one partition.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
