@@ -475,8 +475,8 @@ mod tests {
     #[test]
     fn auto_partitions_setting_has_stable_bytes() {
         let setting = TopicSetting::AutoPartitions("k".to_owned(), 8);
-        let bytes = bincode::serde::encode_to_vec(&setting, bincode::config::standard()).unwrap();
-        assert_eq!(bytes, [10, 1, b'k', 8]);
+        let bytes = raft_store::envelope_codec::encode(0, 1, &setting).unwrap();
+        assert_eq!(bytes[12..], [10, 1, b'k', 8], "the payload follows a header of 12 bytes");
     }
 
     #[test]
