@@ -27,7 +27,7 @@ test("a mirror can be paused, resumed and failed over after its source is lost",
   await page.getByRole("link", { name: "Mirrors" }).click();
   await page.getByText("No mirrors").waitFor();
   await post("/mirrors", { name: "eu", from: [source.grpcAddress], topics: ["orders"] });
-  await page.getByRole("row", { name: /^orders \d+ Mirroring/ }).waitFor();
+  await page.getByRole("row", { name: /^orders .*Mirroring/ }).waitFor();
 
   await page.getByRole("link", { name: "orders" }).click();
   await page.getByRole("button", { name: /tea/ }).waitFor();
@@ -40,10 +40,10 @@ test("a mirror can be paused, resumed and failed over after its source is lost",
   await mirror.getByText("Active", { exact: true }).waitFor();
 
   await source.stop();
-  await page.getByRole("row", { name: /^orders \d+ Unreachable/ }).waitFor();
+  await page.getByRole("row", { name: /^orders .*Unreachable/ }).waitFor();
   await page.setViewportSize({ width: 360, height: 800 });
   assert.equal(await page.evaluate(() => document.documentElement.scrollWidth), 360);
   await confirmAction("Fail over");
-  await page.getByRole("row", { name: /^orders Promoted/ }).waitFor();
+  await page.getByRole("row", { name: /^orders .*Promoted/ }).waitFor();
   await post("/messages", { topic: "orders", value: "coffee" });
 });

@@ -7,6 +7,9 @@ use crate::cluster_snapshot::{Facts, MirroredTopic};
 use crate::format::{format_duration_ms, pluralize, shell_quote};
 use crate::{Cause, Code};
 
+const STATUS: &str = "altair-cli mirror status";
+const RESUME: &str = "altair-cli mirror resume";
+
 /// Diagnoses one mirrored topic, or all of them. Topics of a mirror that have the same problem share one cause.
 pub(super) fn diagnose(facts: &Facts, topic: Option<&str>, lag_threshold_ms: u64) -> RuleFindings {
     let mut causes: BTreeMap<(&str, Code), (Cause, u64)> = BTreeMap::new();
@@ -23,10 +26,10 @@ pub(super) fn diagnose(facts: &Facts, topic: Option<&str>, lag_threshold_ms: u64
                 "the source deleted {} of {name} before the mirror copied them",
                 pluralize(copy.lost, "record")
             );
-            problems.push((Code::MirrorLostRecords, text, "status"));
+            problems.push((Code::MirrorLostRecords, text, STATUS));
         }
         for (code, text, command) in problems {
-            let next = format!("altair-cli mirror {command} {}", shell_quote(&copy.mirror));
+            let next = format!("{command} {}", shell_quote(&copy.mirror));
             let cause = Cause::new(code, text).with_next_command(next);
             causes.entry((&copy.mirror, code)).and_modify(|(_, others)| *others += 1).or_insert((cause, 0));
         }
@@ -43,28 +46,28 @@ pub(super) fn diagnose(facts: &Facts, topic: Option<&str>, lag_threshold_ms: u64
     RuleFindings { lines: lost.into_iter().collect(), causes: causes.collect(), ruled_out: Vec::new() }
 }
 
-/// Returns the code, the description and the next `mirror` subcommand for a copy that is behind its source.
+/// Returns the code, the description and the next command for a copy that is behind its source.
 fn copy_problem(
     name: &str,
     copy: &MirroredTopic,
     lag_threshold_ms: u64,
 ) -> Option<(Code, String, &'static str)> {
     if let Some(reason) = &copy.stopped {
-        return Some((Code::MirrorStopped, format!("copying of {name} has stopped: {reason}"), "status"));
+        return Some((Code::MirrorStopped, format!("copying of {name} has stopped: {reason}"), STATUS));
     }
     if copy.paused {
         return Some((
             Code::MirrorLagging,
             format!("{name} is not copied, because its mirror is paused"),
-            "resume",
+            RESUME,
         ));
     }
     if let Some(reason) = &copy.unreachable {
-        return Some((Code::MirrorUnreachable, format!("{name} cannot be copied: {reason}"), "status"));
+        return Some((Code::MirrorUnreachable, format!("{name} cannot be copied: {reason}"), STATUS));
     }
     let (records, time) = (pluralize(copy.lag, "record"), format_duration_ms(copy.lag_ms / 1_000 * 1_000));
     let text = format!("{name} is {records} and {time} behind its source");
-    (copy.lag_ms >= lag_threshold_ms).then_some((Code::MirrorLagging, text, "status"))
+    (copy.lag_ms >= lag_threshold_ms).then_some((Code::MirrorLagging, text, STATUS))
 }
 
 /// Returns the cause for a sealed topic.
