@@ -18,6 +18,8 @@ const SYNC_INTERVAL: Duration = Duration::from_secs(5);
 /// Interval between complete copies of the schema registry. New schema IDs are copied with the records.
 const SCHEMA_SYNC_INTERVAL: Duration = Duration::from_secs(30);
 const RETRY_BACKOFF: Duration = Duration::from_millis(500);
+/// Number of retries before a transient error is reported. A new copy, for example, briefly has no leaders.
+const MAX_QUICK_RETRIES: u32 = 3;
 
 /// Runs the controller whenever this broker is the metadata leader, until the future is dropped.
 pub(crate) async fn run(context: &MirrorContext) {
@@ -67,12 +69,18 @@ async fn unseal(context: &MirrorContext, cancelled_attempt: Option<u64>) {
 }
 
 async fn keep_in_sync(context: &MirrorContext) {
-    let mut state = SyncState::default();
+    let (mut state, mut quick_retries) = (SyncState::default(), MAX_QUICK_RETRIES);
     loop {
         let mut warnings = Vec::new();
-        if let Err(error) = state.sync(context, &mut warnings).await {
-            warnings.push(format!("{error:#}"));
+        let errors = state.sync(context, &mut warnings).await.unwrap_or_else(|error| vec![error]);
+        if errors.is_empty() {
+            quick_retries = MAX_QUICK_RETRIES;
+        } else if quick_retries > 0 && errors.iter().all(ApiError::retriable) {
+            quick_retries -= 1;
+            sleep(RETRY_BACKOFF).await;
+            continue;
         }
+        warnings.extend(errors.iter().map(|error| format!("{error:#}")));
         context.progress.set_warnings(warnings);
         let next = Instant::now() + SYNC_INTERVAL;
         sleep(RETRY_BACKOFF).await;
@@ -100,8 +108,12 @@ struct SyncState {
 }
 
 impl SyncState {
-    /// Copies each kind of state once. The failure of one kind does not hold up the others.
-    async fn sync(&mut self, context: &MirrorContext, warnings: &mut Vec<String>) -> Result<(), ApiError> {
+    /// Copies each kind of state once. Returns the errors, because one kind does not hold up the others.
+    async fn sync(
+        &mut self,
+        context: &MirrorContext,
+        warnings: &mut Vec<String>,
+    ) -> Result<Vec<ApiError>, ApiError> {
         let metadata = context.source_metadata().await?;
         let mut results = vec![topics::sync(context, &metadata, warnings).await];
         let mut copied = context.copied_topics();
@@ -123,7 +135,6 @@ impl SyncState {
             self.schemas_copied_at = result.is_ok().then(Instant::now);
             results.push(result);
         }
-        warnings.extend(results.into_iter().filter_map(Result::err).map(|error| format!("{error:#}")));
-        Ok(())
+        Ok(results.into_iter().filter_map(Result::err).collect())
     }
 }

@@ -417,6 +417,9 @@ async fn mirror_needs_valid_credentials_and_a_switchover_needs_more_permissions(
     target.wait_for_topic("orders", |topic| topic.state == MirrorTopicHealth::Mirroring).await;
     let error = target.try_switchover(false).await.unwrap_err();
     assert!(error.to_string().contains("alter"), "{error}");
+    let may_be_sealed =
+        |status: &api::MirrorStatus| status.warnings.iter().any(|text| text.contains("sealed"));
+    poll_until(async || target.status().await, |status| !may_be_sealed(status)).await;
     api.access
         .alter_acls(&context(), vec![allow(AclOperation::Alter, ResourceKind::Topic)], true)
         .await
