@@ -439,7 +439,6 @@ async fn call_group_operation(
     }
 }
 
-#[expect(clippy::cognitive_complexity, reason = "one match arm per operation")]
 async fn call_share_group_operation(
     api: &Api,
     context: &RequestContext,
@@ -473,6 +472,7 @@ async fn call_share_group_operation(
     }
 }
 
+#[expect(clippy::cognitive_complexity, reason = "one match arm per operation")]
 async fn call_queue_operation(
     api: &Api,
     context: &RequestContext,
