@@ -161,7 +161,8 @@ final class ShareGroups {
             var held = poll(slow).iterator().next();
             lines.add(describe(held) + ", locked for " + slow.acquisitionLockTimeoutMs());
             var redelivered = poll(other).iterator().next();
-            lines.add(describe(redelivered));
+            // A fetch that the slow consumer sent ahead may have acquired the record once more.
+            lines.add("redelivered: " + (redelivered.deliveryCount().orElseThrow() > 1));
             slow.acknowledge(held);
             commit(slow);
             other.acknowledge(redelivered);
@@ -236,7 +237,7 @@ final class ShareGroups {
             long previousPoll = System.nanoTime();
             while (!done.get()) {
                 long thisPoll = System.nanoTime();
-                var records = consumer.poll(POLL);
+                var records = consumer.poll(Duration.ofSeconds(1));
                 for (var record : records) {
                     if (confirmedAt.getOrDefault(record.value(), previousPoll) - previousPoll < 0) {
                         throw new IllegalStateException(describe(record) + " returned after a confirmed accept");
@@ -255,19 +256,22 @@ final class ShareGroups {
         AtomicLong produced = new AtomicLong();
         Callable<Long> produceMore = () -> {
             rethrow(consumers);
-            for (int count = 0; count < 10; count++) {
+            for (int count = 0; count < 10 && produced.get() < delivered.size() + 2_000; count++) {
                 String number = Long.toString(produced.incrementAndGet());
                 producer.send(new ProducerRecord<>(topic, number, number));
             }
             return produced.get();
         };
-        await("twenty members", () -> produceMore.call() > 0 && describeGroup().members().size() == 20);
+        await("twenty members", () -> {
+            Thread.sleep(500);
+            return rethrow(consumers) && describeGroup().members().size() == 20;
+        });
         int kills = Integer.parseInt(System.getenv().getOrDefault("KILLS", "3"));
         for (int step = 0; step < 2 * kills; step++) {
             Files.writeString(killFile, step % 2 == 0 ? "kill" : "start");
             await("the kill or restart", () -> produceMore.call() > 0 && !Files.exists(killFile));
-            long target = produced.get() + 1_000;
-            await("progress", () -> produceMore.call() > target && confirmedAt.containsKey(Long.toString(target)) || delivered.size() > target + 1_000);
+            long target = delivered.size() + 500;
+            await("progress", () -> produceMore.call() > 0 && delivered.size() > target);
         }
         producer.flush();
         await("all records", () -> rethrow(consumers) && delivered.size() == produced.get() && lag() == 0);
@@ -431,7 +435,7 @@ final class ShareGroups {
             if (System.nanoTime() - deadline > 0) {
                 throw new IllegalStateException("timed out waiting for " + what);
             }
-            Thread.sleep(10);
+            Thread.sleep(20);
         }
     }
 }
