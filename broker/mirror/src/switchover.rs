@@ -65,11 +65,15 @@ pub(crate) async fn cancel_seal(context: &MirrorContext, attempt: u64) -> Result
     let request =
         pb::SwitchoverSealRequest { mirror_id: context.id.0.to_string(), attempt, topic_ids, force: false };
     let admin = altair.client.mirrors();
-    let send = |request| call_source(admin.cancel_seal(request).map_err(ClientError::into_api));
-    match send(request.clone()).await {
-        // The seal was probably denied too. Without topics, only those that are sealed need the permission.
+    match call_source(admin.cancel_seal(request).map_err(ClientError::into_api)).await {
+        // If the seal was denied too, there is nothing to release.
         Err(error) if error.code == ErrorCode::Denied => {
-            send(pb::SwitchoverSealRequest { topic_ids: Vec::new(), ..request }).await.map(drop)
+            let listed = admin.list_read_only_topics(pb::ListReadOnlyTopicsRequest {});
+            let topics = call_source(listed.map_err(ClientError::into_api)).await?.topics;
+            let sealed = api::TopicRole::Sealed.name();
+            let is_sealed =
+                topics.iter().any(|topic| topic.state == sealed && mirror.topics.contains_key(&topic.topic));
+            if is_sealed { Err(error) } else { Ok(()) }
         }
         result => result.map(drop),
     }
