@@ -211,7 +211,7 @@ class Migration:
         configs = {"recreated": {}, "deleted": {}, "truncated": {}, "expired": {}, "intact": COMPACTED}
         configs["tombstones"] = {**COMPACTED, "delete.retention.ms": "3000"}
         topics = {
-            name: NewTopic(f"bad.{name}", 1, replica_assignment=[[3]], config=configs[name])
+            name: NewTopic(f"bad.{name}", 1, replica_assignment=[[1]], config=configs[name])
             for name in configs
         }
         producer = Producer({"bootstrap.servers": KAFKA})
@@ -246,9 +246,9 @@ class Migration:
             deletion.result()
         write("tombstones", "first", None)
         wait_until("Kafka has removed the tombstone", is_tombstone_removed)
-        self.kafka.control("stop", "3")
-        shutil.rmtree(self.kafka.directory / "data3/bad.truncated-0")
-        self.kafka.control("start", "3")
+        self.kafka.control("stop", "1")
+        shutil.rmtree(self.kafka.directory / "data1/bad.truncated-0")
+        self.kafka.control("start", "1")
 
         for broker in list(self.altair.processes):
             self.altair.start(broker)
