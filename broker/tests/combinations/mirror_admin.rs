@@ -1,9 +1,11 @@
 //! Administration of mirrors over REST, and their diagnosis.
 
+use client::{Client, ClientConfig};
 use futures::future::join;
 use serde_json::{Value, json};
+use wire::pb;
 
-use super::mirror_cluster::TestCluster;
+use super::mirror_cluster::{MIRROR, TestCluster};
 use super::scripted_log::poll_until;
 use crate::support::rest;
 
@@ -49,7 +51,7 @@ async fn mirror_is_managed_and_diagnosed_over_rest() {
     assert_eq!(top_cause(&target).await, "mirror-lagging");
     target.send("POST mirrors/eu/resume", Value::Null).await;
     for request in ["POST mirrors/eu/cancel", "POST mirrors/eu/resync", "DELETE mirrors/eu"] {
-        assert_eq!(target.try_send(request, Value::Null).await.0, 409, "{request}");
+        assert_eq!(target.try_send(request, Value::Null).await.1["code"], "ALT-2303", "{request}");
     }
 
     let switchover = async || target.send("POST mirrors/eu/switchover", Value::Null).await;
@@ -61,5 +63,22 @@ async fn mirror_is_managed_and_diagnosed_over_rest() {
     poll_until(async || source.try_write("orders", "c", Some("c")).await.0, |status| *status < 300).await;
     target.send("DELETE mirrors/eu", Value::Null).await;
     assert_eq!(get(&target, "mirrors/eu").await["code"], "ALT-2301");
+    join(source.stop(), target.stop()).await;
+}
+
+/// If clients retried the error, they would start another switchover after an operator has cancelled one.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn mirror_switchover_is_not_retried_after_its_cancellation() {
+    let (source, target) = join(TestCluster::start(1), TestCluster::start(1)).await;
+    source.0[0].topic("orders", 1).await;
+    target.mirror(&source, &["orders"]).await;
+    source.send("POST messages", json!({ "topic": "orders", "value": "later", "delay": "1h" })).await;
+    let address = target.0[0].node.addresses().grpc.to_string();
+    let mirrors = Client::connect(ClientConfig::new([address])).await.unwrap().mirrors();
+    let request = |force| pb::StartSwitchoverRequest { name: MIRROR.to_owned(), force };
+    let cancelled = poll_until(async || mirrors.start_switchover(request(false)).await, Result::is_err).await;
+    assert!(!cancelled.unwrap_err().retriable());
+    let force = async || mirrors.start_switchover(request(true)).await.unwrap();
+    poll_until(force, |mirror| mirror.state == "promoted").await;
     join(source.stop(), target.stop()).await;
 }

@@ -28,7 +28,7 @@ calls! {
     /// Starts or joins a switchover, which loses no records. It is complete when the mirror's state is `promoted`.
     start_switchover(StartSwitchoverRequest) -> Mirror, IfDefinite, |_| SOURCE_TIMEOUT;
     /// Cancels a switchover that has not promoted the copies.
-    cancel_switchover(MirrorRequest) -> Mirror, IfDefinite;
+    cancel_switchover(MirrorRequest) -> Mirror, IfDefinite, |_| SOURCE_TIMEOUT;
     /// Promotes the copies without contacting the source.
     failover_mirror(MirrorRequest) -> Mirror, IfDefinite, |_| SOURCE_TIMEOUT;
     /// Renames the copies of stopped topics and copies the topics again.

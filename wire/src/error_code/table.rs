@@ -263,6 +263,11 @@ errors! {
         "The source cluster is unreachable, rejects the credentials, is not the expected cluster, or is itself \
              a mirror of this cluster.",
         "check the addresses, credentials and TLS settings of the source";
+    MirrorConflict: "ALT-2303", "mirror_conflict", FAILED_PRECONDITION, http 409, kafka 42, retriable false, definite true,
+        "the state of the mirror does not allow the request",
+        "The mirror is in another state than the request needs, its name is taken, or its switchover was \
+             cancelled.",
+        "check the status of the mirror", run "altair-cli mirror list";
 
     CorruptBatch: "ALT-3001", "corrupt_batch", DATA_LOSS, http 422, kafka 2, retriable false, definite true,
         "corrupt record batch",

@@ -11,6 +11,7 @@ use engine::metadata::mirror::{
 };
 use engine::metadata::placement::eligible_brokers::max_replication_factor;
 use engine::security::CLUSTER_RESOURCE;
+use futures::TryFutureExt as _;
 use futures::future::{BoxFuture, join_all};
 use tokio::time::Instant;
 use wire::api_error::ApiError;
@@ -70,7 +71,7 @@ impl MirrorLayer {
     /// Creates a mirror after checking its source, and waits briefly for its topics.
     ///
     /// # Errors
-    /// `MirrorSource`; `TopicExists` if a matching topic exists in this cluster; `Conflict` if the name is taken;
+    /// `MirrorSource`; `TopicExists` if a matching topic exists in this cluster; `MirrorConflict` if the name is taken;
     /// `InvalidRequest`; or any error of a metadata change.
     pub fn create_mirror(
         &self,
@@ -79,7 +80,7 @@ impl MirrorLayer {
     ) -> BoxFuture<'_, Result<MirrorStatus, ApiError>> {
         let admitted = self.access.admit(context, Operation::CreateMirror, &[CLUSTER_RESOURCE]);
         let deadline = context.deadline;
-        self.access.run_admitted(self.audited(admitted, &request.name), async move {
+        self.run_change(self.audited(admitted, &request.name), async move {
             let CreateMirrorRequest { name, mut spec, failback } = request;
             check_name(&name)?;
             normalize_spec(&mut spec)?;
@@ -94,7 +95,7 @@ impl MirrorLayer {
             let (image, rf) = (self.image(), spec.replication_factor);
             if image.mirrors.get(&name).is_some() {
                 let message = format!("mirror {name:?} already exists");
-                return Err(ApiError::new(ErrorCode::Conflict, message).hint("choose another name"));
+                return Err(ApiError::new(ErrorCode::MirrorConflict, message).hint("choose another name"));
             }
             let SourceCheck { cluster_id, topics } = self.check_source(&spec, None, deadline).await?;
             if rf > 0 && max_replication_factor(&image, rf) < rf {
@@ -155,7 +156,7 @@ impl MirrorLayer {
     /// Changes the topics, addresses or credentials of a mirror, after checking the source with them.
     ///
     /// # Errors
-    /// `UnknownMirror`; `Conflict` during a switchover and after promotion; otherwise as
+    /// `UnknownMirror`; `MirrorConflict` during a switchover and after promotion; otherwise as
     /// [`MirrorLayer::create_mirror`].
     pub fn update_mirror(
         &self,
@@ -164,7 +165,7 @@ impl MirrorLayer {
     ) -> BoxFuture<'_, Result<MirrorStatus, ApiError>> {
         let admitted = self.access.admit(context, Operation::UpdateMirror, &[CLUSTER_RESOURCE]);
         let deadline = context.deadline;
-        self.access.run_admitted(self.audited(admitted, &request.name), async move {
+        self.run_change(self.audited(admitted, &request.name), async move {
             let mirror = self.find(&request.name, deadline).await?;
             let mut spec = updated_spec(&mirror.spec, request);
             normalize_spec(&mut spec)?;
@@ -183,14 +184,14 @@ impl MirrorLayer {
     /// Stops copying until the mirror is resumed.
     ///
     /// # Errors
-    /// `UnknownMirror`; `Conflict` during a switchover and after promotion.
+    /// `UnknownMirror`; `MirrorConflict` during a switchover and after promotion.
     pub fn pause_mirror(
         &self,
         context: &RequestContext,
         name: String,
     ) -> BoxFuture<'_, Result<MirrorStatus, ApiError>> {
         let admitted = self.access.admit(context, Operation::PauseMirror, &[CLUSTER_RESOURCE]);
-        self.access.run_admitted(self.audited(admitted, &name), self.set_paused(name, true, context.deadline))
+        self.run_change(self.audited(admitted, &name), self.set_paused(name, true, context.deadline))
     }
 
     /// Resumes a paused mirror.
@@ -203,8 +204,7 @@ impl MirrorLayer {
         name: String,
     ) -> BoxFuture<'_, Result<MirrorStatus, ApiError>> {
         let admitted = self.access.admit(context, Operation::ResumeMirror, &[CLUSTER_RESOURCE]);
-        self.access
-            .run_admitted(self.audited(admitted, &name), self.set_paused(name, false, context.deadline))
+        self.run_change(self.audited(admitted, &name), self.set_paused(name, false, context.deadline))
     }
 
     async fn set_paused(
@@ -221,7 +221,7 @@ impl MirrorLayer {
     /// Renames stopped topics and copies them again. Without `topics`, this applies to all stopped topics.
     ///
     /// # Errors
-    /// `UnknownMirror`; `Conflict` if a topic is not stopped.
+    /// `UnknownMirror`; `MirrorConflict` if a topic is not stopped.
     pub fn resync_mirror(
         &self,
         context: &RequestContext,
@@ -230,7 +230,7 @@ impl MirrorLayer {
     ) -> BoxFuture<'_, Result<MirrorStatus, ApiError>> {
         let admitted = self.access.admit(context, Operation::ResyncMirror, &[CLUSTER_RESOURCE]);
         let deadline = context.deadline;
-        self.access.run_admitted(self.audited(admitted, &name), async move {
+        self.run_change(self.audited(admitted, &name), async move {
             let mirror = self.find(&name, deadline).await?;
             topics.iter().try_for_each(|topic| wire::topic_name::validate(topic))?;
             if topics.is_empty() {
@@ -243,7 +243,7 @@ impl MirrorLayer {
             if topics.is_empty() {
                 let message = format!("mirror {name:?} has no stopped topic");
                 return Err(
-                    ApiError::new(ErrorCode::Conflict, message).hint("check the status of the mirror")
+                    ApiError::new(ErrorCode::MirrorConflict, message).hint("check the status of the mirror")
                 );
             }
             self.apply(mirror.id, MirrorChange::Resync(topics.clone()), deadline).await?;
@@ -254,7 +254,7 @@ impl MirrorLayer {
     /// Deletes a promoted mirror, or another mirror together with its copies.
     ///
     /// # Errors
-    /// `UnknownMirror`; `Conflict` if `delete_topics` does not fit the state, and during a switchover.
+    /// `UnknownMirror`; `MirrorConflict` if `delete_topics` does not fit the state, and during a switchover.
     pub fn delete_mirror(
         &self,
         context: &RequestContext,
@@ -263,7 +263,7 @@ impl MirrorLayer {
     ) -> BoxFuture<'_, Result<(), ApiError>> {
         let admitted = self.access.admit(context, Operation::DeleteMirror, &[CLUSTER_RESOURCE]);
         let deadline = context.deadline;
-        self.access.run_admitted(self.audited(admitted, &name), async move {
+        self.run_change(self.audited(admitted, &name), async move {
             let id = self.find(&name, deadline).await?.id;
             self.apply(id, MirrorChange::Delete { delete_topics }, deadline).await
         })
@@ -276,6 +276,20 @@ impl MirrorLayer {
         name: &str,
     ) -> Result<AdmittedRequestAudit, ApiError> {
         admitted.map(|audit| audit.with_resources(&self.access, [format!("mirror/{}", truncate_name(name))]))
+    }
+
+    /// Runs an operator's request. Clients retry a `Conflict`, which could apply the request in a state that the
+    /// operator has not seen, so it becomes a `MirrorConflict`.
+    pub(super) fn run_change<'a, T: Send + 'a>(
+        &'a self,
+        admitted: Result<AdmittedRequestAudit, ApiError>,
+        change: impl Future<Output = Result<T, ApiError>> + Send + 'a,
+    ) -> BoxFuture<'a, Result<T, ApiError>> {
+        let change = change.map_err(|error| match error.code {
+            ErrorCode::Conflict => ApiError { code: ErrorCode::MirrorConflict, ..error },
+            _ => error,
+        });
+        self.access.run_admitted(admitted, change)
     }
 
     async fn try_refresh(&self, deadline: Instant) {

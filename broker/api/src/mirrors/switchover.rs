@@ -23,7 +23,7 @@ impl MirrorLayer {
     /// the returned state is still `Switching`, the switchover continues.
     ///
     /// # Errors
-    /// `UnknownMirror`; `Conflict` if the mirror is paused, a topic is stopped, or the switchover was cancelled.
+    /// `UnknownMirror`; `MirrorConflict` if the mirror is paused, a topic is stopped, or the switchover was cancelled.
     pub fn switchover_mirror(
         &self,
         context: &RequestContext,
@@ -32,7 +32,7 @@ impl MirrorLayer {
     ) -> BoxFuture<'_, Result<MirrorStatus, ApiError>> {
         let admitted = self.access.admit(context, Operation::SwitchoverMirror, &[CLUSTER_RESOURCE]);
         let deadline = context.deadline;
-        self.access.run_admitted(self.audited(admitted, &name), async move {
+        self.run_change(self.audited(admitted, &name), async move {
             let mirror = self.find(&name, deadline).await?;
             let id = mirror.id;
             if matches!(mirror.state, MirrorState::Active | MirrorState::Paused) {
@@ -48,7 +48,7 @@ impl MirrorLayer {
                 MirrorState::Promoted => self.wait_until_writable(&mirror, deadline).await,
                 MirrorState::Switching { .. } => {}
                 MirrorState::Active | MirrorState::Paused => {
-                    return Err(ApiError::new(ErrorCode::Conflict, "the switchover was cancelled")
+                    return Err(ApiError::new(ErrorCode::MirrorConflict, "the switchover was cancelled")
                         .reason(mirror.switchover_error.clone().unwrap_or_default())
                         .hint("resolve the cause, then switch over again"));
                 }
@@ -60,7 +60,7 @@ impl MirrorLayer {
     /// Cancels the switchover in progress, and waits briefly until the source is writable again.
     ///
     /// # Errors
-    /// `UnknownMirror`; `Conflict` if the mirror is promoted or no switchover is in progress.
+    /// `UnknownMirror`; `MirrorConflict` if the mirror is promoted or no switchover is in progress.
     pub fn cancel_switchover(
         &self,
         context: &RequestContext,
@@ -68,7 +68,7 @@ impl MirrorLayer {
     ) -> BoxFuture<'_, Result<MirrorStatus, ApiError>> {
         let admitted = self.access.admit(context, Operation::CancelSwitchover, &[CLUSTER_RESOURCE]);
         let deadline = context.deadline;
-        self.access.run_admitted(self.audited(admitted, &name), async move {
+        self.run_change(self.audited(admitted, &name), async move {
             let mirror = self.find(&name, deadline).await?;
             let id = mirror.id;
             if let MirrorState::Switching { attempt, .. } = mirror.state {
@@ -77,7 +77,7 @@ impl MirrorLayer {
             } else if mirror.pending_unseal.is_none() {
                 let message = format!("mirror {name:?} is {}, not switching", mirror.state.name());
                 return Err(
-                    ApiError::new(ErrorCode::Conflict, message).hint("check the status of the mirror")
+                    ApiError::new(ErrorCode::MirrorConflict, message).hint("check the status of the mirror")
                 );
             }
             let is_unsealed = |image: &MetadataImage| {
@@ -100,7 +100,7 @@ impl MirrorLayer {
     ) -> BoxFuture<'_, Result<MirrorStatus, ApiError>> {
         let admitted = self.access.admit(context, Operation::FailoverMirror, &[CLUSTER_RESOURCE]);
         let deadline = context.deadline;
-        self.access.run_admitted(self.audited(admitted, &name), async move {
+        self.run_change(self.audited(admitted, &name), async move {
             let mirror = self.find(&name, deadline).await?;
             let before = self.describe(&mirror, wait_deadline(deadline)).await;
             self.apply(mirror.id, MirrorChange::Failover, deadline).await?;

@@ -159,7 +159,9 @@ async fn switchover(
     }
     if mirror.state != "promoted" {
         let message = format!("the switchover was cancelled, and mirror {name} is {}", mirror.state);
-        return Err(ApiError::new(ErrorCode::Conflict, message).reason(mirror.warnings.join("; ")).into());
+        return Err(ApiError::new(ErrorCode::MirrorConflict, message)
+            .reason(mirror.warnings.join("; "))
+            .into());
     }
     // For a promoted mirror, the call only waits until the partitions are writable.
     Ok(status(&admin.start_switchover(request).await?).note(AFTER_PROMOTION))
