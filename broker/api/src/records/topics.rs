@@ -3,6 +3,7 @@
 pub(crate) mod data_loss_estimate;
 mod describe;
 mod labels_and_protection;
+mod plan_copy;
 mod settings_stored_in_labels;
 mod undelete;
 

@@ -2,7 +2,6 @@
 //!
 //! Variants and fields may only be appended. Their order is the storage format, which golden tests verify.
 
-use std::collections::BTreeSet;
 use std::fmt;
 
 use bytes::Bytes;
@@ -21,32 +20,13 @@ use super::secret_text::SecretText;
 use super::storage::codec;
 use super::storage::codec::MetadataDecodeError;
 use super::storage::tagged_fields::TaggedFields;
-use super::topic::config::{TopicConfig, TopicSetting};
+use super::topic::config::TopicSetting;
+pub use super::topic::create_topic::CreateTopic;
 use super::topic::labels_and_protection::TopicAttributesChange;
 use crate::group::{GroupCommand, GroupReply};
 use crate::queue::{QueueDefinition, QueueId};
 use crate::schema::{SchemaCommand, SchemaReply};
 use crate::transaction::{TransactionCommand, TransactionReply};
-
-/// The parameters of a new topic. The state machine decides only the replica placement.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct CreateTopic {
-    /// The topic id. The proposer generates it, so that a retry can recognize the topic that it already
-    /// created.
-    pub id: TopicId,
-    /// The topic name.
-    pub name: String,
-    /// Number of partitions.
-    pub partitions: u32,
-    /// Number of replicas per partition.
-    pub replication_factor: u32,
-    /// The topic settings, including the defaults of the proposing broker.
-    pub config: TopicConfig,
-    /// Canonical names of the settings that were set explicitly.
-    pub overridden: BTreeSet<String>,
-    /// Cluster time, as Unix time in milliseconds.
-    pub time_ms: i64,
-}
 
 /// An atomic update of a topic's settings and attributes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -4,35 +4,15 @@
 use std::collections::BTreeMap;
 
 use engine::metadata::command::{ChangeTopic, Command, CreateTopic};
-use engine::metadata::image::MetadataImage;
 use engine::metadata::state::topics::check_labels;
-use engine::metadata::storage::tagged_fields::TaggedFields;
 use engine::metadata::topic::labels_and_protection::TopicAttributes;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::topic_label;
 
-use super::{CreateTopicRequest, settings_stored_in_labels};
-use crate::records::RecordsLayer;
-
 /// The error message if the feature level does not support topic attributes.
 pub(super) const UNSUPPORTED_MESSAGE: &str =
     "the cluster does not support topic labels and topic protection yet";
-
-impl RecordsLayer {
-    /// Validates a request to create a topic in a cluster that supports all settings. Returns the topic and its
-    /// encoded attributes.
-    pub(crate) fn plan_topic_with_attributes(
-        &self,
-        image: &MetadataImage,
-        mut request: CreateTopicRequest,
-    ) -> Result<(CreateTopic, TaggedFields), ApiError> {
-        settings_stored_in_labels::convert_create(&mut request.config, &mut request.labels)?;
-        let topic = self.plan_topic(image, &request)?;
-        let fields = for_new_topic(&request.name, request.labels, request.protected)?.to_fields();
-        Ok((topic, fields.map_err(|error| ApiError::new(ErrorCode::Internal, error.to_string()))?))
-    }
-}
 
 /// Validates and builds the attributes of a new topic.
 pub(super) fn for_new_topic(

@@ -7,8 +7,8 @@ use wire::ids::{TopicId, TopicIdPartition};
 
 use super::definition::{CopyCheckpoint, Mirror, MirrorId, MirrorSpec};
 use super::registry::{SealToken, TopicOrigin};
-use crate::metadata::command::CreateTopic;
 use crate::metadata::storage::tagged_fields::TaggedFields;
+use crate::metadata::topic::create_topic::CreateTopic;
 
 /// A change to a mirror of this cluster, or to topics that another cluster mirrors.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

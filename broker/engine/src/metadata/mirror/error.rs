@@ -30,6 +30,19 @@ pub enum MirrorError {
     },
 }
 
+impl TopicRole {
+    /// Checks that clients may write to the topic `name`, which has this role.
+    ///
+    /// # Errors
+    /// [`MirrorError::ReadOnly`].
+    pub fn check_writable(self, name: &str) -> Result<(), MirrorError> {
+        match self {
+            Self::Writable => Ok(()),
+            role => Err(MirrorError::ReadOnly { topic: name.to_owned(), role }),
+        }
+    }
+}
+
 impl From<MirrorError> for ApiError {
     fn from(error: MirrorError) -> Self {
         let message = error.to_string();

@@ -9,7 +9,6 @@ use uuid::Uuid;
 use wire::ids::{ProducerId, TopicId};
 
 use super::definition::{Mirror, MirrorId, MirrorState};
-use super::error::MirrorError;
 use crate::schema::{SchemaError, SchemaErrorKind};
 
 /// Number of topic states per snapshot part.
@@ -64,17 +63,6 @@ impl TopicRole {
             Self::Sealed => "sealed",
             Self::Copy => "mirroring",
             Self::Detached => "detached",
-        }
-    }
-
-    /// Checks that clients may write to the topic `name`, which has this role.
-    ///
-    /// # Errors
-    /// [`MirrorError::ReadOnly`].
-    pub fn check_writable(self, name: &str) -> Result<(), MirrorError> {
-        match self {
-            Self::Writable => Ok(()),
-            role => Err(MirrorError::ReadOnly { topic: name.to_owned(), role }),
         }
     }
 }

@@ -3,5 +3,6 @@
 pub mod auto_partitions;
 pub mod cleanup_policy;
 pub mod config;
+pub(crate) mod create_topic;
 pub mod labels_and_protection;
 pub mod schema_validation;

@@ -94,5 +94,5 @@ fn mirror_command_and_error_encodings_are_stable() {
     assert_eq!([digest(&bytes), digest(&errors)], GOLDEN_MESSAGES);
 }
 
-const GOLDEN_PARTS: (usize, u32) = (0, 0);
-const GOLDEN_MESSAGES: [(usize, u32); 2] = [(0, 0), (0, 0)];
+const GOLDEN_PARTS: (usize, u32) = (204, 3_948_492_297);
+const GOLDEN_MESSAGES: [(usize, u32); 2] = [(672, 2_296_580_462), (25, 1_894_430_239)];
