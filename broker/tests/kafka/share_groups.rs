@@ -357,6 +357,18 @@ async fn waiting_fetch_neither_takes_nor_blocks_the_records_of_another_partition
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn fetch_returns_records_that_take_longer_to_load_than_its_wait_time() {
+    let broker = start_with_topic().await;
+    let mut consumer = ShareConsumer::join(&broker, "g", "anna").await;
+    produce(&broker, &["a"; 1_000]).await;
+    // Released records are no longer cached, so delivering them decodes their whole batch again.
+    assert_eq!(consumer.poll().await.len(), 100);
+    assert_eq!(consumer.acknowledge(&[(0, 99, &[RELEASE])]).await, 0);
+    let polling = async { while consumer.fetch(1, &[]).await.records.is_empty() {} };
+    timeout(TEST_TIMEOUT, polling).await.expect("timed out waiting for records");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn offsets_can_be_changed_only_without_members() {
     let broker = start_with_topic().await;
     produce(&broker, &["a", "b"]).await;

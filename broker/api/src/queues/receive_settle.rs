@@ -270,6 +270,7 @@ impl QueueLayer {
                 in_order: request.in_order,
                 no_wait,
                 share_partitions: None,
+                is_served: Arc::default(),
                 reply,
             };
             if !task.send(QueueCommand::Receive(waiter)).await {

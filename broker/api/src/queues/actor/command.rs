@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use engine::partition::Replica;
 use engine::queue::{OffsetRanges, QueueDefinition};
@@ -72,6 +73,8 @@ pub(crate) struct PendingReceive {
     /// The partitions of a share consumer, which also receives a record on its last attempt alone. `None` for
     /// other workers, which receive from all partitions.
     pub(crate) share_partitions: Option<BTreeSet<TopicIdPartition>>,
+    /// Set once records are leased for this request. The reply follows when they are loaded.
+    pub(crate) is_served: Arc<AtomicBool>,
     pub(crate) reply: oneshot::Sender<Vec<PartitionDelivery>>,
 }
 

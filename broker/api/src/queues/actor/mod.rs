@@ -607,6 +607,7 @@ impl QueueTask {
             if deliveries.is_empty() {
                 skipped.push(waiter);
             } else {
+                waiter.is_served.store(true, Ordering::Relaxed);
                 self.ops.push(Box::pin(deliver(deliveries, waiter.max_bytes, waiter.reply)));
             }
         }

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -30,6 +31,8 @@ use crate::{Operation, RequestContext};
 /// Maximum long-poll time of a fetch that the client should repeat soon, because a partition has an error or
 /// the queue's task has not started. It is not zero, so that the client does not spin.
 const RETRY_WAIT: Duration = Duration::from_millis(50);
+/// How long a fetch waits beyond its wait time for records that are already leased to it.
+const DELIVERY_TIMEOUT: Duration = Duration::from_secs(15);
 /// Estimated encoded size of a record without its key, value and headers, and of a batch header, in bytes.
 const RECORD_OVERHEAD_BYTES: usize = 16;
 const BATCH_OVERHEAD_BYTES: usize = 64;
@@ -233,6 +236,7 @@ impl QueueLayer {
         request: &ShareFetchRequest,
     ) -> Vec<PartitionDelivery> {
         let (reply, mut response) = oneshot::channel();
+        let is_served = Arc::new(AtomicBool::new(false));
         let waiter = PendingReceive {
             max_records: request.max_records.min(MAX_RECORDS),
             max_bytes: request.max_bytes.clamp(1, MAX_BYTES),
@@ -241,6 +245,7 @@ impl QueueLayer {
             in_order: false,
             no_wait: request.wait.is_zero(),
             share_partitions: Some(partitions),
+            is_served: is_served.clone(),
             reply,
         };
         let Some(task) = self.registry.task_handle(queue.id) else {
@@ -254,6 +259,13 @@ impl QueueLayer {
             delivered = &mut response => return delivered.unwrap_or_default(),
             () = tokio::time::sleep_until(until) => {}
             () = self.access.stopping() => {}
+        }
+        // Abandoning a delivery in progress would starve every consumer of a broker that needs longer than the
+        // wait time to confirm its leadership and load the records.
+        if is_served.load(Ordering::Relaxed)
+            && let Ok(delivered) = timeout(DELIVERY_TIMEOUT, &mut response).await
+        {
+            return delivered.unwrap_or_default();
         }
         // Records that were sent in the meantime are leased already, so the consumer must get them.
         response.close();
