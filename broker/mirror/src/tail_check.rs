@@ -35,7 +35,13 @@ pub(crate) async fn compare_tail(
     let (deadline, mut epoch) = (local_deadline(), None);
     while position.offset < log.end {
         let (fetched, _) = context.fetches.fetch(FetchKind::Tail, position.clone()).await?;
-        check_source_end(&fetched, &position, log.end)?;
+        if fetched.end_offset < log.end {
+            // A source broker that has just restarted or lost its leadership can lag behind. Only a fetch at the end
+            // of the copy makes the source confirm that its log is shorter.
+            let end = topic.position(partition, log.end);
+            let (bounds, _) = context.fetches.fetch(FetchKind::Bounds, end).await?;
+            check_source_end(&bounds, &position, log.end)?;
+        }
         if fetched.log_start > position.offset {
             return Ok(None);
         }
