@@ -33,6 +33,8 @@ import org.apache.kafka.common.serialization.ByteArraySerializer;
  */
 final class LoadGenerator {
     private static final int VALUE_BYTES = 1024;
+    private static final long DEFAULT_BUFFER_BYTES = 32 << 20;
+    private static final long MIN_BUFFERED_BATCHES = 128;
     private static final Duration TIMEOUT = Duration.ofSeconds(60);
 
     private final String bootstrap;
@@ -55,7 +57,7 @@ final class LoadGenerator {
         return switch (words.get(0)) {
             case "create" -> create(topic, Integer.parseInt(words.get(2)), words.subList(3, words.size()));
             case "count" -> count(topic);
-            case "write" -> write(topic, Integer.parseInt(words.get(2)), words.get(3));
+            case "write" -> write(topic, Integer.parseInt(words.get(2)), Integer.parseInt(words.get(3)));
             case "read" -> read(topic, Long.parseLong(words.get(2)));
             default -> throw new IllegalArgumentException("unknown command: " + words.get(0));
         };
@@ -79,9 +81,13 @@ final class LoadGenerator {
         }
     }
 
-    private long write(String topic, int records, String batchBytes) {
-        Map<String, Object> config =
-                Map.of("bootstrap.servers", bootstrap, "acks", "all", "enable.idempotence", "true", "batch.size", batchBytes);
+    private long write(String topic, int records, int batchBytes) {
+        // A producer that runs out of buffers sends its batches nearly empty, so the pool must hold more batches than
+        // can be in flight.
+        long bufferBytes = Math.max(DEFAULT_BUFFER_BYTES, MIN_BUFFERED_BATCHES * batchBytes);
+        Map<String, Object> config = Map.of(
+                "bootstrap.servers", bootstrap, "acks", "all", "enable.idempotence", "true",
+                "batch.size", batchBytes, "buffer.memory", bufferBytes);
         AtomicLong acknowledged = new AtomicLong();
         byte[] value = new byte[VALUE_BYTES];
         try (KafkaProducer<byte[], byte[]> producer = new KafkaProducer<>(config, new ByteArraySerializer(), new ByteArraySerializer())) {
