@@ -64,21 +64,16 @@ fn run(args: &Args) -> Result<bool> {
     let plan = RunOptions { runs: args.runs, duration: Duration::from_secs(args.secs) };
     let benchmarks = benchmark_framework::select_by_name(args.suite.benchmarks(plan, args), &args.only)?;
     if args.list {
-        benchmarks.iter().for_each(|benchmark| {
-            result_formatting::print(&format!("{:<16} {}", benchmark.name, benchmark.description))
-        });
+        benchmarks.iter().for_each(result_formatting::print_description);
         return Ok(true);
     }
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
     let mut results = Vec::new();
     let is_json = args.output == "json";
-    if !is_json {
-        result_formatting::print(result_formatting::MARKDOWN_HEADER);
-    }
     for benchmark in benchmarks {
         let result = runtime.block_on(benchmark.run(plan))?;
         if !is_json {
-            result_formatting::print_markdown_rows(&result);
+            result_formatting::print_markdown_rows(&result, results.is_empty());
         }
         results.push(result);
     }

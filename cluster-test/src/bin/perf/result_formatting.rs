@@ -3,7 +3,7 @@
 use anyhow::Result;
 use serde_json::{Value, json};
 
-use super::benchmark_framework::{BenchmarkResult, PerformanceTarget, ResultTableRowSpec};
+use super::benchmark_framework::{Benchmark, BenchmarkResult, PerformanceTarget, ResultTableRowSpec};
 
 /// Prints a line of results to standard output.
 #[expect(clippy::print_stdout, reason = "the output of a command-line tool")]
@@ -18,11 +18,19 @@ pub(super) fn print_progress(text: &str) {
 }
 
 /// The head of the Markdown table of results.
-pub(super) const MARKDOWN_HEADER: &str =
+const MARKDOWN_HEADER: &str =
     "| benchmark | metric | measured | baseline | ratio | target | |\n|---|---|---|---|---|---|---|";
 
-/// Prints the table rows of one benchmark.
-pub(super) fn print_markdown_rows(result: &BenchmarkResult) {
+/// Prints a benchmark's line of `--list`.
+pub(super) fn print_description(benchmark: &Benchmark) {
+    print(&format!("{:<16} {}", benchmark.name, benchmark.description));
+}
+
+/// Prints the table rows of one benchmark. The first benchmark starts the table.
+pub(super) fn print_markdown_rows(result: &BenchmarkResult, is_first: bool) {
+    if is_first {
+        print(MARKDOWN_HEADER);
+    }
     result.rows.iter().for_each(|row| print(&format_row(result, row)));
 }
 
