@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use engine::metadata::command::Command;
-use engine::metadata::image::Topic;
+use engine::metadata::image::{MetadataImage, Topic};
+use engine::metadata::mirror::TopicRole;
 use engine::metadata::topic::auto_partitions::AutoPartitionPolicy;
 use tokio::time::Instant;
 use wire::ids::TopicId;
@@ -48,10 +49,12 @@ impl OverloadWindow {
     }
 }
 
-/// Returns the topic's policy if the topic can still grow.
-pub(super) fn growth_policy(topic: &Topic) -> Option<AutoPartitionPolicy> {
+/// Returns the topic's policy if the topic can still grow. A mirror's copy has the policy of its source, but must
+/// keep the source's partition count.
+pub(super) fn growth_policy(image: &MetadataImage, topic: &Topic) -> Option<AutoPartitionPolicy> {
     let policy = AutoPartitionPolicy::from_overrides(&topic.overridden)?;
-    (!topic.is_restoring() && (topic.partitions.len() as u64) < policy.max_partitions).then_some(policy)
+    let is_writable = !topic.is_restoring() && image.mirrors.role(topic.id) == TopicRole::Writable;
+    (is_writable && (topic.partitions.len() as u64) < policy.max_partitions).then_some(policy)
 }
 
 impl Api {
@@ -73,7 +76,7 @@ impl Api {
     async fn check_partition_load(&self, windows: &mut BTreeMap<TopicId, OverloadWindow>) {
         let image = self.access.deps().metadata.image();
         let topics: Vec<_> =
-            image.live_topics().filter_map(|topic| Some((topic, growth_policy(topic)?))).collect();
+            image.live_topics().filter_map(|topic| Some((topic, growth_policy(&image, topic)?))).collect();
         let mut previous = std::mem::take(windows);
         if topics.is_empty() {
             return;

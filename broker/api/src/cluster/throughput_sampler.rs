@@ -122,7 +122,7 @@ impl Api {
         let busiest = busiest_topics(topics.to_vec());
         let growing = topics.iter().filter(|counts| {
             counts.bytes_in > 0
-                && image.topic(&counts.name).is_some_and(|topic| growth_policy(topic).is_some())
+                && image.topic(&counts.name).is_some_and(|topic| growth_policy(&image, topic).is_some())
                 && !busiest.iter().any(|busy| busy.name == counts.name)
         });
         busiest.iter().chain(growing).cloned().collect()
