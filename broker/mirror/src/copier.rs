@@ -152,6 +152,9 @@ impl<'a> PartitionCopier<'a> {
             let (fetched, permit) = fetched.map_err(|error| stop_if_unusable(&position, error))?;
             check_source_end(&fetched, &position, log.end)?;
             self.record_source_end(&fetched);
+            // A later response can come from a replica with an older log start offset. The skipped offsets must
+            // still count as lost instead of becoming a gap.
+            log.start = log.start.max(fetched.log_start);
             if fetched.log_start > position.offset {
                 position.offset = fetched.log_start;
                 continue;
@@ -165,9 +168,8 @@ impl<'a> PartitionCopier<'a> {
             }
             let batches = batches_from(fetched.batches.clone(), log.end)
                 .map_err(|error| stop_if_unusable(&position, error.into()))?;
-            log.start = log.start.max(fetched.log_start);
             self.check_tombstones(&position, &fetched, &batches, log.start >= log.end).await?;
-            let (next_offset, log_start) = (Offset(fetched.next_offset), Offset(fetched.log_start));
+            let (next_offset, log_start) = (Offset(fetched.next_offset), Offset(log.start));
             pending =
                 Some((CopiedChunk { offset: Offset(log.end), batches, next_offset, log_start }, permit));
             (log.end, position.offset) = (fetched.next_offset, fetched.next_offset);
