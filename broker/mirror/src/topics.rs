@@ -47,7 +47,7 @@ pub(crate) async fn sync(
     let mut requests = Vec::new();
     for (name, entry) in &mirror.topics {
         if !metadata.topics.contains_key(name) && !is_stopped(name) {
-            requests.push(stop_if_deleted(context, name, entry.local).boxed());
+            requests.push(stop_if_deleted(context, name, entry).boxed());
         }
     }
     for (name, mut settings) in names.iter().zip(settings) {
@@ -68,15 +68,16 @@ pub(crate) async fn sync(
 }
 
 /// Stops a topic that the source does not list, unless the source user has only lost the permission to read it.
-async fn stop_if_deleted(
-    context: &MirrorContext,
-    name: &str,
-    local: Option<TopicId>,
-) -> Result<(), ApiError> {
+/// If an operator has requested a resync, removes the topic from the mirror instead.
+async fn stop_if_deleted(context: &MirrorContext, name: &str, entry: &MirrorTopic) -> Result<(), ApiError> {
     let names = [name.to_owned()];
     let error = match call_source(context.source.reader.topic_settings(&names)).await {
         Err(error) if error.code == ErrorCode::UnknownTopic => {
-            return context.stop_topic(name, local, "the topic was deleted in the source".to_owned()).await;
+            if entry.state == MirrorTopicState::Resync {
+                return context.apply(MirrorChange::RemoveTopic(name.to_owned())).await;
+            }
+            let reason = "the topic was deleted in the source".to_owned();
+            return context.stop_topic(name, entry.local, reason).await;
         }
         Err(error) => error,
         Ok(_) => not_ready("the source does not list it as readable"),

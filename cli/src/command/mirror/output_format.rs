@@ -67,7 +67,7 @@ pub(super) fn status(mirror: &pb::Mirror) -> CommandOutput {
     stopped
         .map(|topic| {
             format!(
-                "if the source still has the topic: altair-cli mirror resync {} --topic {}",
+                "to rename the copy and start again: altair-cli mirror resync {} --topic {}",
                 mirror.name, topic.topic
             )
         })

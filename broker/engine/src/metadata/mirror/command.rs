@@ -92,6 +92,9 @@ pub enum MirrorChange {
     },
     /// Advances checkpoints. Partitions of other topics are ignored.
     Checkpoint(Vec<(TopicIdPartition, CopyCheckpoint)>),
+    /// Completes the resync of a topic that the source has deleted: renames and detaches the copy, and removes
+    /// the topic from the mirror. Has no effect unless a resync of this topic is pending.
+    RemoveTopic(String),
 }
 
 /// The parameters of a new copy.

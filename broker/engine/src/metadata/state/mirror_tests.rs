@@ -129,6 +129,21 @@ fn resync_renames_the_old_copy_or_changes_nothing() {
 }
 
 #[test]
+fn resync_of_a_deleted_source_topic_keeps_the_copy_and_allows_a_switchover() {
+    let mut cluster = target();
+    let remove = || change(MirrorChange::RemoveTopic("orders".into()));
+    cluster.apply_ok(stop());
+    cluster.apply_ok(remove());
+    assert_eq!(role(&cluster), TopicRole::Copy);
+    cluster.apply_ok(change(MirrorChange::Resync(vec!["orders".into()])));
+    cluster.apply_ok(remove());
+    cluster.apply_ok(stop());
+    begin_switchover(&mut cluster);
+    assert_eq!(cluster.state.image().topic("orders.diverged-19700101T0000").unwrap().id, ORDERS);
+    assert_eq!(role(&cluster), TopicRole::Detached);
+}
+
+#[test]
 fn topic_that_leaves_its_mirror_stays_read_only_until_it_is_released() {
     let mut cluster = target();
     let release = || command(MirrorCommand::Release(vec![ORDERS]));

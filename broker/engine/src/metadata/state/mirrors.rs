@@ -113,6 +113,7 @@ impl MetadataState {
             (MirrorChange::StopTopic { name, local, reason }, _) => {
                 stop_topic(&mut mirror, name, *local, reason)?
             }
+            (MirrorChange::RemoveTopic(name), _) => self.remove_copy(&mut mirror, name, time_ms)?,
             (MirrorChange::AdoptTopic { name, origin }, _) => self.adopt_topic(&mut mirror, name, origin),
             (MirrorChange::Checkpoint(checkpoints), _) => self.advance_checkpoints(&mut mirror, checkpoints),
             (MirrorChange::SetQueues(queues), _) => mirror.queues.clone_from(queues),
@@ -180,6 +181,15 @@ impl MetadataState {
         let state = self.image.mirrors.topic_mut(topic.id);
         (state.origin, state.initial_partitions) = (Some(origin.clone()), topic.partitions);
         put_topic(mirror, &topic.name, Some(topic.id), MirrorTopicState::Copying)
+    }
+
+    fn remove_copy(&mut self, mirror: &mut Mirror, name: &str, time_ms: i64) -> MirrorResult {
+        if mirror.topics.get(name).is_some_and(|entry| entry.state == MirrorTopicState::Resync)
+            && let Some(id) = mirror.topics.remove(name).and_then(|entry| entry.local)
+        {
+            self.rename_diverged(id, name, time_ms)?;
+        }
+        Ok(())
     }
 
     /// Renames a topic, for example to `orders.diverged-20261222T1015`, and detaches it. To consumer groups,

@@ -94,5 +94,11 @@ fn mirror_command_and_error_encodings_are_stable() {
     assert_eq!([digest(&bytes), digest(&errors)], GOLDEN_MESSAGES);
 }
 
+#[test]
+fn topic_removal_encoding_is_stable() {
+    let bytes = codec::encode(codec::MIRRORS, &MirrorChange::RemoveTopic("c".into())).unwrap();
+    assert!(bytes.ends_with(&[14, 1, b'c']), "{bytes:?}");
+}
+
 const GOLDEN_PARTS: (usize, u32) = (204, 3_948_492_297);
 const GOLDEN_MESSAGES: [(usize, u32); 2] = [(672, 2_296_580_462), (25, 1_894_430_239)];
