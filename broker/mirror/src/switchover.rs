@@ -96,7 +96,10 @@ impl Switchover<'_> {
         let ends = match &self.context.source.altair {
             Some(altair) => {
                 self.report("catching up");
-                self.wait_for_copies(&topics, &self.read_source_ends(&topics).await?).await?;
+                let ends = self.read_source_ends(&topics).await?;
+                if let Some(stalled) = self.wait_for_copies(&topics, &ends).await? {
+                    self.check_stall(&topics, &stalled).boxed().await?;
+                }
                 self.report("sealing the source");
                 self.seal(altair, &topics).await?
             }
@@ -181,6 +184,22 @@ impl Switchover<'_> {
         )
         .await?;
         Ok(states)
+    }
+
+    /// Fails if the source has committed records that a stalled copy lacks. A seal would then block writes for as
+    /// long as the copy is stuck, whereas it ends a stall that an open transaction causes.
+    async fn check_stall(&self, topics: &[CopiedTopic], stalled: &TopicPartition) -> Result<(), ApiError> {
+        let Some(topic) = topics.iter().find(|topic| topic.local.name == stalled.topic) else {
+            return Ok(());
+        };
+        let states = self.context.partition_states(std::slice::from_ref(topic)).await;
+        let end = states.get(stalled)?.end.0;
+        let position = topic.position(stalled.partition, end);
+        let (fetched, _) = self.context.fetches.fetch(FetchKind::Bounds, position).await?;
+        if fetched.next_offset > end {
+            return Err(not_ready(format!("the copy of {stalled} is not advancing")));
+        }
+        Ok(())
     }
 
     async fn seal(&self, altair: &AltairSource, topics: &[CopiedTopic]) -> Result<EndOffsets, ApiError> {
