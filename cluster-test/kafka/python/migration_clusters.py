@@ -53,13 +53,14 @@ class KafkaCluster:
             f'sasl.jaas.config={plain} username="admin" password="{PASSWORD}";\n'
             "ssl.truststore.type=PEM\nssl.truststore.location=kafka-ca.crt\n"
         )
+        protocols = "PLAINTEXT:PLAINTEXT,SASL_SSL:SASL_SSL,CONTROLLER:PLAINTEXT"
         for index in range(brokers):
             listeners = f"PLAINTEXT://127.0.0.1:{19092 + index},SASL_SSL://localhost:{19292 + index}"
             users = f'user_admin="{PASSWORD}" user_mirror="{PASSWORD}"'
             settings = {
                 "listeners": f"{listeners},CONTROLLER://127.0.0.1:{19192 + index}",
                 "advertised.listeners": listeners,
-                "listener.security.protocol.map": "PLAINTEXT:PLAINTEXT,SASL_SSL:SASL_SSL,CONTROLLER:PLAINTEXT",
+                "listener.security.protocol.map": protocols,
                 "sasl.enabled.mechanisms": "PLAIN,SCRAM-SHA-256,SCRAM-SHA-512",
                 "listener.name.sasl_ssl.plain.sasl.jaas.config": f"{plain} {users};",
                 "listener.name.sasl_ssl.scram-sha-256.sasl.jaas.config": scram,
