@@ -6,6 +6,7 @@ mod copy;
 mod partition_states;
 pub(crate) mod rpc;
 mod runner_interface;
+mod runner_support;
 mod source;
 mod source_security;
 mod status;

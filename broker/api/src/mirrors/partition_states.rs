@@ -4,14 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use engine::metadata::image::MetadataImage;
-use engine::metadata::mirror::{MirrorId, TopicRole};
+use engine::metadata::mirror::TopicRole;
 use futures::future::{BoxFuture, join_all};
-use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 use wire::ids::{BrokerId, LeaderEpoch, Offset, TopicId, TopicIdPartition};
 
+use super::MirrorLayer;
+use super::rpc::{self, BrokerReport, LeaderPartitionReport, ReportRequest};
 use super::runner_interface::MirrorProgress;
-use super::{MirrorLayer, rpc};
 
 /// Timeout for the report of one broker.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -35,35 +35,6 @@ pub struct PartitionCopyState {
     pub copied_end: Offset,
     /// Number of offsets that the source removed before they were copied.
     pub lost_records: u64,
-}
-
-/// A request for a [`BrokerReport`].
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct ReportRequest {
-    pub(super) topics: Vec<TopicId>,
-    /// The mirror whose progress is requested too.
-    pub(super) mirror: Option<MirrorId>,
-}
-
-/// The partitions that one broker leads, and its progress.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct BrokerReport {
-    pub(super) partitions: Vec<LeaderPartitionReport>,
-    pub(super) progress: MirrorProgress,
-}
-
-/// The applied state of one partition. The receiver compares `generation` with its own metadata, because the
-/// leader's may be stale.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct LeaderPartitionReport {
-    pub(super) partition: TopicIdPartition,
-    pub(super) leader_epoch: LeaderEpoch,
-    pub(super) generation: u64,
-    pub(super) log_start: Offset,
-    pub(super) end: Offset,
-    pub(super) awaits_marker: bool,
-    pub(super) copied_end: Offset,
-    pub(super) lost_records: u64,
 }
 
 impl LeaderPartitionReport {
@@ -154,7 +125,7 @@ impl MirrorLayer {
         let (mut states, mut progress) = (PartitionStates::new(), Vec::new());
         for report in join_all(brokers.into_iter().map(call)).await {
             for partition in report.partitions {
-                // A deposed leader may not know that it is.
+                // A deposed leader may still report itself as the leader.
                 if states
                     .get(&partition.partition)
                     .is_none_or(|other| other.leader_epoch < partition.leader_epoch)

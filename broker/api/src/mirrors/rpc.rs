@@ -4,15 +4,46 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use engine::metadata::mirror::MirrorId;
 use prost::Message as _;
-use wire::ids::BrokerId;
+use serde::{Deserialize, Serialize};
+use wire::ids::{BrokerId, LeaderEpoch, Offset, TopicId, TopicIdPartition};
 
 use super::MirrorLayer;
-use super::partition_states::{BrokerReport, ReportRequest};
+use super::runner_interface::MirrorProgress;
 use crate::routing::RoutingLayer;
 use crate::routing::peer_rpc::encode;
 
 pub(crate) const REPORT: u8 = 50;
+
+/// A request for a [`BrokerReport`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct ReportRequest {
+    pub(super) topics: Vec<TopicId>,
+    /// The mirror whose progress is requested too.
+    pub(super) mirror: Option<MirrorId>,
+}
+
+/// The partitions that one broker leads, and its progress.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct BrokerReport {
+    pub(super) partitions: Vec<LeaderPartitionReport>,
+    pub(super) progress: MirrorProgress,
+}
+
+/// The applied state of one partition. The receiver compares `generation` with its own metadata, because the
+/// leader's may be stale.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct LeaderPartitionReport {
+    pub(super) partition: TopicIdPartition,
+    pub(super) leader_epoch: LeaderEpoch,
+    pub(super) generation: u64,
+    pub(super) log_start: Offset,
+    pub(super) end: Offset,
+    pub(super) awaits_marker: bool,
+    pub(super) copied_end: Offset,
+    pub(super) lost_records: u64,
+}
 
 pub(crate) fn handle_rpc(mirrors: &MirrorLayer, body: Bytes) -> Result<Bytes, String> {
     let json = Vec::<u8>::decode(body).map_err(|error| error.to_string())?;

@@ -9,7 +9,8 @@ use tokio::time::Instant;
 use wire::ids::TopicIdPartition;
 
 use super::MirrorLayer;
-use super::partition_states::{PartitionStates, ReportRequest, partitions_of};
+use super::partition_states::{PartitionStates, partitions_of};
+use super::rpc::ReportRequest;
 use super::runner_interface::PartitionProgress;
 use super::validate::KAFKA_SCHEME;
 
