@@ -177,12 +177,12 @@ impl MirrorContext {
         PartitionStates(by_name)
     }
 
-    /// Returns the source's metadata, unless its addresses now lead to another cluster.
+    /// Returns the source's metadata, or an error if its addresses now belong to another cluster.
     pub(crate) async fn source_metadata(&self) -> Result<SourceMetadata, ApiError> {
         let metadata = call_source(self.source.reader.metadata()).await?;
         if metadata.cluster_id != self.source_cluster {
             let (found, expected) = (&metadata.cluster_id, &self.source_cluster);
-            let message = format!("the source addresses lead to cluster {found}, not to cluster {expected}");
+            let message = format!("the source addresses belong to cluster {found}, not to {expected}");
             return Err(ApiError::new(ErrorCode::MirrorSource, message));
         }
         Ok(metadata)
@@ -207,7 +207,7 @@ pub(crate) fn not_ready(message: impl Into<String>) -> ApiError {
     ApiError::new(ErrorCode::NotReady, message)
 }
 
-/// Puts a deadline on a call to the source.
+/// Applies a timeout to a call to the source.
 pub(crate) fn call_source<'a, T: 'a>(
     call: impl Future<Output = Result<T, ApiError>> + Send + 'a,
 ) -> BoxFuture<'a, Result<T, ApiError>> {
@@ -226,7 +226,7 @@ where
     Box::pin(results.fold(Ok(()), |first: Result<(), ApiError>, result| ready(first.and(result))))
 }
 
-/// Names the `subject` that could not be copied in front of an error's message.
+/// Prefixes an error's message with the `subject` that could not be copied.
 pub(crate) fn prefix_error(subject: &str, error: ApiError) -> ApiError {
     ApiError { message: format!("cannot copy {subject}: {}", error.message), ..error }
 }

@@ -108,7 +108,8 @@ struct SyncState {
 }
 
 impl SyncState {
-    /// Copies each kind of state once. Returns the errors, because one kind does not hold up the others.
+    /// Copies each kind of state once. Returns all errors, because a failure of one kind must not block the
+    /// others.
     async fn sync(
         &mut self,
         context: &MirrorContext,

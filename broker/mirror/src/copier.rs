@@ -212,7 +212,8 @@ impl<'a> PartitionCopier<'a> {
         let (now_ms, image) = (self.context.api.access.now_ms(), self.context.image());
         let policy = image.topic_by_id(self.id.topic).unwrap_or(&self.topic.local).cleanup_policy();
         if is_copy_empty {
-            // The tombstones that are gone by now belong to records that the copy will never have.
+            // Tombstones that the source has already removed apply only to records that the copy will never
+            // have.
             let tombstone_end = fetched.tombstone_horizon.unwrap_or_default();
             let checkpoint = CopyCheckpoint { caught_up_ms: now_ms, tombstone_end };
             if policy.compacts || tombstone_end > position.offset {

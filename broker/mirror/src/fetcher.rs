@@ -38,7 +38,7 @@ type Route = (String, FetchKind);
 struct RouteState {
     waiting: Vec<QueuedFetch>,
     in_flight: usize,
-    /// How often the size limit is halved.
+    /// Number of times that the size limit has been halved.
     size_shift: u32,
 }
 
@@ -49,7 +49,7 @@ pub(crate) async fn run(context: &MirrorContext, mut queue: mpsc::Receiver<Queue
     let mut requests: FuturesUnordered<BoxFuture<'_, (Route, RequestOutcome)>> = FuturesUnordered::new();
     let mut refresh: Fuse<BoxFuture<'_, Result<SourceMetadata, ApiError>>> = Fuse::terminated();
     let (mut metadata, mut refreshed_at, mut is_stale) = (SourceMetadata::default(), Instant::now(), true);
-    // The fetches whose leader is unknown. They get one more chance after the next refresh.
+    // The fetches whose leader is unknown. They are retried once after the next metadata refresh.
     let mut unrouted: Vec<QueuedFetch> = Vec::new();
     loop {
         let mut received: Vec<QueuedFetch> = Vec::new();

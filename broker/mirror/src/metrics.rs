@@ -29,9 +29,11 @@ const GAUGES: [(&str, &str, GaugeValue); 4] = [
     ("altair_mirror_lag_records", "Offsets that the source has and the copy lacks.", |topic| {
         topic.lag_records as f64
     }),
-    ("altair_mirror_lag_seconds", "Time since the copy last reached an end offset of the source.", |topic| {
-        topic.lag_ms as f64 / 1_000.0
-    }),
+    (
+        "altair_mirror_lag_seconds",
+        "Age of the newest source end offset that the copy has reached.",
+        |topic| topic.lag_ms as f64 / 1_000.0,
+    ),
     ("altair_mirror_topic_stopped", "1 if the topic is no longer copied and needs a resync.", |topic| {
         u8::from(topic.is_stopped).into()
     }),

@@ -191,7 +191,8 @@ impl MirrorRunner for Supervisor {
             let reason = match timeout_at(deadline, self.check_source(&spec).boxed()).await {
                 Ok(Ok(check)) => return Ok(check),
                 Ok(Err(error)) if error.code == ErrorCode::MirrorSource => return Err(error),
-                // The source's own code would tell the client that its request to this cluster had that error.
+                // Replace the source's error code, which the client would attribute to its request to this
+                // cluster.
                 Ok(Err(error)) => format!("{error:#}"),
                 Err(_) => "the source did not respond in time".to_owned(),
             };

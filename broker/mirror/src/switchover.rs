@@ -89,7 +89,8 @@ struct Switchover<'a> {
 
 impl Switchover<'_> {
     async fn run_steps(&mut self) -> Result<(), ApiError> {
-        // A rehearsal finds most problems while the source still accepts writes, and shortens the final copy.
+        // A first pass finds most problems while the source still accepts writes, and shortens the final
+        // copy.
         self.report("checking the topics, groups and queues");
         let topics = self.sync_topics().await?;
         self.copy_state(&topics, false).await?;
@@ -186,8 +187,9 @@ impl Switchover<'_> {
         Ok(states)
     }
 
-    /// Fails if the source has committed records that a stalled copy lacks. A seal would then block writes for as
-    /// long as the copy is stuck, whereas it ends a stall that an open transaction causes.
+    /// Fails if the source has committed records that a stalled copy lacks. Sealing would then block writes
+    /// for as long as the copy is stuck. A stall behind an open transaction is allowed, because sealing
+    /// aborts the transaction.
     async fn check_stall(&self, topics: &[CopiedTopic], stalled: &TopicPartition) -> Result<(), ApiError> {
         let Some(topic) = topics.iter().find(|topic| topic.local.name == stalled.topic) else {
             return Ok(());

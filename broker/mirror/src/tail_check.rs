@@ -94,7 +94,7 @@ fn diverged(position: &FetchPosition, offset: Offset) -> CopyError {
     ))
 }
 
-/// Asks the source, because it can compact a topic before the copy has received the setting.
+/// Queries the source, because it can compact a topic before the copy has received the setting.
 async fn is_compacted(context: &MirrorContext, topic: &CopiedTopic) -> Result<bool, ApiError> {
     let names = [topic.local.name.clone()];
     let settings = call_source(context.source.reader.topic_settings(&names)).await?;

@@ -77,7 +77,7 @@ pub struct ApiState {
     pub groups: Arc<ConsumerGroupLayer>,
     /// Queues, subscriptions and delayed records.
     pub queues: Arc<QueueLayer>,
-    /// Mirrors of other clusters, and the requests of their mirrors of this one.
+    /// Mirrors of other clusters, and the requests that this cluster serves as a source.
     pub mirrors: Arc<MirrorLayer>,
     /// Produce requests.
     pub writes: ProduceHandler,

@@ -27,7 +27,7 @@ use crate::{Operation, RequestContext, invalid};
 
 /// How long a request waits for the controller to create the copies, and for their partitions to elect leaders.
 const COPY_CREATION_TIMEOUT: Duration = Duration::from_secs(5);
-/// Interval at which that request checks whether every new copy has had a response from the source.
+/// Interval at which a waiting request checks whether every new copy has had a response from the source.
 const FIRST_FETCH_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Time that is reserved before a request's deadline for collecting the status and responding.
 const RESPONSE_MARGIN: Duration = Duration::from_millis(1_500);
@@ -87,7 +87,7 @@ impl MirrorLayer {
             if failback && spec.source.kind == SourceKind::Kafka {
                 return Err(invalid(
                     "a failback needs an Altair cluster as its source",
-                    "create a plain mirror",
+                    "create the mirror without failback",
                 ));
             }
             self.require_support(deadline).await?;
@@ -278,8 +278,8 @@ impl MirrorLayer {
         admitted.map(|audit| audit.with_resources(&self.access, [format!("mirror/{}", truncate_name(name))]))
     }
 
-    /// Runs an operator's request. Clients retry a `Conflict`, which could apply the request in a state that the
-    /// operator has not seen, so it becomes a `MirrorConflict`.
+    /// Runs an operator's request, and converts `Conflict` to `MirrorConflict`. Clients retry a `Conflict`,
+    /// which could apply the request in a state that the operator has not seen.
     pub(super) fn run_change<'a, T: Send + 'a>(
         &'a self,
         admitted: Result<AdmittedRequestAudit, ApiError>,
@@ -339,7 +339,7 @@ impl MirrorLayer {
             "a cluster cannot mirror itself".to_owned()
         } else if let Some(mirror) = existing.filter(|mirror| mirror.source_cluster != source.cluster_id) {
             format!(
-                "the addresses lead to cluster {:?}, not to {:?}",
+                "the addresses belong to cluster {:?}, not to {:?}",
                 source.cluster_id, mirror.source_cluster
             )
         } else {

@@ -32,7 +32,7 @@ impl MirrorLayer {
         self.access.deps().metadata.is_leader()
     }
 
-    /// Changes a mirror on behalf of the broker.
+    /// Proposes a change to a mirror as the broker itself, without authorization.
     ///
     /// # Errors
     /// `UnknownMirror`, `Conflict`, or any error of a metadata change.

@@ -60,7 +60,7 @@ pub struct SealTopicsRequest {
     pub token: SealToken,
     /// The topics.
     pub topics: Vec<TopicId>,
-    /// If true, delayed records for the topics are no obstacle. They are never copied.
+    /// If true, the topics are sealed even if they have delayed records, which are never copied.
     pub force: bool,
 }
 
@@ -82,7 +82,7 @@ impl MirrorLayer {
         self.access.run_admitted(admitted, async move {
             check_patterns(&patterns)?;
             self.require_support(context.deadline).await?;
-            // The mirror takes a missing topic for a deleted one, so a stale image must not be used.
+            // The mirror treats a missing topic as deleted, so a stale image must not be used.
             self.access.deps().metadata.refresh(context.deadline).await?;
             let (image, spec) = (self.image(), MirrorSpec { topics: patterns, ..MirrorSpec::default() });
             let is_offered = |topic: &&Arc<Topic>| {
@@ -149,7 +149,7 @@ impl MirrorLayer {
             for queue in image.queues_reading(&topics) {
                 self.access.authorize(&context, Operation::PauseQueue, &queue.name.0)?;
             }
-            // The offsets of a group that the caller cannot see would silently stay behind.
+            // The mirror would silently skip the offsets of a group that the caller may not describe.
             for (id, group) in image.consumer_groups.all().iter() {
                 if group.offsets.iter().any(|(topic, _)| topics.contains(topic)) {
                     self.access.authorize(&context, Operation::FetchOffsets, &id.0)?;
@@ -283,7 +283,8 @@ impl MirrorLayer {
         Ok(names)
     }
 
-    /// Fails if a delayed record waits for one of `topics`, because it would never reach the target cluster.
+    /// Fails if a delayed record is scheduled for one of `topics`, because it would never reach the target
+    /// cluster.
     async fn reject_delayed_records(
         &self,
         topics: &BTreeSet<String>,
@@ -297,7 +298,7 @@ impl MirrorLayer {
             let query = ListScheduledRecordsQuery { topic: String::new(), limit: DELAYED_PAGE_SIZE, after };
             let page = self.queues.list_scheduled(&context, query).await?;
             if let Some(delayed) = page.records.iter().find(|delayed| topics.contains(&delayed.topic)) {
-                let message = format!("delayed records wait for topic {:?} on the source", delayed.topic);
+                let message = format!("topic {:?} has delayed records on the source", delayed.topic);
                 return Err(ApiError::new(ErrorCode::Conflict, message)
                     .hint("wait for them, cancel them, or force the switchover and leave them behind"));
             }

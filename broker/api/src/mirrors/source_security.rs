@@ -71,7 +71,7 @@ impl SourceSecurity {
             }
             (true, _) => Err(invalid(
                 "a token cannot be combined with a user",
-                "give a user and a password, or a token",
+                "specify a user and a password, or a token",
             )),
         }
     }

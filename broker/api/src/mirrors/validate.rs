@@ -35,7 +35,7 @@ pub fn parse_source_addresses(from: &[String]) -> Result<(SourceKind, Vec<String
 }
 
 fn check_addresses(addresses: &[String]) -> Result<(), ApiError> {
-    let hint = "give the source's brokers as host:port, or as kafka://host:port for a Kafka cluster";
+    let hint = "list the source's brokers as host:port, or as kafka://host:port for a Kafka cluster";
     if !(1..=ADDRESSES_MAX).contains(&addresses.len()) {
         return Err(invalid(&format!("a mirror needs 1 to {ADDRESSES_MAX} source addresses"), hint));
     }
@@ -90,7 +90,7 @@ pub(super) fn normalize_spec(spec: &mut MirrorSpec) -> Result<(), ApiError> {
     source.tls |= source.ca_pem.is_some();
     if source.ca_pem.as_ref().is_some_and(|pem| pem.len() > CA_BYTES_MAX || pem.contains("PRIVATE KEY")) {
         let message = "the CA file is too large or contains a private key";
-        return Err(invalid(message, "give only the certificates of the source's CA"));
+        return Err(invalid(message, "provide only the certificates of the source's CA"));
     }
     let secrets = match &source.credentials {
         SourceCredentials::None => Vec::new(),
@@ -99,7 +99,7 @@ pub(super) fn normalize_spec(spec: &mut MirrorSpec) -> Result<(), ApiError> {
     };
     if secrets.iter().any(|text| !(1..=CREDENTIAL_BYTES_MAX).contains(&text.len()) || text.contains('\0')) {
         let message = "the source's user name, password or token is empty, too long or contains a null byte";
-        return Err(invalid(message, "give a user name and a password, or a token"));
+        return Err(invalid(message, "specify a user and a password, or a token"));
     }
     if spec.schemas && source.kind == SourceKind::Kafka {
         let message = "a mirror cannot copy the schemas of a Kafka cluster";

@@ -63,7 +63,7 @@ impl QueueLayer {
     ) -> BoxFuture<'_, Result<QueueDescription, ApiError>> {
         let reason = match context.principal {
             crate::Principal::Broker => "its topics are being mirrored".to_owned(),
-            _ => "it came out of a backup".to_owned(),
+            _ => "it was restored from a backup".to_owned(),
         };
         let admitted = self.access.admit(context, Operation::CreatePausedQueue, &[&request.name]);
         self.create_queue_inner(context, admitted, Some(reason), request)

@@ -105,7 +105,8 @@ impl QueueLayer {
                 let image = images.borrow_and_update().clone();
                 let current = image.queues.get(&queue.name).filter(|current| current.id == queue.id);
                 let current = current.ok_or_else(|| validate_settings::queue_not_found(&request.queue))?;
-                // No operator chose to expose the topics of an automatically created queue to its workers.
+                // No operator chose the topics of an automatically created queue, so its workers need
+                // permission to read them.
                 if current.settings.auto_created {
                     self.authorize_topics(&context, &image, &current.settings)?;
                 }

@@ -34,6 +34,7 @@
 //! | 40     | `EncryptionStatus` of `altair.v1.Admin`; responds with `BrokerEncryption`  |
 //! | 41     | `RotateEncryptionKeys` of `altair.v1.Admin`; responds likewise             |
 //! | 50     | `ReportRequest` of `mirrors::rpc`                                          |
+//! | 76     | `LIST_MEMBERS` of `queues::rpc`: the share consumers of a queue            |
 //!
 //! A response is a status byte followed by a message: 0 for the method's response, or 1 for an `ErrorDetail`.
 //! A broker that is too old to support a method rejects it with the text [`UNKNOWN_METHOD_ERROR`].

@@ -16,7 +16,7 @@ const DELETE_PARAMETERS: &[ParameterSpec] =
     &[ParameterSpec::flag("delete_topics", "Delete a mirror that is not promoted, together with its copies")];
 const SWITCHOVER_PARAMETERS: &[ParameterSpec] = &[ParameterSpec::flag(
     "force",
-    "Switch over although the source has delayed records, which are not copied",
+    "Switch over even if the source has delayed records, which are not copied",
 )];
 const RESYNC_PARAMETERS: &[ParameterSpec] =
     &[ParameterSpec::text("topic", "A stopped topic (default: all stopped topics)").repeated()];
@@ -56,7 +56,7 @@ struct CreateMirrorBody {
     /// Number of replicas per partition of the copies. Defaults to the broker's setting.
     #[schemars(range(max = 7))]
     replication_factor: Option<NonZeroU32>,
-    /// Mirror topics back that the source took over from this cluster. A diverged topic is renamed.
+    /// Copy back the topics that moved from this cluster to the source. A diverged topic is renamed.
     failback: Option<bool>,
     /// The credentials and TLS settings for the source.
     security: Option<SourceSecurityBody>,

@@ -181,8 +181,8 @@ fn to_fetch_item(
     (NONE, Some(item))
 }
 
-/// Sends the consumer to the replica in its rack, or from a stale follower back to the leader (KIP-392). Returns
-/// false if this broker serves the partition.
+/// Redirects the consumer to the replica in its rack, or from a stale follower back to the leader (KIP-392).
+/// Returns false if this broker serves the partition.
 fn redirect_by_rack(
     call: &KafkaRequestContext,
     rack: &str,

@@ -111,7 +111,7 @@ pub(crate) struct CreateArgs {
     /// Replication factor of the copies [default: the cluster's default]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     pub(super) rf: Option<u32>,
-    /// Mirror topics back that the source took over from this cluster. A topic with records that the source
+    /// Copy back the topics that moved from this cluster to the source. A topic with records that the source
     /// lacks is renamed and copied again
     #[arg(long)]
     pub(super) failback: bool,
@@ -123,7 +123,7 @@ pub(crate) struct CreateArgs {
 pub(crate) struct SwitchoverArgs {
     /// Mirror name
     pub(super) name: String,
-    /// Switch over although the source has delayed records for these topics, which are not copied
+    /// Switch over even if the source has delayed records for these topics, which are not copied
     #[arg(long)]
     pub(super) force: bool,
     /// Return after about ten seconds even if the switchover is unfinished

@@ -42,7 +42,7 @@ kind! {
     state: "string", "mirroring, unreachable, stopped or promoted" = copy.state;
     reason: "string or null", "why the topic is unreachable or stopped" = non_empty(&copy.reason);
     lag_records: "number", "offsets that remain to be copied" = copy.lag_records;
-    lag_ms: "number", "age of the copy in milliseconds" = copy.lag_ms;
+    lag_ms: "number", "lag time in milliseconds" = copy.lag_ms;
     lost_records: "number", "records that the source deleted before they were copied" = copy.lost_records;
 }
 

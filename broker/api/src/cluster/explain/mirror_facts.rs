@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use crate::{Api, MirrorState, MirrorTopicHealth, TopicRole};
 
 impl Api {
-    /// Returns the topics of all mirrors that are not promoted, unless the subject has nothing to do with them.
+    /// Returns the topics of all mirrors that are not promoted, unless they are unrelated to the subject.
     pub(super) async fn mirrored_topic_facts(
         &self,
         image: &MetadataImage,

@@ -194,7 +194,7 @@ impl Api {
         facts.mirrored_topics.retain(|topic, _| can_see(ResourceKind::Topic, topic));
         for copy in facts.mirrored_topics.values_mut().filter(|_| !can_see_mirrors) {
             for reason in copy.stopped.iter_mut().chain(&mut copy.unreachable) {
-                "the status of the mirror shows why".clone_into(reason);
+                "see the mirror status for the reason".clone_into(reason);
             }
         }
         facts.groups.retain(|name, _| can_see(ResourceKind::Group, name));

@@ -70,8 +70,8 @@ pub(crate) struct PendingReceive {
     pub(crate) in_order: bool,
     /// True if the request returns immediately instead of waiting for new records.
     pub(crate) no_wait: bool,
-    /// The partitions of a share consumer, which also receives a record on its last attempt alone. `None` for
-    /// other workers, which receive from all partitions.
+    /// The partitions of a share consumer, or `None` for other workers, which receive from all partitions. If
+    /// this is set, a record that is on its last attempt is delivered alone.
     pub(crate) share_partitions: Option<BTreeSet<TopicIdPartition>>,
     /// Set once records are leased for this request. The reply follows when they are loaded.
     pub(crate) is_served: Arc<AtomicBool>,

@@ -24,7 +24,7 @@ pub enum MirrorCommand {
     Change(MirrorId, MirrorChange),
     /// Seals topics for a switchover, pauses their queues and aborts their open transactions.
     Seal(SealToken, Vec<TopicId>),
-    /// Releases the seal of a switchover attempt, and keeps that attempt from sealing the topics later.
+    /// Releases the seal of a switchover attempt, and prevents that attempt from sealing the topics later.
     Unseal(SealToken, Vec<TopicId>),
     /// Makes sealed or detached topics writable, whichever switchover sealed them.
     Release(Vec<TopicId>),
@@ -87,7 +87,7 @@ pub enum MirrorChange {
     Failover,
     /// Deletes the mirror.
     Delete {
-        /// Must be true, and deletes the copies, if and only if the mirror is not promoted.
+        /// Deletes the copies too. Must be false for a promoted mirror, and true for any other.
         delete_topics: bool,
     },
     /// Advances checkpoints. Partitions of other topics are ignored.

@@ -24,7 +24,7 @@ pub struct MirrorRegistry {
     pub(crate) skipped_producers: Range<u64>,
 }
 
-/// The part that a topic plays in mirroring.
+/// The mirroring state of a topic: its role, its origin and its seal.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TopicMirrorState {
     /// The role.

@@ -26,8 +26,9 @@ use crate::schema::SchemaCommand;
 const FAILOVER_SKIPPED_SCHEMA_IDS: u32 = 10_000;
 /// Maximum length of a stored reason, in characters.
 const REASON_CHARS_MAX: usize = 300;
-/// A cluster with a mirror continues its producer ids at a point in this range that its id selects. The range
-/// ends well below 2^40, from where ids could not be tagged with their user.
+/// When a cluster creates its first mirror, its next producer id jumps to a point in this range that is
+/// derived from the cluster id. The range ends well below 2^40, above which ids cannot be tagged with their
+/// user.
 const PRODUCER_ID_BASES: std::ops::Range<u64> = 1 << 32..1 << 39;
 
 type MirrorResult = Result<(), MetadataCommandError>;

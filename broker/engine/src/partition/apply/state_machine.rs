@@ -324,7 +324,7 @@ fn apply_log_start(
     Ok(EntryApplyReply::default())
 }
 
-/// Returns the rejection of a copy, or `None` if it may be applied.
+/// Returns the result that rejects a `Copy` command, or `None` if the command may be applied.
 fn check_copy(inner: &AppliedReplicaState, generation: u64, offset: Offset) -> Option<BatchOutcome> {
     let (state, end) = (inner.write_mode, inner.end());
     if state.mode != WriteMode::Mirroring || state.generation != generation {

@@ -10,12 +10,12 @@ use crate::metadata::mirror::TopicRole;
 /// Determines which appends a partition applies.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum WriteMode {
-    /// Producers' batches.
+    /// The partition accepts batches from producers.
     #[default]
     Writable = 0,
-    /// None. Producers' retries are still recognized as duplicates.
+    /// The partition accepts no batches, but still recognizes a producer's retry as a duplicate.
     Sealed = 1,
-    /// Batches that a mirror has copied.
+    /// The partition accepts only batches that a mirror has copied.
     Mirroring = 2,
 }
 
