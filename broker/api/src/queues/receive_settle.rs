@@ -121,6 +121,10 @@ impl QueueLayer {
                     match self.receive_from(*leader, &queue, &request).await {
                         Ok(records) if records.is_empty() => {}
                         Ok(records) => {
+                            if let Err(error) = self.authorize_delivery(&context, &queue, &records) {
+                                self.release_undelivered(&queue, records).await;
+                                return Err(error);
+                            }
                             for leased in &records {
                                 self.trace_delivery(
                                     &queue.name.0,
@@ -152,6 +156,22 @@ impl QueueLayer {
                 }
             }
         })
+    }
+
+    /// Fails if the caller may not read records that an automatically created queue has leased. The partition
+    /// leader may know a topic of the queue that this broker's metadata does not list yet.
+    fn authorize_delivery(
+        &self,
+        context: &RequestContext,
+        queue: &QueueDefinition,
+        records: &[LeasedRecord],
+    ) -> Result<(), ApiError> {
+        if !queue.settings.auto_created {
+            return Ok(());
+        }
+        let mut topics: Vec<&str> = records.iter().map(|leased| leased.topic.as_str()).collect();
+        topics.dedup();
+        self.access.authorize_topics_and_patterns(context, topics, [])
     }
 
     /// Records a span for the delivery in the record's trace.
