@@ -46,7 +46,7 @@ pub struct TopicTraffic {
     pub name: String,
     /// Number of records produced to the topic.
     pub records_in: u64,
-    /// Bytes produced, estimated from the average size of the stored records.
+    /// Bytes produced, estimated from the average record size in the segments that were written.
     pub bytes_in: u64,
     /// Size of the topic's segments on the partition leaders, in bytes.
     pub size_bytes: u64,

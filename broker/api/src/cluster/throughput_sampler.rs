@@ -9,7 +9,7 @@ use engine::runtime::TaskScope;
 use futures::future::{BoxFuture, join_all};
 use tokio::time::Instant;
 use wire::api_error::ApiError;
-use wire::ids::{BrokerId, RaftGroupId};
+use wire::ids::{BrokerId, Offset, RaftGroupId};
 
 use crate::access::auth::authorize::CLUSTER_RESOURCE;
 use crate::cluster::partition_growth::growth_policy;
@@ -159,9 +159,9 @@ impl Api {
                     .copied()
                     .or_else(|| is_new(partition.group).then_some(0));
                 let records = previous_end.map_or(0, |previous_end| end.saturating_sub(previous_end));
-                let stored = end.saturating_sub(replica.log_start().0).max(1);
                 counts.records_in += records;
-                let bytes = records.saturating_mul(size / stored);
+                let written = Offset(end - records)..Offset(end);
+                let bytes = if records == 0 { 0 } else { replica.estimate_bytes(written) };
                 appended.insert(partition.group, (records, bytes));
                 counts.bytes_in += bytes;
                 counts.size_bytes += size;

@@ -45,6 +45,12 @@ pub struct ReplicaStatus {
 }
 
 impl Replica {
+    /// Estimates the stored size of an offset range in bytes, from the segments that hold it.
+    #[must_use]
+    pub fn estimate_bytes(&self, offsets: std::ops::Range<Offset>) -> u64 {
+        self.core().log.lock().log.bytes_between(offsets)
+    }
+
     /// Returns the current state of this replica.
     #[must_use]
     pub fn status(&self) -> ReplicaStatus {
