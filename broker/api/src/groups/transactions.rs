@@ -386,7 +386,7 @@ impl ConsumerGroupLayer {
         self.access
             .require_feature_level(
                 feature_level::TRANSACTIONS,
-                "the cluster does not support transactions yet",
+                "transactions are not available until the cluster upgrade is finalized",
                 deadline,
             )
             .await?;

@@ -533,7 +533,10 @@ fn check_transactional_batches(
         return Ok(());
     }
     if image.feature_level < feature_level::TRANSACTIONS {
-        return Err(ApiError::new(ErrorCode::NotSupported, "the cluster does not support transactions yet"));
+        return Err(ApiError::new(
+            ErrorCode::NotSupported,
+            "transactions are not available until the cluster upgrade is finalized",
+        ));
     }
     let producer_of = |header: &BatchHeader| {
         (header.is_transactional(), header.producer().map(|stamp| (stamp.id, stamp.epoch)))

@@ -63,9 +63,10 @@ pub(crate) enum BackupCommand {
 /// The endpoint of an object store and the keys of encrypted backups.
 #[derive(Debug, Args)]
 pub(crate) struct StoreAccessArgs {
-    /// URL of an S3-compatible object store other than Amazon S3 [default: AWS_ENDPOINT_URL_S3]. Credentials
-    /// are read from AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_SESSION_TOKEN, or obtained for the role
-    /// that the AWS_* variables specify. The region is read from AWS_REGION
+    /// URL of an S3-compatible object store other than Amazon S3 [default: $AWS_ENDPOINT_URL_S3]. Credentials
+    /// are read from the environment variables AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_SESSION_TOKEN.
+    /// On EKS or ECS, the IAM role of the pod or task is used if these are not set. The region is read from
+    /// AWS_REGION
     #[arg(long, value_name = "URL")]
     pub(crate) endpoint: Option<String>,
     /// File with the keys of an encrypted backup, one per line: the first encrypts, and all decrypt [default:

@@ -99,9 +99,9 @@ pub(crate) enum FrameError {
     InvalidLength { len: usize },
     #[error("unsupported frame version {0}: expected {VERSION}")]
     UnsupportedVersion(u8),
-    #[error("unknown frame kind {0}")]
+    #[error("received a broker-to-broker message of unknown type {0}")]
     UnknownKind(u8),
-    #[error("unknown frame flags")]
+    #[error("received a broker-to-broker message with unknown flags")]
     UnknownFlags,
 }
 
