@@ -278,7 +278,8 @@ impl MetadataState {
             (MirrorState::Switching { .. }, _) => return Err(wrong_state(mirror)),
             (_, false) if mirror.local_topics().next().is_some() => {
                 let message = format!("mirror {:?} is not promoted", mirror.name);
-                return Err(conflict(message, "promote it first, or delete it together with its topics"));
+                let hint = "switch over or fail over first, or also delete the copies (--delete-topics)";
+                return Err(conflict(message, hint));
             }
             _ => {
                 for id in mirror.local_topics() {
