@@ -15,6 +15,8 @@ pub(crate) const FINAL_EPOCH: i32 = -1;
 /// Maximum number of sessions on one listener, and of partitions in one session.
 const MAX_SESSIONS: usize = 2_000;
 const MAX_SESSION_PARTITIONS: usize = 10_000;
+/// Maximum number of partitions in all sessions of one listener, which bounds their memory.
+const MAX_TOTAL_PARTITIONS: usize = 1_000_000;
 
 const SHARE_SESSION_NOT_FOUND: i16 = 122;
 const INVALID_SHARE_SESSION_EPOCH: i16 = 123;
@@ -105,6 +107,7 @@ impl ShareSessionCache {
             return Err(invalid_epoch_error(epoch));
         }
         session.next_epoch = epoch.checked_add(1).unwrap_or(1);
+        let previous_count = session.partitions.len();
         session.partitions.extend(added);
         forgotten.iter().for_each(|partition| _ = session.partitions.remove(partition));
         if session.partitions.len() > MAX_SESSION_PARTITIONS {
@@ -112,7 +115,16 @@ impl ShareSessionCache {
             let message = format!("a share session can have at most {MAX_SESSION_PARTITIONS} partitions");
             return Err((INVALID_REQUEST, Some(message)));
         }
-        Ok((session.leases.clone(), session.partitions.iter().copied().collect()))
+        let leases = session.leases.clone();
+        let partitions: Vec<TopicIdPartition> = session.partitions.iter().copied().collect();
+        if partitions.len() > previous_count
+            && sessions.values().map(|other| other.partitions.len()).sum::<usize>() > MAX_TOTAL_PARTITIONS
+        {
+            sessions.remove(key);
+            let message = format!("all share sessions can have at most {MAX_TOTAL_PARTITIONS} partitions");
+            return Err((SHARE_SESSION_LIMIT_REACHED, Some(message)));
+        }
+        Ok((leases, partitions))
     }
 }
 
