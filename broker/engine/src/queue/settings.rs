@@ -151,6 +151,10 @@ pub struct QueueSettings {
     /// subscribe to, and may have none. Requires the feature level `SHARE_GROUPS`.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub auto_created: bool,
+    /// Replaces `next_group` for the topics that an automatically created queue gained, if they then had
+    /// partitions that were newer than the queue. Requires the feature level `SHARE_GROUPS`.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub next_group_by_topic: BTreeMap<String, u64>,
 }
 
 impl QueueSettings {
@@ -192,6 +196,7 @@ impl Default for QueueSettings {
             push: None,
             discard: false,
             auto_created: false,
+            next_group_by_topic: BTreeMap::new(),
         }
     }
 }
@@ -319,6 +324,10 @@ mod tests {
         let settings = QueueSettings::share_group_defaults();
         assert_eq!(serde_json::to_string(&settings).unwrap(), golden);
         assert_eq!(serde_json::from_str::<QueueSettings>(golden).unwrap(), settings);
+        let gained = QueueSettings { next_group_by_topic: [("t".to_owned(), 7)].into(), ..settings };
+        let json = serde_json::to_string(&gained).unwrap();
+        assert!(json.ends_with(r#""auto_created":true,"next_group_by_topic":{"t":7}}"#), "{json}");
+        assert_eq!(serde_json::from_str::<QueueSettings>(&json).unwrap(), gained);
     }
 
     #[test]

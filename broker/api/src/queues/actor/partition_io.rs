@@ -41,11 +41,12 @@ pub(crate) fn start_init(
     partition.in_flight.initializing = true;
     let (id, generation, replica, queue) =
         (partition.id, partition.generation, partition.replica.clone(), queue.clone());
+    let topic = partition.topic.clone();
     ops.push(Box::pin(async move {
         QueueIoCompletion::Initialized(
             id,
             generation,
-            load_ack_state(&replica, &queue, metadata_version).await,
+            load_ack_state(&replica, &topic, &queue, metadata_version).await,
         )
     }));
 }
@@ -53,6 +54,7 @@ pub(crate) fn start_init(
 /// Loads the ack state of a queue, and initializes it first if the queue is new to this partition.
 async fn load_ack_state(
     replica: &Replica,
+    topic: &str,
     queue: &QueueDefinition,
     metadata_version: u64,
 ) -> Result<LoadedAckState, ApiError> {
@@ -60,7 +62,8 @@ async fn load_ack_state(
     let mut changes = Vec::new();
     if !replica.has_ack_state(queue.id) {
         // A partition that was created after the queue is read from its start.
-        let predates_queue = replica.group().0 < queue.settings.next_group;
+        let next_group = queue.settings.next_group_by_topic.get(topic).copied();
+        let predates_queue = replica.group().0 < next_group.unwrap_or(queue.settings.next_group);
         let start_offset = match queue.settings.start {
             QueueStartPosition::Latest if predates_queue => replica.read_index(deadline).await?.0,
             QueueStartPosition::Latest | QueueStartPosition::Earliest => replica.log_start().0,

@@ -261,13 +261,17 @@ pub(super) fn add_topics(
     if !settings.auto_created || topics.iter().all(|name| settings.topics.covers(name)) {
         return Ok(());
     }
+    settings.next_group_by_topic.retain(|name, _| settings.topics.covers(name));
     for name in topics {
         if !settings.topics.covers(name) {
             settings.topics.topics.insert(name.clone());
             // The start position applies to the existing partitions, even if they are newer than the queue.
             let partitions = image.topic(name).into_iter().flat_map(|topic| &topic.partitions);
-            settings.next_group =
-                partitions.map(|partition| partition.group.0 + 1).fold(settings.next_group, u64::max);
+            let next_group = partitions.map(|partition| partition.group.0 + 1).max().unwrap_or_default();
+            // `settings.next_group` is 0 for a new queue, until the cluster sets it above all partitions.
+            if settings.next_group > 0 && next_group > settings.next_group {
+                settings.next_group_by_topic.insert(name.clone(), next_group);
+            }
         }
     }
     if settings.topics.len() > SUBSCRIPTIONS_MAX {
