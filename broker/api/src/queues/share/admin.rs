@@ -113,7 +113,7 @@ impl QueueLayer {
             }
             let queue = self
                 .change_share_queue(&group, false, deadline, &|image, settings| {
-                    add_topics(image, settings, &topics)
+                    self.add_authorized_topics(&context, image, settings, &topics)
                 })
                 .await?;
             let mut targets = Vec::new();
@@ -168,6 +168,26 @@ impl QueueLayer {
             self.change_share_queue(&group, false, deadline, &edit).await?;
             Ok(results)
         })
+    }
+
+    /// Calls [`add_topics`]. The records of a new topic can reach the readers of the dead-letter topic, so the
+    /// caller needs permission to write to it, as for any other update of a queue.
+    pub(super) fn add_authorized_topics(
+        &self,
+        context: &RequestContext,
+        image: &MetadataImage,
+        settings: &mut QueueSettings,
+        topics: &[String],
+    ) -> Result<(), ApiError> {
+        let previous_count = settings.topics.len();
+        add_topics(image, settings, topics)?;
+        match settings.dead_letters.as_deref() {
+            Some(dlq_topic) if settings.topics.len() > previous_count => {
+                let write = (AclOperation::Write, ResourceKind::Topic);
+                self.access.check_permission(context, write, &[dlq_topic])
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Fails if the queue has share consumers.
@@ -253,11 +273,7 @@ impl QueueLayer {
 }
 
 /// Adds topics to an automatically created queue. Any other queue keeps the topics that its operator chose.
-pub(super) fn add_topics(
-    image: &MetadataImage,
-    settings: &mut QueueSettings,
-    topics: &[String],
-) -> Result<(), ApiError> {
+fn add_topics(image: &MetadataImage, settings: &mut QueueSettings, topics: &[String]) -> Result<(), ApiError> {
     if !settings.auto_created || topics.iter().all(|name| settings.topics.covers(name)) {
         return Ok(());
     }

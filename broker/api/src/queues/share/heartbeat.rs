@@ -14,7 +14,6 @@ use wire::topic_name;
 
 use crate::groups::validate_name;
 use crate::queues::QueueLayer;
-use crate::queues::share::admin::add_topics;
 use crate::queues::share::member_table::{AssignedTopic, QueueMember};
 use crate::{Operation, RequestContext};
 
@@ -79,7 +78,7 @@ impl QueueLayer {
             )?;
             let queue = self
                 .change_share_queue(&group, false, context.deadline, &|image, settings| {
-                    add_topics(image, settings, &member.topics)
+                    self.add_authorized_topics(&context, image, settings, &member.topics)
                 })
                 .await?;
             let assignment = assign(&self.access.deps().metadata.image(), &queue, &member);
