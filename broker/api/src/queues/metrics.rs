@@ -62,6 +62,8 @@ impl QueueLayer {
             let seconds = oldest_ms as f64 / 1_000.0;
             metrics.oldest_age_seconds.get_or_create(&label).set(seconds);
             metrics.backlog.get_or_create(&label).set(to_gauge(backlog));
+            // A queue without known members reports 0.
+            drop(metrics.members.get_or_create(&label));
             metrics.leased.get_or_create(&label).set(to_gauge(leased));
             metrics.dead_lettered.get_or_create(&label).set(to_gauge(dead));
             metrics.discarded.get_or_create(&label).inner().store(discarded, Ordering::Relaxed);
