@@ -16,6 +16,7 @@ use bytes::Bytes;
 use engine::group::Subscription;
 use engine::metadata::feature_level;
 use engine::metadata::image::{MetadataImage, Topic};
+use engine::metadata::mirror::TopicRole;
 use engine::metadata::topic::config::{BATCH_BYTES_MAX, TopicConfig};
 use engine::queue::{Backoff, QueueDefinition, QueueId, QueueSettings};
 use engine::runtime::TaskScope;
@@ -157,15 +158,15 @@ struct ImmediateOrDelayedRecords {
     delayed_to: Option<(String, Option<PartitionIndex>)>,
 }
 
-/// The id of a deleted topic, and the topic name that the delayed records were sent to.
-type DeletedTargetTopic = (TopicId, String);
+/// The id of a deleted or read-only topic, and the topic name that the delayed records were sent to.
+type UnwritableTargetTopic = (TopicId, String);
 
 /// The outcome of trying to write a due record to its target topic.
 enum DueRecordWriteOutcome {
     /// Settle the record's lease with this outcome.
     Settle(RequestedSettlement),
-    /// Park the record, because its target topic is deleted but can still be restored.
-    Park(DeletedTargetTopic),
+    /// Park the record, because its target topic is read-only, or deleted but can still be restored.
+    Park(UnwritableTargetTopic),
 }
 
 /// Converts a record's TTL, counted from `from_ms`, into an expiry header.
@@ -346,8 +347,8 @@ impl QueueLayer {
     }
 
     /// Writes one due record to its topic and settles it. If the settlement is lost, the write is retried and
-    /// deduplicated. Returns the deleted target topic if the record was parked.
-    async fn process_due(self, leased: LeasedRecord) -> Option<DeletedTargetTopic> {
+    /// deduplicated. Returns the target topic if the record was parked.
+    async fn process_due(self, leased: LeasedRecord) -> Option<UnwritableTargetTopic> {
         let outcome = match self.write_due(&leased).await {
             DueRecordWriteOutcome::Settle(outcome) => outcome,
             DueRecordWriteOutcome::Park(topic) => {
@@ -395,6 +396,11 @@ impl QueueLayer {
         if let Some(deleted) = deleted_target(&image, &leased.record) {
             return DueRecordWriteOutcome::Park(deleted);
         }
+        if let Some(target) = target_topic(&image, &leased.record)
+            && image.mirrors.role(target.id) != TopicRole::Writable
+        {
+            return DueRecordWriteOutcome::Park((target.id, topic));
+        }
         let key = format!("due:{}@{}", leased.partition, leased.record.offset);
         let Err(error) = self.records.write_internal_record(&topic, partition, record, &key).await else {
             return DueRecordWriteOutcome::Settle(RequestedSettlement::Done);
@@ -425,17 +431,19 @@ impl QueueLayer {
         DueRecordWriteOutcome::Settle(RequestedSettlement::Done)
     }
 
-    /// Unparks the records whose deleted target topic was restored, purged or replaced. Topics that are still
-    /// deleted remain in `parked_topics`.
-    async fn unpark_resolved(&self, parked_topics: &mut BTreeSet<DeletedTargetTopic>) {
+    /// Unparks the records whose target topic was restored, purged, replaced or made writable. Other topics
+    /// remain in `parked_topics`.
+    async fn unpark_resolved(&self, parked_topics: &mut BTreeSet<UnwritableTargetTopic>) {
         let image = self.access.deps().metadata.image();
         // If another topic has taken the name, the records go to that topic.
-        let is_still_deleted = |(id, name): &DeletedTargetTopic| {
-            let is_deleted = image.topic_by_id(*id).is_some_and(|topic| topic.deleted_ms.is_some());
-            is_deleted && image.topic(name).is_none()
+        let is_unwritable = |(id, name): &UnwritableTargetTopic| {
+            image.topic_by_id(*id).is_some_and(|topic| match topic.deleted_ms {
+                Some(_) => image.topic(name).is_none(),
+                None => image.mirrors.role(*id) != TopicRole::Writable,
+            })
         };
         let changed: Vec<TopicId> =
-            parked_topics.extract_if(.., |target| !is_still_deleted(target)).map(|(id, _)| id).collect();
+            parked_topics.extract_if(.., |target| !is_unwritable(target)).map(|(id, _)| id).collect();
         if !changed.is_empty()
             && let Some(task) = self.registry.task_handle(SCHEDULE_QUEUE_ID)
         {
@@ -517,7 +525,7 @@ fn target_topic<'a>(image: &'a MetadataImage, stored: &OwnedRecord) -> Option<&'
 }
 
 /// The target topic of a delayed record if it is deleted but restorable, and no other topic has its name.
-fn deleted_target(image: &MetadataImage, stored: &OwnedRecord) -> Option<DeletedTargetTopic> {
+fn deleted_target(image: &MetadataImage, stored: &OwnedRecord) -> Option<UnwritableTargetTopic> {
     if target_topic(image, stored).is_some() {
         return None;
     }

@@ -124,7 +124,7 @@ pub struct Dispatcher {
     pending: BTreeMap<u64, UnackedRecord>,
     ready: BTreeSet<u64>,
     delayed: BTreeSet<(i64, u64)>,
-    /// Offsets in `delayed` that are parked until a deleted topic is restored or purged, by topic.
+    /// Offsets in `delayed` that are parked until their target topic is writable or purged, by topic.
     parked: BTreeMap<TopicId, Vec<u64>>,
     leased: BTreeSet<(i64, u64)>,
     key_queues: RecordQueuesByKey,
