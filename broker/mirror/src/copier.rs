@@ -180,7 +180,8 @@ impl<'a> PartitionCopier<'a> {
     async fn verify(&self) -> Result<(std::ops::Range<u64>, Option<u64>), CopyError> {
         let state = self.local_state()?;
         let log = state.log_start.0..state.end.0;
-        let epoch = compare_tail(self.context, &self.topic, self.id.partition, log.clone()).boxed().await?;
+        let epoch =
+            compare_tail(self.context, &self.topic, self.id.partition, log.clone(), None).boxed().await?;
         Ok((log, epoch))
     }
 

@@ -11,6 +11,7 @@ use client::ClientError;
 use disk::mutant::{self, Mutant};
 use futures::future::{try_join_all, try_join4};
 use futures::{FutureExt as _, TryFutureExt as _};
+use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep};
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
@@ -21,7 +22,7 @@ use crate::altair_source::AltairSource;
 use crate::context::{CopiedTopic, CopyError, MirrorContext, PartitionStates, call_source, not_ready};
 use crate::fetch_queue::FetchKind;
 use crate::queues::CopiedSettings;
-use crate::tail_check::compare_tail;
+use crate::tail_check::{TAIL_BUDGET_BYTES, compare_tail};
 use crate::{group_offsets, queues, schemas, topics};
 
 /// How long the end offsets of a Kafka source must be unchanged. Kafka has no way to reject writes.
@@ -31,6 +32,8 @@ const CATCH_UP_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// A copy that has not advanced for this long is waiting for an open transaction, or cannot be written.
 const STALL_TIMEOUT: Duration = Duration::from_secs(1);
 const RETRY_BACKOFF: Duration = Duration::from_millis(250);
+/// Maximum number of partitions whose last records are read and compared at once.
+const MAX_CONCURRENT_COMPARISONS: usize = 128;
 
 type EndOffsets = BTreeMap<TopicPartition, u64>;
 
@@ -169,12 +172,13 @@ impl Switchover<'_> {
             return schemas::sync(context).boxed().await.map(|()| states);
         }
         let names: Vec<String> = topics.iter().map(|topic| topic.local.name.clone()).collect();
+        let slots = Semaphore::new(MAX_CONCURRENT_COMPARISONS);
+        let budget = Semaphore::new(TAIL_BUDGET_BYTES as usize);
         let mut comparisons = Vec::new();
         for topic in topics {
             for id in topic.partitions() {
-                comparisons.extend(
-                    compare_tails.then(|| verify_partition(context, topic, id.partition, &states).boxed()),
-                );
+                let verify = || verify_partition(context, topic, id.partition, &states, &slots, &budget).boxed();
+                comparisons.extend(compare_tails.then(verify));
             }
         }
         try_join4(
@@ -289,9 +293,12 @@ async fn verify_partition(
     topic: &CopiedTopic,
     partition: PartitionIndex,
     states: &PartitionStates,
+    slots: &Semaphore,
+    budget: &Semaphore,
 ) -> Result<(), ApiError> {
+    let _slot = slots.acquire().await.ok();
     let state = states.get(&topic.position(partition, 0).partition)?;
-    match compare_tail(context, topic, partition, state.log_start.0..state.end.0).await {
+    match compare_tail(context, topic, partition, state.log_start.0..state.end.0, Some(budget)).await {
         Ok(_) => Ok(()),
         // A local read can fail with a permanent code when retention advances, so every error is retried.
         Err(CopyError::Transient(error)) => Err(not_ready(error.message).reason(error.reason)),

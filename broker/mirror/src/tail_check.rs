@@ -6,6 +6,7 @@ use std::time::Duration;
 use api::{FetchRequest, Isolation, PartitionFetchRequest};
 use bytes::Bytes;
 use engine::metadata::topic::cleanup_policy::CLEANUP_POLICY;
+use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep};
 use wire::api_error::ApiError;
 use wire::ids::{Offset, PartitionIndex};
@@ -21,16 +22,27 @@ use crate::source::{FetchPosition, FetchedPartition};
 const SEARCH_WINDOWS: [u64; 4] = [2, 32, 1_024, 65_536];
 const LOCAL_READ_BYTES: usize = 1 << 20;
 const RETRY_BACKOFF: Duration = Duration::from_millis(20);
+/// Limit on the batches that comparisons with a shared budget request at once. They fit into one response.
+pub(crate) const TAIL_BUDGET_BYTES: u32 = 8 << 20;
 
 /// Checks that the source continues the copy, which holds the offsets in `log`. Returns the source's leader
-/// epoch at the time of the check, or `None` if there was no record to compare.
+/// epoch at the time of the check, or `None` if there was no record to compare. `budget` must have
+/// [`TAIL_BUDGET_BYTES`] permits. Waiting for it does not count toward the timeout.
 pub(crate) async fn compare_tail(
     context: &MirrorContext,
     topic: &CopiedTopic,
     partition: PartitionIndex,
     log: Range<u64>,
+    budget: Option<&Semaphore>,
 ) -> Result<Option<u64>, CopyError> {
-    let Some(last) = last_local_record(context, topic, partition, &log).await? else { return Ok(None) };
+    let Some((last, batch_bytes)) = last_local_record(context, topic, partition, &log).await? else {
+        return Ok(None);
+    };
+    let batch_bytes = u32::try_from(batch_bytes).unwrap_or(u32::MAX).min(TAIL_BUDGET_BYTES);
+    let _permit = match budget {
+        Some(budget) => budget.acquire_many(batch_bytes).await.ok(),
+        None => None,
+    };
     let (mut position, mut is_found) = (topic.position(partition, last.offset.0), false);
     let (deadline, mut epoch) = (local_deadline(), None);
     while position.offset < log.end {
@@ -102,12 +114,13 @@ async fn is_compacted(context: &MirrorContext, topic: &CopiedTopic) -> Result<bo
     Ok(topic.local.is_compacted() || policy.is_some_and(|policy| policy.contains("compact")))
 }
 
+/// Returns the last record of the copy, and the size of its batch in bytes.
 async fn last_local_record(
     context: &MirrorContext,
     topic: &CopiedTopic,
     partition: PartitionIndex,
     log: &Range<u64>,
-) -> Result<Option<OwnedRecord>, ApiError> {
+) -> Result<Option<(OwnedRecord, usize)>, ApiError> {
     let mut searched_from = log.end;
     for window in SEARCH_WINDOWS {
         let from = log.end.saturating_sub(window).max(log.start);
@@ -122,7 +135,7 @@ async fn last_local_record(
             }
         }
         if let Some((header, batch)) = last {
-            return Ok(records_in(&header, &batch, log.clone())?.pop());
+            return Ok(records_in(&header, &batch, log.clone())?.pop().map(|record| (record, batch.len())));
         }
         searched_from = from;
     }
