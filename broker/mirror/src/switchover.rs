@@ -177,7 +177,8 @@ impl Switchover<'_> {
         let mut comparisons = Vec::new();
         for topic in topics {
             for id in topic.partitions() {
-                let verify = || verify_partition(context, topic, id.partition, &states, &slots, &budget).boxed();
+                let verify =
+                    || verify_partition(context, topic, id.partition, &states, &slots, &budget).boxed();
                 comparisons.extend(compare_tails.then(verify));
             }
         }

@@ -273,7 +273,11 @@ impl QueueLayer {
 }
 
 /// Adds topics to an automatically created queue. Any other queue keeps the topics that its operator chose.
-fn add_topics(image: &MetadataImage, settings: &mut QueueSettings, topics: &[String]) -> Result<(), ApiError> {
+fn add_topics(
+    image: &MetadataImage,
+    settings: &mut QueueSettings,
+    topics: &[String],
+) -> Result<(), ApiError> {
     if !settings.auto_created || topics.iter().all(|name| settings.topics.covers(name)) {
         return Ok(());
     }
