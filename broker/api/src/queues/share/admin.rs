@@ -170,7 +170,7 @@ impl QueueLayer {
         })
     }
 
-    /// Calls [`add_topics`]. The records of a new topic can reach the readers of the dead-letter topic, so the
+    /// Calls [`add_topics`]. Records of a new topic can reach the readers of the dead-letter topic, so the
     /// caller needs permission to write to it, as for any other update of a queue.
     pub(super) fn add_authorized_topics(
         &self,
