@@ -21,7 +21,7 @@ pub(super) enum Suite {
     /// Resource cost of partitions: 0 to 1,000 on three brokers (idle, low rate and full load) and 10,000 on
     /// one broker; one run each
     Scale,
-    /// Broker startup time, failover time, idle resource usage and binary size
+    /// Broker startup time, failover time, mirroring, idle resource usage and binary size
     Brokers,
     /// Produce throughput and latency with encryption at rest, compared with unencrypted brokers
     Encryption,

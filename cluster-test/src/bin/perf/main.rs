@@ -18,6 +18,7 @@ mod kafka_comparison;
 mod kafka_perf_tools;
 mod keep_alive_cpu_cost;
 mod keys;
+mod mirror_lag_and_switchover;
 mod nats_cluster;
 mod nats_load;
 mod partition_scale_plot;
@@ -33,7 +34,6 @@ mod unbatched_clients;
 mod wait_for_idle_disks;
 
 use std::process::ExitCode;
-use std::time::Duration;
 
 use anyhow::Result;
 use clap::Parser;
@@ -61,7 +61,7 @@ fn main() -> ExitCode {
 
 fn run(args: &Args) -> Result<bool> {
     anyhow::ensure!(args.plot.is_none() || args.suite == Suite::Scale, "--plot requires --suite scale");
-    let plan = RunOptions { runs: args.runs, duration: Duration::from_secs(args.secs) };
+    let plan = RunOptions { runs: args.runs, duration: std::time::Duration::from_secs(args.secs) };
     let benchmarks = benchmark_framework::select_by_name(args.suite.benchmarks(plan, args), &args.only)?;
     if args.list {
         benchmarks.iter().for_each(result_formatting::print_description);

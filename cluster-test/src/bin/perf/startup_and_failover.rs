@@ -1,4 +1,4 @@
-//! The `brokers` suite: startup time, failover time, idle resource usage and binary size.
+//! The `brokers` suite: startup time, failover time, mirroring, idle resource usage and binary size.
 
 use std::ffi::OsStr;
 use std::process::Stdio;
@@ -11,7 +11,7 @@ use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::time::Instant;
 
 use super::benchmark_framework::{Benchmark, Measurements, ResultTableRowSpec, RunOptions};
-use super::{cluster_size, partition_scale_suite};
+use super::{cluster_size, mirror_lag_and_switchover, partition_scale_suite};
 
 /// Maximum time to wait for brokers to become ready.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
@@ -45,6 +45,7 @@ pub(super) fn benchmarks(plan: RunOptions, large_cluster: u32) -> Vec<Benchmark>
         partition_scale_suite::idle_benchmark(plan),
         failover_benchmark(),
         cluster_size::benchmark(plan, large_cluster),
+        mirror_lag_and_switchover::benchmark(),
         Benchmark::altair_only(
             "size",
             "the release binary of altair, debug info stripped",
