@@ -141,7 +141,7 @@ mod tests {
 
     fn batch(offsets: Range<u64>) -> Bytes {
         let mut builder = RecordBatchBuilder::new(Compression::None);
-        offsets.clone().for_each(|_| _ = builder.push(5, None, Some(b"value"), &[]));
+        offsets.clone().for_each(|_| builder.push(5, None, Some(b"value"), &[]));
         let mut batch = BytesMut::from(builder.build().unwrap());
         batch[..8].copy_from_slice(&offsets.start.to_be_bytes());
         batch.freeze()
