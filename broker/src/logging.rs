@@ -23,7 +23,7 @@ static RECENT_EVENTS: Mutex<RecentLogBuffer> =
 
 /// Crate names that are accepted as a log filter on their own. Any other bare word is rejected, because it
 /// would be taken as a target and silence all other targets.
-const KNOWN_CRATES: [&str; 30] = [
+const KNOWN_CRATES: [&str; 31] = [
     "altair",
     "api",
     "broker",
@@ -39,6 +39,7 @@ const KNOWN_CRATES: [&str; 30] = [
     "kafka_server",
     "key_index",
     "local_cluster",
+    "mirror",
     "openraft",
     "partition_log",
     "push",
