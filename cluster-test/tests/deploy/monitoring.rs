@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use cluster_test::harness::{BackgroundWriter, TestCluster, altair_cli, eventually, run};
+use cluster_test::harness::{BackgroundWriter, MirrorSourceBroker, TestCluster, altair_cli, eventually, run};
 use serde_json::Value;
 
 use super::dashboards::{DASHBOARDS, dashboard_queries, load_dashboard};
@@ -131,7 +131,10 @@ async fn all_queries_return_data_and_alerts_fire_when_a_broker_stops() -> Result
     cluster.create_topic(&client, "orders", 3, 3).await?;
     // With replication factor 1, each broker holds the only replica of some partition.
     cluster.create_topic(&client, "notes", 6, 1).await?;
+    let source = MirrorSourceBroker::start().await?;
+    let create_mirror = source.create_mirror_command();
     for command in [
+        create_mirror.as_str(),
         "produce notes coffee",
         "consume notes --from earliest --group billing -n 1",
         "group create packing --topic notes --mode queue",

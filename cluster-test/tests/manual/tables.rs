@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use cluster_test::harness::{TestCluster, altair, altair_cli, eventually, run};
+use cluster_test::harness::{MirrorSourceBroker, TestCluster, altair_cli, eventually, run};
 use engine::metadata::topic::config::{SETTING_KEYS, TopicConfig, TopicSetting, parse_setting};
-use local_cluster::supervise::{LocalCluster, LocalClusterSpec, PortAllocationMode, http_get};
+use local_cluster::supervise::http_get;
 
 use super::page::ManualPage;
 
@@ -61,21 +61,8 @@ fn read_documented_metrics() -> BTreeMap<String, MetricSchema> {
 async fn metrics_table_matches_exposed_metrics() -> Result<()> {
     let cluster = TestCluster::start(1).await?;
     let addr = cluster.brokers.bootstrap().join(",");
-    // The harness runs one `TestCluster` at a time, so the mirror's source is started directly.
-    let source_dir = tempfile::tempdir()?;
-    let mut source = LocalCluster::prepare(LocalClusterSpec {
-        brokers: 1,
-        dir: source_dir.path().to_owned(),
-        binary: altair(),
-        ports: PortAllocationMode::Free,
-        kafka: false,
-        settings: BTreeMap::new(),
-        overrides: BTreeMap::new(),
-    })?;
-    source.start_all(REQUEST_TIMEOUT).await?;
-    let source_addr = source.bootstrap().join(",");
-    run(altair_cli(), ["--addr", &source_addr, "topic", "create", "copied"], None).await?;
-    let create_mirror = format!("mirror create eu --from {source_addr} --topic copied");
+    let source = MirrorSourceBroker::start().await?;
+    let create_mirror = source.create_mirror_command();
     for command in [
         create_mirror.as_str(),
         "topic create orders",
