@@ -431,7 +431,7 @@ mod tests {
         assert!(translate_config("retention.mss", Some("1")).unwrap_err().hint.starts_with("retention.ms,"));
         let unrelated = translate_config("restoring", Some("true")).unwrap_err();
         assert!(
-            unrelated.hint.starts_with("cleanup.policy, "),
+            unrelated.hint.contains(", cleanup.policy, "),
             "an internal setting must be reported as unknown: {unrelated:?}"
         );
     }

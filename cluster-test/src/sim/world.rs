@@ -58,6 +58,9 @@ impl World {
         set_raft_seed(plan.derive_seed(0x0AF7, 0));
         let plan = Arc::new(plan);
         let sim = turmoil::Builder::new()
+            // Turmoil panics if a host reuses the port of a connection that its peer still considers open. With
+            // 100 brokers, the clients use up the default range.
+            .ephemeral_ports(10_000..=65_535)
             .epoch(SystemTime::UNIX_EPOCH)
             .simulation_duration(Duration::MAX)
             .tick_duration(plan.tick)

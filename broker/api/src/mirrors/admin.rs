@@ -394,7 +394,7 @@ fn existing_topics(
         Some(topic) => {
             let message = format!("topic {:?} already exists in this cluster", topic.name);
             Err(ApiError::new(ErrorCode::TopicExists, message).hint(
-                "delete the topic or leave it out; if this cluster was its source, fail back (--failback)",
+                "delete the topic or leave it out; if this cluster was its source, create the mirror with the failback option",
             ))
         }
         None => Ok(existing.iter().map(|topic| topic.id).collect()),

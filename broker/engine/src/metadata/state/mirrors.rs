@@ -278,7 +278,7 @@ impl MetadataState {
             (MirrorState::Switching { .. }, _) => return Err(wrong_state(mirror)),
             (_, false) if mirror.local_topics().next().is_some() => {
                 let message = format!("mirror {:?} is not promoted", mirror.name);
-                let hint = "switch over or fail over first, or also delete the copies (--delete-topics)";
+                let hint = "switch over or fail over first, or delete the mirror together with its topics";
                 return Err(conflict(message, hint));
             }
             _ => {
