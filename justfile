@@ -130,7 +130,7 @@ kafka-migration SIZE="all":
     bash .ci/kafka-migration "${CARGO_TARGET_DIR:-target}/kafka" "${CARGO_TARGET_DIR:-target}/debug" {{SIZE}}
 
 # Compare the throughput of share groups in Apache Kafka and in BINARY, which should be a release build.
-share-speed BINARY="target/release/altair" RECORDS="2000000":
+share-speed BINARY="target/release/altair" RECORDS="300000":
     cluster-test/kafka/share-speed "${CARGO_TARGET_DIR:-target}/kafka" "{{BINARY}}" {{RECORDS}}
 
 # Run all Kafka client tests, and the librdkafka and franz-go test suites (about an hour).
