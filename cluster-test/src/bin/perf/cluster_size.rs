@@ -78,7 +78,7 @@ async fn measure(duration: Duration, brokers: u32) -> Result<Measurements> {
 
 /// Starts a cluster with the topic `orders`, which has one partition per broker and three replicas.
 async fn start_with_topic(brokers: u32) -> Result<(TestCluster, Client)> {
-    let cluster = TestCluster::start(brokers).await?;
+    let cluster = TestCluster::start_with(brokers, &[("cluster.bootstrap_expect", "3")]).await?;
     let client = cluster.client().await?;
     cluster.create_topic(&client, "orders", brokers, 3).await?;
     cluster.wait_healthy(&client).await?;
