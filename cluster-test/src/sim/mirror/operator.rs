@@ -24,8 +24,9 @@ use crate::sim::sim_cluster::SimCluster;
 /// Timeout for each step of the operator, in simulated time. It covers the faults that hit the step.
 const STEP_TIMEOUT: Duration = Duration::from_secs(90);
 const RETRY_BACKOFF: Duration = Duration::from_millis(100);
-/// A retention period that is longer than any run.
-const LONG_RETENTION_MS: u64 = 86_400_000;
+/// A retention period that is longer than any run. After a crash, a replica keeps records for up to a 64th of
+/// this period longer, which must be less than the time that the operator waits for retention.
+const LONG_RETENTION_MS: u64 = 1_800_000;
 
 /// Performs the scenario of a run.
 pub(super) struct MirrorOperator {
