@@ -34,8 +34,8 @@ const MAX_CONCURRENT_PARTITIONS: usize = 4;
 /// Maximum attempts if compaction changes a partition during the copy. Each attempt reuses the files that are
 /// still valid.
 const MAX_ATTEMPTS: u32 = 3;
-const NOT_ATOMIC_WARNING: &str =
-    "the cluster was below feature level 12, so this backup may contain only a part of a transaction";
+const NOT_ATOMIC_WARNING: &str = "the cluster's upgrade was not finalized (its feature level was below 12), \
+    so this backup may contain only a part of a transaction";
 
 /// Options for creating a backup.
 #[derive(Debug, Clone, Default)]

@@ -95,7 +95,8 @@ impl ConsumerGroupLayer {
             self.access
                 .require_feature_level(
                     feature_level::COMMIT_STAMPS,
-                    "the cluster does not support transactionally consistent snapshots yet",
+                    "transactionally consistent backups are not available until the cluster upgrade is \
+                     finalized",
                     deadline,
                 )
                 .await?;

@@ -79,7 +79,7 @@ impl MirrorLayer {
     }
 
     pub(super) async fn require_support(&self, deadline: Instant) -> Result<(), ApiError> {
-        let message = "the cluster does not support mirrors yet";
+        let message = "mirrors are not available until the cluster upgrade is finalized";
         self.access.require_feature_level(feature_level::MIRRORS, message, deadline).await
     }
 

@@ -335,8 +335,8 @@ impl QueueLayer {
                 settings,
             );
         }
-        let unsupported =
-            "some brokers do not support routes (subscriptions that copy records to another topic) yet";
+        let unsupported = "routes (subscriptions that copy records to another topic) are not available \
+            until the cluster upgrade is finalized";
         self.access.require_feature_level(feature_level::ROUTES, unsupported, deadline).await?;
         // The target topic or another route may have just been created through another broker. A failed
         // refresh is ignored, because the change cannot be committed without a quorum anyway.
@@ -366,7 +366,11 @@ impl QueueLayer {
     /// Fails until all brokers support queues.
     pub(crate) async fn require_queue_support(&self, deadline: Instant) -> Result<(), ApiError> {
         self.access
-            .require_feature_level(feature_level::QUEUES, "the cluster does not support queues yet", deadline)
+            .require_feature_level(
+                feature_level::QUEUES,
+                "queues are not available until the cluster upgrade is finalized",
+                deadline,
+            )
             .await
     }
 
@@ -377,14 +381,15 @@ impl QueueLayer {
         deadline: Instant,
     ) -> Result<(), ApiError> {
         if settings.discard {
-            let unsupported = "the cluster does not support queues that discard records yet";
+            let unsupported =
+                "queues that discard records are not available until the cluster upgrade is finalized";
             self.access.require_feature_level(feature_level::SHARE_GROUPS, unsupported, deadline).await?;
         }
         if settings.push.as_ref().is_none_or(|push| push.terms.is_default()) {
             return Ok(());
         }
-        let unsupported = "the cluster does not support the endpoint options max_in_flight, connect_timeout and \
-                 probe_every yet";
+        let unsupported = "the webhook options max_in_flight, connect_timeout and probe_every are not \
+            available until the cluster upgrade is finalized";
         self.access.require_feature_level(feature_level::PUSH_CONNECTION_OPTIONS, unsupported, deadline).await
     }
 

@@ -180,7 +180,8 @@ impl RecordsLayer {
                 PartitionRoutingScope::Cluster => {
                     if request.filter.is_some() {
                         // Older leaders would ignore the filter and return every record.
-                        let message = "some brokers do not support fetch filters yet";
+                        let message =
+                            "fetch filters are not available until the cluster upgrade is finalized";
                         self.access
                             .require_feature_level(feature_level::FILTERED_READS, message, deadline)
                             .await?;

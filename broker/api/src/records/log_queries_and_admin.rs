@@ -136,8 +136,8 @@ impl RecordsLayer {
                 self.access
                     .require_feature_level(
                         feature_level::PRODUCER_ADOPTION,
-                        "the cluster cannot yet accept a producer that is unknown to the partition and \
-                         starts at a non-zero sequence number",
+                        "a producer that the partition does not know cannot start at a non-zero sequence \
+                         number until the cluster upgrade is finalized",
                         deadline,
                     )
                     .await?;

@@ -25,7 +25,10 @@ pub(crate) fn check_restore_supported(image: &MetadataImage) -> Result<(), ApiEr
     if image.feature_level >= feature_level::REPLICA_MOVES {
         return Ok(());
     }
-    Err(ApiError::new(ErrorCode::NotSupported, "the cluster does not support restoring topics yet")
-        .reason("the brokers were upgraded, but the upgrade is not finalized")
-        .hint("finalize the cluster upgrade"))
+    Err(ApiError::new(
+        ErrorCode::NotSupported,
+        "restoring topics from a backup is not available until the cluster upgrade is finalized",
+    )
+    .reason("the brokers were upgraded, but the upgrade is not finalized")
+    .hint("finalize the cluster upgrade"))
 }

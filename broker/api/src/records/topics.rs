@@ -50,12 +50,14 @@ pub use undelete::{DeletedTopicDescription, UndeleteTopicRequest};
 const PARTITION_WARNING_THRESHOLD: usize = 4_000;
 
 /// The error message if the feature level does not support broker-assigned timestamps.
-const APPEND_TIME_UNSUPPORTED: &str = "the cluster does not support log append time yet";
+const APPEND_TIME_UNSUPPORTED: &str =
+    "log append time is not available until the cluster upgrade is finalized";
 /// The error message if the feature level does not support compaction.
-pub(crate) const COMPACTION_UNSUPPORTED: &str = "the cluster does not support topic compaction yet";
+pub(crate) const COMPACTION_UNSUPPORTED: &str =
+    "topic compaction is not available until the cluster upgrade is finalized";
 /// The warning if settings that only affect compaction were ignored.
-const COMPACTION_IGNORED_WARNING: &str =
-    "the compaction settings were ignored: finalize the cluster upgrade, then set them again";
+const COMPACTION_IGNORED_WARNING: &str = "the compaction settings were ignored because they are not \
+    available until the cluster upgrade is finalized; set them again afterwards";
 /// How long to wait for added partitions to elect leaders, which is enough unless brokers are down.
 const LEADER_WAIT_TIMEOUT: Duration = Duration::from_secs(5);
 const NO_LEADER_WARNING: &str = "not every partition has a leader yet";
@@ -250,11 +252,12 @@ impl RecordsLayer {
             return Ok(true);
         }
         if settings.iter().any(|entry| auto_partitions::is_setting(override_key(entry))) {
-            let message = "the cluster does not support automatic partition growth yet";
+            let message =
+                "automatic partition growth is not available until the cluster upgrade is finalized";
             self.access.require_feature_level(feature_level::AUTO_PARTITIONS, message, deadline).await?;
         }
         if override_value(settings, KEY_INDEX).is_some() {
-            let message = "the cluster does not support the key_index setting yet";
+            let message = "the key_index setting is not available until the cluster upgrade is finalized";
             self.access.require_feature_level(feature_level::KEY_INDEX, message, deadline).await?;
         }
         match self
@@ -330,7 +333,8 @@ impl RecordsLayer {
         if !name.starts_with(topic_name::INTERNAL_PREFIX) {
             return Ok(());
         }
-        let message = "the cluster does not support topic names that begin with \"__\" yet";
+        let message =
+            "topic names that begin with \"__\" are not available until the cluster upgrade is finalized";
         self.access.require_feature_level(feature_level::UNDERSCORE_TOPICS, message, deadline).await
     }
 

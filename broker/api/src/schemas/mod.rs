@@ -107,7 +107,7 @@ impl SchemaLayer {
 
     /// Fails unless every broker knows the schema registry.
     pub(crate) async fn require_support(&self, deadline: Instant) -> Result<(), ApiError> {
-        let message = "the cluster does not support the schema registry yet";
+        let message = "the schema registry is not available until the cluster upgrade is finalized";
         self.access.require_feature_level(feature_level::SCHEMAS, message, deadline).await
     }
 

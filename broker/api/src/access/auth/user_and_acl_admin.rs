@@ -282,12 +282,14 @@ impl AccessLayer {
             if add {
                 rules.iter().try_for_each(validate_acl)?;
                 if rules.iter().any(|rule| AclOperation::KAFKA_SPECIFIC.contains(&rule.permission)) {
-                    let message = "the cluster does not support Kafka-specific permissions yet";
+                    let message = "Kafka-specific permissions are not available until the cluster upgrade \
+                        is finalized";
                     self.require_feature_level(feature_level::KAFKA_ACL_OPERATIONS, message, deadline)
                         .await?;
                 }
                 if rules.iter().any(|rule| rule.kind == ResourceKind::Subject) {
-                    let message = "the cluster does not support ACLs on subjects yet";
+                    let message = "ACLs on schema subjects are not available until the cluster upgrade is \
+                        finalized";
                     self.require_feature_level(feature_level::SCHEMAS, message, deadline).await?;
                 }
                 let is_for_settings = |rule: &&AclRule| {
@@ -295,7 +297,8 @@ impl AccessLayer {
                 };
                 if rules.iter().filter(is_for_settings).any(|rule| rule.kind != ResourceKind::Topic) {
                     let message =
-                        "the cluster does not support ACLs for the settings of brokers and groups yet";
+                        "ACLs for the settings of brokers and groups are not available until the cluster \
+                         upgrade is finalized";
                     self.require_feature_level(feature_level::CONFIG_ACLS, message, deadline).await?;
                 }
             }
@@ -479,7 +482,7 @@ impl AccessLayer {
     pub(crate) async fn require_security_support(&self, deadline: Instant) -> Result<(), ApiError> {
         self.require_feature_level(
             feature_level::SECURITY,
-            "the cluster does not support users yet",
+            "user management is not available until the cluster upgrade is finalized",
             deadline,
         )
         .await

@@ -66,7 +66,7 @@ impl Api {
                 self.access
                     .require_feature_level(
                         feature_level::REPLICA_MOVES,
-                        "the cluster does not support replica reassignment yet",
+                        "replica reassignment is not available until the cluster upgrade is finalized",
                         deadline,
                     )
                     .await?;

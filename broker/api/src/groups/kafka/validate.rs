@@ -23,7 +23,7 @@ pub(super) async fn require_kafka_groups(
     api.access
         .require_feature_level(
             feature_level::KAFKA_GROUPS,
-            "the cluster does not support Kafka consumer groups yet",
+            "Kafka consumer groups are not available until the cluster upgrade is finalized",
             deadline,
         )
         .await

@@ -203,7 +203,7 @@ impl QueueLayer {
     }
 
     pub(super) async fn require_share_groups(&self, deadline: Instant) -> Result<(), ApiError> {
-        let unsupported = "the cluster does not support Kafka share groups yet";
+        let unsupported = "Kafka share groups are not available until the cluster upgrade is finalized";
         self.access.require_feature_level(feature_level::SHARE_GROUPS, unsupported, deadline).await
     }
 

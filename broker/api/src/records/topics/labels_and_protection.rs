@@ -12,7 +12,7 @@ use wire::topic_label;
 
 /// The error message if the feature level does not support topic attributes.
 pub(super) const UNSUPPORTED_MESSAGE: &str =
-    "the cluster does not support topic labels and topic protection yet";
+    "topic labels and topic protection are not available until the cluster upgrade is finalized";
 
 /// Validates and builds the attributes of a new topic.
 pub(super) fn for_new_topic(

@@ -98,10 +98,14 @@ impl RecordsLayer {
             let (required_level, unsupported) = if new_name.is_some() {
                 (
                     feature_level::REPLICA_MOVES,
-                    "the cluster does not support undeleting a topic under a new name yet",
+                    "undeleting a topic under a new name is not available until the cluster upgrade is \
+                     finalized",
                 )
             } else {
-                (feature_level::TOPIC_UNDELETE, "the cluster does not support undeleting topics yet")
+                (
+                    feature_level::TOPIC_UNDELETE,
+                    "undeleting topics is not available until the cluster upgrade is finalized",
+                )
             };
             self.access.require_feature_level(required_level, unsupported, deadline).await?;
             let image = self.access.deps().metadata.image();
