@@ -60,7 +60,7 @@ sim-many:
 
 # Simulate a cluster of 100 brokers under faults: `just sim-large`, `just sim-large --seeds 3..6`.
 sim-large *ARGS="--seeds 0..2":
-    cargo run --release --locked -p cluster-test --bin sim -- --nodes 100 --secs 15 --patience 3600 {{ARGS}}
+    cargo run --release --locked -p cluster-test --bin sim -- --nodes 100 --secs 15 --seed-timeout 3600 {{ARGS}}
 
 # Simulate two clusters with a mirror. 80 seeds inject every fault at every step of a switchover.
 sim-mirror *ARGS="--seeds 0..80":

@@ -20,7 +20,7 @@ const EXIT_HUNG: i32 = 124;
 /// process. Returns true if the seed passed.
 pub(crate) fn run(args: &Args, seed: u64, replay: bool) -> Result<bool> {
     if !replay {
-        start_watchdog(args.patience);
+        start_watchdog(args.seed_timeout);
     }
     if let Some(name) = &args.mutant {
         enable_mutant(name)?;
