@@ -57,13 +57,15 @@ impl DiskEncryption for EncryptedDataDir {
                 let _guard = guard;
                 let keys = source.load().map_err(|error| {
                     ApiError::new(ErrorCode::EncryptionKey, error.to_string()).hint(
-                        "correct the broker's key source and rotate again; the broker keeps its current keys",
+                        "correct the broker's encryption.keys_file or encryption.keys_command and rotate \
+                         again; the broker keeps its current keys",
                     )
                 })?;
                 disk.rotate(&keys, clock.now_ms()).map_err(|error| {
                     fatal.stop_on_failed_sync(&error);
-                    disk_error("cannot write the keyring", &error)
-                        .hint("keep the earlier root key in the key source until a rotation succeeds")
+                    disk_error("cannot write the keyring file", &error).hint(
+                        "keep the old root key in the broker's configured keys until a rotation succeeds",
+                    )
                 })
             };
             self.env

@@ -230,7 +230,7 @@ pub(crate) enum Command {
     /// Back up topics to a directory or S3 bucket and restore them (disaster recovery)
     #[command(subcommand)]
     Backup(BackupCommand),
-    /// Mirror topics from another cluster or from Kafka with the same offsets, and fail over to the copies
+    /// Mirror topics from another Altair or Kafka cluster with the same offsets, and fail over to the copies
     #[command(subcommand)]
     Mirror(MirrorCommand),
     /// List, watch and cancel replica reassignments
@@ -605,11 +605,12 @@ pub(crate) struct ProduceArgs {
     /// to 12 MiB, counting 32 bytes of overhead per record
     #[arg(long, conflicts_with_all = ["value", "delay", "at", "ttl", "rate", "acks", "compression"])]
     pub(crate) atomic: bool,
-    /// Write one record only if its key's newest record has this offset; otherwise exit with 4. The topic needs
-    /// key_index=true
+    /// Conditional write: write one record only if its key's newest record has this offset; otherwise exit
+    /// with code 4. The topic needs key_index=true
     #[arg(long, value_name = "OFFSET", conflicts_with_all = CONDITION_CONFLICTS, conflicts_with = "if_absent")]
     pub(crate) if_offset: Option<u64>,
-    /// Write one record only if its key does not exist; otherwise exit with 4. The topic needs key_index=true
+    /// Conditional write: write one record only if its key does not exist; otherwise exit with code 4. The
+    /// topic needs key_index=true
     #[arg(long, conflicts_with_all = CONDITION_CONFLICTS)]
     pub(crate) if_absent: bool,
     /// Do not show a progress bar

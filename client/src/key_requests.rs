@@ -115,7 +115,7 @@ pub(crate) fn put(
 ) -> BoxFuture<'_, Result<PutReceipt, ClientError>> {
     async move {
         let (Some(key), None) = (record.key.clone(), record.partition) else {
-            let message = "a write by key needs a record with a key and without a partition";
+            let message = "a put or delete by key needs a record with a key and without a partition";
             return Err(ClientError::Failed(ApiError::new(ErrorCode::InvalidRequest, message)));
         };
         let (started, timestamp_ms) = (Instant::now(), record.timestamp_ms.unwrap_or(0));
@@ -169,7 +169,8 @@ fn classify_put_failure(failure: CallFailure, condition: Option<Condition>) -> C
         (ErrorCode::ConditionFailed, false, _) => ClientError::Unknown(
             ApiError::new(
                 ErrorCode::OutcomeUnknown,
-                "an earlier attempt may still be written if the key is deleted",
+                "the outcome is unknown: an earlier attempt may still be in flight, and would be written if \
+                 the key is deleted first",
             )
             .reason(failure.error.message),
         ),

@@ -64,10 +64,11 @@ causes! {
     NobodyReads: "nobody-reads", Stops, "No consumer is assigned to the partition.";
     OpenTransaction: "open-transaction", Stops, "Consumers cannot read past the first record of an open transaction.";
     PoisonRecord: "poison-record", Stops, "Consumers fail repeatedly on the same record.";
-    KeyIndexBehind: "key-index-behind", Stops, "A leader's key index is too far behind the log, so lookups and conditional writes can fail.";
-    MirrorStopped: "mirror-stopped", Stops, "A mirror has stopped copying a topic, because the copy may differ from the source.";
-    MirrorUnreachable: "mirror-unreachable", Stops, "A mirror cannot read a topic from its source.";
-    MirrorLostRecords: "mirror-lost-records", Stops, "The source's retention deleted records before the mirror copied them.";
+    KeyIndexBehind: "key-index-behind", Stops, "A leader's key index is too far behind the log, so key lookups and conditional writes can fail.";
+    MirrorStopped: "mirror-stopped", Stops, "A mirror has stopped copying a topic, because the copy may differ from the topic in the source \
+         cluster.";
+    MirrorUnreachable: "mirror-unreachable", Stops, "A mirror cannot read a topic from its source cluster.";
+    MirrorLostRecords: "mirror-lost-records", Stops, "Retention in the source cluster deleted records before the mirror copied them.";
     TopicSealed: "topic-sealed", Stops, "The topic is read-only because it is being moved, or was moved, to another cluster.";
     NeverCommits: "never-commits", Slows, "A consumer reads records but does not commit offsets.";
     LeaseTooShort: "lease-too-short", Slows, "Processing takes longer than the lease (visibility timeout), so records are redelivered.";
@@ -82,12 +83,12 @@ causes! {
     SmallBatches: "small-batches", Slows, "Producers send records without batching.";
     ColdReads: "cold-reads", Slows, "Old records are read from disk because they are no longer cached.";
     BusyBroker: "busy-broker", Slows, "One broker handles almost all of the load.";
-    MirrorLagging: "mirror-lagging", Slows, "A mirror is paused or copies more slowly than the source is written.";
+    MirrorLagging: "mirror-lagging", Slows, "A mirror is paused, or copies records more slowly than they are produced to the source cluster.";
     BrokerDown: "broker-down", Threatens, "A broker is down, and other brokers have taken over its work.";
     LagUnknown: "lag-unknown", Threatens, "The leader of a partition did not report the lag of a group or queue.";
     WrongClock: "wrong-clock", Threatens, "A broker's clock is wrong, so the broker suspends time-based retention.";
     DiskLow: "disk-low", Threatens, "A broker's disk is almost full.";
-    ReplicaLimit: "replica-limit", Threatens, "A broker hosts at least 90% of the replicas that its limit allows.";
+    ReplicaLimit: "replica-limit", Threatens, "A broker has reached at least 90% of its replica limit.";
 }
 
 /// How certain a cause is.

@@ -487,7 +487,7 @@
 
 - explain: topic orders
   expect: mirror-lagging
-  says: ["orders is 1,204 records and 41s behind its source"]
+  says: ["orders is 1,204 records and 41s behind the source cluster"]
   facts: &lagging_mirror
     mirrored_topics: { orders: { mirror: eu, lag: 1204, lag_ms: 41300 } }
 
@@ -513,7 +513,7 @@
 
 - explain: topic orders
   expect: nothing
-  says: [500 records expired at the source before being mirrored.]
+  says: [500 records expired in the source cluster before being mirrored.]
   facts:
     mirrored_topics: { orders: { mirror: eu, lost: 500 } }
 

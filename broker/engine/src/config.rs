@@ -92,8 +92,9 @@ section! {
         /// Address (`host:port`) that other brokers use to connect to this broker. If empty, the listen
         /// address is used.
         pub advertise: String as StringSetting [AllowedRange::Any] = String::new();
-        /// Interval between heartbeats to each of the other brokers. Between brokers that do not depend on each
-        /// other, this interval and `peer.dead_ms` are ten times as long.
+        /// Interval between heartbeats to each of the other brokers. This interval and `peer.dead_ms` are ten
+        /// times as long between two brokers that share no partition, unless the metadata quorum needs fast
+        /// failure detection between them.
         pub beat_ms: u64 as MillisSetting [AllowedRange::Between(10, 10 * SECOND)] = 100;
         /// Time without a heartbeat after which another broker is declared dead and its partitions elect new
         /// leaders. Must be at least three heartbeat intervals. Time during which this broker was stalled
@@ -130,13 +131,14 @@ section! {
         /// further behind read from disk. Increase it if that happens and memory is available. Followers do
         /// not keep large batches in the page cache.
         pub page_cache_bytes: u64 as ByteSizeSetting [AllowedRange::AtLeast(16 * MIB)] = 512 * MIB;
-        /// Size of the key index's read cache, and also of its write buffer. Used only if the broker hosts a
-        /// topic with `key_index=true`. The index needs several times this amount of memory.
+        /// Size of the read cache of the key index, which serves key lookups, and also of its write buffer.
+        /// Used only if the broker hosts a topic with `key_index=true`. The index needs several times this
+        /// amount of memory.
         pub key_index_cache_bytes: u64 as ByteSizeSetting [AllowedRange::Between(KIB, GIB)] = 16 * MIB;
-        /// Minimum size of batches that are written to disk only once. On a busy partition, the segment
-        /// refers to such a batch in the write-ahead log instead of storing a second copy. Smaller batches
-        /// are written twice, to the write-ahead log and to the segment. With a value above 8MiB, all batches
-        /// are written twice.
+        /// Batches of at least this size are written to disk only once: on a busy partition, the segment
+        /// refers to the batch in the write-ahead log instead of storing a second copy. Smaller batches are
+        /// written to both the write-ahead log and the segment. With a value above 8MiB, all batches are
+        /// written twice.
         pub write_once_bytes: u64 as ByteSizeSetting [AllowedRange::Any] = 4 * KIB;
         /// Free disk space below which produce requests are rejected. The smaller of this value and
         /// `storage.reject_free_percent` applies.
@@ -301,8 +303,9 @@ section! {
         /// Accept only tokens that are marked as access tokens by `"typ": "at+jwt"` in their header (RFC
         /// 9068).
         pub require_at_jwt: bool as BoolSetting [AllowedRange::Any] = false;
-        /// Also accept ID tokens. ID tokens are issued to an application, so enable this only if
-        /// `security.oidc.audience` is not an application that other users log in to.
+        /// Also accept OIDC ID tokens, not only access tokens. An application receives the ID token of every
+        /// user who logs in to it, so enable this only if `security.oidc.audience` does not name an
+        /// application that other users log in to.
         pub id_tokens: bool as BoolSetting [AllowedRange::Any] = false;
         /// Claim that contains the user name.
         pub user_claim: String as StringSetting [AllowedRange::Any] = "sub".to_owned();

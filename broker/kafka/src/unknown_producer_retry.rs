@@ -59,7 +59,7 @@ pub(crate) async fn produce_with_retry(
                     true => adopt_producer(call, context, item).await,
                     false => Err(ApiError::new(
                         ErrorCode::NotReady,
-                        "the partition lost the producer's state again after accepting the producer",
+                        "the partition lost the producer's state again after the broker had recreated it",
                     )),
                 };
                 if let Err(error) = result {

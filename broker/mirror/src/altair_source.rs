@@ -157,7 +157,10 @@ async fn partition_from_proto(
         return Err(error);
     }
     if fetched.topic_id != position.topic_id {
-        let message = format!("topic {:?} of the source has another ID", position.partition.topic);
+        let message = format!(
+            "topic {:?} has a different topic ID in the source cluster than the mirror expects",
+            position.partition.topic
+        );
         return Err(ApiError::new(ErrorCode::UnknownTopic, message));
     }
     if error.is_some() {
@@ -190,8 +193,9 @@ async fn list_offset(broker: &PinnedBroker, partition: &TopicPartition, at: At) 
     };
     let request = pb::ListOffsetsRequest { partitions: vec![query], linearizable: true };
     let found = broker.list_offsets(request).await.map_err(ClientError::into_api)?.partitions.pop();
-    let found =
-        found.ok_or_else(|| ApiError::new(ErrorCode::Internal, "the source omitted the partition"))?;
+    let found = found.ok_or_else(|| {
+        ApiError::new(ErrorCode::Internal, "the source cluster's response omits the partition")
+    })?;
     found.error.map_or(Ok(found.offset), |error| Err(error.into()))
 }
 

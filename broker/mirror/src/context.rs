@@ -159,7 +159,7 @@ impl MirrorContext {
         local: Option<TopicId>,
         reason: String,
     ) -> Result<(), ApiError> {
-        tracing::error!(topic = name, reason, "stopping a mirrored topic");
+        tracing::error!(topic = name, reason, "stopped mirroring a topic");
         self.apply(MirrorChange::StopTopic { name: name.to_owned(), local, reason }).await
     }
 
@@ -212,7 +212,8 @@ pub(crate) fn call_source<'a, T: 'a>(
     call: impl Future<Output = Result<T, ApiError>> + Send + 'a,
 ) -> BoxFuture<'a, Result<T, ApiError>> {
     Box::pin(async move {
-        let timed_out = || ApiError::new(ErrorCode::Unavailable, "the source did not respond in time");
+        let timed_out =
+            || ApiError::new(ErrorCode::Unavailable, "the source cluster did not respond in time");
         timeout(SOURCE_TIMEOUT, call).await.unwrap_or_else(|_| Err(timed_out()))
     })
 }

@@ -63,7 +63,9 @@ async fn unseal(context: &MirrorContext, cancelled_attempt: Option<u64>) {
         context.apply(MirrorChange::FinishUnseal { attempt }).await
     };
     while let Err(error) = unseal().await {
-        context.progress.set_warnings(vec![format!("cannot make the source writable again: {error:#}")]);
+        context
+            .progress
+            .set_warnings(vec![format!("cannot make the source cluster's topics writable again: {error:#}")]);
         sleep(RETRY_BACKOFF).await;
     }
 }

@@ -45,7 +45,8 @@ impl FetchQueue {
             let (response, receiver) = oneshot::channel();
             // If the fetcher has stopped, the request is dropped and the receiver fails.
             let _ = self.0.send(QueuedFetch { kind, position: position.clone(), response }).await;
-            let unanswered = || ApiError::new(ErrorCode::Unavailable, "the source omitted the partition");
+            let unanswered =
+                || ApiError::new(ErrorCode::Unavailable, "the source cluster's response omits the partition");
             let backoff_ms = match receiver.await.unwrap_or_else(|_| Err(unanswered())) {
                 Err(error) if error.code == ErrorCode::QuotaExceeded => {
                     error.retry_after_ms.clamp(10, 10_000)

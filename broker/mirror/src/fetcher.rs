@@ -62,7 +62,7 @@ pub(crate) async fn run(context: &MirrorContext, mut queue: mpsc::Receiver<Queue
                     if leader(&metadata, &fetch.position).is_some() {
                         received.push(fetch);
                     } else {
-                        let missing = not_ready(format!("the source lists no leader for {}", fetch.position.partition));
+                        let missing = not_ready(format!("the source cluster reports no leader for {}", fetch.position.partition));
                         let _ = fetch.response.send(Err(error.clone().unwrap_or(missing)));
                     }
                 }

@@ -77,7 +77,10 @@ async fn copy_group(
         match context.api.groups.commit_kafka_offsets(&context.local_request()?, request).await {
             Ok(mut rejected) => rejected.pop().map_or(Ok(()), |rejected| Err(rejected.error))?,
             Err(error) if error.code == ErrorCode::UnknownMember => {
-                return Err(ApiError::new(error.code, "the group has members in this cluster; stop them"));
+                return Err(ApiError::new(
+                    error.code,
+                    "the group has active members in the target cluster; stop them",
+                ));
             }
             Err(error) => return Err(error),
         }

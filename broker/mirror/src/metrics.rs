@@ -26,15 +26,17 @@ type Sampler = Box<dyn Fn() -> Vec<TopicSample> + Send + Sync>;
 type GaugeValue = fn(&TopicSample) -> f64;
 
 const GAUGES: [(&str, &str, GaugeValue); 4] = [
-    ("altair_mirror_lag_records", "Offsets that the source has and the copy lacks.", |topic| {
-        topic.lag_records as f64
-    }),
+    (
+        "altair_mirror_lag_records",
+        "Mirror lag: offsets in the source cluster that have not been copied yet.",
+        |topic| topic.lag_records as f64,
+    ),
     (
         "altair_mirror_lag_seconds",
-        "Age of the newest source end offset that the copy has reached.",
+        "Mirror lag in time: how long ago the source cluster was at the offset that the copy has reached.",
         |topic| topic.lag_ms as f64 / 1_000.0,
     ),
-    ("altair_mirror_topic_stopped", "1 if the topic is no longer copied and needs a resync.", |topic| {
+    ("altair_mirror_topic_stopped", "1 if mirroring of the topic has stopped and needs a resync.", |topic| {
         u8::from(topic.is_stopped).into()
     }),
     ("altair_mirror_unreachable", "1 if the last attempt to copy a partition failed.", |topic| {
@@ -75,7 +77,7 @@ impl Collector for MirrorMetrics {
                 ConstGauge::new(value(topic)).encode(family.encode_family(&labels(topic))?)?;
             }
         }
-        let help = "Offsets that the source deleted before they were copied.";
+        let help = "Offsets that the source cluster deleted before they were mirrored.";
         let mut family =
             encoder.encode_descriptor("altair_mirror_lost_records", help, None, MetricType::Counter)?;
         for topic in &topics {

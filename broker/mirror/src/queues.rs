@@ -109,7 +109,10 @@ async fn copy_settings(
     match local {
         None => drop(context.api.queues.create_paused_queue(&context.local_request()?, request).await?),
         Some(local) if local.settings.paused.is_none() => {
-            return Err(ApiError::new(ErrorCode::InvalidRequest, "it was resumed in this cluster; pause it"));
+            return Err(ApiError::new(
+                ErrorCode::InvalidRequest,
+                "the queue was resumed in the target cluster; pause it so that the mirror can update it",
+            ));
         }
         Some(_) if *copied == queue.settings => {}
         Some(_) => drop(context.api.queues.update_queue(&context.local_request()?, request).await?),

@@ -147,10 +147,12 @@ impl Supervisor {
             if let Some(info) = topics.into_iter().find(|info| info.upstream_clusters.contains(&cluster)) {
                 let name = info.topic.unwrap_or_default().name;
                 let message = format!(
-                    "the mirror would close a ring: the source copies topic {name:?} from this cluster"
+                    "the mirror would create a cycle: the source cluster mirrors topic {name:?} from this \
+                     cluster"
                 );
-                return Err(ApiError::new(ErrorCode::MirrorSource, message)
-                    .hint("promote the source's copy first, or exclude the topic"));
+                return Err(ApiError::new(ErrorCode::MirrorSource, message).hint(
+                    "switch over or fail over the source cluster's mirror first, or exclude the topic",
+                ));
             }
             if spec.schemas {
                 schemas::check_conflicts(&altair.client, &image.schemas).await?;
@@ -194,9 +196,10 @@ impl MirrorRunner for Supervisor {
                 // Replace the source's error code, which the client would attribute to its request to this
                 // cluster.
                 Ok(Err(error)) => format!("{error:#}"),
-                Err(_) => "the source did not respond in time".to_owned(),
+                Err(_) => "the source cluster did not respond in time".to_owned(),
             };
-            let message = format!("cannot read the source at {}", spec.source.addresses.join(","));
+            let message =
+                format!("cannot read from the source cluster at {}", spec.source.addresses.join(","));
             Err(ApiError::new(ErrorCode::MirrorSource, message).reason(reason))
         })
     }

@@ -104,7 +104,7 @@ impl Switchover<'_> {
                 if let Some(stalled) = self.wait_for_copies(&topics, &ends).await? {
                     self.check_stall(&topics, &stalled).boxed().await?;
                 }
-                self.report("sealing the source");
+                self.report("making the source cluster's topics read-only");
                 self.seal(altair, &topics).await?
             }
             None => self.wait_until_quiet(&topics).await?,
@@ -113,7 +113,7 @@ impl Switchover<'_> {
         // Topics and partitions may have been added before the seal.
         let topics = self.sync_topics().await?;
         if let Some(behind) = self.wait_for_copies(&topics, &ends).await? {
-            return Err(not_ready(format!("{behind} has not reached the end offset of the source")));
+            return Err(not_ready(format!("{behind} has not reached its end offset in the source cluster")));
         }
         self.report("copying offsets and comparing the last records");
         let states = self.copy_state(&topics, true).await?;
@@ -124,9 +124,9 @@ impl Switchover<'_> {
         let is_source_unchanged =
             self.context.source.altair.is_some() || self.read_source_ends(&topics).await? == ends;
         if local_ends != ends || !is_source_unchanged {
-            return Err(not_ready("the source changed during the switchover"));
+            return Err(not_ready("the source cluster's end offsets changed during the switchover"));
         }
-        self.report("promoting the copies");
+        self.report("making the copies writable");
         if mutant::is_active(Mutant::UnsealedAtPromotion) {
             cancel_seal(self.context, self.attempt).boxed().await?;
         }
@@ -151,7 +151,7 @@ impl Switchover<'_> {
                 MirrorTopicState::Stopped(reason) => {
                     return Err(ApiError::new(
                         ErrorCode::InvalidRequest,
-                        format!("topic {name:?} is stopped: {reason}"),
+                        format!("mirroring of topic {name:?} has stopped: {reason}"),
                     ));
                 }
                 _ => return Err(not_ready(format!("topic {name:?} is not being copied yet"))),
@@ -204,7 +204,7 @@ impl Switchover<'_> {
         let position = topic.position(stalled.partition, end);
         let (fetched, _) = self.context.fetches.fetch(FetchKind::Bounds, position).await?;
         if fetched.next_offset > end {
-            return Err(not_ready(format!("the copy of {stalled} is not advancing")));
+            return Err(not_ready(format!("mirroring of {stalled} is making no progress")));
         }
         Ok(())
     }

@@ -68,9 +68,11 @@ pub(crate) async fn compare_tail(
         }
         if fetched.next_offset <= position.offset {
             if Instant::now() >= deadline {
-                return Err(
-                    not_ready(format!("the source cannot serve the end of {}", position.partition)).into()
-                );
+                return Err(not_ready(format!(
+                    "the source cluster cannot return the last records of {}",
+                    position.partition
+                ))
+                .into());
             }
             sleep(RETRY_BACKOFF).await;
         }
@@ -94,14 +96,14 @@ pub(crate) fn check_source_end(
         return Ok(());
     }
     Err(CopyError::Stop(format!(
-        "the source has lost records: {} ends at offset {} in the source, but at {end} in this cluster",
+        "the source cluster has lost records: {} ends at offset {} there, but at {end} in this cluster",
         position.partition, fetched.end_offset
     )))
 }
 
 fn diverged(position: &FetchPosition, offset: Offset) -> CopyError {
     CopyError::Stop(format!(
-        "the source has diverged: offset {offset} of {} differs from the copy",
+        "the source cluster has diverged: its record at offset {offset} of {} differs from the copy",
         position.partition
     ))
 }
@@ -158,7 +160,7 @@ async fn read_local(
         fetched.map(|fetched| fetched.result).transpose()?.map(|fetched| Vec::from(fetched.batches));
     batches
         .filter(|batches| !batches.is_empty())
-        .ok_or_else(|| not_ready("the end of the copy is not readable yet"))
+        .ok_or_else(|| not_ready("the last records of the mirrored copy are not readable yet"))
 }
 
 fn records_in(header: &BatchHeader, batch: &[u8], offsets: Range<u64>) -> Result<Vec<OwnedRecord>, ApiError> {

@@ -36,7 +36,9 @@ pub(crate) async fn sync(
     names.retain(|name| context.spec.covers(name) && !is_stopped(name));
     for name in &context.spec.topics {
         if !TopicPattern::is_pattern(name) && !metadata.topics.contains_key(name) && !is_stopped(name) {
-            warnings.push(format!("the source has no topic {name:?}, or the source user may not read it"));
+            warnings.push(format!(
+                "the source cluster has no topic {name:?}, or the mirror's user is not authorized to read it"
+            ));
         }
     }
     let settings = match names.is_empty() {
@@ -80,7 +82,7 @@ async fn stop_if_deleted(context: &MirrorContext, name: &str, entry: &MirrorTopi
             return context.stop_topic(name, entry.local, reason).await;
         }
         Err(error) => error,
-        Ok(_) => not_ready("the source does not list it as readable"),
+        Ok(_) => not_ready("the source cluster does not list the topic among those that the mirror may read"),
     };
     Err(prefix_error(&format!("topic {name:?}"), error))
 }
@@ -122,7 +124,7 @@ impl ListedTopic<'_> {
         }
         let listed_id = self.info.and_then(|info| info.topic.as_ref()).map(|topic| &topic.topic_id);
         if context.source.altair.is_some() && listed_id != Some(&self.source.id) {
-            return Err(not_ready("it is being recreated in the source"));
+            return Err(not_ready("the topic is being recreated in the source cluster"));
         }
         let origin = TopicOrigin {
             cluster: context.source_cluster.clone(),

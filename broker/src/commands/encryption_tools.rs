@@ -16,7 +16,7 @@ use wire::error_code::ErrorCode;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum EncryptionCommand {
-    /// Print a new root key: one line with 32 random bytes in base64
+    /// Print a new root key (master key) for encryption at rest: one line with 32 random bytes in base64
     #[command(
         after_help = "Example: altair encryption create-key > disk.keys\nKeep a copy of the key elsewhere: \
          data that was encrypted with a lost key cannot be recovered"
@@ -41,7 +41,7 @@ pub(super) struct ConvertArgs {
     /// New or empty directory for the copy
     #[arg(long, value_name = "DIR")]
     to: PathBuf,
-    /// File with the root key of the source, if the source is encrypted
+    /// File with the root key of the source directory, if that directory is encrypted
     #[arg(long, value_name = "FILE")]
     keys_file: Option<PathBuf>,
     /// Encrypt the copy with the first key in this file

@@ -5,8 +5,9 @@ use settings::setting_types::{SettingType, StringListSetting, StringSetting};
 use settings::{AllowedRange, RawConfigValue, SecretSettingType, SecretText, section};
 
 section! {
-    /// [Encryption at rest](encryption.md). Set at most one source of root keys; with none, the data directory
-    /// is unencrypted. A source holds one key per line: the first encrypts, and all decrypt.
+    /// [Encryption at rest](encryption.md). Set at most one of the following settings, which supply the root
+    /// keys (master keys). If none is set, the data directory is unencrypted. List one key per line: the
+    /// first key is used for encryption, and any of them can be used for decryption.
     pub struct EncryptionConfig = "encryption" {
         /// File that holds the root keys. It is read at startup and at each rotation.
         pub keys_file: String as KeyPathSettingType [AllowedRange::Any] = String::new();

@@ -370,7 +370,7 @@ async fn mirror_rejects_itself_rings_existing_topics_and_conflicting_schemas() {
     third.mirror(&second, &["orders"]).await;
     third.expect_values("orders", 0, "ab").await;
     for source in [&second, &third] {
-        expect_error(&first, failback_request(source, &["orders"]), ErrorCode::MirrorSource, "ring").await;
+        expect_error(&first, failback_request(source, &["orders"]), ErrorCode::MirrorSource, "cycle").await;
     }
     first.write("orders", "c").await;
     third.expect_values("orders", 0, "abc").await;

@@ -110,7 +110,7 @@ async fn topic_deletion_on_full_disk_offers_no_undo() {
     assert!(stderr(&broker, "topic delete a --yes", "").await.contains("topic undelete a"));
     disk.set_capacity(disk.bytes_used() + disk.bytes_used() / 40);
     let disk_is_full = async {
-        while !stderr(&broker, "topic delete b --dry-run", "").await.contains("no undo") {
+        while !stderr(&broker, "topic delete b --dry-run", "").await.contains("cannot be undone") {
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
     };
@@ -118,7 +118,7 @@ async fn topic_deletion_on_full_disk_offers_no_undo() {
         .await
         .expect("timed out waiting for the dry run to report the full disk");
     let output = stderr(&broker, "topic delete b --yes", "").await;
-    assert!(output.contains("there is no undo for b") && !output.contains("undelete"), "{output}");
+    assert!(output.contains("deletion of b cannot be undone") && !output.contains("undelete"), "{output}");
     disk.set_capacity(100 << 30);
     broker.stop().await;
 }

@@ -42,7 +42,7 @@ async fn only_a_topic_above_its_threshold_gains_partitions() {
     let update =
         send(address, "PATCH /api/v1/topics/busy", json!({"config": {"cleanup_policy": "compact"}})).await;
     for (status, error) in [create, update] {
-        assert!(status == 400 && error.to_string().contains("cannot grow automatically"), "{status} {error}");
+        assert!(status == 400 && error.to_string().contains("cannot gain partitions"), "{status} {error}");
     }
     broker.stop().await;
 }

@@ -23,8 +23,8 @@ use crate::progress_counters::CopyProgress;
 use crate::restore_partition::RecordFileReader;
 use crate::store::BackupStore;
 
-const REASON_COMPACTED: &str = "compaction removed later records before the next backup";
-const REASON_EXPIRED: &str = "later records were deleted before the next backup";
+const REASON_COMPACTED: &str = "compaction removed newer records before the next backup ran";
+const REASON_EXPIRED: &str = "newer records were deleted before the next backup ran";
 const REASON_OFFSETS_UNKNOWN: &str =
     "later transactions may have committed consumer group offsets that are not in any backup";
 const REASON_RECORDS_MISSING: &str =

@@ -124,7 +124,7 @@ impl RestorePointSearch<'_> {
         if self.until_ms.is_some_and(|until_ms| until_ms > run.moment_ms) {
             let run_time = time_text(run.moment_ms);
             warnings.push(format!(
-                "{} is restored as of {run_time}: no later backup continues this topic's log",
+                "{} is restored as of {run_time}: no later backup contains the records that follow",
                 topic.name
             ));
         }

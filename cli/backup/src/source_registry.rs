@@ -102,9 +102,9 @@ impl SourceRegistry {
                 self.get(&format!("{path}/{version}?deleted=true")).await?.ok_or_else(|| {
                     ApiError::new(
                         ErrorCode::UnknownSchema,
-                        format!("the source lists {described}, but does not return it"),
+                        format!("the source registry lists {described}, but does not return it"),
                     )
-                    .hint("make the source read-only, and run the import again")
+                    .hint("make the source registry read-only, and run the import again")
                 })?;
             reject_unsupported(&document, &described)?;
             let copy: VersionCopy = serde_json::from_value(document).map_err(|_| self.not_a_registry())?;
@@ -183,8 +183,11 @@ fn reject_unsupported(document: &Value, described: &str) -> Result<(), ApiError>
 fn unsupported(described: &str, feature: &str) -> ApiError {
     ApiError::new(
         ErrorCode::InvalidSchema,
-        format!("{described} in the source has {feature}, which is not supported"),
+        format!("{described} in the source registry has {feature}, which is not supported"),
     )
-    .reason("nothing was imported, because clients would behave differently without it")
-    .hint("remove it from the source, or register the needed schemas individually in IMPORT mode")
+    .reason("nothing was imported, because clients would behave differently without this feature")
+    .hint(
+        "remove the feature from the source registry, or register the needed schemas individually in IMPORT \
+         mode",
+    )
 }

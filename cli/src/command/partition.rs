@@ -56,15 +56,18 @@ kind! {
     partition: "number", "partition number" = index;
     survivor: "number", "ID of the broker that hosts the surviving replica" = response.survivor;
     given_up: "array of number", "IDs of the brokers whose replicas are permanently fenced" = response.given_up;
-    end_offset: "number", "offset after the last record that the survivor knows to be committed" = response.end_offset;
-    entries_behind: "number", "number of entries in the survivor's log after end_offset; their records are also kept" = response.entries_behind;
+    end_offset: "number", "offset after the last record that the surviving replica knows to be committed" = response.end_offset;
+    entries_behind: "number", "number of entries in the surviving replica's log after end_offset; their \
+        records are also kept" = response.entries_behind;
     missing: "string",
         "acknowledged records that may be missing: nothing, recent, entries (at least missing_entries) or unknown"
         = response.missing;
-    missing_entries: "number", "number of log entries that the survivor is known to be missing; each has at least one record"
+    missing_entries: "number", "number of log entries that the surviving replica is known to be missing; \
+        each has at least one record"
         = response.missing_entries;
-    recent_ms: "number", "if missing is recent: only records from this many milliseconds before the leader failed can be lost" = response.recent_ms;
-    leader_epoch: "number or null", "leader epoch in which the survivor became leader" = response.leader_epoch;
+    recent_ms: "number", "if the field missing is \"recent\": only records acknowledged within this many \
+        milliseconds before the leader failed can be lost" = response.recent_ms;
+    leader_epoch: "number or null", "leader epoch in which the surviving replica became leader" = response.leader_epoch;
     dry_run: "boolean", "true if this was a dry run and nothing was changed" = dry_run;
 }
 
@@ -190,8 +193,8 @@ async fn transfer(context: &CommandContext, partition: &str, to: Option<u32>) ->
 /// the operator must opt in.
 pub(super) fn loss_not_accepted() -> CommandFailure {
     CommandFailure::usage(
-        "recovery can lose acknowledged data that only the lost brokers stored, and fences them \
-             permanently",
+        "recovery can lose acknowledged records that only the lost brokers stored, and permanently excludes \
+         (fences) their replicas",
         "run with --dry-run to see what may be lost, then with --unsafe to proceed",
     )
 }

@@ -172,8 +172,8 @@ async fn produce_single(
         None => format!("next: altair-cli consume {topic} --from -1"),
     };
     let is_in_memory = written.level != client::Acks::None && written.on_disk_brokers.is_empty();
-    let warning =
-        "no broker reported the record on disk: with storage.mode memory, it is lost when they exit";
+    let warning = "no broker has written the record to disk: with storage.mode memory, the record is lost \
+        when the brokers exit";
     let output = CommandOutput::single(&RECEIPT, receipt(&written));
     context.out.show(output.note_if(is_in_memory, warning).note(next))
 }

@@ -28,13 +28,13 @@ pub(crate) struct EncodeArgs {
     /// Read each value as JSON and encode it with the latest schema of this subject
     #[arg(long, value_name = "SUBJECT")]
     schema: Option<String>,
-    /// The Protobuf message of --schema [default: the first]
+    /// Name of the Protobuf message type in --schema [default: the first one]
     #[arg(long, value_name = "NAME", requires = "schema")]
     schema_message: Option<String>,
     /// Read each key as JSON and encode it with the latest schema of this subject
     #[arg(long, value_name = "SUBJECT")]
     key_schema: Option<String>,
-    /// The Protobuf message of --key-schema [default: the first]
+    /// Name of the Protobuf message type in --key-schema [default: the first one]
     #[arg(long, value_name = "NAME", requires = "key_schema")]
     key_schema_message: Option<String>,
 }

@@ -266,9 +266,7 @@ async fn key_index_is_rejected_below_its_feature_level() -> Result<()> {
     let altered =
         admin.alter_topic(client::TopicChange::new("prices").config("key_index", true)).await.map(drop);
     for result in [created, altered] {
-        ensure!(
-            result.is_err_and(|error| error.to_string().contains("key_index setting is not available"))
-        );
+        ensure!(result.is_err_and(|error| error.to_string().contains("key_index setting is not available")));
     }
     Ok(())
 }

@@ -42,7 +42,7 @@ pub fn unlock_data_dir(
     match needs_rotation.then(|| encrypted.rotate(keys, now_ms)) {
         // The broker must be able to start in order to free disk space.
         Some(Err(error)) if error.is_resource_exhausted() => {
-            tracing::warn!(%error, "failed to rewrite the keyring; keep the earlier root key and rotate again");
+            tracing::warn!(%error, "failed to rewrite the keyring file; keep the old root key and rotate again");
         }
         Some(Err(error)) => return Err(error.into()),
         Some(Ok(())) | None => {}
@@ -151,8 +151,9 @@ fn check_data_keys(disk: &dyn Disk, root: &Path, keyring: &Keyring) -> Result<()
             };
             if header.is_some_and(|header| keyring.get(header.data_key).is_none()) {
                 return Err(EncryptionError::Key(format!(
-                    "the keyring lacks the data key of {}: it is older than the data or belongs to another \
-                     directory; restore the keyring that was copied together with the data",
+                    "the keyring file does not contain the data encryption key for {}: the keyring is older \
+                     than the data or belongs to another directory; restore the keyring that was copied \
+                     together with the data",
                     path.display()
                 )));
             }

@@ -82,7 +82,7 @@ impl FileKeys {
         header: FileHeader,
     ) -> disk::Result<Arc<SharedFileState>> {
         let keyring = self.keyring();
-        let missing_key = || decryption_error(file, "the file's data key is not in the keyring");
+        let missing_key = || decryption_error(file, "the file's data encryption key is not in the keyring");
         let data_key = keyring.get(header.data_key).ok_or_else(missing_key)?;
         let mut open_files = locked(&self.open_files);
         if let Some(state) = open_files.get(&header).and_then(Weak::upgrade) {

@@ -250,23 +250,25 @@ errors! {
         "correct the schema, and register the schemas that it references first";
     SchemaConflict: "ALT-2204", "schema_conflict", FAILED_PRECONDITION, http 409, kafka 42, retriable false, definite true,
         "schema registry conflict",
-        "The state of the registry prevents the change: the mode forbids it, an imported id or version is taken, \
-             another schema references the version, the version is not soft-deleted yet, or the registry is full.",
+        "The schema registry rejected the change for one of these reasons: its mode (such as READONLY) \
+         forbids the change, an imported id or version is already in use, another schema references the \
+         version, the version must be soft-deleted first, or the registry is full.",
         "resolve the conflict that the message names, then retry";
 
     UnknownMirror: "ALT-2301", "unknown_mirror", NOT_FOUND, http 404, kafka 42, retriable false, definite true,
         "unknown mirror",
-        "The cluster has no mirror with this name. A mirror is defined in its target cluster.",
-        "check the name, and send the request to the target cluster", run "altair-cli mirror list";
+        "This cluster has no mirror with this name. A mirror exists only in its target cluster, which is \
+         the cluster that holds the copies.",
+        "check the mirror name, and send the request to the target cluster", run "altair-cli mirror list";
     MirrorSource: "ALT-2302", "mirror_source", FAILED_PRECONDITION, http 400, kafka 42, retriable false, definite true,
-        "the source of the mirror cannot be used",
-        "The source cluster is unreachable, rejects the credentials, is not the expected cluster, or is itself \
-             a mirror of this cluster.",
-        "check the addresses, credentials and TLS settings of the source";
+        "cannot use the mirror's source cluster",
+        "The source cluster (the cluster that the mirror copies from) is unreachable, rejects the \
+         credentials, has an unexpected cluster ID, or already mirrors one of the topics from this cluster.",
+        "check the mirror's source addresses, credentials and TLS settings";
     MirrorConflict: "ALT-2303", "mirror_conflict", FAILED_PRECONDITION, http 409, kafka 42, retriable false, definite true,
-        "the state of the mirror does not allow the request",
-        "The mirror is in another state than the request needs, its name is taken, or its switchover was \
-             cancelled.",
+        "request conflicts with the mirror's state",
+        "The mirror's current state does not allow the request, a mirror with this name already exists, or \
+         the switchover was cancelled.",
         "check the status of the mirror", run "altair-cli mirror list";
 
     CorruptBatch: "ALT-3001", "corrupt_batch", DATA_LOSS, http 422, kafka 2, retriable false, definite true,
@@ -343,19 +345,21 @@ errors! {
         "retry after the transaction has committed, aborted or timed out";
     SchemaViolation: "ALT-3014", "schema_violation", INVALID_ARGUMENT, http 400, kafka 87, retriable false, definite true,
         "record violates the schema",
-        "The topic validates records against the schema registry, and a key or value does not carry the id of a \
-             live version of the topic's subject, or does not conform to that schema. Its whole batch is rejected.",
+        "The topic validates records against the schema registry. A key or value has no schema id, has an \
+         id that is not registered under the topic's subject, or does not conform to its schema. The whole \
+         batch is rejected.",
         "serialize the record with a schema that is registered under the topic's subject", run "altair-cli topic describe <topic>";
     TopicReadOnly: "ALT-3015", "topic_read_only", FAILED_PRECONDITION, http 409, kafka 44, retriable false, definite true,
         "topic is read-only",
-        "The topic is a mirror of a topic in another cluster, was sealed for a switchover, or has diverged from \
-             its source. It can be read, but not written or changed.",
-        "use the cluster in which the topic is writable", run "altair-cli mirror list";
+        "The topic is a mirrored copy of a topic in another cluster, was made read-only (sealed) by a \
+         mirror switchover, or is a former copy that is no longer mirrored. Clients can read the topic, \
+         but cannot write to it or change it.",
+        "send writes to the cluster in which the topic is writable", run "altair-cli mirror list";
     ConditionFailed: "ALT-3016", "condition_failed", FAILED_PRECONDITION, http 412, kafka 42, retriable false, definite true,
         "write condition not met",
-        "The write was conditional on the offset or the absence of its key, and the key is in a different \
-             state. The record was not written.",
-        "read the key again, and repeat the write with its current offset";
+        "The conditional write required the key's newest record to have a given offset, or required the key \
+         to exist or not to exist, and that condition was false. The record was not written.",
+        "read the key again, and repeat the write with the offset of its newest record";
 
     OffsetOutOfRange: "ALT-4001", "offset_out_of_range", OUT_OF_RANGE, http 416, kafka 1, retriable false, definite true,
         "offset out of range",
@@ -371,11 +375,12 @@ errors! {
         "key not found",
         "The key has no record in its partition: it was never written, was deleted by a tombstone, or its \
              record was removed by retention.",
-        "check the key; if it was written to another partition before the topic was indexed, specify that \
-             partition";
+        "check the key; if it was written to a different partition before key_index was enabled on the \
+         topic, specify that partition";
     NoKeyIndex: "ALT-4004", "no_key_index", FAILED_PRECONDITION, http 409, kafka 42, retriable false, definite true,
         "topic has no key index",
-        "Key lookups and writes by key need a compacted topic with the setting key_index=true.",
+        "Key lookups, and puts and deletes by key (including conditional writes), need a compacted topic \
+         with the setting key_index=true.",
         "set key_index=true on the topic, and cleanup_policy=compact if it is not compacted yet",
         run "altair-cli topic describe <topic>";
 
@@ -466,8 +471,9 @@ errors! {
         "correct the path, or use the Altair version that wrote the directory";
     EncryptionKey: "ALT-6005", "encryption_key", FAILED_PRECONDITION, http 409, kafka 56, retriable false, definite true,
         "encryption key is missing or unusable",
-        "The root keys cannot be read, do not include the key of the data directory, or are set for an \
-             unencrypted directory; or the directory's keyring is corrupt. Nothing was changed.",
+        "The broker cannot read its root keys (master keys), none of them matches the data directory, keys \
+         are configured for an unencrypted directory, or the directory's keyring file is corrupt. Nothing \
+         was changed.",
         "provide the key that the message names in encryption.keys_file, encryption.keys or \
              encryption.keys_command";
 
@@ -524,8 +530,8 @@ errors! {
              command, which resumes where it stopped";
     BackupKey: "ALT-7011", "backup_key", FAILED_PRECONDITION, http 409, kafka -1, retriable false, definite true,
         "backup key is missing or unusable",
-        "The keys cannot be read, do not include a key that the backup was encrypted with, or were given for \
-             an unencrypted backup.",
+        "The backup's encryption keys cannot be read, do not include a key that the backup was encrypted \
+         with, or were given for an unencrypted backup.",
         "provide the key that the message names; to start or stop encrypting, use a new backup name";
 
     InvalidGroupId: "ALT-8001", "invalid_group_id", INVALID_ARGUMENT, http 400, kafka 24, retriable false, definite true,

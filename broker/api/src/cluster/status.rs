@@ -249,7 +249,11 @@ impl PartitionProblems {
                 "writes to {} are failing: fewer replicas are in sync than min_insync_replicas",
             ),
             (HealthLevel::Degraded, self.under_replicated.len(), "out-of-sync replicas in {}"),
-            (HealthLevel::Degraded, self.unknown, "the new leader of {} has not heard from all replicas yet"),
+            (
+                HealthLevel::Degraded,
+                self.unknown,
+                "the new leader of {} has not received a response from all of its followers yet",
+            ),
         ];
         all.into_iter().filter(|(_, count, _)| *count > 0).map(|(health, count, template)| {
             let plural = if count == 1 { "" } else { "s" };

@@ -281,7 +281,8 @@ fn check_feature_level(image: &MetadataImage) -> Result<(), ApiError> {
     if image.feature_level >= feature_level::REPLICA_MOVES || outdated.is_empty() {
         return Ok(());
     }
-    let message = "recovery is not supported by an older broker version that may still be in use";
+    let message =
+        "unclean recovery is not possible while a broker may run an older version that does not support it";
     Err(ApiError::new(ErrorCode::Conflict, message)
         .reason(format!("the older version last ran on {}", format_brokers(outdated)))
         .hint("upgrade these brokers and start them"))
@@ -293,8 +294,8 @@ fn loss_not_accepted(subject: &str) -> ApiError {
         format!("recovering {subject} requires accepting possible data loss"),
     )
     .reason(
-        "the lost brokers may hold acknowledged writes that no other broker has, and they are fenced \
-             permanently",
+        "the lost brokers may hold acknowledged writes that no other broker has, and recovery excludes \
+         (fences) their replicas permanently",
     )
     .hint("do a dry run to see what may be lost, then repeat the request and accept the loss")
 }

@@ -165,7 +165,7 @@ impl ConsumerGroupLayer {
             let epoch = member_assignment_view::stable_epoch(&image, &view, MemberEpoch(0));
             if epoch < view.member.join_epoch {
                 // A static member inherits its partitions in its first epoch, so there is no earlier epoch to wait in.
-                let message = "an open transaction has pending offsets for the partitions of this member";
+                let message = "an open transaction has a pending offset commit for this member's partitions";
                 return Err(ApiError::new(ErrorCode::OffsetUndecided, message).retry_after_ms(100));
             }
             let interval_ms = config.heartbeat_interval_ms.min(u64::from(session_timeout_ms) / 3);

@@ -119,7 +119,7 @@ impl ConsumerGroupLayer {
         let renewal = metadata.send_heartbeat(group.clone(), member, deadline).await?;
         if !metadata.wait_for_version(renewal.index, deadline).await {
             let message =
-                format!("broker {} is not keeping up with the metadata leader", self.access.broker_id);
+                format!("the metadata on broker {} is lagging behind the controller", self.access.broker_id);
             return Err(ApiError::new(ErrorCode::NotCoordinator, message).retry_after_ms(100));
         }
         match renewal.lease {

@@ -31,7 +31,7 @@ impl QueueMetrics {
     pub(crate) fn register(&self, registry: &mut Registry) {
         registry.register(
             "altair_queue_open",
-            "Queue backlog: unfinished records in partitions that this broker leads",
+            "Queue backlog: unacknowledged records in partitions that this broker leads",
             self.backlog.clone(),
         );
         registry.register(
@@ -41,7 +41,7 @@ impl QueueMetrics {
         );
         registry.register(
             "altair_queue_oldest_seconds",
-            "Age of the oldest unfinished record, in partitions that this broker leads",
+            "Age of the oldest unacknowledged record, in partitions that this broker leads",
             self.oldest_age_seconds.clone(),
         );
         registry.register(

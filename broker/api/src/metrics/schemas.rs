@@ -18,13 +18,17 @@ impl SchemaMetrics {
     pub(crate) fn register(&self, registry: &mut Registry) {
         let gauges = [
             ("altair_schemas", "Schemas in the registry, including soft-deleted ones", &self.schemas),
-            ("altair_schema_subjects", "Subjects that have a live version", &self.subjects),
+            (
+                "altair_schema_subjects",
+                "Schema subjects with at least one version that is not deleted",
+                &self.subjects,
+            ),
             ("altair_schema_bytes", "Stored size of the schema registry", &self.stored_bytes),
         ];
         for (name, help, gauge) in gauges {
             registry.register(name, help, gauge.clone());
         }
-        let help = "Versions that were registered or imported through this broker";
+        let help = "Schema versions that were registered or imported through this broker";
         registry.register("altair_schema_registrations", help, self.registrations.clone());
     }
 }

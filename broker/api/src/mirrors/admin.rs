@@ -86,7 +86,8 @@ impl MirrorLayer {
             normalize_spec(&mut spec)?;
             if failback && spec.source.kind == SourceKind::Kafka {
                 return Err(invalid(
-                    "a failback needs an Altair cluster as its source",
+                    "failback (mirroring topics back to their original cluster) requires an Altair cluster \
+                     as the source",
                     "create the mirror without failback",
                 ));
             }
@@ -241,7 +242,7 @@ impl MirrorLayer {
                 topics.extend(stopped.map(|(name, _)| name.clone()));
             }
             if topics.is_empty() {
-                let message = format!("mirror {name:?} has no stopped topic");
+                let message = format!("mirror {name:?} has no topic in the state \"stopped\"");
                 return Err(
                     ApiError::new(ErrorCode::MirrorConflict, message).hint("check the status of the mirror")
                 );
@@ -339,13 +340,13 @@ impl MirrorLayer {
             "a cluster cannot mirror itself".to_owned()
         } else if let Some(mirror) = existing.filter(|mirror| mirror.source_cluster != source.cluster_id) {
             format!(
-                "the addresses belong to cluster {:?}, not to {:?}",
+                "the source addresses belong to cluster {:?}, not to {:?}",
                 source.cluster_id, mirror.source_cluster
             )
         } else {
             return Ok(source);
         };
-        Err(ApiError::new(ErrorCode::MirrorSource, message).hint("check the addresses of the source"))
+        Err(ApiError::new(ErrorCode::MirrorSource, message).hint("check the addresses of the source cluster"))
     }
 
     /// Waits briefly until `names` are stopped or have copies with leaders, and returns the status.
@@ -394,7 +395,8 @@ fn existing_topics(
         Some(topic) => {
             let message = format!("topic {:?} already exists in this cluster", topic.name);
             Err(ApiError::new(ErrorCode::TopicExists, message).hint(
-                "delete the topic or leave it out; if this cluster was its source, create the mirror with the failback option",
+                "delete the topic or exclude it from the mirror; if the topic was originally mirrored from \
+                 this cluster, create the mirror with the failback option",
             ))
         }
         None => Ok(existing.iter().map(|topic| topic.id).collect()),

@@ -93,13 +93,18 @@ fn make_contiguous(chunk: &CopiedChunk) -> Result<(Offset, Vec<Bytes>), ApiError
     let first = with_records.first().map_or(covered_end, |(header, _)| Offset(header.base_offset));
     let start = chunk.log_start.min(first).max(chunk.offset);
     if covered_end.0 - start.0 > CHUNK_OFFSETS_MAX || covered_end.0 >= i64::MAX.cast_unsigned() {
-        return Err(invalid(format!("the source jumps from offset {start} to {covered_end}")));
+        return Err(invalid(format!(
+            "the source cluster returned an invalid offset range: {start} to {covered_end}"
+        )));
     }
     let (mut batches, mut end) = (Vec::with_capacity(with_records.len()), start.0);
     for (header, batch) in with_records {
         if header.base_offset < end {
             let base = header.base_offset;
-            return Err(invalid(format!("the source's batch at offset {base} overlaps offsets below {end}")));
+            return Err(invalid(format!(
+                "the source cluster's batch at offset {base} overlaps earlier batches, which end at offset \
+                 {end}"
+            )));
         }
         batches.extend(fillers(end..header.base_offset));
         batches.push(batch.clone());
@@ -119,7 +124,7 @@ fn validate_copied_batch(batch: &Bytes) -> Result<BatchHeader, ApiError> {
     } else {
         return Ok(header);
     };
-    let message = format!("the source's batch at offset {} {problem}", header.base_offset);
+    let message = format!("the source cluster's batch at offset {} {problem}", header.base_offset);
     Err(ApiError::new(ErrorCode::InvalidRequest, message))
 }
 

@@ -161,8 +161,12 @@ impl MirrorLayer {
                 self.propose(MirrorCommand::Seal(token, topics.clone()), deadline).await?;
                 image = self.image();
             }
-            let not_sealed =
-                |what: String| ApiError::new(ErrorCode::NotReady, format!("{what} is not sealed yet"));
+            let not_sealed = |what: String| {
+                ApiError::new(
+                    ErrorCode::NotReady,
+                    format!("{what} is not sealed (read-only) for the switchover yet"),
+                )
+            };
             if !holds_seal(&image, token, &topics) {
                 return Err(not_sealed("a topic".to_owned()));
             }
@@ -171,7 +175,7 @@ impl MirrorLayer {
             let states = states.await.map_err(|pending| {
                 let name = image.topic_by_id(pending.topic).map_or("", |topic| topic.name.as_str());
                 not_sealed(format!("partition {name}/{}", pending.partition))
-                    .reason("it has no leader, or a transaction marker has not been written")
+                    .reason("the partition has no leader, or a transaction marker has not been written")
             })?;
             // A delayed record may have been accepted between the first check and the seal.
             self.reject_delayed_records(&blocking, deadline).await?;
@@ -234,7 +238,10 @@ impl MirrorLayer {
             admitted.map(|audit| audit.with_resources(&self.access, existing)),
             async move {
                 if topics.is_empty() {
-                    return Err(invalid("the request names no topic", "name the topics to unseal"));
+                    return Err(invalid(
+                        "the request names no topic",
+                        "specify the sealed (read-only) topics to make writable",
+                    ));
                 }
                 self.access.deps().metadata.refresh(deadline).await?;
                 let (image, mut ids) = (self.image(), Vec::new());
@@ -298,9 +305,12 @@ impl MirrorLayer {
             let query = ListScheduledRecordsQuery { topic: String::new(), limit: DELAYED_PAGE_SIZE, after };
             let page = self.queues.list_scheduled(&context, query).await?;
             if let Some(delayed) = page.records.iter().find(|delayed| topics.contains(&delayed.topic)) {
-                let message = format!("topic {:?} has delayed records on the source", delayed.topic);
-                return Err(ApiError::new(ErrorCode::Conflict, message)
-                    .hint("wait for them, cancel them, or force the switchover and leave them behind"));
+                let message =
+                    format!("topic {:?} has pending delayed records in the source cluster", delayed.topic);
+                return Err(ApiError::new(ErrorCode::Conflict, message).hint(
+                    "wait until the delayed records are delivered, cancel them, or force the switchover, \
+                     which does not copy them",
+                ));
             }
             if page.next.is_empty() {
                 return Ok(());

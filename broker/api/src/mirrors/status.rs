@@ -113,7 +113,11 @@ impl MirrorLayer {
         warnings.extend(
             mirror.switchover_error.iter().map(|reason| format!("the switchover was cancelled: {reason}")),
         );
-        warnings.extend(mirror.pending_unseal.map(|_| "the source's topics may still be sealed".to_owned()));
+        warnings.extend(
+            mirror
+                .pending_unseal
+                .map(|_| "the source cluster's topics may still be sealed (read-only)".to_owned()),
+        );
         let source = &mirror.spec.source;
         let scheme = if source.kind == SourceKind::Kafka { KAFKA_SCHEME } else { "" };
         MirrorStatus {
@@ -148,8 +152,8 @@ fn topic_status(
         let error = match (states.contains_key(id), progress.get(id)) {
             (true, Some(progress)) => progress.error.as_deref()?,
             // A lag of 0 would suggest that a failover loses nothing.
-            (true, None) => "the source has not responded yet",
-            (false, _) => "its leader in this cluster does not respond",
+            (true, None) => "the source cluster has not responded yet",
+            (false, _) => "the partition's leader in this cluster is not responding",
         };
         Some(format!("partition {}: {error}", id.partition))
     });
@@ -158,10 +162,13 @@ fn topic_status(
             (MirrorTopicHealth::Promoted, String::new())
         }
         (MirrorTopicState::Stopped(reason), _) => (MirrorTopicHealth::Stopped, reason.clone()),
-        (MirrorTopicState::Resync, _) => (MirrorTopicHealth::Stopped, "waiting for the new copy".to_owned()),
-        (MirrorTopicState::Failback, _) => {
-            (MirrorTopicHealth::Unreachable, "not compared with the source yet".to_owned())
+        (MirrorTopicState::Resync, _) => {
+            (MirrorTopicHealth::Stopped, "waiting for the resync to start copying the topic again".to_owned())
         }
+        (MirrorTopicState::Failback, _) => (
+            MirrorTopicHealth::Unreachable,
+            "failback has not compared this topic with the source cluster's topic yet".to_owned(),
+        ),
         (MirrorTopicState::Copying, Some(problem)) => (MirrorTopicHealth::Unreachable, problem),
         (MirrorTopicState::Copying, None) => (MirrorTopicHealth::Mirroring, String::new()),
     };

@@ -75,7 +75,10 @@ impl MirrorLayer {
                 let reason = "an operator cancelled it".to_owned();
                 self.apply(id, MirrorChange::CancelSwitchover { attempt, reason }, deadline).await?;
             } else if mirror.pending_unseal.is_none() {
-                let message = format!("mirror {name:?} is {}, not switching", mirror.state.name());
+                let message = format!(
+                    "mirror {name:?} has no switchover in progress: its state is {}",
+                    mirror.state.name()
+                );
                 return Err(
                     ApiError::new(ErrorCode::MirrorConflict, message).hint("check the status of the mirror")
                 );

@@ -35,7 +35,7 @@ pub fn parse_source_addresses(from: &[String]) -> Result<(SourceKind, Vec<String
 }
 
 fn check_addresses(addresses: &[String]) -> Result<(), ApiError> {
-    let hint = "list the source's brokers as host:port, or as kafka://host:port for a Kafka cluster";
+    let hint = "list the source cluster's brokers as host:port, or as kafka://host:port for a Kafka cluster";
     if !(1..=ADDRESSES_MAX).contains(&addresses.len()) {
         return Err(invalid(&format!("a mirror needs 1 to {ADDRESSES_MAX} source addresses"), hint));
     }

@@ -92,7 +92,10 @@ impl ProduceHandler {
         let items =
             vec![ProduceItem { topic, partition: None, payload: ProducePayload::Records(vec![record]) }];
         if delayed_record_delivery::has_delay_or_ttl(&items) {
-            return Err(invalid("a write by key cannot have a delay or a TTL", "produce the record instead"));
+            return Err(invalid(
+                "a put or delete by key cannot have a delay or a TTL",
+                "send the record in a regular produce request instead",
+            ));
         }
         let mut produce = ProduceRequest { acks: Acks::All, items, idempotency_key: None };
         add_trace_headers(context, &mut produce);

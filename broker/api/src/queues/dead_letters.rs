@@ -334,7 +334,10 @@ type DeadLetterCursor = (PartitionIndex, u64);
 fn parse_origin(letter: &DeadLetter) -> Result<(&str, &str), ApiError> {
     let origin = letter.origin.rsplit_once('@').and_then(|(tp, _)| tp.rsplit_once('/'));
     origin.ok_or_else(|| {
-        ApiError::new(ErrorCode::Conflict, format!("dead letter {} has no valid origin header", letter.id))
+        ApiError::new(
+            ErrorCode::Conflict,
+            format!("dead letter {} has no valid header with the position of its original record", letter.id),
+        )
     })
 }
 

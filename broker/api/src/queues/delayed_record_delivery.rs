@@ -290,10 +290,7 @@ impl QueueLayer {
             return Ok(());
         }
         Err(ApiError::new(ErrorCode::NotReady, "the broker cannot compute the record's delivery time yet")
-            .reason(
-                "the broker has not yet checked its clock against the other brokers or received the time \
-                 from them",
-            )
+            .reason("the broker has not yet verified its clock against the other brokers' clocks")
             .hint("retry; if the error persists, check the clocks of the brokers")
             .retry_after_ms(200))
     }

@@ -124,7 +124,9 @@ impl QueueLayer {
                             steps.push(step(
                                 0,
                                 &queue.name.0,
-                                "the record's dead letter was dropped or redriven".to_owned(),
+                                "the record was dead-lettered, and then dropped or redriven (written back \
+                                 to its topic)"
+                                    .to_owned(),
                             ));
                         }
                     }

@@ -61,7 +61,10 @@ pub(crate) fn queue_not_found(name: &str) -> ApiError {
 
 pub(crate) fn not_a_queue(name: &str) -> ApiError {
     ApiError::new(ErrorCode::GroupModeDiffers, format!("group {name:?} is a consumer group, not a queue"))
-        .reason("the members of a consumer group are assigned whole partitions")
+        .reason(
+            "a consumer group assigns whole partitions to its members, whereas a queue delivers individual \
+             records",
+        )
 }
 
 /// Validates a lease duration.
@@ -95,7 +98,7 @@ pub(crate) fn apply_update(
         (Some(text), true) => start_position(text)?,
         (Some(_), false) => {
             return Err(invalid("the start position of an existing queue cannot be changed")
-                .hint("seek to the desired position instead"));
+                .hint("reset the queue's offsets (seek) to the desired position instead"));
         }
         (None, true) if update.push.is_some() => QueueStartPosition::Latest,
         (None, _) => settings.start,
@@ -155,7 +158,7 @@ pub(crate) fn start_position(text: &str) -> Result<QueueStartPosition, ApiError>
         other => {
             let truncated: String = other.chars().take(60).collect();
             Err(invalid(format!("invalid start position {truncated:?}: must be earliest or latest"))
-                .hint("create the queue, then seek to the desired position"))
+                .hint("create the queue, then reset its offsets (seek) to the desired position"))
         }
     }
 }
@@ -222,7 +225,7 @@ pub(crate) fn check_dlq_topic(image: &MetadataImage, settings: &QueueSettings) -
             "max_attempts requires a dead-letter topic: without one, records that run out of attempts \
              would be lost",
         )
-        .hint("set a dead-letter topic, set discard, or allow unlimited attempts"));
+        .hint("set a dead-letter topic, enable the discard option, or allow unlimited attempts"));
     };
     topic_name::validate(topic)?;
     if settings.topics.covers(topic) {

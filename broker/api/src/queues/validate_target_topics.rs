@@ -31,7 +31,10 @@ pub(crate) fn check_targets(
     }
     let Some(cycle) = find_cycle(queues(), name, settings) else { return Ok(()) };
     let message = format!("records would be copied in an endless cycle: {cycle}");
-    Err(invalid(&message, "choose a topic that does not lead back to the queue's source topics"))
+    Err(invalid(
+        &message,
+        "choose a target topic whose records are not routed back to this subscription's source topics",
+    ))
 }
 
 #[cfg(test)]

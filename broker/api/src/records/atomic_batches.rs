@@ -31,9 +31,9 @@ impl RecordsLayer {
             if let ProducePayload::Records(records) = &item.payload {
                 self.validate_schemas(&item.topic, records, budget.deadline).map_err(|error| {
                     match item.partition {
-                        Some(partition) => {
-                            error.reason(format!("counting the records for partition {partition}"))
-                        }
+                        Some(partition) => error.reason(format!(
+                            "the record index counts only the records for partition {partition}"
+                        )),
                         None => error,
                     }
                 })?;

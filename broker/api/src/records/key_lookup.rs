@@ -78,7 +78,10 @@ impl RecordsLayer {
         let image = metadata.image();
         let topic = self.routing.topic(&image, name)?.clone();
         if !topic.has_key_index() {
-            return Err(ApiError::new(ErrorCode::NoKeyIndex, format!("topic {name:?} has no key index")));
+            return Err(ApiError::new(
+                ErrorCode::NoKeyIndex,
+                format!("topic {name:?} does not support key lookups: it has no key index"),
+            ));
         }
         reject_if_restoring(&topic)?;
         Ok((image, topic))
@@ -148,7 +151,8 @@ impl RecordsLayer {
         let mut end = replica.confirm_log_end(deadline).await?;
         if let Some(offset) = query.min_offset {
             timeout_at(deadline, replica.wait_readable(offset)).await.map_err(|_| {
-                let message = format!("offset {offset} of {} is not visible yet", replica.name());
+                let message =
+                    format!("offset {offset} of {} is not visible to consumers yet", replica.name());
                 ApiError::new(ErrorCode::NotReady, message)
                     .reason(format!("the high watermark is {}", replica.high_watermark()))
             })?;

@@ -75,8 +75,7 @@ impl RecordsLayer {
                 check_restoring(topic)?;
                 check_restore_supported(&image)?;
                 if start_offset.0 >= OFFSET_LIMIT {
-                    let message =
-                        format!("invalid start offset {start_offset}: it leaves no offsets for records");
+                    let message = format!("invalid start offset {start_offset}: it is too large");
                     return Err(ApiError::new(ErrorCode::InvalidRequest, message));
                 }
                 let replica = self.routing.replica(&image, topic, topic_partition.partition)?;

@@ -165,7 +165,8 @@ impl RecordsLayer {
             tokio::time::timeout(FORWARD_PERMIT_TIMEOUT, self.routing.forward_permits.acquire_many(permits))
                 .await;
         let Ok(Ok(_permit)) = acquired else {
-            let message = "the broker is forwarding too many records to other brokers";
+            let message =
+                "this broker has too many produce requests in flight that it forwards to partition leaders";
             return Err(ApiError::new(ErrorCode::Overloaded, message).retry_after_ms(200));
         };
         let timeout = produce.deadline.saturating_duration_since(Instant::now());
@@ -331,7 +332,10 @@ pub fn key_condition_from_proto(condition: Option<Condition>) -> Result<Option<K
         Some(Condition::IfAbsent(true)) => Some(KeyCondition::Absent),
         Some(Condition::IfExists(true)) => Some(KeyCondition::Exists),
         Some(Condition::IfAbsent(false) | Condition::IfExists(false)) => {
-            return Err(invalid("if_absent and if_exists can only be true", "leave the condition unset"));
+            return Err(invalid(
+                "if_absent and if_exists must be true if they are set",
+                "leave the condition unset",
+            ));
         }
     })
 }

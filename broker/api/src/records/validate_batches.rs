@@ -164,7 +164,7 @@ pub(crate) fn check_key_partition(
         topic.name
     );
     Err(ApiError::new(ErrorCode::InvalidRecord, message)
-        .reason("lookups search the partition that the murmur2 hash of the key selects")
+        .reason("key lookups search only the partition that the murmur2 hash of the key selects")
         .hint("do not choose the partition yourself; with librdkafka, set partitioner=murmur2_random"))
 }
 

@@ -42,7 +42,7 @@ pub(super) fn incompatibilities(
                 format!("the compatibility check for subject {subject:?} took more than {seconds} s");
             return Err(ApiError::new(ErrorCode::InvalidSchema, message)
                 .reason(format!("version {number} and older versions were not compared"))
-                .hint("delete old versions, or use a level that is not transitive"));
+                .hint("delete old schema versions, or use a compatibility level that is not transitive"));
         }
         let old = cache.get_or_parse(registry, version.id)?;
         if level.is_backward() {

@@ -77,7 +77,7 @@ impl SchemaLayer {
                 ErrorCode::NoQuorum,
                 "this broker cannot confirm that its schema registry is current",
             )
-            .reason("it cannot reach a majority of the metadata voters")
+            .reason("this broker cannot reach a majority of the metadata quorum")
             .retry_after_ms(RETRY_AFTER_MS))
         })
     }

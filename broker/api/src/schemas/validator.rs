@@ -162,8 +162,10 @@ impl RecordValidator<'_> {
                     let subject = subject_name(topic, *part);
                     let id = live_id(self.registry, &subject, frame.id).ok_or_else(|| {
                         let id = describe_id(frame.id);
-                        violation(format!("has {id}, which is not a live version of subject {subject:?}"))
-                            .hint(UNKNOWN_ID_HINT)
+                        violation(format!(
+                            "has {id}, which is not a version of subject {subject:?} or has been deleted"
+                        ))
+                        .hint(UNKNOWN_ID_HINT)
                     })?;
                     let parse = || self.cache.get_or_parse(self.registry, id);
                     accepted.push((frame.id, (*mode == SchemaValidation::Full).then(parse).transpose()?));

@@ -16,6 +16,7 @@ pub(super) fn lag_cause(facts: &Facts, partitions: &BTreeSet<&str>) -> Option<Ca
         others => format!("{first} and {}", pluralize(others, "other partition")),
     };
     let text = format!("the leader's key index is too far behind the log in {names}");
-    let effect = "conditional writes wait or fail, as do lookups unless a follower's index is ready";
+    let effect = "conditional writes wait or fail; key lookups also wait or fail unless a follower's key \
+        index is up to date";
     Some(Cause::new(Code::KeyIndexBehind, text).effects(vec![effect.to_owned()]))
 }

@@ -23,7 +23,7 @@ pub(super) fn diagnose(facts: &Facts, topic: Option<&str>, lag_threshold_ms: u64
             lost_earlier = lost_earlier.saturating_add(copy.lost);
         } else if copy.lost > 0 {
             let text = format!(
-                "the source deleted {} of {name} before the mirror copied them",
+                "the source cluster deleted {} of {name} before the mirror copied them",
                 pluralize(copy.lost, "record")
             );
             problems.push((Code::MirrorLostRecords, text, STATUS));
@@ -41,7 +41,7 @@ pub(super) fn diagnose(facts: &Facts, topic: Option<&str>, lag_threshold_ms: u64
         if topic.is_some() { cause } else { cause.with_subject(format!("mirror {mirror}")) }
     });
     let lost = (lost_earlier > 0).then(|| {
-        format!("{} expired at the source before being mirrored.", pluralize(lost_earlier, "record"))
+        format!("{} expired in the source cluster before being mirrored.", pluralize(lost_earlier, "record"))
     });
     RuleFindings { lines: lost.into_iter().collect(), causes: causes.collect(), ruled_out: Vec::new() }
 }
@@ -66,13 +66,16 @@ fn copy_problem(
         return Some((Code::MirrorUnreachable, format!("{name} cannot be copied: {reason}"), STATUS));
     }
     let (records, time) = (pluralize(copy.lag, "record"), format_duration_ms(copy.lag_ms / 1_000 * 1_000));
-    let text = format!("{name} is {records} and {time} behind its source");
+    let text = format!("{name} is {records} and {time} behind the source cluster");
     (copy.lag_ms >= lag_threshold_ms).then_some((Code::MirrorLagging, text, STATUS))
 }
 
 /// Returns the cause for a sealed topic.
 pub(super) fn sealed_cause(facts: &Facts, topic: &str) -> Option<Cause> {
-    let text = format!("{topic} rejects writes, because it was sealed for a move to another cluster");
-    let effect = "producers must connect to the cluster that took the topic over".to_owned();
+    let text = format!(
+        "{topic} rejects writes, because a mirror switchover sealed it (made it read-only) to move it to \
+         another cluster"
+    );
+    let effect = "producers must connect to the cluster that the topic was moved to".to_owned();
     facts.sealed_topics.contains(topic).then(|| Cause::new(Code::TopicSealed, text).effects(vec![effect]))
 }

@@ -226,7 +226,8 @@ impl Replica {
         let may_be_retry = || produce.batches.iter().all(|(header, _)| header.producer().is_some());
         match role {
             TopicRole::Writable if applied.mode.to_role() != role => {
-                let message = format!("partition {} is about to become writable", self.name());
+                let message =
+                    format!("partition {} is still read-only, but will become writable shortly", self.name());
                 Err(ApiError::new(ErrorCode::NotReady, message).retry_after_ms(RETRY_AFTER_MS))
             }
             // Only `apply` can tell whether an earlier attempt stored the batches.

@@ -409,7 +409,7 @@ async fn verify_previous_leader(group: u64, running: Arc<RunningGroup>, links: A
         }
         silent_checks = if links.is_alive(broker) { silent_checks + 1 } else { 0 };
     }
-    tracing::info!(group, broker = %broker, "previous leader is silent; scheduling an election");
+    tracing::info!(group, broker = %broker, "the previous leader is not responding; scheduling an election");
     links.mark_leader_lost(group, initial.term);
     links.trigger_election(group, ElectionTrigger::NoLeader);
 }

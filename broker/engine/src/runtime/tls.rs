@@ -315,7 +315,7 @@ impl BrokerTlsContext {
 /// protocol the client uses.
 const TLS_REQUIRED_RESPONSE: &[u8] =
     b"HTTP/1.1 400 Bad Request\r\naltair-tls: required\r\ncontent-type: text/plain\r\n\
-    content-length: 46\r\nconnection: close\r\n\r\nthis port speaks TLS only: use it, with https\n";
+    content-length: 46\r\nconnection: close\r\n\r\nthis port speaks TLS only: connect with https\n";
 
 async fn reject_plaintext(mut stream: impl AsyncRead + AsyncWrite + Unpin) -> io::Result<()> {
     stream.write_all(TLS_REQUIRED_RESPONSE).await?;

@@ -252,9 +252,9 @@ impl SchemaRegistry {
             };
             if has_versions {
                 let scope = describe_scope(scope);
-                return Err(
-                    Kind::Forbidden.error(format!("{scope} has versions, so IMPORT mode must be forced"))
-                );
+                return Err(Kind::Forbidden.error(format!(
+                    "{scope} already has schema versions, so entering IMPORT mode requires the force option"
+                )));
             }
         }
         let Some(name) = scope else {

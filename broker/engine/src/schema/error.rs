@@ -54,9 +54,9 @@ error_kinds! {
     /// The version must be soft-deleted first.
     VersionNotDeleted: 40407, SchemaConflict, "soft-delete the version first";
     /// The subject has no compatibility level of its own.
-    NoCompatibility: 40408, UnknownSchema, "read the global compatibility level";
+    NoCompatibility: 40408, UnknownSchema, "read the global compatibility level instead";
     /// The subject has no mode of its own.
-    NoMode: 40409, UnknownSchema, "read the global mode";
+    NoMode: 40409, UnknownSchema, "read the global mode instead";
     /// The schema violates the subject's compatibility level.
     Incompatible: 40901, IncompatibleSchema, "change the schema, or the subject's compatibility level";
     /// The schema cannot be parsed, or a reference cannot be resolved.
@@ -74,7 +74,7 @@ error_kinds! {
     /// Another schema references the version.
     Referenced: 42206, SchemaConflict, "delete the referencing schemas first";
     /// The subject name is invalid.
-    InvalidSubject: 42208, InvalidRequest, "use 1 to 512 bytes of printable text; contexts are not supported";
+    InvalidSubject: 42208, InvalidRequest, "use 1 to 512 bytes of printable text; schema contexts are not supported";
     /// The schema is too large.
     TooLarge: 42209, InvalidSchema, "make the schema and its references smaller";
     /// The registry has reached its size limit.

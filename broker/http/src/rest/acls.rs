@@ -100,7 +100,8 @@ struct AclDecision {
     allowed: bool,
     /// The deciding rule. Null if no rule matches, in which case access is denied.
     rule: Option<AclRuleDocument>,
-    /// True if the cluster has no such user. Users can also come from certificates and tokens.
+    /// True if the cluster has no user with this name. A client can still authenticate under the name with a
+    /// certificate or an OIDC token.
     unknown_user: bool,
 }
 

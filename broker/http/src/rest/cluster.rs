@@ -104,7 +104,8 @@ document! {
         feature_level_known: u32 = status.max_feature_level,
         /// The current cluster time, as Unix time in milliseconds.
         time_ms: i64 = status.time_ms,
-        /// The age of this information in milliseconds if no metadata quorum confirms it; otherwise null.
+        /// Null if this information is current. Otherwise the broker cannot reach the metadata quorum, and
+        /// this is the age of its metadata in milliseconds.
         stale_ms: Option<u64> = status.stale_for.map(millis),
     }
 }

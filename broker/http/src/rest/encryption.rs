@@ -13,7 +13,8 @@ const ROTATE_PARAMETERS: &[ParameterSpec] =
 
 operations! {
     "GET /api/v1/encryption" "Get the state of encryption at rest on every broker" => new(encryption_status);
-    "POST /api/v1/encryption/rotate" "Make brokers reread their root keys and start a new data key"
+    "POST /api/v1/encryption/rotate" "Rotate the encryption keys: brokers reload their root keys and \
+        generate a new data key"
         => new(rotate_encryption_keys), parameters(ROTATE_PARAMETERS), long_timeout();
 }
 
@@ -34,11 +35,11 @@ document! {
         id: u32 = broker.broker.0,
         /// True if the data directory is encrypted; null if there is an error.
         encrypted: Option<bool> = broker.state.as_ref().ok().map(Option::is_some),
-        /// ID of the root key that the broker needs at its next start.
+        /// ID of the root key (master key) that the broker needs at its next start.
         root_key: Option<String> = keys.map(|keys| keys.root_key.clone()),
-        /// When the current data key was created, in Unix milliseconds.
+        /// When the current data encryption key was created, as Unix time in milliseconds.
         rotated_ms: Option<i64> = keys.map(|keys| keys.rotated_ms),
-        /// Total size of the files that are encrypted with earlier data keys.
+        /// Total size of the files that are encrypted with older data encryption keys.
         old_key_bytes: Option<u64> = keys.map(|keys| keys.old_key_bytes),
         /// Set if the broker did not respond or the operation failed on it.
         error: Option<ProblemDocument> = broker.state.clone().err().map(ProblemDocument::from),

@@ -59,7 +59,8 @@ document! {
         state: &'static str = group.phase.name(),
         /// True if consumption is paused.
         paused: bool = group.paused,
-        /// False while its members use the Kafka classic protocol.
+        /// True if the group can be paused, which is not possible while its members use the Kafka classic
+        /// protocol.
         pausable: bool = group.client_assignor.is_none(),
         /// Number of members.
         member_count: u32 = group.members,
@@ -143,7 +144,7 @@ document! {
         session_timeout_ms: u32 = member.session_timeout_ms,
         /// When the member joined, as Unix time in milliseconds.
         joined_ms: i64 = member.joined_ms,
-        /// True if the member has closed and is expected to rejoin.
+        /// True for a static member that has disconnected and is expected to rejoin.
         away: bool = member.is_away,
         /// Number of partitions that the member owns.
         partitions: u32 = one.partitions,

@@ -19,7 +19,7 @@ use crate::problem_json::HttpProblem;
 
 const KEY_ENCODING: ParameterSpec = ParameterSpec::text(
     "key_encoding",
-    "`base64url` if the key in the path is encoded, as binary keys must be",
+    "Set to `base64url` if the key in the path is base64url-encoded, which is required for binary keys",
 );
 const GET_PARAMETERS: &[ParameterSpec] = &[
     KEY_ENCODING,
@@ -28,7 +28,7 @@ const GET_PARAMETERS: &[ParameterSpec] = &[
         "min_offset",
         0,
         u64::MAX,
-        "Wait up to 5 s until this offset is visible to consumers",
+        "Wait up to 5 s until the record at this offset is visible to consumers",
     ),
     ParameterSpec::number(
         "partition",
@@ -48,8 +48,8 @@ const RETRY_AGE: ParameterSpec = ParameterSpec::number(
     "Altair-Retry-Age-Ms",
     0,
     u32::MAX as u64,
-    "On a retry, the time since the first attempt. The outcome is reported as unknown if the partition may \
-     have forgotten the idempotency key since then",
+    "On a retry, the milliseconds since the first attempt. If the partition may no longer store the \
+     idempotency key after this time, the broker reports the outcome as unknown",
 );
 /// The headers of a raw produce that a write by key rejects instead of ignoring them.
 const UNSUPPORTED_HEADERS: [&str; 6] = [
@@ -105,8 +105,10 @@ async fn write_key(
         return Err(HttpProblem::invalid("DELETE does not support If-None-Match", "use If-Match"));
     }
     if UNSUPPORTED_HEADERS.iter().any(|name| req.http_request.head.headers.contains_key(*name)) {
-        let message =
-            format!("a write by key does not support these headers: {}", UNSUPPORTED_HEADERS.join(", "));
+        let message = format!(
+            "a PUT or DELETE of a key does not support these headers: {}",
+            UNSUPPORTED_HEADERS.join(", ")
+        );
         return Err(HttpProblem::invalid(
             message,
             "produce the record with POST /api/v1/topics/{topic}/messages",

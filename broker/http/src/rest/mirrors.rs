@@ -12,14 +12,18 @@ use super::framework::query_params::ParameterSpec;
 use crate::problem_json::HttpProblem;
 use crate::response_struct_macro::document;
 
-const DELETE_PARAMETERS: &[ParameterSpec] =
-    &[ParameterSpec::flag("delete_topics", "Delete a mirror that is not promoted, together with its copies")];
+const DELETE_PARAMETERS: &[ParameterSpec] = &[ParameterSpec::flag(
+    "delete_topics",
+    "Also delete the mirrored topics. Required if the mirror has not been promoted by a switchover or \
+     failover",
+)];
 const SWITCHOVER_PARAMETERS: &[ParameterSpec] = &[ParameterSpec::flag(
     "force",
-    "Switch over even if the source has delayed records, which are not copied",
+    "Switch over even if the source cluster has pending delayed records, which are not copied",
 )];
 const RESYNC_PARAMETERS: &[ParameterSpec] =
-    &[ParameterSpec::text("topic", "A stopped topic (default: all stopped topics)").repeated()];
+    &[ParameterSpec::text("topic", "A topic whose mirroring has stopped (default: all such topics)")
+        .repeated()];
 
 operations! {
     "GET /api/v1/mirrors" "List mirrors" => new(list);
@@ -31,13 +35,17 @@ operations! {
     "DELETE /api/v1/mirrors/{name}" "Delete a mirror" => new(delete), parameters(DELETE_PARAMETERS);
     "POST /api/v1/mirrors/{name}/pause" "Stop copying until the mirror is resumed" => new(pause);
     "POST /api/v1/mirrors/{name}/resume" "Resume a paused mirror" => new(resume);
-    "POST /api/v1/mirrors/{name}/switchover" "Seal the source's topics, copy the rest and make the copies writable"
+    "POST /api/v1/mirrors/{name}/switchover" "Switch over: make the source cluster's topics read-only, copy \
+        the remaining records and make the copies writable"
         => new(switchover), parameters(SWITCHOVER_PARAMETERS);
     "POST /api/v1/mirrors/{name}/cancel" "Cancel an unfinished switchover" => new(cancel);
-    "POST /api/v1/mirrors/{name}/failover" "Make the copies writable without contacting the source" => new(failover);
-    "POST /api/v1/mirrors/{name}/resync" "Rename the copies of stopped topics and copy the topics again"
+    "POST /api/v1/mirrors/{name}/failover" "Fail over: make the mirrored topics writable without contacting \
+        the source cluster" => new(failover);
+    "POST /api/v1/mirrors/{name}/resync" "Resync topics whose mirroring has stopped: rename the existing \
+        copies and copy the topics again"
         => new(resync), parameters(RESYNC_PARAMETERS);
-    "POST /api/v1/topics/{topic}/unseal" "Make a sealed or detached topic writable" => new(unseal);
+    "POST /api/v1/topics/{topic}/unseal" "Unseal a topic: make it writable after a switchover, or after it \
+        was detached from its mirror" => new(unseal);
 }
 
 /// A mirror to create.
@@ -47,7 +55,8 @@ operations! {
 struct CreateMirrorBody {
     /// The mirror name: 1 to 64 characters from a–z, A–Z, 0–9, `.`, `_` and `-`.
     name: String,
-    /// The source's bootstrap addresses, as `host:port`. For Kafka, start the first one with `kafka://`.
+    /// The source cluster's bootstrap addresses, as `host:port`. For Kafka, start the first one with
+    /// `kafka://`.
     from: Vec<String>,
     /// Topic names, or patterns such as `shop.*`.
     topics: Vec<String>,
@@ -56,9 +65,10 @@ struct CreateMirrorBody {
     /// Number of replicas per partition of the copies. Defaults to the broker's setting.
     #[schemars(range(max = 7))]
     replication_factor: Option<NonZeroU32>,
-    /// Copy back the topics that moved from this cluster to the source. A diverged topic is renamed.
+    /// Fail back: mirror topics that were moved from this cluster to the source cluster. A local topic with
+    /// records that the source cluster lacks is renamed and copied again.
     failback: Option<bool>,
-    /// The credentials and TLS settings for the source.
+    /// The credentials and TLS settings for the source cluster.
     security: Option<SourceSecurityBody>,
 }
 
@@ -67,24 +77,25 @@ struct CreateMirrorBody {
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "MirrorChange")]
 struct UpdateMirrorBody {
-    /// The source's bootstrap addresses.
+    /// The source cluster's bootstrap addresses.
     from: Option<Vec<String>>,
-    /// Topic names or patterns. Copies that no longer match are detached.
+    /// Topic names or patterns. A mirrored topic that no longer matches is detached: it stays read-only and
+    /// is no longer updated.
     topics: Option<Vec<String>>,
-    /// The credentials and TLS settings for the source.
+    /// The credentials and TLS settings for the source cluster.
     security: Option<SourceSecurityBody>,
 }
 
-/// The credentials and TLS settings for connections to the source. Secrets are never returned.
+/// The credentials and TLS settings for connections to the source cluster. Secrets are never returned.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "SourceSecurity")]
 struct SourceSecurityBody {
-    /// A user of the source.
+    /// The user name with which the mirror authenticates to the source cluster.
     user: Option<String>,
     /// The user's password.
     password: Option<String>,
-    /// An API token of an Altair source, instead of a user and a password.
+    /// An API token for an Altair source cluster, instead of a user and a password.
     token: Option<String>,
     /// The SASL mechanism for Kafka: `SCRAM-SHA-256` (the default), `SCRAM-SHA-512` or `PLAIN`.
     mechanism: Option<String>,
@@ -117,7 +128,7 @@ document! {
         name: String = mirror.name,
         /// `active`, `paused`, `switching` or `promoted`.
         state: &'static str = mirror.state.name(),
-        /// The source's bootstrap addresses.
+        /// The source cluster's bootstrap addresses.
         from: Vec<String> = mirror.from,
         /// The topic names and patterns that select the topics.
         patterns: Vec<String> = mirror.patterns,
@@ -127,21 +138,23 @@ document! {
         replication_factor: Option<u32> = Some(mirror.replication_factor).filter(|factor| *factor > 0),
         /// The ID of the source cluster.
         source_cluster: String = mirror.source_cluster,
-        /// The user name at the source, or null if the mirror has no password.
+        /// The user name with which the mirror authenticates to the source cluster, or null if it uses no
+        /// password.
         source_user: Option<String> = mirror.source_user,
-        /// True if connections to the source use TLS.
+        /// True if connections to the source cluster use TLS.
         source_tls: bool = mirror.tls,
         /// When the mirror was created, as Unix time in milliseconds.
         created_ms: i64 = mirror.created_ms,
         /// The total lag of the topics, in offsets.
         lag_records: u64 = mirror.topics.iter().map(|topic| topic.lag_records).fold(0, u64::saturating_add),
-        /// The highest lag time of the topics, in milliseconds.
+        /// The highest lag of any topic, in milliseconds.
         lag_ms: u64 = mirror.topics.iter().map(|topic| topic.lag_ms).max().unwrap_or(0),
-        /// The total number of lost records.
+        /// The total number of records that the source cluster deleted before they were copied.
         lost_records: u64 = mirror.topics.iter().map(|topic| topic.lost_records).fold(0, u64::saturating_add),
         /// The topics, sorted by name.
         topics: Vec<MirroredTopicDocument> = mirror.topics.into_iter().map(MirroredTopicDocument::from).collect(),
-        /// For example, unsupported topic settings, or the reason why a switchover is waiting or was cancelled.
+        /// Warnings, such as unsupported topic settings or the reason why a switchover is waiting or was
+        /// cancelled.
         warnings: Vec<String> = mirror.warnings,
     }
 }
@@ -160,9 +173,10 @@ document! {
         reason: Option<String> = Some(copy.reason).filter(|reason| !reason.is_empty()),
         /// Number of offsets that remain to be copied.
         lag_records: u64 = copy.lag_records,
-        /// Time since the source reported the newest end offset that the copy has reached, in milliseconds.
+        /// The lag in milliseconds: how long ago the source cluster was at the offset that the copy has
+        /// reached.
         lag_ms: u64 = copy.lag_ms,
-        /// Number of offsets that the source deleted before they were copied.
+        /// Number of offsets that the source cluster deleted before they were copied.
         lost_records: u64 = copy.lost_records,
     }
 }
@@ -177,7 +191,7 @@ struct DeletedMirrorDocument {
     deleted: bool,
 }
 
-/// The result of unsealing a topic.
+/// The result of making a read-only topic writable.
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "UnsealedTopic")]
 struct UnsealedTopicDocument {

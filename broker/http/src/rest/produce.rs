@@ -43,8 +43,7 @@ const EXPIRES_BYTES: usize = 40;
 pub(super) const IDEMPOTENCY_KEY: ParameterSpec = ParameterSpec::text(
     "Idempotency-Key",
     "1 to 255 visible characters. If a request is repeated with the same key, its records are written only \
-     once. The \
-         partition remembers the key for at least a day, unless 61,440 newer keys arrive first",
+     once. The partition stores the key for at least a day, or until it has received 61,440 newer keys",
 );
 const IDEMPOTENCY_HEADERS: &[ParameterSpec] = &[IDEMPOTENCY_KEY];
 const RAW_PRODUCE_HEADERS: &[ParameterSpec] = &[
@@ -117,7 +116,7 @@ macro_rules! message {
             value_base64: Option<String>,
             /// A subject of the schema registry. `value` is encoded with its latest version.
             schema: Option<String>,
-            /// The Protobuf message of `schema` (default: the first).
+            /// The name of the Protobuf message type in `schema` (default: the first one).
             schema_message: Option<String>,
             /// The record key: a string, or any JSON with `key_schema`. Records with the same key go to the same
             /// partition, in order.
@@ -126,7 +125,7 @@ macro_rules! message {
             key: Option<Box<RawValue>>,
             /// A subject of the schema registry. `key` is encoded with its latest version.
             key_schema: Option<String>,
-            /// The Protobuf message of `key_schema` (default: the first).
+            /// The name of the Protobuf message type in `key_schema` (default: the first one).
             key_schema_message: Option<String>,
             /// The key as base64, instead of `key`.
             key_base64: Option<String>,

@@ -63,8 +63,8 @@ document! {
     struct LeasedRecordDocument from leased: LeasedRecord {
         #[serde(flatten)]
         message: RecordDocument = (leased.topic.as_str(), leased.partition.0, &*leased.record).into(),
-        /// The lease, which the worker sends back to settle the record. Records from the same response and
-        /// partition that have the same outcome can be settled as a range:
+        /// The lease token, which the worker sends back to acknowledge, release, fail or reject the record.
+        /// Records from the same response and partition that have the same outcome can be sent as a range:
         /// `orders/3@4711-4790:1f000000025e6c1a2b`.
         lease: String = leased.lease,
         /// The delivery attempt, starting at 1.
@@ -76,7 +76,7 @@ document! {
     }
 }
 
-/// The leases to settle, grouped by outcome.
+/// The leases of processed records, grouped by outcome.
 #[derive(Default, Deserialize, JsonSchema)]
 #[schemars(rename = "Settle")]
 #[serde(deny_unknown_fields, default)]
@@ -111,23 +111,23 @@ struct SettleBody {
     by: Option<HumanDuration>,
 }
 
-/// The result of a settle request.
+/// The result of acknowledging, releasing, failing, rejecting or extending leases.
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "Settled")]
 struct SettleResult {
-    /// Number of leases that were settled.
+    /// Number of leases that the broker accepted.
     settled: usize,
-    /// The leases that could not be settled, each with its error.
+    /// The leases that the broker did not accept, each with its error.
     refused: Vec<RejectedLease>,
 }
 
-/// A lease that could not be settled.
+/// A lease that the broker did not accept.
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "RefusedLease")]
 struct RejectedLease {
     /// The lease, as sent by the client.
     lease: String,
-    /// Why the lease could not be settled.
+    /// Why the broker did not accept the lease.
     error: ProblemDocument,
 }
 

@@ -116,7 +116,8 @@ document! {
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "Jobs")]
 struct JobListDocument {
-    /// Work that the cluster started automatically, followed by the other jobs, newest first.
+    /// Reassignments that the cluster started automatically, followed by the jobs that users started, newest
+    /// first.
     jobs: Vec<ReassignmentJobDocument>,
 }
 

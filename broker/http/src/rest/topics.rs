@@ -97,7 +97,8 @@ document! {
         labels: BTreeMap<String, String> = topic.labels,
         /// True if the topic is protected: it cannot be deleted, and its retention cannot be reduced.
         protected: bool = topic.protected,
-        /// `mirrored`, `sealed` or `detached` if the topic rejects writes because of a mirror.
+        /// Why the topic is read-only, if it is: `mirrored` (a mirror writes it), `sealed` (a switchover
+        /// moved it to another cluster) or `detached` (it is no longer mirrored).
         #[serde(skip_serializing_if = "Option::is_none")]
         read_only: Option<&'static str> = topic.read_only,
         /// The mirror that writes the topic, if there is one.

@@ -40,7 +40,7 @@ operations! {
     "POST /api/v1/subscriptions/{subscription}/resume" "Resume delivery"
         => new(|req| set_paused(req, false));
     "POST /api/v1/subscriptions/{subscription}/replay"
-        "Replay records from a position, skipping everything before it"
+        "Replay records from a position; earlier records are skipped"
         => with_json_body(|req, SubscriptionReplayBody { from, topic, dry_run }| seek(req, from, topic, dry_run)),
         responds_with(StatusCode::MULTI_STATUS, BodySchema::json::<QueueSeekResponse>());
     "POST /api/v1/subscriptions/{subscription}/rotate-secret"

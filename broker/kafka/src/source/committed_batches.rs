@@ -179,6 +179,7 @@ fn describe_error(error: &RecordError, offset: u64) -> ApiError {
         _ => (ErrorCode::CorruptBatch, error.to_string()),
     };
     ApiError::new(code, format!("cannot copy the Kafka batch at offset {offset}: {problem}")).reason(
-        "delete the records up to that batch in Kafka, or copy this topic with a consumer and a producer",
+        "delete the records up to and including that batch in Kafka, or copy this topic with a consumer and \
+         a producer instead of a mirror",
     )
 }

@@ -90,7 +90,9 @@ pub(super) async fn fetch_partitions(
         results.push(match data {
             Some(data) => convert_partition(position, data),
             // A broker that throttles the client responds without partitions.
-            None => Err(position.transient_error("the response omits it, possibly because of a quota")),
+            None => Err(position.transient_error(
+                "the fetch response omits the partition, possibly because a quota throttles the mirror",
+            )),
         });
     }
     if !out_of_range.is_empty() {
@@ -138,11 +140,15 @@ fn convert_partition(
     let offset = position.position.offset;
     let bounds = [data.log_start_offset, data.last_stable_offset, data.high_watermark].map(u64::try_from);
     let [Ok(log_start), Ok(last_stable_offset), Ok(high_watermark)] = bounds else {
-        return Err(position.transient_error("the response has no log bounds"));
+        return Err(position.transient_error(
+            "the fetch response has no valid log start offset, last stable offset or high watermark",
+        ));
     };
     if offset > high_watermark {
         // The offset is in the log, or it would be out of range. A new leader's high watermark can lag.
-        return Err(position.transient_error("the leader's high watermark is behind the mirror"));
+        return Err(position.transient_error(
+            "the Kafka leader's high watermark is lower than the offset that the mirror has reached",
+        ));
     }
     let log = data.records.0.into_iter().next().unwrap_or_default();
     let aborted = data.aborted_transactions.unwrap_or_default();
@@ -179,7 +185,11 @@ async fn list_offsets(
         found.extend(topic.partitions.iter().map(|data| ((topic.name.clone(), data.partition_index), data)));
     }
     let offsets = positions.iter().map(|(_, position)| {
-        let missing = || position.transient_error("the response has no log bounds");
+        let missing = || {
+            position.transient_error(
+                "the fetch response has no valid log start offset, last stable offset or high watermark",
+            )
+        };
         let data = found.get(&(position.topic(), position.index())).ok_or_else(missing)?;
         check_error_code(data.error_code, || position.describe_read())?;
         u64::try_from(data.offset).map_err(|_| missing())

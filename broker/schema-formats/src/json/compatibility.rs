@@ -417,9 +417,10 @@ impl<'a> Comparison<'a> {
     }
 }
 
-const OPEN_OBJECT: &str = "the reader constrains this property, but the writer's object is open, so its documents \
-    may already contain it with any value; set `additionalProperties` to false from the first version, or set \
-    the subject's `compatibilityPolicy` to LENIENT";
+const OPEN_OBJECT: &str = "the reader's schema constrains this property, but the writer's schema allows \
+    additional properties, so its documents may already contain the property with any value; set \
+    `additionalProperties` to false from the first version, or set the subject's `compatibilityPolicy` to \
+    LENIENT";
 
 fn here(reason: String) -> Reasons {
     vec![(String::new(), printable(reason))]

@@ -108,7 +108,9 @@ fn parse_json(text: &str) -> Result<Value, SchemaError> {
         .map_err(|error| SchemaError::invalid(format_args!("the schema is not valid JSON: {error}")))?;
     if location_bytes(&document, 0) > text.len() * MAX_LOCATION_BYTES_PER_BYTE {
         return Err(SchemaError::TooLarge(
-            "the schema has too many values below long names or ids".to_owned(),
+            "the schema is too large to process: it has too many values nested under long property names or \
+             ids"
+            .to_owned(),
         ));
     }
     Ok(document)

@@ -36,7 +36,10 @@ pub(super) fn validate(message: &MessageDescriptor, mut payload: &[u8], budget: 
     validator.read_message(Some(message), &mut payload, None, 0)?;
     // Merging could pair the type of one `Any` with the payload of another, which was not checked as that type.
     if validator.has_merge && validator.has_any {
-        return Err(PayloadError::new("a singular message occurs twice in a payload that contains an `Any`"));
+        return Err(PayloadError::new(
+            "a non-repeated message field occurs twice, which is not allowed in a payload that contains an \
+             `Any`",
+        ));
     }
     Ok(())
 }

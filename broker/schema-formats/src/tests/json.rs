@@ -127,7 +127,7 @@ fn compatibility_of_objects() {
             (
                 open,
                 open_b,
-                "property `b`: the reader constrains this property, but the writer's object is open",
+                "property `b`: the reader's schema constrains this property, but the writer's schema allows",
             ),
             (open_b, open, ""),
             (closed, closed_b, ""),

@@ -25,8 +25,11 @@ pub(super) fn check(config: &BrokerConfig) -> Vec<Finding> {
             ok(format!("the data directory is encrypted with root key {current}"))
         }
         Ok(Some((first, Some(current)))) => warning(
-            format!("the data directory still needs root key {current}, but the first key is {first}"),
-            "run `altair-cli encryption rotate` or restart the broker before you remove the earlier key",
+            format!(
+                "the data directory still needs root key {current}, but the first configured root key is \
+                 {first}"
+            ),
+            "run `altair-cli encryption rotate` or restart the broker before you remove the old root key",
         ),
         Err(EncryptionError::Key(message)) => {
             problem(format!("{message} ({})", ErrorCode::EncryptionKey.code()), "see docs/encryption.md")

@@ -69,8 +69,8 @@ pub(crate) struct StoreAccessArgs {
     /// AWS_REGION
     #[arg(long, value_name = "URL")]
     pub(crate) endpoint: Option<String>,
-    /// File with the keys of an encrypted backup, one per line: the first encrypts, and all decrypt [default:
-    /// the keys in ALTAIR_BACKUP_KEYS]
+    /// File with the keys of an encrypted backup, one per line: the first key is used for encryption, and any
+    /// of them for decryption [default: the keys in ALTAIR_BACKUP_KEYS]
     #[arg(long, value_name = "FILE")]
     pub(crate) keys_file: Option<PathBuf>,
 }
@@ -124,7 +124,8 @@ pub(crate) struct BackupRestoreArgs {
     /// Replication factor [default: that of the original topic]
     #[arg(long = "rf", visible_alias = "replication-factor", value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) rf: Option<u32>,
-    /// Do not restore the schema registry. Records that carry schema IDs then need the same IDs in this cluster
+    /// Do not restore the schema registry. To decode restored records, this cluster's registry must then have
+    /// their schemas under the same IDs
     #[arg(long)]
     pub(crate) no_schemas: bool,
     /// Show what would be restored without changing anything

@@ -52,8 +52,8 @@ pub(super) const RESULT: OutputSchema = OutputSchema {
         (
             "arrived_bytes_per_second",
             "number or null",
-            "bytes that reached the consumer during the measurement / seconds, regardless of when they \
-                 were sent",
+            "bytes per second that reached the consumer during the measurement, regardless of when they \
+             were sent",
         ),
         ("corrected", "boolean", "true if latency is measured from each record's scheduled send time"),
         ("client_cpu_seconds", "number", "CPU time of this command"),

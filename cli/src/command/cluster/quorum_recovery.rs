@@ -17,11 +17,11 @@ kind! {
     survivor: "number", "ID of the broker whose copy of the metadata is kept" = recovery.survivor;
     gone: "array of number", "IDs of the lost brokers, which are removed as voters" = recovery.gone;
     living: "array of number", "IDs of the brokers that are reachable" = recovery.living;
-    metadata_version: "number", "latest metadata version on the survivor" = recovery.metadata_version;
+    metadata_version: "number", "latest metadata version on the surviving broker" = recovery.metadata_version;
     missing: "string",
         "acknowledged changes that may be missing: nothing, entries (at least missing_entries) or unknown"
         = recovery.missing;
-    missing_entries: "number", "number of changes that the survivor is known to be missing" = recovery.missing_entries;
+    missing_entries: "number", "number of metadata changes that the surviving broker is known to be missing" = recovery.missing_entries;
     dry_run: "boolean", "true if this was a dry run and nothing was changed" = dry_run;
 }
 

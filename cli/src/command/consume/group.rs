@@ -262,7 +262,8 @@ fn timeout_error(waited: Duration, member: &GroupConsumer, group: &str) -> Comma
         (None, _) => "this consumer has not joined the group yet".to_owned(),
         (_, 0) => "the group has not assigned any partitions to this consumer".to_owned(),
         (_, count) => format!(
-            "{} could not be read to the end; a partition is also withheld while an open transaction has pending offsets for it",
+            "{} could not be read to the end; note that a partition is not assigned while an open \
+             transaction has a pending offset commit for it",
             pluralize(count as u64, "partition")
         ),
     };

@@ -19,13 +19,15 @@ kind! {
     id: "number", "broker ID" = broker.broker;
     encrypted: "boolean or null", "true if the data directory is encrypted; null if there is an error"
         = broker.error.is_none().then_some(broker.encrypted);
-    root_key: "string or null", "ID of the root key that the broker needs at its next start"
+    root_key: "string or null", "ID of the root key (master key) that the broker needs at its next start"
         = broker.encrypted.then_some(&broker.root_key);
-    rotated_ms: "number or null", "when the current data key was created, in milliseconds since the Unix epoch"
+    rotated_ms: "number or null", "when the current data encryption key was created, in milliseconds since \
+        the Unix epoch"
         = broker.encrypted.then_some(broker.rotated_ms);
-    old_key_bytes: "number or null", "total size of the files that are encrypted with earlier data keys"
+    old_key_bytes: "number or null", "total size of the files that are encrypted with older data encryption \
+        keys"
         = broker.encrypted.then_some(broker.old_key_bytes);
-    error: "string or null", "why the broker has no result" = error(broker).map(|error| describe(&error));
+    error: "string or null", "the error, if the broker did not respond or the operation failed on it" = error(broker).map(|error| describe(&error));
 }
 
 pub(crate) async fn run(context: &CommandContext, command: EncryptionCommand) -> Result<(), CommandFailure> {
@@ -51,8 +53,8 @@ pub(crate) async fn run(context: &CommandContext, command: EncryptionCommand) ->
         code => code,
     });
     let failure = exit_codes.max().filter(|_| is_rotation);
-    let note =
-        "the rotation is incomplete: keep the earlier root keys, and rotate the remaining brokers again";
+    let note = "the rotation is incomplete: keep the old root keys, and repeat the rotation for the \
+        remaining brokers";
     context.out.show(
         CommandOutput::list(&BROKERS, brokers.iter().map(row).collect()).note_if(failure.is_some(), note),
     )?;

@@ -8,8 +8,9 @@ use crate::completion_candidates;
 
 #[derive(Debug, Args)]
 #[command(
-    after_help = "The exit code is 3 if the key does not exist. -o json prints the whole record, whose offset \
-    is the version for produce --if-offset.\n\nExample: altair-cli get prices milk"
+    after_help = "The exit code is 3 if the key does not exist. -o json prints the whole record, including \
+        its offset, which you can pass to produce --if-offset for a conditional write.\n\nExample: \
+        altair-cli get prices milk"
 )]
 pub(crate) struct GetArgs {
     /// Topic to read

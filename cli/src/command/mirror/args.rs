@@ -32,7 +32,7 @@ pub(crate) enum MirrorCommand {
     Update {
         /// Mirror name
         name: String,
-        /// Replace the source's bootstrap addresses
+        /// Replace the source cluster's bootstrap addresses
         #[arg(long, value_delimiter = ',', value_name = "HOST:PORT")]
         from: Vec<String>,
         /// Replace the topic names and patterns; can be repeated
@@ -51,9 +51,11 @@ pub(crate) enum MirrorCommand {
         /// Mirror name
         name: String,
     },
-    /// Make the source's topics read-only, copy the remaining records, and make the copies writable
+    /// Planned move to this cluster: make the source cluster's topics read-only, copy the remaining records,
+    /// and make the copies writable
     Switchover(SwitchoverArgs),
-    /// Make the copies writable at once, because the source is lost. Records that were not copied are missing
+    /// Make the copies writable immediately, for use when the source cluster is lost. Records that were not
+    /// copied yet are missing from the copies
     Failover {
         /// Mirror name
         name: String,
@@ -61,18 +63,19 @@ pub(crate) enum MirrorCommand {
         #[arg(short, long)]
         yes: bool,
     },
-    /// Copy stopped topics again. The existing copies are renamed and stay readable
+    /// Copy topics again from the beginning after their mirroring has stopped. The existing copies are
+    /// renamed and stay readable
     Resync {
         /// Mirror name
         name: String,
-        /// A stopped topic; can be repeated [default: all stopped topics]
+        /// A topic whose mirroring has stopped; can be repeated [default: all such topics]
         #[arg(long = "topic", value_name = "TOPIC")]
         topics: Vec<String>,
         /// Do not ask for confirmation
         #[arg(short, long)]
         yes: bool,
     },
-    /// Delete a mirror. Promoted topics are kept
+    /// Delete a mirror. Topics that a switchover or failover made writable are kept
     Delete {
         /// Mirror name
         name: String,
@@ -83,9 +86,10 @@ pub(crate) enum MirrorCommand {
         #[arg(short, long)]
         yes: bool,
     },
-    /// Make read-only topics writable: sealed topics of a source whose target is lost, or detached copies
+    /// Make read-only topics writable: topics that a switchover sealed if its target cluster is lost, or
+    /// copies that are no longer mirrored (detached)
     Unseal {
-        /// A sealed or detached topic; can be repeated
+        /// A read-only (sealed or detached) topic; can be repeated
         #[arg(long = "topic", value_name = "TOPIC", required = true)]
         topics: Vec<String>,
         /// Do not ask for confirmation
@@ -96,10 +100,10 @@ pub(crate) enum MirrorCommand {
 
 #[derive(Debug, Args)]
 pub(crate) struct CreateArgs {
-    /// Mirror name, for example the name of the source's region
+    /// Mirror name, for example the name of the source cluster's region
     pub(super) name: String,
-    /// Comma-separated bootstrap addresses of the source, as the brokers of this cluster reach it; start
-    /// with kafka:// for Kafka
+    /// Comma-separated bootstrap addresses of the source cluster, which this cluster's brokers must be able
+    /// to reach; start with kafka:// for Kafka
     #[arg(long, value_delimiter = ',', value_name = "HOST:PORT", required = true)]
     pub(super) from: Vec<String>,
     /// A topic name or pattern, such as 'shop.*'; can be repeated
@@ -111,8 +115,8 @@ pub(crate) struct CreateArgs {
     /// Replication factor of the copies [default: the cluster's default]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     pub(super) rf: Option<u32>,
-    /// Copy back the topics that moved from this cluster to the source. A topic with records that the source
-    /// lacks is renamed and copied again
+    /// Fail back: mirror topics that were moved from this cluster to the source cluster. A local topic with
+    /// records that the source cluster lacks is renamed and copied again
     #[arg(long)]
     pub(super) failback: bool,
     #[command(flatten)]
@@ -123,13 +127,14 @@ pub(crate) struct CreateArgs {
 pub(crate) struct SwitchoverArgs {
     /// Mirror name
     pub(super) name: String,
-    /// Switch over even if the source has delayed records for these topics, which are not copied
+    /// Switch over even if the source cluster has pending delayed records for these topics; those records are
+    /// not copied
     #[arg(long)]
     pub(super) force: bool,
     /// Return after about ten seconds even if the switchover is unfinished
     #[arg(long)]
     pub(super) no_wait: bool,
-    /// Cancel an unfinished switchover and make the source's topics writable again
+    /// Cancel an unfinished switchover and make the source cluster's topics writable again
     #[arg(long, conflicts_with_all = ["force", "no_wait"])]
     pub(super) cancel: bool,
     /// Do not ask for confirmation
@@ -140,22 +145,22 @@ pub(crate) struct SwitchoverArgs {
 /// The credentials and TLS settings for connections to the source.
 #[derive(Debug, Args)]
 pub(crate) struct SourceSecurityArgs {
-    /// User name at the source
+    /// User name with which the mirror authenticates to the source cluster
     #[arg(long, value_name = "NAME", requires = "source_password_file")]
     source_user: Option<String>,
     /// File that contains the password of --source-user
     #[arg(long, value_name = "FILE", requires = "source_user")]
     source_password_file: Option<PathBuf>,
-    /// File that contains an API token of an Altair source
+    /// File that contains an API token for an Altair source cluster
     #[arg(long, value_name = "FILE", conflicts_with = "source_user")]
     source_token_file: Option<PathBuf>,
     /// SASL mechanism for a Kafka source [default: SCRAM-SHA-256]
     #[arg(long, value_name = "MECHANISM", requires = "source_user", value_parser = ["SCRAM-SHA-256", "SCRAM-SHA-512", "PLAIN"])]
     source_mechanism: Option<String>,
-    /// Connect to the source with TLS, and trust the system's certificate authorities
+    /// Connect to the source cluster with TLS, and trust the system's certificate authorities
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "BOOL")]
     source_tls: Option<bool>,
-    /// Connect to the source with TLS, and trust the certificate authorities in this file
+    /// Connect to the source cluster with TLS, and trust the certificate authorities in this file
     #[arg(long, value_name = "FILE")]
     source_ca: Option<PathBuf>,
 }

@@ -63,7 +63,13 @@ pub(crate) async fn run(context: &CommandContext, command: MirrorCommand) -> Res
         MirrorCommand::Switchover(args) => switchover(context, admin, args).await?,
         MirrorCommand::Failover { name, yes } => failover(context, admin, name, yes).await?,
         MirrorCommand::Resync { name, topics, yes } => {
-            confirm(&format!("rename stopped copies of mirror {name} and copy their topics again"), yes, "")?;
+            confirm(
+                &format!(
+                    "rename the copies of the stopped topics of mirror {name}, and copy these topics again"
+                ),
+                yes,
+                "",
+            )?;
             let resync =
                 context.log_request("Mirrors/ResyncMirror", pb::ResyncMirrorRequest { name, topics });
             status(&admin.resync_mirror(resync).await?)
@@ -177,14 +183,15 @@ async fn failover(
         let (records, time) = (pluralize(topic.lag_records, "record"), format_duration_ms(topic.lag_ms));
         stderr_messages::note(&format!("{}: the last known lag is {records} and {time}", topic.topic));
     }
-    let question = format!("promote mirror {name} without the records that were not copied");
-    confirm(&question, yes, "if the source is reachable, use `altair-cli mirror switchover`")?;
+    let question =
+        format!("fail over mirror {name}: make its topics writable without the records that were not copied");
+    confirm(&question, yes, "if the source cluster is reachable, use `altair-cli mirror switchover`")?;
     let mirror = admin
         .failover_mirror(context.log_request("Mirrors/FailoverMirror", pb::MirrorRequest { name }))
         .await?;
     Ok(status(&mirror)
         .note(AFTER_PROMOTION)
-        .note("keep clients away from the old cluster: it may still accept writes"))
+        .note("make sure that no client connects to the source cluster: it may still accept writes"))
 }
 
 async fn unseal(
@@ -195,7 +202,7 @@ async fn unseal(
 ) -> Result<CommandOutput, CommandFailure> {
     let question =
         format!("make {} writable, although another cluster may accept writes too", topics.join(", "));
-    confirm(&question, yes, "if the target is reachable, cancel the switchover there")?;
+    confirm(&question, yes, "if the target cluster is reachable, cancel the switchover there instead")?;
     let rows = topics.iter().map(|topic| unsealed_row(topic)).collect();
     admin
         .unseal_topics(context.log_request("Mirrors/UnsealTopics", pb::UnsealTopicsRequest { topics }))

@@ -12,19 +12,21 @@ kind! {
         lag_ms "LAG TIME" Lag, lost_records "LOST" Count, patterns "PATTERNS" + wide, source_cluster "SOURCE CLUSTER" + wide
     ] mirror_row(mirror: &pb::Mirror)
     name: "string", "mirror name" = mirror.name;
-    from: "array of string", "bootstrap addresses of the source" = mirror.from;
+    from: "array of string", "bootstrap addresses of the source cluster" = mirror.from;
     patterns: "array of string", "topic names and patterns that select the topics" = mirror.patterns;
-    state: "string", "active, paused, switching or promoted" = mirror.state;
-    warnings: "array of string", "for example, unsupported settings, or why a switchover is waiting" = mirror.warnings;
+    state: "string", "active, paused, switching (a switchover is in progress) or promoted (the copies are \
+        writable)" = mirror.state;
+    warnings: "array of string", "warnings, such as unsupported topic settings or the reason why a \
+        switchover is waiting" = mirror.warnings;
     source_cluster: "string", "ID of the source cluster" = mirror.source_cluster;
     created_ms: "number", "creation time in milliseconds since the Unix epoch" = mirror.created_ms;
     schemas: "boolean", "true if the schema registry is copied" = mirror.schemas;
     replication_factor: "number or null", "replication factor of the copies; null for the default" = mirror.replication_factor;
-    source_user: "string or null", "user name at the source" = non_empty(&mirror.source_user);
-    source_tls: "boolean", "true if connections to the source use TLS" = mirror.source_tls;
+    source_user: "string or null", "user name with which the mirror authenticates to the source cluster" = non_empty(&mirror.source_user);
+    source_tls: "boolean", "true if connections to the source cluster use TLS" = mirror.source_tls;
     lag_records: "number", "total lag of the topics" = mirror.topics.iter().map(|topic| topic.lag_records).sum::<u64>();
-    lag_ms: "number", "highest lag time of the topics" = mirror.topics.iter().map(|topic| topic.lag_ms).max().unwrap_or(0);
-    lost_records: "number", "records that the source deleted before they were copied"
+    lag_ms: "number", "highest lag of any topic, in milliseconds" = mirror.topics.iter().map(|topic| topic.lag_ms).max().unwrap_or(0);
+    lost_records: "number", "records that the source cluster deleted before they were copied"
         = mirror.topics.iter().map(|topic| topic.lost_records).sum::<u64>();
     topics: "array of object",
         "topic, partitions, state (mirroring, unreachable, stopped or promoted), reason, lag_records, lag_ms, lost_records"
@@ -43,7 +45,7 @@ kind! {
     reason: "string or null", "why the topic is unreachable or stopped" = non_empty(&copy.reason);
     lag_records: "number", "offsets that remain to be copied" = copy.lag_records;
     lag_ms: "number", "lag time in milliseconds" = copy.lag_ms;
-    lost_records: "number", "records that the source deleted before they were copied" = copy.lost_records;
+    lost_records: "number", "records that the source cluster deleted before they were copied" = copy.lost_records;
 }
 
 kind! {

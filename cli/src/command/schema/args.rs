@@ -51,7 +51,8 @@ pub(crate) enum SchemaCommand {
     /// Show or change the compatibility level and the mode of a subject, or the global ones
     #[command(after_help = "Example: altair-cli schema config orders-value --compatibility FULL")]
     Config(ConfigArgs),
-    /// Delete a subject or one version. Deletion is soft at first, which keeps the schema IDs readable
+    /// Delete a subject or one version. By default this is a soft delete, after which the schemas can still
+    /// be fetched by ID
     Delete {
         /// Subject name
         #[arg(value_parser = NonEmptyStringValueParser::new())]
@@ -93,7 +94,7 @@ pub(crate) struct SchemaFileArgs {
     /// Schema format [default: from the extension .avsc, .proto or .json]
     #[arg(long = "type", value_enum, ignore_case = true, value_name = "TYPE")]
     pub(crate) schema_type: Option<SchemaTypeArg>,
-    /// A schema that this one uses, by type name, import path or $ref; can be repeated
+    /// A schema reference: a schema that this one uses, by type name, import path or $ref; can be repeated
     #[arg(long = "reference", value_name = "NAME=SUBJECT:VERSION", value_parser = parse_reference)]
     pub(crate) references: Vec<pb::SchemaReference>,
 }
@@ -117,7 +118,8 @@ pub(crate) struct ConfigArgs {
     /// BACKWARD, FORWARD, FULL, one of these with _TRANSITIVE, or NONE
     #[arg(long, value_name = "LEVEL", value_parser = NonEmptyStringValueParser::new())]
     pub(crate) compatibility: Option<String>,
-    /// STRICT, or LENIENT to allow new properties in the open objects of JSON schemas
+    /// Compatibility policy for JSON schemas: STRICT, or LENIENT to allow adding properties to objects that
+    /// accept additional properties
     #[arg(long, value_name = "POLICY", value_parser = NonEmptyStringValueParser::new())]
     pub(crate) policy: Option<String>,
     /// READWRITE, READONLY, READONLY_OVERRIDE or IMPORT

@@ -156,9 +156,10 @@ async fn delete(
     let request = context.log_request("Schemas/DeleteSubject", request);
     let deleted = context.client()?.schemas().delete_subject(request).await?.versions;
     let view = CommandOutput::single(&DELETIONS, output_format::deletion(&subject, &deleted, permanent));
-    context.out.show(
-        view.note_if(!permanent, "the schema IDs stay readable; repeat with --permanent to remove them"),
-    )
+    context.out.show(view.note_if(
+        !permanent,
+        "the schemas can still be fetched by ID; repeat with --permanent to remove them",
+    ))
 }
 
 async fn import(context: &CommandContext, url: &str, dry_run: bool) -> Result<(), CommandFailure> {

@@ -39,8 +39,8 @@ kind! {
     latest_id: "number or null", "schema ID of that version" = (subject.latest_id > 0).then_some(subject.latest_id);
     versions: "array of number", "live versions" = subject.versions;
     deleted_versions: "array of number", "soft-deleted versions; empty without --deleted" = subject.deleted_versions;
-    compatibility: "string", "compatibility level that applies" = config.compatibility;
-    mode: "string", "mode that applies" = config.mode;
+    compatibility: "string", "effective compatibility level" = config.compatibility;
+    mode: "string", "effective mode" = config.mode;
 }
 
 kind! {
@@ -48,9 +48,9 @@ kind! {
         subject "SUBJECT", compatibility "COMPATIBILITY", policy "POLICY", mode "MODE", overridden "OVERRIDDEN"
     ] settings(subject: &str, own: &pb::SchemaConfig, effective: &pb::SchemaConfig)
     subject: "string or null", "subject name; null for the global settings" = non_empty(subject);
-    compatibility: "string", "compatibility level that applies" = effective.compatibility;
+    compatibility: "string", "effective compatibility level" = effective.compatibility;
     policy: "string", "compatibility policy that applies to JSON schemas" = effective.compatibility_policy;
-    mode: "string", "mode that applies" = effective.mode;
+    mode: "string", "effective mode" = effective.mode;
     overridden: "array of string", "the settings that are set explicitly instead of inherited" = overridden(own);
 }
 

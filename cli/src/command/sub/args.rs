@@ -62,7 +62,7 @@ pub(crate) enum SubscriptionCommand {
         #[arg(required = true, add = ArgValueCompleter::new(completion_candidates::subscriptions))]
         names: Vec<String>,
     },
-    /// Redeliver all records from a position onward, and skip everything before it
+    /// Redeliver all records from a position onward; earlier records are skipped
     #[command(
         after_help = "A POSITION is earliest, latest, an offset (4711), -100 (the last 100 records of each \
              partition), a time in UTC (@2026-11-20T10:00Z), or a relative time (@-15m).\nExample: \

@@ -68,7 +68,8 @@ pub(super) async fn delete(
 
 pub(super) fn no_undo_warning(name: &str) -> String {
     format!(
-        "there is no undo for {name}: its data is removed immediately, because a disk is nearly full or topics.delete_retention_ms is 0"
+        "the deletion of {name} cannot be undone: its data is removed immediately, because a disk is nearly \
+         full or topics.delete_retention_ms is 0"
     )
 }
 

@@ -28,7 +28,8 @@ kind! {
     partitions: "array of object",
         "partition, leader (or null), leader_epoch, preferred_leader, replicas, isr, raft_group"
         = topic.partitions.iter().map(partition_json).collect::<Vec<_>>();
-    read_only: "string or null", "list and describe: mirrored, sealed or detached; null if the topic is writable";
+    read_only: "string or null", "list and describe: why the topic is read-only: mirrored (a mirror writes \
+        it), sealed (moved by a switchover) or detached (no longer mirrored); null if the topic is writable";
     mirror: "string or null", "list and describe: the mirror that writes the topic";
     ready_ms: "number", "create: time until every partition had a leader";
     dry_run: "boolean", "true if nothing was changed";

@@ -32,7 +32,7 @@ async fn cluster_changes_over_one_broker_at_a_time_and_rotates_without_a_restart
         "cli topic create t --partitions 1 --rf 3; seq -f '%0100g' 2000 | cli produce t --compression none",
     )
     .await?;
-    expect_exit(&cluster, "cli encryption rotate", 4, &["ALT-6005", "not encrypted"]).await?;
+    expect_exit(&cluster, "cli encryption rotate", 4, &["ALT-6005", "no keys to rotate"]).await?;
     ensure!(http(&cluster, "GET /metrics").await?.contains("altair_encryption_enabled 0"));
 
     // Broker 1 is converted, and broker 2 replicates again into an empty directory.

@@ -111,7 +111,7 @@ fn outdated_or_foreign_keyring_is_rejected() {
     write(&disk, "wal/00000000000000000002.wal", b"second");
     for keyring in [outdated, foreign] {
         ["keyring", "keyring.copy"].iter().for_each(|name| write(&raw, name, &keyring));
-        assert_rejected(&raw, &[1], "the keyring lacks the data key of /data/wal/");
+        assert_rejected(&raw, &[1], "does not contain the data encryption key for /data/wal/");
     }
     raw.rename(&path("wal"), &path("other")).unwrap();
     let error =

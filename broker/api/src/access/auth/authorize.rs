@@ -79,8 +79,9 @@ impl AccessLayer {
         match patterns.into_iter().find(|pattern| !self.may_read_pattern(context, pattern)) {
             None => Ok(()),
             Some(pattern) => Err(denied_error(context, READ_TOPIC, pattern).hint(
-                "subscribing to a topic pattern requires an ACL that allows the pattern's whole prefix, \
-                 and no deny ACL on a topic with that prefix; alternatively, list the topics by name",
+                "to subscribe to a topic pattern, the user needs an allow ACL for all topics that start \
+                 with the pattern's prefix, and no deny ACL on any of them; alternatively, list the topics \
+                 by name",
             )),
         }
     }

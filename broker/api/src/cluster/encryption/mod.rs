@@ -60,7 +60,7 @@ impl Api {
             let subject = broker.map_or("the cluster".to_owned(), |id| format!("broker {id}"));
             Err(ApiError::new(
                 ErrorCode::EncryptionKey,
-                format!("{subject} has no keys to rotate: it is not encrypted"),
+                format!("{subject} has no keys to rotate: encryption at rest is not enabled"),
             )
             .hint("enable encryption first; see docs/encryption.md"))
         })

@@ -489,7 +489,7 @@ fn foreign_cluster_warning(foreign_peers: &BTreeSet<BrokerId>) -> String {
     let ids = ids.join(", ");
     format!(
         "this broker's data directory belongs to a different cluster than the brokers that connect to it \
-         ({ids})"
+         (broker IDs {ids})"
     )
 }
 
@@ -506,7 +506,7 @@ fn wal_health(parts: &ApiDependencies, recent: LastMinuteCounterDeltas) -> Compo
         .rates(recent.wal_rates())
         .thresholds(json!({ "outstanding_bytes": backpressure_bytes }))
         .degrade_if(pressure.outstanding > backpressure_bytes, HealthLevel::Degraded, || {
-            "producers are throttled until segments are flushed".to_owned()
+            "producers are throttled until segments are flushed to disk".to_owned()
         })
         .degrade_if(pressure.disk_full, HealthLevel::Degraded, || {
             "not enough free disk space for a new write-ahead log file: writes wait until \

@@ -184,9 +184,12 @@ impl Api {
                 if !entry.draining {
                     return Err(ApiError::new(
                         ErrorCode::Conflict,
-                        format!("cannot undrain broker {broker}: it is not draining or drained"),
+                        format!(
+                            "cannot return broker {broker} to service (undrain): it is not draining or \
+                             drained"
+                        ),
                     )
-                    .reason("the broker is already eligible for replicas"));
+                    .reason("the broker can already host replicas"));
                 }
                 if !dry_run {
                     let command =

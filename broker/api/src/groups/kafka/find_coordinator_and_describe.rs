@@ -119,8 +119,10 @@ impl ConsumerGroupLayer {
                     || ApiError::from(engine::group::GroupError::UnknownGroup { group: id.clone() });
                 let entry = image.consumer_groups.get(&id).ok_or_else(unknown)?;
                 if !entry.group.members.is_empty() {
-                    let message =
-                        format!("group {group:?} uses broker-side assignment, not the classic protocol");
+                    let message = format!(
+                        "group {group:?} does not use the classic group protocol: the broker assigns its \
+                         partitions"
+                    );
                     return Err(ApiError::new(ErrorCode::OtherGroupProtocol, message));
                 }
                 let group = entry.classic.as_deref().cloned().unwrap_or_default();

@@ -207,7 +207,10 @@ pub(crate) fn flush_outbox(
     let written = InFlightAckStateWrite { acked: outbox.acked.iter().collect(), responses: outbox.responses };
     if has_seek {
         // The dispatcher is recreated from the ack state after the seek.
-        let error = ApiError::new(ErrorCode::LeaseLost, "the queue's offsets were reset concurrently");
+        let error = ApiError::new(
+            ErrorCode::LeaseLost,
+            "the queue's offsets were reset while the request was in progress",
+        );
         partition.reset_dispatcher(&error);
     }
     let (id, generation, replica) = (partition.id, partition.generation, partition.replica.clone());

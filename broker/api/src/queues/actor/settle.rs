@@ -76,7 +76,7 @@ pub(crate) fn apply_settlement(
                 ErrorCode::NoDeadLetterTopic,
                 "cannot reject the record: the queue has no dead-letter topic",
             )
-            .hint("acknowledge the record instead, or set a dead-letter topic or discard for the queue")));
+            .hint("acknowledge the record, or set the queue's dead-letter topic or discard option")));
         }
         // The dispatcher has not read the record yet. The worker received it from an earlier leader, and it
         // will be redelivered.
@@ -143,8 +143,8 @@ fn lease_error(lease: &LeaseToken, error: LeaseError) -> ApiError {
         ),
         LeaseError::Expired => {
             ApiError::new(ErrorCode::LeaseLost, format!("lease {lease} is no longer valid")).reason(
-                "the lease expired, was invalidated by a seek or a leader change, or includes offsets that \
-                     were not delivered with it; unacknowledged records are redelivered",
+                "the lease expired, was invalidated by an offset reset or a leader change, or includes \
+                 offsets that were not delivered with it; unacknowledged records are redelivered",
             )
         }
         LeaseError::Revoked => {

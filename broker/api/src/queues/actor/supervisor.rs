@@ -265,7 +265,7 @@ fn close_stale_ack_states(
         let replica = replica.clone();
         tasks.spawn("ledgers", 0, async move {
             if let Err(error) = replica.propose_ack_changes(&changes, Instant::now() + CLOSE_TIMEOUT).await {
-                tracing::debug!(partition = %replica.name(), %error, "failed to remove the ack state of deleted queues, will retry");
+                tracing::debug!(partition = %replica.name(), %error, "failed to remove the acknowledgement state of deleted queues, will retry");
             }
         });
     }

@@ -151,7 +151,10 @@ impl QueueLayer {
             let check = |topic: &String| {
                 self.access.authorize(&context, Operation::Fetch, topic)?;
                 if queue.settings.topics.patterns.iter().any(|pattern| pattern.matches(topic)) {
-                    let message = format!("queue {group:?} reads topic {topic:?} through a pattern");
+                    let message = format!(
+                        "cannot delete the offsets of topic {topic:?}: queue {group:?} subscribes to it \
+                         through a topic pattern"
+                    );
                     return Err(
                         ApiError::new(ErrorCode::InvalidRequest, message).hint("change the queue's topics")
                     );
@@ -216,7 +219,7 @@ impl QueueLayer {
         self.require_share_groups(deadline).await?;
         let queue = self.find_user_queue(name, deadline).await?;
         if queue.settings.push.is_some() {
-            let message = format!("group {name:?} is a subscription, not a share group");
+            let message = format!("group {name:?} is a webhook subscription or route, not a share group");
             return Err(ApiError::new(ErrorCode::GroupModeDiffers, message));
         }
         Ok(queue)

@@ -351,7 +351,8 @@ impl ShareSessionLeases {
         if let Some(AcknowledgedRange { offsets, .. }) = ranges.iter().find(is_lost) {
             let message = format!("the consumer does not hold all records in the offset range {offsets:?}");
             return Err(ApiError::new(ErrorCode::LeaseLost, message).reason(
-                "a record was never delivered to it, is already acknowledged, or its lease expired",
+                "a record was never delivered to this consumer, is already acknowledged, or has an expired \
+                 lease",
             ));
         }
         let mut settlements = Vec::with_capacity(ranges.len());

@@ -187,9 +187,8 @@ impl BootstrapPeers {
         let are_too_many = record.initial_voters.len() - lost.len() <= record.initial_voters.len() / 2;
         are_too_many.then(|| {
             format!(
-                "the lost data directories with which brokers {} were bootstrapping cluster {}; if \
-                     that cluster was never formed, clear the data directories of its other initial voters \
-                     too",
+                "the original data directories of brokers {} (lost while bootstrapping cluster {}); if that \
+                 cluster was never formed, clear the data directories of its other initial voters too",
                 lost.join(", "),
                 record.cluster_id
             )

@@ -360,8 +360,8 @@ impl BootstrapOrJoinProgress {
             return Ok(());
         }
         self.set_wait_reason(format!(
-            "more brokers to bootstrap the cluster: {} of {} brokers are available, on {} of {} seeds \
-                 ({} seeds required)",
+            "more brokers to bootstrap the cluster: {} of {} required brokers are available, including {} \
+             of the {} addresses in cluster.seeds ({} required)",
             available.len(),
             core.bootstrap_expect(),
             peers.count_seeds(&available),
@@ -504,7 +504,7 @@ impl BootstrapOrJoinProgress {
         if since.elapsed() < REJECTION_TIMEOUT {
             return Ok(());
         }
-        Err(format!("all responding seeds rejected this broker: {reason}"))
+        Err(format!("all responding seed brokers (cluster.seeds) rejected this broker: {reason}"))
     }
 }
 

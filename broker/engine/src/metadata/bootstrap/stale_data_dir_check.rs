@@ -50,7 +50,8 @@ pub(crate) fn registered_starts(image: &MetadataImage) -> RegisteredIncarnations
 pub(crate) async fn starts_in_log(wal: &Wal, replica: ReplicaId) -> RegisteredIncarnations {
     let mut starts = RegisteredIncarnations::new();
     if let Err(error) = read_log(wal, replica, &mut starts).await {
-        tracing::warn!(%error, "failed to read the metadata log; an old copy of a data directory may go undetected");
+        tracing::warn!(%error, "failed to read the metadata log, so the broker may not detect that its data directory is an \
+             old copy");
     }
     starts
 }
@@ -201,16 +202,17 @@ async fn handle_old_copy(core: &SharedMetadataContext, image: &MetadataImage, mi
         // This directory was the current one until now. Either a later start happened on a copy, or the
         // machine was rolled back while it was running.
         return core.env.fatal.stop(format!(
-            "broker {} was also started on a copy of this data directory (start {}): stop one of the \
-                 two instances and delete its data directory",
+            "broker {} was also started on a copy of this data directory (startup number {}): stop one of \
+             the two instances and delete its data directory",
             core.broker_id(),
             missing.number
         ));
     }
     match core.update_node_identity(|node| node.outdated = true).await {
         Ok(_) => core.env.fatal.restart(
-            "the data directory is an old copy: the broker has voted and acknowledged records since \
-                 the copy was made; quarantining it and restarting with an empty directory",
+            "the data directory is an old copy: this broker has voted and acknowledged records since \
+             the copy was made; quarantining the directory's contents and restarting with an empty \
+             directory",
         ),
         Err(error) => core.env.fatal.stop(identity_write_error(&error)),
     }

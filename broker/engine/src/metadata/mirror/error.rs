@@ -53,16 +53,18 @@ impl From<MirrorError> for ApiError {
         };
         let (reason, hint) = match role {
             TopicRole::Copy => (
-                "it is a mirror of a topic in another cluster",
-                "use the source cluster, or promote the mirror with a switchover or a failover",
+                "the topic is a mirrored copy of a topic in another cluster",
+                "write to the source cluster, or make the copy writable with a mirror switchover or failover",
             ),
             TopicRole::Detached => (
-                "it diverged from its source or was removed from its mirror",
+                "the topic is a former mirrored copy that diverged from its source or was removed from its \
+                 mirror",
                 "delete the topic, or unseal it to make it writable",
             ),
             TopicRole::Sealed | TopicRole::Writable => (
-                "it was sealed for a switchover to another cluster",
-                "use the other cluster; unseal the topic only if that cluster will never accept its writes",
+                "a mirror switchover sealed the topic (made it read-only) to move it to another cluster",
+                "write to the other cluster; unseal the topic (make it writable) only if that cluster will \
+                 never accept writes to it",
             ),
         };
         Self::new(ErrorCode::TopicReadOnly, message).reason(reason).hint(hint)

@@ -150,7 +150,10 @@ impl MirrorRegistry {
     /// `Forbidden` while a mirror copies it.
     pub fn check_schemas_writable(&self) -> Result<(), SchemaError> {
         self.schema_owner().map_or(Ok(()), |mirror| {
-            let message = format!("the registry is read-only, because mirror {:?} copies it", mirror.name);
+            let message = format!(
+                "the schema registry is read-only, because mirror {:?} copies it from another cluster",
+                mirror.name
+            );
             Err(SchemaErrorKind::Forbidden.error(message))
         })
     }

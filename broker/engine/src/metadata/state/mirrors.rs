@@ -68,7 +68,7 @@ impl MetadataState {
         }
         if mirrors.all().count() >= MIRRORS_MAX {
             let message = format!("a cluster can have at most {MIRRORS_MAX} mirrors");
-            return Err(conflict(message, "delete a promoted mirror"));
+            return Err(conflict(message, "delete a mirror that is no longer needed"));
         }
         if let Some(other) = mirrors.schema_owner().filter(|_| mirror.spec.schemas) {
             let message = format!("mirror {:?} already copies a schema registry", other.name);
@@ -272,12 +272,23 @@ impl MetadataState {
         match (mirror.state, delete_topics) {
             (MirrorState::Promoted, false) => {}
             (MirrorState::Promoted, true) => {
-                let message = format!("mirror {:?} is promoted, so its topics are in use", mirror.name);
-                return Err(conflict(message, "delete only the mirror, then each topic that is not needed"));
+                let message = format!(
+                    "mirror {:?} has been promoted by a switchover or failover, so its topics are writable \
+                     and may be in use",
+                    mirror.name
+                );
+                return Err(conflict(
+                    message,
+                    "delete the mirror without its topics, then delete each topic that you do not need",
+                ));
             }
             (MirrorState::Switching { .. }, _) => return Err(wrong_state(mirror)),
             (_, false) if mirror.local_topics().next().is_some() => {
-                let message = format!("mirror {:?} is not promoted", mirror.name);
+                let message = format!(
+                    "mirror {:?} has not been promoted by a switchover or failover, so its topics are still \
+                     read-only copies",
+                    mirror.name
+                );
                 let hint = "switch over or fail over first, or delete the mirror together with its topics";
                 return Err(conflict(message, hint));
             }
@@ -317,7 +328,7 @@ fn stop_topic(mirror: &mut Mirror, name: &str, local: Option<TopicId>, reason: &
     if !mirror.spec.covers(name) || mirror.topics.get(name).and_then(|entry| entry.local) != local {
         return Ok(());
     }
-    mirror.cancel_switchover(truncate(&format!("topic {name:?} stopped: {reason}")));
+    mirror.cancel_switchover(truncate(&format!("mirroring of topic {name:?} stopped: {reason}")));
     put_topic(mirror, name, local, MirrorTopicState::Stopped(truncate(reason)))
 }
 
@@ -328,7 +339,8 @@ fn request_resync(mirror: &mut Mirror, names: &[String]) -> MirrorResult {
                 *state = MirrorTopicState::Resync;
             }
             _ => {
-                let message = format!("mirror {:?} has no stopped topic {name:?}", mirror.name);
+                let message =
+                    format!("mirror {:?} has no topic {name:?} in the state \"stopped\"", mirror.name);
                 return Err(conflict(message, "check the status of the mirror"));
             }
         }
@@ -344,10 +356,13 @@ fn check_all_copying(mirror: &Mirror) -> MirrorResult {
     };
     Err(match &entry.state {
         MirrorTopicState::Stopped(reason) => conflict(
-            format!("topic {name:?} is stopped: {reason}"),
-            "resync the topic, or remove it from the mirror",
+            format!("mirroring of topic {name:?} has stopped: {reason}"),
+            "resync the topic (copy it again), or remove it from the mirror",
         ),
-        _ => conflict(format!("topic {name:?} is not being copied yet"), "retry once it is mirroring"),
+        _ => conflict(
+            format!("topic {name:?} is not being copied yet"),
+            "retry when the topic's state is \"mirroring\"",
+        ),
     })
 }
 
@@ -356,7 +371,10 @@ fn wrong_state(mirror: &Mirror) -> MetadataCommandError {
         MirrorState::Active => "start a new switchover",
         MirrorState::Paused => "resume the mirror first",
         MirrorState::Switching { .. } => "wait for the switchover, or cancel it",
-        MirrorState::Promoted => "a promoted mirror can only be deleted; to fail back, mirror this cluster",
+        MirrorState::Promoted => {
+            "after a switchover or failover, a mirror can only be deleted; to fail back, create a mirror of \
+             this cluster in the original cluster"
+        }
     };
     conflict(format!("mirror {:?} is {}", mirror.name, mirror.state.name()), hint)
 }

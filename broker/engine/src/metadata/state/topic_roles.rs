@@ -26,17 +26,19 @@ impl MetadataState {
             let name = self.live_topic(*id)?.name.clone();
             let state = self.image.mirrors.topic_mut(*id);
             let problem = match (state.role, state.seal) {
-                (TopicRole::Writable, Some(released)) if released.supersedes(token) => "was already unsealed",
+                (TopicRole::Writable, Some(released)) if released.supersedes(token) => {
+                    "was already made writable again, because this switchover was cancelled"
+                }
                 (TopicRole::Writable, _) => "",
                 (TopicRole::Sealed, Some(holder)) if token.supersedes(holder) => "",
-                (TopicRole::Sealed, _) => "is sealed for another switchover",
+                (TopicRole::Sealed, _) => "is sealed (read-only) for another switchover",
                 (TopicRole::Copy | TopicRole::Detached, _) => "is itself a read-only copy",
             };
             if !problem.is_empty() {
-                let message = format!("topic {name:?} on the source {problem}");
+                let message = format!("topic {name:?} in the source cluster {problem}");
                 return Err(conflict(
                     message,
-                    "make the topic writable on the source, then switch over again",
+                    "make the topic writable in the source cluster, then repeat the switchover",
                 ));
             }
             state.seal = Some(token);
@@ -98,7 +100,7 @@ impl MetadataState {
     pub(super) fn check_unowned(&self, id: TopicId, name: &str) -> Result<(), MetadataCommandError> {
         self.image.mirrors.owner(id).map_or(Ok(()), |owner| {
             let message = format!("topic {name:?} belongs to mirror {:?}", owner.name);
-            Err(conflict(message, "promote that mirror, or remove the topic from it"))
+            Err(conflict(message, "switch over or fail over that mirror, or remove the topic from it"))
         })
     }
 

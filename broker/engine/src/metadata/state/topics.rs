@@ -355,8 +355,8 @@ pub fn check_cleanup_policy(overridden: &BTreeSet<String>) -> Result<(), Metadat
             key: AUTO_PARTITIONS_MAX.to_owned(),
             value: growth.max_partitions.to_string(),
             rule:
-                "a compacted topic cannot grow automatically, because a key that moves to another partition \
-                   would keep its old value in the previous one"
+                "a compacted topic cannot gain partitions automatically, because a key that moves to a new \
+                 partition would keep its old value in the previous one"
                     .to_owned(),
         });
     }

@@ -120,7 +120,8 @@ impl Replica {
             || producers.is_some_and(|producers| count_newer_keys(&producers, since_ms) >= REMEMBERED_KEYS)
         {
             return Err(outcome_unknown(
-                "the partition may have forgotten the idempotency key of an earlier attempt",
+                "the partition may no longer store the idempotency key of an earlier attempt, so a \
+                 duplicate cannot be detected",
             ));
         }
         Ok(None)
@@ -149,7 +150,7 @@ fn check_condition(condition: KeyCondition, current: Option<Offset>) -> Result<(
         current.map_or_else(|| "does not exist".to_owned(), |offset| format!("is at offset {offset}"));
     Err(ApiError::new(
         ErrorCode::ConditionFailed,
-        format!("the key {actual}, but the write requires {expected}"),
+        format!("write condition not met: the key {actual}, but the write requires {expected}"),
     ))
 }
 

@@ -141,11 +141,11 @@ async fn open_and_follow(shared: &PartitionManagerContext) -> Result<(), String>
     let mut replicas = assign_tables(shared, &index).await.map_err(describe)?;
     while !replicas.is_empty() {
         if index.has_failed() {
-            return Err("the index has failed".to_owned());
+            return Err("the key index has failed".to_owned());
         } else if shared.disk_guard.space_state() == DiskSpaceState::Critical {
             return Err("the disk is almost full".to_owned());
         } else if opened.elapsed() > MIN_AGE_IF_BLOATED && index.size().is_bloated() {
-            return Err("the files are far larger than their entries".to_owned());
+            return Err("the key index files are much larger than the entries that they hold".to_owned());
         }
         let (has_progress, caught_up) = index_round(shared, &index, &replicas).await.map_err(describe)?;
         let wait = async {

@@ -105,7 +105,7 @@ impl Replica {
 
     fn describe_index_lag(&self, search: &KeySearch) -> &'static str {
         if search.unindexed_start >= self.high_watermark() {
-            "an open transaction keeps the newest records from being indexed"
+            "the newest records cannot be indexed until an open transaction ends"
         } else if self.core().disk_guard.rejects_produce() {
             "the broker has too little disk space to build the key index"
         } else {

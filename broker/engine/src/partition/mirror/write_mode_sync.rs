@@ -25,7 +25,7 @@ pub(crate) async fn run(shared: Arc<PartitionManagerContext>, stop: Cancellation
         let image = images.borrow_and_update().clone();
         let sync = |replica: Arc<Replica>| async move {
             if let Err(error) = replica.sync_write_mode(Instant::now() + PROPOSE_TIMEOUT).await {
-                tracing::debug!(partition = %replica.name(), %error, "failed to set the write mode, will retry");
+                tracing::debug!(partition = %replica.name(), %error, "failed to apply the topic's read-only or writable state to the partition, will retry");
             }
         };
         futures::stream::iter(outdated_leaders(&shared, &image))

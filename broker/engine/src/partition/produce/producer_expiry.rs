@@ -59,7 +59,7 @@ pub(crate) async fn run(shared: Arc<PartitionManagerContext>, stop: Cancellation
         if expiry_ms == HARD_LIMIT_EXPIRY_MS {
             tracing::warn!(
                 known,
-                "the partition has too many producers, so their state now expires after 15 idle minutes; a \
+                "the partition has too many producers, so idle producers now expire after 15 minutes; a \
                  batch that is retried after that time may be duplicated"
             );
         }

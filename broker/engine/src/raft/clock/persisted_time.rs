@@ -51,7 +51,7 @@ pub(crate) async fn persist_periodically(
                 Err(error) if error.is_failed_sync() => return env.fatal.stop(format_error_chain(&error)),
                 // A failed write only delays deletions after the next restart, so the broker keeps running.
                 Err(error) => {
-                    tracing::warn!(error = %error, "failed to save the time that the brokers agreed on to disk")
+                    tracing::warn!(error = %error, "failed to save the cluster time (the time that the brokers agree on) to disk")
                 }
             }
         }

@@ -34,8 +34,9 @@ pub(crate) enum OutdatedDataDirReason {
     EarlierEpoch(BrokerId),
     /// The broker claims that its peer's data is outdated, but the peer does not trust it.
     #[error(
-        "broker {0} reports that another broker's data directory is outdated, but broker {0} is not in \
-         that broker's cluster.seeds and may belong to another copy of the cluster"
+        "broker {0} reports that another broker's data directory is outdated, but the report is not \
+         trusted: broker {0} is not in the other broker's cluster.seeds and may belong to a copy of the \
+         cluster"
     )]
     UntrustedClaim(BrokerId),
 }

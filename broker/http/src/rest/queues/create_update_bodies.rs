@@ -38,8 +38,8 @@ macro_rules! settings {
             #[serde(default, deserialize_with = "given")]
             #[schemars(with = "Option<String>")]
             dead_letters: Option<Option<String>>,
-            /// Discard the records that would otherwise be dead-lettered (default: false). This and
-            /// `dead_letters` replace each other.
+            /// Discard the records that would otherwise be dead-lettered (default: false). Enabling this
+            /// clears `dead_letters`, and setting `dead_letters` disables this.
             #[serde(default, deserialize_with = "given")]
             #[schemars(with = "Option<bool>")]
             discard: Option<Option<bool>>,

@@ -49,7 +49,7 @@ operations! {
     "DELETE /api/v1/queues/{queue}" "Delete a queue; its topics are kept" => new(delete), parameters(DRY_RUN);
     "POST /api/v1/queues/{queue}/pause" "Pause delivery" => new(|req| set_paused(req, true));
     "POST /api/v1/queues/{queue}/resume" "Resume delivery" => new(|req| set_paused(req, false));
-    "POST /api/v1/queues/{queue}/seek" "Reset a queue to deliver from a position, skipping everything before it"
+    "POST /api/v1/queues/{queue}/seek" "Reset a queue's offsets to a position; earlier records are skipped"
         => with_json_body(|req, SeekBody { to, topic, dry_run }| seek(req, to, topic, dry_run)),
         responds_with(StatusCode::MULTI_STATUS, BodySchema::json::<QueueSeekResponse>());
 }

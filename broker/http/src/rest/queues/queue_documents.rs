@@ -46,8 +46,8 @@ document! {
         pub(crate) endpoint: Option<WebhookEndpointDocument> = push.map(|push| (push, found.endpoint.as_ref()).into()),
         /// The status of each partition. Empty in list responses and in responses to changes.
         partitions: Vec<QueuePartitionDocument> = partitions,
-        /// The Kafka share consumers of the queue. Other workers are not members. Empty in responses to
-        /// changes.
+        /// The Kafka share consumers of the queue. Workers that use other protocols are not listed. Empty in
+        /// responses to changes.
         members: Vec<QueueMemberDocument> = found.members.iter().map(QueueMemberDocument::from).collect(),
         /// The secret that signs requests to the endpoint. It is returned only once, in the response that
         /// creates it.

@@ -35,8 +35,8 @@ document! {
         /// Since when connection probes to the idle endpoint have been failing, as Unix time in milliseconds.
         /// Null if they succeed or none was made.
         silent_since_ms: Option<i64> = report.unreachable_since_ms,
-        /// The `fault` of the failing connection probe, or else of the most recent failed request since the
-        /// last success. Null if there is neither.
+        /// The failure category (`fault`) of the connection probe if it is failing, or else of the most
+        /// recent failed request since the last success. Null if there is neither.
         last_fault: Option<String> = Some(report.last_fault).filter(|fault| !fault.is_empty()),
         /// Number of requests in flight.
         in_flight: u32 = report.in_flight,
