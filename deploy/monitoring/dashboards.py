@@ -183,7 +183,7 @@ TOPICS = Dashboard(
             "Mirror lag (time)",
             "s",
             {"{{topic}}": f"max by (topic) (altair_mirror_lag_seconds{{{BY_TOPIC}}})"},
-            "A failover now would lose the writes of about this period.",
+            "How far the copy is behind the source. A failover would lose about this many seconds of writes.",
         ),
         Panel(
             "Mirror lag (records)",
@@ -192,7 +192,7 @@ TOPICS = Dashboard(
                 "{{topic}}": f"sum by (topic) (altair_mirror_lag_records{{{BY_TOPIC}}})",
                 "{{topic}}: lost": f"sum by (topic) (altair_mirror_lost_records_total{{{BY_TOPIC}}})",
             },
-            "Lost records expired at the source before they were copied.",
+            "Records not copied yet. Lost records were deleted at the source before they were copied.",
         ),
     ],
 )

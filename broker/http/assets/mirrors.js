@@ -30,7 +30,7 @@ const ACTIONS = [
     label: "Pause",
     route: "pause",
     states: ["active"],
-    describe: () => "Copying stops until you resume it. Records that expire at the source meanwhile are lost.",
+    describe: () => "Copying stops until you resume it. Records that the source deletes meanwhile are never copied.",
     command: (name) => cliCommand("mirror pause", name),
   },
   {
@@ -61,7 +61,7 @@ const ACTIONS = [
     route: "failover",
     states: ["active", "paused", "switching"],
     describe: ({ lag_records: lag }) =>
-      `The copies become writable at once, without the records that were not copied. The last known lag is ${pluralize(lag, "record")}. The source may still accept writes, so keep clients away from it.`,
+      `The topics in this cluster become writable at once. They will lack any records that have not been copied yet. The last known lag is ${pluralize(lag, "record")}. The source may still accept writes, so keep clients away from it.`,
     command: (name) => cliCommand("mirror failover", name, ["--yes", true]),
     isDestructive: true,
   },

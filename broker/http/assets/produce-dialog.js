@@ -126,7 +126,7 @@ function schemaInputs() {
       input("schema"),
       "A subject, such as orders-value. Its latest version encodes the value, which must be JSON.",
     ),
-    formField("Key schema", input("keySchema"), "The same for the key. A JSON string needs quotes."),
+    formField("Key schema", input("keySchema"), "A subject for the key. The key must be JSON, so quote strings."),
     suggestions,
   );
 }

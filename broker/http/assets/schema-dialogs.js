@@ -19,7 +19,7 @@ const SETTINGS = [
     route: "config",
     label: "Compatibility",
     choices: [...["BACKWARD", "FORWARD", "FULL"].flatMap((level) => [level, `${level}_TRANSITIVE`]), "NONE"],
-    hint: "BACKWARD: a new version can read data of the previous one. FORWARD: the reverse. FULL: both. TRANSITIVE checks all earlier versions.",
+    hint: "BACKWARD: a new version can read data written with the previous version. FORWARD: the previous version can read data written with the new one. FULL: both. The TRANSITIVE levels check all earlier versions.",
   },
   {
     name: "mode",
@@ -50,7 +50,7 @@ export function openRegisterDialog({ subject, schema, schemaType, references = [
       formField(
         "Subject",
         h("input", { name: "subject", required: true, value: subject, ...NO_AUTOCORRECT }),
-        "Serializers and topic validation use TOPIC-value and TOPIC-key.",
+        "For a topic named orders, serializers and schema validation use the subjects orders-value and orders-key.",
       ),
       formField("Format", selectInput("schemaType", formats, schemaType)),
       formField("Schema", h("textarea", { name: "schema", rows: 10, spellcheck: "false" }, schema)),
@@ -172,7 +172,7 @@ export function openDeleteDialog({ subject, version, isPermanent, isOnlyVersion 
       null,
       isPermanent
         ? "Records that use a deleted schema can no longer be decoded, unless another subject has the same schema. This cannot be undone."
-        : "Existing records can still be decoded. Topics that validate schemas reject new records with a deleted version.",
+        : "Existing records can still be decoded. Topics that validate schemas reject new records that use a deleted version.",
     ),
     commands: () => [
       cliCommand("schema delete", subject, ["--version", version], ["--permanent", isPermanent]),

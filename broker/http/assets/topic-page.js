@@ -116,7 +116,7 @@ const TOPIC_SETTINGS = {
   },
   key_index: {
     label: "Key index",
-    hint: "true: clients can look up the current record of a key, and write it conditionally. Requires compaction.",
+    hint: "true: clients can look up a key's latest record and use compare-and-set writes. Requires a compacted topic.",
     ...textCodec,
   },
   min_cleanable_dirty_ratio: {
@@ -152,17 +152,17 @@ const TOPIC_SETTINGS = {
   },
   auto_partitions_max: {
     label: "Maximum partitions for automatic growth",
-    hint: "Under sustained load, the topic gains partitions up to this number, and keys move to other partitions. Enter 0 to disable growth.",
+    hint: "Under sustained load, partitions are added up to this number, which changes the partition that a key maps to. Enter 0 to disable growth.",
     ...textCodec,
   },
   auto_partitions_bytes_per_second: {
     label: "Growth threshold per partition",
-    hint: "The bytes written per second and partition above which the topic grows, such as 10MiB.",
+    hint: "Partitions are added when the average partition receives more bytes per second than this, such as 10MiB.",
     ...sizeCodec,
   },
   auto_partitions_window_ms: {
     label: "Growth window",
-    hint: "How long the throughput must stay above the threshold before the topic grows, such as 5m.",
+    hint: "How long the throughput must stay above the growth threshold before partitions are added, such as 5m.",
     ...durationCodec,
   },
   max_batch_bytes: {
@@ -334,7 +334,7 @@ function topicProperties(topic, stats, cluster) {
 /** @param {Topic} topic */
 function readOnlyReason({ read_only: state, mirror }) {
   if (state === "mirrored") return h("a", { href: pageUrl(["mirrors"]) }, `Mirrored by ${mirror}`);
-  return state === "sealed" ? "Sealed for a move to another cluster" : "Detached from its mirror";
+  return state === "sealed" ? "Sealed by a switchover to another cluster" : "Detached: no longer updated by a mirror";
 }
 
 /**
