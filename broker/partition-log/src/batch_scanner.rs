@@ -8,6 +8,7 @@ use wire::ids::Offset;
 use wire::record::{BATCH_HEADER_LEN, BatchHeader};
 
 use crate::LogError;
+use crate::read_buffer::ReadBuffer;
 
 /// Offset at which the checksummed part of a batch begins (see the table in `wire::record`).
 const CRC_START: usize = 21;
@@ -17,10 +18,10 @@ const CRC_START: usize = 21;
 const MIN_READ_BYTES: usize = 64 << 10;
 /// Maximum read size, unless a single batch is larger. Matches the default per-partition fetch size of
 /// clients.
-const MAX_READ_BYTES: usize = 1 << 20;
+pub(crate) const MAX_READ_BYTES: usize = 1 << 20;
 /// Extra bytes read in addition to the requested batches: the batches between the index entry and the first
 /// requested one, and the header after the last.
-const READ_OVERHEAD_BYTES: usize = 8 << 10;
+pub(crate) const READ_OVERHEAD_BYTES: usize = 8 << 10;
 
 /// Whether a read may block on disk I/O.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -55,6 +56,8 @@ pub(crate) struct BatchScanner {
     /// The unconsumed part of `buffer`, starting at `position`.
     chunk: Bytes,
     read_size: usize,
+    /// See [`BatchScanner::stop_reads_at`].
+    read_boundary: u64,
     blocking: BlockingIoMode,
 }
 
@@ -78,6 +81,7 @@ impl BatchScanner {
             buffer: Bytes::new(),
             chunk,
             read_size,
+            read_boundary: 0,
             blocking,
         }
     }
@@ -86,6 +90,13 @@ impl BatchScanner {
     /// (within the size limits) and little else.
     pub(crate) fn set_read_hint(&mut self, bytes: usize) {
         self.read_size = (bytes.min(MAX_READ_BYTES) + READ_OVERHEAD_BYTES).max(MIN_READ_BYTES);
+    }
+
+    /// Makes reads that start before the batch at `position` end shortly after its header. Without this, a
+    /// read would also copy the first part of a batch that is too large for the response. The scan can still
+    /// continue past `position`.
+    pub(crate) fn stop_reads_at(&mut self, position: u64) {
+        self.read_boundary = position;
     }
 
     /// Returns the buffer that the last batches were sliced from.
@@ -198,15 +209,20 @@ impl BatchScanner {
         if remaining < needed {
             return Err(self.corrupt("segment ends in the middle of a batch"));
         }
-        let mut buf = vec![0; remaining.min(self.read_size.max(needed))];
+        let read_size = match memory_len(self.read_boundary.saturating_sub(self.position)) {
+            0 => self.read_size,
+            before_boundary => self.read_size.min(before_boundary + READ_OVERHEAD_BYTES),
+        };
+        let mut buffer = ReadBuffer::new(remaining.min(read_size.max(needed)));
+        let buf = buffer.as_mut_slice();
         match self.blocking {
-            BlockingIoMode::Allowed if self.file.read_at(&mut buf, self.position)? < buf.len() => {
+            BlockingIoMode::Allowed if self.file.read_at(buf, self.position)? < buf.len() => {
                 return Err(self.corrupt("log file is shorter than the segment"));
             }
-            BlockingIoMode::Never if !self.file.read_nowait(&mut buf, self.position)? => return Ok(false),
+            BlockingIoMode::Never if !self.file.read_nowait(buf, self.position)? => return Ok(false),
             BlockingIoMode::Allowed | BlockingIoMode::Never => {}
         }
-        self.buffer = Bytes::from(buf);
+        self.buffer = buffer.freeze();
         self.chunk = self.buffer.clone();
         Ok(true)
     }

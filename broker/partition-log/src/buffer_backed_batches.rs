@@ -105,9 +105,35 @@ impl Eq for BufferBackedBatches {}
 
 #[cfg(test)]
 mod tests {
+    use std::path::Path;
+    use std::sync::Arc;
+
+    use disk::faulty::FaultyDisk;
     use proptest::prelude::*;
+    use wire::ids::{LeaderEpoch, Offset};
+    use wire::record::{Compression, RecordBatchBuilder};
 
     use super::*;
+    use crate::{LogConfig, PartitionLog, ReadOutcome};
+
+    #[test]
+    fn buffer_of_a_read_excludes_the_batch_that_exceeds_the_limit() {
+        let (disk, config) =
+            (Arc::new(FaultyDisk::new(1)), LogConfig { tail_cache_bytes: 0, ..LogConfig::default() });
+        let (mut log, _) = PartitionLog::open(disk, Path::new("/log"), config, None, None).unwrap();
+        for value_len in [60_000, 60_000, 100, 30_000, 200, 90_000, 150_000, 40_000] {
+            let mut builder = RecordBatchBuilder::new(Compression::None);
+            builder.push(1, None, Some(&vec![7; value_len]), &[]);
+            log.append(builder.build().unwrap(), LeaderEpoch(1), 1).unwrap();
+        }
+        for (offset, expected_batches) in [(0, 1), (1, 4), (5, 1), (7, 1)] {
+            let outcome = log.reader().read(Offset(offset), log.next_offset(), 100_000, false).unwrap();
+            let ReadOutcome::Data(read) = outcome else { panic!("a blocking read must return data") };
+            assert_eq!(read.len(), expected_batches, "offset {offset}");
+            assert!(read.position_in_buffer().is_some(), "offset {offset} needed a second read");
+            assert!(read.buffer.len() < read.to_contiguous().len() + 10_000, "offset {offset}");
+        }
+    }
 
     #[test]
     fn adjacent_batches_are_joined_without_copying() {

@@ -339,7 +339,7 @@ fn is_aborted(aborted: &BTreeMap<ProducerId, Vec<Range<u64>>>, header: &BatchHea
 }
 
 fn open_scan(segment: &Segment) -> Result<BatchScanner, LogError> {
-    let scan = segment.scan_for_offset(segment.base(), BlockingIoMode::Allowed)?;
+    let scan = segment.scan_for_offset(segment.base(), usize::MAX, BlockingIoMode::Allowed)?;
     // Only a non-blocking read can return `None`.
     scan.ok_or(LogError::NoSuchRange { segment: Offset(segment.base()) })
 }

@@ -113,6 +113,12 @@ impl SegmentIndex {
         self.entries.get(after.checked_sub(1)?).copied()
     }
 
+    /// Returns the last entry at or before the file position.
+    pub(crate) fn lookup_position(&self, position: u64) -> Option<IndexEntry> {
+        let after = self.entries.partition_point(|entry| u64::from(entry.position) <= position);
+        self.entries.get(after.checked_sub(1)?).copied()
+    }
+
     /// Returns the last entry for which all earlier records are older than `timestamp`.
     pub(crate) fn lookup_time(&self, timestamp: i64) -> Option<IndexEntry> {
         let after = self.entries.partition_point(|entry| entry.prior_max_timestamp < timestamp);

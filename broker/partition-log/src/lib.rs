@@ -52,6 +52,7 @@ mod open_segment_cache;
 mod partition_name_file;
 mod paths;
 mod producer_state;
+mod read_buffer;
 mod reader;
 mod recovery;
 mod retention_calculation;

@@ -183,7 +183,8 @@ impl LogReader {
         };
         let epochs = view.epochs.clone();
         drop(view);
-        let Some(mut scan) = segment.scan_for_offset(read.offset, read.blocking)? else {
+        let Some(mut scan) = segment.scan_for_offset(read.offset, read.remaining_bytes, read.blocking)?
+        else {
             return Ok(ReadStepOutcome::WouldBlock);
         };
         let step = read_segment(&mut scan, &epochs, read);

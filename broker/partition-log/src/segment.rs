@@ -10,8 +10,8 @@ use disk::{Disk, DiskError, DiskFile, OpenOptions, locked, memory_len};
 use wire::ids::Offset;
 use wire::record::append_checksum;
 
-use crate::batch_scanner::{BatchScanner, BlockingIoMode, ScanStepOutcome};
-use crate::index::{OFFSET_ENTRY_LEN, SegmentIndex, TIME_ENTRY_LEN};
+use crate::batch_scanner::{BatchScanner, BlockingIoMode, MAX_READ_BYTES, ScanStepOutcome};
+use crate::index::{IndexEntry, OFFSET_ENTRY_LEN, SegmentIndex, TIME_ENTRY_LEN};
 use crate::offset_assigned_batch::OffsetAssignedBatch;
 use crate::open_segment_cache::{OpenSegment, OpenSegmentCache};
 use crate::paths::{SUFFIXES, extents_dir, segment_dir, segment_file};
@@ -440,46 +440,54 @@ impl Segment {
     }
 
     /// Returns a scan that starts at or before `offset`, or `None` if opening the segment would block.
+    /// `max_bytes` is the amount that the caller expects to read, and only affects the size of the first read.
     pub(crate) fn scan_for_offset(
         &self,
         offset: u64,
+        max_bytes: usize,
         blocking: BlockingIoMode,
     ) -> Result<Option<BatchScanner>, LogError> {
         let relative = offset - self.base;
-        self.scan(blocking, |index| {
-            index.lookup_offset(relative).map(|entry| (entry.relative_offset, entry.position))
-        })
+        self.scan(max_bytes, blocking, |index| index.lookup_offset(relative))
     }
 
     /// Returns a scan that starts at a position before which all records are older than `timestamp`.
     pub(crate) fn scan_for_time(&self, timestamp: i64) -> Result<Option<BatchScanner>, LogError> {
-        self.scan(BlockingIoMode::Allowed, |index| {
-            index.lookup_time(timestamp).map(|entry| (entry.relative_offset, entry.position))
-        })
+        self.scan(MAX_READ_BYTES, BlockingIoMode::Allowed, |index| index.lookup_time(timestamp))
     }
 
     fn scan(
         &self,
+        max_bytes: usize,
         blocking: BlockingIoMode,
-        lookup: impl Fn(&SegmentIndex) -> Option<(u32, u32)>,
+        find_start: impl Fn(&SegmentIndex) -> Option<IndexEntry>,
     ) -> Result<Option<BatchScanner>, LogError> {
         let state = self.lock();
         let limit = state.len;
+        let lookup = |index: &SegmentIndex| {
+            let (relative, position) =
+                find_start(index).map_or((0, 0), |entry| (entry.relative_offset, u64::from(entry.position)));
+            let read_end = position + max_bytes.min(MAX_READ_BYTES) as u64;
+            (relative, position, index.lookup_position(read_end).filter(|_| read_end < limit))
+        };
         let found: Option<(Arc<dyn DiskFile>, _)> = match &state.kind {
             SegmentKind::Growing { file, index, .. } => Some((file.clone(), lookup(index))),
             SegmentKind::Sealed(_) => None,
         };
         drop(state);
-        let (file, entry) = match found {
+        let (file, (relative, position, boundary)) = match found {
             Some(found) => found,
             None => match self.open_sealed(blocking)? {
                 Some(open) => (open.file.clone(), lookup(&open.index)),
                 None => return Ok(None),
             },
         };
-        let (relative, position) = entry.unwrap_or((0, 0));
         let expected = self.base + u64::from(relative);
-        Ok(Some(BatchScanner::new(file, self.base, expected, u64::from(position), limit).blocking(blocking)))
+        let mut scan = BatchScanner::new(file, self.base, expected, position, limit).blocking(blocking);
+        if let Some(entry) = boundary {
+            scan.stop_reads_at(entry.position.into());
+        }
+        Ok(Some(scan))
     }
 
     fn open_sealed(&self, blocking: BlockingIoMode) -> Result<Option<Arc<OpenSegment>>, LogError> {
