@@ -12,10 +12,11 @@ use super::find_executable;
 const LIBRARIES_ENV: &str = "KAFKA_LIBRARIES";
 /// Directory into which Kafka is downloaded, relative to the directory of the binaries.
 const KAFKA_DIR: &str = "../kafka/oracle";
-/// The heap and performance options of Kafka's own start scripts.
+/// The heap and performance options of Kafka's own start scripts. The last option keeps the JIT compiler's
+/// threads alive, so that their CPU time can be read.
 const JAVA_OPTIONS: &str = "-Xms1G -Xmx1G -server -XX:+UseG1GC -XX:MaxGCPauseMillis=20 \
                             -XX:InitiatingHeapOccupancyPercent=35 -XX:+ExplicitGCInvokesConcurrent \
-                            -XX:MaxInlineLevel=15";
+                            -XX:MaxInlineLevel=15 -XX:-UseDynamicNumberOfCompilerThreads";
 
 /// Returns whether Kafka can be run, which needs Java and either Maven or the jars.
 pub(super) fn is_available() -> bool {

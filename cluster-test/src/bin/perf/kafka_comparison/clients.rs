@@ -44,6 +44,11 @@ impl KafkaClients {
         Ok(Self { bootstrap, java, java_output, inputs: BTreeMap::new(), dir })
     }
 
+    /// Returns the process ID of the Java client.
+    pub(super) fn java_pid(&self) -> String {
+        self.java.id().to_string()
+    }
+
     /// Creates a topic. `settings` are space-separated `name=value` pairs.
     pub(super) fn create_topic(&mut self, topic: &str, settings: &str) -> Result<()> {
         self.call_java(&format!("create {topic} {PARTITIONS} {settings}")).map(drop)

@@ -48,10 +48,14 @@ impl BenchmarkCluster {
     pub(super) fn cpu_seconds(&self) -> Result<f64> {
         match self {
             Self::Altair(cluster) => Ok(cluster.usage()?.cpu_seconds),
-            Self::Kafka(cluster) => {
-                (1..=BROKERS).map(|id| cpu_seconds(cluster.read(format!("{id}.pid"))?.trim())).sum()
-            }
+            Self::Kafka(_) => self.java_pids()?.iter().map(|pid| cpu_seconds(pid)).sum(),
         }
+    }
+
+    /// Returns the process IDs of the brokers that run in a JVM.
+    pub(super) fn java_pids(&self) -> Result<Vec<String>> {
+        let Self::Kafka(cluster) = self else { return Ok(Vec::new()) };
+        (1..=BROKERS).map(|id| Ok(cluster.read(format!("{id}.pid"))?.trim().to_owned())).collect()
     }
 }
 

@@ -1,12 +1,15 @@
 //! The `kafka-1k` benchmark: the same Kafka clients and workloads against Altair and Apache Kafka.
 //!
-//! A round runs every workload once. Rounds repeat until the rates stop rising, which warms up the JVMs, and
-//! the result is the median of the last rounds.
+//! A round runs every workload once. Short rounds first warm up the JVMs, until their JIT compilers are nearly
+//! idle. Each run of the benchmark is then one round per system. All clusters stay up and take turns, so that
+//! a change in the machine's speed affects them equally.
 
 mod clients;
 mod cluster;
+mod jit;
 
 use std::cell::Cell;
+use std::collections::BTreeSet;
 use std::process::Command;
 use std::rc::Rc;
 
@@ -14,7 +17,7 @@ use anyhow::{Result, ensure};
 use tokio::time::Instant;
 
 use super::benchmark_framework::{
-    ALTAIR, Benchmark, FSYNC_ALL, Measurements, ResultTableRowSpec, RunOptions, SystemUnderTest, median,
+    ALTAIR, Benchmark, FSYNC_ALL, Measurements, ResultTableRowSpec, RunOptions, SystemUnderTest,
 };
 use super::result_formatting::print_progress;
 use clients::{KafkaClient, KafkaClients, PARTITIONS, RECORD_BYTES};
@@ -22,12 +25,16 @@ use cluster::BenchmarkCluster;
 
 const KAFKA: &str = "Kafka";
 const KAFKA_SYNC: &str = "Kafka, flush.messages=1";
-/// The rates are steady if none of the measured rounds beats the best warm-up round by more than this factor.
-const STEADY_TOLERANCE: f64 = 1.05;
-const MAX_WARMUP_ROUNDS: usize = 6;
-/// Records per write for each second of `--secs`.
-const LARGE_WRITE_RECORDS: u64 = 60_000;
-const SMALL_WRITE_RECORDS: u64 = 10_000;
+/// The JVMs are warm once their JIT compilers together use at most this percentage of one CPU. Throughput is
+/// too noisy to show this: it can stand still for several rounds, and then double.
+const MAX_JIT_PERCENT: f64 = 10.0;
+/// Number of consecutive warm-up rounds that must stay below `MAX_JIT_PERCENT`.
+const REQUIRED_WARM_ROUNDS: u32 = 3;
+const MAX_WARMUP_ROUNDS: u32 = 60;
+/// A JVM warms up with the number of requests, so these rounds have a higher share of small batches.
+const WARMUP_ROUND: RoundSize = RoundSize { large_batch_records: 15_000, small_batch_records: 20_000 };
+/// The size of a measured round for each second of `--secs`.
+const ROUND_PER_SECOND: RoundSize = RoundSize { large_batch_records: 60_000, small_batch_records: 10_000 };
 /// The same records are read this many times, and the median counts. A read is short, and librdkafka
 /// sometimes pauses for up to a second before it connects or fetches.
 const READ_PASSES: usize = 3;
@@ -36,6 +43,13 @@ const MAX_READ_RECORDS_PER_PARTITION: u64 = 30_000;
 /// The default `batch.size` of librdkafka and of the Java client.
 const LARGE_BATCH_BYTES: u32 = 1_000_000;
 const SMALL_BATCH_BYTES: u32 = 16 << 10;
+
+/// The number of records that each client writes in a round.
+#[derive(Debug, Clone, Copy)]
+struct RoundSize {
+    large_batch_records: u64,
+    small_batch_records: u64,
+}
 
 #[derive(Debug, Clone, Copy)]
 enum Operation {
@@ -103,33 +117,37 @@ const WORKLOADS: [Workload; 6] = [
 ];
 
 pub(super) fn benchmark(options: RunOptions) -> Benchmark {
-    // Both Kafka configurations use the same brokers, so that their JVMs warm up only once.
-    let warm_kafka: Rc<Cell<Option<Testbed>>> = Rc::default();
-    let kafka = |name: &'static str, durability: &'static str, settings: &'static str| {
-        let warm_kafka = warm_kafka.clone();
+    let seconds = options.duration.as_secs();
+    let size = RoundSize {
+        large_batch_records: ROUND_PER_SECOND.large_batch_records * seconds,
+        small_batch_records: ROUND_PER_SECOND.small_batch_records * seconds,
+    };
+    let system = |name, durability, slot: Rc<Cell<Option<Testbed>>>, topics: TopicSet| {
         SystemUnderTest::new(name, durability, move || {
-            let warm_kafka = warm_kafka.clone();
+            let slot = slot.clone();
             async move {
-                let mut testbed = match warm_kafka.take() {
+                let mut testbed = match slot.take() {
                     Some(testbed) => testbed,
-                    None => Testbed::new(BenchmarkCluster::start_kafka()?, options)?,
+                    None if name == ALTAIR => Testbed::new(BenchmarkCluster::start_altair().await?, size)?,
+                    None => Testbed::new(BenchmarkCluster::start_kafka()?, size)?,
                 };
-                let measurements = testbed.measure(name, settings)?;
-                warm_kafka.set(Some(testbed));
+                testbed.warm_up(name, topics)?;
+                let measurements = testbed.run_round(name, topics, size)?;
+                slot.set(Some(testbed));
                 Ok::<_, anyhow::Error>(measurements)
             }
         })
     };
+    // Both Kafka configurations use the same brokers, so that most of the warm-up is needed only once.
+    let kafka: Rc<Cell<Option<Testbed>>> = Rc::default();
     let systems = vec![
-        SystemUnderTest::new(ALTAIR, FSYNC_ALL, move || async move {
-            Testbed::new(BenchmarkCluster::start_altair().await?, options)?.measure(ALTAIR, "")
-        }),
-        kafka(KAFKA, "no fsync before the ack", ""),
-        kafka(KAFKA_SYNC, "fsync on all replicas before the ack", "flush.messages=1"),
+        system(ALTAIR, FSYNC_ALL, Rc::default(), DEFAULT_TOPICS),
+        system(KAFKA, "no fsync before the ack", kafka.clone(), DEFAULT_TOPICS),
+        system(KAFKA_SYNC, "fsync on all replicas before the ack", kafka, FSYNC_TOPICS),
     ];
     let description = "librdkafka and Java clients against Altair and a warmed-up Kafka: RF 3, acks=all, \
                        12 partitions, keyed records of 1 KiB";
-    Benchmark { runs: Some(1), ..Benchmark::new("kafka-1k", description, systems, table_rows()) }
+    Benchmark::new("kafka-1k", description, systems, table_rows())
 }
 
 fn table_rows() -> Vec<ResultTableRowSpec> {
@@ -142,90 +160,118 @@ fn table_rows() -> Vec<ResultTableRowSpec> {
             rows.extend([rate.relative_to(KAFKA_SYNC), cpu.relative_to(KAFKA_SYNC)]);
         }
     }
-    let warmup = ResultTableRowSpec::new("warmup_rounds", "rounds", "warm-up until the rates were steady");
-    // The maximum is reported only if the rates were still rising.
-    let max_rounds = (MAX_WARMUP_ROUNDS - 1) as f64;
-    rows.extend([ALTAIR, KAFKA, KAFKA_SYNC].map(|name| warmup.for_system(name).at_most(max_rounds)));
+    let jit = ResultTableRowSpec::new("jit_percent", "% of a CPU", "JIT compilers during the measurement");
+    rows.extend([ALTAIR, KAFKA, KAFKA_SYNC].map(|name| jit.for_system(name).at_most(MAX_JIT_PERCENT)));
     rows
 }
+
+/// The two topics of a system, one for each batch size.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct TopicSet {
+    large: &'static str,
+    small: &'static str,
+    /// Space-separated `name=value` pairs.
+    settings: &'static str,
+}
+
+const DEFAULT_TOPICS: TopicSet =
+    TopicSet { large: "large", small: "small", settings: "min.insync.replicas=2" };
+const FSYNC_TOPICS: TopicSet = TopicSet {
+    large: "large-fsync",
+    small: "small-fsync",
+    settings: "min.insync.replicas=2 flush.messages=1",
+};
 
 /// A cluster with its clients.
 struct Testbed {
     clients: KafkaClients,
     cluster: BenchmarkCluster,
-    options: RunOptions,
-    /// Makes the topic names of each configuration unique.
-    configurations: u32,
+    warmed_up: BTreeSet<TopicSet>,
 }
 
 impl Testbed {
-    fn new(cluster: BenchmarkCluster, options: RunOptions) -> Result<Self> {
+    fn new(cluster: BenchmarkCluster, measured_size: RoundSize) -> Result<Self> {
         let mut clients = KafkaClients::start(cluster.bootstrap()?)?;
-        for records in [LARGE_WRITE_RECORDS, SMALL_WRITE_RECORDS] {
-            clients.prepare_input(records * options.duration.as_secs())?;
+        for size in [WARMUP_ROUND, measured_size] {
+            clients.prepare_input(size.large_batch_records)?;
+            clients.prepare_input(size.small_batch_records)?;
         }
-        Ok(Self { clients, cluster, options, configurations: 0 })
+        Ok(Self { clients, cluster, warmed_up: BTreeSet::new() })
     }
 
-    /// Runs rounds on new topics with these settings until the rates are steady.
-    fn measure(&mut self, system: &str, settings: &str) -> Result<Measurements> {
-        self.configurations += 1;
-        for size in ["large", "small"] {
-            let topic = self.topic(size);
-            self.clients.create_topic(&topic, &format!("min.insync.replicas=2 {settings}"))?;
+    /// Creates the topics and runs short rounds on them until the JVMs are warm. Later calls do nothing. If
+    /// the JVMs never become warm, the result table shows that as a missed target.
+    fn warm_up(&mut self, system: &str, topics: TopicSet) -> Result<()> {
+        if !self.warmed_up.insert(topics) {
+            return Ok(());
         }
-        // Data that an earlier configuration left in the page cache must not be written during this one.
-        ensure!(Command::new("sync").status()?.success(), "sync failed");
-        let measured = self.options.runs as usize;
-        let (mut rounds, mut scores) = (Vec::new(), Vec::new());
-        while !is_steady(&scores, measured) && rounds.len() < MAX_WARMUP_ROUNDS + measured {
-            let round = self.run_round(&format!("{system}, round {}", rounds.len() + 1))?;
-            scores.push(mean_rate(&round));
-            rounds.push(round);
+        self.clients.create_topic(topics.large, topics.settings)?;
+        self.clients.create_topic(topics.small, topics.settings)?;
+        let mut warm_rounds = 0;
+        for number in 1..=MAX_WARMUP_ROUNDS {
+            let round = self.run_round(&format!("{system}, warm-up {number}"), topics, WARMUP_ROUND)?;
+            let is_warm = round.get("jit_percent").is_some_and(|percent| *percent <= MAX_JIT_PERCENT);
+            warm_rounds = if is_warm { warm_rounds + 1 } else { 0 };
+            if warm_rounds == REQUIRED_WARM_ROUNDS {
+                break;
+            }
         }
-        let (warmup, last) = rounds.split_at(rounds.len() - measured);
-        let metrics = WORKLOADS.iter().flat_map(|workload| workload.metrics);
-        let mut result: Measurements = metrics.filter_map(|name| Some((name, median(last, name)?))).collect();
-        result.insert("warmup_rounds", warmup.len() as f64);
-        Ok(result)
+        Ok(())
     }
 
-    fn run_round(&mut self, label: &str) -> Result<Measurements> {
+    fn run_round(&mut self, label: &str, topics: TopicSet, size: RoundSize) -> Result<Measurements> {
+        let (jit_before, started_at) = (self.jit_seconds()?, Instant::now());
         let mut round = Measurements::new();
         for Workload { client, operation, metrics, description, .. } in WORKLOADS {
             let [rate, cpu] = match operation {
                 Operation::WriteLargeBatches => {
-                    self.write(client, "large", LARGE_WRITE_RECORDS, LARGE_BATCH_BYTES)
+                    self.write(client, topics.large, size.large_batch_records, LARGE_BATCH_BYTES)
                 }
                 Operation::WriteSmallBatches => {
-                    self.write(client, "small", SMALL_WRITE_RECORDS, SMALL_BATCH_BYTES)
+                    self.write(client, topics.small, size.small_batch_records, SMALL_BATCH_BYTES)
                 }
-                Operation::Read => self.read(client),
+                Operation::Read => self.read(client, topics.large, 2 * size.large_batch_records),
             }?;
             print_progress(&format!("  {label}: {description}: {rate:.1} MB/s, brokers {cpu:.1} CPU-s/GB"));
             round.extend(metrics.into_iter().zip([rate, cpu]));
         }
+        let jit_percent = 100.0 * (self.jit_seconds()? - jit_before) / started_at.elapsed().as_secs_f64();
+        print_progress(&format!("  {label}: JIT compilers: {jit_percent:.0}% of a CPU"));
+        round.insert("jit_percent", jit_percent);
         Ok(round)
     }
 
-    fn write(&mut self, client: KafkaClient, size: &str, records: u64, batch_bytes: u32) -> Result<[f64; 2]> {
-        let (topic, records) = (self.topic(size), records * self.options.duration.as_secs());
-        let expected = self.clients.count(&topic)? + records;
-        let result = self.time(records, |clients| clients.write(client, &topic, records, batch_bytes))?;
-        let stored = self.clients.count(&topic)?;
+    /// Returns the CPU time that the JIT compilers of the brokers and the Java client have used so far.
+    fn jit_seconds(&self) -> Result<f64> {
+        let pids = self.cluster.java_pids()?.into_iter().chain([self.clients.java_pid()]);
+        pids.map(|pid| jit::cpu_seconds(&pid)).sum()
+    }
+
+    fn write(
+        &mut self,
+        client: KafkaClient,
+        topic: &str,
+        records: u64,
+        batch_bytes: u32,
+    ) -> Result<[f64; 2]> {
+        let expected = self.clients.count(topic)? + records;
+        let result = self.time(records, |clients| clients.write(client, topic, records, batch_bytes))?;
+        let stored = self.clients.count(topic)?;
         ensure!(stored == expected, "topic {topic} has {stored} records instead of {expected}");
+        // Data that Kafka left in the page cache must not be written to disk during the next workload.
+        ensure!(Command::new("sync").status()?.success(), "sync failed");
         Ok(result)
     }
 
-    fn read(&mut self, client: KafkaClient) -> Result<[f64; 2]> {
+    /// Reads most of the last `written` records.
+    fn read(&mut self, client: KafkaClient, topic: &str, written: u64) -> Result<[f64; 2]> {
         // Keys do not spread exactly evenly, but every partition has received 90% of its share.
-        let written = 2 * LARGE_WRITE_RECORDS * self.options.duration.as_secs();
         let per_partition = (written / PARTITIONS * 9 / 10).min(MAX_READ_RECORDS_PER_PARTITION);
-        let (topic, expected) = (self.topic("large"), per_partition * PARTITIONS);
+        let expected = per_partition * PARTITIONS;
         let mut passes = [[0.0; 2]; READ_PASSES];
         for pass in &mut passes {
             *pass = self.time(expected, |clients| {
-                let received = clients.read(client, &topic, per_partition)?;
+                let received = clients.read(client, topic, per_partition)?;
                 ensure!(received == expected, "read {received} records instead of {expected}");
                 Ok(())
             })?;
@@ -244,34 +290,5 @@ impl Testbed {
         transfer(&mut self.clients)?;
         let (seconds, bytes) = (started_at.elapsed().as_secs_f64(), (records * RECORD_BYTES) as f64);
         Ok([bytes / 1e6 / seconds, (self.cluster.cpu_seconds()? - cpu_before) / (bytes / 1e9)])
-    }
-
-    fn topic(&self, size: &str) -> String {
-        format!("{size}-batches-{}", self.configurations)
-    }
-}
-
-/// Returns the geometric mean of a round's rates, in which every workload has the same weight.
-fn mean_rate(round: &Measurements) -> f64 {
-    let rates = WORKLOADS.iter().filter_map(|workload| round.get(workload.metrics[0]));
-    (rates.map(|rate| rate.ln()).sum::<f64>() / WORKLOADS.len() as f64).exp()
-}
-
-/// Returns true if the last `measured` scores follow at least one other, and show no further improvement.
-fn is_steady(scores: &[f64], measured: usize) -> bool {
-    let (warmup, last) = scores.split_at(scores.len().saturating_sub(measured));
-    let best = warmup.iter().copied().reduce(f64::max);
-    best.is_some_and(|best| last.iter().all(|score| *score <= best * STEADY_TOLERANCE))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::is_steady;
-
-    #[test]
-    fn rates_are_steady_only_after_they_have_stopped_rising() {
-        assert!(!is_steady(&[], 2) && !is_steady(&[50.0, 50.0], 2), "no round has warmed up the brokers");
-        assert!(!is_steady(&[20.0, 40.0, 50.0, 51.0], 2));
-        assert!(is_steady(&[20.0, 40.0, 50.0, 51.0, 47.0], 2));
     }
 }
