@@ -132,7 +132,7 @@ impl ListedTopic<'_> {
             upstream: self.info.map(|info| info.upstream_clusters.clone()).unwrap_or_default(),
         };
         if origin.upstream.contains(&context.image().cluster_id.to_string()) {
-            let reason = "the source copies this topic from this cluster, so the mirror would close a ring";
+            let reason = "the source copies this topic from this cluster, so the mirrors would form a cycle";
             return context.stop_topic(self.name, local, reason.to_owned()).await;
         }
         if let (Some(MirrorTopicState::Failback), Some(local)) = (state, local)

@@ -12,7 +12,7 @@ pub trait MirrorRunner: Send + Sync + 'static {
     /// Connects to the source, authenticates and lists the matching topics.
     ///
     /// # Errors
-    /// `MirrorSource` if the source is unreachable, rejects the credentials, would close a ring of mirrors, or
+    /// `MirrorSource` if the source is unreachable, rejects the credentials, would form a cycle of mirrors, or
     /// has a schema id that conflicts with a local one.
     fn check(&self, spec: MirrorSpec, deadline: Instant) -> BoxFuture<'_, Result<SourceCheck, ApiError>>;
 
