@@ -8,7 +8,7 @@ use wire::ids::Offset;
 use wire::record::{BATCH_HEADER_LEN, BatchHeader};
 
 use crate::LogError;
-use crate::read_buffer::ReadBuffer;
+use crate::read_buffer::{POOLED_BYTES, ReadBuffer};
 
 /// Offset at which the checksummed part of a batch begins (see the table in `wire::record`).
 const CRC_START: usize = 21;
@@ -21,7 +21,9 @@ const MIN_READ_BYTES: usize = 64 << 10;
 pub(crate) const MAX_READ_BYTES: usize = 1 << 20;
 /// Extra bytes read in addition to the requested batches: the batches between the index entry and the first
 /// requested one, and the header after the last.
-pub(crate) const READ_OVERHEAD_BYTES: usize = 8 << 10;
+const READ_OVERHEAD_BYTES: usize = 8 << 10;
+const _: () =
+    assert!(MAX_READ_BYTES + READ_OVERHEAD_BYTES == POOLED_BYTES, "a full read must fit a pooled buffer");
 
 /// Whether a read may block on disk I/O.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

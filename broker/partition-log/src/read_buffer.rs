@@ -6,10 +6,8 @@ use std::sync::Mutex;
 use bytes::Bytes;
 use disk::locked;
 
-use crate::batch_scanner::{MAX_READ_BYTES, READ_OVERHEAD_BYTES};
-
 /// The size of every pooled buffer.
-const POOLED_BYTES: usize = MAX_READ_BYTES + READ_OVERHEAD_BYTES;
+pub(crate) const POOLED_BYTES: usize = (1 << 20) + (8 << 10);
 /// Shorter reads get a buffer of their own, so that a response holds at most four times its size in memory.
 const MIN_POOLED_READ_BYTES: usize = POOLED_BYTES / 4;
 /// Maximum number of unused buffers that the process keeps.
