@@ -8,7 +8,7 @@ use wire::ids::Offset;
 use wire::record::{BATCH_HEADER_LEN, BatchHeader};
 
 use crate::LogError;
-use crate::read_buffer::{POOLED_BYTES, ReadBuffer};
+use crate::read_buffer::{POOLED_BUFFER_BYTES, READ_BUFFERS};
 
 /// Offset at which the checksummed part of a batch begins (see the table in `wire::record`).
 const CRC_START: usize = 21;
@@ -22,8 +22,10 @@ pub(crate) const MAX_READ_BYTES: usize = 1 << 20;
 /// Extra bytes read in addition to the requested batches: the batches between the index entry and the first
 /// requested one, and the header after the last.
 const READ_OVERHEAD_BYTES: usize = 8 << 10;
-const _: () =
-    assert!(MAX_READ_BYTES + READ_OVERHEAD_BYTES == POOLED_BYTES, "a full read must fit a pooled buffer");
+const _: () = assert!(
+    MAX_READ_BYTES + READ_OVERHEAD_BYTES == POOLED_BUFFER_BYTES,
+    "a full read must fit a pooled buffer"
+);
 
 /// Whether a read may block on disk I/O.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -58,7 +60,7 @@ pub(crate) struct BatchScanner {
     /// The unconsumed part of `buffer`, starting at `position`.
     chunk: Bytes,
     read_size: usize,
-    /// See [`BatchScanner::stop_reads_at`].
+    /// The position given to [`BatchScanner::stop_reads_at`], or 0 if there is none.
     read_boundary: u64,
     blocking: BlockingIoMode,
 }
@@ -94,9 +96,9 @@ impl BatchScanner {
         self.read_size = (bytes.min(MAX_READ_BYTES) + READ_OVERHEAD_BYTES).max(MIN_READ_BYTES);
     }
 
-    /// Makes reads that start before the batch at `position` end shortly after its header. Without this, a
-    /// read would also copy the first part of a batch that is too large for the response. The scan can still
-    /// continue past `position`.
+    /// Makes reads that start before the batch at `position` end `READ_OVERHEAD_BYTES` into that batch, which
+    /// covers its header. Without this, a read would copy much of a batch that is too large for the response.
+    /// The scan can still continue past `position`.
     pub(crate) fn stop_reads_at(&mut self, position: u64) {
         self.read_boundary = position;
     }
@@ -215,7 +217,7 @@ impl BatchScanner {
             0 => self.read_size,
             before_boundary => self.read_size.min(before_boundary + READ_OVERHEAD_BYTES),
         };
-        let mut buffer = ReadBuffer::new(remaining.min(read_size.max(needed)));
+        let mut buffer = READ_BUFFERS.take(remaining.min(read_size.max(needed)));
         let buf = buffer.as_mut_slice();
         match self.blocking {
             BlockingIoMode::Allowed if self.file.read_at(buf, self.position)? < buf.len() => {
@@ -227,5 +229,34 @@ impl BatchScanner {
         self.buffer = buffer.freeze();
         self.chunk = self.buffer.clone();
         Ok(true)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use disk::faulty::FaultyDisk;
+    use disk::{Disk as _, OpenOptions};
+    use wire::record::{Compression, RecordBatchBuilder};
+
+    use super::*;
+
+    #[test]
+    fn short_read_does_not_return_the_earlier_contents_of_a_reused_buffer() {
+        let mut builder = RecordBatchBuilder::new(Compression::None);
+        builder.push(1, None, Some(&vec![7; 600_000]), &[]);
+        let batch = builder.build().unwrap();
+        let options = OpenOptions { create: true, write: true, ..OpenOptions::default() };
+        let file = FaultyDisk::new(1).open(Path::new("/segment"), options).unwrap();
+        file.write_at(&batch, 0).unwrap();
+        let scan =
+            |blocking| BatchScanner::new(file.clone(), 0, 0, 0, batch.len() as u64).blocking(blocking).next();
+        assert!(
+            matches!(scan(BlockingIoMode::Allowed), Ok(ScanStepOutcome::Batch((_, read))) if read == batch)
+        );
+        file.set_len(1000).unwrap();
+        assert!(matches!(scan(BlockingIoMode::Allowed), Err(LogError::Corrupt { .. })));
+        assert!(matches!(scan(BlockingIoMode::Never), Ok(ScanStepOutcome::WouldBlock)));
     }
 }

@@ -1,5 +1,5 @@
 //! `ReadBuffer`: the memory that a file read fills. Large buffers are reused, because zeroing a new one for
-//! every read takes a tenth of the CPU time of a fetch.
+//! every read would take a tenth of the CPU time of a fetch.
 
 use std::sync::Mutex;
 
@@ -7,36 +7,51 @@ use bytes::Bytes;
 use disk::locked;
 
 /// The size of every pooled buffer.
-pub(crate) const POOLED_BYTES: usize = (1 << 20) + (8 << 10);
-/// Shorter reads get a buffer of their own, so that a response holds at most four times its size in memory.
-const MIN_POOLED_READ_BYTES: usize = POOLED_BYTES / 4;
-/// Maximum number of unused buffers that the process keeps.
+pub(crate) const POOLED_BUFFER_BYTES: usize = (1 << 20) + (8 << 10);
+/// Shorter reads get a buffer of their own, so that a buffer is at most twice as large as its read.
+const MIN_POOLED_READ_BYTES: usize = POOLED_BUFFER_BYTES / 2;
+/// Maximum number of unused buffers in a pool.
 const MAX_FREE_BUFFERS: usize = 16;
 
-/// The most recently used buffer is last, and is the most likely to be in the CPU cache.
-static FREE_BUFFERS: Mutex<Vec<Vec<u8>>> = Mutex::new(Vec::new());
+/// The pool that all logs of the process share.
+pub(crate) static READ_BUFFERS: ReadBufferPool = ReadBufferPool::new();
 
-/// A buffer for one read. It can contain records from an earlier read of any partition, so the caller must
-/// overwrite all of it before it calls [`ReadBuffer::freeze`].
+/// Keeps unused buffers for later reads.
+pub(crate) struct ReadBufferPool {
+    /// The most recently used buffer is last, and is the most likely to be in the CPU cache.
+    free: Mutex<Vec<Vec<u8>>>,
+}
+
+impl ReadBufferPool {
+    const fn new() -> Self {
+        Self { free: Mutex::new(Vec::new()) }
+    }
+
+    /// Returns a buffer of `len` bytes. It can contain records from an earlier read of any partition, so the
+    /// caller must overwrite all of it before calling [`ReadBuffer::freeze`].
+    pub(crate) fn take(&'static self, len: usize) -> ReadBuffer {
+        if !(MIN_POOLED_READ_BYTES..=POOLED_BUFFER_BYTES).contains(&len) {
+            return ReadBuffer { memory: vec![0; len], len, pool: None };
+        }
+        let reused = locked(&self.free).pop();
+        ReadBuffer { memory: reused.unwrap_or_else(|| vec![0; POOLED_BUFFER_BYTES]), len, pool: Some(self) }
+    }
+}
+
+/// A buffer for one read.
 pub(crate) struct ReadBuffer {
     memory: Vec<u8>,
     len: usize,
+    /// The pool to which the memory returns.
+    pool: Option<&'static ReadBufferPool>,
 }
 
 impl ReadBuffer {
-    pub(crate) fn new(len: usize) -> Self {
-        if !(MIN_POOLED_READ_BYTES..=POOLED_BYTES).contains(&len) {
-            return Self { memory: vec![0; len], len };
-        }
-        let reused = locked(&FREE_BUFFERS).pop();
-        Self { memory: reused.unwrap_or_else(|| vec![0; POOLED_BYTES]), len }
-    }
-
     pub(crate) fn as_mut_slice(&mut self) -> &mut [u8] {
         &mut self.memory[..self.len]
     }
 
-    /// Returns the contents. The buffer is reused after the last slice of the result has been dropped.
+    /// Returns the contents. The memory is reused after the last slice of the result has been dropped.
     pub(crate) fn freeze(self) -> Bytes {
         Bytes::from_owner(self)
     }
@@ -50,11 +65,10 @@ impl AsRef<[u8]> for ReadBuffer {
 
 impl Drop for ReadBuffer {
     fn drop(&mut self) {
-        if self.memory.len() == POOLED_BYTES {
-            let mut free = locked(&FREE_BUFFERS);
-            if free.len() < MAX_FREE_BUFFERS {
-                free.push(std::mem::take(&mut self.memory));
-            }
+        let Some(pool) = self.pool else { return };
+        let mut free = locked(&pool.free);
+        if free.len() < MAX_FREE_BUFFERS {
+            free.push(std::mem::take(&mut self.memory));
         }
     }
 }
@@ -63,24 +77,24 @@ impl Drop for ReadBuffer {
 mod tests {
     use super::*;
 
-    fn filled(len: usize, byte: u8) -> Bytes {
-        let mut buffer = ReadBuffer::new(len);
-        buffer.as_mut_slice().fill(byte);
-        buffer.freeze()
+    #[test]
+    fn memory_is_reused_only_after_its_last_slice_is_dropped() {
+        static POOL: ReadBufferPool = ReadBufferPool::new();
+        let mut buffer = POOL.take(POOLED_BUFFER_BYTES);
+        buffer.as_mut_slice()[0] = 7;
+        let slice = buffer.freeze().slice(..1);
+        assert!(locked(&POOL.free).is_empty());
+        drop(slice);
+        let reused = POOL.take(MIN_POOLED_READ_BYTES).freeze();
+        assert_eq!((reused[0], reused.len()), (7, MIN_POOLED_READ_BYTES));
     }
 
     #[test]
-    fn later_reads_do_not_overwrite_a_slice_that_is_in_use() {
-        let slice = filled(POOLED_BYTES, 1).slice(10..20);
-        for len in [1, MIN_POOLED_READ_BYTES, POOLED_BYTES, POOLED_BYTES + 1, MIN_POOLED_READ_BYTES + 1] {
-            assert_eq!(filled(len, 2), vec![2; len]);
-        }
-        assert_eq!(slice, [1; 10][..]);
-    }
-
-    #[test]
-    fn number_of_unused_buffers_is_limited() {
-        drop((0..2 * MAX_FREE_BUFFERS).map(|_| ReadBuffer::new(POOLED_BYTES)).collect::<Vec<_>>());
-        assert!(locked(&FREE_BUFFERS).len() <= MAX_FREE_BUFFERS);
+    fn pool_keeps_a_limited_number_of_buffers_of_one_size() {
+        static POOL: ReadBufferPool = ReadBufferPool::new();
+        drop([MIN_POOLED_READ_BYTES - 1, POOLED_BUFFER_BYTES + 1].map(|len| POOL.take(len)));
+        assert!(locked(&POOL.free).is_empty());
+        drop([POOLED_BUFFER_BYTES; MAX_FREE_BUFFERS + 1].map(|len| POOL.take(len)));
+        assert_eq!(locked(&POOL.free).len(), MAX_FREE_BUFFERS);
     }
 }

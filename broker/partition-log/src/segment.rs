@@ -22,6 +22,9 @@ use crate::wal_file_references::{SegmentWalReferences, WalBytesReferencedByFile}
 use crate::writeback_ranges::WritebackRange;
 use crate::{LogError, sealed_segment_footer};
 
+/// The requested batch starts up to this many bytes after its index entry, with the default index interval.
+const MAX_SKIPPED_BYTES: u64 = 4 << 10;
+
 /// A log's directory, together with the disk and shared caches used to access its files.
 #[derive(Debug, Clone)]
 pub(crate) struct LogDirContext {
@@ -440,7 +443,7 @@ impl Segment {
     }
 
     /// Returns a scan that starts at or before `offset`, or `None` if opening the segment would block.
-    /// `max_bytes` is the amount that the caller expects to read, and only affects the size of the first read.
+    /// `max_bytes` is the amount that the caller expects to read. It only affects the size of the first read.
     pub(crate) fn scan_for_offset(
         &self,
         offset: u64,
@@ -467,7 +470,7 @@ impl Segment {
         let lookup = |index: &SegmentIndex| {
             let (relative, position) =
                 find_start(index).map_or((0, 0), |entry| (entry.relative_offset, u64::from(entry.position)));
-            let read_end = position + max_bytes.min(MAX_READ_BYTES) as u64;
+            let read_end = position + MAX_SKIPPED_BYTES + max_bytes.min(MAX_READ_BYTES) as u64;
             (relative, position, index.lookup_position(read_end).filter(|_| read_end < limit))
         };
         let found: Option<(Arc<dyn DiskFile>, _)> = match &state.kind {

@@ -1,8 +1,8 @@
 //! The `kafka-1k` benchmark: the same Kafka clients and workloads against Altair and Apache Kafka.
 //!
-//! A round runs every workload once. Short rounds first warm up the JVMs, until their JIT compilers are nearly
-//! idle. Each run of the benchmark is then one round per system. All clusters stay up and take turns, so that
-//! a change in the machine's speed affects them equally.
+//! A round runs every workload once. Short rounds first warm up the JVMs, until their JIT compilers are
+//! nearly idle. Each run of the benchmark is then one round per system. All clusters stay up and take turns,
+//! so that a change in the machine's speed affects them equally.
 
 mod clients;
 mod cluster;
