@@ -488,9 +488,9 @@ fn lock_data_dir(
         // `unlock_data_dir` reports an interrupted conversion.
         None if has_wal(disk.as_ref(), root)? && !disk.exists(&data_dir_layout::conversion_marker(root)) => {
             let message = format!(
-                "{} has a write-ahead log but no meta.properties, which identifies the broker: \
-                     restore that file, or, if other brokers hold replicas of all its data, empty \
-                     the directory so that this broker replicates the data again",
+                "{} has a write-ahead log but no meta.properties, which identifies the broker. Restore \
+                 meta.properties. Alternatively, if other brokers hold replicas of all of this broker's \
+                 data, empty the directory so that this broker replicates the data again",
                 root.display()
             );
             return Err(BrokerStartError::new(Some(ErrorCode::InvalidDataDirectory), message));

@@ -16,8 +16,8 @@ const PROBE_REQUEST: &[u8] = b"GET / HTTP/1.0\r\n\r\n";
 const HTTP_SERVER_REASON: &str = "an HTTP/1.1 server is listening there, such as a broker's listener for the console, health checks \
          and metrics";
 /// Possible causes of a connection that is closed without a response. Follows the address in a sentence.
-const CLOSED_CONNECTION_REASON: &str = "closes every connection immediately; it may be a broker at its connection limit, a broker's Kafka or \
-     peer port, or a proxy whose broker is down";
+const CLOSED_CONNECTION_REASON: &str = "closes every connection immediately; the address may be a broker at \
+    its connection limit, a broker's Kafka or peer port, or a proxy whose broker is down";
 
 /// Improves a connection error by probing what is listening at `addresses`. Other errors are returned
 /// unchanged.
@@ -32,8 +32,8 @@ pub(crate) async fn diagnose(error: ApiError, addresses: &[String]) -> ApiError 
             Ok(Ok(response)) if response.contains("altair-tls: required") => {
                 let message = format!("{address} requires TLS");
                 return ApiError::new(ErrorCode::ConnectionFailed, message).hint(
-                    "specify the certificate authority (CA) of its certificate with --ca FILE or \
-                         ALTAIR_CA",
+                    "specify the certificate authority (CA) that signed the broker's certificate with --ca \
+                     FILE or ALTAIR_CA",
                 );
             }
             Ok(Ok(response)) if response.starts_with("HTTP/1.") => http.push(address),

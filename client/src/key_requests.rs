@@ -170,7 +170,7 @@ fn classify_put_failure(failure: CallFailure, condition: Option<Condition>) -> C
             ApiError::new(
                 ErrorCode::OutcomeUnknown,
                 "the outcome is unknown: an earlier attempt may still be in flight, and would be written if \
-                 the key is deleted first",
+                 the key is deleted before that attempt arrives",
             )
             .reason(failure.error.message),
         ),

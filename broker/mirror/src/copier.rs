@@ -240,8 +240,8 @@ impl<'a> PartitionCopier<'a> {
             return Ok(());
         }
         Err(CopyError::Stop(format!(
-            "the source cluster may have removed tombstones of {} before they were copied, because the \
-             mirror lagged for longer than delete_retention_ms",
+            "the mirror lagged for longer than delete_retention_ms, so the source cluster may have removed \
+             tombstones of {} that were not copied yet",
             position.partition
         )))
     }

@@ -111,7 +111,8 @@ async fn copy_settings(
         Some(local) if local.settings.paused.is_none() => {
             return Err(ApiError::new(
                 ErrorCode::InvalidRequest,
-                "the queue was resumed in the target cluster; pause it so that the mirror can update it",
+                "the queue was resumed in the target cluster; pause the queue there so that the mirror can \
+                 update the queue",
             ));
         }
         Some(_) if *copied == queue.settings => {}

@@ -37,7 +37,8 @@ pub(crate) async fn sync(
     for name in &context.spec.topics {
         if !TopicPattern::is_pattern(name) && !metadata.topics.contains_key(name) && !is_stopped(name) {
             warnings.push(format!(
-                "the source cluster has no topic {name:?}, or the mirror's user is not authorized to read it"
+                "the source cluster has no topic {name:?}, or the mirror's user is not authorized to read \
+                 that topic"
             ));
         }
     }

@@ -97,7 +97,7 @@ fn check_key_files_are_outside(args: &ConvertArgs) -> Result<()> {
         for directory in [&args.data_dir, &args.to] {
             ensure!(
                 !directory.canonicalize().is_ok_and(|directory| resolved.starts_with(directory)),
-                "the key file {} must not be inside {}: move it to another volume",
+                "the key file {} must not be inside {}: move the key file to another volume",
                 file.display(),
                 directory.display()
             );

@@ -47,8 +47,8 @@ pub(super) fn problems(config: &BrokerConfig) -> Vec<ConfigViolation> {
         needs_peer_tls && is_server_only(&config.tls),
         "tls.cert",
         SERVER_ONLY_MESSAGE,
-        "create a broker certificate (altair certs create), and set tls.clients_cert to this one to \
-             present it to clients",
+        "create a broker certificate (altair certs create) for tls.cert; to keep presenting the current \
+         certificate to clients, move the current certificate to tls.clients_cert",
     );
     violations.add_if(
         config.encryption.sources().count() > 1,
@@ -112,8 +112,8 @@ fn check_cluster(config: &BrokerConfig, violations: &mut ConfigViolationCollecto
     violations.add_if(
         !seeds.is_empty() && cluster.bootstrap_expect.is_none(),
         "cluster.bootstrap_expect",
-        "is required when cluster.seeds is set: it is the number of brokers that bootstrap a new \
-             cluster, and must be the same on all of them",
+        "is required when cluster.seeds is set: specify the number of brokers that bootstrap a new cluster, \
+         and use the same number on each of those brokers",
         format!("cluster.bootstrap_expect: {}", bootstrap_broker_count(config)),
     );
     violations.add_if(

@@ -83,8 +83,8 @@ pub async fn create(
         }
         if attempts.next() == Some(MAX_ATTEMPTS) {
             run.warnings.push(format!(
-                "this backup may be missing keys or parts of transactions: {} was compacted repeatedly \
-                 while it was being copied; increase the topic's min_compaction_lag_ms",
+                "{} was compacted repeatedly during the copy, so this backup may be missing keys or parts \
+                 of transactions; increase the topic's min_compaction_lag_ms",
                 compacted_during_copy.join(", ")
             ));
             break run;
@@ -101,8 +101,9 @@ pub async fn create(
     let registry = RegistrySnapshot::read(&cluster.client.schemas()).await?;
     run.warnings.extend(registry.missing_subjects().into_iter().map(|subject| {
         format!(
-            "this backup lacks subject {subject:?}, which its schemas reference, so they can be restored only \
-             into a cluster that has it; grant the backup's user the read permission on that subject"
+            "the user who ran this backup has no read permission on schema subject {subject:?}, so the \
+             subject was not backed up. Schemas that reference the subject can be restored only into a \
+             cluster that already has the subject. Grant the permission and run the backup again"
         )
     }));
     run.schemas = registry_file::save(store, &options.name, &registry).await?;

@@ -227,7 +227,7 @@ impl TopicRestorer<'_> {
             true => exists
                 .reason(format!("the topic is {description}"))
                 .hint("finish that restore with the same point in time, or delete the topic first"),
-            false => exists.hint("restore it under another name, or delete the topic first"),
+            false => exists.hint("restore the topic under another name, or delete the existing topic first"),
         })
     }
 
@@ -341,9 +341,9 @@ impl TopicRestorer<'_> {
             reset.retain(|key| key != "retention_bytes");
             set.insert("retention_bytes".to_owned(), "none".to_owned());
             notes.push(format!(
-                "{0} had a retention limit of {limit} bytes per partition, which the restored data exceeds, \
-                 so the limit was removed. To apply it and delete the oldest records: \
-                 altair-cli topic update {0} --retention-bytes {limit}",
+                "the restored data of {0} exceeds the topic's retention limit of {limit} bytes per \
+                 partition, so the limit was removed. To apply the limit again and delete the oldest \
+                 records: altair-cli topic update {0} --retention-bytes {limit}",
                 self.name
             ));
         }

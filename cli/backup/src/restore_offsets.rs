@@ -36,8 +36,8 @@ impl OffsetRestorer<'_> {
         for (group, offsets) in self.groups() {
             if !self.include_groups {
                 notes.push(format!(
-                    "offsets of consumer groups such as {} were not restored; use --groups to restore \
-                         them in {}",
+                    "offsets of consumer groups such as {} were not restored; use --groups to restore the \
+                     offsets for topic {}",
                     group.name, self.target_topic
                 ));
                 break;
@@ -89,8 +89,9 @@ impl OffsetRestorer<'_> {
                         ),
                     };
                     notes.push(format!(
-                        "subscription {0} is paused and has a new secret. Configure the secret on its \
-                         endpoint{headers}: altair-cli sub rotate-secret {0}; altair-cli sub resume {0}",
+                        "subscription {0} is paused and has a new secret. Configure the secret on the \
+                         webhook endpoint{headers}: altair-cli sub rotate-secret {0}; \
+                         altair-cli sub resume {0}",
                         queue.name
                     ));
                 }

@@ -194,7 +194,7 @@ async fn transfer(context: &CommandContext, partition: &str, to: Option<u32>) ->
 pub(super) fn loss_not_accepted() -> CommandFailure {
     CommandFailure::usage(
         "recovery can lose acknowledged records that only the lost brokers stored, and permanently excludes \
-         (fences) their replicas",
+         (fences) the replicas on those brokers",
         "run with --dry-run to see what may be lost, then with --unsafe to proceed",
     )
 }

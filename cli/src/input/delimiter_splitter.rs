@@ -93,8 +93,8 @@ impl DelimiterSplitter {
                      --format text",
             ),
             [0xef, 0xbb, 0xbf, ..] => Some(
-                "the input starts with a byte-order mark, which is kept in the first record; use \
-                     --format text to remove it",
+                "the input starts with a byte-order mark, which is kept in the first record; use --format \
+                 text to remove the mark",
             ),
             [1..=0xff, 0, 1..=0xff, 0, ..] | [0, 1..=0xff, 0, 1..=0xff, ..] => Some(
                 "the input looks like UTF-16 text, and splitting it as bytes corrupts its characters; \
@@ -102,7 +102,7 @@ impl DelimiterSplitter {
             ),
             _ if is_windows => Some(
                 "input lines end with \\r\\n, and the \\r is kept in the records; use --format text to \
-                     remove it",
+                 remove the \\r",
             ),
             _ if end.is_none() && head.contains(&b'\r') => Some(
                 "the input has classic Mac line endings (\\r) and is not split at them; use --format \

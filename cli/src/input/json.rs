@@ -203,8 +203,8 @@ fn unit_warning(field: &Value) -> Option<String> {
     let number = field.as_i64().or_else(|| field.as_str()?.parse().ok())?;
     (number > 0 && !PLAUSIBLE_MS.contains(&number)).then(|| {
         format!(
-            "timestamp {number} was read as milliseconds ({}); convert it to milliseconds or RFC 3339, or name the field timestamp_ms \
-            if this is intended",
+            "timestamp {number} was read as milliseconds ({}); if that time is wrong, convert the timestamp \
+             to milliseconds or RFC 3339; if that time is correct, name the field timestamp_ms",
             crate::value_parse_and_format::time_text(number)
         )
     })

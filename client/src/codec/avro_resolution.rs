@@ -129,7 +129,7 @@ impl Resolver<'_> {
                 (None, Some(default)) => (Value::try_from(default.clone()))
                     .and_then(|default| default.resolve_with_names(&field.schema, &self.reader.names))
                     .map_err(AvroFailure::from),
-                (None, None) => Err("the writer lacks it, and the reader has no default".into()),
+                (None, None) => Err("the writer lacks this field, and the reader has no default".into()),
             };
             resolved.push((
                 field.name.clone(),

@@ -176,7 +176,7 @@ async fn missing_meta_properties_fails_startup_with_a_hint() -> Result<()> {
     std::fs::remove_file(&properties)?;
     cluster.brokers.start(1)?;
     let error = cluster.brokers.wait_ready(1, Duration::from_secs(30)).await.unwrap_err().to_string();
-    ensure!(error.contains("no meta.properties") && error.contains("restore that file"), "{error}");
+    ensure!(error.contains("no meta.properties") && error.contains("Restore meta.properties"), "{error}");
     std::fs::write(&properties, original)?;
     cluster.brokers.start(1)?;
     cluster.brokers.wait_ready(1, Duration::from_secs(30)).await?;

@@ -206,8 +206,8 @@ errors! {
         "choose a valid name, such as orders.eu-1";
     InvalidPartitionCount: "ALT-2103", "invalid_partition_count", INVALID_ARGUMENT, http 400, kafka 37, retriable false, definite true,
         "invalid partition count",
-        "The partition count is out of range or lower than the topic's current count, or it would \
-             exceed a broker's replica limit (limits.replicas).",
+        "The partition count is out of range or lower than the topic's current count, or the new partitions \
+         would exceed a broker's replica limit (limits.replicas).",
         "choose a count from 1 to 10,000 that is not lower than the current count; at the replica \
              limit, delete unused topics or add brokers";
     InvalidReplicationFactor: "ALT-2104", "invalid_replication_factor", INVALID_ARGUMENT, http 400, kafka 38, retriable false, definite true,
@@ -242,7 +242,7 @@ errors! {
         "check the subject name or id, or register the schema", run "altair-cli schema list";
     IncompatibleSchema: "ALT-2202", "incompatible_schema", FAILED_PRECONDITION, http 409, kafka 42, retriable false, definite true,
         "incompatible schema",
-        "The new schema differs from the subject's earlier versions in a way that its compatibility level forbids.",
+        "The new schema differs from the subject's earlier versions in a way that the subject's compatibility level forbids.",
         "change the schema, or the subject's compatibility level";
     InvalidSchema: "ALT-2203", "invalid_schema", INVALID_ARGUMENT, http 422, kafka 42, retriable false, definite true,
         "invalid schema",
@@ -250,9 +250,9 @@ errors! {
         "correct the schema, and register the schemas that it references first";
     SchemaConflict: "ALT-2204", "schema_conflict", FAILED_PRECONDITION, http 409, kafka 42, retriable false, definite true,
         "schema registry conflict",
-        "The schema registry rejected the change for one of these reasons: its mode (such as READONLY) \
-         forbids the change, an imported id or version is already in use, another schema references the \
-         version, the version must be soft-deleted first, or the registry is full.",
+        "The schema registry rejected the change for one of these reasons: the registry or subject mode \
+         (such as READONLY) forbids the change, an imported id or version is already in use, another schema \
+         references the version, the version must be soft-deleted first, or the registry is full.",
         "resolve the conflict that the message names, then retry";
 
     UnknownMirror: "ALT-2301", "unknown_mirror", NOT_FOUND, http 404, kafka 42, retriable false, definite true,
@@ -278,9 +278,8 @@ errors! {
         "resend the records; if the error persists, upgrade or fix the client library that encodes them";
     InvalidRecord: "ALT-3002", "invalid_record", INVALID_ARGUMENT, http 400, kafka 87, retriable false, definite true,
         "invalid record",
-        "The topic or broker version does not accept the record, for example because it has \
-             unsupported transactional attributes, or has neither a key nor a partition where one is \
-             required.",
+        "The topic or broker version does not accept the record, for example because the record has \
+         unsupported transactional attributes, or has neither a key nor a partition where one is required.",
         "set a key or partition if one is required, or remove the unsupported attribute, then resend \
              the record";
     RecordTooLarge: "ALT-3003", "record_too_large", INVALID_ARGUMENT, http 413, kafka 10, retriable false, definite true,
@@ -315,13 +314,13 @@ errors! {
         "request a new producer ID and resend the records (the SDK recovers automatically)";
     ProducerFenced: "ALT-3008", "producer_fenced", ABORTED, http 409, kafka 47, retriable false, definite true,
         "producer fenced",
-        "A newer instance of the producer has taken over, or its transaction was aborted, either \
-             explicitly or because it exceeded the transaction timeout.",
+        "A newer instance of the producer has taken over, or the producer's transaction was aborted, either \
+         explicitly or by the transaction timeout.",
         "close this producer; if it is the instance that should be running, restart it";
     UnknownProducer: "ALT-3009", "unknown_producer", FAILED_PRECONDITION, http 409, kafka 59, retriable false, definite true,
         "producer state expired",
-        "The producer was idle for so long that the partition discarded its sequence numbers and can \
-             no longer detect duplicates.",
+        "The producer was idle for so long that the partition discarded the producer's sequence numbers. \
+         The partition can no longer detect duplicates from this producer.",
         "request a new producer ID (the SDK does this automatically)";
     DuplicateSequence: "ALT-3010", "duplicate_sequence", ALREADY_EXISTS, http 409, kafka 46, retriable false, definite true,
         "duplicate batch with unknown offset",
@@ -373,8 +372,8 @@ errors! {
         "retry after a short delay";
     UnknownKey: "ALT-4003", "unknown_key", NOT_FOUND, http 404, kafka 42, retriable false, definite true,
         "key not found",
-        "The key has no record in its partition: it was never written, was deleted by a tombstone, or its \
-             record was removed by retention.",
+        "The partition has no record with this key. The key was never written, a tombstone deleted the key, \
+         or retention removed the record.",
         "check the key; if it was written to a different partition before key_index was enabled on the \
          topic, specify that partition";
     NoKeyIndex: "ALT-4004", "no_key_index", FAILED_PRECONDITION, http 409, kafka 42, retriable false, definite true,
@@ -392,8 +391,8 @@ errors! {
     NoLeader: "ALT-5002", "no_leader", UNAVAILABLE, http 503, kafka 5, retriable true, definite true,
         "partition has no leader",
         "A leader election is in progress, or a majority of the partition's replicas is unavailable.",
-        "retry after a short delay; if the error persists, restart the brokers that are down; if they \
-             are permanently lost, recover the partition from the remaining replicas", run "altair-cli topic describe <topic>";
+        "retry after a short delay; if the error persists, restart the brokers that are down; if those \
+         brokers are permanently lost, recover the partition from the remaining replicas", run "altair-cli topic describe <topic>";
     FencedLeaderEpoch: "ALT-5003", "fenced_leader_epoch", FAILED_PRECONDITION, http 409, kafka 74, retriable true, definite true,
         "stale leader epoch",
         "The partition leader has changed since the client last refreshed its metadata.",
@@ -418,13 +417,12 @@ errors! {
         "A majority of the brokers that form the metadata quorum (the voters) is down or unreachable. \
          Partitions may keep working, but \
              topics and brokers cannot be changed.",
-        "restart the brokers that are down or restore network connectivity; if they are permanently \
-             lost, recover the cluster from the remaining brokers", run "altair-cli broker list";
+        "restart the brokers that are down or restore network connectivity; if those brokers are \
+         permanently lost, recover the cluster from the remaining brokers", run "altair-cli broker list";
     WrongCluster: "ALT-5008", "wrong_cluster", FAILED_PRECONDITION, http 409, kafka 104, retriable false, definite true,
         "cluster ID mismatch",
-        "This broker's data directory and the broker that it contacted have different cluster IDs. Joining \
-         would mix the data of two \
-             clusters.",
+        "This broker contacted a broker whose cluster ID differs from the cluster ID in this broker's data \
+         directory. Joining would mix the data of two clusters.",
         "point cluster.seeds and storage.data_dir at the same cluster; to join as a new broker, use an \
              empty data directory";
     ShuttingDown: "ALT-5009", "shutting_down", UNAVAILABLE, http 503, kafka 8, retriable true, definite true,
@@ -441,17 +439,16 @@ errors! {
         "retry after a short delay; if the error persists, restart any brokers that are down", run "altair-cli cluster status";
     Overloaded: "ALT-5012", "overloaded", RESOURCE_EXHAUSTED, http 429, kafka 89, retriable true, definite true,
         "broker overloaded",
-        "The broker is applying backpressure because an internal queue, its memory or its write-ahead \
-             log has reached its limit.",
+        "The broker is applying backpressure because an internal queue, the broker's memory or the \
+         write-ahead log is full.",
         "retry after the delay given in the response; if the error persists, add brokers or \
              partitions, or reduce the request rate";
 
     StorageFull: "ALT-6001", "storage_full", RESOURCE_EXHAUSTED, http 507, kafka 56, retriable true, definite true,
         "broker is out of disk space or file descriptors",
         "Free disk space is below the configured minimum, so the broker rejects writes until space is \
-         freed, but \
-             still serves reads. Alternatively, a partition cannot open a file because the broker has \
-             reached its open-file limit, while other partitions keep working.",
+         freed. Reads still work. Alternatively, the broker has reached its open-file limit, so a partition \
+         cannot open a file. In that case, other partitions keep working.",
         "free disk space, reduce topic retention or enlarge the disk; if the error mentions open \
              files, raise the limit (`ulimit -n`, or `LimitNOFILE=` in systemd) and restart the broker", run "altair-cli partition list";
     StorageFault: "ALT-6002", "storage_fault", INTERNAL, http 500, kafka 56, retriable true, definite false,
@@ -471,7 +468,7 @@ errors! {
         "correct the path, or use the Altair version that wrote the directory";
     EncryptionKey: "ALT-6005", "encryption_key", FAILED_PRECONDITION, http 409, kafka 56, retriable false, definite true,
         "encryption key is missing or unusable",
-        "The broker cannot read its root keys (master keys), none of them matches the data directory, keys \
+        "The broker cannot read its root keys (master keys), no root key matches the data directory, keys \
          are configured for an unencrypted directory, or the directory's keyring file is corrupt. Nothing \
          was changed.",
         "provide the key that the message names in encryption.keys_file, encryption.keys or \
@@ -520,8 +517,8 @@ errors! {
     DamagedBackup: "ALT-7009", "damaged_backup", DATA_LOSS, http 422, kafka 2, retriable false, definite true,
         "corrupt backup",
         "A backup file is missing or truncated, or does not match its checksum.",
-        "replace the file from another copy, or restore to an earlier point in time that does not need \
-             it", run "altair-cli backup verify <name> --from <place>";
+        "replace the file from another copy, or restore to an earlier point in time that does not need the \
+         file", run "altair-cli backup verify <name> --from <place>";
     BackupStore: "ALT-7010", "backup_store", UNAVAILABLE, http 503, kafka -1, retriable true, definite true,
         "backup storage request failed",
         "The backup directory or bucket is unreachable or rejected the request. The message includes \
@@ -540,8 +537,8 @@ errors! {
         "choose a valid ID, such as billing or eu.fraud-check";
     UnknownGroup: "ALT-8002", "unknown_group", NOT_FOUND, http 404, kafka 69, retriable false, definite true,
         "consumer group not found",
-        "The group was never created or has been deleted, or it was a consumer group that had no members \
-             for so long that its offsets expired.",
+        "The group was never created or has been deleted, or the group's offsets expired because the \
+         consumer group had no members for too long.",
         "correct the group ID, or create the queue or subscription first; a consumer group is created \
          automatically when its first member joins or an offset is committed", run "altair-cli group list";
     UnknownMember: "ALT-8003", "unknown_member", NOT_FOUND, http 404, kafka 25, retriable false, definite true,
@@ -555,13 +552,13 @@ errors! {
         "rejoin the group (the SDK does this automatically)";
     StaleGeneration: "ALT-8005", "stale_generation", ABORTED, http 409, kafka 113, retriable false, definite true,
         "stale partition assignment",
-        "The partition was reassigned, or its offset was reset, after the member received its \
-             assignment.",
+        "After the member received its assignment, the partition was reassigned or the partition's offset \
+         was reset.",
         "resume from the committed offset of the current assignment (the SDK does this automatically)";
     NotOwner: "ALT-8006", "not_owner", ABORTED, http 409, kafka 22, retriable false, definite true,
         "partition is not assigned to this member",
-        "Only the member that owns a partition can commit its offsets. Other clients can commit only \
-             while the group has no members.",
+        "Only the member that owns a partition can commit offsets for that partition. Other clients can \
+         commit only while the group has no members.",
         "commit only offsets that poll returned for partitions that are still assigned";
     UnknownAssignor: "ALT-8007", "unknown_assignor", INVALID_ARGUMENT, http 400, kafka 112, retriable false, definite true,
         "unknown partition assignor",
@@ -580,8 +577,8 @@ errors! {
              half of the session timeout has passed";
     CommitGoesBack: "ALT-8010", "commit_goes_back", FAILED_PRECONDITION, http 409, kafka 42, retriable false, definite true,
         "offset is lower than the committed offset",
-        "The commit would move the committed offset backwards. It is rejected so that a late or \
-             repeated commit cannot cause records to be processed again.",
+        "The commit would move the committed offset backwards. The commit is rejected so that a late or \
+         repeated commit cannot cause records to be processed again.",
         "discard the stale commit; to reprocess records deliberately, reset the group's offsets", run "altair-cli group seek <group> --to earliest --dry-run";
     GroupNotEmpty: "ALT-8011", "group_not_empty", FAILED_PRECONDITION, http 409, kafka 68, retriable true, definite true,
         "group is not empty",

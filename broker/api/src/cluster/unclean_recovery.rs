@@ -294,8 +294,8 @@ fn loss_not_accepted(subject: &str) -> ApiError {
         format!("recovering {subject} requires accepting possible data loss"),
     )
     .reason(
-        "the lost brokers may hold acknowledged writes that no other broker has, and recovery excludes \
-         (fences) their replicas permanently",
+        "the lost brokers may hold acknowledged writes that no other broker has, and recovery permanently \
+         excludes (fences) the replicas on the lost brokers",
     )
     .hint("do a dry run to see what may be lost, then repeat the request and accept the loss")
 }

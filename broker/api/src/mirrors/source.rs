@@ -308,8 +308,8 @@ impl MirrorLayer {
                 let message =
                     format!("topic {:?} has pending delayed records in the source cluster", delayed.topic);
                 return Err(ApiError::new(ErrorCode::Conflict, message).hint(
-                    "wait until the delayed records are delivered, cancel them, or force the switchover, \
-                     which does not copy them",
+                    "wait until the delayed records are delivered, cancel them, or force the switchover; a \
+                     forced switchover does not copy pending delayed records",
                 ));
             }
             if page.next.is_empty() {

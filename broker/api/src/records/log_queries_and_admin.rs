@@ -194,7 +194,8 @@ impl RecordsLayer {
                         topic_partition.topic
                     );
                     return Err(ApiError::new(ErrorCode::TopicProtected, message).hint(
-                        "write tombstones for their keys, or set its cleanup_policy to compact,delete",
+                        "write tombstones for the keys that you want to delete, or set the topic's \
+                         cleanup_policy to compact,delete",
                     ));
                 }
                 let replica = self.routing.replica(&image, topic, topic_partition.partition)?;

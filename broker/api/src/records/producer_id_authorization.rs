@@ -15,8 +15,8 @@ use wire::record::split_batches;
 use crate::records::RecordsLayer;
 use crate::{Operation, Principal, RequestContext};
 
-const DENIAL_REASON: &str = "a producer id can be used only with its transactional id; a producer id \
-    without one can be used only by the user who requested it";
+const DENIAL_REASON: &str = "a transactional producer id can be used only with the transactional id that it \
+    was issued for; any other producer id can be used only by the user who requested that id";
 
 /// Returns true if the error denies the use of a producer id or its transactional id, as opposed to a topic.
 #[must_use]

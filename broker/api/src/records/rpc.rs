@@ -165,8 +165,7 @@ impl RecordsLayer {
             tokio::time::timeout(FORWARD_PERMIT_TIMEOUT, self.routing.forward_permits.acquire_many(permits))
                 .await;
         let Ok(Ok(_permit)) = acquired else {
-            let message =
-                "this broker has too many produce requests in flight that it forwards to partition leaders";
+            let message = "this broker is already forwarding too many produce requests to partition leaders";
             return Err(ApiError::new(ErrorCode::Overloaded, message).retry_after_ms(200));
         };
         let timeout = produce.deadline.saturating_duration_since(Instant::now());

@@ -56,8 +56,9 @@ const APPEND_TIME_UNSUPPORTED: &str =
 pub(crate) const COMPACTION_UNSUPPORTED: &str =
     "topic compaction is not available until the cluster upgrade is finalized";
 /// The warning if settings that only affect compaction were ignored.
-const COMPACTION_IGNORED_WARNING: &str = "the compaction settings were ignored because they are not \
-    available until the cluster upgrade is finalized; set them again afterwards";
+const COMPACTION_IGNORED_WARNING: &str = "compaction is not available until the cluster upgrade is \
+    finalized, so the compaction settings were ignored; apply the settings again after you finalize the \
+    upgrade";
 /// How long to wait for added partitions to elect leaders, which is enough unless brokers are down.
 const LEADER_WAIT_TIMEOUT: Duration = Duration::from_secs(5);
 const NO_LEADER_WARNING: &str = "not every partition has a leader yet";

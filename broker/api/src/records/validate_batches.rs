@@ -202,8 +202,8 @@ fn validation_error(error: RecordError, decompress_budget: usize) -> ApiError {
     }
     ApiError::new(ErrorCode::InvalidRecord, error.to_string())
         .reason(format!(
-            "a batch may decompress to at most {} MiB, and to at most {INFLATE_RATIO_MAX} times its \
-                 compressed size once it exceeds {} MiB",
+            "a batch may decompress to at most {} MiB; the compression ratio is also limited to \
+             {INFLATE_RATIO_MAX}:1 if the decompressed size exceeds {} MiB",
             INFLATED_BYTES_MAX >> 20,
             INFLATE_FLOOR_BYTES >> 20
         ))

@@ -73,8 +73,8 @@ fn copy_problem(
 /// Returns the cause for a sealed topic.
 pub(super) fn sealed_cause(facts: &Facts, topic: &str) -> Option<Cause> {
     let text = format!(
-        "{topic} rejects writes, because a mirror switchover sealed it (made it read-only) to move it to \
-         another cluster"
+        "{topic} rejects writes, because a mirror switchover to another cluster sealed the topic (made the \
+         topic read-only)"
     );
     let effect = "producers must connect to the cluster that the topic was moved to".to_owned();
     facts.sealed_topics.contains(topic).then(|| Cause::new(Code::TopicSealed, text).effects(vec![effect]))

@@ -85,8 +85,8 @@ pub enum MetadataStartError {
     Snapshot(#[from] SnapshotLoadError),
     /// The metadata in the data directory belongs to a different cluster than the directory itself.
     #[error(
-        "the data directory belongs to cluster {directory}, but the metadata in it belongs to cluster \
-             {state}; it contains files from different clusters"
+        "the data directory contains files from different clusters: meta.properties belongs to cluster \
+         {directory}, but the stored metadata belongs to cluster {state}"
     )]
     WrongCluster {
         /// The cluster id in `meta.properties`.

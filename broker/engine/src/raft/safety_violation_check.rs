@@ -48,10 +48,11 @@ impl CommittedLogIdAndVote {
 /// Builds the fatal error message for a safety violation.
 pub(crate) fn violation_message(group: u64, reason: &str) -> String {
     format!(
-        "raft group {group} conflicts with entries committed on this broker: {reason}. A majority of \
-             its brokers has lost acknowledged records, possibly because an old copy of a data directory \
-             was restored. No data was deleted on this broker. Stop the brokers that run on an old copy, \
-             and restart them with empty data directories once this broker and the others are running"
+        "raft group {group} conflicts with entries committed on this broker: {reason}. A majority of the \
+         group's brokers has lost acknowledged records, possibly because an old copy of a data directory \
+         was restored. No data was deleted on this broker. Stop the brokers that run on an old copy. Once \
+         this broker and the remaining brokers are running, restart the stopped brokers with empty data \
+         directories"
     )
 }
 

@@ -44,7 +44,8 @@ error_kinds! {
     /// The subject has no such version.
     UnknownVersion: 40402, UnknownSchema, "list the versions of the subject";
     /// No readable schema has this id or text.
-    UnknownSchema: 40403, UnknownSchema, "register the schema, or import the registry that assigned its id";
+    UnknownSchema: 40403, UnknownSchema, "register the schema, or import the registry that assigned the \
+        schema id";
     /// The subject is already soft-deleted.
     SubjectDeleted: 40404, UnknownSchema, "delete the subject permanently to remove it";
     /// The subject must be soft-deleted first.

@@ -78,8 +78,10 @@ impl Connector {
         let name = ServerName::try_from(host.to_owned()).map_err(|error| connect_error(address, &error))?;
         match connector.connect(name, stream).await {
             Ok(stream) => Ok(Box::new(stream)),
-            Err(error) => Err(connect_error(address, &format!("the TLS handshake failed: {error}"))
-                .reason("check that the listener uses TLS, and that the source CA issued its certificate for this host")),
+            Err(error) => Err(connect_error(address, &format!("the TLS handshake failed: {error}")).reason(
+                "check that the listener uses TLS, and that the listener's certificate was issued \
+                 by the source CA for this host",
+            )),
         }
     }
 }

@@ -252,7 +252,7 @@ impl<'a> Comparison<'a> {
 
     fn check_keywords(&mut self, reader: &'a Node, written: &Written) -> Reasons {
         if reader.is_false {
-            return here("the writer allows it, but the reader does not".to_owned());
+            return here("the writer allows a value here, but the reader does not".to_owned());
         }
         if let Some(keyword) = reader.children.keys().find(|keyword| !UNDERSTOOD.contains(keyword)) {
             return here(format!(
@@ -418,7 +418,7 @@ impl<'a> Comparison<'a> {
 }
 
 const OPEN_OBJECT: &str = "the reader's schema constrains this property, but the writer's schema allows \
-    additional properties, so its documents may already contain the property with any value; set \
+    additional properties. Existing documents may therefore contain the property with any value. Set \
     `additionalProperties` to false from the first version, or set the subject's `compatibilityPolicy` to \
     LENIENT";
 

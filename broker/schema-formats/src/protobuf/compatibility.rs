@@ -50,7 +50,7 @@ impl Comparison {
             match writer.get_field(field.number()) {
                 Some(written) => self.compare_fields(&field, &written),
                 None if field.is_required() => {
-                    self.report(&field, "the reader requires it, but the writer lacks it")
+                    self.report(&field, "the reader requires this field, but the writer lacks the field")
                 }
                 None => {}
             }
@@ -59,7 +59,7 @@ impl Comparison {
         for written in writer.fields() {
             let field = reader.get_field(written.number());
             if field.is_none() && written.is_required() {
-                self.report(&written, "the writer requires it, but the reader lacks it");
+                self.report(&written, "the writer requires this field, but the reader lacks the field");
             }
             if let Some(oneof) = declared_oneof(&written).filter(|oneof| oneofs.contains(oneof.name()))
                 && field.as_ref().and_then(declared_oneof).is_none_or(|other| other.name() != oneof.name())
@@ -109,7 +109,7 @@ impl Comparison {
         {
             self.report(reader, "a numeric field cannot change between singular and repeated");
         } else if reader.is_required() && !writer.is_required() {
-            self.report(reader, "the reader requires it, but the writer may omit it");
+            self.report(reader, "the reader requires this field, but the writer may omit the field");
         }
     }
 

@@ -131,7 +131,7 @@ fn compatibility_of_objects() {
             ),
             (open_b, open, ""),
             (closed, closed_b, ""),
-            (closed_b, closed, "property `b`: the writer allows it"),
+            (closed_b, closed, "property `b`: the writer allows a value here"),
             (closed, open_b, ""),
             (open, closed, "property `*`"),
             (open, "{'required':['a']}", "the reader requires `a`"),

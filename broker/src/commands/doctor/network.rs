@@ -44,14 +44,15 @@ async fn check_ports(config: &BrokerConfig, running: Option<&DataDirLockHolder>)
         let (key, address) = (listener.addr_key, listener.address);
         let message = format!("{address} ({key})");
         let advice = format!(
-            "set {key} to another port, or stop the process that uses this one (find it with ss -ltnp)"
+            "set {key} to another port, or stop the process that uses this port (find the process with \
+             ss -ltnp)"
         );
         match bound {
             Ok(()) if running.is_some() && listener.is_optional => {
                 let protocol = listener.name;
                 let message = format!(
-                    "{message} is free although the broker is running: it started without the \
-                         {protocol} listener"
+                    "{message} is free although the broker is running: the broker started without the \
+                     {protocol} listener"
                 );
                 warning(message, "restart the broker if it should serve these clients")
             }
@@ -118,7 +119,7 @@ async fn check_advertised_names(config: &BrokerConfig) -> Vec<Finding> {
                 let message = format!(
                     "{name} resolves to a loopback address on this machine (through /etc/hosts or DNS)"
                 );
-                warning(message, "check that the other machines resolve it to an address that they can reach")
+                warning(message, "check that the other machines resolve this name to a reachable address")
             }
             Ok(resolved) => ok(format!("{name} resolves to {}", format_ips(&resolved))),
         }

@@ -81,7 +81,8 @@ fn check_directory(
     let path = root.display();
     if !is_writable(dir) {
         let message = format!("{} is not writable by this user", dir.display());
-        return problem(message, format!("make the broker's user its owner: chown -R altair: {path}"));
+        let advice = format!("make the broker's user the owner of the directory: chown -R altair: {path}");
+        return problem(message, advice);
     }
     if root.exists() && !root.is_dir() {
         return problem(format!("{path} is not a directory"), "set storage.data_dir to another path");
@@ -105,7 +106,8 @@ fn check_directory(
         Ok(None) if disk.list(&data_dir_layout::wal_dir(root)).is_ok_and(|files| !files.is_empty()) => {
             problem(
                 format!("{path} has a write-ahead log but no meta.properties, which identifies the broker"),
-                "restore that file, or empty the directory if other brokers hold replicas of all its data",
+                "restore meta.properties, or empty the directory if other brokers hold replicas of all of \
+                 this broker's data",
             )
         }
         Ok(None) => ok(format!("{path} has no data yet")),

@@ -87,8 +87,8 @@ fn check_notes(request: &pb::CheckRightRequest, response: &pb::CheckRightRespons
     let user = error_hints::shell_quote(&request.user).unwrap_or_default();
     if response.unknown_user {
         notes.push(format!(
-            "no user {:?} exists: unless the name comes from a client certificate or an OIDC token, \
-                 create it with altair-cli user create {user}",
+            "no user {:?} exists: unless the name comes from a client certificate or an OIDC token, create \
+             the user with altair-cli user create {user}",
             request.user
         ));
     }

@@ -263,7 +263,7 @@ fn timeout_error(waited: Duration, member: &GroupConsumer, group: &str) -> Comma
         (_, 0) => "the group has not assigned any partitions to this consumer".to_owned(),
         (_, count) => format!(
             "{} could not be read to the end; note that a partition is not assigned while an open \
-             transaction has a pending offset commit for it",
+             transaction has a pending offset commit for that partition",
             pluralize(count as u64, "partition")
         ),
     };

@@ -86,8 +86,8 @@ pub(crate) enum MirrorCommand {
         #[arg(short, long)]
         yes: bool,
     },
-    /// Make read-only topics writable: topics that a switchover sealed if its target cluster is lost, or
-    /// copies that are no longer mirrored (detached)
+    /// Make read-only topics writable. Use this for copies that are no longer mirrored (detached), or for
+    /// topics sealed by a switchover to a cluster that has since been lost
     Unseal {
         /// A read-only (sealed or detached) topic; can be repeated
         #[arg(long = "topic", value_name = "TOPIC", required = true)]

@@ -23,7 +23,8 @@ use crate::value_parse_and_format::{format_duration_ms, pluralize};
 
 /// Interval between status requests during a switchover. Writes are blocked until the command returns.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-const AFTER_PROMOTION: &str = "the topics are writable; point the clients at this cluster and restart them";
+const AFTER_PROMOTION: &str = "the topics are writable; point the clients at this cluster and restart the \
+    clients";
 
 pub(crate) async fn run(context: &CommandContext, command: MirrorCommand) -> Result<(), CommandFailure> {
     let is_unseal = matches!(command, MirrorCommand::Unseal { .. });
@@ -189,9 +190,10 @@ async fn failover(
     let mirror = admin
         .failover_mirror(context.log_request("Mirrors/FailoverMirror", pb::MirrorRequest { name }))
         .await?;
-    Ok(status(&mirror)
-        .note(AFTER_PROMOTION)
-        .note("make sure that no client connects to the source cluster: it may still accept writes"))
+    Ok(status(&mirror).note(AFTER_PROMOTION).note(
+        "the source cluster may still accept writes: make sure that no client connects to the source \
+         cluster",
+    ))
 }
 
 async fn unseal(

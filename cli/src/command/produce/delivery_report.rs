@@ -257,7 +257,7 @@ impl ProduceReport {
         if number > 1 {
             progress.push_str(&format!("; resume with --start-at {number}"));
             if first.earlier_on_line > 0 {
-                progress.push_str(", which duplicates those records");
+                progress.push_str(", which duplicates the records already written from that position");
             }
         }
         let Some(error) = &self.cause else {
@@ -413,7 +413,7 @@ mod tests {
         let Err(CommandFailure::Api(error)) = report.outcome() else { panic!("expected an API error") };
         for expected in [
             "before line 2 was written (as well as 2 records from that position), and nothing after",
-            "duplicates those records",
+            "duplicates the records already written",
         ] {
             assert!(error.reason.contains(expected), "{error}");
         }

@@ -25,8 +25,8 @@ kind! {
     deliver_at_ms: "number", "delivery time in milliseconds since the Unix epoch" = scheduled.deliver_at_ms;
     record: "object", "key, value, headers, timestamp_ms; accepted by produce --format json"
         = contents_json(&record_contents(scheduled));
-    error: "string", "reason why the topic rejects the record, which stays scheduled until it is accepted or cancelled; \
-         otherwise null"
+    error: "string", "reason why the topic rejects the record, otherwise null; a rejected record stays \
+        scheduled until it is accepted or cancelled"
         = Some(&scheduled.error).filter(|error| !error.is_empty());
     cancelled: "boolean", "cancel: true if the record was cancelled";
 }

@@ -149,7 +149,7 @@ fn show_secrets(context: &CommandContext, subscription: &pb::QueueDescription) -
     context.out.show(
         CommandOutput::single(&SUBSCRIPTIONS, changed_row(subscription))
             .detail(detail)
-            .note("store the secret where the endpoint can read it: it is not shown again")
+            .note("the secret is not shown again: store the secret where the endpoint can read it")
             .note(format!("to verify a request: {SIGNATURE_HELP}"))
             .note(format!("next: altair-cli sub test {name}")),
     )

@@ -54,8 +54,8 @@ fn validate_permission(rule: &AclRule) -> Result<(), ApiError> {
         ),
         AclOperation::IdempotentWrite => (
             rule.kind == ResourceKind::Cluster,
-            "the idempotent-write permission can only be allowed on the cluster resource, and cannot be \
-             denied because the write permission includes it",
+            "the idempotent-write permission can only be allowed on the cluster resource; the write \
+             permission includes idempotent-write, so idempotent-write cannot be denied",
             "omit this ACL, or use the write permission",
         ),
         _ => return Ok(()),

@@ -488,8 +488,8 @@ fn foreign_cluster_warning(foreign_peers: &BTreeSet<BrokerId>) -> String {
     let ids: Vec<String> = foreign_peers.iter().map(BrokerId::to_string).collect();
     let ids = ids.join(", ");
     format!(
-        "this broker's data directory belongs to a different cluster than the brokers that connect to it \
-         (broker IDs {ids})"
+        "this broker's data directory belongs to a different cluster than the brokers that connect to this \
+         broker (broker IDs {ids})"
     )
 }
 

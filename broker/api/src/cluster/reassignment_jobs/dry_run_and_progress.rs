@@ -211,8 +211,8 @@ fn job_warnings(before: &MetadataImage, after: &MetadataImage, spec: &JobSpec) -
     let gone = before.topics.values().filter(|topic| !after.topics.contains_key(&topic.id));
     for topic in gone {
         warnings.push(format!(
-            "the deleted topic {:?} can no longer be undeleted after this job: its only replica is on this \
-             broker",
+            "the only replica of the deleted topic {:?} is on this broker, so the topic can no longer be \
+             undeleted after this job",
             topic.name
         ));
     }

@@ -144,13 +144,13 @@ fn lease_error(lease: &LeaseToken, error: LeaseError) -> ApiError {
         LeaseError::Expired => {
             ApiError::new(ErrorCode::LeaseLost, format!("lease {lease} is no longer valid")).reason(
                 "the lease expired, was invalidated by an offset reset or a leader change, or includes \
-                 offsets that were not delivered with it; unacknowledged records are redelivered",
+                 offsets that were not delivered under this lease; unacknowledged records are redelivered",
             )
         }
         LeaseError::Revoked => {
             ApiError::new(ErrorCode::LeaseLost, format!("lease {lease} is no longer valid")).reason(
                 "an earlier record with the same key is not acknowledged, so this record will be \
-                     redelivered after it",
+                 redelivered after the earlier record",
             )
         }
         LeaseError::Unknown => {

@@ -115,8 +115,8 @@ impl RecordsLayer {
             if image.topic(target_name).is_some() {
                 let message = format!("another topic named {target_name:?} already exists");
                 return Err(ApiError::new(ErrorCode::TopicExists, message).hint(
-                    "choose a different name, or delete the existing topic first (it can be undeleted \
-                         too)",
+                    "choose a different name, or delete the existing topic first (the existing topic can \
+                     also be undeleted later)",
                 ));
             }
             if dry_run {

@@ -188,7 +188,7 @@ impl BootstrapPeers {
         are_too_many.then(|| {
             format!(
                 "the original data directories of brokers {} (lost while bootstrapping cluster {}); if that \
-                 cluster was never formed, clear the data directories of its other initial voters too",
+                 cluster was never formed, clear the data directories of the other initial voters too",
                 lost.join(", "),
                 record.cluster_id
             )

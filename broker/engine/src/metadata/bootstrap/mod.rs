@@ -333,8 +333,8 @@ impl BootstrapOrJoinProgress {
         }
         if let Some(own_cluster) = own_cluster {
             self.set_wait_reason(format!(
-                "a broker of cluster {own_cluster}, which this data directory belongs to; if that \
-                     cluster was never formed, clear the data directories of its brokers"
+                "a broker of cluster {own_cluster} (the cluster of this data directory); if that cluster \
+                 was never formed, clear the data directories of all brokers of that cluster"
             ));
             return Ok(());
         }
@@ -510,8 +510,8 @@ impl BootstrapOrJoinProgress {
 
 fn wrong_cluster_message(own: Uuid, other: Uuid) -> String {
     format!(
-        "wrong cluster: this data directory belongs to cluster {own}, but the discovered brokers \
-             belong to cluster {other}; configure the seeds of its own cluster, or use an empty data \
-             directory to join the other cluster"
+        "wrong cluster: this data directory belongs to cluster {own}, but the discovered brokers belong to \
+         cluster {other}; set cluster.seeds to brokers of cluster {own}, or use an empty data directory to \
+         join cluster {other}"
     )
 }

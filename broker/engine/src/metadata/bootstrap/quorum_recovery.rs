@@ -111,7 +111,7 @@ pub(crate) async fn recover(
             "timed out waiting for the surviving broker to respond",
         )
         .reason(reason)
-        .hint("wait a moment, then check whether it has become the metadata leader")),
+        .hint("wait a moment, then check whether the surviving broker has become the metadata leader")),
         Err(error) => Err(rejected(error.to_string())),
     }
 }

@@ -203,7 +203,7 @@ async fn handle_old_copy(core: &SharedMetadataContext, image: &MetadataImage, mi
         // machine was rolled back while it was running.
         return core.env.fatal.stop(format!(
             "broker {} was also started on a copy of this data directory (startup number {}): stop one of \
-             the two instances and delete its data directory",
+             the two instances, and delete the data directory of the stopped instance",
             core.broker_id(),
             missing.number
         ));

@@ -62,9 +62,9 @@ impl From<MirrorError> for ApiError {
                 "delete the topic, or unseal it to make it writable",
             ),
             TopicRole::Sealed | TopicRole::Writable => (
-                "a mirror switchover sealed the topic (made it read-only) to move it to another cluster",
-                "write to the other cluster; unseal the topic (make it writable) only if that cluster will \
-                 never accept writes to it",
+                "a mirror switchover to another cluster sealed the topic (made the topic read-only)",
+                "write to the other cluster; unseal the topic (make it writable) only if the other cluster \
+                 will never accept writes to the topic",
             ),
         };
         Self::new(ErrorCode::TopicReadOnly, message).reason(reason).hint(hint)

@@ -43,9 +43,9 @@ pub(crate) async fn replace_if_corrupt(
         shared.record_failure(replica.group(), &reason);
         request_replacement(shared, partition, replica.id()).await;
     } else {
-        let detail = "too few other replicas are in sync to replace this corrupt replica; it keeps running, \
-            but reads of the corrupt data fail, and followers that need the corrupt segment cannot catch \
-            up; start a broker that has an intact replica";
+        let detail = "too few other replicas are in sync to replace this corrupt replica, so the replica \
+            keeps running. Reads of the corrupt data fail, and followers that need the corrupt segment \
+            cannot catch up. Start a broker that has an intact replica";
         shared.record_failure(replica.group(), &format!("{reason}; {detail}"));
     }
 }

@@ -242,7 +242,7 @@ async fn recover_mark(
             let stale = shared.env.io.run(move || has_state_files(disk.as_ref(), &dir)).await;
             match stale.map_err(|error| ReplicaOpenError::Failed(error.to_string()))? {
                 true => Err(ReplicaOpenError::Corrupt(
-                    "the replica's files exist, but the WAL has no record of it".to_owned(),
+                    "the replica's files exist, but the WAL has no record of the replica".to_owned(),
                 )),
                 false => verify_new_replica(shared, local).await.map(|()| None),
             }

@@ -114,7 +114,7 @@ impl BatchOutcome {
             ),
             Self::LogEndMismatch { end } => Some(ApiError::new(
                 ErrorCode::Conflict,
-                format!("another write reached the partition first, and its log now ends at offset {end}"),
+                format!("another write reached the partition first; the partition now ends at offset {end}"),
             )),
             Self::ReadOnly { mode } => {
                 let error =

@@ -59,8 +59,8 @@ pub struct PeerAddressAndDirectoryId {
 /// A broker does not support the cluster's feature level.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "the cluster is at feature level {required}, but broker {broker} supports only up to level \
-         {supported}: upgrade it to a newer version"
+    "the cluster is at feature level {required}, but broker {broker} supports only up to level {supported}: \
+     upgrade broker {broker} to a newer version"
 )]
 pub(crate) struct UnsupportedFeatureLevel {
     pub(crate) broker: BrokerId,
