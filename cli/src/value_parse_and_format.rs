@@ -50,8 +50,8 @@ pub(crate) fn parse_topic_setting(text: &str) -> Result<(String, String), String
         text.split_once('=').ok_or_else(|| format!("invalid setting {text:?}; expected key=value"))?;
     let key = normalize_setting_key(key);
     let value = value.trim();
-    let unlimited = ["none", "-1", "unlimited"].contains(&value);
-    let value = if unlimited {
+    let is_limit = key.ends_with("_ms") || key.ends_with("_bytes");
+    let value = if is_limit && ["none", "-1", "unlimited"].contains(&value) {
         "none".to_owned()
     } else if value.parse::<i64>().is_ok_and(i64::is_negative) && key.starts_with("local_retention_") {
         // Kafka's -2 means "use the topic's retention".
@@ -178,6 +178,8 @@ mod tests {
             ("min.insync.replicas=2", "min_insync_replicas", "2"),
             ("local.retention.ms=-2", "local_retention_ms", "-2"),
             ("description=a=b", "description", "a=b"),
+            ("description=unlimited", "description", "unlimited"),
+            ("auto_partitions_max=-1", "auto_partitions_max", "-1"),
         ] {
             assert_eq!(parse_topic_setting(text).unwrap(), (key.into(), value.into()), "{text}");
         }
