@@ -55,19 +55,19 @@ causes! {
     NoQuorum: "no-quorum", Stops, "The metadata quorum has lost its majority.";
     RecordsRemoved: "records-removed", Stops, "Retention removed records that the group had not consumed.";
     Paused: "paused", Stops, "The group is paused.";
-    MissingRight: "missing-right", Stops, "A client lacks a permission that it needs.";
-    CertificateExpired: "certificate-expired", Stops, "A certificate has expired, and connections fail.";
+    MissingRight: "missing-right", Stops, "A client lacks a permission that it needs, or has not authenticated.";
+    CertificateExpired: "certificate-expired", Stops, "A certificate has expired, or expires within 7 days.";
     RecordsTooLarge: "records-too-large", Stops, "Records are rejected because they exceed the topic's size limit.";
     SchemaViolation: "schema-violation", Stops, "Records are rejected because they violate the topic's schema.";
     DelayedRecordRejected: "delayed-record-rejected", Stops, "A delayed record is overdue because its destination topic rejects the write.";
-    DeadEndpoint: "dead-endpoint", Stops, "Requests to a webhook endpoint are failing.";
-    NobodyReads: "nobody-reads", Stops, "No consumer is assigned to the partition.";
+    DeadEndpoint: "dead-endpoint", Stops, "Deliveries to a webhook endpoint or to a route's target topic are failing.";
+    NobodyReads: "nobody-reads", Stops, "No consumer is assigned to the partition, or the queue has no workers.";
     OpenTransaction: "open-transaction", Stops, "Consumers cannot read past the first record of an open transaction.";
-    PoisonRecord: "poison-record", Stops, "Consumers fail repeatedly on the same record.";
+    PoisonRecord: "poison-record", Stops, "Consumers fail repeatedly on the same record, or the queue has dead letters.";
     KeyIndexBehind: "key-index-behind", Stops, "A leader's key index is too far behind the log, so key lookups and conditional writes can fail.";
     MirrorStopped: "mirror-stopped", Stops, "A mirror has stopped copying a topic, because the copy may differ from the topic in the source \
          cluster.";
-    MirrorUnreachable: "mirror-unreachable", Stops, "A mirror cannot read a topic from its source cluster.";
+    MirrorUnreachable: "mirror-unreachable", Stops, "A mirror cannot read a topic from its source cluster, or cannot write the copy.";
     MirrorLostRecords: "mirror-lost-records", Stops, "Retention in the source cluster deleted records before the mirror copied them.";
     TopicSealed: "topic-sealed", Stops, "The topic is read-only because it is being moved, or was moved, to another cluster.";
     NeverCommits: "never-commits", Slows, "A consumer reads records but does not commit offsets.";
