@@ -29,7 +29,7 @@ const CLOCK_SKEW_MARGIN: Duration = Duration::from_secs(3_600);
 #[derive(Debug, Subcommand)]
 pub(super) enum CertsCommand {
     /// Create a broker certificate, and the certificate authority (CA) that signs it if the directory has
-    /// none yet
+    /// no ca.key
     #[command(
         after_help = "Example: altair certs create --out certs --host altair-1,altair-2,altair-3\nSet tls.cert, tls.key \
          and tls.ca on each broker to the generated files. Store ca.key securely elsewhere: anyone who has \
