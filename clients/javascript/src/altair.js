@@ -46,6 +46,8 @@ const ATTEMPT_TIMEOUT_MS = 10_000;
 const MAX_LONG_POLL_MS = 20_000;
 const INITIAL_BACKOFF_MS = 100;
 const MAX_BACKOFF_MS = 2000;
+/** A retry starts only if at least this much of the timeout remains. */
+const MIN_RETRY_ATTEMPT_MS = 25;
 
 /** A client for an Altair cluster. Any broker can serve any request. Pass several addresses to enable failover. */
 export class Altair {
@@ -223,19 +225,31 @@ export class Altair {
         ? 0
         : (retryAfterMs ??
           Math.min(INITIAL_BACKOFF_MS * 2 ** (attempt - 1), MAX_BACKOFF_MS) * (0.5 + Math.random() / 2));
-      const isLastAttempt = Date.now() + backoffMs >= deadline;
-      if (error === undefined) {
-        // When a partially written batch is retried, the broker writes only the messages that are still missing.
-        const isPartial = isIdempotent && body?.results?.some((/** @type {any} */ result) => result.error?.retriable);
-        if (!isPartial || isLastAttempt) return body;
-      } else if (!error.retriable || !(isIdempotent || error.definite) || isLastAttempt) {
+      // When a partially written batch is retried, the broker writes only the messages that are still missing.
+      const canRetry = error
+        ? error.retriable && (isIdempotent || error.definite)
+        : isIdempotent && body?.results?.some((/** @type {any} */ result) => result.error?.retriable);
+      if (!canRetry || !(await backOff(backoffMs, deadline))) {
+        if (error === undefined) return body;
         throw hasUnknownAttempt ? errorAfterUnknownAttempt(error, headers) : error;
-      } else if (isKeyWrite && !error.definite && !isConnectionRefused(error)) {
-        hasUnknownAttempt = true;
       }
-      await new Promise((resolve) => setTimeout(resolve, backoffMs));
+      if (error && isKeyWrite && !error.definite && !isConnectionRefused(error)) hasUnknownAttempt = true;
     }
   }
+}
+
+/**
+ * Waits before a retry. Returns false if too little time remains for another attempt, whose timeout would then
+ * hide the error of the previous one.
+ * @param {number} backoffMs
+ * @param {number} deadline
+ */
+async function backOff(backoffMs, deadline) {
+  const latestStart = deadline - MIN_RETRY_ATTEMPT_MS;
+  if (Date.now() + backoffMs >= latestStart) return false;
+  await new Promise((resolve) => setTimeout(resolve, backoffMs));
+  // The timer fires late if the event loop is busy.
+  return Date.now() < latestStart;
 }
 
 /** True if the request was never sent. Only Node reports this cause. */

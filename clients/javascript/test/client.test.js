@@ -156,6 +156,24 @@ test("every request has credentials, and errors never contain the password", {
     assert.throws(() => new Altair(address, invalid), TypeError);
 });
 
+test("a retry that is due after the deadline does not hide the previous error", { timeout: 60_000 }, async () => {
+  const client = new Altair(address, { timeout: 1000 });
+  const realFetch = globalThis.fetch;
+  let attempts = 0;
+  globalThis.fetch = (request) => {
+    attempts += 1;
+    // Block the event loop during the backoff, until the deadline has passed.
+    return realFetch(request).finally(() =>
+      setTimeout(() => Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 1000)),
+    );
+  };
+  broker.stop();
+  const error = await client.produce({ topic: "orders", value: "x" }).catch((error) => error);
+  globalThis.fetch = realFetch;
+  assert.match(error.reason, /ECONNREFUSED|hang up|closed/);
+  assert.equal(attempts, 1);
+});
+
 test("messages with the same key are written in call order", { timeout: 60_000 }, async () => {
   const write = (/** @type {number} */ value) => altair.produce({ topic: "orders", key: "7", value });
   broker.faults = ["slow", "no-leader"];
