@@ -94,7 +94,7 @@ async fn broker_waiting_for_bootstrap_is_live_but_not_ready() {
         loop {
             let request = pb::ListBrokersRequest {};
             let rejection = ApiError::from_status(&admin.list_brokers(request).await.expect_err("not ready"));
-            if rejection.reason.contains("1 of 3 brokers are available") {
+            if rejection.reason.contains("1 of 3 required brokers are available") {
                 return;
             }
             tokio::time::sleep(Duration::from_millis(20)).await;
