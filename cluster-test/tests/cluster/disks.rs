@@ -3,7 +3,7 @@
 use std::process::Command;
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 use bytes::Bytes;
 use client::{ProducerConfig, ProducerRecord};
 use cluster_test::harness::{TestCluster, eventually};
@@ -53,10 +53,13 @@ async fn full_disk_rejects_writes_serves_reads_and_recovers() -> Result<()> {
 
     // Fill the disk from outside the broker until the free space is below the broker's reserve (5% here).
     let ballast = data.join("ballast");
-    let free = disk::OsDisk::new().space(&data)?.free;
-    let size = free.saturating_sub(REMAINING_FREE_BYTES).to_string();
-    let filled = Command::new("fallocate").args(["-l", &size]).arg(&ballast).status().context("fallocate")?;
-    ensure!(filled.success());
+    // An attempt fails if the broker allocates a spare WAL file after the free space was read.
+    eventually("the disk to be filled", Duration::from_secs(30), || async {
+        let free = disk::OsDisk::new().space(&data).ok()?.free;
+        let size = free.saturating_sub(REMAINING_FREE_BYTES).to_string();
+        Command::new("fallocate").args(["-l", &size]).arg(&ballast).status().ok()?.success().then_some(())
+    })
+    .await?;
     let error = eventually("a write to be rejected", Duration::from_secs(30), || async {
         let delivery = producer.send(record()).await.ok()?;
         delivery.await.err()
