@@ -1,24 +1,16 @@
 //! Tests `altair cli` against a broker: what happens to records and group memberships when a command fails or
 //! is interrupted.
 
-#![expect(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    unreachable_pub,
-    reason = "test helpers panic on unexpected results"
-)]
-
-mod support;
-
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::process::{Child, Command, Output, Stdio};
 use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
-use support::{TEST_TIMEOUT, TestBroker, start};
 use tokio::time::Instant;
 use wire::pb;
 use wire::pb::groups_client::GroupsClient;
+
+use crate::support::{self, TEST_TIMEOUT, TestBroker, start};
 
 /// Shorter than the session timeout, so getting partitions within this time proves that their previous owner
 /// left the group.

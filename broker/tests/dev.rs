@@ -1,8 +1,6 @@
 //! Tests `altair dev` and its subcommands, and checks every `altair …` command that the product or its
 //! documentation suggests.
 
-#![expect(clippy::expect_used, reason = "test helpers panic on unexpected results")]
-
 #[path = "../../cli/src/tests/command_scanner.rs"]
 mod command_scanner;
 

@@ -1,20 +1,12 @@
 //! Tests a single broker whose disk fills up or fails.
 
-#![expect(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    unreachable_pub,
-    reason = "test helpers panic on unexpected results"
-)]
-
-mod support;
-
 use std::sync::Arc;
 use std::time::Duration;
 
 use disk::faulty::FaultyDisk;
-use support::{TEST_TIMEOUT, TestBroker, config, record, start_on};
 use wire::pb;
+
+use crate::support::{TEST_TIMEOUT, TestBroker, config, record, start_on};
 
 async fn produce(broker: &TestBroker, value: &str) -> pb::ProduceResult {
     let item = pb::PartitionProduce {

@@ -1,23 +1,15 @@
 //! Tests pluggable protocol frontends: a broker with an additional line-based text frontend, and the
 //! connection limit that all frontends share.
 
-#![expect(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    unreachable_pub,
-    reason = "test helpers panic on unexpected results"
-)]
-
-mod support;
-
 use std::net::SocketAddr;
 
 use api::RequestContext;
 use broker::frontends::frontends;
-use support::{TEST_TIMEOUT, parse_response, start_with, start_with_frontends};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::TcpStream;
 use tokio::time::Instant;
+
+use crate::support::{self, TEST_TIMEOUT, parse_response, start_with, start_with_frontends};
 
 /// A client for the line-based text protocol.
 struct TextClient(BufReader<TcpStream>);

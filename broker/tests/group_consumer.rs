@@ -1,15 +1,6 @@
 //! Tests the SDK's group consumer against a single broker: partition assignment, delivery guarantees and
 //! invalid input.
 
-#![expect(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    unreachable_pub,
-    reason = "test helpers panic on unexpected results"
-)]
-
-mod support;
-
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -20,11 +11,12 @@ use client::{
     GroupConsumer, Guarantee, HandlerError, OffsetCommit, OffsetReset, Position, Problem, ProducerConfig,
     ProducerRecord, Rebalance, TopicPartition,
 };
-use support::{TEST_TIMEOUT, TestBroker, start};
 use tokio::time::Instant;
 use wire::error_code::ErrorCode;
 use wire::ids::PartitionIndex;
 use wire::pb;
+
+use crate::support::{TEST_TIMEOUT, TestBroker, start};
 
 /// Long enough to fetch an available record, and short enough to wait out when no record is expected.
 const POLL_TIMEOUT: Duration = Duration::from_millis(300);

@@ -1,21 +1,10 @@
 //! Tests consumer groups through the gRPC frontend of a single broker: members, assignments, commits, offset
 //! resets, lag and invalid input.
 
-#![expect(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    unreachable_pub,
-    reason = "test helpers panic on unexpected results"
-)]
-
-mod support;
-
 use std::sync::Arc;
 use std::time::Duration;
 
 use api::{FetchOffsetsRequest, RequestContext};
-use support::transaction::open_transaction;
-use support::{TEST_TIMEOUT, TestBroker, config, record, start, start_on, start_with};
 use tokio::time::Instant;
 use tonic::transport::Channel;
 use tonic::{Response, Status};
@@ -23,6 +12,9 @@ use wire::api_error::ApiError;
 use wire::ids::{Offset, PartitionIndex, TopicPartition};
 use wire::pb;
 use wire::pb::groups_client::GroupsClient;
+
+use crate::support::transaction::open_transaction;
+use crate::support::{TEST_TIMEOUT, TestBroker, config, record, start, start_on, start_with};
 
 /// A group member that follows the protocol as a well-behaved client would.
 struct TestGroupMember {

@@ -1,20 +1,10 @@
 //! Tests the gRPC frontend of a single broker, using the generated client and real sockets.
 
-#![expect(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    unreachable_pub,
-    reason = "test helpers panic on unexpected results"
-)]
-
-mod support;
-
 use std::sync::Arc;
 use std::time::Duration;
 
 use api::{Acks, CreateTopicRequest, ProduceItem, ProducePayload, ProduceRequest, RequestContext};
 use futures::FutureExt as _;
-use support::{TEST_TIMEOUT, TestBroker, config, record, start, start_on, start_with};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio_stream::StreamExt as _;
 use wire::api_error::ApiError;
@@ -22,6 +12,8 @@ use wire::error_code::ErrorCode;
 use wire::ids::ProducerId;
 use wire::pb;
 use wire::record::{Compression, RecordBatchBuilder};
+
+use crate::support::{TEST_TIMEOUT, TestBroker, config, record, start, start_on, start_with};
 
 fn batch(values: &[&str]) -> bytes::Bytes {
     let mut builder = RecordBatchBuilder::new(Compression::None);

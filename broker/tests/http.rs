@@ -1,23 +1,15 @@
 //! Tests the HTTP frontend of a single broker: health checks, metrics, error responses and malformed
 //! requests.
 
-#![expect(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    unreachable_pub,
-    reason = "test helpers panic on unexpected results"
-)]
-
-mod support;
-
 use std::time::Duration;
 
-use support::{TEST_TIMEOUT, parse_response, start};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::pb;
+
+use crate::support::{self, TEST_TIMEOUT, parse_response, start};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn ready_broker_reports_every_component_healthy() {

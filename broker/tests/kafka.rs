@@ -1,31 +1,22 @@
 //! Tests the Kafka frontend with hand-encoded requests: input that no client library would send, and
 //! behaviour that all of them rely on.
 
-#![expect(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    unreachable_pub,
-    reason = "test helpers panic on unexpected results"
-)]
-
-#[path = "kafka/follower_fetch.rs"]
 mod follower_fetch;
-#[path = "kafka/share_consumer.rs"]
 mod share_consumer;
-#[path = "kafka/share_groups.rs"]
 mod share_groups;
-mod support;
 
 use api::{DeleteTopicRequest, FetchRequest, Isolation, PartitionFetchRequest, RequestContext};
 use bytes::Buf as _;
-use support::kafka::{
-    ALTER_PARTITION_REASSIGNMENTS, API_VERSIONS, FETCH, INIT_PRODUCER_ID, METADATA, OFFSET_FOR_LEADER_EPOCH,
-    PRODUCE, RawKafkaClient, batch, encode_string, epoch_end_body, produce_body, request,
-};
-use support::start_with;
 use tokio::time::Instant;
 use wire::ids::{Offset, PartitionIndex, ProducerId, TopicPartition};
 use wire::record::{Compression, seal, set_producer};
+
+use crate::support;
+use crate::support::kafka::{
+    ALTER_PARTITION_REASSIGNMENTS, API_VERSIONS, FETCH, INIT_PRODUCER_ID, METADATA, OFFSET_FOR_LEADER_EPOCH,
+    PRODUCE, RawKafkaClient, batch, encode_string, epoch_end_body, produce_body, request,
+};
+use crate::support::start_with;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn unsupported_api_versions_request_returns_supported_range() {

@@ -1,26 +1,18 @@
 //! Tests logs in which compaction and transactions leave offset gaps: the related topic settings, seeking,
 //! and record deletion.
 
-#![expect(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    unreachable_pub,
-    reason = "test helpers panic on unexpected results"
-)]
-
-mod support;
-
 use std::process::{Command, Output};
 use std::time::Duration;
 
 use api::{Api, InitTransactionalProducerRequest, RequestContext, TransactionOutcome};
 use bytes::{Buf as _, BufMut as _};
-use support::kafka::{RawKafkaClient, encode_string};
-use support::rest::{get, http};
-use support::{TEST_TIMEOUT, TestBroker, start};
 use tokio::time::Instant;
 use wire::ids::{PartitionIndex, TopicPartition};
 use wire::record::{Compression, RecordBatchBuilder, set_transaction};
+
+use crate::support::kafka::{RawKafkaClient, encode_string};
+use crate::support::rest::{get, http};
+use crate::support::{self, TEST_TIMEOUT, TestBroker, start};
 
 const LIST_OFFSETS: i16 = 2;
 const DELETE_RECORDS: i16 = 21;

@@ -1,16 +1,7 @@
 //! Tests the REST API, server-sent events (SSE) and WebSockets, on a single broker and through brokers that
 //! do not lead the requested partitions.
 
-#![expect(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    unreachable_pub,
-    reason = "test helpers panic on unexpected results"
-)]
-
-#[path = "rest/partition_growth.rs"]
 mod partition_growth;
-mod support;
 
 use std::net::SocketAddr;
 
@@ -18,8 +9,6 @@ use api::RequestContext;
 use futures::future::join_all;
 use futures::{SinkExt as _, StreamExt as _};
 use serde_json::{Value, json};
-use support::rest::{call, cluster, get, http, send, start_endpoint};
-use support::{TEST_TIMEOUT, TestBroker, start};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::TcpStream;
 use tokio::time::Instant;
@@ -29,6 +18,9 @@ use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
 use tokio_tungstenite::tungstenite::protocol::{CloseFrame, WebSocketConfig};
 use wire::ids::{Offset, PartitionIndex, TopicPartition};
 use wire::pb;
+
+use crate::support::rest::{call, cluster, get, http, send, start_endpoint};
+use crate::support::{self, TEST_TIMEOUT, TestBroker, start};
 
 const JSON_HEADER: &str = "content-type: application/json\r\n";
 

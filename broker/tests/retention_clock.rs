@@ -1,24 +1,16 @@
 //! Tests that neither record timestamps nor a single wrong clock make retention delete data early.
 
-#![expect(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    unreachable_pub,
-    reason = "test helpers panic on unexpected results"
-)]
-
-mod support;
-
 use std::sync::Arc;
 use std::time::Duration;
 
 use disk::faulty::FaultyDisk;
 use engine::runtime::Clock;
-use support::{TEST_TIMEOUT, TestBroker, config, record, start_on, start_with_clock};
 use wire::pb;
 use wire::pb::groups_client::GroupsClient;
 use wire::pb::partition_offset_query::At;
 use wire::pb::reset_offsets_request::To;
+
+use crate::support::{TEST_TIMEOUT, TestBroker, config, record, start_on, start_with_clock};
 
 const DAY_MS: i64 = 24 * 3600 * 1000;
 

@@ -1,15 +1,6 @@
 //! Tests the SDK's typed admin API and its client metrics against a single broker.
 
-#![expect(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    unreachable_pub,
-    reason = "test helpers panic on unexpected results"
-)]
-
-#[path = "sdk/keys.rs"]
 mod keys;
-mod support;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -20,10 +11,11 @@ use client::{
     Client, ClientConfig, ClientError, ConsumerConfig, ErrorCode, GroupConfig, NewTopic, PartitionIndex,
     Position, ProducerConfig, ProducerRecord, TopicChange, TopicPartition,
 };
-use support::{TEST_TIMEOUT, TestBroker, start};
 use tokio::time::Instant;
 use wire::pb;
 use wire::record::{BatchHeader, split_batches};
+
+use crate::support::{TEST_TIMEOUT, TestBroker, start};
 
 async fn client(broker: &TestBroker) -> Client {
     Client::connect(ClientConfig::new([broker.node.addresses().grpc.to_string()])).await.unwrap()

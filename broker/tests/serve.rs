@@ -1,7 +1,5 @@
 //! Tests the `altair` binary as an operator runs it: exit codes, signals and error output.
 
-#![expect(clippy::expect_used, reason = "test helpers panic on unexpected results")]
-
 use std::io::{BufRead as _, BufReader, Read as _};
 use std::path::Path;
 use std::process::{Child, Command, Output, Stdio};

@@ -1,15 +1,6 @@
 //! Tests producer transactions through the broker's internal API: visibility to consumers, and recovery after
 //! a restart.
 
-#![expect(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    unreachable_pub,
-    reason = "test helpers panic on unexpected results"
-)]
-
-mod support;
-
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,12 +11,13 @@ use api::{
     RequestedSettlement, SettleRequest, Settlement, TransactionOutcome, TransactionState, UnencodedRecord,
 };
 use disk::faulty::FaultyDisk;
-use support::{TEST_TIMEOUT, TestBroker, config, start, start_on};
 use tokio::time::Instant;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::{Offset, PartitionIndex, TopicPartition};
 use wire::record::{Compression, RecordBatchBuilder, decode_records, set_transaction};
+
+use crate::support::{TEST_TIMEOUT, TestBroker, config, start, start_on};
 
 fn context() -> RequestContext {
     RequestContext::anonymous("test", Instant::now() + TEST_TIMEOUT)

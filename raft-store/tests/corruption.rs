@@ -1,14 +1,5 @@
 //! Tests that corruption of durable data is distinguished from a torn tail and is attributed to the groups
 //! that lost frames.
-#![allow(
-    clippy::unwrap_used,
-    clippy::cast_possible_truncation,
-    reason = "tests should panic on unexpected errors"
-)]
-
-mod common;
-#[path = "common/sim.rs"]
-mod sim;
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -17,7 +8,9 @@ use disk::faulty::FaultyDisk;
 use disk::{Disk, OpenOptions};
 use raft_store::inspect::{self, FrameContent};
 use raft_store::{WalError, WriterStepWaitMode, data_dir_layout};
-use sim::{ExpectedGroupLogState, ROOT, WalHarness};
+
+use crate::common;
+use crate::sim::{ExpectedGroupLogState, ROOT, WalHarness};
 
 const GROUP_COUNT: u64 = 4;
 const BLOCK_SIZE: u64 = 4096;

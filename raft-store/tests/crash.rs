@@ -1,26 +1,18 @@
 //! Crash recovery tests that simulate a power failure at every disk operation. They check that no
 //! acknowledged data is lost, no phantom entries appear, votes never regress, and torn writes are not
 //! mistaken for corruption.
-#![allow(
-    clippy::unwrap_used,
-    clippy::cast_possible_truncation,
-    reason = "tests should panic on unexpected errors"
-)]
-
-mod common;
-#[path = "common/sim.rs"]
-mod sim;
 
 use std::path::Path;
 use std::sync::Arc;
 
-use common::{TestLog, TestTypeConfig, entry, group_spec, leader_entry, open, small_config};
 use disk::faulty::FaultyDisk;
 use futures::FutureExt as _;
 use openraft::storage::{IOFlushed, RaftLogReader as _, RaftLogStorage as _};
 use openraft::type_config::TypeConfigExt as _;
 use raft_store::{Payload, WalConfig, WriterStepWaitMode};
-use sim::WalHarness;
+
+use crate::common::{TestLog, TestTypeConfig, entry, group_spec, leader_entry, open, small_config};
+use crate::sim::WalHarness;
 
 /// Number of random operations in one workload.
 const OPS_PER_WORKLOAD: usize = 90;

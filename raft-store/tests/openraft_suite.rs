@@ -1,22 +1,16 @@
 //! Runs openraft's conformance suite for log stores on the real disk and on the simulated disk, with several
 //! groups sharing one WAL.
-#![allow(
-    clippy::unwrap_used,
-    clippy::cast_possible_truncation,
-    reason = "tests should panic on unexpected errors"
-)]
-
-mod common;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use common::{TestLog, TestStateMachine, TestTypeConfig, group_spec, open_with_thread, small_config};
 use disk::OsDisk;
 use disk::faulty::FaultyDisk;
 use openraft::StorageError;
 use openraft::testing::log::{StoreBuilder, Suite};
 use raft_store::{DirectIoMode, Wal, WalConfig};
+
+use crate::common::{TestLog, TestStateMachine, TestTypeConfig, group_spec, open_with_thread, small_config};
 
 /// Creates a new group on the shared WAL for each test of the suite.
 struct GroupStoreBuilder {

@@ -1,15 +1,11 @@
 //! Tests that running out of disk space or file descriptors stalls the WAL, but neither fails it nor loses
 //! data.
-#![allow(clippy::unwrap_used, reason = "tests should panic on unexpected errors")]
-
-mod common;
 
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use common::{TestLog, append, entry, group_spec, open_with_thread, small_config};
 use disk::faulty::{FaultAction, FaultyDisk, OpKind};
 use disk::{Disk, FreeSpaceReserve};
 use futures::{FutureExt, StreamExt};
@@ -17,6 +13,8 @@ use openraft::RaftLogReader;
 use openraft::storage::RaftLogStorage;
 use raft_store::{LogPosition, WalConfig};
 use tokio::time::Instant;
+
+use crate::common::{TestLog, append, entry, group_spec, open_with_thread, small_config};
 
 const ROOT: &str = "/data/broker-1";
 const TEST_TIMEOUT: Duration = Duration::from_secs(30);

@@ -1,21 +1,9 @@
 //! Tests of WAL guarantees other than crash recovery.
-#![allow(
-    clippy::unwrap_used,
-    clippy::cast_possible_truncation,
-    reason = "tests should panic on unexpected errors"
-)]
-
-mod common;
-#[path = "common/sim.rs"]
-mod sim;
 
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
-use common::{
-    TestLog, TestTypeConfig, append, collect, entry, group_spec, open, open_with_thread, small_config,
-};
 use disk::faulty::FaultyDisk;
 use futures::FutureExt;
 use openraft::RaftLogReader;
@@ -25,7 +13,11 @@ use raft_store::{
     EntryData, GroupReplicaId, LocalDurabilityNotifier, LogPosition, Payload, ReplicaFlushPosition,
     ReplicaHostBroker, Vote, WalConfig, WriterStepOutcome, WriterStepWaitMode, drive_in_task, inspect,
 };
-use sim::{ROOT, WalHarness, sim_config};
+
+use crate::common::{
+    TestLog, TestTypeConfig, append, collect, entry, group_spec, open, open_with_thread, small_config,
+};
+use crate::sim::{ROOT, WalHarness, sim_config};
 
 fn root() -> &'static Path {
     Path::new(ROOT)

@@ -1,8 +1,6 @@
 //! Checks that the error table is complete and that `docs/errors.md` matches it.
 //!
-//! To regenerate the page, run `ALTAIR_BLESS=1 cargo test -p altair-wire --test errors_page`.
-
-#![expect(clippy::unwrap_used, reason = "a panic in a test helper fails the test")]
+//! To regenerate the page, run `ALTAIR_BLESS=1 cargo test -p altair-wire --test integration errors_page`.
 
 use std::collections::BTreeSet;
 use std::fmt::Write;
@@ -132,14 +130,14 @@ fn errors_page_is_up_to_date() {
     let stored = std::fs::read_to_string(&path).unwrap_or_default();
     assert!(
         stored == page,
-        "docs/errors.md is stale: run `ALTAIR_BLESS=1 cargo test -p altair-wire --test errors_page` and commit it"
+        "docs/errors.md is stale: run `ALTAIR_BLESS=1 cargo test -p altair-wire --test integration errors_page` and commit it"
     );
 }
 
 fn render_page() -> String {
     let mut out = String::from(
         "# Errors\n\n<!-- Generated from wire/src/error_code/table.rs: ALTAIR_BLESS=1 cargo test -p \
-             altair-wire --test errors_page -->\n\nEvery error has a code that is the same in gRPC, HTTP, \
+             altair-wire --test integration errors_page -->\n\nEvery error has a code that is the same in gRPC, HTTP, \
              logs and the CLI. Run `altair-cli error 2107` to explain\none error, or `altair-cli error -o \
              wide` to list all errors with their gRPC, HTTP and Kafka codes and their\n`altair-cli` exit \
              codes.\n\nThe HTTP status is shown in parentheses. *Retriable* means that the same request may \

@@ -1,8 +1,6 @@
 //! Checks that no untrusted input can cause a crash, a hang or excessive memory use (I14). Every decoder is
 //! tested with random bytes, corrupted batches, and invalid batches with a correct checksum.
 
-#![expect(clippy::unwrap_used, reason = "a panic in a test helper fails the test")]
-
 use altair_wire::ids::ProducerId;
 use altair_wire::record::{
     BATCH_HEADER_LEN, BatchHeader, Compression, RecordBatchBuilder, RecordError, admit_batch,

@@ -1,8 +1,6 @@
 //! Golden-file tests for format stability: data written by other encoders or by earlier versions must always
 //! decode the same way.
 
-#![expect(clippy::unwrap_used, reason = "a panic in a test helper fails the test")]
-
 use std::path::PathBuf;
 
 use altair_wire::ids::{LeaderEpoch, Offset, ProducerId};

@@ -1,15 +1,10 @@
 //! Tests segment installation on lagging or new replicas, retention, and reads that run concurrently with
 //! retention.
 
-#![expect(clippy::unwrap_used, reason = "a failed step should fail the test")]
-
-mod common;
-
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use common::{BatchSpec, LogTestHarness, ReferenceLogModel, append, read_all, small_config};
 use disk::Disk;
 use disk::faulty::{FaultAction, FaultyDisk, OpKind};
 use partition_log::{
@@ -18,6 +13,8 @@ use partition_log::{
 };
 use wire::ids::{LeaderEpoch, Offset, ProducerId};
 use wire::record::ProducerStamp;
+
+use crate::common::{BatchSpec, LogTestHarness, ReferenceLogModel, append, read_all, small_config};
 
 fn host(seed: u64) -> LogTestHarness {
     let config = LogConfig { index_interval_bytes: 4096, ..small_config(0) };

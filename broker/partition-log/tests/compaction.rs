@@ -1,7 +1,5 @@
 //! Tests log compaction against a model of the records that must remain.
 
-#![expect(clippy::unwrap_used, reason = "a failed step should fail the test")]
-
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;

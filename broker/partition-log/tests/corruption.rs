@@ -1,15 +1,12 @@
 //! Corruption tests: flips one bit anywhere in a segment. Reads must either report the corruption or return
 //! the correct bytes.
 
-#![expect(clippy::unwrap_used, reason = "a failed step should fail the test")]
-
-mod common;
-
-use common::{BatchSpec, LogTestHarness, ReferenceLogModel, append, read_all, small_config};
 use disk::faulty::FaultyDisk;
 use disk::{Disk, OpenOptions};
 use partition_log::{LogConfig, LogError, OpenSegmentCache, PartitionLog, ReadOutcome};
 use wire::ids::Offset;
+
+use crate::common::{BatchSpec, LogTestHarness, ReferenceLogModel, append, read_all, small_config};
 
 fn populated_log() -> (LogTestHarness, PartitionLog, ReferenceLogModel) {
     // Without a tail cache, every read goes to the disk. With a segment cache of one entry, sealed segments

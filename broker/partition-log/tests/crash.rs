@@ -1,14 +1,11 @@
 //! Crash tests: cuts the power before each disk operation of a workload. Everything that the newest state
 //! references must survive, and the rest must be replayable from the WAL.
 
-#![expect(clippy::unwrap_used, reason = "a failed step should fail the test")]
-
-mod common;
-
-use common::{BatchSpec, LogTestHarness, ReferenceLogModel, append, read_all, replay, small_config};
 use disk::faulty::FaultyDisk;
 use partition_log::{LogConfig, LogError, PartitionLog};
 use wire::ids::{LeaderEpoch, Offset};
+
+use crate::common::{BatchSpec, LogTestHarness, ReferenceLogModel, append, read_all, replay, small_config};
 
 const APPENDS: u64 = 40;
 

@@ -1,15 +1,12 @@
 //! Model-based test: after any sequence of appends, flushes, log start changes, crashes and reopens, the log
 //! must have the same content as a vector of batches.
 
-#![expect(clippy::unwrap_used, reason = "a failed step should fail the test")]
-
-mod common;
-
-use common::{BatchSpec, LogTestHarness, ReferenceLogModel, append, read_all, replay, small_config};
 use disk::faulty::FaultyDisk;
 use partition_log::{LogConfig, LogError, PartitionLog, ReadOutcome};
 use proptest::prelude::*;
 use wire::ids::{LeaderEpoch, Offset};
+
+use crate::common::{BatchSpec, LogTestHarness, ReferenceLogModel, append, read_all, replay, small_config};
 
 #[derive(Debug, Clone)]
 enum Op {

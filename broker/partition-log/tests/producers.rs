@@ -1,8 +1,6 @@
 //! Compares the producer state with a naive reference model, and tests it against a network that delays,
 //! duplicates and loses packets.
 
-#![expect(clippy::unwrap_used, reason = "a failed step should fail the test")]
-
 use std::collections::{BTreeMap, VecDeque};
 
 use partition_log::{LogStateSnapshot, MAX_TRACKED_BATCHES, ProducerStateTable, SequenceCheckResult};

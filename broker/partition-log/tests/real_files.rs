@@ -1,15 +1,12 @@
 //! Tests the log on real files: append, roll, flush, reopen and advance the log start.
 
-#![expect(clippy::unwrap_used, reason = "a failed step should fail the test")]
-
-mod common;
-
 use std::sync::Arc;
 
-use common::{BatchSpec, append, read_all, small_config};
 use disk::{Disk, OsDisk};
 use partition_log::PartitionLog;
 use wire::ids::Offset;
+
+use crate::common::{BatchSpec, append, read_all, small_config};
 
 #[test]
 fn log_on_real_files_can_be_reopened_and_trimmed() {

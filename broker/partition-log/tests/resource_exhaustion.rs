@@ -1,18 +1,15 @@
 //! Resource exhaustion tests: when disk space or file descriptors run out, the failed call leaves the log
 //! unchanged and can be retried.
 
-#![expect(clippy::unwrap_used, reason = "a failed step should fail the test")]
-
-mod common;
-
 use std::path::Path;
 use std::sync::Arc;
 
-use common::{BatchSpec, append, read_all, small_config};
 use disk::Disk;
 use disk::faulty::{FaultAction, FaultyDisk, OpKind};
 use partition_log::PartitionLog;
 use wire::ids::Offset;
+
+use crate::common::{BatchSpec, append, read_all, small_config};
 
 /// Each operation is first tried with `fault` injected, and then retried without it.
 #[test]

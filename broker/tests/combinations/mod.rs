@@ -4,16 +4,6 @@
 //! [`scripted_log::ScriptedPartition::visible`], the shared model of the records that consumers may see. A feature that changes
 //! what a log can contain adds a row; a feature that reads logs adds a column.
 
-#![expect(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    unreachable_pub,
-    reason = "a panic in a test helper fails the calling test"
-)]
-
-#[path = "../support/mod.rs"]
-mod support;
-
 mod delivery_checks;
 mod mirror_admin;
 mod mirror_checks;

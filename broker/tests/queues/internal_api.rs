@@ -2,15 +2,18 @@
 //! letters and delayed records.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
-use crate::support::{TEST_TIMEOUT, TestBroker};
+use crate::support::{TEST_TIMEOUT, TestBroker, config, start_with_clock};
 use api::{
     Acks, Api, DeadLetterQuery, DeleteTopicRequest, LeasedRecord, ListScheduledRecordsQuery, ProduceItem,
     ProducePayload, ProduceRequest, PutQueueRequest, QueueSettingsUpdate, ReceiveRequest,
     RedriveOrDropRequest, RequestContext, RequestedSettlement, ResetTarget, SeekQueueRequest, SettleRequest,
     Settlement, UndeleteTopicRequest, UnencodedRecord,
 };
+use engine::runtime::Clock;
 use tokio::time::Instant;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
@@ -123,6 +126,34 @@ async fn record_is_leased_to_one_worker_and_redelivered_until_acknowledged() {
     );
     assert_eq!(receive_all(api, "billing", 20).await.len(), 20, "the seek should redeliver all records");
     broker.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn queue_resumes_once_a_clock_that_was_ahead_is_corrected() {
+    static SKEW_MS: AtomicI64 = AtomicI64::new(0);
+    for restarts in [false, true] {
+        let disk = Arc::new(disk::faulty::FaultyDisk::without_crashes());
+        let clock = Clock::simulated(|| Clock::system().now_ms() + SKEW_MS.load(Ordering::SeqCst));
+        let mut broker = start_with_clock(config(), disk.clone(), clock.clone()).await.unwrap();
+        broker.topic("orders", 1).await;
+        let api = broker.node.api();
+        create(api, "billing", for_topic("orders")).await.unwrap();
+        produce(api, "orders", vec![record("k", "v")]).await;
+
+        SKEW_MS.store(24 * 3_600_000, Ordering::SeqCst);
+        let received = receive_all(api, "billing", 1).await;
+        let retry_later = RequestedSettlement::Release(Duration::from_secs(1));
+        settle(api, "billing", &received[0], retry_later).await.unwrap();
+        if restarts {
+            broker.stop().await;
+            SKEW_MS.store(0, Ordering::SeqCst);
+            broker = start_with_clock(config(), disk, clock).await.unwrap();
+        } else {
+            SKEW_MS.store(0, Ordering::SeqCst);
+        }
+        assert_eq!(receive_all(broker.node.api(), "billing", 1).await[0].attempt, 2);
+        broker.stop().await;
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

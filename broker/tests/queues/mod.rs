@@ -1,16 +1,6 @@
 //! Integration tests of queues against in-process brokers, through the internal API, gRPC, the SDK, REST and
 //! the CLI. Also covers webhooks, and backups, which include queues and groups.
 
-#![expect(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    unreachable_pub,
-    reason = "a panic in a test helper fails the calling test"
-)]
-
-#[path = "../support/mod.rs"]
-mod support;
-
 mod backups;
 mod cli;
 mod cli_safeguards;

@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use crate::cli::run_ok;
+use super::cli::run_ok;
 use crate::support::rest::{get, http, send};
 use crate::support::{TestBroker, config, start_with};
 

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use crate::cli::run_ok;
+use super::cli::run_ok;
 use crate::support::rest::{call, cluster, get, http, send, start_endpoint};
 use crate::support::{TEST_TIMEOUT, TestBroker, config, start, start_on, start_with};
 use broker::config::StorageMode;

@@ -5,8 +5,8 @@ use serde_json::{Value, json};
 use tokio::time::Instant;
 use wire::ids::PartitionIndex;
 
-use crate::cli::run_ok;
-use crate::rest::compact;
+use super::cli::run_ok;
+use super::rest::compact;
 use crate::support::rest::{call, get, http};
 use crate::support::{TEST_TIMEOUT, TestBroker, start};
 
@@ -96,7 +96,7 @@ async fn routed_records_are_marked_as_internal() {
     run_ok(&broker, "sub create r --topic src --to dst").await;
     assert_eq!(send(&broker, ("dst", false), "k", "a=1").await, "written");
     assert_eq!(send(&broker, ("src", false), "k", "a=2").await, "written");
-    crate::rest::wait_for(http(&broker), "topics/dst/messages?from=earliest", |page| {
+    super::rest::wait_for(http(&broker), "topics/dst/messages?from=earliest", |page| {
         page["messages"][1].is_object()
     })
     .await;

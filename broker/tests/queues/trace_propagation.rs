@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use crate::support::rest::{call, http, send};
 use crate::support::{TEST_TIMEOUT, TestBroker, start_with};
-use crate::webhooks::{MockWebhookEndpoint, push_to, spawn, subscribe};
+use super::webhooks::{MockWebhookEndpoint, push_to, spawn, subscribe};
 use prost::Message;
 use serde_json::json;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};

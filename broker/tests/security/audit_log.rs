@@ -13,8 +13,8 @@ use wire::ids::{Offset, PartitionIndex};
 use wire::record::decode_records;
 use wire::topic_name::AUDIT;
 
-use super::support::rest::{call, http};
-use super::support::start_on;
+use crate::support::rest::{call, http};
+use crate::support::start_on;
 use super::{
     allow_acl, broker_context, cert_principal, context_for, create_user, secure_config, start, wait_for_admin,
 };
@@ -50,7 +50,7 @@ pub(crate) async fn read_audit_log(api: &Api) -> Vec<Value> {
 /// Waits for a matching entry. Needed for entries that are written asynchronously, without delaying the
 /// response.
 pub(crate) async fn wait_for_entry(api: &Api, predicate: impl Fn(&Value) -> bool) -> Value {
-    let found = tokio::time::timeout(super::support::TEST_TIMEOUT, async {
+    let found = tokio::time::timeout(crate::support::TEST_TIMEOUT, async {
         loop {
             if let Some(entry) = read_audit_log(api).await.into_iter().find(&predicate) {
                 return entry;

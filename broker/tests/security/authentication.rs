@@ -15,8 +15,8 @@ use tokio::net::TcpStream;
 use wire::error_code::ErrorCode;
 use wire::pb;
 
-use super::support::rest::{call, http};
-use super::support::{TEST_TIMEOUT, TestBroker, start_with};
+use crate::support::rest::{call, http};
+use crate::support::{TEST_TIMEOUT, TestBroker, start_with};
 use super::{
     PASSWORD, allow_acl, broker_context, cert_principal, context_for, create_user, secure_config, start,
     wait_for_admin,

@@ -10,8 +10,8 @@ use wire::error_code::ErrorCode;
 use wire::ids::{Offset, PartitionIndex};
 
 use super::sample_requests::{GROUP, TOPIC, call_operation};
-use super::support::TEST_TIMEOUT;
-use super::support::transaction::open_transaction;
+use crate::support::TEST_TIMEOUT;
+use crate::support::transaction::open_transaction;
 use super::{allow_acl, broker_context, cert_principal, context_for, start};
 
 /// Operations that any caller may use, because they only describe the caller.

@@ -15,11 +15,11 @@ use wire::record::Compression;
 use wire::scram;
 
 use super::sample_requests::{TOPIC, generous_quota};
-use super::support::kafka::{
+use crate::support::kafka::{
     METADATA, PRODUCE, RawKafkaClient, SASL_AUTHENTICATE, SASL_HANDSHAKE, batch, encode_string, produce_body,
     request,
 };
-use super::support::{TestBroker, start_with};
+use crate::support::{TestBroker, start_with};
 use super::{PASSWORD, allow_acl, broker_context, create_user, start};
 
 /// Authenticates as the admin user with SASL/PLAIN. Returns the client and the error code.
@@ -130,7 +130,7 @@ async fn kcat_authenticates_with_scram() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn client_over_quota_is_throttled_and_order_is_preserved() {
-    let broker = start_with(super::support::config()).await;
+    let broker = start_with(crate::support::config()).await;
     let api = broker.node.api();
     broker.topic(TOPIC, 1).await;
     let limits =
@@ -212,7 +212,7 @@ async fn acls_created_through_kafka_api_are_listed_and_enforced() {
     }
     assert_eq!(anna.produce(TOPIC, 0, -1, &records).await.0, 29);
 
-    let insecure = start_with(super::support::config()).await;
+    let insecure = start_with(crate::support::config()).await;
     let response = RawKafkaClient::connect(&insecure).await.call(DESCRIBE, 1, &literal_acl).await;
     assert_eq!(response[4..6], [0, 54], "expected SECURITY_DISABLED");
 }

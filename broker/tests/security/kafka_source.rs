@@ -18,9 +18,9 @@ use wire::ids::{Offset, PartitionIndex, TopicPartition};
 use wire::limits::INFLATED_BYTES_MAX;
 use wire::record::{Compression, decode_records, split_batches};
 
-use super::support::kafka::{RawKafkaClient, batch};
-use super::support::transaction::open_transaction;
-use super::support::{self, TEST_TIMEOUT, TestBroker};
+use crate::support::kafka::{RawKafkaClient, batch};
+use crate::support::transaction::open_transaction;
+use crate::support::{self, TEST_TIMEOUT, TestBroker};
 use super::{PASSWORD, broker_context, start};
 
 fn open(addresses: &[SocketAddr], login: Option<(&str, &str)>) -> Arc<dyn Source> {

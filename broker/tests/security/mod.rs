@@ -1,16 +1,6 @@
 //! Authentication and authorization tests: every operation with every kind of caller, and every protocol
 //! frontend with requests that it must reject.
 
-#![expect(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    unreachable_pub,
-    reason = "test helpers panic on unexpected results"
-)]
-
-#[path = "../support/mod.rs"]
-mod support;
-
 mod audit_log;
 mod authentication;
 mod authorization_matrix;
@@ -38,7 +28,7 @@ use broker::config::BrokerConfig;
 use settings::SecretText as SecretSetting;
 use tokio::time::Instant;
 
-use support::{TEST_TIMEOUT, TestBroker};
+use crate::support::{self, TEST_TIMEOUT, TestBroker};
 
 /// The password of the initial admin user.
 pub const PASSWORD: &str = "correct horse";

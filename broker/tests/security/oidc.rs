@@ -13,8 +13,8 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 
-use super::support::rest::{call, http};
-use super::support::{TEST_TIMEOUT, TestBroker, start_with};
+use crate::support::rest::{call, http};
+use crate::support::{TEST_TIMEOUT, TestBroker, start_with};
 use super::{secure_config, wait_for_admin};
 
 /// A mock OIDC issuer with two signing keys. It publishes the second key only once `publishes_both_keys` is

@@ -8,8 +8,8 @@ use tokio::time::Instant;
 use wire::error_code::ErrorCode;
 
 use super::sample_requests::generous_quota;
-use super::support::rest::{call, http};
-use super::support::{TEST_TIMEOUT, TestBroker};
+use crate::support::rest::{call, http};
+use crate::support::{TEST_TIMEOUT, TestBroker};
 use super::{allow_acl, broker_context, cert_principal, context_for, create_user, start};
 
 async fn create_topic(api: &Api, name: &str) {

@@ -4,7 +4,7 @@ use api::{AclOperation, AclRule, Api, CreateApiKeyRequest, PutUserRequest, Resou
 use serde_json::{Value, json};
 
 use super::audit_log::{read_audit_log, wait_for_entry};
-use super::support::rest::{call, http};
+use crate::support::rest::{call, http};
 use super::{allow_acl, broker_context, start};
 
 /// Creates a user with these ACLs and returns its `Authorization` header.

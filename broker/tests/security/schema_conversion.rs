@@ -4,7 +4,7 @@ use api::{AclOperation, ResourceKind};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use serde_json::{Value, json};
 
-use super::support::rest::{call, http};
+use crate::support::rest::{call, http};
 use super::{PASSWORD, allow_acl, broker_context, create_user, start};
 
 #[tokio::test(flavor = "multi_thread")]

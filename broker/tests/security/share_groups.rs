@@ -12,7 +12,7 @@ use wire::ids::{PartitionIndex, TopicIdPartition};
 
 use super::authorization_matrix::create_topic;
 use super::sample_requests::{GROUP, TOPIC, call_operation, generous_quota};
-use super::support::TEST_TIMEOUT;
+use crate::support::TEST_TIMEOUT;
 use super::{allow_acl, broker_context, cert_principal, context_for, start};
 
 #[tokio::test(flavor = "multi_thread")]

@@ -11,7 +11,7 @@ use tokio::net::TcpStream;
 use tokio::time::{Duration, Instant};
 use wire::error_code::ErrorCode;
 
-use super::support::TEST_TIMEOUT;
+use crate::support::TEST_TIMEOUT;
 use super::{allow_acl, broker_context, cert_principal, context_for, create_user, start};
 
 async fn create_topics(api: &Api, names: [&str; 2]) {

@@ -13,7 +13,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use wire::pb;
 
-use super::support::{TEST_TIMEOUT, TestBroker, start_on};
+use crate::support::{TEST_TIMEOUT, TestBroker, start_on};
 use super::{PASSWORD, secure_config, wait_for_admin};
 
 /// A self-signed certificate authority (CA): its issuer and its certificate in PEM format.

@@ -1,8 +1,6 @@
 //! Shared test helpers: an in-process broker that listens on ephemeral loopback ports and is reached through
 //! real sockets.
 
-#![allow(dead_code, reason = "each test binary uses only some of these helpers")]
-
 pub mod kafka;
 pub mod rest;
 pub mod transaction;

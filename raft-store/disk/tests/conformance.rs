@@ -2,7 +2,6 @@
 //! operating system's.
 
 #[macro_use]
-#[path = "conformance/suite.rs"]
 mod suite;
 
 use std::path::Path;

@@ -5,7 +5,7 @@
     unreachable_pub,
     clippy::unwrap_used,
     clippy::expect_used,
-    reason = "test helpers; each test binary uses only some of them"
+    reason = "test helpers; each benchmark uses only some of them"
 )]
 
 use std::io;

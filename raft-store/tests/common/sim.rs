@@ -1,11 +1,10 @@
 //! A test harness that steps the WAL writer manually on the simulated disk, and compares the recovered state
 //! with a model of what must survive a crash.
 #![allow(
-    dead_code,
     unreachable_pub,
     clippy::unwrap_used,
     clippy::expect_used,
-    reason = "test helpers; each test binary uses only some of them"
+    reason = "test helpers panic on unexpected errors"
 )]
 
 use std::collections::BTreeMap;

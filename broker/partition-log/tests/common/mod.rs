@@ -1,7 +1,5 @@
 //! Test helpers: a log under test, and a minimal model of it (a vector of stamped batches).
 
-#![allow(dead_code, reason = "each test file uses only some of the helpers")]
-
 use std::cell::RefCell;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

@@ -69,7 +69,7 @@ macro_rules! conformance_tests {
     (@tests $module:ident, $dir:expr, $($test:ident,)*) => {
         mod $module {
             use super::*;
-            $(#[test] fn $test() { crate::suite::$test(&$dir); })*
+            $(#[test] fn $test() { suite::$test(&$dir); })*
         }
     };
 }

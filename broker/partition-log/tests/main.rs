@@ -1,0 +1,13 @@
+//! Integration tests of the partition log.
+
+#![expect(clippy::unwrap_used, reason = "a panic in a test helper fails the calling test")]
+
+mod catch_up;
+mod common;
+mod compaction;
+mod corruption;
+mod crash;
+mod model;
+mod producers;
+mod real_files;
+mod resource_exhaustion;

@@ -1,0 +1,28 @@
+//! Integration tests of the broker and its protocol frontends.
+
+#![expect(
+    clippy::unwrap_used,
+    clippy::expect_used,
+    unreachable_pub,
+    reason = "a panic in a test helper fails the calling test"
+)]
+
+mod combinations;
+mod command_line;
+mod dev;
+mod faults;
+mod frontends;
+mod group_consumer;
+mod groups;
+mod grpc;
+mod http;
+mod kafka;
+mod log_gaps;
+mod queues;
+mod rest;
+mod retention_clock;
+mod sdk;
+mod security;
+mod serve;
+mod support;
+mod transactions;

@@ -1,0 +1,4 @@
+//! Integration tests of the real and the simulated disk.
+
+mod conformance;
+mod faults;
