@@ -3,6 +3,9 @@
 
 import assert from "node:assert/strict";
 import { spawn } from "node:child_process";
+import { randomInt } from "node:crypto";
+import dgram from "node:dgram";
+import { once } from "node:events";
 import { existsSync } from "node:fs";
 import { mkdtemp, rm } from "node:fs/promises";
 import net from "node:net";
@@ -14,6 +17,11 @@ import { fileURLToPath } from "node:url";
 
 const STARTUP_TIMEOUT_MS = 60_000;
 
+// broker/local/src/supervise/port_reservation.rs defines these blocks of ports and explains the protocol.
+const FIRST_PORT = 10_300;
+const PORTS_PER_BLOCK = 10;
+const BLOCK_COUNT = 270;
+
 /**
  * Starts a broker with in-memory storage on free ports, and waits until it is ready.
  * @returns {Promise<RealBroker>}
@@ -22,8 +30,9 @@ export async function startBroker() {
   const binary = process.env.ALTAIR ?? fileURLToPath(new URL("../target/debug/altair", import.meta.url));
   assert.ok(existsSync(binary), `broker binary not found at ${binary}: build it, or set ALTAIR to its path`);
   const dataDir = await mkdtemp(join(tmpdir(), "altair-clients-"));
-  const [http, grpc, peer] = await freePorts(3);
-  const listeners = [`http.addr=127.0.0.1:${http}`, `grpc.addr=127.0.0.1:${grpc}`, `peer.addr=127.0.0.1:${peer}`];
+  const [http, grpc, peer, kafka] = await freePorts(4);
+  const ports = Object.entries({ http, grpc, peer, kafka });
+  const listeners = ports.map(([name, port]) => `${name}.addr=127.0.0.1:${port}`);
   const storage = [`storage.data_dir=${dataDir}`, "storage.mode=memory"];
   const settings = [...listeners, ...storage, "push.allow=127.0.0.1", "telemetry.log_level=warn"];
   const args = ["serve", ...settings.flatMap((setting) => ["--set", setting])];
@@ -55,15 +64,44 @@ async function isReady(address) {
 }
 
 /**
- * Finds free TCP ports. The ports are not reserved, so another process could take them before the caller does.
+ * Returns loopback TCP ports on which nothing is listening, and reserves them until this process exits.
  * @param {number} count
  */
 export async function freePorts(count) {
-  const servers = Array.from({ length: count }, () => net.createServer().listen(0, "127.0.0.1"));
-  await Promise.all(servers.map((server) => new Promise((resolve) => server.once("listening", resolve))));
-  return servers.map((server) => {
-    const address = server.address();
-    server.close();
-    return typeof address === "object" ? address?.port : undefined;
-  });
+  const ports = [];
+  const start = randomInt(BLOCK_COUNT);
+  for (let i = 0; i < BLOCK_COUNT && ports.length < count; i++) {
+    const first = FIRST_PORT + ((start + i) % BLOCK_COUNT) * PORTS_PER_BLOCK;
+    if (!(await lockBlock(first))) continue;
+    for (let port = first; port < first + PORTS_PER_BLOCK && ports.length < count; port++) {
+      if (await isBindable(port)) ports.push(port);
+    }
+  }
+  assert.equal(ports.length, count, "not enough free ports");
+  return ports;
+}
+
+/** @param {number} firstPort */
+async function lockBlock(firstPort) {
+  const lock = dgram.createSocket("udp4").unref();
+  try {
+    await once(lock.bind(firstPort, "127.0.0.1"), "listening");
+    return true;
+  } catch {
+    lock.close();
+    return false;
+  }
+}
+
+/** @param {number} port */
+async function isBindable(port) {
+  const probe = net.createServer();
+  try {
+    await once(probe.listen(port, "127.0.0.1"), "listening");
+    return true;
+  } catch {
+    return false;
+  } finally {
+    probe.close();
+  }
 }

@@ -235,7 +235,7 @@ fn doctor_reports_problems_that_prevent_startup() {
 
 #[test]
 fn health_command_reports_broker_state_in_exit_code() {
-    let closed = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
+    let closed = test_support::free_address().to_string();
     assert_eq!(run(&["health", "--addr", &closed]).status.code(), Some(1));
     let dir = tempfile::tempdir().unwrap();
     let (mut child, _log, started) = serve(dir.path());

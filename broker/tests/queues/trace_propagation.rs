@@ -4,9 +4,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use super::webhooks::{MockWebhookEndpoint, push_to, spawn, subscribe};
 use crate::support::rest::{call, http, send};
 use crate::support::{TEST_TIMEOUT, TestBroker, start_with};
-use super::webhooks::{MockWebhookEndpoint, push_to, spawn, subscribe};
 use prost::Message;
 use serde_json::json;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
@@ -193,7 +193,7 @@ async fn trace_follows_record_from_producer_to_endpoint() {
 /// Producing continues while the collector is down, and the buffered spans are exported once it is back.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn unreachable_collector_does_not_block_writes() {
-    let collector = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let collector = TcpListener::bind(test_support::free_address()).await.unwrap();
     let address = collector.local_addr().unwrap();
     let broker = start(&collector).await;
     drop(collector);

@@ -240,7 +240,7 @@ async fn record_is_retried_until_endpoint_accepts_it() {
 async fn unreachable_endpoint_does_not_block_other_subscriptions() {
     let broker = start().await;
     let mut healthy = MockWebhookEndpoint::start(|_| "204 No Content").await;
-    let dead = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
+    let dead = test_support::free_address();
     subscribe(&broker, "dead", push_to(&format!("http://{dead}/hook"))).await.unwrap();
     subscribe(&broker, "well", push_to(&healthy.url)).await.unwrap();
     produce(&broker, (0..20).map(|number| number.to_string())).await;
@@ -442,9 +442,7 @@ async fn test_endpoint_sends_test_request() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn idle_endpoint_is_probed() {
     let broker = start().await;
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let address = listener.local_addr().unwrap();
-    drop(listener);
+    let address = test_support::free_address();
     let interval = Some(Duration::from_secs(1));
     let push = PushSettingsUpdate { probe_every: interval, ..push_to(&format!("http://{address}/hook")) };
     subscribe(&broker, "idle", push).await.unwrap();

@@ -62,7 +62,7 @@ struct TestBrokerOptions {
 
 impl TestBrokerOptions {
     fn new(id: u32, seeds: &[String], bootstrap_expect: u32) -> Self {
-        let (seeds, addr) = (seeds.to_vec(), "127.0.0.1:0".into());
+        let (seeds, addr) = (seeds.to_vec(), test_support::free_address().to_string());
         let (level, disk) = (super::feature_level::NEWEST, Arc::new(OsDisk::new()));
         Self { id, seeds, bootstrap_expect, addr, advertise: None, cluster_name: "altair", level, disk }
     }
@@ -181,18 +181,13 @@ fn data_dirs(n: usize) -> (tempfile::TempDir, Vec<PathBuf>) {
     (dir, data_dirs)
 }
 
-/// Returns addresses with ports that are currently free, so that brokers know each other's addresses before
-/// they start.
-async fn free_addresses(n: usize) -> Vec<String> {
-    let mut listeners = Vec::new();
-    for _ in 0..n {
-        listeners.push(TcpNet.listen("127.0.0.1:0".parse().unwrap()).await.unwrap());
-    }
-    listeners.iter().map(|listener| listener.local_addr().unwrap().to_string()).collect()
+/// Reserves addresses, so that brokers know each other's addresses before they start.
+fn free_addresses(count: usize) -> Vec<String> {
+    (0..count).map(|_| test_support::free_address().to_string()).collect()
 }
 
 async fn start_three_brokers(data_dirs: &[PathBuf]) -> (Vec<TestBroker>, Vec<String>) {
-    let seeds = free_addresses(3).await;
+    let seeds = free_addresses(3);
     let mut brokers = Vec::new();
     for (index, root) in data_dirs.iter().take(3).enumerate() {
         let options = TestBrokerOptions {

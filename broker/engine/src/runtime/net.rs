@@ -151,7 +151,7 @@ mod tests {
 
     #[tokio::test]
     async fn loopback_transfers_bytes_and_closed_port_refuses_connections() {
-        let listener = TcpNet.listen("127.0.0.1:0".parse().unwrap()).await.unwrap();
+        let listener = TcpNet.listen(test_support::free_address()).await.unwrap();
         let addr = listener.local_addr().unwrap().to_string();
         let mut client = TcpNet.connect(&addr, Duration::from_secs(5)).await.unwrap();
         let (mut server, _) = listener.accept().await.unwrap();

@@ -11,6 +11,7 @@ use rustix::process::Signal;
 use tokio::time::Instant;
 
 use super::http_probe::http_get;
+use super::port_reservation::PortReservation;
 use super::ports::{self, BrokerAddresses, PortAllocationMode};
 use super::process::{BrokerProcess, ProcessState};
 
@@ -84,6 +85,8 @@ pub struct LocalCluster {
     /// The brokers, keyed by ID. IDs start at 1.
     members: BTreeMap<u32, LocalBroker>,
     uses_fallback_ports: bool,
+    /// Declared after `members`, so that the brokers are killed before their ports are released.
+    _ports: PortReservation,
 }
 
 impl LocalCluster {
@@ -92,8 +95,10 @@ impl LocalCluster {
     /// # Errors
     /// Fails if there are not enough free ports or a file cannot be written.
     pub fn prepare(spec: LocalClusterSpec) -> Result<Self, LocalClusterError> {
-        let (mut addresses, uses_fallback_ports) = ports::allocate(spec.brokers, spec.ports)
-            .map_err(|source| LocalClusterError::new("finding free ports".to_owned(), Some(source)))?;
+        let mut reservation = PortReservation::default();
+        let (mut addresses, uses_fallback_ports) =
+            ports::allocate(spec.brokers, spec.ports, &mut reservation)
+                .map_err(|source| LocalClusterError::new("finding free ports".to_owned(), Some(source)))?;
         for (id, picked) in (1..).zip(&mut addresses) {
             *picked = spec.overrides.get(&id).and_then(|overrides| overrides.addresses).unwrap_or(*picked);
         }
@@ -107,7 +112,7 @@ impl LocalCluster {
             std::fs::write(dir.join("altair.yaml"), text).map_err(io_error)?;
             members.insert(id, LocalBroker { dir, addresses: *own_addresses, process: None });
         }
-        Ok(Self { spec, members, uses_fallback_ports })
+        Ok(Self { spec, members, uses_fallback_ports, _ports: reservation })
     }
 
     /// Returns the IDs of all brokers, whether or not they are running.

@@ -4,6 +4,7 @@
 
 mod cluster;
 mod http_probe;
+mod port_reservation;
 mod ports;
 mod process;
 
@@ -11,5 +12,6 @@ pub use cluster::{
     LocalBrokerOverrides, LocalCluster, LocalClusterError, LocalClusterSpec, allow_local_webhooks,
 };
 pub use http_probe::{ProbeResponse, http_get, http_get_over};
-pub use ports::{BrokerAddresses, PortAllocationMode, free_addresses};
+pub use port_reservation::{PortReservation, free_addresses};
+pub use ports::{BrokerAddresses, PortAllocationMode};
 pub use process::ProcessState;

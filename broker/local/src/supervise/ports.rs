@@ -2,6 +2,8 @@
 
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 
+use super::port_reservation::PortReservation;
+
 /// First gRPC port of the standard layout. The brokers use consecutive ports starting here.
 const GRPC_BASE: u16 = 7400;
 /// First HTTP port of the standard layout.
@@ -38,44 +40,30 @@ pub struct BrokerAddresses {
 /// or peer ports were in use. Kafka ports fall back independently, because another process (often Kafka
 /// itself) may hold them.
 ///
-/// The ports are free at the time of the call. Another process may still take one before the broker binds it,
-/// in which case the broker reports the error.
+/// Free ports are added to `reservation`. Standard ports cannot be reserved: if another process binds one
+/// before the broker does, the broker reports the error.
 ///
 /// # Errors
 /// Returns the I/O error if there are not enough free ports.
 pub(super) fn allocate(
     brokers: u32,
     choice: PortAllocationMode,
+    reservation: &mut PortReservation,
 ) -> std::io::Result<(Vec<BrokerAddresses>, bool)> {
-    // All ports stay bound until the last one is allocated, so that no port is returned twice.
-    let reserve = |bases: &[u16]| match (choice == PortAllocationMode::Standard)
-        .then(|| bind_standard_ports(bases, brokers))
-        .flatten()
-    {
-        Some(listeners) => Ok((listeners, false)),
-        None => bind_free_ports(bases.len() * brokers as usize)
-            .map(|listeners| (listeners, choice == PortAllocationMode::Standard)),
-    };
+    let prefers_standard = choice == PortAllocationMode::Standard;
+    let mut reserve =
+        |bases: &[u16]| match prefers_standard.then(|| bind_standard_ports(bases, brokers)).flatten() {
+            Some(listeners) => local_addresses(&listeners).map(|addresses| (addresses, false)),
+            None => reservation
+                .reserve(bases.len() * brokers as usize)
+                .map(|addresses| (addresses, prefers_standard)),
+        };
     let (native, used_fallback) = reserve(&[GRPC_BASE, HTTP_BASE, PEER_BASE])?;
     let (kafka, _) = reserve(&[KAFKA_BASE])?;
-    let (native, kafka) = (local_addresses(&native)?, local_addresses(&kafka)?);
     let (per_broker, _) = native.as_chunks();
     let per_broker = per_broker.iter().zip(kafka);
     let all = per_broker.map(|(&[grpc, http, peer], kafka)| BrokerAddresses { grpc, http, kafka, peer });
     Ok((all.collect(), used_fallback))
-}
-
-/// Returns `count` distinct loopback addresses with free ports. Another process may take a port before it is
-/// used.
-///
-/// # Errors
-/// Returns the I/O error if there are not enough free ports.
-pub fn free_addresses(count: usize) -> std::io::Result<Vec<SocketAddr>> {
-    local_addresses(&bind_free_ports(count)?)
-}
-
-fn bind_free_ports(count: usize) -> std::io::Result<Vec<TcpListener>> {
-    (0..count).map(|_| TcpListener::bind((Ipv4Addr::LOCALHOST, 0))).collect()
 }
 
 fn local_addresses(listeners: &[TcpListener]) -> std::io::Result<Vec<SocketAddr>> {
@@ -93,16 +81,26 @@ fn bind_standard_ports(bases: &[u16], brokers: u32) -> Option<Vec<TcpListener>> 
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeSet;
+    use std::net::UdpSocket;
 
     use super::*;
 
     #[test]
-    fn free_ports_are_distinct() {
-        let (addresses, _) = allocate(5, PortAllocationMode::Free).unwrap();
+    fn free_ports_are_distinct_and_reserved() {
+        let mut reservation = PortReservation::default();
+        let (addresses, _) = allocate(5, PortAllocationMode::Free, &mut reservation).unwrap();
         let ports: BTreeSet<u16> = addresses
             .iter()
             .flat_map(|a| [a.grpc, a.http, a.kafka, a.peer].map(|address| address.port()))
             .collect();
         assert_eq!(ports.len(), 20);
+        for port in ports {
+            assert!((10_300..13_000).contains(&port), "port {port} is outside the shared blocks");
+            assert!(
+                UdpSocket::bind((Ipv4Addr::LOCALHOST, port - port % 10)).is_err(),
+                "{port} is not reserved"
+            );
+            TcpListener::bind((Ipv4Addr::LOCALHOST, port)).unwrap();
+        }
     }
 }

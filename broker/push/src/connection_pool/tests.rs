@@ -90,7 +90,7 @@ fn request() -> Request<Full<Bytes>> {
 }
 
 async fn listen() -> (TcpListener, String) {
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let listener = TcpListener::bind(test_support::free_address()).await.unwrap();
     let url = format!("http://{}/in", listener.local_addr().unwrap());
     (listener, url)
 }

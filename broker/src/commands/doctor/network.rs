@@ -184,7 +184,7 @@ mod tests {
     }
 
     fn listeners<const N: usize>() -> [TcpListener; N] {
-        [0; N].map(|port| TcpListener::bind(("127.0.0.1", port)).unwrap())
+        std::array::from_fn(|_| TcpListener::bind(test_support::free_address()).unwrap())
     }
 
     #[tokio::test]

@@ -5,7 +5,6 @@ package testcluster
 import (
 	"cmp"
 	"fmt"
-	"net"
 	"net/http"
 	"os"
 	"os/exec"
@@ -135,20 +134,6 @@ func (c *Cluster) stop() {
 }
 
 func (c *Cluster) logPath(i int) string { return filepath.Join(c.dir, fmt.Sprintf("%d.log", i+1)) }
-
-// FreeAddresses returns loopback addresses that nothing listens on. They are not reserved.
-func FreeAddresses(t *testing.T, count int) []string {
-	var addresses []string
-	for range count {
-		listener, err := net.Listen("tcp", "127.0.0.1:0")
-		if err != nil {
-			t.Fatal(err)
-		}
-		defer listener.Close()
-		addresses = append(addresses, listener.Addr().String())
-	}
-	return addresses
-}
 
 // WaitFor polls a condition, and fails the test if it does not hold within the Timeout.
 func WaitFor(t *testing.T, description string, holds func() bool) {

@@ -35,7 +35,7 @@ async fn assert_one_cluster(brokers: &[TestBroker]) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn more_brokers_than_bootstrap_expect_form_one_cluster() {
     let (_dir, roots) = data_dirs(5);
-    let addresses = free_addresses(5).await;
+    let addresses = free_addresses(5);
     let starts = roots.iter().zip(&addresses).zip(1..).map(|((root, addr), id)| {
         start_broker(
             root,
@@ -49,7 +49,7 @@ async fn more_brokers_than_bootstrap_expect_form_one_cluster() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn five_initial_brokers_all_vote_and_tolerate_two_failures() {
     let (_dir, roots) = data_dirs(5);
-    let addresses = free_addresses(5).await;
+    let addresses = free_addresses(5);
     let starts = roots.iter().zip(&addresses).zip(1..).map(|((root, addr), id)| {
         start_broker(
             root,
@@ -74,7 +74,7 @@ async fn five_initial_brokers_all_vote_and_tolerate_two_failures() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn broker_with_bootstrap_expect_1_waits_for_its_seed() {
     let (_dir, roots) = data_dirs(3);
-    let seeds = free_addresses(1).await;
+    let seeds = free_addresses(1);
     let two = start_broker(&roots[1], TestBrokerOptions::new(2, &seeds, 1)).await;
     let three = start_broker(&roots[2], TestBrokerOptions::new(3, &seeds, 1)).await;
     assert!(is_still_waiting(&two).await && is_still_waiting(&three).await);
@@ -91,7 +91,7 @@ async fn broker_with_bootstrap_expect_1_waits_for_its_seed() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn only_seed_rejoins_its_cluster_with_an_empty_disk() {
     let (_dir, roots) = data_dirs(4);
-    let seeds = free_addresses(1).await;
+    let seeds = free_addresses(1);
     let seed = || TestBrokerOptions { addr: seeds[0].clone(), ..TestBrokerOptions::new(1, &seeds, 1) };
     let one = start_broker(&roots[0], seed()).await;
     let two = start_broker(&roots[1], TestBrokerOptions::new(2, &seeds, 1)).await;
@@ -113,7 +113,7 @@ async fn only_seed_rejoins_its_cluster_with_an_empty_disk() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn bootstrap_completes_after_a_broker_crashes_with_a_paxos_promise() {
     let (_dir, roots) = data_dirs(5);
-    let addresses = free_addresses(5).await;
+    let addresses = free_addresses(5);
     let options = |index: usize| TestBrokerOptions {
         addr: addresses[index].clone(),
         ..TestBrokerOptions::new(u32::try_from(index).unwrap() + 1, &addresses[..3], 5)

@@ -21,7 +21,7 @@ use crate::partition::{Acks, Replica};
 
 /// Returns specs for three brokers, each with a simulated disk that the test can corrupt.
 async fn specs_with_disks() -> (Vec<TestBrokerSpec>, Vec<Arc<FaultyDisk>>) {
-    let mut specs = cluster_specs(|| Arc::new(FaultyDisk::without_crashes())).await;
+    let mut specs = cluster_specs(|| Arc::new(FaultyDisk::without_crashes()));
     let disks: Vec<Arc<FaultyDisk>> = specs.iter().map(|_| Arc::new(FaultyDisk::without_crashes())).collect();
     specs.iter_mut().zip(&disks).for_each(|(spec, disk)| spec.disk = disk.clone());
     (specs, disks)

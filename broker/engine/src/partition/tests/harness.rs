@@ -227,18 +227,14 @@ pub(super) async fn wait_for_leader(brokers: &[TestBroker]) -> &TestBroker {
     brokers.iter().find(|broker| broker.is_leader()).unwrap()
 }
 
-/// Ports that are free now, so that the brokers can know each other's addresses before they start.
-pub(super) async fn free_addresses(n: usize) -> Vec<String> {
-    let mut listeners = Vec::new();
-    for _ in 0..n {
-        listeners.push(TcpNet.listen("127.0.0.1:0".parse().unwrap()).await.unwrap());
-    }
-    listeners.iter().map(|listener| listener.local_addr().unwrap().to_string()).collect()
+/// Reserves addresses, so that brokers know each other's addresses before they start.
+fn free_addresses(count: usize) -> Vec<String> {
+    (0..count).map(|_| test_support::free_address().to_string()).collect()
 }
 
 /// Settings for a cluster of three brokers, each with a disk from `disk`.
-pub(super) async fn cluster_specs(disk: impl Fn() -> Arc<dyn Disk>) -> Vec<TestBrokerSpec> {
-    let seeds = free_addresses(3).await;
+pub(super) fn cluster_specs(disk: impl Fn() -> Arc<dyn Disk>) -> Vec<TestBrokerSpec> {
+    let seeds = free_addresses(3);
     (1..=3u32)
         .zip(seeds.clone())
         .map(|(id, addr)| TestBrokerSpec {

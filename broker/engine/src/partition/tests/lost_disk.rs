@@ -53,7 +53,7 @@ async fn produce_all(brokers: &[TestBroker], records: std::ops::Range<u32>) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn broker_with_lost_disk_is_rebuilt_with_new_replica_ids() {
-    let mut specs = cluster_specs(|| Arc::new(FaultyDisk::without_crashes())).await;
+    let mut specs = cluster_specs(|| Arc::new(FaultyDisk::without_crashes()));
     let mut brokers = start_all(&specs).await;
     brokers[0].create_topic(PARTITIONS, 3, TopicConfig::default()).await;
     produce_all(&brokers, 0..20).await;
@@ -130,7 +130,7 @@ fn disk_blocking_new_replicas(allow: &Arc<AtomicBool>) -> Arc<FaultyDisk> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn reassignment_of_idle_partition_completes_after_lease_expiry() {
-    let mut specs = cluster_specs(|| Arc::new(FaultyDisk::without_crashes())).await;
+    let mut specs = cluster_specs(|| Arc::new(FaultyDisk::without_crashes()));
     let mut brokers = start_all(&specs).await;
     brokers[0].create_topic(1, 3, TopicConfig::default()).await;
     produce_all(&brokers, 0..20).await;
@@ -166,7 +166,7 @@ async fn reassignment_of_idle_partition_completes_after_lease_expiry() {
 /// case.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn reassignment_is_cancelled_when_target_loses_its_disk() {
-    let mut specs = cluster_specs(|| Arc::new(FaultyDisk::without_crashes())).await;
+    let mut specs = cluster_specs(|| Arc::new(FaultyDisk::without_crashes()));
     let mut brokers = start_all(&specs).await;
     brokers[0].create_topic(1, 1, TopicConfig::default()).await;
     wait_for_leader(&brokers).await;

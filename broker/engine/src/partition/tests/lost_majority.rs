@@ -12,7 +12,7 @@ fn is_rejection(error: &ApiError) -> bool {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lost_majority_rejects_all_acks_levels_and_frees_queue() {
-    let mut brokers = start_all(&cluster_specs(|| Arc::new(FaultyDisk::without_crashes())).await).await;
+    let mut brokers = start_all(&cluster_specs(|| Arc::new(FaultyDisk::without_crashes()))).await;
     brokers[0].create_topic(1, 3, TopicConfig::default()).await;
     wait_for_leader(&brokers).await;
     let index = brokers.iter().position(TestBroker::is_leader).unwrap();

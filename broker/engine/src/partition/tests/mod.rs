@@ -37,7 +37,7 @@ async fn start_single_broker(disk: &FaultyDisk) -> TestBroker {
     let spec = TestBrokerSpec {
         id: 1,
         seeds: Vec::new(),
-        addr: "127.0.0.1:0".into(),
+        addr: test_support::free_address().to_string(),
         disk: Arc::new(disk.clone()),
         root: PathBuf::from("/data"),
         net: Arc::new(TcpNet),
@@ -263,7 +263,7 @@ async fn failed_file_removal_is_retried_after_restart() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leader_failover_causes_no_loss_or_duplicates() {
-    let specs = cluster_specs(|| Arc::new(FaultyDisk::without_crashes())).await;
+    let specs = cluster_specs(|| Arc::new(FaultyDisk::without_crashes()));
     let mut brokers = start_all(&specs).await;
     brokers[0].create_topic(1, 3, TopicConfig::default()).await;
     for n in 0..20u32 {
@@ -298,7 +298,7 @@ async fn leader_failover_causes_no_loss_or_duplicates() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn replica_behind_purged_log_catches_up_from_snapshot() {
-    let specs = cluster_specs(|| Arc::new(FaultyDisk::without_crashes())).await;
+    let specs = cluster_specs(|| Arc::new(FaultyDisk::without_crashes()));
     let mut brokers = start_all(&specs).await;
     let config = TopicConfig { segment_bytes: 64 << 10, ..TopicConfig::default() };
     brokers[0].create_topic(1, 3, config).await;
@@ -339,7 +339,7 @@ async fn replica_behind_purged_log_catches_up_from_snapshot() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn produce_below_min_isr_is_rejected_before_append() {
-    let specs = cluster_specs(|| Arc::new(FaultyDisk::without_crashes())).await;
+    let specs = cluster_specs(|| Arc::new(FaultyDisk::without_crashes()));
     let mut brokers = start_all(&specs).await;
     let config = TopicConfig { min_insync_replicas: 3, ..TopicConfig::default() };
     brokers[0].create_topic(1, 3, config).await;
@@ -369,7 +369,7 @@ async fn produce_below_min_isr_is_rejected_before_append() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leadership_returns_to_preferred_replica() {
-    let specs = cluster_specs(|| Arc::new(FaultyDisk::without_crashes())).await;
+    let specs = cluster_specs(|| Arc::new(FaultyDisk::without_crashes()));
     let mut brokers = start_all(&specs).await;
     brokers[0].create_topic(1, 3, TopicConfig::default()).await;
     produce_to_leader(&brokers.iter().collect::<Vec<_>>(), batch(0, 1, Some((7, 0)))).await;
@@ -393,7 +393,7 @@ async fn leadership_returns_to_preferred_replica() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn reassignment_moves_replica_and_deletes_old_files() {
-    let specs = cluster_specs(|| Arc::new(FaultyDisk::without_crashes())).await;
+    let specs = cluster_specs(|| Arc::new(FaultyDisk::without_crashes()));
     let brokers = start_all(&specs).await;
     brokers[0].create_topic(1, 2, TopicConfig::default()).await;
     for n in 0..30u32 {
@@ -448,7 +448,7 @@ async fn concurrent_batches_are_combined_into_entries_in_order() {
 async fn cluster_wide_power_failure_loses_no_acknowledged_records() {
     let disks = [FaultyDisk::new(11), FaultyDisk::new(12), FaultyDisk::new(13)];
     let next = std::sync::atomic::AtomicUsize::new(0);
-    let specs = cluster_specs(|| Arc::new(disks[next.fetch_add(1, Ordering::Relaxed)].clone())).await;
+    let specs = cluster_specs(|| Arc::new(disks[next.fetch_add(1, Ordering::Relaxed)].clone()));
     let brokers = start_all(&specs).await;
     brokers[0].create_topic(1, 3, TopicConfig::default()).await;
     for n in 0..50u32 {
@@ -479,7 +479,7 @@ async fn cluster_wide_power_failure_loses_no_acknowledged_records() {
 async fn replica_with_corrupt_state_file_is_replaced() {
     let disks = [FaultyDisk::without_crashes(), FaultyDisk::without_crashes(), FaultyDisk::without_crashes()];
     let next = std::sync::atomic::AtomicUsize::new(0);
-    let specs = cluster_specs(|| Arc::new(disks[next.fetch_add(1, Ordering::Relaxed)].clone())).await;
+    let specs = cluster_specs(|| Arc::new(disks[next.fetch_add(1, Ordering::Relaxed)].clone()));
     let mut brokers = start_all(&specs).await;
     brokers[0].create_topic(1, 3, TopicConfig::default()).await;
     for n in 0..20u32 {

@@ -27,8 +27,7 @@ async fn specs_with_disks() -> (Vec<TestBrokerSpec>, Vec<FaultyDisk>) {
         let disk = FaultyDisk::without_crashes();
         disks.borrow_mut().push(disk.clone());
         Arc::new(disk)
-    })
-    .await;
+    });
     (specs, disks.into_inner())
 }
 
@@ -332,7 +331,7 @@ async fn reassignment_is_cancelled_if_replica_does_not_fit() {
 async fn replicas_that_do_not_fit_wait_for_space_and_are_copied_once() {
     const RESERVE: u64 = 24 * MIB;
     let partitions = || (0..4).map(PartitionIndex);
-    let mut specs = cluster_specs(|| Arc::new(FaultyDisk::without_crashes())).await;
+    let mut specs = cluster_specs(|| Arc::new(FaultyDisk::without_crashes()));
     let mut brokers = start_all(&specs).await;
     brokers[0].create_topic(4, 3, TopicConfig { segment_bytes: MIB, ..TopicConfig::default() }).await;
     let offline = brokers.remove(2);

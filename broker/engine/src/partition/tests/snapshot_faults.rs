@@ -25,7 +25,7 @@ struct ClusterWithLaggingBroker {
 impl ClusterWithLaggingBroker {
     /// The leader's log starts at `log_start`.
     async fn new(log_start: Offset) -> Self {
-        let mut specs = cluster_specs(|| Arc::new(FaultyDisk::without_crashes())).await;
+        let mut specs = cluster_specs(|| Arc::new(FaultyDisk::without_crashes()));
         let disks: Vec<FaultyDisk> = (1..=3).map(FaultyDisk::new).collect();
         specs.iter_mut().zip(&disks).for_each(|(spec, disk)| spec.disk = Arc::new(disk.clone()));
         let mut running = start_all(&specs).await;

@@ -30,7 +30,7 @@ fn last_incarnation(image: &MetadataImage, broker: BrokerId) -> Option<u64> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn stale_data_directory_never_votes_and_is_rebuilt() {
     let dir = tempfile::tempdir().unwrap();
-    let mut specs = cluster_specs(|| Arc::new(OsDisk::new())).await;
+    let mut specs = cluster_specs(|| Arc::new(OsDisk::new()));
     specs.iter_mut().for_each(|spec| spec.root = dir.path().join(spec.id.to_string()));
     let mut brokers = start_all(&specs).await;
     brokers[0].create_topic(1, 3, TopicConfig::default()).await;
@@ -90,7 +90,7 @@ async fn stale_data_directory_never_votes_and_is_rebuilt() {
 async fn copied_directories_form_cluster_separate_from_survivor() {
     let dir = tempfile::tempdir().unwrap();
     let disk = || Arc::new(OsDisk::new()) as Arc<dyn Disk>;
-    let (mut old, mut new) = (cluster_specs(disk).await, cluster_specs(disk).await);
+    let (mut old, mut new) = (cluster_specs(disk), cluster_specs(disk));
     old.iter_mut().for_each(|spec| spec.root = dir.path().join(spec.id.to_string()));
     new.iter_mut().for_each(|spec| spec.root = dir.path().join(format!("copy-{}", spec.id)));
     let brokers = start_all(&old).await;

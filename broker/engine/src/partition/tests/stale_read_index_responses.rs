@@ -106,7 +106,7 @@ fn status(broker: &TestBroker) -> RaftGroupStatus {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn responses_to_earlier_requests_do_not_confirm_read_index() {
-    let mut specs = cluster_specs(|| Arc::new(FaultyDisk::without_crashes())).await;
+    let mut specs = cluster_specs(|| Arc::new(FaultyDisk::without_crashes()));
     let nets: Vec<DelayingNet> = specs.iter().map(|_| DelayingNet::default()).collect();
     specs.iter_mut().zip(&nets).for_each(|(spec, net)| spec.net = Arc::new(net.clone()));
     let brokers = start_all(&specs).await;

@@ -21,8 +21,14 @@ async fn link_to_self_does_not_count_the_local_clock_twice() {
     let broker1 = TestBroker::start(1).await;
     // Broker 2 was restarted, and its clock has been ahead since then.
     let ahead = Clock::simulated(|| Clock::system().now_ms() + 8 * DAY_MS);
-    let broker2 =
-        TestBroker::start_with_net_and_clock(Arc::new(TcpNet), ahead, 2, "127.0.0.1:0", TestWal::new()).await;
+    let broker2 = TestBroker::start_with_net_and_clock(
+        Arc::new(TcpNet),
+        ahead,
+        2,
+        &test_support::free_address().to_string(),
+        TestWal::new(),
+    )
+    .await;
     let peers = broker2.groups.peers();
     peers.time().restore(Clock::system().now_ms());
     peers.register_service(1, Arc::new(EchoService));

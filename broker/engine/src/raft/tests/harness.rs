@@ -79,7 +79,7 @@ pub(in crate::raft) fn test_env(net: Arc<dyn Net>, clock: Clock) -> Env {
 
 impl TestBroker {
     pub(super) async fn start(id: u32) -> Self {
-        Self::start_at(id, "127.0.0.1:0", TestWal::new()).await
+        Self::start_at(id, &test_support::free_address().to_string(), TestWal::new()).await
     }
 
     pub(super) async fn start_at(id: u32, addr: &str, wal: TestWal) -> Self {

@@ -90,8 +90,15 @@ async fn leader_reconnects_when_it_receives_no_responses() {
     let nets = [SilenceableNet::default(), SilenceableNet::default(), SilenceableNet::default()];
     let mut brokers = Vec::new();
     for (id, net) in (1..).zip(&nets) {
-        brokers
-            .push(TestBroker::start_with_net(Arc::new(net.clone()), id, "127.0.0.1:0", TestWal::new()).await);
+        brokers.push(
+            TestBroker::start_with_net(
+                Arc::new(net.clone()),
+                id,
+                &test_support::free_address().to_string(),
+                TestWal::new(),
+            )
+            .await,
+        );
     }
     connect_brokers(&brokers.iter().collect::<Vec<_>>());
     create_group(&mut brokers, 7, RaftTimingProfile::Partition).await;

@@ -12,7 +12,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
-use local_cluster::supervise::{BrokerAddresses, LocalBrokerOverrides, free_addresses};
+use local_cluster::supervise::{BrokerAddresses, LocalBrokerOverrides, PortReservation};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -38,6 +38,7 @@ struct ProxyNetwork {
     /// Address of each broker's client proxy, by broker ID.
     grpc: BTreeMap<u32, SocketAddr>,
     _tasks: JoinSet<()>,
+    _ports: PortReservation,
 }
 
 /// Starts the proxies. Returns the network, and for each broker the spec that makes it listen behind them.
@@ -48,7 +49,8 @@ pub(super) async fn create_network(
 ) -> Result<(Box<dyn LinkControlBackend>, BTreeMap<u32, LocalBrokerOverrides>)> {
     let (links, pids, mut tasks) = (watch::Sender::default(), BrokerPids::default(), JoinSet::new());
     let (mut broker_specs, mut peers, mut grpc) = (BTreeMap::new(), Vec::new(), BTreeMap::new());
-    let free = free_addresses(brokers as usize * 4).context("failed to find free ports")?;
+    let mut ports = PortReservation::default();
+    let free = ports.reserve(brokers as usize * 4).context("failed to find free ports")?;
     for (id, broker_ports) in (1..=brokers).zip(free.as_chunks().0) {
         let [grpc_listener, http, kafka, peer_listener] = *broker_ports;
         let mut proxy =
@@ -70,7 +72,7 @@ pub(super) async fn create_network(
     for broker in broker_specs.values_mut().filter(|_| brokers > 1) {
         broker.settings.insert("cluster.seeds".to_owned(), seeds.clone());
     }
-    Ok((Box::new(ProxyNetwork { links, pids, grpc, _tasks: tasks }), broker_specs))
+    Ok((Box::new(ProxyNetwork { links, pids, grpc, _tasks: tasks, _ports: ports }), broker_specs))
 }
 
 impl LinkControlBackend for ProxyNetwork {

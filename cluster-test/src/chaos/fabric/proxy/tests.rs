@@ -241,7 +241,6 @@ async fn unknown_peer_or_unreachable_target_resets_the_connection() {
     let target = listener.local_addr().unwrap();
     let proxy_addr = new_proxy(target, &links, Some(BrokerPids::default())).start(&mut tasks).await.unwrap();
     assert_reset(&mut TcpStream::connect(proxy_addr).await.unwrap()).await;
-    drop(listener);
-    let proxy_addr = new_proxy(target, &links, None).start(&mut tasks).await.unwrap();
+    let proxy_addr = new_proxy(test_support::free_address(), &links, None).start(&mut tasks).await.unwrap();
     assert_reset(&mut TcpStream::connect(proxy_addr).await.unwrap()).await;
 }
