@@ -268,7 +268,7 @@ mod tests {
         TaskScope::root(FatalShutdown::new()).spawn("proxy", 0, serve);
         let proxy = Proxy::from_env(|name| (name == "HTTPS_PROXY").then(|| address.clone()));
         let Ok(client) = HttpClient::with_proxy(proxy, true) else {
-            return eprintln!("skipped: this machine has no root certificates");
+            return test_support::skip("this machine has no root certificates");
         };
         assert_eq!(&*client.get(&format!("http://{address}/keys")).await.unwrap(), b"{}");
         let error = client.get("https://login.example/keys").await.unwrap_err().to_string();

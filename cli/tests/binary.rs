@@ -53,7 +53,7 @@ fn output_is_not_truncated_on_terminal_without_size() {
     let line = format!("'{}' error", env!("CARGO_BIN_EXE_altair-cli"));
     let terminal = Command::new("script").args(["-qec", &line, "/dev/null"]).stdin(Stdio::null()).output();
     let Ok(output) = terminal else {
-        eprintln!("skipped: this test requires `script` from util-linux");
+        test_support::skip("this test requires `script` from util-linux");
         return;
     };
     let stdout = text(&output.stdout);

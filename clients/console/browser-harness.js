@@ -10,6 +10,7 @@ import { fileURLToPath } from "node:url";
 import { chromium } from "playwright-core";
 
 import { startBroker } from "../real-broker.js";
+import { skip } from "../skip.js";
 
 const chromiumPath =
   process.env.CHROMIUM ??
@@ -18,7 +19,7 @@ const chromiumPath =
 const ACTION_TIMEOUT_MS = 30_000;
 export const testOptions = {
   timeout: 4 * ACTION_TIMEOUT_MS,
-  skip: !chromiumPath && "Chromium not found: run apt-get install chromium, or set CHROMIUM to its path",
+  skip: !chromiumPath && skip("Chromium not found: run apt-get install chromium, or set CHROMIUM to its path"),
 };
 
 /** @type {import("../real-broker.js").RealBroker} */

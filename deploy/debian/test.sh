@@ -33,6 +33,8 @@ expect_output 'systemctl enable --now altair'
 if command -v systemd-analyze >/dev/null; then
   systemd-analyze verify --man=no /lib/systemd/system/altair.service 2>output || { cat output; exit 1; }
   if grep altair.service output; then exit 1; fi
+else
+  echo "skipped: systemd-analyze is not installed, so the unit was not verified"
 fi
 
 # Simulate pressing Tab after `altair-cli top`.

@@ -15,12 +15,12 @@ use wire::record::Compression;
 use wire::scram;
 
 use super::sample_requests::{TOPIC, generous_quota};
+use super::{PASSWORD, allow_acl, broker_context, create_user, start};
 use crate::support::kafka::{
     METADATA, PRODUCE, RawKafkaClient, SASL_AUTHENTICATE, SASL_HANDSHAKE, batch, encode_string, produce_body,
     request,
 };
 use crate::support::{TestBroker, start_with};
-use super::{PASSWORD, allow_acl, broker_context, create_user, start};
 
 /// Authenticates as the admin user with SASL/PLAIN. Returns the client and the error code.
 async fn log_in(broker: &TestBroker, password: &str) -> (RawKafkaClient, i16) {
@@ -110,7 +110,7 @@ async fn authenticate(client: &mut RawKafkaClient, token: &str) -> (i16, String)
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn kcat_authenticates_with_scram() {
     if Command::new("kcat").arg("-V").output().is_err() {
-        return eprintln!("skipped: kcat is not installed");
+        return test_support::skip("kcat is not installed");
     }
     let broker = start().await;
     let address = broker.node.address_of("kafka").unwrap().to_string();

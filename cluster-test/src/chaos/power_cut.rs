@@ -146,7 +146,7 @@ mod tests {
         let disk = match LoopMountedDisk::create(dir.path(), memory.path().join("image"), 64 << 20) {
             Ok(disk) => disk,
             // Mounting is not permitted on this machine.
-            Err(error) => return eprintln!("skipped: {error:#}"),
+            Err(error) => return test_support::skip(format!("{error:#}")),
         };
         let write = |name: &str, sync: bool| {
             let mut file = std::fs::File::create(dir.path().join(name)).unwrap();

@@ -83,7 +83,7 @@ mod tests {
     #[test]
     fn child_process_sees_the_clock_offset() {
         if let Err(missing) = check_supported() {
-            eprintln!("skipped: {missing}");
+            test_support::skip(missing);
             return;
         }
         let dir = tempfile::tempdir().unwrap();

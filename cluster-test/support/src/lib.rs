@@ -4,6 +4,8 @@
 #[path = "../../../broker/local/src/supervise/port_reservation.rs"]
 mod port_reservation;
 
+use std::fmt::Display;
+use std::io::Write as _;
 use std::net::SocketAddr;
 
 pub use port_reservation::{PortReservation, free_addresses};
@@ -16,4 +18,17 @@ pub use port_reservation::{PortReservation, free_addresses};
 #[must_use]
 pub fn free_address() -> SocketAddr {
     free_addresses(1).unwrap_or_else(|error| panic!("failed to reserve a port: {error}"))[0]
+}
+
+/// Reports that the calling test omits checks, because the machine lacks a tool, a privilege or a fixture.
+///
+/// # Panics
+/// Panics if the environment variable `ALTAIR_FORBID_SKIPS` is `1`.
+#[track_caller]
+pub fn skip(reason: impl Display) {
+    let is_forbidden = std::env::var_os("ALTAIR_FORBID_SKIPS").is_some_and(|value| value == "1");
+    assert!(!is_forbidden, "ALTAIR_FORBID_SKIPS is set, but this test cannot run: {reason}");
+    // The test harness captures only the print macros. It may be in the middle of a line of its own.
+    let line = format!("\nskipped: {}: {reason}\n", std::thread::current().name().unwrap_or("a test"));
+    drop(std::io::stderr().write_all(line.as_bytes()));
 }

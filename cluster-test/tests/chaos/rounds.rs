@@ -53,14 +53,13 @@ fn power_loss_on_encrypted_disks_loses_no_acked_record() -> Result<()> {
     assert_power_cuts_pass("--secs 10 --encryption", 2)
 }
 
-#[expect(clippy::print_stderr, reason = "a skipped test prints the reason")]
 fn assert_power_cuts_pass(options: &str, power_cuts: u64) -> Result<()> {
     let runner = ChaosRunner::acquire()?;
     let faults = "--faults power-cut,power-cut-all";
     let output = runner.run(&format!("--fabric proxy --nodes 3 --rounds 1 --seed 5 {faults} {options}"))?;
     let summary = json_summary(&output)?;
     if summary["skipped"] == power_cuts {
-        eprintln!("skipped: this machine cannot create disks that simulate power loss");
+        test_support::skip("this machine cannot create disks that simulate power loss");
         return Ok(());
     }
     ensure!(

@@ -62,10 +62,9 @@ pub(crate) fn json_summary(output: &Output) -> Result<serde_json::Value> {
 
 /// Returns true, and prints the reason, if the fabric is not available on this machine. The caller then skips
 /// its test.
-#[expect(clippy::print_stderr, reason = "a skipped test prints the reason")]
 pub(crate) fn is_fabric_unavailable(fabric: &str) -> bool {
     fabric == "netns"
         && namespace_sandbox::check_netns_support()
-            .inspect_err(|reason| eprintln!("skipped: {reason:#}"))
+            .inspect_err(|reason| test_support::skip(format!("{reason:#}")))
             .is_err()
 }

@@ -40,7 +40,7 @@ async fn full_disk_rejects_writes_serves_reads_and_recovers() -> Result<()> {
     let mut cluster = TestCluster::prepare(1, &[]).await?;
     let data = cluster.brokers.dir(1)?.join("data");
     let Some(_mount) = TempFilesystemMount::tmpfs(&data, "2500m")? else {
-        eprintln!("skipped: this test needs permission to mount a tmpfs");
+        test_support::skip("this test needs permission to mount a tmpfs");
         return Ok(());
     };
     cluster.brokers.start_all(Duration::from_secs(60)).await?;
@@ -86,7 +86,7 @@ async fn full_disk_rejects_writes_serves_reads_and_recovers() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn fsync_error_stops_the_broker_and_logs_the_cause() -> Result<()> {
     if Command::new("strace").arg("-V").output().is_err() {
-        eprintln!("skipped: this test needs strace");
+        test_support::skip("this test needs strace");
         return Ok(());
     }
     let mut cluster = TestCluster::start(1).await?;

@@ -27,11 +27,7 @@ async fn python_example_writes_each_line_once_across_a_leader_failure() -> Resul
     let environment = match set_up_python_env().await? {
         Ok(dir) => dir,
         Err(reason) => {
-            ensure!(
-                std::env::var_os("CI").is_none(),
-                "the dependencies of the Python example are missing: {reason}"
-            );
-            eprintln!("skipped: the dependencies of the Python example are missing: {reason}");
+            test_support::skip(format!("the dependencies of the Python example are missing: {reason}"));
             return Ok(());
         }
     };

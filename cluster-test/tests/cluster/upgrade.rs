@@ -29,11 +29,13 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 /// `admin` and [`PASSWORD`], encoded for HTTP Basic authentication.
 const BASIC_CREDENTIALS: &str = "YWRtaW46cGxhbnRlZC1wYXNzd29yZC1vZi1hZG1pbg==";
 
-/// Decompresses the binary of a released version into `dir`. Returns `None` if that release is not available.
+/// Decompresses the binary of a released version into `dir`. If that release is not available, reports a
+/// skip and returns `None`.
 pub(crate) fn unpack_release(version: &str, dir: &Path) -> Result<Option<PathBuf>> {
     let archive = Path::new(env!("CARGO_MANIFEST_DIR")).join(RELEASES_DIR).join(version).join("altair.zst");
     let binary = dir.join("released");
     if !archive.is_file() {
+        test_support::skip(format!("the released binary {} was not found", archive.display()));
         return Ok(None);
     }
     let status = Command::new("zstd").args(["-dq", "-o"]).args([&binary, &archive]).status()?;

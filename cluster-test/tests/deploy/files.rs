@@ -21,12 +21,11 @@ pub(crate) fn parse_yaml(text: &str) -> Value {
 }
 
 /// Returns whether `program` is installed. If it is not, prints a message that the calling test is skipped.
-#[expect(clippy::print_stderr, reason = "a skipped test prints the reason")]
 pub(crate) fn is_installed(program: &str, package: &str) -> bool {
     let found =
         Command::new(program).arg("--version").stdout(Stdio::null()).stderr(Stdio::null()).status().is_ok();
     if !found {
-        eprintln!("skipped: this test needs {program} ({package})");
+        test_support::skip(format!("this test needs {program} ({package})"));
     }
     found
 }

@@ -17,7 +17,7 @@ fn systemd_unit_passes_verification_without_warnings() -> Result<()> {
     let unit = dir.path().join("altair.service");
     std::fs::write(&unit, text.replace(install_path, &format!("{} ", altair().display())))?;
     let Ok(output) = Command::new("systemd-analyze").args(["verify", "--man=no"]).arg(&unit).output() else {
-        eprintln!("skipped: this test needs systemd-analyze");
+        test_support::skip("this test needs systemd-analyze");
         return Ok(());
     };
     let stderr = String::from_utf8_lossy(&output.stderr);

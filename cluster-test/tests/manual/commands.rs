@@ -64,10 +64,9 @@ fn run_page(page: &ManualPage, prelude: &str) -> Result<()> {
 }
 
 /// Runs the blocks of consecutive pages in a single shell.
-#[expect(clippy::print_stderr, reason = "a skipped test must report that it was skipped")]
 fn run_pages(pages: &[ManualPage], prelude: &str) -> Result<()> {
     if !namespace_sandbox::is_supported() {
-        eprintln!("skipped: this test needs its own network namespace (requires unshare, ip and root)");
+        test_support::skip("this test needs its own network namespace (requires unshare, ip and root)");
         return Ok(());
     }
     let _guard = SCRIPT_LOCK.lock().unwrap_or_else(PoisonError::into_inner);

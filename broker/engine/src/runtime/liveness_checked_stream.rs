@@ -285,7 +285,7 @@ sys.stdin.read()
                 LivenessCheckedStream::with_liveness(listener.accept().await.unwrap().0, liveness);
             let first_byte = stream.read_u8().await;
             if first_byte.is_err() && kind == "gone" {
-                eprintln!("skipped: attaching a socket filter requires root on this system");
+                test_support::skip("attaching a socket filter requires root on this system");
                 clients.push((process, stream));
                 for (mut process, _) in clients {
                     process.kill().unwrap();
@@ -335,8 +335,9 @@ sys.stdin.read()
     #[tokio::test]
     async fn data_read_by_client_is_reported_as_acknowledged() {
         for address in ["127.0.0.1:0", "[::1]:0"] {
-            // Some machines have no IPv6.
-            let Ok(listener) = TcpListener::bind(address).await else { continue };
+            let Ok(listener) = TcpListener::bind(address).await else {
+                return test_support::skip(format!("this machine cannot listen on {address}"));
+            };
             let mut client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
             let mut server = LivenessCheckedStream::new(listener.accept().await.unwrap().0).unwrap();
             server.write_all(b"hello").await.unwrap();
