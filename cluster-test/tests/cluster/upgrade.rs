@@ -10,7 +10,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use client::{Client, ClientError, GroupConfig, ProducerConfig, ProducerRecord, Rebalance, Transaction};
 use cluster_test::harness::{BackgroundMember, BackgroundWriter, TestCluster, altair, eventually};
-use engine::metadata::feature_level::TRANSACTIONS;
+use engine::metadata::feature_level::{NEWEST, TRANSACTIONS};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use wire::error_code::ErrorCode;
@@ -93,6 +93,11 @@ async fn transactions_commit_during_a_rolling_upgrade() -> Result<()> {
     run_rolling_upgrade("83eea651", TRANSACTIONS).await
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn rolling_upgrade_from_a_release_with_mirrors_keeps_clients_running() -> Result<()> {
+    run_rolling_upgrade("c44ff47c", 12).await
+}
+
 /// Runs a rolling upgrade from the released `version`, whose feature level is `level`.
 async fn run_rolling_upgrade(version: &str, level: u32) -> Result<()> {
     // Use a long failure detection timeout, so that a busy machine does not cause spurious failovers.
@@ -149,7 +154,7 @@ async fn finalize_and_check_features(client: &Client, level: u32) -> Result<()> 
         client.admin().finalize_upgrade(pb::FinalizeUpgradeRequest { dry_run: false }).await.ok()
     })
     .await?;
-    assert!(finalized.before == level && finalized.after > level, "{finalized:?}");
+    assert!(finalized.before == level && finalized.after == NEWEST, "{finalized:?}");
     transfer.commit().await?;
     ensure!(
         supports_webhook_settings(client).await,
