@@ -13,11 +13,11 @@ use wire::ids::{Offset, PartitionIndex};
 use wire::record::decode_records;
 use wire::topic_name::AUDIT;
 
-use crate::support::rest::{call, http};
-use crate::support::start_on;
 use super::{
     allow_acl, broker_context, cert_principal, context_for, create_user, secure_config, start, wait_for_admin,
 };
+use crate::support::rest::{call, http};
+use crate::support::start_on;
 
 /// Returns all entries of the audit log.
 pub(crate) async fn read_audit_log(api: &Api) -> Vec<Value> {

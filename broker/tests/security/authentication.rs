@@ -15,12 +15,12 @@ use tokio::net::TcpStream;
 use wire::error_code::ErrorCode;
 use wire::pb;
 
-use crate::support::rest::{call, http};
-use crate::support::{TEST_TIMEOUT, TestBroker, start_with};
 use super::{
     PASSWORD, allow_acl, broker_context, cert_principal, context_for, create_user, secure_config, start,
     wait_for_admin,
 };
+use crate::support::rest::{call, http};
+use crate::support::{TEST_TIMEOUT, TestBroker, start_with};
 
 fn sdk_client(broker: &TestBroker, login: Login) -> Client {
     let config = ClientConfig::new([broker.node.addresses().grpc.to_string()]);

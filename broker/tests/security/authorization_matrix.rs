@@ -10,9 +10,9 @@ use wire::error_code::ErrorCode;
 use wire::ids::{Offset, PartitionIndex};
 
 use super::sample_requests::{GROUP, TOPIC, call_operation};
+use super::{allow_acl, broker_context, cert_principal, context_for, start};
 use crate::support::TEST_TIMEOUT;
 use crate::support::transaction::open_transaction;
-use super::{allow_acl, broker_context, cert_principal, context_for, start};
 
 /// Operations that any caller may use, because they only describe the caller.
 const PUBLIC_OPERATIONS: &[Operation] = &[Operation::WhoAmI, Operation::ListOwnRights];

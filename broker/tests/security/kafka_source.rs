@@ -18,10 +18,10 @@ use wire::ids::{Offset, PartitionIndex, TopicPartition};
 use wire::limits::INFLATED_BYTES_MAX;
 use wire::record::{Compression, decode_records, split_batches};
 
+use super::{PASSWORD, broker_context, start};
 use crate::support::kafka::{RawKafkaClient, batch};
 use crate::support::transaction::open_transaction;
 use crate::support::{self, TEST_TIMEOUT, TestBroker};
-use super::{PASSWORD, broker_context, start};
 
 fn open(addresses: &[SocketAddr], login: Option<(&str, &str)>) -> Arc<dyn Source> {
     let fatal = FatalShutdown::new();

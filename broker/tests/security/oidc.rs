@@ -13,9 +13,9 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 
+use super::{secure_config, wait_for_admin};
 use crate::support::rest::{call, http};
 use crate::support::{TEST_TIMEOUT, TestBroker, start_with};
-use super::{secure_config, wait_for_admin};
 
 /// A mock OIDC issuer with two signing keys. It publishes the second key only once `publishes_both_keys` is
 /// set, and does not respond until `responding` is set.

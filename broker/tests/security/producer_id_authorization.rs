@@ -15,12 +15,12 @@ use wire::error_code::ErrorCode;
 use wire::ids::{Offset, PartitionIndex, ProducerId, TopicPartition};
 use wire::record::{Compression, set_producer, set_transaction};
 
+use super::{allow_acl, broker_context, cert_principal, context_for, create_user, start};
 use crate::support::kafka::{
     INIT_PRODUCER_ID, PRODUCE, RawKafkaClient, SASL_AUTHENTICATE, SASL_HANDSHAKE, batch, encode_string,
     produce_body,
 };
 use crate::support::{self, TEST_TIMEOUT, TestBroker};
-use super::{allow_acl, broker_context, cert_principal, context_for, create_user, start};
 
 const FIND_COORDINATOR: i16 = 10;
 const JOIN_GROUP: i16 = 11;

@@ -4,8 +4,8 @@ use api::{AclOperation, AclRule, Api, CreateApiKeyRequest, PutUserRequest, Resou
 use serde_json::{Value, json};
 
 use super::audit_log::{read_audit_log, wait_for_entry};
-use crate::support::rest::{call, http};
 use super::{allow_acl, broker_context, start};
+use crate::support::rest::{call, http};
 
 /// Creates a user with these ACLs and returns its `Authorization` header.
 async fn authorization(api: &Api, user: &str, acls: Vec<AclRule>) -> String {

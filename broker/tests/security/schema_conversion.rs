@@ -4,8 +4,8 @@ use api::{AclOperation, ResourceKind};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use serde_json::{Value, json};
 
-use crate::support::rest::{call, http};
 use super::{PASSWORD, allow_acl, broker_context, create_user, start};
+use crate::support::rest::{call, http};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn only_readable_subjects_are_used_to_encode_and_decode() {

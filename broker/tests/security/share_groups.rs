@@ -12,8 +12,8 @@ use wire::ids::{PartitionIndex, TopicIdPartition};
 
 use super::authorization_matrix::create_topic;
 use super::sample_requests::{GROUP, TOPIC, call_operation, generous_quota};
-use crate::support::TEST_TIMEOUT;
 use super::{allow_acl, broker_context, cert_principal, context_for, start};
+use crate::support::TEST_TIMEOUT;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn share_consumers_need_read_on_the_topic_and_are_throttled_before_they_acquire() {

@@ -11,8 +11,8 @@ use tokio::net::TcpStream;
 use tokio::time::{Duration, Instant};
 use wire::error_code::ErrorCode;
 
-use crate::support::TEST_TIMEOUT;
 use super::{allow_acl, broker_context, cert_principal, context_for, create_user, start};
+use crate::support::TEST_TIMEOUT;
 
 async fn create_topics(api: &Api, names: [&str; 2]) {
     for name in names {

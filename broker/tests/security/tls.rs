@@ -13,8 +13,8 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use wire::pb;
 
-use crate::support::{TEST_TIMEOUT, TestBroker, start_on};
 use super::{PASSWORD, secure_config, wait_for_admin};
+use crate::support::{TEST_TIMEOUT, TestBroker, start_on};
 
 /// A self-signed certificate authority (CA): its issuer and its certificate in PEM format.
 struct TestCa(Issuer<'static, KeyPair>, String);

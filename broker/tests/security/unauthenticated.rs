@@ -12,9 +12,9 @@ use tonic::{Code, Request};
 use tonic_prost::ProstCodec;
 use wire::pb;
 
+use super::{broker_context, create_user, start};
 use crate::support::TestBroker;
 use crate::support::rest::{call, http};
-use super::{broker_context, create_user, start};
 
 /// gRPC methods that do not require authentication. `ProduceStream` opens, but rejects each request
 /// individually.
