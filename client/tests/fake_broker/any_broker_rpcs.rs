@@ -8,7 +8,7 @@ use wire::pb;
 
 use crate::fake_cluster::FakeCluster;
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn unresponsive_broker_delays_first_calls_but_fails_none() {
     let cluster = FakeCluster::start(3, "t", 1);
     let client = Client::connect(cluster.config()).await.unwrap();
@@ -23,7 +23,7 @@ async fn unresponsive_broker_delays_first_calls_but_fails_none() {
     assert!(started.elapsed() < Duration::from_secs(4), "{:?}", started.elapsed());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn one_reachable_bootstrap_address_is_enough() {
     let cluster = FakeCluster::start(3, "t", 1);
     cluster.kill(1);
@@ -36,7 +36,7 @@ async fn one_reachable_bootstrap_address_is_enough() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn client_sees_its_added_partitions_immediately() {
     let cluster = FakeCluster::start(1, "t", 1);
     let client = Client::connect(cluster.config()).await.unwrap();
@@ -58,7 +58,7 @@ async fn client_sees_its_added_partitions_immediately() {
 
 /// If the request were hedged, the second broker would respond first and report that there is nothing left to
 /// finalize.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn slow_finalize_upgrade_is_sent_to_only_one_broker() {
     let cluster = FakeCluster::start(3, "t", 1);
     cluster.state.lock().unwrap().feature_level = 1;

@@ -55,7 +55,7 @@ pub(crate) fn offsets(records: &[ConsumedRecord], partition: u32) -> Vec<u64> {
     records.iter().filter(|record| record.partition == partition).map(|record| record.offset).collect()
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn partitions_are_read_once_in_order_across_leader_changes() {
     let cluster = FakeCluster::start(3, "t", 3);
     (0..3).for_each(|partition| fill(&cluster, partition, 20));
@@ -84,7 +84,7 @@ async fn partitions_are_read_once_in_order_across_leader_changes() {
     assert_eq!(consumer.positions().values().copied().collect::<Vec<_>>(), [Some(210); 3]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn seek_into_batch_skips_earlier_records() {
     let cluster = FakeCluster::start(1, "t", 1);
     fill(&cluster, 0, 3);
@@ -101,7 +101,7 @@ async fn seek_into_batch_skips_earlier_records() {
     assert!(consumer.seek("t", 7, Position::Latest).is_err());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn out_of_range_offset_follows_reset_policy() {
     for reset in [OffsetReset::Earliest, OffsetReset::Latest, OffsetReset::Error] {
         let cluster = FakeCluster::start(1, "t", 1);
@@ -131,7 +131,7 @@ async fn out_of_range_offset_follows_reset_policy() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn corrupt_batch_is_reported_after_preceding_records() {
     let cluster = FakeCluster::start(1, "t", 1);
     fill(&cluster, 0, 3);
@@ -151,7 +151,7 @@ async fn corrupt_batch_is_reported_after_preceding_records() {
     assert_eq!(read(&mut consumer, 10).await[0].offset, 20);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn records_after_corrupt_batch_are_withheld_until_seek() {
     let cluster = FakeCluster::start(1, "t", 1);
     fill(&cluster, 0, 100);
@@ -189,7 +189,7 @@ async fn records_after_corrupt_batch_are_withheld_until_seek() {
 
 /// A consumer that temporarily lacks permission gets errors while access is denied, and resumes reading
 /// afterwards.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn temporary_denial_loses_no_records() {
     let cluster = FakeCluster::start(1, "t", 2);
     (0..2).for_each(|partition| fill(&cluster, partition, 1));
@@ -216,7 +216,7 @@ async fn temporary_denial_loses_no_records() {
     assert_eq!([0, 1].map(|partition| offsets(&records, partition).len()), [10, 10]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn paused_partition_does_not_block_others() {
     let cluster = FakeCluster::start(1, "t", 2);
     (0..2).for_each(|partition| fill(&cluster, partition, 5));
@@ -234,7 +234,7 @@ async fn paused_partition_does_not_block_others() {
     assert!(!consumer.pause("t", 9));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn stream_yields_individual_records() {
     let cluster = FakeCluster::start(2, "t", 1);
     fill(&cluster, 0, 3);
@@ -249,7 +249,7 @@ async fn stream_yields_individual_records() {
     assert_eq!(records, (0..30).collect::<Vec<u64>>());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn dropped_stream_loses_no_records() {
     let cluster = FakeCluster::start(1, "t", 1);
     fill(&cluster, 0, 5);
@@ -267,7 +267,7 @@ async fn dropped_stream_loses_no_records() {
     assert_eq!(seen, (0..50).collect::<Vec<u64>>());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn beginning_and_end_offsets_are_available_without_fetching() {
     let cluster = FakeCluster::start(2, "t", 2);
     fill(&cluster, 1, 3);
@@ -281,7 +281,7 @@ async fn beginning_and_end_offsets_are_available_without_fetching() {
     assert_eq!((first[&all[1]], end[&all[1]]), (10, 30));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn fetch_size_is_capped_at_client_message_limit() {
     let cluster = FakeCluster::start(1, "t", 1);
     // Several times the client's maximum message size.
@@ -296,7 +296,7 @@ async fn fetch_size_is_capped_at_client_message_limit() {
     assert_eq!(read(&mut consumer, 40_000).await.len(), 40_000);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn health_reports_reachable_brokers() {
     let cluster = FakeCluster::start(3, "t", 1);
     let client = Client::connect(cluster.config()).await.unwrap();

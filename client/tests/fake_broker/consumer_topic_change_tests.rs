@@ -31,7 +31,7 @@ fn with_reset(offset_reset: OffsetReset) -> ConsumerConfig {
 /// A recreated topic is read from the beginning, whether it has fewer or more records than before, and
 /// regardless of the offset reset policy. Covers both brokers that include the topic id in responses and
 /// older ones that do not.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn recreated_topic_is_read_from_beginning() {
     for (is_legacy, batches, reset) in
         [(false, 1, OffsetReset::Latest), (false, 5, OffsetReset::Earliest), (true, 5, OffsetReset::Latest)]
@@ -66,7 +66,7 @@ async fn recreated_topic_is_read_from_beginning() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn recreated_topic_returns_error_with_error_reset_policy() {
     let cluster = FakeCluster::start(1, "t", 1);
     fill(&cluster, 0, 1);
@@ -81,7 +81,7 @@ async fn recreated_topic_returns_error_with_error_reset_policy() {
     assert_eq!(offsets(&read(&mut consumer, 15).await, 0)[0], 5);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn records_deleted_before_being_read_are_reported() {
     let cluster = FakeCluster::start(1, "t", 2);
     (0..2).for_each(|partition| fill(&cluster, partition, 1));
@@ -102,7 +102,7 @@ async fn records_deleted_before_being_read_are_reported() {
     assert!(notices[0].to_string().starts_with("20 records of t/1 are missing"), "{}", notices[0]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn added_partitions_are_read_from_first_record() {
     let cluster = FakeCluster::start(2, "t", 1);
     let mut whole_topic = consumer(&cluster, with_reset(OffsetReset::Latest)).await;
@@ -131,7 +131,7 @@ async fn added_partitions_are_read_from_first_record() {
     assert_eq!(offsets(&read(&mut whole_topic, 20).await, 1), (0..20).collect::<Vec<u64>>());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn deleted_topic_is_reported_once_and_other_topics_continue() {
     let cluster = FakeCluster::start(2, "t", 2);
     cluster.create("u", 3);
@@ -158,7 +158,7 @@ async fn deleted_topic_is_reported_once_and_other_topics_continue() {
     assert!(consumer.poll(Duration::from_secs(3)).await.unwrap().is_empty());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn find_offsets_queries_each_leader_once_and_fails_only_leaderless_partition() {
     let cluster = FakeCluster::start(2, "t", 50);
     fill(&cluster, 1, 2);
@@ -174,7 +174,7 @@ async fn find_offsets_queries_each_leader_once_and_fails_only_leaderless_partiti
     assert_eq!(failed, [(&topic_partition(7), ErrorCode::NoLeader)]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn partition_assigned_twice_keeps_its_position() {
     let cluster = FakeCluster::start(1, "t", 1);
     fill(&cluster, 0, 1);
@@ -188,7 +188,7 @@ async fn partition_assigned_twice_keeps_its_position() {
 
 /// A seek does not wait for earlier long-poll fetches to time out. Brokers hold fetches for 20 s, and the
 /// partitions are repositioned one at a time so that each has its own fetch.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn seek_does_not_wait_for_idle_fetches() {
     let cluster = FakeCluster::start(1, "t", 6);
     (0..6).for_each(|partition| fill(&cluster, partition, 1));
@@ -207,7 +207,7 @@ async fn seek_does_not_wait_for_idle_fetches() {
 /// A paused partition returns no records and does not starve other partitions, even after retention has
 /// passed its position. The consumer reads part of a batch, the broker then deletes that batch and the next,
 /// and the records after the gap fill the prefetch buffer.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn paused_partition_stays_paused_after_offset_reset() {
     let cluster = FakeCluster::start(1, "t", 2);
     fill(&cluster, 0, 1);
@@ -243,7 +243,7 @@ async fn paused_partition_stays_paused_after_offset_reset() {
     );
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn consumer_skips_offsets_removed_by_compaction() {
     let cluster = FakeCluster::start(1, "t", 1);
     fill(&cluster, 0, 3);

@@ -110,7 +110,7 @@ fn all_sent_to(group: &FakeGroupState, broker: u32) -> bool {
 
 /// A member sends its requests directly to the coordinator and falls back to other brokers when the
 /// coordinator dies. The brokers report a new coordinator only some time after the failure.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn group_requests_go_to_coordinator_and_fail_over() {
     let cluster = FakeCluster::start(3, "t", 3);
     {
@@ -150,7 +150,7 @@ async fn group_requests_go_to_coordinator_and_fail_over() {
 
 /// While one partition is being revoked, the member keeps consuming the other. The final commit of the
 /// revoked partition is blocked, and the partition is released only after that commit completes.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn retained_partition_is_consumed_while_revocation_commit_blocks() {
     let cluster = FakeCluster::start(1, "t", 2);
     {
@@ -210,7 +210,7 @@ async fn retained_partition_is_consumed_while_revocation_commit_blocks() {
 
 /// A consumer that cannot determine the outcome of its records calls `abandon`, which leaves the group
 /// without committing.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn abandon_leaves_group_without_committing() {
     let cluster = FakeCluster::start(1, "t", 1);
     {
@@ -230,7 +230,7 @@ async fn abandon_leaves_group_without_committing() {
 
 /// A record counts as processed only when its handler returns `Ok`. The handler of the second record never
 /// returns and is dropped, so with at-least-once delivery that record is redelivered instead of committed.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn record_is_not_marked_processed_when_handler_is_dropped() {
     let cluster = cluster(1);
     fill(&cluster, 0, 1);
@@ -268,7 +268,7 @@ async fn record_is_not_marked_processed_when_handler_is_dropped() {
 
 /// A commit that is not awaited completes before the consumer leaves the group. The commit is blocked while
 /// the consumer closes.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn unawaited_commit_completes_before_leaving_group() {
     let cluster = cluster(1);
     fill(&cluster, 0, 1);
@@ -288,7 +288,7 @@ async fn unawaited_commit_completes_before_leaving_group() {
 
 /// A commit that is not awaited completes before its partition is released, so the next owner starts at the
 /// committed offset. The commit is blocked during the revocation.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn unawaited_commit_completes_before_partition_is_released() {
     let cluster = cluster(2);
     (0..2).for_each(|partition| fill(&cluster, partition, 1));
@@ -326,7 +326,7 @@ async fn unawaited_commit_completes_before_partition_is_released() {
     assert_eq!(committed(&cluster), [(0, 10), (1, 10)]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn seek_target_is_committed() {
     let cluster = cluster(1);
     fill(&cluster, 0, 3);
@@ -351,7 +351,7 @@ async fn seek_target_is_committed() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn commit_of_unowned_partition_does_not_block_owned_ones() {
     let cluster = cluster(1);
     fill(&cluster, 0, 1);
@@ -364,7 +364,7 @@ async fn commit_of_unowned_partition_does_not_block_owned_ones() {
 
 /// After an outage, a member resumes as soon as a broker responds. The brokers hold heartbeats for a long
 /// time, and the outage lasts longer than the member's lease.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn member_with_expired_lease_does_not_long_poll_heartbeat() {
     let cluster = cluster(1);
     {
@@ -385,7 +385,7 @@ async fn member_with_expired_lease_does_not_long_poll_heartbeat() {
 
 /// Resolved positions are committed even if others are unresolved. Three partitions seek to the log end,
 /// which cannot be resolved because they have no leader.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn unresolved_seek_does_not_block_other_commits() {
     for guarantee in [Guarantee::Manual, Guarantee::AtLeastOnce] {
         let cluster = cluster(4);
@@ -406,7 +406,7 @@ async fn unresolved_seek_does_not_block_other_commits() {
 
 /// `close` fails only if offsets remain uncommitted. An unawaited commit is rejected. Its offsets are then
 /// committed by an awaited commit, by the final commit on close, only in part, or not at all.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn failed_commit_is_not_reported_once_superseded() {
     enum CommitRetryCase {
         All,
@@ -444,7 +444,7 @@ async fn failed_commit_is_not_reported_once_superseded() {
 
 /// With the `Latest` reset policy, a partition that was added after the group was created is still read from
 /// its first record.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn partition_added_after_group_creation_is_read_from_first_record() {
     let cluster = FakeCluster::start(1, "t", 2);
     {
@@ -469,7 +469,7 @@ async fn partition_added_after_group_creation_is_read_from_first_record() {
 
 /// A missing (for example, misspelled) topic is reported once instead of being silently ignored, and the
 /// subscription stays in place.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn missing_topic_is_reported_once_and_awaited() {
     let cluster = cluster(1);
     let mut consumer = member(&cluster, 20).await;
@@ -493,7 +493,7 @@ async fn missing_topic_is_reported_once_and_awaited() {
 
 /// Consumers that share a client do not starve each other. The test uses more consumers than one connection
 /// has concurrent streams for, each with a pending heartbeat and fetch.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn client_with_many_members_opens_additional_connections() {
     let cluster = cluster(1);
     cluster.group.lock().unwrap().heartbeat_ms = 3_000;

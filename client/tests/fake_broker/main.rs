@@ -1,5 +1,7 @@
 //! Tests of the SDK against fake brokers with fault injection. Each broker is a real gRPC server that
 //! implements the generated service, reached over in-memory connections that tests can cut.
+//!
+//! The tests run on a paused clock, so that their timeouts do not depend on the load of the machine.
 
 #![expect(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
 

@@ -36,7 +36,7 @@ fn reported_failures(outcome: Result<(), ClientError>) -> (usize, ErrorCode) {
     (error.message.split(' ').next().unwrap().parse().unwrap(), error.code)
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn flush_and_close_report_number_of_failed_records() {
     let cluster = FakeCluster::start(1, "t", 1);
     let producer = producer(&cluster, unbatched()).await;
@@ -58,7 +58,7 @@ async fn flush_and_close_report_number_of_failed_records() {
     assert_eq!(reported_failures(producer.close().await), (1, ErrorCode::InvalidRecord));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn flush_reports_failures_when_broker_is_down() {
     let cluster = FakeCluster::start(1, "t", 1);
     let producer = producer(&cluster, ProducerConfig { delivery_timeout_ms: 300, ..unbatched() }).await;
@@ -70,7 +70,7 @@ async fn flush_reports_failures_when_broker_is_down() {
     assert_eq!(reported_failures(producer.flush().await).0, 10);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn batches_are_split_to_fit_topic_limit() {
     for is_advertised in [true, false] {
         let cluster = FakeCluster::start(1, "t", 1);
@@ -125,7 +125,7 @@ async fn concurrent_sends_from_one_task_keep_their_order() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn retried_batch_is_deduplicated_after_repeated_unknown_outcomes() {
     let cluster = FakeCluster::start(1, "t", 1);
     let producer = producer(&cluster, unbatched()).await;
@@ -141,7 +141,7 @@ async fn retried_batch_is_deduplicated_after_repeated_unknown_outcomes() {
     assert_eq!(cluster.with_partition("t", 0, |partition| partition.log_end), 200);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn second_close_waits_for_same_shutdown() {
     let cluster = FakeCluster::start(1, "t", 1);
     let producer = producer(&cluster, ProducerConfig::default()).await;
@@ -155,7 +155,7 @@ async fn second_close_waits_for_same_shutdown() {
     producer.close().await.unwrap();
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn send_with_zero_max_block_fails_fast() {
     let cluster = FakeCluster::start(3, "t", 1);
     let producer = producer(&cluster, ProducerConfig { max_block_ms: 0, ..ProducerConfig::default() }).await;
@@ -166,7 +166,7 @@ async fn send_with_zero_max_block_fails_fast() {
     producer.send(record(0)).await.unwrap().await.unwrap();
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn expired_record_error_names_its_partition() {
     let cluster = FakeCluster::start(1, "t", 1);
     // Without a leader the record is never sent, so its outcome is definite.
@@ -177,7 +177,7 @@ async fn expired_record_error_names_its_partition() {
     assert!(expired.api().message.contains("t/0"), "{expired}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn linger_longer_than_delivery_timeout_does_not_expire_records() {
     let cluster = FakeCluster::start(1, "t", 1);
     let config =
@@ -207,7 +207,7 @@ impl Partitioner for OutOfRangePartitioner {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn out_of_range_partitioner_result_is_rejected() {
     let cluster = FakeCluster::start(1, "t", 2);
     let config = ProducerConfig { partitioner: Arc::new(OutOfRangePartitioner), ..ProducerConfig::default() };
@@ -221,7 +221,7 @@ async fn out_of_range_partitioner_result_is_rejected() {
 /// A `send` future that is no longer polled does not block other sends forever. The first send starts the
 /// topic's metadata lookup and is then left unpolled, as in a `select!` whose other branch keeps using the
 /// producer.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn unpolled_send_blocks_next_send_only_until_timeout() {
     let cluster = FakeCluster::start(1, "t", 1);
     let producer =
@@ -235,7 +235,7 @@ async fn unpolled_send_blocks_next_send_only_until_timeout() {
 }
 
 /// The rate limit may delay a long queue of sends for longer than `max_block_ms` without failing them.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn queued_sends_do_not_time_out_while_queue_advances() {
     let cluster = FakeCluster::start(1, "t", 1);
     let config = ProducerConfig { max_block_ms: 0, rate_limit_per_s: 20, ..ProducerConfig::default() };
@@ -245,7 +245,7 @@ async fn queued_sends_do_not_time_out_while_queue_advances() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn partitioner_runs_once_per_record_even_when_throttled() {
     let cluster = FakeCluster::start(1, "t", 2);
     let partitioner = Arc::new(RoundRobin::default());
@@ -258,7 +258,7 @@ async fn partitioner_runs_once_per_record_even_when_throttled() {
     assert_eq!([0, 1].map(|index| cluster.with_partition("t", index, |partition| partition.log_end)), [6, 6]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn unsent_records_of_dropped_producer_fail_definitely() {
     let cluster = FakeCluster::start(1, "t", 1);
     let producer =

@@ -49,7 +49,7 @@ async fn assert_written_once_in_order(faults: &[InjectedProduceFault]) {
     assert_eq!(cluster.with_partition("t", 0, |partition| partition.values()), numbers(40), "{faults:?}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn batched_records_get_individual_offsets() {
     let cluster = FakeCluster::start(1, "t", 1);
     let producer = producer(&cluster, ProducerConfig { linger_ms: 20, ..ProducerConfig::default() }).await;
@@ -62,7 +62,7 @@ async fn batched_records_get_individual_offsets() {
     assert!(matches!(producer.send(ProducerRecord::new("t", "x")).await, Err(SendError::Closed)));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn request_includes_lingering_batches_for_same_broker() {
     let cluster = FakeCluster::start(1, "t", 2);
     let config = ProducerConfig { batch_size: 1000, linger_ms: 30_000, ..ProducerConfig::default() };
@@ -78,7 +78,7 @@ async fn request_includes_lingering_batches_for_same_broker() {
         .unwrap();
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn retries_do_not_duplicate_reorder_or_lose_records() {
     let cases = [
         vec![InjectedProduceFault::MoveLeader { hint: true }],
@@ -111,7 +111,7 @@ async fn retries_do_not_duplicate_reorder_or_lose_records() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn metrics_count_retries_and_errors() {
     let cluster = FakeCluster::start(1, "t", 1);
     for _ in 0..2 {
@@ -130,7 +130,7 @@ async fn metrics_count_retries_and_errors() {
 
 /// The producer exposes the error that is delaying its records. When a record expires, its error includes
 /// that cause and is definite (the record was not written).
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn producer_reports_why_records_are_delayed() {
     let cluster = FakeCluster::start(1, "t", 1);
     for _ in 0..10_000 {
@@ -157,7 +157,7 @@ async fn producer_reports_why_records_are_delayed() {
     assert_eq!(error.api().next_step(), ErrorCode::StorageFull.next_step());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn producer_fails_over_from_unresponsive_leader() {
     let cluster = FakeCluster::start(3, "t", 1);
     let producer = producer(&cluster, unbatched()).await;
@@ -198,7 +198,7 @@ async fn producer_discovers_new_leader_during_retry_backoff() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn broker_crash_loses_no_records() {
     let cluster = FakeCluster::start(3, "t", 3);
     let producer = producer(&cluster, unbatched()).await;
@@ -214,7 +214,7 @@ async fn broker_crash_loses_no_records() {
     cluster.revive(1);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn permanently_rejected_batch_does_not_fail_others() {
     let cluster = FakeCluster::start(1, "t", 1);
     let producer = producer(&cluster, unbatched()).await;
@@ -230,7 +230,7 @@ async fn permanently_rejected_batch_does_not_fail_others() {
     assert_eq!(cluster.with_partition("t", 0, |partition| partition.values()), expected);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn expired_producer_continues_with_new_id() {
     let cluster = FakeCluster::start(1, "t", 1);
     let producer = producer(&cluster, unbatched()).await;
@@ -267,7 +267,7 @@ async fn delivery_timeout_distinguishes_failed_from_unknown() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn unresponsive_broker_causes_unknown_outcome_at_timeout() {
     let cluster = FakeCluster::start(1, "t", 1);
     cluster.inject("t", 0, InjectedProduceFault::Hang);
@@ -276,7 +276,7 @@ async fn unresponsive_broker_causes_unknown_outcome_at_timeout() {
     assert!(matches!(outcome, Err(DeliveryError::Unknown(_))), "{outcome:?}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn lost_response_is_unknown_and_not_retried_without_idempotence() {
     let cluster = FakeCluster::start(1, "t", 1);
     let config = ProducerConfig { idempotent: Some(false), ..unbatched() };
@@ -288,7 +288,7 @@ async fn lost_response_is_unknown_and_not_retried_without_idempotence() {
     assert_eq!(cluster.with_partition("t", 0, |partition| partition.values()), numbers(5));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn weaker_acks_give_provisional_receipts_without_offsets_and_keep_order() {
     for acks in [Acks::None, Acks::Leader] {
         let cluster = FakeCluster::start(3, "t", 1);
@@ -303,7 +303,7 @@ async fn weaker_acks_give_provisional_receipts_without_offsets_and_keep_order() 
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn full_buffer_fails_fast_or_blocks_as_configured() {
     let cluster = FakeCluster::start(1, "t", 1);
     cluster.inject("t", 0, InjectedProduceFault::Delay(Duration::from_millis(400)));
@@ -334,7 +334,7 @@ async fn full_buffer_fails_fast_or_blocks_as_configured() {
     assert_eq!(blocking.buffered_bytes(), 0);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn flush_does_not_linger_and_waits_for_receipts() {
     let cluster = FakeCluster::start(1, "t", 4);
     let producer =
@@ -350,7 +350,7 @@ async fn flush_does_not_linger_and_waits_for_receipts() {
     assert!(cluster.state.lock().unwrap().produce_requests <= 8);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn send_rejects_unknown_topics_and_partitions() {
     let cluster = FakeCluster::start(1, "t", 1);
     let producer =
@@ -362,7 +362,7 @@ async fn send_rejects_unknown_topics_and_partitions() {
     assert_eq!(out_of_range.code, ErrorCode::UnknownPartition);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn rate_limit_throttles_sends() {
     let cluster = FakeCluster::start(1, "t", 1);
     let producer =
@@ -376,7 +376,7 @@ async fn rate_limit_throttles_sends() {
 
 /// With `halt_on_failure`, the log has no gaps. The fifth of forty batches is permanently rejected while
 /// later batches are in flight.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn halt_on_failure_writes_nothing_after_failed_record() {
     let cluster = FakeCluster::start(3, "t", 1);
     for _ in 0..4 {

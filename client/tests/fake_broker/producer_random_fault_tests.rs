@@ -111,7 +111,7 @@ async fn run_seed(seed: u64) -> BTreeMap<&'static str, usize> {
     counts
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn delivery_results_match_log_under_random_faults() {
     let counts = futures::future::join_all((1..=24).map(run_seed)).await;
     let total = |outcome: &str| counts.iter().filter_map(|seed| seed.get(outcome)).sum::<usize>();

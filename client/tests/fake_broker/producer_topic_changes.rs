@@ -31,7 +31,7 @@ async fn send(producer: &Producer, numbers: std::ops::Range<usize>) -> Vec<altai
     deliveries
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn topic_recreated_with_fewer_partitions_receives_all_records_in_order() {
     let cluster = FakeCluster::start(3, "t", 6);
     let producer = producer(&cluster, unbatched()).await;
@@ -63,7 +63,7 @@ async fn topic_recreated_with_fewer_partitions_receives_all_records_in_order() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn send_to_removed_explicit_partition_fails() {
     let cluster = FakeCluster::start(1, "t", 4);
     let producer = producer(&cluster, unbatched()).await;
@@ -77,7 +77,7 @@ async fn send_to_removed_explicit_partition_fails() {
     timeout(TIMEOUT, existing).await.unwrap().unwrap();
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn deleted_topic_does_not_block_other_topics() {
     let cluster = FakeCluster::start(3, "t", 1);
     cluster.create("other", 1);
@@ -109,7 +109,7 @@ async fn deleted_topic_does_not_block_other_topics() {
     producer.send(ProducerRecord::new("t", "x")).await.unwrap().await.unwrap();
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn first_send_to_added_partition_succeeds() {
     let cluster = FakeCluster::start(1, "t", 1);
     let producer = producer(&cluster, unbatched()).await;
@@ -123,7 +123,7 @@ async fn first_send_to_added_partition_succeeds() {
     assert_eq!(sent.unwrap().await.unwrap().partition, 1);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn keyless_records_rotate_over_partitions_with_leader() {
     let cluster = FakeCluster::start(1, "t", 5);
     cluster.with_partition("t", 3, |partition| partition.leader = 0);
@@ -136,7 +136,7 @@ async fn keyless_records_rotate_over_partitions_with_leader() {
     assert_eq!(seen, BTreeSet::from([0, 1, 2, 4]));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn immediate_topic_recreation_loses_no_in_flight_records() {
     let cluster = FakeCluster::start(1, "t", 2);
     let producer = producer(&cluster, unbatched()).await;
@@ -155,7 +155,7 @@ async fn immediate_topic_recreation_loses_no_in_flight_records() {
 
 /// When a topic is recreated, keyed records are repartitioned by key, and records with an explicit partition
 /// keep it. One batch with both kinds waits for a leader, which only the recreated topic has.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn batch_is_repartitioned_by_key_or_explicit_partition() {
     const KEYS: usize = 12;
     let cluster = FakeCluster::start(1, "t", 1);
