@@ -263,11 +263,11 @@ async fn static_member_keeps_assignment_and_instance_id_is_exclusive() {
         pb::LeaveGroupRequest { group_id: "billing".into(), member_id: first.id.clone(), keep_place: true };
     first.groups.leave_group(leave_temporarily).await.expect("leave should succeed");
     assert!(describe(&broker, "billing").await.members[0].away);
+    let started = Instant::now();
     let second = TestGroupMember::join(&broker, static_join()).await;
     assert_eq!(second.assigned_partitions().len(), 2);
     // Simulate a crash: after half a session timeout without a heartbeat, another process may take over the
     // instance ID.
-    let started = Instant::now();
     let third = loop {
         match first.groups.join_group(static_join()).await {
             Ok(joined) => break joined.into_inner(),

@@ -820,7 +820,10 @@ async fn expired_request_is_rejected_immediately_without_side_effects() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn killing_broker_aborts_open_calls_and_connections() {
-    let broker = start().await;
+    let mut config = config();
+    (config.grpc.addr, config.kafka.addr) =
+        (test_support::free_address(), Some(test_support::free_address()));
+    let broker = start_with(config).await;
     broker.topic("t", 1).await;
     let address = broker.node.addresses().grpc;
     let mut idle = tokio::net::TcpStream::connect(address).await.unwrap();

@@ -471,7 +471,8 @@ async fn delayed_record_is_listed_among_many_of_another_topic() {
 }
 
 /// The second record is queued behind the first, and the topic is deleted before the second is written.
-#[tokio::test(flavor = "multi_thread")]
+/// The runtime has one thread, so that the broker cannot complete the first write while it is being polled.
+#[tokio::test]
 async fn rejected_queued_record_is_counted_once() {
     let broker = crate::support::start().await;
     broker.topic("orders", 1).await;

@@ -8,9 +8,9 @@ use tokio::time::Instant;
 use wire::error_code::ErrorCode;
 
 use super::sample_requests::generous_quota;
+use super::{allow_acl, broker_context, cert_principal, context_for, create_user, start};
 use crate::support::rest::{call, http};
 use crate::support::{TEST_TIMEOUT, TestBroker};
-use super::{allow_acl, broker_context, cert_principal, context_for, create_user, start};
 
 async fn create_topic(api: &Api, name: &str) {
     let request = CreateTopicRequest { name: name.into(), partitions: 1, ..Default::default() };
@@ -39,14 +39,15 @@ async fn throttled_producer_loses_nothing_and_does_not_slow_others() {
         let config = ProducerConfig { acks: Acks::All, ..ProducerConfig::default() };
         let producer = client.producer(config).unwrap();
         let started = Instant::now();
-        for _ in 0..60 {
-            let record = ProducerRecord::new("orders", vec![b'x'; 1_000]);
+        // Few large records, so that the quota determines the duration, not the speed of the machine.
+        for _ in 0..7 {
+            let record = ProducerRecord::new("orders", vec![b'x'; 10_000]);
             producer.send(record).await.unwrap().await.unwrap();
         }
         started.elapsed()
     };
     let (throttled, unthrottled) = tokio::join!(write(&throttled), write(&unthrottled));
-    // 60,000 bytes at 20,000 bytes per second, minus an initial burst of one second's quota.
+    // The last record follows 60,000 bytes at 20,000 bytes per second, minus a burst of one second's quota.
     assert!(throttled >= Duration::from_millis(1_900), "{throttled:?}");
     assert!(
         unthrottled < throttled,

@@ -102,10 +102,12 @@ mod tests {
     async fn slow_lookup_is_shared_and_does_not_block_other_names() {
         let lookups = Arc::new(AtomicUsize::new(0));
         let (release, released) = mpsc::channel::<()>();
+        let (started, has_started) = mpsc::channel();
         let (counter, released) = (Arc::clone(&lookups), Mutex::new(released));
         let resolver = DnsResolver::new(move |name| {
             counter.fetch_add(1, Ordering::SeqCst);
             if name.starts_with("slow") {
+                started.send(()).unwrap();
                 // Blocks until the test releases it.
                 let _ended = released.lock().unwrap().recv();
             }
@@ -115,6 +117,8 @@ mod tests {
             let slow = tokio::time::timeout(Duration::from_millis(1), resolver.addresses("slow.test:7500"));
             assert!(slow.await.is_err());
         }
+        // The thread of the slow lookup may not have run yet.
+        has_started.recv_timeout(Duration::from_secs(60)).unwrap();
         assert_eq!(resolver.addresses("fast.test:7500").await.unwrap().len(), 1);
         assert_eq!(lookups.load(Ordering::SeqCst), 2);
         drop(release);

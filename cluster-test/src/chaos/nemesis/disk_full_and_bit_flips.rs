@@ -23,7 +23,7 @@ const MAX_FLIP_ATTEMPTS: u32 = 64;
 /// file.
 pub(super) fn fill_disk(data_dir: &Path, left_free: u64) -> Result<PathBuf> {
     let ballast = data_dir.join(BALLAST_FILE);
-    let filled = grow_ballast(&ballast, data_dir, left_free);
+    let filled = grow_ballast(&ballast, left_free, || Ok(disk::OsDisk::new().space(data_dir)?.free));
     if filled.is_err() {
         // The file may not have been created at all.
         let _ = std::fs::remove_file(&ballast);
@@ -33,10 +33,10 @@ pub(super) fn fill_disk(data_dir: &Path, left_free: u64) -> Result<PathBuf> {
 
 /// Grows the ballast file in decreasing chunk sizes, because a filesystem needs an unknown share of its free
 /// space for metadata.
-fn grow_ballast(ballast: &Path, data_dir: &Path, left_free: u64) -> Result<()> {
+fn grow_ballast(ballast: &Path, left_free: u64, free_bytes: impl Fn() -> Result<u64>) -> Result<()> {
     let (file, mut size, mut chunk) = (ballast.to_string_lossy(), 0, MAX_CHUNK_BYTES);
     while chunk >= MIN_CHUNK_BYTES {
-        let available = disk::OsDisk::new().space(data_dir)?.free.saturating_sub(left_free);
+        let available = free_bytes()?.saturating_sub(left_free);
         let args = ["-o", &size.to_string(), "-l", &chunk.to_string(), &file];
         if available >= chunk && system_command::run("fallocate", &args, "").is_ok() {
             size += chunk;
@@ -179,11 +179,11 @@ mod tests {
     #[test]
     fn fill_disk_leaves_the_requested_free_space() {
         let data_dir = tempfile::tempdir().unwrap();
-        let before = disk::OsDisk::new().space(data_dir.path()).unwrap().free;
-        let ballast = fill_disk(data_dir.path(), before.saturating_sub(40 << 20)).unwrap();
-        let size = std::fs::metadata(&ballast).unwrap().len();
-        // Other processes use this disk too, but they write far less than this.
-        assert!((1..=40 << 20).contains(&size), "{size}");
+        let ballast = data_dir.path().join(BALLAST_FILE);
+        let size = || std::fs::metadata(&ballast).map_or(0, |file| file.len());
+        // The free space is simulated, because other processes change that of the real disk.
+        grow_ballast(&ballast, 60 << 20, || Ok((100 << 20) - size())).unwrap();
+        assert_eq!(size(), 40 << 20);
         assert!(fill_disk(&data_dir.path().join("nowhere"), 0).is_err());
     }
 
