@@ -6,6 +6,7 @@ that many brokers are up and all replicas are in sync.
 """
 
 import argparse
+import itertools
 import socket
 import struct
 import sys
@@ -35,15 +36,21 @@ def find_coordinator(bootstrap: str, group: str) -> int:
     name = group.encode()
     # Request length, API key 10 (FindCoordinator), version 0, correlation ID, null client ID, key length.
     request = struct.pack(">ihhihh", 12 + len(name), 10, 0, 1, -1, len(name)) + name
-    for broker in bootstrap.split(","):
+    deadline = time.monotonic() + 60
+    # There is no coordinator during an election, which a recently restarted broker can cause.
+    for attempt, broker in enumerate(itertools.cycle(bootstrap.split(","))):
+        if time.monotonic() > deadline:
+            break
+        if attempt > 0:
+            time.sleep(0.1)
         host, port = broker.rsplit(":", 1)
         try:
             with socket.create_connection((host, int(port)), 5) as connection:
                 connection.sendall(request)
                 response = connection.makefile("rb").read(14)
-        except OSError:
+            _length, _correlation, error, node = struct.unpack(">iihi", response)
+        except (OSError, struct.error):
             continue
-        _length, _correlation, error, node = struct.unpack(">iihi", response)
         if error == 0:
             return int(node)
     raise AssertionError(f"no broker returned a coordinator for {group}")
@@ -61,7 +68,9 @@ def wait_until_healthy(bootstrap: str, brokers: int) -> None:
                 (name, info) for name, topic in cluster.topics.items() for info in topic.partitions.values()
             ]
             lagging = [
-                f"{name}/{info.id}" for name, info in partitions if len(info.isrs) < len(info.replicas)
+                f"{name}/{info.id}"
+                for name, info in partitions
+                if info.leader < 0 or len(info.isrs) < len(info.replicas)
             ]
             if len(cluster.brokers) == brokers and not lagging:
                 return
