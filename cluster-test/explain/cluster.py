@@ -10,6 +10,7 @@ import subprocess
 import tempfile
 import threading
 from collections.abc import Callable
+from contextlib import ExitStack
 from dataclasses import dataclass, field
 from pathlib import Path
 from types import TracebackType
@@ -93,10 +94,13 @@ class Cluster:
 
     def __enter__(self) -> "Cluster":
         """Start all brokers, and wait until the cluster is healthy."""
-        for broker in self.brokers:
-            self.start(broker.number)
-        if self.wait_until_healthy:
-            self.cli("cluster", "health", "--wait", "--brokers", str(len(self.brokers)))
+        with ExitStack() as on_failure:
+            on_failure.push(self)
+            for broker in self.brokers:
+                self.start(broker.number)
+            if self.wait_until_healthy:
+                self.cli("cluster", "health", "--wait", "--brokers", str(len(self.brokers)))
+            on_failure.pop_all()
         return self
 
     def __exit__(
@@ -104,7 +108,7 @@ class Cluster:
     ) -> None:
         """Kill the brokers and delete their data. After an exception, print the end of their logs first."""
         for broker in self.brokers:
-            if exc_type is not None:
+            if exc_type is not None and (broker.directory / "log").exists():
                 print((broker.directory / "log").read_text(errors="replace")[-2000:])
             self.kill(broker.number)
         self.directory.cleanup()
