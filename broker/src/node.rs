@@ -178,7 +178,7 @@ struct OpenedStorage {
     /// The WAL writer thread. `None` if the writer runs as a task.
     thread: Option<WalThread>,
     recovery: WalRecoveryResult,
-    /// The last cluster time persisted in this data directory. `None` if the directory holds no Raft groups.
+    /// The last cluster time persisted in this data directory. `None` if there is none, or no Raft group.
     last_time: Option<i64>,
 }
 
@@ -432,7 +432,7 @@ async fn open_storage(config: &BrokerConfig, env: &mut Env) -> Result<OpenedStor
         let (wal, writer, recovery) = Wal::open(disk, io, &root, wal_config, move || random.u64()).map_err(
             BrokerStartError::wrap(Some(ErrorCode::StorageFault), "cannot open the write-ahead log"),
         )?;
-        let last_time = (!recovery.groups.is_empty()).then_some(last_time);
+        let last_time = last_time.filter(|_| !recovery.groups.is_empty());
         log_recovery(&recovery);
         let thread = start_wal_writer(&tasks, driver, writer)?;
         Ok::<_, BrokerStartError>(OpenedStorage {

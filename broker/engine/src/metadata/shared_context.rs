@@ -346,6 +346,9 @@ impl SharedMetadataContext {
             Ok(result) => result,
             Err(rejected) => return Ok(Err(rejected)),
         };
+        if next.accepted().is_some() {
+            self.groups.peers().time().trust_local_clock();
+        }
         if next != *current {
             let (disk, root, saved) = (self.env.disk.clone(), self.root.clone(), next.clone());
             let written = self.env.io.run(move || saved.save(disk.as_ref(), &root)).await;

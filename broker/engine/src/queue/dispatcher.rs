@@ -10,6 +10,7 @@
 //!
 //! All times are cluster time, in Unix milliseconds.
 
+mod clock_correction;
 mod last_attempt;
 mod parked_records;
 

@@ -20,7 +20,7 @@ mod type_erased_value;
 
 pub(crate) use active_groups::ActiveGroups;
 pub use boxed_state_machine::{BoxedStateMachine, RaftHandle};
-pub use clock::cluster_time::{ClockUncertainty, ClusterTime, format_skew};
+pub use clock::cluster_time::{ClockUncertainty, ClusterTime, ClusterTimeSample, format_skew};
 pub use clock::persisted_time::read_last_time;
 pub use error::{PeerRpcError, RaftGroupError};
 pub use fenced_replicas::FencedReplicas;

@@ -13,8 +13,6 @@ const CLOCK_JUMPS_MS: [i64; 8] =
 /// are roughly correct. In runs with delayed records, only the victim's clock may jump by more than this many
 /// milliseconds.
 const MAX_SMALL_JUMP_MS: i64 = 1_000;
-/// The largest clock jump that the workload's retention and timeouts absorb on any number of brokers.
-const MAX_TOLERATED_JUMP_MS: i64 = 60_000;
 
 impl Nemesis {
     pub(super) fn crash_one(&mut self, world: &mut World, crash_kind: CrashKind) -> InjectResult {
@@ -71,18 +69,9 @@ impl Nemesis {
     pub(super) fn clock_jump(&mut self, world: &mut World) -> InjectResult {
         let machine: Arc<SimBrokerMachine> = self.pick_running_broker(world)?;
         let index = usize::try_from(self.random.range(0..CLOCK_JUMPS_MS.len() as u64)).unwrap_or(0);
-        let (workload, jump_ms) = (&world.plan.workload, CLOCK_JUMPS_MS[index].abs());
-        let is_large = jump_ms > MAX_TOLERATED_JUMP_MS;
-        // Leases and retry backoffs also follow the cluster time, so a queue needs most clocks to be roughly correct.
-        let victim_only = (workload.has_delayed_records && jump_ms > MAX_SMALL_JUMP_MS)
-            || (workload.queue.is_some() && is_large);
+        let victim_only =
+            world.plan.workload.has_delayed_records && CLOCK_JUMPS_MS[index].abs() > MAX_SMALL_JUMP_MS;
         let machine = if victim_only { world.machine(self.plan.victim) } else { machine };
-        // The victim may lose its disk, and with it the stored cluster time. It then trusts its own clock and
-        // would confirm the same wrong time on another broker, which is more than retention tolerates.
-        let is_victim = machine.id == self.plan.victim;
-        if is_large && *self.large_jumps_hit_victim.get_or_insert(is_victim) != is_victim {
-            return Err("large clock jumps affect either the victim or the other brokers".to_owned());
-        }
         machine.set_skew(CLOCK_JUMPS_MS[index]);
         Ok(FaultInjectionOutcome::injected(&machine.name, format!("{} ms", CLOCK_JUMPS_MS[index])))
     }

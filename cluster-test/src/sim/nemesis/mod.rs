@@ -107,8 +107,6 @@ pub(super) struct Nemesis {
     pending_starts: BTreeSet<u32>,
     /// True once the victim's disk has been corrupted. The victim may then need an empty disk to start again.
     victim_corrupted: bool,
-    /// Whether large clock jumps affect the victim or the other brokers. The first such jump decides.
-    large_jumps_hit_victim: Option<bool>,
     /// The state of the saved copy of the victim's disk.
     victim_copy: DiskCopyState,
     /// Saved copies of all disks for a cloned cluster, ordered by broker ID.
@@ -134,7 +132,6 @@ impl Nemesis {
             links_slow: false,
             pending_starts: BTreeSet::new(),
             victim_corrupted: false,
-            large_jumps_hit_victim: None,
             victim_copy: DiskCopyState::Absent,
             clone_images: Vec::new(),
             injected_count: 0,
@@ -210,6 +207,7 @@ impl Nemesis {
         }
         for machine in world.machines.clone() {
             disk_helpers::clear_disk_faults(&machine);
+            machine.set_skew(0);
             if matches!(machine.phase(), BrokerPhase::Down | BrokerPhase::Exited(_)) {
                 self.run_undo(world, FaultFollowUpAction::StartBroker(machine.id));
             }

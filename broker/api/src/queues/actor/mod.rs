@@ -4,6 +4,7 @@
 //! The event loop never blocks on I/O. Reads, leadership checks and ack state writes run concurrently, at
 //! most one of each per partition, and requests that arrive in the meantime are batched into the next one.
 
+mod clock;
 pub(crate) mod command;
 pub(crate) mod deliver;
 pub(crate) mod io_completion;
@@ -22,6 +23,7 @@ use engine::queue::{
     AckState, DeliveryPolicy, Dispatcher, Filter, LeaseRequestOptions, OffsetRanges, PendingDeadLetter,
     QueueDefinition,
 };
+use engine::raft::ClusterTimeSample;
 use futures::StreamExt as _;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
@@ -91,6 +93,8 @@ pub(crate) struct QueueTask {
     discarded: u64,
     /// Pseudo-random state for backoff jitter, advanced on each use.
     jitter: u64,
+    /// The cluster time that [`QueueTask::now_ms`] last returned, and when.
+    last_time: (ClusterTimeSample, Instant),
 }
 
 impl QueueTask {
@@ -120,6 +124,7 @@ impl QueueTask {
             dead_lettered: 0,
             discarded: 0,
             jitter: u64::from(queue.id.0.as_fields().0),
+            last_time: (ClusterTimeSample::default(), Instant::now()),
             queue: queue.clone(),
         };
         task.update_settings(queue);
@@ -582,7 +587,7 @@ impl QueueTask {
                 self.discarded += partition_io::discard_dead_letters(partition);
             }
             partition_io::write_dead_letters(partition, &self.queue, &self.api, ops);
-            partition_io::flush_outbox(partition, id, &mut self.writing, ops);
+            partition_io::flush_outbox(partition, id, self.last_time.0, &mut self.writing, ops);
             if !is_idle && self.queue.settings.paused.is_none() && !partition.replica.is_restoring() {
                 partition_io::start_read(partition, ops);
             }
@@ -680,19 +685,8 @@ impl QueueTask {
         deliveries
     }
 
-    /// The cluster time for this queue. A delayed record cannot be taken back once it is written to its topic,
-    /// so the schedule uses the earlier time if the brokers' clocks disagree.
-    fn now_ms(&self) -> i64 {
-        let time = self.api.access.deps().groups.peers().time();
-        if self.queue.id == delayed_record_delivery::SCHEDULE_QUEUE_ID {
-            time.for_release()
-        } else {
-            time.now_ms()
-        }
-    }
-
     /// When the task must wake up if no command or event arrives.
-    fn next_wakeup(&self) -> Option<Instant> {
+    fn next_wakeup(&mut self) -> Option<Instant> {
         let now = Instant::now();
         let now_ms = self.now_ms();
         let dispatchers = self.partitions.values().filter_map(|partition| partition.dispatcher.as_ref());

@@ -11,6 +11,7 @@ use engine::queue::{
     AckChange, Dispatcher, DispatcherInputRecord, Filter, OffsetRanges, PendingDeadLetter, QueueDefinition,
     QueueId, QueueStartPosition, key_hash,
 };
+use engine::raft::ClusterTimeSample;
 use tokio::time::Instant;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
@@ -194,6 +195,7 @@ pub(crate) fn start_read(partition: &mut QueuePartitionLeaderState, ops: &InFlig
 pub(crate) fn flush_outbox(
     partition: &mut QueuePartitionLeaderState,
     queue: QueueId,
+    time: ClusterTimeSample,
     writing: &mut BTreeSet<TopicIdPartition>,
     ops: &InFlightOps,
 ) {
@@ -201,7 +203,12 @@ pub(crate) fn flush_outbox(
     if partition.in_flight.initializing || partition.outbox.is_empty() || !writing.insert(partition.id) {
         return;
     }
-    let outbox = std::mem::take(&mut partition.outbox);
+    let mut outbox = std::mem::take(&mut partition.outbox);
+    // The next leader cannot tell that a due time came from a wrong clock, so an unconfirmed jump is not stored.
+    // If the jump was real, that leader retries early.
+    for retry in outbox.retries.values_mut() {
+        retry.due_ms = retry.due_ms.saturating_sub(time.unconfirmed_ms).max(0);
+    }
     let changes: Vec<_> = outbox.changes().into_iter().map(|change| (queue, change)).collect();
     let has_seek = outbox.seek.is_some();
     let written = InFlightAckStateWrite { acked: outbox.acked.iter().collect(), responses: outbox.responses };

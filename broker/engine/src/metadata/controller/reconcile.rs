@@ -203,11 +203,12 @@ fn purge_deleted_topics(view: &ObservedClusterState<'_>, commands: &mut Vec<Comm
 
 /// Aborts transactions that have exceeded their timeout, because they block `read_committed` consumers.
 fn abort_expired_transactions(view: &ObservedClusterState<'_>, commands: &mut Vec<Command>) {
-    // At worst, a wrong clock aborts a transaction too early, and the producer retries it.
+    // At worst, a wrong clock aborts a transaction too early, and the producer retries it. A start time in
+    // the future comes from clocks that have since been set back, and must not keep the transaction open.
     let time_ms = view.now_ms;
     for (id, transaction) in view.image.transactions.open() {
         if let TxnState::Open { number, began_ms, .. } = transaction.state
-            && time_ms.saturating_sub(began_ms) > i64::from(transaction.timeout_ms)
+            && time_ms.abs_diff(began_ms) > u64::from(transaction.timeout_ms)
         {
             let command = if view.image.feature_level >= feature_level::TRANSACTION_EXPIRY {
                 TransactionCommand::Expire { number, time_ms }
@@ -633,7 +634,7 @@ mod tests {
     }
 
     #[test]
-    fn transaction_timeout_command_depends_on_the_feature_level() {
+    fn transaction_timeout_depends_on_the_time_and_the_feature_level() {
         let mut cluster = MetadataFixture::with_brokers(1);
         cluster.apply_ok(Command::RaiseLevel { level: feature_level::TRANSACTIONS });
         let with_id = |command| Command::Transaction { id: "pay".to_owned(), command };
@@ -660,6 +661,12 @@ mod tests {
             let mut commands = Vec::new();
             abort_expired_transactions(&healthy_view(cluster.state.image()), &mut commands);
             assert_eq!(commands, [with_id(expected)]);
+        }
+        for (now_ms, aborts, case) in [(0, 0, "within the timeout"), (-60_000, 1, "the clocks were set back")]
+        {
+            let (view, mut commands) = (healthy_view(cluster.state.image()), Vec::new());
+            abort_expired_transactions(&ObservedClusterState { now_ms, ..view }, &mut commands);
+            assert_eq!(commands.len(), aborts, "{case}");
         }
     }
 

@@ -7,7 +7,7 @@ use wire::ids::TopicId;
 use super::{Dispatcher, RecordDeliveryState};
 
 /// Due time of a parked record: so far in the future that it never becomes due on its own.
-const PARKED_DUE_MS: i64 = i64::MAX / 1_000_000;
+pub(super) const PARKED_DUE_MS: i64 = i64::MAX / 1_000_000;
 
 impl Dispatcher {
     /// Parks a leased record until `topic` is restored or purged. Only for queues that are not keyed.

@@ -17,6 +17,10 @@
 //! running broker confirms the jump, nothing is deleted until the new time has advanced steadily for
 //! [`JUMP_GRACE_PERIOD`]. This gives operators time to notice and correct a wrong clock.
 //!
+//! A broker with an empty disk has no trusted time. It adopts the time of the peers whose clocks are known to
+//! be correct, and until then it confirms no other clock. Only the brokers that bootstrap a cluster start by
+//! trusting their own clocks.
+//!
 //! **Invariant:** a time that only one clock reports never causes an immediate deletion.
 
 use std::collections::BTreeMap;
@@ -26,6 +30,7 @@ use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use disk::locked;
+use tokio::sync::Notify;
 use tokio::time::Instant;
 use wire::ids::BrokerId;
 
@@ -202,9 +207,13 @@ pub struct ClusterTime {
 #[derive(Debug, Default)]
 struct ClockTable {
     peers: BTreeMap<BrokerId, PeerClockEstimate>,
-    /// The last trusted time. On a broker without a persisted time, it is `None` until the clocks are first
-    /// read.
+    /// The last trusted time. On a broker without a persisted time, it is `None` until the broker adopts the
+    /// time of its peers or bootstraps a cluster.
     trusted: Option<WallClockSample>,
+    /// Notified when `trusted` gets its first value.
+    first_trusted: Arc<Notify>,
+    /// True if `trusted` started from this broker's disk or clock, and was not adopted from a peer.
+    has_own_time: bool,
     /// The unconfirmed time, sampled when the uncertainty began.
     unconfirmed: Option<WallClockSample>,
     /// The time at broker startup.
@@ -218,10 +227,25 @@ struct ClockTable {
 struct ClusterClockReading {
     local_ms: i64,
     median: MedianTime,
+    /// The last trusted time, extrapolated to this moment. 0 if there is none.
+    trusted_ms: i64,
     uncertainty: Option<ClockUncertainty>,
 }
 
+/// The cluster time, and how far it may go back when wrong clocks are corrected.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct ClusterTimeSample {
+    /// Unix time in milliseconds.
+    pub now_ms: i64,
+    /// The size of a forward jump that is included in `now_ms` but not confirmed yet. Normally 0.
+    pub unconfirmed_ms: i64,
+}
+
 impl ClusterClockReading {
+    fn sample(self, now_ms: i64) -> ClusterTimeSample {
+        ClusterTimeSample { now_ms, unconfirmed_ms: now_ms.saturating_sub(self.trusted_ms).max(0) }
+    }
+
     fn release_ms(self) -> i64 {
         match self.uncertainty {
             // All clocks agree on a jump, as after a long outage. Overdue records must not be delayed for
@@ -239,7 +263,36 @@ impl ClusterTime {
 
     /// Restores the last trusted time that was persisted before a restart.
     pub fn restore(&self, ms: i64) {
-        locked(&self.table).trusted = Some(WallClockSample { ms, at: Instant::now() });
+        locked(&self.table).start_from(WallClockSample { ms, at: Instant::now() });
+    }
+
+    /// Trusts the local clock, unless a time was restored. For a broker that bootstraps a cluster, which has no
+    /// time yet. This overrides an adopted time, so that the first initial voter does not decide for all.
+    pub(crate) fn trust_local_clock(&self) {
+        let mut table = locked(&self.table);
+        if !table.has_own_time {
+            table.start_from(WallClockSample { ms: self.clock.now_ms(), at: Instant::now() });
+        }
+    }
+
+    /// Completes when a time has been restored, adopted or taken from the local clock. For a single waiter.
+    pub(crate) async fn first_trusted(&self) {
+        let notify = locked(&self.table).first_trusted.clone();
+        notify.notified().await;
+    }
+
+    /// Returns the time to persist, or `None` while the brokers do not agree on one.
+    pub(crate) fn for_storage(&self) -> Option<i64> {
+        let reading = self.reading();
+        matches!(reading.uncertainty, None | Some(ClockUncertainty::LocalSkew(_)))
+            .then_some(reading.median.earlier)
+    }
+
+    /// Like [`ClusterTime::now_ms`], for callers that store deadlines.
+    #[must_use]
+    pub fn for_deadlines(&self) -> ClusterTimeSample {
+        let reading = self.reading();
+        reading.sample(reading.median.later)
     }
 
     /// Returns the timestamp for an event that happens now, as Unix time in milliseconds.
@@ -261,8 +314,9 @@ impl ClusterTime {
     /// times it is the earlier one, so that one fast clock among several releases nothing early. During an
     /// unconfirmed jump it is the later one.
     #[must_use]
-    pub fn for_release(&self) -> i64 {
-        self.reading().release_ms()
+    pub fn for_release(&self) -> ClusterTimeSample {
+        let reading = self.reading();
+        reading.sample(reading.release_ms())
     }
 
     /// Returns the range of timestamps that may be too old, because this broker assigned them after startup
@@ -321,6 +375,11 @@ impl ClusterTime {
 }
 
 impl ClockTable {
+    fn start_from(&mut self, time: WallClockSample) {
+        (self.trusted, self.startup, self.has_own_time) = (Some(time), None, true);
+        self.first_trusted.notify_one();
+    }
+
     fn observe(&mut self, broker: BrokerId, sample: WallClockSample, status: OwnClockAssessment) {
         let initial = PeerClockEstimate::new(sample, status);
         self.peers.entry(broker).or_insert(initial).observe(sample, status);
@@ -335,13 +394,18 @@ impl ClockTable {
     }
 
     fn reading(&mut self, local_ms: i64, now: Instant) -> ClusterClockReading {
-        let expected = self.trusted.get_or_insert(WallClockSample { ms: local_ms, at: now }).extrapolate(now);
+        let Some(trusted) = self.trusted.or_else(|| self.adopt_time(local_ms, now)) else {
+            let median = self.peer_median(|status| status != OwnClockAssessment::Wrong, now);
+            let median = median.unwrap_or(MedianTime { earlier: local_ms, later: local_ms });
+            let uncertainty = Some(self.uncertainty(median, now));
+            return ClusterClockReading { local_ms, median, trusted_ms: 0, uncertainty };
+        };
+        let expected = trusted.extrapolate(now);
         self.peers.retain(|_, peer| {
             now - peer.last_heartbeat <= PEER_CLOCK_TIMEOUT
                 || peer.clock.extrapolate(now).abs_diff(expected) <= MAX_SKEW_MS
         });
-        let mut clocks: Vec<i64> = self.peers.values().map(|peer| peer.clock.extrapolate(now)).collect();
-        clocks.push(local_ms);
+        let mut clocks = self.clocks(local_ms, now);
         let current = MedianTime::from_clocks(clocks.clone(), local_ms);
         clocks.push(expected);
         let with_tiebreaker = MedianTime::from_clocks(clocks, local_ms);
@@ -357,15 +421,46 @@ impl ClockTable {
             let skew_ms = local_ms.saturating_sub(median.later);
             let uncertainty =
                 (skew_ms.unsigned_abs() > MAX_SKEW_MS).then_some(ClockUncertainty::LocalSkew(skew_ms));
-            return ClusterClockReading { local_ms, median, uncertainty };
+            return ClusterClockReading { local_ms, median, trusted_ms: median.later, uncertainty };
         }
+        // A timestamp from clocks that were all set back would expire as soon as they are corrected.
+        let median = MedianTime { later: with_tiebreaker.later.max(expected), ..with_tiebreaker };
+        let uncertainty = Some(self.uncertainty(current, now));
+        ClusterClockReading { local_ms, median, trusted_ms: expected, uncertainty }
+    }
+
+    fn clocks(&self, local_ms: i64, now: Instant) -> Vec<i64> {
+        self.peers.values().map(|peer| peer.clock.extrapolate(now)).chain([local_ms]).collect()
+    }
+
+    /// Sets the first trusted time from the peers with correct clocks. Without such peers, the median of all
+    /// clocks is trusted after [`JUMP_GRACE_PERIOD`].
+    fn adopt_time(&mut self, local_ms: i64, now: Instant) -> Option<WallClockSample> {
+        self.peers.retain(|_, peer| now - peer.last_heartbeat <= PEER_CLOCK_TIMEOUT);
+        let confirmed = self.peer_median(|status| status == OwnClockAssessment::Correct, now);
+        let current = MedianTime::from_clocks(self.clocks(local_ms, now), local_ms);
+        let confirmed = confirmed.filter(|median| median.is_unambiguous());
+        let median = confirmed.or_else(|| self.accept_after_grace_period(current, now))?;
+        self.trusted = Some(WallClockSample { ms: median.later, at: now });
+        self.first_trusted.notify_one();
+        self.trusted
+    }
+
+    /// Returns the median of the peers with a matching assessment, or `None` if there are no such peers.
+    fn peer_median(&self, matches: fn(OwnClockAssessment) -> bool, now: Instant) -> Option<MedianTime> {
+        let peers = self.peers.values().filter(|peer| matches(peer.status));
+        let clocks: Vec<i64> = peers.map(|peer| peer.clock.extrapolate(now)).collect();
+        clocks.first().copied().map(|first| MedianTime::from_clocks(clocks, first))
+    }
+
+    /// Returns the reason why `current` is not trusted.
+    fn uncertainty(&self, current: MedianTime, now: Instant) -> ClockUncertainty {
         let since = self.unconfirmed.map_or(Duration::ZERO, |unconfirmed| now - unconfirmed.at);
-        let uncertainty = if current.is_unambiguous() {
+        if current.is_unambiguous() {
             ClockUncertainty::UnconfirmedJump(JUMP_GRACE_PERIOD.saturating_sub(since))
         } else {
             ClockUncertainty::NoMajority
-        };
-        ClusterClockReading { local_ms, median: with_tiebreaker, uncertainty: Some(uncertainty) }
+        }
     }
 
     /// Detects that the clock was set forward shortly after startup. Timestamps assigned before that are too
@@ -408,266 +503,4 @@ impl ClockTable {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::OwnClockAssessment::{Correct, Unknown, Wrong};
-    use super::*;
-
-    const BASE_MS: i64 = 1_800_000_000_000;
-    const DAY_MS: i64 = 24 * 3600 * 1000;
-
-    /// One broker's clock table, with a simulated monotonic clock that the test advances.
-    struct ClockTableFixture {
-        table: ClockTable,
-        now: Instant,
-        started_at: Instant,
-    }
-
-    impl ClockTableFixture {
-        /// Creates a broker whose last trusted time is `trusted`.
-        fn new(trusted: Option<i64>) -> Self {
-            let started_at = Instant::now();
-            let trusted = trusted.map(|ms| WallClockSample { ms, at: started_at });
-            Self { table: ClockTable { trusted, ..ClockTable::default() }, now: started_at, started_at }
-        }
-
-        /// Returns the current reading of a clock that showed `ms` at the start of the test.
-        fn clock(&self, ms: i64) -> i64 {
-            WallClockSample { ms, at: self.started_at }.extrapolate(self.now)
-        }
-
-        fn set_peer_clock(&mut self, broker: u32, ms: i64, status: OwnClockAssessment) {
-            let clock = WallClockSample { ms: self.clock(ms), at: self.now };
-            self.table.peers.insert(BrokerId(broker), PeerClockEstimate::new(clock, status));
-        }
-
-        /// Returns the time for timestamps and the time for deletion, both minus the time elapsed in the
-        /// test.
-        fn reading(&mut self, local_ms: i64) -> (i64, Result<i64, ClockUncertainty>) {
-            let reading = self.table.reading(self.clock(local_ms), self.now);
-            let elapsed_ms = self.clock(0);
-            (
-                reading.median.later - elapsed_ms,
-                reading.uncertainty.map_or(Ok(reading.median.earlier - elapsed_ms), Err),
-            )
-        }
-
-        /// Delivers a heartbeat that was delayed by `delay_ms`.
-        fn observe_delayed(&mut self, broker: u32, ms: i64, delay_ms: i64) {
-            let sample = WallClockSample { ms: self.clock(ms) - delay_ms, at: self.now };
-            self.table.observe(BrokerId(broker), sample, Correct);
-        }
-
-        fn advance_minutes(&mut self, minutes: u64) {
-            self.now += Duration::from_secs(60 * minutes);
-        }
-    }
-
-    #[test]
-    fn restarted_broker_with_a_clock_jump_awaits_a_peer_clock() {
-        let wrong = BASE_MS + 8 * DAY_MS;
-        let mut broker = ClockTableFixture::new(Some(BASE_MS));
-        assert!(broker.table.awaits_peer_clocks(2, wrong, broker.now));
-        assert!(!broker.table.awaits_peer_clocks(0, wrong, broker.now), "a single broker has no peers");
-        broker.set_peer_clock(2, BASE_MS, Correct);
-        assert!(!broker.table.awaits_peer_clocks(2, wrong, broker.now));
-        assert_eq!(broker.reading(wrong).0, BASE_MS);
-
-        let mut broker = ClockTableFixture::new(Some(BASE_MS));
-        assert!(
-            !broker.table.awaits_peer_clocks(2, BASE_MS, broker.now),
-            "the clock continues the stored time"
-        );
-    }
-
-    #[test]
-    fn one_wrong_clock_of_three_is_outvoted_and_suspends_local_deletion() {
-        for wrong in [BASE_MS + 8 * DAY_MS, BASE_MS - 8 * DAY_MS, i64::MAX, i64::MIN] {
-            let mut correct = ClockTableFixture::new(Some(BASE_MS));
-            correct.set_peer_clock(2, BASE_MS, Correct);
-            correct.set_peer_clock(3, wrong, Unknown);
-            assert_eq!(correct.reading(BASE_MS), (BASE_MS, Ok(BASE_MS)));
-            let mut skewed = ClockTableFixture::new(Some(BASE_MS));
-            skewed.set_peer_clock(1, BASE_MS, Correct);
-            skewed.set_peer_clock(2, BASE_MS, Unknown);
-            assert_eq!(
-                skewed.reading(wrong),
-                (BASE_MS, Err(ClockUncertainty::LocalSkew(wrong.saturating_sub(BASE_MS))))
-            );
-        }
-    }
-
-    #[test]
-    fn clock_that_advanced_steadily_wins_between_two_brokers() {
-        let mut correct = ClockTableFixture::new(Some(BASE_MS));
-        correct.set_peer_clock(2, BASE_MS + 8 * DAY_MS, Wrong);
-        assert_eq!(correct.reading(BASE_MS), (BASE_MS, Ok(BASE_MS)));
-        let mut wrong = ClockTableFixture::new(Some(BASE_MS));
-        wrong.set_peer_clock(1, BASE_MS, Correct);
-        assert_eq!(
-            wrong.reading(BASE_MS + 8 * DAY_MS),
-            (BASE_MS, Err(ClockUncertainty::LocalSkew(8 * DAY_MS)))
-        );
-        // The two brokers have always disagreed.
-        for local_ms in [BASE_MS, BASE_MS + 8 * DAY_MS] {
-            let mut view = ClockTableFixture::new(None);
-            view.set_peer_clock(2, 2 * BASE_MS + 8 * DAY_MS - local_ms, Correct);
-            assert_eq!(view.reading(local_ms).1, Err(ClockUncertainty::NoMajority));
-        }
-    }
-
-    #[test]
-    fn one_fast_clock_releases_no_delayed_record_early() {
-        let release_ms =
-            |view: &mut ClockTableFixture, local_ms| view.table.reading(local_ms, view.now).release_ms();
-        for fast in [BASE_MS + 1_000, BASE_MS + 60_000, BASE_MS + 8 * DAY_MS] {
-            // The third broker has been down since this one started.
-            for (local_ms, peer) in [(BASE_MS, fast), (fast, BASE_MS)] {
-                let mut view = ClockTableFixture::new(Some(BASE_MS));
-                view.set_peer_clock(2, peer, Correct);
-                assert_eq!(release_ms(&mut view, local_ms), BASE_MS, "own clock {local_ms}, peer's {peer}");
-            }
-        }
-        let mut after_outage = ClockTableFixture::new(Some(BASE_MS - DAY_MS));
-        assert_eq!(release_ms(&mut after_outage, BASE_MS), BASE_MS, "overdue records are released at once");
-    }
-
-    #[test]
-    fn delayed_heartbeat_does_not_slow_the_peer_clock_estimate() {
-        let mut view = ClockTableFixture::new(Some(BASE_MS));
-        for heartbeat in 0..600_i64 {
-            // Every tenth heartbeat is on time. The others are up to 4 s late, for all peers at once.
-            let delay_ms = if heartbeat % 10 == 0 { 0 } else { heartbeat % 10 * 450 };
-            for peer in 2..=5 {
-                view.observe_delayed(peer, BASE_MS, delay_ms);
-            }
-            assert_eq!(view.reading(BASE_MS), (BASE_MS, Ok(BASE_MS)), "heartbeat {heartbeat}");
-            view.now += Duration::from_millis(100);
-        }
-        // A broker that was paused first reads heartbeats that arrived long ago.
-        view.advance_minutes(2);
-        view.observe_delayed(2, BASE_MS, 120_000);
-        view.observe_delayed(3, BASE_MS, 120_000);
-        view.observe_delayed(4, BASE_MS, 120_000);
-        assert_eq!(view.reading(BASE_MS), (BASE_MS, Ok(BASE_MS)));
-    }
-
-    #[test]
-    fn clock_set_back_is_accepted_after_the_slow_clock_period() {
-        let mut view = ClockTableFixture::new(Some(BASE_MS));
-        let peer_offset = |view: &ClockTableFixture| {
-            view.clock(0) - view.table.peers[&BrokerId(2)].clock.extrapolate(view.now)
-        };
-        for back_ms in [5_000, DAY_MS] {
-            let started_at = view.now;
-            view.set_peer_clock(2, BASE_MS, Correct);
-            while view.now - started_at < SLOW_CLOCK_PERIOD {
-                view.observe_delayed(2, BASE_MS - back_ms, i64::from(view.now != started_at) * 70);
-                assert_eq!(peer_offset(&view), -BASE_MS);
-                view.now += Duration::from_millis(100);
-            }
-            view.observe_delayed(2, BASE_MS - back_ms, 70);
-            assert_eq!(peer_offset(&view), back_ms - BASE_MS, "the least delayed heartbeat is used");
-        }
-    }
-
-    #[test]
-    fn unconfirmed_jump_is_accepted_after_the_grace_period() {
-        let mut alone = ClockTableFixture::new(Some(BASE_MS));
-        assert_eq!(
-            alone.reading(BASE_MS + 8 * DAY_MS),
-            (BASE_MS + 8 * DAY_MS, Err(ClockUncertainty::UnconfirmedJump(JUMP_GRACE_PERIOD)))
-        );
-        alone.advance_minutes(30);
-        assert_eq!(
-            alone.reading(BASE_MS + 8 * DAY_MS),
-            (BASE_MS + 8 * DAY_MS, Err(ClockUncertainty::UnconfirmedJump(JUMP_GRACE_PERIOD / 2)))
-        );
-        // Once the clock is corrected, the uncertainty ends immediately.
-        assert_eq!(alone.reading(BASE_MS), (BASE_MS, Ok(BASE_MS)));
-        assert_eq!(
-            alone.reading(BASE_MS + 9 * DAY_MS).1,
-            Err(ClockUncertainty::UnconfirmedJump(JUMP_GRACE_PERIOD))
-        );
-        alone.advance_minutes(59);
-        assert!(alone.reading(BASE_MS + 9 * DAY_MS).1.is_err());
-        alone.advance_minutes(1);
-        assert_eq!(alone.reading(BASE_MS + 9 * DAY_MS), (BASE_MS + 9 * DAY_MS, Ok(BASE_MS + 9 * DAY_MS)));
-    }
-
-    #[test]
-    fn silent_peer_neither_blocks_deletion_nor_validates_a_wrong_clock() {
-        let mut survivor = ClockTableFixture::new(Some(BASE_MS));
-        survivor.set_peer_clock(2, BASE_MS + 8 * DAY_MS, Correct);
-        assert_eq!(survivor.reading(BASE_MS).1, Err(ClockUncertainty::NoMajority));
-        survivor.advance_minutes(5);
-        assert_eq!(survivor.reading(BASE_MS).1, Err(ClockUncertainty::NoMajority));
-        survivor.advance_minutes(1);
-        assert_eq!(survivor.reading(BASE_MS), (BASE_MS, Ok(BASE_MS)));
-        let mut isolated = ClockTableFixture::new(Some(BASE_MS));
-        isolated.set_peer_clock(2, BASE_MS, Correct);
-        isolated.set_peer_clock(3, BASE_MS, Correct);
-        for _ in 0..3 {
-            assert_eq!(
-                isolated.reading(BASE_MS + 8 * DAY_MS),
-                (BASE_MS, Err(ClockUncertainty::LocalSkew(8 * DAY_MS)))
-            );
-            isolated.advance_minutes(90);
-        }
-    }
-
-    #[test]
-    fn jump_after_long_shutdown_is_uncertain_until_a_peer_confirms_it() {
-        let mut view = ClockTableFixture::new(Some(BASE_MS - 8 * DAY_MS));
-        view.set_peer_clock(2, BASE_MS, Unknown);
-        view.set_peer_clock(3, BASE_MS, Unknown);
-        assert_eq!(
-            view.reading(BASE_MS),
-            (BASE_MS, Err(ClockUncertainty::UnconfirmedJump(JUMP_GRACE_PERIOD)))
-        );
-        view.set_peer_clock(3, BASE_MS, Correct);
-        assert_eq!(view.reading(BASE_MS), (BASE_MS, Ok(BASE_MS)));
-    }
-
-    #[test]
-    fn clock_behind_the_trusted_time_is_not_used_for_timestamps() {
-        let mut alone = ClockTableFixture::new(Some(BASE_MS));
-        assert_eq!(alone.reading(5), (BASE_MS, Err(ClockUncertainty::UnconfirmedJump(JUMP_GRACE_PERIOD))));
-        assert_eq!(
-            ClockTableFixture::new(None).reading(5),
-            (5, Ok(5)),
-            "a broker without data has nothing to lose"
-        );
-    }
-
-    #[test]
-    fn timestamps_assigned_before_clock_sync_are_tracked() {
-        let mut machine = ClockTableFixture::new(Some(BASE_MS));
-        assert_eq!(machine.reading(5).0, BASE_MS);
-        machine.advance_minutes(1);
-        assert_eq!((machine.reading(5).0, machine.table.unsynced_range.clone()), (BASE_MS, None));
-        assert_eq!(machine.reading(BASE_MS + 30 * DAY_MS).0, BASE_MS + 30 * DAY_MS);
-        assert_eq!(machine.table.unsynced_range, Some(BASE_MS..=BASE_MS + 60_000));
-        // A machine that was suspended is different: the timestamps that it assigned were correct.
-        let mut suspended = ClockTableFixture::new(Some(BASE_MS));
-        assert!(suspended.reading(BASE_MS).1.is_ok());
-        suspended.advance_minutes(11);
-        assert!(suspended.reading(BASE_MS).1.is_ok());
-        assert!(suspended.reading(BASE_MS + 30 * DAY_MS).1.is_err());
-        assert_eq!(suspended.table.unsynced_range, None);
-    }
-
-    #[test]
-    fn heartbeat_payload_carries_the_clock_and_its_status() {
-        let time = ClusterTime::new(Clock::simulated(|| 258));
-        assert_eq!(time.heartbeat_payload(), &[2, 1, 0, 0, 0, 0, 0, 0, 1][..]);
-        time.restore(BASE_MS);
-        assert_eq!(time.heartbeat_payload(), &[2, 1, 0, 0, 0, 0, 0, 0, 0][..]);
-        let other = ClusterTime::new(Clock::simulated(|| BASE_MS));
-        for payload in [&[][..], &[1; 8], &[2, 1, 0, 0, 0, 0, 0, 0, 0, 77]] {
-            other.observe(BrokerId(2), payload);
-        }
-        assert_eq!(other.skewed_peers().into_keys().collect::<Vec<_>>(), [BrokerId(2)]);
-        other.remove_peer(BrokerId(2));
-        assert!(other.skewed_peers().is_empty());
-    }
-}
+mod tests;

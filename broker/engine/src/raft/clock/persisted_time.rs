@@ -20,20 +20,20 @@ const VERSION: u16 = 1;
 /// `MAX_JUMP_MS` in `cluster_time.rs`.
 const WRITE_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Reads the persisted time. Returns 0, meaning unknown, if the file is missing or corrupt.
+/// Reads the persisted time. Returns `None` if the file is missing or corrupt.
 ///
 /// # Errors
 /// [`DiskError`] if the file cannot be read.
-pub fn read_last_time(disk: &dyn Disk, root: &Path) -> Result<i64, DiskError> {
+pub fn read_last_time(disk: &dyn Disk, root: &Path) -> Result<Option<i64>, DiskError> {
     match read_framed(disk, &last_time_file(root), MAGIC) {
-        Ok((_, payload)) => Ok(payload.first_chunk().map_or(0, |ms| i64::from_le_bytes(*ms))),
-        Err(FramedFileError::Missing { .. } | FramedFileError::Corrupt { .. }) => Ok(0),
+        Ok((_, payload)) => Ok(payload.first_chunk().map(|ms| i64::from_le_bytes(*ms))),
+        Err(FramedFileError::Missing { .. } | FramedFileError::Corrupt { .. }) => Ok(None),
         Err(FramedFileError::Disk(error)) => Err(error),
     }
 }
 
-/// Persists the cluster time periodically until `stop` is cancelled. Skips the write while the time is
-/// uncertain.
+/// Persists the cluster time as soon as there is one, and then periodically until `stop` is cancelled. Skips
+/// the write while the time is uncertain.
 pub(crate) async fn persist_periodically(
     time: ClusterTime,
     env: Env,
@@ -42,7 +42,13 @@ pub(crate) async fn persist_periodically(
 ) {
     let root: Arc<Path> = root.into();
     loop {
-        if let Ok(ms) = time.for_removal() {
+        tokio::select! {
+            biased;
+            () = stop.cancelled() => return,
+            () = time.first_trusted() => {}
+            () = tokio::time::sleep(WRITE_INTERVAL) => {}
+        }
+        if let Some(ms) = time.for_storage() {
             let (disk, root) = (env.disk.clone(), root.clone());
             let write =
                 move || write_framed(&*disk, &last_time_file(&root), MAGIC, VERSION, &ms.to_le_bytes());
@@ -54,11 +60,6 @@ pub(crate) async fn persist_periodically(
                     tracing::warn!(error = %error, "failed to save the cluster time (the time that the brokers agree on) to disk")
                 }
             }
-        }
-        tokio::select! {
-            biased;
-            () = stop.cancelled() => return,
-            () = tokio::time::sleep(WRITE_INTERVAL) => {}
         }
     }
 }

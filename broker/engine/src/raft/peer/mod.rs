@@ -170,7 +170,7 @@ impl Peers {
     }
 
     /// Starts persisting the cluster time in the data directory periodically. `last` is the previously
-    /// persisted time, or `None` if the directory is new.
+    /// persisted time, or `None` if the directory has none.
     pub fn start_persisting_time(&self, root: PathBuf, last: Option<i64>) {
         last.into_iter().for_each(|last| self.0.time.restore(last));
         let (tasks, time) = (&self.0.tasks, self.0.time.clone());
