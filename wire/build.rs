@@ -35,7 +35,28 @@ fn main() -> Result<(), Box<dyn Error>> {
         .file_descriptor_set();
     std::fs::write(out.join("altair.v1.bin"), encode_without_comments(public.clone()))?;
     generate(public, &out)?;
-    generate(protox::compile(INTERNAL_PROTOS, ["proto"])?, &out)
+    generate(protox::compile(INTERNAL_PROTOS, ["proto"])?, &out)?;
+    share_unary_code(&out.join("altair.v1.rs"))
+}
+
+/// Redirects the generated unary methods to `src/unary_call.rs`. If a later tonic generates different text, the
+/// code still works, and the compiler reports that module as unused.
+fn share_unary_code(file: &Path) -> Result<(), Box<dyn Error>> {
+    const TYPED_CODEC: &str = "crate::codec::GrpcCodec::default()";
+    let generated = std::fs::read_to_string(file)?;
+    // Every method creates its codec, and then makes its call.
+    let mut methods = generated.split(TYPED_CODEC);
+    let mut code = methods.next().unwrap_or_default().to_owned();
+    for method in methods {
+        let redirected =
+            method.replace("self.inner.unary(", "crate::unary_call::send(&mut self.inner, ").replace(
+                "grpc.unary(method,",
+                "crate::unary_call::serve(&mut grpc, crate::unary_call::untyped(method),",
+            );
+        code += if redirected == method { TYPED_CODEC } else { "crate::unary_call::UntypedCodec" };
+        code += &redirected;
+    }
+    Ok(std::fs::write(file, code)?)
 }
 
 fn generate(files: prost_types::FileDescriptorSet, out: &Path) -> Result<(), Box<dyn Error>> {

@@ -1,7 +1,10 @@
 //! RPCs that any broker can serve: broker selection, hedging and retries.
 
+use std::any::Any;
 use std::time::Duration;
 
+use futures::FutureExt as _;
+use futures::future::BoxFuture;
 use tokio::time::Instant;
 use tonic::{Response, Status};
 use wire::api_error::ApiError;
@@ -27,6 +30,12 @@ macro_rules! call_any_broker {
 }
 
 pub(crate) use call_any_broker;
+
+/// A response of any type. Hedging and retries handle responses in this form, so that their code is compiled once
+/// and not for every RPC.
+type UntypedResponse = Box<dyn Any + Send>;
+type UntypedAttempt<'a> = BoxFuture<'a, Result<Response<UntypedResponse>, Status>>;
+type UntypedCall<'a> = Box<dyn Fn(CheckedOutConnection) -> UntypedAttempt<'a> + Send + Sync + 'a>;
 
 /// Timeouts for a single attempt and for the whole call, including retries.
 #[derive(Debug, Clone, Copy)]
@@ -72,22 +81,23 @@ impl ClientCore {
 
     /// Sends a request to any broker, failing over to another broker on retry. `wait` is the time that the
     /// broker may spend on the request, and is added to the timeout.
-    pub(crate) async fn call_any_broker<Q, T, F, Fut>(
-        &self,
+    pub(crate) fn call_any_broker<'a, Q, T, F, Fut>(
+        &'a self,
         policy: RetryCondition,
         wait: Duration,
         call: F,
         request: Q,
-    ) -> Result<T, ClientError>
+    ) -> BoxFuture<'a, Result<T, ClientError>>
     where
-        Q: Clone,
-        F: Fn(CheckedOutConnection, Q) -> Fut,
-        Fut: Future<Output = Result<Response<T>, Status>>,
+        Q: Clone + Send + Sync + 'a,
+        T: Send + 'static,
+        F: Fn(CheckedOutConnection, Q) -> Fut + Send + Sync + 'a,
+        Fut: Future<Output = Result<Response<T>, Status>> + Send + 'a,
     {
         let attempt_timeout = ms(self.config.request_timeout_ms) + wait;
         let timeouts = CallTimeouts { attempt: attempt_timeout, total: attempt_timeout * 3 };
-        let call = |connection| call(connection, request.clone());
-        self.call_any_broker_with_timeouts(timeouts, policy, FirstBrokerPreference::Any, call).await
+        let call = move |connection| call(connection, request.clone());
+        self.call_any_broker_with_timeouts(timeouts, policy, FirstBrokerPreference::Any, call)
     }
 
     /// Like `call_any_broker`, but with explicit timeouts.
@@ -95,34 +105,48 @@ impl ClientCore {
     /// A request that is safe to duplicate is hedged: it is also sent to the next broker as soon as one is
     /// slow. Any other request is sent to a single broker that has just responded to a probe, because its
     /// outcome would be unknown if it were sent to a stalled broker.
-    pub(crate) async fn call_any_broker_with_timeouts<T, F, Fut>(
-        &self,
+    pub(crate) fn call_any_broker_with_timeouts<'a, T, F, Fut>(
+        &'a self,
         timeouts: CallTimeouts,
         policy: RetryCondition,
         preferred: FirstBrokerPreference,
         call: F,
-    ) -> Result<T, ClientError>
+    ) -> BoxFuture<'a, Result<T, ClientError>>
     where
-        F: Fn(CheckedOutConnection) -> Fut,
-        Fut: Future<Output = Result<Response<T>, Status>>,
+        T: Send + 'static,
+        F: Fn(CheckedOutConnection) -> Fut + Send + Sync + 'a,
+        Fut: Future<Output = Result<Response<T>, Status>> + Send + 'a,
     {
-        let call = &call;
-        let attempt = |attempt_index: u32| async move {
-            match policy {
-                RetryCondition::Always | RetryCondition::Idempotent => {
-                    let coordinator = self
-                        .coordinator()
-                        .filter(|_| preferred == FirstBrokerPreference::Coordinator && attempt_index == 0);
-                    self.call_hedged(timeouts.attempt, coordinator, call).await
+        let call = Box::new(move |connection| erase_response_type(call(connection).boxed()));
+        restore_response_type(self.call_untyped(timeouts, policy, preferred, call))
+    }
+
+    fn call_untyped<'a>(
+        &'a self,
+        timeouts: CallTimeouts,
+        policy: RetryCondition,
+        preferred: FirstBrokerPreference,
+        call: UntypedCall<'a>,
+    ) -> BoxFuture<'a, Result<UntypedResponse, ClientError>> {
+        Box::pin(async move {
+            let call = &|connection| call(connection);
+            let attempt = |attempt_index: u32| async move {
+                match policy {
+                    RetryCondition::Always | RetryCondition::Idempotent => {
+                        let coordinator = self.coordinator().filter(|_| {
+                            preferred == FirstBrokerPreference::Coordinator && attempt_index == 0
+                        });
+                        self.call_hedged(timeouts.attempt, coordinator, call).await
+                    }
+                    RetryCondition::Deduplicated | RetryCondition::IfDefinite => {
+                        let address = self.metadata.find_live_broker().await.map_err(not_sent_failure)?;
+                        self.connections.call(&address, timeouts.attempt, call).await
+                    }
                 }
-                RetryCondition::Deduplicated | RetryCondition::IfDefinite => {
-                    let address = self.metadata.find_live_broker().await.map_err(not_sent_failure)?;
-                    self.connections.call(&address, timeouts.attempt, call).await
-                }
-            }
-        };
-        let deadline = Instant::now() + timeouts.total;
-        Ok(retry(&self.config.retry, &self.random, deadline, policy, attempt).await?)
+            };
+            let deadline = Instant::now() + timeouts.total;
+            Ok(retry(&self.config.retry, &self.random, deadline, policy, attempt).await?)
+        })
     }
 
     /// Sends a hedged request to the brokers one after another, starting with the coordinator if one is
@@ -155,6 +179,21 @@ impl ClientCore {
         }
         result.map(|(_, response)| response)
     }
+}
+
+fn erase_response_type<T: Send + 'static>(
+    attempt: BoxFuture<'_, Result<Response<T>, Status>>,
+) -> UntypedAttempt<'_> {
+    Box::pin(async move { Ok(attempt.await?.map(|message| Box::new(message) as UntypedResponse)) })
+}
+
+#[expect(clippy::expect_used, reason = "the only caller erases and restores the same type")]
+fn restore_response_type<T: 'static>(
+    call: BoxFuture<'_, Result<UntypedResponse, ClientError>>,
+) -> BoxFuture<'_, Result<T, ClientError>> {
+    Box::pin(
+        async move { Ok(*call.await?.downcast().expect("the response should have the type of its RPC")) },
+    )
 }
 
 /// Delay before a request is also sent to the next broker. Longer than most responses take, even those that

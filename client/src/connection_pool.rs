@@ -204,38 +204,48 @@ impl ConnectionPool {
         let connection = self.get(address).await?;
         let generation = connection.generation;
         let result = tokio::time::timeout(timeout, call(connection)).await;
-        self.meter.update(|metrics| {
-            metrics.calls += 1;
-            metrics.call_errors += u64::from(!matches!(result, Ok(Ok(_))));
-        });
         match result {
             Ok(Ok(response)) => {
+                self.meter.update(|metrics| metrics.calls += 1);
                 self.mark_healthy(address);
                 Ok(response.into_inner())
             }
-            Ok(Err(status)) => {
-                let failure = failure_from_status(&status, address);
-                if failure.error.code == ErrorCode::LoginExpired {
-                    self.sessions.invalidate();
-                    self.evict_up_to(address, generation);
-                }
-                if status.details().is_empty() {
-                    self.mark_unhealthy(address);
-                    if is_transport_error(status.code()) {
-                        self.evict_up_to(address, generation);
-                    }
-                }
-                Err(failure)
-            }
-            Err(_elapsed) => {
-                // A broker that does not respond may be stalled or unreachable, so the next attempt uses a
-                // new connection.
+            Ok(Err(status)) => Err(self.record_error_status(address, generation, &status)),
+            Err(_elapsed) => Err(self.record_timeout(address, generation, timeout)),
+        }
+    }
+
+    fn record_error_status(&self, address: &str, generation: u64, status: &Status) -> CallFailure {
+        self.count_failed_call();
+        let failure = failure_from_status(status, address);
+        if failure.error.code == ErrorCode::LoginExpired {
+            self.sessions.invalidate();
+            self.evict_up_to(address, generation);
+        }
+        if status.details().is_empty() {
+            self.mark_unhealthy(address);
+            if is_transport_error(status.code()) {
                 self.evict_up_to(address, generation);
-                self.mark_unhealthy(address);
-                let message = format!("broker {address} did not respond within {} ms", timeout.as_millis());
-                Err(CallFailure::unknown(ApiError::new(ErrorCode::OutcomeUnknown, message)))
             }
         }
+        failure
+    }
+
+    fn record_timeout(&self, address: &str, generation: u64, timeout: Duration) -> CallFailure {
+        self.count_failed_call();
+        // A broker that does not respond may be stalled or unreachable, so the next attempt uses a new
+        // connection.
+        self.evict_up_to(address, generation);
+        self.mark_unhealthy(address);
+        let message = format!("broker {address} did not respond within {} ms", timeout.as_millis());
+        CallFailure::unknown(ApiError::new(ErrorCode::OutcomeUnknown, message))
+    }
+
+    fn count_failed_call(&self) {
+        self.meter.update(|metrics| {
+            metrics.calls += 1;
+            metrics.call_errors += 1;
+        });
     }
 
     /// Records that a broker failed or was slow.

@@ -15,6 +15,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -155,35 +156,37 @@ impl MetadataCache {
     }
 
     /// Refreshes the metadata and waits for the result until `deadline`.
-    pub(crate) async fn refresh(
+    pub(crate) fn refresh(
         &self,
         deadline: Instant,
-    ) -> Result<Arc<ClusterMetadataSnapshot>, ClientError> {
-        let mut published = self.published.subscribe();
-        // An in-flight fetch may have read its topic list before the caller added a topic, so wait for the
-        // following fetch. Read the flag first, because a fetch publishes its sequence number before it
-        // clears the flag.
-        let is_fetching = self.is_fetching.load(Ordering::SeqCst);
-        let requested_seq = published.borrow().fetch_seq + 1 + u64::from(is_fetching);
-        self.requested_seq.fetch_max(requested_seq, Ordering::AcqRel);
-        self.wake.notify_one();
-        let completed = published.wait_for(|state| state.fetch_seq >= requested_seq);
-        match tokio::time::timeout_at(deadline, completed).await {
-            Ok(Ok(state)) => match &state.failure {
-                None => Ok(Arc::clone(&state.view)),
-                Some(failure) => Err(failure.clone().into()),
-            },
-            Ok(Err(_closed)) => Err(ClientError::Closed),
-            // Prefer the error of the previous fetch, which is more informative than a timeout. The timeout
-            // itself is a definite failure, because a metadata request has no side effects.
-            Err(_elapsed) => Err(self.published.borrow().failure.clone().map_or_else(
-                || {
-                    let message = "timed out waiting for a broker to respond to a metadata request";
-                    ClientError::Failed(ApiError::new(ErrorCode::ConnectionFailed, message))
+    ) -> BoxFuture<'_, Result<Arc<ClusterMetadataSnapshot>, ClientError>> {
+        Box::pin(async move {
+            let mut published = self.published.subscribe();
+            // An in-flight fetch may have read its topic list before the caller added a topic, so wait for the
+            // following fetch. Read the flag first, because a fetch publishes its sequence number before it
+            // clears the flag.
+            let is_fetching = self.is_fetching.load(Ordering::SeqCst);
+            let requested_seq = published.borrow().fetch_seq + 1 + u64::from(is_fetching);
+            self.requested_seq.fetch_max(requested_seq, Ordering::AcqRel);
+            self.wake.notify_one();
+            let completed = published.wait_for(|state| state.fetch_seq >= requested_seq);
+            match tokio::time::timeout_at(deadline, completed).await {
+                Ok(Ok(state)) => match &state.failure {
+                    None => Ok(Arc::clone(&state.view)),
+                    Some(failure) => Err(failure.clone().into()),
                 },
-                Into::into,
-            )),
-        }
+                Ok(Err(_closed)) => Err(ClientError::Closed),
+                // Prefer the error of the previous fetch, which is more informative than a timeout. The timeout
+                // itself is a definite failure, because a metadata request has no side effects.
+                Err(_elapsed) => Err(self.published.borrow().failure.clone().map_or_else(
+                    || {
+                        let message = "timed out waiting for a broker to respond to a metadata request";
+                        ClientError::Failed(ApiError::new(ErrorCode::ConnectionFailed, message))
+                    },
+                    Into::into,
+                )),
+            }
+        })
     }
 
     /// Includes a topic in future fetches for as long as it is in use. Does not wait for a fetch.
@@ -198,12 +201,18 @@ impl MetadataCache {
     /// # Errors
     /// Fails with `UnknownTopic` if the brokers still do not know the topic after [`MISSING_TOPIC_GRACE`], or
     /// with a connection error if no broker responds.
-    pub(crate) async fn partition_count(&self, topic: &str, deadline: Instant) -> Result<u32, ClientError> {
-        if let Some(found) = self.view().topic(topic) {
-            return Ok(found.partition_count());
-        }
-        let found = self.wait_for_topic(topic, deadline, MISSING_TOPIC_GRACE, |_| true).await?;
-        found.map(|found| found.partition_count()).ok_or_else(|| self.topic_not_found_error(topic))
+    pub(crate) fn partition_count<'a>(
+        &'a self,
+        topic: &'a str,
+        deadline: Instant,
+    ) -> BoxFuture<'a, Result<u32, ClientError>> {
+        Box::pin(async move {
+            if let Some(found) = self.view().topic(topic) {
+                return Ok(found.partition_count());
+            }
+            let found = self.wait_for_topic(topic, deadline, MISSING_TOPIC_GRACE, |_| true).await?;
+            found.map(|found| found.partition_count()).ok_or_else(|| self.topic_not_found_error(topic))
+        })
     }
 
     /// Returns the error for a topic that [`wait_for_topic`](Self::wait_for_topic) did not find: either it
@@ -380,20 +389,22 @@ impl MetadataCache {
     }
 
     /// Sends a hedged metadata request. Returns the address of the first broker to respond, and its response.
-    async fn request_metadata(
+    fn request_metadata(
         &self,
         topics: Vec<String>,
-    ) -> Result<(String, pb::GetMetadataResponse), CallFailure> {
-        let timing = HedgeDelayAndTimeout {
-            hedge_delay: HEDGE_DELAY,
-            attempt_timeout: query_timeout(self.config().request_timeout_ms),
-        };
-        let request = pb::GetMetadataRequest { topics };
-        let call = |connection: CheckedOutConnection| {
-            let request = request.clone();
-            async move { require_joined(connection.broker().get_metadata(request).await?) }
-        };
-        hedged_requests::first_response(&self.connections, self.addresses(), timing, call).await
+    ) -> BoxFuture<'_, Result<(String, pb::GetMetadataResponse), CallFailure>> {
+        Box::pin(async move {
+            let timing = HedgeDelayAndTimeout {
+                hedge_delay: HEDGE_DELAY,
+                attempt_timeout: query_timeout(self.config().request_timeout_ms),
+            };
+            let request = pb::GetMetadataRequest { topics };
+            let call = |connection: CheckedOutConnection| {
+                let request = request.clone();
+                async move { require_joined(connection.broker().get_metadata(request).await?) }
+            };
+            hedged_requests::first_response(&self.connections, self.addresses(), timing, call).await
+        })
     }
 }
 

@@ -42,7 +42,11 @@ impl<T: Message> Encoder for GrpcEncoder<T> {
     type Error = Status;
 
     fn encode(&mut self, item: T, buf: &mut EncodeBuf<'_>) -> Result<(), Status> {
-        buf.reserve(item.encoded_len());
-        item.encode(buf).map_err(|error| Status::internal(error.to_string()))
+        encode_message(&item, buf)
     }
+}
+
+pub(crate) fn encode_message(message: &impl Message, buf: &mut EncodeBuf<'_>) -> Result<(), Status> {
+    buf.reserve(message.encoded_len());
+    message.encode(buf).map_err(|error| Status::internal(error.to_string()))
 }

@@ -21,3 +21,5 @@ pub mod scram;
 pub mod topic_label;
 pub mod topic_name;
 pub mod topic_pattern;
+#[cfg(feature = "grpc")]
+mod unary_call;

@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use futures::future::join_all;
 use tokio::time::Instant;
 use tonic::Request;
@@ -38,36 +39,38 @@ pub(super) type LeaderOffsets = Vec<(TopicPartition, Result<pb::PartitionOffset,
 pub(super) type OffsetResults = BTreeMap<TopicPartition, Result<u64, ClientError>>;
 
 /// Looks up offsets of many partitions. Failures are retried until `deadline`.
-pub(super) async fn list(
-    core: &ClientCore,
-    partitions: &[TopicPartition],
+pub(super) fn list<'a>(
+    core: &'a ClientCore,
+    partitions: &'a [TopicPartition],
     position: Position,
     linearizable: bool,
     deadline: Instant,
-) -> OffsetResults {
-    let (mut results, mut pending) = check_topics_exist(core, partitions, deadline).await;
-    let mut backoff = Backoff::default();
-    while !pending.is_empty() {
-        let attempt_timeout =
-            INITIAL_ATTEMPT_TIMEOUT.saturating_mul(backoff.attempts() + 1).min(MAX_ATTEMPT_TIMEOUT);
-        let mut failed = Vec::new();
-        for (tp, result) in query_leaders(core, pending, position, linearizable, attempt_timeout).await {
-            match result {
-                Err(error) if error.retriable() => failed.push((tp, error)),
-                result => drop(results.insert(tp, result.map_err(ClientError::Failed))),
+) -> BoxFuture<'a, OffsetResults> {
+    Box::pin(async move {
+        let (mut results, mut pending) = check_topics_exist(core, partitions, deadline).await;
+        let mut backoff = Backoff::default();
+        while !pending.is_empty() {
+            let attempt_timeout =
+                INITIAL_ATTEMPT_TIMEOUT.saturating_mul(backoff.attempts() + 1).min(MAX_ATTEMPT_TIMEOUT);
+            let mut failed = Vec::new();
+            for (tp, result) in query_leaders(core, pending, position, linearizable, attempt_timeout).await {
+                match result {
+                    Err(error) if error.retriable() => failed.push((tp, error)),
+                    result => drop(results.insert(tp, result.map_err(ClientError::Failed))),
+                }
             }
+            let retry_after_ms = failed.iter().map(|(_, error)| error.retry_after_ms).min().unwrap_or(0);
+            let is_last = failed.is_empty() || backoff.attempts() >= core.config.retry.retries;
+            let delay = backoff.next_delay(&core.config.retry, &core.random, retry_after_ms);
+            if is_last || Instant::now() + delay >= deadline {
+                results.extend(failed.into_iter().map(|(tp, error)| (tp, Err(ClientError::Failed(error)))));
+                break;
+            }
+            tokio::time::sleep(delay).await;
+            pending = failed.into_iter().map(|(tp, _)| tp).collect();
         }
-        let retry_after_ms = failed.iter().map(|(_, error)| error.retry_after_ms).min().unwrap_or(0);
-        let is_last = failed.is_empty() || backoff.attempts() >= core.config.retry.retries;
-        let delay = backoff.next_delay(&core.config.retry, &core.random, retry_after_ms);
-        if is_last || Instant::now() + delay >= deadline {
-            results.extend(failed.into_iter().map(|(tp, error)| (tp, Err(ClientError::Failed(error)))));
-            break;
-        }
-        tokio::time::sleep(delay).await;
-        pending = failed.into_iter().map(|(tp, _)| tp).collect();
-    }
-    results
+        results
+    })
 }
 
 /// Returns an error for each partition whose topic could not be looked up, and the set of remaining

@@ -33,6 +33,7 @@ mod unreported_failures;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use tokio::time::Instant;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
@@ -301,50 +302,53 @@ impl ProducerInner {
 
     /// Waits until the record's topic and partition are known, and checks that the topic accepts a record of
     /// its size.
-    pub(super) async fn wait_for_metadata(
-        &self,
-        record: &ProducerRecord,
+    pub(super) fn wait_for_metadata<'a>(
+        &'a self,
+        record: &'a ProducerRecord,
         started_at: Instant,
-    ) -> Result<(), SendError> {
-        let topic = &record.topic;
-        let bytes = if self.is_compressed() { 0 } else { min_batch_bytes(record) };
-        let has_partition = |partitions: u32| record.partition.unwrap_or(0) < partitions;
-        let cached_limits = self.accumulator.topic_limits(topic);
-        if cached_limits
-            .is_some_and(|(partitions, max_bytes)| has_partition(partitions) && bytes <= max_bytes)
-        {
-            return Ok(());
-        }
-        let deadline = self.deadline(started_at);
-        let is_acceptable = |topic: &CachedTopicMetadata| has_partition(topic.partition_count());
-        let grace = MISSING_TOPIC_GRACE.min(self.max_block());
-        let lookup = || self.core.metadata.wait_for_topic(topic, deadline, grace, is_acceptable);
-        let to_send_error = |error: ClientError| SendError::Refused(error.into_api());
-        let mut found = lookup().await.map_err(to_send_error)?;
-        if found.is_none() && self.core.try_auto_create_topic(topic).await {
-            found = lookup().await.map_err(to_send_error)?;
-        }
-        let found = found.ok_or_else(|| to_send_error(self.core.metadata.topic_not_found_error(topic)))?;
-        if !has_partition(found.partition_count()) {
-            let message =
-                format!("topic \"{topic}\" has {} partitions, numbered from 0", found.partition_count());
-            return Err(SendError::Refused(ApiError::new(ErrorCode::UnknownPartition, message)));
-        }
-        if let Some(limit) = found.batch_bytes_max.filter(|limit| bytes > *limit) {
-            return Err(SendError::RecordTooLarge { bytes, limit });
-        }
-        loop {
-            let mut queues_replaced = std::pin::pin!(self.accumulator.queues_replaced.notified());
-            queues_replaced.as_mut().enable();
-            if self.accumulator.ensure_queues(topic, &found) {
+    ) -> BoxFuture<'a, Result<(), SendError>> {
+        Box::pin(async move {
+            let topic = &record.topic;
+            let bytes = if self.is_compressed() { 0 } else { min_batch_bytes(record) };
+            let has_partition = |partitions: u32| record.partition.unwrap_or(0) < partitions;
+            let cached_limits = self.accumulator.topic_limits(topic);
+            if cached_limits
+                .is_some_and(|(partitions, max_bytes)| has_partition(partitions) && bytes <= max_bytes)
+            {
                 return Ok(());
             }
-            // The existing queues belong to an earlier topic with the same name. Wait until the sender has
-            // replaced them.
-            if tokio::time::timeout_at(deadline, queues_replaced).await.is_err() {
-                return Err(SendError::Refused(topic_recreated_error(topic)));
+            let deadline = self.deadline(started_at);
+            let is_acceptable = |topic: &CachedTopicMetadata| has_partition(topic.partition_count());
+            let grace = MISSING_TOPIC_GRACE.min(self.max_block());
+            let lookup = || self.core.metadata.wait_for_topic(topic, deadline, grace, is_acceptable);
+            let to_send_error = |error: ClientError| SendError::Refused(error.into_api());
+            let mut found = lookup().await.map_err(to_send_error)?;
+            if found.is_none() && self.core.try_auto_create_topic(topic).await {
+                found = lookup().await.map_err(to_send_error)?;
             }
-        }
+            let found =
+                found.ok_or_else(|| to_send_error(self.core.metadata.topic_not_found_error(topic)))?;
+            if !has_partition(found.partition_count()) {
+                let message =
+                    format!("topic \"{topic}\" has {} partitions, numbered from 0", found.partition_count());
+                return Err(SendError::Refused(ApiError::new(ErrorCode::UnknownPartition, message)));
+            }
+            if let Some(limit) = found.batch_bytes_max.filter(|limit| bytes > *limit) {
+                return Err(SendError::RecordTooLarge { bytes, limit });
+            }
+            loop {
+                let mut queues_replaced = std::pin::pin!(self.accumulator.queues_replaced.notified());
+                queues_replaced.as_mut().enable();
+                if self.accumulator.ensure_queues(topic, &found) {
+                    return Ok(());
+                }
+                // The existing queues belong to an earlier topic with the same name. Wait until the sender has
+                // replaced them.
+                if tokio::time::timeout_at(deadline, queues_replaced).await.is_err() {
+                    return Err(SendError::Refused(topic_recreated_error(topic)));
+                }
+            }
+        })
     }
 
     pub(super) fn choose_partition(&self, record: &ProducerRecord, partitions: u32) -> u32 {

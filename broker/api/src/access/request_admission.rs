@@ -70,8 +70,10 @@ impl AccessLayer {
         admitted: Result<AdmittedRequestAudit, ApiError>,
         work: impl Future<Output = Result<T, ApiError>> + Send + 'a,
     ) -> BoxFuture<'a, Result<T, ApiError>> {
+        // Boxing first compiles the audit code once per result type, and not once per caller.
+        let work: BoxFuture<'a, _> = Box::pin(work);
         match admitted {
-            Ok(audit) if audit.is_empty() => Box::pin(work),
+            Ok(audit) if audit.is_empty() => work,
             Ok(audit) => Box::pin(self.run_audited(audit, work)),
             Err(error) => Box::pin(ready(Err(error))),
         }

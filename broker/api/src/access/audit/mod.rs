@@ -11,6 +11,7 @@ use std::time::Duration;
 use engine::metadata::topic::config::override_key;
 use engine::schema::{CompatibilityLevel, CompatibilityPolicy, RegistryMode};
 use engine::security::ResourceKind;
+use futures::future::BoxFuture;
 use serde_json::{Value, json};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
@@ -82,26 +83,32 @@ impl AccessLayer {
     pub(crate) async fn run_audited<T>(
         &self,
         AdmittedRequestAudit(change): AdmittedRequestAudit,
-        work: impl Future<Output = Result<T, ApiError>>,
+        work: BoxFuture<'_, Result<T, ApiError>>,
     ) -> Result<T, ApiError> {
         let mut guard = InFlightChangeAuditGuard { api: self, change };
         let result = work.await;
-        let Some(change) = guard.change.take() else { return result };
-        let (outcome, error) = match &result {
-            Ok(_) => (AuditOutcome::Done, None),
-            Err(error) if error.code.definite() => (AuditOutcome::Failed, Some(error)),
-            Err(error) => (AuditOutcome::Unknown, Some(error)),
+        if let Some(change) = guard.change.take() {
+            let error = result.as_ref().err();
+            self.audit_outcome(change, error).await;
+        }
+        result
+    }
+
+    async fn audit_outcome(&self, change: Box<ChangeToAudit>, error: Option<&ApiError>) {
+        let outcome = match error {
+            None => AuditOutcome::Done,
+            Some(error) if error.code.definite() => AuditOutcome::Failed,
+            Some(_) => AuditOutcome::Unknown,
         };
         let changes_state = change.operation.has_audited_state();
         let entry = self.audit_entry(*change, outcome, error);
         // Nothing changed (a dry run or a no-op), so there is nothing to audit.
         if outcome == AuditOutcome::Done && changes_state && entry.before == entry.after {
-            return result;
+            return;
         }
         let (written_tx, written_rx) = oneshot::channel();
         self.audit_log.add(&entry, Some(written_tx));
         let _ = timeout(AUDIT_WRITE_TIMEOUT, written_rx).await;
-        result
     }
 
     fn audit_entry(
