@@ -18,6 +18,7 @@ use super::fault_kinds::FaultKind;
 use super::initial_partition_states::{rotate_leaders, start_mid_batch};
 use super::kafka_client::KafkaConsumer;
 use super::network_adapters::SimConnector;
+use super::optional_workloads::WorkloadKind;
 use super::plan::{InitialPartitionState, SimPlan};
 use super::reassignments::{stabilize_cluster, wait_for_brokers};
 use super::run_phase_signals::RunPhaseSignals;
@@ -76,7 +77,7 @@ pub(super) fn client_config(
 }
 
 impl ClientContext {
-    fn client_config(&self, worker: u32) -> ClientConfig {
+    pub(super) fn client_config(&self, worker: u32) -> ClientConfig {
         client_config(&self.plan, &self.clock, SimCluster::Original, worker)
     }
 
@@ -86,6 +87,7 @@ impl ClientContext {
         let (signals, mut kafka_consumer) = (self.signals.clone(), None);
         if machine == 0 {
             self.create_topic().await?;
+            self.operator.optional.set_up(&self).await;
             kafka_consumer = self.prepare_partitions().await?;
             signals.ready.cancel();
         }
@@ -136,7 +138,8 @@ impl ClientContext {
                 consume_late_topics,
                 run_compacted,
                 run_exactly_once,
-                self.run_registers(machine)
+                self.run_registers(machine),
+                self.operator.optional.run(&self, machine)
             )
             .0
         };
@@ -225,7 +228,12 @@ impl ClientContext {
         let topics = self.plan.workload.topics();
         let operator =
             Client::start(self.client_config(OPERATOR_WORKER + 4)).map_err(|error| error.to_string())?;
-        let stabilized = stabilize_cluster(&operator, &self.plan).await;
+        let mut stabilized = stabilize_cluster(&operator, &self.plan).await;
+        self.operator.optional.finish(self).await;
+        if stabilized.is_ok() && self.plan.optional_workloads.contains(&WorkloadKind::PartitionGrowth) {
+            // New partitions can make the cluster rebalance the replicas that the final read visits.
+            stabilized = stabilize_cluster(&operator, &self.plan).await;
+        }
         let group = GroupDrainSpec {
             client: self.client_config(OPERATOR_WORKER + 2),
             worker: OPERATOR_WORKER + 2,

@@ -5,6 +5,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::fault_kinds::FaultKind;
+use super::optional_workloads::WorkloadKind;
 
 /// Options for a simulation run. All seeds of a sweep use the same options.
 #[derive(Debug, Clone)]
@@ -15,6 +16,8 @@ pub struct SimConfig {
     pub cluster_sizes: Vec<u32>,
     /// Fault kinds enabled in every seed, in addition to the randomly selected ones.
     pub forced_faults: Vec<FaultKind>,
+    /// Workloads that every seed runs, in addition to the randomly selected ones.
+    pub forced_workloads: Vec<WorkloadKind>,
     /// If true, every seed has a queue. Otherwise only some seeds do.
     pub force_queue: bool,
     /// If true, all brokers encrypt their data directories. Otherwise the seed selects none, some or all.

@@ -55,24 +55,40 @@ async fn send_request(
 }
 
 /// Sends a request on a new connection. Returns the response without its correlation ID.
-pub(super) async fn exchange(host: &str, (key, version): (i16, i16), body: &[u8]) -> io::Result<Bytes> {
-    let mut frame = BytesMut::new();
-    frame.put_i16(key);
-    frame.put_i16(version);
-    // The correlation ID and a null client ID.
-    frame.put_i32(0);
-    frame.put_i16(-1);
-    frame.put_slice(body);
-    let round_trip = async {
-        let mut stream = TcpStream::connect(format!("{host}:{KAFKA_PORT}")).await?;
-        stream.write_u32(u32::try_from(frame.len()).map_err(io::Error::other)?).await?;
-        stream.write_all(&frame).await?;
-        let length = stream.read_u32().await?;
-        let mut response = vec![0; usize::try_from(length).map_err(io::Error::other)?];
-        stream.read_exact(&mut response).await?;
-        Ok(Bytes::from(response.split_off(response.len().min(4))))
-    };
+pub(super) async fn exchange(host: &str, api: (i16, i16), body: &[u8]) -> io::Result<Bytes> {
+    let round_trip = async { KafkaConnection::open(host).await?.exchange(api, body).await };
     tokio::time::timeout(REQUEST_TIMEOUT, round_trip).await?
+}
+
+/// A connection to a broker's Kafka listener. It cannot be used after an error.
+pub(super) struct KafkaConnection(TcpStream);
+
+impl KafkaConnection {
+    pub(super) async fn open(host: &str) -> io::Result<Self> {
+        let connect = TcpStream::connect(format!("{host}:{KAFKA_PORT}"));
+        tokio::time::timeout(REQUEST_TIMEOUT, connect).await?.map(Self)
+    }
+
+    /// Sends a request. Returns the response without its correlation ID.
+    pub(super) async fn exchange(&mut self, (key, version): (i16, i16), body: &[u8]) -> io::Result<Bytes> {
+        let mut frame = BytesMut::new();
+        frame.put_i16(key);
+        frame.put_i16(version);
+        // The correlation ID and a null client ID.
+        frame.put_i32(0);
+        frame.put_i16(-1);
+        frame.put_slice(body);
+        let round_trip = async {
+            let stream = &mut self.0;
+            stream.write_u32(u32::try_from(frame.len()).map_err(io::Error::other)?).await?;
+            stream.write_all(&frame).await?;
+            let length = stream.read_u32().await?;
+            let mut response = vec![0; usize::try_from(length).map_err(io::Error::other)?];
+            stream.read_exact(&mut response).await?;
+            Ok(Bytes::from(response.split_off(response.len().min(4))))
+        };
+        tokio::time::timeout(REQUEST_TIMEOUT, round_trip).await?
+    }
 }
 
 /// Deletes the records of a partition below an offset. Returns false if the broker responds with an error.

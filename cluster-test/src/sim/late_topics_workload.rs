@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use client::{
     Client, ClientConfig, ClientError, ConsumerConfig, GroupConfig, NewTopic, OffsetReset, ProducerConfig,
-    ProducerRecord, TopicChange,
+    ProducerRecord, RecordMetadata, TopicChange,
 };
 use futures::future::join_all;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
@@ -40,12 +40,42 @@ struct LateTopicsWorkloadState {
 
 /// The late-topics workload, which tracks the records produced to new partitions and those that the group has
 /// consumed.
-#[derive(Debug, Clone, Default)]
-pub(super) struct LateTopicsWorkload(Arc<Mutex<LateTopicsWorkloadState>>);
+#[derive(Debug, Clone)]
+pub(super) struct LateTopicsWorkload {
+    group: &'static str,
+    topic_pattern: &'static str,
+    state: Arc<Mutex<LateTopicsWorkloadState>>,
+}
+
+impl Default for LateTopicsWorkload {
+    fn default() -> Self {
+        Self::new(GROUP, TOPIC_PATTERN)
+    }
+}
 
 impl LateTopicsWorkload {
+    pub(super) fn new(group: &'static str, topic_pattern: &'static str) -> Self {
+        Self { group, topic_pattern, state: Arc::default() }
+    }
+
+    /// Runs a member until the group exists.
+    pub(super) async fn create_group(&self, config: &ClientConfig) {
+        let exists = async {
+            while !self.lock().group_exists {
+                sleep(POLL_INTERVAL).await;
+            }
+        };
+        Box::pin(self.consume(config, exists)).await;
+    }
+
+    /// Requires the group to consume a record. The group must be older than the record's partition.
+    pub(super) fn expect_record(&self, receipt: &RecordMetadata) {
+        let id = receipt.offset.map(|offset| (receipt.topic.to_string(), receipt.partition, offset));
+        self.lock().produced.extend(id);
+    }
+
     fn lock(&self) -> MutexGuard<'_, LateTopicsWorkloadState> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Creates the topic with this number and adds partitions to the previous one. Immediately produces
@@ -77,8 +107,8 @@ impl LateTopicsWorkload {
             }
         }
         for receipt in join_all(deliveries).await.into_iter().flatten() {
-            if let Some(offset) = receipt.offset.filter(|_| group_existed) {
-                self.lock().produced.insert((receipt.topic.to_string(), receipt.partition, offset));
+            if group_existed {
+                self.expect_record(&receipt);
             }
         }
         Ok(())
@@ -98,6 +128,7 @@ impl LateTopicsWorkload {
             }
         };
         tokio::select! {
+            biased;
             () = stop => {}
             () = run_members => {}
         }
@@ -112,8 +143,9 @@ impl LateTopicsWorkload {
         while let Some((topic, partition, offset)) = self.first_unconsumed() {
             if Instant::now() >= deadline {
                 let message = format!(
-                    "group {GROUP:?} skipped {topic}/{partition}@{offset}, although the group is older \
-                         than the partition"
+                    "group {:?} skipped {topic}/{partition}@{offset}, although the group is older \
+                         than the partition",
+                    self.group
                 );
                 return Err(message);
             }
@@ -127,11 +159,11 @@ impl LateTopicsWorkload {
         let group = GroupConfig {
             session_timeout_ms: 2_000,
             consumer: ConsumerConfig { offset_reset: OffsetReset::Latest, ..ConsumerConfig::default() },
-            ..GroupConfig::new(GROUP)
+            ..GroupConfig::new(self.group)
         };
         let joined = Client::start(config.clone()).and_then(|client| client.group_consumer(group));
         let Ok(mut member) = joined else { return };
-        if member.subscribe([TOPIC_PATTERN]).is_err() {
+        if member.subscribe([self.topic_pattern]).is_err() {
             return;
         }
         while let Ok(polled) = timeout_at(deadline, member.poll(POLL_INTERVAL)).await {

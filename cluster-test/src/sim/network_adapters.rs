@@ -65,3 +65,13 @@ impl Connect for SimConnector {
         async move { Ok(Box::new(TcpStream::connect(address).await?) as Box<dyn ByteStream>) }.boxed()
     }
 }
+
+/// A connector that sends all requests of a client to the broker at this address.
+#[derive(Debug)]
+pub(super) struct SingleBrokerConnector(pub(super) String);
+
+impl Connect for SingleBrokerConnector {
+    fn connect(&self, _: &str) -> BoxFuture<'static, io::Result<Box<dyn ByteStream>>> {
+        SimConnector.connect(&self.0)
+    }
+}

@@ -13,6 +13,7 @@ use engine::runtime::Random;
 use super::config_and_report::SimConfig;
 use super::encrypted_brokers;
 use super::fault_kinds::FaultKind;
+use super::optional_workloads::WorkloadKind;
 use super::random::pick;
 use super::workload_plan::WorkloadPlan;
 use crate::invariant::MAX_REPLICA_LAG;
@@ -68,6 +69,8 @@ pub(super) struct SimPlan {
     pub(super) workload: WorkloadPlan,
     /// True if the exactly-once transfer workload runs.
     pub(super) exactly_once: bool,
+    /// The optional workloads that run.
+    pub(super) optional_workloads: Vec<WorkloadKind>,
     /// The brokers that encrypt their data directories.
     pub(super) encrypted_brokers: BTreeSet<u32>,
     /// The faults to inject.
@@ -277,6 +280,7 @@ impl SimPlan {
             initial_state: InitialPartitionState::from_seed(seed),
             workload,
             exactly_once: Random::from_seed(seed ^ 0x7AF).range(0..2) == 0,
+            optional_workloads: WorkloadKind::select(seed, &config.forced_workloads),
             encrypted_brokers,
             faults,
         };
@@ -312,4 +316,48 @@ impl SimPlan {
 /// Picks the replica replacement delay, which is sometimes shorter than a broker's downtime.
 fn pick_replace_after(seed: u64) -> Duration {
     Duration::from_secs(pick(&Random::from_seed(seed ^ 0x6E9), &[1, 3, 600]))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn plans(forced_workloads: &[WorkloadKind]) -> Vec<SimPlan> {
+        let config = SimConfig {
+            duration: Duration::from_secs(30),
+            cluster_sizes: vec![3, 5],
+            forced_faults: Vec::new(),
+            forced_workloads: forced_workloads.to_vec(),
+            force_queue: false,
+            force_encryption: false,
+            random_faults: true,
+            keep_trace: false,
+            log_filter: None,
+        };
+        (0..40).map(|seed| SimPlan::generate(seed, &config)).collect()
+    }
+
+    #[test]
+    fn forty_seeds_run_with_and_without_every_feature() {
+        let plans = plans(&[]);
+        let assert_varies = |name: &str, has_feature: &dyn Fn(&SimPlan) -> bool| {
+            assert!(plans.iter().any(has_feature) && !plans.iter().all(has_feature), "{name}");
+        };
+        assert_varies("encryption", &|plan| !plan.encrypted_brokers.is_empty());
+        assert_varies("queue", &|plan| plan.workload.queue.is_some());
+        assert_varies("delayed records", &|plan| plan.workload.has_delayed_records);
+        assert_varies("exactly-once", &|plan| plan.exactly_once);
+        for kind in WorkloadKind::ALL {
+            assert_varies(kind.name(), &|plan| plan.optional_workloads.contains(&kind));
+        }
+        // `Compact` also enables the key lookups.
+        for kind in FaultKind::ALL.iter().filter(|kind| **kind != FaultKind::CopyBeside) {
+            assert_varies(kind.name(), &|plan| plan.faults.kinds.contains_key(kind));
+        }
+    }
+
+    #[test]
+    fn every_seed_runs_a_forced_workload() {
+        assert!(plans(&WorkloadKind::ALL).iter().all(|plan| plan.optional_workloads == WorkloadKind::ALL));
+    }
 }

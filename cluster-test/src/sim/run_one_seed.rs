@@ -243,6 +243,7 @@ impl SimRun {
         }
         report.violations = nemesis.violations.clone();
         report.violations.extend(invariant_violation.clone());
+        report.violations.extend(signals.violations());
         for machine in world.machines.iter().filter(|machine| machine.is_encrypted()) {
             let file = encrypted_brokers::find_plaintext(&machine.disk, DATA_DIR.as_ref());
             report.violations.extend(file.map(|file| format!("{} stores plaintext in {file}", machine.name)));

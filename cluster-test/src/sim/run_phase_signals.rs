@@ -18,6 +18,7 @@ pub(super) struct RunPhaseSignals {
     /// Number of client machines whose workload has finished.
     pub(super) finished_machines: AtomicU32,
     progress_watches: Mutex<Vec<ProgressCountersHandle>>,
+    violations: Mutex<Vec<String>>,
     final_reads: Mutex<Option<Result<FinalReadSummary, String>>>,
 }
 
@@ -30,6 +31,16 @@ impl RunPhaseSignals {
     /// Returns a snapshot of the progress of all workloads.
     pub(super) fn progress(&self) -> ProgressSnapshot {
         ProgressSnapshot(lock(&self.progress_watches).iter().map(ProgressCountersHandle::snapshot).collect())
+    }
+
+    /// Reports a failed check of a workload.
+    pub(super) fn report_violation(&self, violation: String) {
+        lock(&self.violations).push(violation);
+    }
+
+    /// Returns the violations that the workloads have reported.
+    pub(super) fn violations(&self) -> Vec<String> {
+        lock(&self.violations).clone()
     }
 
     /// Sets the result of the final read.

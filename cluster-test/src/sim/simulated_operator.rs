@@ -15,6 +15,7 @@ use wire::pb;
 use super::compacted_topic_workload::CompactedWorkload;
 use super::fault_kinds::FaultKind;
 use super::late_topics_workload::LateTopicsWorkload;
+use super::optional_workloads::OptionalWorkloads;
 use super::reassignments::ReassignmentAction;
 use super::register_workload::RegisterWorkload;
 use super::trace::Trace;
@@ -60,6 +61,8 @@ pub(super) struct SimulatedOperator {
     pub(super) registers: RegisterWorkload,
     /// The exactly-once transfer workload.
     pub(super) exactly_once: ExactlyOnceWorkload,
+    /// The schema, share group and partition growth workloads.
+    pub(super) optional: OptionalWorkloads,
     /// Number of tasks that succeeded.
     pub(super) succeeded: AtomicU64,
 }

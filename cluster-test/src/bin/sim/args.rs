@@ -4,7 +4,7 @@ use std::ops::Range;
 use std::path::PathBuf;
 
 use clap::Parser;
-use cluster_test::sim::FaultKind;
+use cluster_test::sim::{FaultKind, WorkloadKind};
 use disk::mutant::MutantInfo;
 
 use super::mutation_testing;
@@ -51,6 +51,10 @@ pub(crate) struct Args {
     /// Fault kinds to enable in every seed, in addition to the randomly selected ones.
     #[arg(long, value_name = "KIND,…", value_delimiter = ',', value_parser = parse_fault_kind)]
     pub(crate) with: Vec<FaultKind>,
+    /// Workloads to run in every seed, in addition to the randomly selected ones: `schemas`, `share_groups` or
+    /// `partition_growth`.
+    #[arg(long, value_name = "NAME,…", value_delimiter = ',', value_parser = parse_workload)]
+    pub(crate) workloads: Vec<WorkloadKind>,
     /// Adds a queue workload to every seed. By default, only some seeds have one.
     #[arg(long)]
     pub(crate) queues: bool,
@@ -59,7 +63,7 @@ pub(crate) struct Args {
     pub(crate) encryption: bool,
     /// Runs two clusters of three brokers with a mirror between them, and switches over and back. `--secs` is the
     /// time in which the mirror runs under random faults. Below 10, the clients send a fifth of the load.
-    #[arg(long, conflicts_with_all = ["with", "queues", "nodes"])]
+    #[arg(long, conflicts_with_all = ["with", "workloads", "queues", "nodes"])]
     pub(crate) mirror: bool,
     /// Runs one seed in this process and prints its report; used for child processes.
     #[arg(long, value_name = "SEED", hide = true, value_parser = parse_seed)]
@@ -150,6 +154,18 @@ fn parse_fault_kind(text: &str) -> Result<FaultKind, String> {
     found.ok_or_else(|| format!("unknown fault kind; valid kinds are {}", format_fault_kinds(FaultKind::ALL)))
 }
 
+/// Formats workloads as the comma-separated value of `--workloads`.
+pub(crate) fn format_workloads(kinds: &[WorkloadKind]) -> String {
+    kinds.iter().map(|kind| kind.name()).collect::<Vec<_>>().join(",")
+}
+
+fn parse_workload(text: &str) -> Result<WorkloadKind, String> {
+    let found = WorkloadKind::ALL.into_iter().find(|kind| kind.name() == text);
+    found.ok_or_else(|| {
+        format!("unknown workload; valid workloads are {}", format_workloads(&WorkloadKind::ALL))
+    })
+}
+
 fn parse_seed(text: &str) -> Result<u64, String> {
     text.parse().map_err(|_| format!("invalid seed: must be an integer from 0 to {}", u64::MAX))
 }
@@ -201,6 +217,7 @@ mod tests {
             (&["--seeds", "0..1", "--jobs", "0"], "0 is not in"),
             (&["--seeds", "0..1", "--replay", "1"], "specify exactly one of"),
             (&["--seeds", "0..1", "--with", "rain"], "unknown fault kind; valid kinds are kill,"),
+            (&["--seeds", "0..1", "--workloads", "rain"], "unknown workload; valid workloads are schemas,"),
             (&[], "specify exactly one of"),
         ] {
             let message = parse_error(argv);

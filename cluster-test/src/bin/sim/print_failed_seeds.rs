@@ -3,7 +3,7 @@
 use cluster_test::harness::{git_commit, print_err};
 use cluster_test::sim::SeedReport;
 
-use super::args::{Args, format_fault_kinds};
+use super::args::{Args, format_fault_kinds, format_workloads};
 
 /// Prints the findings of a failed seed and the command that replays it. Prints nothing if the seed passed.
 pub(crate) fn print_findings(args: &Args, report: &SeedReport) {
@@ -22,6 +22,9 @@ pub(crate) fn print_findings(args: &Args, report: &SeedReport) {
     }
     if !args.with.is_empty() {
         extra_args.push_str(&format!(" --with {}", format_fault_kinds(&args.with)));
+    }
+    if !args.workloads.is_empty() {
+        extra_args.push_str(&format!(" --workloads {}", format_workloads(&args.workloads)));
     }
     let mut feature_flag = "";
     if let Some(mutant) = &args.mutant {

@@ -28,6 +28,7 @@ pub(crate) fn run(args: &Args, seed: u64, replay: bool) -> Result<bool> {
     let config = SimConfig {
         duration: Duration::from_secs(args.secs),
         forced_faults: args.with.clone(),
+        forced_workloads: args.workloads.clone(),
         cluster_sizes: args.nodes.clone(),
         force_queue: args.queues,
         force_encryption: args.encryption,

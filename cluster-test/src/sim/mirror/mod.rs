@@ -11,6 +11,10 @@
 //! - a log holds a record of a transaction that was never committed, or a part of a transaction;
 //! - a copied group offset exceeds the end of the copy, or a switchover does not copy the last commit;
 //! - a cluster accepts a write after the other one has taken over;
+//! - the queue delivers on the target, does not resume at a promotion, skips a record, or redelivers a record
+//!   that was acknowledged before a switchover;
+//! - the target accepts a schema, has another schema under an ID, or lacks a version or a soft deletion after
+//!   a switchover;
 //! - a topic stops, a broker exits, or any step of the operator does not complete;
 //! - either cluster violates an [invariant](crate::invariant).
 
@@ -19,6 +23,7 @@ mod log_checker;
 mod nemesis;
 mod operator;
 mod plan;
+mod queue_and_schemas;
 mod run;
 mod run_context;
 mod step_observer;

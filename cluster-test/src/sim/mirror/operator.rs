@@ -23,6 +23,7 @@ use crate::sim::sim_cluster::SimCluster;
 
 /// Timeout for each step of the operator, in simulated time. It covers the faults that hit the step.
 const STEP_TIMEOUT: Duration = Duration::from_secs(90);
+const SCHEMA_CHANGE_INTERVAL: Duration = Duration::from_millis(500);
 const RETRY_BACKOFF: Duration = Duration::from_millis(100);
 /// A retention period that is longer than any run. After a crash, a replica keeps records for up to a 64th of
 /// this period longer, which must be less than the time that the operator waits for retention.
@@ -43,6 +44,8 @@ impl MirrorOperator {
         let operator = Self { context, original, standby };
         let (original, standby) = (&operator.original, &operator.standby);
         operator.create_topics().await?;
+        operator.retry("create the queue", async || original.create_queue().await).await?;
+        operator.change_schemas(original).await?;
         let with_standby_load = async {
             operator.begin_period(Some(SimCluster::Original));
             operator.wait_for_writes(original).await?;
@@ -52,12 +55,14 @@ impl MirrorOperator {
         };
         let load = Box::pin(original.run(original_workload)).map(anyhow::Ok);
         tokio::try_join!(biased; Box::pin(with_standby_load), load)?;
-        Box::pin(operator.read_final_logs()).await
+        let logs = Box::pin(operator.read_final_logs()).await?;
+        operator.drain_queue(&logs).await?;
+        Ok(logs)
     }
 
     async fn run_scenario(&self) -> Result<()> {
         let (original, standby) = (&self.original, &self.standby);
-        self.mirror_under_faults().await;
+        self.mirror_under_faults(original, standby).await?;
         match self.context.plan.scenario {
             MirrorScenario::Switchover => self.switch_over(standby, None).await?,
             MirrorScenario::Cancel(step) => self.switch_over(standby, Some(step)).await?,
@@ -68,7 +73,7 @@ impl MirrorOperator {
             }
         }
         self.create_mirror(original, true).await?;
-        self.mirror_under_faults().await;
+        self.mirror_under_faults(standby, original).await?;
         self.begin_period(Some(SimCluster::Standby));
         self.wait_for_writes(standby).await?;
         self.switch_over(original, None).await?;
@@ -114,6 +119,7 @@ impl MirrorOperator {
             topics: self.context.plan.topics.iter().map(|(name, _)| (*name).to_owned()).collect(),
             replication_factor: Some(BROKERS),
             failback,
+            schemas: true,
             ..Default::default()
         };
         self.retry("create the mirror", async || {
@@ -129,13 +135,40 @@ impl MirrorOperator {
             ensure!(copies == request.topics.len(), "{listed:?}, {:?}", self.describe(target).await?);
             Ok(())
         })
-        .await
+        .await?;
+        self.retry("wait for the copy of the queue", async || target.require_paused_queue().await).await?;
+        self.context.state().paused_queue = Some(target.cluster);
+        Ok(())
     }
 
-    async fn mirror_under_faults(&self) {
+    /// Changes schemas under random faults. A switchover does not seal the source's registry, so every change must
+    /// have a known outcome before this returns.
+    async fn mirror_under_faults(&self, source: &ClusterClients, target: &ClusterClients) -> Result<()> {
         self.context.state().allows_random_faults = true;
-        sleep(self.context.plan.mirroring_duration).await;
-        self.context.state().allows_random_faults = false;
+        let end_faults = async {
+            sleep(self.context.plan.mirroring_duration).await;
+            self.context.state().allows_random_faults = false;
+        };
+        let changes = async {
+            while self.context.state().allows_random_faults {
+                target.check_registry_is_read_only().await;
+                sleep(SCHEMA_CHANGE_INTERVAL).await;
+                self.change_schemas(source).await?;
+            }
+            anyhow::Ok(())
+        };
+        tokio::join!(biased; end_faults, Box::pin(changes)).1
+    }
+
+    /// Registers a version. Every second call also deletes the previous version.
+    async fn change_schemas(&self, source: &ClusterClients) -> Result<()> {
+        let (subject, version) =
+            self.retry("register a schema", async || source.register_schema().await).await?;
+        if version.is_multiple_of(2) {
+            let previous = (subject, version - 1);
+            self.retry("delete a schema", async || source.delete_schema(&previous).await).await?;
+        }
+        Ok(())
     }
 
     /// Switches over to `target`. With `cancel_at`, cancels the first attempt at that step.
@@ -148,6 +181,10 @@ impl MirrorOperator {
             self.context.state().switchover =
                 Some(SwitchoverProgress { committed_offset, reached: BTreeSet::new() });
         };
+        self.wait_for_acknowledgements(source).await?;
+        // The workers keep running, so acknowledgements after this point may miss the last copy.
+        self.context.state().deliveries.copy_finished_to(target.cluster);
+        self.context.state().paused_queue = None;
         self.begin_period(Some(target.cluster));
         observe_steps();
         if let Some(step) = cancel_at {
@@ -157,6 +194,7 @@ impl MirrorOperator {
                 result = self.promote(target) => result?,
             }
             if self.cancel_switchover(source, target).await? {
+                self.wait_for_acknowledgements(source).await?;
                 observe_steps();
             }
         }
@@ -174,7 +212,33 @@ impl MirrorOperator {
             self.context
                 .report_violation(format!("offsets-copied: committed {offsets:?}, but copied {copied:?}"));
         }
-        Ok(())
+        self.retry("list the schemas", async || target.check_schemas().await).await?;
+        self.wait_for_acknowledgements(target).await
+    }
+
+    /// Waits until the cluster's queue has confirmed a new acknowledgement.
+    async fn wait_for_acknowledgements(&self, clients: &ClusterClients) -> Result<()> {
+        let count = || self.context.state().deliveries.finished_count(clients.cluster);
+        let before = count();
+        self.retry("wait for the queue", async || {
+            ensure!(count() > before, "{:?} confirms no acknowledgement", clients.cluster);
+            Ok(())
+        })
+        .await
+    }
+
+    /// Waits until the workers have acknowledged every record that the history topic has at the end.
+    async fn drain_queue(&self, logs: &[FinalLog]) -> Result<()> {
+        let records =
+            logs.iter().filter(|log| log.topic == HISTORY_TOPIC).flat_map(|log| log.records.values());
+        for value in records.filter_map(|record| record.value) {
+            self.context.state().deliveries.expect_delivery(value);
+        }
+        self.retry("drain the queue", async || {
+            self.original.process_queue().await?;
+            self.context.state().deliveries.check_drained()
+        })
+        .await
     }
 
     async fn promote(&self, target: &ClusterClients) -> Result<()> {
@@ -219,6 +283,7 @@ impl MirrorOperator {
         self.context.state().requires_cut_link = true;
         self.wait_for_writes(&self.original).await?;
         self.begin_period(None);
+        self.context.state().paused_queue = None;
         self.retry("fail over", async || {
             let mirror = self.describe(&self.standby).await?;
             if mirror.state != "promoted" {
@@ -228,6 +293,9 @@ impl MirrorOperator {
         })
         .await?;
         self.wait_for_writes(&self.standby).await?;
+        self.wait_for_acknowledgements(&self.standby).await?;
+        let import = async || self.standby.import_missing_schemas(&self.original).await;
+        self.retry("import the missing schemas", import).await?;
         self.context.state().requires_cut_link = false;
         self.wait_for_writes(&self.original).await
     }

@@ -11,7 +11,9 @@ use super::final_logs::FinalLog;
 use super::plan::{MirrorPlan, SwitchoverStep};
 use super::write_ledger::WriteLedger;
 use crate::sim::client_machine_tasks::client_config;
+use crate::sim::delivery_ledger::DeliveryLedger;
 use crate::sim::plan::SimPlan;
+use crate::sim::schema_ledger::SchemaLedger;
 use crate::sim::sim_cluster::SimCluster;
 use crate::sim::trace::{SimClock, Trace};
 
@@ -38,6 +40,10 @@ pub(super) struct MirrorRunState {
     /// True while the scenario requires the link between the clusters to be cut.
     pub(super) requires_cut_link: bool,
     pub(super) ledger: WriteLedger,
+    pub(super) deliveries: DeliveryLedger,
+    /// The cluster whose queue is a copy, and must not deliver records.
+    pub(super) paused_queue: Option<SimCluster>,
+    pub(super) schemas: SchemaLedger,
     /// Violations that were found during the run. The first one ends it.
     pub(super) violations: Vec<String>,
     /// The final logs, or the step of the operator that did not complete.
@@ -67,6 +73,9 @@ impl MirrorRunContext {
             allows_random_faults: false,
             requires_cut_link: false,
             ledger: WriteLedger::default(),
+            deliveries: DeliveryLedger::default(),
+            paused_queue: Some(SimCluster::Standby),
+            schemas: SchemaLedger::default(),
             violations: Vec::new(),
             result: None,
         });
@@ -79,6 +88,13 @@ impl MirrorRunContext {
 
     pub(super) fn client_config(&self, cluster: SimCluster, worker: u32) -> ClientConfig {
         client_config(&self.sim_plan, &self.clock, cluster, worker)
+    }
+
+    /// Reports a violation of the named invariant if its check failed.
+    pub(super) fn report_failure(&self, invariant: &str, checked: anyhow::Result<()>) {
+        if let Err(error) = checked {
+            self.report_violation(format!("{invariant}: {error:#}"));
+        }
     }
 
     pub(super) fn report_violation(&self, violation: String) {

@@ -48,9 +48,9 @@ pub(super) struct ClusterClients {
     pub(super) client: Client,
     /// The progress of the workload that writes to the history topic.
     pub(super) progress: ProgressCountersHandle,
-    context: Arc<MirrorRunContext>,
+    pub(super) context: Arc<MirrorRunContext>,
     producer: Producer,
-    random: Random,
+    pub(super) random: Random,
 }
 
 impl ClusterClients {
@@ -117,6 +117,7 @@ impl ClusterClients {
             self.repeat(200, async || self.run_sdk_transaction().await),
             self.repeat(1_000, async || self.commit_ahead().await),
             self.repeat(400, async || self.check_copied_offsets().await),
+            self.repeat(400, async || self.process_queue().await),
         );
     }
 

@@ -1,0 +1,89 @@
+//! The client, the producer and the retry loops that the optional workloads have in common.
+
+use std::time::Duration;
+
+use anyhow::{Context as _, Result};
+use client::{
+    Client, ClientConfig, DeliveryError, ErrorCode, NewTopic, Producer, ProducerConfig, ProducerRecord,
+    RecordMetadata,
+};
+use engine::runtime::Random;
+use tokio::time::{Instant, sleep};
+
+use crate::sim::workload_plan::REPLICATION_FACTOR;
+
+/// Timeout for each step that a healthy cluster must complete, in simulated time.
+pub(super) const STEP_TIMEOUT: Duration = Duration::from_secs(60);
+const RETRY_BACKOFF: Duration = Duration::from_millis(200);
+const DELIVERY_TIMEOUT_MS: u32 = 4_000;
+
+/// The client of one workload on one machine.
+pub(super) struct WorkloadClient {
+    pub(super) config: ClientConfig,
+    pub(super) sdk: Client,
+    pub(super) random: Random,
+    producer: Producer,
+}
+
+impl WorkloadClient {
+    pub(super) fn new(config: ClientConfig) -> Result<Self> {
+        let sdk = Client::start(config.clone())?;
+        let producer = sdk.producer(ProducerConfig {
+            delivery_timeout_ms: DELIVERY_TIMEOUT_MS,
+            max_block_ms: DELIVERY_TIMEOUT_MS,
+            request_timeout_ms: config.request_timeout_ms,
+            ..ProducerConfig::default()
+        })?;
+        Ok(Self { random: Random::from_seed(config.random_seed.unwrap_or_default()), config, sdk, producer })
+    }
+
+    pub(super) async fn create_topic(&self, topic: NewTopic) -> Result<()> {
+        let topic = topic.replication_factor(REPLICATION_FACTOR);
+        retry(async || match self.sdk.admin().create_topic(topic.clone()).await {
+            Err(error) if error.code() != ErrorCode::TopicExists => Err(error.into()),
+            _ => Ok(()),
+        })
+        .await
+    }
+
+    /// Writes a record and waits for the outcome.
+    pub(super) async fn write(&self, record: ProducerRecord) -> Result<RecordMetadata, DeliveryError> {
+        self.producer.send(record).await.map_err(|error| DeliveryError::Failed(error.into_api()))?.await
+    }
+
+    /// Repeats an operation after random delays, until it returns a violation.
+    pub(super) async fn repeat(
+        &self,
+        max_delay_ms: u64,
+        operation: impl AsyncFn() -> Result<()>,
+    ) -> Result<()> {
+        loop {
+            sleep(Duration::from_millis(self.random.range(1..max_delay_ms))).await;
+            Box::pin(operation()).await?;
+        }
+    }
+}
+
+/// Repeats `attempt` until it succeeds. After [`STEP_TIMEOUT`], fails with the last error.
+pub(super) async fn retry<T>(attempt: impl AsyncFn() -> Result<T>) -> Result<T> {
+    let deadline = Instant::now() + STEP_TIMEOUT;
+    loop {
+        let result = Box::pin(attempt()).await;
+        if result.is_ok() || Instant::now() >= deadline {
+            return result.with_context(|| format!("no progress within {STEP_TIMEOUT:?}"));
+        }
+        sleep(RETRY_BACKOFF).await;
+    }
+}
+
+/// Runs `workload` until `condition` holds. Fails on a violation, or after [`STEP_TIMEOUT`].
+pub(super) async fn run_until(
+    workload: impl Future<Output = Result<()>>,
+    condition: impl Fn() -> Result<()>,
+) -> Result<()> {
+    tokio::select! {
+        biased;
+        result = Box::pin(workload) => result,
+        result = retry(async || condition()) => result,
+    }
+}
