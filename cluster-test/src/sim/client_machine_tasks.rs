@@ -18,13 +18,14 @@ use super::fault_kinds::FaultKind;
 use super::initial_partition_states::{rotate_leaders, start_mid_batch};
 use super::kafka_client::KafkaConsumer;
 use super::network_adapters::SimConnector;
-use super::optional_workloads::WorkloadKind;
+use super::optional_workloads::WorkloadContext;
 use super::plan::{InitialPartitionState, SimPlan};
 use super::reassignments::{stabilize_cluster, wait_for_brokers};
 use super::run_phase_signals::RunPhaseSignals;
 use super::sim_cluster::SimCluster;
 use super::simulated_operator::SimulatedOperator;
 use super::trace::{SimClock, Trace};
+use super::workload_kind::WorkloadKind;
 use super::workload_plan::{GROUP, REPLICATION_FACTOR, TOPIC};
 
 /// Worker IDs of the client that creates the topic and of the operator. Neither is part of the workload.
@@ -77,17 +78,27 @@ pub(super) fn client_config(
 }
 
 impl ClientContext {
-    pub(super) fn client_config(&self, worker: u32) -> ClientConfig {
+    fn client_config(&self, worker: u32) -> ClientConfig {
         client_config(&self.plan, &self.clock, SimCluster::Original, worker)
+    }
+
+    fn workload_context(&self) -> WorkloadContext<'_> {
+        WorkloadContext {
+            selected: &self.plan.optional_workloads,
+            signals: &self.signals,
+            trace: &self.trace,
+            client_config: Box::new(|worker| self.client_config(worker)),
+        }
     }
 
     /// The main function of a client machine. Machine 0 also creates the topic, runs the operator and
     /// performs the final read.
     pub(super) async fn run(self, machine: u32) -> turmoil::Result {
         let (signals, mut kafka_consumer) = (self.signals.clone(), None);
+        let context = self.workload_context();
         if machine == 0 {
             self.create_topic().await?;
-            self.operator.optional.set_up(&self).await;
+            self.operator.optional.set_up(&context).await;
             kafka_consumer = self.prepare_partitions().await?;
             signals.ready.cancel();
         }
@@ -139,7 +150,7 @@ impl ClientContext {
                 run_compacted,
                 run_exactly_once,
                 self.run_registers(machine),
-                self.operator.optional.run(&self, machine)
+                self.operator.optional.run(&context, machine)
             )
             .0
         };
@@ -229,7 +240,7 @@ impl ClientContext {
         let operator =
             Client::start(self.client_config(OPERATOR_WORKER + 4)).map_err(|error| error.to_string())?;
         let mut stabilized = stabilize_cluster(&operator, &self.plan).await;
-        self.operator.optional.finish(self).await;
+        self.operator.optional.finish(&self.workload_context()).await;
         if stabilized.is_ok() && self.plan.optional_workloads.contains(&WorkloadKind::PartitionGrowth) {
             // New partitions can make the cluster rebalance the replicas that the final read visits.
             stabilized = stabilize_cluster(&operator, &self.plan).await;

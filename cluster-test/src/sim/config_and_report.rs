@@ -5,7 +5,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::fault_kinds::FaultKind;
-use super::optional_workloads::WorkloadKind;
+use super::workload_kind::WorkloadKind;
 
 /// Options for a simulation run. All seeds of a sweep use the same options.
 #[derive(Debug, Clone)]

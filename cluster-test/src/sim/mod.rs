@@ -58,11 +58,12 @@ mod schema_ledger;
 mod sim_cluster;
 mod simulated_operator;
 mod trace;
+mod workload_kind;
 mod workload_plan;
 mod world;
 
 pub use config_and_report::{SeedReport, SimConfig};
 pub use fault_kinds::FaultKind;
 pub use mirror::run_mirror_seed;
-pub use optional_workloads::WorkloadKind;
 pub use run_one_seed::{SeedReportWithTrace, run_seed};
+pub use workload_kind::WorkloadKind;

@@ -13,8 +13,8 @@ use engine::runtime::Random;
 use super::config_and_report::SimConfig;
 use super::encrypted_brokers;
 use super::fault_kinds::FaultKind;
-use super::optional_workloads::WorkloadKind;
 use super::random::pick;
+use super::workload_kind::WorkloadKind;
 use super::workload_plan::WorkloadPlan;
 use crate::invariant::MAX_REPLICA_LAG;
 

@@ -10,7 +10,7 @@ mod workload_client;
 use std::time::Duration;
 
 use anyhow::{Result, anyhow};
-use engine::runtime::Random;
+use client::ClientConfig;
 use futures::FutureExt as _;
 use futures::future::{LocalBoxFuture, join_all};
 use tokio::time::timeout;
@@ -19,10 +19,10 @@ use self::partition_growth::PartitionGrowthWorkload;
 use self::schemas::SchemaWorkload;
 use self::share_groups::ShareGroupWorkload;
 use self::workload_client::WorkloadClient;
-use super::client_machine_tasks::ClientContext;
+use super::run_phase_signals::RunPhaseSignals;
+use super::trace::Trace;
+use super::workload_kind::WorkloadKind;
 
-/// One in this many seeds selects a workload.
-const SELECTED_ONE_IN: u64 = 4;
 /// First worker ID of the workloads, and the number of IDs for each of them.
 const FIRST_WORKER: u32 = 300_000;
 const WORKERS_PER_KIND: u32 = 100;
@@ -32,39 +32,13 @@ const FINAL_WORKER: u32 = 99;
 /// Timeout for all final checks of a workload, in simulated time.
 const FINISH_TIMEOUT: Duration = Duration::from_secs(150);
 
-/// A workload that only some seeds run.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum WorkloadKind {
-    /// Clients register and delete schemas, and write to a topic that validates its records.
-    Schemas,
-    /// Kafka share consumers accept, release and reject records.
-    ShareGroups,
-    /// A topic gains partitions while a consumer group reads it.
-    PartitionGrowth,
-}
-
-impl WorkloadKind {
-    /// All optional workloads.
-    pub const ALL: [Self; 3] = [Self::Schemas, Self::ShareGroups, Self::PartitionGrowth];
-
-    /// Returns the name used in reports and on the command line.
-    #[must_use]
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::Schemas => "schemas",
-            Self::ShareGroups => "share_groups",
-            Self::PartitionGrowth => "partition_growth",
-        }
-    }
-
-    /// Uses a separate random generator so that the seed's other choices are unaffected.
-    pub(super) fn select(seed: u64, forced: &[Self]) -> Vec<Self> {
-        let random = Random::from_seed(seed ^ 0x0F7_10AD);
-        Self::ALL
-            .into_iter()
-            .filter(|kind| random.range(0..SELECTED_ONE_IN) == 0 || forced.contains(kind))
-            .collect()
-    }
+/// The parts of a run that the optional workloads use.
+pub(super) struct WorkloadContext<'a> {
+    pub(super) selected: &'a [WorkloadKind],
+    pub(super) signals: &'a RunPhaseSignals,
+    pub(super) trace: &'a Trace,
+    /// Returns the client configuration for a worker ID.
+    pub(super) client_config: Box<dyn Fn(u32) -> ClientConfig + 'a>,
 }
 
 /// The state of the optional workloads, which all client machines share.
@@ -77,7 +51,7 @@ pub(super) struct OptionalWorkloads {
 
 impl OptionalWorkloads {
     /// Creates the topics and groups of the selected workloads.
-    pub(super) async fn set_up(&self, context: &ClientContext) {
+    pub(super) async fn set_up(&self, context: &WorkloadContext<'_>) {
         for_each_selected(context, SETUP_WORKER, async |kind, client| match kind {
             WorkloadKind::Schemas => SchemaWorkload::set_up(client).await,
             WorkloadKind::ShareGroups => ShareGroupWorkload::set_up(client).await,
@@ -87,7 +61,7 @@ impl OptionalWorkloads {
     }
 
     /// Runs the clients of one machine until the run stops them.
-    pub(super) async fn run(&self, context: &ClientContext, machine: u32) {
+    pub(super) async fn run(&self, context: &WorkloadContext<'_>, machine: u32) {
         let workloads = for_each_selected(context, machine, async |kind, client| match kind {
             WorkloadKind::Schemas => self.schemas.run(client).await,
             WorkloadKind::ShareGroups => self.share_groups.run(client).await,
@@ -97,7 +71,7 @@ impl OptionalWorkloads {
     }
 
     /// Runs the progress checks and the final checks on a healthy cluster.
-    pub(super) async fn finish(&self, context: &ClientContext) {
+    pub(super) async fn finish(&self, context: &WorkloadContext<'_>) {
         for_each_selected(context, FINAL_WORKER, async |kind, client| {
             let checks = match kind {
                 WorkloadKind::Schemas => self.schemas.finish(client).boxed_local(),
@@ -116,14 +90,14 @@ impl OptionalWorkloads {
 
 /// Runs one phase of all selected workloads concurrently, and reports their errors as violations.
 fn for_each_selected<'a>(
-    context: &'a ClientContext,
+    context: &'a WorkloadContext<'a>,
     worker: u32,
     phase: impl AsyncFn(WorkloadKind, &WorkloadClient) -> Result<()> + 'a,
 ) -> LocalBoxFuture<'a, ()> {
     Box::pin(async move {
-        let (kinds, phase) = (&context.plan.optional_workloads, &phase);
+        let (kinds, phase) = (context.selected, &phase);
         let runs = kinds.iter().map(|&kind| async move {
-            let config = context.client_config(FIRST_WORKER + kind as u32 * WORKERS_PER_KIND + worker);
+            let config = (context.client_config)(FIRST_WORKER + kind as u32 * WORKERS_PER_KIND + worker);
             let run = async { Box::pin(phase(kind, &WorkloadClient::new(config)?)).await };
             if let Err(error) = run.await {
                 context.trace.record(format_args!("{} failed: {error:#}", kind.name()));
