@@ -114,3 +114,24 @@ async fn failed_fsync_stops_broker_without_acknowledging_writes() {
     assert!(!reason.is_empty());
     broker.node.kill();
 }
+
+/// This binary starts hundreds of brokers, so their memory must be freed.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn stopped_or_killed_broker_releases_its_disk() {
+    for is_killed in [false, true] {
+        let broker = crate::support::start().await;
+        broker.topic("orders", 2).await;
+        let disk = Arc::downgrade(&broker.disk);
+        if is_killed {
+            drop(broker.disk);
+            broker.node.kill();
+        } else {
+            broker.stop().await;
+        }
+        let deadline = tokio::time::Instant::now() + TEST_TIMEOUT;
+        while disk.strong_count() > 0 {
+            assert!(tokio::time::Instant::now() < deadline, "the disk is still in use; killed: {is_killed}");
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    }
+}

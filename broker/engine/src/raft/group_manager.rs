@@ -105,6 +105,11 @@ impl RaftGroups {
         tasks.spawn("peer-silence", 0, links.run_failure_detector());
         tasks.spawn("elections", 0, ElectionScheduler::new(links.clone(), trigger_rx).run());
         tasks.spawn("wal-watch", 0, watch_wal(links.clone(), wal.watch_failure()));
+        let (guard, stop) = (UnregisterGuard(links.clone()), tasks.token());
+        tasks.spawn("peer-unregister", 0, async move {
+            stop.cancelled().await;
+            drop(guard);
+        });
         Self(Arc::new(RaftGroupsInner { links, wal }))
     }
 
@@ -353,6 +358,15 @@ impl RaftGroups {
         let stops = self.ids().into_iter().map(|group| self.close(group));
         let _ = tokio::time::timeout(timeout, futures::future::join_all(stops)).await;
         self.0.links.tasks.shutdown(timeout).await;
+    }
+}
+
+/// Unregisters all services and groups when the transport's tasks stop or are aborted.
+struct UnregisterGuard(Arc<PeerTransportState>);
+
+impl Drop for UnregisterGuard {
+    fn drop(&mut self) {
+        self.0.unregister_all();
     }
 }
 

@@ -534,6 +534,10 @@ impl RunningGroupTable {
         self.groups.read().unwrap_or_else(PoisonError::into_inner).get(&group).cloned()
     }
 
+    pub(crate) fn take_all(&self) -> BTreeMap<u64, Arc<RunningGroup>> {
+        std::mem::take(&mut self.groups.write().unwrap_or_else(PoisonError::into_inner))
+    }
+
     /// Adds a group. Returns false if a group with this ID already exists.
     pub(crate) fn insert(&self, group: u64, running: Arc<RunningGroup>) -> bool {
         match self.groups.write().unwrap_or_else(PoisonError::into_inner).entry(group) {

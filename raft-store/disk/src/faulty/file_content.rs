@@ -6,6 +6,7 @@
 //! the amount written rather than on the file size, and a crash can treat each unsynced sector separately.
 
 use std::collections::BTreeMap;
+use std::sync::{Arc, LazyLock};
 
 use super::rng::SplitMix64;
 
@@ -16,7 +17,8 @@ pub(super) const SECTOR_SIZE: usize = 512;
 const _: () =
     assert!(PAGE_SIZE == 8 * SECTOR_SIZE, "the dirty sectors of a page must fit in a one-byte bitmap");
 
-type PageData = Box<[u8; PAGE_SIZE]>;
+/// A page that is copied on write, so that preallocated files share one page of zeros.
+type PageData = Arc<[u8; PAGE_SIZE]>;
 
 /// A page's content before its unsynced writes. `image` is `None` if the page was all zeros or past the end
 /// of the file.
@@ -92,7 +94,10 @@ impl FileContent {
                 self.mark_dirty(&span);
             }
             let page = self.pages.entry(span.page).or_insert_with(zero_page);
-            page[span.start..span.start + span.count].copy_from_slice(&buf[done..done + span.count]);
+            let (range, bytes) = (span.start..span.start + span.count, &buf[done..done + span.count]);
+            if page[range.clone()] != *bytes {
+                Arc::make_mut(page)[range].copy_from_slice(bytes);
+            }
             done += span.count;
         }
         self.len = self.len.max(offset + buf.len() as u64);
@@ -131,7 +136,7 @@ impl FileContent {
             self.mark_dirty(&PageSpan { page, start, count: PAGE_SIZE - start });
         }
         if let Some(page) = self.pages.get_mut(&page) {
-            page[start..].fill(0);
+            Arc::make_mut(page)[start..].fill(0);
         }
     }
 
@@ -219,7 +224,7 @@ impl FileContent {
         pre_image: &PageBeforeUnsyncedWrites,
         persisted_len: &mut dyn FnMut(usize) -> usize,
     ) {
-        let mut image = pre_image.image.clone().unwrap_or_else(zero_page);
+        let mut image = *pre_image.image.clone().unwrap_or_else(zero_page);
         let live = self.pages.remove(&page);
         for sector in 0..PAGE_SIZE / SECTOR_SIZE {
             let start = sector * SECTOR_SIZE;
@@ -234,7 +239,7 @@ impl FileContent {
             }
         }
         if image.iter().any(|&byte| byte != 0) {
-            self.pages.insert(page, image);
+            self.pages.insert(page, Arc::new(image));
         }
     }
 
@@ -246,10 +251,10 @@ impl FileContent {
         }
         let (page, index) = split_offset(offset);
         let mask = 1_u8 << (bit % 8);
-        self.pages.entry(page).or_insert_with(zero_page)[index] ^= mask;
+        Arc::make_mut(self.pages.entry(page).or_insert_with(zero_page))[index] ^= mask;
         for images in [&mut self.dirty, &mut self.lost] {
             if let Some(image) = images.get_mut(&page).and_then(|pre_image| pre_image.image.as_mut()) {
-                image[index] ^= mask;
+                Arc::make_mut(image)[index] ^= mask;
             }
         }
         true
@@ -257,7 +262,8 @@ impl FileContent {
 }
 
 fn zero_page() -> PageData {
-    Box::new([0; PAGE_SIZE])
+    static ZEROS: LazyLock<PageData> = LazyLock::new(|| Arc::new([0; PAGE_SIZE]));
+    ZEROS.clone()
 }
 
 /// Splits a file offset into a page number and an offset within that page.
@@ -276,4 +282,18 @@ fn spans(offset: u64, len: usize) -> impl Iterator<Item = PageSpan> {
         done += count;
         Some(PageSpan { page, start, count })
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn zeroed_pages_share_memory_until_they_are_written() {
+        let mut file = FileContent::default();
+        file.write(&[0; 3 * PAGE_SIZE], 0, true);
+        file.write(&[7], 0, true);
+        assert!(Arc::ptr_eq(&file.pages[&1], &file.pages[&2]));
+        assert_eq!((file.pages[&0][0], file.pages[&1][0], file.page_count()), (7, 0, 3));
+    }
 }

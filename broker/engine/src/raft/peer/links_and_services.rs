@@ -177,6 +177,12 @@ impl PeerTransportState {
         locked(&self.services).insert(service, handler);
     }
 
+    /// Drops all services and groups. They refer back to this state, which would keep a stopped broker in memory.
+    pub(crate) fn unregister_all(&self) {
+        let services = std::mem::take(&mut *locked(&self.services));
+        drop((services, self.groups.take_all()));
+    }
+
     pub(crate) async fn handle_rpc(
         &self,
         service: u64,
