@@ -106,6 +106,11 @@ impl WriteHistory {
         self.acks.len()
     }
 
+    /// Returns true if every record that was sent is acknowledged.
+    pub fn is_fully_acked(&self) -> bool {
+        self.acks.len() as u64 == self.sent
+    }
+
     /// Returns the number of records that may or may not have been stored.
     pub fn unknown(&self) -> u64 {
         self.unknown
