@@ -98,7 +98,7 @@ bash deploy/debian/test.sh "$package"
 cp "$package" "$out"
 
 archive deploy/helm altair >"$out/altair-chart-$version.tgz"
-PATH=$PATH:$target/deploy/bin # where `just deploy-check` builds Helm
+PATH=$PATH:$target/tools/bin # where .ci/run installs Helm
 if type helm >/dev/null 2>&1; then
   helm template altair "$out/altair-chart-$version.tgz" >/dev/null
 else

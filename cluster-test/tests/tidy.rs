@@ -6,6 +6,8 @@
 
 #[path = "tidy/api.rs"]
 mod api;
+#[path = "tidy/ci.rs"]
+mod ci;
 #[path = "tidy/cycles.rs"]
 mod cycles;
 #[path = "tidy/tree.rs"]

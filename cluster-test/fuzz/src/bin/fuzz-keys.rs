@@ -1,6 +1,7 @@
 //! Fuzz target that parses arbitrary bytes as a key file and as the header of a sealed object.
 
 #![no_main]
+#![expect(clippy::disallowed_types, reason = "`fuzz_target!` can write its input to a file")]
 
 libfuzzer_sys::fuzz_target!(|bytes: &[u8]| {
     let _ = encryption::RootKeys::parse(bytes);
