@@ -80,7 +80,8 @@ async fn records_and_groups_survive_wrong_timestamps_and_clock_jumps() {
 
     // The machine restarts with a clock that is eight days ahead. Size-based retention still applies.
     let fast_clock = Clock::simulated(|| Clock::system().now_ms() + 8 * DAY_MS);
-    let broker = start_with_clock(config(), disk, fast_clock).await.expect("broker should restart");
+    let broker =
+        start_with_clock(config(), disk.clone(), fast_clock.clone()).await.expect("broker should restart");
     create_topic(&broker, "large", &[("retention_bytes", "1MiB"), ("segment_bytes", "1MiB")]).await;
     for _ in 0..4 {
         produce(&broker, "large", record("k", &"v".repeat(900_000))).await;
@@ -97,5 +98,12 @@ async fn records_and_groups_survive_wrong_timestamps_and_clock_jumps() {
     let clock = &health["components"]["clock"];
     assert_eq!(clock["status"], "healthy", "long downtime is not a clock fault");
     assert!(clock["details"]["removal_waits_seconds"].as_u64().unwrap() > 3_000);
+    broker.stop().await;
+
+    // Data directories of the first release have no stored time.
+    disk.remove(&raft_store::data_dir_layout::last_time_file(&config().storage.data_dir)).unwrap();
+    let broker = start_with_clock(config(), disk, fast_clock).await.expect("broker should restart");
+    let health: serde_json::Value = serde_json::from_str(&broker.get("/health").await.1).unwrap();
+    assert!(health["components"]["clock"]["details"]["removal_waits_seconds"].as_u64().unwrap() > 3_000);
     broker.stop().await;
 }

@@ -41,7 +41,8 @@
 //! | 12 | a replica writes a journal before it installs a snapshot |
 //! | 12 | mirrors, topic roles, and partition entries that set a write mode or append copied batches |
 //!
-//! No distributed build uses the levels between 1 and 10.
+//! No distributed build uses the levels between 1 and 10. Levels up to 12 are frozen, because distributed builds
+//! support them, so a new feature needs level 13.
 
 use std::collections::BTreeSet;
 

@@ -95,7 +95,7 @@ impl SharedReplicaState {
 
     /// Returns the cluster time for new entries, in Unix milliseconds.
     pub(crate) fn now_ms(&self) -> i64 {
-        self.groups.peers().time().now_ms()
+        self.groups.peers().time().for_append()
     }
 
     pub(crate) fn is_leader(&self) -> bool {

@@ -11,7 +11,7 @@ const MIN_STEP_BACK_MS: i64 = 2_500;
 impl QueueTask {
     /// Returns the cluster time for this queue. If the time was set back since the last call, the queue's leases
     /// and retry backoffs move back with it.
-    pub(super) fn now_ms(&mut self) -> i64 {
+    pub(super) fn update_time(&mut self) -> i64 {
         let time = self.api.access.deps().groups.peers().time();
         // `elapsed` lies between the two clock readings, so a stalled thread does not look like a step back.
         let (previous, elapsed) = (self.last_time.0, self.last_time.1.elapsed());

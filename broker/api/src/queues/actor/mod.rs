@@ -93,7 +93,7 @@ pub(crate) struct QueueTask {
     discarded: u64,
     /// Pseudo-random state for backoff jitter, advanced on each use.
     jitter: u64,
-    /// The cluster time that [`QueueTask::now_ms`] last returned, and when.
+    /// The cluster time that [`QueueTask::update_time`] last returned, and when.
     last_time: (ClusterTimeSample, Instant),
 }
 
@@ -206,7 +206,7 @@ impl QueueTask {
                     .for_each(|dispatcher| dispatcher.park(lease.first, lease.number, topic));
             }
             QueueCommand::Unpark(topics) => {
-                let now_ms = self.now_ms();
+                let now_ms = self.update_time();
                 for dispatcher in
                     self.partitions.values_mut().filter_map(|partition| partition.dispatcher.as_mut())
                 {
@@ -262,7 +262,7 @@ impl QueueTask {
     fn update_settings(&mut self, queue: Arc<QueueDefinition>) {
         // The filter was validated when it was set.
         self.filter = queue.settings.filter.as_deref().and_then(|text| Filter::parse(text).ok());
-        let now_ms = self.now_ms();
+        let now_ms = self.update_time();
         let dispatchers = self.partitions.values_mut().filter_map(|partition| partition.dispatcher.as_mut());
         for dispatcher in dispatchers {
             dispatcher.set_max_attempts(queue.settings.max_attempts);
@@ -295,7 +295,7 @@ impl QueueTask {
 
     fn settle(&mut self, settlements: Vec<(LeaseToken, RequestedSettlement)>, reply: ItemResultsSender) {
         let collector = RequestResultCollector::new(settlements.len(), reply);
-        let now_ms = self.now_ms();
+        let now_ms = self.update_time();
         let mut settlements: Vec<_> = settlements.into_iter().enumerate().collect();
         // Settle in offset order, because the outcome of a record affects later records with the same key.
         settlements.sort_by_key(|(_, (lease, _))| lease.first);
@@ -369,7 +369,7 @@ impl QueueTask {
             QueueIoCompletion::Initialized(id, generation, state) => {
                 let (policy, queue) = (delivery_policy(&self.queue), self.queue.clone());
                 self.jitter = next_jitter(self.jitter);
-                let (now_ms, jitter) = (self.now_ms(), self.jitter);
+                let (now_ms, jitter) = (self.update_time(), self.jitter);
                 let Some(partition) = self.current_partition(id, generation) else { return };
                 partition.in_flight.initializing = false;
                 match state {
@@ -405,7 +405,7 @@ impl QueueTask {
                 self.on_acks_written(id, generation, written, &result)
             }
             QueueIoCompletion::Delivered(undelivered) => {
-                let now_ms = self.now_ms();
+                let now_ms = self.update_time();
                 for UndeliveredRecords { partition_id: id, generation, records, reason } in undelivered {
                     let Some(partition) = self.current_partition(id, generation) else { continue };
                     match (reason, &mut partition.dispatcher) {
@@ -482,7 +482,7 @@ impl QueueTask {
     ) {
         self.writing.remove(&id);
         write.responses.into_iter().for_each(|response| response.complete(result.clone()));
-        let now_ms = self.now_ms();
+        let now_ms = self.update_time();
         let Some(partition) = self.current_partition(id, generation) else { return };
         match result {
             Ok(()) => {
@@ -506,7 +506,7 @@ impl QueueTask {
         generation: u64,
         chunk: Result<RecordsReadFromLog, ApiError>,
     ) {
-        let now_ms = self.now_ms();
+        let now_ms = self.update_time();
         let (queue, read_ahead) = (self.queue.clone(), self.read_ahead.clone());
         let filter = self.filter.take();
         if let Some(partition) = self.current_partition(id, generation) {
@@ -524,7 +524,7 @@ impl QueueTask {
 
     /// Advances timers, serves waiting requests, and starts every operation that can run now.
     fn advance(&mut self) {
-        let now_ms = self.now_ms();
+        let now_ms = self.update_time();
         for partition in self.partitions.values_mut() {
             if let Some(dispatcher) = &mut partition.dispatcher {
                 dispatcher.truncate_before(partition.replica.log_start().0, now_ms);
@@ -686,9 +686,8 @@ impl QueueTask {
     }
 
     /// When the task must wake up if no command or event arrives.
-    fn next_wakeup(&mut self) -> Option<Instant> {
-        let now = Instant::now();
-        let now_ms = self.now_ms();
+    fn next_wakeup(&self) -> Option<Instant> {
+        let (ClusterTimeSample { now_ms, .. }, now) = self.last_time;
         let dispatchers = self.partitions.values().filter_map(|partition| partition.dispatcher.as_ref());
         let event = dispatchers.filter_map(Dispatcher::next_event_ms).min();
         let event =

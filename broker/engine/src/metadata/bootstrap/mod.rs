@@ -87,7 +87,9 @@ pub(crate) async fn run(core: Arc<SharedMetadataContext>, token: CancellationTok
     if let Some(record) = core.bootstrap_record().await {
         // No image contains the addresses of the initial voters until the cluster is formed.
         core.record_addresses(AddressSource::Indirect, record.initial_voters.iter().map(to_endpoints));
-        core.groups.peers().time().trust_local_clock();
+        if core.cluster_id().await.is_none() {
+            core.groups.peers().time().trust_local_clock();
+        }
     }
     let mut state = BootstrapOrJoinProgress::new(core, started_at);
     state.core.groups.peers().set_awaiting_metadata(true);

@@ -47,7 +47,7 @@ pub(crate) async fn run(shared: Arc<PartitionManagerContext>, stop: Cancellation
 /// Returns the log start offset that retention requires, if it is above the current one.
 fn retention_log_start(core: &SharedReplicaState, time: &ClusterTime) -> Option<Offset> {
     let mut inner = core.log.lock();
-    if inner.log.estimate_append_times(time.now_ms(), time.unsynced_range()) {
+    if inner.log.estimate_append_times(time.for_append(), time.unsynced_range()) {
         // Make the next flush persist the estimated segment times. Otherwise every restart would reset them.
         inner.record_unflushed(0);
         core.groups.activate(core.group_id());

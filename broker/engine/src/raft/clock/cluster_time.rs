@@ -301,6 +301,13 @@ impl ClusterTime {
         self.reading().median.later
     }
 
+    /// Like [`ClusterTime::now_ms`], but never before the trusted time. A record whose append time came from
+    /// clocks that were all set back would expire as soon as they are corrected.
+    pub(crate) fn for_append(&self) -> i64 {
+        let reading = self.reading();
+        reading.median.later.max(reading.trusted_ms)
+    }
+
     /// Returns the time to use for age-based deletion, as Unix time in milliseconds.
     ///
     /// # Errors
@@ -423,10 +430,8 @@ impl ClockTable {
                 (skew_ms.unsigned_abs() > MAX_SKEW_MS).then_some(ClockUncertainty::LocalSkew(skew_ms));
             return ClusterClockReading { local_ms, median, trusted_ms: median.later, uncertainty };
         }
-        // A timestamp from clocks that were all set back would expire as soon as they are corrected.
-        let median = MedianTime { later: with_tiebreaker.later.max(expected), ..with_tiebreaker };
         let uncertainty = Some(self.uncertainty(current, now));
-        ClusterClockReading { local_ms, median, trusted_ms: expected, uncertainty }
+        ClusterClockReading { local_ms, median: with_tiebreaker, trusted_ms: expected, uncertainty }
     }
 
     fn clocks(&self, local_ms: i64, now: Instant) -> Vec<i64> {

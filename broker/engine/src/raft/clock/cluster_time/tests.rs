@@ -211,9 +211,17 @@ fn jump_after_long_shutdown_is_uncertain_until_a_peer_confirms_it() {
 fn clock_behind_the_trusted_time_is_not_used_for_timestamps() {
     let mut alone = ClockTableFixture::new(Some(BASE_MS));
     assert_eq!(alone.reading(5), (BASE_MS, Err(ClockUncertainty::UnconfirmedJump(JUMP_GRACE_PERIOD))));
-    alone.set_peer_clock(2, 5, Unknown);
-    alone.set_peer_clock(3, 5, Unknown);
-    assert_eq!(alone.reading(5).0, BASE_MS, "all clocks were set back");
+}
+
+#[test]
+fn append_times_ignore_clocks_that_were_all_set_back() {
+    let time = ClusterTime::new(Clock::simulated(|| BASE_MS - 8 * DAY_MS));
+    time.restore(BASE_MS);
+    for peer in [2, 3] {
+        time.observe(BrokerId(peer), &time.heartbeat_payload());
+    }
+    assert!(time.for_append() >= BASE_MS);
+    assert!(time.for_release().now_ms < BASE_MS, "the step back may be a correction");
 }
 
 #[test]
