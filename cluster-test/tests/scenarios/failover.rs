@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
-use client::Client;
 use cluster_test::harness::{BackgroundWriter, TestCluster, eventually};
 use wire::pb::DeleteTopicRequest;
 
