@@ -104,7 +104,7 @@ test:
 # Run the simulator seeds and the mutant that the commit hash selects.
 [group('submission')]
 sim-ci:
-    bash .ci/run only simulator mutants
+    bash .ci/run only simulator determinism mutants
 
 # Test four Kafka clients, a schema registry and Kafka Streams against three brokers, with some kills.
 [group('submission')]

@@ -4,6 +4,9 @@
 # A step fails if any of its commands fails. A step that prints "skipped: REASON" is skipped, which fails the run
 # if CI=true. A step is never retried. The caller sets `logs` to a directory for the output.
 
+# Lines that are printed above the table, to say what the run does not cover.
+scope_notes=()
+
 # Prints the CPU time, in seconds, of the child processes that process $1 has waited for.
 cpu_seconds() { awk -v ticks="$(getconf CLK_TCK)" '{ print int(($16 + $17) / ticks) }' "/proc/$1/stat"; }
 
@@ -79,7 +82,8 @@ report_steps() {
   local name seconds cpu result failed=() skipped=() row='%-20s %8s %12s  %s\n'
   # shellcheck disable=SC2059 # The format is a constant.
   {
-    printf "\n$row" step seconds 'CPU seconds' result
+    printf '%s\n' "" "${scope_notes[@]}"
+    printf "$row" step seconds 'CPU seconds' result
     while read -r name; do
       read -r seconds cpu result <"$logs/$name.result"
       printf "$row" "$name" "$seconds" "$cpu" "$result"
