@@ -17,7 +17,7 @@ const RULED_OUT_MAX: usize = 2;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "lowercase")]
-#[schemars(rename = "State")]
+#[cfg_attr(feature = "schema", schemars(rename = "State"))]
 pub enum SubjectHealth {
     /// No problems were found.
     Ok,
@@ -45,7 +45,7 @@ impl SubjectHealth {
 /// The diagnosis of a subject: what is wrong with it and why.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-#[schemars(rename = "Answer")]
+#[cfg_attr(feature = "schema", schemars(rename = "Answer"))]
 pub struct Diagnosis {
     /// The kind of subject.
     pub kind: SubjectKind,
@@ -68,7 +68,7 @@ pub struct Diagnosis {
 /// The state and top cause of one subject in a list.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-#[schemars(rename = "Thing")]
+#[cfg_attr(feature = "schema", schemars(rename = "Thing"))]
 pub struct SubjectSummary {
     /// The name of the subject.
     pub name: String,

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "lowercase")]
-#[schemars(rename = "Kind")]
+#[cfg_attr(feature = "schema", schemars(rename = "Kind"))]
 pub enum SubjectKind {
     /// The whole cluster.
     Cluster,
