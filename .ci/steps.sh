@@ -17,10 +17,10 @@ plan_steps() {
   mkdir -p "${logs:?}"
   exec 9>"$logs/.lock"
   flock --nonblock 9 || { echo "another run is using $logs" >&2 && exit 2; }
-  rm -f "$logs"/*
+  rm -f "$logs"/*.result
   printf '%s\n' "$@" >"$logs/plan"
-  for name in "$@"; do echo "- - unfinished" >"$logs/$name.result"; done
-  trap 'stop_steps; report_steps || exit 1' EXIT
+  for name in "$@"; do rm -f "$logs/$name.log" && echo "- - unfinished" >"$logs/$name.result"; done
+  trap 'finish_run $?' EXIT
   trap 'exit 130' INT TERM HUP
 }
 
@@ -50,16 +50,18 @@ in_parallel() {
   wait "${pids[@]}"
 }
 
-stop_steps() {
+# Stops the running steps and prints the table. $1 is the exit code so far.
+finish_run() {
   local group
   for group in $(jobs -p); do kill -- "-$group" 2>/dev/null || true; done
   wait
+  report_steps || exit $(($1 == 0 ? 1 : $1))
 }
 
 # Steps run in parallel, so the output of each is printed in one piece when it ends.
 run_step() (
   local name=$1 log=$logs/$1.log started=$SECONDS shell=$BASHPID status result=passed
-  echo "== $name started"
+  echo "== $name started, writing $log"
   set +e
   (
     set -e
@@ -79,7 +81,7 @@ has_failed() { grep -qs FAILED "$logs/$1.result"; }
 
 # Prints the table of results, and fails unless the run passed.
 report_steps() {
-  local name seconds cpu result failed=() skipped=() row='%-20s %8s %12s  %s\n'
+  local name seconds cpu result failed=() skipped=() unfinished=() row='%-20s %8s %12s  %s\n'
   # shellcheck disable=SC2059 # The format is a constant.
   {
     printf '%s\n' "" "${scope_notes[@]}"
@@ -90,14 +92,16 @@ report_steps() {
       case $result in
         passed) ;;
         skipped) skipped+=("$name") ;;
+        unfinished) unfinished+=("$name") ;;
         *) failed+=("$name") ;;
       esac
     done <"$logs/plan"
     if [ "${CI:-}" = true ]; then failed+=("${skipped[@]}"); fi
     result=passed
     if [ ${#skipped[@]} != 0 ]; then result="incomplete, because checks were skipped in: ${skipped[*]}"; fi
+    if [ ${#unfinished[@]} != 0 ]; then result=interrupted; fi
     if [ ${#failed[@]} != 0 ]; then result="FAILED: ${failed[*]}; the logs are in $logs"; fi
     printf "$row" total "$SECONDS" "$(cpu_seconds $$)" "$result"
   }
-  [ ${#failed[@]} = 0 ]
+  [ ${#failed[@]} = 0 ] && [ ${#unfinished[@]} = 0 ]
 }

@@ -70,8 +70,13 @@ fn run_passes_only_if_every_step_ran_and_passed() {
         ("", "step_a() { false; true; }; in_parallel 'a b'", false, "FAILED passed FAILED:"),
         ("", "step_a() { echo 'skipped: no root'; }; in_parallel a b", true, "skipped passed incomplete,"),
         ("true", "step_a() { echo 'skipped: no root'; }; in_parallel a b", false, "skipped passed FAILED:"),
-        ("", "in_parallel b", false, "unfinished passed FAILED:"),
-        ("", "step_a() { kill $$; sleep 600; }; in_parallel 'a b'", false, "unfinished unfinished FAILED:"),
+        ("", "in_parallel b", false, "unfinished passed interrupted"),
+        (
+            "",
+            "step_a() { kill $$; sleep 600; }; in_parallel 'a b'",
+            false,
+            "unfinished unfinished interrupted",
+        ),
     ] {
         assert_eq!(run_steps(ci, script).unwrap(), (passes, results.to_owned()), "CI={ci} {script}");
     }
