@@ -253,7 +253,7 @@ mod tests {
         let finalized = status(11, &[Some(11), Some(11)]);
         assert_eq!(
             (finalized.phase, finalized.oldest_downgrade, finalized.new_features),
-            (UpgradePhase::None, None, vec![])
+            (UpgradePhase::None, Some("0.1.0+83eea651"), vec![])
         );
     }
 }

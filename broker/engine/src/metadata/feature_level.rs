@@ -5,42 +5,6 @@
 //! raised on request ([`Command::RaiseLevel`]) once every broker supports the new one. An unused cluster
 //! raises its level automatically, because there is no reason to downgrade it.
 //!
-//! | level | what it enables |
-//! |---|---|
-//! | 1 | everything that predates feature levels |
-//! | 10 | all commands from [`Command::RaiseLevel`] on and the state that they store; [`super::storage::tagged_fields`] on stored structures |
-//! | 10 | membership changes of a consumer group within one log entry share one rebalance |
-//! | 10 | new partitions are placed by [`super::placement::even`], on fenced brokers too if necessary |
-//! | 10 | a topic deletion time that a wrong clock set in the future is corrected |
-//! | 10 | partition entries that expire or adopt producers, retain idle producers, or change the ack state of queues |
-//! | 10 | a partition's snapshot offer includes the append times of its segments |
-//! | 10 | Paxos ballots for cluster bootstrap, sent to peers whose handshake announces this level |
-//! | 11 | user topics whose names start with `__` |
-//! | 11 | idempotency keys are scoped to the user who sends them |
-//! | 11 | delayed records include their topic id |
-//! | 11 | queue leases are bound to their topic id |
-//! | 11 | consumer groups track which partitions were created after them |
-//! | 11 | compacted topics |
-//! | 11 | ACL operations that only Kafka tools use |
-//! | 11 | producer transactions |
-//! | 12 | producers continue after a transaction timeout; producer ids are tagged with their user |
-//! | 11 | connection options for webhook endpoints: [`crate::queue::WebhookConnectionOptions`] |
-//! | 11 | read filters that partition leaders apply |
-//! | 11 | routes (queues that write to a topic) |
-//! | 12 | commit markers identify their transaction, which stores its decision time and uses it for its offset commits |
-//! | 12 | brokers register a replica limit, which the state machine enforces |
-//! | 12 | the topic setting `key_index`, and partition entries that append only at a given offset |
-//! | 12 | the topic settings that add partitions automatically |
-//! | 12 | a completed reassignment stores the requested order of the replicas |
-//! | 12 | ACLs for the settings of the cluster and of groups |
-//! | 12 | the schema registry, ACLs on subjects, and the topic settings that validate records |
-//! | 12 | batches with idempotency keys carry a checksum, or are marked as written by the broker |
-//! | 12 | leases list the offsets that were delivered with them |
-//! | 12 | the state machine rejects queues whose routes and dead-letter topics form a cycle |
-//! | 12 | consumer groups keep a total of the records that were removed before they committed them |
-//! | 12 | a replica writes a journal before it installs a snapshot |
-//! | 12 | mirrors, topic roles, and partition entries that set a write mode or append copied batches |
-//!
 //! No distributed build uses the levels between 1 and 10. Levels up to 12 are frozen, because distributed builds
 //! support them, so a new feature needs level 13.
 
@@ -53,136 +17,91 @@ use super::image::MetadataImage;
 
 /// The level of a newly formed cluster, and of a broker whose handshake does not announce one.
 pub const FIRST: u32 = 1;
-/// The level of the second release.
-pub const SECOND_RELEASE: u32 = 10;
 /// The highest level that this build supports.
-pub const NEWEST: u32 = 12;
+pub const NEWEST: u32 = 13;
 
-/// From this level on idempotency keys use the epochs of [`wire::record::ProducerStamp`], and atomic requests identify their topics by id.
-pub const KEY_CHECKSUMS: u32 = 12;
-/// From this level on, a lease lists the offsets that it covers. Older brokers cannot parse such a lease.
-pub const LEASE_OFFSETS: u32 = 12;
-/// From this level on, queue settings that would create a cycle are rejected when they are applied.
-pub const CYCLE_CHECK: u32 = 12;
-/// The level that introduces queues.
-pub const QUEUES: u32 = SECOND_RELEASE;
-/// The level that introduces users, ACLs and API keys.
-pub const SECURITY: u32 = SECOND_RELEASE;
-/// From this level on, deleted topics can be restored.
-pub const TOPIC_UNDELETE: u32 = SECOND_RELEASE;
-/// From this level on, replicas can be added, removed and moved, and brokers can be decommissioned.
-pub const REPLICA_MOVES: u32 = SECOND_RELEASE;
-/// The level that introduces consumer groups for Kafka clients.
-pub const KAFKA_GROUPS: u32 = SECOND_RELEASE;
-/// From this level on, topics can use the broker's append time as the record timestamp.
-pub const APPEND_TIME: u32 = SECOND_RELEASE;
-/// From this level on a partition's leader may propose `partition::Command::AdoptProducer`.
-pub const PRODUCER_ADOPTION: u32 = SECOND_RELEASE;
-/// From this level on, user topic names may start with `__`.
-pub const UNDERSCORE_TOPICS: u32 = 11;
-/// From this level on, idempotency keys are scoped to their user. This needs a level because all brokers must
-/// map a key to the same batch.
-pub const PER_USER_IDEMPOTENCY: u32 = 11;
-/// From this level on, leases are bound to their topic id. An older broker, which could become the next
-/// leader, expects the topic name.
-pub const LEASE_TOPIC_IDS: u32 = 11;
-/// From this level on, delayed records include their topic id. Older brokers would not strip it from the
-/// record.
-pub const DELAYED_TOPIC_IDS: u32 = 11;
-/// From this level on, ACLs may use the operations in `security::AclOperation::KAFKA_SPECIFIC`. Older brokers cannot
-/// parse them.
-pub const KAFKA_ACL_OPERATIONS: u32 = 11;
-/// From this level on, consumer groups track which partitions were created after them.
-pub(crate) const GROUP_CREATION_POINT: u32 = 11;
-/// From this level on topics may be compacted.
-pub const COMPACTION: u32 = 11;
-/// The level that introduces producer transactions.
-pub const TRANSACTIONS: u32 = 11;
-/// From this level on, a producer can continue after its transaction has timed out.
-pub const TRANSACTION_EXPIRY: u32 = 12;
-/// From this level on, producer ids are tagged with their user, and transactional ids are evicted by user.
-pub const PRODUCER_OWNERS: u32 = 12;
-/// From this level on, webhook subscriptions may have [`crate::queue::WebhookConnectionOptions`].
-pub const PUSH_CONNECTION_OPTIONS: u32 = 11;
-/// From this level on, the partition leader applies a consumer's filter. Older brokers would return all
-/// records.
-pub const FILTERED_READS: u32 = 11;
-/// From this level on, a queue may write its records to a topic. Older brokers would treat the topic as an
-/// endpoint address and deliver nothing.
-pub const ROUTES: u32 = 11;
-/// From this level on commit markers carry a [`wire::record::CommitStamp`], so that a backup can keep transactions atomic.
-pub const COMMIT_STAMPS: u32 = 12;
-/// From this level on brokers register their replica limit: older brokers would accept topics that exceed it.
-pub(crate) const REPLICA_LIMITS: u32 = 12;
-/// From this level on topics may have a key index, and leaders may propose `partition::Command::AppendAt`.
-pub const KEY_INDEX: u32 = 12;
-/// From this level on topics may have the settings that add partitions automatically.
-pub const AUTO_PARTITIONS: u32 = 12;
-/// From this level on a completed reassignment stores the replicas in the requested order.
-pub(crate) const REPLICA_ORDER: u32 = 12;
-/// From this level on `DescribeConfigs` and `AlterConfigs` can be granted on the cluster and on groups. Older brokers would treat them as
-/// `Describe` and `Alter`.
-pub const CONFIG_ACLS: u32 = 12;
-/// The level that introduces the schema registry, ACLs on subjects and schema validation.
-pub const SCHEMAS: u32 = 12;
-/// The level that introduces Kafka share groups and queues that discard records. Older brokers would drop
-/// both settings when they update a queue.
-pub const SHARE_GROUPS: u32 = 12;
-/// From this level on leaders propose [`crate::group::GroupCommand::RecordLoss`], and groups store the total.
-pub const GROUP_LOSSES: u32 = 12;
-/// From this level on brokers that do not depend on each other exchange fewer heartbeats.
-pub const SLOW_HEARTBEATS: u32 = crate::raft::SLOW_HEARTBEATS_LEVEL;
-/// From this level on a replica journals a snapshot installation, so that the next start can complete it.
-pub(crate) const INSTALL_JOURNAL: u32 = 12;
-/// The level that introduces mirrors, in the target cluster and in an Altair source.
-pub const MIRRORS: u32 = 12;
+/// Declares each feature's level as a constant, and lists the descriptions that `cluster upgrade status` shows. The
+/// comment on a row says what older brokers cannot handle, unless that is the whole feature.
+macro_rules! features {
+    ($($(#[$comment:meta])* $name:ident = $level:expr, $($description:literal),+;)*) => {
+        $($(#[doc = concat!("- ", $description)])+ #[doc = ""] $(#[$comment])* pub const $name: u32 = $level;)*
+        const FEATURES: &[(u32, &str)] = &[$($(($name, $description),)+)*];
+    };
+}
 
-/// User-facing descriptions of the features that each level enables.
-const FEATURES: &[(u32, &str)] = &[
-    (SECOND_RELEASE, "detection of old copies of a data directory and of wrong clocks"),
-    (SECOND_RELEASE, "idempotent producers write no duplicates even after being idle for a long time"),
-    (SECOND_RELEASE, "clients discover all listeners of a broker"),
-    (SECOND_RELEASE, "partitions of new topics are distributed evenly across the brokers"),
-    (SECOND_RELEASE, "queues, subscriptions, dead letters and delayed records"),
-    (SECOND_RELEASE, "users, ACLs, API tokens and quotas"),
-    (SECOND_RELEASE, "deleted topics can be restored"),
-    (SECOND_RELEASE, "replicas can be reassigned between brokers"),
-    (SECOND_RELEASE, "brokers can be decommissioned"),
-    (SECOND_RELEASE, "consumer groups for Kafka clients"),
-    (SECOND_RELEASE, "topics that use the broker's append time as the record timestamp"),
-    (SECOND_RELEASE, "Kafka producers continue after a topic is deleted and recreated"),
-    (11, "topic names that start with two underscores, as used by Kafka ecosystem tools"),
-    (11, "idempotency keys are scoped to each user"),
-    (11, "delayed records are delivered to a topic that was restored under a different name"),
-    (
-        11,
-        "consumer groups that start at the latest offset miss no records in partitions that are added later",
-    ),
-    (11, "compacted topics, which keep the latest record of each key, as required by Kafka tools"),
-    (11, "transactions: atomic writes to several partitions, together with the consumed offsets"),
-    (12, "transactional producers can continue after a transaction timeout"),
-    (12, "users cannot write under each other's producer ids or evict each other's transactional ids"),
-    (11, "limits on the pending requests to a webhook endpoint, and connection keepalive checks"),
-    (11, "server-side record filters for consumers and consumer groups"),
-    (11, "routes, which copy records from one topic to another"),
-    (12, "backups that contain each transaction completely or not at all"),
-    (12, "partitions that exceed a broker's replica limit are rejected"),
-    (KEY_INDEX, "key lookups and conditional writes on compacted topics"),
-    (AUTO_PARTITIONS, "topics that gain partitions automatically under sustained load"),
-    (12, "reassignments keep the requested order of the replicas"),
-    (12, "Kafka ACLs that allow reading the settings of brokers"),
-    (SHARE_GROUPS, "Kafka share groups, and queues that discard records instead of dead-lettering them"),
-    (SCHEMAS, "the schema registry, and topics that validate their records against it"),
-    (MIRRORS, "mirrors of other clusters, with switchover and failover"),
-    (12, "idempotency keys are not affected by compaction, recreated topics or the brokers' own writes"),
-    (12, "a queue lease applies only to the records that were delivered with it, even after a leader change"),
-    (12, "topic-to-topic routes cannot form a cycle, even if they are created at the same time"),
-    (GROUP_LOSSES, "consumer groups keep their count of lost records after they commit again"),
-    (12, "a replica that crashes while it installs a snapshot resumes instead of being rebuilt"),
-];
+features! {
+    /// This level adds all commands from [`Command::RaiseLevel`] on, tagged fields on stored structures, Paxos
+    /// ballots for the bootstrap and append times in snapshot offers. The membership changes of a consumer group
+    /// within one log entry share one rebalance.
+    SECOND_RELEASE = 10,
+        "detection of old copies of a data directory and of wrong clocks",
+        "idempotent producers write no duplicates even after being idle for a long time",
+        "clients discover all listeners of a broker",
+        "partitions of new topics are distributed evenly across the brokers";
+    QUEUES = 10, "queues, subscriptions, dead letters and delayed records";
+    SECURITY = 10, "users, ACLs, API tokens and quotas";
+    TOPIC_UNDELETE = 10, "deleted topics can be restored";
+    REPLICA_MOVES = 10, "replicas can be reassigned between brokers", "brokers can be decommissioned";
+    KAFKA_GROUPS = 10, "consumer groups for Kafka clients";
+    APPEND_TIME = 10, "topics that use the broker's append time as the record timestamp";
+    /// Leaders propose `partition::Command::AdoptProducer`.
+    PRODUCER_ADOPTION = 10, "Kafka producers continue after a topic is deleted and recreated";
 
-/// The released versions, each with the highest level that it supports. Every release adds an entry.
-const RELEASED: [(&str, u32); 1] = [("0.1.0", 1)];
+    UNDERSCORE_TOPICS = 11, "topic names that start with two underscores, as used by Kafka ecosystem tools";
+    /// All brokers must map a key to the same batch.
+    PER_USER_IDEMPOTENCY = 11, "idempotency keys are scoped to each user";
+    /// An older broker, which could become the next leader, expects the topic name in a lease.
+    LEASE_TOPIC_IDS = 11, "a queue lease does not apply to a recreated topic";
+    /// Older brokers would not strip the topic id from the record.
+    DELAYED_TOPIC_IDS = 11, "delayed records are delivered to a topic that was restored under a different name";
+    /// Older brokers cannot parse `security::AclOperation::KAFKA_SPECIFIC`.
+    KAFKA_ACL_OPERATIONS = 11, "ACL operations that only Kafka tools use";
+    GROUP_CREATION_POINT = 11,
+        "consumer groups that start at the latest offset miss no records in partitions that are added later";
+    COMPACTION = 11, "compacted topics, which keep the latest record of each key, as required by Kafka tools";
+    TRANSACTIONS = 11, "transactions: atomic writes to several partitions, together with the consumed offsets";
+    PUSH_CONNECTION_OPTIONS = 11,
+        "limits on the pending requests to a webhook endpoint, and connection keepalive checks";
+    /// Older leaders would return all records.
+    FILTERED_READS = 11, "server-side record filters for consumers and consumer groups";
+    /// Older brokers would treat the topic as an endpoint address and deliver nothing.
+    ROUTES = 11, "routes, which copy records from one topic to another";
+
+    TRANSACTION_EXPIRY = 12, "transactional producers can continue after a transaction timeout";
+    PRODUCER_OWNERS = 12, "users cannot write under each other's producer ids or evict each other's transactional ids";
+    /// Commit markers carry a [`wire::record::CommitStamp`], and a transaction stores its decision time.
+    COMMIT_STAMPS = 12, "backups that contain each transaction completely or not at all";
+    REPLICA_LIMITS = 12, "partitions that exceed a broker's replica limit are rejected";
+    /// Leaders propose `partition::Command::AppendAt`.
+    KEY_INDEX = 12, "key lookups and conditional writes on compacted topics";
+    AUTO_PARTITIONS = 12, "topics that gain partitions automatically under sustained load";
+    REPLICA_ORDER = 12, "reassignments keep the requested order of the replicas";
+    /// On the cluster and on groups, older brokers would treat `DescribeConfigs` and `AlterConfigs` as `Describe`
+    /// and `Alter`.
+    CONFIG_ACLS = 12, "Kafka ACLs that allow reading the settings of brokers";
+    /// Older brokers would drop both settings when they update a queue.
+    SHARE_GROUPS = 12, "Kafka share groups, and queues that discard records instead of dead-lettering them";
+    SCHEMAS = 12, "the schema registry, and topics that validate their records against it";
+    /// Both the target cluster and an Altair source need this level.
+    MIRRORS = 12, "mirrors of other clusters, with switchover and failover";
+    /// The keys use the epochs of [`wire::record::ProducerStamp`], and atomic requests identify topics by id.
+    KEY_CHECKSUMS = 12, "idempotency keys are not affected by compaction, recreated topics or the brokers' own writes";
+    /// Older brokers cannot parse a lease that lists its offsets.
+    LEASE_OFFSETS = 12,
+        "a queue lease applies only to the records that were delivered with it, even after a leader change";
+    CYCLE_CHECK = 12, "topic-to-topic routes cannot form a cycle, even if they are created at the same time";
+    /// Leaders propose [`crate::group::GroupCommand::RecordLoss`].
+    GROUP_LOSSES = 12, "consumer groups keep their count of lost records after they commit again";
+    SLOW_HEARTBEATS = crate::raft::SLOW_HEARTBEATS_LEVEL, "brokers that share no partition exchange fewer heartbeats";
+    /// The replica writes a journal, from which the next start completes the installation.
+    INSTALL_JOURNAL = 12, "a replica that crashes while it installs a snapshot resumes instead of being rebuilt";
+
+}
+
+/// The released builds, each with the highest level that it supports. Every release adds an entry. All of them
+/// support a rolling upgrade to this build, so every level check is still needed.
+const RELEASED: [(&str, u32); 4] =
+    [("0.1.0", 1), ("0.1.0+30eb6ad", 10), ("0.1.0+83eea651", 11), ("0.1.0+c44ff47c", 12)];
 
 /// Returns the features that this build knows to be enabled by raising the level from `from` to `to`.
 pub fn features_between(from: u32, to: u32) -> impl Iterator<Item = (u32, &'static str)> {
@@ -315,6 +234,7 @@ mod tests {
             (oldest_compatible_release(FIRST), oldest_compatible_release(NEWEST + 1)),
             (Some("0.1.0"), None)
         );
+        assert_eq!(oldest_compatible_release(COMPACTION), Some("0.1.0+83eea651"));
     }
 
     #[test]
