@@ -2,7 +2,7 @@
 //! behaviour that all of them rely on.
 
 mod follower_fetch;
-mod share_consumer;
+pub mod share_consumer;
 mod share_groups;
 
 use api::{DeleteTopicRequest, FetchRequest, Isolation, PartitionFetchRequest, RequestContext};

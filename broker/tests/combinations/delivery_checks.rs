@@ -9,6 +9,7 @@ use tokio::net::{TcpListener, TcpStream};
 
 use super::read_checks::consume;
 use super::scripted_log::{ExpectedLogRecord, ScriptedPartition, poll_until};
+use crate::kafka::share_consumer::{ACCEPT, ShareConsumer};
 
 /// Checks a reader that runs in the background. `received` returns all records received so far, in any order.
 async fn check_delivery(
@@ -52,6 +53,34 @@ pub async fn queue(log: ScriptedPartition<'_>) {
         received.clone()
     })
     .await;
+}
+
+pub async fn share_consumer(mut log: ScriptedPartition<'_>) {
+    consume_as_share_group(&mut log).await;
+}
+
+/// A Kafka share consumer acquires each visible record once, and nothing else remains in its queue.
+pub async fn consume_as_share_group(log: &mut ScriptedPartition<'_>) {
+    log.send("POST queues", json!({ "name": "shared", "topics": [log.topic] })).await;
+    let mut consumer = ShareConsumer::connect(log.broker, "shared", "member").await;
+    assert_eq!(consumer.heartbeat(0, Some(&log.topic)).await, 0);
+    let mut received = Vec::new();
+    for is_finished in [false, true] {
+        if is_finished {
+            log.finish().await;
+        }
+        let first_delivery =
+            |record: ExpectedLogRecord| (record.offset.cast_signed(), record.value.unwrap_or_default(), 1);
+        let expected: Vec<_> = log.visible().into_iter().map(first_delivery).collect();
+        while received.len() < expected.len() {
+            for delivery in consumer.poll().await {
+                assert_eq!(consumer.acknowledge(&[(delivery.0, delivery.0, &[ACCEPT])]).await, 0);
+                received.push(delivery);
+            }
+        }
+        assert_eq!(received, expected, "finished: {is_finished}");
+    }
+    poll_until(async || log.get("queues/shared").await, |queue| queue["lag_records"] == 0).await;
 }
 
 pub async fn dead_letters(log: ScriptedPartition<'_>) {

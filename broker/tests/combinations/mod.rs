@@ -9,6 +9,7 @@ mod mirror_admin;
 mod mirror_checks;
 mod mirror_cluster;
 mod mirror_read_only;
+mod mirrored_copy;
 mod read_checks;
 mod scripted_log;
 
@@ -17,7 +18,9 @@ use std::panic::AssertUnwindSafe;
 use futures::FutureExt as _;
 use futures::future::{LocalBoxFuture, join_all};
 
-use self::scripted_log::LogScriptStep::{Abort, Commit, Compact, DeleteBefore, Expire, Open, Put, Tombstone};
+use self::scripted_log::LogScriptStep::{
+    Abort, AddPartition, Commit, Compact, DeleteBefore, Expire, Librdkafka, Open, Put, Tombstone,
+};
 use self::scripted_log::{LogScriptStep, ScriptedPartition};
 use crate::support::rest::cluster;
 
@@ -39,11 +42,13 @@ columns![
     read_checks::lag,
     read_checks::explain,
     delivery_checks::queue,
+    delivery_checks::share_consumer,
     delivery_checks::dead_letters,
     delivery_checks::webhook,
     delivery_checks::route,
     delivery_checks::backup_and_restore,
     mirror_checks::mirror,
+    mirrored_copy::mirrored_copy,
 ];
 
 macro_rules! rows {
@@ -67,10 +72,17 @@ rows! {
     truncated_inside_aborted_transaction: [Put("a"), Abort("bcd"), Commit("ef"), DeleteBefore(2)];
     compacted_transactions: [Commit("ab"), Abort("a"), Commit("bc"), Put("c"), Abort("b"), Compact];
     truncated_compacted_and_open: [Put("abc"), Commit("bd"), Abort("c"), Put("d"), DeleteBefore(1), Compact, Open("c"), Put("b")];
+    written_by_librdkafka: [Librdkafka("abc", "zstd"), Librdkafka("bd", "snappy"), Librdkafka("da", "lz4"), Compact];
+    // librdkafka assigns these keys to partition 0, but Altair's partitioner does not.
+    partitioned_by_librdkafka: [AddPartition, Librdkafka("defd", "gzip")];
 }
 
 /// Runs all columns concurrently, each on its own topic, and reports every column that fails.
 async fn check_row(steps: &[LogScriptStep]) {
+    let needs_kcat = steps.iter().any(|step| matches!(step, Librdkafka(..)));
+    if needs_kcat && std::process::Command::new("kcat").arg("-V").output().is_err() {
+        return test_support::skip("kcat is not installed");
+    }
     let broker = cluster(1).await.remove(0);
     let cells = COLUMNS.iter().map(async |(name, column)| {
         let cell = async { column(ScriptedPartition::build(&broker, name, steps).await).await };

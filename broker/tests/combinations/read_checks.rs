@@ -123,12 +123,12 @@ pub async fn cli_consume(log: ScriptedPartition<'_>) {
 /// A consumer that seeks to a time reads exactly the visible records from that time on.
 pub async fn seek_by_time(log: ScriptedPartition<'_>) {
     for offset in 0..=log.end {
-        let time_ms = ExpectedLogRecord::from_bytes(offset, None, None).timestamp_ms() - 500;
+        let time_ms = log.timestamp_ms(offset) - 500;
         let seek_offset = log.list_offset(At::TimestampMs(time_ms)).await;
         for record in log.visible() {
             assert_eq!(
                 record.offset >= seek_offset,
-                record.timestamp_ms() >= time_ms,
+                log.timestamp_ms(record.offset) >= time_ms,
                 "{time_ms}: {seek_offset}, {record:?}"
             );
         }

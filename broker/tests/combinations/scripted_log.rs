@@ -1,5 +1,6 @@
 //! A test partition built by a script of steps, together with a model of its expected records.
 
+use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::time::Duration;
 
@@ -33,6 +34,10 @@ pub enum LogScriptStep {
     Expire,
     /// Kafka's DeleteRecords.
     DeleteBefore(u64),
+    /// Adds a second partition, which stays empty.
+    AddPartition,
+    /// Writes the keys with librdkafka's idempotent producer, its default partitioner and the given compression.
+    Librdkafka(&'static str, &'static str),
 }
 
 /// The record fields that every reader can report.
@@ -57,13 +62,10 @@ impl ExpectedLogRecord {
             bytes("value"),
         )
     }
-
-    pub fn timestamp_ms(&self) -> i64 {
-        FIRST_TIMESTAMP_MS + 1_000 * i64::try_from(self.offset).unwrap()
-    }
 }
 
-/// A single-partition topic and its expected contents.
+/// Partition 0 of a topic, and its expected contents.
+#[derive(Clone)]
 pub struct ScriptedPartition<'a> {
     pub broker: &'a TestBroker,
     pub topic: String,
@@ -75,6 +77,9 @@ pub struct ScriptedPartition<'a> {
     records: Vec<ExpectedLogRecord>,
     /// The producer and first offset of the open transaction.
     open_transaction: Option<(ProducerIdentity, u64)>,
+    /// The timestamps that librdkafka chose, by offset.
+    producer_timestamps: BTreeMap<u64, i64>,
+    pub partition_count: u32,
 }
 
 pub fn context() -> RequestContext {
@@ -104,6 +109,8 @@ impl<'a> ScriptedPartition<'a> {
             end: 0,
             records: Vec::new(),
             open_transaction: None,
+            producer_timestamps: BTreeMap::new(),
+            partition_count: 1,
         };
         for step in steps {
             log.apply(*step).await;
@@ -120,6 +127,13 @@ impl<'a> ScriptedPartition<'a> {
     /// The visible records, plus those that are hidden only because they follow an open transaction.
     pub fn committed(&self) -> Vec<ExpectedLogRecord> {
         self.records.clone()
+    }
+
+    /// A record that librdkafka did not write is one second later than the previous offset.
+    pub fn timestamp_ms(&self, offset: u64) -> i64 {
+        let base = self.producer_timestamps.range(..=offset).next_back();
+        let (base_offset, base_ms) = base.unwrap_or((&0, &FIRST_TIMESTAMP_MS));
+        base_ms + 1_000 * (offset - base_offset).cast_signed()
     }
 
     pub fn has_open_transaction(&self) -> bool {
@@ -205,6 +219,42 @@ impl<'a> ScriptedPartition<'a> {
                 api.records.delete_records(&context(), self.partition(), Some(Offset(offset))).await.unwrap();
                 self.wait_for_log_start(offset).await;
             }
+            LogScriptStep::AddPartition => {
+                self.partition_count += 1;
+                self.send(
+                    &format!("PATCH topics/{}", self.topic),
+                    json!({ "partitions": self.partition_count }),
+                )
+                .await;
+            }
+            LogScriptStep::Librdkafka(keys, compression) => {
+                self.append_with_librdkafka(keys, compression).await
+            }
+        }
+    }
+
+    async fn append_with_librdkafka(&mut self, keys: &str, compression: &str) {
+        let mut lines = Vec::new();
+        for key in keys.chars() {
+            // librdkafka compresses a batch only if that makes it smaller.
+            let value = format!("v{}", self.end).repeat(50);
+            lines.push(format!("{key}:{value}\n"));
+            self.records.push(ExpectedLogRecord { offset: self.end, key: key.into(), value: Some(value) });
+            self.end += 1;
+        }
+        let input = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&input, lines.concat()).unwrap();
+        let address = self.broker.node.address_of("kafka").unwrap().to_string();
+        let mut kcat = std::process::Command::new("kcat");
+        kcat.args(["-P", "-b", &address, "-t", &self.topic, "-K:", "-z", compression]);
+        kcat.args(["-X", "enable.idempotence=true", "-H", "origin=kcat", "-l"]).arg(input.path());
+        let output = tokio::task::spawn_blocking(move || kcat.output()).await.unwrap().unwrap();
+        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+        let page = self.get(&format!("topics/{}/messages?from=earliest", self.topic)).await;
+        for record in page["messages"].as_array().unwrap() {
+            assert_eq!(record["partition"], 0, "{record}");
+            let timestamp_ms = record["timestamp_ms"].as_i64().unwrap();
+            self.producer_timestamps.insert(record["offset"].as_u64().unwrap(), timestamp_ms);
         }
     }
 
@@ -264,7 +314,7 @@ impl<'a> ScriptedPartition<'a> {
             let value = with_values.then(|| format!("v{}", self.end));
             let record = ExpectedLogRecord { offset: self.end, key: key.to_string(), value };
             let value = record.value.as_deref().map(str::as_bytes);
-            builder.push(record.timestamp_ms(), Some(record.key.as_bytes()), value, &[]);
+            builder.push(self.timestamp_ms(self.end), Some(record.key.as_bytes()), value, &[]);
             written.push(record);
             self.end += 1;
         }

@@ -148,7 +148,7 @@ impl ShareConsumer {
                 assert_eq!(record.offset.0.cast_signed(), offset);
                 fetched.records.push((
                     offset,
-                    String::from_utf8(record.value.unwrap().to_vec()).unwrap(),
+                    String::from_utf8(record.value.unwrap_or_default().to_vec()).unwrap(),
                     count,
                 ));
             }
