@@ -107,6 +107,25 @@ impl LogReader {
         self.shared.view().epochs.clone()
     }
 
+    /// Returns the size of the log from `offset` to its end, measured from the preceding entry of the offset
+    /// index. With `nowait`, returns `None` if that index is not in memory.
+    ///
+    /// # Errors
+    /// [`LogError::Corrupt`] or [`LogError::Disk`].
+    pub fn bytes_to_end(&self, offset: Offset, nowait: bool) -> Result<Option<u64>, LogError> {
+        let view = self.shared.view();
+        if offset.0 >= view.next_offset {
+            return Ok(Some(0));
+        }
+        let later_bytes: u64 = view.segments.range(offset.0..).map(|(_, segment)| segment.len()).sum();
+        let partial = segment_containing(&view, offset.0).filter(|segment| segment.base() < offset.0);
+        drop(view);
+        let Some(segment) = partial else { return Ok(Some(later_bytes)) };
+        let blocking = if nowait { BlockingIoMode::Never } else { BlockingIoMode::Allowed };
+        let scan = segment.scan_for_offset(offset.0, 0, blocking)?;
+        Ok(scan.map(|scan| later_bytes + segment.len().saturating_sub(scan.position())))
+    }
+
     /// Reads complete batches, starting with the one that contains `from` (or the next one, if that record
     /// was removed by compaction). Returns only batches that end at or below `end_offset`, up to `max_bytes`
     /// in total but at least one batch. With `nowait`, reads only from memory and returns

@@ -15,6 +15,9 @@ use super::log_scan::{KeySearchError, read_batches, scan_batches};
 use crate::partition::shared_replica_state::SharedReplicaState;
 use crate::partition::transaction::state::{AbortedRanges, OngoingTransaction, aborted_between};
 
+/// Maximum size of the unindexed records that a lookup scans. With more, it waits for the indexer.
+pub(super) const MAX_SCAN_BYTES: u64 = 16 << 20;
+
 /// The state of a replica as of one applied entry.
 pub(super) struct KeySearch {
     pub reader: Arc<LogReader>,
@@ -23,8 +26,6 @@ pub(super) struct KeySearch {
     pub unindexed_start: Offset,
     /// The log end offset, including records of open transactions.
     pub end: Offset,
-    /// The estimated size of the records from `unindexed_start` to `end`.
-    pub unindexed_bytes: u64,
     /// The log start offset and the compaction target. The result is valid only if both are still current
     /// afterwards: otherwise the key's record may have been removed after a write beyond `end` replaced it.
     pub removal_bounds: (Offset, CompactionBounds),
@@ -53,7 +54,6 @@ impl KeySearch {
             indexed,
             unindexed_start,
             end: inner.end(),
-            unindexed_bytes: inner.log.bytes_between(unindexed_start..inner.end()),
             removal_bounds: inner.removal_bounds(),
             open: inner.transactions.open().map(|(producer, open)| (producer, *open)).collect(),
             aborted: inner.transactions.aborted().clone(),
@@ -62,6 +62,9 @@ impl KeySearch {
 
     /// Searches for `key`. Blocks.
     pub(super) fn find(&self, key: &[u8]) -> Result<KeyState, KeySearchError> {
+        if self.reader.bytes_to_end(self.unindexed_start, false)? > Some(MAX_SCAN_BYTES) {
+            return Err(KeySearchError::IndexBehind);
+        }
         let mut newest: Option<(Offset, Bytes)> = None;
         let mut pending = Vec::new();
         let scan_end =
@@ -128,6 +131,13 @@ impl KeySearch {
                 .iter()
                 .any(|txn| txn.producer == stamp.id && (txn.first..txn.last).contains(&header.base_offset))
     }
+}
+
+/// Returns the size of the log from `offset` to its end without blocking. The size is only an estimate if the
+/// offset's segment has not been read recently.
+pub(super) fn bytes_to_end(core: &SharedReplicaState, offset: Offset) -> u64 {
+    let measured = core.log.reader().bytes_to_end(offset, true).ok().flatten();
+    measured.unwrap_or_else(|| core.log.lock().log.bytes_between(offset..Offset(u64::MAX)))
 }
 
 fn decode_record(batch: &Bytes, offset: Offset) -> Result<Option<OwnedRecord>, KeySearchError> {

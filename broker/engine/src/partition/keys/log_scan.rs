@@ -13,6 +13,8 @@ const READ_BYTES: usize = 1 << 20;
 /// Why a key could not be searched.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum KeySearchError {
+    #[error("too many records are not indexed")]
+    IndexBehind,
     #[error(transparent)]
     Log(#[from] LogError),
     #[error(transparent)]

@@ -11,13 +11,11 @@ use wire::error_code::ErrorCode;
 use wire::ids::Offset;
 use wire::record::OwnedRecord;
 
-use super::key_search::{KeySearch, KeyState};
+use super::key_search::{KeySearch, KeyState, MAX_SCAN_BYTES, bytes_to_end};
 use super::log_scan::KeySearchError;
 use crate::partition::replica::Replica;
 use crate::transaction::ProducerIdentity;
 
-/// Maximum size of the unindexed records that a lookup scans. With more, it waits for the indexer.
-const MAX_SCAN_BYTES: u64 = 16 << 20;
 /// Maximum wait for progress before the state is checked again, and the retry delay suggested to clients.
 const RECHECK_INTERVAL_MS: u32 = 100;
 const RECHECK_INTERVAL: Duration = Duration::from_millis(RECHECK_INTERVAL_MS as u64);
@@ -38,7 +36,7 @@ impl Replica {
     /// True if a lookup would have to wait for the indexer.
     #[must_use]
     pub fn is_indexing(&self) -> bool {
-        KeySearch::new(self.core()).unindexed_bytes > MAX_SCAN_BYTES
+        bytes_to_end(self.core(), KeySearch::new(self.core()).unindexed_start) > MAX_SCAN_BYTES
     }
 
     /// Returns the newest committed record of a key, or `None` if there is none or it is a tombstone. `min_end`
@@ -81,16 +79,15 @@ impl Replica {
             let search = KeySearch::new(core);
             let reason = if core.log.needs_compaction() {
                 "the replica is being compacted"
-            } else if search.unindexed_bytes > MAX_SCAN_BYTES {
-                self.describe_index_lag(&search)
             } else {
                 let (task_key, reader) = (key.clone(), search.reader.clone());
-                let (end, bounds) = (search.end, search.removal_bounds);
+                let (start, end, bounds) = (search.unindexed_start, search.end, search.removal_bounds);
                 match core.io.run(move || search.find(&task_key)).await {
                     Ok(state) if core.log.lock().removal_bounds() == bounds => return Ok((state, end)),
                     Ok(_) | Err(KeySearchError::Log(LogError::OffsetOutOfRange { .. })) => {
                         "records were removed during the lookup"
                     }
+                    Err(KeySearchError::IndexBehind) => self.describe_index_lag(start),
                     Err(KeySearchError::Index(_)) => "the key index is being rebuilt",
                     Err(KeySearchError::Log(error)) => return Err(self.storage_fault(&reader, &error).await),
                     Err(KeySearchError::Record(error)) => return Err(error.into()),
@@ -103,8 +100,8 @@ impl Replica {
         }
     }
 
-    fn describe_index_lag(&self, search: &KeySearch) -> &'static str {
-        if search.unindexed_start >= self.high_watermark() {
+    fn describe_index_lag(&self, unindexed_start: Offset) -> &'static str {
+        if unindexed_start >= self.high_watermark() {
             "the newest records cannot be indexed until an open transaction ends"
         } else if self.core().disk_guard.rejects_produce() {
             "the broker has too little disk space to build the key index"

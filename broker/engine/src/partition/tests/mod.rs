@@ -4,6 +4,7 @@
 mod corruption;
 mod harness;
 mod initial_offset;
+mod key_index_lag;
 mod lost_disk;
 mod lost_majority;
 mod resource_exhaustion;

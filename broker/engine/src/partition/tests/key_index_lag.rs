@@ -1,0 +1,49 @@
+//! Tests of lookups and writes while the key index is behind the log.
+
+use bytes::Bytes;
+use key_index::{KeyIndex, KeyIndexConfig, ReplicaKey};
+use wire::record::{BatchHeader, Compression, RecordBatchBuilder};
+
+use super::*;
+use crate::partition::Replica;
+use crate::partition::keys::index_state::IndexedPrefix;
+
+/// Writes one batch of records with the key `k`.
+async fn write(replica: &Replica, records: usize, value_bytes: usize) {
+    let (mut builder, value) = (RecordBatchBuilder::new(Compression::None), vec![7; value_bytes]);
+    for _ in 0..records {
+        builder.push(1, Some(b"k"), Some(value.as_slice()), &[]);
+    }
+    let batch = builder.build().unwrap();
+    produce(replica, (BatchHeader::parse(&batch).unwrap(), batch), Acks::All).await.unwrap();
+}
+
+/// Gives the replica an index that stays at `end`, because the indexer ignores a topic without `key_index`.
+fn stall_index_at(replica: &Replica, end: u64) {
+    let index = KeyIndex::open(KeyIndexConfig { location: None, cache_bytes: 1024 }, [0; 32]).unwrap();
+    let replicas = [(ReplicaKey { topic: 1, replica: 1 }, 0)].into();
+    let (table, _) = index.assign_tables(&replicas).unwrap().pop_first().unwrap();
+    let prefix = IndexedPrefix { index: Arc::new(index), table, end: Offset(end) };
+    replica.core().indexed.send_replace(Some(prefix));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn scan_limit_applies_to_the_real_size_of_uneven_records() {
+    // The numbers of small records before and after 18 large ones, and the end of the index.
+    for (before, after, indexed_end, expected) in
+        [(1, 1000, 19, Ok(Offset(1018))), (1000, 1, 1000, Err(ErrorCode::NotReady))]
+    {
+        let broker = start_with_topic(&FaultyDisk::without_crashes()).await;
+        let replica = broker.replica().unwrap();
+        write(&replica, before, 1).await;
+        for _ in 0..18 {
+            write(&replica, 1, 1_000_000).await;
+        }
+        write(&replica, after, 1).await;
+        stall_index_at(&replica, indexed_end);
+        let found = replica.lookup_key(&Bytes::from_static(b"k"), Offset(0), Instant::now()).await;
+        assert_eq!(found.map(|record| record.unwrap().offset).map_err(|error| error.code), expected);
+        assert_eq!(replica.is_indexing(), expected.is_err());
+        broker.stop().await;
+    }
+}
