@@ -1,8 +1,6 @@
 //! A test partition built by a script of steps, together with a model of its expected records.
 
 use std::collections::BTreeMap;
-use std::fmt::Debug;
-use std::time::Duration;
 
 use api::{
     Acks, InitTransactionalProducerRequest, ProduceItem, ProducePayload, ProduceRequest, ProducerIdentity,
@@ -14,6 +12,7 @@ use wire::ids::{Offset, PartitionIndex, TopicPartition};
 use wire::pb;
 use wire::record::{Compression, RecordBatchBuilder, set_transaction};
 
+pub use crate::support::poll_until;
 use crate::support::rest::{self, http};
 use crate::support::{TEST_TIMEOUT, TestBroker};
 
@@ -84,19 +83,6 @@ pub struct ScriptedPartition<'a> {
 
 pub fn context() -> RequestContext {
     RequestContext::anonymous("test", Instant::now() + TEST_TIMEOUT)
-}
-
-/// Polls `observe` until `done` accepts its result, and returns that result.
-pub async fn poll_until<T: Debug>(mut observe: impl AsyncFnMut() -> T, done: impl Fn(&T) -> bool) -> T {
-    let deadline = Instant::now() + TEST_TIMEOUT;
-    loop {
-        let observed = observe().await;
-        if done(&observed) {
-            return observed;
-        }
-        assert!(Instant::now() < deadline, "the condition never held; last observed: {observed:?}");
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
 }
 
 impl<'a> ScriptedPartition<'a> {

@@ -22,7 +22,7 @@ use wire::record::{Compression, RecordBatchBuilder};
 
 use super::client;
 use crate::support::rest::{call, cluster, get, http, send};
-use crate::support::{TEST_TIMEOUT, TestBroker, config, start, start_on};
+use crate::support::{TEST_TIMEOUT, TestBroker, config, poll_until, start, start_on};
 
 const KEYS: &str = "/api/v1/topics/t/keys";
 
@@ -325,5 +325,24 @@ async fn full_disk_discards_the_index_and_lookups_fail_until_it_is_rebuilt() {
     set_free_space(&broker, &disk, 1 << 40).await;
     // This lookup runs while the index is being rebuilt.
     assert_eq!(value(&client, "k").await.unwrap(), "new");
+    broker.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn key_is_absent_once_its_newest_record_has_expired() {
+    let (broker, client) = start_indexed(1).await;
+    client.put(record("expired", "older")).await.unwrap();
+    for (key, ttl) in [("expired", "1ms"), ("valid", "1h")] {
+        let body = json!({"topic": "t", "key": key, "value": "v", "ttl": ttl});
+        assert_eq!(send(http(&broker), "POST /api/v1/messages", body).await.0, 200);
+    }
+    poll_until(async || value(&client, "expired").await, |found| found.is_none()).await;
+    wait_for_metric(&broker, "altair_key_index_lag_records 0").await;
+    for (key, condition) in [("expired", Condition::Offset(1)), ("valid", Condition::Absent)] {
+        let error = client.put_if(record(key, "new"), condition).await.unwrap_err();
+        assert_eq!(error.code(), ErrorCode::ConditionFailed, "{key}");
+    }
+    client.put_if(record("expired", "new"), Condition::Absent).await.unwrap();
+    assert_eq!(value(&client, "expired").await.unwrap(), "new");
     broker.stop().await;
 }

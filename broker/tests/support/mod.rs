@@ -16,6 +16,7 @@ use broker::node::{BrokerStartError, Node};
 use engine::runtime::{Clock, Env, FatalShutdown, Random, TaskScope, TcpNet, disk_io};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
+use tokio::time::Instant;
 use tonic::transport::Channel;
 use wire::pb;
 use wire::pb::admin_client::AdminClient;
@@ -178,5 +179,18 @@ pub fn record(key: &str, value: &str) -> pb::Record {
         key: Some(key.as_bytes().to_vec().into()),
         value: Some(value.as_bytes().to_vec().into()),
         ..Default::default()
+    }
+}
+
+/// Polls `observe` until `done` accepts its result, and returns that result.
+pub async fn poll_until<T: std::fmt::Debug>(mut observe: impl AsyncFnMut() -> T, done: impl Fn(&T) -> bool) -> T {
+    let deadline = Instant::now() + TEST_TIMEOUT;
+    loop {
+        let observed = observe().await;
+        if done(&observed) {
+            return observed;
+        }
+        assert!(Instant::now() < deadline, "the condition never held; last observed: {observed:?}");
+        tokio::time::sleep(Duration::from_millis(50)).await;
     }
 }

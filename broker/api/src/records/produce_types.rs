@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+pub(crate) use engine::partition::EXPIRES_AT_HEADER;
 use engine::partition::{Acks, ProduceReceipt};
 use tokio::time::Instant;
 use wire::api_error::ApiError;
@@ -12,9 +13,6 @@ use crate::PartitionRoutingScope;
 
 /// The header that holds a delayed record's delivery time, in Unix milliseconds.
 pub(crate) const DELIVER_AT_HEADER: &str = "altair-deliver-at";
-/// The header that holds the time at which the record expires for queues and webhook subscriptions, in Unix
-/// milliseconds.
-pub(crate) const EXPIRES_AT_HEADER: &str = "altair-expires-at";
 /// The header that holds the id of a delayed record's target topic. By the delivery time, the topic may be
 /// renamed or its name reused.
 pub(crate) const TARGET_TOPIC_ID_HEADER: &str = "altair-schedule-topic-id";

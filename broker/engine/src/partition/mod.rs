@@ -43,6 +43,7 @@ pub use fetch::high_watermark::HighWatermark;
 pub use fetch::log_queries_and_admin::ProducerDescription;
 pub use fetch::request_response_types::{FetchResult, Isolation, ListedOffset, OffsetSpec};
 pub use keys::index_state::KeyIndexStats;
+pub use keys::key_search::EXPIRES_AT_HEADER;
 pub use leader_epoch::leader_epoch;
 pub use manager::PartitionManager;
 pub use manager_context::PartitionManagerArgs;

@@ -15,6 +15,9 @@ use super::log_scan::{KeySearchError, read_batches, scan_batches};
 use crate::partition::shared_replica_state::SharedReplicaState;
 use crate::partition::transaction::state::{AbortedRanges, OngoingTransaction, aborted_between};
 
+/// The header that holds the time at which a record expires for queues, webhook subscriptions and key lookups,
+/// in Unix milliseconds.
+pub const EXPIRES_AT_HEADER: &str = "altair-expires-at";
 /// Maximum size of the unindexed records that a lookup scans. With more, it waits for the indexer.
 pub(super) const MAX_SCAN_BYTES: u64 = 16 << 20;
 
@@ -31,12 +34,13 @@ pub(super) struct KeySearch {
     pub removal_bounds: (Offset, CompactionBounds),
     open: Vec<(ProducerId, OngoingTransaction)>,
     aborted: Arc<AbortedRanges>,
+    now_ms: i64,
 }
 
 /// The state of a key.
 #[derive(Debug, Default)]
 pub(super) struct KeyState {
-    /// The newest committed record, unless it is a tombstone.
+    /// The newest committed record, unless it is a tombstone or has expired.
     pub record: Option<OwnedRecord>,
     /// The open transactions that have a newer record of the key.
     pub pending: Vec<(ProducerId, OngoingTransaction)>,
@@ -46,6 +50,7 @@ impl KeySearch {
     pub(super) fn new(core: &SharedReplicaState) -> Self {
         // Read this first, so that the indexed prefix does not extend beyond `end`.
         let indexed = core.indexed.borrow().clone().filter(|indexed| !indexed.index.has_failed());
+        let now_ms = core.now_ms();
         let inner = core.log.lock();
         let unindexed_start =
             indexed.as_ref().map_or(Offset(0), |indexed| indexed.end).max(inner.log.log_start());
@@ -57,6 +62,7 @@ impl KeySearch {
             removal_bounds: inner.removal_bounds(),
             open: inner.transactions.open().map(|(producer, open)| (producer, *open)).collect(),
             aborted: inner.transactions.aborted().clone(),
+            now_ms,
         }
     }
 
@@ -91,6 +97,7 @@ impl KeySearch {
             Some((offset, batch)) => decode_record(&batch, offset)?.filter(|record| record.value.is_some()),
             None => self.find_indexed(key)?,
         };
+        let record = record.filter(|record| expiry_ms(record).is_none_or(|at_ms| at_ms > self.now_ms));
         Ok(KeyState { record, pending })
     }
 
@@ -138,6 +145,11 @@ impl KeySearch {
 pub(super) fn bytes_to_end(core: &SharedReplicaState, offset: Offset) -> u64 {
     let measured = core.log.reader().bytes_to_end(offset, true).ok().flatten();
     measured.unwrap_or_else(|| core.log.lock().log.bytes_between(offset..Offset(u64::MAX)))
+}
+
+fn expiry_ms(record: &OwnedRecord) -> Option<i64> {
+    let (_, value) = record.headers.iter().rfind(|(name, _)| name == EXPIRES_AT_HEADER)?;
+    std::str::from_utf8(value).ok()?.parse().ok()
 }
 
 fn decode_record(batch: &Bytes, offset: Offset) -> Result<Option<OwnedRecord>, KeySearchError> {

@@ -39,8 +39,8 @@ impl Replica {
         bytes_to_end(self.core(), KeySearch::new(self.core()).unindexed_start) > MAX_SCAN_BYTES
     }
 
-    /// Returns the newest committed record of a key, or `None` if there is none or it is a tombstone. `min_end`
-    /// is the result of [`Replica::confirm_log_end`] on the leader.
+    /// Returns the newest committed record of a key, unless it is a tombstone or has expired. `min_end` is the
+    /// result of [`Replica::confirm_log_end`] on the leader.
     ///
     /// # Errors
     /// [`ErrorCode::NotReady`] if the replica or its index has not caught up by the deadline;

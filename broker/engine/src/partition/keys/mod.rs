@@ -8,6 +8,6 @@ mod conditional_write;
 pub(crate) mod guard_check;
 pub(crate) mod index_state;
 pub(crate) mod indexer;
-mod key_search;
+pub(crate) mod key_search;
 mod log_scan;
 mod lookup;
