@@ -11,3 +11,4 @@ pub(crate) mod indexer;
 pub(crate) mod key_search;
 mod log_scan;
 mod lookup;
+pub(crate) mod write_throttle;

@@ -45,6 +45,7 @@ use crate::partition::apply::command::{
     ITEM_HEADER_LEN, IdleProducerAction, encode_append, encode_append_at,
 };
 use crate::partition::keys::guard_check::reject_outdated;
+use crate::partition::keys::write_throttle::KeyIndexWriteThrottle;
 use crate::partition::leader_epoch::leader_epoch;
 use crate::partition::mirror::write_mode::WriteMode;
 use crate::partition::shared_replica_state::SharedReplicaState;
@@ -115,6 +116,7 @@ pub(crate) struct Proposer {
     retries: VecDeque<Proposal>,
     /// True if an entry later than those in `retries` was accepted, so retrying them would reorder batches.
     retry_would_reorder: bool,
+    throttle: KeyIndexWriteThrottle,
 }
 
 impl Proposer {
@@ -127,6 +129,7 @@ impl Proposer {
             in_flight: FuturesOrdered::new(),
             retries: VecDeque::new(),
             retry_would_reorder: false,
+            throttle: KeyIndexWriteThrottle::default(),
         }
     }
 
@@ -136,7 +139,9 @@ impl Proposer {
         loop {
             let is_guarded = self.buffered.front().is_some_and(|next| next.guard.is_some());
             let max_in_flight = if is_guarded { 1 } else { IN_FLIGHT_MAX };
-            let has_capacity = self.retries.is_empty() && self.in_flight.len() < max_in_flight;
+            let delay = self.throttle.delay(&self.core);
+            let check_interval = delay.unwrap_or(STALL_CHECK_INTERVAL);
+            let has_capacity = delay.is_none() && self.retries.is_empty() && self.in_flight.len() < max_in_flight;
             tokio::select! {
                 biased;
                 () = stop.cancelled() => break,
@@ -145,7 +150,7 @@ impl Proposer {
                     Some(first) => self.propose_next(first).await,
                     None => break,
                 },
-                () = tokio::time::sleep(STALL_CHECK_INTERVAL), if !has_capacity => self.fail_stalled_requests(),
+                () = tokio::time::sleep(check_interval), if !has_capacity => self.fail_stalled_requests(),
             }
         }
         self.close().await;
@@ -210,6 +215,7 @@ impl Proposer {
         };
         // The entry holds a copy, so the request buffers can be reused long before the entry commits.
         drop(batches);
+        self.throttle.record_entry(&self.core, data.body.len());
         let now = Instant::now();
         let enqueued = requests.iter().map(|request| request.enqueued_at).min().unwrap_or(now);
         let entry = Proposal {

@@ -7,6 +7,7 @@ use wire::record::{BatchHeader, Compression, RecordBatchBuilder};
 use super::*;
 use crate::partition::Replica;
 use crate::partition::keys::index_state::IndexedPrefix;
+use crate::partition::keys::write_throttle::KeyIndexWriteThrottle;
 
 /// Writes one batch of records with the key `k`.
 async fn write(replica: &Replica, records: usize, value_bytes: usize) {
@@ -29,15 +30,15 @@ fn stall_index_at(replica: &Replica, end: u64) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn scan_limit_applies_to_the_real_size_of_uneven_records() {
-    // The numbers of small records before and after 18 large ones, and the end of the index.
+    // The numbers of small records before and after 72 large ones, and the end of the index.
     for (before, after, indexed_end, expected) in
-        [(1, 1000, 19, Ok(Offset(1018))), (1000, 1, 1000, Err(ErrorCode::NotReady))]
+        [(1, 1000, 73, Ok(Offset(1072))), (1000, 1, 1000, Err(ErrorCode::NotReady))]
     {
         let broker = start_with_topic(&FaultyDisk::without_crashes()).await;
         let replica = broker.replica().unwrap();
         write(&replica, before, 1).await;
-        for _ in 0..18 {
-            write(&replica, 1, 1_000_000).await;
+        for _ in 0..72 {
+            write(&replica, 1, 250_000).await;
         }
         write(&replica, after, 1).await;
         stall_index_at(&replica, indexed_end);
@@ -46,4 +47,25 @@ async fn scan_limit_applies_to_the_real_size_of_uneven_records() {
         assert_eq!(replica.is_indexing(), expected.is_err());
         broker.stop().await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn writes_are_throttled_until_the_index_catches_up() {
+    let broker = start_with_topic(&FaultyDisk::without_crashes()).await;
+    let replica = broker.replica().unwrap();
+    for _ in 0..18 {
+        write(&replica, 1, 250_000).await;
+    }
+    stall_index_at(&replica, 0);
+    // The first write uses the allowance of a whole second, however fast or slow the machine is.
+    let earliest = Instant::now() + Duration::from_millis(900);
+    write(&replica, 1, 250_000).await;
+    write(&replica, 1, 1).await;
+    assert!(Instant::now() > earliest, "the second write should have been held back");
+
+    let mut throttle = KeyIndexWriteThrottle::default();
+    throttle.record_entry(replica.core(), 1_000_000);
+    stall_index_at(&replica, 10);
+    assert_eq!(throttle.delay(replica.core()), None);
+    broker.stop().await;
 }
