@@ -13,10 +13,10 @@ use aws_lc_rs::hmac;
 use disk::framed_file::{read_framed, write_framed};
 use disk::{Disk, locked};
 
-use crate::bucket::{ContentDigest, ENTRY_LEN, Entry, bucket_for, decode_bucket};
+use crate::bucket::{ENTRY_LEN, Entry, bucket_for, decode_bucket};
 use crate::bucket_store::{BucketStore, MemoryBucketStore, SledBucketStore};
 use crate::error::KeyIndexError;
-use crate::marker::{MAGIC, Marker, ReplicaKey, Table, TableId, VERSION};
+use crate::marker::{MAGIC, Marker, MisplacedKeys, ReplicaKey, Table, TableId, VERSION};
 
 const DATABASE_DIR: &str = "db";
 const MARKER_FILE: &str = "marker";
@@ -46,7 +46,7 @@ pub struct KeyIndexConfig {
 /// The size of an index.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct KeyIndexSize {
-    /// Stored entries plus buffered changes.
+    /// Stored entries plus buffered changes, without those of dropped tables.
     pub entries: u64,
     /// The size of sled's files when the write buffer was last merged.
     pub disk_bytes: u64,
@@ -65,6 +65,8 @@ pub struct KeyChanges<'a> {
     index: &'a KeyIndex,
     table: TableId,
     changes: Vec<(u128, u64)>,
+    /// The last change of each misplaced key.
+    misplaced: BTreeMap<u128, Option<u64>>,
 }
 
 /// Maps the keys of a broker's indexed replicas to the offsets of their newest records. Methods block, and
@@ -78,6 +80,8 @@ pub struct KeyIndex {
     /// lock keeps a waiting writer from blocking them.
     writer: Mutex<()>,
     has_failed: AtomicBool,
+    /// Interrupts a merge, so that a shutdown does not wait for it.
+    is_closing: AtomicBool,
 }
 
 struct OpenIndex {
@@ -95,31 +99,28 @@ impl KeyIndex {
     /// # Errors
     /// Fails if an empty index cannot be created.
     pub fn open(config: KeyIndexConfig, new_secret: [u8; 32]) -> Result<Self, KeyIndexError> {
-        let (store, marker): (Box<dyn BucketStore>, _) = match &config.location {
-            None => (Box::<MemoryBucketStore>::default(), Marker::new(new_secret)),
+        let mut open = match &config.location {
+            None => OpenIndex::new(Box::<MemoryBucketStore>::default(), Marker::new(new_secret)),
             Some(location) => match reopen(location, config.cache_bytes) {
-                Ok((store, marker)) => (Box::new(store), marker),
+                Ok(open) => open,
                 Err(error) => {
                     if location.disk.exists(&location.dir) {
                         tracing::info!(%error, "rebuilding the key index");
                     }
                     location.disk.remove_dir_all(&location.dir)?;
                     let store = SledBucketStore::open(&location.dir.join(DATABASE_DIR), config.cache_bytes)?;
-                    (Box::new(store), Marker::new(new_secret))
+                    OpenIndex::new(Box::new(store), Marker::new(new_secret))
                 }
             },
         };
+        open.disk_bytes = open.store.flush()?;
         Ok(Self {
-            hash_key: hmac::Key::new(hmac::HMAC_SHA256, &marker.secret),
+            hash_key: hmac::Key::new(hmac::HMAC_SHA256, &open.marker.secret),
             config,
-            state: RwLock::new(Some(OpenIndex {
-                disk_bytes: store.flush()?,
-                store,
-                marker,
-                buffer: BTreeMap::new(),
-            })),
+            state: RwLock::new(Some(open)),
             writer: Mutex::default(),
             has_failed: AtomicBool::new(false),
+            is_closing: AtomicBool::new(false),
         })
     }
 
@@ -133,14 +134,18 @@ impl KeyIndex {
         replicas: &BTreeMap<ReplicaKey, u64>,
     ) -> Result<BTreeMap<TableId, Table>, KeyIndexError> {
         let _writer = locked(&self.writer);
-        self.write(|OpenIndex { marker, .. }| {
-            let mut missing = replicas.clone();
+        self.write(|OpenIndex { marker, buffer, .. }| {
+            let (mut missing, table_count) = (replicas.clone(), marker.tables.len());
             marker.tables.retain(|_, table| {
                 replicas.get(&table.replica).is_some_and(|end| table.next_offset <= *end)
                     && missing.remove(&table.replica).is_some()
             });
+            if marker.tables.len() < table_count {
+                buffer.retain(|_, (table, _)| marker.tables.contains_key(table));
+            }
             for replica in missing.into_keys() {
-                let table = Table { replica, start_offset: 0, next_offset: 0 };
+                let misplaced = MisplacedKeys::default();
+                let table = Table { replica, start_offset: 0, next_offset: 0, entries: 0, misplaced };
                 marker.tables.insert(TableId(marker.next_table), table);
                 marker.next_table += 1;
             }
@@ -153,7 +158,10 @@ impl KeyIndex {
     /// # Errors
     /// Any [`KeyIndexError`].
     pub fn get(&self, table: TableId, key: &[u8]) -> Result<Option<u64>, KeyIndexError> {
-        let hash = self.hash(table, key);
+        self.get_by_hash(table, self.hash(table, key))
+    }
+
+    fn get_by_hash(&self, table: TableId, hash: u128) -> Result<Option<u64>, KeyIndexError> {
         self.read(|open| {
             if !open.marker.tables.contains_key(&table) {
                 return Err(KeyIndexError::Dropped);
@@ -169,7 +177,7 @@ impl KeyIndex {
     /// Starts a batch of changes to a table.
     #[must_use]
     pub fn begin_changes(&self, table: TableId) -> KeyChanges<'_> {
-        KeyChanges { index: self, table, changes: Vec::new() }
+        KeyChanges { index: self, table, changes: Vec::new(), misplaced: BTreeMap::new() }
     }
 
     /// True if the write buffer is full. The caller must then call [`KeyIndex::merge_buffer`] before it makes
@@ -180,16 +188,17 @@ impl KeyIndex {
         buffered * BUFFERED_CHANGE_BYTES >= self.config.cache_bytes
     }
 
-    /// Merges the write buffer into the buckets. This is the only method that uses more disk space.
+    /// Merges the write buffer into the buckets. Only this method makes the database grow.
     ///
     /// # Errors
     /// Any [`KeyIndexError`].
     pub fn merge_buffer(&self) -> Result<(), KeyIndexError> {
         let _writer = locked(&self.writer);
-        let (digest, disk_bytes) = self.read(OpenIndex::merge)?;
+        let (marker, disk_bytes) = self.read(|open| open.merge(&self.is_closing))?;
         let merged = self.write(|open| {
-            (open.marker.digest, open.disk_bytes) = (digest, disk_bytes);
-            Ok(std::mem::take(&mut open.buffer))
+            (open.marker, open.disk_bytes) = (marker, disk_bytes);
+            // An interrupted merge keeps the whole buffer. Merging a change twice has no further effect.
+            Ok((!self.is_closing.load(Ordering::Relaxed)).then(|| std::mem::take(&mut open.buffer)))
         });
         // The buffer is freed here, after the lock has been released.
         merged.map(drop)
@@ -199,7 +208,8 @@ impl KeyIndex {
     #[must_use]
     pub fn size(&self) -> KeyIndexSize {
         let size = self.read(|open| {
-            let entries = open.marker.digest.entries.saturating_add(open.buffer.len() as u64);
+            let stored: u64 = open.marker.tables.values().map(|table| table.entries).sum();
+            let entries = stored.saturating_add(open.buffer.len() as u64);
             Ok(KeyIndexSize { entries, disk_bytes: open.disk_bytes })
         });
         size.unwrap_or_default()
@@ -218,17 +228,23 @@ impl KeyIndex {
         }
     }
 
-    /// Closes the index and writes the marker, so that [`KeyIndex::open`] can reuse it.
+    /// Closes the index and writes the marker, so that [`KeyIndex::open`] can reuse it. The write buffer is
+    /// saved in the marker, which is far faster than merging it.
     ///
     /// # Errors
     /// Any [`KeyIndexError`]. The next start then rebuilds the index.
     pub fn close(&self) -> Result<(), KeyIndexError> {
         let Some(KeyIndexLocation { disk, dir }) = &self.config.location else { return Ok(()) };
+        self.is_closing.store(true, Ordering::Relaxed);
         let _writer = locked(&self.writer);
-        let marker = self.read(|open| Ok(Marker { digest: open.merge()?.0, ..open.marker.clone() }));
+        let payload = self.read(|open| {
+            let mut payload = open.marker.encode();
+            open.buffered_entries().for_each(|entry| entry.encode_to(&mut payload));
+            Ok(payload)
+        });
         self.release();
         // sled's files need no fsync: if a power failure loses a part of them, the digest no longer matches.
-        Ok(write_framed(disk.as_ref(), &dir.join(MARKER_FILE), MAGIC, VERSION, &marker?.encode())?)
+        Ok(write_framed(disk.as_ref(), &dir.join(MARKER_FILE), MAGIC, VERSION, &payload?)?)
     }
 
     /// Closes the index and deletes its directory.
@@ -279,13 +295,24 @@ impl KeyChanges<'_> {
         self.changes.push((self.index.hash(self.table, key), offset.unwrap_or(DELETED)));
     }
 
-    /// Applies the changes. The table then covers `offsets`, which starts at the log start offset.
+    /// Like [`KeyChanges::push`], for a key that belongs in another partition.
+    pub fn push_misplaced(&mut self, key: &[u8], offset: Option<u64>) {
+        self.misplaced.insert(self.index.hash(self.table, key), offset);
+    }
+
+    /// Applies the changes, and returns the table. It covers `offsets`, which starts at the log start offset.
     ///
     /// # Errors
-    /// [`KeyIndexError::Dropped`].
-    pub fn commit(self, offsets: std::ops::Range<u64>) -> Result<(), KeyIndexError> {
-        let Self { index, table: id, changes } = self;
+    /// Any [`KeyIndexError`].
+    pub fn commit(self, offsets: std::ops::Range<u64>) -> Result<Table, KeyIndexError> {
+        let Self { index, table: id, mut changes, misplaced } = self;
         let _writer = locked(&index.writer);
+        let (mut added_keys, mut misplaced_end) = (0, 0);
+        for (hash, offset) in misplaced {
+            added_keys += i64::from(offset.is_some()) - i64::from(index.get_by_hash(id, hash)?.is_some());
+            misplaced_end = u64::max(misplaced_end, offset.map_or(0, |offset| offset + 1));
+            changes.push((hash, offset.unwrap_or(DELETED)));
+        }
         // Lookups get the lock between two chunks. They cannot be misled by a partial batch, because they read
         // the log itself from the previous `next_offset` on.
         for chunk in changes.chunks(1024) {
@@ -297,25 +324,30 @@ impl KeyChanges<'_> {
         index.write(|open| {
             let table = open.marker.tables.get_mut(&id).ok_or(KeyIndexError::Dropped)?;
             (table.start_offset, table.next_offset) = (offsets.start, offsets.end);
-            Ok(())
+            table.misplaced.count = table.misplaced.count.saturating_add_signed(added_keys);
+            table.misplaced.end_offset = table.misplaced.end_offset.max(misplaced_end);
+            Ok(*table)
         })
     }
 }
 
 impl OpenIndex {
-    /// Rewrites every bucket that has a buffered change, without its obsolete entries. Returns the new digest
-    /// and the size of the files.
-    fn merge(&self) -> Result<(ContentDigest, u64), KeyIndexError> {
+    fn new(store: Box<dyn BucketStore>, marker: Marker) -> Self {
+        Self { store, marker, buffer: BTreeMap::new(), disk_bytes: 0 }
+    }
+
+    fn buffered_entries(&self) -> impl Iterator<Item = Entry> {
+        self.buffer.iter().map(|(&hash, &(table, offset))| Entry { hash, table: table.0, offset })
+    }
+
+    /// Rewrites every bucket that has a buffered change, without its obsolete entries, until `stop` is set.
+    /// Returns the new marker and the size of the files.
+    fn merge(&self, stop: &AtomicBool) -> Result<(Marker, u64), KeyIndexError> {
         let is_live = |entry: &Entry| {
             let table = self.marker.tables.get(&TableId(entry.table));
             entry.offset != DELETED && table.is_some_and(|table| entry.offset >= table.start_offset)
         };
-        let to_entry = |(hash, (table, offset)): (&u128, &(TableId, u64))| Entry {
-            hash: *hash,
-            table: table.0,
-            offset: *offset,
-        };
-        let (mut digest, mut changes) = (self.marker.digest, self.buffer.iter().map(to_entry).peekable());
+        let (mut marker, mut changes) = (self.marker.clone(), self.buffered_entries().peekable());
         while let Some(bucket) = changes.peek().map(|first| bucket_for(first.hash)) {
             let changed: Vec<Entry> =
                 std::iter::from_fn(|| changes.next_if(|change| bucket_for(change.hash) == bucket)).collect();
@@ -325,16 +357,21 @@ impl OpenIndex {
                 if is_live(&entry) && changed.iter().all(|change| change.hash != entry.hash) {
                     entry.encode_to(&mut merged);
                 } else {
-                    digest.remove(&entry);
+                    marker.digest.remove(&entry);
+                    marker.add_entries(TableId(entry.table), -1);
                 }
             }
             for entry in changed.iter().filter(|change| is_live(change)) {
                 entry.encode_to(&mut merged);
-                digest.add(entry);
+                marker.digest.add(entry);
+                marker.add_entries(TableId(entry.table), 1);
             }
             self.store.put(bucket, merged)?;
+            if stop.load(Ordering::Relaxed) {
+                break;
+            }
         }
-        Ok((digest, self.store.flush()?))
+        Ok((marker, self.store.flush()?))
     }
 }
 
@@ -342,19 +379,22 @@ impl OpenIndex {
 fn reopen(
     KeyIndexLocation { disk, dir }: &KeyIndexLocation,
     cache_bytes: u64,
-) -> Result<(SledBucketStore, Marker), KeyIndexError> {
+) -> Result<OpenIndex, KeyIndexError> {
     let path = dir.join(MARKER_FILE);
-    let marker = read_framed(disk.as_ref(), &path, MAGIC)
+    let (_, payload) = read_framed(disk.as_ref(), &path, MAGIC)
         .ok()
-        .and_then(|(version, payload)| Marker::decode(&payload).filter(|_| version == VERSION))
+        .filter(|(version, _)| *version == VERSION)
         .ok_or(KeyIndexError::Corrupt("there is no valid marker of a clean shutdown"))?;
+    let mut rest = &payload[..];
+    let marker = Marker::decode(&mut rest).ok_or(KeyIndexError::Corrupt("the marker is truncated"))?;
+    let buffer = decode_bucket(rest)?.map(|entry| (entry.hash, (TableId(entry.table), entry.offset))).collect();
     disk.remove(&path)?;
     disk.sync_dir(dir)?;
     let store = SledBucketStore::open(&dir.join(DATABASE_DIR), cache_bytes)?;
     if store.compute_digest()? != marker.digest {
         return Err(KeyIndexError::Corrupt("the entries differ from those at shutdown"));
     }
-    Ok((store, marker))
+    Ok(OpenIndex { store: Box::new(store), marker, buffer, disk_bytes: 0 })
 }
 
 #[cfg(test)]

@@ -6,7 +6,7 @@
 //! ```text
 //! key-index/
 //!   db/       the sled database: buckets of key hashes and offsets
-//!   marker    written by a clean shutdown, and removed at startup
+//!   marker    the tables and the write buffer; written by a clean shutdown, and removed at startup
 //! ```
 //!
 //! **Invariant:** sled bypasses [`disk::Disk`], and therefore encryption, so its files contain no key and no
@@ -23,4 +23,4 @@ mod marker;
 
 pub use error::KeyIndexError;
 pub use index::{KeyChanges, KeyIndex, KeyIndexConfig, KeyIndexLocation, KeyIndexSize};
-pub use marker::{ReplicaKey, Table, TableId};
+pub use marker::{MisplacedKeys, ReplicaKey, Table, TableId};

@@ -1,4 +1,4 @@
-//! The clean-shutdown marker, which holds everything about the index except its entries.
+//! The clean-shutdown marker, which holds everything about the index except the entries in the database.
 
 use std::collections::BTreeMap;
 
@@ -6,7 +6,7 @@ use crate::bucket::ContentDigest;
 
 pub(crate) const MAGIC: [u8; 8] = *b"ALTKEYIX";
 /// Must change with the layout of the marker or of the buckets. An index with another version is rebuilt.
-pub(crate) const VERSION: u16 = 1;
+pub(crate) const VERSION: u16 = 2;
 
 /// Identifies a table. An index never reuses an ID, so entries of a dropped table are never read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -19,6 +19,8 @@ pub struct ReplicaKey {
     pub topic: u128,
     /// The replica ID.
     pub replica: u64,
+    /// The topic's number of partitions, which determines the keys that are misplaced.
+    pub partition_count: u32,
 }
 
 /// The part of the index that belongs to one replica.
@@ -30,6 +32,26 @@ pub struct Table {
     pub start_offset: u64,
     /// All records below this offset are indexed.
     pub next_offset: u64,
+    /// The number of this table's entries in the database.
+    pub(crate) entries: u64,
+    /// The keys that belong in another partition.
+    pub misplaced: MisplacedKeys,
+}
+
+/// The keys of a table that have a value although they belong in another partition.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct MisplacedKeys {
+    pub(crate) count: u64,
+    /// The offset after the newest value of any such key.
+    pub(crate) end_offset: u64,
+}
+
+impl MisplacedKeys {
+    /// Returns the number of keys, which is an upper bound while retention has removed only some of them.
+    #[must_use]
+    pub fn count_from(&self, log_start: u64) -> u64 {
+        self.count.min(self.end_offset.saturating_sub(log_start))
+    }
 }
 
 /// The payload of the marker file.
@@ -39,7 +61,10 @@ pub struct Table {
 /// | 32 | secret of the key hash |
 /// | 8, 16 | number and checksum of the stored entries |
 /// | 4 | next table ID |
-/// | 44 each | tables: ID (4), topic ID (16), replica ID (8), start offset (8), next offset (8) |
+/// | 8 | number of tables |
+/// | 72 each | tables: ID (4), topic ID (16), replica ID (8), partition count (4), start offset (8), next offset (8), stored entries (8), number (8) and end offset (8) of the misplaced keys |
+///
+/// The rest of the payload is the write buffer, encoded like a bucket.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct Marker {
     pub(crate) secret: [u8; 32],
@@ -54,30 +79,44 @@ impl Marker {
         Self { secret, digest: ContentDigest::default(), next_table: 0, tables: BTreeMap::new() }
     }
 
+    /// Changes the number of stored entries of a table, unless it was dropped.
+    pub(crate) fn add_entries(&mut self, table: TableId, count: i64) {
+        if let Some(table) = self.tables.get_mut(&table) {
+            table.entries = table.entries.saturating_add_signed(count);
+        }
+    }
+
     pub(crate) fn encode(&self) -> Vec<u8> {
         let mut bytes = self.secret.to_vec();
         bytes.extend(self.digest.entries.to_le_bytes());
         bytes.extend(self.digest.checksum.to_le_bytes());
         bytes.extend(self.next_table.to_le_bytes());
-        for (id, Table { replica, start_offset, next_offset }) in &self.tables {
+        bytes.extend((self.tables.len() as u64).to_le_bytes());
+        for (id, Table { replica, start_offset, next_offset, entries, misplaced }) in &self.tables {
             bytes.extend(id.0.to_le_bytes());
             bytes.extend(replica.topic.to_le_bytes());
-            bytes.extend([replica.replica, *start_offset, *next_offset].map(u64::to_le_bytes).as_flattened());
+            bytes.extend(replica.replica.to_le_bytes());
+            bytes.extend(replica.partition_count.to_le_bytes());
+            let fields = [*start_offset, *next_offset, *entries, misplaced.count, misplaced.end_offset];
+            bytes.extend(fields.map(u64::to_le_bytes).as_flattened());
         }
         bytes
     }
 
-    pub(crate) fn decode(mut bytes: &[u8]) -> Option<Self> {
-        let bytes = &mut bytes;
+    /// Decodes a marker and advances `bytes` past it.
+    pub(crate) fn decode(bytes: &mut &[u8]) -> Option<Self> {
         let mut marker = Self::new(take(bytes)?);
         marker.digest.entries = u64::from_le_bytes(take(bytes)?);
         marker.digest.checksum = u128::from_le_bytes(take(bytes)?);
         marker.next_table = u32::from_le_bytes(take(bytes)?);
-        while !bytes.is_empty() {
+        for _ in 0..u64::from_le_bytes(take(bytes)?) {
             let (id, topic) = (u32::from_le_bytes(take(bytes)?), u128::from_le_bytes(take(bytes)?));
-            let [replica, start_offset, next_offset] =
-                [take(bytes)?, take(bytes)?, take(bytes)?].map(u64::from_le_bytes);
-            let table = Table { replica: ReplicaKey { topic, replica }, start_offset, next_offset };
+            let replica = u64::from_le_bytes(take(bytes)?);
+            let replica = ReplicaKey { topic, replica, partition_count: u32::from_le_bytes(take(bytes)?) };
+            let [start_offset, next_offset, entries, count, end_offset] =
+                [take(bytes)?, take(bytes)?, take(bytes)?, take(bytes)?, take(bytes)?].map(u64::from_le_bytes);
+            let misplaced = MisplacedKeys { count, end_offset };
+            let table = Table { replica, start_offset, next_offset, entries, misplaced };
             marker.tables.insert(TableId(id), table);
         }
         Some(marker)
@@ -96,7 +135,7 @@ mod tests {
 
     #[test]
     fn marker_matches_golden_bytes_and_rejects_truncation() {
-        let table = Table { replica: ReplicaKey { topic: 5, replica: 6 }, start_offset: 7, next_offset: 8 };
+        let table = Table { replica: ReplicaKey { topic: 5, replica: 6, partition_count: 10 }, start_offset: 7, next_offset: 8, entries: 11, misplaced: MisplacedKeys { count: 12, end_offset: 13 } };
         let marker = Marker {
             secret: [9; 32],
             digest: ContentDigest { entries: 1, checksum: 2 },
@@ -104,13 +143,12 @@ mod tests {
             tables: [(TableId(3), table)].into(),
         };
         let mut golden = vec![9; 32];
-        for (value, len) in [(1, 8), (2, 16), (4, 4), (3, 4), (5, 16), (6, 8), (7, 8), (8, 8)] {
+        let table_fields = [(3, 4), (5, 16), (6, 8), (10, 4), (7, 8), (8, 8), (11, 8), (12, 8), (13, 8)];
+        for (value, len) in [(1, 8), (2, 16), (4, 4), (1, 8)].into_iter().chain(table_fields) {
             golden.extend([value].into_iter().chain(std::iter::repeat_n(0, len - 1)));
         }
         assert_eq!(marker.encode(), golden);
-        assert!(Marker::decode(&golden) == Some(marker));
-        let decodable: Vec<_> =
-            (0..golden.len()).filter(|len| Marker::decode(&golden[..*len]).is_some()).collect();
-        assert_eq!(decodable, [60], "only a marker without tables is a valid prefix");
+        assert!(Marker::decode(&mut &golden[..]) == Some(marker));
+        assert!((0..golden.len()).all(|len| Marker::decode(&mut &golden[..len]).is_none()));
     }
 }

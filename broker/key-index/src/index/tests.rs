@@ -8,7 +8,7 @@ use proptest::prelude::*;
 
 use super::*;
 
-const REPLICA: ReplicaKey = ReplicaKey { topic: 1, replica: 2 };
+const REPLICA: ReplicaKey = ReplicaKey { topic: 1, replica: 2, partition_count: 2 };
 const KEYS: u64 = 300;
 
 fn open(dir: Option<&Path>) -> KeyIndex {
@@ -27,6 +27,13 @@ fn key(number: u64) -> Vec<u8> {
 
 /// Creates an index in which key `n` has offset `KEYS + n`, after an older version of it was stored.
 fn open_filled(dir: &Path) -> KeyIndex {
+    let index = open_unmerged(dir);
+    index.merge_buffer().unwrap();
+    index
+}
+
+/// Like [`open_filled`], with the newer versions still in the write buffer.
+fn open_unmerged(dir: &Path) -> KeyIndex {
     let index = open(Some(dir));
     let (table, _) = assign(&index, 0);
     for base in [0, KEYS] {
@@ -120,6 +127,48 @@ fn merge_drops_entries_below_the_log_start() {
     changes.commit(6..10).unwrap();
     index.merge_buffer().unwrap();
     assert_eq!(index.size().entries, 4);
+}
+
+#[test]
+fn shutdown_saves_the_write_buffer_instead_of_starting_or_completing_a_merge() {
+    for is_merging in [false, true] {
+        let dir = tempfile::tempdir().unwrap();
+        let index = open_unmerged(dir.path());
+        if is_merging {
+            index.is_closing.store(true, Ordering::Relaxed);
+            index.merge_buffer().unwrap();
+        }
+        index.close().unwrap();
+        let index = open(Some(dir.path()));
+        assert_eq!(index.size().entries, 2 * KEYS, "each key is both stored and buffered");
+        index.merge_buffer().unwrap();
+        assert_eq!(index.size().entries, KEYS);
+        index.close().unwrap();
+        assert!(is_reused(dir.path()));
+    }
+}
+
+#[test]
+fn entries_of_a_dropped_table_do_not_count_as_live() {
+    let dir = tempfile::tempdir().unwrap();
+    let index = open_unmerged(dir.path());
+    index.assign_tables(&[(ReplicaKey { topic: 9, ..REPLICA }, 0)].into()).unwrap();
+    assert_eq!(index.size().entries, 0);
+}
+
+#[test]
+fn misplaced_key_counts_once_until_it_is_deleted_or_removed() {
+    let index = open(None);
+    let (table, _) = assign(&index, 0);
+    let steps = [(1, true, 1), (1, true, 1), (2, false, 1), (2, true, 2), (1, false, 1), (1, false, 1)];
+    for (offset, (number, has_value, expected)) in (0..).zip(steps) {
+        let mut changes = index.begin_changes(table);
+        changes.push_misplaced(&key(number), has_value.then_some(offset));
+        assert_eq!(changes.commit(0..offset + 1).unwrap().misplaced.count_from(0), expected, "{offset}");
+        index.merge_buffer().unwrap();
+    }
+    let misplaced = assign(&index, 6).1.misplaced;
+    assert_eq!((misplaced.count_from(3), misplaced.count_from(4)), (1, 0));
 }
 
 proptest! {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
 use arc_swap::ArcSwapOption;
-use key_index::{KeyIndex, TableId};
+use key_index::{KeyIndex, MisplacedKeys, TableId};
 use tokio::sync::Notify;
 use wire::ids::Offset;
 
@@ -45,4 +45,7 @@ pub(crate) struct IndexedPrefix {
     pub table: TableId,
     /// All committed records below this offset are indexed. Some later ones may be indexed too.
     pub end: Offset,
+    /// The topic's number of partitions.
+    pub partition_count: u32,
+    pub misplaced: MisplacedKeys,
 }

@@ -11,7 +11,8 @@ use key_index::{KeyIndex, KeyIndexConfig, KeyIndexError, KeyIndexLocation, Repli
 use raft_store::data_dir_layout;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
-use wire::ids::Offset;
+use wire::ids::{Offset, PartitionIndex};
+use wire::murmur2::partition_for_key;
 use wire::record::{BatchHeader, keys};
 
 use super::index_state::{IndexedPrefix, KeyIndexStats};
@@ -86,7 +87,10 @@ pub(crate) fn collect_stats(shared: &PartitionManagerContext) -> KeyIndexStats {
 }
 
 fn replica_key(replica: &Replica) -> ReplicaKey {
-    ReplicaKey { topic: replica.core().topic.0.as_u128(), replica: replica.id().0 }
+    let (topic, image) = (replica.core().topic, replica.core().metadata.image());
+    let partitions = image.topic_by_id(topic).map_or(1, |topic| topic.partitions.len());
+    let partition_count = u32::try_from(partitions).unwrap_or(u32::MAX);
+    ReplicaKey { topic: topic.0.as_u128(), replica: replica.id().0, partition_count }
 }
 
 fn indexed_replicas(shared: &PartitionManagerContext) -> BTreeMap<ReplicaKey, Arc<Replica>> {
@@ -185,7 +189,7 @@ async fn assign_tables(
     let tables = shared.env.io.run(move || task_index.assign_tables(&ends)).await?;
     let mut prefixes = BTreeMap::new();
     for (id, table) in tables {
-        let prefix = IndexedPrefix { index: index.clone(), table: id, end: Offset(table.next_offset) };
+        let prefix = IndexedPrefix { index: index.clone(), table: id, end: Offset(table.next_offset), partition_count: table.replica.partition_count, misplaced: table.misplaced };
         prefixes.insert(table.replica, prefix);
     }
     for replica in shared.replicas.all_by_group() {
@@ -234,10 +238,14 @@ async fn index_step(replica: &Replica) -> Result<(), String> {
     let (core, from) = (replica.core(), unindexed_start(replica));
     let prefix = core.indexed.borrow().clone().ok_or("the replica has no table")?;
     let fetched = replica.fetch(from, STEP_BYTES).await.map_err(|error| error.message)?;
-    let advanced = core.io.run(move || index_batches(prefix, from, &fetched)).await;
+    let (partition, had_misplaced) = (core.partition, prefix.misplaced.count_from(0) > 0);
+    let advanced = core.io.run(move || index_batches(prefix, partition, from, &fetched)).await;
     let advanced = advanced.map_err(|error| error.to_string())?;
     if advanced.end == from {
         return Err("the log returned no records".to_owned());
+    }
+    if !had_misplaced && advanced.misplaced.count_from(0) > 0 {
+        tracing::warn!(partition = %replica.name(), "found keys in the wrong partition for key lookups");
     }
     core.indexed.send_replace(Some(advanced));
     Ok(())
@@ -245,6 +253,7 @@ async fn index_step(replica: &Replica) -> Result<(), String> {
 
 fn index_batches(
     prefix: IndexedPrefix,
+    partition: PartitionIndex,
     from: Offset,
     fetched: &FetchResult,
 ) -> Result<IndexedPrefix, KeySearchError> {
@@ -252,11 +261,16 @@ fn index_batches(
     for batch in &fetched.batches {
         keys(batch, |record| {
             if let Some(key) = record.key.filter(|_| record.offset >= from) {
-                changes.push(key, (!record.is_tombstone).then_some(record.offset.0));
+                let offset = (!record.is_tombstone).then_some(record.offset.0);
+                if prefix.partition_count > 1 && partition_for_key(key, prefix.partition_count) != partition {
+                    changes.push_misplaced(key, offset);
+                } else {
+                    changes.push(key, offset);
+                }
             }
         })?;
         end = BatchHeader::parse(batch)?.next_offset();
     }
-    changes.commit(fetched.log_start.0..end.0)?;
-    Ok(IndexedPrefix { end, ..prefix })
+    let misplaced = changes.commit(fetched.log_start.0..end.0)?.misplaced;
+    Ok(IndexedPrefix { end, misplaced, ..prefix })
 }

@@ -22,9 +22,9 @@ async fn write(replica: &Replica, records: usize, value_bytes: usize) {
 /// Gives the replica an index that stays at `end`, because the indexer ignores a topic without `key_index`.
 fn stall_index_at(replica: &Replica, end: u64) {
     let index = KeyIndex::open(KeyIndexConfig { location: None, cache_bytes: 1024 }, [0; 32]).unwrap();
-    let replicas = [(ReplicaKey { topic: 1, replica: 1 }, 0)].into();
-    let (table, _) = index.assign_tables(&replicas).unwrap().pop_first().unwrap();
-    let prefix = IndexedPrefix { index: Arc::new(index), table, end: Offset(end) };
+    let replicas = [(ReplicaKey { topic: 1, replica: 1, partition_count: 1 }, 0)].into();
+    let (table, state) = index.assign_tables(&replicas).unwrap().pop_first().unwrap();
+    let prefix = IndexedPrefix { index: Arc::new(index), table, end: Offset(end), partition_count: 1, misplaced: state.misplaced };
     replica.core().indexed.send_replace(Some(prefix));
 }
 
