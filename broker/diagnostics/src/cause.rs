@@ -86,6 +86,7 @@ causes! {
     MirrorLagging: "mirror-lagging", Slows, "A mirror is paused, or copies records more slowly than they are produced to the source cluster.";
     BrokerDown: "broker-down", Threatens, "A broker is down, and other brokers have taken over its work.";
     LagUnknown: "lag-unknown", Threatens, "The leader of a partition did not report the lag of a group or queue.";
+    MisplacedKeys: "misplaced-keys", Threatens, "A topic with a key index has keys in the wrong partition, where key lookups do not find them.";
     WrongClock: "wrong-clock", Threatens, "A broker's clock is wrong, so the broker suspends time-based retention.";
     DiskLow: "disk-low", Threatens, "A broker's disk is almost full.";
     ReplicaLimit: "replica-limit", Threatens, "A broker has reached at least 90% of its replica limit.";

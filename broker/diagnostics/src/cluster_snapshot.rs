@@ -174,6 +174,8 @@ facts! {
         transaction: Option<Transaction>,
         /// Whether the leader's key index is too far behind the log to serve lookups.
         key_index_behind: bool,
+        /// The number of indexed keys that have a value in this partition, but belong in another one.
+        misplaced_keys: u64,
     }
 
     /// A transaction that is open in a partition.

@@ -190,6 +190,18 @@
       stock/2: { leader: 1, key_index_behind: true }
       other/0: { leader: 1, key_index_behind: true }
 
+- explain: topic stock
+  expect: misplaced-keys
+  also: []
+  state: threatened
+  says: ["5 keys", "stock/1 and 1 other partition"]
+  facts:
+    partitions:
+      stock/0: { leader: 1 }
+      stock/1: { leader: 1, misplaced_keys: 2 }
+      stock/2: { leader: 1, misplaced_keys: 3 }
+      other/0: { leader: 1, misplaced_keys: 4 }
+
 - explain: cluster
   expect: replica-limit
   state: threatened

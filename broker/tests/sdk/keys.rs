@@ -346,3 +346,51 @@ async fn key_is_absent_once_its_newest_record_has_expired() {
     assert_eq!(value(&client, "expired").await.unwrap(), "new");
     broker.stop().await;
 }
+
+/// Sets `key_index=true`, and returns the warnings.
+async fn enable_index(client: &Client, dry_run: bool) -> Vec<String> {
+    let request = pb::UpdateTopicRequest { dry_run, ..TopicChange::new("t").config("key_index", true).into() };
+    client.admin().update_topic(request).await.unwrap().warnings
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn misplaced_keys_are_reported_until_tombstones_delete_them() {
+    let brokers = cluster(3).await;
+    let client = client(&brokers[0]).await;
+    create_topic(&client, 3, false).await;
+    let producer = client.producer(ProducerConfig::default()).unwrap();
+    let write_everywhere = async |record: ProducerRecord| {
+        for partition in 0..3 {
+            producer.send(record.clone().partition(partition)).await.unwrap().await.unwrap();
+        }
+    };
+    write_everywhere(record("deleted", "v")).await;
+    write_everywhere(ProducerRecord::tombstone("t", "deleted")).await;
+    assert_eq!(enable_index(&client, true).await, [""; 0]);
+    for key in ["a", "b", "a"] {
+        write_everywhere(record(key, "v")).await;
+    }
+    for dry_run in [true, false] {
+        let warnings = enable_index(&client, dry_run).await;
+        assert!(warnings.len() == 1 && warnings[0].contains("4 keys in the wrong"), "{warnings:?}");
+    }
+    let causes = async || get(http(&brokers[1]), "/api/v1/explain/topic/t").await.1["causes"].to_string();
+    for (key, reported) in [("a", "4 keys in the wrong"), ("b", "2 keys in the wrong")] {
+        poll_until(causes, |causes| causes.contains(reported)).await;
+        write_everywhere(ProducerRecord::tombstone("t", key)).await;
+    }
+    poll_until(causes, |causes| !causes.contains("misplaced-keys")).await;
+    join_all(brokers.into_iter().map(TestBroker::stop)).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn records_of_an_open_transaction_are_reported_as_unchecked() {
+    let broker = start().await;
+    let client = client(&broker).await;
+    create_topic(&client, 2, false).await;
+    let context = RequestContext::anonymous("test", Instant::now() + TEST_TIMEOUT);
+    crate::support::transaction::open_keyed_transaction(broker.node.api(), &context, "x", "t", Some("k")).await;
+    let warnings = enable_index(&client, true).await;
+    assert!(warnings.len() == 1 && warnings[0].starts_with("1 partition of"), "{warnings:?}");
+    broker.stop().await;
+}

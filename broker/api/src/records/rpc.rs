@@ -19,6 +19,7 @@ use crate::records::RecordsLayer;
 use crate::records::fetch_filter::parse_filter;
 use crate::records::key_types::{PartitionKeyQuery, first_attempt};
 use crate::records::topics::data_loss_estimate::{CountExpiredRequest, CountExpiredResponse};
+use crate::records::topics::key_placement::{COUNT_MISPLACED_RPC, CountMisplacedRequest};
 use crate::routing::peer_rpc::{PEER_RPC_TIMEOUT, encode, malformed_response, map_read_error};
 use crate::routing::{FORWARD_PERMIT_BYTES, MAX_FORWARD_BYTES};
 use crate::{
@@ -80,6 +81,7 @@ pub(crate) async fn handle_rpc(
         LIST_OFFSETS_RPC => handle_list_offsets(api, body).await,
         GET_KEY_RPC => handle_get_key(api, body).await,
         PUT_KEY_RPC => handle_put_key(api, body).await,
+        COUNT_MISPLACED_RPC => handle_count_misplaced(api, body).await,
         COUNT_EXPIRED_RPC => CountExpiredRequest::decode(body)
             .map(|request| encode(api.count_expired_local(&request)))
             .map_err(|error| error.to_string()),
@@ -122,6 +124,11 @@ async fn handle_get_key(api: &RecordsLayer, body: Bytes) -> Result<Bytes, String
             record: record.map(Into::into),
         }),
     ))
+}
+
+async fn handle_count_misplaced(api: &RecordsLayer, body: Bytes) -> Result<Bytes, String> {
+    let request = CountMisplacedRequest::decode(body).map_err(|error| error.to_string())?;
+    Ok(encode(api.count_misplaced_local(&request).await))
 }
 
 async fn serve_produce(

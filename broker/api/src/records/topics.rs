@@ -2,6 +2,7 @@
 
 pub(crate) mod data_loss_estimate;
 mod describe;
+pub(crate) mod key_placement;
 mod labels_and_protection;
 mod plan_copy;
 mod settings_stored_in_labels;
@@ -580,6 +581,7 @@ impl RecordsLayer {
                         .hint("create a topic with more partitions and copy the records to it")
                 })?;
                 warnings.extend(self.data_loss_warnings(&before, &after, deadline).await);
+                warnings.extend(self.key_placement_warnings(&before, &after, deadline).await);
                 if !request.dry_run {
                     if let Some(command) = labels_and_protection::update_command(change) {
                         self.access.propose_metadata(command, deadline).await?;

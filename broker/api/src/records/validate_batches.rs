@@ -128,6 +128,7 @@ fn require_keys_if_compacted(
 }
 
 /// Rejects a record of an indexed topic that is not in its key's murmur2 partition, where lookups search for it.
+/// Tombstones are accepted in every partition, because only they can delete a misplaced key that predates the index.
 pub(crate) fn check_key_partition(
     topic: &Topic,
     partition: PartitionIndex,
@@ -141,7 +142,8 @@ pub(crate) fn check_key_partition(
         let mut expected = None;
         for (_, batch) in batches {
             keys(batch, |record| {
-                let selected = record.key.map(|key| partition_for_key(key, partition_count));
+                let key = record.key.filter(|_| !record.is_tombstone);
+                let selected = key.map(|key| partition_for_key(key, partition_count));
                 expected = expected.or(selected.filter(|selected| *selected != partition));
             })?;
         }

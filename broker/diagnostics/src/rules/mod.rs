@@ -155,6 +155,7 @@ fn diagnose_topic(facts: &Facts, name: &str, partitions: &BTreeSet<&str>) -> Rul
         CauseImpact::Slows,
     ));
     findings.causes.extend(key_index::lag_cause(facts, partitions));
+    findings.causes.extend(key_index::placement_cause(facts, partitions));
     // Include the problems of every broker that leads or hosts one of these partitions.
     let hosts: BTreeSet<u32> = partitions
         .iter()

@@ -186,6 +186,7 @@ impl Api {
             cold_reads: replica.cold_reads(),
             transaction: blocking_transaction(&image, replica),
             key_index_behind: has_key_index && replica.is_indexing(),
+            misplaced_keys: replica.indexed_misplaced_keys(),
             readers: replica.readers.all().iter().map(|entry| reader(entry, now)).collect(),
             ..Partition::default()
         }

@@ -11,4 +11,5 @@ pub(crate) mod indexer;
 pub(crate) mod key_search;
 mod log_scan;
 mod lookup;
+mod misplaced_keys;
 pub(crate) mod write_throttle;
