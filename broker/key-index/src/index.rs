@@ -387,7 +387,8 @@ fn reopen(
         .ok_or(KeyIndexError::Corrupt("there is no valid marker of a clean shutdown"))?;
     let mut rest = &payload[..];
     let marker = Marker::decode(&mut rest).ok_or(KeyIndexError::Corrupt("the marker is truncated"))?;
-    let buffer = decode_bucket(rest)?.map(|entry| (entry.hash, (TableId(entry.table), entry.offset))).collect();
+    let buffer =
+        decode_bucket(rest)?.map(|entry| (entry.hash, (TableId(entry.table), entry.offset))).collect();
     disk.remove(&path)?;
     disk.sync_dir(dir)?;
     let store = SledBucketStore::open(&dir.join(DATABASE_DIR), cache_bytes)?;

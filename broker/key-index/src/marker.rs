@@ -114,7 +114,8 @@ impl Marker {
             let replica = u64::from_le_bytes(take(bytes)?);
             let replica = ReplicaKey { topic, replica, partition_count: u32::from_le_bytes(take(bytes)?) };
             let [start_offset, next_offset, entries, count, end_offset] =
-                [take(bytes)?, take(bytes)?, take(bytes)?, take(bytes)?, take(bytes)?].map(u64::from_le_bytes);
+                [take(bytes)?, take(bytes)?, take(bytes)?, take(bytes)?, take(bytes)?]
+                    .map(u64::from_le_bytes);
             let misplaced = MisplacedKeys { count, end_offset };
             let table = Table { replica, start_offset, next_offset, entries, misplaced };
             marker.tables.insert(TableId(id), table);
@@ -135,7 +136,13 @@ mod tests {
 
     #[test]
     fn marker_matches_golden_bytes_and_rejects_truncation() {
-        let table = Table { replica: ReplicaKey { topic: 5, replica: 6, partition_count: 10 }, start_offset: 7, next_offset: 8, entries: 11, misplaced: MisplacedKeys { count: 12, end_offset: 13 } };
+        let table = Table {
+            replica: ReplicaKey { topic: 5, replica: 6, partition_count: 10 },
+            start_offset: 7,
+            next_offset: 8,
+            entries: 11,
+            misplaced: MisplacedKeys { count: 12, end_offset: 13 },
+        };
         let marker = Marker {
             secret: [9; 32],
             digest: ContentDigest { entries: 1, checksum: 2 },

@@ -349,7 +349,8 @@ async fn key_is_absent_once_its_newest_record_has_expired() {
 
 /// Sets `key_index=true`, and returns the warnings.
 async fn enable_index(client: &Client, dry_run: bool) -> Vec<String> {
-    let request = pb::UpdateTopicRequest { dry_run, ..TopicChange::new("t").config("key_index", true).into() };
+    let request =
+        pb::UpdateTopicRequest { dry_run, ..TopicChange::new("t").config("key_index", true).into() };
     client.admin().update_topic(request).await.unwrap().warnings
 }
 
@@ -389,7 +390,8 @@ async fn records_of_an_open_transaction_are_reported_as_unchecked() {
     let client = client(&broker).await;
     create_topic(&client, 2, false).await;
     let context = RequestContext::anonymous("test", Instant::now() + TEST_TIMEOUT);
-    crate::support::transaction::open_keyed_transaction(broker.node.api(), &context, "x", "t", Some("k")).await;
+    crate::support::transaction::open_keyed_transaction(broker.node.api(), &context, "x", "t", Some("k"))
+        .await;
     let warnings = enable_index(&client, true).await;
     assert!(warnings.len() == 1 && warnings[0].starts_with("1 partition of"), "{warnings:?}");
     broker.stop().await;

@@ -183,7 +183,10 @@ pub fn record(key: &str, value: &str) -> pb::Record {
 }
 
 /// Polls `observe` until `done` accepts its result, and returns that result.
-pub async fn poll_until<T: std::fmt::Debug>(mut observe: impl AsyncFnMut() -> T, done: impl Fn(&T) -> bool) -> T {
+pub async fn poll_until<T: std::fmt::Debug>(
+    mut observe: impl AsyncFnMut() -> T,
+    done: impl Fn(&T) -> bool,
+) -> T {
     let deadline = Instant::now() + TEST_TIMEOUT;
     loop {
         let observed = observe().await;

@@ -91,13 +91,16 @@ impl RecordsLayer {
         let image = self.access.deps().metadata.image();
         let leader = self.require_leader(&image, topic, PartitionIndex(partition))?;
         let timeout = deadline.saturating_duration_since(Instant::now());
-        let request = CountMisplacedRequest { topic: topic.to_owned(), partition, timeout_ms: millis_u32(timeout) };
+        let request =
+            CountMisplacedRequest { topic: topic.to_owned(), partition, timeout_ms: millis_u32(timeout) };
         if timeout.is_zero() {
             Ok(CountMisplacedResponse::default())
         } else if leader == self.access.broker_id {
             self.count_misplaced_local(&request).await
         } else {
-            self.routing.call_peer_bulk(leader, COUNT_MISPLACED_RPC, &request, timeout + RESPONSE_MARGIN).await
+            self.routing
+                .call_peer_bulk(leader, COUNT_MISPLACED_RPC, &request, timeout + RESPONSE_MARGIN)
+                .await
         }
     }
 
@@ -110,7 +113,8 @@ impl RecordsLayer {
         let image = self.access.deps().metadata.image();
         let topic = self.routing.topic(&image, &request.topic)?;
         let replica = self.routing.replica(&image, topic, PartitionIndex(request.partition))?;
-        let (keys, is_complete) = replica.scan_misplaced_keys(count(topic.partitions.len()), deadline).await?;
+        let (keys, is_complete) =
+            replica.scan_misplaced_keys(count(topic.partitions.len()), deadline).await?;
         Ok(CountMisplacedResponse { keys, is_complete })
     }
 }

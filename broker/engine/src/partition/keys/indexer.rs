@@ -189,7 +189,13 @@ async fn assign_tables(
     let tables = shared.env.io.run(move || task_index.assign_tables(&ends)).await?;
     let mut prefixes = BTreeMap::new();
     for (id, table) in tables {
-        let prefix = IndexedPrefix { index: index.clone(), table: id, end: Offset(table.next_offset), partition_count: table.replica.partition_count, misplaced: table.misplaced };
+        let prefix = IndexedPrefix {
+            index: index.clone(),
+            table: id,
+            end: Offset(table.next_offset),
+            partition_count: table.replica.partition_count,
+            misplaced: table.misplaced,
+        };
         prefixes.insert(table.replica, prefix);
     }
     for replica in shared.replicas.all_by_group() {

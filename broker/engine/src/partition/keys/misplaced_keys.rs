@@ -44,7 +44,8 @@ impl Replica {
                 let mut next = from;
                 for batch in &fetched.batches {
                     keys(batch, |record| {
-                        if let Some(key) = record.key.filter(|key| record.offset >= from && is_misplaced(key)) {
+                        if let Some(key) = record.key.filter(|key| record.offset >= from && is_misplaced(key))
+                        {
                             let hash = BuildHasherDefault::<DefaultHasher>::default().hash_one(key);
                             if record.is_tombstone {
                                 hashes.remove(&hash);

@@ -141,7 +141,8 @@ impl Proposer {
             let max_in_flight = if is_guarded { 1 } else { IN_FLIGHT_MAX };
             let delay = self.throttle.delay(&self.core);
             let check_interval = delay.unwrap_or(STALL_CHECK_INTERVAL);
-            let has_capacity = delay.is_none() && self.retries.is_empty() && self.in_flight.len() < max_in_flight;
+            let has_capacity =
+                delay.is_none() && self.retries.is_empty() && self.in_flight.len() < max_in_flight;
             tokio::select! {
                 biased;
                 () = stop.cancelled() => break,

@@ -24,7 +24,13 @@ fn stall_index_at(replica: &Replica, end: u64) {
     let index = KeyIndex::open(KeyIndexConfig { location: None, cache_bytes: 1024 }, [0; 32]).unwrap();
     let replicas = [(ReplicaKey { topic: 1, replica: 1, partition_count: 1 }, 0)].into();
     let (table, state) = index.assign_tables(&replicas).unwrap().pop_first().unwrap();
-    let prefix = IndexedPrefix { index: Arc::new(index), table, end: Offset(end), partition_count: 1, misplaced: state.misplaced };
+    let prefix = IndexedPrefix {
+        index: Arc::new(index),
+        table,
+        end: Offset(end),
+        partition_count: 1,
+        misplaced: state.misplaced,
+    };
     replica.core().indexed.send_replace(Some(prefix));
 }
 
