@@ -22,4 +22,5 @@ pub use frame::{Frame, KEY_SCHEMA_HEADER, SchemaId, VALUE_SCHEMA_HEADER};
 pub use fuzzing::{fuzz_payload, fuzz_schema};
 pub use json::Policy;
 pub use limits::{MAX_DEPENDENCIES, MAX_SCHEMA_BYTES};
+pub use protobuf::{declare_map_entries, move_map_entries_last};
 pub use schema::{Dependency, Format, Reference, Schema};

@@ -7,7 +7,7 @@ use prost_reflect::{DescriptorPool, DynamicMessage, FileDescriptor, ReflectMessa
 use prost_types::FileDescriptorProto;
 use protox::file::{File, FileResolver, GoogleFileResolver};
 
-use super::built_in;
+use super::{built_in, map_entries};
 use crate::error::SchemaError;
 use crate::limits::{MAX_DEPTH, MAX_ELEMENTS, MAX_NAME_BYTES};
 
@@ -31,7 +31,9 @@ impl<'a> Linker<'a> {
     }
 
     pub(super) fn link_text(mut self, text: &str) -> Result<FileDescriptor, SchemaError> {
-        self.add(parse(ROOT_NAME, text)?)?;
+        let mut file = parse(ROOT_NAME, text)?;
+        file.message_type.iter_mut().for_each(map_entries::move_generated_last);
+        self.add(file)?;
         self.into_root()
     }
 

@@ -3,6 +3,7 @@
 mod built_in;
 mod compatibility;
 mod linker;
+mod map_entries;
 mod printer;
 mod validator;
 
@@ -14,6 +15,7 @@ use prost_reflect::{DynamicMessage, FileDescriptor, MessageDescriptor, Serialize
 use serde_json::Value;
 
 use self::linker::Linker;
+pub use self::map_entries::{declare_map_entries, move_map_entries_last};
 use crate::error::{PayloadError, SchemaError};
 use crate::frame::{Frame, write_message_indexes};
 use crate::limits::{Budget, MAX_SCHEMA_BYTES};
@@ -31,6 +33,7 @@ impl ProtobufSchema {
     ) -> Result<Option<String>, SchemaError> {
         let Ok(descriptor) = BASE64_STANDARD.decode(text.trim()) else { return Ok(None) };
         let text = printer::print(&Linker::new(dependencies).link_descriptor(descriptor)?);
+        let text = declare_map_entries(&text).unwrap_or(text);
         if text.len() > MAX_SCHEMA_BYTES {
             return Err(SchemaError::more_than(MAX_SCHEMA_BYTES, "bytes as text"));
         }
@@ -96,7 +99,7 @@ impl ProtobufSchema {
         let top_level = indexes.first().and_then(|&index| self.file.messages().nth(index));
         let message = top_level.and_then(|top_level| {
             indexes[1..].iter().try_fold(top_level, |parent, &index| {
-                // Some clients count the generated entry types of maps and others do not. No record has such a type.
+                // No record has the entry type of a map, so the writer of such an index did not count entry types.
                 let counted = parent.child_messages().nth(index).filter(|child| !child.is_map_entry());
                 counted.or_else(|| parent.child_messages().filter(|child| !child.is_map_entry()).nth(index))
             })

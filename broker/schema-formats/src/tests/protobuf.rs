@@ -3,6 +3,7 @@
 use serde_json::json;
 
 use super::*;
+use crate::{declare_map_entries, move_map_entries_last};
 
 fn proto(text: &str) -> Schema {
     let syntax = if text.contains("required") || text.starts_with("/*2*/") { "proto2" } else { "proto3" };
@@ -11,7 +12,8 @@ fn proto(text: &str) -> Schema {
 
 #[test]
 fn the_normal_form_matches_the_golden_text() {
-    assert_eq!(sample(Format::Protobuf).normal_form, include_str!("../../samples/order.normal.proto"));
+    let compiled = declare_map_entries(sample(Format::Protobuf).text()).unwrap();
+    assert_eq!(parse(Format::Protobuf, &compiled).normal_form, include_str!("../../samples/order.normal.proto"));
 }
 
 #[test]
@@ -31,14 +33,14 @@ fn text_and_descriptor_have_the_same_fingerprint_and_message_indexes() {
         extend A { optional int32 more = 100; }
         extend google.protobuf.FieldOptions { optional double unit = 50000; }"#,
     );
-    for (schema, message, value) in
-        [(sample(Format::Protobuf), "Order.Item", json!({})), (proto2, "A.Inner", json!({}))]
+    for (schema, message, index) in
+        [(sample(Format::Protobuf), "Order.Item", 0), (proto2, "A.Inner", 2)]
     {
         let from_descriptor = parse(Format::Protobuf, &schema.serialized().unwrap());
         assert_eq!(from_descriptor.text(), schema.normal_form);
         assert_eq!(from_descriptor.fingerprint(&[]), schema.fingerprint(&[]));
         for schema in [schema, from_descriptor] {
-            assert_eq!(schema.encode(1, Some(message), &value).unwrap(), [0, 0, 0, 0, 1, 4, 0, 2]);
+            assert_eq!(schema.encode(1, Some(message), &json!({})).unwrap(), [0, 0, 0, 0, 1, 4, 0, index]);
         }
     }
 }
@@ -97,13 +99,7 @@ fn json_is_encoded_and_decoded() {
 
     let refund = schema.encode(1, Some("shop.Refund"), &json!({"reason": "YQ=="})).unwrap();
     assert_eq!(refund, b"\0\0\0\0\x01\x02\x02\x0a\x01a");
-    // `Item` is the second nested type, or the first for a client that does not count the map's entry type.
-    for index in [2, 0] {
-        assert_eq!(
-            decode(&schema, &[0, 0, 0, 0, 1, 4, 0, index, 0x12, 2, 1, 2]).unwrap(),
-            json!({"codes": ["-1", "1"]})
-        );
-    }
+    assert_eq!(decode(&schema, &[0, 0, 0, 0, 1, 4, 0, 0, 0x12, 2, 1, 2]).unwrap(), json!({"codes": ["-1", "1"]}));
     assert_eq!(
         decode(&schema, b"\0\0\0\0\x01\0\x08\x01\x48\x01").unwrap(),
         json!({"id": 1}),
@@ -187,4 +183,42 @@ fn compatibility_rejects_changes_that_lose_or_misread_data() {
             ("package a; message M {}", "package b; message M {}", "package"),
         ],
     );
+}
+
+#[test]
+fn an_index_names_the_same_message_in_the_text_the_descriptor_and_a_record() {
+    use base64::prelude::{BASE64_STANDARD, Engine};
+    use prost::Message;
+
+    for syntax in ["proto2", "proto3"] {
+        let text = format!(
+            "syntax = '{syntax}';\r\nmessage Event {{ /* é */\tmap<string,\n Paid>tags = 1;
+            message Paid {{ optional int32 paid = 1; }} map<int32, bytes> more = 2;
+            message Refunded {{ optional int32 refunded = 1; }} map<bool, bool> last = 3; }}"
+        );
+        let compiled = protox::file::File::from_source("a.proto", &text).unwrap();
+        let descriptor = BASE64_STANDARD.encode(compiled.file_descriptor_proto().encode_to_vec());
+        let declared = declare_map_entries(&text).unwrap();
+        let moved = move_map_entries_last(&declared).unwrap();
+        let spellings = [(&text, [0_u8, 1]), (&descriptor, [1, 3]), (&declared, [1, 3]), (&moved, [0, 1])];
+        let fingerprints = spellings.map(|(spelling, indexes)| {
+            let schema = parse(Format::Protobuf, parse(Format::Protobuf, spelling).text());
+            let served = BASE64_STANDARD.decode(schema.serialized().unwrap()).unwrap();
+            let served = prost_types::FileDescriptorProto::decode(served.as_slice()).unwrap();
+            for (name, index) in ["Paid", "Refunded"].into_iter().zip(indexes) {
+                let in_text = schema.text().split("message ").nth(2 + usize::from(index)).unwrap();
+                assert!(in_text.starts_with(name), "{}", schema.text());
+                assert_eq!(served.message_type[0].nested_type[usize::from(index)].name(), name);
+                let (value, record) = (json!({name.to_lowercase(): 5}), [0, 0, 0, 0, 1, 4, 0, 2 * index, 8, 5]);
+                assert_eq!(schema.encode(1, Some(&format!("Event.{name}")), &value).unwrap(), record);
+                assert_eq!(decode(&schema, &record).unwrap(), value);
+            }
+            let event = json!({"tags": {"a": {"paid": 1}}});
+            assert_eq!(decode(&schema, &schema.encode(1, None, &event).unwrap()).unwrap(), event);
+            assert_contains(violation(&schema, &[4, 0, 4]), "no message with the indexes [0, 2]");
+            schema.fingerprint(&[])
+        });
+        assert_ne!(fingerprints[0], fingerprints[1]);
+        assert_eq!((fingerprints[0], fingerprints[1]), (fingerprints[3], fingerprints[2]));
+    }
 }
