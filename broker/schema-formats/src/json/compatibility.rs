@@ -7,7 +7,7 @@ use std::collections::{BTreeSet, HashMap, HashSet};
 use jsonschema::{PatternOptions, Validator};
 use serde_json::json;
 
-use super::graph::{Graph, Node, NodeId, index_key};
+use super::graph::{DESCENDING, Graph, Node, NodeId, index_key};
 use super::value_sets::{
     ALL_TYPES, ARRAY, OBJECT, TypeSet, allowed_types, allowed_values, required_names, violations,
 };
@@ -158,7 +158,11 @@ impl<'a> Comparison<'a> {
             Some(keyword) => self.check_union(reader, keyword, written),
             None => self.check_keywords(reader, written),
         };
-        if !reasons.is_empty()
+        // A property that looked undeclared may be declared by an alternative of the writer.
+        let is_provisional = self.policy == Policy::Lenient
+            && reader.children.keys().any(|&keyword| keyword != "allOf")
+            && self.has_structured_union(written);
+        if (is_provisional || !reasons.is_empty())
             && let Some(cases) = self.split(written, reader.union_keyword().is_some())
         {
             reasons = cases.iter().flat_map(|case| self.check(id, case)).collect();
@@ -167,6 +171,31 @@ impl<'a> Comparison<'a> {
             reasons.extend(self.check(conjunct, written));
         }
         reasons
+    }
+
+    fn has_structured_union(&mut self, written: &Written) -> bool {
+        let mut unions = self.nodes(written);
+        unions.retain(|node| node.union_keyword().is_some());
+        let nodes = self.applicable(&unions, &[]);
+        nodes.iter().flat_map(|node| node.children.keys()).any(|keyword| DESCENDING.contains(keyword))
+    }
+
+    /// `writers` and their subschemas that can describe the same value, apart from those in or below `excluded`.
+    fn applicable(&mut self, writers: &[&'a Node], excluded: &[NodeId]) -> Vec<&'a Node> {
+        let (graph, mut pending, mut all) = (self.writer, writers.to_vec(), Vec::new());
+        let mut seen: HashSet<NodeId> = excluded.iter().copied().collect();
+        while let Some(node) = pending.pop()
+            && self.steps <= MAX_COMPARISON_STEPS
+        {
+            for (keyword, children) in &node.children {
+                if !DESCENDING.contains(keyword) && *keyword != "not" {
+                    self.steps += children.len();
+                    pending.extend(children.values().filter(|&&id| seen.insert(id)).map(|&id| &graph.nodes[id]));
+                }
+            }
+            all.push(node);
+        }
+        all
     }
 
     /// Divides the values by the alternatives of one of the writer's unions, or else by type.
@@ -281,6 +310,9 @@ impl<'a> Comparison<'a> {
         let names: BTreeSet<&String> =
             reader.named("properties").map(|(name, _)| name).chain(declared.clone()).collect();
         let mut reasons = Vec::new();
+        if self.policy == Policy::Lenient {
+            reasons = self.check_conditional_properties(reader, writers, &declared);
+        }
         for name in names {
             let written = self.property_schemas(self.writer, writers, name);
             let is_open =
@@ -295,6 +327,27 @@ impl<'a> Comparison<'a> {
                     reasons.push((segment.clone(), OPEN_OBJECT.to_owned()));
                 } else {
                     reasons.extend(found);
+                }
+            }
+        }
+        reasons
+    }
+
+    /// Checks the properties that the writer declares only under a condition, such as in `then`.
+    fn check_conditional_properties(
+        &mut self,
+        reader: &'a Node,
+        writers: &[&'a Node],
+        declared: &BTreeSet<&String>,
+    ) -> Reasons {
+        let (graph, mut branches, mut reasons) = (self.writer, Vec::new(), Vec::new());
+        for keyword in ["then", "else", "dependencies", "dependentSchemas"] {
+            branches.extend(writers.iter().flat_map(|writer| writer.list(keyword)).map(|id| &graph.nodes[id]));
+        }
+        for node in self.applicable(&branches, &[]) {
+            for (name, written) in node.named("properties").filter(|(name, _)| !declared.contains(name)) {
+                for schema in self.property_schemas(self.reader, &[reader], name) {
+                    reasons.extend(self.check_child(schema, [written], &format!(".{name}")));
                 }
             }
         }
@@ -334,9 +387,10 @@ impl<'a> Comparison<'a> {
         let bound = writers.iter().find(|writer| writer.children.contains_key("additionalProperties"));
         let additional: Vec<NodeId> =
             bound.iter().flat_map(|writer| writer.list("additionalProperties")).collect();
-        let patterns: Vec<_> = bound.iter().flat_map(|writer| writer.named("patternProperties")).collect();
         let is_unused =
             self.policy == Policy::Lenient && additional.iter().all(|&id| is_true(&self.writer.nodes[id]));
+        let declaring = if is_unused { writers } else { bound.map(std::slice::from_ref).unwrap_or_default() };
+        let patterns: Vec<_> = declaring.iter().flat_map(|writer| writer.named("patternProperties")).collect();
         let mut reasons = Vec::new();
         let rules = reader.named("patternProperties").map(|(pattern, id)| (Some(pattern), id));
         for (pattern, id) in rules.chain(reader.list("additionalProperties").map(|id| (None, id))) {
@@ -353,7 +407,7 @@ impl<'a> Comparison<'a> {
             }
             // Patterns may overlap, but `additionalProperties` never applies to a pattern that the reader has.
             for &(other, written) in &patterns {
-                if pattern.is_some() || reader.child("patternProperties", other).is_none() {
+                if (pattern.is_some() && bound.is_some()) || reader.child("patternProperties", other).is_none() {
                     reasons.extend(self.check_child(id, [written], &segment));
                 }
             }

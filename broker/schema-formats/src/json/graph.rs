@@ -59,7 +59,7 @@ const GROUPS: [&[&str]; 8] = [
 ];
 
 /// Keywords whose subschemas apply to a part of the value instead of the value itself.
-const DESCENDING: [&str; 9] = [
+pub(super) const DESCENDING: [&str; 9] = [
     "properties",
     "patternProperties",
     "additionalProperties",

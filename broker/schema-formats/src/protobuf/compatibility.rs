@@ -55,16 +55,22 @@ impl Comparison {
                 None => {}
             }
         }
-        let oneofs: HashSet<String> = reader.oneofs().map(|oneof| oneof.name().to_owned()).collect();
         for written in writer.fields() {
             let field = reader.get_field(written.number());
             if field.is_none() && written.is_required() {
                 self.report(&written, "the writer requires this field, but the reader lacks the field");
             }
-            if let Some(oneof) = declared_oneof(&written).filter(|oneof| oneofs.contains(oneof.name()))
-                && field.as_ref().and_then(declared_oneof).is_none_or(|other| other.name() != oneof.name())
-            {
-                self.report(&written, &format!("the reader's oneof `{}` lacks this member", oneof.name()));
+        }
+        let names: HashSet<String> = reader.oneofs().map(|oneof| oneof.name().to_owned()).collect();
+        for oneof in writer.oneofs() {
+            // A oneof that was renamed is recognized by its members.
+            let renamed = oneof.fields().find_map(|member| declared_oneof(&reader.get_field(member.number())?));
+            let kept = names.get(oneof.name()).map(String::as_str).or(renamed.as_ref().map(OneofDescriptor::name));
+            let Some(name) = kept else { continue };
+            for member in oneof.fields().filter(|member| declared_oneof(member).is_some()) {
+                if reader.get_field(member.number()).is_none() {
+                    self.report(&member, &format!("the reader's oneof `{name}` lacks this member"));
+                }
             }
         }
         reader.oneofs().for_each(|oneof| self.check_exclusive(&oneof, writer));

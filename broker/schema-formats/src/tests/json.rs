@@ -166,3 +166,27 @@ fn compatibility_of_objects() {
         ],
     );
 }
+
+#[test]
+fn the_lenient_policy_compares_properties_wherever_the_writer_declares_them() {
+    let paid = "{'properties':{'kind':{'const':'paid'},'amount':{'type':'string'}}}";
+    let closed = "{'properties':{'kind':{'const':'closed'}}}";
+    let integer = "{'properties':{'amount':{'type':'integer'}}}";
+    for keyword in ["oneOf", "anyOf"] {
+        let union = format!("{{'type':'object','required':['kind'],'{keyword}':[{paid},{closed}]}}");
+        let arrays = format!("{{'{keyword}':[{{'items':{paid}}},{{'type':'null'}}]}}");
+        assert_pairs(
+            schema,
+            Policy::Lenient,
+            &[
+                (&union, &union.replace("string", "integer"), "property `amount`"),
+                (&union, &union.replace(&format!(",{closed}"), ""), "no alternative"),
+                (&union, &union.replace("'amount'", "'new':{'type':'null'},'amount'"), ""),
+                (&union, integer, "property `amount`"),
+                (&arrays, &arrays.replace("string", "integer"), "property `[].amount`"),
+                (&format!("{{'if':{{'required':['a']}},'then':{paid}}}"), integer, "property `amount`"),
+                ("{'patternProperties':{'^a':{'type':'null'}}}", "{'additionalProperties':false}", "property `*`"),
+            ],
+        );
+    }
+}

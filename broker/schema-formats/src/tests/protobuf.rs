@@ -168,6 +168,8 @@ fn compatibility_rejects_changes_that_lose_or_misread_data() {
             (a, oneof, ""),
             (ab, oneof, "the reader keeps only one of `a`, `b`"),
             (oneof, ab, ""),
+            (oneof, "oneof o { int32 a = 1; } int32 b = 2;", ""),
+            (oneof, "oneof renamed { int32 a = 1; }", "oneof `renamed` lacks this member"),
             (oneof, "oneof o { int32 a = 1; }", "oneof `o` lacks this member"),
             (oneof, "oneof renamed { int32 a = 1; int32 b = 2; }", ""),
             (
