@@ -3,7 +3,7 @@
 use std::sync::LazyLock;
 
 use crate::frame::{Frame, id_prefix};
-use crate::json::Policy;
+use crate::policy::Policy;
 use crate::schema::{Format, Schema};
 
 /// A schema of each format that uses most of its features.
@@ -30,6 +30,7 @@ pub fn fuzz_schema(input: &[u8]) {
         assert_eq!(schema.incompatibilities(&schema, Policy::Strict), [""; 0]);
         schema.incompatibilities(sample, Policy::Strict);
         sample.incompatibilities(&schema, Policy::Lenient);
+        sample.incompatibilities(&schema, Policy::Confluent);
         check_payload(&schema, payload.unwrap_or_default());
     }
 }

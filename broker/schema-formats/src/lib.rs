@@ -11,6 +11,7 @@ mod frame;
 mod fuzzing;
 mod json;
 mod limits;
+mod policy;
 mod protobuf;
 mod schema;
 #[cfg(test)]
@@ -20,7 +21,7 @@ pub use error::{PayloadError, SchemaError};
 pub use frame::{Frame, KEY_SCHEMA_HEADER, SchemaId, VALUE_SCHEMA_HEADER};
 #[cfg(any(test, feature = "fuzzing"))]
 pub use fuzzing::{fuzz_payload, fuzz_schema};
-pub use json::Policy;
+pub use policy::Policy;
 pub use limits::{MAX_DEPENDENCIES, MAX_SCHEMA_BYTES};
 pub use protobuf::{declare_map_entries, move_map_entries_last};
 pub use schema::{Dependency, Format, Reference, Schema};

@@ -11,7 +11,8 @@ use serde_json::Value;
 use crate::avro::AvroSchema;
 use crate::error::{PayloadError, SchemaError, printable};
 use crate::frame::{Frame, id_prefix};
-use crate::json::{JsonSchema, Policy};
+use crate::json::JsonSchema;
+use crate::policy::Policy;
 use crate::limits::{MAX_DEPENDENCIES, MAX_REASONS, MAX_SCHEMA_BYTES, MAX_TOTAL_BYTES, TOO_COMPLEX, measure};
 use crate::protobuf::ProtobufSchema;
 
@@ -201,7 +202,7 @@ impl Schema {
     pub fn incompatibilities(&self, writer: &Self, policy: Policy) -> Vec<String> {
         let compare = || match (&self.parsed, &writer.parsed) {
             (Parsed::Avro(reader), Parsed::Avro(writer)) => reader.incompatibilities(writer),
-            (Parsed::Protobuf(reader), Parsed::Protobuf(writer)) => reader.incompatibilities(writer),
+            (Parsed::Protobuf(reader), Parsed::Protobuf(writer)) => reader.incompatibilities(writer, policy),
             (Parsed::Json(reader), Parsed::Json(writer)) => reader.incompatibilities(writer, policy),
             _ => vec![format!(
                 "the reader's format is {}, but the writer's is {}",

@@ -13,11 +13,12 @@ use super::value_sets::{
 };
 use crate::error::printable;
 use crate::limits::{MAX_COMPARISON_STEPS, MAX_REASONS, TOO_COMPLEX};
+use crate::policy::Policy;
 
 const MAX_RECURSION: usize = 1000;
 
-/// The keywords with subschemas that are compared by meaning. Others must be unchanged.
-const UNDERSTOOD: [&str; 9] = [
+/// The keywords with subschemas that are compared by meaning. Others need a counterpart in the writer.
+const UNDERSTOOD: [&str; 11] = [
     "allOf",
     "anyOf",
     "oneOf",
@@ -27,18 +28,9 @@ const UNDERSTOOD: [&str; 9] = [
     "propertyNames",
     "prefixItems",
     "items",
+    "unevaluatedProperties",
+    "unevaluatedItems",
 ];
-
-/// The `compatibilityPolicy` of a subject, which affects only JSON Schema.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Policy {
-    /// Every document that the writer's schema accepts must be valid for the reader.
-    #[default]
-    Strict,
-    /// Assumes that writers send only the properties that they declare, and that the alternatives of a `oneOf`
-    /// do not overlap.
-    Lenient,
-}
 
 /// A set of values that the writer can produce.
 #[derive(Clone, PartialEq, Eq, Hash)]
@@ -67,9 +59,7 @@ struct Comparison<'a> {
 }
 
 pub(super) fn compare(reader: &Graph, writer: &Graph, policy: Policy) -> Vec<String> {
-    let (results, assumed, patterns) = Default::default();
-    let mut comparison =
-        Comparison { reader, writer, policy, results, assumed, patterns, steps: 0, depth: 0 };
+    let mut comparison = Comparison::new(reader, writer, policy);
     let reasons = comparison.check_child(0, [0], "");
     if comparison.steps > MAX_COMPARISON_STEPS {
         return vec![TOO_COMPLEX.to_owned()];
@@ -82,6 +72,11 @@ pub(super) fn compare(reader: &Graph, writer: &Graph, policy: Policy) -> Vec<Str
 }
 
 impl<'a> Comparison<'a> {
+    fn new(reader: &'a Graph, writer: &'a Graph, policy: Policy) -> Self {
+        let (results, assumed, patterns) = Default::default();
+        Self { reader, writer, policy, results, assumed, patterns, steps: 0, depth: 0 }
+    }
+
     fn check_child(
         &mut self,
         reader: NodeId,
@@ -159,7 +154,7 @@ impl<'a> Comparison<'a> {
             None => self.check_keywords(reader, written),
         };
         // A property that looked undeclared may be declared by an alternative of the writer.
-        let is_provisional = self.policy == Policy::Lenient
+        let is_provisional = self.policy.is_lenient()
             && reader.children.keys().any(|&keyword| keyword != "allOf")
             && self.has_structured_union(written);
         if (is_provisional || !reasons.is_empty())
@@ -283,18 +278,28 @@ impl<'a> Comparison<'a> {
         if reader.is_false {
             return here("the writer allows a value here, but the reader does not".to_owned());
         }
-        if let Some(keyword) = reader.children.keys().find(|keyword| !UNDERSTOOD.contains(keyword)) {
+        let writers = self.nodes(written);
+        let is_ignored = reader.children.contains_key("contains")
+            || (reader.children.contains_key("if") && writers.iter().any(|w| w.children.contains_key("if")));
+        if is_ignored && self.policy.is_confluent() {
+            return Vec::new();
+        }
+        let mut others = reader.children.keys().filter(|keyword| !UNDERSTOOD.contains(keyword));
+        if let Some(keyword) = others.find(|keyword| !self.is_loosened(reader, keyword, &writers)) {
             return here(format!(
                 "a subschema with `{keyword}` was added or changed, which cannot be proven safe"
             ));
         }
-        let writers = self.nodes(written);
+        let exempt: Vec<&str> = required_names(reader)
+            .filter(|name| self.policy.is_confluent() && self.may_become_required(reader, &writers, name))
+            .collect();
         self.steps += writers.iter().chain([&reader]).map(|node| assertion_count(node)).sum::<usize>();
         let mut reasons: Reasons =
-            violations(reader, &writers, written.types).into_iter().flat_map(here).collect();
+            violations(reader, &writers, written.types, self.policy, &exempt).into_iter().flat_map(here).collect();
         let types = written.types & allowed_types(reader);
         if types & OBJECT != 0 {
-            reasons.extend(self.check_properties(reader, &writers));
+            reasons.extend(self.check_properties(reader, &writers, &written.none));
+            reasons.extend(self.check_unevaluated_properties(reader, written));
             reasons.extend(self.check_undeclared_properties(reader, &writers));
         }
         if types & ARRAY != 0 {
@@ -303,25 +308,138 @@ impl<'a> Comparison<'a> {
         reasons
     }
 
+    /// Whether one of `writers` has `keyword` too, in a form that is at least as restrictive.
+    fn is_loosened(&mut self, reader: &Node, keyword: &str, writers: &[&Node]) -> bool {
+        reader.named(keyword).all(|(key, read)| {
+            writers.iter().filter_map(|writer| writer.child(keyword, key)).any(|written| match keyword {
+                "dependencies" | "dependentSchemas" => self.check_child(read, [written], "").is_empty(),
+                "not" => {
+                    let mut reversed = Self::new(self.writer, self.reader, Policy::Strict);
+                    (reversed.steps, reversed.depth) = (self.steps, self.depth);
+                    // Patterns are expensive to compile, so both directions share them.
+                    reversed.patterns = std::mem::take(&mut self.patterns);
+                    let reasons = reversed.check_child(written, [read], "");
+                    (self.steps, self.patterns) = (reversed.steps, reversed.patterns);
+                    reasons.is_empty()
+                }
+                _ => false,
+            })
+        })
+    }
+
+    /// Whether Confluent's registry lets the reader require a property that the writer does not.
+    fn may_become_required(&mut self, reader: &Node, writers: &[&Node], name: &str) -> bool {
+        let Some(property) = reader.child("properties", name) else { return true };
+        self.steps += writers.len();
+        // A property that is added to an open object is judged by its schema alone.
+        self.reader.nodes[property].has_default
+            || self.steps > MAX_COMPARISON_STEPS
+            || writers.iter().all(|writer| {
+                writer.child("properties", name).is_none()
+                    && writer.union_keyword().is_none()
+                    && !writer.children.contains_key("patternProperties")
+                    && !self.restricts(writer, "additionalProperties")
+                    && !self.restricts(writer, "unevaluatedProperties")
+            })
+    }
+
+    fn restricts(&self, writer: &Node, keyword: &str) -> bool {
+        writer.list(keyword).any(|id| !is_true(&self.writer.nodes[id]))
+    }
+
+    /// The `unevaluatedProperties` of `writers` that are certain to apply to the property `name`.
+    fn unevaluated_schemas(&mut self, writers: &[&'a Node], unmatched: &[NodeId], name: &str) -> Vec<NodeId> {
+        let mut schemas = Vec::new();
+        for &writer in writers {
+            let Some(schema) = writer.list("unevaluatedProperties").next() else { continue };
+            let scope = self.applicable(&[writer], unmatched);
+            if self.property_schemas(self.writer, &scope, name).is_empty() && !evaluates_all(&scope) {
+                schemas.push(schema);
+            }
+        }
+        schemas
+    }
+
+    /// Checks every property that the writer allows and that the reader is not certain to evaluate.
+    fn check_unevaluated_properties(&mut self, reader: &'a Node, written: &Written) -> Reasons {
+        let rule = reader.list("unevaluatedProperties").next().filter(|_| !self.policy.is_confluent());
+        let Some(rule) = rule else { return Vec::new() };
+        let (graph, mut evaluators, mut excluded) = (self.reader, vec![reader], written.none.clone());
+        let mut pending: Vec<NodeId> = reader.list("allOf").collect();
+        while let Some(id) = pending.pop()
+            && self.steps <= MAX_COMPARISON_STEPS
+        {
+            let node = &graph.nodes[id];
+            self.steps += 1;
+            evaluators.push(node);
+            // An unchanged subschema evaluates the same properties on both sides.
+            excluded.extend(written.all.iter().copied().filter(|&writer| self.is_equal(id, writer)));
+            let alternatives = node.list("anyOf").chain(node.list("oneOf"));
+            pending.extend(alternatives.filter(|&other| self.check(other, written).is_empty()));
+            pending.extend(node.list("allOf"));
+        }
+        if evaluates_all(&evaluators) {
+            return Vec::new();
+        }
+        let writers = self.nodes(written);
+        let bounds = ["additionalProperties", "unevaluatedProperties"]
+            .map(|keyword| writers.iter().copied().find(|writer| self.restricts(writer, keyword)));
+        let scope = match bounds {
+            [Some(bound), _] => vec![bound],
+            [None, Some(bound)] => self.applicable(&[bound], &excluded),
+            [None, None] if self.policy.is_lenient() => self.applicable(&writers, &excluded),
+            [None, None] => return self.check_child(rule, [], ".*"),
+        };
+        let mut reasons = Vec::new();
+        for node in scope {
+            for (name, id) in node.named("properties") {
+                if self.property_schemas(graph, &evaluators, name).is_empty() {
+                    reasons.extend(self.check_child(rule, [id], &format!(".{name}")));
+                }
+            }
+            let patterns = node.named("patternProperties").filter(|(pattern, _)| {
+                evaluators.iter().all(|evaluator| evaluator.child("patternProperties", pattern).is_none())
+            });
+            let rest = node.list("additionalProperties").chain(node.list("unevaluatedProperties"));
+            for id in patterns.map(|(_, id)| id).chain(rest) {
+                reasons.extend(self.check_child(rule, [id], ".*"));
+            }
+        }
+        reasons
+    }
+
     /// Checks the properties that the reader or the writer declares by name.
-    fn check_properties(&mut self, reader: &'a Node, writers: &[&'a Node]) -> Reasons {
+    fn check_properties(&mut self, reader: &'a Node, writers: &[&'a Node], unmatched: &[NodeId]) -> Reasons {
         let declared: BTreeSet<&String> =
             writers.iter().flat_map(|w| w.named("properties")).map(|(name, _)| name).collect();
         let names: BTreeSet<&String> =
             reader.named("properties").map(|(name, _)| name).chain(declared.clone()).collect();
         let mut reasons = Vec::new();
-        if self.policy == Policy::Lenient {
+        if self.policy.is_lenient() {
             reasons = self.check_conditional_properties(reader, writers, &declared);
         }
         for name in names {
-            let written = self.property_schemas(self.writer, writers, name);
+            let mut written = self.property_schemas(self.writer, writers, name);
+            if written.is_empty() {
+                written = self.unevaluated_schemas(writers, unmatched, name);
+            }
             let is_open =
                 !declared.contains(name) && written.iter().all(|&id| is_true(&self.writer.nodes[id]));
-            if is_open && self.policy == Policy::Lenient {
+            if is_open && self.policy.is_lenient() {
                 continue;
             }
             let segment = format!(".{name}");
-            for schema in self.property_schemas(self.reader, &[reader], name) {
+            let is_added_or_removed = declared.contains(name) != reader.child("properties", name).is_some();
+            let schemas = match reader.child("properties", name) {
+                // Confluent's registry applies patterns only to a property that is added or removed.
+                Some(schema) if self.policy.is_confluent() && !is_added_or_removed => vec![schema],
+                _ => self.property_schemas(self.reader, &[reader], name),
+            };
+            // It does not regard an object with patterns as open.
+            if is_open && self.policy.is_confluent() && writers.iter().any(|w| w.children.contains_key("patternProperties")) {
+                continue;
+            }
+            for schema in schemas {
                 let found = self.check_child(schema, written.iter().copied(), &segment);
                 if is_open && !found.is_empty() {
                     reasons.push((segment.clone(), OPEN_OBJECT.to_owned()));
@@ -388,7 +506,12 @@ impl<'a> Comparison<'a> {
         let additional: Vec<NodeId> =
             bound.iter().flat_map(|writer| writer.list("additionalProperties")).collect();
         let is_unused =
-            self.policy == Policy::Lenient && additional.iter().all(|&id| is_true(&self.writer.nodes[id]));
+            self.policy.is_lenient() && additional.iter().all(|&id| is_true(&self.writer.nodes[id]));
+        if self.policy.is_confluent() {
+            // Confluent's registry compares neither patterns nor `propertyNames`.
+            let rule = reader.list("additionalProperties").next().filter(|_| !is_unused);
+            return rule.map_or_else(Vec::new, |id| self.check_child(id, additional, ".*"));
+        }
         let declaring = if is_unused { writers } else { bound.map(std::slice::from_ref).unwrap_or_default() };
         let patterns: Vec<_> = declaring.iter().flat_map(|writer| writer.named("patternProperties")).collect();
         let mut reasons = Vec::new();
@@ -426,18 +549,24 @@ impl<'a> Comparison<'a> {
         let item = |node: &Node, index| {
             node.child("prefixItems", &index_key(index)).or_else(|| node.list("items").next())
         };
+        // Other subschemas can exempt items from `unevaluatedItems`, so a writer's counts only if it has none.
+        let read_rest = reader.list("unevaluatedItems").next().filter(|_| !self.policy.is_confluent());
+        let written_rest = |node: &Node| {
+            let is_alone = node.children.keys().all(|keyword| DESCENDING.contains(keyword));
+            node.list("unevaluatedItems").next().filter(|_| is_alone)
+        };
         let tuple_length =
             writers.iter().chain([&reader]).map(|node| node.list("prefixItems").count()).max().unwrap_or(0);
         self.steps += tuple_length * writers.len();
         let mut reasons = Vec::new();
         for index in 0..=tuple_length {
-            let Some(id) = item(reader, index).filter(|_| self.steps <= MAX_COMPARISON_STEPS) else {
+            let Some(id) = item(reader, index).or(read_rest).filter(|_| self.steps <= MAX_COMPARISON_STEPS) else {
                 continue;
             };
             let segment = if index < tuple_length { format!("[{index}]") } else { "[]".to_owned() };
             reasons.extend(self.check_child(
                 id,
-                writers.iter().filter_map(|writer| item(writer, index)),
+                writers.iter().filter_map(|writer| item(writer, index).or_else(|| written_rest(writer))),
                 &segment,
             ));
         }
@@ -478,6 +607,12 @@ const OPEN_OBJECT: &str = "the reader's schema constrains this property, but the
 
 fn here(reason: String) -> Reasons {
     vec![(String::new(), printable(reason))]
+}
+
+/// Whether no property is left for the `unevaluatedProperties` of the first node, if the other nodes apply.
+fn evaluates_all(nodes: &[&Node]) -> bool {
+    nodes.iter().any(|node| node.children.contains_key("additionalProperties"))
+        || nodes.iter().skip(1).any(|node| node.children.contains_key("unevaluatedProperties"))
 }
 
 fn is_true(node: &Node) -> bool {

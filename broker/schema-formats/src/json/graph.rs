@@ -77,6 +77,7 @@ pub(super) type NodeId = usize;
 #[derive(Default)]
 pub(super) struct Node {
     pub(super) is_false: bool,
+    pub(super) has_default: bool,
     /// Identifies the document, or the subschema with an `$id`, that contains the node. `None` for a group.
     resource: Option<usize>,
     pub(super) assertions: Map<String, Value>,
@@ -168,6 +169,7 @@ impl Graph {
                 node.push(if keyword == "$ref" { "allOf" } else { keyword }, builder.id_of(target));
                 pending.extend(builder.discovered.pop().map(|(id, _)| (id, target, resolver, draft)));
             }
+            node.has_default = schema.get("default").is_some();
             let next_resource = resources.len();
             node.resource = Some(*resources.entry(resolver.base_uri()).or_insert(next_resource));
             builder.nodes[id] = node;

@@ -12,11 +12,11 @@ use jsonschema::error::ValidationErrorKind;
 use jsonschema::{Draft, PatternOptions, Registry, Retrieve, Uri, ValidationError, Validator};
 use serde_json::Value;
 
-pub use self::compatibility::Policy;
 use self::graph::{BASE_URI, Graph};
 use self::metered::{Metered, MeteredValue};
 use crate::error::{PayloadError, SchemaError};
 use crate::limits::{MAX_TOTAL_BYTES, measure};
+use crate::policy::Policy;
 
 /// The library compiles a subschema once for each combination of the dynamic anchors in scope.
 const MAX_DYNAMIC_ANCHORS: usize = 4;

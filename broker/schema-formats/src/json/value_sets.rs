@@ -6,6 +6,7 @@ use std::collections::HashSet;
 use serde_json::Value;
 
 use super::graph::Node;
+use crate::policy::Policy;
 
 /// A set of JSON types, with one bit for each of [`TYPE_NAMES`].
 pub(super) type TypeSet = u8;
@@ -59,7 +60,8 @@ pub(super) fn required_names(node: &Node) -> impl Iterator<Item = &str> {
 }
 
 /// Returns the reader's assertions that a value of one of `types` can violate although it matches all `writers`.
-pub(super) fn violations(reader: &Node, writers: &[&Node], types: TypeSet) -> Vec<String> {
+/// The `exempt` properties do not count as required.
+pub(super) fn violations(reader: &Node, writers: &[&Node], types: TypeSet, policy: Policy, exempt: &[&str]) -> Vec<String> {
     let extra = types & !allowed_types(reader);
     if extra != 0 {
         let names = TYPE_NAMES.iter().enumerate().filter(|(bit, _)| extra & (1 << bit) != 0);
@@ -70,6 +72,7 @@ pub(super) fn violations(reader: &Node, writers: &[&Node], types: TypeSet) -> Ve
     for (keyword, value) in &reader.assertions {
         match keyword.as_str() {
             "type" => {}
+            "format" | "contentEncoding" | "contentMediaType" if policy.is_confluent() => {}
             "enum" | "const" => {
                 let allowed = value.as_array().filter(|_| keyword == "enum");
                 reasons.extend(missing_value(
@@ -81,7 +84,7 @@ pub(super) fn violations(reader: &Node, writers: &[&Node], types: TypeSet) -> Ve
             _ if types & constrained_types(keyword) == 0 => {}
             "required" => {
                 let written: HashSet<&str> =
-                    writers.iter().flat_map(|writer| required_names(writer)).collect();
+                    writers.iter().flat_map(|writer| required_names(writer)).chain(exempt.iter().copied()).collect();
                 let optional = required_names(reader).filter(|name| !written.contains(name));
                 reasons.extend(
                     optional.map(|name| format!("the reader requires `{name}`, but the writer does not")),
@@ -135,11 +138,35 @@ fn is_implied(keyword: &str, limit: &Value, writers: &[&Node], types: TypeSet) -
         "minLength" | "minItems" | "minProperties" => limit == 0 || is_bounded(keyword, Ordering::is_ge),
         "maxLength" | "maxItems" | "maxProperties" => is_bounded(keyword, Ordering::is_le),
         "multipleOf" => {
-            let divides = |step: &Value| step.as_f64().zip(limit.as_f64()).is_some_and(|(a, b)| a % b == 0.0);
+            let divides = |step: &Value| is_multiple(step, limit) == Some(true);
             any(keyword, &divides) || (types & NUMERIC == INTEGER && divides(&1.into()))
         }
+        "dependencies" | "dependentRequired" => limit.as_object().into_iter().flatten().all(|(name, needed)| {
+            any(keyword, &|written| {
+                let written: HashSet<&Value> = written[name].as_array().into_iter().flatten().collect();
+                needed.as_array().is_some_and(|needed| needed.iter().all(|other| written.contains(other)))
+            })
+        }),
         _ => any(keyword, &|written| written == limit),
     }
+}
+
+/// Divides in decimal, because 0.05 is not a multiple of 0.01 in binary floating point.
+fn is_multiple(value: &Value, divisor: &Value) -> Option<bool> {
+    let ((value, exponent), (divisor, divisor_exponent)) = (decimal(value)?, decimal(divisor)?);
+    let remainder = (divisor_exponent..exponent).fold(value.checked_rem(divisor)?, |rest, _| rest * 10 % divisor);
+    Some(exponent >= divisor_exponent && remainder == 0)
+}
+
+/// The digits of a positive number, without trailing zeros, and the power of ten to multiply them by.
+fn decimal(number: &Value) -> Option<(u128, i32)> {
+    let text = match number.as_u64() {
+        Some(integer) => format!("{integer:e}"),
+        None => format!("{:e}", number.as_f64()?),
+    };
+    let (mantissa, exponent) = text.split_once('e')?;
+    let digits = mantissa.replace('.', "");
+    Some((digits.parse().ok()?, exponent.parse::<i32>().ok()? + 1 - i32::try_from(digits.len()).ok()?))
 }
 
 /// Compares integers exactly, because bounds near 2^63 are common and `f64` would round them.

@@ -2,24 +2,26 @@
 
 use std::collections::{BTreeSet, HashSet, VecDeque};
 
-use prost_reflect::{FieldDescriptor, FileDescriptor, Kind, MessageDescriptor, OneofDescriptor};
+use prost_reflect::{FieldDescriptor, FileDescriptor, Kind, MessageDescriptor, OneofDescriptor, Syntax};
 
 use super::printer::{declared_oneof, type_name};
 use crate::limits::MAX_REASONS;
+use crate::policy::Policy;
 
 #[derive(Default)]
 struct Comparison {
     /// Pairs of a reader's and a writer's message.
     pending: VecDeque<(MessageDescriptor, MessageDescriptor)>,
     reasons: Vec<String>,
+    policy: Policy,
 }
 
-pub(super) fn compare(reader: &FileDescriptor, writer: &FileDescriptor) -> Vec<String> {
+pub(super) fn compare(reader: &FileDescriptor, writer: &FileDescriptor, policy: Policy) -> Vec<String> {
     let (package, written) = (reader.package_name(), writer.package_name());
     if package != written {
         return vec![format!("the reader's package is `{package}`, but the writer's is `{written}`")];
     }
-    let mut comparison = Comparison::default();
+    let mut comparison = Comparison { policy, ..Comparison::default() };
     let mut declared: VecDeque<_> = writer.messages().collect();
     while let Some(written) = declared.pop_front() {
         match reader.parent_pool().get_message_by_name(written.full_name()) {
@@ -85,7 +87,11 @@ impl Comparison {
             declared_oneof(&written).map_or_else(|| written.name().to_owned(), |o| o.name().to_owned())
         })
         .collect();
-        if independent.len() > 1 {
+        // Confluent's registry lets oneofs merge.
+        let is_exempt = self.policy.is_confluent()
+            && (oneof.fields().filter_map(|member| writer.get_field(member.number())))
+                .all(|written| declared_oneof(&written).is_some());
+        if independent.len() > 1 && !is_exempt {
             let names = Vec::from_iter(independent).join("`, `");
             self.reasons.push(format!(
                 "oneof `{}`: the reader keeps only one of `{names}`, but the writer can set them together",
@@ -100,21 +106,22 @@ impl Comparison {
             (Kind::Message(message), Kind::Message(written)) => {
                 // The entry type of a map is named after the field, which may be renamed.
                 let is_same =
-                    message.full_name() == written.full_name() || reader.is_map() || writer.is_map();
+                    message.full_name() == written.full_name() || reader.is_map() || writer.is_map() || (self.policy.is_confluent() && local_name(message) == local_name(written));
                 self.pending.extend(is_same.then(|| (message.clone(), written.clone())));
                 is_same && reader.is_group() == writer.is_group()
             }
             _ => encoding(&kind) == encoding(&written),
         };
+        let is_numeric = !matches!(kind, Kind::String | Kind::Bytes | Kind::Message(_));
+        let compares_labels = !self.policy.is_confluent() || (is_numeric && has_label(reader) && has_label(writer));
         if !is_same_type {
             let (kind, written) = (type_name(&kind), type_name(&written));
             let (kind, written) = (kind.trim_start_matches('.'), written.trim_start_matches('.'));
             self.report(reader, &format!("the reader's type {kind} cannot read the writer's type {written}"));
-        } else if reader.is_list() != writer.is_list()
-            && !matches!(kind, Kind::String | Kind::Bytes | Kind::Message(_))
+        } else if compares_labels && is_numeric && reader.is_list() != writer.is_list()
         {
             self.report(reader, "a numeric field cannot change between singular and repeated");
-        } else if reader.is_required() && !writer.is_required() {
+        } else if compares_labels && reader.is_required() && !writer.is_required() {
             self.report(reader, "the reader requires this field, but the writer may omit the field");
         }
     }
@@ -122,6 +129,18 @@ impl Comparison {
     fn report(&mut self, field: &FieldDescriptor, reason: &str) {
         self.reasons.push(format!("field `{}` (number {}): {reason}", field.full_name(), field.number()));
     }
+}
+
+/// The name without the package.
+fn local_name(message: &MessageDescriptor) -> &str {
+    message.full_name()[message.package_name().len()..].trim_start_matches('.')
+}
+
+/// Whether the field is declared as `optional`, `required` or `repeated`.
+fn has_label(field: &FieldDescriptor) -> bool {
+    field.is_list()
+        || field.field_descriptor_proto().proto3_optional()
+        || (field.parent_file().syntax() == Syntax::Proto2 && field.containing_oneof().is_none())
 }
 
 /// Types with the same encoding can replace each other.

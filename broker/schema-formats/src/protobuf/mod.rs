@@ -19,6 +19,7 @@ pub use self::map_entries::{declare_map_entries, move_map_entries_last};
 use crate::error::{PayloadError, SchemaError};
 use crate::frame::{Frame, write_message_indexes};
 use crate::limits::{Budget, MAX_SCHEMA_BYTES};
+use crate::policy::Policy;
 
 pub(crate) struct ProtobufSchema {
     file: FileDescriptor,
@@ -54,8 +55,8 @@ impl ProtobufSchema {
         BASE64_STANDARD.encode(self.file.encode_to_vec())
     }
 
-    pub(crate) fn incompatibilities(&self, writer: &Self) -> Vec<String> {
-        compatibility::compare(&self.file, &writer.file)
+    pub(crate) fn incompatibilities(&self, writer: &Self, policy: Policy) -> Vec<String> {
+        compatibility::compare(&self.file, &writer.file, policy)
     }
 
     pub(crate) fn validate(&self, frame: &Frame<'_>) -> Result<(), PayloadError> {

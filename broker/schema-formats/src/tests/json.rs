@@ -190,3 +190,80 @@ fn the_lenient_policy_compares_properties_wherever_the_writer_declares_them() {
         );
     }
 }
+
+#[test]
+fn provably_safe_changes_are_accepted() {
+    let recent = |body: &str| schema(&format!("{{'$schema':'https://json-schema.org/draft/2020-12/schema',{body}}}"));
+    let properties = "'properties':{'k':{'const':0},'s':{'enum':[1]}}";
+    for policy in [Policy::Strict, Policy::Lenient] {
+        for open in [
+            properties.to_owned(),
+            format!("'$ref':'#/$defs/a','$defs':{{'a':{{{properties}}}}}"),
+            format!("'type':'object','required':['k'],'oneOf':[{{{properties}}},{{'properties':{{'k':{{'const':9}}}}}}]"),
+            format!("{properties},'if':{{'required':['k']}},'then':{{'properties':{{'t':true}}}}"),
+        ] {
+            let closed = format!("{open},'unevaluatedProperties':false");
+            assert_pairs(
+                recent,
+                policy,
+                &[
+                    (&closed, &closed.replace("[1]", "[1,2]"), ""),
+                    (&closed, &closed.replace("'s'", "'new':{'type':'null'},'s'"), ""),
+                    (&closed, &closed.replace("[1]", "[2]"), "property `s`"),
+                    (&closed, &closed.replace("'s'", "'renamed'"), "property `s`"),
+                ],
+            );
+        }
+    }
+    let tuple = "'prefixItems':[{'enum':[1]}],'unevaluatedItems':false";
+    assert_pairs(
+        recent,
+        Policy::Strict,
+        &[
+            ("'title':''", "'unevaluatedProperties':false", "property `*`"),
+            (tuple, &tuple.replace("[1]", "[1,2]"), ""),
+            (tuple, "'unevaluatedItems':false", "property `[0]`"),
+            ("'multipleOf':0.05", "'multipleOf':0.01", ""),
+            ("'multipleOf':300", "'multipleOf':1e2", ""),
+            ("'type':'integer'", "'multipleOf':0.1", ""),
+            ("'multipleOf':0.05", "'multipleOf':0.02", "`multipleOf`"),
+            ("'multipleOf':0.01", "'multipleOf':0.1", "`multipleOf`"),
+            ("'multipleOf':9007199254740993", "'multipleOf':2", "`multipleOf`"),
+            ("'not':{'enum':[1,2]}", "'not':{'const':1}", ""),
+            ("'not':{'const':1}", "'not':{'enum':[1,2]}", "`not`"),
+            ("'dependentRequired':{'a':['b','c']}", "'dependentRequired':{'a':['b']}", ""),
+            ("'dependentRequired':{'a':['b']}", "'dependentRequired':{'a':['c']}", "`dependentRequired`"),
+            ("'dependentSchemas':{'a':{'required':['b']}}", "'dependentSchemas':{'a':{}}", ""),
+        ],
+    );
+}
+
+#[test]
+fn the_confluent_policies_accept_what_confluent_does_not_compare() {
+    let closed = "{'additionalProperties':false}";
+    let defaulted = "{'properties':{'n':{'default':0}},'required':['n'],'additionalProperties':false}";
+    for (writer, reader, reason) in [
+        (closed, defaulted, "requires `n`"),
+        ("{'type':'string'}", "{'type':'string','format':'email'}", "`format`"),
+        ("{'type':'array'}", "{'type':'array','contains':{'const':1}}", "`contains`"),
+        ("{'type':'object'}", "{'type':'object','patternProperties':{'a':false}}", "/a/"),
+        ("{'if':{'const':1},'then':true}", "{'if':{'const':1},'then':false}", "changed"),
+        ("{'type':'integer'}", "{'oneOf':[{'type':'integer'},{'minimum':1}]}", "both"),
+    ] {
+        assert_pairs(schema, Policy::Strict, &[(writer, reader, reason)]);
+        assert_pairs(schema, Policy::Confluent, &[(writer, reader, "")]);
+        assert_pairs(schema, Policy::ConfluentLenient, &[(writer, reader, "")]);
+    }
+    let string = "{'properties':{'a':{'type':'string'}}}";
+    for (policy, added) in [(Policy::Confluent, "property `a`"), (Policy::ConfluentLenient, "")] {
+        assert_pairs(
+            schema,
+            policy,
+            &[
+                ("{'type':'object'}", string, added),
+                (string, &string.replace("string", "null"), "property `a`"),
+                (closed, &defaulted.replace("'default':0", ""), "requires `n`"),
+            ],
+        );
+    }
+}

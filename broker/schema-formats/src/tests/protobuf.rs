@@ -224,3 +224,28 @@ fn an_index_names_the_same_message_in_the_text_the_descriptor_and_a_record() {
         assert_eq!((fingerprints[0], fingerprints[1]), (fingerprints[3], fingerprints[2]));
     }
 }
+
+#[test]
+fn the_confluent_policy_accepts_changed_labels_and_packages() {
+    let imports = [
+        ("a.proto", "syntax = 'proto3'; package a; message T { int32 n = 1; }"),
+        ("b.proto", "syntax = 'proto3'; package b; message T { int64 n = 1; }"),
+        ("c.proto", "syntax = 'proto3'; package c; message T { string n = 1; }"),
+    ];
+    let parse = |fields: &str| {
+        let header = "syntax = 'proto3'; import 'a.proto'; import 'b.proto'; import 'c.proto';";
+        parse_with(Format::Protobuf, &format!("{header} message M {{ {fields} }}"), &imports).unwrap()
+    };
+    let oneof = "oneof o { int32 x = 1; int32 y = 2; }";
+    for (writer, reader, strict, confluent) in [
+        ("int32 x = 1;", "repeated int32 x = 1;", "repeated", ""),
+        ("optional int32 x = 1;", "repeated int32 x = 1;", "repeated", "repeated"),
+        ("a.T x = 1;", "b.T x = 1;", "cannot read", ""),
+        ("a.T x = 1;", "c.T x = 1;", "cannot read", "field `c.T.n`"),
+        ("oneof o { int32 x = 1; } oneof p { int32 y = 2; }", oneof, "only one", ""),
+        ("int32 x = 1; int32 y = 2;", oneof, "only one", "only one"),
+    ] {
+        assert_pairs(parse, Policy::Strict, &[(writer, reader, strict)]);
+        assert_pairs(parse, Policy::Confluent, &[(writer, reader, confluent)]);
+    }
+}
