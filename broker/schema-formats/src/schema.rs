@@ -12,8 +12,8 @@ use crate::avro::AvroSchema;
 use crate::error::{PayloadError, SchemaError, printable};
 use crate::frame::{Frame, id_prefix};
 use crate::json::JsonSchema;
-use crate::policy::Policy;
 use crate::limits::{MAX_DEPENDENCIES, MAX_REASONS, MAX_SCHEMA_BYTES, MAX_TOTAL_BYTES, TOO_COMPLEX, measure};
+use crate::policy::Policy;
 use crate::protobuf::ProtobufSchema;
 
 /// The stack on which schemas are parsed and compared. Only the pages that are used take memory.

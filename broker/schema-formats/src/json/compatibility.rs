@@ -185,7 +185,8 @@ impl<'a> Comparison<'a> {
             for (keyword, children) in &node.children {
                 if !DESCENDING.contains(keyword) && *keyword != "not" {
                     self.steps += children.len();
-                    pending.extend(children.values().filter(|&&id| seen.insert(id)).map(|&id| &graph.nodes[id]));
+                    pending
+                        .extend(children.values().filter(|&&id| seen.insert(id)).map(|&id| &graph.nodes[id]));
                 }
             }
             all.push(node);
@@ -294,8 +295,10 @@ impl<'a> Comparison<'a> {
             .filter(|name| self.policy.is_confluent() && self.may_become_required(reader, &writers, name))
             .collect();
         self.steps += writers.iter().chain([&reader]).map(|node| assertion_count(node)).sum::<usize>();
-        let mut reasons: Reasons =
-            violations(reader, &writers, written.types, self.policy, &exempt).into_iter().flat_map(here).collect();
+        let mut reasons: Reasons = violations(reader, &writers, written.types, self.policy, &exempt)
+            .into_iter()
+            .flat_map(here)
+            .collect();
         let types = written.types & allowed_types(reader);
         if types & OBJECT != 0 {
             reasons.extend(self.check_properties(reader, &writers, &written.none));
@@ -436,7 +439,10 @@ impl<'a> Comparison<'a> {
                 _ => self.property_schemas(self.reader, &[reader], name),
             };
             // It does not regard an object with patterns as open.
-            if is_open && self.policy.is_confluent() && writers.iter().any(|w| w.children.contains_key("patternProperties")) {
+            if is_open
+                && self.policy.is_confluent()
+                && writers.iter().any(|w| w.children.contains_key("patternProperties"))
+            {
                 continue;
             }
             for schema in schemas {
@@ -460,7 +466,8 @@ impl<'a> Comparison<'a> {
     ) -> Reasons {
         let (graph, mut branches, mut reasons) = (self.writer, Vec::new(), Vec::new());
         for keyword in ["then", "else", "dependencies", "dependentSchemas"] {
-            branches.extend(writers.iter().flat_map(|writer| writer.list(keyword)).map(|id| &graph.nodes[id]));
+            branches
+                .extend(writers.iter().flat_map(|writer| writer.list(keyword)).map(|id| &graph.nodes[id]));
         }
         for node in self.applicable(&branches, &[]) {
             for (name, written) in node.named("properties").filter(|(name, _)| !declared.contains(name)) {
@@ -513,7 +520,8 @@ impl<'a> Comparison<'a> {
             return rule.map_or_else(Vec::new, |id| self.check_child(id, additional, ".*"));
         }
         let declaring = if is_unused { writers } else { bound.map(std::slice::from_ref).unwrap_or_default() };
-        let patterns: Vec<_> = declaring.iter().flat_map(|writer| writer.named("patternProperties")).collect();
+        let patterns: Vec<_> =
+            declaring.iter().flat_map(|writer| writer.named("patternProperties")).collect();
         let mut reasons = Vec::new();
         let rules = reader.named("patternProperties").map(|(pattern, id)| (Some(pattern), id));
         for (pattern, id) in rules.chain(reader.list("additionalProperties").map(|id| (None, id))) {
@@ -530,7 +538,9 @@ impl<'a> Comparison<'a> {
             }
             // Patterns may overlap, but `additionalProperties` never applies to a pattern that the reader has.
             for &(other, written) in &patterns {
-                if (pattern.is_some() && bound.is_some()) || reader.child("patternProperties", other).is_none() {
+                if (pattern.is_some() && bound.is_some())
+                    || reader.child("patternProperties", other).is_none()
+                {
                     reasons.extend(self.check_child(id, [written], &segment));
                 }
             }
@@ -560,7 +570,8 @@ impl<'a> Comparison<'a> {
         self.steps += tuple_length * writers.len();
         let mut reasons = Vec::new();
         for index in 0..=tuple_length {
-            let Some(id) = item(reader, index).or(read_rest).filter(|_| self.steps <= MAX_COMPARISON_STEPS) else {
+            let Some(id) = item(reader, index).or(read_rest).filter(|_| self.steps <= MAX_COMPARISON_STEPS)
+            else {
                 continue;
             };
             let segment = if index < tuple_length { format!("[{index}]") } else { "[]".to_owned() };

@@ -1,6 +1,7 @@
 //! JSON Schema. The `jsonschema` crate checks schemas and validates documents.
 
 mod compatibility;
+mod dialect;
 mod graph;
 mod metered;
 mod value_sets;
@@ -47,8 +48,12 @@ impl JsonSchema {
             ));
         }
         let draft = settle_draft(&mut root);
+        dialect::standardize(&mut root, draft, true);
         let retriever = DependencyRetriever {
-            texts: dependencies.iter().map(|(&name, &text)| (name.to_owned(), text.to_owned())).collect(),
+            texts: dependencies
+                .iter()
+                .map(|(&name, &text)| (dialect::percent_encode(name), text.to_owned()))
+                .collect(),
             retrieved_bytes: AtomicUsize::new(0),
         };
         let registry = (Registry::new().draft(draft).retriever(retriever))
@@ -65,7 +70,14 @@ impl JsonSchema {
             .with_pattern_options(PatternOptions::regex().size_limit(size_limit).dfa_size_limit(size_limit))
             .build(&root)
             .map_err(|error| {
-                SchemaError::invalid(format_args!("at `#{}`: {error}", error.instance_path()))
+                let is_pattern =
+                    matches!(error.kind(), ValidationErrorKind::Format { format } if format == "regex");
+                let hint = if is_pattern {
+                    ": it is malformed or too large, or has lookaround or a backreference"
+                } else {
+                    ""
+                };
+                SchemaError::invalid(format_args!("at `#{}`: {error}{hint}", error.instance_path()))
             })?;
         Ok((Self { validator, graph }, normal_form))
     }
@@ -197,7 +209,8 @@ impl Retrieve for DependencyRetriever {
             return Err("it is too long or recursive".into());
         }
         let mut document = parse_json(text)?;
-        settle_draft(&mut document);
+        let draft = settle_draft(&mut document);
+        dialect::standardize(&mut document, draft, true);
         Ok(document)
     }
 }

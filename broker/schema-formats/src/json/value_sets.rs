@@ -61,7 +61,13 @@ pub(super) fn required_names(node: &Node) -> impl Iterator<Item = &str> {
 
 /// Returns the reader's assertions that a value of one of `types` can violate although it matches all `writers`.
 /// The `exempt` properties do not count as required.
-pub(super) fn violations(reader: &Node, writers: &[&Node], types: TypeSet, policy: Policy, exempt: &[&str]) -> Vec<String> {
+pub(super) fn violations(
+    reader: &Node,
+    writers: &[&Node],
+    types: TypeSet,
+    policy: Policy,
+    exempt: &[&str],
+) -> Vec<String> {
     let extra = types & !allowed_types(reader);
     if extra != 0 {
         let names = TYPE_NAMES.iter().enumerate().filter(|(bit, _)| extra & (1 << bit) != 0);
@@ -83,8 +89,11 @@ pub(super) fn violations(reader: &Node, writers: &[&Node], types: TypeSet, polic
             }
             _ if types & constrained_types(keyword) == 0 => {}
             "required" => {
-                let written: HashSet<&str> =
-                    writers.iter().flat_map(|writer| required_names(writer)).chain(exempt.iter().copied()).collect();
+                let written: HashSet<&str> = writers
+                    .iter()
+                    .flat_map(|writer| required_names(writer))
+                    .chain(exempt.iter().copied())
+                    .collect();
                 let optional = required_names(reader).filter(|name| !written.contains(name));
                 reasons.extend(
                     optional.map(|name| format!("the reader requires `{name}`, but the writer does not")),
@@ -141,12 +150,14 @@ fn is_implied(keyword: &str, limit: &Value, writers: &[&Node], types: TypeSet) -
             let divides = |step: &Value| is_multiple(step, limit) == Some(true);
             any(keyword, &divides) || (types & NUMERIC == INTEGER && divides(&1.into()))
         }
-        "dependencies" | "dependentRequired" => limit.as_object().into_iter().flatten().all(|(name, needed)| {
-            any(keyword, &|written| {
-                let written: HashSet<&Value> = written[name].as_array().into_iter().flatten().collect();
-                needed.as_array().is_some_and(|needed| needed.iter().all(|other| written.contains(other)))
+        "dependencies" | "dependentRequired" => {
+            limit.as_object().into_iter().flatten().all(|(name, needed)| {
+                any(keyword, &|written| {
+                    let written: HashSet<&Value> = written[name].as_array().into_iter().flatten().collect();
+                    needed.as_array().is_some_and(|needed| needed.iter().all(|other| written.contains(other)))
+                })
             })
-        }),
+        }
         _ => any(keyword, &|written| written == limit),
     }
 }
@@ -154,7 +165,8 @@ fn is_implied(keyword: &str, limit: &Value, writers: &[&Node], types: TypeSet) -
 /// Divides in decimal, because 0.05 is not a multiple of 0.01 in binary floating point.
 fn is_multiple(value: &Value, divisor: &Value) -> Option<bool> {
     let ((value, exponent), (divisor, divisor_exponent)) = (decimal(value)?, decimal(divisor)?);
-    let remainder = (divisor_exponent..exponent).fold(value.checked_rem(divisor)?, |rest, _| rest * 10 % divisor);
+    let remainder =
+        (divisor_exponent..exponent).fold(value.checked_rem(divisor)?, |rest, _| rest * 10 % divisor);
     Some(exponent >= divisor_exponent && remainder == 0)
 }
 

@@ -66,8 +66,10 @@ impl Comparison {
         let names: HashSet<String> = reader.oneofs().map(|oneof| oneof.name().to_owned()).collect();
         for oneof in writer.oneofs() {
             // A oneof that was renamed is recognized by its members.
-            let renamed = oneof.fields().find_map(|member| declared_oneof(&reader.get_field(member.number())?));
-            let kept = names.get(oneof.name()).map(String::as_str).or(renamed.as_ref().map(OneofDescriptor::name));
+            let renamed =
+                oneof.fields().find_map(|member| declared_oneof(&reader.get_field(member.number())?));
+            let kept =
+                names.get(oneof.name()).map(String::as_str).or(renamed.as_ref().map(OneofDescriptor::name));
             let Some(name) = kept else { continue };
             for member in oneof.fields().filter(|member| declared_oneof(member).is_some()) {
                 if reader.get_field(member.number()).is_none() {
@@ -105,21 +107,23 @@ impl Comparison {
         let is_same_type = match (&kind, &written) {
             (Kind::Message(message), Kind::Message(written)) => {
                 // The entry type of a map is named after the field, which may be renamed.
-                let is_same =
-                    message.full_name() == written.full_name() || reader.is_map() || writer.is_map() || (self.policy.is_confluent() && local_name(message) == local_name(written));
+                let is_same = message.full_name() == written.full_name()
+                    || reader.is_map()
+                    || writer.is_map()
+                    || (self.policy.is_confluent() && local_name(message) == local_name(written));
                 self.pending.extend(is_same.then(|| (message.clone(), written.clone())));
                 is_same && reader.is_group() == writer.is_group()
             }
             _ => encoding(&kind) == encoding(&written),
         };
         let is_numeric = !matches!(kind, Kind::String | Kind::Bytes | Kind::Message(_));
-        let compares_labels = !self.policy.is_confluent() || (is_numeric && has_label(reader) && has_label(writer));
+        let compares_labels =
+            !self.policy.is_confluent() || (is_numeric && has_label(reader) && has_label(writer));
         if !is_same_type {
             let (kind, written) = (type_name(&kind), type_name(&written));
             let (kind, written) = (kind.trim_start_matches('.'), written.trim_start_matches('.'));
             self.report(reader, &format!("the reader's type {kind} cannot read the writer's type {written}"));
-        } else if compares_labels && is_numeric && reader.is_list() != writer.is_list()
-        {
+        } else if compares_labels && is_numeric && reader.is_list() != writer.is_list() {
             self.report(reader, "a numeric field cannot change between singular and repeated");
         } else if compares_labels && reader.is_required() && !writer.is_required() {
             self.report(reader, "the reader requires this field, but the writer may omit the field");

@@ -7,6 +7,7 @@ use prost_reflect::{DescriptorPool, DynamicMessage, FileDescriptor, ReflectMessa
 use prost_types::FileDescriptorProto;
 use protox::file::{File, FileResolver, GoogleFileResolver};
 
+use super::printer::default_json_name;
 use super::{built_in, map_entries};
 use crate::error::SchemaError;
 use crate::limits::{MAX_DEPTH, MAX_ELEMENTS, MAX_NAME_BYTES};
@@ -47,6 +48,12 @@ impl<'a> Linker<'a> {
             ))
         })?;
         self.prepare(&file)?;
+        if file.syntax() != "proto3" {
+            let mut dynamic = DynamicMessage::decode(file.descriptor(), descriptor.as_slice())
+                .map_err(SchemaError::invalid)?;
+            separate_json_names(&mut dynamic);
+            descriptor = dynamic.encode_to_vec();
+        }
         self.pool.decode_file_descriptor_proto(descriptor.as_slice()).map_err(SchemaError::invalid)?;
         self.into_root()
     }
@@ -57,8 +64,13 @@ impl<'a> Linker<'a> {
             .ok_or_else(|| SchemaError::invalid("the schema defines no file"))
     }
 
-    fn add(&mut self, file: FileDescriptorProto) -> Result<(), SchemaError> {
+    fn add(&mut self, mut file: FileDescriptorProto) -> Result<(), SchemaError> {
         self.prepare(&file)?;
+        if file.syntax() != "proto3" && file.package() != "google.protobuf" {
+            let mut dynamic = file.transcode_to_dynamic();
+            separate_json_names(&mut dynamic);
+            file = dynamic.transcode_to().map_err(SchemaError::invalid)?;
+        }
         self.pool.add_file_descriptor_proto(file).map_err(SchemaError::invalid)
     }
 
@@ -131,6 +143,35 @@ impl<'a> Linker<'a> {
             }
         }
         Ok(())
+    }
+}
+
+/// proto2 allows `user_id` beside `userId`, but the library needs distinct JSON names, so such fields use their
+/// own names. `scope` is a file or a message, and is dynamic so that it keeps its custom options.
+fn separate_json_names(scope: &mut DynamicMessage) {
+    fn children<'a>(scope: &'a mut DynamicMessage, list: &str) -> Vec<&'a mut DynamicMessage> {
+        let list = scope.get_field_by_name_mut(list).and_then(Value::as_list_mut);
+        list.into_iter().flatten().filter_map(Value::as_message_mut).collect()
+    }
+    let mut by_json_name: BTreeMap<String, Vec<(String, &mut DynamicMessage)>> = BTreeMap::new();
+    for field in children(scope, "field") {
+        let [name, json_name] = ["name", "json_name"].map(|key| {
+            field
+                .get_field_by_name(key)
+                .and_then(|value| value.as_str().map(str::to_owned))
+                .unwrap_or_default()
+        });
+        let json_name =
+            if field.has_field_by_name("json_name") { json_name } else { default_json_name(&name) };
+        by_json_name.entry(json_name).or_default().push((name, field));
+    }
+    for (json_name, fields) in by_json_name.into_iter().filter(|(_, fields)| fields.len() > 1) {
+        for (name, field) in fields.into_iter().filter(|(name, _)| default_json_name(name) == json_name) {
+            field.set_field_by_name("json_name", Value::String(name));
+        }
+    }
+    for list in ["message_type", "nested_type"] {
+        children(scope, list).into_iter().for_each(separate_json_names);
     }
 }
 

@@ -32,9 +32,11 @@ pub fn declare_map_entries(text: &str) -> Option<String> {
             .collect();
         for (index, field) in (0..).zip(&message.field) {
             let Some(entry) = entries.get(field.type_name()) else { continue };
-            let (name, key, value) = (entry.name(), type_of(entry.field.first()?), type_of(entry.field.last()?));
+            let (name, key, value) =
+                (entry.name(), type_of(entry.field.first()?), type_of(entry.field.last()?));
             let body = format!("option map_entry = true; {label}{key} key = 1; {label}{value} value = 2;");
-            let (start, end) = *spans.get([&path[..], &[MESSAGE_FIELDS, index, FIELD_TYPE_NAME]].concat().as_slice())?;
+            let (start, end) =
+                *spans.get([&path[..], &[MESSAGE_FIELDS, index, FIELD_TYPE_NAME]].concat().as_slice())?;
             // Another field can use the entry type by its name.
             if text.get(start..end)?.ends_with('>') {
                 edits.push((start, end, format!("message {name} {{ {body} }} repeated {name} ")));
@@ -50,10 +52,12 @@ pub fn move_map_entries_last(text: &str) -> Option<String> {
     let (text, file) = parse_if_it_has_maps(text)?;
     let (spans, mut edits) = (spans(text, &file), Vec::new());
     for (path, message) in messages(&file) {
-        let last = message.nested_type.iter().rposition(|nested| !is_generated(nested) && !is_declared(nested));
+        let last =
+            message.nested_type.iter().rposition(|nested| !is_generated(nested) && !is_declared(nested));
         for (index, nested) in (0..).zip(&message.nested_type).take(last.unwrap_or(0)) {
             if is_declared(nested) {
-                let (start, end) = *spans.get([&path[..], &[MESSAGE_NESTED_TYPES, index]].concat().as_slice())?;
+                let (start, end) =
+                    *spans.get([&path[..], &[MESSAGE_NESTED_TYPES, index]].concat().as_slice())?;
                 let brace = spans.get(path.as_slice())?.1 - 1;
                 edits.push((start, end, String::new()));
                 edits.push((brace, brace, format!("{}\n", text.get(start..end)?)));
@@ -110,7 +114,8 @@ fn type_of(field: &FieldDescriptorProto) -> String {
 
 /// The start and end offsets of each source location, by its path.
 fn spans(text: &str, file: &FileDescriptorProto) -> HashMap<Vec<i32>, (usize, usize)> {
-    let lines: Vec<usize> = std::iter::once(0).chain(text.match_indices('\n').map(|(at, _)| at + 1)).collect();
+    let lines: Vec<usize> =
+        std::iter::once(0).chain(text.match_indices('\n').map(|(at, _)| at + 1)).collect();
     let offset = |line: i32, column: i32| -> Option<usize> {
         Some(lines.get(usize::try_from(line).ok()?)? + usize::try_from(column).ok()?)
     };

@@ -250,7 +250,7 @@ pub(super) fn type_name(kind: &Kind) -> String {
     }
 }
 
-fn default_json_name(name: &str) -> String {
+pub(super) fn default_json_name(name: &str) -> String {
     let mut words = name.split('_');
     let mut camel_case = words.next().unwrap_or_default().to_owned();
     for mut word in words.map(str::chars) {

@@ -23,6 +23,7 @@ fn invalid_schemas_are_rejected_with_the_reason() {
     for (text, reason) in [
         ("{", "not valid JSON"),
         ("7", "7"),
+        (r#"{"pattern":"a(?=b)"}"#, "lookaround"),
         (r#"{"properties":{"a":{"type":"strin"}}}"#, "#/properties/a/type"),
         (r#"{"pattern":"("}"#, "pattern"),
         (r##"{"$ref":"#/definitions/missing"}"##, "/definitions/missing"),
@@ -185,7 +186,11 @@ fn the_lenient_policy_compares_properties_wherever_the_writer_declares_them() {
                 (&union, integer, "property `amount`"),
                 (&arrays, &arrays.replace("string", "integer"), "property `[].amount`"),
                 (&format!("{{'if':{{'required':['a']}},'then':{paid}}}"), integer, "property `amount`"),
-                ("{'patternProperties':{'^a':{'type':'null'}}}", "{'additionalProperties':false}", "property `*`"),
+                (
+                    "{'patternProperties':{'^a':{'type':'null'}}}",
+                    "{'additionalProperties':false}",
+                    "property `*`",
+                ),
             ],
         );
     }
@@ -193,13 +198,16 @@ fn the_lenient_policy_compares_properties_wherever_the_writer_declares_them() {
 
 #[test]
 fn provably_safe_changes_are_accepted() {
-    let recent = |body: &str| schema(&format!("{{'$schema':'https://json-schema.org/draft/2020-12/schema',{body}}}"));
+    let recent =
+        |body: &str| schema(&format!("{{'$schema':'https://json-schema.org/draft/2020-12/schema',{body}}}"));
     let properties = "'properties':{'k':{'const':0},'s':{'enum':[1]}}";
     for policy in [Policy::Strict, Policy::Lenient] {
         for open in [
             properties.to_owned(),
             format!("'$ref':'#/$defs/a','$defs':{{'a':{{{properties}}}}}"),
-            format!("'type':'object','required':['k'],'oneOf':[{{{properties}}},{{'properties':{{'k':{{'const':9}}}}}}]"),
+            format!(
+                "'type':'object','required':['k'],'oneOf':[{{{properties}}},{{'properties':{{'k':{{'const':9}}}}}}]"
+            ),
             format!("{properties},'if':{{'required':['k']}},'then':{{'properties':{{'t':true}}}}"),
         ] {
             let closed = format!("{open},'unevaluatedProperties':false");
@@ -265,5 +273,38 @@ fn the_confluent_policies_accept_what_confluent_does_not_compare() {
                 (closed, &defaulted.replace("'default':0", ""), "requires `n`"),
             ],
         );
+    }
+}
+
+#[test]
+fn spellings_that_confluent_accepts_keep_their_meaning() {
+    for (text, valid, invalid) in [
+        (r"{'pattern':'^[\\w-.]+$'}", json!("a-b.c"), json!("a,b")),
+        (r"{'patternProperties':{'^[\\p{L}-_]$':false}}", json!({"1": 1}), json!({"-": 1})),
+        ("{'$ref':'#/definitions/Größe','definitions':{'Größe':{'const':1}}}", json!(1), json!(2)),
+        ("{'$ref':'#/x/examples/List[A B]','x':{'examples':{'List[A B]':{'const':1}}}}", json!(1), json!(2)),
+        (
+            "{'$schema':'http://json-schema.org/draft-04/schema#','required':[],'type':'object'}",
+            json!({}),
+            json!(1),
+        ),
+        ("{'required':['a','a'],'examples':{'a':1}}", json!({"a": 1}), json!({})),
+        (
+            "{'$schema':'https://json-schema.org/draft/2019-09/schema','items':{'$id':'#/items','const':1}}",
+            json!([1]),
+            json!([2]),
+        ),
+        (
+            "{'properties':{'examples':{'const':{'required':[]}}}}",
+            json!({"examples": {"required": []}}),
+            json!({"examples": {}}),
+        ),
+    ] {
+        let referrer =
+            parse_with(Format::Json, r#"{"$ref":"ä.json"}"#, &[("ä.json", &text.replace('\'', "\""))]);
+        for schema in [schema(text), referrer.unwrap()] {
+            assert!(schema.encode(1, None, &valid).is_ok(), "{text}");
+            assert!(schema.encode(1, None, &invalid).is_err(), "{text}");
+        }
     }
 }

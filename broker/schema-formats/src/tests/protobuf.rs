@@ -1,5 +1,7 @@
 //! Protobuf's normal form, imports, payloads and compatibility.
 
+use base64::prelude::{BASE64_STANDARD, Engine};
+use prost::Message;
 use serde_json::json;
 
 use super::*;
@@ -13,7 +15,10 @@ fn proto(text: &str) -> Schema {
 #[test]
 fn the_normal_form_matches_the_golden_text() {
     let compiled = declare_map_entries(sample(Format::Protobuf).text()).unwrap();
-    assert_eq!(parse(Format::Protobuf, &compiled).normal_form, include_str!("../../samples/order.normal.proto"));
+    assert_eq!(
+        parse(Format::Protobuf, &compiled).normal_form,
+        include_str!("../../samples/order.normal.proto")
+    );
 }
 
 #[test]
@@ -33,9 +38,7 @@ fn text_and_descriptor_have_the_same_fingerprint_and_message_indexes() {
         extend A { optional int32 more = 100; }
         extend google.protobuf.FieldOptions { optional double unit = 50000; }"#,
     );
-    for (schema, message, index) in
-        [(sample(Format::Protobuf), "Order.Item", 0), (proto2, "A.Inner", 2)]
-    {
+    for (schema, message, index) in [(sample(Format::Protobuf), "Order.Item", 0), (proto2, "A.Inner", 2)] {
         let from_descriptor = parse(Format::Protobuf, &schema.serialized().unwrap());
         assert_eq!(from_descriptor.text(), schema.normal_form);
         assert_eq!(from_descriptor.fingerprint(&[]), schema.fingerprint(&[]));
@@ -99,7 +102,10 @@ fn json_is_encoded_and_decoded() {
 
     let refund = schema.encode(1, Some("shop.Refund"), &json!({"reason": "YQ=="})).unwrap();
     assert_eq!(refund, b"\0\0\0\0\x01\x02\x02\x0a\x01a");
-    assert_eq!(decode(&schema, &[0, 0, 0, 0, 1, 4, 0, 0, 0x12, 2, 1, 2]).unwrap(), json!({"codes": ["-1", "1"]}));
+    assert_eq!(
+        decode(&schema, &[0, 0, 0, 0, 1, 4, 0, 0, 0x12, 2, 1, 2]).unwrap(),
+        json!({"codes": ["-1", "1"]})
+    );
     assert_eq!(
         decode(&schema, b"\0\0\0\0\x01\0\x08\x01\x48\x01").unwrap(),
         json!({"id": 1}),
@@ -189,9 +195,6 @@ fn compatibility_rejects_changes_that_lose_or_misread_data() {
 
 #[test]
 fn an_index_names_the_same_message_in_the_text_the_descriptor_and_a_record() {
-    use base64::prelude::{BASE64_STANDARD, Engine};
-    use prost::Message;
-
     for syntax in ["proto2", "proto3"] {
         let text = format!(
             "syntax = '{syntax}';\r\nmessage Event {{ /* é */\tmap<string,\n Paid>tags = 1;
@@ -211,7 +214,8 @@ fn an_index_names_the_same_message_in_the_text_the_descriptor_and_a_record() {
                 let in_text = schema.text().split("message ").nth(2 + usize::from(index)).unwrap();
                 assert!(in_text.starts_with(name), "{}", schema.text());
                 assert_eq!(served.message_type[0].nested_type[usize::from(index)].name(), name);
-                let (value, record) = (json!({name.to_lowercase(): 5}), [0, 0, 0, 0, 1, 4, 0, 2 * index, 8, 5]);
+                let (value, record) =
+                    (json!({name.to_lowercase(): 5}), [0, 0, 0, 0, 1, 4, 0, 2 * index, 8, 5]);
                 assert_eq!(schema.encode(1, Some(&format!("Event.{name}")), &value).unwrap(), record);
                 assert_eq!(decode(&schema, &record).unwrap(), value);
             }
@@ -248,4 +252,19 @@ fn the_confluent_policy_accepts_changed_labels_and_packages() {
         assert_pairs(parse, Policy::Strict, &[(writer, reader, strict)]);
         assert_pairs(parse, Policy::Confluent, &[(writer, reader, confluent)]);
     }
+}
+
+#[test]
+fn proto2_fields_can_have_the_same_default_json_name() {
+    let text = "syntax = 'proto2'; message M { message N { optional int32 user_id = 1; optional int32 userId = 2; } }";
+    let compiled = protox::file::File::from_source("a.proto", text).unwrap();
+    let descriptor = BASE64_STANDARD.encode(compiled.file_descriptor_proto().encode_to_vec());
+    let [first, second] = [text, descriptor.as_str()].map(|spelling| {
+        let (schema, value) = (parse(Format::Protobuf, spelling), json!({"user_id": 5, "userId": 6}));
+        let record = schema.encode(1, Some("M.N"), &value).unwrap();
+        assert_eq!(record[8..], [8, 5, 16, 6]);
+        assert_eq!(decode(&schema, &record).unwrap(), value);
+        schema.fingerprint(&[])
+    });
+    assert_eq!(first, second);
 }
