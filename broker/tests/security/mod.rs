@@ -13,6 +13,7 @@ mod sample_requests;
 mod schema_acls;
 mod schema_conversion;
 mod share_groups;
+mod stale_metadata;
 mod subscription_acls;
 mod tls;
 mod unauthenticated;

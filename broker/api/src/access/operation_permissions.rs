@@ -379,6 +379,31 @@ impl Operation {
         )
     }
 
+    /// True if the operation derives its change from the local metadata image, and does not refresh the image
+    /// itself. With a stale image, it could skip all or part of the change and still report success.
+    pub(crate) const fn needs_current_metadata(self) -> bool {
+        matches!(
+            self,
+            Self::PutUser
+                | Self::ChangePassword
+                | Self::SaltPassword
+                | Self::DeleteUser
+                | Self::CreateKey
+                | Self::ChangeRules
+                | Self::ChangeRates
+                | Self::UpdateTopic
+                | Self::DeleteTopic
+                | Self::DeleteOffsets
+                | Self::ResetOffsets
+                | Self::UpdateQueue
+                | Self::PauseQueue
+                | Self::DeleteQueue
+                | Self::AlterShareGroupConfig
+                | Self::AlterShareGroupOffsets
+                | Self::DeleteShareGroupOffsets
+        )
+    }
+
     /// True if request quotas do not apply. A throttled consumer must not also lose its partitions, and
     /// quotas must always remain changeable.
     pub(crate) const fn is_quota_exempt(self) -> bool {

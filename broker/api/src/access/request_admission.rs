@@ -60,7 +60,10 @@ impl AccessLayer {
         if !operation.is_quota_exempt() && *principal != Principal::Broker {
             self.charge_quota(context, QuotaMetric::Requests, None, 1)?;
         }
-        Ok(self.begin_audit(context, operation, names))
+        Ok(AdmittedRequestAudit {
+            change: self.begin_audit(context, operation, names),
+            refresh_deadline: operation.needs_current_metadata().then_some(*deadline),
+        })
     }
 
     /// Runs `work` if the request was admitted, and audits it if required. Otherwise returns the admission

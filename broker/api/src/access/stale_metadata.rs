@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use tokio::time::Instant;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
@@ -39,6 +40,20 @@ impl AccessLayer {
         let lost_for = metadata.quorum().lost_for;
         // Until a restarted broker has rejoined its cluster, it only has the metadata from before it stopped.
         lost_for.or_else(|| (!metadata.is_joined()).then(|| self.started.elapsed()))
+    }
+
+    /// Waits until the local metadata includes every acknowledged change. Call it before deriving a change
+    /// from that metadata.
+    ///
+    /// # Errors
+    /// `NoQuorum`.
+    pub async fn require_current_metadata(&self, deadline: Instant) -> Result<(), ApiError> {
+        self.deps().metadata.refresh(deadline).await.map_err(|_| {
+            ApiError::new(ErrorCode::NoQuorum, "this broker cannot confirm that its metadata is current")
+                .reason("nothing was changed")
+                .hint("start the missing brokers: a majority of the metadata voters must be running")
+                .retry_after_ms(RETRY_AFTER_MS)
+        })
     }
 
     /// Fails until this broker has joined its cluster, because until then it cannot tell whether a topic

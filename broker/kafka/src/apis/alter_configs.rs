@@ -100,7 +100,12 @@ async fn alter<C>(
             };
             error_code_mapping::group_config_code_and_message(&result)
         } else {
-            let result = match compute_changes(&call, &resource) {
+            // The changes to a topic are computed from its current configs.
+            let refreshed = match resource.resource_type {
+                BROKER => Ok(()),
+                _ => call.api.access.require_current_metadata(call.context.deadline).await,
+            };
+            let result = match refreshed.and_then(|()| compute_changes(&call, &resource)) {
                 Ok(Some(changes)) => {
                     update_topic(&call, resource.resource_name.clone(), changes, request.validate_only).await
                 }

@@ -34,7 +34,7 @@ impl AdmittedRequestAudit {
         api: &AccessLayer,
         names: impl IntoIterator<Item = String>,
     ) -> Self {
-        if let Some(change) = &mut self.0 {
+        if let Some(change) = &mut self.change {
             change.names = names.into_iter().collect();
             change.before = api.resource_states(change.operation, &change.names);
         }
@@ -59,34 +59,43 @@ impl Drop for InFlightChangeAuditGuard<'_> {
 }
 
 impl AccessLayer {
-    /// Captures the state before a change. Returns an empty ticket if the request is not audited.
+    /// Captures the state before a change. Returns `None` if the request is not audited.
     pub(crate) fn begin_audit(
         &self,
         context: &RequestContext,
         operation: Operation,
         names: &[&str],
-    ) -> AdmittedRequestAudit {
+    ) -> Option<Box<ChangeToAudit>> {
         if !operation.is_audited() || !self.is_security_enabled() || context.principal == Principal::Broker {
-            return AdmittedRequestAudit(None);
+            return None;
         }
         let names: Vec<String> = names.iter().map(|name| (*name).to_owned()).collect();
         let before = self.resource_states(operation, &names);
-        AdmittedRequestAudit(Some(Box::new(ChangeToAudit {
+        Some(Box::new(ChangeToAudit {
             actor: AuditActor::from_context(context),
             operation,
             names,
             before,
-        })))
+        }))
     }
 
-    /// Runs a change, then waits for its audit entry to be written before returning the result.
+    /// Runs a change, on current metadata if it needs that, then waits for its audit entry to be written.
     pub(crate) async fn run_audited<T>(
         &self,
-        AdmittedRequestAudit(change): AdmittedRequestAudit,
+        AdmittedRequestAudit { change, refresh_deadline }: AdmittedRequestAudit,
         work: BoxFuture<'_, Result<T, ApiError>>,
     ) -> Result<T, ApiError> {
         let mut guard = InFlightChangeAuditGuard { api: self, change };
-        let result = work.await;
+        let result = async {
+            if let Some(deadline) = refresh_deadline {
+                self.require_current_metadata(deadline).await?;
+                if let Some(change) = &mut guard.change {
+                    change.before = self.resource_states(change.operation, &change.names);
+                }
+            }
+            work.await
+        }
+        .await;
         if let Some(change) = guard.change.take() {
             let error = result.as_ref().err();
             self.audit_outcome(change, error).await;

@@ -242,7 +242,11 @@ impl AuditBuffer {
 
 /// Returned when a request is admitted. Holds the change to audit, if the request is audited.
 #[derive(Default)]
-pub(crate) struct AdmittedRequestAudit(pub(crate) Option<Box<ChangeToAudit>>);
+pub(crate) struct AdmittedRequestAudit {
+    pub(crate) change: Option<Box<ChangeToAudit>>,
+    /// The request's deadline, if the request must wait for current metadata before it runs.
+    pub(crate) refresh_deadline: Option<tokio::time::Instant>,
+}
 
 /// A change that is about to be made, with the state before it.
 pub(crate) struct ChangeToAudit {
@@ -253,9 +257,9 @@ pub(crate) struct ChangeToAudit {
 }
 
 impl AdmittedRequestAudit {
-    /// True if the request is not audited.
+    /// True if the request is not audited and can run immediately.
     pub(crate) fn is_empty(&self) -> bool {
-        self.0.is_none()
+        self.change.is_none() && self.refresh_deadline.is_none()
     }
 }
 
