@@ -7,7 +7,8 @@ use wire::ids::PartitionIndex;
 
 use super::cli::run_ok;
 use super::rest::compact;
-use crate::support::rest::{call, get, http};
+use crate::support::rest::{call, cluster, get, http};
+use crate::support::transaction::open_transaction;
 use crate::support::{TEST_TIMEOUT, TestBroker, start};
 
 /// Posts a batch with extra headers. Returns `written`, `duplicate` or the error code.
@@ -185,4 +186,22 @@ async fn retry_above_topic_batch_limit_is_deduplicated() {
         }
     }
     broker.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn retry_behind_an_open_transaction_is_a_duplicate_on_every_broker() {
+    let brokers = cluster(2).await;
+    brokers[0].topic("t", 1).await;
+    let context = RequestContext::internal("test", Instant::now() + TEST_TIMEOUT);
+    let context = RequestContext { routing_scope: api::PartitionRoutingScope::Cluster, ..context };
+    open_transaction(brokers[0].node.api(), &context, "open", "t").await;
+    let mut timestamps = Vec::new();
+    for broker in [&brokers[0], &brokers[0], &brokers[1]] {
+        let (_, _, body) = call(http(broker), "POST /api/v1/topics/t/messages", "idempotency-key: k\r\n", "v").await;
+        let body: Value = serde_json::from_str(&body).unwrap();
+        assert_eq!(body["duplicate"], !timestamps.is_empty(), "{body}");
+        timestamps.push(body["timestamp_ms"].as_i64().expect("the response should have a timestamp"));
+        assert!(stored_messages(broker, "t").await.is_empty(), "consumers must not read past the transaction");
+    }
+    assert_eq!(timestamps, [timestamps[0]; 3]);
 }

@@ -39,6 +39,25 @@ const FORWARD_PERMIT_TIMEOUT: Duration = Duration::from_millis(500);
 /// timeout.
 const RESPONSE_MARGIN: Duration = Duration::from_millis(200);
 
+/// The request of `FETCH_RPC`. Its tags match [`pb::FetchRequest`], which older brokers send and expect.
+#[derive(Clone, PartialEq, prost::Message)]
+struct ForwardedFetch {
+    #[prost(message, repeated, tag = "1")]
+    partitions: Vec<pb::PartitionFetch>,
+    #[prost(uint32, tag = "2")]
+    min_bytes: u32,
+    #[prost(uint32, tag = "3")]
+    max_bytes: u32,
+    #[prost(uint32, tag = "4")]
+    max_wait_ms: u32,
+    #[prost(string, tag = "7")]
+    filter: String,
+    /// Otherwise the leader returns only committed records, because the response cannot list aborted
+    /// transactions.
+    #[prost(bool, tag = "100")]
+    read_uncommitted: bool,
+}
+
 /// The request of `GET_KEY_RPC`. See [`PartitionKeyQuery`].
 #[derive(Clone, PartialEq, prost::Message)]
 struct ForwardedGetKey {
@@ -144,7 +163,7 @@ async fn serve_produce(
 }
 
 async fn handle_fetch(api: &RecordsLayer, body: Bytes) -> Result<Bytes, String> {
-    let request = fetch_from_proto(pb::FetchRequest::decode(body).map_err(|error| error.to_string())?)?;
+    let request = fetch_from_proto(ForwardedFetch::decode(body).map_err(|error| error.to_string())?)?;
     let fetched = api.fetch_local_leaders(&request, Instant::now() + request.wait).await;
     Ok(encode(Ok(fetch_response_to_proto(fetched))))
 }
@@ -396,7 +415,7 @@ pub(crate) fn receipt_from_proto(response: &pb::ProduceResult) -> ProduceReceipt
     }
 }
 
-pub(crate) fn fetch_to_proto(request: &FetchRequest, wait: Duration) -> pb::FetchRequest {
+fn fetch_to_proto(request: &FetchRequest, wait: Duration) -> ForwardedFetch {
     let partitions = request.items.iter().map(|item| pb::PartitionFetch {
         topic: item.topic.clone(),
         partition: item.partition.0,
@@ -404,18 +423,17 @@ pub(crate) fn fetch_to_proto(request: &FetchRequest, wait: Duration) -> pb::Fetc
         max_bytes: saturating_u32(item.max_bytes),
         leader_epoch: item.leader_epoch.map_or(0, |epoch| epoch.0),
     });
-    pb::FetchRequest {
+    ForwardedFetch {
         partitions: partitions.collect(),
         min_bytes: saturating_u32(request.min_bytes),
         max_bytes: saturating_u32(request.max_bytes),
         max_wait_ms: millis_u32(wait),
-        plain: false,
-        gaps: true,
+        read_uncommitted: request.isolation == Isolation::Uncommitted,
         filter: request.filter.as_ref().map(|filter| filter.text().to_owned()).unwrap_or_default(),
     }
 }
 
-pub(crate) fn fetch_from_proto(request: pb::FetchRequest) -> Result<FetchRequest, String> {
+fn fetch_from_proto(request: ForwardedFetch) -> Result<FetchRequest, String> {
     let items = request.partitions.into_iter().map(|item| PartitionFetchRequest {
         topic: item.topic,
         partition: PartitionIndex(item.partition),
@@ -428,7 +446,7 @@ pub(crate) fn fetch_from_proto(request: pb::FetchRequest) -> Result<FetchRequest
         min_bytes: saturating_usize(request.min_bytes),
         max_bytes: saturating_usize(request.max_bytes),
         wait: Duration::from_millis(u64::from(request.max_wait_ms)),
-        isolation: Isolation::Committed,
+        isolation: if request.read_uncommitted { Isolation::Uncommitted } else { Isolation::Committed },
         filter: parse_filter(&request.filter).map_err(|error| error.to_string())?,
     })
 }
@@ -534,6 +552,17 @@ mod tests {
         let mut builder = RecordBatchBuilder::new(Compression::None);
         builder.push(1, None, Some(value.as_bytes()), &[]);
         builder.build().unwrap()
+    }
+
+    #[test]
+    fn forwarded_fetch_matches_the_request_of_older_brokers() {
+        let (partitions, filter) = (vec![pb::PartitionFetch::default()], "f".to_owned());
+        let old = pb::FetchRequest { partitions, min_bytes: 2, max_bytes: 3, max_wait_ms: 4, filter, ..Default::default() };
+        let new = ForwardedFetch::decode(old.encode_to_vec().as_slice()).unwrap();
+        assert_eq!((new.min_bytes, new.max_bytes, new.max_wait_ms, new.read_uncommitted), (2, 3, 4, false));
+        let bytes = ForwardedFetch { read_uncommitted: true, ..new }.encode_to_vec();
+        assert_eq!(bytes, [10, 0, 16, 2, 24, 3, 32, 4, 58, 1, b'f', 160, 6, 1]);
+        assert_eq!(pb::FetchRequest::decode(bytes.as_slice()).unwrap(), old);
     }
 
     #[test]

@@ -542,7 +542,8 @@ pub(super) async fn stored_timestamp(
     let (topic, partition, max_bytes) = (topic.to_owned(), PartitionIndex(partition), 1);
     let item = PartitionFetchRequest { topic, partition, offset, max_bytes, leader_epoch: None };
     let wait = std::time::Duration::ZERO;
-    let isolation = Isolation::Committed;
+    // An earlier transaction may still be open.
+    let isolation = Isolation::Uncommitted;
     let request = FetchRequest { items: vec![item], min_bytes: 0, max_bytes, wait, isolation, filter: None };
     let fetched = api.records.fetch(context, request).await.ok()?.pop()?.result.ok()?;
     let header = BatchHeader::parse(fetched.batches.first()?).ok()?;
