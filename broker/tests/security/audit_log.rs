@@ -194,3 +194,39 @@ async fn repeated_logins_and_denials_are_audited_once_and_log_is_read_only() {
         "wildcards must not match"
     );
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_denials_of_what_the_user_requested_are_audited_as_refused() {
+    let broker = start().await;
+    let api = broker.node.api();
+    create_user(api, "alice", "secret").await;
+    let wait = Some(crate::support::TEST_TIMEOUT);
+    let topic = CreateTopicRequest { name: "t".into(), partitions: 1, wait, ..Default::default() };
+    api.records.create_topic(&broker_context(), topic).await.unwrap();
+    let acls = vec![
+        allow_acl("alice", AclOperation::All, ResourceKind::Group, "*"),
+        allow_acl("alice", AclOperation::Write, ResourceKind::Topic, "t"),
+    ];
+    api.access.alter_acls(&broker_context(), acls, true).await.unwrap();
+    // The SDK sends this request to discover the brokers.
+    api.records.describe_topics(&context_for(cert_principal("alice")), &[".".to_owned()]).unwrap();
+    let headers = "authorization: Basic YWxpY2U6c2VjcmV0\r\ncontent-type: application/json\r\nidempotency-key: k\r\n";
+    for (request, body, is_denied) in [
+        ("POST /api/v1/topics/t/messages", "1", false),
+        // The broker reads the timestamp of a duplicate from the topic.
+        ("POST /api/v1/topics/t/messages", "1", false),
+        ("POST /api/v1/queues", r#"{"name":"pattern","topics":["x.*"]}"#, true),
+        ("POST /api/v1/queues", r#"{"name":"w","topics":["t"]}"#, true),
+    ] {
+        let (status, _, response) = call(http(&broker), request, headers, body).await;
+        assert!(if is_denied { status == 403 } else { status < 300 }, "{request}: {response}");
+    }
+    wait_for_entry(api, |entry| entry["names"][0] == "w").await;
+    let entries = read_audit_log(api).await;
+    let denials: Vec<(&str, &str)> = entries
+        .iter()
+        .filter(|entry| entry["outcome"] == "refused")
+        .map(|entry| (entry["operation"].as_str().unwrap(), entry["names"][0].as_str().unwrap()))
+        .collect();
+    assert_eq!(denials, [("read_topic", "x.*"), ("create_queue", "pattern"), ("read_topic", "t"), ("create_queue", "w")]);
+}

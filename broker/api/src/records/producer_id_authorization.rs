@@ -104,7 +104,9 @@ impl RecordsLayer {
         self.access.check_credentials(context)?;
         // The message omits the transactional id, which the caller may not be allowed to see.
         let message = format!("user {user:?} may not write as producer {producer}");
-        Err(ApiError::new(ErrorCode::Denied, message)
+        let error = ApiError::new(ErrorCode::Denied, message);
+        self.access.audit_denial(context, Operation::InitProducer, &format!("producer/{producer}"), &error);
+        Err(error
             .reason(DENIAL_REASON)
             .hint("request a new producer id, or ask for write permission on the transactional id"))
     }

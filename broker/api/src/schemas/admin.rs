@@ -70,12 +70,11 @@ impl SchemaLayer {
         let admitted = admitted.and_then(|audit| {
             if change.subject.is_none() || change.set.mode == Some(RegistryMode::Import) {
                 let alter_cluster = (AclOperation::Alter, ResourceKind::Cluster);
-                self.access.check_permission(context, alter_cluster, &[CLUSTER_RESOURCE]).inspect_err(
-                    |error| {
-                        let name = change.subject.as_deref().unwrap_or(WILDCARD);
-                        self.access.audit_denial(context, Operation::AlterSchemaSettings, name, error);
-                    },
-                )?;
+                if let Some((_, error)) = self.access.first_denied(context, alter_cluster, &[CLUSTER_RESOURCE]) {
+                    let name = change.subject.as_deref().unwrap_or(WILDCARD);
+                    self.access.audit_denial(context, Operation::AlterSchemaSettings, name, &error);
+                    return Err(error);
+                }
             }
             Ok(audit)
         });

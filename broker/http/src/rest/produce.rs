@@ -539,6 +539,10 @@ pub(super) async fn stored_timestamp(
     partition: u32,
     offset: Offset,
 ) -> Option<i64> {
+    // The client did not request this read, so it must not be audited as a denial.
+    if !api.access.may_read(context, topic) {
+        return None;
+    }
     let (topic, partition, max_bytes) = (topic.to_owned(), PartitionIndex(partition), 1);
     let item = PartitionFetchRequest { topic, partition, offset, max_bytes, leader_epoch: None };
     let wait = std::time::Duration::ZERO;

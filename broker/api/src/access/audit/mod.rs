@@ -10,12 +10,13 @@ use std::time::Duration;
 
 use engine::metadata::topic::config::override_key;
 use engine::schema::{CompatibilityLevel, CompatibilityPolicy, RegistryMode};
-use engine::security::ResourceKind;
+use engine::security::{AclOperation, ResourceKind};
 use futures::future::BoxFuture;
 use serde_json::{Value, json};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 use wire::api_error::ApiError;
+use wire::error_code::ErrorCode;
 use wire::ids::GroupId;
 
 use crate::access::AccessLayer;
@@ -26,6 +27,8 @@ use crate::{Operation, Principal, RequestContext};
 
 /// Maximum time that a response waits for its audit entry to be written.
 const AUDIT_WRITE_TIMEOUT: Duration = Duration::from_secs(2);
+/// The invalid topic name with which the SDK requests metadata for no topics.
+const NO_TOPIC: &str = ".";
 
 impl AdmittedRequestAudit {
     /// Sets the resource names to audit, for changes where they differ from the names that were authorized.
@@ -106,6 +109,7 @@ impl AccessLayer {
     async fn audit_outcome(&self, change: Box<ChangeToAudit>, error: Option<&ApiError>) {
         let outcome = match error {
             None => AuditOutcome::Done,
+            Some(error) if matches!(error.code, ErrorCode::Denied | ErrorCode::LoginRequired | ErrorCode::LoginExpired) => AuditOutcome::Refused,
             Some(error) if error.code.definite() => AuditOutcome::Failed,
             Some(_) => AuditOutcome::Unknown,
         };
@@ -159,13 +163,38 @@ impl AccessLayer {
         name: &str,
         error: &ApiError,
     ) {
-        self.record_rejection(context, (operation.resource(), name), error);
-        let names = vec![name.chars().take(wire::limits::TOPIC_NAME_LEN_MAX).collect()];
-        let change =
-            ChangeToAudit { actor: AuditActor::from_context(context), operation, names, before: Value::Null };
-        let entry =
-            AuditEntry { after: Value::Null, ..self.audit_entry(change, AuditOutcome::Refused, Some(error)) };
-        self.audit_log.add_deduplicated(entry);
+        if (operation, name) != (Operation::DescribeTopics, NO_TOPIC) {
+            self.record_denial(context, operation.name(), (operation.resource(), name), error);
+        }
+    }
+
+    /// Records that the caller lacks a permission on a further resource that its request involves. The entry
+    /// is named after the permission, as in `read_topic`.
+    pub(crate) fn audit_missing_permission(
+        &self,
+        context: &RequestContext,
+        (permission, kind): (AclOperation, ResourceKind),
+        name: &str,
+        error: &ApiError,
+    ) {
+        let operation = format!("{}_{}", permission.name(), kind.name()).replace(['-', ' '], "_");
+        self.record_denial(context, operation, (kind, name), error);
+    }
+
+    fn record_denial(&self, context: &RequestContext, operation: String, (kind, name): (ResourceKind, &str), error: &ApiError) {
+        self.record_rejection(context, (kind, name), error);
+        self.audit_log.add_deduplicated(AuditEntry {
+            time_ms: self.now_ms(),
+            actor: AuditActor::from_context(context),
+            operation,
+            resource: kind.name(),
+            names: vec![name.chars().take(wire::limits::TOPIC_NAME_LEN_MAX).collect()],
+            outcome: AuditOutcome::Refused,
+            error: Some(error.code.code().to_owned()),
+            before: Value::Null,
+            after: Value::Null,
+            times: 1,
+        });
     }
 
     /// Records a successful or failed login in the audit log.

@@ -35,15 +35,17 @@ impl AccessLayer {
         !self.is_security_enabled() && self.security().quotas.is_empty()
     }
 
-    /// Fails unless the caller has the permission on all named resources. The error does not reveal whether a
-    /// resource exists.
+    /// Fails unless the caller has the permission on all named resources, and audits a denial. The error does
+    /// not reveal whether a resource exists.
     pub(crate) fn check_permission(
         &self,
         context: &RequestContext,
         (permission, kind): (AclOperation, ResourceKind),
         names: &[&str],
     ) -> Result<(), ApiError> {
-        self.first_denied(context, (permission, kind), names).map_or(Ok(()), |(_, error)| Err(error))
+        let Some((name, error)) = self.first_denied(context, (permission, kind), names) else { return Ok(()) };
+        self.audit_missing_permission(context, (permission, kind), name, &error);
+        Err(error)
     }
 
     /// Returns the first resource on which the caller lacks the permission, with the error to report.
@@ -78,12 +80,19 @@ impl AccessLayer {
         self.check_permission(context, READ_TOPIC, &topics.into_iter().collect::<Vec<_>>())?;
         match patterns.into_iter().find(|pattern| !self.may_read_pattern(context, pattern)) {
             None => Ok(()),
-            Some(pattern) => Err(denied_error(context, READ_TOPIC, pattern).hint(
+            Some(pattern) => Err(self.deny_pattern(context, pattern).hint(
                 "to subscribe to a topic pattern, the user needs an allow ACL for all topics that start \
                  with the pattern's prefix, and no deny ACL on any of them; alternatively, list the topics \
                  by name",
             )),
         }
+    }
+
+    /// Audits the denial of a topic pattern, and returns its error.
+    fn deny_pattern(&self, context: &RequestContext, pattern: &str) -> ApiError {
+        let error = denied_error(context, READ_TOPIC, pattern);
+        self.audit_missing_permission(context, READ_TOPIC, pattern, &error);
+        error
     }
 
     /// True if the caller may read every topic that `pattern` could match.
@@ -101,7 +110,7 @@ impl AccessLayer {
     /// True if the caller may read `topic`. Used by frontends that select topics themselves and skip
     /// unauthorized ones.
     pub fn may_read(&self, context: &RequestContext, topic: &str) -> bool {
-        self.check_permission(context, READ_TOPIC, &[topic]).is_ok()
+        self.first_denied(context, READ_TOPIC, &[topic]).is_none()
     }
 
     /// Fails unless the ACLs allow the caller to read at least one possible topic.
@@ -109,7 +118,7 @@ impl AccessLayer {
         let allowed = self.may_read_pattern(context, pattern)
             || is_allowed_on_any(&self.security(), context, READ_TOPIC);
         let denial = || {
-            denied_error(context, READ_TOPIC, pattern)
+            self.deny_pattern(context, pattern)
                 .hint("add an ACL that allows reading at least one topic")
         };
         allowed.then_some(()).ok_or_else(denial)
@@ -122,19 +131,20 @@ impl AccessLayer {
         operation: Operation,
         name: &str,
     ) -> Result<(), ApiError> {
-        self.check_permission(context, (operation.permission(), operation.resource()), &[name])
+        self.first_denied(context, (operation.permission(), operation.resource()), &[name])
+            .map_or(Ok(()), |(_, error)| Err(error))
             .inspect_err(|error| self.audit_denial(context, operation, name, error))
     }
 
     /// True if the caller may perform `operation` on the resource. Used to filter lists, so denials are not
     /// audited.
     pub(crate) fn is_allowed(&self, context: &RequestContext, operation: Operation, name: &str) -> bool {
-        self.check_permission(context, (operation.permission(), operation.resource()), &[name]).is_ok()
+        self.first_denied(context, (operation.permission(), operation.resource()), &[name]).is_none()
     }
 
     /// True if the caller has the describe permission on the resource, and so may know that it exists.
     pub(crate) fn may_describe(&self, context: &RequestContext, kind: ResourceKind, name: &str) -> bool {
-        self.check_permission(context, (AclOperation::Describe, kind), &[name]).is_ok()
+        self.first_denied(context, (AclOperation::Describe, kind), &[name]).is_none()
     }
 
     /// Rejects an anonymous list request if no ACL allows it any resource, because an empty list would
