@@ -151,7 +151,7 @@ pub use engine::partition::{
 };
 pub use engine::security::{
     ADMIN_ROLE, AclOperation, AclRule, AuthorizationDecision, HostPattern, OidcIssuer, OidcIssuerConfig,
-    Quota, QuotaKind, QuotaMetric, ROLE_PREFIX, ResourceKind, WILDCARD, is_valid_user_name,
+    Quota, QuotaKind, QuotaMetric, ROLE_PREFIX, ResourceKind, WILDCARD, acl_id, is_valid_user_name,
 };
 pub use engine::transaction::{
     ProducerIdentity, TIMEOUT_MAX_MS, TransactionError, TxnOutcome as TransactionOutcome,

@@ -51,7 +51,7 @@ calls! {
         let (right, kind) = (parse_permission(&right)?, parse_resource_kind(&resource)?);
         let request = CheckPermissionRequest { user, permission: right, kind, name };
         let (decision, is_known) = api.access.test_permission(&context, &request)?;
-        let rule = decision.rule.map(|rule| acl_to_proto(String::new(), (*rule).clone()));
+        let rule = decision.rule.map(|rule| acl_to_proto(api::acl_id(&rule), (*rule).clone()));
         pb::CheckRightResponse { allowed: decision.allowed, rule, unknown_user: !is_known }
     }
     create_key(pb::CreateKeyRequest { user, lasts_ms, note })

@@ -251,3 +251,18 @@ async fn permission_check_reports_whether_user_exists() {
     assert_eq!([check("admin"), check("amdin")], [(true, true), (false, false)]);
     broker.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn permission_check_returns_the_id_of_the_deciding_acl() {
+    use crate::support::rest::{get, http};
+
+    let broker = crate::support::start().await;
+    let acl = allow_acl("anna", AclOperation::Write, ResourceKind::Topic, "t");
+    let added = broker.node.api().access.alter_acls(&broker_context(), vec![acl], true).await.unwrap();
+    let (_, decision) = get(http(&broker), "/api/v1/rights?user=anna&right=write&name=t").await;
+    assert_eq!(decision["rule"]["id"], added[0].0.as_str());
+    let [user, right, resource, name] = ["anna", "write", "topic", "t"].map(str::to_owned);
+    let mut client = wire::pb::security_client::SecurityClient::new(broker.channel().await);
+    let decision = client.check_right(wire::pb::CheckRightRequest { user, right, resource, name }).await;
+    assert_eq!(decision.unwrap().into_inner().rule.unwrap().id, added[0].0);
+}

@@ -177,6 +177,6 @@ async fn check(req: RestRequest) -> Result<JsonResponse<AclDecision>, HttpProble
         name: text("name"),
     };
     let (decision, is_known) = req.api.access.test_permission(&req.context, &request)?;
-    let rule = decision.rule.map(|rule| AclRuleDocument::from((String::new(), AclRule::clone(&rule))));
+    let rule = decision.rule.map(|rule| AclRuleDocument::from((api::acl_id(&rule), AclRule::clone(&rule))));
     Ok(AclDecision { allowed: decision.allowed, rule, unknown_user: !is_known }.into())
 }
