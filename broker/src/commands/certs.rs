@@ -14,6 +14,7 @@ use rcgen::{
     KeyUsagePurpose,
 };
 use time::OffsetDateTime;
+use x509_parser::pem::Pem;
 
 /// P-256 is as strong as the key exchange. P-384, the library's default, would make every TLS handshake more
 /// expensive.
@@ -28,8 +29,8 @@ const CLOCK_SKEW_MARGIN: Duration = Duration::from_secs(3_600);
 
 #[derive(Debug, Subcommand)]
 pub(super) enum CertsCommand {
-    /// Create a broker certificate, and the certificate authority (CA) that signs it if the directory has
-    /// no ca.key
+    /// Create or renew a broker certificate. In a new directory, also create the certificate authority (CA)
+    /// that signs it
     #[command(
         after_help = "Example: altair certs create --out certs --host altair-1,altair-2,altair-3\nSet tls.cert, tls.key \
          and tls.ca on each broker to the generated files. Store ca.key securely elsewhere: anyone who has \
@@ -78,14 +79,22 @@ pub(super) fn run(command: &CertsCommand) -> Result<ExitCode> {
 /// configure them.
 pub(crate) fn create(out: &Path, hosts: &[String]) -> Result<String> {
     std::fs::create_dir_all(out).with_context(|| format!("creating {}", out.display()))?;
+    let mut params = cert_params("altair-broker", hosts)?;
     let key_file = out.join("ca.key");
     if !key_file.exists() {
+        for name in ["ca.crt", "broker.crt", "broker.key"] {
+            ensure!(
+                !out.join(name).exists(),
+                "{} contains {name} but no ca.key: put ca.key back to renew the broker certificate, or set \
+                 --out to an empty directory to create a new certificate authority",
+                out.display()
+            );
+        }
         let key = KeyPair::generate_for(KEY_ALGORITHM)?;
         let certificate = ca_params()?.self_signed(&key)?;
         write_key(&key_file, &key)?;
         write_file(&out.join("ca.crt"), &certificate.pem())?;
     }
-    let mut params = cert_params("altair-broker", hosts)?;
     params.extended_key_usages =
         vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
     issue_certificate(out, "broker", &params)?;
@@ -146,12 +155,34 @@ fn issue_certificate(out: &Path, name: &str, params: &CertificateParams) -> Resu
             out.display()
         )
     })?;
-    let issuer =
-        Issuer::new(ca_params()?, KeyPair::from_pem(&key).context("ca.key is not a valid private key")?);
+    let key = KeyPair::from_pem(&key).context("ca.key is not a valid private key")?;
+    check_ca_key(&out.join("ca.crt"), &key)?;
     let key_pair = KeyPair::generate_for(KEY_ALGORITHM)?;
-    let certificate = params.signed_by(&key_pair, &issuer)?;
-    write_key(&out.join(format!("{name}.key")), &key_pair)?;
-    write_file(&out.join(format!("{name}.crt")), &certificate.pem())
+    let certificate = params.signed_by(&key_pair, &Issuer::new(ca_params()?, key))?;
+    let files = ["key", "crt"].map(|extension| out.join(format!("{name}.{extension}")));
+    for file in files.iter().filter(|file| file.exists()) {
+        writeln!(io::stderr(), "replacing {}", file.display())?;
+    }
+    write_key(&files[0], &key_pair)?;
+    write_file(&files[1], &certificate.pem())
+}
+
+/// Fails if the CA certificate exists and has a different key, because a working certificate would then be
+/// replaced with an untrusted one.
+fn check_ca_key(ca_file: &Path, key: &KeyPair) -> Result<()> {
+    if !ca_file.exists() {
+        return Ok(());
+    }
+    let bundle = std::fs::read(ca_file).with_context(|| format!("reading {}", ca_file.display()))?;
+    let has_key = |pem: Pem| {
+        pem.parse_x509().is_ok_and(|ca| *ca.public_key().subject_public_key.data == *key.public_key_raw())
+    };
+    ensure!(
+        Pem::iter_from_buffer(&bundle).map_while(Result::ok).any(has_key),
+        "ca.key does not belong to {}: use the key of that certificate authority",
+        ca_file.display()
+    );
+    Ok(())
 }
 
 fn write_file(path: &Path, text: &str) -> Result<()> {
@@ -160,4 +191,29 @@ fn write_file(path: &Path, text: &str) -> Result<()> {
 
 fn write_key(path: &Path, key: &KeyPair) -> Result<()> {
     write_secret(path, &key.serialize_pem()).with_context(|| format!("writing {}", path.display()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn certificates_are_replaced_only_with_the_key_of_their_ca() {
+        let dir = tempfile::tempdir().unwrap();
+        let (out, hosts) = (dir.path(), ["localhost".to_owned()]);
+        let read = || ["ca.crt", "broker.key", "ann.key"].map(|name| std::fs::read(out.join(name)).unwrap());
+        create(out, &hosts).unwrap();
+        create_user_cert(out, "ann").unwrap();
+        let before = read();
+        std::fs::rename(out.join("ca.key"), out.join("saved")).unwrap();
+        assert!(create(out, &hosts).unwrap_err().to_string().contains("ca.crt but no ca.key"));
+        write_key(&out.join("ca.key"), &KeyPair::generate_for(KEY_ALGORITHM).unwrap()).unwrap();
+        for result in [create(out, &hosts), create_user_cert(out, "ann")] {
+            assert!(result.unwrap_err().to_string().contains("does not belong"));
+        }
+        assert_eq!(read(), before);
+        std::fs::rename(out.join("saved"), out.join("ca.key")).unwrap();
+        create(out, &hosts).unwrap();
+        assert!(read()[0] == before[0] && read()[1] != before[1]);
+    }
 }

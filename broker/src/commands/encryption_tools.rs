@@ -18,7 +18,8 @@ use wire::error_code::ErrorCode;
 pub(super) enum EncryptionCommand {
     /// Print a new root key (master key) for encryption at rest: one line with 32 random bytes in base64
     #[command(
-        after_help = "Example: altair encryption create-key > disk.keys\nKeep a copy of the key elsewhere: \
+        after_help = "Example: (umask 077; set -o noclobber; altair encryption create-key > disk.keys)\n\
+         Keep a copy of the key elsewhere: \
          data that was encrypted with a lost key cannot be recovered"
     )]
     CreateKey,
