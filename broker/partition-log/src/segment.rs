@@ -509,12 +509,33 @@ impl Segment {
                     segment = self.base,
                     "segment index is missing or corrupt; rebuilding it from the log file"
                 );
-                rebuild_index(file.clone(), &info, REBUILD_INDEX_INTERVAL)?
+                let index = rebuild_index(file.clone(), &info, REBUILD_INDEX_INTERVAL)?;
+                if let Err(error) = self.save_rebuilt_index(&info, &index) {
+                    tracing::warn!(segment = self.base, %error, "failed to save the rebuilt segment index");
+                }
+                index
             }
         };
         let open = Arc::new(OpenSegment { file, index });
         self.log_dir.cache.put(self.cache_key, open.clone());
         Ok(Some(open))
+    }
+
+    /// Writes the index files of a sealed segment, and its footer, because the original index may have had
+    /// other entries. Nothing is synced: each file has a checksum, and is rebuilt if a crash tears it.
+    fn save_rebuilt_index(&self, info: &SegmentInfo, index: &SegmentIndex) -> Result<(), DiskError> {
+        let ((offsets, times), (index_crc, time_index_crc)) = (index.encode_from(0), index.checksums());
+        let index_entries = u32::try_from(index.len()).unwrap_or(u32::MAX);
+        let info = SegmentInfo { index_entries, index_crc, time_index_crc, ..*info };
+        let footer = sealed_segment_footer::encode(&info).to_vec();
+        for (suffix, bytes) in [("index", offsets), ("timeindex", times), ("sealed", footer)] {
+            let options = OpenOptions { create: true, write: true, ..OpenOptions::default() };
+            let file = self.log_dir.open(self.base, suffix, options)?;
+            file.write_at(&bytes, 0)?;
+            file.set_len(bytes.len() as u64)?;
+        }
+        self.lock().kind = SegmentKind::Sealed(info);
+        Ok(())
     }
 
     fn lock(&self) -> MutexGuard<'_, SegmentState> {
@@ -529,7 +550,7 @@ impl Drop for Segment {
     }
 }
 
-/// Index interval, in bytes, for an index that is rebuilt in memory to serve reads.
+/// Index interval, in bytes, for an index that is rebuilt during a read.
 const REBUILD_INDEX_INTERVAL: u32 = 4096;
 
 /// Loads a segment's index files. Returns `None` if they are missing or do not match `info`.

@@ -118,3 +118,19 @@ fn truncated_log_file_is_corrupt() {
     host.disk.open(&path, write).unwrap().set_len(len - 1).unwrap();
     assert!(matches!(read_all(&log), Err(LogError::Corrupt { .. })));
 }
+
+#[test]
+fn rebuilt_index_of_a_sealed_segment_is_saved() {
+    for suffix in [".index", ".timeindex"] {
+        let (host, log, model) = populated_log();
+        drop(log);
+        host.disk.remove(&files(&host, suffix)[0].0).unwrap();
+        assert_reopened_log_matches(&host, &model);
+        // Another rebuild would scan the whole segment and fail at this bit.
+        let (path, len) = files(&host, ".log").remove(0);
+        assert!(host.disk.flip_bit(&path, len - 1, 0));
+        let (log, _) = host.open().unwrap();
+        let found = log.reader().read(Offset(0), log.next_offset(), 1, false).unwrap();
+        assert_eq!(found, ReadOutcome::Data(model.read(0, model.next_offset(), 1).unwrap().into()));
+    }
+}
