@@ -116,6 +116,8 @@ facts! {
         clock_off_ms: Option<i64>,
         /// When the broker's TLS certificate expires, as Unix time in milliseconds.
         certificate_ends_ms: Option<i64>,
+        /// Why the key source would not open the encrypted data directory at the next start.
+        key_source_problem: Option<String>,
         /// Bytes produced to the broker during the last minute.
         bytes_in: Option<u64>,
         /// The number of replicas that the broker hosts and its limit, if it is near or above that limit.

@@ -289,6 +289,11 @@
   state: threatened
   facts: { brokers: { 1: { certificate_ends_ms: 90000000 } } }
 
+- explain: cluster
+  expect: root-key-missing
+  state: threatened
+  facts: { brokers: { 1: {}, 2: { key_source_problem: the key source cannot be loaded } } }
+
 # Open transactions.
 
 - explain: group billing

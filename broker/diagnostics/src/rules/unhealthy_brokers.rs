@@ -1,5 +1,5 @@
 //! Rules for brokers that are up but unhealthy: disk space and latency, network latency, clock skew,
-//! certificates and load imbalance.
+//! certificates, encryption keys and load imbalance.
 
 use std::collections::BTreeSet;
 
@@ -49,6 +49,7 @@ pub(super) fn diagnose_selected(facts: &Facts, ids: &BTreeSet<u32>) -> RuleFindi
     let mut findings = RuleFindings::default();
     for (id, broker) in facts.brokers.iter().filter(|(id, _)| ids.contains(id)) {
         let causes = [
+            missing_root_key(*id, broker),
             disk_space(*id, broker),
             slow_disk(facts, *id, broker),
             high_network_latency(facts, *id, broker),
@@ -61,6 +62,11 @@ pub(super) fn diagnose_selected(facts: &Facts, ids: &BTreeSet<u32>) -> RuleFindi
     }
     findings.ruled_out.extend(rule_out_slow_disks(facts, ids));
     findings
+}
+
+fn missing_root_key(id: u32, broker: &Broker) -> Option<Cause> {
+    let text = format!("broker {id} cannot restart: {}", broker.key_source_problem.as_ref()?);
+    Some(Cause::new(Code::RootKeyMissing, text).with_next_command("altair-cli encryption status".to_owned()))
 }
 
 fn disk_space(id: u32, broker: &Broker) -> Option<Cause> {

@@ -41,6 +41,8 @@ document! {
         rotated_ms: Option<i64> = keys.map(|keys| keys.rotated_ms),
         /// Total size of the files that are encrypted with older data encryption keys.
         old_key_bytes: Option<u64> = keys.map(|keys| keys.old_key_bytes),
+        /// Set if the broker's key source lacks the root key or could not be checked, so that a restart may fail.
+        key_source_warning: Option<String> = keys.and_then(|keys| keys.key_source_warning.clone()),
         /// Set if the broker did not respond or the operation failed on it.
         error: Option<ProblemDocument> = broker.state.clone().err().map(ProblemDocument::from),
     } where {

@@ -27,6 +27,8 @@ kind! {
     old_key_bytes: "number or null", "total size of the files that are encrypted with older data encryption \
         keys"
         = broker.encrypted.then_some(broker.old_key_bytes);
+    key_source_warning: "string or null", "set if the key source lacks the root key or could not be checked"
+        = broker.key_source_warning.as_ref();
     error: "string or null", "the error, if the broker did not respond or the operation failed on it" = error(broker).map(|error| describe(&error));
 }
 
@@ -47,7 +49,8 @@ pub(crate) async fn run(context: &CommandContext, command: EncryptionCommand) ->
     let errors: Vec<(u32, ApiError)> =
         brokers.iter().filter_map(|broker| Some((broker.broker, error(broker)?))).collect();
     let warnings = errors.iter().map(|(id, error)| format!("broker {id}: {}", describe(error)));
-    stderr_messages::warn(&warnings.collect::<Vec<_>>());
+    let key_warnings = brokers.iter().filter_map(|broker| Some(format!("broker {}: {}", broker.broker, broker.key_source_warning.as_ref()?)));
+    stderr_messages::warn(&warnings.chain(key_warnings).collect::<Vec<_>>());
     let exit_codes = errors.iter().map(|(_, error)| match exit_code(error.code) {
         TIMEOUT => UNAVAILABLE,
         code => code,

@@ -1,7 +1,7 @@
 //! Changes a running cluster over to encryption, and rotates its keys.
 
 use anyhow::{Result, ensure};
-use cluster_test::harness::TestCluster;
+use cluster_test::harness::{TestCluster, eventually};
 use serde_json::{Value, json};
 
 use super::{TIMEOUT, enable_encryption, expect_exit, json, key, start, succeed};
@@ -52,6 +52,15 @@ async fn cluster_changes_over_one_broker_at_a_time_and_rotates_without_a_restart
     ensure!(column(&cluster, "encryption status", "old_key_bytes").await? == json!([0, 0, null]));
     ensure!(http(&cluster, "GET /metrics").await?.contains("altair_encryption_enabled 1"));
 
+    // A replaced or deleted key is reported while the broker can still rotate.
+    succeed(&cluster, "cp c.keys broker-1/disk.keys; rm broker-2/disk.keys").await?;
+    for command in ["encryption status", "explain"] {
+        let script = format!(
+            "cli {command} -o json > report || true; grep 'lacks root key {a}' report; grep 'cannot be loaded' report"
+        );
+        eventually(command, TIMEOUT, || async { succeed(&cluster, &script).await.ok() }).await?;
+    }
+
     // A broken source fails on its broker only, and changes nothing there.
     succeed(&cluster, "cat b.keys a.keys > broker-1/disk.keys; echo broken > broker-2/disk.keys").await?;
     expect_exit(
@@ -74,6 +83,7 @@ async fn cluster_changes_over_one_broker_at_a_time_and_rotates_without_a_restart
             .contains(r#"{"id":3,"encrypted":false,"root_key":null"#)
     );
     ensure!(column(&cluster, "encryption status", "old_key_bytes").await?[1].as_u64() > Some(200_000));
+    succeed(&cluster, "cli encryption status > report 2>&1; ! grep 'before any restart' report").await?;
     expect_exit(&cluster, "cli encryption rotate --broker 9", 3, &["broker 9 does not exist"]).await?;
 
     succeed(&cluster, "seq -f '%0100g' 2001 2100 | cli produce t").await?;
@@ -109,7 +119,7 @@ async fn rotation_is_audited_and_no_diagnostic_contains_a_key() -> Result<()> {
     cluster.brokers.start_all(TIMEOUT).await?;
     let login = "export ALTAIR_USER=admin ALTAIR_PASSWORD=a-long-password";
     let rotate = format!("{login}; cli encryption rotate; cli audit tail | grep rotate_encryption_keys");
-    let output = cluster_test::harness::eventually("an audited rotation", TIMEOUT, || async {
+    let output = eventually("an audited rotation", TIMEOUT, || async {
         succeed(&cluster, &rotate).await.ok()
     })
     .await?;

@@ -1,5 +1,7 @@
 //! The state of encryption at rest, and the interface through which the host process provides it.
 
+use std::time::Duration;
+
 use futures::future::BoxFuture;
 use wire::api_error::ApiError;
 use wire::ids::BrokerId;
@@ -8,6 +10,9 @@ use wire::ids::BrokerId;
 pub trait DiskEncryption: Send + Sync {
     /// Returns the keys in use.
     fn state(&self) -> BoxFuture<'_, Result<EncryptionKeyState, ApiError>>;
+    /// Returns why the broker could not restart with its key source, or `None` if it could. Fails if the key
+    /// source does not respond within `timeout`.
+    fn check_key_source(&self, timeout: Duration) -> BoxFuture<'_, Result<Option<String>, ApiError>>;
     /// Rereads the root keys, seals the data keys with the first one, and starts a new data key.
     fn rotate(&self) -> BoxFuture<'_, Result<(), ApiError>>;
 }
@@ -21,6 +26,8 @@ pub struct EncryptionKeyState {
     pub rotated_ms: i64,
     /// Total size of the files that are encrypted with earlier data keys.
     pub old_key_bytes: u64,
+    /// Set if the key source lacks the root key or could not be checked.
+    pub key_source_warning: Option<String>,
 }
 
 /// The state of encryption at rest on one broker.

@@ -11,7 +11,7 @@ use engine::partition::{FetchClientStats, Isolation, Replica};
 use engine::raft::ClockUncertainty;
 use engine::transaction::INTERNAL_ID_PREFIX;
 use futures::StreamExt as _;
-use futures::future::join_all;
+use futures::future::{OptionFuture, join_all};
 use tokio::time::{Instant, timeout_at};
 use wire::ids::{BrokerId, Offset, RaftGroupId, TopicPartition};
 use wire::record::decode_records;
@@ -38,6 +38,8 @@ const PING_COUNT: usize = 3;
 /// `KEY_SAMPLE_TIMEOUT`.
 const MAX_CONCURRENT_KEY_SAMPLES: usize = 8;
 const KEY_SAMPLE_TIMEOUT: Duration = Duration::from_millis(500);
+/// How long to wait for the source of the encryption keys.
+const KEY_SOURCE_TIMEOUT: Duration = Duration::from_millis(400);
 const PING_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Selects the partitions for which a broker should report facts.
@@ -52,7 +54,12 @@ pub(crate) struct FactsPartitionSelection {
 impl Api {
     pub(crate) async fn local_facts(&self, selection: &FactsPartitionSelection) -> Facts {
         let mut facts = Facts::empty_at(self.access.now_ms());
-        let (broker, clock_skews) = tokio::join!(self.broker_facts(), async { self.clock_skews() });
+        let key_check = OptionFuture::from(self.encryption.as_ref().map(|disk| disk.check_key_source(KEY_SOURCE_TIMEOUT)));
+        let (mut broker, clock_skews, key_check) = tokio::join!(self.broker_facts(), async { self.clock_skews() }, key_check);
+        match key_check.transpose() {
+            Ok(problem) => broker.key_source_problem = problem.flatten(),
+            Err(error) => facts.unknown.push(format!("broker {}: {}", self.access.broker_id, error.message)),
+        }
         facts.brokers.insert(self.access.broker_id.0, broker);
         for (broker, skew_ms) in clock_skews {
             facts.brokers.entry(broker.0).or_default().clock_off_ms = Some(skew_ms);
