@@ -6,6 +6,7 @@ use std::time::Duration;
 use api::{DiskEncryption, EncryptionKeyState};
 use disk::DiskError;
 use encryption::{EncryptedDisk, KeySource, KeyStatus};
+use engine::metadata::{Metadata, feature_level};
 use engine::runtime::{Env, format_error_chain};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
@@ -42,7 +43,29 @@ struct KeySourceCheck {
 
 impl EncryptedDataDir {
     pub(crate) fn new(disk: EncryptedDisk, source: KeySource, env: Env) -> Self {
-        Self { disk: Arc::new(disk), source, env, rotation_lock: Arc::default(), scan_lock: Arc::default(), last_check: Arc::default() }
+        Self {
+            disk: Arc::new(disk),
+            source,
+            env,
+            rotation_lock: Arc::default(),
+            scan_lock: Arc::default(),
+            last_check: Arc::default(),
+        }
+    }
+
+    /// Switches to the newest file format as soon as the feature level rules out a rollback.
+    pub(crate) fn follow_feature_level(&self, metadata: &Metadata) {
+        let (disk, mut images, stop) = (self.disk.clone(), metadata.watch_topology(), self.env.tasks.token());
+        self.env.tasks.spawn("encryption-format", 0, async move {
+            while images.borrow_and_update().feature_level < feature_level::SECOND_HEADER_BLOCK {
+                tokio::select! {
+                    biased;
+                    () = stop.cancelled() => return,
+                    changed = images.changed() => if changed.is_err() { return },
+                }
+            }
+            disk.enable_second_header_block();
+        });
     }
 }
 
@@ -58,7 +81,12 @@ impl DiskEncryption for EncryptedDataDir {
                 let old_key_bytes = disk
                     .old_key_bytes()
                     .map_err(|error| disk_error("cannot list the data directory", &error))?;
-                Ok(EncryptionKeyState { root_key: root_key.to_string(), rotated_ms, old_key_bytes, key_source_warning })
+                Ok(EncryptionKeyState {
+                    root_key: root_key.to_string(),
+                    rotated_ms,
+                    old_key_bytes,
+                    key_source_warning,
+                })
             };
             self.env.io.run(scan).await
         }
@@ -77,7 +105,8 @@ impl DiskEncryption for EncryptedDataDir {
             }
             let load = move || {
                 let problem = find_key_source_problem(&source, keys);
-                *last_check = Some(KeySourceCheck { keys, finished: Instant::now(), problem: problem.clone() });
+                *last_check =
+                    Some(KeySourceCheck { keys, finished: Instant::now(), problem: problem.clone() });
                 problem
             };
             self.env.io.run(load).await

@@ -246,6 +246,9 @@ impl Node {
         })
         .await
         .map_err(BrokerStartError::wrap(None, "cannot start the metadata group"))?;
+        if let Some(encryption) = &encryption {
+            encryption.follow_feature_level(&metadata);
+        }
         let partitions = PartitionManager::start(PartitionManagerArgs {
             env: env.clone(),
             wal: wal.clone(),

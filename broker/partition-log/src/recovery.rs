@@ -255,6 +255,10 @@ pub(crate) fn reseal(
 fn open_complete_file(log_dir: &LogDirContext, info: &SegmentInfo) -> Result<Arc<SegmentDataFile>, LogError> {
     match log_dir.open_log(info.base.0, disk::OpenOptions::default()) {
         Ok(file) if file.len()? >= info.len => Ok(file),
+        Ok(_) if log_dir.disk.has_corrupt_header(&segment_file(&log_dir.dir, info.base.0, "log")) => {
+            let reason = "every copy of the log file's encryption header is corrupt";
+            Err(LogError::Unrestorable { segment: info.base, reason })
+        }
         Ok(_) | Err(DiskError::NotFound { .. }) => {
             Err(LogError::Unrestorable { segment: info.base, reason: "the log file is missing or too short" })
         }

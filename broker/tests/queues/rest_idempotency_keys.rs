@@ -197,11 +197,15 @@ async fn retry_behind_an_open_transaction_is_a_duplicate_on_every_broker() {
     open_transaction(brokers[0].node.api(), &context, "open", "t").await;
     let mut timestamps = Vec::new();
     for broker in [&brokers[0], &brokers[0], &brokers[1]] {
-        let (_, _, body) = call(http(broker), "POST /api/v1/topics/t/messages", "idempotency-key: k\r\n", "v").await;
+        let (_, _, body) =
+            call(http(broker), "POST /api/v1/topics/t/messages", "idempotency-key: k\r\n", "v").await;
         let body: Value = serde_json::from_str(&body).unwrap();
         assert_eq!(body["duplicate"], !timestamps.is_empty(), "{body}");
         timestamps.push(body["timestamp_ms"].as_i64().expect("the response should have a timestamp"));
-        assert!(stored_messages(broker, "t").await.is_empty(), "consumers must not read past the transaction");
+        assert!(
+            stored_messages(broker, "t").await.is_empty(),
+            "consumers must not read past the transaction"
+        );
     }
     assert_eq!(timestamps, [timestamps[0]; 3]);
 }

@@ -210,7 +210,8 @@ async fn only_denials_of_what_the_user_requested_are_audited_as_refused() {
     api.access.alter_acls(&broker_context(), acls, true).await.unwrap();
     // The SDK sends this request to discover the brokers.
     api.records.describe_topics(&context_for(cert_principal("alice")), &[".".to_owned()]).unwrap();
-    let headers = "authorization: Basic YWxpY2U6c2VjcmV0\r\ncontent-type: application/json\r\nidempotency-key: k\r\n";
+    let headers =
+        "authorization: Basic YWxpY2U6c2VjcmV0\r\ncontent-type: application/json\r\nidempotency-key: k\r\n";
     for (request, body, is_denied) in [
         ("POST /api/v1/topics/t/messages", "1", false),
         // The broker reads the timestamp of a duplicate from the topic.
@@ -228,5 +229,8 @@ async fn only_denials_of_what_the_user_requested_are_audited_as_refused() {
         .filter(|entry| entry["outcome"] == "refused")
         .map(|entry| (entry["operation"].as_str().unwrap(), entry["names"][0].as_str().unwrap()))
         .collect();
-    assert_eq!(denials, [("read_topic", "x.*"), ("create_queue", "pattern"), ("read_topic", "t"), ("create_queue", "w")]);
+    assert_eq!(
+        denials,
+        [("read_topic", "x.*"), ("create_queue", "pattern"), ("read_topic", "t"), ("create_queue", "w")]
+    );
 }

@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use api::{AclOperation, PauseQueueRequest, PutUserRequest, RequestContext, ResourceKind, UpdateTopicRequest};
+use api::{
+    AclOperation, PauseQueueRequest, PutUserRequest, RequestContext, ResourceKind, UpdateTopicRequest,
+};
 use serde_json::json;
 use tokio::time::Instant;
 use wire::error_code::ErrorCode;

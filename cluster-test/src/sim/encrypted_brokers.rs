@@ -71,7 +71,7 @@ fn has_plaintext(stored: &dyn Disk, decrypted: &dyn Disk, path: &Path) -> Result
         Ok::<_, DiskError>([read(0)?, read(file.len()?.saturating_sub(count as u64))?])
     };
     // The stored range is long enough to reach past the header and the padding.
-    let mut ends = read_ends(decrypted, SAMPLE_BYTES)?.into_iter().zip(read_ends(stored, 4200)?);
+    let mut ends = read_ends(decrypted, SAMPLE_BYTES)?.into_iter().zip(read_ends(stored, 8300)?);
     Ok(ends.any(|(sample, stored)| {
         // Zeros also occur in headers, holes and padding.
         sample.iter().filter(|byte| **byte == 0).count() <= 1

@@ -263,6 +263,11 @@ pub trait Disk: Send + Sync + std::fmt::Debug + 'static {
     fn is_encrypted(&self) -> bool {
         false
     }
+    /// Returns true if an encrypted file reads as empty because no copy of its encryption header is valid.
+    fn has_corrupt_header(&self, path: &Path) -> bool {
+        let _ = path;
+        false
+    }
     /// Returns true if the file is encrypted with an earlier key than new files. A file keeps its key, so
     /// the caller should replace such a file instead of reusing it for new data.
     fn has_old_key(&self, path: &Path) -> bool {

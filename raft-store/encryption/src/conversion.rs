@@ -13,7 +13,6 @@ use raft_store::{NodeIdentity, data_dir_layout};
 use crate::data_dir::{create_keyring, read_data_dir};
 use crate::encrypted_disk::{LOST_AND_FOUND, is_unencrypted};
 use crate::error::EncryptionError;
-use crate::file_header::OVERHEAD_BYTES;
 use crate::root_key::{RandomBytes, RootKeys};
 use crate::xts::UNIT_BYTES;
 
@@ -144,7 +143,7 @@ impl TreeCopier<'_> {
                 disk.create_dir_all(&to)?;
                 self.copy_directory(&from, &to)?;
             } else {
-                self.copy_or_link(&from, &to, entry.len)?;
+                self.copy_or_link(&from, &to)?;
             }
         }
         // A quarantined data directory has its own identity, which must state the new format too.
@@ -154,7 +153,7 @@ impl TreeCopier<'_> {
         Ok(disk.sync_dir(to)?)
     }
 
-    fn copy_or_link(&mut self, from: &Path, to: &Path, stored_len: u64) -> disk::Result<()> {
+    fn copy_or_link(&mut self, from: &Path, to: &Path) -> disk::Result<()> {
         let source = &*self.conversion.source;
         if source.link_count(from)? > 1 {
             let first_copy = self.copies.entry(source.file_id(from)?).or_insert_with(|| to.to_owned());
@@ -165,7 +164,7 @@ impl TreeCopier<'_> {
         let (input, output) =
             (source.open(from, OpenOptions::default())?, self.destination.open(to, CREATE_NEW)?);
         let len = input.len()?;
-        if len == 0 && stored_len > 0 && stored_len != OVERHEAD_BYTES as u64 {
+        if len == 0 && source.has_corrupt_header(from) {
             self.report.unreadable.push(from.to_owned());
         }
         output.set_len(len)?;

@@ -3,12 +3,13 @@
 use std::collections::BTreeSet;
 use std::fmt;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 
 use disk::{DirEntry, Disk, DiskError, DiskFile, DiskLock, FilesystemSpace, OpenOptions, Result, locked};
 
 use crate::encrypted_file::EncryptedFile;
-use crate::file_header::{FileHeader, OVERHEAD_BYTES};
+use crate::file_header::{FileHeader, MIN_OVERHEAD_BYTES};
 use crate::file_keys::FileKeys;
 use crate::keyring::Keyring;
 use crate::root_key::{RandomBytes, RootKeyId, RootKeys};
@@ -40,6 +41,16 @@ impl EncryptedDisk {
     pub(crate) fn new(inner: Arc<dyn Disk>, root: &Path, keyring: Keyring, random: RandomBytes) -> Self {
         let keys = Arc::new(FileKeys::new(keyring, random));
         Self { inner, root: root.to_owned(), keys, rotation_lock: Mutex::default() }
+    }
+
+    /// Gives new files a second header block, so that one bad sector cannot make a whole file unreadable.
+    /// Versions below feature level 13 cannot open such files.
+    pub fn enable_second_header_block(&self) {
+        self.keys.header_blocks.store(2, Ordering::Relaxed);
+    }
+
+    fn read_header(&self, path: &Path) -> Option<FileHeader> {
+        FileHeader::read(&*self.inner.open(path, OpenOptions::default()).ok()?).ok()?
     }
 
     /// Returns the keys in use.
@@ -152,7 +163,10 @@ impl Disk for EncryptedDisk {
     fn list(&self, path: &Path) -> Result<Vec<DirEntry>> {
         let mut entries = self.inner.list(path)?;
         for entry in entries.iter_mut().filter(|entry| !is_unencrypted(&entry.name)) {
-            entry.len = entry.len.saturating_sub(OVERHEAD_BYTES as u64);
+            let has_content = !entry.is_dir && entry.len > MIN_OVERHEAD_BYTES;
+            let header = has_content.then(|| self.read_header(&path.join(&entry.name))).flatten();
+            entry.len =
+                entry.len.saturating_sub(header.map_or(MIN_OVERHEAD_BYTES, |header| header.overhead()));
         }
         Ok(entries)
     }
@@ -179,10 +193,13 @@ impl Disk for EncryptedDisk {
 
     fn has_old_key(&self, path: &Path) -> bool {
         let keyring = self.keys.keyring();
-        let header =
-            || self.inner.open(path, OpenOptions::default()).and_then(|file| FileHeader::read(&*file));
         keyring.has_old_keys()
-            && matches!(header(), Ok(Some(header)) if header.data_key != keyring.current().id)
+            && self.read_header(path).is_some_and(|header| header.data_key != keyring.current().id)
+    }
+
+    fn has_corrupt_header(&self, path: &Path) -> bool {
+        let file = self.inner.open(path, OpenOptions::default());
+        file.and_then(|file| FileHeader::is_corrupt(&*file)).unwrap_or(false)
     }
 }
 

@@ -2,8 +2,8 @@
 //!
 //! | stored bytes | content |
 //! |---|---|
-//! | 0..4096 | the header |
-//! | from 4096 | the ciphertext, each byte at its plaintext position |
+//! | first 4096 or 8192 | one or two header blocks |
+//! | following | the ciphertext, each byte at its plaintext position |
 //! | last 16 | padding, so that the last cipher block is whole whatever length a crash leaves |
 //!
 //! - A block that is stored as zeros reads as zeros, so holes and preallocated space work as in a plain file.
@@ -27,12 +27,10 @@ use std::sync::{Arc, OnceLock};
 use disk::mutant::{self, Mutant};
 use disk::{AlignedBuf, DiskError, DiskFile, Result, locked, memory_len};
 
-use crate::file_header::{HEADER_BYTES, OVERHEAD_BYTES};
+use crate::file_header::FileHeader;
 use crate::file_keys::{FileKeys, SharedFileState};
 use crate::xts::{BLOCK_BYTES, CipherDirection, UNIT_BYTES, XtsContext};
 
-const HEADER: u64 = HEADER_BYTES as u64;
-const OVERHEAD: u64 = OVERHEAD_BYTES as u64;
 const BLOCK: u64 = BLOCK_BYTES as u64;
 const UNIT: u64 = UNIT_BYTES as u64;
 /// Maximum bytes per system call through the page cache. The ciphertext of a chunk stays in the CPU cache.
@@ -66,7 +64,10 @@ impl EncryptedFile {
         keys: Arc<FileKeys>,
     ) -> Result<Self> {
         let file = Self { buffered, direct, keys, state: OnceLock::new() };
-        file.state()?;
+        if file.state()?.is_none() && FileHeader::is_corrupt(&*file.buffered)? {
+            let path = file.path().display();
+            tracing::warn!(%path, "the file's encryption header is corrupt or incomplete; treating the file as empty");
+        }
         Ok(file)
     }
 
@@ -88,8 +89,8 @@ impl EncryptedFile {
         Ok(self.state.get_or_init(|| state))
     }
 
-    fn content_len(&self) -> Result<u64> {
-        Ok(self.buffered.len()?.saturating_sub(OVERHEAD))
+    fn content_len(&self, state: &SharedFileState) -> Result<u64> {
+        Ok(self.buffered.len()?.saturating_sub(state.header.overhead()))
     }
 
     /// Returns the direct handle if there is one and it can write this range.
@@ -110,8 +111,10 @@ impl EncryptedFile {
             let (base, first_block) = (round_down(chunk.start, UNIT), round_down(chunk.start, BLOCK));
             // Reading one block more than requested shows whether the last bytes are content or padding.
             let end = with_ciphertext_buffer(chunk.end - base + BLOCK, |ciphertext| {
-                let read =
-                    read_stored(&mut ciphertext[memory_len(first_block - base)..], HEADER + first_block)?;
+                let read = read_stored(
+                    &mut ciphertext[memory_len(first_block - base)..],
+                    state.header.content_start() + first_block,
+                )?;
                 let end = (first_block + read as u64).saturating_sub(BLOCK).max(chunk.start);
                 state.cipher.with_context(CipherDirection::Decrypt, |context| {
                     for part in split_into_chunks(chunk.start..end, UNIT) {
@@ -133,7 +136,7 @@ impl EncryptedFile {
     fn read_block(&self, state: &SharedFileState, position: u64) -> Result<[u8; BLOCK_BYTES]> {
         let (mut unit, mut block) = ([0; UNIT_BYTES], [0; BLOCK_BYTES]);
         let stored = &mut unit[memory_len(position % UNIT)..][..BLOCK_BYTES];
-        self.buffered.read_exact_at(stored, HEADER + position)?;
+        self.buffered.read_exact_at(stored, state.header.content_start() + position)?;
         state
             .cipher
             .with_context(CipherDirection::Decrypt, |context| decrypt(context, &unit, position, &mut block));
@@ -179,7 +182,11 @@ impl EncryptedFile {
                 padding.copy_from_slice(&staged[memory_len((blocks.end - BLOCK) % UNIT)..][..padding.len()]);
             }
             let stored = &ciphertext[memory_len(blocks.start - base)..];
-            let write = || direct.unwrap_or(&*self.buffered).write_at(stored, HEADER + blocks.start);
+            let write = || {
+                direct
+                    .unwrap_or(&*self.buffered)
+                    .write_at(stored, state.header.content_start() + blocks.start)
+            };
             if blocks == range { write() } else { rewrite(state, write) }
         })
     }
@@ -190,10 +197,13 @@ impl EncryptedFile {
         let (last_block, used) = (round_down(len, BLOCK), memory_len(len % BLOCK));
         let mut stored = [0; 2 * BLOCK_BYTES];
         let stored = &mut stored[..used + BLOCK_BYTES];
-        self.buffered.read_exact_at(stored, HEADER + last_block)?;
+        self.buffered.read_exact_at(stored, state.header.content_start() + last_block)?;
         let padding = &stored[used.next_multiple_of(BLOCK_BYTES)..];
         if *padding != ZEROS[..padding.len()] {
-            self.buffered.write_at(&ZEROS[..padding.len()], HEADER + len.next_multiple_of(BLOCK))?;
+            self.buffered.write_at(
+                &ZEROS[..padding.len()],
+                state.header.content_start() + len.next_multiple_of(BLOCK),
+            )?;
         }
         if used > 0 {
             let block = self.read_block(state, last_block)?;
@@ -206,10 +216,10 @@ impl EncryptedFile {
 
     /// Extends the content with zeros if it is shorter than `new_len`. The caller holds the write lock.
     fn grow(&self, state: &SharedFileState, new_len: u64) -> Result<()> {
-        let len = self.content_len()?;
+        let len = self.content_len(state)?;
         if new_len > len {
             self.zero_after_end(state, len)?;
-            self.buffered.set_len(new_len + OVERHEAD)?;
+            self.buffered.set_len(new_len + state.header.overhead())?;
         }
         Ok(())
     }
@@ -249,7 +259,7 @@ impl DiskFile for EncryptedFile {
         let chunk_bytes = if self.direct_for(&range).is_some() { DIRECT_CHUNK_BYTES } else { CHUNK_BYTES };
         for chunk in split_into_chunks(range, chunk_bytes) {
             let _guard = locked(&state.write_lock);
-            let len = self.content_len()?;
+            let len = self.content_len(state)?;
             if chunk.end > len && self.direct_for(&chunk).is_some() {
                 self.grow(state, chunk.end)?;
             } else if chunk.start > len {
@@ -265,11 +275,13 @@ impl DiskFile for EncryptedFile {
     }
 
     fn start_writeback(&self, offset: u64, len: u64) -> Result<()> {
-        self.buffered.start_writeback(HEADER + offset, len)
+        let Some(state) = self.state.get() else { return Ok(()) };
+        self.buffered.start_writeback(state.header.content_start() + offset, len)
     }
 
     fn release_cache(&self, offset: u64, len: u64) -> Result<()> {
-        self.buffered.release_cache(HEADER + offset, len)
+        let Some(state) = self.state.get() else { return Ok(()) };
+        self.buffered.release_cache(state.header.content_start() + offset, len)
     }
 
     fn set_len(&self, len: u64) -> Result<()> {
@@ -278,10 +290,10 @@ impl DiskFile for EncryptedFile {
         }
         let state = self.state_for_write()?;
         let _guard = locked(&state.write_lock);
-        if len >= self.content_len()? {
+        if len >= self.content_len(state)? {
             return self.grow(state, len);
         }
-        self.buffered.set_len(len + OVERHEAD)?;
+        self.buffered.set_len(len + state.header.overhead())?;
         match self.zero_after_end(state, len) {
             // A truncation must succeed on a full disk, where a copy-on-write filesystem rejects every write.
             Err(DiskError::Full { .. }) => Ok(()),
@@ -300,7 +312,7 @@ impl DiskFile for EncryptedFile {
             let _guard = locked(&state.write_lock);
             self.grow(state, end)?;
             let file = self.direct_for(&blocks).unwrap_or(&*self.buffered);
-            file.zero_range(HEADER + blocks.start, blocks.end - blocks.start)?;
+            file.zero_range(state.header.content_start() + blocks.start, blocks.end - blocks.start)?;
         }
         self.write_at(&ZEROS[..memory_len(blocks.start - offset)], offset)?;
         self.write_at(&ZEROS[..memory_len(end - blocks.end)], blocks.end)
@@ -309,12 +321,12 @@ impl DiskFile for EncryptedFile {
     fn preallocate(&self, len: u64) -> Result<()> {
         let state = self.state_for_write()?;
         let _guard = locked(&state.write_lock);
-        self.zero_after_end(state, self.content_len()?)?;
-        self.buffered.preallocate(len + OVERHEAD)
+        self.zero_after_end(state, self.content_len(state)?)?;
+        self.buffered.preallocate(len + state.header.overhead())
     }
 
     fn len(&self) -> Result<u64> {
-        if self.state()?.is_some() { self.content_len() } else { Ok(0) }
+        self.state()?.map_or(Ok(0), |state| self.content_len(state))
     }
 
     fn read_exact_at(&self, buf: &mut [u8], offset: u64) -> Result<()> {

@@ -9,16 +9,15 @@ use crate::root_key::KEY_BYTES;
 use crate::xts::BLOCK_BYTES;
 
 const MAGIC: [u8; 8] = *b"ALTRCRYP";
-const VERSION: u16 = 1;
-/// Size of the header area in bytes. It keeps direct I/O aligned.
-pub(crate) const HEADER_BYTES: usize = DIRECT_ALIGN;
-/// Number of bytes by which an encrypted file is longer than its content: the header area and the padding.
-pub(crate) const OVERHEAD_BYTES: usize = HEADER_BYTES + BLOCK_BYTES;
+/// Size of one header block in bytes. It keeps direct I/O aligned.
+const HEADER_BYTES: usize = DIRECT_ALIGN;
+/// Number of bytes by which a file with one header block is longer than its content, including the padding.
+pub(crate) const MIN_OVERHEAD_BYTES: u64 = (HEADER_BYTES + BLOCK_BYTES) as u64;
 /// Distance between the copies of the header, in bytes.
 const COPY_STRIDE: usize = HEADER_BYTES / 4;
 const COPY_BYTES: usize = FRAME_HEADER_LEN + 8 + KEY_BYTES;
 
-/// The header of an encrypted file. It is stored four times, at multiples of 1,024 bytes.
+/// The header of an encrypted file. Each header block stores it four times, at multiples of 1,024 bytes.
 ///
 /// | offset | size | field |
 /// |---|---|---|
@@ -29,14 +28,26 @@ const COPY_BYTES: usize = FRAME_HEADER_LEN + 8 + KEY_BYTES;
 pub(crate) struct FileHeader {
     pub(crate) data_key: u64,
     pub(crate) salt: [u8; KEY_BYTES],
+    /// The number of header blocks, 1 or 2. It is stored as the version of the frame.
+    pub(crate) blocks: u16,
 }
 
 impl FileHeader {
+    /// Returns the stored position of the first byte of the content.
+    pub(crate) fn content_start(&self) -> u64 {
+        u64::from(self.blocks) * HEADER_BYTES as u64
+    }
+
+    /// Returns the number of bytes by which the stored file is longer than its content.
+    pub(crate) fn overhead(&self) -> u64 {
+        self.content_start() + BLOCK_BYTES as u64
+    }
+
     /// Returns the bytes of an empty encrypted file.
-    pub(crate) fn encode(&self) -> [u8; OVERHEAD_BYTES] {
+    pub(crate) fn encode(&self) -> Vec<u8> {
         let copy =
-            framed_file::encode(MAGIC, VERSION, &[&self.data_key.to_le_bytes()[..], &self.salt].concat());
-        let mut bytes = [0; OVERHEAD_BYTES];
+            framed_file::encode(MAGIC, self.blocks, &[&self.data_key.to_le_bytes()[..], &self.salt].concat());
+        let mut bytes = vec![0; disk::memory_len(self.overhead())];
         for slot in bytes.as_chunks_mut::<COPY_STRIDE>().0 {
             slot[..COPY_BYTES].copy_from_slice(&copy);
         }
@@ -45,16 +56,35 @@ impl FileHeader {
 
     /// Reads the header of a stored file. Returns `None` if no copy is valid or the file is too short.
     pub(crate) fn read(file: &dyn DiskFile) -> disk::Result<Option<Self>> {
-        let mut bytes = [0; OVERHEAD_BYTES];
-        if file.read_at(&mut bytes, 0)? < OVERHEAD_BYTES {
+        let len = file.len()?;
+        if len < MIN_OVERHEAD_BYTES {
             return Ok(None);
         }
-        let mut slots = bytes.as_chunks::<COPY_STRIDE>().0.iter();
+        // The blocks are read separately, because a bad sector fails every read that includes it.
+        let header = match Self::read_block(file, 0) {
+            Ok(Some(header)) => Some(header),
+            first => match Self::read_block(file, HEADER_BYTES as u64)? {
+                Some(header) => Some(header),
+                None => first?,
+            },
+        };
+        Ok(header.filter(|header| len >= header.overhead()))
+    }
+
+    /// Returns true if the file stores bytes that cannot be decrypted because no copy of its header is valid.
+    pub(crate) fn is_corrupt(file: &dyn DiskFile) -> disk::Result<bool> {
+        Ok(file.len()? > 0 && Self::read(file)?.is_none())
+    }
+
+    fn read_block(file: &dyn DiskFile, position: u64) -> disk::Result<Option<Self>> {
+        let mut bytes = [0; HEADER_BYTES];
+        let read = file.read_at(&mut bytes, position)?;
+        let mut slots = bytes[..read].as_chunks::<COPY_STRIDE>().0.iter();
         match slots.find_map(|slot| framed_file::decode(&slot[..COPY_BYTES], MAGIC).ok()) {
             None => Ok(None),
-            Some((VERSION, payload)) => {
+            Some((blocks @ (1 | 2), payload)) => {
                 let fields = payload.first_chunk().zip(payload.last_chunk());
-                Ok(fields.map(|(id, salt)| Self { data_key: u64::from_le_bytes(*id), salt: *salt }))
+                Ok(fields.map(|(id, salt)| Self { data_key: u64::from_le_bytes(*id), salt: *salt, blocks }))
             }
             Some(_) => Err(decryption_error(file, "the file was encrypted by a newer version of Altair")),
         }

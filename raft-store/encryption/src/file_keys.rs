@@ -1,7 +1,7 @@
 //! Finds the cipher and the locks of an open file, which all handles and hard links of the file share.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicU16, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 
 use disk::{DiskFile, locked};
@@ -19,6 +19,8 @@ pub(crate) struct FileKeys {
     open_files: Mutex<BTreeMap<FileHeader, Weak<SharedFileState>>>,
     /// Held while a header is written, so that two handles cannot give a file different keys.
     header_lock: Mutex<()>,
+    /// The number of header blocks of a new file.
+    pub(crate) header_blocks: AtomicU16,
     pub(crate) random: RandomBytes,
 }
 
@@ -30,7 +32,7 @@ pub(crate) struct SharedFileState {
     /// A sequence lock: odd while a writer replaces a cipher block that also holds other bytes. A reader checks
     /// it instead of taking `write_lock`, so that a read that waits for the device does not block writers.
     pub(crate) rewrites: AtomicU64,
-    header: FileHeader,
+    pub(crate) header: FileHeader,
     owner: Arc<FileKeys>,
 }
 
@@ -40,6 +42,7 @@ impl FileKeys {
             keyring: Mutex::new(Arc::new(keyring)),
             open_files: Mutex::default(),
             header_lock: Mutex::default(),
+            header_blocks: AtomicU16::new(1),
             random,
         }
     }
@@ -71,7 +74,8 @@ impl FileKeys {
                 None => file.set_len(0)?,
             }
         }
-        let header = FileHeader { data_key: self.keyring().current().id, salt: (self.random)() };
+        let blocks = self.header_blocks.load(Ordering::Relaxed);
+        let header = FileHeader { data_key: self.keyring().current().id, salt: (self.random)(), blocks };
         file.write_at(&header.encode(), 0)?;
         self.shared_state(file, header)
     }

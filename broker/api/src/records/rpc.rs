@@ -557,7 +557,14 @@ mod tests {
     #[test]
     fn forwarded_fetch_matches_the_request_of_older_brokers() {
         let (partitions, filter) = (vec![pb::PartitionFetch::default()], "f".to_owned());
-        let old = pb::FetchRequest { partitions, min_bytes: 2, max_bytes: 3, max_wait_ms: 4, filter, ..Default::default() };
+        let old = pb::FetchRequest {
+            partitions,
+            min_bytes: 2,
+            max_bytes: 3,
+            max_wait_ms: 4,
+            filter,
+            ..Default::default()
+        };
         let new = ForwardedFetch::decode(old.encode_to_vec().as_slice()).unwrap();
         assert_eq!((new.min_bytes, new.max_bytes, new.max_wait_ms, new.read_uncommitted), (2, 3, 4, false));
         let bytes = ForwardedFetch { read_uncommitted: true, ..new }.encode_to_vec();

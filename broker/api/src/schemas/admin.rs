@@ -70,7 +70,9 @@ impl SchemaLayer {
         let admitted = admitted.and_then(|audit| {
             if change.subject.is_none() || change.set.mode == Some(RegistryMode::Import) {
                 let alter_cluster = (AclOperation::Alter, ResourceKind::Cluster);
-                if let Some((_, error)) = self.access.first_denied(context, alter_cluster, &[CLUSTER_RESOURCE]) {
+                if let Some((_, error)) =
+                    self.access.first_denied(context, alter_cluster, &[CLUSTER_RESOURCE])
+                {
                     let name = change.subject.as_deref().unwrap_or(WILDCARD);
                     self.access.audit_denial(context, Operation::AlterSchemaSettings, name, &error);
                     return Err(error);

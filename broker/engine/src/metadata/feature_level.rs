@@ -96,6 +96,8 @@ features! {
     /// The replica writes a journal, from which the next start completes the installation.
     INSTALL_JOURNAL = 12, "a replica that crashes while it installs a snapshot resumes instead of being rebuilt";
 
+    /// New encrypted files have two header blocks, which older versions cannot read.
+    SECOND_HEADER_BLOCK = 13, "encrypted files survive a bad sector in their header";
 }
 
 /// The released builds, each with the highest level that it supports. Every release adds an entry. All of them

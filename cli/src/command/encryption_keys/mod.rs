@@ -49,7 +49,9 @@ pub(crate) async fn run(context: &CommandContext, command: EncryptionCommand) ->
     let errors: Vec<(u32, ApiError)> =
         brokers.iter().filter_map(|broker| Some((broker.broker, error(broker)?))).collect();
     let warnings = errors.iter().map(|(id, error)| format!("broker {id}: {}", describe(error)));
-    let key_warnings = brokers.iter().filter_map(|broker| Some(format!("broker {}: {}", broker.broker, broker.key_source_warning.as_ref()?)));
+    let key_warnings = brokers.iter().filter_map(|broker| {
+        Some(format!("broker {}: {}", broker.broker, broker.key_source_warning.as_ref()?))
+    });
     stderr_messages::warn(&warnings.chain(key_warnings).collect::<Vec<_>>());
     let exit_codes = errors.iter().map(|(_, error)| match exit_code(error.code) {
         TIMEOUT => UNAVAILABLE,

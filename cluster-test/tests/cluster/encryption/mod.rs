@@ -2,6 +2,7 @@
 
 mod backups;
 mod bad_keys;
+mod corrupt_headers;
 mod markers;
 mod rotation;
 

@@ -119,10 +119,9 @@ async fn rotation_is_audited_and_no_diagnostic_contains_a_key() -> Result<()> {
     cluster.brokers.start_all(TIMEOUT).await?;
     let login = "export ALTAIR_USER=admin ALTAIR_PASSWORD=a-long-password";
     let rotate = format!("{login}; cli encryption rotate; cli audit tail | grep rotate_encryption_keys");
-    let output = eventually("an audited rotation", TIMEOUT, || async {
-        succeed(&cluster, &rotate).await.ok()
-    })
-    .await?;
+    let output =
+        eventually("an audited rotation", TIMEOUT, || async { succeed(&cluster, &rotate).await.ok() })
+            .await?;
     ensure!(output.contains(&a_id) && output.contains(&b_id), "{output}");
     let collect = format!(
         "{login}; cli debug bundle --out bundle.tar.gz; tar -xOzf bundle.tar.gz; cat broker-*/broker.log

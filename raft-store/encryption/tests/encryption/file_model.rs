@@ -148,6 +148,9 @@ proptest! {
     fn file_matches_the_model_and_keeps_synced_bytes(seed: u64, operations in prop::collection::vec(operation(), 1..40)) {
         let raw = new_disk(seed);
         let disk = unlock(&raw, &[1]);
+        if seed.is_multiple_of(2) {
+            disk.enable_second_header_block();
+        }
         let (mut file, mut model) = (open(&disk, "file"), FileModel::default());
         raw.sync_dir(ROOT.as_ref()).unwrap();
         for operation in operations {
@@ -198,6 +201,31 @@ fn one_valid_header_copy_is_enough_and_a_file_without_one_is_empty() {
     assert_eq!(content(&*reader), b"");
     open(&disk, "file").write_at(b"x", 2).unwrap();
     assert_eq!(content(&*reader), b"\0\0x");
+}
+
+#[test]
+fn either_header_block_is_enough_and_both_formats_coexist() {
+    let raw = new_disk(1);
+    let disk = unlock(&raw, &[1]);
+    write(&disk, "dir/old", &[7; 5000]);
+    disk.enable_second_header_block();
+    for (name, position) in [("dir/a", 0), ("dir/b", 4096)] {
+        write(&disk, name, &[7; 5000]);
+        let stored = read(&raw, name);
+        assert_eq!((stored.len(), &stored[..10]), (5000 + 8208, &b"ALTRCRYP\x02\0"[..]));
+        assert_eq!(stored[..4096], stored[4096..8192]);
+        raw.fail_read(1);
+        assert_eq!(read(&disk, name), [7; 5000]);
+        open(&raw, name).write_at(&[0; 4096], position).unwrap();
+    }
+    let disk = unlock(&raw, &[1]);
+    let lens: Vec<u64> = disk.list(&path("dir")).unwrap().iter().map(|entry| entry.len).collect();
+    assert_eq!(lens, [5000; 3]);
+    for name in ["dir/a", "dir/b", "dir/old"] {
+        assert!(read(&disk, name) == [7; 5000] && !disk.has_corrupt_header(&path(name)), "{name}");
+        open(&raw, name).write_at(&[0; 8192], 0).unwrap();
+        assert!(disk.has_corrupt_header(&path(name)), "{name}");
+    }
 }
 
 #[test]

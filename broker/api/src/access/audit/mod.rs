@@ -74,12 +74,7 @@ impl AccessLayer {
         }
         let names: Vec<String> = names.iter().map(|name| (*name).to_owned()).collect();
         let before = self.resource_states(operation, &names);
-        Some(Box::new(ChangeToAudit {
-            actor: AuditActor::from_context(context),
-            operation,
-            names,
-            before,
-        }))
+        Some(Box::new(ChangeToAudit { actor: AuditActor::from_context(context), operation, names, before }))
     }
 
     /// Runs a change, on current metadata if it needs that, then waits for its audit entry to be written.
@@ -109,7 +104,14 @@ impl AccessLayer {
     async fn audit_outcome(&self, change: Box<ChangeToAudit>, error: Option<&ApiError>) {
         let outcome = match error {
             None => AuditOutcome::Done,
-            Some(error) if matches!(error.code, ErrorCode::Denied | ErrorCode::LoginRequired | ErrorCode::LoginExpired) => AuditOutcome::Refused,
+            Some(error)
+                if matches!(
+                    error.code,
+                    ErrorCode::Denied | ErrorCode::LoginRequired | ErrorCode::LoginExpired
+                ) =>
+            {
+                AuditOutcome::Refused
+            }
             Some(error) if error.code.definite() => AuditOutcome::Failed,
             Some(_) => AuditOutcome::Unknown,
         };
@@ -181,7 +183,13 @@ impl AccessLayer {
         self.record_denial(context, operation, (kind, name), error);
     }
 
-    fn record_denial(&self, context: &RequestContext, operation: String, (kind, name): (ResourceKind, &str), error: &ApiError) {
+    fn record_denial(
+        &self,
+        context: &RequestContext,
+        operation: String,
+        (kind, name): (ResourceKind, &str),
+        error: &ApiError,
+    ) {
         self.record_rejection(context, (kind, name), error);
         self.audit_log.add_deduplicated(AuditEntry {
             time_ms: self.now_ms(),

@@ -43,7 +43,9 @@ impl AccessLayer {
         (permission, kind): (AclOperation, ResourceKind),
         names: &[&str],
     ) -> Result<(), ApiError> {
-        let Some((name, error)) = self.first_denied(context, (permission, kind), names) else { return Ok(()) };
+        let Some((name, error)) = self.first_denied(context, (permission, kind), names) else {
+            return Ok(());
+        };
         self.audit_missing_permission(context, (permission, kind), name, &error);
         Err(error)
     }
@@ -117,10 +119,8 @@ impl AccessLayer {
     pub(crate) fn authorize_read_any(&self, context: &RequestContext, pattern: &str) -> Result<(), ApiError> {
         let allowed = self.may_read_pattern(context, pattern)
             || is_allowed_on_any(&self.security(), context, READ_TOPIC);
-        let denial = || {
-            self.deny_pattern(context, pattern)
-                .hint("add an ACL that allows reading at least one topic")
-        };
+        let denial =
+            || self.deny_pattern(context, pattern).hint("add an ACL that allows reading at least one topic");
         allowed.then_some(()).ok_or_else(denial)
     }
 

@@ -332,7 +332,10 @@ impl AccessLayer {
     ///
     /// # Errors
     /// `NoQuorum`.
-    pub async fn list_current_acls(&self, context: &RequestContext) -> Result<Vec<(String, AclRule)>, ApiError> {
+    pub async fn list_current_acls(
+        &self,
+        context: &RequestContext,
+    ) -> Result<Vec<(String, AclRule)>, ApiError> {
         self.admit(context, Operation::ListRules, &[CLUSTER_RESOURCE])?;
         self.require_current_metadata(context.deadline).await?;
         Ok(self.sorted_acls())

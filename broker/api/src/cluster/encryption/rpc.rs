@@ -25,7 +25,14 @@ pub fn broker_encryption_to_proto(
     let unencrypted = pb::BrokerEncryption { broker: broker.0, ..pb::BrokerEncryption::default() };
     match state {
         Ok(Some(EncryptionKeyState { root_key, rotated_ms, old_key_bytes, key_source_warning })) => {
-            pb::BrokerEncryption { encrypted: true, root_key, rotated_ms, old_key_bytes, key_source_warning, ..unencrypted }
+            pb::BrokerEncryption {
+                encrypted: true,
+                root_key,
+                rotated_ms,
+                old_key_bytes,
+                key_source_warning,
+                ..unencrypted
+            }
         }
         Ok(None) => unencrypted,
         Err(error) => pb::BrokerEncryption { error: Some(error.into()), ..unencrypted },
@@ -64,9 +71,22 @@ pub(super) async fn call(
             Err(PeerRpcError::Rejected(reason)) if reason == UNKNOWN_METHOD_ERROR => return Ok(None),
             response => response.map_err(|error| map_peer_error(broker, &error))?,
         };
-    let pb::BrokerEncryption { error, encrypted, root_key, rotated_ms, old_key_bytes, key_source_warning, .. } = response?;
+    let pb::BrokerEncryption {
+        error,
+        encrypted,
+        root_key,
+        rotated_ms,
+        old_key_bytes,
+        key_source_warning,
+        ..
+    } = response?;
     match error {
         Some(error) => Err(error.into()),
-        None => Ok(encrypted.then_some(EncryptionKeyState { root_key, rotated_ms, old_key_bytes, key_source_warning })),
+        None => Ok(encrypted.then_some(EncryptionKeyState {
+            root_key,
+            rotated_ms,
+            old_key_bytes,
+            key_source_warning,
+        })),
     }
 }

@@ -54,8 +54,11 @@ pub(crate) struct FactsPartitionSelection {
 impl Api {
     pub(crate) async fn local_facts(&self, selection: &FactsPartitionSelection) -> Facts {
         let mut facts = Facts::empty_at(self.access.now_ms());
-        let key_check = OptionFuture::from(self.encryption.as_ref().map(|disk| disk.check_key_source(KEY_SOURCE_TIMEOUT)));
-        let (mut broker, clock_skews, key_check) = tokio::join!(self.broker_facts(), async { self.clock_skews() }, key_check);
+        let key_check = OptionFuture::from(
+            self.encryption.as_ref().map(|disk| disk.check_key_source(KEY_SOURCE_TIMEOUT)),
+        );
+        let (mut broker, clock_skews, key_check) =
+            tokio::join!(self.broker_facts(), async { self.clock_skews() }, key_check);
         match key_check.transpose() {
             Ok(problem) => broker.key_source_problem = problem.flatten(),
             Err(error) => facts.unknown.push(format!("broker {}: {}", self.access.broker_id, error.message)),
