@@ -391,3 +391,17 @@ async fn offsets_can_be_changed_only_without_members() {
     assert_eq!(deleted.unwrap().iter().map(Result::is_ok).collect::<Vec<_>>(), [true, false]);
     assert_eq!(wait_for_queue(&broker, |_| true).await["topics"], json!([]));
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn disallowed_acknowledgement_fails_its_whole_partition() {
+    let broker = start_with_topic().await;
+    post(&broker, "queues", json!({"name": "g", "topics": ["t"], "lease": "1h"})).await;
+    produce(&broker, &["a", "b", "c"]).await;
+    let mut consumer = ShareConsumer::join(&broker, "g", "anna").await;
+    assert_eq!(consumer.poll().await.len(), 3);
+    assert_eq!(consumer.acknowledge(&[(0, 2, &[ACCEPT, ACCEPT, REJECT])]).await, INVALID_REQUEST);
+    let fetched = consumer.fetch(0, &[(0, 0, &[REJECT]), (1, 2, &[RELEASE])]).await;
+    assert_eq!(fetched.acknowledge_error, INVALID_REQUEST);
+    assert_eq!(wait_for_queue(&broker, |_| true).await["leased_records"], 3);
+    assert_eq!(consumer.acknowledge(&[(0, 2, &[ACCEPT])]).await, 0);
+}

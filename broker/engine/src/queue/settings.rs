@@ -171,6 +171,12 @@ impl QueueSettings {
         }
     }
 
+    /// True if a rejected record can be dead-lettered or discarded.
+    #[must_use]
+    pub fn allows_reject(&self) -> bool {
+        self.dead_letters.is_some() || self.discard
+    }
+
     /// The topic that this queue routes its records to, or `None` if they go to a webhook endpoint or to
     /// workers.
     #[must_use]

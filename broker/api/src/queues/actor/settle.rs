@@ -71,12 +71,8 @@ pub(crate) fn apply_settlement(
                 Err(lease_error(lease, LeaseError::Expired))
             });
         }
-        RequestedSettlement::Rejected(_) if settings.dead_letters.is_none() && !settings.discard => {
-            return SettlementWriteStatus::Finished(Err(ApiError::new(
-                ErrorCode::NoDeadLetterTopic,
-                "cannot reject the record: the queue has no dead-letter topic",
-            )
-            .hint("acknowledge the record, or set the queue's dead-letter topic or discard option")));
+        RequestedSettlement::Rejected(_) if !settings.allows_reject() => {
+            return SettlementWriteStatus::Finished(Err(cannot_reject_error()));
         }
         // The dispatcher has not read the record yet. The worker received it from an earlier leader, and it
         // will be redelivered.
@@ -133,6 +129,11 @@ fn check_settlement(
         (LeaseError::Revoked, RequestedSettlement::Release(_) | RequestedSettlement::Failed(_)) => None,
         (error, _) => Some(error),
     }
+}
+
+pub(crate) fn cannot_reject_error() -> ApiError {
+    ApiError::new(ErrorCode::NoDeadLetterTopic, "cannot reject the record: the queue has no dead-letter topic")
+        .hint("acknowledge the record, or set the queue's dead-letter topic or discard option")
 }
 
 fn lease_error(lease: &LeaseToken, error: LeaseError) -> ApiError {

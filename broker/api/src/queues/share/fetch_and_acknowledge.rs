@@ -21,6 +21,7 @@ use wire::record::{Compression, RecordBatchBuilder, set_append_time, stamp};
 use crate::queues::QueueLayer;
 use crate::queues::actor::command::{PendingReceive, QueueCommand};
 use crate::queues::actor::deliver::{DeliveredRecord, PartitionDelivery};
+use crate::queues::actor::settle::cannot_reject_error;
 use crate::queues::lease_token::LeaseToken;
 use crate::queues::receive_settle::{MAX_BYTES, MAX_RECORDS, MAX_WAIT, NO_WAIT_TIMEOUT, record_size};
 use crate::queues::request_response_types::RequestedSettlement;
@@ -175,7 +176,8 @@ impl QueueLayer {
     }
 
     /// Acknowledges records of a share session, and responds once the outcome is on the disks of a quorum. If
-    /// the session does not hold one of a partition's offsets, none of them is acknowledged.
+    /// the session does not hold one of a partition's offsets, or the group does not allow one of its
+    /// acknowledgement types, none of them is acknowledged.
     ///
     /// # Errors
     /// Same as [`QueueLayer::share_fetch`]. A partition reports `LeaseLost` for an offset that is not held.
@@ -193,7 +195,8 @@ impl QueueLayer {
             let (mut partitions, mut settlements, mut ids) = (BTreeMap::new(), Vec::new(), Vec::new());
             for (id, ranges) in acknowledgements {
                 let checked = self.check_share_partition(&context, &image, id);
-                let taken = checked.and_then(|_| session.take_acknowledged(id, &ranges, lease_ms));
+                let checked = checked.and_then(|_| check_acknowledge_types(&queue, &ranges));
+                let taken = checked.and_then(|()| session.take_acknowledged(id, &ranges, lease_ms));
                 partitions.insert(id, taken.map(|taken| settlements.extend(taken)));
                 ids.resize(settlements.len(), id);
             }
@@ -308,6 +311,14 @@ impl QueueLayer {
         self.access.charge_quota_after_read(context, QuotaMetric::Fetched, &delivery.topic, bytes);
         Ok(batches)
     }
+}
+
+/// Fails if the group does not allow one of the acknowledgements.
+fn check_acknowledge_types(queue: &QueueDefinition, ranges: &[AcknowledgedRange]) -> Result<(), ApiError> {
+    ranges.iter().try_for_each(|range| match range.kind {
+        AcknowledgeType::Reject if !queue.settings.allows_reject() => Err(cannot_reject_error()),
+        _ => Ok(()),
+    })
 }
 
 /// Encodes a non-empty run of records with consecutive offsets.
