@@ -15,6 +15,8 @@ pub(crate) const FINAL_EPOCH: i32 = -1;
 /// Maximum number of sessions on one listener, and of partitions in one session.
 const MAX_SESSIONS: usize = 2_000;
 const MAX_SESSION_PARTITIONS: usize = 10_000;
+/// Maximum number of sessions of one connection, so that it cannot lock out the others. A consumer needs one.
+const MAX_CONNECTION_SESSIONS: usize = 20;
 /// Maximum number of partitions in all sessions of one listener, which bounds their memory.
 const MAX_TOTAL_PARTITIONS: usize = 1_000_000;
 
@@ -66,6 +68,11 @@ impl ShareSessionOwner {
         leases: ShareSessionLeases,
     ) -> Result<(), CodeAndMessage> {
         let mut sessions = self.cache.sessions();
+        let owned = sessions.iter().filter(|(other, session)| session.owner == self.id && **other != key);
+        if owned.count() >= MAX_CONNECTION_SESSIONS {
+            let message = format!("a connection can have at most {MAX_CONNECTION_SESSIONS} share sessions");
+            return Err((SHARE_SESSION_LIMIT_REACHED, Some(message)));
+        }
         let leases = sessions.remove(&key).map_or_else(|| Arc::new(leases), |previous| previous.leases);
         if sessions.len() >= MAX_SESSIONS {
             let message = format!("the broker already has the maximum of {MAX_SESSIONS} share sessions");

@@ -24,7 +24,7 @@ pub struct ShareConsumer {
     /// The epoch of the next request in the share session.
     pub epoch: i32,
     group: &'static str,
-    member: &'static str,
+    pub member: String,
     topic_id: [u8; 16],
 }
 
@@ -71,7 +71,7 @@ impl ShareConsumer {
     /// Connects without joining the group.
     pub async fn connect(broker: &TestBroker, group: &'static str, member: &'static str) -> Self {
         let client = RawKafkaClient::connect(broker).await;
-        Self { client, partition: 0, epoch: 0, group, member, topic_id: [0; 16] }
+        Self { client, partition: 0, epoch: 0, group, member: member.to_owned(), topic_id: [0; 16] }
     }
 
     pub async fn join(broker: &TestBroker, group: &'static str, member: &'static str) -> Self {
@@ -85,7 +85,7 @@ impl ShareConsumer {
     async fn call(&mut self, key: i16, version: i16, rest: &[u8]) -> Bytes {
         let mut body = vec![0];
         put_string(&mut body, self.group);
-        put_string(&mut body, self.member);
+        put_string(&mut body, &self.member);
         self.client.call(key, version, &[&body[..], rest, &[0]].concat()).await.slice(5..)
     }
 

@@ -21,6 +21,7 @@ const GROUP_ID_NOT_FOUND: i16 = 69;
 const INVALID_RECORD_STATE: i16 = 121;
 const SHARE_SESSION_NOT_FOUND: i16 = 122;
 const INVALID_SHARE_SESSION_EPOCH: i16 = 123;
+const SHARE_SESSION_LIMIT_REACHED: i16 = 133;
 
 fn context() -> RequestContext {
     RequestContext::anonymous("test", Instant::now() + TEST_TIMEOUT)
@@ -404,4 +405,16 @@ async fn disallowed_acknowledgement_fails_its_whole_partition() {
     assert_eq!(fetched.acknowledge_error, INVALID_REQUEST);
     assert_eq!(wait_for_queue(&broker, |_| true).await["leased_records"], 3);
     assert_eq!(consumer.acknowledge(&[(0, 2, &[ACCEPT])]).await, 0);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn one_connection_cannot_take_all_share_sessions() {
+    let broker = start_with_topic().await;
+    let mut greedy = ShareConsumer::join(&broker, "g", "anna").await;
+    for member in (0..=20).chain([0]) {
+        (greedy.member, greedy.epoch) = (format!("member-{member}"), 0);
+        let expected = if member < 20 { 0 } else { SHARE_SESSION_LIMIT_REACHED };
+        assert_eq!(greedy.fetch(0, &[]).await.error, expected, "{member}");
+    }
+    assert_eq!(ShareConsumer::join(&broker, "g", "ben").await.fetch(0, &[]).await.error, 0);
 }
