@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use api::{RequestContext, TransactionOutcome};
+use api::{RequestContext, ShareHeartbeatRequest, TransactionOutcome};
 use bytes::Buf as _;
 use serde_json::{Value, json};
 use tokio::time::{Instant, timeout};
@@ -178,7 +178,7 @@ async fn invalid_heartbeats_and_configs_create_no_queue() {
     let broker = start_with_topic().await;
     let mut consumer = ShareConsumer::connect(&broker, "g", "anna").await;
     for (epoch, topic, error) in
-        [(0, None, INVALID_REQUEST), (-2, Some("t"), INVALID_REQUEST), (3, None, 25), (0, Some("t.*"), 17)]
+        [(0, None, INVALID_REQUEST), (-2, Some("t"), INVALID_REQUEST), (3, None, 25)]
     {
         assert_eq!(consumer.heartbeat(epoch, topic).await, error, "{epoch} {topic:?}");
     }
@@ -417,4 +417,21 @@ async fn one_connection_cannot_take_all_share_sessions() {
         assert_eq!(greedy.fetch(0, &[]).await.error, expected, "{member}");
     }
     assert_eq!(ShareConsumer::join(&broker, "g", "ben").await.fetch(0, &[]).await.error, 0);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn invalid_and_missing_topics_do_not_block_existing_ones() {
+    let broker = start_with_topic().await;
+    let join = async |member: &str, topics: Vec<String>| {
+        let (group, member, topics) = ("g".to_owned(), member.to_owned(), Some(topics));
+        let request = ShareHeartbeatRequest { group, member, topics, ..Default::default() };
+        broker.node.api().queues.share_group_heartbeat(&context(), request).await.unwrap().assignment.len()
+    };
+    let days: Vec<String> = (0..1_000).map(|day| format!("day-{day}")).collect();
+    assert_eq!(join("anna", days.clone()).await, 0);
+    assert_eq!(join("ben", vec!["t".into(), "no such topic".into(), "t.*".into()]).await, 1);
+    assert_eq!(wait_for_queue(&broker, |_| true).await["topics"], json!(["t"]));
+    assert_eq!(join("anna", days.clone()).await, 0);
+    broker.topic("day-999", 1).await;
+    assert_eq!(join("anna", days).await, 1, "the queue had no capacity for this name before the topic existed");
 }

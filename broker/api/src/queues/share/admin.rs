@@ -1,5 +1,6 @@
 //! Creates and changes the queue of a share group: its topics, settings and start offsets.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use engine::group::{GroupError, SUBSCRIPTIONS_MAX};
@@ -182,10 +183,9 @@ impl QueueLayer {
         settings: &mut QueueSettings,
         topics: &[String],
     ) -> Result<(), ApiError> {
-        let previous_count = settings.topics.len();
-        add_topics(image, settings, topics)?;
+        let has_gained = add_topics(image, settings, topics)?;
         match settings.dead_letters.as_deref() {
-            Some(dlq_topic) if settings.topics.len() > previous_count => {
+            Some(dlq_topic) if has_gained => {
                 let write = (AclOperation::Write, ResourceKind::Topic);
                 self.access.check_permission(context, write, &[dlq_topic])
             }
@@ -275,33 +275,40 @@ impl QueueLayer {
     }
 }
 
-/// Adds topics to an automatically created queue. Any other queue keeps the topics that its operator chose.
-fn add_topics(
-    image: &MetadataImage,
-    settings: &mut QueueSettings,
-    topics: &[String],
-) -> Result<(), ApiError> {
-    if !settings.auto_created || topics.iter().all(|name| settings.topics.covers(name)) {
-        return Ok(());
+/// Adds topics to an automatically created queue, and returns true if it gained any. Any other queue keeps the
+/// topics that its operator chose.
+///
+/// A name without a topic makes the queue read that topic from its first record once it is created. Such names
+/// use only the capacity that existing topics leave free.
+fn add_topics(image: &MetadataImage, settings: &mut QueueSettings, topics: &[String]) -> Result<bool, ApiError> {
+    let new = topics.iter().filter(|name| !settings.topics.covers(name));
+    let (existing, missing): (Vec<&String>, Vec<&String>) = new.partition(|name| image.topic(name).is_some());
+    let adds_missing = !missing.is_empty() && settings.topics.len() < SUBSCRIPTIONS_MAX;
+    if !settings.auto_created || (existing.is_empty() && !adds_missing) {
+        return Ok(false);
     }
     settings.next_group_by_topic.retain(|name, _| settings.topics.covers(name));
-    for name in topics {
-        if !settings.topics.covers(name) {
-            settings.topics.topics.insert(name.clone());
-            // The start position applies to the existing partitions, even if they are newer than the queue.
-            let partitions = image.topic(name).into_iter().flat_map(|topic| &topic.partitions);
-            let next_group = partitions.map(|partition| partition.group.0 + 1).max().unwrap_or_default();
-            // `settings.next_group` is 0 for a new queue, until the cluster sets it above all partitions.
-            if settings.next_group > 0 && next_group > settings.next_group {
-                settings.next_group_by_topic.insert(name.clone(), next_group);
-            }
+    for name in existing {
+        settings.topics.topics.insert(name.clone());
+        // The start position applies to the existing partitions, even if they are newer than the queue.
+        let partitions = image.topic(name).into_iter().flat_map(|topic| &topic.partitions);
+        let next_group = partitions.map(|partition| partition.group.0 + 1).max().unwrap_or_default();
+        // `settings.next_group` is 0 for a new queue, until the cluster sets it above all partitions.
+        if settings.next_group > 0 && next_group > settings.next_group {
+            settings.next_group_by_topic.insert(name.clone(), next_group);
         }
     }
     if settings.topics.len() > SUBSCRIPTIONS_MAX {
-        let message = format!("a share group can read at most {SUBSCRIPTIONS_MAX} topics");
-        return Err(ApiError::new(ErrorCode::GroupLimit, message));
+        // A deleted topic keeps its acknowledgement state for as long as it can be restored.
+        let stored: BTreeSet<&String> = image.topics.values().map(|topic| &topic.name).collect();
+        settings.topics.topics.retain(|name| stored.contains(name));
     }
-    validate_settings::check_dlq_topic(image, settings)
+    let Some(capacity) = SUBSCRIPTIONS_MAX.checked_sub(settings.topics.len()) else {
+        let message = format!("a share group can read at most {SUBSCRIPTIONS_MAX} topics");
+        return Err(ApiError::new(ErrorCode::GroupLimit, message).hint("delete the group's offsets of unused topics"));
+    };
+    settings.topics.topics.extend(missing.into_iter().take(capacity).cloned());
+    validate_settings::check_dlq_topic(image, settings).map(|()| true)
 }
 
 fn topic_not_read(group: &str, topic: &str) -> ApiError {

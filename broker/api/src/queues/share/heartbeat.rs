@@ -190,7 +190,8 @@ fn requested_member(
     if topics.len() > SUBSCRIPTIONS_MAX {
         return invalid(&format!("a member can subscribe to at most {SUBSCRIPTIONS_MAX} topics"));
     }
-    topics.iter().try_for_each(|name| topic_name::validate(name))?;
+    // As in Kafka, an invalid name is only a topic that does not exist.
+    topics.retain(|name| topic_name::validate(name).is_ok());
     Ok(QueueMember {
         id: validate_name("member ID", request.member)?,
         client_id: context.client_id.to_string(),
