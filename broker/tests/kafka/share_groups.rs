@@ -435,3 +435,14 @@ async fn invalid_and_missing_topics_do_not_block_existing_ones() {
     broker.topic("day-999", 1).await;
     assert_eq!(join("anna", days).await, 1, "the queue had no capacity for this name before the topic existed");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn only_a_single_record_can_exceed_the_size_limit_of_a_fetch() {
+    let broker = start_with_topic().await;
+    let mut consumer = ShareConsumer::join(&broker, "g", "anna").await;
+    produce(&broker, &["x".repeat(1_000).as_str(); 6]).await;
+    for (max_bytes, records) in [(1_500, 1), (10, 1), (2_500, 2)] {
+        consumer.max_bytes = max_bytes;
+        assert_eq!(consumer.poll().await.len(), records, "{max_bytes}");
+    }
+}

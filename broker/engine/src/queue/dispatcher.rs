@@ -11,6 +11,7 @@
 //! All times are cluster time, in Unix milliseconds.
 
 mod clock_correction;
+mod delivery_limits;
 mod last_attempt;
 mod parked_records;
 

@@ -71,7 +71,7 @@ pub(crate) struct PendingReceive {
     /// True if the request returns immediately instead of waiting for new records.
     pub(crate) no_wait: bool,
     /// The partitions of a share consumer, or `None` for other workers, which receive from all partitions. If
-    /// this is set, a record that is on its last attempt is delivered alone.
+    /// this is set, a record that is on its last attempt or exceeds `max_bytes` is delivered alone.
     pub(crate) share_partitions: Option<BTreeSet<TopicIdPartition>>,
     /// Set once records are leased for this request. The reply follows when they are loaded.
     pub(crate) is_served: Arc<AtomicBool>,

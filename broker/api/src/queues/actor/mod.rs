@@ -658,6 +658,7 @@ impl QueueTask {
             let mut limit = max_records - records;
             if waiter.share_partitions.is_some() {
                 limit = dispatcher.ready_before_last_attempt(limit, now_ms);
+                limit = dispatcher.ready_within_bytes(limit, max_bytes - total_bytes, now_ms);
             }
             let is_alone = limit == 0;
             if is_alone && records > 0 {
