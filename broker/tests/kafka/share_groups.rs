@@ -116,6 +116,10 @@ async fn first_member_creates_a_queue_with_the_defaults_of_kafka() {
         (&described["settings"]["discard"], &described["settings"]["dead_letter_topic"]),
         (&json!(true), &json!(""))
     );
+    for command in ["group list -o ndjson", "group lag -o ndjson"] {
+        let listed: Value = serde_json::from_str(&cli(&broker, command).await).unwrap();
+        assert_eq!(listed["member_count"], 1, "{command}: {listed}");
+    }
 
     assert_eq!(delete_group(&mut consumer).await, NON_EMPTY_GROUP);
     assert_eq!(consumer.heartbeat(-1, None).await, 0);

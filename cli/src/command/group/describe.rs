@@ -11,13 +11,11 @@ use super::super::format_helpers::{
 use super::super::queue::{describe_queues, output_format as queue};
 use super::group_kind_lookup::GroupNamesByMode;
 use super::output_format::{GROUPS, format_state, group_row, partition_row};
+use super::queue_members::list_queue_members;
 use crate::context::CommandContext;
 use crate::exit_codes::CommandFailure;
 use crate::output::{CommandOutput, Row, kind, merge_json, render};
 use crate::value_parse_and_format::{pluralize, time_text};
-
-/// Timeout for listing the members of a queue.
-const QUEUE_MEMBERS_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(3);
 
 pub(super) async fn run(context: &CommandContext, names: &[String]) -> Result<(), CommandFailure> {
     let by_mode = GroupNamesByMode::lookup(context, names).await?;
@@ -25,8 +23,8 @@ pub(super) async fn run(context: &CommandContext, names: &[String]) -> Result<()
     let queues = describe_queues(context, &by_mode.queues).await?;
     let mut sections: Vec<String> = streams.iter().map(format_group).collect();
     let mut rows = Vec::with_capacity(queues.len());
-    for description in &queues {
-        let members = queue_members(context, &description.name).await?;
+    for (description, members) in queues.iter().zip(list_queue_members(context, &queues).await?) {
+        let members: Vec<Value> = members.iter().flatten().map(queue_member_json).collect();
         sections.push(queue::format_queue(description));
         if !members.is_empty() {
             let to_row = |member: &Value| Row::from_json(&QUEUE_MEMBERS, member.clone());
@@ -44,15 +42,8 @@ pub(super) async fn run(context: &CommandContext, names: &[String]) -> Result<()
     )
 }
 
-/// Returns the Kafka share consumers of a queue. The rest of a description does not need the group
-/// coordinator or a broker that supports share groups, so a failed request yields no members.
-async fn queue_members(context: &CommandContext, name: &str) -> Result<Vec<Value>, CommandFailure> {
-    let request =
-        context.log_request("Queues/ListQueueMembers", pb::ListQueueMembersRequest { name: name.to_owned() });
-    let admin = context.client()?.queues();
-    let listed = tokio::time::timeout(QUEUE_MEMBERS_TIMEOUT, admin.list_queue_members(request)).await;
-    let to_json = |member: pb::QueueMember| json!({ "member_id": member.member_id, "client_id": member.client_id, "host": member.host, "topics": member.topics });
-    Ok(listed.into_iter().flatten().flat_map(|response| response.members).map(to_json).collect())
+fn queue_member_json(member: &pb::QueueMember) -> Value {
+    json!({ "member_id": member.member_id, "client_id": member.client_id, "host": member.host, "topics": member.topics })
 }
 
 kind! {

@@ -7,6 +7,7 @@ use super::super::queue::{describe_queues, output_format as queue};
 use super::describe::{describe_groups, member_display_name};
 use super::group_kind_lookup::{self, GroupNamesByMode};
 use super::output_format::{LAGS, PARTITION_LAGS, lag_row, partition_row};
+use super::queue_members::{list_queue_members, with_member_count};
 use crate::context::CommandContext;
 use crate::exit_codes::CommandFailure;
 use crate::output::{CommandOutput, Row};
@@ -34,7 +35,9 @@ pub(super) async fn run(
         CommandOutput::list(&PARTITION_LAGS, groups.iter().chain(&queues).flat_map(partition_rows).collect())
     } else {
         let row = |group: &pb::GroupDescription| lag_row(&group.summary.clone().unwrap_or_default(), group);
-        CommandOutput::list(&LAGS, groups.iter().map(row).chain(queues.iter().map(queue_row)).collect())
+        let members = list_queue_members(context, &queues).await?;
+        let queues = queues.iter().zip(members).map(|(queue, members)| queue_row(queue, members.as_deref()));
+        CommandOutput::list(&LAGS, groups.iter().map(row).chain(queues).collect())
     };
     context.out.show(view)
 }
@@ -50,13 +53,13 @@ async fn list_all_groups(context: &CommandContext) -> Result<GroupNamesByMode, C
     })
 }
 
-fn queue_row(description: &pb::QueueDescription) -> Row {
+fn queue_row(description: &pb::QueueDescription, members: Option<&[pb::QueueMember]>) -> Row {
     let (backlog, oldest_ms) = queue::lag(description);
     let json = json!({
         "group_id": description.name, "state": queue::state(description), "partition_count": description.partitions.len(),
         "lag_records": backlog, "lag_ms": oldest_ms, "lost_records": description.partitions.iter().map(|state| state.lost).sum::<u64>(),
     });
-    Row::from_json(&LAGS, json)
+    Row::from_json(&LAGS, with_member_count(json, members))
 }
 
 /// Converts a queue to the description of a consumer group without members. The committed offset of each
@@ -104,11 +107,11 @@ mod tests {
     #[test]
     fn queue_lag_counts_unacknowledged_records() {
         let mut description = queue::tests::sample_queue();
-        assert_eq!(queue_row(&description).cells, ["billing", "paused", "-", "2", "?", "?", "0"]);
+        assert_eq!(queue_row(&description, None).cells, ["billing", "paused", "-", "2", "?", "?", "0"]);
         let rows = partition_rows(&to_group_description(&description));
         assert_eq!(rows[0].cells, ["billing", "orders/0", "-", "5", "9", "4", "41s", "0"]);
         assert_eq!(rows[1].cells[2..], ["-", "-", "-", "?", "?", "-"]);
         description.partitions.pop();
-        assert_eq!(queue_row(&description).json["lag_records"], 1_204);
+        assert_eq!(queue_row(&description, None).json["lag_records"], 1_204);
     }
 }

@@ -6,6 +6,7 @@ mod describe;
 mod group_kind_lookup;
 mod lag;
 mod output_format;
+mod queue_members;
 pub(super) mod queue_seek;
 mod seek;
 mod update_delete_pause;
@@ -14,6 +15,7 @@ use wire::pb;
 
 use self::args::GroupSubcommand;
 use self::output_format::{GROUPS, LAGS, PARTITION_LAGS, SEEKS, group_row};
+use self::queue_members::{list_queue_members, with_member_count};
 use super::format_helpers::warn_if_stale;
 use super::queue::output_format as queue;
 use crate::context::CommandContext;
@@ -55,7 +57,7 @@ pub(super) async fn all_rows(context: &CommandContext) -> Result<Vec<Row>, Comma
     let streams = context.client()?.groups().list_groups(request).await?.groups;
     let names = streams.into_iter().map(|group| group.group_id).collect();
     let queues = group_kind_lookup::list_queues(context, "").await?;
-    let queues = queues.iter().map(|description| Row::from_json(&GROUPS, queue::summary_json(description)));
+    let queues = queue_rows(context, &queues).await?;
     Ok(describe::rows(context, names).await?.into_iter().chain(queues).collect())
 }
 
@@ -67,9 +69,20 @@ async fn list(context: &CommandContext, filter: Option<&str>) -> Result<(), Comm
     warn_if_stale(response.stale_ms);
     let streams = response.groups.iter().map(group_row);
     let queues = group_kind_lookup::list_queues(context, filter).await?;
-    let queues = queues.iter().map(|description| Row::from_json(&GROUPS, queue::summary_json(description)));
+    let queues = queue_rows(context, &queues).await?;
     let mut rows: Vec<Row> = streams.chain(queues).collect();
     rows.sort_by(|a, b| a.name.cmp(&b.name));
     let empty_message = "no groups; next: altair-cli consume orders --group billing";
     context.out.show(CommandOutput::list(&GROUPS, rows).note_if_empty(empty_message))
+}
+
+async fn queue_rows(
+    context: &CommandContext,
+    queues: &[pb::QueueDescription],
+) -> Result<Vec<Row>, CommandFailure> {
+    let members = list_queue_members(context, queues).await?;
+    let rows = queues.iter().zip(members).map(|(description, members)| {
+        Row::from_json(&GROUPS, with_member_count(queue::summary_json(description), members.as_deref()))
+    });
+    Ok(rows.collect())
 }

@@ -18,7 +18,7 @@ kind! {
         = "stream";
     state: "string", "empty, rebalancing or stable; for a queue: active or paused" = group.state;
     paused: "boolean", "true if consumption is paused; see group pause" = group.paused;
-    member_count: "number", "number of members; for a queue, describe counts its Kafka share consumers" = group.members;
+    member_count: "number", "number of members; for a queue, its Kafka share consumers" = group.members;
     partition_count: "number", "number of partitions that are assigned or have a committed offset" = group.partitions;
     topics: "array of string", "subscribed topics; for a queue also patterns" = group.topics;
     assignor: "string", "partition assignment strategy: sticky, range or round_robin" = group.assignor;
