@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use api::{RequestContext, ShareHeartbeatRequest, TransactionOutcome};
 use bytes::Buf as _;
+use engine::metadata::group_config::{SHARE_DELIVERY_LIMIT, SHARE_MAX_RECORD_LOCKS};
 use serde_json::{Value, json};
 use tokio::time::{Instant, timeout};
 use wire::ids::{Offset, PartitionIndex, TopicPartition};
@@ -178,7 +179,7 @@ async fn invalid_acknowledgements_and_epochs_change_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn invalid_heartbeats_and_configs_create_no_queue() {
+async fn configs_and_invalid_heartbeats_create_no_queue() {
     let broker = start_with_topic().await;
     let mut consumer = ShareConsumer::connect(&broker, "g", "anna").await;
     for (epoch, topic, error) in
@@ -192,12 +193,20 @@ async fn invalid_heartbeats_and_configs_create_no_queue() {
         ("share.delivery.count.limit", "-1", 40),
         ("errors.deadletterqueue.topic.name", "missing", 40),
         ("no.such.config", "1", 40),
+        ("share.auto.offset.rest", "earliest", 40),
+        ("errors.deadletterqueue.topic.nam", "t", 40),
+        ("share.delivery.count.limit", "0", 40),
+        ("share.isolation.level", "banana", 40),
+        ("share.isolation.level", "read_uncommitted", 40),
+        ("share.heartbeat.interval.ms", "45000", 40),
+        ("share.auto.offset.reset", "EARLIEST", 0),
         ("share.isolation.level", "read_committed", 0),
     ] {
         assert_eq!(set_config(&mut consumer, name, value).await, error, "{name}");
     }
     assert_eq!(get(http(&broker), "/api/v1/queues/g").await.0, 404);
     cli(&broker, "group create g --topic t --mode stream").await;
+    assert_eq!(set_config(&mut consumer, "share.delivery.count.limit", "3").await, 0);
     assert_eq!(consumer.heartbeat(0, Some("t")).await, GROUP_ID_NOT_FOUND, "the name of a consumer group");
 }
 
@@ -407,6 +416,8 @@ async fn disallowed_acknowledgement_fails_its_whole_partition() {
     assert_eq!(consumer.acknowledge(&[(0, 2, &[ACCEPT, ACCEPT, REJECT])]).await, INVALID_REQUEST);
     let fetched = consumer.fetch(0, &[(0, 0, &[REJECT]), (1, 2, &[RELEASE])]).await;
     assert_eq!(fetched.acknowledge_error, INVALID_REQUEST);
+    assert_eq!(set_config(&mut consumer, "share.renew.acknowledge.enable", "false").await, 0);
+    assert_eq!(consumer.acknowledge(&[(0, 1, &[ACCEPT, RENEW])]).await, INVALID_RECORD_STATE);
     assert_eq!(wait_for_queue(&broker, |_| true).await["leased_records"], 3);
     assert_eq!(consumer.acknowledge(&[(0, 2, &[ACCEPT])]).await, 0);
 }
@@ -449,4 +460,26 @@ async fn only_a_single_record_can_exceed_the_size_limit_of_a_fetch() {
         consumer.max_bytes = max_bytes;
         assert_eq!(consumer.poll().await.len(), records, "{max_bytes}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn settings_outlive_their_group_and_limit_its_leases() {
+    let broker = start_with_topic().await;
+    produce(&broker, &["a"; 300]).await;
+    let mut consumer = ShareConsumer::connect(&broker, "g", "anna").await;
+    assert_eq!(set_config(&mut consumer, "share.auto.offset.reset", "earliest").await, 0);
+    assert_eq!(consumer.heartbeat(0, Some("t")).await, 0);
+    assert_eq!(set_config(&mut consumer, "share.partition.max.record.locks", "120").await, 0);
+    cli(&broker, "group update g --max-attempts 7 --lease 1h").await;
+    assert_eq!(consumer.heartbeat(-1, None).await, 0);
+    assert_eq!(delete_group(&mut consumer).await, 0);
+    let config = broker.node.api().queues.describe_group_config(&context(), "g".into()).await.unwrap();
+    assert_eq!((config.number(&SHARE_DELIVERY_LIMIT), config.number(&SHARE_MAX_RECORD_LOCKS)), (7, 120));
+
+    assert_eq!(consumer.heartbeat(0, Some("t")).await, 0);
+    assert_eq!((consumer.poll().await.len(), consumer.poll().await.len()), (100, 20));
+    assert_eq!(consumer.fetch(0, &[]).await.records, []);
+    assert_eq!(post(&broker, "queues/g/receive", json!({"wait": "0s"})).await["messages"], json!([]));
+    assert_eq!(consumer.acknowledge(&[(0, 4, &[ACCEPT])]).await, 0);
+    assert_eq!(consumer.poll().await.len(), 5);
 }

@@ -160,6 +160,7 @@ impl QueueLayer {
                 let queue = self.find_user_queue(&request.name, deadline).await?;
                 self.require_no_members(&queue, deadline).await?;
                 if !request.dry_run {
+                    self.save_group_config(&queue, deadline).await?;
                     self.access
                         .propose_metadata(
                             Command::DropQueue { name: queue.name.clone(), id: queue.id },

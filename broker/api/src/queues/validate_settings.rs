@@ -151,7 +151,7 @@ pub(crate) fn check_has_topics(settings: &QueueSettings) -> Result<(), ApiError>
     Ok(())
 }
 
-pub(crate) fn start_position(text: &str) -> Result<QueueStartPosition, ApiError> {
+fn start_position(text: &str) -> Result<QueueStartPosition, ApiError> {
     match text {
         "earliest" => Ok(QueueStartPosition::Earliest),
         "latest" => Ok(QueueStartPosition::Latest),

@@ -13,6 +13,7 @@ use wire::ids::{
 };
 
 use super::command_error::MetadataCommandError;
+use super::group_config::GroupConfig;
 pub use super::image::BrokerRegistration;
 use super::job::{JobEndRecord, StartJob};
 use super::mirror::MirrorCommand;
@@ -386,6 +387,21 @@ pub enum Command {
         /// Cluster time, as Unix time in milliseconds.
         time_ms: i64,
     },
+    /// Replaces the settings of a group ID. Requires feature level 13.
+    PutGroupConfig(Box<PutGroupConfig>),
+}
+
+/// An atomic, conditional update of a group's settings and its queue.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PutGroupConfig {
+    /// The group ID.
+    pub group: GroupId,
+    /// The settings that the proposer saw. The command is rejected if they have changed since.
+    pub expected: GroupConfig,
+    /// The new settings.
+    pub config: GroupConfig,
+    /// The queue, as in [`Command::PutQueue`]. With `None`, the command is rejected if the group has a queue.
+    pub queue: Option<SerializedQueue>,
 }
 
 /// A conditional write of one security entry.

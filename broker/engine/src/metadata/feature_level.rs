@@ -98,6 +98,7 @@ features! {
 
     /// New encrypted files have two header blocks, which older versions cannot read.
     SECOND_HEADER_BLOCK = 13, "encrypted files survive a bad sector in their header";
+    GROUP_CONFIGS = 13, "group settings that outlive their group, and more settings for Kafka share groups";
 }
 
 /// The released builds, each with the highest level that it supports. Every release adds an entry. All of them

@@ -14,6 +14,7 @@ use wire::ids::{
     TopicIdPartition,
 };
 
+use super::group_config::GroupConfig;
 use super::job::{Job, JobSpec};
 use super::mirror::MirrorRegistry;
 use super::secret_text::SecretText;
@@ -372,6 +373,8 @@ pub struct MetadataImage {
     /// The tagged fields of consumer groups, including unknown ones. The known tags are `GROUP_CREATION_TAG`
     /// and `GROUP_LOSSES`.
     pub group_fields: Arc<ChunkedMap<GroupId, TaggedFields>>,
+    /// The settings of each group ID that has any. The group need not exist.
+    pub group_configs: Arc<ChunkedMap<GroupId, GroupConfig>>,
     /// The last registered start of each broker. A data directory that does not contain this start is an old
     /// copy.
     pub starts: Arc<BTreeMap<BrokerId, RegisteredBrokerStart>>,
@@ -412,6 +415,12 @@ fn shape(topic: &Topic) -> CatalogTopic {
 }
 
 impl MetadataImage {
+    /// Returns the stored settings of a group ID.
+    pub fn group_config(&self, group: &GroupId) -> &GroupConfig {
+        static DEFAULTS: GroupConfig = GroupConfig::new();
+        self.group_configs.get(group).unwrap_or(&DEFAULTS)
+    }
+
     /// Looks up a topic by name. Deleted topics are not found.
     pub fn topic(&self, name: &str) -> Option<&Arc<Topic>> {
         self.topics.get(self.names.get(name)?)

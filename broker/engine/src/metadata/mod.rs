@@ -15,6 +15,7 @@ pub mod command_error;
 pub mod controller;
 mod coordinator;
 pub mod feature_level;
+pub mod group_config;
 mod handle;
 pub mod image;
 pub mod job;

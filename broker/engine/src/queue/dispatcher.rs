@@ -129,6 +129,7 @@ pub struct Dispatcher {
     /// Offsets in `delayed` that are parked until their target topic is writable or purged, by topic.
     parked: BTreeMap<TopicId, Vec<u64>>,
     leased: BTreeSet<(i64, u64)>,
+    max_leased: usize,
     key_queues: RecordQueuesByKey,
     dead_letters: Vec<PendingDeadLetter>,
     /// Number of records that were removed from the log before they were acknowledged.
@@ -166,6 +167,7 @@ impl Dispatcher {
             delayed: BTreeSet::new(),
             parked: BTreeMap::new(),
             leased: BTreeSet::new(),
+            max_leased: usize::MAX,
             key_queues: RecordQueuesByKey::default(),
             dead_letters: Vec::new(),
             lost: 0,
@@ -360,15 +362,16 @@ impl Dispatcher {
         [first(&self.delayed), first(&self.leased)].into_iter().flatten().min()
     }
 
-    /// True if at least one record is ready for delivery.
+    /// True if at least one record is ready for delivery, and the limit on leased records is not reached.
     #[must_use]
     pub fn is_ready(&self) -> bool {
-        !self.ready.is_empty()
+        !self.ready.is_empty() && self.leased.len() < self.max_leased
     }
 
     /// Leases the next ready records to a worker.
     pub fn lease_records(&mut self, request: LeaseRequestOptions, now_ms: i64) -> Vec<DispatchedRecord> {
         let LeaseRequestOptions { max_records, max_bytes, lease_ms, in_order } = request;
+        let max_records = max_records.min(self.max_leased.saturating_sub(self.leased.len()));
         let (mut chosen, mut total_bytes, mut follower, mut has_followers) = (Vec::new(), 0, None, false);
         while chosen.len() < max_records && total_bytes < max_bytes {
             let Some(offset) = follower.take().or_else(|| self.ready.pop_first()) else { break };

@@ -4,12 +4,13 @@
 use std::collections::BTreeMap;
 
 use api::UpdateTopicRequest;
+use engine::metadata::group_config::GROUP_SETTINGS;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
 use super::describe_configs::{BROKER, GROUP, TOPIC, unsupported_resource_error};
 use crate::error_code_mapping;
-use crate::group_configs::{GROUP_CONFIGS, alter_group_configs};
+use crate::group_configs::alter_group_configs;
 use crate::request_context::KafkaRequestContext;
 use crate::topic_config_changes::TopicConfigChanges;
 use crate::topic_configs::{
@@ -124,7 +125,7 @@ type GroupConfigChanges<'a> = Result<Vec<(&'a str, Option<&'a str>)>, ApiError>;
 
 fn replacement_group_configs(configs: &[AlterableConfig]) -> GroupConfigChanges<'_> {
     let listed = configs.iter().map(|config| (config.name.as_str(), config.value.as_deref()));
-    Ok(GROUP_CONFIGS.into_iter().map(|name| (name, None)).chain(listed).collect())
+    Ok(GROUP_SETTINGS.iter().map(|setting| (setting.name, None)).chain(listed).collect())
 }
 
 fn incremental_group_configs(configs: &[IncrementalConfigEntry]) -> GroupConfigChanges<'_> {

@@ -79,7 +79,7 @@ pub(super) fn group_state(members: usize) -> &'static str {
     if members == 0 { "Empty" } else { "Stable" }
 }
 
-fn describe_member(ShareGroupMember { member, assignment }: ShareGroupMember) -> Member {
+fn describe_member(ShareGroupMember { member, assignment, .. }: ShareGroupMember) -> Member {
     let to_partitions = |topic: AssignedTopic| TopicPartitions {
         topic_id: topic.id.0,
         topic_name: topic.name,

@@ -31,8 +31,6 @@ messages! {
     }
 }
 
-const HEARTBEAT_INTERVAL_MS: i32 = 5_000;
-
 pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Response {
     let Request {
         group_id: group,
@@ -45,7 +43,7 @@ pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Respo
     let may_read_topics = topics.iter().flatten().all(|topic| call.api.access.may_read(&call.context, topic));
     let heartbeat = ShareHeartbeatRequest { group, member, epoch, rack, topics };
     match call.api.queues.share_group_heartbeat(&call.context, heartbeat).await {
-        Ok(ShareGroupMember { member, assignment }) => {
+        Ok(ShareGroupMember { member, assignment, heartbeat_interval }) => {
             let to_partitions = |topic: AssignedTopic| TopicIdWithPartitions {
                 topic_id: topic.id.0,
                 partitions: (0..).take(topic.partitions).collect(),
@@ -54,7 +52,7 @@ pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Respo
             Response {
                 member_id: Some(member.id),
                 member_epoch: member.epoch,
-                heartbeat_interval_ms: HEARTBEAT_INTERVAL_MS,
+                heartbeat_interval_ms: i32::try_from(heartbeat_interval.as_millis()).unwrap_or(i32::MAX),
                 assignment: sends_assignment.then(|| Assignment {
                     topic_partitions: assignment.into_iter().map(to_partitions).collect(),
                 }),

@@ -19,6 +19,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use disk::mutant::{self, Mutant};
+use engine::metadata::group_config::SHARE_MAX_RECORD_LOCKS;
 use engine::queue::{
     AckState, DeliveryPolicy, Dispatcher, Filter, LeaseRequestOptions, OffsetRanges, PendingDeadLetter,
     QueueDefinition,
@@ -524,9 +525,10 @@ impl QueueTask {
 
     /// Advances timers, serves waiting requests, and starts every operation that can run now.
     fn advance(&mut self) {
-        let now_ms = self.update_time();
+        let (now_ms, max_leased) = (self.update_time(), self.max_leased());
         for partition in self.partitions.values_mut() {
             if let Some(dispatcher) = &mut partition.dispatcher {
+                dispatcher.set_max_leased(max_leased);
                 dispatcher.truncate_before(partition.replica.log_start().0, now_ms);
                 partition.outbox.retries.extend(dispatcher.tick(now_ms));
                 partition.dead_letters.extend(dispatcher.take_dead_letters());
@@ -592,6 +594,13 @@ impl QueueTask {
                 partition_io::start_read(partition, ops);
             }
         }
+    }
+
+    /// The limit on leased records in each partition. Group settings do not apply to push subscriptions.
+    fn max_leased(&self) -> usize {
+        let image = self.api.access.deps().metadata.image();
+        let config = image.group_configs.get(&self.queue.name).filter(|_| self.queue.settings.push.is_none());
+        config.map_or(usize::MAX, |config| config.number(&SHARE_MAX_RECORD_LOCKS) as usize)
     }
 
     /// Delivers ready records to the waiting workers in FIFO order.

@@ -1,4 +1,4 @@
-//! Creates and changes the queue of a share group: its topics, settings and start offsets.
+//! Changes the topics and start offsets of a share group.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -6,7 +6,7 @@ use std::sync::Arc;
 use engine::group::{GroupError, SUBSCRIPTIONS_MAX};
 use engine::metadata::feature_level;
 use engine::metadata::image::MetadataImage;
-use engine::queue::{QueueDefinition, QueueId, QueueSettings};
+use engine::queue::{QueueDefinition, QueueSettings};
 use engine::security::{AclOperation, ResourceKind};
 use futures::future::BoxFuture;
 use tokio::time::Instant;
@@ -15,69 +15,10 @@ use wire::error_code::ErrorCode;
 use wire::ids::{Offset, TopicPartition};
 
 use crate::groups::resolve_partition;
-use crate::queues::admin::INIT_TIMEOUT;
-use crate::queues::request_response_types::PutQueueRequest;
-use crate::queues::{QueueLayer, validate_settings, validate_target_topics};
+use crate::queues::{QueueLayer, validate_settings};
 use crate::{Operation, RequestContext, ResetTarget, count};
 
-/// Number of attempts to change a queue that other requests change at the same time.
-const MAX_CHANGE_ATTEMPTS: usize = 5;
-
-/// Edits the settings of a queue. Called again for each attempt.
-type SettingsEdit<'a> = dyn Fn(&MetadataImage, &mut QueueSettings) -> Result<(), ApiError> + Sync + 'a;
-
 impl QueueLayer {
-    /// Returns the settings of a share group, or the defaults if there is no such share group.
-    ///
-    /// # Errors
-    /// `InvalidGroupId`, `NotSupported`.
-    pub fn describe_share_group_config(
-        &self,
-        context: &RequestContext,
-        group: String,
-    ) -> BoxFuture<'_, Result<QueueSettings, ApiError>> {
-        let admitted = self.access.admit(context, Operation::DescribeShareGroupConfig, &[&group]);
-        let deadline = context.deadline;
-        self.access.run_admitted(admitted, async move {
-            match self.find_share_queue(&group, deadline).await {
-                Err(error) if matches!(error.code, ErrorCode::UnknownGroup | ErrorCode::GroupModeDiffers) => {
-                    Ok(QueueSettings::share_group_defaults())
-                }
-                found => found.map(|queue| queue.settings.clone()),
-            }
-        })
-    }
-
-    /// Changes the settings of a share group, and creates its queue if necessary. A new start position
-    /// applies only to the topics that the queue gains later.
-    ///
-    /// # Errors
-    /// Same as [`QueueLayer::update_queue`].
-    pub fn alter_share_group_config(
-        &self,
-        context: &RequestContext,
-        request: PutQueueRequest,
-    ) -> BoxFuture<'_, Result<(), ApiError>> {
-        let admitted = self.access.admit(context, Operation::AlterShareGroupConfig, &[&request.name]);
-        let context = context.clone();
-        self.access.run_admitted(admitted, async move {
-            let PutQueueRequest { name, mut update, dry_run } = request;
-            let start =
-                update.start.take().map(|text| validate_settings::start_position(&text)).transpose()?;
-            let edit = |image: &MetadataImage, settings: &mut QueueSettings| {
-                let previous_dlq = settings.dead_letters.clone();
-                *settings = validate_settings::apply_update(image, settings.clone(), update.clone(), false)?;
-                settings.start = start.unwrap_or(settings.start);
-                // A new dead-letter topic exposes the records to the readers of that topic.
-                if settings.dead_letters.is_some() && settings.dead_letters != previous_dlq {
-                    self.authorize_settings(&context, image, &name, settings)?;
-                }
-                Ok(())
-            };
-            self.change_share_queue(&name, dry_run, context.deadline, &edit).await.map(drop)
-        })
-    }
-
     /// Sets the start offsets of a share group without members, and creates its queue if necessary. Returns
     /// one result per partition, in order.
     ///
@@ -113,7 +54,7 @@ impl QueueLayer {
                 results.push(checked);
             }
             let queue = self
-                .change_share_queue(&group, false, deadline, &|image, settings| {
+                .change_share_queue(&group, deadline, &|image, settings| {
                     self.add_authorized_topics(&context, image, settings, &topics)
                 })
                 .await?;
@@ -169,7 +110,7 @@ impl QueueLayer {
                 }
                 validate_settings::check_has_topics(settings)
             };
-            self.change_share_queue(&group, false, deadline, &edit).await?;
+            self.change_share_queue(&group, deadline, &edit).await?;
             Ok(results)
         })
     }
@@ -218,61 +159,17 @@ impl QueueLayer {
     ) -> Result<Arc<QueueDefinition>, ApiError> {
         self.require_share_groups(deadline).await?;
         let queue = self.find_user_queue(name, deadline).await?;
-        if queue.settings.push.is_some() {
-            let message = format!("group {name:?} is a webhook subscription or route, not a share group");
-            return Err(ApiError::new(ErrorCode::GroupModeDiffers, message));
-        }
+        check_is_share_group(&queue)?;
         Ok(queue)
     }
+}
 
-    /// Applies `edit` to the queue of a share group, or to the defaults if the queue does not exist yet.
-    /// Proposes nothing if the settings stay the same.
-    pub(super) async fn change_share_queue(
-        &self,
-        name: &str,
-        dry_run: bool,
-        deadline: Instant,
-        edit: &SettingsEdit<'_>,
-    ) -> Result<Arc<QueueDefinition>, ApiError> {
-        let mut attempts = 0;
-        loop {
-            let mut queue = match self.find_share_queue(name, deadline).await {
-                Ok(current) => QueueDefinition::clone(&current),
-                Err(error) if error.code == ErrorCode::UnknownGroup => QueueDefinition {
-                    id: QueueId(self.access.deps().env.random.uuid()),
-                    name: validate_settings::new_queue_name(name)?,
-                    version: 0,
-                    created_ms: self.access.now_ms(),
-                    settings: QueueSettings::share_group_defaults(),
-                },
-                Err(error) => return Err(error),
-            };
-            let (image, previous) = (self.access.deps().metadata.image(), queue.settings.clone());
-            edit(&image, &mut queue.settings)?;
-            if queue.version > 0 && queue.settings == previous {
-                return Ok(Arc::new(queue));
-            }
-            validate_target_topics::check_targets(&image, name, &queue.settings)?;
-            if dry_run {
-                return Ok(Arc::new(queue));
-            }
-            queue.version += 1;
-            attempts += 1;
-            let is_race =
-                |error: &ApiError| matches!(error.code, ErrorCode::Conflict | ErrorCode::GroupModeDiffers);
-            match self.put_queue(queue, deadline).await {
-                Ok(queue) => {
-                    self.wait_until_initialized(&queue, deadline.min(Instant::now() + INIT_TIMEOUT)).await;
-                    return Ok(queue);
-                }
-                Err(error) if is_race(&error) && attempts < MAX_CHANGE_ATTEMPTS => {
-                    // If the refresh fails, the next attempt reports the error.
-                    drop(self.access.deps().metadata.refresh(deadline).await);
-                }
-                Err(error) => return Err(error),
-            }
-        }
+pub(super) fn check_is_share_group(queue: &QueueDefinition) -> Result<(), ApiError> {
+    if queue.settings.push.is_some() {
+        let message = format!("group {:?} is a webhook subscription or route, not a share group", queue.name.0);
+        return Err(ApiError::new(ErrorCode::GroupModeDiffers, message));
     }
+    Ok(())
 }
 
 /// Adds topics to an automatically created queue, and returns true if it gained any. Any other queue keeps the

@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
+use engine::metadata::group_config::SHARE_RENEW_ENABLE;
 use engine::metadata::image::{MetadataImage, Topic};
 use engine::queue::QueueDefinition;
 use engine::security::{QuotaMetric, ResourceKind};
@@ -195,7 +196,7 @@ impl QueueLayer {
             let (mut partitions, mut settlements, mut ids) = (BTreeMap::new(), Vec::new(), Vec::new());
             for (id, ranges) in acknowledgements {
                 let checked = self.check_share_partition(&context, &image, id);
-                let checked = checked.and_then(|_| check_acknowledge_types(&queue, &ranges));
+                let checked = checked.and_then(|_| check_acknowledge_types(&image, &queue, &ranges));
                 let taken = checked.and_then(|()| session.take_acknowledged(id, &ranges, lease_ms));
                 partitions.insert(id, taken.map(|taken| settlements.extend(taken)));
                 ids.resize(settlements.len(), id);
@@ -314,9 +315,13 @@ impl QueueLayer {
 }
 
 /// Fails if the group does not allow one of the acknowledgements.
-fn check_acknowledge_types(queue: &QueueDefinition, ranges: &[AcknowledgedRange]) -> Result<(), ApiError> {
+fn check_acknowledge_types(image: &MetadataImage, queue: &QueueDefinition, ranges: &[AcknowledgedRange]) -> Result<(), ApiError> {
     ranges.iter().try_for_each(|range| match range.kind {
         AcknowledgeType::Reject if !queue.settings.allows_reject() => Err(cannot_reject_error()),
+        AcknowledgeType::Renew if image.group_config(&queue.name).value(&SHARE_RENEW_ENABLE) == "false" => {
+            let message = format!("cannot renew the lease: the group has {}=false", SHARE_RENEW_ENABLE.name);
+            Err(ApiError::new(ErrorCode::LeaseLost, message))
+        }
         _ => Ok(()),
     })
 }

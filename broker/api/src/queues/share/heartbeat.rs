@@ -1,7 +1,10 @@
 //! Share group membership: heartbeats, and listing the members and the groups.
 
+use std::time::Duration;
+
 use engine::group::SUBSCRIPTIONS_MAX;
 use engine::metadata::feature_level;
+use engine::metadata::group_config::{SHARE_HEARTBEAT_INTERVAL, SHARE_SESSION_TIMEOUT};
 use engine::metadata::image::MetadataImage;
 use engine::queue::QueueDefinition;
 use engine::security::ResourceKind;
@@ -42,6 +45,8 @@ pub struct ShareGroupMember {
     pub member: QueueMember,
     /// The subscribed topics that exist and that the queue reads.
     pub assignment: Vec<AssignedTopic>,
+    /// The time until the next heartbeat. Set only in the response to a heartbeat.
+    pub heartbeat_interval: Duration,
 }
 
 impl QueueLayer {
@@ -67,7 +72,7 @@ impl QueueLayer {
             if request.epoch == LEAVE_EPOCH {
                 self.registry.share_members().remove(&group, &request.member);
                 let member = QueueMember { id: request.member, epoch: LEAVE_EPOCH, ..QueueMember::default() };
-                return Ok(ShareGroupMember { member, assignment: Vec::new() });
+                return Ok(ShareGroupMember { member, ..ShareGroupMember::default() });
             }
             let known = self.registry.share_members().member(&group, &request.member).cloned();
             let member = requested_member(&context, request, known)?;
@@ -77,14 +82,17 @@ impl QueueLayer {
                 [],
             )?;
             let queue = self
-                .change_share_queue(&group, false, context.deadline, &|image, settings| {
+                .change_share_queue(&group, context.deadline, &|image, settings| {
                     self.add_authorized_topics(&context, image, settings, &member.topics)
                 })
                 .await?;
-            let assignment = assign(&self.access.deps().metadata.image(), &queue, &member);
+            let image = self.access.deps().metadata.image();
+            let (assignment, config) = (assign(&image, &queue, &member), image.group_config(&queue.name));
+            let expires = Instant::now() + config.duration(&SHARE_SESSION_TIMEOUT);
+            let heartbeat_interval = config.duration(&SHARE_HEARTBEAT_INTERVAL);
             let epoch =
-                self.registry.share_members().renew(&group, member.clone(), &assignment, Instant::now())?;
-            Ok(ShareGroupMember { member: QueueMember { epoch, ..member }, assignment })
+                self.registry.share_members().renew(&group, member.clone(), &assignment, expires)?;
+            Ok(ShareGroupMember { member: QueueMember { epoch, ..member }, assignment, heartbeat_interval })
         })
     }
 
@@ -107,6 +115,7 @@ impl QueueLayer {
                 let with_assignment = |member: QueueMember| ShareGroupMember {
                     assignment: assign(&image, &queue, &member),
                     member,
+                    ..ShareGroupMember::default()
                 };
                 Ok(members.into_iter().map(with_assignment).collect())
             },

@@ -8,8 +8,6 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::TopicId;
 
-/// A member is removed after this long without a heartbeat.
-const SESSION_TIMEOUT: Duration = Duration::from_secs(45);
 /// Minimum interval between two scans for expired members.
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum number of members in one group, and in all groups together.
@@ -100,7 +98,7 @@ impl ShareMemberTable {
         group: &str,
         member: QueueMember,
         assignment: &[AssignedTopic],
-        now: Instant,
+        expires: Instant,
     ) -> Result<i32, ApiError> {
         let members = self.groups.entry(group.to_owned()).or_default();
         let epoch = match members.get(&member.id) {
@@ -124,7 +122,7 @@ impl ShareMemberTable {
             }
         };
         let member = QueueMember { epoch, ..member };
-        let entry = MemberEntry { member, assignment: assignment.to_vec(), expires: now + SESSION_TIMEOUT };
+        let entry = MemberEntry { member, assignment: assignment.to_vec(), expires };
         members.insert(entry.member.id.clone(), entry);
         Ok(epoch)
     }
@@ -149,8 +147,8 @@ mod tests {
         assert_eq!(table.renew("g", member("a", 1), &topic(2), start), Ok(2), "the response was lost");
         let fenced = table.renew("g", member("a", 3), &topic(2), start).unwrap_err();
         assert_eq!(fenced.code, ErrorCode::FencedMemberEpoch);
-        assert_eq!(table.renew("g", member("b", 7), &topic(2), start + SESSION_TIMEOUT / 2), Ok(8));
-        table.expire(start + SESSION_TIMEOUT);
+        assert_eq!(table.renew("g", member("b", 7), &topic(2), start + EXPIRY_INTERVAL), Ok(8));
+        table.expire(start);
         assert_eq!(table.members("g").collect::<Vec<_>>(), [&member("b", 8)]);
     }
 

@@ -6,6 +6,7 @@
 
 mod admin;
 mod fetch_and_acknowledge;
+mod group_config;
 mod heartbeat;
 mod held_leases;
 mod member_table;

@@ -182,6 +182,7 @@ impl MetadataState {
                 self.register_start(*broker, *incarnation, *first, tokens)
             }
             Command::PutQueue(queue) => self.put_queue(queue),
+            Command::PutGroupConfig(change) => self.put_group_config(change),
             Command::DropQueue { name, id } => Ok(self.drop_queue(name, *id)),
             Command::UpdateSecurity(changes) => self.update_security_entries(changes),
             Command::RecoverReplica { group, survivor, known } => {

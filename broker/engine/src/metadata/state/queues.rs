@@ -1,14 +1,19 @@
-//! Applies the commands that create, update and delete queues.
+//! Applies the commands that create, update and delete queues, and that change group settings.
 
 use std::sync::Arc;
 
 use wire::ids::GroupId;
 
 use super::MetadataState;
-use crate::metadata::command::{CommandReply, SerializedQueue};
+use crate::group::GROUPS_MAX;
+use crate::metadata::command::{CommandReply, PutGroupConfig, SerializedQueue};
 use crate::metadata::command_error::MetadataCommandError;
 use crate::metadata::feature_level;
+use crate::metadata::group_config::GroupConfig;
 use crate::queue::{QUEUES_MAX, QueueId, SETTINGS_BYTES_MAX, find_cycle, has_same_edges};
+
+/// Maximum number of group IDs with settings. Every broker keeps them in memory.
+const GROUP_CONFIGS_MAX: usize = GROUPS_MAX + QUEUES_MAX;
 
 impl MetadataState {
     /// Creates a queue (version 1), or updates it to its next version.
@@ -45,11 +50,6 @@ impl MetadataState {
             }
             Some(_) | None => {}
         }
-        let out_of_bounds = |what: &str, given: usize, max: usize| MetadataCommandError::OutOfBounds {
-            what: what.to_owned(),
-            given: u32::try_from(given).unwrap_or(u32::MAX),
-            max: u32::try_from(max).unwrap_or(u32::MAX),
-        };
         if existing.is_none() && self.image.queues.len() >= QUEUES_MAX {
             return Err(out_of_bounds("the number of queues", QUEUES_MAX + 1, QUEUES_MAX));
         }
@@ -87,11 +87,42 @@ impl MetadataState {
         Ok(CommandReply::Done)
     }
 
+    pub(super) fn put_group_config(&mut self, change: &PutGroupConfig) -> Result<CommandReply, MetadataCommandError> {
+        let PutGroupConfig { group, expected, config, queue } = change;
+        let current = self.image.group_config(group);
+        // A retry finds the new settings.
+        if (current != expected && current != config) || (queue.is_none() && self.image.queues.contains_key(group)) {
+            return Err(MetadataCommandError::QueueChanged { name: group.clone() });
+        }
+        let (is_empty, configs) = (*config == GroupConfig::new(), &self.image.group_configs);
+        if !is_empty && !configs.contains_key(group) && configs.len() >= GROUP_CONFIGS_MAX {
+            return Err(out_of_bounds("the number of groups with settings", configs.len() + 1, GROUP_CONFIGS_MAX));
+        }
+        if let Some(queue) = queue {
+            self.put_queue(queue)?;
+        }
+        let configs = Arc::make_mut(&mut self.image.group_configs);
+        if is_empty {
+            configs.remove(group);
+        } else {
+            configs.insert(group.clone(), config.clone());
+        }
+        Ok(CommandReply::Done)
+    }
+
     /// Deletes the queue with this name, if it still has this id.
     pub(super) fn drop_queue(&mut self, name: &GroupId, id: QueueId) -> CommandReply {
         if self.image.queues.get(name).is_some_and(|queue| queue.id == id) {
             Arc::make_mut(&mut self.image.queues).remove(name);
         }
         CommandReply::Done
+    }
+}
+
+fn out_of_bounds(what: &str, given: usize, max: usize) -> MetadataCommandError {
+    MetadataCommandError::OutOfBounds {
+        what: what.to_owned(),
+        given: u32::try_from(given).unwrap_or(u32::MAX),
+        max: u32::try_from(max).unwrap_or(u32::MAX),
     }
 }

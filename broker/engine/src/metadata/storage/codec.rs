@@ -44,6 +44,8 @@ pub(crate) const TRANSACTIONS: u8 = 16;
 pub(crate) const SCHEMAS: u8 = 17;
 /// Envelope kind of a snapshot section with mirrors or topic roles.
 pub(crate) const MIRRORS: u8 = 18;
+/// Envelope kind of a snapshot section with the settings of one group ID.
+pub(crate) const GROUP_CONFIG: u8 = 19;
 
 /// Encodes `value` in an envelope of the given kind.
 ///

@@ -144,6 +144,9 @@ impl AppliedMetadataState {
         for part in image.mirrors.to_parts() {
             bytes.extend(codec::encode(codec::MIRRORS, &part)?);
         }
+        for entry in &*image.group_configs {
+            bytes.extend(codec::encode(codec::GROUP_CONFIG, &entry)?);
+        }
         Ok(bytes)
     }
 
@@ -288,6 +291,10 @@ impl SnapshotDecoder {
                 }
             }
             codec::MIRRORS => image.mirrors.add_part(codec::decode(codec::MIRRORS, part)?),
+            codec::GROUP_CONFIG => {
+                let (group, config) = codec::decode(codec::GROUP_CONFIG, part)?;
+                Arc::make_mut(&mut image.group_configs).insert(group, config);
+            }
             codec::CLASSIC => self.consumer_groups.decode_classic_part(part)?,
             codec::TRANSACTIONS => {
                 let stored: Vec<(String, TransactionMetadata)> = codec::decode(codec::TRANSACTIONS, part)?;

@@ -3,6 +3,11 @@
 use super::Dispatcher;
 
 impl Dispatcher {
+    /// Limits the number of records that are leased at the same time. Existing leases stay valid.
+    pub fn set_max_leased(&mut self, max_leased: usize) {
+        self.max_leased = max_leased;
+    }
+
     /// Lowers `max_records` so that the total size of the next lease is at most `max_bytes`.
     #[must_use]
     pub fn ready_within_bytes(&self, max_records: usize, max_bytes: usize, now_ms: i64) -> usize {
