@@ -57,7 +57,7 @@ calls! {
         queues::description_to_proto(api.queues.update_queue(&context, queues::put_request(name, settings, dry_run)).await?)
     }
     delete_queue(pb::DeleteQueueRequest { name, dry_run }) -> pb::DeleteQueueResponse within DEFAULT_METADATA_TIMEOUT {
-        api.queues.delete_queue(&context, DeleteQueueRequest { name, dry_run }).await?;
+        api.queues.delete_queue(&context, DeleteQueueRequest { name, dry_run, if_unused: false }).await?;
         pb::DeleteQueueResponse {}
     }
     list_queues(pb::ListQueuesRequest { filter, push_only }) -> pb::ListQueuesResponse within LEADER_TIMEOUT {

@@ -7,6 +7,7 @@ use bytes::Buf as _;
 use engine::metadata::group_config::{SHARE_DELIVERY_LIMIT, SHARE_MAX_RECORD_LOCKS};
 use serde_json::{Value, json};
 use tokio::time::{Instant, timeout};
+use wire::error_code::ErrorCode;
 use wire::ids::{Offset, PartitionIndex, TopicPartition};
 
 use super::share_consumer::{
@@ -14,7 +15,7 @@ use super::share_consumer::{
 };
 use crate::support::rest::{get, http, send};
 use crate::support::transaction::open_keyed_transaction;
-use crate::support::{TEST_TIMEOUT, TestBroker, start};
+use crate::support::{TEST_TIMEOUT, TestBroker, config, start, start_on};
 
 const INVALID_REQUEST: i16 = 42;
 const NON_EMPTY_GROUP: i16 = 68;
@@ -482,4 +483,44 @@ async fn settings_outlive_their_group_and_limit_its_leases() {
     assert_eq!(post(&broker, "queues/g/receive", json!({"wait": "0s"})).await["messages"], json!([]));
     assert_eq!(consumer.acknowledge(&[(0, 4, &[ACCEPT])]).await, 0);
     assert_eq!(consumer.poll().await.len(), 5);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn kafka_clients_cannot_delete_a_queue_while_a_worker_holds_a_lease() {
+    let broker = start_with_topic().await;
+    post(&broker, "queues", json!({"name": "g", "topics": ["t"], "lease": "1h"})).await;
+    produce(&broker, &["a"]).await;
+    let received = post(&broker, "queues/g/receive", json!({"wait": "20s"})).await;
+    let mut admin = ShareConsumer::connect(&broker, "g", "admin").await;
+    assert_eq!(delete_group(&mut admin).await, NON_EMPTY_GROUP);
+    assert!(!broker.node.api().queues.list_share_groups(&context()).unwrap()[0].1, "listed as empty");
+    cli(&broker, &format!("queue ack g {}", received["messages"][0]["lease"].as_str().unwrap())).await;
+    assert_eq!(delete_group(&mut admin).await, 0);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn group_is_not_empty_until_its_members_had_time_to_reach_a_new_coordinator() {
+    let broker = start_with_topic().await;
+    let mut consumer = ShareConsumer::join(&broker, "g", "anna").await;
+    assert_eq!(set_config(&mut consumer, "share.session.timeout.ms", "3600000").await, 0);
+    drop(consumer);
+    let disk = broker.disk.clone();
+    broker.stop().await;
+    let broker = start_on(config(), disk).await.unwrap();
+    let mut admin = ShareConsumer::connect(&broker, "g", "admin").await;
+    assert_eq!(set_config(&mut admin, "share.heartbeat.interval.ms", "500").await, 0);
+    assert_eq!(delete_group(&mut admin).await, NON_EMPTY_GROUP);
+    assert_eq!(send(http(&broker), "DELETE /api/v1/queues/g", json!({})).await.0, 409);
+    let queues = &broker.node.api().queues;
+    let altered = queues.alter_share_group_offsets(&context(), "g".into(), Vec::new()).await;
+    let deleted = queues.delete_share_group_offsets(&context(), "g".into(), vec!["t".into()]).await;
+    assert_eq!([altered.unwrap_err().code, deleted.unwrap_err().code], [ErrorCode::GroupNotEmpty; 2]);
+
+    assert_eq!(set_config(&mut admin, "share.session.timeout.ms", "1000").await, 0);
+    let deleting = async {
+        while delete_group(&mut admin).await != 0 {
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+    };
+    timeout(TEST_TIMEOUT, deleting).await.expect("timed out waiting for the group to become empty");
 }

@@ -465,7 +465,7 @@ async fn call_share_group_operation(
         Operation::AlterShareGroupOffsets => {
             let altered = queues.alter_share_group_offsets(context, group.clone(), Vec::new()).await;
             // The request creates the queue, which the other samples do not expect.
-            drop(queues.delete_queue(&broker, DeleteQueueRequest { name: group, dry_run: false }).await);
+            drop(queues.delete_queue(&broker, DeleteQueueRequest { name: group, dry_run: false, if_unused: false }).await);
             altered.map(drop)
         }
         _ => queues.delete_share_group_offsets(context, group, Vec::new()).await.map(drop),
@@ -492,7 +492,7 @@ async fn call_queue_operation(
         }
         Operation::TestEndpoint => api.queues.test_endpoint(context, name).await.map(drop),
         Operation::DeleteQueue => {
-            api.queues.delete_queue(context, DeleteQueueRequest { name, dry_run: true }).await
+            api.queues.delete_queue(context, DeleteQueueRequest { name, dry_run: true, if_unused: false }).await
         }
         Operation::ListQueues => {
             api.queues.list_queues(context, ListQueuesRequest::default()).await.map(drop)

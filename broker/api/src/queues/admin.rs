@@ -158,7 +158,11 @@ impl QueueLayer {
             self.access.admit(context, Operation::DeleteQueue, &[&request.name]),
             async move {
                 let queue = self.find_user_queue(&request.name, deadline).await?;
-                self.require_no_members(&queue, deadline).await?;
+                let expects_members = request.if_unused || queue.settings.auto_created;
+                self.require_no_members(&queue, expects_members, deadline).await?;
+                if request.if_unused {
+                    self.require_no_leases(&queue, deadline).await?;
+                }
                 if !request.dry_run {
                     self.save_group_config(&queue, deadline).await?;
                     self.access

@@ -96,7 +96,7 @@ impl QueueLayer {
                 )
                 .await;
                 let mut description = QueueDescription::from_queue(queue.clone(), false);
-                description.members = members.unwrap_or_default();
+                description.members = members.unwrap_or_default().members;
                 let mut statuses = BTreeMap::new();
                 for report in reports {
                     description.dead_letter_count += report.dead_lettered;

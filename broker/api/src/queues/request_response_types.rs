@@ -106,6 +106,8 @@ pub struct PutQueueRequest {
 /// A request to delete a queue.
 #[derive(Debug, Clone)]
 pub struct DeleteQueueRequest {
+    /// True to fail while workers hold leases. Kafka clients expect that only an unused group can be deleted.
+    pub if_unused: bool,
     /// The queue name.
     pub name: String,
     /// Only validate the request; change nothing.

@@ -15,6 +15,7 @@ use wire::record::OwnedRecord;
 use wire::{internal, pb};
 
 use crate::duration::{millis, millis_u32};
+use crate::queues::share::KnownMembers;
 use crate::queues::{
     AdminAckStateChange, DelayedRecordDueEntry, LeaderQueueReport, QueueLayer, QueueMember,
     QueueReportOptions,
@@ -32,6 +33,15 @@ pub(crate) const STATUS: u8 = 13;
 pub(crate) const LIST_DELAYED: u8 = 14;
 pub(crate) const UPDATE_ACKS: u8 = 15;
 pub(crate) const LIST_MEMBERS: u8 = 76;
+
+/// The response to `LIST_MEMBERS`. Older brokers send and read it as a [`pb::ListQueueMembersResponse`].
+#[derive(Clone, prost::Message)]
+struct KnownMembersResponse {
+    #[prost(message, repeated, tag = "1")]
+    members: Vec<pb::QueueMember>,
+    #[prost(bool, tag = "2")]
+    may_be_incomplete: bool,
+}
 
 /// Handles a queue RPC from another broker.
 pub(crate) async fn handle_rpc(api: &QueueLayer, method: u8, body: Bytes) -> Result<Bytes, String> {
@@ -82,9 +92,9 @@ pub(crate) async fn handle_rpc(api: &QueueLayer, method: u8, body: Bytes) -> Res
         }
         LIST_MEMBERS => {
             let request = pb::ListQueueMembersRequest::decode(body).map_err(decode_error)?;
-            let members =
-                api.queue_members_local(&request.name).into_iter().map(pb::QueueMember::from).collect();
-            encode(Ok(pb::ListQueueMembersResponse { members }))
+            let KnownMembers { members, may_be_incomplete } = api.queue_members_local(&request.name);
+            let members = members.into_iter().map(pb::QueueMember::from).collect();
+            encode(Ok(KnownMembersResponse { members, may_be_incomplete }))
         }
         LIST_DELAYED => {
             let request = internal::QueueSoonRequest::decode(body).map_err(decode_error)?;
@@ -217,14 +227,15 @@ impl QueueLayer {
         broker: BrokerId,
         queue: &str,
         deadline: Instant,
-    ) -> Result<Vec<QueueMember>, ApiError> {
+    ) -> Result<KnownMembers, ApiError> {
         let request = pb::ListQueueMembersRequest { name: queue.to_owned() };
-        let response: pb::ListQueueMembersResponse =
+        let response: KnownMembersResponse =
             self.routing.call_peer(broker, LIST_MEMBERS, &request, deadline).await?;
         let from_proto = |pb::QueueMember { member_id: id, client_id, host, rack, epoch, topics }| {
             QueueMember { id, client_id, host, rack, epoch, topics }
         };
-        Ok(response.members.into_iter().map(from_proto).collect())
+        let members = response.members.into_iter().map(from_proto).collect();
+        Ok(KnownMembers { members, may_be_incomplete: response.may_be_incomplete })
     }
 
     pub(crate) async fn list_delayed_remote(

@@ -49,10 +49,10 @@ pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Respo
         group_id: group.id.0,
     });
     let share_groups = call.api.queues.list_share_groups(&call.context).unwrap_or_default();
-    let share_groups = share_groups.into_iter().map(|(id, members)| ListedGroup {
+    let share_groups = share_groups.into_iter().map(|(id, is_empty)| ListedGroup {
         group_id: id.0,
         protocol_type: "share".to_owned(),
-        group_state: group_state(members).to_owned(),
+        group_state: group_state(is_empty).to_owned(),
         group_type: "share".to_owned(),
     });
     let matching = consumer_groups.chain(share_groups).filter(|group| {

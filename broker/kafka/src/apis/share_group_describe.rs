@@ -57,7 +57,7 @@ pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Respo
                 let epoch = members.iter().map(|entry| entry.member.epoch).max().unwrap_or_default();
                 DescribedGroup {
                     group_id,
-                    group_state: group_state(members.len()).to_owned(),
+                    group_state: group_state(members.is_empty()).to_owned(),
                     group_epoch: epoch,
                     assignment_epoch: epoch,
                     assignor_name: "simple".to_owned(),
@@ -74,9 +74,9 @@ pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Respo
     Response { groups: run_concurrently(groups).await, ..Default::default() }
 }
 
-/// The state of a share group with this many members. Share groups never rebalance.
-pub(super) fn group_state(members: usize) -> &'static str {
-    if members == 0 { "Empty" } else { "Stable" }
+/// The state of a share group. Share groups never rebalance.
+pub(super) fn group_state(is_empty: bool) -> &'static str {
+    if is_empty { "Empty" } else { "Stable" }
 }
 
 fn describe_member(ShareGroupMember { member, assignment, .. }: ShareGroupMember) -> Member {

@@ -40,7 +40,7 @@ impl QueueLayer {
                         let alter = (AclOperation::Alter, ResourceKind::Group);
                         self.access.check_permission(&context, alter, &[&group])?;
                     }
-                    self.require_no_members(&queue, deadline).await?;
+                    self.require_no_members(&queue, true, deadline).await?;
                 }
                 Err(error) if error.code == ErrorCode::UnknownGroup => {}
                 Err(error) => return Err(error),
@@ -89,7 +89,7 @@ impl QueueLayer {
         let (deadline, context) = (context.deadline, context.clone());
         self.access.run_admitted(admitted, async move {
             let queue = self.find_share_queue(&group, deadline).await?;
-            self.require_no_members(&queue, deadline).await?;
+            self.require_no_members(&queue, true, deadline).await?;
             let check = |topic: &String| {
                 self.access.authorize(&context, Operation::Fetch, topic)?;
                 if queue.settings.topics.patterns.iter().any(|pattern| pattern.matches(topic)) {
@@ -134,16 +134,39 @@ impl QueueLayer {
         }
     }
 
-    /// Fails if the queue has share consumers.
+    /// Fails if the queue has share consumers. With `expects_members`, also fails while share consumers may
+    /// still be looking for a new coordinator.
     pub(crate) async fn require_no_members(
         &self,
         queue: &QueueDefinition,
+        expects_members: bool,
         deadline: Instant,
     ) -> Result<(), ApiError> {
-        match count(self.queue_members(queue, deadline).await?.len()) {
+        let known = self.queue_members(queue, deadline).await?;
+        match count(known.members.len()) {
+            0 if expects_members && known.may_be_incomplete => {
+                let message = "the group may have members that have not reached the new group coordinator yet";
+                Err(ApiError::new(ErrorCode::GroupNotEmpty, message)
+                    .hint("retry after the group's session timeout, which is 45s by default"))
+            }
             0 => Ok(()),
             members => Err(GroupError::NotEmpty { members }.into()),
         }
+    }
+
+    /// Fails unless the leaders of all partitions report that no worker holds a record of the queue.
+    pub(crate) async fn require_no_leases(&self, queue: &QueueDefinition, deadline: Instant) -> Result<(), ApiError> {
+        let image = self.access.deps().metadata.image();
+        let statuses = self.partition_statuses(queue, deadline).await;
+        if statuses.values().any(|status| status.leased > 0) {
+            return Err(ApiError::new(ErrorCode::GroupNotEmpty, "workers hold leases on records of the queue"));
+        }
+        let topics = image.covered_topics(&queue.settings.topics);
+        if statuses.len() < topics.into_iter().map(|topic| topic.partitions.len()).sum::<usize>() {
+            let message = "cannot check the queue for leases: a partition leader did not respond";
+            return Err(ApiError::new(ErrorCode::NoLeader, message));
+        }
+        Ok(())
     }
 
     pub(super) async fn require_share_groups(&self, deadline: Instant) -> Result<(), ApiError> {

@@ -17,7 +17,7 @@ use wire::topic_name;
 
 use crate::groups::validate_name;
 use crate::queues::QueueLayer;
-use crate::queues::share::member_table::{AssignedTopic, QueueMember};
+use crate::queues::share::member_table::{AssignedTopic, KnownMembers, QueueMember};
 use crate::{Operation, RequestContext};
 
 /// The member epoch that signals leaving the group.
@@ -110,7 +110,7 @@ impl QueueLayer {
             self.access.admit(context, Operation::ListQueueMembers, &[&name]),
             async move {
                 let queue = self.find_share_queue(&name, deadline).await?;
-                let members = self.queue_members(&queue, deadline).await?;
+                let members = self.queue_members(&queue, deadline).await?.members;
                 let image = self.access.deps().metadata.image();
                 let with_assignment = |member: QueueMember| ShareGroupMember {
                     assignment: assign(&image, &queue, &member),
@@ -122,12 +122,12 @@ impl QueueLayer {
         )
     }
 
-    /// Lists the share groups that the caller may describe, each with its number of members. Only the group
-    /// coordinator returns any.
+    /// Lists the share groups that the caller may describe, each with whether it is known to be empty. Only
+    /// the group coordinator returns any.
     ///
     /// # Errors
     /// Only the errors common to all requests.
-    pub fn list_share_groups(&self, context: &RequestContext) -> Result<Vec<(GroupId, usize)>, ApiError> {
+    pub fn list_share_groups(&self, context: &RequestContext) -> Result<Vec<(GroupId, bool)>, ApiError> {
         self.access.admit(context, Operation::ListShareGroups, &[])?;
         if !self.supports_share_groups() || self.groups.coordinator() != Some(self.access.broker_id) {
             return Ok(Vec::new());
@@ -137,8 +137,12 @@ impl QueueLayer {
             queue.settings.push.is_none()
                 && self.access.may_describe(context, ResourceKind::Group, &queue.name.0)
         });
-        let size = |name: &GroupId| self.registry.share_members().members(&name.0).count();
-        Ok(listed.map(|queue| (queue.name.clone(), size(&queue.name))).collect())
+        // The workers of an operator's queue need not be members, and tools delete groups that are empty.
+        let is_empty = |queue: &QueueDefinition| {
+            let known = self.queue_members_local(&queue.name.0);
+            queue.settings.auto_created && known.members.is_empty() && !known.may_be_incomplete
+        };
+        Ok(listed.map(|queue| (queue.name.clone(), is_empty(queue))).collect())
     }
 
     /// True if the cluster's feature level supports share groups.
@@ -160,9 +164,9 @@ impl QueueLayer {
         &self,
         queue: &QueueDefinition,
         deadline: Instant,
-    ) -> Result<Vec<QueueMember>, ApiError> {
+    ) -> Result<KnownMembers, ApiError> {
         if queue.settings.push.is_some() || !self.supports_share_groups() {
-            return Ok(Vec::new());
+            return Ok(KnownMembers::default());
         }
         match self.access.controller() {
             None => {
@@ -173,8 +177,15 @@ impl QueueLayer {
         }
     }
 
-    pub(crate) fn queue_members_local(&self, name: &str) -> Vec<QueueMember> {
-        self.registry.share_members().members(name).cloned().collect()
+    pub(crate) fn queue_members_local(&self, name: &str) -> KnownMembers {
+        let metadata = &self.access.deps().metadata;
+        let image = metadata.image();
+        let may_be_incomplete = self.find_queue(&image, name).is_some_and(|queue| {
+            let session_timeout = image.group_config(&queue.name).duration(&SHARE_SESSION_TIMEOUT);
+            metadata.may_have_earlier_sessions(queue.created_ms, session_timeout)
+        });
+        let members = self.registry.share_members().members(name).cloned().collect();
+        KnownMembers { members, may_be_incomplete }
     }
 }
 

@@ -31,6 +31,14 @@ pub struct QueueMember {
     pub topics: Vec<String>,
 }
 
+/// The members of a queue that the group coordinator knows.
+#[derive(Debug, Default)]
+pub(crate) struct KnownMembers {
+    pub(crate) members: Vec<QueueMember>,
+    /// True while members of the previous coordinator can still return.
+    pub(crate) may_be_incomplete: bool,
+}
+
 /// A topic whose partitions are all assigned to a member.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AssignedTopic {

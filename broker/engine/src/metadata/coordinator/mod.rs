@@ -39,6 +39,7 @@ const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) async fn run(core: Arc<SharedMetadataContext>, token: CancellationToken) {
     let mut last_offset_check: Option<Instant> = None;
     loop {
+        locked(&core.sessions).last_check = Some(Instant::now());
         let idle = locked(&core.sessions).is_empty();
         tokio::select! {
             biased;

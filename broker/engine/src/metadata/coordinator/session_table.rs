@@ -32,6 +32,10 @@ pub(crate) struct SessionTable {
     clock: Duration,
     /// When the session clock was last advanced.
     last_tick: Option<Instant>,
+    /// When the coordinator loop last checked the term. It also does so on a follower.
+    pub(crate) last_check: Option<Instant>,
+    /// The last check before the term changed, which is a lower bound on the start of the term.
+    term_start: Option<Instant>,
     groups: BTreeMap<GroupId, GroupSessions>,
 }
 
@@ -55,13 +59,18 @@ impl SessionTable {
     /// Clears the table if the term has changed.
     pub(crate) fn set_term(&mut self, term: u64) {
         if self.term != term {
-            *self = Self { term, ..Self::default() };
+            *self = Self { term, last_check: self.last_check, term_start: self.last_check, ..Self::default() };
         }
     }
 
     /// Returns the term and the current time on the session clock.
     pub(crate) fn term_and_clock(&self) -> (u64, Duration) {
         (self.term, self.clock)
+    }
+
+    /// True if a group of this age predates the term, and the session clock has not reached `timeout` yet.
+    pub(crate) fn may_have_earlier_sessions(&self, group_age: Duration, timeout: Duration) -> bool {
+        self.clock < timeout && self.term_start.is_none_or(|start| start.elapsed() < group_age)
     }
 
     /// Returns true if no member has a session.

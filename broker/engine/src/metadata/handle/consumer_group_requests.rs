@@ -72,6 +72,15 @@ impl Metadata {
         session_leases::current_coordinator(&self.core)
     }
 
+    /// True if a group that was created at `created_ms` may have members that joined another coordinator, and
+    /// whose `session_timeout` has not yet passed on this one.
+    #[must_use]
+    pub fn may_have_earlier_sessions(&self, created_ms: i64, session_timeout: Duration) -> bool {
+        let age_ms = u64::try_from(self.core.now_ms().saturating_sub(created_ms)).unwrap_or_default();
+        session_leases::refresh_sessions(&self.core).is_none()
+            || disk::locked(&self.core.sessions).may_have_earlier_sessions(Duration::from_millis(age_ms), session_timeout)
+    }
+
     /// Returns a watcher for all future changes to `group`.
     pub fn group_watcher(&self, group: GroupId) -> GroupWatcher {
         GroupWatcher::new(self.core.watched_groups.clone(), &self.core.image, group)
