@@ -34,6 +34,7 @@ pub(crate) async fn alter_group_configs(
     configs: Vec<(&str, Option<&str>)>,
     dry_run: bool,
 ) -> Result<(), ApiError> {
-    let changes = configs.into_iter().map(|(name, value)| (name.to_owned(), value.map(str::to_owned))).collect();
+    let changes =
+        configs.into_iter().map(|(name, value)| (name.to_owned(), value.map(str::to_owned))).collect();
     call.api.queues.alter_group_config(&call.context, group.to_owned(), changes, dry_run).await
 }

@@ -72,7 +72,15 @@ impl ShareConsumer {
     /// Connects without joining the group.
     pub async fn connect(broker: &TestBroker, group: &'static str, member: &'static str) -> Self {
         let client = RawKafkaClient::connect(broker).await;
-        Self { client, partition: 0, epoch: 0, max_bytes: 1 << 20, group, member: member.to_owned(), topic_id: [0; 16] }
+        Self {
+            client,
+            partition: 0,
+            epoch: 0,
+            max_bytes: 1 << 20,
+            group,
+            member: member.to_owned(),
+            topic_id: [0; 16],
+        }
     }
 
     pub async fn join(broker: &TestBroker, group: &'static str, member: &'static str) -> Self {
@@ -124,7 +132,8 @@ impl ShareConsumer {
 
     /// Sends one `ShareFetch` for up to 100 records.
     pub async fn fetch(&mut self, wait_ms: i32, acknowledgements: &[Acknowledgement<'_>]) -> FetchResponse {
-        let mut body: Vec<u8> = [self.epoch, wait_ms, 1, self.max_bytes, 100, 100].map(i32::to_be_bytes).concat();
+        let mut body: Vec<u8> =
+            [self.epoch, wait_ms, 1, self.max_bytes, 100, 100].map(i32::to_be_bytes).concat();
         self.epoch += 1;
         body.put_u8(0);
         self.put_partition(&mut body, acknowledgements);

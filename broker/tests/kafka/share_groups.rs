@@ -183,8 +183,7 @@ async fn invalid_acknowledgements_and_epochs_change_nothing() {
 async fn configs_and_invalid_heartbeats_create_no_queue() {
     let broker = start_with_topic().await;
     let mut consumer = ShareConsumer::connect(&broker, "g", "anna").await;
-    for (epoch, topic, error) in
-        [(0, None, INVALID_REQUEST), (-2, Some("t"), INVALID_REQUEST), (3, None, 25)]
+    for (epoch, topic, error) in [(0, None, INVALID_REQUEST), (-2, Some("t"), INVALID_REQUEST), (3, None, 25)]
     {
         assert_eq!(consumer.heartbeat(epoch, topic).await, error, "{epoch} {topic:?}");
     }
@@ -449,7 +448,11 @@ async fn invalid_and_missing_topics_do_not_block_existing_ones() {
     assert_eq!(wait_for_queue(&broker, |_| true).await["topics"], json!(["t"]));
     assert_eq!(join("anna", days.clone()).await, 0);
     broker.topic("day-999", 1).await;
-    assert_eq!(join("anna", days).await, 1, "the queue had no capacity for this name before the topic existed");
+    assert_eq!(
+        join("anna", days).await,
+        1,
+        "the queue had no capacity for this name before the topic existed"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -70,7 +70,7 @@ async fn start_with_users() -> TestBroker {
     broker
 }
 
-async fn log_in(broker: &TestBroker, name: &str) -> RawKafkaClient {
+pub(super) async fn log_in(broker: &TestBroker, name: &str) -> RawKafkaClient {
     let mut client = RawKafkaClient::connect(broker).await;
     client.call(SASL_HANDSHAKE, 1, &encode_string("PLAIN")).await;
     let token = format!("\0{name}\0secret");

@@ -458,14 +458,19 @@ async fn call_share_group_operation(
         Operation::ShareAcknowledge => queues.share_acknowledge(context, session, Vec::new()).await.map(drop),
         Operation::ListShareGroups => queues.list_share_groups(context).map(drop),
         Operation::ListQueueMembers => queues.list_queue_members(context, group).await.map(drop),
-        Operation::DescribeShareGroupConfig => {
-            queues.describe_group_config(context, group).await.map(drop)
-        }
+        Operation::DescribeShareGroupConfig => queues.describe_group_config(context, group).await.map(drop),
         Operation::AlterShareGroupConfig => queues.alter_group_config(context, group, Vec::new(), true).await,
         Operation::AlterShareGroupOffsets => {
             let altered = queues.alter_share_group_offsets(context, group.clone(), Vec::new()).await;
             // The request creates the queue, which the other samples do not expect.
-            drop(queues.delete_queue(&broker, DeleteQueueRequest { name: group, dry_run: false, if_unused: false }).await);
+            drop(
+                queues
+                    .delete_queue(
+                        &broker,
+                        DeleteQueueRequest { name: group, dry_run: false, if_unused: false },
+                    )
+                    .await,
+            );
             altered.map(drop)
         }
         _ => queues.delete_share_group_offsets(context, group, Vec::new()).await.map(drop),
@@ -492,7 +497,9 @@ async fn call_queue_operation(
         }
         Operation::TestEndpoint => api.queues.test_endpoint(context, name).await.map(drop),
         Operation::DeleteQueue => {
-            api.queues.delete_queue(context, DeleteQueueRequest { name, dry_run: true, if_unused: false }).await
+            api.queues
+                .delete_queue(context, DeleteQueueRequest { name, dry_run: true, if_unused: false })
+                .await
         }
         Operation::ListQueues => {
             api.queues.list_queues(context, ListQueuesRequest::default()).await.map(drop)

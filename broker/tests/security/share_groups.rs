@@ -11,8 +11,10 @@ use wire::error_code::ErrorCode;
 use wire::ids::{PartitionIndex, TopicIdPartition};
 
 use super::authorization_matrix::create_topic;
+use super::producer_id_authorization::log_in;
 use super::sample_requests::{GROUP, TOPIC, call_operation, generous_quota};
-use super::{allow_acl, broker_context, cert_principal, context_for, start};
+use super::{allow_acl, broker_context, cert_principal, context_for, create_user, start};
+use crate::kafka::share_consumer::ShareConsumer;
 use crate::support::TEST_TIMEOUT;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -66,4 +68,28 @@ async fn share_consumers_need_read_on_the_topic_and_are_throttled_before_they_ac
     );
     assert_eq!(fetch(&carol, Duration::ZERO).await, None);
     assert_eq!(fetch(&broker_context(), TEST_TIMEOUT).await, Some(Ok(1)));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn denied_heartbeat_reports_the_kind_of_resource_that_lacks_a_permission() {
+    const TOPIC_AUTHORIZATION_FAILED: i16 = 29;
+    const GROUP_AUTHORIZATION_FAILED: i16 = 30;
+    let broker = start().await;
+    let api = broker.node.api();
+    create_topic(api).await;
+    create_user(api, "carol", "secret").await;
+    let changes = vec![("errors.deadletterqueue.topic.name".to_owned(), Some(TOPIC.to_owned()))];
+    api.queues.alter_group_config(&broker_context(), GROUP.into(), changes, false).await.unwrap();
+    let mut consumer = ShareConsumer::connect(&broker, GROUP, "m").await;
+    consumer.client = log_in(&broker, "carol").await;
+    for (error, operation, kind, name) in [
+        (GROUP_AUTHORIZATION_FAILED, AclOperation::Read, ResourceKind::Group, GROUP),
+        (TOPIC_AUTHORIZATION_FAILED, AclOperation::Read, ResourceKind::Topic, "jobs"),
+        (TOPIC_AUTHORIZATION_FAILED, AclOperation::Write, ResourceKind::Topic, TOPIC),
+    ] {
+        assert_eq!(consumer.heartbeat(0, Some("jobs")).await, error, "{name}");
+        let acls = vec![allow_acl("carol", operation, kind, name)];
+        api.access.alter_acls(&broker_context(), acls, true).await.unwrap();
+    }
+    assert_eq!(consumer.heartbeat(0, Some("jobs")).await, 0);
 }

@@ -89,9 +89,12 @@ group_settings! {
 }
 
 const START: QueueField = QueueField {
-    get: |queue| if queue.start == QueueStartPosition::Earliest { "earliest".into() } else { "latest".into() },
+    get: |queue| {
+        if queue.start == QueueStartPosition::Earliest { "earliest".into() } else { "latest".into() }
+    },
     set: |queue, value| {
-        queue.start = if value == "earliest" { QueueStartPosition::Earliest } else { QueueStartPosition::Latest };
+        queue.start =
+            if value == "earliest" { QueueStartPosition::Earliest } else { QueueStartPosition::Latest };
     },
 };
 const LEASE: QueueField = QueueField {
@@ -159,14 +162,19 @@ impl GroupConfig {
     ///
     /// # Errors
     /// A message about the first unknown name or invalid value. Earlier changes stay applied.
-    pub fn alter(&mut self, queue: &mut QueueSettings, changes: &[(String, Option<String>)]) -> Result<(), String> {
+    pub fn alter(
+        &mut self,
+        queue: &mut QueueSettings,
+        changes: &[(String, Option<String>)],
+    ) -> Result<(), String> {
         let current = self.with_queue(queue);
         for (name, value) in changes {
             let Some(setting) = GROUP_SETTINGS.iter().find(|setting| setting.name == name.as_str()) else {
                 let truncated: String = name.chars().take(100).collect();
                 return Err(format!("unknown or unsupported group config {truncated:?}"));
             };
-            let invalid = |valid: String| format!("group config {name} must be {valid} ({})", setting.documentation);
+            let invalid =
+                |valid: String| format!("group config {name} must be {valid} ({})", setting.documentation);
             match value.as_deref().map(str::trim) {
                 None => self.0.remove(name),
                 // Tools write back what they read, and a queue can have a value that Kafka does not allow.
@@ -178,7 +186,10 @@ impl GroupConfig {
             }
         }
         if self.number(&SHARE_HEARTBEAT_INTERVAL) >= self.number(&SHARE_SESSION_TIMEOUT) {
-            return Err(format!("{} must be less than {}", SHARE_HEARTBEAT_INTERVAL.name, SHARE_SESSION_TIMEOUT.name));
+            return Err(format!(
+                "{} must be less than {}",
+                SHARE_HEARTBEAT_INTERVAL.name, SHARE_SESSION_TIMEOUT.name
+            ));
         }
         Ok(())
     }
@@ -209,7 +220,9 @@ impl GroupConfig {
 
     /// True if a queue can store all values that differ from their defaults.
     pub fn fits_in_queue(&self) -> bool {
-        GROUP_SETTINGS.iter().all(|setting| setting.queue_field.is_some() || self.value(setting) == setting.default)
+        GROUP_SETTINGS
+            .iter()
+            .all(|setting| setting.queue_field.is_some() || self.value(setting) == setting.default)
     }
 }
 

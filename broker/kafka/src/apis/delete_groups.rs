@@ -25,7 +25,9 @@ pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Respo
     let delete = async |group_id: String| {
         let (queues, name) = (&call.api.queues, group_id.clone());
         let deleted = if queues.is_share_group(&name) {
-            queues.delete_queue(&call.context, DeleteQueueRequest { name, dry_run: false, if_unused: true }).await
+            queues
+                .delete_queue(&call.context, DeleteQueueRequest { name, dry_run: false, if_unused: true })
+                .await
         } else {
             call.api
                 .groups

@@ -40,7 +40,7 @@ pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Respo
         subscribed_topic_names: topics,
     } = request;
     let lists_topics = topics.is_some();
-    let may_read_topics = topics.iter().flatten().all(|topic| call.api.access.may_read(&call.context, topic));
+    let may_read_group = call.api.access.may_read_group(&call.context, &group);
     let heartbeat = ShareHeartbeatRequest { group, member, epoch, rack, topics };
     match call.api.queues.share_group_heartbeat(&call.context, heartbeat).await {
         Ok(ShareGroupMember { member, assignment, heartbeat_interval }) => {
@@ -61,7 +61,8 @@ pub(super) async fn handle(call: KafkaRequestContext, request: Request) -> Respo
         }
         Err(error) => {
             let (mut error_code, error_message) = error_code_mapping::share_group_error(&error);
-            if error.code == ErrorCode::Denied && !may_read_topics {
+            // Any other denial is for a subscribed topic or the dead-letter topic.
+            if error.code == ErrorCode::Denied && may_read_group {
                 error_code = error_code_mapping::kafka_code(&error);
             }
             Response { error_code, error_message, ..Default::default() }

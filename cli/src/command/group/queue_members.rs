@@ -30,7 +30,10 @@ pub(super) async fn list_queue_members(
 }
 
 /// Adds `member_count` to the JSON object of a queue, if its members are known.
-pub(super) fn with_member_count(mut json: serde_json::Value, members: Option<&[pb::QueueMember]>) -> serde_json::Value {
+pub(super) fn with_member_count(
+    mut json: serde_json::Value,
+    members: Option<&[pb::QueueMember]>,
+) -> serde_json::Value {
     if let Some(members) = members {
         json["member_count"] = members.len().into();
     }

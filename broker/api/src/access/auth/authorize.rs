@@ -115,6 +115,12 @@ impl AccessLayer {
         self.first_denied(context, READ_TOPIC, &[topic]).is_none()
     }
 
+    /// True if the caller may join `group`. Used by frontends that report a denied group and a denied topic
+    /// differently.
+    pub fn may_read_group(&self, context: &RequestContext, group: &str) -> bool {
+        self.check_permission(context, (AclOperation::Read, ResourceKind::Group), &[group]).is_ok()
+    }
+
     /// Fails unless the ACLs allow the caller to read at least one possible topic.
     pub(crate) fn authorize_read_any(&self, context: &RequestContext, pattern: &str) -> Result<(), ApiError> {
         let allowed = self.may_read_pattern(context, pattern)

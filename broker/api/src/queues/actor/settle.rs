@@ -132,8 +132,11 @@ fn check_settlement(
 }
 
 pub(crate) fn cannot_reject_error() -> ApiError {
-    ApiError::new(ErrorCode::NoDeadLetterTopic, "cannot reject the record: the queue has no dead-letter topic")
-        .hint("acknowledge the record, or set the queue's dead-letter topic or discard option")
+    ApiError::new(
+        ErrorCode::NoDeadLetterTopic,
+        "cannot reject the record: the queue has no dead-letter topic",
+    )
+    .hint("acknowledge the record, or set the queue's dead-letter topic or discard option")
 }
 
 fn lease_error(lease: &LeaseToken, error: LeaseError) -> ApiError {

@@ -145,7 +145,8 @@ impl QueueLayer {
         let known = self.queue_members(queue, deadline).await?;
         match count(known.members.len()) {
             0 if expects_members && known.may_be_incomplete => {
-                let message = "the group may have members that have not reached the new group coordinator yet";
+                let message =
+                    "the group may have members that have not reached the new group coordinator yet";
                 Err(ApiError::new(ErrorCode::GroupNotEmpty, message)
                     .hint("retry after the group's session timeout, which is 45s by default"))
             }
@@ -155,11 +156,18 @@ impl QueueLayer {
     }
 
     /// Fails unless the leaders of all partitions report that no worker holds a record of the queue.
-    pub(crate) async fn require_no_leases(&self, queue: &QueueDefinition, deadline: Instant) -> Result<(), ApiError> {
+    pub(crate) async fn require_no_leases(
+        &self,
+        queue: &QueueDefinition,
+        deadline: Instant,
+    ) -> Result<(), ApiError> {
         let image = self.access.deps().metadata.image();
         let statuses = self.partition_statuses(queue, deadline).await;
         if statuses.values().any(|status| status.leased > 0) {
-            return Err(ApiError::new(ErrorCode::GroupNotEmpty, "workers hold leases on records of the queue"));
+            return Err(ApiError::new(
+                ErrorCode::GroupNotEmpty,
+                "workers hold leases on records of the queue",
+            ));
         }
         let topics = image.covered_topics(&queue.settings.topics);
         if statuses.len() < topics.into_iter().map(|topic| topic.partitions.len()).sum::<usize>() {
@@ -189,7 +197,8 @@ impl QueueLayer {
 
 pub(super) fn check_is_share_group(queue: &QueueDefinition) -> Result<(), ApiError> {
     if queue.settings.push.is_some() {
-        let message = format!("group {:?} is a webhook subscription or route, not a share group", queue.name.0);
+        let message =
+            format!("group {:?} is a webhook subscription or route, not a share group", queue.name.0);
         return Err(ApiError::new(ErrorCode::GroupModeDiffers, message));
     }
     Ok(())
@@ -200,7 +209,11 @@ pub(super) fn check_is_share_group(queue: &QueueDefinition) -> Result<(), ApiErr
 ///
 /// A name without a topic makes the queue read that topic from its first record once it is created. Such names
 /// use only the capacity that existing topics leave free.
-fn add_topics(image: &MetadataImage, settings: &mut QueueSettings, topics: &[String]) -> Result<bool, ApiError> {
+fn add_topics(
+    image: &MetadataImage,
+    settings: &mut QueueSettings,
+    topics: &[String],
+) -> Result<bool, ApiError> {
     let new = topics.iter().filter(|name| !settings.topics.covers(name));
     let (existing, missing): (Vec<&String>, Vec<&String>) = new.partition(|name| image.topic(name).is_some());
     let adds_missing = !missing.is_empty() && settings.topics.len() < SUBSCRIPTIONS_MAX;
@@ -225,7 +238,9 @@ fn add_topics(image: &MetadataImage, settings: &mut QueueSettings, topics: &[Str
     }
     let Some(capacity) = SUBSCRIPTIONS_MAX.checked_sub(settings.topics.len()) else {
         let message = format!("a share group can read at most {SUBSCRIPTIONS_MAX} topics");
-        return Err(ApiError::new(ErrorCode::GroupLimit, message).hint("delete the group's offsets of unused topics"));
+        return Err(
+            ApiError::new(ErrorCode::GroupLimit, message).hint("delete the group's offsets of unused topics")
+        );
     };
     settings.topics.topics.extend(missing.into_iter().take(capacity).cloned());
     validate_settings::check_dlq_topic(image, settings).map(|()| true)

@@ -315,7 +315,11 @@ impl QueueLayer {
 }
 
 /// Fails if the group does not allow one of the acknowledgements.
-fn check_acknowledge_types(image: &MetadataImage, queue: &QueueDefinition, ranges: &[AcknowledgedRange]) -> Result<(), ApiError> {
+fn check_acknowledge_types(
+    image: &MetadataImage,
+    queue: &QueueDefinition,
+    ranges: &[AcknowledgedRange],
+) -> Result<(), ApiError> {
     ranges.iter().try_for_each(|range| match range.kind {
         AcknowledgeType::Reject if !queue.settings.allows_reject() => Err(cannot_reject_error()),
         AcknowledgeType::Renew if image.group_config(&queue.name).value(&SHARE_RENEW_ENABLE) == "false" => {

@@ -75,7 +75,9 @@ impl QueueLayer {
                 let altered = config.alter(&mut queue.settings, &changes);
                 altered.map_err(|message| ApiError::new(ErrorCode::InvalidConfig, message))?;
                 // A new dead-letter topic exposes the records to the readers of that topic.
-                if queue.settings.dead_letters.is_some() && queue.settings.dead_letters != previous.dead_letters {
+                if queue.settings.dead_letters.is_some()
+                    && queue.settings.dead_letters != previous.dead_letters
+                {
                     self.authorize_settings(&context, &image, &group, &queue.settings)?;
                 }
                 validate_settings::check_dlq_topic(&image, &queue.settings)?;
@@ -139,7 +141,11 @@ impl QueueLayer {
 
     /// Saves the group settings that only an automatically created queue has, before the queue is deleted. They
     /// were set by an update of the queue, or below the feature level `GROUP_CONFIGS`.
-    pub(crate) async fn save_group_config(&self, queue: &QueueDefinition, deadline: Instant) -> Result<(), ApiError> {
+    pub(crate) async fn save_group_config(
+        &self,
+        queue: &QueueDefinition,
+        deadline: Instant,
+    ) -> Result<(), ApiError> {
         let image = self.access.deps().metadata.image();
         let stored = image.group_config(&queue.name);
         let config = stored.with_queue(&queue.settings);
@@ -176,7 +182,12 @@ impl QueueLayer {
             Some(queue) if image.feature_level < GROUP_CONFIGS => Command::PutQueue(queue),
             queue => {
                 let expected = image.group_config(group).clone();
-                Command::PutGroupConfig(Box::new(PutGroupConfig { group: group.clone(), expected, config, queue }))
+                Command::PutGroupConfig(Box::new(PutGroupConfig {
+                    group: group.clone(),
+                    expected,
+                    config,
+                    queue,
+                }))
             }
         };
         self.access.propose_metadata(command, deadline).await.map(drop)

@@ -90,8 +90,7 @@ impl QueueLayer {
             let (assignment, config) = (assign(&image, &queue, &member), image.group_config(&queue.name));
             let expires = Instant::now() + config.duration(&SHARE_SESSION_TIMEOUT);
             let heartbeat_interval = config.duration(&SHARE_HEARTBEAT_INTERVAL);
-            let epoch =
-                self.registry.share_members().renew(&group, member.clone(), &assignment, expires)?;
+            let epoch = self.registry.share_members().renew(&group, member.clone(), &assignment, expires)?;
             Ok(ShareGroupMember { member: QueueMember { epoch, ..member }, assignment, heartbeat_interval })
         })
     }

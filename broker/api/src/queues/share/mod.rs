@@ -15,5 +15,5 @@ pub use fetch_and_acknowledge::{
     AcknowledgeType, AcknowledgedRange, AcquiredBatch, ShareFetchRequest, ShareResponse, ShareSessionLeases,
 };
 pub use heartbeat::{ShareGroupMember, ShareHeartbeatRequest};
-pub(crate) use member_table::{KnownMembers, ShareMemberTable};
 pub use member_table::{AssignedTopic, QueueMember};
+pub(crate) use member_table::{KnownMembers, ShareMemberTable};

@@ -59,7 +59,8 @@ impl SessionTable {
     /// Clears the table if the term has changed.
     pub(crate) fn set_term(&mut self, term: u64) {
         if self.term != term {
-            *self = Self { term, last_check: self.last_check, term_start: self.last_check, ..Self::default() };
+            *self =
+                Self { term, last_check: self.last_check, term_start: self.last_check, ..Self::default() };
         }
     }
 

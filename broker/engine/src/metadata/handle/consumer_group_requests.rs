@@ -78,7 +78,8 @@ impl Metadata {
     pub fn may_have_earlier_sessions(&self, created_ms: i64, session_timeout: Duration) -> bool {
         let age_ms = u64::try_from(self.core.now_ms().saturating_sub(created_ms)).unwrap_or_default();
         session_leases::refresh_sessions(&self.core).is_none()
-            || disk::locked(&self.core.sessions).may_have_earlier_sessions(Duration::from_millis(age_ms), session_timeout)
+            || disk::locked(&self.core.sessions)
+                .may_have_earlier_sessions(Duration::from_millis(age_ms), session_timeout)
     }
 
     /// Returns a watcher for all future changes to `group`.

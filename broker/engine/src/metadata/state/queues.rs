@@ -87,16 +87,25 @@ impl MetadataState {
         Ok(CommandReply::Done)
     }
 
-    pub(super) fn put_group_config(&mut self, change: &PutGroupConfig) -> Result<CommandReply, MetadataCommandError> {
+    pub(super) fn put_group_config(
+        &mut self,
+        change: &PutGroupConfig,
+    ) -> Result<CommandReply, MetadataCommandError> {
         let PutGroupConfig { group, expected, config, queue } = change;
         let current = self.image.group_config(group);
         // A retry finds the new settings.
-        if (current != expected && current != config) || (queue.is_none() && self.image.queues.contains_key(group)) {
+        if (current != expected && current != config)
+            || (queue.is_none() && self.image.queues.contains_key(group))
+        {
             return Err(MetadataCommandError::QueueChanged { name: group.clone() });
         }
         let (is_empty, configs) = (*config == GroupConfig::new(), &self.image.group_configs);
         if !is_empty && !configs.contains_key(group) && configs.len() >= GROUP_CONFIGS_MAX {
-            return Err(out_of_bounds("the number of groups with settings", configs.len() + 1, GROUP_CONFIGS_MAX));
+            return Err(out_of_bounds(
+                "the number of groups with settings",
+                configs.len() + 1,
+                GROUP_CONFIGS_MAX,
+            ));
         }
         if let Some(queue) = queue {
             self.put_queue(queue)?;

@@ -194,7 +194,10 @@ pub(crate) async fn update(
 
 pub(crate) async fn delete(req: RestRequest) -> Result<JsonResponse<DeleteQueueResultDocument>, HttpProblem> {
     let (name, dry_run) = (resolve_name(&req).await?, req.query.flag("dry_run"));
-    req.api.queues.delete_queue(&req.context, DeleteQueueRequest { name: name.clone(), dry_run, if_unused: false }).await?;
+    req.api
+        .queues
+        .delete_queue(&req.context, DeleteQueueRequest { name: name.clone(), dry_run, if_unused: false })
+        .await?;
     Ok(DeleteQueueResultDocument { name, deleted: !dry_run }.into())
 }
 

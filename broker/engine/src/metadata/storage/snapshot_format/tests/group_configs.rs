@@ -6,7 +6,8 @@ use crate::metadata::group_config::GroupConfig;
 use crate::queue::QueueSettings;
 
 fn delivery_limit(value: &str) -> GroupConfig {
-    let (mut config, change) = (GroupConfig::new(), ("share.delivery.count.limit".to_owned(), Some(value.to_owned())));
+    let (mut config, change) =
+        (GroupConfig::new(), ("share.delivery.count.limit".to_owned(), Some(value.to_owned())));
     config.alter(&mut QueueSettings::default(), &[change]).unwrap();
     config
 }
