@@ -144,6 +144,13 @@
     groups: { billing: { members: [[worker, host]], partitions: { orders/0: { owner: worker, committed_ms: 999900, lag: 3000, lag_ms: 99000 } } } }
     troubles: [{ error: quota_exceeded, kind: topic, about: orders, client: worker, times: 400, since_ms: 900000, last_ms: 999000, text: the quota is used up }]
 
+- explain: cluster
+  expect: no-majority
+  says: [partition recover]
+  facts:
+    standings: { leaderless: 1 }
+    partitions: { orders/0: { replicas: [1], standing: leaderless } }
+
 - explain: subscription mail
   expect: dead-endpoint
   says: ["The backlog is 900 records, and the oldest record is 1m 30s old"]

@@ -12,7 +12,9 @@ use wire::pb;
 use wire::pb::start_job_request::Order;
 
 use super::broker::{BROKERS, row as broker_row};
-use super::format_helpers::{format_partitions, or_dash, partitions_json, warn_if_stale};
+use super::format_helpers::{
+    format_partitions, or_dash, partitions_json, warn_if_stale, with_recovery_command,
+};
 use super::job;
 use crate::args::ClusterCommand;
 use crate::context::CommandContext;
@@ -96,7 +98,8 @@ fn format_status(status: &pb::ClusterStatusResponse) -> String {
             write!(text, "\n  authentication is disabled: any client that can reach a port has full access");
     }
     for reason in &status.reasons {
-        let _ = write!(text, "\n  {reason}");
+        let _ =
+            write!(text, "\n  {}", stderr_messages::with_connection_flags(&with_recovery_command(reason)));
     }
     if status.feature_level_known > status.feature_level {
         let command = crate::stderr_messages::with_connection_flags("altair-cli cluster upgrade status");
@@ -135,7 +138,8 @@ fn require_broker_count(brokers: usize, mut status: pb::ClusterStatusResponse) -
 fn show_health(context: &CommandContext, status: &pb::ClusterStatusResponse) -> Result<(), CommandFailure> {
     let mut text = status.verdict.clone();
     for reason in &status.reasons {
-        let _ = write!(text, "\n  {reason}");
+        let _ =
+            write!(text, "\n  {}", stderr_messages::with_connection_flags(&with_recovery_command(reason)));
     }
     let healthy = status.verdict == HEALTHY;
     let view = CommandOutput::single(&CLUSTER, row(status)).detail(text);
@@ -151,7 +155,8 @@ async fn wait_for_health(context: &CommandContext, brokers: usize) -> Result<(),
     let mut last_notice = (Instant::now(), Vec::new());
     let mut report_waiting = |reasons: &[String]| {
         if last_notice.0.elapsed() >= WAIT_NOTICE_INTERVAL && last_notice.1 != reasons {
-            stderr_messages::note(&format!("waiting: {}", reasons.join("; ")));
+            let shown: Vec<String> = reasons.iter().map(|reason| with_recovery_command(reason)).collect();
+            stderr_messages::note(&format!("waiting: {}", shown.join("; ")));
             last_notice = (Instant::now(), reasons.to_vec());
         }
     };
@@ -209,5 +214,13 @@ mod tests {
         );
         let unhealthy = pb::ClusterStatusResponse { verdict: "unhealthy".to_owned(), ..status };
         assert_eq!(require_broker_count(3, unhealthy).verdict, "unhealthy");
+    }
+
+    #[test]
+    fn status_names_the_recovery_command_only_if_it_is_needed() {
+        for (reason, expected) in [("1 partition must be recovered", true), ("broker 3 is down", false)] {
+            let status = pb::ClusterStatusResponse { reasons: vec![reason.to_owned()], ..Default::default() };
+            assert_eq!(format_status(&status).contains("partition recover --all"), expected);
+        }
     }
 }

@@ -109,6 +109,14 @@ pub(crate) fn format_record_count(lag: Option<u64>) -> String {
     lag.map_or_else(|| "?".to_owned(), format_count)
 }
 
+/// Adds the recovery command to a status or job reason that calls for it. Brokers name no commands.
+pub(crate) fn with_recovery_command(reason: &str) -> String {
+    if !reason.ends_with("must be recovered") {
+        return reason.to_owned();
+    }
+    format!("{reason}: altair-cli partition recover --all --dry-run")
+}
+
 /// Formats a time lag: `?` if it is unknown, `-` if it is zero.
 pub(crate) fn format_time_lag(lag_ms: Option<u64>) -> String {
     match lag_ms {

@@ -205,6 +205,8 @@ struct PartitionProblems {
     under_min_isr: usize,
     /// Number of partitions whose leader does not know the state of its replicas yet.
     unknown: usize,
+    /// Number of unavailable partitions that stay so until an operator recovers them.
+    needing_recovery: usize,
 }
 
 impl PartitionProblems {
@@ -218,6 +220,10 @@ impl PartitionProblems {
                     || health.is_some_and(is_under_replicated)
                 {
                     problems.under_replicated.push(name());
+                }
+                let is_unavailable = matches!(health, None | Some(PartitionHealth::NoMajority | PartitionHealth::Unknown));
+                if is_unavailable && describe_brokers::needs_recovery(image, partition) {
+                    problems.needing_recovery += 1;
                 }
                 match health {
                     None => problems.leaderless.push(name()),
@@ -247,6 +253,11 @@ impl PartitionProblems {
                 HealthLevel::Unhealthy,
                 self.under_min_isr,
                 "writes to {} are failing: fewer replicas are in sync than min_insync_replicas",
+            ),
+            (
+                HealthLevel::Unhealthy,
+                self.needing_recovery,
+                "{} lost too many replicas to elect a leader and must be recovered",
             ),
             (HealthLevel::Degraded, self.under_replicated.len(), "out-of-sync replicas in {}"),
             (
@@ -476,5 +487,20 @@ mod tests {
                 .iter()
                 .all(|(health, _)| *health == HealthLevel::Degraded)
         );
+    }
+
+    #[test]
+    fn recovery_is_suggested_once_no_majority_has_its_data() {
+        for (replicas, erased, expected) in [(1, 0, false), (1, 1, true), (2, 1, true), (3, 1, false), (3, 2, true)] {
+            let mut cluster = MetadataFixture::with_brokers(replicas);
+            cluster.apply_ok(Command::CreateTopic(new_topic(1, "t", 1, replicas)));
+            (1..=erased).for_each(|id| cluster.replace_disk(BrokerId(id)));
+            let (_, reasons) = evaluate(cluster.state.image(), &healthy_statuses());
+            assert_eq!(
+                reasons.iter().any(|reason| reason.ends_with("must be recovered")),
+                expected,
+                "{erased} of {replicas}"
+            );
+        }
     }
 }

@@ -160,6 +160,14 @@ pub(crate) fn is_under_replicated(topic: &Topic, partition: &Partition) -> bool 
     partition.isr.len() < partition.replicas.len().max(replication_factor)
 }
 
+/// True if so many voters have lost their data that only an unclean recovery can give the partition a leader.
+pub(crate) fn needs_recovery(image: &MetadataImage, partition: &Partition) -> bool {
+    // A replica is replaced on its own broker only if it is lost or corrupt.
+    let rebuilt_on = partition.adding.map(|new| new.broker);
+    let intact = partition.replicas.iter().filter(|voter| !image.is_lost(**voter) && Some(voter.broker) != rebuilt_on);
+    intact.count() <= partition.replicas.len() / 2
+}
+
 fn describe_entry(
     image: &MetadataImage,
     counts: &BrokerReplicaCounts,

@@ -163,6 +163,10 @@ fn summary_lines(facts: &Facts, down: &[u32], impact: &OutageImpact) -> Vec<Stri
             "Reads and writes continue, but topic changes and leader updates are blocked.".to_owned()
         }
         0 => "No data is lost, and reads and writes continue.".to_owned(),
+        _ if !single_replica.is_empty() && down.is_empty() => format!(
+            "{} had no other replica. If the disk was replaced, use altair-cli partition recover.",
+            format_list(&single_replica)
+        ),
         _ if !single_replica.is_empty() => {
             format!(
                 "{} had no other replica and cannot be read until the broker is back.",

@@ -14,7 +14,7 @@ use wire::pb;
 use wire::pb::start_job_request::Order;
 
 use self::args::{CommonJobFlags, JobCommand};
-use super::format_helpers::non_empty;
+use super::format_helpers::{non_empty, with_recovery_command};
 use crate::context::CommandContext;
 use crate::exit_codes::CommandFailure;
 use crate::output::{CommandOutput, Row, display_limit, kind};
@@ -125,7 +125,7 @@ fn format_progress(job: &pb::Job) -> String {
         left => write!(line, "{} left, {}", pluralize(left, "partition"), format_size(job.left_bytes)),
     };
     if !job.reason.is_empty() {
-        let _ = write!(line, "; waiting for {}", job.reason);
+        let _ = write!(line, "; waiting for {}", with_recovery_command(&job.reason));
     }
     line
 }

@@ -15,7 +15,7 @@ use wire::ids::{BrokerId, RaftGroupId, TopicPartition};
 
 use crate::Api;
 use crate::cluster::reassignment_jobs::job_types::{JobDescription, JobEstimate, JobState, ReassignmentStep};
-use crate::routing::describe_brokers::topic_partition;
+use crate::routing::describe_brokers::{needs_recovery, topic_partition};
 
 /// Estimated time per replica in addition to copying its data: the replica is opened, catches up and is
 /// promoted to voter.
@@ -249,10 +249,8 @@ pub(super) fn describe(
         for (topic, partition) in pending_partitions(image, &job.start.spec) {
             remaining += 1;
             remaining_bytes += loads.partition_load(partition.group).bytes;
-            let is_blocked =
-                !partition.is_moving() && (partition.is_under_replicated() || partition.leader.is_none());
-            if is_blocked && blocked_on.is_empty() {
-                blocked_on = format!("out-of-sync replicas of {}/{}", topic.name, partition.index);
+            if blocked_on.is_empty() {
+                blocked_on = blocking_replicas(image, topic, partition).unwrap_or_default();
             }
             if let (true, JobSpec::Reassign { to, .. }) = (blocked_on.is_empty(), &job.start.spec) {
                 blocked_on = ineligible_target(image, &BTreeSet::new(), partition, to);
@@ -274,6 +272,21 @@ pub(super) fn describe(
         remaining_replicas: remaining,
         remaining_bytes,
         blocked_on,
+    }
+}
+
+/// Describes the state of a partition's replicas that keeps its move from starting or completing, if any.
+fn blocking_replicas(image: &MetadataImage, topic: &Topic, partition: &Partition) -> Option<String> {
+    let name = topic_partition(topic, partition);
+    let is_down = |broker: &BrokerId| image.broker(*broker).is_some_and(|entry| entry.fenced);
+    if needs_recovery(image, partition) {
+        Some(format!("{name}, which must be recovered"))
+    } else if partition.leader.is_none() {
+        Some(format!("a leader of {name}"))
+    } else if let Some(broker) = partition.adding.map(|new| new.broker).filter(is_down) {
+        Some(format!("broker {broker}, which is down"))
+    } else {
+        (!partition.is_moving() && partition.is_under_replicated()).then(|| format!("out-of-sync replicas of {name}"))
     }
 }
 
@@ -402,7 +415,10 @@ pub(super) fn describe_automatic_moves(
         remaining_bytes: moving.iter().map(|group| loads.partition_load(*group).bytes).sum(),
         blocked_on: moving
             .iter()
-            .find_map(|group| blocking_disk(loads, full_brokers, image.group(*group)?.1, &[]))
+            .find_map(|group| {
+let (topic, partition) = image.group(*group)?;
+blocking_replicas(image, topic, partition).or_else(|| blocking_disk(loads, full_brokers, partition, &[]))
+})
             .unwrap_or_default(),
     })
 }
@@ -451,5 +467,19 @@ mod tests {
             assert_eq!(blocked_on(&cluster, spec, 99, &[]), "", "space for the copy is already reserved");
             assert_eq!(blocked_on(&cluster, spec, 99, &[to]), disk, "the disk filled during the copy");
         }
+    }
+
+    #[test]
+    fn automatic_move_reports_that_it_needs_a_leader_or_a_recovery() {
+        let (mut cluster, group) = (MetadataFixture::with_brokers(2), RaftGroupId(1));
+        cluster.apply_ok(Command::CreateTopic(new_topic(1, "t", 1, 1)));
+        let old = cluster.state.image().group(group).unwrap().1.replicas[0];
+        cluster.apply_ok(Command::ReplaceReplica { group, old: old.id, to: BrokerId(3 - old.broker.0) });
+        let blocked_on = |image: &MetadataImage| {
+            describe_automatic_moves(image, &ClusterLoad::default(), &BTreeSet::new(), 0).unwrap().blocked_on
+        };
+        assert_eq!(blocked_on(cluster.state.image()), "a leader of t/0");
+        cluster.replace_disk(old.broker);
+        assert_eq!(blocked_on(cluster.state.image()), "t/0, which must be recovered");
     }
 }

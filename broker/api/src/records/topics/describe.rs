@@ -202,5 +202,30 @@ fn describe_with_role(image: &MetadataImage, topic: &Topic) -> TopicDescription 
         }
         role => (Some(role.name()), None),
     };
-    TopicDescription { read_only, mirror, ..topic.into() }
+    let mut description = TopicDescription { read_only, mirror, ..topic.into() };
+    // Only a leader updates the stored ISR, so it can list a replica whose disk was erased.
+    for (described, partition) in description.partitions.iter_mut().zip(&topic.partitions) {
+        let lost = partition.replicas.iter().filter(|replica| image.is_lost(**replica));
+        for replica in lost.filter(|replica| partition.isr.contains(&replica.id)) {
+            described.isr.retain(|broker| *broker != replica.broker);
+        }
+    }
+    description
+}
+
+#[cfg(test)]
+mod tests {
+    use engine::metadata::command::Command;
+    use engine::metadata::state::test_fixture::{MetadataFixture, new_topic};
+
+    use super::*;
+
+    #[test]
+    fn erased_replica_is_not_in_sync() {
+        let mut cluster = MetadataFixture::with_brokers(2);
+        cluster.apply_ok(Command::CreateTopic(new_topic(1, "t", 1, 2)));
+        cluster.replace_disk(BrokerId(1));
+        let image = cluster.state.image();
+        assert_eq!(describe_with_role(image, image.topic("t").unwrap()).partitions[0].isr, [BrokerId(2)]);
+    }
 }

@@ -94,6 +94,14 @@ impl MetadataFixture {
     pub fn apply_ok(&mut self, command: Command) -> CommandReply {
         self.apply(command).unwrap()
     }
+
+    /// Registers a broker again with an empty data directory.
+    pub fn replace_disk(&mut self, broker: BrokerId) {
+        let incarnation = self.state.image().broker(broker).unwrap().incarnation;
+        self.apply_ok(Command::FenceBroker { broker, incarnation, time_ms: 1 });
+        let broker = registration(broker.0, incarnation.as_u128() + 1_000);
+        self.apply_ok(Command::RegisterBroker { broker, time_ms: 2 });
+    }
 }
 
 pub(super) fn register(broker: BrokerRegistration) -> Command {
