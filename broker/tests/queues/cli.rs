@@ -200,3 +200,14 @@ async fn delayed_record_can_be_cancelled_delivered_and_traced() {
     assert!(trace["steps"].as_array().unwrap().iter().any(|step| step["group_id"] == "billing"), "{trace}");
     broker.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn automatic_reassignments_are_job_zero() {
+    let broker = start().await;
+    let (code, error) = run_err(&broker, "job cancel 0").await;
+    assert!(code == 4 && error.contains("cluster.rebalance"), "{error}");
+    assert_eq!(run_err(&broker, "job cancel 1").await.0, 3);
+    let job = run_json(&broker, "job watch 0").await;
+    assert_eq!((&job["job"], &job["state"]), (&json!(0), &json!("done")));
+    broker.stop().await;
+}

@@ -124,8 +124,8 @@ struct JobListDocument {
 document! {
     /// A reassignment job.
      #[schemars(rename = "Job")] struct ReassignmentJobDocument from job: JobDescription {
-        /// The job number, or null for work that the cluster started automatically.
-        job: Option<u64> = number,
+        /// The job number, or 0 for work that the cluster started automatically.
+        job: Option<u64> = Some(job.number),
         /// A human-readable description of the job.
         what: String = job.summary,
         /// The job's state: `running`, `done`, `cancelled` or `failed`.
@@ -165,8 +165,8 @@ async fn start(req: RestRequest, job: StartJobBody) -> Result<JsonResponse<JobPl
 }
 
 async fn cancel(req: RestRequest) -> Result<JsonResponse<ReassignmentJobDocument>, HttpProblem> {
-    // An invalid number becomes 0, which no job has. This leaves the authorization check to the `api` layer.
-    let number = req.path_param("job").parse().unwrap_or(0);
+    // An invalid number becomes one that no job has. This leaves the authorization check to the `api` layer.
+    let number = req.path_param("job").parse().unwrap_or(u64::MAX);
     let dry_run = req.query.flag("dry_run");
     Ok(ReassignmentJobDocument::from(req.api.cancel_job(&req.context, number, dry_run).await?).into())
 }

@@ -26,8 +26,8 @@ kind! {
     JOBS = "jobs" [
         job "JOB", what "DESCRIPTION", state "STATE", left "PARTITIONS LEFT" Number, left_bytes "BYTES LEFT" Size,
         since_ms "SINCE" Time, reason "WAITING FOR", by "BY" + wide, ended_ms "ENDED" Time + wide
-    ] plain_row(job: &pb::Job)
-    job: "number or null", "job number; null for work that the cluster started automatically" = (job.number > 0).then_some(job.number);
+    ] row(job: &pb::Job)
+    job: "number", "job number; 0 for work that the cluster started automatically" = job.number;
     what: "string", "description of the job" = job.what;
     state: "string", "running, done, cancelled or failed" = job.state;
     reason: "string or null", "what the job is waiting for, or why it failed" = non_empty(&job.reason);
@@ -76,10 +76,6 @@ async fn list(context: &CommandContext, include_ended: bool) -> Result<(), Comma
     context.out.show(CommandOutput::list(&JOBS, shown.map(row).collect()))
 }
 
-fn row(job: &pb::Job) -> Row {
-    Row { name: job.number.to_string(), ..plain_row(job) }
-}
-
 async fn cancel(context: &CommandContext, number: u64, dry_run: bool) -> Result<(), CommandFailure> {
     let request = context.log_request("Admin/CancelJob", pb::CancelJobRequest { number, dry_run });
     let job = context.client()?.admin().cancel_job(request).await?.job.unwrap_or_default();
@@ -95,6 +91,13 @@ async fn follow(context: &CommandContext, number: u64) -> Result<(), CommandFail
     let mut last_progress: Option<Instant> = None;
     loop {
         let found = list_jobs(context).await?.into_iter().find(|job| job.number == number);
+        // Automatic reassignments are listed only while they run.
+        if number == 0 && found.is_none() {
+            let (what, state) = ("automatic replica reassignments".to_owned(), "done".to_owned());
+            let message = format!("no {what} are running");
+            let job = pb::Job { what, state, ..Default::default() };
+            return context.out.show(CommandOutput::single(&JOBS, row(&job)).detail(message));
+        }
         let not_found = || CommandFailure::new(ErrorCode::UnknownJob, format!("job {number} does not exist"));
         let job = found.ok_or_else(not_found)?;
         if job.ended_ms.is_some() {

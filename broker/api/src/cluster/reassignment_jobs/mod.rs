@@ -140,6 +140,12 @@ impl Api {
         self.access.run_admitted(
             self.access.admit(context, Operation::CancelJob, &[CLUSTER_RESOURCE]),
             async move {
+                if number == 0 {
+                    let message = "job 0 stands for the automatic replica reassignments and cannot be cancelled";
+                    let hint = "to stop automatic balancing, set cluster.rebalance to false on every broker; \
+                        lost replicas are still rebuilt";
+                    return Err(ApiError::new(ErrorCode::Conflict, message).hint(hint));
+                }
                 let image = self.refreshed_image(deadline).await;
                 let unknown = || ApiError::new(ErrorCode::UnknownJob, format!("job {number} does not exist"));
                 let job = image.jobs.get(&number).ok_or_else(unknown)?;
