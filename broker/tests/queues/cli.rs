@@ -211,3 +211,15 @@ async fn automatic_reassignments_are_job_zero() {
     assert_eq!((&job["job"], &job["state"]), (&json!(0), &json!("done")));
     broker.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn bounded_reads_end_at_a_transaction_marker() {
+    let (broker, dir) = (start().await, tempfile::tempdir().unwrap());
+    broker.topic("orders", 1).await;
+    assert!(run(&broker, "produce orders --atomic", "1\n2\n").await.status.success());
+    assert_eq!(run_json(&broker, "partition list").await["partitions"][0]["high_watermark"], 3);
+    assert_eq!(run_json(&broker, "bench consume --topic orders --duration 1h").await["records"], 2);
+    let out = dir.path().join("bundle.tar.gz");
+    run_ok(&broker, &format!("--timeout 1h debug bundle --records 5 --out {}", out.display())).await;
+    broker.stop().await;
+}

@@ -95,6 +95,16 @@ pub(crate) async fn run(context: &CommandContext, args: &ConsumeArgs) -> Result<
     outcome
 }
 
+/// Removes from `end_offsets` the partitions that a consumer of one topic has read to that offset. The position
+/// decides, because a partition can end in transaction markers, aborted records or a gap.
+pub(super) fn retain_unread(end_offsets: &mut BTreeMap<u32, u64>, consumer: &Consumer) {
+    for (TopicPartition { partition, .. }, position) in consumer.positions() {
+        if position.zip(end_offsets.get(&partition.0)).is_some_and(|(position, end)| position >= *end) {
+            end_offsets.remove(&partition.0);
+        }
+    }
+}
+
 struct TopicReader<'a> {
     context: &'a CommandContext,
     args: &'a ConsumeArgs,

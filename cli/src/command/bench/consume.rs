@@ -13,6 +13,7 @@ use super::resource_usage::CpuSnapshot;
 use super::stats_and_progress::{BenchRecordStats, LiveThroughputDisplay, MeasurementWindow};
 use super::topic_setup::BenchTopic;
 use super::workload::{ProducerWorkload, StopCondition, WorkloadRunParams, producer_config, send};
+use crate::command::consume::retain_unread;
 use crate::context::CommandContext;
 use crate::exit_codes::CommandFailure;
 
@@ -80,8 +81,7 @@ async fn read(
         .collect();
     let end_offsets = consumer.end_offsets(&partitions).await?;
     let start_offsets = consumer.beginning_offsets(&partitions).await?;
-    // End offsets of the partitions that still have unread records. Offset gaps, as in a compacted log, are
-    // assumed not to occur.
+    // End offsets of the partitions that still have unread records.
     let mut remaining: BTreeMap<u32, u64> = end_offsets
         .iter()
         .filter(|(partition, end)| **end > start_offsets.get(partition).copied().unwrap_or(0))
@@ -95,10 +95,8 @@ async fn read(
             records += 1;
             bytes += (record.value.as_ref().map_or(0, bytes::Bytes::len)
                 + record.key.as_ref().map_or(0, bytes::Bytes::len)) as u64;
-            if remaining.get(&record.partition).is_some_and(|end| record.offset + 1 >= *end) {
-                remaining.remove(&record.partition);
-            }
-        }
+}
+retain_unread(&mut remaining, &consumer);
         stats.records += records;
         stats.bytes += bytes;
         meter.count(records, bytes);

@@ -9,6 +9,7 @@ use wire::pb;
 
 use super::collect_bundle_contents::BundleContents;
 use super::tar_gz_archive::ArchiveEntry;
+use crate::command::consume::retain_unread;
 use crate::command::record_format::record_json;
 use crate::context::CommandContext;
 use crate::exit_codes::CommandFailure;
@@ -66,12 +67,10 @@ async fn read_last_records(
     let (mut text, deadline) = (Vec::new(), Instant::now() + context.timeout());
     while !remaining.is_empty() && text.len() < MAX_BYTES_PER_TOPIC && Instant::now() < deadline {
         for record in consumer.poll(POLL_TIMEOUT).await? {
-            let Some(end) = remaining.get(&record.partition).copied() else { continue };
-            text.extend(format!("{}\n", record_json(&record, None)).into_bytes());
-            if record.offset + 1 >= end {
-                remaining.remove(&record.partition);
-            }
-        }
+if remaining.get(&record.partition).is_some_and(|end| record.offset < *end) {
+text.extend(format!("{}\n", record_json(&record, None)).into_bytes());
+}}
+retain_unread(&mut remaining, &consumer);
     }
     Ok(text)
 }
