@@ -223,3 +223,15 @@ async fn bounded_reads_end_at_a_transaction_marker() {
     run_ok(&broker, &format!("--timeout 1h debug bundle --records 5 --out {}", out.display())).await;
     broker.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn trace_of_a_missing_record_names_the_existing_offsets() {
+    let broker = start().await;
+    broker.topic("orders", 1).await;
+    for expected in ["is empty", "holds only offset 0", "holds offsets 0 to 1"] {
+        let (code, error) = run_err(&broker, "message trace orders/0@9").await;
+        assert!(code == 3 && error.contains(expected), "{code}: {error}");
+        run_ok(&broker, "produce orders x").await;
+    }
+    broker.stop().await;
+}

@@ -3,13 +3,15 @@
 pub(crate) mod args;
 
 use serde_json::json;
+use wire::error_code::ErrorCode;
 use wire::pb;
 
 use self::args::MessageCommand;
 use super::format_helpers::{non_empty, nonzero_time};
 use super::record_format::{contents_json, contents_text};
 use crate::context::CommandContext;
-use crate::exit_codes::CommandFailure;
+use crate::exit_codes::{CommandFailure, NOT_FOUND};
+use crate::stderr_messages;
 use crate::output::{CommandOutput, Row, kind, render};
 use crate::terminal_escaping;
 use crate::value_parse_and_format::{parse_record_position, time_text};
@@ -29,7 +31,14 @@ pub(crate) async fn run(context: &CommandContext, command: MessageCommand) -> Re
     let (topic, partition, offset) = parse_record_position(&record)?;
     let request = pb::TraceRecordRequest { topic, partition, offset };
     let queues = context.client()?.queues();
-    let response = queues.trace_record(context.log_request("Queues/TraceRecord", request.clone())).await?;
+    let response = match queues.trace_record(context.log_request("Queues/TraceRecord", request.clone())).await {
+        Err(error) if error.code() == ErrorCode::OffsetOutOfRange => {
+            let hint = format!("list the offsets: altair-cli topic describe {}", request.topic);
+            stderr_messages::print_error(&error.into_api().hint(hint), None);
+            return Err(CommandFailure::Reported(NOT_FOUND));
+        }
+        response => response?,
+    };
     let contents = response.record.clone().unwrap_or_default().record.unwrap_or_default();
     let json = json!({
         "topic": request.topic, "partition": request.partition, "offset": request.offset,

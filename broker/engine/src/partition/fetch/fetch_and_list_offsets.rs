@@ -360,8 +360,13 @@ impl Replica {
 
     fn out_of_range(&self, offset: Offset, high_watermark: Offset) -> ApiError {
         let log_start = self.core().log.log_start();
+        let contents = match high_watermark.0.saturating_sub(log_start.0) {
+            0 => format!("is empty, and its next offset is {high_watermark}"),
+            1 => format!("holds only offset {log_start}"),
+            _ => format!("holds offsets {log_start} to {}", high_watermark.0 - 1),
+        };
         ApiError::new(ErrorCode::OffsetOutOfRange, format!("offset {offset} is out of range"))
-            .reason(format!("{} holds offsets {log_start} to {high_watermark}", self.name()))
+            .reason(format!("{} {contents}", self.name()))
     }
 
     async fn read(
