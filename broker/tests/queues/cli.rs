@@ -235,3 +235,13 @@ async fn trace_of_a_missing_record_names_the_existing_offsets() {
     }
     broker.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn status_counts_the_partitions_of_the_topics_that_it_counts() {
+    let broker = start().await;
+    broker.topic("orders", 2).await;
+    run_ok(&broker, "produce orders x --delay 1h").await;
+    let status = run_ok(&broker, "cluster status -o table").await;
+    assert!(status.contains("1 topic   2 partitions"), "{status}");
+    broker.stop().await;
+}

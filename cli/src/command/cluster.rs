@@ -34,7 +34,8 @@ kind! {
     controller_id: "number or null", "ID of the controller (the leader of the metadata Raft group)" = status.controller_id;
     metadata_version: "number", "incremented on every metadata change" = status.metadata_version;
     topics: "number", "number of topics" = status.topics;
-    partitions: "number", "number of partitions" = status.partitions;
+    partitions: "number", "number of partitions, including those of internal topics" = status.partitions;
+    internal_partitions: "number", "number of partitions of internal topics" = status.internal_partitions;
     leaderless: "array of string", "partitions whose leader is missing or unresponsive; they reject writes"
         = partitions_json(&status.leaderless);
     without_majority: "array of string",
@@ -90,7 +91,7 @@ fn format_status(status: &pb::ClusterStatusResponse) -> String {
         or_dash(status.controller_id),
         status.metadata_version,
         pluralize(status.topics.into(), "topic"),
-        pluralize(status.partitions.into(), "partition")
+        pluralize(status.partitions.saturating_sub(status.internal_partitions).into(), "partition")
     );
     // Writing to a String cannot fail.
     if !status.secured {

@@ -49,6 +49,8 @@ pub struct ClusterStatus {
     pub topics: u32,
     /// Number of partitions, including those of internal topics.
     pub partitions: u32,
+    /// Number of partitions that belong to internal topics.
+    pub internal_partitions: u32,
     /// Partitions without a reachable leader (at most 1,000).
     pub leaderless: Vec<TopicPartition>,
     /// Partitions that have a leader but lack a majority of their replicas (at most 1,000).
@@ -136,6 +138,7 @@ impl Api {
                 broker.state = BrokerState::Fenced;
             }
         }
+let internal_topics = image.live_topics().filter(|topic| topic_name::is_internal(&topic.name));
         ClusterStatus {
             cluster_id: image.cluster_id,
             cluster_name: image.cluster_name.clone(),
@@ -144,6 +147,7 @@ impl Api {
             brokers,
             topics: count(image.names.keys().filter(|name| !topic_name::is_internal(name)).count()),
             partitions: count(image.partition_count()),
+internal_partitions: count(internal_topics.map(|topic| topic.partitions.len()).sum::<usize>()),
             leaderless: truncate_list(problems.leaderless),
             without_majority: truncate_list(problems.without_majority),
             under_replicated: truncate_list(problems.under_replicated),

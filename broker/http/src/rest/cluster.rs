@@ -89,6 +89,8 @@ document! {
         topics: u32 = status.topics,
         /// Total number of partitions, including those of internal topics.
         partitions: u32 = status.partitions,
+        /// Number of partitions that belong to internal topics.
+        internal_partitions: u32 = status.internal_partitions,
         /// Partitions without a responsive leader (at most 1,000 are listed). They cannot accept writes.
         leaderless: Vec<String> = partition_names(&status.leaderless),
         /// Partitions whose leader cannot reach a majority of the replicas (at most 1,000 are listed). They

@@ -177,7 +177,7 @@ impl RunningDevCluster {
                     status.cluster_name,
                     status.verdict,
                     status.topics,
-                    status.partitions,
+                    status.partitions.saturating_sub(status.internal_partitions),
                     status.leaderless.len(),
                     status.under_replicated.len()
                 );
