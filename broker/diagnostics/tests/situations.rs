@@ -19,6 +19,7 @@ struct DiagnosisTestCase {
     /// Causes that may follow the first one. If this is absent, any are allowed.
     also: Option<Vec<String>>,
     state: Option<String>,
+    certainty: Option<String>,
     next: Option<String>,
     /// Substrings expected in the summary lines or in the text of the first cause.
     #[serde(default)]
@@ -58,6 +59,7 @@ fn expected_cause_ranks_first() {
                 .as_ref()
                 .is_none_or(|also| others.iter().all(|code| also.iter().any(|allowed| allowed == code)))
             && situation.state.as_ref().is_none_or(|state| diagnosis.state.name() == state)
+            && situation.certainty.as_ref().is_none_or(|name| diagnosis.causes[0].certainty.name() == name)
             && (situation.next.is_none() || situation.next == next)
             && situation.says.iter().all(|part| lines.contains(part));
         if !passed {

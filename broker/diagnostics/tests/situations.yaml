@@ -151,6 +151,12 @@
     standings: { leaderless: 1 }
     partitions: { orders/0: { replicas: [1], standing: leaderless } }
 
+- explain: queue mail
+  expect: poison-record
+  certainty: proven
+  facts:
+    queues: { mail: { dead: 3 } }
+
 - explain: subscription mail
   expect: dead-endpoint
   says: ["The backlog is 900 records, and the oldest record is 1m 30s old"]

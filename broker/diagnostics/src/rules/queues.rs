@@ -76,8 +76,7 @@ pub(super) fn diagnose(facts: &Facts, name: &str, lag_threshold_ms: u64) -> Rule
         let text = format!("{} went to the dead-letter queue", pluralize(queue.dead, "record"));
         findings.causes.push(
             Cause::new(Code::PoisonRecord, text)
-                .with_certainty(Certainty::Likely)
-                .with_next_command("altair-cli dlq list".to_owned()),
+.with_next_command("altair-cli dlq list".to_owned()),
         );
     }
     findings
