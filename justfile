@@ -15,6 +15,10 @@ default:
 build:
     cargo build --release --locked --bin altair --bin altair-cli
 
+# Build the release binaries, and run the checks for every submission.
+[group('develop')]
+all: build verify
+
 # Run one broker: `just run`, `just run --storage memory`. `just dev` starts three.
 [group('develop')]
 run *ARGS:
