@@ -4,7 +4,7 @@ use futures::{SinkExt as _, StreamExt as _};
 use serde_json::{Value, json};
 use tokio_tungstenite::tungstenite::Message;
 
-use super::cli::{run, run_ok};
+use super::cli::{run, run_json, run_ok};
 use super::schema_registry::{PROTO, avro, ok, register};
 use crate::support::rest::{call, get, http, send};
 use crate::support::{TEST_TIMEOUT, TestBroker, start};
@@ -167,5 +167,23 @@ async fn the_cli_encodes_and_decodes() {
     assert_eq!((&record["key_json"], &record["value_schema_id"]), (&json!("7"), &json!(1)));
     assert!(run(&broker, "produce orders --format json", &document).await.status.success());
     assert_eq!(run_ok(&broker, "consume orders --from -1 --decode").await, "{\"count\":0,\"id\":1}\n");
+    broker.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn cli_decodes_leased_dead_lettered_and_traced_records() {
+    let broker = start_with_schemas().await;
+    broker.topic("dead", 1).await;
+    run_ok(&broker, "group create billing --topic orders --mode queue --dlq dead").await;
+    run_ok(&broker, r#"produce orders --key k --schema orders-value {"id":7}"#).await;
+    let leased = run_json(&broker, "queue receive billing --lease 1h --wait 1m --decode").await;
+    assert_eq!(leased["value_json"]["id"], 7);
+    run_ok(&broker, &format!("queue reject billing {}", leased["lease"].as_str().unwrap())).await;
+    for command in ["dlq inspect dead", "message trace orders/0@0"] {
+        assert!(run_ok(&broker, &format!("{command} -o table --decode")).await.contains(r#""id":7"#));
+        assert!(!run_ok(&broker, &format!("{command} -o json")).await.contains("value_json"));
+    }
+    let record = &run_json(&broker, "dlq inspect dead --decode").await["letters"][0]["record"];
+    assert_eq!((&record["value"], &record["value_json"]), (&leased["value"], &leased["value_json"]));
     broker.stop().await;
 }

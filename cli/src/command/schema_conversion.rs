@@ -1,5 +1,4 @@
-//! Converts keys and values between JSON and the formats of the schema registry, for `produce`, `consume` and
-//! `get`.
+//! Converts keys and values between JSON and the formats of the schema registry.
 
 use std::collections::HashMap;
 use std::io::{self, IsTerminal as _};
@@ -15,7 +14,7 @@ use wire::error_code::ErrorCode;
 use wire::pb;
 use wire::record::is_null;
 
-use super::record_format::record_json;
+use super::record_format::{record_json, to_consumed_record};
 use crate::stderr_messages;
 
 /// Number of cached schemas above which the cache is cleared.
@@ -123,6 +122,7 @@ impl RecordEncoder {
 }
 
 /// Decodes the keys and values that were written with a registered schema, and leaves all others as they are.
+#[derive(Default)]
 pub(crate) struct RecordDecoder {
     /// `None` if decoding is off.
     client: Option<Client>,
@@ -193,16 +193,31 @@ impl RecordDecoder {
         (key.or_else(|| record.key.clone()), value.or_else(|| record.value.clone()))
     }
 
+    /// Decodes a record of a response: replaces its key and value with their JSON text, and adds the decoded
+    /// fields to `json`.
+    pub(crate) async fn decode_in_place(&mut self, record: &mut pb::Record, json: &mut Value) -> Result<(), ApiError> {
+        let consumed = to_consumed_record("", 0, Some(pb::StoredRecord { offset: 0, record: Some(record.clone()) }));
+        self.load(std::slice::from_ref(&consumed)).await?;
+        self.add_decoded_fields(&consumed, json);
+        (record.key, record.value) = self.readable(&consumed);
+        Ok(())
+    }
+
     /// Like [`record_json`], with additional fields for a key or value that can be decoded.
     pub(crate) fn record_json(&self, record: &ConsumedRecord, partitions: Option<u32>) -> Value {
         let mut json = record_json(record, partitions);
+        self.add_decoded_fields(record, &mut json);
+        json
+    }
+
+    /// Adds the fields for a key or value that can be decoded to the JSON of a record.
+    fn add_decoded_fields(&self, record: &ConsumedRecord, json: &mut Value) {
         for (part, decoded) in ["key", "value"].into_iter().zip(self.decode(record)) {
             if let Some((id, decoded)) = decoded {
                 json[format!("{part}_schema_id")] = id.into();
                 json[format!("{part}_json")] = decoded;
             }
         }
-        json
     }
 }
 

@@ -4,6 +4,7 @@ use clap::{Args, Subcommand, ValueEnum};
 use clap_complete::ArgValueCompleter;
 use wire::place::LogPosition;
 
+use crate::command::schema_conversion::DecodeArgs;
 use crate::completion_candidates;
 use crate::value_parse_and_format;
 use crate::watch_flag::WatchArgs;
@@ -38,6 +39,8 @@ pub(crate) enum DlqCommand {
         /// Maximum number of dead letters to show
         #[arg(short = 'n', long = "count", value_name = "N", default_value_t = 10)]
         count: usize,
+        #[command(flatten)]
+        decode: DecodeArgs,
     },
     /// Redrive dead letters: write them back to their source topics to be processed again
     #[command(

@@ -10,6 +10,7 @@ use wire::pb;
 
 use self::args::{DeadLetterFilter, DlqCommand, DlqRedriveOrDropArgs};
 use self::output_format::{DEAD_LETTERS, SETTLED, TOPICS, dead_letter_row, format_dead_letter, topic_row};
+use super::schema_conversion::{DecodeArgs, RecordDecoder};
 use crate::context::CommandContext;
 use crate::error_hints::shell_quote;
 use crate::exit_codes::CommandFailure;
@@ -41,7 +42,7 @@ pub(crate) async fn run(context: &CommandContext, command: DlqCommand) -> Result
             }
             context.watch(&watch, || list_topics(context)).await
         }
-        DlqCommand::Inspect { topic, which: filter, count } => inspect(context, &topic, &filter, count).await,
+        DlqCommand::Inspect { topic, which: filter, count, decode } => inspect(context, &topic, &filter, count, &decode).await,
         DlqCommand::Redrive(args) => redrive_or_drop(context, &args, true).await,
         DlqCommand::Drop(args) => redrive_or_drop(context, &args, false).await,
     }
@@ -74,10 +75,18 @@ async fn inspect(
     topic: &str,
     filter: &DeadLetterFilter,
     count: usize,
+decode: &DecodeArgs,
 ) -> Result<(), CommandFailure> {
-    let (found, is_complete) = fetch_dead_letters(context, topic, filter, count).await?;
+    let (mut found, is_complete) = fetch_dead_letters(context, topic, filter, count).await?;
+    let mut rows: Vec<Row> = found.iter().map(dead_letter_row).collect();
+    let mut decoder = RecordDecoder::new(&context.client()?, decode);
+    for (dead_letter, row) in found.iter_mut().zip(&mut rows) {
+        if let Some(pb::StoredRecord { record: Some(record), .. }) = &mut dead_letter.record {
+            decoder.decode_in_place(record, &mut row.json["record"]).await?;
+        }
+    }
     let text = found.iter().map(format_dead_letter).collect::<Vec<_>>().join("\n\n");
-    let view = CommandOutput::list(&DEAD_LETTERS, found.iter().map(dead_letter_row).collect()).detail(text);
+    let view = CommandOutput::list(&DEAD_LETTERS, rows).detail(text);
     context.out.show(with_list_note(view, topic, found.len(), is_complete))
 }
 

@@ -2,6 +2,8 @@
 
 use clap::Subcommand;
 
+use crate::command::schema_conversion::DecodeArgs;
+
 /// Subcommands of `message`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum MessageCommand {
@@ -11,5 +13,7 @@ pub(crate) enum MessageCommand {
         /// Topic, partition and offset of the record, for example orders/3@4711
         #[arg(value_name = "TOPIC/N@OFFSET")]
         record: String,
+        #[command(flatten)]
+        decode: DecodeArgs,
     },
 }

@@ -9,6 +9,7 @@ use wire::pb;
 use self::args::MessageCommand;
 use super::format_helpers::{non_empty, nonzero_time};
 use super::record_format::{contents_json, contents_text};
+use super::schema_conversion::RecordDecoder;
 use crate::context::CommandContext;
 use crate::exit_codes::{CommandFailure, NOT_FOUND};
 use crate::stderr_messages;
@@ -26,11 +27,12 @@ kind! {
 }
 
 pub(crate) async fn run(context: &CommandContext, command: MessageCommand) -> Result<(), CommandFailure> {
-    let MessageCommand::Trace { record } = command;
+    let MessageCommand::Trace { record, decode } = command;
     context.out.exit_if_field_help(&TRACES)?;
     let (topic, partition, offset) = parse_record_position(&record)?;
     let request = pb::TraceRecordRequest { topic, partition, offset };
-    let queues = context.client()?.queues();
+    let client = context.client()?;
+let queues = client.queues();
     let response = match queues.trace_record(context.log_request("Queues/TraceRecord", request.clone())).await {
         Err(error) if error.code() == ErrorCode::OffsetOutOfRange => {
             let hint = format!("list the offsets: altair-cli topic describe {}", request.topic);
@@ -39,11 +41,12 @@ pub(crate) async fn run(context: &CommandContext, command: MessageCommand) -> Re
         }
         response => response?,
     };
-    let contents = response.record.clone().unwrap_or_default().record.unwrap_or_default();
-    let json = json!({
+    let mut contents = response.record.clone().unwrap_or_default().record.unwrap_or_default();
+    let mut json = json!({
         "topic": request.topic, "partition": request.partition, "offset": request.offset,
         "record": contents_json(&contents), "steps": response.steps.iter().map(step_json).collect::<Vec<_>>(),
     });
+RecordDecoder::new(&client, &decode).decode_in_place(&mut contents, &mut json["record"]).await?;
     let row = Row::without_cells(&record, json);
     context.out.show(CommandOutput::single(&TRACES, row).detail(format_trace(
         &record,

@@ -5,6 +5,7 @@ use std::time::Duration;
 use clap::{Args, Subcommand, ValueEnum};
 use clap_complete::ArgValueCompleter;
 
+use crate::command::schema_conversion::DecodeArgs;
 use crate::completion_candidates;
 use crate::value_parse_and_format;
 
@@ -106,6 +107,8 @@ pub(crate) struct ReceiveArgs {
     /// How long to wait if no record is available
     #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = value_parse_and_format::parse_duration)]
     pub(crate) wait: Duration,
+    #[command(flatten)]
+    pub(crate) decode: DecodeArgs,
 }
 
 /// A queue, and the leases of the records to settle.

@@ -3,14 +3,15 @@
 use std::io::{self, IsTerminal, Write};
 use std::time::Duration;
 
-use client::QueueAdmin;
+use client::{ConsumedRecord, QueueAdmin};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 use wire::limits::FETCH_WAIT_MS_MAX;
 use wire::pb;
 use wire::pb::settlement::Outcome;
 
-use super::super::record_format::{format_bytes, record_json, to_consumed_record};
+use super::super::record_format::{format_bytes, to_consumed_record};
+use super::super::schema_conversion::RecordDecoder;
 use super::args::ReceiveArgs;
 use crate::context::{CommandContext, millis};
 use crate::exit_codes::CommandFailure;
@@ -40,13 +41,18 @@ kind! {
     key_base64: "string", "base64-encoded key; replaces key if the key is not valid UTF-8";
     value: "string or null", "record value, if it is valid UTF-8";
     value_base64: "string", "base64-encoded value; replaces value if the value is not valid UTF-8";
+    key_json: "any", "decoded key, if decoding is on and the key has a registered schema";
+    key_schema_id: "number", "ID of the schema with which the key was decoded";
+    value_json: "any", "decoded value, if decoding is on and the value has a registered schema";
+    value_schema_id: "number", "ID of the schema with which the value was decoded";
     headers: "array of object", "record headers, each with key and either value or value_base64";
 }
 
 /// Receives up to `--count` available records. Waits only for the first record.
 pub(super) async fn run(context: &CommandContext, args: &ReceiveArgs) -> Result<(), CommandFailure> {
     context.out.exit_if_field_help(&RECORDS)?;
-    let queues = context.client()?.queues();
+let client = context.client()?;
+let (queues, mut decoder) = (client.queues(), RecordDecoder::new(&client, &args.decode));
     let format = context.chosen_format().unwrap_or(OutputFormat::Table);
     let deadline = Instant::now() + args.wait.min(MAX_WAIT);
     let mut received = 0;
@@ -72,9 +78,11 @@ pub(super) async fn run(context: &CommandContext, args: &ReceiveArgs) -> Result<
             }
             Err(error) => return Err(error.into()),
         };
-        if let Err(error) = print(&records, format, received == 0) {
+let contents: Vec<_> = records.iter().map(consumed_record).collect();
+let loaded = decoder.load(&contents).await.map_err(CommandFailure::from);
+if let Err(failure) = loaded.and_then(|()| Ok(print(&records, &decoder, format, received == 0)?)) {
             release_records(&queues, &args.name, &records).await;
-            return Err(error.into());
+return Err(failure);
         }
         if records.is_empty() {
             if received > 0 || Instant::now() >= deadline {
@@ -107,7 +115,7 @@ async fn release_records(queues: &QueueAdmin, queue: &str, records: &[pb::Leased
 }
 
 /// Writes records to standard output and flushes immediately, because their leases are already running.
-fn print(records: &[pb::LeasedRecord], format: OutputFormat, is_first: bool) -> io::Result<()> {
+fn print(records: &[pb::LeasedRecord], decoder: &RecordDecoder, format: OutputFormat, is_first: bool) -> io::Result<()> {
     if records.is_empty() {
         return Ok(());
     }
@@ -117,7 +125,7 @@ fn print(records: &[pb::LeasedRecord], format: OutputFormat, is_first: bool) -> 
         writeln!(out, "{:<32} {:>7}  {:<20}  VALUE", "LEASE", "ATTEMPT", "KEY")?;
     }
     for record in records {
-        let line = format_record(record, format);
+        let line = format_record(record, decoder, format);
         if !is_terminal {
             out.write_all(&line)?;
             continue;
@@ -135,27 +143,31 @@ fn print(records: &[pb::LeasedRecord], format: OutputFormat, is_first: bool) -> 
 }
 
 /// Formats a record for output, including the trailing newline.
-fn format_record(leased: &pb::LeasedRecord, format: OutputFormat) -> Vec<u8> {
+fn format_record(leased: &pb::LeasedRecord, decoder: &RecordDecoder, format: OutputFormat) -> Vec<u8> {
     let text = match format {
-        OutputFormat::Json | OutputFormat::Ndjson => format!("{}\n", leased_json(leased)),
-        OutputFormat::Yaml => format!("---\n{}", to_yaml(&leased_json(leased))),
+        OutputFormat::Json | OutputFormat::Ndjson => format!("{}\n", leased_json(leased, decoder)),
+        OutputFormat::Yaml => format!("---\n{}", to_yaml(&leased_json(leased, decoder))),
         OutputFormat::Name => format!("{}\n", leased.lease),
         OutputFormat::Value | OutputFormat::Help => {
-            let record = to_consumed_record(&leased.topic, leased.partition, leased.record.clone());
-            return [record.value.as_deref().unwrap_or_default(), b"\n"].concat();
+            let (_, value) = decoder.readable(&consumed_record(leased));
+            return [value.as_deref().unwrap_or_default(), b"\n"].concat();
         }
         OutputFormat::Table | OutputFormat::Wide => {
-            let record = to_consumed_record(&leased.topic, leased.partition, leased.record.clone());
-            let (key, value) = (format_bytes(record.key.as_ref()), format_bytes(record.value.as_ref()));
+            let (key, value) = decoder.readable(&consumed_record(leased));
+            let (key, value) = (format_bytes(key.as_ref()), format_bytes(value.as_ref()));
             format!("{:<32} {:>7}  {key:<20}  {value}\n", leased.lease, leased.attempt)
         }
     };
     text.into_bytes()
 }
 
-fn leased_json(leased: &pb::LeasedRecord) -> Value {
-    let record = to_consumed_record(&leased.topic, leased.partition, leased.record.clone());
-    let mut json = record_json(&record, None);
+fn consumed_record(leased: &pb::LeasedRecord) -> ConsumedRecord {
+    to_consumed_record(&leased.topic, leased.partition, leased.record.clone())
+}
+
+fn leased_json(leased: &pb::LeasedRecord, decoder: &RecordDecoder) -> Value {
+    
+    let mut json = decoder.record_json(&consumed_record(leased), None);
     json["lease"] = json!(leased.lease);
     json["attempt"] = json!(leased.attempt);
     json["lease_until_ms"] = json!(leased.lease_until_ms);
@@ -186,7 +198,7 @@ mod tests {
 
     #[test]
     fn every_output_format_except_value_includes_the_lease() {
-        let line = |format| String::from_utf8(format_record(&leased(), format)).unwrap();
+        let line = |format| String::from_utf8(format_record(&leased(), &RecordDecoder::default(), format)).unwrap();
         assert_eq!(line(OutputFormat::Name), "orders/3@4711:1f\n");
         assert_eq!(line(OutputFormat::Value), "two\ncoffees\n");
         assert!(
