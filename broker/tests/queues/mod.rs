@@ -10,6 +10,7 @@ mod internal_api;
 mod replica_limit;
 mod rest;
 mod rest_idempotency_keys;
+mod rest_settings;
 mod schema_cli;
 mod schema_codecs;
 mod schema_conversion;

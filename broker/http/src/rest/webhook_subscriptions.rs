@@ -25,12 +25,12 @@ const ROTATE_PARAMETERS: &[ParameterSpec] =
 operations! {
     "GET /api/v1/subscriptions" "List webhook subscriptions" => new(list), parameters(LIST_PARAMETERS);
     "POST /api/v1/subscriptions" "Create a webhook subscription that sends records to an endpoint"
-        => with_json_body(|req, new: NewSubscription| create(req, new.name.clone(), new.into())),
+        => with_json_body(|req, new: NewSubscription| create(req, new.name.clone(), new.try_into())),
         succeeds_with(StatusCode::CREATED);
     "GET /api/v1/subscriptions/{subscription}" "Describe a subscription and the health of its endpoint"
         => new(describe);
     "PATCH /api/v1/subscriptions/{subscription}" "Update the settings of a subscription"
-        => with_json_body(|req, change: SubscriptionChange| update(req, change.into()));
+        => with_json_body(|req, change: SubscriptionChange| update(req, change.try_into()));
     "DELETE /api/v1/subscriptions/{subscription}" "Delete a subscription; its topics are kept"
         => new(delete), parameters(DRY_RUN);
     "POST /api/v1/subscriptions/{subscription}/test"

@@ -10,12 +10,26 @@ use api::{PushSettings, PushSettingsUpdate, PutQueueRequest, QueueMode, QueueSet
 use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer};
 
+use crate::problem_json::HttpProblem;
 use crate::rest::framework::time_format::{BackoffRange, HumanDuration, RepeatInterval};
+
+/// Returns an error if a body has two fields for the same setting.
+macro_rules! check_exclusive {
+    ($body:ident, $one:ident, $other:ident) => {
+        if $body.$one.is_some() && $body.$other.is_some() {
+            let message = concat!(stringify!($one), " and ", stringify!($other), " set the same value");
+            return Err(HttpProblem::invalid(message, "remove one of the two fields"));
+        }
+    };
+}
 
 /// Declares a request struct with its own fields plus those common to queues and subscriptions.
 /// `#[serde(flatten)]` is not used because it loses error locations.
+///
+/// Responses have durations in milliseconds. `milliseconds` lists those fields, which requests accept too.
 macro_rules! settings {
-    ($(#[$about:meta])* $name:ident { $($(#[$meta:meta])* $field:ident: $kind:ty,)* }) => {
+    ($(#[$about:meta])* $name:ident { $($(#[$meta:meta])* $field:ident: $kind:ty,)* }
+     milliseconds { $($ms_field:ident => $unit:ident($duration_field:ident)),* }) => {
         $(#[$about])*
         #[derive(Deserialize, JsonSchema)]
         #[serde(deny_unknown_fields)]
@@ -47,15 +61,49 @@ macro_rules! settings {
             #[serde(default, deserialize_with = "given")]
             #[schemars(with = "Option<String>")]
             filter: Option<Option<String>>,
+            $(
+                /// The setting without the `_ms` suffix, in milliseconds.
+                #[serde(default, deserialize_with = "given")]
+                #[schemars(with = "Option<u32>")]
+                $ms_field: Option<Option<u32>>,
+            )*
+            /// The initial value of `backoff`, in milliseconds.
+            #[serde(default, deserialize_with = "given")]
+            #[schemars(with = "Option<u64>")]
+            backoff_first_ms: Option<Option<u64>>,
+            /// The maximum of `backoff`, in milliseconds.
+            #[serde(default, deserialize_with = "given")]
+            #[schemars(with = "Option<u64>")]
+            backoff_most_ms: Option<Option<u64>>,
+            /// `ttl` in milliseconds.
+            #[serde(default, deserialize_with = "given")]
+            #[schemars(with = "Option<u64>")]
+            ttl_ms: Option<Option<u64>>,
+            /// The same setting as `dead_letters`.
+            #[serde(default, deserialize_with = "given")]
+            #[schemars(with = "Option<String>")]
+            dead_letter_topic: Option<Option<String>>,
             /// Validate the request without changing anything.
             dry_run: Option<bool>,
         }
 
         /// Leaves `name` empty; the caller fills it in.
-        impl From<$name> for PutQueueRequest {
-            fn from(body: $name) -> Self {
+        impl TryFrom<$name> for PutQueueRequest {
+            type Error = HttpProblem;
+
+            fn try_from(mut body: $name) -> Result<Self, HttpProblem> {
+                $(
+                    check_exclusive!(body, $duration_field, $ms_field);
+                    if let Some(ms) = body.$ms_field {
+                        body.$duration_field = ms.map(|ms| $unit(Duration::from_millis(ms.into()))).into();
+                    }
+                )*
+                check_exclusive!(body, backoff, backoff_first_ms);
+                check_exclusive!(body, backoff, backoff_most_ms);
+                check_exclusive!(body, ttl, ttl_ms);
+                check_exclusive!(body, dead_letters, dead_letter_topic);
                 let dry_run = body.dry_run.unwrap_or(false);
-                Self { name: String::new(), update: body.into_update(), dry_run }
+                Ok(Self { name: String::new(), update: body.into_update(), dry_run })
             }
         }
 
@@ -66,12 +114,13 @@ macro_rules! settings {
                 let ms = Duration::from_millis;
                 let full = BackoffRange { first: Some(ms(defaults.backoff.first_ms)), max: Some(ms(defaults.backoff.max_ms)) };
                 let backoff = self.backoff.take().map(|range| range.unwrap_or(full));
+                let or_default = |field: Option<Option<u64>>, default| field.map(|value| ms(value.unwrap_or(default)));
                 QueueSettingsUpdate {
                     max_attempts: self.max_attempts.take().map(|max| max.unwrap_or(defaults.max_attempts)),
-                    initial_backoff: backoff.and_then(|range| range.first),
-                    max_backoff: backoff.and_then(|range| range.max),
-                    ttl: self.ttl.take().map(|ttl| ttl.unwrap_or_default().0),
-                    dead_letters: self.dead_letters.take().map(Option::unwrap_or_default),
+                    initial_backoff: backoff.and_then(|range| range.first).or(or_default(self.backoff_first_ms, defaults.backoff.first_ms)),
+                    max_backoff: backoff.and_then(|range| range.max).or(or_default(self.backoff_most_ms, defaults.backoff.max_ms)),
+                    ttl: self.ttl.take().map(|ttl| ttl.unwrap_or_default().0).or(or_default(self.ttl_ms, 0)),
+                    dead_letters: self.dead_letters.take().or(self.dead_letter_topic.take()).map(Option::unwrap_or_default),
                     discard: self.discard.take().map(Option::unwrap_or_default),
                     filter: self.filter.take().map(Option::unwrap_or_default),
                     ..QueueSettingsUpdate::default()
@@ -96,6 +145,7 @@ settings! {
         /// The lease duration (visibility timeout) for workers that do not request one (default: `30s`).
         lease: Option<HumanDuration>,
     }
+    milliseconds { lease_ms => HumanDuration(lease) }
 }
 
 settings! {
@@ -112,6 +162,7 @@ settings! {
         #[schemars(with = "Option<String>", extend("examples" = ["30s"]))]
         lease: Option<Option<HumanDuration>>,
     }
+    milliseconds { lease_ms => HumanDuration(lease) }
 }
 
 settings! {
@@ -145,6 +196,13 @@ settings! {
         /// `15s`). `none` disables the probes.
         #[schemars(extend("examples" = ["15s", "none"]))]
         probe_every: Option<RepeatInterval>,
+        /// Stored like a queue's, but unused: the lease of a delivery follows from `timeout`.
+        lease_ms: Option<u32>,
+    }
+    milliseconds {
+        timeout_ms => HumanDuration(timeout),
+        connect_timeout_ms => HumanDuration(connect_timeout),
+        probe_every_ms => RepeatInterval(probe_every)
     }
 }
 
@@ -184,6 +242,13 @@ settings! {
         #[serde(default, deserialize_with = "given")]
         #[schemars(with = "Option<String>", extend("examples" = ["15s", "none"]))]
         probe_every: Option<Option<RepeatInterval>>,
+        /// Stored like a queue's, but unused: the lease of a delivery follows from `timeout`.
+        lease_ms: Option<u32>,
+    }
+    milliseconds {
+        timeout_ms => HumanDuration(timeout),
+        connect_timeout_ms => HumanDuration(connect_timeout),
+        probe_every_ms => RepeatInterval(probe_every)
     }
 }
 
@@ -233,7 +298,8 @@ impl NewSubscription {
             probe_every: self.probe_every.map(|interval| interval.0),
         };
         let mode = self.order_by.map(|DeliveryOrdering::Key| QueueMode::KeyedQueue.name().to_owned());
-        QueueSettingsUpdate { topics: self.topics, mode, start: self.from, push: Some(push), ..common }
+let lease = self.lease_ms.map(|ms| Duration::from_millis(ms.into()));
+        QueueSettingsUpdate { topics: self.topics, mode, start: self.from, lease, push: Some(push), ..common }
     }
 }
 
@@ -257,7 +323,8 @@ impl SubscriptionChange {
                 .probe_every
                 .map(|value| value.map_or(ms(terms.probe_every_ms), |value| value.0)),
         };
-        QueueSettingsUpdate { topics: self.topics.unwrap_or_default(), push: Some(push), ..common }
+let lease = self.lease_ms.map(|ms| Duration::from_millis(ms.into()));
+        QueueSettingsUpdate { topics: self.topics.unwrap_or_default(), lease, push: Some(push), ..common }
     }
 }
 

@@ -41,11 +41,11 @@ pub(crate) const LIST_PARAMETERS: &[ParameterSpec] = &[
 operations! {
     "GET /api/v1/queues" "List queues" => new(list), parameters(LIST_PARAMETERS);
     "POST /api/v1/queues" "Create a queue"
-        => with_json_body(|req, new: NewQueue| create(req, new.name.clone(), new.into())),
+        => with_json_body(|req, new: NewQueue| create(req, new.name.clone(), new.try_into())),
         succeeds_with(StatusCode::CREATED);
     "GET /api/v1/queues/{queue}" "Describe a queue and its backlog" => new(describe);
     "PATCH /api/v1/queues/{queue}" "Update the settings of a queue"
-        => with_json_body(|req, change: QueueChange| update(req, change.into()));
+        => with_json_body(|req, change: QueueChange| update(req, change.try_into()));
     "DELETE /api/v1/queues/{queue}" "Delete a queue; its topics are kept" => new(delete), parameters(DRY_RUN);
     "POST /api/v1/queues/{queue}/pause" "Pause delivery" => new(|req| set_paused(req, true));
     "POST /api/v1/queues/{queue}/resume" "Resume delivery" => new(|req| set_paused(req, false));
@@ -143,11 +143,11 @@ pub(crate) async fn list_page(
 pub(crate) async fn create(
     req: RestRequest,
     name: String,
-    request: PutQueueRequest,
+    request: Result<PutQueueRequest, HttpProblem>,
 ) -> Result<JsonResponse<QueueDocument>, HttpProblem> {
     let location =
         format!("{}/{}", req.http_request.head.uri.path().trim_end_matches('/'), encode_path_segment(&name));
-    let created = req.api.queues.create_queue(&req.context, PutQueueRequest { name, ..request }).await?;
+    let created = req.api.queues.create_queue(&req.context, PutQueueRequest { name, ..request? }).await?;
     Ok(JsonResponse::created(location, QueueDocument::from_change(&req, &created)?))
 }
 
@@ -186,9 +186,9 @@ pub(crate) async fn describe(req: RestRequest) -> Result<JsonResponse<QueueDocum
 
 pub(crate) async fn update(
     req: RestRequest,
-    request: PutQueueRequest,
+    request: Result<PutQueueRequest, HttpProblem>,
 ) -> Result<JsonResponse<QueueDocument>, HttpProblem> {
-    let request = PutQueueRequest { name: resolve_name(&req).await?, ..request };
+    let request = PutQueueRequest { name: resolve_name(&req).await?, ..request? };
     Ok(QueueDocument::from_change(&req, &req.api.queues.update_queue(&req.context, request).await?)?.into())
 }
 
