@@ -137,6 +137,7 @@ pub use records::topics::{
 pub use routing::RoutingLayer;
 pub use routing::describe_brokers::{BrokerDescription, BrokerWithHostedPartitions, MetadataRole};
 pub use schemas::validator::renumber_violation;
+pub use schemas::webhook_decoding::DecodedRecord;
 pub use schemas::{
     ImportedVersion, ListSchemasQuery, RegisterSchemaRequest, RegisteredSchema, SchemaDefinition,
     SchemaLayer, SchemaPage, SchemaVersion, ScopeSettings, SubjectDescription, VersionQuery, parse_guid,

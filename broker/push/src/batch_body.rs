@@ -4,10 +4,11 @@
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
-use api::LeasedRecord;
+use api::{DecodedRecord, LeasedRecord};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use bytes::Bytes;
 use serde::Serialize;
+use serde_json::value::RawValue;
 use wire::place::time_text;
 use wire::record::is_null;
 
@@ -28,6 +29,14 @@ pub(crate) struct WebhookBatchRecord<'a> {
     #[serde(flatten)]
     value: TextOrBase64Field<'a>,
     headers: Vec<BatchRecordHeader<'a>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    key_schema_id: Option<u32>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    key_json: Option<&'a RawValue>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    value_schema_id: Option<u32>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    value_json: Option<&'a RawValue>,
 }
 
 #[derive(Debug, Serialize)]
@@ -42,7 +51,9 @@ type TextOrBase64Field<'a> = BTreeMap<&'static str, Option<Cow<'a, str>>>;
 
 impl<'a> WebhookBatchRecord<'a> {
     /// Creates the entry for a leased record with the given ID.
-    pub(crate) fn new(leased: &'a LeasedRecord, id: String) -> Self {
+    pub(crate) fn new(leased: &'a LeasedRecord, decoded: Option<&'a DecodedRecord>, id: String) -> Self {
+let (key_schema_id, key_json) = decoded.and_then(|decoded| decoded.key.as_ref()).map(|(id, json)| (*id, &**json)).unzip();
+let (value_schema_id, value_json) = decoded.and_then(|decoded| decoded.value.as_ref()).map(|(id, json)| (*id, &**json)).unzip();
         let record = &*leased.record;
         let header = |(key, value): &'a (String, Bytes)| BatchRecordHeader {
             key,
@@ -59,6 +70,7 @@ impl<'a> WebhookBatchRecord<'a> {
             key: encode_field("key", "key_base64", record.key.as_ref()),
             value: encode_field("value", "value_base64", record.value.as_ref()),
             headers: record.headers.iter().map(header).collect(),
+key_schema_id, key_json, value_schema_id, value_json,
         }
     }
 }
@@ -114,6 +126,6 @@ mod tests {
             "timestamp": "1970-01-01T00:00:00.000Z", "timestamp_ms": 0, "key_base64": "/wA=", "value": null,
             "headers": [{"key": "via", "value": "curl"}, {"key": "raw", "value_base64": "/w=="}],
         });
-        assert_eq!(serde_json::to_value(WebhookBatchRecord::new(&leased, "x".into())).unwrap(), expected);
+        assert_eq!(serde_json::to_value(WebhookBatchRecord::new(&leased, None, "x".into())).unwrap(), expected);
     }
 }

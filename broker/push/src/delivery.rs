@@ -5,12 +5,13 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use api::{
-    Api, LeasedRecord, QueueDefinition, RequestedSettlement, Settlement, SpanAttributes, SpanOperation,
+DecodedRecord, WebhookAttempt,    Api, LeasedRecord, QueueDefinition, RequestedSettlement, Settlement, SpanAttributes, SpanOperation,
     trace_from_headers,
 };
 use engine::runtime::{Random, TaskScope, memory_limit};
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
+use wire::api_error::ApiError;
 use wire::ids::BrokerId;
 
 use super::classify_response::DeliveryResult;
@@ -65,7 +66,21 @@ impl Default for InFlightBytes {
     }
 }
 
+/// Counts bytes as in flight until it is dropped.
+struct InFlightReservation<'a>(&'a InFlightBytes, usize);
+
+impl Drop for InFlightReservation<'_> {
+    fn drop(&mut self) {
+        self.0.remove(self.1);
+    }
+}
+
 impl InFlightBytes {
+    fn reserve(&self, bytes: usize) -> InFlightReservation<'_> {
+        self.add(bytes);
+        InFlightReservation(self, bytes)
+    }
+
     pub(crate) fn add(&self, bytes: usize) {
         self.bytes.fetch_add(bytes, Ordering::Relaxed);
     }
@@ -110,7 +125,17 @@ impl PushDeliverer {
         let active_spans: Vec<_> = records.iter().filter_map(start_span).collect();
         let trace_parent = active_spans.first().map(|(span, _)| span.child_context());
         let (attempt, result, record_results) =
-            self.destination.send((&context.api, &self.queue), &records, trace_parent).await;
+match self.decode(&records).await {
+Ok(decoded) => {
+let _reservation = context.in_flight_bytes.reserve(decoded.iter().map(DecodedRecord::json_bytes).sum());
+self.destination.send((&context.api, &self.queue), &records, &decoded, trace_parent).await
+}
+Err(error) => {
+let (time_ms, reason) = (context.api.access.now_ms(), error.to_string());
+let result = if error.retriable() { DeliveryResult::RetryLater(None) } else { DeliveryResult::Invalid(reason.clone()) };
+(WebhookAttempt { time_ms, error: reason, ..WebhookAttempt::default() }, result, None)
+}
+};
         for (span, attributes) in active_spans {
             spans.end(
                 span,
@@ -146,6 +171,15 @@ impl PushDeliverer {
             outcome: settlement_outcome(&result, delay),
         };
         records.into_iter().zip(record_results).map(settlement).collect()
+    }
+
+    /// Decodes the records. Returns no entries unless the subscription has that option.
+    async fn decode(&self, records: &[LeasedRecord]) -> Result<Vec<DecodedRecord>, ApiError> {
+        if self.queue.settings.push.as_ref().is_none_or(|push| !push.decode) {
+            return Ok(Vec::new());
+        }
+        let records = records.iter().map(|leased| (leased.topic.clone(), leased.record.clone())).collect();
+        self.context.api.schemas.decode_for_webhook(records).await
     }
 
     /// Checks whether the endpoint accepts connections, and records the result.

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::{Api, LeasedRecord, QueueDefinition, TraceParent, WebhookAttempt};
+use api::{DecodedRecord, Api, LeasedRecord, QueueDefinition, TraceParent, WebhookAttempt};
 use engine::runtime::TaskScope;
 use tokio::time::Instant;
 use wire::api_error::ApiError;
@@ -48,12 +48,13 @@ impl Destination {
         &self,
         (api, queue): (&Api, &QueueDefinition),
         records: &[LeasedRecord],
+decoded: &[DecodedRecord],
         trace_parent: Option<TraceParent>,
     ) -> (WebhookAttempt, DeliveryResult, Option<Vec<DeliveryResult>>) {
         let (now_ms, start) = (api.access.now_ms(), Instant::now());
         let topic = match self {
             Self::Endpoint(sender) => {
-                let (attempt, result) = sender.send(records, trace_parent, now_ms).await;
+                let (attempt, result) = sender.send(records, decoded, trace_parent, now_ms).await;
                 return (attempt, result, None);
             }
             Self::Topic(topic) => topic,

@@ -64,7 +64,7 @@ impl WebhookPusher for EndpointRegistry {
         async move {
             let time_ms = self.time.now_ms();
             let attempt = match WebhookSender::new(&queue, &self.egress, &self.tasks) {
-                Ok(sender) => sender.send(&[test_record(&queue, time_ms)], None, time_ms).await.0,
+                Ok(sender) => sender.send(&[test_record(&queue, time_ms)], &[], None, time_ms).await.0,
                 Err(error) => WebhookAttempt { time_ms, error, ..WebhookAttempt::default() },
             };
             let endpoint = self.endpoints().get(&queue.id).cloned();

@@ -11,6 +11,7 @@
 //! | `altair-attempt` | number of this attempt, starting at 1 |
 //! | `altair-key` | key of the record, if it has one |
 //! | `altair-headers` | record headers, if any, as `name=value&name=value`; a null value has only the name |
+//! | `altair-schema-id` | ID of the schema with which the body was decoded, if it was |
 //! | `altair-no-value` | `true` if the record has no value, in which case the body is empty |
 //! | `altair-left-out` | which of `altair-key` and `altair-headers` were omitted to stay within their shared 4 KiB |
 //! | `traceparent`, `tracestate` | the W3C trace context, if the record has one |
@@ -22,7 +23,7 @@
 use std::fmt::Write as _;
 
 use api::{
-    LeasedRecord, PushSettings, QueueDefinition, QueueId, TRACEPARENT, TRACESTATE, trace_from_headers,
+DecodedRecord, VALUE_SCHEMA_HEADER,    LeasedRecord, PushSettings, QueueDefinition, QueueId, TRACEPARENT, TRACESTATE, trace_from_headers,
 };
 use aws_lc_rs::digest;
 use bytes::Bytes;
@@ -112,20 +113,26 @@ impl RequestBuilder {
     }
 
     /// Builds the request for these records and returns it with its ID. `now_ms` is in Unix milliseconds.
-    pub(crate) fn build(&self, records: &[LeasedRecord], now_ms: i64) -> (String, Request<Full<Bytes>>) {
+    /// `decoded` has an entry for each record, or is empty if the subscription does not decode.
+    pub(crate) fn build(&self, records: &[LeasedRecord], decoded: &[DecodedRecord], now_ms: i64) -> (String, Request<Full<Bytes>>) {
         let mut headers = self.headers.clone();
         let (id, content_type, body) = match records {
             [record] if !self.is_batch => {
                 add_record_headers(record, &mut headers);
                 add_trace_headers(&record.record, &mut headers);
-                let value = record.record.value.clone().unwrap_or_default();
-                (self.record_id(record), detect_content_type(&value), value)
+if let Some((schema_id, json)) = decoded.first().and_then(|decoded| decoded.value.as_ref()) {
+headers.insert("altair-schema-id", HeaderValue::from(*schema_id));
+(self.record_id(record), "application/json", Bytes::from(json.get().to_owned()))
+} else {
+let value = record.record.value.clone().unwrap_or_default();
+(self.record_id(record), detect_content_type(&value, &record.record.headers), value)
+}
             }
             records => {
                 headers.insert("altair-records", HeaderValue::from(records.len()));
                 let entries: Vec<_> = records
                     .iter()
-                    .map(|record| WebhookBatchRecord::new(record, self.record_id(record)))
+                    .enumerate().map(|(index, record)| WebhookBatchRecord::new(record, decoded.get(index), self.record_id(record)))
                     .collect();
                 // Serializing strings and structs with named fields cannot fail.
                 let body = serde_json::to_vec(&entries).unwrap_or_default();
@@ -228,11 +235,15 @@ fn add_key_and_headers(record: &OwnedRecord, headers: &mut HeaderMap, mut budget
 
 /// Infers the content type of a value. Only objects and arrays count as JSON, because many receivers accept
 /// no other top-level type.
-fn detect_content_type(value: &[u8]) -> &'static str {
+fn detect_content_type(value: &[u8], headers: &[(String, Bytes)]) -> &'static str {
     let Ok(text) = std::str::from_utf8(value) else { return "application/octet-stream" };
+    // Avro and Protobuf data is often valid UTF-8. Its schema id is in a header, or starts with a control character.
+    let is_binary = headers.iter().any(|(name, id)| name == VALUE_SCHEMA_HEADER && !is_null(id))
+        || value.iter().any(|byte| *byte < b'\t');
     let may_be_json = text.trim_ascii_start().starts_with(['{', '[']);
     if may_be_json && serde_json::from_str::<IgnoredAny>(text).is_ok() {
         "application/json"
+} else if is_binary { "application/octet-stream"
     } else {
         "text/plain; charset=utf-8"
     }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::{LeasedRecord, QueueDefinition, TRACEPARENT, TraceParent, WebhookAttempt};
+use api::{DecodedRecord, LeasedRecord, QueueDefinition, TRACEPARENT, TraceParent, WebhookAttempt};
 use engine::runtime::TaskScope;
 use tokio::time::Instant;
 use wire::ids::{Offset, PartitionIndex};
@@ -55,11 +55,12 @@ impl WebhookSender {
     pub(crate) async fn send(
         &self,
         records: &[LeasedRecord],
+decoded: &[DecodedRecord],
         trace_parent: Option<TraceParent>,
         now_ms: i64,
     ) -> (WebhookAttempt, DeliveryResult) {
         let start = Instant::now();
-        let (id, mut request) = self.request_builder.build(records, now_ms);
+        let (id, mut request) = self.request_builder.build(records, decoded, now_ms);
         // Only a request with a single record has a `traceparent` header.
         if let (Some(trace_parent), Some(header)) = (trace_parent, request.headers_mut().get_mut(TRACEPARENT))
         {

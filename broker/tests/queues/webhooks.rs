@@ -7,6 +7,9 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use super::cli::{run_err, run_ok};
+use super::schema_registry::register;
+use crate::support::rest::{http, send};
 use crate::support::{TEST_TIMEOUT, TestBroker, start_with};
 use api::{
     Acks, ProduceItem, ProducePayload, ProduceRequest, PushSettingsUpdate, PutQueueRequest, QueueDescription,
@@ -544,5 +547,37 @@ async fn requests_without_a_body_have_a_content_length() {
         assert_eq!(crate::support::rest::send(address, "POST /api/v1/messages", message).await.0, 200);
         assert_eq!(endpoint.next().await.header("content-length"), "0");
     }
+    broker.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn records_with_a_schema_are_binary_unless_the_subscription_decodes() {
+    const FRAMED: &str = "\0\0\0\0\u{1}\u{4}";
+    const BINARY: &str = "application/octet-stream";
+    let (broker, mut endpoint) = (start().await, MockWebhookEndpoint::start(|_| "200 OK").await);
+    register(http(&broker), "amount", serde_json::json!({"schema": "\"long\""})).await;
+    let url = endpoint.url.clone();
+    run_ok(&broker, &format!("sub create raw --topic orders --url {url} --from earliest")).await;
+    run_ok(&broker, &format!("sub create json --topic orders --url {url} --from earliest --decode")).await;
+    let batched = serde_json::json!({
+        "name": "batch", "topics": ["orders"], "url": url, "from": "earliest", "batch": 5, "decode": true,
+    });
+    assert_eq!(send(http(&broker), "POST /api/v1/subscriptions", batched).await.1["endpoint"]["decode"], true);
+    // The second value has an unknown schema, and the third does not match its schema.
+    for value in [FRAMED, "\0\0\0\0\u{7}\u{4}", "\0\0\0\0\u{1}"] {
+        produce(&broker, [value.to_owned()].into_iter()).await;
+        for _ in 0..3 {
+            let request = endpoint.next().await;
+            let received = (request.header("content-type"), request.header("altair-schema-id"), &*request.body);
+            match request.header("altair-queue") {
+                "batch" => assert_eq!(request.body.contains(r#""value_json":2"#), value == FRAMED),
+                "json" if value == FRAMED => assert_eq!(received, ("application/json", "1", "2")),
+                _ => assert_eq!(received, (BINARY, "", value)),
+            }
+        }
+    }
+    broker.topic("copy", 1).await;
+    assert!(run_err(&broker, "sub update json --to copy").await.1.contains("cannot decode"));
+    run_ok(&broker, "sub update json --to copy --no-decode").await;
     broker.stop().await;
 }

@@ -1,8 +1,12 @@
-//! Tests that encoding and decoding over REST respect the ACLs on subjects.
+//! Tests that encoding and decoding respect the ACLs on subjects.
+
+use std::sync::Arc;
 
 use api::{AclOperation, ResourceKind};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use serde_json::{Value, json};
+use wire::ids::Offset;
+use wire::record::OwnedRecord;
 
 use super::{PASSWORD, allow_acl, broker_context, create_user, start};
 use crate::support::rest::{call, http};
@@ -35,5 +39,13 @@ async fn only_readable_subjects_are_used_to_encode_and_decode() {
             page["messages"].as_array().unwrap().iter().map(|m| m["value_json"].clone()).collect();
         assert_eq!(decoded, expected, "{user}");
     }
+    // A webhook uses only the subjects of the record's topic.
+    let records = [1, 2].map(|id| {
+        let value = Some(vec![0, 0, 0, 0, id, 14].into());
+        let record = OwnedRecord { offset: Offset(0), timestamp_ms: 0, key: None, value, headers: Vec::new() };
+        ("orders".to_owned(), Arc::new(record))
+    });
+    let decoded = api.schemas.decode_for_webhook(records.into()).await.unwrap();
+    assert!(decoded[0].value.is_some() && decoded[1].value.is_none(), "{decoded:?}");
     broker.stop().await;
 }

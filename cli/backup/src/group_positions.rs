@@ -123,6 +123,7 @@ fn settings_from_proto(settings: pb::QueueSettings) -> QueueSettingsBackup {
         max_in_flight: push.max_in_flight,
         connect_timeout_ms: push.connect_timeout_ms,
         probe_every_ms: push.probe_every_ms,
+decode: push.decode,
     });
     QueueSettingsBackup {
         topics: settings.topics,
@@ -150,6 +151,7 @@ pub(crate) fn settings_to_proto(backup: &QueueSettingsBackup) -> pb::QueueSettin
         max_in_flight: push.max_in_flight,
         connect_timeout_ms: push.connect_timeout_ms,
         probe_every_ms: push.probe_every_ms,
+decode: push.decode,
     });
     pb::QueueSettings {
         topics: backup.topics,
@@ -184,6 +186,7 @@ mod tests {
             max_in_flight: Some(5),
             connect_timeout_ms: Some(600),
             probe_every_ms: Some(0),
+decode: Some(true),
         };
         let settings = pb::QueueSettings { push: Some(push.clone()), ..Default::default() };
         let backup = settings_from_proto(settings);

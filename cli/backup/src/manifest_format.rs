@@ -158,6 +158,9 @@ pub struct WebhookBackup {
     pub connect_timeout_ms: Option<u32>,
     /// Interval between connection probes while the endpoint receives no records, in milliseconds.
     pub probe_every_ms: Option<u32>,
+    /// Whether records are decoded with their schemas.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub decode: Option<bool>,
 }
 
 /// The delivery progress of a queue in one partition.

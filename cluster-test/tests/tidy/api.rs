@@ -39,6 +39,7 @@ const NON_REQUEST_METHODS: &[&str] = &[
     "settle_local",
     "pause_push_queue",
     "copy_to_topic",
+    "decode_for_webhook",
     "authenticate",
     "allows_cleartext_passwords",
     "log_in",

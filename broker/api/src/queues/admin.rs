@@ -390,6 +390,10 @@ impl QueueLayer {
                 "queues that discard records are not available until the cluster upgrade is finalized";
             self.access.require_feature_level(feature_level::SHARE_GROUPS, unsupported, deadline).await?;
         }
+        if settings.push.as_ref().is_some_and(|push| push.decode) {
+            let unsupported = "the webhook option decode is not available until the cluster upgrade is finalized";
+            self.access.require_feature_level(feature_level::WEBHOOK_DECODING, unsupported, deadline).await?;
+        }
         if settings.push.as_ref().is_none_or(|push| push.terms.is_default()) {
             return Ok(());
         }
@@ -418,6 +422,13 @@ impl QueueLayer {
         }
         if let Some(target) = settings.target_topic() {
             self.access.check_permission(context, (AclOperation::Write, ResourceKind::Topic), &[target])?;
+        }
+        if settings.push.as_ref().is_some_and(|push| push.decode) {
+            let covered = image.covered_topics(&settings.topics);
+            for topic in covered.into_iter().map(|topic| &topic.name).chain(&settings.topics.topics) {
+                let (key, value) = (format!("{topic}-key"), format!("{topic}-value"));
+                self.access.check_permission(context, (AclOperation::Read, ResourceKind::Subject), &[&key, &value])?;
+            }
         }
         match settings.push {
             Some(_) => self.access.check_permission(

@@ -64,15 +64,17 @@ pub struct PushSettingsUpdate {
     pub connect_timeout: Option<Duration>,
     /// Interval between connection probes of an idle endpoint. Zero disables probing.
     pub probe_every: Option<Duration>,
+    /// Whether records that have a registered schema are sent as JSON.
+    pub decode: Option<bool>,
 }
 
 impl fmt::Debug for PushSettingsUpdate {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { url, headers, batch, rate, timeout, max_in_flight, connect_timeout, probe_every } = self;
+        let Self { url, headers, batch, rate, timeout, max_in_flight, connect_timeout, probe_every, decode } = self;
         // Header values may be secrets, so only the names are shown.
         let headers: Option<Vec<_>> = headers.as_ref().map(|headers| headers.keys().collect());
         let mut debug = f.debug_struct("PushUpdate");
-        debug.field("url", url).field("headers", &headers).field("batch", batch);
+        debug.field("url", url).field("headers", &headers).field("batch", batch).field("decode", decode);
         debug.field("rate", rate).field("timeout", timeout).field("max_in_flight", max_in_flight);
         debug.field("connect_timeout", connect_timeout).field("probe_every", probe_every).finish()
     }

@@ -8,6 +8,7 @@ mod register;
 mod stored_schemas;
 mod types;
 pub(crate) mod validator;
+pub(crate) mod webhook_decoding;
 
 use std::sync::Arc;
 use std::time::Duration;

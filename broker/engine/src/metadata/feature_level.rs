@@ -99,6 +99,8 @@ features! {
     /// New encrypted files have two header blocks, which older versions cannot read.
     SECOND_HEADER_BLOCK = 13, "encrypted files survive a bad sector in their header";
     GROUP_CONFIGS = 13, "group settings that outlive their group, and more settings for Kafka share groups";
+    /// Older brokers would ignore and drop the setting.
+    WEBHOOK_DECODING = 13, "webhook subscriptions that decode records with their schemas";
 }
 
 /// The released builds, each with the highest level that it supports. Every release adds an entry. All of them

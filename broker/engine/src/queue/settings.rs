@@ -228,6 +228,10 @@ pub struct PushSettings {
     /// serialized if all have their defaults.
     #[serde(skip_serializing_if = "WebhookConnectionOptions::is_default")]
     pub terms: WebhookConnectionOptions,
+    /// True if records that have a registered schema are sent as JSON. Requires the feature level
+    /// `WEBHOOK_DECODING`.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub decode: bool,
 }
 
 /// Options for connections to a webhook endpoint.
@@ -266,6 +270,7 @@ impl Default for PushSettings {
             rate: 0,
             timeout_ms: 15_000,
             terms: WebhookConnectionOptions::default(),
+decode: false,
         }
     }
 }
@@ -343,6 +348,8 @@ mod tests {
             default_json,
             r#"{"url":"","secrets":[],"headers":{},"batch":1,"rate":0,"timeout_ms":15000}"#
         );
+        let decoding = serde_json::to_string(&PushSettings { decode: true, ..PushSettings::default() }).unwrap();
+        assert!(decoding.ends_with(r#""timeout_ms":15000,"decode":true}"#), "{decoding}");
         let terms = WebhookConnectionOptions { max_in_flight: 8, ..WebhookConnectionOptions::default() };
         let push = PushSettings { terms, ..PushSettings::default() };
         let json = serde_json::to_string(&push).unwrap();

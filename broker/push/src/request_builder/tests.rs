@@ -65,7 +65,7 @@ fn single_record_is_posted_verbatim_with_metadata_in_headers() {
         record.headers =
             vec![("type".into(), "order&=1".into()), ("type".into(), Bytes::from_static(b"\xff+"))];
     });
-    let (id, request) = new_builder(signed_settings()).unwrap().build(&[leased], 1_700_000_000_999);
+    let (id, request) = new_builder(signed_settings()).unwrap().build(&[leased], &[], 1_700_000_000_999);
     assert_eq!((request.method(), request.uri().to_string()), (&Method::POST, "/in?token=1".to_owned()));
     for (name, value) in [
         ("host", "hooks.example"),
@@ -92,19 +92,23 @@ fn single_record_is_posted_verbatim_with_metadata_in_headers() {
 
 #[test]
 fn content_type_is_inferred_from_value() {
+let schema_header = [(VALUE_SCHEMA_HEADER.to_owned(), Bytes::from_static(&[1; 17]))];
+assert_eq!(detect_content_type(b"T", &schema_header), "application/octet-stream");
+assert_eq!(detect_content_type(b"{}", &schema_header), "application/json");
     for (value, content_type) in [
         (br#"{"a":1}"#.as_slice(), "application/json"),
         (b"\n[1, 2]\n", "application/json"),
         (b"{not json}", "text/plain; charset=utf-8"),
+        (b"\0\0\0\0\x01\x04", "application/octet-stream"),
         (b"42", "text/plain; charset=utf-8"),
         ("grüße".as_bytes(), "text/plain; charset=utf-8"),
         (b"", "text/plain; charset=utf-8"),
         (b"{\"a\":\"\xff\"}", "application/octet-stream"),
     ] {
-        assert_eq!(detect_content_type(value), content_type, "{value:?}");
+        assert_eq!(detect_content_type(value, &[]), content_type, "{value:?}");
     }
     assert_eq!(
-        detect_content_type("[".repeat(1_000_000).as_bytes()),
+        detect_content_type("[".repeat(1_000_000).as_bytes(), &[]),
         "text/plain; charset=utf-8",
         "deep nesting does not overflow the stack"
     );
@@ -114,7 +118,7 @@ fn content_type_is_inferred_from_value() {
 fn oversized_key_and_headers_are_omitted_and_listed() {
     let key = |bytes: usize, byte: u8| {
         let leased = modified(record(1, None), |record| record.key = Some(vec![byte; bytes].into()));
-        let (_, request) = new_builder(signed_settings()).unwrap().build(&[leased], 0);
+        let (_, request) = new_builder(signed_settings()).unwrap().build(&[leased], &[], 0);
         (header_text(&request, "altair-key").len(), header_text(&request, "altair-left-out").to_owned())
     };
     assert_eq!(key(4_096, b'a'), (4_096, String::new()));
@@ -122,7 +126,7 @@ fn oversized_key_and_headers_are_omitted_and_listed() {
     assert_eq!(key(2_000, b' '), (0, "altair-key".to_owned()), "the limit applies to the encoded size");
     let leased =
         modified(record(1, None), |record| record.headers = vec![("a".into(), vec![b'a'; 5_000].into())]);
-    let (_, request) = new_builder(signed_settings()).unwrap().build(&[leased], 0);
+    let (_, request) = new_builder(signed_settings()).unwrap().build(&[leased], &[], 0);
     assert_eq!(header_text(&request, "altair-left-out"), "altair-headers");
     assert_eq!(header_text(&request, "altair-no-value"), "true");
 }
@@ -138,7 +142,7 @@ fn request_headers_fit_in_8_kib() {
             record.headers = vec![("h".into(), vec![b'v'; headers].into())];
         });
         let (_, request) =
-            new_builder(PushSettings { headers: custom, ..signed_settings() }).unwrap().build(&[leased], 0);
+            new_builder(PushSettings { headers: custom, ..signed_settings() }).unwrap().build(&[leased], &[], 0);
         let lines = request.headers().iter().map(|(name, value)| name.as_str().len() + value.len() + 4);
         (lines.sum::<usize>(), header_text(&request, "altair-left-out").to_owned())
     };
@@ -163,7 +167,7 @@ fn request_headers_fit_in_8_kib() {
 #[test]
 fn record_id_is_stable_and_unique() {
     let builder = new_builder(signed_settings()).unwrap();
-    let id = |leased: LeasedRecord| builder.build(&[leased], 0).0;
+    let id = |leased: LeasedRecord| builder.build(&[leased], &[], 0).0;
     let retried = LeasedRecord { attempt: 9, lease: "another".into(), ..record(1, None) };
     assert_eq!(id(record(1, None)), id(retried));
     assert_ne!(id(record(1, None)), id(record(2, None)));
@@ -176,14 +180,14 @@ fn record_id_is_stable_and_unique() {
 fn batch_is_json_array_with_its_own_id() {
     let builder = new_builder(PushSettings { batch: 10, ..signed_settings() }).unwrap();
     let records = [record(1, Some(b"a")), record(2, Some(b"b"))];
-    let (id, request) = builder.build(&records, 0);
+    let (id, request) = builder.build(&records, &[], 0);
     assert_eq!(header_text(&request, "altair-records"), "2");
     assert_eq!(header_text(&request, "content-type"), "application/json");
     let entries: serde_json::Value = serde_json::from_slice(&body(request)).unwrap();
     assert_eq!((&entries[0]["value"], &entries[1]["offset"]), (&"a".into(), &2.into()));
-    assert_eq!(id, builder.build(&records, 9_000).0);
-    assert_ne!(id, builder.build(&records[..1], 0).0);
-    let (_, single) = builder.build(&records[..1], 0);
+    assert_eq!(id, builder.build(&records, &[], 9_000).0);
+    assert_ne!(id, builder.build(&records[..1], &[], 0).0);
+    let (_, single) = builder.build(&records[..1], &[], 0);
     assert!(body(single).starts_with(b"["), "a batch of one record is still an array");
 }
 
@@ -193,11 +197,11 @@ fn custom_headers_are_sent_and_reserved_headers_are_rejected() {
         let headers = BTreeMap::from([(name.to_owned(), Secret(value.to_owned()))]);
         new_builder(PushSettings { headers, ..signed_settings() })
     };
-    let (_, request) = with_header("Authorization", "Bearer x").unwrap().build(&[record(1, None)], 0);
+    let (_, request) = with_header("Authorization", "Bearer x").unwrap().build(&[record(1, None)], &[], 0);
     assert_eq!(header_text(&request, "authorization"), "Bearer x");
     assert!(!format!("{request:?}").contains("Bearer"), "debug output must not contain header values");
     let (_, request) =
-        with_header("content-type", "application/cloudevents+json").unwrap().build(&[record(1, None)], 0);
+        with_header("content-type", "application/cloudevents+json").unwrap().build(&[record(1, None)], &[], 0);
     assert_eq!(header_text(&request, "content-type"), "application/cloudevents+json");
     for (name, value) in [
         ("Host", "x"),
@@ -225,7 +229,7 @@ proptest! {
             record.key = Some(key.clone().into());
             record.headers = vec![(name, value.clone().into())];
         });
-        let (_, request) = new_builder(signed_settings()).unwrap().build(&[leased], 0);
+        let (_, request) = new_builder(signed_settings()).unwrap().build(&[leased], &[], 0);
         for (_, value) in request.headers() {
             prop_assert!(value.as_bytes().iter().all(|byte| *byte == b' ' || byte.is_ascii_graphic()));
         }
@@ -243,7 +247,7 @@ fn only_valid_trace_context_of_single_record_is_propagated() {
         let headers = headers.map(|(name, value)| (name.to_owned(), Bytes::from(value.to_owned())));
         modified(record(1, Some(b"x")), |record| record.headers = headers.to_vec())
     };
-    let (_, request) = new_builder(signed_settings()).unwrap().build(&[traced(TRACE_PARENT, "shop=1")], 0);
+    let (_, request) = new_builder(signed_settings()).unwrap().build(&[traced(TRACE_PARENT, "shop=1")], &[], 0);
     assert_eq!(
         (header_text(&request, "traceparent"), header_text(&request, "tracestate")),
         (TRACE_PARENT, "shop=1")
@@ -251,12 +255,12 @@ fn only_valid_trace_context_of_single_record_is_propagated() {
     for (trace_parent, state) in
         [("00-1-2-01", "shop=1"), (TRACE_PARENT, "shop=1\r\nx: y"), (TRACE_PARENT, &"x".repeat(513))]
     {
-        let (_, request) = new_builder(signed_settings()).unwrap().build(&[traced(trace_parent, state)], 0);
+        let (_, request) = new_builder(signed_settings()).unwrap().build(&[traced(trace_parent, state)], &[], 0);
         assert!(!request.headers().contains_key("tracestate"), "{trace_parent} {state}");
         assert_eq!(header_text(&request, "traceparent") == TRACE_PARENT, trace_parent == TRACE_PARENT);
     }
     let batched = PushSettings { batch: 2, ..signed_settings() };
     let (_, request) =
-        new_builder(batched).unwrap().build(&[traced(TRACE_PARENT, ""), traced(TRACE_PARENT, "")], 0);
+        new_builder(batched).unwrap().build(&[traced(TRACE_PARENT, ""), traced(TRACE_PARENT, "")], &[], 0);
     assert!(!request.headers().contains_key("traceparent"), "a batch carries trace context in its body");
 }

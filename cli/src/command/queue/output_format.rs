@@ -92,7 +92,7 @@ fn endpoint_json(push: &pb::PushSettings, state: Option<&pb::EndpointState>) -> 
     let mut json = json!({
         "url": push.url, "headers": push.headers.keys().collect::<Vec<_>>(), "batch": push.batch, "rate": push.rate,
         "timeout_ms": push.timeout_ms, "max_in_flight": push.max_in_flight,
-        "connect_timeout_ms": push.connect_timeout_ms, "probe_every_ms": push.probe_every_ms,
+        "connect_timeout_ms": push.connect_timeout_ms, "probe_every_ms": push.probe_every_ms, "decode": push.decode(),
     });
     if let Some(state) = state {
         let attempts: Vec<Value> = state.attempts.iter().map(|attempt| plain_attempt(attempt).json).collect();
@@ -251,6 +251,9 @@ fn write_endpoint(
     if let Some(limit) = push.max_in_flight.filter(|limit| *limit > 0) {
         let _ = write!(output, "\n  concurrent requests: at most {limit}");
     }
+if push.decode() {
+output.push_str("\n  records with a schema: decoded to JSON");
+}
     match push.probe_every_ms {
         Some(0) => output.push_str("\n  reachability check while idle: disabled"),
         Some(ms) => {

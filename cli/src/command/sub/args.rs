@@ -139,6 +139,12 @@ pub(crate) struct WebhookHttpSettingsArgs {
     /// check [default: 15s]
     #[arg(long, value_name = "DURATION", value_parser = value_parse_and_format::parse_duration_or_none)]
     pub(crate) probe_every: Option<Duration>,
+    /// Send records that were written with a registered schema as JSON
+    #[arg(long, overrides_with = "no_decode")]
+    pub(crate) decode: bool,
+    /// Send records as they are stored; the default
+    #[arg(long)]
+    pub(crate) no_decode: bool,
     /// Header to add to every request, as 'NAME: VALUE', or @FILE with one header per line; can be repeated.
     /// Command lines are visible to other users of this machine, so pass secrets in a file or with
     /// --header-env

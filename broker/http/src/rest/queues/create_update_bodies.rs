@@ -196,6 +196,8 @@ settings! {
         /// `15s`). `none` disables the probes.
         #[schemars(extend("examples" = ["15s", "none"]))]
         probe_every: Option<RepeatInterval>,
+        /// Send records that have a registered schema as JSON (default: false).
+        decode: Option<bool>,
         /// Stored like a queue's, but unused: the lease of a delivery follows from `timeout`.
         lease_ms: Option<u32>,
     }
@@ -242,6 +244,10 @@ settings! {
         #[serde(default, deserialize_with = "given")]
         #[schemars(with = "Option<String>", extend("examples" = ["15s", "none"]))]
         probe_every: Option<Option<RepeatInterval>>,
+        /// Send records that have a registered schema as JSON (default: false).
+        #[serde(default, deserialize_with = "given")]
+        #[schemars(with = "Option<bool>")]
+        decode: Option<Option<bool>>,
         /// Stored like a queue's, but unused: the lease of a delivery follows from `timeout`.
         lease_ms: Option<u32>,
     }
@@ -289,6 +295,7 @@ impl NewSubscription {
         let common = self.common();
         let push = PushSettingsUpdate {
             url: Some(self.url),
+decode: self.decode,
             headers: self.headers,
             batch: self.batch,
             rate: self.rate,
@@ -311,6 +318,7 @@ impl SubscriptionChange {
         let terms = &defaults.terms;
         let push = PushSettingsUpdate {
             url: self.url,
+decode: self.decode.map(Option::unwrap_or_default),
             headers: self.headers.map(Option::unwrap_or_default),
             batch: self.batch.map(|batch| batch.unwrap_or(defaults.batch)),
             rate: self.rate.map(|rate| rate.unwrap_or(defaults.rate)),

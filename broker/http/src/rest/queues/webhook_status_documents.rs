@@ -24,6 +24,8 @@ document! {
         connect_timeout_ms: u32 = settings.terms.connect_timeout_ms,
         /// Interval between connection probes while no records are sent, in milliseconds; 0 disables them.
         probe_every_ms: u32 = settings.terms.probe_every_ms,
+        /// True if records that have a registered schema are sent as JSON.
+        decode: bool = settings.decode,
         /// Until when requests are also signed with the previous secret, as Unix time in milliseconds. Null
         /// if there is no previous secret.
         old_secret_until_ms: Option<i64> = settings.secrets.get(1).and_then(|old| old.until_ms),
