@@ -237,13 +237,22 @@ test("a record has its own URL, and shows its full key and its delivery history"
   await page.getByText("No record at traced/0@7").waitFor();
 });
 
-test("a group's lag is shown, and its offsets can be reset after a preview", testOptions, async () => {
+let hasLaggingGroup = false;
+
+/** Two tests share the group, so that its metric history accumulates while the tests between them run. */
+async function ensureLaggingGroup() {
+  if (hasLaggingGroup) return;
+  hasLaggingGroup = true;
   await post("/topics", { name: "lagging", partitions: 1 });
   await post("/messages/batch", {
     topic: "lagging",
     messages: Array.from({ length: 25 }, (_, index) => ({ value: String(index) })),
   });
   await post("/groups/billing/offsets", { offsets: [{ topic: "lagging", partition: 0, offset: 5 }] });
+}
+
+test("a group's lag is shown, and its offsets can be reset after a preview", testOptions, async () => {
+  await ensureLaggingGroup();
   await page.goto(broker.address);
   await page.getByRole("link", { name: "Groups" }).click();
   await page
@@ -651,4 +660,16 @@ test("the JavaScript package produces and consumes in a browser", testOptions, a
     for await (const message of altair.subscribe({ topics: "package", group: "page" })) return message.json();
   });
   assert.deepEqual(consumed, { cakes: 1 });
+});
+
+test("every chart has a value for each of its series", testOptions, async () => {
+  await ensureLaggingGroup();
+  for (const [path, seriesCount] of Object.entries({ "groups/billing": 3, "topics/lagging": 2, "": 4 })) {
+    await page.goto(`${broker.address}/#/${path}`);
+    const values = page.locator(".chart .legend b").filter({ hasText: /\d/ });
+    while ((await values.count()) !== seriesCount) {
+      await pollNow();
+      await page.waitForTimeout(500);
+    }
+  }
 });

@@ -31,6 +31,12 @@ test("a mirror can be paused, resumed and failed over after its source is lost",
 
   await page.getByRole("link", { name: "orders" }).click();
   await page.getByRole("button", { name: /tea/ }).waitFor();
+  const produceButton = page.getByRole("button", { name: "Produce record" });
+  await produceButton.waitFor({ state: "hidden" });
+  await page.getByRole("link", { name: "Live tail" }).click();
+  await page.getByRole("heading", { name: "Records in orders" }).waitFor();
+  await produceButton.waitFor({ state: "hidden" });
+  await page.goBack();
   await page.getByRole("link", { name: "Mirrored by eu" }).click();
 
   const mirror = page.getByRole("region", { name: "Mirror eu" });

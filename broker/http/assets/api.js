@@ -127,6 +127,7 @@ import { parseJsonExactly } from "./json-fields.js";
  * @property {number | null} controller_id
  * @property {number} topics
  * @property {number} partitions
+ * @property {number} internal_partitions how many of `partitions` belong to internal topics
  * @property {string[]} leaderless
  * @property {string[]} [without_majority]
  * @property {string[]} under_replicated

@@ -12,7 +12,7 @@ const HEIGHT = 140;
  * Legend labels by series name. Any other series is labeled with its name.
  * @type {Record<string, string>}
  */
-const SERIES_LABELS = { records_in: "in", records_out: "out", bytes_in: "in", bytes_out: "out" };
+const SERIES_LABELS = { records_in: "in", records_out: "out", bytes_in: "in", bytes_out: "out", written: "produced" };
 
 /**
  * Creates an empty chart. Call the returned `update` function to draw data.

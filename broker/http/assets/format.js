@@ -72,7 +72,7 @@ export function formatDuration(ms) {
 }
 
 /**
- * Formats a time lag (the age of the oldest unprocessed record) for a table cell.
+ * Formats a lag time (the age of the oldest unprocessed record) for a table cell.
  * @param {number | null | undefined} ms
  */
 export function formatTimeLag(ms) {

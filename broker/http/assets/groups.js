@@ -84,7 +84,7 @@ function groupTable(groups, { diagnoses }, sortable, signal) {
       sortable("name", { title: "Group", className: "wrap" }),
       { title: "Status" },
       sortable("behind", { title: "Lag", className: "numeric" }),
-      sortable("time", { title: "Time lag", className: "numeric desktop-only" }),
+      sortable("time", { title: "Lag time", className: "numeric desktop-only" }),
       sortable("members", { title: "Members", className: "numeric desktop-only" }),
       { title: "Last hour", className: "desktop-only" },
       { title: "Topics", className: "wrap desktop-only" },
@@ -114,7 +114,7 @@ export function groupPage(page) {
   setChildren(page.container, page.title(name), header, diagnosis, charts, body);
   pollDiagnosis(page, "group", name, diagnosis);
   const chartSpecs = [
-    { title: "Records per second", seriesNames: ["produced", "committed"], formatValue: formatCompact },
+    { title: "Records per second", seriesNames: ["written", "committed"], formatValue: formatCompact },
     { title: "Lag (records)", seriesNames: ["lag"], formatValue: formatCompact },
   ];
   pollHistoryCharts(page, { group: name }, chartSpecs, charts);
@@ -227,7 +227,7 @@ function groupSections(group, refresh) {
                 formatNumber(entry.high_watermark),
                 {
                   content: formatNumber(entry.lag_records),
-                  title: entry.lag_ms ? `Time lag: ${formatDuration(entry.lag_ms)}` : undefined,
+                  title: entry.lag_ms ? `Lag time: ${formatDuration(entry.lag_ms)}` : undefined,
                 },
                 h("meter", { min: 0, max: maxLag, value: entry.lag_records ?? 0, "aria-hidden": "true" }),
               ],

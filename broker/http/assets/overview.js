@@ -175,7 +175,8 @@ function issueItem({ linkPath, text, command: [subcommand = "", ...args] = [] })
 }
 
 /** @param {Cluster} cluster */
-function describeClusterSize({ cluster_name: name, topics, partitions, brokers, stale_ms: staleMs }) {
+function describeClusterSize({ cluster_name: name, topics, brokers, stale_ms: staleMs, ...counts }) {
+  const partitions = counts.partitions - counts.internal_partitions;
   const topicCounts =
     topics === 0 ? "no topics yet" : `${pluralize(topics, "topic")}, ${pluralize(partitions, "partition")}`;
   const singleBrokerNote =

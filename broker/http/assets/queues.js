@@ -87,7 +87,7 @@ function queueTable(queues, { diagnoses }, sortable) {
       sortable("name", { title: "Queue", className: "wrap" }),
       { title: "Status" },
       sortable("open", { title: "Backlog", className: "numeric" }),
-      sortable("time", { title: "Time lag", className: "numeric desktop-only" }),
+      sortable("time", { title: "Lag time", className: "numeric desktop-only" }),
       sortable("leased", { title: "In flight", className: "numeric desktop-only" }),
       { title: "Topics", className: "wrap desktop-only" },
     ],
@@ -174,7 +174,7 @@ export function describeBacklog({
     awaitingRetry && `${formatNumber(awaitingRetry)} awaiting retry`,
   ].filter(Boolean);
   const breakdown = counts.length > 0 ? ` (${counts.join(", ")})` : "";
-  return `Backlog: ${pluralize(backlog, "record")}${breakdown}. Time lag: ${formatDuration(lagMs)}.`;
+  return `Backlog: ${pluralize(backlog, "record")}${breakdown}. Lag time: ${formatDuration(lagMs)}.`;
 }
 
 /**
@@ -300,7 +300,7 @@ export function queuePartitionsSection({ partitions }) {
             { title: "Backlog", className: "numeric" },
             { title: "In flight", className: "numeric desktop-only" },
             { title: "Awaiting retry", className: "numeric desktop-only" },
-            { title: "Time lag", className: "numeric" },
+            { title: "Lag time", className: "numeric" },
           ],
           partitions.map((entry) => ({
             key: `${entry.topic}/${entry.partition}`,

@@ -1,5 +1,6 @@
 // The Records page: the search form, and the search results or the live tail below it.
 
+import { apiGet } from "./api.js";
 import { emptyState, formField, formValues, selectInput } from "./components.js";
 import { pollCurrentRecord } from "./current-record.js";
 import { h, setChildren } from "./dom.js";
@@ -35,7 +36,12 @@ export function recordBrowserPage(page) {
       topic ? `Records in ${topic}` : "Records",
       h(
         "button",
-        { type: "button", class: "primary", onclick: () => openProduceDialog({ topic }), "aria-keyshortcuts": "w" },
+        {
+          type: "button",
+          class: "primary produce-action",
+          onclick: () => openProduceDialog({ topic }),
+          "aria-keyshortcuts": "w",
+        },
         "Produce record",
       ),
     ),
@@ -43,6 +49,12 @@ export function recordBrowserPage(page) {
     currentRecord,
     results,
   );
+  // The search itself reports a topic that cannot be read.
+  if (topic !== "")
+    apiGet(["topics", topic], {}, page.signal).then(
+      (description) => page.container.classList.toggle("read-only-topic", Boolean(description.read_only)),
+      () => {},
+    );
   const filters = { ...parseSearchText(searchText), partition: page.query.get("partition") };
   if (topic === "") showTopicPicker(page, results);
   else if (isLive) startLiveTail(page, topic, filters, results);

@@ -266,9 +266,13 @@ function noResults({ topic, from, filters }, isIncomplete) {
   if (from) return emptyState("No records in the selected range");
   return emptyState(
     "No records yet",
-    h("p", null, "Produce the first record here or from a terminal."),
-    h("button", { type: "button", class: "primary", onclick: () => openProduceDialog({ topic }) }, "Produce record"),
-    commandBlock(cliCommand("produce", topic, "hello")),
+    h(
+      "div",
+      { class: "produce-action" },
+      h("p", null, "Produce the first record here or from a terminal."),
+      h("button", { type: "button", class: "primary", onclick: () => openProduceDialog({ topic }) }, "Produce record"),
+      commandBlock(cliCommand("produce", topic, "hello")),
+    ),
   );
 }
 

@@ -7,7 +7,7 @@ import { formatDuration, pluralize } from "./format.js";
 /** @typedef {"good" | "warn" | "bad" | "muted"} Severity */
 /** @typedef {[severity: Severity, label: string]} Status */
 
-/** A group or queue is reported as lagging when its time lag exceeds this threshold. */
+/** A group or queue is reported as lagging when its lag time exceeds this threshold. */
 const LAG_THRESHOLD_MS = 60_000;
 
 /** @param {number | null | undefined} lagMs age of the oldest unprocessed record */
@@ -77,7 +77,7 @@ export function brokerStatus({ state }) {
  */
 
 /**
- * Returns an issue for each lagging group, largest time lag first.
+ * Returns an issue for each lagging group, largest lag time first.
  * @param {import("./api.js").Group[]} groups
  */
 export function groupIssues(groups) {
@@ -92,7 +92,7 @@ export function groupIssues(groups) {
 }
 
 /**
- * Returns an issue for each queue or subscription that is lagging or has a failing endpoint, largest time lag first.
+ * Returns an issue for each queue or subscription that is lagging or has a failing endpoint, largest lag time first.
  * @param {import("./api.js").Queue[]} queues
  */
 export function queueIssues(queues) {

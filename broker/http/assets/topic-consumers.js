@@ -65,7 +65,7 @@ export function pollTopicConsumers(page, topic, container) {
             { title: "Group or queue", className: "wrap" },
             { title: "Status" },
             { title: "Lag", className: "numeric" },
-            { title: "Time lag", className: "numeric desktop-only" },
+            { title: "Lag time", className: "numeric desktop-only" },
             { title: "", className: "wrap desktop-only" },
           ],
           rows,

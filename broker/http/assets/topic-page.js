@@ -210,7 +210,7 @@ export function topicPage(page) {
       name,
       h("a", { class: "button", href: pageUrl(["messages"], { topic: name, live: 1 }) }, "Live tail"),
       permissionButtons("topic", name)("write", "Produce record", () => openProduceDialog({ topic: name }), {
-        class: "primary",
+        class: "primary produce-action",
         "aria-keyshortcuts": "w",
       }),
     ),
@@ -243,6 +243,7 @@ export function topicPage(page) {
     },
     render: ({ topic, stats, cluster }) => {
       fixedSections.hidden = false;
+      page.container.classList.toggle("read-only-topic", Boolean(topic.read_only));
       setChildren(summary, h("dl", { class: "properties" }, topicProperties(topic, stats, cluster)));
       return partitionAndSettingsSections(topic, cluster, () => refresh());
     },

@@ -93,7 +93,7 @@ function subscriptionTable(subscriptions, { diagnoses }, sortable) {
       sortable("name", { title: "Subscription", className: "wrap" }),
       { title: "Status" },
       sortable("open", { title: "Backlog", className: "numeric" }),
-      sortable("time", { title: "Time lag", className: "numeric desktop-only" }),
+      sortable("time", { title: "Lag time", className: "numeric desktop-only" }),
       { title: "Endpoint", className: "wrap desktop-only" },
     ],
     subscriptions.map((subscription) => ({
