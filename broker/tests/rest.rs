@@ -455,6 +455,8 @@ async fn topics_support_labels_protection_and_undelete() {
     assert_eq!(undelete("id=7").await.0, 400);
     assert_eq!(undelete("id=0190b5a0-0000-7000-8000-000000000001").await.0, 404);
     assert_eq!(undelete("as=other").await.0, 409);
+    let (_, planned) = undelete("as=t-old&dry_run=true").await;
+    assert_eq!((&planned["status"], &planned["dry_run"]), (&json!("not changed"), &json!(true)));
     let (status, topic) = undelete(&format!("as=t-old&id={}", created["topic_id"].as_str().unwrap())).await;
     assert_eq!(
         (status, &topic["name"], &topic["topic_id"]),

@@ -25,6 +25,7 @@ async fn returned_settings_are_accepted_in_requests() {
         assert_eq!(created["settings"], settings, "{created}");
         let patch = format!("PATCH /api/v1/{kind}/{kind}");
         assert_eq!(send(address, &patch, settings.clone()).await.1["settings"], settings);
+        assert_eq!(send(address, &patch, json!({"ttl_ms": 5, "dry_run": true})).await.1["dry_run"], true);
         assert_eq!(send(address, &patch, json!({"ttl": "1s", "ttl_ms": 5})).await.0, 400);
     }
     for (timeout_ms, expected) in [(json!(900), 900), (json!(null), 15_000)] {

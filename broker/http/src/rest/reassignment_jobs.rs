@@ -146,6 +146,9 @@ document! {
         left: u64 = job.remaining_replicas,
         /// Size of the remaining partitions, in bytes.
         left_bytes: u64 = job.remaining_bytes,
+        /// True if this was a dry run and nothing was changed.
+        #[serde(skip_serializing_if = "std::ops::Not::not")]
+        dry_run: bool = false,
     } where {
         let text = |text: String| Some(text).filter(|text| !text.is_empty());
         let number = Some(job.number).filter(|number| *number > 0);
@@ -168,7 +171,8 @@ async fn cancel(req: RestRequest) -> Result<JsonResponse<ReassignmentJobDocument
     // An invalid number becomes one that no job has. This leaves the authorization check to the `api` layer.
     let number = req.path_param("job").parse().unwrap_or(u64::MAX);
     let dry_run = req.query.flag("dry_run");
-    Ok(ReassignmentJobDocument::from(req.api.cancel_job(&req.context, number, dry_run).await?).into())
+    let job = req.api.cancel_job(&req.context, number, dry_run).await?;
+Ok(ReassignmentJobDocument { dry_run, ..job.into() }.into())
 }
 
 /// The result of returning a broker to service.

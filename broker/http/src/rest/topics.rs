@@ -87,7 +87,7 @@ document! {
         /// Number of replicas per partition.
         replication_factor: u32 = topic.replication_factor,
         /// `ready`, or the number of partitions that have no leader or are under-replicated. `not changed` in
-        /// a dry run of a creation or update.
+        /// a dry run.
         status: String = status,
         /// The effective value of every setting, as a string.
         config: BTreeMap<String, String> = topic.config,
@@ -373,7 +373,9 @@ async fn undelete(req: RestRequest) -> Result<JsonResponse<TopicDocument>, HttpP
     let id = req.query.text("id").map(parse_topic_id).transpose()?;
     let new_name = req.query.text("as").map(str::to_owned);
     let request = UndeleteTopicRequest { name, id, new_name, dry_run };
-    Ok(TopicDocument::from(req.api.records.undelete_topic(&req.context, request).await?).into())
+    let topic = req.api.records.undelete_topic(&req.context, request).await?;
+let restored = CreateOrUpdateTopicResult { topic, warnings: Vec::new(), ready_after: None };
+Ok(TopicDocument::from_change(restored, dry_run).into())
 }
 
 fn parse_topic_id(text: &str) -> Result<TopicId, HttpProblem> {

@@ -147,8 +147,10 @@ pub(crate) async fn create(
 ) -> Result<JsonResponse<QueueDocument>, HttpProblem> {
     let location =
         format!("{}/{}", req.http_request.head.uri.path().trim_end_matches('/'), encode_path_segment(&name));
-    let created = req.api.queues.create_queue(&req.context, PutQueueRequest { name, ..request? }).await?;
-    Ok(JsonResponse::created(location, QueueDocument::from_change(&req, &created)?))
+    let request = PutQueueRequest { name, ..request? };
+let dry_run = request.dry_run;
+let created = req.api.queues.create_queue(&req.context, request).await?;
+    Ok(JsonResponse::created(location, QueueDocument::from_change(&req, &created, dry_run)?))
 }
 
 /// Percent-encodes a name as a path segment, because group names can contain any character.
@@ -189,7 +191,9 @@ pub(crate) async fn update(
     request: Result<PutQueueRequest, HttpProblem>,
 ) -> Result<JsonResponse<QueueDocument>, HttpProblem> {
     let request = PutQueueRequest { name: resolve_name(&req).await?, ..request? };
-    Ok(QueueDocument::from_change(&req, &req.api.queues.update_queue(&req.context, request).await?)?.into())
+    let dry_run = request.dry_run;
+let updated = req.api.queues.update_queue(&req.context, request).await?;
+Ok(QueueDocument::from_change(&req, &updated, dry_run)?.into())
 }
 
 pub(crate) async fn delete(req: RestRequest) -> Result<JsonResponse<DeleteQueueResultDocument>, HttpProblem> {

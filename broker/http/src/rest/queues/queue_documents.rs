@@ -56,6 +56,9 @@ document! {
         /// Warnings from the broker after a create or update request.
         #[serde(skip_serializing_if = "Vec::is_empty")]
         warnings: Vec<String> = Vec::new(),
+        /// True if this was a dry run and nothing was changed.
+        #[serde(skip_serializing_if = "std::ops::Not::not")]
+        dry_run: bool = false,
     } where {
         let settings = &found.queue.settings;
         let names = settings.topics.topics.iter().cloned();
@@ -142,9 +145,9 @@ document! {
 impl QueueDocument {
     /// Builds the response to a create or update request. Missing topics produce a warning: they may be
     /// created later, but the name may also be misspelled.
-    pub(crate) fn from_change(req: &RestRequest, queue: &QueueDescription) -> Result<Self, HttpProblem> {
+    pub(crate) fn from_change(req: &RestRequest, queue: &QueueDescription, dry_run: bool) -> Result<Self, HttpProblem> {
         let topic_names: Vec<String> = queue.queue.settings.topics.topics.iter().cloned().collect();
-        let mut document = Self::from(queue);
+        let mut document = Self { dry_run, ..Self::from(queue) };
         if !topic_names.is_empty() {
             let topics = req.api.records.describe_topics(&req.context, &topic_names)?;
             let missing = topics.into_iter().filter(|topic| topic.result.is_err()).map(|topic| topic.name);
