@@ -134,7 +134,7 @@ fn settings_from_proto(settings: pb::QueueSettings) -> QueueSettingsUpdate {
         max_in_flight: push.max_in_flight,
         connect_timeout: push.connect_timeout_ms.map(duration),
         probe_every: push.probe_every_ms.map(duration),
-decode: push.decode,
+        decode: push.decode,
     });
     let discards = settings.dead_letters.as_deref() == Some(DISCARD_DEAD_LETTERS);
     QueueSettingsUpdate {

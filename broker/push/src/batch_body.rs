@@ -52,8 +52,10 @@ type TextOrBase64Field<'a> = BTreeMap<&'static str, Option<Cow<'a, str>>>;
 impl<'a> WebhookBatchRecord<'a> {
     /// Creates the entry for a leased record with the given ID.
     pub(crate) fn new(leased: &'a LeasedRecord, decoded: Option<&'a DecodedRecord>, id: String) -> Self {
-let (key_schema_id, key_json) = decoded.and_then(|decoded| decoded.key.as_ref()).map(|(id, json)| (*id, &**json)).unzip();
-let (value_schema_id, value_json) = decoded.and_then(|decoded| decoded.value.as_ref()).map(|(id, json)| (*id, &**json)).unzip();
+        let (key_schema_id, key_json) =
+            decoded.and_then(|decoded| decoded.key.as_ref()).map(|(id, json)| (*id, &**json)).unzip();
+        let (value_schema_id, value_json) =
+            decoded.and_then(|decoded| decoded.value.as_ref()).map(|(id, json)| (*id, &**json)).unzip();
         let record = &*leased.record;
         let header = |(key, value): &'a (String, Bytes)| BatchRecordHeader {
             key,
@@ -70,7 +72,10 @@ let (value_schema_id, value_json) = decoded.and_then(|decoded| decoded.value.as_
             key: encode_field("key", "key_base64", record.key.as_ref()),
             value: encode_field("value", "value_base64", record.value.as_ref()),
             headers: record.headers.iter().map(header).collect(),
-key_schema_id, key_json, value_schema_id, value_json,
+            key_schema_id,
+            key_json,
+            value_schema_id,
+            value_json,
         }
     }
 }
@@ -126,6 +131,9 @@ mod tests {
             "timestamp": "1970-01-01T00:00:00.000Z", "timestamp_ms": 0, "key_base64": "/wA=", "value": null,
             "headers": [{"key": "via", "value": "curl"}, {"key": "raw", "value_base64": "/w=="}],
         });
-        assert_eq!(serde_json::to_value(WebhookBatchRecord::new(&leased, None, "x".into())).unwrap(), expected);
+        assert_eq!(
+            serde_json::to_value(WebhookBatchRecord::new(&leased, None, "x".into())).unwrap(),
+            expected
+        );
     }
 }

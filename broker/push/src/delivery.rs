@@ -5,8 +5,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use api::{
-DecodedRecord, WebhookAttempt,    Api, LeasedRecord, QueueDefinition, RequestedSettlement, Settlement, SpanAttributes, SpanOperation,
-    trace_from_headers,
+    Api, DecodedRecord, LeasedRecord, QueueDefinition, RequestedSettlement, Settlement, SpanAttributes,
+    SpanOperation, WebhookAttempt, trace_from_headers,
 };
 use engine::runtime::{Random, TaskScope, memory_limit};
 use tokio::sync::Semaphore;
@@ -124,18 +124,22 @@ impl PushDeliverer {
         };
         let active_spans: Vec<_> = records.iter().filter_map(start_span).collect();
         let trace_parent = active_spans.first().map(|(span, _)| span.child_context());
-        let (attempt, result, record_results) =
-match self.decode(&records).await {
-Ok(decoded) => {
-let _reservation = context.in_flight_bytes.reserve(decoded.iter().map(DecodedRecord::json_bytes).sum());
-self.destination.send((&context.api, &self.queue), &records, &decoded, trace_parent).await
-}
-Err(error) => {
-let (time_ms, reason) = (context.api.access.now_ms(), error.to_string());
-let result = if error.retriable() { DeliveryResult::RetryLater(None) } else { DeliveryResult::Invalid(reason.clone()) };
-(WebhookAttempt { time_ms, error: reason, ..WebhookAttempt::default() }, result, None)
-}
-};
+        let (attempt, result, record_results) = match self.decode(&records).await {
+            Ok(decoded) => {
+                let _reservation =
+                    context.in_flight_bytes.reserve(decoded.iter().map(DecodedRecord::json_bytes).sum());
+                self.destination.send((&context.api, &self.queue), &records, &decoded, trace_parent).await
+            }
+            Err(error) => {
+                let (time_ms, reason) = (context.api.access.now_ms(), error.to_string());
+                let result = if error.retriable() {
+                    DeliveryResult::RetryLater(None)
+                } else {
+                    DeliveryResult::Invalid(reason.clone())
+                };
+                (WebhookAttempt { time_ms, error: reason, ..WebhookAttempt::default() }, result, None)
+            }
+        };
         for (span, attributes) in active_spans {
             spans.end(
                 span,

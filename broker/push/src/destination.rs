@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::{DecodedRecord, Api, LeasedRecord, QueueDefinition, TraceParent, WebhookAttempt};
+use api::{Api, DecodedRecord, LeasedRecord, QueueDefinition, TraceParent, WebhookAttempt};
 use engine::runtime::TaskScope;
 use tokio::time::Instant;
 use wire::api_error::ApiError;
@@ -48,7 +48,7 @@ impl Destination {
         &self,
         (api, queue): (&Api, &QueueDefinition),
         records: &[LeasedRecord],
-decoded: &[DecodedRecord],
+        decoded: &[DecodedRecord],
         trace_parent: Option<TraceParent>,
     ) -> (WebhookAttempt, DeliveryResult, Option<Vec<DeliveryResult>>) {
         let (now_ms, start) = (api.access.now_ms(), Instant::now());

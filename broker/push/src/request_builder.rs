@@ -23,7 +23,8 @@
 use std::fmt::Write as _;
 
 use api::{
-DecodedRecord, VALUE_SCHEMA_HEADER,    LeasedRecord, PushSettings, QueueDefinition, QueueId, TRACEPARENT, TRACESTATE, trace_from_headers,
+    DecodedRecord, LeasedRecord, PushSettings, QueueDefinition, QueueId, TRACEPARENT, TRACESTATE,
+    VALUE_SCHEMA_HEADER, trace_from_headers,
 };
 use aws_lc_rs::digest;
 use bytes::Bytes;
@@ -114,25 +115,33 @@ impl RequestBuilder {
 
     /// Builds the request for these records and returns it with its ID. `now_ms` is in Unix milliseconds.
     /// `decoded` has an entry for each record, or is empty if the subscription does not decode.
-    pub(crate) fn build(&self, records: &[LeasedRecord], decoded: &[DecodedRecord], now_ms: i64) -> (String, Request<Full<Bytes>>) {
+    pub(crate) fn build(
+        &self,
+        records: &[LeasedRecord],
+        decoded: &[DecodedRecord],
+        now_ms: i64,
+    ) -> (String, Request<Full<Bytes>>) {
         let mut headers = self.headers.clone();
         let (id, content_type, body) = match records {
             [record] if !self.is_batch => {
                 add_record_headers(record, &mut headers);
                 add_trace_headers(&record.record, &mut headers);
-if let Some((schema_id, json)) = decoded.first().and_then(|decoded| decoded.value.as_ref()) {
-headers.insert("altair-schema-id", HeaderValue::from(*schema_id));
-(self.record_id(record), "application/json", Bytes::from(json.get().to_owned()))
-} else {
-let value = record.record.value.clone().unwrap_or_default();
-(self.record_id(record), detect_content_type(&value, &record.record.headers), value)
-}
+                if let Some((schema_id, json)) = decoded.first().and_then(|decoded| decoded.value.as_ref()) {
+                    headers.insert("altair-schema-id", HeaderValue::from(*schema_id));
+                    (self.record_id(record), "application/json", Bytes::from(json.get().to_owned()))
+                } else {
+                    let value = record.record.value.clone().unwrap_or_default();
+                    (self.record_id(record), detect_content_type(&value, &record.record.headers), value)
+                }
             }
             records => {
                 headers.insert("altair-records", HeaderValue::from(records.len()));
                 let entries: Vec<_> = records
                     .iter()
-                    .enumerate().map(|(index, record)| WebhookBatchRecord::new(record, decoded.get(index), self.record_id(record)))
+                    .enumerate()
+                    .map(|(index, record)| {
+                        WebhookBatchRecord::new(record, decoded.get(index), self.record_id(record))
+                    })
                     .collect();
                 // Serializing strings and structs with named fields cannot fail.
                 let body = serde_json::to_vec(&entries).unwrap_or_default();
@@ -243,7 +252,8 @@ fn detect_content_type(value: &[u8], headers: &[(String, Bytes)]) -> &'static st
     let may_be_json = text.trim_ascii_start().starts_with(['{', '[']);
     if may_be_json && serde_json::from_str::<IgnoredAny>(text).is_ok() {
         "application/json"
-} else if is_binary { "application/octet-stream"
+    } else if is_binary {
+        "application/octet-stream"
     } else {
         "text/plain; charset=utf-8"
     }

@@ -55,7 +55,7 @@ impl WebhookSender {
     pub(crate) async fn send(
         &self,
         records: &[LeasedRecord],
-decoded: &[DecodedRecord],
+        decoded: &[DecodedRecord],
         trace_parent: Option<TraceParent>,
         now_ms: i64,
     ) -> (WebhookAttempt, DeliveryResult) {

@@ -562,13 +562,17 @@ async fn records_with_a_schema_are_binary_unless_the_subscription_decodes() {
     let batched = serde_json::json!({
         "name": "batch", "topics": ["orders"], "url": url, "from": "earliest", "batch": 5, "decode": true,
     });
-    assert_eq!(send(http(&broker), "POST /api/v1/subscriptions", batched).await.1["endpoint"]["decode"], true);
+    assert_eq!(
+        send(http(&broker), "POST /api/v1/subscriptions", batched).await.1["endpoint"]["decode"],
+        true
+    );
     // The second value has an unknown schema, and the third does not match its schema.
     for value in [FRAMED, "\0\0\0\0\u{7}\u{4}", "\0\0\0\0\u{1}"] {
         produce(&broker, [value.to_owned()].into_iter()).await;
         for _ in 0..3 {
             let request = endpoint.next().await;
-            let received = (request.header("content-type"), request.header("altair-schema-id"), &*request.body);
+            let received =
+                (request.header("content-type"), request.header("altair-schema-id"), &*request.body);
             match request.header("altair-queue") {
                 "batch" => assert_eq!(request.body.contains(r#""value_json":2"#), value == FRAMED),
                 "json" if value == FRAMED => assert_eq!(received, ("application/json", "1", "2")),

@@ -16,9 +16,23 @@ async fn only_a_topic_above_its_threshold_gains_partitions() {
     let address = http(&broker);
     let config = |max: &str, threshold: &str| json!({"auto_partitions_max": max, "auto_partitions_bytes_per_second": threshold, "auto_partitions_window_ms": "5s"});
     // `busy` is written last, so the other topics have had at least as much load when it grows.
-    let topics = [("disabled", config("0", "1")), ("quiet", config("2", "1GiB")), ("busy", config("2", "1"))];
+    let topics = [
+        ("a.keyed", config("2", "1")),
+        ("disabled", config("0", "1")),
+        ("quiet", config("2", "1GiB")),
+        ("busy", config("2", "1")),
+    ];
     for (name, config) in &topics {
         assert_eq!(send(address, "POST /api/v1/topics", topic(name, config)).await.0, 201);
+    }
+    let queue = json!({"name": "q", "topics": ["a.>"], "mode": "keyed-queue"});
+    for (request, body) in [
+        ("POST /api/v1/queues", queue),
+        ("POST /api/v1/topics", topic("a.later", &config("2", "1"))),
+        ("PATCH /api/v1/topics/a.later", json!({"config": config("3", "1")})),
+    ] {
+        let (_, response) = send(address, request, body).await;
+        assert!(response["warnings"].to_string().contains("is suspended"), "{response}");
     }
     let partition_count = async |name: &str| {
         get(address, &format!("/api/v1/topics/{name}")).await.1["partitions"].as_array().unwrap().len()
@@ -36,6 +50,7 @@ async fn only_a_topic_above_its_threshold_gains_partitions() {
     let counts =
         [partition_count("disabled").await, partition_count("quiet").await, partition_count("busy").await];
     assert_eq!(counts, [1, 1, 2]);
+    assert_eq!(partition_count("a.keyed").await, 1, "growth would reorder the keyed queue");
 
     let compacted = json!({"auto_partitions_max": "8", "cleanup_policy": "compact", "key_index": "true"});
     let create = send(address, "POST /api/v1/topics", topic("table", &compacted)).await;

@@ -42,7 +42,8 @@ async fn only_readable_subjects_are_used_to_encode_and_decode() {
     // A webhook uses only the subjects of the record's topic.
     let records = [1, 2].map(|id| {
         let value = Some(vec![0, 0, 0, 0, id, 14].into());
-        let record = OwnedRecord { offset: Offset(0), timestamp_ms: 0, key: None, value, headers: Vec::new() };
+        let record =
+            OwnedRecord { offset: Offset(0), timestamp_ms: 0, key: None, value, headers: Vec::new() };
         ("orders".to_owned(), Arc::new(record))
     });
     let decoded = api.schemas.decode_for_webhook(records.into()).await.unwrap();

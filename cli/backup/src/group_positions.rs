@@ -123,7 +123,7 @@ fn settings_from_proto(settings: pb::QueueSettings) -> QueueSettingsBackup {
         max_in_flight: push.max_in_flight,
         connect_timeout_ms: push.connect_timeout_ms,
         probe_every_ms: push.probe_every_ms,
-decode: push.decode,
+        decode: push.decode,
     });
     QueueSettingsBackup {
         topics: settings.topics,
@@ -151,7 +151,7 @@ pub(crate) fn settings_to_proto(backup: &QueueSettingsBackup) -> pb::QueueSettin
         max_in_flight: push.max_in_flight,
         connect_timeout_ms: push.connect_timeout_ms,
         probe_every_ms: push.probe_every_ms,
-decode: push.decode,
+        decode: push.decode,
     });
     pb::QueueSettings {
         topics: backup.topics,
@@ -186,7 +186,7 @@ mod tests {
             max_in_flight: Some(5),
             connect_timeout_ms: Some(600),
             probe_every_ms: Some(0),
-decode: Some(true),
+            decode: Some(true),
         };
         let settings = pb::QueueSettings { push: Some(push.clone()), ..Default::default() };
         let backup = settings_from_proto(settings);

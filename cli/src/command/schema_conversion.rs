@@ -195,8 +195,13 @@ impl RecordDecoder {
 
     /// Decodes a record of a response: replaces its key and value with their JSON text, and adds the decoded
     /// fields to `json`.
-    pub(crate) async fn decode_in_place(&mut self, record: &mut pb::Record, json: &mut Value) -> Result<(), ApiError> {
-        let consumed = to_consumed_record("", 0, Some(pb::StoredRecord { offset: 0, record: Some(record.clone()) }));
+    pub(crate) async fn decode_in_place(
+        &mut self,
+        record: &mut pb::Record,
+        json: &mut Value,
+    ) -> Result<(), ApiError> {
+        let consumed =
+            to_consumed_record("", 0, Some(pb::StoredRecord { offset: 0, record: Some(record.clone()) }));
         self.load(std::slice::from_ref(&consumed)).await?;
         self.add_decoded_fields(&consumed, json);
         (record.key, record.value) = self.readable(&consumed);

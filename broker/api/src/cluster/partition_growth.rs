@@ -13,6 +13,7 @@ use wire::ids::TopicId;
 
 use crate::Api;
 use crate::cluster::throughput_history::SAMPLE_INTERVAL_MS;
+use crate::records::topics::key_order::has_keyed_queue;
 
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(SAMPLE_INTERVAL_MS.unsigned_abs());
 /// Timeout for collecting the brokers' samples. A broker that does not respond counts as idle.
@@ -94,6 +95,11 @@ impl Api {
             let total = window.record(policy, topic.partitions.len() as u64, bytes_per_second);
             windows.insert(topic.id, window);
             let Some(total) = total.and_then(|total| u32::try_from(total).ok()) else { continue };
+            // A queue may have been created while the samples were collected.
+            if has_keyed_queue(&self.access.deps().metadata.image(), &topic.name) {
+                tracing::warn!(topic = %topic.name, bytes_per_second, "added no partitions despite sustained load, because a keyed queue reads the topic");
+                continue;
+            }
             let command = Command::AddPartitions { id: topic.id, total };
             match self.access.propose_metadata(command, Instant::now() + SAMPLE_INTERVAL).await {
                 Ok(_) => {

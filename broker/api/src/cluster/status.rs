@@ -138,7 +138,7 @@ impl Api {
                 broker.state = BrokerState::Fenced;
             }
         }
-let internal_topics = image.live_topics().filter(|topic| topic_name::is_internal(&topic.name));
+        let internal_topics = image.live_topics().filter(|topic| topic_name::is_internal(&topic.name));
         ClusterStatus {
             cluster_id: image.cluster_id,
             cluster_name: image.cluster_name.clone(),
@@ -147,7 +147,7 @@ let internal_topics = image.live_topics().filter(|topic| topic_name::is_internal
             brokers,
             topics: count(image.names.keys().filter(|name| !topic_name::is_internal(name)).count()),
             partitions: count(image.partition_count()),
-internal_partitions: count(internal_topics.map(|topic| topic.partitions.len()).sum::<usize>()),
+            internal_partitions: count(internal_topics.map(|topic| topic.partitions.len()).sum::<usize>()),
             leaderless: truncate_list(problems.leaderless),
             without_majority: truncate_list(problems.without_majority),
             under_replicated: truncate_list(problems.under_replicated),
@@ -225,7 +225,8 @@ impl PartitionProblems {
                 {
                     problems.under_replicated.push(name());
                 }
-                let is_unavailable = matches!(health, None | Some(PartitionHealth::NoMajority | PartitionHealth::Unknown));
+                let is_unavailable =
+                    matches!(health, None | Some(PartitionHealth::NoMajority | PartitionHealth::Unknown));
                 if is_unavailable && describe_brokers::needs_recovery(image, partition) {
                     problems.needing_recovery += 1;
                 }
@@ -495,7 +496,9 @@ mod tests {
 
     #[test]
     fn recovery_is_suggested_once_no_majority_has_its_data() {
-        for (replicas, erased, expected) in [(1, 0, false), (1, 1, true), (2, 1, true), (3, 1, false), (3, 2, true)] {
+        for (replicas, erased, expected) in
+            [(1, 0, false), (1, 1, true), (2, 1, true), (3, 1, false), (3, 2, true)]
+        {
             let mut cluster = MetadataFixture::with_brokers(replicas);
             cluster.apply_ok(Command::CreateTopic(new_topic(1, "t", 1, replicas)));
             (1..=erased).for_each(|id| cluster.replace_disk(BrokerId(id)));

@@ -22,6 +22,7 @@ use crate::queues::request_response_types::{
     DeleteQueueRequest, PauseQueueRequest, PutQueueRequest, QueueDescription, RotateSecretRequest,
 };
 use crate::queues::{QueueLayer, WebhookAttempt, validate_settings, validate_target_topics};
+use crate::records::topics::key_order;
 use crate::{Operation, RequestContext};
 
 /// How long to wait for the partition leaders to initialize a new queue. Leaders that miss this initialize it
@@ -103,11 +104,11 @@ impl QueueLayer {
                         format!("group {:?} already exists", request.name),
                     ));
                 }
-                return Ok(QueueDescription::from_queue(Arc::new(queue), false));
+                return Ok(self.describe_change(Arc::new(queue), false));
             }
             let queue = self.put_queue(queue, deadline).await?;
             self.wait_until_initialized(&queue, deadline.min(Instant::now() + INIT_TIMEOUT)).await;
-            Ok(QueueDescription::from_queue(queue, new_secrets))
+            Ok(self.describe_change(queue, new_secrets))
         })
     }
 
@@ -136,11 +137,16 @@ impl QueueLayer {
                 let queue = QueueDefinition { version: current.version + 1, settings, ..(*current).clone() };
                 self.check_endpoint(&queue).await?;
                 if request.dry_run {
-                    return Ok(QueueDescription::from_queue(Arc::new(queue), false));
+                    return Ok(self.describe_change(Arc::new(queue), false));
                 }
-                Ok(QueueDescription::from_queue(self.put_queue(queue, deadline).await?, new_secrets))
+                Ok(self.describe_change(self.put_queue(queue, deadline).await?, new_secrets))
             },
         )
+    }
+
+    fn describe_change(&self, queue: Arc<QueueDefinition>, new_secrets: bool) -> QueueDescription {
+        let warnings = key_order::queue_warnings(&self.access.deps().metadata.image(), &queue.settings);
+        QueueDescription { warnings, ..QueueDescription::from_queue(queue, new_secrets) }
     }
 
     /// Deletes a queue and its acknowledgement state. The records remain in their topics.
@@ -391,7 +397,8 @@ impl QueueLayer {
             self.access.require_feature_level(feature_level::SHARE_GROUPS, unsupported, deadline).await?;
         }
         if settings.push.as_ref().is_some_and(|push| push.decode) {
-            let unsupported = "the webhook option decode is not available until the cluster upgrade is finalized";
+            let unsupported =
+                "the webhook option decode is not available until the cluster upgrade is finalized";
             self.access.require_feature_level(feature_level::WEBHOOK_DECODING, unsupported, deadline).await?;
         }
         if settings.push.as_ref().is_none_or(|push| push.terms.is_default()) {
@@ -427,7 +434,11 @@ impl QueueLayer {
             let covered = image.covered_topics(&settings.topics);
             for topic in covered.into_iter().map(|topic| &topic.name).chain(&settings.topics.topics) {
                 let (key, value) = (format!("{topic}-key"), format!("{topic}-value"));
-                self.access.check_permission(context, (AclOperation::Read, ResourceKind::Subject), &[&key, &value])?;
+                self.access.check_permission(
+                    context,
+                    (AclOperation::Read, ResourceKind::Subject),
+                    &[&key, &value],
+                )?;
             }
         }
         match settings.push {
@@ -490,6 +501,7 @@ impl QueueDescription {
             partitions: Vec::new(),
             endpoint: None,
             dead_letter_count: 0,
+            warnings: Vec::new(),
             members: Vec::new(),
         }
     }

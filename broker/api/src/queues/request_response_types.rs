@@ -70,7 +70,8 @@ pub struct PushSettingsUpdate {
 
 impl fmt::Debug for PushSettingsUpdate {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { url, headers, batch, rate, timeout, max_in_flight, connect_timeout, probe_every, decode } = self;
+        let Self { url, headers, batch, rate, timeout, max_in_flight, connect_timeout, probe_every, decode } =
+            self;
         // Header values may be secrets, so only the names are shown.
         let headers: Option<Vec<_>> = headers.as_ref().map(|headers| headers.keys().collect());
         let mut debug = f.debug_struct("PushUpdate");
@@ -139,6 +140,8 @@ pub struct QueueDescription {
     pub endpoint: Option<WebhookHealthReport>,
     /// Number of dead letters that have been neither redriven nor dropped.
     pub dead_letter_count: u64,
+    /// Warnings about the settings, in the response to a creation or an update.
+    pub warnings: Vec<String>,
     /// The Kafka share consumers. Empty in list responses, and if the group coordinator did not respond.
     pub members: Vec<QueueMember>,
 }

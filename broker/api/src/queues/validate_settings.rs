@@ -276,7 +276,9 @@ fn apply_push_update(mut push: PushSettings, update: PushSettingsUpdate) -> Resu
     }
     push.decode = update.decode.unwrap_or(push.decode);
     if push.decode && push.url.starts_with(TOPIC_URL_PREFIX) {
-        return Err(invalid("a route copies records unchanged and cannot decode them").hint("turn off decoding"));
+        return Err(
+            invalid("a route copies records unchanged and cannot decode them").hint("turn off decoding")
+        );
     }
     push.rate = update.rate.unwrap_or(push.rate);
     if let Some(timeout) = update.timeout {

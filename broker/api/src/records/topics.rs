@@ -2,6 +2,7 @@
 
 pub(crate) mod data_loss_estimate;
 mod describe;
+pub(crate) mod key_order;
 pub(crate) mod key_placement;
 mod labels_and_protection;
 mod plan_copy;
@@ -200,6 +201,7 @@ impl RecordsLayer {
                         )
                         .await?;
                 }
+                warnings.extend(key_order::topic_warning(&image, &create.name, &create.overridden));
                 let id = create.id;
                 if request.dry_run {
                     return Ok(dry_run_result(&image, &create, attrs, warnings));
@@ -575,6 +577,7 @@ impl RecordsLayer {
                         .await?;
                 }
                 let (config, overridden, _) = compute_topic_change(&before, &change)?;
+                warnings.extend(key_order::topic_warning(&image, &before.name, &overridden));
                 let after = Topic { config, overridden, ..Topic::clone(&before) };
                 check_partition_growth(&after, request.partitions).map_err(|error| {
                     ApiError::from(error)

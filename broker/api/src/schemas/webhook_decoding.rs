@@ -48,7 +48,10 @@ impl SchemaLayer {
             let (image, is_restricted) = (self.image(), self.access.is_security_enabled());
             let has_unknown_schema = records.iter().any(|(topic, record)| {
                 let topic = is_restricted.then_some(topic.as_str());
-                frames(record).iter().flatten().any(|frame| resolve(&image.schemas, frame.id, topic).is_none())
+                frames(record)
+                    .iter()
+                    .flatten()
+                    .any(|frame| resolve(&image.schemas, frame.id, topic).is_none())
             });
             if has_unknown_schema {
                 self.refresh(Instant::now() + REFRESH_TIMEOUT).await?;
@@ -60,7 +63,8 @@ impl SchemaLayer {
                     let [key, value] = frames(record).map(|frame| {
                         let frame = frame?;
                         let id = resolve(&registry, frame.id, is_restricted.then_some(topic.as_str()))?;
-                        let schema = schemas.entry(id).or_insert_with(|| cache.get_or_parse(&registry, id).ok());
+                        let schema =
+                            schemas.entry(id).or_insert_with(|| cache.get_or_parse(&registry, id).ok());
                         Some((id, to_raw_value(&schema.as_ref()?.decode(&frame).ok()?).ok()?))
                     });
                     let record = DecodedRecord { key, value };

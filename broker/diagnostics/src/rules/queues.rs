@@ -74,10 +74,9 @@ pub(super) fn diagnose(facts: &Facts, name: &str, lag_threshold_ms: u64) -> Rule
     }
     if queue.dead > 0 && findings.causes.is_empty() {
         let text = format!("{} went to the dead-letter queue", pluralize(queue.dead, "record"));
-        findings.causes.push(
-            Cause::new(Code::PoisonRecord, text)
-.with_next_command("altair-cli dlq list".to_owned()),
-        );
+        findings
+            .causes
+            .push(Cause::new(Code::PoisonRecord, text).with_next_command("altair-cli dlq list".to_owned()));
     }
     findings
 }

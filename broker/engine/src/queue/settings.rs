@@ -270,7 +270,7 @@ impl Default for PushSettings {
             rate: 0,
             timeout_ms: 15_000,
             terms: WebhookConnectionOptions::default(),
-decode: false,
+            decode: false,
         }
     }
 }
@@ -348,7 +348,8 @@ mod tests {
             default_json,
             r#"{"url":"","secrets":[],"headers":{},"batch":1,"rate":0,"timeout_ms":15000}"#
         );
-        let decoding = serde_json::to_string(&PushSettings { decode: true, ..PushSettings::default() }).unwrap();
+        let decoding =
+            serde_json::to_string(&PushSettings { decode: true, ..PushSettings::default() }).unwrap();
         assert!(decoding.ends_with(r#""timeout_ms":15000,"decode":true}"#), "{decoding}");
         let terms = WebhookConnectionOptions { max_in_flight: 8, ..WebhookConnectionOptions::default() };
         let push = PushSettings { terms, ..PushSettings::default() };

@@ -41,7 +41,7 @@ pub(crate) fn cluster_status(cluster_status: ClusterStatus, secured: bool) -> pb
         brokers: brokers_to_proto(cluster_status.brokers),
         topics: cluster_status.topics,
         partitions: cluster_status.partitions,
-internal_partitions: cluster_status.internal_partitions,
+        internal_partitions: cluster_status.internal_partitions,
         leaderless: partitions_to_proto(cluster_status.leaderless),
         without_majority: partitions_to_proto(cluster_status.without_majority),
         under_replicated: partitions_to_proto(cluster_status.under_replicated),

@@ -172,7 +172,7 @@ async fn cancel(req: RestRequest) -> Result<JsonResponse<ReassignmentJobDocument
     let number = req.path_param("job").parse().unwrap_or(u64::MAX);
     let dry_run = req.query.flag("dry_run");
     let job = req.api.cancel_job(&req.context, number, dry_run).await?;
-Ok(ReassignmentJobDocument { dry_run, ..job.into() }.into())
+    Ok(ReassignmentJobDocument { dry_run, ..job.into() }.into())
 }
 
 /// The result of returning a broker to service.

@@ -374,8 +374,8 @@ async fn undelete(req: RestRequest) -> Result<JsonResponse<TopicDocument>, HttpP
     let new_name = req.query.text("as").map(str::to_owned);
     let request = UndeleteTopicRequest { name, id, new_name, dry_run };
     let topic = req.api.records.undelete_topic(&req.context, request).await?;
-let restored = CreateOrUpdateTopicResult { topic, warnings: Vec::new(), ready_after: None };
-Ok(TopicDocument::from_change(restored, dry_run).into())
+    let restored = CreateOrUpdateTopicResult { topic, warnings: Vec::new(), ready_after: None };
+    Ok(TopicDocument::from_change(restored, dry_run).into())
 }
 
 fn parse_topic_id(text: &str) -> Result<TopicId, HttpProblem> {

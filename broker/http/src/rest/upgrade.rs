@@ -69,9 +69,9 @@ struct FinalizeUpgradeResult {
     before: u32,
     /// The new feature level. With `dry_run`, the level that would be activated.
     after: u32,
-/// True if this was a dry run and nothing was changed.
-        #[serde(skip_serializing_if = "std::ops::Not::not")]
-        dry_run: bool,
+    /// True if this was a dry run and nothing was changed.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    dry_run: bool,
 }
 
 async fn upgrade_status(req: RestRequest) -> Result<JsonResponse<UpgradeStatusDocument>, HttpProblem> {
@@ -79,7 +79,7 @@ async fn upgrade_status(req: RestRequest) -> Result<JsonResponse<UpgradeStatusDo
 }
 
 async fn finalize(req: RestRequest) -> Result<JsonResponse<FinalizeUpgradeResult>, HttpProblem> {
-let dry_run = req.query.flag("dry_run");
+    let dry_run = req.query.flag("dry_run");
     let levels = req.api.access.finalize_upgrade(&req.context, dry_run).await?;
     Ok(FinalizeUpgradeResult { before: levels.before, after: levels.after, dry_run }.into())
 }

@@ -92,9 +92,9 @@ fn single_record_is_posted_verbatim_with_metadata_in_headers() {
 
 #[test]
 fn content_type_is_inferred_from_value() {
-let schema_header = [(VALUE_SCHEMA_HEADER.to_owned(), Bytes::from_static(&[1; 17]))];
-assert_eq!(detect_content_type(b"T", &schema_header), "application/octet-stream");
-assert_eq!(detect_content_type(b"{}", &schema_header), "application/json");
+    let schema_header = [(VALUE_SCHEMA_HEADER.to_owned(), Bytes::from_static(&[1; 17]))];
+    assert_eq!(detect_content_type(b"T", &schema_header), "application/octet-stream");
+    assert_eq!(detect_content_type(b"{}", &schema_header), "application/json");
     for (value, content_type) in [
         (br#"{"a":1}"#.as_slice(), "application/json"),
         (b"\n[1, 2]\n", "application/json"),
@@ -135,17 +135,19 @@ fn oversized_key_and_headers_are_omitted_and_listed() {
 /// up to 4 KiB each, and large custom headers.
 #[test]
 fn request_headers_fit_in_8_kib() {
-    let measure_headers = |key: usize, headers: usize, custom: usize| {
-        let custom = BTreeMap::from([("authorization".to_owned(), Secret("x".repeat(custom)))]);
-        let leased = modified(record(1, None), |record| {
-            record.key = Some(vec![b'k'; key].into());
-            record.headers = vec![("h".into(), vec![b'v'; headers].into())];
-        });
-        let (_, request) =
-            new_builder(PushSettings { headers: custom, ..signed_settings() }).unwrap().build(&[leased], &[], 0);
-        let lines = request.headers().iter().map(|(name, value)| name.as_str().len() + value.len() + 4);
-        (lines.sum::<usize>(), header_text(&request, "altair-left-out").to_owned())
-    };
+    let measure_headers =
+        |key: usize, headers: usize, custom: usize| {
+            let custom = BTreeMap::from([("authorization".to_owned(), Secret("x".repeat(custom)))]);
+            let leased = modified(record(1, None), |record| {
+                record.key = Some(vec![b'k'; key].into());
+                record.headers = vec![("h".into(), vec![b'v'; headers].into())];
+            });
+            let (_, request) = new_builder(PushSettings { headers: custom, ..signed_settings() })
+                .unwrap()
+                .build(&[leased], &[], 0);
+            let lines = request.headers().iter().map(|(name, value)| name.as_str().len() + value.len() + 4);
+            (lines.sum::<usize>(), header_text(&request, "altair-left-out").to_owned())
+        };
     for (sizes, expected_omitted) in [
         ((2_000, 2_000, 0), ""),
         ((3_900, 3_900, 0), "altair-headers"),
@@ -200,8 +202,11 @@ fn custom_headers_are_sent_and_reserved_headers_are_rejected() {
     let (_, request) = with_header("Authorization", "Bearer x").unwrap().build(&[record(1, None)], &[], 0);
     assert_eq!(header_text(&request, "authorization"), "Bearer x");
     assert!(!format!("{request:?}").contains("Bearer"), "debug output must not contain header values");
-    let (_, request) =
-        with_header("content-type", "application/cloudevents+json").unwrap().build(&[record(1, None)], &[], 0);
+    let (_, request) = with_header("content-type", "application/cloudevents+json").unwrap().build(
+        &[record(1, None)],
+        &[],
+        0,
+    );
     assert_eq!(header_text(&request, "content-type"), "application/cloudevents+json");
     for (name, value) in [
         ("Host", "x"),
@@ -247,7 +252,8 @@ fn only_valid_trace_context_of_single_record_is_propagated() {
         let headers = headers.map(|(name, value)| (name.to_owned(), Bytes::from(value.to_owned())));
         modified(record(1, Some(b"x")), |record| record.headers = headers.to_vec())
     };
-    let (_, request) = new_builder(signed_settings()).unwrap().build(&[traced(TRACE_PARENT, "shop=1")], &[], 0);
+    let (_, request) =
+        new_builder(signed_settings()).unwrap().build(&[traced(TRACE_PARENT, "shop=1")], &[], 0);
     assert_eq!(
         (header_text(&request, "traceparent"), header_text(&request, "tracestate")),
         (TRACE_PARENT, "shop=1")
@@ -255,7 +261,8 @@ fn only_valid_trace_context_of_single_record_is_propagated() {
     for (trace_parent, state) in
         [("00-1-2-01", "shop=1"), (TRACE_PARENT, "shop=1\r\nx: y"), (TRACE_PARENT, &"x".repeat(513))]
     {
-        let (_, request) = new_builder(signed_settings()).unwrap().build(&[traced(trace_parent, state)], &[], 0);
+        let (_, request) =
+            new_builder(signed_settings()).unwrap().build(&[traced(trace_parent, state)], &[], 0);
         assert!(!request.headers().contains_key("tracestate"), "{trace_parent} {state}");
         assert_eq!(header_text(&request, "traceparent") == TRACE_PARENT, trace_parent == TRACE_PARENT);
     }

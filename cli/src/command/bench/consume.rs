@@ -95,8 +95,8 @@ async fn read(
             records += 1;
             bytes += (record.value.as_ref().map_or(0, bytes::Bytes::len)
                 + record.key.as_ref().map_or(0, bytes::Bytes::len)) as u64;
-}
-retain_unread(&mut remaining, &consumer);
+        }
+        retain_unread(&mut remaining, &consumer);
         stats.records += records;
         stats.bytes += bytes;
         meter.count(records, bytes);

@@ -67,10 +67,11 @@ async fn read_last_records(
     let (mut text, deadline) = (Vec::new(), Instant::now() + context.timeout());
     while !remaining.is_empty() && text.len() < MAX_BYTES_PER_TOPIC && Instant::now() < deadline {
         for record in consumer.poll(POLL_TIMEOUT).await? {
-if remaining.get(&record.partition).is_some_and(|end| record.offset < *end) {
-text.extend(format!("{}\n", record_json(&record, None)).into_bytes());
-}}
-retain_unread(&mut remaining, &consumer);
+            if remaining.get(&record.partition).is_some_and(|end| record.offset < *end) {
+                text.extend(format!("{}\n", record_json(&record, None)).into_bytes());
+            }
+        }
+        retain_unread(&mut remaining, &consumer);
     }
     Ok(text)
 }

@@ -42,7 +42,9 @@ pub(crate) async fn run(context: &CommandContext, command: DlqCommand) -> Result
             }
             context.watch(&watch, || list_topics(context)).await
         }
-        DlqCommand::Inspect { topic, which: filter, count, decode } => inspect(context, &topic, &filter, count, &decode).await,
+        DlqCommand::Inspect { topic, which: filter, count, decode } => {
+            inspect(context, &topic, &filter, count, &decode).await
+        }
         DlqCommand::Redrive(args) => redrive_or_drop(context, &args, true).await,
         DlqCommand::Drop(args) => redrive_or_drop(context, &args, false).await,
     }
@@ -75,7 +77,7 @@ async fn inspect(
     topic: &str,
     filter: &DeadLetterFilter,
     count: usize,
-decode: &DecodeArgs,
+    decode: &DecodeArgs,
 ) -> Result<(), CommandFailure> {
     let (mut found, is_complete) = fetch_dead_letters(context, topic, filter, count).await?;
     let mut rows: Vec<Row> = found.iter().map(dead_letter_row).collect();

@@ -18,6 +18,7 @@ use crate::context::{CommandContext, millis};
 use crate::error_hints::shell_quote;
 use crate::exit_codes::CommandFailure;
 use crate::output::{CommandOutput, Row};
+use crate::stderr_messages;
 use crate::value_parse_and_format;
 
 pub(super) async fn run(context: &CommandContext, args: &GroupCreateArgs) -> Result<(), CommandFailure> {
@@ -52,6 +53,7 @@ async fn create_queue(context: &CommandContext, args: &GroupCreateArgs) -> Resul
         pb::CreateQueueRequest { name: args.name.clone(), settings: Some(settings), dry_run: args.dry_run };
     let admin = context.client()?.queues();
     let description = admin.create_queue(context.log_request("Queues/CreateQueue", request)).await?;
+    stderr_messages::warn(&description.warnings);
     Ok(Row::from_json(&GROUPS, queue::summary_json(&description)))
 }
 

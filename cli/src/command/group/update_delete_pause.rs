@@ -29,6 +29,7 @@ pub(super) async fn update(context: &CommandContext, args: &QueueUpdateArgs) -> 
         pb::UpdateQueueRequest { name: args.name.clone(), settings: Some(settings), dry_run: args.dry_run };
     let admin = context.client()?.queues();
     let described = admin.update_queue(context.log_request("Queues/UpdateQueue", request)).await?;
+    stderr_messages::warn(&described.warnings);
     let mut row = Row::from_json(&GROUPS, queue::summary_json(&described));
     row.add("dry_run", json!(args.dry_run));
     let next = format!("altair-cli group describe {}", shell_quote(&args.name).unwrap_or_default());

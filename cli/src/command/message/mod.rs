@@ -12,8 +12,8 @@ use super::record_format::{contents_json, contents_text};
 use super::schema_conversion::RecordDecoder;
 use crate::context::CommandContext;
 use crate::exit_codes::{CommandFailure, NOT_FOUND};
-use crate::stderr_messages;
 use crate::output::{CommandOutput, Row, kind, render};
+use crate::stderr_messages;
 use crate::terminal_escaping;
 use crate::value_parse_and_format::{parse_record_position, time_text};
 
@@ -32,8 +32,9 @@ pub(crate) async fn run(context: &CommandContext, command: MessageCommand) -> Re
     let (topic, partition, offset) = parse_record_position(&record)?;
     let request = pb::TraceRecordRequest { topic, partition, offset };
     let client = context.client()?;
-let queues = client.queues();
-    let response = match queues.trace_record(context.log_request("Queues/TraceRecord", request.clone())).await {
+    let queues = client.queues();
+    let response = match queues.trace_record(context.log_request("Queues/TraceRecord", request.clone())).await
+    {
         Err(error) if error.code() == ErrorCode::OffsetOutOfRange => {
             let hint = format!("list the offsets: altair-cli topic describe {}", request.topic);
             stderr_messages::print_error(&error.into_api().hint(hint), None);
@@ -46,7 +47,7 @@ let queues = client.queues();
         "topic": request.topic, "partition": request.partition, "offset": request.offset,
         "record": contents_json(&contents), "steps": response.steps.iter().map(step_json).collect::<Vec<_>>(),
     });
-RecordDecoder::new(&client, &decode).decode_in_place(&mut contents, &mut json["record"]).await?;
+    RecordDecoder::new(&client, &decode).decode_in_place(&mut contents, &mut json["record"]).await?;
     let row = Row::without_cells(&record, json);
     context.out.show(CommandOutput::single(&TRACES, row).detail(format_trace(
         &record,

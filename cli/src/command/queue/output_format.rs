@@ -251,9 +251,9 @@ fn write_endpoint(
     if let Some(limit) = push.max_in_flight.filter(|limit| *limit > 0) {
         let _ = write!(output, "\n  concurrent requests: at most {limit}");
     }
-if push.decode() {
-output.push_str("\n  records with a schema: decoded to JSON");
-}
+    if push.decode() {
+        output.push_str("\n  records with a schema: decoded to JSON");
+    }
     match push.probe_every_ms {
         Some(0) => output.push_str("\n  reachability check while idle: disabled"),
         Some(ms) => {

@@ -51,8 +51,8 @@ kind! {
 /// Receives up to `--count` available records. Waits only for the first record.
 pub(super) async fn run(context: &CommandContext, args: &ReceiveArgs) -> Result<(), CommandFailure> {
     context.out.exit_if_field_help(&RECORDS)?;
-let client = context.client()?;
-let (queues, mut decoder) = (client.queues(), RecordDecoder::new(&client, &args.decode));
+    let client = context.client()?;
+    let (queues, mut decoder) = (client.queues(), RecordDecoder::new(&client, &args.decode));
     let format = context.chosen_format().unwrap_or(OutputFormat::Table);
     let deadline = Instant::now() + args.wait.min(MAX_WAIT);
     let mut received = 0;
@@ -78,11 +78,11 @@ let (queues, mut decoder) = (client.queues(), RecordDecoder::new(&client, &args.
             }
             Err(error) => return Err(error.into()),
         };
-let contents: Vec<_> = records.iter().map(consumed_record).collect();
-let loaded = decoder.load(&contents).await.map_err(CommandFailure::from);
-if let Err(failure) = loaded.and_then(|()| Ok(print(&records, &decoder, format, received == 0)?)) {
+        let contents: Vec<_> = records.iter().map(consumed_record).collect();
+        let loaded = decoder.load(&contents).await.map_err(CommandFailure::from);
+        if let Err(failure) = loaded.and_then(|()| Ok(print(&records, &decoder, format, received == 0)?)) {
             release_records(&queues, &args.name, &records).await;
-return Err(failure);
+            return Err(failure);
         }
         if records.is_empty() {
             if received > 0 || Instant::now() >= deadline {
@@ -115,7 +115,12 @@ async fn release_records(queues: &QueueAdmin, queue: &str, records: &[pb::Leased
 }
 
 /// Writes records to standard output and flushes immediately, because their leases are already running.
-fn print(records: &[pb::LeasedRecord], decoder: &RecordDecoder, format: OutputFormat, is_first: bool) -> io::Result<()> {
+fn print(
+    records: &[pb::LeasedRecord],
+    decoder: &RecordDecoder,
+    format: OutputFormat,
+    is_first: bool,
+) -> io::Result<()> {
     if records.is_empty() {
         return Ok(());
     }
@@ -166,7 +171,6 @@ fn consumed_record(leased: &pb::LeasedRecord) -> ConsumedRecord {
 }
 
 fn leased_json(leased: &pb::LeasedRecord, decoder: &RecordDecoder) -> Value {
-    
     let mut json = decoder.record_json(&consumed_record(leased), None);
     json["lease"] = json!(leased.lease);
     json["attempt"] = json!(leased.attempt);
@@ -198,7 +202,8 @@ mod tests {
 
     #[test]
     fn every_output_format_except_value_includes_the_lease() {
-        let line = |format| String::from_utf8(format_record(&leased(), &RecordDecoder::default(), format)).unwrap();
+        let line =
+            |format| String::from_utf8(format_record(&leased(), &RecordDecoder::default(), format)).unwrap();
         assert_eq!(line(OutputFormat::Name), "orders/3@4711:1f\n");
         assert_eq!(line(OutputFormat::Value), "two\ncoffees\n");
         assert!(

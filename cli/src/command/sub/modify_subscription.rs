@@ -39,6 +39,7 @@ pub(super) async fn create(
         pb::CreateQueueRequest { name: args.name.clone(), settings: Some(settings), dry_run: args.dry_run };
     context.log_request("Queues/CreateQueue", redact_header_values(&request.settings));
     let subscription = context.client()?.queues().create_queue(request).await?;
+    stderr_messages::warn(&subscription.warnings);
     warn_if_settings_ignored(&args.requests, &subscription);
     if let Some(missing) = missing_topics_note(context, &args.topics).await {
         stderr_messages::note(&missing);
@@ -75,6 +76,7 @@ pub(super) async fn update(
         pb::UpdateQueueRequest { name: args.name.clone(), settings: Some(settings), dry_run: args.dry_run };
     context.log_request("Queues/UpdateQueue", redact_header_values(&request.settings));
     let subscription = context.client()?.queues().update_queue(request).await?;
+    stderr_messages::warn(&subscription.warnings);
     warn_if_settings_ignored(&args.requests, &subscription);
     let mut row = changed_row(&subscription);
     row.add("dry_run", json!(args.dry_run));
@@ -91,9 +93,9 @@ fn warn_if_settings_ignored(args: &WebhookHttpSettingsArgs, subscription: &pb::Q
     let uses_newer_flags =
         args.max_in_flight.is_some() || args.connect_timeout.is_some() || args.probe_every.is_some();
     let push = subscription.settings.as_ref().and_then(|settings| settings.push.as_ref());
-if args.decode && push.is_none_or(|push| push.decode.is_none()) {
-stderr_messages::note("warning: the broker is too old to support --decode");
-}
+    if args.decode && push.is_none_or(|push| push.decode.is_none()) {
+        stderr_messages::note("warning: the broker is too old to support --decode");
+    }
     if uses_newer_flags && push.is_none_or(|push| push.probe_every_ms.is_none()) {
         stderr_messages::note(
             "warning: the broker is too old to support --max-in-flight, --connect-timeout and \
@@ -118,7 +120,7 @@ fn push_settings(
         rate: args.rate,
         timeout_ms: args.request_timeout.map(millis),
         only_these_headers: false,
-decode: (args.decode || args.no_decode).then_some(args.decode),
+        decode: (args.decode || args.no_decode).then_some(args.decode),
         max_in_flight: args.max_in_flight,
         connect_timeout_ms: args.connect_timeout.map(millis),
         probe_every_ms: args

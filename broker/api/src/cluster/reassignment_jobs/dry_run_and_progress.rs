@@ -286,7 +286,8 @@ fn blocking_replicas(image: &MetadataImage, topic: &Topic, partition: &Partition
     } else if let Some(broker) = partition.adding.map(|new| new.broker).filter(is_down) {
         Some(format!("broker {broker}, which is down"))
     } else {
-        (!partition.is_moving() && partition.is_under_replicated()).then(|| format!("out-of-sync replicas of {name}"))
+        (!partition.is_moving() && partition.is_under_replicated())
+            .then(|| format!("out-of-sync replicas of {name}"))
     }
 }
 
@@ -416,9 +417,10 @@ pub(super) fn describe_automatic_moves(
         blocked_on: moving
             .iter()
             .find_map(|group| {
-let (topic, partition) = image.group(*group)?;
-blocking_replicas(image, topic, partition).or_else(|| blocking_disk(loads, full_brokers, partition, &[]))
-})
+                let (topic, partition) = image.group(*group)?;
+                blocking_replicas(image, topic, partition)
+                    .or_else(|| blocking_disk(loads, full_brokers, partition, &[]))
+            })
             .unwrap_or_default(),
     })
 }

@@ -141,7 +141,8 @@ impl Api {
             self.access.admit(context, Operation::CancelJob, &[CLUSTER_RESOURCE]),
             async move {
                 if number == 0 {
-                    let message = "job 0 stands for the automatic replica reassignments and cannot be cancelled";
+                    let message =
+                        "job 0 stands for the automatic replica reassignments and cannot be cancelled";
                     let hint = "to stop automatic balancing, set cluster.rebalance to false on every broker; \
                         lost replicas are still rebuilt";
                     return Err(ApiError::new(ErrorCode::Conflict, message).hint(hint));

@@ -8,8 +8,9 @@ use super::settings_and_seek::settings_to_proto;
 /// Converts a queue description. Signing secrets are included only in the response to the request that
 /// created them.
 pub(crate) fn description_to_proto(description: QueueDescription) -> pb::QueueDescription {
-    let QueueDescription { queue, new_secrets, partitions, endpoint, dead_letter_count: dead, .. } =
-        description;
+    let QueueDescription {
+        queue, new_secrets, partitions, endpoint, dead_letter_count: dead, warnings, ..
+    } = description;
     let settings = &queue.settings;
     let paused = settings.paused.as_ref();
     let statuses: Vec<QueuePartitionStatus> =
@@ -20,6 +21,7 @@ pub(crate) fn description_to_proto(description: QueueDescription) -> pb::QueueDe
     let secrets = settings.push.iter().flat_map(|push| &push.secrets);
     let unrevealed = secrets.filter(|secret| new_secrets && secret.until_ms.is_none());
     pb::QueueDescription {
+        warnings,
         name: queue.name.0.clone(),
         settings: Some(settings_to_proto(settings)),
         created_ms: queue.created_ms,
@@ -105,6 +107,7 @@ mod tests {
             partitions: vec![partition_with(2, 70), partition_with(3, 50)],
             endpoint: None,
             dead_letter_count: 0,
+            warnings: Vec::new(),
             members: Vec::new(),
         };
         let response = description_to_proto(description(true));

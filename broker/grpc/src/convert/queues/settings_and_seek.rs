@@ -53,7 +53,7 @@ fn push_update_from_proto(push: pb::PushSettings) -> PushSettingsUpdate {
         max_in_flight: push.max_in_flight,
         connect_timeout: push.connect_timeout_ms.map(duration_from_ms),
         probe_every: push.probe_every_ms.map(duration_from_ms),
-decode: push.decode,
+        decode: push.decode,
     }
 }
 
@@ -97,7 +97,7 @@ fn push_to_proto(push: &PushSettings) -> pb::PushSettings {
         max_in_flight: Some(push.terms.max_in_flight),
         connect_timeout_ms: Some(push.terms.connect_timeout_ms),
         probe_every_ms: Some(push.terms.probe_every_ms),
-decode: Some(push.decode),
+        decode: Some(push.decode),
     }
 }
 

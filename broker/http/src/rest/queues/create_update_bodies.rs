@@ -295,7 +295,7 @@ impl NewSubscription {
         let common = self.common();
         let push = PushSettingsUpdate {
             url: Some(self.url),
-decode: self.decode,
+            decode: self.decode,
             headers: self.headers,
             batch: self.batch,
             rate: self.rate,
@@ -305,7 +305,7 @@ decode: self.decode,
             probe_every: self.probe_every.map(|interval| interval.0),
         };
         let mode = self.order_by.map(|DeliveryOrdering::Key| QueueMode::KeyedQueue.name().to_owned());
-let lease = self.lease_ms.map(|ms| Duration::from_millis(ms.into()));
+        let lease = self.lease_ms.map(|ms| Duration::from_millis(ms.into()));
         QueueSettingsUpdate { topics: self.topics, mode, start: self.from, lease, push: Some(push), ..common }
     }
 }
@@ -318,7 +318,7 @@ impl SubscriptionChange {
         let terms = &defaults.terms;
         let push = PushSettingsUpdate {
             url: self.url,
-decode: self.decode.map(Option::unwrap_or_default),
+            decode: self.decode.map(Option::unwrap_or_default),
             headers: self.headers.map(Option::unwrap_or_default),
             batch: self.batch.map(|batch| batch.unwrap_or(defaults.batch)),
             rate: self.rate.map(|rate| rate.unwrap_or(defaults.rate)),
@@ -331,7 +331,7 @@ decode: self.decode.map(Option::unwrap_or_default),
                 .probe_every
                 .map(|value| value.map_or(ms(terms.probe_every_ms), |value| value.0)),
         };
-let lease = self.lease_ms.map(|ms| Duration::from_millis(ms.into()));
+        let lease = self.lease_ms.map(|ms| Duration::from_millis(ms.into()));
         QueueSettingsUpdate { topics: self.topics.unwrap_or_default(), lease, push: Some(push), ..common }
     }
 }

@@ -148,8 +148,8 @@ pub(crate) async fn create(
     let location =
         format!("{}/{}", req.http_request.head.uri.path().trim_end_matches('/'), encode_path_segment(&name));
     let request = PutQueueRequest { name, ..request? };
-let dry_run = request.dry_run;
-let created = req.api.queues.create_queue(&req.context, request).await?;
+    let dry_run = request.dry_run;
+    let created = req.api.queues.create_queue(&req.context, request).await?;
     Ok(JsonResponse::created(location, QueueDocument::from_change(&req, &created, dry_run)?))
 }
 
@@ -192,8 +192,8 @@ pub(crate) async fn update(
 ) -> Result<JsonResponse<QueueDocument>, HttpProblem> {
     let request = PutQueueRequest { name: resolve_name(&req).await?, ..request? };
     let dry_run = request.dry_run;
-let updated = req.api.queues.update_queue(&req.context, request).await?;
-Ok(QueueDocument::from_change(&req, &updated, dry_run)?.into())
+    let updated = req.api.queues.update_queue(&req.context, request).await?;
+    Ok(QueueDocument::from_change(&req, &updated, dry_run)?.into())
 }
 
 pub(crate) async fn delete(req: RestRequest) -> Result<JsonResponse<DeleteQueueResultDocument>, HttpProblem> {

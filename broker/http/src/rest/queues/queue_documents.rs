@@ -55,7 +55,7 @@ document! {
         secrets: Vec<String> = newest.map(|signing| signing.secret.0.clone()).into_iter().collect(),
         /// Warnings from the broker after a create or update request.
         #[serde(skip_serializing_if = "Vec::is_empty")]
-        warnings: Vec<String> = Vec::new(),
+        warnings: Vec<String> = found.warnings.clone(),
         /// True if this was a dry run and nothing was changed.
         #[serde(skip_serializing_if = "std::ops::Not::not")]
         dry_run: bool = false,
@@ -145,7 +145,11 @@ document! {
 impl QueueDocument {
     /// Builds the response to a create or update request. Missing topics produce a warning: they may be
     /// created later, but the name may also be misspelled.
-    pub(crate) fn from_change(req: &RestRequest, queue: &QueueDescription, dry_run: bool) -> Result<Self, HttpProblem> {
+    pub(crate) fn from_change(
+        req: &RestRequest,
+        queue: &QueueDescription,
+        dry_run: bool,
+    ) -> Result<Self, HttpProblem> {
         let topic_names: Vec<String> = queue.queue.settings.topics.topics.iter().cloned().collect();
         let mut document = Self { dry_run, ..Self::from(queue) };
         if !topic_names.is_empty() {
@@ -193,6 +197,7 @@ mod tests {
             partitions: Vec::new(),
             endpoint: None,
             dead_letter_count: 0,
+            warnings: Vec::new(),
             members: Vec::new(),
         }
     }
