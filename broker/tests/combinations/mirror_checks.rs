@@ -244,6 +244,17 @@ async fn mirror_failback_keeps_records_that_only_the_old_cluster_had() {
     join(eu.expect_values("orders", 0, "abc"), eu.expect_values("idle", 0, "abc")).await;
     eu.expect_values(&eu.diverged_topic("orders").unwrap(), 0, "abp").await;
     assert_eq!(eu.diverged_topic("idle"), None);
+
+    // Only the renamed topic and the new one match the pattern.
+    eu.0[0].topic("orders.new", 1).await;
+    eu.send("POST queues", json!({ "name": "work", "topics": ["orders.>"], "from": "earliest" })).await;
+    eu.write("orders.new", "n").await;
+    let leased = receive(&eu, "work").await;
+    assert_eq!(leased.iter().map(|record| &record["topic"]).collect::<Vec<_>>(), ["orders.new"]);
+    eu.send("POST queues/work/settle", json!({ "done": [leased[0]["lease"]] })).await;
+    let diverged = eu.diverged_topic("orders").unwrap();
+    eu.send(&format!("POST topics/{diverged}/unseal"), Value::Null).await;
+    assert_eq!(receive(&eu, "work").await[0]["topic"], diverged);
     join(eu.stop(), us.stop()).await;
 }
 

@@ -21,7 +21,7 @@ pub trait TopicCatalog {
     /// Looks up a topic by ID.
     fn by_id(&self, id: TopicId) -> Option<CatalogTopic>;
 
-    /// Visits every topic, ordered by name.
+    /// Visits every topic that a pattern can match, ordered by name.
     fn for_each_topic(&self, visit: &mut dyn FnMut(&str, CatalogTopic));
 
     /// True if the partition exists.

@@ -16,7 +16,7 @@ use wire::ids::{
 
 use super::group_config::GroupConfig;
 use super::job::{Job, JobSpec};
-use super::mirror::MirrorRegistry;
+use super::mirror::{DETACHED_TOPICS_LEVEL, MirrorRegistry, TopicRole};
 use super::secret_text::SecretText;
 use super::storage::tagged_fields::{TaggedFields, two_addresses};
 use super::topic::cleanup_policy;
@@ -406,7 +406,9 @@ impl TopicCatalog for MetadataImage {
     }
 
     fn for_each_topic(&self, visit: &mut dyn FnMut(&str, CatalogTopic)) {
-        self.live_topics().for_each(|topic| visit(&topic.name, shape(topic)));
+        let skips_detached = self.feature_level >= DETACHED_TOPICS_LEVEL;
+        let topics = self.live_topics().filter(|topic| !(skips_detached && self.is_detached(&topic.name)));
+        topics.for_each(|topic| visit(&topic.name, shape(topic)));
     }
 }
 
@@ -432,7 +434,18 @@ impl MetadataImage {
         if topics.patterns.is_empty() {
             return topics.topics.iter().filter_map(|name| self.topic(name)).collect();
         }
-        self.live_topics().filter(|topic| topics.covers(&topic.name)).collect()
+        self.live_topics().filter(|topic| self.is_subscribed(topics, &topic.name)).collect()
+    }
+
+    /// True if a subscription names the topic, or matches it with a pattern and the topic is not detached.
+    pub fn is_subscribed(&self, topics: &Subscription, name: &str) -> bool {
+        topics.topics.contains(name) || topics.covers(name) && !self.is_detached(name)
+    }
+
+    /// True if a mirror has detached the topic. Patterns skip it, because another cluster has already processed
+    /// or discarded its records.
+    pub fn is_detached(&self, name: &str) -> bool {
+        self.names.get(name).is_some_and(|id| self.mirrors.role(*id) == TopicRole::Detached)
     }
 
     /// Returns the queues that read at least one of `topics`.

@@ -209,7 +209,7 @@ impl ConsumerGroupLayer {
         };
         topics.iter().try_for_each(|name| topic_name::validate(name))?;
         if let Some(regex) = regex {
-            let matching = image.names.keys().filter(|name| regex.is_match(name));
+            let matching = image.names.keys().filter(|name| regex.is_match(name) && !image.is_detached(name));
             topics.extend(
                 matching.filter(|name| self.access.may_describe(context, ResourceKind::Topic, name)).cloned(),
             );

@@ -80,7 +80,7 @@ impl QueueLayer {
     /// True if a metadata change may affect the partitions or leaders of any queue. Most topics have no
     /// queue, so this check keeps the cost of creating a topic independent of the number of topics.
     fn affects_queues(&self, before: &MetadataImage, after: &MetadataImage) -> bool {
-        if !Arc::ptr_eq(&before.queues, &after.queues) {
+        if !Arc::ptr_eq(&before.queues, &after.queues) || after.mirrors.roles_may_differ(&before.mirrors) {
             return true;
         }
         let changed = after.groups_changed_since(before);
@@ -111,7 +111,7 @@ impl QueueLayer {
             .filter_map(|partitions| Some((&*partitions.first()?.1, partitions)))
             .collect();
         for queue in queues.values() {
-            let local = subscribed_partitions(&queue.settings.topics, &by_topic);
+            let local = subscribed_partitions(image, &queue.settings.topics, &by_topic);
             if queue.settings.push.is_some() && !local.is_empty() {
                 push_queues.push(queue.clone());
             }
@@ -223,13 +223,14 @@ impl QueueLayer {
 /// Selects the led partitions of the topics that a queue reads. All topics are scanned only if the
 /// subscription has patterns.
 fn subscribed_partitions(
+    image: &MetadataImage,
     topics: &Subscription,
     by_topic: &BTreeMap<&str, &[LocalLeaderPartition]>,
 ) -> Vec<LocalLeaderPartition> {
     let partitions: Vec<&[LocalLeaderPartition]> = if topics.patterns.is_empty() {
         topics.topics.iter().filter_map(|name| by_topic.get(name.as_str()).copied()).collect()
     } else {
-        let covered = by_topic.iter().filter(|(name, _)| topics.covers(name));
+        let covered = by_topic.iter().filter(|(name, _)| image.is_subscribed(topics, name));
         covered.map(|(_, partitions)| *partitions).collect()
     };
     partitions.concat()

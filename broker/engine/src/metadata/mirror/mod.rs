@@ -22,3 +22,5 @@ pub const MIRRORS_MAX: usize = 64;
 pub const MIRROR_TOPICS_MAX: usize = 10_000;
 /// The pause reason of a queue that was paused because one of its topics was sealed.
 pub const SEALED_PAUSE_REASON: &str = "its topic is sealed for a mirror switchover";
+/// The feature level from which the patterns of consumer groups skip detached topics.
+pub(crate) const DETACHED_TOPICS_LEVEL: u32 = 13;

@@ -134,6 +134,11 @@ impl MirrorRegistry {
         self.topic(id).map_or(TopicRole::Writable, |state| state.role)
     }
 
+    /// False if no topic has changed its role since `earlier`. Takes constant time.
+    pub fn roles_may_differ(&self, earlier: &Self) -> bool {
+        !Arc::ptr_eq(&self.topics, &earlier.topics)
+    }
+
     /// The mirror that controls a topic. A promoted mirror controls none.
     pub fn owner(&self, id: TopicId) -> Option<&Arc<Mirror>> {
         self.unpromoted().find(|mirror| mirror.local_topics().any(|local| local == id))

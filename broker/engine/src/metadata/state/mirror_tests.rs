@@ -6,6 +6,7 @@ use wire::ids::{GroupId, ProducerId, TopicId};
 use super::test_fixture::{MetadataFixture, new_topic};
 use crate::group::Subscription;
 use crate::metadata::command::{Command, SerializedQueue};
+use crate::metadata::feature_level;
 use crate::metadata::mirror::{
     Mirror, MirrorChange, MirrorCommand, MirrorId, MirrorSpec, MirrorState, NewCopy, SealToken, TopicOrigin,
     TopicRole,
@@ -167,4 +168,23 @@ fn failover_leaves_room_for_the_ids_of_the_source() {
     assert_eq!((image.schemas.last_id(), image.mirrors.check_schemas_writable()), (10_000, Ok(())));
     assert!(image.mirrors.is_foreign_producer(ProducerId(1)));
     assert!(!image.mirrors.is_foreign_producer(image.next_producer));
+}
+
+#[test]
+fn patterns_skip_a_detached_topic_until_it_is_released() {
+    let mut cluster = target();
+    let patterns = [wire::topic_pattern::TopicPattern::parse(">").unwrap()].into();
+    let by_pattern = Subscription { patterns, ..Subscription::default() };
+    let by_name = Subscription { topics: ["orders".to_owned()].into(), ..by_pattern.clone() };
+    let queue_and_group_topics = |cluster: &MetadataFixture, topics: &Subscription| {
+        let image: &crate::metadata::image::MetadataImage = cluster.state.image();
+        (image.covered_topics(topics).len(), topics.resolve(image).len())
+    };
+    cluster.apply_ok(change(MirrorChange::Update(Box::default())));
+    assert_eq!(queue_and_group_topics(&cluster, &by_pattern), (0, 1), "older brokers assign the topic");
+    cluster.apply_ok(Command::RaiseLevel { level: feature_level::DETACHED_TOPICS });
+    assert_eq!(queue_and_group_topics(&cluster, &by_pattern), (0, 0));
+    assert_eq!(queue_and_group_topics(&cluster, &by_name), (1, 1));
+    cluster.apply_ok(command(MirrorCommand::Release(vec![ORDERS])));
+    assert_eq!(queue_and_group_topics(&cluster, &by_pattern), (1, 1));
 }

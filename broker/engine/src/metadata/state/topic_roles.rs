@@ -7,6 +7,7 @@ use wire::ids::{GroupId, TopicId};
 
 use super::MetadataState;
 use crate::metadata::command_error::MetadataCommandError;
+use crate::metadata::feature_level;
 use crate::metadata::mirror::{MirrorError, SEALED_PAUSE_REASON, SealToken, TopicRole};
 use crate::queue::{PauseInfo, QueueDefinition};
 use crate::transaction::TransactionCommand;
@@ -114,10 +115,14 @@ impl MetadataState {
     }
 
     pub(super) fn set_role(&mut self, id: TopicId, role: TopicRole) {
-        if self.image.mirrors.role(id) != role {
+        let previous = self.image.mirrors.role(id);
+        if previous != role {
             let state = self.image.mirrors.topic_mut(id);
             // One log entry can change a role twice, so its index alone would not always increase.
             (state.role, state.generation) = (role, self.image.version.max(state.generation + 1));
+            if [previous, role].contains(&TopicRole::Detached) && self.image.feature_level >= feature_level::DETACHED_TOPICS {
+                self.notify_groups_of_topic_change(id, None);
+            }
         }
     }
 
