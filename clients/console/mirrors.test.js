@@ -46,10 +46,14 @@ test("a mirror can be paused, resumed and failed over after its source is lost",
   await mirror.getByText("Active", { exact: true }).waitFor();
 
   await source.stop();
-  await page.getByRole("row", { name: /^orders .*Unreachable/ }).waitFor();
+  await page.getByRole("row", { name: /^orders .*Unreachable.*Unknown/ }).waitFor();
   await page.setViewportSize({ width: 360, height: 800 });
   assert.equal(await page.evaluate(() => document.documentElement.scrollWidth), 360);
-  await confirmAction("Fail over");
+  await page.getByRole("button", { name: "Fail over…" }).click();
+  const dialog = page.getByRole("dialog");
+  await dialog.getByText("The lag is unknown.").waitFor();
+  await dialog.getByText("Topic orders is unreachable").waitFor();
+  await dialog.getByRole("button", { name: "Fail over", exact: true }).click();
   await page.getByRole("row", { name: /^orders .*Promoted/ }).waitFor();
   await post("/messages", { topic: "orders", value: "coffee" });
 });

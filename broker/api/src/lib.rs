@@ -96,7 +96,7 @@ pub use mirrors::{
     CopiedChunk, CopyCheckpoint, CreateMirrorRequest, Mirror, MirrorChange, MirrorId, MirrorLayer,
     MirrorProgress, MirrorRegistry, MirrorRunner, MirrorSource, MirrorSpec, MirrorState, MirrorStatus,
     MirrorTopic, MirrorTopicHealth, MirrorTopicState, MirrorTopicStatus, PartitionCopyState,
-    PartitionProgress, SEALED_PAUSE_REASON, SaslMechanism, SealToken, SealTopicsRequest, SourceCheck,
+    PartitionProgress, SEALED_PAUSE_REASON, SaslMechanism, SealToken, SealTopicsRequest, SourceCheck, SourceListing, SourceTopicSummary,
     SourceCredentials, SourceDescription, SourceKind, SourceSecurity, SourceTopic, TopicMirrorState,
     TopicOrigin, TopicRole, UpdateMirrorRequest, parse_source_addresses,
 };

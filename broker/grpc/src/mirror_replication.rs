@@ -28,6 +28,7 @@ calls! {
             cluster_id: source.cluster_id.to_string(),
             brokers: brokers_and_cluster::brokers_to_proto(api.records.metadata(&context, &names)?.brokers),
             topics: source.topics.into_iter().map(topic_to_proto).collect(),
+            restricted_patterns: source.restricted_patterns,
         }
     }
     fetch_for_mirror(pb::FetchRequest as request) -> pb::MirrorFetchResponse within DEFAULT_METADATA_TIMEOUT {
@@ -59,6 +60,7 @@ fn topic_to_proto(SourceTopic { topic, role, origin, partitions }: SourceTopic) 
         upstream_clusters: upstream.cloned().collect(),
         origin_topic_id: origin.as_ref().map(|origin| origin.topic.to_string()).unwrap_or_default(),
         copied_ends: ends.collect(),
+        sealed: Some(role == TopicRole::Sealed),
     }
 }
 

@@ -84,6 +84,8 @@ fn mirror_to_proto(mirror: MirrorStatus) -> pb::Mirror {
         lag_records: topic.lag_records,
         lag_ms: topic.lag_ms,
         lost_records: topic.lost_records,
+        lag_unknown: topic.lag_unknown,
+        local_records: topic.local_records,
     });
     pb::Mirror {
         topics: topics.collect(),

@@ -36,6 +36,7 @@ import { parseJsonExactly } from "./json-fields.js";
  * @property {string[]} patterns
  * @property {boolean} schemas
  * @property {number} lag_records
+ * @property {boolean} lag_unknown
  * @property {string[]} warnings
  * @property {MirroredTopic[]} topics
  */
@@ -46,6 +47,7 @@ import { parseJsonExactly } from "./json-fields.js";
  * @property {string} state
  * @property {string | null} reason
  * @property {number} lag_records
+ * @property {boolean} lag_unknown
  * @property {number} lag_ms
  * @property {number} lost_records
  */

@@ -60,8 +60,8 @@ const ACTIONS = [
     label: "Fail over",
     route: "failover",
     states: ["active", "paused", "switching"],
-    describe: ({ lag_records: lag }) =>
-      `The topics in this cluster become writable at once. They will lack any records that have not been copied yet. The last known lag is ${pluralize(lag, "record")}. The source may still accept writes, so keep clients away from it.`,
+    describe: ({ lag_records: lag, lag_unknown: isUnknown }) =>
+      `The topics in this cluster become writable at once. They will lack any records that have not been copied yet. The lag is ${isUnknown ? "unknown" : pluralize(lag, "record")}. The source may still accept writes, so keep clients away from it.`,
     command: (name) => cliCommand("mirror failover", name, ["--yes", true]),
     isDestructive: true,
   },
@@ -133,6 +133,12 @@ function mirrorSection(mirror, refresh) {
   );
 }
 
+/** @param {import("./api.js").MirroredTopic} topic */
+function formatLag({ lag_records: lag, lag_unknown: isUnknown }) {
+  if (!isUnknown) return formatNumber(lag);
+  return lag > 0 ? `≥ ${formatNumber(lag)}` : "Unknown";
+}
+
 /** @param {Mirror} mirror */
 function topicTable({ name, topics }) {
   return dataTable(
@@ -151,7 +157,7 @@ function topicTable({ name, topics }) {
         h("a", { href: pageUrl(["topics", topic.topic]) }, topic.topic),
         formatNumber(topic.partitions),
         [stateBadge(topic.state), topic.reason && h("small", null, topic.reason)],
-        formatNumber(topic.lag_records),
+        formatLag(topic),
         formatTimeLag(topic.lag_ms),
         topic.lost_records > 0 ? statusBadge("bad", formatNumber(topic.lost_records)) : "0",
       ],
@@ -166,12 +172,18 @@ function topicTable({ name, topics }) {
  */
 function openActionDialog(mirror, { label, route, describe, command, isDestructive }, refresh) {
   const url = apiUrl(["mirrors", mirror.name, route]);
+  const failing = mirror.topics.filter(({ reason }) => reason);
+  const problems = [
+    ...failing.map(({ topic, state, reason }) => `topic ${topic} is ${state}: ${reason}`),
+    ...mirror.warnings,
+  ];
+  const warnings = isDestructive ? problems.map((text) => h("p", { class: "impact warn" }, toSentence(text))) : [];
   openDialog({
     title: `${label}: mirror ${mirror.name}`,
     submitLabel: label,
     closeLabel: "Close",
     isDestructive,
-    content: h("p", null, describe(mirror)),
+    content: h("div", { class: "stack" }, h("p", null, describe(mirror)), warnings),
     commands: () => [command(mirror.name), curlCommand("POST", url)],
     onSubmit: async () => {
       await apiRequest("POST", url);

@@ -66,7 +66,17 @@ impl AltairSource {
         with_copied_ends: bool,
     ) -> Result<pb::DescribeSourceResponse, ApiError> {
         let request = pb::DescribeSourceRequest { patterns: self.patterns.clone(), with_copied_ends };
-        self.client.mirrors().describe_source(request).boxed().await.map_err(ClientError::into_api)
+        let admin = self.client.mirrors();
+        let mut described = admin.describe_source(request).boxed().await.map_err(ClientError::into_api)?;
+        if described.topics.iter().any(|info| info.sealed.is_none()) {
+            let listed = admin.list_read_only_topics(pb::ListReadOnlyTopicsRequest {}).boxed().await;
+            let mut sealed = listed.map_err(ClientError::into_api)?.topics;
+            sealed.retain(|topic| topic.state == api::TopicRole::Sealed.name());
+            for info in &mut described.topics {
+                info.sealed = info.topic.as_ref().map(|topic| sealed.iter().any(|other| other.topic == topic.name));
+            }
+        }
+        Ok(described)
     }
 
     /// No record that was fetched so far has a higher schema ID than this one.
@@ -78,7 +88,7 @@ impl AltairSource {
 impl Source for AltairSource {
     fn metadata(&self) -> SourceResult<'_, SourceMetadata> {
         Box::pin(async move {
-            let pb::DescribeSourceResponse { cluster_id, brokers, topics } = self.describe(false).await?;
+            let pb::DescribeSourceResponse { cluster_id, brokers, topics, .. } = self.describe(false).await?;
             let addresses: BTreeMap<u32, String> =
                 brokers.into_iter().map(|broker| (broker.id, broker.grpc_address)).collect();
             let topics = topics.into_iter().filter_map(|listed| listed.topic).map(|topic| {

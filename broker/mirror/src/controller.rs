@@ -73,6 +73,7 @@ async fn unseal(context: &MirrorContext, cancelled_attempt: Option<u64>) {
 async fn keep_in_sync(context: &MirrorContext) {
     let (mut state, mut quick_retries) = (SyncState::default(), MAX_QUICK_RETRIES);
     loop {
+        let listing = context.progress.source();
         let mut warnings = Vec::new();
         let errors = state.sync(context, &mut warnings).await.unwrap_or_else(|error| vec![error]);
         if errors.is_empty() {
@@ -86,7 +87,7 @@ async fn keep_in_sync(context: &MirrorContext) {
         context.progress.set_warnings(warnings);
         let next = Instant::now() + SYNC_INTERVAL;
         sleep(RETRY_BACKOFF).await;
-        while Instant::now() < next && !has_pending_topics(context) {
+        while Instant::now() < next && !has_pending_topics(context) && context.progress.source() == listing {
             sleep(POLL_INTERVAL).await;
         }
     }

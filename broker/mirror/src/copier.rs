@@ -87,7 +87,9 @@ impl<'a> PartitionCopier<'a> {
             .mirror()
             .ok()
             .and_then(|mirror| mirror.topics.get(&topic.local.name)?.checkpoints.get(&id.partition).copied());
-        let initial = CopyCheckpoint { caught_up_ms: context.api.access.now_ms(), tombstone_end: 0 };
+        // The current time would reset the lag time at every restart before the first checkpoint.
+        let created_ms = context.mirror().map_or(0, |mirror| mirror.created_ms).max(topic.local.created_ms);
+        let initial = CopyCheckpoint { caught_up_ms: created_ms, tombstone_end: 0 };
         context.progress.partitions().entry(id).or_insert_with(|| LagTracker::new(stored.unwrap_or(initial)));
         Self { context, topic, id }
     }

@@ -25,6 +25,7 @@ mod queues;
 mod schemas;
 mod service;
 mod source;
+mod source_listing;
 mod switchover;
 mod tail_check;
 mod topics;

@@ -3,11 +3,14 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use api::{CopyCheckpoint, MirrorProgress, PartitionProgress};
+use api::{CopyCheckpoint, MirrorProgress, PartitionProgress, SourceListing};
 use wire::ids::TopicIdPartition;
 
 /// Maximum number of source end offsets that a partition remembers.
 const MAX_SAMPLES: usize = 256;
+/// Age at which the source's last end offset is considered unknown. A link that drops packets causes no error
+/// until a request times out.
+const SAMPLE_MAX_AGE_MS: i64 = 5_000;
 
 /// Tracks how far one partition is behind its source. All times are this cluster's time.
 #[derive(Debug, Default)]
@@ -15,8 +18,8 @@ pub(crate) struct LagTracker {
     /// `caught_up_ms` is the time at which the source reported the newest end offset that the copy has reached.
     pub(crate) checkpoint: CopyCheckpoint,
     pub(crate) error: Option<String>,
-    /// False until the source has responded once.
-    has_sample: bool,
+    /// When the source last reported its end offset.
+    sampled_ms: Option<i64>,
     local_end: u64,
     /// The source's end offsets that the copy has not reached, each with the last time it was reported.
     samples: VecDeque<(u64, i64)>,
@@ -28,7 +31,7 @@ impl LagTracker {
     }
 
     pub(crate) fn record_source_end(&mut self, end: u64, now_ms: i64) {
-        (self.error, self.has_sample) = (None, true);
+        (self.error, self.sampled_ms) = (None, Some(now_ms));
         self.samples.retain(|(earlier, _)| *earlier < end);
         if self.samples.len() >= MAX_SAMPLES {
             // Dropping samples can only make the lag time look longer.
@@ -45,10 +48,14 @@ impl LagTracker {
         }
     }
 
+    fn is_stale(&self, now_ms: i64) -> bool {
+        self.sampled_ms.is_none_or(|sampled_ms| now_ms.saturating_sub(sampled_ms) > SAMPLE_MAX_AGE_MS)
+    }
+
     /// Returns the lag in records and in milliseconds.
     fn lag(&self, now_ms: i64) -> (u64, u64) {
         let records = self.samples.back().map_or(0, |(end, _)| end.saturating_sub(self.local_end));
-        let is_caught_up = records == 0 && self.error.is_none();
+        let is_caught_up = records == 0 && self.error.is_none() && !self.is_stale(now_ms);
         let time_ms = if is_caught_up { 0 } else { now_ms.saturating_sub(self.checkpoint.caught_up_ms) };
         (records, u64::try_from(time_ms).unwrap_or_default())
     }
@@ -59,6 +66,7 @@ impl LagTracker {
 pub(crate) struct ProgressTable {
     partitions: Mutex<BTreeMap<TopicIdPartition, LagTracker>>,
     warnings: Mutex<Vec<String>>,
+    source: Mutex<Option<SourceListing>>,
 }
 
 impl ProgressTable {
@@ -78,16 +86,24 @@ impl ProgressTable {
         *self.warnings.lock().unwrap_or_else(PoisonError::into_inner) = warnings;
     }
 
+    pub(crate) fn source(&self) -> Option<SourceListing> {
+        self.source.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    pub(crate) fn set_source(&self, listing: Option<SourceListing>) {
+        *self.source.lock().unwrap_or_else(PoisonError::into_inner) = listing;
+    }
+
     /// Omits the partitions whose lag is not known yet.
     pub(crate) fn report(&self, now_ms: i64) -> MirrorProgress {
         let warnings = self.warnings.lock().unwrap_or_else(PoisonError::into_inner).clone();
         let trackers = self.partitions();
-        let known = trackers.iter().filter(|(_, tracker)| tracker.has_sample || tracker.error.is_some());
+        let known = trackers.iter().filter(|(_, tracker)| tracker.sampled_ms.is_some() || tracker.error.is_some());
         let partitions = known.map(|(partition, tracker)| {
             let (lag_records, lag_ms) = tracker.lag(now_ms);
-            PartitionProgress { partition: *partition, lag_records, lag_ms, error: tracker.error.clone() }
+            PartitionProgress { partition: *partition, lag_records, lag_ms, error: tracker.error.clone(), is_stale: tracker.is_stale(now_ms) }
         });
-        MirrorProgress { partitions: partitions.collect(), warnings }
+        MirrorProgress { partitions: partitions.collect(), warnings, source: self.source() }
     }
 }
 
@@ -105,6 +121,7 @@ mod tests {
         assert_eq!(tracker.lag(1_000), (15, 800));
         tracker.record_local_end(30);
         assert_eq!(tracker.lag(1_000), (0, 0));
+        assert_eq!((tracker.is_stale(9_000), tracker.lag(9_000)), (true, (0, 8_600)), "the source is silent");
         tracker.error = Some("the link is down".to_owned());
         assert_eq!(tracker.lag(1_000), (0, 600));
     }

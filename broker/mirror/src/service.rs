@@ -7,7 +7,7 @@ use std::time::Duration;
 use api::{Api, Mirror, MirrorId, MirrorProgress, MirrorRunner, MirrorSpec, MirrorState, SourceCheck};
 use engine::runtime::{Env, TaskScope};
 use futures::FutureExt as _;
-use futures::future::{AbortHandle, BoxFuture, abortable, join4};
+use futures::future::{AbortHandle, BoxFuture, abortable, join5};
 use tokio::time::{Instant, timeout_at};
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
@@ -17,7 +17,7 @@ use crate::fetch_queue::FetchQueue;
 use crate::metrics::{MirrorMetrics, TopicSample};
 use crate::progress::ProgressTable;
 use crate::source::OpenSource;
-use crate::{controller, copier, fetcher, schemas};
+use crate::{controller, copier, fetcher, schemas, source_listing};
 
 /// Handle to the running mirror service, which owns all of its tasks.
 #[derive(Debug)]
@@ -125,10 +125,11 @@ impl Supervisor {
             // The copier is polled before the fetcher, so that its fetches are combined.
             let (copier, checkpoints) =
                 (copier::run(context).boxed(), copier::store_checkpoints(context).boxed());
-            join4(
+            join5(
                 copier,
                 checkpoints,
                 controller::run(context).boxed(),
+source_listing::run(context).boxed(),
                 fetcher::run(context, queue).boxed(),
             )
             .await;
@@ -166,22 +167,8 @@ impl Supervisor {
     fn sample_topics(&self) -> Vec<TopicSample> {
         let (image, mut samples) = (self.api.mirrors.watch().borrow().clone(), Vec::new());
         for mirror in image.mirrors.all().filter(|mirror| mirror.state != MirrorState::Promoted) {
-            let partitions = self.progress(mirror.id).partitions;
-            for (name, topic) in &mirror.topics {
-                let mut sample =
-                    TopicSample { mirror: mirror.name.clone(), topic: name.clone(), ..Default::default() };
-                sample.is_stopped = matches!(topic.state, api::MirrorTopicState::Stopped(_));
-                for progress in
-                    partitions.iter().filter(|progress| Some(progress.partition.topic) == topic.local)
-                {
-                    let state = self.api.mirrors.local_partition(progress.partition).unwrap_or_default();
-                    sample.lag_records += progress.lag_records;
-                    sample.lag_ms = sample.lag_ms.max(progress.lag_ms);
-                    sample.lost_records += state.lost_records;
-                    sample.is_unreachable |= progress.error.is_some();
-                }
-                samples.push(sample);
-            }
+            let topics = self.api.mirrors.local_topic_statuses(mirror).into_iter();
+            samples.extend(topics.map(|status| TopicSample { mirror: mirror.name.clone(), status }));
         }
         samples
     }

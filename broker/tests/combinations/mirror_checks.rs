@@ -299,6 +299,10 @@ async fn mirror_reports_lost_records_and_stops_topics_that_it_cannot_continue() 
         target.expect_stopped(topic, reason).await;
         target.expect_values(topic, 0, "ab").await;
     }
+    let stopped = target.wait_for_topic("deleted", |topic| topic.lag_unknown).await;
+    target.wait_for_topic("deleted", |topic| topic.lag_ms > stopped.lag_ms).await;
+    let metrics = target.0[0].get("/metrics").await.1;
+    assert!(metrics.contains("altair_mirror_lag_unknown{mirror=\"m\",topic=\"deleted\"} 1"), "{metrics}");
     assert!(target.try_switchover(false).await.unwrap_err().to_string().contains("stopped"));
     let names = vec!["recreated".to_owned(), "table".to_owned()];
     target.api().mirrors.resync_mirror(&context(), MIRROR.to_owned(), names).await.unwrap();

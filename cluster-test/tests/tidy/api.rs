@@ -71,6 +71,7 @@ const NON_REQUEST_METHODS: &[&str] = &[
     "create_copy",
     "append_copy",
     "local_partition",
+    "local_topic_statuses",
     "partition_states",
     "last_schema_id",
 ];

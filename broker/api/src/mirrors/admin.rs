@@ -372,7 +372,7 @@ impl MirrorLayer {
         self.records.wait_for_image(until, is_settled).await;
         loop {
             let status = self.describe_latest(id, deadline).await?;
-            let is_known = status.topics.iter().all(|topic| topic.state != MirrorTopicHealth::Unreachable);
+            let is_known = status.topics.iter().all(|topic| !topic.lag_unknown || topic.state == MirrorTopicHealth::Stopped);
             if is_known || !status.state.is_copying() || Instant::now() >= until {
                 return Ok(status);
             }

@@ -37,6 +37,13 @@ pub struct PartitionCopyState {
     pub lost_records: u64,
 }
 
+impl PartitionCopyState {
+    /// Number of stored offsets from `offset` on.
+    pub(super) fn records_from(&self, offset: u64) -> u64 {
+        self.end.0.saturating_sub(self.log_start.0.max(offset))
+    }
+}
+
 impl LeaderPartitionReport {
     fn to_state(self, image: &MetadataImage) -> PartitionCopyState {
         let Self {

@@ -1,5 +1,7 @@
 //! The interface between this crate and the tasks that copy a source cluster.
 
+use std::collections::BTreeMap;
+
 use engine::metadata::mirror::{MirrorId, MirrorSpec};
 use futures::future::BoxFuture;
 use serde::{Deserialize, Serialize};
@@ -36,6 +38,29 @@ pub struct MirrorProgress {
     pub partitions: Vec<PartitionProgress>,
     /// Problems that do not stop a topic.
     pub warnings: Vec<String>,
+    /// The source's topics when they were last listed. Only the controller reports them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub source: Option<SourceListing>,
+}
+
+/// The topics of a source cluster that a mirror covers.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SourceListing {
+    /// The topics, by name.
+    pub topics: BTreeMap<String, SourceTopicSummary>,
+    /// The patterns that can match topics that the mirror's user may not read.
+    pub restricted_patterns: Vec<String>,
+}
+
+/// One topic of a [`SourceListing`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SourceTopicSummary {
+    /// The topic id. Empty if the source has no topic ids.
+    pub id: String,
+    /// Number of partitions.
+    pub partitions: usize,
+    /// True if a switchover or failback has made the topic read-only.
+    pub is_sealed: bool,
 }
 
 /// How far the copy of one partition is behind its source.
@@ -49,4 +74,15 @@ pub struct PartitionProgress {
     pub lag_ms: u64,
     /// Why the source cannot be read at the moment.
     pub error: Option<String>,
+    /// True if the source has not reported its end offset recently.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_stale: bool,
+}
+
+impl PartitionProgress {
+    /// False if `lag_records` is only a lower bound.
+    #[must_use]
+    pub const fn is_lag_known(&self) -> bool {
+        self.error.is_none() && !self.is_stale
+    }
 }

@@ -38,6 +38,9 @@ pub struct SourceDescription {
     pub last_schema_id: u32,
     /// The topics, ordered by name.
     pub topics: Vec<SourceTopic>,
+    /// The patterns that can match topics that the caller may not read. They depend only on the ACLs, so they
+    /// do not reveal whether such a topic exists.
+    pub restricted_patterns: Vec<String>,
 }
 
 /// One topic of a [`SourceDescription`].
@@ -106,7 +109,10 @@ impl MirrorLayer {
                 }
             };
             let topics = offered.into_iter().map(describe).collect();
+            let mut restricted_patterns = spec.topics.clone();
+            restricted_patterns.retain(|text| TopicPattern::is_pattern(text) && !self.access.may_read_pattern(&context, text));
             Ok(SourceDescription {
+                restricted_patterns,
                 cluster_id: image.cluster_id,
                 last_schema_id: image.schemas.last_id(),
                 topics,

@@ -2,16 +2,18 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use engine::metadata::image::MetadataImage;
 use engine::metadata::mirror::{
-    Mirror, MirrorState, MirrorTopic, MirrorTopicState, SourceCredentials, SourceKind,
+    Mirror, MirrorState, MirrorTopicState, SourceCredentials, SourceKind,
 };
 use tokio::time::Instant;
 use wire::ids::TopicIdPartition;
+use wire::topic_pattern::TopicPattern;
 
 use super::MirrorLayer;
 use super::partition_states::{PartitionStates, partitions_of};
 use super::rpc::ReportRequest;
-use super::runner_interface::PartitionProgress;
+use super::runner_interface::{MirrorProgress, PartitionProgress, SourceListing};
 use super::validate::KAFKA_SCHEME;
 
 /// A mirror and the progress of its topics. It contains no secret.
@@ -62,6 +64,12 @@ pub struct MirrorTopicStatus {
     pub lag_ms: u64,
     /// Number of offsets that the source removed before they were copied.
     pub lost_records: u64,
+    /// True if the source topic's current end offsets are unknown, so `lag_records` is only a lower bound.
+    pub lag_unknown: bool,
+    /// Number of offsets in this cluster's topic of that name. `None` if a partition leader did not respond.
+    pub local_records: Option<u64>,
+    /// True if the source topic is read-only too.
+    pub is_source_sealed: bool,
 }
 
 /// The state of a mirrored topic.
@@ -91,23 +99,27 @@ impl MirrorTopicHealth {
 }
 
 impl MirrorLayer {
+    /// The status of a mirror's topics, limited to the partitions that this broker leads.
+    pub fn local_topic_statuses(&self, mirror: &Mirror) -> Vec<MirrorTopicStatus> {
+        let image = self.image();
+        let partitions = partitions_of(&image, &Vec::from_iter(mirror.local_topics())).into_iter();
+        let states = partitions.filter_map(|id| Some((id, self.local_partition(id)?))).collect();
+        let reports = Vec::from_iter(self.runner().map(|runner| runner.progress(mirror.id)));
+        let view = ProgressView::new(&image, mirror, states, &reports, self.access.now_ms());
+        ProgressView { is_local: true, ..view }.topics()
+    }
+
     /// Collects the status of a mirror from all brokers that work on it.
     pub(crate) async fn describe(&self, mirror: &Mirror, deadline: Instant) -> MirrorStatus {
         let image = self.image();
-        let request = ReportRequest { topics: mirror.local_topics().collect(), mirror: Some(mirror.id) };
+        // A resync also renames a topic that only has the name of a source topic, so its size is needed too.
+        let topics = mirror.topics.keys().filter_map(|name| image.topic(name)).map(|topic| topic.id).collect();
+        let request = ReportRequest { topics, mirror: Some(mirror.id) };
         let (states, mut reports) = self.collect_reports(&image, &request, deadline).await;
         if mirror.state == MirrorState::Promoted {
             reports.clear();
         }
-        let progress: BTreeMap<TopicIdPartition, &PartitionProgress> = reports
-            .iter()
-            .flat_map(|report| &report.partitions)
-            .map(|entry| (entry.partition, entry))
-            .collect();
-        let topics = mirror.topics.iter().map(|(name, topic)| {
-            let partitions = partitions_of(&image, topic.local.as_slice());
-            topic_status(mirror.state, (name, topic), &partitions, &states, &progress)
-        });
+        let view = ProgressView::new(&image, mirror, states, &reports, self.access.now_ms());
         let mut warnings: BTreeSet<String> =
             reports.iter().flat_map(|report| report.warnings.clone()).collect();
         warnings.extend(
@@ -118,6 +130,7 @@ impl MirrorLayer {
                 .pending_unseal
                 .map(|_| "the source cluster's topics may still be sealed (read-only)".to_owned()),
         );
+        warnings.extend(mirror.spec.topics.iter().filter_map(|text| view.selection_warning(text)));
         let source = &mirror.spec.source;
         let scheme = if source.kind == SourceKind::Kafka { KAFKA_SCHEME } else { "" };
         MirrorStatus {
@@ -135,52 +148,123 @@ impl MirrorLayer {
             schemas: mirror.spec.schemas,
             replication_factor: mirror.spec.replication_factor,
             created_ms: mirror.created_ms,
-            topics: topics.collect(),
+            topics: view.topics(),
             warnings: warnings.into_iter().collect(),
         }
     }
 }
 
-fn topic_status(
-    mirror_state: MirrorState,
-    (name, topic): (&String, &MirrorTopic),
-    partitions: &[TopicIdPartition],
-    states: &PartitionStates,
-    progress: &BTreeMap<TopicIdPartition, &PartitionProgress>,
-) -> MirrorTopicStatus {
-    let problem = partitions.iter().find_map(|id| {
-        let error = match (states.contains_key(id), progress.get(id)) {
-            (true, Some(progress)) => progress.error.as_deref()?,
-            // A lag of 0 would suggest that a failover loses nothing.
-            (true, None) => "the source cluster has not responded yet",
-            (false, _) => "the partition's leader in this cluster is not responding",
+/// The reports about one mirror, from which the status of its topics is derived.
+struct ProgressView<'a> {
+    image: &'a MetadataImage,
+    mirror: &'a Mirror,
+    states: PartitionStates,
+    progress: BTreeMap<TopicIdPartition, &'a PartitionProgress>,
+    source: Option<&'a SourceListing>,
+    now_ms: i64,
+    /// True if only this broker was queried, so the absence of other reports is not a problem.
+    is_local: bool,
+}
+
+impl<'a> ProgressView<'a> {
+    fn new(image: &'a MetadataImage, mirror: &'a Mirror, states: PartitionStates, reports: &'a [MirrorProgress], now_ms: i64) -> Self {
+        let partitions = reports.iter().flat_map(|report| &report.partitions);
+        let progress = partitions.map(|entry| (entry.partition, entry)).collect();
+        let source = reports.iter().find_map(|report| report.source.as_ref());
+        Self { image, mirror, states, progress, source, now_ms, is_local: false }
+    }
+
+    /// Includes the source's topics that have no copy yet.
+    fn topics(&self) -> Vec<MirrorTopicStatus> {
+        let listed = self.source.into_iter().flat_map(|source| source.topics.keys());
+        let names: BTreeSet<&String> = listed.filter(|name| self.mirror.spec.covers(name)).chain(self.mirror.topics.keys()).collect();
+        names.into_iter().map(|name| self.topic(name)).collect()
+    }
+
+    fn topic(&self, name: &str) -> MirrorTopicStatus {
+        let entry = self.mirror.topics.get(name);
+        let local = entry.and_then(|entry| entry.local);
+        let mut partitions = partitions_of(self.image, local.as_slice());
+        let partition_count = partitions.len();
+        partitions.retain(|id| !self.is_local || self.states.contains_key(id));
+        let missing = self.missing_partitions(name, partition_count);
+        let is_promoted = self.mirror.state == MirrorState::Promoted;
+        let is_copying = entry.is_some_and(|entry| entry.state == MirrorTopicState::Copying);
+        let (state, reason) = match entry.map(|entry| &entry.state) {
+            None => (MirrorTopicHealth::Unreachable, "the topic has no copy in this cluster yet".to_owned()),
+            Some(MirrorTopicState::Stopped(reason)) => (MirrorTopicHealth::Stopped, reason.clone()),
+            Some(_) if is_promoted && local.is_some() => (MirrorTopicHealth::Promoted, String::new()),
+            Some(MirrorTopicState::Resync) => {
+                (MirrorTopicHealth::Stopped, "waiting for the resync to start copying the topic again".to_owned())
+            }
+            Some(MirrorTopicState::Failback) => (
+                MirrorTopicHealth::Unreachable,
+                "failback has not compared this topic with the source cluster's topic yet".to_owned(),
+            ),
+            Some(MirrorTopicState::Copying) => match self.partition_problem(&partitions).or(missing.clone()) {
+                Some(problem) => (MirrorTopicHealth::Unreachable, problem),
+                None => (MirrorTopicHealth::Mirroring, String::new()),
+            },
         };
-        Some(format!("partition {}: {error}", id.partition))
-    });
-    let (state, reason) = match (&topic.state, problem) {
-        _ if mirror_state == MirrorState::Promoted && topic.local.is_some() => {
-            (MirrorTopicHealth::Promoted, String::new())
+        let lags = || partitions.iter().filter_map(|id| self.progress.get(id));
+        let is_measured = is_copying && missing.is_none() && lags().count() == partitions.len();
+        let is_current = is_measured && lags().all(|entry| entry.is_lag_known()) && (self.is_local || self.source.is_some());
+        let measured_ms = lags().map(|entry| entry.lag_ms).max().unwrap_or(0);
+        let lost = partitions.iter().filter_map(|id| self.states.get(id)).map(|state| state.lost_records);
+        let stored = partitions_of(self.image, self.image.topic(name).map(|topic| topic.id).as_slice());
+        MirrorTopicStatus {
+            topic: name.to_owned(),
+            partitions: crate::count(partition_count),
+            state: if is_promoted && local.is_some() { MirrorTopicHealth::Promoted } else { state },
+            reason,
+            lag_records: lags().map(|entry| entry.lag_records).fold(0, u64::saturating_add),
+            lag_ms: if is_measured || is_promoted { measured_ms } else { measured_ms.max(self.checkpoint_age_ms(name)) },
+            lost_records: lost.fold(0, u64::saturating_add),
+            lag_unknown: if is_promoted { !is_copying } else { !is_current },
+            local_records: stored.iter().map(|id| self.states.get(id).map(|state| state.records_from(0))).sum(),
+            is_source_sealed: self.source.and_then(|source| source.topics.get(name)).is_some_and(|topic| topic.is_sealed),
         }
-        (MirrorTopicState::Stopped(reason), _) => (MirrorTopicHealth::Stopped, reason.clone()),
-        (MirrorTopicState::Resync, _) => {
-            (MirrorTopicHealth::Stopped, "waiting for the resync to start copying the topic again".to_owned())
+    }
+
+    fn partition_problem(&self, partitions: &[TopicIdPartition]) -> Option<String> {
+        partitions.iter().find_map(|id| {
+            let error = match (self.states.contains_key(id), self.progress.get(id)) {
+                (true, Some(progress)) => progress.error.as_deref()?,
+                (true, None) => "the source cluster has not responded yet",
+                (false, _) => "the partition's leader in this cluster is not responding",
+            };
+            Some(format!("partition {}: {error}", id.partition))
+        })
+    }
+
+    fn missing_partitions(&self, name: &str, copied: usize) -> Option<String> {
+        let total = self.source?.topics.get(name)?.partitions;
+        (total > copied).then(|| format!("the source topic has {total} partitions, but the copy has only {copied}"))
+    }
+
+    /// The lag time of a topic that no broker measures: the age of its oldest checkpoint, or else of the copy.
+    fn checkpoint_age_ms(&self, name: &str) -> u64 {
+        let oldest = self.mirror.topics.get(name).and_then(|entry| {
+            let topic = self.image.topic_by_id(entry.local?)?;
+            let checkpoints = topic.partitions.iter().map(|partition| entry.checkpoints.get(&partition.index));
+            checkpoints.map(|stored| stored.map_or(topic.created_ms, |stored| stored.caught_up_ms)).min()
+        });
+        let since_ms = oldest.unwrap_or(0).max(self.mirror.created_ms);
+        u64::try_from(self.now_ms.saturating_sub(since_ms)).unwrap_or(0)
+    }
+
+    /// Warns if a name or pattern in the mirror's topic list selects less than the operator may expect.
+    fn selection_warning(&self, text: &str) -> Option<String> {
+        let pattern = TopicPattern::parse(text).ok()?;
+        if self.mirror.state == MirrorState::Promoted {
+            let is_unused = !self.mirror.topics.keys().any(|name| pattern.matches(name));
+            return is_unused.then(|| format!("no topic that matches {text:?} was copied"));
         }
-        (MirrorTopicState::Failback, _) => (
-            MirrorTopicHealth::Unreachable,
-            "failback has not compared this topic with the source cluster's topic yet".to_owned(),
-        ),
-        (MirrorTopicState::Copying, Some(problem)) => (MirrorTopicHealth::Unreachable, problem),
-        (MirrorTopicState::Copying, None) => (MirrorTopicHealth::Mirroring, String::new()),
-    };
-    let lags = || partitions.iter().filter_map(|id| progress.get(id));
-    let lost = partitions.iter().filter_map(|id| states.get(id)).map(|state| state.lost_records);
-    MirrorTopicStatus {
-        topic: name.clone(),
-        partitions: crate::count(partitions.len()),
-        state,
-        reason,
-        lag_records: lags().map(|entry| entry.lag_records).fold(0, u64::saturating_add),
-        lag_ms: lags().map(|entry| entry.lag_ms).max().unwrap_or(0),
-        lost_records: lost.fold(0, u64::saturating_add),
+        self.source?.restricted_patterns.iter().any(|restricted| restricted == text).then(|| {
+            format!(
+                "the mirror's user is not authorized to read every topic that {text:?} can match; such topics \
+                 are not copied, and stay writable in the source cluster after a switchover"
+            )
+        })
     }
 }

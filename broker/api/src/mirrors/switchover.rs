@@ -12,7 +12,7 @@ use wire::error_code::ErrorCode;
 
 use super::MirrorLayer;
 use super::admin::wait_deadline;
-use super::status::MirrorStatus;
+use super::status::{MirrorStatus, MirrorTopicStatus};
 use crate::{Operation, RequestContext};
 
 /// How long a request waits for promoted partitions to become writable, or for the source to be unsealed.
@@ -92,7 +92,7 @@ impl MirrorLayer {
         })
     }
 
-    /// Promotes a mirror without contacting its source. The status has the last known lag.
+    /// Promotes a mirror without contacting its source. The status has each topic's last lag and problem.
     ///
     /// # Errors
     /// `UnknownMirror`, or any error of a metadata change.
@@ -110,9 +110,10 @@ impl MirrorLayer {
             let mirror = self.latest(mirror.id)?;
             self.wait_until_writable(&mirror, deadline).await;
             let mut status = self.describe(&mirror, deadline).await;
-            for topic in &mut status.topics {
-                if let Some(old) = before.topics.iter().find(|old| old.topic == topic.topic) {
-                    (topic.lag_records, topic.lag_ms) = (old.lag_records, old.lag_ms);
+            for old in before.topics {
+                match status.topics.binary_search_by(|topic| topic.topic.cmp(&old.topic)) {
+                    Ok(index) => status.topics[index] = MirrorTopicStatus { state: status.topics[index].state, ..old },
+                    Err(index) => status.topics.insert(index, old),
                 }
             }
             Ok(status)

@@ -101,6 +101,7 @@ features! {
     GROUP_CONFIGS = 13, "group settings that outlive their group, and more settings for Kafka share groups";
     /// Older brokers would ignore and drop the setting.
     WEBHOOK_DECODING = 13, "webhook subscriptions that decode records with their schemas";
+    MIRROR_STOP_HISTORY = 13, "a mirror keeps the lag time of a stopped topic, and records a failover";
     DETACHED_TOPICS = super::mirror::DETACHED_TOPICS_LEVEL, "the topic patterns of consumer groups skip topics that a mirror has detached";
 }
 

@@ -147,6 +147,8 @@ document! {
         created_ms: i64 = mirror.created_ms,
         /// The total lag of the topics, in offsets.
         lag_records: u64 = mirror.topics.iter().map(|topic| topic.lag_records).fold(0, u64::saturating_add),
+        /// True if the lag of a topic is unknown, so `lag_records` is only a lower bound.
+        lag_unknown: bool = mirror.topics.iter().any(|topic| topic.lag_unknown),
         /// The highest lag of any topic, in milliseconds.
         lag_ms: u64 = mirror.topics.iter().map(|topic| topic.lag_ms).max().unwrap_or(0),
         /// The total number of records that the source cluster deleted before they were copied.
@@ -173,6 +175,10 @@ document! {
         reason: Option<String> = Some(copy.reason).filter(|reason| !reason.is_empty()),
         /// Number of offsets that remain to be copied.
         lag_records: u64 = copy.lag_records,
+        /// True if the source topic's current end offsets are unknown, so `lag_records` is only a lower bound.
+        lag_unknown: bool = copy.lag_unknown,
+        /// Number of offsets in this cluster's topic of that name, or null if a partition leader did not respond.
+        local_records: Option<u64> = copy.local_records,
         /// The lag in milliseconds: how long ago the source cluster was at the offset that the copy has
         /// reached.
         lag_ms: u64 = copy.lag_ms,

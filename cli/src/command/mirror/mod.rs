@@ -13,13 +13,12 @@ use wire::error_code::ErrorCode;
 use wire::pb;
 
 use self::args::{CreateArgs, MirrorCommand, SwitchoverArgs};
-use self::output_format::{MIRRORS, UNSEALED_TOPICS, mirror_row, status, unsealed_row};
+use self::output_format::{MIRRORS, UNSEALED_TOPICS, failover_loss, mirror_row, status, unsealed_row};
 use crate::context::CommandContext;
 use crate::exit_codes::{CommandFailure, TIMEOUT};
 use crate::output::{CommandOutput, Row};
 use crate::stderr_messages::{self, confirm};
 use crate::termination_signals::TerminationSignals;
-use crate::value_parse_and_format::{format_duration_ms, pluralize};
 
 /// Interval between status requests during a switchover. Writes are blocked until the command returns.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -180,10 +179,9 @@ async fn failover(
     name: String,
     yes: bool,
 ) -> Result<CommandOutput, CommandFailure> {
-    for topic in describe(context, admin, &name).await?.topics {
-        let (records, time) = (pluralize(topic.lag_records, "record"), format_duration_ms(topic.lag_ms));
-        stderr_messages::note(&format!("{}: the last known lag is {records} and {time}", topic.topic));
-    }
+    let mirror = describe(context, admin, &name).await?;
+    mirror.topics.iter().for_each(|topic| stderr_messages::note(&failover_loss(topic)));
+    stderr_messages::warn(&mirror.warnings);
     let question =
         format!("fail over mirror {name}: make its topics writable without the records that were not copied");
     confirm(&question, yes, "if the source cluster is reachable, use `altair-cli mirror switchover`")?;

@@ -1,7 +1,7 @@
 //! Goal: the two sides of a switchover are never both writable, and no mirror command discards data.
 
 use uuid::Uuid;
-use wire::ids::{GroupId, ProducerId, TopicId};
+use wire::ids::{GroupId, PartitionIndex, ProducerId, TopicId, TopicIdPartition};
 
 use super::test_fixture::{MetadataFixture, new_topic};
 use crate::group::Subscription;
@@ -187,4 +187,16 @@ fn patterns_skip_a_detached_topic_until_it_is_released() {
     assert_eq!(queue_and_group_topics(&cluster, &by_name), (1, 1));
     cluster.apply_ok(command(MirrorCommand::Release(vec![ORDERS])));
     assert_eq!(queue_and_group_topics(&cluster, &by_pattern), (1, 1));
+}
+
+#[test]
+fn stopped_topic_keeps_its_checkpoints_once_all_brokers_do() {
+    for (level, kept) in [(feature_level::MIRRORS, 0), (feature_level::MIRROR_STOP_HISTORY, 1)] {
+        let mut cluster = target();
+        cluster.apply_ok(Command::RaiseLevel { level });
+        let partition = TopicIdPartition { topic: ORDERS, partition: PartitionIndex(0) };
+        cluster.apply_ok(change(MirrorChange::Checkpoint(vec![(partition, Default::default())])));
+        cluster.apply_ok(stop());
+        assert_eq!(cluster.state.image().mirrors.by_id(MIRROR).unwrap().topics["orders"].checkpoints.len(), kept);
+    }
 }

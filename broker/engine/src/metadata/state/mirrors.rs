@@ -14,6 +14,7 @@ use super::topic_roles::conflict;
 use super::topics::NAME_BYTES_MAX;
 use crate::metadata::command::CommandReply;
 use crate::metadata::command_error::MetadataCommandError;
+use crate::metadata::feature_level;
 use crate::metadata::mirror::{
     CopyCheckpoint, MIRROR_TOPICS_MAX, MIRRORS_MAX, Mirror, MirrorChange, MirrorCommand, MirrorError,
     MirrorId, MirrorSpec, MirrorState, MirrorTopic, MirrorTopicState, NewCopy, SourceCredentials,
@@ -112,7 +113,7 @@ impl MetadataState {
             ) => return Err(wrong_state(&mirror)),
             (MirrorChange::AddTopic(copy), _) => self.add_copy(&mut mirror, copy)?,
             (MirrorChange::StopTopic { name, local, reason }, _) => {
-                stop_topic(&mut mirror, name, *local, reason)?
+                stop_topic(&mut mirror, name, *local, reason, self.image.feature_level)?
             }
             (MirrorChange::RemoveTopic(name), _) => self.remove_copy(&mut mirror, name, time_ms)?,
             (MirrorChange::AdoptTopic { name, origin }, _) => self.adopt_topic(&mut mirror, name, origin),
@@ -252,6 +253,12 @@ impl MetadataState {
             let last_id = self.image.schemas.last_id().saturating_add(FAILOVER_SKIPPED_SCHEMA_IDS);
             self.apply_schema_command(self.image.version, &SchemaCommand::ReserveIds(last_id))?;
         }
+        if self.image.feature_level >= feature_level::MIRROR_STOP_HISTORY {
+            for entry in mirror.topics.values_mut().filter(|entry| entry.state == MirrorTopicState::Copying) {
+                let reason = "after a failover, the source cluster may have records that were not copied";
+                entry.state = MirrorTopicState::Stopped(reason.to_owned());
+            }
+        }
         self.promote(mirror);
         Ok(())
     }
@@ -324,12 +331,18 @@ fn put_topic(
     Ok(())
 }
 
-fn stop_topic(mirror: &mut Mirror, name: &str, local: Option<TopicId>, reason: &str) -> MirrorResult {
+fn stop_topic(mirror: &mut Mirror, name: &str, local: Option<TopicId>, reason: &str, level: u32) -> MirrorResult {
     if !mirror.spec.covers(name) || mirror.topics.get(name).and_then(|entry| entry.local) != local {
         return Ok(());
     }
     mirror.cancel_switchover(truncate(&format!("mirroring of topic {name:?} stopped: {reason}")));
-    put_topic(mirror, name, local, MirrorTopicState::Stopped(truncate(reason)))
+    let state = MirrorTopicState::Stopped(truncate(reason));
+    if let Some(entry) = mirror.topics.get_mut(name).filter(|_| level >= feature_level::MIRROR_STOP_HISTORY) {
+        // The lag time keeps growing from the checkpoints.
+        entry.state = state;
+        return Ok(());
+    }
+    put_topic(mirror, name, local, state)
 }
 
 fn request_resync(mirror: &mut Mirror, names: &[String]) -> MirrorResult {
