@@ -145,7 +145,14 @@ impl Switchover<'_> {
     async fn sync_topics(&self) -> Result<Vec<CopiedTopic>, ApiError> {
         let metadata = self.context.source_metadata().await?;
         topics::sync(self.context, &metadata, &mut Vec::new()).boxed().await?;
-        for (name, topic) in &self.context.mirror()?.topics {
+        let mirror = self.context.mirror()?;
+        let mut missing = topics::missing_topic_warnings(&mirror, &metadata);
+        missing.extend(mirror.topics.is_empty().then(|| "the mirror has no topics".to_owned()));
+        if let Some(problem) = missing.first().filter(|_| !self.force) {
+            let message = format!("{problem}; correct the mirror's topic list, or force the switchover");
+            return Err(ApiError::new(ErrorCode::InvalidRequest, message));
+        }
+        for (name, topic) in &mirror.topics {
             match &topic.state {
                 MirrorTopicState::Copying => {}
                 MirrorTopicState::Stopped(reason) => {

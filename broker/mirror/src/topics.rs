@@ -34,14 +34,7 @@ pub(crate) async fn sync(
     };
     let mut names: Vec<String> = metadata.topics.keys().cloned().collect();
     names.retain(|name| context.spec.covers(name) && !is_stopped(name));
-    for name in &context.spec.topics {
-        if !TopicPattern::is_pattern(name) && !metadata.topics.contains_key(name) && !is_stopped(name) {
-            warnings.push(format!(
-                "the source cluster has no topic {name:?}, or the mirror's user is not authorized to read \
-                 that topic"
-            ));
-        }
-    }
+    warnings.extend(missing_topic_warnings(&mirror, metadata));
     let settings = match names.is_empty() {
         true => Vec::new(),
         false => call_source(context.source.reader.topic_settings(&names)).await?,
@@ -68,6 +61,20 @@ pub(crate) async fn sync(
         );
     }
     run_all(requests).await
+}
+
+/// Describes each topic that the mirror names, but that neither the source nor the mirror has.
+pub(crate) fn missing_topic_warnings(mirror: &Mirror, metadata: &SourceMetadata) -> Vec<String> {
+    let named = mirror.spec.topics.iter().filter(|name| !TopicPattern::is_pattern(name));
+    named
+        .filter(|name| !metadata.topics.contains_key(*name) && !mirror.topics.contains_key(*name))
+        .map(|name| {
+            format!(
+                "the source cluster has no topic {name:?}, or the mirror's user is not authorized to read \
+                 that topic"
+            )
+        })
+        .collect()
 }
 
 /// Stops a topic that the source does not list, unless the source user has only lost the permission to read it.

@@ -19,7 +19,8 @@ const DELETE_PARAMETERS: &[ParameterSpec] = &[ParameterSpec::flag(
 )];
 const SWITCHOVER_PARAMETERS: &[ParameterSpec] = &[ParameterSpec::flag(
     "force",
-    "Switch over even if the source cluster has pending delayed records, which are not copied",
+    "Switch over even if a named topic is missing, the mirror has no topics, or the source cluster has \
+     pending delayed records, which are not copied",
 )];
 const RESYNC_PARAMETERS: &[ParameterSpec] =
     &[ParameterSpec::text("topic", "A topic whose mirroring has stopped (default: all such topics)")

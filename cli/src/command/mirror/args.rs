@@ -127,8 +127,8 @@ pub(crate) struct CreateArgs {
 pub(crate) struct SwitchoverArgs {
     /// Mirror name
     pub(super) name: String,
-    /// Switch over even if the source cluster has pending delayed records for these topics; those records are
-    /// not copied
+    /// Switch over even if a named topic is missing, the mirror has no topics, or the source cluster has
+    /// pending delayed records, which are not copied
     #[arg(long)]
     pub(super) force: bool,
     /// Return after about ten seconds even if the switchover is unfinished

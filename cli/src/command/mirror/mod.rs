@@ -126,6 +126,7 @@ async fn switchover(
     let SwitchoverArgs { name, force, no_wait, yes, .. } = args;
     let mirror = describe(context, admin, &name).await?;
     if mirror.state != "switching" {
+        stderr_messages::warn(&mirror.warnings);
         confirm(
             &format!("move the topics of mirror {name} from {} to this cluster", mirror.from.join(",")),
             yes,

@@ -61,7 +61,7 @@ pub enum MirrorChange {
     Resync(Vec<String>),
     /// Starts a switchover, unless one is in progress.
     BeginSwitchover {
-        /// True if delayed records on the source do not prevent the switchover.
+        /// True if missing topics and delayed records on the source do not prevent the switchover.
         force: bool,
     },
     /// Cancels a switchover attempt.

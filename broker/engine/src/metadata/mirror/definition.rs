@@ -189,7 +189,7 @@ pub enum MirrorState {
     Switching {
         /// Identifies the switchover. Later attempts have higher numbers.
         attempt: u64,
-        /// True if delayed records on the source do not prevent the switchover.
+        /// True if missing topics and delayed records on the source do not prevent the switchover.
         force: bool,
     },
     /// The copies have become writable topics. This state is final.
