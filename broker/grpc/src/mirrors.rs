@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use api::{CreateMirrorRequest, DEFAULT_METADATA_TIMEOUT, MirrorSpec, MirrorStatus, SourceSecurity};
+use wire::api_error::ApiError;
 use wire::pb;
 use wire::pb::mirrors_server::Mirrors;
 
@@ -14,11 +15,11 @@ const SOURCE_TIMEOUT: Duration = Duration::from_secs(30);
 calls! {
     Mirrors, |api, context|
 
-    create_mirror(pb::CreateMirrorRequest { name, from, topics, schemas, replication_factor, failback, security })
-        -> pb::Mirror within SOURCE_TIMEOUT {
-        let source = security_from_proto(security).into_source(&from)?;
-        let spec = MirrorSpec { source, topics, schemas, replication_factor: replication_factor.unwrap_or(0) };
-        mirror_to_proto(api.mirrors.create_mirror(&context, CreateMirrorRequest { name, spec, failback }).await?)
+    create_mirror(pb::CreateMirrorRequest as request) -> pb::Mirror within SOURCE_TIMEOUT {
+        mirror_to_proto(api.mirrors.create_mirror(&context, creation_from_proto(request)?).await?)
+    }
+    preview_mirror(pb::CreateMirrorRequest as request) -> pb::Mirror within SOURCE_TIMEOUT {
+        mirror_to_proto(api.mirrors.preview_mirror(&context, creation_from_proto(request)?).await?)
     }
     list_mirrors(pb::ListMirrorsRequest {}) -> pb::ListMirrorsResponse within DEFAULT_METADATA_TIMEOUT {
         let mirrors = api.mirrors.list_mirrors(&context).await?;
@@ -68,6 +69,13 @@ calls! {
         api.mirrors.release_topics(&context, topics).await?;
         pb::UnsealTopicsResponse {}
     }
+}
+
+fn creation_from_proto(request: pb::CreateMirrorRequest) -> Result<CreateMirrorRequest, ApiError> {
+    let pb::CreateMirrorRequest { name, from, topics, schemas, replication_factor, failback, security } = request;
+    let source = security_from_proto(security).into_source(&from)?;
+    let spec = MirrorSpec { source, topics, schemas, replication_factor: replication_factor.unwrap_or(0) };
+    Ok(CreateMirrorRequest { name, spec, failback })
 }
 
 fn security_from_proto(security: Option<pb::SourceSecurity>) -> SourceSecurity {

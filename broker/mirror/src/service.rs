@@ -142,11 +142,12 @@ source_listing::run(context).boxed(),
         let source = SourceClient::open(spec, &self.env, self.open_kafka)?;
         let metadata = call_source(source.reader.metadata()).await?;
         let image = self.api.mirrors.watch().borrow().clone();
+        let mut origins = Vec::new();
         if let Some(altair) = &source.altair {
             let cluster = image.cluster_id.to_string();
-            let topics = call_source(altair.describe(false)).await?.topics;
-            if let Some(info) = topics.into_iter().find(|info| info.upstream_clusters.contains(&cluster)) {
-                let name = info.topic.unwrap_or_default().name;
+            origins = call_source(altair.describe(true)).await?.topics;
+            if let Some(info) = origins.iter().find(|info| info.upstream_clusters.contains(&cluster)) {
+                let name = info.topic.clone().unwrap_or_default().name;
                 let message = format!(
                     "the mirror would create a cycle: the source cluster mirrors topic {name:?} from this \
                      cluster"
@@ -160,7 +161,7 @@ source_listing::run(context).boxed(),
             }
         }
         let topics = metadata.topics.into_keys().filter(|name| spec.covers(name)).collect();
-        Ok(SourceCheck { cluster_id: metadata.cluster_id, topics })
+        Ok(SourceCheck { cluster_id: metadata.cluster_id, topics, origins })
     }
 
     /// Returns the metrics of the partitions that this broker leads, summed by topic.

@@ -263,6 +263,7 @@ pub async fn call_operation(
         Operation::UpgradeStatus => api.access.upgrade_status(context).map(drop),
         Operation::FinalizeUpgrade => api.access.finalize_upgrade(context, true).await.map(drop),
         Operation::CreateMirror
+        | Operation::PreviewMirror
         | Operation::ListMirrors
         | Operation::MirrorStatus
         | Operation::UpdateMirror
@@ -650,6 +651,7 @@ async fn call_mirror_operation(
     let token = api::SealToken { mirror: api::MirrorId(Default::default()), attempt: 1 };
     match operation {
         Operation::CreateMirror => mirrors.create_mirror(context, Default::default()).await.map(drop),
+        Operation::PreviewMirror => mirrors.preview_mirror(context, Default::default()).await.map(drop),
         Operation::ListMirrors => mirrors.list_mirrors(context).await.map(drop),
         Operation::MirrorStatus => mirrors.mirror_status(context, name).await.map(drop),
         Operation::UpdateMirror => mirrors.update_mirror(context, Default::default()).await.map(drop),

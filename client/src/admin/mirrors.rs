@@ -15,6 +15,8 @@ calls! {
     MirrorAdmin, mirrors:
     /// Checks the connection to the source and creates a mirror.
     create_mirror(CreateMirrorRequest) -> Mirror, IfDefinite, |_| SOURCE_TIMEOUT;
+    /// Checks a mirror without creating it. The warnings describe the topics that a failback would rename.
+    preview_mirror(CreateMirrorRequest) -> Mirror, IfDefinite, |_| SOURCE_TIMEOUT;
     /// Lists all mirrors.
     list_mirrors(ListMirrorsRequest) -> ListMirrorsResponse, Always;
     /// Returns a mirror with the state and lag of its topics.

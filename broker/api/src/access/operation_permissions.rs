@@ -311,6 +311,8 @@ operations! {
     SetQueueProgress: Alter Group,
     /// Create a mirror of another cluster.
     CreateMirror: Alter Cluster,
+    /// Check a new mirror against its source without creating it.
+    PreviewMirror: Alter Cluster,
     /// List all mirrors.
     ListMirrors: Describe Cluster,
     /// Get the status of a mirror.

@@ -19,6 +19,7 @@ use wire::error_code::ErrorCode;
 use wire::ids::TopicId;
 
 use super::MirrorLayer;
+use super::failback::FailbackTopic;
 use super::runner_interface::SourceCheck;
 use super::status::{MirrorStatus, MirrorTopicHealth};
 use super::validate::{check_name, normalize_spec, truncate_name};
@@ -71,14 +72,27 @@ impl MirrorLayer {
     /// Creates a mirror after checking its source, and waits briefly for its topics.
     ///
     /// # Errors
-    /// `MirrorSource`; `TopicExists` if a matching topic exists in this cluster; `MirrorConflict` if the name is taken;
-    /// `InvalidRequest`; or any error of a metadata change.
+    /// `MirrorSource`; `TopicExists` if a matching topic exists in this cluster; `MirrorConflict` if the name is taken
+    /// or a failback has the wrong direction; `InvalidRequest`; or any error of a metadata change.
     pub fn create_mirror(
         &self,
         context: &RequestContext,
         request: CreateMirrorRequest,
     ) -> BoxFuture<'_, Result<MirrorStatus, ApiError>> {
-        let admitted = self.access.admit(context, Operation::CreateMirror, &[CLUSTER_RESOURCE]);
+        self.create_or_preview(context, request, Operation::CreateMirror)
+    }
+
+    /// Runs the checks of [`MirrorLayer::create_mirror`] and changes nothing. The status has one warning for each
+    /// topic that a failback would rename.
+    ///
+    /// # Errors
+    /// As [`MirrorLayer::create_mirror`].
+    pub fn preview_mirror(&self, context: &RequestContext, request: CreateMirrorRequest) -> BoxFuture<'_, Result<MirrorStatus, ApiError>> {
+        self.create_or_preview(context, request, Operation::PreviewMirror)
+    }
+
+    fn create_or_preview(&self, context: &RequestContext, request: CreateMirrorRequest, operation: Operation) -> BoxFuture<'_, Result<MirrorStatus, ApiError>> {
+        let admitted = self.access.admit(context, operation, &[CLUSTER_RESOURCE]);
         let deadline = context.deadline;
         self.run_change(self.audited(admitted, &request.name), async move {
             let CreateMirrorRequest { name, mut spec, failback } = request;
@@ -98,7 +112,7 @@ impl MirrorLayer {
                 let message = format!("mirror {name:?} already exists");
                 return Err(ApiError::new(ErrorCode::MirrorConflict, message).hint("choose another name"));
             }
-            let SourceCheck { cluster_id, topics } = self.check_source(&spec, None, deadline).await?;
+            let SourceCheck { cluster_id, topics, origins } = self.check_source(&spec, None, deadline).await?;
             if rf > 0 && max_replication_factor(&image, rf) < rf {
                 let topic = spec.topics.first().map_or("", String::as_str);
                 return Err(MetadataCommandError::not_enough_brokers(topic, rf, &image).into());
@@ -106,8 +120,20 @@ impl MirrorLayer {
             let id = MirrorId(self.access.deps().env.random.uuid());
             let mirror = Box::new(Mirror::new(id, name, spec, cluster_id, self.access.now_ms()));
             let failback = existing_topics(&self.image(), &mirror, &topics, failback)?;
+            let pair = |source: wire::pb::SourceTopicInfo| {
+                let name = source.topic.as_ref()?.name.clone();
+                Some(FailbackTopic { local: self.image().topic(&name)?.id, name, source })
+            };
+            let replaced: Vec<FailbackTopic> = origins.into_iter().filter_map(pair).collect();
+            let warnings = self.check_failback(&replaced, deadline).await?;
+            if operation == Operation::PreviewMirror {
+                return Ok(MirrorStatus { warnings, ..self.describe(&mirror, deadline).await });
+            }
             self.propose(MirrorCommand::Create { mirror, failback }, deadline).await?;
-            self.wait_for_copies(id, &topics, deadline).await
+            let mut status = self.wait_for_copies(id, &topics, deadline).await?;
+            // Producers may have written more records before the seal.
+            status.warnings.extend(self.check_failback(&replaced, deadline).await.unwrap_or(warnings));
+            Ok(status)
         })
     }
 

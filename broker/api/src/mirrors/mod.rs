@@ -3,6 +3,7 @@
 
 mod admin;
 mod copy;
+mod failback;
 mod partition_states;
 pub(crate) mod rpc;
 mod runner_interface;

@@ -23,12 +23,14 @@ pub trait MirrorRunner: Send + Sync + 'static {
 }
 
 /// The result of [`MirrorRunner::check`].
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq)]
 pub struct SourceCheck {
     /// The id of the source cluster.
     pub cluster_id: String,
     /// The names of the source's topics that the mirror covers.
     pub topics: Vec<String>,
+    /// The origins and seals of these topics. Empty for a Kafka source.
+    pub origins: Vec<wire::pb::SourceTopicInfo>,
 }
 
 /// One broker's part of a mirror's status.

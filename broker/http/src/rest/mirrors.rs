@@ -7,11 +7,15 @@ use http::StatusCode;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::framework::operation_definition::{JsonResponse, RestRequest, operations};
+use super::framework::operation_definition::{BodySchema, JsonResponse, RestRequest, operations};
 use super::framework::query_params::ParameterSpec;
 use crate::problem_json::HttpProblem;
 use crate::response_struct_macro::document;
 
+const CREATE_PARAMETERS: &[ParameterSpec] = &[ParameterSpec::flag(
+    "dry_run",
+    "Only check the request. The warnings describe the topics that a failback would rename",
+)];
 const DELETE_PARAMETERS: &[ParameterSpec] = &[ParameterSpec::flag(
     "delete_topics",
     "Also delete the mirrored topics. Required if the mirror has not been promoted by a switchover or \
@@ -29,7 +33,8 @@ const RESYNC_PARAMETERS: &[ParameterSpec] =
 operations! {
     "GET /api/v1/mirrors" "List mirrors" => new(list);
     "POST /api/v1/mirrors" "Start copying topics from another Altair cluster or from Kafka"
-        => with_json_body(create), succeeds_with(StatusCode::CREATED), long_timeout();
+        => with_json_body(create), parameters(CREATE_PARAMETERS), succeeds_with(StatusCode::CREATED),
+        responds_with(StatusCode::OK, BodySchema::json::<MirrorDocument>()), long_timeout();
     "GET /api/v1/mirrors/{name}" "Get the state and lag of a mirror" => new(describe);
     "PATCH /api/v1/mirrors/{name}" "Change the addresses, topics or credentials of a mirror"
         => with_json_body(update), long_timeout();
@@ -225,6 +230,9 @@ async fn create(req: RestRequest, body: CreateMirrorBody) -> MirrorResponse {
         replication_factor: body.replication_factor.map_or(0, NonZeroU32::get),
     };
     let request = CreateMirrorRequest { name: body.name, spec, failback: body.failback.unwrap_or(false) };
+    if req.query.flag("dry_run") {
+        return Ok(respond(req.api.mirrors.preview_mirror(&req.context, request).await?));
+    }
     let mirror = req.api.mirrors.create_mirror(&req.context, request).await?;
     Ok(JsonResponse::created(format!("/api/v1/mirrors/{}", mirror.name), mirror.into()))
 }

@@ -119,6 +119,9 @@ pub(crate) struct CreateArgs {
     /// records that the source cluster lacks is renamed and copied again
     #[arg(long)]
     pub(super) failback: bool,
+    /// Do not ask for confirmation before a failback renames a topic
+    #[arg(short, long)]
+    pub(super) yes: bool,
     #[command(flatten)]
     pub(super) security: SourceSecurityArgs,
 }

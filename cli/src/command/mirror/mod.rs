@@ -4,6 +4,7 @@ pub(crate) mod args;
 mod output_format;
 
 use std::collections::BTreeSet;
+use std::io::IsTerminal as _;
 use std::time::Duration;
 
 use client::MirrorAdmin;
@@ -19,6 +20,7 @@ use crate::exit_codes::{CommandFailure, TIMEOUT};
 use crate::output::{CommandOutput, Row};
 use crate::stderr_messages::{self, confirm};
 use crate::termination_signals::TerminationSignals;
+use crate::value_parse_and_format::pluralize;
 
 /// Interval between status requests during a switchover. Writes are blocked until the command returns.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -63,6 +65,10 @@ pub(crate) async fn run(context: &CommandContext, command: MirrorCommand) -> Res
         MirrorCommand::Switchover(args) => switchover(context, admin, args).await?,
         MirrorCommand::Failover { name, yes } => failover(context, admin, name, yes).await?,
         MirrorCommand::Resync { name, topics, yes } => {
+            let is_renamed = |topic: &pb::MirroredTopic| {
+                topic.state == "stopped" && (topics.is_empty() || topics.contains(&topic.topic))
+            };
+            print_sizes(admin, &name, is_renamed).await;
             confirm(
                 &format!(
                     "rename the copies of the stopped topics of mirror {name}, and copy these topics again"
@@ -75,6 +81,9 @@ pub(crate) async fn run(context: &CommandContext, command: MirrorCommand) -> Res
             status(&admin.resync_mirror(resync).await?)
         }
         MirrorCommand::Delete { name, delete_topics, yes } => {
+            if delete_topics {
+                print_sizes(admin, &name, |topic| topic.partitions > 0).await;
+            }
             let copies = if delete_topics { " and its copies of the topics" } else { "" };
             confirm(&format!("delete mirror {name}{copies}"), yes, "")?;
             let delete = pb::DeleteMirrorRequest { name: name.clone(), delete_topics };
@@ -92,13 +101,24 @@ async fn create(
     admin: &MirrorAdmin,
     args: CreateArgs,
 ) -> Result<CommandOutput, CommandFailure> {
-    let CreateArgs { name, from, topics, schemas, rf: replication_factor, failback, security } = args;
+    let CreateArgs { name, from, topics, schemas, rf: replication_factor, failback, yes, security } = args;
     let request =
         pb::CreateMirrorRequest { name, from, topics, schemas, replication_factor, failback, security: None };
     // The request is logged before the credentials are added.
     let request = context.log_request("Mirrors/CreateMirror", request);
-    let mirror =
-        admin.create_mirror(pb::CreateMirrorRequest { security: security.read()?, ..request }).await?;
+    let request = pb::CreateMirrorRequest { security: security.read()?, ..request };
+    // Scripts get no question. The response has the same warnings.
+    if failback && !yes && std::io::stdin().is_terminal() {
+        let renames = match admin.preview_mirror(request.clone()).await {
+            Err(error) if error.code() == ErrorCode::UnsupportedVersion => {
+                vec!["this broker cannot report which topics the failback renames".to_owned()]
+            }
+            preview => preview?.warnings,
+        };
+        stderr_messages::warn(&renames);
+        confirm("rename these topics, and copy them again from the source cluster", renames.is_empty(), "")?;
+    }
+    let mirror = admin.create_mirror(request).await?;
     Ok(status(&mirror).note(format!("next: altair-cli mirror status {}", mirror.name)))
 }
 
@@ -115,6 +135,18 @@ async fn describe(
 ) -> Result<pb::Mirror, CommandFailure> {
     let request = context.log_request("Mirrors/DescribeMirror", pb::MirrorRequest { name: name.to_owned() });
     Ok(admin.describe_mirror(request).await?)
+}
+
+/// Prints the number of records in each topic that a command is about to rename or delete. The command does not
+/// require the permission to describe the mirror, and reports any other error itself.
+async fn print_sizes(admin: &MirrorAdmin, name: &str, is_affected: impl Fn(&pb::MirroredTopic) -> bool) {
+    let mirror = admin.describe_mirror(pb::MirrorRequest { name: name.to_owned() }).await.unwrap_or_default();
+    for topic in mirror.topics.into_iter().filter(is_affected) {
+        let records = topic.local_records.map(|count| pluralize(count, "record"));
+        let records = records.as_deref().unwrap_or("an unknown number of records");
+        let risk = if topic.lag_unknown { ", which the source cluster may not have" } else { "" };
+        stderr_messages::note(&format!("{} has {records} in this cluster{risk}", topic.topic));
+    }
 }
 
 /// Starts a switchover unless one is in progress, and waits until it ends.
