@@ -66,11 +66,13 @@ causes! {
     OpenTransaction: "open-transaction", Stops, "Consumers cannot read past the first record of an open transaction.";
     PoisonRecord: "poison-record", Stops, "Consumers fail repeatedly on the same record, or the queue has dead letters.";
     KeyIndexBehind: "key-index-behind", Stops, "A leader's key index is too far behind the log, so key lookups and conditional writes can fail.";
+    MirrorSourceSealed: "mirror-source-sealed", Stops, "A mirror's copy and its source topic are both read-only, so neither cluster accepts writes.";
     MirrorStopped: "mirror-stopped", Stops, "A mirror has stopped copying a topic, because the copy may differ from the topic in the source \
          cluster.";
     MirrorUnreachable: "mirror-unreachable", Stops, "A mirror cannot read a topic from its source cluster, or cannot write the copy.";
     MirrorLostRecords: "mirror-lost-records", Stops, "Retention in the source cluster deleted records before the mirror copied them.";
     TopicSealed: "topic-sealed", Stops, "The topic is read-only because it is being moved, or was moved, to another cluster.";
+    TopicDetached: "topic-detached", Stops, "The topic is read-only because it diverged from its source or was removed from its mirror.";
     NeverCommits: "never-commits", Slows, "A consumer reads records but does not commit offsets.";
     LeaseTooShort: "lease-too-short", Slows, "Processing takes longer than the lease (visibility timeout), so records are redelivered.";
     FlappingMember: "flapping-member", Slows, "A member repeatedly leaves and rejoins, causing rebalances.";

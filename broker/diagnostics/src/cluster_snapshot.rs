@@ -58,6 +58,8 @@ facts! {
         mirrored_topics: BTreeMap<String, MirroredTopic>,
         /// The topics that a switchover or failback has made read-only.
         sealed_topics: BTreeSet<String>,
+        /// The read-only topics that no mirror updates any more.
+        detached_topics: BTreeSet<String>,
         /// Descriptions of the facts that could not be gathered.
         unknown: Vec<String>,
     }
@@ -68,6 +70,10 @@ facts! {
         mirror: String,
         /// Whether the mirror is paused.
         paused: bool,
+        /// Whether a switchover is in progress.
+        switching: bool,
+        /// Whether the source topic is read-only too.
+        source_sealed: bool,
         /// Why copying has stopped until the topic is resynced, if it has.
         stopped: Option<String>,
         /// Why the source cannot be read, if it cannot.

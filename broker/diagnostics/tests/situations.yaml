@@ -547,6 +547,17 @@
   facts:
     mirrored_topics: { orders: { mirror: eu, lost: 500 } }
 
+- explain: cluster
+  expect: mirror-source-sealed
+  says: [neither cluster accepts writes to orders]
+  facts:
+    mirrored_topics: { orders: { mirror: eu, source_sealed: true } }
+
+- explain: topic orders
+  expect: topic-detached
+  facts:
+    detached_topics: [orders]
+
 - explain: topic orders
   expect: topic-sealed
   facts: &sealed

@@ -28,22 +28,30 @@ pub(super) fn diagnose(facts: &Facts, topic: Option<&str>, lag_threshold_ms: u64
             );
             problems.push((Code::MirrorLostRecords, text, STATUS));
         }
+        if copy.source_sealed {
+            let text = format!("neither cluster accepts writes to {name}: this cluster mirrors it, and the source topic is sealed");
+            problems.push((Code::MirrorSourceSealed, text, STATUS));
+        }
         for (code, text, command) in problems {
             let next = format!("{command} {}", shell_quote(&copy.mirror));
-            let cause = Cause::new(code, text).with_next_command(next);
+            let cause = Cause::new(code, text).with_next_command(next).effects(recovery_steps(code, name, copy));
             causes.entry((&copy.mirror, code)).and_modify(|(_, others)| *others += 1).or_insert((cause, 0));
         }
     }
-    let causes = causes.into_iter().map(|((mirror, _), (cause, others))| {
+    let causes = causes.into_iter().map(|((mirror, _), (mut cause, others))| {
         let others =
             (others > 0).then(|| format!("the same applies to {}", pluralize(others, "other topic")));
-        let cause = cause.effects(others.into_iter().collect());
+        cause.effects.extend(others);
         if topic.is_some() { cause } else { cause.with_subject(format!("mirror {mirror}")) }
     });
     let lost = (lost_earlier > 0).then(|| {
         format!("{} expired in the source cluster before being mirrored.", pluralize(lost_earlier, "record"))
     });
-    RuleFindings { lines: lost.into_iter().collect(), causes: causes.collect(), ruled_out: Vec::new() }
+    let sealed = facts.sealed_topics.first().filter(|_| topic.is_none()).map(|first| {
+        let count = pluralize(facts.sealed_topics.len() as u64, "topic");
+        format!("Mirroring has sealed {count} (read-only); see `altair-cli explain topic {first}`.")
+    });
+    RuleFindings { lines: lost.into_iter().chain(sealed).collect(), causes: causes.collect(), ruled_out: Vec::new() }
 }
 
 /// Returns the code, the description and the next command for a copy that is behind its source.
@@ -70,12 +78,36 @@ fn copy_problem(
     (copy.lag_ms >= lag_threshold_ms).then_some((Code::MirrorLagging, text, STATUS))
 }
 
-/// Returns the cause for a sealed topic.
-pub(super) fn sealed_cause(facts: &Facts, topic: &str) -> Option<Cause> {
+/// Describes how to make a mirrored topic writable if its source may accept no writes either.
+fn recovery_steps(code: Code, name: &str, copy: &MirroredTopic) -> Vec<String> {
+    let mirror = shell_quote(&copy.mirror);
+    let failover = format!("`altair-cli mirror failover {mirror}`");
+    match code {
+        Code::MirrorSourceSealed if copy.switching => {
+            vec![format!("wait for the switchover, or run `altair-cli mirror switchover {mirror} --cancel`")]
+        }
+        Code::MirrorSourceSealed => vec![format!(
+            "unless the topic was moved to a third cluster, run either {failover} in this cluster or \
+             `mirror unseal --topic {name}` in the source cluster"
+        )],
+        Code::MirrorStopped | Code::MirrorUnreachable | Code::MirrorLagging if copy.stopped.is_some() || copy.unreachable.is_some() => {
+            vec![format!("a copy is read-only; if its source is lost, {failover} makes it writable")]
+        }
+        _ => Vec::new(),
+    }
+}
+
+/// Returns the cause for a sealed or detached topic.
+pub(super) fn read_only_cause(facts: &Facts, topic: &str) -> Option<Cause> {
+    let unseal = format!("if no other cluster accepts its writes, run `altair-cli mirror unseal --topic {topic}`");
+    if facts.detached_topics.contains(topic) {
+        let text = format!("{topic} rejects writes, because it diverged from its source or left its mirror");
+        return Some(Cause::new(Code::TopicDetached, text).effects(vec![unseal]));
+    }
     let text = format!(
         "{topic} rejects writes, because a mirror switchover to another cluster sealed the topic (made the \
          topic read-only)"
     );
     let effect = "producers must connect to the cluster that the topic was moved to".to_owned();
-    facts.sealed_topics.contains(topic).then(|| Cause::new(Code::TopicSealed, text).effects(vec![effect]))
+    facts.sealed_topics.contains(topic).then(|| Cause::new(Code::TopicSealed, text).effects(vec![effect, unseal]))
 }

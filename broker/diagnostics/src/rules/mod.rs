@@ -141,7 +141,7 @@ fn diagnose_topic(facts: &Facts, name: &str, partitions: &BTreeSet<&str>) -> Rul
     let mut findings = outage::diagnose_partitions(facts, partitions)
         .merge(slow_requests::diagnose_partitions(facts, partitions))
         .merge(mirrors::diagnose(facts, Some(name), SUBJECT_LAG_THRESHOLD_MS));
-    findings.causes.extend(mirrors::sealed_cause(facts, name));
+    findings.causes.extend(mirrors::read_only_cause(facts, name));
     let rejections = rejected_clients::for_resources(facts, "topic", &BTreeSet::from([name])).into_iter();
     // The size limit is a setting of the topic, whereas a permission belongs to the client.
     let is_denial = |cause: &Cause| cause.code == Code::MissingRight.name();

@@ -17,7 +17,7 @@ use wire::ids::{BrokerId, GroupId, PartitionIndex, TopicPartition};
 
 use super::cluster_facts::{self, BrokerStatuses};
 use super::local_broker_facts::FactsPartitionSelection;
-use super::mirror_facts::{is_standby_queue, sealed_topics};
+use super::mirror_facts::{is_standby_queue, topics_with_role};
 use crate::cluster::broker_status::BrokerStatusOutcome;
 use crate::cluster::timeseries::{TimeSeriesScope, sum_series};
 use crate::{Api, DescribeGroupsRequest, GroupDescription, QueueDescription, RequestContext};
@@ -70,7 +70,9 @@ impl Api {
         facts.unknown = unreachable_broker_notes(&statuses);
         let query = build_facts_query(&groups, requested, subject.kind == SubjectKind::Cluster);
         (facts.groups, facts.queues, facts.rejected_delayed) = (groups, queues, rejected_delayed);
-        (facts.mirrored_topics, facts.sealed_topics) = (mirrored_topics, sealed_topics(&image));
+        facts.mirrored_topics = mirrored_topics;
+        facts.sealed_topics = topics_with_role(&image, crate::TopicRole::Sealed);
+        facts.detached_topics = topics_with_role(&image, crate::TopicRole::Detached);
         if subject.kind == SubjectKind::Group && !facts.covers(subject) {
             facts.unknown.push(format!("failed to describe {subject}"));
         }

@@ -34,6 +34,8 @@ impl Api {
                 let topic = MirroredTopic {
                     mirror: mirror.name.clone(),
                     paused: mirror.state == MirrorState::Paused,
+switching: matches!(mirror.state, MirrorState::Switching { .. }),
+source_sealed: status.is_source_sealed && status.partitions > 0,
                     stopped: reason_if(MirrorTopicHealth::Stopped),
                     unreachable: reason_if(MirrorTopicHealth::Unreachable),
                     lag: status.lag_records,
@@ -47,10 +49,10 @@ impl Api {
     }
 }
 
-/// Returns the names of the sealed topics.
-pub(super) fn sealed_topics(image: &MetadataImage) -> BTreeSet<String> {
-    let sealed = image.live_topics().filter(|topic| image.mirrors.role(topic.id) == TopicRole::Sealed);
-    sealed.map(|topic| topic.name.clone()).collect()
+/// Returns the names of the topics that have a role.
+pub(super) fn topics_with_role(image: &MetadataImage, role: TopicRole) -> BTreeSet<String> {
+    let topics = image.live_topics().filter(|topic| image.mirrors.role(topic.id) == role);
+    topics.map(|topic| topic.name.clone()).collect()
 }
 
 /// Returns true if a queue is paused because another cluster processes its topics, which is not a problem.
