@@ -150,6 +150,11 @@ sim-many:
 sim-mirror *ARGS="--seeds 0..80":
     {{simulator}} --mirror --secs 10 {{ARGS}}
 
+# Run random mirror commands, including wrong ones, on two clusters: `just mirror-operator 17..18`.
+[group('full')]
+mirror-operator SEEDS="1..31":
+    ALTAIR_OPERATOR_SEEDS={{SEEDS}} cargo test --locked --workspace --test integration mirror_operator::random
+
 # Simulate a cluster of 100 brokers under faults: `just sim-large`, `just sim-large --seeds 3..6`.
 [group('full')]
 sim-large *ARGS="--seeds 0..2":

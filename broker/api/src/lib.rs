@@ -96,9 +96,10 @@ pub use mirrors::{
     CopiedChunk, CopyCheckpoint, CreateMirrorRequest, Mirror, MirrorChange, MirrorId, MirrorLayer,
     MirrorProgress, MirrorRegistry, MirrorRunner, MirrorSource, MirrorSpec, MirrorState, MirrorStatus,
     MirrorTopic, MirrorTopicHealth, MirrorTopicState, MirrorTopicStatus, PartitionCopyState,
-    PartitionProgress, SEALED_PAUSE_REASON, SaslMechanism, SealToken, SealTopicsRequest, SourceCheck, SourceListing, SourceTopicSummary,
-    SourceCredentials, SourceDescription, SourceKind, SourceSecurity, SourceTopic, TopicMirrorState,
-    TopicOrigin, TopicRole, UpdateMirrorRequest, parse_source_addresses,
+    PartitionProgress, SEALED_PAUSE_REASON, SaslMechanism, SealToken, SealTopicsRequest, SourceCheck,
+    SourceCredentials, SourceDescription, SourceKind, SourceListing, SourceSecurity, SourceTopic,
+    SourceTopicSummary, TopicMirrorState, TopicOrigin, TopicRole, UpdateMirrorRequest,
+    parse_source_addresses,
 };
 pub use produce::ProduceHandler;
 pub use queues::{

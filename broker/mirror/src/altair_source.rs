@@ -73,7 +73,8 @@ impl AltairSource {
             let mut sealed = listed.map_err(ClientError::into_api)?.topics;
             sealed.retain(|topic| topic.state == api::TopicRole::Sealed.name());
             for info in &mut described.topics {
-                info.sealed = info.topic.as_ref().map(|topic| sealed.iter().any(|other| other.topic == topic.name));
+                info.sealed =
+                    info.topic.as_ref().map(|topic| sealed.iter().any(|other| other.topic == topic.name));
             }
         }
         Ok(described)

@@ -68,7 +68,8 @@ impl fmt::Debug for MirrorMetrics {
 impl Collector for MirrorMetrics {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
         let topics = self.0.get().map(|sample| sample()).unwrap_or_default();
-        let labels = |topic: &TopicSample| [("mirror", topic.mirror.clone()), ("topic", topic.status.topic.clone())];
+        let labels =
+            |topic: &TopicSample| [("mirror", topic.mirror.clone()), ("topic", topic.status.topic.clone())];
         for (name, help, value) in GAUGES {
             let mut family = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
             for topic in &topics {

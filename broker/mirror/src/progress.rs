@@ -98,10 +98,17 @@ impl ProgressTable {
     pub(crate) fn report(&self, now_ms: i64) -> MirrorProgress {
         let warnings = self.warnings.lock().unwrap_or_else(PoisonError::into_inner).clone();
         let trackers = self.partitions();
-        let known = trackers.iter().filter(|(_, tracker)| tracker.sampled_ms.is_some() || tracker.error.is_some());
+        let known =
+            trackers.iter().filter(|(_, tracker)| tracker.sampled_ms.is_some() || tracker.error.is_some());
         let partitions = known.map(|(partition, tracker)| {
             let (lag_records, lag_ms) = tracker.lag(now_ms);
-            PartitionProgress { partition: *partition, lag_records, lag_ms, error: tracker.error.clone(), is_stale: tracker.is_stale(now_ms) }
+            PartitionProgress {
+                partition: *partition,
+                lag_records,
+                lag_ms,
+                error: tracker.error.clone(),
+                is_stale: tracker.is_stale(now_ms),
+            }
         });
         MirrorProgress { partitions: partitions.collect(), warnings, source: self.source() }
     }

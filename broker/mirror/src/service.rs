@@ -129,7 +129,7 @@ impl Supervisor {
                 copier,
                 checkpoints,
                 controller::run(context).boxed(),
-source_listing::run(context).boxed(),
+                source_listing::run(context).boxed(),
                 fetcher::run(context, queue).boxed(),
             )
             .await;

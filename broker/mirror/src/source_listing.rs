@@ -40,8 +40,12 @@ async fn list(context: &MirrorContext) -> Option<SourceListing> {
     let described = call_source(altair.describe(false)).await.ok()?;
     let topics = described.topics.into_iter().filter_map(|info| {
         let (is_sealed, topic) = (info.sealed(), info.topic?);
-        Some((topic.name, SourceTopicSummary { id: topic.topic_id, partitions: topic.partitions.len(), is_sealed }))
+        Some((
+            topic.name,
+            SourceTopicSummary { id: topic.topic_id, partitions: topic.partitions.len(), is_sealed },
+        ))
     });
-    let listing = SourceListing { topics: topics.collect(), restricted_patterns: described.restricted_patterns };
+    let listing =
+        SourceListing { topics: topics.collect(), restricted_patterns: described.restricted_patterns };
     (described.cluster_id == context.source_cluster).then_some(listing)
 }

@@ -149,7 +149,8 @@ impl ListedTopic<'_> {
             return context.apply(MirrorChange::AdoptTopic { name: self.name.to_owned(), origin }).await;
         }
         if state == Some(&MirrorTopicState::Failback) && self.info.is_some_and(pb::SourceTopicInfo::sealed) {
-            let reason = "the source topic is sealed (read-only), so it may be older than this cluster's topic";
+            let reason =
+                "the source topic is sealed (read-only), so it may be older than this cluster's topic";
             return context.stop_topic(self.name, local, reason.to_owned()).await;
         }
         let request = self.create_request();

@@ -430,10 +430,15 @@ async fn mirror_needs_valid_credentials_and_a_switchover_needs_more_permissions(
     }
     target.create_mirror(request("correct horse")).await.unwrap();
     target.wait_for_topic("orders", |topic| topic.state == MirrorTopicHealth::Mirroring).await;
-    let deny = AclRule { name: "shop.pay".to_owned(), allow: false, ..allow(AclOperation::Read, ResourceKind::Topic) };
+    let deny = AclRule {
+        name: "shop.pay".to_owned(),
+        allow: false,
+        ..allow(AclOperation::Read, ResourceKind::Topic)
+    };
     api.access.alter_acls(&context(), vec![deny], true).await.unwrap();
     target.send("PATCH mirrors/m", json!({ "topics": ["orders", "shop.*", "logs.*"] })).await;
-    let warnings = poll_until(async || target.status().await.warnings.concat(), |text| text.contains("shop.*")).await;
+    let warnings =
+        poll_until(async || target.status().await.warnings.concat(), |text| text.contains("shop.*")).await;
     assert!(!warnings.contains("logs.*") && !warnings.contains("shop.pay"), "{warnings}");
     let error = target.try_switchover(false).await.unwrap_err();
     assert!(error.to_string().contains("alter"), "{error}");

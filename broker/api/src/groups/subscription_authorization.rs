@@ -51,7 +51,9 @@ impl ConsumerGroupLayer {
         if !restricted.is_empty() {
             let image = self.access.deps().metadata.image();
             let is_readable_match = |name: &&String| {
-                restricted.iter().any(|pattern| pattern.matches(name)) && !image.is_detached(name) && self.access.may_read(context, name)
+                restricted.iter().any(|pattern| pattern.matches(name))
+                    && !image.is_detached(name)
+                    && self.access.may_read(context, name)
             };
             subscription.topics.extend(image.names.keys().filter(is_readable_match).cloned());
             validate::check_subscription_size(&subscription)?;

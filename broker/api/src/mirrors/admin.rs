@@ -87,11 +87,20 @@ impl MirrorLayer {
     ///
     /// # Errors
     /// As [`MirrorLayer::create_mirror`].
-    pub fn preview_mirror(&self, context: &RequestContext, request: CreateMirrorRequest) -> BoxFuture<'_, Result<MirrorStatus, ApiError>> {
+    pub fn preview_mirror(
+        &self,
+        context: &RequestContext,
+        request: CreateMirrorRequest,
+    ) -> BoxFuture<'_, Result<MirrorStatus, ApiError>> {
         self.create_or_preview(context, request, Operation::PreviewMirror)
     }
 
-    fn create_or_preview(&self, context: &RequestContext, request: CreateMirrorRequest, operation: Operation) -> BoxFuture<'_, Result<MirrorStatus, ApiError>> {
+    fn create_or_preview(
+        &self,
+        context: &RequestContext,
+        request: CreateMirrorRequest,
+        operation: Operation,
+    ) -> BoxFuture<'_, Result<MirrorStatus, ApiError>> {
         let admitted = self.access.admit(context, operation, &[CLUSTER_RESOURCE]);
         let deadline = context.deadline;
         self.run_change(self.audited(admitted, &request.name), async move {
@@ -112,7 +121,8 @@ impl MirrorLayer {
                 let message = format!("mirror {name:?} already exists");
                 return Err(ApiError::new(ErrorCode::MirrorConflict, message).hint("choose another name"));
             }
-            let SourceCheck { cluster_id, topics, origins } = self.check_source(&spec, None, deadline).await?;
+            let SourceCheck { cluster_id, topics, origins } =
+                self.check_source(&spec, None, deadline).await?;
             if rf > 0 && max_replication_factor(&image, rf) < rf {
                 let topic = spec.topics.first().map_or("", String::as_str);
                 return Err(MetadataCommandError::not_enough_brokers(topic, rf, &image).into());
@@ -398,7 +408,10 @@ impl MirrorLayer {
         self.records.wait_for_image(until, is_settled).await;
         loop {
             let status = self.describe_latest(id, deadline).await?;
-            let is_known = status.topics.iter().all(|topic| !topic.lag_unknown || topic.state == MirrorTopicHealth::Stopped);
+            let is_known = status
+                .topics
+                .iter()
+                .all(|topic| !topic.lag_unknown || topic.state == MirrorTopicHealth::Stopped);
             if is_known || !status.state.is_copying() || Instant::now() >= until {
                 return Ok(status);
             }

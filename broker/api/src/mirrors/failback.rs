@@ -22,14 +22,21 @@ impl MirrorLayer {
     ///
     /// # Errors
     /// `MirrorConflict` if a sealed topic would replace a topic that accepts writes or has other records.
-    pub(super) async fn check_failback(&self, topics: &[FailbackTopic], deadline: Instant) -> Result<Vec<String>, ApiError> {
+    pub(super) async fn check_failback(
+        &self,
+        topics: &[FailbackTopic],
+        deadline: Instant,
+    ) -> Result<Vec<String>, ApiError> {
         let states = self.partition_states(topics.iter().map(|topic| topic.local).collect(), deadline).await;
         let mut warnings = Vec::new();
         for topic in topics {
             let role = self.image().mirrors.role(topic.local);
             let warning = self.rename_warning(topic, &states).filter(|_| role != TopicRole::Copy);
             if topic.source.sealed() && (role == TopicRole::Writable || warning.is_some()) {
-                let message = format!("cannot fail back: topic {:?} is sealed (read-only) in the source cluster", topic.name);
+                let message = format!(
+                    "cannot fail back: topic {:?} is sealed (read-only) in the source cluster",
+                    topic.name
+                );
                 return Err(ApiError::new(ErrorCode::MirrorConflict, message)
                     .reason("the outdated topic would replace this cluster's topic, and neither would accept writes")
                     .hint("create the mirror in the other cluster, with this cluster as its source"));

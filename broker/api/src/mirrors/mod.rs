@@ -24,7 +24,9 @@ use crate::routing::RoutingLayer;
 pub use admin::{CreateMirrorRequest, UpdateMirrorRequest};
 pub use copy::CopiedChunk;
 pub use partition_states::PartitionCopyState;
-pub use runner_interface::{MirrorProgress, MirrorRunner, PartitionProgress, SourceCheck, SourceListing, SourceTopicSummary};
+pub use runner_interface::{
+    MirrorProgress, MirrorRunner, PartitionProgress, SourceCheck, SourceListing, SourceTopicSummary,
+};
 pub use source::{SealTopicsRequest, SourceDescription, SourceTopic};
 pub use source_security::SourceSecurity;
 pub use status::{MirrorStatus, MirrorTopicHealth, MirrorTopicStatus};

@@ -110,7 +110,9 @@ impl MirrorLayer {
             };
             let topics = offered.into_iter().map(describe).collect();
             let mut restricted_patterns = spec.topics.clone();
-            restricted_patterns.retain(|text| TopicPattern::is_pattern(text) && !self.access.may_read_pattern(&context, text));
+            restricted_patterns.retain(|text| {
+                TopicPattern::is_pattern(text) && !self.access.may_read_pattern(&context, text)
+            });
             Ok(SourceDescription {
                 restricted_patterns,
                 cluster_id: image.cluster_id,

@@ -3,9 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use engine::metadata::image::MetadataImage;
-use engine::metadata::mirror::{
-    Mirror, MirrorState, MirrorTopicState, SourceCredentials, SourceKind,
-};
+use engine::metadata::mirror::{Mirror, MirrorState, MirrorTopicState, SourceCredentials, SourceKind};
 use tokio::time::Instant;
 use wire::ids::TopicIdPartition;
 use wire::topic_pattern::TopicPattern;
@@ -113,7 +111,8 @@ impl MirrorLayer {
     pub(crate) async fn describe(&self, mirror: &Mirror, deadline: Instant) -> MirrorStatus {
         let image = self.image();
         // A resync also renames a topic that only has the name of a source topic, so its size is needed too.
-        let topics = mirror.topics.keys().filter_map(|name| image.topic(name)).map(|topic| topic.id).collect();
+        let topics =
+            mirror.topics.keys().filter_map(|name| image.topic(name)).map(|topic| topic.id).collect();
         let request = ReportRequest { topics, mirror: Some(mirror.id) };
         let (states, mut reports) = self.collect_reports(&image, &request, deadline).await;
         if mirror.state == MirrorState::Promoted {
@@ -167,7 +166,13 @@ struct ProgressView<'a> {
 }
 
 impl<'a> ProgressView<'a> {
-    fn new(image: &'a MetadataImage, mirror: &'a Mirror, states: PartitionStates, reports: &'a [MirrorProgress], now_ms: i64) -> Self {
+    fn new(
+        image: &'a MetadataImage,
+        mirror: &'a Mirror,
+        states: PartitionStates,
+        reports: &'a [MirrorProgress],
+        now_ms: i64,
+    ) -> Self {
         let partitions = reports.iter().flat_map(|report| &report.partitions);
         let progress = partitions.map(|entry| (entry.partition, entry)).collect();
         let source = reports.iter().find_map(|report| report.source.as_ref());
@@ -177,7 +182,8 @@ impl<'a> ProgressView<'a> {
     /// Includes the source's topics that have no copy yet.
     fn topics(&self) -> Vec<MirrorTopicStatus> {
         let listed = self.source.into_iter().flat_map(|source| source.topics.keys());
-        let names: BTreeSet<&String> = listed.filter(|name| self.mirror.spec.covers(name)).chain(self.mirror.topics.keys()).collect();
+        let names: BTreeSet<&String> =
+            listed.filter(|name| self.mirror.spec.covers(name)).chain(self.mirror.topics.keys()).collect();
         names.into_iter().map(|name| self.topic(name)).collect()
     }
 
@@ -194,21 +200,26 @@ impl<'a> ProgressView<'a> {
             None => (MirrorTopicHealth::Unreachable, "the topic has no copy in this cluster yet".to_owned()),
             Some(MirrorTopicState::Stopped(reason)) => (MirrorTopicHealth::Stopped, reason.clone()),
             Some(_) if is_promoted && local.is_some() => (MirrorTopicHealth::Promoted, String::new()),
-            Some(MirrorTopicState::Resync) => {
-                (MirrorTopicHealth::Stopped, "waiting for the resync to start copying the topic again".to_owned())
-            }
+            Some(MirrorTopicState::Resync) => (
+                MirrorTopicHealth::Stopped,
+                "waiting for the resync to start copying the topic again".to_owned(),
+            ),
             Some(MirrorTopicState::Failback) => (
                 MirrorTopicHealth::Unreachable,
                 "failback has not compared this topic with the source cluster's topic yet".to_owned(),
             ),
-            Some(MirrorTopicState::Copying) => match self.partition_problem(&partitions).or(missing.clone()) {
-                Some(problem) => (MirrorTopicHealth::Unreachable, problem),
-                None => (MirrorTopicHealth::Mirroring, String::new()),
-            },
+            Some(MirrorTopicState::Copying) => {
+                match self.partition_problem(&partitions).or(missing.clone()) {
+                    Some(problem) => (MirrorTopicHealth::Unreachable, problem),
+                    None => (MirrorTopicHealth::Mirroring, String::new()),
+                }
+            }
         };
         let lags = || partitions.iter().filter_map(|id| self.progress.get(id));
         let is_measured = is_copying && missing.is_none() && lags().count() == partitions.len();
-        let is_current = is_measured && lags().all(|entry| entry.is_lag_known()) && (self.is_local || self.source.is_some());
+        let is_current = is_measured
+            && lags().all(|entry| entry.is_lag_known())
+            && (self.is_local || self.source.is_some());
         let measured_ms = lags().map(|entry| entry.lag_ms).max().unwrap_or(0);
         let lost = partitions.iter().filter_map(|id| self.states.get(id)).map(|state| state.lost_records);
         let stored = partitions_of(self.image, self.image.topic(name).map(|topic| topic.id).as_slice());
@@ -218,11 +229,21 @@ impl<'a> ProgressView<'a> {
             state: if is_promoted && local.is_some() { MirrorTopicHealth::Promoted } else { state },
             reason,
             lag_records: lags().map(|entry| entry.lag_records).fold(0, u64::saturating_add),
-            lag_ms: if is_measured || is_promoted { measured_ms } else { measured_ms.max(self.checkpoint_age_ms(name)) },
+            lag_ms: if is_measured || is_promoted {
+                measured_ms
+            } else {
+                measured_ms.max(self.checkpoint_age_ms(name))
+            },
             lost_records: lost.fold(0, u64::saturating_add),
             lag_unknown: if is_promoted { !is_copying } else { !is_current },
-            local_records: stored.iter().map(|id| self.states.get(id).map(|state| state.records_from(0))).sum(),
-            is_source_sealed: self.source.and_then(|source| source.topics.get(name)).is_some_and(|topic| topic.is_sealed),
+            local_records: stored
+                .iter()
+                .map(|id| self.states.get(id).map(|state| state.records_from(0)))
+                .sum(),
+            is_source_sealed: self
+                .source
+                .and_then(|source| source.topics.get(name))
+                .is_some_and(|topic| topic.is_sealed),
         }
     }
 
@@ -239,14 +260,16 @@ impl<'a> ProgressView<'a> {
 
     fn missing_partitions(&self, name: &str, copied: usize) -> Option<String> {
         let total = self.source?.topics.get(name)?.partitions;
-        (total > copied).then(|| format!("the source topic has {total} partitions, but the copy has only {copied}"))
+        (total > copied)
+            .then(|| format!("the source topic has {total} partitions, but the copy has only {copied}"))
     }
 
     /// The lag time of a topic that no broker measures: the age of its oldest checkpoint, or else of the copy.
     fn checkpoint_age_ms(&self, name: &str) -> u64 {
         let oldest = self.mirror.topics.get(name).and_then(|entry| {
             let topic = self.image.topic_by_id(entry.local?)?;
-            let checkpoints = topic.partitions.iter().map(|partition| entry.checkpoints.get(&partition.index));
+            let checkpoints =
+                topic.partitions.iter().map(|partition| entry.checkpoints.get(&partition.index));
             checkpoints.map(|stored| stored.map_or(topic.created_ms, |stored| stored.caught_up_ms)).min()
         });
         let since_ms = oldest.unwrap_or(0).max(self.mirror.created_ms);

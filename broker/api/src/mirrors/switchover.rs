@@ -112,7 +112,9 @@ impl MirrorLayer {
             let mut status = self.describe(&mirror, deadline).await;
             for old in before.topics {
                 match status.topics.binary_search_by(|topic| topic.topic.cmp(&old.topic)) {
-                    Ok(index) => status.topics[index] = MirrorTopicStatus { state: status.topics[index].state, ..old },
+                    Ok(index) => {
+                        status.topics[index] = MirrorTopicStatus { state: status.topics[index].state, ..old }
+                    }
                     Err(index) => status.topics.insert(index, old),
                 }
             }

@@ -29,12 +29,15 @@ pub(super) fn diagnose(facts: &Facts, topic: Option<&str>, lag_threshold_ms: u64
             problems.push((Code::MirrorLostRecords, text, STATUS));
         }
         if copy.source_sealed {
-            let text = format!("neither cluster accepts writes to {name}: this cluster mirrors it, and the source topic is sealed");
+            let text = format!(
+                "neither cluster accepts writes to {name}: this cluster mirrors it, and the source topic is sealed"
+            );
             problems.push((Code::MirrorSourceSealed, text, STATUS));
         }
         for (code, text, command) in problems {
             let next = format!("{command} {}", shell_quote(&copy.mirror));
-            let cause = Cause::new(code, text).with_next_command(next).effects(recovery_steps(code, name, copy));
+            let cause =
+                Cause::new(code, text).with_next_command(next).effects(recovery_steps(code, name, copy));
             causes.entry((&copy.mirror, code)).and_modify(|(_, others)| *others += 1).or_insert((cause, 0));
         }
     }
@@ -51,7 +54,11 @@ pub(super) fn diagnose(facts: &Facts, topic: Option<&str>, lag_threshold_ms: u64
         let count = pluralize(facts.sealed_topics.len() as u64, "topic");
         format!("Mirroring has sealed {count} (read-only); see `altair-cli explain topic {first}`.")
     });
-    RuleFindings { lines: lost.into_iter().chain(sealed).collect(), causes: causes.collect(), ruled_out: Vec::new() }
+    RuleFindings {
+        lines: lost.into_iter().chain(sealed).collect(),
+        causes: causes.collect(),
+        ruled_out: Vec::new(),
+    }
 }
 
 /// Returns the code, the description and the next command for a copy that is behind its source.
@@ -90,7 +97,9 @@ fn recovery_steps(code: Code, name: &str, copy: &MirroredTopic) -> Vec<String> {
             "unless the topic was moved to a third cluster, run either {failover} in this cluster or \
              `mirror unseal --topic {name}` in the source cluster"
         )],
-        Code::MirrorStopped | Code::MirrorUnreachable | Code::MirrorLagging if copy.stopped.is_some() || copy.unreachable.is_some() => {
+        Code::MirrorStopped | Code::MirrorUnreachable | Code::MirrorLagging
+            if copy.stopped.is_some() || copy.unreachable.is_some() =>
+        {
             vec![format!("a copy is read-only; if its source is lost, {failover} makes it writable")]
         }
         _ => Vec::new(),
@@ -99,7 +108,8 @@ fn recovery_steps(code: Code, name: &str, copy: &MirroredTopic) -> Vec<String> {
 
 /// Returns the cause for a sealed or detached topic.
 pub(super) fn read_only_cause(facts: &Facts, topic: &str) -> Option<Cause> {
-    let unseal = format!("if no other cluster accepts its writes, run `altair-cli mirror unseal --topic {topic}`");
+    let unseal =
+        format!("if no other cluster accepts its writes, run `altair-cli mirror unseal --topic {topic}`");
     if facts.detached_topics.contains(topic) {
         let text = format!("{topic} rejects writes, because it diverged from its source or left its mirror");
         return Some(Cause::new(Code::TopicDetached, text).effects(vec![unseal]));
@@ -109,5 +119,8 @@ pub(super) fn read_only_cause(facts: &Facts, topic: &str) -> Option<Cause> {
          topic read-only)"
     );
     let effect = "producers must connect to the cluster that the topic was moved to".to_owned();
-    facts.sealed_topics.contains(topic).then(|| Cause::new(Code::TopicSealed, text).effects(vec![effect, unseal]))
+    facts
+        .sealed_topics
+        .contains(topic)
+        .then(|| Cause::new(Code::TopicSealed, text).effects(vec![effect, unseal]))
 }

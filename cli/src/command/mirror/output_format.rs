@@ -91,7 +91,9 @@ pub(super) fn failover_loss(topic: &pb::MirroredTopic) -> String {
     let mut text = format!("warning: {}: the lag is unknown", topic.topic);
     text.extend((topic.lag_records > 0).then(|| format!(", but at least {records}")));
     text.extend((topic.lag_ms > 0).then(|| format!("; the writes of the last {time} may be missing")));
-    text.extend((!topic.reason.is_empty()).then(|| format!("; the topic is {}: {}", topic.state, topic.reason)));
+    text.extend(
+        (!topic.reason.is_empty()).then(|| format!("; the topic is {}: {}", topic.state, topic.reason)),
+    );
     text
 }
 

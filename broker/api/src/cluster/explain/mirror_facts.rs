@@ -34,8 +34,8 @@ impl Api {
                 let topic = MirroredTopic {
                     mirror: mirror.name.clone(),
                     paused: mirror.state == MirrorState::Paused,
-switching: matches!(mirror.state, MirrorState::Switching { .. }),
-source_sealed: status.is_source_sealed && status.partitions > 0,
+                    switching: matches!(mirror.state, MirrorState::Switching { .. }),
+                    source_sealed: status.is_source_sealed && status.partitions > 0,
                     stopped: reason_if(MirrorTopicHealth::Stopped),
                     unreachable: reason_if(MirrorTopicHealth::Unreachable),
                     lag: status.lag_records,

@@ -197,6 +197,9 @@ fn stopped_topic_keeps_its_checkpoints_once_all_brokers_do() {
         let partition = TopicIdPartition { topic: ORDERS, partition: PartitionIndex(0) };
         cluster.apply_ok(change(MirrorChange::Checkpoint(vec![(partition, Default::default())])));
         cluster.apply_ok(stop());
-        assert_eq!(cluster.state.image().mirrors.by_id(MIRROR).unwrap().topics["orders"].checkpoints.len(), kept);
+        assert_eq!(
+            cluster.state.image().mirrors.by_id(MIRROR).unwrap().topics["orders"].checkpoints.len(),
+            kept
+        );
     }
 }

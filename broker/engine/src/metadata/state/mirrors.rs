@@ -331,7 +331,13 @@ fn put_topic(
     Ok(())
 }
 
-fn stop_topic(mirror: &mut Mirror, name: &str, local: Option<TopicId>, reason: &str, level: u32) -> MirrorResult {
+fn stop_topic(
+    mirror: &mut Mirror,
+    name: &str,
+    local: Option<TopicId>,
+    reason: &str,
+    level: u32,
+) -> MirrorResult {
     if !mirror.spec.covers(name) || mirror.topics.get(name).and_then(|entry| entry.local) != local {
         return Ok(());
     }

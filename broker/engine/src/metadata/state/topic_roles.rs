@@ -120,7 +120,9 @@ impl MetadataState {
             let state = self.image.mirrors.topic_mut(id);
             // One log entry can change a role twice, so its index alone would not always increase.
             (state.role, state.generation) = (role, self.image.version.max(state.generation + 1));
-            if [previous, role].contains(&TopicRole::Detached) && self.image.feature_level >= feature_level::DETACHED_TOPICS {
+            if [previous, role].contains(&TopicRole::Detached)
+                && self.image.feature_level >= feature_level::DETACHED_TOPICS
+            {
                 self.notify_groups_of_topic_change(id, None);
             }
         }

@@ -253,7 +253,8 @@ impl WebSocketSession {
         };
         let is_subscribed = |topic: &TopicDescription| {
             self.topics.contains(&topic.name)
-                || self.pattern.as_ref().is_some_and(|pattern| pattern.matches(&topic.name)) && topic.read_only != Some(api::TopicRole::Detached.name())
+                || self.pattern.as_ref().is_some_and(|pattern| pattern.matches(&topic.name))
+                    && topic.read_only != Some(api::TopicRole::Detached.name())
                     && self.api.access.may_read(&context, &topic.name)
         };
         let topics: Vec<TopicDescription> =
