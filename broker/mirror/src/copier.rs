@@ -7,6 +7,7 @@ use std::time::Duration;
 use api::{CopiedChunk, CopyCheckpoint, MirrorChange, MirrorState, PartitionCopyState};
 use bytes::Bytes;
 use disk::mutant::{self, Mutant};
+use engine::metadata::topic::cleanup_policy::DELETE_RETENTION_MS;
 use futures::future::{AbortHandle, abortable, join};
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _};
@@ -17,17 +18,18 @@ use wire::error_code::ErrorCode;
 use wire::ids::{Offset, TopicIdPartition};
 use wire::record::{RecordError, dense, records_in, retain_records, split_batches};
 
-use crate::context::{CopiedTopic, CopyError, MirrorContext, POLL_INTERVAL, not_ready};
+use crate::context::{CopiedTopic, CopyError, MirrorContext, POLL_INTERVAL, call_source, not_ready};
 use crate::fetch_queue::FetchKind;
 use crate::progress::LagTracker;
 use crate::source::{FetchPosition, FetchedPartition};
-use crate::tail_check::{check_source_end, compare_tail};
+use crate::tail_check::{check_source_end, compare_tail, is_compacted};
 
 const MIN_RETRY_BACKOFF: Duration = Duration::from_millis(100);
 const MAX_RETRY_BACKOFF: Duration = Duration::from_secs(2);
 /// Interval at which a paused mirror reads the source's end offsets, to keep its lag current.
 const PAUSED_POLL_INTERVAL: Duration = Duration::from_secs(1);
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(60);
+const SETTINGS_POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Runs one [`PartitionCopier`] for each copied partition that this broker leads, until the future is dropped.
 pub(crate) async fn run(context: &MirrorContext) {
@@ -72,6 +74,28 @@ pub(crate) async fn store_checkpoints(context: &MirrorContext) {
             let _ = context.apply(MirrorChange::Checkpoint(checkpoints)).await;
         }
     }
+}
+
+/// Samples the `delete_retention_ms` of a Kafka source's compacted topics, unless the mirror is paused.
+pub(crate) async fn watch_tombstone_retention(context: &MirrorContext) {
+    while context.source.altair.is_none() && context.mirror().is_ok_and(|mirror| mirror.state.is_copying()) {
+        let compacted = context.copied_topics().into_iter().filter(|topic| topic.local.is_compacted());
+        let (ids, names): (Vec<_>, Vec<_>) =
+            compacted.map(|topic| (topic.local.id, topic.local.name.clone())).unzip();
+        let now_ms = context.api.access.now_ms();
+        let described = match names.is_empty() {
+            true => Ok(Vec::new()),
+            false => call_source(context.source.reader.topic_settings(&names)).await,
+        };
+        if let Ok(described) = described {
+            let retentions = ids.into_iter().zip(described).filter_map(|(id, topic)| {
+                Some((id, topic.settings.get(DELETE_RETENTION_MS)?.parse::<u64>().ok()?))
+            });
+            context.progress.tombstone_retention().record(&retentions.collect(), now_ms);
+        }
+        sleep(SETTINGS_POLL_INTERVAL).await;
+    }
+    context.progress.tombstone_retention().interrupt();
 }
 
 /// Copies one partition. Fetches the next chunk while the previous one is being appended.
@@ -216,8 +240,9 @@ impl<'a> PartitionCopier<'a> {
         let policy = image.topic_by_id(self.id.topic).unwrap_or(&self.topic.local).cleanup_policy();
         if is_copy_empty {
             // Tombstones that the source has already removed apply only to records that the copy will never
-            // have.
-            let tombstone_end = fetched.tombstone_horizon.unwrap_or_default();
+            // have. Kafka reports no horizon, so the checkpoint holds the end of the initial copy.
+            let initial_end = if policy.compacts { fetched.end_offset } else { 0 };
+            let tombstone_end = fetched.tombstone_horizon.unwrap_or(initial_end);
             let checkpoint = CopyCheckpoint { caught_up_ms: now_ms, tombstone_end };
             if policy.compacts || tombstone_end > position.offset {
                 self.context.apply(MirrorChange::Checkpoint(vec![(self.id, checkpoint)])).await?;
@@ -232,10 +257,29 @@ impl<'a> PartitionCopier<'a> {
                 let has_gap = records < fetched.next_offset - position.offset;
                 has_gap && horizon > position.offset.max(checkpoint.tombstone_end)
             }
+            None if !fetched.has_compacted_gap => false,
             None => {
+                let (observed_since_ms, lowest_ms) = {
+                    let history = self.context.progress.tombstone_retention();
+                    (
+                        history.observed_since(now_ms),
+                        history.lowest_since(self.id.topic, checkpoint.caught_up_ms),
+                    )
+                };
+                // The initial copy always has gaps, so it would have to start again after every interruption.
+                if position.offset >= checkpoint.tombstone_end
+                    && observed_since_ms.is_none_or(|since_ms| since_ms > checkpoint.caught_up_ms)
+                    && (policy.compacts || is_compacted(self.context, &self.topic).await?)
+                {
+                    return Err(CopyError::Stop(format!(
+                        "the source cluster compacted {} while the mirror was paused or disconnected, so it may \
+                         have removed tombstones that were not copied yet",
+                        position.partition
+                    )));
+                }
                 let lag_ms =
                     u64::try_from(now_ms.saturating_sub(checkpoint.caught_up_ms)).unwrap_or_default();
-                fetched.has_compacted_gap && lag_ms > policy.delete_retention_ms
+                lag_ms > policy.delete_retention_ms.min(lowest_ms.unwrap_or(u64::MAX))
             }
         };
         if !may_have_missed {

@@ -28,6 +28,7 @@ mod source;
 mod source_listing;
 mod switchover;
 mod tail_check;
+mod tombstone_retention;
 mod topics;
 
 pub use metrics::MirrorMetrics;

@@ -6,6 +6,8 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use api::{CopyCheckpoint, MirrorProgress, PartitionProgress, SourceListing};
 use wire::ids::TopicIdPartition;
 
+use crate::tombstone_retention::TombstoneRetentionHistory;
+
 /// Maximum number of source end offsets that a partition remembers.
 const MAX_SAMPLES: usize = 256;
 /// Age at which the source's last end offset is considered unknown. A link that drops packets causes no error
@@ -66,12 +68,17 @@ impl LagTracker {
 pub(crate) struct ProgressTable {
     partitions: Mutex<BTreeMap<TopicIdPartition, LagTracker>>,
     warnings: Mutex<Vec<String>>,
+    tombstone_retention: Mutex<TombstoneRetentionHistory>,
     source: Mutex<Option<SourceListing>>,
 }
 
 impl ProgressTable {
     pub(crate) fn partitions(&self) -> MutexGuard<'_, BTreeMap<TopicIdPartition, LagTracker>> {
         self.partitions.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn tombstone_retention(&self) -> MutexGuard<'_, TombstoneRetentionHistory> {
+        self.tombstone_retention.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(crate) fn update<T>(

@@ -7,7 +7,7 @@ use std::time::Duration;
 use api::{Api, Mirror, MirrorId, MirrorProgress, MirrorRunner, MirrorSpec, MirrorState, SourceCheck};
 use engine::runtime::{Env, TaskScope};
 use futures::FutureExt as _;
-use futures::future::{AbortHandle, BoxFuture, abortable, join5};
+use futures::future::{AbortHandle, BoxFuture, abortable, join, join5};
 use tokio::time::{Instant, timeout_at};
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
@@ -127,7 +127,7 @@ impl Supervisor {
                 (copier::run(context).boxed(), copier::store_checkpoints(context).boxed());
             join5(
                 copier,
-                checkpoints,
+                join(checkpoints, copier::watch_tombstone_retention(context).boxed()),
                 controller::run(context).boxed(),
                 source_listing::run(context).boxed(),
                 fetcher::run(context, queue).boxed(),

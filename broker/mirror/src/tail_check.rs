@@ -109,7 +109,7 @@ fn diverged(position: &FetchPosition, offset: Offset) -> CopyError {
 }
 
 /// Queries the source, because it can compact a topic before the copy has received the setting.
-async fn is_compacted(context: &MirrorContext, topic: &CopiedTopic) -> Result<bool, ApiError> {
+pub(crate) async fn is_compacted(context: &MirrorContext, topic: &CopiedTopic) -> Result<bool, ApiError> {
     let names = [topic.local.name.clone()];
     let settings = call_source(context.source.reader.topic_settings(&names)).await?;
     let policy = settings.first().and_then(|topic| topic.settings.get(CLEANUP_POLICY));
