@@ -66,7 +66,9 @@ pub use compression_type::Compression;
 pub use crc_combine::append_checksum;
 pub use decode::{OwnedRecord, decode_batch, decode_records};
 pub use error::RecordError;
-pub use filter_records::{RecordKeyView, dense, filler, filler_for_skipped, keys, retain_records};
+pub use filter_records::{
+    RecordKeyView, decompress_batch, dense, filler, filler_for_skipped, keys, retain_records,
+};
 pub use marker::{CommitStamp, Marker, commit_marker, marker, read_marker};
 pub use null::{is_null, null};
 pub use record_iter::RecordView;

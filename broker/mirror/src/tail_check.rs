@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep};
 use wire::api_error::ApiError;
 use wire::ids::{Offset, PartitionIndex};
 use wire::limits::INFLATED_BYTES_MAX;
-use wire::record::{BatchHeader, OwnedRecord, decode_records, split_batches};
+use wire::record::{BatchHeader, OwnedRecord, RecordError, decode_records, decompress_batch, split_batches};
 
 use crate::context::{CopiedTopic, CopyError, MirrorContext, call_source, local_deadline, not_ready};
 use crate::fetch_queue::FetchKind;
@@ -59,6 +59,12 @@ pub(crate) async fn compare_tail(
         }
         for batch in split_batches(fetched.batches) {
             let (header, batch) = batch.map_err(ApiError::from)?;
+            if header.record_count == 0 || header.base_offset >= log.end {
+                continue;
+            }
+            // The copy stores a batch uncompressed if its compression ratio is too high to decode.
+            let batch =
+                decompress_batch(&batch, INFLATED_BYTES_MAX).map_err(|error| undecodable(&header, error))?;
             for record in records_in(&header, &batch, position.offset..log.end)? {
                 if record != last {
                     return Err(diverged(&position, record.offset));
@@ -122,14 +128,14 @@ async fn last_local_record(
     topic: &CopiedTopic,
     partition: PartitionIndex,
     log: &Range<u64>,
-) -> Result<Option<(OwnedRecord, usize)>, ApiError> {
+) -> Result<Option<(OwnedRecord, usize)>, CopyError> {
     let mut searched_from = log.end;
     for window in SEARCH_WINDOWS {
         let from = log.end.saturating_sub(window).max(log.start);
         let (mut next, mut last) = (from, None);
         while next < searched_from {
             for batch in read_local(context, topic, partition, next).await? {
-                let header = BatchHeader::parse(&batch)?;
+                let header = BatchHeader::parse(&batch).map_err(ApiError::from)?;
                 if header.record_count > 0 && header.base_offset < searched_from {
                     last = Some((header, batch));
                 }
@@ -163,11 +169,21 @@ async fn read_local(
         .ok_or_else(|| not_ready("the last records of the mirrored copy are not readable yet"))
 }
 
-fn records_in(header: &BatchHeader, batch: &[u8], offsets: Range<u64>) -> Result<Vec<OwnedRecord>, ApiError> {
-    if header.record_count == 0 || header.base_offset >= offsets.end {
-        return Ok(Vec::new());
-    }
-    let mut records = decode_records(batch, INFLATED_BYTES_MAX)?;
+fn records_in(
+    header: &BatchHeader,
+    batch: &[u8],
+    offsets: Range<u64>,
+) -> Result<Vec<OwnedRecord>, CopyError> {
+    let mut records =
+        decode_records(batch, INFLATED_BYTES_MAX).map_err(|error| undecodable(header, error))?;
     records.retain(|record| offsets.contains(&record.offset.0));
     Ok(records)
+}
+
+/// Only a checksum error can go away, because another replica may have the intact batch.
+fn undecodable(header: &BatchHeader, error: RecordError) -> CopyError {
+    match error {
+        RecordError::Crc { .. } => CopyError::Transient(error.into()),
+        _ => CopyError::Stop(format!("the batch at offset {} cannot be read: {error}", header.base_offset)),
+    }
 }

@@ -80,7 +80,7 @@ pub(crate) fn decompress_block(
     Ok(decompressed)
 }
 
-fn decompress_with_limit(
+pub(super) fn decompress_with_limit(
     compression: Compression,
     block: &[u8],
     limit: usize,

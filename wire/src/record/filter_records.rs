@@ -10,11 +10,12 @@ use super::batch_header::{
     ATTRIBUTE_COMPRESSION, BatchHeader, CRC_START, MAX_TIMESTAMP_POS, RECORD_COUNT_POS, seal, stamp,
 };
 use super::builder::RecordBatchBuilder;
-use super::compression_codecs::{compress_block, decompress_block, inflate_limit};
+use super::compression_codecs::{compress_block, decompress_block, decompress_with_limit, inflate_limit};
 use super::compression_type::Compression;
 use super::decode::decode_records;
 use super::error::RecordError;
 use super::record_iter::{for_each_record, next_header};
+use super::validate_without_decompress::check_envelope;
 use super::varint::Cursor;
 use super::{BATCH_HEADER_LEN, MAGIC};
 use crate::ids::{LeaderEpoch, Offset};
@@ -182,6 +183,20 @@ pub fn dense(batch: &Bytes) -> Result<Vec<Bytes>, RecordError> {
         Ok(Bytes::from(batch))
     });
     batches.collect()
+}
+
+/// Rebuilds a batch without compression, even if its compression ratio exceeds [`inflate_limit`].
+///
+/// # Errors
+/// If the batch is corrupt, or decompresses to more than `max_bytes`.
+pub fn decompress_batch(batch: &[u8], max_bytes: usize) -> Result<Bytes, RecordError> {
+    let header = BatchHeader::parse(batch)?;
+    check_envelope(&header, batch, true)?;
+    let records = decompress_with_limit(header.compression()?, &batch[BATCH_HEADER_LEN..], max_bytes)?;
+    for_each_record(&header, &records, |_| Ok(()))?;
+    let mut out = [&batch[..BATCH_HEADER_LEN], &records[..]].concat();
+    out[CRC_START + 1] &= !ATTRIBUTE_COMPRESSION.to_be_bytes()[1];
+    finalize_batch(out)
 }
 
 fn decompressed_records<'a>(header: &BatchHeader, batch: &'a [u8]) -> Result<Cow<'a, [u8]>, RecordError> {

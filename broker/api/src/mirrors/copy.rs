@@ -9,7 +9,9 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::{LeaderEpoch, Offset, TopicIdPartition};
 use wire::limits::BATCH_BYTES_MAX;
-use wire::record::{BatchHeader, filler, validate_batch};
+use wire::record::{
+    BATCH_HEADER_LEN, BatchHeader, Compression, decompress_batch, filler, keys, validate_batch,
+};
 
 use super::MirrorLayer;
 use crate::routing::replica_lookup;
@@ -52,7 +54,7 @@ impl MirrorLayer {
             let topic = image.topic_by_id(partition.topic);
             let topic = topic.ok_or_else(|| replica_lookup::unknown_topic(&partition.topic.to_string()))?;
             let replica = self.routing.replica(&image, topic, partition.partition)?;
-            let (start, batches) = make_contiguous(&chunk)?;
+            let (start, mut batches) = make_contiguous(&chunk)?;
             let local = replica.write_mode_status();
             let mut end = chunk.offset;
             if start > end {
@@ -62,6 +64,21 @@ impl MirrorLayer {
                     replica.append_copy(end, Vec::new(), end, deadline).await?;
                 }
                 end = replica.append_copy(end, Vec::new(), start, deadline).await?;
+            }
+            // Kafka accepts compression ratios that Altair's readers reject, so such a batch is stored uncompressed.
+            while let Some(index) = self.find_unreadable(&batches).await {
+                let (readable, batch): (Vec<_>, _) = (batches.drain(..index).collect(), batches.remove(0));
+                if !readable.is_empty() {
+                    end = replica.append_copy(end, readable, chunk.log_start.min(end), deadline).await?;
+                }
+                let _guard = self.decompression.lock().await;
+                let decompress = move || decompress_batch(&batch, BATCH_BYTES_MAX - BATCH_HEADER_LEN);
+                let batch = self.access.deps().env.io.run(decompress).await.map_err(|error| {
+                    let message =
+                        format!("the source cluster's batch at offset {end} cannot be read: {error}");
+                    ApiError::new(ErrorCode::CorruptBatch, message)
+                })?;
+                end = replica.append_copy(end, vec![batch], chunk.log_start.min(end), deadline).await?;
             }
             // Without batches, a log start offset beyond the end would skip offsets.
             let log_start = if batches.is_empty() { chunk.log_start.min(end) } else { chunk.log_start };
@@ -75,6 +92,21 @@ impl MirrorLayer {
             replica.append_copy(end, batches, log_start, deadline).await
         })
     }
+
+    /// Returns the index of the first compressed batch that a consumer could not decode.
+    async fn find_unreadable(&self, batches: &[Bytes]) -> Option<usize> {
+        if !batches.iter().any(|batch| is_compressed(batch)) {
+            return None;
+        }
+        let batches = batches.to_vec();
+        let find =
+            move || batches.iter().position(|batch| is_compressed(batch) && keys(batch, |_| ()).is_err());
+        self.access.deps().env.io.run(find).await
+    }
+}
+
+fn is_compressed(batch: &[u8]) -> bool {
+    BatchHeader::parse(batch).is_ok_and(|header| !matches!(header.compression(), Ok(Compression::None)))
 }
 
 /// Validates a chunk and closes its gaps with fillers. Also returns the offset at which the result starts, which

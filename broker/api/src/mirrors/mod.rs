@@ -45,6 +45,8 @@ pub struct MirrorLayer {
     records: Arc<RecordsLayer>,
     queues: Arc<QueueLayer>,
     runner: OnceLock<Weak<dyn MirrorRunner>>,
+    /// Held while a decompressed batch is in memory, which the fetch size does not bound.
+    decompression: tokio::sync::Mutex<()>,
 }
 
 impl MirrorLayer {
@@ -55,6 +57,7 @@ impl MirrorLayer {
             records: queues.records.clone(),
             queues,
             runner: OnceLock::new(),
+            decompression: tokio::sync::Mutex::default(),
         }
     }
 }
