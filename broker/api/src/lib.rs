@@ -114,7 +114,8 @@ pub use queues::{
     QueuePartitionStatus, QueueSettings, QueueSettingsUpdate, QueueStartPosition, ReceiveRequest,
     RecordHistoryEvent, RecordWithHistory, RedriveOrDropRequest, RequestedSettlement, RotateSecretRequest,
     ScheduledRecord, ScheduledRecordPage, Secret, SeekQueueRequest, SetAckProgressRequest, SettleRequest,
-    Settlement, SigningSecret, WebhookAttempt, WebhookConnectionOptions, WebhookHealthReport, WebhookPusher,
+    Settlement, SigningSecret, UnfinishedRecords, WebhookAttempt, WebhookConnectionOptions,
+    WebhookHealthReport, WebhookPusher,
 };
 pub use records::RecordsLayer;
 pub use records::fetch::{FetchRequest, PartitionFetchRequest, PartitionFetchResult};

@@ -89,11 +89,14 @@ fn chunk_to_proto(chunk: BackupPartitionChunk) -> pb::ReadPartitionResponse {
 }
 
 fn progress_to_proto(partitions: Vec<PartitionAckProgress>) -> pb::QueueProgressResponse {
-    let to_proto = |PartitionAckProgress { topic_partition: of, floor, acked: done }| pb::PartitionProgress {
-        topic: of.topic,
-        partition: of.partition.0,
-        floor,
-        done: done.into_iter().flat_map(|(first, end)| [first, end]).collect(),
+    let to_proto = |PartitionAckProgress { topic_partition: of, floor, acked: done, unfinished }| {
+        pb::PartitionProgress {
+            topic: of.topic,
+            partition: of.partition.0,
+            floor,
+            done: done.into_iter().flat_map(|(first, end)| [first, end]).collect(),
+            unfinished: Some(unfinished.into()),
+        }
     };
     pb::QueueProgressResponse { partitions: partitions.into_iter().map(to_proto).collect() }
 }
@@ -112,7 +115,12 @@ fn progress_from_proto(request: pb::SetQueueProgressRequest) -> Result<SetAckPro
     let of = topic_partition(progress.topic, progress.partition);
     Ok(SetAckProgressRequest {
         name,
-        progress: PartitionAckProgress { topic_partition: of, floor: progress.floor, acked: done },
+        progress: PartitionAckProgress {
+            topic_partition: of,
+            floor: progress.floor,
+            acked: done,
+            unfinished: progress.unfinished.unwrap_or_default().into(),
+        },
         add,
     })
 }

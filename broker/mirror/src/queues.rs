@@ -9,6 +9,7 @@ use api::{
     QueueDefinition, QueueSettingsUpdate, SEALED_PAUSE_REASON, SetAckProgressRequest,
 };
 use client::{Client, ClientError};
+use engine::queue::{QueueId, QueueOrigin};
 use futures::TryFutureExt as _;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
@@ -70,7 +71,7 @@ pub(crate) async fn sync(
         requests.push(async move {
             let copy = async {
                 copy_settings(context, queue, copied).await?;
-                copy_progress(context, client, &queue.name, states).await
+                copy_progress(context, client, queue, states).await
             };
             copy.await.map_err(|error| prefix_error(&format!("queue {:?}", queue.name), error))
         });
@@ -156,16 +157,20 @@ fn settings_from_proto(settings: pb::QueueSettings) -> QueueSettingsUpdate {
 async fn copy_progress(
     context: &MirrorContext,
     client: &Client,
-    name: &str,
+    queue: &pb::QueueDescription,
     states: &PartitionStates,
 ) -> Result<(), ApiError> {
+    let name = queue.name.as_str();
     let (admin, request) = (client.queues(), pb::QueueProgressRequest { name: name.to_owned() });
     let source = call_source(admin.progress(request).map_err(ClientError::into_api)).await?;
+    let (origin, deadline) =
+        (origin_from_proto(context, queue, &source, states), context.local_request()?.deadline);
+    context.api.queues.set_queue_origin(name.to_owned(), origin, deadline).await?;
     let local = context.api.queues.queue_progress(&context.local_request()?, name.to_owned()).await;
     let local: BTreeMap<_, _> =
         local.into_iter().flatten().map(|progress| (progress.topic_partition.clone(), progress)).collect();
     let mut requests = Vec::new();
-    for pb::PartitionProgress { topic, partition, floor, done } in source.partitions {
+    for pb::PartitionProgress { topic, partition, floor, done, unfinished } in source.partitions {
         let topic_partition = TopicPartition { topic, partition: PartitionIndex(partition) };
         if !states.0.contains_key(&topic_partition) {
             continue;
@@ -177,12 +182,21 @@ async fn copy_progress(
             let ranges =
                 done.as_chunks::<2>().0.iter().map(|[first, end]| (floor.max(*first), state.end.0.min(*end)));
             let acked: Vec<_> = ranges.filter(|(first, end)| first < end).collect();
-            if local.is_some_and(|local| local.floor == floor && local.acked == acked) {
+            let mut unfinished = api::UnfinishedRecords::from(unfinished.unwrap_or_default());
+            unfinished.retries.retain(|(offset, _)| (floor..state.end.0).contains(offset));
+            if local.is_some_and(|local| {
+                local.floor == floor && local.acked == acked && local.unfinished.retries == unfinished.retries
+            }) {
                 return Ok(());
             }
             for (index, acked) in split_ranges(&acked).into_iter().enumerate() {
-                let progress =
-                    PartitionAckProgress { topic_partition: topic_partition.clone(), floor, acked };
+                let unfinished = std::mem::take(&mut unfinished);
+                let progress = PartitionAckProgress {
+                    topic_partition: topic_partition.clone(),
+                    floor,
+                    acked,
+                    unfinished,
+                };
                 let request = SetAckProgressRequest { name: name.to_owned(), progress, add: index > 0 };
                 context.api.queues.set_queue_progress(&context.local_request()?, request).await?;
             }
@@ -190,6 +204,36 @@ async fn copy_progress(
         });
     }
     run_all(requests).await
+}
+
+/// Updates the stored origin for the partitions in `states`.
+fn origin_from_proto(
+    context: &MirrorContext,
+    queue: &pb::QueueDescription,
+    source: &pb::QueueProgressResponse,
+    states: &PartitionStates,
+) -> QueueOrigin {
+    let image = context.image();
+    let local = image.queues.get(&GroupId(queue.name.clone()));
+    let mut origin = local.map(|local| local.settings.origin.clone()).unwrap_or_default();
+    origin.id = queue.original_id.parse().ok().map(QueueId).or(origin.id);
+    for progress in &source.partitions {
+        let partition =
+            TopicPartition { topic: progress.topic.clone(), partition: PartitionIndex(progress.partition) };
+        let (Ok(state), Some(topic)) = (states.get(&partition), image.topic(&progress.topic)) else {
+            continue;
+        };
+        // After a failover, the offsets beyond the copy belong to new records.
+        let end = progress.unfinished.as_ref().map_or(0, |records| records.expired_end).min(state.end.0);
+        let ends = origin.expired_ends.entry(topic.id).or_default();
+        if end > progress.floor {
+            ends.insert(progress.partition, end);
+        } else {
+            ends.remove(&progress.partition);
+        }
+    }
+    origin.expired_ends.retain(|topic, ends| !ends.is_empty() && image.topic_by_id(*topic).is_some());
+    origin
 }
 
 /// Splits offset ranges into at least one list, each with at most [`MAX_ACKS_PER_REQUEST`] offsets.

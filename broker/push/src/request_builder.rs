@@ -108,7 +108,7 @@ impl RequestBuilder {
             path: url.path.clone(),
             headers,
             signer: Signer::new(&push.secrets),
-            queue: queue.id,
+            queue: queue.original_id(),
             is_batch: push.batch > 1,
         })
     }

@@ -539,8 +539,12 @@ async fn call_queue_operation(
             api.queues.create_paused_queue(context, queue_request()).await.map(drop)
         }
         Operation::SetQueueProgress => {
-            let progress =
-                PartitionAckProgress { topic_partition: sample_partition(), floor: 0, acked: Vec::new() };
+            let progress = PartitionAckProgress {
+                topic_partition: sample_partition(),
+                floor: 0,
+                acked: Vec::new(),
+                unfinished: Default::default(),
+            };
             api.queues.set_queue_progress(context, SetAckProgressRequest { name, progress, add: false }).await
         }
         Operation::CancelScheduled => api.queues.cancel_scheduled(context, "0@0".to_owned()).await,

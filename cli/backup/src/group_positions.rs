@@ -102,7 +102,7 @@ pub(crate) fn subscribes_to(patterns: &[String], topic: &str) -> bool {
 }
 
 fn progress_from_proto(progress: pb::PartitionProgress) -> QueueProgressBackup {
-    let pb::PartitionProgress { topic, partition, floor, done } = progress;
+    let pb::PartitionProgress { topic, partition, floor, done, .. } = progress;
     let (pairs, _) = done.as_chunks::<2>();
     QueueProgressBackup {
         topic,

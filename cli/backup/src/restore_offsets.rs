@@ -190,6 +190,7 @@ impl OffsetRestorer<'_> {
                 partition: progress.partition,
                 floor,
                 done: done.into_iter().flat_map(|(first, end)| [first, end]).collect(),
+                unfinished: None,
             };
             let request =
                 pb::SetQueueProgressRequest { name: queue.to_owned(), progress: Some(progress), add };

@@ -69,6 +69,7 @@ const NON_REQUEST_METHODS: &[&str] = &[
     "is_controller",
     "apply",
     "create_copy",
+    "set_queue_origin",
     "append_copy",
     "local_partition",
     "local_topic_statuses",

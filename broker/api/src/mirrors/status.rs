@@ -130,6 +130,14 @@ impl MirrorLayer {
                 .map(|_| "the source cluster's topics may still be sealed (read-only)".to_owned()),
         );
         warnings.extend(mirror.spec.topics.iter().filter_map(|text| view.selection_warning(text)));
+        if mirror.state == MirrorState::Promoted {
+            let copies = image.queues.values().filter(|queue| mirror.queues.contains_key(&queue.name.0));
+            let paused =
+                copies.filter(|queue| queue.settings.push.is_some() && queue.settings.paused.is_some());
+            warnings.extend(paused.map(|queue| {
+                format!("subscription {} is still paused; resume it in this cluster", queue.name)
+            }));
+        }
         let source = &mirror.spec.source;
         let scheme = if source.kind == SourceKind::Kafka { KAFKA_SCHEME } else { "" };
         MirrorStatus {

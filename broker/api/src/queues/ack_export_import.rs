@@ -3,11 +3,15 @@
 
 use std::collections::BTreeMap;
 
+use engine::metadata::feature_level;
+use engine::queue::{QueueDefinition, QueueOrigin};
 use futures::future::BoxFuture;
+use tokio::time::Instant;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::TopicPartition;
 
+use crate::queues::unfinished_records::{MAX_RETRIES, UnfinishedRecords};
 use crate::queues::{AdminAckStateChange, QueueLayer, QueueReportOptions};
 use crate::routing::replica_lookup;
 use crate::{Operation, RequestContext};
@@ -26,6 +30,8 @@ pub struct PartitionAckProgress {
     pub floor: u64,
     /// Acknowledged offset ranges above the floor, as (inclusive start, exclusive end).
     pub acked: Vec<(u64, u64)>,
+    /// The delivery state of the other records.
+    pub unfinished: UnfinishedRecords,
 }
 
 /// A request to set a queue's progress in one partition, for example from a backup.
@@ -54,8 +60,16 @@ impl QueueLayer {
         self.access.run_admitted(self.access.admit(context, Operation::QueueProgress, &[&name]), async move {
             let queue = self.find_user_queue(&name, deadline).await?;
             let image = self.access.deps().metadata.image();
-            let query = QueueReportOptions { with_acked: true, ..QueueReportOptions::default() };
-            let reports = self.leader_reports(&image, &queue, &query, deadline).await;
+            let query = QueueReportOptions {
+                with_acked: true,
+                with_unfinished: true,
+                ..QueueReportOptions::default()
+            };
+            let mut reports = self.leader_reports(&image, &queue, &query, deadline).await;
+            let (mut all_unfinished, mut remaining) = (BTreeMap::new(), MAX_RETRIES);
+            for report in &mut reports {
+                all_unfinished.append(&mut report.unfinished);
+            }
             let mut statuses: BTreeMap<_, _> =
                 reports.into_iter().flat_map(|report| report.partitions).collect();
             let mut progress = Vec::new();
@@ -65,10 +79,14 @@ impl QueueLayer {
                     let initialized = statuses.remove(&tp).filter(|(status, _)| status.is_initialized);
                     let (status, acked) = initialized
                         .ok_or_else(|| replica_lookup::redirect_to_leader(&image, topic, partition))?;
+                    let mut unfinished = all_unfinished.remove(&tp).unwrap_or_default();
+                    unfinished.retries.truncate(remaining);
+                    remaining -= unfinished.retries.len();
                     progress.push(PartitionAckProgress {
                         topic_partition: tp,
                         floor: status.floor,
                         acked: acked.iter().collect(),
+                        unfinished,
                     });
                 }
             }
@@ -96,7 +114,7 @@ impl QueueLayer {
             async move {
                 let SetAckProgressRequest {
                     name,
-                    progress: PartitionAckProgress { topic_partition: tp, floor, acked },
+                    progress: PartitionAckProgress { topic_partition: tp, floor, acked, unfinished },
                     add,
                 } = request;
                 let queue = self.find_user_queue(&name, deadline).await?;
@@ -105,8 +123,13 @@ impl QueueLayer {
                     return Err(ApiError::new(ErrorCode::InvalidRequest, message));
                 }
                 let offsets = expand_ranges(&acked)?;
+                if unfinished.retries.len() > MAX_RETRIES {
+                    let message = format!("a request can have at most {MAX_RETRIES} retries");
+                    return Err(ApiError::new(ErrorCode::InvalidRequest, message));
+                }
                 if !add {
-                    self.update_acks(&name, &tp, AdminAckStateChange::Seek(floor), deadline).await?;
+                    self.update_acks(&name, &tp, AdminAckStateChange::Seek(floor, unfinished), deadline)
+                        .await?;
                 }
                 for part in offsets.chunks(ACK_CHUNK_SIZE) {
                     self.update_acks(&name, &tp, AdminAckStateChange::Ack(part.to_vec()), deadline).await?;
@@ -114,6 +137,27 @@ impl QueueLayer {
                 Ok(())
             },
         )
+    }
+
+    /// Stores the origin of a mirrored queue, without authorization. Does nothing below the feature level for it.
+    ///
+    /// # Errors
+    /// Same as [`QueueLayer::update_queue`].
+    pub fn set_queue_origin(
+        &self,
+        name: String,
+        origin: QueueOrigin,
+        deadline: Instant,
+    ) -> BoxFuture<'_, Result<(), ApiError>> {
+        Box::pin(async move {
+            let mut queue = QueueDefinition::clone(&*self.find_user_queue(&name, deadline).await?);
+            let level = self.access.deps().metadata.image().feature_level;
+            if level < feature_level::QUEUE_ORIGINS || queue.settings.origin == origin {
+                return Ok(());
+            }
+            (queue.settings.origin, queue.version) = (origin, queue.version + 1);
+            self.put_queue(queue, deadline).await.map(drop)
+        })
     }
 }
 

@@ -12,7 +12,7 @@ use futures::future::{BoxFuture, join, join_all};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 use wire::api_error::ApiError;
-use wire::ids::{BrokerId, Offset, TopicPartition};
+use wire::ids::{BrokerId, Offset, TopicIdPartition, TopicPartition};
 
 use crate::groups::OffsetRangeQuery;
 use crate::queues::QueueLayer;
@@ -20,6 +20,7 @@ use crate::queues::actor::command::QueueCommand;
 use crate::queues::request_response_types::{
     ListQueuesRequest, QueueDescription, QueuePartitionDescription, QueuePartitionStatus,
 };
+use crate::queues::unfinished_records::{self, UnfinishedRecords};
 use crate::queues::webhook_pusher_interface::WebhookHealthReport;
 use crate::routing::replica_lookup;
 use crate::{Operation, RequestContext};
@@ -33,6 +34,7 @@ const MAX_REPORTED_ATTEMPTS: usize = 20;
 #[derive(Debug, Clone, Default)]
 pub(crate) struct LeaderQueueReport {
     pub(crate) partitions: BTreeMap<TopicPartition, (QueuePartitionStatus, OffsetRanges)>,
+    pub(crate) unfinished: BTreeMap<TopicPartition, UnfinishedRecords>,
     pub(crate) endpoint: Option<WebhookHealthReport>,
     pub(crate) dead_lettered: u64,
     /// Number of discarded records. Set only in a local report.
@@ -46,6 +48,7 @@ pub(crate) struct LeaderQueueReport {
 pub(crate) struct QueueReportOptions {
     pub(crate) record: Option<(TopicPartition, Offset)>,
     pub(crate) with_acked: bool,
+    pub(crate) with_unfinished: bool,
 }
 
 impl QueueLayer {
@@ -223,6 +226,21 @@ impl QueueLayer {
             && let Ok((partitions, dead, discarded)) = response.await
         {
             (report.partitions, report.dead_lettered, report.discarded) = (partitions, dead, discarded);
+        }
+        if query.with_unfinished {
+            let (image, mut remaining) =
+                (self.access.deps().metadata.image(), unfinished_records::MAX_RETRIES);
+            // A partition is reported completely or not at all.
+            report.partitions.retain(|tp, _| {
+                let Some(topic) = image.topic(&tp.topic) else { return false };
+                let Ok(replica) = self.routing.replica(&image, topic, tp.partition) else { return false };
+                let id = TopicIdPartition { topic: topic.id, partition: tp.partition };
+                let unfinished =
+                    unfinished_records::export(queue, (id, &*replica), remaining, self.access.now_ms());
+                remaining -= unfinished.retries.len();
+                report.unfinished.insert(tp.clone(), unfinished);
+                true
+            });
         }
         if let Some((tp, offset)) = &query.record {
             let (reply, response) = oneshot::channel();

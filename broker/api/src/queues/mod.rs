@@ -27,6 +27,7 @@ mod seek_and_force_ack;
 mod share;
 mod task_registry;
 mod topic_routes;
+mod unfinished_records;
 mod validate_settings;
 mod validate_target_topics;
 mod webhook_pusher_interface;
@@ -58,6 +59,7 @@ pub use share::{
     AcknowledgeType, AcknowledgedRange, AcquiredBatch, AssignedTopic, QueueMember, ShareFetchRequest,
     ShareGroupMember, ShareHeartbeatRequest, ShareResponse, ShareSessionLeases,
 };
+pub use unfinished_records::UnfinishedRecords;
 pub use webhook_pusher_interface::{BrokerWebhookStats, WebhookAttempt, WebhookHealthReport, WebhookPusher};
 
 pub use engine::queue::{

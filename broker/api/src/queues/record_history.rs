@@ -95,7 +95,8 @@ impl QueueLayer {
                         steps.push(step(0, &name.0, description.to_owned()));
                     }
                 }
-                let query = QueueReportOptions { record: Some((tp.clone(), offset)), with_acked: true };
+                let position = Some((tp.clone(), offset));
+                let query = QueueReportOptions { record: position, with_acked: true, with_unfinished: false };
                 let reads_topic = |queue: &&Arc<QueueDefinition>| {
                     queue.settings.topics.covers(&topic.name) && is_visible(&queue.name.0)
                 };

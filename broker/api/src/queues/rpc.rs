@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use engine::queue::OffsetRanges;
+use engine::queue::{OffsetRanges, RecordRetryState};
 use prost::Message as _;
 use tokio::time::Instant;
 use wire::api_error::ApiError;
@@ -18,7 +18,7 @@ use crate::duration::{millis, millis_u32};
 use crate::queues::share::KnownMembers;
 use crate::queues::{
     AdminAckStateChange, DelayedRecordDueEntry, LeaderQueueReport, QueueLayer, QueueMember,
-    QueueReportOptions,
+    QueueReportOptions, UnfinishedRecords,
 };
 use crate::routing::peer_rpc::{PEER_RPC_TIMEOUT, encode, malformed_response};
 use crate::{
@@ -84,7 +84,11 @@ pub(crate) async fn handle_rpc(api: &QueueLayer, method: u8, body: Bytes) -> Res
             let request = internal::QueueStandingRequest::decode(body).map_err(decode_error)?;
             let tp = TopicPartition { topic: request.topic, partition: PartitionIndex(request.partition) };
             let record = request.offset.map(|offset| (tp, Offset(offset)));
-            let query = QueueReportOptions { record, with_acked: request.with_done };
+            let query = QueueReportOptions {
+                record,
+                with_acked: request.with_done,
+                with_unfinished: request.with_unfinished,
+            };
             encode(match find_queue(api, &request.queue) {
                 Ok(queue) => Ok(report_to_proto(api.local_queue_report(&queue, &query).await)),
                 Err(error) => Err(error),
@@ -103,8 +107,11 @@ pub(crate) async fn handle_rpc(api: &QueueLayer, method: u8, body: Bytes) -> Res
         _ => {
             let request = internal::QueueMarkRequest::decode(body).map_err(decode_error)?;
             let tp = TopicPartition { topic: request.topic, partition: PartitionIndex(request.partition) };
-            let update =
-                request.seek.map_or(AdminAckStateChange::Ack(request.done), AdminAckStateChange::Seek);
+            let unfinished = pb::UnfinishedRecords::decode(request.unfinished).map_err(decode_error)?;
+            let update = match request.seek {
+                Some(offset) => AdminAckStateChange::Seek(offset, unfinished.into()),
+                None => AdminAckStateChange::Ack(request.done),
+            };
             encode(
                 api.update_acks_local(&request.queue, &tp, update)
                     .await
@@ -218,6 +225,7 @@ impl QueueLayer {
             partition: tp.partition.0,
             offset: offset.map(|offset| offset.0),
             with_done: query.with_acked,
+            with_unfinished: query.with_unfinished,
         };
         self.routing.call_peer(broker, STATUS, &rpc_request, deadline).await.map(report_from_proto)
     }
@@ -265,12 +273,17 @@ impl QueueLayer {
         update: AdminAckStateChange,
         deadline: Instant,
     ) -> Result<(), ApiError> {
-        let (seek, done) = match update {
-            AdminAckStateChange::Seek(offset) => (Some(offset), Vec::new()),
-            AdminAckStateChange::Ack(offsets) => (None, offsets),
+        let (seek, done, unfinished) = match update {
+            AdminAckStateChange::Seek(offset, unfinished) => (
+                Some(offset),
+                Vec::new(),
+                Bytes::from(pb::UnfinishedRecords::from(unfinished).encode_to_vec()),
+            ),
+            AdminAckStateChange::Ack(offsets) => (None, offsets, Bytes::new()),
         };
         let (queue, topic) = (queue.to_owned(), tp.topic.clone());
-        let rpc_request = internal::QueueMarkRequest { queue, topic, partition: tp.partition.0, seek, done };
+        let rpc_request =
+            internal::QueueMarkRequest { queue, topic, partition: tp.partition.0, seek, done, unfinished };
         self.routing
             .call_peer::<internal::QueueMarkResponse>(broker, UPDATE_ACKS, &rpc_request, deadline)
             .await
@@ -298,6 +311,27 @@ fn receive_from_proto(request: pb::ReceiveRequest) -> ReceiveRequest {
         lease: (request.lease_ms > 0).then(|| duration(request.lease_ms)),
         wait: duration(request.wait_ms),
         in_order: request.in_order,
+    }
+}
+
+impl From<UnfinishedRecords> for pb::UnfinishedRecords {
+    fn from(UnfinishedRecords { retries, expired_end }: UnfinishedRecords) -> Self {
+        let retries = retries.into_iter().map(|(offset, retry)| {
+            let RecordRetryState { attempts, failures, due_ms, rejected } = retry;
+            pb::RecordRetry { offset, attempts, failures, due_ms, rejected }
+        });
+        Self { retries: retries.collect(), expired_end }
+    }
+}
+
+impl From<pb::UnfinishedRecords> for UnfinishedRecords {
+    fn from(pb::UnfinishedRecords { retries, expired_end }: pb::UnfinishedRecords) -> Self {
+        let convert = |pb::RecordRetry { offset, attempts, failures, due_ms, rejected }| {
+            // The dispatcher increments the counters.
+            let [attempts, failures] = [attempts, failures].map(|count: u32| count.min(u32::MAX / 2));
+            (offset, RecordRetryState { attempts, failures, due_ms: due_ms.max(0), rejected })
+        };
+        Self { retries: retries.into_iter().map(convert).collect(), expired_end }
     }
 }
 
@@ -427,6 +461,11 @@ fn endpoint_from_proto(state: pb::EndpointState) -> WebhookHealthReport {
 fn report_to_proto(report: LeaderQueueReport) -> internal::QueueStandingResponse {
     let partition = |(tp, (status, done)): (TopicPartition, (QueuePartitionStatus, OffsetRanges))| {
         internal::QueueStanding {
+            unfinished: report
+                .unfinished
+                .get(&tp)
+                .map(|records| Bytes::from(pb::UnfinishedRecords::from(records.clone()).encode_to_vec()))
+                .unwrap_or_default(),
             topic: tp.topic,
             partition: tp.partition.0,
             floor: status.floor,
@@ -455,6 +494,7 @@ fn report_to_proto(report: LeaderQueueReport) -> internal::QueueStandingResponse
 }
 
 fn report_from_proto(response: internal::QueueStandingResponse) -> LeaderQueueReport {
+    let mut unfinished = BTreeMap::new();
     let partition = |partition: internal::QueueStanding| {
         let status = QueuePartitionStatus {
             floor: partition.floor,
@@ -470,6 +510,12 @@ fn report_from_proto(response: internal::QueueStandingResponse) -> LeaderQueueRe
         let (pairs, _) = partition.done.as_chunks::<2>();
         let done = pairs.iter().map(|[first, end]| (*first, *end)).collect();
         let tp = TopicPartition { topic: partition.topic, partition: PartitionIndex(partition.partition) };
+        unfinished.insert(
+            tp.clone(),
+            pb::UnfinishedRecords::decode(partition.unfinished)
+                .map(UnfinishedRecords::from)
+                .unwrap_or_default(),
+        );
         (tp, (status, done))
     };
     let endpoint =
@@ -477,6 +523,7 @@ fn report_from_proto(response: internal::QueueStandingResponse) -> LeaderQueueRe
     let until_ms = (response.until_ms != 0).then_some(response.until_ms);
     LeaderQueueReport {
         partitions: response.partitions.into_iter().map(partition).collect::<BTreeMap<_, _>>(),
+        unfinished,
         endpoint: endpoint.map(endpoint_from_proto),
         dead_lettered: response.dead,
         discarded: 0,

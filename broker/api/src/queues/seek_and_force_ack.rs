@@ -15,6 +15,7 @@ use crate::groups::{OffsetRangeQuery, compute_reset};
 use crate::queues::QueueLayer;
 use crate::queues::actor::command::QueueCommand;
 use crate::queues::actor::partition_leader_state::not_leader_error;
+use crate::queues::unfinished_records::UnfinishedRecords;
 use crate::routing::replica_lookup;
 use crate::{Operation, PartitionResetResult, RequestContext, ResetTarget};
 
@@ -46,8 +47,8 @@ pub struct PartitionSeekResult {
 /// An administrative change to a queue's ack state in one partition, applied by the partition leader.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum AdminAckStateChange {
-    /// Resets the queue to this offset.
-    Seek(u64),
+    /// Resets the queue to this offset, and then applies the retries.
+    Seek(u64, UnfinishedRecords),
     /// Acknowledges these offsets without a lease.
     Ack(Vec<u64>),
 }
@@ -112,7 +113,7 @@ impl QueueLayer {
             let before = status.get(&tp).map(|status| Offset(status.floor));
             let result = match bounds.map(|bounds| compute_reset(tp.clone(), before, to, bounds)) {
                 Ok(reset) if !dry_run => {
-                    let seek = AdminAckStateChange::Seek(reset.after.0);
+                    let seek = AdminAckStateChange::Seek(reset.after.0, UnfinishedRecords::default());
                     self.update_acks(&queue.name.0, &tp, seek, deadline).await.map(|()| reset)
                 }
                 result => result,
@@ -166,7 +167,9 @@ impl QueueLayer {
             queue.and_then(|queue| self.registry.task_handle(queue.id)).ok_or_else(not_leader_error)?;
         let (reply, response) = oneshot::channel();
         let command = match update {
-            AdminAckStateChange::Seek(offset) => QueueCommand::Seek(tp.clone(), offset, reply),
+            AdminAckStateChange::Seek(offset, unfinished) => {
+                QueueCommand::Seek(tp.clone(), offset, unfinished.retries, reply)
+            }
             AdminAckStateChange::Ack(offsets) => QueueCommand::ForceAck(tp.clone(), offsets, reply),
         };
         task.send(command).await;

@@ -103,6 +103,8 @@ features! {
     WEBHOOK_DECODING = 13, "webhook subscriptions that decode records with their schemas";
     MIRROR_STOP_HISTORY = 13, "a mirror keeps the lag time of a stopped topic, and records a failover";
     DETACHED_TOPICS = super::mirror::DETACHED_TOPICS_LEVEL, "the topic patterns of consumer groups skip topics that a mirror has detached";
+    /// Older brokers would drop [`crate::queue::QueueSettings::origin`] when they update a queue.
+    QUEUE_ORIGINS = 13, "mirrored queues keep their webhook IDs and do not deliver records that expired in the source";
 }
 
 /// The released builds, each with the highest level that it supports. Every release adds an entry. All of them

@@ -36,8 +36,8 @@ pub use key_hash::key_hash;
 pub use offset_ranges::OffsetRanges;
 pub use record_filter::Filter;
 pub use settings::{
-    Backoff, PauseInfo, PushSettings, QueueDefinition, QueueId, QueueMode, QueueSettings, QueueStartPosition,
-    Secret, SigningSecret, TOPIC_URL_PREFIX, WebhookConnectionOptions,
+    Backoff, PauseInfo, PushSettings, QueueDefinition, QueueId, QueueMode, QueueOrigin, QueueSettings,
+    QueueStartPosition, Secret, SigningSecret, TOPIC_URL_PREFIX, WebhookConnectionOptions,
 };
 pub use topic_cycle_detection::{find_cycle, has_same_edges};
 

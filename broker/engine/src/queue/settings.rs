@@ -9,7 +9,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
-use wire::ids::GroupId;
+use wire::ids::{GroupId, TopicId, TopicIdPartition};
 
 use crate::group::Subscription;
 
@@ -40,6 +40,37 @@ pub struct QueueDefinition {
     pub created_ms: i64,
     /// The queue's configuration.
     pub settings: QueueSettings,
+}
+
+impl QueueDefinition {
+    /// The id that the queue's webhook IDs start with. A mirrored queue has that of the original.
+    #[must_use]
+    pub fn original_id(&self) -> QueueId {
+        self.settings.origin.id.unwrap_or(self.id)
+    }
+}
+
+/// The state that a mirrored queue inherits from the queue in the source cluster.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct QueueOrigin {
+    /// The source queue's [`QueueDefinition::original_id`].
+    pub id: Option<QueueId>,
+    /// By topic and partition, the offset below which the TTL had expired in the source. The append times of a
+    /// copy are later, so they do not show this.
+    pub expired_ends: BTreeMap<TopicId, BTreeMap<u32, u64>>,
+}
+
+impl QueueOrigin {
+    /// The offset below which the records of a partition had expired in the source.
+    #[must_use]
+    pub fn expired_end(&self, id: TopicIdPartition) -> u64 {
+        self.expired_ends.get(&id.topic).and_then(|ends| ends.get(&id.partition.0)).copied().unwrap_or(0)
+    }
+
+    fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
 }
 
 /// How a queue distributes records among workers.
@@ -155,6 +186,9 @@ pub struct QueueSettings {
     /// partitions that were newer than the queue. Requires the feature level `SHARE_GROUPS`.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub next_group_by_topic: BTreeMap<String, u64>,
+    /// Set by a mirror. Requires the feature level `QUEUE_ORIGINS`.
+    #[serde(skip_serializing_if = "QueueOrigin::is_empty")]
+    pub origin: QueueOrigin,
 }
 
 impl QueueSettings {
@@ -203,6 +237,7 @@ impl Default for QueueSettings {
             discard: false,
             auto_created: false,
             next_group_by_topic: BTreeMap::new(),
+            origin: QueueOrigin::default(),
         }
     }
 }
@@ -298,6 +333,18 @@ impl fmt::Debug for Secret {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn origin_encoding_is_stable() {
+        let id = Uuid::from_u128(1);
+        let origin =
+            QueueOrigin { id: Some(QueueId(id)), expired_ends: [(TopicId(id), [(2, 3)].into())].into() };
+        let settings = QueueSettings { origin, ..QueueSettings::default() };
+        let json = serde_json::to_string(&settings).unwrap();
+        let expected = r#""origin":{"id":"ID","expired_ends":{"ID":{"2":3}}}"#.replace("ID", &id.to_string());
+        assert!(json.contains(&expected), "{json}");
+        assert_eq!(serde_json::from_str::<QueueSettings>(&json).unwrap(), settings);
+    }
 
     #[test]
     fn backoff_doubles_and_jitters_within_its_upper_half() {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 use engine::partition::Replica;
-use engine::queue::{OffsetRanges, QueueDefinition};
+use engine::queue::{OffsetRanges, QueueDefinition, RecordRetryState};
 use tokio::sync::{mpsc, oneshot};
 use wire::ids::{PartitionIndex, TopicId, TopicIdPartition, TopicPartition};
 
@@ -28,8 +28,8 @@ pub(crate) enum QueueCommand {
     /// Returns the status of the local partitions, with their acknowledged ranges if the flag is set, and the
     /// numbers of dead-lettered and of discarded records.
     GetStatus(bool, oneshot::Sender<(QueueStatusByPartition, u64, u64)>),
-    /// Resets the queue to an offset in one partition.
-    Seek(TopicPartition, u64, ItemResultsSender),
+    /// Resets the queue to an offset in one partition, with the retry state of later records.
+    Seek(TopicPartition, u64, Vec<(u64, RecordRetryState)>, ItemResultsSender),
     /// Acknowledges these offsets without a lease, even if a worker holds them.
     ForceAck(TopicPartition, Vec<u64>, ItemResultsSender),
     /// Parks a leased record until this deleted topic is restored or purged.

@@ -178,13 +178,13 @@ impl QueueTask {
             QueueCommand::GetStatus(with_acked, reply) => {
                 drop(reply.send((self.statuses(with_acked), self.dead_lettered, self.discarded)))
             }
-            QueueCommand::Seek(tp, offset, reply) => {
+            QueueCommand::Seek(tp, offset, retries, reply) => {
                 let response =
                     PendingItemResult { collector: RequestResultCollector::new(1, reply), index: 0 };
                 let Some(partition) = self.find_partition(&tp) else {
                     return response.complete(Err(not_leader_error()));
                 };
-                partition.outbox.seek = Some(offset);
+                partition.outbox.seek = Some((offset, retries));
                 partition.outbox.responses.push(response);
             }
             QueueCommand::ForceAck(tp, offsets, reply) => {

@@ -109,17 +109,13 @@ pub(crate) fn add_chunk(
             dispatcher.advance_to(offset + 1);
             continue;
         }
+        let has_expired_in_source = offset < queue.settings.origin.expired_end(partition.id);
+        let ttl_ms = queue.settings.ttl_ms.map(|ttl_ms| if has_expired_in_source { 0 } else { ttl_ms });
         let incoming = DispatcherInputRecord {
             offset,
             key: key_hash(record.key.as_deref()),
             due_ms: delayed_record_delivery::due_ms(&record, &partition.topic),
-            expires_ms: expires_ms(
-                &record,
-                &partition.topic,
-                &partition.replica,
-                queue.settings.ttl_ms,
-                now_ms,
-            ),
+            expires_ms: expires_ms(&record, &partition.topic, &partition.replica, ttl_ms, now_ms),
             bytes: DispatcherInputRecord::size(&record),
             record: budget.has_capacity().then(|| Arc::new(record)),
         };

@@ -121,7 +121,8 @@ pub(crate) struct PartitionOpsInFlight {
 pub(crate) struct BufferedAckChanges {
     pub(crate) acked: OffsetRanges,
     pub(crate) retries: BTreeMap<u64, RecordRetryState>,
-    pub(crate) seek: Option<u64>,
+    /// The offset to reset to, and the retry state after the reset.
+    pub(crate) seek: Option<(u64, Vec<(u64, RecordRetryState)>)>,
     /// Responses to complete once these changes are written.
     pub(crate) responses: Vec<PendingItemResult>,
 }
@@ -144,7 +145,10 @@ impl BufferedAckChanges {
         if !self.acked.is_empty() {
             changes.push(AckChange::Done(self.acked.iter().collect()));
         }
-        changes.extend(self.seek.map(AckChange::Seek));
+        if let Some((offset, retries)) = &self.seek {
+            changes.push(AckChange::Seek(*offset));
+            changes.extend((!retries.is_empty()).then(|| AckChange::Retry(retries.clone())));
+        }
         changes
     }
 

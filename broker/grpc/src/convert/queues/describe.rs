@@ -25,6 +25,7 @@ pub(crate) fn description_to_proto(description: QueueDescription) -> pb::QueueDe
         name: queue.name.0.clone(),
         settings: Some(settings_to_proto(settings)),
         created_ms: queue.created_ms,
+        original_id: queue.original_id().0.to_string(),
         paused: paused.map(|paused| paused.reason.clone()).unwrap_or_default(),
         paused_ms: paused.map_or(0, |paused| paused.since_ms),
         open: sum(|status| status.backlog),
